@@ -29,14 +29,17 @@ export function hostOf(text: string): string {
   return text.slice(0, text.lastIndexOf(':')).replace(/^\[(.*)\]$/u, '$1')
 }
 
-export type Place = Pick<MemberRecord, 'gossipAddress' | 'gossipIpv6' | 'gossipPort'>
+export type AdvertisedAddresses = Pick<MemberRecord, 'gossipAddress' | 'gossipIpv6' | 'gossipPort'>
 
 /**
  * Returns the endpoint at which to dial a member, or undefined if its record has no address that is usable from this
  * host.
  * @param own this node's advertised addresses
  */
-export function endpointOf({ gossipAddress, gossipIpv6, gossipPort: port }: Place, own: Place): Endpoint | undefined {
+export function endpointOf(
+  { gossipAddress, gossipIpv6, gossipPort: port }: AdvertisedAddresses,
+  own: AdvertisedAddresses,
+): Endpoint | undefined {
   if (isDialable(gossipAddress, own.gossipAddress)) return { address: gossipAddress, port }
   const isCommon = own.gossipIpv6 !== undefined && gossipIpv6 !== undefined && isGlobal(gossipIpv6)
   return isCommon ? { address: gossipIpv6, port } : undefined

@@ -10,7 +10,7 @@ import type { GossipConfig } from './config.ts'
 import { GossipCore, type GossipCoreOptions, type CoreOutput } from './members/core.ts'
 import type { SignedRecord } from './members/member-record.ts'
 import { decodeMessage, encodeMessage, type StatusUpdate } from './members/messages.ts'
-import { endpointOf, endpointText, hostOf, isDialable, type Place } from './endpoint.ts'
+import { endpointOf, endpointText, hostOf, isDialable, type AdvertisedAddresses } from './endpoint.ts'
 import { Links } from './links/links.ts'
 import type { Clock, Channel, Network, NetworkHandlers, PeerConnection } from './network.ts'
 import type { LoadReport, MembershipEvent, OwnRecord, Setting } from './types.ts'
@@ -61,7 +61,7 @@ export class Peer {
   readonly #listen: ReadonlySet<string>
   #own: string
   /** This node's advertised addresses. */
-  readonly #place: Place
+  readonly #place: AdvertisedAddresses
   /** Address of each member that is known and has not left. */
   readonly #addresses = new Map<string, string>()
   #neighbours: readonly string[] = []
@@ -134,13 +134,13 @@ export class Peer {
     this.#sweep()
   }
 
-  /** Announces a graceful leave. `farewellsPending` is the number of neighbors that have not acknowledged it yet. */
+  /** Announces a graceful leave. `leaveAcksPending` is the number of neighbors that have not acknowledged it yet. */
   leave(): void {
     this.#drive((nowMs) => this.core.leave(nowMs))
   }
 
-  get farewellsPending(): number {
-    return this.core.farewellsPending
+  get leaveAcksPending(): number {
+    return this.core.leaveAcksPending
   }
 
   /** Stops all timers and aborts all connections. The caller must stop the network. */
@@ -331,7 +331,7 @@ export class Peer {
     for (const output of input(this.#clock.now())) {
       if (output.type === 'send') this.#send(output.to, output.lane, output)
       else if (output.type === 'setting') this.#onSetting(output.setting)
-      else if (output.type === 'forged') this.#links.shutOut(output.from, 'the peer relayed a forged signature')
+      else if (output.type === 'forged') this.#links.ban(output.from, 'the peer relayed a forged signature')
       else if (output.event.type === 'twin') this.#duplicateId(output.event.address)
       else {
         this.#note(output.event)
@@ -361,7 +361,7 @@ export class Peer {
   #wake(dueMs: number): void {
     this.#timerAtMs = Infinity
     const nowMs = this.#clock.now()
-    if (nowMs - dueMs > this.#config.lateToleranceMs) this.#links.forgive(nowMs - dueMs)
+    if (nowMs - dueMs > this.#config.lateToleranceMs) this.#links.extendDeadlines(nowMs - dueMs)
     if (nowMs >= this.core.nextTickMs) this.#drive((now) => this.core.tick(now))
     if (nowMs >= this.#asks.dueMs) this.#asks.sweep(nowMs)
     this.#sweep()
@@ -413,6 +413,6 @@ export class Peer {
   }
 }
 
-function ownEndpoint({ gossipAddress: address, gossipPort: port }: Place): string {
+function ownEndpoint({ gossipAddress: address, gossipPort: port }: AdvertisedAddresses): string {
   return endpointText({ address, port })
 }

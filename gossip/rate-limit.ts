@@ -51,7 +51,7 @@ export class TokenBucket {
  * CPU budget for one member. The cost is known only after the work, so a member that overdraws the budget must wait
  * until it refills.
  */
-export class ProcessorAccount {
+export class CpuBudget {
   readonly #share: number
   readonly #mostMs: number
   #owedMs = 0
@@ -138,16 +138,16 @@ export class SignatureLimits {
 }
 
 /** Temporary bans of peers that flooded this node or relayed forged data. */
-export class Flooders {
+export class BanList {
   readonly #untilMs = new Map<string, number>()
 
-  shutOut(id: string, nowMs: number): void {
+  ban(id: string, nowMs: number): void {
     const oldest = this.#untilMs.size >= FLOODERS_MAX ? this.#untilMs.keys().next().value : undefined
     if (oldest !== undefined) this.#untilMs.delete(oldest)
     this.#untilMs.set(id, nowMs + FLOOD_PAUSE_MS)
   }
 
-  isShutOut(id: string, nowMs: number): boolean {
+  isBanned(id: string, nowMs: number): boolean {
     const untilMs = this.#untilMs.get(id)
     if (untilMs === undefined) return false
     if (nowMs < untilMs) return true

@@ -19,7 +19,7 @@ import type {
   MembershipEvent,
   OwnRecord,
   Setting,
-  Sighting,
+  ObservedAddress,
   SignedSetting,
 } from './types.ts'
 import { realClock } from './network.ts'
@@ -293,7 +293,7 @@ class Shell implements Membership {
     return this.#peer.serve(name, answerer, questionBytes)
   }
 
-  async sight(id: string): Promise<Sighting | undefined> {
+  async observeAddress(id: string): Promise<ObservedAddress | undefined> {
     const link = this.#peer.linkTo(id)
     const member = this.#peer.core.member(this.#now(), id)
     if (link === undefined || member === undefined || !isIpv4(link.host)) return undefined
@@ -310,7 +310,7 @@ class Shell implements Membership {
   async #sayGoodbye(): Promise<void> {
     const deadline = this.#now() + this.#config.leaveTimeoutMs
     this.#peer.leave()
-    while (this.#peer.farewellsPending > 0 && this.#now() < deadline) {
+    while (this.#peer.leaveAcksPending > 0 && this.#now() < deadline) {
       await new Promise((resolve) => setTimeout(resolve, FAREWELL_POLL_MS))
     }
   }

@@ -68,7 +68,7 @@ export interface UnservedRecord extends ServiceRecord {
 /**
  * A DNS update task that keeps a record pointed at healthy addresses. One of the members that share the task runs it.
  */
-export interface NameTask {
+export interface DnsUpdateTask {
   /** Task identifier. Members with the same identifier share the task. */
   task: string
   /** False after the member's updates have failed. Members without failures are preferred. */
@@ -145,7 +145,7 @@ export interface MemberRecord {
    */
   tunnelPort?: number
   /** The member's DNS update tasks. Absent if there are none, and in older versions. */
-  names?: NameTask[]
+  names?: DnsUpdateTask[]
   draining: boolean
   /** Time allowed for a planned daemon restart, in ms from receipt of this record. 0 if no restart is in progress. */
   restartLeaseMs: number
@@ -234,7 +234,7 @@ export type MembershipEvent =
   | { type: 'twin'; address: string }
 
 /** A member's address as observed by this node. */
-export interface Sighting {
+export interface ObservedAddress {
   /** Remote IPv4 address of the connection to the member. */
   address: string
   /** Whether the member's gossip port is reachable at that address. */
@@ -387,7 +387,7 @@ export interface Membership {
    * Returns the member's observed address, or undefined if it is not connected. For an inbound connection, this node
    * dials back for up to 2 s to test whether the member is reachable there. No other address is ever dialed.
    */
-  sight(id: string): Promise<Sighting | undefined>
+  observeAddress(id: string): Promise<ObservedAddress | undefined>
   /** Counters since startup and gauges, by name, for metrics. */
   counters(): PeerCounters
 }

@@ -1,9 +1,9 @@
 /**
  * JSON parser for untrusted input. `JSON.parse` has no limits: a 4 KB message that decompresses to 4 MB of brackets
- * blocks the process for seconds, and 10,000 distinct keys block it for tens of milliseconds (name-orders.ts). This
+ * blocks the process for seconds, and 10,000 distinct keys block it for tens of milliseconds (key-sequences.ts). This
  * parser first scans the bytes to check size, depth, value count and key sequences, and only then parses them.
  */
-import { NameOrders, NO_NAMES } from '../gossip/members/name-orders.ts'
+import { KeySequences, NO_KEYS } from '../gossip/members/key-sequences.ts'
 
 export interface JsonLimits {
   /** Maximum size in UTF-8 bytes. */
@@ -39,7 +39,7 @@ function isWithin(bytes: Uint8Array, { bytes: bytesMax, values: valuesMax }: Jso
   if (bytes.length > bytesMax) return false
   /** Key sequences of the enclosing objects and arrays. */
   const around: number[] = []
-  const orders = new NameOrders()
+  const orders = new KeySequences()
   /** Sequence of keys seen so far in the current object. */
   let order = NONE
   let isName = false
@@ -66,7 +66,7 @@ function isWithin(bytes: Uint8Array, { bytes: bytesMax, values: valuesMax }: Jso
       if (++values > valuesMax || around.length === DEPTH_MAX) return false
       around.push(order)
       isName = byte === OBJECT_BEGINS
-      order = isName ? NO_NAMES : NONE
+      order = isName ? NO_KEYS : NONE
     } else if (byte === LIST_ENDS || byte === OBJECT_ENDS) {
       const outer = around.pop()
       if (outer === undefined) return false

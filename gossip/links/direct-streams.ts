@@ -16,7 +16,7 @@ type Data = Uint8Array | Pieces
 type MessageListener = (event: { data: Data }) => void
 
 /** The internals of libp2p's AbstractMessageStream that this patch uses. */
-interface Inside {
+interface StreamInternals {
   readStatus: string
   remoteWriteStatus: string
   writeStatus: string
@@ -48,21 +48,21 @@ const FUNCTIONS = [
   'listenerCount',
   'addEventListener',
   'removeEventListener',
-] as const satisfies (keyof Inside)[]
+] as const satisfies (keyof StreamInternals)[]
 
 /**
  * Enables the fast path on a stream. Call it before adding the message listener.
- * @returns false if the stream's internals do not match `Inside`; the stream is then left unchanged
+ * @returns false if the stream's internals do not match `StreamInternals`; the stream is then left unchanged
  */
-export function handOnDirectly(stream: object): boolean {
+export function enableFastPath(stream: object): boolean {
   if (!isAsDescribed(stream)) return false
   receiveDirectly(stream)
   sendDirectly(stream)
   return true
 }
 
-function isAsDescribed(stream: object): stream is Inside {
-  const inside = stream as Partial<Inside>
+function isAsDescribed(stream: object): stream is StreamInternals {
+  const inside = stream as Partial<StreamInternals>
   return (
     FUNCTIONS.every((name) => typeof inside[name] === 'function') &&
     [inside.readStatus, inside.remoteWriteStatus, inside.writeStatus].every((status) => typeof status === 'string') &&
@@ -71,7 +71,7 @@ function isAsDescribed(stream: object): stream is Inside {
   )
 }
 
-function receiveDirectly(stream: Inside): void {
+function receiveDirectly(stream: StreamInternals): void {
   const { onData, addEventListener, removeEventListener } = stream
   const plain: MessageListener[] = []
   stream.addEventListener = (type, listener, ...options) => {
@@ -96,7 +96,7 @@ function receiveDirectly(stream: Inside): void {
   }
 }
 
-function sendDirectly(stream: Inside): void {
+function sendDirectly(stream: StreamInternals): void {
   const { send, writeBuffer: waiting } = stream
   stream.send = (data) => {
     const bytes = data.byteLength
@@ -112,7 +112,7 @@ function sendDirectly(stream: Inside): void {
   }
 }
 
-function sendNow(stream: Inside, data: Data): ReturnType<Inside['sendData']> {
+function sendNow(stream: StreamInternals, data: Data): ReturnType<StreamInternals['sendData']> {
   const { writeBuffer } = stream
   // `sendData` consumes the list that it receives, so pass it a separate list.
   writeBuffer.append(data)

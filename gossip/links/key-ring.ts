@@ -16,7 +16,7 @@ import type { ConnectionProtector, Logger, MessageStream, MultiaddrConnection } 
 import { AbstractMultiaddrConnection, byteStream, type SendResult } from '@libp2p/utils'
 import xsalsa20 from 'xsalsa20'
 import { parseClusterKey } from './cluster-key.ts'
-import { handOnDirectly } from './direct-streams.ts'
+import { enableFastPath } from './direct-streams.ts'
 import { GossipError } from '../errors.ts'
 import type { DialStage } from '../network.ts'
 
@@ -200,7 +200,7 @@ class Enciphered extends AbstractMultiaddrConnection {
     this.#incoming = xsalsa20(remoteNonce, key)
     this.#outgoing = xsalsa20(localNonce, key)
     this.#attempt = attempt
-    for (const stream of [below, this]) handOnDirectly(stream)
+    for (const stream of [below, this]) enableFastPath(stream)
     if (received !== undefined) this.#take(received)
     below.addEventListener('message', ({ data }) => {
       if (data instanceof Uint8Array) this.#take(data)

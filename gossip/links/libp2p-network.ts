@@ -7,7 +7,7 @@
  */
 import { generateKeyPair } from '@libp2p/crypto/keys'
 import type { Connection, PrivateKey, Stream, StreamMessageEvent } from '@libp2p/interface'
-import { handOnDirectly } from './direct-streams.ts'
+import { enableFastPath } from './direct-streams.ts'
 import { type Endpoint, hostOf } from '../endpoint.ts'
 import { KeyRing } from './key-ring.ts'
 import { addressOfPeer, createNode, startNode, type ClusterNode } from './libp2p-node.ts'
@@ -286,7 +286,7 @@ class Libp2pConnection implements PeerConnection {
 
   read(lane: Channel, stream: Stream): void {
     const decoder = new FrameDecoder(this.#shared.options.frameBytesMax)
-    handOnDirectly(stream)
+    enableFastPath(stream)
     stream.addEventListener('message', ({ data }: StreamMessageEvent) => {
       if (this.#over) return
       const frames = decoder.push(data.subarray())
@@ -322,7 +322,7 @@ class Libp2pConnection implements PeerConnection {
     try {
       const signal = AbortSignal.timeout(this.#shared.options.handshakeMs)
       const stream = await this.#below.newStream(STREAM_PROTOCOLS[lane], { signal })
-      handOnDirectly(stream)
+      enableFastPath(stream)
       this.#streams[lane] = stream
       // Close the connection if a channel loses a frame or cannot be opened.
       stream.addEventListener('close', () => this.abort(`the ${lane} stream closed`))

@@ -15,7 +15,7 @@ import type { DialFailure, Channel, Network, PeerConnection } from '../network.t
 import { PeerLink, Peering } from './peering.ts'
 import type { Offer } from './rpc.ts'
 import { zeroTrafficCounters, type LinkCounters } from '../counters.ts'
-import { Flooders } from '../rate-limit.ts'
+import { BanList } from '../rate-limit.ts'
 
 /** Consecutive failed handshakes that indicate a cluster key mismatch rather than a transient error. */
 const KEY_FAILURES = 2
@@ -61,7 +61,7 @@ export class Links {
   /** Peerings with a pending timer. Other peerings need no periodic check. */
   readonly #watched = new Set<Peering>()
   #neighbours = new Set<string>()
-  readonly #flooders = new Flooders()
+  readonly #flooders = new BanList()
   readonly #counters = zeroTrafficCounters()
   #dueMs = Infinity
   #stopped = false
@@ -166,9 +166,9 @@ export class Links {
   }
 
   /** Extends response deadlines after a local delay, because responses may be waiting unread. */
-  forgive(lateMs: number): void {
+  extendDeadlines(lateMs: number): void {
     this.#dialler.late(this.#now())
-    for (const link of this.#links.values()) link.forgive(lateMs)
+    for (const link of this.#links.values()) link.extendDeadline(lateMs)
   }
 
   sweep(nowMs: number): void {
@@ -239,15 +239,15 @@ export class Links {
     const verdict = rateLimit.judge(bytes, nowMs)
     if (verdict === 'limited') this.#counters.framesLimited++
     if (verdict !== 'flood') return verdict
-    this.shutOut(connection.peer, 'the peer is flooding this node')
+    this.ban(connection.peer, 'the peer is flooding this node')
     return 'ignored'
   }
 
   /** Disconnects and temporarily bans a peer that floods or sends forged data. */
-  shutOut(id: string, reason: string): void {
+  ban(id: string, reason: string): void {
     const peering = this.#peerings.get(id)
     if (peering === undefined) return
-    this.#flooders.shutOut(id, this.#now())
+    this.#flooders.ban(id, this.#now())
     this.#events.unknownPeer(hostOf(peering.current.connection.address), reason)
     this.#endAll(id, reason)
   }
@@ -387,7 +387,7 @@ export class Links {
 
   /** Returns the reason to reject the peer, or undefined if it is allowed. */
   #bar({ peer, address }: PeerConnection, nowMs: number): string | undefined {
-    if (this.#flooders.isShutOut(peer, nowMs)) return 'temporarily banned'
+    if (this.#flooders.isBanned(peer, nowMs)) return 'temporarily banned'
     if (this.#admits(peer)) return undefined
     this.#events.unknownPeer(hostOf(address), `${peer} is not on the allow-list`)
     return 'not on the allow-list'

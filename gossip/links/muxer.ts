@@ -4,7 +4,7 @@
  */
 import { yamux } from '@libp2p/yamux'
 import type { MessageStream, StreamMuxerFactory } from '@libp2p/interface'
-import { handOnDirectly } from './direct-streams.ts'
+import { enableFastPath } from './direct-streams.ts'
 
 export function muxers(): StreamMuxerFactory {
   const inner = yamux({ enableKeepAlive: false })()
@@ -12,7 +12,7 @@ export function muxers(): StreamMuxerFactory {
     protocol: inner.protocol,
     createStreamMuxer: (connection) => {
       readWithoutThrowing(connection)
-      handOnDirectly(connection)
+      enableFastPath(connection)
       holdWindowUpdates(connection)
       return inner.createStreamMuxer(connection)
     },

@@ -12,7 +12,7 @@ const SIMULTANEOUS_MS = 2_000
 const GIVE_UP_FACTOR = 2
 
 /** Connection timeouts. */
-interface Patience {
+interface LinkTimeouts {
   /** Response timeout. */
   silentMs: number
   /** Idle timeout. Infinity disables it. */
@@ -89,7 +89,7 @@ export class PeerLink {
     return wasSilent
   }
 
-  forgive(lateMs: number): void {
+  extendDeadline(lateMs: number): void {
     if (this.#owedSinceMs !== undefined) this.#owedSinceMs += lateMs
   }
 
@@ -104,13 +104,13 @@ export class PeerLink {
   }
 
   /** Time of the next check. */
-  dueMs(patience: Patience): number {
+  dueMs(patience: LinkTimeouts): number {
     const renewal = this.#renewal
     const renewalMs = renewal === undefined ? Infinity : renewal.isDue ? renewal.byMs : renewal.fromMs
     return Math.min(renewalMs, this.#silentAtMs(patience), this.#usedAtMs + patience.idleMs)
   }
 
-  inspect(patience: Patience, nowMs: number): LinkState {
+  inspect(patience: LinkTimeouts, nowMs: number): LinkState {
     const renewal = this.#renewal
     if (nowMs >= this.#silentAtMs(patience)) {
       if (this.isSilent) return 'no answer'
@@ -126,7 +126,7 @@ export class PeerLink {
   }
 
   /** Time at which the connection is marked unresponsive or, if already marked, is closed. */
-  #silentAtMs({ silentMs }: Patience): number {
+  #silentAtMs({ silentMs }: LinkTimeouts): number {
     if (this.#silentSinceMs !== undefined) return this.#silentSinceMs + GIVE_UP_FACTOR * silentMs
     if (this.#owedSinceMs === undefined) return Infinity
     return Math.max(this.#owedSinceMs + silentMs, this.#replaceableMs)
@@ -259,7 +259,7 @@ export class Peering {
     return this.#current.inspect(this.#patience(isNeighbour), nowMs)
   }
 
-  #patience(isNeighbour: boolean): Patience {
+  #patience(isNeighbour: boolean): LinkTimeouts {
     return {
       silentMs: this.#config.silentStreamMs * 2 ** Math.min(this.#silences, SILENCES_MAX),
       idleMs: isNeighbour ? Infinity : this.#config.linkIdleMs,

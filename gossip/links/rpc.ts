@@ -12,7 +12,7 @@
  */
 import { RPC_BYTES_MAX, RPC_TIMEOUT_MS_MAX, encodeRpc, isTopic, type RpcError, type RpcMessage } from './rpc-codec.ts'
 import { zeroRpcCounters, type RpcCounters } from '../counters.ts'
-import { ProcessorAccount, TokenBucket } from '../rate-limit.ts'
+import { CpuBudget, TokenBucket } from '../rate-limit.ts'
 import { type CpuAccount, NO_CPU_ACCOUNT } from '../topic.ts'
 
 /** Maximum outstanding requests from this node, per member and in total. */
@@ -31,8 +31,8 @@ const REFUSALS_BURST = 100
  * CPU budget for one member's requests across all topics: sustained share of a core, and burst in ms. The burst allows
  * for a failover from a node with a million connections, where syncing all flows takes a second.
  */
-export const PROCESSOR_SHARE = 0.05
-export const PROCESSOR_MS_MAX = 2_000
+export const CPU_SHARE = 0.05
+export const CPU_MS_MAX = 2_000
 /** Maximum members with rate limit state. The oldest entry is evicted. */
 const RATES_MAX = 2_048
 /**
@@ -100,7 +100,7 @@ interface Served {
 interface Rates {
   readonly questions: TokenBucket
   readonly refusals: TokenBucket
-  readonly processor: ProcessorAccount
+  readonly processor: CpuBudget
 }
 
 export class RpcEndpoint {
@@ -331,7 +331,7 @@ export class RpcEndpoint {
     const rates = {
       questions: new TokenBucket(REQUESTS_PER_SECOND_MAX, REQUESTS_BURST, nowMs),
       refusals: new TokenBucket(REFUSALS_PER_SECOND_MAX, REFUSALS_BURST, nowMs),
-      processor: new ProcessorAccount(PROCESSOR_SHARE, PROCESSOR_MS_MAX, nowMs),
+      processor: new CpuBudget(CPU_SHARE, CPU_MS_MAX, nowMs),
     }
     this.#rates.set(from, rates)
     return rates
@@ -420,7 +420,7 @@ export class RpcEndpoint {
       if (sent) this.#settle(seq, { ok: false, failure: 'too late', text: 'the request timed out' })
       else this.#settle(seq, { ok: false, failure: 'unreachable', text: 'the connection attempt timed out' })
     }
-    this.#outbox.appoint()
+    this.#outbox.recomputeDue()
     this.#dueMs = Infinity
     for (const { deadlineMs } of this.#asked.values()) this.#soon(deadlineMs)
     for (const { untilMs } of this.#served.values()) this.#soon(untilMs)
@@ -613,7 +613,7 @@ class RpcOutbox {
   }
 
   /**
-   * Time of the next retry or expiry. May be too early if the frame was sent meanwhile. `appoint` recomputes it
+   * Time of the next retry or expiry. May be too early if the frame was sent meanwhile. `recomputeDue` recomputes it
    * exactly.
    */
   get dueMs(): number {
@@ -621,7 +621,7 @@ class RpcOutbox {
   }
 
   /** Recomputes `dueMs`. Call it after processing all due work. */
-  appoint(): void {
+  recomputeDue(): void {
     this.#dueMs = Infinity
     for (const { frames, retryAtMs } of this.#queues.values()) {
       this.#soon(retryAtMs)

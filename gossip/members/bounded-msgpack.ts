@@ -5,7 +5,7 @@
  * specification for the format.
  */
 import { Packr, RESERVE_START_SPACE } from 'msgpackr'
-import { NameOrders, NO_NAMES } from './name-orders.ts'
+import { KeySequences, NO_KEYS } from './key-sequences.ts'
 
 /** Maximum nesting depth of arrays and maps. DPR's messages use 6. */
 const DEPTH_MAX = 8
@@ -48,13 +48,13 @@ export function unpackValue(bytes: Uint8Array): unknown {
 
 function isWellFormed(bytes: Uint8Array): boolean {
   const names = namesIn(bytes)
-  return names !== undefined && (names <= NAMES_UNCOUNTED_MAX || namesIn(bytes, new NameOrders()) !== undefined)
+  return names !== undefined && (names <= NAMES_UNCOUNTED_MAX || namesIn(bytes, new KeySequences()) !== undefined)
 }
 
 /**
  * Counts the map keys in a value. Returns undefined if the value is malformed or has too many distinct key sequences.
  */
-function namesIn(bytes: Uint8Array, orders?: NameOrders): number | undefined {
+function namesIn(bytes: Uint8Array, orders?: KeySequences): number | undefined {
   /** Per nesting level: the number of values remaining and, for a map, the hash of its keys so far. */
   const pending = [1]
   const order = [NO_MAP]
@@ -79,14 +79,14 @@ function namesIn(bytes: Uint8Array, orders?: NameOrders): number | undefined {
     if (offset > bytes.length || head.children > bytes.length - offset) return undefined
     if (isName) {
       names++
-      const longer = orders === undefined ? NO_NAMES : orders.after(order[top]!, bytes, from, offset)
+      const longer = orders === undefined ? NO_KEYS : orders.after(order[top]!, bytes, from, offset)
       if (longer === undefined) return undefined
       order[top] = longer
     }
     if (head.children > 0) {
       if (pending.length >= DEPTH_MAX) return undefined
       pending.push(head.children)
-      order.push(head.isMap ? NO_NAMES : NO_MAP)
+      order.push(head.isMap ? NO_KEYS : NO_MAP)
     }
   }
   return offset === bytes.length ? names : undefined

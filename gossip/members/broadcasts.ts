@@ -10,7 +10,7 @@
  * deliver the rest.
  */
 import type { MemberState } from './member-table.ts'
-import type { Owed } from './exchange.ts'
+import type { PendingUpdate } from './exchange.ts'
 
 interface BroadcastConfig {
   urgentDelayMs: number
@@ -19,7 +19,7 @@ interface BroadcastConfig {
 }
 
 interface Broadcast {
-  owed: Owed
+  owed: PendingUpdate
   fanout: number
   /**
    * The member that sent the update, which is skipped when forwarding. Undefined for local updates and if several
@@ -41,12 +41,12 @@ export class Broadcasts {
   }
 
   /** Queues an update that originates on this node. These updates are not rate-limited. */
-  originate(owed: Owed, fanout: number, nowMs: number): void {
+  originate(owed: PendingUpdate, fanout: number, nowMs: number): void {
     this.#note(owed, fanout, undefined, nowMs)
   }
 
   /** Queues a received update for forwarding. Returns false if it is rate-limited; digest exchanges then deliver it. */
-  forward(owed: Owed, fanout: number, heardFrom: string, nowMs: number): boolean {
+  forward(owed: PendingUpdate, fanout: number, heardFrom: string, nowMs: number): boolean {
     if (!this.#admit(owed.state, nowMs)) return false
     this.#note(owed, fanout, heardFrom, nowMs)
     return true
@@ -64,7 +64,7 @@ export class Broadcasts {
     return news
   }
 
-  #note(owed: Owed, fanout: number, heardFrom: string | undefined, nowMs: number): void {
+  #note(owed: PendingUpdate, fanout: number, heardFrom: string | undefined, nowMs: number): void {
     const known = this.#pending.get(owed.state)
     if (this.#pending.size === 0) this.#dueMs = nowMs + this.#config.urgentDelayMs
     this.#pending.set(owed.state, {

@@ -9,7 +9,7 @@
  */
 import { type CoreCounters, RECEIVED, zeroCounters } from '../counters.ts'
 import type { GossipConfig } from '../config.ts'
-import { fillDelta, owedInFull, type Owed, Exchange } from './exchange.ts'
+import { fillDelta, fullUpdate, type PendingUpdate, Exchange } from './exchange.ts'
 import { readRecord, type RecordReader, type SignedRecord } from './member-record.ts'
 import type { Signer, Verifier } from './identity.ts'
 import { EMPTY_DELTA, isEmptyDelta, shortId, type Delta, type Message } from './messages.ts'
@@ -137,7 +137,7 @@ export class GossipCore {
     })
     this.#nextProbeMs = nowMs + random() * config.probeIntervalMs
     this.#nextTickMs = this.#nextProbeMs
-    this.#stallDetector.appoint(this.#nextTickMs)
+    this.#stallDetector.expectTickAt(this.#nextTickMs)
   }
 
   // -- inputs ---------------------------------------------------------------------------------------------------
@@ -157,7 +157,7 @@ export class GossipCore {
    */
   tick(nowMs: number): CoreOutput[] {
     this.#begin(nowMs)
-    this.#roster.statuses.forgetTheLongGone(nowMs)
+    this.#roster.statuses.reapExpired(nowMs)
     this.#failureDetector.advance(nowMs)
     this.#roster.statuses.judgeSuspects(nowMs)
     if (nowMs >= this.#nextProbeMs) {
@@ -243,7 +243,7 @@ export class GossipCore {
 
   /**
    * Sends a leave message to all neighbors and repeats it every probe interval until each has acknowledged it or is
-   * gone. `farewellsPending` counts the missing acknowledgments. The neighbors spread the leave to the other members.
+   * gone. `leaveAcksPending` counts the missing acknowledgments. The neighbors spread the leave to the other members.
    */
   leave(nowMs: number): CoreOutput[] {
     this.#begin(nowMs)
@@ -282,7 +282,7 @@ export class GossipCore {
     return this.#own.state.signed
   }
 
-  get farewellsPending(): number {
+  get leaveAcksPending(): number {
     return this.#farewells.size
   }
 
@@ -305,7 +305,7 @@ export class GossipCore {
   absent(nowMs: number): Delta {
     const { table, statuses } = this.#roster
     const gone = table.all.filter((state) => !isPresent(state) && statuses.isNeeded(state, nowMs))
-    return fillDelta(gone.map(owedInFull), ABSENT_BYTES_MAX, nowMs).delta
+    return fillDelta(gone.map(fullUpdate), ABSENT_BYTES_MAX, nowMs).delta
   }
 
   /** The last records of members removed by `forget`, oldest first. */
@@ -363,7 +363,7 @@ export class GossipCore {
       suspicionMs,
       this.#broadcasts.dueMs,
     )
-    this.#stallDetector.appoint(this.#nextTickMs)
+    this.#stallDetector.expectTickAt(this.#nextTickMs)
     return this.#outputs
   }
 
@@ -390,7 +390,7 @@ export class GossipCore {
 
   // -- broadcasts -----------------------------------------------------------------------------------------------------
 
-  #noteNews(owed: Owed, heardFrom: string | undefined, nowMs: number): void {
+  #noteNews(owed: PendingUpdate, heardFrom: string | undefined, nowMs: number): void {
     const { urgentFanout, forwardFanout } = this.#config
     if (heardFrom === undefined) this.#broadcasts.originate(owed, urgentFanout, nowMs)
     else if (this.#broadcasts.forward(owed, forwardFanout, heardFrom, nowMs)) this.counters.newsForwarded++
@@ -425,7 +425,7 @@ export class GossipCore {
     return [...picked]
   }
 
-  #pushUrgent(to: string, owed: readonly Owed[], nowMs: number): void {
+  #pushUrgent(to: string, owed: readonly PendingUpdate[], nowMs: number): void {
     const { delta } = fillDelta(owed, this.#config.probeDeltaBytesMax, nowMs)
     if (!isEmptyDelta(delta)) this.#send(to, 'probe', { type: 'push', delta, wants: [] })
   }

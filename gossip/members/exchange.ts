@@ -67,7 +67,7 @@ export class Exchange {
   /** Sends a ping. The initial ping on a connection (`greeting`) includes this node's full record. */
   ping(to: string, seq: number, greeting: boolean, nowMs: number): void {
     const target = this.#roster.table.get(to)
-    const owed: Owed[] = greeting || this.#roster.hasLeft ? [owedInFull(this.#roster.own.state)] : []
+    const owed: PendingUpdate[] = greeting || this.#roster.hasLeft ? [fullUpdate(this.#roster.own.state)] : []
     // Piggyback the suspicion on the probe, so that the suspect can refute it in the ack.
     if (target?.status === 'suspect') owed.push({ state: target, record: false, statusUpdate: true })
     const { viewHash } = this.#roster.table
@@ -95,7 +95,7 @@ export class Exchange {
     this.#mergeReports(ping.reports, nowMs)
     const { owed, wants } = ping.digest === undefined ? noDifference() : this.#compare(ping.digest, nowMs)
     // The ping carried a suspicion of this node. Refute it in the ack.
-    if (own.record.incarnation > incarnation && !owed.some(({ state }) => state === own)) owed.push(owedInFull(own))
+    if (own.record.incarnation > incarnation && !owed.some(({ state }) => state === own)) owed.push(fullUpdate(own))
     const now = fillDelta(owed, this.#config.probeDeltaBytesMax, nowMs)
     const differs = ping.digest === undefined && ping.view !== this.#roster.table.viewHash
     if (differs) this.#counters.viewsDiffered++
@@ -164,7 +164,7 @@ export class Exchange {
    * Sends a push message with updates and requests, unless both are empty. Updates that do not fit wait for a later
    * exchange.
    */
-  push(to: string, owed: Owed[], wants: DigestEntry[], nowMs: number): void {
+  push(to: string, owed: PendingUpdate[], wants: DigestEntry[], nowMs: number): void {
     const { delta, bytes } = fillDelta(owed, this.#config.bulkDeltaBytesMax, nowMs)
     if (isEmptyDelta(delta) && wants.length === 0) return
     this.#send(to, bytes > this.#config.probeDeltaBytesMax ? 'bulk' : 'probe', { type: 'push', delta, wants })
@@ -178,14 +178,14 @@ function noDifference(): Difference {
 // -- digest comparison ------------------------------------------------------------------------------------------------
 
 /** What a peer lacks about one member: the record, the status update, or both. */
-export interface Owed {
+export interface PendingUpdate {
   state: MemberState
   record: boolean
   statusUpdate: boolean
 }
 
 interface Difference {
-  owed: Owed[]
+  owed: PendingUpdate[]
   wants: DigestEntry[]
 }
 
@@ -194,7 +194,7 @@ interface Difference {
  * complete digest are sent in full.
  */
 export function difference(table: MemberTable, { complete, entries }: Digest): Difference {
-  const owed: Owed[] = []
+  const owed: PendingUpdate[] = []
   const wants: DigestEntry[] = []
   const named = new Set<ShortId>()
   for (const entry of entries) {
@@ -211,12 +211,12 @@ export function difference(table: MemberTable, { complete, entries }: Digest): D
     if (isBehind(mine, entry)) wants.push(mine)
   }
   if (complete) {
-    for (const state of table.all) if (!named.has(state.key) && !state.quiet) owed.push(owedInFull(state))
+    for (const state of table.all) if (!named.has(state.key) && !state.quiet) owed.push(fullUpdate(state))
   }
   return { owed, wants }
 }
 
-export function owedInFull(state: MemberState): Owed {
+export function fullUpdate(state: MemberState): PendingUpdate {
   return { state, record: true, statusUpdate: state.status !== 'alive' }
 }
 
@@ -224,7 +224,7 @@ function unknown(key: ShortId): DigestEntry {
   return { key, incarnation: 0, recordVersion: 0, status: 'alive', evidence: 0 }
 }
 
-function owes(state: MemberState, mine: DigestEntry, theirs: DigestEntry): Owed | undefined {
+function owes(state: MemberState, mine: DigestEntry, theirs: DigestEntry): PendingUpdate | undefined {
   const record = isNewer(mine.incarnation, mine.recordVersion, theirs.incarnation, theirs.recordVersion)
   const statusUpdate =
     mine.incarnation > theirs.incarnation
@@ -280,12 +280,12 @@ function digestOf(
  * are never split between messages.
  */
 export function fillDelta(
-  owed: readonly Owed[],
+  owed: readonly PendingUpdate[],
   bytesMax: number,
   nowMs: number,
-): { delta: Delta; bytes: number; rest: Owed[] } {
+): { delta: Delta; bytes: number; rest: PendingUpdate[] } {
   const delta: Delta = { records: [], statusUpdates: [] }
-  const rest: Owed[] = []
+  const rest: PendingUpdate[] = []
   let bytes = 0
   for (const urgent of [true, false]) {
     for (const debt of owed) {
@@ -310,7 +310,7 @@ const NUMBERS_BYTES = 40
 const STATUS_UPDATE_BYTES = 2 * NUMBERS_BYTES + 54
 const ACCUSATION_BYTES = 54 + SIGNATURE_BYTES + NUMBERS_BYTES
 
-function estimateBytes({ state, record, statusUpdate }: Owed): number {
+function estimateBytes({ state, record, statusUpdate }: PendingUpdate): number {
   return (
     (record ? state.signed.bytes.length + SIGNATURE_BYTES + 10 : 0) +
     (statusUpdate ? STATUS_UPDATE_BYTES + state.accusations.length * ACCUSATION_BYTES : 0)

@@ -353,7 +353,7 @@ export class ReportTable {
   }
 
   /** Resets a member's report version when its incarnation changes. */
-  beginLife(row: number, incarnation: number): void {
+  beginIncarnation(row: number, incarnation: number): void {
     const at = row * ROW_BYTES + LIFE
     if (this.#bytes[at] === incarnation % 256) return
     this.#bytes[at] = incarnation % 256

@@ -85,7 +85,7 @@ export class StallDetector {
   }
 
   /** Records the time of the next scheduled tick. */
-  appoint(atMs: number): void {
+  expectTickAt(atMs: number): void {
     this.#appointedMs = atMs
   }
 
@@ -112,12 +112,12 @@ export class StallDetector {
   }
 
   /** Records evidence that another node signs with this node's identity key. */
-  rivalled(nowMs: number): void {
+  duplicateIdSeen(nowMs: number): void {
     this.#rivalledUntilMs = nowMs + RIVALLED_MS
   }
 
   /** Whether this node's failed probes are reliable enough to accuse other members. */
-  isWitness(nowMs: number): boolean {
+  mayAccuse(nowMs: number): boolean {
     return !this.isStale(nowMs) && nowMs >= this.#rivalledUntilMs
   }
 }

@@ -35,7 +35,7 @@ import type {
   Claim,
   Encryption,
   MemberRecord,
-  NameTask,
+  DnsUpdateTask,
   OwnAddress,
   ServiceRecord,
   UnservedRecord,
@@ -255,7 +255,7 @@ function isEncryption(value: unknown): value is Encryption {
   )
 }
 
-function isNameTask(value: unknown): value is NameTask {
+function isNameTask(value: unknown): value is DnsUpdateTask {
   return isRecord(value) && isText(value['task'], NAME_TASK_CHARACTERS_MAX) && typeof value['works'] === 'boolean'
 }
 

@@ -33,7 +33,7 @@ import type { Overlay } from './overlay.ts'
 import type { OwnMember } from './own-member.ts'
 import { isPresent, type MemberState, type MemberTable } from './member-table.ts'
 import type { DeadReason, ForgetReason, MemberStatus } from '../types.ts'
-import type { Owed } from './exchange.ts'
+import type { PendingUpdate } from './exchange.ts'
 import type { StallDetector } from './local-health.ts'
 import type { CoreCounters } from '../counters.ts'
 
@@ -51,7 +51,7 @@ export interface StatusActions {
    * Broadcasts an update about a member. `heardFrom` is the sender of the update, or undefined if it originates on this
    * node.
    */
-  news(owed: Owed, heardFrom: string | undefined, nowMs: number): void
+  news(owed: PendingUpdate, heardFrom: string | undefined, nowMs: number): void
   /** Notifies a member immediately that this node has accused it. */
   warn(state: MemberState, nowMs: number): void
 }
@@ -100,7 +100,7 @@ export class MemberStatuses {
   accuse(state: MemberState, kind: AccusationKind, nowMs: number): void {
     const { signer, stallDetector } = this.#parts
     const own = this.#parts.own.state
-    if (state === own || own.status === 'left' || !stallDetector.isWitness(nowMs) || !isPresent(state)) return
+    if (state === own || own.status === 'left' || !stallDetector.mayAccuse(nowMs) || !isPresent(state)) return
     if (state.accusations.some((a) => a.accuser === own.id && (a.kind === 'refused' || kind === 'silent'))) return
     const accused = { id: state.id, incarnation: state.record.incarnation }
     const accusation = accuse(accused, own.record.incarnation, kind, nowMs, signer)
@@ -223,7 +223,7 @@ export class MemberStatuses {
    * Removes members that have long been dead or departed, unless they are still needed. Stops gossiping a member
    * shortly before its removal.
    */
-  forgetTheLongGone(nowMs: number): void {
+  reapExpired(nowMs: number): void {
     if (nowMs < this.#goneDueMs) return
     this.#goneDueMs = Infinity
     for (const state of this.#gone) {

@@ -8,7 +8,7 @@ import type { Accusation } from './accusations.ts'
 import { isSignedBy, type ParsedRecord, type SignedRecord } from './member-record.ts'
 import type { Verifier } from './identity.ts'
 import { shortId, type DigestEntry, type ShortId } from './messages.ts'
-import { placesOf } from './overlay.ts'
+import { ringPositionsOf } from './overlay.ts'
 import type { DeadReason, Member, MemberRecord, MemberStatus } from '../types.ts'
 import { ReportTable } from './load-reports.ts'
 import { LOAD_UNIT, requestsOf, sourceName } from './load-report-codec.ts'
@@ -119,7 +119,7 @@ export class MemberTable {
     state.record = record
     state.recordVersion = version
     state.signed = signed
-    if (reborn) this.reports.beginLife(state.slot, record.incarnation)
+    if (reborn) this.reports.beginIncarnation(state.slot, record.incarnation)
     return { change: reborn ? 'incarnation' : 'version', state }
   }
 
@@ -143,7 +143,7 @@ export class MemberTable {
   changed(state: MemberState): void {
     this.#rehash(state)
     this.reports.setGossiped(state.slot, isPresent(state))
-    if (state === this.#self) this.reports.beginLife(state.slot, state.record.incarnation)
+    if (state === this.#self) this.reports.beginIncarnation(state.slot, state.record.incarnation)
     this.#setPresent(state, state !== this.#self && isPresent(state))
     const recentAt = this.#recent.indexOf(state)
     if (recentAt >= 0) this.#recent.splice(recentAt, 1)
@@ -187,7 +187,7 @@ export function newState(parsed: ParsedRecord, signed: SignedRecord, nowMs: numb
   return {
     id,
     key: shortId(id),
-    places: placesOf(id),
+    places: ringPositionsOf(id),
     record: parsed.record,
     recordVersion: parsed.version,
     signed,

@@ -10,9 +10,9 @@
  */
 
 /** The member fields that the overlay needs. */
-export interface PlacedMember {
+export interface RingMember {
   readonly id: string
-  /** Result of `placesOf(id)`. */
+  /** Result of `ringPositionsOf(id)`. */
   readonly places: Uint32Array
 }
 
@@ -24,7 +24,7 @@ const PLACES_KEPT_MAX = 4_096
 const placesKept = new Map<string, Uint32Array>()
 
 /** Returns a member's position on each ring. It depends only on the id, so all nodes compute the same positions. */
-export function placesOf(id: string): Uint32Array {
+export function ringPositionsOf(id: string): Uint32Array {
   const kept = placesKept.get(id)
   if (kept !== undefined) return kept
   const places = new Uint32Array(RINGS_MAX)
@@ -44,23 +44,23 @@ export function placesOf(id: string): Uint32Array {
 }
 
 /** Whether `a` comes before `b` on the ring, starting at `from`. Ties are broken by id. */
-function precedes(ring: number, from: PlacedMember, a: PlacedMember, b: PlacedMember): boolean {
+function precedes(ring: number, from: RingMember, a: RingMember, b: RingMember): boolean {
   const toA = distance(ring, from, a)
   const toB = distance(ring, from, b)
   return toA === toB ? a.id < b.id : toA < toB
 }
 
-function distance(ring: number, from: PlacedMember, to: PlacedMember): number {
+function distance(ring: number, from: RingMember, to: RingMember): number {
   const steps = (to.places[ring]! - from.places[ring]!) >>> 0
   return steps === 0 && to.id < from.id ? 2 ** 32 : steps
 }
 
 /** Computes the ring neighbors of any member for the given member list. One pass over the list covers all rings. */
-export function ringNeighbours(of: PlacedMember, members: readonly PlacedMember[], rings: number): Set<string> {
+export function ringNeighbours(of: RingMember, members: readonly RingMember[], rings: number): Set<string> {
   const firstSteps = new Float64Array(rings).fill(Infinity)
   const lastSteps = new Float64Array(rings).fill(-1)
-  const first = Array.from<PlacedMember | undefined>({ length: rings })
-  const last = Array.from<PlacedMember | undefined>({ length: rings })
+  const first = Array.from<RingMember | undefined>({ length: rings })
+  const last = Array.from<RingMember | undefined>({ length: rings })
   for (const member of members) {
     if (member.id === of.id) continue
     for (let ring = 0; ring < rings; ring++) {
@@ -85,13 +85,8 @@ export function ringNeighbours(of: PlacedMember, members: readonly PlacedMember[
 }
 
 /** Returns the successor of `of` on the ring if `first` is true, and its predecessor otherwise. */
-function extreme(
-  ring: number,
-  of: PlacedMember,
-  members: readonly PlacedMember[],
-  first: boolean,
-): PlacedMember | undefined {
-  let best: PlacedMember | undefined
+function extreme(ring: number, of: RingMember, members: readonly RingMember[], first: boolean): RingMember | undefined {
+  let best: RingMember | undefined
   for (const member of members) {
     if (member.id === of.id) continue
     if (best === undefined || precedes(ring, of, member, best) === first) best = member
@@ -100,22 +95,18 @@ function extreme(
 }
 
 export class Overlay {
-  readonly #self: PlacedMember
+  readonly #self: RingMember
   readonly #rings: number
   readonly #meshMembersMax: number
   /** All other live members. The caller owns and updates this array. */
-  readonly #others: readonly PlacedMember[]
-  readonly #successors: (PlacedMember | undefined)[]
-  readonly #predecessors: (PlacedMember | undefined)[]
+  readonly #others: readonly RingMember[]
+  readonly #successors: (RingMember | undefined)[]
+  readonly #predecessors: (RingMember | undefined)[]
   #neighbours: readonly string[] | undefined
   #neighbourSet: ReadonlySet<string> = new Set()
 
-  constructor(
-    selfId: string,
-    others: readonly PlacedMember[],
-    config: { overlayRings: number; meshMembersMax: number },
-  ) {
-    this.#self = { id: selfId, places: placesOf(selfId) }
+  constructor(selfId: string, others: readonly RingMember[], config: { overlayRings: number; meshMembersMax: number }) {
+    this.#self = { id: selfId, places: ringPositionsOf(selfId) }
     this.#others = others
     this.#rings = config.overlayRings
     this.#meshMembersMax = config.meshMembersMax
@@ -124,7 +115,7 @@ export class Overlay {
   }
 
   /** Updates the neighbors after a join. Call it after adding the member to `others`. */
-  joined(member: PlacedMember): void {
+  joined(member: RingMember): void {
     let moved = this.#isMesh(this.#others.length) || this.#isMesh(this.#others.length - 1)
     for (let ring = 0; ring < this.#rings; ring++) {
       const successor = this.#successors[ring]
@@ -142,7 +133,7 @@ export class Overlay {
   }
 
   /** Updates the neighbors after a death or leave. Call it after removing the member from `others`. */
-  gone(member: PlacedMember): void {
+  gone(member: RingMember): void {
     let moved = this.#isMesh(this.#others.length)
     for (let ring = 0; ring < this.#rings; ring++) {
       if (this.#successors[ring] === member) {
@@ -178,7 +169,7 @@ export class Overlay {
    * Another member's neighbors according to this node's view. Takes O(K·N) in the ring overlay, so do not call it for
    * every message.
    */
-  neighboursOf(member: PlacedMember): Set<string> {
+  neighboursOf(member: RingMember): Set<string> {
     if (!this.#isMesh(this.#others.length)) return ringNeighbours(member, [this.#self, ...this.#others], this.#rings)
     const ids = new Set(this.#others.map((other) => other.id))
     ids.delete(member.id)

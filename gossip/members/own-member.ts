@@ -57,7 +57,7 @@ export class OwnMember {
    * Whether a received record for this node's id differs from the current record without being older. If its signature
    * is valid, it comes from an earlier run or from a node with a duplicate id.
    */
-  isRivalled(parsed: ParsedRecord, signed: SignedRecord): boolean {
+  isConflicting(parsed: ParsedRecord, signed: SignedRecord): boolean {
     const { incarnation } = this.state.record
     const theirs = parsed.record.incarnation
     if (theirs < incarnation || (theirs === incarnation && parsed.version < this.state.recordVersion)) return false
@@ -180,16 +180,16 @@ export class Refutation {
    * This node then continues at a limited rate and reports the duplicate.
    * @returns false if the record is forged
    */
-  meetOurselves(parsed: ParsedRecord, signed: SignedRecord, nowMs: number): boolean {
+  onOwnRecord(parsed: ParsedRecord, signed: SignedRecord, nowMs: number): boolean {
     const { config, own, verify, stallDetector, changed, duplicateId } = this.#parts
-    if (own.state.status === 'left' || !own.isRivalled(parsed, signed)) return true
+    if (own.state.status === 'left' || !own.isConflicting(parsed, signed)) return true
     if (!isSignedBy(own.state.id, signed, verify)) return false
     if (this.#jumps.take(nowMs)) {
       own.raiseIncarnation(parsed.record.incarnation)
       changed(nowMs)
       return true
     }
-    stallDetector.rivalled(nowMs)
+    stallDetector.duplicateIdSeen(nowMs)
     if (nowMs - this.#duplicateIdToldMs >= config.unknownPeerEveryMs) {
       this.#duplicateIdToldMs = nowMs
       const { gossipAddress, gossipPort } = parsed.record

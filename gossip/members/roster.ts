@@ -244,9 +244,9 @@ export class Roster {
     const { parsed } = reading
     const { id } = parsed.record
     if (id === this.own.state.id) {
-      if (!this.own.isRivalled(parsed, reading.signed)) return true
+      if (!this.own.isConflicting(parsed, reading.signed)) return true
       if (!this.#mayCheck(from, nowMs)) return false
-      return this.refutation.meetOurselves(parsed, reading.signed, nowMs) || this.#isForged(from)
+      return this.refutation.onOwnRecord(parsed, reading.signed, nowMs) || this.#isForged(from)
     }
     if (!this.#parts.admits(id) || !this.table.isNewerRecord(parsed)) return true
     const before = this.table.get(id)?.record

@@ -169,7 +169,7 @@ export class Daemons {
     peer.leave()
     const deadlineMs = clock.now() + LEAVE_MS
     const poll = (): void => {
-      if (peer.farewellsPending > 0 && clock.now() < deadlineMs) {
+      if (peer.leaveAcksPending > 0 && clock.now() < deadlineMs) {
         host.loop.schedule(clock.now() + LEAVE_POLL_MS, poll)
         return
       }

@@ -21,7 +21,7 @@ import type { SocketSource } from '../../datapath/linux/socket-reader.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { SocketScope } from '../../datapath/rules/local-sockets.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
-import type { Membership, NameTask } from '../../gossip/types.ts'
+import type { Membership, DnsUpdateTask } from '../../gossip/types.ts'
 import { Meetings } from '../addresses/meetings.ts'
 import type { RestartLeases } from '../addresses/restart-leases.ts'
 import type { ClaimState } from '../addresses/failover-runner.ts'
@@ -380,7 +380,7 @@ export class ControlPlane {
   }
 
   /** Advertises the DNS names that this node can update. Only one of the capable nodes updates each name. */
-  setNames(names: readonly NameTask[]): void {
+  setNames(names: readonly DnsUpdateTask[]): void {
     this.#record.setNames(names)
   }
 

@@ -12,7 +12,7 @@
 import { aliasAddressOf } from '../../datapath/packet/alias-address.ts'
 import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { SocketScope } from '../../datapath/rules/local-sockets.ts'
-import type { Attachment, Claim, Member, Membership, NameTask, OwnAddress, OwnRecord } from '../../gossip/types.ts'
+import type { Attachment, Claim, Member, Membership, DnsUpdateTask, OwnAddress, OwnRecord } from '../../gossip/types.ts'
 import type { Config } from '../config/keys.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
 import { flowsFullAt } from '../health/own-load.ts'
@@ -40,7 +40,7 @@ export interface OwnState {
   /** Public key of this node's WireGuard device, if it has one. */
   wireguardKey?: string | undefined
   /** DNS names that this node can update. */
-  names?: readonly NameTask[]
+  names?: readonly DnsUpdateTask[]
   /** Health check results by `serviceName`. A service without an entry counts as healthy. */
   health?: ReadonlyMap<string, Health>
   /** Health of the services over IPv6, if checked. */
@@ -265,7 +265,7 @@ export class RecordPublisher {
     if (wireguardKey !== this.#own.wireguardKey) this.#say({ wireguardKey })
   }
 
-  setNames(names: readonly NameTask[]): void {
+  setNames(names: readonly DnsUpdateTask[]): void {
     if (JSON.stringify(names) !== JSON.stringify(this.#own.names ?? [])) this.#say({ names })
   }
 

@@ -15,7 +15,7 @@ import { OUTER_HEADER_BYTES } from '../../datapath/packet/ipip.ts'
 import { IPV6_MTU_MIN } from '../../datapath/packet/segment.ts'
 import type { DatapathPaths, MemberPaths, PathFigures } from '../../datapath/paths/path-states.ts'
 import type { SnapshotProbe } from '../../datapath/snapshot.ts'
-import type { Place } from '../../gossip/endpoint.ts'
+import type { AdvertisedAddresses } from '../../gossip/endpoint.ts'
 import type { Attachment, MemberRecord } from '../../gossip/types.ts'
 import type { Addressing, Config } from '../config/keys.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
@@ -90,7 +90,7 @@ export function tunnelPortOf(
 export function allowedPathsTo(
   common: AllowedPaths['link'],
   terms: PathConfig,
-  record: Pick<MemberRecord, 'restores' | 'encryption' | 'own' | 'tunnelPort'> & Partial<Place>,
+  record: Pick<MemberRecord, 'restores' | 'encryption' | 'own' | 'tunnelPort'> & Partial<AdvertisedAddresses>,
 ): AllowedPaths {
   const { addressing, encryption: own } = terms
   const encryption = encryptionBetween(own, record)
@@ -124,7 +124,11 @@ export function sharesOwnAddress(
  */
 export function isApart(
   { nodeAddress = '', nodeAddressIpv6, encryption }: Omit<PathConfig, 'addressing'>,
-  { gossipAddress = '', gossipIpv6, encryption: theirs }: Partial<Place> & Pick<MemberRecord, 'encryption'>,
+  {
+    gossipAddress = '',
+    gossipIpv6,
+    encryption: theirs,
+  }: Partial<AdvertisedAddresses> & Pick<MemberRecord, 'encryption'>,
 ): boolean {
   if (!isPlaceholder(nodeAddress) && !isPlaceholder(gossipAddress)) return false
   return nodeAddressIpv6 === undefined || gossipIpv6 === undefined || encryption === 'none' || theirs === undefined

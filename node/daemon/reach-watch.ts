@@ -4,7 +4,7 @@
  * second node joins. Periodic queries detect a changed address.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { Membership, Sighting } from '../../gossip/types.ts'
+import type { Membership, ObservedAddress } from '../../gossip/types.ts'
 import type { EventLog } from '../event-log.ts'
 import { Saver } from '../files/saver.ts'
 import type { Logger } from '../log.ts'
@@ -55,7 +55,7 @@ export class ReachWatch {
     const untilMs = now() + FIRST_MS
     // Collect responses across attempts: more peers are discovered over time, and a peer responds at most once per half
     // second.
-    const told = new Map<string, Sighting>()
+    const told = new Map<string, ObservedAddress>()
     while (this.#isOpen && now() < untilMs && !asked.aborted) {
       const ids = membersToAsk(membership)
       const left = ids.filter((id) => told.get(id)?.answers !== true)

@@ -13,7 +13,7 @@ import { join } from 'node:path'
 import { z } from 'zod'
 import { readStored } from '../../datapath/linux/stored-file.ts'
 import type { Topic } from '../../gossip/topic.ts'
-import type { Membership, Sighting } from '../../gossip/types.ts'
+import type { Membership, ObservedAddress } from '../../gossip/types.ts'
 import { parseJson } from '../bounded-json.ts'
 import { isUnicast, parseAddress } from '../config/ipv4.ts'
 import type { Config } from '../config/keys.ts'
@@ -49,7 +49,7 @@ const address = z.string().refine((text) => {
 const sighting = z.object({ address, answers: z.boolean() })
 
 /** Parses a response. Returns undefined if it is invalid. */
-export function readSighting(answer: Uint8Array): Sighting | undefined {
+export function readSighting(answer: Uint8Array): ObservedAddress | undefined {
   return sighting.safeParse(parseJson(answer, ANSWER_BOUNDS)).data
 }
 
@@ -64,7 +64,7 @@ const WITNESSES_MIN = 2
  * one was asked.
  * @param asked number of peers that were asked
  */
-export function agreedAddress(sightings: readonly Sighting[], asked: number): string | undefined {
+export function agreedAddress(sightings: readonly ObservedAddress[], asked: number): string | undefined {
   const [first] = sightings
   const witnesses = sightings.filter(({ answers }) => answers).length
   const isAgreed = sightings.every((one) => one.address === first?.address)
@@ -89,8 +89,8 @@ export function membersToAsk(membership: Pick<Membership, 'id' | 'members'>): st
 export async function askSightings(
   ids: readonly string[],
   membership: Pick<Membership, 'ask'>,
-): Promise<Map<string, Sighting>> {
-  const sightings = new Map<string, Sighting>()
+): Promise<Map<string, ObservedAddress>> {
+  const sightings = new Map<string, ObservedAddress>()
   const asking = ids.map(async (id) => {
     const answer = await membership.ask(id, TOPIC_REACH, new Uint8Array(0), ANSWER_MS).catch(() => undefined)
     const seen = answer && readSighting(answer)
@@ -101,14 +101,17 @@ export async function askSightings(
 }
 
 /** Registers the handler for TOPIC_REACH. Returns a function that removes it. */
-export function answerSightings(membership: Pick<Membership, 'onAsk' | 'sight'>, now: () => number): () => void {
+export function answerSightings(
+  membership: Pick<Membership, 'onAsk' | 'observeAddress'>,
+  now: () => number,
+): () => void {
   const askers = new Map<string, number>()
   return membership.onAsk(TOPIC_REACH, async (from) => {
     const nowMs = now()
     for (const [id, atMs] of askers) if (nowMs - atMs >= EACH_MS) askers.delete(id)
     if (askers.has(from) || askers.size >= ASKERS_MAX) throw new Error('too many requests')
     askers.set(from, nowMs)
-    const seen = await membership.sight(from)
+    const seen = await membership.observeAddress(from)
     if (seen === undefined) throw new Error('the caller has no IPv4 connection to this node')
     return Buffer.from(JSON.stringify(seen))
   })

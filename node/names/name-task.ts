@@ -11,7 +11,7 @@
  * After two failures a node advertises that it is failing, and the next node takes over. The failing node keeps
  * retrying so that it can become eligible again.
  */
-import type { NameTask } from '../../gossip/types.ts'
+import type { DnsUpdateTask } from '../../gossip/types.ts'
 
 const FIRST_PAUSE_MS = 1_000
 const PAUSE_MAX_MS = 60_000
@@ -63,7 +63,7 @@ export class RunningTask {
   }
 
   /** State of the task for the member record. */
-  get state(): NameTask {
+  get state(): DnsUpdateTask {
     return { task: this.#options.task, works: this.#failures < FAILURES_TO_YIELD }
   }
 

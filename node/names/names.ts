@@ -9,7 +9,7 @@
  */
 import { createHash } from 'node:crypto'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
-import type { NameTask } from '../../gossip/types.ts'
+import type { DnsUpdateTask } from '../../gossip/types.ts'
 import { parseNameServer } from '../config/values.ts'
 import type { Config } from '../config/keys.ts'
 import type { ClusterState } from '../control/cluster-state.ts'
@@ -44,7 +44,7 @@ type ZoneSettings = NonNullable<Config['names']>
 
 export interface NamesOptions {
   config: Settings
-  control: { setNames: (names: readonly NameTask[]) => void }
+  control: { setNames: (names: readonly DnsUpdateTask[]) => void }
   warnings: Pick<Warnings, 'raise' | 'clear'>
   book: Pick<EventLog, 'record'>
   /** Monotonic clock, ms. */

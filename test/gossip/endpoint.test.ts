@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { endpointOf, endpointText, hostOf, readEndpoint, type Place } from '../../gossip/endpoint.ts'
+import { endpointOf, endpointText, hostOf, readEndpoint, type AdvertisedAddresses } from '../../gossip/endpoint.ts'
 
 describe('endpoint parsing', () => {
   it.each([
@@ -28,7 +28,7 @@ describe('endpoint parsing', () => {
 })
 
 describe('choice of dial address', () => {
-  const place = (gossipAddress: string, gossipIpv6?: string): Place => ({
+  const place = (gossipAddress: string, gossipIpv6?: string): AdvertisedAddresses => ({
     gossipAddress,
     gossipPort: 7_600,
     ...(gossipIpv6 !== undefined && { gossipIpv6 }),
@@ -37,7 +37,7 @@ describe('choice of dial address', () => {
   const alone = place('0.1.2.3', '2001:db8::3')
   const ipv4 = place('10.1.0.4')
 
-  it.each<[string, there: Place, here: Place, address: string | undefined]>([
+  it.each<[string, there: AdvertisedAddresses, here: AdvertisedAddresses, address: string | undefined]>([
     ['IPv4 if both nodes have it', both, place('10.1.0.9', '2001:db8::9'), '10.1.0.1'],
     ['IPv6 if this host is IPv6-only', both, alone, '2001:db8::1'],
     ['IPv6 if the peer is IPv6-only', alone, both, '2001:db8::3'],

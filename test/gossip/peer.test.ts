@@ -177,7 +177,7 @@ describe('five members', () => {
     clock.pass(2_000)
     const leaver = all[4]!
     leaver.peer.leave()
-    clock.until('confirmed', () => leaver.peer.farewellsPending === 0)
+    clock.until('confirmed', () => leaver.peer.leaveAcksPending === 0)
     await kill(leaver)
     clock.pass(1_000)
     const dials = all.slice(0, 4).map(({ peer }) => peer.counters().dials)

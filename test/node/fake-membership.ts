@@ -8,7 +8,7 @@ import type {
   MembershipEvent,
   OwnRecord,
   Setting,
-  Sighting,
+  ObservedAddress,
 } from '../../gossip/types.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import { FakeAsks, reading } from './fake-asks.ts'
@@ -26,7 +26,7 @@ export class FakeMembership implements Membership {
   /** Questions between members: what was asked, and how to answer. */
   readonly asks: FakeAsks
   /** Addresses at which members are seen, by id. */
-  readonly sights = new Map<string, Sighting>()
+  readonly sights = new Map<string, ObservedAddress>()
   /** Members that were forgotten, and could be recalled. */
   dismissed: Member[] = []
   /** Settings of the cluster. */
@@ -152,7 +152,7 @@ export class FakeMembership implements Membership {
   addresses(): { id: string; address: string }[] {
     return []
   }
-  async sight(id: string): Promise<Sighting | undefined> {
+  async observeAddress(id: string): Promise<ObservedAddress | undefined> {
     return this.sights.get(id)
   }
   counters(): ReturnType<Membership['counters']> {

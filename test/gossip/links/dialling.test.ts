@@ -102,8 +102,8 @@ describe('dial scheduling', () => {
   test('halves the window when the event loop lags, not counting dials that wait for the network', () => {
     const ids = Array.from({ length: 60 }, (_, i) => `n${i}`)
     for (const [i, id] of ids.entries()) links.contacts.noteMember(id, `10.8.0.${i}:7600`, true)
-    links.forgive(200)
-    links.forgive(200)
+    links.extendDeadlines(200)
+    links.extendDeadlines(200)
     links.setNeighbours(ids)
     pass(0)
     expect(dials).toHaveLength(4)

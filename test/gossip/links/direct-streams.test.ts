@@ -3,7 +3,7 @@ import type { Logger } from '@libp2p/interface'
 import { AbstractMessageStream, type SendResult } from '@libp2p/utils'
 import * as fc from 'fast-check'
 import { expect, it } from 'vitest'
-import { handOnDirectly } from '../../../gossip/links/direct-streams.ts'
+import { enableFastPath } from '../../../gossip/links/direct-streams.ts'
 
 type Piece = Uint8Array | { subarray(): Uint8Array; byteLength: number }
 
@@ -89,7 +89,7 @@ it('matches the library step by step', async () => {
     fc.constantFrom(undefined, 5),
     async (steps, max) => {
       const direct = new TestStream(max)
-      expect(handOnDirectly(direct)).toBe(true)
+      expect(enableFastPath(direct)).toBe(true)
       expect(await seenOf(direct, steps)).toEqual(await seenOf(new TestStream(max), steps))
     },
   )
@@ -98,7 +98,7 @@ it('matches the library step by step', async () => {
 
 it('dispatches no event if there is a single listener', () => {
   const stream = new TestStream()
-  handOnDirectly(stream)
+  enableFastPath(stream)
   let heard = 0
   stream.addEventListener('message', ({ data }) => void (heard += data.byteLength))
   stream.onData(Uint8Array.of(1, 2, 3))
@@ -109,6 +109,6 @@ it('dispatches no event if there is a single listener', () => {
 it('leaves an unrecognized stream unchanged', () => {
   const other = { send: () => true }
   const { send } = other
-  expect(handOnDirectly(other)).toBe(false)
+  expect(enableFastPath(other)).toBe(false)
   expect(other.send).toBe(send)
 })

@@ -71,14 +71,14 @@ describe('a cluster', () => {
 
   test("observes a member's address and verifies it by dialing back", async () => {
     const [first, open] = (await cleanups.startCluster(2)) as [Node, Node]
-    const sight = (node: Node) => first.membership.sight(node.membership.id)
+    const sight = (node: Node) => first.membership.observeAddress(node.membership.id)
     expect(await sight(open)).toEqual({ address: HOST, answers: true })
     for (const [i, advertised] of [await freePort(), open.port].entries()) {
       const hidden = await cleanups.startNode(2 + i, { seeds: [first.port], advertised })
       await until('it joins', () => statusOf(first, hidden.membership.id) === 'alive')
       expect(await sight(hidden)).toEqual({ address: HOST, answers: false })
     }
-    expect(await first.membership.sight('nobody')).toBeUndefined()
+    expect(await first.membership.observeAddress('nobody')).toBeUndefined()
   })
 
   test('converges on one stable connection per pair', async () => {

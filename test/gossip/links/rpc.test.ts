@@ -2,8 +2,8 @@
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { RPC_BYTES_MAX, decodeRpc, encodeRpc, type RpcMessage } from '../../../gossip/links/rpc-codec.ts'
 import {
-  PROCESSOR_MS_MAX,
-  PROCESSOR_SHARE,
+  CPU_MS_MAX,
+  CPU_SHARE,
   RESPONSES_PER_PEER_MAX,
   PENDING_PER_PEER_MAX,
   RpcEndpoint,
@@ -383,8 +383,8 @@ test("one member's requests share 5 % of a core, including asynchronous work", (
   let answered = 0
   for (; nowMs < MINUTE; nowMs += 10) if (isAnswered('greedy', nowMs % 20 === 0 ? 'dear' : 'late')) answered++
   expect(spentMs).toBe(answered * 5)
-  expect(spentMs).toBeGreaterThan(PROCESSOR_SHARE * MINUTE)
-  expect(spentMs).toBeLessThanOrEqual(PROCESSOR_SHARE * MINUTE + PROCESSOR_MS_MAX + 5)
+  expect(spentMs).toBeGreaterThan(CPU_SHARE * MINUTE)
+  expect(spentMs).toBeLessThanOrEqual(CPU_SHARE * MINUTE + CPU_MS_MAX + 5)
   // The share of a member counts whatever it asks about; others have their own.
   while (isAnswered('greedy', 'dear'));
   expect([isAnswered('greedy', 'quick'), isAnswered('modest', 'dear')]).toEqual([false, true])

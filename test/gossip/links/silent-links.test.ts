@@ -66,7 +66,7 @@ describe('an unresponsive connection', () => {
     pass(10_000)
     links.send(HIGHER, 'probe', FRAME, true)
     clock.pass(5_000)
-    links.forgive(5_000)
+    links.extendDeadlines(5_000)
     links.sweep(clock.now())
     expect([old.ended, dials.length]).toEqual([undefined, 1])
   })

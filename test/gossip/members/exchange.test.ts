@@ -11,7 +11,7 @@ import {
 import { OwnMember } from '../../../gossip/members/own-member.ts'
 import { MemberTable, type MemberState } from '../../../gossip/members/member-table.ts'
 import { recordOf, signerOf } from './fixtures.ts'
-import { difference, fillDelta, owedInFull } from '../../../gossip/members/exchange.ts'
+import { difference, fillDelta, fullUpdate } from '../../../gossip/members/exchange.ts'
 
 const MEMBERS = 600
 const nothing = (key: number): DigestEntry => ({
@@ -61,7 +61,7 @@ describe('a single message', () => {
   })
 
   test('stays decodable if the peer lacks all records', () => {
-    const { delta, rest } = fillDelta(lastOne().all.map(owedInFull), Infinity, 0)
+    const { delta, rest } = fillDelta(lastOne().all.map(fullUpdate), Infinity, 0)
     expect([delta.records.length, rest.length]).toEqual([RECORDS_MAX, MEMBERS - RECORDS_MAX])
     expect(isReadable(delta)).toBe(true)
   })

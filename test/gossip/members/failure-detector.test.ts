@@ -264,7 +264,7 @@ describe('stall detector', () => {
     { name: 'stalled', atMs: 1601, lateMs: 601, stalled: true },
   ])('$name', ({ atMs, lateMs, stalled }) => {
     const stallDetector = new StallDetector(config)
-    stallDetector.appoint(1000)
+    stallDetector.expectTickAt(1000)
     expect(stallDetector.observe(atMs)).toEqual({ lateMs, stalled })
     expect(stallDetector.observe(atMs)).toEqual({ lateMs: 0, stalled: false })
     expect(stallDetector.isStale(atMs)).toBe(stalled)
@@ -275,10 +275,10 @@ describe('stall detector', () => {
 
   test('a duplicate node id suppresses accusations even if exchanges succeed', () => {
     const stallDetector = new StallDetector(config)
-    expect(stallDetector.isWitness(0)).toBe(true)
-    stallDetector.rivalled(0)
+    expect(stallDetector.mayAccuse(0)).toBe(true)
+    stallDetector.duplicateIdSeen(0)
     stallDetector.exchangeSucceeded()
-    expect([stallDetector.isStale(0), stallDetector.isWitness(59_999), stallDetector.isWitness(60_000)]).toEqual([
+    expect([stallDetector.isStale(0), stallDetector.mayAccuse(59_999), stallDetector.mayAccuse(60_000)]).toEqual([
       false,
       false,
       true,

@@ -1,19 +1,19 @@
 /** The overlay graph: identical on all nodes, connected, and stable under membership changes. */
 import { describe, expect, test } from 'vitest'
-import { Overlay, placesOf, ringNeighbours, type PlacedMember } from '../../../gossip/members/overlay.ts'
+import { Overlay, ringPositionsOf, ringNeighbours, type RingMember } from '../../../gossip/members/overlay.ts'
 import { seededRandom } from './fixtures.ts'
 
 const CONFIG = { overlayRings: 16, meshMembersMax: 64 }
 
-function members(count: number, prefix = 'member'): PlacedMember[] {
+function members(count: number, prefix = 'member'): RingMember[] {
   return Array.from({ length: count }, (_, index) => ({
     id: `${prefix}-${index}`,
-    places: placesOf(`${prefix}-${index}`),
+    places: ringPositionsOf(`${prefix}-${index}`),
   }))
 }
 
 /** Neighbours that each member draws if all see all. */
-function graphOf(all: readonly PlacedMember[]): Map<string, ReadonlySet<string>> {
+function graphOf(all: readonly RingMember[]): Map<string, ReadonlySet<string>> {
   return new Map(all.map((member) => [member.id, ringNeighbours(member, all, CONFIG.overlayRings)]))
 }
 
@@ -71,7 +71,7 @@ describe('an incrementally updated overlay', () => {
     const random = seededRandom(7)
     const pool = members(400)
     const self = pool[0]!
-    const others: PlacedMember[] = []
+    const others: RingMember[] = []
     const overlay = new Overlay(self.id, others, { ...CONFIG, meshMembersMax: 20 })
     for (let step = 0; step < 2_000; step++) {
       const member = pool[1 + Math.floor(random() * 399)]!
@@ -92,7 +92,7 @@ describe('an incrementally updated overlay', () => {
   })
 
   test('returns the same array until it changes', () => {
-    const others: PlacedMember[] = []
+    const others: RingMember[] = []
     const overlay = new Overlay('self', others, CONFIG)
     for (const member of members(500)) {
       others.push(member)

@@ -32,18 +32,18 @@ function meet(nowMs: number): boolean {
   const rival = new OwnMember(signer, 'test', recordOf(0), incarnation + 1, 0)
   const reading = readRecord(rival.state.signed)
   if (!reading.ok) throw new Error('the record is refused')
-  refutation.meetOurselves(reading.parsed, reading.signed, nowMs)
+  refutation.onOwnRecord(reading.parsed, reading.signed, nowMs)
   return own.state.record.incarnation > incarnation
 }
 
 describe("a record with this node's id from another run", () => {
   test('is superseded by a higher incarnation', () => {
-    expect([meet(0), changed, own.state.record.incarnation, stallDetector.isWitness(0)]).toEqual([true, 1, 102, true])
+    expect([meet(0), changed, own.state.record.incarnation, stallDetector.mayAccuse(0)]).toEqual([true, 1, 102, true])
   })
 
   test('is reported as a duplicate node id after three jumps, and further jumps are limited to one per 5 s', () => {
     expect([meet(0), meet(0), meet(0), duplicateIds.length]).toEqual([true, true, true, 0])
-    expect([meet(0), meet(0), stallDetector.isWitness(0)]).toEqual([false, false, false])
+    expect([meet(0), meet(0), stallDetector.mayAccuse(0)]).toEqual([false, false, false])
     expect(duplicateIds).toEqual(['10.1.0.1:7600'])
     expect([meet(4_999), meet(5_000), meet(5_001)]).toEqual([false, true, false])
     expect([meet(60_000), meet(60_000), meet(60_000), meet(60_000)]).toEqual([true, true, true, false])

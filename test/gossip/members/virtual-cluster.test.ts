@@ -407,7 +407,7 @@ describe('a member that leaves', () => {
   test('is seen as left, and comes back', async () => {
     const cluster = await converged(6, 5)
     cluster.leave(4)
-    timeUntil(cluster, 50, 'confirmed', () => cluster.host(4).core.farewellsPending === 0)
+    timeUntil(cluster, 50, 'confirmed', () => cluster.host(4).core.leaveAcksPending === 0)
     expect(cluster.allSee(4, 'left')).toBe(true)
     cluster.crash(4)
     cluster.run(3_000)
@@ -422,14 +422,14 @@ describe('a member that leaves', () => {
     for (const other of [0, 1, 2, 3]) cluster.mute(4, other)
     cluster.leave(4)
     cluster.run(450)
-    expect(cluster.host(4).core.farewellsPending).toBe(4)
+    expect(cluster.host(4).core.leaveAcksPending).toBe(4)
     expect(cluster.view(0, 4)?.status).not.toBe('left')
     cluster.heal()
     timeUntil(
       cluster,
       2 * cluster.config.probeIntervalMs,
       'confirmed',
-      () => cluster.host(4).core.farewellsPending === 0,
+      () => cluster.host(4).core.leaveAcksPending === 0,
     )
     expect(cluster.allSee(4, 'left')).toBe(true)
   })

@@ -2,7 +2,7 @@
 import { chmodSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
-import type { NameTask } from '../../../gossip/types.ts'
+import type { DnsUpdateTask } from '../../../gossip/types.ts'
 import { Names } from '../../../node/names/names.ts'
 import { eventually } from '../../patience.ts'
 import { temporaryDirectory } from '../../temporary.ts'
@@ -17,7 +17,7 @@ it('a removed address is published immediately, and a new address after a short 
   writeFileSync(hook, `#!/bin/sh\necho "$*" >> ${told}\n`)
   chmodSync(hook, 0o755)
   let nowMs = 0
-  let ours: readonly NameTask[] = []
+  let ours: readonly DnsUpdateTask[] = []
   const names = new Names({
     config: { ...clusterStateOf({ members: [memberOf('h1', {}, { self: true })] }).config, hooks: { names: hook } },
     control: { setNames: (tasks) => (ours = tasks) },

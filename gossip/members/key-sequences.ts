@@ -8,9 +8,9 @@
 const ORDERS_MAX = 512
 
 /** Hash of the empty key sequence, random per process. All sequence hashes are odd. */
-export const NO_NAMES = Math.floor(Math.random() * 2 ** 31) | 1
+export const NO_KEYS = Math.floor(Math.random() * 2 ** 31) | 1
 
-export class NameOrders {
+export class KeySequences {
   readonly #seen = new Set<number>()
 
   /**
@@ -20,11 +20,11 @@ export class NameOrders {
   after(order: number, bytes: Uint8Array, from: number, to: number): number | undefined {
     let hash = order
     for (let at = from; at < to; at++) {
-      hash = Math.imul(hash ^ bytes[at]!, NO_NAMES)
+      hash = Math.imul(hash ^ bytes[at]!, NO_KEYS)
       hash ^= hash >>> 15
     }
     // Hash the end of the key too, so that `ab` differs from `a` followed by `b`.
-    hash = Math.imul(hash ^ 0x100, NO_NAMES) | 1
+    hash = Math.imul(hash ^ 0x100, NO_KEYS) | 1
     return this.#seen.add(hash).size > ORDERS_MAX ? undefined : hash
   }
 }
