@@ -9,7 +9,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import type { PeerJson, StatusJson } from '../node/api/control-api.ts'
 import { inNamespace } from './command.ts'
 import type { LoadLine } from './load/report.ts'
-import { Standstill } from './waiting.ts'
+import { ProgressTimeout } from './waiting.ts'
 import { cleanEnvironment, loadCommand } from './programs.ts'
 
 const POLL_MS = 100
@@ -50,7 +50,7 @@ export async function waitForMembers(
   timeoutMs: number,
   signal: AbortSignal | undefined,
 ): Promise<NotReady | undefined> {
-  const standstill = new Standstill(timeoutMs)
+  const standstill = new ProgressTimeout(timeoutMs)
   const best = hosts.map(() => 0)
   for (;;) {
     signal?.throwIfAborted()

@@ -30,7 +30,7 @@ export async function untilTrue(
 }
 
 /** Tells slow from stuck: however long something takes, only a time without any progress is too long. */
-export class Standstill {
+export class ProgressTimeout {
   readonly #limitMs: number
   #most = -Infinity
   #sinceMs = 0

@@ -99,7 +99,7 @@ export const TABLE_BENCHES: readonly TableBench[] = [
     measures: 'GET/s redirected in node-IP mode ÷ with direct server return, and ÷ through HAProxy',
     engines: BOTH,
     needsRoot: true,
-    load: async () => (await import('./hosts/own.ts')).benchOwn,
+    load: async () => (await import('./hosts/node-ip.ts')).benchOwn,
   },
   {
     name: 'latency',
@@ -218,7 +218,7 @@ export const TABLE_BENCHES: readonly TableBench[] = [
     measures: 'healthy nodes falsely declared dead at 15 % packet loss',
     engines: TUN,
     needsRoot: true,
-    load: async () => (await import('./members/calm.ts')).benchCalm,
+    load: async () => (await import('./members/false-positives.ts')).benchCalm,
   },
   {
     name: 'simulation',

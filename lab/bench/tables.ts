@@ -54,7 +54,7 @@ type Runs<W extends Ways> = { [Name in keyof W]: Awaited<ReturnType<W[Name]>>[] 
  * from its place.
  * @param each hears what a round has brought
  */
-export async function inTurns<W extends Ways>(
+export async function interleave<W extends Ways>(
   rounds: number,
   ways: W,
   each: (round: number, latest: Latest<W>) => void = () => undefined,

@@ -13,7 +13,7 @@ import { Conditions, type Sites, type Weather } from './conditions.ts'
 import type { NetworkModel } from './connection.ts'
 import { Daemons, type Host } from './daemons.ts'
 import { signers } from './identities.ts'
-import { Ledger, type SeenStatus, type World, type WrongDeath } from './ledger.ts'
+import { Ledger, type SeenStatus, type World, type FalsePositive } from './ledger.ts'
 import { SimulatedNetwork } from './network.ts'
 import { randomStream, type Random } from './random.ts'
 import type { TrafficTotals } from './traffic.ts'
@@ -312,7 +312,7 @@ export class SimulatedCluster {
   }
 
   /** Verdicts `dead` on members that were up and could be reached. */
-  wrongDeaths(): readonly WrongDeath[] {
+  wrongDeaths(): readonly FalsePositive[] {
     return this.ledger.wrongDeaths
   }
 

@@ -12,7 +12,7 @@ const ALIVE = 1
 const DEAD = 3
 
 /** A wrong verdict: somebody said of a living member that it is dead. */
-export interface WrongDeath {
+export interface FalsePositive {
   atMs: number
   viewer: number
   subject: number
@@ -45,7 +45,7 @@ export interface World {
 
 export class Ledger {
   readonly deaths: Death[] = []
-  readonly wrongDeaths: WrongDeath[] = []
+  readonly wrongDeaths: FalsePositive[] = []
   /** Times that a member which was up, reachable and awake was suspected by somebody. */
   falseSuspicions = 0
   /** Times that any member's view of another changed. */

@@ -5,7 +5,7 @@
 import type { PolicyName } from '../../policy/types.ts'
 import type { SimulatedCluster } from './cluster.ts'
 import { simulatedName } from './identities.ts'
-import type { Death, WrongDeath } from './ledger.ts'
+import type { Death, FalsePositive } from './ledger.ts'
 import { distribution, quantiles, round, type Quantiles } from './quantiles.ts'
 import type { TablePace } from './routing-tables.ts'
 import type { SimulationSpec } from './spec.ts'
@@ -132,12 +132,12 @@ export function detection(deaths: readonly Death[], up: readonly number[], start
 }
 
 export function falseAlarms(
-  wrong: readonly WrongDeath[],
+  wrong: readonly FalsePositive[],
   memberMs: number,
   counts: Pick<FalseAlarmReport, 'stalls' | 'suspicions' | 'whileForming'>,
 ): FalseAlarmReport {
   const memberHours = memberMs / MS_PER_HOUR
-  const split = (verdicts: readonly WrongDeath[]): { stalled: number; awake: number } => {
+  const split = (verdicts: readonly FalsePositive[]): { stalled: number; awake: number } => {
     const stalled = verdicts.filter((verdict) => verdict.stalled).length
     return { stalled, awake: verdicts.length - stalled }
   }

@@ -21,7 +21,7 @@ import { Forgetting } from '../../node/members/forgetting.ts'
 import { MemoryNetwork, MemoryWorld } from '../compliance/memory-network.ts'
 import { cheapSigner, inventedId } from '../gossip/members/fuzz-cluster.ts'
 import { below, pick } from '../../lab/harness/mutations.ts'
-import { lieOf } from '../../lab/harness/lies.ts'
+import { forgeMessage } from '../../lab/harness/forged-messages.ts'
 import { recordOf, signerOf } from '../gossip/members/fixtures.ts'
 import { VirtualClock } from '../gossip/members/virtual-clock.ts'
 
@@ -304,7 +304,7 @@ class MaliciousNodeCluster {
     if (!one.ok || !other.ok) return
     const ids = [...this.#signers, ...this.#invented].map(({ id }) => id)
     const maliciousNode = { own: this.#signers[0]!, invented: this.#invented, ids, nowMs: this.#clock.now() }
-    const frame = lieOf(one.message, other.message, maliciousNode, this.#random)
+    const frame = forgeMessage(one.message, other.message, maliciousNode, this.#random)
     const verdict = frame && decodeMessage(frame)
     if (verdict?.ok === true && (!this.#isCareful || this.#isAllGenuine(verdict.message))) this.#say(verdict.message)
   }

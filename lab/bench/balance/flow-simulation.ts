@@ -8,7 +8,7 @@ import { round } from '../../simulate/quantiles.ts'
 import { exponential, randomStream } from '../../simulate/random.ts'
 import { type KnownCluster, RoutingTables, settingsFor } from '../../simulate/routing-tables.ts'
 import type { VirtualClock } from '../../simulate/virtual-clock.ts'
-import { DrawnReports, type HostFacts } from './drawn-reports.ts'
+import { DrawnReports, type HostFacts } from './sampled-reports.ts'
 import { LOAD_SAMPLE_MS } from '../../../node/constants.ts'
 import { LeastFirst } from '../../../policy/least-first.ts'
 

@@ -1,11 +1,11 @@
 /**
- * Measures load report delays in a simulated cluster and prints a table row for drawn-reports.ts. Usage: `node
+ * Measures load report delays in a simulated cluster and prints a table row for sampled-reports.ts. Usage: `node
  * lab/bench/balance/gossip-delays-main.ts MEMBERS SECONDS`. A run with 1,000 nodes takes minutes.
  */
 import { SimulatedCluster } from '../../simulate/cluster.ts'
 import { LARGE_MEMBERS } from '../../simulate/spec.ts'
 import { LOAD_SAMPLE_MS } from '../../../node/constants.ts'
-import { SHARES } from './drawn-reports.ts'
+import { SHARES } from './sampled-reports.ts'
 
 const FORMING_MS = 10_000
 /** Interval at which views are looked at: arrivals are known to that. */

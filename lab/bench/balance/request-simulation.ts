@@ -11,7 +11,7 @@ import { liveTerms } from '../../../policy/requests/live-terms.ts'
 import { type RequestLoad, RequestLoadEstimator, smooth } from '../../../policy/requests/request-load.ts'
 import { exponential, indexByShare, type Random, randomStream, shuffle } from '../../simulate/random.ts'
 import { VirtualClock } from '../../simulate/virtual-clock.ts'
-import { delaysFor, drawMs } from './drawn-reports.ts'
+import { delaysFor, drawMs } from './sampled-reports.ts'
 
 export interface SimulatedHost {
   readonly workers: number

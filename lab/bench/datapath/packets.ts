@@ -23,7 +23,7 @@ import { median, pairedRatios, type Target } from '../statistics.ts'
 import {
   type BenchResult,
   count,
-  inTurns,
+  interleave,
   percent,
   RATIO_COLUMNS,
   ratioCells,
@@ -144,7 +144,7 @@ async function measure(context: RunContext, { program }: Reference): Promise<Pai
     C: { ...common, mode: 'local', program },
   }
   const run = async (side: Side): Promise<PairRun> => pairRun(specs[side], await runAlone(specs[side], context.signal))
-  return inTurns(pairs, { local: () => run('local'), mac: () => run('mac'), C: () => run('C') }, (pair, latest) => {
+  return interleave(pairs, { local: () => run('local'), mac: () => run('mac'), C: () => run('C') }, (pair, latest) => {
     const rates = SIDES.map((side) => `${side} ${count(latest[side].figures?.forwardedPerSecond ?? 0)}/s`)
     context.say(`  datapath and C program: pair ${pair} of ${pairs}: ${rates.join(', ')}`)
   })

@@ -28,7 +28,7 @@ import { median, pairedRatios, type Target } from '../statistics.ts'
 import {
   type BenchResult,
   count,
-  inTurns,
+  interleave,
   RATIO_COLUMNS,
   ratioCells,
   type ResultTable,
@@ -161,7 +161,7 @@ async function measure(
   const reference = hop === undefined ? direct : () => hop.during(through)
   // At memory speed the first run pays for what the kernel keeps afterwards; ten seconds on a slow link hide that.
   if (linkMbit === undefined) for (const warmUp of [through, reference]) await warmUp()
-  const runs = await inTurns(pairs, { ours: through, reference }, (pair, latest) => {
+  const runs = await interleave(pairs, { ours: through, reference }, (pair, latest) => {
     const [a, b] = [latest.ours, latest.reference].map(({ bytesPerSecond }) => gigabits(bytesPerSecond))
     context.say(`  ${name}: pair ${pair} of ${pairs}: ${a} ÷ ${b}`)
   })

@@ -9,7 +9,7 @@ import type { ChildProcess } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { counting, type DatapathCounts, inLab } from '../labs.ts'
-import { type BenchResult, count, inTurns, pauseRun, RATIO_COLUMNS, ratioRow, type RunContext } from '../tables.ts'
+import { type BenchResult, count, interleave, pauseRun, RATIO_COLUMNS, ratioRow, type RunContext } from '../tables.ts'
 import { endProxy } from './proxies.ts'
 import type { Lab } from '../../lab.ts'
 import { nginxStream } from '../../server/http3.ts'
@@ -95,9 +95,9 @@ async function measure(context: RunContext, lab: Lab, service: DatagramService):
     proxied: () => run('proxied', seconds),
     direct: () => run('direct', seconds),
   })
-  await inTurns(1, ways(WARM_UP_SECONDS))
+  await interleave(1, ways(WARM_UP_SECONDS))
   const { pairs, seconds } = context.options
-  return inTurns(pairs, ways(seconds), (pair, { through, proxied, direct }) => {
+  return interleave(pairs, ways(seconds), (pair, { through, proxied, direct }) => {
     const rates = [through, proxied, direct].map(({ perSecond }) => count(perSecond)).join(', ')
     context.say(`  pair ${pair} of ${pairs}: DPR, nginx, direct: ${rates} per second`)
   })

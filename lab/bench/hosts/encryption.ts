@@ -11,7 +11,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { counting, inLab } from '../labs.ts'
 import type { Target } from '../statistics.ts'
-import { type BenchResult, count, inTurns, RATIO_COLUMNS, ratioRow, type Row, type RunContext } from '../tables.ts'
+import { type BenchResult, count, interleave, RATIO_COLUMNS, ratioRow, type Row, type RunContext } from '../tables.ts'
 import type { Lab } from '../../lab.ts'
 import { NGINX_SERVER } from '../../server/nginx.ts'
 import { CLIENT_ADDRESS, type LabSpec } from '../../spec.ts'
@@ -116,9 +116,9 @@ async function measure(context: RunContext, lab: Lab, file: string, comparison: 
     return went ? run : { ...run, problems: [...run.problems, 'some traffic bypassed the tunnel'] }
   }
   const ways = { ours, reference: () => one(reference) }
-  await inTurns(1, ways)
+  await interleave(1, ways)
   const { pairs } = context.options
-  const runs = await inTurns(pairs, ways, (pair, { ours: a, reference: b }) =>
+  const runs = await interleave(pairs, ways, (pair, { ours: a, reference: b }) =>
     context.say(`  ${name}: pair ${pair} of ${pairs}: ${show(kind, a.rate)} ÷ ${show(kind, b.rate)}`),
   )
   return { name, ...runs }

@@ -3,7 +3,7 @@
  * expected path, and wrk must report no errors. The checks are pure functions with unit tests.
  */
 import { type BothCounts, counting, type DatapathCounts } from '../labs.ts'
-import { count, inTurns, ratioRow, type Row, type RunContext } from '../tables.ts'
+import { count, interleave, ratioRow, type Row, type RunContext } from '../tables.ts'
 import type { Lab } from '../../lab.ts'
 import { CONNECTIONS, runWrk, type WrkResult } from '../../load/tools.ts'
 
@@ -74,8 +74,8 @@ export async function getsInTurns<Name extends string, Run extends WrkRun>(
   const names = Object.keys(ways) as Name[]
   const lasting = (time: number): Record<Name, () => Promise<Run>> =>
     Object.fromEntries(names.map((way) => [way, () => ways[way](time)])) as Record<Name, () => Promise<Run>>
-  await inTurns(warmUps, lasting(Math.min(seconds, WARM_UP_SECONDS_MAX)))
-  return inTurns(pairs, lasting(seconds), (pair, latest) => {
+  await interleave(warmUps, lasting(Math.min(seconds, WARM_UP_SECONDS_MAX)))
+  return interleave(pairs, lasting(seconds), (pair, latest) => {
     const rates = names.map((way) => count(latest[way].wrk.requestsPerSecond))
     context.say(`  ${name}: pair ${pair} of ${pairs}: ${rates.join(' ÷ ')} GET/s`)
   })

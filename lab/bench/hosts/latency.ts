@@ -10,7 +10,7 @@ import { join } from 'node:path'
 import { bpfProblems } from './gets.ts'
 import { type BothCounts, counting, inLab } from '../labs.ts'
 import { median, summarize } from '../statistics.ts'
-import { type BenchResult, count, inTurns, type Row, type RunContext, summaryCells } from '../tables.ts'
+import { type BenchResult, count, interleave, type Row, type RunContext, summaryCells } from '../tables.ts'
 import type { Lab } from '../../lab.ts'
 import { NGINX_SERVER } from '../../server/nginx.ts'
 import type { DatapathName } from '../../spec.ts'
@@ -74,8 +74,8 @@ async function measure(context: RunContext, lab: Lab, mode: Mode, csvFile: strin
     through: () => runOne(lab.host('h1').published[0]!, duration),
     direct: () => runOne(lab.host('h2').address, duration),
   })
-  await inTurns(1, lasting(Math.min(seconds, WARM_UP_SECONDS_MAX)))
-  const runs = await inTurns(pairs, lasting(seconds), (pair, { through, direct }) => {
+  await interleave(1, lasting(Math.min(seconds, WARM_UP_SECONDS_MAX)))
+  const runs = await interleave(pairs, lasting(seconds), (pair, { through, direct }) => {
     const [a, b] = [through, direct].map(({ ab }) => `${count(ab.p50Us)} / ${count(ab.p99Us)}`)
     context.say(`  ${mode}: pair ${pair} of ${pairs}: p50 / p99 ${a} µs vs. ${b} µs`)
   })

@@ -9,7 +9,7 @@ import { bpfProblems, runProblems } from './gets.ts'
 import { cpuBetween, readCpu } from '../kernel-counts.ts'
 import { counting, inLab } from '../labs.ts'
 import { median, summarize } from '../statistics.ts'
-import { type BenchResult, count, inTurns, pauseRun, type Row, type RunContext, summaryCells } from '../tables.ts'
+import { type BenchResult, count, interleave, pauseRun, type Row, type RunContext, summaryCells } from '../tables.ts'
 import type { Lab } from '../../lab.ts'
 import { NGINX_SERVER } from '../../server/nginx.ts'
 import { pacedArguments, runWrk } from '../../load/tools.ts'
@@ -102,7 +102,7 @@ async function measure(context: RunContext, lab: Lab, packetNs: number, perGet: 
   }
   const idle = async (): Promise<number> => (await shareDuring(() => pauseRun(context, seconds * 1_000)))[0]
   for (let i = 0; i < WARM_UPS; i++) await busy()
-  const runs = await inTurns(pairs, { ours: busy, reference: idle }, (pair, { ours, reference: idleShare }) => {
+  const runs = await interleave(pairs, { ours: busy, reference: idle }, (pair, { ours, reference: idleShare }) => {
     const { daemonShare, getsPerSecond } = ours
     const shares = `${percentOfCore(daemonShare)} at ${count(getsPerSecond)} GET/s, ${percentOfCore(idleShare)} idle`
     context.say(`  ${name}: pair ${pair} of ${pairs}: ${shares}`)

@@ -7,7 +7,7 @@
  */
 import { inLab, interfaceCounts } from '../labs.ts'
 import { median } from '../statistics.ts'
-import { type BenchResult, count, inTurns, pauseRun, type Row, type RunContext } from '../tables.ts'
+import { type BenchResult, count, interleave, pauseRun, type Row, type RunContext } from '../tables.ts'
 import type { Lab } from '../../lab.ts'
 import { NGINX_SERVER } from '../../server/nginx.ts'
 import { pacedArguments, runWrkDuring, type WrkResult } from '../../load/tools.ts'
@@ -77,7 +77,7 @@ async function measure(context: RunContext, lab: Lab, mode: string): Promise<Pic
       await pauseRun(context, lastMs)
       return 0
     })
-  return inTurns(context.options.pairs, { ours: replaced, reference: undisturbed }, (pair, { ours, reference }) => {
+  return interleave(context.options.pairs, { ours: replaced, reference: undisturbed }, (pair, { ours, reference }) => {
     const lost = [ours, reference].map(({ sent, arrived }) => count(sent - arrived))
     context.say(`  ${mode}: ${pair} of ${context.options.pairs}: ${lost[0]} packets lost, ${lost[1]} without a restart`)
   })

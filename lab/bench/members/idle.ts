@@ -4,7 +4,7 @@
  */
 import { processSeconds, programSeconds, residentMiB } from '../kernel-counts.ts'
 import { inLab, interfaceCounts } from '../labs.ts'
-import { FarMembers, withFarMembers } from './far-members.ts'
+import { GossipOnlyMembers, withGossipOnlyMembers } from './gossip-only-members.ts'
 import { MemberPoll } from './five-members.ts'
 import { median } from '../statistics.ts'
 import { type BenchResult, count, pauseRun, type ResultTable, type Row, type RunContext } from '../tables.ts'
@@ -23,7 +23,7 @@ const TOLD_EVERY = 10
 
 interface Cluster {
   members: number
-  /** Number of members without a daemon, where there is no room for so many: far-members.ts. */
+  /** Number of members without a daemon, where there is no room for so many: gossip-only-members.ts. */
   far?: number
   /** Largest share of a core, with the programs that the daemon starts. */
   cpuShareMax: number
@@ -74,8 +74,8 @@ export async function benchIdle(context: RunContext): Promise<BenchResult> {
 function costsOf(context: RunContext, { members, far = 0 }: Cluster): Promise<IdleCost[]> {
   const near = members - far
   const plain = { segments: SEGMENTS, hostsPerSegment: near / SEGMENTS, family: 'both', daemons: false } as const
-  return inLab(context, far === 0 ? plain : withFarMembers(plain), async (lab) => {
-    const others = new FarMembers(context, lab, far)
+  return inLab(context, far === 0 ? plain : withGossipOnlyMembers(plain), async (lab) => {
+    const others = new GossipOnlyMembers(context, lab, far)
     try {
       await others.start()
       // Daemons start one after the other: all at once would take each other's time, and some would give up.

@@ -14,7 +14,7 @@ import { createSigner, generateIdentity, parseIdentity, verifySignature } from '
 import { decodeMessage } from '../../../gossip/members/messages.ts'
 import { realClock, type NetworkHandlers, type PeerConnection } from '../../../gossip/network.ts'
 import { Peer } from '../../../gossip/peer.ts'
-import { isExposed, lieOf, type MaliciousNode } from '../../harness/lies.ts'
+import { isExposed, forgeMessage, type MaliciousNode } from '../../harness/forged-messages.ts'
 import { below, BYTE_MUTATIONS, pick } from '../../harness/mutations.ts'
 import { topicExamples, type TopicExamples } from '../../harness/topic-examples.ts'
 import { recordOf } from '../../simulate/identities.ts'
@@ -175,7 +175,7 @@ class LyingMember {
     if (heard.length === 0) return
     const [one, other] = [decodeMessage(pick(random, heard)), decodeMessage(pick(random, heard))]
     if (!one.ok || !other.ok) return
-    const frame = lieOf(one.message, other.message, { ...this.#maliciousNode, nowMs: performance.now() }, random)
+    const frame = forgeMessage(one.message, other.message, { ...this.#maliciousNode, nowMs: performance.now() }, random)
     if (frame === undefined || (isExposed(frame) && random() > EXPOSED_SHARE)) return
     link.send(random() < 0.5 ? 'probe' : 'bulk', frame)
     this.#said++

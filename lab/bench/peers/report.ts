@@ -1,5 +1,5 @@
 /** Pure functions that turn the results of `dpr bench peers` into text, tables and charts. */
-import { OPEN_CONNECTIONS, type DeathResults, type DeathRun, PROBE_TIMEOUT_MS } from './deaths.ts'
+import { OPEN_CONNECTIONS, type DeathResults, type DeathRun, PROBE_TIMEOUT_MS } from './failures.ts'
 import { type DeathKind, DEATHS, type Plan } from './plan.ts'
 import { KEPT_CONNECTIONS, type SpeedResults, type Visit } from './speed.ts'
 import type { Figure, Report, Section } from '../report.ts'

@@ -2,7 +2,7 @@
  * `dpr bench peers`: compares DPR with common load balancers, using the same hosts, servers and clients. It first
  * measures performance in interleaved runs, then the effect of failures on connections.
  */
-import { measureDeaths } from './deaths.ts'
+import { measureDeaths } from './failures.ts'
 import { type Ground, withLabs } from './labs.ts'
 import { estimatedSeconds, FULL, LAB_SECONDS, QUICK } from './plan.ts'
 import { peersReport } from './report.ts'

@@ -9,7 +9,7 @@
 import type { Random } from '../../../lab/simulate/random.ts'
 import { BYTE_MUTATIONS, below, pick } from '../../../lab/harness/mutations.ts'
 import { FuzzedCluster } from './fuzz-cluster.ts'
-import { lieOf } from '../../../lab/harness/lies.ts'
+import { forgeMessage } from '../../../lab/harness/forged-messages.ts'
 import { seededRandom } from './fixtures.ts'
 import { decodeMessage } from '../../../gossip/members/messages.ts'
 
@@ -87,7 +87,7 @@ function mutant(cluster: FuzzedCluster, random: Random): { kind: string; frame: 
     const [one, other] = [decodeMessage(original), decodeMessage(pick(random, corpus))]
     if (!one.ok || !other.ok) throw new Error('the corpus holds what cannot be read')
     const { maliciousNode: own, invented, ids, nowMs } = cluster
-    const frame = lieOf(one.message, other.message, { own, invented, ids, nowMs }, random)
+    const frame = forgeMessage(one.message, other.message, { own, invented, ids, nowMs }, random)
     if (frame !== undefined) return { kind: LIES, frame }
   }
   const kind = BYTE_KINDS[below(random, BYTE_KINDS.length)]!

@@ -1,6 +1,13 @@
 /** Tests interleaved runs and result tables. */
 import { describe, expect, it } from 'vitest'
-import { inTurns, ratioCells, refusals, renderTable, type ResultTable, sectionOf } from '../../../lab/bench/tables.ts'
+import {
+  interleave,
+  ratioCells,
+  refusals,
+  renderTable,
+  type ResultTable,
+  sectionOf,
+} from '../../../lab/bench/tables.ts'
 
 it('interleaves runs and reverses the order in every other round', async () => {
   const order: string[] = []
@@ -9,7 +16,7 @@ it('interleaves runs and reverses the order in every other round', async () => {
     return `${kind}${order.length}`
   }
   const told: unknown[] = []
-  const runs = await inTurns(3, { ours: run('a'), reference: run('b') }, (...round) => told.push(round))
+  const runs = await interleave(3, { ours: run('a'), reference: run('b') }, (...round) => told.push(round))
   expect(order.join('')).toBe('abbaab')
   expect(runs).toEqual({ ours: ['a1', 'a4', 'a5'], reference: ['b2', 'b3', 'b6'] })
   expect(told).toEqual([

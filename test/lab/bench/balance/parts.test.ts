@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { delaysFor, drawMs } from '../../../../lab/bench/balance/drawn-reports.ts'
+import { delaysFor, drawMs } from '../../../../lab/bench/balance/sampled-reports.ts'
 import { Queues } from '../../../../lab/bench/balance/flow-simulation.ts'
 import { exponential, randomStream } from '../../../../lab/simulate/random.ts'
 

@@ -2,7 +2,7 @@
  * Tests the membership benchmarks without a lab: parsing of logs, nft counters and kernel statistics, and the verdicts.
  */
 import { describe, expect, it } from 'vitest'
-import { type Calm, calmSection, parseChanges } from '../../../../lab/bench/members/calm.ts'
+import { type Calm, calmSection, parseChanges } from '../../../../lab/bench/members/false-positives.ts'
 import { type Round, detectSection, seenByAllMs } from '../../../../lab/bench/members/detect.ts'
 import { lossProblems, lossRules, parseLoss } from '../../../../lab/bench/members/five-members.ts'
 import { consoleSection } from '../../../../lab/bench/members/console.ts'

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import { answeredOverTime, type Fates, fatesOf, recoveryOf } from '../../../../lab/bench/peers/deaths.ts'
+import { answeredOverTime, type Fates, fatesOf, recoveryOf } from '../../../../lab/bench/peers/failures.ts'
 import type { ProbeAttempt, SteadyEnd, SteadyEnded, SteadyOpened } from '../../../../lab/load/steady.ts'
 
 /** Time from the death of something to the end of the watch. */

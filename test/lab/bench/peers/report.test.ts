@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import type { DeathRun } from '../../../../lab/bench/peers/deaths.ts'
+import type { DeathRun } from '../../../../lab/bench/peers/failures.ts'
 import { type DeathKind, FULL } from '../../../../lab/bench/peers/plan.ts'
 import { peersReport, type PeersResults } from '../../../../lab/bench/peers/report.ts'
 import type { Visit } from '../../../../lab/bench/peers/speed.ts'

@@ -60,7 +60,7 @@ const EDGES = [
 ]
 
 /** A lie made of `message`, which is changed, and parts of `other`; undefined if no codec could say it. */
-export function lieOf(
+export function forgeMessage(
   message: Message,
   other: Message,
   maliciousNode: MaliciousNode,

@@ -14,8 +14,8 @@ import { raisePriority } from '../../../node/daemon/priority.ts'
 import { readClusterKeys } from '../../../node/members/cluster-keys.ts'
 import { VERSION } from '../../../node/version.ts'
 import { cachedReader, cachedVerifier, recordOf } from '../../simulate/identities.ts'
-import { FarEngine } from './far-engine.ts'
-import type { FarMember, FromFarMembers, ToFarMembers } from './far-members.ts'
+import { ProbeOnlyDatapath } from './probe-only-datapath.ts'
+import type { FarMember, FromFarMembers, ToFarMembers } from './gossip-only-members.ts'
 
 /** Interval at which members report their loads, that of a daemon. */
 const LOAD_EVERY_MS = 100
@@ -38,7 +38,7 @@ const verify = cachedVerifier()
 const readRecord = cachedReader([])
 /** Node address of the member whose work is being done. */
 const own = new AsyncLocalStorage<string>()
-const members: { address: string; membership: Membership; datapath: FarEngine; version: number }[] = []
+const members: { address: string; membership: Membership; datapath: ProbeOnlyDatapath; version: number }[] = []
 let out = -1
 
 async function startOne({ index, address, published }: FarMember, message: ToFarMembers & { type: 'start' }) {
@@ -68,7 +68,7 @@ async function startOne({ index, address, published }: FarMember, message: ToFar
   }
   const membership = await own.run(address, () => createMembership(options))
   await own.run(address, () => membership.start())
-  const datapath = new FarEngine(address, sipKey(keys.probeKeys[0]!), out)
+  const datapath = new ProbeOnlyDatapath(address, sipKey(keys.probeKeys[0]!), out)
   members.push({ address, membership, datapath, version: -1 })
 }
 

@@ -21,7 +21,7 @@ const PACKET_BYTES_MAX = 2_048
 const SOCKADDR_IN_BYTES = 16
 const MTU = 1_500
 
-export class FarEngine {
+export class ProbeOnlyDatapath {
   readonly #address: number
   readonly #prober: PathProber
   readonly #paths = sharedPaths(sharedPathsBuffer())

@@ -63,7 +63,7 @@ function nodeAddress(index: number): string {
 }
 
 /** A lab whose daemons meet far members, and accept what those publish. */
-export function withFarMembers(options: LabSpecOptions): LabSpecOptions {
+export function withGossipOnlyMembers(options: LabSpecOptions): LabSpecOptions {
   const spec = labSpec(options)
   const keys = {
     gossip: { port: GOSSIP_PORT, seeds: SEEDS },
@@ -72,7 +72,7 @@ export function withFarMembers(options: LabSpecOptions): LabSpecOptions {
   return { ...options, overrides: Object.fromEntries(labHosts(spec).map(({ name }) => [name, keys])) }
 }
 
-export class FarMembers {
+export class GossipOnlyMembers {
   readonly #context: RunContext
   readonly #lab: Lab
   readonly #members: readonly FarMember[]
