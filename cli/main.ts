@@ -6,7 +6,7 @@
 import { extname } from 'node:path'
 import { Config, Errors, run, settings } from '@oclif/core'
 import { NodeError, errorJson, errorLines, exitCodeOf } from '../node/errors.ts'
-import { seen } from '../node/text.ts'
+import { escapeInvisible } from '../node/text.ts'
 import { VERSION } from '../node/version.ts'
 import { typeable } from './called-as.ts'
 import { COMMANDS, TOPICS } from './commands.ts'
@@ -88,9 +88,9 @@ function fail(error: unknown): never {
 }
 
 function printError(error: unknown): void {
-  for (const line of errorLines(error)) console.error(seen(typeable(line, process.env)))
+  for (const line of errorLines(error)) console.error(escapeInvisible(typeable(line, process.env)))
   if (process.env['DPR_DEBUG'] === '1') console.error(error)
-  if (wantsJson(process.argv.slice(2))) console.error(seen(errorJson(error)))
+  if (wantsJson(process.argv.slice(2))) console.error(escapeInvisible(errorJson(error)))
 }
 
 // Keep SIGUSR1 from opening the Node.js debugger, even if this file is run without the cli/dpr wrapper.

@@ -1,11 +1,11 @@
 /** Output helpers for all commands: JSON or human-readable responses, colors and streamed lines. */
 import { styleText } from 'node:util'
-import { seen } from '../node/text.ts'
+import { escapeInvisible } from '../node/text.ts'
 import type { Paint } from '../node/format.ts'
 
 /** Formats a value as indented JSON, with invisible characters escaped. */
 export function jsonText(value: unknown): string {
-  return JSON.stringify(value, null, 2).split('\n').map(seen).join('\n')
+  return JSON.stringify(value, null, 2).split('\n').map(escapeInvisible).join('\n')
 }
 
 /** Formats a control API response as JSON, or as human-readable text using `render`. */
@@ -19,8 +19,8 @@ const ESCAPED = /\\[bfnrtu]/u
 /** Parses JSON and escapes invisible characters in its strings, so that they are safe to print. */
 export function parseResponse(json: string): unknown {
   // Fast path, five times faster than a reviver. It matters when `dpr top` parses a hundred nodes every second.
-  if (!ESCAPED.test(json) && seen(json) === json) return JSON.parse(json)
-  return JSON.parse(json, (_key, value: unknown) => (typeof value === 'string' ? seen(value) : value))
+  if (!ESCAPED.test(json) && escapeInvisible(json) === json) return JSON.parse(json)
+  return JSON.parse(json, (_key, value: unknown) => (typeof value === 'string' ? escapeInvisible(value) : value))
 }
 
 const COLOURS = { good: 'green', doubtful: 'yellow', bad: 'red' } as const

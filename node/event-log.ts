@@ -86,7 +86,7 @@ const LINES_BURST = 1_024
 const LINES_PER_SECOND_MAX = 0.2
 
 /** A stored event. `keptMs` comes from a monotonic clock that keeps counting while the host is suspended. */
-interface Kept {
+interface StoredEvent {
   readonly seq: number
   readonly keptMs: number
   readonly wallMs: number
@@ -106,7 +106,7 @@ export class EventLog {
   readonly #now: () => number
   readonly #wall: () => number
   /** Stored events, oldest first. */
-  readonly #kept: Kept[] = []
+  readonly #kept: StoredEvent[] = []
   readonly #counts = new Map<EventType, number>()
   readonly #lines = new Map<EventType, { rate: TokenBucket; unlogged: number }>()
   #seq = 0
@@ -170,7 +170,7 @@ export class EventLog {
   }
 }
 
-function toJson({ seq, keptMs, wallMs, event }: Kept, nowMs: number): EventJson {
+function toJson({ seq, keptMs, wallMs, event }: StoredEvent, nowMs: number): EventJson {
   const { type, member = null, address = null, epoch = null, why } = event
   return { seq, at: wallMs, ageMs: Math.round(nowMs - keptMs), type, member, address, epoch, why }
 }

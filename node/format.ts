@@ -1,10 +1,10 @@
 /** Formatting helpers shared by the CLI, the console and responses to cluster queries. */
 
 /** Severity: `good` is shown as "ok", `doubtful` as "warning" and `bad` as "critical". */
-export type Tone = 'good' | 'doubtful' | 'bad'
+export type Severity = 'good' | 'doubtful' | 'bad'
 
 /** Highlights text by severity, for example with a terminal color. */
-export type Paint = (tone: Tone, text: string) => string
+export type Paint = (tone: Severity, text: string) => string
 
 /** Flow states that can be used as a filter. */
 export const FLOW_STATES = ['half-open', 'established', 'fin', 'rst', 'unconfirmed', 'confirmed'] as const
@@ -15,7 +15,7 @@ export const FLOW_STATES = ['half-open', 'established', 'fin', 'rst', 'unconfirm
  */
 export const TOO_OLD = 'its version cannot be asked for this'
 
-export const SEVERITY_LABELS: Readonly<Record<Tone, string>> = { good: 'ok', doubtful: 'warning', bad: 'critical' }
+export const SEVERITY_LABELS: Readonly<Record<Severity, string>> = { good: 'ok', doubtful: 'warning', bad: 'critical' }
 
 export const plain: Paint = (_tone, text) => text
 
@@ -61,7 +61,7 @@ export function someOf(names: readonly string[], most = NAMED_MAX): string {
 }
 
 /** Formats `12 active connections`. Returns undefined if an older node did not report the count. */
-export function goingOn(active: number | null | undefined): string | undefined {
+export function activeConnectionsText(active: number | null | undefined): string | undefined {
   if (active === undefined || active === null) return undefined
   return active === 1 ? '1 active connection' : `${active} active connections`
 }

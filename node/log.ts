@@ -8,13 +8,13 @@ import pino from 'pino'
 import type { Logger } from 'pino'
 import type { Config } from './config/keys.ts'
 import { createOutput, type LineSink } from './log-output.ts'
-import { seen } from './text.ts'
+import { escapeInvisible } from './text.ts'
 
 export type { Logger } from 'pino'
 
 /** @param sink destination of the lines; defaults to a non-blocking writer on stdout */
 export function createLogger({ level, format }: Config['log'], sink: LineSink = standardOutput(format)): Logger {
-  const render = format === 'json' ? (line: string) => seen(line.trimEnd()) : prettyOf
+  const render = format === 'json' ? (line: string) => escapeInvisible(line.trimEnd()) : prettyOf
   const target: LineSink = { write: (line) => sink.write(`${render(line)}\n`) }
   return pino(
     {
@@ -47,7 +47,7 @@ export function prettyLine({ level, time, event, msg, ...fields }: LogRecord): s
     .filter((part) => part !== undefined && part !== '')
     .join('  ')
   // Escape control characters: the line may contain untrusted text and be shown in a terminal.
-  return seen(line)
+  return escapeInvisible(line)
 }
 
 function prettyValue(value: unknown): string {

@@ -21,14 +21,14 @@ function encodingOf([first, second]: Uint8Array): string {
  * Matches control, invisible and bidirectional formatting characters, all spaces except U+0020 (including the Braille
  * blank), and the replacement character U+FFFD.
  */
-const UNSEEN = /(?! )[\p{Cc}\p{Cf}\p{Cs}\p{Z}\p{Default_Ignorable_Code_Point}\u2800\ufffd]/gu
+const INVISIBLE = /(?! )[\p{Cc}\p{Cf}\p{Cs}\p{Z}\p{Default_Ignorable_Code_Point}\u2800\ufffd]/gu
 
 /**
  * Escapes invisible characters, as in `\u202e`. Use it on text that may come from a peer or a copied file. A line of
  * JSON still parses to the same value.
  */
-export function seen(line: string): string {
-  return line.replaceAll(UNSEEN, (character) =>
+export function escapeInvisible(line: string): string {
+  return line.replaceAll(INVISIBLE, (character) =>
     Array.from({ length: character.length }, (_, unit) => {
       const code = character.charCodeAt(unit).toString(16)
       return `\\u${code.padStart(4, '0')}`
@@ -37,6 +37,6 @@ export function seen(line: string): string {
 }
 
 /** Removes invisible characters and normalizes the rest, so that strings that look the same compare equal. */
-export function visible(text: string): string {
-  return text.replaceAll(UNSEEN, '').normalize('NFKC').trim()
+export function stripInvisible(text: string): string {
+  return text.replaceAll(INVISIBLE, '').normalize('NFKC').trim()
 }

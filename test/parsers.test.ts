@@ -38,8 +38,8 @@ import {
   encodePullRequest,
 } from '../node/handoff/flow-messages.ts'
 import { decodeFlowsAnswer, decodeFlows, encodeFlows, LOOKUP_FLOWS_MAX } from '../node/handoff/flow-lookup.ts'
-import { readStand } from '../node/members/cluster-policy.ts'
-import { readSighting } from '../node/members/reached-at.ts'
+import { readPolicyState } from '../node/members/cluster-policy.ts'
+import { readObservedAddress } from '../node/members/reached-at.ts'
 import { filterDatagrams } from '../node/members/mdns.ts'
 import { MdnsRecords } from '../node/members/mdns-records.ts'
 import { changedPolicy, policyBytes, policyFrom, type PolicyValue } from '../node/members/policy-setting.ts'
@@ -376,7 +376,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
   'the active policy of a peer': {
     valid: [Buffer.from(JSON.stringify({ version: 3, writer: null, inForce: true }))],
     parse: (bytes) => {
-      const stand = readStand(bytes)
+      const stand = readPolicyState(bytes)
       if (stand !== undefined) expect(stand.version).toBeGreaterThanOrEqual(0)
       return stand !== undefined
     },
@@ -384,7 +384,7 @@ const PARSERS: Readonly<Record<string, Parser>> = {
   'the address at which a peer sees this node': {
     valid: [Buffer.from(JSON.stringify({ address: '203.0.113.1', answers: true }))],
     parse: (bytes) => {
-      const seen = readSighting(bytes)
+      const seen = readObservedAddress(bytes)
       if (seen !== undefined) expect(isIPv4(seen.address)).toBe(true)
       return seen !== undefined
     },

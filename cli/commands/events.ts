@@ -4,8 +4,8 @@ import type { ClusterEventJson, ClusterEventsJson, EventJson } from '../../node/
 import { controlGet, controlLines } from '../../node/api/control-client.ts'
 import { queryOf } from '../../node/api/flow-request.ts'
 import { responseText, paint, printLines, parseResponse } from '../output.ts'
-import { happenings } from '../../node/cluster-query/happenings.ts'
-import { seen } from '../../node/text.ts'
+import { mergeEvents } from '../../node/cluster-query/merged-events.ts'
+import { escapeInvisible } from '../../node/text.ts'
 import { milliseconds } from '../quantities.ts'
 import { unresponsiveText } from '../cluster-table.ts'
 import { clusterFlag, socketFlags } from '../socket-flags.ts'
@@ -54,7 +54,7 @@ const CLUSTER_MS = 10_000
 /** Renders streamed events and skips the blank keepalive lines. */
 async function* lines(answered: AsyncIterable<string>, json: boolean): AsyncGenerator<string, void> {
   for await (const line of answered) {
-    if (line !== '') yield json ? seen(line) : renderEvent(parseResponse(line) as EventJson, terminalWidth())
+    if (line !== '') yield json ? escapeInvisible(line) : renderEvent(parseResponse(line) as EventJson, terminalWidth())
   }
 }
 
@@ -78,7 +78,7 @@ const HOST_WIDTH = 10
 
 /** Merges an event that several nodes reported into one row, with a node column such as `h1 +3`. */
 function mergedRows(events: readonly ClusterEventJson[]): ClusterEventJson[] {
-  return happenings(events).map((one) => ({
+  return mergeEvents(events).map((one) => ({
     ...one,
     host: one.also.length === 0 ? one.host : `${one.host} +${one.also.length}`,
   }))

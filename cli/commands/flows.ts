@@ -4,8 +4,8 @@ import type { ClusterFlowsJson, FlowJson, FlowsJson } from '../../node/api/contr
 import { controlGet, controlLines } from '../../node/api/control-client.ts'
 import { FLOWS_DEFAULT, flowsRequest, queryOf, SORT_KEYS, SORTED_MAX } from '../../node/api/flow-request.ts'
 import { NodeError } from '../../node/errors.ts'
-import { seen } from '../../node/text.ts'
-import { duration, FLOW_STATES, goingOn, type Paint } from '../../node/format.ts'
+import { escapeInvisible } from '../../node/text.ts'
+import { duration, FLOW_STATES, activeConnectionsText, type Paint } from '../../node/format.ts'
 import { responseText, paint, printLines, parseResponse } from '../output.ts'
 import { unresponsiveText } from '../cluster-table.ts'
 import { clusterFlag, socketFlags } from '../socket-flags.ts'
@@ -52,7 +52,7 @@ export default class Flows extends Command {
     }
     const lines = controlLines(socket, query === '' ? '/v1/flows' : `/v1/flows?${query}`)
     if (json) {
-      await printLines(lines, seen)
+      await printLines(lines, escapeInvisible)
       return
     }
     const answer = await read(lines, socket)
@@ -102,7 +102,7 @@ export function renderClusterFlows(answer: ClusterFlowsJson, paint: Paint, width
   const rows = flows.map((flow) => [flow.host, ...cells(flow, paint)])
   const table = textTable([{ title: 'NODE' }, ...COLUMNS], rows, width)
   const found = flows.length === 0 ? matchText(tail.matched) : `${table}${moreText(tail)}`
-  const active = goingOn(answer.active)
+  const active = activeConnectionsText(answer.active)
   return `${found}${active === undefined ? '' : `\n${active}`}${unresponsiveText(silent, paint)}`
 }
 
@@ -128,7 +128,7 @@ function moreText({ matched, shown }: Pick<FlowsJson, 'matched' | 'shown'>): str
  * Formats `12 flows match; 9 active connections, 7 local; flow table: 345 of 1048576 entries, 3 of 262144 unverified`
  */
 export function renderCount({ matched, active, entries, unproven }: Omit<FlowsJson, 'flows'>): string {
-  const open = active && `; ${goingOn(active.here + active.elsewhere)}, ${active.here} local`
+  const open = active && `; ${activeConnectionsText(active.here + active.elsewhere)}, ${active.here} local`
   return (
     `${matchText(matched)}${open ?? ''}; ` +
     `flow table: ${entries.used} of ${entries.max} entries, ${unproven.used} of ${unproven.max} unverified`

@@ -1,10 +1,10 @@
 /** `dpr trace`: explains how the running datapath would handle a packet of a given flow. */
 import { Args, Command, Flags } from '@oclif/core'
-import type { SightingJson, TraceJson } from '../../node/api/control-api.ts'
+import type { TracedPacketJson, TraceJson } from '../../node/api/control-api.ts'
 import { controlGet, controlLines } from '../../node/api/control-client.ts'
 import { FOLLOW_SECONDS_DEFAULT, followSeconds, queryOf, traceRequest } from '../../node/api/flow-request.ts'
-import { fate, traceFacts } from '../../node/control/trace-text.ts'
-import { seen } from '../../node/text.ts'
+import { verdictAction, traceFacts } from '../../node/control/trace-text.ts'
+import { escapeInvisible } from '../../node/text.ts'
 import type { Paint } from '../../node/format.ts'
 import { responseText, paint, printLines, parseResponse } from '../output.ts'
 import { socketFlags } from '../socket-flags.ts'
@@ -50,11 +50,11 @@ export default class Trace extends Command {
 
 /** Skips the blank keepalive lines. */
 async function* filled(lines: AsyncIterable<string>): AsyncGenerator<string, void> {
-  for await (const line of lines) if (line !== '') yield seen(line)
+  for await (const line of lines) if (line !== '') yield escapeInvisible(line)
 }
 
 async function* rendered(lines: AsyncIterable<string>): AsyncGenerator<string, void> {
-  for await (const line of filled(lines)) yield renderSighting(parseResponse(line) as SightingJson)
+  for await (const line of filled(lines)) yield renderSighting(parseResponse(line) as TracedPacketJson)
 }
 
 export function renderTrace(trace: TraceJson, paint: Paint, width = Infinity): string {
@@ -62,11 +62,11 @@ export function renderTrace(trace: TraceJson, paint: Paint, width = Infinity): s
 }
 
 /** Formats one traced packet: time, TCP flags, size and verdict. */
-export function renderSighting(sighting: SightingJson): string {
+export function renderSighting(sighting: TracedPacketJson): string {
   const { at, flags, bytes, verdict, to, reason: why, fromMember, tunnelled, missed } = sighting
   const time = new Date(at).toISOString().slice(11, 23)
   const from = tunnelled ? ' (from a peer, tunneled)' : fromMember ? ' (from a peer)' : ''
-  const text = `${fate({ verdict, to })}${why === null ? '' : `: ${why}`}${from}`
+  const text = `${verdictAction({ verdict, to })}${why === null ? '' : `: ${why}`}${from}`
   const more = missed > 0 ? `\n${missed} more packets not shown` : ''
   return `${time}  ${flags.padEnd(3)} ${String(bytes).padStart(6)} bytes  ${text}${more}`
 }

@@ -1,5 +1,5 @@
 /** Compact formatting of VIP owners, times and events for `dpr top`. Pure. */
-import type { AddressJson, HappeningJson } from '../../node/api/control-api.ts'
+import type { AddressJson, MergedEventJson } from '../../node/api/control-api.ts'
 import { announcing } from '../../node/hosts/announcing.ts'
 import type { Span } from './lines.ts'
 
@@ -23,7 +23,7 @@ export function timeText(at: number, now: number): string {
 }
 
 /** Formats `h2 +3 member-dead h4: reason`. */
-export function eventText({ host, also, type, member, address, why }: HappeningJson): string {
+export function eventText({ host, also, type, member, address, why }: MergedEventJson): string {
   const about = [member, address].filter((one) => one !== null).join(' ')
   return `${several([{ name: host }, ...also.map((name) => ({ name }))])}  ${type}${about === '' ? '' : ` ${about}`}: ${why}`
 }

@@ -2,11 +2,11 @@
  * Renders the secondary pages of `dpr top`: node details, flow list, flow trace, events, VIPs, warnings and help. Pure.
  */
 import { announcing, announcingText } from '../../node/hosts/announcing.ts'
-import { newPerSecond, sentText } from '../../node/hosts/figures.ts'
+import { newPerSecond, sentText } from '../../node/hosts/stats.ts'
 import { hostRequestFacts, loadSourceText } from '../../node/hosts/requests.ts'
 import { serviceState, withStates, type HostWithStates } from '../../node/hosts/states.ts'
 import { problems, problemText } from '../../node/hosts/problems.ts'
-import { shortCount, duration, goingOn } from '../../node/format.ts'
+import { shortCount, duration, activeConnectionsText } from '../../node/format.ts'
 import { loadChart } from './chart.ts'
 import { factLines, table, wrapped, type Fact, type ScreenLine, type LineColumn } from './lines.ts'
 import { hostsSheet } from './hosts.ts'
@@ -187,7 +187,7 @@ function flowsSheet({ told, sort, isReversed }: FlowsPageState, filter: string, 
   const order = `by ${sort}${isReversed ? ', reversed' : ''}`
   const entries =
     matched > flows.length ? `the first ${flows.length} of ${matched} entries ${order}` : `${matched} entries ${order}`
-  const more = [goingOn(active), entries].filter((one) => one !== undefined).join('; ')
+  const more = [activeConnectionsText(active), entries].filter((one) => one !== undefined).join('; ')
   const missing = silent.length === 0 ? '' : `; no response from ${silent.map(({ name }) => name).join(', ')}`
   return {
     head: [[{ text: `as of ${timeText(told.at, told.at)}: ${more}${missing}`, style: 'quiet' }], head],

@@ -1,6 +1,6 @@
 /** Composes the `dpr top` screen: cluster summary, current page and status line. Pure. */
 import { HOST_COLUMNS } from '../../node/hosts/columns.ts'
-import { clusterFigures } from '../../node/hosts/figures.ts'
+import { clusterStats } from '../../node/hosts/stats.ts'
 import { headline } from '../../node/hosts/headline.ts'
 import { meanCount } from '../../node/hosts/requests.ts'
 import { shortCount } from '../../node/format.ts'
@@ -91,7 +91,7 @@ function sheetLines(sheet: Sheet, { top, height, at }: Pick<ScreenView, 'top' | 
 /** Renders the header: health summary, cluster totals and the queried node. */
 function titleLines(state: TopState, { cluster }: TopData): ScreenLine[] {
   const { hosts, by, at, clusterLoad } = cluster
-  const { flows, newPerSecond, packetsPerSecond, inFlight } = clusterFigures(hosts)
+  const { flows, newPerSecond, packetsPerSecond, inFlight } = clusterStats(hosts)
   const mark: Span =
     state.lost !== undefined
       ? { text: 'STALE, ', style: 'bad' }

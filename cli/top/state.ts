@@ -4,7 +4,7 @@ import type {
   ClusterHostJson,
   ClusterJson,
   ClusterTraceJson,
-  HappeningJson,
+  MergedEventJson,
   HistoryJson,
   LiveJson,
 } from '../../node/api/control-api.ts'
@@ -14,7 +14,7 @@ import { MAIN_COLUMNS } from '../../node/hosts/columns.ts'
 export interface TopData {
   cluster: ClusterJson
   /** Events, oldest first. */
-  events: readonly HappeningJson[]
+  events: readonly MergedEventJson[]
 }
 
 /** Result of a page's own request to the daemon. */

@@ -6,7 +6,7 @@ import { constants } from 'node:os'
 import { styleText } from 'node:util'
 import { render, Text, useApp, useInput, type Key as InkKey } from 'ink'
 import { createElement, useEffect, type ReactNode } from 'react'
-import { seen } from '../../node/text.ts'
+import { escapeInvisible } from '../../node/text.ts'
 import type { PressedKey } from './keys.ts'
 import { lettersOf, type ScreenLine, type Span, type Style } from './lines.ts'
 
@@ -142,6 +142,6 @@ function keysOf(text: string, pressed: InkKey): PressedKey[] {
   return lettersOf(text).flatMap((letter): PressedKey[] => {
     if (letter === '\r' || letter === '\n' || letter === '\r\n') return [{ key: 'enter' }]
     if (letter === '\u007F' || letter === '\b') return [{ key: 'erase' }]
-    return seen(letter) === letter ? [{ text: letter }] : []
+    return escapeInvisible(letter) === letter ? [{ text: letter }] : []
   })
 }

@@ -6,7 +6,7 @@ import { queryOf } from '../../node/api/flow-request.ts'
 import { NodeError, sentenceOf } from '../../node/errors.ts'
 import { drainText } from '../commands/node/drain.ts'
 import { parseResponse } from '../output.ts'
-import { seen } from '../../node/text.ts'
+import { escapeInvisible } from '../../node/text.ts'
 import { pressed, type Effect } from './keys.ts'
 import { viewOf } from './screen.ts'
 import { beginning, withLive, withResponse, type TopState } from './state.ts'
@@ -88,7 +88,7 @@ async function follow(socket: string, begun: AsyncIterable<LiveJson>, to: Follow
       }
       to.lost('connection closed')
     } catch (error) {
-      to.lost(seen(sentenceOf(error)))
+      to.lost(escapeInvisible(sentenceOf(error)))
     }
     await sleep(RETRY_MS)
   }
@@ -104,7 +104,7 @@ async function ask(
     const told = { ok: true as const, answer: parseResponse(JSON.stringify(answer)), at: Date.now() }
     return (state) => withResponse(state, serial, told)
   } catch (error) {
-    const why = seen(sentenceOf(error))
+    const why = escapeInvisible(sentenceOf(error))
     return (state) => withResponse(state, serial, { ok: false, why })
   }
 }
@@ -113,9 +113,9 @@ async function act(socket: string, what: 'drain' | 'undrain'): Promise<(state: T
   try {
     const left = await controlPost<DrainJson>(socket, `/v1/${what}`)
     const text = left.draining ? `draining: ${drainText(left)}` : 'accepting new connections'
-    return (state) => ({ ...state, notice: { text: seen(text), style: 'good' } })
+    return (state) => ({ ...state, notice: { text: escapeInvisible(text), style: 'good' } })
   } catch (error) {
-    const text = seen(sentenceOf(error))
+    const text = escapeInvisible(sentenceOf(error))
     return (state) => ({ ...state, notice: { text, style: 'bad' } })
   }
 }

@@ -133,7 +133,7 @@ export class ArpChecks {
 
 // -- isolation detection ---------------------------------------------------------------------------------------------
 
-const LAPSE_MS = 3_000
+const HOLD_DOWN_MS = 3_000
 
 interface Reach {
   /** Whether any link has a carrier. */
@@ -149,7 +149,7 @@ interface Reach {
 /**
  * Detects that this host may be isolated. An isolated node sees all its peers die, and must not take over every VIP
  * when its port comes back. If all links lose carrier or all peers time out at once, announcements are suspended until
- * a gossip exchange succeeds or `LAPSE_MS` has passed. The same hold-down applies after startup, while peers may still
+ * a gossip exchange succeeds or `HOLD_DOWN_MS` has passed. The same hold-down applies after startup, while peers may still
  * be undiscovered.
  *
  * If a neighbor (a router or a peer's kernel) still replies to ARP, this host is not isolated: the peers are really
@@ -206,7 +206,7 @@ class Isolation {
 
   #lapse(nowMs: number): void {
     this.#sinceMs = nowMs
-    this.#untilMs = nowMs + LAPSE_MS
+    this.#untilMs = nowMs + HOLD_DOWN_MS
   }
 }
 

@@ -70,7 +70,7 @@ export interface Claimants {
 const NOBODY: Claimants = Object.freeze({ first: undefined, gone: undefined, unverified: [], epochMax: 0 })
 
 /** Indexes the claims of all peers by VIP, in one pass over the membership. */
-export class ClaimBoard {
+export class ClaimIndex {
   readonly #byAddress = new Map<string, Claimants>()
 
   constructor(members: readonly Member[], rendezvous: Rendezvous, ignoredClaims = NO_IGNORED_CLAIMS) {
@@ -226,7 +226,7 @@ export interface PublishedView {
   addresses: Vip[]
   /** Warnings about configured addresses that are rejected. */
   refused: string[]
-  /** Peers whose unverified node IP conflicts with a VIP and must be verified (meetings.ts). */
+  /** Peers whose unverified node IP conflicts with a VIP and must be verified (endpoint-verifier.ts). */
   unmet: Member[]
 }
 
@@ -237,7 +237,7 @@ export interface PublishedView {
  * An address is rejected if it is outside `publishedRanges`, is a node's own address, or belongs to a local router: a
  * typo in one configuration must not hijack the gateway. Conversely, a node that advertises a wrong node IP must not
  * disable a VIP.
- * @param absent gossip endpoints (see `memberPlace`) at which the advertising peer could not be reached
+ * @param absent gossip endpoints (see `memberEndpoint`) at which the advertising peer could not be reached
  */
 export function publishedView(
   members: readonly Member[],
@@ -414,13 +414,13 @@ function fairShare(all: Listed[]): { kept: Listed[]; beyond: string[] } {
 function ownAddresses(member: Member, accepted: ReadonlySet<string>, absent: ReadonlySet<string>): string[] {
   const { record, self, metAt } = member
   if (self) return [record.gossipAddress, ...record.attachments.map(({ address }) => address)]
-  const mayBe = present(member) && !accepted.has(record.gossipAddress) && !absent.has(memberPlace(member))
+  const mayBe = present(member) && !accepted.has(record.gossipAddress) && !absent.has(memberEndpoint(member))
   const isBelieved = metAt === undefined ? mayBe : metAt === record.gossipAddress
   return isBelieved ? [record.gossipAddress] : []
 }
 
 /** Returns a key made of a node's id and its advertised gossip endpoint. */
-export function memberPlace({ record: { id, gossipAddress, gossipPort } }: Member): string {
+export function memberEndpoint({ record: { id, gossipAddress, gossipPort } }: Member): string {
   return `${id} ${gossipAddress}:${gossipPort}`
 }
 

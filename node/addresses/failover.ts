@@ -26,7 +26,7 @@ import type { Claim, Member } from '../../gossip/types.ts'
 import { AddressProbes, ArpChecks, PROBE_WAIT_MS } from './arp-checks.ts'
 import { ClaimVerifier, type ClaimProbe, type Concern } from './claim-verifier.ts'
 import {
-  ClaimBoard,
+  ClaimIndex,
   isNearFront,
   present,
   segmentsFor,
@@ -191,7 +191,7 @@ export class Failover {
     }
     // Decide nothing on stale cluster state. While isolated, the state may still be fresh and show a VIP's new owner.
     if (!input.unsure) {
-      const board = new ClaimBoard(input.members, this.#rendezvous, this.#ignoredClaims.ignoredClaims)
+      const board = new ClaimIndex(input.members, this.#rendezvous, this.#ignoredClaims.ignoredClaims)
       this.#keepOnly(input, board)
       this.#enforceClaimLimit(input)
       for (const published of input.published) {
@@ -520,7 +520,7 @@ export class Failover {
   // -----------------------------------------------------------------------------
 
   /** Forgets VIPs that have been removed from the cluster. */
-  #keepOnly({ published }: FailoverInput, board: ClaimBoard): void {
+  #keepOnly({ published }: FailoverInput, board: ClaimIndex): void {
     const addresses = new Set(published.map(({ address }) => address))
     this.#claims.keepOnly(addresses, board)
     this.#ignoredClaims.keepOnly(addresses)

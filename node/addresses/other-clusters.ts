@@ -11,12 +11,12 @@ import type { Logger } from '../log.ts'
 import type { Warnings } from '../warnings.ts'
 
 /** Interval between hello packets to each anycast address. */
-export const GREET_MS = 10_000
+export const HELLO_INTERVAL_MS = 10_000
 /**
  * Time without a hello after which the other cluster counts as gone. Routers send all hellos from one host to the same
  * node, and the margin allows for packet loss.
  */
-const GONE_AFTER_MS = 3.5 * GREET_MS
+const GONE_AFTER_MS = 3.5 * HELLO_INTERVAL_MS
 
 export interface OtherClustersOptions {
   greetings: Pick<AnycastBeacons, 'send' | 'receive'>
@@ -37,7 +37,7 @@ export class OtherClusters {
     this.#options = options
   }
 
-  /** Sends hellos and warns about hellos from other clusters. Call it every `GREET_MS`. */
+  /** Sends hellos and warns about hellos from other clusters. Call it every `HELLO_INTERVAL_MS`. */
   tick(nowMs: number): void {
     const { greetings, warnings, log } = this.#options
     // Hellos are sent from the IPv4 node IP, so IPv6 addresses are skipped.

@@ -11,7 +11,7 @@ import { AddressProbes, type ArpChecks } from './arp-checks.ts'
 import {
   outranks,
   present,
-  type ClaimBoard,
+  type ClaimIndex,
   type Claimants,
   type PreviousVipOwner,
   type Vip,
@@ -286,7 +286,7 @@ export class OwnClaims {
   }
 
   /** Drops the claims to VIPs that have been removed from the cluster. */
-  keepOnly(addresses: ReadonlySet<string>, board: ClaimBoard): void {
+  keepOnly(addresses: ReadonlySet<string>, board: ClaimIndex): void {
     for (const [address, claim] of this.#held) {
       if (addresses.has(address)) continue
       this.ends.released++
@@ -317,7 +317,7 @@ export class OwnClaims {
   }
 
   /** Updates `formers` when a VIP moves between peers. */
-  followFormers(board: ClaimBoard): void {
+  followFormers(board: ClaimIndex): void {
     for (const [address, id] of this.#formers) {
       const now = board.of(address).first?.member.record.id
       if (now === undefined || now === id) continue

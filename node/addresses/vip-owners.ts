@@ -13,7 +13,7 @@
 import type { Member } from '../../gossip/types.ts'
 import { someOf } from '../warnings.ts'
 import {
-  ClaimBoard,
+  ClaimIndex,
   isClaimed,
   outranks,
   present,
@@ -69,7 +69,7 @@ export class VipOwners {
    */
   compute(sources: VipOwnerSources): { rows: AnnouncedAddress[]; changes: VipOwnerChange[] } {
     const { published, members, ignoredClaims, announced } = sources
-    const board = new ClaimBoard(members, this.#rendezvous, ignoredClaims)
+    const board = new ClaimIndex(members, this.#rendezvous, ignoredClaims)
     const own = members.find(({ self }) => self)?.record.announces.filter(({ address }) => announced.has(address))
     const claims = new Map(own?.map(({ address, epoch }) => [address, epoch]))
     const changes: VipOwnerChange[] = []
@@ -95,7 +95,7 @@ export class VipOwners {
     return { rows, changes }
   }
 
-  #byClaim({ address }: Vip, board: ClaimBoard, own: ReadonlyMap<string, number>, members: readonly Member[]) {
+  #byClaim({ address }: Vip, board: ClaimIndex, own: ReadonlyMap<string, number>, members: readonly Member[]) {
     const { first, gone } = board.of(address)
     const self = members.find((member) => member.self)
     const epoch = own.get(address)

@@ -351,7 +351,7 @@ export interface TracedMemberJson {
 }
 
 /** One line of the `GET /v1/trace?follow=SECONDS` stream: one observed packet. */
-export interface SightingJson {
+export interface TracedPacketJson {
   /** Time of the packet, in ms since the Unix epoch. */
   at: number
   verdict: VerdictJson['verdict']
@@ -665,7 +665,7 @@ export interface ClusterFlowsJson {
 }
 
 /** An event merged from matching reports of several nodes. */
-export interface HappeningJson extends ClusterEventJson {
+export interface MergedEventJson extends ClusterEventJson {
   /** Names of the other nodes that reported the same event. */
   also: string[]
 }
@@ -674,7 +674,7 @@ export interface HappeningJson extends ClusterEventJson {
 export interface LiveJson {
   cluster: ClusterJson
   /** The latest events, oldest first; absent if unchanged since the previous line. */
-  events?: HappeningJson[]
+  events?: MergedEventJson[]
 }
 
 /**

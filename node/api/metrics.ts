@@ -29,7 +29,8 @@ const HEADER_BYTES_MAX = 8_192
 /** How long the rendered text is cached. Rendering takes several milliseconds in a large cluster. */
 const CACHE_MS = 500
 
-const RETREAT = 'change the port in metrics.listen, or remove the key (the control socket also serves metrics)'
+const PORT_IN_USE_REMEDY =
+  'change the port in metrics.listen, or remove the key (the control socket also serves metrics)'
 
 export class Metrics {
   readonly contentType: string
@@ -170,7 +171,7 @@ export function createMetricsServer(listen: string, metrics: MetricsText): Metri
         port,
         code: 'E_METRICS_LISTEN',
         what: 'metrics',
-        retreat: RETREAT,
+        retreat: PORT_IN_USE_REMEDY,
       }),
     stop: () =>
       new Promise((resolve) => {

@@ -10,8 +10,8 @@ import type { ClusterPolicy } from '../members/cluster-policy.ts'
 import type { Forgetting } from '../members/forgetting.ts'
 import type { DrainJson, PeerJson, ReloadJson, RotateKeyJson, StatusJson, StopJson } from './control-api.ts'
 import type { Routes } from './control-server.ts'
-import type { EventInquiry } from './event-inquiry.ts'
-import type { FlowInquiry } from './flow-inquiry.ts'
+import type { EventQueries } from './event-queries.ts'
+import type { FlowQueries } from './flow-queries.ts'
 import { flowsRequest, traceRequest, followSeconds } from './flow-request.ts'
 import type { MetricsText } from './metrics.ts'
 
@@ -27,8 +27,8 @@ const emptyBody = z.strictObject({})
 export interface QueryHandlers {
   peers: () => PeerJson[]
   status: () => StatusJson
-  flows: Pick<FlowInquiry, 'flows' | 'trace' | 'follow'>
-  events: Pick<EventInquiry, 'answer'>
+  flows: Pick<FlowQueries, 'flows' | 'trace' | 'follow'>
+  events: Pick<EventQueries, 'answer'>
   metrics: MetricsText
 }
 
@@ -98,26 +98,26 @@ export function actionRoutes({
     '/v1/drain': {
       get: () => drain.left(),
       post: (body): Promise<DrainJson> => {
-        drain.begin(understood(drainBody, body).force)
+        drain.begin(parseBody(drainBody, body).force)
         return drain.left()
       },
     },
     '/v1/undrain': {
       post: (body): Promise<DrainJson> => {
-        understood(emptyBody, body)
+        parseBody(emptyBody, body)
         drain.end()
         return drain.left()
       },
     },
     '/v1/reload': {
       post: (body): ReloadJson => {
-        understood(emptyBody, body)
+        parseBody(emptyBody, body)
         return reload()
       },
     },
     '/v1/stop': {
       post: (body): StopJson => {
-        const words = understood(stopBody, body)
+        const words = parseBody(stopBody, body)
         if (exits.request?.exit === 'restart') {
           const remedy = 'wait for the restart to finish, then stop the new daemon'
           throw new NodeError('E_STOPPING', 'the daemon is restarting', { remedy })
@@ -130,18 +130,18 @@ export function actionRoutes({
     '/v1/policy': {
       get: () => policy.show(),
       post: (body) => {
-        const { change, force } = understood(policyBody, body)
+        const { change, force } = parseBody(policyBody, body)
         return policy.write(change, force)
       },
     },
     '/v1/wireguard/rotate-key': { post: () => rotateKey() },
-    '/v1/peers/forget': { post: (body) => forgetting.forget(understood(forgetBody, body).name) },
-    '/v1/peers/recall': { post: (body) => forgetting.recall(understood(forgetBody, body).name) },
+    '/v1/peers/forget': { post: (body) => forgetting.forget(parseBody(forgetBody, body).name) },
+    '/v1/peers/recall': { post: (body) => forgetting.recall(parseBody(forgetBody, body).name) },
   }
 }
 
 /** Validates a request body. @throws NodeError E_USAGE */
-function understood<T extends z.ZodType>(schema: T, body: unknown): z.output<T> {
+function parseBody<T extends z.ZodType>(schema: T, body: unknown): z.output<T> {
   const parsed = schema.safeParse(body)
   if (parsed.success) return parsed.data
   const issue = parsed.error.issues[0]

@@ -4,7 +4,7 @@
  */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { FlowTrace, TracedPacket, TracedMember, TracedVerdict } from '../../datapath/rules/flow-trace.ts'
-import type { PathJson, SightingJson, TracedMemberJson, TraceJson, VerdictJson } from './control-api.ts'
+import type { PathJson, TracedPacketJson, TracedMemberJson, TraceJson, VerdictJson } from './control-api.ts'
 import { formatAddress } from '../config/ipv4.ts'
 import type { DirectoryEntry, MemberDirectory } from '../control/member-directory.ts'
 import type { ClusterState } from '../control/cluster-state.ts'
@@ -153,12 +153,12 @@ function whyNot({ known }: DirectoryEntry, path: PathJson | null, isIpv6: boolea
   return "the node is not yet in the datapath's configuration"
 }
 
-export function sightingJson(
+export function tracedPacketJson(
   { atMs, verdict, member, reason, flags, bytes, fromMember, tunnelled }: TracedPacket,
   book: MemberDirectory,
   missed: number,
   clock: { boottimeMs: number; wallMs: number },
-): SightingJson {
+): TracedPacketJson {
   return {
     at: Math.round(clock.wallMs - (clock.boottimeMs - atMs)),
     verdict,

@@ -8,7 +8,7 @@ import { TokenBucket } from '../../gossip/rate-limit.ts'
 import type { CpuAccount } from '../../gossip/topic.ts'
 import type { Membership } from '../../gossip/types.ts'
 import type { CheckJson, EventJson, HistoryJson, HostJson, PeerJson, StatusJson } from '../api/control-api.ts'
-import type { FlowInquiry } from '../api/flow-inquiry.ts'
+import type { FlowQueries } from '../api/flow-queries.ts'
 import type { FlowsRequest } from '../api/flow-request.ts'
 import { traceFacts } from '../control/trace-text.ts'
 import {
@@ -27,7 +27,7 @@ const REQUESTS_BURST = 40
 /** Maximum number of peers with a rate limiter. The oldest limiter is evicted first. */
 const RATES_MAX = 1_024
 /** How long this node's status report is cached, since several peers may request it at once. */
-const ACCOUNT_MS = 400
+const REPORT_CACHE_MS = 400
 const SENT_MAX = 256
 const WARNINGS_MAX = 16
 
@@ -40,7 +40,7 @@ export interface ResponderSources {
   /** The latest event's sequence number, and a function that lists events by sequence number and age. */
   events: { last: number; list: (afterSeq?: number, withinMs?: number) => EventJson[] }
   /** A separate instance from the local control API's, so that peers' requests do not delay the local operator. */
-  flows: Pick<FlowInquiry, 'flows' | 'trace'>
+  flows: Pick<FlowQueries, 'flows' | 'trace'>
   history: () => Omit<HistoryJson, 'host'>
   /** Monotonic clock, ms. */
   now: () => number
@@ -50,7 +50,7 @@ export class ClusterQueryResponder {
   readonly #of: ResponderSources
   readonly #rates = new Map<string, TokenBucket>()
   readonly close: () => void
-  #account: { json: string; atMs: number } | undefined
+  #cachedReport: { json: string; atMs: number } | undefined
 
   constructor(sources: ResponderSources) {
     this.#of = sources
@@ -100,14 +100,14 @@ export class ClusterQueryResponder {
 
   #hostText(): string {
     const atMs = this.#of.now()
-    if (this.#account === undefined || atMs - this.#account.atMs >= ACCOUNT_MS) {
+    if (this.#cachedReport === undefined || atMs - this.#cachedReport.atMs >= REPORT_CACHE_MS) {
       const account = hostJson(this.#of.status(), this.#of.peers(), {
         packets: this.#of.packets(),
         lastEvent: this.#of.events.last,
       })
-      this.#account = { json: JSON.stringify(account), atMs }
+      this.#cachedReport = { json: JSON.stringify(account), atMs }
     }
-    return this.#account.json
+    return this.#cachedReport.json
   }
 
   /** Returns as many of the latest events as fit in a response. */

@@ -4,7 +4,7 @@
  */
 import type { ClusterEventJson, ClusterHostJson, HostJson, LiveJson, RatesJson } from '../api/control-api.ts'
 import { NodeError } from '../errors.ts'
-import { happenings } from './happenings.ts'
+import { mergeEvents } from './merged-events.ts'
 import { ratesBetween } from './history.ts'
 import type { ClusterQuery } from './cluster-query.ts'
 
@@ -19,7 +19,7 @@ const FIRST_EVENTS = 100
 const MORE_EVENTS = 200
 /** Maximum numbers of raw events kept, and of deduplicated events sent to clients. */
 const EVENTS_MAX = 2_048
-const HAPPENINGS_MAX = 200
+const MERGED_EVENTS_MAX = 200
 
 interface Moment {
   /** The cluster state without events (`live`) and with them (`whole`). All subscribers share these objects. */
@@ -32,7 +32,7 @@ interface Moment {
 }
 
 /** A node's latest status report. */
-interface Account {
+interface StatusReport {
   own: HostJson
   heardMs: number
   perSecond: RatesJson | null
@@ -54,7 +54,7 @@ export class ClusterWatch {
   /** Events in order of arrival, which is not always chronological. */
   #events: ClusterEventJson[] = []
   #eventsEver = 0
-  readonly #accounts = new Map<string, Account>()
+  readonly #reports = new Map<string, StatusReport>()
   /** Per node, the last fetched event number and the daemon's uptime at that time. */
   readonly #fetchedEvents = new Map<string, { seq: number; uptimeMs: number }>()
 
@@ -68,7 +68,7 @@ export class ClusterWatch {
    * @throws NodeError E_CONTROL_FAILED if there are too many subscribers; so does `followEvents`
    */
   follow(signal: AbortSignal): AsyncGenerator<LiveJson, void> {
-    this.#refuseCrowd()
+    this.#checkSubscriberLimit()
     return this.#follow(signal)
   }
 
@@ -82,7 +82,7 @@ export class ClusterWatch {
 
   /** Yields the events of all nodes from the last `withinMs`, then new events as they arrive. */
   followEvents(signal: AbortSignal, withinMs = Infinity): AsyncGenerator<ClusterEventJson[], void> {
-    this.#refuseCrowd()
+    this.#checkSubscriberLimit()
     return this.#followEvents(signal, withinMs)
   }
 
@@ -96,7 +96,7 @@ export class ClusterWatch {
     }
   }
 
-  #refuseCrowd(): void {
+  #checkSubscriberLimit(): void {
     if (this.#watchers < WATCHERS_MAX) return
     const remedy = 'close a console or dpr top session, or use another node'
     throw new NodeError('E_CONTROL_FAILED', `${WATCHERS_MAX} clients are already watching the cluster on this node`, {
@@ -150,7 +150,7 @@ export class ClusterWatch {
     this.#moment = undefined
     this.#events = []
     this.#eventsEver = 0
-    this.#accounts.clear()
+    this.#reports.clear()
     this.#fetchedEvents.clear()
   }
 
@@ -160,10 +160,10 @@ export class ClusterWatch {
     const before = this.#moment
     const isNews = (await this.#fetchEvents(cluster.hosts)) || before === undefined
     const live = { cluster: { ...cluster, hosts } }
-    const events = isNews ? happenings(this.#events.toSorted((a, b) => a.at - b.at)) : before.whole.events!
+    const events = isNews ? mergeEvents(this.#events.toSorted((a, b) => a.at - b.at)) : before.whole.events!
     this.#moment = {
       live,
-      whole: { ...live, events: isNews ? events.slice(-HAPPENINGS_MAX) : events },
+      whole: { ...live, events: isNews ? events.slice(-MERGED_EVENTS_MAX) : events },
       eventsEver: this.#eventsEver,
       eventsVersion: (before?.eventsVersion ?? 0) + (isNews ? 1 : 0),
     }
@@ -175,7 +175,7 @@ export class ClusterWatch {
    */
   #known(host: ClusterHostJson): ClusterHostJson {
     const nowMs = this.#now()
-    const before = this.#accounts.get(host.id)
+    const before = this.#reports.get(host.id)
     if (host.own === null) {
       const isGone = host.status === 'dead' || host.status === 'left'
       if (before === undefined || isGone || nowMs - before.heardMs > KEPT_MS) return { ...host, perSecond: null }
@@ -184,7 +184,7 @@ export class ClusterWatch {
     // Nodes cache their status report briefly, so the same report can arrive twice.
     const isSame = before?.own.uptimeMs === host.own.uptimeMs
     const perSecond = isSame ? before.perSecond : ratesOf(before?.own, host.own)
-    this.#accounts.set(host.id, { own: host.own, heardMs: nowMs, perSecond })
+    this.#reports.set(host.id, { own: host.own, heardMs: nowMs, perSecond })
     return { ...host, perSecond }
   }
 

@@ -7,14 +7,14 @@ import { closeSync, constants, fstatSync, openSync, readFileSync } from 'node:fs
 import { isAlias, isMap, isScalar, isSeq, parseDocument, visit, type Document, type Node } from 'yaml'
 import type { z } from 'zod'
 import { NodeError, errnoOf, remedyForUnreadable, type Problem } from '../errors.ts'
-import { decodeText, seen } from '../text.ts'
+import { decodeText, escapeInvisible } from '../text.ts'
 import { nearest } from './did-you-mean.ts'
 import { CONFIG_FILE_DEFAULT, KEYS, configSchema, knownKeys, type Config, type KeyFlag } from './keys.ts'
 import { checkRules, type KeyPath, type RuleProblem, type Sections } from './rules.ts'
 import { formatService, remedyForService } from './service-syntax.ts'
 import { withPlaceholder } from './placeholder.ts'
 import { adaptedWireguardDevice } from './wireguard-device.ts'
-import { asWritten, nameSlips, type RepairedText, type Verdict } from './slips.ts'
+import { asWritten, reportPasteArtifacts, type RepairedText, type Verdict } from './paste-artifacts.ts'
 
 /** Maximum file size. A configuration has a few dozen lines, so a larger file is the wrong file. */
 const CONFIG_BYTES_MAX = 1_048_576
@@ -66,7 +66,7 @@ export function parseConfig(text: string, name: string, env: Environment = {}, f
   if (/^[\s\0]*$/u.test(text)) {
     throw invalid(name, [{ message: `${name} is empty`, remedy: 'create a new configuration with dpr init --force' }])
   }
-  throw invalid(name, nameSlips(text, found, look, at))
+  throw invalid(name, reportPasteArtifacts(text, found, look, at))
 }
 
 interface Examined extends Verdict {
@@ -159,7 +159,8 @@ function readText(path: string): string {
   } catch (error) {
     if (error instanceof NodeError) throw error
     const errno = errnoOf(error) ?? 'error'
-    const what = errno === 'ENOENT' ? `no configuration file at ${seen(path)}` : `cannot read ${path} (${errno})`
+    const what =
+      errno === 'ENOENT' ? `no configuration file at ${escapeInvisible(path)}` : `cannot read ${path} (${errno})`
     throw new NodeError('E_CONFIG_MISSING', what, { cause: error, ...remedyForUnreadable(errno) })
   } finally {
     if (descriptor !== undefined) closeSync(descriptor)
@@ -406,6 +407,6 @@ export function valueAt(tree: unknown, path: KeyPath): unknown {
 
 function shown(value: unknown): string {
   if (typeof value === 'number') return String(value)
-  const text = seen(JSON.stringify(value) ?? String(value))
+  const text = escapeInvisible(JSON.stringify(value) ?? String(value))
   return text.length > VALUE_CHARACTERS_MAX ? `${text.slice(0, VALUE_CHARACTERS_MAX)}…` : text
 }

@@ -6,7 +6,7 @@
  */
 import { z } from 'zod'
 import * as a from './values.ts'
-import { usualWireguardDevice } from './wireguard-device.ts'
+import { defaultWireguardDevice } from './wireguard-device.ts'
 
 export const CONFIG_FILE_DEFAULT = '/etc/dpr/config.yaml'
 
@@ -88,21 +88,21 @@ const check = a.section({
   }),
   statuses: key(
     a
-      .list('list of 100 to 599', a.whole(100, 599), '[200, 204]')
+      .list('list of 100 to 599', a.integer(100, 599), '[200, 204]')
       .min(1, { error: 'list at least one status, or omit the key to accept 200 to 399' })
       .optional(),
     { otherwise: '200 to 399', is: '`http`, `https`: HTTP status codes that count as healthy' },
   ),
-  intervalMs: key(a.whole(100, 3_600_000).default(1_000), {
+  intervalMs: key(a.integer(100, 3_600_000).default(1_000), {
     is: 'interval between health checks in milliseconds, with up to 10% jitter',
   }),
-  timeoutMs: key(a.whole(10, 60_000).default(1_000), {
+  timeoutMs: key(a.integer(10, 60_000).default(1_000), {
     is: 'response timeout in milliseconds. `web` extends the timeout for a slow server',
   }),
-  rise: key(a.whole(1, 100).default(2), {
+  rise: key(a.integer(1, 100).default(2), {
     is: 'consecutive successful checks after which an unhealthy server becomes healthy',
   }),
-  fall: key(a.whole(1, 100).default(2), {
+  fall: key(a.integer(1, 100).default(2), {
     is: 'consecutive failed checks after which a healthy server becomes unhealthy',
   }),
   insecure: key(a.flag.optional(), { otherwise: '`false`', is: '`https`: skip certificate verification' }),
@@ -141,7 +141,7 @@ export const policySchema = a.section({
     is: 'load below which a node never redirects, even if its peers are idle. Ignored with `load.source: requests`',
     reload: true,
   }),
-  slowStartMs: key(a.whole(0, SLOW_START_MS_MAX).default(10_000), {
+  slowStartMs: key(a.integer(0, SLOW_START_MS_MAX).default(10_000), {
     is:
       'slow start: time in milliseconds over which a new or recovered node ramps up to its full share of new flows. ' +
       '0 disables slow start',
@@ -191,7 +191,7 @@ export const configSchema = a.section({
   }),
   gossip: a
     .section({
-      port: key(a.whole(1, 65_535).default(7_600), {
+      port: key(a.integer(1, 65_535).default(7_600), {
         is: 'TCP port on which gossip listens, on the node IP',
         flag: {
           name: 'gossip-port',
@@ -376,7 +376,7 @@ export const configSchema = a.section({
           'fallback before the first sample and while the load source fails',
         reload: true,
       }),
-      refuseAboveMs: key(a.whole(1, 4_000).optional(), {
+      refuseAboveMs: key(a.integer(1, 4_000).optional(), {
         otherwise: 'off',
         is:
           'admission control, for source `requests` with policy `above-average`. While the mean response time ' +
@@ -398,11 +398,11 @@ export const configSchema = a.section({
         is: '`http`, `file`: path to the load value in a JSON document, such as `queue.length`',
         reload: true,
       }),
-      intervalMs: key(a.whole(100, LOAD_INTERVAL_MS_MAX).default(500), {
+      intervalMs: key(a.integer(100, LOAD_INTERVAL_MS_MAX).default(500), {
         is: 'load sampling interval in milliseconds. A shorter interval reacts faster but is noisier',
         reload: true,
       }),
-      timeoutMs: key(a.whole(10, LOAD_INTERVAL_MS_MAX).default(400), {
+      timeoutMs: key(a.integer(10, LOAD_INTERVAL_MS_MAX).default(400), {
         is: '`http`: response timeout in milliseconds',
         reload: true,
       }),
@@ -419,13 +419,13 @@ export const configSchema = a.section({
         is: 'eBPF datapath: where the programs attach, to traffic control (`tc`) or to the NIC driver (`xdp`)',
       }),
       device: key(a.interfaceName.default('dpr0'), { is: 'name of the TUN device that DPR creates' }),
-      flowTableEntries: key(a.whole(1_024, 16_777_216).default(1_048_576), {
+      flowTableEntries: key(a.integer(1_024, 16_777_216).default(1_048_576), {
         is: 'maximum number of flow table entries',
       }),
       unprovenShare: key(a.real(0.01, 0.9).default(0.25), {
         is: 'maximum fraction of the flow table for half-open flows, which have sent only one packet',
       }),
-      queueFrames: key(a.whole(256, 65_536).default(4_096), {
+      queueFrames: key(a.integer(256, 65_536).default(4_096), {
         is: 'TUN queue length per worker, in frames',
       }),
       bypass: key(a.flag.default(true), {
@@ -472,14 +472,14 @@ export const configSchema = a.section({
   }),
   wireguard: a
     .section({
-      device: key(a.wireguardDevice.default(usualWireguardDevice), {
+      device: key(a.wireguardDevice.default(defaultWireguardDevice), {
         otherwise:
           '`dprwg0` in the host network namespace, otherwise `dprwg` plus the namespace number. A numbered name that ' +
           'the host firewall already uses is kept',
         is: 'name of the WireGuard device that DPR creates. Its ingress device has the same name with the suffix `-in`',
       }),
       // The conventional WireGuard port.
-      port: key(a.whole(1, 65_535).default(51_820), {
+      port: key(a.integer(1, 65_535).default(51_820), {
         is: 'UDP port on which WireGuard listens. May differ between nodes',
       }),
     })
@@ -506,7 +506,7 @@ export const configSchema = a.section({
       summary: 'directory for the control socket and the journal of host network changes',
     },
   }),
-  resetAfterMs: key(a.whole(RESET_AFTER_MS_MIN, RESET_AFTER_MS_MAX).default(5_000), {
+  resetAfterMs: key(a.integer(RESET_AFTER_MS_MIN, RESET_AFTER_MS_MAX).default(5_000), {
     is:
       "time in milliseconds that a dead node's host must be unresponsive before its connections are reset with " +
       'a TCP RST. A shorter time lets clients reconnect sooner; a longer time lets connections survive a ' +
@@ -545,7 +545,7 @@ export const configSchema = a.section({
           .max(NAMED_RECORDS_MAX, { error: `use at most ${NAMED_RECORDS_MAX} names, and define the rest as CNAMEs` }),
         { is: 'names in the zone whose A and AAAA records are set to the healthy service addresses', reload: true },
       ),
-      ttlSeconds: key(a.whole(1, TTL_SECONDS_MAX).default(30), {
+      ttlSeconds: key(a.integer(1, TTL_SECONDS_MAX).default(30), {
         is: 'TTL of the records in seconds. Resolvers may send clients to a failed node for this long',
         reload: true,
       }),
@@ -559,13 +559,13 @@ export const configSchema = a.section({
     .optional(),
   exits: a
     .section({
-      restartLeaseMs: key(a.whole(0, RESTART_LEASE_MS_MAX).default(10_000), {
+      restartLeaseMs: key(a.integer(0, RESTART_LEASE_MS_MAX).default(10_000), {
         is:
           'restart grace period in milliseconds: how long peers wait for this daemon to restart before they ' +
           "take over its VIPs and reset its connections. Set it higher than the daemon's startup time",
         reload: true,
       }),
-      drainTimeoutMs: key(a.whole(0, DRAIN_TIMEOUT_MS_MAX).default(30_000), {
+      drainTimeoutMs: key(a.integer(0, DRAIN_TIMEOUT_MS_MAX).default(30_000), {
         is: 'time in milliseconds that a graceful stop waits for connections to finish. 0: do not wait',
         reload: true,
       }),

@@ -93,7 +93,7 @@ const ownNeedsTunnels: Rule = ({ publishNodeAddress, addressing }) => {
  * IPv6-only hosts need WireGuard, because the other tunnels require IPv4. They cannot be the preferred owner of an IPv4
  * VIP, because they have no IPv4 address of their own.
  */
-const ipv6Alone: Rule = (sections) => {
+const ipv6OnlyHostFits: Rule = (sections) => {
   const { nodeAddress, nodeAddressIpv6, reachedAt, encryption } = sections
   if (nodeAddress?.includes(':') !== true) return []
   const because = 'but nodeAddress is an IPv6 address'
@@ -205,7 +205,7 @@ function placeOfGossip(nodeAddress: string, gossip: Sections['gossip']): string 
 }
 
 /** Whether two listen addresses conflict: same port, and the same address or a wildcard. */
-function meet(one: string, other: string): boolean {
+function endpointsConflict(one: string, other: string): boolean {
   const [a, b] = [readEndpoint(one), readEndpoint(other)]
   if (a === undefined || b === undefined || a.port !== b.port) return false
   return a.address === b.address || [a, b].some(({ address }) => EVERYWHERE.includes(address))
@@ -233,7 +233,8 @@ const consoleListensLocally: Rule = ({ console: { listen, auth } = {}, nodeAddre
       },
     ]
   }
-  const isTaken = meet(listen, metrics?.listen ?? '') || meet(listen, placeOfGossip(nodeAddress, gossip))
+  const isTaken =
+    endpointsConflict(listen, metrics?.listen ?? '') || endpointsConflict(listen, placeOfGossip(nodeAddress, gossip))
   if (!isTaken) return []
   return [{ path, because: 'which conflicts with the metrics or gossip port', remedy: 'use another port' }]
 }
@@ -248,7 +249,7 @@ const metricsApart: Rule = ({ metrics, gossip, nodeAddress = '', publishedRanges
   if (range !== undefined) {
     return [{ path: ['metrics', 'listen'], because: `inside publishedRanges (${range})`, remedy }]
   }
-  if (!meet(listen, placeOfGossip(nodeAddress, gossip))) return []
+  if (!endpointsConflict(listen, placeOfGossip(nodeAddress, gossip))) return []
   return [{ path: ['metrics', 'listen'], because: 'which conflicts with the gossip port', remedy: 'use another port' }]
 }
 
@@ -404,7 +405,7 @@ const natHasOneAddress: Rule = ({ addressing, publishedRanges }) => {
 }
 
 /** Rejects settings that the eBPF datapath does not support or does not need. */
-const bpfGoesAlone: Rule = ({ addressing, datapath }) => {
+const bpfSettingsFit: Rule = ({ addressing, datapath }) => {
   if (datapath?.engine !== 'bpf') return []
   const problems: RuleProblem[] = []
   if (addressing === 'nat') {
@@ -459,13 +460,13 @@ const RULES: readonly Rule[] = [
   ownPortsStay,
   ownIpv6IsPublished,
   ownNeedsTunnels,
-  ipv6Alone,
+  ipv6OnlyHostFits,
   translatedNeedsUdp,
   tunnelsFit,
   encryptionFits,
   wireguardHasItsDevice,
   natHasOneAddress,
-  bpfGoesAlone,
+  bpfSettingsFit,
   publishedWithinRanges,
   publishedIsNotNodeAddress,
   nodeAddressOutsideRanges,

@@ -38,7 +38,7 @@ export function asMapping({ protocol, port }: Service): string {
  * @returns the suggested fix; undefined if the intended service cannot be guessed
  */
 export function remedyForService(written: unknown, as: (service: Service) => string): string | undefined {
-  const { protocol, port, last } = meantBy(written) ?? {}
+  const { protocol, port, last } = guessService(written) ?? {}
   if (protocol === undefined || port === undefined) return undefined
   const first = as({ protocol, port })
   if (last === undefined) return `write ${first}`
@@ -49,7 +49,7 @@ export function remedyForService(written: unknown, as: (service: Service) => str
 }
 
 /** Guesses the intended service. `last` is the end of a port range. */
-export function meantBy(written: unknown): (Service & { last?: number }) | undefined {
+export function guessService(written: unknown): (Service & { last?: number }) | undefined {
   if (typeof written !== 'string' && typeof written !== 'number') return undefined
   const words = String(written)
     .toLowerCase()

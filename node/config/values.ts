@@ -3,7 +3,7 @@
  * and a suggested fix for error messages.
  */
 import { z } from 'zod'
-import { seen } from '../text.ts'
+import { escapeInvisible } from '../text.ts'
 import {
   type Ip,
   canonicalIp,
@@ -16,7 +16,7 @@ import {
   specialIpv6,
 } from './ip.ts'
 import { isUnicast, parseAddress, parseBlock } from './ipv4.ts'
-import { asMapping, meantBy, PORT_MAX, remedyForService } from './service-syntax.ts'
+import { asMapping, guessService, PORT_MAX, remedyForService } from './service-syntax.ts'
 import { NODE_NAME } from '../../gossip/checks.ts'
 import { endpointText } from '../../gossip/endpoint.ts'
 
@@ -48,7 +48,7 @@ function text(accepted: string, right: string, test: (value: string) => boolean)
 function ascii(accepted: string, right: string, test: (value: string) => boolean) {
   const error = ({ input }: { input?: unknown }): string => {
     const foreign = typeof input === 'string' ? /\P{ASCII}/u.exec(input)?.[0] : undefined
-    return foreign === undefined ? right : `${right} (ASCII only, so not ${seen(foreign)})`
+    return foreign === undefined ? right : `${right} (ASCII only, so not ${escapeInvisible(foreign)})`
   }
   return z.string({ error: right }).refine(test, { error }).describe(accepted)
 }
@@ -82,7 +82,7 @@ function bareError(right: string) {
   }
 }
 
-export function whole(min: number, max: number) {
+export function integer(min: number, max: number) {
   const error = bareError(`use an integer from ${min} to ${max}`)
   return z.int({ error }).min(min, { error }).max(max, { error }).describe(`${min} to ${max}`)
 }
@@ -114,7 +114,7 @@ export function service<Shape extends z.core.$ZodLooseShape>(shape: Shape) {
 
 const PROTOCOLS = ['tcp', 'udp'] as const
 const protocolError = ({ input }: { input?: unknown }): string => {
-  const meant = PROTOCOLS.find((name) => name === String(input).toLowerCase()) ?? meantBy(input)?.protocol
+  const meant = PROTOCOLS.find((name) => name === String(input).toLowerCase()) ?? guessService(input)?.protocol
   return meant === undefined ? `use one of ${PROTOCOLS.join(', ')}` : `write ${meant}`
 }
 export const protocol = z
@@ -123,7 +123,7 @@ export const protocol = z
 
 const portRight = bareError(`use an integer from 1 to ${PORT_MAX}`)
 const portError = ({ input }: { input?: unknown }): string => {
-  const meant = typeof input === 'string' && !/^\d+$/u.test(input) ? meantBy(input) : undefined
+  const meant = typeof input === 'string' && !/^\d+$/u.test(input) ? guessService(input) : undefined
   if (meant === undefined) return portRight({ input })
   return meant.last === undefined ? `write ${meant.port}` : 'list a separate service for each port'
 }

@@ -20,7 +20,7 @@ const SYSTEM_DIRECTORIES = '/usr/local/sbin:/usr/sbin:/sbin:/usr/bin:/bin'
 const LISTING_TIMEOUT_MS = 10_000
 const LISTING_BYTES_MAX = 128 * 1_024 * 1_024
 
-export function usualWireguardDevice(): string {
+export function defaultWireguardDevice(): string {
   // An earlier version of the daemon may have created `dprwg0` in this namespace.
   return isMachinesNamespace() || exists(USUAL) ? USUAL : (numberedName() ?? USUAL)
 }
@@ -30,7 +30,7 @@ let inRules: { name: string | undefined } | undefined
 
 /** Returns the default name, or the numbered name if this host's firewall or routing rules use that instead. */
 export function adaptedWireguardDevice(): string {
-  const usual = usualWireguardDevice()
+  const usual = defaultWireguardDevice()
   if (usual !== USUAL) return usual
   inRules ??= { name: exists(USUAL) ? undefined : numberedNameIn(listRules(), numberedName()) }
   return inRules.name ?? USUAL

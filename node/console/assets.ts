@@ -16,7 +16,7 @@ export const SHARED_MODULES = [
   'hosts/announcing.ts',
   'hosts/columns.ts',
   'hosts/event-descriptions.ts',
-  'hosts/figures.ts',
+  'hosts/stats.ts',
   'hosts/headline.ts',
   'hosts/requests.ts',
   'hosts/states.ts',

@@ -26,7 +26,7 @@ export interface GateOptions {
 }
 
 /** Type of access: static files without cluster data (`page`), reading cluster data (`look`), or an action (`act`). */
-export type Wish = 'page' | 'look' | 'act'
+export type AccessType = 'page' | 'look' | 'act'
 
 export interface Refusal {
   statusCode: 401 | 403
@@ -44,7 +44,7 @@ export class Gate {
     this.#proxySecret = proxySecret === undefined ? undefined : Buffer.from(proxySecret)
   }
 
-  refusal(headers: IncomingHttpHeaders, wish: Wish): Refusal | undefined {
+  refusal(headers: IncomingHttpHeaders, wish: AccessType): Refusal | undefined {
     const { host, origin, authorization } = headers
     if (host === undefined || !this.#names.has(hostOf(host))) {
       const message =

@@ -9,13 +9,13 @@ import { servesAny } from '../../gossip/served.ts'
 import { VipOwners, type VipOwnerChange } from '../addresses/vip-owners.ts'
 import { announcedByRoutes } from '../addresses/anycast.ts'
 import type { RestartLeases } from '../addresses/restart-leases.ts'
-import type { Left } from './host-facts.ts'
+import type { LeftoverAddresses } from './host-facts.ts'
 import { hostPlan } from './host-plan.ts'
 import { MemberHistory } from './member-history.ts'
 import { MemberIndex, type MemberIndexFile } from './member-index.ts'
 import {
   concludeMembers,
-  makeLasting,
+  makeMembershipState,
   mayServe,
   type RoundFacts,
   type MembershipState,
@@ -52,7 +52,7 @@ export interface ClusterStateBuilderOptions {
    */
   indexFile?: MemberIndexFile | undefined
   /** Service addresses that the previous daemon left configured on this host. */
-  left: Pick<Left, 'served' | 'anycast'>
+  left: Pick<LeftoverAddresses, 'served' | 'anycast'>
   /** Called when the owner of a service address changes. */
   tell: (change: VipOwnerChange) => void
 }
@@ -108,7 +108,7 @@ export class ClusterStateBuilder {
     const haveMoved = known?.clusterState.services.ipv6GroupOf !== undefined && known.ways !== ways
     if (isSame && !haveMoved && nowMs < known.clusterState.services.staleMs) return known.clusterState
     this.#options.leases.note(members, nowMs)
-    const { lasting, changes } = makeLasting(facts, this.#memory)
+    const { lasting, changes } = makeMembershipState(facts, this.#memory)
     this.#lasting = { madeOf, ways, clusterState: lasting }
     for (const change of changes) this.#options.tell(change)
     return lasting

@@ -3,9 +3,9 @@ import type { Member } from '../../gossip/types.ts'
 import type { AnnouncedAddress } from '../addresses/vip-owners.ts'
 import { shownAddress } from '../addresses/claims.ts'
 import type { Addressing, Config } from '../config/keys.ts'
-import { seen, visible } from '../text.ts'
+import { escapeInvisible, stripInvisible } from '../text.ts'
 import { someOf } from '../warnings.ts'
-import { isApart } from './path-choice.ts'
+import { lacksIpv6Tunnel } from './path-choice.ts'
 import { mtuWarnings } from './segment-mtus.ts'
 
 interface Warned {
@@ -88,7 +88,7 @@ function translatedWarning({ self, status, record, metAt }: Member): string[] {
 /** Warns about peers to which no tunnel is possible because one of the two nodes is IPv6-only. */
 function apartWarnings(members: readonly Member[], config: Warned['config']): string[] {
   const names = members
-    .filter(({ self, status, record }) => !self && status === 'alive' && isApart(config, record))
+    .filter(({ self, status, record }) => !self && status === 'alive' && lacksIpv6Tunnel(config, record))
     .map(({ record }) => record.name)
   if (names.length === 0) return []
   return [
@@ -122,8 +122,8 @@ function narrowWarnings(members: readonly Member[], narrow: ReadonlySet<string>)
 function nameWarnings(members: readonly Member[]): string[] {
   const alike = new Map<string, string[]>()
   for (const { record } of members.filter(({ status }) => status !== 'left')) {
-    const names = alike.get(visible(record.name))
-    if (names === undefined) alike.set(visible(record.name), [record.name])
+    const names = alike.get(stripInvisible(record.name))
+    if (names === undefined) alike.set(stripInvisible(record.name), [record.name])
     else names.push(record.name)
   }
   return [...alike]
@@ -133,7 +133,7 @@ function nameWarnings(members: readonly Member[]): string[] {
       if (written.length === 0) return `${names.length} nodes are named ${name}`
       return (
         `${names.length} nodes have names that look like ${name}: ` +
-        `some are spelled ${someOf(written.map((each) => seen(each)))}`
+        `some are spelled ${someOf(written.map((each) => escapeInvisible(each)))}`
       )
     })
 }

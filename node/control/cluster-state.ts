@@ -32,7 +32,7 @@ import type { HostAttachment } from './host-facts.ts'
 import type { MemberHistory } from './member-history.ts'
 import type { IndexedMember, MemberIndex } from './member-index.ts'
 import type { OwnLinks, Routers } from './own-links.ts'
-import type { OwnStanding } from './own-record.ts'
+import type { AdvertisedState } from './own-record.ts'
 import { memberWarnings } from './cluster-state-warnings.ts'
 import { segmentMtus, type SegmentMtus } from './segment-mtus.ts'
 import { carriesIpv6, choosePath, probeOf, allowedPathsTo, type PathChoice, type AllowedPaths } from './path-choice.ts'
@@ -52,7 +52,7 @@ export interface RoundFacts {
   readonly config: Config
   readonly ranges: readonly IpBlock[]
   /** This node's advertised state. */
-  readonly own: OwnStanding
+  readonly own: AdvertisedState
   /** Desired interfaces. `links` describes the advertised interfaces, which may lag behind. */
   readonly wanted: readonly HostAttachment[]
   readonly links: OwnLinks
@@ -136,7 +136,7 @@ export interface MembershipState {
   readonly bases: readonly MemberBasis[]
   /** All service addresses in the cluster, with their owners. */
   readonly addresses: readonly AnnouncedAddress[]
-  /** Peers whose unverified node IP conflicts with a VIP and must be verified (meetings.ts). */
+  /** Peers whose unverified node IP conflicts with a VIP and must be verified (endpoint-verifier.ts). */
   readonly unmet: readonly Member[]
   /** VIPs that this node announces by ARP or NDP. */
   readonly announced: readonly string[]
@@ -194,7 +194,7 @@ const NOTHING: ReadonlySet<string> = new Set()
 /** Empty path set, used for this node and for nodes that have left. */
 const NO_PATHS: AllowedPaths = { link: undefined, modes: [], addressing: 'auto', encryption: 'none' }
 
-export function makeLasting(
+export function makeMembershipState(
   facts: RoundFacts,
   memory: Memory,
 ): { lasting: MembershipState; changes: VipOwnerChange[] } {

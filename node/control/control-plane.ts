@@ -22,7 +22,7 @@ import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { SocketScope } from '../../datapath/rules/local-sockets.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
 import type { Membership, DnsUpdateTask } from '../../gossip/types.ts'
-import { Meetings } from '../addresses/meetings.ts'
+import { EndpointVerifier } from '../addresses/endpoint-verifier.ts'
 import type { RestartLeases } from '../addresses/restart-leases.ts'
 import type { ClaimState } from '../addresses/failover-runner.ts'
 import { parseIpBlock, type IpBlock } from '../config/ip.ts'
@@ -39,7 +39,7 @@ import type { MeterAccess } from '../requests/own-requests.ts'
 import { RequestBalancer } from '../requests/request-balancer.ts'
 import type { WireguardMesh } from '../wireguard/mesh.ts'
 import { DeadHosts, type HostProber } from './dead-hosts.ts'
-import type { HostAttachment, Left } from './host-facts.ts'
+import type { HostAttachment, LeftoverAddresses } from './host-facts.ts'
 import type { MemberIndexFile } from './member-index.ts'
 import { ownLinks, RouterWatch, type OwnLinks } from './own-links.ts'
 import { RecordPublisher } from './own-record.ts'
@@ -57,7 +57,7 @@ const QUIET_ROUND_MS = 5 * LOAD_SAMPLE_MS
 /** Maximum age of the cluster state used for an API response, so that concurrent requests share one round. */
 const ANSWER_MS = 5
 /** The part of the flow handoff that decides how flow misses are handled. */
-type Orphanage = Pick<FlowHandoff, 'version' | 'flowMissesOf' | 'isWaiting'>
+type FlowMissHandler = Pick<FlowHandoff, 'version' | 'flowMissesOf' | 'isWaiting'>
 
 const NO_CLAIMS: ClaimState = {
   claims: [],
@@ -73,7 +73,7 @@ export interface ControlPlaneOptions {
   attachments: readonly HostAttachment[]
   bootId: string
   /** Service addresses that the previous daemon left configured on this host. */
-  left?: Pick<Left, 'served' | 'anycast'>
+  left?: Pick<LeftoverAddresses, 'served' | 'anycast'>
   /** Snapshot of the previous daemon, which the datapath is still using. */
   before?: Snapshot | undefined
   membership: Membership
@@ -113,7 +113,7 @@ export class ControlPlane {
   readonly #maker: ClusterStateBuilder
   readonly #hosts: DeadHosts
   readonly #ejector: Ejector
-  readonly #meetings: Meetings
+  readonly #meetings: EndpointVerifier
   readonly #routers = new RouterWatch()
   readonly #ranges: readonly IpBlock[]
   /** End of the startup period in which previously known peers may not have been rediscovered yet, ms. */
@@ -123,7 +123,7 @@ export class ControlPlane {
   /** Link details of the interfaces in the member record. */
   #links: OwnLinks
   #claims = NO_CLAIMS
-  #handoff: Orphanage | undefined
+  #handoff: FlowMissHandler | undefined
   /**
    * Time until which peers may speculatively forward flow misses to this host, ms. Infinity while this node does not
    * steer yet, or while its cluster state may be stale.
@@ -135,8 +135,8 @@ export class ControlPlane {
   #early: ClusterState | undefined
   /** Time of the latest tick, ms. Infinity before the first tick, so that startup is not mistaken for a stall. */
   #tickedMs = Infinity
-  #isTurning = false
-  #isWishing = false
+  #isInRound = false
+  #isRoundRequested = false
   /** Publishes snapshots to the datapath and keeps the latest snapshot. */
   readonly published: SnapshotPublisher
   readonly requests: RequestBalancer
@@ -156,7 +156,7 @@ export class ControlPlane {
     this.#wanted = attachments
     this.#links = ownLinks(attachments)
     this.#ranges = config.publishedRanges.map((text) => parseIpBlock(text)!)
-    this.#meetings = new Meetings(membership.ask.bind(membership))
+    this.#meetings = new EndpointVerifier(membership.ask.bind(membership))
     this.#hosts = new DeadHosts(options.asker, config.resetAfterMs, (event) => tell(event, 'warn'))
     this.#maker = new ClusterStateBuilder({
       startedMs,
@@ -172,7 +172,7 @@ export class ControlPlane {
     }
     this.#ejector = new Ejector(new Diagnosis({ membership, datapath, listSockets, now: boottimeMs }), tell)
     datapath.onHandshakes((counts) => {
-      if (this.#ejector.observe(counts, boottimeMs())) this.#wish()
+      if (this.#ejector.observe(counts, boottimeMs())) this.#requestRound()
     })
     const [seed] = hashesOf(membership.id)
     this.requests = new RequestBalancer(options.meter)
@@ -195,14 +195,14 @@ export class ControlPlane {
    * reflects all earlier changes. Must not be called during a round.
    */
   now(): ClusterState {
-    if (this.#clusterState !== undefined && boottimeMs() - this.#clusterState.nowMs >= ANSWER_MS) this.turn()
+    if (this.#clusterState !== undefined && boottimeMs() - this.#clusterState.nowMs >= ANSWER_MS) this.runRound()
     return this.clusterState
   }
 
   /** Returns the cluster state, after a new round if the membership has changed. Must not be called during a round. */
   latest(): ClusterState {
-    if (this.#clusterState === undefined) return (this.#early = this.#see())
-    if (this.#clusterState.version !== this.#membership.version()) this.turn()
+    if (this.#clusterState === undefined) return (this.#early = this.#computeState())
+    if (this.#clusterState.version !== this.#membership.version()) this.runRound()
     return this.#clusterState
   }
 
@@ -214,7 +214,7 @@ export class ControlPlane {
     const nowMs = boottimeMs()
     const datapath = this.#datapath.state()
     if (this.#clusterState === undefined || !this.#isQuiet(this.#clusterState, datapath, nowMs)) {
-      this.turn()
+      this.runRound()
       return
     }
     this.#tickedMs = nowMs
@@ -241,27 +241,27 @@ export class ControlPlane {
   }
 
   /** Runs a round immediately. */
-  turn(): void {
-    if (this.#isTurning) throw new Error('control loop rounds must not nest')
-    this.#isTurning = true
+  runRound(): void {
+    if (this.#isInRound) throw new Error('control loop rounds must not nest')
+    this.#isInRound = true
     try {
       do {
-        this.#isWishing = false
-        this.#clusterState = this.#see()
+        this.#isRoundRequested = false
+        this.#clusterState = this.#computeState()
         this.#act(this.#clusterState)
-      } while (this.#isWishing)
+      } while (this.#isRoundRequested)
     } finally {
-      this.#isTurning = false
+      this.#isInRound = false
     }
   }
 
   /** Triggers an immediate round to push a change to the datapath. Does nothing before the first round. */
-  #wish(): void {
-    if (this.#isTurning) this.#isWishing = true
-    else if (this.#clusterState !== undefined) this.turn()
+  #requestRound(): void {
+    if (this.#isInRound) this.#isRoundRequested = true
+    else if (this.#clusterState !== undefined) this.runRound()
   }
 
-  #see(): ClusterState {
+  #computeState(): ClusterState {
     const nowMs = boottimeMs()
     const datapath = this.#datapath.state()
     this.#reportLoad(datapath, nowMs)
@@ -321,11 +321,11 @@ export class ControlPlane {
     const linksUp = this.#record.attachments.filter(({ up }) => up)
     if (this.#hosts.judge(clusterState, { flowMissesWait, isRestarting }, linksUp)) {
       // The handling of flows to a dead node has changed. Run another round immediately to apply it.
-      this.#wish()
+      this.#requestRound()
       return
     }
     if (this.#ejector.judge(clusterState)) {
-      this.#wish()
+      this.#requestRound()
       return
     }
     this.published.publish(clusterState, {
@@ -333,7 +333,7 @@ export class ControlPlane {
       flowMissVersion: this.#handoff?.version ?? 0,
       flowMissesOf: (address) => this.#handoff?.flowMissesOf(address) ?? { do: 'local' as const },
     })
-    this.#meetings.arrange(clusterState.unmet, nowMs)
+    this.#meetings.verifyNext(clusterState.unmet, nowMs)
   }
 
   // ---- inputs for the next round
@@ -385,7 +385,7 @@ export class ControlPlane {
   }
 
   /** Sets the flow handoff, which decides how flow misses are handled. Until then they are delivered locally. */
-  setHandoff(handoff: Orphanage): void {
+  setHandoff(handoff: FlowMissHandler): void {
     this.#handoff = handoff
   }
 
@@ -393,14 +393,14 @@ export class ControlPlane {
   setClaims(state: ClaimState): void {
     this.#claims = state
     this.#record.setClaims(state.claims, state.withheld)
-    this.#wish()
+    this.#requestRound()
   }
 
   /** Sets the balancing policy for new flows. Existing flows are not affected. */
   setPolicy(policy: Config['policy']): void {
     this.published.policy = policy
     this.#maker.setSlowStart(policy.slowStartMs)
-    this.#wish()
+    this.#requestRound()
   }
 
   /**
@@ -411,20 +411,20 @@ export class ControlPlane {
   adopt(config: Config): void {
     this.#record.adopt(config)
     this.#load.update(config, boottimeMs())
-    this.#wish()
+    this.#requestRound()
   }
 
   /** Drains or undrains this node. Existing flows are not affected. */
   drain(drained: boolean): void {
     if (drained === this.#record.drained) return
     this.#record.setDrained(drained)
-    this.#wish()
+    this.#requestRound()
   }
 
   /** Advertises that this node is leaving: it accepts no new flows and announces no addresses. */
   withdraw(): void {
     this.#record.leave()
-    this.#wish()
+    this.#requestRound()
   }
 
   /** Advertises that this node is restarting: it keeps its VIPs for `restartLeaseMs`. */

@@ -16,7 +16,7 @@ import { memberAddress } from '../config/placeholder.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { HostAttachment } from './host-facts.ts'
 import { HostWatch, type HostWatchInput, type HostFinding } from './host-watch.ts'
-import { sharesOwnAddress, type PathConfig } from './path-choice.ts'
+import { usesNodeIpMode, type PathConfig } from './path-choice.ts'
 import type { ClusterState } from './cluster-state.ts'
 
 /** ARP probe timeout. A neighbor normally replies within a millisecond; the margin covers a CPU-starved host. */
@@ -170,7 +170,7 @@ export function planHostProbe(
   routers: (address: string) => readonly string[],
   terms: OwnTerms,
 ): HostProbePlan {
-  const isTunnelled = sharesOwnAddress(terms, record)
+  const isTunnelled = usesNodeIpMode(terms, record)
   const known = isTunnelled ? [] : record.attachments
   const common = commonSegment(ours, known)
   const others = members.filter(({ self, status, record: { id } }) => !self && status === 'alive' && id !== record.id)
@@ -249,7 +249,7 @@ interface Known {
   told: Set<DeadFlowEventType>
 }
 
-export interface FlowsThere {
+export interface PeerFlows {
   existing: (id: string) => SnapshotMember['existing']
   /** Number of flows that this node redirects to a peer. */
   flowsAt: (id: string) => number
@@ -266,7 +266,7 @@ export class DeadFlowEvents {
    * Returns the new events for the current membership.
    * @param isChanged whether the result of `existing` may have changed for any node since the last call
    */
-  update(members: readonly Member[], there: FlowsThere, isChanged: boolean): RecordedEvent[] {
+  update(members: readonly Member[], there: PeerFlows, isChanged: boolean): RecordedEvent[] {
     const news: RecordedEvent[] = []
     for (const { record, self, status } of members) {
       if (self) continue
@@ -286,7 +286,7 @@ export class DeadFlowEvents {
     return news
   }
 
-  #newsOf(id: string, member: string, { told }: Known, { existing, flowsAt }: FlowsThere): RecordedEvent[] {
+  #newsOf(id: string, member: string, { told }: Known, { existing, flowsAt }: PeerFlows): RecordedEvent[] {
     const now = existing(id)
     if (now === 'forward') return []
     const type: DeadFlowEventType = now === 'hold' ? 'flows-held' : 'flows-reset'

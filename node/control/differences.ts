@@ -19,7 +19,7 @@ const POLICY = 'policy.'
 const COMMIT_DIGITS = 7
 
 /** Returns the configuration keys that must match on all nodes and are not otherwise part of the member record. */
-export function configuredAlike({ publishedRanges, gossip, tunnels, policy }: Config): Record<string, string> {
+export function clusterWideSettings({ publishedRanges, gossip, tunnels, policy }: Config): Record<string, string> {
   return {
     publishedRanges: listText([...new Set(publishedRanges)].toSorted()),
     'gossip.preset': gossip.preset,

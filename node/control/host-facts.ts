@@ -233,7 +233,7 @@ export function datapathLink({ interface: name, ifindex, mac, address }: HostAtt
 }
 
 /** Service addresses that the previous daemon left configured on this host. */
-export interface Left {
+export interface LeftoverAddresses {
   /** Addresses on `lo` or on the anycast device. The host accepts packets for them. */
   served: readonly string[]
   /** The anycast addresses among `served`. */
@@ -256,10 +256,10 @@ export function withIpv6(interfaces: readonly KernelLink[], known = networkInter
  * Finds the service addresses that the previous daemon left configured on this host.
  * @param interfaces including their IPv4 and IPv6 addresses
  */
-export function leftBefore(
+export function leftoverAddresses(
   { publishedRanges }: Pick<Config, 'publishedRanges'>,
   interfaces: readonly KernelLink[],
-): Left {
+): LeftoverAddresses {
   const ranges = publishedRanges.map((text) => parseIpBlock(text)!)
   const publishedOn = (links: readonly KernelLink[]): string[] =>
     links

@@ -10,7 +10,7 @@ import type { Config } from '../config/keys.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
 import type { HostAttachment } from './host-facts.ts'
 import { encryptionBetween } from './path-choice.ts'
-import { arrivingOwn } from './own-record.ts'
+import { arrivingNodeIps } from './own-record.ts'
 import { arrivingMtu } from './segment-mtus.ts'
 import type { MembershipState } from './cluster-state.ts'
 
@@ -69,13 +69,13 @@ export function hostPlan(
   // The cluster may have reached its address limit while this daemon was down.
   const stillKept = kept.slice(0, Math.max(0, PUBLISHED_MAX - view.addresses.length))
   const isNat = addressing === 'nat'
-  const own = arrivingOwn(config).map(({ address }) => address)
+  const own = arrivingNodeIps(config).map(({ address }) => address)
   const all = [...view.addresses.map(({ address }) => address), ...stillKept]
   // An IPv6-only host cannot reply from an IPv4 address.
   const answerable = isPlaceholder(config.nodeAddress) ? all.filter(isIpv6Text) : all
   // Replies from another node's alias address enter the tunnel at the tc egress hook. Entry nodes of every version
   // redirect only to nodes that accept their alias address.
-  const ownAliases = arrivingOwn(config).map(({ inner }) => inner)
+  const ownAliases = arrivingNodeIps(config).map(({ inner }) => inner)
   const vips = attachments.some(({ hasIngressQdisc }) => hasIngressQdisc === true)
     ? answerable.filter((address) => !isAliasAddress(address) || ownAliases.includes(address))
     : answerable

@@ -18,7 +18,7 @@ import { isPlaceholder } from '../config/placeholder.ts'
 import { flowsFullAt } from '../health/own-load.ts'
 import type { Serving } from '../health/faults.ts'
 import { serviceName, type Health } from '../health/service-groups.ts'
-import { configuredAlike } from './differences.ts'
+import { clusterWideSettings } from './differences.ts'
 import type { HostAttachment } from './host-facts.ts'
 
 export type Stage = 'starting' | 'serving' | 'restarting' | 'leaving'
@@ -52,7 +52,7 @@ export interface OwnState {
 export const STARTING: OwnState = { stage: 'starting', drained: false, accepts: [] }
 
 /** This node's advertised state. */
-export interface OwnStanding {
+export interface AdvertisedState {
   /** Service addresses that the host accepts and steers. */
   readonly accepts: readonly string[]
   /** Whether the operator has drained this node. */
@@ -77,7 +77,7 @@ export function ownRecord(
   const { stage, drained, accepts, routes, claims, withheld, health, ipv6Health, routesIpv6, wireguardKey, names } = own
   const isServing = stage === 'serving' || stage === 'restarting'
   const sourceAddresses = (attachments[0]?.sourceAddresses ?? []).filter(
-    (address) => !publishedOwn(config).some((told) => told.address === address),
+    (address) => !publishedNodeIps(config).some((told) => told.address === address),
   )
   return {
     name: config.name,
@@ -89,9 +89,9 @@ export function ownRecord(
     homes: [
       ...config.published.filter((address) => withheld?.has(address) !== true),
       ...config.anycast,
-      ...publishedOwn(config).map(({ inner }) => inner),
+      ...publishedNodeIps(config).map(({ inner }) => inner),
     ],
-    ...(config.publishNodeAddress === true && { own: publishedOwn(config) }),
+    ...(config.publishNodeAddress === true && { own: publishedNodeIps(config) }),
     ...(sourceAddresses.length > 0 && { sourceAddresses }),
     ...(config.anycast.length > 0 && {
       anycast: config.anycast.map((address) => ({ address, announced: routes?.includes(address) === true })),
@@ -123,14 +123,14 @@ export function ownRecord(
     restartLeaseMs: stage === 'starting' || stage === 'restarting' ? config.exits.restartLeaseMs : 0,
     capacity: config.capacity,
     capacityFlows: flowsFullAt(config.load),
-    configured: configuredAlike(config),
+    configured: clusterWideSettings(config),
   }
 }
 
 type OwnKeys = Pick<Config, 'publishNodeAddress' | 'nodeAddress' | 'nodeAddressIpv6' | 'reachedAt'>
 
 /** Returns the node IPs that clients connect to in node-IP mode, with their alias addresses. */
-export function publishedOwn({
+export function publishedNodeIps({
   publishNodeAddress = false,
   nodeAddress,
   nodeAddressIpv6,
@@ -141,9 +141,9 @@ export function publishedOwn({
   return told.map((address) => ({ address, inner: aliasAddressOf(address) }))
 }
 
-/** Like `publishedOwn`, but returns the node IPs as seen in arriving packets, after any 1:1 NAT by the provider. */
-export function arrivingOwn(config: OwnKeys): OwnAddress[] {
-  return publishedOwn(config).map(({ address, inner }) => ({
+/** Like `publishedNodeIps`, but returns the node IPs as seen in arriving packets, after any 1:1 NAT by the provider. */
+export function arrivingNodeIps(config: OwnKeys): OwnAddress[] {
+  return publishedNodeIps(config).map(({ address, inner }) => ({
     address: isIpv6Text(address) ? address : config.nodeAddress,
     inner,
   }))
@@ -152,8 +152,8 @@ export function arrivingOwn(config: OwnKeys): OwnAddress[] {
 /**
  * Maps node IPs to alias addresses, as numbers. Local sockets show the node IP, but flow entries use the alias address.
  */
-export function ownNumbers(config: OwnKeys): ReadonlyMap<number, number> {
-  return new Map(arrivingOwn(config).map(({ address, inner }) => [ipNumber(address), ipNumber(inner)]))
+export function aliasNumbersByNodeIp(config: OwnKeys): ReadonlyMap<number, number> {
+  return new Map(arrivingNodeIps(config).map(({ address, inner }) => [ipNumber(address), ipNumber(inner)]))
 }
 
 /**
@@ -214,7 +214,7 @@ export class RecordPublisher {
     return this.#own.drained
   }
 
-  get standing(): OwnStanding {
+  get standing(): AdvertisedState {
     const { stage, drained, accepts, withheld } = this.#own
     return {
       accepts,
@@ -234,7 +234,7 @@ export class RecordPublisher {
   /** Returns the socket filter for the TCP services on these addresses. */
   scopeOf(addresses: readonly string[]): SocketScope {
     const ports = this.#config.services.filter(({ protocol }) => protocol === 'tcp').map(({ port }) => port)
-    return new SocketScope(addresses.map(ipNumber), ports, ownNumbers(this.#config))
+    return new SocketScope(addresses.map(ipNumber), ports, aliasNumbersByNodeIp(this.#config))
   }
 
   /**

@@ -6,7 +6,7 @@ import type { Datapath } from '../../datapath/datapath.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import type { SocketCounters, SocketSource } from '../../datapath/linux/socket-reader.ts'
 import type { LocalSockets, SocketScope } from '../../datapath/rules/local-sockets.ts'
-import { QuietTable } from './quiet-table.ts'
+import { SocketScanSchedule } from './socket-scan-schedule.ts'
 
 export interface OwnSocketsOptions {
   sockets: SocketSource
@@ -17,7 +17,7 @@ export interface OwnSocketsOptions {
 
 export class OwnSockets {
   readonly #options: OwnSocketsOptions
-  readonly #quiet = new QuietTable()
+  readonly #quiet = new SocketScanSchedule()
 
   constructor(options: OwnSocketsOptions) {
     this.#options = options

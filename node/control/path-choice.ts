@@ -97,9 +97,9 @@ export function allowedPathsTo(
   if (addressing === 'nat') {
     return { link: common, modes: record.restores === true ? ['nat'] : [], addressing, encryption }
   }
-  if (isApart(terms, record)) return { link: undefined, modes: [], addressing, encryption, isApart: true }
+  if (lacksIpv6Tunnel(terms, record)) return { link: undefined, modes: [], addressing, encryption, isApart: true }
   // MAC forwarding is unencrypted, so `encryption: all` rules it out.
-  const link = addressing === 'ipip' || encryption === 'all' || sharesOwnAddress(terms, record) ? undefined : common
+  const link = addressing === 'ipip' || encryption === 'all' || usesNodeIpMode(terms, record) ? undefined : common
   const modes: ProbedMode[] = []
   if (link !== undefined) modes.push('mac')
   if (addressing !== 'mac') modes.push('ipip')
@@ -111,7 +111,7 @@ export function allowedPathsTo(
  * an alias address must return through a tunnel. Also, equal segment names may be different networks, since providers
  * reuse private address blocks.
  */
-export function sharesOwnAddress(
+export function usesNodeIpMode(
   { publishNodeAddress = false }: Pick<PathConfig, 'publishNodeAddress'>,
   { own = [] }: Pick<MemberRecord, 'own'>,
 ): boolean {
@@ -122,7 +122,7 @@ export function sharesOwnAddress(
  * Whether a tunnel to the peer is impossible because one of the two nodes is IPv6-only. Only WireGuard carries tunnels
  * over IPv6, so both nodes need an IPv6 address and encryption.
  */
-export function isApart(
+export function lacksIpv6Tunnel(
   { nodeAddress = '', nodeAddressIpv6, encryption }: Omit<PathConfig, 'addressing'>,
   {
     gossipAddress = '',

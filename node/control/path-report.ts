@@ -144,7 +144,7 @@ export function pathWarnings(paths: readonly PathJson[]): string[] {
  * Warns about traffic that should be encrypted but is not, because the peer has encryption off.
  * @param scope this node's encryption scope
  */
-export function clearWarnings(paths: readonly PathJson[], scope: EncryptionJson['scope'] | undefined): string[] {
+export function unencryptedWarnings(paths: readonly PathJson[], scope: EncryptionJson['scope'] | undefined): string[] {
   if (scope === undefined) return []
   const names = paths
     .filter(({ open, mode, encrypted }) => open && !encrypted && (scope === 'all' || mode === 'ipip'))

@@ -18,8 +18,8 @@ import type { ServiceFigures } from '../requests/service-times.ts'
 import type { HistorySample } from '../cluster-query/history.ts'
 import { VERSION } from '../version.ts'
 import { differences } from './differences.ts'
-import { publishedOwn } from './own-record.ts'
-import { clearWarnings, countPaths, pathsJson, pathWarnings, type PathCounts } from './path-report.ts'
+import { publishedNodeIps } from './own-record.ts'
+import { unencryptedWarnings, countPaths, pathsJson, pathWarnings, type PathCounts } from './path-report.ts'
 import { mayServe, type KnownMember, type ClusterState } from './cluster-state.ts'
 import {
   clusterLoad,
@@ -121,7 +121,7 @@ function age(sinceMs: number | undefined, nowMs: number): number | null {
 }
 
 /** Placement settings that the datapath currently uses. */
-export interface EngineHas {
+export interface ActivePlacement {
   /** Active policy. */
   readonly policy: { readonly name: string }
   /** Number of active flows up to which new flows stay local. Infinity means that all new flows stay local. */
@@ -134,7 +134,7 @@ export interface EngineHas {
  */
 export function statusJson(
   clusterState: ClusterState,
-  { policy, localLimit }: EngineHas,
+  { policy, localLimit }: ActivePlacement,
   host: HostStatus,
   startedMs: number,
 ): StatusJson {
@@ -152,7 +152,7 @@ export function statusJson(
     datapathReason: host.datapathReason,
     hook: host.hook,
     announces: [...(stale ? [] : clusterState.announced), ...routesOut(record), ...ownAnnounced(clusterState)],
-    homes: [...config.published, ...config.anycast, ...publishedOwn(config).map(({ address }) => address)],
+    homes: [...config.published, ...config.anycast, ...publishedNodeIps(config).map(({ address }) => address)],
     ...reachJson(config, host),
     addresses: clusterState.addresses.map((row) => addressJson(row, nowMs)),
     load: round(loadOf(self, clusterState)),
@@ -228,7 +228,7 @@ function clusterWarnings(
 ): ClusterWarnings {
   return {
     cluster: [...warnings],
-    paths: [...pathWarnings(paths), ...clearWarnings(paths, encryption)],
+    paths: [...pathWarnings(paths), ...unencryptedWarnings(paths, encryption)],
     ejections: ejections.ejected.map(ejectedText),
     differences: differences(members, isPolicySet),
   }
@@ -274,7 +274,7 @@ export interface ControlFigures {
 /** Collects the control plane values for metrics. */
 export function controlFigures(
   clusterState: ClusterState,
-  { localLimit }: EngineHas,
+  { localLimit }: ActivePlacement,
   { encryption, isPolicySet, requests = [] }: Pick<HostStatus, 'encryption' | 'isPolicySet' | 'requests'>,
   sockets: SocketCounters,
   startedMs: number,

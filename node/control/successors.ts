@@ -5,7 +5,7 @@
 import { ipNumber } from '../../datapath/packet/ip-text.ts'
 import { floatingVips, segmentsFor, sharedAddresses, successors, type Vip } from '../addresses/claims.ts'
 import type { DrainParts } from '../daemon/drain.ts'
-import type { Served } from '../daemon/leave.ts'
+import type { Served } from '../daemon/graceful-stop.ts'
 import type { ControlPlane } from './control-plane.ts'
 import type { OwnSockets } from './own-sockets.ts'
 import { mayServe, type ClusterState } from './cluster-state.ts'
@@ -37,7 +37,7 @@ export function untakenOf({ addresses, claims, known, members, self }: ClusterSt
 }
 
 /** Returns the number of flows that this node redirects to peers. */
-export function passedOn({ known, engine: datapath }: ClusterState): number {
+export function redirectedFlows({ known, engine: datapath }: ClusterState): number {
   return known.reduce((sum, { member, index }) => sum + (member.self ? 0 : (datapath.flowsByMember[index] ?? 0)), 0)
 }
 

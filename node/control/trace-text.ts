@@ -71,7 +71,7 @@ function entryText(
 
 /** Describes a verdict and its reason: `forwarded to h3 by mac: matches a flow entry` */
 function verdictText(verdict: VerdictJson, trace: TraceJson, paint: Paint): string {
-  const text = `${fate(verdict)}: ${reason(verdict, trace)}`
+  const text = `${verdictAction(verdict)}: ${reason(verdict, trace)}`
   const isBad = verdict.verdict === 'drop' || verdict.verdict === 'reset'
   return isBad ? paint('bad', text) : verdict.verdict === 'hold' ? paint('doubtful', text) : text
 }
@@ -86,7 +86,7 @@ const FATES: Readonly<Record<Exclude<VerdictJson['verdict'], 'mac' | 'ipip' | 'n
 }
 
 /** Describes a verdict: `forwarded to h3 by mac` */
-export function fate({ verdict, to }: Pick<VerdictJson, 'verdict' | 'to'>): string {
+export function verdictAction({ verdict, to }: Pick<VerdictJson, 'verdict' | 'to'>): string {
   if (verdict === 'mac' || verdict === 'ipip' || verdict === 'nat') {
     return `forwarded to ${to ?? 'a node that has left'} by ${verdict}`
   }

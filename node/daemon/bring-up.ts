@@ -10,8 +10,8 @@ import type { HostSetup } from '../../datapath/host/host-setup.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import type { Membership } from '../../gossip/types.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
-import { exportAll, leaveDatapath, type LeftDatapath } from './datapath-file.ts'
-import { readBootId, type HostAttachment, type Left } from '../control/host-facts.ts'
+import { exportAll, saveDatapath, type SavedDatapath } from './datapath-file.ts'
+import { readBootId, type HostAttachment, type LeftoverAddresses } from '../control/host-facts.ts'
 import { HostFollower } from '../control/host-follower.ts'
 import { restoredAddress } from '../control/host-plan.ts'
 import { isAnnouncedElsewhere, servedOf } from '../control/successors.ts'
@@ -24,7 +24,7 @@ import { createFallbackDecap } from '../../datapath/kernel/fallback.ts'
 import { UdpTunnels } from '../../datapath/kernel/udp-tunnels.ts'
 import { createKernelArpFallback } from '../../datapath/host/interfaces.ts'
 import type { HostPlan } from '../../datapath/host/plan.ts'
-import { waitForPropagation, type ClientResets } from './leave.ts'
+import { waitForPropagation, type ClientResets } from './graceful-stop.ts'
 import type { DaemonParts } from './parts.ts'
 import type { Reloader } from './reload.ts'
 
@@ -37,7 +37,7 @@ export interface BringUpOptions {
   host: HostSetup
   membership: Membership
   reloader: Pick<Reloader, 'config'>
-  left: Left
+  left: LeftoverAddresses
   /** Whether an early start has already opened the datapath and enabled steering (early-start.ts). */
   isEarly: boolean
   undo: UndoList
@@ -54,7 +54,7 @@ export class BringUp {
   readonly #placeholder = createKernelArpFallback(createCommands())
   #isServing = false
   /** Snapshot, host plan and MAC addresses to save for the next daemon during a restart. */
-  #alone: Omit<LeftDatapath, 'flows'> | undefined
+  #savedState: Omit<SavedDatapath, 'flows'> | undefined
   #steering: 'on' | 'open' = 'open'
 
   constructor(options: BringUpOptions) {
@@ -113,7 +113,7 @@ export class BringUp {
       // Until the VIPs are removed, late packets of redirected flows reach the local stack, so suppress its RSTs.
       () => closeDatapath({ holdResets: true }),
       async () => {
-        await this.#leaveFlows(datapath)
+        await this.#saveFlows(datapath)
         await closeDatapath({ holdResets: true, holdSeconds: this.#restartSeconds() })
       },
       true,
@@ -139,14 +139,14 @@ export class BringUp {
     const { parts, host, membership, log, asked } = this.#options
     const { datapath, control, deliveryWatch, handoff, mesh } = parts
     deliveryWatch?.configure(plan.vips)
-    control.turn()
+    control.runRound()
     // Recover local flows before steering starts, so that their packets are not treated as flow misses.
     const scope = control.socketScope(plan.vips)!
     const flows = await handoff.recover(scope)
     if (flows > 0) log.info({ event: 'recovered', flows }, 'recovered local flows')
     asked.throwIfAborted()
     if (mesh !== undefined) {
-      await mesh.meet(membership.members())
+      await mesh.addPeers(membership.members())
       control.setWireguardKey(mesh.publicKey)
     }
     await host.steer(plan)
@@ -215,7 +215,7 @@ export class BringUp {
    * Prepares the host to keep serving during a daemon restart. The kernel answers ARP for this node's VIPs until the
    * next daemon starts, and the datapath keeps forwarding until all other components have shut down.
    */
-  async goOnAlone(): Promise<void> {
+  async prepareForRestart(): Promise<void> {
     const { parts, reloader, log } = this.#options
     if (!this.#isServing) return
     const { control, datapath } = parts
@@ -227,7 +227,7 @@ export class BringUp {
     // Omit the anycast routes: the next daemon must be ready before it announces them. The existing routes last until
     // their lease expires.
     const { routes: _routes, ...plan } = control.clusterState.plan
-    if (snapshot !== undefined) this.#alone = { snapshot, plan, macs }
+    if (snapshot !== undefined) this.#savedState = { snapshot, plan, macs }
     const names = links.filter(({ up }) => up).map((link) => link.interface)
     await this.#placeholder
       .begin(names, control.clusterState.announced, Math.floor(restartLeaseMs / 1_000))
@@ -240,14 +240,14 @@ export class BringUp {
   }
 
   /** Saves the TUN datapath's flows for the next daemon. The eBPF datapath's flows persist in the kernel. */
-  async #leaveFlows(datapath: DaemonParts['datapath']): Promise<void> {
+  async #saveFlows(datapath: DaemonParts['datapath']): Promise<void> {
     const { reloader, log } = this.#options
-    if (this.#alone === undefined || datapath.kind !== 'tun') return
+    if (this.#savedState === undefined || datapath.kind !== 'tun') return
     const { runtimeDirectory, exits } = reloader.config
     const nowMs = boottimeMs()
     try {
       const flows = await exportAll(datapath, nowMs)
-      leaveDatapath(runtimeDirectory, readBootId(), nowMs + exits.restartLeaseMs, { ...this.#alone, flows })
+      saveDatapath(runtimeDirectory, readBootId(), nowMs + exits.restartLeaseMs, { ...this.#savedState, flows })
     } catch (error) {
       log.info(
         { event: 'restarting', error },

@@ -18,28 +18,28 @@ import { generateIdentity, parseIdentity } from '../../gossip/members/identity.t
 import { AttachmentFollower } from '../control/attachment-follower.ts'
 import { readClusterKeys, type ClusterKeys } from '../members/cluster-keys.ts'
 import { Cluster } from '../members/cluster.ts'
-import { answerSightings, isReachOpen, readReach } from '../members/reached-at.ts'
+import { serveObservedAddresses, isReachOpen, readReach } from '../members/reached-at.ts'
 import type { EarlyStart } from './early-start.ts'
 import { errorLines, exitCodeOf, NodeError } from '../errors.ts'
 import { EventLog } from '../event-log.ts'
 import {
   attachmentsAtStart,
   HostTable,
-  leftBefore,
+  leftoverAddresses,
   readBootId,
   withIpv6,
   type HostAttachment,
-  type Left,
+  type LeftoverAddresses,
 } from '../control/host-facts.ts'
 import type { HostFollower } from '../control/host-follower.ts'
 import { removeHalfWritten } from '../files/atomic-file.ts'
-import { setForeignAside } from '../files/owners.ts'
+import { quarantineUntrustedFiles } from '../files/owners.ts'
 import { Saver } from '../files/saver.ts'
 import { loadOrCreateIdentity } from '../members/identity-file.ts'
 import { createLogger, type Logger } from '../log.ts'
-import { seen } from '../text.ts'
+import { escapeInvisible } from '../text.ts'
 import { ownRecord, STARTING } from '../control/own-record.ts'
-import { passedOn, servedOf } from '../control/successors.ts'
+import { redirectedFlows, servedOf } from '../control/successors.ts'
 import { raisePriority } from './priority.ts'
 import { ResourceWatch } from './resources.ts'
 import { Rounds } from './rounds.ts'
@@ -53,7 +53,7 @@ import type { Config } from '../config/keys.ts'
 import type { LinkTable, KernelLink } from '../../datapath/linux/links.ts'
 import { probeSeeds } from '../../gossip/links/seeds.ts'
 import type { Metrics } from '../api/metrics.ts'
-import { GREET_MS, OtherClusters } from '../addresses/other-clusters.ts'
+import { HELLO_INTERVAL_MS, OtherClusters } from '../addresses/other-clusters.ts'
 import { AnycastBeacons } from '../../datapath/paths/anycast-beacons.ts'
 import { parseIpv4 } from '../../datapath/packet/bytes.ts'
 import { BringUp } from './bring-up.ts'
@@ -61,10 +61,10 @@ import { hasRoutingDaemon, UNANNOUNCED } from '../control/routing-daemon.ts'
 import { chooseDatapath } from './datapath-choice.ts'
 import { DeviceWatch } from './datapath-watch.ts'
 import { STOPPED_EXIT_CODE, type Exit, type ExitRequests, aborted, catchStopSignals, onReload } from './exits.ts'
-import { waitUntilDrained, ClientResets, waitForPropagation, PROPAGATION_MS } from './leave.ts'
+import { waitUntilDrained, ClientResets, waitForPropagation, PROPAGATION_MS } from './graceful-stop.ts'
 import { OwnersWatch } from './owners-watch.ts'
 import { makeParts, type DaemonParts } from './parts.ts'
-import { ReachWatch } from './reach-watch.ts'
+import { PublicIpWatch } from './public-ip-watch.ts'
 import { Reloader } from './reload.ts'
 import { startServers } from './servers.ts'
 
@@ -114,11 +114,11 @@ export async function runDaemon(
 interface Joined {
   table: LinkTable
   attachments: HostAttachment[]
-  left: Left
+  left: LeftoverAddresses
   keys: ClusterKeys
   mesh: WireguardMesh | undefined
   cluster: Cluster
-  reach: ReachWatch
+  reach: PublicIpWatch
 }
 
 class Daemon {
@@ -177,8 +177,8 @@ class Daemon {
       else this.#warnings.raise('anycast', UNANNOUNCED)
     })
     this.#rounds.every(OWNERS_MS, () => this.#owners.check(this.#reloader.config))
-    this.#rounds.every(REACH_MS, () => joined.reach.poll(() => passedOn(parts.control.clusterState)))
-    this.#greet(joined)
+    this.#rounds.every(REACH_MS, () => joined.reach.poll(() => redirectedFlows(parts.control.clusterState)))
+    this.#detectOtherClusters(joined)
     const { aliveEveryMs } = this.#supervisor
     if (aliveEveryMs !== undefined) this.#rounds.every(aliveEveryMs, () => this.#supervisor.alive())
     this.#supervisor.ready()
@@ -192,7 +192,7 @@ class Daemon {
   }
 
   /** Periodically probes the anycast VIPs, to detect another cluster that uses the same addresses. */
-  #greet({ cluster }: Joined): void {
+  #detectOtherClusters({ cluster }: Joined): void {
     const greetings = new AnycastBeacons(parseIpv4(this.#reloader.config.nodeAddress))
     const close = (): void => greetings.close()
     this.#undo.add('greetings', close, close)
@@ -203,7 +203,7 @@ class Daemon {
       warnings: this.#warnings,
       log: this.#log,
     })
-    this.#rounds.every(GREET_MS, () => others.tick(boottimeMs()))
+    this.#rounds.every(HELLO_INTERVAL_MS, () => others.tick(boottimeMs()))
   }
 
   /** Joins the cluster without serving traffic yet. Does not change the host's network configuration. */
@@ -216,7 +216,7 @@ class Daemon {
     const lock = this.#early?.lock ?? (await acquireSingleInstance())
     undo.add('lock', () => lock.release())
     // The lock guarantees that no other daemon writes to these files.
-    setForeignAside(reloader.config)
+    quarantineUntrustedFiles(reloader.config)
     const reachedBefore = isReachOpen(reloader.config) ? readReach(reloader.config) : undefined
     if (reachedBefore !== undefined) reloader.learnReach(reachedBefore)
     const { config } = reloader
@@ -228,7 +228,7 @@ class Daemon {
     undo.add('link table', () => table.close())
     const interfaces = table.read()
     const attachments = attachmentsAtStart(config, interfaces)
-    const left = leftBefore(config, withIpv6(interfaces))
+    const left = leftoverAddresses(config, withIpv6(interfaces))
     const isAnybodyThere = await checkSeeds(config, keys.contents)
     asked.throwIfAborted()
     const isAllowed = (key: Uint8Array): boolean => config.gossip.allow?.includes(idOf(key)) ?? false
@@ -259,8 +259,8 @@ class Daemon {
       () => cluster.stop(false),
     )
     const { membership } = cluster
-    const endAnswers = answerSightings(membership, boottimeMs)
-    const reach = new ReachWatch({ membership, reloader, book, log, warnings, now: boottimeMs })
+    const endAnswers = serveObservedAddresses(membership, boottimeMs)
+    const reach = new PublicIpWatch({ membership, reloader, book, log, warnings, now: boottimeMs })
     undo.add('address that others reach', async () => {
       endAnswers()
       await reach.close()
@@ -353,7 +353,7 @@ class Daemon {
     const { config } = reloader
     const made = { name: config.datapath.device, mac: () => parts.datapath.deviceMac(), address: DEVICE_ADDRESS }
     const device = new DeviceWatch(made, (error) => this.die('engine-failed', error))
-    const known = (interfaces: KernelLink[]) => mesh?.see(interfaces) ?? interfaces
+    const known = (interfaces: KernelLink[]) => mesh?.checkDevices(interfaces) ?? interfaces
     const watched = { changed: () => table.changed(), read: () => known(device.check(table.read())) }
     const interfaces = new AttachmentFollower({ config, table: watched, attachments, log, warnings })
     const resources = new ResourceWatch([config.stateDirectory, config.runtimeDirectory], warnings, book)
@@ -390,7 +390,7 @@ class Daemon {
       this.#log.info({ event: 'restarting', by }, 'restarting; the host keeps serving until the next daemon starts')
       this.#parts?.control.restart()
       await Promise.all([
-        this.#bringUp?.goOnAlone(),
+        this.#bringUp?.prepareForRestart(),
         waitForPropagation(this.#parts?.control.clusterState.members ?? []),
       ])
     } else {
@@ -430,7 +430,7 @@ class Daemon {
     }
     this.#log.fatal({ event, error }, 'fatal error; exiting, and the guard process will remove the steering filters')
     this.#log.flush()
-    for (const line of errorLines(error)) console.error(seen(line))
+    for (const line of errorLines(error)) console.error(escapeInvisible(line))
     // `process.exit` waits for the packet thread. If that thread hangs in the kernel, the guard process would never
     // run.
     if (event === 'engine-hung') process.kill(process.pid, 'SIGKILL')

@@ -77,7 +77,7 @@ function chooseClassifier(
 ): ClassifierChoice {
   const { engine: datapath, hook, flowTableEntries, unprovenShare } = config.datapath
   if (datapath === 'tun') return withBypass(config, delivery, log)
-  const wish = wishForTun(config)
+  const wish = tunRequirement(config)
   if (wish !== undefined) {
     // Peers match this suffix (hosts/problems.ts), including peers that run an older version.
     const reason = `${wish}; nothing needs to be done`
@@ -114,7 +114,7 @@ function withBypass({ datapath }: Config, delivery: Delivery | undefined, log: L
  * Describes the settings that require the TUN datapath. Returns undefined if there are none, or if `datapath.engine` is
  * not `auto`.
  */
-export function wishForTun({ addressing, datapath }: Pick<Config, 'addressing' | 'datapath'>): string | undefined {
+export function tunRequirement({ addressing, datapath }: Pick<Config, 'addressing' | 'datapath'>): string | undefined {
   const { engine: activeDatapath, workers, bypass } = datapath
   if (activeDatapath !== 'auto') return undefined
   const wishes = [

@@ -21,7 +21,7 @@ const BYTES_MAX = 256 * 1_024 * 1_024
 /** Flows requested per page. The datapath may return fewer. */
 const PAGE_FLOWS = 2_048
 
-export interface LeftDatapath {
+export interface SavedDatapath {
   snapshot: Snapshot
   plan: HostPlan
   /** Index and MAC address of each interface in the snapshot, in snapshot order. */
@@ -29,7 +29,7 @@ export interface LeftDatapath {
   flows: readonly HandoffFlows[]
 }
 
-interface Stored extends LeftDatapath {
+interface Stored extends SavedDatapath {
   format: number
   bootId: string
   /** When the restart lease expires and peers stop waiting for this node, in ms of CLOCK_BOOTTIME. */
@@ -51,7 +51,7 @@ export async function exportAll(datapath: Pick<Datapath, 'exportFlows'>, nowMs: 
   return pages
 }
 
-export function leaveDatapath(directory: string, bootId: string, untilMs: number, left: LeftDatapath): void {
+export function saveDatapath(directory: string, bootId: string, untilMs: number, left: SavedDatapath): void {
   const path = join(directory, FILE)
   const stored: Stored = { ...left, format: FORMAT, bootId, untilMs }
   writeFileAtomic(path, serialize(stored), { mode: 0o600 })
@@ -66,7 +66,7 @@ export function forgetDatapath(directory: string): void {
  * Reads and deletes the file, so that a file that crashes the daemon is not used twice.
  * @returns undefined if the file is missing, invalid or expired
  */
-export function takeDatapath(directory: string, bootId: string, nowMs: number): LeftDatapath | undefined {
+export function takeDatapath(directory: string, bootId: string, nowMs: number): SavedDatapath | undefined {
   const path = join(directory, FILE)
   let isTrusted = true
   try {

@@ -121,7 +121,7 @@ export class Drain {
   }
 
   /** Whether routers still send this node anycast packets that belong to redirected flows. */
-  async isPassingOn(): Promise<boolean> {
+  async isForwardingAnycast(): Promise<boolean> {
     const { control, datapath, nowMs } = this.#parts
     const anycast = control.anycast()
     if (anycast.size === 0) return false
@@ -144,7 +144,7 @@ export class Drain {
    * Counts the connections that stopping this node would break. Excludes redirected flows whose VIP has moved to a
    * peer.
    */
-  cut(): Promise<DrainJson> {
+  countAtStop(): Promise<DrainJson> {
     return this.#count(true)
   }
 

@@ -20,12 +20,12 @@ import type { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
 import { readClusterKeys } from '../members/cluster-keys.ts'
 import { readReach, withReach } from '../members/reached-at.ts'
 import type { Config } from '../config/keys.ts'
-import { setForeignAside } from '../files/owners.ts'
-import { takeDatapath, type LeftDatapath } from './datapath-file.ts'
+import { quarantineUntrustedFiles } from '../files/owners.ts'
+import { takeDatapath, type SavedDatapath } from './datapath-file.ts'
 import { errorLines, exitCodeOf } from '../errors.ts'
 import { HostTable, readBootId, resolveAttachments } from '../control/host-facts.ts'
-import { ownNumbers } from '../control/own-record.ts'
-import { seen } from '../text.ts'
+import { aliasNumbersByNodeIp } from '../control/own-record.ts'
+import { escapeInvisible } from '../text.ts'
 import { createLogger, type Logger } from '../log.ts'
 import { acquireSingleInstance, type SingleInstance } from './single-instance.ts'
 import { flowsOfSockets } from '../handoff/own-flows.ts'
@@ -37,7 +37,7 @@ export interface EarlyStart {
   choice: DatapathChoice
   host: HostSetup
   datapath: WorkerDatapath
-  left: LeftDatapath
+  left: SavedDatapath
   /**
    * Called when the datapath fails. Until the daemon replaces this handler, the process exits and the guard process
    * removes the steering filters.
@@ -46,7 +46,7 @@ export interface EarlyStart {
 }
 
 function endAtOnce(error: unknown): never {
-  for (const line of errorLines(error)) console.error(seen(line))
+  for (const line of errorLines(error)) console.error(escapeInvisible(line))
   process.exit(exitCodeOf(error))
 }
 
@@ -72,7 +72,7 @@ export async function startEarly(said: Config): Promise<EarlyStart | undefined> 
     await checkHost(createCommands())
     const lock = await acquireSingleInstance()
     undo.push(() => lock.release())
-    setForeignAside(config)
+    quarantineUntrustedFiles(config)
     const attachments = resolveAttachments(config, new HostTable(config).read())
     const macs = attachments.map(({ ifindex, mac }) => `${ifindex} ${mac}`)
     if (macs.join(' ') !== left.macs.join(' ')) throw new Error('the interfaces have changed')
@@ -106,7 +106,7 @@ export async function startEarly(said: Config): Promise<EarlyStart | undefined> 
     const scope = new SocketScope(
       addresses.map(({ address }) => address),
       ports,
-      ownNumbers(config),
+      aliasNumbersByNodeIp(config),
     )
     const sockets = flowsOfSockets(await listSockets(scope, choice), self, boottimeMs())
     let count = 0

@@ -1,7 +1,7 @@
 /** Raises a warning while other users can modify the daemon's files (see files/owners.ts). */
 import type { HostLog } from '../../datapath/host/host-context.ts'
 import type { Config } from '../config/keys.ts'
-import { judgeOwners } from '../files/owners.ts'
+import { checkOwnership } from '../files/owners.ts'
 import type { Warnings } from '../warnings.ts'
 
 export class OwnersWatch {
@@ -15,7 +15,7 @@ export class OwnersWatch {
   }
 
   check(config: Config): void {
-    const texts = new Set(judgeOwners(config).map(({ found, remedy }) => `${found}; ${remedy}`))
+    const texts = new Set(checkOwnership(config).map(({ found, remedy }) => `${found}; ${remedy}`))
     for (const text of texts) {
       if (this.#warnings.raise(text, text)) this.#log.warn({ event: 'owners' }, text)
     }

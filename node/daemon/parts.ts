@@ -13,7 +13,7 @@ import type { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
 import type { ClusterKeys } from '../members/cluster-keys.ts'
 import type { Cluster } from '../members/cluster.ts'
 import { ControlPlane } from '../control/control-plane.ts'
-import { arrivingOwn } from '../control/own-record.ts'
+import { arrivingNodeIps } from '../control/own-record.ts'
 import { OwnSockets } from '../control/own-sockets.ts'
 import { drainedHost } from '../control/successors.ts'
 import { DeliveryWatch } from '../delivery/delivery-watch.ts'
@@ -26,9 +26,9 @@ import { handoffViews } from '../handoff/handoff-view.ts'
 import { HealthWatch } from '../health/health-watch.ts'
 import { sourceReader } from '../health/load-sources.ts'
 import { OwnLoad } from '../health/own-load.ts'
-import { readBootId, type HostAttachment, type Left } from '../control/host-facts.ts'
+import { readBootId, type HostAttachment, type LeftoverAddresses } from '../control/host-facts.ts'
 import type { Logger } from '../log.ts'
-import { Names } from '../names/names.ts'
+import { DnsUpdates } from '../names/names.ts'
 import type { UndoList } from './undo-list.ts'
 import type { Warnings } from '../warnings.ts'
 import type { WireguardMesh } from '../wireguard/mesh.ts'
@@ -48,7 +48,7 @@ export interface PartsSetup {
   reloader: Reloader
   attachments: readonly HostAttachment[]
   /** VIPs left on the host by a previous daemon. */
-  left: Left
+  left: LeftoverAddresses
   keys: ClusterKeys
   cluster: Cluster
   /** The WireGuard mesh; undefined if encryption is off. */
@@ -75,7 +75,7 @@ export interface DaemonParts {
   handoff: FlowHandoff
   failover: FailoverRunner
   forgetting: Forgetting
-  names: Names
+  names: DnsUpdates
   /** Transparent delivery and its monitor; undefined if transparent delivery is unavailable. */
   delivery: Delivery | undefined
   deliveryWatch: DeliveryWatch | undefined
@@ -153,7 +153,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     id: membership.id,
     log,
     shownBy: () => shownBy(control.clusterState.addresses),
-    ownOf: (by) => new Map(arrivingOwn(by).map(({ address, inner }) => [inner, address])),
+    ownOf: (by) => new Map(arrivingNodeIps(by).map(({ address, inner }) => [inner, address])),
     note: (event) => book.note(event),
   })
   undo.add('health checks', () => health.stop())
@@ -181,7 +181,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     book,
     log,
   })
-  const names = new Names({ config, control, warnings, book, now: boottimeMs })
+  const names = new DnsUpdates({ config, control, warnings, book, now: boottimeMs })
   undo.add('names', () => names.close())
   reloader.connect({
     failover,

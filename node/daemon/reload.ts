@@ -20,12 +20,12 @@ import type { RecordedEvent } from '../event-log.ts'
 import type { HealthWatch } from '../health/health-watch.ts'
 import type { Logger } from '../log.ts'
 import type { Cluster } from '../members/cluster.ts'
-import type { Names } from '../names/names.ts'
+import type { DnsUpdates } from '../names/names.ts'
 import type { Drain } from './drain.ts'
 
 export interface ReloaderParts {
   failover: Pick<FailoverRunner, 'setHooks'>
-  names: Pick<Names, 'update'>
+  names: Pick<DnsUpdates, 'update'>
   cluster: Pick<Cluster, 'adopt'>
   control: Pick<ControlPlane, 'adopt'> & { readonly clusterState: Pick<ClusterState, 'addresses' | 'members'> }
   drain: Pick<Drain, 'live'>

@@ -18,7 +18,7 @@ import type { Logger } from '../log.ts'
 import type { Metrics } from '../api/metrics.ts'
 import { smallestMtu } from '../control/own-links.ts'
 import type { DeliveryWatch } from '../delivery/delivery-watch.ts'
-import type { Names } from '../names/names.ts'
+import type { DnsUpdates } from '../names/names.ts'
 import type { ResourceWatch } from './resources.ts'
 import type { Warnings } from '../warnings.ts'
 import type { WireguardMesh } from '../wireguard/mesh.ts'
@@ -47,7 +47,7 @@ export interface RoundsParts {
   health: Pick<HealthWatch, 'tick'>
   handoff: Pick<FlowHandoff, 'tick'>
   deliveryWatch: Pick<DeliveryWatch, 'tick'> | undefined
-  names: Pick<Names, 'tick'>
+  names: Pick<DnsUpdates, 'tick'>
   follower: Pick<HostFollower, 'follow'>
   interfaces: Pick<AttachmentFollower, 'poll' | 'changeCount'>
   reloader: Pick<Reloader, 'finishWithdrawals'>

@@ -3,8 +3,8 @@ import { Programs } from '../../datapath/kernel/programs.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { CONTROL_SOCKET } from '../api/control-client.ts'
 import { createControlServer, type Routes } from '../api/control-server.ts'
-import { EventInquiry } from '../api/event-inquiry.ts'
-import { FlowInquiry } from '../api/flow-inquiry.ts'
+import { EventQueries } from '../api/event-queries.ts'
+import { FlowQueries } from '../api/flow-queries.ts'
 import { createMetricsServer, Metrics, processFigures } from '../api/metrics.ts'
 import { queryRoutes, actionRoutes } from '../api/routes.ts'
 import type { StatusJson } from '../api/control-api.ts'
@@ -79,8 +79,8 @@ function queryRoutesOf(sources: Sources, metrics: Metrics): Routes {
   return queryRoutes({
     peers: () => peersJson(control.now()),
     status: () => statusOf(sources),
-    flows: flowInquiry(sources),
-    events: new EventInquiry(sources.book),
+    flows: flowQueries(sources),
+    events: new EventQueries(sources.book),
     metrics,
   })
 }
@@ -122,9 +122,9 @@ function untimedStatus({ reloader, cluster, choice, warnings, steering, parts, s
   )
 }
 
-function flowInquiry({ parts, steering }: ServerSources): FlowInquiry {
+function flowQueries({ parts, steering }: ServerSources): FlowQueries {
   const { datapath, control } = parts
-  return new FlowInquiry({
+  return new FlowQueries({
     datapath,
     book: () => new MemberDirectory(control.clusterState),
     context() {
@@ -156,7 +156,7 @@ function clusterQueryOf(sources: Sources): { clusterQuery: ClusterQuery; watch: 
     ...told,
     packets: () => sample(control.clusterState).totals.packets,
     events: book,
-    flows: flowInquiry(sources),
+    flows: flowQueries(sources),
     history: () => history.json(boottimeMs()),
   })
   undo.add('answers to members', () => answering.close())

@@ -17,7 +17,7 @@ import { openSockets, DrainedFile } from './drain.ts'
 import { NodeError, errnoOf } from '../errors.ts'
 import { removeHalfWritten } from '../files/atomic-file.ts'
 import { acquireSingleInstance, isInstanceAlive } from './single-instance.ts'
-import { ClientResets } from './leave.ts'
+import { ClientResets } from './graceful-stop.ts'
 import { MemberIndexFile } from '../control/member-index.ts'
 
 const JOURNAL = 'host.json'

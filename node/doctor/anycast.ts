@@ -5,7 +5,7 @@
 import { ROUTE_PROTOCOL } from '../../datapath/linux/links.ts'
 import type { Commands } from '../../datapath/linux/command.ts'
 import { hasRoutingDaemon, UNANNOUNCED } from '../control/routing-daemon.ts'
-import { orOk, warning, type Judgement } from './check.ts'
+import { orOk, warning, type CheckResult } from './check.ts'
 
 export interface AnycastFacts {
   addresses: readonly string[]
@@ -27,7 +27,7 @@ export async function readAnycast(commands: Commands, addresses: readonly string
   return { addresses, isAnnounced: hasRoutingDaemon(), others }
 }
 
-export function judgeAnycast({ addresses, isAnnounced, others }: AnycastFacts): readonly Judgement[] {
+export function evaluateAnycast({ addresses, isAnnounced, others }: AnycastFacts): readonly CheckResult[] {
   const found = others.map((route) =>
     warning(
       `found a route to an anycast VIP that DPR did not create: ${route}`,

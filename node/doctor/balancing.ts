@@ -5,7 +5,7 @@
 import type { Config } from '../config/keys.ts'
 import { serviceName } from '../health/service-groups.ts'
 import { WEB_PORTS } from '../health/web-check.ts'
-import { ok, warning, type Judgement } from './check.ts'
+import { ok, warning, type CheckResult } from './check.ts'
 
 export interface MeterSupport {
   /** Whether the eBPF programs load. */
@@ -16,7 +16,7 @@ export interface MeterSupport {
 
 type LoadConfig = Pick<Config, 'load' | 'addressing' | 'policy'>
 
-export function judgeLoadSource(config: LoadConfig, support: MeterSupport): Judgement[] {
+export function evaluateLoadSource(config: LoadConfig, support: MeterSupport): CheckResult[] {
   const { source, fullAt } = config.load
   const obstacle = obstacleToRequests(config, support)
   if (source === 'requests' && obstacle !== undefined) {
@@ -51,7 +51,7 @@ function obstacleToRequests(
  * Suggests health check type `web` for web ports. With a TCP check or no check, a server that hangs or returns errors
  * stays in service.
  */
-export function judgeHealthChecks({ services }: Pick<Config, 'services'>): Judgement[] {
+export function evaluateHealthChecks({ services }: Pick<Config, 'services'>): CheckResult[] {
   return services
     .filter(
       ({ protocol, port, check }) => protocol === 'tcp' && WEB_PORTS.has(port) && (check?.type ?? 'tcp') === 'tcp',
@@ -65,6 +65,6 @@ export function judgeHealthChecks({ services }: Pick<Config, 'services'>): Judge
     )
 }
 
-function suggestion(found: string, remedy: string): Judgement {
+function suggestion(found: string, remedy: string): CheckResult {
   return { ...ok(found), remedy }
 }

@@ -45,7 +45,7 @@ export function attachmentsOf(config: Config | undefined, links: readonly Kernel
 export type Status = 'ok' | 'warning' | 'problem'
 
 /** Result of a check. The texts have no final period. */
-export interface Judgement {
+export interface CheckResult {
   status: Status
   found: string
   remedy?: string
@@ -53,22 +53,22 @@ export interface Judgement {
   details?: readonly string[]
 }
 
-export interface Finding extends Judgement {
+export interface Finding extends CheckResult {
   /** Name of the check, one or two words. Part of the JSON output, so it must not change. */
   check: string
 }
 
-export const ok = (found: string): Judgement => ({ status: 'ok', found })
-export const warning = (found: string, remedy: string): Judgement => ({ status: 'warning', found, remedy })
-export const problem = (found: string, remedy: string): Judgement => ({ status: 'problem', found, remedy })
+export const ok = (found: string): CheckResult => ({ status: 'ok', found })
+export const warning = (found: string, remedy: string): CheckResult => ({ status: 'warning', found, remedy })
+export const problem = (found: string, remedy: string): CheckResult => ({ status: 'problem', found, remedy })
 
 /** Returns the given results, or a single `ok` result if the list is empty. */
-export function orOk(judgements: readonly Judgement[], found: string): readonly Judgement[] {
+export function orOk(judgements: readonly CheckResult[], found: string): readonly CheckResult[] {
   return judgements.length > 0 ? judgements : [ok(found)]
 }
 
 /** Converts an error from any subsystem to check results. Message lines after the first become `details`. */
-export function judgementOf(error: unknown, status: Status = 'problem'): Judgement[] {
+export function resultsOfError(error: unknown, status: Status = 'problem'): CheckResult[] {
   return problemsOf(error).map(({ message, remedy }) => {
     const [found = '', ...details] = message.split('\n')
     return { status, found, remedy: clause(remedy), ...(details.length > 0 && { details }) }

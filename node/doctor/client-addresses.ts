@@ -1,7 +1,7 @@
 /** The addresses that clients connect to on this node, as seen by the host firewall and the local servers. */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { Config } from '../config/keys.ts'
-import { arrivingOwn } from '../control/own-record.ts'
+import { arrivingNodeIps } from '../control/own-record.ts'
 
 export type AddressConfig = Pick<
   Config,
@@ -24,7 +24,7 @@ export function servedFamilies(config: AddressConfig): ServedFamily[] {
     const isOfFamily = (text: string): boolean => isIpv6Text(text) === (nfproto === 'ipv6')
     return {
       nfproto,
-      own: arrivingOwn(config).find(({ address }) => isOfFamily(address)),
+      own: arrivingNodeIps(config).find(({ address }) => isOfFamily(address)),
       hasVips: config.publishedRanges.some(isOfFamily),
       vips: config.published.filter(isOfFamily),
     }

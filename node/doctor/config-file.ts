@@ -2,14 +2,14 @@
  * Validates a configuration file offline, as any user and on any host. This is the daemon's own validation without the
  * checks that depend on the target host.
  */
-import { readAuthority } from '../config/authority.ts'
+import { readCaFile } from '../config/ca-file.ts'
 import { configFileOf, loadConfig, type Environment } from '../config/config.ts'
 import { KEYS, type Config } from '../config/keys.ts'
 import { NodeError, problemsOf, type Problem } from '../errors.ts'
 import { readClusterKeyFile } from '../members/cluster-keys.ts'
-import { judgeKeys, ownersOf } from '../files/owners.ts'
+import { checkKeyOwnership, ownersOf } from '../files/owners.ts'
 import { readTsigKeyFile } from '../names/tsig-key.ts'
-import { seen } from '../text.ts'
+import { escapeInvisible } from '../text.ts'
 
 export interface FileVerdict {
   file: string
@@ -20,7 +20,7 @@ export interface FileVerdict {
 }
 
 /** @param named the path given on the command line, if any */
-export function judgeFile(named: string | undefined, env: Environment): FileVerdict {
+export function validateConfigFile(named: string | undefined, env: Environment): FileVerdict {
   const file = named ?? configFileOf(env)
   const notes = KEYS.flatMap(({ path, flag }) =>
     flag?.env !== undefined && env[flag.env] ? [`${path.join('.')} is taken from ${flag.env}, not from the file`] : [],
@@ -35,13 +35,17 @@ export function judgeFile(named: string | undefined, env: Environment): FileVerd
   const keys = [config.clusterKeyFile, ...config.gossip.otherClusterKeyFiles]
   const authorities = config.services.flatMap(({ check }) => check?.ca ?? [])
   const others = [
-    ...keys.map((path) => judgeNamed(() => readClusterKeyFile(path))),
-    ...authorities.map((path) => judgeNamed(() => readAuthority(path))),
-    ...(config.names === undefined ? [] : [judgeNamed(() => readTsigKeyFile(config.names!.keyFile))]),
+    ...keys.map((path) => validateReferencedFile(() => readClusterKeyFile(path))),
+    ...authorities.map((path) => validateReferencedFile(() => readCaFile(path))),
+    ...(config.names === undefined ? [] : [validateReferencedFile(() => readTsigKeyFile(config.names!.keyFile))]),
   ]
   const problems = others.flatMap((each) => each.problems)
-  const foreign = judgeKeys(config, ownersOf(config))
-  notes.push(...unseen(config, ''), ...others.flatMap((each) => each.notes), ...foreign.map(({ found }) => found))
+  const foreign = checkKeyOwnership(config, ownersOf(config))
+  notes.push(
+    ...invisibleCharacterNotes(config, ''),
+    ...others.flatMap((each) => each.notes),
+    ...foreign.map(({ found }) => found),
+  )
   return { file, valid: problems.length === 0, problems, notes }
 }
 
@@ -49,20 +53,22 @@ export function judgeFile(named: string | undefined, env: Environment): FileVerd
  * Reports values that contain invisible characters. A path may contain such characters by accident, or because the file
  * was not saved as UTF-8.
  */
-function unseen(value: unknown, key: string): string[] {
+function invisibleCharacterNotes(value: unknown, key: string): string[] {
   if (typeof value === 'string') {
-    const shown = seen(value)
+    const shown = escapeInvisible(value)
     return shown === value ? [] : [`${key} is "${shown}", which contains invisible characters`]
   }
   if (typeof value !== 'object' || value === null) return []
-  return Object.entries(value).flatMap(([name, child]) => unseen(child, key === '' ? name : `${key}.${name}`))
+  return Object.entries(value).flatMap(([name, child]) =>
+    invisibleCharacterNotes(child, key === '' ? name : `${key}.${name}`),
+  )
 }
 
 /**
  * Validates a file that the configuration refers to. A missing or unreadable file yields only a note, because it does
  * not make the configuration invalid.
  */
-function judgeNamed(read: () => unknown): Pick<FileVerdict, 'problems' | 'notes'> {
+function validateReferencedFile(read: () => unknown): Pick<FileVerdict, 'problems' | 'notes'> {
   try {
     read()
     return { problems: [], notes: [] }

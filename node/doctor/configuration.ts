@@ -8,15 +8,15 @@ import { CONFIG_FILE_DEFAULT, type Config } from '../config/keys.ts'
 import { loadConfig } from '../config/config.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
 import { errnoOf } from '../errors.ts'
-import { judgeOwners, checkParentDirectories, othersCanWrite, ownersOf } from '../files/owners.ts'
+import { checkOwnership, checkParentDirectories, othersCanWrite, ownersOf } from '../files/owners.ts'
 import type { HostAttachment } from '../control/host-facts.ts'
-import { judgementOf, ok, warning, type Judgement } from './check.ts'
+import { resultsOfError, ok, warning, type CheckResult } from './check.ts'
 
 /** @param file the path given on the command line, if any */
 export function readConfiguration(
   file: string | undefined,
   env: NodeJS.ProcessEnv,
-): { config?: Config; judgements: readonly Judgement[] } {
+): { config?: Config; judgements: readonly CheckResult[] } {
   const path = file ?? (env['DPR_CONFIG'] || CONFIG_FILE_DEFAULT)
   try {
     const config = loadConfig({ file, env, flags: {} })
@@ -24,12 +24,13 @@ export function readConfiguration(
       config,
       judgements: [
         ok(`${path}: node ${config.name}, datapath.engine ${config.datapath.engine}`),
-        ...judgeWriters(path, config),
+        ...evaluateWriteAccess(path, config),
       ],
     }
   } catch (error) {
     // A missing default configuration is only a warning: the host may not have been set up yet.
-    if (path !== CONFIG_FILE_DEFAULT || errnoOf(error) !== 'E_CONFIG_MISSING') return { judgements: judgementOf(error) }
+    if (path !== CONFIG_FILE_DEFAULT || errnoOf(error) !== 'E_CONFIG_MISSING')
+      return { judgements: resultsOfError(error) }
     const found = `${path} does not exist, so checks that need a configuration are skipped`
     return { judgements: [warning(found, 'create the file with dpr init, or pass another path with --config')] }
   }
@@ -39,7 +40,7 @@ export function readConfiguration(
  * Warns if other users can modify the daemon's configuration, hooks, keys or directories. Also works if the daemon runs
  * as a different user than this process.
  */
-function judgeWriters(path: string, config: Config): readonly Judgement[] {
+function evaluateWriteAccess(path: string, config: Config): readonly CheckResult[] {
   const owners = ownersOf(config)
   const obeyed = [path, ...Object.values(config.hooks).filter((hook) => hook !== undefined)]
   const { clusterKeyFile, gossip, names, stateDirectory, runtimeDirectory } = config
@@ -51,12 +52,12 @@ function judgeWriters(path: string, config: Config): readonly Judgement[] {
         found: `${found}: a user who can modify it can run any command with the daemon's privileges`,
         remedy,
       })),
-    ...judgeOwners(config, owners),
+    ...checkOwnership(config, owners),
     ...checkParentDirectories([...obeyed, ...keys, stateDirectory, runtimeDirectory], owners),
   ].map(({ found, remedy }) => warning(found, remedy))
 }
 
-export function judgeClusterKey(config: Config): readonly Judgement[] {
+export function evaluateClusterKey(config: Config): readonly CheckResult[] {
   try {
     const { fingerprints } = readClusterKeys(config)
     const { length } = config.gossip.allow ?? []
@@ -66,12 +67,12 @@ export function judgeClusterKey(config: Config): readonly Judgement[] {
         : 'any node with this key can join; `dpr peers --allow-list` prints a list for gossip.allow'
     return [ok(`${config.clusterKeyFile}: ${fingerprints.join(', ')}, ${whose}`)]
   } catch (error) {
-    return judgementOf(error)
+    return resultsOfError(error)
   }
 }
 
 /** If `reachedAt` is not configured, checks the public address that peers have reported for this host. */
-export function judgeReach(config: Config): readonly Judgement[] {
+export function evaluatePublicIp(config: Config): readonly CheckResult[] {
   const reachedAt = isReachOpen(config) ? readReach(config) : undefined
   if (reachedAt === undefined || reachedAt === config.nodeAddress) return []
   if (withReach(config, reachedAt) !== undefined) return [ok(`peers reach this host at ${reachedAt}`)]
@@ -80,11 +81,11 @@ export function judgeReach(config: Config): readonly Judgement[] {
 }
 
 /** @param mayMove whether this node may have VIPs that can fail over to other nodes */
-export function judgeInterfaces(
+export function evaluateInterfaces(
   attachments: readonly HostAttachment[],
   mayMove: boolean,
   ipv6?: string,
-): readonly Judgement[] {
+): readonly CheckResult[] {
   if (attachments.length === 0) return []
   const names = attachments.map(({ interface: name, address, segment }) =>
     isPlaceholder(address) ? `${name} ${ipv6}` : `${name} ${address} (${segment})`,

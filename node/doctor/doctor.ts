@@ -11,85 +11,86 @@ import type { Config } from '../config/keys.ts'
 import { isErrorCode } from '../error-codes.ts'
 import { errnoOf } from '../errors.ts'
 import { HostTable, type HostAttachment } from '../control/host-facts.ts'
-import { judgeAnycast, readAnycast } from './anycast.ts'
-import { judgeHealthChecks, judgeLoadSource } from './balancing.ts'
-import { judgeClusterKey, judgeInterfaces, judgeReach, readConfiguration } from './configuration.ts'
+import { evaluateAnycast, readAnycast } from './anycast.ts'
+import { evaluateHealthChecks, evaluateLoadSource } from './balancing.ts'
+import { evaluateClusterKey, evaluateInterfaces, evaluatePublicIp, readConfiguration } from './configuration.ts'
 import { checkEncryption } from './encryption.ts'
 import { readFirewall } from '../firewall/read-firewall.ts'
-import { judgeBridges, judgeFirewall } from './firewall.ts'
+import { evaluateBridges, evaluateFirewall } from './firewall.ts'
 import type { FirewallTable } from '../firewall/rules.ts'
-import { checkDnsUpdates } from './names.ts'
-import { judgeNodeRelease, readReleaseDay } from './node-release.ts'
-import { judgeSelinux, readSelinux } from './selinux.ts'
+import { checkDnsUpdates } from './dns-updates.ts'
+import { evaluateNodeRelease, readReleaseDay } from './node-release.ts'
+import { evaluateSelinux, readSelinux } from './selinux.ts'
 import {
-  judgeFilters,
-  judgeMerging,
-  judgeReversePaths,
+  evaluateFilters,
+  evaluateLro,
+  evaluateRpFilter,
   readHooks,
   readFilters,
   readReversePaths,
   type Listings,
-  judgeAddresses,
-  judgeInnerRoutes,
+  evaluateAddresses,
+  evaluateAliasRoutes,
   readAliasRoutes,
   checkIpv6Routing,
   readAddresses,
-  judgeLoopback,
+  evaluateLoopback,
   readLoopback,
-  judgeTunnels,
+  evaluateTunnels,
   readLinkKinds,
   type LinkKind,
 } from './interfaces.ts'
+import { checkKernel, datapathHere, checkBpfDatapath, bpfLoadError, wantedDatapath, checkPrivileges } from './kernel.ts'
+import { evaluateServers, checkGossipPort, readListeningProcesses } from './listeners.ts'
 import {
-  checkKernel,
-  datapathHere,
-  checkBpfDatapath,
-  refusalOfPrograms,
-  wantedDatapath,
-  checkPrivileges,
-} from './kernel.ts'
-import { judgeServers, checkGossipPort, readListeningProcesses } from './listeners.ts'
-import { judgementOf, orOk, warning, type Finding, type Judgement, attachmentsOf, type ExaminedHost } from './check.ts'
+  resultsOfError,
+  orOk,
+  warning,
+  type Finding,
+  type CheckResult,
+  attachmentsOf,
+  type ExaminedHost,
+} from './check.ts'
 import { LinkTable, type KernelLink } from '../../datapath/linux/links.ts'
 
 const DEVICE_USUAL = 'dpr0'
 
-type CheckFunction = () => readonly Judgement[] | Promise<readonly Judgement[]>
+type CheckFunction = () => readonly CheckResult[] | Promise<readonly CheckResult[]>
 type Check = (name: string, look: CheckFunction) => Promise<void>
 
 /** @param file the configuration path given on the command line, if any */
 export async function examineHost(file: string | undefined, env: NodeJS.ProcessEnv): Promise<Finding[]> {
   const findings: Finding[] = []
   const check: Check = async (name, look) => {
-    findings.push(...(await judged(look)).map((judgement) => ({ check: name, ...judgement })))
+    findings.push(...(await runCheck(look)).map((judgement) => ({ check: name, ...judgement })))
   }
   const { config, judgements } = readConfiguration(file, env)
   await check('configuration', () => judgements)
-  if (config !== undefined) await check('cluster key', () => judgeClusterKey(config))
+  if (config !== undefined) await check('cluster key', () => evaluateClusterKey(config))
 
-  await check('Node', () => [judgeNodeRelease(process.versions.node, readReleaseDay(), Date.now())])
+  await check('Node', () => [evaluateNodeRelease(process.versions.node, readReleaseDay(), Date.now())])
   const commands = createCommands()
   const missing = await commands.missing()
   await check('rights', async () =>
     orOk(await checkPrivileges(wantedDatapath(config)), 'all required privileges are present'),
   )
-  const lacks = missing.flatMap((lack) => judgementOf(lack))
+  const lacks = missing.flatMap((lack) => resultsOfError(lack))
   await check('tools', () => orOk(lacks, 'ip, tc and nft are installed'))
   if (missing.length > 0 || (await checkCapabilities()) !== undefined) {
     const found = 'skipped: the remaining checks need the missing privileges or tools'
     await check('all else', () => [warning(found, 'fix the problems above, then run dpr doctor again')])
     return findings
   }
-  await check('SELinux', async () => judgeSelinux(await readSelinux(env['DPR_CALLED_AS'])))
+  await check('SELinux', async () => evaluateSelinux(await readSelinux(env['DPR_CALLED_AS'])))
   let links: KernelLink[] = []
   let attachments: HostAttachment[] = []
   await check('interfaces', () => {
     links = (config === undefined ? new LinkTable() : new HostTable(config)).read()
     attachments = attachmentsOf(config, links)
-    return judgeInterfaces(attachments, config?.published.length !== 0, config?.nodeAddressIpv6)
+    return evaluateInterfaces(attachments, config?.published.length !== 0, config?.nodeAddressIpv6)
   })
   const device = config?.datapath.device ?? DEVICE_USUAL
-  const refusal = refusalOfPrograms()
+  const refusal = bpfLoadError()
   const isTransparent = refusal === undefined && config?.addressing !== 'nat'
   const subject = { commands, config, links, attachments, device, isTransparent, engine: datapathHere(config, refusal) }
   await examineKernel(subject, refusal, check)
@@ -100,7 +101,7 @@ export async function examineHost(file: string | undefined, env: NodeJS.ProcessE
 /** @param refusal the error from loading the eBPF programs, if they failed to load */
 async function examineKernel(subject: ExaminedHost, refusal: DatapathError | undefined, check: Check): Promise<void> {
   const lack = await checkTunDevice()
-  await check('kernel', () => (lack === undefined ? checkKernel(subject, refusal) : judgementOf(lack)))
+  await check('kernel', () => (lack === undefined ? checkKernel(subject, refusal) : resultsOfError(lack)))
   await check('bpf engine', () => checkBpfDatapath(subject.config, refusal))
 }
 
@@ -110,14 +111,14 @@ async function examineNetwork(subject: ExaminedHost, check: Check): Promise<void
   let kinds: readonly LinkKind[] = []
   await check('filters', async () => {
     listings = await readFilters(subject)
-    return judgeFilters(listings, device, readHooks(subject))
+    return evaluateFilters(listings, device, readHooks(subject))
   })
-  await check('reverse paths', async () => judgeReversePaths(await readReversePaths(subject)))
-  await check('offloads', () => judgeMerging(attachments.map((own) => own.interface).filter(isLroEnabled)))
-  await check('lo', async () => judgeLoopback(await readLoopback(subject, listings)))
+  await check('reverse paths', async () => evaluateRpFilter(await readReversePaths(subject)))
+  await check('offloads', () => evaluateLro(attachments.map((own) => own.interface).filter(isLroEnabled)))
+  await check('lo', async () => evaluateLoopback(await readLoopback(subject, listings)))
   await check('tunnels', async () => {
     kinds = await readLinkKinds(commands)
-    return judgeTunnels(kinds, attachments)
+    return evaluateTunnels(kinds, attachments)
   })
   if (config !== undefined) await examineServices({ ...subject, config }, kinds, check)
 }
@@ -131,14 +132,14 @@ async function examineServices(
   const { commands, config, device, isTransparent } = subject
   const attachments = subject.attachments.map((own) => own.interface)
   let tables: readonly FirewallTable[] = []
-  await check('addresses', async () => judgeAddresses(await readAddresses(subject, config)))
+  await check('addresses', async () => evaluateAddresses(await readAddresses(subject, config)))
   if (config.anycast.length > 0) {
-    await check('anycast', async () => judgeAnycast(await readAnycast(commands, config.anycast)))
+    await check('anycast', async () => evaluateAnycast(await readAnycast(commands, config.anycast)))
   }
   if (config.publishNodeAddress === true) {
     await check('own address', async () => [
-      ...judgeInnerRoutes(await readAliasRoutes(commands)),
-      ...judgeReach(config),
+      ...evaluateAliasRoutes(await readAliasRoutes(commands)),
+      ...evaluatePublicIp(config),
     ])
   }
   await check('IPv6', () => checkIpv6Routing(subject.attachments, config))
@@ -146,28 +147,28 @@ async function examineServices(
   await check('encryption', () => checkEncryption(commands, config))
   await check('firewall', async () => {
     tables = await readFirewall(commands)
-    return judgeFirewall({ tables, attachments, device, isTransparent, config })
+    return evaluateFirewall({ tables, attachments, device, isTransparent, config })
   })
   await check('bridges', async () => {
     const isFiltered = (await readSysctl('net/bridge/bridge-nf-call-iptables')) === 1
-    return judgeBridges({ tables, attachments, device, links: kinds, isFiltered, services: config.services })
+    return evaluateBridges({ tables, attachments, device, links: kinds, isFiltered, services: config.services })
   })
   await check('servers', async () =>
-    judgeServers({ listeners: await readListeningProcesses(), config, tables, isTransparent }),
+    evaluateServers({ listeners: await readListeningProcesses(), config, tables, isTransparent }),
   )
   const withoutEgress = subject.attachments.filter((own) => own.hasIngressQdisc === true).map((own) => own.interface)
-  await check('load source', () => judgeLoadSource(config, { hasBpf: isTransparent, withoutEgress }))
-  await check('health checks', () => judgeHealthChecks(config))
+  await check('load source', () => evaluateLoadSource(config, { hasBpf: isTransparent, withoutEgress }))
+  await check('health checks', () => evaluateHealthChecks(config))
   const { names } = config
   if (names !== undefined) await check('names', () => checkDnsUpdates(names))
 }
 
 /** Runs one check. An operational error becomes a finding; any other error is a bug and is rethrown. */
-async function judged(look: CheckFunction): Promise<readonly Judgement[]> {
+async function runCheck(look: CheckFunction): Promise<readonly CheckResult[]> {
   try {
     return await look()
   } catch (error) {
     if (!isErrorCode(errnoOf(error))) throw error
-    return judgementOf(error)
+    return resultsOfError(error)
   }
 }

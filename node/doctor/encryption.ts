@@ -10,31 +10,31 @@ import { readListeningProcesses } from './listeners.ts'
 import { deleteDevices, readDevice } from '../../datapath/linux/ip.ts'
 import { inTemporaryNamespace } from '../../datapath/host/dry-run.ts'
 import { ask } from '../firewall/read-firewall.ts'
-import { judgementOf, ok, problem, type Judgement } from './check.ts'
+import { resultsOfError, ok, problem, type CheckResult } from './check.ts'
 
 /** Ethernet MTU minus the WireGuard overhead. */
 const MTU = 1_420
 /** Documentation address from RFC 5737. */
 const PEER_ADDRESS = '192.0.2.1'
 
-export async function checkEncryption(commands: Commands, config: Config): Promise<readonly Judgement[]> {
+export async function checkEncryption(commands: Commands, config: Config): Promise<readonly CheckResult[]> {
   const { encryption, stateDirectory, wireguard } = config
   if (encryption === 'none') return [ok('disabled (encryption: none)')]
-  const findings: Judgement[] = []
+  const findings: CheckResult[] = []
   try {
     readWireguardKey(stateDirectory)
   } catch (error) {
-    findings.push(...judgementOf(error))
+    findings.push(...resultsOfError(error))
   }
   const isInKernel = await hasModule(commands)
   const lacks = await commands.missing(isInKernel ? ['wg'] : ['wg', 'wireguard-go'])
-  findings.push(...lacks.flatMap((lack) => judgementOf(lack)))
+  findings.push(...lacks.flatMap((lack) => resultsOfError(lack)))
   if (lacks.length === 0) findings.push(...(await tryWireguard(commands, wireguard.port)))
   const { device } = wireguard
   // The WireGuard device may still exist after the daemon has exited.
   const isThere = (await readDevice(commands, device)) !== undefined
   if (!isInKernel && !isThere && (await isNameTaken(device))) {
-    findings.push(...judgementOf(nameTaken(device)))
+    findings.push(...resultsOfError(nameTaken(device)))
   }
   const isTaken = (await readListeningProcesses()).some(
     ({ protocol, port }) => protocol === 'udp' && port === wireguard.port,
@@ -67,7 +67,7 @@ function hasModule(commands: Commands): Promise<boolean> {
  * Creates and configures a temporary WireGuard device as the daemon would. Checking that the tools are installed is not
  * enough, because a security module such as AppArmor may block them.
  */
-function tryWireguard(commands: Commands, port: number): Promise<readonly Judgement[]> {
+function tryWireguard(commands: Commands, port: number): Promise<readonly CheckResult[]> {
   // wireguard-go names its control socket after the device, and all network namespaces share the socket directory.
   const name = `dprtry${process.pid}`
   const key = () => randomBytes(32).toString('base64')
@@ -80,7 +80,7 @@ function tryWireguard(commands: Commands, port: number): Promise<readonly Judgem
       })
       return []
     } catch (error) {
-      const findings = judgementOf(error)
+      const findings = resultsOfError(error)
       const profiles = (await ask('cat', '/sys/kernel/security/apparmor/profiles')) ?? ''
       if (!/^wg \(enforce\)$/mu.test(profiles)) return findings
       // The AppArmor profile for `wg` does not allow access to the wireguard-go control socket.

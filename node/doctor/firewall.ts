@@ -12,7 +12,7 @@ import type { Config } from '../config/keys.ts'
 import { hostAddress, isPlaceholder } from '../config/placeholder.ts'
 import { droppedBy, mayBeTranslated, type Hook, type FirewallPacket, type FirewallTable } from '../firewall/rules.ts'
 import { someOf } from '../warnings.ts'
-import { orOk, problem, warning, type Judgement } from './check.ts'
+import { orOk, problem, warning, type CheckResult } from './check.ts'
 import { servedFamilies, servesIpv6, type AddressConfig, type ServedFamily } from './client-addresses.ts'
 import type { LinkKind } from './interfaces.ts'
 
@@ -34,19 +34,19 @@ interface Need {
   hook: Hook
   packet: FirewallPacket
   what: string
-  status: Judgement['status']
+  status: CheckResult['status']
   remedy: string
 }
 
-export function judgeFirewall(facts: FirewallFacts): readonly Judgement[] {
+export function evaluateFirewall(facts: FirewallFacts): readonly CheckResult[] {
   const { tables, ...host } = facts
   const needs = [...gossipNeeds(host), ...tunnelNeeds(host), ...ipv6Needs(host)]
-  const found = needs.flatMap(({ hook, packet, what, status, remedy }): Judgement[] => {
+  const found = needs.flatMap(({ hook, packet, what, status, remedy }): CheckResult[] => {
     const chain = droppedBy(tables, hook, packet)
     return chain === undefined ? [] : [{ status, found: `${chain}, drops ${what}`, remedy }]
   })
   return orOk(
-    [...found, ...host.config.services.flatMap((service) => judgeService(facts, service))],
+    [...found, ...host.config.services.flatMap((service) => evaluateService(facts, service))],
     'found no rule that is certain to drop DPR traffic',
   )
 }
@@ -88,7 +88,7 @@ interface Arrival {
 }
 
 /** Reports a problem if the firewall blocks all clients of the service, and a warning if it blocks only some. */
-function judgeService(facts: FirewallFacts, service: Service): Judgement[] {
+function evaluateService(facts: FirewallFacts, service: Service): CheckResult[] {
   const { tables, attachments, device, isTransparent, config } = facts
   const name = `${service.protocol}/${service.port}`
   const families = servedFamilies(config)
@@ -207,14 +207,14 @@ export interface BridgeFacts extends Omit<FirewallFacts, 'config' | 'isTranspare
 }
 
 /** Checks bridge interfaces. With bridge netfilter, the firewall sees frames before DPR's steering filters do. */
-export function judgeBridges(facts: BridgeFacts): readonly Judgement[] {
+export function evaluateBridges(facts: BridgeFacts): readonly CheckResult[] {
   const bridges = facts.links.filter(
     ({ name, kind, isFiltered }) =>
       kind === 'bridge' && facts.attachments.includes(name) && (facts.isFiltered || isFiltered),
   )
   const remedy = 'run sysctl -w net.bridge.bridge-nf-call-iptables=0, unless other software on this host needs it'
   return bridges.flatMap(({ name }) =>
-    facts.services.flatMap(({ protocol, port }): Judgement[] => {
+    facts.services.flatMap(({ protocol, port }): CheckResult[] => {
       const packet = { ...FRESH, iifname: name, protocol, dport: String(port) }
       const why = `${name} is a bridge with bridge netfilter enabled`
       if (mayBeTranslated(facts.tables, { ...packet, daddrtype: 'local' })) {

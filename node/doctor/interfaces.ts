@@ -9,7 +9,7 @@ import { FALLBACK_DECAP_PRIORITY } from '../../datapath/kernel/fallback.ts'
 import { checkIpv6, readSysctl } from '../../datapath/linux/sysctl.ts'
 import { BYPASS_PREFERENCE, isOurs, parseFilters, PREFERENCES } from '../../datapath/linux/tc.ts'
 import { ask } from '../firewall/read-firewall.ts'
-import { ok, orOk, problem, warning, type Judgement, type ExaminedHost } from './check.ts'
+import { ok, orOk, problem, warning, type CheckResult, type ExaminedHost } from './check.ts'
 import type { Commands } from '../../datapath/linux/command.ts'
 import { formatIpv4 } from '../../datapath/packet/bytes.ts'
 import { ALIAS_RANGE } from '../../datapath/packet/alias-address.ts'
@@ -29,7 +29,7 @@ import { someOf } from '../warnings.ts'
 export async function checkIpv6Routing(
   attachments: ExaminedHost['attachments'],
   config: Config,
-): Promise<readonly Judgement[]> {
+): Promise<readonly CheckResult[]> {
   if (!servesIpv6(config)) return []
   await checkIpv6()
   const { toClients } = readIpv6Routes(attachments.map(({ ifindex }) => ifindex))
@@ -52,7 +52,7 @@ export async function readAliasRoutes(commands: Commands): Promise<readonly List
 }
 
 /** Checks that the alias address range is unused, except for the addresses that the daemon puts on `lo`. */
-export function judgeInnerRoutes(routes: readonly ListedRoute[]): readonly Judgement[] {
+export function evaluateAliasRoutes(routes: readonly ListedRoute[]): readonly CheckResult[] {
   const others = routes.filter(({ type, dev }) => type !== 'local' || dev !== 'lo')
   if (others.length === 0) return [ok(`the alias address range ${ALIAS_RANGE} has no conflicting routes`)]
   const names = others.map(({ dst, dev }) => (dev === undefined ? dst : `${dst} on ${dev}`))
@@ -81,16 +81,16 @@ export interface Hooks {
   /** Interfaces with a tcx program (Linux 6.6 and later). tcx programs run before all tc filters. */
   early?: ReadonlySet<string>
   /** Findings about interfaces that lack an egress hook. */
-  withoutEgress?: readonly Judgement[]
+  withoutEgress?: readonly CheckResult[]
 }
 
 /** Reports third-party tc filters at or before DPR's priorities, and missing egress hooks. */
-export function judgeFilters(
+export function evaluateFilters(
   listings: Listings,
   device: string,
   { early = new Set(), withoutEgress = [] }: Hooks = {},
-): readonly Judgement[] {
-  const found = [...listings].flatMap(([name, listing]): Judgement[] => {
+): readonly CheckResult[] {
+  const found = [...listings].flatMap(([name, listing]): CheckResult[] => {
     const ahead = early.has(name)
       ? 'eBPF program (tcx)'
       : firstPreference(listing) < BYPASS_PREFERENCE
@@ -157,7 +157,7 @@ export async function readReversePaths({ attachments }: ExaminedHost): Promise<R
   return { all: await read('all'), own }
 }
 
-export function judgeReversePaths({ all, own }: ReversePaths): readonly Judgement[] {
+export function evaluateRpFilter({ all, own }: ReversePaths): readonly CheckResult[] {
   const strict = [...own].filter(([, value]) => Math.max(all, value) === RP_FILTER_STRICT)
   const found = strict.map(([name]) =>
     warning(
@@ -170,7 +170,7 @@ export function judgeReversePaths({ all, own }: ReversePaths): readonly Judgemen
 }
 
 /** Warns about interfaces with large receive offload (LRO). @param merging names of the interfaces with LRO on */
-export function judgeMerging(merging: readonly string[]): readonly Judgement[] {
+export function evaluateLro(merging: readonly string[]): readonly CheckResult[] {
   const found = merging.map((name) =>
     warning(
       `LRO is enabled on ${name}: coalesced packets are too large for tunnels and are dropped`,
@@ -225,8 +225,8 @@ export async function readLoopback({ links, device }: ExaminedHost, listings: Li
   }
 }
 
-export function judgeLoopback({ steered, onLoopback, arp, networkManager }: LoopbackFacts): readonly Judgement[] {
-  const found: Judgement[] = []
+export function evaluateLoopback({ steered, onLoopback, arp, networkManager }: LoopbackFacts): readonly CheckResult[] {
+  const found: CheckResult[] = []
   const missing = steered.filter((address) => !onLoopback.includes(address))
   if (missing.length > 0) {
     const what = `VIPs are missing from lo, so this host refuses connections to them: ${missing.join(', ')}`
@@ -294,10 +294,10 @@ export async function readLinkKinds(commands: Commands): Promise<LinkKind[]> {
  * 4) to that address, and the datapath drops IPIP packets that are not from a peer. An LVS or Calico tunnel therefore
  * stops working when the daemon starts.
  */
-export function judgeTunnels(
+export function evaluateTunnels(
   links: readonly LinkKind[],
   attachments: ExaminedHost['attachments'],
-): readonly Judgement[] {
+): readonly CheckResult[] {
   const own = attachments.map(({ address }) => address)
   const found = links
     .filter(({ kind, isUp }) => kind === 'ipip' && isUp)
@@ -343,10 +343,10 @@ export async function readAddresses({ links, device }: ExaminedHost, config: Con
  * would answer ARP for it even when another node owns it. A VIP must also not be this host's gateway or DNS resolver,
  * because every VIP becomes a local address once the daemon runs.
  */
-export function judgeAddresses(facts: AddressFacts): readonly Judgement[] {
+export function evaluateAddresses(facts: AddressFacts): readonly CheckResult[] {
   const { published, publishedRanges, device, links, gateways, resolvers } = facts
   const rangeOf = (address: string) => publishedRanges.find((range) => holds(range, address))
-  const found: Judgement[] = []
+  const found: CheckResult[] = []
   for (const { name, addresses } of links) {
     if (name === 'lo' || name === ANYCAST_DEVICE || name === device) continue
     for (const { address, prefixLength } of addresses) {

@@ -6,7 +6,7 @@ import { DatapathError } from '../../datapath/errors.ts'
 import { dryRun, type DryRun } from '../../datapath/host/dry-run.ts'
 import { clause, errnoOf } from '../errors.ts'
 import { workersOf } from '../control/host-facts.ts'
-import { judgementOf, ok, warning, type Judgement, type ExaminedHost, problem } from './check.ts'
+import { resultsOfError, ok, warning, type CheckResult, type ExaminedHost, problem } from './check.ts'
 import {
   checkCapabilities,
   missingCapabilities,
@@ -14,7 +14,7 @@ import {
   type Capability,
 } from '../../datapath/linux/preflight.ts'
 import { Programs } from '../../datapath/kernel/programs.ts'
-import { wishForTun } from '../daemon/datapath-choice.ts'
+import { tunRequirement } from '../daemon/datapath-choice.ts'
 import type { Config } from '../config/keys.ts'
 
 // ── privileges ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -33,19 +33,19 @@ const OPTIONAL: readonly Capability[] = ['CAP_BPF', 'CAP_PERFMON', 'CAP_SYS_ADMI
  * Checks the capabilities of this process, and reports which features are lost without the optional ones. A systemd
  * unit may give the daemon fewer capabilities than this process has.
  */
-export async function checkPrivileges(datapath: Rights['engine']): Promise<readonly Judgement[]> {
+export async function checkPrivileges(datapath: Rights['engine']): Promise<readonly CheckResult[]> {
   const lack = await checkCapabilities()
-  if (lack !== undefined) return judgementOf(lack)
+  if (lack !== undefined) return resultsOfError(lack)
   const missing = missingCapabilities(await readOwnStatus(), process.geteuid?.() === 0, OPTIONAL)
   const sysctlsWritable = await access('/proc/sys/net/ipv4/conf/all/arp_ignore', constants.W_OK).then(
     () => true,
     () => false,
   )
-  return judgeRights({ missing, sysctlsWritable, engine: datapath })
+  return evaluatePrivileges({ missing, sysctlsWritable, engine: datapath })
 }
 
-export function judgeRights({ missing, sysctlsWritable, engine: datapath }: Rights): readonly Judgement[] {
-  const found: Judgement[] = []
+export function evaluatePrivileges({ missing, sysctlsWritable, engine: datapath }: Rights): readonly CheckResult[] {
+  const found: CheckResult[] = []
   if (!sysctlsWritable) {
     const remedy = 'run the daemon as root; in a container, mount /proc/sys read-write'
     found.push(
@@ -88,19 +88,19 @@ export function judgeRights({ missing, sysctlsWritable, engine: datapath }: Righ
 export async function checkKernel(
   { commands, config, engine: datapath }: ExaminedHost,
   cause: DatapathError | undefined,
-): Promise<readonly Judgement[]> {
+): Promise<readonly CheckResult[]> {
   try {
     const workers = config === undefined || datapath === 'bpf' ? 1 : workersOf(config)
-    return judgeKernel(await dryRun(commands, workers), cause)
+    return evaluateKernel(await dryRun(commands, workers), cause)
   } catch (error) {
     if (errnoOf(error) !== 'E_NOT_ROOT') throw error
     // This check needs more privileges than the daemon does, so missing privileges are only a warning.
-    return judgementOf(error, 'warning')
+    return resultsOfError(error, 'warning')
   }
 }
 
-export function judgeKernel({ failure, refusal }: DryRun, cause?: DatapathError): readonly Judgement[] {
-  if (failure !== undefined) return judgementOf(failure)
+export function evaluateKernel({ failure, refusal }: DryRun, cause?: DatapathError): readonly CheckResult[] {
+  if (failure !== undefined) return resultsOfError(failure)
   if (refusal === undefined) return [ok('TUN device, clsact, tc filters, nftables and eBPF classifiers work')]
   const without =
     'all packets are handled in user space, and tunneled connections stall while the daemon is not running'
@@ -129,7 +129,7 @@ export interface BpfFacts {
  * Loads and unloads the eBPF programs, and returns the load error if there is one. Loading is the only way to learn
  * whether the kernel's verifier accepts them.
  */
-export function refusalOfPrograms(): DatapathError | undefined {
+export function bpfLoadError(): DatapathError | undefined {
   try {
     new Programs({ flowTableEntries: 1, log: { warn: () => undefined } }).try()
     return undefined
@@ -142,7 +142,7 @@ export function refusalOfPrograms(): DatapathError | undefined {
 /** Returns the datapath that the configuration requests. `auto` means eBPF if it works on this host. */
 export function wantedDatapath(config: Wanted): Config['datapath']['engine'] {
   const datapath = config?.datapath.engine ?? 'auto'
-  return datapath === 'auto' && wishOf(config) !== undefined ? 'tun' : datapath
+  return datapath === 'auto' && tunRequirementOf(config) !== undefined ? 'tun' : datapath
 }
 
 /** Returns the datapath that the daemon would use on this host. */
@@ -152,19 +152,20 @@ export function datapathHere(config: Wanted, refusal: DatapathError | undefined)
   return refusal === undefined ? 'bpf' : 'tun'
 }
 
-const wishOf = (config: Wanted): string | undefined => (config === undefined ? undefined : wishForTun(config))
+const tunRequirementOf = (config: Wanted): string | undefined =>
+  config === undefined ? undefined : tunRequirement(config)
 
 /** Checks the eBPF datapath. If the TUN datapath is configured, the result is informational. */
 export async function checkBpfDatapath(
   config: Wanted,
   refusal: DatapathError | undefined,
-): Promise<readonly Judgement[]> {
+): Promise<readonly CheckResult[]> {
   const jit = await readFile('/proc/sys/net/core/bpf_jit_enable', 'utf8').catch(() => undefined)
   const hasBtf = await access('/sys/kernel/btf/vmlinux').then(
     () => true,
     () => false,
   )
-  return judgeBpfEngine({
+  return evaluateBpfDatapath({
     config,
     refusal,
     release: release(),
@@ -173,17 +174,17 @@ export async function checkBpfDatapath(
   })
 }
 
-export function judgeBpfEngine({ config, refusal, release, jit, hasBtf }: BpfFacts): readonly Judgement[] {
+export function evaluateBpfDatapath({ config, refusal, release, jit, hasBtf }: BpfFacts): readonly CheckResult[] {
   const kernel = [`Linux ${release}`, jit === 0 && 'eBPF JIT is off', !hasBtf && 'no kernel BTF']
   const host = kernel.filter(Boolean).join('; ')
   const datapath = config?.datapath.engine ?? 'auto'
-  const wish = datapath === 'auto' ? wishOf(config) : undefined
+  const wish = datapath === 'auto' ? tunRequirementOf(config) : undefined
   if (wish !== undefined) return [ok(`${wish}; nothing needs to be done`)]
   if (refusal !== undefined) {
-    const [why] = judgementOf(refusal)
+    const [why] = resultsOfError(refusal)
     const found = `${why!.found} (${host})`
     if (datapath === 'tun') return [ok(`the eBPF datapath would not work on this host: ${found}`)]
-    const details = complaintOf(why!.details ?? [])
+    const details = verifierErrorLines(why!.details ?? [])
     if (datapath === 'bpf') return [{ ...why!, found, details }]
     return [{ ...why!, status: 'warning', found: `falling back to the slower TUN datapath: ${found}`, details }]
   }
@@ -198,7 +199,7 @@ export function judgeBpfEngine({ config, refusal, release, jit, hasBtf }: BpfFac
 }
 
 /** Extracts the failing source line and the error from a verifier log, and drops the register trace. */
-export function complaintOf(log: readonly string[]): string[] {
+export function verifierErrorLines(log: readonly string[]): string[] {
   const source = log.findLast((line) => /^; \S.* @ /u.test(line))
   const complaint = log.filter((line) => !/^(?:\d+: |; |from \d|processed )/u.test(line))
   return [...(source === undefined ? [] : [source.slice(2)]), ...complaint]

@@ -10,7 +10,7 @@ import { formatIpv6, isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { contains, parseAddress, parseBlock } from '../config/ipv4.ts'
 import { servedFamilies, type AddressConfig, type ServedFamily } from './client-addresses.ts'
 import { mayBeTranslated, type FirewallTable } from '../firewall/rules.ts'
-import { ok, orOk, problem, warning, type Judgement } from './check.ts'
+import { ok, orOk, problem, warning, type CheckResult } from './check.ts'
 
 export interface Listener {
   protocol: 'tcp' | 'udp'
@@ -50,15 +50,15 @@ export function listenersIn(text: string, protocol: Listener['protocol']): Liste
   })
 }
 
-export async function checkGossipPort(config: Config): Promise<readonly Judgement[]> {
-  return judgeGossipPort(await readListeningProcesses(), config, await isInstanceAlive())
+export async function checkGossipPort(config: Config): Promise<readonly CheckResult[]> {
+  return evaluateGossipPort(await readListeningProcesses(), config, await isInstanceAlive())
 }
 
-export function judgeGossipPort(
+export function evaluateGossipPort(
   listeners: readonly Listener[],
   config: Pick<Config, 'nodeAddress' | 'nodeAddressIpv6' | 'gossip'>,
   isDaemonAlive: boolean,
-): readonly Judgement[] {
+): readonly CheckResult[] {
   const { port } = config.gossip
   if (isDaemonAlive) return [ok(`${port} (the daemon is running)`)]
   const taken = listeners.some(
@@ -77,9 +77,9 @@ export interface ServerFacts {
   isTransparent: boolean
 }
 
-export function judgeServers(facts: ServerFacts): readonly Judgement[] {
+export function evaluateServers(facts: ServerFacts): readonly CheckResult[] {
   const { listeners, config, tables } = facts
-  const found = config.services.flatMap(({ protocol, port }): Judgement[] => {
+  const found = config.services.flatMap(({ protocol, port }): CheckResult[] => {
     const packet = { protocol, dport: String(port), daddrtype: 'local', ctstate: 'new', ctstatus: 'none' }
     const families = servedFamilies(config)
     if (families.some(({ nfproto }) => mayBeTranslated(tables, { ...packet, nfproto }))) return []

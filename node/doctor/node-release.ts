@@ -4,7 +4,7 @@
  */
 import { readFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
-import { ok, warning, type Judgement } from './check.ts'
+import { ok, warning, type CheckResult } from './check.ts'
 
 /**
  * Maximum age before a warning. Node.js 24 has had a release every four weeks, and several security releases a year.
@@ -29,7 +29,7 @@ export function releaseLine(changelog: string, version: string): string | undefi
   return changelog.split('\n').find((line) => /^## \d{4}-\d\d-\d\d, /u.test(line) && line.includes(` ${version} `))
 }
 
-export function judgeNodeRelease(version: string, day: string | undefined, nowMs: number): Judgement {
+export function evaluateNodeRelease(version: string, day: string | undefined, nowMs: number): CheckResult {
   if (day === undefined) return ok(`Node.js ${version}, not bundled with DPR`)
   const days = Math.floor((nowMs - Date.parse(day)) / DAY_MS)
   if (days <= DAYS_MAX) return ok(`Node.js ${version}, released ${day}`)

@@ -6,7 +6,7 @@
 import { closeSync, existsSync, openSync, readFileSync, readSync, realpathSync, writeSync } from 'node:fs'
 import { errnoOf } from '../errors.ts'
 import { ask } from '../firewall/read-firewall.ts'
-import { ok, problem, warning, type Judgement } from './check.ts'
+import { ok, problem, warning, type CheckResult } from './check.ts'
 
 /** Mount point of selinuxfs, used to query the loaded policy. */
 const SELINUX = '/sys/fs/selinux'
@@ -78,7 +78,7 @@ function transact(file: string, question: string): string {
   }
 }
 
-export function judgeSelinux(facts: SelinuxFacts | undefined): readonly Judgement[] {
+export function evaluateSelinux(facts: SelinuxFacts | undefined): readonly CheckResult[] {
   if (facts === undefined) return []
   const { isEnforcing, programs, now, byPolicy } = facts
   if (now.executesMemory)

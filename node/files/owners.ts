@@ -11,7 +11,7 @@ import { someOf } from '../warnings.ts'
 
 /** Files that the daemon stores in its state and runtime directories. */
 const SECRETS = ['identity.key', 'wireguard.key', 'console.token', 'console-proxy.conf']
-const KNOWLEDGE = ['incarnation.json', 'members.json', 'reached-at.json', 'settings.json']
+const STATE_FILES = ['incarnation.json', 'members.json', 'reached-at.json', 'settings.json']
 const RUNTIME = [
   'control.sock',
   'datapath.bin',
@@ -25,7 +25,7 @@ const RUNTIME = [
 /** Maximum number of symlinks followed while resolving a path, as in the kernel (path_resolution(7)). */
 const LINKS_MAX = 40
 
-const STORED: ReadonlySet<string> = new Set([...SECRETS, ...KNOWLEDGE, ...RUNTIME])
+const STORED: ReadonlySet<string> = new Set([...SECRETS, ...STATE_FILES, ...RUNTIME])
 
 type Directories = Pick<Config, 'stateDirectory' | 'runtimeDirectory'>
 
@@ -140,23 +140,23 @@ function replaceableBy({ directory, path, stats }: Step, owners: readonly number
  * Quarantines (renames) state files that belong to an untrusted user. private-file.ts handles secrets when it reads
  * them. Call this at startup, while holding the single-instance lock.
  */
-export function setForeignAside({ stateDirectory, runtimeDirectory }: Directories): void {
+export function quarantineUntrustedFiles({ stateDirectory, runtimeDirectory }: Directories): void {
   const trusted = trustedUsers()
-  for (const path of [...pathsOf(stateDirectory, KNOWLEDGE), ...pathsOf(runtimeDirectory, RUNTIME)]) {
+  for (const path of [...pathsOf(stateDirectory, STATE_FILES), ...pathsOf(runtimeDirectory, RUNTIME)]) {
     if (foreignOwner(path, trusted) !== undefined) quarantineFile(path)
   }
 }
 
 /** Finds the daemon's files that users other than `owners` can modify or may have modified. */
-export function judgeOwners(
+export function checkOwnership(
   config: Directories & Pick<Config, 'clusterKeyFile' | 'gossip'>,
   owners: readonly number[] = trustedUsers(),
 ): readonly OwnerFinding[] {
   const { stateDirectory, runtimeDirectory } = config
   const directories = [...new Set([stateDirectory, runtimeDirectory])]
-  const stored = [...pathsOf(stateDirectory, [...SECRETS, ...KNOWLEDGE]), ...pathsOf(runtimeDirectory, RUNTIME)]
+  const stored = [...pathsOf(stateDirectory, [...SECRETS, ...STATE_FILES]), ...pathsOf(runtimeDirectory, RUNTIME)]
   return [
-    ...judgeKeys(config, owners),
+    ...checkKeyOwnership(config, owners),
     ...directories
       .flatMap((path) => othersCanWrite(path, owners) ?? [])
       .map(({ found, remedy }) => ({ found: `${found}: other users can replace this node's files in it`, remedy })),
@@ -166,12 +166,12 @@ export function judgeOwners(
       const found = `${path} belongs to user ${uid}, who may have planted it`
       return [{ found, remedy: `run ${chown(path)} if the file is genuine, otherwise remove it` }]
     }),
-    ...directories.flatMap(judgeAside),
+    ...directories.flatMap(checkQuarantine),
   ]
 }
 
 /** Reports cluster key files that belong to an untrusted user. @param owners the trusted users */
-export function judgeKeys(
+export function checkKeyOwnership(
   { clusterKeyFile, gossip }: Pick<Config, 'clusterKeyFile' | 'gossip'>,
   owners: readonly number[],
 ): readonly OwnerFinding[] {
@@ -183,7 +183,7 @@ export function judgeKeys(
 }
 
 /** Reports files that were quarantined at startup, until the operator removes or restores them. */
-function judgeAside(directory: string): readonly OwnerFinding[] {
+function checkQuarantine(directory: string): readonly OwnerFinding[] {
   // List only DPR's own file names, so that an attacker cannot inflate the message by planting other files.
   const aside = namesIn(directory).filter((name) => STORED.has(nameBefore(name) ?? ''))
   if (aside.length === 0) return []

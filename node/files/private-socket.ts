@@ -19,7 +19,7 @@ import { dirname, join } from 'node:path'
 import { makeDirectory } from './directory.ts'
 
 /** Matches the temporary directories that mkdtemp creates for the prefix `.c-`. */
-const NURSERY = /^\.c-[A-Za-z0-9]{6}$/u
+const TEMP_DIRECTORY = /^\.c-[A-Za-z0-9]{6}$/u
 const DIRECTORY = constants.O_RDONLY | constants.O_DIRECTORY | constants.O_NOFOLLOW
 
 export interface PrivateSocket {
@@ -44,7 +44,7 @@ export async function listenPrivately(
   const parent = dirname(socketPath)
   makeDirectory(parent, 0o755)
   // Clean up after a daemon that was killed during this function.
-  for (const name of readdirSync(parent)) if (NURSERY.test(name)) removeNursery(join(parent, name))
+  for (const name of readdirSync(parent)) if (TEMP_DIRECTORY.test(name)) removeTempDirectory(join(parent, name))
   const nursery = mkdtempSync(join(parent, '.c-'))
   const descriptor = openSync(nursery, DIRECTORY)
   try {
@@ -60,14 +60,14 @@ export async function listenPrivately(
     closeSync(descriptor)
     throw error
   } finally {
-    removeNursery(nursery)
+    removeTempDirectory(nursery)
   }
 }
 
 /**
  * Removes a temporary socket directory. Only the socket is deleted; a directory with other content is left in place.
  */
-function removeNursery(path: string): void {
+function removeTempDirectory(path: string): void {
   try {
     const descriptor = openSync(path, DIRECTORY)
     try {

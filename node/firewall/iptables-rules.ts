@@ -4,9 +4,9 @@
  */
 import {
   protocolName,
-  type Act,
+  type RuleAction,
   type BaseChain,
-  type Fate,
+  type FirewallVerdict,
   type Field,
   type Hook,
   type Rule,
@@ -89,7 +89,7 @@ function valuesOf(field: Field, text: string): string[] {
   return text.split(',').map((value) => value.toLowerCase().replace(':', '-'))
 }
 
-const FATES: Readonly<Record<string, Fate>> = {
+const FATES: Readonly<Record<string, FirewallVerdict>> = {
   ACCEPT: 'accept',
   DROP: 'drop',
   REJECT: 'drop',
@@ -99,7 +99,7 @@ const FATES: Readonly<Record<string, Fate>> = {
 /** Non-terminating targets: evaluation continues with the next rule. */
 const PASSING = ['LOG', 'NFLOG', 'MARK', 'CONNMARK', 'TCPMSS', 'CHECKSUM', 'CT', 'SET', 'CLASSIFY', 'DSCP', 'TRACE']
 
-function actOf(option: string, target: string): Act {
+function actOf(option: string, target: string): RuleAction {
   const fate = FATES[target]
   if (fate !== undefined) return { kind: 'fate', fate }
   if (target === 'RETURN') return { kind: 'return' }

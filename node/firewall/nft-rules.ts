@@ -5,9 +5,9 @@
 import {
   protocolName,
   type FirewallTable,
-  type Act,
+  type RuleAction,
   type BaseChain,
-  type Fate,
+  type FirewallVerdict,
   type Field,
   type Hook,
   type Rule,
@@ -95,7 +95,7 @@ function rulesOf(statements: readonly unknown[], elements: Elements): Rule[] {
   return [{ tests, act: { kind: 'none' } }]
 }
 
-const FATES: Readonly<Record<string, Fate>> = {
+const FATES: Readonly<Record<string, FirewallVerdict>> = {
   accept: 'accept',
   drop: 'drop',
   reject: 'drop',
@@ -103,7 +103,7 @@ const FATES: Readonly<Record<string, Fate>> = {
   redirect: 'translate',
 }
 
-function actOf(statement: unknown): Act {
+function actOf(statement: unknown): RuleAction {
   const [kind, body] = only(statement)
   const fate = FATES[kind]
   if (fate !== undefined) return { kind: 'fate', fate }

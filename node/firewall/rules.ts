@@ -40,10 +40,10 @@ export interface Test {
 }
 
 /** Final verdict for a packet. `translate` means DNAT or REDIRECT. */
-export type Fate = 'accept' | 'drop' | 'translate'
+export type FirewallVerdict = 'accept' | 'drop' | 'translate'
 
-export type Act =
-  | { kind: 'fate'; fate: Fate }
+export type RuleAction =
+  | { kind: 'fate'; fate: FirewallVerdict }
   | { kind: 'jump' | 'goto'; chain: string }
   | { kind: 'return' }
   /** Only counts, logs or marks. Evaluation continues with the next rule. */
@@ -55,13 +55,13 @@ export type Act =
 export interface Rule {
   /** Conditions that must all match. */
   tests: readonly (Test | 'unclear')[]
-  act: Act
+  act: RuleAction
 }
 
 export interface BaseChain {
   chain: string
   hook: Hook
-  policy: Fate
+  policy: FirewallVerdict
   /** Whether this is a NAT chain. Only NAT chains can apply DNAT. */
   isNat: boolean
 }
@@ -117,7 +117,7 @@ export function protocolName(name: string): string {
   return names[name] ?? name
 }
 
-type Outcome = Fate | 'return'
+type Outcome = FirewallVerdict | 'return'
 
 function fatesIn(table: FirewallTable, { chain, policy }: BaseChain, packet: FirewallPacket): Set<Outcome> {
   const fates = outcomes(table, chain, packet, new Map())
@@ -150,7 +150,10 @@ function outcomes(
 }
 
 /** @returns the possible final outcomes of a matching rule, and whether evaluation may continue with the next rule */
-function outcomesOf(act: Act, enter: (chain: string) => Set<Outcome>): { ends: Iterable<Outcome>; goesOn: boolean } {
+function outcomesOf(
+  act: RuleAction,
+  enter: (chain: string) => Set<Outcome>,
+): { ends: Iterable<Outcome>; goesOn: boolean } {
   switch (act.kind) {
     case 'fate':
       return { ends: [act.fate], goesOn: false }

@@ -24,7 +24,7 @@ const PAUSE_MS = 100
 /** Maximum number of queued flows per peer, equal to the datapath's largest batch. */
 const WAITING_MAX = 65_536
 /** Retry delay for a peer that does not support this message, ms. The peer may have been upgraded by then. */
-const UNVERSED_MS = 60_000
+const UNSUPPORTED_RETRY_MS = 60_000
 /** Maximum number of flows per second accepted from one peer. */
 const RECEIVED_PER_SECOND_MAX = 40_000
 
@@ -95,7 +95,7 @@ export class FlowEndNotifier {
     } catch (error) {
       this.missed += count
       if ((error as { code?: unknown }).code !== 'E_ASK_NO_HANDLER') return
-      listener.unversedUntilMs = this.#options.now() + UNVERSED_MS
+      listener.unversedUntilMs = this.#options.now() + UNSUPPORTED_RETRY_MS
       this.missed += listener.count
       listener.waiting = []
       listener.count = 0

@@ -36,7 +36,7 @@ import {
   TOPIC_LATE,
   TOPIC_PULL,
   type Asking,
-  type Belief,
+  type ValidationContext,
   type PulledFlows,
   type PullRequest,
 } from './flow-messages.ts'
@@ -573,7 +573,7 @@ export class FlowHandoff {
     return this.#options.membership.members().some(({ record }) => record.id === id)
   }
 
-  #belief(address: string, from: string, sinceMs: number, mayHaveRewritten: boolean): Belief {
+  #belief(address: string, from: string, sinceMs: number, mayHaveRewritten: boolean): ValidationContext {
     const { isService, membership, view } = this.#options
     const self = membership.id
     const { indexOf, isOurs } = view()

@@ -268,7 +268,7 @@ function viewOf({ buffer, byteOffset, byteLength }: Uint8Array): DataView {
 /** Index of the first UDP state in `FLOW_STATES`. */
 const FIRST_UDP_STATE = FLOW_STATES.indexOf('unconfirmed')
 
-export interface Belief {
+export interface ValidationContext {
   /** Service address whose flows were requested. */
   address: number
   /** Id of the responding peer. `self` is this node's id. */
@@ -292,7 +292,7 @@ export interface Belief {
  * could manipulate anyway.
  * @returns the flows to add to the datapath, and the number of rejected flows
  */
-export function acceptedFlows(page: PulledFlows, belief: Belief): { flows: HandoffFlows; refused: number } {
+export function acceptedFlows(page: PulledFlows, belief: ValidationContext): { flows: HandoffFlows; refused: number } {
   const word = page.word === 'ends' ? 'destination' : 'rewriter'
   const isRefused = page.address !== belief.address || (page.word === 'rewritten' && !belief.mayHaveRewritten)
   const flows = createHandoffFlows(isRefused ? 0 : page.flows.length, word, belief.sinceMs)

@@ -26,7 +26,7 @@ import {
   CannotAnswer,
   TOPIC_PULL,
   type Asking,
-  type Belief,
+  type ValidationContext,
   type PulledFlows,
   type HandedFlow,
   type PullRequest,
@@ -66,7 +66,7 @@ export interface PullResult {
 export interface MemberPullOptions {
   asking: Asking
   handoff: FlowTransfer
-  belief: Belief
+  belief: ValidationContext
   question: Pick<PullRequest, 'address' | 'epoch' | 'rewritten' | 'udpSessions'>
   /** Filters a page down to the flows to import, and resolves once they may be imported. Never rejects. */
   admit: (flows: HandoffFlows) => Promise<HandoffFlows>

@@ -20,7 +20,7 @@ import { hostHeader } from './http-get.ts'
 import { checkRunner, type RunCheck } from './run-check.ts'
 import { serviceName, type Health, type OwnService } from './service-groups.ts'
 import { schemeOf, WebCheck } from './web-check.ts'
-import { readAuthority } from '../config/authority.ts'
+import { readCaFile } from '../config/ca-file.ts'
 import type { Config } from '../config/keys.ts'
 
 /** Maximum time that startup waits for the first check results. A hung server is detected later. */
@@ -298,7 +298,7 @@ export function checkedServices({ services, names }: Pick<Config, 'services' | '
     if (check === undefined) return { protocol, port }
     const siteName = check.type === 'web' ? names?.records[0] : undefined
     const { type, path = '/', host = siteName, statuses, insecure = false, ca, ...times } = check
-    const authority = ca === undefined ? undefined : readAuthority(ca)
+    const authority = ca === undefined ? undefined : readCaFile(ca)
     return { protocol, port, check: { type, path, host, statuses, insecure, authority, ...times } }
   })
 }

@@ -3,7 +3,7 @@
  * the browser.
  */
 import type { AddressJson } from '../api/control-api.ts'
-import { duration, someOf, type Tone } from '../format.ts'
+import { duration, someOf, type Severity } from '../format.ts'
 
 export interface Announcing {
   /**
@@ -14,7 +14,7 @@ export interface Announcing {
   /** Names of the nodes that announce the VIP. */
   by: readonly string[]
   /** The unexpected state and its severity, if any: `preferred owner h1`, `no owner`, `missing h3`. */
-  wrong?: { text: string; tone: Tone }
+  wrong?: { text: string; tone: Severity }
 }
 
 export function announcing({ announcer: vipOwner, anycast, homes, inner }: AddressJson): Announcing {

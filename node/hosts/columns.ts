@@ -3,8 +3,8 @@
  * selects its own columns and renders them itself. Pure; also runs in the browser.
  */
 import type { RatesJson } from '../api/control-api.ts'
-import { shortCount, duration, type Tone } from '../format.ts'
-import { newPerSecond, sentFlows, sentText } from './figures.ts'
+import { shortCount, duration, type Severity } from '../format.ts'
+import { newPerSecond, sentFlows, sentText } from './stats.ts'
 import { hasRequests, meanCount, requestsOf, responseTime, slowestMs } from './requests.ts'
 import {
   isAboveFull,
@@ -26,7 +26,7 @@ export interface HostColumn {
   /** Cell text, or `-` if there is no value. */
   words: (host: HostWithStates) => string
   /** Severity that determines the cell's color, if any. */
-  tone?: (host: HostWithStates) => Tone | undefined
+  tone?: (host: HostWithStates) => Severity | undefined
 }
 
 const NONE = '-'

@@ -2,13 +2,13 @@
  * Short description and severity of each event type. docs/reference/events.md has details. Pure; also runs in the
  * browser.
  */
-import type { HappeningJson } from '../api/control-api.ts'
+import type { MergedEventJson } from '../api/control-api.ts'
 import type { EventType } from '../event-log.ts'
-import type { Tone } from '../format.ts'
+import type { Severity } from '../format.ts'
 
-type EventFields = Pick<HappeningJson, 'type' | 'why'>
+type EventFields = Pick<MergedEventJson, 'type' | 'why'>
 
-export const EVENT_DESCRIPTIONS: Readonly<Record<EventType, { says: string; tone?: Exclude<Tone, 'good'> }>> = {
+export const EVENT_DESCRIPTIONS: Readonly<Record<EventType, { says: string; tone?: Exclude<Severity, 'good'> }>> = {
   'member-joined': { says: 'a new node joined the cluster' },
   'member-alive': { says: 'a node is responding again' },
   'member-suspect': {
@@ -57,7 +57,7 @@ export const EVENT_DESCRIPTIONS: Readonly<Record<EventType, { says: string; tone
 }
 
 /** Returns an event's severity, or undefined for an informational event. */
-export function toneOfEvent({ type, why }: EventFields): Exclude<Tone, 'good'> | undefined {
+export function severityOfEvent({ type, why }: EventFields): Exclude<Severity, 'good'> | undefined {
   if (type === 'health' && /failing|refused/u.test(why)) return 'bad'
   // A recovery has the same event type as the failure. Its text ends in "again".
   return why.endsWith('again') ? undefined : describeEventType(type)?.tone

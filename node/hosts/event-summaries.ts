@@ -8,29 +8,29 @@
  *   released          10.1.0.101 h1 │
  *   announcer         10.1.0.101 h3 ┘
  */
-import type { HappeningJson } from '../api/control-api.ts'
-import { someOf, type Tone } from '../format.ts'
-import { toneOfEvent } from './event-descriptions.ts'
+import type { MergedEventJson } from '../api/control-api.ts'
+import { someOf, type Severity } from '../format.ts'
+import { severityOfEvent } from './event-descriptions.ts'
 
 export interface EventSummary {
   /** Time of the first event, in Unix milliseconds. */
   at: number
   text: string
   /** Highest severity among the events; undefined if all are informational. */
-  tone: Exclude<Tone, 'good'> | undefined
+  tone: Exclude<Severity, 'good'> | undefined
   /** Nodes that the events are about, and nodes that reported them. */
   hosts: readonly string[]
   /** The summarized events, oldest first. */
-  events: readonly HappeningJson[]
+  events: readonly MergedEventJson[]
 }
 
 /** Maximum gap between two events of the same summary. */
 const PAUSE_MS = 10_000
 
 /** A lifecycle transition of a node. */
-type Turn = 'down' | 'up' | 'restart' | 'stop' | 'drain' | 'undrain'
+type Transition = 'down' | 'up' | 'restart' | 'stop' | 'drain' | 'undrain'
 
-const TURNS: Readonly<Record<string, Turn>> = {
+const TRANSITIONS: Readonly<Record<string, Transition>> = {
   'member-suspect': 'down',
   'member-dead': 'down',
   'member-alive': 'up',
@@ -43,7 +43,7 @@ const TURNS: Readonly<Record<string, Turn>> = {
   undrained: 'undrain',
 }
 /** For each transition, the other transitions that may follow it within the same summary. */
-const GOES_ON: Partial<Record<Turn, readonly Turn[]>> = { restart: ['down', 'up'], stop: ['down'] }
+const FOLLOW_UPS: Partial<Record<Transition, readonly Transition[]>> = { restart: ['down', 'up'], stop: ['down'] }
 /** VIP events. They join the summary of a node's transition only if they mention that node. */
 const OF_ADDRESSES: ReadonlySet<string> = new Set([
   'claimed',
@@ -56,16 +56,16 @@ const OF_ADDRESSES: ReadonlySet<string> = new Set([
 interface Draft {
   /** The node that made the transition; undefined for a VIP move or any other event. */
   host: string | undefined
-  turn: Turn | undefined
+  turn: Transition | undefined
   addresses: Set<string>
-  events: HappeningJson[]
+  events: MergedEventJson[]
 }
 
 /** Summarizes events. Both the input and the result are ordered oldest first. */
-export function eventSummariesOf(events: readonly HappeningJson[]): EventSummary[] {
+export function eventSummariesOf(events: readonly MergedEventJson[]): EventSummary[] {
   const drafts: Draft[] = []
   for (const event of events) {
-    const draft = drafts.findLast((one) => event.at - one.events.at(-1)!.at <= PAUSE_MS && goesOn(one, event))
+    const draft = drafts.findLast((one) => event.at - one.events.at(-1)!.at <= PAUSE_MS && belongsTo(one, event))
     if (draft === undefined) drafts.push(beginning(event))
     else {
       draft.events.push(event)
@@ -76,12 +76,12 @@ export function eventSummariesOf(events: readonly HappeningJson[]): EventSummary
 }
 
 /** The node that an event is about: the named member, or else the reporting node. */
-function subjectOf({ member, host }: HappeningJson): string {
+function subjectOf({ member, host }: MergedEventJson): string {
   return member ?? host
 }
 
-function beginning(event: HappeningJson): Draft {
-  const turn = TURNS[event.type]
+function beginning(event: MergedEventJson): Draft {
+  const turn = TRANSITIONS[event.type]
   return {
     host: turn && subjectOf(event),
     turn,
@@ -90,10 +90,12 @@ function beginning(event: HappeningJson): Draft {
   }
 }
 
-function goesOn({ host, turn, addresses, events: [first] }: Draft, event: HappeningJson): boolean {
-  const next = TURNS[event.type]
+function belongsTo({ host, turn, addresses, events: [first] }: Draft, event: MergedEventJson): boolean {
+  const next = TRANSITIONS[event.type]
   if (next !== undefined) {
-    return turn !== undefined && host === subjectOf(event) && (next === turn || GOES_ON[turn]?.includes(next) === true)
+    return (
+      turn !== undefined && host === subjectOf(event) && (next === turn || FOLLOW_UPS[turn]?.includes(next) === true)
+    )
   }
   if (OF_ADDRESSES.has(event.type)) {
     if (event.address !== null && addresses.has(event.address))
@@ -106,7 +108,7 @@ function goesOn({ host, turn, addresses, events: [first] }: Draft, event: Happen
 }
 
 /** Whether a VIP event mentions a node, either as the old or new owner or in the event text. */
-function isNamed(name: string, { type, host, member, why }: HappeningJson): boolean {
+function isNamed(name: string, { type, host, member, why }: MergedEventJson): boolean {
   // Every node reports `announcer` events for other nodes' VIPs, so the reporter is not necessarily involved.
   const isOwn = type !== 'announcer' && host === name
   return isOwn || member === name || why.split(/[^\w.-]+/u).includes(name)
@@ -115,7 +117,7 @@ function isNamed(name: string, { type, host, member, why }: HappeningJson): bool
 function summarize(draft: Draft): EventSummary {
   const { events, host } = draft
   const [first] = events
-  const tones = events.map(toneOfEvent)
+  const tones = events.map(severityOfEvent)
   const others = events.flatMap((event) => [
     event.host,
     ...event.also,
@@ -132,14 +134,14 @@ function summarize(draft: Draft): EventSummary {
 
 function textOf({ host, turn, events }: Draft): string {
   const moves = movesOf(events, host)
-  if (host !== undefined && turn !== undefined) return [turnText(host, turn, events), ...moves].join('; ')
+  if (host !== undefined && turn !== undefined) return [transitionText(host, turn, events), ...moves].join('; ')
   if (moves.length > 0) return moves.join('; ')
   const { member, address, why, host: notifier, also } = events[0]!
   const about = [member, address].filter((one) => one !== null)
   return `${about.length > 0 ? about.join(' ') : someOf([notifier, ...also])}: ${why}`
 }
 
-function turnText(host: string, turn: Turn, events: readonly HappeningJson[]): string {
+function transitionText(host: string, turn: Transition, events: readonly MergedEventJson[]): string {
   const has = (type: string): boolean => events.some((event) => event.type === type)
   switch (turn) {
     case 'down':
@@ -161,7 +163,7 @@ function turnText(host: string, turn: Turn, events: readonly HappeningJson[]): s
  * Returns a clause such as `h2 now owns 10.1.0.101` for each node that gained VIPs.
  * @param named the node already named in the sentence, which is referred to as `it`
  */
-function movesOf(events: readonly HappeningJson[], named: string | undefined): string[] {
+function movesOf(events: readonly MergedEventJson[], named: string | undefined): string[] {
   const holders = new Map<string, string>()
   for (const { type, address, host, member } of events) {
     if (address === null) continue

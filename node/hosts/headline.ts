@@ -3,13 +3,13 @@
  * --cluster`, `dpr top` and the console. Pure; also runs in the browser.
  */
 import type { ClusterHostJson } from '../api/control-api.ts'
-import { someOf, type Tone } from '../format.ts'
-import { isGone, rankOf, withStates, withoutNamesakes, type HostWithStates } from './states.ts'
+import { someOf, type Severity } from '../format.ts'
+import { isGone, rankOf, withStates, withoutReplacedNodes, type HostWithStates } from './states.ts'
 
 /** One part of the summary. Parts are joined with `; `. */
 export interface Phrase {
   text: string
-  tone: Tone
+  tone: Severity
 }
 
 /**
@@ -17,7 +17,7 @@ export interface Phrase {
  * listed once, under its most severe state.
  */
 export function headline(all: readonly ClusterHostJson[]): Phrase[] {
-  const hosts = withStates(withoutNamesakes(all)).filter(({ status }) => status !== 'left')
+  const hosts = withStates(withoutReplacedNodes(all)).filter(({ status }) => status !== 'left')
   const groups = Map.groupBy(
     hosts.filter(({ states: [{ word }] }) => word !== 'alive'),
     ({ states: [{ word, services }] }) => [word, services.join(', ')].filter(Boolean).join(' '),

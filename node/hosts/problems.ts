@@ -3,12 +3,12 @@
  * console, `dpr top` and `dpr status --cluster` all show the same texts. Pure; also runs in the browser.
  */
 import type { ClusterJson } from '../api/control-api.ts'
-import { duration, someOf, type Tone } from '../format.ts'
+import { duration, someOf, type Severity } from '../format.ts'
 import { announcing } from './announcing.ts'
-import { rankOf, withStates, withoutNamesakes, type StateLabel, type HostWithStates } from './states.ts'
+import { rankOf, withStates, withoutReplacedNodes, type StateLabel, type HostWithStates } from './states.ts'
 
 export interface Problem {
-  tone: Exclude<Tone, 'good'>
+  tone: Exclude<Severity, 'good'>
   /** Node names, or a VIP. */
   who: readonly string[]
   /** Description of the problem, as a clause. */
@@ -23,7 +23,7 @@ export interface Problem {
 
 /** @param by name of the queried node */
 export function problems({ by, hosts: all, addresses }: Pick<ClusterJson, 'by' | 'hosts' | 'addresses'>): Problem[] {
-  const hosts = withStates(withoutNamesakes(all)).filter(({ status }) => status !== 'left')
+  const hosts = withStates(withoutReplacedNodes(all)).filter(({ status }) => status !== 'left')
   const isAlone = hosts.length > 2 && hosts.every(({ self, status }) => self || status === 'dead')
   const asked = hosts.find(({ self }) => self)
   const said = isAlone ? [aloneProblem(by, hosts)] : hosts.flatMap((host) => stateProblems(host, by, asked))
@@ -181,7 +181,7 @@ function versionProblems(hosts: readonly HostWithStates[]): Problem[] {
 const OF_DRAIN = 'draining since '
 /** Matches the warning about an ejected backend node (ejection/ejection-text.ts). */
 const OF_EJECTION = /^\S+ is ejected for /u
-const AS_WISHED = 'nothing needs to be done'
+const INTENTIONAL_SUFFIX = 'nothing needs to be done'
 
 /** Converts the warnings in a node's status report into problems. */
 function warningProblems(host: HostWithStates): Problem[] {
@@ -211,7 +211,7 @@ function warningProblems(host: HostWithStates): Problem[] {
     ]
   })
   // Using the TUN datapath is no problem if the configuration requests a feature that only it supports.
-  if (!own.datapathReason || own.datapathReason.endsWith(AS_WISHED)) return warnings
+  if (!own.datapathReason || own.datapathReason.endsWith(INTENTIONAL_SUFFIX)) return warnings
   const what = `using the slower TUN datapath: ${own.datapathReason}`
   return [...warnings, { tone: 'doubtful', who: [host.name], what, forMs: own.uptimeMs, remedy: '', about: 'host' }]
 }

@@ -4,7 +4,7 @@
  * browser.
  */
 import type { ClusterHostJson, PeerJson } from '../api/control-api.ts'
-import { duration, TOO_OLD, type Tone } from '../format.ts'
+import { duration, TOO_OLD, type Severity } from '../format.ts'
 
 /** A node as the queried node knows it from gossip, plus the node's own status report if one was requested. */
 export type KnownHost = PeerJson & Partial<Pick<ClusterHostJson, 'own' | 'silent' | 'perSecond'>>
@@ -14,7 +14,7 @@ interface StateMeaning {
    * Severity. `bad` (critical) needs an operator. `doubtful` (warning) is temporary, intentional, or only adds load to
    * other nodes.
    */
-  tone: Tone
+  tone: Severity
   /** Whether the node accepts new connections. */
   serves: boolean
   explanation: string
@@ -165,7 +165,7 @@ export function measuresRequests(host: KnownHost): boolean {
  * Removes dead or departed nodes that have the same name as a live node. A reinstalled host gets a new node id, and its
  * old id must not show up as a second node.
  */
-export function withoutNamesakes<Host extends PeerJson>(hosts: readonly Host[]): Host[] {
+export function withoutReplacedNodes<Host extends PeerJson>(hosts: readonly Host[]): Host[] {
   const living = new Set(hosts.filter((host) => !isGone(host)).map(({ name }) => name))
   return hosts.filter((host) => !isGone(host) || !living.has(host.name))
 }
@@ -233,7 +233,7 @@ function serviceHealthState({ services }: KnownHost): HostState | undefined {
 }
 
 /** Formats a service's health: `healthy`, `not checked`, `refused for 12.0 s` */
-export function serviceState({ health, sinceMs, checked = true }: ServiceFacts): { text: string; tone: Tone } {
+export function serviceState({ health, sinceMs, checked = true }: ServiceFacts): { text: string; tone: Severity } {
   if (health === 'healthy') return { text: checked ? health : 'not checked', tone: 'good' }
   return { text: `${health}${sinceMs === null ? '' : ` for ${duration(sinceMs)}`}`, tone: 'bad' }
 }

@@ -11,7 +11,7 @@ import { mdnsTag } from './mdns-records.ts'
 import { closeSync, constants, fstatSync, openSync, readFileSync } from 'node:fs'
 import { parseClusterKey } from '../../gossip/links/cluster-key.ts'
 import { NodeError, errnoOf, remedyForUnreadable } from '../errors.ts'
-import { decodeText, seen } from '../text.ts'
+import { decodeText, escapeInvisible } from '../text.ts'
 
 export { generateClusterKey } from '../../gossip/links/cluster-key.ts'
 
@@ -36,7 +36,7 @@ export interface ClusterKeys {
 }
 
 /**
- * Reads all configured key files and removes duplicate keys. File ownership is checked separately (`judgeKeys` in
+ * Reads all configured key files and removes duplicate keys. File ownership is checked separately (`checkKeyOwnership` in
  * files/owners.ts).
  * @throws NodeError E_CLUSTER_KEY_MISSING, E_CLUSTER_KEY_EXPOSED or E_CLUSTER_KEY_INVALID
  */
@@ -96,7 +96,9 @@ function readText(path: string): string {
   } catch (error) {
     const errno = errnoOf(error) ?? 'error'
     const what =
-      errno === 'ENOENT' ? `no cluster key at ${seen(path)}` : `cannot read the cluster key ${path} (${errno})`
+      errno === 'ENOENT'
+        ? `no cluster key at ${escapeInvisible(path)}`
+        : `cannot read the cluster key ${path} (${errno})`
     throw new NodeError('E_CLUSTER_KEY_MISSING', what, { cause: error, ...remedyForUnreadable(errno) })
   }
   try {

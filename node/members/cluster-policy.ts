@@ -21,7 +21,7 @@ import {
   policyBytes,
   policyDifference,
   policyFrom,
-  policyStandSchema,
+  policyStateSchema,
   type PolicyValue,
 } from './policy-setting.ts'
 import type { SettingsFile } from './settings-file.ts'
@@ -60,11 +60,11 @@ export interface PolicyUser {
 }
 
 /** Parses a member's response to TOPIC_POLICY. Returns undefined if it is invalid. */
-export function readStand(answer: Uint8Array): Stand | undefined {
-  return policyStandSchema.safeParse(parseJson(answer, POLICY_JSON)).data
+export function readPolicyState(answer: Uint8Array): PolicyState | undefined {
+  return policyStateSchema.safeParse(parseJson(answer, POLICY_JSON)).data
 }
 
-type Stand = { version: number; writer: string | null; inForce: boolean }
+type PolicyState = { version: number; writer: string | null; inForce: boolean }
 
 export class ClusterPolicy {
   readonly #options: ClusterPolicyOptions
@@ -169,22 +169,22 @@ export class ClusterPolicy {
     }
   }
 
-  #stand(): Stand {
+  #stand(): PolicyState {
     const { version = 0, writer = null } = this.#setting ?? {}
     return { version, writer, inForce: this.#user?.isInForce() ?? false }
   }
 
-  async #standOf({ record }: Member): Promise<Stand | undefined> {
+  async #standOf({ record }: Member): Promise<PolicyState | undefined> {
     try {
       const answer = await this.#options.membership.ask(record.id, TOPIC_POLICY, new Uint8Array(0), ASK_MS)
-      return readStand(answer)
+      return readPolicyState(answer)
     } catch {
       return undefined
     }
   }
 
   /** Whether this node's policy is in effect on a member. Null if the member did not respond. */
-  #isInStep(stand: Stand | undefined): boolean | null {
+  #isInStep(stand: PolicyState | undefined): boolean | null {
     if (stand === undefined) return null
     const own = this.#stand()
     return stand.version === own.version && stand.writer === own.writer && stand.inForce

@@ -85,7 +85,7 @@ export function numberOrText(text: string): number | string {
 }
 
 /** A member's policy state: the version, its writer, and whether the policy is in effect. */
-export const policyStandSchema = z.object({
+export const policyStateSchema = z.object({
   version: z.int().min(0),
   writer: z.string().max(128).nullable(),
   inForce: z.boolean(),

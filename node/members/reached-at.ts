@@ -49,7 +49,7 @@ const address = z.string().refine((text) => {
 const sighting = z.object({ address, answers: z.boolean() })
 
 /** Parses a response. Returns undefined if it is invalid. */
-export function readSighting(answer: Uint8Array): ObservedAddress | undefined {
+export function readObservedAddress(answer: Uint8Array): ObservedAddress | undefined {
   return sighting.safeParse(parseJson(answer, ANSWER_BOUNDS)).data
 }
 
@@ -86,14 +86,14 @@ export function membersToAsk(membership: Pick<Membership, 'id' | 'members'>): st
 }
 
 /** Returns the observed addresses by peer id. Omits peers that fail to respond, including older versions. */
-export async function askSightings(
+export async function queryObservedAddresses(
   ids: readonly string[],
   membership: Pick<Membership, 'ask'>,
 ): Promise<Map<string, ObservedAddress>> {
   const sightings = new Map<string, ObservedAddress>()
   const asking = ids.map(async (id) => {
     const answer = await membership.ask(id, TOPIC_REACH, new Uint8Array(0), ANSWER_MS).catch(() => undefined)
-    const seen = answer && readSighting(answer)
+    const seen = answer && readObservedAddress(answer)
     if (seen !== undefined) sightings.set(id, seen)
   })
   await Promise.all(asking)
@@ -101,7 +101,7 @@ export async function askSightings(
 }
 
 /** Registers the handler for TOPIC_REACH. Returns a function that removes it. */
-export function answerSightings(
+export function serveObservedAddresses(
   membership: Pick<Membership, 'onAsk' | 'observeAddress'>,
   now: () => number,
 ): () => void {

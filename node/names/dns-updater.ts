@@ -4,12 +4,12 @@
  * the same update. Pure.
  */
 import type { Member } from '../../gossip/types.ts'
-import { isAnswering, type Nameable } from './named-addresses.ts'
+import { isAnswering, type DnsInput } from './dns-addresses.ts'
 
 /** @returns the elected node; undefined if no responsive node advertises the task */
 export function dnsUpdaterOf(
   task: string,
-  clusterState: Pick<Nameable, 'members' | 'nowMs' | 'config'>,
+  clusterState: Pick<DnsInput, 'members' | 'nowMs' | 'config'>,
 ): Member | undefined {
   let chosen: { member: Member; works: boolean } | undefined
   for (const member of clusterState.members) {

@@ -1,5 +1,5 @@
 /**
- * Health-based DNS updates. When the set of healthy addresses changes (named-addresses.ts), one node updates a name
+ * Health-based DNS updates. When the set of healthy addresses changes (dns-addresses.ts), one node updates a name
  * server or runs the operator's hook.
  *
  *     cluster state ─▶ addresses ─▶ elect the updater ─▶ update the records in `names` (name-server.ts)
@@ -20,7 +20,7 @@ import { someOf, type Warnings } from '../warnings.ts'
 import type { AddressSet } from './dns-messages.ts'
 import { putAddresses, type Replaced, type ZoneAccess } from './name-server.ts'
 import { RunningTask, type NameTaskCounts, type NameRound } from './name-task.ts'
-import { namedAddresses } from './named-addresses.ts'
+import { dnsAddresses } from './dns-addresses.ts'
 import { dnsUpdaterOf } from './dns-updater.ts'
 import { readTsigKeyFile } from './tsig-key.ts'
 
@@ -42,7 +42,7 @@ const TASK_DIGITS = 16
 type Settings = Pick<Config, 'name' | 'names' | 'hooks'>
 type ZoneSettings = NonNullable<Config['names']>
 
-export interface NamesOptions {
+export interface DnsUpdatesOptions {
   config: Settings
   control: { setNames: (names: readonly DnsUpdateTask[]) => void }
   warnings: Pick<Warnings, 'raise' | 'clear'>
@@ -61,8 +61,8 @@ export interface NamesFigures {
 
 type About = 'server' | 'hook'
 
-export class Names {
-  readonly #options: NamesOptions
+export class DnsUpdates {
+  readonly #options: DnsUpdatesOptions
   readonly #ended = new AbortController()
   #config: Settings
   #tasks: ReadonlyMap<About, RunningTask>
@@ -72,7 +72,7 @@ export class Names {
   /** The currently healthy addresses, each with the time since which it has been healthy, ms. */
   #sinceMs: ReadonlyMap<string, number> = new Map()
 
-  constructor(options: NamesOptions) {
+  constructor(options: DnsUpdatesOptions) {
     this.#options = options
     this.#config = options.config
     this.#tasks = this.#tasksOf(options.config)
@@ -114,7 +114,7 @@ export class Names {
     if (clusterState === this.#seen) return
     this.#seen = clusterState
     const before = this.#sinceMs
-    const named = namedAddresses(clusterState, new Set(before.keys()))
+    const named = dnsAddresses(clusterState, new Set(before.keys()))
     this.#sinceMs = new Map(named.map((address) => [address, before.get(address) ?? nowMs]))
   }
 

@@ -10,7 +10,7 @@
 import { closeSync, constants, fstatSync, openSync, readFileSync } from 'node:fs'
 import { parse } from 'yaml'
 import { NodeError, errnoOf, remedyForUnreadable } from '../errors.ts'
-import { decodeText, seen } from '../text.ts'
+import { decodeText, escapeInvisible } from '../text.ts'
 import { TSIG_ALGORITHMS, type TsigAlgorithm, type TsigKey } from './dns-messages.ts'
 
 const FILE_BYTES_MAX = 4_096
@@ -23,20 +23,23 @@ export function readTsigKeyFile(path: string): TsigKey {
   const [key, another] = keys
   if (key === undefined) throw new NodeError('E_NAMES_KEY', `${path} contains no TSIG key`)
   if (another !== undefined) {
-    const remedy = `keep only the key for this cluster in ${seen(path)}`
+    const remedy = `keep only the key for this cluster in ${escapeInvisible(path)}`
     throw new NodeError('E_NAMES_KEY', `${path} contains ${keys.length} TSIG keys`, { remedy })
   }
   const { id = '', algorithm = '', secret = '' } = key
   const name = id.toLowerCase().replace(/\.$/u, '')
   if (!KEY_NAME.test(name) || name.length > NAME_MAX) {
-    throw new NodeError('E_NAMES_KEY', `${path}: the key name is ${seen(id) || 'missing'}; it must be a valid DNS name`)
+    throw new NodeError(
+      'E_NAMES_KEY',
+      `${path}: the key name is ${escapeInvisible(id) || 'missing'}; it must be a valid DNS name`,
+    )
   }
   const known = algorithm.toLowerCase().replace(/\.$/u, '')
   if (!isAlgorithm(known)) {
     const remedy = `generate a key with one of these algorithms: ${Object.keys(TSIG_ALGORITHMS).join(', ')}`
     throw new NodeError(
       'E_NAMES_KEY',
-      `${path}: the key has ${algorithm === '' ? 'no algorithm' : `the unsupported algorithm ${seen(algorithm)}`}`,
+      `${path}: the key has ${algorithm === '' ? 'no algorithm' : `the unsupported algorithm ${escapeInvisible(algorithm)}`}`,
       { remedy },
     )
   }
@@ -96,7 +99,8 @@ function readText(path: string): string {
     descriptor = openSync(path, constants.O_RDONLY | constants.O_NONBLOCK)
   } catch (error) {
     const errno = errnoOf(error) ?? 'error'
-    const what = errno === 'ENOENT' ? `no TSIG key at ${seen(path)}` : `cannot read the TSIG key ${path} (${errno})`
+    const what =
+      errno === 'ENOENT' ? `no TSIG key at ${escapeInvisible(path)}` : `cannot read the TSIG key ${path} (${errno})`
     throw new NodeError('E_NAMES_KEY', what, { cause: error, ...remedyForUnreadable(errno) })
   }
   try {

@@ -63,7 +63,7 @@ export interface MeshOptions extends MeshSetup {
 }
 
 /** Current inputs for `tick`. */
-export interface MeshSurroundings {
+export interface MeshInputs {
   members: () => readonly Member[]
   /** Version of the member list. */
   version: number
@@ -153,7 +153,7 @@ export class WireguardMesh {
 
   /**
    * Creates the devices, or adopts those left by the previous daemon.
-   * @param mtu as in MeshSurroundings
+   * @param mtu as in MeshInputs
    * @throws DatapathError see openWireguard and openWgIngress
    */
   async open(mtu: number): Promise<void> {
@@ -179,12 +179,12 @@ export class WireguardMesh {
   }
 
   /** Adds these members as WireGuard peers without removing any. @throws DatapathError E_HOST_COMMAND */
-  async meet(members: readonly Member[]): Promise<void> {
+  async addPeers(members: readonly Member[]): Promise<void> {
     await this.#follow(this.#peersOf(members), false)
   }
 
   /** Detects a missing device. @param interfaces the host's interfaces as listed by the kernel; returned unchanged */
-  see(interfaces: KernelLink[]): KernelLink[] {
+  checkDevices(interfaces: KernelLink[]): KernelLink[] {
     const snapshot = this.#snapshot
     const wgIngress = this.#wgIngress
     if (snapshot === undefined || wgIngress === undefined || snapshot.ifindex === 0) return interfaces
@@ -200,7 +200,7 @@ export class WireguardMesh {
   }
 
   /** Syncs the device with the member list. Cheap if nothing has changed, so it can be called often. */
-  tick({ members, version, mtu }: MeshSurroundings): void {
+  tick({ members, version, mtu }: MeshInputs): void {
     const nowMs = this.#options.now()
     if (this.#doing !== undefined || this.#isStopped || this.#snapshot === undefined || nowMs < this.#retryMs) return
     if (this.#needsReopen || this.#snapshot.ifindex === 0 || mtu !== this.#mtu) {

@@ -6,7 +6,7 @@ import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import type { EventJson } from '../../node/api/control-api.ts'
 import { createControlServer, type ControlServer } from '../../node/api/control-server.ts'
 import { EventLog } from '../../node/event-log.ts'
-import { EventInquiry } from '../../node/api/event-inquiry.ts'
+import { EventQueries } from '../../node/api/event-queries.ts'
 import { status } from '../node/api/control-fixtures.ts'
 import { runDpr } from './run-dpr.ts'
 import { queryRoutes } from '../../node/api/routes.ts'
@@ -44,7 +44,7 @@ describe('the command', () => {
   beforeAll(async () => {
     dir = mkdtempSync(join(tmpdir(), 'dpr-events-'))
     const socketPath = join(dir, 'control.sock')
-    server = createControlServer(socketPath, queryRoutes({ peers: () => [], status, events: new EventInquiry(book) }))
+    server = createControlServer(socketPath, queryRoutes({ peers: () => [], status, events: new EventQueries(book) }))
     await server.start()
     book.note({ type: 'path', member: 'h3', why: 'mac: it answers' })
   })

@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Readable } from 'node:stream'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import type { FlowJson, FlowsJson, SightingJson, TraceJson, VerdictJson } from '../../node/api/control-api.ts'
+import type { FlowJson, FlowsJson, TracedPacketJson, TraceJson, VerdictJson } from '../../node/api/control-api.ts'
 import { createControlServer, type ControlServer } from '../../node/api/control-server.ts'
 import { NodeError } from '../../node/errors.ts'
 import type { FlowsRequest, TraceRequest } from '../../node/api/flow-request.ts'
@@ -229,7 +229,7 @@ next packet  delivered locally: tcp/81 is not a configured service; the local ne
     expect(renderTrace(trace(changes), toned)).toMatch(text)
   })
 
-  const sighting: SightingJson = {
+  const sighting: TracedPacketJson = {
     at: Date.UTC(2026, 0, 2, 3, 4, 5, 678),
     verdict: 'mac',
     to: 'h3',
@@ -240,7 +240,7 @@ next packet  delivered locally: tcp/81 is not a configured service; the local ne
     tunnelled: false,
     missed: 0,
   }
-  test.each<[name: string, changes: Partial<SightingJson>, text: string]>([
+  test.each<[name: string, changes: Partial<TracedPacketJson>, text: string]>([
     ['a SYN', {}, '03:04:05.678  S       60 bytes  forwarded to h3 by mac'],
     [
       'from a tunnel',
@@ -290,7 +290,7 @@ describe('querying a daemon', () => {
             return trace()
           },
           async follow() {
-            const seen: SightingJson = {
+            const seen: TracedPacketJson = {
               at: 0,
               verdict: 'mac',
               to: 'h3',
@@ -358,7 +358,7 @@ describe('querying a daemon', () => {
       stdout
         .trimEnd()
         .split('\n')
-        .map((line) => (JSON.parse(line) as SightingJson).bytes),
+        .map((line) => (JSON.parse(line) as TracedPacketJson).bytes),
     ).toEqual([60])
   })
 

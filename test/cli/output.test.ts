@@ -1,7 +1,7 @@
 /** Text from peers must be safe to print in a terminal. */
 import { describe, expect, test } from 'vitest'
 import { responseText } from '../../cli/output.ts'
-import { seen } from '../../node/text.ts'
+import { escapeInvisible } from '../../node/text.ts'
 
 const NAMES: [name: string, text: string, seen: string][] = [
   ['an ordinary name', 'web-1 ↔ Zürich', 'web-1 ↔ Zürich'],
@@ -14,7 +14,7 @@ const NAMES: [name: string, text: string, seen: string][] = [
 
 describe('text from a peer', () => {
   test.each(NAMES)('human-readable output: %s', (_name, text, shown) => {
-    expect(seen(text)).toBe(shown)
+    expect(escapeInvisible(text)).toBe(shown)
     expect(responseText([{ name: text }], false, ([one]) => one!.name)).toBe(shown)
   })
 

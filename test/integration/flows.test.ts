@@ -7,7 +7,7 @@ import { createInterface } from 'node:readline'
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import type { FlowJson, FlowsJson, SightingJson, TraceJson } from '../../node/api/control-api.ts'
+import type { FlowJson, FlowsJson, TracedPacketJson, TraceJson } from '../../node/api/control-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
 import { dprJson } from './hosts.ts'
 import { undisturbed } from './undisturbed.ts'
@@ -222,8 +222,10 @@ it('follows one flow, and shows only its packets and their verdicts', async () =
   const port = portOf((await flowsOf('h1', '--to', 'h3')).find(isOurs)!)
   const argv = ['dpr', 'trace', `${clientAddress}:${port}`, `${p('h1')}:80`, '--follow', '--seconds', '60', '--json']
   const follower = lab.spawn('h1', argv)
-  const sightings: SightingJson[] = []
-  createInterface({ input: follower.stdout! }).on('line', (line) => sightings.push(JSON.parse(line) as SightingJson))
+  const sightings: TracedPacketJson[] = []
+  createInterface({ input: follower.stdout! }).on('line', (line) =>
+    sightings.push(JSON.parse(line) as TracedPacketJson),
+  )
   // Packets pass unseen until the follower has begun, so the client goes on until enough were seen.
   await eventually(
     'packets',

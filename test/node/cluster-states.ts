@@ -12,7 +12,7 @@ import { MemberHistory } from '../../node/control/member-history.ts'
 import { MemberIndex } from '../../node/control/member-index.ts'
 import {
   concludeMembers,
-  makeLasting,
+  makeMembershipState,
   type RoundFacts,
   type Memory,
   type ClusterState,
@@ -116,7 +116,7 @@ export function factsOf(chosen: Chosen): RoundFacts {
 
 export function clusterStateOf(chosen: Chosen, memory = memoryOf()): ClusterState {
   const facts = factsOf(chosen)
-  const { lasting } = makeLasting(facts, memory)
+  const { lasting } = makeMembershipState(facts, memory)
   const plan = hostPlan(lasting, facts.wanted, facts.config)
   return { number: 1, ...facts, ...lasting, ...concludeMembers(facts, lasting, memory), plan, lasting }
 }

@@ -2,7 +2,7 @@ import type { Readable } from 'node:stream'
 import { beforeEach, describe, expect, test } from 'vitest'
 import type { EventJson } from '../../node/api/control-api.ts'
 import { EventLog, EVENTS_MAX } from '../../node/event-log.ts'
-import { EventInquiry } from '../../node/api/event-inquiry.ts'
+import { EventQueries } from '../../node/api/event-queries.ts'
 import { eventLogEntry } from '../../node/members/member-events.ts'
 import { memberOf } from './members.ts'
 
@@ -98,14 +98,14 @@ describe('over the control socket', () => {
     book.note({ type: 'health', why: 'old' })
     nowMs += 60_000
     book.note({ type: 'health', why: 'young' })
-    const inquiry = new EventInquiry(book)
+    const inquiry = new EventQueries(book)
     expect((inquiry.answer({ within: '1000' }) as EventJson[]).map(({ why }) => why)).toEqual(['young'])
     expect(inquiry.answer({})).toHaveLength(2)
   })
 
   test('streams new events and keepalives', async () => {
     book.note({ type: 'health', why: 'before' })
-    const lines = new EventInquiry(book).answer({ follow: 'true' }) as Readable
+    const lines = new EventQueries(book).answer({ follow: 'true' }) as Readable
     const seen: string[] = []
     let empty = 0
     for await (const text of lines) {
@@ -123,7 +123,7 @@ describe('over the control socket', () => {
   })
 
   test('limits the number of followers, and frees a slot when one disconnects', async () => {
-    const inquiry = new EventInquiry(book)
+    const inquiry = new EventQueries(book)
     const followers = Array.from({ length: 8 }, () => inquiry.answer({ follow: 'true' }) as Readable)
     expect(() => inquiry.answer({ follow: 'true' })).toThrow('8 clients are already following')
     const closed = new Promise((resolve) => followers[0]!.once('close', resolve))
@@ -139,7 +139,7 @@ describe('over the control socket', () => {
     [{ follow: 'yes' }, 'follow is "yes"'],
     [{ type: 'path' }, 'unknown parameter type'],
   ])('refuses %j', (words, message) => {
-    expect(() => new EventInquiry(book).answer(words)).toThrow(message)
+    expect(() => new EventQueries(book).answer(words)).toThrow(message)
   })
 })
 

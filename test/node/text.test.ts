@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import { decodeText, seen, visible } from '../../node/text.ts'
+import { decodeText, escapeInvisible, stripInvisible } from '../../node/text.ts'
 
 const TEXT = 'name: h1\n# Büro\n'
 const bigEndian = (text: string): Buffer => Buffer.from(text, 'utf16le').swap16()
@@ -23,13 +23,13 @@ test('invalid UTF-8 becomes the replacement character', () => {
 })
 
 test('invisible characters are escaped in messages', () => {
-  expect(seen('/etc/d\u200bpr\u00a0/Büro – x\ufffd')).toBe(String.raw`/etc/d\u200bpr\u00a0/Büro – x\ufffd`)
+  expect(escapeInvisible('/etc/d\u200bpr\u00a0/Büro – x\ufffd')).toBe(String.raw`/etc/d\u200bpr\u00a0/Büro – x\ufffd`)
 })
 
 test.each(['h\u200b1', '\u202eh1', 'h1\u00ad', 'h\ufe0f1', 'h1\u3164', '\u2800h1', ' h1', 'ｈ１', 'h\u{e0041}1'])(
   '%j looks like h1',
   (text) => {
-    expect(visible(text)).toBe('h1')
-    if (text !== 'ｈ１' && text !== ' h1') expect(seen(text)).toMatch(/^[\x20-\x7e]+$/u)
+    expect(stripInvisible(text)).toBe('h1')
+    if (text !== 'ｈ１' && text !== ' h1') expect(escapeInvisible(text)).toMatch(/^[\x20-\x7e]+$/u)
   },
 )

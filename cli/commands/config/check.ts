@@ -1,8 +1,8 @@
 /** `dpr config check`: validates a configuration file before it is deployed. */
 import { Args, Command, Flags } from '@oclif/core'
-import { judgeFile } from '../../../node/doctor/config-file.ts'
+import { validateConfigFile } from '../../../node/doctor/config-file.ts'
 import { NodeError } from '../../../node/errors.ts'
-import { seen } from '../../../node/text.ts'
+import { escapeInvisible } from '../../../node/text.ts'
 import { jsonText } from '../../output.ts'
 
 export default class ConfigCheck extends Command {
@@ -22,10 +22,10 @@ export default class ConfigCheck extends Command {
 
   override async run(): Promise<void> {
     const { args, flags } = await this.parse(ConfigCheck)
-    const verdict = judgeFile(args.file, process.env)
+    const verdict = validateConfigFile(args.file, process.env)
     const { file, valid, problems, notes } = verdict
     if (flags.json) this.log(jsonText(verdict))
-    else if (valid) this.log([`${file} is valid`, ...notes].map(seen).join('\n'))
+    else if (valid) this.log([`${file} is valid`, ...notes].map(escapeInvisible).join('\n'))
     if (!valid) throw new NodeError('E_CONFIG_INVALID', `${file} is invalid`, { problems })
   }
 }

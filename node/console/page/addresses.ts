@@ -1,6 +1,6 @@
 /** Console tables of VIPs and services, and the detail page of each. */
 import { h } from 'preact'
-import type { AddressJson, ClusterHostJson, ClusterJson, HappeningJson } from '../../api/control-api.ts'
+import type { AddressJson, ClusterHostJson, ClusterJson, MergedEventJson } from '../../api/control-api.ts'
 import { announcing } from '../../hosts/announcing.ts'
 import { hasRequests, SERVICE_COLUMNS } from '../../hosts/requests.ts'
 import { isGone, serviceState } from '../../hosts/states.ts'
@@ -53,7 +53,7 @@ function VipOwner({ one }: { one: AddressJson }): View {
 interface AddressPageProps {
   address: string
   cluster: ClusterJson
-  events: readonly HappeningJson[]
+  events: readonly MergedEventJson[]
   connection: Connection
 }
 
@@ -140,7 +140,7 @@ export function ServicesPage({ cluster }: { cluster: ClusterJson }): View {
 interface ServicePageProps {
   service: string
   cluster: ClusterJson
-  events: readonly HappeningJson[]
+  events: readonly MergedEventJson[]
   connection: Connection
 }
 

@@ -2,8 +2,8 @@
  * The page's connection to its daemon, which streams the cluster state. A stream that stops delivering updates is
  * reopened, since the daemon may have restarted or the laptop may have been suspended.
  */
-import type { ClusterJson, ConsoleJson, HappeningJson } from '../../api/control-api.ts'
-import { withoutNamesakes } from '../../hosts/states.ts'
+import type { ClusterJson, ConsoleJson, MergedEventJson } from '../../api/control-api.ts'
+import { withoutReplacedNodes } from '../../hosts/states.ts'
 import { fetchFromDaemon, Refused, type FetchOptions } from './api-client.ts'
 import { liveClusterStates } from './live.ts'
 
@@ -14,10 +14,10 @@ const RETRY_MS = 1_000
 /** A hidden tab closes its stream after this time, so that the daemon can stop polling the cluster. */
 const HIDDEN_MS = 30_000
 
-export interface Seen {
+export interface ConnectionState {
   about: ConsoleJson | undefined
   cluster: ClusterJson | undefined
-  events: readonly HappeningJson[]
+  events: readonly MergedEventJson[]
   /** Stream state. `token` means that a valid token is required. */
   state: 'waiting' | 'live' | 'silent' | 'token'
   /** Time of the last update, by the browser's clock. */
@@ -27,8 +27,15 @@ export interface Seen {
 }
 
 export class Connection {
-  #seen: Seen = { about: undefined, cluster: undefined, events: [], state: 'waiting', heardMs: 0, problem: '' }
-  readonly #changed: (seen: Seen) => void
+  #seen: ConnectionState = {
+    about: undefined,
+    cluster: undefined,
+    events: [],
+    state: 'waiting',
+    heardMs: 0,
+    problem: '',
+  }
+  readonly #changed: (seen: ConnectionState) => void
   #wake: () => void = () => undefined
   #stop = new AbortController()
   /**
@@ -37,7 +44,7 @@ export class Connection {
    */
   #offered: string | undefined = takeToken()
 
-  constructor(changed: (seen: Seen) => void) {
+  constructor(changed: (seen: ConnectionState) => void) {
     this.#changed = changed
     let hiding: ReturnType<typeof setTimeout> | undefined
     const look = (): void => {
@@ -93,7 +100,7 @@ export class Connection {
     await this.#fetch(path, { method: 'POST', body: '{}' })
   }
 
-  #set(change: Partial<Seen>): void {
+  #set(change: Partial<ConnectionState>): void {
     this.#seen = { ...this.#seen, ...change }
     this.#changed(this.#seen)
   }
@@ -134,7 +141,7 @@ export class Connection {
       for await (const { cluster, events } of liveClusterStates(about.version, token, this.#stop.signal)) {
         listen()
         this.#set({
-          cluster: { ...cluster, hosts: withoutNamesakes(cluster.hosts) },
+          cluster: { ...cluster, hosts: withoutReplacedNodes(cluster.hosts) },
           state: 'live',
           heardMs: Date.now(),
           problem: '',

@@ -3,14 +3,14 @@
  */
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
-import type { HappeningJson } from '../../api/control-api.ts'
-import { EVENT_DESCRIPTIONS, toneOfEvent, describeEventType } from '../../hosts/event-descriptions.ts'
+import type { MergedEventJson } from '../../api/control-api.ts'
+import { EVENT_DESCRIPTIONS, severityOfEvent, describeEventType } from '../../hosts/event-descriptions.ts'
 import { eventSummariesOf, type EventSummary } from '../../hosts/event-summaries.ts'
 import { SEVERITY_LABELS } from '../../format.ts'
 import { AddressLink, Badge, compareNames, HostLink, matches, Search, type View } from './parts.ts'
 
 interface TimelineProps {
-  events: readonly HappeningJson[]
+  events: readonly MergedEventJson[]
   /** Maximum number of summaries shown. */
   most: number
 }
@@ -61,9 +61,9 @@ function SummaryItem({ eventSummary: { at, tone, text, events } }: { eventSummar
   )
 }
 
-function Line({ event }: { event: HappeningJson }): View {
+function Line({ event }: { event: MergedEventJson }): View {
   const { at, type, member, address, why, host, also } = event
-  const tone = toneOfEvent(event)
+  const tone = severityOfEvent(event)
   const title = describeEventType(type)?.says
   return h(
     'li',
@@ -96,7 +96,7 @@ function clock(at: number): string {
 const TONES = { all: 'all events', warning: 'warning and critical', critical: 'critical only' } as const
 
 /** The events page, with search and filters. */
-export function EventsPage({ events }: { events: readonly HappeningJson[] }): View {
+export function EventsPage({ events }: { events: readonly MergedEventJson[] }): View {
   const [text, setText] = useState('')
   const [tone, setTone] = useState<keyof typeof TONES>('all')
   const [host, setHost] = useState('')

@@ -3,7 +3,7 @@ import { h } from 'preact'
 import { useState } from 'preact/hooks'
 import type { ClusterFlowsJson, ClusterJson } from '../../api/control-api.ts'
 import type { Connection } from './connection.ts'
-import { FLOW_STATES, goingOn } from '../../format.ts'
+import { FLOW_STATES, activeConnectionsText } from '../../format.ts'
 import { formValues, ago, HostLink, place, Table, type View } from './parts.ts'
 import { useQuery } from './use-query.ts'
 
@@ -27,7 +27,7 @@ export function FlowsOf({ words, connection }: FlowsOfProps): View {
   if (answer === undefined) return h('p', { class: 'quiet' }, 'Querying all nodes …')
   if (typeof answer === 'string') return h('p', { class: 'warning', role: 'alert' }, answer)
   const more = answer.matched - answer.shown
-  const active = goingOn(answer.active)
+  const active = activeConnectionsText(answer.active)
   return h(
     'div',
     null,

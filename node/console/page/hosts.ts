@@ -1,7 +1,7 @@
 /** The console's sortable, searchable node table, and the detail page of a node. */
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
-import type { ClusterJson, ConsoleJson, HappeningJson, HistoryJson } from '../../api/control-api.ts'
+import type { ClusterJson, ConsoleJson, MergedEventJson, HistoryJson } from '../../api/control-api.ts'
 import { columnsFor, HOST_COLUMNS, MAIN_COLUMNS, type HostColumn, type HostColumnName } from '../../hosts/columns.ts'
 import { hostRequestFacts, loadSourceText, mixedSourcesText } from '../../hosts/requests.ts'
 import { isGone, serviceState, statesText, withStates, type HostWithStates } from '../../hosts/states.ts'
@@ -85,7 +85,7 @@ function Load({ host, cluster }: { host: HostWithStates; cluster: ClusterJson })
 interface HostPageProps {
   name: string
   cluster: ClusterJson
-  events: readonly HappeningJson[]
+  events: readonly MergedEventJson[]
   about: ConsoleJson
   connection: Connection
 }
@@ -94,7 +94,7 @@ export function HostPage({ name, cluster, events, about, connection }: HostPageP
   const host = withStates(cluster.hosts).find((one) => one.name === name)
   if (host === undefined) return h('p', null, `There is no node ${name} in this cluster.`)
   const { own } = host
-  const isAbout = ({ member, host: notifier }: HappeningJson): boolean => member === name || notifier === name
+  const isAbout = ({ member, host: notifier }: MergedEventJson): boolean => member === name || notifier === name
   return h(
     'div',
     { class: 'columns' },

@@ -2,14 +2,14 @@
 import { h, render } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
 import type { ClusterJson } from '../../api/control-api.ts'
-import { clusterFigures } from '../../hosts/figures.ts'
+import { clusterStats } from '../../hosts/stats.ts'
 import { headline } from '../../hosts/headline.ts'
 import { meanCount } from '../../hosts/requests.ts'
 import { HOST_STATES } from '../../hosts/states.ts'
 import { problems } from '../../hosts/problems.ts'
 import { shortCount, duration } from '../../format.ts'
 import { AddressPage, Addresses, ServicePage, ServicesPage } from './addresses.ts'
-import { Connection, type Seen } from './connection.ts'
+import { Connection, type ConnectionState } from './connection.ts'
 import { EventsPage, Timeline } from './events.ts'
 import { FlowsPage } from './flows.ts'
 import { History, HostPage, HostsPage } from './hosts.ts'
@@ -44,7 +44,7 @@ function route(): string[] {
     })
 }
 
-function App({ seen, connection }: { seen: Seen; connection: Connection }): View {
+function App({ seen, connection }: { seen: ConnectionState; connection: Connection }): View {
   const [[page = '', ...words], setRoute] = useState(route)
   const heading = useRef<HTMLHeadingElement>(null)
   useEffect(() => {
@@ -102,7 +102,7 @@ function App({ seen, connection }: { seen: Seen; connection: Connection }): View
 interface PageProps {
   page: string
   words: readonly string[]
-  seen: Seen & { cluster: ClusterJson }
+  seen: ConnectionState & { cluster: ClusterJson }
   connection: Connection
 }
 
@@ -136,7 +136,7 @@ function Page({ page, words, seen, connection }: PageProps): View {
 type OverviewProps = Pick<PageProps['seen'], 'cluster' | 'events'> & Pick<PageProps, 'connection'>
 
 function Overview({ cluster, events, connection }: OverviewProps): View {
-  const { flows, sentOn, newPerSecond, inFlight } = clusterFigures(cluster.hosts)
+  const { flows, sentOn, newPerSecond, inFlight } = clusterStats(cluster.hosts)
   const figures = [
     [cluster.clusterLoad.toFixed(2), 'average load'],
     ...(inFlight === undefined ? [] : [[meanCount(inFlight), 'requests in flight'] as const]),
@@ -190,7 +190,7 @@ function Legend(): View {
 }
 
 /** Shows whether the data is live or stale. Without this, a frozen page would look like a healthy cluster. */
-function Freshness({ seen: { state, heardMs, cluster, problem } }: { seen: Seen }): View {
+function Freshness({ seen: { state, heardMs, cluster, problem } }: { seen: ConnectionState }): View {
   const [nowMs, setNow] = useState(Date.now)
   useEffect(() => {
     const timer = setInterval(() => setNow(Date.now()), 1_000)
@@ -209,7 +209,7 @@ function Freshness({ seen: { state, heardMs, cluster, problem } }: { seen: Seen 
   )
 }
 
-function TokenForm({ seen, connection }: { seen: Seen; connection: Connection }): View {
+function TokenForm({ seen, connection }: { seen: ConnectionState; connection: Connection }): View {
   const submit = (event: SubmitEvent): void => {
     event.preventDefault()
     connection.useToken(formValues(event)['token'] ?? '')

@@ -5,7 +5,7 @@ import { h, type ComponentChildren, type JSX } from 'preact'
 import { useState } from 'preact/hooks'
 import type { ClusterJson } from '../../api/control-api.ts'
 import { isAboveFull, isGone, type HostWithStates } from '../../hosts/states.ts'
-import { duration, type Tone } from '../../format.ts'
+import { duration, type Severity } from '../../format.ts'
 import { csvOf } from './csv.ts'
 
 /** Return type of a component. */
@@ -79,7 +79,7 @@ export function withCommas(items: readonly ComponentChildren[]): ComponentChildr
 }
 
 interface BadgeProps {
-  tone: Tone
+  tone: Severity
   /** Tooltip text. */
   title?: string
   children?: ComponentChildren

@@ -4,7 +4,7 @@ import type {
   ClusterFlowsJson,
   ClusterHostJson,
   ClusterTraceJson,
-  HappeningJson,
+  MergedEventJson,
   HistoryJson,
   LiveJson,
   RequestsJson,
@@ -50,7 +50,7 @@ export function requestHost(
   }
 }
 
-export function happening(change: Partial<HappeningJson> = {}): HappeningJson {
+export function happening(change: Partial<MergedEventJson> = {}): MergedEventJson {
   return {
     seq: 1,
     at: AT - 60_000,
@@ -66,7 +66,7 @@ export function happening(change: Partial<HappeningJson> = {}): HappeningJson {
   }
 }
 
-export function live(hosts: readonly ClusterHostJson[], events: HappeningJson[] = [happening()]): LiveJson {
+export function live(hosts: readonly ClusterHostJson[], events: MergedEventJson[] = [happening()]): LiveJson {
   const addresses = hosts.map(({ name, own }) => ({
     address: own?.announces[0] ?? '10.2.9.9',
     homes: [name],

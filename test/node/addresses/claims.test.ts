@@ -1,9 +1,9 @@
 import { describe, expect, it } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import {
-  ClaimBoard,
+  ClaimIndex,
   commonSegment,
-  memberPlace,
+  memberEndpoint,
   publishedView,
   segmentOf,
   successors,
@@ -156,9 +156,9 @@ describe('an unverified peer that advertises a VIP as its node IP', () => {
     expect(view([P])).toMatchObject({ addresses: [{ address: P }], refused: [], unmet: [] })
   })
   it('is no longer trusted after verification fails', () => {
-    expect(view([], [memberPlace(outsider)])).toMatchObject({ addresses: [{ address: P }], refused: [], unmet: [] })
+    expect(view([], [memberEndpoint(outsider)])).toMatchObject({ addresses: [{ address: P }], refused: [], unmet: [] })
     const moved = { ...outsider, record: { ...outsider.record, gossipPort: 1 } }
-    expect(view([], [memberPlace(moved)]).unmet, 'another place').toEqual([outsider])
+    expect(view([], [memberEndpoint(moved)]).unmet, 'another place').toEqual([outsider])
   })
 })
 
@@ -219,7 +219,7 @@ describe('the failover candidates', () => {
 
 describe('the claim index', () => {
   it('separates the claims of live peers from those of dead or departed peers', () => {
-    const board = new ClaimBoard(
+    const board = new ClaimIndex(
       [
         { ...claims('h9', 9), self: true },
         claims('h1', 3, 'dead'),

@@ -1,8 +1,8 @@
 import { describe, expect, it } from 'vitest'
 import { GossipError } from '../../../gossip/errors.ts'
 import type { GossipErrorCode } from '../../../gossip/errors.ts'
-import { memberPlace } from '../../../node/addresses/claims.ts'
-import { Meetings } from '../../../node/addresses/meetings.ts'
+import { memberEndpoint } from '../../../node/addresses/claims.ts'
+import { EndpointVerifier } from '../../../node/addresses/endpoint-verifier.ts'
 import { memberOf } from '../members.ts'
 
 const [one, other] = [memberOf('h2'), memberOf('h3')]
@@ -15,10 +15,10 @@ async function meet(code: GossipErrorCode, looks: number) {
     asked.push(`${nowMs} ${id}`)
     return Promise.reject(new GossipError(code, 'no', ''))
   }
-  const meetings = new Meetings(ask)
+  const meetings = new EndpointVerifier(ask)
   for (; nowMs < looks * 100; nowMs += 100) {
-    const unmet = [one, other].filter((member) => !meetings.absent.has(memberPlace(member)))
-    meetings.arrange(unmet, nowMs)
+    const unmet = [one, other].filter((member) => !meetings.absent.has(memberEndpoint(member)))
+    meetings.verifyNext(unmet, nowMs)
     await new Promise((resolve) => setImmediate(resolve))
   }
   return { asked, absent: [...meetings.absent] }
@@ -28,7 +28,7 @@ describe('endpoint verification', () => {
   it('is attempted twice per peer, at most once a second', async () => {
     expect(await meet('E_ASK_UNREACHABLE', 100)).toEqual({
       asked: ['0 id-h2', '1000 id-h2', '2000 id-h3', '3000 id-h3'],
-      absent: [memberPlace(one), memberPlace(other)],
+      absent: [memberEndpoint(one), memberEndpoint(other)],
     })
   })
 

@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
 import type { ForeignAnycastHost } from '../../../datapath/paths/anycast-beacons.ts'
-import { GREET_MS, OtherClusters } from '../../../node/addresses/other-clusters.ts'
+import { HELLO_INTERVAL_MS, OtherClusters } from '../../../node/addresses/other-clusters.ts'
 import { createLogger } from '../../../node/log.ts'
 import { Warnings } from '../../../node/warnings.ts'
 
@@ -20,7 +20,7 @@ function watch() {
   })
   let nowMs = 0
   const tick = (): string[] => {
-    others.tick((nowMs += GREET_MS))
+    others.tick((nowMs += HELLO_INTERVAL_MS))
     return warnings.texts
   }
   return { state, tick, logged }

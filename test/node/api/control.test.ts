@@ -17,7 +17,7 @@ import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { GossipError } from '../../../gossip/errors.ts'
 import { controlGet, controlPost } from '../../../node/api/control-client.ts'
 import { createControlServer, type ControlServer, type Routes } from '../../../node/api/control-server.ts'
-import type { EventInquiry } from '../../../node/api/event-inquiry.ts'
+import type { EventQueries } from '../../../node/api/event-queries.ts'
 import { type QueryHandlers, queryRoutes } from '../../../node/api/routes.ts'
 import { NodeError } from '../../../node/errors.ts'
 import { untilPasses } from '../../patience.ts'
@@ -155,7 +155,7 @@ describe('the control server', () => {
       followers++
       return []
     }
-    await server({ events: { answer } as unknown as EventInquiry }).start()
+    await server({ events: { answer } as unknown as EventQueries }).start()
     const refused = await send('HEAD', '/v1/events?follow=true')
     expect([refused.statusCode, refused.headers['allow'], followers]).toEqual([405, 'GET', 0])
     expect((await send('GET', '/v1/events?follow=true')).statusCode).toBe(200)

@@ -2,7 +2,7 @@
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import type { ClusterEventJson, LiveJson, PeerJson } from '../../../node/api/control-api.ts'
 import { hostJson } from '../../../node/cluster-query/responder.ts'
-import { happenings } from '../../../node/cluster-query/happenings.ts'
+import { mergeEvents } from '../../../node/cluster-query/merged-events.ts'
 import { ClusterWatch } from '../../../node/cluster-query/watch.ts'
 import { peer, status } from '../api/control-fixtures.ts'
 
@@ -200,6 +200,6 @@ describe('events from several nodes', () => {
       ],
     },
   ])('$name', ({ events, found }) => {
-    expect(happenings(events).map(({ host, also }) => [host, also])).toEqual(found)
+    expect(mergeEvents(events).map(({ host, also }) => [host, also])).toEqual(found)
   })
 })

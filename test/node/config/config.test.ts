@@ -7,7 +7,7 @@ import { KEYS } from '../../../node/config/keys.ts'
 import { WORKERS_MAX } from '../../../node/config/values.ts'
 import { WORKERS_MAX as DATAPATH_WORKERS_MAX } from '../../../datapath/kernel/queue.ts'
 import { temporaryDirectory } from '../../temporary.ts'
-import { usualWireguardDevice } from '../../../node/config/wireguard-device.ts'
+import { defaultWireguardDevice } from '../../../node/config/wireguard-device.ts'
 
 const MINIMAL = `name: h1
 nodeAddress: 10.1.0.1
@@ -97,7 +97,7 @@ describe('a valid file', () => {
       addressing: 'auto',
       encryption: 'none',
       tunnels: 'ip',
-      wireguard: { device: usualWireguardDevice(), port: 51_820 },
+      wireguard: { device: defaultWireguardDevice(), port: 51_820 },
       stateDirectory: '/var/lib/dpr',
       runtimeDirectory: '/run/dpr',
       resetAfterMs: 5_000,

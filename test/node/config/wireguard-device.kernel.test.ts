@@ -1,17 +1,17 @@
 import { execFileSync } from 'node:child_process'
 import { expect, it } from 'vitest'
-import { usualWireguardDevice } from '../../../node/config/wireguard-device.ts'
+import { defaultWireguardDevice } from '../../../node/config/wireguard-device.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 
 it('has a distinct name in each network namespace, but keeps dprwg0 if that exists', () => {
   const names = [0, 1].map(() => {
     enterOwnNetworkNamespace()
-    return usualWireguardDevice()
+    return defaultWireguardDevice()
   })
   expect(names).toEqual([expect.stringMatching(/^dprwg\d{6}$/u), expect.stringMatching(/^dprwg\d{6}$/u)])
   expect(names[0]).not.toBe(names[1])
   execFileSync('ip', ['tuntap', 'add', 'dev', 'dprwg0', 'mode', 'tun'])
-  expect(usualWireguardDevice()).toBe('dprwg0')
+  expect(defaultWireguardDevice()).toBe('dprwg0')
 })
 
 const CONFIG = `{ name: h1, nodeAddress: 10.1.0.1, publishedRanges: [], publishNodeAddress: true, encryption: all, services: [{ protocol: tcp, port: 80 }]`

@@ -1,13 +1,13 @@
 import type { IncomingHttpHeaders } from 'node:http'
 import { describe, expect, it } from 'vitest'
-import { Gate, type Wish } from '../../../node/console/gate.ts'
+import { Gate, type AccessType } from '../../../node/console/gate.ts'
 
 const TOKEN = 'a-token-of-24-letters-xx'
 const LISTEN = '10.1.0.1:9601'
 const HERE = { host: LISTEN }
 const authorization = `Bearer ${TOKEN}`
 
-const cases: { name: string; headers: IncomingHttpHeaders; wish?: Wish; found: number | undefined }[] = [
+const cases: { name: string; headers: IncomingHttpHeaders; wish?: AccessType; found: number | undefined }[] = [
   { name: 'static files without a token', headers: HERE, wish: 'page', found: undefined },
   { name: 'cluster data without a token', headers: HERE, found: 401 },
   { name: 'a wrong token', headers: { ...HERE, authorization: 'Bearer x' }, found: 401 },

@@ -133,12 +133,12 @@ load: { fullAt: 100 }
     formers: new Map(),
     withheld: new Set(),
   })
-  if (!isStarting) control.turn()
+  if (!isStarting) control.runRound()
   return { membership, datapath, control, sockets, asked: fakeSockets.asked }
 }
 
 function ticks(control: ControlPlane, count: number): void {
-  for (let i = 0; i < count; i++) control.turn()
+  for (let i = 0; i < count; i++) control.runRound()
 }
 
 const figuresOf = ({ clusterState, published }: ControlPlane) =>
@@ -158,7 +158,7 @@ describe('rounds', () => {
       clusterState.engine.activeFlows,
       clusterState.engine.flowsByMember[1],
     ]).toEqual(['alive', 0, 0])
-    control.turn()
+    control.runRound()
     expect(control.clusterState.number).toBeGreaterThan(clusterState.number)
     expect([control.clusterState.known[1]!.status, control.clusterState.engine.activeFlows]).toEqual(['dead', 7])
     expect(() => Object.assign(clusterState, { number: 0 })).toThrow(TypeError)
@@ -215,11 +215,11 @@ describe('rounds', () => {
       isWaiting: false,
       flowMissesOf() {
         if (told++ === 0) control.setPolicy({ ...control.published.policy, name: 'local' })
-        expect(() => control.turn()).toThrow('must not nest')
+        expect(() => control.runRound()).toThrow('must not nest')
         return { do: 'local' }
       },
     })
-    control.turn()
+    control.runRound()
     expect(control.clusterState.number).toBe(before + 2)
     expect(datapath.latest.tables[0]!.localLimit).toBe(Infinity)
   })
@@ -258,7 +258,7 @@ describe('nodes that have left', () => {
     const { control, datapath, membership } = node()
     const [self, h2, h3] = membership.list
     membership.change([self!, { ...h2!, status: 'left', record: { ...h2!.record, ...record } }, h3!])
-    control.turn()
+    control.runRound()
     expect([datapath.latest.members[1], datapath.latest.stopped]).toEqual([
       undefined,
       isGone ? [{ index: 1, generation: 1, firstGeneration: 1 }] : undefined,
@@ -286,10 +286,10 @@ describe('the state needed for a stop', () => {
     const [self, h2] = membership.list
     expect([untakenOf(control.clusterState), returningOf(control.clusterState)]).toEqual([[P], []])
     membership.change([self!, { ...h2!, record: { ...h2!.record, draining: true } }])
-    control.turn()
+    control.runRound()
     expect([untakenOf(control.clusterState), returningOf(control.clusterState)]).toEqual([[], []])
     membership.change([self!, { ...h2!, record: { ...h2!.record, draining: true, restartLeaseMs: 10_000 } }])
-    control.turn()
+    control.runRound()
     expect([untakenOf(control.clusterState), returningOf(control.clusterState)]).toEqual([[P], ['h2']])
   })
 })
@@ -313,7 +313,7 @@ describe('a round without changes', () => {
     ticks(control, 3)
     expect(control.clusterState.plan).toBe(plan)
     membership.change(membership.list.map((member) => (member.self ? member : { ...member, status: 'dead' })))
-    control.turn()
+    control.runRound()
     expect(control.clusterState.plan).not.toBe(plan)
     expect(control.clusterState.plan).toEqual(plan)
   })
@@ -324,12 +324,12 @@ describe('a round without changes', () => {
     const places = (): number[] => datapath.latest.tables.flatMap(({ ring }) => [...ring])
     expect(datapath.latest.members[1]!.eligible).toBe(true)
     membership.change(members.map((m, i) => (i === 1 ? { ...m, status: 'suspect' } : m)))
-    control.turn()
+    control.runRound()
     expect(places().filter((index) => index === 1)).toEqual([])
     // SYNs that are sent again, of handshakes on their way to the suspect, go elsewhere; flows that live there stay.
     expect(datapath.latest.members[1]).toMatchObject({ eligible: false, existing: 'forward' })
     membership.change(members)
-    control.turn()
+    control.runRound()
     expect(datapath.latest.members[1]).toMatchObject({ eligible: true, existing: 'forward' })
   })
 
@@ -338,7 +338,7 @@ describe('a round without changes', () => {
     const members = membership.list
     const become = (status: 'suspect' | 'dead'): void => {
       membership.change(members.map((m, i) => (i === 1 ? { ...m, status } : m)))
-      control.turn()
+      control.runRound()
     }
     const [before] = datapath.latest.tables
     become('suspect')
@@ -351,7 +351,7 @@ describe('a round without changes', () => {
   it('still reports the load', () => {
     const { control, membership, datapath } = node()
     datapath.shared.values[COUNTER.activeFlows] = 50
-    control.turn()
+    control.runRound()
     expect(membership.loads.at(-1)).toEqual({ load: 0.5, source: 'flows', ageMs: 0 })
   })
 })
@@ -375,14 +375,14 @@ describe('changes that publish a new snapshot', () => {
   function setUp() {
     const made = node()
     for (const [i, member] of made.membership.list.entries()) member.report.load = [0.5, 0.2, 0.4][i]!
-    made.control.turn()
+    made.control.runRound()
     return made
   }
   it.each(rows)('$name', ({ change }) => {
     const made = setUp()
     const before = made.datapath.snapshots.length
     change(made)
-    made.control.turn()
+    made.control.runRound()
     expect(made.datapath.snapshots).toHaveLength(before + 1)
     expect(made.datapath.latest.version).toBeGreaterThan(made.datapath.snapshots.at(-2)!.version)
     ticks(made.control, 3)
@@ -412,18 +412,18 @@ describe('the local sockets', () => {
 describe('speculatively forwarded flow misses', () => {
   it('are expected for a while after steering starts and after a stall', () => {
     const { control, datapath, membership } = node('ring', false)
-    control.turn()
+    control.runRound()
     expect(datapath.latest.guessesUntilMs).toBe(Infinity)
     control.setAccepted([P])
-    control.turn()
+    control.runRound()
     const until = datapath.latest.guessesUntilMs!
     expect(until - boottimeMs()).toBeGreaterThan(10_000)
     ticks(control, 3)
     expect(datapath.latest.guessesUntilMs).toBe(until)
     membership.unsure = true
-    control.turn()
+    control.runRound()
     membership.unsure = false
-    control.turn()
+    control.runRound()
     expect(datapath.latest.guessesUntilMs).toBeGreaterThanOrEqual(until)
     expect(datapath.latest.guessesUntilMs).not.toBe(Infinity)
   })
@@ -436,7 +436,7 @@ it('a starting node accepts no new flows, but shows as draining only if it was d
   expect(figuresOf(control).draining).toBe(false)
   control.drain(true)
   expect(membership.list[0]!.record).toMatchObject(starting)
-  control.turn()
+  control.runRound()
   expect(figuresOf(control).draining).toBe(true)
 })
 
@@ -447,7 +447,7 @@ describe('a stalled node', () => {
     expect(datapath.latest.tables[0]).toMatchObject({ localLimit: 0 })
     const sure = datapath.latest
     membership.unsure = true
-    control.turn()
+    control.runRound()
     expect(datapath.latest.addresses).toMatchObject([{ role: 'other' }])
     expect(datapath.latest.tables[0]).toMatchObject({ localLimit: Infinity, fallback: sure.tables[0]!.fallback })
     expect([...datapath.latest.tables[0]!.ring]).toEqual([])
@@ -461,7 +461,7 @@ describe('a stalled node', () => {
     ticks(control, 3)
     expect(datapath.snapshots).toHaveLength(2)
     membership.unsure = false
-    control.turn()
+    control.runRound()
     expect(datapath.latest).toMatchObject({ version: 3, addresses: sure.addresses })
     expect(statusOf(control)).toMatchObject({
       unsure: false,
@@ -474,7 +474,7 @@ describe('a stalled node', () => {
     const { control, datapath, membership } = node('hash')
     const before = datapath.latest.tables
     membership.unsure = true
-    control.turn()
+    control.runRound()
     expect(datapath.latest.tables).toEqual(before)
     expect(datapath.latest.addresses).toMatchObject([{ role: 'other' }])
   })
@@ -482,9 +482,9 @@ describe('a stalled node', () => {
   it('detects the stall in the first round after it, before gossip does', () => {
     const { control, datapath } = node('router')
     stall(800)
-    control.turn()
+    control.runRound()
     expect(datapath.latest.addresses).toMatchObject([{ role: 'other' }])
-    control.turn()
+    control.runRound()
     expect(datapath.latest.addresses).toMatchObject([{ role: 'announcer' }])
   })
 })

@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { parseConfig } from '../../../node/config/config.ts'
-import { configuredAlike, differences } from '../../../node/control/differences.ts'
+import { clusterWideSettings, differences } from '../../../node/control/differences.ts'
 import { memberOf } from '../members.ts'
 
 /** Settings that the record of a node with this configuration repeats. */
@@ -11,7 +11,7 @@ nodeAddress: 10.0.0.1
 publishedRanges: ${ranges}
 services: [{ protocol: tcp, port: 80 }]
 ${changes}`
-  return configuredAlike(parseConfig(text, 'c.yaml'))
+  return clusterWideSettings(parseConfig(text, 'c.yaml'))
 }
 
 function services(...ports: number[]): MemberRecord['services'] {

@@ -2,7 +2,7 @@ import type { NetworkInterfaceInfo } from 'node:os'
 import { describe, expect, test } from 'vitest'
 import {
   attachmentsAtStart,
-  leftBefore,
+  leftoverAddresses,
   readBootId,
   resolveAttachments,
   withIpv6,
@@ -37,7 +37,7 @@ test('finds the IPv4 and IPv6 service addresses left by the previous daemon', ()
   const others = { lo: ipv6('::1', '2001:db8::101'), eth0: ipv6('2001:db8::102', 'fe80::1'), eth1: undefined }
   const links = withIpv6([...HOST, ANYCAST], others)
   expect(links[1]!.addresses.at(-1)).toEqual({ address: 'fe80::1', prefixLength: 64 })
-  expect(leftBefore({ publishedRanges: ['10.1.0.96/28', '2001:db8::/64'] }, links)).toEqual({
+  expect(leftoverAddresses({ publishedRanges: ['10.1.0.96/28', '2001:db8::/64'] }, links)).toEqual({
     served: ['10.1.0.101', '2001:db8::101', '10.1.0.110'],
     anycast: ['10.1.0.110'],
     answered: ['2001:db8::102'],

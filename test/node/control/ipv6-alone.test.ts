@@ -6,7 +6,7 @@ import { parseConfig } from '../../../node/config/config.ts'
 import { hostAddress, memberAddress, withoutPlaceholder } from '../../../node/config/placeholder.ts'
 import { resolveAttachments, addPlaceholder } from '../../../node/control/host-facts.ts'
 import { ownRecord, STARTING } from '../../../node/control/own-record.ts'
-import { isApart, allowedPathsTo } from '../../../node/control/path-choice.ts'
+import { lacksIpv6Tunnel, allowedPathsTo } from '../../../node/control/path-choice.ts'
 import { pathsJson } from '../../../node/control/path-report.ts'
 import type { KnownMember } from '../../../node/control/cluster-state.ts'
 import { memberWarnings } from '../../../node/control/cluster-state-warnings.ts'
@@ -72,7 +72,7 @@ describe('paths between two hosts', () => {
     ['both have IPv4', ipv4, both, ['ipip']],
   ])('%s: %s', (_, here, there, modes) => {
     expect(allowedPathsTo(undefined, termsOf(here), there).modes).toEqual(modes)
-    expect(isApart(termsOf(here), there)).toBe(modes.length === 0)
+    expect(lacksIpv6Tunnel(termsOf(here), there)).toBe(modes.length === 0)
   })
 
   it('`dpr status` explains why there is no path', () => {

@@ -4,7 +4,7 @@ import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../.
 import type { DatapathPaths, PathState } from '../../../datapath/paths/path-states.ts'
 import type { Attachment, Encryption, Member } from '../../../gossip/types.ts'
 import { choosePath, allowedPathsTo } from '../../../node/control/path-choice.ts'
-import { clearWarnings, countPaths, pathsJson, pathWarnings } from '../../../node/control/path-report.ts'
+import { unencryptedWarnings, countPaths, pathsJson, pathWarnings } from '../../../node/control/path-report.ts'
 import { buildSnapshot } from '../../../node/control/snapshot-builder.ts'
 import { path, way } from '../api/control-fixtures.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
@@ -308,7 +308,7 @@ describe('path status text', () => {
     cluster.paths = found(mode === 'mac' ? 'up' : 'down', 'up')
     const paths = pathsJson(cluster.look({ encryption: wanted ?? 'none' }))
     expect(paths.map((path) => path.mode)).toEqual([mode])
-    expect(clearWarnings(paths, wanted)).toEqual(
+    expect(unencryptedWarnings(paths, wanted)).toEqual(
       isInClear ? ['traffic to h2 is unencrypted: encryption is not enabled on the peer'] : [],
     )
   })

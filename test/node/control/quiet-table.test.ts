@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import { QuietTable } from '../../../node/control/quiet-table.ts'
+import { SocketScanSchedule } from '../../../node/control/socket-scan-schedule.ts'
 
 /**
  * Returns the numbers of the calls that scan the table. `changes` lists the calls before which the socket count
@@ -12,7 +12,7 @@ async function looks(
   const { quiet = true, established = 0, changes = [], tookMs = 5 } = options
   let sockets = 0
   let asked = 0
-  const table = new QuietTable(async () => {
+  const table = new SocketScanSchedule(async () => {
     asked++
     return `TCP: inuse ${sockets}`
   })
@@ -45,7 +45,7 @@ describe('the socket table', () => {
   ])(
     'is scanned three more times after flows that %s, because an entry is removed after two misses',
     async (_who, isQuiet, established) => {
-      const table = new QuietTable(async () => 'the same')
+      const table = new SocketScanSchedule(async () => 'the same')
       const looked: number[] = []
       for (let call = 0; call < 40; call++) {
         if (!(await table.shouldScan(call > 0 || isQuiet))) continue
@@ -67,7 +67,7 @@ describe('the socket table', () => {
   })
 
   test('uses the system socket count by default', async () => {
-    const table = new QuietTable()
+    const table = new SocketScanSchedule()
     expect(await table.shouldScan(true)).toBe(true)
     table.scanned(0, 5)
     for (let call = 0; call < 9; call++) expect(await table.shouldScan(true)).toBe(false)
@@ -79,7 +79,7 @@ test.each([
   [true, 1],
   [false, 26],
 ])('with 100,000 sockets, load measured in flows: %s; is scanned every %i s', async (areFlowsLoad, seconds) => {
-  const table = new QuietTable()
+  const table = new SocketScanSchedule()
   table.scanned(100_000, 60, areFlowsLoad)
   let calls = 1
   while (!(await table.shouldScan(false))) calls++

@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
 import { parseConfig } from '../../../node/config/config.ts'
-import { wishForTun } from '../../../node/daemon/datapath-choice.ts'
+import { tunRequirement } from '../../../node/daemon/datapath-choice.ts'
 
 const HOST =
   'name: h1\nnodeAddress: 10.1.0.1\npublished: [10.1.0.101]\npublishedRanges: [10.1.0.101/32]\nservices: [{ protocol: tcp, port: 80 }]\n'
@@ -14,5 +14,5 @@ it.each<[string, string | undefined]>([
   // What only the tun engine heeds means nothing to the other one.
   ['datapath: { engine: bpf, bypass: false }', undefined],
 ])('%s: %s', (more, wish) => {
-  expect(wishForTun(parseConfig(HOST + more, 'test'))).toBe(wish)
+  expect(tunRequirement(parseConfig(HOST + more, 'test'))).toBe(wish)
 })

@@ -3,7 +3,7 @@ import { readFileSync, readdirSync, rmSync, symlinkSync, writeFileSync } from 'n
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
-import { leaveDatapath, takeDatapath, type LeftDatapath } from '../../../node/daemon/datapath-file.ts'
+import { saveDatapath, takeDatapath, type SavedDatapath } from '../../../node/daemon/datapath-file.ts'
 import { withBefore } from '../../../node/control/snapshot-builder.ts'
 import { B, C, Harness, member, P1 } from '../../../lab/harness/core-harness.ts'
 import { createHandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
@@ -12,7 +12,7 @@ import { temporaryDirectory } from '../../temporary.ts'
 const directory = temporaryDirectory('datapath')
 
 const { snapshot } = new Harness()
-const left: LeftDatapath = {
+const left: SavedDatapath = {
   snapshot,
   plan: { device: 'dpr0', interfaces: [], vips: [P1], clamps: [] },
   macs: ['2 02:00:00:00:00:0a'],
@@ -21,7 +21,7 @@ const left: LeftDatapath = {
 
 describe('the saved datapath state', () => {
   it('is read once', () => {
-    leaveDatapath(directory, 'boot', 1_000, left)
+    saveDatapath(directory, 'boot', 1_000, left)
     expect(takeDatapath(directory, 'boot', 999)).toMatchObject(left)
     expect(takeDatapath(directory, 'boot', 999)).toBeUndefined()
     expect(readdirSync(directory)).toEqual([])
@@ -31,7 +31,7 @@ describe('the saved datapath state', () => {
     ['from an earlier boot', 'other', 999],
     ['too late', 'boot', 1_000],
   ])('is ignored and deleted %s', (_what, boot, nowMs) => {
-    leaveDatapath(directory, 'boot', 1_000, left)
+    saveDatapath(directory, 'boot', 1_000, left)
     expect(takeDatapath(directory, boot, nowMs)).toBeUndefined()
     expect(readdirSync(directory)).toEqual([])
   })
@@ -40,7 +40,7 @@ describe('the saved datapath state', () => {
     const theirs = join(directory, 'theirs')
     writeFileSync(theirs, 'theirs')
     for (const name of ['datapath.bin', 'datapath.bin.tmp']) symlinkSync(theirs, join(directory, name))
-    leaveDatapath(directory, 'boot', 1_000, left)
+    saveDatapath(directory, 'boot', 1_000, left)
     expect(readFileSync(theirs, 'utf8')).toBe('theirs')
     expect(takeDatapath(directory, 'boot', 999)).toMatchObject(left)
     for (const name of readdirSync(directory)) rmSync(join(directory, name))

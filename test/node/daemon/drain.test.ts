@@ -93,7 +93,7 @@ describe('routers count as still sending anycast traffic', () => {
     ['not if the packets are for a floating VIP', { ...live, destination: 1, ageMs: 0 }, [P2], false],
   ]
   it.each(rows)('%s', async (_what, entry, anycast, isPassing) => {
-    expect(await node([entry], { anycast }).drain.isPassingOn()).toBe(isPassing)
+    expect(await node([entry], { anycast }).drain.isForwardingAnycast()).toBe(isPassing)
   })
 })
 
@@ -129,7 +129,7 @@ it('the final count excludes redirected flows whose VIP has moved', async () => 
   const entries = [P1, P2].map((published) => ({ published, destination: 1 }))
   const { drain } = node(entries, { sockets: [1] })
   expect(await drain.left()).toMatchObject({ local: 1, redirected: 2 })
-  expect(await drain.cut()).toMatchObject({ local: 1, redirected: 1 })
+  expect(await drain.countAtStop()).toMatchObject({ local: 1, redirected: 1 })
 })
 
 it('are counted by VIP and by service for withdrawals', async () => {
@@ -149,7 +149,7 @@ it('are counted by VIP and by service for withdrawals', async () => {
 
 it('are frozen when the wait ends', async () => {
   const { drain } = node([], { sockets: [1] })
-  const left = await drain.cut()
+  const left = await drain.countAtStop()
   drain.endStop({ ...left, local: 3 })
   expect(await drain.left()).toEqual({ ...left, local: 3, ended: true })
 })

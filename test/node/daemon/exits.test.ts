@@ -11,7 +11,7 @@ import { supervisorOf } from '../../../node/daemon/supervisor.ts'
 import { HANDOVER_MAX_MS } from '../../../node/addresses/failover.ts'
 import { actionRoutes, type RouteActions } from '../../../node/api/routes.ts'
 import { exitOf, ExitRequests, isSupervised, throttle } from '../../../node/daemon/exits.ts'
-import { waitUntilDrained } from '../../../node/daemon/leave.ts'
+import { waitUntilDrained } from '../../../node/daemon/graceful-stop.ts'
 
 describe('exit mode', () => {
   it.each([
@@ -146,8 +146,8 @@ function waitFor(
       left,
       returning,
       untaken,
-      isPassingOn,
-      cut,
+      isForwardingAnycast: isPassingOn,
+      countAtStop: cut,
       endStop: (last) => ends.push(last),
     },
     leftMs: () => Math.max(0, (options.timeoutMs ?? 60_000) - nowMs),

@@ -1,7 +1,7 @@
 /** The doctor's findings about the load source and the health check types. */
 import { expect, test } from 'vitest'
 import { parseConfig } from '../../../node/config/config.ts'
-import { judgeHealthChecks, judgeLoadSource, type MeterSupport } from '../../../node/doctor/balancing.ts'
+import { evaluateHealthChecks, evaluateLoadSource, type MeterSupport } from '../../../node/doctor/balancing.ts'
 
 const configOf = (more: string, services = '{ protocol: tcp, port: 80 }') =>
   parseConfig(
@@ -25,14 +25,17 @@ test.each<[name: string, config: string, support: Partial<MeterSupport>, expecte
   ['requests without eBPF', REQUESTS, { hasBpf: false }, /^warning .*without eBPF/u],
   ['requests without an egress hook', REQUESTS, { withoutEgress: ['eth1'] }, /^warning .*egress hook on eth1/u],
 ])('load source: %s', (_name, config, support, expected) => {
-  const findings = judgeLoadSource(configOf(config), { hasBpf: true, withoutEgress: [], ...support })
+  const findings = evaluateLoadSource(configOf(config), { hasBpf: true, withoutEgress: [], ...support })
   expect(findings.map(({ status, found, remedy = '' }) => `${status} ${found} ${remedy}`)).toEqual([
     expect.stringMatching(expected),
   ])
 })
 
 test('load source: requests with addressing nat', () => {
-  const [finding] = judgeLoadSource({ ...configOf(REQUESTS), addressing: 'nat' }, { hasBpf: false, withoutEgress: [] })
+  const [finding] = evaluateLoadSource(
+    { ...configOf(REQUESTS), addressing: 'nat' },
+    { hasBpf: false, withoutEgress: [] },
+  )
   expect(finding).toMatchObject({ status: 'warning', found: expect.stringContaining('with addressing nat') })
 })
 
@@ -45,7 +48,7 @@ test('check type web is suggested only for TCP web ports without an HTTP check',
     '{ protocol: udp, port: 443 }',
     '{ protocol: tcp, port: 25 }',
   ]
-  const findings = judgeHealthChecks(configOf('', services.join(', ')))
+  const findings = evaluateHealthChecks(configOf('', services.join(', ')))
   expect(findings.map(({ status, found }) => `${status} ${found.split(':')[0]}`)).toEqual([
     'ok tcp/80 has no check',
     'ok tcp/443 has a tcp check',

@@ -6,39 +6,39 @@ import { describe, expect, it, onTestFinished } from 'vitest'
 import { DatapathError } from '../../../datapath/errors.ts'
 import { isLroEnabled } from '../../../datapath/linux/receive-offload.ts'
 import { parseConfig } from '../../../node/config/config.ts'
-import { judgeAnycast, type AnycastFacts } from '../../../node/doctor/anycast.ts'
+import { evaluateAnycast, type AnycastFacts } from '../../../node/doctor/anycast.ts'
 import {
-  judgeAddresses,
+  evaluateAddresses,
   type AddressFacts,
-  judgeFilters,
-  judgeReversePaths,
-  judgeInnerRoutes,
-  judgeLoopback,
-  judgeMerging,
+  evaluateFilters,
+  evaluateRpFilter,
+  evaluateAliasRoutes,
+  evaluateLoopback,
+  evaluateLro,
   type LoopbackFacts,
-  judgeTunnels,
+  evaluateTunnels,
   type LinkKind,
 } from '../../../node/doctor/interfaces.ts'
 import {
   datapathHere,
-  judgeBpfEngine,
+  evaluateBpfDatapath,
   type BpfFacts,
-  judgeKernel,
-  judgeRights,
+  evaluateKernel,
+  evaluatePrivileges,
   type Rights,
 } from '../../../node/doctor/kernel.ts'
-import { judgementOf, type Judgement } from '../../../node/doctor/check.ts'
+import { resultsOfError, type CheckResult } from '../../../node/doctor/check.ts'
 import { nftTables } from '../../../node/firewall/nft-rules.ts'
-import { judgeBridges, judgeFirewall, type BridgeFacts } from '../../../node/doctor/firewall.ts'
+import { evaluateBridges, evaluateFirewall, type BridgeFacts } from '../../../node/doctor/firewall.ts'
 import { iptablesTables } from '../../../node/firewall/iptables-rules.ts'
-import { judgeInterfaces, readConfiguration } from '../../../node/doctor/configuration.ts'
-import { judgeGossipPort, judgeServers, listenersIn, type Listener } from '../../../node/doctor/listeners.ts'
-import { judgeNodeRelease, readReleaseDay, releaseLine } from '../../../node/doctor/node-release.ts'
-import { judgeSelinux, type SelinuxFacts } from '../../../node/doctor/selinux.ts'
+import { evaluateInterfaces, readConfiguration } from '../../../node/doctor/configuration.ts'
+import { evaluateGossipPort, evaluateServers, listenersIn, type Listener } from '../../../node/doctor/listeners.ts'
+import { evaluateNodeRelease, readReleaseDay, releaseLine } from '../../../node/doctor/node-release.ts'
+import { evaluateSelinux, type SelinuxFacts } from '../../../node/doctor/selinux.ts'
 import { HOST_ATTACHMENT } from '../members.ts'
 
 /** Findings as `problem: what was found`; each one that is not ok says what to do. */
-function said(judgements: readonly Judgement[]): string[] {
+function said(judgements: readonly CheckResult[]): string[] {
   for (const { status, remedy = '' } of judgements) expect(remedy !== '').toBe(status !== 'ok')
   return judgements.map(({ status, found }) => `${status}: ${found}`)
 }
@@ -79,13 +79,15 @@ describe('rights', () => {
     ['a kernel that has only CAP_SYS_ADMIN', { missing: ['CAP_BPF', 'CAP_PERFMON'], engine: 'bpf' }, []],
     ['no precedence', { missing: ['CAP_SYS_NICE'] }, ['warning: CAP_SYS_NICE is missing']],
   ])('%s', (_name, facts, found) => {
-    expect(said(judgeRights({ missing: [], sysctlsWritable: true, engine: 'auto', ...facts }))).toEqual(like(...found))
+    expect(said(evaluatePrivileges({ missing: [], sysctlsWritable: true, engine: 'auto', ...facts }))).toEqual(
+      like(...found),
+    )
   })
 })
 
 describe('kernel', () => {
   const failure = new DatapathError('E_HOST_COMMAND', 'tc qdisc add dev lo clsact: Unknown qdisc', 'Load it.')
-  it.each<[string, Parameters<typeof judgeKernel>[0], string]>([
+  it.each<[string, Parameters<typeof evaluateKernel>[0], string]>([
     ['supports everything', {}, 'ok: TUN device, clsact'],
     ['lacks a module', { failure }, 'problem: tc qdisc add dev lo clsact: Unknown qdisc'],
     [
@@ -94,7 +96,7 @@ describe('kernel', () => {
       'warning: the kernel rejects eBPF classifiers (not permitted)',
     ],
   ])('%s', (_name, facts, found) => {
-    expect(said(judgeKernel(facts))).toEqual(like(found))
+    expect(said(evaluateKernel(facts))).toEqual(like(found))
   })
 })
 
@@ -140,7 +142,7 @@ describe('the eBPF datapath', () => {
     ],
   ])('%s', (_name, datapath, facts, found) => {
     const kernel = { refusal: undefined, release: '6.1.0-13', jit: 1, hasBtf: true }
-    const [judgement] = judgeBpfEngine({ ...kernel, config: config(`datapath: { ${datapath} }`), ...facts })
+    const [judgement] = evaluateBpfDatapath({ ...kernel, config: config(`datapath: { ${datapath} }`), ...facts })
     expect(`${judgement!.status}: ${judgement!.found}`).toContain(found)
     // The verifier's words are for whoever wants the engine.
     const isRefused = facts.refusal !== undefined && /^(?:problem|warning)/u.test(found)
@@ -174,7 +176,7 @@ describe('interfaces', () => {
     ['10.1.0.0/24', []],
     ['10.1.0.1/32', ['warning: eth0 has 10.1.0.1/32, so no peer appears to share its L2 segment']],
   ])('on segment %s', (segment, more) => {
-    const found = judgeInterfaces([{ ...HOST_ATTACHMENT, interface: 'eth0', address: '10.1.0.1', segment }], true)
+    const found = evaluateInterfaces([{ ...HOST_ATTACHMENT, interface: 'eth0', address: '10.1.0.1', segment }], true)
     expect(said(found)).toEqual(like('ok', ...more))
   })
 })
@@ -212,10 +214,10 @@ filter protocol ip pref 48099 bpf chain 0 handle 0x1 dpr-udp direct-action not_i
       'warning: eth0 has a third-party tc filter at priority 1 that runs before',
     ],
   ])('%s', (_name, listing, found) => {
-    expect(said(judgeFilters(new Map([['eth0', listing]]), 'dpr0'))).toEqual(like(found))
+    expect(said(evaluateFilters(new Map([['eth0', listing]]), 'dpr0'))).toEqual(like(found))
   })
   it('a tcx program', () => {
-    const found = judgeFilters(new Map([['eth0', ours]]), 'dpr0', { early: new Set(['eth0']) })
+    const found = evaluateFilters(new Map([['eth0', ours]]), 'dpr0', { early: new Set(['eth0']) })
     expect(said(found)).toEqual(like('warning: eth0 has a third-party eBPF program (tcx) that runs before'))
   })
 })
@@ -227,7 +229,7 @@ describe('reverse path filtering', () => {
     ['strict for all', 1, 0, 'warning: eth0 has strict rp_filter'],
     ['strict for all but loose on the interface: the larger value applies', 1, 2, 'ok'],
   ])('%s', (_name, all, own, found) => {
-    expect(said(judgeReversePaths({ all, own: new Map([['eth0', own]]) }))).toEqual(like(found))
+    expect(said(evaluateRpFilter({ all, own: new Map([['eth0', own]]) }))).toEqual(like(found))
   })
 })
 
@@ -236,7 +238,7 @@ describe('offloads', () => {
     ['LRO is off', [], 'ok'],
     ['LRO is on', ['eth0'], 'warning: LRO is enabled on eth0'],
   ])('%s', (_name, merging, found) => {
-    expect(said(judgeMerging(merging))).toEqual(like(found))
+    expect(said(evaluateLro(merging))).toEqual(like(found))
   })
 
   it('are not read from a missing interface', () => expect(isLroEnabled('dpr-none')).toBe(false))
@@ -272,7 +274,7 @@ describe('lo', () => {
       'warning: NetworkManager manages lo with profile mylo',
     ],
   ])('%s', (_name, facts, found) => {
-    expect(said(judgeLoopback({ ...steered, ...facts }))).toEqual(like(found))
+    expect(said(evaluateLoopback({ ...steered, ...facts }))).toEqual(like(found))
   })
 })
 
@@ -288,13 +290,13 @@ const link = (name: string, facts: Partial<LinkKind> = {}): LinkKind => ({
 describe('alias address routes', () => {
   const ours = { type: 'local', dst: '251.0.113.7', dev: 'lo' }
 
-  it.each<[string, Parameters<typeof judgeInnerRoutes>[0], string]>([
+  it.each<[string, Parameters<typeof evaluateAliasRoutes>[0], string]>([
     ['nothing there', [], '240.0.0.0/4 has no conflicting routes'],
     ["the daemon's own routes", [ours], '240.0.0.0/4 has no conflicting routes'],
     ['a container network', [ours, { dst: '240.10.0.0/16', dev: 'cni0' }], 'routes to 240.10.0.0/16 on cni0'],
     ['an address on another interface', [{ ...ours, dev: 'eth0' }], 'routes to 251.0.113.7 on eth0'],
   ])('%s', (_name, routes, found) => {
-    expect(judgeInnerRoutes(routes)).toEqual([expect.objectContaining({ found: expect.stringContaining(found) })])
+    expect(evaluateAliasRoutes(routes)).toEqual([expect.objectContaining({ found: expect.stringContaining(found) })])
   })
 })
 
@@ -311,7 +313,7 @@ describe('tunnels', () => {
     ['another kind of tunnel', { kind: 'gre', local: '10.1.0.1' }, 'ok'],
   ])('%s', (_name, facts, found) => {
     const attachment = { interface: 'eth0', ifindex: 2, segment: 'a', mac: '', mtu: 1_500, up: true, prefixLength: 24 }
-    expect(said(judgeTunnels([link('tunl0', facts)], [{ ...attachment, address: '10.1.0.1' }]))).toEqual(like(found))
+    expect(said(evaluateTunnels([link('tunl0', facts)], [{ ...attachment, address: '10.1.0.1' }]))).toEqual(like(found))
   })
 })
 
@@ -336,7 +338,7 @@ describe('addresses', () => {
   ])('%s', (_name, facts, found) => {
     const { published, publishedRanges } = config()
     const host = { published, publishedRanges, device: 'dpr0', links: [], gateways: [], resolvers: [] }
-    expect(said(judgeAddresses({ ...host, ...facts }))).toEqual(like(found))
+    expect(said(evaluateAddresses({ ...host, ...facts }))).toEqual(like(found))
   })
 })
 
@@ -400,7 +402,7 @@ describe('firewall', () => {
     ],
   ])('%s', (_name, tables, more, found) => {
     const facts = { tables, attachments: ['eth0'], device: 'dpr0', isTransparent: true, config: config(more) }
-    expect(said(judgeFirewall(facts))).toEqual(like(...found))
+    expect(said(evaluateFirewall(facts))).toEqual(like(...found))
   })
 
   it('gossip from IPv6-only nodes arrives at the IPv6 address', () => {
@@ -408,7 +410,7 @@ describe('firewall', () => {
     const tables = iptablesTables(`*filter\n${CLOSED}\n${accept}`, 'table inet', 'inet')
     const host = { tables, attachments: ['eth0'], device: 'dpr0', isTransparent: true } as const
     const judge = (nodeAddressIpv6: string | undefined) =>
-      said(judgeFirewall({ ...host, config: { ...config(), services: [], nodeAddressIpv6 } }))
+      said(evaluateFirewall({ ...host, config: { ...config(), services: [], nodeAddressIpv6 } }))
     expect(judge(undefined)).toEqual(like('ok'))
     expect(judge('2001:db8::1')).toEqual(
       like('drops gossip from other nodes (tcp/7600 on eth0) over IPv6, which IPv6-only nodes need'),
@@ -419,9 +421,9 @@ describe('firewall', () => {
     const tables = saved(':OUTPUT ACCEPT [0:0]', '-A OUTPUT -p ipv6 -j DROP')
     const more = { ...config(), publishedRanges: ['2001:db8::/64'] }
     const host = { tables, attachments: ['eth0'], device: 'dpr0', isTransparent: true } as const
-    expect(said(judgeFirewall({ ...host, config: config() }))).toEqual(like('ok'))
+    expect(said(evaluateFirewall({ ...host, config: config() }))).toEqual(like('ok'))
     const found = 'drops tunnel packets to nodes in other L2 segments (outbound IP protocol 41 on eth0)'
-    expect(said(judgeFirewall({ ...host, config: more }))).toEqual(like(found))
+    expect(said(evaluateFirewall({ ...host, config: more }))).toEqual(like(found))
   })
 
   const nodeIp = {
@@ -483,14 +485,14 @@ describe('firewall', () => {
     ],
   ])('with and without transparent delivery: %s', (_name, tables, used, transparent, otherwise) => {
     const judge = (isTransparent: boolean) =>
-      said(judgeFirewall({ tables, attachments: ['eth0'], device: 'dpr0', isTransparent, config: used }))
+      said(evaluateFirewall({ tables, attachments: ['eth0'], device: 'dpr0', isTransparent, config: used }))
     expect(judge(true)).toEqual(like(transparent))
     expect(judge(false)).toEqual(like(otherwise))
   })
 
   it('IPv6 is closed in node-IP mode', () => {
     const facts = { tables: saved6(), attachments: ['eth0'], device: 'dpr0', isTransparent: true, config: nodeIp }
-    expect(said(judgeFirewall(facts))).toEqual(
+    expect(said(evaluateFirewall(facts))).toEqual(
       like('warning: table ip6 filter, chain INPUT, drops connections to tcp/80 that arrive on eth0 (to 2001:db8::1)'),
     )
   })
@@ -523,7 +525,7 @@ describe('bridges', () => {
       tables: [],
       services,
     }
-    expect(said(judgeBridges({ ...host, isFiltered: false, ...facts }))).toEqual(like(...found))
+    expect(said(evaluateBridges({ ...host, isFiltered: false, ...facts }))).toEqual(like(...found))
   })
 })
 
@@ -553,7 +555,7 @@ describe('listeners', () => {
     ['another process uses the port on another address', [at('127.0.0.1', 7_600)], false, 'ok: 7600 is free'],
     ['the daemon holds the port', [at('10.1.0.1', 7_600)], true, 'ok: 7600 (the daemon is running)'],
   ])('%s', (_name, listeners, isDaemonAlive, found) => {
-    expect(said(judgeGossipPort(listeners, config(), isDaemonAlive))).toEqual([found])
+    expect(said(evaluateGossipPort(listeners, config(), isDaemonAlive))).toEqual([found])
   })
 
   it.each<[string, Listener[], ReturnType<typeof saved>, string]>([
@@ -569,7 +571,7 @@ describe('listeners', () => {
     ['no server', [at('*', 443)], [], 'warning: nothing is listening on tcp/80'],
     ['a server in a container', [], translating, 'ok'],
   ])('%s', (_name, listeners, tables, found) => {
-    expect(said(judgeServers({ listeners, config: config(), tables, isTransparent: true }))).toEqual(like(found))
+    expect(said(evaluateServers({ listeners, config: config(), tables, isTransparent: true }))).toEqual(like(found))
   })
 
   const ownAddresses = [at('10.1.0.1'), { ...at('2001:db8::1'), ipv6: true as const }]
@@ -586,7 +588,7 @@ describe('listeners', () => {
     ['no server', [], true, 'warning: nothing is listening on tcp/80'],
   ])('in node-IP mode: %s', (_name, listeners, isTransparent, found) => {
     const own = { publishNodeAddress: true, nodeAddressIpv6: '2001:db8::1', publishedRanges: [], published: [] }
-    expect(said(judgeServers({ listeners, config: { ...config(), ...own }, tables: [], isTransparent }))).toEqual(
+    expect(said(evaluateServers({ listeners, config: { ...config(), ...own }, tables: [], isTransparent }))).toEqual(
       like(found),
     )
   })
@@ -603,14 +605,14 @@ describe('listeners', () => {
   ])('with IPv6 VIPs: %s', (_name, listeners, found) => {
     const publishedRanges = ['10.1.0.96/28', '2001:db8::/64']
     expect(
-      said(judgeServers({ listeners, config: { ...config(), publishedRanges }, tables: [], isTransparent: true })),
+      said(evaluateServers({ listeners, config: { ...config(), publishedRanges }, tables: [], isTransparent: true })),
     ).toEqual(like(found))
   })
 })
 
 it('an error becomes a finding, and its extra lines become details', () => {
   const error = new DatapathError('E_NO_BPF', 'refused\n1: bad\n2: worse', 'Do this.')
-  expect(judgementOf(error)).toEqual([
+  expect(resultsOfError(error)).toEqual([
     { status: 'problem', found: 'refused', remedy: 'do this', details: ['1: bad', '2: worse'] },
   ])
 })
@@ -622,7 +624,7 @@ describe('anycast addresses', () => {
     ['without a routing daemon', { isAnnounced: false }, ['warning: neither BIRD nor FRR is running on this host']],
     ['with a third-party route to the VIP', { others: ['203.0.113.10 via 10.1.0.9 proto static'] }, ['proto static']],
   ])('%s', (_what, facts, lines) => {
-    expect(said(judgeAnycast({ addresses, isAnnounced: true, others: [], ...facts }))).toEqual(like(...lines))
+    expect(said(evaluateAnycast({ addresses, isAnnounced: true, others: [], ...facts }))).toEqual(like(...lines))
   })
 })
 
@@ -646,7 +648,7 @@ describe('SELinux', () => {
     ["the policy's default labels are unknown", facts({ byPolicy: undefined }), ['problem: '], 'chcon -t bin_t'],
     ['SELinux is permissive', facts({ isEnforcing: false }), ['warning: '], 'restorecon'],
   ])('%s', (_name, given, lines, command) => {
-    const found = judgeSelinux(given)
+    const found = evaluateSelinux(given)
     expect(said(found)).toEqual(like(...lines))
     const remedy = command === undefined ? undefined : expect.stringContaining(`${command} ${programs.join(' ')}`)
     expect(found[0]?.remedy).toEqual(remedy)
@@ -690,7 +692,7 @@ describe('the bundled Node.js', () => {
     ['91 days old', '2026-06-09', 'warning: the bundled Node.js 24.21.0 is 91 days old'],
     ['not bundled', undefined, 'ok: Node.js 24.21.0, not bundled with DPR'],
   ])('%s', (_, day, line) => {
-    expect(said([judgeNodeRelease('24.21.0', day, Date.parse('2026-09-08T20:00Z'))])).toEqual([line])
+    expect(said([evaluateNodeRelease('24.21.0', day, Date.parse('2026-09-08T20:00Z'))])).toEqual([line])
   })
 
   it('has its release date in its changelog', () => {

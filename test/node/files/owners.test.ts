@@ -19,7 +19,12 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import type { Config } from '../../../node/config/keys.ts'
-import { judgeOwners, checkParentDirectories, ownersOf, setForeignAside } from '../../../node/files/owners.ts'
+import {
+  checkOwnership,
+  checkParentDirectories,
+  ownersOf,
+  quarantineUntrustedFiles,
+} from '../../../node/files/owners.ts'
 import { generateClusterKey, readClusterKeys } from '../../../node/members/cluster-keys.ts'
 import { loadOrCreateIdentity } from '../../../node/members/identity-file.ts'
 
@@ -46,7 +51,7 @@ function plant(name: string, content = 'planted'): void {
 
 /** Findings about owners and their remedies, without the directory of the test. */
 function said(): string[] {
-  return judgeOwners(config).map(({ found, remedy }) => `${found}; ${remedy}`.replaceAll(`${directory}/`, ''))
+  return checkOwnership(config).map(({ found, remedy }) => `${found}; ${remedy}`.replaceAll(`${directory}/`, ''))
 }
 
 describe('a directory', () => {
@@ -101,7 +106,7 @@ describe.runIf(isRoot)('a file owned by another user', () => {
     mkdirSync(at('run/control.sock'))
     chownSync(at('run/control.sock'), OUTSIDER, OUTSIDER)
     writeFileSync(at('state/settings.json'), 'ours')
-    setForeignAside(config)
+    quarantineUntrustedFiles(config)
     expect(readdirSync(at('state')).toSorted()).toEqual(['members.json.untrusted-1', 'settings.json'])
     expect(readdirSync(at('run')).toSorted()).toEqual([
       'control.sock.untrusted-1',
@@ -120,7 +125,7 @@ describe.runIf(isRoot)('a file owned by another user', () => {
     ])
     // The next file that is set aside replaces none.
     plant('state/members.json', 'another')
-    setForeignAside(config)
+    quarantineUntrustedFiles(config)
     expect(readFileSync(at('state/members.json.untrusted-1'), 'utf8')).toBe('planted')
     expect(readFileSync(at('state/members.json.untrusted-2'), 'utf8')).toBe('another')
   })
@@ -140,8 +145,8 @@ describe.runIf(isRoot)('a file owned by another user', () => {
   test('is accepted by root if that user runs the daemon', () => {
     for (const name of ['state', 'run', 'key']) chownSync(at(name), OUTSIDER, OUTSIDER)
     plant('state/identity.key')
-    expect(judgeOwners(config, ownersOf(config))).toEqual([])
-    expect(judgeOwners(config)).toHaveLength(4)
+    expect(checkOwnership(config, ownersOf(config))).toEqual([])
+    expect(checkOwnership(config)).toHaveLength(4)
   })
 })
 

@@ -4,7 +4,7 @@ import { describe, expect, it } from 'vitest'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import {
   acceptedFlows,
-  type Belief,
+  type ValidationContext,
   decodePage,
   decodePullRequest,
   encodePage,
@@ -134,7 +134,7 @@ describe('pages', () => {
 })
 
 describe('flow validation', () => {
-  const belief: Belief = {
+  const belief: ValidationContext = {
     address: P,
     from: 'h3',
     self: 'h2',
@@ -150,7 +150,7 @@ describe('flow validation', () => {
     name: string,
     flow: Partial<HandedFlow>,
     page: Partial<PulledFlows>,
-    believes: Partial<Belief>,
+    believes: Partial<ValidationContext>,
     taken: number,
   ][] = [
     ['a local flow of the peer', {}, {}, {}, 1],

@@ -1,12 +1,12 @@
 /** Event summaries. The input events were recorded on a real three-node cluster. */
 import { expect, test } from 'vitest'
-import type { HappeningJson } from '../../../node/api/control-api.ts'
+import type { MergedEventJson } from '../../../node/api/control-api.ts'
 import { EVENT_TYPES } from '../../../node/event-log.ts'
-import { toneOfEvent, describeEventType } from '../../../node/hosts/event-descriptions.ts'
+import { severityOfEvent, describeEventType } from '../../../node/hosts/event-descriptions.ts'
 import { eventSummariesOf } from '../../../node/hosts/event-summaries.ts'
 
 /** Reads events from lines `seconds host type member address: why`; a dash stands for none. */
-function events(lines: string): HappeningJson[] {
+function events(lines: string): MergedEventJson[] {
   return lines
     .trim()
     .split('\n')
@@ -115,5 +115,5 @@ test('a summary lists its nodes, subject first, and keeps every event', () => {
 test('every event type has a description, and recoveries are informational', () => {
   expect(EVENT_TYPES.filter((type) => describeEventType(type) === undefined)).toEqual([])
   expect(describeEventType('toString')).toBeUndefined()
-  expect(toneOfEvent({ type: 'resources', why: 'enough file descriptors again' })).toBeUndefined()
+  expect(severityOfEvent({ type: 'resources', why: 'enough file descriptors again' })).toBeUndefined()
 })

@@ -6,15 +6,15 @@ import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { parseConfig } from '../../../node/config/config.ts'
 import {
   agreedAddress,
-  answerSightings,
-  askSightings,
+  serveObservedAddresses,
+  queryObservedAddresses,
   keepReach,
   membersToAsk,
   readReach,
   withReach,
 } from '../../../node/members/reached-at.ts'
 import type { MemberStatus } from '../../../gossip/types.ts'
-import { judgeReach } from '../../../node/doctor/configuration.ts'
+import { evaluatePublicIp } from '../../../node/doctor/configuration.ts'
 import { FakeMembership } from '../fake-membership.ts'
 import { memberOf } from '../members.ts'
 
@@ -54,7 +54,7 @@ describe('agreement on the observed address', () => {
     }
     for (const [id, text] of Object.entries(answers))
       membership.asks.prepare(`id-${id}`, TOPIC, () => Buffer.from(text))
-    expect(await askSightings(membersToAsk(membership), membership)).toEqual(new Map([['id-h2', at(PUBLIC)]]))
+    expect(await queryObservedAddresses(membersToAsk(membership), membership)).toEqual(new Map([['id-h2', at(PUBLIC)]]))
     expect(membership.asks.asked.map(({ to }) => to)).toEqual(['id-h2', 'id-h3', 'id-h4', 'id-h5', 'id-h6'])
   })
 
@@ -77,7 +77,7 @@ describe('the responding peer', () => {
   test("returns only the caller's observed address, with a rate limit", async () => {
     const membership = new FakeMembership()
     let nowMs = 0
-    answerSightings(membership, () => nowMs)
+    serveObservedAddresses(membership, () => nowMs)
     const ask = async (from: string, question = '') =>
       JSON.parse(Buffer.from(await membership.asks.ask(from, TOPIC, Buffer.from(question))).toString()) as unknown
     membership.sights.set('h2', at(PUBLIC))
@@ -127,9 +127,9 @@ describe('a discovered address', () => {
     keepReach(config, PUBLIC)
     expect(readReach(config)).toBe(PUBLIC)
     expect(readReach(configOf({ nodeAddress: '10.0.0.3' }))).toBeUndefined()
-    expect(judgeReach(config)).toEqual([{ status: 'ok', found: `peers reach this host at ${PUBLIC}` }])
-    expect(judgeReach(configOf({ encryption: 'none' }))).toMatchObject([{ status: 'warning' }])
-    expect(judgeReach(configOf({ reachedAt: PUBLIC }))).toEqual([])
+    expect(evaluatePublicIp(config)).toEqual([{ status: 'ok', found: `peers reach this host at ${PUBLIC}` }])
+    expect(evaluatePublicIp(configOf({ encryption: 'none' }))).toMatchObject([{ status: 'warning' }])
+    expect(evaluatePublicIp(configOf({ reachedAt: PUBLIC }))).toEqual([])
     writeFileSync(join(stateDirectory, 'reached-at.json'), '{}')
     expect(readReach(config)).toBeUndefined()
   })

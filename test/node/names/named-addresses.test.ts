@@ -1,7 +1,7 @@
 /** Selection of the addresses to publish in DNS, based on node state. */
 import { describe, expect, it } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
-import { namedAddresses, type NameableAddress } from '../../../node/names/named-addresses.ts'
+import { dnsAddresses, type DnsInputAddress } from '../../../node/names/dns-addresses.ts'
 import { dnsUpdaterOf } from '../../../node/names/dns-updater.ts'
 import { memberOf } from '../members.ts'
 import { memoryOf, clusterStateOf } from '../cluster-states.ts'
@@ -25,7 +25,7 @@ function named(
   { before = [] as string[], returning = [] as string[], announced = [P1], nowMs = NOW_MS } = {},
   memory = memoryOf({ leases: { isReturning: ({ record }) => returning.includes(record.name) } }),
 ) {
-  return namedAddresses(clusterStateOf({ members, announced: new Set(announced), nowMs }, memory), new Set(before))
+  return dnsAddresses(clusterStateOf({ members, announced: new Set(announced), nowMs }, memory), new Set(before))
 }
 
 describe('a floating VIP', () => {
@@ -86,7 +86,7 @@ describe('a floating VIP', () => {
 })
 
 describe('a node IP', () => {
-  const row = (home: Member): NameableAddress => ({
+  const row = (home: Member): DnsInputAddress => ({
     address: home.record.homes[0]!.replace('10.1', '100.64'),
     own: home.record.homes[0]!,
     homes: [home],
@@ -96,7 +96,7 @@ describe('a node IP', () => {
   })
   const fixed = (h3: Member) => {
     const members = [h1, h2, h3]
-    return namedAddresses({ ...clusterStateOf({ members, nowMs: NOW_MS }), addresses: members.map(row) }, new Set([P3]))
+    return dnsAddresses({ ...clusterStateOf({ members, nowMs: NOW_MS }), addresses: members.map(row) }, new Set([P3]))
   }
 
   it.each<[string, Member, boolean]>([

@@ -3,7 +3,7 @@ import { chmodSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
 import type { DnsUpdateTask } from '../../../gossip/types.ts'
-import { Names } from '../../../node/names/names.ts'
+import { DnsUpdates } from '../../../node/names/names.ts'
 import { eventually } from '../../patience.ts'
 import { temporaryDirectory } from '../../temporary.ts'
 import { memberOf } from '../members.ts'
@@ -18,7 +18,7 @@ it('a removed address is published immediately, and a new address after a short 
   chmodSync(hook, 0o755)
   let nowMs = 0
   let ours: readonly DnsUpdateTask[] = []
-  const names = new Names({
+  const names = new DnsUpdates({
     config: { ...clusterStateOf({ members: [memberOf('h1', {}, { self: true })] }).config, hooks: { names: hook } },
     control: { setNames: (tasks) => (ours = tasks) },
     warnings: { raise: () => true, clear: () => true },

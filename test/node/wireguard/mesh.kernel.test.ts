@@ -41,7 +41,7 @@ beforeAll(async () => {
     now: () => nowMs,
   })
   await mesh.open(MTU)
-  await mesh.meet(members)
+  await mesh.addPeers(members)
 })
 
 afterAll(async () => {

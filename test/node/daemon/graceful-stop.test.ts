@@ -6,7 +6,7 @@ import { describe, expect, it, onTestFinished } from 'vitest'
 import type { SocketScope } from '../../../datapath/rules/local-sockets.ts'
 import { formatAddress } from '../../../node/config/ipv4.ts'
 import { readBootId } from '../../../node/control/host-facts.ts'
-import { isHostShuttingDown, ClientResets } from '../../../node/daemon/leave.ts'
+import { isHostShuttingDown, ClientResets } from '../../../node/daemon/graceful-stop.ts'
 
 const [P1, P2, P3] = ['10.1.0.101', '10.1.0.102', '10.1.0.103'] as const
 const SERVED = { ports: [80, 443], shared: [P1, P3], drainMs: 30_000 }

@@ -26,28 +26,28 @@ const ACCUSERS_MIN = 2
 /** Grace period for a VIP without an owner during a failover. */
 const MOVING_MS = 500
 
-export type NameableAddress = Pick<AnnouncedAddress, 'address' | 'own' | 'homes' | 'vipOwners' | 'gone' | 'sinceMs'>
+export type DnsInputAddress = Pick<AnnouncedAddress, 'address' | 'own' | 'homes' | 'vipOwners' | 'gone' | 'sinceMs'>
 
 /** The derived state of a node that DNS selection needs. */
-export interface NameableHost {
+export interface DnsInputNode {
   readonly member: Member
   /** Health of each service. */
   readonly health: readonly Health[]
   readonly isReturning: boolean
 }
 
-export interface Nameable {
+export interface DnsInput {
   readonly nowMs: number
   readonly config: { readonly gossip: Pick<Config['gossip'], 'preset'> }
   readonly members: readonly Member[]
-  readonly addresses: readonly NameableAddress[]
-  readonly known: readonly NameableHost[]
+  readonly addresses: readonly DnsInputAddress[]
+  readonly known: readonly DnsInputNode[]
 }
 
 /** Whether a node is probably reachable by clients, judging by its gossip status. */
 export function isAnswering(
   { status, accusers = 0, statusSinceMs }: Member,
-  { nowMs, config }: Pick<Nameable, 'nowMs' | 'config'>,
+  { nowMs, config }: Pick<DnsInput, 'nowMs' | 'config'>,
 ): boolean {
   if (status !== 'suspect') return status === 'alive'
   const refuteMs = config.gossip.preset === 'wan' ? wanConfig().suspicionMinMs : SUSPICION_MIN_MS
@@ -58,21 +58,21 @@ export function isAnswering(
  * Returns the addresses to publish in DNS, in the order of `picture.addresses`.
  * @param before the addresses published so far
  */
-export function namedAddresses(clusterState: Nameable, before: ReadonlySet<string>): string[] {
+export function dnsAddresses(clusterState: DnsInput, before: ReadonlySet<string>): string[] {
   const { nowMs, addresses, known, members } = clusterState
   const hosts = new Map(known.map((host) => [host.member.record.id, host]))
-  const hostOf = ({ record }: Member): NameableHost | undefined => hosts.get(record.id)
+  const hostOf = ({ record }: Member): DnsInputNode | undefined => hosts.get(record.id)
   // Use the current member state, because the cached address rows may have an older count of accusers.
   const isThere = (member: Member): boolean => isAnswering(hostOf(member)?.member ?? member, clusterState)
   const serves = (home: Member): boolean =>
     isThere(home) && !home.record.draining && hostOf(home)?.health.includes('healthy') === true
-  const answers = (row: NameableAddress): boolean => {
+  const answers = (row: DnsInputAddress): boolean => {
     if (row.own !== undefined) return row.homes.some(serves)
     if (row.vipOwners.some(isThere)) return true
     const isMoving = row.vipOwners.length > 0 || nowMs - row.sinceMs < MOVING_MS
     return isMoving && before.has(row.address) && canMove(row, members)
   }
-  const stays = (row: NameableAddress): boolean =>
+  const stays = (row: DnsInputAddress): boolean =>
     before.has(shownAddress(row)) &&
     [...row.homes, ...(row.gone === undefined ? [] : [row.gone])].some((one) => hostOf(one)?.isReturning === true)
   const listed = addresses.map((row) => ({ address: shownAddress(row), isWell: answers(row) || stays(row) }))
@@ -82,7 +82,7 @@ export function namedAddresses(clusterState: Nameable, before: ReadonlySet<strin
 }
 
 /** Whether the address can fail over to another node. */
-function canMove(row: NameableAddress, members: readonly Member[]): boolean {
+function canMove(row: DnsInputAddress, members: readonly Member[]): boolean {
   const segments = segmentsFor(row, row.vipOwners[0] ?? row.gone)
   // The order of the successors does not matter.
   return isClaimed(row) && successors(row, segments, members, () => 0).length > 0

@@ -20,7 +20,7 @@ export function newPerSecond({ local, received }: Pick<RatesJson, 'local' | 'rec
   return local + received
 }
 
-export interface ClusterFigures {
+export interface ClusterStats {
   /** Active flows. `sentOn` is the number of those that were redirected. */
   flows: number
   sentOn: number
@@ -31,7 +31,7 @@ export interface ClusterFigures {
 }
 
 /** Sums the statistics of all nodes that responded. */
-export function clusterFigures(hosts: readonly ClusterHostJson[]): ClusterFigures {
+export function clusterStats(hosts: readonly ClusterHostJson[]): ClusterStats {
   const sum = (of: (host: ClusterHostJson) => number): number => hosts.reduce((total, host) => total + of(host), 0)
   return {
     flows: sum(({ own }) => own?.activeFlows ?? 0),

@@ -25,7 +25,7 @@ const SKIPPED_ROUNDS_MAX = 10
  */
 const SOCKETS_PER_ROUND = 4_000
 
-export class QuietTable {
+export class SocketScanSchedule {
   readonly #countSockets: () => Promise<string>
   #looksLeft = 0
   #rounds = Infinity

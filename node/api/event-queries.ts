@@ -17,7 +17,7 @@ const KEEP_ALIVE_MS = 1_000
 /** Maximum value of `within`: one year. */
 const WITHIN_MS_MAX = 31_536_000_000
 
-export class EventInquiry {
+export class EventQueries {
   readonly #book: EventLog
   #followers = 0
 
@@ -30,7 +30,7 @@ export class EventInquiry {
    * @throws NodeError E_USAGE for invalid parameters, E_CONTROL_FAILED if there are too many streams
    */
   answer(words: QueryParams): EventJson[] | Readable {
-    const { withinMs, isFollowing } = understood(words)
+    const { withinMs, isFollowing } = parseParams(words)
     if (!isFollowing) return this.#book.list(0, withinMs)
     if (this.#followers >= FOLLOWERS_MAX) {
       const remedy = 'stop one of them, or run the command without --follow'
@@ -63,7 +63,7 @@ export class EventInquiry {
   }
 }
 
-function understood({ within, follow, ...rest }: QueryParams): { withinMs: number; isFollowing: boolean } {
+function parseParams({ within, follow, ...rest }: QueryParams): { withinMs: number; isFollowing: boolean } {
   const [unknown] = Object.keys(rest)
   if (unknown !== undefined) throw usage(`unknown parameter ${unknown}`, 'the valid parameters are within and follow')
   if (follow !== undefined && follow !== 'true') throw usage(`follow is ${JSON.stringify(follow)}`, 'use follow=true')

@@ -8,7 +8,14 @@ import type { Membership, ObservedAddress } from '../../gossip/types.ts'
 import type { EventLog } from '../event-log.ts'
 import { Saver } from '../files/saver.ts'
 import type { Logger } from '../log.ts'
-import { agreedAddress, askSightings, isReachOpen, keepReach, membersToAsk, reachOf } from '../members/reached-at.ts'
+import {
+  agreedAddress,
+  queryObservedAddresses,
+  isReachOpen,
+  keepReach,
+  membersToAsk,
+  reachOf,
+} from '../members/reached-at.ts'
 import type { Warnings } from '../warnings.ts'
 import type { Reloader } from './reload.ts'
 
@@ -20,7 +27,7 @@ const PAUSE_MS = 1_000
 /** Query interval once the peers agree. */
 const SETTLED_MS = 120_000
 
-export interface ReachWatchOptions {
+export interface PublicIpWatchOptions {
   membership: Pick<Membership, 'id' | 'members' | 'ask'>
   reloader: Pick<Reloader, 'config' | 'isReachLearned' | 'learnReach'>
   book: Pick<EventLog, 'record'>
@@ -30,14 +37,14 @@ export interface ReachWatchOptions {
   now: () => number
 }
 
-export class ReachWatch {
-  readonly #options: ReachWatchOptions
+export class PublicIpWatch {
+  readonly #options: PublicIpWatchOptions
   readonly #saver: Saver
   #isAsking = false
   #pauseMs = PAUSE_MS
   #nextMs = -Infinity
 
-  constructor(options: ReachWatchOptions) {
+  constructor(options: PublicIpWatchOptions) {
     this.#options = options
     const { reloader, log, warnings } = options
     this.#saver = new Saver({
@@ -59,7 +66,7 @@ export class ReachWatch {
     while (this.#isOpen && now() < untilMs && !asked.aborted) {
       const ids = membersToAsk(membership)
       const left = ids.filter((id) => told.get(id)?.answers !== true)
-      for (const [id, sighting] of await askSightings(left, membership)) told.set(id, sighting)
+      for (const [id, sighting] of await queryObservedAddresses(left, membership)) told.set(id, sighting)
       const agreed = agreedAddress(
         ids.flatMap((id) => told.get(id) ?? []),
         ids.length,
@@ -97,7 +104,7 @@ export class ReachWatch {
 
   async #follow(ids: readonly string[], passedOn: () => number): Promise<void> {
     const { membership, reloader, now } = this.#options
-    const sightings = await askSightings(ids, membership)
+    const sightings = await queryObservedAddresses(ids, membership)
     const agreed = agreedAddress([...sightings.values()], ids.length)
     this.#pauseMs = Math.min(SETTLED_MS, 2 * this.#pauseMs)
     this.#nextMs = now() + this.#pauseMs

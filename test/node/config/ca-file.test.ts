@@ -1,7 +1,7 @@
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import { readAuthority } from '../../../node/config/authority.ts'
+import { readCaFile } from '../../../node/config/ca-file.ts'
 import { temporaryDirectory } from '../../temporary.ts'
 
 const directory = temporaryDirectory('authority')
@@ -15,5 +15,5 @@ test.each([
 ])('a certificate is read %s', (_name, bytes) => {
   const path = join(directory, 'ca.pem')
   writeFileSync(path, bytes)
-  expect(readAuthority(path)).toBe(PEM)
+  expect(readCaFile(path)).toBe(PEM)
 })

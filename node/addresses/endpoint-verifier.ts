@@ -7,7 +7,7 @@
 import { GossipError } from '../../gossip/errors.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import type { Member, Membership } from '../../gossip/types.ts'
-import { memberPlace } from './claims.ts'
+import { memberEndpoint } from './claims.ts'
 
 /** A request type that has no handler. Its only purpose is to open a connection. */
 const TOPIC: Topic<never> = { name: 'meeting', questionBytes: 0, answerBytes: 0, read: () => undefined }
@@ -21,7 +21,7 @@ const EVERY_MS = 1_000
 /** Maximum number of failed endpoints to remember. The oldest is evicted and may then be tried again. */
 const PLACES_MAX = 256
 
-export class Meetings {
+export class EndpointVerifier {
   readonly #ask: Membership['ask']
   readonly #failures = new Map<string, number>()
   #absent: ReadonlySet<string> = new Set()
@@ -32,7 +32,7 @@ export class Meetings {
     this.#ask = ask
   }
 
-  /** Endpoints (see `memberPlace`) at which the advertising peer could not be reached; a new set after every change. */
+  /** Endpoints (see `memberEndpoint`) at which the advertising peer could not be reached; a new set after every change. */
   get absent(): ReadonlySet<string> {
     return this.#absent
   }
@@ -41,7 +41,7 @@ export class Meetings {
    * Verifies one peer at a time. Call it every round.
    * @param unmet peers whose unverified node IP conflicts with a VIP
    */
-  arrange(unmet: readonly Member[], nowMs: number): void {
+  verifyNext(unmet: readonly Member[], nowMs: number): void {
     const [member] = unmet
     if (member === undefined || this.#isMeeting || nowMs < this.#nextMs) return
     this.#isMeeting = true
@@ -54,7 +54,7 @@ export class Meetings {
       await this.#ask(member.record.id, TOPIC, new Uint8Array(0), WAIT_MS)
     } catch (error) {
       // Any other error means that the connection was established, so the peer is verified.
-      if (error instanceof GossipError && error.code === 'E_ASK_UNREACHABLE') this.#missed(memberPlace(member))
+      if (error instanceof GossipError && error.code === 'E_ASK_UNREACHABLE') this.#missed(memberEndpoint(member))
     }
   }
 

@@ -14,7 +14,7 @@ import type { Problem } from '../errors.ts'
  */
 const TEXT_CHARACTERS_MAX = 16_384
 /** Maximum number of artifacts reported at once. */
-const SLIPS_MAX = 20
+const ARTIFACTS_MAX = 20
 
 interface Cut {
   from: number
@@ -23,7 +23,7 @@ interface Cut {
 }
 
 /** One reported artifact. Removing it may take several edits. */
-interface Slip extends Problem {
+interface PasteArtifact extends Problem {
   cuts: readonly Cut[]
 }
 
@@ -109,26 +109,26 @@ export interface Verdict {
  * @param look validates a repaired text, and reports locations in the original text
  * @param at formats an offset in the original text for messages
  */
-export function nameSlips(
+export function reportPasteArtifacts(
   text: string,
   before: Verdict,
   look: (repaired: RepairedText) => Verdict,
   at: (offset: number) => string,
 ): readonly Problem[] {
-  const found = text.length > TEXT_CHARACTERS_MAX ? [] : slipsOf(text, at)
+  const found = text.length > TEXT_CHARACTERS_MAX ? [] : findPasteArtifacts(text, at)
   if (found.length === 0) return before.problems
-  let slips: readonly Slip[] = found
+  let slips: readonly PasteArtifact[] = found
   let after = look(repair(text, slips))
   if (before.isYaml && !after.isYaml) {
     // A curly quote inside straight quotes is part of the value. Replacing it would end the string early.
-    slips = found.filter((slip, index) => index < SLIPS_MAX && look(repair(text, [slip])).isYaml)
+    slips = found.filter((slip, index) => index < ARTIFACTS_MAX && look(repair(text, [slip])).isYaml)
     after = look(repair(text, slips))
   }
   const left = after.problems
   const differs = ({ problems }: Verdict): boolean => identity(problems) !== identity(left)
   if (!differs(before) || (before.isYaml && !after.isYaml)) return before.problems
-  const without = (slip: Slip): Slip[] => slips.filter((other) => other !== slip)
-  const first = slips.slice(0, SLIPS_MAX)
+  const without = (slip: PasteArtifact): PasteArtifact[] => slips.filter((other) => other !== slip)
+  const first = slips.slice(0, ARTIFACTS_MAX)
   const guilty = first.filter((slip) => differs(look(repair(text, without(slip)))))
   const named = (guilty.length > 0 ? guilty : first).map(({ message, remedy }) => ({ message, remedy }))
   // Show the original values in the remaining errors.
@@ -142,9 +142,9 @@ function identity(problems: readonly Problem[]): string {
   return problems.map(({ message }) => message.split(' is ', 1)[0]).join('\n')
 }
 
-function slipsOf(text: string, at: (offset: number) => string): Slip[] {
+function findPasteArtifacts(text: string, at: (offset: number) => string): PasteArtifact[] {
   const fence = fenceOf(text, at)
-  const slips: Slip[] = fence === undefined ? [] : [fence]
+  const slips: PasteArtifact[] = fence === undefined ? [] : [fence]
   let start = 0
   for (const line of text.split('\n')) {
     const cuts = [...line.matchAll(ANY)].map(({ 0: found, index }) => ({
@@ -166,7 +166,7 @@ function slipsOf(text: string, at: (offset: number) => string): Slip[] {
 }
 
 /** Finds a Markdown code fence. With two fences, the configuration is the text between them. */
-function fenceOf(text: string, at: (offset: number) => string): Slip | undefined {
+function fenceOf(text: string, at: (offset: number) => string): PasteArtifact | undefined {
   const [first, second] = [...text.matchAll(FENCE)].map(({ 0: line, index }) => ({
     from: index,
     to: index + line.length,
@@ -196,7 +196,7 @@ function nameOf(found: string): string {
   return found.length > 1 ? found : `U+${found.charCodeAt(0).toString(16).toUpperCase().padStart(4, '0')}`
 }
 
-function repair(text: string, slips: readonly Slip[]): RepairedText {
+function repair(text: string, slips: readonly PasteArtifact[]): RepairedText {
   const cuts = slips.flatMap((slip) => slip.cuts).toSorted((one, other) => one.from - other.from)
   const parts: string[] = []
   /** Start offset of each part in the repaired text and in the original text. */

@@ -17,7 +17,7 @@ import { NodeError } from '../errors.ts'
 import type { TraceJson, FlowJson, FlowsJson } from './control-api.ts'
 import type { FlowsRequest, TraceRequest, SortKey } from './flow-request.ts'
 import { type CpuAccount, NO_CPU_ACCOUNT } from '../../gossip/topic.ts'
-import { flowEndText, sightingJson, traceJson, type TraceContext } from './trace-report.ts'
+import { flowEndText, tracedPacketJson, traceJson, type TraceContext } from './trace-report.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
 
 /** Maximum number of concurrent listings. Each one delays packets by 0.2 ms at a time. */
@@ -32,20 +32,20 @@ const KEEP_ALIVE_MS = 1_000
 const FOLLOW_POLL_MS = 200
 const FOLLOW_KEPT_MS = 2_000
 
-export interface InquirySource {
+export interface FlowQuerySource {
   datapath: Datapath
   /** Returns the current member table. */
   book: () => MemberDirectory
   context: () => TraceContext
 }
 
-export class FlowInquiry {
-  readonly #source: InquirySource
+export class FlowQueries {
+  readonly #source: FlowQuerySource
   #lists = 0
   #seen: { atMs: number; noted: Promise<void> } | undefined
   #isFollowing = false
 
-  constructor(source: InquirySource) {
+  constructor(source: FlowQuerySource) {
     this.#source = source
   }
 
@@ -112,7 +112,7 @@ export class FlowInquiry {
       const clock = { boottimeMs: boottimeMs(), wallMs: Date.now() }
       for (const [i, sighting] of sightings.entries()) {
         const last = i === sightings.length - 1
-        yield `${JSON.stringify(sightingJson(sighting, members, last ? missed : 0, clock))}\n`
+        yield `${JSON.stringify(tracedPacketJson(sighting, members, last ? missed : 0, clock))}\n`
       }
       if (sightings.length === 0 && clock.boottimeMs - saidMs < KEEP_ALIVE_MS) continue
       if (sightings.length === 0) yield '\n'

@@ -2,15 +2,15 @@
 import type { Config } from '../config/keys.ts'
 import { checkZone } from '../names/name-server.ts'
 import { accessOf } from '../names/names.ts'
-import { judgementOf, ok, type Judgement } from './check.ts'
+import { resultsOfError, ok, type CheckResult } from './check.ts'
 
 /** A failure is only a warning: the daemon starts without the DNS server, and another node may be able to reach it. */
-export async function checkDnsUpdates(names: NonNullable<Config['names']>): Promise<readonly Judgement[]> {
+export async function checkDnsUpdates(names: NonNullable<Config['names']>): Promise<readonly CheckResult[]> {
   try {
     const access = accessOf(names)
     await checkZone(access)
     return [ok(`${names.server} accepts TSIG key ${access.key.name} for zone ${names.zone}`)]
   } catch (error) {
-    return judgementOf(error, 'warning')
+    return resultsOfError(error, 'warning')
   }
 }

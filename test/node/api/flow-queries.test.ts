@@ -6,7 +6,7 @@ import { boottimeMs } from '../../../datapath/linux/libc.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../../datapath/packet/ip-text.ts'
 import type { FlowsJson } from '../../../node/api/control-api.ts'
-import { FlowInquiry } from '../../../node/api/flow-inquiry.ts'
+import { FlowQueries } from '../../../node/api/flow-queries.ts'
 import { flowsRequest, traceRequest, type QueryParams } from '../../../node/api/flow-request.ts'
 import { MemberDirectory } from '../../../node/control/member-directory.ts'
 import { pathsJson } from '../../../node/control/path-report.ts'
@@ -19,7 +19,7 @@ import { clusterStateOf } from '../cluster-states.ts'
 
 const P = '10.1.0.101'
 let datapath: FakeDatapath
-let inquiry: FlowInquiry
+let inquiry: FlowQueries
 let clusterState: ClusterState
 const streams: Readable[] = []
 
@@ -41,7 +41,7 @@ beforeEach(async () => {
     existing: (id) => (id === 'id-h3' ? 'hold' : 'forward'),
   })
   const book = (): MemberDirectory => new MemberDirectory(clusterState)
-  inquiry = new FlowInquiry({
+  inquiry = new FlowQueries({
     datapath,
     book,
     context: () => ({

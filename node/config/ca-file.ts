@@ -7,7 +7,7 @@ import { decodeText } from '../text.ts'
 const BYTES_MAX = 1_048_576
 
 /** @throws NodeError E_CONFIG_INVALID if the file is unreadable or contains no certificate */
-export function readAuthority(path: string): string {
+export function readCaFile(path: string): string {
   let text: string
   try {
     text = decodeText(readFileSync(path))

@@ -1,5 +1,5 @@
 /** Deduplicates events across nodes: a node failure that nine peers report is shown once. Pure. */
-import type { ClusterEventJson, HappeningJson } from '../api/control-api.ts'
+import type { ClusterEventJson, MergedEventJson } from '../api/control-api.ts'
 
 /** Reports within this window count as the same event. Peers detect a failure within a second or two of each other. */
 const SAME_MS = 5_000
@@ -7,9 +7,9 @@ const SAME_MS = 5_000
 /**
  * Merges duplicate events, oldest first. `host` is the first node that reported the event, and `also` lists the others.
  */
-export function happenings(events: readonly ClusterEventJson[]): HappeningJson[] {
-  const found: HappeningJson[] = []
-  const latest = new Map<string, HappeningJson>()
+export function mergeEvents(events: readonly ClusterEventJson[]): MergedEventJson[] {
+  const found: MergedEventJson[] = []
+  const latest = new Map<string, MergedEventJson>()
   for (const event of events) {
     const { type, member, address, epoch, host } = event
     // Ignore the text of events about a member, because each reporter words it differently.

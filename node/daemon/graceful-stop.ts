@@ -48,7 +48,7 @@ const BYTES_MAX = 262_144
 const MANAGER_MS = 1_000
 
 export interface DrainWait {
-  drain: Pick<Drain, 'beginStop' | 'left' | 'returning' | 'untaken' | 'isPassingOn' | 'cut' | 'endStop'>
+  drain: Pick<Drain, 'beginStop' | 'left' | 'returning' | 'untaken' | 'isForwardingAnycast' | 'countAtStop' | 'endStop'>
   /** Returns the remaining drain time. A later shutdown request may shorten it. */
   leftMs: () => number
   /** Time for the drain to propagate to peers, in ms. */
@@ -75,7 +75,7 @@ export async function waitUntilDrained(wait: DrainWait): Promise<DrainJson> {
       'failed to check for anycast traffic; not waiting for routers to converge',
     ),
   )
-  const cut = await wait.drain.cut()
+  const cut = await wait.drain.countAtStop()
   wait.drain.endStop(cut)
   return cut
 }
@@ -105,7 +105,7 @@ async function untilHandedOver({ drain, hurried, log, supervisor, nowMs }: Drain
  */
 async function untilQuiet({ drain, hurried, log, supervisor, nowMs }: DrainWait): Promise<void> {
   const endMs = nowMs() + QUIET_MAX_MS
-  while (await drain.isPassingOn()) {
+  while (await drain.isForwardingAnycast()) {
     if (hurried.aborted || nowMs() >= endMs) {
       log.warn(
         { event: 'handover' },

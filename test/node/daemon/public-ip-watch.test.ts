@@ -4,7 +4,7 @@ import { existsSync, mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { parseConfig } from '../../../node/config/config.ts'
-import { ReachWatch } from '../../../node/daemon/reach-watch.ts'
+import { PublicIpWatch } from '../../../node/daemon/public-ip-watch.ts'
 import { Reloader } from '../../../node/daemon/reload.ts'
 import { EventLog } from '../../../node/event-log.ts'
 import { createLogger } from '../../../node/log.ts'
@@ -36,12 +36,12 @@ afterEach(() => {
   rmSync(stateDirectory, { recursive: true, force: true })
 })
 
-function watchOf(changes: object = {}): { watch: ReachWatch; reloader: Reloader } {
+function watchOf(changes: object = {}): { watch: PublicIpWatch; reloader: Reloader } {
   const tree = { name: 'h1', nodeAddress: PRIVATE, publishNodeAddress: true, publishedRanges: [], encryption: 'all' }
   const services = [{ protocol: 'tcp', port: 80 }]
   const config = parseConfig(JSON.stringify({ ...tree, services, stateDirectory, ...changes }), 'c.yaml')
   const reloader = new Reloader(config, () => config, log)
-  return { reloader, watch: new ReachWatch({ membership, reloader, book, log, warnings, now: Date.now }) }
+  return { reloader, watch: new PublicIpWatch({ membership, reloader, book, log, warnings, now: Date.now }) }
 }
 
 /** Lets these other members live, and see this host at these addresses. */
@@ -53,7 +53,7 @@ function others(seen: Record<string, string>): void {
 }
 
 /** Passes time, and looks once a second, as the daemon does. */
-async function pass(watch: ReachWatch, seconds: number): Promise<void> {
+async function pass(watch: PublicIpWatch, seconds: number): Promise<void> {
   for (let i = 0; i < seconds; i++) {
     watch.poll(() => passedOn)
     await vi.advanceTimersByTimeAsync(1_000)
