@@ -26,7 +26,7 @@
  *
  * A node that must not serve keeps nothing: localLimit 0 and the eligible peers by capacity, whatever their loads.
  */
-import { whoServes, type Service } from './eligibility.ts'
+import { eligibilityOf, type Eligibility } from './eligibility.ts'
 import { maglevTables } from './fallback.ts'
 import { averageLoad, readView, totalCapacity, type Reading } from './readings.ts'
 import { candidates } from './requests/candidates.ts'
@@ -57,7 +57,7 @@ const KEPT = 0.6
 const BAND = 0.25
 
 export const aboveAverage: Policy = (view, settings, seed) => {
-  const service = whoServes(readView(view, settings))
+  const service = eligibilityOf(readView(view, settings))
   if (view.isLive === true) {
     const ring = weightedRing(
       service.selfServes ? candidates(service, view.isRefusing === true) : byCapacity(service),
@@ -83,7 +83,7 @@ export const aboveAverage: Policy = (view, settings, seed) => {
 
 /** Returns the utilization at which this node counts as above average, and the equivalent number of flows. */
 export function targetOf(view: PolicyView, settings: PolicySettings): { load: number; flows: number } {
-  const { self, inService } = whoServes(readView(view, settings))
+  const { self, inService } = eligibilityOf(readView(view, settings))
   const average = averageLoad(inService)
   const load = Math.max(settings.minLoad, average * (1 + settings.tolerance), DEFICIT_MIN)
   return { load, flows: Math.max(1, limitAt(average, self.capacityFlows, settings)) }
@@ -95,12 +95,12 @@ function limitAt(average: number, capacityFlows: number, { minLoad, tolerance, z
   return Math.ceil(level + z * Math.sqrt(average * capacityFlows))
 }
 
-function byCapacity({ eligible }: Service): WeightedMember[] {
+function byCapacity({ eligible }: Eligibility): WeightedMember[] {
   return eligible.map(({ member, capacity }) => ({ index: member.index, weight: capacity }))
 }
 
 /** Returns each node's share of the ring. The shares sum to one, and this node gets whatever the peers do not. */
-function sharesByNeed({ self, eligible }: Service, needOf: (peer: Reading) => number): WeightedMember[] {
+function sharesByNeed({ self, eligible }: Eligibility, needOf: (peer: Reading) => number): WeightedMember[] {
   const capacity = totalCapacity(eligible)
   const peers = eligible
     .filter((reading) => reading !== self)

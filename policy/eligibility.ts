@@ -14,7 +14,7 @@
 import { PolicyError } from './errors.ts'
 import { averageLoad, byId, totalCapacity, type Reading } from './readings.ts'
 
-export interface Service {
+export interface Eligibility {
   readonly self: Reading
   /** Whether this node may serve new flows locally. */
   readonly selfServes: boolean
@@ -37,7 +37,7 @@ export interface Service {
 }
 
 /** @throws PolicyError `E_POLICY_VIEW` if the view does not contain this node, which is a bug in the caller */
-export function whoServes(readings: readonly Reading[]): Service {
+export function eligibilityOf(readings: readonly Reading[]): Eligibility {
   const unrestricted = serviceOf(readings)
   if (readings.every(({ member }) => member.share === undefined)) return unrestricted
   const { lasting, settled } = unrestricted
@@ -52,7 +52,7 @@ function refusedIfEjected(reading: Reading): Reading {
   return reading.member.share === 0 ? { ...reading, member: { ...reading.member, health: 'refused' } } : reading
 }
 
-function serviceOf(readings: readonly Reading[]): Service {
+function serviceOf(readings: readonly Reading[]): Eligibility {
   const self = readings.find(({ member }) => member.self)
   if (self === undefined) {
     throw new PolicyError(

@@ -2,13 +2,16 @@
  * The stateless fallback table, used for new flows when the flow table is too full to store an entry. It depends only
  * on the membership, so every packet of a flow maps to the same backend node on any entry node.
  */
-import type { Service } from './eligibility.ts'
+import type { Eligibility } from './eligibility.ts'
 import { maglevTable } from './maglev.ts'
 import type { Reading } from './readings.ts'
 import type { PolicySettings, RoutingTable } from './types.ts'
 
 /** Builds the Maglev tables for a policy's result. */
-export function maglevTables(service: Service, settings: PolicySettings): Pick<RoutingTable, 'fallback' | 'settled'> {
+export function maglevTables(
+  service: Eligibility,
+  settings: PolicySettings,
+): Pick<RoutingTable, 'fallback' | 'settled'> {
   const { lasting, settled } = service
   const fallback = fallbackTable(service, settings)
   return { fallback, ...(settled !== lasting && { settled: tableOf(settled, settings) }) }
@@ -18,7 +21,7 @@ export function maglevTables(service: Service, settings: PolicySettings): Pick<R
  * Maglev table over the eligible and suspect nodes, regardless of load. Contains only this node if there are none, so
  * it is never empty.
  */
-export function fallbackTable({ self, lasting }: Service, settings: PolicySettings): readonly number[] {
+export function fallbackTable({ self, lasting }: Eligibility, settings: PolicySettings): readonly number[] {
   return lasting.length === 0 ? [self.member.index] : tableOf(lasting, settings)
 }
 

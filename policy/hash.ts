@@ -5,13 +5,13 @@
  * flows break. The ring is the Maglev table, with `maglevSlots` slots. It is not rotated, because it must be identical
  * on all nodes.
  */
-import { whoServes } from './eligibility.ts'
+import { eligibilityOf } from './eligibility.ts'
 import { fallbackTable } from './fallback.ts'
 import { readView } from './readings.ts'
 import type { Policy } from './types.ts'
 
 export const hash: Policy = (view, settings) => {
-  const service = whoServes(readView(view, settings))
+  const service = eligibilityOf(readView(view, settings))
   const table = fallbackTable(service, settings)
   return { localLimit: 0, ring: service.lasting.length > 0 ? table : [], stateless: true, fallback: table }
 }

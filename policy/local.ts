@@ -2,11 +2,11 @@
  * The `local` policy, the paper's baseline without DPR: every node serves its own clients, regardless of its state. The
  * fallback table also contains only this node, so nothing is redirected even under flow table pressure.
  */
-import { whoServes } from './eligibility.ts'
+import { eligibilityOf } from './eligibility.ts'
 import { readView } from './readings.ts'
 import type { Policy } from './types.ts'
 
 export const local: Policy = (view, settings) => {
-  const { self } = whoServes(readView(view, settings))
+  const { self } = eligibilityOf(readView(view, settings))
   return { localLimit: Infinity, ring: [], stateless: false, fallback: [self.member.index] }
 }

@@ -3,14 +3,14 @@
  * serves 1/N of its new flows locally and redirects the rest. It needs no load reports, but (N − 1)/N of the flows take
  * an extra hop.
  */
-import { whoServes } from './eligibility.ts'
+import { eligibilityOf } from './eligibility.ts'
 import { maglevTables } from './fallback.ts'
 import { readView } from './readings.ts'
 import { weightedRing } from './weighted-ring.ts'
 import type { Policy } from './types.ts'
 
 export const ring: Policy = (view, settings, seed) => {
-  const service = whoServes(readView(view, settings))
+  const service = eligibilityOf(readView(view, settings))
   const weights = service.eligible.map(({ member, capacity }) => ({ index: member.index, weight: capacity }))
   return {
     localLimit: 0,

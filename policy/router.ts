@@ -3,14 +3,14 @@
  * its peers by capacity, and serves locally only if no peer is eligible. Useful for comparisons and for a dedicated
  * load balancer node.
  */
-import { whoServes } from './eligibility.ts'
+import { eligibilityOf } from './eligibility.ts'
 import { maglevTables } from './fallback.ts'
 import { readView } from './readings.ts'
 import { weightedRing } from './weighted-ring.ts'
 import type { Policy } from './types.ts'
 
 export const router: Policy = (view, settings, seed) => {
-  const service = whoServes(readView(view, settings))
+  const service = eligibilityOf(readView(view, settings))
   const weights = service.eligible
     .filter((reading) => reading !== service.self)
     .map(({ member, capacity }) => ({ index: member.index, weight: capacity }))

@@ -12,7 +12,7 @@
  * of them. In any section of the rotated ring, it has its share ± 2. With the usual greedy rule ("largest credit
  * next"), the error grows with the number of members.
  */
-import { LeastFirst } from './least-first.ts'
+import { MinHeap } from './min-heap.ts'
 
 export interface WeightedMember {
   index: number
@@ -104,7 +104,7 @@ export function smoothOrder(counts: readonly number[]): number[] {
    */
   const firstAt = new Int32Array(slots + 1).fill(NOBODY)
   const nextOf = new Int32Array(counts.length).fill(NOBODY)
-  const open = new LeastFirst(counts.length)
+  const open = new MinHeap(counts.length)
   counts.forEach((count, position) => {
     if (count > 0) open.push(deadline(Math.ceil(slots / count), position, counts.length))
   })

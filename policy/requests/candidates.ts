@@ -2,7 +2,7 @@
  * Builds the ring of candidate nodes for least-requests balancing. The ring does not depend on load, so it rarely
  * changes.
  */
-import type { Service } from '../eligibility.ts'
+import type { Eligibility } from '../eligibility.ts'
 import type { WeightedMember } from '../weighted-ring.ts'
 
 /**
@@ -11,7 +11,7 @@ import type { WeightedMember } from '../weighted-ring.ts'
  */
 const DISTANT_PER_NEAR = 0.5
 
-export function candidates({ self, eligible }: Service, isRefusing: boolean): WeightedMember[] {
+export function candidates({ self, eligible }: Eligibility, isRefusing: boolean): WeightedMember[] {
   const peers = eligible.filter((reading) => reading !== self)
   // With an empty ring, the datapath would accept every connection locally without checking the admission limit.
   if (peers.length === 0 && isRefusing) return [{ index: self.member.index, weight: 1 }]

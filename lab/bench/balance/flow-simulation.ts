@@ -10,7 +10,7 @@ import { type KnownCluster, RoutingTables, settingsFor } from '../../simulate/ro
 import type { VirtualClock } from '../../simulate/virtual-clock.ts'
 import { DrawnReports, type HostFacts } from './sampled-reports.ts'
 import { LOAD_SAMPLE_MS } from '../../../node/constants.ts'
-import { LeastFirst } from '../../../policy/least-first.ts'
+import { MinHeap } from '../../../policy/min-heap.ts'
 
 const HOSTS = 5
 const WORKERS = 250
@@ -166,13 +166,13 @@ export class Queues {
   /** Connections that wait or are served, by host. */
   readonly active: Int32Array
   /** Times at which each worker of a host is free again, ms. */
-  readonly #free: readonly LeastFirst[]
+  readonly #free: readonly MinHeap[]
 
   /** @param workers of each host */
   constructor(workers: readonly number[]) {
     this.active = new Int32Array(workers.length)
     this.#free = workers.map((count) => {
-      const free = new LeastFirst(count)
+      const free = new MinHeap(count)
       for (let worker = 0; worker < count; worker++) free.push(0)
       return free
     })

@@ -1,5 +1,5 @@
 /** A fixed-capacity binary min-heap of numbers (Williams 1964). */
-export class LeastFirst {
+export class MinHeap {
   readonly #heap: Float64Array
   #size = 0
 
