@@ -143,7 +143,7 @@ export default defineConfig({
           name: 'kernel-tun',
           include: [
             'test/integration/{encryption,flows,held,ipv6,odd-packets,offloads,own-address,wire}.test.ts',
-            'test/fault/dead-destination.test.ts',
+            'test/fault/dead-backend.test.ts',
           ],
           env: { DPR_LAB_DATAPATH: 'tun' },
         },

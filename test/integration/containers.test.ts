@@ -8,7 +8,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { DrainJson } from '../../node/api/control-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
-import { goOn, openFlows } from './held-flows.ts'
+import { goOn, openFlows } from './long-lived-flows.ts'
 import { agreed, serversAnswer, startedNode, stopNode, type TestDaemon } from './hosts.ts'
 import { eventually } from '../patience.ts'
 

@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { goOn, openFlows } from './held-flows.ts'
+import { goOn, openFlows } from './long-lived-flows.ts'
 import {
   agreed,
   answerFrom,

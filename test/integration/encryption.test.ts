@@ -11,7 +11,7 @@ import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { RotateKeyJson, StatusJson } from '../../node/api/control-api.ts'
 import { ipipPacket, tcpPacket } from '../../lab/harness/packets.ts'
-import { goOn, openFlows } from './held-flows.ts'
+import { goOn, openFlows } from './long-lived-flows.ts'
 import {
   agreed,
   answerFrom,

@@ -12,7 +12,7 @@ import { labDown, labUp } from '../../lab/up.ts'
 import type { DrainJson, ReloadJson } from '../../node/api/control-api.ts'
 import { controlGet, controlPost } from '../../node/api/control-client.ts'
 import { startDpr } from '../cli/run-dpr.ts'
-import { goOn, openFlows } from './held-flows.ts'
+import { goOn, openFlows } from './long-lived-flows.ts'
 import {
   agreed,
   answerFrom,

@@ -30,7 +30,7 @@ beforeAll(async () => {
     name: NAME,
     segments: 1,
     hostsPerSegment: 3,
-    server: `exec ${process.execPath} ${join(import.meta.dirname, 'moody-server-main.ts')}`,
+    server: `exec ${process.execPath} ${join(import.meta.dirname, 'faulty-server-main.ts')}`,
     overrides: Object.fromEntries(HOSTS.map((host) => [host, mine])),
   })
   for (const host of HOSTS) await seenHealthy(host, { 'tcp/80': 'healthy', 'tcp/8443': 'healthy' })

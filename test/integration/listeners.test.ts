@@ -44,7 +44,7 @@ beforeAll(async () => {
     name: NAME,
     segments: 1,
     hostsPerSegment: 3,
-    server: `export DPR_TEST_ADDRESSES='${ADDRESSES.join(' ')}'; exec ${process.execPath} ${join(import.meta.dirname, 'choosy-server-main.ts')}`,
+    server: `export DPR_TEST_ADDRESSES='${ADDRESSES.join(' ')}'; exec ${process.execPath} ${join(import.meta.dirname, 'per-address-server-main.ts')}`,
     overrides: Object.fromEntries(HOSTS.map((host) => [host, mine])),
   })
 })

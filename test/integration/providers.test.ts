@@ -20,7 +20,7 @@ import { inNamespace, run, runOk } from '../../lab/command.ts'
 import { cleanEnvironment, daemonCommand } from '../../lab/programs.ts'
 import type { PeerJson, StatusJson } from '../../node/api/control-api.ts'
 import { eventually } from '../patience.ts'
-import { LARGE_BYTES, telling } from './telling-server.ts'
+import { LARGE_BYTES, telling } from './whoami-server.ts'
 
 const HOSTS = [1, 2, 3]
 const CLIENT = '192.0.2.10'

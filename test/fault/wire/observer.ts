@@ -10,7 +10,7 @@ import { createInterface } from 'node:readline'
 import { inNamespace, runOk } from '../../../lab/command.ts'
 import type { Lab } from '../../../lab/lab.ts'
 import { CaptureReader, roundAddress, type Seen } from './frames.ts'
-import type { AskedRound, AskerOrder } from './asker-main.ts'
+import type { AskedRound, AskerOrder } from './arp-prober-main.ts'
 import type { Answer, Reset } from './verdicts.ts'
 
 export const ASK_EVERY_MS = 200
@@ -95,7 +95,7 @@ export class Observer {
     const command = [
       process.execPath,
       '--disable-warning=ExperimentalWarning',
-      join(import.meta.dirname, 'asker-main.ts'),
+      join(import.meta.dirname, 'arp-prober-main.ts'),
     ]
     const [file, ...args] = inNamespace(lab.namespace('switch'), [...command, JSON.stringify(order)]) as [string]
     const child = spawn(file, args, { stdio: ['pipe', 'pipe', 'inherit'] })

@@ -1,4 +1,4 @@
-/** The DNS wire format. test/integration/name-updates.test.ts tests it against real name servers. */
+/** The DNS wire format. test/integration/dns-updates.test.ts tests it against real name servers. */
 import { decode } from 'dns-packet'
 import { describe, expect, it } from 'vitest'
 import { addressesIn, queryFor, readReply, sign, updateOf } from '../../../node/names/dns-messages.ts'

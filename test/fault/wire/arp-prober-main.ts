@@ -1,5 +1,5 @@
 /**
- * Sends ARP requests for every VIP on every bridge, several times per second. Run `node asker-main.ts '{…}'` in the
+ * Sends ARP requests for every VIP on every bridge, several times per second. Run `node arp-prober-main.ts '{…}'` in the
  * switch's namespace. Prints one JSON line per round, and exits when its input closes. It uses its own packet socket so
  * that it does not depend on the system under test.
  */

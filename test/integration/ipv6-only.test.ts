@@ -13,7 +13,7 @@ import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6, type DatapathName } from '../../la
 import { labDown, labUp } from '../../lab/up.ts'
 import { eventually } from '../patience.ts'
 import { GETS, sha256 } from './nginx.ts'
-import { LARGE_BYTES, telling } from './telling-server.ts'
+import { LARGE_BYTES, telling } from './whoami-server.ts'
 
 const [program, ...words] = telling('$DPR_HOST')
 const SERVER = `exec ${program} -e '${words[1]!.replaceAll("'", `'"'"'`)}' "$DPR_HOST"`

@@ -29,7 +29,7 @@ beforeAll(async () => {
     hostsPerSegment: 1,
     network: 'provider',
     policy: 'ring',
-    server: `export DPR_TEST_ADDRESSES=0.0.0.0; exec ${process.execPath} ${join(import.meta.dirname, 'choosy-server-main.ts')}`,
+    server: `export DPR_TEST_ADDRESSES=0.0.0.0; exec ${process.execPath} ${join(import.meta.dirname, 'per-address-server-main.ts')}`,
     overrides: { h3: { services: [{ ...tcp, check }] } },
   })
 })
