@@ -53,7 +53,7 @@ export interface SnapshotMember {
    * from it.
    */
   encrypted?: true
-  /** The peer's UDP port for UDP-encapsulated tunnels (kernel/udp.bpf.c). Absent if tunnels do not use UDP. */
+  /** The peer's UDP port for UDP-encapsulated tunnels (kernel/programs/udp.bpf.c). Absent if tunnels do not use UDP. */
   tunnelPort?: number
   /** Paths to probe. Absent if the peer cannot reply to probes or does not need to be probed. */
   probe?: SnapshotProbe

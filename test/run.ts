@@ -70,7 +70,7 @@ const SLOW: readonly Check[] = [
   // Whoever installs from a checkout has no compiler for them; the set-up has made them anew if the sources have changed.
   {
     name: 'compiled programs',
-    command: ['git', 'diff', '--stat', '--exit-code', '--', 'datapath/kernel/*.bpf.o'],
+    command: ['git', 'diff', '--stat', '--exit-code', '--', 'datapath/kernel/programs/*.bpf.o'],
   },
   // Emulated machines take all that the cores have.
   { name: 'stock kernels', projects: ['stock-kernels'], onHosts: true },

@@ -1,10 +1,10 @@
 /**
- * The tc filters for transparent delivery (../kernel/delivery.bpf.c): their priorities, and how a restarted daemon
+ * The tc filters for transparent delivery (../kernel/programs/delivery.bpf.c): their priorities, and how a restarted daemon
  * reopens their eBPF maps.
  */
 import { DatapathError } from '../errors.ts'
-import { type AttachedMap, mapsOf, programId } from '../kernel/program-info.ts'
-import { type FilterPosition, filterName, filterProgram, putFilter, removeFilter } from '../kernel/tc-filter.ts'
+import { type AttachedMap, mapsOf, programId } from '../kernel/loader/program-info.ts'
+import { type FilterPosition, filterName, filterProgram, putFilter, removeFilter } from '../kernel/loader/tc-filter.ts'
 import { close } from '../linux/libc.ts'
 import type { InterfaceIdentity } from '../linux/links.ts'
 

@@ -6,7 +6,7 @@
 import { randomInt } from 'node:crypto'
 import { writeFile } from 'node:fs/promises'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { putAddress } from '../kernel/bpf-maps.ts'
+import { putAddress } from '../kernel/loader/bpf-maps.ts'
 import { createCommands } from '../linux/command.ts'
 import * as libc from '../linux/libc.ts'
 import type { NodePort } from '../linux/tc.ts'

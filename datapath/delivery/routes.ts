@@ -3,7 +3,7 @@
  * not). A route defines how packets enter the host's network stack, and holds a sampled first packet that shows whether
  * delivery works.
  */
-import type { Mapping } from '../kernel/bpf-maps.ts'
+import type { Mapping } from '../kernel/loader/bpf-maps.ts'
 import type { NodePort } from '../linux/tc.ts'
 import { DELIVERY, DELIVERY_SERVICES, ENTRANCES, ROUTE, SEEN_ANSWERED, SEEN_REACHED, SEEN_REFUSED } from './layout.ts'
 

@@ -1,10 +1,10 @@
 /**
- * User-space access to the translation table (../kernel/translations.h) through shared memory. The socket of a
+ * User-space access to the translation table (../kernel/programs/include/translations.h) through shared memory. The socket of a
  * redirected connection has this node's IP as its local address, while the flow table and the peers identify the flow
  * by its alias address.
  */
 import { networkInterfaces } from 'node:os'
-import { Mapping } from '../kernel/bpf-maps.ts'
+import { Mapping } from '../kernel/loader/bpf-maps.ts'
 import { boottimeMs, close, interfaceIndex } from '../linux/libc.ts'
 import type { ProbedConnection } from '../linux/client-prober.ts'
 import { type SocketScope, type SocketTranslations, TCP_ESTABLISHED } from '../rules/local-sockets.ts'

@@ -6,7 +6,7 @@ import { closeSync, constants, fstatSync, mkdirSync, openSync, rmSync, statSync 
 import { join } from 'node:path'
 import koffi from 'koffi'
 import { DatapathError } from '../errors.ts'
-import type { Classifier } from '../kernel/classifier.ts'
+import type { Classifier } from '../kernel/loader/classifier.ts'
 import type { Commands } from '../linux/command.ts'
 import { quarantineFile, trustedUsers } from '../linux/stored-file.ts'
 import { openJournal, type Journal } from './journal.ts'

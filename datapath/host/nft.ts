@@ -31,7 +31,7 @@
  * example for policy routing). No rule uses conntrack, because that would enable it for all connections. Replies from a
  * container with a published port have the VIP as their source only after SNAT, at `postrouting` priority 100.
  */
-import { JUDGED_MARK } from '../kernel/classifier.ts'
+import { JUDGED_MARK } from '../kernel/loader/classifier.ts'
 import type { HostContext } from './host-context.ts'
 import type { JournalEntries } from './journal.ts'
 import type { HostPlan } from './plan.ts'

@@ -33,7 +33,7 @@ import {
   type ListedFilter,
   PROGRAMS_NAME,
 } from '../linux/tc.ts'
-import { removeReplies } from '../kernel/classifier.ts'
+import { removeReplies } from '../kernel/loader/classifier.ts'
 import { removeUdpTunnels } from '../kernel/udp-tunnels.ts'
 import { isAliasAddress } from '../packet/alias-address.ts'
 import { isIpv6Text } from '../packet/ip-text.ts'

@@ -9,13 +9,13 @@
  * (steering.ts).
  */
 import { errno } from '../linux/libc.ts'
-import { Classifier, type ClassifierLog } from './classifier.ts'
-import { Entries, HashMap } from './bpf-maps.ts'
-import { type KernelObject, loadObject } from './libbpf.ts'
-import { bpfError } from './bpf-errors.ts'
+import { Classifier, type ClassifierLog } from './loader/classifier.ts'
+import { Entries, HashMap } from './loader/bpf-maps.ts'
+import { type KernelObject, loadObject } from './loader/libbpf.ts'
+import { bpfError } from './loader/bpf-errors.ts'
 import { BYPASS_NAME } from '../linux/tc.ts'
 import { put32 } from '../packet/bytes.ts'
-import { FlowMirror, type MirrorShape } from './flow-mirror.ts'
+import { FlowMirror, type MirrorShape } from './state/flow-mirror.ts'
 import type { FlowTable } from '../rules/flow-table.ts'
 
 /** Map file descriptors for the worker thread, which shares the process's descriptor table. */

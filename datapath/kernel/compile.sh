@@ -1,11 +1,11 @@
 #!/bin/sh
-# Compiles each *.bpf.c to an object file in the same directory. An object is rebuilt only if the source checksums in
+# Compiles each programs/*.bpf.c to an object file beside it. An object is rebuilt only if the source checksums in
 # its .sum file have changed. The build is reproducible: the same sources and compiler give the same bytes anywhere.
 #   compile.sh [DIRECTORY]    also copies the object files to DIRECTORY
 set -eu
 
 copies=${1:+$(cd "$1" && pwd)}
-cd "$(dirname "$0")"
+cd "$(dirname "$0")/programs"
 # Debian keeps asm/types.h in a multiarch directory. Other distributions do not have or need that directory.
 set -- -target bpf -mcpu=v3 -O2 -g -fdebug-compilation-dir=. -Wall -Wextra -Werror \
   -idirafter "/usr/include/$(uname -m)-linux-gnu"
@@ -20,7 +20,7 @@ for source in *.bpf.c; do
     mv "$object.new" "$object"
     # $files is unquoted on purpose, so that it splits into file names.
     # shellcheck disable=SC2086
-    sha256sum compile.sh $files >"$object.sum"
+    sha256sum ../compile.sh $files >"$object.sum"
   fi
   [ -z "$copies" ] || cp "$object" "$copies/"
 done

@@ -7,11 +7,11 @@
  * The tc filter keeps the program and its maps alive after this process exits, with the last known peers and VIPs. It
  * stays until the next daemon replaces it or `tc filter del dev IF ingress prio 48120` removes it.
  */
-import { ADDRESS_MAP_ENTRIES_MAX, addressBytes, AddressMap } from './address-map.ts'
-import { Entries, HashMap } from './bpf-maps.ts'
-import { type KernelObject, loadObject } from './libbpf.ts'
-import { bpfError } from './bpf-errors.ts'
-import { filterProgram, putFilter, removeFilter } from './tc-filter.ts'
+import { ADDRESS_MAP_ENTRIES_MAX, addressBytes, AddressMap } from './loader/address-map.ts'
+import { Entries, HashMap } from './loader/bpf-maps.ts'
+import { type KernelObject, loadObject } from './loader/libbpf.ts'
+import { bpfError } from './loader/bpf-errors.ts'
+import { filterProgram, putFilter, removeFilter } from './loader/tc-filter.ts'
 import { DatapathError } from '../errors.ts'
 import { errno } from '../linux/libc.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'

@@ -8,7 +8,7 @@
  * This is the 32-bit MurmurHash3 finalizer (Appleby, 2011). The seed is random at each start and never leaves the host,
  * so an attacker cannot choose source addresses that all map to one worker.
  */
-import { type KernelObject, loadObject } from './libbpf.ts'
+import { type KernelObject, loadObject } from './loader/libbpf.ts'
 
 /** Maximum number of workers, above the core count of typical hosts. The kernel allows 256 queues (MAX_TAP_QUEUES). */
 export const WORKERS_MAX = 64

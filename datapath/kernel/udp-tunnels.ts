@@ -3,9 +3,9 @@
  * maintains their map of peers that use UDP. The tc filters keep the programs and maps alive, so UDP encapsulation
  * continues while no daemon runs. The next daemon replaces or removes the filters.
  */
-import { AddressMap, addressBytes, ADDRESS_MAP_ENTRIES_MAX } from './address-map.ts'
-import { type KernelObject, loadObject } from './libbpf.ts'
-import { type FilterPosition, filterName, filterProgram, putFilter, removeFilter } from './tc-filter.ts'
+import { AddressMap, addressBytes, ADDRESS_MAP_ENTRIES_MAX } from './loader/address-map.ts'
+import { type KernelObject, loadObject } from './loader/libbpf.ts'
+import { type FilterPosition, filterName, filterProgram, putFilter, removeFilter } from './loader/tc-filter.ts'
 import { DatapathError } from '../errors.ts'
 import { hasEgressHook, type InterfaceIdentity } from '../linux/links.ts'
 

@@ -4,9 +4,9 @@
  * stays 0.
  */
 import { close } from '../linux/libc.ts'
-import { Entries, HashMap } from './bpf-maps.ts'
-import { mapsOf } from './program-info.ts'
-import { filterProgram } from './tc-filter.ts'
+import { Entries, HashMap } from './loader/bpf-maps.ts'
+import { mapsOf } from './loader/program-info.ts'
+import { filterProgram } from './loader/tc-filter.ts'
 
 /** tc priority of the program on the WireGuard device. wireguard.ts attaches the program. */
 export const WG_INGRESS_PRIORITY = 1

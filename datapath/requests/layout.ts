@@ -1,4 +1,4 @@
-/** Constants and offsets of ../kernel/requests-layout.h; a test compares them with the C definitions. */
+/** Constants and offsets of ../kernel/programs/include/requests-layout.h; a test compares them with the C definitions. */
 
 export const METER_MEMBERS = 1_024
 export const METER_SERVICES = 128

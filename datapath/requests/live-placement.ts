@@ -32,7 +32,7 @@ export class LivePlacement extends LiveChoice {
   }
 
   /**
-   * Counts a redirected flow against its backend node until `meter_redirected` in ../kernel/requests.h sees its first
+   * Counts a redirected flow against its backend node until `meter_redirected` in ../kernel/programs/include/requests.h sees its first
    * response.
    * @param ports client port in the upper 16 bits, service port in the lower 16 bits
    */
@@ -75,7 +75,7 @@ export class LivePlacement extends LiveChoice {
   }
 
   /**
-   * Same hash as `meter_hash` in ../kernel/request-table.h, which reads the address and ports in network byte order.
+   * Same hash as `meter_hash` in ../kernel/programs/include/request-table.h, which reads the address and ports in network byte order.
    */
   #hashOf(client: number, ports: number, isUdp: boolean): number {
     let hash = Math.imul(swap(client) ^ this.#words[METER.seed / 4]!, 0xcc9e2d51)

@@ -1,5 +1,5 @@
 /**
- * User-space side of the eBPF request meter (../kernel/requests.h). `read` recounts the table of recently active flows,
+ * User-space side of the eBPF request meter (../kernel/programs/include/requests.h). `read` recounts the table of recently active flows,
  * stops counting long polls and stale half-open flows, and collects new response times. The table has a fixed size, so
  * the cost does not grow with the number of connections.
  */
@@ -242,7 +242,7 @@ function timesAt(number: number): number {
   return (METER.services + number * SERVICE_TIMES.bytes) / 4
 }
 
-/** The middle of a histogram bin, in milliseconds; see `count_response` in ../kernel/requests.h. */
+/** The middle of a histogram bin, in milliseconds; see `count_response` in ../kernel/programs/include/requests.h. */
 function middleOf(bin: number): number {
   const shift = Math.max(0, Math.floor(bin / TIME_STEPS) - 1)
   return meterMs((bin - shift * TIME_STEPS + 0.5) * 2 ** shift)

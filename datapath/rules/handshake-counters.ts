@@ -1,6 +1,6 @@
 /**
  * Handshake counters per backend node, service and address family. The rows are stored in an open-addressing table that
- * the eBPF programs also write (`count_handshake` in ../kernel/handshakes.h). `take` resets the counters and frees idle
+ * the eBPF programs also write (`count_handshake` in ../kernel/programs/include/handshakes.h). `take` resets the counters and frees idle
  * rows, so the table only has to hold the rows of one report interval.
  */
 import type { HandshakeCounts } from '../datapath.ts'
@@ -12,7 +12,7 @@ import type { FlowTuple } from './flow-trace.ts'
 export const [STARTED, RETRANSMITTED, COMPLETED, REPLIED, REFUSED] = [0, 1, 2, 3, 4] as const
 const EVENTS = ['started', 'retransmitted', 'completed', 'replied', 'refused'] as const
 
-/** Row layout. A test checks these constants against `struct handshake_row` in ../kernel/layout.h. */
+/** Row layout. A test checks these constants against `struct handshake_row` in ../kernel/programs/include/layout.h. */
 export const ROW_LAYOUT = {
   ROW_BITS: 12,
   ROW_USED: 0x400,

@@ -8,7 +8,7 @@
  *   REFUSED    the backend node answered with a RST or an ICMP error
  *
  * Relaying a reply and moving a SYN both update the record by compare-and-swap, so only one of them succeeds. The eBPF
- * programs (../kernel/handshakes.h) apply the same operations to the same memory.
+ * programs (../kernel/programs/include/handshakes.h) apply the same operations to the same memory.
  *
  * The table is set-associative, and the oldest record is evicted. A flow without a record is neither counted nor moved.
  */
@@ -24,7 +24,7 @@ import {
   STARTED,
 } from './handshake-counters.ts'
 
-/** Record layout. A test checks these constants against `struct handshake` in ../kernel/layout.h. */
+/** Record layout. A test checks these constants against `struct handshake` in ../kernel/programs/include/layout.h. */
 export const RECORD_LAYOUT = {
   HANDSHAKE_BUCKET_BITS: 13,
   HANDSHAKE_WAYS: 8,

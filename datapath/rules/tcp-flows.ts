@@ -557,7 +557,7 @@ export class TcpFlows {
   #isBlind(entry: number): boolean {
     if (!isEnding(this.#packet)) return false
     // A handed-off entry has no sequence number yet. For bypassed flows, user space sees too few packets, and the eBPF
-    // program does the check (kernel/bypass.bpf.c).
+    // program does the check (kernel/programs/bypass.bpf.c).
     if (this.#flows.nextSequence[entry] === 0 || this.#bypass?.has(entry) === true) return false
     if (this.#kernel?.has(entry) === true) return false
     const ahead = (this.#packet.sequence - this.#flows.nextSequence[entry]! + SEQUENCE_WINDOW) >>> 0

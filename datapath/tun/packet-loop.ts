@@ -27,7 +27,7 @@ import * as libc from '../linux/libc.ts'
 import * as vnet from '../linux/vnet-header.ts'
 import { EARLY_PACKETS_MAX, FragmentQueue } from '../rules/fragments.ts'
 import { HeldPackets, PER_FLOW } from '../rules/flow-misses.ts'
-import type { KernelChannel } from '../kernel/kernel-channel.ts'
+import type { KernelChannel } from '../kernel/state/kernel-channel.ts'
 import {
   Transmitter,
   type TransmitterOptions,

@@ -17,7 +17,7 @@ import {
   replaceIcmpSource,
   replaceQuoted,
 } from '../packet/nat.ts'
-import type { FlowMirror } from '../kernel/flow-mirror.ts'
+import type { FlowMirror } from '../kernel/state/flow-mirror.ts'
 import { SendBatch } from './send-batch.ts'
 import { put16, put32, u32 } from '../packet/bytes.ts'
 import { IPV6_RESET_BYTES, RESET_BYTES, type ResetKind, writeIpv6Reset, writeReset } from '../packet/reset.ts'

@@ -23,7 +23,7 @@ import type {
   StaleFlows,
   MergeResult,
 } from '../rules/handoff-flows.ts'
-import type { KernelMaps } from '../kernel/kernel-channel.ts'
+import type { KernelMaps } from '../kernel/state/kernel-channel.ts'
 import type { BypassMaps } from '../kernel/bypass.ts'
 
 export interface WorkerSetup {

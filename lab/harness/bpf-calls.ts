@@ -1,6 +1,6 @@
 /** bpf(2) calls that only tests and benchmarks need: test-run a program on a frame, and access eBPF maps. */
 import * as libc from '../../datapath/linux/libc.ts'
-import { putAddress } from '../../datapath/kernel/bpf-maps.ts'
+import { putAddress } from '../../datapath/kernel/loader/bpf-maps.ts'
 
 /** Commands of bpf(2), from enum bpf_cmd. */
 const MAP_CREATE = 0

@@ -2,9 +2,9 @@
  * Test harness for the eBPF datapath. Packets run through the real eBPF program, and the rewriting core handles those
  * punted to user space. Results use the format of core-harness.ts, so the same tests apply to both harnesses.
  */
-import { KernelFlows } from '../../datapath/kernel/kernel-flows.ts'
-import { EVENTS, SHARED } from '../../datapath/kernel/layout.ts'
-import type { PredecessorMaps } from '../../datapath/kernel/predecessor.ts'
+import { KernelFlows } from '../../datapath/kernel/state/kernel-flows.ts'
+import { EVENTS, SHARED } from '../../datapath/kernel/state/layout.ts'
+import type { PredecessorMaps } from '../../datapath/kernel/state/predecessor.ts'
 import { Programs, type XdpHook } from '../../datapath/kernel/programs.ts'
 import { COUNTER, DROP, DROP_REASONS } from '../../datapath/counters.ts'
 import type { DatapathLink } from '../../datapath/datapath.ts'
@@ -16,7 +16,7 @@ import { sipKey } from '../../datapath/packet/siphash.ts'
 import type { Snapshot, SnapshotTable } from '../../datapath/snapshot.ts'
 import { runBpfProgram } from './bpf-calls.ts'
 import { Harness, type HarnessOptions } from './core-harness.ts'
-import { KernelMemory, KernelChannel } from '../../datapath/kernel/kernel-channel.ts'
+import { KernelMemory, KernelChannel } from '../../datapath/kernel/state/kernel-channel.ts'
 import { HostLoad, UnansweredSyns } from '../../datapath/rules/active-flows.ts'
 
 const TC_ACT_OK = 0

@@ -57,7 +57,7 @@ export async function bundle(directory: string, { more = [], beside = ['koffi'] 
     for (const name of ['cli/dpr', 'package.json']) cpSync(join(PROJECT, name), join(directory, name))
   }
   for (const name of globSync('lab/bench/**/*.c', { cwd: PROJECT })) cpSync(join(PROJECT, name), join(dist, name))
-  const kernel = join(dist, 'datapath', 'kernel')
+  const kernel = join(dist, 'datapath/kernel/programs')
   mkdirSync(kernel, { recursive: true })
   execFileSync('sh', [join(PROJECT, 'datapath/kernel/compile.sh'), kernel], { stdio: 'inherit' })
   for (const name of globSync('datapath/kernel/lib/*.so.1', { cwd: PROJECT }))

@@ -4,7 +4,7 @@
  */
 import { readFile } from 'node:fs/promises'
 import { ANYCAST_DEVICE } from '../../datapath/host/interfaces.ts'
-import { hasEarlyProgram } from '../../datapath/kernel/program-info.ts'
+import { hasEarlyProgram } from '../../datapath/kernel/loader/program-info.ts'
 import { FALLBACK_DECAP_PRIORITY } from '../../datapath/kernel/fallback.ts'
 import { checkIpv6, readSysctl } from '../../datapath/linux/sysctl.ts'
 import { BYPASS_PREFERENCE, isOurs, parseFilters, PREFERENCES } from '../../datapath/linux/tc.ts'

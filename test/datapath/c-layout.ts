@@ -11,7 +11,7 @@ export function checkInC(header: string, facts: readonly Fact[]): void {
     ([expression, value]) => `_Static_assert((${String(expression)}) == ${String(value)}, "${String(expression)}");`,
   )
   const system = `/usr/include/${arch() === 'arm64' ? 'aarch64' : 'x86_64'}-linux-gnu`
-  const headers = ['-I', join(import.meta.dirname, '../../datapath/kernel'), '-idirafter', system]
+  const headers = ['-I', join(import.meta.dirname, '../../datapath/kernel/programs/include'), '-idirafter', system]
   const input = `#include "${header}"\n${lines.join('\n')}\n`
   execFileSync('clang', ['-target', 'bpf', '-fsyntax-only', ...headers, '-x', 'c', '-'], { input, stdio: 'pipe' })
 }

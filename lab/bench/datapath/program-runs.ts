@@ -17,14 +17,14 @@ import {
   SHARED,
   SPAN,
   SPANS,
-} from '../../../datapath/kernel/layout.ts'
-import { type KernelObject, loadObject } from '../../../datapath/kernel/libbpf.ts'
+} from '../../../datapath/kernel/state/layout.ts'
+import { type KernelObject, loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { putInMap, runRepeatedly } from '../../harness/bpf-calls.ts'
 import { compileForKernel } from '../../harness/compile.ts'
 import { B, C, tableOf } from '../../harness/core-harness.ts'
 import { KernelHarness, OWN_MAC } from '../../harness/kernel-harness.ts'
 import { type TcpFields, tcpPacket, udpPacket, useFamily } from '../../harness/packets.ts'
-import { Mapping } from '../../../datapath/kernel/bpf-maps.ts'
+import { Mapping } from '../../../datapath/kernel/loader/bpf-maps.ts'
 import { isIpv6Packet } from '../../../datapath/packet/checksum.ts'
 
 const PROGRAMS = ['again', 'nothing', 'move', 'nothing_tc'] as const

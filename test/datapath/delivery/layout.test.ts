@@ -22,7 +22,7 @@ it('has the constants, sizes and offsets of the C headers', () => {
 it.each(['delivery.bpf.o', 'dpr.bpf.o', 'bypass.bpf.o'])(
   '%s has no anonymous constants, for which Linux 5.10 rejects its BTF',
   (name) => {
-    const object = readFileSync(join(import.meta.dirname, '../../../datapath/kernel', name))
+    const object = readFileSync(join(import.meta.dirname, '../../../datapath/kernel/programs', name))
     expect(object.includes('.rodata')).toBe(false)
   },
 )

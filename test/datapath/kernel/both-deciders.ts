@@ -22,9 +22,9 @@ import {
   STATE_OPENED,
   STATE_RESET,
   timeOf,
-} from '../../../datapath/kernel/layout.ts'
-import type { KernelMemory } from '../../../datapath/kernel/kernel-channel.ts'
-import { KnownFlows, readKnown } from '../../../datapath/kernel/known.ts'
+} from '../../../datapath/kernel/state/layout.ts'
+import type { KernelMemory } from '../../../datapath/kernel/state/kernel-channel.ts'
+import { KnownFlows, readKnown } from '../../../datapath/kernel/state/known.ts'
 import * as libc from '../../../datapath/linux/libc.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { decrementTtl, ipv4HeaderValid, isIpv6Packet, setIpv4Checksum } from '../../../datapath/packet/checksum.ts'

@@ -1,7 +1,12 @@
 /** Tests how bpf(2) errors are translated into a cause and a remedy for the operator. */
 import { constants } from 'node:os'
 import { expect, it } from 'vitest'
-import { bpfError, sinceAtomics, type BpfEnvironment, type BpfFailure } from '../../../datapath/kernel/bpf-errors.ts'
+import {
+  bpfError,
+  sinceAtomics,
+  type BpfEnvironment,
+  type BpfFailure,
+} from '../../../datapath/kernel/loader/bpf-errors.ts'
 
 const { EPERM, EACCES, EINVAL, ENOSYS, ENOMEM } = constants.errno
 const HOST: BpfEnvironment = {

@@ -3,7 +3,7 @@ import { closeSync } from 'node:fs'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { ESTABLISHED, FlowTable, LOCAL } from '../../../datapath/rules/flow-table.ts'
 import { sipKey } from '../../../datapath/packet/siphash.ts'
-import { loadObject } from '../../../datapath/kernel/libbpf.ts'
+import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { makeHashMap, putInMap, readFromMap } from '../../../lab/harness/bpf-calls.ts'
 import { BypassFlows, FLOW_KEY_BYTES, FLOW_VALUE_BYTES } from '../../../datapath/kernel/bypass.ts'
 

@@ -4,7 +4,7 @@
  */
 import * as fc from 'fast-check'
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest'
-import { loadObject } from '../../../datapath/kernel/libbpf.ts'
+import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { putInMap, readFromMap, runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { ipPacket, tcpPacket, type TcpFields } from '../../../lab/harness/packets.ts'
 import { FLOW_VALUE_BYTES } from '../../../datapath/kernel/bypass.ts'

@@ -1,6 +1,6 @@
 /** Tests tick wraparound in the timestamps that the worker shares with the eBPF programs. */
 import { afterEach, expect, test } from 'vitest'
-import { lastingMs } from '../../../datapath/kernel/layout.ts'
+import { lastingMs } from '../../../datapath/kernel/state/layout.ts'
 import { B } from '../../../lab/harness/core-harness.ts'
 import { KernelHarness } from '../../../lab/harness/kernel-harness.ts'
 import { pattern, udpPacket } from '../../../lab/harness/packets.ts'

@@ -1,7 +1,7 @@
 /** Tests the eBPF datapath's startup with maps inherited from a previous daemon, and on older kernels. */
 import { afterEach, describe, expect, it } from 'vitest'
-import { BUCKET } from '../../../datapath/kernel/layout.ts'
-import { HalfOpenFlows } from '../../../datapath/kernel/half-open.ts'
+import { BUCKET } from '../../../datapath/kernel/state/layout.ts'
+import { HalfOpenFlows } from '../../../datapath/kernel/state/half-open.ts'
 import { loadWithXdp, type ProgramName } from '../../../datapath/kernel/programs.ts'
 import { DatapathError } from '../../../datapath/errors.ts'
 import { FIN } from '../../../datapath/rules/flow-table.ts'

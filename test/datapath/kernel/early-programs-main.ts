@@ -1,6 +1,6 @@
 /** Runs in its own network namespace and prints, as JSON, whether a tcx program on `lo` is detected. */
-import { hasEarlyProgram } from '../../../datapath/kernel/program-info.ts'
-import { loadObject } from '../../../datapath/kernel/libbpf.ts'
+import { hasEarlyProgram } from '../../../datapath/kernel/loader/program-info.ts'
+import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import * as libc from '../../../datapath/linux/libc.ts'
 
 const LOOPBACK = 1

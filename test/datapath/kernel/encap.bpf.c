@@ -2,7 +2,7 @@
  * Sender for the fallback decapsulator test. Encapsulates every packet for the VIP in IPIP and redirects it to another
  * interface. GSO packets and partial checksums are preserved, which is the hardest case for the decapsulator.
  */
-#include "../../../datapath/kernel/frame.h"
+#include "../../../datapath/kernel/programs/include/frame.h"
 
 const volatile struct {
 	__be32 published;

@@ -4,12 +4,12 @@
  */
 import * as fc from 'fast-check'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import { loadObject } from '../../../datapath/kernel/libbpf.ts'
+import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { runBpfProgram as run } from '../../../lab/harness/bpf-calls.ts'
 import { formatIpv4 } from '../../../datapath/packet/bytes.ts'
 import { ipNumber } from '../../../datapath/packet/ip-text.ts'
 import { frame, GOOD, ipv6Packet, stripped, tunnel, type FrameFields } from './fallback-frames.ts'
-import { AddressMap } from '../../../datapath/kernel/address-map.ts'
+import { AddressMap } from '../../../datapath/kernel/loader/address-map.ts'
 
 const OWN = ['10.1.0.2', '172.16.0.2', '200.0.0.2']
 const MEMBERS = ['10.1.0.1', '10.1.0.3', '200.0.0.1']

@@ -4,14 +4,14 @@
  */
 import * as fc from 'fast-check'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import { loadObject } from '../../../datapath/kernel/libbpf.ts'
+import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import type { NodePort } from '../../../datapath/linux/tc.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
 import { replaceDestination } from '../../../datapath/packet/nat.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { icmpError, ipPacket, pattern, tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
-import { AddressMap, addressBytes } from '../../../datapath/kernel/address-map.ts'
+import { AddressMap, addressBytes } from '../../../datapath/kernel/loader/address-map.ts'
 import { putServices } from '../../../datapath/kernel/fallback.ts'
 
 const P = '10.1.0.101'

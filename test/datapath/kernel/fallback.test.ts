@@ -1,6 +1,6 @@
 /** Tests the input validation that the fallback decapsulator does before any system call. */
 import { describe, expect, test } from 'vitest'
-import { ADDRESS_MAP_ENTRIES_MAX, AddressMap, addressBytes } from '../../../datapath/kernel/address-map.ts'
+import { ADDRESS_MAP_ENTRIES_MAX, AddressMap, addressBytes } from '../../../datapath/kernel/loader/address-map.ts'
 import { createFallbackDecap } from '../../../datapath/kernel/fallback.ts'
 
 const many = (count: number) => Array.from({ length: count }, (_, i) => `10.${i >> 16}.${(i >> 8) & 255}.${i & 255}`)

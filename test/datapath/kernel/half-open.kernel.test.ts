@@ -1,7 +1,7 @@
 /** Tests half-open flows that share a bucket of the eBPF map. */
 import { afterEach, describe, expect, it } from 'vitest'
-import { SHARED } from '../../../datapath/kernel/layout.ts'
-import { FlowHash } from '../../../datapath/kernel/half-open.ts'
+import { SHARED } from '../../../datapath/kernel/state/layout.ts'
+import { FlowHash } from '../../../datapath/kernel/state/half-open.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { PROTOCOL_TCP } from '../../../datapath/packet/ip-view.ts'
 import { B, P1 } from '../../../lab/harness/core-harness.ts'

@@ -1,7 +1,7 @@
 /** Tests the eBPF flow map with concurrent writers, full buckets and daemon restarts. */
 import { afterEach, describe, expect, it } from 'vitest'
-import { KnownFlows, wholeGeneration } from '../../../datapath/kernel/known.ts'
-import { KNOWN, LAYOUT, LAYOUTS, SHARED, TAKEN } from '../../../datapath/kernel/layout.ts'
+import { KnownFlows, wholeGeneration } from '../../../datapath/kernel/state/known.ts'
+import { KNOWN, LAYOUT, LAYOUTS, SHARED, TAKEN } from '../../../datapath/kernel/state/layout.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../../datapath/packet/ip-view.ts'
 import { OPENED } from '../../../datapath/rules/flow-table.ts'

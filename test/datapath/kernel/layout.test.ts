@@ -4,12 +4,12 @@ import { arch } from 'node:os'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
 import { FLOW_KEY_BYTES, FLOW_VALUE_BYTES } from '../../../datapath/kernel/bypass.ts'
-import * as layout from '../../../datapath/kernel/layout.ts'
-import { JUDGED_MARK } from '../../../datapath/kernel/classifier.ts'
+import * as layout from '../../../datapath/kernel/state/layout.ts'
+import { JUDGED_MARK } from '../../../datapath/kernel/loader/classifier.ts'
 import { ROW_LAYOUT } from '../../../datapath/rules/handshake-counters.ts'
 import { HANDSHAKES_BYTES, RECORD_LAYOUT } from '../../../datapath/rules/handshakes.ts'
 
-const DIRECTORY = join(import.meta.dirname, '../../../datapath/kernel')
+const DIRECTORY = join(import.meta.dirname, '../../../datapath/kernel/programs/include')
 const MACHINE = arch() === 'arm64' ? 'aarch64' : 'x86_64'
 
 const STRUCTURES: Readonly<Record<string, Readonly<Record<string, number>>>> = {
@@ -70,7 +70,7 @@ it('matches the bypass program', () => {
   const sizes = { 'struct connection': FLOW_KEY_BYTES, 'struct bypassed': FLOW_VALUE_BYTES, passed: 8 }
   compile(
     Object.entries(sizes).map(([name, bytes]) => same(`sizeof(${name})`, bytes)),
-    'bypass.bpf.c',
+    '../bypass.bpf.c',
   )
 })
 

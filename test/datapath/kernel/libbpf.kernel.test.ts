@@ -3,7 +3,7 @@ import { execFileSync, spawnSync } from 'node:child_process'
 import { appendFileSync, cpSync, readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
-import { loadObject } from '../../../datapath/kernel/libbpf.ts'
+import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { temporaryDirectory } from '../../temporary.ts'
 
@@ -32,9 +32,9 @@ function checkout(name: string): string {
 const compile = (folder: string) => execFileSync('sh', [join(folder, 'compile.sh')], { stdio: 'pipe' })
 const objectsOf = (folder: string) =>
   new Map(
-    readdirSync(folder)
+    readdirSync(join(folder, 'programs'))
       .filter((name) => name.endsWith('.o'))
-      .map((name) => [name, readFileSync(join(folder, name), 'hex')]),
+      .map((name) => [name, readFileSync(join(folder, 'programs', name), 'hex')]),
   )
 
 const load = (path: string) => loadObject({ path, programs: ['program'], maps: [] })
@@ -92,7 +92,7 @@ it('compiles reproducibly in any directory and rebuilds only what has changed', 
   expect(before.size).toBeGreaterThan(1)
   expect(objectsOf(there)).toEqual(before)
 
-  const [bypass, datapath] = ['bypass.bpf.o', 'dpr.bpf.o'].map((name) => join(here, name))
+  const [bypass, datapath] = ['bypass.bpf.o', 'dpr.bpf.o'].map((name) => join(here, 'programs', name))
   const loadBoth = () => {
     loadObject({ path: bypass!, programs: ['dpr_bypass'], maps: [] }).close()
     loadObject({
@@ -104,7 +104,7 @@ it('compiles reproducibly in any directory and rebuilds only what has changed', 
   }
   loadBoth()
   // The changed file is read by the engine's programs only.
-  appendFileSync(join(here, 'layout.h'), '/* changed */\n')
+  appendFileSync(join(here, 'programs/include/layout.h'), '/* changed */\n')
   expect(loadBoth).toThrow(/dpr\.bpf\.o is out of date with its C sources/)
   const madeMs = statSync(bypass!).mtimeMs
   compile(here)

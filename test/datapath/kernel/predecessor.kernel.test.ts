@@ -3,19 +3,19 @@
  * fill them, and the contents are then copied field by field to different offsets.
  */
 import { afterEach, describe, expect, it } from 'vitest'
-import type { PredecessorMaps } from '../../../datapath/kernel/predecessor.ts'
+import type { PredecessorMaps } from '../../../datapath/kernel/state/predecessor.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { PROTOCOL_TCP } from '../../../datapath/packet/ip-view.ts'
 import { makeArray, makeHashMap, putInMap } from '../../../lab/harness/bpf-calls.ts'
 import { B, C, P1, tableOf } from '../../../lab/harness/core-harness.ts'
 import { pattern, tcpPacket } from '../../../lab/harness/packets.ts'
 import { KernelHarness } from '../../../lab/harness/kernel-harness.ts'
-import { Mapping } from '../../../datapath/kernel/bpf-maps.ts'
-import { KnownFlows } from '../../../datapath/kernel/known.ts'
-import { type FlowLayout, LAYOUTS, type Layout } from '../../../datapath/kernel/layout.ts'
-import { mapsOf, programId } from '../../../datapath/kernel/program-info.ts'
+import { Mapping } from '../../../datapath/kernel/loader/bpf-maps.ts'
+import { KnownFlows } from '../../../datapath/kernel/state/known.ts'
+import { type FlowLayout, LAYOUTS, type Layout } from '../../../datapath/kernel/state/layout.ts'
+import { mapsOf, programId } from '../../../datapath/kernel/loader/program-info.ts'
 import * as libc from '../../../datapath/linux/libc.ts'
-import * as now from '../../../datapath/kernel/layout.ts'
+import * as now from '../../../datapath/kernel/state/layout.ts'
 
 /** A layout with all flows in one map, as until layout 2. */
 type FlatLayout = Layout & { flow: FlowLayout }

@@ -4,7 +4,7 @@
  */
 import { execFileSync } from 'node:child_process'
 import { afterAll, beforeAll, describe, expect, it, test } from 'vitest'
-import { loadObject } from '../../../datapath/kernel/libbpf.ts'
+import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { VNET_HEADER_BYTES } from '../../../datapath/linux/vnet-header.ts'
 import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
 import { openTap, type Tap } from '../../../datapath/tun/tap.ts'

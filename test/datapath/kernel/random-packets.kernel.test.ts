@@ -3,8 +3,8 @@
  * number of packets.
  */
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { AddressMap } from '../../../datapath/kernel/address-map.ts'
-import { loadObject } from '../../../datapath/kernel/libbpf.ts'
+import { AddressMap } from '../../../datapath/kernel/loader/address-map.ts'
+import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { parseIpv4, put16, put32, u16, u32 } from '../../../datapath/packet/bytes.ts'
 import { ipv4HeaderValid, setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'

@@ -1,6 +1,6 @@
 /** Tests the rtnetlink messages for tc filters byte by byte, and the parsing of the kernel's replies. */
 import { describe, expect, test } from 'vitest'
-import { decodeNetlinkAck, encodePut, encodeRemove } from '../../../datapath/kernel/tc-filter.ts'
+import { decodeNetlinkAck, encodePut, encodeRemove } from '../../../datapath/kernel/loader/tc-filter.ts'
 
 const compact = (text: string) => text.replaceAll(/\s|\|/g, '')
 

@@ -1,7 +1,7 @@
 /** Tests the UDP encapsulation and decapsulation programs frame by frame with BPF_PROG_TEST_RUN. */
 import { afterAll, beforeAll, describe, expect, it, test } from 'vitest'
-import { AddressMap, addressBytes } from '../../../datapath/kernel/address-map.ts'
-import { loadObject } from '../../../datapath/kernel/libbpf.ts'
+import { AddressMap, addressBytes } from '../../../datapath/kernel/loader/address-map.ts'
+import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { ipv4HeaderValid, setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { frame, GOOD, ipv6Packet, tunnel, type FrameFields } from './fallback-frames.ts'

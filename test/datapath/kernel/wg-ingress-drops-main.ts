@@ -4,8 +4,8 @@
  */
 import { execFileSync } from 'node:child_process'
 import { WG_INGRESS_PRIORITY, WgIngressDrops } from '../../../datapath/kernel/wg-ingress-drops.ts'
-import { loadObject } from '../../../datapath/kernel/libbpf.ts'
-import { putFilter } from '../../../datapath/kernel/tc-filter.ts'
+import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
+import { putFilter } from '../../../datapath/kernel/loader/tc-filter.ts'
 import { runRepeatedly } from '../../../lab/harness/bpf-calls.ts'
 import { ipipPacket, tcpPacket } from '../../../lab/harness/packets.ts'
 

@@ -3,7 +3,7 @@
  */
 import { execFileSync } from 'node:child_process'
 import { afterAll, beforeAll, describe, expect, it, test } from 'vitest'
-import { loadObject } from '../../../datapath/kernel/libbpf.ts'
+import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { icmpError, ipipPacket, tcpPacket } from '../../../lab/harness/packets.ts'
 

@@ -2,7 +2,7 @@
 import { execFileSync } from 'node:child_process'
 import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
 import { Delivery } from '../../../datapath/delivery/delivery.ts'
-import { Mapping } from '../../../datapath/kernel/bpf-maps.ts'
+import { Mapping } from '../../../datapath/kernel/loader/bpf-maps.ts'
 import { monotonicMs } from '../../../datapath/linux/libc.ts'
 import { METER, meterTime, SERVICE_TIMES } from '../../../datapath/requests/layout.ts'
 import { LivePlacement } from '../../../datapath/requests/live-placement.ts'

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict'
 import { readdirSync } from 'node:fs'
 import { join } from 'node:path'
-import { loadObject } from '../../../datapath/kernel/libbpf.ts'
+import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { untilPasses } from '../../patience.ts'
 import { publishIpv6 } from './ipv6.ts'
 import { programsIn } from './programs.ts'
@@ -44,7 +44,7 @@ export class Machine {
 
 /** Kernels that run the engine in the kernel. */
 const WITH_DATAPATH: readonly Kernel[] = ['bookworm', 'trixie']
-const OBJECTS = join(import.meta.dirname, '..', '..', '..', 'datapath', 'kernel')
+const OBJECTS = join(import.meta.dirname, '..', '..', '..', 'datapath', 'kernel', 'programs')
 /** Configuration with the tun engine, and everything that it sends in WireGuard. */
 const ENCRYPTED = { encryption: 'all', datapath: { engine: 'tun' } }
 /** Length of a transfer, which makes super-packets on their way through all hosts. */

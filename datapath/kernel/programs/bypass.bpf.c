@@ -1,0 +1,96 @@
+/*
+ * The TUN datapath's bypass: a tc classifier that runs before the steering filters. Packets of local TCP flows go
+ * directly to the network stack, and only packets that change a flow's state are punted to user space.
+ *
+ * A frame is delivered directly if all of these hold. Any other frame continues to the next filter unchanged.
+ *   frame    untagged IPv4, addressed to this interface
+ *   packet   TCP without SYN, FIN or RST; no IP options; not a fragment
+ *   flow     the 4-tuple is in `flows`, where the worker lists its local flows (bypass.ts)
+ *   punted   a packet of this flow was punted within the last nine minutes. The worker must see the handshake's
+ *            final ACK, and one packet before each idle timeout (flow-table.ts).
+ *   open     no FIN or RST was punted since the flow was added. After one, the worker must see all packets.
+ *
+ * A FIN or RST with an out-of-window sequence number is also delivered directly. It is a blind attack that the stack
+ * ignores (RFC 5961, 3), but the worker does not know the sequence numbers and would close the flow.
+ *
+ * Nothing else is validated, because the network stack does that.
+ */
+#include "include/requests.h"
+
+/* Time is in units of 2^30 ns (1.07 s), so that it fits in 32 bits. */
+#define TIME_SHIFT 30
+/* Punt one packet every 9 min 10 s: far below the idle timeout, and rare enough to avoid packet reordering. */
+#define SHOWN_FOR 512
+/* Window for a valid FIN or RST, in bytes from the start of the last packet. That packet may be 64 KB long. */
+#define SEQUENCE_BEHIND 65536
+#define SEQUENCE_AHEAD (2 * 65536)
+
+/* Flow key, with the fields in the same order as in the packet. */
+struct connection {
+	__be32 source;
+	__be32 destination;
+	__be16 source_port;
+	__be16 destination_port;
+};
+
+/* Per-flow state. All zeros when the worker adds the flow. */
+struct bypassed {
+	__u32 shown_until; /* time of the next punt; 0 if no packet was punted yet */
+	__u32 sequence; /* sequence number of the last packet */
+	__u32 ended;
+};
+
+/*
+ * LRU map of bypassed flows. Evicted flows pass through user space. The map is preallocated: about 110 bytes per entry,
+ * 7 MB in total.
+ */
+struct {
+	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(max_entries, 65536);
+	__type(key, struct connection);
+	__type(value, struct bypassed);
+} flows SEC(".maps");
+
+/* Number of packets that bypassed user space. */
+__u64 passed;
+
+SEC("tc")
+int dpr_bypass(struct __sk_buff *skb)
+{
+	struct tcp_packet packet;
+	struct bypassed *flow;
+	__u32 sequence, now;
+	__u8 flags;
+
+	if (!is_ipv4_for_us(skb) || copy_packet(skb, &packet, sizeof(packet)) != 0)
+		return TC_ACT_UNSPEC;
+	flags = tcp_flags(&packet.tcp);
+	if (!is_plain(&packet.ip) || is_fragment(&packet.ip) || packet.ip.protocol != IPPROTO_TCP || flags & SYN)
+		return TC_ACT_UNSPEC;
+	flow = bpf_map_lookup_elem(&flows, &packet.ip.saddr);
+	if (!flow || flow->ended)
+		return TC_ACT_UNSPEC;
+	sequence = bpf_ntohl(packet.tcp.seq);
+	if (flags & (FIN | RST)) {
+		/* No packet of this flow has been seen yet, so there is no sequence number to compare with. */
+		if (flow->shown_until == 0)
+			return TC_ACT_UNSPEC;
+		if (sequence - flow->sequence + SEQUENCE_BEHIND <= SEQUENCE_BEHIND + SEQUENCE_AHEAD) {
+			flow->ended = 1;
+			return TC_ACT_UNSPEC;
+		}
+	} else {
+		flow->sequence = sequence;
+		now = bpf_ktime_get_ns() >> TIME_SHIFT;
+		if (flow->shown_until <= now) {
+			flow->shown_until = now + SHOWN_FOR;
+			return TC_ACT_UNSPEC;
+		}
+	}
+	__sync_fetch_and_add(&passed, 1);
+	if (active_meter() && pull_headers(skb))
+		meter_request(skb);
+	return to_stack(skb);
+}
+
+char LICENSE[] SEC("license") = "Apache-2.0";

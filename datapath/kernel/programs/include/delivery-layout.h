@@ -1,0 +1,173 @@
+/*
+ * Maps of transparent delivery (docs/design/delivery.md). The layout must match ../../../delivery/layout.ts. The maps outlive
+ * the daemon and open connections depend on the translation table, so a layout change needs a new DELIVERY_LAYOUT and a
+ * migration.
+ *
+ * Addresses and ports are in network byte order. An address "number" is an IPv4 address, or the `ipv6_number` of an
+ * IPv6 address. Times are CLOCK_BOOTTIME in units of 2^30 ns (1.07 s), called seconds here.
+ */
+#ifndef DPR_DELIVERY_LAYOUT_H
+#define DPR_DELIVERY_LAYOUT_H
+
+#include "frame.h"
+
+#define DELIVERY_LAYOUT 1
+#define SECOND_SHIFT 30
+
+/* Flags of a NAT entry (`struct translation`). */
+#define NAT_UDP 0x01
+#define NAT_ALIAS 0x02 /* a redirected flow: its destination on the wire is an alias address */
+#define NAT_POINTER 0x04 /* keyed by the client port on the wire; the flow's main entry is at `other_port` */
+#define NAT_KEPT 0x08 /* with NAT_POINTER: the flow is not translated, and has no main entry */
+#define NAT_OUTBOUND 0x10 /* UDP: the local server sent first */
+#define NAT_OPEN 0x20 /* TCP: the server has accepted the connection */
+#define NAT_CLIENT_FIN 0x40
+#define NAT_SERVER_FIN 0x80
+#define NAT_CLOSED (NAT_CLIENT_FIN | NAT_SERVER_FIN)
+#define NAT_STATE (NAT_OPEN | NAT_CLOSED)
+
+/*
+ * NAT entry for a flow to a service on the node IP. The main entry is keyed by the tuple that the host's stack sees. If
+ * the client port had to be remapped, an additional pointer entry is keyed by the on-wire tuple.
+ */
+struct translation {
+	__be32 destination; /* destination address on the wire */
+	__be16 other_port; /* main entry: client port on the wire; pointer: client port that the stack sees */
+	__u16 flags;
+	__u32 seen;
+	__u32 unused;
+};
+
+#define NAT_WAYS 8
+
+/*
+ * A hash bucket whose keys fill one cache line. A key packs client number, client port and service port, in that order
+ * in memory. A key of 0 marks a free slot.
+ */
+struct nat_bucket {
+	__u64 keys[NAT_WAYS];
+	struct translation entries[NAT_WAYS];
+};
+
+struct link {
+	__u32 ifindex; /* 0 if there is no such interface */
+	__u8 mac[ETH_ALEN];
+	__u16 unused;
+};
+
+/* Interface on which packets enter the host's stack. */
+enum entrance {
+	ENTRANCE_CLIENTS, /* the client-facing interface; the other values are fallbacks */
+	ENTRANCE_ARRIVAL, /* the interface on which the tunneled packet arrived */
+	ENTRANCE_DEVICE, /* the TUN datapath's device */
+	ENTRANCE_UPLINK, /* the interface with the default route */
+};
+
+/* Flags for what happened to a flow's first packet. */
+#define SEEN_REACHED 1 /* it passed the firewall and reached the socket lookup */
+#define SEEN_ANSWERED 2 /* a SYN-ACK or a UDP reply was sent */
+#define SEEN_REFUSED 4 /* a RST or an ICMP error was sent */
+
+/* Delivery settings for one service and address family, plus one sampled first packet. */
+struct route {
+	__u64 sample; /* the sampled flow's key as the stack sees it; the daemon sets 0 to request a new sample */
+	struct in6_addr client; /* IPv4 uses the first word */
+	struct in6_addr destination; /* destination address on the wire */
+	__u32 arrival; /* index of the ingress interface */
+	__u8 seen;
+	__u8 is_fixed; /* fallbacks do not apply to the sampled flow */
+	__u8 entrance;
+	__u8 keeps_alias;
+};
+
+/* Service numbers start at 1; 0 is no service. */
+#define DELIVERY_SERVICES 128
+#define DELIVERY_LINKS 64
+#define PROBE_PORTS 16
+
+struct family {
+	struct in6_addr own; /* the node IP; IPv4 uses the first word */
+	__be32 own_number; /* 0 if this node has no address in this family */
+	__u16 mss; /* MSS clamp for redirected connections; 0 disables clamping */
+	__u16 translates; /* nonzero if new redirected flows are DNATed to the node IP */
+	struct link link; /* the interface that has the node IP */
+};
+
+/* A delivery probe: synthetic first packets from consecutive ports of one client address. Replies are dropped. */
+struct probe {
+	__be32 client; /* 0 if no probe is running */
+	__be16 service_port;
+	__u16 first_port; /* in host byte order */
+	__u32 ifindex; /* the interface on which `dpr_inject` injects the packets */
+	__u8 seen[PROBE_PORTS];
+};
+
+struct delivery {
+	__u32 layout;
+	__u32 is_active;
+	__u32 seed;
+	__u32 bucket_shift;
+	__u32 now; /* cached time, so that packets of open connections need not read the clock */
+	__u32 has_fallback; /* nonzero if any route uses an entrance other than ENTRANCE_CLIENTS */
+	__u32 displaced_at; /* last time a direct flow with a remapped client port was seen, or 0 */
+	__u32 outbound_at; /* last time a NAT_OUTBOUND flow was seen, or 0 */
+	__u64 device_until_ns; /* after this time the daemon, and with it the TUN device, is assumed gone */
+	struct family families[2];
+	struct link uplink;
+	struct link device;
+	struct link wg_ingress; /* the WireGuard ingress device */
+	struct probe probe;
+	__u32 link_count;
+	__u32 unused;
+	struct link links[DELIVERY_LINKS];
+	struct route routes[DELIVERY_SERVICES][2][2]; /* indexed by [service][is IPv6][is tunneled] */
+	__u8 services[2][65536]; /* service numbers, indexed by [is UDP][port in network byte order] */
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct delivery);
+} delivery SEC(".maps");
+
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct nat_bucket);
+} translations SEC(".maps");
+
+/* Maps 32-bit address numbers to IPv6 alias addresses. */
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__uint(max_entries, 1);
+	__type(key, __be32);
+	__type(value, struct in6_addr);
+} aliases SEC(".maps");
+
+struct datagram_key {
+	__be32 source;
+	__be32 destination;
+	__be32 id;
+};
+
+/* How a datagram's first fragment was translated and delivered. Later fragments are treated the same way. */
+struct datagram {
+	struct link link;
+	__be32 alias; /* 0 if no address was rewritten */
+	__u32 seen;
+	__u32 is_outbound;
+};
+
+struct {
+	__uint(type, BPF_MAP_TYPE_LRU_HASH);
+	__uint(max_entries, 1);
+	__type(key, struct datagram_key);
+	__type(value, struct datagram);
+} datagrams SEC(".maps");
+
+#endif

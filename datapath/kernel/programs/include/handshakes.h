@@ -1,0 +1,214 @@
+/*
+ * Handshake tracking on the entry node. Counts the outcome of new flows per backend node, and resolves the race between
+ * relaying a reply and moving a SYN. ../../../rules/handshakes.ts explains the states and applies the same operations to the
+ * same memory.
+ *
+ * The operations are global functions with scalar arguments, so the verifier checks each once instead of once per call
+ * path.
+ */
+#ifndef DPR_HANDSHAKES_H
+#define DPR_HANDSHAKES_H
+
+#include "config.h"
+#include "known.h"
+
+#define verified_once __attribute__((noinline))
+
+/* A new daemon starts with an empty map. Flows without a record are neither counted nor moved. */
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, struct handshakes);
+} handshakes SEC(".maps");
+
+inline_always struct handshakes *handshake_tables(void)
+{
+	__u32 zero = 0;
+
+	return bpf_map_lookup_elem(&handshakes, &zero);
+}
+
+/* Identifies a handshake: the upper half selects the bucket, the lower half is the record's tag. */
+inline_always __u64 handshake_id(__u64 hash, __u32 initial)
+{
+	return hash >> 32 << 32 | ((__u32)(hash >> 32) ^ initial);
+}
+
+inline_always struct handshake *handshake_bucket(__u64 id)
+{
+	struct handshakes *tables = handshake_tables();
+
+	return tables ? tables->records[id >> (64 - HANDSHAKE_BUCKET_BITS)] : NULL;
+}
+
+inline_always __u32 handshake_time(__u32 at)
+{
+	return at >> HANDSHAKE_UNIT_SHIFT << HANDSHAKE_TIME_SHIFT;
+}
+
+/* Time units since the last counted SYN, plus 1 in case the worker's clock is one unit ahead. */
+inline_always __u32 handshake_age(__u32 state, __u32 at)
+{
+	return (__u16)((at >> HANDSHAKE_UNIT_SHIFT) + 1 - (state >> HANDSHAKE_TIME_SHIFT));
+}
+
+/* Finds a handshake record and stores a snapshot of its state in `*state`. Returns NULL if there is none. */
+inline_always struct handshake *find_handshake(struct handshake *bucket, __u64 id, __u32 at, __u32 *state)
+{
+	if (!bucket)
+		return NULL;
+#pragma unroll
+	for (int i = 0; i < HANDSHAKE_WAYS; i++) {
+		if (bucket[i].tag != (__u32)id)
+			continue;
+		*state = *(volatile __u32 *)&bucket[i].state;
+		if (*state != 0 && handshake_age(*state, at) <= HANDSHAKE_LIFETIME)
+			return &bucket[i];
+	}
+	return NULL;
+}
+
+inline_always int swap_state(struct handshake *record, __u32 from, __u32 to)
+{
+	return __sync_val_compare_and_swap(&record->state, from, to) == from;
+}
+
+inline_always __u64 service_key(const struct flow_key *key)
+{
+	return key->published | (__u64)key->protocol << 32;
+}
+
+/* Counts a handshake event. `who` and `where` are the packed flow key from `client_key` and `service_key`. */
+verified_once int count_handshake(__u64 who, __u64 where, __u32 member, __u32 event)
+{
+	struct handshakes *tables = handshake_tables();
+	__u32 key = ROW_USED | (member & HANDSHAKE_MEMBER) | (__u32)bpf_ntohs(who >> 48) << ROW_PORT_SHIFT |
+		    (where >> 32 == IPPROTO_UDP ? ROW_UDP : 0) | (bpf_ntohl(where) >> 28 == 14 ? ROW_IPV6 : 0);
+	__u32 first = (key * 0x9e3779b1) >> (32 - ROW_BITS);
+	struct handshake_row *row = NULL;
+
+	if (!tables)
+		return 0;
+#pragma unroll
+	for (int i = 0; i < PROBES; i++) {
+		struct handshake_row *probed = &tables->rows[(first + i) & ((1 << ROW_BITS) - 1)];
+		__u32 found = *(volatile __u32 *)&probed->key;
+
+		if (found == 0)
+			found = __sync_val_compare_and_swap(&probed->key, 0, key);
+		if (found == 0 || found == key) {
+			row = probed;
+			break;
+		}
+	}
+	if (!row)
+		return 0;
+	if (event <= HANDSHAKES_RETRANSMITTED) {
+		struct handshake_sample *sample = &row->samples[opaque(event, who) & 1];
+
+		sample->client = bpf_ntohl(who);
+		sample->published = bpf_ntohl(where);
+		sample->client_port = bpf_ntohs(who >> 32);
+	}
+	__sync_fetch_and_add(&row->counts[event & (ROW_COUNTS - 1)], 1);
+	return 0;
+}
+
+/*
+ * Records that a new flow was assigned to `member`. Returns true if the caller should count it, which saves a stack
+ * frame here.
+ */
+verified_once int start_handshake(__u64 id, __u32 member, __u32 at)
+{
+	struct handshake *bucket = handshake_bucket(id);
+	__u32 state, fresh = handshake_time(at) | HANDSHAKE_USED | member, oldest = 0;
+	struct handshake *record = find_handshake(bucket, id, at, &state);
+
+	if (!bucket || (record && (state & HANDSHAKE_MEMBER) == member))
+		return 0;
+	if (record) {
+		record->state = fresh | HANDSHAKE_MOVED;
+	} else {
+#pragma unroll
+		for (int i = 0; i < HANDSHAKE_WAYS; i++) {
+			__u32 rank = (bucket[i].state == 0 ? 0xffff : handshake_age(bucket[i].state, at)) * HANDSHAKE_WAYS + i;
+
+			if (rank > oldest)
+				oldest = rank;
+		}
+		*(volatile __u64 *)&bucket[opaque(oldest, id) & (HANDSHAKE_WAYS - 1)] = (__u64)fresh << 32 | (__u32)id;
+	}
+	return 1;
+}
+
+/* Counts the SYN if it is a retransmission. Returns true if the client has retransmitted and no reply was relayed. */
+verified_once int repeat_handshake(__u64 who, __u64 where, __u64 id, __u32 at)
+{
+	__u32 state;
+	struct handshake *record = find_handshake(handshake_bucket(id), id, at, &state);
+
+	if (!record)
+		return 0;
+	if (handshake_age(state, at) > HANDSHAKE_REPEAT_GAP &&
+	    swap_state(record, state, handshake_time(at) | (__u16)state | HANDSHAKE_REPEATED)) {
+		count_handshake(who, where, state, HANDSHAKES_RETRANSMITTED);
+		state |= HANDSHAKE_REPEATED;
+	}
+	return (state & (HANDSHAKE_REPEATED | HANDSHAKE_REPLIED)) == HANDSHAKE_REPEATED;
+}
+
+/* Reassigns the handshake to `member`. Returns 0 if a reply was relayed first. */
+verified_once int move_handshake(__u64 who, __u64 where, __u64 id, __u32 member, __u32 at)
+{
+	__u32 state;
+	struct handshake *record = find_handshake(handshake_bucket(id), id, at, &state);
+
+	if (!record || (state & HANDSHAKE_REPLIED) ||
+	    !swap_state(record, state, handshake_time(at) | HANDSHAKE_USED | HANDSHAKE_MOVED | member))
+		return 0;
+	count_handshake(who, where, member, HANDSHAKES_STARTED);
+	return 1;
+}
+
+/* Records the final ACK of a TCP handshake, or the first reply of a UDP flow. */
+verified_once int complete_handshake(__u64 who, __u64 where, __u64 id, __u32 at)
+{
+	__u32 state;
+	struct handshake *record = find_handshake(handshake_bucket(id), id, at, &state);
+
+	if (record && swap_state(record, state, 0))
+		count_handshake(who, where, state, HANDSHAKES_COMPLETED);
+	return 0;
+}
+
+/*
+ * Records a backend node's reply to a half-open TCP flow.
+ * @param sender the backend node's index, ORed with HANDSHAKE_REFUSED for a RST
+ * @returns true if the reply should be relayed
+ */
+verified_once int answer_handshake(__u64 who, __u64 where, __u64 id, __u32 sender, __u32 at)
+{
+	__u32 state, is_refusal = sender & HANDSHAKE_REFUSED, flags = is_refusal;
+	struct handshake *record = find_handshake(handshake_bucket(id), id, at, &state);
+
+	if (!record)
+		return 1;
+	if ((state ^ sender) & HANDSHAKE_MEMBER)
+		return 0;
+	if (state & HANDSHAKE_REPLIED)
+		return 1;
+	if (!is_refusal || (state & (HANDSHAKE_REPEATED | HANDSHAKE_MOVED)))
+		flags |= HANDSHAKE_REPLIED;
+	if (!swap_state(record, state, state | flags))
+		return 0;
+	if (!(state & is_refusal))
+		count_handshake(who, where, sender, is_refusal ? HANDSHAKES_REFUSED : HANDSHAKES_REPLIED);
+	return (flags & HANDSHAKE_REPLIED) != 0;
+}
+
+/* Expands to the `who`, `where` and `id` arguments. `initial` is the SYN's sequence number, or 0 for UDP. */
+#define HANDSHAKE(key, hash, initial) client_key(key), service_key(key), handshake_id(hash, initial)
+
+#endif

@@ -1,0 +1,92 @@
+/*
+ * Adds a UDP header to outgoing tunnel packets and removes it from incoming ones (udp.h). Both datapaths and the
+ * fallback decapsulator therefore see only plain IPIP and 6in4. The exception is GSO packets, which the eBPF datapath
+ * encapsulates in UDP itself, because the kernel does not allow changing their tunnel type later.
+ *
+ * Behind a cloud provider's 1:1 NAT, peers know this node by a public address that differs from its local address.
+ * Tunnel packets are built with the public source address, and `dpr_wrap` rewrites it to the local one.
+ */
+#include "include/udp.h"
+
+/* Peers that use UDP encapsulation: maps each address to its UDP port in network byte order. */
+struct {
+	__uint(type, BPF_MAP_TYPE_HASH);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__uint(max_entries, 1);
+	__type(key, __be32);
+	__type(value, __u32);
+} members SEC(".maps");
+
+struct {
+	__be32 known_as; /* the address that peers use for this node */
+	__be32 own; /* this node's address on the local network */
+	__be16 port;
+	__be16 unused;
+} const volatile here;
+
+#define UDP_AT (ETH_HLEN + sizeof(struct iphdr))
+
+inline_always int store_outer(struct __sk_buff *skb, const struct iphdr *outer)
+{
+	return bpf_skb_store_bytes(skb, ETH_HLEN, outer, sizeof(*outer), BPF_F_RECOMPUTE_CSUM);
+}
+
+SEC("tc")
+int dpr_wrap(struct __sk_buff *skb)
+{
+	struct iphdr outer;
+	struct udphdr udp;
+	const __u32 *port;
+	int is_bare;
+
+	if (skb->protocol != bpf_htons(ETH_P_IP) || copy_packet(skb, &outer, sizeof(outer)) != 0 || !is_plain(&outer) ||
+	    is_fragment(&outer) || outer.saddr != here.known_as)
+		return TC_ACT_UNSPEC;
+	is_bare = outer.protocol == IPPROTO_IPIP || outer.protocol == IPPROTO_IPV6;
+	if (!is_bare && (outer.protocol != IPPROTO_UDP || here.known_as == here.own))
+		return TC_ACT_UNSPEC;
+	port = bpf_map_lookup_elem(&members, &outer.daddr);
+	if (!port || (skb->gso_size > 0 && is_bare))
+		return TC_ACT_UNSPEC;
+	outer.saddr = here.own;
+	if (!is_bare) {
+		set_outer_protocol(&outer, IPPROTO_UDP, 0);
+		return store_outer(skb, &outer) == 0 ? TC_ACT_UNSPEC : TC_ACT_SHOT;
+	}
+	write_udp(&udp, skb, *port, bpf_ntohs(outer.tot_len) - sizeof(outer));
+	set_outer_protocol(&outer, IPPROTO_UDP, sizeof(udp));
+	if (bpf_skb_adjust_room(skb, sizeof(udp), BPF_ADJ_ROOM_NET, 0) != 0 || store_outer(skb, &outer) != 0 ||
+	    bpf_skb_store_bytes(skb, UDP_AT, &udp, sizeof(udp), BPF_F_RECOMPUTE_CSUM) != 0)
+		return TC_ACT_SHOT;
+	return TC_ACT_UNSPEC;
+}
+
+SEC("tc")
+int dpr_unwrap(struct __sk_buff *skb)
+{
+	struct {
+		struct iphdr outer;
+		struct udphdr udp;
+		__be32 inner;
+	} packet;
+	struct iphdr *outer = &packet.outer;
+	__u8 version;
+
+	if (!is_ipv4_for_us(skb) || copy_packet(skb, &packet, sizeof(packet)) != 0 || !is_plain(outer) ||
+	    is_fragment(outer) || outer->protocol != IPPROTO_UDP || packet.udp.dest != here.port || outer->daddr != here.own ||
+	    !bpf_map_lookup_elem(&members, &outer->saddr))
+		return TC_ACT_UNSPEC;
+	version = bpf_ntohl(packet.inner) >> 28;
+	/*
+	 * Verify the outer checksum now, because it is recomputed below. The decapsulator validates the length later.
+	 */
+	if ((version != 4 && version != 6) || packet.udp.check != 0 ||
+	    bpf_ntohs(outer->tot_len) < sizeof(packet) || header_sum(outer) != 0xffff)
+		return TC_ACT_UNSPEC;
+	set_outer_protocol(outer, version == 4 ? IPPROTO_IPIP : IPPROTO_IPV6, -(__s32)sizeof(packet.udp));
+	if (bpf_skb_adjust_room(skb, -(__s32)sizeof(packet.udp), BPF_ADJ_ROOM_NET, ADJUST_FIXED_GSO) != 0)
+		return TC_ACT_UNSPEC;
+	return store_outer(skb, outer) == 0 ? TC_ACT_UNSPEC : TC_ACT_SHOT;
+}
+
+char LICENSE[] SEC("license") = "Apache-2.0";

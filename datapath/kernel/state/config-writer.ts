@@ -1,0 +1,321 @@
+/**
+ * Serializes snapshots for the eBPF programs. There are two buffers (`struct config`): the inactive one is written, and
+ * a single store then activates it. A packet that is still being processed two snapshots later (about 100 ms) could
+ * read a mix of both. Every index is masked, so the worst case is a wrong backend node.
+ *
+ * Services, nodes and tables that exceed the limits in layout.h are omitted, and their packets are punted to user
+ * space.
+ */
+import {
+  MODE_IPIP as BY_IPIP,
+  MODE_MAC as BY_MAC,
+  EXISTING_FORWARD,
+  EXISTING_RESET,
+  FLOW_MISSES_HOLD,
+  type Routing,
+} from '../../rules/routing.ts'
+import { OUTER_HEADER_BYTES } from '../../packet/ipip.ts'
+import { u32 } from '../../packet/bytes.ts'
+import { PROTOCOL_TCP } from '../../packet/ip-view.ts'
+import type { DatapathLink } from '../../datapath.ts'
+import type { Snapshot, SnapshotAddress, SnapshotTable } from '../../snapshot.ts'
+import type { Mapping } from '../loader/bpf-maps.ts'
+import type { InheritedConfig } from './predecessor.ts'
+import { ticksOf } from './layout.ts'
+import type { NextHop } from '../../linux/routes.ts'
+import * as at from './layout.ts'
+
+/** Half-open flows count toward the local limit only up to this fraction of it. See active-flows.ts. */
+const HALF_OPEN_SHARE = 0.1
+/** Maximum number of additional source addresses. A fuller hash table would slow down the lookup for every packet. */
+const SOURCE_ADDRESSES_MAX = at.ADDRESSES / 4
+const HASH = 0x9e37_79b1
+const MAC_BYTES = 6
+/** Size of a `senders` entry: a MAC and a flag that marks this node's own MACs. */
+const SENDER_BYTES = 8
+/** Maximum lag of the eBPF programs' coarse clock, which advances 100 to 1,000 times per second. */
+const CLOCK_LAG_MS = 20
+
+export interface ConfigSource {
+  snapshot: Snapshot
+  /** Routing state with this snapshot loaded. */
+  routing: Routing
+  ownAddresses: Iterable<number>
+  macOfInterface: ReadonlyMap<number, Uint8Array>
+  links: readonly DatapathLink[]
+  /** Discovered path MTU of each tunnel, by node index. */
+  tunnelMtu: Int32Array
+  nextHop(address: number): NextHop | undefined
+  /** True if the interface from `uplinkOf` has IP-in-IP segmentation offload. */
+  offloadsTunnels: boolean
+}
+
+export class ConfigWriter {
+  readonly #shared: Mapping
+
+  constructor(shared: Mapping) {
+    this.#shared = shared
+  }
+
+  /**
+   * Writes a snapshot to the inactive buffer and activates it.
+   * @param kept the previous daemon's peers and addresses, which keep flows working until gossip rediscovers them
+   */
+  publish(source: ConfigSource, nowMs: number, kept?: InheritedConfig): void {
+    const { view, words, bytes } = this.#shared
+    const next = 1 - (view.getUint32(at.SHARED.current, true) & 1)
+    const base = at.SHARED.images + next * at.CONFIG.bytes
+    // The slots need no clearing, because only ranges that a table refers to are read.
+    bytes.fill(0, base, base + at.CONFIG.slots)
+    view.setUint32(base + at.CONFIG.version, source.snapshot.version, true)
+    view.setUint32(base + at.CONFIG.self, source.snapshot.self, true)
+    view.setUint32(base + at.CONFIG.wgIngress, source.snapshot.wireguard?.wgIngress.ifindex ?? 0, true)
+    view.setUint32(base + at.CONFIG.offloads_tunnels, source.offloadsTunnels ? 1 : 0, true)
+    this.#members(base + at.CONFIG.members, source)
+    this.#addresses(base + at.CONFIG.addresses, source, nowMs)
+    for (const mac of source.routing.memberMacs(nowMs)) this.#sender(base + at.CONFIG.senders, mac, 0)
+    for (const mac of source.macOfInterface.values()) this.#sender(base + at.CONFIG.senders, mac, 1)
+    if (kept !== undefined) {
+      this.#keepMembers(base + at.CONFIG.members, kept, source.snapshot)
+      this.#keepAddresses(base + at.CONFIG.addresses, kept, source.snapshot)
+      for (const mac of kept.senders) this.#sender(base + at.CONFIG.senders, mac, 0)
+    }
+    this.#sourceAddresses(base + at.CONFIG.addresses, source.routing)
+    this.#services(base, source)
+    Atomics.store(words, at.SHARED.current / 4, next)
+  }
+
+  #members(base: number, source: ConfigSource): void {
+    const { snapshot, routing, macOfInterface, tunnelMtu } = source
+    const { view, bytes } = this.#shared
+    for (const [index, member] of snapshot.members.entries()) {
+      if (member === undefined || index >= at.MEMBERS) continue
+      const slot = base + index * at.MEMBER.bytes
+      const isSelf = index === snapshot.self
+      const forward = routing.existing[index] === EXISTING_FORWARD ? at.MEMBER_FORWARD : 0
+      view.setUint32(slot + at.MEMBER.generation, member.generation, true)
+      view.setUint32(slot + at.MEMBER.address, member.address)
+      view.setUint8(slot + at.MEMBER.flags, forward | (member.eligible ? at.MEMBER_ELIGIBLE : 0))
+      if (isSelf) {
+        view.setUint32(slot + at.MEMBER.ifindex, uplinkOf(snapshot, source.links)?.ifindex ?? 0, true)
+        continue
+      }
+      // Do not forward to a dead node. Its packets are punted, and the worker answers them with a RST.
+      const mode = routing.existing[index] === EXISTING_RESET ? undefined : routing.mode[index]
+      const ownMac = macOfInterface.get(member.ifindex)
+      if (mode === BY_MAC && ownMac !== undefined) {
+        view.setUint8(slot + at.MEMBER.mode, at.MODE_MAC)
+        view.setUint32(slot + at.MEMBER.ifindex, member.ifindex, true)
+        bytes.set(member.mac, slot + at.MEMBER.mac)
+        bytes.set(ownMac, slot + at.MEMBER.own_mac)
+      } else if (mode === BY_IPIP) {
+        const hop = member.encrypted === true ? wireguardHop(snapshot) : source.nextHop(member.address)
+        if (hop === undefined) continue
+        const size = Math.min(routing.tunnelMtu[index]!, tunnelMtu[index]!) - OUTER_HEADER_BYTES
+        view.setUint8(slot + at.MEMBER.mode, at.MODE_IPIP)
+        view.setUint32(slot + at.MEMBER.ifindex, hop.ifindex, true)
+        view.setUint32(slot + at.MEMBER.size, size, true)
+        view.setUint16(slot + at.MEMBER.port, member.tunnelPort ?? 0)
+        if (hop.mac !== undefined) bytes.set(hop.mac, slot + at.MEMBER.mac)
+        bytes.set(hop.ownMac, slot + at.MEMBER.own_mac)
+      }
+    }
+  }
+
+  #keepMembers(base: number, { members: before }: InheritedConfig, { members }: Snapshot): void {
+    const { view, bytes } = this.#shared
+    for (const [index, member] of before) {
+      if (members[index] !== undefined || index >= at.MEMBERS) continue
+      const slot = base + index * at.MEMBER.bytes
+      view.setUint32(slot + at.MEMBER.generation, member.generation, true)
+      view.setUint32(slot + at.MEMBER.address, member.address)
+      view.setUint32(slot + at.MEMBER.ifindex, member.ifindex, true)
+      view.setUint32(slot + at.MEMBER.size, member.size, true)
+      bytes.set(member.mac, slot + at.MEMBER.mac)
+      bytes.set(member.ownMac, slot + at.MEMBER.own_mac)
+      view.setUint8(slot + at.MEMBER.mode, member.mode)
+      view.setUint16(slot + at.MEMBER.port, member.port)
+      view.setUint8(slot + at.MEMBER.flags, member.flags & at.MEMBER_FORWARD)
+    }
+  }
+
+  #keepAddresses(base: number, { addresses, members: before }: InheritedConfig, { members }: Snapshot): void {
+    const { view } = this.#shared
+    /**
+     * True if the index now belongs to another node, which must not get replies from the earlier node's alias address.
+     */
+    const isOther = (index: number): boolean =>
+      members[index] !== undefined && members[index].generation !== before.get(index)?.generation
+    for (const { address, flags: all, successor: last, oursSince } of addresses) {
+      // This node's own addresses always come from the current configuration.
+      const flags = all & ~(at.ADDRESS_OWN | at.ADDRESS_HAS_ALIAS)
+      const successor = (all & at.ADDRESS_ALIAS) !== 0 && isOther(last) ? at.HERE : last
+      const slot = flags === 0 ? -1 : this.#address(base, address, 0)
+      if (slot < 0) continue
+      const known = view.getUint16(slot + at.ADDRESS.flags, true)
+      // For a known peer, the snapshot decides whether unencrypted tunnels are accepted.
+      const added = (known & at.ADDRESS_MEMBER) === 0 ? flags : flags & at.ADDRESS_PUBLISHED
+      view.setUint16(slot + at.ADDRESS.flags, known | added, true)
+      if ((known & at.ADDRESS_PUBLISHED) !== 0) continue
+      view.setUint16(slot + at.ADDRESS.successor, successor, true)
+      view.setUint32(slot + at.ADDRESS.ours_since, oursSince, true)
+    }
+  }
+
+  #addresses(base: number, { snapshot, routing, ownAddresses }: ConfigSource, nowMs: number): void {
+    const { view } = this.#shared
+    for (const published of snapshot.addresses) {
+      const { address, isAnycast } = published
+      const anycast = isAnycast ? at.ADDRESS_ANYCAST : 0
+      const left = routing.sentHereUntilMs(address) === Infinity ? 0 : at.ADDRESS_LEFT
+      const taken = routing.flowMissPolicyOf(address) === FLOW_MISSES_HOLD ? at.ADDRESS_TAKEN_OVER : 0
+      const slot = this.#address(base, address, at.ADDRESS_PUBLISHED | anycast | left | taken)
+      if (slot < 0) continue
+      view.setUint16(slot + at.ADDRESS.successor, routing.successorOf(address) ?? at.HERE, true)
+      view.setUint32(slot + at.ADDRESS.ours_since, ticksOf(routing.oursSince(address) - CLOCK_LAG_MS, nowMs), true)
+      this.#alias(base, slot, published)
+    }
+    for (const address of ownAddresses) this.#address(base, address, at.ADDRESS_OWN)
+    for (const address of routing.memberAddresses(nowMs)) {
+      const clear = routing.maySendClear(address, nowMs) ? at.ADDRESS_CLEAR : 0
+      this.#address(base, address, at.ADDRESS_MEMBER | clear)
+    }
+  }
+
+  /** Adds the nodes' additional source addresses, without flags. Call it last, so that they use only leftover slots. */
+  #sourceAddresses(base: number, { sourceAddresses }: Routing): void {
+    for (const address of [...sourceAddresses].slice(0, SOURCE_ADDRESSES_MAX)) this.#address(base, address, 0)
+  }
+
+  /** Marks an alias address. If it belongs to this node, also links the alias and node IP entries to each other. */
+  #alias(base: number, slot: number, { address, own, home }: SnapshotAddress): void {
+    if (own === undefined && home === undefined) return
+    const { view } = this.#shared
+    const ownSlot = own === undefined ? -1 : this.#address(base, own.address, at.ADDRESS_HAS_ALIAS)
+    view.setUint16(slot + at.ADDRESS.flags, view.getUint16(slot + at.ADDRESS.flags, true) | at.ADDRESS_ALIAS, true)
+    view.setUint16(slot + at.ADDRESS.successor, home ?? at.HERE, true)
+    if (own === undefined || ownSlot < 0) return
+    view.setUint32(slot + at.ADDRESS.counterpart, own.ipv6 === undefined ? own.address : u32(own.ipv6, 0))
+    view.setUint16(ownSlot + at.ADDRESS.successor, at.HERE, true)
+    view.setUint32(ownSlot + at.ADDRESS.counterpart, address)
+  }
+
+  /** Inserts an address by linear probing. Returns the entry's byte offset, or −1 if all probed slots are taken. */
+  #address(base: number, address: number, flag: number): number {
+    const { view } = this.#shared
+    const first = Math.imul(swap(address), HASH) >>> 20
+    for (let i = 0; i < at.PROBES; i++) {
+      const slot = base + ((first + i) & (at.ADDRESSES - 1)) * at.ADDRESS.bytes
+      const there = view.getUint32(slot + at.ADDRESS.address)
+      if (there !== 0 && there !== address) continue
+      view.setUint32(slot + at.ADDRESS.address, address)
+      view.setUint16(slot + at.ADDRESS.flags, view.getUint16(slot + at.ADDRESS.flags, true) | flag, true)
+      return slot
+    }
+    return -1
+  }
+
+  /** Inserts a MAC into the `senders` table. `own` is 1 for this node's MACs (`OWN_MAC`). */
+  #sender(base: number, mac: Uint8Array, own: 0 | 1): void {
+    const { view, bytes } = this.#shared
+    const upper = (mac[2]! | (mac[3]! << 8) | (mac[4]! << 16) | (mac[5]! << 24)) >>> 0
+    const first = Math.imul(upper, HASH) >>> 20
+    for (let i = 0; i < at.PROBES; i++) {
+      const slot = base + ((first + i) & (at.SENDERS - 1)) * SENDER_BYTES
+      const isFree = view.getUint32(slot) === 0 && view.getUint32(slot + 4) === 0
+      const isThere = mac.every((byte, place) => bytes[slot + place] === byte) && bytes[slot + MAC_BYTES] === own
+      if (isThere) return
+      if (!isFree) continue
+      bytes.set(mac, slot)
+      bytes[slot + MAC_BYTES] = own
+      return
+    }
+  }
+
+  #services(base: number, { snapshot }: ConfigSource): void {
+    const { view, bytes } = this.#shared
+    const room = new SlotAllocator(view, base + at.CONFIG.slots)
+    const known = snapshot.tables.map((table, index) => {
+      if (index >= at.TABLES) return false
+      const ringAt = room.put(table.ring)
+      const stableAt = room.put(table.fallback)
+      if (ringAt < 0 || stableAt < 0) return false
+      this.#table(base + at.CONFIG.tables + index * at.TABLE.bytes, table, ringAt, stableAt)
+      return true
+    })
+    for (const { protocol, port, table, ipv6Table = table } of snapshot.services) {
+      if (known[table] !== true) continue
+      const ports = protocol === PROTOCOL_TCP ? at.CONFIG.tcp : at.CONFIG.udp
+      bytes[base + ports + port] = (table + 1) | (ipv6Table === table ? 0 : at.IPV6_APART)
+    }
+  }
+
+  #table(slot: number, table: SnapshotTable, ringAt: number, stableAt: number): void {
+    const { view } = this.#shared
+    const isBounded = table.localLimit < 2 ** 31
+    view.setUint32(slot + at.TABLE.limit, isBounded ? Math.ceil(table.localLimit) : at.NO_LIMIT, true)
+    view.setUint32(
+      slot + at.TABLE.opening_max,
+      isBounded ? Math.ceil(table.localLimit * HALF_OPEN_SHARE) : at.NO_LIMIT >>> 1,
+      true,
+    )
+    view.setUint32(slot + at.TABLE.stateless, table.stateless ? 1 : 0, true)
+    view.setUint32(slot + at.TABLE.ring_at, ringAt, true)
+    view.setUint32(slot + at.TABLE.ring_slots, table.ring.length, true)
+    view.setUint32(slot + at.TABLE.stable_at, stableAt, true)
+    view.setUint32(slot + at.TABLE.stable_slots, table.fallback.length, true)
+    view.setUint32(slot + at.TABLE.is_settling, table.settled === undefined ? 0 : 1, true)
+    for (const member of table.refusing ?? []) {
+      if (member >= at.MEMBERS) continue
+      const word = slot + at.TABLE.refusing + (member >>> 5) * 4
+      view.setUint32(word, view.getUint32(word, true) | (1 << (member & 31)), true)
+    }
+  }
+}
+
+/**
+ * Allocates slot storage for all rings and Maglev tables. A Maglev table shared by several services is written once.
+ */
+class SlotAllocator {
+  readonly #view: DataView
+  readonly #base: number
+  readonly #placed = new Map<Uint16Array, number>()
+  #used = 0
+
+  constructor(view: DataView, base: number) {
+    this.#view = view
+    this.#base = base
+  }
+
+  /** Writes a slot array unless it is already stored. Returns its first index, or −1 if it does not fit. */
+  put(slots: Uint16Array): number {
+    const placed = this.#placed.get(slots)
+    if (placed !== undefined) return placed
+    if (this.#used + slots.length > at.SLOTS) return -1
+    const first = this.#used
+    for (const [i, member] of slots.entries()) this.#view.setUint16(this.#base + (first + i) * 2, member, true)
+    this.#used += slots.length
+    this.#placed.set(slots, first)
+    return first
+  }
+}
+
+/** Returns the interface for relayed replies, which is the one that has the node IP. */
+export function uplinkOf(snapshot: Snapshot, links: readonly DatapathLink[]): DatapathLink | undefined {
+  const owns = snapshot.addresses.flatMap(({ own }) => own?.address ?? [])
+  if (owns.length === 0) return undefined
+  const outside = links.filter(({ ifindex }) => ifindex !== snapshot.wireguard?.wgIngress.ifindex)
+  return outside.find(({ address }) => owns.includes(address)) ?? outside[0]
+}
+
+/** Placeholder MAC for the WireGuard device, which has no L2 header. A nonzero value skips the neighbor lookup. */
+const NO_NEIGHBOUR = Uint8Array.of(2, 0, 0, 0, 0, 0)
+
+function wireguardHop({ wireguard }: Snapshot): NextHop | undefined {
+  if (wireguard === undefined || wireguard.ifindex === 0) return undefined
+  return { ifindex: wireguard.ifindex, ownMac: NO_NEIGHBOUR, mac: NO_NEIGHBOUR }
+}
+
+function swap(word: number): number {
+  return ((word << 24) | ((word & 0xff00) << 8) | ((word >>> 8) & 0xff00) | (word >>> 24)) >>> 0
+}

@@ -1,0 +1,489 @@
+/**
+ * Shared-memory channel between the worker and the eBPF programs. The worker writes snapshots and the lease, and reads
+ * flow events and counters, all without system calls.
+ *
+ *   worker ── snapshot, lease, count correction ──▶ shared memory ──▶ programs ── events, counters ──▶ worker
+ *
+ * Pending events are applied before each packet, so a punted packet is always processed after the events that preceded
+ * it.
+ */
+import { randomBytes } from 'node:crypto'
+import type { ForwardingCore } from '../../rules/core.ts'
+import { COUNTER, type CounterName, DROP, type DropReason } from '../../counters.ts'
+import type { DatapathLink } from '../../datapath.ts'
+import { MODE_IPIP } from '../../rules/routing.ts'
+import type { Snapshot } from '../../snapshot.ts'
+import { ConfigWriter, uplinkOf } from './config-writer.ts'
+import { wholeGeneration } from './known.ts'
+import type { KernelFlows } from './kernel-flows.ts'
+import {
+  EVENT,
+  EVENTS,
+  KERNEL_COUNTERS,
+  type KernelCounter,
+  KEY,
+  KNOWN,
+  PER_CPU,
+  LAYOUT,
+  EVENT_TYPES,
+  PLACES,
+  SHARED,
+  SPAN,
+  SPANS,
+  TABLES,
+  SPAN_SHIFT,
+  QUIC_SHIFT,
+  lastingMs,
+  LAYOUTS,
+  ticksOf,
+  BUCKET,
+} from './layout.ts'
+import { Mapping } from '../loader/bpf-maps.ts'
+import { type InheritedConfig, readActiveConfig, Predecessor, type PredecessorMaps } from './predecessor.ts'
+import { NextHops, type NextHop } from '../../linux/routes.ts'
+import { offloadsTunnels } from '../../linux/tunnel-offload.ts'
+import type { SipKey } from '../../packet/siphash.ts'
+import { PROTOCOL_UDP } from '../../packet/ip-view.ts'
+import type { HostLoad } from '../../rules/active-flows.ts'
+import { HANDSHAKES_BYTES } from '../../rules/handshakes.ts'
+import type { KernelFlowEvent } from '../../rules/kernel-flow-table.ts'
+import * as libc from '../../linux/libc.ts'
+
+/** Next hop refresh interval. Routes and neighbor entries change without notification. */
+const HOPS_EVERY_MS = 1_000
+/**
+ * Maximum age of the serialized snapshot before it is rewritten. Its timestamps stay valid for 13 days, but the grace
+ * period for departed peers is only one minute.
+ */
+const CONFIG_AGE_MS_MAX = 60_000
+/** Tolerated error in the offset between the two clocks, in ticks. */
+const CLOCK_SLACK = 8
+/** Maximum lag of the eBPF programs' clock, in ticks. See maps.h. */
+const CLOCK_LAG = 20
+/**
+ * Interval for marking ports that have QUIC connections. A mark is valid for 90 s, but it must appear quickly after a
+ * VIP and its connections have moved to this node.
+ */
+const QUIC_EVERY_MS = 1_000
+/** Maximum time between the two clock readings for a valid comparison. */
+const CLOCKS_MS_MAX = 2
+const CLOCK_TRIES = 16
+
+/** Maps each eBPF counter to the datapath counters that it is added to. */
+const COUNTED: Readonly<Record<KernelCounter, readonly (CounterName | DropReason)[]>> = {
+  here: ['packetsLocal', 'packetsBypassed'],
+  mac: ['packetsMac', 'packetsBypassed'],
+  ipip: ['packetsIpip', 'packetsBypassed'],
+  stripped: ['packetsDecapsulated'],
+  flowsHere: ['flowsLocal'],
+  flowsSent: ['flowsRedirected'],
+  flowsReceived: ['flowsReceived'],
+  leaseExpired: ['leaseExpired'],
+  crowded: ['tablePressure'],
+  toSuccessor: ['toNewAnnouncer'],
+  passOptions: ['passedOptions'],
+  passFragment: ['passedFragment'],
+  passProtocol: ['passedProtocol'],
+  passUnknown: ['passedUnknown'],
+  passDestination: ['passedDestination'],
+  passSize: ['passedSize'],
+  passNews: ['passedNews'],
+  passStale: ['passedStale'],
+  passTunnel: ['passedTunnel'],
+  passOdd: ['passedOdd'],
+  passWatched: ['passedWatched'],
+  passQuic: ['passedQuic'],
+  changeFailed: ['change-failed', 'packetsBypassed'],
+  innerOutside: ['inner-outside', 'packetsBypassed'],
+  innerReply: ['inner-reply', 'packetsBypassed'],
+  returned: ['packetsNat', 'packetsBypassed'],
+  tunnelBytes: ['tunnelBytes'],
+}
+const COUNTER_AT: Readonly<Record<CounterName | DropReason, number>> = { ...COUNTER, ...DROP }
+const COUNTERS = KERNEL_COUNTERS.map((name) => COUNTED[name].map((counter) => COUNTER_AT[counter]))
+
+/** Map file descriptors for the worker thread, which shares the process's descriptor table. */
+export interface KernelMaps {
+  flows: number
+  known: number
+  openings: number
+  lanes: number
+  shared: number
+  handshakes: number
+  /** Number of possible CPUs. Each has its own counters in the `perCpu` map. */
+  processors: number
+  /** Bucket counts of the `openings` and `known` maps. Both are powers of two. */
+  buckets: number
+  knownBuckets: number
+  /** How long after startup the previous daemon's peers are kept while gossip rediscovers them. */
+  awaitsMembersMs: number
+  /** Maps of the previous daemon's programs, if their layout or size differs from the new maps. */
+  predecessor?: PredecessorMaps
+}
+
+const FACTORS = 3
+
+/** The worker's memory mappings of the maps that it shares with the eBPF programs. */
+export class KernelMemory {
+  readonly maps: KernelMaps
+  readonly shared: Mapping
+  readonly perCpu: Mapping
+  readonly halfOpenFlows: Mapping
+  readonly known: Mapping
+  readonly handshakes: Mapping
+  /** True if these maps were inherited from the previous daemon and may already contain flows. */
+  readonly isContinued: boolean
+  /** The previous daemon's maps, until their flows have been migrated. */
+  predecessor: Predecessor | undefined
+
+  /** @throws DatapathError E_NO_BPF */
+  constructor(maps: KernelMaps, key: SipKey, nowMs: number) {
+    this.maps = maps
+    this.shared = new Mapping(maps.shared, SHARED.bytes)
+    this.perCpu = new Mapping(maps.lanes, PER_CPU.bytes * maps.processors)
+    this.halfOpenFlows = new Mapping(maps.openings, BUCKET.bytes * maps.buckets)
+    this.known = new Mapping(maps.known, PLACES * KNOWN.bytes * maps.knownBuckets)
+    this.handshakes = new Mapping(maps.handshakes, HANDSHAKES_BYTES)
+    const { view } = this.shared
+    for (const [i, word] of key.entries()) view.setInt32(SHARED.key + i * 4, word, true)
+    this.isContinued = view.getUint32(SHARED.layout, true) === LAYOUT
+    this.predecessor = maps.predecessor && new Predecessor(maps.predecessor)
+    if (this.isContinued) return
+    for (let i = 0; i < FACTORS; i++) {
+      view.setBigUint64(SHARED.factors + i * 8, randomBytes(8).readBigUInt64LE() | 1n, true)
+    }
+    view.setUint32(SHARED.buckets, maps.buckets, true)
+    view.setUint32(SHARED.places_shift, 64 - Math.log2(maps.knownBuckets), true)
+    view.setUint32(SHARED.crowded, ticksOf(-Infinity, nowMs), true)
+    view.setUint32(SHARED.layout, LAYOUT, true)
+  }
+
+  /** Unmaps the memory. Any later access crashes the process, so call this last. */
+  close(): void {
+    this.forgetPredecessor()
+    for (const mapping of [this.shared, this.perCpu, this.halfOpenFlows, this.known, this.handshakes]) mapping.close()
+  }
+
+  forgetPredecessor(): void {
+    this.predecessor?.close()
+    this.predecessor = undefined
+  }
+}
+
+export interface KernelChannelOptions {
+  memory: KernelMemory
+  core: ForwardingCore
+  flows: KernelFlows
+  load: HostLoad
+  values: Float64Array
+  nodeAddress: number
+  ownAddresses: ReadonlySet<number>
+  macOfInterface: ReadonlyMap<number, Uint8Array>
+  links: readonly DatapathLink[]
+  tunnelMtu: Int32Array
+  /** Returns CLOCK_BOOTTIME in ms. */
+  now: () => number
+  /** Next hop resolver. Defaults to the kernel's routing table, and tests can override it. */
+  hops?: Pick<NextHops, 'follow' | 'to'>
+  /** Reads an interface's tunnel offload setting. Tests can override it. */
+  offloadsTunnels?: typeof offloadsTunnels
+}
+
+export class KernelChannel {
+  readonly #options: KernelChannelOptions
+  readonly #shared: Mapping
+  readonly #perCpu: Mapping
+  readonly #images: ConfigWriter
+  readonly #hops: Pick<NextHops, 'follow' | 'to'>
+  readonly #counted: Float64Array
+  readonly #event: KernelFlowEvent = {
+    kind: 'packet',
+    client: 0,
+    published: 0,
+    ports: 0,
+    protocol: 0,
+    ageMs: 0,
+    flags: 0,
+    sequence: 0,
+    acknowledgement: 0,
+    payloadBytes: 0,
+    initialSequence: 0,
+    destination: 0,
+    generation: 0,
+  }
+  #links: readonly DatapathLink[]
+  #snapshot: Snapshot | undefined
+  /** Until this time, the previous daemon's peers stay in the serialized snapshot. */
+  #keepMembersUntilMs = -Infinity
+  #kept: InheritedConfig | undefined
+  #publishedMs = -Infinity
+  #hopsMs = -Infinity
+  /** Next hops and MTUs of all tunnels as last written, for change detection. */
+  #tunnelPaths = ''
+  /** `ConfigSource.offloadsTunnels` as last written. */
+  #isOffloading = false
+  /** Local half-open TCP flows from the last second. `#asked` is the same count for new UDP flows. */
+  #halfOpen = 0
+  #asked = 0
+  #quicMs = -Infinity
+  #crowded: number
+
+  constructor(options: KernelChannelOptions) {
+    const { memory, core } = options
+    this.#options = options
+    this.#links = options.links
+    this.#shared = memory.shared
+    this.#perCpu = memory.perCpu
+    this.#images = new ConfigWriter(memory.shared)
+    this.#hops = options.hops ?? new NextHops(options.nodeAddress)
+    this.#counted = new Float64Array(memory.maps.processors * KERNEL_COUNTERS.length)
+    const { view } = memory.shared
+    // The worker and the eBPF programs share the ring cursors, because both place new flows.
+    core.routing.shareCursors(new Uint32Array(view.buffer, SHARED.cursors, TABLES))
+    this.#crowded = view.getUint32(SHARED.crowded, true)
+    for (let isSet = false; !isSet;) isSet = this.#setClock()
+    this.#readCounters((index, count) => (this.#counted[index] = count))
+  }
+
+  setLinks(links: readonly DatapathLink[], nowMs: number): void {
+    this.#links = links
+    this.#write(nowMs)
+  }
+
+  /** Publishes a snapshot to the eBPF programs. The core must already have loaded it. */
+  publish(snapshot: Snapshot, nowMs: number): void {
+    const { memory, flows, core } = this.#options
+    const isFirst = this.#snapshot === undefined
+    this.#snapshot = snapshot
+    const { predecessor } = memory
+    if (isFirst && (memory.isContinued || predecessor !== undefined)) {
+      this.#kept = readActiveConfig(predecessor?.shared ?? memory.shared, predecessor?.layout ?? LAYOUTS[LAYOUT]!)
+      this.#keepMembersUntilMs = nowMs + memory.maps.awaitsMembersMs
+      this.drain(nowMs)
+      if (memory.isContinued) flows.recover(core, nowMs)
+      flows.inherit(core, nowMs)
+    }
+    this.#write(nowMs)
+  }
+
+  /**
+   * Applies pending eBPF events to the flow table. Call it after reading a packet and before deciding on it, but never
+   * during a decision, because it overwrites the core's `packet`. With no events it costs one comparison. Events stay
+   * queued until the first snapshot, because flows of unknown nodes could not be counted.
+   */
+  drain(nowMs: number): void {
+    if (this.#snapshot === undefined) return
+    const { words, view } = this.#shared
+    let read = words[SHARED.read / 4]!
+    if (read === words[SHARED.written / 4]!) return
+    for (;;) {
+      const at = SHARED.events + (read & (EVENTS - 1)) * EVENT.bytes
+      const next = (read + 1) | 0
+      // Another CPU may still be writing this event. Later events must wait for it.
+      if (Atomics.load(words, (at + EVENT.stamp) / 4) !== next) break
+      this.#follow(view, at, nowMs)
+      read = next
+    }
+    Atomics.store(words, SHARED.read / 4, read)
+  }
+
+  /**
+   * Periodic sync of the lease, counters and other state that changes without a snapshot. Call at least every 50 ms.
+   */
+  tick(nowMs: number): void {
+    const { values, load, core, flows } = this.#options
+    const { view, words } = this.#shared
+    // On a CPU-starved host, comparing the clocks may take several attempts.
+    for (let tries = 0; tries < CLOCK_TRIES && !this.#setClock(); tries++);
+    view.setUint32(SHARED.lease, ticksOf(values[COUNTER.leaseUntilMs]!, nowMs), true)
+    const halfOpen = this.#recent(SPAN.here, nowMs)
+    load.addYoung(halfOpen - this.#halfOpen)
+    this.#halfOpen = halfOpen
+    const asked = this.#recent(SPAN.asked, nowMs)
+    load.addActive(asked - this.#asked)
+    this.#asked = asked
+    // Exclude new UDP flows, which the eBPF programs count themselves.
+    Atomics.store(words, SHARED.correction / 4, load.active - asked - Atomics.load(words, SHARED.active / 4))
+    if (nowMs - this.#quicMs >= QUIC_EVERY_MS) this.#noteQuic(nowMs)
+    flows.tidy(core.flows)
+    flows.followPredecessor(core, nowMs)
+    // `tidy` may have cleared the presence bits of flows that were just opened. Applying their events sets the bits
+    // again.
+    this.drain(nowMs)
+    this.#readCounters((index, count) => {
+      const grown = count - this.#counted[index]!
+      this.#counted[index] = count
+      if (grown > 0) for (const counter of COUNTERS[index % COUNTERS.length]!) values[counter]! += grown
+    })
+    const crowded = view.getUint32(SHARED.crowded, true)
+    if (crowded !== this.#crowded) core.flows.crowdedMs = nowMs
+    // While the flow table is full, new flows must be placed by Maglev hash so that they need no entry.
+    if (core.flows.isFull(nowMs)) {
+      view.setUint32(SHARED.crowded, ticksOf(nowMs, nowMs), true)
+      core.noteFull(nowMs)
+    }
+    this.#crowded = view.getUint32(SHARED.crowded, true)
+    if (this.#snapshot === undefined) return
+    const isOld =
+      nowMs - this.#publishedMs > CONFIG_AGE_MS_MAX ||
+      (nowMs >= this.#keepMembersUntilMs && this.#publishedMs < this.#keepMembersUntilMs)
+    if (isOld || (nowMs - this.#hopsMs > HOPS_EVERY_MS && this.#haveTunnelPathsChanged(nowMs))) this.#write(nowMs)
+  }
+
+  #follow(view: DataView, at: number, nowMs: number): void {
+    const news = this.#event
+    const { flows, core } = this.#options
+    const kind = EVENT_TYPES[view.getUint8(at + EVENT.kind)]!
+    if (kind === 'client') {
+      core.addresses.meet(view.getUint32(at + EVENT.key + KEY.client), this.#shared.bytes, at + EVENT.sequence)
+      return
+    }
+    news.kind = kind
+    news.client = view.getUint32(at + EVENT.key + KEY.client)
+    news.published = view.getUint32(at + EVENT.key + KEY.published)
+    news.ports = view.getUint32(at + EVENT.key + KEY.clientPort)
+    news.protocol = view.getUint32(at + EVENT.key + KEY.protocol, true)
+    news.flags = view.getUint8(at + EVENT.tcp_flags)
+    news.sequence = view.getUint32(at + EVENT.sequence, true)
+    news.ageMs = news.protocol === PROTOCOL_UDP && kind === 'opened' ? lastingMs(news.sequence + CLOCK_LAG) : 0
+    news.acknowledgement = view.getUint32(at + EVENT.acknowledged, true)
+    news.payloadBytes = view.getUint16(at + EVENT.payload, true)
+    news.initialSequence = view.getUint32(at + EVENT.initial, true)
+    news.destination = view.getUint16(at + EVENT.destination, true)
+    const generation = core.routing.generation[news.destination] ?? 0
+    news.generation = wholeGeneration(view.getUint32(at + EVENT.generation, true), generation)
+    flows.beginEvent(
+      news.client,
+      news.published,
+      news.ports,
+      news.protocol,
+      view.getUint16(at + EVENT.is_apart, true) === 1,
+    )
+    core.follow(news, nowMs)
+    flows.endEvent()
+  }
+
+  /**
+   * Publishes the host's total suspend time (CLOCK_BOOTTIME − CLOCK_MONOTONIC) if it has changed significantly.
+   * @returns false if the two clock readings were too far apart to compare
+   */
+  #setClock(): boolean {
+    const { view } = this.#shared
+    const monotonicMs = libc.monotonicMs()
+    const nowMs = this.#options.now()
+    // A delay between the two readings would look like suspend time, so retry.
+    if (libc.monotonicMs() - monotonicMs > CLOCKS_MS_MAX) return false
+    const slept = (ticksOf(nowMs, nowMs) - ticksOf(monotonicMs, monotonicMs)) | 0
+    if (Math.abs(slept - view.getInt32(SHARED.slept, true)) > CLOCK_SLACK) view.setInt32(SHARED.slept, slept, true)
+    return true
+  }
+
+  /**
+   * Marks ports with known QUIC connections, so that the eBPF programs punt packets that may carry their connection
+   * IDs.
+   */
+  #noteQuic(nowMs: number): void {
+    const { addresses = [], services = [] } = this.#snapshot ?? {}
+    const { ids } = this.#options.core.flows
+    const now = (ticksOf(nowMs, nowMs) >>> QUIC_SHIFT) | 1
+    for (const { protocol, port } of services) {
+      if (protocol !== PROTOCOL_UDP || !addresses.some(({ address }) => ids.hasConnectionsAt(address, port))) continue
+      this.#shared.view.setUint8(SHARED.quic + port, now & 0xff)
+    }
+    this.#quicMs = nowMs
+  }
+
+  /** Sums a counter over the time buckets (`struct span`) of the last second. */
+  #recent(field: number, nowMs: number): number {
+    const { view } = this.#shared
+    const now = ticksOf(nowMs, nowMs)
+    let count = 0
+    for (let i = 0; i < SPANS; i++) {
+      const at = SHARED.spans + i * SPAN.bytes
+      const age = ((now >>> SPAN_SHIFT) - view.getUint32(at + SPAN.number, true)) >>> 0
+      if (age < SPANS) count += view.getInt32(at + field, true)
+    }
+    return Math.max(0, count)
+  }
+
+  #readCounters(each: (index: number, count: number) => void): void {
+    const { view } = this.#perCpu
+    for (let lane = 0; lane < this.#options.memory.maps.processors; lane++) {
+      for (let counter = 0; counter < KERNEL_COUNTERS.length; counter++) {
+        const at = lane * PER_CPU.bytes + PER_CPU.counters + counter * 8
+        const count = view.getUint32(at, true) + view.getUint32(at + 4, true) * 0x1_0000_0000
+        each(lane * KERNEL_COUNTERS.length + counter, count)
+      }
+    }
+  }
+
+  #write(nowMs: number): void {
+    const snapshot = this.#snapshot
+    if (snapshot === undefined) return
+    const { core, ownAddresses, macOfInterface, tunnelMtu } = this.#options
+    const nextHop = this.#nextHops(nowMs)
+    const links = this.#links
+    const own = { ownAddresses, macOfInterface, links }
+    this.#isOffloading = this.#offloadsTunnels()
+    const source = { snapshot, routing: core.routing, ...own, tunnelMtu, nextHop, offloadsTunnels: this.#isOffloading }
+    this.#images.publish(source, nowMs, nowMs < this.#keepMembersUntilMs ? this.#kept : undefined)
+    this.#publishedMs = nowMs
+    this.#tunnelPaths = this.#currentTunnelPaths(nextHop)
+    this.#keepCrowdedPast()
+  }
+
+  /**
+   * Advances the `crowded` timestamp (the last flow table overflow) if it is very old. Ticks wrap around, so an
+   * unchanged timestamp would look current again after 52 days.
+   */
+  #keepCrowdedPast(): void {
+    const { view, words } = this.#shared
+    const crowded = view.getUint32(SHARED.crowded, true)
+    // Read the clock after the timestamp, which an eBPF program may have set after this round began.
+    const nowMs = this.#options.now()
+    const past = ticksOf(-Infinity, nowMs)
+    const now = ticksOf(nowMs, nowMs)
+    // Use the same arithmetic as the eBPF programs. A timestamp that was just set may be slightly in the future.
+    if ((now - crowded + CLOCK_LAG) >>> 0 <= (now - past + CLOCK_LAG) >>> 0) return
+    // Use compare-and-swap, because an eBPF program may just have recorded an overflow.
+    const isMoved = Atomics.compareExchange(words, SHARED.crowded / 4, crowded | 0, past | 0) === (crowded | 0)
+    if (isMoved) this.#crowded = past
+  }
+
+  /** True if a tunnel's next hop or MTU, or the offload setting, has changed since the snapshot was last written. */
+  #haveTunnelPathsChanged(nowMs: number): boolean {
+    if (this.#tunnels().length === 0) return false
+    return (
+      this.#currentTunnelPaths(this.#nextHops(nowMs)) !== this.#tunnelPaths ||
+      this.#offloadsTunnels() !== this.#isOffloading
+    )
+  }
+
+  #offloadsTunnels(): boolean {
+    const uplink = this.#snapshot && uplinkOf(this.#snapshot, this.#links)
+    return uplink !== undefined && (this.#options.offloadsTunnels ?? offloadsTunnels)(uplink.name)
+  }
+
+  #tunnels(): number[] {
+    const { mode } = this.#options.core.routing
+    return [...mode.keys()].filter((index) => mode[index] === MODE_IPIP)
+  }
+
+  #currentTunnelPaths(nextHop: (address: number) => NextHop | undefined): string {
+    const { core, tunnelMtu } = this.#options
+    return this.#tunnels()
+      .map((index) => {
+        const hop = nextHop(core.routing.address[index]!)
+        return `${index} ${tunnelMtu[index]} ${hop?.ifindex} ${hop?.mac?.join(':')}`
+      })
+      .join('\n')
+  }
+
+  #nextHops(nowMs: number): (address: number) => NextHop | undefined {
+    this.#hopsMs = nowMs
+    const { address } = this.#options.core.routing
+    const tunnels = this.#tunnels().map((index) => address[index]!)
+    this.#hops.follow(tunnels, this.#links, nowMs)
+    return (member) => this.#hops.to(member)
+  }
+}

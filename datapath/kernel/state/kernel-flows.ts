@@ -1,0 +1,421 @@
+/**
+ * Keeps the eBPF flow maps in sync with the flow table. Flows that the worker opened or imported are written at the
+ * next flush, and flows removed from the table are deleted. Flows that the eBPF programs opened arrive as events
+ * (kernel-channel.ts) and need no write-back.
+ *
+ *   entry ──flush──▶ its bucket in the `known` map (known.ts) ──bucket full──▶ overflow map `flows` (flow-mirror.ts)
+ */
+import { Entries, HashMap } from '../loader/bpf-maps.ts'
+import {
+  ESTABLISHED,
+  FIN,
+  FLOW_TIMEOUT_MS,
+  FREE,
+  HALF_OPEN,
+  OPENED,
+  RST,
+  STRAYED,
+  UDP_CONFIRMED,
+  UDP_IDLE,
+  UDP_UNCONFIRMED,
+  UDP_YOUNG,
+  type FlowTable,
+} from '../../rules/flow-table.ts'
+import { put32 } from '../../packet/bytes.ts'
+import { PROTOCOL_TCP } from '../../packet/ip-view.ts'
+import type { ForwardingCore } from '../../rules/core.ts'
+import { FlowMirror } from './flow-mirror.ts'
+import { type FoundFlow, KnownFlows, readKnown, seenAt, takeId, wholeGeneration, writeKnown } from './known.ts'
+import { KEY, KNOWN, KNOWN_WATCHED, LAYOUT, LAYOUTS, SHARED, timeOf } from './layout.ts'
+import type { KernelMemory } from './kernel-channel.ts'
+import type { HandshakeMemory } from '../../rules/handshakes.ts'
+import { FlowHash, HalfOpenFlows } from './half-open.ts'
+import type { KernelFlowTable, KernelOpening } from '../../rules/kernel-flow-table.ts'
+
+const WALK_ENTRIES = 4_096
+/** Flows whose last-seen time is copied in one step between packets. */
+const NOTED_AT_ONCE = 256
+/** Flow removals after which the presence bits (half-open.ts) are rebuilt. This many flows set about 3 % of the bits. */
+const TIDY_AFTER = 65_536
+/**
+ * Presence bits are not rebuilt above this many flows, because that would block packets for milliseconds. Stale bits
+ * only cost each SYN an extra lookup.
+ */
+const TIDY_ENTRIES_MAX = 65_536
+/** Maps `enum state` to flow table states. */
+const FLOW_STATES = [HALF_OPEN, OPENED, ESTABLISHED, FIN, RST] as const
+
+/** Per-entry sync flags: queued for the next flush (`PENDING`), and present in the eBPF maps (`KNOWN_THERE`). */
+const PENDING = 1
+const KNOWN_THERE = 2
+/** Maximum entries queued for a flush. */
+const PENDING_MAX = 256
+
+type Rules = Pick<ForwardingCore, 'flows' | 'routing'>
+
+export class KernelFlows implements KernelFlowTable {
+  readonly handshakes: HandshakeMemory
+  readonly #known: KnownFlows
+  /** Overflow map for flows whose bucket in `#known` is full. */
+  readonly #overflow: FlowMirror
+  readonly #flows: HashMap
+  readonly #halfOpenFlows: HalfOpenFlows
+  readonly #memory: Pick<KernelMemory, 'predecessor' | 'forgetPredecessor'>
+  readonly #nowMs: () => number
+  readonly #state: Uint8Array
+  readonly #pending = new Int32Array(PENDING_MAX)
+  #pendingCount = 0
+  /** True if an entry was removed since the last flush, so the eBPF programs may still have its half-open flow. */
+  #isStale = false
+  /** The flow table that the pending entries belong to. */
+  #table: FlowTable | undefined
+  /** Buffer for single-flow lookups. `#view` and `#at` point to the last lookup's result. */
+  readonly #one = new Entries(1, KEY.bytes, KNOWN.bytes)
+  #view: DataView
+  #at = 0
+  #noting: Iterator<number> | undefined
+  /** Number of flows removed since the presence bits were last rebuilt. */
+  #gone = 0
+  /** Key of the eBPF event being applied, and whether its flow is in the overflow map. */
+  #eventKey: Tuple = [0, 0, 0, 0]
+  #isEventInOverflow = false
+  #isApplyingEvent = false
+  /** True during the final pass over the previous daemon's flows. */
+  #isLast = false
+
+  /** @param capacity flow table capacity */
+  constructor(memory: KernelMemory, capacity: number, nowMs: () => number) {
+    const { maps, known, halfOpenFlows, shared } = memory
+    const shape = {
+      keyBytes: KEY.bytes,
+      valueBytes: KNOWN.bytes,
+      writeKey(entries: Entries, index: number, flows: FlowTable, entry: number): void {
+        writeKey(entries, index, tupleOf(flows, entry))
+      },
+      writeValue({ values }: Entries, index: number, flows: FlowTable, entry: number): void {
+        values.view.setUint32(index * KNOWN.bytes + KNOWN.client, flows.client[entry]!)
+        writeKnown(values.view, index * KNOWN.bytes, flows, entry, nowMs())
+      },
+    }
+    const hash = new FlowHash(shared.view, SHARED.factors)
+    this.handshakes = {
+      words: memory.handshakes.words,
+      hashOf(client, published, ports, protocol) {
+        hash.of(client, published, ports, protocol)
+        return hash.high
+      },
+    }
+    this.#known = new KnownFlows(known, shared, LAYOUTS[LAYOUT]!)
+    this.#overflow = new FlowMirror(maps.flows, shape, capacity)
+    this.#flows = new HashMap(maps.flows)
+    this.#halfOpenFlows = new HalfOpenFlows(halfOpenFlows, shared)
+    this.#memory = memory
+    this.#nowMs = nowMs
+    this.#state = new Uint8Array(capacity)
+    this.#view = known.view
+  }
+
+  get refused(): number {
+    return this.#overflow.refused
+  }
+
+  has(entry: number): boolean {
+    return this.#state[entry] !== 0 || this.#overflow.has(entry)
+  }
+
+  /** True if the flow is already in the eBPF maps and not merely queued. */
+  #isThere(entry: number): boolean {
+    return (this.#state[entry]! & KNOWN_THERE) !== 0 || this.#overflow.has(entry)
+  }
+
+  correct(): void {
+    if (this.#isStale) this.flush()
+    else this.#overflow.correct()
+  }
+
+  flush(): void {
+    const flows = this.#table!
+    for (let i = 0; i < this.#pendingCount; i++) {
+      const entry = this.#pending[i]!
+      // The entry may have been removed, or reused for a flow that the eBPF programs reported.
+      if ((this.#state[entry]! & PENDING) === 0) continue
+      // Serialize the entry only now, because it may have changed since it was queued.
+      this.#halfOpenFlows.notePresent(...tupleOf(flows, entry))
+      const hasRoom = this.#known.put(flows, entry, this.#nowMs())
+      this.#state[entry] = hasRoom ? KNOWN_THERE : 0
+      if (!hasRoom) this.#overflow.admit(flows, entry)
+    }
+    this.#pendingCount = 0
+    this.#isStale = false
+    this.#overflow.flush()
+  }
+
+  /** Queues the entry. The next flush writes its state at that time to the eBPF maps. */
+  #admit(flows: FlowTable, entry: number): void {
+    if ((this.#state[entry]! & PENDING) !== 0) return
+    if (this.#pendingCount === PENDING_MAX) this.flush()
+    this.#table = flows
+    this.#pending[this.#pendingCount++] = entry
+    this.#state[entry]! |= PENDING
+  }
+
+  #revoke(flows: FlowTable, entry: number): void {
+    const isThere = (this.#state[entry]! & KNOWN_THERE) !== 0
+    this.#state[entry] = 0
+    this.#isStale = true
+    if (isThere && !this.#known.remove(...tupleOf(flows, entry))) this.#overflow.know(entry, true)
+    this.#overflow.revoke(flows, entry)
+  }
+
+  /**
+   * Starts applying an eBPF event. Until `endEvent`, table changes to this flow are not written back to the eBPF maps.
+   * @param isApart true if the flow is in the overflow map `flows`
+   */
+  beginEvent(client: number, published: number, ports: number, protocol: number, isApart: boolean): void {
+    this.#eventKey[0] = client
+    this.#eventKey[1] = published
+    this.#eventKey[2] = ports
+    this.#eventKey[3] = protocol
+    this.#isEventInOverflow = isApart
+    this.#isApplyingEvent = true
+  }
+
+  endEvent(): void {
+    this.#isApplyingEvent = false
+  }
+
+  moved(flows: FlowTable, entry: number, from: number, to: number): void {
+    if (to === FREE) this.#gone++
+    const isTold =
+      this.#isApplyingEvent &&
+      flows.client[entry] === this.#eventKey[0] &&
+      flows.ports[entry] === this.#eventKey[2] &&
+      flows.published[entry] === this.#eventKey[1] &&
+      flows.protocol[entry] === this.#eventKey[3]
+    // A strayed flow is flagged in the eBPF map, so it must be written back to clear the flag.
+    if (isTold && from !== STRAYED) this.#follow(entry, from, to)
+    else if (to === FREE) {
+      if (this.has(entry)) this.#revoke(flows, entry)
+    } else if (flows.protocol[entry] !== PROTOCOL_TCP) {
+      // UDP states only select timeouts, which the eBPF programs do not need. A flow created by a packet starts as
+      // `UDP_YOUNG` and may lack its QUIC connection ID. A flow created in any other state was handed off.
+      const isHanded = from === FREE && to !== UDP_YOUNG
+      if (!this.has(entry) && (isHanded || flows.ids.isSettled(entry))) this.#admit(flows, entry)
+    } else {
+      if (this.#isThere(entry)) this.#catchUp(flows, entry)
+      this.#admit(flows, entry)
+    }
+  }
+
+  /** Updates the sync flags when an eBPF event creates, changes or replaces the flow's entry. */
+  #follow(entry: number, from: number, to: number): void {
+    if (to === FREE) {
+      // Two CPUs may have added the flow concurrently, one of them to the overflow map.
+      this.#isEventInOverflow ||= this.#overflow.has(entry)
+      this.#overflow.know(entry, false)
+      this.#state[entry] = 0
+      return
+    }
+    this.#state[entry]! |= KNOWN_THERE
+    if (from !== FREE) return
+    this.#overflow.know(entry, this.#isEventInOverflow)
+    // The eBPF program has set the presence bit, but a rebuild may have cleared it since.
+    this.#halfOpenFlows.notePresent(...this.#eventKey)
+  }
+
+  /** Frees the slots and presence bits of removed flows, so that SYNs can skip the lookup. Call periodically. */
+  tidy(flows: FlowTable): void {
+    this.#known.free(this.#nowMs())
+    if (this.#gone < TIDY_AFTER || flows.entries > TIDY_ENTRIES_MAX) return
+    this.#gone = 0
+    this.#halfOpenFlows.beginRebuild()
+    for (const entry of flows.used()) {
+      if (this.has(entry)) this.#halfOpenFlows.keepPresent(...tupleOf(flows, entry))
+    }
+    this.#halfOpenFlows.endRebuild()
+  }
+
+  opening(client: number, published: number, ports: number, protocol: number): KernelOpening | undefined {
+    const nowMs = this.#nowMs()
+    return (
+      this.#halfOpenFlows.find(client, published, ports, protocol, nowMs) ??
+      this.#memory.predecessor?.find(client, published, ports, protocol, nowMs)
+    )
+  }
+
+  /** Migrates all of the previous daemon's flows into the flow table, and from there into the new eBPF maps. */
+  inherit(rules: Rules, nowMs: number): void {
+    while (this.#inheritSome(rules, nowMs));
+  }
+
+  /** After the previous daemon's programs are detached, rescans a batch of their flows for late opens and closes. */
+  followPredecessor(rules: Rules, nowMs: number): void {
+    const { predecessor } = this.#memory
+    if (predecessor === undefined) return
+    this.#isLast ||= predecessor.isReplaced(nowMs)
+    if (this.#isLast && !this.#inheritSome(rules, nowMs)) this.#memory.forgetPredecessor()
+  }
+
+  #inheritSome(rules: Rules, nowMs: number): boolean {
+    const { predecessor } = this.#memory
+    return predecessor?.walk(nowMs, (flow) => this.#inheritOne(rules, flow, nowMs)) ?? false
+  }
+
+  #inheritOne(rules: Rules, found: FoundFlow, nowMs: number): void {
+    const { flows } = rules
+    const entry = entryOf(flows, found)
+    if (entry < 0) {
+      insert(rules, found, nowMs)
+      return
+    }
+    if (found.protocol !== PROTOCOL_TCP) return
+    const state = FLOW_STATES[found.state]!
+    const isSame =
+      flows.initialSequence[entry] === found.initialSequence && flows.destination[entry] === found.destination
+    const hasEnded =
+      (state === FIN || state === RST) && (flows.state[entry] === OPENED || flows.state[entry] === ESTABLISHED)
+    if (isSame && hasEnded) flows.setState(entry, state, nowMs)
+  }
+
+  /**
+   * Rebuilds the flow table from inherited eBPF maps. Flows that do not fit into the table are deleted from the maps.
+   */
+  recover(rules: Rules, nowMs: number): void {
+    this.#known.walk(0, Infinity, nowMs, (flow) => this.#recoverOne(rules, flow, false, nowMs))
+    const found = new Entries(WALK_ENTRIES, KEY.bytes, KNOWN.bytes)
+    for (let isFirst = true, more = true; more; isFirst = false) {
+      more = this.#flows.walk(found, isFirst)
+      for (let i = 0; i < found.count; i++)
+        this.#recoverOne(rules, readKnown(KNOWN, found.values.view, i * KNOWN.bytes, nowMs), true, nowMs)
+    }
+  }
+
+  #recoverOne(rules: Rules, found: FoundFlow, isApart: boolean, nowMs: number): void {
+    const { client, published, ports, protocol } = found
+    const entry = entryOf(rules.flows, found)
+    if (entry >= 0) {
+      if (isApart) this.#overflow.know(entry, true)
+      return
+    }
+    this.beginEvent(client, published, ports, protocol, isApart)
+    const hasRoom = insert(rules, found, nowMs)
+    this.endEvent()
+    if (!hasRoom) this.forget(client, published, ports, protocol)
+  }
+
+  acknowledged(client: number, published: number, ports: number): number {
+    return this.#find(client, published, ports, PROTOCOL_TCP)
+      ? this.#view.getUint32(this.#at + KNOWN.acknowledged, true)
+      : 0
+  }
+
+  next(client: number, published: number, ports: number): number {
+    return this.#find(client, published, ports, PROTOCOL_TCP) ? this.#view.getUint32(this.#at + KNOWN.next, true) : 0
+  }
+
+  seenAtMs(flows: FlowTable, entry: number): number {
+    const seenMs = flows.seenAtMs(entry)
+    if (!this.#isThere(entry) || !this.#find(...tupleOf(flows, entry))) return seenMs
+    // Packets of a traced flow are punted, so the flow table may have the newer time.
+    const nowMs = this.#nowMs()
+    return Math.max(seenMs, timeOf(seenAt(KNOWN, this.#view, this.#at, nowMs), nowMs))
+  }
+
+  noteSeen(flows: FlowTable, isFirst: boolean): boolean {
+    if (isFirst || this.#noting === undefined) this.#noting = flows.used()
+    for (let i = 0; i < NOTED_AT_ONCE; i++) {
+      const { value: entry, done } = this.#noting.next()
+      if (done === true) return false
+      flows.setSeen(entry, this.seenAtMs(flows, entry))
+    }
+    return true
+  }
+
+  /** Looks up a flow in the eBPF maps and points `#view` and `#at` to it. */
+  #find(client: number, published: number, ports: number, protocol: number): boolean {
+    this.#at = this.#known.find(client, published, ports, protocol)
+    this.#view = this.#known.view
+    if (this.#at >= 0) return true
+    this.#at = 0
+    this.#view = this.#one.values.view
+    writeKey(this.#one, 0, [client, published, ports, protocol])
+    return this.#flows.find(this.#one, 0)
+  }
+
+  /**
+   * Copies a newer ACK number from the eBPF map before the map entry is overwritten. A RST needs the latest ACK number.
+   */
+  #catchUp(flows: FlowTable, entry: number): void {
+    const there = this.acknowledged(flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!)
+    const here = flows.lastAck[entry]!
+    const isSame = there !== 0 && this.#view.getUint32(this.#at + KNOWN.initial, true) === flows.initialSequence[entry]
+    // A value of 0 was set deliberately, so that no RST is sent with the old ACK number.
+    if (isSame && here !== 0 && ((there - here) | 0) > 0) flows.lastAck[entry] = there
+  }
+
+  /** Starts or stops punting all packets of a flow. Does nothing if the flow is not in the eBPF maps. */
+  watch(client: number, published: number, ports: number, protocol: number, isWatched: boolean): void {
+    if (!this.#find(client, published, ports, protocol)) return
+    if (this.#view === this.#known.view) {
+      this.#known.watch(this.#at, isWatched)
+      return
+    }
+    const what = this.#view.getUint32(KNOWN.what, true)
+    this.#view.setUint32(KNOWN.what, isWatched ? what | KNOWN_WATCHED : what & ~KNOWN_WATCHED, true)
+    this.#flows.addOne(this.#one, 0)
+  }
+
+  forget(client: number, published: number, ports: number, protocol: number): void {
+    this.#known.remove(client, published, ports, protocol)
+    writeKey(this.#one, 0, [client, published, ports, protocol])
+    this.#flows.removeOne(this.#one, 0)
+  }
+}
+
+function entryOf(flows: FlowTable, { client, published, ports, protocol }: FoundFlow): number {
+  return flows.find(flows.hashOf(client, published, ports, protocol), client, published, ports, protocol)
+}
+
+/** Inserts a flow from an eBPF map into the flow table. Returns false if the table is full. */
+function insert({ flows, routing }: Rules, found: FoundFlow, nowMs: number): boolean {
+  const { client, published, ports, protocol, destination } = found
+  const hash = flows.hashOf(client, published, ports, protocol)
+  const generation = wholeGeneration(found.generation, routing.generation[destination] ?? 0)
+  const seenMs = timeOf(found.seen, nowMs)
+  const state = stateOf(found, nowMs - seenMs)
+  const entry = flows.insert(hash, client, published, ports, protocol, state, destination, generation, nowMs)
+  if (entry < 0) return false
+  if (protocol === PROTOCOL_TCP) {
+    flows.initialSequence[entry] = found.initialSequence
+    flows.nextSequence[entry] = found.next
+    flows.lastAck[entry] = found.acknowledged
+  } else {
+    flows.initialSequence[entry] = nowMs
+    takeId(flows, entry, found)
+  }
+  flows.setSeen(entry, seenMs)
+  return true
+}
+
+/** Returns the flow table state for a flow from an eBPF map. `silentMs` is the time since its last packet. */
+function stateOf({ protocol, state, hasStrayed }: FoundFlow, silentMs: number): number {
+  const shown = FLOW_STATES[state]!
+  if (protocol === PROTOCOL_TCP) return hasStrayed && shown === ESTABLISHED ? STRAYED : shown
+  if (shown !== ESTABLISHED) return UDP_UNCONFIRMED
+  return silentMs < FLOW_TIMEOUT_MS[UDP_CONFIRMED]! ? UDP_CONFIRMED : UDP_IDLE
+}
+
+/** A flow key. `ports` is packed as in the flow table. */
+type Tuple = [client: number, published: number, ports: number, protocol: number]
+
+function tupleOf(flows: FlowTable, entry: number): Tuple {
+  return [flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!, flows.protocol[entry]!]
+}
+
+function writeKey({ keys }: Entries, index: number, [client, published, ports, protocol]: Tuple): void {
+  const at = index * KEY.bytes
+  put32(keys.bytes, at + KEY.client, client)
+  put32(keys.bytes, at + KEY.published, published)
+  put32(keys.bytes, at + KEY.clientPort, ports)
+  keys.view.setUint32(at + KEY.protocol, protocol, true)
+}

@@ -1,0 +1,292 @@
+/**
+ * User space access to the primary eBPF flow map, `known` (`struct known` in layout.h). The map is memory-mapped, so no
+ * system calls are needed. Flows whose bucket is full go to the overflow map `flows`, in the same format
+ * (kernel-flows.ts).
+ */
+import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../packet/ip-view.ts'
+import {
+  ENDED,
+  ESTABLISHED,
+  FIN,
+  HALF_OPEN,
+  RST,
+  STRAYED,
+  UDP_CONFIRMED,
+  UDP_CONFIRMED_AFTER_MS,
+  UDP_YOUNG,
+  type FlowTable,
+} from '../../rules/flow-table.ts'
+import { ID_WORDS } from '../../rules/quic-ids.ts'
+import type { KernelOpening } from '../../rules/kernel-flow-table.ts'
+import type { Mapping } from '../loader/bpf-maps.ts'
+import {
+  DESTINATION_SHIFT,
+  GENERATION_MASK,
+  GENERATION_SHIFT,
+  KNOWN,
+  KNOWN_STATE,
+  KNOWN_STRAYED,
+  KNOWN_UDP,
+  KNOWN_WATCHED,
+  type KnownLayout,
+  type Layout,
+  SPAN_SHIFT,
+  STATE_ENDED,
+  STATE_LASTED,
+  STATE_OPENED,
+  STATE_HALF_OPEN,
+  STATE_RESET,
+  TAKEN,
+  ticksOf,
+  UNIT_SHIFT,
+} from './layout.ts'
+import { FlowHash, swap } from './half-open.ts'
+
+/** Grace period before a removed flow's slot is reused. A running eBPF program may still point to the slot. */
+const KEPT_BACK_MS = 1_000
+/** Slots freed in one step between packets. */
+const FREED_AT_ONCE = 1_024
+const NOWHERE = -1
+
+/** A flow read from an eBPF map. */
+export interface FoundFlow extends KernelOpening {
+  client: number
+  published: number
+  ports: number
+  protocol: number
+  /** A value of `enum state`. */
+  state: number
+  hasStrayed: boolean
+  next: number
+  acknowledged: number
+  /** Time of the last packet, in ticks. */
+  seen: number
+}
+
+export class KnownFlows {
+  readonly #memory: Mapping
+  readonly #at: KnownLayout
+  readonly #hash: FlowHash
+  readonly #shift: number
+  /** Size of one bucket and of the whole map. */
+  readonly #bucketBytes: number
+  readonly #bytes: number
+  /** Slots awaiting reuse. `#left` holds those released before `#turnedMs`, and `#leaving` those released since. */
+  #left: number[] = []
+  #leaving: number[] = []
+  #turnedMs = -Infinity
+
+  /** @param layout the map layout. Maps with an older layout are only read, never written. */
+  constructor(memory: Mapping, shared: Pick<Mapping, 'view'>, layout: Layout) {
+    this.#memory = memory
+    this.#at = layout.flow as KnownLayout
+    this.#hash = new FlowHash(shared.view, layout.shared.factors)
+    this.#shift = shared.view.getUint32(layout.shared.places_shift!, true) - 32
+    this.#bucketBytes = layout.places! * this.#at.bytes
+    this.#bytes = 2 ** (32 - this.#shift) * this.#bucketBytes
+  }
+
+  get view(): DataView {
+    return this.#memory.view
+  }
+
+  /** Returns the flow's byte offset in `view`, or a negative number if it is not found. */
+  find(client: number, published: number, ports: number, protocol: number): number {
+    return this.#find(this.#bucket(client, published, ports, protocol), client, published, ports, protocol)
+  }
+
+  /**
+   * Writes a flow table entry to the map, replacing any existing entry for the flow.
+   * @returns false if the bucket is full
+   */
+  put(flows: FlowTable, entry: number, nowMs: number): boolean {
+    const [client, published, ports] = [flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!]
+    const protocol = flows.protocol[entry]!
+    const { words, view } = this.#memory
+    const bucket = this.#bucket(client, published, ports, protocol)
+    let at = this.#find(bucket, client, published, ports, protocol)
+    for (let place = bucket; at < 0; place += KNOWN.bytes) {
+      if (place === bucket + this.#bucketBytes) return false
+      if (Atomics.compareExchange(words, place / 4, 0, TAKEN | 0) === 0) at = place
+    }
+    writeKnown(view, at, flows, entry, nowMs)
+    Atomics.store(words, at / 4, swap(client) | 0)
+    return true
+  }
+
+  /** Removes a flow. Returns true if it was in the map. */
+  remove(client: number, published: number, ports: number, protocol: number): boolean {
+    const bucket = this.#bucket(client, published, ports, protocol)
+    let isHere = false
+    // Two CPUs may have added the flow concurrently, so remove all copies.
+    for (let at; (at = this.#find(bucket, client, published, ports, protocol)) >= 0; isHere = true) {
+      Atomics.store(this.#memory.words, at / 4, TAKEN | 0)
+      this.#leaving.push(at)
+    }
+    return isHere
+  }
+
+  /** Starts or stops punting all packets of the flow at offset `at`. */
+  watch(at: number, isWatched: boolean): void {
+    const word = (at + KNOWN.what) / 4
+    if (isWatched) Atomics.or(this.#memory.words, word, KNOWN_WATCHED)
+    else Atomics.and(this.#memory.words, word, ~KNOWN_WATCHED)
+  }
+
+  /** Frees a batch of slots whose grace period has ended. */
+  free(nowMs: number): void {
+    if (nowMs - this.#turnedMs < KEPT_BACK_MS) return
+    const { words, bytes } = this.#memory
+    for (let i = 0; i < FREED_AT_ONCE; i++) {
+      const at = this.#left.pop()
+      if (at === undefined) {
+        ;[this.#left, this.#leaving] = [this.#leaving, this.#left]
+        this.#turnedMs = nowMs
+        return
+      }
+      // A slot that was `TAKEN` at startup may have been reserved by an eBPF program, which has since filled it.
+      if (words[at / 4] !== (TAKEN | 0)) continue
+      bytes.fill(0, at + 4, at + KNOWN.bytes)
+      Atomics.store(words, at / 4, 0)
+    }
+  }
+
+  /** Reads the flow at a byte offset. */
+  read(at: number, nowMs: number): FoundFlow {
+    return readKnown(this.#at, this.view, at, nowMs)
+  }
+
+  /**
+   * Calls `each` for the flows in the next `flow_bucket` slots.
+   * @param from 0, or the cursor that the previous call returned
+   * @returns the next cursor, or a negative number at the end
+   */
+  walk(from: number, places: number, nowMs: number, each: (flow: FoundFlow) => void): number {
+    const { words } = this.#memory
+    const end = Math.min(this.#bytes, from + places * this.#at.bytes)
+    for (let at = from; at < end; at += this.#at.bytes) {
+      const client = words[(at + this.#at.client) / 4]!
+      // The previous daemon may have exited before freeing this slot.
+      if (client === (TAKEN | 0)) this.#leaving.push(at)
+      else if (client !== 0) each(this.read(at, nowMs))
+    }
+    return end === this.#bytes ? NOWHERE : end
+  }
+
+  /** Unmaps the memory. Any later access crashes the process, so call this last. */
+  close(): void {
+    this.#memory.close()
+  }
+
+  #bucket(client: number, published: number, ports: number, protocol: number): number {
+    this.#hash.of(client, published, ports, protocol)
+    return (this.#hash.high >>> this.#shift) * this.#bucketBytes
+  }
+
+  #find(bucket: number, client: number, published: number, ports: number, protocol: number): number {
+    const { view } = this.#memory
+    const at = this.#at
+    const flag = protocol === PROTOCOL_UDP ? KNOWN_UDP : 0
+    for (let place = bucket; place < bucket + this.#bucketBytes; place += at.bytes) {
+      if (
+        view.getUint32(place + at.client) === client &&
+        view.getUint32(place + at.clientPort) === ports &&
+        view.getUint32(place + at.published) === published &&
+        (view.getUint32(place + at.what, true) & KNOWN_UDP) === flag
+      )
+        return place
+    }
+    return NOWHERE
+  }
+}
+
+/** Writes all fields except the client address, which the caller writes last to publish the entry. */
+export function writeKnown(view: DataView, at: number, flows: FlowTable, entry: number, nowMs: number): void {
+  const state = flows.state[entry]!
+  const now = ticksOf(nowMs, nowMs)
+  const isUdp = flows.protocol[entry] === PROTOCOL_UDP
+  const inKernel = stateOf(state)
+  const flags = (state === STRAYED ? KNOWN_STRAYED : 0) | (isUdp ? KNOWN_UDP : 0)
+  // Request an event for the next packet, which a handed-off entry needs. Subtract 1 because the eBPF clock may lag.
+  const due =
+    isUdp && inKernel === STATE_OPENED ? dueOf(flows.initialSequence[entry]!, nowMs) : (now >>> UNIT_SHIFT) - 1
+  const report = inKernel === STATE_HALF_OPEN ? now >>> SPAN_SHIFT : due
+  view.setUint32(at + KNOWN.clientPort, flows.ports[entry]!)
+  view.setUint32(at + KNOWN.published, flows.published[entry]!)
+  if (isUdp) writeId(view, at, flows, entry)
+  else {
+    view.setUint32(at + KNOWN.initial, flows.initialSequence[entry]!, true)
+    view.setUint32(at + KNOWN.next, flows.nextSequence[entry]!, true)
+    view.setUint32(at + KNOWN.acknowledged, flows.lastAck[entry]!, true)
+  }
+  view.setUint16(at + KNOWN.seen, ticksOf(flows.seenAtMs(entry), nowMs) >>> UNIT_SHIFT, true)
+  view.setUint16(at + KNOWN.report, report, true)
+  const generation = (flows.generation[entry]! & GENERATION_MASK) << GENERATION_SHIFT
+  const what = (flows.destination[entry]! << DESTINATION_SHIFT) | generation | flags | (inKernel + 1)
+  view.setUint32(at + KNOWN.what, what, true)
+}
+
+/**
+ * Returns the time at which the eBPF programs report a UDP flow because its next packet confirms it.
+ * @param firstMs low 32 bits of the flow's start time
+ */
+function dueOf(firstMs: number, nowMs: number): number {
+  const ageMs = (nowMs - firstMs) >>> 0
+  return ticksOf(nowMs - ageMs + UDP_CONFIRMED_AFTER_MS, nowMs) >>> UNIT_SHIFT
+}
+
+/** UDP flows store their QUIC connection ID in the TCP sequence number fields, so that it survives a daemon restart. */
+const ID_PLACES = [KNOWN.initial, KNOWN.next, KNOWN.acknowledged] as const
+const id = new Uint32Array(ID_WORDS)
+
+function writeId(view: DataView, at: number, flows: FlowTable, entry: number): void {
+  if (!flows.ids.write(entry, id, 0)) id.fill(0)
+  for (const [i, place] of ID_PLACES.entries()) view.setUint32(at + place, id[i]!, true)
+}
+
+/** Restores an entry's QUIC connection ID from a flow read from an eBPF map. */
+export function takeId(flows: FlowTable, entry: number, { initialSequence, next, acknowledged }: FoundFlow): void {
+  id.set([initialSequence, next, acknowledged])
+  flows.ids.take(entry, id, 0)
+}
+
+export function readKnown(at: KnownLayout, view: DataView, place: number, nowMs: number): FoundFlow {
+  const what = view.getUint32(place + at.what, true)
+  return {
+    client: view.getUint32(place + at.client),
+    published: view.getUint32(place + at.published),
+    ports: view.getUint32(place + at.clientPort),
+    protocol: (what & KNOWN_UDP) === 0 ? PROTOCOL_TCP : PROTOCOL_UDP,
+    state: (what & KNOWN_STATE) - 1,
+    hasStrayed: (what & KNOWN_STRAYED) !== 0,
+    // Sign-extend the field, so that all ones becomes `HERE` (0xffff).
+    destination: ((what | 0) >> DESTINATION_SHIFT) & 0xffff,
+    generation: (what >>> GENERATION_SHIFT) & GENERATION_MASK,
+    initialSequence: view.getUint32(place + at.initial, true),
+    next: view.getUint32(place + at.next, true),
+    acknowledged: view.getUint32(place + at.acknowledged, true),
+    seen: seenAt(at, view, place, nowMs),
+  }
+}
+
+/** Returns the time of a flow's last packet in ticks, rounded up to the end of its time unit. */
+export function seenAt(at: KnownLayout, view: DataView, place: number, nowMs: number): number {
+  const now = ticksOf(nowMs, nowMs) >>> UNIT_SHIFT
+  const age = ((now - view.getUint16(place + at.seen, true)) << 16) >> 16
+  return (((now - age + 1) << UNIT_SHIFT) - 1) >>> 0
+}
+
+/** Reconstructs a generation from the low bits stored in the eBPF map. `now` is the node's current generation. */
+export function wholeGeneration(kept: number, now: number): number {
+  const whole = now - ((now - kept) & GENERATION_MASK)
+  // The result is negative if the node is not in the snapshot yet.
+  return whole < 0 ? kept : whole
+}
+
+function stateOf(state: number): number {
+  if (state >= UDP_YOUNG) return state >= UDP_CONFIRMED ? STATE_LASTED : STATE_OPENED
+  if (state === RST) return STATE_RESET
+  if (state === FIN || state === ENDED) return STATE_ENDED
+  if (state <= HALF_OPEN) return STATE_HALF_OPEN
+  return state === ESTABLISHED || state === STRAYED ? STATE_LASTED : STATE_OPENED
+}
