@@ -27,8 +27,8 @@ const NOT_IN_CI = [
   'test/updates/**',
   'test/lab/package/*.kernel.test.ts',
   'test/integration/matrix-*.test.ts',
-  'test/integration/{anycast,anycast-frr,bad-input,balance,certificates,console-faults,http3,idle,names}.test.ts',
-  'test/integration/{name-updates,providers}.test.ts',
+  'test/integration/{anycast,anycast-frr,bad-input,balance,certificates,console-faults,http3,idle,dns-failover}.test.ts',
+  'test/integration/{dns-updates,providers}.test.ts',
   'test/datapath/kernel/rules-ipv6.kernel.test.ts',
 ]
 
@@ -70,7 +70,7 @@ const LONGEST = [
   'host-setup',
   'tun-engine.kernel',
   'policies',
-  'destination',
+  'backend',
 ]
 
 class LongestFirst extends BaseSequencer {
@@ -142,7 +142,7 @@ export default defineConfig({
           ...KERNEL,
           name: 'kernel-tun',
           include: [
-            'test/integration/{encryption,flows,held,ipv6,odd-packets,offloads,own-address,wire}.test.ts',
+            'test/integration/{encryption,flows,long-lived-connections,ipv6,odd-packets,offloads,node-ip,wire}.test.ts',
             'test/fault/dead-backend.test.ts',
           ],
           env: { DPR_LAB_DATAPATH: 'tun' },

@@ -62,5 +62,5 @@ function serviceTable({ hosts }: ClusterJson, width: number): string[] {
 
 /** Returns one line for each node that did not respond, to append to an incomplete list. */
 export function unresponsiveText(silent: readonly UnresponsiveNodeJson[], paint: Paint): string {
-  return silent.map(({ name, why }) => `\n${paint('doubtful', `no response from ${name}: ${why}`)}`).join('')
+  return silent.map(({ name, why }) => `\n${paint('warning', `no response from ${name}: ${why}`)}`).join('')
 }

@@ -23,7 +23,7 @@ export function parseResponse(json: string): unknown {
   return JSON.parse(json, (_key, value: unknown) => (typeof value === 'string' ? escapeInvisible(value) : value))
 }
 
-const COLOURS = { good: 'green', doubtful: 'yellow', bad: 'red' } as const
+const COLOURS = { good: 'green', warning: 'yellow', bad: 'red' } as const
 
 /** Colors text if stdout supports it. Honors NO_COLOR. */
 export const paint: Paint = (tone, text) => styleText(COLOURS[tone], text, { stream: process.stdout })

@@ -109,7 +109,7 @@ const ASKS = {
    * estimated.
    */
   questionsProcessorMs: 0,
-  dearestQuestionMs: 0,
+  slowestRequestMs: 0,
 }
 
 export type CoreCounters = typeof CORE

@@ -275,7 +275,7 @@ class Shell implements Membership {
       const done = (outcome: RpcOutcome): void => {
         if (outcome.ok) return resolve(outcome.content)
         const [code, remedy] = ASK_ERRORS[outcome.failure]
-        reject(new GossipError(code, `${id} does not answer about ${name}: ${outcome.text}`, remedy))
+        reject(new GossipError(code, `${id} did not answer the ${name} request: ${outcome.text}`, remedy))
       }
       this.#peer.ask(id, name, question, timeoutMs, done, answerBytes)
     })

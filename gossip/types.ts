@@ -245,7 +245,7 @@ export interface ObservedAddress {
  * Handler for RPC requests.
  * @param from the caller's authenticated peer id
  * @param signal aborted when the caller stops waiting; the handler should then stop working
- * @param bill CPU accounting; each member's requests may use 5 % of a core
+ * @param cpuAccount CPU accounting; each member's requests may use 5 % of a core
  */
 export type RpcHandler<Question> = (
   from: string,

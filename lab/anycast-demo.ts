@@ -75,9 +75,9 @@ export async function runAnycastDemo(
     signal: options.signal,
     progress: (line) => say(`  ${line}`),
   })
-  const eventSummary = new EventSummary(lab, options, say)
+  const script = new DemoScript(lab, options, say)
   try {
-    const events = await eventSummary.tell()
+    const events = await script.tell()
     const claims = events.map(claimOf)
     say('')
     for (const { claim, held } of claims) say(`${held ? 'held  ' : 'FAILED'}  ${claim}`)
@@ -86,12 +86,12 @@ export async function runAnycastDemo(
     if (!options.signal.aborted) throw cause
     throw new LabError('E_LAB_INTERRUPTED', 'interrupted', 'the lab was removed', cause)
   } finally {
-    await eventSummary.end()
+    await script.end()
     await lab.down()
   }
 }
 
-class EventSummary {
+class DemoScript {
   readonly #lab: Lab
   readonly #options: AnycastDemoOptions
   readonly #say: (line: string) => void

@@ -84,15 +84,15 @@ export async function runDemo(options: DemoOptions): Promise<DemoClaim[]> {
     signal: options.signal,
     progress: (line) => say(`  ${line}`),
   })
-  const eventSummary = new EventSummary(lab, options)
+  const script = new DemoScript(lab, options)
   let facts: DemoFacts
   try {
-    facts = await eventSummary.tell()
+    facts = await script.tell()
   } catch (cause) {
     if (!options.signal.aborted) throw cause
     throw new LabError('E_LAB_INTERRUPTED', 'interrupted', 'the lab was removed', cause)
   } finally {
-    await eventSummary.end()
+    await script.end()
     await removeAndVerify(lab, say)
   }
   const claims = demoClaims(facts)
@@ -116,7 +116,7 @@ async function removeAndVerify(lab: Lab, say: (line: string) => void): Promise<v
   say('  cleaned up: all namespaces, processes and files of the lab were removed')
 }
 
-class EventSummary {
+class DemoScript {
   readonly #lab: Lab
   readonly #options: DemoOptions
   readonly #loads: LoadProcess[] = []

@@ -1,7 +1,7 @@
 /** Formatting helpers shared by the CLI, the console and responses to cluster queries. */
 
-/** Severity: `good` is shown as "ok", `doubtful` as "warning" and `bad` as "critical". */
-export type Severity = 'good' | 'doubtful' | 'bad'
+/** Severity: `good` is shown as "ok" and `bad` as "critical". */
+export type Severity = 'good' | 'warning' | 'bad'
 
 /** Highlights text by severity, for example with a terminal color. */
 export type Paint = (tone: Severity, text: string) => string
@@ -15,7 +15,7 @@ export const FLOW_STATES = ['half-open', 'established', 'fin', 'rst', 'unconfirm
  */
 export const TOO_OLD = 'its version cannot be asked for this'
 
-export const SEVERITY_LABELS: Readonly<Record<Severity, string>> = { good: 'ok', doubtful: 'warning', bad: 'critical' }
+export const SEVERITY_LABELS: Readonly<Record<Severity, string>> = { good: 'ok', warning: 'warning', bad: 'critical' }
 
 export const plain: Paint = (_tone, text) => text
 

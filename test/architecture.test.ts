@@ -49,7 +49,7 @@ const FOLDERS: Readonly<Record<string, readonly string[]>> = {
   'node/members': ['config', 'files'],
   'node/api': ['config', 'files', 'members'],
   'node/control': ['config', 'files', 'members', 'addresses', 'handoff', 'health', 'ejection', 'requests'],
-  'node/survey': ['config', 'api', 'control'],
+  'node/cluster-query': ['config', 'api', 'control'],
   'node/daemon': [
     'config',
     'files',
@@ -62,10 +62,10 @@ const FOLDERS: Readonly<Record<string, readonly string[]>> = {
     'wireguard',
     'api',
     'control',
-    'survey',
+    'cluster-query',
     'console',
   ],
-  'node/console': ['config', 'files', 'api', 'survey', 'hosts'],
+  'node/console': ['config', 'files', 'api', 'cluster-query', 'hosts'],
   'node/doctor': ['config', 'files', 'members', 'names', 'wireguard', 'control', 'daemon', 'firewall', 'health'],
   'lab/charts': [],
   'lab/server': [],
@@ -180,7 +180,7 @@ describe('files', () => {
 })
 
 /** Parts of working out who announces an address; only what makes claims may use them, and the one module. */
-const VIP_OWNER_PARTS = /^import \{[^}]*\b(outranks|ClaimBoard|Announcers)\b/m
+const VIP_OWNER_PARTS = /^import \{[^}]*\b(outranks|ClaimIndex|Announcers)\b/m
 const WORKS_OUT_VIP_OWNERS = [
   'node/addresses/vip-owners.ts',
   'node/addresses/claims.ts',

@@ -29,7 +29,7 @@ export default class Doctor extends Command {
   }
 }
 
-const TONES = { ok: 'good', warning: 'doubtful', problem: 'bad' } as const
+const TONES = { ok: 'good', warning: 'warning', problem: 'bad' } as const
 const GAP = '  '
 
 export function renderFindings(findings: readonly Finding[], paint: Paint): string {

@@ -145,5 +145,5 @@ function destination({ to, here }: FlowJson, paint: Paint): string {
 }
 
 function modeText({ mode, held }: FlowJson, paint: Paint): string {
-  return held ? paint('doubtful', 'held') : (mode ?? '-')
+  return held ? paint('warning', 'held') : (mode ?? '-')
 }

@@ -100,7 +100,7 @@ function versionText({ version, pid, uptimeMs }: StatusJson, paint: Paint): stri
   const text = `${version}, process ${pid}, up ${duration(uptimeMs)}`
   // Compare by prefix: `VERSION` lacks the commit hash if this user cannot read the git directory.
   if (version.startsWith(VERSION)) return text
-  return `${text}; ${paint('doubtful', `version ${VERSION} is installed: restart the daemon to use it`)}`
+  return `${text}; ${paint('warning', `version ${VERSION} is installed: restart the daemon to use it`)}`
 }
 
 /** Maximum number of VIP rows. With more VIPs, only those that are not on their preferred owner are listed. */
@@ -141,13 +141,13 @@ function servicesText(services: readonly OwnServiceJson[], paint: Paint): string
 const WARNINGS_MAX = 32
 
 function warningRows(warnings: readonly string[], paint: Paint): [string, string][] {
-  const rows = warnings.slice(0, WARNINGS_MAX).map((text): [string, string] => ['warning', paint('doubtful', text)])
+  const rows = warnings.slice(0, WARNINGS_MAX).map((text): [string, string] => ['warning', paint('warning', text)])
   const more = warnings.length - rows.length
   return more > 0 ? [...rows, ['more warnings', `${more}; see dpr status --json`]] : rows
 }
 
 function workers({ workers: { count, reason } }: StatusJson, paint: Paint): string {
-  return reason === undefined ? `${count}` : paint('doubtful', `${count}: ${reason}`)
+  return reason === undefined ? `${count}` : paint('warning', `${count}: ${reason}`)
 }
 
 /** Formats `203.0.113.1, learned from peers (local address 10.0.0.2)` */
@@ -203,7 +203,7 @@ function membership({ members, unsure: stale, lastExchangeAgeMs }: StatusJson, p
   const heard =
     lastExchangeAgeMs === null ? 'no response from any peer yet' : `last response ${duration(lastExchangeAgeMs)} ago`
   const text = `${counts.map(([status, count]) => `${count} ${status}`).join(', ')}; ${heard}`
-  return stale ? `${paint('doubtful', 'stalled')}: not announcing VIPs or redirecting new flows; ${text}` : text
+  return stale ? `${paint('warning', 'stalled')}: not announcing VIPs or redirecting new flows; ${text}` : text
 }
 
 /** Formats `a1b2c3d4 (4 links), also accepted: 0f0f0f0f (1 link); 5 nodes are allowed` */

@@ -103,7 +103,7 @@ function commanded(state: TopState, text: string): Pressed {
       return {
         state: {
           ...state,
-          notice: { text: `unknown key ${JSON.stringify(text)}; press ? for help`, style: 'doubtful' },
+          notice: { text: `unknown key ${JSON.stringify(text)}; press ? for help`, style: 'warning' },
         },
       }
   }
@@ -240,7 +240,7 @@ function withConfirmation(state: TopState, question: 'drain' | 'undrain'): TopSt
   if (host.self) return { ...state, question }
   const self = selfOf(state.shown)?.name
   const text = `connected to ${self}; run dpr node ${question} on ${host.name}`
-  return { ...state, notice: { text, style: 'doubtful' } }
+  return { ...state, notice: { text, style: 'warning' } }
 }
 
 function answered(state: TopState, question: 'drain' | 'undrain', key: PressedKey): Pressed {

@@ -5,7 +5,7 @@
 import stringWidth from 'string-width'
 import { fitted, GAP, type Column } from '../fitting.ts'
 
-export type Style = 'good' | 'doubtful' | 'bad' | 'quiet' | 'strong' | 'chosen'
+export type Style = 'good' | 'warning' | 'bad' | 'quiet' | 'strong' | 'chosen'
 
 export interface Span {
   text: string

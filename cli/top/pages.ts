@@ -138,13 +138,13 @@ function hostFacts(host: HostWithStates, { cluster }: TopData): Fact[] {
       return [one.service, state, tone]
     }),
     ['daemon', `${own.version}, up ${duration(own.uptimeMs)}, ${own.datapath} datapath, policy ${own.policy}`],
-    ...own.warnings.map((warning): Fact => ['warning', warning, 'doubtful']),
+    ...own.warnings.map((warning): Fact => ['warning', warning, 'warning']),
   ]
 }
 
 function historyLines(told: (Page & { kind: 'host' })['told'], columns: number): ScreenLine[] {
   if (told === undefined) return [[{ text: 'loading history …', style: 'quiet' }]]
-  if (!told.ok) return [[{ text: `history unavailable: ${told.why}`, style: 'doubtful' }]]
+  if (!told.ok) return [[{ text: `history unavailable: ${told.why}`, style: 'warning' }]]
   const { answer, at } = told
   if (answer.load.length === 0) return [[{ text: 'no history yet; one point is recorded per minute', style: 'quiet' }]]
   return [
@@ -177,7 +177,7 @@ function flowsSheet({ told, sort, isReversed }: FlowsPageState, filter: string, 
       { text: protocol },
       { text: client },
       { text: published },
-      { text: held ? 'held' : state, ...(held && { style: 'doubtful' }) },
+      { text: held ? 'held' : state, ...(held && { style: 'warning' }) },
       to === null && !here ? { text: 'gone', style: 'bad' } : { text: here ? host : to! },
       { text: duration(seenMs) },
       { text: duration(ageMs) },

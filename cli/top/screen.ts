@@ -95,7 +95,7 @@ function titleLines(state: TopState, { cluster }: TopData): ScreenLine[] {
   const mark: Span =
     state.lost !== undefined
       ? { text: 'STALE, ', style: 'bad' }
-      : { text: state.isPaused ? 'PAUSED, ' : '', style: 'doubtful' }
+      : { text: state.isPaused ? 'PAUSED, ' : '', style: 'warning' }
   const requests = inFlight === undefined ? '' : `${meanCount(inFlight)} in flight; `
   const figures =
     `average load ${clusterLoad.toFixed(2)}; ${requests}${shortCount(flows)} flows; ` +

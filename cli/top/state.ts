@@ -72,7 +72,7 @@ export interface TopState {
   typing?: { what: 'filter' | 'client'; text: string }
   /** The action that is waiting for confirmation. */
   question?: 'drain' | 'undrain'
-  notice?: { text: string; style: 'good' | 'doubtful' | 'bad' }
+  notice?: { text: string; style: 'good' | 'warning' | 'bad' }
   /** Terminal size; Infinity if the output is not a terminal. */
   columns: number
   rows: number

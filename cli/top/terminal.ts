@@ -25,7 +25,7 @@ export interface Handlers {
 
 const STYLES: Readonly<Record<Style, Parameters<typeof styleText>[0]>> = {
   good: 'green',
-  doubtful: 'yellow',
+  warning: 'yellow',
   bad: 'red',
   quiet: 'dim',
   strong: 'bold',

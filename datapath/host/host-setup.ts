@@ -117,7 +117,7 @@ export interface HostSetup {
   announced(announced: Announced): Promise<void>
   /**
    * Fails open: removes the steering filters and leaves everything else in place.
-   * @param options.suppressResets true to suppress RSTs from the VIPs for another 60 s, so that redirected flows survive
+   * @param options.holdResets true to suppress RSTs from the VIPs for another 60 s, so that redirected flows survive
    * until steering resumes; false to stop suppressing them
    * @param options.holdSeconds suppression time, if longer than 60 s
    */

@@ -11,8 +11,8 @@ import { filterProgram } from './loader/tc-filter.ts'
 /** tc priority of the program on the WireGuard device. wireguard.ts attaches the program. */
 export const WG_INGRESS_PRIORITY = 1
 const COUNT_BYTES = 8
-/** Name of the counter map. libbpf prefixes `.bss` with the object name. */
-const MAP_NAME = 'inlet.bss'
+/** The counter is the program's only global variable. libbpf prefixes the map name with the object name. */
+const MAP_SUFFIX = '.bss'
 
 export class WgIngressDrops {
   readonly #map = new HashMap(-1)
@@ -29,7 +29,7 @@ export class WgIngressDrops {
     this.#program = program
     if (program === undefined) return
     for (const { fd, name } of mapsOf(program)) {
-      if (name === MAP_NAME && this.#fd < 0) this.#fd = fd
+      if (name.endsWith(MAP_SUFFIX) && this.#fd < 0) this.#fd = fd
       else close(fd)
     }
     this.#map.use(this.#fd)

@@ -483,13 +483,13 @@ export class HeldPackets {
    * @param looksMax maximum number of flows to examine
    * @returns the number of packets dequeued, or 0 if no flow was ready
    */
-  release(mayGo: HeldFlow, copy: (bytes: Uint8Array, index: number) => void, looksMax: number): number {
+  release(mayReplay: HeldFlow, copy: (bytes: Uint8Array, index: number) => void, looksMax: number): number {
     const last = this.looks + looksMax
     while (this.looks < last && this.#looked < this.#count) {
       this.looks++
       const flow = (this.#oldest + this.#looked++) % this.#flowsMax
       if (this.#inUse[flow] === 0) continue
-      if (!mayGo(this.#hash[flow]!, this.#client[flow]!, this.#published[flow]!, this.#ports[flow]!)) continue
+      if (!mayReplay(this.#hash[flow]!, this.#client[flow]!, this.#published[flow]!, this.#ports[flow]!)) continue
       let packets = 0
       for (const buffer of this.#buffersOf(flow)) {
         const bytes = this.#bytes[buffer]!

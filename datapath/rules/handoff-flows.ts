@@ -68,7 +68,7 @@ export interface FlowTransfer {
 export type FlowsPlace = 'here' | 'elsewhere'
 /** One client sequence number per flow. */
 export type FlowSequences = Uint32Array<ArrayBuffer>
-export type FlowsKind = 'orphans' | 'new' | 'ended'
+export type FlowsKind = 'misses' | 'new' | 'ended'
 export type FlowsListener = (kind: FlowsKind, flows: FlowTuples, nowMs: number) => void
 
 /**

@@ -349,9 +349,9 @@ export class WorkerFlowTransfer {
   /** Reports flow misses that need a lookup, new flows on watched VIPs, and local flows that have ended. */
   drainEvents(tell: FlowsListener, nowMs: number): void {
     const flowMisses = this.#core.flowMisses.asked.drain()
-    if (flowMisses !== undefined) tell('orphans', flowMisses, nowMs)
+    if (flowMisses !== undefined) tell('misses', flowMisses, nowMs)
     const back = this.#core.back.drain()
-    if (back !== undefined) tell('orphans', back, nowMs)
+    if (back !== undefined) tell('misses', back, nowMs)
     const begun = this.#core.newFlows.drain()
     if (begun !== undefined) tell('new', begun, nowMs)
     const ended = this.#core.ended.drain()

@@ -143,11 +143,11 @@ export class ResponderLinks {
   /**
    * Sends the announcements that are due.
    * @param addresses IPv4 and IPv6 address numbers; pass a new set object when they change
-   * @param anew restart the announcement schedule, after an interruption
+   * @param restart restart the announcement schedule, after an interruption
    * @returns whether `fds` has changed
    */
-  announce(addresses: ReadonlySet<number>, recreate: boolean, nowMs: number): boolean {
-    if (addresses === this.#announced && !recreate && nowMs < this.#idleUntilMs) return false
+  announce(addresses: ReadonlySet<number>, restart: boolean, nowMs: number): boolean {
+    if (addresses === this.#announced && !restart && nowMs < this.#idleUntilMs) return false
     if (addresses !== this.#announced) this.#divide(addresses)
     const isChanged = this.#followIpv6(nowMs)
     for (const open of this.#open) {
@@ -155,14 +155,14 @@ export class ResponderLinks {
       // Update the socket filters before announcing, so that no request for a new VIP is missed.
       this.#updateFilters(open)
       arp.arpResponder.update(this.#ipv4, nowMs)
-      this.#send(arp, recreate, nowMs)
+      this.#send(arp, restart, nowMs)
       if (nd === undefined) continue
       nd.arpResponder.update(this.#ipv6, nowMs)
       // Join the multicast group first, because a solicitation may follow the announcement immediately.
-      if (recreate || nd.arpResponder.nextMs() <= nowMs) {
+      if (restart || nd.arpResponder.nextMs() <= nowMs) {
         this.#values[COUNTER.groupsMissed]! += nd.socket.follow(groupsOf(this.#ipv6.values()))
       }
-      this.#send(nd, recreate, nowMs)
+      this.#send(nd, restart, nowMs)
     }
     const isNdMissing = this.#ipv6.size > 0 && this.#open.some(({ nd }) => nd === undefined)
     this.#idleUntilMs = Math.min(this.nextMs(), isNdMissing ? this.#ndRetryMs : Infinity)
@@ -206,8 +206,8 @@ export class ResponderLinks {
     open.heard = { ipv4: this.#ipv4, ipv6: this.#ipv6 }
   }
 
-  #send({ socket, arpResponder }: Speaker, recreate: boolean, nowMs: number): void {
-    if (recreate) arpResponder.restart(nowMs)
+  #send({ socket, arpResponder }: Speaker, restart: boolean, nowMs: number): void {
+    if (restart) arpResponder.restart(nowMs)
     for (const frame of arpResponder.due(nowMs)) if (socket.send(frame)) this.#values[COUNTER.arpAnnouncements]!++
   }
 

@@ -265,7 +265,7 @@ export class RpcEndpoint {
       spentMs += ms
       rates.processor.spend(ms, this.#now())
       this.counters.questionsProcessorMs += ms
-      this.counters.dearestQuestionMs = Math.max(this.counters.dearestQuestionMs, spentMs)
+      this.counters.slowestRequestMs = Math.max(this.counters.slowestRequestMs, spentMs)
     }
     let isWorking = false
     const cpuAccount: CpuAccount = {

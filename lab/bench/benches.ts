@@ -236,7 +236,7 @@ interface Choice {
 
 /**
  * @param names of TABLES, or `all` that the engine has
- * @param engine `bpf` unless it is said, or a wanted bench has figures of `tun` alone
+ * @param activeDatapath `bpf` unless it is said, or a wanted bench has figures of `tun` alone
  * @throws NodeError E_USAGE
  */
 export function chosenBenches(names: readonly string[], activeDatapath?: DatapathName): Choice {

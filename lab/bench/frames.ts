@@ -89,7 +89,7 @@ export function writeSender(bytes: Uint8Array, at: number, kind: FloodKind, send
   put16(bytes, balance + 2, 0xffff - port)
 }
 
-export const CHURN_KINDS = ['syn', 'handshake', 'fin', 'rst', 'orphan', 'head', 'tail', 'icmp'] as const
+export const CHURN_KINDS = ['syn', 'handshake', 'fin', 'rst', 'flowMiss', 'head', 'tail', 'icmp'] as const
 export type ChurnKind = (typeof CHURN_KINDS)[number]
 /** Room for the longest frame of a turn. */
 export const CHURN_SLOT_BYTES = 128
@@ -112,7 +112,7 @@ const ROUTER = '10.9.0.254'
 const FRAGMENT_BYTES = 24
 const SEQUENCE = 0x1000
 
-const FLAGS: Readonly<Record<'syn' | 'handshake' | 'fin' | 'rst' | 'orphan', string>> = {
+const FLAGS: Readonly<Record<'syn' | 'handshake' | 'fin' | 'rst' | 'flowMiss', string>> = {
   syn: 'S',
   handshake: 'A',
   fin: 'FA',
@@ -123,7 +123,7 @@ const FLAGS: Readonly<Record<'syn' | 'handshake' | 'fin' | 'rst' | 'orphan', str
 /** The kinds in the order in which a turn sends them. */
 export function orderOfTurn(turn: number): readonly ChurnKind[] {
   if (turn % REVERSED_EVERY !== 0) return CHURN_KINDS
-  return ['syn', 'handshake', 'fin', 'rst', 'orphan', 'tail', 'head', 'icmp']
+  return ['syn', 'handshake', 'fin', 'rst', 'flowMiss', 'tail', 'head', 'icmp']
 }
 
 /**
@@ -152,7 +152,7 @@ export class Churn {
       handshake: tcp('handshake'),
       fin: tcp('fin'),
       rst: tcp('rst'),
-      flowMiss: tcp('orphan'),
+      flowMiss: tcp('flowMiss'),
       head,
       tail,
       // Host unreachable (RFC 792): no stack learns anything from it.
@@ -178,7 +178,7 @@ export class Churn {
     else {
       const back = kind === 'fin' ? FIN_AFTER : kind === 'rst' ? RST_AFTER : 0
       const connection = Math.max(0, turn - back)
-      const first = kind === 'orphan' ? FIRST_OUTSIDER : FIRST_CLIENT
+      const first = kind === 'flowMiss' ? FIRST_OUTSIDER : FIRST_CLIENT
       put32(packet, 12, first + clientOf(connection))
       setIpv4Checksum(packet, 0, IP_BYTES)
       put16(packet, IP_BYTES, portOf(connection))

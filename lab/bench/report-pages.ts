@@ -69,7 +69,7 @@ export function htmlOf(report: Report, run: RunFacts, pictures: ReadonlyMap<stri
 <body>
 <h1>${escaped(report.title)}</h1>
 ${warningsOf(run)
-  .map((ignore) => `<p class="doubt"><strong>Warning:</strong> ${escaped(ignore)}</p>\n`)
+  .map((warning) => `<p class="doubt"><strong>Warning:</strong> ${escaped(warning)}</p>\n`)
   .join('')}<ul>
 ${report.summary.map((line) => `<li>${escaped(line)}</li>\n`).join('')}</ul>
 ${sections.map((section) => htmlSection(section, pictures)).join('')}</body>
@@ -117,7 +117,7 @@ function escaped(text: string): string {
 export function markdownOf(report: Report, run: RunFacts): string {
   const parts = [
     `# ${plain(report.title)}`,
-    ...warningsOf(run).map((ignore) => `> **Warning:** ${plain(ignore)}`),
+    ...warningsOf(run).map((warning) => `> **Warning:** ${plain(warning)}`),
     report.summary.map((line) => `- ${plain(line)}`).join('\n'),
     ...[...report.sections, aboutRun(report, run)].flatMap(markdownSection),
   ]

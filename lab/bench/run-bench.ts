@@ -45,7 +45,7 @@ export interface BenchRun extends RunIntent {
 interface Outcome {
   readonly summary: readonly string[]
   /** Reasons why the figures should not be published. */
-  readonly ignoredClaims: readonly string[]
+  readonly warnings: readonly string[]
 }
 
 /** @param measure the benchmark; when it rejects, nothing of it is left */
@@ -66,7 +66,7 @@ export async function runBench(run: BenchRun, measure: (context: BenchContext) =
     signal.throwIfAborted()
     const facts = observed()
     await writeReport(out, report, facts)
-    return { summary: report.summary, ignoredClaims: warningsOf(facts) }
+    return { summary: report.summary, warnings: warningsOf(facts) }
   } catch (error) {
     giveBack()
     throw error

@@ -44,8 +44,7 @@ export async function runTables(run: TablesRun): Promise<boolean> {
   const write = out === undefined ? undefined : outputTo(out, names)
   // Simulations begin with seed 1; nothing else is drawn.
   const observed = observeRun({ bench: names.join(' '), command, options: { ...options }, seed: 1, quick: false })
-  const warn = (ignoredClaims: readonly string[]): void =>
-    ignoredClaims.forEach((ignore) => print(`WARNING: ${ignore}`))
+  const warn = (warnings: readonly string[]): void => warnings.forEach((warning) => print(`WARNING: ${warning}`))
   const { machine } = observed()
   print(describeMachine(machine))
   warn(warningsBefore(machine))

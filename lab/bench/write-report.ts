@@ -51,7 +51,7 @@ function resultsOf(report: Report, run: RunFacts): string {
     version: 1,
     title,
     ...run,
-    ignoredClaims: warningsOf(run),
+    doubts: warningsOf(run),
     versions: versionsOf(run, versions),
     summary,
     raw,

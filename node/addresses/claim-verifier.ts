@@ -394,7 +394,7 @@ export class ClaimVerifier {
     this.#ignoredClaims.set(address, (this.#ignoredClaims.get(address) ?? new Set()).add(id))
     this.version++
     this.#actions.report({
-      type: 'doubted',
+      type: 'unverified',
       address,
       member: name,
       why: `${name} claims the VIP but does not answer ARP for it`,

@@ -43,7 +43,7 @@ export type FailoverAction =
   | { do: 'tell'; event: FailoverEvent }
 
 export interface FailoverEvent {
-  type: 'claimed' | 'lost' | 'released' | 'given-up' | 'not-claimed' | 'doubted' | 'lapsed' | 'resumed'
+  type: 'claimed' | 'lost' | 'released' | 'given-up' | 'not-claimed' | 'unverified' | 'lapsed' | 'resumed'
   address?: string
   /** Name of the peer involved. */
   member?: string

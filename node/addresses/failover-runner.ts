@@ -288,7 +288,7 @@ export class FailoverRunner {
   }
 
   #tell({ type, ...event }: FailoverEvent): void {
-    const isBad = type === 'given-up' || type === 'not-claimed' || type === 'doubted' || type === 'lapsed'
+    const isBad = type === 'given-up' || type === 'not-claimed' || type === 'unverified' || type === 'lapsed'
     this.#options.book.record({ type: RECORDED_AS[type], ...event }, isBad ? 'warn' : 'info')
   }
 

@@ -51,7 +51,7 @@ export class FlowQueries {
 
   /**
    * Streams a flow listing as JSON text. The listing stops when the caller stops reading.
-   * @param bill accounts for the CPU time of the listing
+   * @param cpuAccount accounts for the CPU time of the listing
    * @throws NodeError E_USAGE (unknown node), E_CONTROL_FAILED (too many listings)
    */
   async flows(request: FlowsRequest, cpuAccount: CpuAccount = NO_CPU_ACCOUNT): Promise<Readable> {

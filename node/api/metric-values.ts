@@ -13,7 +13,7 @@ type GossipEvent = Exclude<
   | 'dials'
   | 'dialsFailed'
   | 'questionsProcessorMs'
-  | 'dearestQuestionMs'
+  | 'slowestRequestMs'
   | 'framesSent'
   | 'framesReceived'
   | 'bytesSent'

@@ -95,7 +95,7 @@ const GOSSIP_NAMED: ReadonlySet<string> = new Set([
   'dials',
   'dialsFailed',
   'questionsProcessorMs',
-  'dearestQuestionMs',
+  'slowestRequestMs',
   ...[GOSSIP_FRAMES, GOSSIP_BYTES, GOSSIP_GAUGES].flatMap((names) => Object.keys(names)),
 ])
 
@@ -460,9 +460,11 @@ export const METRIC_GROUPS = {
       'strangers_total',
       'Gossip connections rejected from unauthorized peers. Counts only the rejections that were logged.',
       [],
-      (s) => [[s.counts.strangers]],
+      (s) => [[s.counts.unknownPeers]],
     ),
-    counter('twins_total', "Times that another node was detected using this node's id.", [], (s) => [[s.counts.twins]]),
+    counter('twins_total', "Times that another node was detected using this node's id.", [], (s) => [
+      [s.counts.duplicateIds],
+    ]),
     counter('gossip_frames_total', 'Gossip messages exchanged with peers.', ['direction'], named(GOSSIP_FRAMES)),
     counter(
       'gossip_bytes_total',
@@ -481,7 +483,7 @@ export const METRIC_GROUPS = {
       'gossip_question_max_seconds',
       'CPU time spent on the most expensive RPC request from a peer.',
       [],
-      ({ gossip }) => [[(gossip['dearestQuestionMs'] ?? 0) / 1_000]],
+      ({ gossip }) => [[(gossip['slowestRequestMs'] ?? 0) / 1_000]],
     ),
     gauge(
       'gossip_connections',

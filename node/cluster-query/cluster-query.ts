@@ -231,7 +231,7 @@ function reason(error: unknown, timeoutMs: number): string {
   if (code === 'E_ASK_UNREACHABLE') return 'node is unreachable'
   // Strip the error's prefix, which only repeats the node id.
   const text = error instanceof Error ? error.message : String(error)
-  return text.replace(/^\S+ does not answer about survey: (?:\w*Error: )?/u, '')
+  return text.replace(/^\S+ did not answer the \S+ request: (?:\w*Error: )?/u, '')
 }
 
 /**

@@ -129,7 +129,7 @@ export class ClusterStateBuilder {
 
   /**
    * Returns the anycast routes to announce. None are announced until this node is serving and has probed the paths to
-   * its peers, because routers may then send it packets of UDP sessions that it must forward to a peer.
+   * its peers, because routers may then send it UDP packets that it must forward to a peer.
    */
   #routes(
     { own, config, nowMs }: RoundFacts,

@@ -39,7 +39,7 @@ export function restoredAddress({ addressing, publishedRanges }: Pick<Config, 'a
  * Flows for a VIP whose preferred owner is on another L2 segment arrive through a tunnel, so the MSS for that VIP is
  * clamped to leave space for the outer header. The MSS is also clamped to the smallest MTU of any possible VIP owner.
  * NAT mode adds no header, and also steers the service ports of the node IPs.
- * @param inlet WireGuard ingress device, if this node encrypts
+ * @param wgIngress WireGuard ingress device, if this node encrypts
  * @param kept service addresses left by the previous daemon that no peer has advertised yet
  * @param keptApart service addresses that were anycast under the previous daemon
  * @param routes routes for the anycast addresses that this node announces

@@ -38,7 +38,7 @@ export function pathText(path: PathJson, paint: Paint): string {
     mode !== 'mac' && tunnelMtu !== null && `MTU ${tunnelMtu}`,
   ]
   const text = `${facts.filter(Boolean).join(', ')} (${why})`
-  return mode === 'ipip' && ways.mac !== null ? paint('doubtful', text) : text
+  return mode === 'ipip' && ways.mac !== null ? paint('warning', text) : text
 }
 
 /** Returns the paths to the live peers. */

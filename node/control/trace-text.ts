@@ -73,7 +73,7 @@ function entryText(
 function verdictText(verdict: VerdictJson, trace: TraceJson, paint: Paint): string {
   const text = `${verdictAction(verdict)}: ${reason(verdict, trace)}`
   const isBad = verdict.verdict === 'drop' || verdict.verdict === 'reset'
-  return isBad ? paint('bad', text) : verdict.verdict === 'hold' ? paint('doubtful', text) : text
+  return isBad ? paint('bad', text) : verdict.verdict === 'hold' ? paint('warning', text) : text
 }
 
 const FATES: Readonly<Record<Exclude<VerdictJson['verdict'], 'mac' | 'ipip' | 'nat'>, string>> = {
@@ -200,9 +200,9 @@ function ringText({
 function memberText(member: TracedMemberJson, paint: Paint): string {
   const { status, deadReason, eligible, why, existing, path, mtu, mss, flows } = member
   const state = deadReason === undefined ? status : `${status} (${deadReason})`
-  const takes = eligible ? 'accepts new flows' : paint('doubtful', `accepts no new flows (${why})`)
+  const takes = eligible ? 'accepts new flows' : paint('warning', `accepts no new flows (${why})`)
   const parts = [state, takes, `${flowsText(flows)} from this node`]
-  if (existing === 'hold') parts.push(paint('doubtful', 'existing flows are held'))
+  if (existing === 'hold') parts.push(paint('warning', 'existing flows are held'))
   if (existing === 'reset') parts.push(paint('bad', 'host is down: existing flows are reset'))
   if (path !== null) parts.push(pathText(path, paint))
   if (mtu !== null) parts.push(`MTU ${mtu} (MSS ${mss})`)

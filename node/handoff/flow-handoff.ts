@@ -186,7 +186,7 @@ export class FlowHandoff {
       tellDispute: (dispute) => this.#recordDispute(dispute),
       now,
       random: Math.random,
-      complain: (error) => this.#complain(error, 'orphans'),
+      complain: (error) => this.#complain(error, 'flow misses'),
     })
     this.#previous = new PreviousVipOwners(options.neighbours)
     this.#vanished = new VanishedClients({

@@ -171,7 +171,7 @@ export class SocketLists {
   /**
    * Lists the sockets on an address. The result may include other addresses.
    * @param address the service address of interest
-   * @param bill CPU account that is charged if this call starts a scan; callers that share a scan are not charged
+   * @param cpuAccount CPU account that is charged if this call starts a scan; callers that share a scan are not charged
    * @returns undefined while the node is not serving
    * @throws DatapathError E_SOCKET_TABLE
    */

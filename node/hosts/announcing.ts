@@ -22,7 +22,7 @@ export function announcing({ announcer: vipOwner, anycast, homes, inner }: Addre
   // In node-IP mode, clients still reach the host while its daemon is down.
   if (by.length === 0 && inner !== undefined) {
     const text = `${someOf(homes)} only, daemon down`
-    return { text, by: homes, wrong: { text, tone: 'doubtful' } }
+    return { text, by: homes, wrong: { text, tone: 'warning' } }
   }
   if (by.length === 0) return { text: 'no owner', by, wrong: { text: 'no owner', tone: 'bad' } }
   const missing = anycast === undefined ? [] : homes.filter((name) => !by.includes(name))
@@ -31,7 +31,7 @@ export function announcing({ announcer: vipOwner, anycast, homes, inner }: Addre
     anycast === undefined ? by[0]! : `anycast by ${missing.length === 0 ? 'all' : `${by.length} of`} ${homes.length}`
   if (!isAway && missing.length === 0) return { text: who, by }
   const wrong = isAway ? `preferred owner ${someOf(homes) || 'unknown'}` : `missing ${someOf(missing)}`
-  return { text: `${who}, ${wrong}`, by, wrong: { text: wrong, tone: 'doubtful' } }
+  return { text: `${who}, ${wrong}`, by, wrong: { text: wrong, tone: 'warning' } }
 }
 
 /** Formats a VIP's status line: `h2, preferred owner h1, epoch 4, for 12.0 s (reason)` */

@@ -59,7 +59,7 @@ export const HOST_COLUMNS = {
     value: (host) => (isGone(host) ? -1 : Math.round(host.load * 100)),
     words: (host) =>
       isGone(host) ? NONE : `${host.isRequestScale && !measuresRequests(host) ? '~' : ''}${host.load.toFixed(2)}`,
-    tone: (host) => (!isGone(host) && isAboveFull(host) ? 'doubtful' : undefined),
+    tone: (host) => (!isGone(host) && isAboveFull(host) ? 'warning' : undefined),
   },
   requests: number('In flight', (host) => requestsOf(host)?.inFlight, meanCount),
   mean: number('Mean time', (host) => requestsOf(host)?.meanMs ?? undefined, responseTime),
@@ -78,7 +78,7 @@ export const HOST_COLUMNS = {
   },
   new: number('New/s', ({ perSecond }) => (perSecond ? newPerSecond(perSecond) : undefined)),
   packets: rate('Packets/s', 'packets'),
-  drops: { ...rate('Drops/s', 'dropped'), tone: ({ perSecond }) => (perSecond?.dropped ? 'doubtful' : undefined) },
+  drops: { ...rate('Drops/s', 'dropped'), tone: ({ perSecond }) => (perSecond?.dropped ? 'warning' : undefined) },
   dropped: number('Dropped', ({ own }) => own?.counters.dropped),
   announces: {
     title: 'Announces',

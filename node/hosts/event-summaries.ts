@@ -6,7 +6,7 @@
  *   handoff-begun     10.1.0.101 h2 │
  *   claimed           10.1.0.101 h2 ├─▶ h1 was drained; h2 now owns 10.1.0.101
  *   released          10.1.0.101 h1 │
- *   announcer         10.1.0.101 h3 ┘
+ *   `announcer`       10.1.0.101 h3 ┘
  */
 import type { MergedEventJson } from '../api/control-api.ts'
 import { someOf, type Severity } from '../format.ts'
@@ -126,7 +126,7 @@ function summarize(draft: Draft): EventSummary {
   return {
     at: first!.at,
     text: textOf(draft),
-    tone: tones.includes('bad') ? 'bad' : tones.includes('doubtful') ? 'doubtful' : undefined,
+    tone: tones.includes('bad') ? 'bad' : tones.includes('warning') ? 'warning' : undefined,
     hosts: [...new Set(host === undefined ? others : [host, ...others])],
     events,
   }

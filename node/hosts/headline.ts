@@ -43,7 +43,7 @@ function serving(hosts: readonly HostWithStates[]): Phrase {
   if (count === hosts.length) return { text: `${count > 1 ? 'all ' : ''}${count} ${nodes} serving`, tone: 'good' }
   return {
     text: `${count} of ${hosts.length} ${nodes} serving`,
-    tone: count === 0 ? 'bad' : 'doubtful',
+    tone: count === 0 ? 'bad' : 'warning',
   }
 }
 
@@ -60,5 +60,5 @@ function namesOf(hosts: readonly HostWithStates[]): string {
 function builds(hosts: readonly HostWithStates[]): Phrase[] {
   const isOrdered = hosts.some(({ states }) => states.some(({ word }) => word === 'older version'))
   const versions = [...new Set(hosts.flatMap(({ own }) => (own ? [own.version] : [])))]
-  return isOrdered || versions.length < 2 ? [] : [{ text: `mixed versions: ${someOf(versions)}`, tone: 'doubtful' }]
+  return isOrdered || versions.length < 2 ? [] : [{ text: `mixed versions: ${someOf(versions)}`, tone: 'warning' }]
 }

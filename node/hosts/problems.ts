@@ -128,7 +128,7 @@ function stateProblems(host: HostWithStates, by: string, asked: HostWithStates |
     if (say === undefined || isExplained || isReported === true) return []
     const [what, remedy] = say(host, by)
     const forMs = sinceOf(host, word, services)
-    return [{ tone: tone === 'bad' ? 'bad' : 'doubtful', who: [host.name], what, forMs, remedy, about: 'host' }]
+    return [{ tone: tone === 'bad' ? 'bad' : 'warning', who: [host.name], what, forMs, remedy, about: 'host' }]
   })
 }
 
@@ -168,7 +168,7 @@ function versionProblems(hosts: readonly HostWithStates[]): Problem[] {
     ...typeof groups,
   ]
   return others.map(([version, some]) => ({
-    tone: 'doubtful',
+    tone: 'warning',
     who: some.map(({ name }) => name),
     what: `running version ${version}, while most nodes run ${usual}`,
     forMs: null,
@@ -201,7 +201,7 @@ function warningProblems(host: HostWithStates): Problem[] {
     const forMs = own.warningsForMs?.[i] ?? null
     return [
       {
-        tone: ofServices.has(what) || OF_EJECTION.test(what) ? 'bad' : 'doubtful',
+        tone: ofServices.has(what) || OF_EJECTION.test(what) ? 'bad' : 'warning',
         who: [host.name],
         what,
         forMs,
@@ -213,7 +213,7 @@ function warningProblems(host: HostWithStates): Problem[] {
   // Using the TUN datapath is no problem if the configuration requests a feature that only it supports.
   if (!own.datapathReason || own.datapathReason.endsWith(INTENTIONAL_SUFFIX)) return warnings
   const what = `using the slower TUN datapath: ${own.datapathReason}`
-  return [...warnings, { tone: 'doubtful', who: [host.name], what, forMs: own.uptimeMs, remedy: '', about: 'host' }]
+  return [...warnings, { tone: 'warning', who: [host.name], what, forMs: own.uptimeMs, remedy: '', about: 'host' }]
 }
 
 /** Returns the node's warnings that start with one of these service names. */
@@ -228,7 +228,7 @@ function failedCheckProblems({ name, own }: HostWithStates): Problem[] {
   return (own?.services ?? [])
     .filter(({ isDoubted: isUnverified }) => isUnverified === true)
     .map(({ service, answer }) => ({
-      tone: 'doubtful',
+      tone: 'warning',
       who: [name],
       what: `${service} failed its last health check: ${answer}`,
       forMs: null,
@@ -242,7 +242,7 @@ function uncheckedProblems({ name, own }: HostWithStates): Problem[] {
   return (own?.services ?? [])
     .filter(({ service, checked }) => !checked && service.startsWith('tcp/'))
     .map(({ service }) => ({
-      tone: 'doubtful',
+      tone: 'warning',
       who: [name],
       what: `${service} has no health check, so a hung server would keep receiving connections`,
       forMs: null,

@@ -11,7 +11,7 @@ export type KnownHost = PeerJson & Partial<Pick<ClusterHostJson, 'own' | 'silent
 
 interface StateMeaning {
   /**
-   * Severity. `bad` (critical) needs an operator. `doubtful` (warning) is temporary, intentional, or only adds load to
+   * Severity. `bad` (critical) needs an operator. `warning` is temporary, intentional, or only adds load to
    * other nodes.
    */
   tone: Severity
@@ -43,55 +43,55 @@ export const HOST_STATES = {
     serves: true,
     explanation: 'load balancing is off on the node; all incoming traffic goes to its local servers',
   },
-  overloaded: { tone: 'doubtful', serves: true, explanation: "the node's load is above 1.00 (full capacity)" },
+  overloaded: { tone: 'warning', serves: true, explanation: "the node's load is above 1.00 (full capacity)" },
   unreachable: {
-    tone: 'doubtful',
+    tone: 'warning',
     serves: false,
     explanation:
       'no new connections are redirected to the node: the path to it is down, or it does not accept all VIPs',
   },
   suspect: {
-    tone: 'doubtful',
+    tone: 'warning',
     serves: false,
     explanation: 'the node missed its probes and will be declared dead unless it responds soon',
   },
   'partly refusing': {
-    tone: 'doubtful',
+    tone: 'warning',
     serves: true,
     explanation: 'some backend servers on the node refuse connections',
   },
   'partly failing': {
-    tone: 'doubtful',
+    tone: 'warning',
     serves: true,
     explanation: 'some services on the node fail their health checks',
   },
   restarting: {
-    tone: 'doubtful',
+    tone: 'warning',
     serves: false,
     explanation: 'the daemon is restarting, and its peers are waiting for it',
   },
   stalled: {
-    tone: 'doubtful',
+    tone: 'warning',
     serves: true,
     explanation:
       'the daemon stalled and its cluster state may be stale, so it announces no VIPs and redirects no new connections',
   },
   unresponsive: {
-    tone: 'doubtful',
+    tone: 'warning',
     serves: true,
     explanation: 'the node is alive in gossip but did not respond to the status request',
   },
   draining: {
-    tone: 'doubtful',
+    tone: 'warning',
     serves: false,
     explanation: 'the node accepts no new connections; existing connections continue',
   },
   'older version': {
-    tone: 'doubtful',
+    tone: 'warning',
     serves: true,
     explanation: 'the node runs an older version than the queried node',
   },
-  left: { tone: 'doubtful', serves: false, explanation: 'the node shut down gracefully' },
+  left: { tone: 'warning', serves: false, explanation: 'the node shut down gracefully' },
   alive: { tone: 'good', serves: true, explanation: 'the node is healthy' },
 } as const satisfies Readonly<Record<string, StateMeaning>>
 

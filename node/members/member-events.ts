@@ -88,9 +88,9 @@ export class MemberCounts {
   }
   readonly deaths: Record<DeadReason, number> = { 'daemon-only': 0, silent: 0 }
   /** Rejected connections. Only those reported within the rate limit are counted. */
-  strangers = 0
+  unknownPeers = 0
   /** Reports of another node with this node's identity. */
-  twins = 0
+  duplicateIds = 0
 
   note(event: MembershipEvent): void {
     switch (event.type) {
@@ -104,10 +104,10 @@ export class MemberCounts {
         if (event.member.deadReason !== undefined) this.deaths[event.member.deadReason]++
         break
       case 'stranger':
-        this.strangers++
+        this.unknownPeers++
         break
       case 'twin':
-        this.twins++
+        this.duplicateIds++
         break
     }
   }

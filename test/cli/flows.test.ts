@@ -105,7 +105,7 @@ describe('flow table output', () => {
       'tcp  10.9.0.9:40000  10.1.0.101:80  established  h3  mac  1.2 s ago  5 min',
       'tcp  10.9.0.9:40000  10.1.0.101:80  half-open  here  self  1.2 s ago  40 ms',
       'tcp  10.9.0.9:40000  10.1.0.101:80  established  <bad>gone  -  1.2 s ago  5 min',
-      'udp  10.9.0.9:40000  10.1.0.101:80  confirmed  h3  <doubtful>held  1.2 s ago  5 min',
+      'udp  10.9.0.9:40000  10.1.0.101:80  confirmed  h3  <warning>held  1.2 s ago  5 min',
       '100 more: add a filter or raise --limit',
     ])
   })
@@ -202,7 +202,7 @@ next packet  delivered locally: tcp/81 is not a configured service; the local ne
     [
       'an unresponsive backend node',
       { packet: { verdict: 'hold', reason: 'entry-held', to: 'h3' } },
-      /next packet +<doubtful>held: h3 is unresponsive; packets are silently dropped until it recovers/u,
+      /next packet +<warning>held: h3 is unresponsive; packets are silently dropped until it recovers/u,
     ],
     [
       'a flow miss',
@@ -222,7 +222,7 @@ next packet  delivered locally: tcp/81 is not a configured service; the local ne
     [
       'a node that accepts no new flows',
       { members: [{ ...trace().members[0]!, eligible: false, why: 'it is suspect', status: 'suspect' }] },
-      '<doubtful>accepts no new flows (it is suspect)',
+      '<warning>accepts no new flows (it is suspect)',
     ],
     ['an empty ring', { table: { ...trace().table!, ringSlots: 0, nextSlots: [], shares: [] } }, /ring +empty\n/u],
   ])('%s', (_name, changes, text) => {

@@ -68,7 +68,7 @@ describe('peers', () => {
 
   test('colors each node by its most severe state', () => {
     const text = renderPeers([peer('h1'), peer('h2', { draining: true }), peer('h3', { status: 'dead' })], toned)
-    expect(text).toMatch(/^h1 .*<good>alive .*\nh2 .*<doubtful>draining .*\nh3 .*<bad>dead /mu)
+    expect(text).toMatch(/^h1 .*<good>alive .*\nh2 .*<warning>draining .*\nh3 .*<bad>dead /mu)
   })
 })
 
@@ -94,14 +94,14 @@ packets                    1 local, 2 by mac, 3 by ipip, 4 decapsulated, 5 held,
 dropped: bad-checksum      2
 dropped: truncated-header  1
 event: orphans-held        4
-warning                    <doubtful>h2: no path
-warning                    <doubtful>limit reached`,
+warning                    <warning>h2: no path
+warning                    <warning>limit reached`,
     )
   })
 
   test('warns if the daemon was not restarted after an upgrade', () => {
     expect(renderStatus(status({ version: '0.0.9' }), toned)).toContain(
-      `0.0.9, process 4711, up 1 min; <doubtful>version ${VERSION} is installed: restart the daemon to use it\n`,
+      `0.0.9, process 4711, up 1 min; <warning>version ${VERSION} is installed: restart the daemon to use it\n`,
     )
   })
 
@@ -120,7 +120,7 @@ warning                    <doubtful>limit reached`,
       toned,
     )
     expect(text).toContain(
-      'membership                 <doubtful>stalled: not announcing VIPs or redirecting new flows; 1 alive; no response from any peer yet\n',
+      'membership                 <warning>stalled: not announcing VIPs or redirecting new flows; 1 alive; no response from any peer yet\n',
     )
     expect(text).toContain(
       'cluster key                aaaaaaaa (0 links), also accepted: bbbbbbbb (1 link); 5 nodes are allowed\n',
@@ -132,7 +132,7 @@ warning                    <doubtful>limit reached`,
     [
       'a fallback from mac to ipip is a warning, and shows the MTU',
       { mode: 'ipip', mac: way('down'), why: 'no answer by mac for 12 s', tunnelMtu: 1_400 },
-      'path to h2                 <doubtful>ipip, 0.12 ms, MTU 1400 (no answer by mac for 12 s)\n',
+      'path to h2                 <warning>ipip, 0.12 ms, MTU 1400 (no answer by mac for 12 s)\n',
     ],
     [
       'ipip across segments is normal',
@@ -234,7 +234,7 @@ warning                    <doubtful>limit reached`,
       status({ localLimit: null, announces: [], homes: [], steering: 'open', bypass, workers }),
       toned,
     )
-    expect(text).toMatch(/workers +<doubtful>1: no BPF\n/u)
+    expect(text).toMatch(/workers +<warning>1: no BPF\n/u)
     expect(text).toMatch(/bypass +off: datapath.bypass is false\n/u)
     expect(text).toContain('42 (not redirecting)')
     expect(text).toMatch(/announces +nothing/u)

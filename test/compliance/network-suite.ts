@@ -11,7 +11,7 @@ export interface NetworkHarness {
   /** Lets this much time pass, to see that something does not happen. */
   pass(ms: number): Promise<void>
   /**
-   * Makes a node that is not started. `key` names its cluster's key; nodes with different ones are strangers. `cuttable`: `cut`
+   * Makes a node that is not started. `key` names its cluster's key; nodes with different ones are unknownPeers. `cuttable`: `cut`
    * will be asked of it. `older`: of a version that knows nothing of the lane `ask`. `impatient`: waits for two seconds at most
    * until a handshake is over, and not for as long as a busy machine may take.
    */
@@ -43,7 +43,7 @@ interface Node {
   frames: Frame[]
   closed: PeerConnection[]
   unsupported: { connection: PeerConnection; lane: Channel }[]
-  strangers: { address: string; reason: string }[]
+  unknownPeers: { address: string; reason: string }[]
 }
 
 /** Time limit of a dial that is answered: a busy machine takes long for a handshake. */
@@ -71,13 +71,13 @@ export function networkCompliance(name: string, make: () => Promise<NetworkHarne
 
     async function start(options: Parameters<NetworkHarness['create']>[0] = {}): Promise<Node> {
       const { network, address } = await harness.create(options)
-      const node: Node = { network, address, opened: [], frames: [], closed: [], unsupported: [], strangers: [] }
+      const node: Node = { network, address, opened: [], frames: [], closed: [], unsupported: [], unknownPeers: [] }
       const handlers: NetworkHandlers = {
         opened: (connection) => node.opened.push(connection),
         frame: (connection, lane, frame) => node.frames.push({ connection, lane, text: textOf(frame) }),
         closed: (connection) => node.closed.push(connection),
         unsupported: (connection, lane) => node.unsupported.push({ connection, lane }),
-        unknownPeer: (from, reason) => node.strangers.push({ address: from, reason }),
+        unknownPeer: (from, reason) => node.unknownPeers.push({ address: from, reason }),
       }
       await network.start(handlers)
       return node
@@ -173,7 +173,7 @@ export function networkCompliance(name: string, make: () => Promise<NetworkHarne
       far.send('probe', bytesOf('back'))
       await harness.until('the other lanes work', () => older.frames.length === 2 && a.frames.length === 1)
       expect(older.frames.map(({ text }) => text).toSorted()).toEqual(['bulk', 'probe'])
-      expect([a.closed, older.closed, older.strangers]).toEqual([[], [], []])
+      expect([a.closed, older.closed, older.unknownPeers]).toEqual([[], [], []])
     })
 
     it('keeps two connections between the same nodes separate', async () => {
@@ -245,7 +245,7 @@ export function networkCompliance(name: string, make: () => Promise<NetworkHarne
     it('rejects a peer with a different key and reports it at both ends', async () => {
       const [inside, outside] = [await start({ key: 'one' }), await start({ key: 'another' })]
       expect(await dial(outside, inside.address)).toEqual({ ok: false, failure: 'key' })
-      await harness.until('the stranger is noticed', () => inside.strangers.length > 0)
+      await harness.until('the stranger is noticed', () => inside.unknownPeers.length > 0)
       expect([inside.opened, inside.closed, outside.closed]).toEqual([[], [], []])
     })
   })

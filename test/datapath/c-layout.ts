@@ -20,6 +20,8 @@ export function structureFacts(name: string, { bytes, ...fields }: { bytes: numb
   const type = `struct ${name.toLowerCase()}`
   return [
     [`sizeof(${type})`, bytes],
-    ...Object.entries(fields).map(([field, at]) => [`__builtin_offsetof(${type}, ${field})`, at]),
+    ...Object.entries(fields).map(([field, at]) => [`__builtin_offsetof(${type}, ${snakeCase(field)})`, at]),
   ]
 }
+
+export const snakeCase = (name: string): string => name.replaceAll(/[A-Z]/g, (letter) => `_${letter.toLowerCase()}`)

@@ -60,7 +60,7 @@ afterAll(async () => {
   await labDown(NAME)
 })
 
-const problems = (): Promise<string[]> => page.locator('.troubles li').allInnerTexts()
+const problems = (): Promise<string[]> => page.locator('.problems li').allInnerTexts()
 
 async function untilSilent(): Promise<void> {
   await untilPasses(async () => expect(await problems()).toEqual([]))
@@ -249,7 +249,7 @@ it('twelve concurrent windows receive live updates', async () => {
   await untilPasses(live)
   await drain('h2')
   await untilPasses(async () => {
-    for (const one of windows) expect(await one.locator('.troubles').innerText()).toContain('drained')
+    for (const one of windows) expect(await one.locator('.problems').innerText()).toContain('drained')
   })
   await run('h2', ['dpr', 'node', 'undrain'])
   await live()

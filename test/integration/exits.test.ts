@@ -84,8 +84,8 @@ describe('a restart', () => {
     await goOn(flows)
     const after = await hostState(lab, 'h1')
     expect([withoutIds(after.filters), after.sysctls]).toEqual([withoutIds(running.filters), running.sysctls])
-    const eventSummary = logLines(lab, 'h2').slice(since)
-    expect(eventSummary.filter(({ member, to }) => member === 'h1' && to === 'left')).toEqual([])
+    const timeline = logLines(lab, 'h2').slice(since)
+    expect(timeline.filter(({ member, to }) => member === 'h1' && to === 'left')).toEqual([])
     await flows.stop()
   })
 

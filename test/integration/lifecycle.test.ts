@@ -351,12 +351,10 @@ describe('in the cluster', () => {
     expect(await answerFrom(lab, p2, 10)).toBe('h1')
     expect((await settledStatus(lab, 'h1')).counters.received).toBe(received + 1)
 
-    const eventSummary = newLines('h2', since).filter(({ member }) => member === 'h1')
-    expect(eventSummary.map(({ msg }) => msg)).not.toContain('dead')
+    const timeline = newLines('h2', since).filter(({ member }) => member === 'h1')
+    expect(timeline.map(({ msg }) => msg)).not.toContain('dead')
     // Other lines name the member as well (that the way to it changed, say); only its verdicts carry an incarnation.
-    const incarnations = eventSummary.flatMap(({ incarnation }) =>
-      typeof incarnation === 'number' ? [incarnation] : [],
-    )
+    const incarnations = timeline.flatMap(({ incarnation }) => (typeof incarnation === 'number' ? [incarnation] : []))
     expect(incarnations.length).toBeGreaterThan(1)
     expect(incarnations.at(-1)).toBeGreaterThan(incarnations[0]!)
     await stopNode(second)

@@ -2,16 +2,16 @@
  * A malicious member cannot keep an honest member out or remove a VIP from the cluster (malicious-node-cluster.ts). To replay a
  * run:
  *
- *     LIAR_SEED=123 npx vitest run --project simulation test/sim/malicious-node.test.ts
+ *     MALICIOUS_SEED=123 npx vitest run --project simulation test/sim/malicious-node.test.ts
  *
- * LIAR_COUNT=1000 runs more cases, starting at LIAR_SEED.
+ * MALICIOUS_COUNT=1000 runs more cases, starting at MALICIOUS_SEED.
  */
 import { expect, test } from 'vitest'
 import { liveWithMaliciousNode } from './malicious-node-cluster.ts'
 
-const SEED = Number(process.env['LIAR_SEED'] ?? 1)
+const SEED = Number(process.env['MALICIOUS_SEED'] ?? 1)
 /** Number of histories; a seed alone asks for that one. */
-const COUNT = Number(process.env['LIAR_COUNT'] ?? (process.env['LIAR_SEED'] === undefined ? 4 : 1))
+const COUNT = Number(process.env['MALICIOUS_COUNT'] ?? (process.env['MALICIOUS_SEED'] === undefined ? 4 : 1))
 
 test.each([
   { size: 3, count: COUNT, ms: 40_000 },
@@ -23,7 +23,7 @@ test.each([
     const total = { lies: 0, forged: 0 }
     for (let seed = SEED; seed < SEED + count; seed++) {
       const said = await liveWithMaliciousNode({ seed, size, ms }).catch((error: unknown) => {
-        throw new Error(`LIAR_SEED=${seed}, ${size} members: ${String(error)}`, { cause: error })
+        throw new Error(`MALICIOUS_SEED=${seed}, ${size} members: ${String(error)}`, { cause: error })
       })
       total.lies += said.lies
       total.forged += said.forged

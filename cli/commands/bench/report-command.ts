@@ -76,9 +76,9 @@ export async function runBenchCommand(
     stderr: process.stderr,
   }
   try {
-    const { summary, ignoredClaims } = await runBench(run, measure)
+    const { summary, warnings } = await runBench(run, measure)
     for (const line of summary) command.log(line)
-    for (const ignore of ignoredClaims) command.log(`WARNING: ${ignore}`)
+    for (const warning of warnings) command.log(`WARNING: ${warning}`)
     command.log(`\nReport: ${resolve(flags.out, 'report.html')}`)
   } catch (error) {
     const name = endedBy()

@@ -128,7 +128,7 @@ export interface AloneFigures {
 type DatapathChild = Child<ToDatapath, FromDatapath>
 
 export function startDatapath(signal: AbortSignal): DatapathChild {
-  return new Child(join(import.meta.dirname, 'engine-alone-main'), signal)
+  return new Child(join(import.meta.dirname, 'datapath-alone-main'), signal)
 }
 
 export function startBlaster(signal: AbortSignal): Child<ToBlaster, FromBlaster> {

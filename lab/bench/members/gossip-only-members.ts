@@ -86,7 +86,7 @@ export class GossipOnlyMembers {
       address: nodeAddress(i + 1),
       published: [`10.8.1.${i + 1}`, `2001:db8:0:8::${i + 1}`],
     }))
-    const entry = join(import.meta.dirname, 'far-members-main')
+    const entry = join(import.meta.dirname, 'gossip-only-members-main')
     const namespace = lab.namespace('client')
     this.#processes = Array.from(
       { length: members === 0 ? 0 : PROCESSES },

@@ -112,7 +112,7 @@ export async function liveBesideMaliciousNode(
     return sharesBetween(await before, await readAll(lab))
   })
   const maliciousNode = new Child<ToMaliciousNode, FromMaliciousNode>(
-    join(import.meta.dirname, 'liar-main'),
+    join(import.meta.dirname, 'malicious-node-main'),
     signal,
     lab.namespace(MALICIOUS_NODE),
   )

@@ -77,7 +77,7 @@ function Line({ event }: { event: MergedEventJson }): View {
     address !== null && h(AddressLink, { address }),
     address !== null && ' ',
     why,
-    h('span', { class: 'teller' }, ` reported by ${[host, ...also].join(', ')}`),
+    h('span', { class: 'reporter' }, ` reported by ${[host, ...also].join(', ')}`),
   )
 }
 

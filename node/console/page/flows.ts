@@ -25,7 +25,7 @@ export function FlowsOf({ words, connection }: FlowsOfProps): View {
     everyMs: REFRESH_MS,
   })
   if (answer === undefined) return h('p', { class: 'quiet' }, 'Querying all nodes …')
-  if (typeof answer === 'string') return h('p', { class: 'warning', role: 'alert' }, answer)
+  if (typeof answer === 'string') return h('p', { class: 'notice', role: 'alert' }, answer)
   const more = answer.matched - answer.shown
   const active = activeConnectionsText(answer.active)
   return h(

@@ -103,7 +103,7 @@ export function HostPage({ name, cluster, events, about, connection }: HostPageP
       { class: 'card' },
       h('h2', null, 'Details'),
       h(Facts, { facts: factsOf(host, cluster) }),
-      (own?.warnings ?? []).map((text) => h('p', { key: text, class: 'warning' }, text)),
+      (own?.warnings ?? []).map((text) => h('p', { key: text, class: 'notice' }, text)),
       name === about.name && about.control && !isGone(host) && h(DrainButton, { host, connection }),
     ),
     h('section', { class: 'card' }, h('h2', null, 'History'), h(History, { name, connection })),
@@ -186,7 +186,7 @@ export function History({ name, connection }: { name?: string; connection: Conne
     everyMs: HISTORY_MS,
   })
   if (history === undefined) return h('p', { class: 'quiet' }, 'Loading …')
-  if (typeof history === 'string') return h('p', { class: 'warning' }, history)
+  if (typeof history === 'string') return h('p', { class: 'notice' }, history)
   const { stepMs, ageMs, load, clusterLoad, activeFlows, rates } = history
   const isWhole = name === undefined
   const time = { stepMs, endMs: Date.now() - ageMs }
@@ -250,6 +250,6 @@ function DrainButton({ host, connection }: { host: HostWithStates; connection: C
     'p',
     null,
     h('button', { type: 'button', onClick: act }, host.draining ? 'Undrain this node' : 'Drain this node'),
-    said !== '' && h('span', { class: 'warning', role: 'alert' }, ` ${said}`),
+    said !== '' && h('span', { class: 'notice', role: 'alert' }, ` ${said}`),
   )
 }

@@ -17,8 +17,8 @@ export function Problems({ cluster }: { cluster: ClusterJson }): View | null {
   const shown = isMore ? found : found.slice(0, SHOWN_MAX)
   return h(
     'section',
-    { class: `troubles ${found[0]!.tone}`, 'aria-labelledby': 'troubles' },
-    h('h2', { id: 'troubles' }, 'Problems'),
+    { class: `problems ${found[0]!.tone}`, 'aria-labelledby': 'problems' },
+    h('h2', { id: 'problems' }, 'Problems'),
     h(
       'ul',
       null,

@@ -79,7 +79,7 @@ export function TracePage({ asked, cluster, connection }: TracePageProps): View 
     h(
       'div',
       { 'aria-live': 'polite' },
-      typeof answer === 'string' && h('p', { class: 'warning' }, answer),
+      typeof answer === 'string' && h('p', { class: 'notice' }, answer),
       typeof answer === 'object' && h('h2', null, 'On ', h(HostLink, { name: answer.host })),
       typeof answer === 'object' && h(Facts, { facts: answer.facts }),
     ),

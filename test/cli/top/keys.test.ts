@@ -15,15 +15,15 @@ const keyOf = (word: string): PressedKey => {
   return name === undefined ? { text: word } : ({ key: name } as PressedKey)
 }
 
-/** State and errands after keys like `s <down> <enter>`, one after the other. */
-function after(keys: string, state: TopState = begun): { state: TopState; errands: Effect[] } {
+/** State and effects after keys like `s <down> <enter>`, one after the other. */
+function after(keys: string, state: TopState = begun): { state: TopState; effects: Effect[] } {
   const effects: Effect[] = []
   for (const word of keys.split(' ')) {
     const next = pressed(state, keyOf(word))
     state = next.state
     if (next.effect !== undefined) effects.push(next.effect)
   }
-  return { state, errands: effects }
+  return { state, effects }
 }
 
 const shown = (state: TopState): string => viewOf(state).lines.map(textOf).join('\n')
@@ -75,14 +75,14 @@ test.each([
   ['empty input sends no request', 'c <enter>', []],
   ['the end', 'q', [{ end: true }]],
   ['keys typed into a filter trigger no commands', '/ q d y', []],
-])('errands: %s', (_name, keys, effects) => {
-  expect(after(keys).errands).toEqual(effects)
+])('effects: %s', (_name, keys, effects) => {
+  expect(after(keys).effects).toEqual(effects)
 })
 
 test('opening a flow from the list shows its trace', () => {
   const listed = withResponse(after('f').state, 1, { ok: true, answer: flows, at: AT })
   expect(shown(listed)).toContain('10.9.0.9:40000')
-  const { state, errands: effects } = after('<enter>', listed)
+  const { state, effects } = after('<enter>', listed)
   const words = { host: 'h1', client: '10.9.0.9:40000', published: '10.2.0.1:80', protocol: 'tcp' }
   expect(effects).toEqual([{ ask: 'trace', words, serial: 2 }])
   expect(shown(withResponse(state, 2, { ok: true, answer: trace, at: AT }))).toContain('forwarded to h3 by mac')
@@ -102,7 +102,7 @@ describe('draining', () => {
     ['back again', 's u y', [{ act: 'undrain' }]],
     ['no other node', 'd y', []],
   ])('%s', (_name, keys, effects) => {
-    expect(after(keys).errands).toEqual(effects)
+    expect(after(keys).effects).toEqual(effects)
   })
 
   test('another node: shows the command to run there', () => {

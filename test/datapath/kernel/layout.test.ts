@@ -6,6 +6,7 @@ import { expect, it } from 'vitest'
 import { FLOW_KEY_BYTES, FLOW_VALUE_BYTES } from '../../../datapath/kernel/bypass.ts'
 import * as layout from '../../../datapath/kernel/state/layout.ts'
 import { JUDGED_MARK } from '../../../datapath/kernel/loader/classifier.ts'
+import { snakeCase } from '../c-layout.ts'
 import { ROW_LAYOUT } from '../../../datapath/rules/handshake-counters.ts'
 import { HANDSHAKES_BYTES, RECORD_LAYOUT } from '../../../datapath/rules/handshakes.ts'
 
@@ -15,20 +16,17 @@ const MACHINE = arch() === 'arm64' ? 'aarch64' : 'x86_64'
 const STRUCTURES: Readonly<Record<string, Readonly<Record<string, number>>>> = {
   flow_key: layout.KEY,
   known: layout.KNOWN,
-  opening: layout.HALF_OPEN,
+  half_open: layout.HALF_OPEN,
   bucket: layout.BUCKET,
   member: layout.MEMBER,
   address: layout.ADDRESS,
   table: layout.TABLE,
-  image: layout.CONFIG,
+  config: layout.CONFIG,
   span: layout.SPAN,
   shared: layout.SHARED,
   event: layout.EVENT,
-  lane: layout.PER_CPU,
+  per_cpu: layout.PER_CPU,
 }
-
-/** Names in C that differ from those in TypeScript: the two words of a port. */
-const C_NAMES: Readonly<Record<string, string>> = { clientPort: 'client_port', publishedPort: 'published_port' }
 
 const same = (left: string, right: number): string => `_Static_assert((${left}) == ${right}, "${left}");`
 
@@ -40,17 +38,14 @@ function assertions(): string[] {
     ...Object.entries(STRUCTURES).flatMap(([structure, { bytes, ...members }]) => [
       same(`sizeof(struct ${structure})`, bytes!),
       ...Object.entries(members).map(([name, at]) =>
-        same(`__builtin_offsetof(struct ${structure}, ${C_NAMES[name] ?? name})`, at),
+        same(`__builtin_offsetof(struct ${structure}, ${snakeCase(name)})`, at),
       ),
     ]),
     ...layout.KERNEL_COUNTERS.map((name, i) =>
-      same(
-        `${name.startsWith('pass') ? '' : 'COUNT_'}${name.replaceAll(/[A-Z]/g, (letter) => `_${letter}`).toUpperCase()}`,
-        i,
-      ),
+      same(`${name.startsWith('pass') ? '' : 'COUNT_'}${snakeCase(name).toUpperCase()}`, i),
     ),
     same('sizeof(struct handshakes)', HANDSHAKES_BYTES),
-    ...layout.EVENT_TYPES.map((name, i) => same(`NEWS_${name.toUpperCase()}`, i)),
+    ...layout.EVENT_TYPES.map((name, i) => same(`EVENT_${name.toUpperCase()}`, i)),
   ]
 }
 

@@ -63,7 +63,7 @@ type Step =
   | { do: 'lease'; fresh: boolean }
   | { do: 'role'; newVipOwner: number | undefined }
   | { do: 'import'; clientPort: number; destination: number }
-  | { do: 'orphans'; flowMisses: SnapshotAddress['flowMisses'] }
+  | { do: 'misses'; flowMisses: SnapshotAddress['flowMisses'] }
   | { do: 'deny'; clientPort: number }
   | { do: 'guess'; ms: number }
 
@@ -108,7 +108,7 @@ const other: fc.Arbitrary<Step> = fc.oneof(
     destination: fc.constantFrom(SELF, B, C),
   }),
   fc.record({
-    do: fc.constant('orphans' as const),
+    do: fc.constant('misses' as const),
     flowMisses: fc.constantFrom<SnapshotAddress['flowMisses'][]>(
       { do: 'local' },
       { do: 'hold' },
@@ -168,7 +168,7 @@ function run(h: Harness, step: Step): void {
         members: [h.snapshot.members[0], h.snapshot.members[1], h.snapshot.members[2] ?? member('c', '10.2.0.1')],
       })
       break
-    case 'orphans': {
+    case 'misses': {
       const [p1, p2] = h.snapshot.addresses
       h.change({ addresses: [{ ...p1!, flowMisses: step.flowMisses }, p2!] })
       break

@@ -209,7 +209,7 @@ test('frames in = verdicts + drops + queued, for any input and any output failur
         else if ('drain' in each) wire.drain(wire.sinks[each.drain]!)
         else if ('wait' in each) wire.h.nowMs += each.wait
         else if ('close' in each && closes && isOpen(wire.sinks[each.close]!)) closeEnd(wire.sinks[each.close]!)
-        else if ('orphans' in each) wire.treatFlowMisses(each.flowMisses)
+        else if ('flowMisses' in each) wire.treatFlowMisses(each.flowMisses)
         else if ('gone' in each) wire.h.changeMember(B, { ifindex: each.gone ? 9 : 2 })
         if (!('packet' in each)) {
           wire.run()

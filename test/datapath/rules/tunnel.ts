@@ -178,7 +178,7 @@ export function tunnelRules(Kind: typeof Harness): void {
 
   describe('tunnel packets of a peer that enables encryption', () => {
     const inner = tcpPacket()
-    /** Makes a host whose peers all encrypt from now on. @param inlet index of the interface on which WireGuard delivers */
+    /** Makes a host whose peers all encrypt from now on. @param wgIngress index of the interface on which WireGuard delivers */
     function encrypting(wgIngress: number): Harness {
       const h = new Kind({ localLimit: 0, ring: Uint16Array.from([C]) })
       h.change({

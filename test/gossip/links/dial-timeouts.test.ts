@@ -57,7 +57,7 @@ test('an address that accepts but never responds does not delay other dials', ()
 })
 
 test('a stalled process extends its response deadlines, even if it reads before its timer fires', async () => {
-  const forgive = vi.spyOn(Links.prototype, 'forgive')
+  const forgive = vi.spyOn(Links.prototype, 'extendDeadlines')
   try {
     let nowMs = 1_000
     const timers = new Set<{ atMs: number; act: () => void }>()

@@ -37,7 +37,7 @@ interface Listener {
   opened: PeerConnection[]
   closed: PeerConnection[]
   frames: string[]
-  strangers: string[]
+  unknownPeers: string[]
 }
 
 function listen(...keys: Uint8Array[]): Promise<Listener> {
@@ -53,13 +53,20 @@ async function listenFor(handshakeMs: number, keys: Uint8Array[]): Promise<Liste
     handshakeMs,
     frameBytesMax: 1_024,
   })
-  const listener: Listener = { network, address: `${HOST}:${port}`, opened: [], closed: [], frames: [], strangers: [] }
+  const listener: Listener = {
+    network,
+    address: `${HOST}:${port}`,
+    opened: [],
+    closed: [],
+    frames: [],
+    unknownPeers: [],
+  }
   await network.start({
     opened: (connection) => listener.opened.push(connection),
     frame: (_connection, _lane, frame) => listener.frames.push(Buffer.from(frame).toString()),
     closed: (connection) => listener.closed.push(connection),
     unsupported: () => undefined,
-    unknownPeer: (_address, reason) => listener.strangers.push(reason),
+    unknownPeer: (_address, reason) => listener.unknownPeers.push(reason),
   })
   cleanups.add(() => network.stop())
   return listener
@@ -123,7 +130,7 @@ describe('wire compatibility with @libp2p/pnet', () => {
     const [ours, { node }] = [await listen(NEW, OTHER), await pnetNode(OLD)]
     const [host, port] = ours.address.split(':')
     await expect(node.dial(multiaddr(`/ip4/${host}/tcp/${port}`))).rejects.toThrow()
-    await until('noticed', () => ours.strangers.length > 0)
+    await until('noticed', () => ours.unknownPeers.length > 0)
     expect(ours.opened).toEqual([])
   })
 })
@@ -143,16 +150,16 @@ describe('two key rings', () => {
     await until('an outcome, without waiting for time to run out', () => got.length > 0, HANDSHAKE_MS / 2)
     expect(got.map((one) => (one.ok ? 'ok' : one.failure))).toEqual([outcome])
     if (outcome === 'ok') await until('open', () => b.opened.length === 1)
-    else await until('noticed', () => b.strangers.length > 0)
+    else await until('noticed', () => b.unknownPeers.length > 0)
   })
 
   test('the last matching key is tried first, until the primary key matches again', async () => {
     const [a, b] = [await listen(NEW, OLD), await listen(OLD)]
     for (let i = 0; i < 2; i++) expect((await dial(a, b.address)).ok).toBe(true)
-    expect(b.strangers, 'one misunderstanding, not two').toHaveLength(1)
+    expect(b.unknownPeers, 'one misunderstanding, not two').toHaveLength(1)
     b.network.setKeys([NEW])
     for (let i = 0; i < 2; i++) expect((await dial(a, b.address)).ok).toBe(true)
-    expect(b.strangers).toHaveLength(2)
+    expect(b.unknownPeers).toHaveLength(2)
   })
 
   test('report inbound and outbound connections that use a removed key', async () => {
@@ -193,7 +200,7 @@ describe('a dialer without a key', () => {
     socket.resume()
     socket.write(Buffer.alloc(bytes, 7))
     await until('hung up', () => over, SHORT_HANDSHAKE_MS + 2_000)
-    expect(ours.strangers).toHaveLength(1)
+    expect(ours.unknownPeers).toHaveLength(1)
     expect(ours.opened).toEqual([])
   })
 })
@@ -219,8 +226,8 @@ test('a replayed key proof is rejected', async () => {
   const answer: Buffer[] = []
   const unknownPeer = toOurs().on('data', (data) => answer.push(data))
   unknownPeer.write(Buffer.concat(heard))
-  await until('noticed', () => ours.strangers.length > 0)
-  expect(ours.strangers).toEqual(['the peer replayed an earlier handshake'])
+  await until('noticed', () => ours.unknownPeers.length > 0)
+  expect(ours.unknownPeers).toEqual(['the peer replayed an earlier handshake'])
   expect(Buffer.concat(answer).length, 'a nonce').toBeLessThanOrEqual(24)
 })
 

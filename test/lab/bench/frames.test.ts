@@ -29,7 +29,7 @@ it('the frames open flows, close flows and cause flow misses', () => {
   for (const kind of ['syn', 'handshake', 'fin', 'rst', 'icmp'] as const) {
     expect([kind, ...verdicts[kind]!]).toEqual([kind, 'mac b'])
   }
-  expect([...verdicts['orphan']!]).toEqual(['local'])
+  expect([...verdicts['flowMiss']!]).toEqual(['local'])
   // Later pieces of a datagram go where its first one went; those that come before it wait.
   expect(verdicts['tail']).toContain('wait')
   expect([...verdicts['head']!]).toEqual(['local'])

@@ -25,13 +25,13 @@ const runInto = (out: string, more: Partial<BenchRun> = {}): BenchRun => ({
 
 it('passes the context to the benchmark and writes the returned report', async () => {
   let given: BenchContext | undefined
-  const { summary, ignoredClaims } = await runBench(runInto('deep/below'), (context) => {
+  const { summary, warnings } = await runBench(runInto('deep/below'), (context) => {
     given = context
     return Promise.resolve(REPORT)
   })
   expect(given).toMatchObject({ seed: 3, quick: true, lab: 'none' })
   expect(summary).toEqual(REPORT.summary)
-  expect(ignoredClaims.join()).toContain('quick run')
+  expect(warnings.join()).toContain('quick run')
   expect(readdirSync(join(root, 'deep/below'))).toContain('report.html')
 })
 

@@ -96,7 +96,7 @@ it('a report is written completely and replaces all files of the previous report
     seconds: 4_000,
     options: { datapaths: ['tun'] },
     machine: { cores: 2 },
-    ignoredClaims: [],
+    doubts: [],
     versions: { Node: '24.21.0', haproxy: '2.6.12' },
     raw: { points: [1, 2, 3] },
   })

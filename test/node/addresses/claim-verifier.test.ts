@@ -35,7 +35,7 @@ function outage(net: FailoverNetwork, address: string, ms: number): { longestMs:
 const told = (net: FailoverNetwork, index: number) =>
   net
     .host(index)
-    .events.filter(({ event }) => event.type === 'doubted')
+    .events.filter(({ event }) => event.type === 'unverified')
     .map(({ event }) => event)
 
 describe('a claim without ARP replies', () => {
@@ -56,7 +56,7 @@ describe('a claim without ARP replies', () => {
       expect(longestMs).toBeLessThan(OUTAGE_MS_MAX)
       expect(seen).toEqual(new Set(['0', '']))
       expect(told(net, 0)).toEqual([
-        { type: 'doubted', address: P0, member: 'h004', why: `h004 claims the VIP but does not answer ARP for it` },
+        { type: 'unverified', address: P0, member: 'h004', why: `h004 claims the VIP but does not answer ARP for it` },
       ])
       expect(net.host(0).failover.warnings).toEqual([
         `h004 claims ${P0} but does not answer ARP for it: this node ignores the claim`,

@@ -10,8 +10,8 @@ it.each(Array.from({ length: SEEDS }, (_, i) => i + 1))(
   { tags: 'long' },
   async (seed) => {
     const life = await live(seed, 3 + (seed % 3), 12)
-    expect(life.violations, life.eventSummary.join('\n')).toEqual([])
+    expect(life.violations, life.timeline.join('\n')).toEqual([])
     repair(life)
-    expect(astray(life), life.eventSummary.join('\n')).toEqual([])
+    expect(astray(life), life.timeline.join('\n')).toEqual([])
   },
 )

@@ -11,7 +11,7 @@ const LOOK_MS = 50
 export interface Life {
   net: FailoverNetwork
   /** Everything that was done, for whoever has to understand a failure. */
-  eventSummary: string[]
+  timeline: string[]
   violations: string[]
 }
 
@@ -19,7 +19,7 @@ export interface Life {
 export async function live(seed: number, size: number, acts: number): Promise<Life> {
   const net = await FailoverNetwork.create(seed, size)
   const random = seededRandom(seed * 7_919 + 1)
-  const life: Life = { net, eventSummary: [], violations: [] }
+  const life: Life = { net, timeline: [], violations: [] }
   const watch = new Watch(life)
   watch.run(4_000)
   for (let act = 0; act < acts; act++) {
@@ -32,8 +32,8 @@ export async function live(seed: number, size: number, acts: number): Promise<Li
 }
 
 /** Mends everything, and runs long enough for every address to be home again. */
-export function repair({ net, eventSummary }: Life): void {
-  eventSummary.push('all is mended')
+export function repair({ net, timeline }: Life): void {
+  timeline.push('all is mended')
   net.heal()
   for (const { index } of net.hosts) {
     if (!net.isUp(index)) net.restart(index)
@@ -53,8 +53,8 @@ export function astray({ net }: Life): string[] {
 }
 
 function happen(life: Life, watch: Watch, kind: number, index: number, other: number, random: () => number): void {
-  const { net, eventSummary } = life
-  const note = (what: string): unknown => eventSummary.push(`${Math.round(net.nowMs)} ${what}`)
+  const { net, timeline } = life
+  const note = (what: string): unknown => timeline.push(`${Math.round(net.nowMs)} ${what}`)
   const isUp = net.isUp(index)
   if (kind <= 1 && isUp) {
     note(`daemon ${index} is killed`)

@@ -2,16 +2,16 @@
  * A malicious node that claims the VIPs of other nodes cannot keep any VIP out of service (failover-malicious-node.ts). To
  * reproduce a run:
  *
- *     LIAR_SEED=123 npx vitest run test/node/addresses/failover-malicious-node.test.ts
+ *     MALICIOUS_SEED=123 npx vitest run test/node/addresses/failover-malicious-node.test.ts
  *
- * LIAR_COUNT=200 runs more scenarios, starting at LIAR_SEED.
+ * MALICIOUS_COUNT=200 runs more scenarios, starting at MALICIOUS_SEED.
  */
 import { expect, it } from 'vitest'
 import { liveWithMaliciousNode } from './failover-malicious-node.ts'
 
-const SEED = Number(process.env['LIAR_SEED'] ?? 1)
+const SEED = Number(process.env['MALICIOUS_SEED'] ?? 1)
 /** Number of histories; a seed alone asks for that one. */
-const COUNT = Number(process.env['LIAR_COUNT'] ?? (process.env['LIAR_SEED'] === undefined ? 4 : 1))
+const COUNT = Number(process.env['MALICIOUS_COUNT'] ?? (process.env['MALICIOUS_SEED'] === undefined ? 4 : 1))
 /** Longest time that a takeover may take, plus the time for which the liar may stand still meanwhile. */
 const OUTAGE_MS_MAX = 4_000
 
@@ -27,14 +27,14 @@ it.each([
     for (let seed = SEED; seed < SEED + count; seed++) {
       const life = await liveWithMaliciousNode(seed, size, ms, crash)
       const [worst] = life.outages
-      const eventSummary = [`LIAR_SEED=${seed}`, ...life.eventSummary].join('\n')
-      expect(worst?.ms ?? 0, `${worst?.address}, unanswered since ${worst?.fromMs} ms\n${eventSummary}`).toBeLessThan(
+      const timeline = [`MALICIOUS_SEED=${seed}`, ...life.timeline].join('\n')
+      expect(worst?.ms ?? 0, `${worst?.address}, unanswered since ${worst?.fromMs} ms\n${timeline}`).toBeLessThan(
         OUTAGE_MS_MAX,
       )
       outages.push(worst?.ms ?? 0)
     }
     if (count > 1) expect(Math.max(...outages), 'the lies had an effect').toBeGreaterThan(500)
-    if (process.env['LIAR_COUNT'] !== undefined) console.log(`${size} members: ${summary(outages)}`)
+    if (process.env['MALICIOUS_COUNT'] !== undefined) console.log(`${size} members: ${summary(outages)}`)
   },
 )
 

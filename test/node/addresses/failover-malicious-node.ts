@@ -25,7 +25,7 @@ export interface Outage {
 export interface MaliciousNodeLife {
   /** Worst outage of each address, longest first. */
   outages: Outage[]
-  eventSummary: string[]
+  timeline: string[]
 }
 
 /** @param crash whether an honest daemon is killed and comes back; its address counts, too */
@@ -38,7 +38,7 @@ export async function liveWithMaliciousNode(
   const net = await FailoverNetwork.create(seed, size)
   const random = randomStream(seed, 'liar')
   const maliciousNode = net.host(size - 1)
-  const eventSummary: string[] = []
+  const timeline: string[] = []
   const outages = new Map<string, Outage>()
   const answeredMs = new Map<string, number>()
   net.run(SETTLE_MS)
@@ -51,15 +51,15 @@ export async function liveWithMaliciousNode(
     if (net.nowMs >= actMs) {
       lie = drawLie(random, net, maliciousNode)
       actMs = net.nowMs + pick(random, [100, 1_000, 4_000, 15_000])
-      eventSummary.push(`${Math.round(net.nowMs)} ${lie.text}`)
+      timeline.push(`${Math.round(net.nowMs)} ${lie.text}`)
       net.lie(maliciousNode.index, lie.claims(), lie.guise)
       if (random() < 0.1) net.pause(maliciousNode.index, random() * 1_500)
     } else if (lie.isRaised && !isHighest(net, maliciousNode)) net.lie(maliciousNode.index, lie.claims(), lie.guise)
     if (net.isUp(victim) && net.nowMs >= downMs && net.nowMs < upMs) {
-      eventSummary.push(`${Math.round(net.nowMs)} daemon ${victim} is killed`)
+      timeline.push(`${Math.round(net.nowMs)} daemon ${victim} is killed`)
       net.killDaemon(victim)
     } else if (!net.isUp(victim) && net.nowMs >= upMs) {
-      eventSummary.push(`${Math.round(net.nowMs)} daemon ${victim} starts`)
+      timeline.push(`${Math.round(net.nowMs)} daemon ${victim} starts`)
       net.restart(victim)
     }
     net.run(LOOK_MS)
@@ -76,7 +76,7 @@ export async function liveWithMaliciousNode(
       outages.set(address, { ...worst, ...longest, totalMs: worst.totalMs + LOOK_MS })
     }
   }
-  return { outages: [...outages.values()].toSorted((a, b) => b.ms - a.ms), eventSummary }
+  return { outages: [...outages.values()].toSorted((a, b) => b.ms - a.ms), timeline }
 }
 
 interface Lie {

@@ -73,7 +73,7 @@ export class FailoverNetwork {
   readonly cluster: VirtualCluster
   readonly hosts: FailoverHost[] = []
   /** Address → MAC of a machine that is no member and has it. */
-  readonly strangers = new Map<string, string>()
+  readonly conflictingHosts = new Map<string, string>()
   /** Whether the segment's router is there. */
   router = true
   /** Hosts whose hooks fail. */
@@ -445,7 +445,7 @@ export class FailoverNetwork {
   }
 
   #whoHas(asker: FailoverHost, address: string): string | undefined {
-    const outsider = this.strangers.get(address)
+    const outsider = this.conflictingHosts.get(address)
     if (outsider !== undefined) return outsider
     const owner = this.answering(address).find((index) => index !== asker.index && this.isWired(index, asker.index))
     return owner === undefined ? undefined : macOf(owner)

@@ -94,10 +94,10 @@ function failover(homeOf: typeof addressOf): void {
     const net = await settled(11, 5, homeOf)
     const [{ mac }] = net.cluster.view(0, 0)!.record.attachments as unknown as [{ mac: string }]
     net.killDaemon(0)
-    net.strangers.set(home, mac)
+    net.conflictingHosts.set(home, mac)
     expect(seen(net, home, 3_000)).toEqual(new Set(['']))
     const pulled = net.hosts.filter(({ tracker }) => tracker.isPulled(home, net.nowMs))
-    net.strangers.delete(home)
+    net.conflictingHosts.delete(home)
     expect(takenAfter(net, 2_000, home)).toBeGreaterThan(0)
     const [heir] = net.vipOwners(home)
     expect(pulled.map(({ index }) => index)).toContain(heir)
@@ -113,9 +113,9 @@ function failover(homeOf: typeof addressOf): void {
       for (let goesOnMs = 2_000; goesOnMs < 3_000; goesOnMs += 100) {
         const net = await settled(11, 5, homeOf)
         net.killDaemon(0)
-        net.strangers.set(home, net.cluster.view(1, 0)!.record.attachments[0]!.mac)
+        net.conflictingHosts.set(home, net.cluster.view(1, 0)!.record.attachments[0]!.mac)
         net.run(goesOnMs)
-        net.strangers.delete(home)
+        net.conflictingHosts.delete(home)
         // One member's turn is over before the next one's begins, or two would claim at once.
         expect(takenAfter(net, 2_000, home)).toBeLessThan(500)
         heirs.add(net.vipOwners(home).join(' and '))
@@ -248,7 +248,7 @@ describe('the preferred owner', () => {
     net.killDaemon(0)
     takenAfter(net, 2_000)
     const printer = '10.1.9.77'
-    net.strangers.set(printer, '02:00:00:00:99:99')
+    net.conflictingHosts.set(printer, '02:00:00:00:99:99')
     net.restart(0, [P0, printer])
     net.run(5_000)
     expect(net.vipOwners(P0)).toEqual([0])
@@ -259,7 +259,7 @@ describe('the preferred owner', () => {
     net.run(5_000)
     const listed = () => net.cluster.view(1, 0)!.record.homes
     expect(listed(), 'nobody else is to accept what a machine of others has').toEqual([P0])
-    net.strangers.clear()
+    net.conflictingHosts.clear()
     net.run(5_000)
     expect(listed()).toEqual([P0, printer])
     expect(net.vipOwners(printer)).toEqual([0])

@@ -213,7 +213,11 @@ describe('a slip', () => {
   })
 
   it('that a peer reports is shown without a prefix', async () => {
-    const refused = new GossipError('E_ASK_FAILED', 'id-h1 does not answer about survey: NodeError: no room', 'wait')
+    const refused = new GossipError(
+      'E_ASK_FAILED',
+      'id-h1 did not answer the survey request: NodeError: no room',
+      'wait',
+    )
     const { hosts } = await clusterQueryOf({ 'id-h1': refused }, [peer('h1')]).status()
     expect(hosts[0]!.silent).toBe('no room')
   })

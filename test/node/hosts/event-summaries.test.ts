@@ -38,14 +38,14 @@ const DRAIN = `
   1.5 h3 announcer h2 10.1.0.101: it took it over`
 
 test.each<[name: string, lines: string, said: string[]]>([
-  ['a drain', DRAIN, ['doubtful h1 was drained; h2 now owns 10.1.0.101']],
+  ['a drain', DRAIN, ['warning h1 was drained; h2 now owns 10.1.0.101']],
   [
     'an undrain shortly after a drain',
     `${DRAIN}
   6.0 h1 undrained - -: it takes new connections again, as it was told
   6.1 h1 claimed h2 10.1.0.101: its home, got it back from h2
   6.2 h2 released h1 10.1.0.101: its home is back`,
-    ['doubtful h1 was drained; h2 now owns 10.1.0.101', '- h1 accepts new connections again; it now owns 10.1.0.101'],
+    ['warning h1 was drained; h2 now owns 10.1.0.101', '- h1 accepts new connections again; it now owns 10.1.0.101'],
   ],
   [
     'a node failure and recovery',
@@ -66,7 +66,7 @@ test.each<[name: string, lines: string, said: string[]]>([
   1.5 h1 member-suspect h2 -: no answer
   2.0 h2 started - -: version 1
   9.0 h1 member-suspect h3 -: no answer`,
-    ['doubtful h2 was restarted', 'doubtful h3 was briefly unresponsive'],
+    ['warning h2 was restarted', 'warning h3 was briefly unresponsive'],
   ],
   [
     'two nodes join and report events about other nodes',
@@ -85,7 +85,7 @@ test.each<[name: string, lines: string, said: string[]]>([
   1.1 h10 draining - -: it takes nothing new, as it was told
   1.3 h2 claimed h10 10.1.0.110: got it from h10, which drains
   1.4 h3 claimed h1 10.1.0.101: got it from h1, which drains`,
-    ['doubtful h1 was drained; h3 now owns 10.1.0.101', 'doubtful h10 was drained; h2 now owns 10.1.0.110'],
+    ['warning h1 was drained; h3 now owns 10.1.0.101', 'warning h10 was drained; h2 now owns 10.1.0.110'],
   ],
   [
     'a VIP move, a health change and an unrelated event',

@@ -84,7 +84,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
       },
     ],
     [
-      'doubtful h2, for 2.0 h: the node is drained and accepts no new connections; to return it to service, run dpr node undrain on that node',
+      'warning h2, for 2.0 h: the node is drained and accepts no new connections; to return it to service, run dpr node undrain on that node',
     ],
   ],
   [
@@ -94,8 +94,8 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
       { load: 1.5, own: { warnings: ['room is short'], warningsForMs: [9_000], overloadedForMs: 30_000 } },
     ],
     [
-      'doubtful h2, for 30.0 s: the node is overloaded; add a node, or check what is using the CPU on that node',
-      'doubtful h1, h2, for 9.0 s: room is short',
+      'warning h2, for 30.0 s: the node is overloaded; add a node, or check what is using the CPU on that node',
+      'warning h1, h2, for 9.0 s: room is short',
     ],
   ],
   [
@@ -106,7 +106,7 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
       { own: { version: '1.0.0', warnings: ['h1, h2 have version 2.0.0; this node has 1.0.0'] } },
     ],
     [
-      'doubtful h3: running version 1.0.0, while most nodes run 2.0.0; bring all nodes to the same version, one node at a time',
+      'warning h3: running version 1.0.0, while most nodes run 2.0.0; bring all nodes to the same version, one node at a time',
     ],
   ],
   [
@@ -118,8 +118,8 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
       { own: null, silent: 'its version cannot be asked for this', version: '0.0.1' },
     ],
     [
-      'doubtful h4: running version 0.0.1, while most nodes run VERSION; bring all nodes to the same version, one node at a time',
-      'doubtful h2: tcp/80 failed its last health check: connection refused; check the backend server on that node; if the failures continue, its traffic goes to other nodes',
+      'warning h4: running version 0.0.1, while most nodes run VERSION; bring all nodes to the same version, one node at a time',
+      'warning h2: tcp/80 failed its last health check: connection refused; check the backend server on that node; if the failures continue, its traffic goes to other nodes',
     ],
   ],
   [
@@ -129,8 +129,8 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
       { own: { datapathReason: 'this kernel is too old', uptimeMs: 1_000 } },
     ],
     [
-      'doubtful h2, for 1.0 s: using the slower TUN datapath: this kernel is too old',
-      'doubtful h1: tcp/80 has no health check, so a hung server would keep receiving connections; add check: { type: tcp } to the service in the configuration, or check: { type: web } for a web server',
+      'warning h2, for 1.0 s: using the slower TUN datapath: this kernel is too old',
+      'warning h1: tcp/80 has no health check, so a hung server would keep receiving connections; add check: { type: tcp } to the service in the configuration, or check: { type: web } for a web server',
     ],
   ],
   [
@@ -146,13 +146,13 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
       { own: { warnings: ['packets do not reach h2 from here (no answer): it gets nothing new'] } },
       { eligible: false },
     ],
-    ['doubtful h1: packets do not reach h2 from here (no answer): it gets nothing new'],
+    ['warning h1: packets do not reach h2 from here (no answer): it gets nothing new'],
   ],
   [
     'no answer',
     [{}, { own: null }],
     [
-      'doubtful h2: the node is alive but did not report its status: no response within 700 ms; run dpr status on that node',
+      'warning h2: the node is alive but did not report its status: no response within 700 ms; run dpr status on that node',
     ],
   ],
   [
