@@ -1,0 +1,51 @@
+/**
+ * Checks that every name that commit 396f6c9a offered to users and scripts still exists. released-names.json lists them.
+ * Only add to that file: removing a line there means breaking a released interface.
+ */
+import { globSync, readFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { expect, test } from 'vitest'
+import { COMMANDS } from '../cli/commands.ts'
+import { TABLE_BENCHES } from '../lab/bench/benches.ts'
+import * as LABEL_TABLES from '../node/api/metric-values.ts'
+import { METRICS } from '../node/api/metrics-table.ts'
+import { KEYS } from '../node/config/keys.ts'
+import { ERROR_CODES } from '../node/error-codes.ts'
+import { EVENT_TYPES } from '../node/event-log.ts'
+
+const ROOT = join(import.meta.dirname, '..')
+const textOf = (file: string): string => readFileSync(join(ROOT, file), 'utf8')
+const RELEASED = JSON.parse(textOf('test/released-names.json')) as Record<string, string[]>
+
+function matchesIn(files: string, pattern: RegExp): string[] {
+  return globSync(files, { cwd: ROOT }).flatMap((file) => [...textOf(file).matchAll(pattern)].map(([, name]) => name!))
+}
+
+async function flags(): Promise<string[]> {
+  const names: string[] = []
+  for (const [id, load] of Object.entries(COMMANDS)) {
+    const command = (await load()).default
+    names.push(...Object.keys({ ...command.baseFlags, ...command.flags }).map((flag) => `${id} --${flag}`))
+  }
+  return names
+}
+
+const CURRENT: Record<string, () => readonly string[] | Promise<string[]>> = {
+  commands: () => Object.keys(COMMANDS),
+  flags,
+  benchmarks: () => TABLE_BENCHES.map(({ name }) => name),
+  keys: () => KEYS.map(({ path }) => path.join('.')),
+  metrics: () => METRICS.map(({ name, labels }) => `${name}{${labels.join(',')}}`),
+  labelValues: () => Object.values(LABEL_TABLES).flatMap((table) => Object.keys(table)),
+  eventTypes: () => EVENT_TYPES,
+  exitCodes: () => Object.entries(ERROR_CODES).map(([code, { exitCode }]) => `${code} ${exitCode}`),
+  routes: () => matchesIn('node/**/*.ts', /'(\/v1\/[\w/-]+|\/metrics)'/gu),
+  variables: () => matchesIn('{node,cli}/**/*.ts', /\b(DPR_[A-Z_]+)\b/gu),
+  jsonFields: () => matchesIn('node/api/control-api.ts', /(?<=^[^*\n]*)\b(\w+)\??: /gmu),
+}
+
+test.each(Object.keys(CURRENT))('all released %s still exist', async (kind) => {
+  const current = new Set(await CURRENT[kind]!())
+  expect(RELEASED[kind]!.length).toBeGreaterThan(0)
+  expect(RELEASED[kind]!.filter((name) => !current.has(name))).toEqual([])
+})
