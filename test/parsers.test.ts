@@ -406,7 +406,7 @@ const TOPICS: Readonly<Record<string, readonly string[]>> = {
   TOPIC_LATE: ['a flow sync page'],
   TOPIC_WHO: ['a flow lookup request', 'a flow lookup response'],
   TOPIC_OVER: ['a closed-flow notification'],
-  TOPIC_SURVEY: ['a cluster query', ...clusterQuery.SUBJECTS.map(answerAbout)],
+  TOPIC_CLUSTER_QUERY: ['a cluster query', ...clusterQuery.SUBJECTS.map(answerAbout)],
   TOPIC_RELEASE: ['a VIP release request', 'a VIP release response'],
   TOPIC_HANDSHAKE: ['a request about a failed handshake'],
   TOPIC_POLICY: ['the active policy of a peer'],

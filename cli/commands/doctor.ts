@@ -24,21 +24,33 @@ export default class Doctor extends Command {
     this.log(flags.json ? jsonText(findings) : renderFindings(findings, paint))
     const problems = findings.filter(({ status }) => status === 'problem')
     if (problems.length === 0) return
-    const names = [...new Set(problems.map(({ check }) => check))].join(', ')
+    const names = [...new Set(problems.map(({ check }) => labelOf(check)))].join(', ')
     throw new NodeError('E_HOST_UNFIT', `these checks failed: ${names}`)
   }
 }
 
 const TONES = { ok: 'good', warning: 'warning', problem: 'bad' } as const
 const GAP = '  '
+/** Display labels for the checks whose names in `--json` are not the usual term. */
+const LABELS: Readonly<Record<string, string>> = {
+  Node: 'Node.js',
+  rights: 'privileges',
+  'all else': 'other checks',
+  'bpf engine': 'eBPF datapath',
+  filters: 'tc filters',
+  'reverse paths': 'rp_filter',
+  'own address': 'node IP',
+  names: 'DNS failover',
+}
+const labelOf = (check: string): string => LABELS[check] ?? check
 
 export function renderFindings(findings: readonly Finding[], paint: Paint): string {
   const statusWidth = Math.max(...findings.map(({ status }) => status.length))
-  const checkWidth = Math.max(...findings.map(({ check }) => check.length))
+  const checkWidth = Math.max(...findings.map(({ check }) => labelOf(check).length))
   const indent = ' '.repeat(statusWidth + checkWidth + 2 * GAP.length)
   return findings
     .flatMap(({ status, check, found, remedy, details = [] }) => [
-      [paint(TONES[status], status.padEnd(statusWidth)), check.padEnd(checkWidth), found].join(GAP),
+      [paint(TONES[status], status.padEnd(statusWidth)), labelOf(check).padEnd(checkWidth), found].join(GAP),
       ...details.map((line) => `${indent}| ${line}`.trimEnd()),
       ...(remedy === undefined ? [] : [`${indent}fix: ${remedy}`]),
     ])

@@ -47,8 +47,7 @@ export class Gate {
   refusal(headers: IncomingHttpHeaders, wish: AccessType): Refusal | undefined {
     const { host, origin, authorization } = headers
     if (host === undefined || !this.#names.has(hostOf(host))) {
-      const message =
-        `host name ${host ?? '(missing)'} is not allowed for this console: ` + `if it is yours, add it to console.names`
+      const message = `host name ${host ?? '(missing)'} is not allowed for this console: if it is yours, add it to console.names`
       return { statusCode: 403, message }
     }
     if (wish === 'page') return undefined

@@ -296,5 +296,5 @@ function listed(interfaces: readonly KernelLink[], isIpv6 = false): string {
   const all = (isIpv6 ? withIpv6(interfaces) : interfaces).flatMap(({ name, addresses }) =>
     addresses.map(({ address, prefixLength }) => `${name} ${address}/${prefixLength}`),
   )
-  return all.length === 0 ? `${isIpv6 ? 'none' : 'none for IPv4'}` : all.join(', ')
+  return all.length === 0 ? (isIpv6 ? 'none' : 'none for IPv4') : all.join(', ')
 }

@@ -56,8 +56,7 @@ export function evaluateAliasRoutes(routes: readonly ListedRoute[]): readonly Ch
   const others = routes.filter(({ type, dev }) => type !== 'local' || dev !== 'lo')
   if (others.length === 0) return [ok(`the alias address range ${ALIAS_RANGE} has no conflicting routes`)]
   const names = others.map(({ dst, dev }) => (dev === undefined ? dst : `${dst} on ${dev}`))
-  const found =
-    `this host has routes to ${someOf(names)}, inside ${ALIAS_RANGE}, ` + 'which node-IP mode needs for alias addresses'
+  const found = `this host has routes to ${someOf(names)}, inside ${ALIAS_RANGE}, which node-IP mode needs for alias addresses`
   return [problem(found, 'renumber that network, or remove publishNodeAddress on every node')]
 }
 

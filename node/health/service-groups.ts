@@ -91,7 +91,7 @@ export function groupServices(
   if (!isIpv6) return { groups, groupOf, staleMs }
   const ipv6GroupOf = services.map((service, place) =>
     groupFor(
-      `${serviceName(service)} of IPv6`,
+      `${serviceName(service)} (IPv6)`,
       members.map(({ ipv6Health }) => ipv6Health?.[place] ?? 'refused'),
     ),
   )

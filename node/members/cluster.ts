@@ -220,8 +220,7 @@ export class Cluster {
     if (told !== undefined) this.#book.note(told)
     if (event.type !== 'twin') return
     this.#duplicateIdSeenMs = boottimeMs()
-    const text =
-      `another node (${event.address}) uses this node's identity: ` + 'check whether the state directory was copied'
+    const text = `another node (${event.address}) uses this node's identity: check whether the state directory was copied`
     this.#warnings.raise('twin', text)
   }
 

@@ -19,10 +19,10 @@ test('prints one line per finding, with details and the fix below it', () => {
     { check: 'bpf engine', status: 'problem', found: 'refused', remedy: 'take tun', details: ['R1 is bad'] },
   ]
   expect(renderFindings(findings, (tone, text) => `${tone}(${text})`).split('\n')).toEqual([
-    'good(ok     )  tools       ip, tc and nft',
-    'bad(problem)  bpf engine  refused',
-    '                     | R1 is bad',
-    '                     fix: take tun',
+    'good(ok     )  tools          ip, tc and nft',
+    'bad(problem)  eBPF datapath  refused',
+    '                        | R1 is bad',
+    '                        fix: take tun',
   ])
 })
 

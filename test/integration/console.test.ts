@@ -1,6 +1,6 @@
 /**
  * Tests the console in a real browser against a real cluster. Cluster changes must appear without a page reload. Set
- * CONSOLE_PICTURES=DIRECTORY to take the screenshots for the manual.
+ * CONSOLE_PICTURES=DIRECTORY and run with `-t 'asks for the token|shows the load'` to take the manual's screenshots.
  */
 import { once } from 'node:events'
 import { readFileSync, writeFileSync } from 'node:fs'
@@ -39,7 +39,10 @@ beforeAll(async () => {
     overrides: {
       ...Object.fromEntries(HOSTS.map((host) => [host, SERVED])),
       h1: { ...SERVED, console: { listen: LISTEN, control: true } },
-      h3: { ...SERVED, console: { listen: LISTEN, control: true, auth: 'proxy', names: ['10.1.0.3'] } },
+      // h3 warns until its proxy is set up, and the screenshots must show a healthy cluster.
+      ...(PICTURES === undefined && {
+        h3: { ...SERVED, console: { listen: LISTEN, control: true, auth: 'proxy', names: ['10.1.0.3'] } },
+      }),
     },
   })
   const { stdout } = await lab.exec('h1', ['dpr', 'console'])
@@ -177,6 +180,8 @@ it('logs no browser errors', () => {
 })
 
 async function takePictures(directory: string): Promise<void> {
+  await page.getByText(/^150\s*flows$/u).waitFor(WAIT)
+  await page.locator('.problems').waitFor({ ...WAIT, state: 'detached' })
   await page.evaluate('scrollTo(0, 0)')
   for (const [file, colorScheme] of [
     ['console.png', 'light'],

@@ -162,7 +162,7 @@ function speedSections(results: SpeedResults, rounds: number): Section[] {
       text: [
         'This rate is below a third of the maximum of the slowest setup, so no setup is saturated. Each GET ' +
           'uses a new connection. Latency is measured from the scheduled send time to the end of the response. ' +
-          `${middles}`,
+          middles,
         ...refusals(results, names, 'at a constant rate', machine),
       ],
       table: {
