@@ -33,7 +33,7 @@ export function isAge(value: unknown): value is number {
 }
 
 export function isText(value: unknown, max: number): value is string {
-  // Control characters would end up in logs and terminals.
+  // Control characters are rejected, because they would end up in logs and terminals.
   return typeof value === 'string' && value.length <= max && !/\p{Cc}/u.test(value)
 }
 

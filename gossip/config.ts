@@ -15,21 +15,23 @@ export interface GossipConfig {
    */
   probeIntervalMs: number
   /**
-   * Time to wait for an ack before sending indirect probes. Multiplied by (awareness + 1). A lower value triggers
-   * indirect probes on every brief delay.
+   * Time to wait for an ack before sending indirect probes. Multiplied by (awareness + 1), where awareness is
+   * Lifeguard's local health score. A lower value triggers indirect probes on every brief delay.
    */
   probeTimeoutMs: number
   /**
-   * Time to wait for an ack before suspecting the target, provided that all k indirect probes returned a nack.
+   * Time to wait for an ack before suspecting the target, if all k intermediaries (the members asked for an indirect
+   * probe) returned a nack. An intermediary sends its nack after 85 % of this time.
+   *
    * Multiplied by (awareness + 1). Must be at least 2 × probeTimeoutMs. Should exceed TCP's minimum retransmission
-   * timeout (200 ms on Linux) by at least a round trip, so that one lost segment causes no suspicion. An intermediary
-   * sends its nack after 0.85 of this time.
+   * timeout (200 ms on Linux) by at least a round trip, so that one lost segment causes no suspicion.
    */
   probeDeadlineMs: number
   /**
    * Time to wait for an ack before suspecting the target even without nacks. Must be at least probeDeadlineMs +
    * probeTimeoutMs, and should exceed two consecutive TCP retransmissions (200 + 400 ms on Linux). A two-node cluster
-   * always waits this long. Intermediaries that must be dialed first also have this much time.
+   * always waits this long, because it has no third member to send a nack. This time also limits an indirect probe
+   * through a member that must be dialed first.
    */
   probeFinalMs: number
   /**
@@ -58,23 +60,25 @@ export interface GossipConfig {
    */
   accusersWanted: number
   /**
-   * Maximum age credited to a suspicion received from another member. Limits how far a malicious node can shorten the
-   * suspicion timeout. Should be at least the propagation time of an update.
+   * A suspicion received from another member is backdated by its reported age, but by no more than this. The limit
+   * keeps a malicious node from shortening the suspicion timeout any further. Should be at least the propagation time
+   * of an update.
    */
   suspicionCreditMs: number
   /**
-   * Grace period before probing a new member that is known only through gossip. The connection is still being set up,
+   * Grace period before probing a new member that is known only through gossip. The period allows for connection setup,
    * which takes up to handshakeTimeoutMs when many nodes start at once. A failed dial ends the grace period. Members
    * that are already connected to the new member probe it meanwhile.
    */
   introductionMs: number
   /**
-   * If a tick is later than this, all deadlines are extended, so that acks already in the socket buffer are read first.
+   * If a timer tick fires more than this late, all deadlines are extended by the delay, so that acks already in the
+   * socket buffer are read before their probes time out.
    */
   lateToleranceMs: number
   /**
-   * After a local stall of more than suspicionMinMs/2, this node accuses no member for this long, or until an exchange
-   * succeeds.
+   * How long this node accuses no member after its own process has stalled for more than suspicionMinMs/2. A successful
+   * probe ends the period early.
    */
   staleMs: number
   /**
@@ -83,8 +87,8 @@ export interface GossipConfig {
    */
   forgetAfterMs: number
   /**
-   * A dead member is no longer gossiped for this long before its removal. Otherwise peers would re-add it to each
-   * other's lists.
+   * Length of the period before a dead member's removal in which the member is no longer gossiped. Without this period,
+   * a peer that has not yet removed the member would add it back to the other peers' lists.
    */
   forgetQuietMs: number
   // -- protocol limits ------------------------------------------------------------------------------------------------
@@ -122,7 +126,8 @@ export interface GossipConfig {
   newsPerMemberMax: number
   newsMax: number
   /**
-   * Maximum accusations accepted per accuser and second. Should be at least the number of members behind one switch.
+   * Maximum accusations (signed suspect messages) accepted per second from one accuser. Should be at least the number
+   * of members behind one switch, because a switch failure makes them all unreachable at once.
    */
   accusationsPerSecondMax: number
   /**
@@ -148,10 +153,10 @@ export interface GossipConfig {
   /** TCP connect timeout. A value above 1 s allows a lost SYN to be retransmitted. */
   dialTimeoutMs: number
   /**
-   * Timeout for key exchange and stream negotiation, measured from TCP connect. Should be far above 20 ms of CPU at
-   * both ends × concurrent handshakes ÷ available share of a core. Otherwise queued handshakes time out, their work is
-   * wasted, and the retries time out too. A higher value delays redialing a host that froze or was partitioned during
-   * the handshake.
+   * Timeout for key exchange and stream negotiation, measured from TCP connect. A handshake needs 20 ms of CPU at each
+   * end, so the timeout should be far above 20 ms × concurrent handshakes ÷ available share of a core. Otherwise queued
+   * handshakes time out, their work is wasted, and the retries time out too. A higher value delays redialing a host
+   * that froze or was partitioned during the handshake.
    */
   handshakeTimeoutMs: number
   /**
@@ -159,11 +164,14 @@ export interface GossipConfig {
    * above the duration of a handshake (50 ms).
    */
   dialHedgeMs: number
-  /** Maximum hedged dials per second. On a busy host every handshake is slow, and more handshakes do not help. */
+  /**
+   * Maximum hedged dials (second, parallel connection attempts) per second. They are limited because every handshake is
+   * slow on a busy host, and additional handshakes do not help.
+   */
   hedgesPerSecondMax: number
   /**
-   * Redial backoff: min·2^failures, capped at max, with ±20 % jitter. The maximum limits the time to detect that a
-   * partition of less than a day has healed.
+   * Redial backoff: min·2^failures, capped at max, with ±20 % jitter. The maximum determines how soon a healed network
+   * partition is detected, provided that the partition lasted less than a day (see contacts.ts).
    */
   redialMinMs: number
   redialMaxMs: number
@@ -182,8 +190,8 @@ export interface GossipConfig {
   /** How long a message stays queued while its connection is being set up. */
   pendingMs: number
   /**
-   * Maximum frames per second accepted from one peer. Each started 4 KiB counts as a frame. Excess frames are dropped,
-   * and a peer that sends ten times the limit is disconnected.
+   * Maximum frames per second accepted from one peer. A large frame is counted once per 4 KiB, rounded up. Excess
+   * frames are dropped, and a peer that sends ten times the limit is disconnected.
    */
   peerFramesPerSecondMax: number
   /**
@@ -193,7 +201,7 @@ export interface GossipConfig {
   peerAskFramesPerSecondMax: number
   /** How long `stop(true)` waits for peers to acknowledge the leave message. */
   leaveTimeoutMs: number
-  /** Minimum interval between two `stranger` events for the same address. */
+  /** Minimum interval between two `stranger` events (a rejected or unauthenticated peer) for the same address. */
   unknownPeerEveryMs: number
   /** Maximum open connections across all peers. */
   connectionsMax: number
@@ -349,7 +357,7 @@ function check(config: GossipConfig): void {
   }
 }
 
-/** Minimum `reportBytesMax`: enough for one report of maximum size and one more. */
+/** Minimum `reportBytesMax`: enough for two load reports, one of which has the maximum size. */
 const REPORT_BYTES_LEAST = 256
 
 function invalid(message: string, remedy: string): GossipError {

@@ -4,7 +4,7 @@ import type { AccusationResult } from './members/member-status.ts'
 
 /** Protocol counters. */
 const CORE = {
-  /** Stalls of this process, detected by late ticks. */
+  /** Stalls of this process, detected by timers that fire late. */
   stalls: 0,
   probesSent: 0,
   probesAnswered: 0,
@@ -45,13 +45,13 @@ const CORE = {
   newsForwarded: 0,
   /** Updates not forwarded because of the rate limit. Digest exchanges deliver them. */
   newsSuppressed: 0,
-  /** Exchanges in which the view hashes differed. */
+  /** Gossip exchanges in which the two nodes had different hashes of the member list. */
   viewsDiffered: 0,
   /** New cluster settings accepted, including those written on this node. */
   settingsTaken: 0,
   /** Settings rejected as forged, malformed or over the limit on setting names. */
   settingsRefused: 0,
-  /** Settings deferred to the next exchange by the per-name rate limit. */
+  /** Cluster settings that changed faster than the rate limit per setting allows. A later exchange delivers them. */
   settingsLimited: 0,
   pingsReceived: 0,
   acksReceived: 0,
@@ -98,7 +98,10 @@ const ASKS = {
   questionsRefused: 0,
   /** Requests whose handler threw or returned an oversized response. */
   questionsFailed: 0,
-  /** Responses dropped because the send queue was full, either for one caller that is not reading or in total. */
+  /**
+   * Responses dropped because a send queue limit was reached: the limit for one caller that is not reading, or the
+   * total limit.
+   */
   answersDropped: 0,
   /** Responses that match no pending request. */
   answersUnmatched: 0,

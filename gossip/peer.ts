@@ -39,8 +39,8 @@ export type PeerCounters = CoreCounters &
   RpcCounters & { links: number; connections: number; addresses: number }
 
 /**
- * A timer that would fire at least this much too early is rescheduled. That happens when an awaited response has
- * arrived.
+ * The timer is rescheduled if it would fire at least this long before the next deadline. Deadlines move later when an
+ * awaited response arrives.
  */
 const EARLY_MS = 20
 /** Rate limit key shared by all duplicate node id reports, regardless of address. */
@@ -304,15 +304,16 @@ export class Peer {
 
   #unknownPeer(address: string, reason: string): void {
     if (reason === DUPLICATE_ID_REASON) return this.#duplicateId(address)
-    // Not worth a warning: a member dialed while this process was stalled, or abandoned a hedged dial.
+    // Do not warn about an incomplete handshake from a member's address. It only means that the member dialed while
+    // this process was stalled, or abandoned one of two parallel dials.
     if (reason === INCOMPLETE_REASON && this.#isMembers(address)) return
     if (!this.#running || !this.#unknownPeers.shouldReport(address, this.#clock.now())) return
     this.#onEvent({ type: 'stranger', address, reason })
   }
 
   /**
-   * Whether a member has this address. A departed member counts until it is forgotten, because it dials when it
-   * returns.
+   * Whether any member has this address. Departed members are included until they are removed from the list, because
+   * they dial this node when they rejoin.
    */
   #isMembers(host: string): boolean {
     let isFound = false
@@ -376,8 +377,8 @@ export class Peer {
   // -- members ------------------------------------------------------------------------------------------------------
 
   /**
-   * Updates the dial table after a membership event. A forgotten member may only be partitioned, so its verified
-   * address stays in the table unless the operator removed the member.
+   * Updates the dial table after a membership event. A member that has expired from the member list may only be
+   * partitioned, so its verified address is still dialed. The address is dropped if the operator removed the member.
    */
   #note(event: MembershipEvent): void {
     if (event.type === 'stranger' || event.type === 'twin') return

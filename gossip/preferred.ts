@@ -1,12 +1,15 @@
 /** Chooses between members that advertise the same node IP. One of their records is wrong or outdated. */
 import type { Member, MemberStatus } from './types.ts'
 
-/** Rank by status. A reinstalled host has a new id, and the live member takes precedence. */
+/**
+ * Rank by status. A reinstalled host appears twice, under its old and its new id, so the live member must take
+ * precedence.
+ */
 const RANK: Readonly<Record<MemberStatus, number>> = { alive: 3, suspect: 2, dead: 1, left: 0 }
 
 /**
- * Whether `a` takes precedence over `b`. A member whose address was verified by a connection wins first, then the
- * better status, then the member that has had its status longer.
+ * Whether `a` takes precedence over `b`. The criteria, in order: an advertised address that a connection has verified,
+ * a better status, and a longer time in the current status.
  */
 export function isPreferred(a: Member, b: Member): boolean {
   if (certainty(a) !== certainty(b)) return certainty(a) > certainty(b)

@@ -1,12 +1,13 @@
 /**
  * Limits on the resources that peers can consume: token buckets, per-peer frame limits, temporary bans for flooding or
- * forgery, and a limit on log reports about unauthenticated peers. Frames over the limit are dropped without decoding,
- * which is cheap. A flood is still not free, hence the bans. This module does no I/O: the time is passed in.
+ * forgery, and a limit on log reports about unauthenticated peers. Frames over the limit are dropped without decoding.
+ * Even dropped frames cost some CPU time, so a peer that floods is also banned. This module does no I/O: the time is
+ * passed in.
  */
 
 /**
- * Tolerance for floating-point error. Without it, a bucket could hold 0.9999999999 tokens at its computed ready time
- * and return that same time forever.
+ * Tolerance for floating-point error. Without it, a bucket could hold only 0.9999999999 tokens at the time that
+ * `readyAtMs` predicted, and `readyAtMs` would return that same time forever.
  */
 const MISSING_MAX = 1e-6
 
@@ -83,7 +84,7 @@ export class CpuBudget {
   }
 }
 
-/** A frame costs one token per started unit of this size. */
+/** A frame costs one token, plus one for each full unit of this many bytes. */
 const FRAME_UNIT_BYTES = 4_096
 /** Burst size of a peer's frames, in seconds of the sustained rate. */
 const FRAME_BURST_S = 2
@@ -159,7 +160,10 @@ export class BanList {
 /** Rejection reason for a peer that has this node's identity. It is reported as a duplicate node id (`twin` event). */
 export const DUPLICATE_ID_REASON = "the peer has this node's identity"
 
-/** Rejection reason for a peer that disconnected before proving a key: a port scanner, or a member that timed out. */
+/**
+ * Rejection reason for a peer that disconnected before authenticating with the cluster key: a port scanner, or a member
+ * that timed out.
+ */
 export const INCOMPLETE_REASON = 'the peer did not complete the handshake'
 
 /** Maximum tracked addresses. The address with the oldest report is evicted. */

@@ -6,8 +6,8 @@ type Service = Pick<ServiceRecord, 'protocol' | 'port'>
 type ServingRecord = Pick<MemberRecord, 'services' | 'unserved'>
 
 /**
- * Health of a member's service for IPv4 clients of the VIPs in `at`, or of all VIPs by default. A service that the
- * member does not list counts as `refused`.
+ * Health of a member's service for IPv4 clients of the VIPs in `at`, or of all VIPs by default. Returns `refused` if
+ * the member does not have the service configured.
  */
 export function healthOf({ services, unserved }: ServingRecord, service: Service, at?: readonly string[]): Health {
   const partly = at === undefined ? undefined : unserved?.find(isSame(service))
@@ -28,9 +28,9 @@ function isSame({ protocol, port }: Service) {
 }
 
 /**
- * Returns the subset of the given VIPs that a member must serve to receive connections for a service. VIPs on which no
- * member is known to serve it are excluded, unless that would exclude all. For example, mail and web may each listen on
- * a separate VIP.
+ * Returns the VIPs on which a member must serve a service in order to receive its connections. These are the given
+ * VIPs, minus those on which no member is known to serve the service. For example, mail and web may each listen on a
+ * separate VIP. If no VIP would remain, all given VIPs are returned.
  */
 export function servedAddresses(
   members: readonly Pick<Member, 'record' | 'status'>[],

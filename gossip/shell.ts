@@ -46,7 +46,7 @@ export interface MembershipOptions {
   known?: readonly string[]
   /** Saved result of `absent()`, and its age. */
   absent?: { record: Uint8Array; ageMs: number }
-  /** Saved signed records from `hide_from_verifier()`. */
+  /** Signed records that `forgotten()` returned before a restart. */
   forgotten?: readonly SignedRecord[]
   record: OwnRecord
   /** Settings that `settings()` returned before a restart. */
@@ -63,8 +63,9 @@ export interface MembershipOptions {
   /** Monotonic time, ms. Prefer a clock that keeps running while the host is suspended. */
   now?: () => number
   /**
-   * Returns this thread's CPU time, ms, for limiting the CPU cost of each member's RPC requests. Wall time would be an
-   * unfair measure. If absent, only the number of requests is limited.
+   * Returns this thread's CPU time, ms, for limiting the CPU cost of each member's RPC requests. Elapsed time is not
+   * used, because it includes time in which this thread was not running. If absent, only the number of requests is
+   * limited.
    */
   processorMs?: () => number
 }
@@ -133,8 +134,8 @@ class Shell implements Membership {
         ...(options.settings === undefined ? {} : { settings: options.settings }),
         ...(options.forgotten === undefined ? {} : { dismissed: options.forgotten }),
         software: options.software,
-        // Higher than in any earlier run, unless the wall clock went back. In that case the core jumps past the
-        // incarnation that peers remember.
+        // The wall clock gives a higher incarnation than in any earlier run, unless the clock was set back. In that
+        // case, the node raises its incarnation as soon as a peer reports the old one.
         incarnation: options.incarnation ?? Math.max(1, Math.floor(Date.now() / 1_000)),
         random: options.random ?? Math.random,
         admits: (id) => this.#allowed === undefined || this.#allowed.has(id),

@@ -3,8 +3,8 @@
  * oversized message is disconnected before the message is parsed. A request that cannot be parsed may come from another
  * version, so it only gets an error response.
  *
- * Never lower the size limits, and keep messages within the previous version's limits. Otherwise a rolling upgrade
- * would split the cluster.
+ * Never lower the size limits, and keep messages within the previous version's limits. Otherwise old and new versions
+ * would disconnect each other during a rolling upgrade, which would split the cluster.
  */
 export interface Topic<Question> {
   /** Topic name: at most 32 lowercase letters, digits, dots and dashes. */

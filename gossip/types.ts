@@ -129,7 +129,7 @@ export interface MemberRecord {
   unserved?: UnservedRecord[]
   /**
    * Whether the host has a return route to IPv6 clients. Absent in older versions and if there is no IPv6 VIP. IPv6
-   * flows are then not redirected to the member.
+   * flows are redirected to the member only if this is true.
    */
   routesIpv6?: boolean
   /**
@@ -140,8 +140,8 @@ export interface MemberRecord {
   /** Encryption of redirected packets. Absent if they are unencrypted, and in older versions. */
   encryption?: Encryption
   /**
-   * UDP port on the node IP for unencrypted UDP-encapsulated tunnels. The member also sends such tunnels to members
-   * that advertise the same. Absent if it supports only IPIP, as older versions do.
+   * UDP port on the node IP for unencrypted UDP-encapsulated tunnels. A member that sets this field also uses UDP
+   * encapsulation toward other members that set it. Absent if the member supports only IPIP, as older versions do.
    */
   tunnelPort?: number
   /** The member's DNS update tasks. Absent if there are none, and in older versions. */
@@ -170,9 +170,15 @@ export interface LoadReport {
   /** Utilization; 1.0 = full load. */
   load: number
   source: string
-  /** Age of the sample, ms: at send time in a message, and on the receiver's clock in a view. */
+  /**
+   * Age of the load sample, ms. In a message, this is the age when the message was sent. In the member list, it is the
+   * current age, measured with this node's clock.
+   */
   ageMs: number
-  /** Present if the member measures requests. `load` is then based on its flow count, for members that do not. */
+  /**
+   * Request metrics, present if the member measures requests. In that case `load` is based on the member's flow count,
+   * so that peers that do not measure requests can use it.
+   */
   requests?: RequestFigures
 }
 
@@ -348,8 +354,8 @@ export interface Membership {
    */
   outlive(incarnation: number): void
   /**
-   * Records of dead and departed members that had VIPs, to be saved for the next start. No other node may remember
-   * those VIPs then, although clients still use them. Undefined if there are none.
+   * Returns the records of dead and departed members that had VIPs, or undefined if there are none. Save them for the
+   * next start, because by then no other node may know these VIPs, although clients still use them.
    */
   absent(): Uint8Array | undefined
   /** All cluster-wide settings known to this node. */

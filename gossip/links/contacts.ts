@@ -11,12 +11,16 @@
 import type { GossipConfig } from '../config.ts'
 import type { Dialler } from './dialler.ts'
 
-/** A connection that lasted at least this long counts as stable, and its address is redialed without backoff. */
+/**
+ * Minimum lifetime of a stable connection. When a stable connection closes, its address is redialed without backoff.
+ */
 const LASTING_MS = 1_000
-/** Time without a member after which an address is dialed rarely, and the extra delay between those dials. */
+/**
+ * An address that has had no member for DESERTED_AFTER_MS is dialed rarely: each dial waits an extra DESERTED_PAUSE_MS.
+ */
 const DESERTED_AFTER_MS = 86_400_000
 const DESERTED_PAUSE_MS = 600_000
-/** Time without a member after which an address is dropped. */
+/** An address that has had no member for this long is dropped. */
 const DESERTED_MS_MAX = 30 * DESERTED_AFTER_MS
 
 interface ContactsOptions {
@@ -70,8 +74,8 @@ export class Contacts {
     else this.#living.delete(id)
     const isNew = !this.#book.byId(id).some((entry) => entry.address === address)
     if (isNew) {
-      // Both nodes learn of each other at about the same time, so the node with the higher id lets the other dial
-      // first.
+      // Two nodes learn of each other at about the same time. To avoid simultaneous dials, the node with the higher id
+      // waits and lets the other node dial first.
       const patienceMs = Math.max(this.#config.redialMinMs * (2 + this.#random()), this.#dialler.slowMs)
       this.#note(address, 'member', id, this.#now() + (this.#ownId < id ? 0 : patienceMs))
     }
@@ -137,7 +141,10 @@ export interface DialEntry {
   /** Address in `endpointText` format. */
   readonly address: string
   origin: Origin
-  /** Members that advertise this address or were reached at it. More than one means a wrong or malicious record. */
+  /**
+   * Ids of the members that advertise this address or were reached at it. More than one id means that a member record
+   * is wrong or malicious.
+   */
   readonly ids: Set<string>
   /**
    * True if a connection succeeded here, or the address is a seed or was saved by the previous run. False if it was

@@ -34,14 +34,15 @@ interface DialResults {
  */
 const UNPROVEN_FAILURES_MAX = 8
 /**
- * Redial delay after a handshake showed that the peer is not allowed or has this node's identity. Each handshake costs
- * about 20 ms of CPU at both ends, and the peer can still dial this node.
+ * Redial delay after a handshake showed that the peer is not allowed or has this node's identity. The delay is long
+ * because each handshake costs about 20 ms of CPU at both ends. The peer can dial this node during the delay.
  */
 const UNWANTED_PAUSE_MS = 30_000
 /**
- * Initial concurrency window for wanted dials. A dial counts against the window if it started within `dialHedgeMs` or
- * the peer has responded. The window grows by one per success and halves when the event loop lags. A handshake takes
- * about 20 ms of CPU at both ends, so too many concurrent handshakes delay each other.
+ * Initial size of the dial window, which limits concurrent dials to members that need a connection. The limit exists
+ * because a handshake takes about 20 ms of CPU at both ends, so concurrent handshakes delay each other. A dial occupies
+ * a slot in the window if it started less than `dialHedgeMs` ago or the peer has responded. The window grows by one per
+ * successful dial and halves when the event loop lags.
  */
 const WINDOW_START = 8
 const WINDOW_MIN = 2
@@ -197,7 +198,8 @@ export class Dialler {
       entry,
       wanted: purpose === 'wanted',
       startedAtMs: nowMs,
-      // Do not hedge background dials that have failed before. The first dial to a seed is hedged.
+      // Start no second (hedged) dial for a background address that has failed before. The first dial to a seed has no
+      // failures yet, so it is hedged.
       hedgeAtMs: purpose === 'background' && entry.failures > 0 ? Infinity : nowMs + this.#patienceMs,
       inFlight: 0,
       accepted: false,
@@ -210,8 +212,8 @@ export class Dialler {
   }
 
   /**
-   * Whether the window for wanted dials is full. A slow dial without a response does not count, because it is waiting
-   * for the network or a stalled peer.
+   * Whether the dial window (the limit on concurrent dials) is full. A slow dial without a response occupies no slot in
+   * the window, because it is only waiting for the network or a stalled peer.
    */
   #isWindowFull(nowMs: number): boolean {
     const patienceMs = this.#patienceMs
@@ -237,8 +239,8 @@ export class Dialler {
   }
 
   /**
-   * Starts the hedged dial when it is due. An accepted connection is not hedged: no SYN was lost, and two handshakes
-   * would take twice as long.
+   * Starts the hedged (second, parallel) dial when it is due. If the peer has already accepted the TCP connection, no
+   * second dial starts: no SYN was lost, and two handshakes would take twice as long as one.
    */
   #hedge(round: Round, nowMs: number): void {
     if (round.accepted) return
@@ -280,17 +282,17 @@ export class Dialler {
   #outcome(round: Round, outcome: DialOutcome): void {
     const { entry } = round
     if (round.settled) {
-      // This is the slower of two hedged dials. If the peer chose this connection, it falls back to the other one
-      // (links.ts).
+      // This is the slower of two parallel dials, so close its connection. If the peer had made this connection the
+      // active one, the peer switches to the faster connection (links.ts).
       if (outcome.ok) outcome.connection.abort('hedged')
       return
     }
-    // A TCP RST is a final result. A timeout is not, while the other attempt is still running.
+    // A TCP RST ends the dial immediately. After a timeout, wait for the parallel attempt if that is still running.
     if (!outcome.ok && outcome.failure === 'unreachable' && round.inFlight > 0) return
     round.settled = true
     this.#rounds.delete(entry)
     const nowMs = this.#now()
-    // Exclude dials that were accepted but never got a response from the average.
+    // Update the average dial duration only if the remote daemon responded. A TCP accept alone is not enough.
     if (outcome.ok || round.answered) this.#typicalMs += LATEST_SHARE * (nowMs - round.startedAtMs - this.#typicalMs)
     if (outcome.ok) {
       if (nowMs - this.#halvedMs >= LATENESS_MS) this.#window = Math.min(this.#config.dialsMax, this.#window + 1)
@@ -301,7 +303,8 @@ export class Dialler {
   #met(entry: DialEntry, connection: PeerConnection): void {
     if (this.#book.has(entry)) this.#book.met(entry, connection.peer, this.#now())
     this.#results.connected(entry, connection)
-    // The address is still dialed for another member that advertises it. Apply backoff to that dial.
+    // If another member advertises the same address and was not reached, the address will be dialed again. Record a
+    // failure, so that the next dial waits for the backoff.
     if (this.#purpose(entry) !== undefined) this.#book.failed(entry, this.#now())
     this.reconsider(entry)
   }

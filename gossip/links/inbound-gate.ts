@@ -10,12 +10,18 @@ import { Server, type Socket } from 'node:net'
 import type { Transport } from '@libp2p/interface'
 import { TokenBucket } from '../rate-limit.ts'
 
-/** Connections accepted per host and second. A whole lab cluster may share one address. */
+/**
+ * Connections accepted per second from one host. The limit is high because all nodes of a test cluster may share one
+ * address.
+ */
 export const CONNECTS_PER_SECOND = 64
 const UNKNOWN_PEERS_PER_SECOND = 256
 /** Burst limit for connections from unknown hosts. A whole cluster may start at once. */
 const UNKNOWN_PEERS_AT_ONCE = 1_024
-/** Maximum rate-limited hosts and maximum remembered peers: the maximum cluster size plus replacement hosts. */
+/**
+ * Maximum entries in the per-host rate limit table and in the set of authenticated hosts. Enough for the largest
+ * cluster plus replacement hosts.
+ */
 const HOSTS_MAX = 2_048
 
 export class InboundGate {
@@ -75,8 +81,8 @@ export function guardServer(server: Server, admits: (host: string) => boolean): 
       for (const take of takers) Reflect.apply(take, server, [socket])
       return
     }
-    // A TCP RST leaves no state in the kernel. Without an error listener, a socket error would be an uncaught
-    // exception.
+    // Reset the connection, because a TCP RST leaves no state in the kernel. The empty error listener keeps a socket
+    // error from becoming an uncaught exception.
     socket.on('error', () => undefined)
     socket.resetAndDestroy()
   })

@@ -31,8 +31,8 @@ const HANDSHAKE_MS = 1_000
 /** Maximum bytes buffered before the nonce and header are read. A normal peer sends about 60 bytes and then waits. */
 const EARLY_BYTES_MAX = 65_536
 /**
- * Time limit for a dialer to prove that it has a key. The proof needs almost no CPU, so even a busy member meets this
- * limit.
+ * Time limit for a dialing peer to authenticate with the cluster key. Authentication needs almost no CPU, so even a
+ * busy member meets this limit.
  */
 const SHOW_KEY_MS = 3_000
 
@@ -183,7 +183,9 @@ interface EncipheredInit {
   remoteNonce: Uint8Array
   /** Data already read from the underlying connection. */
   received: Uint8Array | undefined
-  /** The dial attempt to notify of whether the peer has the key. */
+  /**
+   * The dial attempt that opened this connection. It is updated once it is known whether the peer has the cluster key.
+   */
   attempt: KeyAttempt | undefined
 }
 

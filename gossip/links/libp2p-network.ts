@@ -114,7 +114,8 @@ export class Libp2pNetwork implements Network {
       progress?.(stage)
     })
     deadline.end()
-    // Report the connection first, even if it has closed meanwhile. `begin` then reports the close.
+    // Report the new connection to the caller even if it has already closed. In that case, `begin` reports the close
+    // afterwards.
     done(outcome)
     if (outcome.ok) outcome.connection.begin()
   }
@@ -133,7 +134,7 @@ export class Libp2pNetwork implements Network {
   async checkKey(address: string, timeoutMs: number): Promise<'open' | 'key' | 'closed'> {
     const signal = AbortSignal.timeout(timeoutMs)
     const dialled = await this.#node.dial(address, signal)
-    // A peer that closes the connection has rejected the key. A peer that times out may just be busy.
+    // Report a key mismatch only if the peer closed the connection. A timeout may only mean that the peer is busy.
     if (!dialled.ok) return dialled.failure === 'key' && !signal.aborted ? 'key' : 'closed'
     abortConnection(dialled.connection, 'test connection')
     return 'open'

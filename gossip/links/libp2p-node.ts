@@ -75,8 +75,8 @@ export async function createNode(options: NodeOptions): Promise<ClusterNode> {
       inboundUpgradeTimeout: handshakeMs,
       outboundStreamProtocolNegotiationTimeout: handshakeMs,
       inboundStreamProtocolNegotiationTimeout: handshakeMs,
-      // InboundGate has already rate-limited these connections. Its burst equals its per-second rate, hence the factor
-      // of 2.
+      // Set libp2p's own rate limit so that it never rejects a connection that InboundGate admitted. In one second,
+      // InboundGate admits its rate plus a burst of the same size, hence the factor of 2.
       inboundConnectionThreshold: 2 * CONNECTS_PER_SECOND,
       maxIncomingPendingConnections: INBOUND_PENDING_MAX,
       reconnectRetries: 0,
@@ -152,8 +152,8 @@ export class ClusterNode {
     signal: AbortSignal,
     progress: (stage: DialStage) => void = () => undefined,
   ): Promise<NodeDialOutcome> {
-    // The transport binds the socket to its signal permanently. Use a separate signal, so that a later timeout cannot
-    // close a live connection.
+    // The transport closes the socket whenever its abort signal fires, even after the dial. Pass it a separate signal,
+    // so that the caller's timeout cannot close an established connection later.
     const dialling = new AbortController()
     const expire = (): void => dialling.abort(signal.reason)
     if (signal.aborted) expire()
@@ -203,7 +203,8 @@ export class ClusterNode {
   }
 
   /**
-   * Remembers which key to try first for an address. Only peers that have not completed a key rotation need an entry.
+   * Remembers which cluster key to try first for an address. An entry is needed only for a peer that does not accept
+   * the primary key yet, during a key rotation.
    */
   #remember(address: string, key: Uint8Array): void {
     if (key === this.#keys.keys[0]) this.#keyFor.delete(address)
@@ -290,12 +291,12 @@ interface Pending {
 }
 
 /**
- * Wraps the key ring to monitor and limit inbound handshakes. A connection that closes before proving a cluster key is
- * reported as an unauthenticated peer. A connection that closes after the proof is not reported, unless its id was
- * rejected. A connection is matched to its socket by their shared `timeline` object.
+ * Wraps the key ring to monitor and limit inbound handshakes. A connection that closes before authenticating with a
+ * cluster key is reported as an unauthenticated peer. A connection that closes after authenticating is reported only if
+ * its peer id was rejected. A connection is matched to its socket by their shared `timeline` object.
  *
  * A stalled handshake uses almost no CPU but occupies a slot, so each host gets only a share of the slots. This limit
- * also applies after the key proof, because the proof can be recorded and replayed.
+ * also applies after authentication with the cluster key, because an attacker can record and replay that step.
  */
 export class HandshakeWatch implements ConnectionProtector {
   readonly #keys: KeyRing

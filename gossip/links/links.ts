@@ -3,8 +3,9 @@
  * connections, and closes idle ones. Per-peer connection state is in peering.ts. Addresses and dial scheduling are in
  * contacts.ts and dialler.ts. This file feeds them connections, frames and time, and carries out their decisions.
  *
- * An idle connection is closed without notice. The remote end reacts to a close only if this node is its neighbor, and
- * neighbors probe each other more often than the idle timeout. If the two views differ briefly, the next probe reopens
+ * An idle connection is closed without notifying the peer. This is safe because a peer reacts to a close only if this
+ * node is its overlay neighbor, and connections between neighbors never become idle: neighbors probe each other more
+ * often than the idle timeout. If the two nodes briefly disagree on whether they are neighbors, the next probe reopens
  * the connection.
  */
 import type { GossipConfig } from '../config.ts'
@@ -58,7 +59,7 @@ export class Links {
   readonly #pending: Pending
   readonly #peerings = new Map<string, Peering>()
   readonly #links = new Map<PeerConnection, PeerLink>()
-  /** Peerings with a pending timer. Other peerings need no periodic check. */
+  /** Peers whose connections have a pending timer. Connections to other peers need no periodic check. */
   readonly #watched = new Set<Peering>()
   #neighbours = new Set<string>()
   readonly #flooders = new BanList()
@@ -119,8 +120,8 @@ export class Links {
   }
 
   /**
-   * Sends a frame if the peer is connected, and otherwise starts a dial. The caller then keeps the frame and reports
-   * the peer through `needs`.
+   * Sends a frame if the peer is connected. Otherwise starts a dial without queuing the frame: the caller must keep the
+   * frame, and its `needs` callback must return true for the peer.
    */
   offer(to: string, lane: Channel, frame: Uint8Array): Offer {
     const nowMs = this.#now()
@@ -189,8 +190,9 @@ export class Links {
   }
 
   /**
-   * Replaces a connection and closes it within `withinMs`. There is no interruption if the peer can be dialed. A
-   * recently opened connection may take 2 s longer, because its replacement could lose the simultaneous-dial tie-break.
+   * Replaces a connection and closes it within `withinMs`. There is no interruption if the peer can be dialed.
+   * Replacing a recently opened connection may take 2 s longer: two connections opened within 2 s are treated as
+   * simultaneous dials, and the tie-break could keep the old one.
    */
   renew(connection: PeerConnection, withinMs: number): void {
     const link = this.#links.get(connection)
@@ -265,7 +267,7 @@ export class Links {
     if (link !== undefined) this.#ended(link, false)
   }
 
-  // -- links -----------------------------------------------------------------------------------------------------------
+  // -- links ----------------------------------------------------------------------------------------------------------
 
   #endAll(id: string, reason: string): void {
     for (const link of this.#peerings.get(id)?.links ?? []) this.#drop(link, reason)
@@ -297,7 +299,10 @@ export class Links {
     if (this.#links.has(connection)) this.#events.connected(connection.peer)
   }
 
-  /** Adds a connection to its peering. Returns the peering if the connection became the active one. */
+  /**
+   * Adds a connection to the peer's connection state (`Peering`). Returns that state if the new connection became the
+   * active one.
+   */
   #takesOver(link: PeerLink): Peering | undefined {
     const { peer } = link.connection
     const held = this.#peerings.get(peer)
@@ -317,7 +322,8 @@ export class Links {
     owing: boolean,
     nowMs: number,
   ): boolean {
-    // This check may be early, because a previously unresponsive peer has a longer timeout.
+    // Schedule a check for the base response timeout. The check may come too early, because the timeout is longer for a
+    // peer that was unresponsive before.
     if (link.sent(owing, nowMs)) this.#lookAt(peering, nowMs + this.#config.silentStreamMs)
     if (!link.connection.send(lane, frame)) return false
     this.#counters.framesSent++
@@ -393,7 +399,7 @@ export class Links {
     return 'not on the allow-list'
   }
 
-  /** Schedules the next check of a peering. */
+  /** Schedules the next timeout check of a peer's connections. */
   #attend(peering: Peering): void {
     peering.lookAtMs = Infinity
     const dueMs = peering.dueMs(this.#neighbours.has(peering.id))

@@ -29,7 +29,7 @@ const TYPE_WINDOW_UPDATE = 1
 /** The FIN and RST flags, which close a stream. */
 const ENDS = 4 | 8
 const WINDOW_BYTES_MIN = 256 * 1024
-/** Accumulated window credit at which a stream's update is sent. */
+/** A stream's window update is sent once this many bytes of window credit have accumulated. */
 export const HELD_BYTES_MAX = WINDOW_BYTES_MIN / 4
 /** Maximum streams per connection with batched updates. Further streams send updates immediately. Gossip uses four. */
 export const HELD_STREAMS_MAX = 16

@@ -20,8 +20,8 @@ interface LinkTimeouts {
 }
 
 /**
- * Result of a connection check. `silent` and `renewal due` are reported once and request a replacement. `no answer`,
- * `to be renewed` and `idle` close the connection.
+ * Result of a connection check. The states `silent` (unresponsive) and `renewal due` are returned once and make the
+ * caller dial a replacement. The states `no answer`, `to be renewed` and `idle` make the caller close the connection.
  */
 type LinkState = 'in order' | 'silent' | 'renewal due' | 'no answer' | 'to be renewed' | 'idle'
 
@@ -94,8 +94,8 @@ export class PeerLink {
   }
 
   /**
-   * Requests a replacement. This connection closes within `withinMs` of becoming replaceable. Returns the time at which
-   * it becomes replaceable.
+   * Requests a replacement for this connection. Returns the earliest time at which the replacement can be dialed. This
+   * connection closes at most `withinMs` after that time.
    */
   renew(nowMs: number, withinMs: number): number {
     const fromMs = Math.max(nowMs, this.#replaceableMs)
@@ -132,7 +132,10 @@ export class PeerLink {
     return Math.max(this.#owedSinceMs + silentMs, this.#replaceableMs)
   }
 
-  /** Earliest time at which a replacement cannot lose the simultaneous-dial tie-break against this connection. */
+  /**
+   * Earliest time at which a replacement can be dialed. An earlier replacement would be treated as a simultaneous dial,
+   * and the tie-break could keep this connection instead.
+   */
   get #replaceableMs(): number {
     return this.openedAtMs + SIMULTANEOUS_MS + 1
   }
@@ -163,7 +166,7 @@ export class Peering {
   readonly rateLimit: PeerRateLimit
   /** Rate limit for RPC frames. */
   readonly askRateLimit: PeerRateLimit
-  /** Cached time of the next check. The connection manager maintains it to avoid polling every peering. */
+  /** Cached time of the next timeout check. The connection manager maintains it to avoid polling every peer. */
   lookAtMs = Infinity
   readonly #ownId: string
   readonly #config: GossipConfig
@@ -191,8 +194,8 @@ export class Peering {
   }
 
   /**
-   * Chooses between the active connection and a new one. Returns whether the new one won, and any connection over the
-   * limit.
+   * Decides whether a new connection replaces the active one (`isNewer`). If the peer now has too many connections,
+   * also returns the connection to close (`excess`).
    */
   settle(newer: PeerLink): { isNewer: boolean; excess: PeerLink | undefined } {
     const held = this.#current
@@ -209,8 +212,9 @@ export class Peering {
   }
 
   /**
-   * Whether the existing connection wins over the new one. After simultaneous dials, both ends keep the connection
-   * dialed by the lower id. Otherwise the new connection wins, because its dialer has lost the old one.
+   * Whether to keep the existing connection instead of the new one. After simultaneous dials, both ends keep the
+   * connection dialed by the node with the lower id. In all other cases the new connection is kept, because a node
+   * dials again only when it has lost the old connection.
    */
   #prefers(held: PeerLink, newer: PeerLink): boolean {
     const { direction } = held.connection
@@ -220,9 +224,9 @@ export class Peering {
   }
 
   /**
-   * Removes a closed connection. If it was the active one, a redundant connection takes over, because the two ends may
-   * disagree on which one is redundant. Returns false if no usable connection remains; the caller may then close the
-   * rest.
+   * Removes a closed connection. If it was the active connection, a redundant one becomes active, because the peer may
+   * have closed this one as redundant and kept the other. Returns false if no usable connection remains. The caller may
+   * then close the peer's other connections.
    */
   end(link: PeerLink): boolean {
     if (link !== this.#current) {

@@ -16,8 +16,8 @@ const ASK_VERSION = 1
 export const RPC_BYTES_MAX = 65_536
 const TOPIC_BYTES_MAX = 32
 /**
- * Maximum RPC timeout. After this time an unused connection may be closed (linkIdleMs), and a slow handler's slot is
- * freed.
+ * Maximum RPC timeout. It is limited because an unused connection may be closed after a longer wait (linkIdleMs), and
+ * because the timeout frees the slot that a slow handler occupies.
  */
 export const RPC_TIMEOUT_MS_MAX = 10_000
 const TEXT_BYTES_MAX = 256

@@ -24,20 +24,23 @@ const SERVED_MAX = 512
 /** Rate limit and burst for requests from one member. */
 const REQUESTS_PER_SECOND_MAX = 500
 const REQUESTS_BURST = 1_000
-/** Rate limit and burst for rejection responses to one member. Beyond this limit, its requests just time out. */
+/**
+ * Rate limit and burst for rejection responses to one member. Beyond this limit, rejected requests get no response and
+ * time out.
+ */
 const REFUSALS_PER_SECOND_MAX = 50
 const REFUSALS_BURST = 100
 /**
- * CPU budget for one member's requests across all topics: sustained share of a core, and burst in ms. The burst allows
- * for a failover from a node with a million connections, where syncing all flows takes a second.
+ * CPU budget for one member's requests across all topics: sustained share of a core, and burst in ms. The burst is
+ * sized for the flow sync during a failover, which takes one second for a node with a million connections.
  */
 export const CPU_SHARE = 0.05
 export const CPU_MS_MAX = 2_000
 /** Maximum members with rate limit state. The oldest entry is evicted. */
 const RATES_MAX = 2_048
 /**
- * How long a member's requests keep running after its last connection closes. When a connection is replaced, the close
- * event may arrive before the new connection's open event.
+ * How long a member's requests keep running after its last connection closes. The delay is needed because, when a
+ * connection is replaced, the old connection's close event may arrive before the new connection's open event.
  */
 const GONE_MS = 250
 
@@ -507,7 +510,8 @@ const BYTES_PER_PEER_MAX = 2 * 1_048_576
 /** Maximum queued response bytes. The remaining queue space is reserved for this node's requests. */
 const ANSWER_BYTES_MAX = 12 * 1_048_576
 /**
- * Maximum queued responses per member, in case it sends requests and never reads. Exceeds its concurrent request limit.
+ * Maximum queued responses per member, in case a member sends requests and never reads the responses. The value is
+ * higher than the limit on concurrent requests per member.
  */
 export const RESPONSES_PER_PEER_MAX = 64
 

@@ -61,7 +61,7 @@ async function tryOften(network: Libp2pNetwork, seed: string): Promise<SeedOutco
   for (let i = 0; i < TRIES; i++) {
     const answer = await network.checkKey(address, TRY_TIMEOUT_MS)
     if (answer === 'open') return 'joined'
-    // One key rejection counts, even if later attempts time out.
+    // Report a key mismatch if any attempt had its key rejected, even if later attempts time out.
     refused ||= answer === 'key'
   }
   return refused ? 'refused-key' : 'unreachable'

@@ -1,8 +1,8 @@
 /**
- * An accusation is a signed SWIM suspect message: the accuser reports that it could not reach a member. The signature
- * prevents one member from faking the two confirmations that get a third declared dead. An accusation applies only to
- * the incarnation that it names, so a higher incarnation refutes it. The bucket is the accuser's monotonic time in
- * seconds. It detects replays and is never compared with another node's clock.
+ * An accusation is a signed SWIM suspect message: the accuser reports that it could not reach a member. Declaring a
+ * member dead normally takes two accusers, and the signature prevents one member from posing as both. An accusation
+ * applies only to the incarnation that it names, so a higher incarnation refutes it. The `bucket` field is the
+ * accuser's monotonic time in seconds. It is used to detect replays and is never compared with another node's clock.
  *
  *     signed: "dpr-gossip-accusation-1" 00 ‖ array [accused, incarnation, accuser, accuser's incarnation, bucket, kind]
  */
@@ -58,8 +58,8 @@ function signedBytes(a: Omit<Accusation, 'signature'>): Uint8Array {
 }
 
 /**
- * An accusation that is more than this many buckets older than the accuser's latest is a replay. Longer than any
- * suspicion timeout.
+ * Replay window, in seconds of the accuser's clock. An accusation is rejected as a replay if it is more than this much
+ * older than the accuser's latest accusation. The window is longer than any suspicion timeout.
  */
 const BUCKETS_BACK_MAX = 30
 
@@ -85,7 +85,8 @@ export class AccuserLimits {
     const second = Math.floor(nowMs / 1_000)
     const account = this.#accounts.get(accuser) ?? { incarnation: accuserIncarnation, bucket, second, count: 0 }
     this.#accounts.set(accuser, account)
-    // Buckets are comparable only within one incarnation of the accuser, because its clock may have restarted at zero.
+    // The timestamps (`bucket`) are comparable only within one incarnation of the accuser, because its monotonic clock
+    // may have restarted at zero.
     if (accuserIncarnation > account.incarnation) account.bucket = bucket
     if (accuserIncarnation === account.incarnation && bucket < account.bucket - BUCKETS_BACK_MAX) return 'replay'
     account.incarnation = Math.max(account.incarnation, accuserIncarnation)
@@ -99,7 +100,10 @@ export class AccuserLimits {
   }
 }
 
-/** Accusations kept per suspect: at least as many as can be required, and few enough to fit in a message. */
+/**
+ * Maximum accusations stored per suspect. This is also the maximum of `accusersWanted`, and is small enough for all of
+ * them to fit in a message.
+ */
 export const ACCUSATIONS_KEPT_MAX = 4
 
 /**
@@ -122,7 +126,10 @@ function rank(accusation: Accusation): string {
   return `${accusation.kind === 'refused' ? 0 : 1} ${accusation.accuser}`
 }
 
-/** Evidence values that further accusations do not change: enough `refused` accusations, and enough accusers. */
+/**
+ * Fixed results of `evidenceOf`, which further accusations do not change. PROVEN: enough accusers got a TCP RST.
+ * AGREED: enough accusers got no response.
+ */
 const PROVEN = 0xffff_ffff
 const AGREED = 0xffff_fffe
 

@@ -12,7 +12,8 @@ const DEPTH_MAX = 8
 /** Maximum number of values in one message. */
 const VALUES_MAX = 16_384
 /**
- * Up to this many map keys, distinct key sequences are not counted. Only records with many addresses have more keys.
+ * The check for too many distinct key sequences (key-sequences.ts) is skipped if a value has at most this many map
+ * keys. Only member records with many addresses have more keys.
  */
 const NAMES_UNCOUNTED_MAX = 128
 

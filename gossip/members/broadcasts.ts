@@ -1,9 +1,9 @@
 /**
  * Broadcast queue for updates that should not wait for the next exchange: suspicions, deaths, refutations, leaves and
- * new records. Dissemination is epidemic. A member that receives a new, verified update forwards it once to a few
- * random neighbors, and a member that already has it does not. With fanout f, an update reaches a fraction s = 1 −
- * e^(−f·s) of the cluster (94 % for f = 3) in about log_f(N) hops. The other members detect the gap by the view hash.
- * Updates within `urgentDelayMs` are batched into one message with the latest state of each member.
+ * new records. Dissemination is epidemic. A member forwards a verified update to a few random neighbors, but only the
+ * first time that it receives the update. With fanout f, an update reaches a fraction s = 1 − e^(−f·s) of the cluster
+ * (94 % for f = 3) in about log_f(N) hops. The remaining members detect the missing update when they compare hashes of
+ * the member list. Updates within `urgentDelayMs` are batched into one message with the latest state of each member.
  *
  * A malicious member cannot cause a broadcast storm. Forged, duplicate and outdated updates are not forwarded, and
  * forwarding is limited to `newsPerMemberMax` updates per member and `newsMax` in total per second. Digest exchanges

@@ -46,12 +46,12 @@ export interface GossipCoreOptions {
   record: OwnRecord
   /** Settings saved by an earlier run. Those with invalid signatures are ignored. */
   settings?: readonly SignedSetting[]
-  /** The value of `dismissed` saved by an earlier run. */
+  /** Records of members removed by `forget`, as saved from the `dismissed` getter by an earlier run. */
   dismissed?: readonly SignedRecord[]
   software: string
   /**
-   * Initial incarnation. It should exceed that of any earlier run. Otherwise the node jumps past the old incarnation as
-   * soon as it learns of it.
+   * Initial incarnation number. It should exceed that of any earlier run. If it does not, the node raises its
+   * incarnation above the old one as soon as a peer reports the old one.
    */
   incarnation: number
   /** Returns random numbers in [0, 1). This is the only source of randomness. */
@@ -192,7 +192,10 @@ export class GossipCore {
     return this.#end(nowMs)
   }
 
-  /** Called when a frame for the member could not be sent. The missing response is then no evidence of failure. */
+  /**
+   * Called when a frame for the member could not be sent. A missing response to that frame is not evidence that the
+   * member has failed.
+   */
   unreachable(nowMs: number, id: string): CoreOutput[] {
     this.#begin(nowMs)
     this.counters.unreachable++
@@ -301,7 +304,10 @@ export class GossipCore {
     return this.#roster.member(id, nowMs)
   }
 
-  /** Records and statuses of dead or departed members whose VIPs no other member lists, to be saved for a restart. */
+  /**
+   * Returns the records and statuses to save for a restart: those of dead or departed members with a VIP that no other
+   * member has configured.
+   */
   absent(nowMs: number): Delta {
     const { table, statuses } = this.#roster
     const gone = table.all.filter((state) => !isPresent(state) && statuses.isNeeded(state, nowMs))
@@ -355,7 +361,8 @@ export class GossipCore {
   }
 
   #end(nowMs: number): CoreOutput[] {
-    // Suspicion timeouts are suspended after a stall. The regular probe ticks check them later.
+    // Schedule no suspicion timer while the member list is stale after a stall. The regular probe timer checks the
+    // suspicions later.
     const suspicionMs = this.#stallDetector.isStale(nowMs) ? Infinity : this.#roster.suspicions.nextDueMs()
     this.#nextTickMs = Math.min(
       this.#nextProbeMs,
@@ -398,8 +405,8 @@ export class GossipCore {
   }
 
   /**
-   * Sends the queued updates to random neighbors. The first few get all updates, and the rest get only those with a
-   * higher fanout.
+   * Sends the queued updates to random neighbors. Each update goes to as many of the selected neighbors as its fanout
+   * specifies.
    */
   #spread(nowMs: number): void {
     const news = this.#broadcasts.take()
@@ -455,7 +462,7 @@ export class GossipCore {
       const told = this.#someNeighbours(this.#config.forwardFanout).filter((id) => id !== from)
       this.#tellSettings(told, news)
     }
-    // An ack lists all of its sender's settings, so send back any that it lacks.
+    // An ack contains all of its sender's cluster settings, so reply with any settings that the sender lacks.
     if (message.type === 'ack') this.#tellSettings([from], this.#lackedBy(settings))
   }
 

@@ -73,7 +73,8 @@ export class Exchange {
     const { viewHash } = this.#roster.table
     const delta = owed.length > 0 ? fillDelta(owed, Infinity, nowMs).delta : EMPTY_DELTA
     const reports = this.#reports(nowMs, false)
-    // In a large cluster a digest covers only a few members. Omit it until the ack shows that the views differ.
+    // Attach a digest to the initial ping only if it can list all members. In a larger cluster, wait until the ack
+    // shows that the member lists differ.
     const { all } = this.#roster.table
     const names = greeting && !this.#roster.hasLeft && all.length <= this.#config.digestEntriesMax
     const digest = names ? { digest: this.#digest() } : {}
@@ -106,7 +107,8 @@ export class Exchange {
       delta: now.delta,
       wants,
       ...(differs ? { digest: this.#digest() } : {}),
-      // Send the list even if it is empty, so that the peer replies with the settings that it has.
+      // Send the settings list even if it is empty, because receiving a list makes the peer reply with the settings
+      // that this node lacks.
       ...(this.#differs(ping.settingsHash) ? { settings: this.#settings.all().map(({ signed }) => signed) } : {}),
     })
     if (now.rest.length > 0) this.push(from, now.rest, [], nowMs)
@@ -190,8 +192,8 @@ interface Difference {
 }
 
 /**
- * Compares a peer's digest with the local member table. Only the first entry per member counts. Members missing from a
- * complete digest are sent in full.
+ * Compares a peer's digest with the local member table. Duplicate entries for a member are ignored. If the digest is
+ * marked complete, the peer does not know the members that it omits, so their records and statuses are sent.
  */
 export function difference(table: MemberTable, { complete, entries }: Digest): Difference {
   const owed: PendingUpdate[] = []

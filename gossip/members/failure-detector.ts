@@ -85,7 +85,8 @@ export class FailureDetector {
   probeNext(nowMs: number): void {
     const neighbours = this.#roster.overlay.neighbours
     this.#nowMs = nowMs
-    // Skip neighbors that sent a message within the last half round. That message is as good as an ack.
+    // Skip neighbors that sent a message recently (within half the time needed to probe all neighbors). Any message
+    // shows that its sender is alive, just as an ack does.
     this.#freshMs = nowMs - (neighbours.length * this.#config.probeIntervalMs) / 2
     const target = this.#order.next(neighbours, this.#isReady, this.#isFresh)
     if (target !== undefined) this.start(target, false, nowMs)
@@ -129,7 +130,7 @@ export class FailureDetector {
       target,
       timeoutAtMs: nowMs + timeoutMs,
       deadlineAtMs: nowMs + deadlineMs,
-      // A nack arrives by this time unless a TCP segment was lost.
+      // Unless a TCP segment was lost, the intermediaries' nacks arrive by this time.
       askAgainAtMs: nowMs + deadlineMs + timeoutMs,
       finalAtMs: nowMs + deadlineMs + probeFinalMs - probeDeadlineMs,
       asked: 0,
@@ -152,8 +153,8 @@ export class FailureDetector {
     const { wantHelpers, repeats, failed, vouched } = this.#probes.due(nowMs)
     for (let left = vouched; left > 0; left--) this.#answeredIndirectly(nowMs)
     for (const probe of wantHelpers) this.#askForHelp(probe)
-    // A second ping helps if single messages are lost. It is not sent earlier, because it would add load to a slow
-    // target.
+    // Repeat the ping in case the first one or its ack was lost. The repeat waits until the probe deadline, because an
+    // earlier ping would add load to a slow target.
     for (const { target, seq } of repeats) if (this.#linked.has(target)) this.#actions.ping(target, seq, false, nowMs)
     for (const probe of failed) {
       if (probe.greeting) continue
@@ -179,7 +180,8 @@ export class FailureDetector {
     for (const helper of candidates.filter((id) => !helpers.has(id)).slice(0, this.#config.indirectProbes)) {
       helpers.add(helper)
       pending.add(helper)
-      // Only connected intermediaries affect local health. A missing reply from any other may be due to a slow dial.
+      // A missing reply worsens this node's local health score only if the intermediary is already connected. An
+      // unconnected intermediary may not reply because the dial is slow.
       if (near.includes(helper)) blaming.add(helper)
       this.#counters.indirectProbesSent++
       this.#actions.send(helper, { type: 'ping-req', seq, target })
@@ -222,14 +224,15 @@ export class FailureDetector {
   }
 
   /**
-   * Whether the member once communicated directly but has long been unresponsive. A relayed ack then means a broken
-   * link or a malicious intermediary.
+   * Whether a member that used to send directly to this node has sent nothing for a long time. A relayed ack for such a
+   * member means that the direct link is broken or that the intermediary is malicious.
    */
   #isLongSilent(target: string, nowMs: number): boolean {
     const state = this.#roster.table.get(target)
     if (state === undefined || state.heardAtMs === -Infinity) return false
     const { suspicionMinMs, suspicionMaxFactor } = this.#config
-    // Do not scale this timeout by awareness. An attacker could raise this node's score by accusing it repeatedly.
+    // Do not scale this timeout by the awareness (local health) score, because an attacker could raise the score by
+    // accusing this node repeatedly.
     const patienceMs = suspicionMinMs * suspicionMaxFactor
     return nowMs - state.heardAtMs > patienceMs && !this.#disputes.isSettled(state, patienceMs, nowMs)
   }
@@ -299,8 +302,8 @@ export class FailureDetector {
 }
 
 /**
- * An intermediary's probe timeout as a share of `probeDeadlineMs`. It tolerates one lost segment and leaves time for
- * the nack to arrive.
+ * An intermediary's probe timeout as a share of `probeDeadlineMs`. The value is high enough to tolerate one lost TCP
+ * segment, and low enough for the nack to reach the requester before its deadline.
  */
 const HELPER_SHARE = 0.85
 
@@ -453,8 +456,8 @@ export class Probes {
   }
 
   /**
-   * Handles a member that cannot be sent to. If it is an intermediary, no reply is expected. If it is the target,
-   * indirect probes start now.
+   * Updates the pending probes after sending to a member has failed. If the member is an intermediary, the probe stops
+   * waiting for its reply. If the member is the target, indirect probes start now.
    */
   unreachable(id: string, nowMs: number): void {
     for (const probe of this.#bySeq.values()) {
@@ -465,8 +468,9 @@ export class Probes {
   }
 
   /**
-   * Returns the probes that need indirect probes, need a second ping, or have failed. Failed probes are removed.
-   * `vouched` counts expired probes that succeed because they have at least two relayed acks and more acks than nacks.
+   * Returns the probes that need indirect probes, need a second ping, or have failed. Failed probes are removed. An
+   * expired probe is treated as successful if it has at least two relayed acks and more acks than nacks. `vouched` is
+   * the number of those probes.
    */
   due(nowMs: number): { wantHelpers: Probe[]; repeats: Probe[]; failed: Probe[]; vouched: number } {
     let vouched = 0
@@ -513,7 +517,10 @@ export class Probes {
   }
 }
 
-/** Maximum doublings of the trust period for a member that keeps refuting. */
+/**
+ * Maximum doublings of the period in which relayed acks for a member are trusted. Each refutation by the member doubles
+ * the period.
+ */
 const DOUBLINGS_MAX = 4
 
 interface Dispute {
@@ -525,9 +532,9 @@ interface Dispute {
 }
 
 /**
- * Tracks members that were accused despite a relayed ack. If the ack was real, the member refutes the accusation, which
- * no other node can forge. Then only the direct link is broken, and relayed acks are trusted for a period that doubles
- * with each refutation.
+ * Tracks members that this node accused even though an intermediary relayed an ack for them. If the relayed ack was
+ * real, the member is alive and refutes the accusation. A refutation cannot be forged, so it proves that only the
+ * direct link is broken. Relayed acks for the member are then trusted for a period that doubles with each refutation.
  */
 export class DisputedMembers {
   readonly #disputes = new Map<string, Dispute>()

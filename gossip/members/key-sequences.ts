@@ -4,7 +4,7 @@
  * Legitimate messages reuse a few sequences. The hash is seeded per process, so attackers cannot craft collisions.
  */
 
-/** Maximum distinct key sequences per message, record or response. DPR's own have about 60. */
+/** Maximum distinct sequences of map keys per message, record or response. DPR's own messages have about 60. */
 const ORDERS_MAX = 512
 
 /** Hash of the empty key sequence, random per process. All sequence hashes are odd. */

@@ -61,7 +61,7 @@ export function sourceName(kind: number, tail: Uint8Array = NO_TAIL): string {
   const code = kind & SOURCE_MASK
   if (code !== SOURCE_IN_TAIL) return SOURCES[code] ?? ''
   const text = new TextDecoder().decode(tail.subarray(1, 1 + (tail[0] ?? 0)))
-  // Control characters would end up in logs and terminals.
+  // Remove control characters, because they would end up in logs and terminals.
   return text.replaceAll(/\p{Cc}/gu, '').slice(0, SOURCE_CHARS_MAX)
 }
 

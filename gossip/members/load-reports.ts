@@ -1,8 +1,8 @@
 /**
  * Stores the latest load report of every member and selects the reports to piggyback on pings and acks. This node's
  * report is sent first, then the freshest reports, because the peer is least likely to have them. A report therefore
- * spreads until fresher reports displace it, without any per-peer state. An ack omits reports that the ping showed the
- * peer already has. The wire format is in load-report-codec.ts.
+ * spreads until fresher reports displace it, without any per-peer state. An ack omits a report if the ping contained
+ * the same or a newer version. The wire format is in load-report-codec.ts.
  */
 import { VERSION_MAX } from '../checks.ts'
 import type { LoadReport } from '../types.ts'
@@ -50,8 +50,9 @@ export class OwnReport {
   }
 
   /**
-   * Raises the report version above a version that a peer claims to have. The claim is unsigned and may be false, but
-   * that only wastes version numbers. Returns false if the claimed version is so high that a new incarnation is needed.
+   * Raises the version of this node's load report above the version that a peer claims to have. The claim is unsigned,
+   * but a false claim only wastes version numbers. Returns false if the claimed version is so high that a new
+   * incarnation is needed.
    */
   jumpPast(version: number): boolean {
     if (version <= this.#table.version(OWN)) return true
@@ -107,8 +108,9 @@ export class LoadReports {
   }
 
   /**
-   * Merges the new reports in a block. Returns the version that the block has for this node's report (0 if none), for
-   * the caller to check. Marks the reports for which the sender is up to date, so that `select` can omit them.
+   * Merges the new load reports in a received block. Marks the reports that the sender already has, so that `select`
+   * can omit them. Returns the version of this node's own report in the block (0 if absent), which the caller compares
+   * with the current version.
    */
   merge(block: ReportBlock, nowMs: number): number {
     const reader = this.#reader
@@ -152,7 +154,8 @@ export class LoadReports {
     let chosen = 0
     let isFull = false
     if (steps[OWN] !== UNSENT) rows[chosen++] = OWN
-    // The oldest bucket may fit only in part. Vary the starting row, so that different reports are omitted each time.
+    // The block may be too small for all reports in the oldest selected age bucket. Vary the starting row, so that
+    // different reports are omitted each time.
     const others = length - 1
     const start = 1 + ((Math.imul(++this.#selections, STRIDE) >>> 0) % Math.max(1, others))
     for (let i = 0, row = start; i < others && !isFull; i++, row++) {
@@ -195,7 +198,7 @@ export class LoadReports {
       histogram[step]!++
     }
     if (length <= countMax) return AGE_STEPS - 1
-    // This node's report is always sent.
+    // Exclude this node's report from the histogram, because it is sent regardless of its age.
     rowsByStep[stepByRow[OWN]!]!--
     let oldest = 0
     for (let count = histogram[0]!; count < countMax && oldest < AGE_STEPS - 1; count += histogram[++oldest]!);
@@ -231,10 +234,10 @@ const SENDABLE = WANTED | REPORTED
 const ROWS_MIN = 32
 
 /**
- * The latest load report of every member, in typed arrays. Per-member fields form a row of half a cache line, found by
- * short id in an open-addressing hash table. Fields that are scanned for every message (age, flags) are separate
- * columns. Each message carries hundreds of reports. Heap objects are ten times slower, almost entirely because of
- * cache misses.
+ * The latest load report of every member, in typed arrays. Each message carries hundreds of reports, and heap objects
+ * would be ten times slower, almost entirely because of cache misses. Per-member fields form a row of half a cache
+ * line, found by short id in an open-addressing hash table. Fields that are scanned for every message (age, flags) are
+ * separate columns.
  *
  *     row, 32 bytes   key f64 │ version f64 │ load u32 │ life u8 │ kind u8 │ unused
  *     columns         sampledAtMs f64 │ flags u8 │ known u8
@@ -336,7 +339,10 @@ export class ReportTable {
     }
   }
 
-  /** Copies these rows into the batch, in a short loop for the same reason as `findAll`. */
+  /**
+   * Copies these rows into the batch. The loop is kept short, so that the CPU can overlap the cache misses of many
+   * rows.
+   */
   gather(rows: Int32Array, count: number, nowMs: number, batch: ReportBatch): void {
     const numbers = this.#numbers
     const words = this.#words
@@ -452,7 +458,10 @@ export class ReportTable {
   }
 }
 
-/** Hashes a short id. Its low bits are nearly random, but an attacker can choose them. */
+/**
+ * Hashes a short id for the index. The low bits of the id are not used directly: they are nearly random, but an
+ * attacker can choose them.
+ */
 function scatter(key: number): number {
   const hash = Math.imul(key | 0, 0x9e3779b1)
   return hash ^ (hash >>> 15)

@@ -35,7 +35,10 @@ export class Awareness {
     this.#add(missingNacks)
   }
 
-  /** Records that a peer suspected this node, which means that its acks are late. */
+  /**
+   * Worsens the local health score after a peer suspected this node, because a suspicion means that this node's acks
+   * are late.
+   */
   hadToRefute(): void {
     this.#add(1)
   }
@@ -55,19 +58,19 @@ export class Awareness {
 }
 
 /**
- * How long evidence of a duplicate node id stays valid, ms. While the duplicate runs, new evidence arrives every few
- * seconds.
+ * How long this node makes no accusations after detecting another node with the same id, ms. While the other node runs,
+ * it is detected again every few seconds.
  */
 const RIVALLED_MS = 60_000
 
 /**
- * Detects stalls of this process (stopped, starved of CPU, suspended). After a stall, deadlines have expired while acks
- * were waiting unread, so the node would suspect all its peers. An input that arrives after the scheduled tick reveals
- * the stall. A short stall extends the deadlines. A long stall marks the view as stale until a new exchange succeeds or
- * `staleMs` passes.
+ * Detects stalls of this process (stopped, starved of CPU, suspended). During a stall, probe deadlines expire while the
+ * acks wait unread, so the node would suspect all its peers. A stall is detected when an input is processed later than
+ * the scheduled timer tick. A short stall extends the deadlines. A long stall marks the member list as stale, and the
+ * node accuses no member until a new exchange succeeds or `staleMs` passes.
  *
- * A node with a duplicate id displaces this node's connections, which also makes peers look unresponsive. This node
- * then makes no accusations either.
+ * The node also accuses no member while another node uses the same id. That node displaces this node's connections,
+ * which makes healthy peers look unresponsive.
  */
 export class StallDetector {
   readonly #toleranceMs: number

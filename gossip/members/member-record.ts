@@ -120,7 +120,10 @@ function withoutOthers(record: MemberRecord): MemberRecord {
   return others.length === 0 ? record : { ...record, homes: record.homes.filter((home) => !others.includes(home)) }
 }
 
-/** Entries of `homes` that have a separate field: anycast VIPs and alias addresses. */
+/**
+ * Returns the anycast VIPs and alias addresses. In memory they are also part of `homes`, but on the wire they appear
+ * only in `anycast` and `own`.
+ */
 function apartFrom({ anycast = [], own = [] }: Pick<MemberRecord, 'anycast' | 'own'>): string[] {
   return [...anycast.map(({ address }) => address), ...own.map(({ inner }) => inner)]
 }
@@ -273,9 +276,9 @@ function isProtocolRange(value: unknown): boolean {
 }
 
 /**
- * Returns a deeply frozen copy of a record with only the known fields, so that callers can share it. Names appear in
- * all output for people and programs, so invalid ones are replaced or escaped. The signed bytes are still relayed
- * unchanged.
+ * Returns a deeply frozen copy of a record with only the known fields, so that callers can share it. Invalid names are
+ * replaced or escaped, because names appear in all human-readable and machine-readable output. Peers receive the
+ * original signed bytes, not this copy.
  */
 function freezeRecord(map: MemberRecord): MemberRecord {
   return Object.freeze({

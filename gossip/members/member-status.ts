@@ -12,11 +12,11 @@
  *     short by a `dead` update with enough accusers, because other members have already waited.
  *
  * "Enough" is min(accusersWanted, eligible), where all alive and suspect members except the accused are eligible.
- * Suspects count on purpose: a node that suspects all its peers is probably partitioned itself, so it should wait the
- * longest.
+ * Suspects are included on purpose. A node that suspects all its peers is probably partitioned itself, and including
+ * them makes that node wait for the maximum timeout.
  *
- * A member is not forgotten while it is the only one that lists a VIP. Node IPs are an exception, because they cannot
- * fail over.
+ * A dead or departed member is not forgotten while it is the only member that has a certain VIP configured, because its
+ * record is needed for failover. Node IPs cannot fail over, so they do not keep a member in the list indefinitely.
  */
 import {
   accuse,
@@ -38,8 +38,9 @@ import type { StallDetector } from './local-health.ts'
 import type { CoreCounters } from '../counters.ts'
 
 /**
- * How long a dead member is kept for its node IPs, as a multiple of `forgetAfterMs` (one day with the presets). Its
- * kernel may still forward connections to backend nodes, which identify the member by these addresses.
+ * How long a dead member with node IPs stays in the member list, as a multiple of `forgetAfterMs` (one day with the
+ * presets). The member is kept because its kernel may still forward connections to backend nodes, and those nodes
+ * identify the member by its node IPs.
  */
 const OWN_REMEMBERED_FACTOR = 24
 
@@ -124,7 +125,9 @@ export class MemberStatuses {
     this.become(state, 'suspect', undefined, nowMs)
   }
 
-  /** Declares a member dead if the accusations are now sufficient. `heardFrom` sent the latest update. */
+  /**
+   * Declares a member dead if the accusations are now sufficient. `heardFrom` is the peer that sent the latest update.
+   */
   judge(state: MemberState, heardFrom: string, nowMs: number): void {
     if (!this.#parts.stallDetector.isStale(nowMs)) this.#judge(state, heardFrom, nowMs)
   }
@@ -189,9 +192,10 @@ export class MemberStatuses {
   }
 
   /**
-   * Whether a dead or departed member must be kept because it has a VIP that no live or more recently departed member
-   * lists. Its record is then the only source for that VIP and its segment, and clients may still use the VIP. Node IPs
-   * expire with their host, because they cannot fail over.
+   * Whether a dead or departed member must stay in the member list. It must stay if one of its VIPs is configured
+   * neither on a live member nor on a member that departed later. Its record is then the only source for that VIP and
+   * its L2 segment, and clients may still use the VIP. Node IPs cannot fail over, so they keep the member in the list
+   * for a limited time at most.
    */
   isNeeded({ record, status, statusSinceMs: sinceMs }: GoneMember, nowMs: number): boolean {
     const { id, homes, own = [] } = record
@@ -208,8 +212,8 @@ export class MemberStatuses {
   }
 
   /**
-   * Evicts the member that has been dead or departed the longest, to make space for a live member. This takes priority
-   * over keeping a dead member's node IPs.
+   * Evicts the member that has been dead or departed the longest, to make space for a live member. A dead member that
+   * is kept only for its node IPs can be evicted too.
    * @returns whether a member was evicted
    */
   evictOldest(): boolean {
@@ -343,9 +347,9 @@ export class Suspicions {
   }
 
   /**
-   * Shortens a suspicion after peers have declared the member dead with enough accusers. The update may come from a
-   * partition that has just healed, so time for one local probe remains. That probe lets a live member refute the
-   * suspicion.
+   * Shortens the suspicion timeout after peers have declared the member dead with enough accusers. Their verdict may be
+   * outdated if it comes from a partition that has just healed. The timeout therefore leaves time for one local probe,
+   * which lets a live member refute the suspicion.
    */
   hasten(accused: MemberState, nowMs: number): void {
     const since = this.#sinceMs.get(accused)

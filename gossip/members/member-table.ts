@@ -35,7 +35,10 @@ export interface MemberState {
   accusations: Accusation[]
   /** Result of `evidenceOf` for the accusations. */
   evidence: number
-  /** True shortly before the member is forgotten. It is then no longer gossiped, so that peers do not re-add it. */
+  /**
+   * True shortly before the member is removed from the list. While true, the member is not gossiped, so that peers that
+   * have already removed it do not add it back.
+   */
   quiet: boolean
   /** The member's contribution to the view hash. */
   hash: number
@@ -104,7 +107,10 @@ export class MemberTable {
     return isNewer(record.incarnation, version, state.record.incarnation, state.recordVersion)
   }
 
-  /** Stores a record if it is newer. The signature is verified only then, so once per (id, incarnation, version). */
+  /**
+   * Stores a record if it is newer than the stored one. Only newer records have their signature verified, so each (id,
+   * incarnation, version) is verified once.
+   */
   admit(parsed: ParsedRecord, signed: SignedRecord, nowMs: number): AdmitVerdict {
     if (!this.isNewerRecord(parsed)) return { change: 'none' }
     const { record, version } = parsed

@@ -86,8 +86,9 @@ export interface Digest {
 }
 
 /**
- * Status update about a member that is not `alive`. For `left`, the signed record is the proof and the update only adds
- * the age. Without the age, new members would keep gossiping departed members forever.
+ * Status update about a member that is not `alive`. For the status `left`, the member's signed record already proves
+ * the leave, and the update only says how long ago it happened. Without that age, each new member would restart the
+ * removal timer, and departed members would be gossiped forever.
  */
 export interface StatusUpdate {
   key: ShortId

@@ -54,8 +54,9 @@ export class OwnMember {
   }
 
   /**
-   * Whether a received record for this node's id differs from the current record without being older. If its signature
-   * is valid, it comes from an earlier run or from a node with a duplicate id.
+   * Whether a received record with this node's id conflicts with the current record: its content differs, and its
+   * version is the same or newer. If its signature is valid, it comes from an earlier run or from another node with the
+   * same id.
    */
   isConflicting(parsed: ParsedRecord, signed: SignedRecord): boolean {
     const { incarnation } = this.state.record
@@ -105,9 +106,12 @@ export class OwnMember {
   }
 }
 
-/** Maximum refutations per second. A suspicion lasts longer than a second, so a higher rate is never needed. */
+/** Maximum refutations per second. A suspect has more than a second to refute, so a higher rate is never needed. */
 const REFUTATIONS_PER_SECOND = 10
-/** Burst and rate limit for raising the incarnation past records that this run did not create. */
+/**
+ * Burst and rate limit for raising the incarnation to supersede a record from an earlier run or from a node with the
+ * same id.
+ */
 const JUMPS_AT_ONCE = 3
 const JUMPS_PER_SECOND = 0.2
 
@@ -125,9 +129,9 @@ interface RefutationParts {
 }
 
 /**
- * Decides when this node raises its incarnation, either to refute a suspicion or to supersede an old record. The
- * trigger may be forged, so both are rate-limited. The delay is harmless, because one new incarnation refutes all
- * earlier claims.
+ * Decides when this node raises its incarnation, either to refute a suspicion or to supersede an old record. Both cases
+ * are rate-limited, because the triggering message may be forged. A delay from the rate limit is harmless, because one
+ * new incarnation refutes all earlier claims.
  */
 export class Refutation {
   readonly #parts: RefutationParts
@@ -153,8 +157,8 @@ export class Refutation {
   }
 
   /**
-   * Raises the incarnation above the given one. There is no rate limit here: the trigger is a cluster setting, which is
-   * already rate-limited and would not be repeated.
+   * Raises this node's incarnation above the given one. No rate limit applies, because the request comes from a cluster
+   * setting: settings have their own rate limit, and a skipped request would not be repeated.
    */
   outlive(incarnation: number, nowMs: number): void {
     const { own, counters, changed } = this.#parts
@@ -175,9 +179,10 @@ export class Refutation {
   }
 
   /**
-   * Handles a received record for this node's id. After a restart, peers may have a record from an earlier run, which
-   * one or two incarnation jumps supersede. If more jumps are needed, another node has the same id and is jumping too.
-   * This node then continues at a limited rate and reports the duplicate.
+   * Handles a received record with this node's id. After a restart, peers may have a record from an earlier run, and
+   * raising the incarnation once or twice supersedes it. If conflicting records keep arriving, another node has the
+   * same id and is raising its incarnation too. In that case, this node reports the duplicate id and keeps raising its
+   * incarnation at a limited rate.
    * @returns false if the record is forged
    */
   onOwnRecord(parsed: ParsedRecord, signed: SignedRecord, nowMs: number): boolean {

@@ -23,8 +23,8 @@ const BROADCAST_RECORDS_MAX = 16
 interface RosterActions extends Pick<StatusActions, 'news' | 'warn'> {
   emit(event: MembershipEvent): void
   /**
-   * Sends a member a `dead` update for this incarnation and its last known record, so that it raises its incarnation
-   * past both.
+   * Sends a member its own last known record and an update that declares this incarnation dead. The member responds by
+   * raising its incarnation above both.
    */
   contradict(id: string, incarnation: number, last: SignedRecord): void
   /** Probes a member immediately. */
@@ -170,8 +170,9 @@ export class Roster {
   }
 
   /**
-   * Removes a dead or departed member, even if its VIPs would normally keep it listed. The member can rejoin only with
-   * a higher incarnation than in its last signed record, regardless of the `incarnation` argument.
+   * Removes a dead or departed member, even if it would normally be kept because no other member has its VIPs. To
+   * rejoin, the member needs a higher incarnation than in its last signed record. The `incarnation` argument does not
+   * affect that threshold.
    * @returns false if the member is live or unknown
    */
   dismiss(id: string, incarnation: number): boolean {
@@ -194,7 +195,8 @@ export class Roster {
   }
 
   /**
-   * Restores a member that was removed by mistake. It counts as dead or departed from now on.
+   * Restores a member that was removed by mistake. The member is listed as dead or departed, and its removal timer
+   * starts again.
    * @returns false if the member is already known or no record was kept
    */
   recall(id: string, nowMs: number): boolean {
@@ -253,8 +255,8 @@ export class Roster {
     const statusUpdate = before === undefined ? statusUpdates.find(({ key }) => key === shortId(id)) : undefined
     const dismissed = this.#dismissed.get(id)
     if (dismissed !== undefined && parsed.record.incarnation <= dismissed.incarnation) {
-      // The member was only partitioned. Make it raise its incarnation, so that members without a direct connection
-      // accept it too.
+      // If the removed member sent the record itself, it is alive and was only partitioned. Make it raise its
+      // incarnation, so that all members accept it again, including those without a direct connection to it.
       if (from === id) this.#actions.contradict(id, parsed.record.incarnation, dismissed.signed)
       return true
     }
@@ -366,8 +368,8 @@ export class Roster {
   }
 
   /**
-   * Refutes a status update about this node. Only a verified accusation affects local health, because the other fields
-   * are unsigned.
+   * Refutes a status update that reports this node as not alive. The local health score worsens only if the update has
+   * a verified accusation, because the rest of the update is unsigned and could be forged.
    */
   #hearOfOurselves(statusUpdate: StatusUpdate, from: string, nowMs: number): boolean {
     const accusation = statusUpdate.accusations.find(
@@ -413,8 +415,8 @@ function isNamed(address: string, record: Places | undefined): boolean {
 }
 
 /**
- * Selects a peer's address from its observed addresses. A multihomed host may dial from any of them, so its advertised
- * address is used if it was ever observed.
+ * Selects a peer's address from the source addresses of its connections. A multihomed host may dial from any of its
+ * addresses, so the advertised address is preferred if a connection ever used it.
  */
 function whereMet(addresses: readonly string[] = [], record: Places | undefined): string | undefined {
   return addresses.some((address) => isNamed(address, record)) ? record?.gossipAddress : addresses[0]

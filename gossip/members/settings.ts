@@ -5,10 +5,11 @@
  *
  *     writer is an allowed member ─▶ higher version ─▶ higher writer id ─▶ higher bytes
  *
- * A writer increments the version that it knows, so after a partition one side's value wins completely. A value from a
- * writer that is no longer allowed stays until an allowed member overwrites it. Removing the writer from the allow-list
- * is therefore the way to replace a setting at the maximum version. Values are opaque to gossip. This module does no
- * I/O: the time is passed in.
+ * A writer increments the highest version that it knows. If both sides of a network partition change a setting, one
+ * value replaces the other, and the two are not merged. A value from a writer that is no longer allowed stays in
+ * effect, but any allowed member can overwrite it, regardless of its version. So if a writer has raised a setting to
+ * the maximum version, remove that writer from the allow-list and write the setting again. Values are opaque to gossip.
+ * This module does no I/O: the time is passed in.
  *
  *     signed: "dpr-gossip-setting-1" 00 ‖ bytes
  *     bytes:  map { n: name, v: version, w: writer's peer id, t: writer's wall clock, ms since 1970, x: value }
@@ -25,7 +26,10 @@ import { TokenBucket } from '../rate-limit.ts'
 export const SETTING_VALUE_BYTES_MAX = 1_024
 /** Maximum encoded size of a setting: the value plus its metadata. */
 export const SETTING_BYTES_MAX = SETTING_VALUE_BYTES_MAX + 256
-/** Maximum settings per cluster. This version uses two and relays the rest for later versions. */
+/**
+ * Maximum settings per cluster. This release uses two settings. It relays unknown settings, so that later releases can
+ * add more.
+ */
 export const SETTINGS_MAX = 8
 /**
  * Rate limit and burst for updates to one setting. Operators change settings rarely, and a member that writes
@@ -41,9 +45,9 @@ const DOMAIN = Buffer.from('dpr-gossip-setting-1\0')
 /** Maximum accepted timestamp. The timestamp is for display only, except as described at COUNTED_MAX. */
 const TIME_MS_MAX = 8.64e15
 /**
- * Normal increments never reach this version. To replace a higher version from a writer that is no longer allowed, the
- * wall clock in ms is used as the new version. That value exceeds all normal versions and any earlier clock-based
- * version.
+ * A version that normal increments never reach. If a setting has a higher version and its writer is no longer allowed,
+ * the next write uses the wall clock in ms as its version instead of incrementing. That value exceeds all normal
+ * versions and any earlier clock-based version.
  */
 const COUNTED_MAX = 2 ** 32
 
@@ -126,8 +130,8 @@ export class Settings {
   }
 
   /**
-   * Whether there is space for a setting. The settings that this version uses always fit. A writer that is not an
-   * allowed member cannot evict other settings.
+   * Whether there is space to store a setting. The settings that this release uses always fit. If the space for unknown
+   * settings is full, a setting from an allowed member can evict a setting whose writer is no longer allowed.
    */
   #hasRoom({ name, writer }: Setting): boolean {
     if (OWN_NAMES.has(name) || this.#held.has(name) || this.#others().length < OTHERS_MAX) return true

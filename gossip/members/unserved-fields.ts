@@ -9,8 +9,8 @@ import { isBytes, isRecord } from '../checks.ts'
 import type { ServiceRecord, UnservedRecord } from '../types.ts'
 
 /**
- * Maximum services in this field. Further services count as refused on all VIPs. With a thousand VIPs, the bitmaps take
- * 2 KiB.
+ * Maximum services in the `unserved` field. Peers treat any further partly available service as refused on all VIPs.
+ * With a thousand VIPs, the bitmaps take 2 KiB.
  */
 export const UNSERVED_MAX = 16
 const AT_BYTES_MAX = 128

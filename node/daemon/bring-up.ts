@@ -28,7 +28,7 @@ import { waitForPropagation, type ClientResets } from './graceful-stop.ts'
 import type { DaemonParts } from './parts.ts'
 import type { Reloader } from './reload.ts'
 
-/** Poll interval while waiting for the previous daemon's VIPs to be announced again. */
+/** Interval for checking whether this node or a peer has resumed announcing the previous daemon's VIPs. */
 const ANSWERS_POLL_MS = 100
 
 export interface BringUpOptions {
@@ -65,7 +65,10 @@ export class BringUp {
     return this.#steering
   }
 
-  /** Runs all startup steps. @returns the follower that keeps the host configuration in sync with the cluster state */
+  /**
+   * Runs all startup steps.
+   * @returns the object that keeps the host configuration in sync with the cluster state
+   */
   async run(): Promise<HostFollower> {
     const plan = await this.#prepare()
     await this.#openDatapath()
@@ -110,7 +113,8 @@ export class BringUp {
     }
     undo.add(
       'engine',
-      // Until the VIPs are removed, late packets of redirected flows reach the local stack, so suppress its RSTs.
+      // Suppress the kernel's TCP RSTs. Until the VIPs are removed, late packets of redirected flows reach the local
+      // stack, which has no socket for them.
       () => closeDatapath({ holdResets: true }),
       async () => {
         await this.#saveFlows(datapath)
@@ -186,7 +190,8 @@ export class BringUp {
         decap.detach()
         udp?.close()
       },
-      // On a restart, both stay attached and handle tunneled packets until the next daemon is up.
+      // On a restart, keep the fallback decapsulation and the UDP tunnels in place, so that they handle tunneled
+      // packets until the next daemon is up.
       () => undefined,
     )
     return follower

@@ -70,7 +70,10 @@ import { startServers } from './servers.ts'
 
 /** Extra shutdown time requested from the supervisor for cleanup, on top of the time that the drain used. */
 const UNDO_MS = 30_000
-/** Time after startup by which the gossip connections are established. */
+/**
+ * Delay after startup before unused program pages are released from memory. The gossip connections are established by
+ * then.
+ */
 const SETTLED_MS = 10_000
 /** Interval between checks that a routing daemon is running to announce the anycast VIPs. */
 const ANNOUNCED_MS = 30_000
@@ -96,7 +99,8 @@ export async function runDaemon(
 ): Promise<number> {
   const log = early?.log ?? createLogger(config.log)
   const exits = catchStopSignals(supervised)
-  // The CLI already tried this before logging was available. Repeat it to log a failure.
+  // The CLI already tried to raise the priority, but before logging was available. Try again so that a failure is
+  // logged.
   const refused = raisePriority()
   if (refused !== undefined)
     log.info({ event: 'priority', error: refused }, 'failed to raise the process priority; continuing')
@@ -215,7 +219,7 @@ class Daemon {
     asked.throwIfAborted()
     const lock = this.#early?.lock ?? (await acquireSingleInstance())
     undo.add('lock', () => lock.release())
-    // The lock guarantees that no other daemon writes to these files.
+    // Quarantining files is safe here, because the single-instance lock guarantees that no other daemon writes to them.
     quarantineUntrustedFiles(reloader.config)
     const reachedBefore = isReachOpen(reloader.config) ? readReach(reloader.config) : undefined
     if (reachedBefore !== undefined) reloader.learnReach(reachedBefore)
@@ -242,8 +246,9 @@ class Daemon {
     const mesh = makeMesh({ config, isNewNode: identity.created, log, warnings, note: (event) => book.note(event) })
     // Untrusted files have been quarantined by now, so the check can report them.
     this.#owners.check(config)
-    // Only a new node waits to learn its public IP. A known node must not withdraw its node IP, because peers still
-    // serve its clients.
+    // Only a new node waits to learn its public IP, because the node IP is not advertised during the wait. A node that
+    // was already in the cluster must keep advertising its node IP, because peers are still serving connections to that
+    // address.
     const isReachAsked = identity.created && isAnybodyThere && isReachOpen(config) && !reloader.isReachLearned
     const recordBy = (by: Config) =>
       ownRecord(by, attachments, readBootId(), { ...STARTING, wireguardKey: mesh?.publicKeyBefore })
@@ -431,8 +436,8 @@ class Daemon {
     this.#log.fatal({ event, error }, 'fatal error; exiting, and the guard process will remove the steering filters')
     this.#log.flush()
     for (const line of errorLines(error)) console.error(escapeInvisible(line))
-    // `process.exit` waits for the packet thread. If that thread hangs in the kernel, the guard process would never
-    // run.
+    // If the datapath hangs, use SIGKILL. `process.exit` waits for the packet thread, so the process would never exit
+    // and the guard process would never remove the steering filters.
     if (event === 'engine-hung') process.kill(process.pid, 'SIGKILL')
     process.exit(exitCodeOf(error))
   }

@@ -1,8 +1,8 @@
 /**
- * Selects and creates the datapath. The two datapaths differ in what runs ahead of the packet thread: the full eBPF
- * programs, or only the TUN datapath's bypass for local flows. `datapath.engine: auto` selects eBPF unless the
- * configuration needs a TUN-only feature or the host cannot load the programs. The reason for a fallback appears in the
- * log, `dpr status` and `dpr doctor`.
+ * Selects and creates the datapath. Both datapaths run eBPF code before packets reach the user space packet thread. The
+ * eBPF datapath runs the full forwarding programs, and the TUN datapath runs only a bypass for local flows.
+ * `datapath.engine: auto` selects eBPF unless the configuration needs a TUN-only feature or the host cannot load the
+ * programs. The reason for a fallback appears in the log, `dpr status` and `dpr doctor`.
  */
 import { Delivery } from '../../datapath/delivery/delivery.ts'
 import { DatapathError } from '../../datapath/errors.ts'
@@ -21,7 +21,8 @@ import { GARP_SCHEDULE_MS, GARP_EVERY_MS } from '../constants.ts'
 
 const HASH_KEY_BYTES = 16
 /**
- * Size of the translation table on a node that has only VIPs. Such a node translates only flows to its peers' node IPs.
+ * Size of the address translation table on a node whose clients connect only to VIPs. The table can be small, because
+ * the node translates only flows that peers redirect from their node IPs.
  */
 const VIP_TRANSLATIONS = 65_536
 
@@ -30,7 +31,10 @@ export interface DatapathChoice {
   classifier: BypassProgram | Programs
   /** The classifier's eBPF maps that the packet thread uses. */
   maps: { bypass?: BypassMaps } | { kernel: KernelMaps }
-  /** Transparent delivery, already loaded; undefined if the host does not support it, and in NAT mode. */
+  /**
+   * The loaded eBPF programs that deliver packets to the local network stack. Undefined if the host cannot load them,
+   * and in NAT mode.
+   */
   delivery: Delivery | undefined
   /** Why `auto` selected the TUN datapath. */
   reason?: string
@@ -79,7 +83,7 @@ function chooseClassifier(
   if (datapath === 'tun') return withBypass(config, delivery, log)
   const wish = tunRequirement(config)
   if (wish !== undefined) {
-    // Peers match this suffix (hosts/problems.ts), including peers that run an older version.
+    // Do not reword the end of this text. Peers, including older versions, match on it (hosts/problems.ts).
     const reason = `${wish}; nothing needs to be done`
     log.info({ event: 'engine', reason }, 'using the TUN datapath')
     return { ...withBypass(config, delivery, log), reason }

@@ -1,13 +1,16 @@
 /**
  * Datapath watchdogs: check that the packet loop is running and that the TUN device is unchanged. If either check
- * fails, the daemon exits, the node fails open, and the next daemon re-creates both.
+ * fails, the daemon exits and the node fails open. The next daemon starts a new packet loop and re-creates the device.
  */
 import { DatapathError } from '../../datapath/errors.ts'
 import type { KernelLink } from '../../datapath/linux/links.ts'
 
 /** Time without a heartbeat after which the datapath counts as hung. Its longest regular sleep is 250 ms. */
 const HUNG_MS = 2_000
-/** Nominal check interval. Any extra delay is this thread's own and does not count against the datapath. */
+/**
+ * Nominal interval between watchdog checks. If a check runs later, the watchdog's own thread was delayed, so the extra
+ * time is not added to the time without a heartbeat.
+ */
 const CHECK_MS_MAX = 1_000
 /** Tolerance for timers that fire early. */
 const EARLY_MS = 10

@@ -213,7 +213,7 @@ export class Drain {
     return flowsByMember.reduce((sum, flows) => sum + flows, 0)
   }
 
-  /** Counts the redirected flows that would break, because this node still announces their VIP. */
+  /** Counts the redirected flows whose VIP this node still announces. Stopping the node would break these flows. */
   async #redirectedAtOwn(): Promise<number> {
     const { self, addresses } = this.#parts.control.announced()
     let count = 0

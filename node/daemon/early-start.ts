@@ -39,8 +39,8 @@ export interface EarlyStart {
   datapath: WorkerDatapath
   left: SavedDatapath
   /**
-   * Called when the datapath fails. Until the daemon replaces this handler, the process exits and the guard process
-   * removes the steering filters.
+   * Called when the datapath fails. The initial handler exits the process, and the guard process then removes the
+   * steering filters. The daemon installs its own handler later in the startup.
    */
   failed: (error: unknown) => void
 }
@@ -98,7 +98,8 @@ export async function startEarly(said: Config): Promise<EarlyStart | undefined> 
     await host.deviceReady()
     const { addresses, services, self } = left.snapshot
     const leaseUntilMs = boottimeMs() + exits.restartLeaseMs
-    // Hold flow misses until the rest of the daemon is up and can do flow lookups.
+    // Hold unknown mid-stream packets (flow misses) until the rest of the daemon is up and can ask peers about their
+    // flows.
     const held = addresses.map((one) => ({ ...one, flowMisses: { do: 'hold' as const } }))
     activeDatapath.publish({ ...left.snapshot, addresses: held, leaseUntilMs })
     // Import the connections that the kernel accepted while no daemon was running.

@@ -5,8 +5,9 @@
  *     stop      no daemon follows: connections drain, VIPs fail over, and all host changes are reverted
  *
  * SIGTERM means `restart` under a supervisor and `stop` otherwise. A supervisor is detected from NOTIFY_SOCKET (systemd
- * and others), DPR_SUPERVISED or `--supervised`. A wrong `stop` breaks connections that a quick restart would have
- * preserved. A wrong `restart` leaves the host changes in place until `dpr node stop` is run.
+ * and others), DPR_SUPERVISED or `--supervised`. If a supervisor is not detected, a restart is handled as a stop, which
+ * breaks connections that could have survived. If a supervisor is wrongly assumed, the host changes stay in place until
+ * `dpr node stop` is run.
  */
 import { isatty } from 'node:tty'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
@@ -112,8 +113,8 @@ export function exitOf(signal: 'SIGTERM' | 'SIGINT' | 'SIGHUP', supervised: bool
 export function catchStopSignals(supervised: boolean): ExitRequests {
   const exits = new ExitRequests(boottimeMs)
   for (const name of STOP_SIGNALS) process.on(name, () => exits.ask({ exit: exitOf(name, supervised), by: name }))
-  // A closing terminal sends SIGHUP, which must not leave steering filters behind. Node.js resets the signal
-  // disposition set by nohup(1).
+  // A closing terminal sends SIGHUP. Treat it as a stop request, so that no steering filters are left behind. The
+  // signal arrives even under nohup(1), because Node.js resets the signal disposition.
   const hungUp = atTerminal() ? () => exits.ask({ exit: exitOf('SIGHUP', supervised), by: 'SIGHUP' }) : () => undefined
   process.on('SIGHUP', hungUp)
   return exits

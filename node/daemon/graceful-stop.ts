@@ -3,9 +3,9 @@
  *
  *     gossip the drain ─▶ wait for peers to learn it ─▶ wait for connections ─▶ hand over VIPs ─▶ reset clients
  *
- * Both waits end on timeout, on a second signal, or if no peer can take over; a restarting peer counts as able to take
- * over. Each VIP gets a new owner before this node releases it, even if connections remain, so that packets of
- * redirected flows never reach a node without their flow entries.
+ * Waiting ends on timeout, on a second signal, or if no peer (not even a restarting one) can take over. Even if
+ * connections remain, this node hands each VIP over to a peer before releasing it. Otherwise packets of redirected
+ * flows could reach a node that lacks their flow entries.
  *
  * A restart only waits for peers to learn of the restart.
  */
@@ -181,7 +181,7 @@ export async function waitForPropagation(peers: readonly Pick<PeerJson, 'self' |
   if (!isAlone) await sleep(PROPAGATION_MS)
 }
 
-/** The served ports and VIPs that a stop needs to know. */
+/** The served ports and VIPs, which determine the client connections to reset when the node stops. */
 export interface Served {
   /** TCP ports of the services. */
   ports: readonly number[]
@@ -199,8 +199,8 @@ const servedSchema = z.object({
 const journalSchema = z.object({ bootId: z.string(), addresses: z.array(z.string()) })
 
 /**
- * Number of connections that were reset (`ended`), and that were not (`left`) because they had closed or the kernel
- * lacks support.
+ * Result of resetting connections. `ended` is the number that were reset. `left` is the number that were not, because
+ * they had already closed or the kernel lacks support.
  */
 interface Ended {
   ended: number
@@ -254,7 +254,10 @@ export class ClientResets {
     this.#isHostEnding = isHostEnding
   }
 
-  /** Saves the served ports and VIPs for a stop that happens after this daemon has died. Call it periodically. */
+  /**
+   * Saves the served ports and VIPs, so that `dpr node stop` can reset client connections even after this daemon has
+   * died. Call it periodically.
+   */
   note({ ports, shared, drainMs }: Served): void {
     const text = `${JSON.stringify({ ports, shared, drainMs })}\n`
     if (text === this.#text) return
@@ -333,7 +336,8 @@ async function endSockets(scope: SocketScope): Promise<Ended> {
 /** Whether systemd is shutting down the host, in which case no later daemon can resume connections. */
 export async function isHostShuttingDown(ask = systemctl): Promise<boolean> {
   if ((await ask('is-system-running')).trim() === 'stopping') return true
-  // Until the boot has finished, systemd reports `starting` even during a shutdown.
+  // Also look for a pending shutdown job, because systemd reports `starting` until the boot has finished, even during a
+  // shutdown.
   return (await ask('list-jobs', '--no-legend', 'shutdown.target')).includes(' start ')
 }
 

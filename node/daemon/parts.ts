@@ -76,7 +76,10 @@ export interface DaemonParts {
   failover: FailoverRunner
   forgetting: Forgetting
   names: DnsUpdates
-  /** Transparent delivery and its monitor; undefined if transparent delivery is unavailable. */
+  /**
+   * The eBPF programs that deliver packets to the local network stack, and their monitor. Undefined if the programs are
+   * not loaded.
+   */
   delivery: Delivery | undefined
   deliveryWatch: DeliveryWatch | undefined
   mesh: WireguardMesh | undefined

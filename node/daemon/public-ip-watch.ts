@@ -71,7 +71,8 @@ export class PublicIpWatch {
         ids.flatMap((id) => told.get(id) ?? []),
         ids.length,
       )
-      // Wait for all known peers, because the first peer may be the only one that reports a wrong address.
+      // Accept the address only after all known peers have been asked. Otherwise the result could depend on the first
+      // peer alone, and that peer may report a wrong address.
       const isComplete = membersToAsk(membership).every((id) => ids.includes(id))
       if (agreed !== undefined && isComplete) return this.#learn(agreed)
       await sleep(FIRST_PAUSE_MS)
@@ -110,7 +111,8 @@ export class PublicIpWatch {
     this.#nextMs = now() + this.#pauseMs
     // A reload may have set `reachedAt` in the meantime.
     if (agreed === undefined || !this.#isOpen) return
-    // Defer the change, because peers identify redirected connections by the old address.
+    // Keep the old public IP while redirected connections exist, because peers identify those connections by the old
+    // address.
     if (agreed !== reachOf(reloader.config) && passedOn() > 0) {
       this.#pauseMs = PAUSE_MS
       this.#complain(

@@ -1,8 +1,9 @@
 /**
- * Holds the active configuration and reloads it on SIGHUP or `dpr node reload`. A reload first reads and validates
- * everything, then updates the components that can reject it (the member record has size limits), then the rest. It is
- * atomic: on any error the old configuration stays active. Changed keys that need a restart are reported and keep their
- * old value, as do keys whose new value depends on such a key.
+ * Holds the active configuration and reloads it on SIGHUP or `dpr node reload`. A reload first reads and validates the
+ * whole configuration. It then updates the components that can still reject it (the member record has size limits), and
+ * finally all other components. A reload is atomic: on any error the old configuration stays active. A changed key that
+ * needs a restart is reported and keeps its old value. A reloadable key also keeps its old value if its new value
+ * depends on a key that needs a restart.
  */
 import { reachOf, withReach } from '../members/reached-at.ts'
 import { readClusterKeys, type ClusterKeys } from '../members/cluster-keys.ts'
@@ -207,8 +208,8 @@ export function reread(current: Config, read: () => Config): Reloaded {
   const waiting = new Set<string>()
   for (;;) {
     const merged = mergedOf(current, next, waiting)
-    // A merge of two valid configurations can be invalid: for example, a new VIP may lie in a new range that needs a
-    // restart.
+    // Mixing old and new values can give an invalid configuration. For example, a new VIP may lie in a new address
+    // range, and the range takes effect only after a restart.
     const broken = checkRules(merged.config as Sections).flatMap(({ path }) => [
       String(path[0]),
       path.slice(0, 2).map(String).join('.'),
@@ -226,7 +227,8 @@ function mergedOf(current: Config, next: Config, waiting: ReadonlySet<string>): 
   const isLive = (key: string) => {
     const reload = RELOADED.get(key)
     if (reload === undefined && isReloadedWhole(key)) return !waiting.has(key)
-    // In NAT mode, the fallback eBPF program is loaded with the services that were configured at startup.
+    // In NAT mode, some keys are not reloadable, because the fallback eBPF program is loaded with the services that
+    // were configured at startup.
     return !waiting.has(key) && (reload === true || (reload === 'not with nat' && current.addressing !== 'nat'))
   }
   /** Returns the new value if `key` is reloadable, otherwise the old value. */
@@ -303,7 +305,8 @@ export class Withdrawals {
   }
 
   /**
-   * Starts withdrawing the items that `next` no longer lists, and cancels the withdrawal of items that it lists again.
+   * Starts withdrawing the VIPs and services that were removed in the `next` configuration. Cancels the withdrawal of
+   * those that were added back.
    */
   note(before: Config, next: Config, nowMs: number): void {
     const untilMs = nowMs + next.exits.drainTimeoutMs
@@ -320,7 +323,7 @@ export class Withdrawals {
 
   /**
    * Finishes the withdrawal of VIPs and services that have no connections left or have timed out.
-   * @param elsewhere whether a peer also lists the VIP, in which case the VIP has moved and needs no drain
+   * @param elsewhere whether a peer also has the VIP configured, in which case the VIP has moved and needs no drain
    * @returns whether anything was removed
    */
   finish(flows: LiveFlows, elsewhere: (address: string) => boolean, nowMs: number): boolean {

@@ -158,7 +158,7 @@ function controlRound(parts: RoundsParts): () => void {
     control.tick()
     const { clusterState } = control
     names.tick(clusterState)
-    // Skip the rest if the cluster state is unchanged, which is usual on an idle node.
+    // Skip the rest of this control loop iteration if the cluster state is unchanged, which is usual on an idle node.
     if (clusterState === followed) return
     followed = clusterState
     if (clusterState.unsure !== stale) {

@@ -85,7 +85,10 @@ function queryRoutesOf(sources: Sources, metrics: Metrics): Routes {
   })
 }
 
-/** Sentinel that lets the overload duration be tracked like a warning. No real warning has this text. */
+/**
+ * A pseudo-warning for overload, so that the code that measures the age of warnings also measures how long the node has
+ * been overloaded. No real warning has this text.
+ */
 const OVERLOADED = 'overloaded'
 
 function statusOf(sources: Sources): StatusJson {

@@ -46,8 +46,8 @@ export async function answerUnlessGone<T>(
 ): Promise<T | undefined> {
   const deadlineMs = performance.now() + patienceMs
   for (;;) {
-    // Check this before the request. A daemon that exits in between is detected on retry, and the cleanup detects one
-    // that starts.
+    // Check for a running daemon before sending the request. If the daemon exits after the check, the retry detects
+    // that. If a daemon starts after the check, the cleanup detects that.
     const alive = await isAlive()
     try {
       return await ask()
@@ -146,8 +146,8 @@ async function whenFree(
 }
 
 /**
- * Rejects a journal from another network namespace. It would be discarded as invalid here, which would lose the record
- * of that namespace's changes.
+ * Throws if the host change journal belongs to another network namespace. Otherwise the cleanup would discard the
+ * journal as invalid, and the record of that namespace's changes would be lost.
  */
 function refuseForeign(journal: string): void {
   let namespace: unknown

@@ -39,8 +39,8 @@ export interface Supervisor {
 }
 
 /**
- * Creates the notifier for the supervisor in the environment. @param deliver sends one message; undefined if there is
- * no supervisor
+ * Creates the notifier for the supervisor that the environment variables specify.
+ * @param deliver sends one message; undefined if there is no supervisor
  */
 export function supervisorOf(
   env: Environment,

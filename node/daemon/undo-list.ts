@@ -10,12 +10,15 @@ import { errorLines, NodeError } from '../errors.ts'
 import type { Logger } from '../log.ts'
 import type { Exit } from './exits.ts'
 
-/** Attempts per step. The signal that stops the daemon may also have killed a command that the step was running. */
+/**
+ * Attempts per cleanup step. A failed step is retried because the signal that stops the daemon may also have killed a
+ * command that the step was running.
+ */
 const ATTEMPTS = 2
 
 /**
- * Timeout per step, so that a hung step cannot block the remaining steps or the exit. The slowest legitimate step takes
- * about half of it: release hooks for 256 VIPs, 16 at a time, 2 s each.
+ * Timeout per cleanup step, so that a hung step cannot block the remaining steps or the exit. The slowest legitimate
+ * step takes about half of this time: running the release hooks for 256 VIPs, 16 at a time, at 2 s each.
  */
 const STEP_MS_MAX = 60_000
 

@@ -1,7 +1,9 @@
 /**
- * Verifies that the host's network stack accepts the packets that DPR delivers. On each tick, the eBPF programs sample
- * the first packet of one flow per delivery route. If the sample is not accepted, the route's delivery variant is
- * chosen again (variant-choice.ts). No probes are sent while the samples are accepted.
+ * Verifies that the host's network stack accepts the packets that DPR delivers to local servers. A delivery route is a
+ * combination of service, address family and arrival type (tunneled or not). Ten times a second, the eBPF programs
+ * sample the first packet of one flow per route. If the stack does not accept the sample, probes select another
+ * delivery variant (ingress interface and destination address) for the route (variant-choice.ts). No probes are sent
+ * while the samples are accepted.
  */
 import type { Delivery } from '../../datapath/delivery/delivery.ts'
 import { DeliveryProber } from '../../datapath/delivery/prober.ts'
@@ -28,7 +30,10 @@ const REPLY_MS = 1_000
 /** Backoff between probes of a route. It doubles after each probe, and resets when the nftables ruleset changes. */
 const PAUSE_MIN_MS = 1_000
 const PAUSE_MAX_MS = 30_000
-/** Probe interval while a UDP service is unreachable, and the time after which client datagrams are tried again. */
+/**
+ * While the firewall drops a UDP service's packets, the service is probed every UNREACHABLE_PROBE_MS. After
+ * UNREACHABLE_MS, real client datagrams are tried again.
+ */
 const UNREACHABLE_PROBE_MS = 2_000
 const UNREACHABLE_MS = 60_000
 
@@ -37,7 +42,8 @@ export interface DeliveryWatchOptions {
   /** Returns the current configuration and the service addresses that this host accepts. */
   subject: () => { config: Config; accepted: readonly string[] }
   /**
-   * Reports UDP services that the firewall drops. An entry node cannot observe that with DSR, or for a one-way service.
+   * Reports UDP services whose packets the local firewall drops. The backend node must detect this itself, because the
+   * entry node sees no replies with direct server return (DSR) or for a one-way service.
    */
   setFaults: (faults: readonly Fault[]) => void
   /** Reports whether the server replied to a sampled UDP flow that was not tunneled. */
@@ -50,9 +56,9 @@ interface Watched {
   readonly route: Route
   /** When the current sample was first seen. */
   sampledMs: number | undefined
-  /** Address of a client for which transparent delivery has worked. */
+  /** Address of a client whose packets were accepted without a fallback delivery variant. */
   served: Uint8Array | undefined
-  /** The sample that caused the switch to a fallback variant. */
+  /** The sampled packet that caused the switch to a fallback delivery variant. */
   reason: Sample | undefined
   /** Number of sampled packets that the server replied to. */
   answered: number
@@ -94,8 +100,8 @@ export class DeliveryWatch {
         unreachable: undefined,
       }))
     }
-    // Translation is needed only for alias addresses. Once enabled it stays enabled, because connections may outlive
-    // their alias address.
+    // Enable address translation only if this host accepts an alias address. Once enabled, translation stays on,
+    // because connections may outlive their alias address.
     if (this.#own.length === 0 && !accepted.some(isAliasAddress)) return
     const own = [isPlaceholder(nodeAddress) ? [] : nodeAddress, nodeAddressIpv6 ?? []].flat()
     if (own.join() === this.#own.join()) return
@@ -104,8 +110,8 @@ export class DeliveryWatch {
   }
 
   /**
-   * Starts translating alias addresses to the node IP. UDP flows that an earlier version delivered to an alias address
-   * keep that address.
+   * Starts translating alias addresses to the node IP. Existing UDP flows that an earlier version delivered to an alias
+   * address are exempt from translation.
    */
   async begin(datapath: Pick<Datapath, 'exportFlows'>, self: number, accepted: readonly string[]): Promise<void> {
     const { delivery, log } = this.#options
@@ -129,7 +135,7 @@ export class DeliveryWatch {
     }
   }
 
-  /** Call it ten times a second. */
+  /** Evaluates the sampled packets and starts probes where needed. Call it ten times a second. */
   tick(nowMs: number): void {
     const { delivery, subject } = this.#options
     delivery.tick(nowMs)
@@ -174,7 +180,7 @@ export class DeliveryWatch {
     const isGood = isAccepted(service.protocol, sample)
     const isInFallback = !isTransparent(route.variant)
     const wantsProbe = !sample.isFixed && (!isGood || isInFallback) && this.#isProbeDue(watched, nowMs)
-    // Keep the sample until the prober is free, because no further sample may arrive.
+    // If another probe is running, keep this sample for later, because no further sample may arrive.
     if (wantsProbe && this.#isProbing) return
     route.dropSample()
     watched.sampledMs = undefined
@@ -187,7 +193,9 @@ export class DeliveryWatch {
     }
     if (isGood) this.#setUnreachable(watched)
     if (!wantsProbe) return
-    // With two uplinks, rp_filter drops only some clients. Keep the fallback while those clients still need it.
+    // On a host with two uplinks, rp_filter drops only some clients, so one accepted sample does not show that the
+    // fallback is unnecessary. If rp_filter would still drop the client that caused the fallback, probe with that
+    // client.
     const { reason } = watched
     const isStillNeeded = isGood && reason !== undefined && failsReversePath(this.#options.delivery, route, reason)
     void this.#probe(watched, isStillNeeded ? reason : sample)

@@ -1,4 +1,7 @@
-/** Builds the probes that select a route's delivery variant from a sampled packet. */
+/**
+ * Builds probe packets from a sampled packet, to find the ingress interface and destination address (the delivery
+ * variant) with which the network stack accepts a service's packets.
+ */
 import type { Delivery } from '../../datapath/delivery/delivery.ts'
 import type { DeliveryProber, ProbeTarget } from '../../datapath/delivery/prober.ts'
 import { isTransparent, type Route, type Sample, type Variant } from '../../datapath/delivery/routes.ts'
@@ -21,7 +24,10 @@ export function failsReversePath(delivery: Delivery, route: Route, sample: Sampl
   return routeTo(u32(sample.client, 0))?.ifindex !== link.ifindex
 }
 
-/** @param served address of a client for which transparent delivery has worked */
+/**
+ * Probes the delivery variants for a sampled packet and chooses one.
+ * @param served address of a client whose packets were accepted without a fallback variant
+ */
 export function probeRoute(
   { delivery, prober }: RouteProbeParts,
   route: Route,

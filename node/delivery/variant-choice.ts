@@ -1,7 +1,8 @@
 /**
- * Probes how a service's packets should enter the host's network stack (docs/design/delivery.md#fallbacks). Transparent
- * delivery is chosen if it works for any client. A fallback is used only on a host that was configured for it, never to
- * bypass a firewall rule.
+ * Probes how a service's packets should enter the host's network stack (docs/design/delivery.md#fallbacks). The default
+ * variant (transparent delivery) makes them appear to arrive directly from the client, on the client-facing interface.
+ * It is chosen if it works for any client. A fallback variant is used only if the host's configuration accepts the
+ * packets that way, and never to bypass a firewall rule.
  */
 import { type Outcome, TRANSPARENT, type Variant } from '../../datapath/delivery/routes.ts'
 
@@ -9,12 +10,13 @@ export interface VariantInput {
   protocol: 'tcp' | 'udp'
   /** Address of the sampled client. */
   client: Uint8Array
-  /** Address of a client for which transparent delivery has worked before. */
+  /** Address of a client whose packets were accepted earlier without a fallback variant. */
   served: Uint8Array | undefined
   /** Variants other than the transparent one, in order of preference. */
   fallbacks: readonly Variant[]
   /**
-   * Whether rp_filter drops the client's packets on the client-facing interface. Such a drop is not firewall policy.
+   * Whether rp_filter drops the client's packets on the client-facing interface. A fallback may work around such a
+   * drop, because it is not a deliberate firewall rule.
    */
   failsReversePath: boolean
 }
@@ -35,11 +37,12 @@ export type VariantChoice =
   | { is: 'failed'; isReached: boolean }
 
 /**
- * Whether a first packet was accepted. A drop due to a full listen queue happens after the socket lookup, and is not a
- * delivery failure.
+ * Whether the network stack accepted a flow's first packet. A packet that is dropped because the listen queue is full
+ * is treated as accepted, because it did reach the server's socket.
  */
 export function isAccepted(protocol: 'tcp' | 'udp', { isReached, isAnswered, isRefused }: Outcome): boolean {
-  // UDP probes are always rejected after the socket lookup, so that they never reach the server.
+  // Ignore refusals for UDP, because UDP probes are deliberately rejected after the socket lookup to keep them from
+  // reaching the server.
   return isAnswered || (isReached && (protocol === 'udp' || !isRefused))
 }
 
@@ -58,7 +61,8 @@ export async function chooseVariant(question: VariantInput, probes: VariantProbe
     (transparent!.isReached ? undefined : fallbacks.find((_, i) => others[i]!.isReached))
   if (variant === undefined) return { is: 'failed', isReached: transparent!.isReached }
   if (transparent!.isReached || failsReversePath) return { is: 'chosen', variant }
-  // If the firewall allows unknown interfaces by default, the fallback would bypass a deliberate rule.
+  // Probe on an interface that no firewall rule mentions. If that packet passes, the firewall allows traffic by
+  // default, so the drop comes from a deliberate rule and the fallback must not bypass it.
   const { isReached, isAnswered } = await probes.probeUnnamed(client)
   return isReached || isAnswered ? { is: 'blocked' } : { is: 'chosen', variant }
 }

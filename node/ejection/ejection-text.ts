@@ -26,7 +26,10 @@ function subjectText({ service, family }: Subject): string {
   return `${service} (${family === 'ipv6' ? 'IPv6' : 'IPv4'})`
 }
 
-/** The text stays the same as long as the stage does, because a warning's age is tracked by its text. */
+/**
+ * Formats the warning for an ejected node. The text must not change unless the failure stage changes, because a
+ * warning's age is tracked by its text.
+ */
 export function ejectedText(ejection: Subject & Pick<EjectionJson, 'stage'>): string {
   const { node, stage } = ejection
   return (

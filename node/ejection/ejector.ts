@@ -13,7 +13,10 @@ import { NO_COUNTS, type Counts } from './handshake-history.ts'
 import { OutlierDetector, type Candidate, type Change } from './outlier-detector.ts'
 import { poolKey, type Restrictions } from './restricted-views.ts'
 
-/** Number of retransmitted flows remembered per service, so that one persistent client counts once. */
+/**
+ * Number of flows with a retransmitted SYN that are remembered per service, so that repeated retransmissions of one
+ * flow are counted as one failure.
+ */
 const RETRANSMITTED_MAX = 32
 
 export interface Ejection extends Omit<EjectionJson, 'forMs'> {
@@ -63,7 +66,8 @@ export class Ejector {
 
   /**
    * Records the datapath's handshake counts.
-   * @returns whether to call `judge` immediately, so that a node on trial gets only a few flows
+   * @returns true if a node on trial received new flows; call `judge` immediately in that case, so that the trial ends
+   * after only a few flows
    */
   observe(rows: readonly HandshakeCounts[], nowMs: number): boolean {
     const clusterState = this.#clusterState
@@ -187,7 +191,10 @@ function candidatesOf(
   })
 }
 
-/** Ignores a report's retransmissions if its last retransmitted flow was already counted. */
+/**
+ * Returns the handshake counts, with retransmissions set to zero if the last retransmitted flow was already counted as
+ * a failure.
+ */
 function withoutRepeats({ retransmitted }: Pool, row: HandshakeCounts): Counts {
   const flow = row.lastRetransmitted
   if (flow === undefined || row.retransmitted === 0) return row
@@ -202,8 +209,9 @@ function keepSample({ samples }: Pool, id: string, { lastStarted, lastRetransmit
 }
 
 /**
- * Picks the flow to diagnose. The latest flow is best, because a half-open socket may last only a second. During a SYN
- * flood the latest flow is probably spoofed, so a flow with a retransmitted SYN is used instead.
+ * Picks the failed flow to look up on the backend node. Normally this is the latest flow, because its half-open socket
+ * may exist for only a second. During a SYN flood the latest flow is probably spoofed, so a flow with a retransmitted
+ * SYN is used instead.
  */
 function sampleOf({ samples }: Pool, id: string, { started, retransmitted }: Counts): FlowTuple | undefined {
   const sample = samples.get(id)

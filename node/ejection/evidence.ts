@@ -3,7 +3,8 @@
  * I/O.
  *
  * There are two kinds of failure. A *confirmed* failure is a retransmitted SYN or a refusal, which shows that a real
- * client was waiting. A *silent* failure is a handshake that did not complete, which is also true of every spoofed SYN.
+ * client was waiting. A *silent* failure is a handshake that did not complete. It is weaker evidence, because
+ * handshakes from spoofed SYNs never complete either.
  */
 import { addCounts, NO_COUNTS, type Counts, type HandshakeHistory } from './handshake-history.ts'
 
@@ -22,14 +23,18 @@ export const SAMPLE_MIN = 10
 export const CONFIRMED_MIN = 4
 /** Minimum duration of a failure streak with retransmitted SYNs before an ejection. */
 const DROP_SPAN_MS = 600
-/** Minimum duration of a streak of refusals or silent failures. It is longer, because a server restart causes both. */
+/**
+ * Minimum duration of a streak of refusals or unanswered handshakes before an ejection. It is longer than
+ * `DROP_SPAN_MS`, because a normal server restart also causes these failures.
+ */
 const REFUSAL_SPAN_MS = 2_500
-/** Completion rate at or above which "most flows complete". */
+/** Minimum fraction of completed handshakes for `completesMost`. */
 const MOST = 0.75
 /** Required significance: chance explains the difference with a probability below e^-9, about 1 in 8,000. */
 const SIGNIFICANCE = 9
 /**
- * A partial failure must show in this many consecutive periods, so that a burst of bad clients is not mistaken for one.
+ * A node that fails only some of its flows is ejected after this many consecutive bad periods, so that a short burst of
+ * faulty clients does not cause an ejection.
  */
 const PARTIAL_PERIODS = 3
 export const PARTIAL_PERIOD_MS = 2_000
@@ -50,7 +55,10 @@ export interface Reference extends Counts {
   readonly backends: number
 }
 
-/** Returns undefined if no flow has failed since the last completed one. Flows up to `afterMs` are ignored. */
+/**
+ * Returns a backend node's failed flows since its last completed handshake, or undefined if there are none. Flows up to
+ * `afterMs` are ignored.
+ */
 export function failureStreak(history: HandshakeHistory, afterMs: number, nowMs: number): FailureStreak | undefined {
   const sinceMs = history.first('started', Math.max(history.last('completed', nowMs), afterMs))
   const dueMs = nowMs - ROUND_TRIP_MS
@@ -66,8 +74,9 @@ export function failureStreak(history: HandshakeHistory, afterMs: number, nowMs:
 }
 
 /**
- * Counts the flows whose start time is consistent with a later SYN retransmission. Without this limit, one client's
- * retransmissions on a quiet site would turn earlier port scans into confirmed failures.
+ * Counts the flows that started at the right time to have caused a reported SYN retransmission. The count caps the
+ * number of confirmed failures. Without the cap, one client's retransmissions on a quiet site would be attributed to
+ * earlier port scans.
  */
 function startedBeforeRetransmission(history: HandshakeHistory, fromMs: number, toMs: number): number {
   let flows = 0
@@ -83,21 +92,25 @@ export function confirmedFailures({ started, retransmitted, refused }: Counts): 
 }
 
 /**
- * Sums the counts of the nodes that completed a handshake in the period. Nodes that completed none may be broken too.
+ * Computes the baseline: the summed handshake counts of the other nodes in the period. Nodes that completed no
+ * handshake are excluded, because they may be broken too.
  */
 export function referenceOf(others: readonly HandshakeHistory[], fromMs: number, toMs: number): Reference {
   const working = others.map((history) => history.sum(fromMs, toMs)).filter(({ completed }) => completed > 0)
   return { ...working.reduce((sum, counts) => addCounts(sum, counts), NO_COUNTS), backends: working.length }
 }
 
-/** Whether most handshakes complete, so that silent failures are meaningful. False during a SYN flood. */
+/**
+ * Whether most handshakes complete. Only in that case does an unanswered handshake indicate a faulty node. False during
+ * a SYN flood.
+ */
 export function completesMost({ started, completed }: Counts): boolean {
   return completed > 0 && completed >= MOST * started
 }
 
 /**
- * Whether a failure streak justifies an ejection. The reference covers only the period between the first and the last
- * failed flow: successes after that could also mean that a client-side problem has ended.
+ * Whether a node's failure streak justifies an ejection. The other nodes are compared only for the period between the
+ * first and the last failed flow, because their later successes could just mean that a client-side problem has ended.
  */
 export function isOutlier(
   history: HandshakeHistory,
@@ -115,7 +128,8 @@ export function isOutlier(
     const { completed } = referenceOf(others, sinceMs, untilMs)
     return completed >= othersFailed && significance(failed, 0, othersFailed, completed) >= SIGNIFICANCE
   }
-  // During a flood the last flow is probably spoofed, so the period ends with the last flow known to be real.
+  // During a SYN flood the last flow is probably spoofed, so end the period at the last flow with a retransmitted SYN,
+  // which came from a real client.
   const lastDropMs = isCalm ? lastStartMs : history.last('retransmitted', dueMs) - RETRANSMIT_MS
   if (isConfirmed(dropped, lastDropMs, DROP_SPAN_MS)) return true
   if (isConfirmed(refused, history.last('refused', nowMs), REFUSAL_SPAN_MS)) return true
@@ -123,7 +137,8 @@ export function isOutlier(
   return (
     isCalm &&
     lastStartMs - sinceMs >= REFUSAL_SPAN_MS &&
-    // A working node would have completed at least its share of the real clients, regardless of spoofed SYNs.
+    // Cap the failures at the other nodes' average number of completed handshakes. That average estimates how many real
+    // clients this node received, so spoofed SYNs cannot inflate the sample.
     Math.min(silent, completed / backends) >= SAMPLE_MIN &&
     significance(silent, 0, Math.max(0, started - completed), completed) >= SIGNIFICANCE
   )
@@ -132,7 +147,8 @@ export function isOutlier(
 /** Whether a backend node has failed at least half of its real clients in the period that ends at `toMs`. */
 export function failsHalf(history: HandshakeHistory, toMs: number): boolean {
   const counts = history.sum(toMs - PARTIAL_PERIOD_MS, toMs)
-  // Retransmissions may belong to earlier flows, so also require incomplete handshakes in this period.
+  // A node that completes most handshakes in this period is not failing. Any retransmissions may belong to earlier
+  // flows.
   if (completesMost(counts)) return false
   return confirmedFailures(counts) >= Math.max(CONFIRMED_MIN, counts.completed)
 }

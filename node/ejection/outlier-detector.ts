@@ -29,20 +29,27 @@ import { addCounts, HandshakeHistory, HISTORY_MS, NO_COUNTS, type Counts } from 
 /** Number of consecutive failures (confirmed or silent) that make a node suspect. */
 const SUSPECT_CONFIRMED = 2
 const SUSPECT_SILENT = 5
-/** Without confirmed failures, this node becomes suspect only if it got `SAMPLE_MIN` flows within this time. */
+/**
+ * The local node becomes suspect without confirmed failures (retransmitted SYNs or refusals) only if it received
+ * `SAMPLE_MIN` flows within this time. This keeps a port scan from making an idle node suspect.
+ */
 const SCAN_MS = 10_000
 /** Initial and maximum backoff of each state. The backoff doubles after each failed trial. */
 const SUSPECT_BACKOFF_MS = [300, 2_000] as const
 /**
- * A suspect peer's backoff also lasts until this many flows were diverted, which is enough for an ejection after two
- * failed trials.
+ * A suspect peer stays in backoff until at least this many flows have gone to other nodes. This gives the other nodes a
+ * large enough baseline to eject the peer after two failed trials.
  */
 const SUSPECT_BACKOFF_FLOWS = 7
 /**
- * The initial backoff outlasts the second retransmission of the failed SYNs, so that those flows move to another node.
+ * Initial and maximum backoff of an ejected node. The initial backoff lasts beyond the second retransmission of the
+ * failed SYNs, so that those flows move to another node.
  */
 const EJECTED_BACKOFF_MS = [3_000, 16_000] as const
-/** Initial and maximum time during which a node cannot become suspect again, after the other nodes failed too. */
+/**
+ * Initial and maximum time during which a node cannot become suspect again. This immunity starts when the flows
+ * diverted from a suspect node fail on the other nodes too.
+ */
 const IMMUNITY_MS = [4_000, 64_000] as const
 /** A trial stops taking flows after this many real flows, or this long after its first flow. */
 const TRIAL_FLOWS = 3
@@ -57,13 +64,19 @@ const TRIAL_PER_SECOND = 50
 const TRIAL_SHARE_MIN = 0.05
 /** An ejection ends this long after its last observed failure, if trials get no flows. */
 const EJECTION_EXPIRY_MS = 25_000
-/** A node that is ejected again within this time keeps its backoff. */
+/**
+ * If a node is ejected again within this time after its last ejection ended, its backoff keeps growing instead of
+ * starting over.
+ */
 const RELAPSE_MS = 60_000
-/** How long an ejection waits for proof that the node is still running. The failure detector handles dead nodes. */
+/**
+ * Maximum time that an ejection is delayed until gossip shows that the node is still running. The delay leaves dead
+ * nodes to the failure detector.
+ */
 const LIVENESS_WAIT_MS = 5_000
 /**
- * Maximum age of failures that count against a peer. For this node the limit is `HISTORY_MS`, so that rare failures on
- * a quiet site do not cause redirects.
+ * Maximum age of the failures that can lead to a peer's ejection. For the local node the limit is shorter
+ * (`HISTORY_MS`), so that rare failures on a quiet site do not make it redirect connections.
  */
 const PEER_EVIDENCE_MS = 3_600_000
 
@@ -111,8 +124,9 @@ interface Backend {
   readonly history: HandshakeHistory
   exclusion: Exclusion | undefined
   /**
-   * Protects the node from suspicion after the other nodes failed too, until it completes a handshake. Immunity from
-   * silent failures does not cover confirmed failures.
+   * Keeps the node from becoming suspect again after the other nodes failed in the same way. The immunity ends when the
+   * node completes a handshake. If it was granted for unanswered handshakes only, confirmed failures (retransmitted
+   * SYNs or refusals) can still make the node suspect.
    */
   immunity: { sinceMs: number; attempt: number; coversConfirmed: boolean } | undefined
   lastEjection: { endedMs: number; attempt: number } | undefined
@@ -121,10 +135,16 @@ interface Backend {
 export class OutlierDetector {
   readonly #isUdp: boolean
   readonly #backends = new Map<string, Backend>()
-  /** All histories are complete after this time. Earlier failures have no baseline to compare with. */
+  /**
+   * Time after which no node's handshake history has dropped entries. Earlier failures are ignored, because the other
+   * nodes' counts for that period may be missing.
+   */
   #comparableAfterMs = -Infinity
 
-  /** @param protocol for UDP, this node's local flows are only sampled and serve only as a baseline */
+  /**
+   * @param protocol for UDP, the local node is never ejected: its flows are only sampled, and serve as a baseline for
+   * its peers
+   */
   constructor(protocol: 'tcp' | 'udp') {
     this.#isUdp = protocol === 'udp'
   }
@@ -171,7 +191,8 @@ export class OutlierDetector {
 
   /** Advances all states. Call it about ten times a second. */
   judge(nowMs: number): Change[] {
-    // Evaluate this node last, so that it keeps serving if all nodes fail.
+    // Evaluate the local node last. The last serving node is never excluded, so the local node keeps serving if all
+    // nodes fail.
     const backends = [...this.#backends.values()].toSorted((a, b) => +a.candidate.isSelf - +b.candidate.isSelf)
     const changes = backends.flatMap((backend) =>
       backend.exclusion?.state === 'ejected'
@@ -191,8 +212,8 @@ export class OutlierDetector {
     for (const [id, { candidate, exclusion }] of this.#backends) {
       if (exclusion === undefined || (candidate.isSelf && !isAnyLeft)) continue
       const { state, phase } = exclusion
-      // `isRefusing` moves all UDP flows, including trial flows that got a reply, so it stays off while a UDP trial is
-      // pending.
+      // For UDP, leave `isRefusing` off while waiting for the result of a trial. The flag moves all of the node's UDP
+      // flows to other nodes, including trial flows that got a reply.
       const isRefusing = state === 'ejected' && (phase.name === 'backoff' || (phase.name === 'waiting' && !this.#isUdp))
       const share = phase.name === 'trial' ? phase.share : 0
       if (share < 1) restrictions.set(id, { share, isRefusing })
@@ -206,7 +227,7 @@ export class OutlierDetector {
   }
 
   #streak({ candidate, history, lastEjection }: Backend, nowMs: number): FailureStreak | undefined {
-    // The evidence of an expired ejection counts again only after a new confirmed failure.
+    // Ignore failures from before the last ejection ended, unless a new confirmed failure has occurred since.
     const endedMs = lastEjection?.endedMs ?? -Infinity
     const ignoredUntilMs = confirmedFailures(history.sum(endedMs, nowMs)) > 0 ? -Infinity : endedMs
     const afterMs = Math.max(this.#comparableAfterMs, nowMs - evidenceMs(candidate), ignoredUntilMs)
@@ -259,7 +280,8 @@ export class OutlierDetector {
       const attempt = (backend.immunity?.attempt ?? -1) + 1
       backend.immunity = { sinceMs: nowMs, attempt, coversConfirmed: isConfirmed }
     } else if (this.#advanceTrial(backend, exclusion, nowMs)) {
-      // Do not increase the backoff for a partial failure: comparing failure rates needs a steady sample.
+      // Increase the backoff only if all flows failed. If some completed, keep the backoff short, because comparing
+      // failure rates needs a steady supply of flows.
       exclusion.attempt = isUnbroken ? exclusion.attempt + 1 : 0
       exclusion.phase = backoff(SUSPECT_BACKOFF_MS, exclusion.attempt, nowMs)
     }
@@ -365,7 +387,10 @@ function isFlood({ started, completed }: Counts): boolean {
   return started >= SAMPLE_MIN && completed < started / 2
 }
 
-/** Whether a node was still running after its flows began to fail. */
+/**
+ * Whether a node was still running after its flows began to fail. Also true once `LIVENESS_WAIT_MS` has passed without
+ * that proof.
+ */
 function hasSurvived({ heardMs }: Candidate, failingSinceMs: number, nowMs: number): boolean {
   return heardMs > failingSinceMs || nowMs - failingSinceMs >= LIVENESS_WAIT_MS
 }

@@ -13,7 +13,10 @@ export type Restrictions = ReadonlyMap<string, ReadonlyMap<string, Restriction>>
 export interface Placement {
   readonly services: ServiceGroups
   readonly policyViews: readonly PolicyView[]
-  /** For each group, the member indices of ejected nodes whose unanswered flows are moved. Absent: none. */
+  /**
+   * For each service group, the member indices of the ejected nodes whose unanswered flows must move to another node.
+   * Absent if there are none.
+   */
   readonly ejected?: readonly (readonly number[])[]
 }
 

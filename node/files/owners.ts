@@ -36,8 +36,8 @@ export interface OwnerFinding {
 }
 
 /**
- * Returns the trusted file owners. The daemon may run as another user, who is inferred from the files that the daemon
- * created.
+ * Returns the user ids that may own the daemon's files. The daemon may run as a different user than the caller, so its
+ * user id is inferred from files that it created.
  */
 export function ownersOf({ stateDirectory, runtimeDirectory }: Directories): readonly number[] {
   const made = [join(runtimeDirectory, 'control.sock'), join(stateDirectory, 'identity.key')]
@@ -127,8 +127,8 @@ function replaceableBy({ directory, path, stats }: Step, owners: readonly number
   const finding = above && writableBy(directory, above, owners)
   const isSticky = above !== undefined && (above.mode & 0o1000) !== 0 && owners.includes(above.uid)
   if (finding === undefined || !isSticky) return finding
-  // In a sticky directory such as /tmp, users can replace only their own entries. Owners of files and directories are
-  // checked elsewhere, so only symlinks matter here.
+  // In a sticky directory such as /tmp, users can replace only their own entries, so the risk depends on the entry's
+  // owner. Check only symlinks here, because the owners of files and directories are checked elsewhere.
   if (!stats.isSymbolicLink() || owners.includes(stats.uid)) return undefined
   return {
     found: `${path} is a symlink owned by user ${stats.uid}`,

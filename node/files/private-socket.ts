@@ -25,8 +25,9 @@ const DIRECTORY = constants.O_RDONLY | constants.O_DIRECTORY | constants.O_NOFOL
 export interface PrivateSocket {
   inode: bigint
   /**
-   * Closes the descriptor of the temporary directory. Call it only after the server has closed: closing unlinks the
-   * original bind path, which would refer to another file if the descriptor had been reused.
+   * Closes the descriptor of the temporary directory. Call it only after the server has closed. When the server closes,
+   * it unlinks its bind path, which contains the descriptor number (/proc/self/fd/N/s). If that number had been reused,
+   * the wrong file would be deleted.
    */
   release(): void
 }

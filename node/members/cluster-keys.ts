@@ -27,8 +27,8 @@ export interface ClusterKeys {
   fingerprints: readonly string[]
   tags: readonly string[]
   /**
-   * One 16-byte key per cluster key, for authenticating the datapath's path probes. Compatible with versions that
-   * supported only one key.
+   * One 16-byte key per cluster key, for authenticating the datapath's path probes. The derivation is the same as in
+   * older versions that supported only one cluster key.
    */
   probeKeys: readonly Uint8Array[]
   /** The 32 secret bytes of the first key. */
@@ -36,8 +36,8 @@ export interface ClusterKeys {
 }
 
 /**
- * Reads all configured key files and removes duplicate keys. File ownership is checked separately (`checkKeyOwnership` in
- * files/owners.ts).
+ * Reads all configured key files and removes duplicate keys. File ownership is checked separately (`checkKeyOwnership`
+ * in files/owners.ts).
  * @throws NodeError E_CLUSTER_KEY_MISSING, E_CLUSTER_KEY_EXPOSED or E_CLUSTER_KEY_INVALID
  */
 export function readClusterKeys(
@@ -68,7 +68,7 @@ function fingerprintOf(secret: Uint8Array): string {
 export interface ClusterKey {
   /** The file's text in canonical form, for the transport's private network. */
   swarmKey: Uint8Array
-  /** The 32 secret bytes, from which other cluster keys can be derived. */
+  /** The 32 secret bytes, from which keys for other purposes are derived. */
   secret: Uint8Array
 }
 

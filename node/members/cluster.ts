@@ -151,8 +151,8 @@ export class Cluster {
   }
 
   /**
-   * Saves the member list while the peers still count as alive, then stops. @param leave whether to announce a graceful
-   * leave
+   * Saves the member list, then stops gossip. The list is saved first, while the peers' status is still `alive`.
+   * @param leave whether to announce a graceful leave
    */
   async stop(leave: boolean): Promise<void> {
     clearInterval(this.#timer)
@@ -182,7 +182,7 @@ export class Cluster {
     this.#mdns?.setInterfaces(attachments)
   }
 
-  /** Keys and allowed nodes, for `status`. */
+  /** Cluster keys and number of allowed nodes, for `dpr status`. */
   status(): Pick<HostStatus, 'keys' | 'hashKey' | 'allowed'> {
     if (boottimeMs() - this.#duplicateIdSeenMs > DUPLICATE_ID_WARNING_MS) this.#warnings.clear('twin')
     const links = this.membership.linksByKey()
@@ -252,9 +252,9 @@ function gossipConfig({ gossip }: Config): Partial<GossipConfig> {
 }
 
 /**
- * Checks that this node is on its own allow-list. The list should be identical on all nodes, so peers reject a node
- * that is missing from it. This is only a warning, because a list that names this node's replacement may be reloaded
- * here first.
+ * Checks that this node is on its own allow-list. The list should be identical on all nodes, so a node that is missing
+ * from its own list is probably rejected by its peers. This is a warning and not an error: when this node is being
+ * replaced, it may load the new list before its peers do.
  * @returns the warning, or undefined if the node is listed or there is no list
  */
 export function missingSelf(allow: readonly string[] | undefined, id: string): string | undefined {

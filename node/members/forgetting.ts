@@ -1,13 +1,13 @@
 /**
  * Implements `dpr peers forget`: removes a dead or departed member from all nodes, along with any VIPs that no other
- * member lists. The removal list is a cluster setting, so it reaches offline members and survives restarts. It holds
- * the most recent removals, each with the incarnation that it applies to.
+ * member has configured. The removal list is a cluster setting, so it reaches offline members and survives restarts. It
+ * holds the most recent removals, each with the incarnation that it applies to.
  *
  * Any member can remove any other, by mistake or maliciously. A removal therefore lasts only until the removed member
  * has a higher incarnation. A live member raises its incarnation in response, and a restarted member has a new one
- * anyway. For a dead member, `dpr peers forget --undo` reverts the removal. The member is then listed as `RECALLED`,
- * because a missing entry could also have been evicted from the list. Each node that removed the member restores it
- * from its last record.
+ * anyway. For a dead member, `dpr peers forget --undo` reverts the removal, and each node restores the member from its
+ * last record. The undo marks the list entry as `RECALLED` instead of deleting it, because nodes could not distinguish
+ * a deleted entry from one that was evicted from the full list.
  */
 import { isArrayOf, isPeerId, isRecord, isVersion, VERSION_MAX } from '../../gossip/checks.ts'
 import { packValue, unpackValue } from '../../gossip/members/bounded-msgpack.ts'
@@ -23,8 +23,9 @@ const SETTING = 'forgotten'
  */
 const GIVEN_UP_MAX = 12
 /**
- * Highest future incarnation that a removal may name. This leaves half the range free, so an attacker cannot exhaust a
- * member's incarnations.
+ * A removal may specify a higher incarnation than the member has, but only up to this value. The member responds by
+ * raising its incarnation above the specified one, so without a limit an attacker could exhaust its incarnation
+ * numbers.
  */
 const FORETOLD_MAX = VERSION_MAX / 2
 /** Incarnation value that marks an undone removal. No member has incarnation 0, so older versions ignore the entry. */
@@ -40,7 +41,10 @@ export interface ForgettingParts {
     Membership,
     'forget' | 'forgotten' | 'members' | 'onEvent' | 'onSetting' | 'outlive' | 'recall' | 'settings' | 'writeSetting'
   >
-  /** Releases the VIP claims made on behalf of this preferred owner, unless another member lists those VIPs. */
+  /**
+   * Releases the VIPs that this node took over from the given preferred owner, unless another member has those VIPs
+   * configured.
+   */
   retire: (home: string) => void
   tell: (event: RecordedEvent) => void
 }
@@ -95,7 +99,8 @@ export class Forgetting {
     const forgotten: RecallJson['recalled'] = membership
       .forgotten()
       .map(({ record }) => ({ name: record.name, id: record.id }))
-    // Include listed ids without a local record, because other members may still have one.
+    // Also include ids from the removal list for which this node has no member record, because other members may still
+    // have one.
     const ids = new Set(forgotten.map(({ id }) => id))
     for (const { id, incarnation } of this.#givenUp) {
       if (incarnation !== RECALLED && !ids.has(id)) forgotten.push({ name: null, id })

@@ -25,10 +25,10 @@ export interface Identity {
 }
 
 /**
- * Loads the key from the state directory, or generates and saves a new one (mode 0600). If saving fails because the
- * disk is full, or on a host that had a key file before, the node continues with the unsaved key.
- * @param isNamed whether the configuration lists this key's node id; the key is then trusted regardless of the file's
- * owner
+ * Loads the key from the state directory, or generates and saves a new one (mode 0600). If saving fails, the node
+ * continues with the unsaved key in two cases: the disk is full, or the host had a key file before.
+ * @param isNamed whether the key's node id is on the configured allow-list; if so, the key is trusted regardless of the
+ * file's owner
  * @throws NodeError E_IDENTITY_INVALID if the file exists but is unusable (it is never replaced silently), or
  * E_FILE_UNWRITABLE if a new key cannot be saved
  */

@@ -1,7 +1,8 @@
 /**
  * Chooses the initial SWIM incarnation number, which must exceed that of every earlier run. It is normally the wall
- * clock in seconds. In case the clock goes back, the last incarnation is saved (`incarnation.json` in the state
- * directory) and incremented. Gossip would also jump past an old incarnation, but only after a peer has reported it.
+ * clock in seconds. Because the clock can go back, the last incarnation is also saved (`incarnation.json` in the state
+ * directory), and the new one is always higher. Without the file, the node would correct a low incarnation only after a
+ * peer had reported the old one.
  */
 import { join } from 'node:path'
 import { z } from 'zod'
@@ -39,9 +40,9 @@ export function keepIncarnation(stateDirectory: string, incarnation: number): vo
 }
 
 /**
- * Ensures that the incarnation's lowest byte differs enough from the previous run's, because load reports carry only
- * that byte. Reports from the previous run must not be mistaken for current ones, even if that run refuted a few
- * suspicions.
+ * Ensures that the incarnation's lowest byte is well ahead of the previous run's. Load reports carry only that byte, so
+ * reports from the previous run could otherwise be mistaken for current ones. The margin allows for the previous run
+ * having raised its incarnation a few times to refute suspicions.
  */
 function apart(incarnation: number, last: number): number {
   const ahead = (incarnation - last) % REPORTED_LIVES

@@ -40,8 +40,8 @@ const HEADER_BYTES = 12
  */
 const DATAGRAM_BYTES_MAX = 1_472
 /**
- * Maximum records per datagram. A node sends one per tag plus two. With name compression, each record can cost as much
- * to decode as two long names.
+ * Maximum DNS records per datagram. A node sends one record per cluster key, plus two. The count is limited in addition
+ * to the size, because with name compression a short record can cost as much to decode as two long names.
  */
 const RECORDS_MAX = 16
 /** Rate limit and burst for decoded records. The burst allows about 300 nodes to respond within 0.1 s. */
@@ -85,8 +85,8 @@ export class MdnsRecords {
   }
 
   /**
-   * Cheap check before decoding a datagram. Any host can send one, and decoding a large one takes a third of a second.
-   * Most datagrams come from printers and similar devices and lack the cluster's tag.
+   * Filters datagrams cheaply before they are decoded, because any host can send one and decoding a large one takes a
+   * third of a second. Most datagrams come from printers and similar devices and lack the cluster's tag.
    */
   admits(datagram: Buffer, port: number, nowMs: number): 'yes' | 'foreign' | 'refused' {
     if (port !== MDNS_PORT || datagram.length < HEADER_BYTES) return 'foreign'
@@ -144,7 +144,8 @@ export class MdnsRecords {
   question(packet: Partial<Pick<QueryPacket, 'questions'>>, nowMs: number): void {
     const questions = packet.questions ?? []
     if (!questions.some(({ name, type }) => isAsked(type) && this.#isOurs(name))) return
-    // Responses are multicast, so another node's query replaces this node's next one (RFC 6762, section 7.3).
+    // Postpone this node's next query, because it also receives the multicast responses to the other node's query (RFC
+    // 6762, section 7.3).
     if (this.#asked >= FIRST_QUESTIONS_MS.length) this.#nextQuestionMs = this.#nextRegular(nowMs)
     if (this.#answerAtMs !== Infinity) return
     const [least, most] = ANSWER_DELAY_MS

@@ -158,7 +158,7 @@ class MdnsLink {
     const socket = this.#socket
     this.#socket = undefined
     if (socket === undefined) return
-    // A socket that was never bound may never call back.
+    // Use a timeout for the goodbye packet, because a socket that was never bound may never call the send callback.
     await new Promise<void>((resolve) => {
       setTimeout(resolve, GOODBYE_MS)
       socket.respond({ answers: this.#records.answers(0) }, () => resolve())

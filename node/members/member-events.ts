@@ -64,7 +64,8 @@ function joinedWhy({ record, status }: Member): string {
 function statusWhy({ record, status, deadReason }: Member, from: Member['status']): string {
   if (status === 'alive') return from === 'suspect' ? 'refuted the suspicion' : `rejoined (previous status: ${from})`
   if (status === 'suspect') return 'not responding to probes'
-  // A member that aborted its startup also has `draining` set, but with a restart lease.
+  // `draining` alone does not prove a drain: a member that aborted its startup also sets it. Such a member is
+  // recognized by its nonzero restart lease.
   const isAfterDrain = record.draining && record.restartLeaseMs === 0
   if (status === 'left') return `left gracefully${isAfterDrain ? ' after draining' : ''}`
   if (deadReason === 'daemon-only' && record.restartLeaseMs > 0) return 'the daemon is restarting; the host is up'

@@ -54,12 +54,15 @@ const UNSEEN_MS_MAX = 30 * 86_400_000
  */
 const ABSENT_MS_MAX = 86_400_000
 /**
- * Limits for saved forgotten members: twice the length of the removal list, and a base64 size that leaves space for the
- * rest of the file.
+ * Limits for the saved records of members removed by `dpr peers forget`. The count is twice the length of the removal
+ * list (forgetting.ts). The size, in base64 characters, leaves space for the rest of the file.
  */
 const FORGOTTEN_MAX = 24
 const FORGOTTEN_CHARACTERS_MAX = 196_608
-/** Minimum offset change that counts as a clock step. Normal drift between two checks is far smaller. */
+/**
+ * A clock step is assumed if the offset between the wall clock and the monotonic clock changes by at least this much.
+ * Normal drift between two checks is far smaller.
+ */
 const CLOCK_SET_MS = 60_000
 /** Interval for refreshing a live member's saved timestamp, so that its entry does not expire. */
 const REFRESH_MS = 86_400_000
@@ -184,7 +187,7 @@ export class MembersFile {
     this.#forgotten = kept.length === 0 ? undefined : { records: kept, key }
   }
 
-  /** Updates the saved members from the member list. Alive and suspect members count as seen. */
+  /** Updates the saved address and last-seen time of all alive and suspect members. */
   note(members: readonly Member[]): void {
     const seenMs = this.#nowMs()
     for (const { record, status, self } of members) {
@@ -192,7 +195,7 @@ export class MembersFile {
       const address = endpointText({ address: memberAddress(record), port: record.gossipPort })
       const known = this.#byId.get(record.id)
       if (known?.address === address && seenMs - known.seenMs < REFRESH_MS) continue
-      // A reinstalled host has a new identity at the same address.
+      // Drop older entries with the same address, because a reinstalled host has a new identity at the same address.
       for (const [id, other] of this.#byId) if (other.address === address) this.#byId.delete(id)
       this.#byId.set(record.id, { id: record.id, address, seenMs })
     }

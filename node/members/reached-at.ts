@@ -5,9 +5,9 @@
  *     this node ── request observed address ───▶ peer: sees the connection come from X and dials back to X
  *               ◀── X, and whether it is reachable ─╯
  *
- * An outbound-only NAT gateway also produces an observed address, but the dial-back fails there. If there are several
- * peers, one peer's report is not trusted alone. The result is saved, because the next start needs it before any peer
- * is connected.
+ * The dial-back distinguishes a 1:1 NAT from an outbound-only NAT gateway, whose address accepts no inbound
+ * connections. If there are several peers, at least two must confirm the address. The result is saved, because the next
+ * start needs it before any peer is connected.
  */
 import { join } from 'node:path'
 import { z } from 'zod'
@@ -54,8 +54,8 @@ export function readObservedAddress(answer: Uint8Array): ObservedAddress | undef
 }
 
 /**
- * Minimum peers that must have reached this host at an address. With only one, a malicious peer could send this node's
- * clients to any address.
+ * Minimum number of peers that must have reached this host at an address before it is accepted as the public IP. If one
+ * peer were enough, a malicious peer could send this node's clients to any address.
  */
 const WITNESSES_MIN = 2
 
@@ -133,7 +133,8 @@ export function reachOf({ nodeAddress, reachedAt = nodeAddress }: Keys): string 
 }
 
 /**
- * Returns the configuration with the discovered public IP, unless `reachedAt` does not need discovery.
+ * Returns the configuration with `reachedAt` set to the discovered public IP. Returns it unchanged if no discovery is
+ * needed.
  * @returns undefined if the discovered address conflicts with the rest of the configuration
  */
 export function withReach(config: Config, learned: string | undefined): Config | undefined {

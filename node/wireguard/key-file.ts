@@ -63,7 +63,8 @@ export function createWireguardKey(stateDirectory: string, keep: Keep = (write) 
   const isFirst = !existsSync(publicPath) && !existsSync(path)
   keep(() => {
     makeDirectory(stateDirectory, 0o700)
-    // Write the authoritative private key last, so that the old pair stays in effect if either write fails.
+    // Write the private key last, because the daemon reads only that file. If either write fails, the old key pair
+    // stays in effect.
     writeFileAtomic(publicPath, `${publicKey}\n`, { mode: 0o644 })
     writeFileAtomic(path, `${privateKey}\n`, { mode: 0o600 })
   })

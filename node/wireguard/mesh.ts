@@ -1,7 +1,8 @@
 /**
  * This node's end of the WireGuard mesh: the WireGuard device, one peer per member with encryption, and the ingress
- * device for decrypted packets. The mesh tracks the member list and re-creates missing devices. If that fails, no
- * packets are sent to those members and `status` shows the reason. It never falls back to plaintext.
+ * device for decrypted packets. The mesh tracks the member list and re-creates missing devices. If re-creating a device
+ * fails, no packets are sent to members that need encryption, and `dpr status` shows the reason. The mesh never falls
+ * back to plaintext.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { createCommands, type Commands } from '../../datapath/linux/command.ts'
@@ -133,9 +134,9 @@ export class WireguardMesh {
   }
 
   /**
-   * The public key to advertise from startup. A node's first key is advertised only once it can receive encrypted
-   * packets, and peers send plaintext until then. Later keys are advertised immediately, because peers must never fall
-   * back to plaintext.
+   * The public key to advertise at startup. Undefined for a node's first key, which is advertised only once the node
+   * can receive encrypted packets. Peers send plaintext until then. Any later key is advertised immediately, because
+   * peers that already encrypt must never fall back to plaintext.
    */
   get publicKeyBefore(): string | undefined {
     return this.#options.key.isFirst ? undefined : this.publicKey
@@ -193,7 +194,7 @@ export class WireguardMesh {
       ({ ifindex, mac }) => ifindex === wgIngress.ifindex && mac === wgIngress.mac,
     )
     if (isThere && isWgIngressThere) return interfaces
-    // If an operation is in progress, only mark the devices for reopening on the next tick.
+    // If an operation is in progress, only mark the devices, so that a later `tick` call reopens them.
     if (this.#doing === undefined) this.#lost(isThere ? wgIngress.name : this.devices[0]!)
     else this.#needsReopen = true
     return interfaces
@@ -325,9 +326,12 @@ export class WireguardMesh {
   }
 
   /**
-   * Finds alive members without a successful handshake and re-adds them as peers. The member's UDP port may be blocked.
-   * Its clock may also have been set back: WireGuard rejects handshakes older than the last one (section 5.1) until the
-   * peer is re-added. Or the member advertises another member's key, in which case the other member is tried next.
+   * Finds alive members without a recent WireGuard handshake, then removes and re-adds them as peers. There are three
+   * possible causes:
+   * - The member's UDP port is blocked.
+   * - A clock was set back. WireGuard rejects handshakes with an older timestamp than the last one (section 5.1) until
+   *   the peer is re-added.
+   * - Two members advertise the same public key, and this one lacks the private key. The other member is tried next.
    */
   async #checkHandshakes(members: readonly Member[], nowMs: number): Promise<void> {
     const { commands, log, warnings } = this.#options

@@ -22,8 +22,8 @@ export interface MemberPeer extends WireguardPeer {
 }
 
 /**
- * Returns the other hosts' members that use encryption and have not left, by public key. Dead members are included,
- * because their kernel may still be serving without the daemon.
+ * Returns the members to configure as WireGuard peers, by public key: all members on other hosts that use encryption
+ * and have not left. Dead members are included, because their kernel may still be serving without the daemon.
  * @param origins node IPs by public key, from KeyOrigins
  */
 export function peersOf(
@@ -63,8 +63,9 @@ export function peersOf(
 type EncryptingMember = Member & { record: { encryption: Encryption } }
 
 /**
- * Pins each public key to the node IP that advertised it first, as long as any member record (even a dead one) still
- * does. An attacker can advertise another member's key, and must not receive that member's packets while it restarts.
+ * Pins each public key to the node IP that advertised it first. The pin lasts as long as any member record, even a dead
+ * member's, has that key and IP. Without the pin, an attacker could advertise another member's key and receive that
+ * member's packets while it restarts.
  */
 export class KeyOrigins {
   readonly #addresses = new Map<string, string>()
