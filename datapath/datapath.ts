@@ -1,7 +1,8 @@
 /**
  * The interface between the control plane and a datapath implementation. The control plane publishes snapshots (the
- * datapath's configuration), renews their lease, and reads counters and flows. There is no other coupling. All
- * implementations pass the same compliance test suite.
+ * datapath's configuration) and reads counters and flows. It also renews the snapshot's lease, a deadline after which
+ * the datapath assumes that the control plane is dead. There is no other coupling. All implementations pass the same
+ * compliance test suite.
  */
 import type { FlowPage, FlowQuery } from './rules/flow-query.ts'
 import type { FlowTrace, FlowTuple, TracedPackets } from './rules/flow-trace.ts'
@@ -36,8 +37,9 @@ export interface DatapathCounters {
   /** Non-IPv4 frames that the kernel itself sent to the TUN device. They are not client traffic. */
   packetsOther: number
   /**
-   * All packets steered to the datapath: those it read, those that took the eBPF bypass, and those dropped because the
-   * device queue was full. Each packet is also counted under its verdict or drop reason, unless it is still buffered:
+   * All packets steered to the datapath: packets that it read, packets that eBPF handled without user space, and
+   * packets dropped because the device queue was full. Each packet also appears in exactly one term on the right. The
+   * last two terms are packets that are still buffered:
    *   packetsIn = packetsLocal + Mac + Ipip + Nat + Held + Dropped + Probe + Other
    *             + limits.earlyFragments.used + limits.heldPackets.used
    */
@@ -61,8 +63,8 @@ export interface DatapathState {
   /** Number of active flows that this node has placed on each backend node, by member index in the snapshot. */
   flowsByMember: Uint32Array
   /**
-   * Net change in `flowsByMember` since startup that was caused by flow handoff or by a VIP move. No flow started or
-   * ended in these cases, so the backend node's load did not change.
+   * The part of the change in `flowsByMember` since startup that comes from flow handoff or VIP moves. It is tracked
+   * separately because such flows only changed their entry node, so the backend node's load stayed the same.
    */
   movedByMember: Int32Array
   /** Current usage and maximum of each limited resource. */
@@ -76,13 +78,16 @@ export interface DatapathState {
   /** Time of the packet loop's last iteration (CLOCK_BOOTTIME, ms). A stale value means that the loop hangs. */
   heartbeatMs: number
   readonly counters: DatapathCounters
-  /** Probe results for the paths to peers. Absent if the datapath does not probe; all paths then count as up. */
+  /**
+   * Probe results for the paths to peers. Absent if the datapath does not probe, in which case all paths are assumed
+   * up.
+   */
   paths?: DatapathPaths
 }
 
 /**
- * Handshake outcomes since the last report, for the new flows that this node placed on one backend node, per service
- * and address family. Flows that peers redirected to this node are not counted.
+ * Handshake outcomes since the last report, for one backend node, service and address family. Only flows for which this
+ * node chose the backend node are included; flows that peers redirected to this node are not.
  */
 export interface HandshakeCounts {
   /** Member index of the backend node; this node's own index for local flows. */
@@ -91,11 +96,14 @@ export interface HandshakeCounts {
   port: number
   isIpv6: boolean
   /**
-   * New flows. A SYN that is moved to another backend node also counts for that node. For UDP, only flows redirected in
-   * node-IP mode are counted, because the outcome of other UDP flows cannot be observed.
+   * Number of new flows. If a SYN is moved to another backend node, the flow is counted for both nodes. For UDP, only
+   * flows redirected in node-IP mode are counted, because the outcome of other UDP flows cannot be observed.
    */
   started: number
-  /** TCP: handshakes whose final ACK was seen. UDP: flows whose first reply was relayed, so in node-IP mode only. */
+  /**
+   * TCP: handshakes whose final ACK was seen. UDP: flows whose first reply this node relayed to the client, which
+   * happens only in node-IP mode.
+   */
   completed: number
   /** SYNs that the client retransmitted while the flow was half-open on this backend node. */
   retransmitted: number
@@ -104,7 +112,8 @@ export interface HandshakeCounts {
   /** Flows whose first packet the backend node refused with a RST or an ICMP error; in node-IP mode only. */
   refused: number
   /**
-   * A recently started flow, and the latest flow with a retransmitted SYN. Used to query the backend node about them.
+   * Two sample flows that the backend node can be queried about: a recently started flow, and the latest flow with a
+   * retransmitted SYN.
    */
   lastStarted?: FlowTuple
   lastRetransmitted?: FlowTuple
@@ -157,7 +166,10 @@ export interface Datapath {
   reconcileLocal(sockets: LocalSockets): void
   /** Reads the state from shared memory: cheap, no round trip. */
   state(): DatapathState
-  /** Returns one page of the flow entries that match a query. This delays packets no more than other packets do. */
+  /**
+   * Returns one page of the flow entries that match a query. Producing a page delays forwarding no longer than ordinary
+   * packet processing does.
+   */
   exportFlows(query: FlowQuery): Promise<FlowPage>
   /**
    * Refreshes the last-packet time of each flow for later `exportFlows` calls. Without this, the time can be nine
@@ -174,7 +186,8 @@ export interface Datapath {
   /** Adds or replaces flow entries in batches. Returns the number of entries accepted. */
   importFlows(flows: FlowEntry[]): Promise<number>
   /**
-   * Registers a callback for handshake counts. It is called at most every 100 ms per worker, with changed rows only.
+   * Registers a callback for handshake counts. It is called at most every 100 ms per worker, and receives only the
+   * counts that have changed.
    */
   onHandshakes(listener: (counts: readonly HandshakeCounts[]) => void): void
   /**

@@ -17,8 +17,9 @@ export interface SnapshotMember {
    */
   generation: number
   /**
-   * This node's first generation at this index; defaults to `generation`. Flows from its earlier generations predate a
-   * reboot of its host. Their sockets are gone, so they are reset.
+   * The `generation` that this member had when it first got this index; defaults to the current `generation`. A flow
+   * with a generation from this value up to, but excluding, the current one predates a reboot of the member's host. Its
+   * socket is gone, so the flow is reset.
    */
   firstGeneration?: number
   /** Whether new flows may be redirected to this backend node. */
@@ -38,12 +39,12 @@ export interface SnapshotMember {
   address: number
   /**
    * Additional source addresses of the node, such as secondary and temporary addresses, as unsigned numbers or
-   * `ipv6Number`. Connections from them to a node IP are served on the entry node.
+   * `ipv6Number`. A connection from one of these addresses to a node IP is never redirected.
    */
   sourceAddresses?: readonly number[]
   /**
-   * True if the peer connected from an address other than `address`. `address` is then unverified and may belong to a
-   * client.
+   * True if the peer connected to this node from an address other than its advertised `address`. In that case `address`
+   * is unverified and may really belong to a client.
    */
   isElsewhere?: true
   /** Path MTU to the peer in bytes, including the outer header. */
@@ -59,7 +60,10 @@ export interface SnapshotMember {
   probe?: SnapshotProbe
 }
 
-/** A node that has stopped. The flows redirected to it under these generations no longer exist and are reset. */
+/**
+ * A node that has stopped. Flows that were redirected to it, with a generation from `firstGeneration` to `generation`,
+ * no longer exist and are reset.
+ */
 export interface SnapshotStopped {
   index: number
   generation: number
@@ -105,16 +109,17 @@ export interface SnapshotAddress {
   /** True for an anycast VIP: routers spread its flows over several nodes and may rehash them at any time. */
   isAnycast?: true
   /**
-   * True if client traffic for the address arrives here although this node does not claim it. This applies to an
-   * anycast VIP whose route is announced, and to this node's own IP.
+   * True if routing, not an ARP or NDP announcement by the datapath, brings client traffic for the address to this
+   * node. This applies to an anycast VIP whose route is announced, and to this node's own IP.
    */
   isRouted?: true
   /**
    * Node-IP mode: the node IP that clients connect to, if this entry is this node's alias address. It is an unsigned
    * number for IPv4, or the `ipv6Number` and the bytes for IPv6.
    *
-   * An alias address represents one node's IP, which no other host can configure. It appears on the wire only inside
-   * tunnels (docs/design/node-ip.md). It is `isRouted` on that node, and its role is `other` on all nodes.
+   * An alias address stands in for one node's IP, because no other host can configure that IP. It appears on the wire
+   * only inside tunnels (docs/design/node-ip.md). Its entry has `isRouted` set on the node that owns the IP, and has
+   * the role `other` on all nodes.
    */
   own?: { address: number; ipv6?: Uint8Array }
   /**
@@ -125,9 +130,13 @@ export interface SnapshotAddress {
   /** Member index of the new VIP owner if `role` is `former`. New flows that are not served locally are sent to it. */
   newVipOwner?: number
   /**
-   * Action on a flow miss (a mid-stream TCP packet without a flow entry). `wait` is `ask` without a timeout, because an
-   * unreachable peer may have the socket. `elsewhere` means that another node owns the VIP and this node is not taking
-   * it over.
+   * Action on a flow miss (a mid-stream TCP packet without a flow entry):
+   * - `hold`: do not deliver or reset the packet. `elsewhere` is set if another node owns the VIP and this node is not
+   *   taking it over.
+   * - `ask`: look the flow up on the peers.
+   * - `wait`: like `ask`, but without a timeout, because an unreachable peer may have the socket.
+   * - `previous`: forward the packet to the previous VIP owner, `member`.
+   * - `local`: deliver the packet to the local stack.
    */
   flowMisses:
     | { do: 'hold'; elsewhere?: true }
@@ -158,13 +167,13 @@ export interface SnapshotTable {
   /** Maglev table of member indices, used for new flows while the flow table is under pressure. */
   fallback: Uint16Array
   /**
-   * An older version of `fallback`, for UDP flows that routers may have moved to another node since. Absent if
-   * identical.
+   * The `fallback` table from before a recent membership change. It locates existing UDP flows that routers have since
+   * moved to another entry node. Absent if it equals `fallback`.
    */
   settled?: Uint16Array
   /**
-   * Nodes, including this one, that have no listening server or are ejected. Their UDP flows and retransmitted SYNs
-   * move to another backend node, and so do new flows whose slot selects them. Absent if there are none.
+   * Nodes that have no listening server or are ejected; may include this node. Their UDP flows and retransmitted SYNs
+   * are moved to another backend node, and new flows skip their slots. Absent if there are none.
    */
   refusing?: Uint16Array
 }
@@ -189,9 +198,9 @@ export interface Snapshot {
   /** The local WireGuard device. Absent if encryption is off. */
   wireguard?: SnapshotWireguard
   /**
-   * Time until which peers may forward flow misses to this node speculatively (CLOCK_BOOTTIME, ms). While this node's
-   * daemon was down, peers sent it packets of unknown flows in case its kernel had the socket. Absent if no peer does
-   * so.
+   * Time (CLOCK_BOOTTIME, ms) until which a packet from a peer may belong to a flow that this node never served. While
+   * this node's daemon is down, peers send it packets of unknown flows in case its kernel has the socket, and they may
+   * continue briefly after the restart. Absent if no peer does so.
    */
   guessesUntilMs?: number
   /**

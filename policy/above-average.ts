@@ -13,18 +13,17 @@
  * at any time, and redirecting for that alone would not improve the balance. tolerance = z = 0 gives the paper's exact
  * policy.
  *
- * The ring is built from the weights, with share_j = capacity_j ÷ the capacity of all eligible nodes including this
- * one:
+ * The ring (the round-robin list of backend nodes) is built from the weights. Let share_j be capacity_j ÷ the capacity
+ * of all eligible nodes, including this one:
  * 1. A node with an aging load report (freshness f < 1) gets (1 − f)·share_j regardless of its load.
- * 2. The remainder is distributed by f·weight_j, capped at 2·share_j per node in total. The excess goes to the other
- *    nodes below the average. Without the cap, all entry nodes would pick the least loaded node (herding). Without
- *    redistribution, this node would keep the excess: twice the mean if all flows arrive at one of 16 nodes.
- * 3. Slow start multiplies the amount from step 1, the weight and the cap by the node's ramp.
+ * 2. The remainder is distributed in proportion to f·weight_j, but no node gets more than 2·share_j in total. Without
+ *    this cap, all entry nodes would pick the least loaded node (herding). Any excess over the cap goes to the other
+ *    nodes below the average. Otherwise this node would keep the excess, and would carry twice the mean load if it
+ *    were the only entry node among 16 nodes.
+ * 3. For a node in slow start, the amount from step 1, the weight and the cap are multiplied by its slow start factor.
  * 4. Any remainder is this node's share of the ring.
  *
  * A node that must not serve has localLimit 0 and redirects to the eligible peers by capacity, regardless of load.
- *
- * A node that must not serve keeps nothing: localLimit 0 and the eligible peers by capacity, whatever their loads.
  */
 import { eligibilityOf, type Eligibility } from './eligibility.ts'
 import { maglevTables } from './fallback.ts'
@@ -38,21 +37,26 @@ import type { Policy, PolicySettings, PolicyView } from './types.ts'
  * herding but balances more slowly.
  */
 const SHARES_MAX = 2
-/** Smallest difference from the average load that counts as nonzero. Equal loads can differ by rounding errors. */
+/**
+ * Differences from the average load below this value are treated as zero, because equal loads can differ by rounding
+ * errors.
+ */
 const DEFICIT_MIN = 1e-9
 /**
- * Weight given to the flows already redirected to a peer, so that a peer at the average gets replacements as those
- * flows end. Flows may be shorter than the feedback delay through load reports. A ring weighted only by deficits would
- * then oscillate, always sending everything to the peers that were just left out. With this term, a deviation is
- * multiplied by (1 − KEPT) ÷ KEPT per cycle, so it decays if KEPT > ½. Closer to 1, long-lived flows take longer to
- * fill an idle peer.
+ * Weight of a peer's existing redirected flows in its share of the ring, so that a peer at the average load gets new
+ * flows as its old ones end.
+ *
+ * Without this term, the ring would oscillate when flows are shorter than the delay of the load reports: all new flows
+ * would go to the peers that got none in the previous cycle. With it, a deviation is multiplied by (1 − KEPT) ÷ KEPT
+ * per cycle, so it decays if KEPT > ½. The closer the value is to 1, the longer an idle peer takes to fill up with
+ * long-lived flows.
  */
 const KEPT = 0.6
 /**
- * Relative margin above the average within which peers still get some flows, if the load source is not a flow count.
- * Such reports are smoothed over seconds, so favoring only the peers that were slightly below the average would
- * oscillate with short flows. The margin makes shares change gradually with load. A larger value is more stable but
- * balances more slowly.
+ * Peers up to this fraction above the average load still get some flows. It applies only if the load source is not a
+ * flow count. Such load reports are smoothed over seconds, so with short flows a hard cutoff at the average would make
+ * the load oscillate. The margin makes shares change gradually with load. A larger value is more stable but balances
+ * more slowly.
  */
 const BAND = 0.25
 
@@ -64,7 +68,7 @@ export const aboveAverage: Policy = (view, settings, seed) => {
       settings.ringSlotsMax,
       seed,
     )
-    // In this mode, the limit only indicates whether this node is a candidate.
+    // With least-requests balancing, `localLimit` is only a flag: 1 if this node may serve new flows, 0 if not.
     return { localLimit: service.selfServes ? 1 : 0, ring, stateless: false, ...maglevTables(service, settings) }
   }
   const average = averageLoad(service.inService)
@@ -81,7 +85,7 @@ export const aboveAverage: Policy = (view, settings, seed) => {
   }
 }
 
-/** Returns the utilization at which this node counts as above average, and the equivalent number of flows. */
+/** Returns the utilization above which this node starts redirecting, and the equivalent number of flows. */
 export function targetOf(view: PolicyView, settings: PolicySettings): { load: number; flows: number } {
   const { self, inService } = eligibilityOf(readView(view, settings))
   const average = averageLoad(inService)
@@ -89,7 +93,7 @@ export function targetOf(view: PolicyView, settings: PolicySettings): { load: nu
   return { load, flows: Math.max(1, limitAt(average, self.capacityFlows, settings)) }
 }
 
-/** Number of active flows at which a node with this capacity counts as above average. */
+/** Number of active flows at which a node with this capacity starts redirecting. */
 function limitAt(average: number, capacityFlows: number, { minLoad, tolerance, z }: PolicySettings): number {
   const level = Math.max(minLoad, average * (1 + tolerance)) * capacityFlows
   return Math.ceil(level + z * Math.sqrt(average * capacityFlows))
@@ -128,7 +132,8 @@ function waterFill(takers: readonly { need: number; room: number }[], amount: nu
   const order = [...takers.keys()]
     .filter((t) => takers[t]!.need > 0)
     .sort((a, b) => takers[a]!.room * takers[b]!.need - takers[b]!.room * takers[a]!.need)
-  // Use suffix sums. A running difference would leave only rounding errors as the divisor near the end.
+  // Precompute the remaining need as suffix sums. Subtracting from a running total instead would accumulate rounding
+  // errors, which would dominate the divisor for the last takers.
   const needFrom = order.map((t) => takers[t]!.need)
   for (let place = order.length - 2; place >= 0; place--) needFrom[place]! += needFrom[place + 1]!
   let left = amount

@@ -26,12 +26,13 @@ export interface Eligibility {
   /** Nodes that may receive new flows from this node, including this node if it is in service. Sorted by id. */
   readonly eligible: readonly Reading[]
   /**
-   * `eligible` plus suspects. Used for Maglev tables, which must keep finding the flows on a node that only stalled.
+   * `eligible` plus the suspect nodes. Maglev tables are built from this list, so that existing flows keep hashing to a
+   * node that has only stalled briefly.
    */
   readonly lasting: readonly Reading[]
   /**
-   * The recent membership: `lasting` without newly joined nodes, plus nodes that have just started draining. The same
-   * array as `lasting` if there are none.
+   * The nodes that served before a recent membership change: `lasting` without newly joined nodes, plus nodes that have
+   * just started draining. The same array as `lasting` if there was no such change.
    */
   readonly settled: readonly Reading[]
 }
@@ -69,7 +70,8 @@ function serviceOf(readings: readonly Reading[]): Eligibility {
   const healthy = candidates.filter(({ member }) => member.health === 'healthy')
   const carrying = healthy.filter(({ member }) => !avoided.has(member.id))
   const panic = !healthy.some(mayReceive) || totalCapacity(carrying) < clusterLoad(living)
-  // A server that only returns 503 looks idle. Its load must neither attract flows nor lower the average.
+  // In panic mode, ignore the load reports of failing peers, unless no node is healthy. A server that only returns 503
+  // looks idle, so its report would attract flows and lower the average.
   const isFresh = healthy.length === 0
   const inService = panic ? candidates.map((one) => (isFresh || one === self ? one : withoutLoad(one))) : healthy
   const eligible = inService.filter(mayReceive)
@@ -98,9 +100,10 @@ function suspects(living: readonly Reading[]): ReadonlySet<string> {
 }
 
 /**
- * Total load on the cluster in capacity units: Σ load·capacity over all nodes that still serve. Failing and draining
- * nodes are included, because their clients reconnect to other nodes. The total does not change when flows move between
- * nodes, so panic mode does not flap. A node with a stale report is assumed to have the average load.
+ * Total load on the cluster in capacity units: Σ load·capacity over all nodes that still serve. It decides whether the
+ * healthy nodes can carry the cluster's load, or panic mode is needed. Failing and draining nodes are included, because
+ * their clients reconnect to other nodes. The total does not change when flows move between nodes, so panic mode does
+ * not flap. A node with a stale report is assumed to have the average load.
  */
 function clusterLoad(living: readonly Reading[]): number {
   const serving = living.filter(({ member }) => member.health !== 'refused')

@@ -18,8 +18,8 @@ export function maglevTables(
 }
 
 /**
- * Maglev table over the eligible and suspect nodes, regardless of load. Contains only this node if there are none, so
- * it is never empty.
+ * Returns the Maglev table over the eligible and suspect nodes, regardless of load. If there are no such nodes, the
+ * table contains only this node, so it is never empty.
  */
 export function fallbackTable({ self, lasting }: Eligibility, settings: PolicySettings): readonly number[] {
   return lasting.length === 0 ? [self.member.index] : tableOf(lasting, settings)

@@ -20,7 +20,7 @@
 const GAIN = 0.25
 /** Maximum relative change of the limit per sample. */
 export const STEP_MAX = 0.25
-/** The limit counts as restricting flows when at least this share of it is in use. */
+/** The limit may rise only while at least this fraction of it is in use (anti-windup). */
 const BINDING = 0.9
 /** Minimum limit, in flows. With no flows at all, a node could never measure the load that one flow causes. */
 export const LIMIT_MIN = 1
@@ -29,7 +29,7 @@ export const LIMIT_MAX = 1_000_000_000
 export interface LimitSample {
   /** This node's smoothed utilization, ≥ 0. */
   load: number
-  /** Utilization at which this node counts as above average, > 0. */
+  /** Target utilization, above which this node should redirect new flows; > 0. */
   target: number
   /** Current number of local flows. */
   activeFlows: number
@@ -46,7 +46,8 @@ export function nextLimit(limit: number, { load, target, activeFlows, sinceMs }:
     const isBinding = activeFlows >= BINDING * limit - 1
     return bounded(isBinding ? Math.min(wanted, limit * (1 + STEP_MAX)) : limit)
   }
-  // The limit is above the active flow count and has no effect yet. Lower it toward that count.
+  // The load is too high, but the limit is above the active flow count and so restricts nothing. Lower it toward that
+  // count.
   if (activeFlows < limit) return bounded(Math.max(least, activeFlows))
   return bounded(Math.max(wanted, least, Math.min(limit, activeFlows * (1 - STEP_MAX / 2))))
 }

@@ -44,8 +44,8 @@ export function maglevTable(members: readonly Reading[], slots: number): number[
 }
 
 /**
- * Whether a node has a turn in this round. It has one whenever round(pace·round) increases, which centers each turn in
- * its interval.
+ * Whether a node may claim a slot in this round of table filling. It may whenever pace × round, rounded to the nearest
+ * integer, increases. Rounding to the nearest integer places each turn in the middle of its interval.
  */
 function hasTurn(pace: number, round: number): boolean {
   return Math.floor(pace * (round + 1) + 0.5) > Math.floor(pace * round + 0.5)

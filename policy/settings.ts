@@ -12,7 +12,10 @@ const RING_SLOTS_LIMIT = 1_024
 /** Maximum Maglev table size. Every snapshot contains the table as 16-bit indices, which takes up to 128 KiB. */
 const MAGLEV_SLOTS_LIMIT = 65_537
 
-/** Inclusive ranges of the settings. All values must be finite. Higher values would only mean "never redirect". */
+/**
+ * Inclusive ranges of the settings. All values must be finite. The upper limits for `tolerance`, `z` and `minLoad` are
+ * so high that a node with these values practically never redirects.
+ */
 const RANGES = {
   tolerance: [0, 100],
   z: [0, 100],

@@ -16,7 +16,10 @@ export interface PolicyMember {
   hash: readonly [number, number]
   self: boolean
   status: 'alive' | 'suspect' | 'dead' | 'left'
-  /** Health check result. `refused` is conclusive. `failing` (timeout, 5xx) may be caused by the check itself. */
+  /**
+   * Health check result. `refused` (TCP RST) proves that the server is down. `failing` (timeout, 5xx) does not, because
+   * the check itself may be faulty.
+   */
   health: 'healthy' | 'failing' | 'refused'
   draining: boolean
   /**
@@ -33,17 +36,19 @@ export interface PolicyMember {
   /** Age of the load report on this node's clock, ms. 0 for this node. */
   reportAgeMs: number
   /**
-   * Flows that this node has redirected to the member, now and when the member's latest report arrived. The difference
-   * is the load added since that report. Flows received by handoff meanwhile count in both values, so the second may be
-   * negative. Both are 0 for this node.
+   * Number of flows that this node has redirected to the member: now, and when the member's latest load report arrived.
+   * The difference is the load added since that report. Flows handed off since the report are applied to both values,
+   * because they do not change the member's load. `myFlowsAtReport` can therefore be negative. Both are 0 for this
+   * node.
    */
   myFlows: number
   myFlowsAtReport: number
   /** Time since the member joined or recovered, ms, for slow start. Infinity if that was long ago. */
   eligibleForMs: number
   /**
-   * Whether the member was in service before a recent change that may have made routers rehash flows (anycast mode).
-   * Flows without a flow entry are then still looked up on this member. Absent if routers do not spread flows.
+   * Anycast mode: whether the member was in service before a recent membership change. Routers may have rehashed flows
+   * to other entry nodes since, and those nodes use the earlier membership to find a flow's backend node. Absent if
+   * routers do not spread flows.
    */
   served?: boolean
   /**
@@ -51,7 +56,7 @@ export interface PolicyMember {
    * absent. Maglev tables ignore it, because they must be identical on all nodes.
    */
   share?: number
-  /** Whether the member is in another region. Set only if the view `isLive`. */
+  /** Whether the member is in another region. Set only with least-requests balancing (`PolicyView.isLive`). */
   isDistant?: boolean
 }
 
@@ -63,7 +68,10 @@ export interface PolicyView {
    * calculates the limit.
    */
   localLimit?: number | undefined
-  /** Whether the datapath places flows by live counts (requests/live-terms.ts). The ring then lists the candidates. */
+  /**
+   * True with least-requests balancing, where the datapath picks a backend node by its requests in flight
+   * (requests/live-terms.ts). The ring only lists the candidates in that case.
+   */
   isLive?: true
   /** Whether admission control is active. */
   isRefusing?: true

@@ -21,11 +21,13 @@ export interface WeightedMember {
 }
 
 /**
- * A slot count within this distance of an integer is treated as exact. Far above rounding errors and far below one
- * slot.
+ * A slot count within this distance of an integer is treated as that integer. The tolerance is much larger than
+ * floating-point errors and much smaller than one slot.
  */
 const EXACT_SLOTS = 1e-6
-/** Smallest share of the total weight that counts as nonzero. Anything smaller is a rounding error. */
+/**
+ * A member whose share of the total weight is below this value gets no slot, because such a share is a rounding error.
+ */
 const SHARE_MIN = 1e-9
 
 /**
@@ -91,16 +93,16 @@ function sampledRemainders(quotas: readonly number[], slots: number, spin: numbe
 }
 
 /**
- * Returns positions in slot order, where position p appears counts[p] times. Each slot goes to the position whose open
- * window ends first, with ties going to the lowest position. A window waits in the list of its opening slot and then
- * moves to the heap.
+ * Returns the order of the ring's slots, as indices into `counts`. Index p appears counts[p] times. Each slot goes to
+ * the index whose open window (see the top of this file) ends first; ties go to the lowest index. A window waits in a
+ * per-slot list until it opens, and is kept in a heap from then on.
  */
 export function smoothOrder(counts: readonly number[]): number[] {
   const slots = counts.reduce((sum, count) => sum + count, 0)
   const seen = new Uint32Array(counts.length)
   /**
-   * Linked lists of the positions whose next window opens at each slot: the head per slot, and the next link per
-   * position.
+   * Per-slot linked lists of the indices whose next window opens at that slot. `firstAt` holds the head of each list,
+   * and `nextOf` holds the links.
    */
   const firstAt = new Int32Array(slots + 1).fill(NOBODY)
   const nextOf = new Int32Array(counts.length).fill(NOBODY)

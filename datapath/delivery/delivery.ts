@@ -1,7 +1,7 @@
 /**
- * Control plane side of transparent delivery (docs/design/delivery.md). It loads the eBPF programs, reusing the
- * previous daemon's maps if they exist, attaches the programs, and configures them with the host's addresses and
- * interfaces.
+ * User-space side of transparent delivery, which makes a redirected connection look like a direct one to the backend
+ * node's firewall and server (docs/design/delivery.md). This file loads and attaches the eBPF programs, and configures
+ * them with the host's addresses and interfaces. It reuses the previous daemon's eBPF maps if they exist.
  */
 import { randomBytes } from 'node:crypto'
 import { networkInterfaces, totalmem } from 'node:os'
@@ -36,11 +36,14 @@ const PROGRAMS = ['dpr_arrive', 'dpr_unjudged', 'dpr_from_tun', 'dpr_depart', 'd
 /** Maximum fraction of the host's memory used for the translation table: 24 MiB on a 4 GiB host. */
 const MEMORY_SHARE = 1 / 160
 const BUCKETS_MIN = 1_024
-/** Maximum number of IPv6 node IPs recorded between reboots. Flows to further node IPs keep their alias address. */
+/**
+ * Capacity of the `aliases` eBPF map, which records IPv6 node IPs until the next reboot. Once it is full, flows to
+ * additional node IPs are not translated and keep their alias address.
+ */
 const ALIASES_MAX = 16_384
 /** Maximum number of fragmented datagrams tracked at a time. */
 const DATAGRAMS_MAX = 2_048
-/** The TUN device is considered gone if `tick` is not called for this long. */
+/** The eBPF programs assume that the TUN device is gone if `Delivery.tick` is not called for this long. */
 const DEVICE_LEASE_MS = 700
 /** A documentation address (RFC 5737) used to look up the default route. No packet is sent to it. */
 const ANY_CLIENT = parseIpv4('203.0.113.255')
@@ -72,7 +75,10 @@ export class Delivery {
   readonly meter: RequestMeter
   /** Whether the maps were inherited from the previous daemon. */
   readonly isContinued: boolean
-  /** Whether the next daemon can reopen the maps. If it cannot, translated connections would not survive a restart. */
+  /**
+   * Whether the next daemon can reopen the maps. If not, translation stays off, because translated connections would
+   * not survive a daemon restart.
+   */
   readonly isRecoverable: boolean
   readonly #object: KernelObject<(typeof PROGRAMS)[number], SharedMap>
   readonly #meterMemory: Mapping
@@ -143,12 +149,15 @@ export class Delivery {
     return this.#plan !== undefined && this.#observer >= 0 && !this.#isClosed
   }
 
-  /** Whether replies can be observed too. For a server in a container, replies are the only visible evidence. */
+  /**
+   * Whether the host's replies can be observed on egress. For a server in a container, a reply is the only evidence
+   * that the first packet passed the firewall.
+   */
   get seesReplies(): boolean {
     return this.#hasEgress
   }
 
-  /** As `seesReplies`, but undefined until the filters are attached. */
+  /** Same as `seesReplies`, but undefined until the filters are attached. */
   get hasEgress(): boolean | undefined {
     return this.#plan && this.#hasEgress
   }
@@ -166,8 +175,8 @@ export class Delivery {
   }
 
   /**
-   * Suspends transparent delivery if an interface of the previous plan has lost its filter. A packet injected into that
-   * interface would otherwise be steered back to the worker. `attach` resumes delivery.
+   * Suspends transparent delivery if the tc filter has been removed from an interface that had it. Without the filter,
+   * a packet injected into that interface would be steered back to the TUN worker. Call `attach` to resume.
    */
   suspendIfDetached({ interfaces }: HostPlan): void {
     const known = new Set(this.#plan?.interfaces.map(({ ifindex }) => ifindex))
@@ -226,8 +235,8 @@ export class Delivery {
   }
 
   /**
-   * Renews the TUN device's lease and disables table lookups that no flow needs any more. Call it several times a
-   * second.
+   * Tells the eBPF programs that the TUN device still exists, and turns off translation table lookups that no flow
+   * needs any more. Call it several times a second.
    */
   tick(nowMs: number): void {
     if (this.#isClosed) return

@@ -1,7 +1,7 @@
 /**
- * Replays a client's first packet with several delivery variants at once and reports how the host handles each. The
- * probes pass through the real firewall. Replies are dropped at egress, so neither the client nor the server sees a
- * connection.
+ * Tests how the host firewall treats a redirected connection. It injects copies of a client's first packet on several
+ * interfaces and to several destination addresses at once, and reports the outcome of each. The probes pass through the
+ * real firewall. Replies are dropped at egress, so neither the client nor the server sees a connection.
  */
 import { randomInt } from 'node:crypto'
 import { writeFile } from 'node:fs/promises'
@@ -105,7 +105,7 @@ export class DeliveryProber {
     await sleep(ANSWER_MS)
     if (!this.#delivery.canObserve) return unknown
     const outcomes = senders.map((_, i) => outcomeOf(bytes[at + PROBE.seen + i]!))
-    // The resets remove the half-open sockets, which would otherwise retransmit their SYN-ACKs.
+    // Send RSTs to remove the half-open sockets, which would otherwise retransmit their SYN-ACKs.
     if (protocol === 'tcp') sendAll(true)
     view.setUint32(at + PROBE.client, 0)
     return outcomes

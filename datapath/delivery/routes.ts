@@ -1,7 +1,8 @@
 /**
- * Delivery routes in the shared eBPF map. There is one route per service, address family and arrival type (tunneled or
- * not). A route defines how packets enter the host's network stack, and holds a sampled first packet that shows whether
- * delivery works.
+ * Per-service settings for transparent delivery, stored in the shared eBPF map. Each record is called a route, but is
+ * not an IP route. There is one per service, address family and arrival type (tunneled or not). A route selects the
+ * interface on which packets enter the host's network stack. It also holds a sample of a flow's first packet, which
+ * shows whether such packets pass the firewall.
  */
 import type { Mapping } from '../kernel/loader/bpf-maps.ts'
 import type { NodePort } from '../linux/tc.ts'
@@ -47,7 +48,10 @@ export interface Sample extends Outcome {
   destination: Uint8Array
   /** Index of the interface on which the packet arrived; 0 if unknown. */
   arrival: number
-  /** True for a direct flow that works without the daemon. Fallback variants do not apply to such a flow. */
+  /**
+   * True for a direct (not redirected) flow that did not pass through the TUN worker. Such a flow always stays on its
+   * ingress interface, whatever the route's `variant` is.
+   */
   isFixed: boolean
 }
 
@@ -102,8 +106,8 @@ export class Route {
 }
 
 /**
- * Sets the services. A service that is already in the map keeps its number, and therefore the delivery variants that
- * the previous daemon chose.
+ * Writes the list of services to the eBPF map. A service that is already in the map keeps its slot, so the `variant`
+ * settings that the previous daemon chose stay in effect.
  */
 export function setServices(state: Mapping, services: readonly NodePort[]): Route[] {
   const numbers = state.bytes.subarray(DELIVERY.services, DELIVERY.services + 2 * PORTS)

@@ -1,7 +1,7 @@
 /**
- * User-space access to the translation table (../kernel/programs/include/translations.h) through shared memory. The socket of a
- * redirected connection has this node's IP as its local address, while the flow table and the peers identify the flow
- * by its alias address.
+ * User-space access to the translation table (../kernel/programs/include/translations.h) through shared memory. The
+ * table is needed to match sockets to flows: the socket of a redirected connection has this node's IP as its local
+ * address, but the flow table and the peers identify the flow by its alias address.
  */
 import { networkInterfaces } from 'node:os'
 import { Mapping } from '../kernel/loader/bpf-maps.ts'
@@ -102,8 +102,8 @@ export class TranslationTable implements SocketTranslations {
   }
 
   /**
-   * Pins an existing UDP flow to its alias address, which the server already uses for it. Does nothing if the bucket is
-   * full.
+   * Exempts an existing UDP flow from translation, because the server already knows the flow by its alias address. Does
+   * nothing if the hash bucket is full.
    */
   keepUdpFlow(client: number, alias: number, ports: number): void {
     const { view } = this.#buckets
@@ -144,8 +144,8 @@ export class TranslationTable implements SocketTranslations {
     const { view } = this.#buckets
     view.setUint32(entry + TRANSLATION.seen, this.#now, true)
     const flags = this.#flags(entry)
-    // The socket list is slightly stale, so it must not reopen a closed entry. A forged RST closes an entry, but the
-    // socket keeps the tuple in use.
+    // Never reopen a closed entry, because the socket list may be older than the close. If a forged RST closed the
+    // entry, the socket still exists and keeps the tuple in use.
     if (state === TCP_ESTABLISHED && (flags & (NAT_OPEN | NAT_CLOSED)) === 0) {
       view.setUint16(entry + TRANSLATION.flags, flags | NAT_OPEN, true)
     }

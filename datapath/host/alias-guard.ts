@@ -1,7 +1,7 @@
 /**
- * nftables rules that stop alias addresses from leaking through interfaces without a tc egress hook. A node with such
- * an interface accepts no redirected connections, but sockets of earlier connections still retransmit, and no other
- * filter would catch those packets.
+ * nftables rules that stop packets with alias addresses from leaving through interfaces that have no tc egress hook. A
+ * node with such an interface accepts no new redirected connections. The rules are needed because the sockets of
+ * earlier connections keep retransmitting, and no tc filter can catch those packets.
  *
  * The tables are not recorded in the journal, which must stay readable by older releases. Instead, each process checks
  * once whether they exist.

@@ -1,8 +1,11 @@
 /**
- * The device that holds this host's anycast VIPs: a TUN device that is never opened and therefore has no carrier.
- * Servers and the kernel treat its addresses as normal local addresses. Routing daemons that redistribute connected
- * addresses (FRR) ignore an interface without carrier, and prefer a connected address to any kernel route. An anycast
- * VIP is therefore added to `lo`, where the other VIPs are, only while it should be announced (routes.ts).
+ * The device that holds this host's anycast VIPs, so that the host can accept traffic for a VIP without announcing it.
+ * It is a TUN device that is never opened and therefore has no carrier. Servers and the kernel treat its addresses as
+ * normal local addresses, but routing daemons such as FRR do not redistribute addresses from an interface without
+ * carrier.
+ *
+ * FRR prefers a connected address to any kernel route. To announce an anycast VIP, DPR therefore adds it to `lo`, and
+ * removes it from `lo` to withdraw it (routes.ts).
  */
 import type { AddressedInterface } from '../linux/ip.ts'
 import { writeSysctl } from '../linux/sysctl.ts'

@@ -1,15 +1,16 @@
 /**
  * Suppresses the kernel's ARP and NDP replies for a VIP that another host has taken over. While the daemon is down, the
- * kernel may answer ARP for this node's VIPs (`KernelArpFallback` in interfaces.ts). A peer may still take over such a VIP,
- * for example if the guard process is late or a restart is slow. Two hosts would then answer for one VIP, with no
- * daemon to detect it. Two nftables rules prevent this. They stay installed as long as the node owns a VIP:
+ * kernel may answer ARP for this node's VIPs (`KernelArpFallback` in interfaces.ts). A peer may take over such a VIP at
+ * the same time, for example if the guard process is late or a restart is slow. Two hosts would then answer for one
+ * VIP, with no daemon to detect it. Two nftables rules prevent this. They stay installed as long as the node owns a
+ * VIP:
  *
  *   another host announces the VIP ─▶ VIP is added to the set `taken` ─▶ kernel replies for it are dropped
  *
  * The datapath's own replies use a packet socket and bypass these rules.
  *
- * These tables are separate from those in nft.ts because they must not be replaced when the guard fires or a daemon
- * starts. That would clear the `taken` set just when it is needed.
+ * These tables are separate from the tables in nft.ts, which are replaced whenever a daemon dies or starts. Replacing
+ * these tables would clear the `taken` set just when it is needed.
  */
 import type { HostContext } from './host-context.ts'
 import type { HostInterface } from './plan.ts'
@@ -21,8 +22,8 @@ export const YIELD_TABLES = [`arp ${TABLE}`, `ip6 ${TABLE}`] as const
 type YieldTable = (typeof YIELD_TABLES)[number]
 
 /**
- * Timeout of the `taken` set. A VIP owner announces its VIPs every five seconds, and this tolerates one lost
- * announcement.
+ * Timeout of entries in the `taken` set. A VIP owner announces its VIPs every five seconds, so an entry survives one
+ * lost announcement.
  */
 const TAKEN_SECONDS = 12
 
@@ -66,10 +67,10 @@ export interface Announced {
 }
 
 /**
- * Installs the suppression rules for the VIPs that this node announces. An address family without VIPs keeps its table,
- * because the kernel may still be answering for the previous VIPs.
- * @param isNews true if this node has just become the only owner, which clears the `taken` set; false keeps the set and
- * restores rules that another program removed
+ * Installs the suppression rules for the VIPs that this node announces. If an address family has no VIPs left, its
+ * table is kept, because the kernel may still be answering for the previous VIPs.
+ * @param isNews true if this node has just become the only owner of its VIPs: the `taken` set is cleared. If false, the
+ * set is kept, and rules that another program removed are restored.
  * @throws DatapathError E_HOST_COMMAND if the kernel does not support these table families
  */
 export async function installArpSuppression(

@@ -1,5 +1,5 @@
 /**
- * Tests all kernel features that the daemon needs in a temporary network namespace: the TUN device, clsact, the
+ * Tests, in a temporary network namespace, all kernel features that the daemon needs: the TUN device, clsact, the
  * steering filters, the nftables tables and the eBPF classifiers. This is more reliable than reading the kernel config,
  * because modules may be missing and containers may forbid features that the kernel supports.
  *
@@ -92,9 +92,9 @@ function refusalOfClassifiers(): string | undefined {
  * Runs `act` in a private network namespace that contains only `lo`. The namespace and its contents are removed
  * afterwards.
  *
- * Only the calling thread enters the namespace, including its synchronous calls (system calls, reads of /proc) and
- * child processes. Work on Node's thread pool, such as node:fs/promises, stays in the original namespace. Nothing else
- * may run on this thread in the meantime.
+ * Only the calling thread enters the namespace. Its synchronous calls (system calls, reads of /proc) and its child
+ * processes use the new namespace. Work on Node's thread pool, such as node:fs/promises, stays in the original
+ * namespace. Nothing else may run on this thread until `act` has finished.
  * @throws DatapathError E_NOT_ROOT if the namespace cannot be created; any error thrown by `act`
  */
 export async function inTemporaryNamespace<T>(act: () => Promise<T>): Promise<T> {

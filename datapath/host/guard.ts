@@ -7,21 +7,22 @@
  *            ◀─stdout──             done                   clean shutdown: exit without changes
  *                                   end of file            the daemon has died: fire
  *
- * When the guard fires, it:
+ * When the daemon dies, the guard "fires", which means that it:
  *
- * 1. Runs the `ip` commands. If eBPF programs keep forwarding the flows, these commands make the kernel answer ARP for
- *    a few seconds (interfaces.ts). This comes first, before a peer finds the VIPs unanswered. The commands also set a
- *    lifetime on the anycast routes (routes.ts).
- * 2. Sets a timeout on the nft table that suppresses RSTs (nft.ts), since no daemon is left to allow legitimate RSTs.
+ * 1. Runs the `ip` commands. They set a lifetime on the anycast routes (routes.ts). If eBPF programs keep forwarding
+ *    the flows, they also make the kernel answer ARP for a few seconds (interfaces.ts). This step comes first, so that
+ *    the kernel is answering by the time a peer probes the VIPs.
+ * 2. Sets a timeout on the nft rules that suppress RSTs (nft.ts). Otherwise legitimate RSTs would be dropped forever,
+ *    because no daemon is left to remove the rules.
  * 3. Removes DPR's tc filters by exact priority and kind.
  * 4. Repeats step 3 after a short delay, because a tc command started by the daemon may still be adding filters.
- * 5. Exits. systemd does not restart a unit until its last process has exited, so the guard cannot wait for the timeout
- *    of step 2; the kernel enforces it.
+ * 5. Exits immediately, because systemd does not restart a unit until its last process has exited. The kernel, not the
+ *    guard, enforces the timeout of step 2.
  *
  * The guard runs in its own session and ignores the signals that a terminal or service manager sends to a process
- * group. These include SIGABRT, which systemd sends to the whole unit on a watchdog timeout, when the guard is needed
- * most. The guard detects the daemon's death only through the pipe, so no other process may hold the write end: all of
- * the daemon's descriptors must be close-on-exec. An incomplete line at end of file is ignored.
+ * group. It ignores SIGABRT because systemd sends that signal to the whole unit when the daemon misses its watchdog.
+ * The guard detects the daemon's death only by end of file on the pipe. No other process may hold the write end, so all
+ * of the daemon's descriptors must be close-on-exec. An incomplete line at end of file is ignored.
  */
 import { spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
@@ -35,9 +36,9 @@ import { deletePreferenceLine, IPV6_PREFERENCES, PREFERENCES } from '../linux/tc
 const GUARD_DEADLINE_MS = 5_000
 
 /**
- * Command timeouts in tenths of a second. Filter removal gets longer because there may be thousands of filters. The
- * script enforces the timeouts itself with SIGKILL: child processes inherit the shell's ignored signals, and the uutils
- * `timeout`, unlike GNU's, would then keep waiting.
+ * Command timeouts in tenths of a second. Filter removal has a longer timeout because there may be thousands of
+ * filters. The script enforces the timeouts itself with SIGKILL instead of using timeout(1). Child processes inherit
+ * the shell's ignored signals, and the uutils version of timeout(1), unlike GNU's, would keep waiting for such a child.
  */
 const TOOL_TICKS = 20
 const OPENING_TICKS = 50
@@ -96,7 +97,9 @@ export interface GuardIdentity {
   startTicks: number
 }
 
-/** What the guard does when it fires. Names and addresses must be validated, because they are passed to a shell. */
+/**
+ * What the guard does when the daemon dies. Names and addresses must be validated, because they are passed to a shell.
+ */
 export interface GuardOrders {
   interfaces: readonly string[]
   /** nft script that installs the RST suppression rules. If empty, the rules are left unchanged. */
@@ -106,9 +109,11 @@ export interface GuardOrders {
 }
 
 export interface Guard {
-  /** Starts the guard if it is not running, and returns once it has acknowledged the orders. Calls must not overlap. */
+  /**
+   * Starts the guard if it is not running, sends it `orders`, and waits for its acknowledgment. Calls must not overlap.
+   */
   arm(orders: GuardOrders): Promise<GuardIdentity>
-  /** Stops the guard without firing it, and returns once it has exited. Idempotent. */
+  /** Makes the guard exit without changing the host, and waits until it has exited. Idempotent. */
   disarm(): Promise<void>
 }
 

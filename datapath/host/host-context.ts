@@ -70,8 +70,8 @@ export class LockedJournal {
 }
 
 /**
- * Returns a predicate that matches a journal's interface by name and index, so that a re-created interface does not
- * match.
+ * Returns a predicate that tests whether an interface is the one recorded in a journal entry. It compares both name and
+ * index, so that a re-created interface does not match.
  */
 export function matchesInterface({ interface: name, ifindex }: { interface: string; ifindex: number }) {
   return (own: { name: string; ifindex: number }) => own.name === name && own.ifindex === ifindex
@@ -137,7 +137,8 @@ function openLockFile(runtimeDirectory: string, file: string): number {
   try {
     mkdirSync(runtimeDirectory, { recursive: true, mode: 0o755 })
     for (let attempt = 1; ; attempt++) {
-      // O_NOFOLLOW: DPR never creates a symlink here, and must not create a symlink's target.
+      // O_NOFOLLOW: DPR never creates a symlink here. Following one with O_CREAT would create a file at the symlink's
+      // target.
       const descriptor = openSync(file, constants.O_RDWR | constants.O_CREAT | constants.O_NOFOLLOW, 0o600)
       // If another user created the file, that user could hold the lock forever.
       if (attempt === OPEN_ATTEMPTS || trustedUsers().includes(fstatSync(descriptor).uid)) return descriptor

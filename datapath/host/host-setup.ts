@@ -56,8 +56,8 @@ const RP_FILTER_LOOSE = 2
 /** Maximum MTU that the TUN driver accepts: 65,535 minus the Ethernet header. */
 const DEVICE_MTU_MAX = 65_521
 /**
- * How long the kernel answers ARP for the VIPs after a daemon crash. A supervisor restarts the daemon within this time,
- * so no failover is needed.
+ * How long the kernel answers ARP for the VIPs after a daemon crash. If a supervisor restarts the daemon within this
+ * time, no failover is needed.
  */
 const CRASH_SECONDS = 3
 /** Retry interval after restarting the guard process has failed. */
@@ -70,7 +70,10 @@ export interface HostSetupOptions {
   log: HostLog
   /** eBPF classifier to attach before the steering filters, if the host supports it. */
   classifier?: HostContext['classifier']
-  /** Transparent delivery. If absent, packets enter the network stack directly from the datapath. */
+  /**
+   * Controls the eBPF programs for transparent delivery. If absent, packets enter the network stack directly from the
+   * datapath.
+   */
   delivery?: Pick<Delivery, 'attach' | 'attachDevice' | 'suspend' | 'suspendIfDetached'> | undefined
   /** Search path for external commands, in PATH format. Defaults to the process's PATH plus the system directories. */
   path?: string
@@ -78,10 +81,11 @@ export interface HostSetupOptions {
 
 export interface HostSetup {
   /**
-   * Cleans up after a crashed daemon: kills its guard, removes its filters (which redirect to a deleted device) and
-   * restarts RST suppression. Addresses and sysctls stay in place, with their original values in the journal.
-   * @param options.starting true when the daemon is starting. RST suppression left by a clean restart is then also
-   * extended to 60 s, because it may be about to expire.
+   * Cleans up after a crashed daemon: kills its guard process, removes its filters (which redirect to a deleted device)
+   * and renews the RST suppression timeout. Addresses and sysctls stay in place, with their original values in the
+   * journal.
+   * @param options.starting true when the daemon is starting. In that case the RST suppression timeout is reset to 60 s
+   * even if the previous daemon exited cleanly, because it may be about to expire.
    * @throws E_HOST_BUSY.
    */
   repair(options?: { starting: boolean }): Promise<void>
@@ -105,8 +109,8 @@ export interface HostSetup {
    */
   update(plan: HostPlan): Promise<void>
   /**
-   * Whether state that rtnetlink does not report (nftables rules, sysctls, IPv6 addresses) may have changed since the
-   * last `update`. Runs no external command.
+   * Whether nftables rules, sysctls or IPv6 addresses may have changed since the last `update`. They must be polled,
+   * because the daemon gets no rtnetlink notifications for them. Runs no external command.
    */
   mayHaveChanged(): boolean
   /**
@@ -137,8 +141,8 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   const context: HostContext = { commands, tables, device, classifier, journal: () => locked.open() }
   let steering = false
   /**
-   * Interfaces whose packets the datapath handles. A deleted interface stays in the set: if it returns, packets arrive
-   * before its filters are reinstalled.
+   * Names of the interfaces whose packets the datapath handles. A deleted interface stays in the set so that RST
+   * suppression keeps covering it: if the interface is re-created, packets arrive before its filters are reinstalled.
    */
   const judged = new Set<string>()
   /** `ip` commands that the guard runs to make the kernel answer ARP. */
@@ -147,16 +151,16 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   /** Whether the warning about missing ARP suppression has been logged. */
   let isStubborn = false
   /**
-   * Routes that announce the anycast VIPs, and their device. If undefined, routes left by a previous daemon are left to
-   * expire.
+   * Routes that announce the anycast VIPs, and their device. While this is undefined, a previous daemon's routes are
+   * not touched and expire on their own.
    */
   let routes: (RoutePlan & { device: string | undefined }) | undefined
   /** Interfaces of the current plan. The TUN device's MTU must be at least as large as theirs. */
   let interfaceNames: string[] = []
   let hasIpv6 = false
   /**
-   * Value of `untold()` at the start of the last update. If that update changed the value itself, `mayHaveChanged`
-   * returns true until one more update has run.
+   * The polled host state (`untold()`) at the start of the last update. An update can change that state itself, in
+   * which case `mayHaveChanged` returns true until one more update has run.
    */
   let seen = ''
 
@@ -249,8 +253,8 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     for (const [name, value] of Object.entries(hasIpv6 ? QUIET_IPV6 : { disable_ipv6: 1 })) {
       await writeSysctl(`net/ipv6/conf/${device}/${name}`, value)
     }
-    // Use rp_filter=2, not 0. The kernel applies the maximum of this value and `all`, and 1 (strict) would drop client
-    // packets.
+    // Use rp_filter=2 (loose), not 0. The kernel applies the maximum of this value and `all`, so with 0 here, `all`=1
+    // (strict) would take effect and drop client packets.
     return writeSysctl(`net/ipv4/conf/${device}/rp_filter`, RP_FILTER_LOOSE)
   }
 
@@ -264,7 +268,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     }
   }
 
-  /** If the filters cannot be attached, the daemon continues without transparent delivery. */
+  /** Attaches the tc filters for transparent delivery. If that fails, the daemon continues without them. */
   function attachDelivery(plan: HostPlan): void {
     try {
       if (delivery === undefined) for (const link of plan.interfaces) removeDeliveryFilters(link)
@@ -278,7 +282,10 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     }
   }
 
-  /** Enables transparent delivery for packets from the TUN worker, as for packets from the eBPF programs. */
+  /**
+   * Attaches the transparent delivery filter to the TUN device, so that packets from the TUN worker enter the network
+   * stack in the same way as packets from the eBPF datapath.
+   */
   async function attachDeliveryToDevice(): Promise<void> {
     if (delivery === undefined) return
     const link = await readDevice(commands, device)
@@ -313,7 +320,8 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     if (steering && mtu > (links.get(device)?.mtu ?? mtu))
       await commands.run('ip', ['link', 'set', 'dev', device, 'mtu', `${mtu}`])
 
-    // Keep the stale filters if an interface has changed back to its previous MAC in the meantime.
+    // Remove the stale filters only if every interface still has the MAC in the plan. If an interface has changed back
+    // to its previous MAC, the stale filters are the ones that match.
     if (stale.length > 0 && (await haveTheirMacs(plan.interfaces))) await runBatch(commands, stale)
     await releaseFilters(context, plan)
     if (steering) {
@@ -426,8 +434,8 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
         const names = announced.interfaces.map(({ name }) => name)
         arp = classifier?.name === PROGRAMS_NAME ? kernelArpLines(names, announced.addresses, CRASH_SECONDS) : []
         if (steering) await armGuard()
-        // Arm the guard first. Until it has the new VIP list, the `taken` set must still block VIPs that a peer has
-        // just taken over.
+        // Update the guard process before clearing the `taken` set (arp-suppression.ts). If the daemon died in between,
+        // a guard with the old VIP list would make the kernel answer ARP for a VIP that a peer has just taken over.
         await letKernelGiveWay(true)
       }),
 
@@ -448,7 +456,8 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
         await openSteering({ holdResets: true })
         for (const step of [
           () => removeTables(context, CLAMP_TABLE),
-          // Remove the VIPs before `RESET_TABLE`, because the kernel sends no RST for an address that it does not have.
+          // Remove the VIPs before the RST suppression table. Once the VIPs are gone, the kernel sends no RSTs from
+          // them.
           async () => {
             const { addresses, steered } = (await context.journal()).entries
             await createKernelArpFallback(commands).end([...addresses, ...steered])

@@ -79,7 +79,7 @@ export async function prepareInterfaces(
   return addresses
 }
 
-/** IPv6 sysctls that the plan requires. There are none if it has no IPv6 VIP. */
+/** Returns the IPv6 sysctls that the plan requires; none if the plan has no IPv6 VIP. */
 function wantedIpv6Settings(
   { interfaces, vips }: Pick<HostPlan, 'interfaces' | 'vips'>,
   present: ReadonlyMap<string, AddressedInterface>,
@@ -106,9 +106,9 @@ export async function releaseAddresses(context: HostContext, plan: AddressPlan):
 }
 
 /**
- * Restores the sysctls and removes the clsact qdisc of interfaces that are not in the plan. The `all` sysctls are
- * restored only if the plan has no interfaces and no VIPs; otherwise a returning interface would answer ARP for the
- * VIPs.
+ * Restores the sysctls and removes the clsact qdisc of interfaces that are not in the plan. The sysctls under
+ * `conf/all` are restored only if the plan has no interfaces and no VIPs. Otherwise a re-created interface would answer
+ * ARP for the VIPs.
  */
 export async function releaseInterfaces(
   context: HostContext,
@@ -165,15 +165,15 @@ export async function releaseIpv6Settings(
 }
 
 /**
- * Interface alias that marks devices created by DPR. The next daemon recognizes them by it, even without a journal
- * entry.
+ * Interface alias (ifalias) that marks devices created by DPR. It lets the next daemon recognize these devices even
+ * without a journal entry.
  */
 export const OUR_ALIAS = 'dpr'
 
 /**
- * Records the named devices as owned by DPR, even if they do not exist yet, and deletes owned devices that are not
- * named.
- * @throws DatapathError E_WIREGUARD if a newly named device already exists and was not created by DPR
+ * Records the devices in `names` as owned by DPR, even if they do not exist yet. Deletes previously recorded devices
+ * that are not in `names`.
+ * @throws DatapathError E_WIREGUARD if a device that is new in `names` already exists and was not created by DPR
  */
 export async function keepDevices(context: HostContext, names: readonly string[]): Promise<void> {
   const journal = await context.journal()
@@ -245,23 +245,23 @@ interface AddressJson {
  * the VIPs are on `lo` and `arp_ignore` is 1. Without the worker, a router or client that resolves a VIP would get no
  * reply.
  *
- * The kernel does answer for an address on the receiving interface. This node's VIPs are therefore also added to that
- * interface, with a lifetime (IFA_CACHEINFO). The kernel removes them when the peers stop waiting for this node, even
- * if the daemon never returns.
+ * With `arp_ignore` 1, the kernel answers only for addresses on the receiving interface. This node's VIPs are therefore
+ * added to that interface as well, with a lifetime (IFA_CACHEINFO). The lifetime ends when the peers stop waiting for
+ * the restart, so the kernel removes the VIPs even if the daemon never returns.
  *
- * After a crash, the guard process adds them for a few seconds if eBPF programs keep forwarding the flows. A peer that
- * is about to take over then sees that the VIP still answers, which gives the next daemon time to start. If another
- * host announces the VIP anyway, the kernel's replies are suppressed (arp-suppression.ts).
+ * After a crash, the guard process adds the VIPs for a few seconds, provided that eBPF programs keep forwarding the
+ * flows. A peer that is about to take over a VIP sees that it still answers, which gives the next daemon time to start.
+ * If another host announces the VIP anyway, the kernel's replies are suppressed (arp-suppression.ts).
  */
 export interface KernelArpFallback {
   /**
-   * Makes the kernel answer for the VIPs on these interfaces for `seconds` (an integer). @throws DatapathError
-   * E_HOST_COMMAND
+   * Makes the kernel answer ARP and NDP for the VIPs on these interfaces for `seconds` (an integer).
+   * @throws DatapathError E_HOST_COMMAND
    */
   begin(interfaces: readonly string[], addresses: readonly string[], seconds: number): Promise<void>
   /**
-   * Stops the kernel from answering for the VIPs, even if a previous daemon enabled it. @throws DatapathError
-   * E_HOST_COMMAND
+   * Stops the kernel from answering ARP and NDP for the VIPs, even if a previous daemon called `begin`.
+   * @throws DatapathError E_HOST_COMMAND
    */
   end(addresses: readonly string[]): Promise<void>
 }
@@ -279,7 +279,7 @@ export function createKernelArpFallback(commands: Commands): KernelArpFallback {
       const listed = JSON.parse(await commands.run('ip', ['-j', 'address', 'show'])) as AddressJson[]
       const lines = listed.flatMap(({ ifname = '', addr_info: there = [] }) =>
         there.flatMap(({ local = '', prefixlen: length, dynamic }) =>
-          // An address without a lifetime was not added by DPR.
+          // Delete only addresses with a lifetime, because DPR never adds a permanent one for this purpose.
           addresses.includes(local) && length === (isIpv6Text(local) ? 128 : 32) && dynamic === true
             ? [`address delete ${alone(local)} dev ${ifname}`]
             : [],

@@ -75,13 +75,19 @@ const fileSchema = z.object({
   routes: z.array(z.string().refine(isPublishable)).default([]),
   /** Devices that DPR created and that outlive the daemon. */
   devices: z.array(interfaceName).default([]),
-  /** Node-IP mode: this node's client-facing IPs and the TCP service ports. RSTs from these are suppressed too. */
+  /**
+   * Node-IP mode: this node's client-facing IPs and the TCP service ports. RSTs from these addresses and ports are
+   * suppressed in the same way as RSTs from VIPs.
+   */
   own: z
     .object({ addresses: z.array(z.string().refine(isPublishable)), ports: z.array(z.int().min(1).max(65_535)) })
     .optional(),
   /** The guard process. Its start time protects against PID reuse. */
   guard: z.object({ pid: z.int().min(2), startTicks: z.int().nonnegative() }).optional(),
-  /** IPv6 entries. Older releases reject IPv6 values in the other fields, but ignore this field. */
+  /**
+   * IPv6 entries. They have their own field because older releases reject IPv6 values in the other fields, but ignore
+   * an unknown field.
+   */
   ipv6: z
     .object({
       addresses: z.array(ipv6Address),

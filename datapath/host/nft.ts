@@ -7,29 +7,30 @@
  * replies bypass the datapath, so the SYN-ACK is clamped as it leaves the host. If replies are tunneled too, the
  * client's MSS is also clamped on ingress.
  *
- * Table `dpr_guard` stops this host from resetting connections that another node serves. The kernel answers a packet of
- * such a connection with a RST, and it receives such packets whenever the steering filters are missing: during startup,
- * after a crash, after another program removes the qdisc, or when an interface returns. A packet that arrives on a
- * steered interface without passing the datapath is therefore tracked briefly, and a rejection sent in response is
- * dropped:
+ * Table `dpr_guard` stops this host from resetting connections that another node serves. While the steering filters are
+ * missing, packets of such connections reach the kernel, which answers them with a RST. The filters are missing during
+ * startup, after a crash, after another program removes the qdisc, and when an interface is re-created. The table
+ * therefore briefly tracks each packet that arrives on a steered interface without passing the datapath, and drops the
+ * kernel's rejection of it:
  *
  *   packet ─▶ eBPF programs: JUDGED_MARK ────────────┐
  *          └▶ from the TUN device, or from an        ├─▶ local stack or container ── rejection ─▶ sent
  *             interface that is not steered ─────────┘
  *          └▶ from a steered interface, unmarked: tracked ─▶ the same ────────────── rejection ─▶ dropped, counted
  *
- * With bridge-nf-call-iptables (enabled by Docker and Proxmox), a packet from a bridge passes `prerouting` once, before
- * the datapath sees it, and is always tracked (ip_sabotage_in in net/bridge/br_netfilter_hooks.c). Flows that did pass
- * the datapath, as shown by the mark in `input` or by returning from the TUN device, are therefore added to a second
- * set that exempts them.
+ * With bridge-nf-call-iptables (enabled by Docker and Proxmox), a packet from a bridge passes `prerouting` only once,
+ * before the datapath has marked it (ip_sabotage_in in net/bridge/br_netfilter_hooks.c). Every such packet is therefore
+ * tracked. To compensate, a second set exempts the flows that did pass the datapath. A flow is added to that set if its
+ * packet has the mark in the `input` hook or comes from the TUN device.
  *
  * A rejection is what the kernel sends if it has no socket: a RST without ACK (RFC 9293, 3.10.7.1), a RST-ACK with
  * sequence number 0 in response to a SYN, or ICMP port unreachable. A server's own abort has a different sequence
  * number and is never dropped.
  *
- * The mark is read and cleared before any other rules run, so they never see it and can set their own marks (for
- * example for policy routing). No rule uses conntrack, because that would enable it for all connections. Replies from a
- * container with a published port have the VIP as their source only after SNAT, at `postrouting` priority 100.
+ * The mark is read and cleared before the host's own rules run, so those rules never see it and can set their own marks
+ * (for example for policy routing). No rule uses conntrack, because that would enable conntrack for all connections.
+ * Replies from a container with a published port are matched after SNAT (`postrouting` priority 100), because only SNAT
+ * makes the VIP their source.
  */
 import { JUDGED_MARK } from '../kernel/loader/classifier.ts'
 import type { HostContext } from './host-context.ts'
@@ -75,7 +76,7 @@ const FAMILIES: readonly Family[] = [
 /**
  * Minimum time for which RSTs are suppressed after the steering filters are removed. It must cover a supervised
  * restart: the restart delay (systemd's RestartSec, up to about 10 s in practice), startup (1 s) and flow sync
- * (`startupHoldMs`, 10 s). A longer time delays legitimate RSTs to more clients.
+ * (`STARTUP_HOLD_MS`, 10 s). A longer time delays legitimate RSTs to more clients.
  */
 export const RESET_HOLD_SECONDS = 60
 
@@ -85,12 +86,14 @@ const AFTER_TRANSLATION = 101
 /** Netfilter hook priority after defragmentation (-400) and before all named priorities. */
 const BEFORE_OTHERS = -390
 
-/** How long a packet is tracked in order to suppress its RST. A later retransmission by the client gets a response. */
+/**
+ * How long after a packet's arrival the kernel's RST for it is suppressed. Later retransmissions are evaluated again.
+ */
 const ANSWER_SECONDS = 1
 
 /**
- * Maximum number of tracked TCP flows, and of tracked clients of other protocols. Beyond it, all rejections from the
- * VIP are suppressed.
+ * Size of each nft set that tracks packets for RST suppression: one for TCP flows, and one for clients of other
+ * protocols. If a set is full, all RSTs and ICMP port unreachable errors from the VIP for unknown flows are suppressed.
  */
 const REMEMBERED_MAX = 65_536
 
@@ -169,8 +172,8 @@ export interface ResetGuard {
   /** Node-IP mode: this node's IPs, with the TCP ports that DPR handles on them. */
   own?: OwnPorts | undefined
   /**
-   * Timeout for RST suppression, at least `RESET_HOLD_SECONDS`. It is set when no daemon is running, since RSTs may
-   * then be legitimate. If undefined, suppression lasts until the table is replaced.
+   * Timeout for RST suppression, at least `RESET_HOLD_SECONDS`. It is set for periods without a daemon, so that
+   * legitimate RSTs are not dropped forever. If undefined, suppression lasts until the table is replaced.
    */
   seconds?: number | undefined
 }
@@ -244,7 +247,7 @@ function resetTable(
     `chain arriving { type filter hook prerouting priority ${BEFORE_OTHERS}; policy accept;`,
     // Loopback traffic needs no check.
     ...(steered === '' ? [] : [`iifname != { lo, ${steered} } jump returned;`]),
-    // Transparent delivery reinjects the worker's packets into the bridge.
+    // A marked packet on a bridge has passed the datapath: `dpr_from_tun` reinjects the TUN worker's packets there.
     `meta iifkind "bridge" meta mark & ${judged} == ${judged} jump returned;`,
     isJudged,
     ...(steered === '' ? [] : [`iifname { ${steered} } ${name} daddr @published jump unjudged;`]),
@@ -322,8 +325,8 @@ export async function removeTables(context: HostContext, name: typeof CLAMP_TABL
 }
 
 /**
- * Suppresses RSTs from all VIPs that are or were steered, for the time without a daemon. @param seconds see
- * `ResetGuard`
+ * Suppresses RSTs from all current and former VIPs for a limited time, to cover a period without a daemon.
+ * @param seconds see `ResetGuard`
  */
 export async function suppressResets(context: HostContext, interfaces: readonly string[], seconds = 0): Promise<void> {
   const journal = await context.journal()

@@ -42,8 +42,8 @@ export interface HostPlan {
   /** Anycast VIPs that this node announces. If absent, routes left by a previous daemon expire. */
   routes?: RoutePlan
   /**
-   * Ports that are also steered on this node's IPs. Used in NAT mode, where peers redirect to these ports, and in
-   * node-IP mode.
+   * Service ports whose traffic to this node's IPs is steered to the datapath. Used in node-IP mode, and in NAT mode,
+   * where peers redirect connections to these ports.
    */
   nodePorts?: readonly NodePort[]
   /** Node-IP mode: this node's client-facing IPs. `nodePorts` lists their service ports. */

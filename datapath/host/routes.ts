@@ -7,9 +7,9 @@
  *     the VIP on `lo`   for FRR, which prefers connected addresses to kernel routes. The host also accepts the VIP
  *                       while it is not on `lo` (anycast-device.ts).
  *
- * Both signals outlive the daemon for a lease time, because the kernel keeps serving connections. After that, the
- * kernel removes them on its own. Addresses and IPv6 routes support a lifetime. IPv4 routes do not, but are removed
- * together with their preferred source address.
+ * Both signals stay for `leaseSeconds` after the daemon exits, because the kernel keeps serving connections. The kernel
+ * then removes the signals on its own. Addresses and IPv6 routes are simply given a lifetime. IPv4 routes cannot have
+ * one, so they use a preferred source address that expires, and the kernel removes them together with that address.
  */
 import type { Commands } from '../linux/command.ts'
 import { ROUTE_PROTOCOL } from '../linux/links.ts'
@@ -22,13 +22,13 @@ import type { HostPlan } from './plan.ts'
 /** Route metric, high enough that any route meant for forwarding takes precedence. */
 const ROUTE_METRIC = 4_000
 /**
- * Preferred source address of the IPv4 routes, on `lo`. No packet uses it. It must be on no other interface, or the
- * kernel would keep the routes when it expires.
+ * Preferred source address of the IPv4 anycast routes, configured on `lo`. No packet uses it; it exists so that the
+ * routes disappear when it expires. It must not be on any other interface, or the kernel would keep the routes.
  */
 const LEASE_ADDRESS = '169.254.77.79'
 /**
- * Source address of the routes in older releases. The WireGuard ingress device has the same address, so those routes
- * never expire.
+ * Preferred source address that older releases used for the anycast routes. It was replaced because the WireGuard
+ * ingress device has the same address, which keeps the routes from expiring.
  */
 const FORMER_LEASE_ADDRESS = '169.254.77.78'
 
@@ -131,7 +131,7 @@ export async function renewLease(context: HostContext): Promise<void> {
     .map(({ dst = '' }) => dst)
   const [lo] = (await list(commands, 'address', 'show', 'dev', 'lo')) as AddressJson[]
   const lease = lo?.addr_info?.find(({ local }) => local === FORMER_LEASE_ADDRESS)
-  // The lease is permanent if the previous daemon's guard process was killed too.
+  // The address has no lifetime if the previous daemon's guard process was killed before it could set one.
   const seconds = lease?.dynamic === true ? Math.max(1, lease.valid_life_time ?? 1) : undefined
   const lines =
     lease === undefined
@@ -154,9 +154,9 @@ export async function leaseRoutes(
 
 /**
  * Returns the `ip -batch` commands that install the routes and `lo` addresses of anycast VIPs.
- * @param journal lists the addresses that DPR added to `lo`; other addresses get no lifetime
- * @param device device for the IPv6 routes, since routes on `lo` cannot expire; if undefined, no IPv6 routes are
- * installed
+ * @param journal lists the addresses that DPR added to `lo`; only these addresses are modified
+ * @param device device for the IPv6 routes, which cannot use `lo` because routes on `lo` never expire. If undefined, no
+ * IPv6 routes are installed.
  * @param seconds lifetime; undefined for permanent entries
  */
 export function routeLines(

@@ -50,8 +50,8 @@ type JournalInterface = JournalEntries['fallbacks'][number]
 const EGRESS_FAMILIES: readonly EgressFamily[] = ['ip', 'ipv6']
 
 /**
- * Maximum number of XDP program IDs in the journal. Each daemon start may add one, with a higher ID than all earlier
- * ones.
+ * Maximum number of XDP program IDs in the journal. Each daemon start may add one. The highest IDs are the newest and
+ * are kept.
  */
 const DRIVERS_MAX = 16
 
@@ -92,14 +92,15 @@ export async function addFilters(
     draft.device = device
   })
   await armGuard()
-  // A bypass program left by a dead daemon has stale flows and would keep packets from the steering filters, so it is
-  // removed. Programs of the eBPF datapath keep running until this daemon replaces them with its own, if it has any.
+  // Remove a dead daemon's bypass classifier (kernel/bypass.ts), because it would send the packets of stale flows past
+  // the steering filters. A dead daemon's eBPF datapath programs are removed only if this daemon has none to replace
+  // them with.
   const stale = plan.interfaces.filter(({ name, ifindex }) => {
     const here = changes.classifiers.get(name)
     if (here === undefined || here === 'foreign' || classifier?.isOn(ifindex) === true) return false
     return here === 'bypass' || classifier?.name !== PROGRAMS_NAME
   })
-  // Outgoing packets from an alias address are steered too, because they may only leave through a tunnel.
+  // Outgoing packets from an alias address are steered to the datapath, because they must leave only through a tunnel.
   const inner = plan.vips.filter(isAliasAddress)
   const leaving = await egressChanges(context.commands, plan.interfaces, withoutEgressHook, inner, device)
   await runBatch(context.commands, [
@@ -173,8 +174,8 @@ export async function releaseFilters(
 }
 
 /**
- * Returns the interfaces that have neither a clsact qdisc nor the older ingress qdisc, which suffices for ingress
- * filters.
+ * Returns the interfaces that need a qdisc for ingress filters: they have neither `clsact` nor the older `ingress`
+ * qdisc.
  */
 export async function interfacesWithoutQdisc<T extends { name: string }>(
   commands: Commands,
@@ -255,9 +256,10 @@ export async function runBatch(commands: Commands, lines: readonly string[]): Pr
 }
 
 /**
- * Removes DPR's filters from an interface, one whole priority at a time, or individually if the priority also has a
- * foreign filter. A bypass program is removed first, because no daemon may be maintaining its map. The eBPF datapath's
- * programs stay attached. Does nothing if the interface was deleted or re-created.
+ * Removes DPR's filters from an interface. Each tc priority is deleted as a whole, unless it also has another program's
+ * filter, in which case DPR's filters are deleted one by one. The bypass classifier is removed first, because its flow
+ * map goes stale without a daemon. The eBPF datapath's programs stay attached. Does nothing if the interface was
+ * deleted or re-created.
  */
 export async function removeFilters(
   commands: Commands,
@@ -317,8 +319,8 @@ export async function removeFallback(
 }
 
 /**
- * Detaches DPR's XDP program from an interface and leaves other XDP programs alone. The program name is only visible
- * with CAP_SYS_ADMIN, so the ID is checked too.
+ * Detaches DPR's XDP program from an interface and leaves other XDP programs alone. The program is recognized by name
+ * or by ID, because the name is visible only with CAP_SYS_ADMIN.
  * @param ours IDs of DPR's programs
  */
 export async function removeXdpProgram(commands: Commands, name: string, ours: readonly number[]): Promise<void> {

@@ -40,7 +40,8 @@ export class TableWriter {
     this.#written.delete(purpose)
     await this.#commands.run('nft', ['-f', '-'], before + text)
     this.#generation = this.#readGeneration()
-    // Any other generation means that another program changed the ruleset just before or after this write.
+    // This write should have advanced the generation by exactly one. Otherwise another program also changed the
+    // ruleset, so forget the cached scripts.
     if (generation === undefined || this.#generation !== next(generation)) this.#written.clear()
     else this.#written.set(purpose, text)
   }

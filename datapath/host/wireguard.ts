@@ -127,7 +127,8 @@ async function findDevice(commands: Commands, name: string): Promise<Found | und
   try {
     return { device, state: await readWireguard(commands, name) }
   } catch (error) {
-    // Never delete a kernel device because of a slow command: its sessions would be lost.
+    // Re-create an unresponsive wireguard-go device, but never a kernel device. The command may only have been slow,
+    // and deleting the device would lose its WireGuard sessions.
     if (!isFailure(error) || device.kind === 'wireguard') throw error
     await deleteDevices(commands, [name])
     return undefined
@@ -158,8 +159,8 @@ async function startWireguardGo(commands: Commands, name: string): Promise<void>
 }
 
 /**
- * Whether a wireguard-go process has a control socket with this name. The socket directory is shared by all network
- * namespaces, so if the device does not exist here, another namespace uses the name.
+ * Whether a wireguard-go process has a control socket for this device name. All network namespaces share the socket
+ * directory. If the socket exists but the device does not, another namespace is using the name.
  */
 export function isNameTaken(name: string): Promise<boolean> {
   return new Promise((resolve) => {
@@ -260,7 +261,8 @@ export async function openWgIngress(
   const { ifindex, mac } = (await readDevice(commands, name)) ?? (await makeWgIngress(commands, name))
   await writeSysctl(`net/ipv6/conf/${wireguard.name}/disable_ipv6`, 1)
   for (const [key, value] of Object.entries(QUIET_IPV6)) await writeSysctl(`net/ipv6/conf/${name}/${key}`, value)
-  // The WireGuard device has no address, so rp_filter drops all packets from it if the filters are ever removed.
+  // Fail closed if the tc filters are ever removed: the WireGuard device has no address, so rp_filter drops all packets
+  // from it.
   await writeSysctl(`net/ipv4/conf/${wireguard.name}/rp_filter`, RP_FILTER_STRICT)
   await writeSysctl(`net/ipv4/conf/${name}/rp_filter`, RP_FILTER_LOOSE)
   const lines = [
@@ -269,7 +271,7 @@ export async function openWgIngress(
   ]
   await commands.run('ip', ['-batch', '-'], `${lines.join('\n')}\n`)
   const wgIngress = { name, ifindex, mac }
-  // The programs' constant `wgIngress` ends with two bytes of padding.
+  // Fill in the eBPF programs' constant `wg_ingress`: interface index, MAC and two bytes of padding.
   const constants = Buffer.alloc(12)
   constants.writeUInt32LE(ifindex)
   constants.set(parseMac(mac), 4)

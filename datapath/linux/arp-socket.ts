@@ -73,8 +73,8 @@ export class NeighbourSocket {
   /**
    * Returns the next frame addressed to this host (unicast or broadcast), or undefined if none is queued. Each call
    * skips up to `PASSED_OVER_MAX` other frames: our own, frames for other hosts (seen through switch flooding or
-   * promiscuous mode), and frames of VLANs and macvlans on top of the interface. The kernel has already stripped the
-   * VLAN tag, so only the interface index identifies those.
+   * promiscuous mode), and frames of VLANs and macvlans on top of the interface. VLAN frames are recognized by their
+   * interface index, because the kernel has already stripped the tag.
    */
   receive(): Uint8Array | undefined {
     for (let i = 0; i < PASSED_OVER_MAX; i++) {

@@ -53,9 +53,9 @@ const COUNT_FILE = '/proc/sys/net/netfilter/nf_conntrack_count'
 const ECHO_MS = 200
 const NONE: DumpCounters = { interrupted: 0, ignored: 0 }
 /**
- * Pause between dumps, as a multiple of the dump's duration, and its limits. The kernel walks the whole hash table even
- * if nothing matches, which takes 20 ms with the default 262,144 buckets. The pause applies as long as no DNAT
- * connection has ever been found and none appears to be missing.
+ * Pause between conntrack dumps, as a multiple of the last dump's duration, with a minimum and maximum. Dumps are
+ * expensive: the kernel walks the whole hash table even if nothing matches, which takes 20 ms with the default 262,144
+ * buckets. There is no pause once a DNAT connection has been found, or while the host has fewer sockets than expected.
  */
 const REST = 200
 const REST_MS_MIN = 2_000
@@ -143,7 +143,7 @@ async function sendLoopbackDatagram(): Promise<boolean> {
   }
 }
 
-/** Kernel ABI constants: subsystem 1, messages 0 and 1. */
+/** Kernel ABI constants: conntrack message types 0 and 1 of nfnetlink subsystem 1. */
 export const CT_NEW = 0x100
 const CT_GET = 0x101
 const NFGENMSG_BYTES = 4

@@ -69,7 +69,7 @@ export const write: Call<[fd: number, buffer: number, bytes: number]> = libc.fun
   'uintptr_t',
   'size_t',
 ])
-/** ioctl(2). `argument` is the address of a buffer, or the value itself where the request says so. */
+/** ioctl(2). `argument` is the address of a buffer, or a plain integer for requests that take one. */
 export const ioctl: Call<[fd: number, request: number, argument: number]> = libc.func('ioctl', 'int', [
   'int',
   'ulong',
@@ -132,7 +132,10 @@ export const interfaceIndex: (name: string) => number = libc.func('if_nametoinde
 const clockGettime: Call<[clock: number, timespec: number]> = libc.func('clock_gettime', 'int', ['int', 'uintptr_t'])
 const strerror: (errno: number) => string = libc.func('strerror', 'str', ['int'])
 
-/** bpf(2), which libc does not wrap. `attributes` is an address; keep it and what it points to alive. */
+/**
+ * bpf(2), which libc does not wrap. `attributes` is the address of a bpf_attr. The caller must keep that buffer, and
+ * every buffer that it points to, from being garbage collected.
+ */
 export function bpf(command: number, attributes: number, bytes: number): number {
   return syscall(BPF_SYSCALL, command, attributes, bytes)
 }

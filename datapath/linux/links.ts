@@ -79,7 +79,7 @@ const FILTER: readonly Instruction[] = [
   [0x06, 0, 0, 0xffff_ffff],
   [0x06, 0, 0, 0],
 ]
-/** struct sockaddr_nl: family, padding, port id, groups. */
+/** Size of struct sockaddr_nl: family, padding, port id, groups. */
 const SOCKADDR_BYTES = 12
 
 /** Maximum number of notifications drained per call. */
@@ -355,8 +355,8 @@ export function addIpv6Addresses(links: readonly KernelLink[], listing: string):
 const TRANSMIT_DROP = 11
 
 /**
- * Number of frames that the kernel dropped before the reader of a TUN/TAP device could read them; 0 if the device is
- * missing.
+ * Number of frames that the kernel dropped from a TUN/TAP device's queue before user space could read them; 0 if the
+ * device is missing.
  */
 export function droppedByDevice(device: string): number {
   try {

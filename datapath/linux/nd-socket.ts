@@ -108,7 +108,7 @@ export class NdSocket extends NeighbourSocket {
   #join(group: Uint8Array): number | undefined {
     for (const fd of this.#groupFds) {
       if (this.#change(fd, IPV6_JOIN_GROUP, group)) return fd
-      // Trying another socket only helps after ENOMEM.
+      // ENOMEM means that this socket has reached its group limit, so try the next one. Any other error would recur.
       if (libc.errno() !== libc.ENOMEM) return undefined
     }
     const fd = libc.socket(libc.AF_INET6, libc.SOCK_DGRAM | libc.SOCK_CLOEXEC, 0)

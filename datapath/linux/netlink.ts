@@ -281,8 +281,8 @@ export class NetlinkDump {
   }
 
   /**
-   * Writes a struct mmsghdr per datagram: name | namelen | iov | iovlen | control | controllen | flags | received length; as in
-   * send-batch.
+   * Writes one struct mmsghdr per datagram, as in tun/send-batch.ts. The fields are: name, namelen, iov, iovlen,
+   * control, controllen, flags, received length.
    */
   #writeHeaders(): void {
     const { view, address } = this.#headers

@@ -16,7 +16,7 @@ import {
   readMessages,
 } from './netlink.ts'
 
-/** Kernel ABI constants: subsystem 10, messages 15 and 16. */
+/** Kernel ABI constants: nftables message types 15 and 16 of nfnetlink subsystem 10. */
 const NFT_NEWGEN = (10 << 8) | 15
 const NFT_GETGEN = (10 << 8) | 16
 const NFGENMSG_BYTES = 4

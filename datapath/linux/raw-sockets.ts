@@ -68,8 +68,9 @@ export function routeAsFrom(fd: number, address: number): void {
 }
 
 /**
- * Makes a raw socket ignore the cached path MTU. A router then sends its ICMP error to the packet's original sender, as
- * for any forwarded packet. Otherwise the kernel would reject the packet and report the error only locally.
+ * Makes a raw socket ignore the cached path MTU. An oversized packet is sent anyway, so that a router returns an ICMP
+ * error to the packet's original sender, as for any forwarded packet. Otherwise the kernel would reject the packet and
+ * report the error only locally.
  * @param domain address family of the socket
  */
 export function ignoreCachedPathMtu(fd: number, domain: number): void {
@@ -130,8 +131,8 @@ export class ProbeReplySocket {
 }
 
 /**
- * The raw IP socket for encrypted tunnels. It is bound to the WireGuard device, regardless of the routing table, and is
- * closed while the device does not exist. Its packets can therefore never leave unencrypted.
+ * The raw IP socket for encrypted tunnels. Its packets can never leave unencrypted: the socket is bound to the
+ * WireGuard device, which overrides the routing table, and it is closed while that device does not exist.
  */
 export class WireguardSocket {
   readonly #sendBufferBytes: number

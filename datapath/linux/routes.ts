@@ -45,8 +45,8 @@ const SOL_NETLINK = 270
 /** Socket option since Linux 4.20 that makes the kernel apply a dump request's filters. */
 const NETLINK_GET_STRICT_CHK = 12
 /**
- * Maximum number of datagrams per response, about 20,000 routes. A full BGP table has a million routes, but the default
- * route is among the first.
+ * Maximum number of datagrams read per response, about 20,000 routes. Truncating a full BGP table (a million routes) is
+ * acceptable, because the default route is among the first.
  */
 const DATAGRAMS_MAX = 64
 /** Flag of a resolved ARP entry (if_arp.h). */
@@ -56,8 +56,8 @@ const ATF_COM = 0x2
 const FRESH_MS = 1_000
 /**
  * Maximum number of routes refreshed at a time, because each lookup takes a few microseconds on the packet thread. If
- * one of them has changed, all others are refreshed immediately, since routes usually share a gateway and change
- * together.
+ * one of these routes has changed, the limit is ignored and all routes are refreshed, because routes usually share a
+ * gateway and change together.
  */
 const ASKED_AGAIN_MAX = 8
 
@@ -70,7 +70,9 @@ export interface KernelRoute {
   ifindex: number
   /** IPv4 address of the gateway; 0 if the destination is on-link. */
   gateway: number
-  /** True if only the kernel can use the route, because it has an IPv6 next hop or encapsulates packets. */
+  /**
+   * True if the route has an IPv6 next hop or encapsulates packets. DPR cannot build frames for such a route itself.
+   */
   isOdd: boolean
 }
 
@@ -139,7 +141,7 @@ export class NextHops {
     return now?.ifindex !== before?.ifindex || now?.gateway !== before?.gateway || now?.isOdd !== before?.isOdd
   }
 
-  /** Next hop to a destination; undefined if there is no route or only the kernel can use it. */
+  /** Next hop to a destination; undefined if there is no route or if DPR cannot use it (see `isOdd`). */
   to(destination: number): NextHop | undefined {
     const route = this.#routes.get(destination)
     const link = this.#links.find(({ ifindex }) => ifindex === route?.ifindex)

@@ -38,8 +38,8 @@ import { u16, u32 } from '../packet/bytes.ts'
 import { ipv6Number, isIpv6Number } from '../packet/ipv6-number.ts'
 
 /**
- * Socket states in which connections are reset, because one side still waits for data. In FIN_WAIT2 the client has
- * received all data, and a RST could discard it before the client has read it.
+ * Socket states in which a connection is reset, because one side is still waiting for data. FIN_WAIT2 is excluded: the
+ * client has received all data, and a RST could discard that data before the client has read it.
  */
 const ENDED_STATES: ReadonlySet<number> = new Set([TCP_ESTABLISHED, TCP_FIN_WAIT1, TCP_CLOSE_WAIT])
 /** Number of sockets destroyed between rate limit checks. */
@@ -185,7 +185,8 @@ export function dumpRequest(family: number, scope: SocketScope, sequence: number
  */
 export function scopeFilter({ shown: addresses, servicePorts }: SocketScope): Uint8Array<ArrayBuffer> {
   const ports = servicePorts.length <= FILTER_PORTS_MAX ? servicePorts.length : 0
-  // The kernel cannot match IPv6 addresses by their `ipv6Number`.
+  // Skip the address test if there are IPv6 addresses: the scope has only their hashes (`ipv6Number`), which the kernel
+  // cannot match.
   const hosts = addresses.length <= FILTER_ADDRESSES_MAX && !addresses.some(isIpv6Number) ? addresses.length : 0
   const portsBytes = alternativesBytes(ports, PORT_TEST_BYTES)
   const bytes = new Uint8Array(portsBytes + alternativesBytes(hosts, ADDRESS_TEST_BYTES))

@@ -1,7 +1,7 @@
 /**
  * Safely reads the daemon's state files from a directory that other users may be able to write to. Only regular files
- * owned by root or by the daemon's user are trusted. The checks use the open descriptor, because the path could be
- * replaced in between.
+ * owned by root or by the daemon's user are trusted. The checks use the open descriptor, because the file at the path
+ * could be replaced between the check and the read.
  */
 import { closeSync, constants, fstatSync, lstatSync, openSync, readFileSync, renameSync, statSync } from 'node:fs'
 import { dirname } from 'node:path'

@@ -28,7 +28,7 @@ export const REFLECTION = 'net/ipv4/fwmark_reflect'
 const IPV6_REFLECTION = 'net/ipv6/fwmark_reflect'
 /**
  * The kernel sets this sysctl to 0 when a WireGuard device comes up and never restores it (wg_open in
- * drivers/net/wireguard/device.c).
+ * drivers/net/wireguard/device.c), so DPR restores it after deleting its WireGuard devices.
  */
 export const REDIRECTS = 'net/ipv4/conf/all/send_redirects'
 
@@ -177,6 +177,6 @@ function unreadable(key: string, cause?: unknown): DatapathError {
 /**
  * IPv6 sysctls for a device that delivers client packets to the IPv6 VIPs on `lo`. IPv6 must be enabled on the device,
  * or the stack drops these packets. Address autoconfiguration and router discovery are off, so the kernel sends nothing
- * through the device. `disable_ipv6` comes last because it turns IPv6 on.
+ * through the device. `disable_ipv6: 0` comes last, so that the other settings are in place when IPv6 is turned on.
  */
 export const QUIET_IPV6 = { addr_gen_mode: 1, accept_ra: 0, router_solicitations: 0, forwarding: 0, disable_ipv6: 0 }

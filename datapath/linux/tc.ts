@@ -76,7 +76,10 @@ const TTL_PROTOCOL = 8
 const PORTS = 20
 /** Number of header bits that indicate a fragment: 13 offset bits and "more fragments". */
 const FRAGMENT_BITS = 14
-/** ICMP error types (RFC 792). With the mask, 3 also matches 11, and 4 also matches 12. */
+/**
+ * ICMP error types (RFC 792). `ICMP_TYPE_MASK` ignores one bit, so the filter for type 3 also matches type 11, and the
+ * filter for type 4 also matches type 12.
+ */
 const ICMP_ERROR_TYPES = [3, 4] as const
 const ICMP_TYPE_MASK = 0xf7
 /**
@@ -170,7 +173,7 @@ function headerKeys(ports: readonly NodePort[]): string[] {
   return [
     protocolKey(PROBE_PROTOCOL),
     ...Array.from({ length: FRAGMENT_BITS }, (_, bit) => key(IDENTIFICATION, 1 << bit, 1 << bit)),
-    // Header lengths above five words: 6 and 7, 8 to 15.
+    // Match IP headers with options (IHL above 5). The first key covers IHL 6 and 7, the second 8 to 15.
     key(LENGTHS, 0x0600_0000, 0x0e00_0000),
     key(LENGTHS, 0x0800_0000, 0x0800_0000),
   ]
@@ -265,7 +268,7 @@ export function deletePreferenceLine(interfaceName: string, preference: number):
 export const BYPASS_PREFERENCE = 48_100
 export const BYPASS_NAME = 'dpr-bypass'
 
-/** Filter name of the eBPF datapath's programs (kernel/programs.ts), which use the same priority as the bypass. */
+/** tc filter name of the eBPF datapath's programs (kernel/programs.ts), which are attached at `BYPASS_PREFERENCE`. */
 export const PROGRAMS_NAME = 'dpr-engine'
 
 export function mentionsBypass(listing: string): boolean {
@@ -320,8 +323,8 @@ export function mentionsPreference(listing: string, preference: number): boolean
 }
 
 /**
- * Parses `tc filter show dev IF ingress`. The JSON output is unusable: it repeats the key "match", so only one match
- * survives.
+ * Parses the text output of `tc filter show dev IF ingress`. The JSON output is unusable, because it repeats the key
+ * "match" and a JSON parser keeps only one of the values.
  */
 export function parseFilters(listing: string): ListedFilter[] {
   const filters: ListedFilter[] = []
@@ -330,7 +333,8 @@ export function parseFilters(listing: string): ListedFilter[] {
     const header = /^filter (?:.+ )?protocol (\S+) pref (\d+) (\S+) chain \d+(?: (?:fh|handle) (\S+))?/.exec(line)
     if (header !== null) {
       const [, protocol = '', preference = '', kind = '', handle = ''] = header
-      // u32 lists its hash tables ("800:") and a line without any handle before its filters ("800::801").
+      // Skip u32 lines that are not filters: hash tables (handle "800:") and lines without a handle. A filter's handle
+      // looks like "800::801".
       if (kind === 'u32' ? !/^[0-9a-f]+:[0-9a-f]*:[0-9a-f]+$/.test(handle) : handle === '') continue
       matches = new Map()
       const classId = / \*?flowid ([0-9a-f]+:[0-9a-f]+) /.exec(line)?.[1]

@@ -1,14 +1,15 @@
 /**
- * Detects whether this host may DNAT connections to a server that has no local socket and that the local port probe
- * (hairpin-device.ts) cannot see. Examples are a rule for a specific interface, `iifname "eth0" tcp dport 80 redirect to
- * :8080`, and third-party eBPF programs. It inspects /proc and `nft list ruleset`, which includes iptables-nft rules.
+ * Detects whether this host may have DNAT rules that hide a running server from DPR. Such a server has no local socket
+ * on the service port, and the local port probe (hairpin-device.ts) may miss it. Examples are third-party eBPF programs
+ * and a rule for a specific interface, such as `iifname "eth0" tcp dport 80 redirect to :8080`. The check inspects
+ * /proc and `nft list ruleset`, which includes iptables-nft rules.
  */
 import { readFile } from 'node:fs/promises'
 import type { Commands } from './command.ts'
 
 /**
- * Which connections may be subject to DNAT. `by-interface` means that it depends on the ingress interface, or is
- * unknown.
+ * Which connections may be subject to DNAT. `by-interface` means that DNAT depends on the ingress interface, or that
+ * the rules cannot be inspected.
  */
 export type Translations = 'none' | 'any' | 'by-interface'
 

@@ -8,8 +8,8 @@
  */
 export const VNET_HEADER_BYTES = 10
 /**
- * Flag: partial checksum. The field holds only the pseudo-header sum; the data from checksum start on must still be
- * added.
+ * Flag: partial checksum. The checksum field holds only the pseudo-header sum. The bytes from the "checksum start"
+ * offset to the end of the packet have not been summed yet.
  */
 export const NEEDS_CSUM = 1
 /** Flag: the sender of the frame (a NIC, say) has already verified the checksum. */

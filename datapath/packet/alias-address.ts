@@ -1,7 +1,7 @@
 /**
- * Alias addresses (docs/design/node-ip.md). In node-IP mode, an alias address represents a node's IP inside the
- * cluster. It is derived from the node IP, so no allocation or coordination is needed. Both ranges are reserved and
- * appear only inside tunnels:
+ * Alias addresses (docs/design/node-ip.md). In node-IP mode, clients connect to a node's own IP, which the other nodes
+ * cannot configure. Redirected packets therefore use an alias address in its place. The alias is derived from the node
+ * IP, so no allocation or coordination is needed. Both alias ranges are reserved and appear only inside tunnels:
  *
  *   IPv4   first four bits 1111    203.0.113.7 → 251.0.113.7        240.0.0.0/4 (RFC 1112, 4)
  *   IPv6   first three bits 101    2001:db8::7 → a001:db8::7        a000::/3 (RFC 4291, 2.4); unicast to Linux

@@ -70,7 +70,7 @@ export function gratuitousRequest(mac: Uint8Array, address: number): Uint8Array 
 
 /**
  * Builds a gratuitous ARP reply whose target MAC equals the sender MAC. With an all-zero or broadcast target MAC, Linux
- * would ignore it for one second after the entry's last update.
+ * would ignore the reply if its ARP entry had been updated within the last second.
  */
 export function gratuitousReply(mac: Uint8Array, address: number): Uint8Array {
   return frame(ARP_REPLY, mac, address, mac, address, BROADCAST)
@@ -85,8 +85,8 @@ export function whoHas(mac: Uint8Array, sender: number, target: number): Uint8Ar
 }
 
 /**
- * Builds an ARP request for the gateway with the VIP as sender. The gateway must then create or update its entry for
- * the VIP.
+ * Builds an ARP request for the gateway's address, with the VIP as the sender. This forces the gateway to create or
+ * update its ARP entry for the VIP.
  */
 export const askGateway = (mac: Uint8Array, address: number, gateway: number): Uint8Array =>
   whoHas(mac, address, gateway)

@@ -1,4 +1,7 @@
-/** Writes the first packet of a flow for a delivery probe, in either address family: a SYN, its RST, or an empty datagram. */
+/**
+ * Builds the IPv4 and IPv6 probe packets that test the host firewall (delivery/prober.ts): a SYN, the RST that aborts
+ * its handshake, or an empty UDP datagram.
+ */
 import { put16, put32 } from './bytes.ts'
 import { addWords, fold, pseudoHeaderSum, setIpv4Checksum } from './checksum.ts'
 import {
@@ -12,7 +15,7 @@ import {
 } from './ip-view.ts'
 
 const IPV4_HEADER_BYTES = 20
-/** TCP header size including the MSS option, because firewalls may drop SYNs without it. */
+/** TCP header size including the MSS option. The option is included because firewalls may drop SYNs that lack it. */
 const TCP_BYTES = 24
 const UDP_BYTES = 8
 const SEQUENCE = 0x4450_5200

@@ -41,9 +41,9 @@ function isIpv6Error(type: number): boolean {
 
 /**
  * Extracts the flow from the packet quoted in an ICMP error. Normally the quoted packet is a server's reply, from the
- * VIP to the client. An error sent by a backend node quotes the client's packet instead (`isReply`). The quote may
- * include only 8 bytes of TCP or UDP, which is enough for the ports. The object is reused for every packet to avoid
- * allocations.
+ * VIP to the client. If the ICMP error is itself a backend node's reply (`isReply`), it quotes the client's packet
+ * instead. The quote may include only 8 bytes of TCP or UDP, which is enough for the ports. The object is reused for
+ * every packet to avoid allocations.
  */
 export class IcmpQuote {
   protocol = 0

@@ -118,7 +118,8 @@ export class IpView {
 
   #parseIpv6(bytes: Uint8Array, offset: number, available: number): number {
     if (available < IPV6_HEADER_BYTES) return DROP['ip-truncated']
-    // Jumbograms (RFC 2675) have a payload length of 0. They exceed the MTU of every supported link.
+    // Jumbograms (RFC 2675), whose payload length field is 0, need no handling because they exceed the MTU of every
+    // supported link.
     const totalBytes = IPV6_HEADER_BYTES + u16(bytes, offset + 4)
     if (totalBytes > available) return DROP['ip-total-length']
     this.isIpv6 = true
@@ -147,8 +148,9 @@ export class IpView {
       protocol = bytes[at]!
       headerBytes += bytesHere
     }
-    // Routers never fragment IPv6, but an existing fragment can be split further without the sender noticing. Dropping
-    // it at the tunnel would lose a datagram that fits the direct path.
+    // Allow an IPv6 packet that is already a fragment to be split further. Routers never do this, but the sender does
+    // not notice it. Otherwise the tunnel would drop fragments that fit the direct path, and the datagram would be
+    // lost.
     const isFragment = this.moreFragments || this.fragmentOffset > 0
     this.dontFragment = !isFragment || headerBytes !== IPV6_HEADER_BYTES + FRAGMENT_HEADER_BYTES
     this.protocol = protocol
@@ -199,8 +201,8 @@ export class IpView {
     // Allow at most one of SYN, FIN and RST, and require ACK unless SYN or RST is set. Only port scanners send other
     // combinations.
     if ((kind & (kind - 1)) !== 0 || (flags & (TCP_SYN | TCP_RST | TCP_ACK)) === 0) return DROP['tcp-flags']
-    // Legitimate SYNs and RSTs are never fragmented, and the checksum could not be verified before the flow is opened
-    // or closed.
+    // Drop fragmented SYNs and RSTs. Legitimate ones are never fragmented, and their checksum cannot be verified before
+    // they open or close a flow.
     if (this.moreFragments && (flags & (TCP_SYN | TCP_RST)) !== 0) return DROP['fragment-flags']
     this.sourcePort = u16(bytes, at)
     this.destinationPort = u16(bytes, at + 2)

@@ -4,9 +4,9 @@
  * VIP can use. The hash is unkeyed, so all nodes and the eBPF programs compute the same number.
  *
  * Collisions are possible: on average one pair among 23,000 addresses. The TUN worker compares VIPs in full, while the
- * eBPF programs compare only the number. Clients are identified by number alone. If two colliding clients also use the
- * same source port and service, they share a flow entry and go to the same backend node, whose network stack still
- * distinguishes them.
+ * eBPF programs compare only the number. Clients are identified by number alone. If two colliding clients use the same
+ * source port and service, they share a flow entry and go to the same backend node. This is harmless, because that
+ * node's network stack sees the full addresses.
  */
 import { u32 } from './bytes.ts'
 

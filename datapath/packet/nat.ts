@@ -53,9 +53,9 @@ export function replaceAddress(
 }
 
 /**
- * Rewrites an address in the IP header quoted by an ICMP error. For IPv4, the quoted header's checksum cancels out the
- * change, so the ICMP checksum stays valid. The quoted L4 checksum is left unchanged, because a truncated packet cannot
- * be verified anyway.
+ * Rewrites an address in the IP header quoted by an ICMP error. For IPv4, the ICMP checksum needs no update, because
+ * the change to the quoted header's own checksum cancels out the address change. The quoted L4 checksum is left
+ * unchanged, because a truncated packet cannot be verified anyway.
  */
 export function replaceQuoted(bytes: Uint8Array, view: IpView, end: 'source' | 'destination', address: Address): void {
   if (view.fragmentOffset > 0) return
@@ -97,8 +97,8 @@ function adjustTransport(bytes: Uint8Array, view: IpView, change: number, partia
 }
 
 /**
- * Rewrites an address in the IP header at offset `ip`. @returns the checksum delta: new words plus complemented old
- * words
+ * Rewrites an address in the IP header at offset `ip`.
+ * @returns the checksum delta: the sum of the new 16-bit words and the complements of the old ones
  */
 function replaceEnd(bytes: Uint8Array, ip: number, end: 'source' | 'destination', { address, ipv6 }: Address): number {
   const isSource = end === 'source'

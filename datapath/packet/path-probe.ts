@@ -26,8 +26,8 @@ export const PROBE_REPLY = 1
 /** Flag: the probe was tunneled. Its reply has the flag too. */
 export const PROBE_IPIP = 2
 /**
- * Flag: reply on all paths. Set when the path is suspect, so that loss on the return path is not blamed on the forward
- * path.
+ * Flag: the peer should reply on all paths. It is set while the probed path is not up or its last probe timed out, so
+ * that a lost reply is not mistaken for a lost probe.
  */
 export const PROBE_ALL_PATHS = 4
 /** Flag: this is a path MTU probe, not a reachability probe. */

@@ -72,7 +72,7 @@ function writeSegment(
   put16(bytes, tcpAt + 2, ports >>> 16)
   put32(bytes, tcpAt + (kind === 'refusal' ? 8 : 4), sequence)
   bytes[tcpAt + 12] = (TCP_BYTES / 4) << 4
-  // A `question` needs the ACK flag, or the client would drop it silently.
+  // An ACK probe (`question`) needs the ACK flag, or the client would drop it silently.
   bytes[tcpAt + 13] = FLAGS[kind]
   const sum = addWords(pseudoHeaderSum(bytes, at, PROTOCOL_TCP, TCP_BYTES), bytes, tcpAt, TCP_BYTES)
   put16(bytes, tcpAt + 16, ~fold(sum) & 0xffff)

@@ -25,7 +25,8 @@ export function sipKey(bytes: Uint8Array): SipKey {
   return Int32Array.from([0, 4, 8, 12], (offset) => view.getInt32(offset, true))
 }
 
-// State v0 … v3, low and high halves. Module variables instead of an object: V8 keeps them in registers per round.
+// SipHash state v0 … v3, as low and high halves. They are module variables instead of object fields, so that V8 can
+// keep them in registers during a SipHash round.
 let v0l = 0
 let v0h = 0
 let v1l = 0
@@ -181,7 +182,8 @@ export function halfSipHash4({ low, high }: HalfSipKey, w0: number, w1: number, 
   let b = high
   let c = HALF_V2 ^ low
   let d = HALF_V3 ^ high
-  // Five blocks with one round each, then three finalization rounds. A separate loop would double the cost.
+  // Five message blocks with one SipHash round each, then three finalization rounds. All eight share one loop, because
+  // a separate finalization loop would double the cost.
   for (let i = 0; i < 8; i++) {
     const word = i === 0 ? w0 : i === 1 ? w1 : i === 2 ? w2 : i === 3 ? w3 : i === 4 ? HALF_LAST_BLOCK : 0
     d ^= word

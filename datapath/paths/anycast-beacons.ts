@@ -28,8 +28,8 @@ const PACKET_BYTES_MAX = 256
 const PACKETS_PER_POLL_MAX = 512
 const SOCKADDR_IN_BYTES = 16
 /**
- * Documentation address (RFC 5737) used to route the beacon to the gateway. The VIP itself would be routed to this
- * host.
+ * Documentation address (RFC 5737) that is used only for the beacon's route lookup, so that the beacon goes to the
+ * gateway. A lookup of the VIP itself would deliver the beacon locally.
  */
 const BEYOND = parseIpv4('192.0.2.1')
 const SOL_RAW = 255

@@ -91,7 +91,7 @@ export class AnnouncedAddresses {
     }
   }
 
-  /** Restarts the announcement schedule of all VIPs after an interruption, such as an expired lease. */
+  /** Restarts the announcement schedule of all VIPs after an interruption, such as a control plane stall. */
   restart(nowMs: number): void {
     for (const state of this.#addresses.values()) {
       state.sinceMs = nowMs
@@ -143,7 +143,7 @@ export class ArpResponder {
     this.#addresses.update(addresses, nowMs)
   }
 
-  /** Restarts the announcement schedule of all VIPs after an interruption, such as an expired lease. */
+  /** Restarts the announcement schedule of all VIPs after an interruption, such as a control plane stall. */
   restart(nowMs: number): void {
     this.#addresses.restart(nowMs)
   }

@@ -24,8 +24,8 @@ export interface PingedHost {
 const POLL_INTERVAL_MS = 10
 const PACKETS_PER_POLL_MAX = 64
 /**
- * Delay before the TCP probe. Most hosts answer the echo request, and the peer would see the TCP probe as an
- * unauthenticated connection.
+ * Delay between the ICMP echo request and the TCP probe. The TCP probe is avoided if possible, because the peer sees it
+ * as an unauthenticated connection. Most hosts answer the echo request.
  */
 const ECHO_FIRST_MS = 300
 const PACKET_BYTES_MAX = 256

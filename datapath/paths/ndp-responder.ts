@@ -44,7 +44,7 @@ export class NdpResponder {
     this.#schedule.update(new Set(addresses.keys()), nowMs)
   }
 
-  /** Restarts the announcement schedule of all VIPs after an interruption, such as an expired lease. */
+  /** Restarts the announcement schedule of all VIPs after an interruption, such as a control plane stall. */
   restart(nowMs: number): void {
     this.#schedule.restart(nowMs)
   }

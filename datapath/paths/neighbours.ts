@@ -4,8 +4,9 @@
  * open only while a query is pending, so it always has the current interface index and MAC, and nothing is polled when
  * idle.
  *
- * A missing reply can trigger a connection reset or a VIP failover. `ask` therefore rejects, instead of reporting a
- * timeout, if the query could not be sent or the reply could not have been received.
+ * Callers treat a timeout as evidence that the host is down, which can trigger connection resets or a VIP failover. If
+ * the query could not be sent or a reply could not have been received, `ask` therefore throws instead of reporting a
+ * timeout.
  */
 import { DatapathError } from '../errors.ts'
 import { boottimeMs } from '../linux/libc.ts'
@@ -48,7 +49,7 @@ export class Neighbours {
   /**
    * Sends one ARP request, or a neighbor solicitation for an IPv6 address. Resolves to the MAC in the first reply, or
    * to undefined after `timeoutMs`. With sender 0, the request is an ARP probe (RFC 5227), and another host's probe for
-   * the same address also counts as a reply.
+   * the same address is treated as a reply.
    * @throws DatapathError E_INTERFACE_GONE if the interface cannot send or went down during the query; E_NOT_ROOT;
    * E_ENGINE if too many queries are pending
    */
@@ -169,8 +170,8 @@ export interface ArpQuery {
   /** Address to resolve: an unsigned number for IPv4, or 16 bytes for IPv6. */
   target: number | Uint8Array
   /**
-   * ARP only: ignore other hosts' probes for the same address. Nodes that want the same VIP resolve that through gossip
-   * claims.
+   * ARP only: do not treat another host's probe for the same address as a reply. If two nodes want the same VIP, their
+   * claims in gossip decide which one gets it.
    */
   heedless?: boolean
   /**
@@ -180,7 +181,7 @@ export interface ArpQuery {
   mustHearUs?: boolean
 }
 
-/** Maximum pending queries per interface: two for each of the maximum number of VIPs. */
+/** Maximum number of pending queries per interface: twice the maximum number of VIPs. */
 export const QUERIES_MAX = 2_048
 
 type Settle = (answer: Uint8Array | Unanswered) => void
@@ -261,7 +262,7 @@ export class PendingQueries {
   }
 }
 
-/** The address that a frame refers to, and a predicate for the queries that the frame settles. */
+/** The address that a received frame refers to, and a predicate that selects the queries which the frame answers. */
 interface Concerned {
   target: Key
   answers: (question: Open) => boolean

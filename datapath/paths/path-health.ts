@@ -26,7 +26,10 @@ const CONFIRM_MS = 500
 const OUTSTANDING = 4
 /** Weight of a new sample in the smoothed RTT (RFC 6298, 2.3). */
 const RTT_WEIGHT = 1 / 8
-/** Weight of a higher sample in the minimum RTT. The sample is capped at twice the current minimum. */
+/**
+ * Weight with which a sample above the minimum RTT raises that minimum. The sample is first capped at twice the
+ * minimum.
+ */
 const LEAST_RTT_WEIGHT = 1 / 32
 
 export class PathHealth {

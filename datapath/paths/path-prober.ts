@@ -4,12 +4,13 @@
  * firewall that blocks IPIP. No I/O: it takes packets and the current time, and produces packets and path states.
  *
  * - A new peer, or a peer whose MAC or IP has changed, is probed immediately on all paths.
- * - The `mac` and `nat` paths are probed every second. So is `ipip` if it is the only path or `mac` is suspect;
- *   otherwise it is probed every ten seconds.
- * - While this node redirects no flows, a cluster of more than six nodes is probed less often.
- * - A reply is sent on a path that is up. If the sender suspects its path, the reply is sent on all paths and also by
- *   normal routing, so that loss is attributed to the right direction.
- * - In node-IP mode, server replies return through the tunnel, so a probe reply counts only if it did the same.
+ * - The `mac` and `nat` paths are probed every second. The `ipip` path is probed every second if it is the only path or
+ *   if `mac` is suspect (not up, or its last probe timed out), and every ten seconds otherwise.
+ * - In a cluster of more than six nodes, this node probes less often while it redirects no flows.
+ * - A probe is normally answered on one path that is up. If the probed path is suspect, the reply is sent on all paths
+ *   and also by normal routing, so that a lost reply is not mistaken for a lost probe.
+ * - In node-IP mode, server replies return through the tunnel, so the tunnel is considered up only if probe replies
+ *   return through it too.
  *
  * The control plane acts on the path states. Only the tunnel MTU takes effect directly in the datapath.
  */
@@ -50,22 +51,27 @@ const SPARE_INTERVAL_MS = 10_000
 /** Relative jitter of the probe interval, so that the nodes' probes do not synchronize. */
 const JITTER = 0.1
 /**
- * Probe batching: how early a probe may be sent together with due probes, and the maximum batch size. Waking the packet
- * thread costs more than a probe, and batched probes also get batched replies.
+ * Probe batching. When a probe is due, other probes are sent up to `TOGETHER_MS` early, in a batch of at most
+ * `TOGETHER_MAX`. This saves CPU, because waking the packet thread costs more than sending a probe, and the replies
+ * also arrive together.
  */
 const TOGETHER_MS = 200
 const TOGETHER_MAX = 32
-/** Probe rate limit. With more peers than this, the interval grows in proportion. */
+/** Limit on probes per second. If there are more peers than this, the probe interval grows in proportion. */
 const PROBES_PER_SECOND = 256
 /** Probe rate while no flows are redirected. The first flows sent over a failed path trigger a probe. */
 const UNUSED_PROBES_PER_SECOND = 5
 const UNUSED_INTERVAL_MAX_MS = 10_000
 /**
- * Per-peer rate limit for replies, which also limits replay attacks. The burst is large enough for one MTU probe round.
+ * Per-peer rate limit for probe replies, which also limits replay attacks. The burst is large enough for the MTU probes
+ * that a peer sends at once.
  */
 const ANSWERS_BURST = 16
 const ANSWERS_PER_SECOND = 8
-/** A peer is probed after this many redirected SYNs get no client ACK within this time. Client RTT is up to 300 ms. */
+/**
+ * A peer is probed immediately if `UNACKED_SYNS` SYNs redirected to it get no ACK from the client within `UNACKED_MS`.
+ * The timeout allows for a client RTT of up to 300 ms.
+ */
 const UNACKED_SYNS = 3
 const UNACKED_MS = 300
 /** Interval for checking whether an MTU probe is due. */
@@ -409,7 +415,8 @@ export class PathProber {
       return [byWay(best)]
     }
     const answers: OutgoingProbe[] = PATH_TYPES.filter((way) => peer.ways[way] !== undefined).map(byWay)
-    // Skip the direct reply for a routed `nat` path, which is already direct, and for hosts without IPv4 (0.0.0.0/8).
+    // Also reply by normal routing, with two exceptions: a routed `nat` path already uses normal routing, and a peer
+    // without IPv4 (address in 0.0.0.0/8) cannot be reached by it.
     if ((peer.ways[BY_NAT] === undefined || peer.ifindex !== 0) && peer.address > 0x00ff_ffff) {
       answers.push({ member: peer.index, way: DIRECT, packet: direct })
     }

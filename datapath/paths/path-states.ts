@@ -1,6 +1,7 @@
 /**
  * The state of the paths to each peer, in shared memory. The prober writes it and the control plane reads it, without
- * message passing. Entries are indexed by member index and are valid only for the matching generation.
+ * message passing. Entries are indexed by member index. An index can be reused for another node, so readers must also
+ * check the index's generation number.
  */
 import { MEMBERS_MAX } from '../counters.ts'
 
@@ -18,8 +19,8 @@ export const BY_IPIP = 1
 export const BY_NAT = 2
 export type PathType = typeof BY_MAC | typeof BY_IPIP | typeof BY_NAT
 /**
- * Normal IP routing between node IPs. It carries probe replies but no redirected packets. If all paths to a peer fail
- * in one direction, these replies show the peer that the other direction still works.
+ * Normal IP routing between node IPs. It carries probe replies but no redirected packets. If all forwarding paths from
+ * this node to a peer fail, replies sent this way let the peer see that its own paths to this node still work.
  */
 export const DIRECT = 3
 /** All paths for redirected packets, in order of preference. */
@@ -50,7 +51,7 @@ export interface MemberPaths {
 export interface DatapathPaths {
   /** Incremented whenever a path state or tunnel MTU changes. */
   readonly version: number
-  /** The paths to a peer; undefined if the datapath does not know this generation of the index yet. */
+  /** The paths to a peer; undefined if the datapath has not yet received a snapshot with this index and generation. */
   member(index: number, generation: number): MemberPaths | undefined
 }
 

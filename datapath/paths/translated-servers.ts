@@ -4,12 +4,12 @@
  * days.
  *
  *   server is on-link             probed periodically with ARP, which firewalls and load do not block;
- *                                 gone after SILENCES consecutive timeouts
+ *                                 gone after `TIMEOUTS_MAX` consecutive timeouts
  *   server is behind a router     assumed to exist, because a missing reply would prove nothing
  *   server is no longer on-link   gone, together with its link
  *
- * If the server returns, or another server reuses its address, it counts as present and resets unknown connections
- * itself.
+ * If the address answers again, the server is considered present, even if it is a new server. That is safe, because a
+ * server resets connections that it does not know.
  */
 import { DatapathError } from '../errors.ts'
 import { boottimeMs } from '../linux/libc.ts'
@@ -18,11 +18,13 @@ import type { NeighbourQuery } from './neighbours.ts'
 import { LinkTable, type KernelLink } from '../linux/links.ts'
 import { routeTo, type KernelRoute } from '../linux/routes.ts'
 
-/** Probe interval for a responsive server, in ms. An unresponsive server is probed again on the next `look`. */
+/**
+ * Probe interval for a responsive server, in ms. An unresponsive server is probed again on the next call to `look()`.
+ */
 const ASK_EVERY_MS = 10_000
 const ANSWER_MS = 500
 const TIMEOUTS_MAX = 3
-/** Maximum number of probes per `look`. */
+/** Maximum number of probes per call to `look()`. */
 const ASKED_MAX = 64
 /** Maximum number of tracked servers. Further servers are assumed to exist. */
 const SERVERS_MAX = 4_096
@@ -43,7 +45,7 @@ interface Server {
   wasBeside: boolean
   isAsked: boolean
   dueMs: number
-  /** Whether the server has had a connection since the last `look`. */
+  /** Whether the server has had a connection since the last call to `look()`. */
   isUsed: boolean
   usedMs: number
 }

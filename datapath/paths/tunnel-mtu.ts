@@ -13,7 +13,7 @@ import { PROBE_TIMEOUT_MS } from './path-health.ts'
 export const TUNNEL_MTU_MIN = 576
 /** Sizes to probe. 1,300 is the IPv6 minimum MTU plus the outer header. */
 const STEPS: readonly number[] = [1_500, 1_450, 1_400, 1_300, 1_280, TUNNEL_MTU_MIN]
-/** Number of probes after which a size counts as failed (RFC 8899, MAX_PROBES). */
+/** Number of unanswered probes after which a packet size is considered too large (RFC 8899, MAX_PROBES). */
 const TRIES = 3
 const RAISE_MS = 600_000
 /** Interval for confirming the current MTU while the tunnel is in use. Each check costs a full-size packet. */
@@ -27,10 +27,10 @@ export class TunnelMtu {
   #linkMtu: number
   #checkedMs = -Infinity
   #raiseMs = Infinity
-  /** Send time of the current probe round; -Infinity if no round is in progress. */
+  /** Time at which the pending MTU probes were sent; -Infinity if none are pending. */
   #askedMs = -Infinity
   #tries = 0
-  /** Largest size acknowledged in the current probe round. */
+  /** Largest packet size that the peer has acknowledged during the current MTU check. */
   #largest = 0
 
   constructor(linkMtu: number) {

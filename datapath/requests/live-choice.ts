@@ -35,7 +35,10 @@ export class LiveChoice {
     this.#words[METER.is_placing / 4] = Number(isPlacing)
   }
 
-  /** @param refuseAbove Infinity: admit every connection */
+  /**
+   * Sets the score thresholds for serving a connection locally and for refusing it. A `refuseAbove` of Infinity admits
+   * every connection.
+   */
   setLimits(keepUpTo: number, refuseAbove: number): void {
     this.#words[METER.keep_up_to / 4] = fixed(Math.min(keepUpTo, refuseAbove))
     this.#words[METER.refuse_above / 4] = fixed(refuseAbove)
@@ -60,7 +63,10 @@ export class LiveChoice {
     return this.#score(member) / SCORE_ONE
   }
 
-  /** Whether this node should serve a new flow locally, because its score is at or below the cluster average. */
+  /**
+   * Whether this node should serve a new flow locally: its score is at most `keepUpTo`, the cluster average plus a
+   * margin.
+   */
   keeps(self: number): boolean {
     return this.#score(self) <= this.#words[METER.keep_up_to / 4]!
   }

@@ -32,8 +32,8 @@ export class LivePlacement extends LiveChoice {
   }
 
   /**
-   * Counts a redirected flow against its backend node until `meter_redirected` in ../kernel/programs/include/requests.h sees its first
-   * response.
+   * Adds a redirected flow to its backend node's count of requests in flight. `meter_redirected` in
+   * ../kernel/programs/include/requests.h subtracts it again when it detects the first response.
    * @param ports client port in the upper 16 bits, service port in the lower 16 bits
    */
   redirected(member: number, client: number, ports: number, isUdp: boolean): void {
@@ -57,8 +57,8 @@ export class LivePlacement extends LiveChoice {
   }
 
   /**
-   * Picks a bucket slot, in order of preference: the flow's own, a free one, an idle one, or any without a waiting
-   * request. Returns -1 if there is none.
+   * Picks a slot in a hash bucket. In order of preference: the slot that this flow already has, a free slot, the slot
+   * of an idle flow, or any slot whose flow is not waiting for a response. Returns -1 if there is none.
    */
   #wayFor(bucket: number, hash: number): number {
     let best = -1

@@ -1,7 +1,8 @@
 /**
- * User-space side of the eBPF request meter (../kernel/programs/include/requests.h). `read` recounts the table of recently active flows,
- * stops counting long polls and stale half-open flows, and collects new response times. The table has a fixed size, so
- * the cost does not grow with the number of connections.
+ * User-space side of the eBPF request meter (../kernel/programs/include/requests.h), which counts requests in flight.
+ * `read` scans the table of recently active flows to correct the counts, excludes long polls and stale half-open flows
+ * from them, and collects new response times. The table has a fixed size, so the cost does not grow with the number of
+ * connections.
  */
 import {
   FLOW_REDIRECTED,
@@ -52,26 +53,30 @@ export interface MeterReading {
   opening: number
 }
 
-/** Maximum time that a request counts as load. */
+/** A request that has waited this long for a response is no longer included in the node's load. */
 export const WAIT_MS_MAX = 5_000
 /**
- * How long a new connection counts as load before its first request. Browsers open connections that they may never use.
+ * How long a new connection is included in the node's load while it has not sent a request. The time is limited because
+ * browsers open connections that they may never use.
  */
 const OPENING_MS = 500
 /**
- * How long a redirected flow counts as load if no response is acknowledged. After that, the backend node's load report
- * covers it.
+ * How long this node includes a redirected flow in the backend node's load if the client acknowledges no response.
+ * After this time, the backend node's own load report includes the flow.
  */
 const REDIRECTED_MS = 1_000
 const REDIRECTED_UDP_MS = 100
 /**
- * Number of local half-open connections above which a SYN flood is assumed, because a flood would distort the live
- * counts.
+ * With more local half-open connections than this, a SYN flood is assumed. New TCP connections are then left out of the
+ * in-flight counts, which the flood would otherwise distort.
  */
 const HALF_OPEN_MAX = 256
 /** Time after which the entry of an idle flow is removed. */
 const IDLE_MS = 12_000
-/** Number of TLS handshakes for which a new server is assumed to send session tickets, as OpenSSL does. */
+/**
+ * A new server is assumed to send TLS session tickets, as OpenSSL does, for this many handshakes. The meter must not
+ * mistake a ticket for a response.
+ */
 const TICKETS_ASSUMED = 4
 const BUCKETS = 2 ** METER_BUCKET_BITS
 const PORTS = 65_536
@@ -132,8 +137,9 @@ export class RequestMeter {
   }
 
   /**
-   * @param patienceMs per-service threshold: a waiting request counts as a long poll once the server has answered a
-   * request that arrived this much later
+   * Recounts the requests in flight and returns the measurements of each service.
+   * @param patienceMs per-service threshold for detecting long polls. A waiting request is treated as a long poll if
+   * the server has already answered another request that arrived this much later.
    */
   read(monotonicMs: number, patienceMs: readonly number[]): MeterReading {
     const now = meterTime(monotonicMs)
@@ -210,7 +216,7 @@ export class RequestMeter {
     if (sent < LARGE_BYTES) return ageMs <= IDLE_MS
     const state = this.#transfers.observe(slot, since, sent, nowMs)
     if (state === 'running') service.transfers++
-    // The kernel's counter stops at 2 GiB.
+    // The eBPF byte counter saturates at 2 GiB, so reset it before it gets there.
     if (state === 'ended' || sent >= 2 ** 30)
       this.#words[(at + METERED.bytes) / 4] = state === 'ended' ? 0 : LARGE_BYTES
     return true

@@ -2,9 +2,9 @@
  * Distinguishes running large transfers from finished or very slow ones, based on the bytes that the server has sent.
  */
 
-/** Progress that a transfer must make within PAUSE_MS_MAX: about 20 kB/s. */
+/** A transfer is considered ended unless it sends this many bytes within `PAUSE_MS_MAX`, about 20 kB/s. */
 const PROGRESS_BYTES = 32_768
-/** Maximum pause in a transfer. Rate limiters send a burst every second. */
+/** Maximum pause within a transfer. It exceeds one second because a rate-limited server sends a burst every second. */
 const PAUSE_MS_MAX = 1_500
 
 export class Transfers {
@@ -21,8 +21,8 @@ export class Transfers {
   }
 
   /**
-   * A transfer counts as running while its current pause is no longer than its duration so far. A single large burst
-   * therefore counts only once.
+   * Returns the state of a transfer. It is `running` while its current pause is no longer than the time for which it
+   * has been sending. A single large burst is therefore reported as `running` only once.
    * @param request distinguishes successive transfers in the same slot
    */
   observe(slot: number, request: number, bytes: number, nowMs: number): 'running' | 'paused' | 'ended' {

@@ -1,7 +1,7 @@
 /**
- * Monitors TUN device queue overflows. The lead worker counts the dropped frames, and each worker whose own queue is
- * overloaded sheds new flows (shedding.ts). The kernel counts drops per device and not per queue, so a worker that
- * keeps up with its queue ignores them.
+ * Monitors overflows of the TUN device's queues. Worker 0 records the number of dropped frames. A worker whose own
+ * queue is overloaded drops some new flows (load shedding, shedding.ts). The kernel counts drops per device and not per
+ * queue, so a worker that keeps up with its own queue ignores the drop counter.
  */
 import { COUNTER, DROP, type SharedCounters } from '../counters.ts'
 import { SHEDDING_WINDOW_MS, type Shedding } from '../rules/shedding.ts'
@@ -11,8 +11,8 @@ import { droppedByDevice } from '../linux/links.ts'
 /** Interval for reading the drop counter while there is traffic but no overload. */
 const DEVICE_DROPS_MS = 1_000
 /**
- * Queued frames count as late if the worker has not polled the queue for this long. It is longer than the longest sleep
- * and shorter than the client's SYN retransmission timeout (RFC 6298, 2.1: 1 s).
+ * If the worker has not polled its queue for this long, the frames in the queue are treated as late. The value is above
+ * the worker's longest poll timeout and below the client's SYN retransmission timeout (RFC 6298, 2.1: 1 s).
  */
 export const LATE_MS = 750
 
@@ -32,7 +32,7 @@ export class DeviceQueue {
   #askedMs = 0
   #batchesThen = 0
   #droppedThen = 0
-  /** Frames read in this window, and whether any batch was full. */
+  /** Frames read since the drop counter was last checked, and whether any batch was full in that time. */
   #framesRead = 0
   #isBusy = false
   /** Time of the worker's last poll. */
@@ -43,7 +43,10 @@ export class DeviceQueue {
     this.#dropped = options.dropped ?? droppedByDevice
   }
 
-  /** Records a poll of the queue. @param isWaiting whether the queue has frames, whose age is unknown */
+  /**
+   * Records a poll of the queue.
+   * @param isWaiting whether frames are queued; they may have arrived at any time since the previous poll
+   */
   notePoll(isWaiting: boolean, nowMs: number): void {
     if (nowMs - this.#lookedMs > LATE_MS) this.#options.shedding.isLate = isWaiting
     this.#lookedMs = nowMs
@@ -71,7 +74,8 @@ export class DeviceQueue {
     let batches = 0
     for (const { values } of isLead ? shared : [shared[index]!]) batches += values[COUNTER.batches]!
     if (batches === this.#batchesThen) {
-      // No frames were read, so none were dropped. Admit more new flows without reading the drop counter.
+      // The workers read no frames, so the queue cannot have overflowed. Relax load shedding without reading the drop
+      // counter.
       if (shedding.isActive) {
         this.#begin(nowMs)
         shedding.adapt(0, 0)

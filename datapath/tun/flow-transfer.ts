@@ -243,7 +243,8 @@ export class WorkerFlowTransfer {
           if (flows.state[entry] === FREE || flows.destination[entry] === LOCAL) continue
           if (flows.protocol[entry] !== PROTOCOL_TCP || flows.published[entry] !== stale.published) continue
           const [destination, generation] = [flows.destination[entry]!, flows.generation[entry]!]
-          // Also remove flows to dead hosts. The client may have reused the port through the interim VIP owner.
+          // Besides flows to the listed nodes, remove flows to dead hosts. The client may have reused the port for a
+          // new connection while another node owned the VIP.
           if (generations.get(destination) !== generation && !routing.isGone(destination, generation)) continue
           // Entries created after the request are not stale.
           if (flows.createdAtMs(entry) >= sinceMs) continue
@@ -283,8 +284,9 @@ export class WorkerFlowTransfer {
       if (entry < 0) continue
       if (flows.destination[entry] !== LOCAL) {
         const isAskers = flows.destination[entry] === asker?.index && flows.generation[entry] === asker?.generation
-        // Anycast: the client has reused the port for a new connection that the routers sent to another node. The
-        // exception is a flow that has just started here, because the lookup request may be older than the flow.
+        // Anycast: if a peer looks up a flow that this node redirected to that same peer, the client has reused the
+        // port for a new connection through another entry node, so the entry is removed. A recently created entry is
+        // kept, because the lookup request may be older than the entry.
         const isFresh = flows.initialSequence[entry] !== 0 && nowMs - flows.createdAtMs(entry) < LOOKUP_AGE_MS_MAX
         if (!routing.isAnycast(published)) continue
         if (!isAskers) this.#stray(entry, nowMs)
@@ -331,7 +333,7 @@ export class WorkerFlowTransfer {
     })
   }
 
-  /** Marks a flow whose packets now arrive at the requesting node. The next packet that arrives here undoes this. */
+  /** Marks a flow as moved to another entry node. The mark is cleared if another packet of the flow arrives here. */
   #stray(entry: number, nowMs: number): void {
     const { flows } = this.#core
     const state = flows.state[entry]
@@ -346,7 +348,10 @@ export class WorkerFlowTransfer {
     this.#core.newFlows.watch(addresses)
   }
 
-  /** Reports flow misses that need a lookup, new flows on watched VIPs, and local flows that have ended. */
+  /**
+   * Reports three kinds of events to `tell`: flow misses that need a lookup on the peers, new flows on the VIPs passed
+   * to `watch`, and local flows that have ended.
+   */
   drainEvents(tell: FlowsListener, nowMs: number): void {
     const flowMisses = this.#core.flowMisses.asked.drain()
     if (flowMisses !== undefined) tell('misses', flowMisses, nowMs)

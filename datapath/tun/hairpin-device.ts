@@ -171,7 +171,8 @@ export class HairpinDevice {
     if (neighbour === PROBE_SOURCE) return this.#answerPortProbe(bytes)
     const published = [...this.#neighbours].find(([, known]) => known === neighbour)?.[0]
     if (published === undefined) return 0
-    // Both sides see the virtual neighbor as the source. Swapping the addresses does not change any checksum.
+    // Swap the addresses, so that both client and server see the virtual neighbor as the source. A swap does not change
+    // any checksum.
     put32(bytes, 12, neighbour)
     put32(bytes, 16, source)
     replaceDestination(bytes, view, source === OWN ? published : OWN, false)

@@ -41,7 +41,7 @@ interface ProbeSenderOptions {
   packetFd: number
   /** Raw IP socket with IP_HDRINCL. */
   rawFd: number
-  /** Raw IP socket for encrypted tunnels; its descriptor changes. */
+  /** Raw IP socket for encrypted tunnels. Its descriptor changes when the WireGuard device is re-created. */
   wireguard: Pick<WireguardSocket, 'fd'>
   /** Local MAC by interface index. */
   macOfInterface: ReadonlyMap<number, Uint8Array>
@@ -71,7 +71,9 @@ export class Lead {
   #wasFresh = false
 
   /**
-   * @param keep called with each permanent descriptor, which the caller must close; `close` closes the others
+   * Opens the lead worker's sockets.
+   * @param keep called with each descriptor that stays open for the worker's lifetime. The caller must close these
+   * descriptors; `close` closes the others.
    * @throws DatapathError E_NOT_ROOT or E_ENGINE
    */
   constructor({ setup, core, common, ownAddresses, ...sending }: LeadOptions, keep: (fd: number) => void) {

@@ -49,8 +49,8 @@ const RELEASE_SLOTS = 16
 const REPLAYED_MAX = 128
 const REPLAY_LOOKS_MAX = 2_048
 /**
- * Buffered packets are dropped after this time, in ms. It exceeds the longest hold, which applies to flow misses after
- * startup.
+ * Buffered packets are dropped after this time, in ms. It is longer than the longest intended wait, which is that of
+ * flow misses during the flow sync after startup.
  */
 const KEPT_MS = 15_000
 
@@ -99,8 +99,9 @@ export class PacketLoop {
     while (frames < BATCH_FRAMES) {
       const slotAddress = this.#memory.address + frames * SLOT_BYTES
       const length = libc.read(this.#tapFd, slotAddress + VNET_AT, READ_BYTES_MAX)
-      // Drain the eBPF events first, because the eBPF program may have created the flow for this very packet. Draining
-      // after the last read keeps the flush from overwriting newer eBPF decisions.
+      // Process pending eBPF events before the packet, because the eBPF program may have just created this packet's
+      // flow. Process them after the final, empty read too; otherwise the flush below could overwrite newer eBPF
+      // decisions.
       this.#kernel?.drain(nowMs)
       if (length <= 0) break
       this.#handle(this.#slots[frames]!, slotAddress, length - vnet.VNET_HEADER_BYTES, nowMs)
@@ -147,7 +148,10 @@ export class PacketLoop {
     if (packet.isFirstFragment && this.#early.waiting > 0) this.#release(nowMs)
   }
 
-  /** Buffers a held packet if the core asked for that. The packet is counted later, when it is replayed or dropped. */
+  /**
+   * Buffers a packet with the verdict "hold" if the rules marked it for replay. The packet counters are updated later,
+   * when the packet is replayed or dropped.
+   */
   #keep(slot: Uint8Array, frameBytes: number, nowMs: number): boolean {
     const { isKept, keptHash, keptClient, keptPorts, destination } = this.#core.packet
     if (!isKept) return false

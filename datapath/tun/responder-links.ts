@@ -92,7 +92,7 @@ export class ResponderLinks {
           get otherMacs() {
             return otherMacs()
           },
-          // Evaluated on each use, because routes reappear some time after the link does.
+          // Evaluated on each use, because after a link flap the gateway routes return later than the link.
           get gateways() {
             return gatewaysOf(name)
           },
@@ -106,8 +106,8 @@ export class ResponderLinks {
   }
 
   /**
-   * Retries opening sockets that failed. The usual cause is an interface that has just disappeared, and an update
-   * follows.
+   * Retries opening sockets that could not be opened. The usual cause is an interface that has just disappeared, in
+   * which case a new interface list arrives soon.
    */
   retry(nowMs: number): boolean {
     if (nowMs < this.#retryMs) return false

@@ -24,20 +24,20 @@ export class SendBatch {
   readonly addresses: Uint8Array
   readonly addressBytes: number
   /**
-   * Packets that the kernel rejected because its queue was full, and for other reasons. The caller resets these
-   * counters.
+   * Number of packets that the kernel rejected: `queueFull` because its queue was full, `failed` for any other reason.
+   * The caller resets both counters.
    */
   queueFull = 0
   failed = 0
   /**
-   * Packets sent, and rejected messages that do not count as a packet (see `add`). The caller resets these counters
-   * too.
+   * `sent` is the number of forwarded packets that were sent. `lost` is the number of rejected messages that were added
+   * with `counts` 0 (see `add`). The caller resets both counters.
    */
   sent = 0
   lost = 0
   count = 0
 
-  /** 1 for each message that counts as a packet. */
+  /** The `counts` argument of `add` for each queued message. */
   readonly #counts: Uint8Array
   #uncounted = 0
   readonly #words: Uint32Array
@@ -87,8 +87,8 @@ export class SendBatch {
 
   /**
    * Queues one message of one or two buffers, each given by address and length. The batch must not be full.
-   * @param counts 1 if the message represents a received packet in the counters; 0 for its further segments or
-   * fragments, and for packets that the datapath generates
+   * @param counts 1 to include the message in the packet counters. Each received packet is counted once, so pass 0 for
+   * its second and later segments or fragments, and for packets that the datapath generates.
    */
   add(base: number, bytes: number, base2 = 0, bytes2 = 0, counts: 0 | 1 = 1): void {
     const i = this.count++

@@ -89,8 +89,8 @@ interface RawTransmitterOptions {
 
 export interface TransmitterOptions extends RawTransmitterOptions {
   /**
-   * The eBPF copy of the flow table. It is flushed before any packet is sent, because a response may arrive
-   * immediately.
+   * The eBPF copy of the flow table. Pending changes are written to it before any packet is sent, because the eBPF
+   * program may see the response immediately.
    */
   mirror?: Pick<FlowMirror, 'correct' | 'flush'> | undefined
   /** Packet socket with PACKET_VNET_HDR. */
@@ -101,7 +101,7 @@ export interface TransmitterOptions extends RawTransmitterOptions {
   clientFd: number
   /** Raw IPv6 socket with user-supplied headers, for packets to clients; -1 on a host without IPv6. */
   rawIpv6Fd: number
-  /** Raw IP socket for encrypted tunnels; its descriptor changes. */
+  /** Raw IP socket for encrypted tunnels. Its descriptor changes when the WireGuard device is re-created. */
   wireguard: Pick<WireguardSocket, 'fd'>
   /** Local MAC by interface index. */
   macOfInterface: ReadonlyMap<number, Uint8Array>
@@ -147,8 +147,8 @@ export class Transmitter {
   }
 
   /**
-   * Delivers the packet to the local stack through the TAP. The source MAC indicates to transparent delivery how the
-   * packet arrived (`dpr_from_tun` in delivery.bpf.c).
+   * Delivers the packet to the local stack through the TAP. The frame's source MAC tells the eBPF program
+   * `dpr_from_tun` (delivery.bpf.c) how the packet originally arrived.
    */
   local(slot: Uint8Array, slotAddress: number, frameBytes: number): void {
     const { packet, routing } = this.#core
@@ -240,7 +240,8 @@ export class Transmitter {
     }
     decrementTtl(slot, packet.offset)
     replaceDestination(slot, packet, routing.address[member]!, isPartial(slot))
-    // Use the node IP as the source. ICMP errors come from routers, which drop packets from their own address.
+    // Rewrite the source of an ICMP error to this node's IP. The original source is a router, which would drop a
+    // forwarded packet that has its own address as the source.
     if (packet.protocol === PROTOCOL_ICMP) replaceIcmpSource(slot, packet, this.#nodeAddress)
     if (ownMac !== undefined && largest <= mtu) this.#queueFrame(slot, slotAddress, frameBytes, ownMac)
     else {
@@ -267,7 +268,7 @@ export class Transmitter {
   /** Sends all queued packets, after which their slots can be reused. */
   flush(): void {
     this.#mirror?.flush()
-    // In NAT mode, all forwarded packets count as NAT packets, whichever socket they use.
+    // In NAT mode, every forwarded packet is counted in `packetsNat`, whichever socket sends it.
     const byNat = this.#core.routing.restores !== undefined
     const { clear, encrypted, named, ipv6 } = this.#raw
     if (this.#frames.count > 0) {
@@ -466,8 +467,8 @@ class RawTransmitter {
   }
 
   /**
-   * Queues one segment or fragment, with its headers in the header buffer and its payload in the receive slot. Only the
-   * first counts as a packet.
+   * Queues one segment or fragment, with its headers in the header buffer and its payload in the receive slot. `counts`
+   * is 1 only for the first piece, so that the packet counters count the original packet once.
    */
   #cut(
     at: number,
@@ -496,8 +497,8 @@ class RawTransmitter {
       this.#tooBigForOwnReply(slot, mtu)
       return
     }
-    // For a relayed reply, tunnel the error to the backend node with the client's address as the source, because only
-    // clients send to an alias address.
+    // If the oversized packet is a backend node's reply, tunnel the ICMP error back to that node. Use the client's
+    // address as the source, because packets to an alias address must come from a client.
     const outerBytes = packet.isReply ? OUTER_HEADER_BYTES : 0
     const outerAt = this.#nextCut()
     const at = outerAt + outerBytes

@@ -47,18 +47,18 @@ export interface WorkerDatapathOptions {
   /** Path probe keys, 16 bytes each; see `setProbeKeys`. Defaults to `hashKey`. */
   probeKeys?: readonly Uint8Array[]
   /**
-   * eBPF maps of the bypass (kernel/bypass.ts). They must stay open while the datapath is. Without them, all packets
-   * reach a worker.
+   * eBPF maps of the fast path for local flows (kernel/bypass.ts). They must stay open until the datapath is closed. If
+   * absent, all packets go through a worker.
    */
   bypass?: BypassMaps | undefined
   /**
-   * Descriptor of the request meter's map, which must stay open while the datapath is. Required for least-requests
-   * balancing.
+   * Descriptor of the request meter's eBPF map. It must stay open until the datapath is closed. Required for
+   * least-requests balancing.
    */
   meter?: number | undefined
   /**
-   * Maps of the eBPF datapath (kernel/programs.ts). They must stay open while the datapath is. Requires exactly one
-   * worker.
+   * Maps of the eBPF datapath (kernel/programs.ts). They must stay open until the datapath is closed. The eBPF datapath
+   * requires exactly one worker.
    */
   kernel?: KernelMaps | undefined
   /** Number of packet threads, 1 to `WORKERS_MAX`. Defaults to 1. */
@@ -174,7 +174,7 @@ export class WorkerDatapath implements Datapath {
   }
 
   /**
-   * Sends the interface list to all workers. All of them transmit on the interfaces, but only the lead announces VIPs.
+   * Sends the interface list to all workers. All workers transmit on the interfaces, but only worker 0 announces VIPs.
    */
   setLinks(links: readonly DatapathLink[]): void {
     checkLinks(links)

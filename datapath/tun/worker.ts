@@ -33,11 +33,11 @@ import { METER } from '../requests/layout.ts'
 import { LivePlacement } from '../requests/live-placement.ts'
 import * as libc from '../linux/libc.ts'
 
-/** Poll timeout while flows may expire or the lease may be renewed. */
+/** Normal poll timeout. It is short so that the worker notices expired flows and a renewed snapshot lease promptly. */
 const POLL_MS = 50
 /**
- * Poll timeout while idle, when only scheduled announcements and path probes can become due. The worker relays the
- * lease to the eBPF programs, and the lease lasts four times as long.
+ * Poll timeout while idle, when only scheduled announcements and path probes can become due. Even an idle worker must
+ * wake up to pass lease renewals from the control plane to the eBPF programs, so the timeout is a quarter of the lease.
  */
 const IDLE_POLL_MS = 250
 /** Maximum interval between housekeeping runs (expiry, counters) under load. */
@@ -229,11 +229,11 @@ function runUntilClosed(opened: Opened): void {
   let tickedMs = 0
   let reportedMs = 0
   /**
-   * Whether the last handshake report was non-empty. If so, the worker must not idle: half-open flows in eBPF have no
-   * entries in the flow table, but their counts must be reported promptly.
+   * Whether the last handshake report was non-empty. If so, the worker keeps the short poll timeout even with an empty
+   * flow table. Half-open flows exist only in the eBPF maps, and their counts must be reported promptly.
    */
   let hasHandshakes = false
-  /** Whether a received message needs the next tick to take effect. */
+  /** Whether a received message takes effect only in the next housekeeping run, which must therefore come soon. */
   let isTickDue = false
   let sleepMs = 0
   /** Time in ms until the next batch of RSTs for flows whose backend node is gone. */
@@ -248,10 +248,10 @@ function runUntilClosed(opened: Opened): void {
       libc.read(setup.wakeFd, wakeCount.address, 8)
       if (!handleMessages(opened, nowMs)) return
       watch()
-      // Imported flows may have changed their backend node.
+      // Update the eBPF copy of the flow table, because a flow import may have changed the backend node of some flows.
       mirror?.flush()
       isTickDue = true
-      // A snapshot may have come with a new lease.
+      // Check the lease again, because a new snapshot may have renewed it.
       core.leaseFresh = nowMs <= values[COUNTER.leaseUntilMs]!
     }
     queue.notePoll(ready(0), nowMs)
@@ -326,8 +326,8 @@ function followLinks(opened: Opened, links: readonly DatapathLink[], nowMs: numb
 }
 
 /**
- * Updates the core's list of local addresses. It includes the node IP that peers use, which differs behind a provider's
- * NAT.
+ * Updates the forwarding core's list of local addresses. The list includes the node IP by which peers know this node.
+ * Behind a cloud provider's NAT, that IP is not on any interface.
  */
 function followAddresses({ core, links, ownAddresses }: Opened): void {
   ownAddresses.clear()

@@ -17,7 +17,7 @@ const OLDEST = [COUNTER.snapshotVersion, COUNTER.heartbeatMs] as const
 /** Counters that have the same host-wide value in every worker, and are not summed. */
 const OF_ALL = [COUNTER.activeFlows, COUNTER.leaseUntilMs] as const
 
-/** Layout of `CommonMemory`. */
+/** Sizes of the arrays in `CommonMemory`. */
 const SINCE_BYTES = MEMBERS_MAX * 8
 const COUNT_BYTES = MEMBERS_MAX * 4
 const MTU_BYTES = MEMBERS_MAX * 4

@@ -1,7 +1,7 @@
 /**
  * Admission control (`load.refuseAboveMs`). It starts when the response time of every node in service exceeds the
- * limit. Each node may then have only as many requests in flight as it can complete within the limit (Little's law).
- * Further new connections are refused.
+ * limit. While it is on, each node may have only as many requests in flight as it can complete within the limit
+ * (Little's law). Further new connections are refused.
  */
 import type { LearnedCluster, ReportingNode } from './learned-capacity.ts'
 
@@ -15,8 +15,8 @@ const CALM_MS = 2_000
  */
 const PEAK_MS = 10_000
 /**
- * Minimum precision for a response time to trigger admission control. A lower precision means that the samples are too
- * old.
+ * A response time triggers admission control only if its `precision` (see request-load.ts) is at least this value. A
+ * lower precision means that the samples are too old.
  */
 const PRECISION_MIN = 8
 
@@ -42,7 +42,8 @@ export class Admission {
     for (const node of serving) {
       if (node.rate === undefined) continue
       rate += node.rate
-      // Large transfers and slow clients count as load but are not in the server's queue.
+      // Large transfers and slow clients are part of the reported load but do not wait in the server's queue, so they
+      // are allowed on top of the limit.
       outside += Math.max(0, node.load - (node.rate * node.responseMs) / 1_000)
       capacity += node.capacity
     }

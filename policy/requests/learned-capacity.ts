@@ -11,11 +11,14 @@
 import type { RequestLoad } from './request-load.ts'
 
 export interface ReportingNode {
-  /** Whether the node counts for the cluster average. */
+  /** Whether the node is included in the cluster's average load. */
   inService: boolean
   /** Configured relative weight. */
   capacity: number
-  /** Open flows; used only to estimate the load of nodes without `requests`. Undefined: assume the mean load. */
+  /**
+   * Number of open flows, used only to estimate the load of a node without `requests`. If undefined, the node is
+   * assumed to have the mean load.
+   */
   flows: number | undefined
   /** Absent for a node that cannot measure requests, or whose report is stale. */
   requests?: RequestLoad | undefined
@@ -25,7 +28,10 @@ export interface LearnedNode {
   inService: boolean
   /** Requests in flight. */
   load: number
-  /** The part of `load` that is added because the node responds faster than the baseline. */
+  /**
+   * Amount added to `load` for a node that responds faster than the baseline, so that a node that fails fast does not
+   * look idle.
+   */
   padding: number
   /** Relative capacity; the median node has 1. */
   capacity: number
@@ -44,11 +50,14 @@ export interface LearnedCluster {
   usualMs: number
 }
 
-/** Precision at which a node's own response time and the cluster median have equal weight. */
+/**
+ * A node's expected response time is a blend of its own measurement and the cluster median. At this `precision` (see
+ * request-load.ts), both have equal weight.
+ */
 const PRIOR_PRECISION = 8
 /** The long-term response time is updated only if most nodes report at least this precision (±20 %). */
 const PRECISE = 25
-/** Time constants of the long-term response time. */
+/** Smoothing time constants for increases and decreases of the long-term response time. */
 const RISE_MS = 120_000
 const FALL_MS = 30_000
 /** A node that responds this many times faster than the baseline is assumed to be returning errors. */
@@ -94,8 +103,9 @@ export class CapacityLearner {
   }
 
   /**
-   * Updates the long-term response time. It falls with the median and rises only when even the fastest healthy node is
-   * slower. It is therefore unaffected by a single fast node or by queueing on most nodes.
+   * Updates the long-term response time, from which the baseline is derived. It falls only if the median is lower, so a
+   * single fast node cannot pull it down. It rises only if even the fastest healthy node is slower, so queueing on most
+   * nodes cannot push it up.
    */
   #follow(timesMs: readonly number[], elapsedMs: number): void {
     const medianMs = medianOf(timesMs)
@@ -113,8 +123,8 @@ function fastestOf(timesMs: readonly number[], medianMs: number, longTermMs: num
 }
 
 /**
- * A node's expected response time, shrunk toward the median in proportion to its uncertainty. This lets an unused node
- * get traffic again.
+ * Returns a node's expected response time. The less precise the node's measurement, the closer the result is to the
+ * cluster median. A slow node that gets no traffic therefore drifts back to the median and gets traffic again.
  */
 function expectedMs(requests: RequestLoad | undefined, medianMs: number): number {
   if (requests === undefined || requests.responseMs <= 0) return medianMs
@@ -122,7 +132,10 @@ function expectedMs(requests: RequestLoad | undefined, medianMs: number): number
   return medianMs * (requests.responseMs / medianMs) ** (requests.precision / (requests.precision + PRIOR_PRECISION))
 }
 
-/** Median response time. With two middle values, returns the lower one unless it looks like fast failures. */
+/**
+ * Median response time. Of two middle values it returns the lower, unless that value is so much lower that its node is
+ * probably returning errors (`FAILURE_RATIO`).
+ */
 function medianOf(timesMs: readonly number[]): number {
   const [lower, upper] = medians(timesMs)
   return lower * FAILURE_RATIO < upper ? upper : lower

@@ -12,7 +12,9 @@ import type { PolicySettings } from '../types.ts'
 import type { LearnedCluster, LearnedNode } from './learned-capacity.ts'
 
 export interface NodeTerms {
-  /** Requests in flight that the live count does not cover. May be negative. */
+  /**
+   * Correction that is added to the datapath's live count to get the node's total requests in flight. May be negative.
+   */
   base: number
   capacity: number
   /** Score penalty for the round-trip time to the node. */
@@ -24,9 +26,12 @@ export interface NodeTerms {
  */
 export interface OwnFacts {
   self: number
-  /** Large transfers on this node, minus the typical number of half-open connections in its live count. */
+  /**
+   * Correction to this node's live count: running large transfers, which the count omits, minus the average number of
+   * half-open connections, which it includes.
+   */
   uncounted: number
-  /** This node's smoothed live count for a peer at the time of the peer's report. */
+  /** Smoothed number of requests that this node had in flight on a peer when that peer sent its load report. */
   shareAtReport: (peer: number) => number
   rttMs: (peer: number) => number
 }
@@ -35,11 +40,12 @@ type Margin = Pick<PolicySettings, 'tolerance' | 'z'>
 
 /** A peer with at least this round-trip time is considered to be in another region. */
 export const DISTANT_MS = 10
-/** Margin above the average for each unit of `z`, in standard deviations. */
+/** Each unit of the setting `z` raises the redirect threshold by this many standard deviations of the average load. */
 const DEVIATIONS = 0.8
 /**
- * Share of a peer's reported spare capacity that this node assumes it can use. Other entry nodes see the same delayed
- * report and fill the same gap. With a value of 1, ten entry nodes would overload the least loaded peers in turn.
+ * Fraction of a peer's reported spare capacity that this node assumes it can use. It is below 1 because other entry
+ * nodes see the same delayed report and send connections to the same peer. With a value of 1, ten entry nodes would
+ * overload the least loaded peers in turn.
  */
 const SPARE_BELIEVED = 0.3
 /**
@@ -47,13 +53,16 @@ const SPARE_BELIEVED = 0.3
  * peers by this factor.
  */
 const IDLE_SLOWNESS = 1.5
-/** Round-trip time that carries no penalty. It covers the scheduling delay of the path probes. */
+/**
+ * Round-trip times up to this value add no score penalty, because scheduling delay alone can add this much to a path
+ * probe.
+ */
 const LOCAL_RTT_MS = 0.5
 /** Extra round trips of a redirected connection before its first response: the handshake and the request. */
 const ROUND_TRIPS = 2
 /**
- * A peer whose round-trip time is at least this share of its response time gets only connections that would otherwise
- * queue on this node.
+ * If a peer's round-trip time is at least this fraction of its response time, the peer gets only connections that would
+ * have to queue on this node.
  */
 const DISTANT_SHARE = 1 / 8
 
@@ -79,7 +88,8 @@ export function liveTerms(
     const spare = Math.max(0, average * capacity - load)
     return { base: load + (1 - SPARE_BELIEVED) * spare - facts.shareAtReport(i), capacity, penalty }
   })
-  // An idle remote region lowers the cluster average, which should not cause redirects within this region.
+  // Also compute the threshold from this region's average load. An idle remote region lowers the cluster-wide average,
+  // which would otherwise cause needless redirects between the nodes of this region.
   const inRegion = region.capacity > 0 ? withMargin(region.load / region.capacity, margin) : 0
   const whileIdle = IDLE_SLOWNESS / self.configured
   return { terms, keepUpTo: Math.max(whileIdle, withMargin(average, margin), Math.min(inRegion, region.lowestDistant)) }
@@ -90,8 +100,9 @@ function withMargin(average: number, { tolerance, z }: Margin): number {
 }
 
 /**
- * A redirect pays off when this node's queue takes longer than the round trips plus the peer's own response time.
- * By Little's law, one more unit of score here adds `responseMs ÷ score` to the response time.
+ * Converts the round-trip time to a peer into a score penalty. Redirecting helps only if the local queueing delay
+ * exceeds the extra round trips plus the peer's own response time. The conversion uses Little's law: one unit of this
+ * node's score corresponds to `responseMs ÷ score` of response time.
  */
 function penaltyOf(peer: LearnedNode, self: LearnedNode, rttMs: number): number {
   const distanceMs = Math.max(0, rttMs - LOCAL_RTT_MS)
