@@ -14,7 +14,10 @@ export function calledAs(env: NodeJS.ProcessEnv): string {
   return /^[\w./-]+$/u.test(called) ? called : `'${called.replaceAll("'", String.raw`'\''`)}'`
 }
 
-/** Rewrites the `dpr lab` commands quoted in a message so that they can be pasted into this shell. */
+/**
+ * Replaces `dpr` with the result of `calledAs` in each `dpr lab` command that a message quotes, so that the user can
+ * paste the command into this shell.
+ */
 export function typeable(message: string, env: NodeJS.ProcessEnv): string {
   return message.replaceAll('`dpr lab ', () => `\`${calledAs(env)} lab `)
 }

@@ -44,7 +44,10 @@ export function clusterTable(cluster: ClusterJson, paint: Paint, width = Infinit
   ].join('\n')
 }
 
-/** One row per node and service. Omitted for a single service, where the node table shows the same values. */
+/**
+ * Renders one row per node and service. Returns nothing if there is only one service, because the node table already
+ * shows the same values.
+ */
 function serviceTable({ hosts }: ClusterJson, width: number): string[] {
   const figures = hosts.flatMap(({ name, own }) => (own?.requests?.services ?? []).map((one) => ({ name, ...one })))
   const byService = Map.groupBy(figures, ({ service }) => service)
@@ -60,7 +63,10 @@ function serviceTable({ hosts }: ClusterJson, width: number): string[] {
   return [textTable(columns, rows, width), '']
 }
 
-/** Returns one line for each node that did not respond, to append to an incomplete list. */
+/**
+ * Returns one line for each node that did not respond. Callers print the lines below a list that lacks those nodes'
+ * entries.
+ */
 export function unresponsiveText(silent: readonly UnresponsiveNodeJson[], paint: Paint): string {
   return silent.map(({ name, why }) => `\n${paint('warning', `no response from ${name}: ${why}`)}`).join('')
 }

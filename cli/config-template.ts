@@ -3,10 +3,16 @@ import { WEB_PORTS } from '../node/health/web-check.ts'
 import type { Config } from '../node/config/keys.ts'
 import { isPlaceholder, withoutPlaceholder } from '../node/config/placeholder.ts'
 
-/** Documentation ranges (RFC 5737), which no real network uses. A cluster that keeps one has no usable VIPs. */
+/**
+ * Placeholders for `publishedRanges`: the documentation ranges of RFC 5737, which no real network uses. The cluster has
+ * no usable VIPs until the operator replaces the placeholder.
+ */
 export const PLACEHOLDER_RANGES: readonly string[] = ['192.0.2.0/24', '198.51.100.0/24', '203.0.113.0/24']
 
-/** Twice the default, since a site's front page may be slower than a page made for health checks. */
+/**
+ * Timeout of the `web` health check. It is twice the default, because the check requests the site's front page, which
+ * may be slower than a dedicated health check page.
+ */
 const WEB_TIMEOUT_MS = 2_000
 
 const PLACEHOLDER_NOTE = '\n# THIS IS A PLACEHOLDER (RFC 5737). Replace it with your VIP range.'

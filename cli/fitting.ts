@@ -46,7 +46,8 @@ export function isWideEnough(laid: readonly Laid<Column>[], width: number): bool
 }
 
 /**
- * Gives each column its minimum width, then distributes the rest, starting with the columns that need the least extra.
+ * Gives each column its minimum width, then distributes the remaining space. The columns that are closest to their full
+ * width are widened first.
  */
 function spread<One extends Laid<Column>>(laid: readonly One[], width: number): One[] {
   let spare = Math.max(0, width - total(laid.map(({ least }) => least)))

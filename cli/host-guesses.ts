@@ -18,8 +18,9 @@ export function guessName(host: string = hostname()): string {
 const UNIT_DIRECTORIES = ['/etc/systemd/system', '/usr/lib/systemd/system', '/lib/systemd/system']
 
 /**
- * Returns the command that starts the daemon with this configuration. Prefers the systemd unit, which would otherwise
- * conflict with a manually started daemon. The unit only reads the default configuration file.
+ * Returns the command that starts the daemon with this configuration. If the systemd unit is installed, the command
+ * starts the unit, because a manually started daemon would conflict with it. The unit reads only the default
+ * configuration file, so any other file needs `dpr node start`.
  */
 export function startCommand(configFile: string, exists: (path: string) => boolean = existsSync): string {
   if (configFile !== CONFIG_FILE_DEFAULT) return `dpr node start --config ${configFile}`
@@ -64,7 +65,10 @@ export function guessIpv4Address(
   return ipv4.find((address) => !address.startsWith('169.254.')) ?? ipv4[0]
 }
 
-/** Returns the global IPv6 address of the default route's interface, or undefined unless there is exactly one. */
+/**
+ * Returns the global IPv6 address of the interface that has the default route. Returns undefined if the interface has
+ * no such address or several.
+ */
 export function guessIpv6Address(
   interfaces = networkInterfaces(),
   preferred = defaultRouteInterface(networkTable('route')),

@@ -1,7 +1,7 @@
 /**
- * Entry point of `dpr`. Resolves the command and lets oclif parse its flags and run it. Errors are printed to stderr as
- * `dpr: E_CODE: problem; remedy` and mapped to the exit codes of the error table. With `--json`, a JSON line with the
- * same content follows.
+ * Entry point of `dpr`. Finds the command, and lets oclif parse its flags and run it. An error is printed to stderr as
+ * `dpr: E_CODE: problem; remedy`, and its exit code comes from node/error-codes.ts. With `--json`, the error is also
+ * printed as a line of JSON.
  */
 import { extname } from 'node:path'
 import { Config, Errors, run, settings } from '@oclif/core'
@@ -47,7 +47,8 @@ async function main(argv: readonly string[]): Promise<void> {
   const request = resolveRequest(Object.keys(COMMANDS), argv)
   // Stop oclif from looking for a TypeScript loader. Node.js runs the sources directly.
   settings.enableAutoTranspile = false
-  // The daemon writes its log to stdout itself, and keeps running if the disk is full.
+  // Treat a failed write to stdout as an error, except in the daemon, which has its own log writer and must keep
+  // running if the disk is full.
   if (request.kind !== 'command' || request.id !== 'node:start') {
     watchStandardOutput((error) => {
       printError(error)

@@ -18,7 +18,8 @@ const ESCAPED = /\\[bfnrtu]/u
 
 /** Parses JSON and escapes invisible characters in its strings, so that they are safe to print. */
 export function parseResponse(json: string): unknown {
-  // Fast path, five times faster than a reviver. It matters when `dpr top` parses a hundred nodes every second.
+  // If nothing needs escaping, parse without a reviver function, which is five times faster. `dpr top` may parse the
+  // status of a hundred nodes every second.
   if (!ESCAPED.test(json) && escapeInvisible(json) === json) return JSON.parse(json)
   return JSON.parse(json, (_key, value: unknown) => (typeof value === 'string' ? escapeInvisible(value) : value))
 }

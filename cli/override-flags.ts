@@ -1,6 +1,6 @@
 /**
- * Flags that override configuration keys, generated from the key table. Values stay strings here. The configuration
- * schema validates them and names the flag in its errors.
+ * Flags that override configuration keys, generated from the key definitions in node/config/keys.ts. Flag values stay
+ * strings here. The configuration schema validates them, and its errors name the flag.
  */
 import { Flags, type Interfaces } from '@oclif/core'
 import type { FlagValues } from '../node/config/config.ts'
@@ -23,8 +23,8 @@ export function overrideFlags(command: Command): OverrideFlags {
     flagsOf(command).map(({ name, env, kind, summary }) => [
       name,
       Flags.string({
-        // Only mention the variable in the help. If oclif read it, errors could not say that a value came from the
-        // environment.
+        // Mention the environment variable in the help text, but do not let oclif read it. Otherwise an error message
+        // could not say that an invalid value came from the environment.
         summary: env === undefined || command === 'init' ? summary : `${summary} [env: ${env}]`,
         helpValue: HELP_VALUES[kind],
       }),

@@ -100,15 +100,19 @@ function unknownCommand(ids: readonly string[], words: readonly string[]): Reque
   }
 }
 
-/** Suggests the intended command. `typed` is the number of words that name it; the rest are its arguments. */
+/**
+ * Suggests the command that the user probably meant. `typed` is the number of leading words that form the mistyped
+ * command name; the remaining words are arguments.
+ */
 function guessCommand(known: readonly string[], words: readonly string[]): { typed: number; guess?: string } {
   const [first, second] = words as [string, ...string[]]
-  // The second word is a command by itself, as in `node status`.
+  // If the second word is a command by itself, suggest that command: `node status` → `status`.
   if (second !== undefined && known.includes(second)) return { typed: 2, guess: second }
-  // Try a two-word match (`node strat`). It may also find a one-word command followed by an argument (`perrs x`).
+  // Find the command that is closest to the first two words: `node strat` → `node start`. The match can also be a
+  // one-word command, if the second word is an argument: `perrs x` → `peers`.
   const pair = second === undefined ? undefined : nearest(`${first} ${second}`, known)
   if (pair !== undefined) return { typed: pair.includes(' ') ? 2 : 1, guess: pair }
-  // Try a subcommand, prefix or synonym: `stop`, `stat`, `nodes`.
+  // Try the first word as a subcommand (`stop`), as the start of a command (`stat`) or as a synonym (`nodes`).
   const inner = known.find((command) => command.endsWith(` ${first}`))
   const begun = known.filter((command) => first.length > 1 && command.startsWith(first) && !command.includes(' '))
   const near = nearest(first, [...known, 'version', ...MEANT.keys()]) ?? ''

@@ -1,7 +1,7 @@
 /**
- * Loads only the commands that this command line needs, as the id-to-class map of oclif's `explicit` discovery
- * strategy. oclif imports this module by path and expects classes, not promises, so the selection happens at import
- * time.
+ * Loads only the commands that this command line needs, and exports them as the map from id to class that oclif's
+ * `explicit` discovery strategy reads. The commands are loaded while oclif imports this module, because oclif expects
+ * classes, not promises.
  */
 import type { Command } from '@oclif/core'
 import { COMMANDS } from './commands.ts'

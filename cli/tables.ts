@@ -1,7 +1,7 @@
 /**
- * Plain-text tables without borders, with columns separated by two spaces, so that scripts can parse them. In a narrow
- * terminal, cells wrap first, then the least important columns are hidden and listed below the table. Cells are never
- * truncated, and files and pipes always get the full table.
+ * Plain-text tables without borders. Columns are separated by two spaces, so that scripts can parse them. If the
+ * terminal is too narrow, cells are wrapped. If that is not enough, the least important columns are hidden, and their
+ * titles are listed below the table. Cells are never truncated, and files and pipes always get the full table.
  */
 import { stripVTControlCharacters } from 'node:util'
 import { fitted, GAP, isCrowded, isWideEnough, type Column, type Laid } from './fitting.ts'

@@ -1,6 +1,6 @@
 /**
- * Converts oclif's flag and argument errors to DPR's error format: one line with a code, the invalid word and the
- * closest valid one.
+ * Converts oclif's flag and argument errors to DPR's error format: one line with an error code, the invalid flag or
+ * argument, and the most similar valid flag.
  */
 import { stripVTControlCharacters } from 'node:util'
 import { Errors } from '@oclif/core'
@@ -17,7 +17,7 @@ const FIGURES = 'echarts'
 interface ParseError {
   /** Unknown flags, as typed. */
   flags?: unknown
-  /** Unexpected words, or the specs of missing arguments. */
+  /** Unexpected arguments as typed, or the definitions of missing arguments. */
   args?: unknown
   parse?: { input?: { flags?: Record<string, unknown> } }
 }

@@ -1,7 +1,8 @@
 /**
  * JSON parser for untrusted input. `JSON.parse` has no limits: a 4 KB message that decompresses to 4 MB of brackets
- * blocks the process for seconds, and 10,000 distinct keys block it for tens of milliseconds (key-sequences.ts). This
- * parser first scans the bytes to check size, depth, value count and key sequences, and only then parses them.
+ * blocks the process for seconds, and 10,000 distinct keys block it for tens of milliseconds (see key-sequences.ts).
+ * This parser therefore scans the bytes first. It parses them only if the size, the nesting depth, the number of values
+ * and the number of distinct object key sequences are within limits.
  */
 import { KeySequences, NO_KEYS } from '../gossip/members/key-sequences.ts'
 
@@ -14,7 +15,10 @@ export interface JsonLimits {
 
 /** Maximum nesting depth. DPR's own messages have a depth of 4. */
 const DEPTH_MAX = 16
-/** Maximum length of a number. JavaScript never writes a longer one, and a 60-digit number parses 50 times slower. */
+/**
+ * Maximum length of a number in characters. JavaScript never writes a longer number, and long numbers are expensive:
+ * one with 60 digits parses 50 times slower.
+ */
 const NUMBER_CHARACTERS_MAX = 32
 
 const [QUOTE, BACKSLASH, COMMA] = [0x22, 0x5c, 0x2c]
@@ -31,10 +35,13 @@ export function parseJson(bytes: Uint8Array, bounds: JsonLimits): unknown {
   }
 }
 
-/** Placeholder for the key sequence while inside an array. */
+/** Stands for the key sequence of an array, which has no keys. */
 const NONE = 0
 
-/** Checks the limits without validating the syntax. Never counts fewer values than a parser would create. */
+/**
+ * Checks the limits without validating the syntax. The value count may be too high, but is never lower than the number
+ * of values that `JSON.parse` would create.
+ */
 function isWithin(bytes: Uint8Array, { bytes: bytesMax, values: valuesMax }: JsonLimits): boolean {
   if (bytes.length > bytesMax) return false
   /** Key sequences of the enclosing objects and arrays. */

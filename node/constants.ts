@@ -4,13 +4,16 @@
 export const LOAD_SAMPLE_MS = 100
 export const PROBE_INTERVAL_MS = 200
 /**
- * Minimum time that a member stays suspect before it is declared dead. Must exceed the longest tolerated stall. A lower
- * value detects failures sooner but causes more false positives.
+ * Minimum time that a member stays suspect before it is declared dead. It must exceed the longest process stall that a
+ * node should survive. A lower value detects failures sooner but causes more false positives.
  */
 export const SUSPICION_MIN_MS = 1_200
-/** The datapath stops redirecting new flows if the control plane does not renew its lease within this time. */
+/**
+ * Duration of the control plane's lease, which acts as a watchdog. If the control plane does not renew the lease within
+ * this time, the datapath stops redirecting new flows.
+ */
 export const CONTROL_LEASE_MS = 1_000
-/** Maximum time that a node waits after startup for previously known members. */
+/** Maximum time that a restarted daemon waits for the peers that it knew before the restart. */
 export const STARTUP_HOLD_MS = 10_000
 
 /** A load report has full weight up to this age. Its weight then falls gradually to zero at `REPORT_STALE_MS`. */
@@ -19,8 +22,8 @@ export const REPORT_STALE_MS = 5_000
 
 export const RING_SLOTS_MAX = 1_024
 /**
- * Maglev table size: a prime, and the same for every cluster size, because changing it would remap nearly every flow.
- * The imbalance is 1 % with 160 members and 2 % with 300. A larger table takes longer to build.
+ * Maglev table size, a prime number. It does not depend on the cluster size, because changing it would remap nearly
+ * every flow. The imbalance between nodes is 1 % with 160 nodes and 2 % with 300. A larger table takes longer to build.
  */
 export const MAGLEV_SLOTS = 16_381
 

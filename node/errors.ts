@@ -63,8 +63,8 @@ export function errnoOf(error: unknown): string | undefined {
 }
 
 /**
- * Returns the remedy for a file that exists but is unreadable, where creating a new file would not help. Returns `{}`
- * for a missing file.
+ * Returns the remedy for a file that exists but is unreadable. Returns `{}` for a missing file, so that the error keeps
+ * its default remedy of creating the file.
  */
 export function remedyForUnreadable(errno: string): { remedy?: string } {
   if (['ENOENT', 'ENOTDIR', 'EISDIR'].includes(errno)) return {}
@@ -80,8 +80,8 @@ function codeOf(error: unknown): ErrorCode {
 }
 
 /**
- * Returns an error's problems (at least one). Errors of other classes yield their message and their own or the default
- * remedy.
+ * Returns an error's problems (at least one). An error that is not a `NodeError` yields one problem, with the error's
+ * message and its `remedy` field. Without that field, the default remedy is used.
  */
 export function problemsOf(error: unknown): readonly Problem[] {
   if (error instanceof NodeError) return error.problems

@@ -4,13 +4,16 @@
  * membership changes are best read together. When the log is full, the oldest event of the most frequent type is
  * evicted, so a flood of one type (such as failed authentications) does not push out the others.
  *
- *     book.record({ type: 'claimed', address: '10.1.0.101', epoch: 4, why: 'previous owner h2 is dead' })
+ *     eventLog.record({ type: 'claimed', address: '10.1.0.101', epoch: 4, why: 'previous owner h2 is dead' })
  */
 import { TokenBucket } from '../gossip/rate-limit.ts'
 import type { EventJson } from './api/control-api.ts'
 import type { Logger } from './log.ts'
 
-/** Event types. Add one for anything that helps with a later diagnosis, and document it in docs/reference/events.md. */
+/**
+ * Event types. Add a type for anything that would help to diagnose a problem later, and document it in
+ * docs/reference/events.md.
+ */
 export const EVENT_TYPES = [
   // Gossip membership.
   'member-joined',

@@ -10,8 +10,8 @@ export type Paint = (tone: Severity, text: string) => string
 export const FLOW_STATES = ['half-open', 'established', 'fin', 'rst', 'unconfirmed', 'confirmed'] as const
 
 /**
- * Reason given for a node whose older version does not support cluster queries. The node may be healthy. Clients compare
- * this text in the daemon's responses, so it must stay the same across versions.
+ * Reason shown for a node whose version is too old to support cluster queries. Such a node may be healthy. This text
+ * must stay the same across versions, because the CLI and the console look for it in the daemon's responses.
  */
 export const TOO_OLD = 'its version cannot be asked for this'
 

@@ -25,7 +25,8 @@ export interface HookProgram {
 }
 
 /**
- * Runs the hook. Never rejects. A nonzero exit code, a signal, a timeout or a failure to spawn all count as failure.
+ * Runs the hook. The promise never rejects. The hook fails if it exits with a nonzero code, is killed by a signal,
+ * times out or cannot be started.
  * @returns the reason for the failure, or undefined on success
  */
 export function runHookProgram({ path, args, env, timeoutMs, signal }: HookProgram): Promise<string | undefined> {
@@ -70,8 +71,8 @@ export function runHookProgram({ path, args, env, timeoutMs, signal }: HookProgr
 }
 
 /**
- * Explains an ENOENT for a script that exists: its interpreter is missing (for example `/bin/sh\\r`). Returns ''
- * otherwise.
+ * Explains why starting an existing script failed with ENOENT: the interpreter in its shebang line is missing, for
+ * example `/bin/sh\r` in a file with Windows line endings. Returns '' if the file is not a script.
  */
 function interpreterFault(path: string): string {
   let descriptor: number | undefined

@@ -10,7 +10,10 @@ import { errnoOf } from './errors.ts'
 const QUEUE_BYTES_MAX = 1_048_576
 /** Retry interval while the pipe is full. */
 const RETRY_MS = 20
-/** How long to wait at exit for a reader that reads nothing, and for a reader that is only slow. */
+/**
+ * How long to wait at exit for the process that reads the log: `STUCK_READER_MS` if it has stopped reading, and
+ * `SLOW_READER_MS` if it is only slow.
+ */
 const STUCK_READER_MS = 200
 const SLOW_READER_MS = 3_000
 
@@ -93,7 +96,8 @@ export function createOutput(
         return
       }
       enqueue(bytes)
-      // If a retry is already scheduled, leave this line to the timer instead of attempting a write per line.
+      // If a retry is already scheduled, the pipe is full. Let the retry write this line, which avoids a failed write
+      // for every line.
       if (timer === undefined && pump() === 'waiting') pumpLater()
     },
     flushAtExit() {

@@ -24,8 +24,8 @@ function encodingOf([first, second]: Uint8Array): string {
 const INVISIBLE = /(?! )[\p{Cc}\p{Cf}\p{Cs}\p{Z}\p{Default_Ignorable_Code_Point}\u2800\ufffd]/gu
 
 /**
- * Escapes invisible characters, as in `\u202e`. Use it on text that may come from a peer or a copied file. A line of
- * JSON still parses to the same value.
+ * Replaces invisible characters with escape sequences such as `\u202e`. Use this function on text that may come from a
+ * peer or a copied file. If the text is a line of JSON, the result parses to the same value.
  */
 export function escapeInvisible(line: string): string {
   return line.replaceAll(INVISIBLE, (character) =>

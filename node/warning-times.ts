@@ -1,6 +1,6 @@
 /**
- * Tracks how long each warning has been active. Warnings are identified by their text with durations removed, because
- * those change on every call.
+ * Tracks how long each warning has been active. A warning is identified by its text. Durations in the text are ignored,
+ * because they change on every call.
  */
 const DURATION = /\d[\d.]* (?:ms|s|min|h|d)\b/gu
 

@@ -1,7 +1,7 @@
 /** Active warnings for `dpr status`, with one line per subject. */
 import { errorLines } from './errors.ts'
 
-// Re-exported because most warnings list nodes.
+// `someOf` is re-exported here because most warnings contain a list of nodes.
 export { someOf } from './format.ts'
 
 export class Warnings {

@@ -119,7 +119,7 @@ function benchList(): string {
   ].join('\n')
 }
 
-/** Lists the benchmarks without columns, because the help text is too narrow for them. */
+/** Lists the benchmarks as sentences for `--help`, because the help text is too narrow for a table. */
 function benchSentences(): string {
   return [
     ...Object.entries(REPORTS).map(([name, what]) => `${name}: ${what} Writes a report and has its own flags.`),

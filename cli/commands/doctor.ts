@@ -31,7 +31,10 @@ export default class Doctor extends Command {
 
 const TONES = { ok: 'good', warning: 'warning', problem: 'bad' } as const
 const GAP = '  '
-/** Display labels for the checks whose names in `--json` are not the usual term. */
+/**
+ * Labels for the text output, keyed by the check's name in `--json`. A check that is not listed is shown under its JSON
+ * name.
+ */
 const LABELS: Readonly<Record<string, string>> = {
   Node: 'Node.js',
   rights: 'privileges',

@@ -48,7 +48,7 @@ export default class Events extends Command {
   }
 }
 
-/** Request timeout. It allows for the daemon waiting on its peers. */
+/** Request timeout. It is long because the daemon must wait for its peers before it can respond. */
 const CLUSTER_MS = 10_000
 
 /** Renders streamed events and skips the blank keepalive lines. */
@@ -72,11 +72,17 @@ const COLUMNS: readonly TextColumn[] = [
 ]
 /** Fixed column widths for `--follow`, where later rows are not known in advance. */
 const WIDTHS = [23, 14, 10, 15, 5]
-/** Minimum terminal width for full timestamps. Narrower terminals get the short format, to leave space for the text. */
+/**
+ * Minimum terminal width for full timestamps. Narrower terminals omit the year and the milliseconds, to leave space for
+ * the event text.
+ */
 const WHOLE_WIDTH = 100
 const HOST_WIDTH = 10
 
-/** Merges an event that several nodes reported into one row, with a node column such as `h1 +3`. */
+/**
+ * Merges the reports of one event by several nodes into one row. The node column then reads `h1 +3`: h1 and three other
+ * nodes.
+ */
 function mergedRows(events: readonly ClusterEventJson[]): ClusterEventJson[] {
   return mergeEvents(events).map((one) => ({
     ...one,

@@ -60,7 +60,7 @@ export default class Flows extends Command {
   }
 }
 
-/** Request timeout. It allows for the daemon waiting on its peers. */
+/** Request timeout. It is long because the daemon must wait for its peers before it can respond. */
 const CLUSTER_MS = 10_000
 
 /** Parses a streamed flow list: an opening line, one flow per line, and a final line with the totals. */
@@ -125,7 +125,8 @@ function moreText({ matched, shown }: Pick<FlowsJson, 'matched' | 'shown'>): str
 }
 
 /**
- * Formats `12 flows match; 9 active connections, 7 local; flow table: 345 of 1048576 entries, 3 of 262144 unverified`
+ * Formats the totals, for example `12 flows match; 9 active connections, 7 local; flow table: 345 of 1048576 entries, 3
+ * of 262144 unverified`.
  */
 export function renderCount({ matched, active, entries, unproven }: Omit<FlowsJson, 'flows'>): string {
   const open = active && `; ${activeConnectionsText(active.here + active.elsewhere)}, ${active.here} local`

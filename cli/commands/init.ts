@@ -2,8 +2,8 @@
  * `dpr init`: writes a configuration file and, on the first node, generates the cluster key. Flags are validated like
  * configuration keys before anything is written. The command is idempotent, so that scripts can repeat it.
  *
- * Without VIP flags, it configures node-IP mode, which works on any network. If other flags rule that out, it
- * configures floating-VIP mode with a placeholder VIP range.
+ * Without VIP flags, the command configures node-IP mode, which works on any network. If another flag conflicts with
+ * node-IP mode, the command configures floating-VIP mode with a placeholder VIP range.
  */
 import { existsSync } from 'node:fs'
 import { join, resolve } from 'node:path'
@@ -117,8 +117,8 @@ function ensureKey(dir: string, keyFile: string): boolean {
 }
 
 /**
- * Compares an existing configuration with the flags. Auto-detected values are ignored, since the file may have been
- * edited.
+ * Compares an existing configuration with the flags. Only keys that a flag sets are compared, because the operator may
+ * have edited the auto-detected values in the file.
  * @returns the existing configuration, if it matches the flags and its cluster key exists
  * @throws NodeError E_FILE_EXISTS that lists the differences
  */
@@ -143,7 +143,10 @@ function sameAnswers(file: string, answers: FlagValues, given: Config): Config {
   return present
 }
 
-/** Strips health checks before comparing: no flag sets them, and earlier versions did not write them. */
+/**
+ * Removes the health checks from a configuration before it is compared with the flags, because no flag sets health
+ * checks and earlier versions did not write them.
+ */
 function withoutChecks(config: Config): Config {
   return { ...config, services: config.services.map(({ protocol, port }) => ({ protocol, port })) }
 }
@@ -167,7 +170,7 @@ function configFrom(clusterKeyFile: string, flags: FlagValues): { given: Config;
   try {
     return { given: guessConfig(clusterKeyFile, flags, !hasVips), objections: [] }
   } catch (error) {
-    // --node-address-ipv6 only applies to node-IP mode, so there is no fallback.
+    // Do not fall back to floating-VIP mode if `--node-address-ipv6` is given, because that flag requires node-IP mode.
     if (hasVips || flags['node-address-ipv6'] !== undefined) throw error
     const objections = problemsOf(error).map(({ message }) => message.replace(/^guess:\S+ /u, ''))
     return { given: guessConfig(clusterKeyFile, flags, false), objections }
@@ -176,7 +179,7 @@ function configFrom(clusterKeyFile: string, flags: FlagValues): { given: Config;
 
 /** @param isOwn whether to use node-IP mode */
 function guessConfig(clusterKeyFile: string, flags: FlagValues, isOwn: boolean): Config {
-  // IPv4 VIPs need an IPv4 node address, even where only IPv6 has a default route.
+  // IPv4 VIPs need an IPv4 node IP, even if the host has a default route only for IPv6.
   const needsIpv4 =
     !isOwn && !(flags['published'] ?? flags['published-ranges'] ?? '').split(',').every((text) => text.includes(':'))
   const nodeAddress =
@@ -186,7 +189,8 @@ function guessConfig(clusterKeyFile: string, flags: FlagValues, isOwn: boolean):
       remedy: 'specify the node IP with --node-address',
     })
   }
-  // Most networks block IP protocols 4 and 41, and a node behind NAT needs a UDP-based tunnel.
+  // Use a UDP-based tunnel (WireGuard or plain UDP) in node-IP mode, because most networks block IP protocols 4 and 41,
+  // and for a node behind NAT, where IPIP does not work.
   const needsUdp = isOwn || flags['reached-at'] !== undefined
   const isIpv6Alone = nodeAddress.includes(':')
   const { encryption = 'all' } = flags
@@ -204,7 +208,8 @@ function guessConfig(clusterKeyFile: string, flags: FlagValues, isOwn: boolean):
 }
 
 /**
- * Returns the smallest prefix per address family that covers this node's VIPs. Other nodes' VIPs may need a wider one.
+ * Returns the smallest prefix per address family that covers this node's VIPs. The operator may have to widen the
+ * prefix to cover the other nodes' VIPs.
  */
 function rangesOf(published: string | undefined, nodeAddress: string): string[] {
   const right = items(published ?? '').filter((text) => isPublished.safeParse(text).success)
@@ -214,7 +219,8 @@ function rangesOf(published: string | undefined, nodeAddress: string): string[] 
 }
 
 /**
- * Chooses the default for `encryption`. In node-IP mode, replies are also tunneled, often across untrusted networks.
+ * Chooses the default for `encryption`. Node-IP mode encrypts all traffic between nodes, because its tunnels carry the
+ * replies as well as the requests and often cross untrusted networks.
  */
 function encryptionFor(config: Config, remote: readonly string[]): Config['encryption'] {
   if (config.publishNodeAddress === true || config.reachedAt !== undefined || isPlaceholder(config.nodeAddress))

@@ -45,7 +45,8 @@ const COLUMNS: readonly HostColumnName[] = [
 ]
 
 /**
- * Renders a `gossip.allow` snippet. Only the ids are authenticated; the YAML comments help the operator verify them.
+ * Renders the `gossip.allow` section for the configuration file. Each node id has a YAML comment with the node's name,
+ * address and status, to help the operator verify the id. Only the ids are authenticated.
  */
 export function renderAllowList(peers: readonly PeerJson[]): string {
   return [

@@ -79,7 +79,8 @@ export default class Simulate extends Command {
     }
     const spec = await checked(options)
     if (flags.plot !== undefined) checkWritable(flags.plot)
-    // Load the charting package before the simulation, so that a clone without it fails early.
+    // Load the charting package first. If the package is not installed, the command then fails before the simulation
+    // instead of after it.
     const clusterStates = flags.plot === undefined ? undefined : await import('../../lab/simulate/plot.ts')
     const { writeFileAtomic } = await import('../../node/files/atomic-file.ts')
     const { simulate } = await import('../../lab/simulate/simulate.ts')

@@ -78,7 +78,10 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
   return factTable(facts, width)
 }
 
-/** Shows the local limit next to the value that it applies to: requests in flight or active flows. */
+/**
+ * Returns the rows for active flows and requests in flight. The threshold for redirecting is shown next to whichever of
+ * the two it applies to.
+ */
 function activityRows({ requests, activeFlows, localLimit }: StatusJson, paint: Paint): [string, string][] {
   if (requests === undefined)
     return [
@@ -98,7 +101,7 @@ function activityRows({ requests, activeFlows, localLimit }: StatusJson, paint: 
 /** Formats the daemon's version, and warns if a different version was installed since the daemon started. */
 function versionText({ version, pid, uptimeMs }: StatusJson, paint: Paint): string {
   const text = `${version}, process ${pid}, up ${duration(uptimeMs)}`
-  // Compare by prefix: `VERSION` lacks the commit hash if this user cannot read the git directory.
+  // Compare only the prefix, because `VERSION` lacks the commit hash if this user cannot read the git directory.
   if (version.startsWith(VERSION)) return text
   return `${text}; ${paint('warning', `version ${VERSION} is installed: restart the daemon to use it`)}`
 }
@@ -121,13 +124,18 @@ function addressRows(addresses: readonly AddressJson[], paint: Paint): [string, 
   ]
 }
 
-/** Returns a summary row for the omitted entries: `like` abnormal ones and `fine` normal ones. */
+/**
+ * Returns a row that counts the omitted entries. `like` is the number of abnormal entries, and `fine` is the number of
+ * normal entries.
+ */
 function others(name: string, like: number, fine: number, how: string): [string, string][] {
   const facts = [like > 0 && `${like} more like the above`, fine > 0 && `${fine} ${how}`].filter(Boolean)
   return facts.length === 0 ? [] : [[name, facts.join(', ')]]
 }
 
-/** Formats `tcp/80, tcp/443 healthy; udp/53 not checked; tcp/25 refused for 12.0 s` */
+/**
+ * Groups the services by health, for example `tcp/80, tcp/443 healthy; udp/53 not checked; tcp/25 refused for 12.0 s`.
+ */
 function servicesText(services: readonly OwnServiceJson[], paint: Paint): string {
   const names = new Map<string, string[]>()
   for (const one of services) {
@@ -150,12 +158,12 @@ function workers({ workers: { count, reason } }: StatusJson, paint: Paint): stri
   return reason === undefined ? `${count}` : paint('warning', `${count}: ${reason}`)
 }
 
-/** Formats `203.0.113.1, learned from peers (local address 10.0.0.2)` */
+/** Formats the node's public IP, for example `203.0.113.1, learned from peers (local address 10.0.0.2)`. */
 function reached({ address, nodeAddress, learned }: NonNullable<StatusJson['reachedAt']>): string {
   return `${address}, ${learned ? 'learned from peers' : 'configured'} (local address ${nodeAddress})`
 }
 
-/** Formats `all, using kernel WireGuard (dprwg0, UDP port 51820, 3 peers)` */
+/** Formats the encryption state, for example `all, using kernel WireGuard (dprwg0, UDP port 51820, 3 peers)`. */
 function encryption({ scope, by, device, port, peers }: EncryptionJson, paint: Paint): string {
   if (by === null)
     return `${scope}, ${paint('bad', 'but WireGuard is down: traffic that must be encrypted is not sent')}`
@@ -182,7 +190,10 @@ function pathRows(paths: readonly PathJson[], paint: Paint): [string, string][] 
   return [...rows, ...others('other paths', odd.length - shown.length, paths.length - odd.length, 'healthy')]
 }
 
-/** Formats `1 local, 2 by mac, …`. Counters that only apply to NAT mode are omitted when they are zero. */
+/**
+ * Formats the packet counters, for example `1 local, 2 by mac, …`. Counters that only apply to NAT mode are omitted
+ * when they are zero.
+ */
 function packetCounts({ packets, counters }: StatusJson): string {
   const { tunnelBytes = 0 } = packets
   const facts = [
@@ -206,7 +217,10 @@ function membership({ members, unsure: stale, lastExchangeAgeMs }: StatusJson, p
   return stale ? `${paint('warning', 'stalled')}: not announcing VIPs or redirecting new flows; ${text}` : text
 }
 
-/** Formats `a1b2c3d4 (4 links), also accepted: 0f0f0f0f (1 link); 5 nodes are allowed` */
+/**
+ * Formats the cluster keys by fingerprint, each with its number of gossip connections, and the size of the allow list:
+ * `a1b2c3d4 (4 links), also accepted: 0f0f0f0f (1 link); 5 nodes are allowed`.
+ */
 function keys({ keys: [first, ...others], allowed }: StatusJson): string {
   if (first === undefined) return 'none'
   const shown = ({ fingerprint, links }: KeyJson): string =>

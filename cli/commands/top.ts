@@ -8,7 +8,7 @@ import { printed } from '../top/screen.ts'
 import { beginning, withLive } from '../top/state.ts'
 import { live, watch } from '../top/top.ts'
 
-/** Number of polls before printing once. Per-second rates need two samples. */
+/** Number of updates to read before printing non-interactive output. Two are needed to compute per-second rates. */
 const ROUNDS = 2
 
 export default class Top extends Command {

@@ -1,9 +1,9 @@
-/** Draws a node's load history as a small text chart. Pure. */
+/** Draws a node's load history as a small text chart. Does no I/O. */
 import type { HistoryJson } from '../../node/api/control-api.ts'
 import { padded, type ScreenLine } from './lines.ts'
 
 const EIGHTHS = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█']
-/** Possible maximums of the y axis. The small ones keep an idle node's curve visible. */
+/** Possible maximum values of the y axis. The small values keep the curve of a nearly idle node visible. */
 const TOPS = [0.1, 0.2, 0.5, 1, 2, 5, 10]
 const AXIS = 6
 const HOUR_MS = 3_600_000

@@ -1,4 +1,4 @@
-/** Compact formatting of VIP owners, times and events for `dpr top`. Pure. */
+/** Compact formatting of VIP owners, times and events for `dpr top`. Does no I/O. */
 import type { AddressJson, MergedEventJson } from '../../node/api/control-api.ts'
 import { announcing } from '../../node/hosts/announcing.ts'
 import type { Span } from './lines.ts'
@@ -8,7 +8,7 @@ export function vipOwnerSpan(address: AddressJson): Span {
   return { text, ...(wrong && { style: wrong.tone }) }
 }
 
-/** Formats `h1 +3`. */
+/** Formats the first name and the number of other names, for example `h1 +3`. */
 function several([first, ...others]: readonly { name: string }[]): string {
   return others.length === 0 ? first!.name : `${first!.name} +${others.length}`
 }
@@ -22,7 +22,7 @@ export function timeText(at: number, now: number): string {
   return isToday ? time : `${two(date.getMonth() + 1)}-${two(date.getDate())} ${time}`
 }
 
-/** Formats `h2 +3 member-dead h4: reason`. */
+/** Formats an event as reporting nodes, type, subject and reason, for example `h2 +3 member-dead h4: reason`. */
 export function eventText({ host, also, type, member, address, why }: MergedEventJson): string {
   const about = [member, address].filter((one) => one !== null).join(' ')
   return `${several([{ name: host }, ...also.map((name) => ({ name }))])}  ${type}${about === '' ? '' : ` ${about}`}: ${why}`

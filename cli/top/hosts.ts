@@ -1,4 +1,7 @@
-/** Main page of `dpr top`: one row per node, busiest first, with panels for warnings, VIPs and events below. Pure. */
+/**
+ * Main page of `dpr top`: one row per node, busiest first, with panels for warnings, VIPs and events below. Does no
+ * I/O.
+ */
 import {
   columnsFor,
   HOST_COLUMNS,
@@ -63,7 +66,8 @@ function cell(name: HostColumnName | 'balance', host: HostWithStates, { cluster 
 }
 
 /**
- * Draws a load relative to the average: `█████│██   `. The middle is the average, the right end twice that.
+ * Draws a node's load as a bar: `█████│██   `. The middle marks the cluster average, and the right end is twice the
+ * average.
  */
 export function balance(load: number, average: number): string {
   const ratio = average > 0 ? load / average : load > 0 ? 2 : 0
@@ -96,7 +100,8 @@ export function sorted(hosts: readonly HostWithStates[], sort: Sort, isReversed:
 const NAMES = 9
 
 /**
- * Renders the panels for warnings, VIPs and recent events. A truncated panel names the key that opens the full list.
+ * Renders the panels for warnings, VIPs and recent events. If a panel is truncated, it shows which key to press for the
+ * full list.
  */
 function panels(clusterState: TopData, columns: number, room: number): ScreenLine[] {
   const wrong = problems(clusterState.cluster).map((one): ScreenLine => [{ text: problemText(one), style: one.tone }])
@@ -128,7 +133,10 @@ function panel(name: string, lines: readonly ScreenLine[], most: number, key: st
   })
 }
 
-/** Lists VIPs with their owners: `10.1.0.102 h3, preferred owner h2 10.1.0.101 h1`. Abnormal ones come first. */
+/**
+ * Lists the VIPs with their owners, for example `10.1.0.102 h3, preferred owner h2`. VIPs in an unexpected state come
+ * first.
+ */
 function addressLines({ cluster }: TopData, width: number): ScreenLine[] {
   const each = cluster.addresses
     .map((one) => ({ address: one.address, by: vipOwnerSpan(one) }))

@@ -1,4 +1,4 @@
-/** Key handling of `dpr top`: maps a key press to the next state and an optional side effect. Pure. */
+/** Key handling of `dpr top`: maps a key press to the next state and an optional side effect. Does no I/O. */
 import { SORT_KEYS } from '../../node/api/flow-request.ts'
 import { columnsFor } from '../../node/hosts/columns.ts'
 import { lettersOf } from './lines.ts'
@@ -12,7 +12,7 @@ export type PressedKey =
   | { text: string }
 
 export type Effect =
-  /** A request to the daemon on behalf of the page with this serial number. */
+  /** A request to the daemon. `serial` identifies the page that receives the response. */
   | { ask: 'history' | 'flows' | 'trace'; words: Readonly<Record<string, string>>; serial: number }
   | { act: 'drain' | 'undrain' }
   | { end: true }
@@ -113,7 +113,10 @@ function next<Item>(items: readonly Item[], item: Item): Item {
   return items[(items.indexOf(item) + 1) % items.length]!
 }
 
-/** Requests the flows again in a new order. The nodes must sort them, because the response is only a subset. */
+/**
+ * Requests the flows again in a new sort order. Sorting locally would be wrong, because the previous response holds
+ * only some of the flows.
+ */
 function sorted(state: TopState, page: FlowsPageState): Pressed {
   return { state: updatePage(state, { page, at: 0, key: '0', top: 0 }), ...asked(page, pageOf(state).serial) }
 }

@@ -1,6 +1,6 @@
 /**
  * Screen lines made of styled text spans, and helpers that fit them to a width. Widths are in terminal cells: one per
- * letter, two per CJK character and none for a combining accent. Pure.
+ * letter, two per CJK character and none for a combining accent. Does no I/O.
  */
 import stringWidth from 'string-width'
 import { fitted, GAP, type Column } from '../fitting.ts'
@@ -78,7 +78,8 @@ export function cutLine(line: ScreenLine, width: number): ScreenLine {
     kept.push({ ...span, text })
     left -= widthOf(text)
     if (text !== span.text) break
-    // No space is left for the next span's ellipsis, so put the ellipsis in this span.
+    // This span fills the line exactly, so the next span has no space for the ellipsis. End this span with the ellipsis
+    // instead.
     if (left === 0) {
       kept[kept.length - 1] = { ...span, text: cut(`${text} `, widthOf(text)) }
       break

@@ -1,5 +1,6 @@
 /**
- * Renders the secondary pages of `dpr top`: node details, flow list, flow trace, events, VIPs, warnings and help. Pure.
+ * Renders the secondary pages of `dpr top`: node details, flow list, flow trace, events, VIPs, warnings and help. Does
+ * no I/O.
  */
 import { announcing, announcingText } from '../../node/hosts/announcing.ts'
 import { newPerSecond, sentText } from '../../node/hosts/stats.ts'
@@ -106,7 +107,7 @@ function hostFacts(host: HostWithStates, { cluster }: TopData): Fact[] {
       `${host.address}${host.mode === null || host.self ? '' : `, reached by ${host.mode} from ${cluster.by}`}`,
     ],
   ]
-  // Without a status report, the states above already explain why it is missing.
+  // If the node sent no status report, stop here. The status rows already show the reason.
   if (!own) return facts
   const limit = own.localLimit === null || own.requests ? '' : `; redirecting starts at ${own.localLimit}`
   const average = `cluster average ${cluster.clusterLoad.toFixed(2)}`

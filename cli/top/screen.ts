@@ -1,4 +1,4 @@
-/** Composes the `dpr top` screen: cluster summary, current page and status line. Pure. */
+/** Composes the `dpr top` screen: cluster summary, current page and status line. Does no I/O. */
 import { HOST_COLUMNS } from '../../node/hosts/columns.ts'
 import { clusterStats } from '../../node/hosts/stats.ts'
 import { headline } from '../../node/hosts/headline.ts'
@@ -53,13 +53,15 @@ export function printed(state: TopState): string {
   return [...titles, [], ...body, [], ...(sheet.below?.(Infinity) ?? [])].map(textOf).join('\n')
 }
 
-/** Height of a list. It is at least one line, for the message that an empty list shows. */
+/** Returns the height of a list in lines. The minimum is one line, because an empty list shows a message. */
 function listHeight(room: number, rows: number): number {
   const least = Math.min(room, Math.max(3, Math.floor(room * LIST_SHARE)))
   return Math.max(1, Math.min(rows, least))
 }
 
-/** Returns the index of the selected row, following the row if the order has changed. */
+/**
+ * Returns the index of the selected row. The row is looked up by its key, so it stays selected if the order changes.
+ */
 function chosenRow({ rows }: Sheet, { key, at }: Opened): number {
   const place = key === undefined ? -1 : rows.findIndex((row) => row.key === key)
   return place === -1 ? Math.min(at, rows.length - 1) : place
@@ -151,7 +153,8 @@ function footerLine(state: TopState, sheet: Sheet, top: number, height: number):
 }
 
 /**
- * Lists the hidden columns, but only below 80 columns. In a normal terminal, a permanent hint would be a distraction.
+ * Lists the hidden table columns, but only if the terminal is narrower than 80 characters. In a wider terminal, a
+ * permanent hint would be a distraction.
  */
 function leftText({ left = [] }: Sheet, columns: number): string {
   return left.length === 0 || columns >= COLUMNS_USUAL ? '' : `hidden: ${left.join(', ')}`

@@ -1,4 +1,4 @@
-/** UI state of `dpr top`: the latest cluster state and the stack of open pages. Pure. */
+/** UI state of `dpr top`: the latest cluster state and the stack of open pages. Does no I/O. */
 import type {
   ClusterFlowsJson,
   ClusterHostJson,
@@ -17,7 +17,7 @@ export interface TopData {
   events: readonly MergedEventJson[]
 }
 
-/** Result of a page's own request to the daemon. */
+/** Result of a request that a page sent to the daemon, such as a flow query. */
 export type PageResponse<Answer> = { ok: true; answer: Answer; at: number } | { ok: false; why: string }
 
 export type FlowRow = ClusterFlowsJson['flows'][number]
@@ -41,7 +41,10 @@ export type Page =
   | { kind: 'help' }
 
 export interface Opened {
-  /** Unique page number, which matches a response to its page. The page may be closed before the response arrives. */
+  /**
+   * Unique number of the page. Responses are matched to pages by this number, because a page may be closed before its
+   * response arrives.
+   */
   serial: number
   page: Page
   /** Index of the first visible row. */

@@ -95,7 +95,10 @@ export function openTerminal({ key, resized }: Handlers): Terminal {
     const { columns, rows } = terminalSize()
     resized(columns, rows)
   }
-  /** Reinitializes the screen after an external stop, during which the shell has changed the terminal modes. */
+  /**
+   * Handles SIGCONT by reinitializing the screen, because the shell changes the terminal modes while another process
+   * has this process stopped.
+   */
   const onContinue = (): void => void pause(false)
   const onGone = (): void => app.unmount()
   /** 0 after a normal exit, or 128 + the signal number. */

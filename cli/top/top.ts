@@ -13,7 +13,7 @@ import { beginning, withLive, withResponse, type TopState } from './state.ts'
 
 /** Maximum size of one update: enough for 300 nodes that all redirect to each other, plus warnings and events. */
 const LINE_BYTES_MAX = 16 * 1_048_576
-/** Request timeout. It allows for the daemon waiting on its peers. */
+/** Request timeout. It is long because the daemon must wait for its peers before it can respond. */
 const ANSWER_MS = 10_000
 const RETRY_MS = 1_000
 
@@ -94,7 +94,10 @@ async function follow(socket: string, begun: AsyncIterable<LiveJson>, to: Follow
   }
 }
 
-/** Sends a request to the daemon. @returns a function that applies the response to the then-current state */
+/**
+ * Sends a request to the daemon.
+ * @returns a function that adds the response to the UI state, which may have changed while the request was pending
+ */
 async function ask(
   socket: string,
   { ask: what, words, serial }: Extract<Effect, { ask: string }>,

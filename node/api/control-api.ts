@@ -17,8 +17,8 @@ export interface PeerJson {
   /** Present if both this node and the peer use load source `requests`. */
   requests?: NodeRequestsJson
   /**
-   * Set if the peer uses load source `requests`, even if this node does not. A `load` above 1 then does not mean
-   * overload.
+   * Set if the peer uses load source `requests`, even if this node does not. With that load source, a `load` above 1
+   * does not mean overload.
    */
   measuresRequests?: true
   /** Whether the node accepts no new flows, because it was drained or is stopping. */
@@ -28,18 +28,21 @@ export interface PeerJson {
    * it is not draining.
    */
   drainingForMs?: number | null
-  /** Set while the node's daemon is starting or restarting. Peers wait for it instead of failing over. */
+  /**
+   * Set while the node's daemon is starting or restarting. Peers wait for the daemon instead of taking over its VIPs.
+   */
   restarting?: true
-  /** Whether all services that the peer shares with this node are healthy on the peer. */
+  /** Whether the peer reports as healthy every service that is configured on both the peer and this node. */
   healthy: boolean
   services: ServiceJson[]
   self: boolean
   segments: string[]
   homes: string[]
-  /** VIPs that the node claims. For a node that is dead or has left, its last claims. */
+  /** VIPs that the node claims to own. For a node that is dead or has left, the VIPs that it last claimed. */
   announces: { address: string; epoch: number }[]
   /**
-   * Anycast VIPs that the node announces; absent if none. For a node that is dead or has left, its last announcements.
+   * Anycast VIPs that the node announces; absent if none. For a node that is dead or has left, the anycast VIPs that it
+   * last announced.
    */
   anycast?: string[]
   /** Node IPs that clients connect to in node-IP mode; absent if none. */
@@ -52,7 +55,10 @@ export interface PeerJson {
   tunnelPort?: number
   /** Whether this node may redirect new flows to the peer. */
   eligible: boolean
-  /** Services for which this node has ejected the peer; absent if none. */
+  /**
+   * Services for which this node has ejected the peer, which means that it sends the peer no new flows because
+   * handshakes fail. Absent if none.
+   */
   ejections?: EjectionJson[]
   /** Time since this node saw the peer's status change, in ms. Older daemons omit this field and `version`. */
   statusForMs?: number
@@ -63,11 +69,12 @@ export interface PeerJson {
   reportAgeMs: number
 }
 
-/** Where the packets of failed handshakes were last seen. */
+/** The point at which handshakes with an ejected backend node fail. */
 export type EjectionStage = 'not-delivered' | 'no-reply' | 'reply-lost' | 'refused' | 'unknown'
 
 /**
- * An ejected backend node. Its handshakes fail, so this node sends it no new flows for one service and address family.
+ * An ejected backend node. Because handshakes with that node fail, this node sends it no new flows for one service and
+ * address family.
  */
 export interface EjectionJson {
   /** Name and id of the backend node, which may be this node. */
@@ -89,8 +96,8 @@ export interface ForgetJson {
 /** Response to `POST /v1/peers/recall`. */
 export interface RecallJson {
   /**
-   * Peers that are no longer forgotten. `name` is null if this node has no record of the peer; gossip restores the
-   * record later.
+   * Peers whose removal by `dpr peers forget` was undone. `name` is null if this node has no member record of the peer
+   * yet; the record arrives later through gossip.
    */
   recalled: { name: string | null; id: string }[]
 }
@@ -103,7 +110,7 @@ export interface DrainJson {
   forMs: number | null
   /** Whether the daemon exits when the drain completes or times out. */
   stopping: boolean
-  /** Whether the daemon has stopped waiting. If true, the counts are final. */
+  /** Whether the daemon has stopped waiting for connections to finish. If true, the flow counts are final. */
   ended: boolean
   /** Number of local flows: open TCP sockets plus active UDP sessions. */
   local: number
@@ -111,7 +118,7 @@ export interface DrainJson {
   redirected: number
   /** VIPs that this node announces. */
   announces: string[]
-  /** VIPs that this node still claims although a peer could take them over. */
+  /** VIPs that a peer could take over, but that this node still owns. */
   untaken: string[]
   /** Peers that can accept new flows from this node. */
   takers: string[]
@@ -136,7 +143,7 @@ export interface ReloadJson {
 export interface ServiceJson {
   /** Protocol and port: `tcp/80`. */
   service: string
-  /** Health of the service. Also `refused` if the service is not configured on the node. */
+  /** Health of the service. A service that is not configured on the node is reported as `refused`. */
   health: 'healthy' | 'failing' | 'refused'
   /** Set if the service is not configured on the node. */
   missing?: true
@@ -146,7 +153,7 @@ export interface ServiceJson {
 
 /** A service of this node. */
 export interface OwnServiceJson extends ServiceJson {
-  /** Whether the service has a health check. A service without one counts as healthy. */
+  /** Whether the service has a health check. A service without a health check is reported as healthy. */
   checked: boolean
 }
 
@@ -156,7 +163,7 @@ export interface CheckJson {
   service: string
   address: string
   health: 'healthy' | 'failing' | 'refused'
-  /** Whether the check has run yet. The service counts as healthy until the first result. */
+  /** Whether the check has run yet. The service is reported as healthy until the first result. */
   tested: boolean
   /** Time since the check's health state changed, in ms. */
   sinceMs: number
@@ -169,13 +176,16 @@ export interface CheckJson {
 /** Forwarding paths from this node to a peer, as determined by path probes. */
 export interface PathJson {
   name: string
-  /** Forwarding mode in use; null if there is none. Existing flows keep using it while all paths are down. */
+  /**
+   * Forwarding mode in use; null if there is none. If all paths to the peer are down, existing flows keep using this
+   * mode.
+   */
   mode: 'mac' | 'ipip' | 'nat' | null
   /** Whether the `ipip` tunnel runs over WireGuard. */
   encrypted: boolean
   /** Destination port if the `ipip` tunnel uses unencrypted UDP encapsulation. Absent for plain IPIP. */
   tunnelPort?: number
-  /** Whether the path state allows new flows to the peer. */
+  /** Whether a path works well enough to redirect new flows to the peer. */
   open: boolean
   /** Human-readable probe result, or the reason why the peer is not probed. */
   why: string
@@ -189,7 +199,10 @@ export interface PathJson {
   tunnelMtu: number | null
 }
 
-/** State of one forwarding mode to a peer. `PathJson` has null instead if the mode is unavailable or not probed. */
+/**
+ * Probed state of the path to a peer in one forwarding mode. In `PathJson`, a mode that is unavailable or not probed is
+ * null.
+ */
 export interface PathModeJson {
   state: 'up' | 'down' | 'unknown'
   /** Time since the last probe response, in ms; null if there was none. */
@@ -214,8 +227,8 @@ export interface FlowJson {
   /** Whether the backend node is unresponsive. Packets are silently dropped until it recovers. */
   held: boolean
   /**
-   * Whether the connection is open and its packets pass through this node. Older versions omit this field and the
-   * counts in `FlowsJson`.
+   * Whether the connection is open and its packets pass through this node. Older versions omit this field and
+   * `FlowsJson.active`.
    */
   active?: boolean
   /** Time in ms since the datapath last saw a packet of the flow, or found its socket in the kernel. */
@@ -232,7 +245,10 @@ export interface FlowsJson {
   shown: number
   /** Number of matching active flows, split into local (`here`) and redirected (`elsewhere`). */
   active?: { here: number; elsewhere: number }
-  /** Flow table usage. `unproven` counts the entries that a single spoofed packet can create. */
+  /**
+   * Flow table usage. `unproven` counts the half-open and unconfirmed entries, which an attacker can create with a
+   * single spoofed packet.
+   */
   entries: { used: number; max: number }
   unproven: { used: number; max: number }
 }
@@ -254,7 +270,10 @@ export interface NodeRequestsJson {
   perSecond: number
   /** Recent mean time to the first response byte; null without responses. */
   meanMs: number | null
-  /** Learned capacity multiplied by the configured `capacity`, relative to the median node. */
+  /**
+   * Relative capacity of the node: the capacity learned from its response times, multiplied by the configured
+   * `capacity`. The median node has 1.
+   */
   capacity: number
 }
 
@@ -288,12 +307,15 @@ export interface TraceJson {
   /** For an anycast VIP: names of the nodes that announce a route to it. */
   anycast?: string[]
   /**
-   * In node-IP mode: the alias address that represents the node IP inside the cluster. Replies from backend nodes
-   * return through the entry node.
+   * In node-IP mode: the alias address, which replaces the node IP in packets that are tunneled between nodes. In this
+   * mode, replies from backend nodes return through the entry node.
    */
   inner?: string
   isService: boolean
-  /** Whether the control plane has renewed the datapath's lease in time. */
+  /**
+   * Whether the control plane has renewed its lease with the datapath in time. If the lease expires, the datapath stops
+   * redirecting new flows.
+   */
   leaseFresh: boolean
   snapshotVersion: number
   /** MSS clamp for the local server's replies from this address; null if there is no clamp. */
@@ -301,16 +323,16 @@ export interface TraceJson {
   entry: (Pick<FlowJson, 'state' | 'to' | 'here' | 'seenMs' | 'ageMs'> & { bypasses: boolean }) | null
   /** Verdict for a mid-stream TCP packet from the client, or for any UDP packet. */
   packet: VerdictJson
-  /** TCP only: verdicts for a new SYN (`half_open`) and for a retransmitted SYN of this half-open flow (`repeated`). */
+  /** TCP only: verdicts for a new SYN (`opening`) and for a retransmitted SYN of this half-open flow (`repeated`). */
   opening: VerdictJson | null
   repeated: VerdictJson | null
   /** Verdict for the same packet if a peer forwarded it to this node. */
   fromMember: VerdictJson
   table: {
     /**
-     * Only with load source `requests`. A node's score is its requests in flight per unit of learned capacity, plus a
-     * distance penalty. The first score is this node's; the rest belong to the next candidates. A new flow stays local
-     * while this node's score is at most `keepUpTo`.
+     * Present only with load source `requests`. A node's score is its requests in flight divided by its learned
+     * capacity, plus a distance penalty. `scores` lists this node first, then the next candidate backend nodes. A new
+     * flow stays local if this node's score is at most `keepUpTo`.
      */
     live?: { keepUpTo: number; scores: { name: string | null; score: number }[] }
     stateless: boolean
@@ -319,8 +341,8 @@ export interface TraceJson {
     localLimit: number | null
     ringSlots: number
     /**
-     * Owners of the next ring slots, and the number of slots per node (`shares`). A null name means that the node has
-     * left.
+     * Redirected flows take their backend node from a ring of slots. `nextSlots` names the nodes in the next slots, and
+     * `shares` gives the number of slots per node. A null name means that the node has left.
      */
     nextSlots: (string | null)[]
     shares: { name: string | null; slots: number }[]
@@ -374,12 +396,12 @@ export interface PolicyJson {
   version: number
   /** The node that set the policy. `name` is null if the node is no longer known. */
   setBy: { id: string; name: string | null } | null
-  /** When the policy was set, in ms since the Unix epoch by that node's clock. */
+  /** When the policy was set, in ms since the Unix epoch, by the clock of the node that set it. */
   setAt: number | null
   heardAgeMs: number | null
   /**
-   * Live nodes, and whether each one's datapath has applied this policy. null if the node was not queried or did not
-   * report it.
+   * Live nodes. `inStep` is whether the node's datapath has applied this policy, or null if the node was not queried or
+   * did not report its policy.
    */
   members: { name: string; inStep: boolean | null }[]
 }
@@ -397,7 +419,7 @@ export interface EventJson {
   ageMs: number
   /** Event type, as listed in docs/troubleshooting.md, "Events". */
   type: string
-  /** Node name, VIP and claim epoch that the event refers to; each is null if not applicable. */
+  /** The node, the VIP and the epoch of the VIP claim that the event refers to. Each is null if not applicable. */
   member: string | null
   address: string | null
   epoch: number | null
@@ -416,11 +438,11 @@ export interface KeyJson {
 export interface AddressJson {
   address: string
   /**
-   * In node-IP mode: the alias address that represents the node IP inside the cluster. It can appear in packet logs and
-   * on the servers of backend nodes.
+   * In node-IP mode: the alias address, which replaces the node IP in packets that are tunneled between nodes. The
+   * alias address can appear in packet logs, and the servers on backend nodes may see it.
    */
   inner?: string
-  /** Names of the preferred owners: the nodes whose configuration lists the address. */
+  /** Names of the preferred owners: the nodes that have the address in their configuration file. */
   homes: string[]
   /** Name of the VIP owner; null if the VIP has no owner or is an anycast VIP. */
   announcer: string | null
@@ -428,7 +450,7 @@ export interface AddressJson {
   anycast?: string[]
   /** Whether this node is the VIP owner. */
   here: boolean
-  /** Epoch of the winning claim; 0 if there is no claim. */
+  /** Epoch of the current owner's claim to the VIP; 0 if no node claims the VIP. */
   epoch: number
   /** Time since this node saw the ownership change, in ms. */
   forMs: number
@@ -439,7 +461,10 @@ export interface AddressJson {
 /** This node's WireGuard state. */
 export interface EncryptionJson {
   scope: 'cross-segment' | 'all'
-  /** WireGuard implementation in use. null if WireGuard is down, in which case nothing is sent through it. */
+  /**
+   * WireGuard implementation in use. null if WireGuard is down, in which case traffic that must be encrypted is not
+   * sent.
+   */
   by: 'kernel' | 'wireguard-go' | null
   device: string
   port: number
@@ -456,7 +481,7 @@ export interface RotateKeyJson {
 
 /** Response to `GET /v1/status`. `counters` counts new flows, except for `dropped`, which counts packets. */
 export interface StatusJson {
-  /** Version of the cluster state. Responses with the same version describe the same moment. */
+  /** Version of the cluster state. Two responses with the same version were built from the same cluster state. */
   picture: number
   name: string
   id: string
@@ -485,8 +510,8 @@ export interface StatusJson {
   clusterLoad: number
   activeFlows: number
   /**
-   * Active flows (or requests in flight, if `requests` is present) at which redirecting starts; null if all new flows
-   * stay local.
+   * Number of active flows at which this node starts redirecting new flows. If `requests` is present, the unit is
+   * requests in flight instead. null if all new flows stay local.
    */
   localLimit: number | null
   snapshotVersion: number
@@ -543,8 +568,8 @@ export interface StatusJson {
   /** Age of each warning in ms. Older daemons omit this field and `overloadedForMs`. */
   warningsForMs?: number[]
   /**
-   * Duration of the current overload in ms; null if not overloaded. Overload means a load above 1 or, with load source
-   * `requests`, active admission control.
+   * Duration of the current overload in ms; null if not overloaded. A node is overloaded if its load is above 1. With
+   * load source `requests`, it is overloaded only while admission control refuses connections.
    */
   overloadedForMs?: number | null
 }
@@ -576,8 +601,8 @@ export interface HostJson {
   /** Number of flows that the node has redirected, per backend node, largest first. */
   sent: { to: string; flows: number }[]
   /**
-   * The node's services. `answer` is the server's response to the latest health check. `isDoubted` means that this
-   * check failed but the service still counts as healthy.
+   * The node's services. `answer` is the server's response to the latest health check. `isDoubted` means that the
+   * latest check failed, but too few checks have failed to mark the service as unhealthy.
    */
   services: {
     service: string
@@ -615,11 +640,14 @@ export interface ClusterHostJson extends PeerJson {
   perSecond?: RatesJson | null
 }
 
-/** Response to `GET /v1/cluster/status`: each node's self-reported status, plus the queried node's view of it. */
+/**
+ * Response to `GET /v1/cluster/status`. For each node, it has the node's self-reported status and what the queried node
+ * knows about that node.
+ */
 export interface ClusterJson {
   /** Name of the node that received the request and queried its peers. */
   by: string
-  /** Time of the response, in ms since the Unix epoch by that node's clock. */
+  /** Time of the response, in ms since the Unix epoch, by the queried node's clock. */
   at: number
   policy: string
   /** Mean load of the serving nodes, weighted by capacity. */
@@ -635,7 +663,8 @@ export interface UnresponsiveNodeJson {
 }
 
 /**
- * An event and the node that reported it. `at` is converted to the queried node's clock, so that events are comparable.
+ * An event and the node that reported it. `at` is converted to the queried node's clock, so that the times of events
+ * from different nodes can be compared.
  */
 export interface ClusterEventJson extends EventJson {
   host: string
@@ -657,8 +686,8 @@ export interface ClusterFlowsJson {
   matched: number
   shown: number
   /**
-   * Number of active connections, each counted once by its backend node; null if a node's version is too old to report
-   * it.
+   * Number of active connections. Each connection is counted once, on its backend node. null if any node runs a version
+   * that is too old to report this number.
    */
   active?: number | null
   silent: UnresponsiveNodeJson[]
@@ -727,8 +756,8 @@ export interface ConsoleAddressJson {
   /** Address and port on which the console listens: `a.b.c.d:port`. */
   listen: string
   /**
-   * File to include in the reverse proxy's configuration. It makes the proxy send the secret that the console requires
-   * for control actions. Absent if no secret is required.
+   * File to include in the reverse proxy's configuration. The file makes the proxy send a secret, which the console
+   * requires for actions such as draining. Absent if no secret is required.
    */
   proxyFile?: string
 }

@@ -92,7 +92,8 @@ export async function* controlLines(
     response.setEncoding('utf8')
     for await (const chunk of response as AsyncIterable<string>) {
       const lines = chunk.split('\n')
-      // Split only the new chunk, because a long line spans many chunks.
+      // Search only the new chunk for line breaks. A long line spans many chunks, and would otherwise be searched again
+      // for each chunk.
       lines[0] = rest + lines[0]!
       rest = lines.pop()!
       if (rest.length > lineBytesMax) throw new Error(`response line longer than ${lineBytesMax} bytes`)

@@ -22,11 +22,15 @@ const IDLE_MS_MAX = 1_000
 const CONNECTIONS_MAX = 64
 const BODY_BYTES_MAX = 1_024
 const METHODS = ['GET', 'HEAD', 'POST', 'PUT', 'PATCH', 'DELETE', 'OPTIONS']
-/** Streaming routes do not support HEAD: the stream would never be read, and so never closed. */
+/**
+ * Streaming routes, which do not support HEAD. A HEAD request would open a stream that is never read and therefore
+ * never closed.
+ */
 const WITHOUT_HEAD: readonly string[] = ['/v1/events', '/v1/trace', '/v1/cluster/events', '/v1/cluster/live', '/live']
 const HEADER_BYTES_MAX = 8_192
 /**
- * Connect timeout when probing an existing socket. A running daemon accepts immediately, even if it is slow to respond.
+ * Connect timeout when testing whether a daemon listens on an existing socket. It can be short, because even a busy
+ * daemon accepts connections immediately.
  */
 const PROBE_MS = 1_000
 
@@ -160,7 +164,7 @@ function paramsOf(query: unknown): QueryParams {
   return words
 }
 
-/** Reads the JSON request body. A missing body counts as an empty object. */
+/** Reads the JSON request body. A missing body is treated as an empty object. */
 function bodyOf(body: unknown): Readonly<Record<string, unknown>> {
   if (body === undefined || body === null) return {}
   if (typeof body === 'object' && !Array.isArray(body)) return { ...body }
@@ -193,7 +197,10 @@ async function bind(app: FastifyInstance, socketPath: string): Promise<PrivateSo
   }
 }
 
-/** Throws unless the path is unused or holds a stale socket, so that a second daemon cannot replace a live socket. */
+/**
+ * Throws if a process is listening on the socket, or if the path is not a socket. This keeps a second daemon from
+ * replacing the socket of a running daemon.
+ */
 async function refuseLiveSocket(socketPath: string): Promise<void> {
   const present = statsOf(socketPath)
   if (present === undefined) return
@@ -209,7 +216,7 @@ async function refuseLiveSocket(socketPath: string): Promise<void> {
   }
 }
 
-/** Whether a process is listening on the socket. A connection attempt that times out counts as listening. */
+/** Whether a process is listening on the socket. Also returns true if the connection attempt times out. */
 function answers(socketPath: string): Promise<boolean> {
   return new Promise((resolve) => {
     const socket = connect({ path: socketPath })
@@ -223,7 +230,10 @@ function answers(socketPath: string): Promise<boolean> {
   })
 }
 
-/** Calls lstat. @returns undefined on any error; binding the socket reports the cause later */
+/**
+ * Calls lstat.
+ * @returns undefined on any error, because the later attempt to bind the socket reports the cause
+ */
 function statsOf(path: string): BigIntStats | undefined {
   try {
     return lstatSync(path, { bigint: true })

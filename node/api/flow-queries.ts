@@ -20,21 +20,29 @@ import { type CpuAccount, NO_CPU_ACCOUNT } from '../../gossip/topic.ts'
 import { flowEndText, tracedPacketJson, traceJson, type TraceContext } from './trace-report.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
 
-/** Maximum number of concurrent listings. Each one delays packets by 0.2 ms at a time. */
+/**
+ * Maximum number of concurrent flow listings. Each listing interrupts packet processing repeatedly, for 0.2 ms at a
+ * time.
+ */
 const LISTS_MAX = 2
 /** How long last-seen timestamps are cached. Reading all of them from the kernel takes milliseconds. */
 const SEEN_MS = 500
-/** Packet thread CPU time per page. Measured: 3.4 ms for 20,000 flows in 72 pages. */
+/**
+ * CPU time that the packet thread spends on one page of a flow listing. Measured: 3.4 ms for 20,000 flows in 72 pages.
+ */
 const PAGE_MS = 0.05
 /** Keepalive interval while a flow is followed. Without keepalives the idle connection would time out. */
 const KEEP_ALIVE_MS = 1_000
-/** Poll interval for a followed flow's packets, and how long the datapath keeps recording without a poll. */
+/**
+ * Intervals for `dpr trace --follow`: how often the recorded packets are polled, and how long the datapath keeps
+ * recording after the last poll.
+ */
 const FOLLOW_POLL_MS = 200
 const FOLLOW_KEPT_MS = 2_000
 
 export interface FlowQuerySource {
   datapath: Datapath
-  /** Returns the current member table. */
+  /** Returns the current member directory, which maps the datapath's member indexes to nodes. */
   book: () => MemberDirectory
   context: () => TraceContext
 }
@@ -122,8 +130,8 @@ export class FlowQueries {
 }
 
 /**
- * Wraps a generator in a stream. The first chunk is fetched here, so that an early failure still becomes an error
- * response. `ended` is called exactly once.
+ * Wraps a generator in a stream. The first chunk is fetched before the response starts, so that an early failure can
+ * still be sent as an HTTP error. `ended` is called exactly once.
  */
 async function begun(source: AsyncGenerator<string, void>, ended: () => void): Promise<Readable> {
   let first: IteratorResult<string, void>
@@ -177,7 +185,8 @@ interface FlowList {
 async function* flowsText({ request, nowMs, ...list }: FlowList): AsyncGenerator<string, void> {
   const { datapath, book, cpuAccount } = list
   const { sort } = request
-  // Build the filter before the first chunk, so that an invalid parameter still yields an error response.
+  // Build the filter before sending the first chunk, because an invalid parameter cannot be reported as an HTTP error
+  // once the response has started.
   const filter = filterOf(request, book)
   const pages = sort === undefined ? unsorted(list, filter, request.limit) : sorted(list, filter, request, sort)
   let separator = '\n'
@@ -329,7 +338,8 @@ function filterOf(request: FlowsRequest, book: MemberDirectory): FlowFilter {
 }
 
 /**
- * Shown for an unknown IPv6 client address: the flow was synced from a peer, and the client has sent no packet since.
+ * Shown if the address of an IPv6 client is unknown. This happens if the flow was synced from a peer and the client has
+ * sent no packet since.
  */
 const UNKNOWN = '::'
 

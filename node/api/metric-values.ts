@@ -1,6 +1,6 @@
 /**
- * Descriptions of the label values of metrics that have many, such as drop reasons and event names. `npm run reference`
- * generates the tables in docs/reference/metrics.md from them.
+ * Descriptions of label values, such as drop reasons and event names, for the metrics that have many label values. `npm
+ * run reference` generates the tables in docs/reference/metrics.md from these descriptions.
  */
 import type { DropReason } from '../../datapath/counters.ts'
 import type { SocketCounters } from '../../datapath/linux/socket-reader.ts'

@@ -29,7 +29,7 @@ export interface MetricSource {
   id: string
   policy: string
   isSteering: boolean
-  /** Host and drain warnings of `dpr status`. The other warnings are in `control`. */
+  /** The warnings of `dpr status` about the host and about draining. The other warnings are in `control`. */
   warnings: Record<'host' | 'drain', string[]>
   control: ControlFigures
   /** Flow handoff counters by name. */
@@ -118,7 +118,10 @@ function gauge(name: string, help: string, labels: string[], read: MetricRow['re
   return { name: `dpr_${name}`, type: 'gauge', help, labels, read }
 }
 
-/** A gauge that exists only while this node measures requests. The alert rules rely on its absence. */
+/**
+ * Defines a gauge that is exported only while this node measures requests. The alert rules rely on the gauge being
+ * absent, not 0, at other times.
+ */
 function requestGauge(name: string, help: string, read: (requests: RequestMetrics) => number): MetricRow {
   return {
     ...gauge(name, help, [], ({ control: { requests } }) => (requests ? [[read(requests)]] : [])),
@@ -126,7 +129,10 @@ function requestGauge(name: string, help: string, read: (requests: RequestMetric
   }
 }
 
-/** Builds a reader that returns one sample per listed gossip counter, with the mapped label value. */
+/**
+ * Builds a `read` function that returns one sample per gossip counter. `names` maps each counter's name to its label
+ * value.
+ */
 function named(names: Readonly<Record<string, string>>): MetricRow['read'] {
   return ({ gossip }) =>
     Object.entries(names).flatMap(([counted, label]): Sample[] => {
@@ -510,7 +516,10 @@ export const METRIC_GROUPS = {
 
 export const METRICS: readonly MetricRow[] = Object.values(METRIC_GROUPS).flat()
 
-/** The request meter already counts this histogram's buckets, so metrics.ts renders it directly. */
+/**
+ * Response time histogram. It is not in `METRICS`: the request meter already counts the buckets, so metrics.ts renders
+ * them directly.
+ */
 export const RESPONSE_TIME = {
   name: 'dpr_response_time_seconds',
   type: 'histogram',
@@ -519,8 +528,8 @@ export const RESPONSE_TIME = {
 } as const
 
 /**
- * Histogram of control loop delay, which reveals a CPU-starved or stalled process. It is recorded continuously, not
- * read at scrape time.
+ * Histogram of how late control loop iterations start, which reveals a CPU-starved or stalled process. Unlike the other
+ * metrics, it is recorded continuously instead of being read at scrape time.
  */
 export const LOOP_LATE = {
   name: 'dpr_control_loop_late_seconds',

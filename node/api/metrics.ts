@@ -18,7 +18,8 @@ import {
 
 const MICROSECONDS = 1e-6
 /**
- * Batch size for control loop delay samples. Recording each sample separately would run cold library code every time.
+ * Number of control loop delay samples that are buffered before they are added to the histogram. Batching saves CPU
+ * time, because a separate library call for each sample would run cold code every time.
  */
 const LATE_WAITING_MAX = 1_024
 
@@ -94,7 +95,10 @@ export class Metrics {
   }
 }
 
-/** prom-client's histograms take only single observations, not bucket counts. Service names need no escaping. */
+/**
+ * Renders the response time histogram without prom-client, which accepts only single observations and not bucket
+ * counts. The label values are service names, which need no escaping.
+ */
 function responseTimeText({ requests }: MetricSource['control']): string {
   if (requests === undefined) return ''
   const { name, type, help } = RESPONSE_TIME

@@ -75,7 +75,7 @@ export function queryRoutes({ peers, status, flows, events, metrics }: Partial<Q
 export interface RouteActions {
   drain: Drain
   exits: ExitRequests
-  /** Returns the configured drain timeout of a stop. */
+  /** Returns the configured time that `dpr node stop` waits for connections to finish. */
   drainTimeoutMs: () => number
   /** Reloads the configuration. @throws NodeError, GossipError if the configuration is invalid */
   reload: () => ReloadJson
@@ -122,7 +122,7 @@ export function actionRoutes({
           const remedy = 'wait for the restart to finish, then stop the new daemon'
           throw new NodeError('E_STOPPING', 'the daemon is restarting', { remedy })
         }
-        // A repeated stop command keeps the current drain timeout, unless it requests a shorter one.
+        // If the daemon is already stopping, a second `dpr node stop` can shorten the drain timeout but not extend it.
         exits.ask({ exit: 'stop', by: 'dpr node stop', ...words }, words.drainMs === 0 ? 'hurry' : 'same')
         return { pid: process.pid, drainMs: exits.leftMs(drainTimeoutMs()) }
       },

@@ -8,8 +8,8 @@ import type { ErrorCode } from '../error-codes.ts'
 import { NodeError, errnoOf } from '../errors.ts'
 
 /**
- * Limits the number of connections. At the limit, closes the oldest connection of the client address that has the most,
- * so that one client cannot lock out the others.
+ * Limits the number of connections. When the limit is exceeded, finds the client address with the most connections and
+ * closes its oldest connection, so that one client cannot lock out the others.
  */
 export function limitConnections(server: Server, most: number): void {
   const open = new Set<Socket>()
@@ -58,7 +58,7 @@ export function listening(server: Server, { host, port, code, what, retreat }: L
     })
     server.listen({ host, port }, () => {
       server.removeAllListeners('error')
-      // After a successful listen, only a kernel failure can raise an error here.
+      // Ignore later errors. Once the server is listening, only a kernel failure can cause one.
       server.on('error', () => undefined)
       resolve()
     })

@@ -33,7 +33,10 @@ import {
 
 /** Response timeout per node. It is short because a user is waiting for the merged result. */
 export const CLUSTER_QUERY_TIMEOUT_MS = 2_000
-/** Maximum number of concurrent requests with long responses, each of which may take a few megabytes. */
+/**
+ * Maximum number of concurrent requests for events, flows or history. Each of these responses may use a few megabytes
+ * of memory.
+ */
 const LONG_ANSWERS_MAX = 16
 export const CLUSTER_EVENTS_MAX = 4_096
 const WHOLE_HISTORY_MS = 20_000
@@ -114,7 +117,7 @@ export class ClusterQuery {
     const asked = on === undefined ? this.#of.peers() : [this.#peerOf(on)]
     const silent = await this.#each(asked, 'flows', words, (host, told) => {
       matched += told.matched
-      // Count a redirected flow only on its backend node.
+      // A redirected flow is in two flow tables. Count it only on its backend node.
       active = told.active === undefined || active === null ? null : active + told.active.here
       first.add((told.flows as FlowJson[]).map((flow) => ({ ...flow, host })))
     })
@@ -235,7 +238,8 @@ function reason(error: unknown, timeoutMs: number): string {
 }
 
 /**
- * Number of extra items to collect before sorting and truncating. Sorting after every response would stall the daemon.
+ * Number of items that may accumulate beyond the limit before the list is sorted and truncated. Sorting after every
+ * response would stall the daemon.
  */
 const SPARE = 8_192
 
@@ -293,7 +297,8 @@ const KEYS: Readonly<Record<SortKey, (flow: Row) => string | number>> = {
 
 /**
  * Builds a natural sort key (`h9` before `h10`) by prefixing each number with its length. Keys are computed once and
- * compared bytewise, because `Intl.Collator` takes ten seconds for a thousand maliciously accented names.
+ * compared bytewise. `Intl.Collator` is avoided, because it takes ten seconds to sort a thousand names that a malicious
+ * peer has filled with accents.
  */
 function natural(text: string): string {
   return text

@@ -1,6 +1,6 @@
 /**
- * This node's statistics for the last 24 hours, at one point per minute. They show what happened at a given time even
- * if no metrics are collected. The history is kept in memory and is lost on restart.
+ * This node's statistics for the last 24 hours, at one point per minute. They let an operator look back in time even if
+ * no monitoring system scrapes the metrics. The history is kept in memory and is lost on restart.
  */
 import type { HistoryJson, RatesJson } from '../api/control-api.ts'
 
@@ -101,7 +101,7 @@ export class HistorySum {
   readonly #hosts: HistoryData[] = []
 
   add(host: HistoryData): void {
-    // Skip nodes whose version uses a different step.
+    // Skip a node whose DPR version records points at a different interval.
     if (host.stepMs === HISTORY_STEP_MS) this.#hosts.push(host)
   }
 

@@ -1,7 +1,10 @@
-/** Deduplicates events across nodes: a node failure that nine peers report is shown once. Pure. */
+/** Deduplicates events across nodes: a node failure that nine peers report is shown once. Does no I/O. */
 import type { ClusterEventJson, MergedEventJson } from '../api/control-api.ts'
 
-/** Reports within this window count as the same event. Peers detect a failure within a second or two of each other. */
+/**
+ * Matching reports within this time window are merged into one event. Peers detect a failure within a second or two of
+ * each other.
+ */
 const SAME_MS = 5_000
 
 /**
@@ -12,7 +15,8 @@ export function mergeEvents(events: readonly ClusterEventJson[]): MergedEventJso
   const latest = new Map<string, MergedEventJson>()
   for (const event of events) {
     const { type, member, address, epoch, host } = event
-    // Ignore the text of events about a member, because each reporter words it differently.
+    // If the event is about a member, leave its text out of the comparison, because each reporting node words the text
+    // differently.
     const key = JSON.stringify([type, member ?? event.why, address, epoch])
     const same = latest.get(key)
     const isTold = same === undefined || same.host === host || same.also.includes(host)

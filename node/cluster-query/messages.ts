@@ -123,9 +123,9 @@ export const TOPIC_CLUSTER_QUERY: Topic<ClusterQueryRequest> = {
 // -- responses --------------------------------------------------------------------------------------------------------
 
 /**
- * Limits for a decompressed response, as protection against decompression bombs. They also apply to responses from
- * other versions, so they may be raised but never lowered. They are sized for the largest cluster: 300 nodes with
- * maximum-length names and 1,024 VIPs.
+ * Limits for a decompressed response, as protection against decompression bombs. They are sized for the largest
+ * cluster: 300 nodes with maximum-length names and 1,024 VIPs. The limits may be raised but never lowered, because
+ * responses from other DPR versions must still fit.
  */
 const SHORT: JsonLimits = { bytes: 262_144, values: 8_192 }
 /**
@@ -134,7 +134,7 @@ const SHORT: JsonLimits = { bytes: 262_144, values: 8_192 }
 const LONG: JsonLimits = { bytes: 786_432, values: 16_384 }
 
 const RESPONSE_LIMITS: Readonly<Record<Subject, JsonLimits>> = {
-  // The tighter limits apply here because every node is polled once per second.
+  // Status reports get the smaller limits, because a live view requests one from every node each second.
   host: SHORT,
   events: LONG,
   flows: LONG,
@@ -178,7 +178,7 @@ export function readClusterQueryResponse<About extends Subject>(
 /** Maximum length of a string in a response. */
 export const TEXT_CHARACTERS_MAX = 1_024
 const text = z.string().max(TEXT_CHARACTERS_MAX)
-/** A string long enough to list all members of a ring. */
+/** A string long enough for a trace to list every node in the ring of backend nodes. */
 const longText = z.string().max(32_768)
 const name = z.string().max(128)
 /** Maximum number in a response, low enough that sums and rates stay finite. */
@@ -191,9 +191,9 @@ const age = z.number().min(0).max(1e12)
 const CHECKED_AT_ONCE = 64
 
 /**
- * An array schema that stops at the first batch with an invalid item. Collecting errors for a thousand items would take
- * ten times as long as parsing them.
- * @param most maximum length, above what any node sends
+ * An array schema that validates items in batches and stops at the first invalid batch. Collecting errors for a
+ * thousand invalid items would take ten times as long as parsing them.
+ * @param most maximum length; must exceed the length that any node sends
  */
 function list<Item extends z.ZodType>(item: Item, most: number) {
   const some = z.array(item)
@@ -307,8 +307,8 @@ const RESPONSE_SCHEMAS = {
     rates: z.object({ local: series, redirected: series, received: series, packets: series, dropped: series }),
   }),
   /**
-   * Preformatted label and text pairs, so that a newer node can report details that the requester's version does not
-   * know.
+   * A trace is sent as preformatted pairs of label and text, so that an older node can display details that only a
+   * newer node knows.
    */
   trace: list(z.tuple([name, longText]), 2_048),
 } as const satisfies Record<Subject, z.ZodType>

@@ -20,7 +20,8 @@ import {
 } from './messages.ts'
 
 /**
- * Rate limit per peer. An open live view sends one request per second, plus a few for each page that the user opens.
+ * Rate limit per peer. A peer that serves `dpr top` or the console sends one request per second, plus a few for each
+ * page that the user opens.
  */
 const REQUESTS_PER_SECOND_MAX = 10
 const REQUESTS_BURST = 40
@@ -39,7 +40,10 @@ export interface ResponderSources {
   peers: () => PeerJson[]
   /** The latest event's sequence number, and a function that lists events by sequence number and age. */
   events: { last: number; list: (afterSeq?: number, withinMs?: number) => EventJson[] }
-  /** A separate instance from the local control API's, so that peers' requests do not delay the local operator. */
+  /**
+   * Flow queries for peers. The local control API has its own instance, so that requests from peers do not delay the
+   * local operator.
+   */
   flows: Pick<FlowQueries, 'flows' | 'trace'>
   history: () => Omit<HistoryJson, 'host'>
   /** Monotonic clock, ms. */
@@ -178,7 +182,10 @@ export function hostJson(
 
 const ANSWER_CHARACTERS_MAX = 120
 
-/** Returns a service's last health check result, preferring an address where it failed. `why` is set on failure. */
+/**
+ * Returns a service's last health check result. If the service is checked on several addresses, a failed result takes
+ * precedence. `why` is set only on failure.
+ */
 function worstOf(checks: readonly CheckJson[]): { why?: string; answer?: string } {
   const wrong = checks.find(({ why }) => why !== null)
   const { answer } = wrong ?? checks[0] ?? {}

@@ -1,6 +1,6 @@
 /**
- * Live cluster view for `dpr top` and the console. Polls all nodes once per second while at least one client is
- * subscribed, regardless of the number of clients. Fetches events only from nodes that report new ones.
+ * Live cluster view for `dpr top` and the console. While any client is subscribed, all nodes are polled once per
+ * second, and all clients share the result. Events are fetched only from nodes whose status report shows new events.
  */
 import type { ClusterEventJson, ClusterHostJson, HostJson, LiveJson, RatesJson } from '../api/control-api.ts'
 import { NodeError } from '../errors.ts'
@@ -170,8 +170,8 @@ export class ClusterWatch {
   }
 
   /**
-   * Adds rates to a node's report. A busy node sometimes responds late, so a recent report is reused if there is no new
-   * one.
+   * Adds per-second rates to a node's status report. If the node did not respond to this poll, its previous report is
+   * reused for up to `KEPT_MS`, because a busy node sometimes responds late.
    */
   #known(host: ClusterHostJson): ClusterHostJson {
     const nowMs = this.#now()
@@ -213,8 +213,9 @@ export class ClusterWatch {
 }
 
 /**
- * Computes rates from the node's own uptime, so that a late response does not look like a burst. Returns null for the
- * first report and after a restart.
+ * Computes per-second rates between two status reports. The elapsed time is taken from the node's uptime instead of the
+ * arrival times, so that a late response does not look like a traffic burst. Returns null for the first report and
+ * after a restart.
  */
 function ratesOf(before: HostJson | undefined, own: HostJson): RatesJson | null {
   if (before === undefined || own.uptimeMs <= before.uptimeMs) return null

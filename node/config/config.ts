@@ -16,7 +16,7 @@ import { withPlaceholder } from './placeholder.ts'
 import { adaptedWireguardDevice } from './wireguard-device.ts'
 import { asWritten, reportPasteArtifacts, type RepairedText, type Verdict } from './paste-artifacts.ts'
 
-/** Maximum file size. A configuration has a few dozen lines, so a larger file is the wrong file. */
+/** Maximum file size. A configuration has only a few dozen lines, so a file above this size cannot be one. */
 const CONFIG_BYTES_MAX = 1_048_576
 /** Maximum number of errors shown. More errors usually mean that the wrong file was given. */
 const PROBLEMS_SHOWN_MAX = 50
@@ -105,8 +105,8 @@ function withAdaptedDevice(config: Config, given: unknown): Config {
 }
 
 /**
- * Keeps only the first issue for each key path. A value of the wrong type also fails later checks, which adds only
- * noise.
+ * Keeps only the first validation error for each key. A value of the wrong type also fails the key's other checks, and
+ * those errors add no information.
  */
 function firstAtEachPlace(issues: readonly z.core.$ZodIssue[]): z.core.$ZodIssue[] {
   const places = new Map<string, z.core.$ZodIssue>()
@@ -117,7 +117,10 @@ function firstAtEachPlace(issues: readonly z.core.$ZodIssue[]): z.core.$ZodIssue
   return [...places.values()]
 }
 
-/** Returns the top-level keys that are valid on their own, with defaults applied. The cross-key rules run on these. */
+/**
+ * Returns the top-level sections that pass schema validation, with defaults applied. The rules in rules.ts run only on
+ * these sections.
+ */
 function wellFormedSections(value: unknown): Sections {
   const given: Record<string, unknown> = typeof value === 'object' && value !== null ? { ...value } : {}
   const sections: Record<string, unknown> = {}
@@ -174,7 +177,10 @@ interface Place {
   where(at: KeyPath): string
   /** Returns the location of the key rather than its value. Used to report unknown keys. */
   whereKey(at: KeyPath): string
-  /** Detects a decimal comma that YAML parsed as a separator: returns `0.05` for key 5 in `{ tolerance: 0,05 }`. */
+  /**
+   * Detects a decimal comma that YAML parsed as a separator. For example, `{ tolerance: 0,05 }` yields an unknown key
+   * 5, for which this function returns `0.05`.
+   */
   decimal(at: KeyPath): string | undefined
 }
 
@@ -202,7 +208,7 @@ function parseYaml(text: string, at: At): { value: unknown; place: Place } | { p
   try {
     return { value: document.toJS() ?? {}, place }
   } catch (error) {
-    // An alias has no anchor, or aliases expand without limit.
+    // The conversion fails if a YAML alias has no anchor, or if aliases expand without limit.
     return { problems: [broken(danglingAlias(document), error instanceof Error ? error.message : 'aliases')] }
   }
 }
@@ -215,7 +221,8 @@ function decimalAt(text: string, offset: number): string | undefined {
 }
 
 /**
- * Returns the text offset of the deepest existing part of the path. A missing key is reported at its parent mapping.
+ * Returns the position of a key or its value in the text. If the key is missing, returns the position of its nearest
+ * existing parent.
  */
 function offsetOf(document: Document, path: KeyPath, wanted: 'key' | 'value'): number {
   let node: unknown = document.contents
@@ -265,9 +272,9 @@ function startOf(node: unknown): number | undefined {
 // -- overrides from environment variables and flags -------------------------------------------------------------------
 
 /**
- * Applies environment variables and flags to a copy of the parsed file. An empty variable counts as unset; an empty
- * flag does not. Returns the new tree, a `Place` that reports the origin of each value, and errors for overrides that
- * could not be applied.
+ * Applies environment variables and flags to a copy of the parsed file. An empty variable is ignored, but an empty flag
+ * overrides the file. Returns the new tree, a `Place` that reports the origin of each value, and errors for overrides
+ * that could not be applied.
  */
 function applyOverrides(value: unknown, place: Place, env: Environment, flags: FlagValues) {
   const origins = new Map<string, string>()
@@ -303,7 +310,10 @@ function applyOverrides(value: unknown, place: Place, env: Environment, flags: F
   return { value: tree, place: combined, unread }
 }
 
-/** Reports malformed services with a fix in flag syntax. The schema reports all other service errors. */
+/**
+ * Reports malformed services in a flag, and suggests the correct command-line syntax. The schema reports all other
+ * service errors.
+ */
 function misspeltServices(given: string, where: string): Problem[] {
   return items(given).flatMap((item) => {
     const remedy = /^(?:tcp|udp)\/\d+$/u.test(item) ? undefined : remedyForService(item, formatService)
@@ -312,7 +322,8 @@ function misspeltServices(given: string, where: string): Problem[] {
 }
 
 /**
- * Returns a copy of the tree with one value replaced, or undefined if a parent is not a mapping (reported elsewhere).
+ * Returns a copy of the tree with one value replaced. Returns undefined if a parent of the value is not a mapping;
+ * schema validation reports that error.
  */
 function withValue(tree: unknown, key: readonly string[], value: unknown): unknown {
   const [step, ...rest] = key
@@ -382,7 +393,8 @@ function unknownKeyProblem(key: string, parent: KeyPath, place: Place): Problem 
   const sections = parent.length > 0 ? [] : known.filter((section) => knownKeys([section]).includes(key))
   const [section, ...inner] = key.split('.')
   let remedy = `use one of ${known.join(', ')}`
-  // The user wrote a dotted key, as messages and the manual do.
+  // The user wrote a dotted key such as `gossip.port`. Messages and the manual use that notation, but the file needs
+  // nested keys.
   if (inner.length > 0 && known.includes(section!)) remedy = `nest ${inner.join('.')} under ${section}`
   else if (sections.length > 0) remedy = `indent it under ${sections.join(' or ')}`
   else if (guess !== undefined) remedy = `did you mean ${keyText([...parent, guess])}?`

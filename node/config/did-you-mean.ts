@@ -7,7 +7,10 @@
 /** Longer words are truncated before comparison, because the cost is the product of the two lengths. */
 const WORD_CHARACTERS_MAX = 64
 
-/** Returns the nearest candidate whose distance is at most a third of the word's length (limited to 1 to 3), if any. */
+/**
+ * Returns the candidate with the smallest edit distance, if it is close enough. The allowed distance is a third of the
+ * word's length, but at least 1 and at most 3.
+ */
 export function nearest(word: string, candidates: readonly string[]): string | undefined {
   let best: string | undefined
   let bestDistance = Math.max(1, Math.min(3, Math.floor(word.length / 3))) + 1

@@ -17,29 +17,39 @@ export const LOAD_SOURCES = ['flows', 'requests', 'cpu', 'psi', 'http', 'file'] 
 export const FLOWS_FULL_AT = 1_000
 /** Default number of requests in flight that is displayed as load 1.0. */
 export const REQUESTS_FULL_AT = 100
-/** Limits of the gossip member record (see member-record.ts): VIPs, services, interfaces and restart lease. */
+/**
+ * Maximum numbers of VIPs, services and interfaces, and maximum restart grace period. They must fit in the node's
+ * gossip member record (see member-record.ts).
+ */
 const PUBLISHED_MAX = 256
 const SERVICES_MAX = 64
 const ATTACHMENTS_MAX = 16
 const RESTART_LEASE_MS_MAX = 600_000
 /**
- * Maximum number of additional cluster keys. One is enough for key rotation. Each additional key is tried on every
- * connection that fails with the primary key.
+ * Maximum number of additional cluster keys. One is enough for key rotation. The limit is low because each connection
+ * that fails with the primary key is retried with every additional key.
  */
 const OTHER_KEYS_MAX = 3
-/** Maximum slow start duration (ten minutes). To reduce a node's share for longer, lower its `capacity`. */
+/**
+ * Maximum slow start duration (ten minutes). To give a node fewer flows for a longer time, lower its `capacity`
+ * instead.
+ */
 const SLOW_START_MS_MAX = 600_000
-/** Maximum load sampling interval. It is half the lifetime of a sample, so that one lost sample has no effect. */
+/** Maximum load sampling interval. A sample stays valid for twice this time, so that one lost sample has no effect. */
 const LOAD_INTERVAL_MS_MAX = 2_500
 /**
- * Limits of `resetAfterMs`. Less leaves too little time for repeated probes; more exceeds the clients' own timeouts.
+ * Range of `resetAfterMs`. Below the minimum, there is too little time to probe the host repeatedly. Above the maximum,
+ * clients would time out before they get the TCP RST.
  */
 const RESET_AFTER_MS_MIN = 1_000
 const RESET_AFTER_MS_MAX = 3_600_000
 const DRAIN_TIMEOUT_MS_MAX = 86_400_000
 /** Maximum number of DNS records. Each record is queried separately. */
 const NAMED_RECORDS_MAX = 16
-/** Maximum DNS TTL. Resolvers that cache a record for an hour already miss nearly all updates. */
+/**
+ * Maximum DNS TTL. A longer TTL would be pointless, because resolvers that cache a record for an hour miss nearly all
+ * updates.
+ */
 const TTL_SECONDS_MAX = 3_600
 
 export interface KeyNotes {

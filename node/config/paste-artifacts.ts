@@ -9,8 +9,8 @@
 import type { Problem } from '../errors.ts'
 
 /**
- * Maximum text length to search. Each artifact costs two more validations of the whole text, which block the daemon
- * during a reload.
+ * Longer texts are not searched for artifacts. Each artifact requires two more validations of the whole text, and
+ * during a reload these validations block the daemon.
  */
 const TEXT_CHARACTERS_MAX = 16_384
 /** Maximum number of artifacts reported at once. */
@@ -120,7 +120,8 @@ export function reportPasteArtifacts(
   let slips: readonly PasteArtifact[] = found
   let after = look(repair(text, slips))
   if (before.isYaml && !after.isYaml) {
-    // A curly quote inside straight quotes is part of the value. Replacing it would end the string early.
+    // The repair broke the YAML syntax, so keep only the repairs that do not break it. For example, replacing a curly
+    // quote inside a quoted string would end the string early.
     slips = found.filter((slip, index) => index < ARTIFACTS_MAX && look(repair(text, [slip])).isYaml)
     after = look(repair(text, slips))
   }
@@ -131,13 +132,16 @@ export function reportPasteArtifacts(
   const first = slips.slice(0, ARTIFACTS_MAX)
   const guilty = first.filter((slip) => differs(look(repair(text, without(slip)))))
   const named = (guilty.length > 0 ? guilty : first).map(({ message, remedy }) => ({ message, remedy }))
-  // Show the original values in the remaining errors.
+  // Prefer the wording that an error had before the repair, because it shows the value as the user wrote it.
   const written = (problem: Problem): Problem =>
     before.problems.find((one) => identity([one]) === identity([problem])) ?? problem
   return [...named, ...left.map(written)]
 }
 
-/** Identifies errors by location and key, so that a value that is invalid both before and after repair counts once. */
+/**
+ * Reduces errors to their locations and keys. An error then compares equal before and after a repair, even if the
+ * repair changed the invalid value.
+ */
 function identity(problems: readonly Problem[]): string {
   return problems.map(({ message }) => message.split(' is ', 1)[0]).join('\n')
 }

@@ -90,8 +90,8 @@ const ownNeedsTunnels: Rule = ({ publishNodeAddress, addressing }) => {
 }
 
 /**
- * IPv6-only hosts need WireGuard, because the other tunnels require IPv4. They cannot be the preferred owner of an IPv4
- * VIP, because they have no IPv4 address of their own.
+ * An IPv6-only host needs WireGuard, because the other tunnels require IPv4. Such a host cannot be the preferred owner
+ * of an IPv4 VIP, because it has no IPv4 address of its own.
  */
 const ipv6OnlyHostFits: Rule = (sections) => {
   const { nodeAddress, nodeAddressIpv6, reachedAt, encryption } = sections
@@ -261,8 +261,8 @@ const servicesOnce: Rule = ({ services }) =>
   )
 
 /**
- * Health check keys and the check types that use them. An unused key is an error, because the user expects it to have
- * an effect.
+ * Health check keys and the check types that use them. Setting a key that the check type does not use is an error,
+ * because the user would expect the key to have an effect.
  */
 const CHECK_KEYS = [
   { key: 'path', types: ['web', 'http', 'https'] },
@@ -377,8 +377,8 @@ const deviceIsNoAttachment: Rule = ({ attachments, datapath }) => {
 }
 
 /**
- * NAT mode needs exactly one VIP. The backend node must restore the original destination address, which is possible
- * only if there is a single candidate.
+ * NAT mode needs exactly one VIP. The entry node overwrites the packet's destination address, and the backend node can
+ * restore that address only if there is just one VIP.
  */
 const natHasOneAddress: Rule = ({ addressing, publishedRanges }) => {
   if (addressing !== 'nat' || publishedRanges === undefined) return []

@@ -44,7 +44,10 @@ function text(accepted: string, right: string, test: (value: string) => boolean)
   return z.string({ error: right }).refine(test, { error: right }).describe(accepted)
 }
 
-/** ASCII-only text. The error names the first non-ASCII character, because a user may consider ü a printable letter. */
+/**
+ * ASCII-only text. The error shows the first non-ASCII character, because "use printable characters" alone would not
+ * explain why ü is rejected.
+ */
 function ascii(accepted: string, right: string, test: (value: string) => boolean) {
   const error = ({ input }: { input?: unknown }): string => {
     const foreign = typeof input === 'string' ? /\P{ASCII}/u.exec(input)?.[0] : undefined
@@ -69,8 +72,8 @@ export function oneOf<const Names extends readonly string[]>(names: Names) {
 }
 
 /**
- * Error for numbers and booleans. Adds a hint if the value was quoted or contains a comma, since it looks valid to the
- * user.
+ * Builds the error for an invalid number or boolean. Adds a hint if the value was quoted or contains a comma, because
+ * such a value looks valid to the user.
  */
 function bareError(right: string) {
   return ({ input }: { input?: unknown }): string => {
@@ -189,12 +192,15 @@ export const unicastIpv6 = ip('unicast IPv6 address', UNICAST_IPV6_RIGHT, (text)
   return address === undefined ? remedyForNone(text) : remedyForIpv6(address)
 })
 
-/** Minimum IPv6 prefix length. No real network is larger, and a /16 or smaller block never mixes address types. */
+/**
+ * Minimum IPv6 prefix length. No real network is larger than a /16. A prefix of at least 16 bits also never spans
+ * several address types, such as unicast and multicast.
+ */
 const IPV6_PREFIX_MIN = 16
 
 /**
- * CIDR block. 0.0.0.0/0 is rejected, because the range exists to stop a mistyped VIP from taking over an address such
- * as the gateway's.
+ * A CIDR block in `publishedRanges`. 0.0.0.0/0 is rejected, because it would defeat the purpose of the ranges: to stop
+ * a mistyped VIP from taking over another address, such as the gateway's.
  */
 export const block = ip('CIDR block', BLOCK_RIGHT, (text) => {
   if (!text.includes(':')) return (parseBlock(text)?.prefixLength ?? 0) > 0 ? undefined : BLOCK_RIGHT

@@ -1,10 +1,11 @@
 /**
- * Chooses the default WireGuard device name, normally `dprwg0`. All network namespaces share the wireguard-go socket
- * directory, so outside the host namespace the name ends in the namespace number.
+ * Chooses the default WireGuard device name. In the host network namespace, the name is `dprwg0`. In any other
+ * namespace, the name ends in the namespace number. Names must differ between namespaces, because wireguard-go names
+ * its socket after the device and all namespaces share the socket directory.
  *
- * One earlier release also used the numbered name in the host namespace if the daemon could not inspect PID 1. A host
- * whose firewall or routing rules refer to that name keeps it, because the rules outlive the device. All other hosts
- * use `dprwg0`.
+ * One earlier release also used a numbered name in the host namespace if the daemon could not inspect PID 1. If a
+ * host's firewall or routing rules refer to such a name, the host keeps using it, because those rules remain after the
+ * device is deleted. All other hosts use `dprwg0`.
  */
 import { spawnSync } from 'node:child_process'
 import { readFileSync, readlinkSync, statSync } from 'node:fs'
@@ -13,8 +14,8 @@ const USUAL = 'dprwg0'
 /** Number of namespace digits in the name. The name plus `-in` must fit in 15 characters. */
 const DIGITS = 6
 /**
- * Searched after PATH, which may lack them. Not imported from the datapath, because the configuration must load without
- * its native code.
+ * Directories to search for system tools, in case PATH lacks them. The list is not imported from the datapath, because
+ * the configuration must load without the datapath's native code.
  */
 const SYSTEM_DIRECTORIES = '/usr/local/sbin:/usr/sbin:/sbin:/usr/bin:/bin'
 const LISTING_TIMEOUT_MS = 10_000
@@ -25,7 +26,10 @@ export function defaultWireguardDevice(): string {
   return isMachinesNamespace() || exists(USUAL) ? USUAL : (numberedName() ?? USUAL)
 }
 
-/** Cached name found in the host's rules. A reload must not rename the device or block while listing rules. */
+/**
+ * Caches the device name found in the host's firewall or routing rules. Without the cache, a reload could rename the
+ * device, and would block the daemon while the rules are listed.
+ */
 let inRules: { name: string | undefined } | undefined
 
 /** Returns the default name, or the numbered name if this host's firewall or routing rules use that instead. */
@@ -38,7 +42,8 @@ export function adaptedWireguardDevice(): string {
 
 /**
  * Finds a numbered device name in rule listings, ignoring DPR's own nftables tables.
- * @param preferred name to return if several occur; the namespace number can change with the kernel version
+ * @param preferred name to return if the rules contain several. This can happen because the namespace number can change
+ * with the kernel version
  */
 function numberedNameIn(rules: string, preferred?: string): string | undefined {
   const foreign = rules.replaceAll(/^table \S+ dpr(?:_\w+)? \{$.*?^\}$/gmsu, '')
@@ -47,11 +52,12 @@ function numberedNameIn(rules: string, preferred?: string): string | undefined {
 }
 
 function listRules(): string {
-  // Sets can hold millions of addresses, so list their elements only if a set holds interface names.
+  // First list the rules without set elements, because a set can hold millions of addresses. List the elements only if
+  // some set holds interface names.
   const terse = list('nft', '-t', 'list', 'ruleset')
   const listings = [/^\s+type(?:of)? .*ifname/mu.test(terse) ? list('nft', 'list', 'ruleset') : terse]
   for (const family of ['ip', 'ip6']) {
-    // Listing unused legacy tables would load their kernel modules.
+    // Skip iptables-legacy if it is not in use, because listing its tables would load its kernel modules.
     if (readProc(`${family}_tables_names`).trim() === '') continue
     listings.push(list(`${family}tables-legacy-save`) || list(`${family}tables-save`))
   }
@@ -67,9 +73,9 @@ function list(program: string, ...args: string[]): string {
 }
 
 /**
- * Whether this process is in the network namespace of PID 1. Returns true if that cannot be determined. Reading
- * /proc/1/ns/net requires CAP_SYS_PTRACE or all capabilities of PID 1, so this compares inodes in /proc/1/net, which
- * need no privileges and differ per namespace.
+ * Whether this process is in the network namespace of PID 1. Returns true if that cannot be determined. The test
+ * compares the inode numbers of /proc/PID/net/dev, which differ per namespace and need no privileges. Reading
+ * /proc/1/ns/net instead would require CAP_SYS_PTRACE or all capabilities of PID 1.
  */
 function isMachinesNamespace(): boolean {
   try {

@@ -10,7 +10,10 @@ import { fileURLToPath } from 'node:url'
 
 const NODE = join(import.meta.dirname, '..')
 
-/** Daemon modules that the page also imports. They must be pure and import only each other. */
+/**
+ * Daemon modules that the page also imports. Because they run in the browser, they must do no I/O and import only each
+ * other.
+ */
 export const SHARED_MODULES = [
   'format.ts',
   'hosts/announcing.ts',

@@ -25,7 +25,8 @@ export interface ConsoleOptions {
   /** Secret that authorizes actions when token authentication is off (gate.ts). */
   proxySecret?: string | undefined
   /**
-   * Called with true for a request that has the proxy secret, and with false for an action that needs it but lacks it.
+   * Reports whether the reverse proxy sends its secret. Called with true for each request that has the secret, and with
+   * false for each action that is missing the required secret.
    */
   onProxy?: (isProven: boolean) => void
   /** Information about this node, served at /about. */
@@ -86,8 +87,8 @@ export function createConsoleServer(options: ConsoleOptions): ConsoleServer {
     if (refusal === undefined) return
     await reply.code(refusal.statusCode).send({ error: 'refused', message: refusal.message })
   })
-  // Replace the control socket's limit, which rejects new clients, with one that evicts the client with most
-  // connections.
+  // Replace the default connection limit, which rejects new clients. The new limit instead closes a connection of the
+  // client that has the most connections.
   app.server.maxConnections = Infinity
   limitConnections(app.server, CONNECTIONS_MAX)
   const { address: host, port } = readEndpoint(listen)!

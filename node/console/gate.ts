@@ -1,14 +1,14 @@
 /**
  * Access control for the console. A malicious site can make a browser send requests to this address, directly (CSRF) or
- * through DNS rebinding. A request must therefore have a known Host header and come from the console's own origin.
- * Pure.
+ * through DNS rebinding. A request must therefore have a known Host header and come from the console's own origin. Does
+ * no I/O.
  */
 import { timingSafeEqual } from 'node:crypto'
 import type { IncomingHttpHeaders } from 'node:http'
 
 /**
- * Custom header that proves a same-origin request. A browser sends it cross-origin (including to another port) only
- * after a CORS preflight, which this server never approves.
+ * Custom header that shows that a request comes from the console's own page. A page from any other origin, including
+ * another port, can send the header only after a CORS preflight, which this server never approves.
  */
 const PAGE_HEADER = 'dpr-page'
 /** Header in which the reverse proxy sends its secret. */
@@ -21,7 +21,10 @@ export interface GateOptions {
   names: readonly string[]
   /** Required bearer token; undefined if a reverse proxy authenticates users. */
   token: string | undefined
-  /** The reverse proxy's secret, used if there is no token. Only actions need it; any local user has read access. */
+  /**
+   * The reverse proxy's secret, used if there is no token. The secret is required only for actions such as draining, so
+   * any local user can read the cluster data.
+   */
   proxySecret?: string | undefined
 }
 
@@ -51,8 +54,8 @@ export class Gate {
       return { statusCode: 403, message }
     }
     if (wish === 'page') return undefined
-    // Another port is another origin. Proxies often strip the port from `Host`, in which case `PAGE_HEADER` is
-    // required.
+    // `Origin` must match `Host`, including the port. Proxies often strip the port from `Host`, so a match without the
+    // port is accepted if the request has `PAGE_HEADER`.
     const isOwn =
       originHost(origin) === host.toLowerCase() ||
       (headers[PAGE_HEADER] !== undefined && hostOf(originHost(origin)) === hostOf(host))

@@ -1,6 +1,6 @@
 /**
- * Loads or generates the console's secrets: the browser's access token, and the reverse proxy's secret. The proxy needs
- * a secret because any local user can bypass it.
+ * Loads or generates the console's secrets: the browser's access token, and the reverse proxy's secret. The proxy must
+ * identify itself with a secret, because any local user can bypass the proxy and connect to the console directly.
  */
 import { randomBytes } from 'node:crypto'
 import { join } from 'node:path'
@@ -18,7 +18,7 @@ const FILE_BYTES_MAX = 256
 const TOKEN = /^([\w-]{16,128})$/u
 const PROXY_LINE = new RegExp(`^proxy_set_header ${PROXY_HEADER} "?([\\w-]{16,128})"?;$`, 'iu')
 
-/** Runs a file write, either immediately or once the disk accepts it. */
+/** Runs a file write, either immediately or later, when the disk is writable again. */
 export type Keep = (write: () => void) => void
 
 const atOnce: Keep = (write) => write()

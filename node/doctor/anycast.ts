@@ -1,6 +1,6 @@
 /**
- * Checks that this host's anycast VIPs can reach the routers. DPR configures the VIPs locally, and a routing daemon
- * must announce them.
+ * Checks that the routers can learn routes to this host's anycast VIPs. DPR only configures the VIPs locally, so a
+ * routing daemon must announce them.
  */
 import { ROUTE_PROTOCOL } from '../../datapath/linux/links.ts'
 import type { Commands } from '../../datapath/linux/command.ts'
@@ -19,7 +19,7 @@ export async function readAnycast(commands: Commands, addresses: readonly string
   const routes = await Promise.all(
     addresses.map((address) => commands.run('ip', [address.includes(':') ? '-6' : '-4', 'route', 'show', address])),
   )
-  // Routes with `proto kernel` come from the addresses on `lo`.
+  // Ignore routes with `proto kernel`, which the kernel creates for the addresses on `lo`.
   const others = routes
     .flatMap((text) => text.split('\n'))
     .map((line) => line.trim())

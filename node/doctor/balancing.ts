@@ -1,6 +1,7 @@
 /**
- * Checks the load source and the health check types. A suggestion has status `ok` and a remedy, so that new suggestions
- * do not affect scripts that look for warnings. The functions do no I/O.
+ * Checks the load source and the health check types, without doing any I/O. Optional improvements are reported with
+ * status `ok` and a remedy instead of as warnings, so that adding a suggestion does not affect scripts that look for
+ * warnings.
  */
 import type { Config } from '../config/keys.ts'
 import { serviceName } from '../health/service-groups.ts'

@@ -19,7 +19,10 @@ export interface ExaminedHost {
   readonly attachments: readonly HostAttachment[]
   /** Datapath that the daemon would use on this host. */
   readonly engine: 'tun' | 'bpf'
-  /** Whether transparent delivery is available: redirected connections look like direct ones. Requires eBPF. */
+  /**
+   * Whether DPR's eBPF programs can make redirected connections look like direct connections to the host's firewall and
+   * servers (docs/design/delivery.md).
+   */
   readonly isTransparent: boolean
   /** Name of the TUN device. */
   readonly device: string

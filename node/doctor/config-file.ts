@@ -15,7 +15,10 @@ export interface FileVerdict {
   file: string
   valid: boolean
   problems: readonly Problem[]
-  /** Notes about skipped checks and about results that apply only to this environment. */
+  /**
+   * Notes for the operator about skipped checks, and about results that may differ on another host or with other
+   * environment variables.
+   */
   notes: readonly string[]
 }
 

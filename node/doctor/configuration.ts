@@ -37,8 +37,8 @@ export function readConfiguration(
 }
 
 /**
- * Warns if other users can modify the daemon's configuration, hooks, keys or directories. Also works if the daemon runs
- * as a different user than this process.
+ * Warns if other users can modify the daemon's configuration, hooks, keys or directories. The check works even if `dpr
+ * doctor` and the daemon run as different users.
  */
 function evaluateWriteAccess(path: string, config: Config): readonly CheckResult[] {
   const owners = ownersOf(config)
@@ -90,7 +90,8 @@ export function evaluateInterfaces(
   const names = attachments.map(({ interface: name, address, segment }) =>
     isPlaceholder(address) ? `${name} ${ipv6}` : `${name} ${address} (${segment})`,
   )
-  // Some clouds assign /32 addresses. The default segment name then differs on every host.
+  // Some clouds assign /32 addresses. The segment name defaults to the subnet, so each such host appears to be alone on
+  // its L2 segment.
   const alone = attachments.filter(
     ({ address, segment }) => mayMove && segment === `${address}/32` && !isPlaceholder(address),
   )

@@ -4,7 +4,10 @@ import { checkZone } from '../names/name-server.ts'
 import { accessOf } from '../names/names.ts'
 import { resultsOfError, ok, type CheckResult } from './check.ts'
 
-/** A failure is only a warning: the daemon starts without the DNS server, and another node may be able to reach it. */
+/**
+ * Tests a DNS update. A failure is only a warning, because the daemon can start without the DNS server and another node
+ * may be able to reach the server.
+ */
 export async function checkDnsUpdates(names: NonNullable<Config['names']>): Promise<readonly CheckResult[]> {
   try {
     const access = accessOf(names)

@@ -2,10 +2,12 @@
  * Predicts whether the host firewall allows DPR's traffic. A drop is reported only if it is certain (see
  * ../firewall/rules.ts).
  *
- * With transparent delivery a redirected connection looks like a direct one, so a service only has to be open on the
- * interface and address that clients use. Without it, new connections arrive on the TUN device, and in node-IP mode
- * redirected ones have an alias address as destination. Incoming IPIP packets never reach the input hook; outgoing ones
- * do pass the output hook. See docs/network.md.
+ * DPR normally uses eBPF to make a redirected connection look like a direct one, so the firewall only has to allow a
+ * service on the interface and address that clients use. Without eBPF, or in NAT mode, new connections arrive on the
+ * TUN device. In node-IP mode without eBPF, the destination of a redirected connection is an alias address.
+ *
+ * Incoming IPIP packets never reach the netfilter input hook, but outgoing IPIP packets pass the output hook. See
+ * docs/network.md.
  */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { Config } from '../config/keys.ts'
@@ -22,7 +24,7 @@ export interface FirewallFacts {
   attachments: readonly string[]
   /** Name of the TUN device. */
   device: string
-  /** Whether transparent delivery is available: redirected connections look like direct ones. */
+  /** Whether DPR's eBPF programs can make redirected connections look like direct connections to the firewall. */
   isTransparent: boolean
   config: AddressConfig & Pick<Config, 'addressing' | 'encryption' | 'gossip' | 'services' | 'wireguard'>
 }
@@ -97,7 +99,8 @@ function evaluateService(facts: FirewallFacts, service: Service): CheckResult[] 
   const viaDevice = families.flatMap((family) => [...arrivalsOn(device, family), ...aliasArrivals(device, family)])
   const needed = isTransparent ? direct : [...viaDevice, ...direct]
   const remedy = `allow ${name} on ${[...new Set(needed.map(({ iifname }) => iifname))].join(' and ')}`
-  // Transparent delivery falls back to the TUN device on a host that only accepts connections there.
+  // If the firewall accepts connections only on the TUN device, the daemon falls back to that device. The service is
+  // therefore fully blocked only if the TUN device is blocked too.
   const chains = (isTransparent ? [...direct, ...viaDevice] : viaDevice).map(chainOf)
   if (chains.length > 0 && !chains.includes(undefined)) {
     return [problem(`${chains[0]}, drops all new connections to ${name}`, remedy)]
@@ -124,7 +127,10 @@ function arrivalsOn(iifname: string, { nfproto, own, hasVips, vips }: ServedFami
   return hasVips && vips.length === 0 ? [...known, { iifname, nfproto }] : known
 }
 
-/** The peers' alias addresses are not in the configuration, so this node's alias address is tested instead. */
+/**
+ * Returns a test packet for redirected connections in node-IP mode. Real packets are addressed to a peer's alias
+ * address. Those addresses are not in the configuration, so the test uses this node's alias address.
+ */
 function aliasArrivals(iifname: string, { nfproto, own }: ServedFamily): Arrival[] {
   return own === undefined ? [] : [{ iifname, nfproto, daddr: own.inner }]
 }
@@ -139,7 +145,7 @@ function droppingChain(
   const early = droppedBy(tables, 'prerouting', packet)
   if (early !== undefined) return early
   if (!mayBeTranslated(tables, packet)) return droppedBy(tables, 'input', packet)
-  // The destination after DNAT is not known here.
+  // Test the forward hook without a destination address or port, because their values after DNAT are unknown.
   const { iifname, nfproto } = arrival
   return droppedBy(tables, 'forward', { ...FRESH, iifname, nfproto, protocol, ctstatus: 'dnat' })
 }
@@ -170,7 +176,7 @@ function tunnelNeeds({ attachments, config }: Host): Need[] {
 }
 
 /**
- * Without transparent delivery, IPv6 connections arrive on the TUN device and replies leave through another interface.
+ * If eBPF is unavailable, IPv6 connections arrive on the TUN device and their replies leave through another interface.
  * firewalld's default reverse path filter drops such connections.
  */
 function ipv6Needs({ device, isTransparent, config }: Host): Need[] {

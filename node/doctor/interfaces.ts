@@ -83,7 +83,10 @@ export interface Hooks {
   withoutEgress?: readonly CheckResult[]
 }
 
-/** Reports third-party tc filters at or before DPR's priorities, and missing egress hooks. */
+/**
+ * Reports third-party tc filters that use one of DPR's priorities or run before DPR's filters. Also reports interfaces
+ * without a tc egress hook.
+ */
 export function evaluateFilters(
   listings: Listings,
   device: string,
@@ -181,7 +184,10 @@ export function evaluateLro(merging: readonly string[]): readonly CheckResult[] 
 
 // ── lo ────────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
-/** Minimum sysctl values. The kernel uses the maximum of `all` and the per-interface value. */
+/**
+ * Minimum ARP sysctl values that keep the kernel from using the VIPs on `lo` in ARP. The kernel uses the maximum of
+ * `all` and the per-interface value.
+ */
 const ARP_MINIMA = { arp_ignore: 1, arp_announce: 2 } as const
 type ArpSetting = keyof typeof ARP_MINIMA
 
@@ -198,9 +204,9 @@ export interface LoopbackFacts {
 }
 
 /**
- * Reads the state that other software may change under the daemon: the VIPs on `lo`, and the sysctls that stop the
- * kernel from answering ARP for them. Until the daemon has installed steering filters, only NetworkManager can be
- * checked.
+ * Reads the host state that other software may change while the daemon runs: the VIPs on `lo`, and the sysctls that
+ * stop the kernel from answering ARP for them. The list of VIPs comes from the daemon's steering filters. If no filters
+ * are installed, only the NetworkManager state can be checked.
  */
 export async function readLoopback({ links, device }: ExaminedHost, listings: Listings): Promise<LoopbackFacts> {
   const steered = new Set<string>()
@@ -242,8 +248,8 @@ export function evaluateLoopback({ steered, onLoopback, arp, networkManager }: L
       `and find out what changed the value: grep -r ${setting} /etc`
     found.push(problem(what, remedy))
   }
-  // The state is `100 (connected (externally))` unless `lo` has a profile. NetworkManager does not modify `lo` in that
-  // state.
+  // NetworkManager modifies `lo` only if `lo` has a connection profile, in which case the state is `(connected)`.
+  // Without a profile, the state is `100 (connected (externally))`.
   const [state = '', profile = ''] = networkManager?.split('\n') ?? []
   if (state.includes('(connected)')) {
     const what = `NetworkManager manages lo with profile ${profile} and removes the VIPs when it applies the profile`

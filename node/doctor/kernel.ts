@@ -20,7 +20,7 @@ import type { Config } from '../config/keys.ts'
 // ── privileges ───────────────────────────────────────────────────────────────────────────────────────────────────────
 
 export interface Rights {
-  /** Missing capabilities, among those that only some configurations need. */
+  /** Optional capabilities that this process lacks. Only some configurations need them. */
   missing: readonly Capability[]
   sysctlsWritable: boolean
   /** Requested datapath. `auto` selects the eBPF datapath if it works on this host. */
@@ -94,7 +94,8 @@ export async function checkKernel(
     return evaluateKernel(await dryRun(commands, workers), cause)
   } catch (error) {
     if (errnoOf(error) !== 'E_NOT_ROOT') throw error
-    // This check needs more privileges than the daemon does, so missing privileges are only a warning.
+    // This test needs more privileges than the daemon does. If the test lacks them, report only a warning, because the
+    // daemon may still work.
     return resultsOfError(error, 'warning')
   }
 }

@@ -1,6 +1,6 @@
 /**
- * Checks listening sockets: the gossip port must be free, and each service needs a server on every address that its
- * connections are delivered to.
+ * Checks listening sockets. The gossip port must be free, and each service needs a server that listens on every
+ * destination address that its connections can have.
  */
 import { readFile } from 'node:fs/promises'
 import type { Config } from '../config/keys.ts'
@@ -73,7 +73,10 @@ export interface ServerFacts {
   config: AddressConfig & Pick<Config, 'services'>
   /** Firewall rules. A port with a DNAT rule, for example to a container, needs no listener on the host. */
   tables: readonly FirewallTable[]
-  /** Whether transparent delivery is available, so that redirected connections arrive at the node IP. */
+  /**
+   * Whether DPR's eBPF programs can rewrite the destination of redirected connections from an alias address to this
+   * node's IP.
+   */
   isTransparent: boolean
 }
 
@@ -100,7 +103,10 @@ export function evaluateServers(facts: ServerFacts): readonly CheckResult[] {
   return orOk(found, `listening on ${config.services.map(({ protocol, port }) => `${protocol}/${port}`).join(', ')}`)
 }
 
-/** Bound addresses of one family. An IPv6 wildcard socket usually accepts IPv4 as well. */
+/**
+ * Returns the bound addresses of one address family. An IPv6 wildcard socket is included for IPv4 too, because it
+ * usually accepts both families.
+ */
 function addressesOf(sockets: readonly Listener[], { nfproto }: ServedFamily): string[] {
   const isOfFamily = ({ address, ipv6 }: Listener): boolean =>
     nfproto === 'ipv4' ? !isIpv6Text(address) : ipv6 === true && address !== '::1'
@@ -114,7 +120,8 @@ function isCovered(
 ): boolean {
   const { nfproto, own, hasVips } = family
   if (addresses.includes('*')) return true
-  // Without transparent delivery the server would have to list every peer's alias address.
+  // In node-IP mode, binding the node IP is enough only if eBPF rewrites redirected connections to that address.
+  // Otherwise the server would have to bind every peer's alias address.
   if (own !== undefined && !(isTransparent && addresses.includes(own.address))) return false
   if (!hasVips) return true
   return nfproto === 'ipv4' ? coversCluster(addresses, config) : addresses.length > 0
@@ -122,7 +129,7 @@ function isCovered(
 
 /**
  * Guesses whether a server that binds individual addresses covers all VIPs of the cluster. The other nodes' VIPs are
- * unknown here, so it is enough to bind this node's VIPs and at least one more.
+ * unknown here, so the server passes if it binds this node's VIPs and at least one other address in `publishedRanges`.
  */
 function coversCluster(
   here: readonly string[],

@@ -1,7 +1,8 @@
 /**
- * Checks that SELinux allows the daemon to run under systemd. The JIT compiler in Node.js needs a domain with the
- * `execmem` permission. A service's domain depends on the file types of its executables. Unpacked or copied files
- * inherit the type of their directory, which leaves the service in systemd's own domain, where `execmem` is denied.
+ * Checks that SELinux allows the daemon to run under systemd. The JIT compiler in Node.js needs an SELinux domain with
+ * the `execmem` permission. A service's domain depends on the SELinux file types of its executables. Files that were
+ * unpacked or copied inherit the type of their directory. With that type, the service stays in systemd's own domain,
+ * which denies `execmem`.
  */
 import { closeSync, existsSync, openSync, readFileSync, readSync, realpathSync, writeSync } from 'node:fs'
 import { errnoOf } from '../errors.ts'

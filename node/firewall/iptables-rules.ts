@@ -20,7 +20,10 @@ const HOOKS: Readonly<Record<string, Hook>> = {
   OUTPUT: 'output',
 }
 
-/** @param kind prefix for table names; `table ip` for tables that `nft` also lists */
+/**
+ * Parses the tables in `iptables-save` output.
+ * @param kind prefix for the table names. It is `table ip` for tables that `nft` also lists, so that the names match
+ */
 export function iptablesTables(saved: string, kind: string, family: FirewallTable['family'] = 'ip'): FirewallTable[] {
   const tables: (Pick<FirewallTable, 'name' | 'family'> & { base: BaseChain[]; chains: Map<string, Rule[]> })[] = []
   for (const line of saved.split('\n')) {
@@ -104,6 +107,7 @@ function actOf(option: string, target: string): RuleAction {
   if (fate !== undefined) return { kind: 'fate', fate }
   if (target === 'RETURN') return { kind: 'return' }
   if (PASSING.includes(target)) return { kind: 'none' }
-  // Chain names can be upper case like targets, so an unknown target is treated as a jump to an unknown chain.
+  // Treat any other target as a jump to a chain. The name alone does not distinguish a chain from an unknown target,
+  // because both can be upper case.
   return { kind: option === '-g' ? 'goto' : 'jump', chain: target }
 }

@@ -15,7 +15,7 @@ import {
 
 interface Listing {
   nftables: {
-    /** Sets and maps have no elements in a terse listing. */
+    /** A named set or map. A terse listing (`nft -t`) omits the elements. */
     set?: NamedSet
     map?: NamedSet
     chain?: { family: string; table: string; name: string; type?: string; hook?: string; policy?: string }
@@ -68,7 +68,10 @@ export function nftTables(json: string): FirewallTable[] {
   return [...tables].map(([name, table]) => ({ name, ...table }))
 }
 
-/** Maximum set size to evaluate. Larger sets usually hold client addresses, which cannot be predicted anyway. */
+/**
+ * Maximum set size to evaluate. Larger sets usually hold client addresses, and the client address of a test packet is
+ * unknown anyway.
+ */
 const ELEMENTS_MAX = 256
 
 /** Returns the elements of a static set, keyed by family, table and `@name`. */

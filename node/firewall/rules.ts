@@ -1,7 +1,7 @@
 /**
- * Predicts the host firewall's verdict for a partially known packet. If a rule cannot be evaluated (rate limits, marks,
- * sets), both the match and the non-match are followed. A packet counts as dropped only if every path drops it, so
- * unsupported rules cause no false alarms.
+ * Predicts the host firewall's verdict for a packet of which only some fields are known. If a rule cannot be evaluated
+ * (rate limits, marks, sets), both possibilities are followed: that it matches and that it does not. A packet is
+ * reported as dropped only if it is dropped in every case, so unsupported rules cause no false alarms.
  *
  * Only `dpr doctor` uses these verdicts. They are predictions, so the daemon never acts on them.
  *
@@ -135,7 +135,7 @@ function outcomes(
   const before = known.get(name)
   if (before !== undefined) return before
   const rules = table.chains.get(name)
-  // The name is an unknown iptables target, not a chain.
+  // No chain has this name, so it is an unknown iptables target. Assume any outcome except a drop.
   if (rules === undefined) return new Set<Outcome>(['accept', 'translate', 'return'])
   const found = new Set<Outcome>()
   known.set(name, found)
@@ -193,7 +193,8 @@ function fits(value: string, wanted: string): boolean | undefined {
   if (wanted.includes('-')) return undefined
   const [network = '', length = version === 4 ? '32' : '128'] = wanted.split('/')
   if (isIP(network) !== version) return false
-  // iptables prints a non-contiguous netmask in address form.
+  // The mask is not a prefix length: iptables prints a non-contiguous netmask as an address. Such a match is not
+  // evaluated.
   if (!/^\d+$/u.test(length)) return undefined
   const family = version === 4 ? 'ipv4' : 'ipv6'
   const block = new BlockList()

@@ -1,6 +1,6 @@
 /**
- * Describes who announces a VIP and flags unexpected states, for every view that lists addresses. Pure; also runs in
- * the browser.
+ * Describes who announces a VIP and flags unexpected states, for every view that lists addresses. This module does no
+ * I/O and also runs in the browser.
  */
 import type { AddressJson } from '../api/control-api.ts'
 import { duration, someOf, type Severity } from '../format.ts'
@@ -19,7 +19,8 @@ export interface Announcing {
 
 export function announcing({ announcer: vipOwner, anycast, homes, inner }: AddressJson): Announcing {
   const by = anycast ?? (vipOwner === null ? [] : [vipOwner])
-  // In node-IP mode, clients still reach the host while its daemon is down.
+  // In node-IP mode, an address without an owner is only a warning, because clients still reach the host while its
+  // daemon is down.
   if (by.length === 0 && inner !== undefined) {
     const text = `${someOf(homes)} only, daemon down`
     return { text, by: homes, wrong: { text, tone: 'warning' } }

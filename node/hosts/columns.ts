@@ -1,6 +1,6 @@
 /**
  * Column definitions for the node tables in `dpr peers`, `dpr status --cluster`, `dpr top` and the console. Each view
- * selects its own columns and renders them itself. Pure; also runs in the browser.
+ * selects its own columns and renders them itself. This module does no I/O and also runs in the browser.
  */
 import type { RatesJson } from '../api/control-api.ts'
 import { shortCount, duration, type Severity } from '../format.ts'
@@ -145,7 +145,7 @@ export const MAIN_COLUMNS = [
 
 const REQUEST_COLUMNS: ReadonlySet<string> = new Set<HostColumnName>(['requests', 'mean', 'p50', 'p99', 'capacity'])
 
-/** Leaves out the request columns unless a node has request figures. */
+/** Omits the request statistics columns if no node reports request statistics. */
 export function columnsFor<Name extends string>(names: readonly Name[], hosts: readonly KnownHost[]): readonly Name[] {
   return hasRequests(hosts) ? names : names.filter((name) => !REQUEST_COLUMNS.has(name))
 }
@@ -164,8 +164,8 @@ function number(title: string, read: (host: HostWithStates) => number | undefine
 }
 
 /**
- * Lists the addresses that a node announces. Uses the node's own status report if available, otherwise its gossiped
- * claims with their epochs.
+ * Lists the addresses that a node announces. Uses the node's status report if available. Otherwise uses the VIP claims
+ * that the node has gossiped, and shows the epoch of each claim.
  */
 function announced(host: HostWithStates): readonly string[] {
   if (host.own) return host.own.announces

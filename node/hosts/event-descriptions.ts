@@ -1,6 +1,6 @@
 /**
- * Short description and severity of each event type. docs/reference/events.md has details. Pure; also runs in the
- * browser.
+ * Short description and severity of each event type. docs/reference/events.md has details. This module does no I/O and
+ * also runs in the browser.
  */
 import type { MergedEventJson } from '../api/control-api.ts'
 import type { EventType } from '../event-log.ts'
@@ -59,7 +59,8 @@ export const EVENT_DESCRIPTIONS: Readonly<Record<EventType, { says: string; tone
 /** Returns an event's severity, or undefined for an informational event. */
 export function severityOfEvent({ type, why }: EventFields): Exclude<Severity, 'good'> | undefined {
   if (type === 'health' && /failing|refused/u.test(why)) return 'bad'
-  // A recovery has the same event type as the failure. Its text ends in "again".
+  // A recovery has the same event type as the failure, but is only informational. It is recognized by its text, which
+  // ends in "again".
   return why.endsWith('again') ? undefined : describeEventType(type)?.tone
 }
 

@@ -1,6 +1,6 @@
 /**
  * Groups related events into one-sentence summaries. A drain, node failure or VIP failover makes every node log several
- * events, but is shown as a single line. Pure; also runs in the browser.
+ * events, but is shown as a single line. This module does no I/O and also runs in the browser.
  *
  *   draining          h1            ┐
  *   handoff-begun     10.1.0.101 h2 │
@@ -44,7 +44,10 @@ const TRANSITIONS: Readonly<Record<string, Transition>> = {
 }
 /** For each transition, the other transitions that may follow it within the same summary. */
 const FOLLOW_UPS: Partial<Record<Transition, readonly Transition[]>> = { restart: ['down', 'up'], stop: ['down'] }
-/** VIP events. They join the summary of a node's transition only if they mention that node. */
+/**
+ * Types of VIP events. Such an event is added to the summary of a node's transition (a drain, for example) only if the
+ * event mentions that node.
+ */
 const OF_ADDRESSES: ReadonlySet<string> = new Set([
   'claimed',
   'released',
@@ -102,14 +105,16 @@ function belongsTo({ host, turn, addresses, events: [first] }: Draft, event: Mer
       return OF_ADDRESSES.has(first!.type) || turn !== undefined
     return host !== undefined && isNamed(host, event)
   }
-  // Covers path events for a node that came back, and flow events for a node that went down.
+  // Add any other event about the same node, such as a path event after the node came back, or a flow event after it
+  // went down.
   if (host !== undefined && event.member === host) return true
   return event.type === first!.type && event.why === first!.why && event.member === first!.member
 }
 
 /** Whether a VIP event mentions a node, either as the old or new owner or in the event text. */
 function isNamed(name: string, { type, host, member, why }: MergedEventJson): boolean {
-  // Every node reports `announcer` events for other nodes' VIPs, so the reporter is not necessarily involved.
+  // The reporting node is involved in the event, except for `announcer` events, which every node also reports for other
+  // nodes' VIPs.
   const isOwn = type !== 'announcer' && host === name
   return isOwn || member === name || why.split(/[^\w.-]+/u).includes(name)
 }
@@ -161,7 +166,7 @@ function transitionText(host: string, turn: Transition, events: readonly MergedE
 
 /**
  * Returns a clause such as `h2 now owns 10.1.0.101` for each node that gained VIPs.
- * @param named the node already named in the sentence, which is referred to as `it`
+ * @param named the node that the summary has already named. Its clause says "it" instead of repeating the name
  */
 function movesOf(events: readonly MergedEventJson[], named: string | undefined): string[] {
   const holders = new Map<string, string>()

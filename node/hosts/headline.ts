@@ -1,6 +1,6 @@
 /**
  * One-line summary of cluster health, with the most important facts first. It is the first line of `dpr status
- * --cluster`, `dpr top` and the console. Pure; also runs in the browser.
+ * --cluster`, `dpr top` and the console. This module does no I/O and also runs in the browser.
  */
 import type { ClusterHostJson } from '../api/control-api.ts'
 import { someOf, type Severity } from '../format.ts'
@@ -28,7 +28,10 @@ export function headline(all: readonly ClusterHostJson[]): Phrase[] {
   return [...isolation(hosts), serving(hosts), ...problems, ...builds(hosts)]
 }
 
-/** Reports that the queried node reaches no peer. That node being isolated is more likely than all peers being down. */
+/**
+ * Reports that the queried node cannot reach any peer. In that case, it is more likely that the queried node is
+ * isolated than that all peers are down.
+ */
 function isolation(hosts: readonly HostWithStates[]): Phrase[] {
   const self = hosts.find((host) => host.self)
   const others = hosts.filter((host) => !host.self)
@@ -56,7 +59,7 @@ function namesOf(hosts: readonly HostWithStates[]): string {
   return someOf(busiest.map(({ name, states: [{ details }] }) => `${name} (${details})`))
 }
 
-/** Reports mixed versions when the version strings do not show which one is older. */
+/** Reports that the nodes run different versions. Skipped if some node already has the state `older version`. */
 function builds(hosts: readonly HostWithStates[]): Phrase[] {
   const isOrdered = hosts.some(({ states }) => states.some(({ word }) => word === 'older version'))
   const versions = [...new Set(hosts.flatMap(({ own }) => (own ? [own.version] : [])))]

@@ -1,6 +1,7 @@
 /**
  * Lists the cluster's problems, most severe first, each with the affected nodes, its duration and a remedy. The
- * console, `dpr top` and `dpr status --cluster` all show the same texts. Pure; also runs in the browser.
+ * console, `dpr top` and `dpr status --cluster` all show the same texts. This module does no I/O and also runs in the
+ * browser.
  */
 import type { ClusterJson } from '../api/control-api.ts'
 import { duration, someOf, type Severity } from '../format.ts'
@@ -108,7 +109,7 @@ function detailsOf(states: HostWithStates['states'], word: StateLabel): string {
   return states.find((state) => state.word === word)!.details
 }
 
-/** The details of a state, followed by the last results of the health checks that cause it. */
+/** Returns the details of a node state, followed by the latest health check results of the affected services. */
 function failureOf({ states, own }: HostWithStates, word: StateLabel): string {
   const { details, services } = states.find((state) => state.word === word)!
   const results = own?.services
@@ -122,7 +123,7 @@ function stateProblems(host: HostWithStates, by: string, asked: HostWithStates |
     const say = OF_STATES[word]
     // Skip the state if the node's own warnings already describe the service in more detail.
     const isExplained = services.length > 0 && services.every((service) => warningsOf(host, [service]).length > 0)
-    // Likewise if the queried node already warns that it cannot reach this node.
+    // Skip the `unreachable` state if the queried node already has a warning about unreachable peers.
     const isReported =
       word === 'unreachable' && asked?.own?.warnings.some((text) => text.startsWith('packets do not reach '))
     if (say === undefined || isExplained || isReported === true) return []
@@ -157,7 +158,7 @@ function aloneProblem(by: string, hosts: readonly HostWithStates[]): Problem {
 /** Matches a node's warning that some peers run a different version. */
 const OF_VERSIONS = /^.* (?:has|have) (?:version|commit) .*; this node has /u
 
-/** Reports one problem for each version other than the most common one, listing the nodes that run it. */
+/** Reports the nodes that do not run the most common version, with one problem per version. */
 function versionProblems(hosts: readonly HostWithStates[]): Problem[] {
   const versionOf = ({ version, own }: HostWithStates): string | undefined => version ?? own?.version
   const living = hosts.filter((host) => host.status !== 'dead' && versionOf(host) !== undefined)
@@ -210,7 +211,7 @@ function warningProblems(host: HostWithStates): Problem[] {
       },
     ]
   })
-  // Using the TUN datapath is no problem if the configuration requests a feature that only it supports.
+  // Do not warn about the TUN datapath if the configuration requests a feature that the eBPF datapath does not support.
   if (!own.datapathReason || own.datapathReason.endsWith(INTENTIONAL_SUFFIX)) return warnings
   const what = `using the slower TUN datapath: ${own.datapathReason}`
   return [...warnings, { tone: 'warning', who: [host.name], what, forMs: own.uptimeMs, remedy: '', about: 'host' }]
@@ -222,7 +223,7 @@ function warningsOf({ own }: HostWithStates, services: readonly string[]): strin
 }
 
 /**
- * Early warning for a service that failed its last health check but has not yet failed often enough to be unhealthy.
+ * Warns early about a service that failed its last health check but has not yet reached `fall` consecutive failures.
  */
 function failedCheckProblems({ name, own }: HostWithStates): Problem[] {
   return (own?.services ?? [])

@@ -1,5 +1,6 @@
 /**
- * Formats the request statistics of load source `requests` for the CLI and the console. Pure; also runs in the browser.
+ * Formats the request statistics of load source `requests` for the CLI and the console. This module does no I/O and
+ * also runs in the browser.
  */
 import type { NodeRequestsJson, ServiceRequestsJson } from '../api/control-api.ts'
 import { duration, shortCount, someOf } from '../format.ts'
@@ -8,8 +9,8 @@ import { isGone, measuresRequests, type KnownHost, type HostWithStates } from '.
 const NONE = '-'
 
 /**
- * Returns a node's request statistics. Prefers the gossiped values, which match the displayed load, over the node's own
- * status report.
+ * Returns a node's request statistics. The values from gossip are preferred over the node's status report, because they
+ * are consistent with the displayed load.
  */
 export function requestsOf(host: KnownHost): NodeRequestsJson | undefined {
   return isGone(host) ? undefined : (host.requests ?? host.own?.requests)
@@ -19,13 +20,16 @@ export function hasRequests(hosts: readonly KnownHost[]): boolean {
   return hosts.some((host) => requestsOf(host) !== undefined)
 }
 
-/** The highest percentile among a node's services. Percentiles of several services cannot be merged. */
+/**
+ * Returns the p50 or p99 response time of a node's slowest service. The maximum is used because percentiles of several
+ * services cannot be merged.
+ */
 export function slowestMs({ own }: KnownHost, percentile: 'p50Ms' | 'p99Ms'): number | undefined {
   const timesMs = (own?.requests?.services ?? []).flatMap((service) => service[percentile] ?? [])
   return timesMs.length === 0 ? undefined : Math.max(...timesMs)
 }
 
-/** `0.25 ms`, `4.2 ms`, `120 ms`, `2.3 s` */
+/** Formats a response time: `0.25 ms`, `4.2 ms`, `120 ms`, `2.3 s` */
 export function responseTime(timeMs: number): string {
   return timeMs < 9.95 ? `${timeMs.toFixed(timeMs < 0.995 ? 2 : 1)} ms` : duration(timeMs)
 }
@@ -98,8 +102,8 @@ function serviceText({ inFlight, responses, p50Ms, p99Ms }: ServiceRequestsJson)
 }
 
 /**
- * Names the load source behind a node's displayed load. In a mixed cluster, the node itself may balance by a different
- * source.
+ * Names the load source from which a node's displayed load was computed. If the nodes use different load sources, this
+ * may differ from the source that the node itself uses for balancing.
  */
 export function loadSourceText(host: HostWithStates, ownSource: string): string {
   if (host.isRequestScale === measuresRequests(host)) return `by ${ownSource}`

@@ -1,7 +1,7 @@
 /**
  * Node states, with the label, severity and explanation shared by `dpr peers`, `dpr status --cluster`, `dpr top` and
- * the console. A node can be in several states at once; tables show the most severe one. Pure; also runs in the
- * browser.
+ * the console. A node can be in several states at once; tables show the most severe one. This module does no I/O and
+ * also runs in the browser.
  */
 import type { ClusterHostJson, PeerJson } from '../api/control-api.ts'
 import { duration, TOO_OLD, type Severity } from '../format.ts'
@@ -11,8 +11,8 @@ export type KnownHost = PeerJson & Partial<Pick<ClusterHostJson, 'own' | 'silent
 
 interface StateMeaning {
   /**
-   * Severity. `bad` (critical) needs an operator. `warning` is temporary, intentional, or only adds load to
-   * other nodes.
+   * Severity. A `bad` (critical) state needs action by an operator. A `warning` state is temporary, is intentional, or
+   * only shifts load to other nodes.
    */
   tone: Severity
   /** Whether the node accepts new connections. */
@@ -109,15 +109,22 @@ export interface HostState extends StateMeaning {
 /** A node with its states, most severe first. */
 export type HostWithStates = KnownHost & {
   states: readonly [HostState, ...HostState[]]
-  /** Whether `load` is measured in requests. The queried node's load source decides this for all nodes. */
+  /**
+   * Whether `load` is measured in requests in flight. This is true for all nodes if the queried node uses load source
+   * `requests`.
+   */
   isRequestScale: boolean
 }
 
-/** @param hosts all nodes; versions and paths are judged from the queried node's point of view */
+/**
+ * Determines the states of each node.
+ * @param hosts all nodes. The states `older version` and `unreachable` are relative to the queried node
+ */
 export function withStates(hosts: readonly KnownHost[]): HostWithStates[] {
   const asked = hosts.find(({ self }) => self)
   const version = asked?.own?.version ?? ''
-  // A daemon that is still starting has no paths to its peers yet.
+  // While the queried daemon is starting, it has no paths to its peers yet, so the peers must not be shown as
+  // unreachable.
   const hasWays = asked?.restarting !== true
   const isRequestScale = asked?.requests !== undefined
   return hosts.map((known) => {
@@ -145,14 +152,19 @@ export function isGone({ status }: Pick<PeerJson, 'status'>): boolean {
   return status === 'dead' || status === 'left'
 }
 
-/** Whether the load is above 1.00 after rounding for display. 1.004 is shown as `1.00` and does not count. */
+/**
+ * Whether the load is above 1.00 after rounding for display. A load of 1.004 is shown as `1.00`, so it is not an
+ * overload.
+ */
 export function isOverloaded(load: number): boolean {
   return Math.round(load * 100) > 100
 }
 
 type ScaledHost = Omit<HostWithStates, 'states'>
 
-/** Whether the displayed load means overload. Load source `requests` has no value at which a node is full. */
+/**
+ * Whether the displayed load indicates overload. Always false with load source `requests`, which defines no full load.
+ */
 export function isAboveFull(host: ScaledHost): boolean {
   return !host.isRequestScale && !measuresRequests(host) && isOverloaded(host.load)
 }
@@ -183,7 +195,8 @@ function statesOf(host: ScaledHost, version: string, hasWays: boolean): HostStat
   const states = status === 'suspect' ? [stateOf('suspect')] : []
   const unhealthy = serviceHealthState(host)
   if (host.draining) {
-    // Stopping the backend server during a drain is normal, so it is only shown as a detail.
+    // Stopping the backend server during a drain is normal, so an unhealthy service is shown only as a detail of the
+    // `draining` state.
     const { drainingForMs = null } = host
     const since = drainingForMs === null ? [] : [`for ${duration(drainingForMs)}`]
     states.push(stateOf('draining', [...since, ...(unhealthy === undefined ? [] : [unhealthy.details])].join(', ')))
@@ -212,7 +225,8 @@ function overload(host: ScaledHost): HostState[] {
     return [{ ...stateOf('overloaded', 'admission control'), explanation }]
   }
   if (isAboveFull(host)) return [stateOf('overloaded', `load ${load.toFixed(2)}`)]
-  // The displayed load is an estimate here, so only the node itself knows whether it is full.
+  // If the queried node measures requests and this node does not, the displayed load is only an estimate. In that case,
+  // rely on the overload that the node itself reports.
   if (!host.isRequestScale || measuresRequests(host) || typeof own?.overloadedForMs !== 'number') return []
   const explanation = "the node's load is above 1.00 according to its own load source"
   return [{ ...stateOf('overloaded', `by ${own.loadSource}`), explanation }]

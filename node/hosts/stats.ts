@@ -1,4 +1,7 @@
-/** Per-node and cluster-wide statistics, computed the same way for every view. Pure; also runs in the browser. */
+/**
+ * Per-node and cluster-wide statistics, computed the same way for every view. This module does no I/O and also runs in
+ * the browser.
+ */
 import type { ClusterHostJson, RatesJson } from '../api/control-api.ts'
 import { shortCount } from '../format.ts'
 import { hasRequests, requestsOf } from './requests.ts'
@@ -21,7 +24,7 @@ export function newPerSecond({ local, received }: Pick<RatesJson, 'local' | 'rec
 }
 
 export interface ClusterStats {
-  /** Active flows. `sentOn` is the number of those that were redirected. */
+  /** `flows` is the number of active flows, and `sentOn` is the number of redirected flows among them. */
   flows: number
   sentOn: number
   newPerSecond: number

@@ -88,7 +88,10 @@ export async function runBenchCommand(
   }
 }
 
-/** Returns an AbortSignal for termination signals, and records which signal arrived first. */
+/**
+ * Returns an AbortSignal that fires on SIGINT, SIGTERM or SIGHUP, and a function that returns the first signal
+ * received.
+ */
 export function watchSignals(): { signal: AbortSignal; endedBy: () => NodeJS.Signals | undefined } {
   let endedBy: NodeJS.Signals | undefined
   for (const name of ['SIGINT', 'SIGTERM', 'SIGHUP'] as const) process.on(name, () => (endedBy ??= name))

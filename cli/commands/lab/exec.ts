@@ -22,7 +22,8 @@ export default class LabExec extends Command {
   override async run(): Promise<void> {
     const { args, argv, flags } = await this.parse(LabExec)
     const { labOpen } = await import('../../../lab/up.ts')
-    // Use the raw arguments, because oclif's parser reorders repeated words.
+    // Take the command from the raw arguments, because oclif's parser changes the order of arguments that occur more
+    // than once.
     const end = this.argv.indexOf('--')
     const command = end < 0 ? argv.slice(1).map(String) : this.argv.slice(end + 1)
     this.exit(await labOpen(flags.name).runAttached(args.host, command))

@@ -74,7 +74,8 @@ export default class LabUp extends Command {
       datapath: flags.datapath,
       addressing: flags.addressing,
       encryption: flags.encryption,
-      // Custom servers often listen only on IPv4, and the lab waits until every VIP responds.
+      // Default to IPv4 only with `--server`. Custom servers often do not listen on IPv6, and the lab would wait in
+      // vain for the IPv6 VIPs to respond.
       family: flags.family ?? (hasIpv6() && isForBoth ? 'both' : '4'),
       network: flags.network,
       arrivals: flags.arrivals,

@@ -9,9 +9,12 @@ import { socketFlags } from '../../socket-flags.ts'
 import { jsonText } from '../../output.ts'
 
 const POLL_MS = 500
-/** Minimum wait, because peers keep sending new connections until they learn of the drain. */
+/**
+ * Minimum time before the drain is reported as complete, because peers keep redirecting new connections to this node
+ * until they learn of the drain.
+ */
 const PROPAGATION_MS = 1_000
-/** Maximum wait for peers to take over this node's VIPs. A VIP that no peer takes stays on this node. */
+/** Maximum wait for peers to take over this node's VIPs. If no peer takes over a VIP, this node keeps it. */
 const HANDOVER_MS = 12_000
 
 export default class NodeDrain extends Command {
@@ -89,7 +92,7 @@ export function progressOn(stream: { isTTY?: boolean; write(text: string): unkno
   }
 }
 
-/** Formats `12 local connections, 3 redirected; announces 10.1.0.101` */
+/** Formats the drain status, for example `12 local connections, 3 redirected; announces 10.1.0.101`. */
 export function drainText({ local, redirected, announces }: DrainJson): string {
   const addresses = announces.length === 0 ? '' : `; announces ${announces.join(', ')}`
   return `${local} local ${local === 1 ? 'connection' : 'connections'}, ${redirected} redirected${addresses}`

@@ -1,4 +1,7 @@
-/** `dpr node open`: makes the host fail open. Meant to be run by a supervisor after the daemon exits for any reason. */
+/**
+ * `dpr node open`: removes a dead daemon's tc steering filters, so that traffic goes directly to the local servers
+ * (fail open). A supervisor should run this command whenever the daemon exits.
+ */
 import { dirname } from 'node:path'
 import { Command } from '@oclif/core'
 import { errnoOf } from '../../../node/errors.ts'

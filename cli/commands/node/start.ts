@@ -34,7 +34,7 @@ export default class NodeStart extends Command {
     const early = await startEarly(config)
     const { runDaemon } = await import('../../../node/daemon/daemon.ts')
     const code = await runDaemon(config, read, isSupervised(process.env, flags.supervised), early)
-    // Exit explicitly: libp2p leaves a timer running that would delay the next daemon by a second.
+    // Exit explicitly, because libp2p leaves a timer running. Waiting for the timer would delay a restart by a second.
     process.exit(code)
   }
 }

@@ -73,7 +73,10 @@ export default class NodeStop extends Command {
     return last
   }
 
-  /** Waits for the connections that outlived the daemon. @returns the remaining connections, if any */
+  /**
+   * Waits for the connections that the kernel still handles after the daemon has exited.
+   * @returns the remaining connections, if any
+   */
   async #finished(directory: string, drainMs: number | undefined, isQuiet: boolean): Promise<DrainJson | undefined> {
     const { waitForConnections } = await import('../../../node/daemon/stopped-host.ts')
     const progress = isQuiet ? undefined : progressOn(process.stdout)

@@ -12,7 +12,7 @@ import { terminalWidth } from '../../tables.ts'
 import { socketFlags } from '../../socket-flags.ts'
 import { isEverywhere, renderPolicy } from './show.ts'
 
-/** How long to wait for all nodes to apply the policy. This takes at most 2 s if all of them are reachable. */
+/** How long to wait for all nodes to apply the policy. If all nodes are reachable, they apply it within 2 s. */
 const WAIT_MS = 2_000
 const POLL_MS = 100
 

@@ -42,7 +42,7 @@ export function renderPolicy(answer: PolicyJson, width = Infinity): string {
   )
 }
 
-/** Formats `3 of 5 nodes; pending: h3; unknown: h4` */
+/** Lists which nodes have applied the policy, for example `3 of 5 nodes; pending: h3; unknown: h4`. */
 function inForce(members: PolicyJson['members']): string {
   const names = (wanted: boolean | null): string =>
     members
@@ -51,7 +51,7 @@ function inForce(members: PolicyJson['members']): string {
       .join(', ')
   const count = members.filter(({ inStep }) => inStep === true).length
   const [behind, silent] = [names(false), names(null)]
-  // In a large cluster, the daemon does not query its peers.
+  // In a large cluster, the daemon does not ask its peers whether they have applied the policy.
   const isLarge = members.length > POLICY_ASKED_MAX
   const unasked = isLarge ? members.filter(({ inStep }) => inStep === null).length : undefined
   return [

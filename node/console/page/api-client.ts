@@ -4,8 +4,8 @@ import type { LiveJson } from '../../api/control-api.ts'
 /** Request timeout. The daemon itself waits up to four seconds for its peers. */
 const ANSWER_MS = 10_000
 /**
- * Custom header that proves a same-origin request even if a proxy rewrites `Host`. Other sites cannot send it without a
- * CORS preflight.
+ * Custom header that shows the daemon that a request comes from this page, even if a proxy rewrites `Host`. Other sites
+ * cannot send the header without a CORS preflight.
  */
 const PAGE_HEADER = { 'dpr-page': '1' }
 

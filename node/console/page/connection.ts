@@ -39,8 +39,8 @@ export class Connection {
   #wake: () => void = () => undefined
   #stop = new AbortController()
   /**
-   * A token from the URL or the login form. It may be outdated, so it replaces the stored one only if the daemon
-   * accepts it.
+   * A token from the URL or the login form. It replaces the stored token only after the daemon has accepted it, because
+   * it may be outdated.
    */
   #offered: string | undefined = takeToken()
 
@@ -57,7 +57,7 @@ export class Connection {
         )
     }
     document.addEventListener('visibilitychange', look)
-    // The page may have been opened in the background.
+    // Check the visibility once at startup, because the page may have been opened in a background tab.
     look()
     addEventListener('hashchange', () => this.#offer(takeToken()))
     void this.#run()

@@ -1,4 +1,4 @@
-/** CSV export (RFC 4180). Pure. */
+/** CSV export (RFC 4180). Does no I/O. */
 
 /** Formats rows as CSV. Cells that a spreadsheet would run as a formula are escaped, to prevent CSV injection. */
 export function csvOf(rows: readonly (readonly (string | number)[])[]): string {

@@ -141,7 +141,7 @@ function factsOf(host: HostWithStates, cluster: ClusterJson): (readonly [string,
     ['segments', host.segments.join(', ') || '–'],
     ['load', h('span', null, h(Load, { host, cluster }), `${source}, average ${cluster.clusterLoad.toFixed(2)}`)],
   ]
-  // Without a status report, the states above already explain why it is missing.
+  // If the node sent no status report, stop here. The status rows already show the reason.
   if (!own) return facts
   return [
     ...facts,

@@ -1,6 +1,6 @@
 /**
- * Shared worker that reads one update stream and forwards it to all console tabs, because a browser allows only six
- * connections per host. live.ts is the tab's side.
+ * Shared worker that reads one update stream and forwards it to all console tabs. The tabs share a stream because a
+ * browser allows only six connections per host. live.ts has the code that runs in each tab.
  */
 import type { LiveJson } from '../../api/control-api.ts'
 import { clusterStates, Refused } from './api-client.ts'
@@ -12,9 +12,9 @@ import { clusterStates, Refused } from './api-client.ts'
 export type ToLiveWorker = { type: 'listen'; token: string | null } | { type: 'here' } | { type: 'stop' }
 export type FromLiveWorker = { type: 'live'; live: LiveJson } | { type: 'ended'; status: number; message: string }
 
-/** A tab counts as closed after this long without a heartbeat, which is three heartbeat intervals. */
+/** The worker treats a tab as closed after this long without a heartbeat (three heartbeat intervals). */
 const GONE_MS = 45_000
-/** The stream counts as stale after this long without an update. The daemon sends one every second. */
+/** The worker treats the stream as stale after this long without an update. The daemon sends an update every second. */
 const STREAM_TIMEOUT_MS = 5_000
 
 /** Time of each tab's last message. */

@@ -22,7 +22,8 @@ export async function* liveClusterStates(
     try {
       yield* shared(version, token, signal)
     } catch (error) {
-      // Browsers send the reverse proxy's credentials from tabs, but not from workers. Fall back to a direct stream.
+      // A browser sends the login credentials for the reverse proxy only with requests from tabs, not from workers. If
+      // the worker gets a 401, this tab therefore opens its own stream.
       if (token !== null || !(error instanceof Refused) || error.status !== 401) throw error
       isAlone = true
     }

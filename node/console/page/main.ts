@@ -198,7 +198,8 @@ function Freshness({ seen: { state, heardMs, cluster, problem } }: { seen: Conne
   }, [])
   const ageMs = Math.max(0, nowMs - heardMs)
   const isOld = cluster !== undefined && (state !== 'live' || ageMs > OLD_MS)
-  // Only the status is in the live region, so that screen readers do not announce the age every second.
+  // The ARIA live region contains only the word "live" or "stale". If it contained the age, screen readers would
+  // announce it every second.
   return h(
     'p',
     { class: isOld ? 'fresh old' : 'fresh' },

@@ -1,6 +1,6 @@
 /**
  * Layout of the topology diagram. Node tiles are grouped by segment. Arrows run in a band above each row of tiles and
- * in the gaps between columns, so they never cross a tile, a segment title or a flow count. Pure.
+ * in the gaps between columns, so they never cross a tile, a segment title or a flow count. Does no I/O.
  *
  *     lan-a                          segment title
  *       ┌─────────────┬──────────┐   band, with one track per entry node
@@ -29,7 +29,10 @@ export interface TopologyLayout {
 
 /** Above this number of nodes, tiles are compact, so that a hundred fit on the screen. */
 const LARGE_MAX = 36
-/** Tile sizes in px. `above` is the space above each row; tracks lie between the two distances in `tracks`. */
+/**
+ * Tile sizes in px. `above` is the space above each row of tiles. `tracks` is the minimum and maximum distance of a
+ * horizontal arrow line from that row.
+ */
 const LARGE = { least: 138, most: 172, height: 84, gap: 28, above: 50, tracks: [24, 44] } as const
 const SMALL = { least: 96, most: 112, height: 40, gap: 12, above: 20, tracks: [11, 16] } as const
 const PADDING = 14
@@ -90,11 +93,14 @@ export interface Redirect {
 export interface Arrow {
   /** Corners of the line, from the entry node to the backend node. */
   points: readonly Point[]
-  /** Box of the flow count; undefined if it does not fit. */
+  /** Bounding box of the label that shows the flow count; undefined if the label does not fit. */
   label: PlacedHost | undefined
 }
 
-/** Distances from a tile's left edge at which outgoing arrows start and the first incoming arrow ends, in px. */
+/**
+ * Horizontal offsets from a tile's left edge, in px. Outgoing arrows start at `EXIT_X`, and the first incoming arrow
+ * ends at `ENTRY_X`.
+ */
 const [EXIT_X, ENTRY_X] = [16, 40]
 const TRACK_GAP_MAX = 8
 /** Distance between a vertical line and the tile next to it. */
@@ -103,7 +109,10 @@ const GUTTER = 6
 const CLEARANCE = 5
 const LETTER = { width: 7, height: 13 }
 
-/** Returns one arrow per redirect. If flow counts compete for space, earlier redirects win. */
+/**
+ * Returns one arrow per redirect. If two flow count labels would overlap, only the label of the earlier redirect is
+ * shown.
+ */
 export function routeArrows(layout: TopologyLayout, redirects: readonly Redirect[]): Arrow[] {
   const lines = routeLines(layout, redirects)
   const taken = lines.flatMap((points) => points.slice(1).map((end, i) => boxAround(points[i]!, end, CLEARANCE)))
@@ -143,7 +152,10 @@ function routeLines({ isCompact, segments, hosts }: TopologyLayout, redirects: r
   })
 }
 
-/** Connects two tracks by the free vertical gap with the shortest detour. The gap at the left edge is always free. */
+/**
+ * Connects an arrow's horizontal lines in two rows with a vertical line. Uses the free gap between tiles that gives the
+ * shortest detour. The gap at the left edge is always free.
+ */
 function changeRow(start: Point, end: Point, obstacles: readonly PlacedHost[]): Point[] {
   const detour = (x: number): number => Math.abs(x - start.x) + Math.abs(x - end.x)
   const gaps = new Set(obstacles.flatMap(({ x, width }) => [x - GUTTER, x + width + GUTTER]))

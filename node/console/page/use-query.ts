@@ -1,6 +1,6 @@
 /**
- * Hook that fetches a daemon response, refreshes it while the tab is visible, and ignores responses to outdated
- * requests.
+ * Preact hook that fetches a response from the daemon and refreshes it while the tab is visible. Responses to outdated
+ * requests are ignored.
  */
 import { useEffect, useState } from 'preact/hooks'
 import type { Connection } from './connection.ts'
