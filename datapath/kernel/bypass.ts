@@ -90,7 +90,10 @@ const SHAPE: MirrorShape = {
   },
 }
 
-/** The worker's side of the bypass. After a flow is added, one more packet is punted and the rest bypass user space. */
+/**
+ * The worker's side of the bypass. After the worker adds a flow, the eBPF program punts one more packet of that flow.
+ * Later packets bypass user space.
+ */
 export class BypassFlows extends FlowMirror {
   /** Counter of bypassed packets: an array map with a single 64-bit entry. */
   readonly #counter: HashMap

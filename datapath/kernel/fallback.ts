@@ -1,11 +1,11 @@
 /**
  * The fallback decapsulator, which keeps redirected flows working while no daemon runs. When a daemon is killed, its
- * guard process removes the steering filters, and the host's network stack cannot decapsulate IPIP by itself. This
- * small tc classifier has a later priority than the steering filters, so it sees IPIP packets only after they are
- * removed. In NAT mode, a different classifier restores the VIP instead (fallback.bpf.c).
+ * guard process removes the steering filters, and the host's network stack cannot decapsulate IPIP by itself. The
+ * fallback decapsulator is a small tc classifier that runs after the steering filters, so it sees IPIP packets only
+ * when those filters are gone. In NAT mode, a different classifier restores the VIP instead (fallback.bpf.c).
  *
- * The tc filter keeps the program and its maps alive after this process exits, with the last known peers and VIPs. It
- * stays until the next daemon replaces it or `tc filter del dev IF ingress prio 48120` removes it.
+ * After this process exits, the tc filter keeps the program and its maps loaded, with the last known peers and VIPs.
+ * The filter stays until the next daemon replaces it or `tc filter del dev IF ingress prio 48120` removes it.
  */
 import { ADDRESS_MAP_ENTRIES_MAX, addressBytes, AddressMap } from './loader/address-map.ts'
 import { Entries, HashMap } from './loader/bpf-maps.ts'
@@ -34,16 +34,20 @@ const EINVAL = 22
 export interface FallbackInterface {
   name: string
   ifindex: number
-  /** A tunnel endpoint address of this node. It is accepted on any of the interfaces. */
+  /** A tunnel endpoint address of this node. Tunnel packets to this address are accepted on all of the interfaces. */
   address: string
-  /** True for the WireGuard ingress device, which accepts any peer. Other interfaces accept only unencrypted peers. */
+  /**
+   * True for the WireGuard ingress device, which accepts tunnel packets from all peers. Other interfaces accept them
+   * only from peers that do not use encryption.
+   */
   isWgIngress?: true
 }
 
 export interface FallbackDecap {
   /**
-   * Loads the program and attaches it to exactly these interfaces, which must have a clsact qdisc. An earlier daemon's
-   * filter is replaced atomically, so set the peers and VIPs first.
+   * Loads the program, attaches it to these interfaces and detaches it from all others. The interfaces must have a
+   * clsact qdisc. Set the peers and VIPs first, because the new filter takes over from an earlier daemon's filter at
+   * once.
    * @throws DatapathError E_NO_BPF, E_INTERFACE_GONE or E_HOST_PLAN, in which case nothing is attached
    */
   attach(interfaces: FallbackInterface[]): void
@@ -70,7 +74,10 @@ export interface FallbackRestoring {
   services: readonly NodePort[]
 }
 
-/** @param hasDelivery true if the transparent delivery filters run next and deliver the decapsulated packets */
+/**
+ * @param hasDelivery true if the tc filters of delivery.bpf.c run next and pass the decapsulated packets to the local
+ * stack
+ */
 export function createFallbackDecap(restoring?: FallbackRestoring, hasDelivery = false): FallbackDecap {
   const addresses = {
     own: new AddressMap('own'),
@@ -135,7 +142,7 @@ export function createFallbackDecap(restoring?: FallbackRestoring, hasDelivery =
       addresses.clear.replace(inClear)
     },
     setPublished: (all) =>
-      // The eBPF programs represent IPv6 addresses by their 32-bit numbers.
+      // The eBPF programs identify an IPv6 address by a 32-bit hash of the address.
       addresses.published.replace(
         all.map((address) => (isIpv6Text(address) ? formatIpv4(ipNumber(address)) : address)),
       ),
@@ -193,8 +200,8 @@ function putOn({ name, ifindex }: FallbackInterface, programFd: number): void {
 }
 
 /**
- * Removes the filter from an interface and returns true if it is gone. A missing filter, qdisc or interface each
- * produce a different errno, and all count as success.
+ * Removes the filter from an interface and returns true if the filter is gone. The errors for a missing filter, qdisc
+ * or interface are treated as success.
  */
 function takeOff(ifindex: number): boolean {
   const { errno } = removeFilter({ ifindex, priority: FALLBACK_DECAP_PRIORITY })

@@ -42,12 +42,14 @@ const KERNEL_NAMES: Readonly<Record<MapName, string>> = {
 
 /**
  * Maximum number of half-open flows (1 MB). A larger table would not fit in the CPU cache and would double the cost of
- * a new flow. Within a second of a SYN flood, new flows are placed by Maglev hash, which needs no entry.
+ * a new flow. A SYN flood needs no larger table: within a second, the datapath switches to placing new flows by Maglev
+ * hash, which needs no entry.
  */
 const HALF_OPEN_FLOWS_MAX = 32_768
 /**
- * Flow table entries per 128-byte, four-slot bucket. With a full table, one flow in ten finds its bucket full and goes
- * to the overflow map `flows`, which is sized for a quarter of all flows.
+ * Number of flow table entries that share one bucket of the `known` map (128 bytes, four slots). When the flow table is
+ * full, one flow in ten finds its bucket full and goes to the overflow map `flows`. That map is sized for a quarter of
+ * all flows.
  */
 const ENTRIES_PER_BUCKET = 2
 const OVERFLOW_SHARE = 0.25
@@ -63,7 +65,8 @@ export interface ProgramsOptions {
   /** How long to keep the previous daemon's peers (see `KernelMaps`). Default: 10 s. */
   awaitsMembersMs?: number
   /**
-   * Maps shared with the transparent delivery programs (delivery.ts), by name. If omitted, packets are delivered as is.
+   * Maps shared with the transparent delivery programs (delivery.bpf.c), by name. If omitted, packets reach the local
+   * stack without NAT and on the interface where they arrived.
    */
   deliveryMaps?: Readonly<Record<string, number>> | undefined
   log: ClassifierLog
@@ -207,7 +210,10 @@ export class Programs extends Classifier {
   }
 }
 
-/** Loads the programs with the XDP program, which needs Linux 5.18. Falls back to tc only on older kernels. */
+/**
+ * Loads the tc programs and the XDP program. The XDP program needs Linux 5.18, so older kernels get only the tc
+ * programs.
+ */
 export function loadWithXdp<Loaded>(load: (programs: readonly ProgramName[]) => Loaded, log: ClassifierLog): Loaded {
   try {
     return load([...ALWAYS, 'dpr_xdp'])
@@ -225,7 +231,7 @@ export function loadWithXdp<Loaded>(load: (programs: readonly ProgramName[]) => 
 interface MapsBefore {
   /** Maps with the current layout and size, which are reused. */
   kept?: Record<MapName, number>
-  /** Maps with a known but different layout or size, which are migrated. */
+  /** Maps that have a different size or another supported layout. Their flows are migrated to new maps. */
   predecessor?: PredecessorMaps
 }
 

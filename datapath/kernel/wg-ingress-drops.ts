@@ -1,7 +1,7 @@
 /**
- * Counts packets that wg-ingress.bpf.c drops because it cannot add an Ethernet header for the WireGuard ingress device. The
- * program outlives the daemon, so it is located by its tc filter position. If its maps are inaccessible, the count
- * stays 0.
+ * Counts packets that wg-ingress.bpf.c drops because it cannot add an Ethernet header for the WireGuard ingress device.
+ * The program may have been loaded by an earlier daemon, so it is located by its tc filter position. If its maps are
+ * inaccessible, the count stays 0.
  */
 import { close } from '../linux/libc.ts'
 import { Entries, HashMap } from './loader/bpf-maps.ts'

@@ -43,13 +43,15 @@ import { MEMBERS_MAX, type SharedCounters } from '../counters.ts'
 import type { LocalBypass, KernelFlowTable } from './kernel-flow-table.ts'
 
 /**
- * After a VIP has moved, a flow without packets for this long has ended or uses another entry node. The eBPF datapath
- * reports the packets of such a flow once per second.
+ * After a VIP has moved, a flow is no longer counted as active if this node sees none of its packets for this long.
+ * Such a flow has ended or uses another entry node. While its packets still arrive, the eBPF datapath reports them once
+ * per second.
  */
 const PASSING_MS = 1_300
 /**
- * Interval between flow table scans that recount redirected flows. The short interval applies while such flows are
- * active or may soon be, the long one while their entries are idle. Scanning a million entries takes 15 ms.
+ * Intervals between the flow table scans that recount the redirected flows of a moved VIP. The short interval applies
+ * while such flows are active or may soon become active. The long interval applies while they are all idle. Scanning a
+ * million entries takes 15 ms.
  */
 const REVIEW_EVERY_MS = 500
 const REVIEW_SELDOM_MS = 10_000
@@ -61,7 +63,8 @@ const REVIEW_SLICE = 16_384
 const STRAYS_OF_SLICE = 512
 
 /**
- * Above this many local half-open flows, only established flows enter the bypass map, so a SYN flood cannot evict them.
+ * With more local half-open flows than this, only established flows are added to the bypass map. Otherwise a SYN flood
+ * could evict established flows from that map.
  */
 const BYPASS_YOUNG_MAX = 1_024
 
@@ -91,7 +94,10 @@ export class ActiveFlows implements FlowListener {
   readonly local: LocalFlows
   /** Local flows that closed without a client FIN or RST. Their entry nodes must be notified. */
   readonly ended = new FlowNotificationQueue(ENDED_WORDS)
-  /** Strayed flows whose packets arrive here again. A flow lookup notifies the interim entry node. */
+  /**
+   * Anycast flows that ECMP had moved to another entry node and whose packets arrive here again. A flow lookup notifies
+   * the other entry node.
+   */
   readonly back = new FlowNotificationQueue(TUPLE_WORDS)
   readonly unanswered: UnansweredSyns
   readonly #routing: Routing
@@ -161,7 +167,8 @@ export class ActiveFlows implements FlowListener {
       }
       if (to === OPENED) this.unanswered.acknowledged(destination)
       if (from === STRAYED && IS_ACTIVE[to] === 1) this.back.add(this.flows, entry)
-      // Either a packet of the flow has arrived, or the flow was handed off because its packets will arrive here.
+      // Count an active flow without checking its entry node. Either one of its packets has just arrived, or it was
+      // handed off to this node because its packets will arrive here.
       this.#countElsewhere(entry, IS_ACTIVE[to]!, this.isHandingOver || from === STRAYED)
     } else if (from >= UDP_YOUNG || to >= UDP_YOUNG) {
       this.#load.addActive(active)
@@ -238,7 +245,8 @@ export class ActiveFlows implements FlowListener {
       const isActive = this.isActive(entry, nowMs)
       this.#countElsewhere(entry, isActive ? 1 : 0, true)
       if (isActive || state[entry]! >= UDP_YOUNG || !this.#routing.isAnycast(this.flows.published[entry]!)) continue
-      // ECMP may keep sending the flow to another entry node even after this node advertises its route again.
+      // Mark the flow as moved, because ECMP may keep sending it to another entry node even after this node advertises
+      // its route again.
       this.flows.stray(entry, nowMs)
       strays++
     }
@@ -303,7 +311,8 @@ export class ActiveFlows implements FlowListener {
   }
 
   reconcileStep(nowMs: number): void {
-    // The count already reflects the socket list. Only the number of flows that the list cannot see may change.
+    // `reconcile` has already set the count from the socket list. This step can change only the number of flows that
+    // have no visible socket.
     const established = this.#localEstablished - this.local.unseen
     this.local.step(nowMs)
     this.#setEstablished(established + this.local.unseen)
@@ -316,8 +325,8 @@ export class ActiveFlows implements FlowListener {
   }
 
   /**
-   * Corrects the counts before a snapshot is loaded. A reassigned node index keeps only the flows of its new
-   * generation.
+   * Corrects the per-node flow counts before a snapshot is loaded. If a node index has a new generation, its count
+   * includes only the flows of that generation.
    */
   forgetReplaced(members: Snapshot['members']): void {
     const isReplaced = (index: number): boolean =>
@@ -392,7 +401,8 @@ export class UnansweredSyns {
   readonly sinceMs: Float64Array
 
   /**
-   * Takes arrays of length `MEMBERS_MAX`. Workers that share them may lose increments, which is acceptable for a hint.
+   * The arrays must have length `MEMBERS_MAX`. Workers that share the arrays may lose increments, which is acceptable
+   * because the counts only trigger probes.
    */
   constructor(
     count: Uint32Array = new Uint32Array(MEMBERS_MAX),

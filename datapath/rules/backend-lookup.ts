@@ -28,7 +28,10 @@ export class BackendLookup {
   readonly #packet: Packet
   readonly #pressureUntilMs: (protocol: number) => number
 
-  /** @param pressureUntilMs returns the time until which a protocol's flows without an entry use the Maglev table */
+  /**
+   * @param pressureUntilMs for a protocol, returns the time until which flows without an entry are routed by Maglev
+   * hash
+   */
   constructor(
     active: ActiveFlows,
     routing: Routing,

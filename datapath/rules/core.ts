@@ -88,7 +88,8 @@ export interface CoreOptions {
   /** This worker's share of the node's flow lookup rate, 0 to 1. */
   asksShare?: number
   /**
-   * This worker's starting offset in each ring, 0 to 1. Without offsets, all workers would pick the same backend node.
+   * This worker's starting offset in each ring, as a fraction from 0 to 1. Without offsets, all workers would pick the
+   * same backend node.
    */
   share?: number
   /** This worker's rate limit for TCP RSTs sent on behalf of dead backend nodes. */
@@ -266,7 +267,10 @@ export class ForwardingCore {
     return this.#kernel?.noteSeen(this.flows, isFirst, nowMs) ?? false
   }
 
-  /** Runs a table change as part of a flow handoff, so that it does not count as connections opening or closing. */
+  /**
+   * Runs a flow table change that belongs to a flow handoff. The flows that it adds or removes are not counted as
+   * opened or closed connections.
+   */
   duringHandoff<Result>(change: () => Result): Result {
     this.#active.isHandingOver = true
     try {
@@ -350,8 +354,8 @@ export class ForwardingCore {
   }
 
   /**
-   * Returns the verdict for one packet. The caller counts the packet, under the verdict or under the error that
-   * prevented carrying it out.
+   * Returns the verdict for one packet without counting the packet. The caller counts it under the verdict, or under a
+   * drop reason if the verdict cannot be carried out.
    * @param offset offset of the IP header in `bytes`
    * @param available number of bytes from `offset` on
    * @param fromMember true if the frame's source MAC belongs to a peer
@@ -401,7 +405,8 @@ export class ForwardingCore {
     if (this.routing.hasInner) {
       const verdict = this.#own.decide(bytes, fromMember, nowMs)
       if (verdict !== UNDECIDED) return verdict
-      // Serve clients that are cluster nodes locally. If redirected to itself, a node would see its own source address.
+      // If the client is itself a cluster node, serve it locally. Otherwise its flow could be redirected to the client
+      // itself, which would receive packets with its own source address.
       sentByMember ||=
         packet.own !== undefined &&
         (this.#decapsulation.isFromHost(nowMs) ||
@@ -452,8 +457,8 @@ export class ForwardingCore {
   #atNodeAddress(bytes: Uint8Array, fromMember: boolean, checksumKnown: boolean, nowMs: number): number {
     const { packet, routing } = this
     if (packet.protocol === PROTOCOL_PROBE) {
-      // As in MAC forwarding, the probe must fail if redirected packets from this MAC would not be accepted as a
-      // peer's.
+      // Accept the probe only if a redirected packet with the same source MAC would be accepted as coming from a peer.
+      // Probes for MAC forwarding follow the same rule.
       return this.#probe(routing.isMemberAddress(packet.source, nowMs) && (fromMember || routing.hasRoutedMember))
     }
     if (packet.fragmentOffset > 0) return this.#fragments.later(false, nowMs)
@@ -478,7 +483,8 @@ export class ForwardingCore {
 }
 
 /**
- * True if the packet can open a flow. Other TCP packets follow their entry even if the client has since become a node.
+ * True if the packet can open a flow: a TCP SYN or any UDP packet. Other TCP packets follow their flow entry, even if
+ * the client has since joined the cluster.
  */
 function needsBackendSelection({ protocol, flags }: Packet): boolean {
   return protocol === PROTOCOL_UDP || (protocol === PROTOCOL_TCP && (flags & (TCP_SYN | TCP_ACK)) === TCP_SYN)

@@ -9,8 +9,8 @@
  *   reactive    A packet of such a flow is answered with a RST that carries its ACK number (RFC 9293, 3.10.7.4).
  *   silent      Half-open and UDP entries are removed, so their next packet is balanced as a new flow.
  *
- * A node that stops cleanly resets its own connections if its kernel supports that, and most have closed by then. Its
- * flows therefore get no proactive RST once the client has sent a FIN.
+ * A node that stops cleanly resets its own connections if its kernel supports that, and most of them have already
+ * closed. The entry node therefore sends no proactive RST for a flow of a stopped node if the client has sent a FIN.
  *
  * A RST is never answered, and a SYN opens a new flow (tcp-flows.ts). No RSTs are sent while the control plane's lease
  * is expired.
@@ -23,7 +23,10 @@ import { type Packet, VERDICT_RESET } from './packet.ts'
 import type { KernelFlowTable } from './kernel-flow-table.ts'
 import type { DestinationChoice } from './destination-choice.ts'
 
-/** RST rate limit across all workers. It resets 100,000 flows within ten seconds without flooding a router. */
+/**
+ * RST rate limit across all workers. At this rate, 100,000 flows are reset within ten seconds without flooding a
+ * router.
+ */
 export const RESETS_PER_SECOND = 10_000
 /** RST burst size, as a fraction of the per-second rate. */
 const BURST_SHARE = 0.05
@@ -31,7 +34,10 @@ const BURST_SHARE = 0.05
 const SLICE_ENTRIES = 4_096
 /** Interval between scan steps. */
 const SLICE_EVERY_MS = 1
-/** Start times of the table scans, relative to the backend node's failure. A reset entry is kept for ten seconds. */
+/**
+ * Start times of the table scans, relative to the backend node's failure. An entry is kept for ten seconds after its
+ * flow was reset, so the later scans can repeat the RST.
+ */
 const PASSES_AT_MS = [0, 1_000, 3_000] as const
 
 /**
@@ -61,8 +67,8 @@ export class DeadFlows {
   #tokens: number
   #refilledMs = -Infinity
   /**
-   * Per node: the generation whose flows are being reset (`#present`), and the generation below which all flows are
-   * being reset (`#former`). 0 means none.
+   * Per node, the flows that are being reset: those of generation `#present`, and those of generations below `#former`.
+   * 0 means none.
    */
   readonly #present = new Uint32Array(MEMBERS_MAX)
   readonly #former = new Uint32Array(MEMBERS_MAX)
@@ -191,15 +197,15 @@ export class DeadFlows {
       this.#probed(entry, nowMs)
       return true
     }
-    // The state change rewrites the eBPF map entry, so preserve the newer ACK number that was read from it.
+    // Store the ACK number first. It may come from the eBPF map entry, which the following state change overwrites.
     flows.lastAck[entry] = sequence
     this.#ended(entry, nowMs)
     return true
   }
 
   /**
-   * True if the client had sent a FIN before the backend node stopped. Only valid in the first scan, because probed
-   * flows are also put into the FIN state.
+   * True if the client had sent a FIN before the backend node stopped. Always false after the first scan, because that
+   * scan also puts probed flows into the FIN state.
    */
   #isOver(entry: number): boolean {
     const { state, destination } = this.#flows
@@ -218,8 +224,9 @@ export class DeadFlows {
   }
 
   /**
-   * Records that a probe segment was sent. The client may be gone, or its ACK may reach another VIP owner, and its port
-   * may soon be reused. The entry therefore expires in two minutes unless more packets arrive.
+   * Records that a probe segment was sent, and lets the entry expire in two minutes unless more packets arrive. This
+   * node may never see an answer, because the client may be gone or its ACK may reach another VIP owner. The entry must
+   * not stay longer, because the client may soon reuse its port.
    */
   #probed(entry: number, nowMs: number): void {
     this.#values[COUNTER.clientsAsked]!++

@@ -10,8 +10,9 @@
  *                     ├─ ICMP error quoting such a flow ─▶ the same; the source address is the peer's
  *                     └─ anything else ──────────────────▶ local stack, unchanged
  *
- * In NAT mode nothing proves that a peer sent the packet: behind a router, even the source MAC is the router's. An
- * attacker can only choose which node serves a connection to an already public service. No other port is exposed.
+ * In NAT mode, a node cannot verify that a peer sent the packet: behind a router, even the source MAC is the router's.
+ * The risk is limited: an attacker can only choose which node serves a connection to an already public service.
+ * No other port is exposed.
  */
 import { DROP } from '../counters.ts'
 import type { IcmpErrors } from './icmp-errors.ts'
@@ -86,7 +87,10 @@ export class Decapsulation {
     return carried ? 0 : DROP['ipip-inner-protocol']
   }
 
-  /** True if the source address is a VIP or node IP. Other nodes do not accept such a source as a client. */
+  /**
+   * True if the source address is a VIP or node IP. Such a flow cannot be redirected, because other nodes do not accept
+   * these addresses as client addresses.
+   */
   isFromHost(nowMs: number): boolean {
     const { source } = this.#packet
     return (
@@ -109,7 +113,8 @@ export class Decapsulation {
   }
 
   /**
-   * True if a packet to the node IP looks like client traffic that a peer redirected. Not for non-first fragments.
+   * True if a packet to the node IP looks like client traffic that a peer redirected. Do not call this method for
+   * non-first fragments.
    * @param fromMember true if the frame's source MAC belongs to a peer
    */
   isRedirected(bytes: Uint8Array, fromMember: boolean, nowMs: number): boolean {

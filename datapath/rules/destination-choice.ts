@@ -2,7 +2,8 @@
  * Backend selection: the next ring slot for a new flow, the Maglev table for flows without an entry, and the forwarding
  * mode for the chosen node. See Bestavros et al. 1998, section 3.
  *
- * The selection methods have no side effects, so `dpr trace` can call them. `count` and `commitRingSlot` commit a choice.
+ * The selection methods have no side effects, so `dpr trace` can call them. `count` and `commitRingSlot` commit a
+ * choice.
  */
 import type { ActiveFlows } from './active-flows.ts'
 import { COUNTER, DROP } from '../counters.ts'
@@ -24,7 +25,10 @@ import { REFUSED } from '../requests/live-choice.ts'
 import type { LivePlacement } from '../requests/live-placement.ts'
 import type { SnapshotTable } from '../snapshot.ts'
 
-/** Size of the cache of recent flows without an entry. It lets each such flow be counted once instead of per packet. */
+/**
+ * Size of the cache of recent flows that have no flow entry. With the cache, each such flow is counted once instead of
+ * once per packet.
+ */
 const RECENT_FLOWS = 4_096
 /** How long new flows are placed by Maglev hash after a half-open entry was evicted early. */
 const CROWDED_MS = 1_000
@@ -84,8 +88,9 @@ export class DestinationChoice {
     } else if (localLimit > 0 && live.keeps(this.#routing.self)) {
       return packet.local(REASON['at-average'])
     }
-    // Redirect to the new VIP owner, which receives this flow once the routers update. It knows the flow only if it is
-    // the backend node itself. It learns of flows served here through flow sync.
+    // If the VIP has moved, redirect the flow to the new VIP owner, because that node receives the flow's packets once
+    // the routers update. The new owner would not know a flow redirected to a third node. It learns of flows served on
+    // this node through flow sync.
     const successor = this.#routing.successorOf(packet.destination)
     if (successor !== undefined) return this.verdictFor(successor, REASON.former)
     if (live !== undefined) return this.#chooseLive(live, table, tableIndex)
@@ -123,8 +128,9 @@ export class DestinationChoice {
   }
 
   /**
-   * Selects a replacement for a failed backend node: this node if it can serve, otherwise another node in the ring.
-   * Without a candidate, the flow keeps its backend node, or is served locally if that node refuses connections.
+   * Selects a replacement for a failed backend node: this node if it can serve, otherwise another node in the ring. If
+   * there is no replacement, the flow keeps its backend node, unless that node refuses connections. In that case the
+   * flow is served locally.
    */
   alternativeTo(table: SnapshotTable, failed: number): number {
     const { self, eligible, existing } = this.#routing
@@ -180,9 +186,10 @@ export class DestinationChoice {
   }
 
   /**
-   * Looks up a flow in the Maglev table. All nodes have the same table, so it locates flows that have no entry. Routers
-   * rehash ECMP when a node joins or leaves, so UDP flows to an anycast VIP use the table from before the change
-   * (`settled`). With policy `hash`, the ring takes the place of the Maglev table.
+   * Looks up a flow in the Maglev table. All nodes have the same table, so any node can find the backend node of a flow
+   * that has no entry. When a node joins or leaves, routers rehash ECMP and flows change their entry node. UDP flows to
+   * an anycast VIP therefore use the table from before the change (`settled`), which keeps them on their backend node.
+   * With policy `hash`, the ring is used instead of the Maglev table.
    */
   maglevSlotOf(
     { fallback, settled, stateless, ring }: SnapshotTable,
@@ -220,7 +227,7 @@ export class DestinationChoice {
 
   /**
    * Forwards the packet by MAC rewriting to a node on the same L2 segment, regardless of the node's forwarding mode.
-   * Path probes cannot find a path to a host whose daemon is dead.
+   * This is needed for a host whose daemon is dead, because path probes cannot determine a forwarding mode for it.
    */
   byLink(member: number, why: number): number {
     const packet = this.#packet

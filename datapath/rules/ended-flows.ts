@@ -3,7 +3,8 @@
  * kernel times out the client. With DSR the entry node does not see this and would count the flows for hours, so the
  * backend node notifies it:
  *
- *   backend node   local-flows.ts finds no socket ─▶ `FlowNotificationQueue` ─▶ node/handoff/flow-end-notifier.ts ─▶ VIP owner
+ *   backend node   local-flows.ts finds no socket ─▶ `FlowNotificationQueue`
+ *                  ─▶ node/handoff/flow-end-notifier.ts ─▶ VIP owner
  *   entry node     node/handoff/ ─▶ `endFlows` closes the entry, as a client FIN would
  *
  * A peer can close only flows that were redirected to it. A wrong notification is harmless: the flow keeps its backend
@@ -24,7 +25,10 @@ export const ENDED_WORDS = 4
 const WAITING_MAX = 65_536
 const WAITING_MIN = 64
 
-/** Queue of flows to report to peers. If it overflows, peers detect the dropped flows by querying this node. */
+/**
+ * Queue of flows to report to peers. If the queue overflows, further flows are not reported, and peers learn about them
+ * by querying this node.
+ */
 export class FlowNotificationQueue {
   readonly #words: number
   #flows: Uint32Array<ArrayBuffer>

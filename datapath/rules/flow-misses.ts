@@ -9,8 +9,8 @@
  *        steady state ─────────────────────▶ hold, and start a flow lookup
  *   2  `FlowLookups` collects the flows to look up, and ../tun/flow-transfer.ts sends them to the main thread.
  *   3  node/handoff/flow-lookup.ts asks all peers whether they have the socket.
- *   4  A positive response creates an entry (`mergeHandoffFlows` in handoff-flows.ts). Otherwise `FlowLookups.deny` caches
- *      the negative result.
+ *   4  A positive response creates an entry (`mergeHandoffFlows` in handoff-flows.ts). Otherwise `FlowLookups.deny`
+ *      caches the negative result.
  *   5  `replay` in ../tun/packet-loop.ts reprocesses the held packets, which are now forwarded or delivered locally.
  *
  * Stateless services route by hash and have no flow misses.
@@ -24,9 +24,9 @@ import type { DestinationChoice } from './destination-choice.ts'
 import { portsOf, publishedOf, clientOf, tupleCount, TUPLE_WORDS, type FlowTuples } from './handoff-flows.ts'
 
 /**
- * Cluster-wide flow lookup rate limit. At 0.3 µs per flow, answering takes about 5 % of a core. Every lookup goes to
- * all peers, so each node's share shrinks as the cluster grows, as does the number of flows it gets from an ECMP
- * rehash.
+ * Cluster-wide flow lookup rate limit. Every lookup goes to all peers and takes 0.3 µs to answer, so this rate costs
+ * each node about 5 % of a core. A node's share of the limit shrinks as the cluster grows. That is acceptable, because
+ * an ECMP rehash also moves fewer flows to each node in a larger cluster.
  */
 const CLUSTER_LOOKUPS_PER_SECOND_MAX = 200_000
 const LOOKUPS_PER_SECOND_MIN = 1_000
@@ -152,9 +152,9 @@ export class FlowMisses {
   }
 
   /**
-   * True if an entry may belong to an earlier connection. That applies to flows that were closed or half-open when this
-   * node took over the VIP: the client may have reused the port or retransmitted its SYN through the previous VIP
-   * owner. It also applies to a local half-open socket whose SYN this node did not see.
+   * True if an entry may belong to an earlier connection on the same client port. That applies to flows that were
+   * closed or half-open when this node took over the VIP, because the client may have sent another SYN through the
+   * previous VIP owner. It also applies to a local half-open socket if this node did not see the SYN.
    */
   isStale(entry: number): boolean {
     const { destination, initialSequence } = this.#flows
@@ -173,7 +173,8 @@ export class FlowMisses {
   }
 
   /**
-   * Returns the previous VIP owner to forward flow misses to, or −1. Without its daemon it is reachable only over L2.
+   * Returns the previous VIP owner if flow misses should be forwarded to it, otherwise −1. That node must be on the
+   * same L2 segment, because only MAC forwarding works while its daemon is down.
    */
   #previousOf(treatment: number): number {
     const member = treatment - FLOW_MISSES_PREVIOUS
@@ -212,7 +213,8 @@ export class FlowLookups {
   /** Sequence number of the packet that triggered the lookup, or 0 if unknown. */
   readonly #sequence = new Uint32Array(SETS * WAYS)
   /**
-   * 1 if the lookup started while its result could not be conclusive. Such a lookup is retried before it may time out.
+   * 1 if the lookup started while a peer was unreachable or the control plane was stalled. A missing response proves
+   * nothing in that case, so the lookup must be retried before it can time out.
    */
   readonly #isOpen = new Uint8Array(SETS * WAYS)
   /** Table slots whose lookups have not yet been sent to the main thread. */
@@ -291,8 +293,9 @@ export class FlowLookups {
   }
 
   /**
-   * True if a held packet should be reprocessed because its lookup has finished, can now start or is due for a retry. A
-   * client in exponential backoff thus waits at most three seconds longer than the outage itself.
+   * True if a held packet should be reprocessed, because its lookup has finished, can now start or is due for a retry.
+   * Lookups thus do not depend on the client's retransmissions, which back off exponentially. The client waits at most
+   * three seconds longer than the outage lasts.
    */
   mayDecide(
     hash: number,
@@ -315,7 +318,8 @@ export class FlowLookups {
     let count = 0
     for (let i = 0; i < this.#queued; i++) {
       const at = this.#queue[i]!
-      // The lookup was resolved meanwhile, or was evicted by another lookup that is also in the queue.
+      // Skip a lookup that has been resolved since it was queued, or whose slot was reused and appears twice in the
+      // queue.
       if (this.#state[at] !== WANTED) continue
       this.#state[at] = ASKED
       flows[count * TUPLE_WORDS] = this.#client[at]!
@@ -477,7 +481,7 @@ export class HeldPackets {
 
   /**
    * Finds the next flow that is ready and dequeues its packets, oldest first. Reprocess the packets only after this
-   * call returns, because a packet that is held again is buffered again.
+   * call returns, because reprocessing may add a packet to this buffer again.
    * @param mayReplay returns true if a flow is ready
    * @param copy called with each packet; the bytes are valid only during the call
    * @param looksMax maximum number of flows to examine
@@ -537,7 +541,8 @@ export class HeldPackets {
       this.#count--
       if (this.#looked > 0) this.#looked--
     }
-    // Restart an empty ring at slot 0. Few flows are buffered at a time, so most of the memory is never paged in.
+    // Restart an empty ring at slot 0. Usually few flows are buffered at a time, so this keeps most of the buffer
+    // memory from being paged in.
     if (this.#count === 0) this.#oldest = 0
     const flow = (this.#oldest + this.#count) % this.#flowsMax
     this.#count++

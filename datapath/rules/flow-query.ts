@@ -20,12 +20,18 @@ export interface FlowFilter {
   protocol?: 6 | 17
   /** IPv4 client prefix, with the host bits cleared. */
   client?: { base: number; prefixLength: number }
-  /** IPv6 client prefix, 16 bytes. A handed-off flow matches only a /128 until its next packet reveals the address. */
+  /**
+   * IPv6 client prefix, 16 bytes. A flow from a handoff has only a hash of its client address until its next packet
+   * arrives. Until then, it matches only a /128 prefix.
+   */
   clientIpv6?: { base: Uint8Array; prefixLength: number }
   clientPort?: number
   published?: number
   publishedPort?: number
-  /** Backend node, as numbered in the snapshot. This node's index matches local flows and ignores the generation. */
+  /**
+   * Backend node, by its index and generation in the snapshot. This node's own index selects the local flows, and the
+   * generation is then ignored.
+   */
   destination?: { index: number; generation: number }
   states?: readonly FlowState[]
   /** Matches only active flows. See active-flows.ts. */
@@ -60,7 +66,10 @@ export interface FlowPage {
   state: Uint8Array<ArrayBuffer>
   /** Index of the backend node. Local flows have this node's index. */
   destination: Uint16Array<ArrayBuffer>
-  /** The backend node's generation when the entry was created, because node indices are reused. 0 for local flows. */
+  /**
+   * The backend node's generation when the entry was created. It distinguishes nodes that have used the same index. 0
+   * for local flows.
+   */
   generation: Uint32Array<ArrayBuffer>
   /** Last-seen time (see `Datapath.noteSeen`) and creation time, in CLOCK_BOOTTIME ms. */
   seenMs: Float64Array<ArrayBuffer>

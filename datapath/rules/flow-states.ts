@@ -19,26 +19,26 @@ export const FREE = 0
 /** Half-open for less than a second. Counts toward the local limit, so that a burst of SYNs cannot overshoot it. */
 export const YOUNG = 1
 export const HALF_OPEN = 2
-/** A SYN and an ACK were seen. The flow counts as load, but both packets could be spoofed. */
+/** A SYN and an ACK were seen. The flow is counted as active, although both packets could be spoofed. */
 export const OPENED = 3
 /** The client was still sending two seconds after the handshake, or the kernel's socket list has the connection. */
 export const ESTABLISHED = 4
 /**
- * A redirected anycast flow that ECMP has moved to another entry node, as shown by that node's flow lookup. The entry
- * keeps its backend node because the packets may return at any time.
+ * A redirected anycast flow that ECMP has moved to another entry node. This node detects the move when the other node
+ * sends a flow lookup. The entry keeps its backend node, because ECMP may move the flow back at any time.
  */
 export const STRAYED = 5
 export const FIN = 6
 /** FIN received in the `OPENED` state, which usually means a short connection. */
 export const ENDED = 7
 export const RST = 8
-/** UDP flow less than a second old. Counts as active because the server is probably answering it. */
+/** UDP flow less than a second old. It is counted as an active flow, because the server is probably answering it. */
 export const UDP_YOUNG = 9
 /** UDP flow with a single packet or burst: a one-off request, or flood traffic. */
 export const UDP_UNCONFIRMED = 10
 /** UDP session with recent client traffic. */
 export const UDP_CONFIRMED = 11
-/** Idle UDP session. It keeps its backend node but does not count as load. */
+/** Idle UDP session. It keeps its backend node but is not counted as an active flow. */
 export const UDP_IDLE = 12
 export const STATE_COUNT = 13
 
@@ -71,7 +71,10 @@ export const NEXT_STATE: Readonly<Record<number, number>> = Object.freeze({
   [UDP_CONFIRMED]: UDP_IDLE,
 })
 
-/** A TCP flow in `OPENED` or `ENDED` counts as established if a packet arrives at least this much later. */
+/**
+ * A TCP flow in `OPENED` or `ENDED` is treated as established if a packet arrives at least this long after the flow
+ * entered that state.
+ */
 export const ESTABLISHED_AFTER_MS = 2_000
 
 /** True for states that a single spoofed packet can create. */

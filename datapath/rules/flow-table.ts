@@ -42,8 +42,8 @@ export const UNPROVEN_SHARE = 0.25
  */
 export const OPENED_SPARED_MS = 60_000
 /**
- * Evicting an entry younger than this may break a handshake in progress: SYNs are retransmitted after 1 and 3 s (RFC
- * 6298). After such an eviction, new flows are placed by Maglev hash, which needs no entry.
+ * Evicting a half-open entry younger than this may break a handshake in progress, because clients retransmit a SYN
+ * after 1 and 3 s (RFC 6298). After such an eviction, new flows are placed by Maglev hash, which needs no entry.
  */
 export const EARLY_EVICTION_MS = 3_000
 /** Maximum entries examined per `expire` call. Limits the pause in the packet loop. */
@@ -60,8 +60,8 @@ export const LOCAL = 0xffff
 /** Receives every flow table change that affects the active flow counts. */
 export interface FlowListener {
   /**
-   * Called after an entry changes state. `FREE` as `from` or `to` means creation or removal, and the entry's fields are
-   * still readable. If `from` equals `to`, a UDP flow has become settled (`QuicIds.isSettled`).
+   * Called after an entry changes state. `from` is `FREE` for a new entry. `to` is `FREE` for a removed entry, whose
+   * fields are still readable. If `from` equals `to`, a UDP flow no longer needs QUIC inspection (`QuicIds.isSettled`).
    */
   moved(entry: number, from: number, to: number): void
 }

@@ -89,8 +89,8 @@ export interface TracedTable {
   slot: number | undefined
   stable: number | undefined
   /**
-   * With live request counts: the highest score at which flows stay local, and the scores of this node and the
-   * candidates.
+   * Set if flows are placed by live request counts. `keepUpTo` is the highest score at which this node serves new flows
+   * locally. `scores` has the scores of this node and of the candidate backend nodes.
    */
   live?: { keepUpTo: number; scores: { member: number; score: number }[] }
 }
@@ -376,7 +376,10 @@ export class FlowWatch {
     return { sightings, missed }
   }
 
-  /** Stops the trace after its deadline. Call periodically, because the client may have disconnected. */
+  /**
+   * Stops the trace after its deadline. Call periodically, because `dpr trace --follow` may have exited without
+   * stopping the trace.
+   */
   expire(nowMs: number): void {
     if (!this.on || nowMs < this.#untilMs) return
     this.on = false

@@ -7,8 +7,9 @@
  *   an entry node's flow table      correct unless the flow has ended or moved since
  *   this node's own sockets         authoritative
  *
- * An entry created by a SYN after the flow sync began is newer than all of these and is kept. If two peers both claim a
- * connection, the entry is removed, and the next packet triggers a flow lookup (node/handoff/flow-lookup.ts).
+ * If a SYN created an entry after the flow sync began, the entry is newer than all three sources and is kept. If two
+ * peers both claim a connection, the entry is removed, and the next packet triggers a flow lookup
+ * (node/handoff/flow-lookup.ts).
  */
 import * as flow from './flow-table.ts'
 import { mayBeClientOf, PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
@@ -24,7 +25,10 @@ export const FLOW_IS_HERE = 1
  * Flow lookup result: the flow is closed, closing or unconfirmed on this node. Used only if no other node has the flow.
  */
 export const FLOW_WAS_HERE = 2
-/** Flow lookup result for an anycast VIP: the flow is half-open on this node, so it is newer than any other node's. */
+/**
+ * Flow lookup result for an anycast VIP: the flow is half-open on this node. The connection is therefore newer than any
+ * that another node has for the same flow.
+ */
 export const FLOW_OPENS_HERE = 3
 
 /** Capacity of `NewFlowQueue`. */
@@ -37,7 +41,8 @@ export interface FlowTransfer {
   forget(stale: StaleFlows): Promise<number>
   /**
    * Answers a flow lookup with `FLOW_IS_HERE`, `FLOW_WAS_HERE`, `FLOW_OPENS_HERE` or 0 (unknown) for each flow.
-   * @param asker the requesting peer. It does not have these flows, so anycast entries that point to it are removed.
+   * @param asker the requesting peer. Its request shows that it does not have these flows, so anycast entries with that
+   * peer as their backend node are removed.
    */
   endHere(flows: FlowTuples, asker?: MemberNumber): Promise<Uint8Array<ArrayBuffer>>
   /**
@@ -58,9 +63,9 @@ export interface FlowTransfer {
    */
   end(flows: EndedFlows, member: MemberNumber, sinceMs: number): Promise<number>
   /**
-   * Registers a listener for flow misses that need a lookup (answer with `take` or `deny`), new flows of watched VIPs,
-   * and local flows that closed without their entry node noticing (`EndedFlows`). The listener also gets the current
-   * CLOCK_BOOTTIME in ms. Entries created after that time take precedence over lookup results.
+   * Registers a listener for three kinds of flows: flow misses that need a lookup (answer with `take` or `deny`), new
+   * flows of watched VIPs, and local flows that closed unnoticed by their entry node (`EndedFlows`). The listener also
+   * gets the current CLOCK_BOOTTIME in ms. Entries created after that time take precedence over lookup results.
    */
   onFlows(listener: FlowsListener): void
 }
@@ -129,7 +134,10 @@ export interface HandoffFlows {
 export interface MergeResult {
   /** Number of flows imported or already present. */
   taken: number
-  /** Number of flows rejected because the existing entry wins, the table is full, or the node or service is unknown. */
+  /**
+   * Number of flows rejected because the existing entry takes precedence, the table is full, or the node or service is
+   * unknown.
+   */
   refused: number
 }
 
@@ -139,7 +147,10 @@ export interface MemberNumber {
   generation: number
 }
 
-/** Selects redirected TCP flows left from this node's last ownership of a VIP. Flow sync will fetch them again. */
+/**
+ * Selects the redirected TCP flows that remain from the last time this node owned a VIP. They can be removed, because
+ * flow sync will fetch them again.
+ */
 export interface StaleFlows {
   published: number
   /** The backend nodes that flow sync will query. */
@@ -262,9 +273,9 @@ function takeOne(table: flow.FlowTable, routing: Routing, flows: HandoffFlows, i
 }
 
 /**
- * True if the existing UDP entry takes precedence over the handed-off flow. Any mid-session packet can create a UDP
- * entry, so a peer's confirmed session wins, unless the session is confirmed here or its QUIC handshake took place
- * here.
+ * True if the existing UDP entry takes precedence over the handed-off flow. A peer's confirmed session normally takes
+ * precedence, because any mid-session packet may have created the existing entry. The existing entry is kept if this
+ * node saw the QUIC handshake. It is also kept if it is confirmed and the peer has no QUIC connection ID for the flow.
  */
 function existingUdpEntryWins(
   table: flow.FlowTable,
@@ -285,7 +296,8 @@ function confirm(table: flow.FlowTable, entry: number, state: number, nowMs: num
   if (state === flow.ESTABLISHED && (known <= flow.OPENED || known === flow.FIN || known === flow.ENDED)) {
     table.setState(entry, state, nowMs)
   } else if (known === flow.OPENED || known === flow.ESTABLISHED || known >= flow.UDP_YOUNG) {
-    // In other states, only a real packet may refresh the entry after a failover (see `isStale` in flow-misses.ts).
+    // Refresh only open TCP flows and UDP flows. Refreshing a closed or half-open entry would hide that it is older
+    // than the failover (see `isStale` in flow-misses.ts).
     table.touch(entry, nowMs)
   }
 }
@@ -305,12 +317,13 @@ function existingTcpEntryWins(
   if (isGone(table, routing, entry)) return false
   if (word === 'rewriter') return true
   const isOpenedHere = table.initialSequence[entry] !== 0
-  // A peer's half-open socket may be left from a SYN whose retransmission went elsewhere. Its closing socket may be
-  // left from an earlier connection on the same port.
+  // A peer's half-open or closing socket does not override an open or recently used entry. The half-open socket may be
+  // left from a SYN whose retransmission went to another node. The closing socket may be left from an earlier
+  // connection on the same port.
   const isOpen = state === flow.OPENED || state === flow.ESTABLISHED
   const isOurs = isOpenedHere && table.seenAtMs(entry) >= routing.oursSince(table.published[entry]!)
   if (handed !== flow.ESTABLISHED && (isOpen || isOurs)) return true
-  // This node has the socket, or completed the handshake itself.
+  // Keep a local entry, because this node has the socket or completed the handshake itself.
   if (destination === flow.LOCAL && !flow.isUnproven(state)) return true
   return isOpenedHere && table.createdAtMs(entry) + flow.CREATED_UNIT_MS > sinceMs
 }

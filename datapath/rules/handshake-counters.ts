@@ -1,7 +1,7 @@
 /**
  * Handshake counters per backend node, service and address family. The rows are stored in an open-addressing table that
- * the eBPF programs also write (`count_handshake` in ../kernel/programs/include/handshakes.h). `take` resets the counters and frees idle
- * rows, so the table only has to hold the rows of one report interval.
+ * the eBPF programs also write (`count_handshake` in ../kernel/programs/include/handshakes.h). `take` resets the
+ * counters and frees idle rows, so the table only has to hold the rows of one report interval.
  */
 import type { HandshakeCounts } from '../datapath.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
@@ -44,7 +44,10 @@ export class HandshakeCounters {
     this.#words = words
   }
 
-  /** Counts an event, unless the table is too full for its row. `ports` is packed as in the flow table. */
+  /**
+   * Counts a handshake event. The event is ignored if the table has no space for its row. `ports` is packed as in the
+   * flow table.
+   */
   add(member: number, event: number, client: number, published: number, ports: number, isUdp: boolean): void {
     const words = this.#words
     const kind = (isUdp ? ROW_UDP : 0) | (isIpv6Number(published) ? ROW_IPV6 : 0)
@@ -68,7 +71,7 @@ export class HandshakeCounters {
   /** Returns the rows that changed since the last call. */
   take(): HandshakeCounts[] {
     const words = this.#words
-    // A key can occupy two rows if an earlier row in its probe sequence was freed.
+    // Merge rows by key. A key can occupy two rows if an earlier row in its probe sequence was freed.
     const taken = new Map<number, HandshakeCounts>()
     for (let row = 0; row < ROWS * ROW_WORDS; row += ROW_WORDS) {
       const key = words[row]!

@@ -7,10 +7,12 @@
  *   REPLIED    a reply was relayed to the client, so the flow must not move
  *   REFUSED    the backend node answered with a RST or an ICMP error
  *
- * Relaying a reply and moving a SYN both update the record by compare-and-swap, so only one of them succeeds. The eBPF
- * programs (../kernel/programs/include/handshakes.h) apply the same operations to the same memory.
+ * A backend node's reply may be relayed at the same moment as a retransmitted SYN is moved to another backend node.
+ * Both operations update the record by compare-and-swap, so only one of them succeeds. The eBPF programs
+ * (../kernel/programs/include/handshakes.h) apply the same operations to the same memory.
  *
- * The table is set-associative, and the oldest record is evicted. A flow without a record is neither counted nor moved.
+ * The table is set-associative, and the oldest record is evicted. A flow without a record is not counted and is never
+ * moved to another backend node.
  */
 import type { HandshakeCounts } from '../datapath.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
@@ -143,7 +145,10 @@ export class Handshakes {
     return (this.#state & (HANDSHAKE_REPEATED | HANDSHAKE_REPLIED)) === HANDSHAKE_REPEATED
   }
 
-  /** Reassigns the handshake to another backend node. Returns false if a reply was relayed first. */
+  /**
+   * Reassigns the handshake to another backend node. Returns false without reassigning it if a reply was already
+   * relayed to the client.
+   */
   move(member: number): boolean {
     if (this.#at === NONE || (this.#state & HANDSHAKE_REPLIED) !== 0) return false
     if (!this.#swap(this.#stamped(HANDSHAKE_USED | HANDSHAKE_MOVED | member))) return false
@@ -158,8 +163,9 @@ export class Handshakes {
   }
 
   /**
-   * Records a backend node's reply to a half-open TCP flow or a new UDP flow. A refusal of the first SYN is not
-   * relayed, so that another node can serve the retransmission. A refusal of a retransmitted SYN is relayed.
+   * Records a backend node's reply to a half-open TCP flow or a new UDP flow. A RST or ICMP error in response to the
+   * first SYN is not relayed, so that the client retransmits and another node can serve it. A RST or ICMP error in
+   * response to a retransmitted SYN is relayed.
    * @returns true if the reply should be relayed to the client
    */
   answer(member: number, isRefusal: boolean): boolean {

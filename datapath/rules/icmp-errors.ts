@@ -62,8 +62,8 @@ export class IcmpErrors {
   }
 
   /**
-   * For an ICMP error from a backend node to a client, returns the quoted flow's destination or `UNKNOWN`
-   * (backend-lookup.ts).
+   * Returns the backend node of the flow that an ICMP error quotes, or `UNKNOWN` (backend-lookup.ts). Used for errors
+   * that a backend node sends to a client.
    */
   repliedBy(bytes: Uint8Array, published: number, nowMs: number): number {
     const quote = this.#quote

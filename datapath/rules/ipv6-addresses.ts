@@ -2,8 +2,8 @@
  * Maps the 32-bit numbers that represent IPv6 addresses (packet/ipv6-number.ts) back to full addresses, for sending
  * packets and listing flows. Covers the VIPs and the clients that this worker has seen.
  *
- * A client address is kept while a flow refers to it. After that it is evicted in FIFO order. The table is larger than
- * the flow table, so an evictable slot always exists.
+ * A client address is kept while a flow refers to it. Addresses without a flow are evicted in FIFO order. This table is
+ * larger than the flow table, so it always has a slot that can be evicted.
  */
 import { put32, u32 } from '../packet/bytes.ts'
 import { ipv6Number } from '../packet/ipv6-number.ts'
@@ -52,7 +52,10 @@ export class Ipv6Addresses {
     return number
   }
 
-  /** Caches a client's address. If two addresses hash to the same number, the first is kept while it has flows. */
+  /**
+   * Caches a client's address. If two addresses hash to the same number, the first address is kept as long as it has
+   * flows.
+   */
   meet(client: number, bytes: Uint8Array, at: number): void {
     this.#clients ??= new ClientAddressCache(this.#size)
     this.#clients.meet(client, bytes, at)
@@ -107,7 +110,8 @@ class ClientAddressCache {
     const place = known === NONE ? this.#add(number) : known
     const words = this.#words
     const from = place * WORDS
-    // A handed-off flow has a number but no address yet. A valid client address never starts with a zero word.
+    // Keep the stored address while flows use it. A zero first word means that no address is stored yet, as for a flow
+    // from a handoff. No valid client address starts with a zero word.
     if (this.#uses[place]! > 0 && words[from] !== 0) return
     for (let i = 0; i < WORDS; i++) words[from + i] = u32(bytes, at + 4 * i)
   }

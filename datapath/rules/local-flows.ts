@@ -7,9 +7,10 @@
  *                 established, but its entry has been closed for the grace period ──────▶ mark established
  *   each entry    established, local, in scope, older than two lists, missing from both ▶ remove
  *
- * A list is already stale when it arrives, because it can miss connections accepted during the dump. That is why the
- * grace period and the second list are needed. An entry that points to another node is never changed: the local socket
- * is then left from an earlier connection on the same port, and following it would break the new connection.
+ * A socket list can miss connections that were accepted during the dump, so it is already stale when it arrives. An
+ * entry is therefore changed only after a grace period, and removed only if two lists lack its socket. An entry that
+ * points to another node is never changed. In that case the local socket is left from an earlier connection on the same
+ * port, and making the entry local would break the new connection.
  */
 import { STATE_CODES } from './flow-states.ts'
 import { ENDED, ESTABLISHED, FIN, LOCAL, OPENED, type FlowTable } from './flow-table.ts'
@@ -18,17 +19,18 @@ import { SOCKET_STATE_NAMES } from './local-sockets.ts'
 
 const PROTOCOL_TCP = 6
 /**
- * A socket list can override an entry's state only if the entry had been in that state this long when the dump began.
+ * Minimum time that an entry must have been in its state, at the start of a socket dump, before that dump can override
+ * the state.
  */
 export const GRACE_MS = 1_000
 /**
- * Minimum age of an established entry before a single list without its socket triggers a close notification. A wrong
- * notification is corrected by the connection's next data packet.
+ * If an established entry is at least this old and its socket is missing from one socket list, the entry node is
+ * notified that the flow has closed. If the notification was wrong, the connection's next data packet corrects it.
  */
 const NOTIFY_GRACE_MS = 100
 /**
- * Work budget per step, in entries scanned. A socket counts as 64 entries because its lookup misses the CPU cache. One
- * step blocks packet processing for about 0.1 ms.
+ * Work budget per step, in scanned entries. Each socket uses 64 units of the budget, because its lookup misses the CPU
+ * cache. One step blocks packet processing for about 0.1 ms.
  */
 const SLICE_WORK = 16_384
 const SOCKET_WORK = 64
@@ -45,13 +47,16 @@ export class LocalFlows {
   /** Local sockets whose flow entry points to another node, summed over all lists. */
   elsewhere = 0
   /**
-   * Established local flows of services that have never had a visible socket. Such servers are behind NAT that bypasses
-   * conntrack, for example in an eBPF program, so only the flow table knows their flows.
+   * Number of established local flows whose service has never appeared in a socket list. The server of such a service
+   * is behind NAT that bypasses conntrack, for example in an eBPF program, so only the flow table knows its flows.
    */
   unseen = 0
 
   readonly #flows: FlowTable
-  /** Per entry: 2 × the number of the last list checked, plus 1 if that list had no socket for the entry. */
+  /**
+   * Per entry: twice the sequence number of the last socket list that was checked, plus 1 if that list had no socket
+   * for the entry.
+   */
   readonly #marks: Uint32Array
   /** Per service port: 1 if any list has had a socket on that port. */
   readonly #seenPorts = new Uint8Array(65_536)

@@ -30,7 +30,8 @@ export const SOCKET_STATE_NAMES: Readonly<Record<number, FlowState>> = {
 }
 
 /**
- * Socket states to list. Excludes listeners, outgoing connects and TIME_WAIT, which dominates under connection churn.
+ * Socket states to list. Listening sockets and outgoing connection attempts are excluded. So is TIME_WAIT, because most
+ * sockets are in that state when connections are short.
  */
 const LISTED = [
   TCP_ESTABLISHED,
@@ -49,8 +50,8 @@ const SOCKETS_MIN = 256
 const BYTES_PER_SOCKET = 13
 
 /**
- * NAT state of transparent delivery, where a redirected connection's socket shows the node IP instead of the alias
- * address.
+ * Access to the NAT table of transparent delivery. After that NAT, the socket of a redirected connection has the node
+ * IP as its local address instead of the alias address.
  */
 export interface SocketTranslations {
   /** Node IPs whose sockets may be translated. Read once per list. */
@@ -126,7 +127,7 @@ export interface LocalSockets {
   /** The addresses and ports that the list covers. See `SocketScope`. */
   addresses: Uint32Array
   servicePorts: Uint16Array
-  /** Set in a partial list: the service ports that have a socket in the full list. */
+  /** Only in a list that holds a subset of the sockets: the service ports that have a socket in the full list. */
   shownPorts?: Uint16Array
   /** Number of sockets in the ESTABLISHED state. */
   established: number

@@ -22,7 +22,8 @@ import { type IpView, PROTOCOL_UDP } from '../packet/ip-view.ts'
  */
 const LAP_MS = 200
 /**
- * Maximum TTL of a MAC-forwarded packet. One hop is enough, and the rest allows for briefly inconsistent cluster state.
+ * Maximum TTL of a MAC-forwarded packet. The backend node is one hop away. The extra hops allow for short periods in
+ * which nodes disagree about the cluster state.
  */
 export const FORWARDS_MAX = 4
 /** Cache size, a power of two. It is small so that it stays in the L1 CPU cache. Collisions overwrite older packets. */

@@ -65,7 +65,8 @@ export class NodeIpRules {
     }
     const own = routing.localAliasByNodeIp(packet.destination)
     if (routing.isAlias(packet.source)) {
-      // A genuine outgoing reply is never addressed to one of this node's own addresses, so such a packet is spoofed.
+      // A genuine packet from an alias address is an outgoing reply of the local server. If the packet comes from a
+      // peer's MAC or is addressed to this node's IP or a VIP, it is spoofed.
       const isLeaving = !fromMember && own === undefined && routing.flowMissPolicyOf(packet.destination) === undefined
       return isLeaving
         ? this.#tunnelToEntryNode(routing.aliasOwnerOf(packet.source))
@@ -124,7 +125,10 @@ export class NodeIpRules {
     return true
   }
 
-  /** Updates the handshake record of the flow that `#isFromBackend` found. Returns true if the reply should be relayed. */
+  /**
+   * Updates the handshake record of the flow that `#isFromBackend` found. Returns true if the reply should be relayed
+   * to the client.
+   */
   #answer(bytes: Uint8Array, nowMs: number): boolean {
     const flows = this.#flows
     const { entry } = this.#whereabouts

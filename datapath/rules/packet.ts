@@ -18,7 +18,7 @@ export const VERDICT_LOCAL = 1
 export const VERDICT_MAC = 2
 export const VERDICT_IPIP = 3
 export const VERDICT_DROP = 4
-/** Not delivered and not answered: the client will retransmit, whereas a RST would kill its connection. */
+/** The packet is neither delivered nor answered, so the client will retransmit it. A RST would kill the connection. */
 export const VERDICT_HOLD = 5
 /** An out-of-order fragment, queued until the first fragment of its datagram arrives. */
 export const VERDICT_WAIT = 6
@@ -40,8 +40,8 @@ export function verdictName(verdict: number): VerdictName {
 }
 
 /**
- * Verdict reasons as reported by `dpr trace`. Each maps to the event counter, if any, that is incremented in addition
- * to the verdict's counter.
+ * Verdict reasons as reported by `dpr trace`. A reason may map to an event counter, which is incremented in addition to
+ * the verdict's counter.
  */
 const REASONS = {
   /** The packet is malformed, unauthorized or shed under overload. `dropReason` has the details. */
@@ -62,7 +62,10 @@ const REASONS = {
   'entry-held': undefined,
   'entry-reset': undefined,
   'entry-gone': undefined,
-  /** Like `entry-reset`, but the control plane is stalled, so the node may be up again. Reported as `entry-held`. */
+  /**
+   * The backend node was declared dead, but the control plane has stalled since, so the node may be up again. The
+   * packet is held instead of reset. Reported as `entry-held`.
+   */
   'entry-unproven': undefined,
   /** New flow served locally: the control plane is stalled, the ring is empty, or the node is below its local limit. */
   'lease-expired': 'leaseExpired',
@@ -152,7 +155,8 @@ export class Packet extends IpView {
   /** The verdict's `REASON` code. */
   why = 0
   /**
-   * Index of the backend node, for the verdicts `mac`, `ipip`, `nat` and `reply` and for holds and resets caused by it.
+   * Index of the backend node. Set for the verdicts `mac`, `ipip`, `nat` and `reply`, and for `hold` and `reset` if the
+   * backend node's state caused the verdict.
    */
   member = 0
   /** Index of the drop counter, for the verdict `drop`. */
@@ -162,7 +166,8 @@ export class Packet extends IpView {
   /** Source address of the stripped outer header. */
   sender = 0
   /**
-   * Node-IP mode: the node IP that is the on-wire destination (`destination` holds its alias) or the source of a reply.
+   * Node-IP mode: the node IP that the packet is addressed to, or that a relayed reply gets as its source. In the first
+   * case, `destination` holds the alias address.
    */
   own: LocalAliasAddress | undefined
   /** NAT mode, verdict `local`: true if the destination must be rewritten from the node IP to `routing.restores`. */

@@ -6,10 +6,10 @@
  *   long header    | 1 form, type | 4 version | 1 length | id | …      handshake packets; includes the ID length
  *   short header   | 1 form | id | …                                   all later packets; no ID length
  *
- * ID lengths are therefore learned from handshakes, per VIP and port. Each flow stores only its latest ID, which is
- * removed with the flow, so spoofed packets cannot evict more IDs than flows. If several flows use an ID, it maps to
- * the first until that flow becomes idle. IDs are stored as keyed 64-bit hashes, so an attacker cannot craft
- * collisions.
+ * Short headers carry no ID length, so the lengths are learned from handshakes, per VIP and port. Each flow stores only
+ * its latest ID, which is removed with the flow. Spoofed packets can therefore evict an ID only by evicting its flow.
+ * If several flows use the same ID, the ID maps to the first flow until that flow becomes idle. IDs are stored as keyed
+ * 64-bit hashes, so an attacker cannot craft collisions.
  */
 import { isUnproven, UDP_IDLE } from './flow-states.ts'
 import { halfSipHash4, halfSipKey, type HalfSipKey, type SipKey } from '../packet/siphash.ts'
@@ -36,7 +36,10 @@ export const LENGTHS_TRIED = 3
 /** Number of hash buckets for ID length statistics per VIP and port. A collision only costs an extra lookup. */
 const SERVICES = 256
 const LENGTHS = ID_BYTES_MAX + 1
-/** Weight of a confirmed flow in the ID length statistics. Other flows weigh 1, so spoofed flows cannot outweigh it. */
+/**
+ * Weight of a confirmed flow in the ID length statistics. Unconfirmed flows have weight 1, so that spoofed flows cannot
+ * outweigh a confirmed flow.
+ */
 const PROVEN_WEIGHT = 2 ** 24
 
 /** Labels for deriving the two hash keys from the shared secret (ASCII "quic" and "QUIC"). */
@@ -62,7 +65,10 @@ interface Flows {
   readonly generation: Uint32Array
 }
 
-/** Words per ID in a flow handoff: two for the hash, whose key is cluster-wide, and one for the length (0 if no ID). */
+/**
+ * Words per connection ID in a flow handoff: two for the ID's hash and one for its length (0 if there is no ID). All
+ * nodes use the same hash key.
+ */
 export const ID_WORDS = 3
 
 export class QuicIds {
@@ -132,7 +138,8 @@ export class QuicIds {
       this.#name(entry, bytes, at + LONG_ID_AT, bytes[at + LONG_ID_AT - 1]!, known)
     } else if (this.#known.length > 0 && at < end && bytes[at]! < LONG) {
       const known = this.#known[entry]!
-      // In a new flow, this packet has overtaken the handshake. In an older flow, the handshake took another path.
+      // A short header has arrived, but no server-chosen ID was seen. In a new flow, the packet has overtaken the
+      // handshake, so ignore it. In an older flow, the handshake took another path.
       if (known === CLIENT_CHOSEN && isUnproven(this.#flows.state[entry]!)) return false
       const isShown = known === SERVER_CHOSEN || this.#inherits(entry, bytes, at, end)
       const length = isShown ? this.#bytes[entry]! : this.#likeliest(entry)
@@ -172,8 +179,9 @@ export class QuicIds {
   }
 
   /**
-   * Detects a flow that was placed before its QUIC connection was known. Returns the flow that completed the handshake
-   * for the packet's connection ID if it has a different backend node than `entry`, otherwise −1.
+   * Detects a flow that was assigned to the wrong backend node because its QUIC connection was not known yet. Looks up
+   * the flow that completed the handshake for the packet's connection ID. Returns that flow if its backend node differs
+   * from that of `entry`, otherwise −1.
    */
   findBetter(entry: number, bytes: Uint8Array, at: number, end: number): number {
     if (this.#known.length === 0 || this.#known[entry] === SERVER_CHOSEN) return NONE
@@ -223,8 +231,8 @@ export class QuicIds {
     if (this.#known.length === 0 || this.#known[entry] === NO_ID) return true
     if (this.#known[entry] === CLIENT_CHOSEN) return false
     if (this.#isHolder[entry] === 1 || this.#bytes[entry] === 0) return true
-    // Keep inspecting while the ID maps to an older flow of this connection. Otherwise the ID would expire with that
-    // flow.
+    // Keep inspecting this flow while its ID still maps to an older flow of the same connection. Otherwise the ID would
+    // never move to this flow, and would expire with the older one.
     const holder = this.#holderOf(this.#low[entry]!, this.#high[entry]!)
     return holder !== NONE && !this.#haveSameBackend(holder, entry)
   }
@@ -254,8 +262,8 @@ export class QuicIds {
   }
 
   /**
-   * Indexes an entry by its ID. An ID that already maps to another flow is reassigned only if that flow is idle and has
-   * the same backend node, or if a server-chosen ID replaces a guess.
+   * Adds an entry to the connection ID index. If the ID already maps to another flow, it is reassigned in only two
+   * cases: the other flow is idle and has the same backend node, or a server-chosen ID replaces a guessed one.
    */
   #hold(entry: number): void {
     const holder = this.#holderOf(this.#low[entry]!, this.#high[entry]!)

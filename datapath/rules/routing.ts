@@ -28,12 +28,16 @@ export const NO_TABLE = -1
 const PORTS = 65_536
 
 /**
- * Grace period after a peer leaves. Its IPIP packets are still accepted and its frames are still not redirected, so
- * that a partition does not break flows that are already being forwarded.
+ * Grace period after a peer leaves. During this period, its IPIP packets are still accepted, and frames from its MAC
+ * are still delivered locally instead of being redirected. A network partition therefore does not break flows that are
+ * already being forwarded.
  */
 const FORMER_MEMBER_MS = 60_000
 
-/** How long a VIP's traffic still arrives after this node suspends its announcements because its state may be stale. */
+/**
+ * A node suspends its VIP announcements when its cluster state may be stale. The VIP's traffic is assumed to keep
+ * arriving for this long afterward.
+ */
 const STALE_STATE_GRACE_MS = 3_000
 
 /** Minimum MTU (RFC 791: every host accepts 576 bytes). Smaller values are invalid and would break segmentation. */
@@ -86,10 +90,14 @@ export class Routing {
   readonly mac = new Uint8Array(MEMBERS_MAX * 6)
   tables: readonly SnapshotTable[] = []
   /**
-   * NAT mode: the VIP to restore in packets addressed to the node IP. Undefined if there is none or it is not accepted.
+   * NAT mode: the VIP to restore in packets addressed to the node IP. Undefined if the snapshot names no such address,
+   * or if the address is not among its VIPs.
    */
   restores: number | undefined
-  /** Until this time, peers may forward flow misses to this node on a guess. −Infinity if no peer does. */
+  /**
+   * Until this time, peers may forward flow misses to this node speculatively, in case this node has the socket.
+   * −Infinity if no peer does.
+   */
   guessesUntilMs = -Infinity
   /** True if a peer shares no L2 segment with this node, so that its packets arrive with a router's MAC. */
   hasRoutedMember = false
@@ -124,10 +132,13 @@ export class Routing {
   #anycast: ReadonlySet<number> = new Set()
   /** Maps each VIP that this node no longer owns to its new owner. */
   #successors = new Map<number, number>()
-  /** Per MAC: the time until which its frames count as coming from a peer. */
+  /** Per MAC: the time until which frames from that MAC are treated as coming from a peer. */
   #macs = new Map<number, number>()
   #memberAddresses = new Map<number, number>()
-  /** Like `#memberAddresses`, but without addresses whose peer was actually reached at a different address. */
+  /**
+   * Like `#memberAddresses`, but without unverified addresses. An address is unverified if the peer connected from a
+   * different one.
+   */
   #provenAddresses = new Map<number, number>()
   /** Per address: the time until which its unencrypted tunnel packets are accepted. */
   #clearAddresses = new Map<number, number>()
@@ -358,7 +369,8 @@ export class Routing {
   }
 
   /**
-   * True if redirected flows get no entries. In node-IP mode they always do, because only an entry authorizes a reply.
+   * True if redirected flows get no flow entries. In node-IP mode they always get entries, because the entry node
+   * relays a reply only if it matches a flow entry.
    */
   isStateless(table: SnapshotTable, published: number): boolean {
     return table.stateless && !this.isRelayed(published)
@@ -412,8 +424,8 @@ export class Routing {
   }
 
   /**
-   * True if the address is a verified peer address and so cannot be a client's. A merely claimed address does not
-   * count.
+   * True if the address is a verified peer address and therefore cannot belong to a client. False for an address that a
+   * peer has only claimed.
    */
   isNoClient(address: number, nowMs: number): boolean {
     const until = this.#provenAddresses.get(address)
@@ -421,8 +433,9 @@ export class Routing {
   }
 
   /**
-   * True if unencrypted tunnel packets are accepted from this address: the peer does not encrypt, or enabled encryption
-   * less than a minute ago. Its eBPF programs may keep sending cleartext until its daemon has restarted.
+   * True if unencrypted tunnel packets are accepted from this address. They are accepted if the peer does not encrypt,
+   * or if it enabled encryption less than a minute ago. The grace period is needed because the peer's eBPF programs may
+   * keep sending cleartext until its daemon has restarted.
    */
   maySendClear(address: number, nowMs: number): boolean {
     const until = this.#clearAddresses.get(address)
@@ -439,7 +452,8 @@ export class Routing {
 }
 
 /**
- * Copies a map of expiry times for a new snapshot. Current peers get the grace period, and expired keys are dropped.
+ * Copies a map of expiry times before a new snapshot is loaded. Entries of current peers are set to expire after the
+ * grace period, and `load` renews those that are still in the snapshot. Expired entries are dropped.
  */
 function former(until: ReadonlyMap<number, number>, nowMs: number): Map<number, number> {
   const left = new Map<number, number>()

@@ -10,16 +10,18 @@
  * Real clients retransmit after a second (RFC 6298, 2.1), whereas spoofed floods rarely do. A new connection is
  * therefore delayed by about one second. This class does no I/O: the worker reports the device's drop count.
  *
- * Packets of unknown flows that were queued while this node was stalled (SIGSTOP, suspend) are dropped too. Another VIP
- * owner may have answered the client's retransmitted SYN, and a second handshake would reset that live connection.
+ * Packets of unknown flows are also dropped if they were queued while this node was stalled (SIGSTOP, suspend). In the
+ * meantime, another VIP owner may have answered the client's retransmitted SYN, and a second handshake would reset that
+ * live connection.
  */
 export const SHEDDING_WINDOW_MS = 100
 /** On packet loss, the admitted fraction is multiplied by this factor or less. */
 const SMALLER = 0.5
 /**
- * Growth factors for the admitted fraction while no packets are lost. It grows quickly up to a quarter of the fraction
- * at which loss began, to recover from a brief stall. Then it grows slowly, because during a flood every increase ends
- * in losses that also hit established flows. Growing three times as fast could delay their transfers by a minute.
+ * Growth factors for the admitted fraction while no packets are lost. To recover from a brief stall, the fraction grows
+ * quickly until it reaches a quarter of the value at which loss began. Above that it grows slowly, because during a
+ * flood every increase ends in packet loss that also hits established flows. Growing three times as fast could delay
+ * the transfers of those flows by a minute.
  */
 const LARGER_AT_FIRST = 2
 const LARGER = 1.05
@@ -79,7 +81,8 @@ export class Shedding {
     if (this.isLate) return false
     if (this.share === 1) return true
     const slot = hash & (REMEMBERED - 1)
-    // Keep the mark after a match: when the flow table is full, every packet of a flow without an entry comes here.
+    // Admit a retransmission, and keep its mark in the table. While the flow table is full, a flow has no entry, so
+    // each of its packets must pass this check again.
     if (this.#marks[slot] === mark) return true
     this.#credit += this.share
     if (this.#credit >= 1) {

@@ -32,19 +32,20 @@ import type { SnapshotTable } from '../snapshot.ts'
  */
 const SEQUENCE_WINDOW = 65_536
 /**
- * An anycast packet whose sequence or ACK number is off by more than this belongs to another connection on the same
- * port. The value exceeds any realistic reordering or retransmission. A client that reuses TIME_WAIT may choose a
- * nearby sequence number, but a different backend node will not.
+ * Anycast: if a packet's sequence or ACK number differs from the expected value by more than this, the packet belongs
+ * to another connection on the same client port. The value exceeds any realistic reordering or retransmission. Both
+ * numbers are checked, because a client that reuses a TIME_WAIT port may choose a nearby sequence number. The ACK
+ * number then still differs, because a different backend node chose it.
  */
 export const STRAY_WINDOW = 8 * 1_024 * 1_024
 /**
- * After the flow table was full, flow misses are routed by Maglev hash for this long: the lifetime of an untracked
- * flow.
+ * After the flow table was full, flow misses are routed by Maglev hash for this long. Flows that were placed without an
+ * entry then last as long as the idle timeout of an established flow.
  */
 const PRESSURE_MS = flow.FLOW_TIMEOUT_MS[flow.ESTABLISHED]!
 /**
- * After half-open entries were evicted, flow misses are routed by Maglev hash and get entries for this long. The final
- * ACK of an evicted handshake is a flow miss. The value equals the half-open timeout.
+ * After half-open entries were evicted, flow misses are routed by Maglev hash and get entries for this long. This lets
+ * an evicted handshake complete, because its final ACK arrives as a flow miss. The value equals the half-open timeout.
  */
 const CROWDED_MS = flow.FLOW_TIMEOUT_MS[flow.HALF_OPEN]!
 /** Minimum idle time of a connection before a new SYN on the same port is taken as port reuse. */
@@ -167,9 +168,9 @@ export class TcpFlows {
   }
 
   /**
-   * Moves the selected handshake to another backend node after its SYN was retransmitted without a relayed reply. If
-   * replies bypass this node (DSR, local flows), the backend node may have answered, so the flow moves only after an
-   * ejection.
+   * Moves the selected handshake to another backend node if the client has retransmitted its SYN and no reply was
+   * relayed. With DSR and for local flows, the datapath does not see replies, so the backend node may have answered.
+   * Such a flow is moved only if its backend node has been ejected or has no working server.
    * @returns true if the flow was moved; `packet.member` is then its new backend node
    */
   #move(tableIndex: number, entry: number): boolean {
@@ -228,12 +229,13 @@ export class TcpFlows {
     if (disagrees) return packet.drop(DROP.loop, REASON.loop)
     if (entry >= 0 && (sentByMember || !this.#flowMisses.isStale(entry))) return this.#known(entry)
     if (sentByMember) {
-      // All local connections have entries, including those older than this daemon. Hold the packet, because the local
-      // kernel would reset a connection that is open on another node.
+      // A peer may have forwarded this packet speculatively. The connection is not local, because all local connections
+      // have entries, even those older than this daemon. Hold the packet, because the local kernel would reset a
+      // connection that is open on another node.
       const mayWait = !flows.isFull(nowMs) && !this.#active.local.isHidden(packet.destinationPort)
       if (mayWait && nowMs < this.#routing.guessesUntilMs) return packet.hold(REASON['orphan-guessed'])
-      // The peer's entry may be left from an earlier connection on the same port, which closed through another entry
-      // node.
+      // Anycast: treat the packet as a flow miss, because the forwarding peer's entry may be stale. It may belong to an
+      // earlier connection on the same port, which closed through another entry node.
       if (mayWait && this.#routing.isAnycast(packet.destination)) return this.#flowMisses.judge(hash, treatment, nowMs)
       // Either the local entry was lost, for example in a daemon restart, or the entry node has no entry either and
       // forwarded a spoofed packet. Deliver the packet, but do not treat the flow as established.
@@ -244,7 +246,8 @@ export class TcpFlows {
     if (treatment !== FLOW_MISSES_HOLD) {
       if (entry < 0 && flows.isFull(nowMs)) return choice.verdictFor(choice.maglevSlot(table), REASON['table-full'])
       if (nowMs < this.#pressureUntilMs) return choice.verdictFor(choice.maglevSlot(table), REASON['after-table-full'])
-      // If a peer that has not responded yet may have the socket, do not guess by hash, even during a SYN flood.
+      // During a SYN flood, route flow misses by Maglev hash. Do not do so while an unresponsive peer may have the
+      // socket.
       if (treatment < FLOW_MISSES_WAIT && nowMs - flows.crowdedMs < CROWDED_MS) {
         return choice.verdictFor(choice.maglevSlot(table), REASON.crowded)
       }
@@ -253,8 +256,9 @@ export class TcpFlows {
   }
 
   /**
-   * Anycast: true if the packet belongs to a newer connection on the entry's port, which ECMP has so far sent to
-   * another entry node. Open local flows are exempt, because socket reconciliation verifies them.
+   * Anycast: true if the packet belongs to a newer connection that reuses the entry's client port. ECMP sent the
+   * earlier packets of that connection to another entry node. Open local flows are not checked, because they are
+   * compared with the kernel's sockets (local-flows.ts).
    */
   #isStray(entry: number, sentByMember: boolean): boolean {
     const packet = this.#packet
@@ -263,8 +267,8 @@ export class TcpFlows {
     const state = this.#flows.state[entry]!
     const isOpen = state >= flow.OPENED && state <= flow.STRAYED
     if (isOpen && this.#flows.destination[entry] === flow.LOCAL) return false
-    // The backend node may have an old socket. The client resets it with the old sequence numbers and then resends its
-    // SYN.
+    // A RST during the handshake does not indicate another connection. If the backend node has an old socket, the
+    // client resets that socket with the old sequence numbers and then resends its SYN.
     if (state <= flow.HALF_OPEN && (flags & (ip.TCP_RST | ip.TCP_ACK)) === ip.TCP_RST) return false
     if (isSyn(packet)) return isOpen && sequence !== this.#flows.initialSequence[entry]
     const kernel = this.#kernel?.has(entry) === true ? this.#kernel : undefined
@@ -276,8 +280,8 @@ export class TcpFlows {
   }
 
   /**
-   * True if a peer sent a packet that this node would forward again. The flow tables disagree, and forwarding could
-   * loop.
+   * True if a peer sent a packet that this node would forward again. In that case the two nodes' flow tables disagree,
+   * and forwarding could cause a loop.
    */
   #disagrees(entry: number, sentByMember: boolean): boolean {
     return sentByMember && entry >= 0 && this.#flows.destination[entry] !== flow.LOCAL
@@ -302,9 +306,10 @@ export class TcpFlows {
   }
 
   /**
-   * Returns the verdict for a stateless service. Only local flows get entries, so that they can be counted. A local
-   * flow stays local when its ring slot is reassigned, because most of its packets may bypass user space. A new flow
-   * that hashes to a node that refuses connections goes to another node and also gets an entry.
+   * Returns the verdict for a packet of a stateless service. Local flows get entries so that they can be counted, and
+   * redirected flows normally get none. A local flow stays local when its ring slot is reassigned, because most of its
+   * packets may bypass user space. If a new flow hashes to a node that refuses connections, the flow goes to another
+   * node and does get an entry.
    */
   #bySlot(table: SnapshotTable, entry: number, opens: boolean, nowMs: number): number {
     const packet = this.#packet
@@ -313,8 +318,8 @@ export class TcpFlows {
       if (!this.#opensNewConnection(entry, nowMs))
         return this.#choice.verdictFor(this.#flows.destination[entry]!, REASON.entry)
     }
-    // Route by hash even if the control plane is stalled. Without entries, falling back to local delivery would also
-    // capture existing flows.
+    // Route by hash even if the control plane is stalled. Stateless flows have no entries, so serving new flows locally
+    // would also divert the packets of existing flows.
     if (table.ring.length === 0) return packet.local(REASON['ring-empty'])
     if (opens && table.refusing !== undefined) {
       const slot = this.#choice.maglevSlot(table)
@@ -331,8 +336,8 @@ export class TcpFlows {
     if (state === flow.FIN || state === flow.ENDED || state === flow.RST || this.#isStray(entry, false)) return true
     const destination = this.#flows.destination[entry]!
     const halfOpen = state === flow.YOUNG || state === flow.HALF_OPEN
-    // Entries from a handoff or the socket list have no initial sequence number, so their SYNs count as
-    // retransmissions.
+    // Entries from a handoff or the socket list have no initial sequence number. A SYN that matches such an entry is
+    // treated as a retransmission.
     const isKnown = this.#flows.initialSequence[entry] !== 0
     if (halfOpen && isKnown && !this.#isRetransmittedSyn(entry)) return true
     if (destination === flow.LOCAL) return false
@@ -342,10 +347,12 @@ export class TcpFlows {
     const routing = this.#routing
     const mayServe = routing.eligible[destination] === 1
     const forwards = routing.existing[destination] === EXISTING_FORWARD
-    // In node-IP mode, only `#move` may take a flow away from a backend node that may have replied.
+    // In node-IP mode, keep the flow on a reachable backend node, because that node may have replied already. Only
+    // `#move` can move such a flow safely.
     if (halfOpen) return !mayServe && !(forwards && routing.isRelayed(this.#packet.destination))
     if (!forwards) return true
-    // The old connection may have ended unnoticed, for example by a server RST, and its server may have died since.
+    // Treat a new SYN on an idle flow as a new connection if the backend node accepts no new flows. The old connection
+    // may have ended unnoticed, for example by a server RST, and the backend server may have failed since.
     const isOther = isKnown && this.#flows.initialSequence[entry] !== this.#packet.sequence
     if (mayServe || !isOther) return false
     return nowMs - (this.#kernel?.seenAtMs(this.#flows, entry) ?? this.#flows.seenAtMs(entry)) >= PORT_REUSE_IDLE_MS
@@ -548,16 +555,17 @@ export class TcpFlows {
     // The flow is half-closed: the client only acknowledges data from the server.
     if (newBytes === 0 && state === flow.FIN) return state
     if (newBytes === 0 && state === flow.ENDED) return lasted ? flow.FIN : state
-    // This is the handshake's final ACK, or data after a FIN or RST that did not close the connection. A blind RST must
-    // not evict a flow.
+    // The packet is the handshake's final ACK, or shows that the connection is still open after a FIN or RST. Mark the
+    // flow as open, because otherwise a spoofed RST could evict it.
     return state === flow.FIN ? flow.ESTABLISHED : flow.OPENED
   }
 
   /** True if the packet is a FIN or RST with an out-of-window sequence number. A segment's payload precedes its FIN. */
   #isBlind(entry: number): boolean {
     if (!isEnding(this.#packet)) return false
-    // A handed-off entry has no sequence number yet. For bypassed flows, user space sees too few packets, and the eBPF
-    // program does the check (kernel/programs/bypass.bpf.c).
+    // Skip the check for an entry from a handoff, which has no sequence number yet. Also skip it for a bypassed flow,
+    // because user space sees too few of its packets. The eBPF program checks those flows
+    // (../kernel/programs/bypass.bpf.c).
     if (this.#flows.nextSequence[entry] === 0 || this.#bypass?.has(entry) === true) return false
     if (this.#kernel?.has(entry) === true) return false
     const ahead = (this.#packet.sequence - this.#flows.nextSequence[entry]! + SEQUENCE_WINDOW) >>> 0

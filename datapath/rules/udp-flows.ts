@@ -204,7 +204,8 @@ export class UdpFlows {
     if (entry < 0) {
       this.#values[sentByMember ? COUNTER.flowsReceived : isLocal ? COUNTER.flowsLocal : COUNTER.flowsRedirected]!++
     }
-    // A UDP flow's success can be observed only if its replies are relayed through this node.
+    // Track the outcome of a UDP flow only if its replies are relayed through this node. Otherwise this node cannot see
+    // whether the backend node answers.
     if (!isLocal && this.#routing.isRelayed(destination)) {
       this.#handshakes.select(source, destination, ports, PROTOCOL_UDP, 0, nowMs).start(member)
     }

@@ -9,8 +9,8 @@ import { errno } from '../../linux/libc.ts'
 export const ADDRESS_MAP_ENTRIES_MAX = 4_096
 
 /**
- * A set of IPv4 addresses, each with an optional port, that is mirrored into an eBPF map while one is open. Updates are
- * applied as a diff, so an unchanged address is never briefly missing.
+ * A set of IPv4 addresses, each with an optional port. While an eBPF map is open, the set is mirrored into that map.
+ * Only the differences are written, so an unchanged address is never missing from the map during an update.
  */
 export class AddressMap {
   readonly #name: string

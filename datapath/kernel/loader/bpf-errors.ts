@@ -111,7 +111,9 @@ const filtered = {
   remedy: "Allow bpf(2) in the container's seccomp profile, or in SystemCallFilter= in the systemd unit.",
 }
 
-/** Finds what denies this process access to eBPF. Causes that would mask others are checked first. */
+/**
+ * Finds the reason why this process may not use eBPF. If one cause can hide another, the hiding cause is checked first.
+ */
 function forbiddenBy(host: BpfEnvironment): { reason: string; remedy: string } | undefined {
   const { missing, isInUserNamespace, isFiltered, lockdown, lockedBytesMax, release } = host
   if (missing.length > 0) {
@@ -161,7 +163,7 @@ function circumstances(): BpfEnvironment {
     release: ownRelease(),
     missing: needed,
     isInUserNamespace: !/^\s*0\s+0\s+4294967295\s*$/u.test(readOr('/proc/self/uid_map', '0 0 4294967295')),
-    // This sysctl exists exactly if the kernel has CONFIG_BPF_SYSCALL.
+    // This sysctl exists if and only if the kernel has CONFIG_BPF_SYSCALL.
     hasBpf: readOr('/proc/sys/kernel/unprivileged_bpf_disabled', '') !== '',
     isFiltered: /^Seccomp:\s*2$/mu.test(status),
     lockdown: /\[(\w+)\]/u.exec(readOr('/sys/kernel/security/lockdown', ''))?.[1],

@@ -41,7 +41,9 @@ export class Entries {
     return this.count === this.max
   }
 
-  /** True if this batch's last key equals the key staged at index `other.count` in `other`. */
+  /**
+   * True if the last key in this batch equals the next key in `other`, which is already written at index `other.count`.
+   */
   endsLike(other: Entries): boolean {
     if (this.count === 0) return false
     const here = (this.count - 1) * this.keyBytes
@@ -79,7 +81,9 @@ export class HashMap {
     return this.#run(MAP_DELETE_BATCH, new Entries(0, 0, 0), 0)
   }
 
-  /** Adds entries. Returns the first index that may not have been added, or `entries.count` on success. */
+  /**
+   * Adds entries. Returns `entries.count` on success. On failure, returns the index from which the caller must retry.
+   */
   add(entries: Entries): number {
     return this.#run(MAP_UPDATE_BATCH, entries, 0) ? entries.count : 0
   }

@@ -3,9 +3,9 @@
  * bypass (bypass.ts) or the eBPF datapath (programs.ts). Packets that it punts reach the worker through the steering
  * filters.
  *
- * Interfaces with strict rp_filter are skipped. The worker delivers packets on its own device, which uses loose
- * rp_filter. With asymmetric routing, strict rp_filter would drop exactly the packets that the classifier delivers
- * directly.
+ * The classifier is not attached to interfaces with strict rp_filter. It delivers packets on the interface where they
+ * arrived, so with asymmetric routing, strict rp_filter would drop them. Packets that go through the worker are not
+ * affected, because the worker delivers them on its own device, which uses loose rp_filter.
  */
 import { type FilterPosition, filterName, putFilter, removeFilter } from './tc-filter.ts'
 import { readSysctl } from '../../linux/sysctl.ts'
@@ -84,14 +84,18 @@ export class Classifier {
     this.#leftOut.delete(ifindex)
   }
 
-  /** Attaches the IPv6 program, if any, to an interface that has the classifier. Call it if there are IPv6 VIPs. */
+  /**
+   * Attaches the IPv6 program, if there is one, to an interface that already has the classifier. Call this method if
+   * there are IPv6 VIPs.
+   */
   attachIpv6(_link: InterfaceIdentity): void {
     // The bypass punts all IPv6 packets to user space.
   }
 
   /**
-   * Attaches the reply program, if any, on egress and replaces an earlier daemon's program. Call it in node-IP mode,
-   * where this node may serve traffic sent to a peer's IP. The interface must have a clsact qdisc.
+   * Attaches the egress program that tunnels replies to the entry node, if there is one, and replaces an earlier
+   * daemon's program. Call this method in node-IP mode, where this node may serve traffic sent to a peer's IP. The
+   * interface must have a clsact qdisc.
    * @param _hasIpv6 true if any peer publishes an IPv6 address
    */
   attachReplies(_link: InterfaceIdentity, _hasIpv6?: boolean): void {
@@ -139,8 +143,8 @@ export class Classifier {
 }
 
 /**
- * Returns a reason if strict rp_filter rules out the program. As in the kernel, the larger of the `all` and
- * per-interface values applies.
+ * Returns an explanation if the program cannot be attached because the interface has strict rp_filter. As in the
+ * kernel, the effective setting is the larger of the `all` value and the per-interface value.
  */
 async function strictFilter(name: string): Promise<string | undefined> {
   const values = await Promise.all(

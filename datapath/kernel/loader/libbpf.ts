@@ -12,8 +12,8 @@ import { DatapathError } from '../../errors.ts'
 import { bpfError, type LinuxVersion } from './bpf-errors.ts'
 
 /**
- * Libraries to try: the system's libbpf first, then the bundled copy (lib/build.sh). libbpf 1.0 was released in 2022,
- * and Debian 11 and Ubuntu 22.04 ship older versions.
+ * Libraries to try: the system's libbpf first, then the bundled copy (../lib/build.sh). The copy is needed because DPR
+ * requires libbpf 1.0 (2022), and Debian 11 and Ubuntu 22.04 ship older versions.
  */
 const LIBRARIES = [
   'libbpf.so.1',
@@ -24,7 +24,10 @@ const LOG_LINES = 30
 const COMPILE = 'Run `sh datapath/kernel/compile.sh`, which needs clang, llvm and libbpf-dev.'
 /** Flag for native (driver mode) XDP, from linux/if_link.h. */
 const XDP_FLAGS_DRV_MODE = 4
-/** Array length at which V8 no longer moves the buffer in memory (see linux/libc.ts). */
+/**
+ * Length of a typed array that is large enough that V8 never moves its buffer, so its address can be passed to C (see
+ * linux/libc.ts).
+ */
 const UNMOVED_WORDS = 32
 
 /** File descriptors (close-on-exec) of loaded programs and their maps. */
@@ -36,7 +39,7 @@ export interface KernelObject<Program extends string, Map extends string> {
 }
 
 export interface ObjectOptions<Program extends string, Map extends string> {
-  /** Path of the object file, relative to this module's directory. */
+  /** Path of the object file, relative to ../programs/. */
   path: string
   /** Names of the programs to load. */
   programs: readonly Program[]

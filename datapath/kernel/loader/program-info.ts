@@ -37,7 +37,10 @@ export interface AttachedMap {
   entriesMax: number
 }
 
-/** Opens the maps of a program ID. Returns none if the program is gone or inaccessible. The caller must close them. */
+/**
+ * Opens the maps of the program with this ID. Returns an empty list if the program is gone or inaccessible. The caller
+ * must close the maps.
+ */
 export function mapsOf(id: number): AttachedMap[] {
   const program = byId(PROG_GET_FD_BY_ID, id)
   if (program < 0) return []

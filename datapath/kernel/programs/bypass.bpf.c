@@ -19,9 +19,15 @@
 
 /* Time is in units of 2^30 ns (1.07 s), so that it fits in 32 bits. */
 #define TIME_SHIFT 30
-/* Punt one packet every 9 min 10 s: far below the idle timeout, and rare enough to avoid packet reordering. */
+/*
+ * Interval between punted packets of one flow: 9 min 10 s. This is far below the idle timeout, and long enough that
+ * punting rarely reorders packets.
+ */
 #define SHOWN_FOR 512
-/* Window for a valid FIN or RST, in bytes from the start of the last packet. That packet may be 64 KB long. */
+/*
+ * Range of valid sequence numbers for a FIN or RST, in bytes relative to the start of the flow's last packet. The range
+ * extends further ahead because that packet may be 64 KB long.
+ */
 #define SEQUENCE_BEHIND 65536
 #define SEQUENCE_AHEAD (2 * 65536)
 

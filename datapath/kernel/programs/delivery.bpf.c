@@ -62,7 +62,7 @@ int dpr_unjudged(struct __sk_buff *skb)
 {
 	const struct delivery *d = delivery_state();
 
-	/* The fallback decapsulator marks the packets that it has decapsulated. */
+	/* A marked packet comes from the fallback decapsulator, so it arrived through a tunnel. */
 	if (skb->mark & JUDGED_MARK)
 		return deliver(skb, CAME_TUNNELLED);
 	return d && may_be_own(skb, d, DESTINATION) ? deliver(skb, CAME_UNJUDGED) : TC_ACT_UNSPEC;
@@ -76,8 +76,9 @@ inline_always int is_same_mac(const __u8 *a, const __u8 *b)
 }
 
 /*
- * The worker encodes how a packet arrived in its source MAC (../../tun/transmit.ts). The TUN device's own MAC means a
- * tunnel, an interface's MAC means that interface, and any other MAC means the first interface.
+ * The worker uses the frame's source MAC to indicate how a packet arrived (../../tun/transmit.ts). The TUN device's own
+ * MAC means that the packet came through a tunnel. An interface's MAC means that it arrived on that interface. Any
+ * other MAC stands for the first interface.
  */
 SEC("tc")
 int dpr_from_tun(struct __sk_buff *skb)
@@ -86,7 +87,10 @@ int dpr_from_tun(struct __sk_buff *skb)
 	struct ethhdr ethernet __attribute__((aligned(8))) = {};
 	__u32 came = CAME_BY_WORKER;
 
-	/* Marked packets are probes or fallback deliveries, and need no further processing. */
+	/*
+	 * A marked packet is a probe, or was redirected to this device as a fallback interface. It needs no further
+	 * processing.
+	 */
 	if (skb->mark & JUDGED_MARK)
 		return TC_ACT_OK;
 	if (!d || bpf_skb_load_bytes(skb, 0, &ethernet, sizeof(ethernet)) != 0)
@@ -99,7 +103,9 @@ int dpr_from_tun(struct __sk_buff *skb)
 	return deliver(skb, came);
 }
 
-/* Records the outcome of a flow's first packet if it is a sample or a probe. Returns true for a probe. */
+/*
+ * Records what happened to a flow's first packet, if the flow is being sampled or is a probe. Returns true for a probe.
+ */
 inline_always int observe(struct delivery *d, __u64 key, __u8 protocol, __u8 is_ipv6, __u8 seen)
 {
 	__u16 place = bpf_ntohs(port_of_key(key)) - d->probe.first_port;
@@ -143,7 +149,10 @@ __attribute__((noinline)) int depart_error(struct __sk_buff *skb)
 	return TC_ACT_UNSPEC;
 }
 
-/* Updates and returns the NAT entry for a server's packet from the node IP. NULL if no translation is needed. */
+/*
+ * Updates and returns the NAT entry for a packet that the local server sends from the node IP. Returns NULL if the
+ * packet needs no translation.
+ */
 inline_always const struct translation *follow_server(struct delivery *d, const struct headers *h, __u64 key)
 {
 	int way = find_main_way(key, protocol_bit(h));
@@ -163,7 +172,10 @@ inline_always const struct translation *follow_server(struct delivery *d, const 
 		return NULL;
 	if (h->tcp_flags & SYN) {
 		read_clock(d);
-		/* The entry is left from an earlier connection: this SYN bypassed `deliver`, as after a downgrade. */
+		/*
+		 * The entry is left from an earlier connection, so remove it. This happens if the client's SYN did not
+		 * pass through `deliver`, for example after a downgrade.
+		 */
 		if (is_closed(entry) || idle_seconds(d, entry) >= HALF_OPEN_SECONDS) {
 			free_way(d, key, way);
 			return NULL;
@@ -248,7 +260,7 @@ int dpr_depart(struct __sk_buff *skb)
 {
 	const struct delivery *d = delivery_state();
 
-	/* The eBPF datapath marks the replies that it relays. */
+	/* Skip marked packets, which are replies that the eBPF datapath relays for a backend node. */
 	if (!d || !d->is_active || (skb->mark & JUDGED_MARK))
 		return TC_ACT_UNSPEC;
 	meter_response(skb);
@@ -268,7 +280,7 @@ int dpr_observe(struct bpf_sk_lookup *lookup)
 	asm volatile("" : "+r"(port));
 	if (!d)
 		return SK_PASS;
-	/* A DNAT rule may have changed a probe's port. */
+	/* Recognize a probe by its source port, because a DNAT rule may have changed its destination port. */
 	if (d->probe.client != 0 && (__u16)(bpf_ntohs(client_port) - d->probe.first_port) < PROBE_PORTS)
 		is_probe_port = 1;
 	else if (service_number(d, protocol, port) == 0)
@@ -282,7 +294,9 @@ int dpr_observe(struct bpf_sk_lookup *lookup)
 	}
 	if (is_probe_port && number == d->probe.client)
 		port = d->probe.service_port;
-	/* Drop UDP probes before the server sees them. A TCP probe never completes its handshake. */
+	/*
+	 * Drop UDP probes before the server sees them. TCP probes can pass, because they never complete the handshake.
+	 */
 	return observe(d, nat_key(number, client_port, port), protocol, is_ipv6, SEEN_REACHED) && protocol == IPPROTO_UDP ?
 		       SK_DROP :
 		       SK_PASS;

@@ -9,17 +9,19 @@
  *   policy `hash` ──▶ ring slot by hash, without an entry
  *   anything else ──▶ punt to user space, counted by reason
  *
- * Half-open flows are kept in `openings`, where a flood evicts the oldest. On its ACK, a flow moves to `known` (or the
- * overflow map `flows`) and is reported to the worker. The worker gets an event for every state change and for an
- * occasional packet, and it deletes closed flows. If the event ring is full, the packet is punted or leaves the flow
- * unchanged, so the flow table never misses a flow that is in the map.
+ * Half-open flows are kept in the `openings` map, where a flood evicts the oldest. When the client's ACK arrives, the
+ * flow moves to the `known` map (or the overflow map `flows`) and is reported to the worker. The worker gets an event
+ * for every state change and for an occasional packet, and it deletes closed flows. If the event ring is full, the
+ * program either punts the packet or forwards it without changing the flow's state. The worker's flow table therefore
+ * never misses a flow that is in the map.
  *
  * The tc and XDP hooks share these rules. `dpr_tc` and `dpr_tc_ipv6` make the final decision. `dpr_xdp` forwards
- * redirected packets and passes all others to `dpr_tc`, which is safe because the rules are idempotent. The exception
- * is the first packet of a UDP flow, which has no sequence number to detect a repeat and is left to `dpr_tc`.
+ * redirected packets and passes all others to `dpr_tc`. A packet may thus be evaluated twice, which is safe because the
+ * rules are idempotent. Only the first packet of a UDP flow must not be evaluated twice, because it has no sequence
+ * number that would reveal the repeat. `dpr_xdp` therefore leaves that packet to `dpr_tc`.
  *
- * In node-IP mode (docs/design/node-ip.md), tunneled packets carry the entry node's alias address as their
- * destination. On the backend node, `dpr_reply` tunnels replies back to the entry node. There `dpr_tc` relays them to
+ * In node-IP mode (docs/design/node-ip.md), tunneled packets carry the entry node's alias address as their destination.
+ * On the backend node, `dpr_reply` tunnels replies back to the entry node. On the entry node, `dpr_tc` relays them to
  * the client with the node IP as the source.
  *
  * Only outer headers and the fields needed for parsing are validated. The backend node's stack validates the rest.
@@ -32,8 +34,8 @@
 /* ── tc ingress ───────────────────────────────────────────────────────────────────────────────────────────────── */
 
 /*
- * Internal verdict: call `deliver`, with the CAME_* flags in the low bits. The entry point makes that call after the
- * rules have returned, because all frames in a call chain share 512 bytes of stack.
+ * Internal verdict that tells the entry point to call `deliver`. The low bits hold the CAME_* flags. The rules do not
+ * call `deliver` themselves, because all functions in an eBPF call chain share 512 bytes of stack.
  */
 #define TO_DELIVERY 0x100
 /* Internal verdict: call `meter_request`, then pass the packet to the stack unchanged. */
@@ -136,7 +138,10 @@ inline_always const struct address *read_tunnelled_ipv6(const struct config *con
 
 	packet->key.published = ipv6_number(&ip->daddr);
 	published = find_address(config, packet->key.published);
-	/* A client's 32-bit address number may collide with a VIP's. The worker compares the full addresses. */
+	/*
+	 * Punt the packet if the 32-bit hash of the client's address equals that of a VIP. This may be a hash
+	 * collision, so the worker compares the full addresses.
+	 */
 	if (!is_simple_tunnel(config, &tunnelled->outer, published, traffic_class(ip)) ||
 	    read_packet_ipv6(&tunnelled->inner, carried_bytes(&tunnelled->outer, available), packet) != 0 ||
 	    find_address(config, packet->key.client))
@@ -199,7 +204,10 @@ inline_always int is_alias_address(const struct config *config, __be32 address)
 	return found && (found->flags & ADDRESS_ALIAS);
 }
 
-/* True if the address belongs to a cluster node. If redirected to itself, a node would see its own source address. */
+/*
+ * True if the address belongs to a cluster node. Such a client is served locally. Otherwise its flow could be
+ * redirected to the client itself, which would receive packets with its own source address.
+ */
 inline_always int is_of_host(const struct config *config, __be32 address)
 {
 	return find_address(config, address) || is_alias_address(config, address | bpf_htonl(RESERVED));
@@ -300,7 +308,7 @@ inline_always const struct member *alias_owner(const struct config *config, stru
 
 /*
  * Tunnels packets whose source is a peer's alias address back to that peer. All other packets leave unchanged, at
- * almost no cost. The next filter steers punted packets to the worker.
+ * almost no cost. If this program punts a packet, the next tc filter steers the packet to the worker.
  */
 SEC("tc")
 int dpr_reply(struct __sk_buff *skb)
@@ -509,7 +517,10 @@ int dpr_xdp(struct xdp_md *context)
 	if (decide(config, per_cpu, published, &packet) != TO_MEMBER)
 		return XDP_PASS;
 	member = &config->members[packet.destination & (MEMBERS - 1)];
-	/* Transmit only on the ingress interface. Many drivers, and all VLAN devices, would drop an XDP redirect. */
+	/*
+	 * Forward in XDP only if the packet leaves through the interface on which it arrived. Many drivers, and all
+	 * VLAN devices, would drop a packet that XDP redirects to them.
+	 */
 	if (bytes->ip.ttl <= 1 || !knows_next_hop(member) || member->ifindex != context->ingress_ifindex || member->port)
 		return XDP_PASS;
 	if (member->mode == MODE_MAC) {

@@ -1,7 +1,8 @@
 /*
  * Adds a UDP header to outgoing tunnel packets and removes it from incoming ones (udp.h). Both datapaths and the
- * fallback decapsulator therefore see only plain IPIP and 6in4. The exception is GSO packets, which the eBPF datapath
- * encapsulates in UDP itself, because the kernel does not allow changing their tunnel type later.
+ * fallback decapsulator therefore see only plain IPIP and 6in4. These programs cannot add the UDP header to a GSO
+ * packet, because the kernel does not allow changing its tunnel type after encapsulation. The eBPF datapath therefore
+ * adds that header itself.
  *
  * Behind a cloud provider's 1:1 NAT, peers know this node by a public address that differs from its local address.
  * Tunnel packets are built with the public source address, and `dpr_wrap` rewrites it to the local one.
@@ -78,7 +79,8 @@ int dpr_unwrap(struct __sk_buff *skb)
 		return TC_ACT_UNSPEC;
 	version = bpf_ntohl(packet.inner) >> 28;
 	/*
-	 * Verify the outer checksum now, because it is recomputed below. The decapsulator validates the length later.
+	 * Verify the outer checksum now, because recomputing it below would hide corruption. The decapsulator validates
+	 * the length later.
 	 */
 	if ((version != 4 && version != 6) || packet.udp.check != 0 ||
 	    bpf_ntohs(outer->tot_len) < sizeof(packet) || header_sum(outer) != 0xffff)

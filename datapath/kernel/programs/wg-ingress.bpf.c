@@ -25,8 +25,8 @@ int dpr_inlet(struct __sk_buff *skb)
 	    (ip.protocol != IPPROTO_IPIP && ip.protocol != IPPROTO_IPV6))
 		return TC_ACT_SHOT;
 	/*
-	 * Use a placeholder, locally administered source MAC. A nonzero initializer would be placed in .rodata next to
-	 * `wgIngress`.
+	 * Use a locally administered placeholder as the source MAC. Assign it here, because the compiler would put a
+	 * nonzero initializer into .rodata, which must hold only `wg_ingress`.
 	 */
 	ethernet.h_source[0] = 0x02;
 	ethernet.h_proto = bpf_htons(ETH_P_IP);

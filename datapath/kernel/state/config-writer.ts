@@ -1,7 +1,8 @@
 /**
- * Serializes snapshots for the eBPF programs. There are two buffers (`struct config`): the inactive one is written, and
- * a single store then activates it. A packet that is still being processed two snapshots later (about 100 ms) could
- * read a mix of both. Every index is masked, so the worst case is a wrong backend node.
+ * Serializes snapshots for the eBPF programs. There are two buffers (`struct config`): the inactive buffer is written,
+ * and a single store then activates it. If an eBPF program is still processing one packet two snapshots later (about
+ * 100 ms), it could read a mix of two snapshots. The programs mask every array index, so the worst result is a wrong
+ * backend node.
  *
  * Services, nodes and tables that exceed the limits in layout.h are omitted, and their packets are punted to user
  * space.
@@ -27,7 +28,10 @@ import * as at from './layout.ts'
 
 /** Half-open flows count toward the local limit only up to this fraction of it. See active-flows.ts. */
 const HALF_OPEN_SHARE = 0.1
-/** Maximum number of additional source addresses. A fuller hash table would slow down the lookup for every packet. */
+/**
+ * Maximum number of additional source addresses of nodes, such as secondary addresses. More would fill the address hash
+ * table and slow down the lookup for every packet.
+ */
 const SOURCE_ADDRESSES_MAX = at.ADDRESSES / 4
 const HASH = 0x9e37_79b1
 const MAC_BYTES = 6
@@ -142,7 +146,8 @@ export class ConfigWriter {
   #keepAddresses(base: number, { addresses, members: before }: InheritedConfig, { members }: Snapshot): void {
     const { view } = this.#shared
     /**
-     * True if the index now belongs to another node, which must not get replies from the earlier node's alias address.
+     * True if the node index has been reassigned. The new node must not receive replies that are sent from the previous
+     * node's alias address.
      */
     const isOther = (index: number): boolean =>
       members[index] !== undefined && members[index].generation !== before.get(index)?.generation
@@ -182,7 +187,10 @@ export class ConfigWriter {
     }
   }
 
-  /** Adds the nodes' additional source addresses, without flags. Call it last, so that they use only leftover slots. */
+  /**
+   * Adds the nodes' additional source addresses, without flags. Call this method last, so that these addresses take
+   * only the slots that are left.
+   */
   #sourceAddresses(base: number, { sourceAddresses }: Routing): void {
     for (const address of [...sourceAddresses].slice(0, SOURCE_ADDRESSES_MAX)) this.#address(base, address, 0)
   }

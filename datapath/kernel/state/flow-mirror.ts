@@ -39,7 +39,9 @@ export class FlowMirror {
   readonly #map: HashMap
   readonly #shape: MirrorShape
   #flows: FlowTable | undefined
-  /** True while the eBPF map still has a closed flow, whose client port may already be reused. */
+  /**
+   * True while the eBPF map still holds a closed flow. A new connection may already be reusing that flow's client port.
+   */
   #isStale = false
 
   /** @param capacity flow table capacity */

@@ -12,7 +12,10 @@ const HALF_OPEN_MS = 60_000
 /** Tolerance for half-open flows with a future timestamp, which a clock correction can cause. */
 const AHEAD_MS = 1_000
 const PRESENT_WORDS = (BUCKET.bytes - BUCKET.present) / 4
-/** Shift that selects the presence bit from the top bits of the hash. The low bits do not depend on the client port. */
+/**
+ * Shift that selects the presence bit from the top bits of the hash. The low bits are unsuitable, because they do not
+ * depend on the client port.
+ */
 const PLACE_SHIFT = 32 - Math.log2(PRESENT_WORDS * 32)
 
 export class HalfOpenFlows {
@@ -59,8 +62,8 @@ export class HalfOpenFlows {
 
   /**
    * Starts rebuilding the presence bits. Call `keepPresent` for every flow in the eBPF maps, then `endRebuild`, which
-   * clears all other bits. A live flow's bit is never cleared, even briefly: its SYN could otherwise go to another
-   * backend node than its ACK.
+   * clears all other bits. The bit of an existing flow is never cleared, even briefly. Otherwise the flow's SYN and ACK
+   * could go to different backend nodes.
    */
   beginRebuild(): void {
     this.#kept.fill(0)

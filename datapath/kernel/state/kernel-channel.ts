@@ -52,20 +52,24 @@ import * as libc from '../../linux/libc.ts'
 /** Next hop refresh interval. Routes and neighbor entries change without notification. */
 const HOPS_EVERY_MS = 1_000
 /**
- * Maximum age of the serialized snapshot before it is rewritten. Its timestamps stay valid for 13 days, but the grace
- * period for departed peers is only one minute.
+ * Maximum age of the serialized snapshot before it is rewritten. The limit is one minute, so that departed peers are
+ * removed after their one-minute grace period. The snapshot's timestamps alone would stay valid for 13 days.
  */
 const CONFIG_AGE_MS_MAX = 60_000
-/** Tolerated error in the offset between the two clocks, in ticks. */
+/** Tolerated error in the offset between CLOCK_BOOTTIME and CLOCK_MONOTONIC, in ticks. */
 const CLOCK_SLACK = 8
 /** Maximum lag of the eBPF programs' clock, in ticks. See maps.h. */
 const CLOCK_LAG = 20
 /**
- * Interval for marking ports that have QUIC connections. A mark is valid for 90 s, but it must appear quickly after a
- * VIP and its connections have moved to this node.
+ * Interval for telling the eBPF programs which service ports have QUIC connections. The programs remember a port for 90
+ * s. The interval is much shorter because they must learn of a port quickly after a VIP and its connections have moved
+ * to this node.
  */
 const QUIC_EVERY_MS = 1_000
-/** Maximum time between the two clock readings for a valid comparison. */
+/**
+ * Maximum delay between reading CLOCK_MONOTONIC and CLOCK_BOOTTIME. After a longer delay, the readings are not
+ * compared.
+ */
 const CLOCKS_MS_MAX = 2
 const CLOCK_TRIES = 16
 
@@ -110,7 +114,7 @@ export interface KernelMaps {
   lanes: number
   shared: number
   handshakes: number
-  /** Number of possible CPUs. Each has its own counters in the `perCpu` map. */
+  /** Number of possible CPUs. Each has its own counters in the `lanes` map. */
   processors: number
   /** Bucket counts of the `openings` and `known` maps. Both are powers of two. */
   buckets: number
@@ -267,9 +271,10 @@ export class KernelChannel {
   }
 
   /**
-   * Applies pending eBPF events to the flow table. Call it after reading a packet and before deciding on it, but never
-   * during a decision, because it overwrites the core's `packet`. With no events it costs one comparison. Events stay
-   * queued until the first snapshot, because flows of unknown nodes could not be counted.
+   * Applies pending eBPF events to the flow table. Call this method after reading a packet and before computing its
+   * verdict. Never call it while a verdict is being computed, because it overwrites the core's `packet`. With no events
+   * it costs one comparison. Events stay queued until the first snapshot is loaded, because a flow can be counted only
+   * if its backend node is known.
    */
   drain(nowMs: number): void {
     if (this.#snapshot === undefined) return
@@ -379,8 +384,8 @@ export class KernelChannel {
   }
 
   /**
-   * Marks ports with known QUIC connections, so that the eBPF programs punt packets that may carry their connection
-   * IDs.
+   * Refreshes the timestamp of each service port that has known QUIC connections. On those ports, the eBPF programs
+   * punt packets that may carry a known connection ID.
    */
   #noteQuic(nowMs: number): void {
     const { addresses = [], services = [] } = this.#snapshot ?? {}
@@ -439,7 +444,8 @@ export class KernelChannel {
   #keepCrowdedPast(): void {
     const { view, words } = this.#shared
     const crowded = view.getUint32(SHARED.crowded, true)
-    // Read the clock after the timestamp, which an eBPF program may have set after this round began.
+    // Read the clock after the timestamp, because an eBPF program may have set the timestamp since the worker last read
+    // the clock.
     const nowMs = this.#options.now()
     const past = ticksOf(-Infinity, nowMs)
     const now = ticksOf(nowMs, nowMs)

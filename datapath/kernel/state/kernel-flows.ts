@@ -33,13 +33,18 @@ import { FlowHash, HalfOpenFlows } from './half-open.ts'
 import type { KernelFlowTable, KernelOpening } from '../../rules/kernel-flow-table.ts'
 
 const WALK_ENTRIES = 4_096
-/** Flows whose last-seen time is copied in one step between packets. */
+/**
+ * Number of flows whose last-seen time is copied from the eBPF maps in one step. Packets are processed between steps.
+ */
 const NOTED_AT_ONCE = 256
-/** Flow removals after which the presence bits (half-open.ts) are rebuilt. This many flows set about 3 % of the bits. */
+/**
+ * The presence bits (half-open.ts) are rebuilt after this many flows have been removed. That many removed flows leave
+ * about 3 % of the bits set.
+ */
 const TIDY_AFTER = 65_536
 /**
- * Presence bits are not rebuilt above this many flows, because that would block packets for milliseconds. Stale bits
- * only cost each SYN an extra lookup.
+ * The presence bits are not rebuilt if the table has more flows than this, because a rebuild would block packet
+ * processing for milliseconds. A stale bit only costs a SYN one extra lookup.
  */
 const TIDY_ENTRIES_MAX = 65_536
 /** Maps `enum state` to flow table states. */
@@ -65,7 +70,10 @@ export class KernelFlows implements KernelFlowTable {
   readonly #state: Uint8Array
   readonly #pending = new Int32Array(PENDING_MAX)
   #pendingCount = 0
-  /** True if an entry was removed since the last flush, so the eBPF programs may still have its half-open flow. */
+  /**
+   * True if an entry was removed since the last flush. The eBPF programs may still have a half-open entry for that
+   * flow.
+   */
   #isStale = false
   /** The flow table that the pending entries belong to. */
   #table: FlowTable | undefined
@@ -192,13 +200,15 @@ export class KernelFlows implements KernelFlowTable {
       flows.ports[entry] === this.#eventKey[2] &&
       flows.published[entry] === this.#eventKey[1] &&
       flows.protocol[entry] === this.#eventKey[3]
-    // A strayed flow is flagged in the eBPF map, so it must be written back to clear the flag.
+    // Write the flow back if it leaves the `STRAYED` state, because the eBPF map entry has a flag for that state that
+    // must be cleared.
     if (isTold && from !== STRAYED) this.#follow(entry, from, to)
     else if (to === FREE) {
       if (this.has(entry)) this.#revoke(flows, entry)
     } else if (flows.protocol[entry] !== PROTOCOL_TCP) {
-      // UDP states only select timeouts, which the eBPF programs do not need. A flow created by a packet starts as
-      // `UDP_YOUNG` and may lack its QUIC connection ID. A flow created in any other state was handed off.
+      // A UDP state change is not written to the eBPF maps, because it only selects a timeout. A flow that a packet
+      // created starts as `UDP_YOUNG`, and is written only after its QUIC connection ID, if any, is known. A flow
+      // created in any other state came from a handoff and is written at once.
       const isHanded = from === FREE && to !== UDP_YOUNG
       if (!this.has(entry) && (isHanded || flows.ids.isSettled(entry))) this.#admit(flows, entry)
     } else {
@@ -248,7 +258,10 @@ export class KernelFlows implements KernelFlowTable {
     while (this.#inheritSome(rules, nowMs));
   }
 
-  /** After the previous daemon's programs are detached, rescans a batch of their flows for late opens and closes. */
+  /**
+   * Rescans one batch of the previous daemon's flows after its programs have been detached. This finds flows that
+   * opened or closed since the first scan.
+   */
   followPredecessor(rules: Rules, nowMs: number): void {
     const { predecessor } = this.#memory
     if (predecessor === undefined) return
@@ -349,7 +362,7 @@ export class KernelFlows implements KernelFlowTable {
     const there = this.acknowledged(flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!)
     const here = flows.lastAck[entry]!
     const isSame = there !== 0 && this.#view.getUint32(this.#at + KNOWN.initial, true) === flows.initialSequence[entry]
-    // A value of 0 was set deliberately, so that no RST is sent with the old ACK number.
+    // Do not overwrite a 0 in the flow table. It was set deliberately, so that no RST is sent with the old ACK number.
     if (isSame && here !== 0 && ((there - here) | 0) > 0) flows.lastAck[entry] = there
   }
 

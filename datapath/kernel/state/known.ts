@@ -144,7 +144,8 @@ export class KnownFlows {
         this.#turnedMs = nowMs
         return
       }
-      // A slot that was `TAKEN` at startup may have been reserved by an eBPF program, which has since filled it.
+      // Skip a slot that is no longer `TAKEN`. At startup it looked like a removed flow, but an eBPF program had only
+      // reserved it and has since filled it.
       if (words[at / 4] !== (TAKEN | 0)) continue
       bytes.fill(0, at + 4, at + KNOWN.bytes)
       Atomics.store(words, at / 4, 0)
@@ -157,7 +158,7 @@ export class KnownFlows {
   }
 
   /**
-   * Calls `each` for the flows in the next `flow_bucket` slots.
+   * Calls `each` for the flows in the next `places` slots.
    * @param from 0, or the cursor that the previous call returned
    * @returns the next cursor, or a negative number at the end
    */
@@ -207,7 +208,8 @@ export function writeKnown(view: DataView, at: number, flows: FlowTable, entry: 
   const isUdp = flows.protocol[entry] === PROTOCOL_UDP
   const inKernel = stateOf(state)
   const flags = (state === STRAYED ? KNOWN_STRAYED : 0) | (isUdp ? KNOWN_UDP : 0)
-  // Request an event for the next packet, which a handed-off entry needs. Subtract 1 because the eBPF clock may lag.
+  // Make the eBPF programs report the flow's next packet, which an entry from a handoff needs. Subtract 1 because the
+  // eBPF clock may lag.
   const due =
     isUdp && inKernel === STATE_OPENED ? dueOf(flows.initialSequence[entry]!, nowMs) : (now >>> UNIT_SHIFT) - 1
   const report = inKernel === STATE_HALF_OPEN ? now >>> SPAN_SHIFT : due
@@ -227,7 +229,7 @@ export function writeKnown(view: DataView, at: number, flows: FlowTable, entry: 
 }
 
 /**
- * Returns the time at which the eBPF programs report a UDP flow because its next packet confirms it.
+ * Returns the time from which a packet confirms a UDP flow. The eBPF programs report the first packet after that time.
  * @param firstMs low 32 bits of the flow's start time
  */
 function dueOf(firstMs: number, nowMs: number): number {

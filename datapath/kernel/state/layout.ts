@@ -45,7 +45,7 @@ export const ADDRESS_ALIAS = 64
 export const ADDRESS_HAS_ALIAS = 128
 export const ADDRESS_TAKEN_OVER = 256
 
-/** Values of `enum news`, in order. */
+/** Values of `enum event_type`, in order. */
 export const EVENT_TYPES = ['syn', 'opened', 'packet', 'client'] as const
 
 /** Offsets in `struct flow_key`. All fields except the protocol are in network byte order. */
@@ -206,7 +206,10 @@ export type KernelCounter = (typeof KERNEL_COUNTERS)[number]
 export const PER_CPU = { counters: 0, clock: 248, bytes: 256 } as const
 
 const TICK_MS = 2 ** TICK_SHIFT / 1e6
-/** Times are clamped to within a quarter of the tick range from now. Infinite times map to this limit too. */
+/**
+ * Maximum distance of a converted time from now: a quarter of the 32-bit tick range. Times further away, including
+ * infinite ones, are clamped to this distance.
+ */
 const HORIZON_MS = 2 ** 30 * TICK_MS
 
 /**

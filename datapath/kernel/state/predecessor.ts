@@ -7,8 +7,7 @@
  *   during   The new programs punt unknown flows to the worker, which also checks the old maps.
  *   after    The old maps are scanned again, in batches, for flows that opened or closed in the meantime.
  *
- * The previous daemon's peer list is used until gossip rediscovers the peers. That also applies when the maps are
- * reused.
+ * The previous daemon's peer list is used until gossip rediscovers the peers, whether the maps are migrated or reused.
  */
 import { close } from '../../linux/libc.ts'
 import { put32 } from '../../packet/bytes.ts'
@@ -159,7 +158,8 @@ export class Predecessor {
     this.#lookedMs = nowMs
     const wasGone = this.#isGone
     this.#isGone = this.#maps.places.every((place) => filterProgram(place) !== this.#maps.program)
-    // Require two consecutive checks, because the old XDP programs are replaced slightly later.
+    // Require two consecutive checks without the old tc program, because the old XDP programs are replaced slightly
+    // later.
     return wasGone && this.#isGone
   }
 

@@ -10,7 +10,8 @@ inline_always void count(struct per_cpu *per_cpu, enum counter counter)
 }
 
 /*
- * Counts a redirected flow that has no entry. A small cache of recent SYNs keeps retransmissions from counting twice.
+ * Counts a redirected flow that has no flow entry. A small cache of recent SYNs prevents a retransmitted SYN from being
+ * counted as another flow.
  */
 inline_always void count_sent(struct per_cpu *per_cpu, __u64 hash, __u32 sequence)
 {
@@ -65,7 +66,10 @@ inline_always void note_half_open(__u32 at, int is_here, int is_udp)
 		__sync_fetch_and_add(is_udp ? &span->asked : &span->here, 1);
 	__sync_fetch_and_add(&span->all, 1);
 
-	/* With this many half-open flows in one second, the map evicts entries early, so switch to Maglev placement. */
+	/*
+	 * Switch to Maglev placement if too many flows were opened in the last second, because the half-open map then
+	 * evicts entries before their handshakes complete.
+	 */
 #pragma unroll
 	for (int i = 0; i < SPANS; i++)
 		if (number - shared.spans[i].number < SPANS)
@@ -99,7 +103,10 @@ inline_always void add_active(const struct flow *flow, __s32 change)
 		__sync_fetch_and_add(&shared.active, change);
 }
 
-/* True if the event ring has space. Otherwise packets are punted. A quarter is reserved for concurrent writers. */
+/*
+ * True if the event ring has space for another event. A quarter of the ring is kept free, because other CPUs may be
+ * writing at the same time. Without space, packets are punted.
+ */
 inline_always int has_event_space(void)
 {
 	return shared.written - shared.read < EVENTS - EVENTS / 4;

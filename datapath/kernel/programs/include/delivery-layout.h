@@ -1,7 +1,7 @@
 /*
- * Maps of transparent delivery (docs/design/delivery.md). The layout must match ../../../delivery/layout.ts. The maps outlive
- * the daemon and open connections depend on the translation table, so a layout change needs a new DELIVERY_LAYOUT and a
- * migration.
+ * eBPF maps for transparent delivery (docs/design/delivery.md). The layout must match ../../../delivery/layout.ts. The
+ * maps outlive the daemon, and open connections depend on the NAT table. A layout change therefore needs a new
+ * DELIVERY_LAYOUT and a migration.
  *
  * Addresses and ports are in network byte order. An address "number" is an IPv4 address, or the `ipv6_number` of an
  * IPv6 address. Times are CLOCK_BOOTTIME in units of 2^30 ns (1.07 s), called seconds here.
@@ -17,7 +17,7 @@
 /* Flags of a NAT entry (`struct translation`). */
 #define NAT_UDP 0x01
 #define NAT_ALIAS 0x02 /* a redirected flow: its destination on the wire is an alias address */
-#define NAT_POINTER 0x04 /* keyed by the client port on the wire; the flow's main entry is at `other_port` */
+#define NAT_POINTER 0x04 /* an extra entry, keyed by the on-wire client port; `other_port` locates the main entry */
 #define NAT_KEPT 0x08 /* with NAT_POINTER: the flow is not translated, and has no main entry */
 #define NAT_OUTBOUND 0x10 /* UDP: the local server sent first */
 #define NAT_OPEN 0x20 /* TCP: the server has accepted the connection */
@@ -55,7 +55,7 @@ struct link {
 	__u16 unused;
 };
 
-/* Interface on which packets enter the host's stack. */
+/* Choice of the interface on which packets are passed to the host's network stack. */
 enum entrance {
 	ENTRANCE_CLIENTS, /* the client-facing interface; the other values are fallbacks */
 	ENTRANCE_ARRIVAL, /* the interface on which the tunneled packet arrived */
@@ -68,14 +68,17 @@ enum entrance {
 #define SEEN_ANSWERED 2 /* a SYN-ACK or a UDP reply was sent */
 #define SEEN_REFUSED 4 /* a RST or an ICMP error was sent */
 
-/* Delivery settings for one service and address family, plus one sampled first packet. */
+/*
+ * For one service and address family: how packets are passed to the local stack, and the first packet of one sampled
+ * flow.
+ */
 struct route {
 	__u64 sample; /* the sampled flow's key as the stack sees it; the daemon sets 0 to request a new sample */
 	struct in6_addr client; /* IPv4 uses the first word */
 	struct in6_addr destination; /* destination address on the wire */
 	__u32 arrival; /* index of the ingress interface */
 	__u8 seen;
-	__u8 is_fixed; /* fallbacks do not apply to the sampled flow */
+	__u8 is_fixed; /* the sampled flow cannot use a fallback interface */
 	__u8 entrance;
 	__u8 keeps_alias;
 };
@@ -93,7 +96,10 @@ struct family {
 	struct link link; /* the interface that has the node IP */
 };
 
-/* A delivery probe: synthetic first packets from consecutive ports of one client address. Replies are dropped. */
+/*
+ * A probe that tests whether packets reach the local server. It consists of synthetic first packets from consecutive
+ * ports of one client address. The server's replies are dropped.
+ */
 struct probe {
 	__be32 client; /* 0 if no probe is running */
 	__be16 service_port;
@@ -111,7 +117,7 @@ struct delivery {
 	__u32 has_fallback; /* nonzero if any route uses an entrance other than ENTRANCE_CLIENTS */
 	__u32 displaced_at; /* last time a direct flow with a remapped client port was seen, or 0 */
 	__u32 outbound_at; /* last time a NAT_OUTBOUND flow was seen, or 0 */
-	__u64 device_until_ns; /* after this time the daemon, and with it the TUN device, is assumed gone */
+	__u64 device_until_ns; /* after this time, assume that the daemon and its TUN device are gone */
 	struct family families[2];
 	struct link uplink;
 	struct link device;

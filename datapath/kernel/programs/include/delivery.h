@@ -12,7 +12,7 @@
 /* Flags for how a packet arrived. */
 #define CAME_TUNNELLED 1
 #define CAME_BY_WORKER 2
-#define CAME_UNJUDGED 4 /* no daemon runs, so no datapath has seen the packet; it is neither moved nor marked */
+#define CAME_UNJUDGED 4 /* no daemon runs, so no datapath has seen the packet; keep its interface and mark */
 /* For packets from the worker, the bits above the flags hold the ingress interface's index in `links`. */
 #define CAME_LINK_SHIFT 8
 
@@ -146,14 +146,20 @@ __attribute__((noinline)) int occupancy_of(struct __sk_buff *skb, __u32 port)
 	entry = find_main(d, nat_key(h->numbers[SOURCE], port, h->ports[DESTINATION]), protocol_bit(h));
 	if (entry && is_live(d, entry))
 		return TUPLE_TAKEN;
-	/* A socket without a NAT entry belongs to a direct flow. If this packet is direct, the socket is its own. */
+	/*
+	 * A socket without a NAT entry belongs to a direct flow. If this packet is also direct and has the same tuple,
+	 * it belongs to that flow, so there is no conflict.
+	 */
 	if (!entry && port == h->ports[SOURCE] && is_own(family, h, DESTINATION))
 		return TUPLE_FREE;
 	socket = find_socket(skb, h, &family->own, port);
 	return socket == SOCKET_CONNECTED ? TUPLE_TAKEN : socket == SOCKET_TIME_WAIT ? TUPLE_TIME_WAIT : TUPLE_FREE;
 }
 
-/* True if the flow must keep its alias address: its socket already uses it, or the server listens only on it. */
+/*
+ * True if the flow must keep the alias address as its destination. That is the case if its socket already uses the
+ * alias address, or if the server listens only on that address.
+ */
 inline_always int is_served_at_alias(struct __sk_buff *skb, const struct family *family, const struct headers *h)
 {
 	enum socket_state at_alias = find_socket(skb, h, &h->addresses[DESTINATION], h->ports[SOURCE]);
@@ -209,7 +215,7 @@ __attribute__((noinline)) int open_translation(struct __sk_buff *skb)
 
 /*
  * Applies NAT to a TCP or UDP packet that is addressed to the node IP or an alias address. A mid-stream packet without
- * an entry is left unchanged, because its socket is older than the table.
+ * a NAT entry is left unchanged, because its connection was opened before the NAT table existed.
  * @returns the same values as `follow_client`. NO_TUPLE means that the packet must be dropped.
  */
 __attribute__((noinline)) int translate(struct __sk_buff *skb, int keeps_alias)
@@ -229,7 +235,7 @@ __attribute__((noinline)) int translate(struct __sk_buff *skb, int keeps_alias)
 	if (opens)
 		read_clock(d);
 	if (opens && is_redirected && (keeps_alias || !family->translates)) {
-		/* An earlier attempt may have left an entry. */
+		/* This flow needs no NAT, but an earlier connection attempt may have left a NAT entry. */
 		int way = find_wire_way(key, protocol_bit(h), h->numbers[DESTINATION]);
 		const struct translation *entry = entry_at(d, key, way);
 		if (!entry || !is_live(d, entry) || (keeps_alias && !(entry->flags & NAT_OPEN))) {
@@ -280,8 +286,8 @@ __attribute__((noinline)) int translate_error(struct __sk_buff *skb)
 }
 
 /*
- * Delivers the packet on `link`, or on its current interface if `link` is NULL. The mark makes `dpr_arrive` skip the
- * other filters.
+ * Passes the packet to the local stack on the interface `link`, or on its current interface if `link` is NULL. The
+ * packet is marked, so that `dpr_arrive` lets it skip the other tc filters on `link`.
  */
 inline_always int hand_over(struct __sk_buff *skb, const struct link *link, __u32 came)
 {
@@ -314,8 +320,8 @@ inline_always const struct link *fallback_link(const struct delivery *d, const s
 	if (entrance == ENTRANCE_ARRIVAL)
 		return came & CAME_BY_WORKER ? &d->wg_ingress : NULL;
 	/*
-	 * The TUN device exists only while a daemon runs. Most firewalls accept established connections on any
-	 * interface.
+	 * The TUN device exists only while a daemon runs. Without a daemon, leave packets of established connections on
+	 * their current interface, because most firewalls accept them on any interface.
 	 */
 	if (!(came & CAME_BY_WORKER) && !(h->tcp_flags & SYN) && bpf_ktime_get_boot_ns() > d->device_until_ns)
 		return NULL;
@@ -328,7 +334,10 @@ inline_always void take_sample(const struct __sk_buff *skb, const struct deliver
 	const struct link *arrival = came & CAME_TUNNELLED ? &d->wg_ingress : &d->links[came >> CAME_LINK_SHIFT & (DELIVERY_LINKS - 1)];
 	__u32 ifindex = skb->ifindex;
 
-	/* The verifier rejects a pointer that may refer to either the context or a map. */
+	/*
+	 * Read `skb->ifindex` here. Otherwise the compiler may use one pointer for both the context and a map, which
+	 * the verifier rejects.
+	 */
 	asm volatile("" : "+r"(ifindex));
 	route->client = h->addresses[SOURCE];
 	route->destination = h->addresses[DESTINATION];
@@ -339,7 +348,10 @@ inline_always void take_sample(const struct __sk_buff *skb, const struct deliver
 	route->sample = nat_key(h->numbers[SOURCE], port, h->ports[DESTINATION]);
 }
 
-/* Delivers a non-first fragment like the first fragment, which the worker always delivers earlier. */
+/*
+ * Delivers a non-first fragment in the same way as the first fragment. The worker always delivers the first fragment
+ * before the others.
+ */
 inline_always int deliver_fragment(struct __sk_buff *skb, struct delivery *d, const struct headers *h, __u32 came)
 {
 	const struct family *family = &d->families[h->is_ipv6 & 1];
@@ -374,8 +386,8 @@ __attribute__((noinline)) int deliver(struct __sk_buff *skb, __u32 came)
 	is_direct = is_own(&d->families[h->is_ipv6 & 1], h, DESTINATION);
 	link = clients_link(d, h, came);
 	/*
-	 * Non-service traffic to the node IP returns to its ingress interface. Non-service traffic to a VIP is not
-	 * moved.
+	 * The packet belongs to no service. If it is addressed to the node IP, deliver it on the interface where it
+	 * originally arrived. If it is addressed to a VIP, leave it on its current interface.
 	 */
 	if (number == 0)
 		return hand_over(skb, is_direct ? link : NULL, came);

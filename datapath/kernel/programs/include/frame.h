@@ -161,7 +161,10 @@ inline_always __be32 ipv6_number(const struct in6_addr *address)
 	return bpf_htonl(0xe0000000 | (mixed_half(words) * 0x85ebca6b + mixed_half(words + 2)) >> 4);
 }
 
-/* Rejects frames for other hosts, which arrive through switch flooding or in promiscuous mode. */
+/*
+ * True if the frame has this EtherType and is addressed to this host. Frames for other hosts can arrive through switch
+ * flooding or in promiscuous mode.
+ */
 inline_always int is_for_us(const struct __sk_buff *skb, __u16 ethertype)
 {
 	return skb->pkt_type == 0 /* PACKET_HOST */ && skb->protocol == bpf_htons(ethertype);
@@ -220,8 +223,8 @@ inline_always int ipv4_to_stack(struct __sk_buff *skb)
 }
 
 /*
- * Decapsulates a 6in4 packet and delivers it locally. Without the DECAP_L3 flag, the outer header must be converted to
- * IPv6 first.
+ * Decapsulates a 6in4 packet and delivers it locally. The outer header is converted to IPv6 before it is removed,
+ * because changing the IP version in one step would need the DECAP_L3 flag (Linux 6.3).
  */
 inline_always int ipv6_to_stack(struct __sk_buff *skb)
 {

@@ -25,7 +25,10 @@ inline_always struct bucket *half_open_bucket(__u64 hash)
 /* Tolerance for half-open flows with a future timestamp, which a clock correction can cause: 1 s. */
 #define HALF_OPEN_AHEAD 953
 
-/* Returns the entry's age plus HALF_OPEN_AHEAD. It is unsigned because a stale entry may be a month old. */
+/*
+ * Returns the entry's age plus HALF_OPEN_AHEAD. The result is unsigned, because a stale entry may be a month old and
+ * would overflow a signed value.
+ */
 inline_always __u32 age_of(const struct half_open *half_open, __u32 at)
 {
 	return at + HALF_OPEN_AHEAD - half_open->created;
@@ -42,7 +45,10 @@ inline_always struct half_open *find_half_open(struct bucket *bucket, __u64 hash
 	return NULL;
 }
 
-/* Tests the flow's presence bit. It uses the top bits of the hash, because only those depend on the whole key. */
+/*
+ * Tests the flow's bit in the bucket's presence bitmap. The top bits of the hash select the bit, because only they
+ * depend on the whole flow key.
+ */
 inline_always int may_be_known(const struct bucket *bucket, __u64 hash)
 {
 	return bucket->present[hash >> 63] >> (hash >> 57 & 63) & 1;

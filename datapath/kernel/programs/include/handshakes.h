@@ -1,7 +1,7 @@
 /*
- * Handshake tracking on the entry node. Counts the outcome of new flows per backend node, and resolves the race between
- * relaying a reply and moving a SYN. ../../../rules/handshakes.ts explains the states and applies the same operations to the
- * same memory.
+ * Handshake tracking on the entry node. Counts the outcome of new flows per backend node. It also resolves the race
+ * between relaying a backend node's reply and moving a retransmitted SYN to another backend node.
+ * ../../../rules/handshakes.ts explains the states and applies the same operations to the same memory.
  *
  * The operations are global functions with scalar arguments, so the verifier checks each once instead of once per call
  * path.
@@ -14,7 +14,10 @@
 
 #define verified_once __attribute__((noinline))
 
-/* A new daemon starts with an empty map. Flows without a record are neither counted nor moved. */
+/*
+ * Handshake records and counters. Each daemon starts with an empty map. A flow without a record is not counted and is
+ * never moved to another backend node.
+ */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(map_flags, BPF_F_MMAPABLE);
@@ -117,8 +120,8 @@ verified_once int count_handshake(__u64 who, __u64 where, __u32 member, __u32 ev
 }
 
 /*
- * Records that a new flow was assigned to `member`. Returns true if the caller should count it, which saves a stack
- * frame here.
+ * Records that a new flow was assigned to `member`. Returns true if the caller must count the flow. Counting it here
+ * would need one more stack frame.
  */
 verified_once int start_handshake(__u64 id, __u32 member, __u32 at)
 {
@@ -159,7 +162,9 @@ verified_once int repeat_handshake(__u64 who, __u64 where, __u64 id, __u32 at)
 	return (state & (HANDSHAKE_REPEATED | HANDSHAKE_REPLIED)) == HANDSHAKE_REPEATED;
 }
 
-/* Reassigns the handshake to `member`. Returns 0 if a reply was relayed first. */
+/*
+ * Reassigns the handshake to `member`. Returns 0 without reassigning it if a reply was already relayed to the client.
+ */
 verified_once int move_handshake(__u64 who, __u64 where, __u64 id, __u32 member, __u32 at)
 {
 	__u32 state;

@@ -72,7 +72,7 @@ struct known {
 	__u32 next; /* the client's next sequence number; 0 if unknown */
 	__u32 acknowledged; /* the client's last ACK number */
 	__u16 seen; /* last packet time, in units of 2^8 ticks (268 ms); wraps after nearly five hours */
-	__u16 report; /* time of the next event, in the same units; for a half-open flow, its first time bucket */
+	__u16 report; /* time of the next event, in the same units; if half-open, the time bucket of its start */
 };
 
 /* Value of `client` in a reserved slot. The broadcast address is never a valid client. */
@@ -131,8 +131,8 @@ struct bucket {
 /* Times are in units of 2^6 ticks (67 ms). */
 #define HANDSHAKE_UNIT_SHIFT 6
 /*
- * A repeated SYN counts as a retransmission after 0.5 s. An earlier one is a duplicate, or the same packet at the next
- * hook.
+ * Minimum gap before a repeated SYN is counted as a retransmission: 0.5 s. A SYN that repeats sooner is a duplicate, or
+ * is the same packet seen by both XDP and tc.
  */
 #define HANDSHAKE_REPEAT_GAP 8
 /* Record lifetime: 69 s, which is longer than the half-open timeout. */
@@ -205,7 +205,7 @@ struct member {
 #define ADDRESS_MEMBER 4 /* a peer's node IP, a valid tunnel source */
 #define ADDRESS_CLEAR 8 /* the peer may send tunnel packets without WireGuard */
 #define ADDRESS_ANYCAST 16 /* routers spread the VIP over several nodes (ECMP) */
-#define ADDRESS_LEFT 32 /* the VIP's traffic goes to another node; report its remaining flows every second */
+#define ADDRESS_LEFT 32 /* the VIP has moved to another node; report flows still seen here every second */
 #define ADDRESS_ALIAS 64 /* an alias address, valid only inside tunnels */
 #define ADDRESS_HAS_ALIAS 128 /* this node's client-facing IP, which has an alias address */
 #define ADDRESS_TAKEN_OVER 256 /* the VIP has just failed over, and its flow sync is in progress */
@@ -213,7 +213,7 @@ struct member {
 struct address {
 	__be32 address; /* 0 if the slot is free */
 	__u16 flags;
-	__u16 successor; /* the VIP's new owner after this node, or HERE if none; for an alias address, its node */
+	__u16 successor; /* node that took over the VIP from this node, or HERE; for an alias address, its owner */
 	union {
 		__u32 ours_since; /* when this node took over the VIP, in ticks; flows closed earlier are stale */
 		__be32 counterpart; /* maps this node's IP to its alias and back; for IPv6, the node IP's first word */
@@ -235,13 +235,16 @@ struct table {
 };
 
 /*
- * Flag in a port's table number: IPv6 flows use a different table, which only the worker has. Like all such flags, it
- * is a multiple of TABLES.
+ * Flag in the `tcp` and `udp` arrays of `struct config`: IPv6 flows to this port use a different service table, which
+ * only the worker has. Flags must be multiples of TABLES, so that they do not affect the table index.
  */
 #define IPV6_APART 0x80
 /* QUIC timestamps are 8-bit values in units of 2^13 ticks (8.6 s). */
 #define QUIC_SHIFT 13
-/* A port counts as a QUIC port for about 90 s after a handshake or a refresh by the worker. */
+/*
+ * A port is treated as a QUIC port for about 90 s after a QUIC handshake on it, or after the worker refreshes its
+ * timestamp.
+ */
 #define QUIC_PORT_LIFETIME 10
 
 /* A snapshot of the datapath configuration, serialized for the eBPF programs. */
@@ -304,7 +307,7 @@ struct shared {
 	__s32 active; /* active local flows, as counted by the eBPF programs */
 	__s32 correction; /* the worker's correction to `active` */
 	__u32 buckets; /* bucket count of the `openings` map, a power of two */
-	__u32 slept; /* CLOCK_BOOTTIME minus CLOCK_MONOTONIC (which is cheaper to read), in ticks */
+	__u32 slept; /* suspend time in ticks, added to CLOCK_MONOTONIC (cheaper to read) to get CLOCK_BOOTTIME */
 	__u64 key[2]; /* SipHash key */
 	__u64 factors[3]; /* secret odd multipliers for the flow hash */
 	__u32 places_shift; /* flow hash >> places_shift is the bucket index in the `known` map */

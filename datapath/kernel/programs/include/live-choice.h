@@ -44,7 +44,10 @@ __attribute__((noinline)) int live_standing(void)
 	return score_of(m, active_config()->self) <= m->keep_up_to ? AT_AVERAGE : ABOVE_AVERAGE;
 }
 
-/* Picks the lowest score among this node and the next ring slots. Connections to be rejected are punted. */
+/*
+ * Returns the node with the lowest score among this node and the nodes in the next ring slots. If the connection must
+ * be rejected, returns UNPLACED, so that the packet is punted.
+ */
 __attribute__((noinline)) __u32 choose_live(__u32 number, __u32 is_udp)
 {
 	const struct config *config = active_config();
@@ -73,8 +76,8 @@ __attribute__((noinline)) __u32 choose_live(__u32 number, __u32 is_udp)
 }
 
 /*
- * Counts a flow at the node that `choose_live` chose. It is a separate call because a call chain has only 512 bytes of
- * stack.
+ * Adds a flow to the live request count of the node that `choose_live` chose. This is a separate function because an
+ * eBPF call chain has only 512 bytes of stack.
  * @param who see `struct segment`
  */
 __attribute__((noinline)) int count_redirected(__u32 member, __u64 who, __u32 is_udp)

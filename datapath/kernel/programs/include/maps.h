@@ -11,7 +11,10 @@
 #define SEQUENCE_WINDOW 65536
 /* See STRAY_WINDOW in tcp-flows.ts. */
 #define STRAY_WINDOW 8388608
-/* A packet this long after the first confirms a UDP flow: 2 s minus CLOCK_LAG. See UDP_CONFIRMED_AFTER_MS. */
+/*
+ * A UDP flow is confirmed by a packet that arrives at least this long after its first packet: 2 s minus CLOCK_LAG. See
+ * UDP_CONFIRMED_AFTER_MS.
+ */
 #define CONFIRMED 1888
 /* After the flow table was full, UDP flows without an entry are routed by Maglev hash for this long: 5 min. */
 #define PRESSURE 286102
@@ -22,9 +25,15 @@
  * 268 ms.
  */
 #define PORT_REUSE_IDLE 20
-/* A flow still active after this time is established: at least 2.1 s, because the worker learns of it slightly late. */
+/*
+ * A flow becomes established if it is still active after this time: at least 2.1 s. This exceeds the worker's 2 s,
+ * because the worker learns of the flow slightly late.
+ */
 #define LASTED 9
-/* Event intervals, 1/16 of the flow timeouts: 8 min 26 s for established flows and 7.5 s for closed flows. */
+/*
+ * Intervals between a flow's periodic events to the worker: 8 min 26 s for established flows and 7.5 s for closed
+ * flows. Each is 1/16 of the flow's timeout.
+ */
 #define REPORT_LIVING 1885
 #define REPORT_ENDED 28
 /* Event interval for flows whose VIP has moved to another node: 1 s. See PASSING_MS in active-flows.ts. */
@@ -70,7 +79,10 @@ struct {
 	__type(value, struct per_cpu);
 } lanes SEC(".maps");
 
-/* Cache of recent SYNs of flows without an entry, indexed by flow hash. It keeps retransmissions from being counted. */
+/*
+ * Cache of recent SYNs of flows that have no entry, indexed by flow hash. It prevents a retransmitted SYN from being
+ * counted as another flow.
+ */
 #define COUNTED 1024
 
 struct {

@@ -224,7 +224,7 @@ inline_always int is_simple_tunnel(const struct config *config, const struct iph
 		return 0;
 	if (!sender || !(sender->flags & ADDRESS_MEMBER) || !published || !(published->flags & ADDRESS_PUBLISHED))
 		return 0;
-	/* Handle CE marks here. Punting only the marked packets of a flow would reorder them. */
+	/* Accept packets with an ECN CE mark in the kernel. Punting only the marked packets would reorder the flow. */
 	return ecn == CONGESTED ? own != 0 : ecn == 0 || ecn == own;
 }
 

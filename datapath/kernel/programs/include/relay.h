@@ -59,10 +59,11 @@ inline_always int refuse_reply(const struct config *config, struct per_cpu *per_
 #define ADJUST_DECAP_IPXIP4 (1ULL << 11)
 
 /*
- * Removes a reply's outer header. GRO marks merged IP-in-IP packets with SKB_GSO_IPXIP4, and drivers such as ice and
- * i40e drop a packet that has the mark but no tunnel header. If the kernel cannot clear the mark, the packet must be
- * segmented before it reaches the driver. The kernel does that on interfaces without tunnel offload. On other
- * interfaces the packet is punted, which also segments it. GRO does not merge UDP tunnels.
+ * Removes a reply's outer header. GRO sets the flag SKB_GSO_IPXIP4 on merged IP-in-IP packets, and drivers such as ice
+ * and i40e drop a packet that has this flag but no tunnel header. If the kernel cannot clear the flag, the packet must
+ * therefore be segmented before it reaches the driver. On an interface without tunnel offload, the kernel segments the
+ * packet. On other interfaces, the packet is punted, which segments it as well. UDP tunnels are not affected, because
+ * GRO does not merge their packets.
  * @returns 0 on success, otherwise the reply's tc verdict
  */
 inline_always int decapsulate_reply(struct __sk_buff *skb, const struct config *config, struct per_cpu *per_cpu, int is_in_udp,

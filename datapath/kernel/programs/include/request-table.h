@@ -10,7 +10,10 @@
 #include <linux/udp.h>
 #include "requests-layout.h"
 
-/* Reading the precise clock adds a third to the per-packet cost, so a busy host times only a sample of its requests. */
+/*
+ * Maximum readings of the precise clock per jiffy. A reading adds a third to the per-packet cost, so a busy host
+ * measures the response time of only some requests.
+ */
 #define TIMINGS_PER_JIFFY 32
 
 /* The meter's view of a TCP or UDP packet of a service. */
@@ -34,7 +37,8 @@ inline_always struct meter *active_meter(void)
 }
 
 /*
- * Linearizes a TCP packet's headers for `read_segment`, because virtio leaves them in pages. Returns true on success.
+ * Pulls a TCP packet's headers into the skb's linear area for `read_segment`, because virtio leaves them in paged data.
+ * Returns true on success.
  */
 inline_always int pull_headers(struct __sk_buff *skb)
 {
@@ -96,7 +100,10 @@ inline_always int read_segment(const struct __sk_buff *skb, const struct meter *
 	return 1;
 }
 
-/* Must match ../requests/redirected-flows.ts. The upper bits select the bucket, and the whole hash is the tag. */
+/*
+ * Hashes a flow for the meter's table. Must match the hash in ../../../requests/live-placement.ts. The upper bits
+ * select the bucket, and the whole hash is the entry's tag.
+ */
 inline_always __u32 meter_hash(const struct meter *m, __u64 who, __u32 is_udp)
 {
 	__u32 hash = ((__u32)who ^ m->seed) * 0xcc9e2d51;
@@ -167,9 +174,10 @@ inline_always __u8 tick_meter(struct meter *m)
 }
 
 /*
- * Creates an idle entry. It replaces the flow's old entry or evicts the least important one: the oldest idle or parked
- * flow, otherwise the oldest connecting flow or large transfer. A flow that awaits a response is never evicted.
- * @returns the slot, or METER_WAYS if the bucket is full
+ * Creates an entry in the idle phase, replacing the flow's old entry if there is one. In a full bucket, the oldest idle
+ * flow or long poll is evicted. If there is none, the oldest connecting flow or large transfer is evicted. A flow that
+ * awaits a response is never evicted.
+ * @returns the slot, or METER_WAYS if no slot can be freed
  */
 __attribute__((noinline)) __u32 add_metered(__u32 hash, __u32 member, __u32 service, __u32 flags)
 {

@@ -21,10 +21,10 @@
 /* A log-linear histogram as in HdrHistogram: 16 bins per power of two, up to 17 s. */
 #define TIME_STEPS 16
 #define TIME_BINS 336
-/* A response of at least this size counts as a large transfer. */
+/* A response of at least this many bytes is classified as a large transfer. */
 #define LARGE_BYTES 131072
 
-/* Request phases. PHASE_OPENING and PHASE_WAITING count as requests in flight. */
+/* Request phases. Flows in PHASE_OPENING or PHASE_WAITING are included in the number of requests in flight. */
 enum phase {
 	PHASE_IDLE,
 	PHASE_OPENING, /* the client has yet to send its request; a redirected flow stays in this phase */
@@ -97,7 +97,7 @@ struct meter {
 	__s32 keep_up_to;
 	__s32 refuse_above;
 	__u32 has_redirected; /* the table may hold redirected flows */
-	__u32 is_flooded; /* during a SYN flood, a SYN alone does not count as a request */
+	__u32 is_flooded; /* nonzero during a SYN flood, when a SYN alone is not counted as a request */
 	__u32 unused[8];
 	/* The clock fields have their own cache line. */
 	__u32 jiffy;

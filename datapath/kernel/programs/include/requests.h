@@ -1,7 +1,7 @@
 /*
- * The request meter (docs/design/requests.md). A request is in flight from the client's data until the server's
- * response data. Handshakes, session tickets and control frames count as neither. They are recognized by record type
- * and size, and nothing is decrypted.
+ * The request meter (docs/design/requests.md). A request is in flight from the moment the client sends data until the
+ * server sends response data. Handshakes, session tickets and control frames are neither requests nor responses. The
+ * meter recognizes them by record type and size, and decrypts nothing.
  *
  *   meter_request      called for packets delivered to the local stack
  *   meter_response     called for packets sent by the local stack
@@ -27,9 +27,15 @@
 #define TICKET_BYTES_MAX 600
 /* A server that uses session tickets sends the first within this many microseconds of the client's Finished. */
 #define TICKET_DELAY 5000
-/* Maximum size of a server handshake without a certificate, which means a resumed session with only one ticket. */
+/*
+ * Maximum size of the server's handshake messages if they contain no certificate. Such a handshake resumes a session,
+ * and the server then sends only one session ticket.
+ */
 #define RESUMED_FLIGHT_BYTES_MAX 400
-/* After this many full handshakes without a pair of tickets, the server is no longer expected to send them. */
+/*
+ * If a server omits the usual pair of session tickets in this many full handshakes, the meter stops expecting tickets
+ * from it.
+ */
 #define TICKET_MEMORY 64
 /* Maximum size of two session tickets plus the HTTP/2 preface. */
 #define PREAMBLE_BYTES_MAX 1400
@@ -56,7 +62,8 @@
 #define QUIC_FULL_BYTES 1200
 #define QUIC_FULL_BYTES_MAX 1472
 /*
- * Long polls are excluded from the histogram: requests that take over 10 s, or that a request sent 3 s later overtakes.
+ * Limits that exclude long polls from the response time histogram. A request is a long poll if it takes over 10 s, or
+ * if a request sent at least 3 s later is answered first.
  */
 #define RESPONSE_TIME_MAX 9765625
 #define OVERTAKEN_MAX 2929688
@@ -91,7 +98,10 @@ inline_always int is_quic_handshake(struct __sk_buff *skb, const struct segment 
 	return (head[1] == 0 && head[2] == 0 && head[3] == 0 && head[4] == 1) || (head[1] == 0x6b && head[2] == 0x33);
 }
 
-/* The wait is timed from the client's latest data, so that a slow client does not look like a slow server. */
+/*
+ * Starts timing a request. Each data packet from the client restarts the timer, so that a slow client does not look
+ * like a slow server.
+ */
 inline_always void begin_wait(struct meter *m, struct metered *flow, __s32 size)
 {
 	flow->flags = (flow->flags & ~FLOW_TIMED) | tick_meter(m);
@@ -115,7 +125,10 @@ inline_always void note_client_data(struct meter *m, struct metered *flow, __s32
 	if (flow->bytes >= 16384 && is_two_updates(size))
 		return;
 	if (is_acknowledging(size) && is_waiting(flow) && (flow->flags & FLOW_ENCRYPTED)) {
-		/* After this delay, a small record may be the end of a slow client's request. */
+		/*
+		 * Treat a small record as an HTTP/2 acknowledgment only if it arrives soon. A later one may be the end
+		 * of a slow client's request.
+		 */
 		tick_meter(m);
 		if (m->now - flow->since < ACKNOWLEDGEMENT_DELAY)
 			return;
@@ -124,14 +137,18 @@ inline_always void note_client_data(struct meter *m, struct metered *flow, __s32
 		return;
 	if (flow->phase == PHASE_IDLE)
 		flow->stage = STAGE_OPEN;
-	/* Two responses of equal length to two requests must not be mistaken for a pair of session tickets. */
+	/*
+	 * Forget the first record's length. Otherwise two responses of equal length could be mistaken for a pair of
+	 * session tickets.
+	 */
 	if (flow->phase != PHASE_OPENING)
 		flow->ticket = 0;
 	begin_wait(m, flow, size);
 }
 
 /*
- * Handles a client segment up to the TLS Finished, or the first segment of a new entry. Returns the request data size.
+ * Handles a client segment during the TLS handshake (up to Finished), or the first segment of a new entry. Returns the
+ * size of the request data in the segment.
  */
 inline_always __s32 follow_handshake(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct segment *s)
 {
@@ -149,7 +166,10 @@ inline_always __s32 follow_handshake(struct __sk_buff *skb, struct meter *m, str
 	if (head[1] == 3 && (type == TLS_HANDSHAKE || type == TLS_DATA))
 		flow->flags |= FLOW_ENCRYPTED;
 	if ((flow->flags & FLOW_ENCRYPTED) && type == TLS_HANDSHAKE && message == TLS_CLIENT_HELLO) {
-		/* A server that accepts connections only when a worker is free queues its clients at this stage. */
+		/*
+		 * Time the wait for the ServerHello, because clients queue at this stage if the server accepts
+		 * connections only when one of its workers is free.
+		 */
 		flow->stage = STAGE_HELLO;
 		begin_wait(m, flow, 0);
 		return 0;
@@ -158,7 +178,10 @@ inline_always __s32 follow_handshake(struct __sk_buff *skb, struct meter *m, str
 		flow->stage = STAGE_OPEN;
 		return plaintext_of(flow, s->bytes);
 	}
-	/* The daemon may have idled the flow after a slow handshake, but the session tickets are still to come. */
+	/*
+	 * Set the phase again, because the daemon may have marked the flow idle during a slow handshake. The session
+	 * tickets are still to come.
+	 */
 	set_phase(m, flow, PHASE_OPENING);
 	flow->stage = STAGE_TICKETS;
 	flow->flags |= flow->bytes <= RESUMED_FLIGHT_BYTES_MAX ? FLOW_RESUMED : 0;
@@ -337,7 +360,10 @@ inline_always int is_udp_response(struct __sk_buff *skb, struct meter *m, struct
 			m->services[s->service & (METER_SERVICES - 1)].is_quic = 1;
 			return 0;
 		}
-		/* The first burst has HANDSHAKE_DONE, new connection ids, the session ticket and SETTINGS. */
+		/*
+		 * The server's first burst after the handshake is not a response. It holds HANDSHAKE_DONE, new
+		 * connection IDs, the session ticket and SETTINGS.
+		 */
 		tick_meter(m);
 		if (flow->stage == STAGE_TICKETS || !is_waiting(flow)) {
 			flow->stage = STAGE_SETTINGS;
@@ -348,7 +374,10 @@ inline_always int is_udp_response(struct __sk_buff *skb, struct meter *m, struct
 	}
 	if (!is_full_datagram(s->bytes) || (flow->flags & FLOW_PINGED))
 		return 1;
-	/* A probe is acknowledged before the next one is sent. */
+	/*
+	 * Treat a single full-size packet as a path MTU probe. A second one without a client packet in between is a
+	 * response, because a server waits until its probe is acknowledged.
+	 */
 	flow->flags |= FLOW_PINGED;
 	return 0;
 }
@@ -413,8 +442,8 @@ inline_always void note_server_data(struct __sk_buff *skb, struct meter *m, stru
 					   !is_plain_response(skb, m, flow, s))
 		return;
 	/*
-	 * The first ticket of a pair may be mistaken for a response, until the second shows that the server sends
-	 * pairs.
+	 * Do not enter STAGE_OPEN while this record could be the first of two session tickets. Only the second ticket
+	 * shows that the server sends them in pairs.
 	 */
 	if (flow->ticket == 0 || flow->bytes > PREAMBLE_BYTES_MAX)
 		flow->stage = STAGE_OPEN;
@@ -435,7 +464,7 @@ inline_always int meter_response(struct __sk_buff *skb)
 	hash = meter_hash(m, s.who, s.is_udp);
 	bucket = meter_bucket_of(m, hash);
 	way = find_metered(bucket, hash);
-	/* The packet may belong to a large transfer whose entry was evicted. */
+	/* Create an entry for a large packet, which may belong to a large transfer whose entry was evicted. */
 	if (way >= METER_WAYS && s.bytes >= FULL_SEGMENT_BYTES && !is_from_raw_socket(skb))
 		way = add_metered(hash, m->self, s.service, s.is_udp ? FLOW_UDP : 0);
 	if (way >= METER_WAYS)
@@ -448,7 +477,10 @@ inline_always int meter_response(struct __sk_buff *skb)
 		note_server_data(skb, m, flow, &s, hash, way);
 	if (!(s.tcp_flags & (FIN | RST)))
 		return 0;
-	/* Count a close without a response as a response, so that a server that fails fast does not look idle. */
+	/*
+	 * If the server closes the connection without responding, record a response anyway. Otherwise a server that
+	 * fails fast would look idle.
+	 */
 	if (is_counted(flow->phase))
 		end_wait(m, flow);
 	free_metered(m, bucket, way);

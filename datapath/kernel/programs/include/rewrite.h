@@ -212,8 +212,8 @@ inline_always int set_address(struct __sk_buff *skb, const struct headers *h, en
 			failed |= update_checksum(skb, from[i], to[i], (is_quoted ? 0 : BPF_F_PSEUDO_HDR) | 4);
 	}
 	/*
-	 * With BPF_F_PSEUDO_HDR, the helper adjusted the NIC's checksum as if for IPv4. BPF_F_RECOMPUTE_CSUM undoes
-	 * that.
+	 * With BPF_F_PSEUDO_HDR, the checksum helper has adjusted the checksum reported by the NIC as if the packet
+	 * were IPv4. BPF_F_RECOMPUTE_CSUM undoes that adjustment.
 	 */
 	return failed | bpf_skb_store_bytes(skb, h->network + offsetof(struct ipv6hdr, saddr) + 16 * (end & 1), to, 16,
 					    is_quoted ? 0 : BPF_F_RECOMPUTE_CSUM);

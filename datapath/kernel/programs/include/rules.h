@@ -14,8 +14,8 @@
 #include "half-open.h"
 
 /*
- * Looks up a flow in the established and half-open maps. The established maps are large and usually miss the CPU cache,
- * so a SYN searches them only if its presence bit is set.
+ * Looks up a flow in the maps of established and half-open flows. The maps of established flows are large and usually
+ * miss the CPU cache. For a SYN, they are therefore searched only if the flow's bit in the presence bitmap is set.
  */
 inline_always void find_flow(const struct flow_key *key, __u64 hash, struct bucket *bucket, int is_syn, __u32 at,
 			     struct flow *flow)
@@ -35,7 +35,7 @@ inline_always void find_flow(const struct flow_key *key, __u64 hash, struct buck
 		read_half_open(half_open, flow);
 }
 
-/* True if the flow's backend node is still the same generation and is accepting packets. */
+/* True if the flow's backend node accepts packets and has the same generation as when the flow was created. */
 inline_always int forwards(const struct config *config, const struct flow *flow)
 {
 	const struct member *member = &config->members[flow->destination & (MEMBERS - 1)];
@@ -72,7 +72,10 @@ inline_always int is_relayed(const struct address *published)
 	return published->flags & ADDRESS_HAS_ALIAS;
 }
 
-/* True if redirected flows get no entries. In node-IP mode they always do, because only an entry authorizes a reply. */
+/*
+ * True if redirected flows get no flow entries. In node-IP mode they always get entries, because the entry node relays
+ * a reply only if it matches a flow entry.
+ */
 inline_always int is_stateless(const struct table *table, const struct address *published)
 {
 	return table->stateless && !is_relayed(published);
@@ -145,8 +148,9 @@ inline_always int is_far(__u32 number, __u32 from)
 }
 
 /*
- * Anycast: true if the packet belongs to a newer connection on the same port, which ECMP has so far sent to another
- * entry node. Open local flows are exempt, because socket reconciliation verifies them. See tcp-flows.ts.
+ * Anycast: true if the packet belongs to a newer connection that reuses the flow's client port. ECMP sent the earlier
+ * packets of that connection to another entry node. Open local flows are not checked, because the worker compares them
+ * with the kernel's sockets. See tcp-flows.ts.
  */
 inline_always int is_stray(const struct address *published, const struct packet *packet, const struct flow *flow)
 {
@@ -156,7 +160,10 @@ inline_always int is_stray(const struct address *published, const struct packet 
 		return 0;
 	if ((packet->tcp_flags & (SYN | ACK)) == SYN)
 		return is_open && packet->sequence != flow->initial;
-	/* The client is resetting an old socket on the backend node. */
+	/*
+	 * This RST belongs to the current handshake: the client is resetting an old socket on the backend node, with
+	 * the old sequence numbers.
+	 */
 	if (flow->state == STATE_HALF_OPEN && (packet->tcp_flags & (RST | ACK)) == RST)
 		return 0;
 	if (flow->next != 0 && is_far(packet->sequence, flow->next))
@@ -182,12 +189,18 @@ inline_always int opens_new_connection(const struct config *config, const struct
 		return 0;
 	if (!is_member(member, flow))
 		return 1;
-	/* In node-IP mode, only `move_handshake` may take a flow away from a backend node that may have replied. */
+	/*
+	 * In node-IP mode, keep the flow on a reachable backend node, because that node may have replied already. Only
+	 * `move_handshake` can move such a flow safely.
+	 */
 	if (flow->state == STATE_HALF_OPEN)
 		return !(member->flags & (is_relayed(published) ? MEMBER_ELIGIBLE | MEMBER_FORWARD : MEMBER_ELIGIBLE));
 	if (!(member->flags & MEMBER_FORWARD))
 		return 1;
-	/* The old connection may have ended unnoticed, and its server may have died since. */
+	/*
+	 * Treat a new SYN on an idle flow as a new connection if the backend node accepts no new flows. The old
+	 * connection may have ended unnoticed, and the backend server may have failed since.
+	 */
 	return !(member->flags & MEMBER_ELIGIBLE) && flow->initial != 0 && flow->initial != packet->sequence &&
 	       ((__s32)(packet->now - flow->seen) >> UNIT_SHIFT) >= PORT_REUSE_IDLE;
 }
@@ -312,7 +325,10 @@ inline_always int is_blind(const struct packet *packet, const struct flow *flow)
 	return flow->next != 0 && packet->sequence - flow->next + SEQUENCE_WINDOW > 2 * SEQUENCE_WINDOW;
 }
 
-/* Returns the highest ACK number seen. Packets can be reordered, and a RST needs the latest value. */
+/*
+ * Returns the highest ACK number seen from the client. Packets can be reordered, and a RST to the client must use the
+ * highest value.
+ */
 inline_always __u32 acknowledged_by(const struct packet *packet, const struct flow *flow)
 {
 	if (flow->acknowledged == 0 || (__s32)(packet->acknowledged - flow->acknowledged) > 0)
@@ -320,7 +336,10 @@ inline_always __u32 acknowledged_by(const struct packet *packet, const struct fl
 	return flow->acknowledged;
 }
 
-/* Establishes a half-open flow on the first packet after its SYN. Returns true to punt because the maps are full. */
+/*
+ * Establishes a half-open flow on the first packet after its SYN. Returns true if the packet must be punted because the
+ * maps are full.
+ */
 inline_always int open_flow(const struct packet *packet, const struct flow *flow, struct bucket *bucket, __u64 hash)
 {
 	struct flow opened = *flow;
@@ -360,8 +379,8 @@ inline_always int is_report_due(const struct address *published, const struct pa
 	if ((published->flags & ADDRESS_LEFT) && flow->state == STATE_LASTED)
 		due -= REPORT_LIVING - REPORT_PASSING;
 	/*
-	 * A due time further ahead than the interval has wrapped around: it passed hours ago, while no daemon was
-	 * running.
+	 * The event is also due if the due time seems more than one interval ahead. Such a time has wrapped around: it
+	 * passed hours ago, while no daemon was running.
 	 */
 	return (__u16)(due - at - 1) >= REPORT_LIVING;
 }
@@ -384,11 +403,17 @@ inline_always int follow(const struct address *published, const struct packet *p
 		state = packet->tcp_flags & RST ? STATE_RESET : STATE_ENDED;
 		is_event = state != flow->state;
 	} else if (was_over && ((packet->payload > 0 && !is_repeated) || state == STATE_RESET)) {
-		/* The connection is still open. A blind RST must not evict a flow. */
+		/*
+		 * Reopen the flow, because the client is still sending. Otherwise a spoofed RST could evict a live
+		 * flow.
+		 */
 		state = STATE_OPENED;
 		is_event = 1;
 	} else if (is_report_due(published, packet, flow) && has_event_space()) {
-		/* Skip a periodic event if the ring is full. Without a daemon, punting would lose the packet. */
+		/*
+		 * A periodic event is skipped if the event ring is full. The packet is not punted, because it would be
+		 * lost if no daemon is running.
+		 */
 		if (state == STATE_OPENED)
 			state = STATE_LASTED;
 		is_event = 1;
@@ -432,8 +457,8 @@ inline_always int decide_known(const struct config *config, struct per_cpu *per_
 			return punt(per_cpu, PASS_DESTINATION);
 	}
 	/*
-	 * Punt if the flow was closed or half-open when this node took over the VIP (see flow-misses.ts). Node IPs never
-	 * move.
+	 * Punt the packet if the flow was closed or half-open when this node took over the VIP, because the entry may
+	 * be stale (see flow-misses.ts). Node IPs are exempt, because they never fail over.
 	 */
 	if ((is_over(flow->state) || flow->state == STATE_HALF_OPEN) && !packet->from_member &&
 	    !(published->flags & ADDRESS_HAS_ALIAS) && (__s32)(flow->seen - published->ours_since) < 0)
@@ -462,7 +487,10 @@ inline_always int stays(const struct config *config, const struct table *table, 
 		return 0;
 	if (table->ring_slots != 0 && is_refusing(config, table, flow->destination))
 		return 0;
-	/* A QUIC connection cannot move after its handshake. For UDP, `acknowledged` holds the connection ID length. */
+	/*
+	 * Keep a confirmed session or a QUIC connection on its backend node, because QUIC cannot change servers after
+	 * the handshake. For UDP, `acknowledged` holds the QUIC connection ID length.
+	 */
 	return flow->state == STATE_LASTED || flow->acknowledged != 0 || (member->flags & MEMBER_ELIGIBLE);
 }
 
@@ -494,12 +522,15 @@ inline_always int follow_udp(struct packet *packet, const struct flow *flow, str
 
 		flow->known->seen = at;
 		/*
-		 * A due time further ahead than the interval has wrapped around: it passed hours ago, while no daemon
-		 * was running.
+		 * The event is also due if the due time seems more than one interval ahead. Such a time has wrapped
+		 * around: it passed hours ago, while no daemon was running.
 		 */
 		if ((__u16)(flow->report - at - 1) < LASTED || !has_event_space() || (__s32)(shared.lease - packet->now) < 0)
 			return 0;
-		/* The two-second mark may fall within this time unit. In that case, report the next packet too. */
+		/*
+		 * A flow is confirmed two seconds after its first packet. If that moment falls within the current time
+		 * unit, leave the state unchanged, so that the next packet is reported as well.
+		 */
 		if (!has_lasted && at != flow->report)
 			has_lasted = change_state(flow, STATE_LASTED);
 		if (has_lasted)
@@ -561,8 +592,8 @@ inline_always int decide_udp(const struct config *config, struct per_cpu *per_cp
 		if ((published->flags & ADDRESS_ANYCAST) && table->is_settling)
 			return punt(per_cpu, PASS_DESTINATION);
 		/*
-		 * Another entry node may get this flow's other packets, so use the Maglev table, which all nodes agree
-		 * on.
+		 * Use the Maglev table, which is the same on all nodes, because another entry node may receive other
+		 * packets of this flow.
 		 */
 		if (!table->stateless && ((published->flags & (ADDRESS_ANYCAST | ADDRESS_TAKEN_OVER)) ||
 					  packet->now - shared.crowded + CLOCK_LAG < PRESSURE))
@@ -590,14 +621,20 @@ inline_always int decide_udp(const struct config *config, struct per_cpu *per_cp
  */
 inline_always int needs_quic_inspection(const struct address *published, const struct packet *packet, const struct flow *flow)
 {
-	/* The backend node learns the ID too, because a new entry node fetches it from there after a failover. */
+	/*
+	 * Punt handshake packets on the backend node too. It must learn the connection ID, because a new entry node
+	 * fetches the ID from the backend node after a failover.
+	 */
 	if (packet->quic == QUIC_LONG) {
 		shared.quic[port_index(packet->key.published_port)] = quic_time(packet);
 		return 1;
 	}
 	if (packet->quic != QUIC_SHORT || packet->from_member)
 		return 0;
-	/* The VIP's connection IDs are still being synced. For UDP, `acknowledged` holds the connection ID length. */
+	/*
+	 * During a VIP failover, punt packets of flows without a connection ID, because the IDs are still being synced.
+	 * For UDP, `acknowledged` holds the connection ID length.
+	 */
 	if ((published->flags & ADDRESS_TAKEN_OVER) && flow->acknowledged == 0)
 		return 1;
 	return !flow->what && has_quic_connections(packet);
@@ -646,7 +683,10 @@ inline_always int decide(const struct config *config, struct per_cpu *per_cpu, c
 			return TO_STACK;
 	}
 	if (is_udp) {
-		/* Leave a new UDP flow to the tc hook. Seen by both XDP and tc, its first packet would count as two. */
+		/*
+		 * Leave a new UDP flow to the tc hook. If both XDP and tc processed the first packet, the flow would
+		 * seem to have two packets.
+		 */
 		if (packet->is_early && !flow.what)
 			return TO_WORKER;
 		if (!table->stateless && needs_quic_inspection(published, packet, &flow))

@@ -2,8 +2,9 @@
  * The NAT table of transparent delivery. It records which flow owns each (client address, client port, service) tuple
  * on the node IP. Direct flows have entries too, so that redirected and direct flows never collide.
  *
- * It uses no locks and no atomic instructions, which Linux 5.10 lacks. If two CPUs take the same slot simultaneously,
- * one flow's first packet gets a wrong reply, and its retransmission creates a new entry.
+ * The table uses no locks, and no atomic instructions because Linux 5.10 lacks them. If two CPUs take the same slot
+ * simultaneously, the first packet of one flow gets a wrong reply. The client's retransmission then creates a new
+ * entry.
  */
 #ifndef DPR_TRANSLATIONS_H
 #define DPR_TRANSLATIONS_H
@@ -11,13 +12,16 @@
 #include "delivery-layout.h"
 #include "rewrite.h"
 
-/* Idle seconds after which an entry releases its tuple. For UDP and open TCP, at least the flow table's timeouts. */
+/*
+ * Idle timeouts of NAT entries, in seconds. The timeouts for UDP and for open TCP connections are at least as long as
+ * those of the flow table.
+ */
 #define HALF_OPEN_SECONDS 128
 #define UDP_SECONDS 300
 #define OPEN_SECONDS 10800
 /*
- * A full bucket may evict an open connection only after this idle time. The daemon refreshes entries that have a
- * socket.
+ * Minimum idle time before the entry of an open connection can be evicted from a full bucket. The daemon refreshes the
+ * entries of connections that still have a socket.
  */
 #define PROTECTED_SECONDS 600
 /* Number of alternative client ports to try when a flow's original port is taken. */
@@ -167,7 +171,9 @@ __attribute__((noinline)) __u32 eviction_rank(__u64 key, __u32 way)
 	idle = idle_seconds(d, entry) & 0x0fffffff;
 	if (!is_live(d, entry))
 		return 3 << 28 | idle;
-	/* A direct flow with its original client port works without an entry. */
+	/*
+	 * Evict a direct flow with its original client port early, because such a flow also works without a NAT entry.
+	 */
 	if (!(entry->flags & (NAT_ALIAS | NAT_POINTER)) && entry->other_port == port_of_key(bucket->keys[way & (NAT_WAYS - 1)]))
 		return 2 << 28 | idle;
 	if (!(entry->flags & NAT_OPEN))

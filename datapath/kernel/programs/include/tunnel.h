@@ -15,7 +15,8 @@ inline_always int to_worker(struct per_cpu *per_cpu, enum counter reason)
 }
 
 /*
- * Drops a packet after a failed rewrite (out of memory), because it may be half modified. The sender will retransmit.
+ * Drops a packet after a failed rewrite (out of memory), because the packet may be partly modified. The sender will
+ * retransmit.
  */
 inline_always int drop(struct per_cpu *per_cpu)
 {
@@ -59,10 +60,10 @@ inline_always int replace_address_ipv6(struct __sk_buff *skb, __u8 protocol, __u
 }
 
 /*
- * True if a GSO packet must be segmented in user space before encapsulation, which applies to UDP (UDP_SEGMENT or GRO)
- * in a UDP tunnel. A virtual link would deliver it unsegmented, and eBPF decapsulation leaves SKB_GSO_UDP_TUNNEL set.
- * `udp4_ufo_fragment` and `udp6_ufo_fragment` would then mistake the inner UDP header for the tunnel's and drop the
- * packet. Call this before any rewrite.
+ * True if a GSO packet must be segmented in user space before encapsulation. This applies to a UDP GSO packet (from
+ * UDP_SEGMENT or GRO) that is sent through a UDP tunnel. A virtual link would deliver the packet unsegmented, and eBPF
+ * decapsulation on the receiver leaves SKB_GSO_UDP_TUNNEL set. `udp4_ufo_fragment` and `udp6_ufo_fragment` would then
+ * mistake the inner UDP header for the tunnel's header and drop the packet. Call this function before any rewrite.
  */
 inline_always int needs_segmentation(const struct __sk_buff *skb, __u8 protocol, const struct member *member)
 {
