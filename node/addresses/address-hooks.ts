@@ -8,13 +8,13 @@ import { runHookProgram } from '../hook-program.ts'
 
 const HOOK_TIMEOUT_MS = 2_000
 /**
- * Number of attempts for a release hook before the failure is reported. Unlike a failed announce hook, it has no
- * fallback to another node.
+ * Number of attempts for a release hook before the failure is reported. The hook is retried because no other node can
+ * release the VIP instead. If an announce hook fails, another node can take the VIP.
  */
 const RELEASE_TRIES = 3
 /**
- * Maximum number of concurrent hook processes. A node that takes over hundreds of VIPs needs its memory and CPU for
- * traffic.
+ * Maximum number of concurrent hook processes. Without a limit, a node that takes over hundreds of VIPs would spend on
+ * hooks the memory and CPU that it needs for traffic.
  */
 export const HOOKS_AT_ONCE_MAX = 16
 

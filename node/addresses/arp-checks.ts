@@ -9,7 +9,8 @@ import { present } from './claims.ts'
 import type { FailoverActions, FailoverInput } from './failover-actions.ts'
 
 /**
- * Peers probed in addition to the routers: up to this many live peers, and up to this many that are dead or have left.
+ * Maximum number of live peers that get an ARP request in a connectivity test, in addition to the routers. The same
+ * limit applies separately to peers that are dead or have left.
  */
 const NEIGHBOURS_MAX = 3
 
@@ -87,8 +88,9 @@ export class ArpChecks {
 
   /**
    * Sends an ARP probe for a VIP, if due.
-   * @param foreign whether another node is the preferred owner. In that case a neighbor must also have replied before
-   * each probe and after the last one, because probes sent through a dead switch port prove nothing.
+   * @param foreign whether another node is the preferred owner. In that case a neighbor must reply to ARP before each
+   * probe and after the last probe. Otherwise the probes may be unanswered only because this host's switch port is
+   * dead.
    * @returns whether the VIP is unused
    */
   isFree(address: string, segment: string, checks: AddressProbes, foreign: boolean, nowMs: number): boolean {
@@ -147,13 +149,13 @@ interface Reach {
 }
 
 /**
- * Detects that this host may be isolated. An isolated node sees all its peers die, and must not take over every VIP
- * when its port comes back. If all links lose carrier or all peers time out at once, announcements are suspended until
- * a gossip exchange succeeds or `HOLD_DOWN_MS` has passed. The same hold-down applies after startup, while peers may still
- * be undiscovered.
+ * Detects that this host may be isolated from the network. To an isolated node all peers appear dead, but it must not
+ * take over their VIPs when its switch port comes back. If all links lose carrier or all peers time out at once,
+ * announcements are therefore suspended until a gossip exchange succeeds or `HOLD_DOWN_MS` has passed. The same
+ * hold-down applies after startup, while peers may still be undiscovered.
  *
  * If a neighbor (a router or a peer's kernel) still replies to ARP, this host is not isolated: the peers are really
- * down, and clients need this node. A refused connection also counts as a response.
+ * down, and this node must take over. A refused connection to a peer also shows that this host is not isolated.
  */
 class Isolation {
   readonly #silentMs: number
@@ -194,7 +196,10 @@ class Isolation {
     return true
   }
 
-  /** Whether no peer has responded for half of `silentMs`. Neighbors should then be probed ahead of the decision. */
+  /**
+   * Whether no peer has responded for half of `silentMs`. The neighbors should then be probed, so that their replies
+   * are available when `silentMs` expires.
+   */
   needsNeighborCheck(exchangeMs: number, nowMs: number): boolean {
     return !this.#alone && this.#silence(exchangeMs, nowMs) > this.#silentMs / 2
   }
@@ -215,7 +220,8 @@ class Isolation {
 /** ARP probe timeout. A reply normally takes well under a millisecond, but a busy host needs longer. */
 export const PROBE_WAIT_MS = 60
 /**
- * Longer timeout for the probes after the initial ones, which are sent while the VIP owner is not yet declared dead.
+ * Timeout for further ARP probes after the first `PROBES`. It can be longer, because these probes are sent while
+ * waiting for the VIP owner to be declared dead.
  */
 const PROBE_PATIENT_MS = 250
 const PROBES = 2
@@ -225,8 +231,8 @@ const SILENCE_FRESH_MS = 1_200
 /** Delay before probing again after a reply. The delay after a send failure is shorter. */
 const ANSWERED_RETRY_MS = 1_000
 /**
- * Probe delay when the replies are expected to stop within seconds. It is well below `TURN_MS`, so that the first
- * failover candidate notices before the second does.
+ * Delay before probing again if the host that replied is expected to stop replying within seconds. It is well below
+ * `TURN_MS`, so that the first failover candidate finds the VIP unused before the second candidate does.
  */
 const CEASING_RETRY_MS = 200
 const FAILED_RETRY_MS = 200
@@ -272,7 +278,7 @@ export class AddressProbes {
   /** Records a probe timeout. */
   silent(nowMs: number): void {
     const sentMs = this.#waiting.shift()
-    // The probe was sent before the count was restarted.
+    // Ignore the timeout of a probe that was sent before the count of unanswered probes was reset.
     if (sentMs === undefined) return
     this.#unansweredMs = sentMs
     this.#silent++
@@ -300,7 +306,7 @@ export class AddressProbes {
     return this.#unansweredMs
   }
 
-  /** Restarts the count, because the probes sent so far may not have left this host. */
+  /** Resets the count of unanswered probes, because the probes sent so far may not have left this host. */
   reset(nowMs: number): void {
     if (this.#sent > 0) this.#restart(nowMs)
   }
@@ -345,7 +351,7 @@ class NeighbourWatch {
   /** Whether to probe the neighbors now. If so, the probe counts as sent. */
   due(nowMs: number): boolean {
     if (nowMs < this.#nextMs) return false
-    // After a long pause this is a new check, so earlier timeouts do not count.
+    // After a long pause, start again at the fast probe rate and disregard the earlier timeouts.
     if (nowMs - this.#nextMs > NEIGHBOUR_PATIENCE_MS) this.#vainSinceMs = Infinity
     this.#vainSinceMs = Math.min(this.#vainSinceMs, nowMs)
     const isVain = nowMs - this.#vainSinceMs > NEIGHBOUR_PATIENCE_MS

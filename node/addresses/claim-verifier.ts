@@ -8,11 +8,15 @@
  *        │                      │
  *        └──────────────────────┴──`SILENT_PROBES` consecutive timeouts──▶ ignored for 30 s, doubling each time
  *
- * Timeouts can have other causes, which must not move the VIP. A timeout therefore counts only if a neighbor has
- * replied to this host since the probe was sent. A suspect claimant is not judged, because it may be stalled or about
- * to be declared dead. A node other than the preferred owner also needs a reply from the claimant's host, because only
- * its own path to that host may be broken. If a correct node's claim is ignored, it yields to the higher epoch, and its
- * requests to get the VIP back are refused until that period ends.
+ * A probe can also time out for other reasons, which must not cause a failover. There are three safeguards:
+ *
+ *   - A timeout is counted only if a neighbor has replied since the probe was sent, so this host's link is working.
+ *   - A claim does not fail while its node is suspect, because that node may be stalled or about to be declared dead.
+ *   - A verifying node other than the preferred owner also needs a reply from the claimant's own address. Without
+ *     that reply, the fault may be only in the path between these two hosts.
+ *
+ * If a working node's claim is ignored by mistake, that node yields to the new owner's higher epoch. Its requests to
+ * get the VIP back are refused until its claim is no longer ignored.
  */
 import type { Member } from '../../gossip/types.ts'
 import { someOf } from '../warnings.ts'
@@ -24,20 +28,24 @@ import { ACTION_STEP_MS, type FailoverActions } from './failover-actions.ts'
 const PROBE_EVERY_MS = 150
 /** Consecutive timeouts after which a claim is ignored. At 20 % frame loss, the false positive rate is 1 in 30,000. */
 const SILENT_PROBES = 10
-/** Timeouts required since the claimant was last suspect. A node that has stalled needs a moment to recover. */
+/**
+ * Minimum number of probe timeouts after the claiming node was last suspect, before its claim is ignored. This gives a
+ * node that has stalled a moment to recover.
+ */
 const SILENT_ALIVE = 4
 /** Minimum interval between probes across all VIPs. `ROUTINE_PACE_MS` applies to rechecks of verified claims. */
 const PACE_MS = 75
 const ROUTINE_PACE_MS = 500
-/** Minimum delay before a verified claim is rechecked. Pacing may add to it. */
+/** Minimum delay before a verified claim is rechecked. The probe rate limit may delay the recheck further. */
 const RECHECK_MS = 2_500
 const IGNORE_MS = 30_000
 const IGNORE_MAX_MS = 960_000
 /**
- * After a peer fails verification for one VIP, its other unverified claims are ignored without probing for this long.
+ * If a peer's claim to one VIP fails verification, its other unverified claims are ignored too, without probing. This
+ * rule applies for this long after the failure.
  */
 const CAUGHT_MS = 10_000
-/** Maximum number of claims per evaluation for which this node works out whether it must verify them. */
+/** Maximum number of claims examined per evaluation to decide whether this node is responsible for verifying them. */
 const CLAIMS_PER_EVALUATION_MAX = 32
 /** How long a withdrawn claim and its verification failures are remembered, in case the claim returns. */
 const FORGET_MS = 2 * IGNORE_MAX_MS
@@ -132,8 +140,7 @@ export class ClaimVerifier {
     return this.#ignoredClaims.get(address)?.has(id) === true
   }
 
-  // -- evaluation
-  // ------------------------------------------------------------------------------------------------------
+  // -- evaluation -----------------------------------------------------------------------------------------------------
 
   begin(members: readonly Member[]): void {
     this.#members = members
@@ -142,7 +149,7 @@ export class ClaimVerifier {
     this.#due = []
   }
 
-  /** Replaces `begin` and `see` if the input has not changed since the last evaluation. */
+  /** Call this instead of `begin` and `see` if the input has not changed since the last evaluation. */
   seeAgain(members: readonly Member[], nowMs: number): void {
     this.#members = members
     this.#look++
@@ -187,8 +194,8 @@ export class ClaimVerifier {
   }
 
   /**
-   * Probes the claims that are due: first those with timeouts, then new claims. Within each class, this node's own VIPs
-   * come first.
+   * Probes the claims that are due. Claims whose probes have timed out come first, then new claims. Within each group,
+   * this node's own VIPs come first.
    */
   end(nowMs: number): void {
     this.#expire(nowMs)
@@ -215,7 +222,10 @@ export class ClaimVerifier {
     }
   }
 
-  /** Returns the claimant's recent failure for another VIP, if this claim is neither verified nor already ignored. */
+  /**
+   * Returns the claiming node's recent verification failure for another VIP. Undefined if there was none, or if this
+   * claim is already verified or ignored.
+   */
   #caughtLately(check: Check, nowMs: number): Caught | undefined {
     if (check.isAnswered || check.unverifiedUntilMs !== undefined) return undefined
     const caught = this.#caught.get(check.claimant.record.id)
@@ -230,12 +240,12 @@ export class ClaimVerifier {
     check.sentMs = nowMs
     this.probesSent++
     this.#actions.add({ ...question, target: address })
-    // Most probes get a reply, so neighbors are probed only after a timeout.
+    // The connectivity test is needed only to interpret a timeout, so skip it until a probe has timed out.
     if (!check.isSuspicious) return
     this.#arp.askNeighbours(segment, nowMs)
     if (isHome) return
     const there = record.attachments.filter((attachment) => attachment.segment === segment)
-    // A host that is not on this segment cannot reply on it, so no reply is required.
+    // If the claiming node has no interface on this segment, its host cannot reply here, so do not require a reply.
     if (there.length === 0) check.hostMs = nowMs
     const hosts = new Set([...there.map((attachment) => attachment.address), ...(metAt === undefined ? [] : [metAt])])
     for (const target of hosts) this.#actions.add({ ...question, target })
@@ -298,12 +308,11 @@ export class ClaimVerifier {
     return made
   }
 
-  // -- probe results
-  // ---------------------------------------------------------------------------------------------------
+  // -- probe results --------------------------------------------------------------------------------------------------
 
   /**
    * Records a probe result: a reply, a timeout or a send failure.
-   * @returns whether to call `look` soon
+   * @returns whether to call `Failover.evaluate` soon
    */
   answered(
     { address, claimant, target }: ClaimProbe,
@@ -339,8 +348,8 @@ export class ClaimVerifier {
   }
 
   /**
-   * Whether a MAC may belong to the claimant. A MAC that no node advertises also counts, because the claimant may have
-   * other MACs.
+   * Whether a MAC may belong to the claiming node. Also true for a MAC that no node advertises, because the claiming
+   * node may have more MACs than it advertises.
    */
   #isFrom(claimant: Member, mac: string): boolean {
     const has = ({ record }: Member): boolean => record.attachments.some((attachment) => attachment.mac === mac)

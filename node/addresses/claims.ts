@@ -3,7 +3,7 @@
  *
  * Among the alive and suspect nodes, the claim with the highest epoch wins. Ties go to the highest rendezvous hash of
  * (address, node id), so nodes with the same membership view agree without coordination (Thaler and Ravishankar 1998).
- * vip-owners.ts derives the VIP owner from the winning claim, and is the only source for it.
+ * vip-owners.ts derives the VIP owner from the winning claim, and all other code must get the owner from there.
  */
 import { aliasAddressOf } from '../../datapath/packet/alias-address.ts'
 import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
@@ -111,9 +111,9 @@ export class ClaimIndex {
 }
 
 /**
- * Returns the L2 segment of a VIP: that of the preferred owner's interface whose address shares the longest prefix with
- * it. Routers resolve the VIP on that segment, so only nodes on the segment can take it over. An IPv6 VIP belongs to
- * the segment of the node IP, which is the first interface.
+ * Returns the L2 segment of a VIP. It is the segment of the preferred owner's interface whose address has the longest
+ * common prefix with the VIP. Routers resolve the VIP on that segment, so only nodes on that segment can take it over.
+ * An IPv6 VIP belongs to the segment of the first interface, which has the node IP.
  */
 export function segmentOf(address: string, attachments: readonly Pick<Attachment, 'segment' | 'address'>[]) {
   const value = parseAddress(address)
@@ -215,9 +215,9 @@ export interface Vip {
   /** If `address` is an alias address: the node IP that it represents, to which clients connect. */
   own?: string
   /**
-   * Nodes that configure the address (its preferred owners), alive or not. For a floating VIP, more than one is a
-   * misconfiguration that `dpr status` reports. Empty if the preferred owner was forgotten or no longer lists the VIP,
-   * but a live node still announces it.
+   * Nodes that have the address configured (its preferred owners), alive or not. For a floating VIP, more than one is a
+   * misconfiguration that `dpr status` reports. Empty if a live node still announces the VIP although the preferred
+   * owner was removed from the membership or no longer has the VIP configured.
    */
   homes: Member[]
 }
@@ -226,17 +226,21 @@ export interface PublishedView {
   addresses: Vip[]
   /** Warnings about configured addresses that are rejected. */
   refused: string[]
-  /** Peers whose unverified node IP conflicts with a VIP and must be verified (endpoint-verifier.ts). */
+  /**
+   * Peers that advertise a node IP that is also configured as a VIP. endpoint-verifier.ts must check that the peer
+   * really has that IP.
+   */
   unmet: Member[]
 }
 
 /**
  * Collects the service addresses of the whole cluster. Addresses of nodes that are dead or have left are included,
- * because clients still use them. So are VIPs that a live node announces for a forgotten preferred owner.
+ * because clients still use them. VIPs that a live node still announces are included even if their preferred owner was
+ * removed from the membership.
  *
- * An address is rejected if it is outside `publishedRanges`, is a node's own address, or belongs to a local router: a
- * typo in one configuration must not hijack the gateway. Conversely, a node that advertises a wrong node IP must not
- * disable a VIP.
+ * An address is rejected if it is outside `publishedRanges`, is a node's own address, or belongs to a local router, so
+ * that a typo in one configuration cannot hijack the gateway. A peer's node IP is verified before it causes a
+ * rejection, so that a peer with a wrong node IP cannot disable a VIP.
  * @param absent gossip endpoints (see `memberEndpoint`) at which the advertising peer could not be reached
  */
 export function publishedView(
@@ -332,8 +336,8 @@ function ownRefusal({ address, inner }: OwnAddress, { record }: Member): string 
 }
 
 /**
- * Whether every node that configures the address uses anycast. If one uses ARP instead, it needs failover, so the
- * address is a floating VIP.
+ * Whether every node that has the address configured uses anycast for it. If any of them announces it by ARP instead,
+ * the address needs failover and is treated as a floating VIP.
  */
 function isAnycast(address: string, homes: readonly Member[]): boolean {
   return homes.length > 0 && homes.every(({ record }) => routesOf(record).some((route) => route.address === address))
@@ -345,7 +349,10 @@ function routesOf({ anycast = [] }: Member['record']): readonly Anycast[] {
 
 interface Listed extends Vip {
   value: Ip
-  /** Position of the address in its node's list; the lowest position if several nodes list it. */
+  /**
+   * Position of the address among its node's configured addresses; the lowest position if several nodes have it
+   * configured.
+   */
   place: number
   by: string
 }
@@ -359,9 +366,10 @@ function list(listed: Map<string, Listed>, address: string, member: Member, plac
 }
 
 /**
- * Returns a filter that rejects IPv6 addresses with colliding hashes. The datapath identifies an IPv6 address by a hash
- * (ipv6-number.ts). With 1,024 addresses, 1 cluster in 500 has a collision, and one is easy to construct. Of two
- * colliding addresses, the one already active on this node is kept, otherwise the lower one.
+ * Returns a filter that rejects IPv6 addresses with colliding hashes, because the datapath identifies an IPv6 address
+ * by its hash (ipv6-number.ts). With 1,024 addresses, 1 cluster in 500 has a collision by chance, and a collision is
+ * easy to construct on purpose. Of two colliding addresses, the one already active on this node is kept, otherwise the
+ * lower one.
  */
 function hasOwnNumber(
   kept: readonly Listed[],
@@ -390,9 +398,9 @@ function byValue(a: Listed, b: Listed): number {
 }
 
 /**
- * Chooses the addresses to keep if the cluster exceeds `PUBLISHED_MAX`. Every node's first address ranks ahead of any
- * node's second, and so on; ties go to the lowest address. A node with many addresses therefore cannot displace another
- * node's first.
+ * Chooses the addresses to keep if the cluster exceeds `PUBLISHED_MAX`. Addresses are taken round-robin: the first
+ * address of each node, then the second, and so on; ties go to the lowest address. A node with many addresses therefore
+ * cannot displace another node's first address.
  */
 function fairShare(all: Listed[]): { kept: Listed[]; beyond: string[] } {
   if (all.length <= PUBLISHED_MAX) return { kept: all, beyond: [] }
@@ -407,9 +415,9 @@ function fairShare(all: Listed[]): { kept: Listed[]; beyond: string[] } {
 }
 
 /**
- * Returns the addresses that are known to be a node's own: all interface addresses for this node, and the verified
- * gossip address for a peer. A live peer's unverified gossip address is trusted unless it is an active service address
- * on this node or the peer could not be reached there.
+ * Returns the addresses that are known to belong to a node. For this node, these are all interface addresses. For a
+ * peer, it is the gossip address once verified. An unverified gossip address of a live peer is also trusted, with two
+ * exceptions: this node already uses it as a service address, or the peer could not be reached at it.
  */
 function ownAddresses(member: Member, accepted: ReadonlySet<string>, absent: ReadonlySet<string>): string[] {
   const { record, self, metAt } = member
@@ -424,7 +432,7 @@ export function memberEndpoint({ record: { id, gossipAddress, gossipPort } }: Me
   return `${id} ${gossipAddress}:${gossipPort}`
 }
 
-/** Adds this node's withheld VIPs to the list, as if its member record contained them. */
+/** Adds this node's VIPs that are omitted from its member record because of an address conflict. */
 export function withWithheld(
   published: readonly Vip[],
   withheld: ReadonlySet<string>,

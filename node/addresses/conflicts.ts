@@ -14,8 +14,8 @@ import type { Warnings } from '../warnings.ts'
 /** How long a conflict with a peer is tolerated, ms. */
 const HANDOVER_MS = 10_000
 /**
- * Time without a conflicting packet after which a conflict is cleared. Hosts send an ARP request for their router about
- * once a minute, which reveals the conflict.
+ * Time without a conflicting packet after which a conflict is cleared. A conflict that persists is seen again well
+ * within this time, because hosts send an ARP request for their router about once a minute.
  */
 const OVER_MS = 300_000
 /** Maximum number of tracked conflicts. The oldest is evicted. */

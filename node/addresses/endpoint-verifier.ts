@@ -1,8 +1,8 @@
 /**
- * Verifies a peer's node IP when it conflicts with a VIP that another node publishes. Clusters of more than 64 nodes
- * are not fully meshed, so this node may never have connected to that peer. It sends the peer a request, which opens a
- * connection to the advertised endpoint, and the handshake authenticates the node there (`metAt` of the member). If the
- * peer is unreachable, its node IP is ignored until it advertises a different endpoint.
+ * Verifies that a peer really has its advertised node IP, if another node has that IP configured as a VIP. Clusters of
+ * more than 64 nodes are not fully meshed, so this node may never have connected to the peer. A dummy request opens a
+ * connection to the advertised endpoint, and the handshake authenticates the node at that address (`metAt` of the
+ * member). If the peer is unreachable, its node IP is ignored until it advertises a different endpoint.
  */
 import { GossipError } from '../../gossip/errors.ts'
 import type { Topic } from '../../gossip/topic.ts'
@@ -14,9 +14,7 @@ const TOPIC: Topic<never> = { name: 'meeting', questionBytes: 0, answerBytes: 0,
 const WAIT_MS = 3_000
 /** Failed connection attempts after which an endpoint counts as unreachable. A single failure can have other causes. */
 const TRIES = 2
-/**
- * Minimum interval between verifications, so that a peer that keeps changing its endpoint cannot cause more of them.
- */
+/** Minimum interval between verifications. Limits the work caused by a peer that keeps changing its endpoint. */
 const EVERY_MS = 1_000
 /** Maximum number of failed endpoints to remember. The oldest is evicted and may then be tried again. */
 const PLACES_MAX = 256
@@ -32,13 +30,16 @@ export class EndpointVerifier {
     this.#ask = ask
   }
 
-  /** Endpoints (see `memberEndpoint`) at which the advertising peer could not be reached; a new set after every change. */
+  /**
+   * Endpoints (see `memberEndpoint`) at which the advertising peer could not be reached. The set is replaced on every
+   * change.
+   */
   get absent(): ReadonlySet<string> {
     return this.#absent
   }
 
   /**
-   * Verifies one peer at a time. Call it every round.
+   * Verifies one peer at a time. Call it every control loop round.
    * @param unmet peers whose unverified node IP conflicts with a VIP
    */
   verifyNext(unmet: readonly Member[], nowMs: number): void {

@@ -59,8 +59,8 @@ export class FailoverActions {
   /** Deadline for the next evaluation; Infinity if none is needed until the input changes. */
   wakeMs = Infinity
   /**
-   * Due time for routine work, which can wait for the next control loop round. A separate wakeup is expensive in a
-   * large cluster.
+   * Due time for routine work. Such work gets no timer of its own and waits for the next control loop round, because
+   * extra wakeups are expensive in a large cluster.
    */
   routineMs = Infinity
   #list: FailoverAction[] = []

@@ -3,8 +3,8 @@
  * membership changes and timers, sends ARP probes and requests to peers, starts flow syncs, runs hooks, and passes the
  * resulting claims to the control plane.
  *
- * The next VIP owner sends a `release` request, { address, epoch }, to the current owner. The response, { stopped, why?
- * }, is sent once the current owner's datapath has stopped announcing the VIP.
+ * The next VIP owner sends a `release` request with `address` and `epoch` to the current owner. The current owner
+ * responds with `stopped` and an optional `why` once its datapath has stopped announcing the VIP.
  */
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { formatMac, parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
@@ -35,7 +35,8 @@ const EVALUATION_INTERVAL_MAX_MS = 1_000
 /** Maximum wait for the datapath to stop announcing a released VIP. After that, the release is confirmed anyway. */
 const DATAPATH_WAIT_MS = 200
 /**
- * Minimum interval between evaluations triggered by release requests that change nothing, since a peer may flood them.
+ * A release request that changes nothing triggers an evaluation at most this often, because a peer may send a flood of
+ * such requests.
  */
 const REQUEST_EVALUATION_GAP_MS = 100
 const DATAPATH_POLL_MS = 2
@@ -89,9 +90,9 @@ export type ClaimClusterState = Pick<
 
 /** The part of the control plane that VIP failover needs. */
 export interface ClaimControl {
-  /** Cluster state of the latest round. */
+  /** Cluster state of the latest control loop round. */
   readonly clusterState: ClaimClusterState
-  /** Returns the cluster state, after a new round if the membership has changed. */
+  /** Returns the cluster state. If the membership has changed, runs a control loop round first. */
   latest(): ClaimClusterState
   setClaims(state: ClaimState): void
   /** Whether the datapath has applied the latest set of announced VIPs. */
@@ -319,13 +320,15 @@ export class FailoverRunner {
     const sender = isProbe ? 0 : parseIpv4(link.address)
     const mac = parseMac(link.mac)
     const wanted = parseIpv6(target) ?? parseIpv4(target)
-    // A connectivity test needs a real reply, because this host may be able to receive but not to transmit.
+    // A connectivity test needs a reply to this host's request. Other ARP packets from the neighbor are not enough,
+    // because this host may be able to receive but not to transmit.
     const question = { ifindex: link.ifindex, mac, sender, target: wanted, heedless: isProbe, mustHearUs: !isProbe }
     try {
       const answer = await this.#options.neighbours.ask(question, waitMs)
       return answer === undefined ? undefined : formatMac(answer)
     } catch {
-      // The prober has already counted the error. A send failure must not count as a timeout.
+      // The prober has already counted the error. Report a send failure separately, because a timeout would suggest
+      // that the address is unused.
       return 'failed'
     }
   }
@@ -351,7 +354,7 @@ export class FailoverRunner {
     this.#evaluateSoon()
   }
 
-  /** Handles a peer's release request. The peer is not trusted to be entitled to the VIP. */
+  /** Handles a peer's release request. The VIP is released only after checking that the peer is entitled to it. */
   async #release(from: string, { address, epoch }: Claim, signal: AbortSignal): Promise<Uint8Array> {
     const { control } = this.#options
     const { version } = this.#failover

@@ -66,15 +66,15 @@ export interface FailoverCounts {
 
 /** How long each failover candidate waits for the candidate ahead of it. */
 export const TURN_MS = 1_000
-/** Like `TURN_MS`, but for a planned transfer, in which the candidate ahead must sync the flows first. */
+/** Like `TURN_MS`, but for a drain or failback. It is longer because the candidate ahead must sync the flows first. */
 const TRANSFER_TURN_MS = 6_000
 /** Maximum wait for the flow sync in a transfer. The sync normally times out earlier by itself. */
 const PULL_MAX_MS = 4_000
 /** Timeout for the VIP owner's response to a release request. */
 export const RELEASE_WAIT_MS = 1_000
 /**
- * Maximum time until the second candidate has taken over a VIP from a draining node. The drain does not wait for a
- * third.
+ * Maximum time for moving a VIP from a draining node if the first failover candidate fails and the second takes over. A
+ * drain does not wait for a third candidate.
  */
 export const HANDOVER_MAX_MS = TRANSFER_TURN_MS + PULL_MAX_MS + RELEASE_WAIT_MS
 const REFUSED_RETRY_MS = 1_000
@@ -82,7 +82,7 @@ const REFUSED_RETRY_MS = 1_000
 const WITHHOLD_MS = 5_000
 /** Number of failover candidates that verify the current owner's claim by ARP. */
 const WATCHERS = 2
-/** How long before its turn a candidate starts its ARP checks. */
+/** A failover candidate starts its ARP checks this long before it may claim the VIP. */
 const AHEAD_MS = 4 * PROBE_WAIT_MS
 
 /** State of a pending attempt to claim one VIP. */
@@ -121,8 +121,8 @@ interface Situation {
   /** Whether `epoch` is already the maximum, so that a new claim would not outrank the existing claims. */
   isTop: boolean
   /**
-   * Whether the VIP is omitted from the member record because a host outside the cluster uses it. It is then only
-   * probed.
+   * Whether the VIP is omitted from the member record because a host outside the cluster uses it. Such a VIP is probed
+   * but not claimed.
    */
   isWithheld: boolean
 }
@@ -149,7 +149,9 @@ export class Failover {
   /** Incremented whenever `#withheld` changes. */
   #withheldVersion = 0
   #probesAnswered = 0
-  /** Number of further VIPs of other nodes that this evaluation may claim within the claim limit. */
+  /**
+   * Remaining number of other nodes' VIPs that this node may claim in this evaluation without exceeding `CLAIMS_MAX`.
+   */
   #freeClaims = 0
   /** Number of VIPs that the latest evaluation skipped because of the claim limit. */
   #crowdedOut = 0
@@ -189,7 +191,8 @@ export class Failover {
       for (const address of this.#attempts.keys()) this.#forget(address)
       this.#claims.pause(nowMs)
     }
-    // Decide nothing on stale cluster state. While isolated, the state may still be fresh and show a VIP's new owner.
+    // Decide nothing while the cluster state is stale after a stall. Isolation alone does not stop the evaluation,
+    // because the state may still be current and show that a VIP has a new owner.
     if (!input.unsure) {
       const board = new ClaimIndex(input.members, this.#rendezvous, this.#ignoredClaims.ignoredClaims)
       this.#keepOnly(input, board)
@@ -202,7 +205,7 @@ export class Failover {
         if (!input.isHooked) this.#watch(published, claimants, input, nowMs)
         if (!this.#claims.has(published.address)) this.#consider(published, claimants, input, nowMs)
       }
-      // Every pending operation has set its deadline by now.
+      // At this point every pending operation has set its deadline, so `wakeMs` shows whether any operation is pending.
       const isWaiting = isStill || this.#actions.wakeMs !== Infinity || this.#attempts.size > 0
       this.#ignoredClaims.end(nowMs)
       this.#claims.followFormers(board)
@@ -219,8 +222,7 @@ export class Failover {
     )
   }
 
-  // -- claiming a VIP
-  // --------------------------------------------------------------------------------------------------
+  // -- claiming a VIP -------------------------------------------------------------------------------------------------
 
   /** Decides whether to claim a VIP that this node does not own, and claims it if so. */
   #consider(published: Vip, claimants: Claimants, input: FailoverInput, nowMs: number): void {
@@ -235,7 +237,8 @@ export class Failover {
     const holder = claimants.first?.member
     const isVacant = holder === undefined || holder.status === 'suspect'
     const mayClaim = input.serving || (input.drained && isVacant)
-    // The announce hook would probably fail again, so do not take the VIP from a working owner.
+    // If the announce hook has failed for this VIP before, it would probably fail again, so do not take the VIP from a
+    // working owner.
     const isLeft = this.#claims.hasGivenUp(address) && !isVacant && !holder.record.draining
     if (!mayClaim || isLeft || segment === undefined || nowMs < waitMs || !isOurs) {
       this.#forget(address)
@@ -268,7 +271,8 @@ export class Failover {
     if (transfer?.askedMs !== undefined && transfer.outcome !== 'refused') {
       this.#actions.wakeSoon(nowMs)
       if (transfer.outcome === undefined && nowMs - transfer.askedMs < RELEASE_WAIT_MS) return undefined
-      // At the maximum epoch the new claim cannot outrank the old one, so both nodes would announce the VIP.
+      // Treat a timeout as a refusal at the maximum epoch. The new claim could not outrank the old claim, so both nodes
+      // would announce the VIP.
       if (transfer.outcome === undefined && now.isTop) transfer.outcome = 'refused'
       else return { reason: transfer.kind, previous: previousOf(transfer.from, transfer.kind) }
     }
@@ -302,8 +306,8 @@ export class Failover {
     const { address, homes } = published
     const gone = claimants.gone?.member
     const place = this.#placeInLine(now, input, true)
-    // Honor the restart lease of the last owner, if there was one. Any peer can advertise itself as the preferred
-    // owner.
+    // Wait for the restart lease of the last owner. Use the preferred owners' leases only if there was no last owner,
+    // because any peer can advertise itself as a preferred owner.
     const awaited = gone === undefined ? homes : [gone]
     const believed = awaited.filter(({ record }) => !this.#ignoredClaims.isIgnored(address, record.id))
     const waitMs = isHome ? 0 : this.#leaseMs(believed, nowMs)
@@ -315,7 +319,7 @@ export class Failover {
     const attempt = this.#attempt(address, segment)
     attempt.transfer = undefined
     attempt.vacantMs ??= nowMs
-    // Every ARP reply for the VIP restarts the wait for all candidates.
+    // Each candidate waits `TURN_MS` for every candidate ahead of it. An ARP reply for the VIP restarts that wait.
     const dueMs = Math.max(attempt.vacantMs, attempt.probes?.answeredMs ?? -Infinity) + place * TURN_MS
     if (nowMs < dueMs - AHEAD_MS && attempt.probes === undefined) {
       this.#actions.wake(dueMs - AHEAD_MS)
@@ -384,9 +388,9 @@ export class Failover {
   }
 
   /**
-   * Returns the number of candidates ahead of this node; undefined if this node is not a candidate.
-   * @param isVacant whether the VIP has no owner or is about to lose it, in which case draining nodes are candidates
-   * too
+   * Returns the number of failover candidates ahead of this node; undefined if this node is not a candidate.
+   * @param isVacant whether the VIP has no owner or its owner is about to be declared dead. If so, draining nodes are
+   * candidates too.
    */
   #placeInLine(
     { published, segment, isWithheld }: Situation,
@@ -441,15 +445,16 @@ export class Failover {
     this.#conflictingHosts.delete(address)
   }
 
-  // -- claim verification
-  // ----------------------------------------------------------------------------------------------
+  // -- claim verification ---------------------------------------------------------------------------------------------
 
   /**
-   * Verifies the claims to a VIP by ARP: that of the current owner, and ignored claims, whose nodes may have recovered.
+   * Verifies the current owner's claim to a VIP by ARP. Also rechecks ignored claims, because their nodes may have
+   * recovered.
    */
   #watch(published: Vip, claimants: Claimants, input: FailoverInput, nowMs: number): void {
     const { address, homes } = published
-    // Verify claims even while this node outranks them: a correct peer drops its claim when it learns of a higher one.
+    // Verify a peer's claim even if this node's claim outranks it, because a working peer would drop its claim on
+    // learning of the higher one.
     const { first, unverified } = claimants
     const claiming = first === undefined ? unverified : [...unverified, first]
     if (claiming.length === 0) return
@@ -467,8 +472,7 @@ export class Failover {
     }
   }
 
-  // -- VIPs in use by another host
-  // -------------------------------------------------------------------------------------
+  // -- VIPs in use by another host ------------------------------------------------------------------------------------
 
   /**
    * Reports that another host answers ARP for the VIP. Either the owner is alive and only gossip is partitioned, or the
@@ -494,7 +498,7 @@ export class Failover {
 
   /**
    * Omits a VIP from the member record while a host outside the cluster uses it. Once the conflict ends, the VIP is
-   * listed again, and claimed as soon as this host accepts it.
+   * added to the record again, and is claimed as soon as this host accepts packets for it.
    */
   #withhold(address: string, isFree: boolean, input: FailoverInput, nowMs: number): void {
     if (isFree && this.#withheld.delete(address)) {
@@ -516,8 +520,7 @@ export class Failover {
     return members.some((member) => !member.self && present(member))
   }
 
-  // -- housekeeping before each evaluation
-  // -----------------------------------------------------------------------------
+  // -- housekeeping before each evaluation ----------------------------------------------------------------------------
 
   /** Forgets VIPs that have been removed from the cluster. */
   #keepOnly({ published }: FailoverInput, board: ClaimIndex): void {
@@ -531,8 +534,9 @@ export class Failover {
   }
 
   /**
-   * Enforces the limit of `CLAIMS_MAX` claims per member record. Slots are reserved for this node's configured VIPs,
-   * claimed or not. If their number has grown, the excess VIPs of other nodes are left to the next candidate.
+   * Enforces the limit of `CLAIMS_MAX` claims per member record. This node's configured VIPs always count toward the
+   * limit, claimed or not. If more VIPs are configured later, this node gives up VIPs of other nodes as needed, and the
+   * next failover candidate takes them over.
    */
   #enforceClaimLimit({ published }: FailoverInput): void {
     const own = published.filter(({ homes }) => homes.some(({ self }) => self)).length
@@ -543,12 +547,12 @@ export class Failover {
 
   #noteEpoch(address: string, { epochMax }: Claimants): void {
     const before = this.#epochs.get(address) ?? 0
-    // The maximum epoch cannot be outranked, so forget it once no known node claims it.
+    // Normally the highest epoch ever seen is remembered. `VERSION_MAX` is forgotten once no known node claims it,
+    // because no new claim could outrank it.
     this.#epochs.set(address, before >= VERSION_MAX ? epochMax : Math.max(before, epochMax))
   }
 
-  // -- action results and peer requests
-  // --------------------------------------------------------------------------------
+  // -- action results and peer requests -------------------------------------------------------------------------------
 
   /** Records the result of an ARP probe for a VIP: a reply, a timeout or a send failure. */
   probed(address: string, outcome: { mac: string } | 'silent' | 'failed', nowMs: number): void {
@@ -601,7 +605,8 @@ export class Failover {
   }
 
   /**
-   * Clears the hook failures, so that this node may again claim the VIPs that it gave up. Call `evaluate` soon afterwards.
+   * Clears the hook failures, so that this node may again claim the VIPs that it gave up. Call `evaluate` soon
+   * afterwards.
    */
   forgetFailures(): void {
     this.#settled = undefined
@@ -609,16 +614,15 @@ export class Failover {
   }
 
   /**
-   * Releases the VIPs of a node that the operator has permanently removed, unless another node lists them. Call `evaluate`
-   * soon afterwards.
+   * Releases the VIPs of a node that the operator has permanently removed, unless another node has them configured.
+   * Call `evaluate` soon afterwards.
    */
   retire(home: string): void {
     this.#settled = undefined
     this.#claims.retire(home)
   }
 
-  // -- state
-  // -----------------------------------------------------------------------------------------------------------
+  // -- state ----------------------------------------------------------------------------------------------------------
 
   /** Incremented whenever `claims`, `announced`, `ignoredClaims`, `withheld` or `formers` changes. */
   get version(): number {

@@ -10,7 +10,10 @@ const ABOUT = 'neighbour-groups'
 const TEXT =
   'cannot join some IPv6 neighbor discovery (NDP) multicast groups: neighbors may not resolve the VIPs of this node. ' +
   'Check the file descriptor limit and raise net.core.optmem_max'
-/** Time without a failure after which all groups count as joined. The datapath retries with every announcement. */
+/**
+ * Time without a failed join after which all multicast groups are assumed to be joined. The datapath retries with every
+ * announcement, so a lasting failure would recur within this time.
+ */
 const RECOVERED_AFTER_MS = 3 * GARP_EVERY_MS
 
 export class GroupWatch {

@@ -13,8 +13,8 @@ import type { Warnings } from '../warnings.ts'
 /** Interval between hello packets to each anycast address. */
 export const HELLO_INTERVAL_MS = 10_000
 /**
- * Time without a hello after which the other cluster counts as gone. Routers send all hellos from one host to the same
- * node, and the margin allows for packet loss.
+ * Time without a hello packet after which the warning about the other cluster is cleared. Routers send all hellos from
+ * one host to the same node, so that node gets one per interval. The extra intervals allow for packet loss.
  */
 const GONE_AFTER_MS = 3.5 * HELLO_INTERVAL_MS
 

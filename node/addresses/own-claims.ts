@@ -31,9 +31,11 @@ export interface OwnClaim {
 
 /** How long a claim is kept while its link is down, so that a link flap causes no failover. */
 const LINK_DOWN_MS = 1_000
-/** Delay before releasing a VIP that its preferred owner no longer lists. */
+/** Delay before releasing a VIP that was removed from its preferred owner's configuration. */
 const UNWANTED_MS = 10_000
-/** Minimum interval between epoch increases. Limits gossip updates if a peer keeps outbidding this node. */
+/**
+ * Minimum interval between epoch increases. Limits gossip updates if a peer keeps claiming the VIP with a higher epoch.
+ */
 const RAISE_EVERY_MS = 1_000
 const HOOK_TRIES = 3
 const HOOK_RETRY_MS = 1_000
@@ -84,8 +86,7 @@ export class OwnClaims {
     this.#arp = arp
   }
 
-  // -- state
-  // -----------------------------------------------------------------------------------------------------------
+  // -- state ----------------------------------------------------------------------------------------------------------
 
   /** All claims for the member record, including paused claims. */
   get claims(): Claim[] {
@@ -149,8 +150,7 @@ export class OwnClaims {
     return this.#held.get(address)?.probes
   }
 
-  // -- transitions
-  // -----------------------------------------------------------------------------------------------------
+  // -- transitions ----------------------------------------------------------------------------------------------------
 
   /** Stores the current membership for the following calls. */
   see({ members, serving }: Pick<FailoverInput, 'members' | 'serving'>): void {
@@ -230,7 +230,8 @@ export class OwnClaims {
     }
     const isUp = input.links.some(({ segment, up }) => up && segment === mine.segment)
     mine.downSinceMs = isUp ? undefined : (mine.downSinceMs ?? nowMs)
-    // If all links are down, the node is isolated and keeps its claim, because no peer would receive the update.
+    // Give up the claim if its link stays down, unless all links are down. An isolated node keeps its claim, because no
+    // peer would receive the update.
     if (nowMs - (mine.downSinceMs ?? nowMs) >= LINK_DOWN_MS && !isStill) {
       this.ends.givenUp++
       this.#drop(address, mine, undefined, 'given-up', `the link to ${mine.segment} is down`)
@@ -244,9 +245,10 @@ export class OwnClaims {
   }
 
   /**
-   * Raises the epoch above any claim that failed verification, because other nodes may still accept that claim, and its
-   * claimant yields to a higher epoch. Lowers the epoch from `VERSION_MAX` once no peer claims that value, so that
-   * peers can outrank this node again.
+   * Adjusts the epoch of this node's claim in two cases. If a peer's claim failed verification, the epoch is raised
+   * above it, because other nodes may still accept that claim, and the peer yields only to a higher-ranking one. If the
+   * epoch is `VERSION_MAX` and no peer claims that value any more, it is lowered, so that peers can outrank this node
+   * again.
    */
   #setEpoch(mine: Claimed, { unverified, epochMax }: Claimants, nowMs: number): void {
     const isBelow = unverified.length > 0 && epochMax >= mine.epoch && mine.epoch < VERSION_MAX
@@ -258,8 +260,8 @@ export class OwnClaims {
   }
 
   /**
-   * Whether the VIP should stay in service. It is removed if its preferred owner is alive and no longer lists it. It
-   * stays if the preferred owner is dead or forgotten, because clients still use it.
+   * Whether the VIP should stay in service. False if its preferred owner is alive and no longer has it configured. True
+   * if the preferred owner is dead or was removed from the membership, because clients still use the VIP.
    */
   #isWanted({ address, homes }: Vip, mine: Claimed): boolean {
     if (homes.length > 0) {
@@ -274,7 +276,8 @@ export class OwnClaims {
   }
 
   /**
-   * Resumes a paused claim once ARP probes show the VIP unused. A peer's new claim may not have reached this node yet.
+   * Resumes a paused claim once ARP probes show that the VIP is unused. The probes are needed because a peer may have
+   * taken over the VIP, and its claim may not have reached this node yet.
    */
   #resume(address: string, mine: Claimed, nowMs: number): void {
     mine.probes ??= new AddressProbes(nowMs)
@@ -327,7 +330,7 @@ export class OwnClaims {
   }
 
   /**
-   * Releases a VIP if the requesting peer is entitled to it. Call `look` soon afterwards.
+   * Releases a VIP if the requesting peer is entitled to it. Call `Failover.evaluate` soon afterwards.
    * @returns the reason for a refusal; undefined if this node no longer announces the VIP
    */
   release(address: string, epoch: number, from: string): string | undefined {
@@ -335,7 +338,8 @@ export class OwnClaims {
     if (claim === undefined) return undefined
     const asker = this.#members.find(({ record }) => record.id === from)
     if (asker === undefined || !present(asker)) return 'the requesting node is not a live cluster member'
-    // The epoch cannot exceed `VERSION_MAX`, so at that value an equal epoch is accepted.
+    // The request must have a higher epoch than the claim. At `VERSION_MAX` no higher epoch exists, so an equal epoch
+    // is accepted.
     if (epoch <= claim.epoch && epoch < VERSION_MAX) return `epoch ${epoch} is not above ${claim.epoch}`
     if (!asker.record.accepts.includes(address)) return 'the requesting node does not accept packets for the VIP yet'
     const isTheirs = claim.homes.has(from) && !claim.homes.has(this.#self)
@@ -351,7 +355,7 @@ export class OwnClaims {
     return undefined
   }
 
-  /** Records the result of the announce hook. Call `look` soon afterwards. */
+  /** Records the result of the announce hook. Call `Failover.evaluate` soon afterwards. */
   hookDone(address: string, epoch: number, ok: boolean, nowMs: number): void {
     const claim = this.#held.get(address)
     if (claim?.epoch !== epoch) return

@@ -5,9 +5,9 @@
  *
  *   no lease ──lease advertised──▶ restarting ──lease expires──▶ overdue ──node serves again──▶ no lease
  *
- * The old daemon advertises the lease when it exits, and the new daemon advertises it until it is serving. Both count
- * as one restart and do not renew the lease; otherwise a crash-looping daemon would block failover forever. If a peer
- * is already dead when first seen, its lease starts at the time it was declared dead.
+ * The old daemon advertises the lease when it exits, and the new daemon advertises it until it is serving. The new
+ * daemon's advertisement does not renew the lease, because otherwise a crash-looping daemon would block failover
+ * forever. If a peer is already dead when first seen, its lease starts at the time it was declared dead.
  */
 import type { Member } from '../../gossip/types.ts'
 

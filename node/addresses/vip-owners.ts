@@ -2,8 +2,8 @@
  * Determines the owner of each service address, since when it has been the owner, and why. The result is part of the
  * cluster state (node/control/cluster-state.ts), where all other code reads it. Pure.
  *
- *   floating VIP    one owner: the alive or suspect node with the highest-ranking claim (`outranks` in claims.ts). Claims
- *                   that failed ARP verification are ignored (claim-verifier.ts).
+ *   floating VIP    one owner: the alive or suspect node with the highest-ranking claim (`outranks` in claims.ts).
+ *                   Claims that failed ARP verification are ignored (claim-verifier.ts).
  *   anycast         every node that announces a route to the address
  *   alias address   the node whose node IP the alias address represents
  *
@@ -64,7 +64,7 @@ export class VipOwners {
   }
 
   /**
-   * Computes the owners for this round, in the order of `published`.
+   * Computes the owners for this control loop round, in the order of `published`.
    * @returns one row per address, and the owner changes except those that involve this node's own claims
    */
   compute(sources: VipOwnerSources): { rows: AnnouncedAddress[]; changes: VipOwnerChange[] } {

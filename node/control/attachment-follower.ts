@@ -2,10 +2,11 @@
  * Tracks this host's network interfaces at runtime and reports which ones DPR uses (docs/design/paths.md). An interface
  * can go down and up, be deleted and re-created, or change its MAC, MTU or address.
  *
- *   link down        `up` is false: nothing is sent or announced on the interface, but the member record still lists it
+ *   link down        `up` is false: nothing is sent or announced on the interface, but it stays in the member record
  *   interface gone   not used until an interface with the same name exists again and has an address
  *   address removed  still used with its last address, as long as the interface is not re-created
- *   address changed  the member record is updated. The node IP is fixed by the configuration, so the node waits for it
+ *   address changed  the member record is updated. The node IP is fixed by the configuration, so if the node IP was
+ *                    replaced, this node waits until that address is assigned again
  */
 import { egressHookProblem } from './egress-hook.ts'
 import type { Config } from '../config/keys.ts'
@@ -67,7 +68,10 @@ export function attachedNow(
   return { attachments: withSourceAddresses(config, interfaces, ordered), problems }
 }
 
-/** Returns the configured interfaces. The default is the interface that has the node IP, or had it last. */
+/**
+ * Returns the configured interfaces. If none are configured, returns the interface that has the node IP or, if the node
+ * IP is missing, the interface that last had it.
+ */
 function wantedInterfaces(
   { nodeAddress, attachments }: Wanted,
   interfaces: readonly KernelLink[],

@@ -1,6 +1,6 @@
 /**
- * Builds the cluster state for each round (cluster-state.ts) and keeps the data that carries over between rounds: node
- * indices and histories, VIP owners, and the cached part that changes only with the membership.
+ * Builds the cluster state (cluster-state.ts) for each control loop round. Keeps the data that carries over between
+ * rounds: node indices, node histories, VIP owners, and a cache of the state that depends only on the membership.
  */
 import { MEMBERS_MAX } from '../../datapath/counters.ts'
 import type { HostPlan, RoutePlan } from '../../datapath/host/plan.ts'
@@ -25,8 +25,8 @@ import {
 } from './cluster-state.ts'
 
 /**
- * Fixed key for hashing node ids and addresses. Outsiders cannot choose these inputs, so the key need not be secret. It
- * is the same even on nodes that started with different cluster keys.
+ * Fixed key for hashing node ids and addresses. Attackers outside the cluster cannot choose these inputs, so the key
+ * need not be secret. A fixed key gives the same hashes on all nodes, even if they started with different cluster keys.
  */
 const NAMES_KEY = sipKey(new Uint8Array(16))
 
@@ -48,7 +48,8 @@ export interface ClusterStateBuilderOptions {
   slowStartMs: number
   leases: RestartLeases
   /**
-   * File that persists node indices, so that the flow entries kept in the datapath stay valid across a daemon restart.
+   * File that stores the node indices. Flow entries refer to nodes by index and stay in the datapath during a daemon
+   * restart, so the next daemon must use the same indices.
    */
   indexFile?: MemberIndexFile | undefined
   /** Service addresses that the previous daemon left configured on this host. */
@@ -104,7 +105,8 @@ export class ClusterStateBuilder {
     const ways = facts.engine.paths?.version ?? 0
     const known = this.#lasting
     const isSame = known !== undefined && isMadeOf(known.madeOf, madeOf)
-    // The tunnel MTU affects a peer's eligibility only for IPv6, so path changes matter only with IPv6 addresses.
+    // A path change affects this cached state only through the tunnel MTU, which may become too small for IPv6. Path
+    // changes are therefore ignored if the cluster has no IPv6 service address.
     const haveMoved = known?.clusterState.services.ipv6GroupOf !== undefined && known.ways !== ways
     if (isSame && !haveMoved && nowMs < known.clusterState.services.staleMs) return known.clusterState
     this.#options.leases.note(members, nowMs)
@@ -128,8 +130,8 @@ export class ClusterStateBuilder {
   }
 
   /**
-   * Returns the anycast routes to announce. None are announced until this node is serving and has probed the paths to
-   * its peers, because routers may then send it UDP packets that it must forward to a peer.
+   * Returns the anycast routes to announce. No route is announced until this node is serving and has probed the paths
+   * to its peers. As soon as a route exists, routers may send this node UDP packets that it must forward to a peer.
    */
   #routes(
     { own, config, nowMs }: RoundFacts,

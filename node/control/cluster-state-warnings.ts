@@ -57,7 +57,10 @@ function homesWarning(row: AnnouncedAddress): string[] {
   return [`${address} is configured on ${names} and on ${earlier}; ${announced}; ${remedy}`]
 }
 
-/** Warns if only some nodes use NAT mode. Nodes in NAT mode and other nodes do not redirect flows to each other. */
+/**
+ * Warns if only some nodes use NAT mode, because flows are not redirected between a node in NAT mode and a node in
+ * another mode.
+ */
 function addressingWarnings(members: readonly Member[], addressing: Addressing): string[] {
   const isNat = addressing === 'nat'
   const names = members

@@ -37,7 +37,9 @@ import { memberWarnings } from './cluster-state-warnings.ts'
 import { segmentMtus, type SegmentMtus } from './segment-mtus.ts'
 import { carriesIpv6, choosePath, probeOf, allowedPathsTo, type PathChoice, type AllowedPaths } from './path-choice.ts'
 
-/** Inputs of a round, gathered by control-plane.ts. The cluster state is computed from these alone. */
+/**
+ * Inputs of a control loop round, gathered by control-plane.ts. The cluster state is computed from these inputs alone.
+ */
 export interface RoundFacts {
   readonly nowMs: number
   readonly members: readonly Member[]
@@ -53,7 +55,10 @@ export interface RoundFacts {
   readonly ranges: readonly IpBlock[]
   /** This node's advertised state. */
   readonly own: AdvertisedState
-  /** Desired interfaces. `links` describes the advertised interfaces, which may lag behind. */
+  /**
+   * Interfaces that this node should use. `links` describes the interfaces that it currently advertises to peers, which
+   * are updated later, after the host is configured.
+   */
   readonly wanted: readonly HostAttachment[]
   readonly links: OwnLinks
   readonly routers: Routers
@@ -63,20 +68,29 @@ export interface RoundFacts {
   readonly absent: ReadonlySet<string>
   /** Returns whether existing flows to a peer are forwarded, held or reset (host-watch.ts). */
   readonly existing: (id: string) => SnapshotMember['existing']
-  /** Backend nodes whose handshakes fail. `policyViews` does not reflect them; the snapshot publisher applies them. */
+  /**
+   * Backend nodes that are ejected because client handshakes with them fail. The ejections are not included in
+   * `policyViews`; the snapshot publisher applies them later.
+   */
   readonly ejections: EjectionState
-  /** Capacities and loads learned in the previous round with load source `requests`; undefined with other sources. */
+  /**
+   * Node capacities and loads as estimated in the previous control loop round. Undefined unless the load source is
+   * `requests`.
+   */
   readonly requests?: RequestState | undefined
   /** True during the startup period in which previously known peers may not have been rediscovered yet. */
   readonly isAwaiting: boolean
-  /** Time until which peers may speculatively forward flow misses to this host, ms. */
+  /**
+   * Time until which peers may forward packets of unknown flows (flow misses) to this host in case its kernel has the
+   * socket, ms.
+   */
   readonly guessesUntilMs: number
   /** The WireGuard ingress device and, in `wireguard`, the WireGuard device. Undefined if encryption is off. */
   readonly wgIngress: WgIngress | undefined
   readonly wireguard: SnapshotWireguard | undefined
 }
 
-/** Data that carries over from one round to the next. */
+/** Data that carries over from one control loop round to the next. */
 export interface Memory {
   readonly index: MemberIndex
   readonly history: MemberHistory
@@ -98,20 +112,23 @@ export interface KnownMember extends MemberBasis {
   /** Chosen path to a peer; undefined for this node and for nodes that have left. */
   readonly path: PathChoice | undefined
   /**
-   * How long the node has been eligible for new flows, ignoring service health, ms. Infinity means no slow start
-   * applies.
+   * How long the node has been eligible for new flows, ms, regardless of service health. Infinity if the node skips
+   * slow start.
    */
   readonly ableForMs: number
   /** Whether the node is in a planned restart and will serve again shortly. */
   readonly isReturning: boolean
   /** Whether the node has been drained or is stopping. False while it is starting. */
   readonly drains: boolean
-  /** Policy input for this node in the first service group. `policyViews` has all groups. */
+  /**
+   * The balancing policy's input for this member, for the first service group only. `policyViews` has the inputs for
+   * all groups.
+   */
   readonly policy: PolicyMember
 }
 
 export interface ClusterState extends RoundFacts, MembershipState {
-  /** Round number. API responses with the same number describe the same moment. */
+  /** Number of the control loop round. API responses with the same number were built from the same cluster state. */
   readonly number: number
   readonly self: KnownMember
   readonly known: readonly KnownMember[]
@@ -124,8 +141,8 @@ export interface ClusterState extends RoundFacts, MembershipState {
 }
 
 /**
- * Whether a node has been drained or is stopping. A starting node also advertises `draining`, but it has a restart
- * lease and accepts no addresses yet.
+ * Whether a node has been drained or is stopping. The `draining` flag alone is not enough, because a starting node also
+ * sets it. A starting node is recognized by having a restart lease and no accepted addresses.
  */
 function isDraining({ draining, restartLeaseMs, accepts }: MemberRecord): boolean {
   return draining && (restartLeaseMs === 0 || accepts.length > 0)
@@ -136,7 +153,10 @@ export interface MembershipState {
   readonly bases: readonly MemberBasis[]
   /** All service addresses in the cluster, with their owners. */
   readonly addresses: readonly AnnouncedAddress[]
-  /** Peers whose unverified node IP conflicts with a VIP and must be verified (endpoint-verifier.ts). */
+  /**
+   * Peers that advertise a node IP that is also configured as a VIP. endpoint-verifier.ts must check that the peer
+   * really has that IP.
+   */
   readonly unmet: readonly Member[]
   /** VIPs that this node announces by ARP or NDP. */
   readonly announced: readonly string[]
@@ -157,8 +177,8 @@ interface MemberBasis {
   readonly index: number
   readonly generation: number
   /**
-   * Generation at which the node got its index. Flow entries from this generation up to, but excluding, `generation`
-   * predate a reboot of its host.
+   * Generation number at which the node was assigned its index. The generation increases when the node's host reboots,
+   * so a flow entry with a generation >= `firstGeneration` and < `generation` was created before a reboot.
    */
   readonly firstGeneration: number
   readonly ways: AllowedPaths
@@ -182,8 +202,8 @@ interface MemberBasis {
   /** Time at which the node started draining, ms; undefined if it is not draining or was draining when first seen. */
   readonly drainingSinceMs: number | undefined
   /**
-   * Whether the node is eligible, ignoring reachability and service health. Suspect nodes count as eligible, so that a
-   * brief suspicion does not trigger slow start.
+   * Whether the node is eligible for new flows, regardless of reachability and service health. A suspect node remains
+   * eligible, because otherwise a brief suspicion would trigger slow start.
    */
   readonly able: boolean
   readonly hash: readonly [number, number]
@@ -215,7 +235,8 @@ export function makeMembershipState(
     .map(({ address }) => address)
   const ours = addresses.filter((one) => !isClaimed(one) && one.homes.some(({ self }) => self))
   const spread = ours.filter(({ isAnycast }) => isAnycast)
-  // Prefer probing the addresses for which this host is the entry node, because it redirects their packets.
+  // As destinations for path probes, prefer the addresses for which this host is the entry node, because those are the
+  // addresses whose packets it redirects.
   const arriving = [...announced, ...ours.map(({ address }) => address)]
   const reached = {
     arriving,
@@ -323,7 +344,7 @@ export function concludeMembers(
   lasting: MembershipState,
   memory: Memory,
 ): Pick<ClusterState, 'self' | 'known' | 'policyViews'> {
-  // Nodes that got no index are missing from `bases`, so `bases` needs its own cursor.
+  // `bases` omits the nodes that were not assigned an index, so its positions can differ from those in `members`.
   let next = 0
   const known: KnownMember[] = []
   for (const member of facts.members) {
@@ -355,7 +376,7 @@ function conclude(
   const mode = self ? 'self' : path?.mode
   const isOpen = self || path?.open === true
   const flows = datapath.flowsByMember[index] ?? 0
-  // Flows learned through handoff already existed on the backend node, so its last load report includes them.
+  // Flows imported by a flow handoff are not new load: the backend node already had them at its last load report.
   const moved = datapath.movedByMember[index] ?? 0
   const { flowsAtReport, ableForMs } = history.observe(member, basis.able && isOpen, flows - moved, nowMs)
   return {
@@ -366,7 +387,7 @@ function conclude(
     path,
     ableForMs,
     isReturning: !self && leases.isReturning(member, nowMs),
-    // While this node is starting, its record does not show an operator drain.
+    // The member record of a starting node does not show whether the operator has drained it, so use the local flag.
     drains: isDraining(record) || (self && own.drained),
     policy: {
       index,

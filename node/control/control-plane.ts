@@ -48,13 +48,16 @@ import { hashesOf, ClusterStateBuilder } from './cluster-state-builder.ts'
 import { SnapshotPublisher } from './snapshot-publisher.ts'
 
 /**
- * Time after steering starts in which peers may still forward flow misses to this host in case its kernel has the
- * socket, ms. Peers stop once their flow sync from this node has finished or timed out (handoff/flow-pull.ts).
+ * Peers may forward flow misses to this host in case its kernel has the socket. This is how long they may continue to
+ * do so after this node starts steering, ms. A peer stops once its flow sync from this node has finished or timed out
+ * (handoff/flow-pull.ts).
  */
 const GUESSES_MS = 16_000
-/** Interval between rounds while this node has no flows and the cluster is idle. */
+/** Interval between control loop rounds while this node has no flows and the cluster is idle. */
 const QUIET_ROUND_MS = 5 * LOAD_SAMPLE_MS
-/** Maximum age of the cluster state used for an API response, so that concurrent requests share one round. */
+/**
+ * Maximum age of the cluster state used for an API response. Requests within this time share one control loop round.
+ */
 const ANSWER_MS = 5
 /** The part of the flow handoff that decides how flow misses are handled. */
 type FlowMissHandler = Pick<FlowHandoff, 'version' | 'flowMissesOf' | 'isWaiting'>
@@ -80,21 +83,24 @@ export interface ControlPlaneOptions {
   datapath: Datapath
   /** Measures this host's load. */
   load: OwnLoad
-  /** The request meter, for load source `requests`. Absent: the host has none. */
+  /** The request meter, for load source `requests`. Absent if this host has no request meter. */
   meter?: MeterAccess
   /** Restart leases of peers. The control loop updates them on every membership change. */
   leases: RestartLeases
   /** Whether the operator had drained this node before the daemon restarted. */
   drained?: boolean
   /**
-   * File that persists node indices, so that the flow entries kept in the datapath stay valid across a daemon restart.
+   * File that stores the node indices. Flow entries refer to nodes by index and stay in the datapath during a daemon
+   * restart, so the next daemon must use the same indices.
    */
   indexFile?: MemberIndexFile | undefined
   /** WireGuard mesh of this node; undefined if encryption is off. */
   mesh?: Pick<WireguardMesh, 'wgIngress' | 'publicKeyBefore' | 'snapshot'> | undefined
   /** Probes whether the hosts of peers are up. */
   asker: HostProber
-  /** Lists this host's sockets, so that peers can ask whether this host answered a handshake that failed. */
+  /**
+   * Lists this host's sockets. When a redirected handshake fails, the entry node asks whether this host answered it.
+   */
   sockets?: Pick<SocketSource, 'list'>
   /** Records events: VIP owner changes, flows held or reset after a node failure, and ejections. */
   tell?: (event: RecordedEvent, level: 'info' | 'warn') => void
@@ -125,15 +131,18 @@ export class ControlPlane {
   #claims = NO_CLAIMS
   #handoff: FlowMissHandler | undefined
   /**
-   * Time until which peers may speculatively forward flow misses to this host, ms. Infinity while this node does not
-   * steer yet, or while its cluster state may be stale.
+   * Time until which peers may forward flow misses to this host in case its kernel has the socket, ms. Infinity until
+   * this node starts steering, and while its cluster state may be stale.
    */
   #guessesUntilMs = Infinity
-  /** Cluster state of the latest round; undefined before the first round. */
+  /** Cluster state of the latest control loop round; undefined before the first round. */
   #clusterState: ClusterState | undefined
-  /** Cluster state computed for an API request that arrived before the first round. */
+  /** Cluster state computed for an API request that arrived before the first control loop round. */
   #early: ClusterState | undefined
-  /** Time of the latest tick, ms. Infinity before the first tick, so that startup is not mistaken for a stall. */
+  /**
+   * Time at which the control loop last ran, ms. Initially Infinity, so that a slow startup is not mistaken for a
+   * stall.
+   */
   #tickedMs = Infinity
   #isInRound = false
   #isRoundRequested = false
@@ -182,7 +191,8 @@ export class ControlPlane {
   // ---- rounds
 
   /**
-   * Cluster state of the latest round. Before the first round it is computed on demand, at most once per tick interval.
+   * Cluster state of the latest control loop round. Before the first round, the state is computed on demand, at most
+   * once per `LOAD_SAMPLE_MS`.
    */
   get clusterState(): ClusterState {
     if (this.#clusterState !== undefined) return this.#clusterState
@@ -191,15 +201,18 @@ export class ControlPlane {
   }
 
   /**
-   * Returns a fresh cluster state for an API request. Runs a round unless one has just run, so that the response
-   * reflects all earlier changes. Must not be called during a round.
+   * Returns a fresh cluster state for an API request. Runs a control loop round, unless one has just run, so that the
+   * response reflects all earlier changes. Must not be called during a round.
    */
   now(): ClusterState {
     if (this.#clusterState !== undefined && boottimeMs() - this.#clusterState.nowMs >= ANSWER_MS) this.runRound()
     return this.clusterState
   }
 
-  /** Returns the cluster state, after a new round if the membership has changed. Must not be called during a round. */
+  /**
+   * Returns the cluster state. If the membership has changed, runs a control loop round first. Must not be called
+   * during a round.
+   */
   latest(): ClusterState {
     if (this.#clusterState === undefined) return (this.#early = this.#computeState())
     if (this.#clusterState.version !== this.#membership.version()) this.runRound()
@@ -207,8 +220,8 @@ export class ControlPlane {
   }
 
   /**
-   * Runs a round. While this node has no flows and the cluster is idle, most calls only report the load and renew the
-   * datapath's lease. Call it every `loadSampleMs`; otherwise the lease expires.
+   * Runs a control loop round. While this node has no flows and the cluster is idle, most calls skip the round and only
+   * report the load and renew the datapath's lease. Call it every `LOAD_SAMPLE_MS`; otherwise the lease expires.
    */
   tick(): void {
     const nowMs = boottimeMs()
@@ -222,7 +235,10 @@ export class ControlPlane {
     this.published.renew(nowMs)
   }
 
-  /** Whether the round can be skipped: only loads can have changed, and they do not matter without traffic. */
+  /**
+   * Whether the control loop round can be skipped. That is the case if this node has no traffic and nothing but the
+   * load reports can have changed.
+   */
   #isQuiet(last: ClusterState, datapath: RoundFacts['engine'], nowMs: number): boolean {
     return (
       nowMs - last.nowMs < QUIET_ROUND_MS &&
@@ -240,7 +256,7 @@ export class ControlPlane {
     )
   }
 
-  /** Runs a round immediately. */
+  /** Runs a control loop round immediately. */
   runRound(): void {
     if (this.#isInRound) throw new Error('control loop rounds must not nest')
     this.#isInRound = true
@@ -255,7 +271,7 @@ export class ControlPlane {
     }
   }
 
-  /** Triggers an immediate round to push a change to the datapath. Does nothing before the first round. */
+  /** Triggers an immediate control loop round to push a change to the datapath. Does nothing before the first round. */
   #requestRound(): void {
     if (this.#isInRound) this.#isRoundRequested = true
     else if (this.#clusterState !== undefined) this.runRound()
@@ -282,7 +298,8 @@ export class ControlPlane {
     if (this.#clusterState?.unsure === true && !stale) this.#guessesUntilMs = nowMs + GUESSES_MS
     return {
       nowMs,
-      // Read the version before the members, so that the next round sees any change in between.
+      // Read the version before the members. If the membership changes between the two reads, the next control loop
+      // round then sees a new version.
       version: this.#membership.version(),
       members: this.#membership.members(),
       unsure: stale,
@@ -307,8 +324,8 @@ export class ControlPlane {
   }
 
   /**
-   * Whether the cluster state may be stale because the process stalled. Timers fire in deadline order, so the control
-   * loop can detect a stall before the gossip layer does.
+   * Whether the cluster state may be stale because the process stalled. The control loop checks for a stall itself,
+   * because after a stall its timer may fire before the gossip layer's timer.
    */
   #isStale(nowMs: number): boolean {
     return this.#membership.isStale() || nowMs - this.#tickedMs > SUSPICION_MIN_MS / 2 + LOAD_SAMPLE_MS
@@ -320,7 +337,8 @@ export class ControlPlane {
     const flowMissesWait = this.#handoff?.isWaiting ?? false
     const linksUp = this.#record.attachments.filter(({ up }) => up)
     if (this.#hosts.judge(clusterState, { flowMissesWait, isRestarting }, linksUp)) {
-      // The handling of flows to a dead node has changed. Run another round immediately to apply it.
+      // Flows to a dead node must now be handled differently. Run another control loop round immediately to apply the
+      // change.
       this.#requestRound()
       return
     }
@@ -336,9 +354,12 @@ export class ControlPlane {
     this.#meetings.verifyNext(clusterState.unmet, nowMs)
   }
 
-  // ---- inputs for the next round
+  // ---- inputs for the next control loop round
 
-  /** Sets the desired interfaces after an interface change. The next round derives the host plan from them. */
+  /**
+   * Sets the interfaces to use after an interface change. The next control loop round derives the host's desired
+   * network configuration from them.
+   */
   want(attachments: readonly HostAttachment[]): void {
     this.#wanted = attachments
   }
@@ -354,7 +375,7 @@ export class ControlPlane {
     attachments = this.#record.attachments,
     routes: readonly string[] = [],
   ): void {
-    // The member record still lists a link that is down: the link may be up again before peers get the update.
+    // A link that is down stays in the member record, because it may be up again before peers would receive the update.
     if (attachments !== this.#record.attachments) this.#links = ownLinks(attachments)
     this.#record.serve(addresses, attachments, routes)
     this.followRoutes()
@@ -369,7 +390,7 @@ export class ControlPlane {
     this.#record.setRoutesIpv6(this.#routesIpv6(this.#record.attachments.map(({ ifindex }) => ifindex)))
   }
 
-  /** Advertises the health of the local servers to peers and applies it to local placement. */
+  /** Advertises the health of the local servers to peers, and uses it when this node chooses backends for new flows. */
   setHealth(serving: Serving): void {
     this.#record.setHealth(serving)
   }
@@ -384,7 +405,10 @@ export class ControlPlane {
     this.#record.setNames(names)
   }
 
-  /** Sets the flow handoff, which decides how flow misses are handled. Until then they are delivered locally. */
+  /**
+   * Connects the flow handoff, which decides how flow misses are handled. Before this call, flow misses go to the local
+   * network stack.
+   */
   setHandoff(handoff: FlowMissHandler): void {
     this.#handoff = handoff
   }
@@ -434,7 +458,10 @@ export class ControlPlane {
 
   // ---- state outside the cluster state
 
-  /** Records whether the local server answered a UDP flow. Other backend nodes are compared with these samples. */
+  /**
+   * Records whether the local server answered a UDP flow. Outlier ejection compares the other backend nodes with these
+   * samples.
+   */
   observeLocalUdp(port: number, isIpv6: boolean, isAnswered: boolean): void {
     this.#ejector.observeLocalUdp(port, isIpv6, isAnswered, boottimeMs())
   }
@@ -445,8 +472,8 @@ export class ControlPlane {
   }
 
   /**
-   * Returns the socket filter for the services on these addresses. The default is the accepted addresses; the result is
-   * then undefined if the host accepts none yet.
+   * Returns the socket filter for the services on these addresses. Without an argument, uses the addresses that the
+   * host accepts, and returns undefined if it accepts none yet.
    */
   socketScope(addresses?: readonly string[]): SocketScope | undefined {
     return addresses === undefined ? this.#record.scope : this.#record.scopeOf(addresses)

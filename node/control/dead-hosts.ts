@@ -113,8 +113,8 @@ export class DeadHosts {
         return 'failed'
       }
     }
-    // Any ARP packet from the target shows that it is up. Witnesses must reply to this host, which shows that the link
-    // works in both directions.
+    // Any ARP packet from the target shows that the target is up. The reference hosts (witnesses) must reply to this
+    // host directly, because only a reply shows that this host's link works in both directions.
     const [target, ...witnesses] = await Promise.all([
       link.target === undefined ? undefined : ask(link.target, false),
       ...link.witnesses.map((witness) => ask(witness, true)),
@@ -128,9 +128,12 @@ export class DeadHosts {
   }
 }
 
-/** Maximum number of peers on the same L2 segment that are probed as witnesses along with the target. */
+/**
+ * Maximum number of peers on the same L2 segment that are probed along with the target, as reference hosts (witnesses)
+ * that show whether this host's own link works.
+ */
 const WITNESSES_MAX = 3
-/** Maximum age of a load report that counts as proof that its sender can still reach this node. */
+/** Maximum age of a peer's load report that still proves that the peer can reach this node. */
 const WITNESS_REPORT_MS = 2_000
 
 type OwnTerms = Pick<PathConfig, 'publishNodeAddress'>
@@ -138,8 +141,8 @@ type OwnTerms = Pick<PathConfig, 'publishNodeAddress'>
 export interface HostProbePlan {
   id: string
   /**
-   * ARP probe: the local interface, the target address, and the witnesses to probe at the same time. Without a target,
-   * the witnesses are routers, and the probe only shows that this host is not isolated.
+   * ARP probe: the local interface, the target address, and the reference hosts (witnesses) to probe at the same time.
+   * If there is no target, only routers are probed, to show that this host is not isolated.
    */
   link: { ours: Attachment; target: string | undefined; witnesses: readonly string[] } | undefined
   /**
@@ -147,20 +150,25 @@ export interface HostProbePlan {
    * is sufficient.
    */
   across: { address: string; port: number } | undefined
-  /** Whether recent load reports from other peers show that a reply to the routed probe would reach this node. */
+  /**
+   * Whether other peers have recently sent load reports. Their arrival shows that a reply to the ICMP and TCP probe
+   * could reach this node.
+   */
   isVouched: boolean
 }
 
 /**
- * Plans the liveness probe for a peer's host. A timeout only counts if a witness, another host on the same path, is
- * reachable.
+ * Plans the liveness probe for a peer's host. A timeout is evidence that the host is down only if a witness, another
+ * host on the same path, is reachable. Otherwise the path itself may have failed.
  *
  *   same L2 segment ──▶ ARP for the peer's address. Witnesses: routers and live peers on that segment, probed at the
- *                       same time. A host with several interfaces also gets the routed probe.
+ *                       same time. A host with several interfaces is also probed by ICMP and TCP.
  *   other segment ────▶ ICMP and TCP to the node IP. Witnesses: live peers on the target's segments with a recent load
- *                       report, because an unreachable segment is not a dead host. If there are none, any live peer.
+ *                       report, because the whole segment may be unreachable while the host is up. If the target
+ *                       is alone on its segments, any live peer is a witness.
  *   node-IP mode ─────▶ ICMP and TCP. Any live peer is a witness, since equal segment names may be different networks.
- *                       In a two-node cluster a local router is a weak witness: flows cannot continue without the tunnel.
+ *                       A two-node cluster has no other peer, so a local router is used. That is weak evidence, but
+ *                       acceptable, because the flows cannot continue while the tunnel is down.
  * @param routers returns the routers on a local interface, given this host's address on that interface
  */
 export function planHostProbe(
@@ -174,7 +182,8 @@ export function planHostProbe(
   const known = isTunnelled ? [] : record.attachments
   const common = commonSegment(ours, known)
   const others = members.filter(({ self, status, record: { id } }) => !self && status === 'alive' && id !== record.id)
-  // If several peers are unresponsive at once, the local uplink is the more likely cause.
+  // A local router is accepted as a witness only in a two-node cluster. In a larger cluster in which no peer responds,
+  // this host's uplink has more likely failed.
   const isPair = !members.some(({ self, status, record: { id } }) => !self && status !== 'left' && id !== record.id)
   const link = common && {
     ours: common.ours,
@@ -209,7 +218,10 @@ export function findingOf(
   return question.isVouched ? 'silent' : witnessed ? 'unvouched' : 'unknown'
 }
 
-/** Returns an ARP probe of only the routers on the first local interface that has any. */
+/**
+ * Plans an ARP probe that tests only this host's uplink. It targets the routers of the first interface that has a
+ * router.
+ */
 function uplinkOf(ours: readonly Attachment[], routers: (address: string) => readonly string[]): HostProbePlan['link'] {
   for (const one of ours) {
     const witnesses = routers(one.address)
@@ -274,7 +286,7 @@ export class DeadFlowEvents {
       const known = this.#byId.get(id)
       if (known === undefined || known.bootId !== bootId) {
         const flows = known === undefined ? 0 : there.flowsAt(id)
-        // Do not report flows again that were already reported as reset.
+        // If the flows were already reported as reset, do not report them again.
         if (flows > 0 && !known!.told.has('flows-reset')) {
           news.push({ type: 'flows-reset', member: name, why: `the host has rebooted: ${reset(flows)}` })
         }

@@ -1,7 +1,7 @@
 /**
  * Detects configuration drift between nodes: services, versions, and the configuration keys that member records carry
- * for this comparison. A value that an older node does not advertise is not a difference. Nodes with the same value
- * share one warning, so the output stays short in any cluster. Pure.
+ * for this comparison. If an older node does not advertise a key, that key is not compared. Peers with the same
+ * differing value share one warning, so the output stays short in a large cluster. Pure.
  */
 import { createHash } from 'node:crypto'
 import type { Member, MemberRecord } from '../../gossip/types.ts'
@@ -105,8 +105,8 @@ function differencesIn(key: string, own: readonly string[], others: readonly Ali
 }
 
 /**
- * Formats a value as `tcp/443, tcp/80`. For a long list, shows only the extra items: `tcp/443 and the 39 that both
- * have`
+ * Formats a value as `tcp/443, tcp/80`. For a long list, shows only the items that the other node lacks: `tcp/443 and
+ * the 39 that both have`
  */
 function valueText(items: readonly string[], others: readonly string[]): string {
   if (items.length === 0) return 'none'

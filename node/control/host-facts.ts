@@ -23,7 +23,10 @@ import { WORKERS_MAX } from '../config/values.ts'
 import { NodeError } from '../errors.ts'
 import { sourceAddresses, type SourceConfig } from './source-addresses.ts'
 
-/** Poll interval for IPv6 addresses. Netlink would report every router advertisement that renews a lifetime. */
+/**
+ * Poll interval for IPv6 addresses. They are polled because netlink would send a notification for every router
+ * advertisement that renews an address lifetime.
+ */
 const IPV6_POLL_MS = 1_000
 
 /** This host's interface on one L2 segment. `address` is the interface's own IP address, never a VIP. */
@@ -41,7 +44,7 @@ export interface HostAttachment extends KernelAddress {
   hasIngressQdisc?: true
   /**
    * Source addresses, on any interface, that this host may use to connect to other nodes. Set only in node-IP mode, and
-   * only on the first entry.
+   * only on the first `HostAttachment` in the list.
    */
   sourceAddresses?: string[]
 }
@@ -136,7 +139,8 @@ export function resolveAttachments(
       `attachments[${index}].interface ${wanted.interface} ${what}; assigned addresses: ${listed(interfaces)}`,
     )
   })
-  // The first interface's address is the tunnel source, and peers accept tunnel packets only from node IPs.
+  // The interface with the node IP must come first, because the first interface's address is the tunnel source, and
+  // peers accept tunnel packets only from node IPs.
   const first = attachments.find(({ address }) => address === config.nodeAddress)
   if (first === undefined) {
     throw new NodeError(
@@ -152,10 +156,10 @@ export function resolveAttachments(
 }
 
 /**
- * Returns the interfaces to start with. During a long network outage, a configured interface or its address may be
- * missing. That interface is skipped and added when it returns (attachment-follower.ts), provided that the node IP is
- * present. Startup still fails if a VIP may belong to the missing interface: peers would map the VIP to another segment
- * and assign it to this node.
+ * Returns the interfaces to use at startup. During a long network outage, a configured interface or its address may be
+ * missing. If the node IP is present, the daemon starts without that interface and adds it when it returns
+ * (attachment-follower.ts). Startup fails, however, if a VIP may belong to the missing interface, because peers would
+ * map that VIP to the wrong L2 segment and assign it to this node.
  * @throws NodeError as `resolveAttachments`
  */
 export function attachmentsAtStart(

@@ -33,7 +33,10 @@ const GONE_RETRY_MS = 200
 const CHECK_INTERVAL_MS = 30_000
 /** Interval between full comparisons of the host with the plan, even if no external change was detected. */
 const COMPARE_MS = 600_000
-/** Minimum interval between comparisons triggered by netlink, since unrelated containers also cause notifications. */
+/**
+ * Minimum interval between host configuration checks triggered by netlink notifications. The limit is needed because
+ * unrelated containers also cause notifications.
+ */
 const NOTIFIED_CHECK_INTERVAL_MS = 5_000
 
 export interface HostFollowerOptions {
@@ -67,7 +70,10 @@ export class HostFollower {
   readonly #warnings: Warnings
   #plan: HostPlan | undefined
   #attachments: readonly HostAttachment[]
-  /** Plan and membership version last given to the fallback decapsulator; undefined if an update is due. */
+  /**
+   * Host plan and membership version with which the fallback decapsulator was last updated; undefined if an update is
+   * due.
+   */
   #fallbackFor: { plan: HostPlan; version: number } | undefined
   /** Whether the fallback decapsulator still has to be attached. A failure raises a warning until a retry succeeds. */
   #isUnattached = false
@@ -111,8 +117,8 @@ export class HostFollower {
   }
 
   /**
-   * Applies membership and interface changes to the host. A new address is set up before peers may redirect its flows
-   * here.
+   * Applies membership and interface changes to the host. A new address is configured on the host first, and only then
+   * advertised, so that peers redirect no flows to it too early.
    * @param news counter that increases on any change to the host's network configuration, by DPR or by other software
    */
   follow(news: number, nowMs: number): void {
@@ -137,7 +143,7 @@ export class HostFollower {
       return
     }
     const isNothing = samePlan(plan, this.#plan) && attachments === this.#attachments
-    // A link keeps its tc filters when it goes up or down.
+    // If a link only went up or down, the host needs no update, because the link keeps its tc filters.
     const isHostSame = samePlan(plan, this.#plan) && sameAttachments(asIfUp(attachments), asIfUp(this.#attachments))
     this.#plan = plan
     this.#attachments = attachments
@@ -168,8 +174,8 @@ export class HostFollower {
   }
 
   /**
-   * Updates the fallback decapsulator and the UDP tunnels with the plan and the peers. A host without eBPF runs without
-   * both.
+   * Updates the fallback decapsulator and the UDP tunnels with the host plan and the peers. On a host without eBPF, the
+   * daemon runs without these two features.
    */
   #fallback({ interfaces, vips }: HostPlan, peers: readonly MemberRecord[]): void {
     const address = knownAs(this.#membership)
@@ -208,7 +214,8 @@ export class HostFollower {
     )
     try {
       await this.#host.update(plan)
-      // Do not replace existing filters: each replacement would cause a netlink notification and another comparison.
+      // Attach the filters only if they are missing. Replacing an existing filter would cause a netlink notification,
+      // which would trigger this check again.
       const links = plan.interfaces.filter(({ isWgIngress }) => isWgIngress !== true)
       if (this.#decap.isMissing(plan.interfaces) || this.#udp?.isMissing(links) === true) {
         this.#isUnattached = true

@@ -66,14 +66,16 @@ export function hostPlan(
   routes?: RoutePlan,
 ): HostPlan {
   const { addressing, services, datapath } = config
-  // The cluster may have reached its address limit while this daemon was down.
+  // Keep only as many leftover addresses as fit within the cluster's address limit. Other addresses may have been added
+  // while this daemon was down.
   const stillKept = kept.slice(0, Math.max(0, PUBLISHED_MAX - view.addresses.length))
   const isNat = addressing === 'nat'
   const own = arrivingNodeIps(config).map(({ address }) => address)
   const all = [...view.addresses.map(({ address }) => address), ...stillKept]
   // An IPv6-only host cannot reply from an IPv4 address.
   const answerable = isPlaceholder(config.nodeAddress) ? all.filter(isIpv6Text) : all
-  // Replies from another node's alias address enter the tunnel at the tc egress hook. Entry nodes of every version
+  // Serving another node's alias address needs the tc egress hook, which tunnels the replies back to that node. A host
+  // without the hook therefore accepts only its own alias addresses. This is safe, because entry nodes of all versions
   // redirect only to nodes that accept their alias address.
   const ownAliases = arrivingNodeIps(config).map(({ inner }) => inner)
   const vips = attachments.some(({ hasIngressQdisc }) => hasIngressQdisc === true)

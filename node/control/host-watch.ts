@@ -9,38 +9,45 @@
  *
  * A TCP RST cannot be undone, so a host is confirmed down only if all of these conditions hold:
  *
- *   - It has sent no load report or probe reply for `resetAfterMs`. After a refused connection, which shows that the host
- *     is up and only its daemon is dead, the wait is 30 s.
- *   - At least three probes timed out in that time (ARP on the same L2 segment, otherwise ICMP and TCP), and each time a
- *     witness on the same path was reachable. If the only witness is a local router, the wait is 30 s.
+ *   - The host has sent no load report or probe reply for `resetAfterMs`. The wait is 30 s instead if the host has
+ *     refused a connection, because a refusal shows that the host is up and only its daemon is dead.
+ *   - At least three probes timed out in that time (ARP on the same L2 segment, otherwise ICMP and TCP), and each time
+ *     another host on the same path (a witness) was reachable. If the only witness is a local router, the wait is 30 s.
  *   - The peer has no active restart lease, and this node's cluster state is not stale after a stall.
- *   - At most a third of the cluster failed at the same time. More suggests a network partition, and the wait is 30 s.
+ *   - At most a third of the cluster failed at the same time. If more nodes failed, a network partition is likely,
+ *     and the wait is 30 s.
  *
- * Only peers to which this node redirects flows are probed, unless flow misses are pending: then all dead peers are
- * probed.
+ * Normally only the peers to which this node redirects flows are probed. While flow misses are unresolved, all dead
+ * peers are probed, because any of them may have those flows.
  */
 import type { SnapshotMember } from '../../datapath/snapshot.ts'
 import type { Member } from '../../gossip/types.ts'
 
 /**
- * Result of a host probe.
+ * Result of a host probe. A witness is another host on the same path, which shows whether the path works.
  * - `refuses`: the host is up but its daemon is not.
  * - `silent`: the host did not reply, but a witness did.
- * - `unvouched`: the host did not reply, and the only witness is a local router, which did.
+ * - `unvouched`: the host did not reply, and the only witness that replied is a local router.
  * - `unknown`: the probe could not be sent, or no witness replied.
  */
 export type HostFinding = 'answers' | 'refuses' | 'silent' | 'unvouched' | 'unknown'
 
 /**
- * Minimum time before flows are reset if only the peer's daemon is dead. Its connections survive until the daemon
- * restarts.
+ * Minimum time before flows are reset if a peer's daemon is dead but its host is up. The host's kernel keeps the
+ * connections open until the daemon restarts.
  */
 export const HOLD_AFTER_REFUSAL_MS = 30_000
 /** Time to hold flows when more than a third of the cluster fails at once, because a network partition may heal. */
 export const HOLD_AFTER_MASS_MS = 30_000
-/** Time to hold flows when the only witness is a local router, because the fault may be in the network beyond it. */
+/**
+ * Time to hold flows if the peer's host does not reply and only a local router is known to be reachable. The fault may
+ * then be in the network beyond the router.
+ */
 export const HOLD_UNVOUCHED_MS = 30_000
-/** Node failures within this window count as simultaneous. Suspicion timeouts can differ this much between nodes. */
+/**
+ * Node failures within this window are treated as simultaneous, because the suspicion timeouts of different nodes can
+ * differ by this much.
+ */
 export const MASS_WINDOW_MS = 10_000
 /** Maximum time that flow misses are held while a dead peer may still own the flow. */
 const UNDECIDED_MAX_MS = HOLD_AFTER_REFUSAL_MS
@@ -52,8 +59,8 @@ export const ASK_LIVING_EVERY_MS = 5_000
 /** Maximum number of outstanding probes. Further probes are queued. */
 export const ASKED_MAX = 32
 /**
- * Maximum number of outstanding probes per host. The timeout of a routed probe (900 ms) exceeds the probe interval, so
- * three sequential probes would delay the verdict by almost a second.
+ * Maximum number of outstanding probes per host. Probes may overlap because the timeout of a routed probe (900 ms)
+ * exceeds the probe interval. Three probes in sequence would delay the verdict by almost a second.
  */
 export const ASKED_MAX_PER_HOST = 2
 /** Maximum age of a probe result that can confirm a host as down. */
@@ -64,7 +71,8 @@ interface Watched {
   deadReason: Member['deadReason']
   reportVersion: number
   /**
-   * Time of the last report or reply from the host, or the last time at which this node could not have received one.
+   * Start of the host's current unresponsive period. It is reset by every report or reply from the host, and whenever
+   * this node may have been unable to receive one.
    */
   lastSignMs: number
   /** Earliest time at which the host can be confirmed down. */
@@ -108,9 +116,9 @@ export class HostWatch {
   }
 
   /**
-   * Whether a dead peer may still have flows that no other node knows about. This holds until its host is confirmed
-   * down or its clients have probably timed out. If the host is up, the daemon gets the same time to restart as after a
-   * refused connection.
+   * Whether a dead peer may still have flows that no other node knows about. True until the peer's host is confirmed
+   * down, or for at most `UNDECIDED_MAX_MS`, after which its clients have probably timed out. If the host is up, its
+   * daemon has that long to restart.
    */
   isAnyUndecided(nowMs: number): boolean {
     for (const { status, isGone, deadMs } of this.#byId.values()) {
@@ -167,7 +175,8 @@ export class HostWatch {
       watched.silentRounds++
       return
     }
-    // An inconclusive probe also restarts the timer: earlier replies may not have been able to reach this node either.
+    // An inconclusive probe restarts the timeout just as a reply does, because this node may have been unable to
+    // receive the host's earlier replies.
     this.#sign(watched, nowMs)
     if (finding === 'refuses') watched.heldUntilMs = nowMs + HOLD_AFTER_REFUSAL_MS
     if (finding !== 'unknown') watched.isGone = false
@@ -226,8 +235,8 @@ export class HostWatch {
   }
 
   /**
-   * Whether more than a third of the cluster failed at about the same time as this peer. A single failure never counts,
-   * even in a small cluster.
+   * Whether more than a third of the cluster failed at about the same time as this peer. Always false if only one node
+   * failed, even in a small cluster.
    */
   #fellTogether({ deadMs }: Watched): boolean {
     let together = 0

@@ -3,8 +3,8 @@
  * the peer's latest load report, since when the peer has been eligible, and since when each of its services has been
  * healthy. Pure: the time is an argument.
  *
- * The age of a report matters: flows redirected after the peer measured its load, but before the report arrived, are
- * not included in that load.
+ * The flow count is taken at the time the peer measured its load, not when the report arrived, because flows redirected
+ * in between are not included in the reported load.
  */
 import type { Member, ServiceRecord } from '../../gossip/types.ts'
 import type { ProbedMode } from './path-choice.ts'
@@ -16,13 +16,14 @@ const SAMPLES_MS = 6_000
  */
 const SAMPLE_GAP_MS = 50
 /**
- * Time for which a node counts as newly added to the anycast (ECMP) group. Routers rehash flows within about a second
- * of a change, and by the end of this period every active client has sent a packet, if only a keepalive.
+ * Time for which a node is treated as a new member of the anycast (ECMP) group. Routers rehash flows within about a
+ * second of a change. The period is longer so that every active client has sent at least one packet, such as a
+ * keepalive, before it ends.
  */
 const JOINING_MS = 30_000
 /**
- * Time for which a draining node still counts as serving. Shorter than `JOINING_MS`, because flows that start on the
- * node in this time are lost when it stops.
+ * Time for which a draining node is still treated as a possible backend of rehashed anycast flows. Shorter than
+ * `JOINING_MS`, because flows that start on the node in this time are lost when it stops.
  */
 const LEAVING_MS = 5_000
 /** Time after startup by which gossip has discovered all peers. */
@@ -54,8 +55,9 @@ export class MemberHistory {
   readonly #byId = new Map<string, Remembered>()
 
   /**
-   * Nodes that are eligible at startup skip slow start. Only later joins and recoveries ramp up.
-   * @param isNew true unless this daemon is a restart of a daemon that was just a cluster member
+   * Nodes that are eligible when this daemon starts skip slow start. Slow start applies only to nodes that join or
+   * recover later.
+   * @param isNew true if this node is joining the cluster; false if its daemon has only restarted
    */
   constructor(startedMs: number, slowStartMs: number, isNew = false) {
     this.#startedMs = startedMs
@@ -96,7 +98,8 @@ export class MemberHistory {
   serviceSinceMs(id: string, service: string, health: ServiceRecord['health'], nowMs: number): number {
     const { services } = this.#remembered(id)
     const known = services.get(service)
-    // A service that is healthy when first seen has not recovered. A joining node has its own slow start.
+    // No per-service slow start applies to a service that is healthy when first seen, because it has not recovered from
+    // a failure. A joining node gets slow start for the node as a whole.
     if (known === undefined && health === 'healthy') return -Infinity
     if (known?.health !== health) services.set(service, { health, sinceMs: nowMs })
     const { sinceMs } = services.get(service)!
@@ -133,8 +136,8 @@ export class MemberHistory {
   }
 
   /**
-   * Detects whether this node joined a running cluster, whose nodes see it as new. An incarnation number starts at the
-   * daemon's start time in seconds.
+   * Detects whether this node joined a cluster that was already running, so that its peers treat it as new. Compares
+   * incarnation numbers, which are initialized to each daemon's start time in seconds.
    */
   noteLives(members: readonly Member[]): void {
     const own = members.find(({ self }) => self)?.record.incarnation ?? 0
@@ -144,8 +147,8 @@ export class MemberHistory {
   }
 
   /**
-   * Whether a node was serving before the latest membership change. The policy uses this for flows that routers have
-   * rehashed.
+   * Whether a node was serving before the latest membership change. The policy needs this to find the backend node of
+   * an anycast flow that routers have rehashed to another entry node.
    */
   served({ self, record: { id, draining } }: Member, nowMs: number): boolean {
     if (self && this.#isLate && nowMs - this.#startedMs < JOINING_MS) return false
@@ -190,8 +193,8 @@ export class MemberHistory {
   }
 
   /**
-   * Whether this node has just started. All peers are then newly discovered, which does not mean that they have just
-   * joined.
+   * Whether this node has just started. During that time it discovers all its peers, so a newly discovered peer must
+   * not be mistaken for a peer that has just joined.
    */
   #justStarted(nowMs: number): boolean {
     return nowMs - this.#startedMs < this.#slowStartMs

@@ -1,8 +1,8 @@
 /**
- * Assigns each node a small integer index, which flow entries and rings store instead of the node id. An index gets a
- * new generation when it is reassigned, so that old flow entries never point to the new node. It also gets a new
- * generation when the node's host reboots (new boot id), because all its flows are then gone. The number of indices is
- * limited.
+ * Assigns each node a small integer index, which the datapath's flow entries and backend rings store instead of the
+ * node id. Each index has a generation number. The generation increases when the index is reassigned, so that old flow
+ * entries never point to the new node. It also increases when the node's host reboots (new boot id), because a reboot
+ * ends all flows on that host. The number of indices is limited.
  */
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
@@ -58,8 +58,9 @@ export class MemberIndex {
   }
 
   /**
-   * Returns the node's index and allocates one if needed; undefined if all indices are in use. Right after startup, a
-   * peer may gossip an outdated record with an earlier boot id, which does not count as a reboot.
+   * Returns the node's index and allocates one if needed; undefined if all indices are in use. A changed boot id is
+   * treated as a reboot only if the record is not older than the known one, because right after startup a peer may
+   * gossip an outdated record.
    * @param bootId boot id of the node's host
    * @param incarnation incarnation of the member record that contains `bootId`
    */
@@ -164,7 +165,10 @@ export class MemberIndexFile {
     }
   }
 
-  /** Removes the file on a full stop, which also discards the flow table. */
+  /**
+   * Removes the file when the node stops for good instead of restarting. The flow table is discarded too, so the
+   * indices are no longer needed.
+   */
   async remove(): Promise<void> {
     this.#saved = Infinity
     await this.#saver.stop({ once: false })

@@ -39,7 +39,8 @@ export function ownLinks(attachments: readonly HostAttachment[]): OwnLinks {
     ifindex,
     mac,
     address,
-    // Read on every access, because routes reappear some time after the link comes up.
+    // Read the routes on every access instead of caching them, because they reappear only some time after the link
+    // comes up.
     get gateways() {
       return gatewaysOf(name).map(formatIpv4)
     },

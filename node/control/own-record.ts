@@ -41,7 +41,7 @@ export interface OwnState {
   wireguardKey?: string | undefined
   /** DNS names that this node can update. */
   names?: readonly DnsUpdateTask[]
-  /** Health check results by `serviceName`. A service without an entry counts as healthy. */
+  /** Health check results by `serviceName`. A service without an entry is advertised as healthy. */
   health?: ReadonlyMap<string, Health>
   /** Health of the services over IPv6, if checked. */
   ipv6Health?: ReadonlyMap<string, Health>
@@ -157,9 +157,9 @@ export function aliasNumbersByNodeIp(config: OwnKeys): ReadonlyMap<number, numbe
 }
 
 /**
- * Whether a node has left after a clean stop, which removes all DPR state from its host. A daemon that fails during
- * startup also leaves the cluster, but its record still has a restart lease, and its kernel may still serve earlier
- * flows.
+ * Whether a node has left after a clean stop, which removes all DPR state from its host. The status `left` alone is not
+ * enough, because a daemon that fails during startup also leaves, while its kernel may still serve earlier flows. Such
+ * a daemon is recognized by the restart lease in its member record.
  */
 export function hasStopped({ status, record }: Pick<Member, 'status' | 'record'>): boolean {
   return status === 'left' && record.draining && record.accepts.length === 0 && record.restartLeaseMs === 0
@@ -189,7 +189,9 @@ export class RecordPublisher {
   #attachments: readonly HostAttachment[]
   readonly #bootId: string
   readonly #membership: RecordPublisherOptions['membership']
-  /** State from which the record is built. The record must list only addresses that the host already accepts. */
+  /**
+   * State from which the member record is built. The record must contain only addresses that the host already accepts.
+   */
   #own: OwnState
   /** Socket filter for the accepted addresses. */
   #scope: SocketScope | undefined
@@ -297,8 +299,8 @@ export class RecordPublisher {
       this.#say({ ...found, unserved })
     } catch (error) {
       if (unserved.length === 0) throw error
-      // The record is at its size limit. Omit the per-address details, so that the affected services count as refused
-      // on all addresses.
+      // The member record is at its size limit, so omit the per-address details. Peers then treat the affected services
+      // as refusing connections on all addresses.
       this.#say({ ...found, unserved: [] })
     }
   }

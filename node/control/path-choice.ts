@@ -4,11 +4,11 @@
  *   mac up ──▶ mac      else ipip up ──▶ ipip      else closed: no new flows; existing flows keep the last mode that
  *                                                  worked
  *
- * In NAT mode the only forwarding mode is `nat`, and only to peers that advertise that they restore the destination
- * address.
+ * In NAT mode the only forwarding mode is `nat`. It is used only if the peer advertises that it restores the original
+ * destination address of forwarded packets.
  *
- * A path is not used until it has answered a probe. If a peer cannot be probed (an older protocol version, or a
- * datapath that sends no probes), its member record is trusted instead.
+ * A path is not used until a probe over it has been answered. If a peer cannot be probed (an older protocol version, or
+ * a datapath that sends no probes), the path is chosen from its member record alone.
  */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { OUTER_HEADER_BYTES } from '../../datapath/packet/ipip.ts'
@@ -61,7 +61,7 @@ export interface PathChoice {
 
 /**
  * Returns the encryption scope between this node and a peer. Traffic is encrypted only if both nodes enable encryption,
- * which allows a rolling change. The stricter of the two scopes applies.
+ * so that encryption can be enabled one node at a time. The stricter of the two scopes applies.
  * @param own this node's `encryption` setting
  */
 export function encryptionBetween(
@@ -73,8 +73,8 @@ export function encryptionBetween(
 }
 
 /**
- * Returns the peer's UDP tunnel port if both nodes use UDP tunnels. Otherwise they use IPIP, which allows a rolling
- * change.
+ * Returns the peer's UDP tunnel port if both nodes use UDP tunnels. Otherwise they use IPIP, so that the tunnel type
+ * can be changed one node at a time.
  */
 export function tunnelPortOf(
   { tunnels }: Pick<PathConfig, 'tunnels'>,
@@ -107,9 +107,9 @@ export function allowedPathsTo(
 }
 
 /**
- * Whether this node or the peer runs in node-IP mode. If so, only tunnels are used between them, because replies from
- * an alias address must return through a tunnel. Also, equal segment names may be different networks, since providers
- * reuse private address blocks.
+ * Whether this node or the peer runs in node-IP mode. If so, they use only tunnels, for two reasons. Replies from an
+ * alias address must return through a tunnel. And two nodes with the same segment name may be on different networks,
+ * because providers reuse private address blocks.
  */
 export function usesNodeIpMode(
   { publishNodeAddress = false }: Pick<PathConfig, 'publishNodeAddress'>,
@@ -141,8 +141,7 @@ export function lacksIpv6Tunnel(
 export function probeOf(record: MemberRecord, ways: AllowedPaths, candidates: readonly string[]): string | undefined {
   if (record.protocol.max < PROBED_SINCE_PROTOCOL || ways.modes.length === 0) return undefined
   const published = candidates.find((address) => !isIpv6Text(address) && record.accepts.includes(address))
-  // A tunneled probe can also target the node IP, whose placeholder is the only IPv4 address that an IPv6-only host
-  // accepts.
+  // An IPv6-only host accepts no IPv4 service address. Send the tunneled probe to its placeholder IPv4 address instead.
   return published ?? (isPlaceholder(record.gossipAddress) ? record.gossipAddress : undefined)
 }
 

@@ -73,7 +73,10 @@ function modeJson({ state, lastAnswerMs, rttMicros }: PathFigures, nowMs: number
   }
 }
 
-/** Returns the probed tunnel MTU. Frames on a shared L2 segment keep their size, so their path has no probed MTU. */
+/**
+ * Returns the probed tunnel MTU. Null if packets are forwarded only on a shared L2 segment, where they keep their size
+ * and no MTU is probed.
+ */
 function mtuJson({ ipip, nat }: ProbeResults, { link }: AllowedPaths, probed: MemberPaths | undefined): number | null {
   const isRouted = ipip !== null || (nat !== null && link === undefined)
   return isRouted && probed !== undefined && probed.tunnelMtu !== 0 ? probed.tunnelMtu : null

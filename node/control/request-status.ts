@@ -1,6 +1,6 @@
 /**
- * Computes the load shown in status, peers, metrics and history: request-based if this node balances by requests,
- * otherwise the load that each node reports.
+ * Computes the load shown by `dpr status` and `dpr peers`, in metrics and in the load history. If this node balances by
+ * requests, the load is derived from request counts. Otherwise it is the load that each node reports.
  */
 import type { LearnedNode } from '../../policy/requests/learned-capacity.ts'
 import type { NodeRequestsJson, RequestsJson, StatusJson } from '../api/control-api.ts'
@@ -87,7 +87,10 @@ export function requestMetrics(
   return node && { capacity: node.capacity, isRefusing: requests!.isRefusing, bucketsMs: RESPONSE_BUCKETS_MS, services }
 }
 
-/** Whether a node is overloaded. With `requests`, load 1.0 is only a display scale, so admission control decides. */
+/**
+ * Whether a node is overloaded, which normally means a load above 1.0. With load source `requests`, that value is only
+ * a display scale, so a node is overloaded while admission control refuses connections.
+ */
 export function isNodeOverloaded({ load, loadSource, requests }: StatusJson): boolean {
   return loadSource === 'requests' ? requests?.refusing === true : load > 1
 }

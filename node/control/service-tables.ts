@@ -32,8 +32,8 @@ export class ServiceTables {
   }
 
   /**
-   * Reorders the caches after the groups have changed. Caches are matched by key; if the first key is gone, its cache
-   * stays first.
+   * Reorders the caches after the service groups have changed. Each group keeps the cache with its key. If the former
+   * first group no longer exists, the new first group inherits its cache.
    */
   #keep(services: ServiceGroups): void {
     const known = this.#caches
@@ -53,9 +53,9 @@ export class ServiceTables {
 const FIELDS = 9
 
 /**
- * Memoizes a policy's result. The policy runs ten times a second, usually with unchanged inputs, and policies are pure.
- * Report ages and eligibility times count as changed only in the ranges where they affect the result (fade-out and slow
- * start).
+ * Memoizes a policy's result, because policies are pure and run ten times a second, usually with unchanged inputs.
+ * Report ages and eligibility times change on every call, so they invalidate the cache only while they affect the
+ * result: while an old report is losing its weight, and during slow start.
  */
 export class TableCache {
   #membership: unknown

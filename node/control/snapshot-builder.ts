@@ -72,8 +72,8 @@ export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
 }
 
 /**
- * For an alias address, returns the local node IP that it translates to, or else the peer to which replies are
- * tunneled.
+ * Returns the details of an alias address: for this node's alias, the node IP to translate it to; for a peer's alias,
+ * the peer to which replies are tunneled.
  */
 function innerOf(
   { own, homes: [home] }: Vip,
@@ -164,8 +164,8 @@ function refusingOf({ members }: PolicyView, ejected: readonly number[] = []): P
 }
 
 /**
- * Returns a table that keeps all new flows local. A stateless table is not changed, because that would also move
- * existing flows.
+ * Returns a routing table that keeps all new flows local. A stateless table is returned unchanged, because it also
+ * routes the packets of existing flows, and changing it would move those flows.
  */
 function keeping(table: RoutingTable): RoutingTable {
   return table.stateless ? table : { ...table, localLimit: Infinity, ring: [] }
@@ -189,9 +189,9 @@ function slotsOf(list: readonly number[]): Uint16Array {
 }
 
 /**
- * Merges in the nodes and addresses from the previous daemon's snapshot that gossip has not rediscovered yet, so that
- * their flows survive. This relies on persisted node indices (member-index.ts). If this node's own index has changed,
- * no index can be trusted and nothing is merged.
+ * Adds the nodes and addresses that were in the previous daemon's snapshot but have not been rediscovered by gossip
+ * yet, so that their flows survive the restart. This requires unchanged node indices (member-index.ts). If this node's
+ * own index has changed, no index can be trusted, and nothing is added.
  */
 export function withBefore(snapshot: Snapshot, before: Snapshot): Snapshot {
   if (snapshot.self !== before.self) return snapshot

@@ -28,7 +28,7 @@ export class SnapshotPublisher {
   readonly #datapath: Pick<Datapath, 'publish' | 'renewLease'>
   readonly #load: Pick<OwnLoad, 'limit'>
   readonly #requests: Pick<RequestBalancer, 'balance' | 'state'>
-  /** Per-node seed, so that nodes do not all fill their rings in the same order. */
+  /** Per-node random seed, so that the nodes do not all put the backends in the same round-robin order. */
   readonly #seed: number
   readonly #tables = new ServiceTables()
   #last: { snapshot: Snapshot; unsure: boolean; madeOf: readonly unknown[] } | undefined
@@ -100,7 +100,10 @@ export class SnapshotPublisher {
     return this.#last?.snapshot.version ?? this.#before?.version ?? 0
   }
 
-  /** Local limit of the first service group, in flows or requests. Infinity means that all new flows stay local. */
+  /**
+   * Number of flows or requests up to which new flows stay on this node, for the first service group. Infinity means
+   * that all new flows stay local.
+   */
   get localLimit(): number {
     const limit = this.#last?.snapshot.tables[0]?.localLimit ?? Infinity
     return limit > 0 && limit < Infinity ? (this.#requests.state?.localLimit ?? limit) : limit
@@ -113,13 +116,17 @@ export class SnapshotPublisher {
   ): readonly RoutingTable[] {
     const settings = policySettings(this.policy, clusterState.config.load)
     const views = this.#limited(this.#requests.balance(clusterState, policyViews, this.policy), clusterState, settings)
-    // With request-based balancing the seed is fixed, so that the ring keeps its order and causes no new snapshot.
+    // With request-based balancing, use a fixed seed. Otherwise the order of backends in the ring would change, and
+    // each change would require a new snapshot.
     return this.#tables.get(clusterState.lasting, services, views, settings, (policyView) =>
       policies[settings.name](policyView, settings, policyView.isLive ? this.#seed : this.#seed ^ version),
     )
   }
 
-  /** Adds the local limit to the policy views if the load source requires a feedback loop to find that limit. */
+  /**
+   * Adds the local limit (the flow count up to which new flows stay local) to the policy's inputs. This applies only to
+   * load sources such as CPU usage, for which a feedback loop finds the limit.
+   */
   #limited(
     policyViews: readonly PolicyView[],
     { engine: datapath, nowMs }: ClusterState,

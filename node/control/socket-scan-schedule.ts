@@ -1,27 +1,31 @@
 /**
  * Rate-limits scans of the kernel's socket table on a host that is idle or has very many sockets. Each scan walks the
- * whole hash table, which takes milliseconds on a host with a lot of memory, whereas the socket count is cheap to read
- * (/proc/net/sockstat). An idle host therefore scans when the count has changed, and occasionally anyway, because one
- * socket may have replaced another.
+ * whole hash table, which takes milliseconds on a host with a lot of memory. The socket count is cheap to read
+ * (/proc/net/sockstat), so an idle host scans only when that count has changed. It also scans occasionally without a
+ * change, because the count stays the same if one socket replaces another.
  */
 import { readFile } from 'node:fs/promises'
 
-/** Number of calls between scans on an idle host, if the socket count has changed and if it has not. */
+/**
+ * Number of calls between scans on an idle host: `CHANGED_ROUNDS` if the socket count has changed, otherwise
+ * `UNCHANGED_ROUNDS`.
+ */
 const CHANGED_ROUNDS = 10
 const UNCHANGED_ROUNDS = 60
 /**
- * Number of further scans after the last flow was seen in a scan or in the datapath. A flow entry is removed only after
- * two scans have missed its socket.
+ * Number of extra scans after the last flow has disappeared. They are needed because a flow entry is removed only after
+ * two scans have not found its socket.
  */
 const SCANS_AFTER = 3
 /**
- * For every `SLOW_SCAN_MS` that a scan takes, one of the following calls (one per second) is skipped. Scans thus take at
- * most a fifth of the time.
+ * A scan is requested once per second. After a slow scan, one request is skipped for every `SLOW_SCAN_MS` that the scan
+ * took, so that scanning takes at most a fifth of the time.
  */
 const SLOW_SCAN_MS = 200
 const SKIPPED_ROUNDS_MAX = 10
 /**
- * If load is not measured in flows, one call is skipped per this many sockets. Scans then take about 0.3 % of a core.
+ * If the load source is not `flows`, the next scan is delayed by one second for every 4,000 sockets. This limits
+ * scanning to about 0.3 % of a core.
  */
 const SOCKETS_PER_ROUND = 4_000
 

@@ -1,7 +1,7 @@
 /**
- * Lists the source addresses that programs on this host may use to connect to another node's IP. In node-IP mode the
- * entry node must serve such connections itself. If it redirected them to this host, their source would be a local
- * address, and the reply would never leave the host. Pure.
+ * Lists the source addresses that programs on this host may use to connect to another node's IP. In node-IP mode, that
+ * node must not redirect such a connection back to this host, because the client address is local to this host and the
+ * reply would never leave it. Pure.
  */
 import type { KernelLink } from '../../datapath/linux/links.ts'
 import { SOURCE_ADDRESSES_MAX } from '../../gossip/types.ts'

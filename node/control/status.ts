@@ -1,6 +1,6 @@
 /**
- * Formats the cluster state for `dpr status`, `dpr peers`, metrics and the load history. Derives no node state of its
- * own. Pure.
+ * Formats the cluster state for `dpr status`, `dpr peers`, metrics and the load history. Only formats; all node state
+ * is derived in cluster-state.ts. Pure.
  */
 import type { DatapathState } from '../../datapath/datapath.ts'
 import type { SocketCounters } from '../../datapath/linux/socket-reader.ts'

@@ -41,7 +41,7 @@ export function redirectedFlows({ known, engine: datapath }: ClusterState): numb
   return known.reduce((sum, { member, index }) => sum + (member.self ? 0 : (datapath.flowsByMember[index] ?? 0)), 0)
 }
 
-/** Returns the state needed to stop this node later, when the daemon is no longer running. */
+/** Returns the data that is needed to stop this node later if its daemon is no longer running. */
 export function servedOf({ config, shared }: ClusterState): Served {
   const ports = config.services.filter(({ protocol }) => protocol === 'tcp').map(({ port }) => port)
   return { ports: [...new Set(ports)], shared, drainMs: config.exits.drainTimeoutMs }

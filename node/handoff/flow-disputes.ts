@@ -10,21 +10,22 @@
  *                └─▶ otherwise prefer claimants that gave no wrong number, then those with fewer than `LOSSES_MAX`
  *                    recent losses, then the current holder; else choose at random
  *
- * There is no other penalty for losing. A node that has just started or runs an older version reports no sequence
- * number, and needs one only to win a dispute. All disputes are counted. An event names both nodes, at most once a
- * minute per pair.
+ * Losing a dispute has no other penalty. A node that has just started or runs an older version reports no sequence
+ * number, but still gets every connection that no other node claims. All disputes are counted. Each is logged as an
+ * event that names both nodes, at most once a minute per pair of nodes.
  */
 import { STRAY_WINDOW } from '../../datapath/rules/tcp-flows.ts'
 import { type FlowSequences, type FlowTuples, publishedOf } from '../../datapath/rules/handoff-flows.ts'
 
 /**
- * Maximum sequence number distance, in bytes, that counts as proof. A random guess is this close in 1 of 32,768 cases.
- * If the client has more data in flight, the decision waits for the other peers' responses.
+ * Maximum difference between the claimed and the observed TCP sequence number, in bytes, at which a claim is accepted
+ * immediately. A random guess is this close in 1 of 32,768 cases. The difference can be larger if the client has more
+ * data in flight; the decision then waits for the other peers' responses.
  */
 const SURE_WINDOW = 65_536
 /**
- * Number of lost disputes (at most one per lookup) after which a peer's unproven claims lose ties. `LOSSES_MS` is how
- * long losses are remembered.
+ * After a peer has lost this many disputes (at most one is counted per lookup), other peers are preferred whenever the
+ * sequence numbers do not decide. `LOSSES_MS` is how long losses are remembered.
  */
 const LOSSES_MAX = 3
 const LOSSES_MS = 600_000
@@ -171,9 +172,10 @@ export class FlowClaims {
   }
 
   /**
-   * Assigns flows to their claimants.
+   * Assigns flows to the peers that claim them.
    * @param seen sequence number of a held packet of each flow; 0 if unknown
-   * @param isOver whether all peers have responded or timed out; until then only proven claims are assigned
+   * @param isOver whether all peers have responded or timed out. Until then, a flow is assigned only to a peer that
+   * reported a matching sequence number.
    * @returns the newly assigned flows by node id
    */
   decide(seen: FlowSequences, isOver: boolean): Map<string, number[]> {

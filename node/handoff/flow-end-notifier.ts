@@ -1,13 +1,14 @@
 /**
  * Notifies entry nodes of redirected connections that ended on this backend node without a FIN or RST from the client.
- * With direct server return (DSR), the server's RST bypasses the entry node, which would count the flow for hours
- * (rules/ended-flows.ts). Also receives these notifications, and accepts them only for flows that were redirected to
- * the sender.
+ * With direct server return (DSR), the server's RST bypasses the entry node, which would otherwise count the flow as
+ * active for hours (rules/ended-flows.ts). This module also receives such notifications, and accepts them only for
+ * flows that this node redirected to the sender.
  *
  *   message   | 4 version | 16 per flow: client, service address, ports, initial sequence number |      response: empty
  *
  * Limits: one outstanding message per peer, a pause between messages, and a maximum queue length. Peers that do not
- * support the message are skipped for a while. Dropped notifications are made up for by polling (idle-flows.ts).
+ * support the message are skipped for a while. If a notification is dropped, the entry node finds the ended flow later
+ * by polling (idle-flows.ts).
  */
 import { type EndedFlows, ENDED_WORDS } from '../../datapath/rules/ended-flows.ts'
 import { type FlowTransfer, type MemberNumber, tuplesAt } from '../../datapath/rules/handoff-flows.ts'

@@ -2,19 +2,19 @@
  * Flow handoff: the I/O shell that transfers flow entries between peers and the datapath. A node that takes over a VIP
  * first syncs the VIP's flows:
  *
- *   pull-tracker.ts         decides which peer to pull the flows of which VIP from, and when
- *   flow-pull.ts            pulls them page by page, and serves pulls from the kernel's sockets (own-flows.ts)
- *   new-flow-notifier.ts      reports flows that start during the move; UDP sessions are pulled again instead
+ *   pull-tracker.ts          decides when to pull each VIP's flows, and from which peers
+ *   flow-pull.ts             pulls the flows page by page, and serves pulls from the kernel's sockets (own-flows.ts)
+ *   new-flow-notifier.ts     reports TCP flows that start while the VIP moves; UDP sessions are pulled again instead
  *
  * A mid-stream packet that still has no flow entry is a flow miss. It is handled by:
  *
- *   rules/flow-misses.ts        holds the packet as flow-miss-action.ts specifies for its address, and reports the flow here
- *   flow-lookup.ts        asks all peers which one has the connection, and answers such lookups
- *   rules/handoff-flows.ts   adds the flow entry and forwards the packet, or delivers it locally if no peer has the flow
+ *   rules/flow-misses.ts     holds the packet as flow-miss-action.ts specifies, and reports the flow to this module
+ *   flow-lookup.ts           asks all peers which one has the connection, and answers such lookups
+ *   rules/handoff-flows.ts   adds the flow entry and forwards the packet, or delivers it locally if no peer claims it
  *
  * Three modules remove dead flows. vanished-clients.ts probes the clients of local connections after a network
- * partition. flow-end-notifier.ts notifies entry nodes of connections that the server has reset. idle-flows.ts polls backend
- * nodes about redirected flows that have been idle for long.
+ * partition. flow-end-notifier.ts notifies entry nodes of connections that the server has reset. idle-flows.ts polls
+ * backend nodes about redirected flows that have been idle for a long time.
  */
 import type { Datapath } from '../../datapath/datapath.ts'
 import type { ProbedConnection } from '../../datapath/linux/client-prober.ts'
@@ -63,13 +63,17 @@ const LATE_ASK_MS = 1_000
  * message.
  */
 const LATE_ACCEPT_MS = SUBSCRIPTION_MS + LATE_ASK_MS
-/** How long unresolved flow misses count as pending, ms. A client that retransmits even later has almost given up. */
+/**
+ * How long an unresolved flow miss keeps this node probing the hosts of dead peers, ms. A client whose retransmissions
+ * are further apart than this is about to give up.
+ */
 const WAITING_MS = 10_000
 /** Maximum number of new flows per second accepted from one peer's notifications. */
 const LATE_PER_SECOND_MAX = 4_000
 /**
- * Delays after a flow sync at which the UDP sessions are pulled again, ms, to catch sessions that started during the
- * move. A QUIC session is confirmed quickly by its handshake; other UDP sessions are confirmed only over time.
+ * Delays after a flow sync at which the UDP sessions are pulled again, ms, to catch sessions that started while the VIP
+ * was moving. Peers report only confirmed sessions. A QUIC session is confirmed quickly by its handshake, but other UDP
+ * sessions take longer, so there are two pulls.
  */
 const ASK_AGAIN_MS = [1_000, 4_000] as const
 const HALF_OPEN = FLOW_STATES.indexOf('half-open')
@@ -239,7 +243,8 @@ export class FlowHandoff {
   }
 
   /**
-   * Ends the handoff for an address that this node no longer announces or is about to claim. Its flow entries are kept.
+   * Ends the handoff for an address when this node stops announcing it or abandons its attempt to claim it. The flow
+   * entries are kept.
    */
   end(address: string): void {
     this.#pulls.end(address)
@@ -252,8 +257,8 @@ export class FlowHandoff {
 
   /** Returns how the datapath handles flow misses for an address. */
   flowMissesOf(address: string): SnapshotAddress['flowMisses'] {
-    // The membership must be as fresh as `isAnyUndecided`. Otherwise a peer that has just returned counts as neither
-    // dead nor live.
+    // Refresh the membership so that it is as current as `isAnyUndecided`. Otherwise a peer that has just returned
+    // would be treated as neither dead nor alive.
     this.#seeMembers()
     return flowMissAction(address, {
       nowMs: this.#options.now(),
@@ -280,7 +285,10 @@ export class FlowHandoff {
     return this.#pulls.isStarting(this.#options.now())
   }
 
-  /** Does the handoff's periodic work. Call it every round, after the control plane has published its snapshot. */
+  /**
+   * Does the handoff's periodic work. Call it every control loop round, after the control plane has published its
+   * snapshot.
+   */
   tick(): void {
     const nowMs = this.#options.now()
     this.#startPulls(nowMs)
@@ -352,8 +360,8 @@ export class FlowHandoff {
     const wanted = new Map<string, NeighbourQuery>()
     for (const address of this.#pulls.addresses) {
       const id = this.#pulls.previousOf(address)?.id
-      // Probe a previous owner's host until the flow sync from its daemon has ended. After that, its kernel would reset
-      // unknown flows.
+      // While a previous owner's host answers probes, flow misses are forwarded to it. Stop probing once the flow sync
+      // from its daemon has ended, because its kernel would reset any flow that is still unknown.
       if (id === undefined || this.#pulls.hasEnded(address, id) || !this.#wasDead(id)) continue
       const question = this.#options.view().wayTo(id)
       if (question !== undefined) wanted.set(id, question)
@@ -509,8 +517,8 @@ export class FlowHandoff {
   }
 
   /**
-   * Removes the redirected flows left from this node's earlier ownership of the address. The backend nodes have newer
-   * data.
+   * Removes the entries for redirected flows that remain from the last time this node owned the address. They may be
+   * stale, and the flow sync fetches current entries from the backend nodes.
    */
   async #forgetStale(address: string): Promise<void> {
     const { datapath, view } = this.#options

@@ -1,17 +1,18 @@
 /**
  * Flow lookup: finds the backend node of a connection that has no flow entry. The datapath holds the packets and
- * reports the flows (rules/flow-misses.ts). This module asks all live peers in batches, and the peer with the socket claims
- * the flow. Results go into the flow table (rules/handoff-flows.ts), which releases the held packets. If exactly one
- * peer is too old to support lookups, unclaimed flows are assigned to that peer. Lookups from peers are answered from
- * the flow table, which mirrors the kernel's sockets.
+ * reports the flows (rules/flow-misses.ts). This module asks all live peers in batches, and the peer with the socket
+ * claims the flow. Results go into the flow table (rules/handoff-flows.ts), which releases the held packets. If exactly
+ * one peer is too old to support lookups, unclaimed flows are assigned to that peer. Lookups from peers are answered
+ * from the flow table, which mirrors the kernel's sockets.
  *
  *   request   | 1 version | 1 flags | 2 zero | 12 per flow: client, service address, ports |
  *   response  | 4 version | 1 per flow: status | if flag 1 is set, 4 per flow: sequence number |
  *
- * Status 1 means established. Status 2 means closing, closed or unconfirmed, and counts only if no peer reports 1,
- * because a client may have reused its port on another node. Status 3 is a half-open flow on an anycast address, and
- * ranks above 2. Flag 1 requests each client's next TCP sequence number (0 if unknown), which flow-disputes.ts uses to
- * verify status 1. Older versions omit the sequence numbers; the decision then waits briefly for the other peers.
+ * Status 1 means established. Status 2 means closing, closed or unconfirmed. It is used only if no peer reports status
+ * 1, because the client may have reused its port for a new connection on another node. Status 3 means half-open on an
+ * anycast address, and takes precedence over status 2. Flag 1 requests each client's next TCP sequence number (0 if
+ * unknown), which flow-disputes.ts uses to verify status 1. If an older version responds without sequence numbers, the
+ * decision waits briefly for the other peers.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
@@ -70,7 +71,9 @@ export interface FlowLookupCounters {
   found: number
   denied: number
   unanswered: number
-  /** Number of found flows that were assigned by elimination. */
+  /**
+   * Number of unclaimed flows that were assigned to the only peer that does not support lookups. Included in `found`.
+   */
   inferred: number
   /** Number of flows not looked up because the queue was full. */
   dropped: number
@@ -132,7 +135,7 @@ export class FlowLookup {
   }
   /** Time of the last lookup that left flows unresolved. */
   openMs = -Infinity
-  /** Time since which live peers have failed to respond to lookups that left flows unresolved. */
+  /** Start of the current period in which lookups leave flows unresolved because live peers do not respond. */
   #lateSinceMs = Infinity
   /** Time at which a peer last failed to respond. */
   #lateMs = -Infinity
@@ -263,7 +266,8 @@ export class FlowLookup {
     const question = encodeFlows(flows, FLAG_SEQUENCES)
     const asked = living()
     const wasAnyAbsent = isAnyAbsent()
-    // A peer that died or returned during the lookup has not denied the flows.
+    // The responses are conclusive only if every peer was asked. A peer that died or returned during the lookup may
+    // still have the flows.
     const isEverybodyAsked = (): boolean =>
       !wasAnyAbsent && !isAnyAbsent() && living().every((id) => asked.includes(id))
     const seen = handoff.nextSequences(flows, 'elsewhere')

@@ -82,8 +82,8 @@ export interface HandedFlow {
 
 export interface PulledFlows {
   /**
-   * Kind of page. `ends`: all flows are local to the sender. `rewritten`: the sender redirected the flows, or they are
-   * UDP.
+   * Kind of page. `ends`: the sender is the backend node of all flows. `rewritten`: each flow names its backend node;
+   * used for flows that the sender redirected, and for UDP sessions.
    */
   word: 'ends' | 'rewritten'
   address: number
@@ -288,8 +288,8 @@ export interface ValidationContext {
 /**
  * Validates the flows on a page. A peer may report its local flows and, if it is the previous VIP owner, the flows that
  * it redirected. Each flow must be for the requested address and a configured service, and must have a valid client
- * address. All other flows are rejected and counted, so a compromised peer can lie only about flows whose packets it
- * could manipulate anyway.
+ * address. All other flows are rejected and counted. A compromised peer can therefore misreport only flows whose
+ * packets it could manipulate anyway.
  * @returns the flows to add to the datapath, and the number of rejected flows
  */
 export function acceptedFlows(page: PulledFlows, belief: ValidationContext): { flows: HandoffFlows; refused: number } {
@@ -304,7 +304,8 @@ export function acceptedFlows(page: PulledFlows, belief: ValidationContext): { f
     const isUdp = state >= FIRST_UDP_STATE
     const protocol = isUdp ? PROTOCOL_UDP : PROTOCOL_TCP
     const destination = page.word === 'ends' ? belief.from : flow.destination!
-    // Only the local kernel is trusted about local TCP connections.
+    // Ignore a peer's report that this node serves a TCP connection. Only the local kernel's sockets are trusted for
+    // that.
     if (!isUdp && destination === belief.self) continue
     const index = belief.indexOf(destination)
     if (index === undefined || clientPort === 0 || !belief.isService(protocol, publishedPort)) continue

@@ -28,8 +28,8 @@ export interface TreatmentFacts {
 export function flowMissAction(address: string, facts: TreatmentFacts): SnapshotAddress['flowMisses'] {
   const { nowMs, view, pulls, isAnyLiving, isAlone, isAnybodyOut } = facts
   if (view.isAnycast(address)) {
-    // Anycast flow misses come in bursts, so a lookup timeout proves nothing. Reset only flows that all peers have
-    // denied.
+    // With anycast, flow misses come in bursts, so a lookup may time out although a peer has the flow. Reset a flow
+    // only after all peers have responded that they do not have it.
     if (pulls.isStarting(nowMs)) return { do: 'hold', elsewhere: true }
     return isAlone ? { do: 'local' } : { do: 'wait' }
   }
@@ -39,27 +39,30 @@ export function flowMissAction(address: string, facts: TreatmentFacts): Snapshot
     if (isAlone) return { do: 'local' }
     return isAnybodyOut ? { do: 'wait' } : { do: 'ask' }
   }
-  // Do not reset flows on an address that a peer owns. The sender may switch to the right node, or may be a router that
-  // spreads the address over several nodes by ECMP.
+  // Do not reset flows on an address that a peer owns, because the connection may still work. The sender may soon
+  // switch to the owner, or may be a router that spreads the address over several nodes by ECMP.
   if (!pulls.has(address)) return isAnyLiving ? { do: 'wait' } : { do: 'hold', elsewhere: true }
   if (pulls.isHolding(address, nowMs)) return { do: 'hold' }
   const previous = pulls.previousOf(address)
   const state = previous === undefined ? undefined : facts.previous.stateOf(previous.id)
-  // Probing the previous owner's host takes a few milliseconds.
+  // Hold the packets until the probe of the previous owner's host has a result, which takes a few milliseconds.
   if (state === 'unknown' && pulls.isFresh(address, nowMs)) return { do: 'hold' }
   if (state === 'answers') {
     const index = view.indexOf(previous!.id)
     if (index !== undefined) return { do: 'previous', member: index.index }
   }
-  // A denial by all live peers is not final while a dead peer may have the socket, or a returned peer has not synced
-  // its flows.
+  // Keep holding the packets even if no live peer claims the flow: a dead peer may have the socket, or a peer that has
+  // returned may not have synced its flows yet.
   if (isAnybodyOut || pulls.isAnyUnseen(nowMs) || pulls.isAwaited(address)) return { do: 'wait' }
   return isAlone ? { do: 'local' } : { do: 'ask' }
 }
 
 const EVERY_MS = 500
 const ANSWER_MS = 400
-/** Consecutive probe timeouts after which a host counts as unresponsive. A single reply may get lost. */
+/**
+ * Number of consecutive probe timeouts after which a host is considered unresponsive. One timeout is not enough,
+ * because a single reply may get lost.
+ */
 const SILENT_MAX = 2
 
 export interface NeighborProber {
@@ -89,7 +92,7 @@ export class PreviousVipOwners {
   }
 
   /**
-   * Sends the probes that are due. Call it every round.
+   * Sends the probes that are due. Call it every control loop round.
    * @param wanted the ARP request for each node to probe, by node id
    * @param changed called when a host's state changes
    */

@@ -39,9 +39,9 @@ import type { FlowTransfer, HandoffFlows } from '../../datapath/rules/handoff-fl
 // -- client ----------------------------------------------------------------------------------------------------------
 
 /**
- * Timeouts for one page and for all attempts together, ms. The first page requires a scan of all the peer's sockets.
- * The timeouts are generous because flow misses are not held that long anyway, and a retry costs a CPU-starved peer
- * more than finishing would.
+ * Timeouts for one page and for all attempts together, ms. They are generous because the first page requires a scan of
+ * all the peer's sockets, and a retry would cost a CPU-starved peer more than finishing. A long timeout does not delay
+ * packets, because flow misses have a shorter hold timeout of their own.
  */
 const ANSWER_MS = 3_000
 const GIVE_UP_MS = 15_000
@@ -296,7 +296,7 @@ export class FlowLists {
       const isUdp = page.protocol[i] === 17
       const endsHere = page.destination[i] === self.index
       const id = udpSessions ? idAt(page, i) : undefined
-      // A QUIC session with a completed handshake counts as confirmed, however young it is.
+      // Report a QUIC session as confirmed as soon as its handshake is complete, regardless of its age.
       const state = isUdp && id !== undefined ? CONFIRMED : page.state[i]!
       if (!rewritten) {
         if (state === CONFIRMED) flows.push({ ...flowOf(page, i), state, ...(id && { id }) })

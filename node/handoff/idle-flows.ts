@@ -1,9 +1,9 @@
 /**
  * Polls backend nodes about redirected connections that have been idle for a minute, and closes the flows that no
- * longer exist. A backend node normally reports such flows itself (flow-end-notifier.ts), but not during a daemon restart or
- * if it runs an older version. With anycast, the client's last packet may also have gone to another entry node. The
- * poll uses the flow lookup request of flow-lookup.ts, which all versions support. Flows that still exist are polled
- * again later.
+ * longer exist. A backend node normally reports such flows itself (flow-end-notifier.ts), but not during a daemon
+ * restart or if it runs an older version. With anycast, the client's last packet may also have gone to another entry
+ * node. The poll uses the flow lookup request of flow-lookup.ts, which all versions support. Flows that still exist are
+ * polled again later.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Datapath } from '../../datapath/datapath.ts'

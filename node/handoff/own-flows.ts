@@ -1,7 +1,7 @@
 /**
- * Loads the local flows from the kernel's sockets into the datapath. Until that is done, this node cannot deny having a
- * flow. The same applies to a newly added address, until the connections that the kernel accepted on it before steering
- * began are loaded.
+ * Loads the local flows from the kernel's sockets into the datapath. Until they are loaded, this node must not tell
+ * peers that it does not have a flow. The same applies to a newly added address, because the kernel may have accepted
+ * connections on it before steering began.
  */
 import type { Datapath } from '../../datapath/datapath.ts'
 import type { SocketSource } from '../../datapath/linux/socket-reader.ts'
@@ -53,8 +53,8 @@ export class OwnFlows {
   async recover(scope: SocketScope, isSteered: boolean): Promise<number> {
     const listed = await this.#options.sockets.list(scope)
     const taken = await this.take(listed)
-    // Reconcile now, so that the flow count is correct at once and the services are known to have sockets even if these
-    // close immediately.
+    // Reconcile the flow table with the sockets now instead of at the next scan. This corrects the flow count at once.
+    // It also records that the services have sockets, even if the sockets close before the next scan.
     this.#options.datapath.reconcileLocal(listed)
     this.areKnown = true
     if (isSteered) this.#told = new Set(scope.addresses)
@@ -143,7 +143,10 @@ const FRESH_MS = 50
  */
 const LIST_MS = 8
 const SOCKET_MS = 4e-4
-/** Maximum number of requested but unknown addresses to include in scans. The most recent are kept. */
+/**
+ * Peers may request flows for addresses that this node does not know yet. Scans include at most this many such
+ * addresses, the most recently requested ones.
+ */
 const UNKNOWN_MAX = 16
 
 /**

@@ -6,10 +6,10 @@
  *                         ▲                  └──▶ given up
  *                         └── a peer becomes alive again
  *
- * A pull belongs to an address and to one *life* of a peer: a period in which the peer is continuously alive. A peer
- * that returns after a partition or a daemon restart may have flows that no other node knows, so it is pulled again
- * after a short delay. The delay matters if this node was the one cut off: it then learns that a peer has taken over
- * the VIP, and the failback starts a full sync anyway.
+ * Each pull is tied to an address and to one *life* of a peer, which is a period in which the peer is continuously
+ * alive. A peer that returns after a partition or a daemon restart may have flows that no other node knows, so its
+ * flows are pulled again after a short delay. The delay avoids a needless pull if this node was the one cut off. In
+ * that case this node soon learns that a peer has taken over the VIP, and the failback starts a full sync anyway.
  */
 import type { Member } from '../../gossip/types.ts'
 import type { PreviousVipOwner } from '../addresses/claims.ts'
@@ -20,8 +20,8 @@ export const HOLD_MS = 3_000
 /** Time for a gossip round to complete and for an outranked claim to be dropped, ms. */
 const GOSSIP_SETTLE_MS = 500
 /**
- * Time after startup in which a previously known peer that has not been seen may still have flows, like a dead peer,
- * ms.
+ * After startup, a previously known peer that has not been seen yet is treated like a dead peer that may still have
+ * flows. This applies for this long, ms.
  */
 const UNSEEN_MS = 30_000
 
@@ -48,7 +48,7 @@ interface Begun {
 interface Life {
   number: number
   isLiving: boolean
-  /** Time at which the peer became alive again, ms; -Infinity during its first life. */
+  /** Time at which the peer became alive again, ms; -Infinity if it has been alive only once. */
   backMs: number
 }
 
@@ -105,7 +105,7 @@ export class PullTracker {
     return this.#begun.get(address)?.previous
   }
 
-  /** Updates the liveness and the life number of each peer. */
+  /** Records which peers are alive, and increments a peer's life number each time it becomes alive again. */
   see(members: readonly Member[], nowMs: number): void {
     this.#noteLives(members, nowMs)
   }
@@ -142,8 +142,8 @@ export class PullTracker {
   }
 
   /**
-   * Records the outcome of a pull. Ignores a pull that has been superseded, because the peer has a new life or the sync
-   * was restarted.
+   * Records the outcome of a pull. Ignores a pull that has been superseded because the peer has died and returned or
+   * the sync was restarted.
    */
   done(pull: Pull, outcome: 'answered' | 'given up', nowMs: number): void {
     const asked = this.#begun.get(pull.address)?.asked.get(pull.member)
@@ -153,7 +153,8 @@ export class PullTracker {
   }
 
   /**
-   * Whether a pull from this peer is running or ended at most `withinMs` ago. Only then may the peer push new flows.
+   * Whether a pull from this peer is running or ended at most `withinMs` ago. The peer's notifications of new flows are
+   * accepted only during that time.
    */
   isAskedOf(address: string, member: string, withinMs: number, nowMs: number): boolean {
     const asked = this.#begun.get(address)?.asked.get(member)
@@ -183,13 +184,16 @@ export class PullTracker {
     return [...(this.#begun.get(address)?.asked ?? [])].flatMap(([id, { outcome }]) => (outcome === 'open' ? [id] : []))
   }
 
-  /** Whether the pull from a peer has succeeded or failed during the peer's current life. */
+  /** Whether the pull from a peer has succeeded or failed since the peer last became alive. */
   hasEnded(address: string, member: string): boolean {
     const asked = this.#begun.get(address)?.asked.get(member)
     return asked !== undefined && asked.outcome !== 'open' && asked.pull.life === this.#livingLife(member)
   }
 
-  /** Whether the pull from any live peer is still outstanding. Failed pulls do not count. */
+  /**
+   * Whether this node is still waiting for the flows of any live peer. It does not wait for a peer whose pull has
+   * failed.
+   */
   isAwaited(address: string): boolean {
     const asked = this.#begun.get(address)?.asked
     for (const [id, life] of this.#lives) {
@@ -239,7 +243,8 @@ export class PullTracker {
         life.isLiving = isLiving
       }
     }
-    // Keep the life number of a forgotten peer, so that its next life is not mistaken for an earlier one.
+    // Keep the life number of a peer that was removed from the membership. If the peer rejoins, pulls from before its
+    // removal must not be mistaken for current ones.
     for (const [id, life] of this.#lives) if (!present.has(id)) life.isLiving = false
     if (this.#lives.size > LIVES_MAX) for (const [id] of this.#lives) if (!present.has(id)) this.#lives.delete(id)
   }
@@ -277,8 +282,8 @@ export class PullTracker {
 const LIVES_MAX = 4_096
 
 /**
- * Returns the highest epoch that any peer claims for an address, which identifies the current or previous owner. Lower
- * epochs prove nothing, because any node can claim them.
+ * Returns the highest epoch that any peer claims for an address, which identifies the current or previous owner. A
+ * claim with a lower epoch does not show that its node was the owner, because any node can make such a claim.
  */
 function latestEpoch(members: readonly Member[], address: string): number {
   return Math.max(1, ...members.map(({ record, self }) => (self ? 0 : epochOf(record, address))))

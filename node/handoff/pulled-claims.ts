@@ -69,8 +69,8 @@ export class PulledClaims {
 }
 
 /**
- * Keys a connection by client address and port only. Connections from one client port to two services on different
- * nodes thus look disputed, and a flow lookup resolves them.
+ * Keys a connection by client address and port only. Two connections from the same client port to different services on
+ * different nodes therefore look like a conflict, which a flow lookup then resolves.
  */
 function keyOf({ client, ports }: HandoffFlows, i: number): number {
   return client[i]! * 65_536 + (ports[i]! >>> 16)

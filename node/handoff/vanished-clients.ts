@@ -1,11 +1,11 @@
 /**
  * Finds dead local connections after a network partition. While this host was unreachable, peers may have reset its
- * clients' connections, or the clients may have timed out, and this host saw neither. An idle server socket would stay
- * open forever, count as load and block a drain. When unresponsive peers return, this module therefore probes the
- * client of every local connection twice (client-prober.ts). Live clients are not affected.
+ * clients' connections, or the clients may have timed out, without this host noticing. An idle server socket would then
+ * stay open forever, add to the reported load and block a drain. When unresponsive peers return, this module therefore
+ * probes the client of every local connection twice (client-prober.ts). Live clients are not affected.
  *
- * Peers may have declared this node dead while it only suspected them, so a long enough suspicion also triggers the
- * probes.
+ * The probes are also sent if the peers were only suspect for a while, because in that time they may already have
+ * declared this node dead.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Datapath } from '../../datapath/datapath.ts'
@@ -29,8 +29,8 @@ const PER_PAUSE = 40
 const PAUSE_MS = 100
 const IPV6_BYTES = 16
 /**
- * Minimum suspicion time after which peers may have declared this node dead. They wait at least `SUSPICION_MIN_MS`, but
- * their suspicion may have started earlier.
+ * If this node has suspected a peer for at least this long, that peer may have declared this node dead. The value is
+ * below `SUSPICION_MIN_MS`, the peer's minimum wait, because the peer's suspicion may have started earlier.
  */
 const SUSPECTED_MS = SUSPICION_MIN_MS / 2
 

@@ -3,7 +3,8 @@
  * Peers then stop redirecting that service to this node, this node redirects its own new connections, and `dpr status`
  * warns. Failed health checks (health-checks.ts) have the same effect.
  *
- * A fault takes a node out of service, so it must be based on an observation. Predictions belong in `dpr doctor`.
+ * A fault takes a node out of service, so it must be based on an observed refusal. Problems that are only predicted are
+ * reported by `dpr doctor` instead.
  */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { UNSERVED_MAX } from '../../gossip/members/unserved-fields.ts'
@@ -68,7 +69,9 @@ export function servingOf(
 interface Family {
   /** Worst health over all addresses. */
   worst: Health
-  /** Addresses that refuse connections, unless all do. `elsewhere` is the health on the other addresses. */
+  /**
+   * Addresses that refuse connections; empty if all addresses refuse. `elsewhere` is the health on the other addresses.
+   */
   refused: string[]
   elsewhere: Health
 }
@@ -84,7 +87,8 @@ function familyOf(
   for (const check of found) if (check.health === 'refused') places.add(check.address)
   const refused = accepted.filter((address) => places.has(address))
   const others = found.filter(({ address }) => !places.has(address)).map(({ health }) => health)
-  // Only a sample of the addresses is checked, so if all checks are refused, assume that every address is.
+  // Health checks cover only a sample of the addresses. If all checked addresses refuse connections, assume that the
+  // others do too.
   const isDead = places.has(undefined) || (found.length > 0 && found.every(({ health }) => health === 'refused'))
   if (isDead || (refused.length > 0 && refused.length === accepted.length)) {
     return { worst: 'refused', refused: [], elsewhere: 'refused' }

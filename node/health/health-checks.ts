@@ -12,7 +12,7 @@ import type { CheckSpec } from './check-basics.ts'
 import { serviceName, worstOf, type Health, type OwnService } from './service-groups.ts'
 
 export interface CheckedService extends OwnService {
-  /** Health check settings. A service without a check counts as healthy. */
+  /** Health check settings. A service without a check is considered healthy. */
   readonly check?: CheckSpec | undefined
 }
 
@@ -126,7 +126,9 @@ export class HealthChecks {
     return this.#health
   }
 
-  /** Returns the IPv6 health of each checked service. The map is replaced whenever that of `health()` is. */
+  /**
+   * Returns the IPv6 health of each checked service. This map and the map from `health()` are always replaced together.
+   */
   ipv6Health(): ReadonlyMap<string, Health> {
     return this.#ipv6Health
   }
@@ -260,9 +262,9 @@ export const ANNOUNCED_CHECKED_MAX = 4
  * listener serves them all, but a server that binds specific addresses can be healthy on only some.
  *
  * The checks cover the addresses that this node announces, up to a limit, and one address that it does not announce.
- * Peers redirect flows for any address to this node, and a server bound only to its own VIP must not get them. The
- * lowest such address is used, to keep the choice stable. IPv4 and IPv6 are chosen separately, because a server may
- * listen on only one family.
+ * The extra address detects a server that is bound only to this node's own VIP and would refuse the flows that peers
+ * redirect to it. The lowest such address is used, to keep the choice stable. IPv4 and IPv6 are chosen separately,
+ * because a server may listen on only one family.
  * @param accepted addresses already configured on `lo`; a check of any other address would reach another host
  */
 export function addressesToCheck(announced: readonly string[], accepted: readonly string[]): string[] {
@@ -299,7 +301,10 @@ export interface CheckState {
   readonly sinceMs: number
   /** Reason for the latest failed check; undefined while checks pass. */
   readonly why: string | undefined
-  /** The health that the latest consecutive results indicate, if it differs from `health`. `streak` is their number. */
+  /**
+   * The state that the server is moving toward, according to the latest results; undefined if they agree with `health`.
+   * `streak` is the number of these consecutive results.
+   */
   readonly leaning: Health | undefined
   readonly streak: number
 }
@@ -339,8 +344,8 @@ export function afterResult(
   const settled = { health: found, tested: true, sinceMs: nowMs, why, leaning: undefined, streak: 0 }
   if (!state.tested) return settled
   if (found === state.health) return { ...state, why, leaning: undefined, streak: 0 }
-  // For a healthy server, timeouts and refusals add to the same streak. For an unhealthy server, only identical results
-  // do.
+  // For a healthy server, both timeouts and refusals count toward `fall`. For an unhealthy server, the count restarts
+  // whenever the type of result changes.
   const goesOn = state.leaning === found || (state.health === 'healthy' && state.leaning !== undefined)
   const streak = goesOn ? state.streak + 1 : 1
   if (streak >= (found === 'healthy' ? rise : fall)) return settled
@@ -361,7 +366,7 @@ class Jitter {
 
   /** @param seed different for each check and node */
   constructor(seed: number) {
-    // Xorshift would stay at zero forever.
+    // Avoid a seed of zero, because the xorshift generator would then return only zeros.
     this.#state = seed >>> 0 || 1
   }
 

@@ -38,8 +38,8 @@ export interface HealthWatchOptions {
   /** Returns a map from each of this node's alias addresses to its node IP, as seen in arriving packets. */
   ownOf: (config: Config) => ReadonlyMap<string, string>
   /**
-   * Returns the node IP if redirected connections of this service and family are translated to it; undefined if they
-   * keep the alias address as their destination.
+   * Returns the node IP if the datapath delivers redirected connections of this service and address family to that IP.
+   * Undefined if the connections keep the alias address as their destination.
    */
   deliversToOwnAddress?: (service: OwnService, isIpv6: boolean) => string | undefined
   /** Returns the number of handshakes that real clients have completed with the local server. Only increases matter. */
@@ -141,9 +141,9 @@ export class HealthWatch {
   }
 
   /**
-   * Returns the local addresses that connections to an address are delivered to, in order of preference. With
-   * transparent delivery, another node's alias address is translated to this node's IP, unless the server listens only
-   * on the alias address.
+   * Returns the local addresses on which the server may receive connections to an address, in order of preference.
+   * Where the eBPF programs can do so, they deliver connections for another node's alias address to this node's IP,
+   * unless the server listens only on the alias address.
    */
   readonly #destinationsOf = (service: OwnService, address: string): [string] | [string, string] => {
     const served = this.#served(address)
@@ -171,7 +171,8 @@ export class HealthWatch {
       const ofIt = checks.filter((check) => check.service === service)
       // If all checks are refused, the server is down, and per-address faults would add nothing.
       const isDead = ofIt.length > 0 && ofIt.every(({ health }) => health === 'refused')
-      // On an alias address, prefer the listener fault, whose remedy explains how to accept redirected connections.
+      // If a health check on an alias address is refused, report the listener fault too, because its remedy explains
+      // how to accept redirected connections.
       const isToldBetter = (health: Health): boolean => health === 'refused' && isAliasAddress(address)
       return isDead || ofIt.some((check) => this.#served(check.address) === address && !isToldBetter(check.health))
     }
@@ -225,8 +226,8 @@ export class HealthWatch {
   }
 
   /**
-   * Whether to report the end of a fault. If a health check has found the same problem or has no result yet, the check
-   * reports the recovery instead.
+   * Whether to report the end of a fault. False if a health check has found the same problem or has no result yet,
+   * because that check will report the recovery.
    */
   readonly #isServed = ({ service, address }: Fault): boolean => {
     const isUntested = this.#checks.states().some((check) => check.service === service && !check.tested)

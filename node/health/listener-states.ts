@@ -19,22 +19,29 @@ import { afterResult, untested, type CheckResult, type CheckState } from './heal
 import { serviceName, type OwnService } from './service-groups.ts'
 
 /**
- * Consecutive probe results needed to change the state. A restarting server is back before `fall` probes have failed.
+ * Number of consecutive probe results needed to change the state. `fall` is high enough that a normal server restart
+ * causes no fault.
  */
 const THRESHOLDS = { rise: 2, fall: 3 }
 /** Probe interval while the state is stable, to detect a container that starts or stops. */
 const STABLE_PROBE_MS = 3_000
-/** How long a refusal stays valid if later probes get no reply because of ICMP rate limiting. */
+/**
+ * How long a port is still considered closed after a refused probe, if later probes get no reply. The replies may be
+ * missing only because of ICMP rate limiting.
+ */
 const REFUSAL_LIFETIME_MS = 15_000
 /**
- * Number of scans with new client handshakes needed to override refused probes. One is not enough, because a stopped
- * server's last handshakes are reported late.
+ * Refused probes are overridden if real clients complete handshakes during this many scans. One scan is not enough,
+ * because the last handshakes of a stopped server are reported late.
  */
 const OVERRULING_SCANS = 2
 /** Maximum number of probes per scan. Addresses are probed round-robin. */
 export const PROBES_MAX = 32
 
-/** Undefined if there was no reply, or if the reply may differ from what clients get. */
+/**
+ * Result of a port probe. Undefined if there was no reply, or if real clients might get a different reply than the
+ * probe.
+ */
 export type ProbeResult = 'open' | 'closed' | undefined
 
 /** A service and address without a listening socket. */
@@ -42,7 +49,10 @@ export interface ProbeTarget extends OwnService {
   readonly address: string
   /** Local addresses that connections to `address` may be delivered to, in order of preference. */
   readonly destinations: readonly string[]
-  /** How the service's server was found earlier, if at all. */
+  /**
+   * How this service's server was detected earlier: by a listening socket or by a probe. Undefined if it was never
+   * detected.
+   */
   readonly seenBy: 'socket' | 'probe' | undefined
 }
 
@@ -147,7 +157,10 @@ export class ListenerStates {
     if (tracked.state.health === 'healthy') this.#tracked.delete(key)
   }
 
-  /** Handshakes are not counted per address, so they contradict the probes only if every address of a family refuses. */
+  /**
+   * Tracks client handshakes for services that refuse probes on every address of a family. If only some addresses
+   * refuse, handshakes prove nothing, because they are not counted per address.
+   */
   #observeTraffic({ services, accepted, completedHandshakes }: Omit<ListenerScan, 'listeners'>): void {
     const before = this.#traffic
     this.#traffic = new Map()

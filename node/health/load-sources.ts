@@ -9,8 +9,8 @@
  *  2. In `loadFits` in node/config/rules.ts, list its required keys (`needs`) and optional keys (`has`). Include
  *     `fullAtFlows`, or that key is rejected.
  *  3. Write a reader below and add it to `SOURCES`. Type checking fails until you do.
- *  4. Run `npm run reference` to update the key table in docs/reference/config-balancing.md. Update by hand the table of sources
- *     below it, "What load is" in docs/guide.md, and the comment in cli/config-template.ts.
+ *  4. Run `npm run reference` to update the key table in docs/reference/config-balancing.md. Update by hand the
+ *     table of sources below it, "What load is" in docs/guide.md, and the comment in cli/config-template.ts.
  *
  * Peers treat the source name as opaque text.
  *
@@ -44,8 +44,8 @@ const SOURCES: Readonly<Record<Exclude<Load['source'], 'flows' | 'requests'>, (l
 /** Maximum input size: enough for a number or a small JSON object. */
 const TEXT_BYTES_MAX = 4_096
 /**
- * Bytes read from a kernel file. Only the first line of /proc/stat is needed, and the file is long on a host with many
- * cores.
+ * Number of bytes read from a kernel file. /proc/stat is long on a host with many cores, but only its first line is
+ * needed.
  */
 const KERNEL_BYTES_MAX = 1_024
 const CGROUP = '/sys/fs/cgroup'

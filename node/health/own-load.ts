@@ -22,14 +22,14 @@ export const KEEP_MS = 5_000
 /** Maximum plausible load. A higher value indicates a wrong unit or a wrong file. */
 const LOAD_MAX = 1_000
 
-/** Returns the number of flows at which this node is full, regardless of the load source. */
+/** Returns the number of flows that corresponds to 100 % load on this node, regardless of the load source. */
 export function flowsFullAt({ source, fullAt, fullAtFlows }: Load): number {
   return (source === 'flows' ? fullAt : fullAtFlows) ?? FLOWS_FULL_AT
 }
 
 /**
- * Returns the value at which this node is full, for sources other than flows. The default for time shares (CPU, PSI) is
- * 1.
+ * Returns the reading that corresponds to 100 % load, for sources other than `flows`. For CPU and PSI, which are
+ * fractions of time, the default is 1.
  */
 export function valueFullAt({ source, fullAt }: Load): number {
   return fullAt ?? (source === 'requests' ? REQUESTS_FULL_AT : 1)
@@ -69,7 +69,7 @@ export class OwnLoad {
     this.#dueMs = -Infinity
   }
 
-  /** Starts a read if one is due. Call it every round. */
+  /** Starts a read if one is due. Call it every control loop round. */
   tick(nowMs: number): void {
     if (this.#read === undefined || this.#running !== undefined || nowMs < this.#dueMs) return
     this.#dueMs = nowMs + this.#load.intervalMs
@@ -84,10 +84,10 @@ export class OwnLoad {
   }
 
   /**
-   * Returns the local limit in flows; undefined if load is measured in flows, in which case the policy computes the
-   * limit.
-   * @param target returns the load above which this node exceeds the average, and the limit that a flow count would
-   * give; called only for a new reading
+   * Returns the local limit: the number of flows up to which new flows stay on this node. Undefined if load is measured
+   * in flows, because the policy then computes the limit.
+   * @param target returns the load above which this node exceeds the cluster average, and the limit that would apply if
+   * load were measured in flows. Called only when there is a new reading.
    */
   limit(activeFlows: number, nowMs: number, target: () => { load: number; flows: number }): number | undefined {
     if (this.#read === undefined || !this.#gauge.isGood(nowMs)) {
@@ -119,7 +119,7 @@ export class OwnLoad {
     const reading = await look
     if (this.#running !== running) return
     this.#running = undefined
-    // Timestamp the reading with the time of the request, so that a slow response counts as old.
+    // Timestamp the reading with the time of the request, so that its age includes the delay of a slow response.
     if (reading !== undefined) this.#gauge.record(reading, nowMs)
   }
 }

@@ -3,8 +3,8 @@
  * unreachable.
  *
  * A probe does not take the same path as a client: it enters through a TUN device (hairpin-device.ts, IPv4 only) or
- * through loopback. If DNAT rules could send clients to a server that the probe cannot reach, a refusal is ignored. NAT
- * rules can only cause a refusal to be ignored; they never take a node out of service.
+ * through loopback. A refusal is therefore ignored if DNAT rules could send clients to a server that the probe cannot
+ * reach. The DNAT rules are used for nothing else, so the rules alone never take a node out of service.
  */
 import { createSocket } from 'node:dgram'
 import { connect } from 'node:net'
@@ -50,7 +50,8 @@ async function probe(endpoint: Endpoint, seenBy: ProbeTarget['seenBy'], paths: P
   if (result === 'closed') {
     return seenBy !== undefined || (await paths.translations()) !== 'by-interface' ? result : undefined
   }
-  // Loopback skips DNAT in prerouting, but no ICMP rate limit applies to it.
+  // Fall back to a probe over loopback, where no ICMP rate limit applies. Loopback skips DNAT in prerouting, so use it
+  // only if DNAT cannot change the result.
   const isRepresentative = (isIpv6 && seenBy === 'socket') || (await paths.translations()) === 'none'
   return isRepresentative ? paths.loopback(endpoint) : undefined
 }

@@ -1,8 +1,8 @@
 /**
  * Runs one health check from this host against a service address on its own `lo`. This reaches the same server as
- * clients do, without the network in between. If the connection is refused, clients may still reach a container through
- * DNAT rules for incoming packets, so the check is repeated as if it came from outside. A check never rejects and
- * always terminates.
+ * clients do, without the network in between. If the connection is refused, the check is repeated as if it came from
+ * outside, because DNAT rules for incoming packets may send clients to a container. The returned promise always
+ * resolves.
  */
 import { isIPv6 } from 'node:net'
 import type { HairpinDevice, HairpinAddresses } from '../../datapath/tun/hairpin-device.ts'
@@ -14,7 +14,7 @@ import { schemeOf, type WebCheck } from './web-check.ts'
 /** @param signal aborts the check; the result is then meaningless */
 export type RunCheck = (spec: CheckSpec, address: string, port: number, signal: AbortSignal) => Promise<CheckResult>
 
-/** Maximum number of response bytes to read. A longer response is truncated and still counts. */
+/** Maximum number of response bytes to read. A longer response is truncated, which does not fail the check. */
 const ANSWER_BYTES_MAX = 65_536
 
 export function checkRunner(outside: Pick<HairpinDevice, 'use'>, web: WebCheck): RunCheck {
@@ -41,7 +41,8 @@ export function checkRunner(outside: Pick<HairpinDevice, 'use'>, web: WebCheck):
     const { host = hostHeader(address, port, schemeOf(spec, port)) } = spec
     const seen = await outside.use(address, (way) => check({ ...spec, host }, way, port, signal))
     if (seen?.outcome === 'passed') return seen
-    // Ignore a timeout: the host firewall may drop packets from the probe's TUN device.
+    // If the check from outside timed out, keep the first result, because the host firewall may drop packets from the
+    // probe's TUN device.
     return seen?.outcome === 'failed' && seen.why !== timedOut(spec).why ? seen : result
   }
 }

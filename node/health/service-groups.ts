@@ -5,8 +5,8 @@
  *
  *     group = services that have the same health and the same recovery time on every node
  *
- * In a dual-stack cluster each service is grouped once per address family, and a node counts as refusing a family that
- * it cannot serve. Pure.
+ * In a dual-stack cluster each service is grouped separately for IPv4 and IPv6. If a node cannot serve an address
+ * family, its health for that family is `refused`. Pure.
  */
 import type { MemberStatus, ServiceRecord } from '../../gossip/types.ts'
 import type { MemberHistory } from '../control/member-history.ts'

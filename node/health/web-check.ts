@@ -19,7 +19,7 @@ export const WEB_PORTS: ReadonlyMap<number, Scheme> = new Map([
 ])
 
 const REDIRECTS_MAX = 3
-/** A working server sends these 5xx statuses for a request that it does not support. */
+/** 5xx statuses that pass the check, because a working server sends them for a request that it does not support. */
 const UNSUPPORTED = [501, 505]
 const BODY_BYTES_MAX = 65_536
 /** The timeout is at least this multiple of the slowest recent response time, capped at `PATIENCE_MS`. */
@@ -30,8 +30,8 @@ const PATIENCE_MS = 30_000
 const REST_FACTOR = 20
 const REST_MS_MAX = 10_000
 /**
- * Checks within this fraction of an interval share one request. It is below the minimum delay between two runs of one
- * check.
+ * Checks of the same target share one HTTP request if they start within this fraction of the check interval. The value
+ * is below the shortest jittered interval, so that consecutive runs of one check do not share a request.
  */
 const SHARED_PART = 0.8
 
@@ -62,7 +62,10 @@ export interface WebCheckOptions {
 export class WebCheck {
   readonly #options: Required<WebCheckOptions>
   readonly #targets = new Map<string, Target>()
-  /** A name from the server's certificate. It selects the site's virtual host on every port. */
+  /**
+   * A DNS name from the server's certificate. If no host name is configured, checks on all ports use it to select the
+   * site's virtual host.
+   */
   #certificateName: string | undefined
 
   constructor(options: WebCheckOptions) {
@@ -106,8 +109,8 @@ export class WebCheck {
   }
 
   /**
-   * Applies the timeout. One timed-out request at a time is kept open: if it completes, the server is merely slow, and
-   * later timeouts are longer.
+   * Runs the request with a timeout. After a timeout the request is kept open, at most one per target. If it completes
+   * later, the server is only slow, and the timeout is increased for later checks.
    */
   async #withinTimeout(spec: CheckSpec, target: Target): Promise<CheckResult> {
     const { responseTimesMs: times, hasStraggler } = target

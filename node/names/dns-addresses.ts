@@ -5,10 +5,10 @@
  *   VIP        included if a node announces it or a failover is in progress
  *   node IP    included if the node is responsive, healthy and not draining
  *
- * A node is removed from DNS before it is declared dead, as soon as several peers have suspected it for a while. A
- * brief false positive is harmless in DNS, whereas declaring a node dead moves VIPs. Addresses stay listed during a
- * daemon restart, because the host keeps serving. If all addresses of a family appear unhealthy, all are published: an
- * empty answer is worse than a wrong one, and the fault may be on this node.
+ * A node is removed from DNS as soon as several peers have suspected it for a while, which is before it is declared
+ * dead. DNS can react sooner than failover, because a brief false positive is harmless in DNS but would move VIPs.
+ * Addresses stay in DNS during a daemon restart, because the host keeps serving. If all addresses of a family appear
+ * unhealthy, all are published, because an empty answer is worse than a wrong one, and the fault may be on this node.
  */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { wanConfig } from '../../gossip/config.ts'
@@ -21,7 +21,10 @@ import type { Health } from '../health/service-groups.ts'
 
 /** Fraction of the suspicion timeout after which a suspect node is removed from DNS. */
 const SILENT_SHARE = 2 / 3
-/** Minimum number of peers that must suspect a node. A single peer may itself be isolated. */
+/**
+ * Minimum number of peers that must suspect a node before it is removed from DNS. One is not enough, because that peer
+ * may itself be isolated.
+ */
 const ACCUSERS_MIN = 2
 /** Grace period for a VIP without an owner during a failover. */
 const MOVING_MS = 500
@@ -55,14 +58,15 @@ export function isAnswering(
 }
 
 /**
- * Returns the addresses to publish in DNS, in the order of `picture.addresses`.
+ * Returns the addresses to publish in DNS, in the order of `clusterState.addresses`.
  * @param before the addresses published so far
  */
 export function dnsAddresses(clusterState: DnsInput, before: ReadonlySet<string>): string[] {
   const { nowMs, addresses, known, members } = clusterState
   const hosts = new Map(known.map((host) => [host.member.record.id, host]))
   const hostOf = ({ record }: Member): DnsInputNode | undefined => hosts.get(record.id)
-  // Use the current member state, because the cached address rows may have an older count of accusers.
+  // Use the current member state, because the cached address rows may have an outdated count of the peers that suspect
+  // the node.
   const isThere = (member: Member): boolean => isAnswering(hostOf(member)?.member ?? member, clusterState)
   const serves = (home: Member): boolean =>
     isThere(home) && !home.record.draining && hostOf(home)?.health.includes('healthy') === true

@@ -76,7 +76,7 @@ export class RunningTask {
    * @param isOurs whether this node is the DNS updater
    */
   tick(addresses: readonly string[], isOurs: boolean): void {
-    // On becoming the updater, skip any back-off: all other candidates have failed or are gone.
+    // When this node becomes the DNS updater, skip any back-off, because no other node is able to send the update.
     if (isOurs && !this.#isOurs) this.#pauseMs = 0
     this.#isOurs = isOurs
     if (!isOurs) this.#published = undefined

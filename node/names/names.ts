@@ -5,7 +5,7 @@
  *     cluster state ─▶ addresses ─▶ elect the updater ─▶ update the records in `names` (name-server.ts)
  *                                   (dns-updater.ts)       ╰▶ run the `hooks.names` program
  *
- * Both can be slow or fail, so the rest of the daemon never waits for them.
+ * The name server and the hook can be slow or fail, so the rest of the daemon never waits for them.
  */
 import { createHash } from 'node:crypto'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
@@ -33,7 +33,10 @@ const SETTLED_MS = 500
 const LEARNT_MS = 3_000
 /** Interval between checks that the name server still has the correct records. */
 const CHECK_MS = 60_000
-/** Delay of the first check after an update, because a peer may have written outdated records at the same time. */
+/**
+ * Delay before the records are checked again after an update. It is short because a peer may have written outdated
+ * records at the same time.
+ */
 const CHECK_SOON_MS = 5_000
 /** Hook timeout. The hook may need several API calls. */
 const HOOK_TIMEOUT_MS = 30_000
@@ -91,7 +94,7 @@ export class DnsUpdates {
     this.#options.control.setNames([])
   }
 
-  /** Starts any update that is due. Call it every round. */
+  /** Starts any update that is due. Call it every control loop round. */
   tick(clusterState: ClusterState): void {
     if (this.#ended.signal.aborted) return
     const nowMs = this.#options.now()
@@ -186,8 +189,8 @@ function warningOf(about: About): string {
 }
 
 /**
- * Returns the task name. Nodes with the same zone and records can replace each other, even if they reach the server at
- * different addresses.
+ * Returns the name of the DNS update task. It depends only on the zone and the records, so that nodes can take over
+ * from each other even if they reach the name server at different addresses.
  */
 function zoneTask({ zone, records }: ZoneSettings): string {
   return createHash('sha256')

@@ -6,21 +6,25 @@ import { serviceName } from '../health/service-groups.ts'
 import { type ServiceFigures, ServiceTimes } from './service-times.ts'
 
 export interface MeterAccess {
-  /** Undefined in NAT mode, and if the host cannot run the eBPF programs for transparent delivery. */
+  /** Undefined in NAT mode, and if the host cannot run the eBPF programs that deliver connections to local sockets. */
   meter: RequestMeter | undefined
   /** Whether all interfaces have the tc egress filter; undefined until the filters are attached. */
   seesReplies: () => boolean | undefined
   monotonicMs: () => number
 }
 
-/** Minimum interval between meter reads. Control loop rounds can be more frequent than is useful. */
+/**
+ * Minimum interval between reads of the request meter. Control loop rounds can be more frequent, but more reads would
+ * not be useful.
+ */
 const READING_GAP_MS = 80
 /** If this many requests time out before any response is seen, responses are assumed to bypass the meter. */
 const UNANSWERED_MAX = 20
 
 export class OwnRequests {
   /**
-   * Correction to the datapath's in-flight count: running transfers minus the average number of half-open connections.
+   * Correction to add to the datapath's count of requests in flight: the number of large transfers in progress, minus
+   * the average number of half-open connections.
    */
   uncounted = 0
   readonly #access: MeterAccess
@@ -88,7 +92,7 @@ export class OwnRequests {
       sample.responses += reading.responses
       this.#unanswered += reading.unanswered
       for (const [timeMs, count] of reading.times) {
-        // A long poll's response must not outweigh a hundred ordinary ones.
+        // Cap the response time, so that one long poll does not outweigh a hundred ordinary responses in the average.
         const limitedMs = Math.min(timeMs, patienceMs[i]!)
         sample.timed += count
         sample.sumMs += limitedMs * count

@@ -15,7 +15,7 @@ import { type MeterAccess, OwnRequests } from './own-requests.ts'
 import type { ServiceFigures } from './service-times.ts'
 import { ShareHistory } from './share-history.ts'
 
-/** The estimates of the latest round. */
+/** The estimates of the latest control loop round. */
 export interface RequestState {
   /** Estimated capacity and load by node id. */
   readonly nodes: ReadonlyMap<string, LearnedNode>
@@ -31,8 +31,8 @@ export interface RequestState {
 }
 
 /**
- * Queueing delay at which a node counts as full when deciding whether the healthy nodes can absorb the load of the
- * failing nodes (policy/eligibility.ts). Health checks start to time out at about twice this delay.
+ * Queueing delay that is treated as 100 % load. policy/eligibility.ts uses that load to decide whether the healthy
+ * nodes can absorb the traffic of the failing nodes. Health checks start to time out at about twice this delay.
  */
 const FULL_QUEUE_MS = 1_000
 
@@ -72,9 +72,9 @@ export class RequestBalancer {
   }
 
   /**
-   * Writes this round's score parameters to the datapath. Call it before publishing the snapshot, because every node in
-   * a ring needs them.
-   * @returns the policy's views, adapted to placement by in-flight request counts
+   * Writes the score parameters for this control loop round to the datapath. Call it before publishing the snapshot,
+   * because the datapath needs parameters for every backend node in the snapshot.
+   * @returns the policy's inputs, adapted to balancing by the number of requests in flight
    */
   balance(clusterState: ClusterState, views: readonly PolicyView[], policy: Config['policy']): readonly PolicyView[] {
     const { known, self, config, engine: datapath, nowMs } = clusterState
@@ -115,7 +115,7 @@ export class RequestBalancer {
       ...(Number.isFinite(refuseAbove) && { isRefusing: true as const }),
       members: members.map((member, i) => ({
         ...member,
-        // Quantized, so that the routing table is not recomputed every round.
+        // Round down to steps of 0.1, so that the routing table is not recomputed every control loop round.
         load: Math.floor((10 * Math.max(0, cluster.nodes[i]!.responseMs - cluster.usualMs)) / FULL_QUEUE_MS) / 10,
         myFlows: 0,
         myFlowsAtReport: 0,
@@ -127,8 +127,8 @@ export class RequestBalancer {
   #reportOf({ member, policy }: KnownMember, views: readonly PolicyView[], place: number): ReportingNode {
     const { report, status, self } = member
     const isFresh = report.ageMs < REPORT_STALE_MS
-    // A node that fails its checks because of queueing still serves (panic mode). A node that fails fast must not lower
-    // the average.
+    // Include a node that fails its health checks because requests are queueing, since it still serves traffic (panic
+    // mode). Exclude a node that fails quickly, because it would lower the cluster average.
     const isQueueing = (report.requests?.responseMs ?? 0) >= FULL_QUEUE_MS / 2
     const serves = views.some(({ members }) => {
       const { health, share } = members[place]!

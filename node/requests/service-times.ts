@@ -25,8 +25,8 @@ export interface ServiceFigures {
 
 const WINDOW_MS = 10_000
 /**
- * Long-poll threshold as a multiple of the 90th percentile response time. A waiting request counts as a long poll once
- * the server has answered a request that arrived this much later.
+ * Long-poll threshold as a multiple of the 90th percentile response time. A waiting request is classified as a long
+ * poll once the server has answered another request that arrived at least this threshold after it.
  */
 const PATIENCE_FACTOR = 3
 const PATIENCE_MS_MIN = 500

@@ -1,6 +1,6 @@
 /**
- * Recent history of this node's smoothed in-flight count for each peer. Used to subtract this node's own share from a
- * peer's load report, as of the time of that report.
+ * Recent history of the smoothed number of requests that this node has in flight at each peer. A peer's load report
+ * includes these requests, so their number at the time of the report is looked up here and subtracted.
  */
 import { METER_MEMBERS } from '../../datapath/requests/layout.ts'
 import { smooth } from '../../policy/requests/request-load.ts'
