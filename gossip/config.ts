@@ -190,7 +190,7 @@ export interface GossipConfig {
   /** How long a message stays queued while its connection is being set up. */
   pendingMs: number
   /**
-   * Maximum frames per second accepted from one peer. A large frame is counted once per 4 KiB, rounded up. Excess
+   * Maximum frames per second accepted from one peer. Each full 4 KiB of a frame counts as one more frame. Excess
    * frames are dropped, and a peer that sends ten times the limit is disconnected.
    */
   peerFramesPerSecondMax: number

@@ -21,7 +21,7 @@ const FRAMES_MAX = 64
 
 interface Speaker {
   socket: NeighbourSocket
-  arpResponder: {
+  responder: {
     receive(frame: Uint8Array, nowMs: number): ArpOutcome
     restart(nowMs: number): void
     due(nowMs: number): Uint8Array[]
@@ -33,8 +33,8 @@ interface OpenLink {
   link: DatapathLink
   /** Addresses that the interface's socket filters currently accept. */
   heard?: { ipv4: ReadonlySet<number>; ipv6: ReadonlyMap<number, Uint8Array> }
-  arp: { socket: ArpSocket; arpResponder: ArpResponder }
-  nd?: { socket: NdSocket; arpResponder: NdpResponder }
+  arp: { socket: ArpSocket; responder: ArpResponder }
+  nd?: { socket: NdSocket; responder: NdpResponder }
 }
 
 export class ResponderLinks {
@@ -85,7 +85,7 @@ export class ResponderLinks {
       const socket = new ArpSocket(link.ifindex)
       const { name, mac } = link
       const otherMacs = (): Uint8Array[] => this.#otherMacs(link)
-      const arpResponder = new ArpResponder(
+      const responder = new ArpResponder(
         {
           mac,
           // Evaluated on each use, because interfaces come and go.
@@ -99,7 +99,7 @@ export class ResponderLinks {
         },
         this.#schedule,
       )
-      this.#list([...this.#open, { link, arp: { socket, arpResponder } }])
+      this.#list([...this.#open, { link, arp: { socket, responder } }])
     }
     this.#retryMs = Infinity
     this.#ndRetryMs = -Infinity
@@ -121,12 +121,12 @@ export class ResponderLinks {
 
   /** Handles up to `FRAMES_MAX` frames from one socket, so that an ARP storm does not starve client packets. */
   answer(index: number, mayAnnounce: boolean, nowMs: number): void {
-    const { socket, arpResponder } = this.#speakers[index]!
+    const { socket, responder } = this.#speakers[index]!
     for (let i = 0; i < FRAMES_MAX; i++) {
       const frame = socket.receive()
       if (frame === undefined) return
       if (!mayAnnounce) continue
-      const { answer, conflict } = arpResponder.receive(frame, nowMs)
+      const { answer, conflict } = responder.receive(frame, nowMs)
       if (conflict !== undefined) this.#noteConflict(conflict, nowMs)
       if (answer !== undefined && socket.send(answer)) this.#values[COUNTER.arpAnswers]!++
     }
@@ -154,12 +154,12 @@ export class ResponderLinks {
       const { arp, nd } = open
       // Update the socket filters before announcing, so that no request for a new VIP is missed.
       this.#updateFilters(open)
-      arp.arpResponder.update(this.#ipv4, nowMs)
+      arp.responder.update(this.#ipv4, nowMs)
       this.#send(arp, restart, nowMs)
       if (nd === undefined) continue
-      nd.arpResponder.update(this.#ipv6, nowMs)
+      nd.responder.update(this.#ipv6, nowMs)
       // Join the multicast group first, because a solicitation may follow the announcement immediately.
-      if (restart || nd.arpResponder.nextMs() <= nowMs) {
+      if (restart || nd.responder.nextMs() <= nowMs) {
         this.#values[COUNTER.groupsMissed]! += nd.socket.follow(groupsOf(this.#ipv6.values()))
       }
       this.#send(nd, restart, nowMs)
@@ -171,7 +171,7 @@ export class ResponderLinks {
 
   /** Time of the next announcement or retry; Infinity if there is none. */
   nextMs(): number {
-    return this.#speakers.reduce((next, { arpResponder }) => Math.min(next, arpResponder.nextMs()), this.#retryMs)
+    return this.#speakers.reduce((next, { responder }) => Math.min(next, responder.nextMs()), this.#retryMs)
   }
 
   close(): void {
@@ -206,9 +206,9 @@ export class ResponderLinks {
     open.heard = { ipv4: this.#ipv4, ipv6: this.#ipv6 }
   }
 
-  #send({ socket, arpResponder }: Speaker, restart: boolean, nowMs: number): void {
-    if (restart) arpResponder.restart(nowMs)
-    for (const frame of arpResponder.due(nowMs)) if (socket.send(frame)) this.#values[COUNTER.arpAnnouncements]!++
+  #send({ socket, responder }: Speaker, restart: boolean, nowMs: number): void {
+    if (restart) responder.restart(nowMs)
+    for (const frame of responder.due(nowMs)) if (socket.send(frame)) this.#values[COUNTER.arpAnnouncements]!++
   }
 
   /** Keeps the NDP sockets open only while there are IPv6 VIPs. @returns whether a socket was opened or closed */
@@ -238,7 +238,7 @@ export class ResponderLinks {
       },
     }
     try {
-      open.nd = { socket: new NdSocket(ifindex), arpResponder: new NdpResponder(link, this.#schedule) }
+      open.nd = { socket: new NdSocket(ifindex), responder: new NdpResponder(link, this.#schedule) }
       open.nd.socket.filterByAddress(this.#ipv6.values())
     } catch (error) {
       if (!(error instanceof DatapathError)) throw error

@@ -40,7 +40,7 @@ function obstacleToRequests(
   { hasBpf, withoutEgress }: MeterSupport,
 ): { reason: string; remedy: string } | undefined {
   if (addressing === 'nat') return { reason: 'with addressing nat', remedy: 'use another `addressing` mode' }
-  if (!hasBpf) return { reason: 'without eBPF', remedy: 'fix the problem that the "bpf engine" check reports' }
+  if (!hasBpf) return { reason: 'without eBPF', remedy: 'fix the problem that the "eBPF datapath" check reports' }
   if (withoutEgress.length === 0) return undefined
   return {
     reason: `without a tc egress hook on ${withoutEgress.join(', ')}`,

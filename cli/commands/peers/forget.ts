@@ -22,7 +22,7 @@ export default class PeersForget extends Command {
     if (flags.undo) return this.#recall(args.name, flags)
     const answer = await controlPost<ForgetJson>(flags.socket, '/v1/peers/forget', { name: args.name })
     if (flags.json) return this.log(jsonText(answer))
-    this.log(`${args.name} removed; VIPs that only this node listed will be released in ten seconds`)
+    this.log(`${args.name} removed; VIPs that no other node has configured will be released in ten seconds`)
   }
 
   async #recall(name: string, { socket, json }: { socket: string; json: boolean }): Promise<void> {

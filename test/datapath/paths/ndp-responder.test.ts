@@ -23,9 +23,9 @@ const GATEWAY = bytes('fe80::1')
 const SCHEDULE = { scheduleMs: [0, 200, 1_000, 3_000], everyMs: 5_000 }
 
 function announcing(...addresses: Uint8Array[]): NdpResponder {
-  const arpResponder = new NdpResponder({ mac: MAC, otherMacs: [OTHER], gateways: [GATEWAY] }, SCHEDULE)
-  arpResponder.update(new Map(addresses.map((address) => [ipv6Number(address, 0), address])), 0)
-  return arpResponder
+  const responder = new NdpResponder({ mac: MAC, otherMacs: [OTHER], gateways: [GATEWAY] }, SCHEDULE)
+  responder.update(new Map(addresses.map((address) => [ipv6Number(address, 0), address])), 0)
+  return responder
 }
 
 /** Frame as "type target from source at MAC". */
@@ -36,12 +36,12 @@ function told(frame: Uint8Array): string {
 
 describe('NDP announcements of IPv6 VIPs', () => {
   it('advertises at 0, 0.2, 1 and 3 s, then every 5 s; the initial announcements also solicit the gateways', () => {
-    const arpResponder = announcing(P)
+    const responder = announcing(P)
     const times: number[] = []
     const asked: number[] = []
     for (let now = 0; now <= 20_000; now += 50) {
-      const dueMs = arpResponder.nextMs()
-      const frames = arpResponder.due(now).map(told)
+      const dueMs = responder.nextMs()
+      const frames = responder.due(now).map(told)
       expect(dueMs <= now, 'the engine sleeps until then').toBe(frames.length > 0)
       if (frames.length === 0) continue
       times.push(now)
@@ -81,10 +81,10 @@ describe('NDP announcements of IPv6 VIPs', () => {
   })
 
   it('defends against a conflicting host once per ten seconds, and reports every conflict', () => {
-    const arpResponder = announcing(P)
+    const responder = announcing(P)
     const defended: number[] = []
     for (let now = 0; now <= 25_000; now += 500) {
-      const { answer, conflict } = arpResponder.receive(claims(P), now)
+      const { answer, conflict } = responder.receive(claims(P), now)
       expect(conflict?.mac).toEqual(CLIENT)
       if (answer !== undefined) defended.push(now)
     }
@@ -92,20 +92,20 @@ describe('NDP announcements of IPv6 VIPs', () => {
   })
 
   it('compares full addresses, not only their numbers', () => {
-    const arpResponder = announcing()
-    arpResponder.update(new Map([[ipv6Number(Q, 0), P]]), 0)
-    expect(arpResponder.receive(asks(Q), 0).answer).toBeUndefined()
+    const responder = announcing()
+    responder.update(new Map([[ipv6Number(Q, 0), P]]), 0)
+    expect(responder.receive(asks(Q), 0).answer).toBeUndefined()
   })
 
   it('restarts the schedule after an interruption, except for removed VIPs', () => {
-    const arpResponder = announcing(P, Q)
-    expect(arpResponder.due(0)).toHaveLength(4)
-    expect(arpResponder.due(100)).toEqual([])
-    arpResponder.restart(100)
-    expect(arpResponder.due(100)).toHaveLength(4)
-    arpResponder.update(new Map(), 200)
-    expect([arpResponder.due(9_000), arpResponder.nextMs()]).toEqual([[], Infinity])
-    expect(arpResponder.receive(asks(P), 9_000)).toEqual({})
+    const responder = announcing(P, Q)
+    expect(responder.due(0)).toHaveLength(4)
+    expect(responder.due(100)).toEqual([])
+    responder.restart(100)
+    expect(responder.due(100)).toHaveLength(4)
+    responder.update(new Map(), 200)
+    expect([responder.due(9_000), responder.nextMs()]).toEqual([[], Infinity])
+    expect(responder.receive(asks(P), 9_000)).toEqual({})
   })
 
   it('addresses with the same suffix share a multicast group', () => {

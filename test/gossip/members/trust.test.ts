@@ -455,7 +455,7 @@ function coreOf(signer: Signer, index = 0, verify: Verifier = verifySignature): 
 }
 
 describe('gossip about a third member', () => {
-  /** Makes `a`, which knows b, c and d; `emit_event` says to it what others say about d. */
+  /** Makes `a`, which knows b, c and d; `tell` says to it what others say about d. */
   async function scene(): Promise<{
     core: GossipCore
     tell: (at: number, status: 'suspect' | 'dead', by: Accusation[]) => void
