@@ -26,7 +26,7 @@ const DESERTED_MS_MAX = 30 * DESERTED_AFTER_MS
 interface ContactsOptions {
   ownId: string
   config: GossipConfig
-  book: DialTable
+  dialTable: DialTable
   dialler: Dialler
   now: () => number
   random: () => number
@@ -35,16 +35,16 @@ interface ContactsOptions {
 export class Contacts {
   readonly #ownId: string
   readonly #config: GossipConfig
-  readonly #book: DialTable
+  readonly #dialTable: DialTable
   readonly #dialler: Dialler
   readonly #now: () => number
   readonly #random: () => number
   readonly #living = new Set<string>()
 
-  constructor({ ownId, config, book, dialler, now, random }: ContactsOptions) {
+  constructor({ ownId, config, dialTable, dialler, now, random }: ContactsOptions) {
     this.#ownId = ownId
     this.#config = config
-    this.#book = book
+    this.#dialTable = dialTable
     this.#dialler = dialler
     this.#now = now
     this.#random = random
@@ -57,7 +57,7 @@ export class Contacts {
 
   /** Whether the address is in the dial table. */
   has(address: string): boolean {
-    return this.#book.get(address) !== undefined
+    return this.#dialTable.get(address) !== undefined
   }
 
   /**
@@ -72,7 +72,7 @@ export class Contacts {
     if (this.isLiving(id)) this.#inhabited(id)
     if (isLiving) this.#living.add(id)
     else this.#living.delete(id)
-    const isNew = !this.#book.byId(id).some((entry) => entry.address === address)
+    const isNew = !this.#dialTable.byId(id).some((entry) => entry.address === address)
     if (isNew) {
       // Two nodes learn of each other at about the same time. To avoid simultaneous dials, the node with the higher id
       // waits and lets the other node dial first.
@@ -84,15 +84,15 @@ export class Contacts {
 
   /** Removes the address of a member that has left or moved. */
   dropAddress(id: string, address: string): void {
-    const entry = this.#book.drop(address, id)
+    const entry = this.#dialTable.drop(address, id)
     if (entry !== undefined) this.#dialler.reconsider(entry)
   }
 
   /** Removes an address that has become this node's address. */
   forgetAddress(address: string): void {
-    const entry = this.#book.get(address)
+    const entry = this.#dialTable.get(address)
     if (entry === undefined) return
-    this.#book.remove(entry)
+    this.#dialTable.remove(entry)
     this.#dialler.reconsider(entry)
   }
 
@@ -105,27 +105,27 @@ export class Contacts {
   /** Forgets a member permanently, including its addresses unless they are shared with another member. */
   dismissMember(id: string): void {
     this.#living.delete(id)
-    for (const { address } of this.#book.byId(id)) this.dropAddress(id, address)
+    for (const { address } of this.#dialTable.byId(id)) this.dropAddress(id, address)
   }
 
   /** Called when the last connection to the peer closes. `lifetimeMs` is how long that connection lasted. */
   linkEnded(id: string, lifetimeMs: number): void {
     const nowMs = this.#now()
     this.#inhabited(id)
-    for (const entry of this.#book.byId(id)) {
-      if (lifetimeMs >= LASTING_MS) this.#book.lasted(entry, nowMs)
-      else this.#book.failed(entry, nowMs)
+    for (const entry of this.#dialTable.byId(id)) {
+      if (lifetimeMs >= LASTING_MS) this.#dialTable.lasted(entry, nowMs)
+      else this.#dialTable.failed(entry, nowMs)
     }
     this.#dialler.hurry(id, nowMs)
   }
 
   /** Updates the last-seen time of the member's addresses. */
   #inhabited(id: string): void {
-    for (const entry of this.#book.byId(id)) entry.inhabitedMs = this.#now()
+    for (const entry of this.#dialTable.byId(id)) entry.inhabitedMs = this.#now()
   }
 
   #note(address: string, origin: Origin, id: string | undefined, nextAtMs: number): void {
-    const { entry, evicted } = this.#book.note(address, origin, id, nextAtMs, (other) => this.isLiving(other))
+    const { entry, evicted } = this.#dialTable.note(address, origin, id, nextAtMs, (other) => this.isLiving(other))
     if (evicted !== undefined) this.#dialler.reconsider(evicted)
     this.#dialler.reconsider(entry)
   }

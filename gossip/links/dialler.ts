@@ -75,7 +75,7 @@ interface Round {
 export class Dialler {
   readonly counters = zeroDialCounters()
   readonly #network: Network
-  readonly #book: DialTable
+  readonly #dialTable: DialTable
   readonly #config: GossipConfig
   readonly #needs: DialNeeds
   readonly #results: DialResults
@@ -94,14 +94,14 @@ export class Dialler {
 
   constructor(
     network: Network,
-    book: DialTable,
+    dialTable: DialTable,
     config: GossipConfig,
     needs: DialNeeds,
     results: DialResults,
     now: () => number,
   ) {
     this.#network = network
-    this.#book = book
+    this.#dialTable = dialTable
     this.#config = config
     this.#needs = needs
     this.#results = results
@@ -124,11 +124,11 @@ export class Dialler {
 
   /** Re-evaluates a member's addresses after a change in its connections, its status or the need for a connection. */
   touch(id: string): void {
-    for (const entry of this.#book.byId(id)) this.reconsider(entry)
+    for (const entry of this.#dialTable.byId(id)) this.reconsider(entry)
   }
 
   reconsider(entry: DialEntry): void {
-    if (this.#stopped || !this.#book.has(entry) || this.#purpose(entry) === undefined) {
+    if (this.#stopped || !this.#dialTable.has(entry) || this.#purpose(entry) === undefined) {
       this.#waiting.delete(entry)
       return
     }
@@ -138,8 +138,8 @@ export class Dialler {
 
   /** Dials the member's addresses now, unless they have failed repeatedly. */
   hurry(id: string, nowMs: number): void {
-    for (const entry of this.#book.byId(id)) {
-      this.#book.hurry(entry, nowMs)
+    for (const entry of this.#dialTable.byId(id)) {
+      this.#dialTable.hurry(entry, nowMs)
       this.reconsider(entry)
     }
   }
@@ -180,7 +180,7 @@ export class Dialler {
       this.#waiting.delete(entry)
       return
     }
-    const backgroundAtMs = this.#book.backgroundAtMs(entry)
+    const backgroundAtMs = this.#dialTable.backgroundAtMs(entry)
     if (purpose === 'background' && nowMs < backgroundAtMs) {
       this.#dueMs = Math.min(this.#dueMs, backgroundAtMs)
       return
@@ -301,23 +301,23 @@ export class Dialler {
   }
 
   #met(entry: DialEntry, connection: PeerConnection): void {
-    if (this.#book.has(entry)) this.#book.met(entry, connection.peer, this.#now())
+    if (this.#dialTable.has(entry)) this.#dialTable.met(entry, connection.peer, this.#now())
     this.#results.connected(entry, connection)
     // If another member advertises the same address and was not reached, the address will be dialed again. Record a
     // failure, so that the next dial waits for the backoff.
-    if (this.#purpose(entry) !== undefined) this.#book.failed(entry, this.#now())
+    if (this.#purpose(entry) !== undefined) this.#dialTable.failed(entry, this.#now())
     this.reconsider(entry)
   }
 
   #failed(entry: DialEntry, failure: DialFailure): void {
     this.counters.dialsFailed++
-    this.#book.failed(entry, this.#now())
+    this.#dialTable.failed(entry, this.#now())
     if (failure === 'denied' || failure === 'self') entry.nextAtMs = this.#now() + UNWANTED_PAUSE_MS
     entry.keyFailures = failure === 'key' ? entry.keyFailures + 1 : 0
     const isUnproven = !entry.isProven && entry.failures >= UNPROVEN_FAILURES_MAX
-    const isWorthless = isUnproven || this.#book.isGivenUp(entry, this.#now())
+    const isWorthless = isUnproven || this.#dialTable.isGivenUp(entry, this.#now())
     if (isWorthless && this.#purpose(entry) === 'background') {
-      this.#book.remove(entry)
+      this.#dialTable.remove(entry)
     }
     this.reconsider(entry)
     this.#results.failed(entry, failure)

@@ -54,7 +54,7 @@ export class Links {
   readonly #now: () => number
   readonly #admits: (id: string) => boolean
   readonly #events: LinkEvents
-  readonly #book: DialTable
+  readonly #dialTable: DialTable
   readonly #dialler: Dialler
   readonly #pending: Pending
   readonly #peerings = new Map<string, Peering>()
@@ -73,7 +73,7 @@ export class Links {
     this.#now = now
     this.#admits = admits
     this.#events = events
-    this.#book = new DialTable(config.redialMinMs, config.redialMaxMs, random)
+    this.#dialTable = new DialTable(config.redialMinMs, config.redialMaxMs, random)
     this.#pending = new Pending(config.pendingMs)
     const needs = {
       isLinked: (id: string) => this.#peerings.get(id)?.current.isToBeReplaced === false,
@@ -84,8 +84,15 @@ export class Links {
       connected: (entry: DialEntry, connection: PeerConnection) => this.#adopt(connection, entry),
       failed: (entry: DialEntry, failure: DialFailure) => this.#dialFailed(entry, failure),
     }
-    this.#dialler = new Dialler(network, this.#book, config, needs, results, now)
-    this.contacts = new Contacts({ ownId: network.id, config, book: this.#book, dialler: this.#dialler, now, random })
+    this.#dialler = new Dialler(network, this.#dialTable, config, needs, results, now)
+    this.contacts = new Contacts({
+      ownId: network.id,
+      config,
+      dialTable: this.#dialTable,
+      dialler: this.#dialler,
+      now,
+      random,
+    })
   }
 
   // -- public interface -----------------------------------------------------------------------------------------------
@@ -111,7 +118,11 @@ export class Links {
       if (!this.#transmit(peering, peering.current, lane, frame, owing, nowMs)) this.#counters.framesDropped++
       return
     }
-    if (this.#stopped || this.#book.byId(to).length === 0 || !this.#pending.add(to, { lane, frame, owing }, nowMs)) {
+    if (
+      this.#stopped ||
+      this.#dialTable.byId(to).length === 0 ||
+      !this.#pending.add(to, { lane, frame, owing }, nowMs)
+    ) {
       this.#counters.framesDropped++
       return
     }
@@ -128,7 +139,7 @@ export class Links {
     const peering = this.#peerings.get(to)
     if (peering !== undefined)
       return this.#transmit(peering, peering.current, lane, frame, false, nowMs) ? 'taken' : 'full'
-    if (this.#stopped || this.#book.byId(to).length === 0) return 'nowhere'
+    if (this.#stopped || this.#dialTable.byId(to).length === 0) return 'nowhere'
     this.#dialler.hurry(to, nowMs)
     return 'no link'
   }
@@ -155,7 +166,7 @@ export class Links {
 
   /** Numbers of active connections, all connections and known addresses. */
   get gauges(): { links: number; connections: number; addresses: number } {
-    return { links: this.#peerings.size, connections: this.#links.size, addresses: this.#book.size }
+    return { links: this.#peerings.size, connections: this.#links.size, addresses: this.#dialTable.size }
   }
 
   get counters(): LinkCounters {
@@ -283,7 +294,7 @@ export class Links {
     }
     const bar = this.#bar(connection, nowMs)
     if (bar !== undefined) {
-      if (entry !== undefined) this.#book.failed(entry, nowMs)
+      if (entry !== undefined) this.#dialTable.failed(entry, nowMs)
       return connection.abort(bar)
     }
     const link = new PeerLink(connection, nowMs)

@@ -36,14 +36,14 @@ export interface ConflictSources {
 
 export class ConflictWatch {
   readonly #warnings: Warnings
-  readonly #book: Pick<EventLog, 'record'>
+  readonly #eventLog: Pick<EventLog, 'record'>
   /** Conflicts by address and MAC. */
   readonly #claims = new Map<string, RivalClaim>()
   #seenMs = 0
 
-  constructor(warnings: Warnings, book: Pick<EventLog, 'record'>) {
+  constructor(warnings: Warnings, eventLog: Pick<EventLog, 'record'>) {
     this.#warnings = warnings
-    this.#book = book
+    this.#eventLog = eventLog
   }
 
   /** Warns about a new conflict and clears expired conflicts. Call it every second. */
@@ -67,7 +67,10 @@ export class ConflictWatch {
       `address conflict: ${who} also uses VIP ${address}, which this node announces; ` +
       'some clients reach that host instead'
     this.#warnings.raise(aboutOf(key), why)
-    this.#book.record({ type: 'address-conflict', address, ...(member && { member: member.record.name }), why }, 'warn')
+    this.#eventLog.record(
+      { type: 'address-conflict', address, ...(member && { member: member.record.name }), why },
+      'warn',
+    )
   }
 
   #forget(key: string): void {

@@ -18,13 +18,13 @@ const RECOVERED_AFTER_MS = 3 * GARP_EVERY_MS
 
 export class GroupWatch {
   readonly #warnings: Warnings
-  readonly #book: Pick<EventLog, 'record'>
+  readonly #eventLog: Pick<EventLog, 'record'>
   #missed = 0
   #missedMs = -Infinity
 
-  constructor(warnings: Warnings, book: Pick<EventLog, 'record'>) {
+  constructor(warnings: Warnings, eventLog: Pick<EventLog, 'record'>) {
     this.#warnings = warnings
-    this.#book = book
+    this.#eventLog = eventLog
   }
 
   /**
@@ -35,9 +35,9 @@ export class GroupWatch {
     if (missed !== this.#missed) {
       this.#missed = missed
       this.#missedMs = nowMs
-      if (this.#warnings.raise(ABOUT, TEXT)) this.#book.record({ type: 'resources', why: TEXT }, 'warn')
+      if (this.#warnings.raise(ABOUT, TEXT)) this.#eventLog.record({ type: 'resources', why: TEXT }, 'warn')
     } else if (nowMs - this.#missedMs >= RECOVERED_AFTER_MS && this.#warnings.clear(ABOUT)) {
-      this.#book.record({
+      this.#eventLog.record({
         type: 'resources',
         why: 'all IPv6 neighbor discovery (NDP) multicast groups are joined again',
       })

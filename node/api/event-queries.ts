@@ -18,11 +18,11 @@ const KEEP_ALIVE_MS = 1_000
 const WITHIN_MS_MAX = 31_536_000_000
 
 export class EventQueries {
-  readonly #book: EventLog
+  readonly #eventLog: EventLog
   #followers = 0
 
-  constructor(book: EventLog) {
-    this.#book = book
+  constructor(eventLog: EventLog) {
+    this.#eventLog = eventLog
   }
 
   /**
@@ -31,7 +31,7 @@ export class EventQueries {
    */
   answer(words: QueryParams): EventJson[] | Readable {
     const { withinMs, isFollowing } = parseParams(words)
-    if (!isFollowing) return this.#book.list(0, withinMs)
+    if (!isFollowing) return this.#eventLog.list(0, withinMs)
     if (this.#followers >= FOLLOWERS_MAX) {
       const remedy = 'stop one of them, or run the command without --follow'
       throw new NodeError('E_CONTROL_FAILED', `${FOLLOWERS_MAX} clients are already following the events`, { remedy })
@@ -47,8 +47,8 @@ export class EventQueries {
 
   async *#follow(withinMs: number, signal: AbortSignal): AsyncGenerator<string, void> {
     let saidMs = 0
-    let events = this.#book.list(0, withinMs)
-    let seen = this.#book.last
+    let events = this.#eventLog.list(0, withinMs)
+    let seen = this.#eventLog.last
     while (!signal.aborted) {
       const text = events.map((event) => `${JSON.stringify(event)}\n`).join('')
       if (text !== '' || saidMs >= KEEP_ALIVE_MS || saidMs === 0) {
@@ -57,8 +57,8 @@ export class EventQueries {
       }
       await sleep(POLL_MS, undefined, { signal }).catch(() => undefined)
       saidMs += POLL_MS
-      events = this.#book.list(seen)
-      seen = this.#book.last
+      events = this.#eventLog.list(seen)
+      seen = this.#eventLog.last
     }
   }
 }

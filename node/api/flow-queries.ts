@@ -43,7 +43,7 @@ const FOLLOW_KEPT_MS = 2_000
 export interface FlowQuerySource {
   datapath: Datapath
   /** Returns the current member directory, which maps the datapath's member indexes to nodes. */
-  book: () => MemberDirectory
+  directory: () => MemberDirectory
   context: () => TraceContext
 }
 
@@ -71,9 +71,9 @@ export class FlowQueries {
       this.#lists--
       throw error
     }
-    const { datapath, book } = this.#source
+    const { datapath, directory } = this.#source
     return await begun(
-      flowsText({ datapath, book: book(), request, nowMs: boottimeMs, cpuAccount }),
+      flowsText({ datapath, directory: directory(), request, nowMs: boottimeMs, cpuAccount }),
       () => this.#lists--,
     )
   }
@@ -88,7 +88,7 @@ export class FlowQueries {
   }
 
   async trace(request: TraceRequest): Promise<TraceJson> {
-    const flow = tupleOf(request, this.#source.book())
+    const flow = tupleOf(request, this.#source.directory())
     const { datapath, context } = this.#source
     return traceJson(request, await datapath.traceFlow(flow), context())
   }
@@ -101,13 +101,13 @@ export class FlowQueries {
     if (this.#isFollowing) throw busy('another flow is already being followed')
     this.#isFollowing = true
     return await begun(
-      this.#sightings(tupleOf(request, this.#source.book()), seconds),
+      this.#sightings(tupleOf(request, this.#source.directory()), seconds),
       () => (this.#isFollowing = false),
     )
   }
 
   async *#sightings(flow: FlowTuple, seconds: number): AsyncGenerator<string, void> {
-    const { datapath, book } = this.#source
+    const { datapath, directory } = this.#source
     const endMs = boottimeMs() + seconds * 1_000
     // The first call discards packets left over from an earlier trace of this flow.
     await datapath.followFlow(flow, Math.min(endMs, boottimeMs() + FOLLOW_KEPT_MS))
@@ -116,7 +116,7 @@ export class FlowQueries {
     for (let nowMs = boottimeMs(); nowMs < endMs; nowMs = boottimeMs()) {
       await sleep(Math.min(FOLLOW_POLL_MS, endMs - nowMs))
       const { sightings, missed } = await datapath.followFlow(flow, Math.min(endMs, boottimeMs() + FOLLOW_KEPT_MS))
-      const members = book()
+      const members = directory()
       const clock = { boottimeMs: boottimeMs(), wallMs: Date.now() }
       for (const [i, sighting] of sightings.entries()) {
         const last = i === sightings.length - 1
@@ -153,12 +153,12 @@ function busy(what: string): NodeError {
   return new NodeError('E_CONTROL_FAILED', what, { remedy: 'try again in a moment' })
 }
 
-function tupleOf({ protocol, client, published }: TraceRequest, book: MemberDirectory): FlowTuple {
+function tupleOf({ protocol, client, published }: TraceRequest, directory: MemberDirectory): FlowTuple {
   return {
     protocol,
     clientAddress: client.address,
     clientPort: client.port,
-    vip: book.numberOf(published.address),
+    vip: directory.numberOf(published.address),
     publishedPort: published.port,
   }
 }
@@ -167,7 +167,7 @@ type Tail = Omit<FlowsJson, 'flows'>
 
 interface FlowList {
   datapath: Datapath
-  book: MemberDirectory
+  directory: MemberDirectory
   request: FlowsRequest
   nowMs: () => number
   cpuAccount: CpuAccount
@@ -183,11 +183,11 @@ interface FlowList {
  *   "matched":…,…}
  */
 async function* flowsText({ request, nowMs, ...list }: FlowList): AsyncGenerator<string, void> {
-  const { datapath, book, cpuAccount } = list
+  const { datapath, directory, cpuAccount } = list
   const { sort } = request
   // Build the filter before sending the first chunk, because an invalid parameter cannot be reported as an HTTP error
   // once the response has started.
-  const filter = filterOf(request, book)
+  const filter = filterOf(request, directory)
   const pages = sort === undefined ? unsorted(list, filter, request.limit) : sorted(list, filter, request, sort)
   let separator = '\n'
   let matched = 0
@@ -203,7 +203,7 @@ async function* flowsText({ request, nowMs, ...list }: FlowList): AsyncGenerator
     const ms = nowMs()
     yield (
       separator +
-      cpuAccount.work(() => part.rows.map((row) => JSON.stringify(flowJson(row, request, book, ms))).join(',\n'))
+      cpuAccount.work(() => part.rows.map((row) => JSON.stringify(flowJson(row, request, directory, ms))).join(',\n'))
     )
     separator = ',\n'
   }
@@ -252,12 +252,12 @@ async function* unsorted(
  * half.
  */
 async function* sorted(
-  { datapath, book, cpuAccount }: Omit<FlowList, 'request' | 'nowMs'>,
+  { datapath, directory, cpuAccount }: Omit<FlowList, 'request' | 'nowMs'>,
   filter: FlowFilter,
   { limit, isReversed }: FlowsRequest,
   sort: SortKey,
 ): AsyncGenerator<Part, void> {
-  const keyOf = KEYS[sort](book)
+  const keyOf = KEYS[sort](directory)
   const sign = isReversed ? -1 : 1
   let kept: { key: number; row: Row }[] = []
   let worst = Infinity
@@ -306,22 +306,22 @@ function rowAt(page: FlowPage, i: number): Row {
 type KeyOf = (page: FlowPage, i: number) => number
 
 /** Numeric sort keys. Addresses sort by address and port; `seen` and `age` sort the most recent first. */
-const KEYS: Readonly<Record<SortKey, (book: MemberDirectory) => KeyOf>> = {
+const KEYS: Readonly<Record<SortKey, (directory: MemberDirectory) => KeyOf>> = {
   client: () => (page, i) => page.client[i]! * 65_536 + (page.ports[i]! >>> 16),
   service: () => (page, i) => page.published[i]! * 65_536 + (page.ports[i]! & 0xffff),
   state: () => (page, i) => page.state[i]!,
   seen: () => (page, i) => -page.seenMs[i]!,
   age: () => (page, i) => -page.createdMs[i]!,
-  to(book) {
-    const rank = new Map(book.names().map((name, place) => [name, place]))
+  to(directory) {
+    const rank = new Map(directory.names().map((name, place) => [name, place]))
     return (page, i) => {
-      const known = book.at(page.destination[i]!, page.generation[i]!)
+      const known = directory.at(page.destination[i]!, page.generation[i]!)
       return known === undefined ? rank.size : rank.get(known.name)!
     }
   },
 }
 
-function filterOf(request: FlowsRequest, book: MemberDirectory): FlowFilter {
+function filterOf(request: FlowsRequest, directory: MemberDirectory): FlowFilter {
   const { protocol, client, clientIpv6, clientPort, published, publishedPort, states, to } = request
   return {
     ...(protocol !== undefined && { protocol }),
@@ -330,10 +330,10 @@ function filterOf(request: FlowsRequest, book: MemberDirectory): FlowFilter {
       clientIpv6: { base: parseIpv6(clientIpv6.address)!, prefixLength: clientIpv6.prefixLength },
     }),
     ...(clientPort !== undefined && { clientPort }),
-    ...(published !== undefined && { published: book.numberOf(published) }),
+    ...(published !== undefined && { published: directory.numberOf(published) }),
     ...(publishedPort !== undefined && { publishedPort }),
     ...(states !== undefined && { states }),
-    ...(to !== undefined && { destination: book.find(to) }),
+    ...(to !== undefined && { destination: directory.find(to) }),
   }
 }
 
@@ -349,12 +349,12 @@ function clientText({ client, ipv6 }: Row, { clientIpv6 }: FlowsRequest): string
   return text === UNKNOWN && clientIpv6?.prefixLength === 128 ? clientIpv6.address : text
 }
 
-function flowJson(row: Row, request: FlowsRequest, book: MemberDirectory, nowMs: number): FlowJson {
-  const known = book.at(row.destination, row.generation)
+function flowJson(row: Row, request: FlowsRequest, directory: MemberDirectory, nowMs: number): FlowJson {
+  const known = directory.at(row.destination, row.generation)
   return {
     protocol: row.protocol === 17 ? 'udp' : 'tcp',
     client: flowEndText(clientText(row, request), row.ports >>> 16),
-    published: flowEndText(book.addressOf(row.published) ?? UNKNOWN, row.ports & 0xffff),
+    published: flowEndText(directory.addressOf(row.published) ?? UNKNOWN, row.ports & 0xffff),
     state: FLOW_STATES[row.state]!,
     to: known?.name ?? null,
     here: known?.self === true,

@@ -19,23 +19,23 @@ const FLAG_LETTERS = ['F', 'S', 'R', 'P', 'A', 'U']
 export interface TraceContext {
   steering: TraceJson['steering']
   clusterState: ClusterState
-  book: MemberDirectory
+  directory: MemberDirectory
   paths: readonly PathJson[]
 }
 
 export function traceJson(request: TraceRequest, trace: FlowTrace, context: TraceContext): TraceJson {
-  const { book, steering, clusterState, paths } = context
+  const { directory, steering, clusterState, paths } = context
   const address = request.published.ipv6 ?? formatAddress(request.published.address)
-  const row = book.rowOf(address)
+  const row = directory.rowOf(address)
   const vipOwners = row?.vipOwners.map(({ record }) => record.name) ?? []
   const { entry, table, atMs } = trace
-  const nameAt = (index: number): string | null => book.holder(index)?.name ?? null
+  const nameAt = (index: number): string | null => directory.holder(index)?.name ?? null
   const verdict = ({ verdict: word, reason, member }: TracedVerdict): VerdictJson => ({
     verdict: word,
     reason,
     to: member === undefined ? null : nameAt(member),
   })
-  const destination = entry === undefined ? undefined : book.at(entry.destination, entry.generation)
+  const destination = entry === undefined ? undefined : directory.at(entry.destination, entry.generation)
   return {
     protocol: request.protocol === 17 ? 'udp' : 'tcp',
     client: endpointOf(request.client),
@@ -86,7 +86,7 @@ export function traceJson(request: TraceRequest, trace: FlowTrace, context: Trac
           },
     entries: { used: trace.flowEntries, max: trace.flowCapacity },
     members: trace.members.flatMap((traced) => {
-      const found = book.at(traced.index, traced.generation)
+      const found = directory.at(traced.index, traced.generation)
       return found === undefined || found.self
         ? []
         : [memberJson(traced, found, clusterState, paths, request.published.ipv6 !== undefined)]
@@ -155,14 +155,14 @@ function whyNot({ known }: DirectoryEntry, path: PathJson | null, isIpv6: boolea
 
 export function tracedPacketJson(
   { atMs, verdict, member, reason, flags, bytes, fromMember, tunnelled }: TracedPacket,
-  book: MemberDirectory,
+  directory: MemberDirectory,
   missed: number,
   clock: { boottimeMs: number; wallMs: number },
 ): TracedPacketJson {
   return {
     at: Math.round(clock.wallMs - (clock.boottimeMs - atMs)),
     verdict,
-    to: member === undefined ? null : (book.holder(member)?.name ?? null),
+    to: member === undefined ? null : (directory.holder(member)?.name ?? null),
     reason: reason ?? null,
     flags: FLAG_LETTERS.filter((_, bit) => (flags & (1 << bit)) !== 0).join(''),
     bytes,

@@ -135,7 +135,7 @@ class Daemon {
   readonly #rounds = new Rounds((event, error) => this.die(event, error))
   readonly #warnings = new Warnings()
   readonly #supervisor = supervisorOf(process.env)
-  readonly #book: EventLog
+  readonly #eventLog: EventLog
   readonly #owners: OwnersWatch
   #parts: DaemonParts | undefined
   #follower: HostFollower | undefined
@@ -151,7 +151,7 @@ class Daemon {
     this.#exits = exits
     this.#supervised = supervised
     this.#undo = new UndoList(log)
-    this.#book = new EventLog({ log, now: boottimeMs })
+    this.#eventLog = new EventLog({ log, now: boottimeMs })
     this.#owners = new OwnersWatch(this.#warnings, log)
   }
 
@@ -188,7 +188,7 @@ class Daemon {
     this.#supervisor.ready()
     this.#serving = true
     const policy = joined.cluster.policy.policy.name
-    this.#book.note({ type: 'started', why: `version ${VERSION}, policy ${policy}` })
+    this.#eventLog.note({ type: 'started', why: `version ${VERSION}, policy ${policy}` })
     const { name, published: announces } = this.#reloader.config
     const { id } = joined.cluster.membership
     this.#log.info({ event: 'started', name, id, version: VERSION, announces, policy }, 'serving')
@@ -212,7 +212,7 @@ class Daemon {
 
   /** Joins the cluster without serving traffic yet. Does not change the host's network configuration. */
   async #join(): Promise<Joined> {
-    const [undo, book, warnings, log] = [this.#undo, this.#book, this.#warnings, this.#log]
+    const [undo, eventLog, warnings, log] = [this.#undo, this.#eventLog, this.#warnings, this.#log]
     const { asked } = this.#exits
     const reloader = this.#reloader
     if (this.#early === undefined) await checkHost(createCommands())
@@ -243,7 +243,7 @@ class Daemon {
       void saver.save()
       undo.add('identity file', () => saver.stop({ once: true }))
     }
-    const mesh = makeMesh({ config, isNewNode: identity.created, log, warnings, note: (event) => book.note(event) })
+    const mesh = makeMesh({ config, isNewNode: identity.created, log, warnings, note: (event) => eventLog.note(event) })
     // Untrusted files have been quarantined by now, so the check can report them.
     this.#owners.check(config)
     // Only a new node waits to learn its public IP, because the node IP is not advertised during the wait. A node that
@@ -256,7 +256,7 @@ class Daemon {
     // known.
     const record = recordBy(isReachAsked ? { ...config, publishNodeAddress: false } : config)
     const { key: privateKey } = identity
-    const cluster = await Cluster.create({ config, keys, privateKey, record, attachments, log, book, warnings })
+    const cluster = await Cluster.create({ config, keys, privateKey, record, attachments, log, eventLog, warnings })
     await cluster.start()
     undo.add(
       'membership',
@@ -265,7 +265,7 @@ class Daemon {
     )
     const { membership } = cluster
     const endAnswers = serveObservedAddresses(membership, boottimeMs)
-    const reach = new PublicIpWatch({ membership, reloader, book, log, warnings, now: boottimeMs })
+    const reach = new PublicIpWatch({ membership, reloader, book: eventLog, log, warnings, now: boottimeMs })
     undo.add('address that others reach', async () => {
       endAnswers()
       await reach.close()
@@ -280,10 +280,10 @@ class Daemon {
 
   /** Creates and connects all components and starts the API servers. `dpr status` works after this step. */
   async #assemble({ attachments, left, keys, mesh, cluster }: Joined) {
-    const [reloader, undo, book, warnings, exits, log] = [
+    const [reloader, undo, eventLog, warnings, exits, log] = [
       this.#reloader,
       this.#undo,
-      this.#book,
+      this.#eventLog,
       this.#warnings,
       this.#exits,
       this.#log,
@@ -312,7 +312,7 @@ class Daemon {
       early,
       exits,
       undo,
-      book,
+      book: eventLog,
       log,
       warnings,
     })
@@ -343,7 +343,7 @@ class Daemon {
       cluster,
       choice,
       exits,
-      book,
+      book: eventLog,
       warnings,
       undo,
       steering,
@@ -354,15 +354,15 @@ class Daemon {
 
   /** Starts the periodic tasks that track changes in the cluster, the host and the configuration. */
   #follow({ table, attachments, mesh, cluster }: Joined, parts: DaemonParts, metrics: Metrics, follower: HostFollower) {
-    const [reloader, book, warnings, log] = [this.#reloader, this.#book, this.#warnings, this.#log]
+    const [reloader, eventLog, warnings, log] = [this.#reloader, this.#eventLog, this.#warnings, this.#log]
     const { config } = reloader
     const made = { name: config.datapath.device, mac: () => parts.datapath.deviceMac(), address: DEVICE_ADDRESS }
     const device = new DeviceWatch(made, (error) => this.die('engine-failed', error))
     const known = (interfaces: KernelLink[]) => mesh?.checkDevices(interfaces) ?? interfaces
     const watched = { changed: () => table.changed(), read: () => known(device.check(table.read())) }
     const interfaces = new AttachmentFollower({ config, table: watched, attachments, log, warnings })
-    const resources = new ResourceWatch([config.stateDirectory, config.runtimeDirectory], warnings, book)
-    const rest = { reloader, resources, warnings, book, log }
+    const resources = new ResourceWatch([config.stateDirectory, config.runtimeDirectory], warnings, eventLog)
+    const rest = { reloader, resources, warnings, book: eventLog, log }
     this.#rounds.start({ ...parts, cluster, metrics, follower, interfaces, ...rest })
   }
 
@@ -390,7 +390,7 @@ class Daemon {
 
   /** First phase of shutdown, before any cleanup: notifies peers of a restart, or drains before a stop. */
   async #leave(exit: Exit, by: string): Promise<void> {
-    this.#book.note({ type: exit === 'restart' ? 'restarting' : 'stopping', why: `requested by ${by}` })
+    this.#eventLog.note({ type: exit === 'restart' ? 'restarting' : 'stopping', why: `requested by ${by}` })
     if (exit === 'restart') {
       this.#log.info({ event: 'restarting', by }, 'restarting; the host keeps serving until the next daemon starts')
       this.#parts?.control.restart()

@@ -61,7 +61,7 @@ async function readDescriptors(): Promise<ResourceReading['descriptors']> {
 export class ResourceWatch {
   readonly #directories: readonly string[]
   readonly #warnings: Warnings
-  readonly #book: Pick<EventLog, 'record'>
+  readonly #eventLog: Pick<EventLog, 'record'>
   readonly #read: typeof readResources
   /** Resources that are low, and when each was last seen to be low. */
   readonly #shortMs = new Map<string, number>()
@@ -71,12 +71,12 @@ export class ResourceWatch {
   constructor(
     directories: readonly string[],
     warnings: Warnings,
-    book: Pick<EventLog, 'record'>,
+    eventLog: Pick<EventLog, 'record'>,
     read = readResources,
   ) {
     this.#directories = [...new Set(directories)]
     this.#warnings = warnings
-    this.#book = book
+    this.#eventLog = eventLog
     this.#read = read
   }
 
@@ -104,11 +104,11 @@ export class ResourceWatch {
   #note(about: string, text: string | undefined, nowMs: number): void {
     if (text !== undefined) {
       this.#shortMs.set(about, nowMs)
-      if (this.#warnings.raise(about, text)) this.#book.record({ type: 'resources', why: text }, 'warn')
+      if (this.#warnings.raise(about, text)) this.#eventLog.record({ type: 'resources', why: text }, 'warn')
     } else if (nowMs - (this.#shortMs.get(about) ?? Infinity) >= CLEAR_AFTER_MS) {
       this.#shortMs.delete(about)
       this.#warnings.clear(about)
-      this.#book.record({ type: 'resources', why: `enough ${about} again` })
+      this.#eventLog.record({ type: 'resources', why: `enough ${about} again` })
     }
   }
 }

@@ -129,13 +129,13 @@ function flowQueries({ parts, steering }: ServerSources): FlowQueries {
   const { datapath, control } = parts
   return new FlowQueries({
     datapath,
-    book: () => new MemberDirectory(control.clusterState),
+    directory: () => new MemberDirectory(control.clusterState),
     context() {
       const clusterState = control.now()
       return {
         steering: steering(),
         clusterState,
-        book: new MemberDirectory(clusterState),
+        directory: new MemberDirectory(clusterState),
         paths: pathsJson(clusterState),
       }
     },

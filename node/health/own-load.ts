@@ -191,13 +191,13 @@ export class LoadGauge {
 export function watchLoad(
   source: Pick<OwnLoad, 'warning'>,
   warnings: Warnings,
-  book: Pick<EventLog, 'record'>,
+  eventLog: Pick<EventLog, 'record'>,
   nowMs: number,
 ): void {
   const warning = source.warning(nowMs)
   if (warning !== undefined) {
-    if (warnings.raise('load-source', warning)) book.record({ type: 'load-source', why: warning }, 'warn')
+    if (warnings.raise('load-source', warning)) eventLog.record({ type: 'load-source', why: warning }, 'warn')
   } else if (warnings.clear('load-source')) {
-    book.record({ type: 'load-source', why: 'the load source works again' })
+    eventLog.record({ type: 'load-source', why: 'the load source works again' })
   }
 }

@@ -38,7 +38,7 @@ export interface ClusterOptions {
   record: OwnRecord
   attachments: readonly HostAttachment[]
   log: Logger
-  book: EventLog
+  eventLog: EventLog
   /** The daemon's shared warning list. */
   warnings: Warnings
 }
@@ -49,7 +49,7 @@ export class Cluster {
   readonly knownBefore: readonly string[]
   readonly policy: ClusterPolicy
   readonly #log: Logger
-  readonly #book: EventLog
+  readonly #eventLog: EventLog
   readonly #warnings: Warnings
   readonly #known: MembersFile
   readonly #incarnations: Saver
@@ -120,13 +120,13 @@ export class Cluster {
     this.#incarnations = incarnations
     const { config, keys } = options
     this.membership = membership
-    const { log, book, warnings } = options
-    this.policy = new ClusterPolicy({ initial: config.policy, membership, file, book, log, warnings })
+    const { log, eventLog, warnings } = options
+    this.policy = new ClusterPolicy({ initial: config.policy, membership, file, book: eventLog, log, warnings })
     this.#config = config
     this.#keys = keys
     this.#hashKey = keys.fingerprints[0]!
     this.#log = options.log
-    this.#book = options.book
+    this.#eventLog = options.eventLog
     this.#warnings = options.warnings
     this.#known = known
     this.knownBefore = known.ids()
@@ -217,7 +217,7 @@ export class Cluster {
     logMembershipEvent(this.#log, event)
     this.#counts.note(event)
     const told = eventLogEntry(event)
-    if (told !== undefined) this.#book.note(told)
+    if (told !== undefined) this.#eventLog.note(told)
     if (event.type !== 'twin') return
     this.#duplicateIdSeenMs = boottimeMs()
     const text = `another node (${event.address}) uses this node's identity: check whether the state directory was copied`

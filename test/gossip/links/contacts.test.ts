@@ -103,7 +103,7 @@ test.each([
   const network: Network = { id: 'us', start: async () => {}, dial: () => {}, stop: async () => {} }
   const needs = { isLinked: () => false, isWanted: () => true, isLiving: () => true }
   const dialler = new Dialler(network, book, config, needs, { connected: () => {}, failed: () => {} }, now)
-  const contacts = new Contacts({ ownId: 'us', config, book, dialler, now, random })
+  const contacts = new Contacts({ ownId: 'us', config, dialTable: book, dialler, now, random })
   contacts.noteMember('x', ADDRESS, true)
   const entry = book.get(ADDRESS)!
   for (let times = 0; times < 3; times++) book.failed(entry, nowMs)

@@ -43,11 +43,11 @@ beforeEach(async () => {
   const book = (): MemberDirectory => new MemberDirectory(clusterState)
   inquiry = new FlowQueries({
     datapath,
-    book,
+    directory: book,
     context: () => ({
       steering: 'on',
       clusterState,
-      book: book(),
+      directory: book(),
       paths: pathsJson(clusterState),
     }),
   })
