@@ -26,8 +26,8 @@ const [PLUS, MINUS, ZERO, NINE, LETTER_E] = [0x2b, 0x2d, 0x30, 0x39, 0x65]
 const [LIST_BEGINS, LIST_ENDS, OBJECT_BEGINS, OBJECT_ENDS] = [0x5b, 0x5d, 0x7b, 0x7d]
 
 /** Returns the parsed value, or undefined if the input is invalid JSON or exceeds the limits. */
-export function parseJson(bytes: Uint8Array, bounds: JsonLimits): unknown {
-  if (!isWithin(bytes, bounds)) return undefined
+export function parseJson(bytes: Uint8Array, limits: JsonLimits): unknown {
+  if (!isWithin(bytes, limits)) return undefined
   try {
     return JSON.parse(Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString('utf8'))
   } catch {

@@ -44,14 +44,14 @@ export function nextLimit(limit: number, { load, target, activeFlows, sinceMs }:
   const least = limit * (1 - STEP_MAX)
   if (ratio >= 1) {
     const isBinding = activeFlows >= BINDING * limit - 1
-    return bounded(isBinding ? Math.min(wanted, limit * (1 + STEP_MAX)) : limit)
+    return clamp(isBinding ? Math.min(wanted, limit * (1 + STEP_MAX)) : limit)
   }
   // The load is too high, but the limit is above the active flow count and so restricts nothing. Lower it toward that
   // count.
-  if (activeFlows < limit) return bounded(Math.max(least, activeFlows))
-  return bounded(Math.max(wanted, least, Math.min(limit, activeFlows * (1 - STEP_MAX / 2))))
+  if (activeFlows < limit) return clamp(Math.max(least, activeFlows))
+  return clamp(Math.max(wanted, least, Math.min(limit, activeFlows * (1 - STEP_MAX / 2))))
 }
 
-function bounded(limit: number): number {
+function clamp(limit: number): number {
   return Math.min(LIMIT_MAX, Math.max(LIMIT_MIN, limit))
 }

@@ -55,26 +55,26 @@ export function totalCapacity(readings: readonly Reading[]): number {
 }
 
 function readMember(member: PolicyMember, settings: PolicySettings): Reading {
-  const capacityFlows = bounded(member.capacityFlows, CAPACITY_FLOWS_MIN, CAPACITY_FLOWS_MAX)
+  const capacityFlows = clamp(member.capacityFlows, CAPACITY_FLOWS_MIN, CAPACITY_FLOWS_MAX)
   const known = Number.isFinite(member.load)
-  const load = known ? bounded(member.load, 0, LOAD_MAX) : 0
+  const load = known ? clamp(member.load, 0, LOAD_MAX) : 0
   const sinceReport = member.myFlows - member.myFlowsAtReport
   const estimate = Math.max(0, load + (Number.isFinite(sinceReport) ? sinceReport / capacityFlows : 0))
   return {
     member,
-    capacity: bounded(member.capacity, CAPACITY_MIN, CAPACITY_MAX),
+    capacity: clamp(member.capacity, CAPACITY_MIN, CAPACITY_MAX),
     capacityFlows,
     load,
     freshness: known ? freshness(member, settings) : 0,
     estimate,
-    mine: bounded(member.myFlows / capacityFlows, 0, estimate),
+    mine: clamp(member.myFlows / capacityFlows, 0, estimate),
     ramp: rampOf(member, settings),
   }
 }
 
 function rampOf({ health, eligibleForMs }: PolicyMember, { slowStartMs }: PolicySettings): number {
   // Compare first, to avoid dividing 0 by 0 or ∞ by ∞.
-  return health === 'failing' || eligibleForMs >= slowStartMs ? 1 : bounded(eligibleForMs / slowStartMs, 0, 1)
+  return health === 'failing' || eligibleForMs >= slowStartMs ? 1 : clamp(eligibleForMs / slowStartMs, 0, 1)
 }
 
 function freshness(member: PolicyMember, { reportFreshMs, reportStaleMs }: PolicySettings): number {
@@ -84,7 +84,7 @@ function freshness(member: PolicyMember, { reportFreshMs, reportStaleMs }: Polic
 }
 
 /** Clamps a value. NaN becomes the minimum. */
-function bounded(value: number, least: number, most: number): number {
+function clamp(value: number, least: number, most: number): number {
   return value > least ? Math.min(value, most) : least
 }
 

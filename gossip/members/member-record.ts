@@ -148,7 +148,7 @@ export function parseRecord(bytes: Uint8Array): RecordVerdict {
   if (joined === undefined) return { ok: false, reason: 'facts: ipv6' }
   const others = apartFrom(record).filter((address) => !joined.homes.includes(address))
   const lists = { ...joined, homes: [...joined.homes, ...others] }
-  if (!areBounded(lists)) return { ok: false, reason: 'facts: ipv6' }
+  if (!areWithinLimits(lists)) return { ok: false, reason: 'facts: ipv6' }
   const unserved = packed === undefined ? undefined : readUnserved(packed, lists.accepts, isService)
   if (packed !== undefined && unserved === undefined) return { ok: false, reason: 'facts: unserved' }
   const whole = { ...record, ...lists, ...(unserved !== undefined && { unserved }) }
@@ -156,7 +156,11 @@ export function parseRecord(bytes: Uint8Array): RecordVerdict {
 }
 
 /** Whether a record's lists are within their limits. IPv4 and IPv6 share each limit. */
-function areBounded({ homes, announces, accepts }: Pick<MemberRecord, 'homes' | 'announces' | 'accepts'>): boolean {
+function areWithinLimits({
+  homes,
+  announces,
+  accepts,
+}: Pick<MemberRecord, 'homes' | 'announces' | 'accepts'>): boolean {
   const isRight = announces.every(({ epoch }) => isEpoch(epoch))
   return isRight && homes.length <= ADDRESSES_MAX && announces.length <= CLAIMS_MAX && accepts.length <= ACCEPTS_MAX
 }

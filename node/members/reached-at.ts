@@ -32,7 +32,7 @@ export const TOPIC_REACH: Topic<true> = {
   answerBytes: 1_024,
   read: () => true,
 }
-const ANSWER_BOUNDS = { bytes: TOPIC_REACH.answerBytes, values: 64 }
+const RESPONSE_LIMITS = { bytes: TOPIC_REACH.answerBytes, values: 64 }
 /** Response timeout. Allows for connection setup and the peer's dial-back. */
 const ANSWER_MS = 5_000
 /** Maximum peers to ask: enough to detect one wrong report. */
@@ -50,7 +50,7 @@ const sighting = z.object({ address, answers: z.boolean() })
 
 /** Parses a response. Returns undefined if it is invalid. */
 export function readObservedAddress(answer: Uint8Array): ObservedAddress | undefined {
-  return sighting.safeParse(parseJson(answer, ANSWER_BOUNDS)).data
+  return sighting.safeParse(parseJson(answer, RESPONSE_LIMITS)).data
 }
 
 /**

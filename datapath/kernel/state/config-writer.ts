@@ -260,11 +260,11 @@ export class ConfigWriter {
 
   #table(slot: number, table: SnapshotTable, ringAt: number, stableAt: number): void {
     const { view } = this.#shared
-    const isBounded = table.localLimit < 2 ** 31
-    view.setUint32(slot + at.TABLE.limit, isBounded ? Math.ceil(table.localLimit) : at.NO_LIMIT, true)
+    const isLimited = table.localLimit < 2 ** 31
+    view.setUint32(slot + at.TABLE.limit, isLimited ? Math.ceil(table.localLimit) : at.NO_LIMIT, true)
     view.setUint32(
       slot + at.TABLE.opening_max,
-      isBounded ? Math.ceil(table.localLimit * HALF_OPEN_SHARE) : at.NO_LIMIT >>> 1,
+      isLimited ? Math.ceil(table.localLimit * HALF_OPEN_SHARE) : at.NO_LIMIT >>> 1,
       true,
     )
     view.setUint32(slot + at.TABLE.stateless, table.stateless ? 1 : 0, true)
