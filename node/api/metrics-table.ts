@@ -9,7 +9,7 @@ import type { EncryptionJson } from './control-api.ts'
 import type { MdnsCounters } from '../members/mdns.ts'
 import type { Health } from '../health/service-groups.ts'
 import type { FailoverCounts } from '../addresses/failover.ts'
-import type { NamesFigures } from '../names/names.ts'
+import type { NamesFigures } from '../dns/dns-updates.ts'
 import {
   DROP_REASON_MEANINGS,
   DATAPATH_EVENT_MEANINGS,

@@ -21,7 +21,7 @@ import type { RecordedEvent } from '../event-log.ts'
 import type { HealthWatch } from '../health/health-watch.ts'
 import type { Logger } from '../log.ts'
 import type { Cluster } from '../members/cluster.ts'
-import type { DnsUpdates } from '../names/names.ts'
+import type { DnsUpdates } from '../dns/dns-updates.ts'
 import type { Drain } from './drain.ts'
 
 export interface ReloaderParts {

@@ -8,7 +8,7 @@ import { KEYS, type Config } from '../config/keys.ts'
 import { NodeError, problemsOf, type Problem } from '../errors.ts'
 import { readClusterKeyFile } from '../members/cluster-keys.ts'
 import { checkKeyOwnership, ownersOf } from '../files/owners.ts'
-import { readTsigKeyFile } from '../names/tsig-key.ts'
+import { readTsigKeyFile } from '../dns/tsig-key.ts'
 import { escapeInvisible } from '../text.ts'
 
 export interface FileVerdict {

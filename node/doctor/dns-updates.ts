@@ -1,7 +1,7 @@
 /** Checks that the DNS server in `names` accepts dynamic updates, by sending an update that changes nothing. */
 import type { Config } from '../config/keys.ts'
-import { checkZone } from '../names/name-server.ts'
-import { accessOf } from '../names/names.ts'
+import { checkZone } from '../dns/dns-server.ts'
+import { accessOf } from '../dns/dns-updates.ts'
 import { resultsOfError, ok, type CheckResult } from './check.ts'
 
 /**

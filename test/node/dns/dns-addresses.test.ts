@@ -1,8 +1,8 @@
 /** Selection of the addresses to publish in DNS, based on node state. */
 import { describe, expect, it } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
-import { dnsAddresses, type DnsInputAddress } from '../../../node/names/dns-addresses.ts'
-import { dnsUpdaterOf } from '../../../node/names/dns-updater.ts'
+import { dnsAddresses, type DnsInputAddress } from '../../../node/dns/dns-addresses.ts'
+import { dnsUpdaterOf } from '../../../node/dns/dns-updater.ts'
 import { memberOf } from '../members.ts'
 import { memoryOf, clusterStateOf } from '../cluster-states.ts'
 import type { Memory } from '../../../node/control/cluster-state.ts'

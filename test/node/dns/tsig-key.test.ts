@@ -3,7 +3,7 @@ import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterAll, describe, expect, it } from 'vitest'
-import { readTsigKeyFile } from '../../../node/names/tsig-key.ts'
+import { readTsigKeyFile } from '../../../node/dns/tsig-key.ts'
 
 const directory = mkdtempSync(join(tmpdir(), 'dpr-tsig-'))
 const path = join(directory, 'names.key')

@@ -2,7 +2,7 @@
  * Health-based DNS updates. When the set of healthy addresses changes (dns-addresses.ts), one node updates a name
  * server or runs the operator's hook.
  *
- *     cluster state ─▶ addresses ─▶ elect the updater ─▶ update the records in `names` (name-server.ts)
+ *     cluster state ─▶ addresses ─▶ elect the updater ─▶ update the records in `names` (dns-server.ts)
  *                                   (dns-updater.ts)       ╰▶ run the `hooks.names` program
  *
  * The name server and the hook can be slow or fail, so the rest of the daemon never waits for them.
@@ -18,8 +18,8 @@ import type { EventLog } from '../event-log.ts'
 import { runHookProgram } from '../hook-program.ts'
 import { someOf, type Warnings } from '../warnings.ts'
 import type { AddressSet } from './dns-messages.ts'
-import { putAddresses, type Replaced, type ZoneAccess } from './name-server.ts'
-import { RunningTask, type NameTaskCounts, type NameRound } from './name-task.ts'
+import { putAddresses, type Replaced, type ZoneAccess } from './dns-server.ts'
+import { RunningTask, type NameTaskCounts, type NameRound } from './update-task.ts'
 import { dnsAddresses } from './dns-addresses.ts'
 import { dnsUpdaterOf } from './dns-updater.ts'
 import { readTsigKeyFile } from './tsig-key.ts'

@@ -1,7 +1,7 @@
 /** The DNS wire format. test/integration/dns-updates.test.ts tests it against real name servers. */
 import { decode } from 'dns-packet'
 import { describe, expect, it } from 'vitest'
-import { addressesIn, queryFor, readReply, sign, updateOf } from '../../../node/names/dns-messages.ts'
+import { addressesIn, queryFor, readReply, sign, updateOf } from '../../../node/dns/dns-messages.ts'
 import { KEY, plainReply, signedReply } from './replies.ts'
 
 const NAME = 'www.example.org'

@@ -1,6 +1,6 @@
 /** The timing of DNS updates, in virtual time. */
 import { describe, expect, it } from 'vitest'
-import { RunningTask, type NameRound } from '../../../node/names/name-task.ts'
+import { RunningTask, type NameRound } from '../../../node/dns/update-task.ts'
 
 /** A task for a name server that takes no time; looked at every 100 ms. */
 function taskOf(
