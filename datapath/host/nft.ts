@@ -203,16 +203,16 @@ function resetTable(
   const others = `0x${(~JUDGED_MARK >>> 0).toString(16)}`
   const isJudged = `meta mark & ${judged} == ${judged} meta mark set meta mark & ${others} accept;`
   const steered = interfaces.map((name) => `"${name}"`).join(', ')
-  const ownDoors = own?.addresses.flatMap((address) => own.ports.map((port) => `${address} . ${port}`)) ?? []
+  const ownEndpoints = own?.addresses.flatMap((address) => own.ports.map((port) => `${address} . ${port}`)) ?? []
   const remembers = (type: string) =>
     `{ type ${type}; flags dynamic,timeout; timeout ${ANSWER_SECONDS}s; size ${REMEMBERED_MAX}; };`
   return [
     deleteTables([resets]).trimEnd(),
     `table ${name} ${RESET_TABLE} {`,
     `set published { type ${addressType};${timeout} elements = { ${addresses.join(', ')} }; };`,
-    ...(ownDoors.length === 0
+    ...(ownEndpoints.length === 0
       ? []
-      : [`set own { type ${addressType} . inet_service;${timeout} elements = { ${ownDoors.join(', ')} }; };`]),
+      : [`set own { type ${addressType} . inet_service;${timeout} elements = { ${ownEndpoints.join(', ')} }; };`]),
     `set flows ${remembers(`${addressType} . inet_service . ${addressType} . inet_service`)}`,
     `set clients ${remembers(`${addressType} . ${addressType}`)}`,
     `set crowded ${remembers(addressType)}`,
@@ -251,7 +251,7 @@ function resetTable(
     `meta iifkind "bridge" meta mark & ${judged} == ${judged} jump returned;`,
     isJudged,
     ...(steered === '' ? [] : [`iifname { ${steered} } ${name} daddr @published jump unjudged;`]),
-    ...(steered === '' || ownDoors.length === 0
+    ...(steered === '' || ownEndpoints.length === 0
       ? []
       : [`iifname { ${steered} } ${name} daddr . tcp dport @own jump unjudged;`]),
     '};',
@@ -262,7 +262,7 @@ function resetTable(
     `chain answering { type filter hook output priority ${BEFORE_OTHERS}; policy accept;`,
     isJudged,
     `${name} saddr @published jump refusals;`,
-    ...(ownDoors.length === 0 ? [] : [`${name} saddr . tcp sport @own jump refusals;`]),
+    ...(ownEndpoints.length === 0 ? [] : [`${name} saddr . tcp sport @own jump refusals;`]),
     '};',
     // This chain handles replies from containers. Locally generated packets have no input interface.
     `chain translated { type filter hook postrouting priority ${AFTER_TRANSLATION}; policy accept;`,
