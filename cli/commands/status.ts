@@ -211,9 +211,9 @@ function packetCounts({ packets, counters }: StatusJson): string {
 
 function membership({ members, unsure: stale, lastExchangeAgeMs }: StatusJson, paint: Paint): string {
   const counts = Object.entries(members).filter(([status, count]) => count > 0 || status === 'alive')
-  const heard =
+  const lastResponse =
     lastExchangeAgeMs === null ? 'no response from any peer yet' : `last response ${duration(lastExchangeAgeMs)} ago`
-  const text = `${counts.map(([status, count]) => `${count} ${status}`).join(', ')}; ${heard}`
+  const text = `${counts.map(([status, count]) => `${count} ${status}`).join(', ')}; ${lastResponse}`
   return stale ? `${paint('warning', 'stalled')}: not announcing VIPs or redirecting new flows; ${text}` : text
 }
 

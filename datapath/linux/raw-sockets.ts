@@ -120,12 +120,12 @@ export class ProbeReplySocket {
     return this.#socket.fd
   }
 
-  receive(hear: (bytes: Uint8Array, view: IpView) => void): void {
+  receive(onPacket: (bytes: Uint8Array, view: IpView) => void): void {
     const { bytes } = this.#socket.memory
     for (let i = 0; i < PACKETS_PER_ROUND; i++) {
       const length = this.#socket.next()
       if (length < 0) return
-      if (this.#view.parse(bytes, 0, length) === 0) hear(bytes, this.#view)
+      if (this.#view.parse(bytes, 0, length) === 0) onPacket(bytes, this.#view)
     }
   }
 }

@@ -61,9 +61,9 @@ export class HostPing {
     const address = isIPv4(host) ? parseIpv4(host) : undefined
     const tcp = new AbortController()
     let end: (result: PingResult) => void = () => undefined
-    const heard = new Promise<PingResult>((resolve) => (end = resolve))
-    const hear: ReplyListener = (sign) => end(sign)
-    if (address !== undefined) this.#listen(address, hear)
+    const outcome = new Promise<PingResult>((resolve) => (end = resolve))
+    const listener: ReplyListener = (sign) => end(sign)
+    if (address !== undefined) this.#listen(address, listener)
     const echoed = address !== undefined && this.#echo(address)
     const later = setTimeout(
       () => {
@@ -76,19 +76,19 @@ export class HostPing {
     )
     const timer = setTimeout(() => end('silent'), timeoutMs)
     try {
-      return await heard
+      return await outcome
     } finally {
       clearTimeout(later)
       clearTimeout(timer)
       tcp.abort()
-      if (address !== undefined) this.#forget(address, hear)
+      if (address !== undefined) this.#forget(address, listener)
     }
   }
 
-  #listen(address: number, hear: ReplyListener): void {
+  #listen(address: number, listener: ReplyListener): void {
     const hearers = this.#open.get(address)
-    if (hearers === undefined) this.#open.set(address, new Set([hear]))
-    else hearers.add(hear)
+    if (hearers === undefined) this.#open.set(address, new Set([listener]))
+    else hearers.add(listener)
     if (this.#fd >= 0) return
     this.#fd = libc.socket(libc.AF_INET, libc.SOCK_RAW | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC, PROTOCOL_ICMP)
     if (this.#fd < 0) return
@@ -97,9 +97,9 @@ export class HostPing {
     this.#timer = setInterval(() => this.#poll(), POLL_INTERVAL_MS)
   }
 
-  #forget(address: number, hear: ReplyListener): void {
+  #forget(address: number, listener: ReplyListener): void {
     const hearers = this.#open.get(address)
-    hearers?.delete(hear)
+    hearers?.delete(listener)
     if (hearers?.size === 0) this.#open.delete(address)
     if (this.#open.size > 0 || this.#fd < 0) return
     clearInterval(this.#timer)
@@ -127,7 +127,7 @@ export class HostPing {
       if (length < 0) return
       const found = readIcmpLiveness(this.#memory.bytes.subarray(0, length), this.#id)
       if (found === undefined) continue
-      for (const hear of this.#open.get(found.address) ?? []) hear(found.sign)
+      for (const listener of this.#open.get(found.address) ?? []) listener(found.sign)
     }
   }
 }

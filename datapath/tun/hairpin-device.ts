@@ -48,7 +48,7 @@ interface PendingProbe {
   readonly protocol: number
   readonly destination: number
   readonly port: number
-  readonly heard: (found: 'open' | 'closed') => void
+  readonly onResult: (found: 'open' | 'closed') => void
 }
 
 export class HairpinDevice {
@@ -90,7 +90,7 @@ export class HairpinDevice {
     return this.#while(fd, async () => {
       const { promise, resolve } = Promise.withResolvers<'open' | 'closed' | undefined>()
       const timer = setTimeout(() => resolve(undefined), PORT_PROBE_MS)
-      this.#portProbes.set(sourcePort, { protocol, destination, port, heard: resolve })
+      this.#portProbes.set(sourcePort, { protocol, destination, port, onResult: resolve })
       const length = writePortProbe(this.#packet.bytes, {
         protocol,
         source: PROBE_SOURCE,
@@ -184,8 +184,8 @@ export class HairpinDevice {
     const answer = readPortProbeReply(bytes, this.#view)
     const portProbing = answer === undefined ? undefined : this.#portProbes.get(answer.sourcePort)
     if (answer === undefined || portProbing === undefined) return 0
-    const { protocol, destination, port, heard } = portProbing
-    heard(answer.found)
+    const { protocol, destination, port, onResult } = portProbing
+    onResult(answer.found)
     if (protocol !== PROTOCOL_TCP || answer.found === 'closed') return 0
     const { sourcePort } = answer
     const portProbe = { protocol, source: PROBE_SOURCE, sourcePort, destination, port }

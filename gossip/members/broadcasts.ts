@@ -46,9 +46,9 @@ export class Broadcasts {
   }
 
   /** Queues a received update for forwarding. Returns false if it is rate-limited; digest exchanges then deliver it. */
-  forward(owed: PendingUpdate, fanout: number, heardFrom: string, nowMs: number): boolean {
+  forward(owed: PendingUpdate, fanout: number, receivedFrom: string, nowMs: number): boolean {
     if (!this.#admit(owed.state, nowMs)) return false
-    this.#note(owed, fanout, heardFrom, nowMs)
+    this.#note(owed, fanout, receivedFrom, nowMs)
     return true
   }
 
@@ -64,7 +64,7 @@ export class Broadcasts {
     return news
   }
 
-  #note(owed: PendingUpdate, fanout: number, heardFrom: string | undefined, nowMs: number): void {
+  #note(owed: PendingUpdate, fanout: number, receivedFrom: string | undefined, nowMs: number): void {
     const known = this.#pending.get(owed.state)
     if (this.#pending.size === 0) this.#dueMs = nowMs + this.#config.urgentDelayMs
     this.#pending.set(owed.state, {
@@ -74,7 +74,7 @@ export class Broadcasts {
         statusUpdate: owed.statusUpdate || known?.owed.statusUpdate === true,
       },
       fanout: Math.max(fanout, known?.fanout ?? 0),
-      heardFrom: known === undefined || known.heardFrom === heardFrom ? heardFrom : undefined,
+      heardFrom: known === undefined || known.heardFrom === receivedFrom ? receivedFrom : undefined,
     })
   }
 

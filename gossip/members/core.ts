@@ -109,7 +109,7 @@ export class GossipCore {
       counters: this.counters,
       actions: {
         emit: (event) => this.#emit(event),
-        news: (owed, heardFrom, nowMs) => this.#noteNews(owed, heardFrom, nowMs),
+        news: (owed, receivedFrom, nowMs) => this.#noteNews(owed, receivedFrom, nowMs),
         contradict: (id, incarnation, last) => {
           const said = { status: 'dead', deadReason: 'silent', ageMs: 0, accusations: [] } as const
           const delta = {
@@ -148,7 +148,7 @@ export class GossipCore {
     if (sender !== undefined) sender.heardAtMs = nowMs
     this.counters[RECEIVED[message.type]]++
     this.#dispatch(nowMs, from, message)
-    if (message.type === 'ack' || message.type === 'push') this.#hearSettings(nowMs, from, message)
+    if (message.type === 'ack' || message.type === 'push') this.#receiveSettings(nowMs, from, message)
     return this.#end(nowMs)
   }
 
@@ -397,10 +397,10 @@ export class GossipCore {
 
   // -- broadcasts -----------------------------------------------------------------------------------------------------
 
-  #noteNews(owed: PendingUpdate, heardFrom: string | undefined, nowMs: number): void {
+  #noteNews(owed: PendingUpdate, receivedFrom: string | undefined, nowMs: number): void {
     const { urgentFanout, forwardFanout } = this.#config
-    if (heardFrom === undefined) this.#broadcasts.originate(owed, urgentFanout, nowMs)
-    else if (this.#broadcasts.forward(owed, forwardFanout, heardFrom, nowMs)) this.counters.newsForwarded++
+    if (receivedFrom === undefined) this.#broadcasts.originate(owed, urgentFanout, nowMs)
+    else if (this.#broadcasts.forward(owed, forwardFanout, receivedFrom, nowMs)) this.counters.newsForwarded++
     else this.counters.newsSuppressed++
   }
 
@@ -413,8 +413,8 @@ export class GossipCore {
     const widest = news[0]?.fanout ?? 0
     const told = this.#someNeighbours(widest)
     for (const [place, to] of told.entries()) {
-      const owed = news.filter(({ fanout, heardFrom, owed: { state } }) => {
-        return place < fanout && heardFrom !== to && state.id !== to && !state.quiet
+      const owed = news.filter(({ fanout, heardFrom: receivedFrom, owed: { state } }) => {
+        return place < fanout && receivedFrom !== to && state.id !== to && !state.quiet
       })
       this.#pushUrgent(
         to,
@@ -439,7 +439,7 @@ export class GossipCore {
 
   // -- settings -------------------------------------------------------------------------------------------------
 
-  #hearSettings(nowMs: number, from: string, message: Extract<Message, { type: 'ack' | 'push' }>): void {
+  #receiveSettings(nowMs: number, from: string, message: Extract<Message, { type: 'ack' | 'push' }>): void {
     const { settings } = message
     if (settings === undefined) return
     const news: SignedSetting[] = []

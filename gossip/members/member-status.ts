@@ -49,10 +49,10 @@ export interface StatusActions {
   /** Removes the member's record. */
   forget(state: MemberState, reason: ForgetReason): void
   /**
-   * Broadcasts an update about a member. `heardFrom` is the sender of the update, or undefined if it originates on this
+   * Broadcasts an update about a member. `receivedFrom` is the sender of the update, or undefined if it originates on this
    * node.
    */
-  news(owed: PendingUpdate, heardFrom: string | undefined, nowMs: number): void
+  news(owed: PendingUpdate, receivedFrom: string | undefined, nowMs: number): void
   /** Notifies a member immediately that this node has accused it. */
   warn(state: MemberState, nowMs: number): void
 }
@@ -126,10 +126,10 @@ export class MemberStatuses {
   }
 
   /**
-   * Declares a member dead if the accusations are now sufficient. `heardFrom` is the peer that sent the latest update.
+   * Declares a member dead if the accusations are now sufficient. `receivedFrom` is the peer that sent the latest update.
    */
-  judge(state: MemberState, heardFrom: string, nowMs: number): void {
-    if (!this.#parts.stallDetector.isStale(nowMs)) this.#judge(state, heardFrom, nowMs)
+  judge(state: MemberState, receivedFrom: string, nowMs: number): void {
+    if (!this.#parts.stallDetector.isStale(nowMs)) this.#judge(state, receivedFrom, nowMs)
   }
 
   /** Re-evaluates all suspects when a suspicion timeout expires. */
@@ -138,13 +138,13 @@ export class MemberStatuses {
     for (const state of this.#suspicions.suspects) this.#judge(state, undefined, nowMs)
   }
 
-  #judge(state: MemberState, heardFrom: string | undefined, nowMs: number): void {
+  #judge(state: MemberState, receivedFrom: string | undefined, nowMs: number): void {
     const reason = this.#suspicions.judge(state, nowMs)
     if (reason === undefined) return
     if (reason === 'silent') this.#counters.deathsSilent++
     else this.#counters.deathsDaemonOnly++
     this.become(state, 'dead', reason, nowMs)
-    this.#actions.news({ state, record: false, statusUpdate: true }, heardFrom, nowMs)
+    this.#actions.news({ state, record: false, statusUpdate: true }, receivedFrom, nowMs)
   }
 
   // -- statuses -------------------------------------------------------------------------------------------------

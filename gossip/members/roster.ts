@@ -340,7 +340,7 @@ export class Roster {
     const own = this.own.state
     if (statusUpdate.key === own.key) {
       if (statusUpdate.incarnation !== own.record.incarnation) return true
-      return this.#hearOfOurselves(statusUpdate, from, nowMs)
+      return this.#refuteOwnStatus(statusUpdate, from, nowMs)
     }
     const state = this.table.byKey(statusUpdate.key)
     if (state === undefined || statusUpdate.incarnation !== state.record.incarnation || statusUpdate.status === 'left')
@@ -371,7 +371,7 @@ export class Roster {
    * Refutes a status update that reports this node as not alive. The local health score worsens only if the update has
    * a verified accusation, because the rest of the update is unsigned and could be forged.
    */
-  #hearOfOurselves(statusUpdate: StatusUpdate, from: string, nowMs: number): boolean {
+  #refuteOwnStatus(statusUpdate: StatusUpdate, from: string, nowMs: number): boolean {
     const accusation = statusUpdate.accusations.find(
       (a) => a.accused === this.own.state.id && this.table.get(a.accuser),
     )

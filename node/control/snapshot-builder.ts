@@ -203,8 +203,8 @@ export function withBefore(snapshot: Snapshot, before: Snapshot): Snapshot {
     const { probe: _probe, ...member } = kept
     return { ...member, eligible: false }
   })
-  const heard = new Set(snapshot.addresses.map(({ address }) => address))
-  const others = before.addresses.filter(({ address }) => !heard.has(address))
+  const knownAddresses = new Set(snapshot.addresses.map(({ address }) => address))
+  const others = before.addresses.filter(({ address }) => !knownAddresses.has(address))
   const addresses = others.map(({ address, ipv6 }): SnapshotAddress => ({
     address,
     ...(ipv6 !== undefined && { ipv6 }),

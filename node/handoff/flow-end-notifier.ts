@@ -128,7 +128,7 @@ export interface FlowEndReceiverOptions {
 
 export class FlowEndReceiver {
   /** Number of active flows that were closed because their backend node reported their end. */
-  heard = 0
+  received = 0
   readonly #options: FlowEndReceiverOptions
   /** Remaining per-second quota of flows for each peer. */
   readonly #allowances = new Map<string, { left: number; untilMs: number }>()
@@ -145,7 +145,7 @@ export class FlowEndReceiver {
     const member = this.#options.indexOf(from)
     if (member === undefined) throw new CannotAnswer('no flows were redirected to the sender')
     if (!this.#allows(from, flows.length / ENDED_WORDS)) throw new CannotAnswer('flow rate limit exceeded')
-    this.heard += await this.#options.handoff.end(flows, member, Infinity)
+    this.received += await this.#options.handoff.end(flows, member, Infinity)
     return new Uint8Array()
   }
 

@@ -119,7 +119,7 @@ export class FlowHandoff {
   readonly #own: OwnFlows
   readonly #newFlows: NewFlowNotifier
   readonly #ends: FlowEndNotifier
-  readonly #heardEnds: FlowEndReceiver
+  readonly #endReceiver: FlowEndReceiver
   readonly #silent: IdleFlows
   readonly #search: FlowLookup
   readonly #previous: PreviousVipOwners
@@ -170,7 +170,7 @@ export class FlowHandoff {
       announcing: (published) => options.view().othersAnnouncing(published),
       now,
     })
-    this.#heardEnds = new FlowEndReceiver({
+    this.#endReceiver = new FlowEndReceiver({
       handoff: datapath.transfer,
       indexOf: (id) => options.view().indexOf(id),
       now,
@@ -211,7 +211,7 @@ export class FlowHandoff {
         this.#answerPull(from, question, signal, cpuAccount),
       ),
       asking.onAsk(TOPIC_LATE, (from, page) => this.#receiveLate(from, page)),
-      asking.onAsk(TOPIC_OVER, (from, flows) => this.#heardEnds.receive(from, flows)),
+      asking.onAsk(TOPIC_OVER, (from, flows) => this.#endReceiver.receive(from, flows)),
       asking.onAsk(TOPIC_WHO, (from, flows) => this.#answerWho(from, flows)),
     ]
   }
@@ -323,7 +323,7 @@ export class FlowHandoff {
       clientsAsked: this.#vanished.asked,
       endsTold: this.#ends.told,
       endsMissed: this.#ends.missed,
-      endsHeard: this.#heardEnds.heard,
+      endsHeard: this.#endReceiver.received,
       silentAsked: this.#silent.asked,
       silentEnded: this.#silent.ended,
       orphansAsked: asked,

@@ -285,9 +285,9 @@ export class FlowLookup {
     await Promise.all([
       seen,
       ...asked.map(async (id) => {
-        const heard = others.expect()
+        const markResponded = others.expect()
         const said = await this.#askOne(id, question, count)
-        heard()
+        markResponded()
         if (said === 'silent') silent++
         else if (said === 'unversed') unversed.push(id)
         else {

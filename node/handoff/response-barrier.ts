@@ -19,10 +19,10 @@ export class ResponseBarrier {
    */
   expect(): () => void {
     this.#left++
-    let isHeard = false
+    let hasResponded = false
     return () => {
-      if (isHeard) return
-      isHeard = true
+      if (hasResponded) return
+      hasResponded = true
       if (--this.#left === 0) this.#all.resolve()
     }
   }

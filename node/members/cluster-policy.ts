@@ -91,7 +91,7 @@ export class ClusterPolicy {
       warnings,
     })
     for (const setting of membership.settings()) this.#take(setting)
-    membership.onSetting((setting) => this.#hear(setting))
+    membership.onSetting((setting) => this.#receive(setting))
     membership.onAsk(TOPIC_POLICY, () => new TextEncoder().encode(JSON.stringify(this.#stand())))
   }
 
@@ -190,7 +190,7 @@ export class ClusterPolicy {
     return stand.version === own.version && stand.writer === own.writer && stand.inForce
   }
 
-  #hear(setting: Setting): void {
+  #receive(setting: Setting): void {
     this.#saving = this.#saver.save()
     this.#take(setting)
   }

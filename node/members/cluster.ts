@@ -140,7 +140,7 @@ export class Cluster {
         log: options.log,
       })
     }
-    membership.onEvent((event) => this.#hear(event))
+    membership.onEvent((event) => this.#onEvent(event))
     this.#lookForSelf()
   }
 
@@ -213,7 +213,7 @@ export class Cluster {
     }
   }
 
-  #hear(event: MembershipEvent): void {
+  #onEvent(event: MembershipEvent): void {
     logMembershipEvent(this.#log, event)
     this.#counts.note(event)
     const told = eventLogEntry(event)

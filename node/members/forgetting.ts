@@ -60,8 +60,11 @@ export class Forgetting {
   constructor(parts: ForgettingParts) {
     this.#parts = parts
     const { membership } = parts
-    for (const setting of membership.settings()) this.#hear(setting)
-    this.#ends = [membership.onSetting((setting) => this.#hear(setting)), membership.onEvent(() => this.#applySoon())]
+    for (const setting of membership.settings()) this.#receive(setting)
+    this.#ends = [
+      membership.onSetting((setting) => this.#receive(setting)),
+      membership.onEvent(() => this.#applySoon()),
+    ]
   }
 
   close(): void {
@@ -121,7 +124,7 @@ export class Forgetting {
     return { recalled: named }
   }
 
-  #hear({ name, value, writer }: Setting): void {
+  #receive({ name, value, writer }: Setting): void {
     if (name !== SETTING) return
     const said = unpackValue(value)
     const isRight = isArrayOf(said, 2 * GIVEN_UP_MAX, (one): one is GivenUp => {

@@ -33,10 +33,10 @@ export async function* liveClusterStates(
 
 async function* shared(version: string, token: string | null, signal: AbortSignal): AsyncGenerator<LiveJson, void> {
   const worker = new SharedWorker(WORKER, { type: 'module', name: `dpr ${version}` })
-  const heard: FromLiveWorker[] = []
+  const received: FromLiveWorker[] = []
   let wake = (): void => undefined
   const take = (message: FromLiveWorker): void => {
-    heard.push(message)
+    received.push(message)
     wake()
   }
   worker.port.addEventListener('message', ({ data }: MessageEvent<FromLiveWorker>) => take(data))
@@ -55,7 +55,7 @@ async function* shared(version: string, token: string | null, signal: AbortSigna
   try {
     for (;;) {
       signal.throwIfAborted()
-      const message = heard.shift()
+      const message = received.shift()
       if (message === undefined) {
         await new Promise<void>((resolve) => {
           wake = resolve

@@ -112,7 +112,7 @@ describe('notifications from peers', () => {
     await expect(one.hearer.receive('stranger', flowsTo(P, 3))).rejects.toThrow(
       'no flows were redirected to the sender',
     )
-    expect(one.hearer.heard).toBe(1)
+    expect(one.hearer.received).toBe(1)
   })
 
   it('are rate-limited', async () => {
