@@ -98,10 +98,10 @@ function refusalOfClassifiers(): string | undefined {
  * @throws DatapathError E_NOT_ROOT if the namespace cannot be created; any error thrown by `act`
  */
 export async function inTemporaryNamespace<T>(act: () => Promise<T>): Promise<T> {
-  const home = libc.open('/proc/thread-self/ns/net', libc.O_RDONLY | libc.O_CLOEXEC)
-  if (home < 0 || libc.unshare(libc.CLONE_NEWNET) < 0) {
+  const originalNamespace = libc.open('/proc/thread-self/ns/net', libc.O_RDONLY | libc.O_CLOEXEC)
+  if (originalNamespace < 0 || libc.unshare(libc.CLONE_NEWNET) < 0) {
     const why = libc.describeErrno(libc.errno())
-    if (home >= 0) libc.close(home)
+    if (originalNamespace >= 0) libc.close(originalNamespace)
     throw new DatapathError(
       'E_NOT_ROOT',
       `cannot create a network namespace for the kernel feature test: ${why}`,
@@ -111,7 +111,7 @@ export async function inTemporaryNamespace<T>(act: () => Promise<T>): Promise<T>
   try {
     return await act()
   } finally {
-    libc.setns(home, libc.CLONE_NEWNET)
-    libc.close(home)
+    libc.setns(originalNamespace, libc.CLONE_NEWNET)
+    libc.close(originalNamespace)
   }
 }

@@ -85,12 +85,13 @@ export class NodeIpRules {
    * @param home the node that owns the alias address. Undefined for this node's own alias, which must never be sent
    * out.
    */
-  #tunnelToEntryNode(home: number | undefined): number {
+  #tunnelToEntryNode(aliasOwner: number | undefined): number {
     const { present, existing } = this.#routing
-    if (home === undefined) return this.#packet.drop(DROP['inner-outside'])
+    if (aliasOwner === undefined) return this.#packet.drop(DROP['inner-outside'])
     // An unresponsive entry node may still relay packets, so forward the reply instead of holding it.
-    if (present[home] !== 1 || existing[home] === EXISTING_RESET) return this.#packet.drop(DROP['destination-gone'])
-    return this.#choice.byTunnel(home, REASON['no-flow'])
+    if (present[aliasOwner] !== 1 || existing[aliasOwner] === EXISTING_RESET)
+      return this.#packet.drop(DROP['destination-gone'])
+    return this.#choice.byTunnel(aliasOwner, REASON['no-flow'])
   }
 
   /**

@@ -117,7 +117,7 @@ function ipv4First(addresses: readonly string[]): string[] {
  */
 function withoutOthers(record: MemberRecord): MemberRecord {
   const others = apartFrom(record)
-  return others.length === 0 ? record : { ...record, homes: record.homes.filter((home) => !others.includes(home)) }
+  return others.length === 0 ? record : { ...record, homes: record.homes.filter((vip) => !others.includes(vip)) }
 }
 
 /**

@@ -139,14 +139,16 @@ export function successors(
   rendezvous: Rendezvous,
   withDraining = false,
 ): Member[] {
-  const isHome = ({ record }: Member): boolean => homes.some((home) => home.record.id === record.id)
+  const isPreferredOwner = ({ record }: Member): boolean => homes.some((preferred) => preferred.record.id === record.id)
   return members
     .filter(({ status, record }) => status === 'alive' && record.accepts.includes(address))
     .filter(({ record }) => withDraining || !record.draining)
-    .filter((member) => isHome(member) || member.record.attachments.some(({ segment }) => segments.has(segment)))
+    .filter(
+      (member) => isPreferredOwner(member) || member.record.attachments.some(({ segment }) => segments.has(segment)),
+    )
     .map((member) => ({
       member,
-      class: (isHome(member) ? 1 : 0) - (member.record.draining ? 2 : 0),
+      class: (isPreferredOwner(member) ? 1 : 0) - (member.record.draining ? 2 : 0),
       hash: rendezvous(address, member.record.id),
     }))
     .toSorted((a, b) => b.class - a.class || b.hash - a.hash || (a.member.record.id < b.member.record.id ? 1 : -1))
@@ -172,7 +174,8 @@ export function isNearFront(
   for (const member of members) {
     const { record, status } = member
     if (member.self || record.id === but.record.id || status !== 'alive' || record.draining) continue
-    const isBefore = rendezvous(address, record.id) > own || homes.some((home) => home.record.id === record.id)
+    const isBefore =
+      rendezvous(address, record.id) > own || homes.some((preferred) => preferred.record.id === record.id)
     if (!isBefore || !record.attachments.some((attachment) => attachment.segment === segment)) continue
     if (record.accepts.includes(address) && ++before >= most) return false
   }
@@ -199,7 +202,7 @@ export function sharedAddresses(published: readonly Vip[], members: readonly Mem
   return published
     .filter((one) =>
       one.isAnycast || one.own !== undefined
-        ? one.homes.some((home) => others.some(({ record }) => record.id === home.record.id))
+        ? one.homes.some((preferred) => others.some(({ record }) => record.id === preferred.record.id))
         : [...segmentsFor(one, self)].some((segment) => reached.has(segment)),
     )
     .map(({ address }) => address)
@@ -320,8 +323,8 @@ function ownBehind(address: string, { record }: Member): OwnAddress | undefined 
   return record.own?.find(({ inner }) => inner === address)
 }
 
-function ownOf(address: string, [home]: readonly Member[]): Pick<Vip, 'own'> {
-  const own = home && ownBehind(address, home)
+function ownOf(address: string, [preferred]: readonly Member[]): Pick<Vip, 'own'> {
+  const own = preferred && ownBehind(address, preferred)
   return own === undefined ? {} : { own: own.address }
 }
 
@@ -357,9 +360,15 @@ interface Listed extends Vip {
   by: string
 }
 
-function list(listed: Map<string, Listed>, address: string, member: Member, place: number, isHome: boolean): void {
+function list(
+  listed: Map<string, Listed>,
+  address: string,
+  member: Member,
+  place: number,
+  isPreferredOwner: boolean,
+): void {
   const known = listed.get(address)
-  const homes = [...(known?.homes ?? []), ...(isHome ? [member] : [])]
+  const homes = [...(known?.homes ?? []), ...(isPreferredOwner ? [member] : [])]
   const isFirst = known === undefined || place < known.place
   const first = isFirst ? { place, by: member.record.name } : { place: known.place, by: known.by }
   listed.set(address, { address, value: parseIp(address)!, homes, ...first })
@@ -443,7 +452,7 @@ export function withWithheld(
   const others = published.filter(({ address }) => !withheld.has(address))
   const ours = [...withheld].map((address) => {
     const known = published.find((candidate) => candidate.address === address)
-    return { address, homes: [...(known?.homes ?? []).filter((home) => !home.self), self] }
+    return { address, homes: [...(known?.homes ?? []).filter((preferred) => !preferred.self), self] }
   })
   return [...others, ...ours]
 }

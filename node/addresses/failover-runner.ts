@@ -176,8 +176,8 @@ export class FailoverRunner {
   }
 
   /** Records that the operator has permanently removed a preferred owner. */
-  retire(home: string): void {
-    this.#failover.retire(home)
+  retire(preferredOwner: string): void {
+    this.#failover.retire(preferredOwner)
     this.#evaluateSoon()
   }
 

@@ -617,9 +617,9 @@ export class Failover {
    * Releases the VIPs of a node that the operator has permanently removed, unless another node has them configured.
    * Call `evaluate` soon afterwards.
    */
-  retire(home: string): void {
+  retire(preferredOwner: string): void {
     this.#settled = undefined
-    this.#claims.retire(home)
+    this.#claims.retire(preferredOwner)
   }
 
   // -- state ----------------------------------------------------------------------------------------------------------

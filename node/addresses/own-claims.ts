@@ -127,8 +127,8 @@ export class OwnClaims {
     return [...this.#givenUp.keys()].filter((address) => !this.#held.has(address))
   }
 
-  retire(home: string): void {
-    for (const [address, { homes }] of this.#held) if (homes.has(home)) this.#retired.add(address)
+  retire(preferredOwner: string): void {
+    for (const [address, { homes }] of this.#held) if (homes.has(preferredOwner)) this.#retired.add(address)
   }
 
   /** Whether a VIP was given up after repeated announce hook failures, and the hook has not succeeded since. */

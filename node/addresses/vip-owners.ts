@@ -178,9 +178,9 @@ function whyNow(
   if (vipOwner === undefined) return last === undefined ? 'not claimed yet' : `${last.name} ${ending(lastNow)}`
   const own = vipOwner.self ? reasons.get(address) : undefined
   if (own !== undefined) return own
-  const isHome = homes.some(({ record }) => record.id === vipOwner.record.id)
-  if (last === undefined || last.id === vipOwner.record.id) return isHome ? 'preferred owner' : 'failover'
-  return isHome
+  const isPreferredOwner = homes.some(({ record }) => record.id === vipOwner.record.id)
+  if (last === undefined || last.id === vipOwner.record.id) return isPreferredOwner ? 'preferred owner' : 'failover'
+  return isPreferredOwner
     ? `failback from ${last.name} to the preferred owner`
     : `failover from ${last.name}, which ${ending(lastNow)}`
 }

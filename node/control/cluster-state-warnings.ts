@@ -21,7 +21,7 @@ interface Warned {
 
 export function memberWarnings({ members, addresses, config, narrow, isIpv6 }: Warned): string[] {
   return [
-    ...addresses.flatMap(homesWarning),
+    ...addresses.flatMap(preferredOwnersWarning),
     ...nameWarnings(members),
     ...addressingWarnings(members, config.addressing),
     ...mtuWarnings(members),
@@ -35,7 +35,7 @@ export function memberWarnings({ members, addresses, config, narrow, isIpv6 }: W
  * Warns about a VIP that is configured on several nodes. This also happens after a host is reinstalled: it joins with a
  * new id, and its old id stays in the membership until it is forgotten.
  */
-function homesWarning(row: AnnouncedAddress): string[] {
+function preferredOwnersWarning(row: AnnouncedAddress): string[] {
   const { homes, vipOwners, isAnycast } = row
   const address = shownAddress(row)
   if (isAnycast === true || homes.length <= 1) return []
@@ -46,7 +46,7 @@ function homesWarning(row: AnnouncedAddress): string[] {
       (status === 'dead' || status === 'left') && living.some((member) => member.record.name === record.name),
   )
   const names = homes
-    .filter((home) => home !== former)
+    .filter((preferredOwner) => preferredOwner !== former)
     .map(({ record }) => record.name)
     .join(' and ')
   if (former === undefined)

@@ -88,7 +88,7 @@ function peerJson(known: KnownMember, services: readonly string[], clusterState:
     })),
     self,
     segments: record.attachments.map(({ segment }) => segment),
-    homes: record.homes.map((home) => record.own?.find(({ inner }) => inner === home)?.address ?? home),
+    homes: record.homes.map((vip) => record.own?.find(({ inner }) => inner === vip)?.address ?? vip),
     announces: record.announces,
     ...(record.own !== undefined && { ownAddresses: record.own.map((own) => own.address) }),
     ...(routesOut(record).length > 0 && { anycast: routesOut(record) }),

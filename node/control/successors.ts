@@ -56,7 +56,9 @@ export function drainedHost(control: ControlPlane, sockets: Pick<OwnSockets, 'li
     announced() {
       const { self, announced, addresses } = control.clusterState
       // A node IP cannot fail over, so flows redirected from it break when this node stops.
-      const own = addresses.filter((one) => one.own !== undefined && one.homes.some((home) => home.self))
+      const own = addresses.filter(
+        (one) => one.own !== undefined && one.homes.some((preferredOwner) => preferredOwner.self),
+      )
       const numbers = new Set([...announced, ...own.map(({ address }) => address)].map(ipNumber))
       return { self: self.index, addresses: numbers, texts: announced }
     },

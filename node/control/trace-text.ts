@@ -51,8 +51,8 @@ function addressText({ published, isPublished, announcer: vipOwner, anycast, inn
 
 /** Describes the reply path in node-IP mode, where only the node that owns the IP may send from it. */
 function repliesText({ announcer: vipOwner }: TraceJson): string {
-  const home = vipOwner ?? 'the entry node'
-  return `sent by ${home}; other backend nodes tunnel their replies back through ${home}`
+  const sender = vipOwner ?? 'the entry node'
+  return `sent by ${sender}; other backend nodes tunnel their replies back through ${sender}`
 }
 
 function serviceText({ protocol, published, isPublished, isService }: TraceJson): string {

@@ -199,7 +199,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   })
   const forgetting = new Forgetting({
     membership,
-    retire: (home) => failover.retire(home),
+    retire: (preferredOwner) => failover.retire(preferredOwner),
     tell: (event) => book.record(event),
   })
   undo.add('forgetting', () => forgetting.close())

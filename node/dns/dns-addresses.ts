@@ -68,8 +68,10 @@ export function dnsAddresses(clusterState: DnsInput, before: ReadonlySet<string>
   // Use the current member state, because the cached address rows may have an outdated count of the peers that suspect
   // the node.
   const isThere = (member: Member): boolean => isAnswering(hostOf(member)?.member ?? member, clusterState)
-  const serves = (home: Member): boolean =>
-    isThere(home) && !home.record.draining && hostOf(home)?.health.includes('healthy') === true
+  const serves = (preferredOwner: Member): boolean =>
+    isThere(preferredOwner) &&
+    !preferredOwner.record.draining &&
+    hostOf(preferredOwner)?.health.includes('healthy') === true
   const answers = (row: DnsInputAddress): boolean => {
     if (row.own !== undefined) return row.homes.some(serves)
     if (row.vipOwners.some(isThere)) return true

@@ -69,7 +69,7 @@ function handoffView({ known, addresses, self, links }: ClusterState): HandoffVi
     isAnycast: (address) => rows.get(address)?.isAnycast === true,
     isOwn(address) {
       const row = rows.get(address)
-      return row?.own !== undefined && row.homes.some((home) => home.self)
+      return row?.own !== undefined && row.homes.some((preferredOwner) => preferredOwner.self)
     },
     deadVipOwnerOf(address) {
       const gone = rows.get(address)?.gone

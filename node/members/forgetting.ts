@@ -45,7 +45,7 @@ export interface ForgettingParts {
    * Releases the VIPs that this node took over from the given preferred owner, unless another member has those VIPs
    * configured.
    */
-  retire: (home: string) => void
+  retire: (preferredOwner: string) => void
   tell: (event: RecordedEvent) => void
 }
 
