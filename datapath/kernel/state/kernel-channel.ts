@@ -197,7 +197,7 @@ export class KernelChannel {
   readonly #options: KernelChannelOptions
   readonly #shared: Mapping
   readonly #perCpu: Mapping
-  readonly #images: ConfigWriter
+  readonly #configWriter: ConfigWriter
   readonly #hops: Pick<NextHops, 'follow' | 'to'>
   readonly #counted: Float64Array
   readonly #event: KernelFlowEvent = {
@@ -238,7 +238,7 @@ export class KernelChannel {
     this.#links = options.links
     this.#shared = memory.shared
     this.#perCpu = memory.perCpu
-    this.#images = new ConfigWriter(memory.shared)
+    this.#configWriter = new ConfigWriter(memory.shared)
     this.#hops = options.hops ?? new NextHops(options.nodeAddress)
     this.#counted = new Float64Array(memory.maps.processors * KERNEL_COUNTERS.length)
     const { view } = memory.shared
@@ -431,7 +431,7 @@ export class KernelChannel {
     const own = { ownAddresses, macOfInterface, links }
     this.#isOffloading = this.#offloadsTunnels()
     const source = { snapshot, routing: core.routing, ...own, tunnelMtu, nextHop, offloadsTunnels: this.#isOffloading }
-    this.#images.publish(source, nowMs, nowMs < this.#keepMembersUntilMs ? this.#kept : undefined)
+    this.#configWriter.publish(source, nowMs, nowMs < this.#keepMembersUntilMs ? this.#kept : undefined)
     this.#publishedMs = nowMs
     this.#tunnelPaths = this.#currentTunnelPaths(nextHop)
     this.#keepCrowdedPast()
