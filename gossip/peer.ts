@@ -282,10 +282,10 @@ export class Peer {
 
   #frame(connection: PeerConnection, lane: Channel, frame: Uint8Array): void {
     if (!this.#running) return
-    const judged = this.#links.received(connection, lane, frame.length)
-    if (judged === 'ignored') return
-    if (lane === 'ask') return this.#guarded(() => this.#ask(connection, frame, judged === 'limited'))
-    if (judged === 'limited') return
+    const admission = this.#links.received(connection, lane, frame.length)
+    if (admission === 'ignored') return
+    if (lane === 'ask') return this.#guarded(() => this.#ask(connection, frame, admission === 'limited'))
+    if (admission === 'limited') return
     const verdict = decodeMessage(frame)
     if (verdict.ok) this.#drive((nowMs) => this.core.receive(nowMs, connection.peer, verdict.message))
     else this.#guarded(() => this.#links.refuse(connection, `invalid gossip message (${verdict.reason})`))

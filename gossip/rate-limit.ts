@@ -105,7 +105,7 @@ export class PeerRateLimit {
   }
 
   /** Applies the limit to a frame. `limited`: drop the frame. `flood`: ban the sender. */
-  judge(bytes: number, nowMs: number): 'taken' | 'limited' | 'flood' {
+  evaluate(bytes: number, nowMs: number): 'taken' | 'limited' | 'flood' {
     const cost = 1 + Math.floor(bytes / FRAME_UNIT_BYTES)
     if (!this.#borne.take(nowMs, cost)) return 'flood'
     return this.#taken.take(nowMs, cost) ? 'taken' : 'limited'

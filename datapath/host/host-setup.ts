@@ -144,7 +144,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
    * Names of the interfaces whose packets the datapath handles. A deleted interface stays in the set so that RST
    * suppression keeps covering it: if the interface is re-created, packets arrive before its filters are reinstalled.
    */
-  const judged = new Set<string>()
+  const handledInterfaces = new Set<string>()
   /** `ip` commands that the guard runs to make the kernel answer ARP. */
   let arp: string[] = []
   let lastAnnounced: Announced = { interfaces: [], addresses: [] }
@@ -181,7 +181,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     const journal = await context.journal()
     const { entries } = journal
     const { filters, steered, own, guard: known } = entries
-    const held = { addresses: steered, own, interfaces: [...judged], seconds: 0 }
+    const held = { addresses: steered, own, interfaces: [...handledInterfaces], seconds: 0 }
     const table = resetTables(held)
     const lines = [
       ...arp,
@@ -296,7 +296,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
 
   async function follow(plan: HostPlan, links: ReadonlyMap<string, AddressedInterface>): Promise<void> {
     interfaceNames = plan.interfaces.map(({ name }) => name)
-    for (const name of interfaceNames) judged.add(name)
+    for (const name of interfaceNames) handledInterfaces.add(name)
     hasIpv6 = plan.vips.some(isIpv6Text)
     if (routes !== undefined || plan.routes !== undefined) await releaseRoutes(context, plan)
     const uplink = plan.interfaces.find(({ isWgIngress }) => isWgIngress !== true)?.name
@@ -304,7 +304,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     if (steering && (await keepDeviceOpen())) await attachDeliveryToDevice()
     await keepWgIngressesOpen(plan)
     const addresses = await prepareInterfaces(context, plan, links)
-    await setTables(context, plan, [...judged])
+    await setTables(context, plan, [...handledInterfaces])
     await letKernelGiveWay(false)
     if (steering) await addAliasGuard(context, plan.interfaces)
     if (steering) delivery?.suspendIfDetached(plan)
@@ -343,8 +343,9 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
 
   async function openSteering(hold: { holdResets: boolean; holdSeconds?: number }): Promise<void> {
     const journal = await context.journal()
-    for (const { interface: name } of [...journal.entries.filters, ...journal.entries.fallbacks]) judged.add(name)
-    if (hold.holdResets) await suppressResets(context, [...judged], hold.holdSeconds)
+    for (const { interface: name } of [...journal.entries.filters, ...journal.entries.fallbacks])
+      handledInterfaces.add(name)
+    if (hold.holdResets) await suppressResets(context, [...handledInterfaces], hold.holdSeconds)
     await releaseFilters(context, NOTHING)
     steering = false
     if (routes !== undefined) await leaseRoutes(context, routes.addresses, routes.device, routes.leaseSeconds)
@@ -376,8 +377,8 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
         await renewLease(context)
         const { guard: flowMiss, filters, fallbacks, tables } = journal.entries
         if (flowMiss === undefined && filters.length === 0) {
-          for (const { interface: name } of fallbacks) judged.add(name)
-          if (starting && tables.length > 0) await suppressResets(context, [...judged])
+          for (const { interface: name } of fallbacks) handledInterfaces.add(name)
+          if (starting && tables.length > 0) await suppressResets(context, [...handledInterfaces])
           return
         }
         if (flowMiss !== undefined) await endForeignGuard(flowMiss)

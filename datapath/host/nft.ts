@@ -199,9 +199,9 @@ function resetTable(
   { addresses, interfaces, seconds, own }: ResetGuard,
 ): string {
   const timeout = seconds === undefined ? '' : ` timeout ${Math.max(RESET_HOLD_SECONDS, Math.ceil(seconds))}s;`
-  const judged = `0x${JUDGED_MARK.toString(16)}`
+  const verdictMark = `0x${JUDGED_MARK.toString(16)}`
   const others = `0x${(~JUDGED_MARK >>> 0).toString(16)}`
-  const isJudged = `meta mark & ${judged} == ${judged} meta mark set meta mark & ${others} accept;`
+  const acceptMarked = `meta mark & ${verdictMark} == ${verdictMark} meta mark set meta mark & ${others} accept;`
   const steered = interfaces.map((name) => `"${name}"`).join(', ')
   const ownEndpoints = own?.addresses.flatMap((address) => own.ports.map((port) => `${address} . ${port}`)) ?? []
   const remembers = (type: string) =>
@@ -248,19 +248,19 @@ function resetTable(
     // Loopback traffic needs no check.
     ...(steered === '' ? [] : [`iifname != { lo, ${steered} } jump returned;`]),
     // A marked packet on a bridge has passed the datapath: `dpr_from_tun` reinjects the TUN worker's packets there.
-    `meta iifkind "bridge" meta mark & ${judged} == ${judged} jump returned;`,
-    isJudged,
+    `meta iifkind "bridge" meta mark & ${verdictMark} == ${verdictMark} jump returned;`,
+    acceptMarked,
     ...(steered === '' ? [] : [`iifname { ${steered} } ${name} daddr @published jump unjudged;`]),
     ...(steered === '' || ownEndpoints.length === 0
       ? []
       : [`iifname { ${steered} } ${name} daddr . tcp dport @own jump unjudged;`]),
     '};',
     `chain from_bridge { type filter hook input priority ${BEFORE_OTHERS}; policy accept;`,
-    `meta iifkind "bridge" meta mark & ${judged} == ${judged} jump judged;`,
-    `meta mark & ${judged} == ${judged} meta mark set meta mark & ${others};`,
+    `meta iifkind "bridge" meta mark & ${verdictMark} == ${verdictMark} jump judged;`,
+    `meta mark & ${verdictMark} == ${verdictMark} meta mark set meta mark & ${others};`,
     '};',
     `chain answering { type filter hook output priority ${BEFORE_OTHERS}; policy accept;`,
-    isJudged,
+    acceptMarked,
     `${name} saddr @published jump refusals;`,
     ...(ownEndpoints.length === 0 ? [] : [`${name} saddr . tcp sport @own jump refusals;`]),
     '};',

@@ -2,7 +2,7 @@
  * Flow miss handling: mid-stream TCP packets that match no flow entry. Another node may have the socket, and a RST from
  * the wrong node would kill the connection. Such a packet is therefore delivered locally only if no peer has the flow.
  *
- *   1  tcp-flows.ts finds no entry and calls `FlowMisses.judge`, which applies the VIP's flow miss policy from the
+ *   1  tcp-flows.ts finds no entry and calls `FlowMisses.evaluate`, which applies the VIP's flow miss policy from the
  *      snapshot (node/handoff/flow-miss-action.ts):
  *        flow sync in progress ────────────▶ hold, and buffer the last two packets per flow (`HeldPackets`)
  *        previous VIP owner's host is up ──▶ MAC-forward to it: its daemon is dead, but it may have the socket
@@ -89,7 +89,7 @@ export class FlowMisses {
   }
 
   /** Returns the verdict for a flow miss, without side effects. `treatment` is the VIP's flow miss policy. */
-  judge(hash: number, treatment: number, nowMs: number): number {
+  evaluate(hash: number, treatment: number, nowMs: number): number {
     const packet = this.#packet
     if (treatment === FLOW_MISSES_HOLD) return packet.hold(REASON['orphan-held'])
     const previous = this.#previousOf(treatment)
@@ -108,7 +108,7 @@ export class FlowMisses {
     }
   }
 
-  /** Applies the side effects of a `judge` verdict: starts a flow lookup and marks the packet for buffering. */
+  /** Applies the side effects of a `evaluate` verdict: starts a flow lookup and marks the packet for buffering. */
   learn(hash: number, treatment: number, nowMs: number): void {
     const packet = this.#packet
     const { why, source, destination, ports, sequence } = packet

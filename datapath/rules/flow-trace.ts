@@ -179,7 +179,7 @@ interface Case {
 }
 
 /**
- * Evaluates the forwarding rules for a simulated packet without side effects (`judge` in tcp-flows.ts, `foresee` in
+ * Evaluates the forwarding rules for a simulated packet without side effects (`evaluate` in tcp-flows.ts, `foresee` in
  * udp-flows.ts). Fragments, loop detection (loop-guard.ts) and load shedding (shedding.ts) are not simulated.
  */
 export class FlowTracer {
@@ -267,7 +267,7 @@ export class FlowTracer {
     packet.member = NO_MEMBER
     const verdict =
       flow.protocol === PROTOCOL_TCP
-        ? tcp.judge(tableIndex, hash, entry, sentByMember, treatment, true, nowMs)
+        ? tcp.evaluate(tableIndex, hash, entry, sentByMember, treatment, true, nowMs)
         : udp.foresee(tableIndex, entry, sentByMember, treatment, nowMs)
     const isLeft = verdict === VERDICT_DROP && packet.dropReason === DROP['destination-gone']
     return {

@@ -174,12 +174,12 @@ export class LocalFlows {
     let entry = this.#nextEntry
     for (; entry < end; entry++) {
       const isOpen = state[entry] === ESTABLISHED || state[entry] === OPENED
-      if (isOpen && destination[entry] === LOCAL) this.#judge(entry)
+      if (isOpen && destination[entry] === LOCAL) this.#evaluate(entry)
     }
     this.#nextEntry = this.#flows.entries === 0 ? capacity : entry
   }
 
-  #judge(entry: number): void {
+  #evaluate(entry: number): void {
     const flows = this.#flows
     const mark = this.#marks[entry]!
     if (mark === this.#round * 2) return

@@ -7,7 +7,7 @@
  *   known flow, backend node dead ──────────▶ RST (dead-flows.ts)
  *   flow miss ──────────────────────────────▶ flow-misses.ts
  *
- * `judge` holds the rules and does not modify the flow table. `decide` calls it and then updates the table.
+ * `evaluate` holds the rules and does not modify the flow table. `decide` calls it and then updates the table.
  */
 import type { ActiveFlows } from './active-flows.ts'
 import { COUNTER, DROP } from '../counters.ts'
@@ -141,7 +141,7 @@ export class TcpFlows {
     else if (!sentByMember && this.#handshake(packet.sequence, nowMs).repeat() && this.#move(tableIndex, entry)) {
       return this.#moved(hash, entry, nowMs)
     }
-    const verdict = this.judge(tableIndex, hash, entry, sentByMember, treatment, false, nowMs)
+    const verdict = this.evaluate(tableIndex, hash, entry, sentByMember, treatment, false, nowMs)
     if (packet.why === REASON.entry) {
       if (isSyn(packet)) this.#repeated(entry, nowMs)
       else this.#followed(entry, nowMs)
@@ -199,7 +199,7 @@ export class TcpFlows {
    * @param entry the flow's entry, or −1
    * @param isForeseen true for a simulated packet (`dpr trace`)
    */
-  judge(
+  evaluate(
     tableIndex: number,
     hash: number,
     entry: number,
@@ -236,7 +236,8 @@ export class TcpFlows {
       if (mayWait && nowMs < this.#routing.guessesUntilMs) return packet.hold(REASON['orphan-guessed'])
       // Anycast: treat the packet as a flow miss, because the forwarding peer's entry may be stale. It may belong to an
       // earlier connection on the same port, which closed through another entry node.
-      if (mayWait && this.#routing.isAnycast(packet.destination)) return this.#flowMisses.judge(hash, treatment, nowMs)
+      if (mayWait && this.#routing.isAnycast(packet.destination))
+        return this.#flowMisses.evaluate(hash, treatment, nowMs)
       // Either the local entry was lost, for example in a daemon restart, or the entry node has no entry either and
       // forwarded a spoofed packet. Deliver the packet, but do not treat the flow as established.
       return packet.local(REASON['from-member'])
@@ -252,7 +253,7 @@ export class TcpFlows {
         return choice.verdictFor(choice.maglevSlot(table), REASON.crowded)
       }
     }
-    return this.#flowMisses.judge(hash, treatment, nowMs)
+    return this.#flowMisses.evaluate(hash, treatment, nowMs)
   }
 
   /**

@@ -242,7 +242,7 @@ class Enciphered extends AbstractMultiaddrConnection {
   #take(data: Uint8Array): void {
     if (this.#over) return
     const plain = this.#incoming.update(data)
-    if (this.#attempt !== undefined) this.#judge(this.#attempt, plain)
+    if (this.#attempt !== undefined) this.#verifyKey(this.#attempt, plain)
     this.onData(plain)
   }
 
@@ -250,7 +250,7 @@ class Enciphered extends AbstractMultiaddrConnection {
    * Checks whether the peer has the key: a wrong key decrypts the header to random bytes. The first TCP segment may
    * contain only part of the header.
    */
-  #judge(attempt: KeyAttempt, plain: Uint8Array): void {
+  #verifyKey(attempt: KeyAttempt, plain: Uint8Array): void {
     this.#attempt = undefined
     const length = Math.min(plain.length, MULTISTREAM_HEADER.length)
     attempt.understood = MULTISTREAM_HEADER.compare(plain, 0, length, 0, length) === 0

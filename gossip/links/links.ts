@@ -249,7 +249,7 @@ export class Links {
     this.#counters.framesReceived++
     this.#counters.bytesReceived += bytes
     const rateLimit = lane === 'ask' ? peering.askRateLimit : peering.rateLimit
-    const verdict = rateLimit.judge(bytes, nowMs)
+    const verdict = rateLimit.evaluate(bytes, nowMs)
     if (verdict === 'limited') this.#counters.framesLimited++
     if (verdict !== 'flood') return verdict
     this.ban(connection.peer, 'the peer is flooding this node')

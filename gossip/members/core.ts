@@ -159,7 +159,7 @@ export class GossipCore {
     this.#begin(nowMs)
     this.#roster.statuses.reapExpired(nowMs)
     this.#failureDetector.advance(nowMs)
-    this.#roster.statuses.judgeSuspects(nowMs)
+    this.#roster.statuses.evaluateSuspects(nowMs)
     if (nowMs >= this.#nextProbeMs) {
       this.#nextProbeMs = Math.max(nowMs, this.#nextProbeMs) + this.#config.probeIntervalMs
       if (this.#roster.hasLeft) this.#sayGoodbye(nowMs)

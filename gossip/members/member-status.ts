@@ -114,7 +114,7 @@ export class MemberStatuses {
     this.#table.changed(state)
     if (state.evidence !== evidence) this.#actions.news({ state, record: false, statusUpdate: true }, undefined, nowMs)
     this.#actions.warn(state, nowMs)
-    this.#judge(state, undefined, nowMs)
+    this.#evaluate(state, undefined, nowMs)
   }
 
   /** Marks an alive member as suspect. */
@@ -128,18 +128,18 @@ export class MemberStatuses {
   /**
    * Declares a member dead if the accusations are now sufficient. `receivedFrom` is the peer that sent the latest update.
    */
-  judge(state: MemberState, receivedFrom: string, nowMs: number): void {
-    if (!this.#parts.stallDetector.isStale(nowMs)) this.#judge(state, receivedFrom, nowMs)
+  evaluate(state: MemberState, receivedFrom: string, nowMs: number): void {
+    if (!this.#parts.stallDetector.isStale(nowMs)) this.#evaluate(state, receivedFrom, nowMs)
   }
 
   /** Re-evaluates all suspects when a suspicion timeout expires. */
-  judgeSuspects(nowMs: number): void {
+  evaluateSuspects(nowMs: number): void {
     if (nowMs < this.#suspicions.nextDueMs() || this.#parts.stallDetector.isStale(nowMs)) return
-    for (const state of this.#suspicions.suspects) this.#judge(state, undefined, nowMs)
+    for (const state of this.#suspicions.suspects) this.#evaluate(state, undefined, nowMs)
   }
 
-  #judge(state: MemberState, receivedFrom: string | undefined, nowMs: number): void {
-    const reason = this.#suspicions.judge(state, nowMs)
+  #evaluate(state: MemberState, receivedFrom: string | undefined, nowMs: number): void {
+    const reason = this.#suspicions.evaluate(state, nowMs)
     if (reason === undefined) return
     if (reason === 'silent') this.#counters.deathsSilent++
     else this.#counters.deathsDaemonOnly++
@@ -361,7 +361,7 @@ export class Suspicions {
   }
 
   /** Returns the reason to declare a suspect dead now, or undefined. */
-  judge(accused: MemberState, nowMs: number): DeadReason | undefined {
+  evaluate(accused: MemberState, nowMs: number): DeadReason | undefined {
     const since = this.#sinceMs.get(accused)
     if (since === undefined || accused.status !== 'suspect') return undefined
     const required = this.#required()

@@ -362,7 +362,7 @@ export class Roster {
       this.#actions.news({ state, record: false, statusUpdate: true }, from, nowMs)
     }
     if (statusUpdate.status === 'dead') this.suspicions.hasten(state, nowMs)
-    this.statuses.judge(state, from, nowMs)
+    this.statuses.evaluate(state, from, nowMs)
     if (isNews && state.status === 'suspect' && this.overlay.has(state.id)) this.#actions.probe(state.id, nowMs)
     return true
   }

@@ -336,13 +336,13 @@ export class ControlPlane {
     const isRestarting = (id: string) => this.#leases.isRestarting(id, nowMs)
     const flowMissesWait = this.#handoff?.isWaiting ?? false
     const linksUp = this.#record.attachments.filter(({ up }) => up)
-    if (this.#hosts.judge(clusterState, { flowMissesWait, isRestarting }, linksUp)) {
+    if (this.#hosts.evaluate(clusterState, { flowMissesWait, isRestarting }, linksUp)) {
       // Flows to a dead node must now be handled differently. Run another control loop round immediately to apply the
       // change.
       this.#requestRound()
       return
     }
-    if (this.#ejector.judge(clusterState)) {
+    if (this.#ejector.evaluate(clusterState)) {
       this.#requestRound()
       return
     }

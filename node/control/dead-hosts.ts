@@ -60,7 +60,7 @@ export class DeadHosts {
    * @param attachments local interfaces that are up
    * @returns whether the result of `existing` has changed for any node
    */
-  judge(
+  evaluate(
     clusterState: Pick<ClusterState, 'known' | 'engine' | 'unsure' | 'nowMs' | 'config'>,
     waiting: Pick<HostWatchInput, 'flowMissesWait' | 'isRestarting'>,
     attachments: readonly HostAttachment[],

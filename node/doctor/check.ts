@@ -66,8 +66,8 @@ export const warning = (found: string, remedy: string): CheckResult => ({ status
 export const problem = (found: string, remedy: string): CheckResult => ({ status: 'problem', found, remedy })
 
 /** Returns the given results, or a single `ok` result if the list is empty. */
-export function orOk(judgements: readonly CheckResult[], found: string): readonly CheckResult[] {
-  return judgements.length > 0 ? judgements : [ok(found)]
+export function orOk(results: readonly CheckResult[], found: string): readonly CheckResult[] {
+  return results.length > 0 ? results : [ok(found)]
 }
 
 /** Converts an error from any subsystem to check results. Message lines after the first become `details`. */

@@ -62,7 +62,7 @@ type Check = (name: string, look: CheckFunction) => Promise<void>
 export async function examineHost(file: string | undefined, env: NodeJS.ProcessEnv): Promise<Finding[]> {
   const findings: Finding[] = []
   const check: Check = async (name, look) => {
-    findings.push(...(await runCheck(look)).map((judgement) => ({ check: name, ...judgement })))
+    findings.push(...(await runCheck(look)).map((result) => ({ check: name, ...result })))
   }
   const { config, judgements } = readConfiguration(file, env)
   await check('configuration', () => judgements)

@@ -66,7 +66,7 @@ export class Ejector {
 
   /**
    * Records the datapath's handshake counts.
-   * @returns true if a node on trial received new flows; call `judge` immediately in that case, so that the trial ends
+   * @returns true if a node on trial received new flows; call `evaluate` immediately in that case, so that the trial ends
    * after only a few flows
    */
   observe(rows: readonly HandshakeCounts[], nowMs: number): boolean {
@@ -93,7 +93,7 @@ export class Ejector {
   }
 
   /** Runs the outlier detectors. @returns whether `state` differs from the ejections in the given cluster state */
-  judge(clusterState: ClusterState): boolean {
+  evaluate(clusterState: ClusterState): boolean {
     this.#clusterState = clusterState
     for (const [key, pool] of this.#pools) {
       const candidates = candidatesOf(clusterState, pool)
@@ -103,7 +103,7 @@ export class Ejector {
       }
       const { detector, samples } = pool
       if (clusterState.unsure) detector.discardEvidence()
-      const changes = [...detector.setCandidates(candidates), ...detector.judge(clusterState.nowMs)]
+      const changes = [...detector.setCandidates(candidates), ...detector.evaluate(clusterState.nowMs)]
       for (const change of changes) this.#apply(pool, change, clusterState)
       if (samples.size > candidates.length) samples.clear()
     }

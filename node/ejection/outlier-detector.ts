@@ -160,7 +160,7 @@ export class OutlierDetector {
     }
   }
 
-  /** Whether a node is taking trial flows. If so, call `judge` immediately after each of its reports. */
+  /** Whether a node is taking trial flows. If so, call `evaluate` immediately after each of its reports. */
   isOnTrial(id: string): boolean {
     return this.#backends.get(id)?.exclusion?.phase.name === 'trial'
   }
@@ -190,17 +190,17 @@ export class OutlierDetector {
   }
 
   /** Advances all states. Call it about ten times a second. */
-  judge(nowMs: number): Change[] {
+  evaluate(nowMs: number): Change[] {
     // Evaluate the local node last. The last serving node is never excluded, so the local node keeps serving if all
     // nodes fail.
     const backends = [...this.#backends.values()].toSorted((a, b) => +a.candidate.isSelf - +b.candidate.isSelf)
     const changes = backends.flatMap((backend) =>
       backend.exclusion?.state === 'ejected'
-        ? this.#judgeEjected(backend, backend.exclusion, nowMs)
-        : this.#judgeServing(backend, nowMs),
+        ? this.#evaluateEjected(backend, backend.exclusion, nowMs)
+        : this.#evaluateServing(backend, nowMs),
     )
     for (const backend of backends) {
-      if (backend.exclusion?.state === 'suspect') this.#judgeSuspect(backend, backend.exclusion, nowMs)
+      if (backend.exclusion?.state === 'suspect') this.#evaluateSuspect(backend, backend.exclusion, nowMs)
     }
     return changes
   }
@@ -235,7 +235,7 @@ export class OutlierDetector {
   }
 
   /** Ejects a serving or suspect node, or makes a serving one suspect. */
-  #judgeServing(backend: Backend, nowMs: number): Change[] {
+  #evaluateServing(backend: Backend, nowMs: number): Change[] {
     const { candidate, history } = backend
     if (!candidate.isAvailable || (this.#isUdp && candidate.isSelf)) return []
     if (isPartialOutlier(history, () => this.#others(backend), nowMs)) {
@@ -267,7 +267,7 @@ export class OutlierDetector {
     return { type: 'ejected', id: backend.candidate.id, counts: backend.history.sum(failingSinceMs, nowMs) }
   }
 
-  #judgeSuspect(backend: Backend, exclusion: Exclusion, nowMs: number): void {
+  #evaluateSuspect(backend: Backend, exclusion: Exclusion, nowMs: number): void {
     const streak = this.#streak(backend, nowMs)
     const others = this.#others(backend)
     const isUnbroken = streak !== undefined && streak.sinceMs <= exclusion.sinceMs
@@ -287,7 +287,7 @@ export class OutlierDetector {
     }
   }
 
-  #judgeEjected(backend: Backend, exclusion: Exclusion, nowMs: number): Change[] {
+  #evaluateEjected(backend: Backend, exclusion: Exclusion, nowMs: number): Change[] {
     const { id } = backend.candidate
     const { phase } = exclusion
     if (phase.name !== 'waiting') {

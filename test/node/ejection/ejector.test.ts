@@ -72,7 +72,7 @@ class Cluster {
       const { members, nowMs, unsure: stale } = this
       const chosen = { members, nowMs, services: CONFIG.services, ejections: this.ejector.state }
       this.clusterState = { ...clusterStateOf(chosen, this.#memory), unsure: stale }
-    } while (this.ejector.judge(this.clusterState))
+    } while (this.ejector.evaluate(this.clusterState))
     this.#publisher.publish(this.clusterState, {
       hostsVersion: 0,
       flowMissVersion: 0,

@@ -128,7 +128,7 @@ export function simulate(traffic: Traffic, seed: number): Outcome {
     detector.setCandidates(
       ids.map((id) => ({ id, life: '1', isSelf: id === SELF, isAvailable: true, heardMs: heardMs(id) })),
     )
-    outcome.changes.push(...detector.judge(nowMs).map((change) => ({ ...change, atMs: nowMs })))
+    outcome.changes.push(...detector.evaluate(nowMs).map((change) => ({ ...change, atMs: nowMs })))
     restrictions = detector.restrictions()
     if (restrictions.size > 0) outcome.restricted += REPORT_MS / (seconds * 1_000)
   }
