@@ -23,7 +23,7 @@ export interface PeerConnection {
    * full; the next exchange makes up for the loss. Frames on one channel arrive complete, once and in order, or the
    * connection closes.
    */
-  send(lane: Channel, frame: Uint8Array): boolean
+  send(channel: Channel, frame: Uint8Array): boolean
   /** Closes the connection immediately at both ends. Idempotent. */
   abort(reason: string): void
 }
@@ -43,14 +43,14 @@ export type DialOutcome = { ok: true; connection: PeerConnection } | { ok: false
 export interface NetworkHandlers {
   /** An inbound connection is ready. Outbound ones are handed to the dial's callback instead. */
   opened(connection: PeerConnection): void
-  frame(connection: PeerConnection, lane: Channel, frame: Uint8Array): void
+  frame(connection: PeerConnection, channel: Channel, frame: Uint8Array): void
   /** A connection has closed. Called exactly once per inbound or outbound connection, also after a local `abort`. */
   closed(connection: PeerConnection): void
   /**
    * The peer's version does not support this channel. The frames sent on it are lost, but the connection stays open.
    * Called again for every further frame sent on the channel.
    */
-  unsupported(connection: PeerConnection, lane: Channel): void
+  unsupported(connection: PeerConnection, channel: Channel): void
   /** A peer was rejected for a wrong cluster key, invalid data or not being on the allow-list. */
   unknownPeer(address: string, reason: string): void
 }

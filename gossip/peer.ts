@@ -118,10 +118,10 @@ export class Peer {
     for (const address of known) if (!this.#isOwn(address)) this.#links.contacts.noteAddress(address, 'member')
     this.handlers = {
       opened: (connection) => this.#guarded(() => this.#links.opened(connection)),
-      frame: (connection, lane, frame) => this.#frame(connection, lane, frame),
+      frame: (connection, channel, frame) => this.#frame(connection, channel, frame),
       closed: (connection) => this.#guarded(() => this.#links.closed(connection)),
-      unsupported: ({ peer }, lane) => {
-        if (lane === 'ask') this.#guarded(() => this.#asks.unsupported(peer))
+      unsupported: ({ peer }, channel) => {
+        if (channel === 'ask') this.#guarded(() => this.#asks.unsupported(peer))
       },
       unknownPeer: (address, reason) => this.#unknownPeer(address, reason),
     }
@@ -280,11 +280,11 @@ export class Peer {
     this.#schedule()
   }
 
-  #frame(connection: PeerConnection, lane: Channel, frame: Uint8Array): void {
+  #frame(connection: PeerConnection, channel: Channel, frame: Uint8Array): void {
     if (!this.#running) return
-    const admission = this.#links.received(connection, lane, frame.length)
+    const admission = this.#links.received(connection, channel, frame.length)
     if (admission === 'ignored') return
-    if (lane === 'ask') return this.#guarded(() => this.#ask(connection, frame, admission === 'limited'))
+    if (channel === 'ask') return this.#guarded(() => this.#ask(connection, frame, admission === 'limited'))
     if (admission === 'limited') return
     const verdict = decodeMessage(frame)
     if (verdict.ok) this.#drive((nowMs) => this.core.receive(nowMs, connection.peer, verdict.message))
@@ -342,8 +342,8 @@ export class Peer {
     this.#schedule()
   }
 
-  #send(to: string, lane: Channel, { message }: Extract<CoreOutput, { type: 'send' }>): void {
-    if (this.#running) this.#links.send(to, lane, encodeMessage(message), message.type === 'ping')
+  #send(to: string, channel: Channel, { message }: Extract<CoreOutput, { type: 'send' }>): void {
+    if (this.#running) this.#links.send(to, channel, encodeMessage(message), message.type === 'ping')
   }
 
   // -- timers ---------------------------------------------------------------------------------------------------------

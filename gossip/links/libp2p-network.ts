@@ -77,10 +77,10 @@ export class Libp2pNetwork implements Network {
     const { libp2p } = this.#node
     const limits = { maxInboundStreams: STREAMS_MAX, maxOutboundStreams: STREAMS_MAX }
     await libp2p.handle(PROBE_PROTOCOL, (stream, connection) => this.#accept(connection, stream), limits)
-    for (const lane of this.#options.lanes ?? CHANNELS) {
+    for (const channel of this.#options.lanes ?? CHANNELS) {
       await libp2p.handle(
-        STREAM_PROTOCOLS[lane],
-        (stream, connection) => this.#acceptStream(connection, lane, stream),
+        STREAM_PROTOCOLS[channel],
+        (stream, connection) => this.#acceptStream(connection, channel, stream),
         limits,
       )
     }
@@ -204,10 +204,10 @@ export class Libp2pNetwork implements Network {
     connection.begin()
   }
 
-  #acceptStream(below: Connection, lane: StreamChannel, stream: Stream): void {
+  #acceptStream(below: Connection, channel: StreamChannel, stream: Stream): void {
     const connection = this.#connections.get(below)
     if (connection === undefined) stream.abort(new Error('no probe stream yet'))
-    else connection.read(lane, stream)
+    else connection.read(channel, stream)
   }
 
   #wrap(below: Connection, probe: Stream, address: string): Libp2pConnection {
@@ -262,14 +262,14 @@ class Libp2pConnection implements PeerConnection {
     this.#shared = shared
   }
 
-  send(lane: Channel, frame: Uint8Array): boolean {
+  send(channel: Channel, frame: Uint8Array): boolean {
     if (this.#over || frame.length > this.#shared.options.frameBytesMax) return false
-    if (lane === 'probe') return write(this.#probe, frame)
-    const stream = this.#streams[lane]
+    if (channel === 'probe') return write(this.#probe, frame)
+    const stream = this.#streams[channel]
     if (stream === 'opening') return false
-    if (stream === 'unsupported') queueMicrotask(() => this.#tellUnsupported(lane))
+    if (stream === 'unsupported') queueMicrotask(() => this.#tellUnsupported(channel))
     else if (stream !== undefined) return write(stream, frame)
-    else void this.#open(lane, frame.slice())
+    else void this.#open(channel, frame.slice())
     return true
   }
 
@@ -285,7 +285,7 @@ class Libp2pConnection implements PeerConnection {
     else this.read('probe', this.#probe)
   }
 
-  read(lane: Channel, stream: Stream): void {
+  read(channel: Channel, stream: Stream): void {
     const decoder = new FrameDecoder(this.#shared.options.frameBytesMax)
     enableFastPath(stream)
     stream.addEventListener('message', ({ data }: StreamMessageEvent) => {
@@ -296,7 +296,7 @@ class Libp2pConnection implements PeerConnection {
         this.abort('frame too large')
         return
       }
-      for (const frame of frames) if (!this.#over) this.#shared.handlers?.frame(this, lane, frame)
+      for (const frame of frames) if (!this.#over) this.#shared.handlers?.frame(this, channel, frame)
     })
   }
 
@@ -314,24 +314,24 @@ class Libp2pConnection implements PeerConnection {
     this.#shared.handlers?.closed(this)
   }
 
-  #tellUnsupported(lane: Channel): void {
-    if (!this.#over) this.#shared.handlers?.unsupported(this, lane)
+  #tellUnsupported(channel: Channel): void {
+    if (!this.#over) this.#shared.handlers?.unsupported(this, channel)
   }
 
-  async #open(lane: StreamChannel, first: Uint8Array): Promise<void> {
-    this.#streams[lane] = 'opening'
+  async #open(channel: StreamChannel, first: Uint8Array): Promise<void> {
+    this.#streams[channel] = 'opening'
     try {
       const signal = AbortSignal.timeout(this.#shared.options.handshakeMs)
-      const stream = await this.#below.newStream(STREAM_PROTOCOLS[lane], { signal })
+      const stream = await this.#below.newStream(STREAM_PROTOCOLS[channel], { signal })
       enableFastPath(stream)
-      this.#streams[lane] = stream
+      this.#streams[channel] = stream
       // Close the connection if a channel loses a frame or cannot be opened.
-      stream.addEventListener('close', () => this.abort(`the ${lane} stream closed`))
-      if (!write(stream, first)) this.abort(`the ${lane} stream is not writable`)
+      stream.addEventListener('close', () => this.abort(`the ${channel} stream closed`))
+      if (!write(stream, first)) this.abort(`the ${channel} stream is not writable`)
     } catch (error) {
-      if ((error as Error).name !== 'UnsupportedProtocolError') return this.abort(`cannot open the ${lane} stream`)
-      this.#streams[lane] = 'unsupported'
-      this.#tellUnsupported(lane)
+      if ((error as Error).name !== 'UnsupportedProtocolError') return this.abort(`cannot open the ${channel} stream`)
+      this.#streams[channel] = 'unsupported'
+      this.#tellUnsupported(channel)
     }
   }
 }

@@ -111,17 +111,17 @@ export class Links {
   }
 
   /** Sends a frame, or queues it until the connection is established. `owing` is true if a response is expected. */
-  send(to: string, lane: Channel, frame: Uint8Array, owing: boolean): void {
+  send(to: string, channel: Channel, frame: Uint8Array, owing: boolean): void {
     const nowMs = this.#now()
     const peering = this.#peerings.get(to)
     if (peering !== undefined) {
-      if (!this.#transmit(peering, peering.current, lane, frame, owing, nowMs)) this.#counters.framesDropped++
+      if (!this.#transmit(peering, peering.current, channel, frame, owing, nowMs)) this.#counters.framesDropped++
       return
     }
     if (
       this.#stopped ||
       this.#dialTable.byId(to).length === 0 ||
-      !this.#pending.add(to, { lane, frame, owing }, nowMs)
+      !this.#pending.add(to, { lane: channel, frame, owing }, nowMs)
     ) {
       this.#counters.framesDropped++
       return
@@ -134,11 +134,11 @@ export class Links {
    * Sends a frame if the peer is connected. Otherwise starts a dial without queuing the frame: the caller must keep the
    * frame, and its `needs` callback must return true for the peer.
    */
-  offer(to: string, lane: Channel, frame: Uint8Array): Offer {
+  offer(to: string, channel: Channel, frame: Uint8Array): Offer {
     const nowMs = this.#now()
     const peering = this.#peerings.get(to)
     if (peering !== undefined)
-      return this.#transmit(peering, peering.current, lane, frame, false, nowMs) ? 'taken' : 'full'
+      return this.#transmit(peering, peering.current, channel, frame, false, nowMs) ? 'taken' : 'full'
     if (this.#stopped || this.#dialTable.byId(to).length === 0) return 'nowhere'
     this.#dialler.hurry(to, nowMs)
     return 'no link'
@@ -240,7 +240,7 @@ export class Links {
    * Applies the rate limit to a received frame. RPC frames have a separate budget, so that heavy RPC traffic cannot
    * cause probes to be dropped.
    */
-  received(connection: PeerConnection, lane: Channel, bytes: number): 'taken' | 'limited' | 'ignored' {
+  received(connection: PeerConnection, channel: Channel, bytes: number): 'taken' | 'limited' | 'ignored' {
     const link = this.#links.get(connection)
     const peering = this.#peerings.get(connection.peer)
     if (link === undefined || peering === undefined) return 'ignored'
@@ -248,7 +248,7 @@ export class Links {
     if (link.received(nowMs)) this.#dialler.touch(connection.peer)
     this.#counters.framesReceived++
     this.#counters.bytesReceived += bytes
-    const rateLimit = lane === 'ask' ? peering.askRateLimit : peering.rateLimit
+    const rateLimit = channel === 'ask' ? peering.askRateLimit : peering.rateLimit
     const verdict = rateLimit.evaluate(bytes, nowMs)
     if (verdict === 'limited') this.#counters.framesLimited++
     if (verdict !== 'flood') return verdict
@@ -302,9 +302,9 @@ export class Links {
     const peering = this.#takesOver(link)
     if (peering === undefined) return
     this.#dialler.touch(connection.peer)
-    for (const { lane, frame, owing } of this.#pending.take(connection.peer)) {
+    for (const { lane: channel, frame, owing } of this.#pending.take(connection.peer)) {
       // Sending the previous frame may have closed the connection.
-      const isTaken = this.#links.has(connection) && this.#transmit(peering, link, lane, frame, owing, nowMs)
+      const isTaken = this.#links.has(connection) && this.#transmit(peering, link, channel, frame, owing, nowMs)
       if (!isTaken) this.#counters.framesDropped++
     }
     if (this.#links.has(connection)) this.#events.connected(connection.peer)
@@ -328,7 +328,7 @@ export class Links {
   #transmit(
     peering: Peering,
     link: PeerLink,
-    lane: Channel,
+    channel: Channel,
     frame: Uint8Array,
     owing: boolean,
     nowMs: number,
@@ -336,7 +336,7 @@ export class Links {
     // Schedule a check for the base response timeout. The check may come too early, because the timeout is longer for a
     // peer that was unresponsive before.
     if (link.sent(owing, nowMs)) this.#lookAt(peering, nowMs + this.#config.silentStreamMs)
-    if (!link.connection.send(lane, frame)) return false
+    if (!link.connection.send(channel, frame)) return false
     this.#counters.framesSent++
     this.#counters.bytesSent += frame.length
     return true

@@ -124,9 +124,16 @@ export class GossipCore {
           this.#exchange.push(state.id, [{ state, record: false, statusUpdate: true }], [], nowMs),
       },
     })
-    this.#exchange = new Exchange(config, this.#roster, this.#settings, this.counters, random, (to, lane, message) => {
-      this.#send(to, lane, message)
-    })
+    this.#exchange = new Exchange(
+      config,
+      this.#roster,
+      this.#settings,
+      this.counters,
+      random,
+      (to, channel, message) => {
+        this.#send(to, channel, message)
+      },
+    )
     this.#failureDetector = new FailureDetector(config, this.#roster, this.#awareness, this.counters, random, {
       send: (to, message) => this.#send(to, 'probe', message),
       ping: (to, seq, greeting, nowMs) => this.#exchange.ping(to, seq, greeting, nowMs),
@@ -492,8 +499,8 @@ export class GossipCore {
 
   // -- outputs --------------------------------------------------------------------------------------------------
 
-  #send(to: string, lane: Channel, message: Message): void {
-    this.#outputs.push({ type: 'send', to, lane, message })
+  #send(to: string, channel: Channel, message: Message): void {
+    this.#outputs.push({ type: 'send', to, lane: channel, message })
   }
 
   #emit(event: MembershipEvent): void {

@@ -26,7 +26,7 @@ import { OwnReport, LoadReports } from './load-reports.ts'
 import { shuffle } from './failure-detector.ts'
 import type { CoreCounters } from '../counters.ts'
 
-type Send = (to: string, lane: Channel, message: Message) => void
+type Send = (to: string, channel: Channel, message: Message) => void
 
 export class Exchange {
   readonly #config: GossipConfig

@@ -413,11 +413,11 @@ export class KernelChannel {
 
   #readCounters(each: (index: number, count: number) => void): void {
     const { view } = this.#perCpu
-    for (let lane = 0; lane < this.#options.memory.maps.processors; lane++) {
+    for (let cpu = 0; cpu < this.#options.memory.maps.processors; cpu++) {
       for (let counter = 0; counter < KERNEL_COUNTERS.length; counter++) {
-        const at = lane * PER_CPU.bytes + PER_CPU.counters + counter * 8
+        const at = cpu * PER_CPU.bytes + PER_CPU.counters + counter * 8
         const count = view.getUint32(at, true) + view.getUint32(at + 4, true) * 0x1_0000_0000
-        each(lane * KERNEL_COUNTERS.length + counter, count)
+        each(cpu * KERNEL_COUNTERS.length + counter, count)
       }
     }
   }
