@@ -62,27 +62,27 @@ function serviceOf(readings: readonly Reading[]): Eligibility {
       "Set `self` on this node's entry in the view.",
     )
   }
-  const living = readings.filter(({ member }) => member.status === 'alive' || member.status === 'suspect')
-  const avoided = suspects(living)
-  const candidates = living.filter(({ member }) => !member.draining && member.health !== 'refused')
+  const liveMembers = readings.filter(({ member }) => member.status === 'alive' || member.status === 'suspect')
+  const avoided = suspects(liveMembers)
+  const candidates = liveMembers.filter(({ member }) => !member.draining && member.health !== 'refused')
   const mayReceive = ({ member }: Reading) => member.self || (member.reachable && !avoided.has(member.id))
 
   const healthy = candidates.filter(({ member }) => member.health === 'healthy')
   const carrying = healthy.filter(({ member }) => !avoided.has(member.id))
-  const panic = !healthy.some(mayReceive) || totalCapacity(carrying) < clusterLoad(living)
+  const panic = !healthy.some(mayReceive) || totalCapacity(carrying) < clusterLoad(liveMembers)
   // In panic mode, ignore the load reports of failing peers, unless no node is healthy. A server that only returns 503
   // looks idle, so its report would attract flows and lower the average.
   const isFresh = healthy.length === 0
   const inService = panic ? candidates.map((one) => (isFresh || one === self ? one : withoutLoad(one))) : healthy
   const eligible = inService.filter(mayReceive)
   const lasting = eligible.length === 0 ? [] : inService.filter(({ member }) => member.self || member.reachable)
-  const settled = whoServed(living, lasting)
+  const settled = whoServed(liveMembers, lasting)
   return { self, selfServes: inService.includes(self), inService, eligible, lasting, settled }
 }
 
-function whoServed(living: readonly Reading[], lasting: readonly Reading[]): readonly Reading[] {
+function whoServed(liveMembers: readonly Reading[], lasting: readonly Reading[]): readonly Reading[] {
   const isLeaving = ({ member }: Reading) => member.draining && member.health === 'healthy' && member.served === true
-  const leaving = living.filter((one) => isLeaving(one) && (one.member.self || one.member.reachable))
+  const leaving = liveMembers.filter((one) => isLeaving(one) && (one.member.self || one.member.reachable))
   const before = lasting.filter(({ member }) => member.served !== false)
   if (before.length + leaving.length === 0 || (before.length === lasting.length && leaving.length === 0)) return lasting
   return [...before, ...leaving].toSorted(byId)
@@ -94,9 +94,11 @@ function withoutLoad(reading: Reading): Reading {
 }
 
 /** Ids of the suspect nodes to avoid. Never includes this node. */
-function suspects(living: readonly Reading[]): ReadonlySet<string> {
-  const ids = living.filter(({ member }) => member.status === 'suspect' && !member.self).map(({ member }) => member.id)
-  return new Set(ids.length * 3 > living.length ? [] : ids)
+function suspects(liveMembers: readonly Reading[]): ReadonlySet<string> {
+  const ids = liveMembers
+    .filter(({ member }) => member.status === 'suspect' && !member.self)
+    .map(({ member }) => member.id)
+  return new Set(ids.length * 3 > liveMembers.length ? [] : ids)
 }
 
 /**
@@ -105,7 +107,7 @@ function suspects(living: readonly Reading[]): ReadonlySet<string> {
  * their clients reconnect to other nodes. The total does not change when flows move between nodes, so panic mode does
  * not flap. A node with a stale report is assumed to have the average load.
  */
-function clusterLoad(living: readonly Reading[]): number {
-  const serving = living.filter(({ member }) => member.health !== 'refused')
+function clusterLoad(liveMembers: readonly Reading[]): number {
+  const serving = liveMembers.filter(({ member }) => member.health !== 'refused')
   return averageLoad(serving) * totalCapacity(serving)
 }

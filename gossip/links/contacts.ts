@@ -39,7 +39,7 @@ export class Contacts {
   readonly #dialler: Dialler
   readonly #now: () => number
   readonly #random: () => number
-  readonly #living = new Set<string>()
+  readonly #liveIds = new Set<string>()
 
   constructor({ ownId, config, dialTable, dialler, now, random }: ContactsOptions) {
     this.#ownId = ownId
@@ -51,8 +51,8 @@ export class Contacts {
   }
 
   /** Whether the member is alive or suspect in this node's view. */
-  isLiving(id: string): boolean {
-    return this.#living.has(id)
+  isLive(id: string): boolean {
+    return this.#liveIds.has(id)
   }
 
   /** Whether the address is in the dial table. */
@@ -68,10 +68,10 @@ export class Contacts {
   }
 
   /** Records a member's current address and whether the member is live. */
-  noteMember(id: string, address: string, isLiving: boolean): void {
-    if (this.isLiving(id)) this.#inhabited(id)
-    if (isLiving) this.#living.add(id)
-    else this.#living.delete(id)
+  noteMember(id: string, address: string, isLive: boolean): void {
+    if (this.isLive(id)) this.#inhabited(id)
+    if (isLive) this.#liveIds.add(id)
+    else this.#liveIds.delete(id)
     const isNew = !this.#dialTable.byId(id).some((entry) => entry.address === address)
     if (isNew) {
       // Two nodes learn of each other at about the same time. To avoid simultaneous dials, the node with the higher id
@@ -98,13 +98,13 @@ export class Contacts {
 
   /** Forgets a peer that is no longer a member. Its address is still dialed. */
   forgetMember(id: string): void {
-    this.#living.delete(id)
+    this.#liveIds.delete(id)
     this.#dialler.touch(id)
   }
 
   /** Forgets a member permanently, including its addresses unless they are shared with another member. */
   dismissMember(id: string): void {
-    this.#living.delete(id)
+    this.#liveIds.delete(id)
     for (const { address } of this.#dialTable.byId(id)) this.dropAddress(id, address)
   }
 
@@ -125,7 +125,7 @@ export class Contacts {
   }
 
   #note(address: string, origin: Origin, id: string | undefined, nextAtMs: number): void {
-    const { entry, evicted } = this.#dialTable.note(address, origin, id, nextAtMs, (other) => this.isLiving(other))
+    const { entry, evicted } = this.#dialTable.note(address, origin, id, nextAtMs, (other) => this.isLive(other))
     if (evicted !== undefined) this.#dialler.reconsider(evicted)
     this.#dialler.reconsider(entry)
   }

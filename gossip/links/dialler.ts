@@ -20,7 +20,7 @@ interface DialNeeds {
   /** Whether the member is a neighbor or has queued messages. */
   isWanted(id: string): boolean
   /** Whether this member is alive or suspect in this node's view. */
-  isLiving(id: string): boolean
+  isLive(id: string): boolean
 }
 
 interface DialResults {
@@ -169,7 +169,7 @@ export class Dialler {
     for (const id of entry.ids) {
       const linked = this.#needs.isLinked(id)
       if (!linked && this.#needs.isWanted(id)) return 'wanted'
-      occupied ||= linked || this.#needs.isLiving(id)
+      occupied ||= linked || this.#needs.isLive(id)
     }
     return occupied ? undefined : 'background'
   }

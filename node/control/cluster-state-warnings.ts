@@ -40,10 +40,10 @@ function preferredOwnersWarning(row: AnnouncedAddress): string[] {
   const address = shownAddress(row)
   if (isAnycast === true || homes.length <= 1) return []
   const announced = `${vipOwners[0]?.record.name ?? 'no node'} currently announces it`
-  const living = homes.filter(({ status }) => status === 'alive' || status === 'suspect')
+  const liveOwners = homes.filter(({ status }) => status === 'alive' || status === 'suspect')
   const former = homes.find(
     ({ status, record }) =>
-      (status === 'dead' || status === 'left') && living.some((member) => member.record.name === record.name),
+      (status === 'dead' || status === 'left') && liveOwners.some((member) => member.record.name === record.name),
   )
   const names = homes
     .filter((preferredOwner) => preferredOwner !== former)

@@ -307,11 +307,11 @@ function basisOf(
   const isPeer = !self && status !== 'left'
   const link = isPeer ? commonSegment(links.usable, record.attachments) : undefined
   const ways = isPeer ? allowedPathsTo(link, config, record) : NO_PATHS
-  const isLiving = status === 'alive' || status === 'suspect'
+  const isLive = status === 'alive' || status === 'suspect'
   const refused = self ? [] : arriving.filter((address) => !record.accepts.includes(address))
   const hasIpv4 = !isPlaceholder(record.gossipAddress)
   const acceptsOurs = !hasIpv4 || refused.every(isIpv6Text)
-  const probe = isPeer && isLiving ? probeOf(record, ways, probeTargets) : undefined
+  const probe = isPeer && isLive ? probeOf(record, ways, probeTargets) : undefined
   const given = { index, generation }
   const path = isPeer ? choosePath(ways, datapath.paths, probe !== undefined, given, undefined) : undefined
   const isNarrow = path !== undefined && !carriesIpv6(path)
@@ -333,7 +333,7 @@ function basisOf(
     health: config.services.map((service, place) => healthOf(record, service, served[place]!.ipv4)),
     healthSinceMs: [],
     drainingSinceMs: history.drainingSinceMs(record.id),
-    able: isLiving && !record.draining && acceptsOurs,
+    able: isLive && !record.draining && acceptsOurs,
     hash: hashes(record.id),
   }
 }

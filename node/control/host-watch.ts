@@ -55,7 +55,7 @@ const UNDECIDED_MAX_MS = HOLD_AFTER_REFUSAL_MS
 export const PROBE_TIMEOUTS_MIN = 3
 /** Probe intervals for an unresponsive host and for a host that responds. */
 export const ASK_EVERY_MS = 500
-export const ASK_LIVING_EVERY_MS = 5_000
+export const PROBE_LIVE_EVERY_MS = 5_000
 /** Maximum number of outstanding probes. Further probes are queued. */
 export const ASKED_MAX = 32
 /**
@@ -261,7 +261,7 @@ function held({ finding, silentRounds }: Watched): 'forward' | 'hold' {
 function isDue({ status, finding, asked, askedMs }: Watched, isWanted: () => boolean, nowMs: number): boolean {
   if (status === 'alive' || asked >= ASKED_MAX_PER_HOST) return false
   const lives = status === 'dead' && (finding === 'answers' || finding === 'refuses')
-  return nowMs - askedMs >= (lives ? ASK_LIVING_EVERY_MS : ASK_EVERY_MS) && isWanted()
+  return nowMs - askedMs >= (lives ? PROBE_LIVE_EVERY_MS : ASK_EVERY_MS) && isWanted()
 }
 
 function newcomer({ status, deadReason, reportVersion }: Member, nowMs: number): Watched {

@@ -43,7 +43,7 @@ export function pathText(path: PathJson, paint: Paint): string {
 
 /** Returns the paths to the live peers. */
 export function pathsJson(clusterState: Pick<ClusterState, 'known' | 'nowMs'>): PathJson[] {
-  return living(clusterState).map((known) => pathJson(known, clusterState.nowMs))
+  return liveMembers(clusterState).map((known) => pathJson(known, clusterState.nowMs))
 }
 
 function pathJson({ member, path, ways }: KnownMember, nowMs: number): PathJson {
@@ -166,7 +166,7 @@ export function countPaths(clusterState: Pick<ClusterState, 'known'>): PathCount
     peers: { mac: 0, ipip: 0, nat: 0, closed: 0 },
     rttMicros: [],
   }
-  for (const { path, ways } of living(clusterState)) {
+  for (const { path, ways } of liveMembers(clusterState)) {
     if (path?.mode === undefined || !path.open) counts.peers.closed++
     else counts.peers[path.mode]++
     if (path?.probed === undefined) continue
@@ -177,7 +177,7 @@ export function countPaths(clusterState: Pick<ClusterState, 'known'>): PathCount
   return counts
 }
 
-function living({ known }: Pick<ClusterState, 'known'>): KnownMember[] {
+function liveMembers({ known }: Pick<ClusterState, 'known'>): KnownMember[] {
   return known.filter(({ member }) => !member.self && (member.status === 'alive' || member.status === 'suspect'))
 }
 

@@ -175,13 +175,13 @@ export class FlowHandoff {
       indexOf: (id) => options.view().indexOf(id),
       now,
     })
-    this.#silent = new IdleFlows({ datapath, asking, view: options.view, living: () => this.#living(), now })
+    this.#silent = new IdleFlows({ datapath, asking, view: options.view, livePeers: () => this.#livePeers(), now })
     this.#search = new FlowLookup({
       asking,
       handoff: datapath.transfer,
-      living: () => {
+      livePeers: () => {
         this.#seeMembers()
-        return this.#living()
+        return this.#livePeers()
       },
       isKnown: (published) => this.#own.hasLoaded(published),
       isAnyAbsent: () => options.isAnyUndecided() || this.#pulls.isAnyUnseen(now()),
@@ -265,7 +265,7 @@ export class FlowHandoff {
       view: this.#options.view(),
       pulls: this.#pulls,
       previous: this.#previous,
-      isAnyLiving: this.#living().length > 0,
+      isAnyLiving: this.#livePeers().length > 0,
       isAlone: this.#isAlone,
       isAnybodyOut: this.#options.isAnyUndecided() || this.#search.isAnyLate,
     })
@@ -415,14 +415,14 @@ export class FlowHandoff {
       return [address, what, ...Object.values(to)].join(' ')
     })
     // The handling of addresses without a flow sync depends on these values.
-    const others = [this.#pulls.isStarting(nowMs), this.#living().length > 0, this.#isAlone]
+    const others = [this.#pulls.isStarting(nowMs), this.#livePeers().length > 0, this.#isAlone]
     const treatments = [...others, ...held].join(', ')
     if (treatments === this.#treatments) return
     this.#treatments = treatments
     this.version++
   }
 
-  #living(): string[] {
+  #livePeers(): string[] {
     return this.#members
       .filter(({ self, status }) => !self && (status === 'alive' || status === 'suspect'))
       .map(({ record }) => record.id)
@@ -491,7 +491,7 @@ export class FlowHandoff {
       if (later.length === 0) this.#askAgainMs.delete(address)
       else this.#askAgainMs.set(address, later)
       if (!this.#options.speaksUdp()) continue
-      for (const member of this.#living()) void this.#pullUdpSessions(address, member)
+      for (const member of this.#livePeers()) void this.#pullUdpSessions(address, member)
     }
   }
 
@@ -503,7 +503,7 @@ export class FlowHandoff {
       belief: this.#belief(address, member, now(), false),
       question: { address: ipNumber(address), epoch: 0, rewritten: false, udpSessions: 'only' },
       admit: async (flows) => flows,
-      isWanted: () => this.#pulls.has(address) && this.#living().includes(member),
+      isWanted: () => this.#pulls.has(address) && this.#livePeers().includes(member),
       now,
     })
     this.counters.flowsPulled += taken
@@ -523,7 +523,7 @@ export class FlowHandoff {
   async #forgetStale(address: string): Promise<void> {
     const { datapath, view } = this.#options
     try {
-      const destinations = this.#living().flatMap((id) => view().indexOf(id) ?? [])
+      const destinations = this.#livePeers().flatMap((id) => view().indexOf(id) ?? [])
       await datapath.transfer.forget({ published: ipNumber(address), destinations })
     } catch (error) {
       this.#complain(error, 'stale flows')

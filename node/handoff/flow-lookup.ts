@@ -85,7 +85,7 @@ export interface FlowLookupOptions {
   asking: Asking
   handoff: FlowTransfer
   /** Returns the ids of the live peers. */
-  living: () => string[]
+  livePeers: () => string[]
   /** Whether this node has loaded its local flows for an address. */
   isKnown: (published: number) => boolean
   /**
@@ -260,16 +260,16 @@ export class FlowLookup {
   }
 
   async #askAll({ flows, sinceMs }: Asked): Promise<void> {
-    const { handoff, isAnyAbsent, living, now } = this.#options
+    const { handoff, isAnyAbsent, livePeers, now } = this.#options
     const count = tupleCount(flows)
     this.counters.asked += count
     const question = encodeFlows(flows, FLAG_SEQUENCES)
-    const asked = living()
+    const asked = livePeers()
     const wasAnyAbsent = isAnyAbsent()
     // The responses are conclusive only if every peer was asked. A peer that died or returned during the lookup may
     // still have the flows.
     const isEverybodyAsked = (): boolean =>
-      !wasAnyAbsent && !isAnyAbsent() && living().every((id) => asked.includes(id))
+      !wasAnyAbsent && !isAnyAbsent() && livePeers().every((id) => asked.includes(id))
     const seen = handoff.nextSequences(flows, 'elsewhere')
     const claims = new FlowClaims(this.#disputes, flows)
     const give = async (isOver: boolean): Promise<void> => {
@@ -382,7 +382,7 @@ export class FlowLookup {
 
   /** Per-node lookup limit, in flows per second. */
   #perSecond(): number {
-    return lookupsPerSecond(this.#options.living().length + 1)
+    return lookupsPerSecond(this.#options.livePeers().length + 1)
   }
 
   #allows(from: string, count: number): boolean {

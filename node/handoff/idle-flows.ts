@@ -28,7 +28,7 @@ export interface IdleFlowsOptions {
   asking: Pick<Asking, 'ask'>
   view: () => Pick<HandoffView, 'idOf' | 'self'>
   /** Returns the ids of the live peers. */
-  living: () => readonly string[]
+  livePeers: () => readonly string[]
   now: () => number
 }
 
@@ -72,15 +72,15 @@ export class IdleFlows {
 
   /** Returns the flow's backend node, if it is a live peer. */
   #memberOf(page: FlowPage, i: number): string | undefined {
-    const { living, view } = this.#options
+    const { livePeers, view } = this.#options
     const { idOf, self } = view()
     if (page.destination[i] === self.index) return undefined
     const id = idOf(page.destination[i]!, page.generation[i]!)
-    return id !== undefined && living().includes(id) ? id : undefined
+    return id !== undefined && livePeers().includes(id) ? id : undefined
   }
 
   async #ask(id: string, page: FlowPage, places: readonly number[]): Promise<void> {
-    const { asking, datapath, living, now } = this.#options
+    const { asking, datapath, livePeers, now } = this.#options
     const sinceMs = now()
     const [first] = places
     const member: MemberNumber = { index: page.destination[first!]!, generation: page.generation[first!]! }
@@ -101,7 +101,7 @@ export class IdleFlows {
       }
       this.ended += await datapath.transfer.end(ended, member, sinceMs)
     }
-    const perSecond = ASKED_SHARE * lookupsPerSecond(living().length + 1)
+    const perSecond = ASKED_SHARE * lookupsPerSecond(livePeers().length + 1)
     await sleep((places.length / perSecond) * 1_000, undefined, { ref: false })
   }
 }

@@ -121,7 +121,7 @@ export class PullTracker {
       const epoch = latestEpoch(members, address)
       for (const { record, self } of members) {
         // The local kernel is also a source, and is read once.
-        const life = self ? 0 : this.#livingLife(record.id)
+        const life = self ? 0 : this.#lifeIfAlive(record.id)
         if (life === undefined || begun.asked.get(record.id)?.pull.life === life) continue
         const backMs = this.#lives.get(record.id)?.backMs ?? -Infinity
         if (backMs > begun.sinceMs && nowMs - backMs < GOSSIP_SETTLE_MS) continue
@@ -171,7 +171,7 @@ export class PullTracker {
   isWanted(pull: Pull): boolean {
     const { address, member, life } = pull
     if (this.#begun.get(address)?.asked.get(member)?.pull !== pull) return false
-    return member === this.#self || this.#livingLife(member) === life
+    return member === this.#self || this.#lifeIfAlive(member) === life
   }
 
   isPulled(address: string, nowMs: number): boolean {
@@ -187,7 +187,7 @@ export class PullTracker {
   /** Whether the pull from a peer has succeeded or failed since the peer last became alive. */
   hasEnded(address: string, member: string): boolean {
     const asked = this.#begun.get(address)?.asked.get(member)
-    return asked !== undefined && asked.outcome !== 'open' && asked.pull.life === this.#livingLife(member)
+    return asked !== undefined && asked.outcome !== 'open' && asked.pull.life === this.#lifeIfAlive(member)
   }
 
   /**
@@ -249,7 +249,7 @@ export class PullTracker {
     if (this.#lives.size > LIVES_MAX) for (const [id] of this.#lives) if (!present.has(id)) this.#lives.delete(id)
   }
 
-  #livingLife(id: string): number | undefined {
+  #lifeIfAlive(id: string): number | undefined {
     const life = this.#lives.get(id)
     return life?.isLiving === true ? life.number : undefined
   }
@@ -260,7 +260,7 @@ export class PullTracker {
     }
     if (!this.#isStarting) return
     for (const id of this.#awaited) {
-      const life = this.#livingLife(id)
+      const life = this.#lifeIfAlive(id)
       if (life === undefined) continue
       const isOpen = [...this.#begun.values()].some(({ asked }) => asked.get(id)?.outcome === 'open')
       if (!isOpen) this.#awaited.delete(id)
@@ -272,7 +272,7 @@ export class PullTracker {
     if (asked.get(this.#self)?.outcome !== 'answered') return false
     for (const [id, { outcome, pull }] of asked) {
       // Do not wait for a peer that is gone.
-      if (outcome === 'open' && (id === this.#self || this.#livingLife(id) === pull.life)) return false
+      if (outcome === 'open' && (id === this.#self || this.#lifeIfAlive(id) === pull.life)) return false
     }
     return true
   }

@@ -161,8 +161,8 @@ const OF_VERSIONS = /^.* (?:has|have) (?:version|commit) .*; this node has /u
 /** Reports the nodes that do not run the most common version, with one problem per version. */
 function versionProblems(hosts: readonly HostWithStates[]): Problem[] {
   const versionOf = ({ version, own }: HostWithStates): string | undefined => version ?? own?.version
-  const living = hosts.filter((host) => host.status !== 'dead' && versionOf(host) !== undefined)
-  const groups = [...Map.groupBy(living, (host) => versionOf(host)!)]
+  const liveHosts = hosts.filter((host) => host.status !== 'dead' && versionOf(host) !== undefined)
+  const groups = [...Map.groupBy(liveHosts, (host) => versionOf(host)!)]
   if (groups.length < 2) return []
   const [[usual], ...others] = groups.toSorted(([, a], [, b]) => b.length - a.length) as [
     (typeof groups)[0],

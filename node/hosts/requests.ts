@@ -112,13 +112,13 @@ export function loadSourceText(host: HostWithStates, ownSource: string): string 
 
 /** Lists the nodes by load source, if only some of them measure requests. */
 export function mixedSourcesText(hosts: readonly HostWithStates[], by: string): string | undefined {
-  const living = hosts.filter((host) => !isGone(host))
-  if (!living.some(measuresRequests) || living.every(measuresRequests)) return undefined
-  const groups = Map.groupBy(living, (host) =>
+  const liveHosts = hosts.filter((host) => !isGone(host))
+  if (!liveHosts.some(measuresRequests) || liveHosts.every(measuresRequests)) return undefined
+  const groups = Map.groupBy(liveHosts, (host) =>
     measuresRequests(host) ? 'requests' : (host.own?.loadSource ?? 'other'),
   )
   const sources = [...groups].map(([source, some]) => `${source} on ${someOf(some.map(({ name }) => name))}`)
-  const scale = living[0]!.isRequestScale
+  const scale = liveHosts[0]!.isRequestScale
     ? `${by} estimates the load of nodes that do not measure requests (~)`
     : `${by} counts flows for the nodes that measure requests`
   return `${sources.join('; ')}. ${scale}`

@@ -178,8 +178,8 @@ export function measuresRequests(host: KnownHost): boolean {
  * old id must not show up as a second node.
  */
 export function withoutReplacedNodes<Host extends PeerJson>(hosts: readonly Host[]): Host[] {
-  const living = new Set(hosts.filter((host) => !isGone(host)).map(({ name }) => name))
-  return hosts.filter((host) => !isGone(host) || !living.has(host.name))
+  const liveNames = new Set(hosts.filter((host) => !isGone(host)).map(({ name }) => name))
+  return hosts.filter((host) => !isGone(host) || !liveNames.has(host.name))
 }
 
 function stateOf(word: StateLabel, details = '', services: readonly string[] = []): HostState {

@@ -77,10 +77,10 @@ export function agreedAddress(sightings: readonly ObservedAddress[], asked: numb
  * become the only source by accusing all others.
  */
 export function membersToAsk(membership: Pick<Membership, 'id' | 'members'>): string[] {
-  const living = membership
+  const livePeers = membership
     .members()
     .flatMap(({ self, status, record: { id } }) => (!self && (status === 'alive' || status === 'suspect') ? id : []))
-  const inOrder = living.toSorted()
+  const inOrder = livePeers.toSorted()
   const isLater = (id: string): boolean => id > membership.id
   return [...inOrder.filter(isLater), ...inOrder.filter((id) => !isLater(id))].slice(0, ASKED_MAX)
 }

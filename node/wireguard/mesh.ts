@@ -105,7 +105,7 @@ export class WireguardMesh {
   /** The peers configured on the device: endpoint and allowed IP by public key. */
   #has = new Map<string, string>()
   /** Number of live members with encryption. */
-  #living = 0
+  #liveCount = 0
   /** The member list version last applied to the device. */
   #followed = ''
   /** The operation in progress. Only one runs at a time. */
@@ -271,7 +271,7 @@ export class WireguardMesh {
       device: wireguard.device,
       port: wireguard.port,
       publicKey: this.publicKey,
-      peers: this.#living,
+      peers: this.#liveCount,
     }
   }
 
@@ -312,7 +312,7 @@ export class WireguardMesh {
 
   async #follow(peers: ReadonlyMap<string, MemberPeer>, isComplete: boolean): Promise<void> {
     const { commands, warnings } = this.#options
-    this.#living = [...peers.values()].filter(({ isLiving }) => isLiving).length
+    this.#liveCount = [...peers.values()].filter(({ isLiving }) => isLiving).length
     const gone = isComplete ? [...this.#has.keys()].filter((key) => !peers.has(key)) : []
     const wanted = [...peers.values()].filter((peer) => this.#has.get(peer.publicKey) !== textOf(peer))
     if (gone.length + wanted.length === 0) return

@@ -105,7 +105,7 @@ export function ServicesPage({ cluster }: { cluster: ClusterJson }): View {
     host.own?.services.find(({ service }) => service === name)?.health ??
     host.services.find(({ service }) => service === name)?.health ??
     'not configured'
-  const living = cluster.hosts.filter((host) => !isGone(host))
+  const liveHosts = cluster.hosts.filter((host) => !isGone(host))
   return h(
     'section',
     { class: 'card' },
@@ -119,12 +119,13 @@ export function ServicesPage({ cluster }: { cluster: ClusterJson }): View {
         {
           title: 'Healthy nodes',
           isNumber: true,
-          cell: (name) => `${living.filter((host) => health(host, name) === 'healthy').length} of ${living.length}`,
+          cell: (name) =>
+            `${liveHosts.filter((host) => health(host, name) === 'healthy').length} of ${liveHosts.length}`,
         },
         {
           title: 'Unhealthy nodes',
           cell: (name) => {
-            const unhealthy = living.filter((host) => health(host, name) !== 'healthy')
+            const unhealthy = liveHosts.filter((host) => health(host, name) !== 'healthy')
             const links = unhealthy.map((host) =>
               h('span', { key: host.id }, h(HostLink, { name: host.name }), ` (${health(host, name)})`),
             )

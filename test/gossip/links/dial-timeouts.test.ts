@@ -34,7 +34,7 @@ test('an address that accepts but never responds does not delay other dials', ()
     network,
     book,
     config,
-    { isLinked: (id) => linked.has(id), isWanted: (id) => wanted.has(id), isLiving: (id) => wanted.has(id) },
+    { isLinked: (id) => linked.has(id), isWanted: (id) => wanted.has(id), isLive: (id) => wanted.has(id) },
     { connected: (_entry, { peer }) => void linked.add(peer), failed() {} },
     () => nowMs,
   )

@@ -60,7 +60,7 @@ class Scene {
       endHere: (flows: FlowTuples) => Promise.resolve(new Uint8Array(tupleCount(flows)).fill(1)),
       nextSequences: (flows: FlowTuples) => Promise.resolve(new Uint32Array(tupleCount(flows)).fill(this.seen)),
     } as unknown as FlowTransfer,
-    living: () => [...this.members.keys()],
+    livePeers: () => [...this.members.keys()],
     isKnown: (published) => published === 0x0a00_0002,
     isAnyAbsent: () => this.isAnyAbsent,
     indexOf: (id) => ({ index: id === 'a' ? 1 : 2, generation: 7 }),

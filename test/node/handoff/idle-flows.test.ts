@@ -39,7 +39,7 @@ class Scene {
       },
     },
     view: () => ({ self: { id: 'a', index: SELF }, idOf: (index) => IDS[index] }),
-    living: () => this.living,
+    livePeers: () => this.living,
     now: () => boottimeMs() + this.passedMs,
   })
 
