@@ -66,9 +66,9 @@ export interface ServerLiveness {
   /** Whether the server at this IPv4 address (an unsigned number) is gone. Called for each connection. */
   isGone(address: number): boolean
   /** Probes the servers that are due for a check. Called after each dump. */
-  look(): void
+  probeDue(): void
 }
-const ALL_THERE: ServerLiveness = { isGone: () => false, look: () => undefined }
+const ALL_THERE: ServerLiveness = { isGone: () => false, probeDue: () => undefined }
 
 export class Conntrack {
   readonly #servers: ServerLiveness
@@ -103,7 +103,7 @@ export class Conntrack {
       take: takeConnections(list, (address) => this.#servers.isGone(address)),
       again: () => list.cutTo(before),
     })
-    this.#servers.look()
+    this.#servers.probeDue()
     this.#hasFound ||= list.count > before
     const endedMs = libc.boottimeMs()
     this.#restsUntilMs = endedMs + Math.min(REST_MS_MAX, Math.max(REST_MS_MIN, (endedMs - begunMs) * REST))

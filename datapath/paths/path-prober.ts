@@ -75,7 +75,7 @@ const ANSWERS_PER_SECOND = 8
 const UNACKED_SYNS = 3
 const UNACKED_MS = 300
 /** Interval for checking whether an MTU probe is due. */
-const SIZES_LOOK_MS = 500
+const MTU_CHECK_MS = 500
 const TUNNELLED_BYTES = PROBE_BYTES + OUTER_HEADER_BYTES
 /** MTU value that means no limit. */
 const UNLIMITED = 0xffff
@@ -375,7 +375,7 @@ export class PathProber {
       departures.push(this.#probe(peer, way, FLAG_BY_PATH[way] | PROBE_SIZE, ++peer.sizeSequence, wireBytes))
     }
     this.#noteMtu(peer)
-    this.#dueMs = Math.min(this.#dueMs, nowMs + SIZES_LOOK_MS)
+    this.#dueMs = Math.min(this.#dueMs, nowMs + MTU_CHECK_MS)
   }
 
   #probe(peer: Peer, way: PathType, flags: number, sequence: number, wireBytes: number): OutgoingProbe {

@@ -19,12 +19,12 @@ import { LinkTable, type KernelLink } from '../linux/links.ts'
 import { routeTo, type KernelRoute } from '../linux/routes.ts'
 
 /**
- * Probe interval for a responsive server, in ms. An unresponsive server is probed again on the next call to `look()`.
+ * Probe interval for a responsive server, in ms. An unresponsive server is probed again on the next call to `probeDue()`.
  */
 const ASK_EVERY_MS = 10_000
 const ANSWER_MS = 500
 const TIMEOUTS_MAX = 3
-/** Maximum number of probes per call to `look()`. */
+/** Maximum number of probes per call to `probeDue()`. */
 const ASKED_MAX = 64
 /** Maximum number of tracked servers. Further servers are assumed to exist. */
 const SERVERS_MAX = 4_096
@@ -45,7 +45,7 @@ interface Server {
   wasBeside: boolean
   isAsked: boolean
   dueMs: number
-  /** Whether the server has had a connection since the last call to `look()`. */
+  /** Whether the server has had a connection since the last call to `probeDue()`. */
   isUsed: boolean
   usedMs: number
 }
@@ -81,7 +81,7 @@ export class TranslatedServers {
   }
 
   /** Probes the servers that are due. Call it after each conntrack dump. */
-  look(): void {
+  probeDue(): void {
     const nowMs = this.#now()
     const due: [number, Server][] = []
     for (const [address, server] of this.#servers) {

@@ -410,7 +410,7 @@ export class HeldPackets {
   /** Number of packets evicted or expired. The caller resets this counter. */
   forgotten = 0
   /** Total number of flows that `release` has examined. */
-  looks = 0
+  scanned = 0
 
   readonly #flowsMax: number
   readonly #packetBytes: number
@@ -432,7 +432,7 @@ export class HeldPackets {
   #oldest = 0
   #count = 0
   /** Scan position of `release`, relative to the oldest slot. Wraps around at the end. */
-  #looked = 0
+  #scanPosition = 0
 
   constructor(flowsMax = HELD_FLOWS_MAX, packetBytes = HELD_PACKET_BYTES) {
     this.#flowsMax = flowsMax
@@ -484,14 +484,14 @@ export class HeldPackets {
    * call returns, because reprocessing may add a packet to this buffer again.
    * @param mayReplay returns true if a flow is ready
    * @param copy called with each packet; the bytes are valid only during the call
-   * @param looksMax maximum number of flows to examine
+   * @param scansMax maximum number of flows to examine
    * @returns the number of packets dequeued, or 0 if no flow was ready
    */
-  release(mayReplay: HeldFlow, copy: (bytes: Uint8Array, index: number) => void, looksMax: number): number {
-    const last = this.looks + looksMax
-    while (this.looks < last && this.#looked < this.#count) {
-      this.looks++
-      const flow = (this.#oldest + this.#looked++) % this.#flowsMax
+  release(mayReplay: HeldFlow, copy: (bytes: Uint8Array, index: number) => void, scansMax: number): number {
+    const last = this.scanned + scansMax
+    while (this.scanned < last && this.#scanPosition < this.#count) {
+      this.scanned++
+      const flow = (this.#oldest + this.#scanPosition++) % this.#flowsMax
       if (this.#inUse[flow] === 0) continue
       if (!mayReplay(this.#hash[flow]!, this.#client[flow]!, this.#published[flow]!, this.#ports[flow]!)) continue
       let packets = 0
@@ -503,7 +503,7 @@ export class HeldPackets {
       this.#remove(flow)
       return packets
     }
-    if (this.#looked >= this.#count) this.#looked = 0
+    if (this.#scanPosition >= this.#count) this.#scanPosition = 0
     return 0
   }
 
@@ -517,7 +517,7 @@ export class HeldPackets {
       }
       this.#oldest = (this.#oldest + 1) % this.#flowsMax
       this.#count--
-      if (this.#looked > 0) this.#looked--
+      if (this.#scanPosition > 0) this.#scanPosition--
     }
   }
 
@@ -539,7 +539,7 @@ export class HeldPackets {
       if (this.#inUse[this.#oldest] === 1) this.#giveUp(this.#oldest)
       this.#oldest = (this.#oldest + 1) % this.#flowsMax
       this.#count--
-      if (this.#looked > 0) this.#looked--
+      if (this.#scanPosition > 0) this.#scanPosition--
     }
     // Restart an empty ring at slot 0. Usually few flows are buffered at a time, so this keeps most of the buffer
     // memory from being paged in.

@@ -36,7 +36,7 @@ export class DeviceQueue {
   #framesRead = 0
   #isBusy = false
   /** Time of the worker's last poll. */
-  #lookedMs = Infinity
+  #polledMs = Infinity
 
   constructor(options: DeviceQueueOptions) {
     this.#options = options
@@ -48,8 +48,8 @@ export class DeviceQueue {
    * @param isWaiting whether frames are queued; they may have arrived at any time since the previous poll
    */
   notePoll(isWaiting: boolean, nowMs: number): void {
-    if (nowMs - this.#lookedMs > LATE_MS) this.#options.shedding.isLate = isWaiting
-    this.#lookedMs = nowMs
+    if (nowMs - this.#polledMs > LATE_MS) this.#options.shedding.isLate = isWaiting
+    this.#polledMs = nowMs
   }
 
   /** Records the size of a batch that was read. */

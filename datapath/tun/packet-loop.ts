@@ -47,7 +47,7 @@ const ETHERTYPE_IPV6 = 0x86dd
 const RELEASE_SLOTS = 16
 /** Limits per `replay` call on replayed packets and examined flows. They keep a call under 1 ms. */
 const REPLAYED_MAX = 128
-const REPLAY_LOOKS_MAX = 2_048
+const REPLAY_SCANS_MAX = 2_048
 /**
  * Buffered packets are dropped after this time, in ms. It is longer than the longest intended wait, which is that of
  * flow misses during the flow sync after startup.
@@ -196,7 +196,7 @@ export class PacketLoop {
     if (this.#held.waiting === 0) return
     let packets = 0
     const copied: number[] = []
-    const lastLook = this.#held.looks + REPLAY_LOOKS_MAX
+    const scanLimit = this.#held.scanned + REPLAY_SCANS_MAX
     while (packets + PER_FLOW <= REPLAYED_MAX) {
       if (this.#released + PER_FLOW > RELEASE_SLOTS) this.#departFromRelease()
       const from = this.#released
@@ -206,7 +206,7 @@ export class PacketLoop {
           this.#releaseSlots[from + index]!.set(bytes, VNET_AT)
           copied[index] = bytes.length
         },
-        lastLook - this.#held.looks,
+        scanLimit - this.#held.scanned,
       )
       if (taken === 0) break
       this.#released += taken

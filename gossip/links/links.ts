@@ -190,13 +190,13 @@ export class Links {
       this.#dialler.touch(id)
     }
     for (const peering of this.#watched) {
-      if (nowMs < peering.lookAtMs) continue
+      if (nowMs < peering.checkAtMs) continue
       for (const link of peering.over(nowMs)) this.#drop(link, 'surplus connection')
       this.#inspect(peering, nowMs)
       if (this.#peerings.get(peering.id) === peering) this.#attend(peering)
     }
     this.#dueMs = this.#pending.dueMs
-    for (const { lookAtMs } of this.#watched) this.#soon(lookAtMs)
+    for (const { checkAtMs: lookAtMs } of this.#watched) this.#soon(lookAtMs)
     if (nowMs >= this.#dialler.dueMs) this.#dialler.sweep(nowMs)
   }
 
@@ -335,7 +335,7 @@ export class Links {
   ): boolean {
     // Schedule a check for the base response timeout. The check may come too early, because the timeout is longer for a
     // peer that was unresponsive before.
-    if (link.sent(owing, nowMs)) this.#lookAt(peering, nowMs + this.#config.silentStreamMs)
+    if (link.sent(owing, nowMs)) this.#scheduleCheck(peering, nowMs + this.#config.silentStreamMs)
     if (!link.connection.send(channel, frame)) return false
     this.#counters.framesSent++
     this.#counters.bytesSent += frame.length
@@ -412,15 +412,15 @@ export class Links {
 
   /** Schedules the next timeout check of a peer's connections. */
   #attend(peering: Peering): void {
-    peering.lookAtMs = Infinity
+    peering.checkAtMs = Infinity
     const dueMs = peering.dueMs(this.#neighbours.has(peering.id))
-    if (dueMs < Infinity) this.#lookAt(peering, dueMs)
+    if (dueMs < Infinity) this.#scheduleCheck(peering, dueMs)
     else this.#watched.delete(peering)
   }
 
-  #lookAt(peering: Peering, atMs: number): void {
+  #scheduleCheck(peering: Peering, atMs: number): void {
     if (this.#peerings.get(peering.id) !== peering) return
-    if (atMs < peering.lookAtMs) peering.lookAtMs = atMs
+    if (atMs < peering.checkAtMs) peering.checkAtMs = atMs
     this.#watched.add(peering)
     this.#soon(atMs)
   }

@@ -167,7 +167,7 @@ export class Peering {
   /** Rate limit for RPC frames. */
   readonly askRateLimit: PeerRateLimit
   /** Cached time of the next timeout check. The connection manager maintains it to avoid polling every peer. */
-  lookAtMs = Infinity
+  checkAtMs = Infinity
   readonly #ownId: string
   readonly #config: GossipConfig
   readonly #surplus: PeerLink[] = []

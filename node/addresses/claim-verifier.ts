@@ -123,7 +123,7 @@ export class ClaimVerifier {
   #seen: Seen[] = []
   /** Claims in `#seen` that are due for a probe. */
   #due: Seen[] = []
-  #look = 0
+  #evaluation = 0
   #probedMs = -Infinity
   #members: readonly Member[] = []
 
@@ -144,7 +144,7 @@ export class ClaimVerifier {
 
   begin(members: readonly Member[]): void {
     this.#members = members
-    this.#look++
+    this.#evaluation++
     this.#seen = []
     this.#due = []
   }
@@ -152,7 +152,7 @@ export class ClaimVerifier {
   /** Call this instead of `begin` and `see` if the input has not changed since the last evaluation. */
   seeAgain(members: readonly Member[], nowMs: number): void {
     this.#members = members
-    this.#look++
+    this.#evaluation++
     this.#due = []
     for (const seen of this.#seen) this.#see(seen, nowMs)
   }
@@ -184,7 +184,7 @@ export class ClaimVerifier {
 
   #see(seen: Seen, nowMs: number): void {
     const { check } = seen
-    check.look = this.#look
+    check.look = this.#evaluation
     check.seenMs = nowMs
     const isOthers = seen.found !== undefined && seen.found.concern === undefined
     if (check.isWaiting || isOthers) return
@@ -202,13 +202,13 @@ export class ClaimVerifier {
     const rank = ({ check, isOurs }: Seen): number =>
       (check.isSuspicious ? 4 : check.isAnswered ? 0 : 2) + Number(isOurs)
     this.#due.sort((a, b) => rank(b) - rank(a) || a.check.nextMs - b.check.nextMs)
-    let looks = 0
+    let evaluated = 0
     for (const seen of this.#due) {
       const { address, check } = seen
       const caught = this.#caughtLately(check, nowMs)
       const isRoutine = check.isAnswered && !check.isSuspicious
       const turnMs = this.#probedMs + (isRoutine ? ROUTINE_PACE_MS : PACE_MS)
-      if ((caught === undefined && nowMs < turnMs) || ++looks > CLAIMS_PER_EVALUATION_MAX) {
+      if ((caught === undefined && nowMs < turnMs) || ++evaluated > CLAIMS_PER_EVALUATION_MAX) {
         if (isRoutine) this.#actions.wakeByRound(turnMs)
         else this.#actions.wake(Math.max(turnMs, nowMs + ACTION_STEP_MS))
         return
@@ -255,7 +255,7 @@ export class ClaimVerifier {
   #expire(nowMs: number): void {
     for (const [address, checks] of this.#checks) {
       for (const [id, check] of checks) {
-        if (check.look === this.#look) continue
+        if (check.look === this.#evaluation) continue
         if (nowMs >= (check.unverifiedUntilMs ?? Infinity)) this.#stopIgnoring(address, id, check)
         if (nowMs - check.seenMs >= FORGET_MS) checks.delete(id)
       }
@@ -289,7 +289,7 @@ export class ClaimVerifier {
       claimant,
       epoch: 0,
       concern: undefined,
-      look: this.#look,
+      look: this.#evaluation,
       seenMs: nowMs,
       nextMs: nowMs,
       sentMs: -Infinity,
@@ -372,7 +372,7 @@ export class ClaimVerifier {
     check.isSuspicious = true
     const { concern, claimant } = check
     // The claimant has died or withdrawn its claim in the meantime, so the timeout means nothing.
-    if (check.look !== this.#look || concern === undefined) return
+    if (check.look !== this.#evaluation || concern === undefined) return
     if (!isOthers && this.#arp.answeredMs(concern.segment) < check.sentMs) {
       check.silent = 0
       return

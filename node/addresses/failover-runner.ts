@@ -122,7 +122,7 @@ export class FailoverRunner {
   #links: readonly ClaimLink[] = []
   #timer: NodeJS.Timeout | undefined
   #soon: NodeJS.Immediate | undefined
-  #lookedAt = { version: -1, takeover: 0, unsure: false, atMs: -Infinity }
+  #lastEvaluation = { version: -1, takeover: 0, unsure: false, atMs: -Infinity }
   #running = false
 
   constructor(options: FailoverRunnerOptions) {
@@ -193,7 +193,7 @@ export class FailoverRunner {
   tick(): void {
     const { clusterState } = this.#options.control
     const nowMs = boottimeMs()
-    const { version, unsure: stale, atMs } = this.#lookedAt
+    const { version, unsure: stale, atMs } = this.#lastEvaluation
     const isSame =
       clusterState.version === version && clusterState.unsure === stale && clusterState.links.claimLinks === this.#links
     const isUncertain = clusterState.lastExchangeAgeMs > this.#silentMs / 2
@@ -220,8 +220,8 @@ export class FailoverRunner {
       isPulled: (address: string) => handoff.isPulled(address),
     }
     const actions = this.#failover.evaluate(input, nowMs)
-    const isChanged = this.#failover.version !== this.#lookedAt.takeover
-    this.#lookedAt = { version, takeover: this.#failover.version, unsure: stale, atMs: nowMs }
+    const isChanged = this.#failover.version !== this.#lastEvaluation.takeover
+    this.#lastEvaluation = { version, takeover: this.#failover.version, unsure: stale, atMs: nowMs }
     // Start flow syncs first, so that flow misses for a VIP are already being held when the VIP is announced.
     for (const action of actions) if (action.do === 'pull' || action.do === 'end-pull') this.#do(action)
     if (isChanged) {
@@ -359,7 +359,7 @@ export class FailoverRunner {
     const { control } = this.#options
     const { version } = this.#failover
     const why = this.#failover.release(address, epoch, from)
-    const isOld = boottimeMs() - this.#lookedAt.atMs >= REQUEST_EVALUATION_GAP_MS
+    const isOld = boottimeMs() - this.#lastEvaluation.atMs >= REQUEST_EVALUATION_GAP_MS
     if (isOld || this.#failover.version !== version) this.evaluate()
     if (why !== undefined) return packValue({ stopped: false, why })
     const untilMs = boottimeMs() + DATAPATH_WAIT_MS

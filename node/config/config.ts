@@ -59,14 +59,14 @@ export function parseConfig(text: string, name: string, env: Environment = {}, f
     const before = text.slice(0, offset)
     return `${name}:${before.split('\n').length}:${offset - before.lastIndexOf('\n')}`
   }
-  const look = (written: RepairedText): Examined => examine(written, at, env, flags)
-  const found = look(asWritten(text))
+  const examineText = (written: RepairedText): Examined => examine(written, at, env, flags)
+  const found = examineText(asWritten(text))
   if (found.config !== undefined) return found.config
   // A crash during a write can leave a file full of NUL bytes.
   if (/^[\s\0]*$/u.test(text)) {
     throw invalid(name, [{ message: `${name} is empty`, remedy: 'create a new configuration with dpr init --force' }])
   }
-  throw invalid(name, reportPasteArtifacts(text, found, look, at))
+  throw invalid(name, reportPasteArtifacts(text, found, examineText, at))
 }
 
 interface Examined extends Verdict {

@@ -112,25 +112,25 @@ export interface Verdict {
 export function reportPasteArtifacts(
   text: string,
   before: Verdict,
-  look: (repaired: RepairedText) => Verdict,
+  examine: (repaired: RepairedText) => Verdict,
   at: (offset: number) => string,
 ): readonly Problem[] {
   const found = text.length > TEXT_CHARACTERS_MAX ? [] : findPasteArtifacts(text, at)
   if (found.length === 0) return before.problems
   let slips: readonly PasteArtifact[] = found
-  let after = look(repair(text, slips))
+  let after = examine(repair(text, slips))
   if (before.isYaml && !after.isYaml) {
     // The repair broke the YAML syntax, so keep only the repairs that do not break it. For example, replacing a curly
     // quote inside a quoted string would end the string early.
-    slips = found.filter((slip, index) => index < ARTIFACTS_MAX && look(repair(text, [slip])).isYaml)
-    after = look(repair(text, slips))
+    slips = found.filter((slip, index) => index < ARTIFACTS_MAX && examine(repair(text, [slip])).isYaml)
+    after = examine(repair(text, slips))
   }
   const left = after.problems
   const differs = ({ problems }: Verdict): boolean => identity(problems) !== identity(left)
   if (!differs(before) || (before.isYaml && !after.isYaml)) return before.problems
   const without = (slip: PasteArtifact): PasteArtifact[] => slips.filter((other) => other !== slip)
   const first = slips.slice(0, ARTIFACTS_MAX)
-  const guilty = first.filter((slip) => differs(look(repair(text, without(slip)))))
+  const guilty = first.filter((slip) => differs(examine(repair(text, without(slip)))))
   const named = (guilty.length > 0 ? guilty : first).map(({ message, remedy }) => ({ message, remedy }))
   // Prefer the wording that an error had before the repair, because it shows the value as the user wrote it.
   const written = (problem: Problem): Problem =>

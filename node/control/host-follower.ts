@@ -87,7 +87,7 @@ export class HostFollower {
   #news = 0
   /** Announced VIPs and their interfaces, as last reported to the guard process. */
   #announced: string | undefined
-  #lookedMs = -Infinity
+  #checkedMs = -Infinity
   #comparedMs = -Infinity
   #stopping = false
 
@@ -131,12 +131,12 @@ export class HostFollower {
     this.#noteAnnounced(attachments)
     if (plan === this.#plan && attachments === this.#attachments) {
       const isNews = news !== this.#news
-      if (nowMs - this.#lookedMs < (isNews ? NOTIFIED_CHECK_INTERVAL_MS : CHECK_INTERVAL_MS)) return
+      if (nowMs - this.#checkedMs < (isNews ? NOTIFIED_CHECK_INTERVAL_MS : CHECK_INTERVAL_MS)) return
       // Skip the first check: the host has just been set up.
-      const isFirst = this.#lookedMs === -Infinity
+      const isFirst = this.#checkedMs === -Infinity
       if (isFirst) this.#comparedMs = nowMs
       this.#news = news
-      this.#lookedMs = nowMs
+      this.#checkedMs = nowMs
       if (isFirst || !(isNews || nowMs - this.#comparedMs >= COMPARE_MS || this.#host.mayHaveChanged())) return
       this.#comparedMs = nowMs
       this.#changing = this.#restore(plan, this.#changing)

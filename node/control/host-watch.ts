@@ -131,26 +131,26 @@ export class HostWatch {
    * Updates the state of every peer.
    * @returns ids of the peers whose hosts must be probed now
    */
-  update(look: HostWatchInput): string[] {
+  update(input: HostWatchInput): string[] {
     const ids = new Set<string>()
-    for (const member of look.members) {
+    for (const member of input.members) {
       if (member.self || member.status === 'left') continue
       ids.add(member.record.id)
-      this.#note(member, look)
+      this.#note(member, input)
     }
     for (const id of this.#byId.keys()) if (!ids.has(id)) this.#byId.delete(id)
     let free = ASKED_MAX
     const due: [string, Watched][] = []
     for (const [id, watched] of this.#byId) {
-      this.#conclude(id, watched, look)
+      this.#conclude(id, watched, input)
       free -= watched.asked
-      if (isDue(watched, () => look.flowMissesWait || look.flowsAt(id) > 0, look.nowMs)) due.push([id, watched])
+      if (isDue(watched, () => input.flowMissesWait || input.flowsAt(id) > 0, input.nowMs)) due.push([id, watched])
     }
     // Probe the least recently probed hosts first, so that none starves.
     if (due.length > free) due.sort(([, a], [, b]) => a.askedMs - b.askedMs)
     return due.slice(0, Math.max(0, free)).map(([id, watched]) => {
       watched.asked++
-      watched.askedMs = look.nowMs
+      watched.askedMs = input.nowMs
       return id
     })
   }
@@ -217,9 +217,9 @@ export class HostWatch {
     watched.silentRounds = 0
   }
 
-  #conclude(id: string, watched: Watched, look: HostWatchInput): void {
-    const mayReset = !look.unsure && !look.isRestarting(id)
-    if (watched.status === 'dead' && mayReset && !watched.isGone) watched.isGone = this.#isProven(watched, look)
+  #conclude(id: string, watched: Watched, input: HostWatchInput): void {
+    const mayReset = !input.unsure && !input.isRestarting(id)
+    if (watched.status === 'dead' && mayReset && !watched.isGone) watched.isGone = this.#isProven(watched, input)
     const existing = watched.status !== 'dead' ? 'forward' : watched.isGone && mayReset ? 'reset' : held(watched)
     if (existing !== watched.existing) this.version++
     watched.existing = existing

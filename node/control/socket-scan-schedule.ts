@@ -31,7 +31,7 @@ const SOCKETS_PER_ROUND = 4_000
 
 export class SocketScanSchedule {
   readonly #countSockets: () => Promise<string>
-  #looksLeft = 0
+  #scansLeft = 0
   #rounds = Infinity
   #restRounds = 0
   #sockets = ''
@@ -48,8 +48,8 @@ export class SocketScanSchedule {
   async shouldScan(quiet: boolean): Promise<boolean> {
     this.#rounds++
     if (this.#rounds <= this.#restRounds) return false
-    if (!quiet) this.#looksLeft = SCANS_AFTER + 1
-    if (this.#looksLeft > 0 || this.#rounds >= UNCHANGED_ROUNDS) return true
+    if (!quiet) this.#scansLeft = SCANS_AFTER + 1
+    if (this.#scansLeft > 0 || this.#rounds >= UNCHANGED_ROUNDS) return true
     if (this.#rounds % CHANGED_ROUNDS !== 0) return false
     const sockets = await this.#countSockets()
     if (sockets === this.#sockets) return false
@@ -64,7 +64,7 @@ export class SocketScanSchedule {
   scanned(established: number, tookMs: number, areFlowsLoad = true): void {
     const idleRounds = areFlowsLoad ? 0 : Math.min(UNCHANGED_ROUNDS, Math.floor(established / SOCKETS_PER_ROUND))
     this.#restRounds = Math.max(idleRounds, Math.min(SKIPPED_ROUNDS_MAX, Math.floor(tookMs / SLOW_SCAN_MS)))
-    this.#looksLeft = established > 0 ? SCANS_AFTER : Math.max(0, this.#looksLeft - 1)
+    this.#scansLeft = established > 0 ? SCANS_AFTER : Math.max(0, this.#scansLeft - 1)
     this.#rounds = 0
   }
 }

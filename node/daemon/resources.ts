@@ -86,13 +86,13 @@ export class ResourceWatch {
     this.#isReading = true
     this.#readMs = nowMs
     try {
-      this.#look(await this.#read(this.#directories), nowMs)
+      this.#check(await this.#read(this.#directories), nowMs)
     } finally {
       this.#isReading = false
     }
   }
 
-  #look({ descriptors, free }: ResourceReading, nowMs: number): void {
+  #check({ descriptors, free }: ResourceReading, nowMs: number): void {
     if (descriptors !== undefined) this.#note('file descriptors', descriptorsText(descriptors), nowMs)
     for (const { path, bytes, files } of free) {
       const what = bytes < FREE_BYTES_MIN ? 'less than 1 MiB is free' : files === 0 ? 'no inodes are free' : undefined

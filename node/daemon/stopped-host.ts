@@ -70,7 +70,7 @@ export async function waitForConnections(
   runtimeDirectory: string,
   log: HostLog,
   drainMs: number | undefined,
-  onLook: (left: number) => void,
+  onPoll: (left: number) => void,
 ): Promise<number> {
   const ending = await new ClientResets({ runtimeDirectory, log }).ending()
   if (ending === undefined) return 0
@@ -80,7 +80,7 @@ export async function waitForConnections(
   try {
     for (;;) {
       const left = openSockets(await sockets.list(ending.scope))
-      if (left > 0) onLook(left)
+      if (left > 0) onPoll(left)
       if (left === 0 || performance.now() >= endMs || (await isInstanceAlive())) return left
       await sleep(BUSY_POLL_MS)
     }

@@ -56,13 +56,13 @@ import { LinkTable, type KernelLink } from '../../datapath/linux/links.ts'
 const DEVICE_USUAL = 'dpr0'
 
 type CheckFunction = () => readonly CheckResult[] | Promise<readonly CheckResult[]>
-type Check = (name: string, look: CheckFunction) => Promise<void>
+type Check = (name: string, checkFunction: CheckFunction) => Promise<void>
 
 /** @param file the configuration path given on the command line, if any */
 export async function examineHost(file: string | undefined, env: NodeJS.ProcessEnv): Promise<Finding[]> {
   const findings: Finding[] = []
-  const check: Check = async (name, look) => {
-    findings.push(...(await runCheck(look)).map((result) => ({ check: name, ...result })))
+  const check: Check = async (name, checkFunction) => {
+    findings.push(...(await runCheck(checkFunction)).map((result) => ({ check: name, ...result })))
   }
   const { config, judgements } = readConfiguration(file, env)
   await check('configuration', () => judgements)
@@ -164,9 +164,9 @@ async function examineServices(
 }
 
 /** Runs one check. An operational error becomes a finding; any other error is a bug and is rethrown. */
-async function runCheck(look: CheckFunction): Promise<readonly CheckResult[]> {
+async function runCheck(checkFunction: CheckFunction): Promise<readonly CheckResult[]> {
   try {
-    return await look()
+    return await checkFunction()
   } catch (error) {
     if (!isErrorCode(errnoOf(error))) throw error
     return resultsOfError(error)

@@ -217,9 +217,9 @@ function foreignOwner(path: string, owners: readonly number[]): number | undefin
 }
 
 /** Calls stat. Returns undefined if the file is missing or inaccessible. */
-function statsOf(path: string, look: typeof statSync = statSync): Stats | undefined {
+function statsOf(path: string, stat: typeof statSync = statSync): Stats | undefined {
   try {
-    return look(path)
+    return stat(path)
   } catch {
     return undefined
   }

@@ -37,30 +37,30 @@ export class IdleFlows {
   asked = 0
   ended = 0
   readonly #options: IdleFlowsOptions
-  #lookedMs: number
+  #scannedMs: number
   #isLooking = false
 
   constructor(options: IdleFlowsOptions) {
     this.#options = options
-    this.#lookedMs = options.now()
+    this.#scannedMs = options.now()
   }
 
   /** Scans for idle flows if a scan is due. Call it about once a second. Rejects on a datapath error. */
   async tick(): Promise<void> {
     const { datapath, now } = this.#options
-    if (this.#isLooking || now() - this.#lookedMs < SCAN_EVERY_MS) return
-    this.#lookedMs = now()
+    if (this.#isLooking || now() - this.#scannedMs < SCAN_EVERY_MS) return
+    this.#scannedMs = now()
     if (datapath.state().flowsByMember.every((count) => count === 0)) return
     this.#isLooking = true
     try {
-      await this.#look()
+      await this.#scan()
     } finally {
       this.#isLooking = false
-      this.#lookedMs = now()
+      this.#scannedMs = now()
     }
   }
 
-  async #look(): Promise<void> {
+  async #scan(): Promise<void> {
     const { datapath, now } = this.#options
     const beforeMs = now() - IDLE_MS
     for await (const page of pagesOf(datapath, { protocol: PROTOCOL_TCP, active: true }, () => LOOKUP_FLOWS_MAX)) {

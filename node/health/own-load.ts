@@ -115,8 +115,12 @@ export class OwnLoad {
     this.#limit = undefined
   }
 
-  async #finish(look: Promise<LoadReading | undefined>, running: AbortController, nowMs: number): Promise<void> {
-    const reading = await look
+  async #finish(
+    pendingReading: Promise<LoadReading | undefined>,
+    running: AbortController,
+    nowMs: number,
+  ): Promise<void> {
+    const reading = await pendingReading
     if (this.#running !== running) return
     this.#running = undefined
     // Timestamp the reading with the time of the request, so that its age includes the delay of a slow response.

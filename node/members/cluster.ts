@@ -141,7 +141,7 @@ export class Cluster {
       })
     }
     membership.onEvent((event) => this.#onEvent(event))
-    this.#lookForSelf()
+    this.#checkForSelf()
   }
 
   async start(): Promise<void> {
@@ -174,7 +174,7 @@ export class Cluster {
     this.#keys = keys
     this.#config = config
     this.policy.setInitial(config.policy)
-    this.#lookForSelf()
+    this.#checkForSelf()
   }
 
   /** Updates the interfaces used for mDNS. */
@@ -205,7 +205,7 @@ export class Cluster {
     }
   }
 
-  #lookForSelf(): void {
+  #checkForSelf(): void {
     const missing = missingSelf(this.#config.gossip.allow, this.membership.id)
     if (missing === undefined) this.#warnings.clear('allow-list')
     else if (this.#warnings.raise('allow-list', missing)) {

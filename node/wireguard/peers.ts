@@ -107,12 +107,12 @@ function isEncrypting(member: Member): member is EncryptingMember {
  * or jump after a suspend. So this class counts the consecutive checks in which that time has not changed.
  */
 export class Handshakes {
-  readonly #looksMax: number
+  readonly #checksMax: number
   #last: ReadonlyMap<string, { at: number; looks: number }> = new Map()
 
   /** @param everyMs interval between checks */
   constructor(everyMs: number) {
-    this.#looksMax = Math.ceil(HANDSHAKE_MS_MAX / everyMs)
+    this.#checksMax = Math.ceil(HANDSHAKE_MS_MAX / everyMs)
   }
 
   /** @returns the public keys of peers whose last handshake is too old or that never had one */
@@ -124,7 +124,7 @@ export class Handshakes {
       }),
     )
     return new Set(
-      [...this.#last].filter(([, { at, looks }]) => at === 0 || looks >= this.#looksMax).map(([key]) => key),
+      [...this.#last].filter(([, { at, looks }]) => at === 0 || looks >= this.#checksMax).map(([key]) => key),
     )
   }
 }

@@ -131,7 +131,7 @@ export class Predecessor {
   /** Scan cursor in the `known` map. Negative once that scan is done and the `flows` map is being scanned. */
   #walked = 0
   #isFirst = true
-  #lookedMs = -Infinity
+  #checkedMs = -Infinity
   #isGone = false
 
   /** @throws DatapathError E_NO_BPF */
@@ -154,8 +154,8 @@ export class Predecessor {
 
   /** True once the old program is detached from all interfaces. Checks at most every `CHECK_EVERY_MS`. */
   isReplaced(nowMs: number): boolean {
-    if (nowMs - this.#lookedMs < CHECK_EVERY_MS) return false
-    this.#lookedMs = nowMs
+    if (nowMs - this.#checkedMs < CHECK_EVERY_MS) return false
+    this.#checkedMs = nowMs
     const wasGone = this.#isGone
     this.#isGone = this.#maps.places.every((place) => filterProgram(place) !== this.#maps.program)
     // Require two consecutive checks without the old tc program, because the old XDP programs are replaced slightly

@@ -47,7 +47,7 @@ export class Connection {
   constructor(changed: (seen: ConnectionState) => void) {
     this.#changed = changed
     let hiding: ReturnType<typeof setTimeout> | undefined
-    const look = (): void => {
+    const checkVisibility = (): void => {
       clearTimeout(hiding)
       if (!document.hidden) this.#wake()
       else
@@ -56,9 +56,9 @@ export class Connection {
           HIDDEN_MS,
         )
     }
-    document.addEventListener('visibilitychange', look)
+    document.addEventListener('visibilitychange', checkVisibility)
     // Check the visibility once at startup, because the page may have been opened in a background tab.
-    look()
+    checkVisibility()
     addEventListener('hashchange', () => this.#offer(takeToken()))
     void this.#run()
   }

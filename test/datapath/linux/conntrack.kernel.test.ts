@@ -130,7 +130,7 @@ it('conntrack is queried rarely until it shows DNAT, but always if connections a
   // This connection is tracked, and not translated.
   await connected(41_000, 8_081)
   let looks = 0
-  const other = new SocketReader({ connections: new Conntrack({ isGone: () => false, look: () => void looks++ }) })
+  const other = new SocketReader({ connections: new Conntrack({ isGone: () => false, probeDue: () => void looks++ }) })
   onTestFinished(() => other.close())
   for (const [flows, expected] of [
     [0, 1],

@@ -39,7 +39,7 @@ class Bench {
     const gone: boolean[] = []
     for (let i = 0; i < count; i++) {
       this.servers.isGone(server)
-      this.servers.look()
+      this.servers.probeDue()
       await new Promise((resolve) => setImmediate(resolve))
       gone.push(this.servers.isGone(server))
       this.nowMs += 1_000
