@@ -69,14 +69,14 @@ export interface Announced {
 /**
  * Installs the suppression rules for the VIPs that this node announces. If an address family has no VIPs left, its
  * table is kept, because the kernel may still be answering for the previous VIPs.
- * @param isNews true if this node has just become the only owner of its VIPs: the `taken` set is cleared. If false, the
+ * @param isChanged true if this node has just become the only owner of its VIPs: the `taken` set is cleared. If false, the
  * set is kept, and rules that another program removed are restored.
  * @throws DatapathError E_HOST_COMMAND if the kernel does not support these table families
  */
 export async function installArpSuppression(
   context: HostContext,
   { interfaces, addresses }: Announced,
-  isNews: boolean,
+  isChanged: boolean,
 ): Promise<void> {
   const macs = [...new Set(interfaces.map(({ mac }) => mac))]
   if (macs.length === 0) return
@@ -86,10 +86,10 @@ export async function installArpSuppression(
   if (missing.length > 0) await journal.record((draft) => void draft.yields.push(...missing))
   if (wanted.length === 0) return
   // Flushing a table removes its rules but keeps its set elements.
-  const empty = isNews ? deletion : (table: YieldTable) => `add table ${table}\nflush table ${table}\n`
+  const empty = isChanged ? deletion : (table: YieldTable) => `add table ${table}\nflush table ${table}\n`
   const text = wanted.map((family) => yieldTable(family, addresses.filter(family.has), macs))
   const before = wanted.map(({ table }) => empty(table))
-  await context.tables.write(TABLE, text.join(''), { before: before.join(''), recreate: isNews })
+  await context.tables.write(TABLE, text.join(''), { before: before.join(''), recreate: isChanged })
 }
 
 function yieldTable(family: Family, addresses: readonly string[], macs: readonly string[]): string {

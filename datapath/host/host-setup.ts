@@ -198,9 +198,9 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
    * Installs the ARP suppression rules (arp-suppression.ts). If the kernel has no nftables ARP support, continues without
    * them.
    */
-  async function letKernelGiveWay(isNews: boolean): Promise<void> {
+  async function letKernelGiveWay(isChanged: boolean): Promise<void> {
     try {
-      await installArpSuppression(context, lastAnnounced, isNews)
+      await installArpSuppression(context, lastAnnounced, isChanged)
     } catch (error) {
       if (!isStubborn)
         log.warn(

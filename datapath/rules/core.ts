@@ -302,9 +302,9 @@ export class ForwardingCore {
   }
 
   /** Updates the flow table for a packet that the eBPF datapath has already handled. */
-  follow(news: KernelFlowEvent, nowMs: number): void {
-    if (news.protocol === PROTOCOL_UDP) this.#udp.follow(news, nowMs)
-    else this.#tcp.follow(news, nowMs)
+  follow(event: KernelFlowEvent, nowMs: number): void {
+    if (event.protocol === PROTOCOL_UDP) this.#udp.follow(event, nowMs)
+    else this.#tcp.follow(event, nowMs)
   }
 
   /** Records that the flow table is full and the eBPF datapath is placing new flows by Maglev hash. */

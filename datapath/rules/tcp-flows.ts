@@ -501,32 +501,32 @@ export class TcpFlows {
   }
 
   /** Updates the flow table for a TCP packet that the eBPF datapath has handled, and adds flows that it has opened. */
-  follow(news: KernelFlowEvent, nowMs: number): void {
+  follow(event: KernelFlowEvent, nowMs: number): void {
     const flows = this.#flows
     const packet = this.#packet
-    const { client, published, ports, destination } = news
+    const { client, published, ports, destination } = event
     const hash = flows.hashOf(client, published, ports, ip.PROTOCOL_TCP)
     const entry = flows.find(hash, client, published, ports, ip.PROTOCOL_TCP)
-    packet.assume(isIpv6Number(published), ip.PROTOCOL_TCP, news)
-    if (news.kind === 'packet' && entry >= 0 && flows.destination[entry] === destination) {
+    packet.assume(isIpv6Number(published), ip.PROTOCOL_TCP, event)
+    if (event.kind === 'packet' && entry >= 0 && flows.destination[entry] === destination) {
       if (this.#isBlind(entry)) return
       if (destination !== flow.LOCAL) this.#noteAck(entry)
       this.#advance(entry, nowMs)
       return
     }
     if (entry >= 0) flows.remove(entry)
-    if (news.kind !== 'packet') this.#flowMisses.begun(hash)
-    if (destination === flow.LOCAL && news.kind === 'opened') this.#newFlows.add(client, published, ports)
+    if (event.kind !== 'packet') this.#flowMisses.begun(hash)
+    if (destination === flow.LOCAL && event.kind === 'opened') this.#newFlows.add(client, published, ports)
     const ends = (packet.flags & (ip.TCP_FIN | ip.TCP_RST)) !== 0
-    const state = news.kind === 'syn' ? flow.YOUNG : ends ? flow.ENDED : flow.OPENED
-    const made = this.#insert(hash, state, destination, nowMs, news.generation)
+    const state = event.kind === 'syn' ? flow.YOUNG : ends ? flow.ENDED : flow.OPENED
+    const made = this.#insert(hash, state, destination, nowMs, event.generation)
     if (made < 0) {
       this.#kernel?.forget(client, published, ports, ip.PROTOCOL_TCP)
       return
     }
-    flows.initialSequence[made] = news.initialSequence
-    if (news.kind !== 'syn') flows.nextSequence[made] = (news.sequence + news.payloadBytes) >>> 0
-    flows.lastAck[made] = destination === flow.LOCAL ? 0 : news.acknowledgement
+    flows.initialSequence[made] = event.initialSequence
+    if (event.kind !== 'syn') flows.nextSequence[made] = (event.sequence + event.payloadBytes) >>> 0
+    flows.lastAck[made] = destination === flow.LOCAL ? 0 : event.acknowledgement
   }
 
   /**

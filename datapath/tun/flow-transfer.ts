@@ -62,8 +62,8 @@ export class TunFlowTransfer implements FlowTransfer {
   }
 
   /** Forwards a worker's flow event to the listeners. */
-  emit(...news: Parameters<FlowsListener>): void {
-    for (const listener of this.#listeners) listener(...news)
+  emit(...event: Parameters<FlowsListener>): void {
+    for (const listener of this.#listeners) listener(...event)
   }
 
   async take(flows: HandoffFlows): Promise<MergeResult> {

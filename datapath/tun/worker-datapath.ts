@@ -138,7 +138,7 @@ export class WorkerDatapath implements Datapath {
             paths: this.#pathsBuffer,
           },
           (error) => this.#failed(error),
-          (...news) => this.transfer.emit(...news),
+          (...event) => this.transfer.emit(...event),
           (counts) => {
             for (const listener of this.#handshakeListeners) listener(counts)
           },

@@ -58,10 +58,10 @@ export class Broadcasts {
 
   /** Removes and returns all queued updates, highest fanout first. */
   take(): Broadcast[] {
-    const news = [...this.#pending.values()].sort((a, b) => b.fanout - a.fanout)
+    const updates = [...this.#pending.values()].sort((a, b) => b.fanout - a.fanout)
     this.#pending.clear()
     this.#dueMs = Infinity
-    return news
+    return updates
   }
 
   #note(owed: PendingUpdate, fanout: number, receivedFrom: string | undefined, nowMs: number): void {

@@ -31,7 +31,7 @@ export type CoreOutput =
   /** The peer relayed a forged signature and must be disconnected. */
   | { type: 'forged'; from: string }
 
-const SETTING_NEWS_PER_SECOND = 10
+const SETTING_UPDATES_PER_SECOND = 10
 /** Maximum size of the saved records of dead and departed members: a few hundred records. */
 const ABSENT_BYTES_MAX = 262_144
 
@@ -73,7 +73,7 @@ export class GossipCore {
   readonly #broadcasts: Broadcasts
   readonly #settings: Settings
   /** Rate limit for broadcasting received settings. Regular pings deliver the rest. */
-  readonly #settingNews: TokenBucket
+  readonly #settingUpdateLimit: TokenBucket
   /** Members that have not yet acknowledged this node's leave message. */
   readonly #farewells = new Set<string>()
   /** Sequence number of the first probe that carried the leave message. */
@@ -95,7 +95,7 @@ export class GossipCore {
     this.#broadcasts = new Broadcasts(config)
     this.#settings = new Settings(signer, verify, options.admits)
     for (const signed of options.settings ?? []) this.#settings.receive(signed, nowMs)
-    this.#settingNews = new TokenBucket(SETTING_NEWS_PER_SECOND, 2 * SETTING_NEWS_PER_SECOND, nowMs)
+    this.#settingUpdateLimit = new TokenBucket(SETTING_UPDATES_PER_SECOND, 2 * SETTING_UPDATES_PER_SECOND, nowMs)
     this.#roster = new Roster({
       config,
       signer,
@@ -109,7 +109,7 @@ export class GossipCore {
       counters: this.counters,
       actions: {
         emit: (event) => this.#emit(event),
-        news: (owed, receivedFrom, nowMs) => this.#noteNews(owed, receivedFrom, nowMs),
+        broadcast: (owed, receivedFrom, nowMs) => this.#queueUpdate(owed, receivedFrom, nowMs),
         contradict: (id, incarnation, last) => {
           const said = { status: 'dead', deadReason: 'silent', ageMs: 0, accusations: [] } as const
           const delta = {
@@ -404,7 +404,7 @@ export class GossipCore {
 
   // -- broadcasts -----------------------------------------------------------------------------------------------------
 
-  #noteNews(owed: PendingUpdate, receivedFrom: string | undefined, nowMs: number): void {
+  #queueUpdate(owed: PendingUpdate, receivedFrom: string | undefined, nowMs: number): void {
     const { urgentFanout, forwardFanout } = this.#config
     if (receivedFrom === undefined) this.#broadcasts.originate(owed, urgentFanout, nowMs)
     else if (this.#broadcasts.forward(owed, forwardFanout, receivedFrom, nowMs)) this.counters.newsForwarded++
@@ -416,11 +416,11 @@ export class GossipCore {
    * specifies.
    */
   #spread(nowMs: number): void {
-    const news = this.#broadcasts.take()
-    const widest = news[0]?.fanout ?? 0
+    const updates = this.#broadcasts.take()
+    const widest = updates[0]?.fanout ?? 0
     const told = this.#someNeighbours(widest)
     for (const [place, to] of told.entries()) {
-      const owed = news.filter(({ fanout, heardFrom: receivedFrom, owed: { state } }) => {
+      const owed = updates.filter(({ fanout, heardFrom: receivedFrom, owed: { state } }) => {
         return place < fanout && receivedFrom !== to && state.id !== to && !state.quiet
       })
       this.#pushUrgent(
@@ -449,10 +449,10 @@ export class GossipCore {
   #receiveSettings(nowMs: number, from: string, message: Extract<Message, { type: 'ack' | 'push' }>): void {
     const { settings } = message
     if (settings === undefined) return
-    const news: SignedSetting[] = []
+    const updates: SignedSetting[] = []
     for (const signed of settings) {
       const verdict = this.#settings.receive(signed, nowMs)
-      if (verdict === 'news') news.push(signed)
+      if (verdict === 'news') updates.push(signed)
       if (verdict === 'refused' || verdict === 'forged') this.counters.settingsRefused++
       if (verdict === 'limited') this.counters.settingsLimited++
       if (verdict !== 'forged') continue
@@ -461,13 +461,13 @@ export class GossipCore {
       break
     }
     for (const setting of this.#settings.all()) {
-      if (!news.some(({ bytes }) => Buffer.compare(bytes, setting.signed.bytes) === 0)) continue
+      if (!updates.some(({ bytes }) => Buffer.compare(bytes, setting.signed.bytes) === 0)) continue
       this.counters.settingsTaken++
       this.#outputs.push({ type: 'setting', setting })
     }
-    if (news.length > 0 && this.#settingNews.take(nowMs)) {
+    if (updates.length > 0 && this.#settingUpdateLimit.take(nowMs)) {
       const told = this.#someNeighbours(this.#config.forwardFanout).filter((id) => id !== from)
-      this.#tellSettings(told, news)
+      this.#tellSettings(told, updates)
     }
     // An ack contains all of its sender's cluster settings, so reply with any settings that the sender lacks.
     if (message.type === 'ack') this.#tellSettings([from], this.#lackedBy(settings))

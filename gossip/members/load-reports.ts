@@ -17,7 +17,7 @@ export class OwnReport {
   readonly #table: ReportTable
   readonly #intervalMs: number
   #hasLoad = false
-  #isNews = false
+  #hasChanged = false
   #versionedAtMs = -Infinity
 
   constructor(table: ReportTable, intervalMs: number) {
@@ -31,7 +31,7 @@ export class OwnReport {
     this.#table.set(OWN, this.#table.version(OWN), loadUnits(report.load), kind, sampledAtMs)
     this.#table.setTail(OWN, tail)
     this.#hasLoad = true
-    this.#isNews = true
+    this.#hasChanged = true
   }
 
   /**
@@ -43,8 +43,8 @@ export class OwnReport {
     if (!this.#hasLoad) return
     const version = this.#table.version(OWN)
     // Version 0 means a new incarnation, which gets its first version immediately.
-    if (version > 0 && (!this.#isNews || nowMs - this.#versionedAtMs < this.#intervalMs)) return
-    this.#isNews = false
+    if (version > 0 && (!this.#hasChanged || nowMs - this.#versionedAtMs < this.#intervalMs)) return
+    this.#hasChanged = false
     this.#versionedAtMs = nowMs
     this.#table.setVersion(OWN, version + 1)
   }

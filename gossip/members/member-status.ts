@@ -52,7 +52,7 @@ export interface StatusActions {
    * Broadcasts an update about a member. `receivedFrom` is the sender of the update, or undefined if it originates on this
    * node.
    */
-  news(owed: PendingUpdate, receivedFrom: string | undefined, nowMs: number): void
+  broadcast(owed: PendingUpdate, receivedFrom: string | undefined, nowMs: number): void
   /** Notifies a member immediately that this node has accused it. */
   warn(state: MemberState, nowMs: number): void
 }
@@ -112,7 +112,8 @@ export class MemberStatuses {
     this.#suspicions.keep(state, kept)
     this.suspect(state, 0, nowMs)
     this.#table.changed(state)
-    if (state.evidence !== evidence) this.#actions.news({ state, record: false, statusUpdate: true }, undefined, nowMs)
+    if (state.evidence !== evidence)
+      this.#actions.broadcast({ state, record: false, statusUpdate: true }, undefined, nowMs)
     this.#actions.warn(state, nowMs)
     this.#evaluate(state, undefined, nowMs)
   }
@@ -144,7 +145,7 @@ export class MemberStatuses {
     if (reason === 'silent') this.#counters.deathsSilent++
     else this.#counters.deathsDaemonOnly++
     this.become(state, 'dead', reason, nowMs)
-    this.#actions.news({ state, record: false, statusUpdate: true }, receivedFrom, nowMs)
+    this.#actions.broadcast({ state, record: false, statusUpdate: true }, receivedFrom, nowMs)
   }
 
   // -- statuses -------------------------------------------------------------------------------------------------

@@ -99,7 +99,7 @@ export class Roster {
       actions: {
         changed: (state, from, nowMs) => actions.emit({ type: 'status', member: this.#member(state, nowMs), from }),
         forget: (state, reason) => this.#forget(state, reason),
-        news: actions.news,
+        broadcast: actions.broadcast,
         warn: actions.warn,
       },
     })
@@ -217,12 +217,12 @@ export class Roster {
   // -- records --------------------------------------------------------------------------------------------------
 
   merge(delta: Delta, from: string, nowMs: number): void {
-    const isNews = delta.records.length <= BROADCAST_RECORDS_MAX
+    const shouldBroadcast = delta.records.length <= BROADCAST_RECORDS_MAX
     const held = delta.records.length === 0 ? undefined : this.table.get(from)?.signed
     for (const signed of delta.records) {
       // The initial ping on each connection repeats the sender's record. Skip it if it is unchanged.
       if (held !== undefined && isSame(held, signed)) continue
-      if (!this.#mergeRecord(signed, delta.statusUpdates, from, isNews, nowMs)) return
+      if (!this.#mergeRecord(signed, delta.statusUpdates, from, shouldBroadcast, nowMs)) return
     }
     // Process only one status update per member. Verifying a thousand duplicates would take seconds.
     for (const statusUpdate of new Map(delta.statusUpdates.map((one) => [one.key, one])).values()) {
@@ -235,7 +235,7 @@ export class Roster {
     signed: SignedRecord,
     statusUpdates: readonly StatusUpdate[],
     from: string,
-    isNews: boolean,
+    shouldBroadcast: boolean,
     nowMs: number,
   ): boolean {
     const reading = this.#parts.readRecord(signed)
@@ -282,7 +282,8 @@ export class Roster {
       else if (change === 'incarnation') this.statuses.become(state, 'alive', undefined, nowMs)
       if (!sameButForIncarnation(before, state.record)) this.#emitRecord(state, nowMs)
     }
-    if (isNews) this.#actions.news({ state, record: true, statusUpdate: state.status !== 'alive' }, from, nowMs)
+    if (shouldBroadcast)
+      this.#actions.broadcast({ state, record: true, statusUpdate: state.status !== 'alive' }, from, nowMs)
     return true
   }
 
@@ -356,14 +357,15 @@ export class Roster {
     }
     if (state.accusations.length === 0) return true
     this.statuses.suspect(state, statusUpdate.ageMs, nowMs)
-    const isNews = state.evidence !== evidence
-    if (isNews) {
+    const shouldBroadcast = state.evidence !== evidence
+    if (shouldBroadcast) {
       this.table.changed(state)
-      this.#actions.news({ state, record: false, statusUpdate: true }, from, nowMs)
+      this.#actions.broadcast({ state, record: false, statusUpdate: true }, from, nowMs)
     }
     if (statusUpdate.status === 'dead') this.suspicions.hasten(state, nowMs)
     this.statuses.evaluate(state, from, nowMs)
-    if (isNews && state.status === 'suspect' && this.overlay.has(state.id)) this.#actions.probe(state.id, nowMs)
+    if (shouldBroadcast && state.status === 'suspect' && this.overlay.has(state.id))
+      this.#actions.probe(state.id, nowMs)
     return true
   }
 
@@ -386,7 +388,7 @@ export class Roster {
   #ownChanged(nowMs: number): void {
     this.#byName = undefined
     this.table.changed(this.own.state)
-    this.#actions.news({ state: this.own.state, record: true, statusUpdate: false }, undefined, nowMs)
+    this.#actions.broadcast({ state: this.own.state, record: true, statusUpdate: false }, undefined, nowMs)
   }
 
   #forget(state: MemberState, reason: ForgetReason): void {

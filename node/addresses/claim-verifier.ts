@@ -392,14 +392,14 @@ export class ClaimVerifier {
 
   #ignore(address: string, check: Check, nowMs: number): void {
     const { id, name } = check.claimant.record
-    const isNews = check.unverifiedUntilMs === undefined
+    const isNewlyUnverified = check.unverifiedUntilMs === undefined
     const isAgain = nowMs - check.unverifiedMs < FORGET_MS
     check.ignoreMs = isAgain ? Math.min(IGNORE_MAX_MS, 2 * check.ignoreMs) : IGNORE_MS
     check.unverifiedMs = nowMs
     check.unverifiedUntilMs = nowMs + check.ignoreMs
     check.nextMs = check.unverifiedUntilMs
     check.isAnswered = false
-    if (!isNews) return
+    if (!isNewlyUnverified) return
     this.#ignoredClaims.set(address, (this.#ignoredClaims.get(address) ?? new Set()).add(id))
     this.version++
     this.#actions.report({

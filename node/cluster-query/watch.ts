@@ -89,10 +89,10 @@ export class ClusterWatch {
   async *#followEvents(signal: AbortSignal, withinMs: number): AsyncGenerator<ClusterEventJson[], void> {
     let seen = 0
     for await (const { live, eventsEver } of this.#moments(signal)) {
-      const news = this.#events.slice(this.#events.length - Math.min(eventsEver - seen, this.#events.length))
+      const newEvents = this.#events.slice(this.#events.length - Math.min(eventsEver - seen, this.#events.length))
       const sinceMs = seen === 0 ? live.cluster.at - withinMs : -Infinity
       seen = eventsEver
-      yield news.filter(({ at }) => at >= sinceMs).toSorted((a, b) => a.at - b.at)
+      yield newEvents.filter(({ at }) => at >= sinceMs).toSorted((a, b) => a.at - b.at)
     }
   }
 
@@ -158,14 +158,14 @@ export class ClusterWatch {
     const cluster = await this.#clusterQuery.status(ANSWER_MS)
     const hosts = cluster.hosts.map((host) => this.#known(host))
     const before = this.#moment
-    const isNews = (await this.#fetchEvents(cluster.hosts)) || before === undefined
+    const hasNewEvents = (await this.#fetchEvents(cluster.hosts)) || before === undefined
     const live = { cluster: { ...cluster, hosts } }
-    const events = isNews ? mergeEvents(this.#events.toSorted((a, b) => a.at - b.at)) : before.whole.events!
+    const events = hasNewEvents ? mergeEvents(this.#events.toSorted((a, b) => a.at - b.at)) : before.whole.events!
     this.#moment = {
       live,
-      whole: { ...live, events: isNews ? events.slice(-MERGED_EVENTS_MAX) : events },
+      whole: { ...live, events: hasNewEvents ? events.slice(-MERGED_EVENTS_MAX) : events },
       eventsEver: this.#eventsEver,
-      eventsVersion: (before?.eventsVersion ?? 0) + (isNews ? 1 : 0),
+      eventsVersion: (before?.eventsVersion ?? 0) + (hasNewEvents ? 1 : 0),
     }
   }
 
@@ -204,10 +204,10 @@ export class ClusterWatch {
         return events
       }),
     )
-    const news = fetched.flat()
-    if (news.length === 0) return false
-    this.#eventsEver += news.length
-    this.#events = [...this.#events, ...news].slice(-EVENTS_MAX)
+    const newEvents = fetched.flat()
+    if (newEvents.length === 0) return false
+    this.#eventsEver += newEvents.length
+    this.#events = [...this.#events, ...newEvents].slice(-EVENTS_MAX)
     return true
   }
 }

@@ -114,8 +114,8 @@ export class AttachmentFollower {
    */
   poll(nowMs: number): readonly HostAttachment[] {
     const { config, table, log, warnings } = this.#options
-    const isNews = table.changed()
-    if (isNews) this.changeCount++
+    const isChanged = table.changed()
+    if (isChanged) this.changeCount++
     else if (nowMs < this.#dueMs) return this.#attachments
     this.#dueMs = nowMs + READ_ANYWAY_MS
     let interfaces: KernelLink[]

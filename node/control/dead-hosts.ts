@@ -33,7 +33,7 @@ export interface HostProber {
 export class DeadHosts {
   readonly #asker: HostProber
   readonly #watch: HostWatch
-  readonly #news = new DeadFlowEvents()
+  readonly #events = new DeadFlowEvents()
   readonly #tell: (event: RecordedEvent) => void
 
   /** @param tell called once per node failure when flows to that node are held, and once when they are reset */
@@ -77,7 +77,7 @@ export class DeadHosts {
       const member = members.find(({ record }) => record.id === id)!
       void this.#ask(member, seen, attachments, config)
     }
-    for (const event of this.#news.update(members, { existing: this.existing, flowsAt }, version !== this.version))
+    for (const event of this.#events.update(members, { existing: this.existing, flowsAt }, version !== this.version))
       this.#tell(event)
     return version !== this.version
   }
@@ -279,7 +279,7 @@ export class DeadFlowEvents {
    * @param isChanged whether the result of `existing` may have changed for any node since the last call
    */
   update(members: readonly Member[], there: PeerFlows, isChanged: boolean): RecordedEvent[] {
-    const news: RecordedEvent[] = []
+    const events: RecordedEvent[] = []
     for (const { record, self, status } of members) {
       if (self) continue
       const { id, name, bootId } = record
@@ -288,17 +288,17 @@ export class DeadFlowEvents {
         const flows = known === undefined ? 0 : there.flowsAt(id)
         // If the flows were already reported as reset, do not report them again.
         if (flows > 0 && !known!.told.has('flows-reset')) {
-          news.push({ type: 'flows-reset', member: name, why: `the host has rebooted: ${reset(flows)}` })
+          events.push({ type: 'flows-reset', member: name, why: `the host has rebooted: ${reset(flows)}` })
         }
         this.#byId.set(id, { bootId, told: new Set() })
       } else if (status === 'alive') known.told.clear()
-      else if (isChanged && status === 'dead') news.push(...this.#newsOf(id, name, known, there))
+      else if (isChanged && status === 'dead') events.push(...this.#eventsOf(id, name, known, there))
     }
     if (this.#byId.size >= members.length) this.#keepOnly(members)
-    return news
+    return events
   }
 
-  #newsOf(id: string, member: string, { told }: Known, { existing, flowsAt }: PeerFlows): RecordedEvent[] {
+  #eventsOf(id: string, member: string, { told }: Known, { existing, flowsAt }: PeerFlows): RecordedEvent[] {
     const now = existing(id)
     if (now === 'forward') return []
     const type: DeadFlowEventType = now === 'hold' ? 'flows-held' : 'flows-reset'

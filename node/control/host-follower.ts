@@ -84,7 +84,7 @@ export class HostFollower {
   /** Interfaces last given to the datapath. */
   #datapathHas: readonly HostAttachment[]
   #changing: Promise<void> = Promise.resolve()
-  #news = 0
+  #changeCount = 0
   /** Announced VIPs and their interfaces, as last reported to the guard process. */
   #announced: string | undefined
   #checkedMs = -Infinity
@@ -121,7 +121,7 @@ export class HostFollower {
    * advertised, so that peers redirect no flows to it too early.
    * @param news counter that increases on any change to the host's network configuration, by DPR or by other software
    */
-  follow(news: number, nowMs: number): void {
+  follow(changeCount: number, nowMs: number): void {
     const { plan, wanted: attachments } = this.#control.clusterState
     const version = this.#membership.version()
     if (this.#fallbackFor?.plan !== plan || this.#fallbackFor.version !== version) {
@@ -130,14 +130,14 @@ export class HostFollower {
     }
     this.#noteAnnounced(attachments)
     if (plan === this.#plan && attachments === this.#attachments) {
-      const isNews = news !== this.#news
-      if (nowMs - this.#checkedMs < (isNews ? NOTIFIED_CHECK_INTERVAL_MS : CHECK_INTERVAL_MS)) return
+      const isChanged = changeCount !== this.#changeCount
+      if (nowMs - this.#checkedMs < (isChanged ? NOTIFIED_CHECK_INTERVAL_MS : CHECK_INTERVAL_MS)) return
       // Skip the first check: the host has just been set up.
       const isFirst = this.#checkedMs === -Infinity
       if (isFirst) this.#comparedMs = nowMs
-      this.#news = news
+      this.#changeCount = changeCount
       this.#checkedMs = nowMs
-      if (isFirst || !(isNews || nowMs - this.#comparedMs >= COMPARE_MS || this.#host.mayHaveChanged())) return
+      if (isFirst || !(isChanged || nowMs - this.#comparedMs >= COMPARE_MS || this.#host.mayHaveChanged())) return
       this.#comparedMs = nowMs
       this.#changing = this.#restore(plan, this.#changing)
       return

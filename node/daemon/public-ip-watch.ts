@@ -127,8 +127,8 @@ export class PublicIpWatch {
   #learn(reachedAt: string): void {
     const { reloader, book, warnings } = this.#options
     const before = reachOf(reloader.config)
-    const isNews = reachedAt !== before
-    if (isNews || !reloader.isReachLearned) {
+    const isChanged = reachedAt !== before
+    if (isChanged || !reloader.isReachLearned) {
       if (!reloader.learnReach(reachedAt)) {
         const remedy = 'set encryption: all or tunnels: udp on every node'
         this.#complain(`peers reach this host through NAT at ${reachedAt}, where IPIP tunnels do not work: ${remedy}`)
@@ -137,7 +137,8 @@ export class PublicIpWatch {
       void this.#saver.save().catch(() => undefined)
     }
     warnings.clear('reached-at')
-    if (isNews) book.record({ type: 'reached-at', why: `peers reach this host at ${reachedAt} instead of ${before}` })
+    if (isChanged)
+      book.record({ type: 'reached-at', why: `peers reach this host at ${reachedAt} instead of ${before}` })
   }
 
   #complain(error: unknown): void {

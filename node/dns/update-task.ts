@@ -83,8 +83,8 @@ export class RunningTask {
     if (this.#isPublishing || (!isOurs && this.#failures === 0)) return
     const list = addresses.join(' ')
     const elapsedMs = this.#options.now() - this.#triedMs
-    const isNews = isOurs && list !== (this.#failures === 0 ? this.#published : this.#tried)
-    const isDue = elapsedMs >= this.#pauseMs || (isNews && (this.#failures === 0 || elapsedMs >= FIRST_PAUSE_MS))
+    const isChanged = isOurs && list !== (this.#failures === 0 ? this.#published : this.#tried)
+    const isDue = elapsedMs >= this.#pauseMs || (isChanged && (this.#failures === 0 || elapsedMs >= FIRST_PAUSE_MS))
     if (!isDue) return
     this.#isPublishing = true
     this.#tried = list

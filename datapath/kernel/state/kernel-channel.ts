@@ -336,35 +336,35 @@ export class KernelChannel {
   }
 
   #follow(view: DataView, at: number, nowMs: number): void {
-    const news = this.#event
+    const event = this.#event
     const { flows, core } = this.#options
     const kind = EVENT_TYPES[view.getUint8(at + EVENT.kind)]!
     if (kind === 'client') {
       core.addresses.meet(view.getUint32(at + EVENT.key + KEY.client), this.#shared.bytes, at + EVENT.sequence)
       return
     }
-    news.kind = kind
-    news.client = view.getUint32(at + EVENT.key + KEY.client)
-    news.published = view.getUint32(at + EVENT.key + KEY.published)
-    news.ports = view.getUint32(at + EVENT.key + KEY.clientPort)
-    news.protocol = view.getUint32(at + EVENT.key + KEY.protocol, true)
-    news.flags = view.getUint8(at + EVENT.tcp_flags)
-    news.sequence = view.getUint32(at + EVENT.sequence, true)
-    news.ageMs = news.protocol === PROTOCOL_UDP && kind === 'opened' ? lastingMs(news.sequence + CLOCK_LAG) : 0
-    news.acknowledgement = view.getUint32(at + EVENT.acknowledged, true)
-    news.payloadBytes = view.getUint16(at + EVENT.payload, true)
-    news.initialSequence = view.getUint32(at + EVENT.initial, true)
-    news.destination = view.getUint16(at + EVENT.destination, true)
-    const generation = core.routing.generation[news.destination] ?? 0
-    news.generation = wholeGeneration(view.getUint32(at + EVENT.generation, true), generation)
+    event.kind = kind
+    event.client = view.getUint32(at + EVENT.key + KEY.client)
+    event.published = view.getUint32(at + EVENT.key + KEY.published)
+    event.ports = view.getUint32(at + EVENT.key + KEY.clientPort)
+    event.protocol = view.getUint32(at + EVENT.key + KEY.protocol, true)
+    event.flags = view.getUint8(at + EVENT.tcp_flags)
+    event.sequence = view.getUint32(at + EVENT.sequence, true)
+    event.ageMs = event.protocol === PROTOCOL_UDP && kind === 'opened' ? lastingMs(event.sequence + CLOCK_LAG) : 0
+    event.acknowledgement = view.getUint32(at + EVENT.acknowledged, true)
+    event.payloadBytes = view.getUint16(at + EVENT.payload, true)
+    event.initialSequence = view.getUint32(at + EVENT.initial, true)
+    event.destination = view.getUint16(at + EVENT.destination, true)
+    const generation = core.routing.generation[event.destination] ?? 0
+    event.generation = wholeGeneration(view.getUint32(at + EVENT.generation, true), generation)
     flows.beginEvent(
-      news.client,
-      news.published,
-      news.ports,
-      news.protocol,
+      event.client,
+      event.published,
+      event.ports,
+      event.protocol,
       view.getUint16(at + EVENT.is_apart, true) === 1,
     )
-    core.follow(news, nowMs)
+    core.follow(event, nowMs)
     flows.endEvent()
   }
 
