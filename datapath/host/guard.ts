@@ -41,7 +41,7 @@ const GUARD_DEADLINE_MS = 5_000
  * the shell's ignored signals, and the uutils version of timeout(1), unlike GNU's, would keep waiting for such a child.
  */
 const TOOL_TICKS = 20
-const OPENING_TICKS = 50
+const FAIL_OPEN_TICKS = 50
 const STEERED = [...PREFERENCES, ...IPV6_PREFERENCES]
 
 const TOOLS = ['ip', 'nft', 'tc'] as const
@@ -84,7 +84,7 @@ IFS=,
 open() {
   for interface in $interfaces; do
     printf '${STEERED.map((preference) => `${deletePreferenceLine('%s', preference)}\\n`).join('')}' ${STEERED.map(() => '"$interface"').join(' ')}
-  done | within ${OPENING_TICKS} "$tc" -force -batch -
+  done | within ${FAIL_OPEN_TICKS} "$tc" -force -batch -
 }
 open
 sleep 0.2

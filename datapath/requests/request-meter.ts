@@ -59,7 +59,7 @@ export const WAIT_MS_MAX = 5_000
  * How long a new connection is included in the node's load while it has not sent a request. The time is limited because
  * browsers open connections that they may never use.
  */
-const OPENING_MS = 500
+const FIRST_REQUEST_GRACE_MS = 500
 /**
  * How long this node includes a redirected flow in the backend node's load if the client acknowledges no response.
  * After this time, the backend node's own load report includes the flow.
@@ -206,7 +206,7 @@ export class RequestMeter {
       }
       return true
     }
-    if (phase === PHASE_OPENING && ageMs <= OPENING_MS) {
+    if (phase === PHASE_OPENING && ageMs <= FIRST_REQUEST_GRACE_MS) {
       reading.opening++
       this.#counted[member]!++
       return true

@@ -278,9 +278,9 @@ export class ActiveFlows implements FlowListener {
   find(hash: number, client: number, published: number, ports: number, protocol: number, nowMs: number): number {
     const flows = this.flows
     const entry = flows.find(hash, client, published, ports, protocol)
-    const opening = entry < 0 ? this.#kernel?.opening(client, published, ports, protocol) : undefined
-    if (opening === undefined) return entry
-    const { destination, generation, initialSequence } = opening
+    const halfOpen = entry < 0 ? this.#kernel?.findHalfOpen(client, published, ports, protocol) : undefined
+    if (halfOpen === undefined) return entry
+    const { destination, generation, initialSequence } = halfOpen
     const isTcp = protocol === PROTOCOL_TCP
     const state = isTcp ? YOUNG : UDP_YOUNG
     const made = flows.insert(hash, client, published, ports, protocol, state, destination, generation, nowMs)

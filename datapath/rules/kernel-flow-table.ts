@@ -43,7 +43,7 @@ export interface KernelFlowEvent {
 }
 
 /** A half-open flow in the eBPF datapath: only a SYN or a single UDP packet has been seen. */
-export interface KernelOpening {
+export interface KernelHalfOpenFlow {
   initialSequence: number
   destination: number
   generation: number
@@ -57,7 +57,7 @@ export interface KernelFlowTable {
   /** Propagates a state change to the eBPF map. `FREE` as `from` or `to` means creation or removal. */
   moved(flows: FlowTable, entry: number, from: number, to: number): void
   /** Looks up the flow in the eBPF datapath's half-open table. */
-  opening(client: number, published: number, ports: number, protocol: number): KernelOpening | undefined
+  findHalfOpen(client: number, published: number, ports: number, protocol: number): KernelHalfOpenFlow | undefined
   /** The client's last ACK number, or 0 if unknown. */
   acknowledged(client: number, published: number, ports: number): number
   /** The client's next sequence number, or 0 if unknown. */

@@ -33,7 +33,7 @@ export class OwnRequests {
   #estimator = new RequestLoadEstimator()
   #load: RequestLoad | undefined
   #readMs = -Infinity
-  #opening = 0
+  #awaitingFirstRequest = 0
   #responses = 0
   #unanswered = 0
 
@@ -82,7 +82,7 @@ export class OwnRequests {
   #read(meter: RequestMeter, nowMs: number): void {
     const elapsedMs = Number.isFinite(this.#readMs) ? nowMs - this.#readMs : 0
     const patienceMs = this.#services.map((times) => times.patienceMs)
-    const { services, opening } = meter.read(nowMs, patienceMs)
+    const { services, opening: awaitingFirstRequest } = meter.read(nowMs, patienceMs)
     const sample = { inFlight: 0, responses: 0, timed: 0, sumMs: 0, sumSquares: 0 }
     let transfers = 0
     services.forEach((reading, i) => {
@@ -101,8 +101,8 @@ export class OwnRequests {
     })
     this.#readMs = nowMs
     this.#responses += sample.responses
-    this.#opening = smooth(this.#opening, opening, elapsedMs)
-    this.uncounted = transfers - this.#opening
+    this.#awaitingFirstRequest = smooth(this.#awaitingFirstRequest, awaitingFirstRequest, elapsedMs)
+    this.uncounted = transfers - this.#awaitingFirstRequest
     this.#load = this.#estimator.add(sample, elapsedMs)
   }
 }

@@ -5,7 +5,7 @@
 import { BUCKET, BUCKET_HALF_OPEN_FLOWS, HALF_OPEN, SHARED, ticksOf } from './layout.ts'
 import type { Mapping } from '../loader/bpf-maps.ts'
 import { PROTOCOL_UDP } from '../../packet/ip-view.ts'
-import type { KernelOpening } from '../../rules/kernel-flow-table.ts'
+import type { KernelHalfOpenFlow } from '../../rules/kernel-flow-table.ts'
 
 /** Half-open flow timeout. */
 const HALF_OPEN_MS = 60_000
@@ -32,7 +32,13 @@ export class HalfOpenFlows {
     this.#kept = new Int32Array(this.#buckets * PRESENT_WORDS)
   }
 
-  find(client: number, published: number, ports: number, protocol: number, nowMs: number): KernelOpening | undefined {
+  find(
+    client: number,
+    published: number,
+    ports: number,
+    protocol: number,
+    nowMs: number,
+  ): KernelHalfOpenFlow | undefined {
     const { view } = this.#halfOpenFlows
     const low = this.#hash.of(client, published, ports, protocol)
     const high = this.#hash.high

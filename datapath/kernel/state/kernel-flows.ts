@@ -30,7 +30,7 @@ import { KEY, KNOWN, KNOWN_WATCHED, LAYOUT, LAYOUTS, SHARED, timeOf } from './la
 import type { KernelMemory } from './kernel-channel.ts'
 import type { HandshakeMemory } from '../../rules/handshakes.ts'
 import { FlowHash, HalfOpenFlows } from './half-open.ts'
-import type { KernelFlowTable, KernelOpening } from '../../rules/kernel-flow-table.ts'
+import type { KernelFlowTable, KernelHalfOpenFlow } from '../../rules/kernel-flow-table.ts'
 
 const WALK_ENTRIES = 4_096
 /**
@@ -245,7 +245,7 @@ export class KernelFlows implements KernelFlowTable {
     this.#halfOpenFlows.endRebuild()
   }
 
-  opening(client: number, published: number, ports: number, protocol: number): KernelOpening | undefined {
+  findHalfOpen(client: number, published: number, ports: number, protocol: number): KernelHalfOpenFlow | undefined {
     const nowMs = this.#nowMs()
     return (
       this.#halfOpenFlows.find(client, published, ports, protocol, nowMs) ??

@@ -17,7 +17,7 @@ import {
   type FlowTable,
 } from '../../rules/flow-table.ts'
 import { ID_WORDS } from '../../rules/quic-ids.ts'
-import type { KernelOpening } from '../../rules/kernel-flow-table.ts'
+import type { KernelHalfOpenFlow } from '../../rules/kernel-flow-table.ts'
 import type { Mapping } from '../loader/bpf-maps.ts'
 import {
   DESTINATION_SHIFT,
@@ -49,7 +49,7 @@ const FREED_AT_ONCE = 1_024
 const NOWHERE = -1
 
 /** A flow read from an eBPF map. */
-export interface FoundFlow extends KernelOpening {
+export interface FoundFlow extends KernelHalfOpenFlow {
   client: number
   published: number
   ports: number

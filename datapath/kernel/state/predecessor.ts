@@ -17,7 +17,7 @@ import { type Layout, ticksOf } from './layout.ts'
 import { type FoundFlow, KnownFlows, readKnown } from './known.ts'
 import { FlowHash } from './half-open.ts'
 import { type FilterPosition, filterProgram } from '../loader/tc-filter.ts'
-import type { KernelOpening } from '../../rules/kernel-flow-table.ts'
+import type { KernelHalfOpenFlow } from '../../rules/kernel-flow-table.ts'
 
 /** Overflow map entries read per batch. A batch takes about 2 ms. */
 const WALK_ENTRIES = 4_096
@@ -180,7 +180,13 @@ export class Predecessor {
   }
 
   /** Looks up an established or half-open flow in the previous daemon's maps. */
-  find(client: number, published: number, ports: number, protocol: number, nowMs: number): KernelOpening | undefined {
+  find(
+    client: number,
+    published: number,
+    ports: number,
+    protocol: number,
+    nowMs: number,
+  ): KernelHalfOpenFlow | undefined {
     const { key } = this.layout
     const { bytes, view } = this.#one.keys
     put32(bytes, key.client, client)
@@ -207,7 +213,7 @@ export class Predecessor {
     ports: number,
     protocol: number,
     nowMs: number,
-  ): KernelOpening | undefined {
+  ): KernelHalfOpenFlow | undefined {
     const { opening: halfOpen, bucket } = this.layout
     const { view } = this.#halfOpenFlows
     const low = this.#hash.of(client, published, ports, protocol)

@@ -366,7 +366,7 @@ export class BothDeciders {
       if (protocol === TCP) return { ...found, state: STATES[state] ?? HALF_OPEN, initial, seenMs }
       return { ...UNNUMBERED, state: STATES_OF_UDP[state]!, destination, generation, seenMs }
     }
-    const halfOpen = kernelFlows.opening(client, published, ports, protocol)
+    const halfOpen = kernelFlows.findHalfOpen(client, published, ports, protocol)
     if (halfOpen === undefined) return undefined
     const { destination, generation, initialSequence: initial } = halfOpen
     if (protocol !== TCP) return { ...UNNUMBERED, state: UDP_UNCONFIRMED, destination, generation, seenMs: nowMs }

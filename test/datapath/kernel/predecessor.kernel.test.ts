@@ -212,7 +212,9 @@ describe.each(VERSIONS)('$name', ({ maps, follow }) => {
     expect(after.sendUnread(data(1))).toBe('mac b')
     expect(after.sendUnread(data(2))).toMatch(/^ipip/u)
     expect(after.sendUnread(ack(3)), 'known to no program').toBe('passed on')
-    expect(after.kernelFlows.opening(CLIENT, PUBLISHED, ((3 << 16) | 80) >>> 0, 6)).toMatchObject({ destination: C })
+    expect(after.kernelFlows.findHalfOpen(CLIENT, PUBLISHED, ((3 << 16) | 80) >>> 0, 6)).toMatchObject({
+      destination: C,
+    })
   })
 
   it('flows opened by the old programs are found, and migrated once those programs are detached', () => {
