@@ -271,22 +271,22 @@ class Shell implements Membership {
     return () => this.#settingListeners.delete(listener)
   }
 
-  ask(id: string, { name, answerBytes }: Topic<unknown>, question: Uint8Array, timeoutMs: number): Promise<Uint8Array> {
+  ask(id: string, { name, answerBytes }: Topic<unknown>, request: Uint8Array, timeoutMs: number): Promise<Uint8Array> {
     return new Promise((resolve, reject) => {
       const done = (outcome: RpcOutcome): void => {
         if (outcome.ok) return resolve(outcome.content)
         const [code, remedy] = ASK_ERRORS[outcome.failure]
         reject(new GossipError(code, `${id} did not answer the ${name} request: ${outcome.text}`, remedy))
       }
-      this.#peer.ask(id, name, question, timeoutMs, done, answerBytes)
+      this.#peer.ask(id, name, request, timeoutMs, done, answerBytes)
     })
   }
 
   onAsk<Question>({ name, questionBytes, read }: Topic<Question>, handler: RpcHandler<Question>): () => void {
     const answerer: RpcCallback = (from, bytes, reply, signal, cpuAccount) => {
-      const question = read(bytes)
-      if (question === undefined) return reply({ ok: false, text: NOT_UNDERSTOOD })
-      Promise.resolve(handler(from, question, signal, cpuAccount)).then(
+      const request = read(bytes)
+      if (request === undefined) return reply({ ok: false, text: NOT_UNDERSTOOD })
+      Promise.resolve(handler(from, request, signal, cpuAccount)).then(
         (content) => reply({ ok: true, content }),
         (error: unknown) => reply({ ok: false, text: String(error) }),
       )

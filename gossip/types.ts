@@ -255,7 +255,7 @@ export interface ObservedAddress {
  */
 export type RpcHandler<Question> = (
   from: string,
-  question: Question,
+  request: Question,
   signal: AbortSignal,
   cpuAccount: CpuAccount,
 ) => Uint8Array | Promise<Uint8Array>
@@ -382,7 +382,7 @@ export interface Membership {
    * - `E_ASK_REFUSED`: too many requests at either end, or the request is too large.
    * - `E_ASK_FAILED`: the handler threw, or its response was too large.
    */
-  ask(id: string, topic: Topic<unknown>, question: Uint8Array, timeoutMs: number): Promise<Uint8Array>
+  ask(id: string, topic: Topic<unknown>, request: Uint8Array, timeoutMs: number): Promise<Uint8Array>
   /**
    * Registers the RPC handler for a topic and returns a function that removes it. Requests are parsed first, so the
    * handler sees only well-formed requests. Throws if the topic already has a handler. If a handler throws or exceeds

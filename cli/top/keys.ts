@@ -237,18 +237,18 @@ function chosenHost(state: TopState): { id: string; name: string; self: boolean 
 }
 
 /** Prompts for confirmation of a drain or undrain. A daemon can only drain its own node. */
-function withConfirmation(state: TopState, question: 'drain' | 'undrain'): TopState {
+function withConfirmation(state: TopState, action: 'drain' | 'undrain'): TopState {
   const host = chosenHost(state) ?? selfOf(state.shown)
   if (host === undefined) return state
-  if (host.self) return { ...state, question }
+  if (host.self) return { ...state, question: action }
   const self = selfOf(state.shown)?.name
-  const text = `connected to ${self}; run dpr node ${question} on ${host.name}`
+  const text = `connected to ${self}; run dpr node ${action} on ${host.name}`
   return { ...state, notice: { text, style: 'warning' } }
 }
 
-function answered(state: TopState, question: 'drain' | 'undrain', key: PressedKey): Pressed {
+function answered(state: TopState, action: 'drain' | 'undrain', key: PressedKey): Pressed {
   const { question: _, ...rest } = state
   const isMeant = 'text' in key && key.text.toLowerCase() === 'y'
-  if (isMeant) return { state: rest, effect: { act: question } }
+  if (isMeant) return { state: rest, effect: { act: action } }
   return { state: { ...rest, notice: { text: 'canceled', style: 'good' } } }
 }

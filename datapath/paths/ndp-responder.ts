@@ -56,8 +56,8 @@ export class NdpResponder {
     const gateways = due.some(({ isEarly }) => isEarly) ? this.#link.gateways : []
     return due.flatMap(({ address: number, isEarly }) => {
       const address = this.#addresses.get(number)!
-      const questions = isEarly ? gateways.map((gateway) => solicitation(mac, address, gateway)) : []
-      return [unsolicitedAdvertisement(mac, address), ...questions]
+      const solicitations = isEarly ? gateways.map((gateway) => solicitation(mac, address, gateway)) : []
+      return [unsolicitedAdvertisement(mac, address), ...solicitations]
     })
   }
 

@@ -53,10 +53,10 @@ export class Neighbours {
    * @throws DatapathError E_INTERFACE_GONE if the interface cannot send or went down during the query; E_NOT_ROOT;
    * E_ENGINE if too many queries are pending
    */
-  async ask(question: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined> {
+  async ask(query: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined> {
     this.#counters.asked++
     try {
-      const answer = await this.#ask(question, timeoutMs)
+      const answer = await this.#ask(query, timeoutMs)
       if (answer === undefined) this.#counters.silent++
       else this.#counters.answered++
       return answer
@@ -78,12 +78,12 @@ export class Neighbours {
     }
   }
 
-  #ask(question: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined> {
-    const { ifindex, mac, sender, target } = question
+  #ask(query: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined> {
+    const { ifindex, mac, sender, target } = query
     const isIpv6 = typeof target !== 'number'
     const { questions, socket } = this.#open(ifindex, isIpv6 ? 6 : 4)
     return new Promise((resolve, reject) => {
-      const isOpen = questions.ask(question, boottimeMs() + timeoutMs, (answer) => {
+      const isOpen = questions.ask(query, boottimeMs() + timeoutMs, (answer) => {
         if (answer === 'deaf') reject(linkGone(ifindex, 'went down during an ARP or NDP query'))
         else resolve(answer === 'silent' ? undefined : answer)
       })
@@ -217,12 +217,12 @@ export class PendingQueries {
   /**
    * Adds a query. `settle` is called exactly once. @returns false, without calling `settle`, if too many are pending
    */
-  ask(question: ArpQuery, untilMs: number, settle: Settle): boolean {
+  ask(query: ArpQuery, untilMs: number, settle: Settle): boolean {
     if (this.#count >= QUERIES_MAX) return false
-    const target = keyOf(question.target)
+    const target = keyOf(query.target)
     const same = this.#open.get(target)
-    if (same === undefined) this.#open.set(target, [{ ...question, untilMs, settle }])
-    else same.push({ ...question, untilMs, settle })
+    if (same === undefined) this.#open.set(target, [{ ...query, untilMs, settle }])
+    else same.push({ ...query, untilMs, settle })
     this.#count++
     return true
   }
@@ -248,12 +248,12 @@ export class PendingQueries {
     for (const target of this.#open.keys()) this.#settle(target, () => true, 'deaf')
   }
 
-  #settle(target: Key, which: (question: Open) => boolean, answer: Uint8Array | Unanswered): number {
+  #settle(target: Key, which: (query: Open) => boolean, answer: Uint8Array | Unanswered): number {
     const open = this.#open.get(target)
     if (open === undefined) return 0
     const settled = open.filter(which)
     if (settled.length === 0) return 0
-    const left = open.filter((question) => !settled.includes(question))
+    const left = open.filter((query) => !settled.includes(query))
     if (left.length === 0) this.#open.delete(target)
     else this.#open.set(target, left)
     this.#count -= settled.length
@@ -265,7 +265,7 @@ export class PendingQueries {
 /** The address that a received frame refers to, and a predicate that selects the queries which the frame answers. */
 interface Concerned {
   target: Key
-  answers: (question: Open) => boolean
+  answers: (query: Open) => boolean
 }
 
 function concernedByArp({ operation, sender, target, senderMac, frameDestination }: ArpMessage): Concerned | undefined {
@@ -274,10 +274,10 @@ function concernedByArp({ operation, sender, target, senderMac, frameDestination
   const isReplyTo = ({ mac, sender: asker }: Open): boolean =>
     operation === ARP_REPLY && target === asker && frameDestination.every((byte, i) => byte === mac[i])
   if (sender !== 0) {
-    return { target: sender, answers: (question) => isOther(question) && (!question.mustHearUs || isReplyTo(question)) }
+    return { target: sender, answers: (query) => isOther(query) && (!query.mustHearUs || isReplyTo(query)) }
   }
   if (operation !== ARP_REQUEST) return undefined
-  return { target, answers: (question) => question.sender === 0 && question.heedless !== true && isOther(question) }
+  return { target, answers: (query) => query.sender === 0 && query.heedless !== true && isOther(query) }
 }
 
 function concernedByNd({ type, source, target, mac }: NdMessage): Concerned | undefined {
@@ -285,7 +285,7 @@ function concernedByNd({ type, source, target, mac }: NdMessage): Concerned | un
   return has && { target: keyOf(has), answers: isFromOther(mac) }
 }
 
-function isFromOther(sender: Uint8Array): (question: Open) => boolean {
+function isFromOther(sender: Uint8Array): (query: Open) => boolean {
   return ({ mac }) => sender.some((byte, i) => byte !== mac[i])
 }
 

@@ -51,7 +51,7 @@ interface Server {
 }
 
 export interface TranslatedServersOptions {
-  ask: (question: NeighbourQuery, timeoutMs: number) => Promise<Uint8Array | undefined>
+  ask: (query: NeighbourQuery, timeoutMs: number) => Promise<Uint8Array | undefined>
   tables?: () => HostTables
   now?: () => number
 }
@@ -103,15 +103,15 @@ export class TranslatedServers {
   }
 
   async #find(address: number, server: Server, tables: HostTables): Promise<void> {
-    const question = arpQueryFor(address, tables)
+    const query = arpQueryFor(address, tables)
     server.dueMs = this.#now() + ASK_EVERY_MS
-    if (question === undefined) {
+    if (query === undefined) {
       server.isGone = server.wasBeside
       return
     }
     server.isAsked = true
     try {
-      const mac = await this.#ask(question, ANSWER_MS)
+      const mac = await this.#ask(query, ANSWER_MS)
       server.wasBeside = true
       server.silences = mac === undefined ? server.silences + 1 : 0
       server.isGone = server.silences >= TIMEOUTS_MAX

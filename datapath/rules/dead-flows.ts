@@ -47,13 +47,7 @@ const PASSES_AT_MS = [0, 1_000, 3_000] as const
 const PROBE_SEQUENCES = [0, 0x5555_5555, 0xaaaa_aaaa] as const
 
 /** Sends the client a RST, or a probe segment that elicits an ACK. `ports` is packed as in the flow table. */
-export type SendReset = (
-  client: number,
-  published: number,
-  ports: number,
-  sequence: number,
-  isQuestion: boolean,
-) => void
+export type SendReset = (client: number, published: number, ports: number, sequence: number, isProbe: boolean) => void
 
 export class DeadFlows {
   readonly #flows: FlowTable
@@ -190,10 +184,10 @@ export class DeadFlows {
       return true
     }
     if (!this.#take(nowMs)) return false
-    const isQuestion = sequence === 0
-    const first = isQuestion ? PROBE_SEQUENCES[this.#pass]! : sequence
-    send(flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!, first, isQuestion)
-    if (isQuestion) {
+    const isProbe = sequence === 0
+    const first = isProbe ? PROBE_SEQUENCES[this.#pass]! : sequence
+    send(flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!, first, isProbe)
+    if (isProbe) {
       this.#probed(entry, nowMs)
       return true
     }

@@ -254,8 +254,8 @@ export class Transmitter {
    * Sends a client an unsolicited RST or an ACK probe. It is a bound function because it is passed as a callback for
    * many flows.
    */
-  readonly reset: SendReset = (client, published, ports, sequence, isQuestion) => {
-    this.#raw.reset(client, published, ports, sequence, isQuestion ? 'question' : 'reset')
+  readonly reset: SendReset = (client, published, ports, sequence, isProbe) => {
+    this.#raw.reset(client, published, ports, sequence, isProbe ? 'question' : 'reset')
   }
 
   /** Answers the packet with a RST. */

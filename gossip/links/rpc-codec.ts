@@ -22,9 +22,9 @@ const TOPIC_BYTES_MAX = 32
 export const RPC_TIMEOUT_MS_MAX = 10_000
 const TEXT_BYTES_MAX = 256
 const HEAD_BYTES = 6
-const QUESTION_HEAD_BYTES = HEAD_BYTES + 5
+const REQUEST_HEAD_BYTES = HEAD_BYTES + 5
 
-const KIND_QUESTION = 0
+const KIND_REQUEST = 0
 const KIND_ANSWER = 1
 const KIND_ERROR = 2
 
@@ -62,11 +62,11 @@ export function encodeRpc(message: RpcMessage): Uint8Array {
 }
 
 function encodeRequest({ seq, timeoutMs, topic, content }: RpcRequest): Uint8Array {
-  const bytes = frame(KIND_QUESTION, seq, QUESTION_HEAD_BYTES - HEAD_BYTES + topic.length + content.length)
+  const bytes = frame(KIND_REQUEST, seq, REQUEST_HEAD_BYTES - HEAD_BYTES + topic.length + content.length)
   new DataView(bytes.buffer).setUint32(HEAD_BYTES, timeoutMs)
-  bytes[QUESTION_HEAD_BYTES - 1] = topic.length
-  bytes.set(Buffer.from(topic, 'latin1'), QUESTION_HEAD_BYTES)
-  bytes.set(content, QUESTION_HEAD_BYTES + topic.length)
+  bytes[REQUEST_HEAD_BYTES - 1] = topic.length
+  bytes.set(Buffer.from(topic, 'latin1'), REQUEST_HEAD_BYTES)
+  bytes.set(content, REQUEST_HEAD_BYTES + topic.length)
   return bytes
 }
 
@@ -84,7 +84,7 @@ function read(bytes: Uint8Array): RpcMessage | undefined {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   const seq = view.getUint32(2)
   const kind = bytes[1]
-  if (kind === KIND_QUESTION) return readRequest(bytes, view, seq)
+  if (kind === KIND_REQUEST) return readRequest(bytes, view, seq)
   if (kind === KIND_ANSWER) {
     if (bytes.length - HEAD_BYTES > RPC_BYTES_MAX) return undefined
     return { kind: 'answer', seq, content: new Uint8Array(bytes.subarray(HEAD_BYTES)) }
@@ -96,13 +96,13 @@ function read(bytes: Uint8Array): RpcMessage | undefined {
 }
 
 function readRequest(bytes: Uint8Array, view: DataView, seq: number): RpcMessage | undefined {
-  if (bytes.length < QUESTION_HEAD_BYTES) return undefined
+  if (bytes.length < REQUEST_HEAD_BYTES) return undefined
   const timeoutMs = view.getUint32(HEAD_BYTES)
-  const topicEnd = QUESTION_HEAD_BYTES + bytes[QUESTION_HEAD_BYTES - 1]!
+  const topicEnd = REQUEST_HEAD_BYTES + bytes[REQUEST_HEAD_BYTES - 1]!
   if (topicEnd > bytes.length || bytes.length - topicEnd > RPC_BYTES_MAX || timeoutMs > RPC_TIMEOUT_MS_MAX) {
     return undefined
   }
-  const topic = Buffer.from(bytes.subarray(QUESTION_HEAD_BYTES, topicEnd)).toString('latin1')
+  const topic = Buffer.from(bytes.subarray(REQUEST_HEAD_BYTES, topicEnd)).toString('latin1')
   if (!isTopic(topic)) return undefined
   return { kind: 'question', seq, timeoutMs, topic, content: new Uint8Array(bytes.subarray(topicEnd)) }
 }

@@ -234,12 +234,12 @@ export class ClaimVerifier {
 
   #probe(address: string, check: Check, { segment, isHome }: Concern, nowMs: number): void {
     const { record, metAt } = check.claimant
-    const question = { do: 'question', address, claimant: record.id, segment, waitMs: PROBE_EVERY_MS } as const
+    const claimProbe = { do: 'question', address, claimant: record.id, segment, waitMs: PROBE_EVERY_MS } as const
     this.#probedMs = nowMs
     check.isWaiting = true
     check.sentMs = nowMs
     this.probesSent++
-    this.#actions.add({ ...question, target: address })
+    this.#actions.add({ ...claimProbe, target: address })
     // The connectivity test is needed only to interpret a timeout, so skip it until a probe has timed out.
     if (!check.isSuspicious) return
     this.#arp.askNeighbours(segment, nowMs)
@@ -248,7 +248,7 @@ export class ClaimVerifier {
     // If the claiming node has no interface on this segment, its host cannot reply here, so do not require a reply.
     if (there.length === 0) check.hostMs = nowMs
     const hosts = new Set([...there.map((attachment) => attachment.address), ...(metAt === undefined ? [] : [metAt])])
-    for (const target of hosts) this.#actions.add({ ...question, target })
+    for (const target of hosts) this.#actions.add({ ...claimProbe, target })
   }
 
   /** For withdrawn claims, clears expired back-off periods and eventually forgets the claim. */

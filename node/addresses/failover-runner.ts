@@ -106,7 +106,7 @@ export interface FailoverRunnerOptions {
   /** Rendezvous hash, identical on all nodes. */
   rendezvous: Rendezvous
   leases: RestartLeases
-  neighbours: { ask(question: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined> }
+  neighbours: { ask(arpProbe: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined> }
   handoff: Pick<FlowHandoff, 'begin' | 'isPulled' | 'end'>
   book: Pick<EventLog, 'record'>
   log: Logger
@@ -266,7 +266,7 @@ export class FailoverRunner {
         void this.#probe(action)
         return
       case 'question':
-        void this.#question(action)
+        void this.#arpProbe(action)
         return
       case 'ask':
         void this.#askNeighbour(action)
@@ -298,9 +298,9 @@ export class FailoverRunner {
     this.#evaluateSoon()
   }
 
-  async #question(question: FailoverAction & { do: 'question' }): Promise<void> {
-    const answer = await this.#ask(question.segment, question.target, true, question.waitMs)
-    if (this.#failover.claimProbed(question, outcomeOf(answer), boottimeMs())) this.#evaluateSoon()
+  async #arpProbe(arpProbe: FailoverAction & { do: 'question' }): Promise<void> {
+    const answer = await this.#ask(arpProbe.segment, arpProbe.target, true, arpProbe.waitMs)
+    if (this.#failover.claimProbed(arpProbe, outcomeOf(answer), boottimeMs())) this.#evaluateSoon()
   }
 
   async #askNeighbour({ target, segment }: FailoverAction & { do: 'ask' }): Promise<void> {
@@ -322,9 +322,9 @@ export class FailoverRunner {
     const wanted = parseIpv6(target) ?? parseIpv4(target)
     // A connectivity test needs a reply to this host's request. Other ARP packets from the neighbor are not enough,
     // because this host may be able to receive but not to transmit.
-    const question = { ifindex: link.ifindex, mac, sender, target: wanted, heedless: isProbe, mustHearUs: !isProbe }
+    const arpProbe = { ifindex: link.ifindex, mac, sender, target: wanted, heedless: isProbe, mustHearUs: !isProbe }
     try {
-      const answer = await this.#options.neighbours.ask(question, waitMs)
+      const answer = await this.#options.neighbours.ask(arpProbe, waitMs)
       return answer === undefined ? undefined : formatMac(answer)
     } catch {
       // The prober has already counted the error. Report a send failure separately, because a timeout would suggest

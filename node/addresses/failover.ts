@@ -571,8 +571,8 @@ export class Failover {
    * Records the result of a probe that verifies a peer's claim.
    * @returns whether to call `evaluate` soon; an expected reply changes nothing
    */
-  claimProbed(question: ClaimProbe, outcome: { mac: string } | 'silent' | 'failed', nowMs: number): boolean {
-    return this.#ignoredClaims.answered(question, outcome, nowMs)
+  claimProbed(claimProbe: ClaimProbe, outcome: { mac: string } | 'silent' | 'failed', nowMs: number): boolean {
+    return this.#ignoredClaims.answered(claimProbe, outcome, nowMs)
   }
 
   /** Records an ARP reply from a neighbor on a segment. */

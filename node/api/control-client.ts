@@ -50,9 +50,9 @@ interface ControlRequest {
   sent?: string
 }
 
-async function requestJson<T>(question: ControlRequest): Promise<T> {
-  const { statusCode, body } = await ask(question)
-  const { socketPath, method, path } = question
+async function requestJson<T>(query: ControlRequest): Promise<T> {
+  const { statusCode, body } = await ask(query)
+  const { socketPath, method, path } = query
   let value: unknown
   try {
     value = JSON.parse(body)

@@ -88,7 +88,7 @@ export function readWhole(words: QueryParams, name: string): number | undefined 
   throw new NodeError('E_USAGE', `${name} is ${JSON.stringify(text)}`, { remedy: 'use an integer' })
 }
 
-const questionSchema = z.object({ about: z.enum(SUBJECTS), words: z.record(z.string(), z.unknown()) })
+const requestSchema = z.object({ about: z.enum(SUBJECTS), words: z.record(z.string(), z.unknown()) })
 
 export function encodeClusterQueryRequest(about: Subject, words: QueryParams): Uint8Array {
   return Buffer.from(JSON.stringify({ about, words }))
@@ -99,12 +99,12 @@ export function encodeClusterQueryRequest(about: Subject, words: QueryParams): U
  * @throws NodeError E_USAGE for an invalid parameter
  */
 export function decodeClusterQueryRequest(bytes: Uint8Array): ClusterQueryRequest | undefined {
-  const question = questionSchema.safeParse(parseJson(bytes, REQUEST_LIMITS)).data
-  if (question === undefined) return undefined
-  const { about } = question
+  const parsed = requestSchema.safeParse(parseJson(bytes, REQUEST_LIMITS)).data
+  if (parsed === undefined) return undefined
+  const { about } = parsed
   const words: Record<string, string> = {}
   for (const name of PARAMETERS[about]) {
-    const word = question.words[name]
+    const word = parsed.words[name]
     if (word === undefined) continue
     if (typeof word !== 'string') throw new NodeError('E_USAGE', `${name} is not a string`)
     words[name] = word

@@ -58,19 +58,19 @@ export class ClusterQueryResponder {
 
   constructor(sources: ResponderSources) {
     this.#of = sources
-    this.close = sources.membership.onAsk(TOPIC_CLUSTER_QUERY, (from, question, signal, cpuAccount) =>
-      this.#answer(from, question, signal, cpuAccount),
+    this.close = sources.membership.onAsk(TOPIC_CLUSTER_QUERY, (from, query, signal, cpuAccount) =>
+      this.#answer(from, query, signal, cpuAccount),
     )
   }
 
   async #answer(
     from: string,
-    question: ClusterQueryRequest,
+    query: ClusterQueryRequest,
     signal: AbortSignal,
     cpuAccount: CpuAccount,
   ): Promise<Uint8Array> {
     if (!this.#rateOf(from).take(this.#of.now())) throw new Error('rate limit exceeded')
-    return this.#buildResponse(question, signal, cpuAccount)
+    return this.#buildResponse(query, signal, cpuAccount)
   }
 
   #rateOf(from: string): TokenBucket {

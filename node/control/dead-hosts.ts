@@ -91,9 +91,9 @@ export class DeadHosts {
   ): Promise<void> {
     const linkAt = (address: string): HostAttachment => attachments.find((own) => own.address === address)!
     const routers = (address: string): string[] => gatewaysOf(linkAt(address).interface).map(formatIpv4)
-    const question = planHostProbe(member, members, attachments, routers, terms)
-    const [link, across] = await Promise.all([this.#byLink(question, linkAt), this.#across(question)])
-    this.#watch.found(question.id, findingOf(question, link.target, link.witnessed, across), nowMs, boottimeMs())
+    const probe = planHostProbe(member, members, attachments, routers, terms)
+    const [link, across] = await Promise.all([this.#byLink(probe, linkAt), this.#across(probe)])
+    this.#watch.found(probe.id, findingOf(probe, link.target, link.witnessed, across), nowMs, boottimeMs())
   }
 
   async #byLink(
@@ -105,8 +105,8 @@ export class DeadHosts {
     const from = { ifindex, mac: parseMac(link.ours.mac), sender: parseIpv4(link.ours.address) }
     const ask = async (target: string, mustHearUs: boolean): Promise<'answers' | 'silent' | 'failed'> => {
       try {
-        const question = { ...from, target: parseIpv4(target), mustHearUs }
-        const mac = await this.#asker.neighbours.ask(question, LINK_ANSWER_MS)
+        const probe = { ...from, target: parseIpv4(target), mustHearUs }
+        const mac = await this.#asker.neighbours.ask(probe, LINK_ANSWER_MS)
         return mac === undefined ? 'silent' : 'answers'
       } catch {
         // The link is down or deleted. The prober has already counted the error.
@@ -206,16 +206,16 @@ export function planHostProbe(
  * @param witnessed whether a witness on the L2 segment replied
  */
 export function findingOf(
-  question: HostProbePlan,
+  probe: HostProbePlan,
   link: 'answers' | 'silent' | 'failed' | undefined,
   witnessed: boolean,
   across: 'answers' | 'refuses' | 'silent' | 'failed' | undefined,
 ): HostFinding {
   if (across === 'refuses') return 'refuses'
   if (link === 'answers' || across === 'answers') return 'answers'
-  if (question.link?.target !== undefined) return link === 'silent' && witnessed ? 'silent' : 'unknown'
+  if (probe.link?.target !== undefined) return link === 'silent' && witnessed ? 'silent' : 'unknown'
   if (across !== 'silent') return 'unknown'
-  return question.isVouched ? 'silent' : witnessed ? 'unvouched' : 'unknown'
+  return probe.isVouched ? 'silent' : witnessed ? 'unvouched' : 'unknown'
 }
 
 /**

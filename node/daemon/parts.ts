@@ -103,7 +103,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   )
   const neighbours = new Neighbours()
   undo.add('neighbours', () => neighbours.close())
-  const servers = new TranslatedServers({ ask: (question, timeoutMs) => neighbours.ask(question, timeoutMs) })
+  const servers = new TranslatedServers({ ask: (query, timeoutMs) => neighbours.ask(query, timeoutMs) })
   const socketReader = new SocketReader({ connections: new Conntrack(servers), translations: delivery?.table })
   undo.add('socket reader', () => socketReader.close())
   const load = new OwnLoad({ config, reader: sourceReader, nowMs: boottimeMs() })

@@ -46,8 +46,8 @@ export function isAccepted(protocol: 'tcp' | 'udp', { isReached, isAnswered, isR
   return isAnswered || (isReached && (protocol === 'udp' || !isRefused))
 }
 
-export async function chooseVariant(question: VariantInput, probes: VariantProbes): Promise<VariantChoice> {
-  const { protocol, client, served, fallbacks, failsReversePath } = question
+export async function chooseVariant(input: VariantInput, probes: VariantProbes): Promise<VariantChoice> {
+  const { protocol, client, served, fallbacks, failsReversePath } = input
   const [transparent, ...others] = await probes.probe(client, [TRANSPARENT, ...fallbacks])
   if (isAccepted(protocol, transparent!)) return { is: 'chosen', variant: TRANSPARENT }
   if (served !== undefined && !failsReversePath) {

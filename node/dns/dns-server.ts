@@ -189,9 +189,9 @@ class DnsConnection {
     )
   }
 
-  async #ask(question: (id: number) => Buffer): Promise<DnsReply> {
+  async #ask(buildMessage: (id: number) => Buffer): Promise<DnsReply> {
     const { key } = this.#access
-    const request = sign(question(randomInt(65_536)), key, Math.floor(Date.now() / 1_000))
+    const request = sign(buildMessage(randomInt(65_536)), key, Math.floor(Date.now() / 1_000))
     const length = Buffer.alloc(LENGTH_BYTES)
     length.writeUInt16BE(request.bytes.length)
     this.#socket.write(Buffer.concat([length, request.bytes]))

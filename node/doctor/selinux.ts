@@ -68,10 +68,10 @@ function domainWith(labels: string): Domain {
 }
 
 /** Writes a query to a selinuxfs transaction file and reads the response. */
-function transact(file: string, question: string): string {
+function transact(file: string, request: string): string {
   const descriptor = openSync(`${SELINUX}/${file}`, 'r+')
   try {
-    writeSync(descriptor, question)
+    writeSync(descriptor, request)
     const answer = Buffer.alloc(ANSWER_BYTES_MAX)
     return answer.toString('latin1', 0, readSync(descriptor, answer)).replace('\0', '').trim()
   } finally {

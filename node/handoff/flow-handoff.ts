@@ -207,8 +207,8 @@ export class FlowHandoff {
       else void this.#search.search(flows, nowMs)
     })
     this.#endings = [
-      asking.onAsk(TOPIC_PULL, (from, question, signal, cpuAccount) =>
-        this.#answerPull(from, question, signal, cpuAccount),
+      asking.onAsk(TOPIC_PULL, (from, request, signal, cpuAccount) =>
+        this.#answerPull(from, request, signal, cpuAccount),
       ),
       asking.onAsk(TOPIC_LATE, (from, page) => this.#receiveLate(from, page)),
       asking.onAsk(TOPIC_OVER, (from, flows) => this.#endReceiver.receive(from, flows)),
@@ -363,8 +363,8 @@ export class FlowHandoff {
       // While a previous owner's host answers probes, flow misses are forwarded to it. Stop probing once the flow sync
       // from its daemon has ended, because its kernel would reset any flow that is still unknown.
       if (id === undefined || this.#pulls.hasEnded(address, id) || !this.#wasDead(id)) continue
-      const question = this.#options.view().wayTo(id)
-      if (question !== undefined) wanted.set(id, question)
+      const request = this.#options.view().wayTo(id)
+      if (request !== undefined) wanted.set(id, request)
     }
     this.#previous.watch(wanted, () => this.#noticeChanges(now()), nowMs)
     this.#noticeChanges(nowMs)
@@ -532,16 +532,16 @@ export class FlowHandoff {
 
   async #answerPull(
     from: string,
-    question: PullRequest,
+    request: PullRequest,
     signal: AbortSignal,
     cpuAccount: CpuAccount,
   ): Promise<Uint8Array> {
     if (!this.#own.areKnown || !this.#isMember(from))
       throw new CannotAnswer('this node has not loaded its local flows yet')
     // Subscribe the peer to new flows before listing the sockets, so that no flow is missed in between.
-    if (question.list === 0) await this.#newFlows.listen(from, question.address)
+    if (request.list === 0) await this.#newFlows.listen(from, request.address)
     signal.throwIfAborted()
-    return await this.#lists.answer(from, question, cpuAccount)
+    return await this.#lists.answer(from, request, cpuAccount)
   }
 
   async #answerWho(from: string, flows: AskedFlows): Promise<Uint8Array> {

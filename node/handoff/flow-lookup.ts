@@ -194,7 +194,7 @@ export class FlowLookup {
   async #work(): Promise<void> {
     const begun: Promise<void>[] = []
     for (const freeIfFull of this.#slots) freeIfFull()
-    while (this.#waiting.length > 0 && this.#slots.size < SLOTS) begun.push(this.#use(this.#nextQuestion()))
+    while (this.#waiting.length > 0 && this.#slots.size < SLOTS) begun.push(this.#use(this.#nextRequest()))
     await Promise.all(begun)
   }
 
@@ -219,7 +219,7 @@ export class FlowLookup {
   }
 
   /** Dequeues as many flows as fit in one request. */
-  #nextQuestion(): Asked {
+  #nextRequest(): Asked {
     const parts: FlowTuples[] = []
     let count = 0
     let oldestMs = Infinity
@@ -263,7 +263,7 @@ export class FlowLookup {
     const { handoff, isAnyAbsent, livePeers, now } = this.#options
     const count = tupleCount(flows)
     this.counters.asked += count
-    const question = encodeFlows(flows, FLAG_SEQUENCES)
+    const request = encodeFlows(flows, FLAG_SEQUENCES)
     const asked = livePeers()
     const wasAnyAbsent = isAnyAbsent()
     // The responses are conclusive only if every peer was asked. A peer that died or returned during the lookup may
@@ -286,7 +286,7 @@ export class FlowLookup {
       seen,
       ...asked.map(async (id) => {
         const markResponded = others.expect()
-        const said = await this.#askOne(id, question, count)
+        const said = await this.#askOne(id, request, count)
         markResponded()
         if (said === 'silent') silent++
         else if (said === 'unversed') unversed.push(id)
@@ -344,10 +344,10 @@ export class FlowLookup {
    * @returns the status of each flow; `silent` without a valid response; `unversed` if the peer does not support
    * lookups
    */
-  async #askOne(id: string, question: Uint8Array, count: number): Promise<FlowsAnswer | 'silent' | 'unversed'> {
+  async #askOne(id: string, request: Uint8Array, count: number): Promise<FlowsAnswer | 'silent' | 'unversed'> {
     for (let attempt = 1; ; attempt++) {
       try {
-        const answer = await this.#options.asking.ask(id, TOPIC_WHO, question, ANSWER_MS)
+        const answer = await this.#options.asking.ask(id, TOPIC_WHO, request, ANSWER_MS)
         return decodeFlowsAnswer(answer, count) ?? 'silent'
       } catch (error) {
         const { code } = error as { code?: unknown }

@@ -94,8 +94,8 @@ export interface PulledFlows {
 
 const FLAGS_OF = { none: 0, too: FLAG_UDP_SESSIONS, only: FLAG_UDP_SESSIONS | FLAG_NO_SOCKETS } as const
 
-export function encodePullRequest(question: PullRequest): Uint8Array {
-  const { address, epoch, rewritten, udpSessions, list, page } = question
+export function encodePullRequest(request: PullRequest): Uint8Array {
+  const { address, epoch, rewritten, udpSessions, list, page } = request
   const view = new DataView(new ArrayBuffer(REQUEST_BYTES))
   view.setUint8(0, VERSION)
   view.setUint8(1, (rewritten ? FLAG_REWRITTEN : 0) | FLAGS_OF[udpSessions])

@@ -66,7 +66,7 @@ const ANSWER_MS = 400
 const SILENT_MAX = 2
 
 export interface NeighborProber {
-  ask(question: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined>
+  ask(query: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined>
 }
 
 type HostState = 'unknown' | 'answers' | 'silent'
@@ -98,13 +98,13 @@ export class PreviousVipOwners {
    */
   watch(wanted: ReadonlyMap<string, NeighbourQuery>, changed: () => void, nowMs: number): void {
     for (const id of this.#byMember.keys()) if (!wanted.has(id)) this.#byMember.delete(id)
-    for (const [id, question] of wanted) {
+    for (const [id, query] of wanted) {
       const watched = this.#byMember.get(id) ?? { state: 'unknown', silences: 0, askedMs: -Infinity, isOpen: false }
       this.#byMember.set(id, watched)
       if (watched.isOpen || nowMs - watched.askedMs < EVERY_MS) continue
       watched.isOpen = true
       watched.askedMs = nowMs
-      void this.#ask(watched, question, changed)
+      void this.#ask(watched, query, changed)
     }
   }
 
@@ -113,10 +113,10 @@ export class PreviousVipOwners {
     return this.#byMember.get(id)?.state
   }
 
-  async #ask(watched: Watched, question: NeighbourQuery, changed: () => void): Promise<void> {
+  async #ask(watched: Watched, query: NeighbourQuery, changed: () => void): Promise<void> {
     const before = watched.state
     try {
-      const isThere = (await this.#neighbours.ask(question, ANSWER_MS)) !== undefined
+      const isThere = (await this.#neighbours.ask(query, ANSWER_MS)) !== undefined
       watched.silences = isThere ? 0 : watched.silences + 1
       if (isThere) watched.state = 'answers'
       else if (watched.silences >= SILENT_MAX) watched.state = 'silent'

@@ -95,9 +95,9 @@ export async function pullFrom(options: MemberPullOptions): Promise<PullResult> 
 }
 
 async function pullOnce(options: MemberPullOptions, result: PullResult, untilMs: number): Promise<void> {
-  const { admit, asking, handoff, belief, question, isWanted, now } = options
+  const { admit, asking, handoff, belief, question: request, isWanted, now } = options
   const ask = (list: number, page: number): Promise<Uint8Array> => {
-    const asked = asking.ask(belief.from, TOPIC_PULL, encodePullRequest({ ...question, list, page }), ANSWER_MS)
+    const asked = asking.ask(belief.from, TOPIC_PULL, encodePullRequest({ ...request, list, page }), ANSWER_MS)
     // Avoid an unhandled rejection if the pull ends before this response is awaited.
     asked.catch(() => undefined)
     return asked
@@ -189,28 +189,28 @@ export class FlowLists {
    * Returns the requested page.
    * @throws CannotAnswer
    */
-  async answer(asker: string, question: PullRequest, cpuAccount = NO_CPU_ACCOUNT): Promise<Uint8Array> {
-    const number = question.list === 0 ? await this.#begin(asker, question, cpuAccount) : question.list
+  async answer(asker: string, request: PullRequest, cpuAccount = NO_CPU_ACCOUNT): Promise<Uint8Array> {
+    const number = request.list === 0 ? await this.#begin(asker, request, cpuAccount) : request.list
     const list = this.#lists.get(number)
-    if (list === undefined || list.asker !== asker || list.address !== question.address) {
+    if (list === undefined || list.asker !== asker || list.address !== request.address) {
       throw new CannotAnswer('the flow list is unknown or has expired')
     }
     list.usedMs = this.#options.now()
-    if (question.page === list.page) return list.given
-    if (question.page !== list.page + 1) throw new CannotAnswer('pages must be requested in order')
+    if (request.page === list.page) return list.given
+    if (request.page !== list.page + 1) throw new CannotAnswer('pages must be requested in order')
     const given = await this.#next(number, list, cpuAccount)
-    list.page = question.page
+    list.page = request.page
     list.given = given
     return given
   }
 
-  async #begin(asker: string, question: PullRequest, cpuAccount: CpuAccount): Promise<number> {
-    const { address, rewritten, page } = question
-    const udpSessions = question.udpSessions !== 'none'
+  async #begin(asker: string, request: PullRequest, cpuAccount: CpuAccount): Promise<number> {
+    const { address, rewritten, page } = request
+    const udpSessions = request.udpSessions !== 'none'
     const wantsEntries = rewritten || udpSessions
     if (page !== 0) throw new CannotAnswer('a new flow list must start at page 0')
-    const sockets = question.udpSessions === 'only' ? undefined : await this.#options.listSockets(address, cpuAccount)
-    if (sockets === undefined && question.udpSessions !== 'only') throw new CannotAnswer('this node is not serving yet')
+    const sockets = request.udpSessions === 'only' ? undefined : await this.#options.listSockets(address, cpuAccount)
+    if (sockets === undefined && request.udpSessions !== 'only') throw new CannotAnswer('this node is not serving yet')
     this.#evictLists(asker, address)
     this.#lastList = (this.#lastList % 0x7fff_ffff) + 1
     this.#lists.set(this.#lastList, {

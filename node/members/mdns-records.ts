@@ -29,8 +29,8 @@ const ANSWER_GAP_MS = 1_000
 /** Range of the random response delay that avoids collisions for shared records (RFC 6762, section 6), ms. */
 const ANSWER_DELAY_MS = [20, 120] as const
 /** Times of the first queries after startup, ms. Later queries are periodic. */
-const FIRST_QUESTIONS_MS: readonly number[] = [0, 1_000, 3_000]
-const QUESTION_EVERY_MS = 20_000
+const FIRST_QUERIES_MS: readonly number[] = [0, 1_000, 3_000]
+const QUERY_EVERY_MS = 20_000
 /** Maximum discovered addresses accepted per packet and per second. */
 const HINTS_PER_PACKET_MAX = 32
 const HINTS_PER_SECOND_MAX = 64
@@ -66,7 +66,7 @@ export class MdnsRecords {
   #names: readonly string[] = []
   #startedMs: number
   #asked = 0
-  #nextQuestionMs: number
+  #nextQueryMs: number
   /** Send time of the pending response, or Infinity if there is none. */
   #answerAtMs = Infinity
   #answeredMs = -Infinity
@@ -79,7 +79,7 @@ export class MdnsRecords {
     this.#self = self
     this.#random = random
     this.#startedMs = nowMs
-    this.#nextQuestionMs = nowMs
+    this.#nextQueryMs = nowMs
     this.#decoded = new TokenBucket(RECORDS_PER_SECOND_MAX, RECORDS_BURST, nowMs)
     this.setTags(tags, nowMs)
   }
@@ -102,23 +102,23 @@ export class MdnsRecords {
   setTags(tags: readonly string[], nowMs: number): void {
     this.#names = [...new Set(tags)].map((tag) => `${tag}._sub.${SERVICE}`)
     this.#startedMs = nowMs
-    this.#nextQuestionMs = nowMs
+    this.#nextQueryMs = nowMs
     this.#asked = 0
   }
 
   /** Next time at which `due` has something to send. */
   get nextMs(): number {
-    return Math.min(this.#nextQuestionMs, this.#answerAtMs)
+    return Math.min(this.#nextQueryMs, this.#answerAtMs)
   }
 
   /** Returns the questions and answers to send now. */
   due(nowMs: number): { questions?: Question[]; answers?: Answer[] } {
     const packets: { questions?: Question[]; answers?: Answer[] } = {}
-    if (nowMs >= this.#nextQuestionMs) {
+    if (nowMs >= this.#nextQueryMs) {
       packets.questions = this.#names.map((name) => ({ name, type: 'PTR' }))
       this.#asked++
-      const next = FIRST_QUESTIONS_MS[this.#asked]
-      this.#nextQuestionMs = next === undefined ? this.#nextRegular(nowMs) : this.#startedMs + next
+      const next = FIRST_QUERIES_MS[this.#asked]
+      this.#nextQueryMs = next === undefined ? this.#nextRegular(nowMs) : this.#startedMs + next
     }
     if (nowMs >= this.#answerAtMs) {
       packets.answers = this.answers(TTL_SECONDS)
@@ -146,7 +146,7 @@ export class MdnsRecords {
     if (!questions.some(({ name, type }) => isAsked(type) && this.#isOurs(name))) return
     // Postpone this node's next query, because it also receives the multicast responses to the other node's query (RFC
     // 6762, section 7.3).
-    if (this.#asked >= FIRST_QUESTIONS_MS.length) this.#nextQuestionMs = this.#nextRegular(nowMs)
+    if (this.#asked >= FIRST_QUERIES_MS.length) this.#nextQueryMs = this.#nextRegular(nowMs)
     if (this.#answerAtMs !== Infinity) return
     const [least, most] = ANSWER_DELAY_MS
     const delayedMs = nowMs + least + this.#random() * (most - least)
@@ -194,7 +194,7 @@ export class MdnsRecords {
   }
 
   #nextRegular(nowMs: number): number {
-    return nowMs + QUESTION_EVERY_MS * (1 + this.#random() / 4)
+    return nowMs + QUERY_EVERY_MS * (1 + this.#random() / 4)
   }
 
   /** Whether a name has one of this node's tags. DNS names are case-insensitive. */

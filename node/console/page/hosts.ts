@@ -238,8 +238,8 @@ export function History({ name, connection }: { name?: string; connection: Conne
 function DrainButton({ host, connection }: { host: HostWithStates; connection: Connection }): View {
   const [said, setSaid] = useState('')
   const act = (): void => {
-    const question = `Drain ${host.name}? It will accept no new connections until undrained. Existing connections continue.`
-    if (!host.draining && !confirm(question)) return
+    const prompt = `Drain ${host.name}? It will accept no new connections until undrained. Existing connections continue.`
+    if (!host.draining && !confirm(prompt)) return
     connection.act(host.draining ? '/v1/undrain' : '/v1/drain').then(
       () => setSaid(''),
       (error: unknown) => setSaid(errorMessage(error)),

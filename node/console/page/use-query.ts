@@ -17,12 +17,12 @@ export interface Query {
 /** The response, an error message, or undefined while loading or without a request. */
 export type Fetched<Answer> = Answer | string | undefined
 
-export function useQuery<Answer extends object>(connection: Connection, question: Query | undefined): Fetched<Answer> {
+export function useQuery<Answer extends object>(connection: Connection, query: Query | undefined): Fetched<Answer> {
   const [answer, setAnswer] = useState<Fetched<Answer>>(undefined)
   useEffect(() => {
     setAnswer(undefined)
-    if (question === undefined) return undefined
-    const { path, words, everyMs } = question
+    if (query === undefined) return undefined
+    const { path, words, everyMs } = query
     let isOver = false
     const take = (value: Answer | string): void => {
       if (!isOver) setAnswer(value)
@@ -37,7 +37,7 @@ export function useQuery<Answer extends object>(connection: Connection, question
       isOver = true
       clearInterval(timer)
     }
-  }, [JSON.stringify(question)])
+  }, [JSON.stringify(query)])
   return answer
 }
 
