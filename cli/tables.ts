@@ -50,13 +50,13 @@ export function factTable(facts: readonly (readonly [name: string, text: string]
   const isWide = facts.every(([, text]) => longest + GAP.length + lengthOf(text) <= width)
   // Limit the label column, so that one long label does not squeeze all values.
   const names = isWide ? longest : Math.min(longest, Math.floor(width / 4))
-  const room = width - names - GAP.length
+  const availableWidth = width - names - GAP.length
   return facts
     .flatMap(([name, text]) => {
       const start = name.padEnd(names) + GAP
       if (start.length + lengthOf(text) <= width) return [start + text]
-      if (name.length > names || longestWord(text) > room) return [name, ...indented(text, width)]
-      return wrapped(text, room).map((line, at) => (at === 0 ? start : ' '.repeat(start.length)) + line)
+      if (name.length > names || longestWord(text) > availableWidth) return [name, ...indented(text, width)]
+      return wrapped(text, availableWidth).map((line, at) => (at === 0 ? start : ' '.repeat(start.length)) + line)
     })
     .join('\n')
 }

@@ -53,7 +53,7 @@ export function hostsSheet(state: TopState, clusterState: TopData, filter: strin
     rows: rows.map((line, at) => ({ key: hosts[at]!.id, line })),
     chooses: true,
     left,
-    below: (room) => panels(clusterState, columns, room),
+    below: (availableRows) => panels(clusterState, columns, availableRows),
     none: filter === '' ? 'no nodes known yet' : `no node matches ${JSON.stringify(filter)}`,
   }
 }
@@ -103,15 +103,15 @@ const NAMES = 9
  * Renders the panels for warnings, VIPs and recent events. If a panel is truncated, it shows which key to press for the
  * full list.
  */
-function panels(clusterState: TopData, columns: number, room: number): ScreenLine[] {
+function panels(clusterState: TopData, columns: number, availableRows: number): ScreenLine[] {
   const wrong = problems(clusterState.cluster).map((one): ScreenLine => [{ text: problemText(one), style: one.tone }])
-  // `room` is Infinity when the output is not a terminal.
-  const third = Math.floor(room / 3)
+  // `availableRows` is Infinity when the output is not a terminal.
+  const third = Math.floor(availableRows / 3)
   const above = [
     ...panel('warnings', wrong, third, 'w'),
     ...panel('addresses', addressLines(clusterState, columns - NAMES - 2), third, 'a'),
   ]
-  const left = room === Infinity ? EVENTS_PRINTED : room - above.length
+  const left = availableRows === Infinity ? EVENTS_PRINTED : availableRows - above.length
   const events = (left > 0 ? eventSummariesOf(clusterState.events).slice(-left) : []).map(
     ({ at, text, tone }): ScreenLine => [
       { text: `${timeText(at, clusterState.cluster.at)} `, style: 'quiet' },

@@ -157,9 +157,9 @@ export type Fact = readonly [name: string, text: string, style?: Style]
 export function factLines(facts: readonly Fact[], width: number): ScreenLine[] {
   const longest = facts.reduce((most, [name]) => Math.max(most, widthOf(name)), 0)
   const names = Math.min(longest, Math.max(8, Math.floor(width / 4)))
-  const room = Math.max(1, width - names - GAP.length)
+  const availableWidth = Math.max(1, width - names - GAP.length)
   return facts.flatMap(([name, text, style]) =>
-    wrapped(text, room).map((line, at): ScreenLine => [
+    wrapped(text, availableWidth).map((line, at): ScreenLine => [
       { text: padded(at === 0 ? name : '', names) + GAP, style: 'quiet' },
       { text: line, ...(style && { style }) },
     ]),

@@ -33,13 +33,13 @@ export function viewOf(state: TopState): ScreenView {
   const opened = pageOf(state)
   const sheet = sheetOf(state, opened)
   const titles = state.shown === undefined ? [] : titleLines(state, state.shown)
-  const room = Math.max(1, rows - titles.length - sheet.head.length - 1)
-  const height = sheet.below === undefined ? room : listHeight(room, sheet.rows.length)
+  const availableRows = Math.max(1, rows - titles.length - sheet.head.length - 1)
+  const height = sheet.below === undefined ? availableRows : listHeight(availableRows, sheet.rows.length)
   const at = sheet.chooses ? chosenRow(sheet, opened) : -1
   const top = topRow(opened.top, at, height, sheet.rows.length)
   if (columns < COLUMNS_MIN || rows < ROWS_MIN) return { lines: tooSmall(columns, rows), sheet, height, top, at }
 
-  const lines = [...titles, ...sheetLines(sheet, { top, height, at }), ...(sheet.below?.(room - height) ?? [])]
+  const lines = [...titles, ...sheetLines(sheet, { top, height, at }), ...(sheet.below?.(availableRows - height) ?? [])]
   const filled = [...lines, ...Array.from({ length: rows }, (): ScreenLine => [])].slice(0, rows - 1)
   const footer = footerLine(state, sheet, top, height)
   return { lines: [...filled, footer].map((line) => cutLine(line, columns)), sheet, height, top, at }
@@ -54,8 +54,8 @@ export function printed(state: TopState): string {
 }
 
 /** Returns the height of a list in lines. The minimum is one line, because an empty list shows a message. */
-function listHeight(room: number, rows: number): number {
-  const least = Math.min(room, Math.max(3, Math.floor(room * LIST_SHARE)))
+function listHeight(availableRows: number, rows: number): number {
+  const least = Math.min(availableRows, Math.max(3, Math.floor(availableRows * LIST_SHARE)))
   return Math.max(1, Math.min(rows, least))
 }
 

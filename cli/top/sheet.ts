@@ -9,8 +9,8 @@ export interface Sheet {
   chooses: boolean
   /** Titles of the hidden columns. */
   left?: readonly string[]
-  /** Renders at most `room` lines below the rows. `room` is Infinity for non-interactive output. */
-  below?: (room: number) => readonly ScreenLine[]
+  /** Renders at most `availableRows` lines below the rows. `availableRows` is Infinity for non-interactive output. */
+  below?: (availableRows: number) => readonly ScreenLine[]
   /** Message shown if there are no rows. */
   none?: string
 }

@@ -89,7 +89,7 @@ export class Settings {
     // Copy the bytes, because they are views into a received frame.
     const signed = { bytes: new Uint8Array(bytes), signature: new Uint8Array(signature) }
     const setting = parse(signed, nowMs)
-    if (setting === undefined || !this.#hasRoom(setting)) return 'refused'
+    if (setting === undefined || !this.#hasCapacity(setting)) return 'refused'
     const before = this.#held.get(setting.name)
     if (before !== undefined && !this.#isAfter(setting, before)) return 'older'
     const rate = this.#rates.get(setting.name) ?? new TokenBucket(UPDATES_PER_SECOND_MAX, UPDATES_BURST, nowMs)
@@ -133,7 +133,7 @@ export class Settings {
    * Whether there is space to store a setting. The settings that this release uses always fit. If the space for unknown
    * settings is full, a setting from an allowed member can evict a setting whose writer is no longer allowed.
    */
-  #hasRoom({ name, writer }: Setting): boolean {
+  #hasCapacity({ name, writer }: Setting): boolean {
     if (OWN_NAMES.has(name) || this.#held.has(name) || this.#others().length < OTHERS_MAX) return true
     return this.#admits(writer) && this.#others().some((held) => !this.#admits(held.writer))
   }

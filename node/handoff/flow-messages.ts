@@ -147,21 +147,21 @@ export function fitPage(
   const ids = new Set<string>()
   const fitting: HandedFlow[] = []
   const rest: HandedFlow[] = []
-  let room = MESSAGE_BYTES_MAX - HEADER_BYTES
+  let bytesLeft = MESSAGE_BYTES_MAX - HEADER_BYTES
   for (const flow of flows) {
     const id = word === 'ends' ? undefined : flow.destination!
     const isNewPort = !ports.has(flow.publishedPort)
     const isNewId = id !== undefined && !ids.has(id)
     const idBytes = flow.id === undefined ? 0 : ID_BYTES
     const bytes = each + idBytes + (isNewPort ? 2 : 0) + (isNewId ? 1 + Buffer.byteLength(id) : 0)
-    const isFull = fitting.length === PAGE_FLOWS_MAX || bytes > room
+    const isFull = fitting.length === PAGE_FLOWS_MAX || bytes > bytesLeft
     if (isFull || (isNewPort && ports.size === PLACES_MAX) || (isNewId && ids.size === PLACES_MAX)) {
       rest.push(flow)
       continue
     }
     ports.add(flow.publishedPort)
     if (isNewId) ids.add(id)
-    room -= bytes
+    bytesLeft -= bytes
     fitting.push(flow)
   }
   return { fitting, rest }

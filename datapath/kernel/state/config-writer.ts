@@ -242,11 +242,11 @@ export class ConfigWriter {
 
   #services(base: number, { snapshot }: ConfigSource): void {
     const { view, bytes } = this.#shared
-    const room = new SlotAllocator(view, base + at.CONFIG.slots)
+    const allocator = new SlotAllocator(view, base + at.CONFIG.slots)
     const known = snapshot.tables.map((table, index) => {
       if (index >= at.TABLES) return false
-      const ringAt = room.put(table.ring)
-      const stableAt = room.put(table.fallback)
+      const ringAt = allocator.put(table.ring)
+      const stableAt = allocator.put(table.fallback)
       if (ringAt < 0 || stableAt < 0) return false
       this.#table(base + at.CONFIG.tables + index * at.TABLE.bytes, table, ringAt, stableAt)
       return true

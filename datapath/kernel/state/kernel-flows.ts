@@ -149,9 +149,9 @@ export class KernelFlows implements KernelFlowTable {
       if ((this.#state[entry]! & PENDING) === 0) continue
       // Serialize the entry only now, because it may have changed since it was queued.
       this.#halfOpenFlows.notePresent(...tupleOf(flows, entry))
-      const hasRoom = this.#known.put(flows, entry, this.#nowMs())
-      this.#state[entry] = hasRoom ? KNOWN_THERE : 0
-      if (!hasRoom) this.#overflow.admit(flows, entry)
+      const isInserted = this.#known.put(flows, entry, this.#nowMs())
+      this.#state[entry] = isInserted ? KNOWN_THERE : 0
+      if (!isInserted) this.#overflow.admit(flows, entry)
     }
     this.#pendingCount = 0
     this.#isStale = false
@@ -311,9 +311,9 @@ export class KernelFlows implements KernelFlowTable {
       return
     }
     this.beginEvent(client, published, ports, protocol, isApart)
-    const hasRoom = insert(rules, found, nowMs)
+    const isInserted = insert(rules, found, nowMs)
     this.endEvent()
-    if (!hasRoom) this.forget(client, published, ports, protocol)
+    if (!isInserted) this.forget(client, published, ports, protocol)
   }
 
   acknowledged(client: number, published: number, ports: number): number {

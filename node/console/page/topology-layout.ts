@@ -44,9 +44,9 @@ const BETWEEN = 16
 export function layOut(groups: readonly Group[], width: number): TopologyLayout {
   const isCompact = groups.reduce((sum, { hosts }) => sum + hosts.length, 0) > LARGE_MAX
   const { least, most, height, gap, above } = isCompact ? SMALL : LARGE
-  const room = width - 2 * PADDING + gap
-  const columnsMax = Math.max(1, Math.floor(room / (least + gap)))
-  const tile = { width: Math.max(least, Math.min(most, Math.floor(room / columnsMax) - gap)), height, gap }
+  const availableWidth = width - 2 * PADDING + gap
+  const columnsMax = Math.max(1, Math.floor(availableWidth / (least + gap)))
+  const tile = { width: Math.max(least, Math.min(most, Math.floor(availableWidth / columnsMax) - gap)), height, gap }
   const segments: TopologyLayout['segments'] = []
   const hosts = new Map<string, PlacedHost>()
   let [left, top, rowHeight] = [0, 0, 0]
