@@ -176,7 +176,7 @@ class Shell implements Membership {
   }
 
   async stop(leave: boolean): Promise<void> {
-    if (this.#running && leave) await this.#sayGoodbye()
+    if (this.#running && leave) await this.#announceLeave()
     this.#running = false
     this.#peer.stop()
     await this.#network.stop()
@@ -308,7 +308,7 @@ class Shell implements Membership {
     return this.#peer.counters()
   }
 
-  async #sayGoodbye(): Promise<void> {
+  async #announceLeave(): Promise<void> {
     const deadline = this.#now() + this.#config.leaveTimeoutMs
     this.#peer.leave()
     while (this.#peer.leaveAcksPending > 0 && this.#now() < deadline) {

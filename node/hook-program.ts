@@ -40,7 +40,7 @@ export function runHookProgram({ path, args, env, timeoutMs, signal }: HookProgr
       resolve(error instanceof Error ? error.message : String(error))
       return
     }
-    const said = [captureOutput(child.stderr), captureOutput(child.stdout)]
+    const outputs = [captureOutput(child.stderr), captureOutput(child.stdout)]
     let late = false
     const timer = setTimeout(() => {
       late = true
@@ -53,7 +53,7 @@ export function runHookProgram({ path, args, env, timeoutMs, signal }: HookProgr
       signal?.removeEventListener('abort', abort)
       child.stdout?.destroy()
       child.stderr?.destroy()
-      const text = said.map((words) => words().trim()).find((words) => words !== '')
+      const text = outputs.map((words) => words().trim()).find((words) => words !== '')
       resolve(how === undefined || text === undefined ? how : `${how}: ${text}`)
     }
     child.once('error', (error) => {

@@ -100,14 +100,14 @@ export class IcmpSocket {
 
   /** Returns the "fragmentation needed" errors about our tunnel packets that have arrived since the last call. */
   receive(): TooBig[] {
-    const said: TooBig[] = []
+    const messages: TooBig[] = []
     for (let i = 0; i < PACKETS_PER_ROUND; i++) {
       const length = this.#socket.next()
       if (length < 0) break
       const message = readTooBig(this.#socket.memory.bytes.subarray(0, length), this.#nodeAddress)
-      if (message !== undefined) said.push(message)
+      if (message !== undefined) messages.push(message)
     }
-    return said
+    return messages
   }
 }
 

@@ -382,9 +382,9 @@ export class PathProber {
     const { routing, nonce } = this.#options
     const key = this.#keys[0]!
     this.#values[COUNTER.pathProbesSent]!++
-    const said = { flags, nonce, sequence, wireBytes }
+    const fields = { flags, nonce, sequence, wireBytes }
     const target = way === BY_NAT ? peer.address : peer.published
-    return { member: peer.index, way, packet: writePathProbe(key, said, routing.ownAddress, peer.address, target) }
+    return { member: peer.index, way, packet: writePathProbe(key, fields, routing.ownAddress, peer.address, target) }
   }
 
   #answer(peer: Peer, published: number, nowMs: number): readonly OutgoingProbe[] {
@@ -396,12 +396,12 @@ export class PathProber {
     const { flags, nonce, sequence, wireBytes } = this.#read
     const { routing } = this.#options
     const key = this.#keys[0]!
-    const said = { flags: flags | PROBE_REPLY, nonce, sequence, wireBytes }
-    const direct = writePathProbe(key, said, routing.ownAddress, peer.address, peer.address)
+    const fields = { flags: flags | PROBE_REPLY, nonce, sequence, wireBytes }
+    const direct = writePathProbe(key, fields, routing.ownAddress, peer.address, peer.address)
     const byWay = (way: PathType): OutgoingProbe => ({
       member: peer.index,
       way,
-      packet: way === BY_NAT ? direct : writePathProbe(key, said, routing.ownAddress, peer.address, published),
+      packet: way === BY_NAT ? direct : writePathProbe(key, fields, routing.ownAddress, peer.address, published),
     })
     // The peer has just reached us, so probe again any path to it that is not up.
     for (const health of peer.ways) {

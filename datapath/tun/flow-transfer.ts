@@ -93,13 +93,13 @@ export class TunFlowTransfer implements FlowTransfer {
       parts.map(async (places, i) => {
         if (places.length === 0) return
         const part = tuplesAt(flows, places)
-        const said = (await this.#worker(i).ask((request) => ({
+        const reply = (await this.#worker(i).ask((request) => ({
           type: 'end-here',
           request,
           flows: part,
           asker,
         }))) as Uint8Array
-        for (const [at, place] of places.entries()) answers[place] = said[at]!
+        for (const [at, place] of places.entries()) answers[place] = reply[at]!
       }),
     )
     return answers

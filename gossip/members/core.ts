@@ -111,10 +111,10 @@ export class GossipCore {
         emit: (event) => this.#emit(event),
         broadcast: (owed, receivedFrom, nowMs) => this.#queueUpdate(owed, receivedFrom, nowMs),
         contradict: (id, incarnation, last) => {
-          const said = { status: 'dead', deadReason: 'silent', ageMs: 0, accusations: [] } as const
+          const deadStatus = { status: 'dead', deadReason: 'silent', ageMs: 0, accusations: [] } as const
           const delta = {
             records: [last],
-            statusUpdates: [{ key: shortId(id), incarnation, ...said, accusations: [] }],
+            statusUpdates: [{ key: shortId(id), incarnation, ...deadStatus, accusations: [] }],
           }
           this.#send(id, 'probe', { type: 'push', delta, wants: [] })
         },
@@ -169,7 +169,7 @@ export class GossipCore {
     this.#roster.statuses.evaluateSuspects(nowMs)
     if (nowMs >= this.#nextProbeMs) {
       this.#nextProbeMs = Math.max(nowMs, this.#nextProbeMs) + this.#config.probeIntervalMs
-      if (this.#roster.hasLeft) this.#sayGoodbye(nowMs)
+      if (this.#roster.hasLeft) this.#announceLeave(nowMs)
       else this.#failureDetector.probeNext(nowMs)
     }
     if (nowMs >= this.#broadcasts.dueMs) this.#spread(nowMs)
@@ -261,7 +261,7 @@ export class GossipCore {
       for (const id of this.#roster.overlay.neighbours) this.#farewells.add(id)
       this.#failureDetector.clear()
       this.#roster.leave(nowMs)
-      this.#sayGoodbye(nowMs)
+      this.#announceLeave(nowMs)
     }
     return this.#end(nowMs)
   }
@@ -485,7 +485,7 @@ export class GossipCore {
 
   // -- leaving --------------------------------------------------------------------------------------------------
 
-  #sayGoodbye(nowMs: number): void {
+  #announceLeave(nowMs: number): void {
     for (const id of this.#farewells) {
       const state = this.#roster.table.get(id)
       if (state === undefined || state.presentAt < 0) {

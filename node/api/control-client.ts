@@ -131,8 +131,8 @@ function refusal(socketPath: string, what: string, statusCode: number, body: unk
     return new NodeError(code, text, each === undefined ? { remedy } : { remedy, problems: each })
   }
   const text = typeof message === 'string' ? `: ${message}` : ''
-  const said = `${what} on ${socketPath} returned status ${statusCode}${text}`
-  return new NodeError('E_CONTROL_FAILED', said, typeof remedy === 'string' ? { remedy } : {})
+  const description = `${what} on ${socketPath} returned status ${statusCode}${text}`
+  return new NodeError('E_CONTROL_FAILED', description, typeof remedy === 'string' ? { remedy } : {})
 }
 
 function isProblem(value: unknown): value is Problem {

@@ -46,17 +46,17 @@ export class EventQueries {
   }
 
   async *#follow(withinMs: number, signal: AbortSignal): AsyncGenerator<string, void> {
-    let saidMs = 0
+    let idleMs = 0
     let events = this.#eventLog.list(0, withinMs)
     let seen = this.#eventLog.last
     while (!signal.aborted) {
       const text = events.map((event) => `${JSON.stringify(event)}\n`).join('')
-      if (text !== '' || saidMs >= KEEP_ALIVE_MS || saidMs === 0) {
+      if (text !== '' || idleMs >= KEEP_ALIVE_MS || idleMs === 0) {
         yield text === '' ? '\n' : text
-        saidMs = 0
+        idleMs = 0
       }
       await sleep(POLL_MS, undefined, { signal }).catch(() => undefined)
-      saidMs += POLL_MS
+      idleMs += POLL_MS
       events = this.#eventLog.list(seen)
       seen = this.#eventLog.last
     }

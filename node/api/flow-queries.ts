@@ -111,7 +111,7 @@ export class FlowQueries {
     const endMs = boottimeMs() + seconds * 1_000
     // The first call discards packets left over from an earlier trace of this flow.
     await datapath.followFlow(flow, Math.min(endMs, boottimeMs() + FOLLOW_KEPT_MS))
-    let saidMs = boottimeMs()
+    let sentMs = boottimeMs()
     yield '\n'
     for (let nowMs = boottimeMs(); nowMs < endMs; nowMs = boottimeMs()) {
       await sleep(Math.min(FOLLOW_POLL_MS, endMs - nowMs))
@@ -122,9 +122,9 @@ export class FlowQueries {
         const last = i === sightings.length - 1
         yield `${JSON.stringify(tracedPacketJson(sighting, members, last ? missed : 0, clock))}\n`
       }
-      if (sightings.length === 0 && clock.boottimeMs - saidMs < KEEP_ALIVE_MS) continue
+      if (sightings.length === 0 && clock.boottimeMs - sentMs < KEEP_ALIVE_MS) continue
       if (sightings.length === 0) yield '\n'
-      saidMs = clock.boottimeMs
+      sentMs = clock.boottimeMs
     }
   }
 }

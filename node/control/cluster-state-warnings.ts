@@ -69,10 +69,10 @@ function addressingWarnings(members: readonly Member[], addressing: Addressing):
     .map(({ record }) => record.name)
   if (names.length === 0) return []
   const [have, lack, them] = names.length === 1 ? ['has', 'lacks', 'it'] : ['have', 'lack', 'them']
-  const said = isNat
+  const problem = isNat
     ? `${someOf(names)} ${lack} addressing: nat, which this node has`
     : `${someOf(names)} ${have} addressing: nat, but this node has addressing: ${addressing}`
-  return [`${said}; no connections are redirected between ${them} and this node`]
+  return [`${problem}; no connections are redirected between ${them} and this node`]
 }
 
 /**

@@ -267,7 +267,7 @@ export function makeMembershipState(
   const services = groupServices(config.services, bases, history, nowMs, { isIpv4, isIpv6 })
   const names = config.services.map(serviceName)
   const narrow = new Set(bases.flatMap(({ id, isNarrow }) => (isNarrow ? [id] : [])))
-  const said = { members, addresses, config, narrow, isIpv6 }
+  const warningInput = { members, addresses, config, narrow, isIpv6 }
   return {
     changes,
     lasting: {
@@ -281,7 +281,7 @@ export function makeMembershipState(
       shared: sharedAddresses(addresses, members),
       isAnycast: spread.length > 0,
       isCalm: members.every(({ status }) => status === 'alive' || status === 'left'),
-      warnings: [...published.refused, ...noIndex, ...memberWarnings(said)],
+      warnings: [...published.refused, ...noIndex, ...memberWarnings(warningInput)],
       services,
       mtus: segmentMtus(members),
     },

@@ -46,7 +46,7 @@ export function differences(members: readonly Member[], isPolicySet: boolean): s
   const others = alike(
     members.filter(({ self: isOwn, status }) => !isOwn && (status === 'alive' || status === 'suspect')),
   )
-  return Object.entries(saidBy(self.record))
+  return Object.entries(valuesOf(self.record))
     .filter(([key]) => !isPolicySet || !key.startsWith(POLICY))
     .flatMap(([key, own]) => differencesIn(key, own, others))
 }
@@ -64,14 +64,14 @@ function alike(members: readonly Member[]): Alike[] {
     const { software, services, configured = {} } = record
     const key = [software, ...services.map(serviceName), ...Object.entries(configured).flat()].join('\n')
     const kind = kinds.get(key)
-    if (kind === undefined) kinds.set(key, { says: saidBy(record), names: [record.name] })
+    if (kind === undefined) kinds.set(key, { says: valuesOf(record), names: [record.name] })
     else kind.names.push(record.name)
   }
   return [...kinds.values()]
 }
 
 /** Returns the values to compare by key, each as a list. */
-function saidBy({ services, software, configured }: MemberRecord): Alike['says'] {
+function valuesOf({ services, software, configured }: MemberRecord): Alike['says'] {
   // A git checkout reports `0.1.0+2d37f33` and a package `0.1.0+20261220.2d37f33`. Releases and older versions report
   // no commit.
   const [version, build] = software.split('+', 2)

@@ -250,34 +250,34 @@ export class RecordPublisher {
     const isSame = sameTexts(addresses, accepts) && sameTexts(routes, routesBefore)
     if (stage === 'serving' && isAttached && isSame) return
 
-    this.#say({ stage: 'serving', accepts: [...addresses], routes: [...routes] })
+    this.#publishChange({ stage: 'serving', accepts: [...addresses], routes: [...routes] })
     this.#scope = this.scopeOf(addresses)
   }
 
   leave(): void {
     this.#scope = undefined
-    this.#say({ stage: 'leaving', accepts: [], routes: [] })
+    this.#publishChange({ stage: 'leaving', accepts: [], routes: [] })
   }
 
   restart(): void {
-    this.#say({ stage: 'restarting' })
+    this.#publishChange({ stage: 'restarting' })
   }
 
   setWireguardKey(wireguardKey: string): void {
-    if (wireguardKey !== this.#own.wireguardKey) this.#say({ wireguardKey })
+    if (wireguardKey !== this.#own.wireguardKey) this.#publishChange({ wireguardKey })
   }
 
   setNames(names: readonly DnsUpdateTask[]): void {
-    if (JSON.stringify(names) !== JSON.stringify(this.#own.names ?? [])) this.#say({ names })
+    if (JSON.stringify(names) !== JSON.stringify(this.#own.names ?? [])) this.#publishChange({ names })
   }
 
   /** Advertises whether this host has a route to IPv6 clients. Route changes are polled, so call it regularly. */
   setRoutesIpv6(routesIpv6: boolean): void {
-    if (routesIpv6 !== (this.#own.routesIpv6 ?? false)) this.#say({ routesIpv6 })
+    if (routesIpv6 !== (this.#own.routesIpv6 ?? false)) this.#publishChange({ routesIpv6 })
   }
 
   setDrained(drained: boolean): void {
-    this.#say({ drained })
+    this.#publishChange({ drained })
   }
 
   /**
@@ -287,7 +287,7 @@ export class RecordPublisher {
   setClaims(claims: readonly Claim[], withheld: ReadonlySet<string>): void {
     const { claims: claimsBefore = [], withheld: withheldBefore = [] } = this.#own
     const texts = (some: readonly Claim[], others: Iterable<string>) => JSON.stringify([some, [...others]])
-    if (texts(claims, withheld) !== texts(claimsBefore, withheldBefore)) this.#say({ claims, withheld })
+    if (texts(claims, withheld) !== texts(claimsBefore, withheldBefore)) this.#publishChange({ claims, withheld })
   }
 
   setHealth({ health, ipv6Health, unserved }: Serving): void {
@@ -296,12 +296,12 @@ export class RecordPublisher {
     if (isSame && sameHealth(health, before.health) && sameHealth(ipv6Health, before.ipv6Health)) return
     const found = { health: new Map(health), ipv6Health: new Map(ipv6Health) }
     try {
-      this.#say({ ...found, unserved })
+      this.#publishChange({ ...found, unserved })
     } catch (error) {
       if (unserved.length === 0) throw error
       // The member record is at its size limit, so omit the per-address details. Peers then treat the affected services
       // as refusing connections on all addresses.
-      this.#say({ ...found, unserved: [] })
+      this.#publishChange({ ...found, unserved: [] })
     }
   }
 
@@ -319,7 +319,7 @@ export class RecordPublisher {
    * Applies a change to the record and publishes it.
    * @throws GossipError E_GOSSIP_FACTS, in which case nothing has changed
    */
-  #say(change: Partial<OwnState>): void {
+  #publishChange(change: Partial<OwnState>): void {
     const own = { ...this.#own, ...change }
     this.#publish(this.#config, own)
     this.#own = own

@@ -62,8 +62,8 @@ async function listSockets(scope: SocketScope, { delivery }: DatapathChoice): Pr
 /**
  * Starts the datapath from the previous daemon's saved state. @returns undefined if that state is missing or unusable
  */
-export async function startEarly(said: Config): Promise<EarlyStart | undefined> {
-  const config = withReach(said, readReach(said)) ?? said
+export async function startEarly(configured: Config): Promise<EarlyStart | undefined> {
+  const config = withReach(configured, readReach(configured)) ?? configured
   const left = takeDatapath(config.runtimeDirectory, readBootId(), boottimeMs())
   if (left === undefined || config.datapath.engine === 'bpf') return undefined
   const log = createLogger(config.log)

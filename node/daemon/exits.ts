@@ -95,8 +95,8 @@ export class ExitRequests {
 /** Whether a supervisor restarts the daemon when it exits. @param flag the value of `--supervised`, if given */
 export function isSupervised(env: Environment, flag?: boolean): boolean {
   if (flag !== undefined) return flag
-  const said = env['DPR_SUPERVISED'] ?? ''
-  if (said !== '') return said !== '0'
+  const value = env['DPR_SUPERVISED'] ?? ''
+  if (value !== '') return value !== '0'
   return (env['NOTIFY_SOCKET'] ?? '') !== ''
 }
 

@@ -7,7 +7,7 @@ import type { Warnings } from '../warnings.ts'
 export class OwnersWatch {
   readonly #warnings: Warnings
   readonly #log: Pick<HostLog, 'warn'>
-  #said: ReadonlySet<string> = new Set()
+  #activeWarnings: ReadonlySet<string> = new Set()
 
   constructor(warnings: Warnings, log: Pick<HostLog, 'warn'>) {
     this.#warnings = warnings
@@ -19,7 +19,7 @@ export class OwnersWatch {
     for (const text of texts) {
       if (this.#warnings.raise(text, text)) this.#log.warn({ event: 'owners' }, text)
     }
-    for (const text of this.#said) if (!texts.has(text)) this.#warnings.clear(text)
-    this.#said = texts
+    for (const text of this.#activeWarnings) if (!texts.has(text)) this.#warnings.clear(text)
+    this.#activeWarnings = texts
   }
 }

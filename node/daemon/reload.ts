@@ -72,8 +72,8 @@ export class Reloader {
    */
   learnReach(reachedAt: string): boolean {
     const before = this.#config
-    const said = this.isReachLearned ? { ...before, reachedAt: undefined } : before
-    const config = withReach(said, reachedAt)
+    const configured = this.isReachLearned ? { ...before, reachedAt: undefined } : before
+    const config = withReach(configured, reachedAt)
     if (config === undefined) return false
     if (this.#parts !== undefined && reachOf(config) !== reachOf(before)) {
       this.#adopt(this.#parts, this.#withdrawals.over(config), this.#withdrawals.over(before))
@@ -94,10 +94,10 @@ export class Reloader {
     const parts = this.#parts
     this.#isPending = parts === undefined
     if (parts === undefined) return { changed: [], needRestart: [] }
-    let isReachSaid = false
+    let isReachConfigured = false
     const { config, keys, changed, needRestart } = reread(this.#config, () => {
       const next = this.#read()
-      isReachSaid = next.reachedAt !== undefined
+      isReachConfigured = next.reachedAt !== undefined
       return withReach(next, this.#reachedAt) ?? next
     })
     const withdrawals = this.#withdrawals.copy()
@@ -109,7 +109,7 @@ export class Reloader {
     parts.names.update(config)
     parts.log.level = config.log.level
     this.#config = config
-    if (isReachSaid) this.#reachedAt = undefined
+    if (isReachConfigured) this.#reachedAt = undefined
     this.#withdrawals.become(withdrawals)
     const withdrawn = this.#withdrawals.names()
     const allowed = config.gossip.allow?.length ?? null

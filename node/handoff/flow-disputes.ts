@@ -216,10 +216,13 @@ export class FlowClaims {
  * @returns `left`: indices of the remaining claimants; `isProven`: exactly one matches; `isSure`: the match is too
  * close to be a guess
  */
-function tellApart(seen: number, said: readonly number[]): { left: number[]; isProven: boolean; isSure: boolean } {
-  const all = Array.from(said.keys())
+function tellApart(
+  seen: number,
+  claimedSequences: readonly number[],
+): { left: number[]; isProven: boolean; isSure: boolean } {
+  const all = Array.from(claimedSequences.keys())
   if (seen === 0) return { left: all, isProven: false, isSure: false }
-  const apart = said.map((next) => (next === 0 ? Infinity : Math.abs((next - seen) | 0)))
+  const apart = claimedSequences.map((next) => (next === 0 ? Infinity : Math.abs((next - seen) | 0)))
   const nearest = Math.min(...apart)
   if (nearest <= STRAY_WINDOW) {
     const left = all.filter((i) => apart[i] === nearest)

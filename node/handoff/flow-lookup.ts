@@ -286,15 +286,15 @@ export class FlowLookup {
       seen,
       ...asked.map(async (id) => {
         const markResponded = others.expect()
-        const said = await this.#askOne(id, request, count)
+        const response = await this.#askOne(id, request, count)
         markResponded()
-        if (said === 'silent') silent++
-        else if (said === 'unversed') unversed.push(id)
+        if (response === 'silent') silent++
+        else if (response === 'unversed') unversed.push(id)
         else {
-          for (const [place, word] of said.words.entries()) {
+          for (const [place, word] of response.words.entries()) {
             if (word === FLOW_OPENS_HERE) opens.add(place)
             if (word === FLOW_OPENS_HERE || (word === FLOW_WAS_HERE && !opens.has(place))) perhaps.set(place, id)
-            if (word === FLOW_IS_HERE) claims.add(place, id, said.sequences[place]!)
+            if (word === FLOW_IS_HERE) claims.add(place, id, response.sequences[place]!)
           }
           if (claims.areOpen) await give(false)
           if (!claims.areOpen) return

@@ -90,9 +90,9 @@ export class IdleFlows {
     }
     this.asked += places.length
     const answer = await asking.ask(id, TOPIC_WHO, encodeFlows(flows), ANSWER_MS).catch(() => undefined)
-    const said = answer && decodeFlowsAnswer(answer, places.length)?.words
+    const statuses = answer && decodeFlowsAnswer(answer, places.length)?.words
     const over = places.filter(
-      (_, at) => said !== undefined && said[at] !== FLOW_IS_HERE && said[at] !== FLOW_OPENS_HERE,
+      (_, at) => statuses !== undefined && statuses[at] !== FLOW_IS_HERE && statuses[at] !== FLOW_OPENS_HERE,
     )
     if (over.length > 0) {
       const ended = new Uint32Array(over.length * ENDED_WORDS)

@@ -27,7 +27,7 @@ export function problems({ by, hosts: all, addresses }: Pick<ClusterJson, 'by' |
   const hosts = withStates(withoutReplacedNodes(all)).filter(({ status }) => status !== 'left')
   const isAlone = hosts.length > 2 && hosts.every(({ self, status }) => self || status === 'dead')
   const asked = hosts.find(({ self }) => self)
-  const said = isAlone ? [aloneProblem(by, hosts)] : hosts.flatMap((host) => stateProblems(host, by, asked))
+  const nodeProblems = isAlone ? [aloneProblem(by, hosts)] : hosts.flatMap((host) => stateProblems(host, by, asked))
   const nobody = addresses
     .filter((one) => announcing(one).by.length === 0)
     .map(({ address, why, forMs }): Problem => ({
@@ -40,7 +40,7 @@ export function problems({ by, hosts: all, addresses }: Pick<ClusterJson, 'by' |
     }))
   const found = [
     ...nobody,
-    ...said,
+    ...nodeProblems,
     ...versionProblems(hosts),
     ...hosts.flatMap(failedCheckProblems),
     ...hosts.flatMap(warningProblems),
@@ -120,14 +120,14 @@ function failureOf({ states, own }: HostWithStates, word: StateLabel): string {
 
 function stateProblems(host: HostWithStates, by: string, asked: HostWithStates | undefined): Problem[] {
   return host.states.flatMap(({ word, tone, services }): Problem[] => {
-    const say = OF_STATES[word]
+    const describe = OF_STATES[word]
     // Skip the state if the node's own warnings already describe the service in more detail.
     const isExplained = services.length > 0 && services.every((service) => warningsOf(host, [service]).length > 0)
     // Skip the `unreachable` state if the queried node already has a warning about unreachable peers.
     const isReported =
       word === 'unreachable' && asked?.own?.warnings.some((text) => text.startsWith('packets do not reach '))
-    if (say === undefined || isExplained || isReported === true) return []
-    const [what, remedy] = say(host, by)
+    if (describe === undefined || isExplained || isReported === true) return []
+    const [what, remedy] = describe(host, by)
     const forMs = sinceOf(host, word, services)
     return [{ tone: tone === 'bad' ? 'bad' : 'warning', who: [host.name], what, forMs, remedy, about: 'host' }]
   })

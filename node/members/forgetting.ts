@@ -126,13 +126,13 @@ export class Forgetting {
 
   #receive({ name, value, writer }: Setting): void {
     if (name !== SETTING) return
-    const said = unpackValue(value)
-    const isRight = isArrayOf(said, 2 * GIVEN_UP_MAX, (one): one is GivenUp => {
+    const unpacked = unpackValue(value)
+    const isRight = isArrayOf(unpacked, 2 * GIVEN_UP_MAX, (one): one is GivenUp => {
       return isRecord(one) && isPeerId(one['id']) && isVersion(one['incarnation'])
     })
     if (!isRight) return
     // Keep one entry per member. Two conflicting entries would be applied alternately forever.
-    this.#givenUp = [...new Map(said.map(({ id, incarnation }) => [id, { id, incarnation }])).values()]
+    this.#givenUp = [...new Map(unpacked.map(({ id, incarnation }) => [id, { id, incarnation }])).values()]
     this.#writer = writer
     this.#applySoon()
   }

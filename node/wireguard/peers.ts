@@ -73,9 +73,9 @@ export class KeyOrigins {
   /** @returns node IPs by public key */
   note(members: readonly Member[]): ReadonlyMap<string, string> {
     const encrypting = members.filter(isEncrypting).toSorted((a, b) => (isPreferred(a, b) ? -1 : 1))
-    const isSaid = (key: string, address: string): boolean =>
+    const isAdvertised = (key: string, address: string): boolean =>
       encrypting.some(({ record }) => record.encryption.publicKey === key && record.gossipAddress === address)
-    for (const [key, address] of this.#addresses) if (!isSaid(key, address)) this.#addresses.delete(key)
+    for (const [key, address] of this.#addresses) if (!isAdvertised(key, address)) this.#addresses.delete(key)
     for (const { record } of encrypting) {
       const { publicKey } = record.encryption
       if (!this.#addresses.has(publicKey)) this.#addresses.set(publicKey, record.gossipAddress)

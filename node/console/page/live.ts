@@ -44,14 +44,14 @@ async function* shared(version: string, token: string | null, signal: AbortSigna
     isAlone = true
     take({ type: 'ended', status: 0, message: 'the shared worker failed to start' })
   })
-  const say = (message: ToLiveWorker): void => worker.port.postMessage(message)
-  const leave = (): void => say({ type: 'stop' })
-  const here = setInterval(() => say({ type: 'here' }), HERE_MS)
+  const post = (message: ToLiveWorker): void => worker.port.postMessage(message)
+  const leave = (): void => post({ type: 'stop' })
+  const here = setInterval(() => post({ type: 'here' }), HERE_MS)
   const abort = (): void => wake()
   signal.addEventListener('abort', abort)
   addEventListener('pagehide', leave)
   worker.port.start()
-  say({ type: 'listen', token })
+  post({ type: 'listen', token })
   try {
     for (;;) {
       signal.throwIfAborted()
