@@ -67,6 +67,6 @@ function serviceTable({ hosts }: ClusterJson, width: number): string[] {
  * Returns one line for each node that did not respond. Callers print the lines below a list that lacks those nodes'
  * entries.
  */
-export function unresponsiveText(silent: readonly UnresponsiveNodeJson[], paint: Paint): string {
-  return silent.map(({ name, why }) => `\n${paint('warning', `no response from ${name}: ${why}`)}`).join('')
+export function unresponsiveText(unresponsive: readonly UnresponsiveNodeJson[], paint: Paint): string {
+  return unresponsive.map(({ name, why }) => `\n${paint('warning', `no response from ${name}: ${why}`)}`).join('')
 }

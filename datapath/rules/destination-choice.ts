@@ -76,8 +76,8 @@ export class DestinationChoice {
     const isCrowded = nowMs - this.#flows.crowdedMs < CROWDED_MS
     if (isCrowded || table.stateless) {
       const slot = this.maglevSlot(table)
-      const isSilent = table.stateless && slot !== LOCAL && this.#routing.existing[slot] !== EXISTING_FORWARD
-      const destination = this.isRefusing(table, slot) ? this.alternativeTo(table, slot) : isSilent ? LOCAL : slot
+      const isUnresponsive = table.stateless && slot !== LOCAL && this.#routing.existing[slot] !== EXISTING_FORWARD
+      const destination = this.isRefusing(table, slot) ? this.alternativeTo(table, slot) : isUnresponsive ? LOCAL : slot
       return this.verdictFor(destination, isCrowded ? REASON.crowded : REASON.slot)
     }
     const { localLimit, ring } = table

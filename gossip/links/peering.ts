@@ -40,7 +40,7 @@ export class PeerLink {
   #usedAtMs: number
   #owedSinceMs: number | undefined
   /** Time at which the connection was marked unresponsive. A replacement is being dialed while this is set. */
-  #silentSinceMs: number | undefined
+  #unresponsiveSinceMs: number | undefined
   /**
    * A requested renewal, for example after key rotation. The replacement is dialed from `fromMs`, and this connection
    * closes at `byMs`.
@@ -53,18 +53,18 @@ export class PeerLink {
     this.#usedAtMs = nowMs
   }
 
-  get isSilent(): boolean {
-    return this.#silentSinceMs !== undefined
+  get isUnresponsive(): boolean {
+    return this.#unresponsiveSinceMs !== undefined
   }
 
   /** Whether the connection is responsive and not scheduled for renewal. */
   get isSound(): boolean {
-    return !this.isSilent && this.#renewal === undefined
+    return !this.isUnresponsive && this.#renewal === undefined
   }
 
   /** Whether a replacement connection is needed now. */
   get isToBeReplaced(): boolean {
-    return this.isSilent || this.#renewal?.isDue === true
+    return this.isUnresponsive || this.#renewal?.isDue === true
   }
 
   /**
@@ -82,11 +82,11 @@ export class PeerLink {
    * unresponsive.
    */
   received(nowMs: number): boolean {
-    const wasSilent = this.isSilent
+    const wasUnresponsive = this.isUnresponsive
     this.#owedSinceMs = undefined
-    this.#silentSinceMs = undefined
+    this.#unresponsiveSinceMs = undefined
     this.#usedAtMs = nowMs
-    return wasSilent
+    return wasUnresponsive
   }
 
   extendDeadline(lateMs: number): void {
@@ -107,14 +107,14 @@ export class PeerLink {
   dueMs(patience: LinkTimeouts): number {
     const renewal = this.#renewal
     const renewalMs = renewal === undefined ? Infinity : renewal.isDue ? renewal.byMs : renewal.fromMs
-    return Math.min(renewalMs, this.#silentAtMs(patience), this.#usedAtMs + patience.idleMs)
+    return Math.min(renewalMs, this.#timeoutAtMs(patience), this.#usedAtMs + patience.idleMs)
   }
 
   inspect(patience: LinkTimeouts, nowMs: number): LinkState {
     const renewal = this.#renewal
-    if (nowMs >= this.#silentAtMs(patience)) {
-      if (this.isSilent) return 'no answer'
-      this.#silentSinceMs = nowMs
+    if (nowMs >= this.#timeoutAtMs(patience)) {
+      if (this.isUnresponsive) return 'no answer'
+      this.#unresponsiveSinceMs = nowMs
       return 'silent'
     }
     if (renewal !== undefined && nowMs >= renewal.byMs) return 'to be renewed'
@@ -126,8 +126,8 @@ export class PeerLink {
   }
 
   /** Time at which the connection is marked unresponsive or, if already marked, is closed. */
-  #silentAtMs({ silentMs }: LinkTimeouts): number {
-    if (this.#silentSinceMs !== undefined) return this.#silentSinceMs + GIVE_UP_FACTOR * silentMs
+  #timeoutAtMs({ silentMs }: LinkTimeouts): number {
+    if (this.#unresponsiveSinceMs !== undefined) return this.#unresponsiveSinceMs + GIVE_UP_FACTOR * silentMs
     if (this.#owedSinceMs === undefined) return Infinity
     return Math.max(this.#owedSinceMs + silentMs, this.#replaceableMs)
   }
@@ -200,13 +200,13 @@ export class Peering {
   settle(newer: PeerLink): { isNewer: boolean; excess: PeerLink | undefined } {
     const held = this.#current
     const isNewer = !this.#prefers(held, newer)
-    if (held.isSilent) this.#silences++
+    if (held.isUnresponsive) this.#silences++
     else if (newer.openedAtMs - held.openedAtMs >= IN_ORDER_MS) this.#silences = 0
     if (isNewer) this.#current = newer
     const other = isNewer ? held : newer
     this.#surplus.push(other)
     // An unresponsive connection has no frames left to deliver, so close it immediately.
-    other.endAtMs = newer.openedAtMs + (other.isSilent ? 0 : SURPLUS_MS)
+    other.endAtMs = newer.openedAtMs + (other.isUnresponsive ? 0 : SURPLUS_MS)
     const isFull = this.#surplus.length >= CONNECTIONS_PER_PEER_MAX
     return { isNewer, excess: isFull ? this.#surplus[0] : undefined }
   }
@@ -218,7 +218,7 @@ export class Peering {
    */
   #prefers(held: PeerLink, newer: PeerLink): boolean {
     const { direction } = held.connection
-    if (held.isSilent || newer.openedAtMs - held.openedAtMs > SIMULTANEOUS_MS) return false
+    if (held.isUnresponsive || newer.openedAtMs - held.openedAtMs > SIMULTANEOUS_MS) return false
     if (direction === newer.connection.direction) return false
     return (direction === 'outbound') === this.#ownId < this.id
   }

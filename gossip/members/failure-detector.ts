@@ -219,7 +219,7 @@ export class FailureDetector {
 
   onRelayedAck(seq: number, from: string, nowMs: number): void {
     const target = this.#probes.targetOf(seq)
-    if (target !== undefined && this.#isLongSilent(target, nowMs)) this.#probes.vouch(seq, from)
+    if (target !== undefined && this.#isLongUnresponsive(target, nowMs)) this.#probes.vouch(seq, from)
     else if (this.#probes.answered(seq, from, true) !== undefined) this.#answeredIndirectly(nowMs)
   }
 
@@ -227,7 +227,7 @@ export class FailureDetector {
    * Whether a member that used to send directly to this node has sent nothing for a long time. A relayed ack for such a
    * member means that the direct link is broken or that the intermediary is malicious.
    */
-  #isLongSilent(target: string, nowMs: number): boolean {
+  #isLongUnresponsive(target: string, nowMs: number): boolean {
     const state = this.#roster.table.get(target)
     if (state === undefined || state.heardAtMs === -Infinity) return false
     const { suspicionMinMs, suspicionMaxFactor } = this.#config

@@ -159,7 +159,7 @@ export class MemberStatuses {
     if (status !== 'suspect') this.#suspicions.end(state)
     if (status === 'alive') this.#suspicions.keep(state, [])
     this.settle(state)
-    if (!isPresent(state)) for (const accused of this.#suspicions.silence(state)) this.#table.changed(accused)
+    if (!isPresent(state)) for (const accused of this.#suspicions.dropAccusationsBy(state)) this.#table.changed(accused)
     this.#actions.changed(state, from, nowMs)
   }
 
@@ -335,7 +335,7 @@ export class Suspicions {
   }
 
   /** Drops the accusations made by a member that died or left. Returns the members that it had accused. */
-  silence(accuser: MemberState): MemberState[] {
+  dropAccusationsBy(accuser: MemberState): MemberState[] {
     this.#limits.forget(accuser.id)
     const accused: MemberState[] = []
     for (const state of this.#sinceMs.keys()) {

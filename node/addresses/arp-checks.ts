@@ -190,7 +190,7 @@ class Isolation {
       this.#untilMs = -Infinity
       this.#alone = true
     }
-    if (this.#alone || this.#silence(exchangeMs, nowMs) <= this.#silentMs) return false
+    if (this.#alone || this.#unresponsiveForMs(exchangeMs, nowMs) <= this.#silentMs) return false
     if (neighbourMs > exchangeMs && nowMs - neighbourMs <= NEIGHBOUR_FRESH_MS) return false
     this.#lapse(nowMs)
     return true
@@ -201,11 +201,11 @@ class Isolation {
    * are available when `silentMs` expires.
    */
   needsNeighborCheck(exchangeMs: number, nowMs: number): boolean {
-    return !this.#alone && this.#silence(exchangeMs, nowMs) > this.#silentMs / 2
+    return !this.#alone && this.#unresponsiveForMs(exchangeMs, nowMs) > this.#silentMs / 2
   }
 
   /** Time for which the expected peers have not responded, ms. */
-  #silence(exchangeMs: number, nowMs: number): number {
+  #unresponsiveForMs(exchangeMs: number, nowMs: number): number {
     return nowMs - Math.max(exchangeMs, this.#expectedMs)
   }
 
@@ -227,7 +227,7 @@ const PROBE_PATIENT_MS = 250
 const PROBES = 2
 const PROBE_EVERY_MS = 500
 /** How long an unanswered probe remains evidence that the VIP is unused. */
-const SILENCE_FRESH_MS = 1_200
+const TIMEOUT_FRESH_MS = 1_200
 /** Delay before probing again after a reply. The delay after a send failure is shorter. */
 const ANSWERED_RETRY_MS = 1_000
 /**
@@ -245,7 +245,7 @@ const FAILED_RETRY_MS = 200
  */
 export class AddressProbes {
   #sent = 0
-  #silent = 0
+  #timedOut = 0
   #silentMs = -Infinity
   /** Send times of the outstanding probes. `#unansweredMs` is the send time of the latest unanswered probe. */
   #waiting: number[] = []
@@ -276,12 +276,12 @@ export class AddressProbes {
   }
 
   /** Records a probe timeout. */
-  silent(nowMs: number): void {
+  timedOut(nowMs: number): void {
     const sentMs = this.#waiting.shift()
     // Ignore the timeout of a probe that was sent before the count of unanswered probes was reset.
     if (sentMs === undefined) return
     this.#unansweredMs = sentMs
-    this.#silent++
+    this.#timedOut++
     this.#silentMs = nowMs
   }
 
@@ -292,7 +292,7 @@ export class AddressProbes {
   }
 
   /** Probes again sooner, because the responding host is expected to stop replying shortly. */
-  expectSilence(): void {
+  expectTimeout(): void {
     if (this.#sent === 0) this.#nextMs = Math.min(this.#nextMs, this.answeredMs + CEASING_RETRY_MS)
   }
 
@@ -313,12 +313,12 @@ export class AddressProbes {
 
   /** Whether the probes show that the VIP is unused. */
   isFree(nowMs: number): boolean {
-    return this.#silent >= PROBES && nowMs - this.#silentMs <= SILENCE_FRESH_MS
+    return this.#timedOut >= PROBES && nowMs - this.#silentMs <= TIMEOUT_FRESH_MS
   }
 
   #restart(nextMs: number): void {
     this.#sent = 0
-    this.#silent = 0
+    this.#timedOut = 0
     this.#waiting = []
     this.#nextMs = nextMs
   }

@@ -6,7 +6,7 @@
  *
  *     claimed ──ARP reply──▶ verified, rechecked periodically
  *        │                      │
- *        └──────────────────────┴──`SILENT_PROBES` consecutive timeouts──▶ ignored for 30 s, doubling each time
+ *        └──────────────────────┴──`TIMEOUTS_TO_IGNORE` consecutive timeouts──▶ ignored for 30 s, doubling each time
  *
  * A probe can also time out for other reasons, which must not cause a failover. There are three safeguards:
  *
@@ -27,12 +27,12 @@ import { ACTION_STEP_MS, type FailoverActions } from './failover-actions.ts'
 /** Interval between probes for one VIP, and the timeout of each probe. */
 const PROBE_EVERY_MS = 150
 /** Consecutive timeouts after which a claim is ignored. At 20 % frame loss, the false positive rate is 1 in 30,000. */
-const SILENT_PROBES = 10
+const TIMEOUTS_TO_IGNORE = 10
 /**
  * Minimum number of probe timeouts after the claiming node was last suspect, before its claim is ignored. This gives a
  * node that has stalled a moment to recover.
  */
-const SILENT_ALIVE = 4
+const TIMEOUTS_WHILE_ALIVE = 4
 /** Minimum interval between probes across all VIPs. `ROUTINE_PACE_MS` applies to rechecks of verified claims. */
 const PACE_MS = 75
 const ROUTINE_PACE_MS = 500
@@ -336,7 +336,7 @@ export class ClaimVerifier {
     if (outcome === 'failed') {
       check.silent = 0
       check.nextMs = nowMs + PROBE_EVERY_MS
-    } else this.#silent(address, check, typeof outcome === 'object', nowMs)
+    } else this.#recordTimeout(address, check, typeof outcome === 'object', nowMs)
     return true
   }
 
@@ -368,7 +368,7 @@ export class ClaimVerifier {
    * Records that the claimant did not reply.
    * @param isOthers whether another node replied instead, which also proves that this host is connected
    */
-  #silent(address: string, check: Check, isOthers: boolean, nowMs: number): void {
+  #recordTimeout(address: string, check: Check, isOthers: boolean, nowMs: number): void {
     check.isSuspicious = true
     const { concern, claimant } = check
     // The claimant has died or withdrawn its claim in the meantime, so the timeout means nothing.
@@ -379,7 +379,7 @@ export class ClaimVerifier {
     }
     if (check.silent++ === 0) check.silentSinceMs = check.sentMs
     check.silentAlive = claimant.status === 'alive' ? check.silentAlive + 1 : 0
-    if (check.silent < SILENT_PROBES || check.silentAlive < SILENT_ALIVE) return
+    if (check.silent < TIMEOUTS_TO_IGNORE || check.silentAlive < TIMEOUTS_WHILE_ALIVE) return
     check.silent = 0
     const isThere = check.hostMs >= check.silentSinceMs
     if (!concern.isHome && !isThere) {

@@ -42,8 +42,8 @@ const REQUEST_EVALUATION_GAP_MS = 100
 const DATAPATH_POLL_MS = 2
 
 /** Number of gossip probe intervals without a response from any peer after which this host may be isolated. */
-const SILENT_PROBES = 5
-const SILENT_MS_MIN = 1_000
+const ISOLATION_PROBES = 5
+const ISOLATION_MS_MIN = 1_000
 
 const RECORDED_AS: Record<FailoverEvent['type'], EventType> = {
   claimed: 'claimed',
@@ -117,7 +117,7 @@ export class FailoverRunner {
   readonly #failover: Failover
   readonly #hooks: AddressHooks
   /** Time without any gossip response after which this host may be isolated. */
-  readonly #silentMs: number
+  readonly #isolationMs: number
   readonly #ends: (() => void)[] = []
   #links: readonly ClaimLink[] = []
   #timer: NodeJS.Timeout | undefined
@@ -129,12 +129,12 @@ export class FailoverRunner {
     const { config, membership, rendezvous, leases } = options
     const { probeIntervalMs } = config.gossip.preset === 'wan' ? wanConfig() : lanConfig()
     this.#options = options
-    this.#silentMs = Math.max(SILENT_MS_MIN, SILENT_PROBES * probeIntervalMs)
+    this.#isolationMs = Math.max(ISOLATION_MS_MIN, ISOLATION_PROBES * probeIntervalMs)
     this.#failover = new Failover({
       self: membership.id,
       rendezvous,
       leases,
-      silentMs: this.#silentMs,
+      silentMs: this.#isolationMs,
       expectsPeers: config.gossip.seeds.length > 0 || membership.addresses().length > 0,
       nowMs: boottimeMs(),
     })
@@ -196,7 +196,7 @@ export class FailoverRunner {
     const { version, unsure: stale, atMs } = this.#lastEvaluation
     const isSame =
       clusterState.version === version && clusterState.unsure === stale && clusterState.links.claimLinks === this.#links
-    const isUncertain = clusterState.lastExchangeAgeMs > this.#silentMs / 2
+    const isUncertain = clusterState.lastExchangeAgeMs > this.#isolationMs / 2
     if (isSame && !isUncertain && nowMs < this.#failover.wakeMs && nowMs - atMs < EVALUATION_INTERVAL_MAX_MS) return
     this.evaluate()
   }

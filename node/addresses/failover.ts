@@ -331,7 +331,7 @@ export class Failover {
     const isGoingOn =
       gone?.deadReason === 'daemon-only' &&
       gone.record.attachments.some(({ mac }) => mac === attempt.probes!.answeredBy)
-    if (isGoingOn && nowMs - attempt.vacantMs < PULL_MAX_MS) attempt.probes.expectSilence()
+    if (isGoingOn && nowMs - attempt.vacantMs < PULL_MAX_MS) attempt.probes.expectTimeout()
     if (nowMs < dueMs) return undefined
     if (isGoingOn && !attempt.pulling) {
       attempt.pulling = true
@@ -558,7 +558,7 @@ export class Failover {
   probed(address: string, outcome: { mac: string } | 'silent' | 'failed', nowMs: number): void {
     this.#settled = undefined
     const probes = this.#claims.probesOf(address) ?? this.#attempts.get(address)?.probes
-    if (outcome === 'silent') probes?.silent(nowMs)
+    if (outcome === 'silent') probes?.timedOut(nowMs)
     else if (outcome === 'failed') probes?.failed(nowMs)
     else {
       this.#probesAnswered++

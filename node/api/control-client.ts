@@ -16,7 +16,7 @@ const ANSWER_BYTES_MAX = 64 * 1_048_576
 /** Default maximum line length in a streamed response. */
 const LINE_BYTES_MAX = 65_536
 /** Idle timeout of a streamed response. There is no limit on its total duration. */
-const SILENT_MS_MAX = 10_000
+const IDLE_MS_MAX = 10_000
 
 /**
  * Sends a GET request and returns the parsed response. The response is not validated against `T`, because client and
@@ -77,11 +77,11 @@ export async function* controlLines(
 ): AsyncGenerator<string, void> {
   const stop = new AbortController()
   const fail = (error: unknown): NodeError =>
-    transportError(error as Error, socketPath, `GET ${path}`, SILENT_MS_MAX, stop.signal.aborted)
+    transportError(error as Error, socketPath, `GET ${path}`, IDLE_MS_MAX, stop.signal.aborted)
   const socket = openSocket(socketPath, fail)
   const sent = request({ socketPath: socket.path, path, method: 'GET', signal: stop.signal, agent: false })
   sent.once('close', socket.close)
-  sent.setTimeout(SILENT_MS_MAX, () => stop.abort())
+  sent.setTimeout(IDLE_MS_MAX, () => stop.abort())
   let rest = ''
   try {
     const response = await new Promise<IncomingMessage>((resolve, reject) => {

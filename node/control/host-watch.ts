@@ -164,14 +164,14 @@ export class HostWatch {
     if (watched === undefined) return
     watched.asked = Math.max(0, watched.asked - 1)
     // Ignore a timeout if the host has responded since the probe was sent, for example to a later probe.
-    const isSilent = finding === 'silent' || finding === 'unvouched'
-    if (isSilent && askedMs < watched.lastSignMs) return
-    watched.finding = isSilent ? 'silent' : finding
+    const isUnresponsive = finding === 'silent' || finding === 'unvouched'
+    if (isUnresponsive && askedMs < watched.lastSignMs) return
+    watched.finding = isUnresponsive ? 'silent' : finding
     watched.foundMs = nowMs
     if (finding === 'unvouched') {
       watched.heldUntilMs = Math.max(watched.heldUntilMs, watched.lastSignMs + HOLD_UNVOUCHED_MS)
     }
-    if (isSilent) {
+    if (isUnresponsive) {
       watched.silentRounds++
       return
     }
@@ -229,9 +229,9 @@ export class HostWatch {
     const { silentRounds, finding, foundMs, heldUntilMs, lastSignMs } = watched
     if (finding !== 'silent' || nowMs - foundMs > FINDING_FRESH_MS || silentRounds < PROBE_TIMEOUTS_MIN) return false
     if (nowMs < heldUntilMs) return false
-    const silentMs = nowMs - lastSignMs
-    if (silentMs < this.#resetAfterMs) return false
-    return silentMs >= HOLD_AFTER_MASS_MS || !this.#fellTogether(watched)
+    const unresponsiveMs = nowMs - lastSignMs
+    if (unresponsiveMs < this.#resetAfterMs) return false
+    return unresponsiveMs >= HOLD_AFTER_MASS_MS || !this.#fellTogether(watched)
   }
 
   /**
@@ -243,8 +243,9 @@ export class HostWatch {
     // Count this node too.
     let all = 1
     for (const { status, deadReason, deadMs: otherMs } of this.#byId.values()) {
-      const isSilent = status === 'dead' && deadReason !== 'daemon-only' && Math.abs(otherMs - deadMs) <= MASS_WINDOW_MS
-      const fell = status === 'suspect' || isSilent
+      const isUnresponsive =
+        status === 'dead' && deadReason !== 'daemon-only' && Math.abs(otherMs - deadMs) <= MASS_WINDOW_MS
+      const fell = status === 'suspect' || isUnresponsive
       if (fell) together++
       if (fell || status === 'alive' || (status === 'dead' && deadReason === 'daemon-only')) all++
     }

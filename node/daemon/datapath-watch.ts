@@ -24,7 +24,7 @@ const EARLY_MS = 10
 export class DatapathWatch {
   #heartbeatMs = -Infinity
   #checkedMs = -Infinity
-  #silentMs = 0
+  #stalledMs = 0
 
   /**
    * Checks the datapath's heartbeat. Call it every `CHECK_MS_MAX`.
@@ -32,11 +32,11 @@ export class DatapathWatch {
    * @returns how long the datapath has been hung, in ms; undefined if it is not hung
    */
   check(heartbeatMs: number, nowMs: number): number | undefined {
-    if (heartbeatMs === this.#heartbeatMs) this.#silentMs += Math.min(nowMs - this.#checkedMs, CHECK_MS_MAX)
-    else this.#silentMs = 0
+    if (heartbeatMs === this.#heartbeatMs) this.#stalledMs += Math.min(nowMs - this.#checkedMs, CHECK_MS_MAX)
+    else this.#stalledMs = 0
     this.#heartbeatMs = heartbeatMs
     this.#checkedMs = nowMs
-    return this.#silentMs >= HUNG_MS - EARLY_MS ? nowMs - heartbeatMs : undefined
+    return this.#stalledMs >= HUNG_MS - EARLY_MS ? nowMs - heartbeatMs : undefined
   }
 }
 

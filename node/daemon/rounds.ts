@@ -106,8 +106,8 @@ export class Rounds {
     let isReconciling = false
     return () => {
       const { heartbeatMs, paths, counters, conflict } = datapath.state()
-      const silentMs = watch.check(heartbeatMs, boottimeMs())
-      if (silentMs !== undefined) this.#die('engine-hung', datapathHung(silentMs))
+      const stalledMs = watch.check(heartbeatMs, boottimeMs())
+      if (stalledMs !== undefined) this.#die('engine-hung', datapathHung(stalledMs))
       void resources.tick(boottimeMs())
       watchLoad({ warning: (nowMs) => control.requests.warning ?? load.warning(nowMs) }, warnings, book, boottimeMs())
       groups.update(counters.events['groupsMissed'] ?? 0, boottimeMs())
@@ -176,10 +176,10 @@ function controlRound(parts: RoundsParts): () => void {
   }
 }
 
-function datapathHung(silentMs: number): DatapathError {
+function datapathHung(stalledMs: number): DatapathError {
   return new DatapathError(
     'E_ENGINE',
-    `the datapath has been unresponsive for ${Math.round(silentMs)} ms`,
+    `the datapath has been unresponsive for ${Math.round(stalledMs)} ms`,
     'The daemon exits, and the host serves connections locally until a supervisor restarts it. ' +
       'If this recurs, check for CPU starvation.',
   )

@@ -20,7 +20,7 @@ import { SUSPICION_MIN_MS } from '../constants.ts'
 import type { Health } from '../health/service-groups.ts'
 
 /** Fraction of the suspicion timeout after which a suspect node is removed from DNS. */
-const SILENT_SHARE = 2 / 3
+const SUSPECT_SHARE = 2 / 3
 /**
  * Minimum number of peers that must suspect a node before it is removed from DNS. One is not enough, because that peer
  * may itself be isolated.
@@ -54,7 +54,7 @@ export function isAnswering(
 ): boolean {
   if (status !== 'suspect') return status === 'alive'
   const refuteMs = config.gossip.preset === 'wan' ? wanConfig().suspicionMinMs : SUSPICION_MIN_MS
-  return accusers < ACCUSERS_MIN || nowMs - statusSinceMs < refuteMs * SILENT_SHARE
+  return accusers < ACCUSERS_MIN || nowMs - statusSinceMs < refuteMs * SUSPECT_SHARE
 }
 
 /**

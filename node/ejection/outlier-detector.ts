@@ -28,7 +28,7 @@ import { addCounts, HandshakeHistory, HISTORY_MS, NO_COUNTS, type Counts } from 
 
 /** Number of consecutive failures (confirmed or silent) that make a node suspect. */
 const SUSPECT_CONFIRMED = 2
-const SUSPECT_SILENT = 5
+const SUSPECT_TIMEOUTS = 5
 /**
  * The local node becomes suspect without confirmed failures (retransmitted SYNs or refusals) only if it received
  * `SAMPLE_MIN` flows within this time. This keeps a port scan from making an idle node suspect.
@@ -302,10 +302,10 @@ export class OutlierDetector {
     const failed = confirmedFailures(counts)
     if (counts.completed > 2 * failed) return [restore(backend, exclusion, 'recovered', nowMs)]
     exclusion.phase = backoff(EJECTED_BACKOFF_MS, ++exclusion.attempt, nowMs)
-    const isSilent = counts.started > counts.replied
+    const hasUnanswered = counts.started > counts.replied
     const isFlooded = isFlood(referenceOf(this.#others(backend), phase.sinceMs, nowMs))
     // A trial that may have received only spoofed SYNs is inconclusive.
-    if (failed === 0 && (!isSilent || isFlooded)) return []
+    if (failed === 0 && (!hasUnanswered || isFlooded)) return []
     exclusion.failedMs = nowMs
     return [{ type: 'trial-failed', id, counts }]
   }
@@ -378,7 +378,7 @@ function symptomOf(history: HandshakeHistory, streak: FailureStreak | undefined,
     return { sinceMs: streak.sinceMs, isConfirmed: true }
   }
   if (failsHalf(history, nowMs)) return { sinceMs: nowMs - PARTIAL_PERIOD_MS, isConfirmed: true }
-  return streak !== undefined && streak.silent >= SUSPECT_SILENT
+  return streak !== undefined && streak.silent >= SUSPECT_TIMEOUTS
     ? { sinceMs: streak.sinceMs, isConfirmed: false }
     : undefined
 }

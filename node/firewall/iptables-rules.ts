@@ -60,7 +60,7 @@ const FIELDS: Readonly<Record<string, Field>> = {
   '--dst-type': 'daddrtype',
 }
 /** Options that do not restrict a rule: match module names and comments. */
-const SILENT = ['-m', '--comment']
+const IGNORED_OPTIONS = ['-m', '--comment']
 
 function ruleOf(text: string): Rule {
   const words: string[] = text.match(/"(?:[^"\\]|\\.)*"|\S+/gu) ?? []
@@ -78,7 +78,7 @@ function ruleOf(text: string): Rule {
     }
     const field = FIELDS[word]
     if (field !== undefined) tests.push({ field, values: valuesOf(field, value), negated })
-    else if (word.startsWith('-') && !SILENT.includes(word)) tests.push('unclear')
+    else if (word.startsWith('-') && !IGNORED_OPTIONS.includes(word)) tests.push('unclear')
     if (word.startsWith('-')) negated = false
   }
   return { tests, act: { kind: 'none' } }

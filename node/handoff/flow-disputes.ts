@@ -228,6 +228,6 @@ function tellApart(
     const left = all.filter((i) => apart[i] === nearest)
     return { left, isProven: left.length === 1, isSure: nearest <= SURE_WINDOW }
   }
-  const silent = all.filter((i) => apart[i] === Infinity)
-  return { left: silent.length > 0 ? silent : all, isProven: false, isSure: false }
+  const unreported = all.filter((i) => apart[i] === Infinity)
+  return { left: unreported.length > 0 ? unreported : all, isProven: false, isSure: false }
 }

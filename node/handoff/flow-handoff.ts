@@ -120,7 +120,7 @@ export class FlowHandoff {
   readonly #newFlows: NewFlowNotifier
   readonly #ends: FlowEndNotifier
   readonly #endReceiver: FlowEndReceiver
-  readonly #silent: IdleFlows
+  readonly #idleFlows: IdleFlows
   readonly #search: FlowLookup
   readonly #previous: PreviousVipOwners
   readonly #vanished: VanishedClients
@@ -175,7 +175,7 @@ export class FlowHandoff {
       indexOf: (id) => options.view().indexOf(id),
       now,
     })
-    this.#silent = new IdleFlows({ datapath, asking, view: options.view, livePeers: () => this.#livePeers(), now })
+    this.#idleFlows = new IdleFlows({ datapath, asking, view: options.view, livePeers: () => this.#livePeers(), now })
     this.#search = new FlowLookup({
       asking,
       handoff: datapath.transfer,
@@ -300,7 +300,7 @@ export class FlowHandoff {
     for (const address of this.#claims.keys()) {
       if (!this.#pulls.isAnyAsked(address, LATE_ACCEPT_MS, nowMs)) this.#claims.delete(address)
     }
-    this.#silent.tick().catch((error: unknown) => this.#complain(error, 'silent flows'))
+    this.#idleFlows.tick().catch((error: unknown) => this.#complain(error, 'silent flows'))
     this.#newFlows.expire().catch((error: unknown) => this.#complain(error, 'late flows'))
   }
 
@@ -324,8 +324,8 @@ export class FlowHandoff {
       endsTold: this.#ends.told,
       endsMissed: this.#ends.missed,
       endsHeard: this.#endReceiver.received,
-      silentAsked: this.#silent.asked,
-      silentEnded: this.#silent.ended,
+      silentAsked: this.#idleFlows.asked,
+      silentEnded: this.#idleFlows.ended,
       orphansAsked: asked,
       orphansFound: found,
       orphansDenied: denied,

@@ -280,7 +280,7 @@ export class FlowLookup {
     /** Tentative backend node by flow index. A peer with a half-open flow takes precedence. */
     const perhaps = new Map<number, string>()
     const opens = new Set<number>()
-    let silent = 0
+    let timeouts = 0
     const unversed: string[] = []
     await Promise.all([
       seen,
@@ -288,7 +288,7 @@ export class FlowLookup {
         const markResponded = others.expect()
         const response = await this.#askOne(id, request, count)
         markResponded()
-        if (response === 'silent') silent++
+        if (response === 'silent') timeouts++
         else if (response === 'unversed') unversed.push(id)
         else {
           for (const [place, word] of response.words.entries()) {
@@ -314,13 +314,13 @@ export class FlowLookup {
     }
     this.counters.found += count - nobodys.length
     const [last] = unversed
-    if (nobodys.length > 0 && silent === 0 && unversed.length === 1 && isEverybodyAsked()) {
+    if (nobodys.length > 0 && timeouts === 0 && unversed.length === 1 && isEverybodyAsked()) {
       this.counters.found += nobodys.length
       this.counters.inferred += nobodys.length
       await this.#take(last!, tuplesAt(flows, nobodys), sinceMs, HALF_OPEN)
       return
     }
-    if (silent === 0) {
+    if (timeouts === 0) {
       this.#lateSinceMs = Infinity
       this.#lateMs = -Infinity
     } else if (nobodys.length > 0) {
@@ -328,8 +328,8 @@ export class FlowLookup {
       if (now() - this.#lateMs >= LATE_MS_MAX) this.#lateSinceMs = now()
       this.#lateMs = now()
     }
-    silent += unversed.length
-    if (silent > 0 || !isEverybodyAsked()) {
+    timeouts += unversed.length
+    if (timeouts > 0 || !isEverybodyAsked()) {
       // Leave the flows unresolved. The datapath's hold timeout applies, if the snapshot sets one.
       if (nobodys.length > 0) this.openMs = now()
       this.counters.unanswered += nobodys.length
@@ -341,7 +341,7 @@ export class FlowLookup {
 
   /**
    * Sends a lookup to one peer.
-   * @returns the status of each flow; `silent` without a valid response; `unversed` if the peer does not support
+   * @returns the status of each flow; `timeouts` without a valid response; `unversed` if the peer does not support
    * lookups
    */
   async #askOne(id: string, request: Uint8Array, count: number): Promise<FlowsAnswer | 'silent' | 'unversed'> {

@@ -63,7 +63,7 @@ const ANSWER_MS = 400
  * Number of consecutive probe timeouts after which a host is considered unresponsive. One timeout is not enough,
  * because a single reply may get lost.
  */
-const SILENT_MAX = 2
+const TIMEOUTS_MAX = 2
 
 export interface NeighborProber {
   ask(query: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined>
@@ -119,7 +119,7 @@ export class PreviousVipOwners {
       const isThere = (await this.#neighbours.ask(query, ANSWER_MS)) !== undefined
       watched.silences = isThere ? 0 : watched.silences + 1
       if (isThere) watched.state = 'answers'
-      else if (watched.silences >= SILENT_MAX) watched.state = 'silent'
+      else if (watched.silences >= TIMEOUTS_MAX) watched.state = 'silent'
     } catch {
       // A send or receive error says nothing about the host.
     } finally {

@@ -64,8 +64,8 @@ export class IdleFlows {
     const { datapath, now } = this.#options
     const beforeMs = now() - IDLE_MS
     for await (const page of pagesOf(datapath, { protocol: PROTOCOL_TCP, active: true }, () => LOOKUP_FLOWS_MAX)) {
-      const silent = Array.from(page.client.keys()).filter((i) => page.seenMs[i]! < beforeMs)
-      const byMember = Map.groupBy(silent, (i) => this.#memberOf(page, i))
+      const idle = Array.from(page.client.keys()).filter((i) => page.seenMs[i]! < beforeMs)
+      const byMember = Map.groupBy(idle, (i) => this.#memberOf(page, i))
       for (const [member, places] of byMember) if (member !== undefined) await this.#ask(member, page, places)
     }
   }

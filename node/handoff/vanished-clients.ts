@@ -34,7 +34,7 @@ const IPV6_BYTES = 16
  */
 const SUSPECTED_MS = SUSPICION_MIN_MS / 2
 
-interface Silence {
+interface Outage {
   /** Boot id of the peer's host. */
   bootId: string
   sinceMs: number
@@ -56,7 +56,7 @@ export class VanishedClients {
   asked = 0
   readonly #options: VanishedClientsOptions
   /** Unresponsive peers by id. */
-  readonly #silent = new Map<string, Silence>()
+  readonly #unresponsive = new Map<string, Outage>()
   #backMs = -Infinity
   /** Index of the next delay in `ASKED_AT_MS`. */
   #next: number = ASKED_AT_MS.length
@@ -71,18 +71,18 @@ export class VanishedClients {
     const nowMs = this.#options.now()
     for (const { record, status, deadReason, self } of members) {
       if (self) continue
-      const silence = this.#silent.get(record.id)
+      const outage = this.#unresponsive.get(record.id)
       if (status === 'suspect' || (status === 'dead' && deadReason !== 'daemon-only')) {
-        const { bootId, sinceMs } = silence ?? { bootId: record.bootId, sinceMs: nowMs }
-        this.#silent.set(record.id, { bootId, sinceMs, isDead: status === 'dead' || silence?.isDead === true })
-      } else if (silence !== undefined) {
-        const wasLong = silence.isDead || nowMs - silence.sinceMs >= SUSPECTED_MS
+        const { bootId, sinceMs } = outage ?? { bootId: record.bootId, sinceMs: nowMs }
+        this.#unresponsive.set(record.id, { bootId, sinceMs, isDead: status === 'dead' || outage?.isDead === true })
+      } else if (outage !== undefined) {
+        const wasLong = outage.isDead || nowMs - outage.sinceMs >= SUSPECTED_MS
         // A changed boot id means that the peer was really down and there was no partition.
-        if (status === 'alive' && wasLong && silence.bootId === record.bootId) this.#begin()
-        this.#silent.delete(record.id)
+        if (status === 'alive' && wasLong && outage.bootId === record.bootId) this.#begin()
+        this.#unresponsive.delete(record.id)
       }
     }
-    if (this.#silent.size >= members.length) this.#forgetRemoved(members)
+    if (this.#unresponsive.size >= members.length) this.#forgetRemoved(members)
   }
 
   /** Probes the clients when due. Call it several times a second. Rejects on a datapath error. */
@@ -122,6 +122,6 @@ export class VanishedClients {
 
   #forgetRemoved(members: readonly Member[]): void {
     const ids = new Set(members.map(({ record }) => record.id))
-    for (const id of this.#silent.keys()) if (!ids.has(id)) this.#silent.delete(id)
+    for (const id of this.#unresponsive.keys()) if (!ids.has(id)) this.#unresponsive.delete(id)
   }
 }

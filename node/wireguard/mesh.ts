@@ -340,20 +340,20 @@ export class WireguardMesh {
     this.#needsReopen ||= isWgIngressBroken(this.#wgIngress!, this.#snapshot!.ifindex)
     const { peers: seen } = await readWireguard(commands, device)
     const missing = this.#handshakes.check(seen)
-    const silent = [...peers.values()].filter(
+    const unresponsive = [...peers.values()].filter(
       ({ publicKey, aliveSinceMs }) =>
         aliveSinceMs !== undefined && nowMs - aliveSinceMs > ACQUAINTANCE_MS && missing.has(publicKey),
     )
-    if (silent.length === 0) {
+    if (unresponsive.length === 0) {
       warnings.clear('wireguard-peers')
       return
     }
-    const names = silent.map(({ name }) => name).join(', ')
+    const names = unresponsive.map(({ name }) => name).join(', ')
     const why = `no WireGuard handshake with ${names}: check for a blocked UDP port or a clock that was set back`
     if (warnings.raise('wireguard-peers', why)) log.warn({ event: 'wireguard-silent', members: names }, why)
-    await setPeers(commands, device, { gone: silent.map(({ publicKey }) => publicKey), wanted: [] })
-    await setPeers(commands, device, { gone: [], wanted: silent })
-    const passedOver = silent.filter(({ publicKey }) => this.#origins.passOver(publicKey, members))
+    await setPeers(commands, device, { gone: unresponsive.map(({ publicKey }) => publicKey), wanted: [] })
+    await setPeers(commands, device, { gone: [], wanted: unresponsive })
+    const passedOver = unresponsive.filter(({ publicKey }) => this.#origins.passOver(publicKey, members))
     if (passedOver.length > 0) this.#followed = ''
   }
 }

@@ -410,12 +410,12 @@ function insert({ flows, routing }: Rules, found: FoundFlow, nowMs: number): boo
   return true
 }
 
-/** Returns the flow table state for a flow from an eBPF map. `silentMs` is the time since its last packet. */
-function stateOf({ protocol, state, hasStrayed }: FoundFlow, silentMs: number): number {
+/** Returns the flow table state for a flow from an eBPF map. `idleMs` is the time since its last packet. */
+function stateOf({ protocol, state, hasStrayed }: FoundFlow, idleMs: number): number {
   const shown = FLOW_STATES[state]!
   if (protocol === PROTOCOL_TCP) return hasStrayed && shown === ESTABLISHED ? STRAYED : shown
   if (shown !== ESTABLISHED) return UDP_UNCONFIRMED
-  return silentMs < FLOW_TIMEOUT_MS[UDP_CONFIRMED]! ? UDP_CONFIRMED : UDP_IDLE
+  return idleMs < FLOW_TIMEOUT_MS[UDP_CONFIRMED]! ? UDP_CONFIRMED : UDP_IDLE
 }
 
 /** A flow key. `ports` is packed as in the flow table. */

@@ -130,10 +130,10 @@ export class Connection {
     if (this.#seen.about !== undefined && this.#seen.about.version !== about.version) location.reload()
     this.#set({ about })
     this.#stop = new AbortController()
-    let silence: ReturnType<typeof setTimeout> | undefined
+    let idleTimer: ReturnType<typeof setTimeout> | undefined
     const listen = (): void => {
-      clearTimeout(silence)
-      silence = setTimeout(() => this.#stop.abort(new Error('the daemon stopped sending updates')), STREAM_TIMEOUT_MS)
+      clearTimeout(idleTimer)
+      idleTimer = setTimeout(() => this.#stop.abort(new Error('the daemon stopped sending updates')), STREAM_TIMEOUT_MS)
     }
     listen()
     try {
@@ -150,7 +150,7 @@ export class Connection {
       }
       throw new Error('the daemon closed the connection')
     } finally {
-      clearTimeout(silence)
+      clearTimeout(idleTimer)
       this.#stop.abort()
     }
   }
