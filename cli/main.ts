@@ -83,9 +83,9 @@ async function runCommand(id: string, argv: string[]): Promise<void> {
 /** Reports an error and exits immediately, because a failed command may have left sockets or timers open. */
 function fail(error: unknown): never {
   if (error instanceof Errors.ExitError) process.exit(error.oclif.exit ?? 1)
-  const told = asMissingPackage(error)
-  printError(told)
-  process.exit(exitCodeOf(told))
+  const reported = asMissingPackage(error)
+  printError(reported)
+  process.exit(exitCodeOf(reported))
 }
 
 function printError(error: unknown): void {

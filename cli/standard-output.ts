@@ -6,7 +6,7 @@ import { fstatSync, writeFileSync } from 'node:fs'
 import { NodeError, errnoOf } from '../node/errors.ts'
 
 /** @param tell called at exit if the command succeeded but its output was incomplete */
-export function watchStandardOutput(tell: (error: NodeError) => void): void {
+export function watchStandardOutput(report: (error: NodeError) => void): void {
   const { stdout } = process
   let errno: string | undefined
   // Remove oclif's listener, which throws and makes Node.js print a stack trace.
@@ -27,7 +27,7 @@ export function watchStandardOutput(tell: (error: NodeError) => void): void {
   }
   process.once('exit', (code) => {
     if (code === 0 && errno !== undefined) {
-      tell(new NodeError('E_FILE_UNWRITABLE', `cannot write all of the output (${errno})`))
+      report(new NodeError('E_FILE_UNWRITABLE', `cannot write all of the output (${errno})`))
     }
   })
 }

@@ -26,8 +26,8 @@ export default class Top extends Command {
     if (isScreen && !once && !json) this.exit(await watch(socket))
     let state = beginning(terminalWidth(), Infinity)
     let rounds = 0
-    for await (const told of live(socket)) {
-      state = withLive(state, told)
+    for await (const update of live(socket)) {
+      state = withLive(state, update)
       if (++rounds === ROUNDS) break
     }
     if (state.shown === undefined) throw new NodeError('E_CONTROL_FAILED', `${socket} returned no cluster state`)

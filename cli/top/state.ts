@@ -108,10 +108,10 @@ export function updatePage(state: TopState, change: Partial<Opened>): TopState {
   return { ...state, open: state.open.with(state.open.length - 1, { ...pageOf(state), ...change }) }
 }
 
-export function withResponse(state: TopState, serial: number, told: PageResponse<unknown>): TopState {
+export function withResponse(state: TopState, serial: number, response: PageResponse<unknown>): TopState {
   const open = state.open.map((one) =>
     // The cast is safe: a matching serial number means that this page sent the request.
-    one.serial === serial ? { ...one, page: { ...one.page, told } as Page } : one,
+    one.serial === serial ? { ...one, page: { ...one.page, told: response } as Page } : one,
   )
   return { ...state, open }
 }

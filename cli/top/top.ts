@@ -29,11 +29,11 @@ export async function* live(socket: string): AsyncGenerator<LiveJson, void> {
  * @throws NodeError if the daemon is unreachable at startup
  */
 export async function watch(socket: string): Promise<number> {
-  const told = live(socket)
+  const updates = live(socket)
   // React's development build would use twice the CPU time.
   process.env['NODE_ENV'] ??= 'production'
   // Wait for the first update before switching screens, and load the UI library in the meantime.
-  const [first, { openTerminal, terminalSize }] = await Promise.all([told.next(), import('./terminal.ts')])
+  const [first, { openTerminal, terminalSize }] = await Promise.all([updates.next(), import('./terminal.ts')])
   if (first.done === true) throw new NodeError('E_CONTROL_FAILED', `${socket} returned no cluster state`)
   const { columns, rows } = terminalSize()
   let state = withLive(beginning(columns, rows), first.value)
@@ -60,7 +60,7 @@ export async function watch(socket: string): Promise<number> {
     return act(socket, effect.act)
   }
   change(state)
-  void follow(socket, told, {
+  void follow(socket, updates, {
     live: (value) => change(withLive(state, value)),
     lost: (why) => change({ ...state, lost: why }),
     isOpen: () => isOpen,
@@ -80,9 +80,9 @@ interface Follower {
 
 /** Follows the daemon's update stream and reconnects when it ends, for example during a daemon restart. */
 async function follow(socket: string, begun: AsyncIterable<LiveJson>, to: Follower): Promise<void> {
-  for (let told = begun; to.isOpen(); told = live(socket)) {
+  for (let updates = begun; to.isOpen(); updates = live(socket)) {
     try {
-      for await (const value of told) {
+      for await (const value of updates) {
         if (!to.isOpen()) return
         to.live(value)
       }
@@ -104,8 +104,8 @@ async function ask(
 ): Promise<(state: TopState) => TopState> {
   try {
     const answer = await controlGet<unknown>(socket, `/v1/cluster/${what}?${queryOf(words)}`, ANSWER_MS)
-    const told = { ok: true as const, answer: parseResponse(JSON.stringify(answer)), at: Date.now() }
-    return (state) => withResponse(state, serial, told)
+    const updates = { ok: true as const, answer: parseResponse(JSON.stringify(answer)), at: Date.now() }
+    return (state) => withResponse(state, serial, updates)
   } catch (error) {
     const why = escapeInvisible(sentenceOf(error))
     return (state) => withResponse(state, serial, { ok: false, why })

@@ -22,7 +22,7 @@ export function isLroEnabled(name: string): boolean {
   command.view.setUint32(0, ETHTOOL_GFLAGS, true)
   const fd = libc.socket(libc.AF_INET, SOCK_DGRAM | libc.SOCK_CLOEXEC, 0)
   if (fd < 0) return false
-  const isTold = libc.ioctl(fd, SIOCETHTOOL, request.address) >= 0
+  const succeeded = libc.ioctl(fd, SIOCETHTOOL, request.address) >= 0
   libc.close(fd)
-  return isTold && (command.view.getUint32(4, true) & ETH_FLAG_LRO) !== 0
+  return succeeded && (command.view.getUint32(4, true) & ETH_FLAG_LRO) !== 0
 }

@@ -120,9 +120,9 @@ function frame(
   to: End,
   target: Uint8Array,
   flags: number,
-  tellsMac: boolean,
+  includesMac: boolean,
 ): Uint8Array {
-  const out = new Uint8Array(ND_FRAME_BYTES_MIN + (tellsMac ? OPTION_BYTES : 0))
+  const out = new Uint8Array(ND_FRAME_BYTES_MIN + (includesMac ? OPTION_BYTES : 0))
   const bytes = out.length - ICMP_AT
   out.set(to.mac, 0)
   out.set(from.mac, 6)
@@ -136,7 +136,7 @@ function frame(
   out[ICMP_AT] = type
   put32(out, 58, flags)
   out.set(target, TARGET_AT)
-  if (tellsMac) {
+  if (includesMac) {
     out[ND_FRAME_BYTES_MIN] = MAC_OPTION[type]
     out[ND_FRAME_BYTES_MIN + 1] = 1
     out.set(from.mac, ND_FRAME_BYTES_MIN + 2)

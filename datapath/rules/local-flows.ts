@@ -193,8 +193,8 @@ export class LocalFlows {
     // The mark may be left from an earlier flow in this entry. The timestamp checks below rule that out.
     const missedBefore = mark === this.#round * 2 - 1
     const oldEnoughMs = flows.queuedAtMs(entry) + NOTIFY_GRACE_MS
-    const isTold = missedBefore && oldEnoughMs <= this.#previousMs
-    if (!isTold && oldEnoughMs <= this.#takenMs) this.#ended(entry)
+    const wasReported = missedBefore && oldEnoughMs <= this.#previousMs
+    if (!wasReported && oldEnoughMs <= this.#takenMs) this.#ended(entry)
     if (missedBefore && flows.queuedAtMs(entry) + GRACE_MS <= this.#previousMs) {
       flows.remove(entry)
       this.removed++

@@ -492,8 +492,8 @@ export class TcpFlows {
       flows.nextSequence[entry] !== 0 &&
       ((nextSequence - flows.nextSequence[entry]!) | 0) <= 0
     // Take the sequence number from a RST only if no earlier packet has provided one.
-    const tells = !ends || (packet.flags & ip.TCP_FIN) !== 0 || flows.nextSequence[entry] === 0
-    if (!isRepeated && tells) flows.nextSequence[entry] = nextSequence
+    const hasUsableSequence = !ends || (packet.flags & ip.TCP_FIN) !== 0 || flows.nextSequence[entry] === 0
+    if (!isRepeated && hasUsableSequence) flows.nextSequence[entry] = nextSequence
     const next = this.#nextState(entry, state, isRepeated ? 0 : packet.tcpPayloadBytes, nowMs)
     if (next === flow.RST) flows.lastAck[entry] = 0
     if (next === state) flows.touch(entry, nowMs)

@@ -349,17 +349,17 @@ export class WorkerFlowTransfer {
   }
 
   /**
-   * Reports three kinds of events to `tell`: flow misses that need a lookup on the peers, new flows on the VIPs passed
+   * Reports three kinds of events to `notify`: flow misses that need a lookup on the peers, new flows on the VIPs passed
    * to `watch`, and local flows that have ended.
    */
-  drainEvents(tell: FlowsListener, nowMs: number): void {
+  drainEvents(notify: FlowsListener, nowMs: number): void {
     const flowMisses = this.#core.flowMisses.asked.drain()
-    if (flowMisses !== undefined) tell('misses', flowMisses, nowMs)
+    if (flowMisses !== undefined) notify('misses', flowMisses, nowMs)
     const back = this.#core.back.drain()
-    if (back !== undefined) tell('misses', back, nowMs)
+    if (back !== undefined) notify('misses', back, nowMs)
     const begun = this.#core.newFlows.drain()
-    if (begun !== undefined) tell('new', begun, nowMs)
+    if (begun !== undefined) notify('new', begun, nowMs)
     const ended = this.#core.ended.drain()
-    if (ended !== undefined) tell('ended', ended, nowMs)
+    if (ended !== undefined) notify('ended', ended, nowMs)
   }
 }

@@ -127,13 +127,13 @@ export class WorkerLink {
   constructor(
     setup: Omit<WorkerSetup, 'wakeFd'>,
     failed: (error: Error) => void,
-    told: FlowsListener,
+    onFlows: FlowsListener,
     counted: (counts: readonly HandshakeCounts[]) => void,
   ) {
     this.#counted = counted
     this.#setup = setup
     this.#failed = failed
-    this.#onFlows = told
+    this.#onFlows = onFlows
   }
 
   /** Starts the worker. @throws DatapathError if the worker cannot open a resource; call `close` in that case too */

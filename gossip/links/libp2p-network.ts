@@ -99,10 +99,10 @@ export class Libp2pNetwork implements Network {
     done: (outcome: DialOutcome) => void,
     progress?: (stage: DialStage) => void,
   ): void {
-    void this.#dialAndTell(address, timeoutMs, done, progress)
+    void this.#dialAndReport(address, timeoutMs, done, progress)
   }
 
-  async #dialAndTell(
+  async #dialAndReport(
     address: string,
     timeoutMs: number,
     done: (outcome: DialOutcome) => void,
@@ -251,7 +251,7 @@ class Libp2pConnection implements PeerConnection {
   readonly #streams: Partial<Record<StreamChannel, Stream | 'opening' | 'unsupported'>> = {}
   #begun = false
   #over = false
-  #told = false
+  #isCloseReported = false
 
   constructor(below: Connection, probe: Stream, address: string, shared: Shared) {
     this.peer = below.remotePeer.toString()
@@ -267,7 +267,7 @@ class Libp2pConnection implements PeerConnection {
     if (channel === 'probe') return write(this.#probe, frame)
     const stream = this.#streams[channel]
     if (stream === 'opening') return false
-    if (stream === 'unsupported') queueMicrotask(() => this.#tellUnsupported(channel))
+    if (stream === 'unsupported') queueMicrotask(() => this.#reportUnsupported(channel))
     else if (stream !== undefined) return write(stream, frame)
     else void this.#open(channel, frame.slice())
     return true
@@ -281,7 +281,7 @@ class Libp2pConnection implements PeerConnection {
   /** Starts delivering frames. Call it after the connection has been reported to its owner. */
   begin(): void {
     this.#begun = true
-    if (this.#over) this.#tell()
+    if (this.#over) this.#reportClose()
     else this.read('probe', this.#probe)
   }
 
@@ -305,16 +305,16 @@ class Libp2pConnection implements PeerConnection {
       this.#over = true
       abortConnection(this.#below, 'ended')
     }
-    if (this.#begun) this.#tell()
+    if (this.#begun) this.#reportClose()
   }
 
-  #tell(): void {
-    if (this.#told) return
-    this.#told = true
+  #reportClose(): void {
+    if (this.#isCloseReported) return
+    this.#isCloseReported = true
     this.#shared.handlers?.closed(this)
   }
 
-  #tellUnsupported(channel: Channel): void {
+  #reportUnsupported(channel: Channel): void {
     if (!this.#over) this.#shared.handlers?.unsupported(this, channel)
   }
 
@@ -331,7 +331,7 @@ class Libp2pConnection implements PeerConnection {
     } catch (error) {
       if ((error as Error).name !== 'UnsupportedProtocolError') return this.abort(`cannot open the ${channel} stream`)
       this.#streams[channel] = 'unsupported'
-      this.#tellUnsupported(channel)
+      this.#reportUnsupported(channel)
     }
   }
 }

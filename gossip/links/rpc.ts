@@ -258,7 +258,7 @@ export class RpcEndpoint {
       if (this.#unserve(key) === undefined) return
       if (answer.ok && answer.content.length <= RPC_BYTES_MAX) {
         this.counters.answersGiven++
-        return this.#tell(from, untilMs, { kind: 'answer', seq, content: answer.content })
+        return this.#respond(from, untilMs, { kind: 'answer', seq, content: answer.content })
       }
       this.counters.questionsFailed++
       this.#decline(from, seq, untilMs, 'failed', answer.ok ? tooLong('response', answer.content) : answer.text)
@@ -298,10 +298,10 @@ export class RpcEndpoint {
   }
 
   #decline(to: string, seq: number, untilMs: number, error: RpcError, text: string): void {
-    this.#tell(to, untilMs, { kind: 'error', seq, error, text })
+    this.#respond(to, untilMs, { kind: 'error', seq, error, text })
   }
 
-  #tell(to: string, untilMs: number, message: RpcMessage): void {
+  #respond(to: string, untilMs: number, message: RpcMessage): void {
     if (this.#outbox.add(to, { frame: encodeRpc(message), untilMs, seq: undefined })) this.#pump(to)
     else this.counters.answersDropped++
   }

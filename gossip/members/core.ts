@@ -272,7 +272,7 @@ export class GossipCore {
     const setting = this.#settings.write(name, value, nowMs, wallMs)
     this.counters.settingsTaken++
     this.#outputs.push({ type: 'setting', setting })
-    this.#tellSettings(this.#someNeighbours(this.#config.urgentFanout), [setting.signed])
+    this.#sendSettings(this.#someNeighbours(this.#config.urgentFanout), [setting.signed])
     return this.#end(nowMs)
   }
 
@@ -418,8 +418,8 @@ export class GossipCore {
   #spread(nowMs: number): void {
     const updates = this.#broadcasts.take()
     const widest = updates[0]?.fanout ?? 0
-    const told = this.#someNeighbours(widest)
-    for (const [place, to] of told.entries()) {
+    const recipients = this.#someNeighbours(widest)
+    for (const [place, to] of recipients.entries()) {
       const owed = updates.filter(({ fanout, heardFrom: receivedFrom, owed: { state } }) => {
         return place < fanout && receivedFrom !== to && state.id !== to && !state.quiet
       })
@@ -466,11 +466,11 @@ export class GossipCore {
       this.#outputs.push({ type: 'setting', setting })
     }
     if (updates.length > 0 && this.#settingUpdateLimit.take(nowMs)) {
-      const told = this.#someNeighbours(this.#config.forwardFanout).filter((id) => id !== from)
-      this.#tellSettings(told, updates)
+      const recipients = this.#someNeighbours(this.#config.forwardFanout).filter((id) => id !== from)
+      this.#sendSettings(recipients, updates)
     }
     // An ack contains all of its sender's cluster settings, so reply with any settings that the sender lacks.
-    if (message.type === 'ack') this.#tellSettings([from], this.#lackedBy(settings))
+    if (message.type === 'ack') this.#sendSettings([from], this.#lackedBy(settings))
   }
 
   #lackedBy(held: readonly SignedSetting[]): SignedSetting[] {
@@ -478,7 +478,7 @@ export class GossipCore {
     return own.filter(({ bytes }) => held.every((other) => Buffer.compare(other.bytes, bytes) !== 0))
   }
 
-  #tellSettings(ids: readonly string[], settings: SignedSetting[]): void {
+  #sendSettings(ids: readonly string[], settings: SignedSetting[]): void {
     if (settings.length === 0) return
     for (const to of ids) this.#send(to, 'probe', { type: 'push', delta: EMPTY_DELTA, wants: [], settings })
   }

@@ -192,8 +192,8 @@ export class LoadReports {
     histogram.fill(0)
     const known = answering ? 1 : 2
     for (let row = 0; row < length; row++) {
-      const isTold = flagsColumn[row] === SENDABLE && knownColumn[row] !== known
-      const step = isTold ? ageStep(nowMs - sampledAtColumn[row]!) : UNSENT
+      const isSendable = flagsColumn[row] === SENDABLE && knownColumn[row] !== known
+      const step = isSendable ? ageStep(nowMs - sampledAtColumn[row]!) : UNSENT
       steps[row] = step
       histogram[step]!++
     }
@@ -384,8 +384,8 @@ export class ReportTable {
     else if (this.#tails.size > 0) this.#tails.delete(row)
   }
 
-  setGossiped(row: number, told: boolean): void {
-    if (told) this.#flags[row]! |= WANTED
+  setGossiped(row: number, isGossiped: boolean): void {
+    if (isGossiped) this.#flags[row]! |= WANTED
     else this.#flags[row]! &= ~WANTED
   }
 

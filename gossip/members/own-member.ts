@@ -137,7 +137,7 @@ export class Refutation {
   readonly #parts: RefutationParts
   readonly #refutations = new TokenBucket(REFUTATIONS_PER_SECOND, REFUTATIONS_PER_SECOND, 0)
   readonly #jumps = new TokenBucket(JUMPS_PER_SECOND, JUMPS_AT_ONCE, 0)
-  #duplicateIdToldMs = -Infinity
+  #duplicateIdReportedMs = -Infinity
 
   constructor(parts: RefutationParts) {
     this.#parts = parts
@@ -195,8 +195,8 @@ export class Refutation {
       return true
     }
     stallDetector.duplicateIdSeen(nowMs)
-    if (nowMs - this.#duplicateIdToldMs >= config.unknownPeerEveryMs) {
-      this.#duplicateIdToldMs = nowMs
+    if (nowMs - this.#duplicateIdReportedMs >= config.unknownPeerEveryMs) {
+      this.#duplicateIdReportedMs = nowMs
       const { gossipAddress, gossipPort } = parsed.record
       duplicateId(`${gossipAddress}:${gossipPort}`)
     }

@@ -284,11 +284,11 @@ export class FailoverRunner {
         void this.#hook(action)
         return
       case 'tell':
-        this.#tell(action.event)
+        this.#report(action.event)
     }
   }
 
-  #tell({ type, ...event }: FailoverEvent): void {
+  #report({ type, ...event }: FailoverEvent): void {
     const isBad = type === 'given-up' || type === 'not-claimed' || type === 'unverified' || type === 'lapsed'
     this.#options.book.record({ type: RECORDED_AS[type], ...event }, isBad ? 'warn' : 'info')
   }

@@ -75,8 +75,11 @@ export class ClusterQuery {
   /** Returns the latest events of all nodes, oldest first. */
   async events({ within }: { within?: string | undefined }): Promise<ClusterEventsJson> {
     const latest = new Best<ClusterEventJson>(CLUSTER_EVENTS_MAX, ({ at }) => [-at])
-    const silent = await this.#each(this.#of.peers(), 'events', within === undefined ? {} : { within }, (host, told) =>
-      latest.add(this.dated(host, told)),
+    const silent = await this.#each(
+      this.#of.peers(),
+      'events',
+      within === undefined ? {} : { within },
+      (host, response) => latest.add(this.dated(host, response)),
     )
     return { events: latest.take().toReversed(), silent }
   }
@@ -115,11 +118,11 @@ export class ClusterQuery {
     let matched = 0
     let active: number | null = 0
     const asked = on === undefined ? this.#of.peers() : [this.#peerOf(on)]
-    const silent = await this.#each(asked, 'flows', words, (host, told) => {
-      matched += told.matched
+    const silent = await this.#each(asked, 'flows', words, (host, response) => {
+      matched += response.matched
       // A redirected flow is in two flow tables. Count it only on its backend node.
-      active = told.active === undefined || active === null ? null : active + told.active.here
-      first.add((told.flows as FlowJson[]).map((flow) => ({ ...flow, host })))
+      active = response.active === undefined || active === null ? null : active + response.active.here
+      first.add((response.flows as FlowJson[]).map((flow) => ({ ...flow, host })))
     })
     const flows = first.take()
     return { flows, matched, shown: flows.length, active, silent }
@@ -142,7 +145,7 @@ export class ClusterQuery {
 
   async #askForHistory(): Promise<ClusterHistoryJson> {
     const sum = new HistorySum()
-    const silent = await this.#each(this.#of.peers(), 'history', {}, (_host, told) => sum.add(told))
+    const silent = await this.#each(this.#of.peers(), 'history', {}, (_host, response) => sum.add(response))
     return { ...sum.json(), silent }
   }
 

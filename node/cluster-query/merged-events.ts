@@ -19,8 +19,8 @@ export function mergeEvents(events: readonly ClusterEventJson[]): MergedEventJso
     // differently.
     const key = JSON.stringify([type, member ?? event.why, address, epoch])
     const same = latest.get(key)
-    const isTold = same === undefined || same.host === host || same.also.includes(host)
-    if (!isTold && event.at - same.at <= SAME_MS && isAboutOthers(event)) {
+    const isSeparate = same === undefined || same.host === host || same.also.includes(host)
+    if (!isSeparate && event.at - same.at <= SAME_MS && isAboutOthers(event)) {
       same.also.push(host)
       continue
     }

@@ -193,11 +193,11 @@ export class ClusterWatch {
       hosts.map(async (host) => {
         const { id, own } = host
         if (own === null) return []
-        const told = this.#fetchedEvents.get(id)
+        const cursor = this.#fetchedEvents.get(id)
         // Event numbers start at 1 again after a daemon restart.
-        const isNew = told === undefined || own.uptimeMs < told.uptimeMs
-        if (!isNew && own.lastEvent <= told.seq) return []
-        const [after, latest] = isNew ? [0, FIRST_EVENTS] : [told.seq, MORE_EVENTS]
+        const isNew = cursor === undefined || own.uptimeMs < cursor.uptimeMs
+        if (!isNew && own.lastEvent <= cursor.seq) return []
+        const [after, latest] = isNew ? [0, FIRST_EVENTS] : [cursor.seq, MORE_EVENTS]
         const events = await this.#clusterQuery.eventsOf(host, after, latest, ANSWER_MS)
         const last = events.at(-1)?.seq
         if (last !== undefined) this.#fetchedEvents.set(id, { seq: last, uptimeMs: own.uptimeMs })

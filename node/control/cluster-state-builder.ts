@@ -55,7 +55,7 @@ export interface ClusterStateBuilderOptions {
   /** Service addresses that the previous daemon left configured on this host. */
   left: Pick<LeftoverAddresses, 'served' | 'anycast'>
   /** Called when the owner of a service address changes. */
-  tell: (change: VipOwnerChange) => void
+  onOwnerChange: (change: VipOwnerChange) => void
 }
 
 export class ClusterStateBuilder {
@@ -112,7 +112,7 @@ export class ClusterStateBuilder {
     this.#options.leases.note(members, nowMs)
     const { lasting, changes } = makeMembershipState(facts, this.#memory)
     this.#lasting = { madeOf, ways, clusterState: lasting }
-    for (const change of changes) this.#options.tell(change)
+    for (const change of changes) this.#options.onOwnerChange(change)
     return lasting
   }
 

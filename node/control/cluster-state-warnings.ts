@@ -80,8 +80,8 @@ function addressingWarnings(members: readonly Member[], addressing: Addressing):
  * NAT.
  */
 function translatedWarning({ self, status, record, metAt }: Member): string[] {
-  const told = record.own?.some(({ address }) => address === record.gossipAddress) === true
-  if (self || status !== 'alive' || !told || metAt === undefined || metAt === record.gossipAddress) return []
+  const isAdvertised = record.own?.some(({ address }) => address === record.gossipAddress) === true
+  if (self || status !== 'alive' || !isAdvertised || metAt === undefined || metAt === record.gossipAddress) return []
   return [
     `${record.name} advertises node IP ${record.gossipAddress}, but peers reach it at ${metAt}: ` +
       `if it is behind 1:1 NAT, set reachedAt: ${metAt} on ${record.name}`,

@@ -103,7 +103,7 @@ export interface ControlPlaneOptions {
    */
   sockets?: Pick<SocketSource, 'list'>
   /** Records events: VIP owner changes, flows held or reset after a node failure, and ejections. */
-  tell?: (event: RecordedEvent, level: 'info' | 'warn') => void
+  emit?: (event: RecordedEvent, level: 'info' | 'warn') => void
   /** Whether IPv6 clients are reachable through these interfaces or through a default route. */
   routesIpv6?: (interfaces: readonly number[]) => boolean
 }
@@ -151,7 +151,7 @@ export class ControlPlane {
   readonly requests: RequestBalancer
 
   constructor(options: ControlPlaneOptions) {
-    const { config, attachments, membership, datapath, load, leases, tell = () => undefined } = options
+    const { config, attachments, membership, datapath, load, leases, emit = () => undefined } = options
     const startedMs = boottimeMs()
     this.#awaitedUntilMs = startedMs + awaitsMembersMs(config)
     this.#membership = membership
@@ -166,20 +166,20 @@ export class ControlPlane {
     this.#links = ownLinks(attachments)
     this.#ranges = config.publishedRanges.map((text) => parseIpBlock(text)!)
     this.#meetings = new EndpointVerifier(membership.ask.bind(membership))
-    this.#hosts = new DeadHosts(options.asker, config.resetAfterMs, (event) => tell(event, 'warn'))
+    this.#hosts = new DeadHosts(options.asker, config.resetAfterMs, (event) => emit(event, 'warn'))
     this.#maker = new ClusterStateBuilder({
       startedMs,
       slowStartMs: config.policy.slowStartMs,
       leases,
       indexFile: options.indexFile,
       left: options.left ?? { served: [], anycast: [] },
-      tell: (change) => tell({ type: 'announcer', ...change }, 'info'),
+      onOwnerChange: (change) => emit({ type: 'announcer', ...change }, 'info'),
     })
     const listSockets = async () => {
       const { scope } = this.#record
       return scope === undefined ? undefined : await options.sockets?.list(scope)
     }
-    this.#ejector = new Ejector(new Diagnosis({ membership, datapath, listSockets, now: boottimeMs }), tell)
+    this.#ejector = new Ejector(new Diagnosis({ membership, datapath, listSockets, now: boottimeMs }), emit)
     datapath.onHandshakes((counts) => {
       if (this.#ejector.observe(counts, boottimeMs())) this.#requestRound()
     })

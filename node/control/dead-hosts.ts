@@ -34,13 +34,13 @@ export class DeadHosts {
   readonly #asker: HostProber
   readonly #watch: HostWatch
   readonly #events = new DeadFlowEvents()
-  readonly #tell: (event: RecordedEvent) => void
+  readonly #emit: (event: RecordedEvent) => void
 
   /** @param tell called once per node failure when flows to that node are held, and once when they are reset */
-  constructor(asker: HostProber, resetAfterMs: number, tell: (event: RecordedEvent) => void = () => undefined) {
+  constructor(asker: HostProber, resetAfterMs: number, emit: (event: RecordedEvent) => void = () => undefined) {
     this.#asker = asker
     this.#watch = new HostWatch(resetAfterMs)
-    this.#tell = tell
+    this.#emit = emit
   }
 
   /** Incremented whenever the result of `existing` changes for any node. */
@@ -78,7 +78,7 @@ export class DeadHosts {
       void this.#ask(member, seen, attachments, config)
     }
     for (const event of this.#events.update(members, { existing: this.existing, flowsAt }, version !== this.version))
-      this.#tell(event)
+      this.#emit(event)
     return version !== this.version
   }
 

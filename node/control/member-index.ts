@@ -143,14 +143,14 @@ export class MemberIndexFile {
   #text = ''
 
   /** @param told log and warning list that receive write errors */
-  constructor(runtimeDirectory: string, bootId: string, told: Pick<SaverOptions, 'log' | 'warnings'> = {}) {
+  constructor(runtimeDirectory: string, bootId: string, reporting: Pick<SaverOptions, 'log' | 'warnings'> = {}) {
     this.#path = join(runtimeDirectory, FILE)
     this.#bootId = bootId
     this.#saver = new Saver({
       write: () => this.#write(),
       about: 'indices-file',
       harm: 'the eBPF flow table will be lost at the next daemon restart',
-      ...told,
+      ...reporting,
     })
   }
 

@@ -77,7 +77,7 @@ export function ownRecord(
   const { stage, drained, accepts, routes, claims, withheld, health, ipv6Health, routesIpv6, wireguardKey, names } = own
   const isServing = stage === 'serving' || stage === 'restarting'
   const sourceAddresses = (attachments[0]?.sourceAddresses ?? []).filter(
-    (address) => !publishedNodeIps(config).some((told) => told.address === address),
+    (address) => !publishedNodeIps(config).some((advertised) => advertised.address === address),
   )
   return {
     name: config.name,
@@ -137,8 +137,8 @@ export function publishedNodeIps({
   reachedAt = nodeAddress,
 }: OwnKeys): OwnAddress[] {
   if (!publishNodeAddress) return []
-  const told = [isPlaceholder(nodeAddress) ? [] : reachedAt, nodeAddressIpv6 ?? []].flat()
-  return told.map((address) => ({ address, inner: aliasAddressOf(address) }))
+  const advertised = [isPlaceholder(nodeAddress) ? [] : reachedAt, nodeAddressIpv6 ?? []].flat()
+  return advertised.map((address) => ({ address, inner: aliasAddressOf(address) }))
 }
 
 /** Like `publishedNodeIps`, but returns the node IPs as seen in arriving packets, after any 1:1 NAT by the provider. */

@@ -55,12 +55,12 @@ export class DaemonConsole {
     const { listen, auth, control } = config
     if (listen === undefined) return
     try {
-      const told = {
+      const saverOptions = {
         about: 'console-token',
         harm: 'the console secret is not saved and will change at the next start',
         warnings,
       }
-      const keep: Keep = (write) => void new Saver({ write, ...told }).save()
+      const keep: Keep = (write) => void new Saver({ write, ...saverOptions }).save()
       if (auth === 'token') this.#token = loadOrCreateToken(stateDirectory, keep)
       else if (control) this.#proxy = loadOrCreateProxySecret(stateDirectory, keep)
       const onProxy = (isProven: boolean): void => {

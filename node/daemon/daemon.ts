@@ -382,9 +382,9 @@ class Daemon {
     this.#supervisor.extend(UNDO_MS)
     const failures = await this.#undoAll(exit)
     if (failures.length > 0) return failures
-    const told =
+    const message =
       exit === 'restart' ? 'exited for restart; the next daemon takes over' : 'stopped; all host changes were reverted'
-    this.#log.info({ event: exit === 'restart' ? 'ended' : 'stopped', by }, told)
+    this.#log.info({ event: exit === 'restart' ? 'ended' : 'stopped', by }, message)
     return []
   }
 

@@ -132,7 +132,7 @@ async function untilDrained(wait: DrainWait): Promise<void> {
     return
   }
   await pause(wait.heardMs, hurried)
-  let toldMs = -Infinity
+  let reportedMs = -Infinity
   for (;;) {
     const left = await drain.left()
     const nobody = isNobody(left)
@@ -145,8 +145,8 @@ async function untilDrained(wait: DrainWait): Promise<void> {
         )
       return
     }
-    if (nowMs() - toldMs >= PROGRESS_MS) {
-      toldMs = nowMs()
+    if (nowMs() - reportedMs >= PROGRESS_MS) {
+      reportedMs = nowMs()
       log.info({ event: 'draining', ...counts(left), leftMs: wait.leftMs() }, 'waiting for connections to finish')
     }
     supervisor.status(`draining: ${left.local} local connections, ${left.redirected} redirected`)

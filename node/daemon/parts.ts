@@ -124,7 +124,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     mesh,
     asker: { neighbours, ping: new HostPing() },
     sockets: socketReader,
-    tell: (event, level) => book.record(event, level),
+    emit: (event, level) => book.record(event, level),
   })
   const sockets = new OwnSockets({ sockets: socketReader, datapath, scope: () => control.socketScope() })
   cluster.policy.follow(control)
@@ -200,7 +200,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   const forgetting = new Forgetting({
     membership,
     retire: (preferredOwner) => failover.retire(preferredOwner),
-    tell: (event) => book.record(event),
+    emit: (event) => book.record(event),
   })
   undo.add('forgetting', () => forgetting.close())
   return {

@@ -62,13 +62,13 @@ export class PublicIpWatch {
     const untilMs = now() + FIRST_MS
     // Collect responses across attempts: more peers are discovered over time, and a peer responds at most once per half
     // second.
-    const told = new Map<string, ObservedAddress>()
+    const observations = new Map<string, ObservedAddress>()
     while (this.#isOpen && now() < untilMs && !asked.aborted) {
       const ids = membersToAsk(membership)
-      const left = ids.filter((id) => told.get(id)?.answers !== true)
-      for (const [id, sighting] of await queryObservedAddresses(left, membership)) told.set(id, sighting)
+      const left = ids.filter((id) => observations.get(id)?.answers !== true)
+      for (const [id, sighting] of await queryObservedAddresses(left, membership)) observations.set(id, sighting)
       const agreed = agreedAddress(
-        ids.flatMap((id) => told.get(id) ?? []),
+        ids.flatMap((id) => observations.get(id) ?? []),
         ids.length,
       )
       // Accept the address only after all known peers have been asked. Otherwise the result could depend on the first

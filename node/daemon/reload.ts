@@ -114,10 +114,10 @@ export class Reloader {
     const withdrawn = this.#withdrawals.names()
     const allowed = config.gossip.allow?.length ?? null
     const facts = { keys: keys.fingerprints, allowed, changed, needRestart, ...(withdrawn.length > 0 && { withdrawn }) }
-    const told =
+    const message =
       needRestart.length === 0 ? 'configuration reloaded' : 'configuration reloaded, but some keys need a restart'
-    this.#log.info({ event: 'reloaded', ...facts }, told)
-    parts.note({ type: 'reloaded', why: changed.length === 0 ? told : `${told}: ${changed.join(', ')}` })
+    this.#log.info({ event: 'reloaded', ...facts }, message)
+    parts.note({ type: 'reloaded', why: changed.length === 0 ? message : `${message}: ${changed.join(', ')}` })
     return { changed, needRestart }
   }
 

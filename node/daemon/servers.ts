@@ -154,16 +154,21 @@ function clusterQueryOf(sources: Sources): { clusterQuery: ClusterQuery; watch: 
     statusOf(sources)
   }, SAMPLE_MS)
   undo.add('history', () => clearInterval(sampling))
-  const told = { membership, status: () => statusOf(sources), peers: () => peersJson(control.now()), now: boottimeMs }
+  const querySources = {
+    membership,
+    status: () => statusOf(sources),
+    peers: () => peersJson(control.now()),
+    now: boottimeMs,
+  }
   const answering = new ClusterQueryResponder({
-    ...told,
+    ...querySources,
     packets: () => sample(control.clusterState).totals.packets,
     events: book,
     flows: flowQueries(sources),
     history: () => history.json(boottimeMs()),
   })
   undo.add('answers to members', () => answering.close())
-  const clusterQuery = new ClusterQuery({ ...told, wall: Date.now })
+  const clusterQuery = new ClusterQuery({ ...querySources, wall: Date.now })
   return { clusterQuery, watch: new ClusterWatch({ clusterQuery, now: boottimeMs }) }
 }
 

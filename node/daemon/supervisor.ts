@@ -46,14 +46,14 @@ export function supervisorOf(
   env: Environment,
   deliver: ((message: string) => void) | undefined = delivery(env['NOTIFY_SOCKET'] ?? ''),
 ): Supervisor {
-  const tell = deliver ?? (() => undefined)
+  const notify = deliver ?? (() => undefined)
   return {
-    ready: () => tell('READY=1'),
-    reloading: (monotonicMicros) => tell(`RELOADING=1\nMONOTONIC_USEC=${Math.floor(monotonicMicros)}`),
-    stopping: () => tell('STOPPING=1'),
-    status: (text) => tell(`STATUS=${text.replaceAll('\n', ' ')}`),
-    extend: (ms) => tell(`EXTEND_TIMEOUT_USEC=${Math.ceil(ms * 1_000)}`),
-    alive: () => tell('WATCHDOG=1'),
+    ready: () => notify('READY=1'),
+    reloading: (monotonicMicros) => notify(`RELOADING=1\nMONOTONIC_USEC=${Math.floor(monotonicMicros)}`),
+    stopping: () => notify('STOPPING=1'),
+    status: (text) => notify(`STATUS=${text.replaceAll('\n', ' ')}`),
+    extend: (ms) => notify(`EXTEND_TIMEOUT_USEC=${Math.ceil(ms * 1_000)}`),
+    alive: () => notify('WATCHDOG=1'),
     aliveEveryMs: deliver === undefined ? undefined : watchdogMs(env),
   }
 }

@@ -151,12 +151,16 @@ export class DnsUpdates {
     return tasks
   }
 
-  #taskOf(about: About, task: string, tell: (addresses: readonly string[]) => Promise<NameRound>): RunningTask {
+  #taskOf(
+    about: About,
+    task: string,
+    publishAddresses: (addresses: readonly string[]) => Promise<NameRound>,
+  ): RunningTask {
     const { warnings, book, now } = this.#options
     const isCurrent = (): boolean => this.#tasks.get(about) === running && !this.#ended.signal.aborted
     const running: RunningTask = new RunningTask({
       task,
-      publish: tell,
+      publish: publishAddresses,
       now,
       succeeded({ changes }, wasFailing) {
         if (!isCurrent()) return

@@ -32,7 +32,7 @@ export interface NameTaskOptions {
   task: string
   /** Publishes the addresses. Rejects on failure. */
   publish: (addresses: readonly string[]) => Promise<NameRound>
-  succeeded: (told: NameRound, wasFailing: boolean) => void
+  succeeded: (result: NameRound, wasFailing: boolean) => void
   failed: (error: unknown, isFirst: boolean) => void
   /** Monotonic clock, ms. */
   now: () => number
@@ -97,13 +97,13 @@ export class RunningTask {
   async #publish(addresses: readonly string[]): Promise<void> {
     const { publish: tell, succeeded, failed } = this.#options
     try {
-      const told = await tell(addresses)
-      this.#counts[told.changes.length > 0 ? 'changed' : 'unchanged']++
+      const result = await tell(addresses)
+      this.#counts[result.changes.length > 0 ? 'changed' : 'unchanged']++
       const wasFailing = this.#failures > 0
       this.#failures = 0
       this.#published = this.#tried
-      this.#pauseMs = told.againMs
-      succeeded(told, wasFailing)
+      this.#pauseMs = result.againMs
+      succeeded(result, wasFailing)
     } catch (error) {
       this.#counts.failed++
       this.#pauseMs = this.#isOurs ? Math.min(PAUSE_MAX_MS, FIRST_PAUSE_MS * 2 ** this.#failures) : ASIDE_PAUSE_MS

@@ -54,9 +54,9 @@ export class Ejector {
   #stateText = ''
   #total = 0
 
-  constructor(diagnosis: Pick<Diagnosis, 'stageOf'>, tell: (event: RecordedEvent, level: 'info' | 'warn') => void) {
+  constructor(diagnosis: Pick<Diagnosis, 'stageOf'>, emit: (event: RecordedEvent, level: 'info' | 'warn') => void) {
     this.#diagnosis = diagnosis
-    this.#emit = tell
+    this.#emit = emit
     this.#updateState()
   }
 

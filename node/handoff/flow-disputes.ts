@@ -30,11 +30,11 @@ const SURE_WINDOW = 65_536
 const LOSSES_MAX = 3
 const LOSSES_MS = 600_000
 /**
- * Minimum interval between events about the same pair of nodes, ms. `TOLD_PAIRS_MAX` limits the number of pairs
+ * Minimum interval between events about the same pair of nodes, ms. `REPORTED_PAIRS_MAX` limits the number of pairs
  * reported per interval.
  */
-const TOLD_MS = 60_000
-const TOLD_PAIRS_MAX = 8
+const REPORT_INTERVAL_MS = 60_000
+const REPORTED_PAIRS_MAX = 8
 
 export interface Dispute {
   /** Id of the node that got the connections. `loser` is the other claimant. */
@@ -51,7 +51,7 @@ export interface Dispute {
 }
 
 export interface FlowDisputesOptions {
-  tell: (dispute: Dispute) => void
+  report: (dispute: Dispute) => void
   now: () => number
   /** Returns a random number in [0, 1). */
   random: () => number
@@ -97,7 +97,7 @@ export class FlowDisputes {
     this.#noteLosses(new Set(outcomes.flatMap(({ isProven, losers }) => (isProven ? losers : []))))
     const lost = outcomes.flatMap(({ losers, ...outcome }) => losers.map((loser) => ({ ...outcome, loser })))
     for (const same of Map.groupBy(lost, ({ winner, loser }) => `${winner} ${loser}`).values()) {
-      this.#tell({ ...same[0]!, isProven: same.some(({ isProven }) => isProven), flows: same.length })
+      this.#report({ ...same[0]!, isProven: same.some(({ isProven }) => isProven), flows: same.length })
     }
   }
 
@@ -113,7 +113,7 @@ export class FlowDisputes {
     for (const id of losers) this.#losses.set(id, { count: (this.#losses.get(id)?.count ?? 0) + 1, lastMs: nowMs })
   }
 
-  #tell(dispute: Omit<Dispute, 'isRepeated'>): void {
+  #report(dispute: Omit<Dispute, 'isRepeated'>): void {
     const nowMs = this.#options.now()
     const key = [dispute.winner, dispute.loser].toSorted().join(' ')
     const untold = this.#untold.get(key)
@@ -122,10 +122,11 @@ export class FlowDisputes {
       untold.flows = flows
       return
     }
-    for (const [other, { untilMs }] of this.#untold) if (untilMs + TOLD_MS <= nowMs) this.#untold.delete(other)
-    if ([...this.#untold.values()].filter(({ untilMs }) => nowMs < untilMs).length >= TOLD_PAIRS_MAX) return
-    this.#untold.set(key, { untilMs: nowMs + TOLD_MS, flows: 0 })
-    this.#options.tell({ ...dispute, flows, isRepeated: this.#hasLostOften(dispute.loser) })
+    for (const [other, { untilMs }] of this.#untold)
+      if (untilMs + REPORT_INTERVAL_MS <= nowMs) this.#untold.delete(other)
+    if ([...this.#untold.values()].filter(({ untilMs }) => nowMs < untilMs).length >= REPORTED_PAIRS_MAX) return
+    this.#untold.set(key, { untilMs: nowMs + REPORT_INTERVAL_MS, flows: 0 })
+    this.#options.report({ ...dispute, flows, isRepeated: this.#hasLostOften(dispute.loser) })
   }
 }
 
@@ -182,7 +183,7 @@ export class FlowClaims {
     const given = new Map<string, number[]>()
     for (const place of this.#open) {
       const claimed = this.#claimed.get(place)!
-      const { left, isProven, isSure } = tellApart(seen[place]!, claimed.next)
+      const { left, isProven, isSure } = compareSequences(seen[place]!, claimed.next)
       if (!isOver && !isSure) continue
       this.#open.delete(place)
       const ids = left.map((i) => claimed.ids[i]!)
@@ -201,7 +202,7 @@ export class FlowClaims {
     const outcomes: Outcome[] = []
     for (const [place, { ids, next, holder }] of this.#claimed) {
       if (ids.length === 1 || holder === undefined) continue
-      const { isProven } = tellApart(seen[place]!, next)
+      const { isProven } = compareSequences(seen[place]!, next)
       const losers = ids.filter((id) => id !== holder)
       outcomes.push({ winner: holder, isProven, losers, published: publishedOf(this.#flows, place) })
     }
@@ -216,7 +217,7 @@ export class FlowClaims {
  * @returns `left`: indices of the remaining claimants; `isProven`: exactly one matches; `isSure`: the match is too
  * close to be a guess
  */
-function tellApart(
+function compareSequences(
   seen: number,
   claimedSequences: readonly number[],
 ): { left: number[]; isProven: boolean; isSure: boolean } {

@@ -46,7 +46,7 @@ export interface FlowEndNotifierOptions {
 
 export class FlowEndNotifier {
   /** Numbers of flows reported and dropped, counted once per peer. */
-  told = 0
+  reported = 0
   missed = 0
   readonly #options: FlowEndNotifierOptions
   readonly #listeners = new Map<string, Listener>()
@@ -92,7 +92,7 @@ export class FlowEndNotifier {
     const count = flows.length / ENDED_WORDS
     try {
       await this.#options.notify(member, encodeEnded(flows))
-      this.told += count
+      this.reported += count
     } catch (error) {
       this.missed += count
       if ((error as { code?: unknown }).code !== 'E_ASK_NO_HANDLER') return

@@ -187,7 +187,7 @@ export class FlowHandoff {
       isAnyAbsent: () => options.isAnyUndecided() || this.#pulls.isAnyUnseen(now()),
       indexOf: (id) => options.view().indexOf(id),
       isAnnouncing: (id, published) => options.view().othersAnnouncing(published).includes(id),
-      tellDispute: (dispute) => this.#recordDispute(dispute),
+      reportDispute: (dispute) => this.#recordDispute(dispute),
       now,
       random: Math.random,
       complain: (error) => this.#complain(error, 'flow misses'),
@@ -318,10 +318,10 @@ export class FlowHandoff {
     const { asked, found, denied, unanswered, inferred, dropped, heard } = this.#search.counters
     return {
       ...this.counters,
-      lateTold: this.#newFlows.told,
+      lateTold: this.#newFlows.reported,
       lateMissed: this.#newFlows.missed,
       clientsAsked: this.#vanished.asked,
-      endsTold: this.#ends.told,
+      endsTold: this.#ends.reported,
       endsMissed: this.#ends.missed,
       endsHeard: this.#endReceiver.received,
       silentAsked: this.#idleFlows.asked,

@@ -97,7 +97,7 @@ export interface FlowLookupOptions {
   /** Whether a peer is an entry node for this address. Sequence numbers are disclosed only to entry nodes. */
   isAnnouncing: (id: string, published: number) => boolean
   /** Called when two peers claim the same flow. */
-  tellDispute: (dispute: Dispute) => void
+  reportDispute: (dispute: Dispute) => void
   now: () => number
   random: () => number
   /** Called on datapath errors. */
@@ -149,9 +149,9 @@ export class FlowLookup {
   readonly #disputes: FlowDisputes
 
   constructor(options: FlowLookupOptions) {
-    const { now, random, tellDispute } = options
+    const { now, random, reportDispute } = options
     this.#options = options
-    this.#disputes = new FlowDisputes({ tell: tellDispute, now, random })
+    this.#disputes = new FlowDisputes({ report: reportDispute, now, random })
   }
 
   /** Number of flows claimed by several peers, and number of those for which no claim could be proven. */
@@ -419,11 +419,11 @@ function encodeAnswer(words: Uint8Array, sequences: FlowSequences | undefined): 
  */
 export function decodeFlowsAnswer(bytes: Uint8Array, count: number): FlowsAnswer | undefined {
   const sequencesAt = HEADER_BYTES + count
-  const areSequencesTold = bytes.length === sequencesAt + count * 4
-  if (bytes[0] !== VERSION || (!areSequencesTold && bytes.length !== sequencesAt)) return undefined
+  const hasSequences = bytes.length === sequencesAt + count * 4
+  if (bytes[0] !== VERSION || (!hasSequences && bytes.length !== sequencesAt)) return undefined
   const sequences = new Uint32Array(count)
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
-  if (areSequencesTold) for (let i = 0; i < count; i++) sequences[i] = view.getUint32(sequencesAt + i * 4)
+  if (hasSequences) for (let i = 0; i < count; i++) sequences[i] = view.getUint32(sequencesAt + i * 4)
   return { words: bytes.subarray(HEADER_BYTES, sequencesAt), sequences }
 }
 

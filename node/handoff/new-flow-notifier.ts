@@ -37,7 +37,7 @@ export interface NewFlowNotifierOptions {
 
 export class NewFlowNotifier {
   /** Numbers of flows reported and dropped. */
-  told = 0
+  reported = 0
   missed = 0
   readonly #options: NewFlowNotifierOptions
   readonly #listeners = new Map<string, Listener>()
@@ -85,11 +85,11 @@ export class NewFlowNotifier {
           state: HALF_OPEN,
         })
       }
-      if (theirs.length > 0) this.#tellMember(listener, theirs, nowMs)
+      if (theirs.length > 0) this.#notifyPeer(listener, theirs, nowMs)
     }
   }
 
-  #tellMember(listener: Listener, all: HandedFlow[], nowMs: number): void {
+  #notifyPeer(listener: Listener, all: HandedFlow[], nowMs: number): void {
     if (nowMs >= listener.secondEndsMs) {
       listener.allowance = FLOWS_PER_SECOND
       listener.secondEndsMs = nowMs + 1_000
@@ -106,7 +106,7 @@ export class NewFlowNotifier {
     const { member, address } = listener
     try {
       await this.#options.notify(member, encodePage({ word: 'ends', address, list: 0, next: LAST_PAGE, flows }))
-      this.told += flows.length
+      this.reported += flows.length
     } catch {
       this.missed += flows.length
     } finally {

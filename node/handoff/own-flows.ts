@@ -34,15 +34,15 @@ export class OwnFlows {
   areKnown = false
   readonly #options: OwnFlowsOptions
   /** Service addresses for which this node can answer flow lookups. */
-  #told: ReadonlySet<number> = new Set()
-  #isTelling = false
+  #loadedAddresses: ReadonlySet<number> = new Set()
+  #isLoading = false
 
   constructor(options: OwnFlowsOptions) {
     this.#options = options
   }
 
   hasLoaded(published: number): boolean {
-    return this.#told.has(published)
+    return this.#loadedAddresses.has(published)
   }
 
   /**
@@ -57,30 +57,30 @@ export class OwnFlows {
     // It also records that the services have sockets, even if the sockets close before the next scan.
     this.#options.datapath.reconcileLocal(listed)
     this.areKnown = true
-    if (isSteered) this.#told = new Set(scope.addresses)
+    if (isSteered) this.#loadedAddresses = new Set(scope.addresses)
     return taken
   }
 
   /** Loads the sockets of newly steered addresses, if there are any. */
   async loadNewAddresses(): Promise<void> {
     const scope = this.#options.scope()
-    if (!this.areKnown || scope === undefined || this.#isTelling) return
+    if (!this.areKnown || scope === undefined || this.#isLoading) return
     // Forget removed addresses, so that their sockets are loaded again if they are re-added.
-    if ([...this.#told].some((address) => !scope.addresses.includes(address))) {
-      this.#told = new Set(scope.addresses.filter((address) => this.#told.has(address)))
+    if ([...this.#loadedAddresses].some((address) => !scope.addresses.includes(address))) {
+      this.#loadedAddresses = new Set(scope.addresses.filter((address) => this.#loadedAddresses.has(address)))
     }
-    const untold = scope.addresses.find((address) => !this.#told.has(address))
+    const untold = scope.addresses.find((address) => !this.#loadedAddresses.has(address))
     if (untold === undefined) return
-    this.#isTelling = true
+    this.#isLoading = true
     try {
       const listed = await this.#options.lists.list(untold)
       if (listed === undefined) return
       await this.take(listed)
-      this.#told = new Set(scope.addresses)
+      this.#loadedAddresses = new Set(scope.addresses)
     } catch (error) {
       this.#options.complain(error)
     } finally {
-      this.#isTelling = false
+      this.#isLoading = false
     }
   }
 

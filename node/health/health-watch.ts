@@ -173,8 +173,10 @@ export class HealthWatch {
       const isDead = ofIt.length > 0 && ofIt.every(({ health }) => health === 'refused')
       // If a health check on an alias address is refused, report the listener fault too, because its remedy explains
       // how to accept redirected connections.
-      const isToldBetter = (health: Health): boolean => health === 'refused' && isAliasAddress(address)
-      return isDead || ofIt.some((check) => this.#served(check.address) === address && !isToldBetter(check.health))
+      const prefersListenerFault = (health: Health): boolean => health === 'refused' && isAliasAddress(address)
+      return (
+        isDead || ofIt.some((check) => this.#served(check.address) === address && !prefersListenerFault(check.health))
+      )
     }
     const accepted = this.#accepted.map(this.#served)
     this.#listeners.scan(

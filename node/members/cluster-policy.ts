@@ -73,7 +73,7 @@ export class ClusterPolicy {
   #setting: Setting | undefined
   #user: PolicyUser | undefined
   readonly #saver: Saver
-  readonly #telling = new TokenBucket(EVENTS_PER_SECOND_MAX, EVENTS_BURST, boottimeMs())
+  readonly #eventLimit = new TokenBucket(EVENTS_PER_SECOND_MAX, EVENTS_BURST, boottimeMs())
   /** Rate-limited changes to be logged as one event: the policy before them, and their number. */
   #untold: { before: PolicyValue; count: number; timer: NodeJS.Timeout } | undefined
   /** The most recent disk write. */
@@ -212,30 +212,30 @@ export class ClusterPolicy {
     const before = this.#policy
     this.#policy = policy
     this.#user?.setPolicy(policy)
-    this.#tellLater(before, setting)
+    this.#reportLater(before, setting)
   }
 
   #nameOf({ writer }: Setting): string | undefined {
     return this.#options.membership.members().find(({ record }) => record.id === writer)?.record.name
   }
 
-  #tellLater(before: PolicyValue, setting: Setting): void {
+  #reportLater(before: PolicyValue, setting: Setting): void {
     const nowMs = boottimeMs()
     if (this.#untold !== undefined) this.#untold.count++
-    else if (this.#telling.take(nowMs)) this.#tell(before, setting, 1)
+    else if (this.#eventLimit.take(nowMs)) this.#report(before, setting, 1)
     else {
-      const tell = (): void => {
+      const report = (): void => {
         const { before: first, count } = this.#untold!
         this.#untold = undefined
-        this.#telling.take(boottimeMs())
-        this.#tell(first, this.#setting!, count)
+        this.#eventLimit.take(boottimeMs())
+        this.#report(first, this.#setting!, count)
       }
-      const timer = setTimeout(tell, this.#telling.readyAtMs(nowMs) - nowMs).unref()
+      const timer = setTimeout(report, this.#eventLimit.readyAtMs(nowMs) - nowMs).unref()
       this.#untold = { before, count: 1, timer }
     }
   }
 
-  #tell(before: PolicyValue, setting: Setting, count: number): void {
+  #report(before: PolicyValue, setting: Setting, count: number): void {
     const member = this.#nameOf(setting)
     const others = count === 1 ? '' : `; ${count - 1} intermediate changes not logged`
     const why = `${policyDifference(before, this.#policy)}, version ${setting.version}, set by ${member ?? setting.writer}${others}`

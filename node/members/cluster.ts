@@ -216,8 +216,8 @@ export class Cluster {
   #onEvent(event: MembershipEvent): void {
     logMembershipEvent(this.#log, event)
     this.#counts.note(event)
-    const told = eventLogEntry(event)
-    if (told !== undefined) this.#eventLog.note(told)
+    const entry = eventLogEntry(event)
+    if (entry !== undefined) this.#eventLog.note(entry)
     if (event.type !== 'twin') return
     this.#duplicateIdSeenMs = boottimeMs()
     const text = `another node (${event.address}) uses this node's identity: check whether the state directory was copied`

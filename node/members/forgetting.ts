@@ -46,7 +46,7 @@ export interface ForgettingParts {
    * configured.
    */
   retire: (preferredOwner: string) => void
-  tell: (event: RecordedEvent) => void
+  emit: (event: RecordedEvent) => void
 }
 
 export class Forgetting {
@@ -147,7 +147,7 @@ export class Forgetting {
   }
 
   #apply(): void {
-    const { membership, retire, tell } = this.#parts
+    const { membership, retire, emit } = this.#parts
     const known = new Map(membership.members().map((member) => [idOf(member), member]))
     const by = known.get(this.#writer)?.record.name ?? this.#writer
     for (const givenUp of this.#givenUp) {
@@ -156,14 +156,14 @@ export class Forgetting {
       if (incarnation === RECALLED) {
         if (member !== undefined || !membership.recall(id)) continue
         const name = membership.members().find((one) => idOf(one) === id)?.record.name ?? id
-        tell({ type: 'member-recalled', member: name, why: `${by} restored the forgotten member ${id}` })
+        emit({ type: 'member-recalled', member: name, why: `${by} restored the forgotten member ${id}` })
         continue
       }
       if (member === undefined || !isMeant(member, givenUp)) continue
       if (member.self) membership.outlive(incarnation)
       else if (membership.forget(id, incarnation)) {
         retire(id)
-        tell({ type: 'member-forgotten', member: member.record.name, why: `${by} removed ${id} from the cluster` })
+        emit({ type: 'member-forgotten', member: member.record.name, why: `${by} removed ${id} from the cluster` })
       }
     }
   }

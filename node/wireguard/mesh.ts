@@ -80,13 +80,13 @@ export function makeMesh(setup: MeshSetup): WireguardMesh | undefined {
   const { log, warnings } = setup
   const { encryption, stateDirectory } = setup.config
   if (encryption === 'none') return undefined
-  const told = {
+  const saverOptions = {
     about: 'wireguard-key',
     harm: 'cannot save the WireGuard key, so it would change at the next start',
     log,
     warnings,
   }
-  const keep = (write: () => void): void => void new Saver({ write, ...told }).save()
+  const keep = (write: () => void): void => void new Saver({ write, ...saverOptions }).save()
   const key = (setup.isNewNode ? createWireguardKey : loadOrCreateWireguardKey)(stateDirectory, keep)
   return new WireguardMesh({ ...setup, scope: encryption, key, commands: createCommands(), now: boottimeMs })
 }
@@ -232,7 +232,7 @@ export class WireguardMesh {
    * @returns the old and new public keys
    * @throws NodeError E_FILE_UNWRITABLE, DatapathError E_HOST_COMMAND
    */
-  async rotate(tell: (publicKey: string) => void): Promise<{ before: string; publicKey: string }> {
+  async rotate(publish: (publicKey: string) => void): Promise<{ before: string; publicKey: string }> {
     const { config, commands, note } = this.#options
     const [device] = this.devices as [string]
     while (this.#doing !== undefined) await this.#doing
@@ -240,7 +240,7 @@ export class WireguardMesh {
     const key = createWireguardKey(config.stateDirectory)
     this.#key = key
     const change = async (): Promise<void> => {
-      tell(key.publicKey)
+      publish(key.publicKey)
       await sleep(KEY_PROPAGATION_MS)
       await setPrivateKey(commands, device, key.privateKey)
       // Remove and re-add all peers. A new peer gets a handshake immediately, but an existing one would wait for its

@@ -194,7 +194,7 @@ export class KernelFlows implements KernelFlowTable {
 
   moved(flows: FlowTable, entry: number, from: number, to: number): void {
     if (to === FREE) this.#gone++
-    const isTold =
+    const isFromEvent =
       this.#isApplyingEvent &&
       flows.client[entry] === this.#eventKey[0] &&
       flows.ports[entry] === this.#eventKey[2] &&
@@ -202,7 +202,7 @@ export class KernelFlows implements KernelFlowTable {
       flows.protocol[entry] === this.#eventKey[3]
     // Write the flow back if it leaves the `STRAYED` state, because the eBPF map entry has a flag for that state that
     // must be cleared.
-    if (isTold && from !== STRAYED) this.#follow(entry, from, to)
+    if (isFromEvent && from !== STRAYED) this.#follow(entry, from, to)
     else if (to === FREE) {
       if (this.has(entry)) this.#revoke(flows, entry)
     } else if (flows.protocol[entry] !== PROTOCOL_TCP) {

@@ -15,7 +15,7 @@ function joining(left: string[] = []) {
     slowStartMs: 0,
     leases: { isReturning: () => false, note: () => undefined } as never,
     left: { served: left, anycast: left },
-    tell: () => undefined,
+    onOwnerChange: () => undefined,
   })
   const record = {
     homes: [SPREAD],

@@ -49,7 +49,7 @@ describe('ended local connections', () => {
     expect(scene.heard).toEqual(['a: 0 + 2', 'b: 5 + 3'])
     await scene.pass(1_000)
     expect(scene.heard).toEqual(['a: 0 + 2', 'b: 5 + 3', 'a: 5 + 3'])
-    expect([scene.notifier.told, scene.notifier.missed]).toEqual([8, 0])
+    expect([scene.notifier.reported, scene.notifier.missed]).toEqual([8, 0])
   })
 
   it('are reported in paced messages, without delaying other peers', async () => {
@@ -90,7 +90,7 @@ describe('ended local connections', () => {
       await scene.pass(passedMs)
       expect(scene.heard).toHaveLength(messages)
     }
-    expect([scene.notifier.told, scene.notifier.missed]).toEqual([0, 4])
+    expect([scene.notifier.reported, scene.notifier.missed]).toEqual([0, 4])
   })
 })
 

@@ -65,7 +65,7 @@ class Scene {
     isAnyAbsent: () => this.isAnyAbsent,
     indexOf: (id) => ({ index: id === 'a' ? 1 : 2, generation: 7 }),
     isAnnouncing: (id) => id === this.announcer,
-    tellDispute: (dispute) => void this.disputes.push(dispute),
+    reportDispute: (dispute) => void this.disputes.push(dispute),
     now: () => this.nowMs,
     random: () => 0,
     complain: (error) => {

@@ -17,7 +17,7 @@ describe('forgetting a member', () => {
     new Forgetting({
       membership,
       retire: (home) => void retired.push(home),
-      tell: ({ type, member, why }) => void told.push(`${type} ${member}: ${why}`),
+      emit: ({ type, member, why }) => void told.push(`${type} ${member}: ${why}`),
     })
 
   beforeEach(() => {
