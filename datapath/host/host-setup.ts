@@ -198,7 +198,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
    * Installs the ARP suppression rules (arp-suppression.ts). If the kernel has no nftables ARP support, continues without
    * them.
    */
-  async function letKernelGiveWay(isChanged: boolean): Promise<void> {
+  async function applyArpSuppression(isChanged: boolean): Promise<void> {
     try {
       await installArpSuppression(context, lastAnnounced, isChanged)
     } catch (error) {
@@ -305,7 +305,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     await keepWgIngressesOpen(plan)
     const addresses = await prepareInterfaces(context, plan, links)
     await setTables(context, plan, [...handledInterfaces])
-    await letKernelGiveWay(false)
+    await applyArpSuppression(false)
     if (steering) await addAliasGuard(context, plan.interfaces)
     if (steering) delivery?.suspendIfDetached(plan)
     const stale = steering ? await addFilters(context, plan, armGuard) : []
@@ -437,7 +437,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
         if (steering) await armGuard()
         // Update the guard process before clearing the `taken` set (arp-suppression.ts). If the daemon died in between,
         // a guard with the old VIP list would make the kernel answer ARP for a VIP that a peer has just taken over.
-        await letKernelGiveWay(true)
+        await applyArpSuppression(true)
       }),
 
     open: (hold) =>

@@ -187,18 +187,18 @@ export class PathProber {
     const jitter = 1 + JITTER * (2 * this.#options.random() - 1)
     for (const peer of this.#peers.values()) {
       const mac = peer.ways[BY_MAC]
-      for (const way of PATH_TYPES) {
-        const health = peer.ways[way]
+      for (const pathType of PATH_TYPES) {
+        const health = peer.ways[pathType]
         if (health === undefined) continue
         health.giveUp(nowMs)
         // Probe the standby path as soon as the primary path is suspect.
-        if (way === BY_IPIP && mac?.isSuspect === true && !this.#isFresh(health, nowMs)) health.hurry(nowMs)
+        if (pathType === BY_IPIP && mac?.isSuspect === true && !this.#isFresh(health, nowMs)) health.hurry(nowMs)
         const mayJoin = !health.isSuspect && departures.length < TOGETHER_MAX
         if (nowMs >= health.nextMs - (mayJoin ? TOGETHER_MS : 0)) {
-          departures.push(this.#ask(peer, way, health, jitter, nowMs))
+          departures.push(this.#ask(peer, pathType, health, jitter, nowMs))
         }
         this.#dueMs = Math.min(this.#dueMs, health.dueMs)
-        this.#note(peer, way, health)
+        this.#note(peer, pathType, health)
       }
       this.#askSizes(peer, departures, nowMs)
     }
@@ -228,17 +228,17 @@ export class PathProber {
       return this.#answer(peer, view.destination, nowMs)
     }
     if (read.nonce !== nonce) return this.#refuse()
-    const way = pathTypeOf(read.flags)
-    const health = peer.ways[way]
+    const pathType = pathTypeOf(read.flags)
+    const health = peer.ways[pathType]
     if ((read.flags & PROBE_SIZE) !== 0) {
       const age = peer.sizeSequence - read.sequence
       if (age < 0 || age >= ANSWERS_BURST) return this.#refuse()
       peer.mtu.answered(read.wireBytes, nowMs)
       this.#noteMtu(peer)
     } else {
-      if (way === BY_IPIP && came !== BY_IPIP && this.#relaysReplies) return NOTHING
+      if (pathType === BY_IPIP && came !== BY_IPIP && this.#relaysReplies) return NOTHING
       if (health === undefined || !health.answered(read.sequence, nowMs)) return this.#refuse()
-      this.#note(peer, way, health)
+      this.#note(peer, pathType, health)
       this.#dueMs = Math.min(this.#dueMs, health.dueMs)
     }
     this.#values[COUNTER.pathAnswersReceived]!++
@@ -271,7 +271,7 @@ export class PathProber {
   #hastenAll(nowMs: number): void {
     const soonMs = nowMs + INTERVAL_MS * this.#options.random()
     for (const { ways } of this.#peers.values()) {
-      for (const way of PATH_TYPES) if (!this.#isSpare(ways, way)) ways[way]?.hasten(soonMs)
+      for (const pathType of PATH_TYPES) if (!this.#isSpare(ways, pathType)) ways[pathType]?.hasten(soonMs)
     }
     this.#dueMs = Math.min(this.#dueMs, soonMs)
   }
@@ -329,7 +329,7 @@ export class PathProber {
     peer.ways[BY_NAT] =
       byNat === true ? ((sameMac ? peer.ways[BY_NAT] : undefined) ?? new PathHealth(nowMs)) : undefined
     peer.mtu.setLink(linkMtu)
-    for (const way of PATH_TYPES) this.#note(peer, way, peer.ways[way])
+    for (const pathType of PATH_TYPES) this.#note(peer, pathType, peer.ways[pathType])
     this.#noteMtu(peer)
   }
 
@@ -341,17 +341,17 @@ export class PathProber {
 
   // ── probes and replies ─────────────────────────────────────────────────────────────────────────────────────────
 
-  #ask(peer: Peer, way: PathType, health: PathHealth, jitter: number, nowMs: number): OutgoingProbe {
-    const isSpare = this.#isSpare(peer.ways, way)
+  #ask(peer: Peer, pathType: PathType, health: PathHealth, jitter: number, nowMs: number): OutgoingProbe {
+    const isSpare = this.#isSpare(peer.ways, pathType)
     const crowd = Math.max(1, this.#peers.size / PROBES_PER_SECOND)
-    const flags = FLAG_BY_PATH[way] | (health.isSuspect ? PROBE_ALL_PATHS : 0)
+    const flags = FLAG_BY_PATH[pathType] | (health.isSuspect ? PROBE_ALL_PATHS : 0)
     const intervalMs = isSpare ? SPARE_INTERVAL_MS : this.#isUsed ? INTERVAL_MS : this.#unusedIntervalMs()
     const sequence = health.sent(nowMs, intervalMs * crowd * jitter)
-    return this.#probe(peer, way, flags, sequence, way === BY_IPIP ? TUNNELLED_BYTES : PROBE_BYTES)
+    return this.#probe(peer, pathType, flags, sequence, pathType === BY_IPIP ? TUNNELLED_BYTES : PROBE_BYTES)
   }
 
-  #isSpare(ways: Peer['ways'], way: PathType): boolean {
-    return way === BY_IPIP && ways[BY_MAC]?.isSuspect === false && ways[BY_IPIP]?.isSuspect === false
+  #isSpare(ways: Peer['ways'], pathType: PathType): boolean {
+    return pathType === BY_IPIP && ways[BY_MAC]?.isSuspect === false && ways[BY_IPIP]?.isSuspect === false
   }
 
   #unusedIntervalMs(): number {
@@ -368,23 +368,27 @@ export class PathProber {
    * original size.
    */
   #askSizes(peer: Peer, departures: OutgoingProbe[], nowMs: number): void {
-    const way = peer.ways[BY_NAT] === undefined ? BY_IPIP : BY_NAT
-    if (peer.ways[way]?.state !== PATH_UP || (way === BY_NAT && peer.ifindex !== 0)) return
+    const pathType = peer.ways[BY_NAT] === undefined ? BY_IPIP : BY_NAT
+    if (peer.ways[pathType]?.state !== PATH_UP || (pathType === BY_NAT && peer.ifindex !== 0)) return
     const inUse = this.#hasFlows(peer) && peer.ways[BY_MAC]?.state !== PATH_UP
     for (const wireBytes of peer.mtu.due(nowMs, inUse)) {
-      departures.push(this.#probe(peer, way, FLAG_BY_PATH[way] | PROBE_SIZE, ++peer.sizeSequence, wireBytes))
+      departures.push(this.#probe(peer, pathType, FLAG_BY_PATH[pathType] | PROBE_SIZE, ++peer.sizeSequence, wireBytes))
     }
     this.#noteMtu(peer)
     this.#dueMs = Math.min(this.#dueMs, nowMs + MTU_CHECK_MS)
   }
 
-  #probe(peer: Peer, way: PathType, flags: number, sequence: number, wireBytes: number): OutgoingProbe {
+  #probe(peer: Peer, pathType: PathType, flags: number, sequence: number, wireBytes: number): OutgoingProbe {
     const { routing, nonce } = this.#options
     const key = this.#keys[0]!
     this.#values[COUNTER.pathProbesSent]!++
     const fields = { flags, nonce, sequence, wireBytes }
-    const target = way === BY_NAT ? peer.address : peer.published
-    return { member: peer.index, way, packet: writePathProbe(key, fields, routing.ownAddress, peer.address, target) }
+    const target = pathType === BY_NAT ? peer.address : peer.published
+    return {
+      member: peer.index,
+      way: pathType,
+      packet: writePathProbe(key, fields, routing.ownAddress, peer.address, target),
+    }
   }
 
   #answer(peer: Peer, published: number, nowMs: number): readonly OutgoingProbe[] {
@@ -398,10 +402,10 @@ export class PathProber {
     const key = this.#keys[0]!
     const fields = { flags: flags | PROBE_REPLY, nonce, sequence, wireBytes }
     const direct = writePathProbe(key, fields, routing.ownAddress, peer.address, peer.address)
-    const byWay = (way: PathType): OutgoingProbe => ({
+    const replyByPath = (pathType: PathType): OutgoingProbe => ({
       member: peer.index,
-      way,
-      packet: way === BY_NAT ? direct : writePathProbe(key, fields, routing.ownAddress, peer.address, published),
+      way: pathType,
+      packet: pathType === BY_NAT ? direct : writePathProbe(key, fields, routing.ownAddress, peer.address, published),
     })
     // The peer has just reached us, so probe again any path to it that is not up.
     for (const health of peer.ways) {
@@ -409,12 +413,12 @@ export class PathProber {
       health.hurry(nowMs)
       this.#dueMs = Math.min(this.#dueMs, health.dueMs)
     }
-    const best = PATH_TYPES.find((way) => peer.ways[way]?.isSuspect === false)
+    const best = PATH_TYPES.find((pathType) => peer.ways[pathType]?.isSuspect === false)
     if (best !== undefined && (flags & PROBE_ALL_PATHS) === 0) {
       this.#values[COUNTER.pathAnswersSent]!++
-      return [byWay(best)]
+      return [replyByPath(best)]
     }
-    const answers: OutgoingProbe[] = PATH_TYPES.filter((way) => peer.ways[way] !== undefined).map(byWay)
+    const answers: OutgoingProbe[] = PATH_TYPES.filter((pathType) => peer.ways[pathType] !== undefined).map(replyByPath)
     // Also reply by normal routing, with two exceptions: a routed `nat` path already uses normal routing, and a peer
     // without IPv4 (address in 0.0.0.0/8) cannot be reached by it.
     if ((peer.ways[BY_NAT] === undefined || peer.ifindex !== 0) && peer.address > 0x00ff_ffff) {
@@ -435,8 +439,8 @@ export class PathProber {
 
   // ── state shared with the control plane ────────────────────────────────────────────────────────────────────────
 
-  #note({ index }: Peer, way: PathType, health: PathHealth | undefined): void {
-    const slot = PATH_TYPE_COUNT * index + way
+  #note({ index }: Peer, pathType: PathType, health: PathHealth | undefined): void {
+    const slot = PATH_TYPE_COUNT * index + pathType
     const state = health?.state ?? 0
     this.#shared.lastAnswerMs[slot] = health?.lastAnswerMs ?? 0
     this.#shared.rttMicros[slot] = (health?.rttMs ?? 0) * 1_000
@@ -456,8 +460,8 @@ export class PathProber {
   }
 
   #clear(index: number, generation: number): void {
-    for (const way of PATH_TYPES) {
-      const slot = PATH_TYPE_COUNT * index + way
+    for (const pathType of PATH_TYPES) {
+      const slot = PATH_TYPE_COUNT * index + pathType
       this.#shared.state[slot] = 0
       this.#shared.lastAnswerMs[slot] = 0
       this.#shared.rttMicros[slot] = 0

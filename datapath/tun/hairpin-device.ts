@@ -68,7 +68,7 @@ export class HairpinDevice {
    * Calls `connect` with the addresses that reach a VIP through the device.
    * @returns undefined if the device is unnecessary (conntrack is inactive, so there is no DNAT) or cannot be created
    */
-  async use<T>(published: string, connect: (way: HairpinAddresses) => Promise<T>): Promise<T | undefined> {
+  async use<T>(published: string, connect: (addresses: HairpinAddresses) => Promise<T>): Promise<T | undefined> {
     if (this.#device === undefined && !(await isTracking())) return undefined
     const fd = await this.#open()
     if (fd === undefined) return undefined

@@ -166,8 +166,8 @@ export class MemberHistory {
     return this.#byId.get(id)?.wayOpenLast
   }
 
-  setWorkingMode(id: string, way: ProbedMode): void {
-    this.#remembered(id).wayOpenLast = way
+  setWorkingMode(id: string, mode: ProbedMode): void {
+    this.#remembered(id).wayOpenLast = mode
   }
 
   keepOnly(ids: ReadonlySet<string>): void {

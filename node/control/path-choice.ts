@@ -138,8 +138,12 @@ export function lacksIpv6Tunnel(
  * Returns the destination address for path probes to a peer; undefined if there is no path or the peer would not reply.
  * @param candidates service addresses steered on this host, in order of preference; probes are IPv4 only
  */
-export function probeOf(record: MemberRecord, ways: AllowedPaths, candidates: readonly string[]): string | undefined {
-  if (record.protocol.max < PROBED_SINCE_PROTOCOL || ways.modes.length === 0) return undefined
+export function probeOf(
+  record: MemberRecord,
+  allowedPaths: AllowedPaths,
+  candidates: readonly string[],
+): string | undefined {
+  if (record.protocol.max < PROBED_SINCE_PROTOCOL || allowedPaths.modes.length === 0) return undefined
   const published = candidates.find((address) => !isIpv6Text(address) && record.accepts.includes(address))
   // An IPv6-only host accepts no IPv4 service address. Send the tunneled probe to its placeholder IPv4 address instead.
   return published ?? (isPlaceholder(record.gossipAddress) ? record.gossipAddress : undefined)
@@ -161,13 +165,13 @@ export function snapshotProbe({ modes }: AllowedPaths, address: number): Snapsho
  * @param last the last mode that worked
  */
 export function choosePath(
-  ways: AllowedPaths,
+  allowedPaths: AllowedPaths,
   paths: DatapathPaths | undefined,
   isProbed: boolean,
   { index, generation }: { index: number; generation: number },
   last: ProbedMode | undefined,
 ): PathChoice {
-  const { modes } = ways
+  const { modes } = allowedPaths
   const kept = last !== undefined && modes.includes(last) ? last : modes[0]
   if (kept === undefined) return { mode: undefined, open: false, probed: undefined }
   if (paths === undefined || !isProbed) return { mode: kept, open: true, probed: undefined }

@@ -48,9 +48,9 @@ export function pathsJson(clusterState: Pick<ClusterState, 'known' | 'nowMs'>): 
 
 function pathJson({ member, path, ways }: KnownMember, nowMs: number): PathJson {
   const probed = path?.probed
-  const way = (name: ProbedMode): PathModeJson | null =>
+  const pathMode = (name: ProbedMode): PathModeJson | null =>
     probed === undefined || !ways.modes.includes(name) ? null : modeJson(probed[name], nowMs)
-  const found = { mac: way('mac'), ipip: way('ipip'), nat: way('nat') }
+  const found = { mac: pathMode('mac'), ipip: pathMode('ipip'), nat: pathMode('nat') }
   const open = path?.open ?? false
   const mode = path?.mode ?? null
   return {
@@ -113,10 +113,10 @@ function why(
     .join(', ')
 }
 
-function noAnswer(way: string, { answerAgeMs }: PathModeJson): string {
+function noAnswer(pathMode: string, { answerAgeMs }: PathModeJson): string {
   return answerAgeMs === null
-    ? `no probe reply over ${way} yet`
-    : `no probe reply over ${way} for ${Math.round(answerAgeMs / 1_000)} s`
+    ? `no probe reply over ${pathMode} yet`
+    : `no probe reply over ${pathMode} for ${Math.round(answerAgeMs / 1_000)} s`
 }
 
 /** Maximum number of unreachable peers that get individual warnings. More are combined into one warning. */
@@ -155,8 +155,8 @@ export function unencryptedWarnings(paths: readonly PathJson[], scope: Encryptio
   return names.length === 0 ? [] : [`traffic to ${someOf(names)} is unencrypted: encryption is not enabled on the peer`]
 }
 
-function isUnknown(way: PathModeJson | null): boolean {
-  return way?.state === 'unknown'
+function isUnknown(pathMode: PathModeJson | null): boolean {
+  return pathMode?.state === 'unknown'
 }
 
 export function countPaths(clusterState: Pick<ClusterState, 'known'>): PathCounts {
@@ -201,13 +201,19 @@ export class PathLog {
     const before = this.#known
     this.#known = new Map(paths.map((path) => [path.name, modeOf(path)]))
     for (const path of paths) {
-      const [from, way] = [before.get(path.name), modeOf(path)]
-      if (from === way) continue
+      const [from, pathMode] = [before.get(path.name), modeOf(path)]
+      if (from === pathMode) continue
       // A path that has never been up is not reported as down.
-      if (from === undefined && way === CLOSED) continue
-      this.#note({ type: 'path', member: path.name, why: whyText(from, way, path.why) })
-      const fields = { event: 'path', member: path.name, ...(from !== undefined && { from }), way, why: path.why }
-      if (way === CLOSED) this.#log.warn(fields, 'no working path to peer')
+      if (from === undefined && pathMode === CLOSED) continue
+      this.#note({ type: 'path', member: path.name, why: whyText(from, pathMode, path.why) })
+      const fields = {
+        event: 'path',
+        member: path.name,
+        ...(from !== undefined && { from }),
+        way: pathMode,
+        why: path.why,
+      }
+      if (pathMode === CLOSED) this.#log.warn(fields, 'no working path to peer')
       else this.#log.info(fields, 'path to peer is up')
     }
   }
@@ -216,8 +222,8 @@ export class PathLog {
 const CLOSED = 'closed'
 
 /** Describes a path change and its reason: `mac → closed: no probe reply over mac for 1 s` */
-function whyText(from: string | undefined, way: string, why: string): string {
-  return `${from === undefined ? way : `${from} → ${way}`}: ${why}`
+function whyText(from: string | undefined, pathMode: string, why: string): string {
+  return `${from === undefined ? pathMode : `${from} → ${pathMode}`}: ${why}`
 }
 
 function modeOf({ mode, encrypted, open, tunnelPort }: PathJson): string {

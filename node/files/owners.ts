@@ -71,17 +71,17 @@ function writableBy(path: string, stats: Stats, owners: readonly number[]): Owne
  * directory.
  */
 export function checkParentDirectories(paths: readonly string[], owners: readonly number[]): readonly OwnerFinding[] {
-  const ways = new Map<string, OwnerFinding & { to: string[] }>()
+  const parentFindings = new Map<string, OwnerFinding & { to: string[] }>()
   for (const path of new Set(paths)) {
     for (const step of stepsTo(resolve(path))) {
       const finding = replaceableBy(step, owners)
       if (finding === undefined) continue
-      const known = ways.get(finding.found)
-      if (known === undefined) ways.set(finding.found, { ...finding, to: [path] })
+      const known = parentFindings.get(finding.found)
+      if (known === undefined) parentFindings.set(finding.found, { ...finding, to: [path] })
       else if (!known.to.includes(path)) known.to.push(path)
     }
   }
-  return [...ways.values()].map(({ found, remedy, to }) => ({
+  return [...parentFindings.values()].map(({ found, remedy, to }) => ({
     found: `${found}: other users can replace ${someOf(to)}`,
     remedy,
   }))

@@ -131,7 +131,7 @@ export class FlowHandoff {
   /** Flow claims received from peers, by address with a running or recent flow sync. */
   readonly #claims = new Map<string, PulledClaims>()
   /** Start time and progress of each running flow sync, by address. */
-  readonly #underWay = new Map<string, { sinceMs: number; flows: number; members: number }>()
+  readonly #inProgress = new Map<string, { sinceMs: number; flows: number; members: number }>()
   /** Times at which to pull the UDP sessions again, by synced address. */
   readonly #askAgainMs = new Map<string, readonly number[]>()
   readonly #lateAllowances = new Map<string, { left: number; untilMs: number }>()
@@ -229,7 +229,7 @@ export class FlowHandoff {
       // Flow entries kept across a daemon restart are still valid, unless another node owned the address in between.
       const isResumed = this.#resumed.delete(address) && before === undefined
       if (!isResumed) this.#forgotten.set(address, this.#forgetStale(address))
-      this.#underWay.set(address, { sinceMs: nowMs, flows: 0, members: 0 })
+      this.#inProgress.set(address, { sinceMs: nowMs, flows: 0, members: 0 })
       const after =
         before === undefined ? '' : `; previous owner: ${this.#nameOf(before.id)} (${PREVIOUS_OWNER_TEXTS[before.why]})`
       this.#options.record({ type: 'handoff-begun', address, epoch, why: `flow sync started${after}` })
@@ -250,7 +250,7 @@ export class FlowHandoff {
     this.#pulls.end(address)
     this.#forgotten.delete(address)
     this.#claims.delete(address)
-    this.#underWay.delete(address)
+    this.#inProgress.delete(address)
     this.#askAgainMs.delete(address)
     this.#noticeChanges(this.#options.now())
   }
@@ -363,7 +363,7 @@ export class FlowHandoff {
       // While a previous owner's host answers probes, flow misses are forwarded to it. Stop probing once the flow sync
       // from its daemon has ended, because its kernel would reset any flow that is still unknown.
       if (id === undefined || this.#pulls.hasEnded(address, id) || !this.#wasDead(id)) continue
-      const request = this.#options.view().wayTo(id)
+      const request = this.#options.view().arpQueryTo(id)
       if (request !== undefined) wanted.set(id, request)
     }
     this.#previous.watch(wanted, () => this.#noticeChanges(now()), nowMs)
@@ -377,9 +377,9 @@ export class FlowHandoff {
   }
 
   #recordEnds(nowMs: number): void {
-    for (const [address, { sinceMs, flows, members }] of this.#underWay) {
+    for (const [address, { sinceMs, flows, members }] of this.#inProgress) {
       if (!this.#pulls.isPulled(address, nowMs)) continue
-      this.#underWay.delete(address)
+      this.#inProgress.delete(address)
       this.#askAgainMs.set(
         address,
         ASK_AGAIN_MS.map((ms) => nowMs + ms),
@@ -510,10 +510,10 @@ export class FlowHandoff {
   }
 
   #count(address: string, flows: number): void {
-    const underWay = this.#underWay.get(address)
-    if (underWay === undefined) return
-    underWay.flows += flows
-    underWay.members++
+    const inProgress = this.#inProgress.get(address)
+    if (inProgress === undefined) return
+    inProgress.flows += flows
+    inProgress.members++
   }
 
   /**

@@ -27,7 +27,7 @@ export interface HandoffView {
   /** Returns the 16-byte IPv6 service address for an address number. */
   publishedIpv6: (published: number) => Uint8Array | undefined
   /** Returns the ARP request that probes a peer's host; undefined without a shared L2 segment. */
-  wayTo: (id: string) => NeighbourQuery | undefined
+  arpQueryTo: (id: string) => NeighbourQuery | undefined
 }
 
 /** Returns a getter for the current view. The view is cached until the membership or the links change. */
@@ -80,7 +80,7 @@ function handoffView({ known, addresses, self, links }: ClusterState): HandoffVi
       const row = addresses.find(({ address }) => ipNumber(address) === published)
       return row && parseIpv6(row.address)
     },
-    wayTo(id) {
+    arpQueryTo(id) {
       const link = byId.get(id)?.ways.link
       const ifindex = link === undefined ? undefined : links.ifindexOf.get(link.ours.address)
       if (link === undefined || ifindex === undefined) return undefined

@@ -20,14 +20,14 @@ const ANSWER_BYTES_MAX = 65_536
 export function checkRunner(outside: Pick<HairpinDevice, 'use'>, web: WebCheck): RunCheck {
   const check = async (
     spec: CheckSpec,
-    way: HairpinAddresses,
+    hairpin: HairpinAddresses,
     port: number,
     signal: AbortSignal,
   ): Promise<CheckResult> => {
     try {
-      if (spec.type === 'web') return await web.run(spec, way, port, signal)
-      if (spec.type === 'tcp') return await connectCheck(spec, way, port, signal)
-      return await checkHttp(spec, spec.type, way, port, signal)
+      if (spec.type === 'web') return await web.run(spec, hairpin, port, signal)
+      if (spec.type === 'tcp') return await connectCheck(spec, hairpin, port, signal)
+      return await checkHttp(spec, spec.type, hairpin, port, signal)
     } catch (error) {
       return verdictOn(error)
     }
@@ -39,7 +39,7 @@ export function checkRunner(outside: Pick<HairpinDevice, 'use'>, web: WebCheck):
     // Checks from outside support only IPv4.
     if (result.outcome !== 'refused' || isIPv6(address)) return result
     const { host = hostHeader(address, port, schemeOf(spec, port)) } = spec
-    const seen = await outside.use(address, (way) => check({ ...spec, host }, way, port, signal))
+    const seen = await outside.use(address, (hairpin) => check({ ...spec, host }, hairpin, port, signal))
     if (seen?.outcome === 'passed') return seen
     // If the check from outside timed out, keep the first result, because the host firewall may drop packets from the
     // probe's TUN device.

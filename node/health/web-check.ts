@@ -76,22 +76,22 @@ export class WebCheck {
    * Runs the check. Never rejects.
    * @param signal aborts this check only; the HTTP request may be shared with other checks and continues
    */
-  async run(spec: CheckSpec, way: HairpinAddresses, port: number, signal: AbortSignal): Promise<CheckResult> {
-    const target = this.#target(spec, way, port)
+  async run(spec: CheckSpec, hairpin: HairpinAddresses, port: number, signal: AbortSignal): Promise<CheckResult> {
+    const target = this.#target(spec, hairpin, port)
     const { last } = target
     if (last === undefined || this.#options.now() >= last.untilMs) {
       target.running ??= this.#request(spec, target).finally(() => (target.running = undefined))
       return target.running
     }
-    const connected = await connectCheck(spec, way, port, signal)
+    const connected = await connectCheck(spec, hairpin, port, signal)
     if (connected.outcome !== 'refused') return last.result
     target.last = undefined
     return connected
   }
 
-  #target({ path }: CheckSpec, way: HairpinAddresses, port: number): Target {
-    const key = `${way.address} ${port} ${path}`
-    const fresh = { way, port, responseTimesMs: [], running: undefined, last: undefined, hasStraggler: false }
+  #target({ path }: CheckSpec, hairpin: HairpinAddresses, port: number): Target {
+    const key = `${hairpin.address} ${port} ${path}`
+    const fresh = { way: hairpin, port, responseTimesMs: [], running: undefined, last: undefined, hasStraggler: false }
     const target = this.#targets.get(key) ?? fresh
     this.#targets.set(key, target)
     return target
@@ -132,9 +132,9 @@ export class WebCheck {
   /** Requests the page, and follows redirects within the site. @returns undefined after a timeout */
   async #follow(spec: CheckSpec, target: Target, timeoutMs: number): Promise<CheckResult | undefined> {
     const { now } = this.#options
-    const { way, port } = target
+    const { way: hairpin, port } = target
     const scheme = this.#options.schemeOf(spec, port)
-    const given = spec.host ?? hostHeader(way.address, port, scheme)
+    const given = spec.host ?? hostHeader(hairpin.address, port, scheme)
     const name = isIP(nameIn(given)) === 0 ? undefined : this.#certificateName
     let page = { host: name === undefined ? given : hostHeader(name, port, scheme), path: spec.path }
     const startedMs = now()
@@ -159,7 +159,12 @@ export class WebCheck {
   }
 
   /** Resolves with the response headers. The body is still read, so that the server does not see an aborted request. */
-  #head({ way, port }: Target, scheme: Scheme, page: Page, timeoutMs: number): Promise<IncomingMessage | undefined> {
+  #head(
+    { way: hairpin, port }: Target,
+    scheme: Scheme,
+    page: Page,
+    timeoutMs: number,
+  ): Promise<IncomingMessage | undefined> {
     const { signal } = this.#options
     return new Promise((resolve, reject) => {
       const onHead = (head: IncomingMessage): void => {
@@ -167,7 +172,7 @@ export class WebCheck {
         resolve(head)
       }
       const limits = { timeoutMs, bytesMax: BODY_BYTES_MAX, signal }
-      httpGet({ ...way, ...page, ...limits, scheme, port, insecure: true, onHead }).then(
+      httpGet({ ...hairpin, ...page, ...limits, scheme, port, insecure: true, onHead }).then(
         () => resolve(undefined),
         reject,
       )

@@ -125,11 +125,11 @@ export function withStates(hosts: readonly KnownHost[]): HostWithStates[] {
   const version = asked?.own?.version ?? ''
   // While the queried daemon is starting, it has no paths to its peers yet, so the peers must not be shown as
   // unreachable.
-  const hasWays = asked?.restarting !== true
+  const hasPaths = asked?.restarting !== true
   const isRequestScale = asked?.requests !== undefined
   return hosts.map((known) => {
     const host = { ...known, isRequestScale }
-    const all = statesOf(host, version, hasWays).toSorted((a, b) => rankOf(a) - rankOf(b))
+    const all = statesOf(host, version, hasPaths).toSorted((a, b) => rankOf(a) - rankOf(b))
     const [first = stateOf('alive'), ...others] = all
     return { ...host, states: [first, ...others] }
   })
@@ -186,7 +186,7 @@ function stateOf(word: StateLabel, details = '', services: readonly string[] = [
   return { word, ...HOST_STATES[word], details, services }
 }
 
-function statesOf(host: ScaledHost, version: string, hasWays: boolean): HostState[] {
+function statesOf(host: ScaledHost, version: string, hasPaths: boolean): HostState[] {
   const { status, own, silent } = host
   // Load and service health are irrelevant for a node that is down or restarting.
   if (status === 'dead') return [stateOf('dead', host.deadReason)]
@@ -212,7 +212,7 @@ function statesOf(host: ScaledHost, version: string, hasWays: boolean): HostStat
     if (own.unsure) states.push(stateOf('stalled'))
     if (isOlder(own.version, version)) states.push(stateOf('older version', own.version))
   } else if (silent) states.push(silent === TOO_OLD ? stateOf('older version') : stateOf('unresponsive', silent))
-  const isCutOff = hasWays && !host.self && !host.eligible && states.every(({ serves }) => serves)
+  const isCutOff = hasPaths && !host.self && !host.eligible && states.every(({ serves }) => serves)
   // In node-IP mode, an unreachable node still serves the clients that connect to its node IP.
   const hasClients = (host.ownAddresses?.length ?? 0) > 0
   return isCutOff ? [...states, { ...stateOf('unreachable'), serves: hasClients }] : states

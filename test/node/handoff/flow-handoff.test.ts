@@ -104,7 +104,7 @@ class Side {
         isAnycast: () => this.isAnycast,
         isOwn: () => false,
         isOurs: () => false,
-        wayTo: () => undefined,
+        arpQueryTo: () => undefined,
         deadVipOwnerOf: () => undefined,
         publishedIpv6: () => undefined,
       }),

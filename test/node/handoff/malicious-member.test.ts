@@ -64,7 +64,7 @@ class Host {
         isAnycast: () => false,
         isOwn: () => false,
         isOurs: () => false,
-        wayTo: () => undefined,
+        arpQueryTo: () => undefined,
         deadVipOwnerOf: () => undefined,
         publishedIpv6: () => undefined,
       }),
