@@ -82,9 +82,9 @@ export function dnsAddresses(clusterState: DnsInput, before: ReadonlySet<string>
     before.has(shownAddress(row)) &&
     [...row.homes, ...(row.gone === undefined ? [] : [row.gone])].some((one) => hostOf(one)?.isReturning === true)
   const listed = addresses.map((row) => ({ address: shownAddress(row), isWell: answers(row) || stays(row) }))
-  const hasWell = { ipv4: false, ipv6: false }
-  for (const { address, isWell } of listed) hasWell[familyOf(address)] ||= isWell
-  return listed.flatMap(({ address, isWell }) => (isWell || !hasWell[familyOf(address)] ? [address] : []))
+  const hasHealthy = { ipv4: false, ipv6: false }
+  for (const { address, isWell } of listed) hasHealthy[familyOf(address)] ||= isWell
+  return listed.flatMap(({ address, isWell }) => (isWell || !hasHealthy[familyOf(address)] ? [address] : []))
 }
 
 /** Whether the address can fail over to another node. */
