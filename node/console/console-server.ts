@@ -80,10 +80,10 @@ export function createConsoleServer(options: ConsoleOptions): ConsoleServer {
     reply.headers(headers)
     const path = request.url.split('?', 1)[0]!
     const isPage = path === '/' || files.has(path)
-    const wish = isPage ? 'page' : READING.includes(request.method) ? 'look' : 'act'
-    const refusal = gate.refusal(request.headers, wish)
+    const accessType = isPage ? 'page' : READING.includes(request.method) ? 'look' : 'act'
+    const refusal = gate.refusal(request.headers, accessType)
     if (gate.isFromProxy(request.headers)) onProxy?.(true)
-    else if (wish === 'act' && token === undefined) onProxy?.(false)
+    else if (accessType === 'act' && token === undefined) onProxy?.(false)
     if (refusal === undefined) return
     await reply.code(refusal.statusCode).send({ error: 'refused', message: refusal.message })
   })

@@ -47,13 +47,13 @@ export class Gate {
     this.#proxySecret = proxySecret === undefined ? undefined : Buffer.from(proxySecret)
   }
 
-  refusal(headers: IncomingHttpHeaders, wish: AccessType): Refusal | undefined {
+  refusal(headers: IncomingHttpHeaders, accessType: AccessType): Refusal | undefined {
     const { host, origin, authorization } = headers
     if (host === undefined || !this.#names.has(hostOf(host))) {
       const message = `host name ${host ?? '(missing)'} is not allowed for this console: if it is yours, add it to console.names`
       return { statusCode: 403, message }
     }
-    if (wish === 'page') return undefined
+    if (accessType === 'page') return undefined
     // `Origin` must match `Host`, including the port. Proxies often strip the port from `Host`, so a match without the
     // port is accepted if the request has `PAGE_HEADER`.
     const isOwn =
@@ -63,7 +63,7 @@ export class Gate {
       return { statusCode: 403, message: `cross-origin requests from ${origin} are not allowed` }
     }
     if (this.#token === undefined) {
-      if (wish === 'look' || this.isFromProxy(headers)) return undefined
+      if (accessType === 'look' || this.isFromProxy(headers)) return undefined
       const message =
         `the ${PROXY_HEADER} header is missing or wrong, so the request may have bypassed the proxy: ` +
         "run dpr console on this node to see the line to add to the proxy's configuration"

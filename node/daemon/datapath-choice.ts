@@ -81,10 +81,10 @@ function chooseClassifier(
 ): ClassifierChoice {
   const { engine: datapath, hook, flowTableEntries, unprovenShare } = config.datapath
   if (datapath === 'tun') return withBypass(config, delivery, log)
-  const wish = tunRequirement(config)
-  if (wish !== undefined) {
+  const requirement = tunRequirement(config)
+  if (requirement !== undefined) {
     // Do not reword the end of this text. Peers, including older versions, match on it (hosts/problems.ts).
-    const reason = `${wish}; nothing needs to be done`
+    const reason = `${requirement}; nothing needs to be done`
     log.info({ event: 'engine', reason }, 'using the TUN datapath')
     return { ...withBypass(config, delivery, log), reason }
   }
@@ -121,12 +121,12 @@ function withBypass({ datapath }: Config, delivery: Delivery | undefined, log: L
 export function tunRequirement({ addressing, datapath }: Pick<Config, 'addressing' | 'datapath'>): string | undefined {
   const { engine: activeDatapath, workers, bypass } = datapath
   if (activeDatapath !== 'auto') return undefined
-  const wishes = [
+  const requirements = [
     addressing === 'nat' && 'addressing is nat',
     workers !== 'auto' && workers !== 1 && `datapath.workers is ${workers}`,
     !bypass && 'datapath.bypass is false',
-  ].filter((wish) => wish !== false)
-  return wishes.length === 0 ? undefined : `${wishes.join(' and ')}, which requires the TUN datapath`
+  ].filter((requirement) => requirement !== false)
+  return requirements.length === 0 ? undefined : `${requirements.join(' and ')}, which requires the TUN datapath`
 }
 
 /** Creates the datapath from the static configuration, without opening it. */

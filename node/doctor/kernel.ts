@@ -179,8 +179,8 @@ export function evaluateBpfDatapath({ config, refusal, release, jit, hasBtf }: B
   const kernel = [`Linux ${release}`, jit === 0 && 'eBPF JIT is off', !hasBtf && 'no kernel BTF']
   const host = kernel.filter(Boolean).join('; ')
   const datapath = config?.datapath.engine ?? 'auto'
-  const wish = datapath === 'auto' ? tunRequirementOf(config) : undefined
-  if (wish !== undefined) return [ok(`${wish}; nothing needs to be done`)]
+  const requirement = datapath === 'auto' ? tunRequirementOf(config) : undefined
+  if (requirement !== undefined) return [ok(`${requirement}; nothing needs to be done`)]
   if (refusal !== undefined) {
     const [why] = resultsOfError(refusal)
     const found = `${why!.found} (${host})`
