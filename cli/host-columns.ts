@@ -49,7 +49,7 @@ export function hostTable(
   const names = columnsFor(wanted, hosts)
   const columns = names.map((name): HostColumn => HOST_COLUMNS[name])
   const rows = withStates(hosts).map((host) =>
-    columns.map(({ words, tone }) => {
+    columns.map(({ text: words, tone }) => {
       const meant = tone?.(host)
       return meant === undefined ? words(host) : paint(meant, words(host))
     }),

@@ -12,7 +12,7 @@ export type Request =
   | { kind: 'unknown'; message: string; remedy: string }
 
 const HELP_FLAGS = new Set(['--help', '-h'])
-const VERSION_WORDS = new Set(['--version', '-v', '-V', 'version'])
+const VERSION_ARGS = new Set(['--version', '-v', '-V', 'version'])
 /** Common synonyms for commands, used for "did you mean" suggestions. */
 const MEANT: ReadonlyMap<string, string> = new Map([
   ['nodes', 'peers'],
@@ -29,7 +29,7 @@ const MEANT: ReadonlyMap<string, string> = new Map([
 export function resolveRequest(ids: readonly string[], argv: readonly string[]): Request {
   const first = argv[0]
   if (first === undefined) return { kind: 'help', argv: ['--help'], ids: [...ids] }
-  if (VERSION_WORDS.has(first)) return { kind: 'version' }
+  if (VERSION_ARGS.has(first)) return { kind: 'version' }
   if (first === 'help') return resolveRequest(ids, [...argv.slice(1).filter((word) => !HELP_FLAGS.has(word)), '--help'])
   const words = leadingWords(argv)
   const helpWanted = beforeDashes(argv).some((word) => HELP_FLAGS.has(word))

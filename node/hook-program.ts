@@ -53,7 +53,7 @@ export function runHookProgram({ path, args, env, timeoutMs, signal }: HookProgr
       signal?.removeEventListener('abort', abort)
       child.stdout?.destroy()
       child.stderr?.destroy()
-      const text = outputs.map((words) => words().trim()).find((words) => words !== '')
+      const text = outputs.map((readOutput) => readOutput().trim()).find((readOutput) => readOutput !== '')
       resolve(how === undefined || text === undefined ? how : `${how}: ${text}`)
     }
     child.once('error', (error) => {
@@ -98,7 +98,7 @@ function captureOutput(stream: Readable | null | undefined): () => string {
   let text = ''
   // The stream is missing if the process ran out of file descriptors.
   stream?.setEncoding('utf8')
-  stream?.on('data', (words: string) => (text = (text + words.slice(0, OUTPUT_MAX)).slice(0, OUTPUT_MAX)))
+  stream?.on('data', (readOutput: string) => (text = (text + readOutput.slice(0, OUTPUT_MAX)).slice(0, OUTPUT_MAX)))
   stream?.on('error', () => undefined)
   return () => text
 }

@@ -34,15 +34,15 @@ export default class Trace extends Command {
 
   override async run(): Promise<void> {
     const { args, flags } = await this.parse(Trace)
-    const words = { ...args, protocol: flags.protocol }
-    traceRequest(words, (name) => (name === 'protocol' ? '--protocol' : name.toUpperCase()))
+    const params = { ...args, protocol: flags.protocol }
+    traceRequest(params, (name) => (name === 'protocol' ? '--protocol' : name.toUpperCase()))
     const seconds = followSeconds(flags.seconds ?? String(FOLLOW_SECONDS_DEFAULT), () => '--seconds')
     if (!flags.follow || !flags.json) {
-      const trace = await controlGet<TraceJson>(flags.socket, `/v1/trace?${queryOf(words)}`)
+      const trace = await controlGet<TraceJson>(flags.socket, `/v1/trace?${queryOf(params)}`)
       this.log(responseText(trace, flags.json, (answer) => renderTrace(answer, paint, terminalWidth())))
     }
     if (!flags.follow) return
-    const query = queryOf({ ...words, follow: String(seconds) })
+    const query = queryOf({ ...params, follow: String(seconds) })
     const lines = controlLines(flags.socket, `/v1/trace?${query}`)
     await printLines(flags.json ? filled(lines) : rendered(lines))
   }

@@ -60,7 +60,7 @@ export function hostsSheet(state: TopState, clusterState: TopData, filter: strin
 
 function cell(name: HostColumnName | 'balance', host: HostWithStates, { cluster }: TopData): Span {
   if (name === 'balance') return { text: isGone(host) ? '' : balance(host.load, cluster.clusterLoad) }
-  const { words, tone }: HostColumn = HOST_COLUMNS[name]
+  const { text: words, tone }: HostColumn = HOST_COLUMNS[name]
   const style = name === 'host' ? 'strong' : tone?.(host)
   return { text: words(host), ...(style && { style }) }
 }

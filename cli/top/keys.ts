@@ -182,8 +182,8 @@ function asked(page: Page, serial: number): { effect?: Effect } {
       return { effect: { ask: 'history', words: { host: page.name }, serial } }
     case 'flows': {
       const { of, sort, isReversed } = page
-      const words = { ...of, sort, reverse: String(isReversed), limit: String(FLOWS_MAX) }
-      return { effect: { ask: 'flows', words, serial } }
+      const params = { ...of, sort, reverse: String(isReversed), limit: String(FLOWS_MAX) }
+      return { effect: { ask: 'flows', words: params, serial } }
     }
     case 'flow': {
       const { host, client, published, protocol } = page.flow

@@ -192,7 +192,7 @@ export async function setPeers(
   name: string,
   { gone, wanted }: { gone: readonly string[]; wanted: readonly WireguardPeer[] },
 ): Promise<void> {
-  const words = [
+  const args = [
     ...gone.flatMap((publicKey) => ['peer', publicKey, 'remove']),
     ...wanted.flatMap(({ publicKey, address, endpoint }) => [
       'peer',
@@ -203,7 +203,7 @@ export async function setPeers(
       `${address}/32`,
     ]),
   ]
-  if (words.length > 0) await commands.run('wg', ['set', name, ...words])
+  if (args.length > 0) await commands.run('wg', ['set', name, ...args])
 }
 
 /** @throws DatapathError E_HOST_COMMAND */

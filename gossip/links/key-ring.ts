@@ -119,10 +119,10 @@ export class KeyRing implements ConnectionProtector {
     ])
     const remoteNonce = received.subarray()
     let key = attempt?.key ?? this.#keys[0]!
-    let firstWords: Uint8Array | undefined
+    let firstBytes: Uint8Array | undefined
     if (!isDialler) {
-      firstWords = (await bytes.read({ bytes: MULTISTREAM_HEADER.length, signal })).subarray()
-      key = this.#recognise(firstWords, remoteNonce)
+      firstBytes = (await bytes.read({ bytes: MULTISTREAM_HEADER.length, signal })).subarray()
+      key = this.#recognise(firstBytes, remoteNonce)
     } else if (attempt !== undefined) attempt.greeted = true
     this.#keyOf.set(connection.timeline, key)
     const log = connection.log.newScope('key-ring')
@@ -132,7 +132,7 @@ export class KeyRing implements ConnectionProtector {
       key,
       localNonce,
       remoteNonce,
-      received: firstWords,
+      received: firstBytes,
       attempt: isDialler ? attempt : undefined,
     })
   }

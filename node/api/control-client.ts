@@ -36,10 +36,10 @@ export async function controlGet<T>(socketPath: string, path: string, timeoutMs 
 export async function controlPost<T>(
   socketPath: string,
   path: string,
-  words: Readonly<Record<string, unknown>> = {},
+  params: Readonly<Record<string, unknown>> = {},
   timeoutMs = TIMEOUT_MS_DEFAULT,
 ): Promise<T> {
-  return requestJson<T>({ socketPath, method: 'POST', path, timeoutMs, sent: JSON.stringify(words) })
+  return requestJson<T>({ socketPath, method: 'POST', path, timeoutMs, sent: JSON.stringify(params) })
 }
 
 interface ControlRequest {

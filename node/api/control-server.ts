@@ -54,7 +54,7 @@ const REFUSALS: Readonly<Partial<Record<ErrorCode, number>>> = {
 /** Handlers of one route. They throw errors with a code from error-codes.ts; any other exception is a bug. */
 export interface Route {
   /** @param words the query parameters */
-  get?: (words: QueryParams, reply: FastifyReply) => unknown
+  get?: (params: QueryParams, reply: FastifyReply) => unknown
   /** @param body the JSON request body; `{}` if there is none */
   post?: (body: Readonly<Record<string, unknown>>) => unknown
 }
@@ -155,13 +155,13 @@ function hasHead(url: string): boolean {
 
 /** Reads the query parameters. A repeated parameter is an error. */
 function paramsOf(query: unknown): QueryParams {
-  const words: Record<string, string> = {}
+  const params: Record<string, string> = {}
   for (const [name, value] of Object.entries(query as Record<string, unknown>)) {
     if (typeof value !== 'string')
       throw new NodeError('E_USAGE', `${name} is given twice`, { remedy: 'specify it only once' })
-    words[name] = value
+    params[name] = value
   }
-  return words
+  return params
 }
 
 /** Reads the JSON request body. A missing body is treated as an empty object. */

@@ -29,8 +29,8 @@ export class EventQueries {
    * Returns the stored events, or a stream of events with `follow`.
    * @throws NodeError E_USAGE for invalid parameters, E_CONTROL_FAILED if there are too many streams
    */
-  answer(words: QueryParams): EventJson[] | Readable {
-    const { withinMs, isFollowing } = parseParams(words)
+  answer(params: QueryParams): EventJson[] | Readable {
+    const { withinMs, isFollowing } = parseParams(params)
     if (!isFollowing) return this.#eventLog.list(0, withinMs)
     if (this.#followers >= FOLLOWERS_MAX) {
       const remedy = 'stop one of them, or run the command without --follow'

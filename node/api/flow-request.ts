@@ -70,8 +70,8 @@ export const TRACE_PARAMS = ['client', 'published', 'protocol'] as const
  * @param naming formats a parameter name for error messages, for example as `--client`
  * @throws NodeError E_USAGE with the parameter, its value and a fix; `traceRequest` does the same
  */
-export function flowsRequest(words: QueryParams, naming = (name: string): string => name): FlowsRequest {
-  const read = new Reader(words, FLOWS_PARAMS, naming)
+export function flowsRequest(params: QueryParams, naming = (name: string): string => name): FlowsRequest {
+  const read = new Reader(params, FLOWS_PARAMS, naming)
   const isCount = read.flag('count')
   const sort = read.oneOf('sort', SORT_KEYS)
   const limit = isCount ? 0 : (read.number('limit', 1, FLOWS_MAX) ?? FLOWS_DEFAULT)
@@ -99,8 +99,8 @@ export function flowsRequest(words: QueryParams, naming = (name: string): string
   }
 }
 
-export function traceRequest(words: QueryParams, naming = (name: string): string => name): TraceRequest {
-  const read = new Reader(words, TRACE_PARAMS, naming)
+export function traceRequest(params: QueryParams, naming = (name: string): string => name): TraceRequest {
+  const read = new Reader(params, TRACE_PARAMS, naming)
   const client = read.endpoint('client', '10.9.0.9:40000')
   const published = read.endpoint('published', '10.1.0.101:80')
   if ((client.ipv6 === undefined) !== (published.ipv6 === undefined)) {
@@ -118,19 +118,19 @@ export function followSeconds(text: string, naming = (name: string): string => n
 }
 
 /** Encodes parameters as a query string for the control API. */
-export function queryOf(words: QueryParams): string {
-  const given = Object.entries(words).filter((pair): pair is [string, string] => pair[1] !== undefined)
+export function queryOf(params: QueryParams): string {
+  const given = Object.entries(params).filter((pair): pair is [string, string] => pair[1] !== undefined)
   return new URLSearchParams(given).toString()
 }
 
 class Reader {
-  readonly #words: QueryParams
+  readonly #params: QueryParams
   readonly #naming: (name: string) => string
 
-  constructor(words: QueryParams, known: readonly string[], naming: (name: string) => string) {
-    this.#words = words
+  constructor(params: QueryParams, known: readonly string[], naming: (name: string) => string) {
+    this.#params = params
     this.#naming = naming
-    const unknown = Object.keys(words).find((name) => !known.includes(name))
+    const unknown = Object.keys(params).find((name) => !known.includes(name))
     if (unknown === undefined) return
     const guess = nearest(unknown, known)
     const remedy = guess === undefined ? `use one of ${known.join(', ')}` : `did you mean ${guess}?`
@@ -138,7 +138,7 @@ class Reader {
   }
 
   text(name: string): string | undefined {
-    const text = this.#words[name]
+    const text = this.#params[name]
     if (text === '') throw this.wrong(name, 'a non-empty value')
     return text
   }
@@ -258,7 +258,7 @@ class Reader {
   }
 
   wrong(name: string, right: string): NodeError {
-    return this.#wrong(name, this.#words[name]!, `use ${right}`)
+    return this.#wrong(name, this.#params[name]!, `use ${right}`)
   }
 
   #port(name: string, text: string): number {

@@ -39,14 +39,14 @@ export function queryRoutes({ peers, status, flows, events, metrics }: Partial<Q
     ...(status && { '/v1/status': { get: () => status() } }),
     ...(flows && {
       '/v1/flows': {
-        get: (words, reply) => {
+        get: (params, reply) => {
           reply.type('application/json')
-          return flows.flows(flowsRequest(words))
+          return flows.flows(flowsRequest(params))
         },
       },
       '/v1/trace': {
-        get: (words, reply) => {
-          const { follow, ...flow } = words
+        get: (params, reply) => {
+          const { follow, ...flow } = params
           if (follow === undefined) return flows.trace(traceRequest(flow))
           reply.type('application/x-ndjson')
           return flows.follow(traceRequest(flow), followSeconds(follow))
@@ -55,15 +55,15 @@ export function queryRoutes({ peers, status, flows, events, metrics }: Partial<Q
     }),
     ...(events && {
       '/v1/events': {
-        get: (words, reply) => {
-          if (words['follow'] !== undefined) reply.type('application/x-ndjson')
-          return events.answer(words)
+        get: (params, reply) => {
+          if (params['follow'] !== undefined) reply.type('application/x-ndjson')
+          return events.answer(params)
         },
       },
     }),
     ...(metrics && {
       '/metrics': {
-        get: (_words, reply) => {
+        get: (_params, reply) => {
           reply.header('content-type', metrics.contentType)
           return metrics.text()
         },
@@ -117,13 +117,13 @@ export function actionRoutes({
     },
     '/v1/stop': {
       post: (body): StopJson => {
-        const words = parseBody(stopBody, body)
+        const params = parseBody(stopBody, body)
         if (exits.request?.exit === 'restart') {
           const remedy = 'wait for the restart to finish, then stop the new daemon'
           throw new NodeError('E_STOPPING', 'the daemon is restarting', { remedy })
         }
         // If the daemon is already stopping, a second `dpr node stop` can shorten the drain timeout but not extend it.
-        exits.ask({ exit: 'stop', by: 'dpr node stop', ...words }, words.drainMs === 0 ? 'hurry' : 'same')
+        exits.ask({ exit: 'stop', by: 'dpr node stop', ...params }, params.drainMs === 0 ? 'hurry' : 'same')
         return { pid: process.pid, drainMs: exits.leftMs(drainTimeoutMs()) }
       },
     },

@@ -105,8 +105,8 @@ export class ClusterQuery {
    * @param words the filters of a single-node flow query, plus `on` to query only that node's flow table
    * @throws NodeError E_USAGE for invalid parameters
    */
-  async flows({ on, ...words }: QueryParams): Promise<ClusterFlowsJson> {
-    const request = flowsRequest(words)
+  async flows({ on, ...params }: QueryParams): Promise<ClusterFlowsJson> {
+    const request = flowsRequest(params)
     const { limit, to } = request
     // Reject an unknown node name, which is probably a typo, instead of returning an empty list.
     if (to !== undefined && to !== 'here' && !this.#of.peers().some(({ id }) => id === to)) this.#peerOf(to)
@@ -118,7 +118,7 @@ export class ClusterQuery {
     let matched = 0
     let active: number | null = 0
     const asked = on === undefined ? this.#of.peers() : [this.#peerOf(on)]
-    const silent = await this.#each(asked, 'flows', words, (host, response) => {
+    const silent = await this.#each(asked, 'flows', params, (host, response) => {
       matched += response.matched
       // A redirected flow is in two flow tables. Count it only on its backend node.
       active = response.active === undefined || active === null ? null : active + response.active.here
@@ -174,8 +174,8 @@ export class ClusterQuery {
     throw new NodeError('E_USAGE', `unknown node ${JSON.stringify(name)}`, { remedy })
   }
 
-  async #only<About extends Subject>(peer: PeerJson, about: About, words: QueryParams): Promise<Responses[About]> {
-    const answer = await this.#ask(peer, about, words, CLUSTER_QUERY_TIMEOUT_MS)
+  async #only<About extends Subject>(peer: PeerJson, about: About, params: QueryParams): Promise<Responses[About]> {
+    const answer = await this.#ask(peer, about, params, CLUSTER_QUERY_TIMEOUT_MS)
     if (answer.ok) return answer.value
     throw new NodeError('E_CONTROL_FAILED', `${peer.name}: ${answer.why}`, {
       remedy: 'try another node, or try again later',
@@ -186,7 +186,7 @@ export class ClusterQuery {
   async #each<About extends Subject>(
     peers: readonly PeerJson[],
     about: About,
-    words: QueryParams,
+    params: QueryParams,
     take: (host: string, value: Responses[About]) => void,
   ): Promise<UnresponsiveNodeJson[]> {
     const waiting = [...peers]
@@ -198,7 +198,7 @@ export class ClusterQuery {
         const answer =
           leftMs <= 0
             ? { ok: false as const, why: 'the cluster query timed out before reaching this node' }
-            : await this.#ask(peer, about, words, Math.min(CLUSTER_QUERY_TIMEOUT_MS, leftMs))
+            : await this.#ask(peer, about, params, Math.min(CLUSTER_QUERY_TIMEOUT_MS, leftMs))
         if (answer.ok) take(peer.name, answer.value)
         else silent.push({ name: peer.name, why: answer.why })
       }
@@ -210,7 +210,7 @@ export class ClusterQuery {
   async #ask<About extends Subject>(
     { id, status }: PeerJson,
     about: About,
-    words: QueryParams,
+    params: QueryParams,
     timeoutMs: number,
   ): Promise<Answer<About>> {
     if (status === 'dead') return { ok: false, why: 'node is dead' }
@@ -219,7 +219,7 @@ export class ClusterQuery {
       const bytes = await this.#of.membership.ask(
         id,
         TOPIC_CLUSTER_QUERY,
-        encodeClusterQueryRequest(about, words),
+        encodeClusterQueryRequest(about, params),
         timeoutMs,
       )
       const value = await decodeResponse(about, bytes)

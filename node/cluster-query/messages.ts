@@ -52,20 +52,20 @@ interface Asked {
 export type ClusterQueryRequest = { [About in Subject]: { about: About; asked: Asked[About] } }[Subject]
 
 /** Parameter parser for each subject. Each throws NodeError E_USAGE for an invalid parameter. */
-const READERS: { readonly [About in Subject]: (words: QueryParams) => Asked[About] } = {
+const READERS: { readonly [About in Subject]: (params: QueryParams) => Asked[About] } = {
   host: () => ({}),
-  events: (words) => ({
-    after: readWhole(words, 'after') ?? 0,
-    within: readWhole(words, 'within') ?? Infinity,
-    latest: readWhole(words, 'latest') ?? Infinity,
+  events: (params) => ({
+    after: readWhole(params, 'after') ?? 0,
+    within: readWhole(params, 'within') ?? Infinity,
+    latest: readWhole(params, 'latest') ?? Infinity,
   }),
-  flows(words) {
-    const request = flowsRequest(words)
+  flows(params) {
+    const request = flowsRequest(params)
     if (request.limit <= FLOWS_EACH_MAX) return request
     throw new NodeError('E_USAGE', `limit is ${request.limit}`, { remedy: `use at most ${FLOWS_EACH_MAX}` })
   },
   history: () => ({}),
-  trace: (words) => traceRequest(words),
+  trace: (params) => traceRequest(params),
 }
 
 /** Known parameters of each subject. Unknown ones may come from a newer version and are ignored. */
@@ -81,8 +81,8 @@ const PARAMETERS: Readonly<Record<Subject, readonly string[]>> = {
 const WHOLE = /^\d{1,15}$/u
 
 /** @throws NodeError E_USAGE */
-export function readWhole(words: QueryParams, name: string): number | undefined {
-  const text = words[name]
+export function readWhole(params: QueryParams, name: string): number | undefined {
+  const text = params[name]
   if (text === undefined) return undefined
   if (WHOLE.test(text)) return Number(text)
   throw new NodeError('E_USAGE', `${name} is ${JSON.stringify(text)}`, { remedy: 'use an integer' })
@@ -90,8 +90,8 @@ export function readWhole(words: QueryParams, name: string): number | undefined 
 
 const requestSchema = z.object({ about: z.enum(SUBJECTS), words: z.record(z.string(), z.unknown()) })
 
-export function encodeClusterQueryRequest(about: Subject, words: QueryParams): Uint8Array {
-  return Buffer.from(JSON.stringify({ about, words }))
+export function encodeClusterQueryRequest(about: Subject, params: QueryParams): Uint8Array {
+  return Buffer.from(JSON.stringify({ about, words: params }))
 }
 
 /**
@@ -102,14 +102,14 @@ export function decodeClusterQueryRequest(bytes: Uint8Array): ClusterQueryReques
   const parsed = requestSchema.safeParse(parseJson(bytes, REQUEST_LIMITS)).data
   if (parsed === undefined) return undefined
   const { about } = parsed
-  const words: Record<string, string> = {}
+  const params: Record<string, string> = {}
   for (const name of PARAMETERS[about]) {
-    const word = parsed.words[name]
-    if (word === undefined) continue
-    if (typeof word !== 'string') throw new NodeError('E_USAGE', `${name} is not a string`)
-    words[name] = word
+    const param = parsed.words[name]
+    if (param === undefined) continue
+    if (typeof param !== 'string') throw new NodeError('E_USAGE', `${name} is not a string`)
+    params[name] = param
   }
-  return { about, asked: READERS[about](words) } as ClusterQueryRequest
+  return { about, asked: READERS[about](params) } as ClusterQueryRequest
 }
 
 /** RPC topic for cluster queries. */

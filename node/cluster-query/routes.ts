@@ -11,11 +11,11 @@ const NDJSON = 'application/x-ndjson'
 
 export function clusterQueryRoutes(clusterQuery: ClusterQuery, watch: ClusterWatch): Routes {
   return {
-    '/v1/cluster/status': { get: (words) => (only(words), clusterQuery.status()) },
+    '/v1/cluster/status': { get: (params) => (only(params), clusterQuery.status()) },
     '/v1/cluster/events': {
-      get(words, reply) {
-        const { within, follow } = only(words, 'within', 'follow')
-        const withinMs = readWhole(words, 'within')
+      get(params, reply) {
+        const { within, follow } = only(params, 'within', 'follow')
+        const withinMs = readWhole(params, 'within')
         if (follow !== undefined && follow !== 'true') {
           throw new NodeError('E_USAGE', `follow is ${JSON.stringify(follow)}`, { remedy: 'use follow=true' })
         }
@@ -24,10 +24,10 @@ export function clusterQueryRoutes(clusterQuery: ClusterQuery, watch: ClusterWat
         return lines((signal) => watch.followEvents(signal, withinMs))
       },
     },
-    '/v1/cluster/flows': { get: (words) => clusterQuery.flows(words) },
+    '/v1/cluster/flows': { get: (params) => clusterQuery.flows(params) },
     '/v1/cluster/history': {
-      get(words) {
-        const { host, of } = only(words, 'host', 'of')
+      get(params) {
+        const { host, of } = only(params, 'host', 'of')
         if (of === undefined) return clusterQuery.history(host)
         if (of === 'all' && host === undefined) return clusterQuery.wholeHistory()
         throw new NodeError('E_USAGE', `of is ${JSON.stringify(of)}`, {
@@ -35,10 +35,10 @@ export function clusterQueryRoutes(clusterQuery: ClusterQuery, watch: ClusterWat
         })
       },
     },
-    '/v1/cluster/trace': { get: (words) => clusterQuery.trace(words) },
+    '/v1/cluster/trace': { get: (params) => clusterQuery.trace(params) },
     '/v1/cluster/live': {
-      get(words, reply) {
-        only(words)
+      get(params, reply) {
+        only(params)
         reply.type(NDJSON)
         return lines((signal) => watch.follow(signal))
       },
@@ -56,9 +56,9 @@ function jsonOf(value: object): string {
 }
 
 /** @throws NodeError E_USAGE */
-function only(words: QueryParams, ...known: readonly string[]): QueryParams {
-  const unknown = Object.keys(words).find((name) => !known.includes(name))
-  if (unknown === undefined) return words
+function only(params: QueryParams, ...known: readonly string[]): QueryParams {
+  const unknown = Object.keys(params).find((name) => !known.includes(name))
+  if (unknown === undefined) return params
   const remedy = known.length === 0 ? 'this route takes no parameters' : `valid parameters: ${known.join(', ')}`
   throw new NodeError('E_USAGE', `unknown parameter ${unknown}`, { remedy })
 }

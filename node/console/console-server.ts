@@ -51,10 +51,10 @@ export function createConsoleServer(options: ConsoleOptions): ConsoleServer {
   const headers = headersOf(scriptHashes)
   const files = assets()
   const served: Record<string, Routes[string]> = {
-    '/': { get: (_words, reply) => (reply.type('text/html; charset=utf-8'), html) },
+    '/': { get: (_params, reply) => (reply.type('text/html; charset=utf-8'), html) },
     '/about': { get: (): ConsoleJson => ({ ...about, control }) },
     '/live': {
-      get(_words, reply) {
+      get(_params, reply) {
         reply.type('text/event-stream')
         return lines(
           (signal) => watch.follow(signal),
@@ -65,7 +65,7 @@ export function createConsoleServer(options: ConsoleOptions): ConsoleServer {
   }
   for (const [path, read] of files) {
     served[path] = {
-      get(_words, reply) {
+      get(_params, reply) {
         const { type, text } = read()
         reply.type(type)
         return text

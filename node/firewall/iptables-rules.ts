@@ -63,23 +63,23 @@ const FIELDS: Readonly<Record<string, Field>> = {
 const IGNORED_OPTIONS = ['-m', '--comment']
 
 function ruleOf(text: string): Rule {
-  const words: string[] = text.match(/"(?:[^"\\]|\\.)*"|\S+/gu) ?? []
+  const tokens: string[] = text.match(/"(?:[^"\\]|\\.)*"|\S+/gu) ?? []
   const tests: Rule['tests'][number][] = []
   let negated = false
-  for (let at = 0; at < words.length; at++) {
-    const word = words[at]!
-    const value = words[at + 1] ?? ''
-    if (word === '-j' && (value === 'NOTRACK' || words.includes('--notrack')))
+  for (let at = 0; at < tokens.length; at++) {
+    const token = tokens[at]!
+    const value = tokens[at + 1] ?? ''
+    if (token === '-j' && (value === 'NOTRACK' || tokens.includes('--notrack')))
       return { tests, act: { kind: 'notrack' } }
-    if (word === '-j' || word === '-g') return { tests, act: actOf(word, value) }
-    if (word === '!') {
+    if (token === '-j' || token === '-g') return { tests, act: actOf(token, value) }
+    if (token === '!') {
       negated = true
       continue
     }
-    const field = FIELDS[word]
+    const field = FIELDS[token]
     if (field !== undefined) tests.push({ field, values: valuesOf(field, value), negated })
-    else if (word.startsWith('-') && !IGNORED_OPTIONS.includes(word)) tests.push('unclear')
-    if (word.startsWith('-')) negated = false
+    else if (token.startsWith('-') && !IGNORED_OPTIONS.includes(token)) tests.push('unclear')
+    if (token.startsWith('-')) negated = false
   }
   return { tests, act: { kind: 'none' } }
 }

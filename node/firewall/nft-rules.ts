@@ -160,8 +160,8 @@ const FIELDS: Readonly<Record<string, Field>> = {
 function comparison(left: unknown, values: readonly string[], negated: boolean): Tests {
   const [kind, body] = only(left)
   const header = kind === 'payload' ? String(body['protocol']) : ''
-  const words = kind === 'fib' ? [kind, body['result'], body['flags']] : [header || kind, body['key'] ?? body['field']]
-  const field = FIELDS[words.flat().join(' ')]
+  const parts = kind === 'fib' ? [kind, body['result'], body['flags']] : [header || kind, body['key'] ?? body['field']]
+  const field = FIELDS[parts.flat().join(' ')]
   const test = field && { field, values: field === 'protocol' ? values.map(protocolName) : values, negated }
   return [...impliedBy(header), test ?? 'unclear']
 }

@@ -48,8 +48,8 @@ const FLAG_REWRITTEN = 1
 const FLAG_UDP_SESSIONS = 2
 const FLAG_NO_SOCKETS = 4
 /** Bits in a page's flags byte. */
-const WORD_REWRITTEN = 1
-const WORD_IDS = 2
+const PAGE_FLAG_REWRITTEN = 1
+const PAGE_FLAG_IDS = 2
 const ID_BYTES = 11
 
 export interface PullRequest {
@@ -183,8 +183,8 @@ export function encodePage({ word, address, list, next, flows }: PulledFlows): U
   const flowBytes = flows.length * each + connections.length * ID_BYTES
   const bytes = new Uint8Array(HEADER_BYTES + ports.length * 2 + nameBytes + flowBytes)
   const view = viewOf(bytes)
-  const words = (word === 'ends' ? 0 : WORD_REWRITTEN) | (connections.length > 0 ? WORD_IDS : 0)
-  bytes.set([VERSION, words, ports.length, ids.length])
+  const pageFlags = (word === 'ends' ? 0 : PAGE_FLAG_REWRITTEN) | (connections.length > 0 ? PAGE_FLAG_IDS : 0)
+  bytes.set([VERSION, pageFlags, ports.length, ids.length])
   for (const [i, value] of [address, list, next, flows.length].entries()) view.setUint32(4 + i * 4, value)
   let at = HEADER_BYTES
   for (const port of ports) {
@@ -219,7 +219,7 @@ export function encodePage({ word, address, list, next, flows }: PulledFlows): U
 export function decodePage(bytes: Uint8Array): PulledFlows | undefined {
   if (bytes.length < HEADER_BYTES || bytes.length > MESSAGE_BYTES_MAX || bytes[0] !== VERSION) return undefined
   const view = viewOf(bytes)
-  const word = (bytes[1]! & WORD_REWRITTEN) === 0 ? 'ends' : 'rewritten'
+  const word = (bytes[1]! & PAGE_FLAG_REWRITTEN) === 0 ? 'ends' : 'rewritten'
   const [portCount, idCount] = [bytes[2]!, bytes[3]!]
   const count = view.getUint32(16)
   let at = HEADER_BYTES + portCount * 2
@@ -232,7 +232,7 @@ export function decodePage(bytes: Uint8Array): PulledFlows | undefined {
   }
   const each = word === 'ends' ? FLOW_BYTES : REWRITTEN_BYTES
   const end = at + count * each
-  const hasIds = (bytes[1]! & WORD_IDS) !== 0
+  const hasIds = (bytes[1]! & PAGE_FLAG_IDS) !== 0
   if (hasIds ? bytes.length <= end || (bytes.length - end) % ID_BYTES !== 0 : bytes.length !== end) return undefined
   const flows: HandedFlow[] = []
   for (; at < end; at += each) {

@@ -24,7 +24,7 @@ export interface HostColumn {
   /** Sort key. Strings sort in ascending order, numbers in descending order. */
   value: (host: HostWithStates) => string | number
   /** Cell text, or `-` if there is no value. */
-  words: (host: HostWithStates) => string
+  text: (host: HostWithStates) => string
   /** Severity that determines the cell's color, if any. */
   tone?: (host: HostWithStates) => Severity | undefined
 }
@@ -41,23 +41,23 @@ const STATUS = {
 }
 
 export const HOST_COLUMNS = {
-  host: { title: 'Node', value: ({ name }) => name, words: ({ name }) => name },
+  host: { title: 'Node', value: ({ name }) => name, text: ({ name }) => name },
   /** Node name, with a marker on the queried node. */
   member: {
     title: 'Node',
     value: ({ name }) => name,
-    words: ({ name, self }) => (self ? `${name} (this node)` : name),
+    text: ({ name, self }) => (self ? `${name} (this node)` : name),
   },
   /** The most severe state only. */
-  status: { ...STATUS, words: ({ states }) => states[0].word },
+  status: { ...STATUS, text: ({ states }) => states[0].word },
   /** All states, with details. */
-  states: { ...STATUS, words: statesText },
+  states: { ...STATUS, text: statesText },
   load: {
     title: 'Load',
     isNumber: true,
     // Sort by the rounded value, so that rows with the same displayed load do not swap places.
     value: (host) => (isGone(host) ? -1 : Math.round(host.load * 100)),
-    words: (host) =>
+    text: (host) =>
       isGone(host) ? NONE : `${host.isRequestScale && !measuresRequests(host) ? '~' : ''}${host.load.toFixed(2)}`,
     tone: (host) => (!isGone(host) && isAboveFull(host) ? 'warning' : undefined),
   },
@@ -74,7 +74,7 @@ export const HOST_COLUMNS = {
   sent: {
     title: 'Redirected',
     value: sentFlows,
-    words: ({ own }) => sentText(own?.sent ?? [], SENT_MAX) || NONE,
+    text: ({ own }) => sentText(own?.sent ?? [], SENT_MAX) || NONE,
   },
   new: number('New/s', ({ perSecond }) => (perSecond ? newPerSecond(perSecond) : undefined)),
   packets: rate('Packets/s', 'packets'),
@@ -83,27 +83,27 @@ export const HOST_COLUMNS = {
   announces: {
     title: 'Announces',
     value: (host) => announced(host).length,
-    words: (host) => announced(host).join(', ') || NONE,
+    text: (host) => announced(host).join(', ') || NONE,
   },
   up: {
     title: 'Uptime',
     isNumber: true,
     value: ({ own }) => own?.uptimeMs ?? -1,
-    words: ({ own }) => (own ? duration(own.uptimeMs) : NONE),
+    text: ({ own }) => (own ? duration(own.uptimeMs) : NONE),
   },
   version: {
     title: 'Version',
     value: ({ own }) => own?.version ?? '',
-    words: ({ own }) => own?.version ?? NONE,
+    text: ({ own }) => own?.version ?? NONE,
   },
   warnings: number('Warnings', ({ own }) => own?.warnings.length),
-  address: { title: 'Address', value: ({ address }) => address, words: ({ address }) => address },
+  address: { title: 'Address', value: ({ address }) => address, text: ({ address }) => address },
   // The following columns show each peer from the queried node's point of view.
   fromHere: number('Flows sent', ({ flows }) => flows),
   mode: {
     title: 'Mode',
     value: ({ mode }) => mode ?? '',
-    words: ({ mode, encrypted, tunnelPort }) => {
+    text: ({ mode, encrypted, tunnelPort }) => {
       if (mode === null) return NONE
       return `${mode}${encrypted ? ' in WireGuard' : tunnelPort === undefined ? '' : ' in UDP'}`
     },
@@ -111,18 +111,18 @@ export const HOST_COLUMNS = {
   eligible: {
     title: 'Eligible',
     value: ({ eligible }) => Number(eligible),
-    words: ({ eligible }) => (eligible ? 'yes' : 'no'),
+    text: ({ eligible }) => (eligible ? 'yes' : 'no'),
   },
   homes: {
     title: 'Preferred VIPs',
     value: ({ homes }) => homes.length,
-    words: ({ homes }) => homes.join(', ') || NONE,
+    text: ({ homes }) => homes.join(', ') || NONE,
   },
   report: {
     title: 'Updated',
     isNumber: true,
     value: ({ reportAgeMs }) => reportAgeMs,
-    words: ({ self, reportAgeMs }) => (self ? NONE : `${duration(reportAgeMs)} ago`),
+    text: ({ self, reportAgeMs }) => (self ? NONE : `${duration(reportAgeMs)} ago`),
   },
 } as const satisfies Readonly<Record<string, HostColumn>>
 
@@ -156,7 +156,7 @@ function number(title: string, read: (host: HostWithStates) => number | undefine
     title,
     isNumber: true,
     value: (host) => read(host) ?? -1,
-    words(host) {
+    text(host) {
       const value = read(host)
       return value === undefined ? NONE : format(value)
     },

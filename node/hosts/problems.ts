@@ -105,13 +105,13 @@ const OF_STATES: Partial<
 }
 const CHECK_SERVER = 'check the backend server on that node; `dpr status` shows the health check results'
 
-function detailsOf(states: HostWithStates['states'], word: StateLabel): string {
-  return states.find((state) => state.word === word)!.details
+function detailsOf(states: HostWithStates['states'], label: StateLabel): string {
+  return states.find((state) => state.word === label)!.details
 }
 
 /** Returns the details of a node state, followed by the latest health check results of the affected services. */
-function failureOf({ states, own }: HostWithStates, word: StateLabel): string {
-  const { details, services } = states.find((state) => state.word === word)!
+function failureOf({ states, own }: HostWithStates, label: StateLabel): string {
+  const { details, services } = states.find((state) => state.word === label)!
   const results = own?.services
     .filter(({ service }) => services.includes(service))
     .flatMap(({ answer }) => answer ?? [])
@@ -119,24 +119,24 @@ function failureOf({ states, own }: HostWithStates, word: StateLabel): string {
 }
 
 function stateProblems(host: HostWithStates, by: string, asked: HostWithStates | undefined): Problem[] {
-  return host.states.flatMap(({ word, tone, services }): Problem[] => {
-    const describe = OF_STATES[word]
+  return host.states.flatMap(({ word: label, tone, services }): Problem[] => {
+    const describe = OF_STATES[label]
     // Skip the state if the node's own warnings already describe the service in more detail.
     const isExplained = services.length > 0 && services.every((service) => warningsOf(host, [service]).length > 0)
     // Skip the `unreachable` state if the queried node already has a warning about unreachable peers.
     const isReported =
-      word === 'unreachable' && asked?.own?.warnings.some((text) => text.startsWith('packets do not reach '))
+      label === 'unreachable' && asked?.own?.warnings.some((text) => text.startsWith('packets do not reach '))
     if (describe === undefined || isExplained || isReported === true) return []
     const [what, remedy] = describe(host, by)
-    const forMs = sinceOf(host, word, services)
+    const forMs = sinceOf(host, label, services)
     return [{ tone: tone === 'bad' ? 'bad' : 'warning', who: [host.name], what, forMs, remedy, about: 'host' }]
   })
 }
 
-function sinceOf(host: HostWithStates, word: StateLabel, services: readonly string[]): number | null {
-  if (word === 'dead' || word === 'suspect') return host.statusForMs ?? null
-  if (word === 'draining') return host.drainingForMs ?? null
-  if (word === 'overloaded') return host.own?.overloadedForMs ?? null
+function sinceOf(host: HostWithStates, label: StateLabel, services: readonly string[]): number | null {
+  if (label === 'dead' || label === 'suspect') return host.statusForMs ?? null
+  if (label === 'draining') return host.drainingForMs ?? null
+  if (label === 'overloaded') return host.own?.overloadedForMs ?? null
   const since = host.services.filter(({ service }) => services.includes(service)).map(({ sinceMs }) => sinceMs ?? 0)
   return since.length === 0 ? null : Math.max(...since)
 }

@@ -36,13 +36,13 @@ export default class NodeStop extends Command {
   override async run(): Promise<void> {
     const { flags } = await this.parse(NodeStop)
     const { socket } = flags
-    const words = drainParameters(flags['no-drain'], flags.timeout)
+    const params = drainParameters(flags['no-drain'], flags.timeout)
     const { answerUnlessGone } = await import('../../../node/daemon/stopped-host.ts')
     const { isInstanceAlive } = await import('../../../node/daemon/single-instance.ts')
-    const ask = () => answerUnlessGone(() => controlPost<StopJson>(socket, '/v1/stop', words))
+    const ask = () => answerUnlessGone(() => controlPost<StopJson>(socket, '/v1/stop', params))
     // It is not an error if no daemon is running.
     let asked = await ask()
-    let left = asked === undefined ? await this.#finished(dirname(socket), words.drainMs, flags.json) : undefined
+    let left = asked === undefined ? await this.#finished(dirname(socket), params.drainMs, flags.json) : undefined
     // A daemon may have started in the meantime.
     if (asked === undefined && (await isInstanceAlive())) asked = await ask()
     if (asked !== undefined) left = await this.#follow(socket, asked, flags.json)

@@ -90,8 +90,8 @@ export class Connection {
   }
 
   /** @throws Refused with the daemon's message */
-  async ask<Answer>(path: string, words: Record<string, string> = {}): Promise<Answer> {
-    const query = new URLSearchParams(words).toString()
+  async ask<Answer>(path: string, params: Record<string, string> = {}): Promise<Answer> {
+    const query = new URLSearchParams(params).toString()
     return (await (await this.#fetch(query === '' ? path : `${path}?${query}`)).json()) as Answer
   }
 

@@ -58,7 +58,7 @@ export function HostsPage({ cluster }: { cluster: ClusterJson }): View {
 }
 
 function columnOf(name: HostColumnName, cluster: ClusterJson): ColumnOf<HostWithStates> {
-  const { title, value, words, ...align }: HostColumn = HOST_COLUMNS[name]
+  const { title, value, text: words, ...align }: HostColumn = HOST_COLUMNS[name]
   const cell = (host: HostWithStates): View | string => {
     if (name === 'host') return h(HostLink, { name: host.name })
     if (name === 'status') return h(Status, { host })
