@@ -113,10 +113,10 @@ function guessCommand(known: readonly string[], words: readonly string[]): { typ
   const pair = second === undefined ? undefined : nearest(`${first} ${second}`, known)
   if (pair !== undefined) return { typed: pair.includes(' ') ? 2 : 1, guess: pair }
   // Try the first word as a subcommand (`stop`), as the start of a command (`stat`) or as a synonym (`nodes`).
-  const inner = known.find((command) => command.endsWith(` ${first}`))
+  const subcommand = known.find((command) => command.endsWith(` ${first}`))
   const begun = known.filter((command) => first.length > 1 && command.startsWith(first) && !command.includes(' '))
   const near = nearest(first, [...known, 'version', ...MEANT.keys()]) ?? ''
-  const meant = [inner, begun.length === 1 ? begun[0] : undefined, MEANT.get(near) ?? near]
+  const meant = [subcommand, begun.length === 1 ? begun[0] : undefined, MEANT.get(near) ?? near]
   const guess = meant.find((command) => command === 'version' || known.includes(command ?? ''))
   return guess === undefined ? { typed: 2 } : { typed: 1, guess }
 }

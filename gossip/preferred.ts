@@ -17,13 +17,13 @@ export function isPreferred(a: Member, b: Member): boolean {
 }
 
 function certainty(member: Member): number {
-  return member.metAt === undefined ? 1 : isMetElsewhere(member) ? 0 : 2
+  return member.metAt === undefined ? 1 : hasAddressMismatch(member) ? 0 : 2
 }
 
 /**
  * Whether the member connected from a different address than it advertises. The advertised address is then unverified
  * and could belong to any host, such as a client.
  */
-export function isMetElsewhere({ metAt, record }: Member): boolean {
+export function hasAddressMismatch({ metAt, record }: Member): boolean {
   return metAt !== undefined && metAt !== record.gossipAddress
 }

@@ -69,16 +69,16 @@ export class CpuBudget {
   }
 
   spend(ms: number, nowMs: number): void {
-    this.#forgive(nowMs)
+    this.#decay(nowMs)
     this.#owedMs += ms
   }
 
   isOverdrawn(nowMs: number): boolean {
-    this.#forgive(nowMs)
+    this.#decay(nowMs)
     return this.#owedMs > this.#mostMs
   }
 
-  #forgive(nowMs: number): void {
+  #decay(nowMs: number): void {
     this.#owedMs = Math.max(0, this.#owedMs - Math.max(0, nowMs - this.#atMs) * this.#share)
     this.#atMs = Math.max(this.#atMs, nowMs)
   }

@@ -61,9 +61,9 @@ export function runHookProgram({ path, args, env, timeoutMs, signal }: HookProgr
     })
     child.once('exit', (code, signal) => {
       const how = late ? `timed out after ${timeoutMs} ms` : howItEnded(code, signal)
-      const patience = setTimeout(() => end(how), OUTPUT_WAIT_MS)
+      const outputTimer = setTimeout(() => end(how), OUTPUT_WAIT_MS)
       child.once('close', () => {
-        clearTimeout(patience)
+        clearTimeout(outputTimer)
         end(how)
       })
     })

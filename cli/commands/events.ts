@@ -110,9 +110,9 @@ export function renderEvent(event: ReportedEvent, width = Infinity): string {
 }
 
 function cells({ at, host, type, member, address, epoch, why }: ReportedEvent): string[] {
-  const notifier = host === undefined ? [] : [host]
+  const reporter = host === undefined ? [] : [host]
   const epochText = epoch === null ? '-' : String(epoch)
-  return [timeText(new Date(at)), ...notifier, type, member ?? '-', address ?? '-', epochText, why]
+  return [timeText(new Date(at)), ...reporter, type, member ?? '-', address ?? '-', epochText, why]
 }
 
 /** Formats a time as `2026-11-23 04:02:24.123`, local time. */

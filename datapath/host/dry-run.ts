@@ -48,7 +48,7 @@ export function dryRun(commands: Commands, workers: number): Promise<DryRun> {
       const guarding = { addresses: [VIP], interfaces: [LOOPBACK.name] }
       const clamps = [{ address: VIP, mss: 1_400 }]
       await commands.run('nft', ['-f', '-'], clampTables(clamps) + resetTables(guarding))
-      const refusal = refusalOfClassifiers()
+      const refusal = classifierLoadError()
       return refusal === undefined ? {} : { refusal }
     } catch (error) {
       if (error instanceof DatapathError) return { failure: error }
@@ -72,7 +72,7 @@ function openDevice(workers: number): number[] {
   }
 }
 
-function refusalOfClassifiers(): string | undefined {
+function classifierLoadError(): string | undefined {
   const bypass = new BypassProgram(true, { warn: () => undefined })
   const isTaken = bypass.open().bypass !== undefined
   const { reason } = bypass.status()

@@ -375,13 +375,13 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
       inTurn(async () => {
         const journal = await context.journal()
         await renewLease(context)
-        const { guard: flowMiss, filters, fallbacks, tables } = journal.entries
-        if (flowMiss === undefined && filters.length === 0) {
+        const { guard: leftoverGuard, filters, fallbacks, tables } = journal.entries
+        if (leftoverGuard === undefined && filters.length === 0) {
           for (const { interface: name } of fallbacks) handledInterfaces.add(name)
           if (starting && tables.length > 0) await suppressResets(context, [...handledInterfaces])
           return
         }
-        if (flowMiss !== undefined) await endForeignGuard(flowMiss)
+        if (leftoverGuard !== undefined) await endForeignGuard(leftoverGuard)
         await openSteering({ holdResets: true })
         log.warn(
           { interfaces: filters.map((entry) => entry.interface) },

@@ -101,8 +101,8 @@ export async function addFilters(
     return here === 'bypass' || classifier?.name !== PROGRAMS_NAME
   })
   // Outgoing packets from an alias address are steered to the datapath, because they must leave only through a tunnel.
-  const inner = plan.vips.filter(isAliasAddress)
-  const leaving = await egressChanges(context.commands, plan.interfaces, withoutEgressHook, inner, device)
+  const aliases = plan.vips.filter(isAliasAddress)
+  const leaving = await egressChanges(context.commands, plan.interfaces, withoutEgressHook, aliases, device)
   await runBatch(context.commands, [
     ...withoutQdisc.map(({ name }) => `qdisc add dev ${name} clsact`),
     ...leaving,
@@ -121,8 +121,8 @@ export async function addFilters(
     if (plan.hasUdpTunnels !== true || own.isWgIngress) removeUdpTunnels(own)
     // Without an egress hook, attaching the reply programs would overwrite the ingress programs.
     if (withoutEgressHook.includes(own.name)) continue
-    if (inner.length === 0 || own.isWgIngress || classifier?.name !== PROGRAMS_NAME) removeReplies(own)
-    else classifier.attachReplies(own, inner.some(isIpv6Text))
+    if (aliases.length === 0 || own.isWgIngress || classifier?.name !== PROGRAMS_NAME) removeReplies(own)
+    else classifier.attachReplies(own, aliases.some(isIpv6Text))
   }
   if (withoutEgressHook.length === 0) await removeAliasGuard(context)
   return remove
@@ -133,13 +133,13 @@ async function egressChanges(
   commands: Commands,
   interfaces: HostPlan['interfaces'],
   withoutEgressHook: readonly string[],
-  inner: readonly string[],
+  aliases: readonly string[],
   device: string,
 ): Promise<string[]> {
   const lines: string[] = []
   for (const { name, isWgIngress } of interfaces) {
     if (isWgIngress) continue
-    const sources = withoutEgressHook.includes(name) ? [] : inner
+    const sources = withoutEgressHook.includes(name) ? [] : aliases
     const isWanted = { ip: sources.some((text) => !isIpv6Text(text)), ipv6: sources.some(isIpv6Text) }
     const listing = await commands.run('tc', ['filter', 'show', 'dev', name, 'egress'])
     for (const family of EGRESS_FAMILIES) {

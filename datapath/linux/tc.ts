@@ -214,10 +214,10 @@ export function addLine(interfaceName: string, { preference, mac, address, keys 
   const isIpv6 = IPV6_PREFERENCES.includes(preference)
   const own = keys.replaceAll(/(\d+):(\w+)\/(\w+) ?/g, ' match u32 0x$2 0x$3 at $1')
   const destination = address === '' ? '' : isIpv6 ? ` match ip6 dst ${address}/128` : ` match ip dst ${address}/32`
-  const fate =
+  const action =
     preference === NEIGHBOUR_PREFERENCE ? `classid ${PASSING_CLASS}` : `action mirred egress redirect dev ${device}`
   // Put the most selective matches first, because u32 stops at the first mismatch.
-  return `filter add dev ${interfaceName} ingress ${at(preference)} u32${own}${destination} match ether dst ${mac} ${fate}`
+  return `filter add dev ${interfaceName} ingress ${at(preference)} u32${own}${destination} match ether dst ${mac} ${action}`
 }
 
 /** tc command that adds the egress filter for packets from alias addresses. */

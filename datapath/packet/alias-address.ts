@@ -46,14 +46,14 @@ function aliasIpv4Of(own: number): number {
 
 /** The set of node IPs that map to the given alias addresses. False positives are possible but rare. */
 export class NodeIpSet {
-  readonly #inner: ReadonlySet<number>
+  readonly #aliases: ReadonlySet<number>
   readonly #ipv6: ReadonlySet<number>
 
   /** @param inner alias addresses as unsigned numbers, with the bytes for IPv6 */
-  constructor(inner: readonly { address: number; ipv6?: Uint8Array }[]) {
-    this.#inner = new Set(inner.map(({ address }) => address))
+  constructor(aliases: readonly { address: number; ipv6?: Uint8Array }[]) {
+    this.#aliases = new Set(aliases.map(({ address }) => address))
     this.#ipv6 = new Set(
-      inner.flatMap(({ ipv6 }) =>
+      aliases.flatMap(({ ipv6 }) =>
         ipv6 === undefined ? [] : IPV6_BEGINNINGS.map((bits) => ipv6Number(ipv6.with(0, (ipv6[0]! & 0x1f) | bits), 0)),
       ),
     )
@@ -61,6 +61,6 @@ export class NodeIpSet {
 
   /** @param address an unsigned number for IPv4, or the `ipv6Number` for IPv6 */
   has(address: number): boolean {
-    return isIpv6Number(address) ? this.#ipv6.has(address) : this.#inner.has(aliasIpv4Of(address))
+    return isIpv6Number(address) ? this.#ipv6.has(address) : this.#aliases.has(aliasIpv4Of(address))
   }
 }

@@ -171,7 +171,7 @@ export class PathProber {
     for (const [index, member] of snapshot.members.entries()) {
       if (member?.probe === undefined || index === snapshot.self || index >= MEMBERS_MAX) continue
       const linkMtu = tunnelMtuTo(member, snapshot)
-      const peer = this.#peers.get(index) ?? this.#meet(index, member, linkMtu, nowMs)
+      const peer = this.#peers.get(index) ?? this.#addPeer(index, member, linkMtu, nowMs)
       this.#follow(peer, member, linkMtu, nowMs)
       this.#byAddress.set(peer.address, peer)
     }
@@ -292,7 +292,7 @@ export class PathProber {
 
   // ── peers ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
-  #meet(index: number, { generation, address }: SnapshotMember, linkMtu: number, nowMs: number): Peer {
+  #addPeer(index: number, { generation, address }: SnapshotMember, linkMtu: number, nowMs: number): Peer {
     const peer: Peer = {
       index,
       generation,

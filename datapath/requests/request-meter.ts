@@ -138,10 +138,10 @@ export class RequestMeter {
 
   /**
    * Recounts the requests in flight and returns the measurements of each service.
-   * @param patienceMs per-service threshold for detecting long polls. A waiting request is treated as a long poll if
+   * @param longPollMs per-service threshold for detecting long polls. A waiting request is treated as a long poll if
    * the server has already answered another request that arrived this much later.
    */
-  read(monotonicMs: number, patienceMs: readonly number[]): MeterReading {
+  read(monotonicMs: number, longPollMs: readonly number[]): MeterReading {
     const now = meterTime(monotonicMs)
     const services = Array.from({ length: this.#services }, (_, i) => this.#readTimes(i + 1, now))
     const reading = { services, opening: 0 }
@@ -155,7 +155,7 @@ export class RequestMeter {
       for (let way = 0; way < METER_WAYS; way++) {
         if (words[tags + way] === 0) continue
         const at = tags * 4 + METER_BUCKET.flows + way * METERED_BYTES
-        const isKept = this.#visit(at, bucket * METER_WAYS + way, now, monotonicMs, patienceMs, reading)
+        const isKept = this.#visit(at, bucket * METER_WAYS + way, now, monotonicMs, longPollMs, reading)
         if (isKept) continue
         words[tags + way] = 0
         this.#bytes[at + METERED.phase] = PHASE_IDLE
@@ -175,7 +175,7 @@ export class RequestMeter {
     slot: number,
     now: number,
     nowMs: number,
-    patienceMs: readonly number[],
+    longPollMs: readonly number[],
     reading: MeterReading,
   ): boolean {
     const bytes = this.#bytes
@@ -197,7 +197,7 @@ export class RequestMeter {
     if (service === undefined) return false
     if (phase === PHASE_WAITING) {
       const overtakenMs = meterMs((this.#words[timesAt(number) + SERVICE_TIMES.answered / 4]! - since) | 0)
-      if (ageMs > WAIT_MS_MAX || overtakenMs > patienceMs[number - 1]!) {
+      if (ageMs > WAIT_MS_MAX || overtakenMs > longPollMs[number - 1]!) {
         bytes[at + METERED.phase] = PHASE_PARKED
         service.unanswered++
       } else {

@@ -115,7 +115,7 @@ export class ActiveFlows implements FlowListener {
   #movedMs = -Infinity
   /** Scan position (−1 between scans), and the number of used entries visited so far. */
   #cursor = -1
-  #met = 0
+  #visited = 0
   #reviewMs = -Infinity
   readonly #bypass: LocalBypass | undefined
   readonly #kernel: KernelFlowTable | undefined
@@ -220,7 +220,7 @@ export class ActiveFlows implements FlowListener {
   #beginReview(): void {
     this.#doPassingCount = false
     this.#cursor = 0
-    this.#met = 0
+    this.#visited = 0
     this.#arePassing = false
   }
 
@@ -234,11 +234,11 @@ export class ActiveFlows implements FlowListener {
     const { state, destination, generation, capacity, entries } = this.flows
     const end = Math.min(capacity, this.#cursor + REVIEW_SLICE)
     let strays = 0
-    for (; this.#cursor < end && this.#met < entries; this.#cursor++) {
+    for (; this.#cursor < end && this.#visited < entries; this.#cursor++) {
       if (strays === STRAYS_OF_SLICE) return
       const entry = this.#cursor
       if (state[entry] === FREE) continue
-      this.#met++
+      this.#visited++
       const to = destination[entry]!
       if (IS_ACTIVE[state[entry]!] === 0 || to === LOCAL || this.#routing.generation[to] !== generation[entry]) continue
       this.#arePassing ||= this.#routing.sentHereUntilMs(this.flows.published[entry]!) !== Infinity

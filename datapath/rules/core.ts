@@ -402,7 +402,7 @@ export class ForwardingCore {
       if (packet.protocol === PROTOCOL_ICMPV6) return packet.local(REASON['no-flow'])
       return packet.drop(DROP['ip-source'], REASON['no-client'])
     }
-    if (this.routing.hasInner) {
+    if (this.routing.hasAliases) {
       const verdict = this.#own.decide(bytes, fromMember, nowMs)
       if (verdict !== UNDECIDED) return verdict
       // If the client is itself a cluster node, serve it locally. Otherwise its flow could be redirected to the client
@@ -417,13 +417,13 @@ export class ForwardingCore {
     if (packet.stripped === 0 && packet.own === undefined && this.#decapsulation.isToNodeIp()) {
       return this.#atNodeAddress(bytes, fromMember, checksumKnown, nowMs)
     }
-    const treatment = this.routing.flowMissPolicyOf(packet.destination)
-    if (packet.protocol === PROTOCOL_PROBE && (treatment !== undefined || packet.stripped > 0)) {
+    const missPolicy = this.routing.flowMissPolicyOf(packet.destination)
+    if (packet.protocol === PROTOCOL_PROBE && (missPolicy !== undefined || packet.stripped > 0)) {
       return this.#probe(sentByMember)
     }
-    if (treatment === undefined) return packet.local(REASON['not-published'])
+    if (missPolicy === undefined) return packet.local(REASON['not-published'])
     if (packet.fragmentOffset > 0) return this.#fragments.later(sentByMember, nowMs)
-    const verdict = this.#transport(bytes, sentByMember, checksumKnown, treatment, nowMs)
+    const verdict = this.#transport(bytes, sentByMember, checksumKnown, missPolicy, nowMs)
     if (packet.moreFragments) {
       this.#fragments.first(verdict, nowMs)
       packet.isFirstFragment = true
@@ -435,12 +435,12 @@ export class ForwardingCore {
     bytes: Uint8Array,
     sentByMember: boolean,
     checksumKnown: boolean,
-    treatment: number,
+    missPolicy: number,
     nowMs: number,
   ): number {
     const { protocol } = this.packet
-    if (protocol === PROTOCOL_TCP) return this.#tcp.decide(bytes, sentByMember, checksumKnown, treatment, nowMs)
-    if (protocol === PROTOCOL_UDP) return this.#udp.decide(bytes, sentByMember, checksumKnown, treatment, nowMs)
+    if (protocol === PROTOCOL_TCP) return this.#tcp.decide(bytes, sentByMember, checksumKnown, missPolicy, nowMs)
+    if (protocol === PROTOCOL_UDP) return this.#udp.decide(bytes, sentByMember, checksumKnown, missPolicy, nowMs)
     if (protocol === PROTOCOL_ICMP || protocol === PROTOCOL_ICMPV6) return this.#icmp.decide(bytes, sentByMember, nowMs)
     return this.packet.local(REASON['no-flow'])
   }

@@ -88,15 +88,15 @@ export class FlowMisses {
     this.#packet = packet
   }
 
-  /** Returns the verdict for a flow miss, without side effects. `treatment` is the VIP's flow miss policy. */
-  evaluate(hash: number, treatment: number, nowMs: number): number {
+  /** Returns the verdict for a flow miss, without side effects. `missPolicy` is the VIP's flow miss policy. */
+  evaluate(hash: number, missPolicy: number, nowMs: number): number {
     const packet = this.#packet
-    if (treatment === FLOW_MISSES_HOLD) return packet.hold(REASON['orphan-held'])
-    const previous = this.#previousOf(treatment)
+    if (missPolicy === FLOW_MISSES_HOLD) return packet.hold(REASON['orphan-held'])
+    const previous = this.#previousOf(missPolicy)
     if (previous >= 0) return this.#choice.byLink(previous, REASON['orphan-previous'])
-    if (treatment < FLOW_MISSES_ASK) return packet.local(REASON['orphan-local'])
+    if (missPolicy < FLOW_MISSES_ASK) return packet.local(REASON['orphan-local'])
     const { source, destination, ports } = packet
-    switch (this.asked.foresee(hash, source, destination, ports, nowMs, this.#isPatient(treatment))) {
+    switch (this.asked.foresee(hash, source, destination, ports, nowMs, this.#waitsIndefinitely(missPolicy))) {
       case LOOKUP_PENDING:
         return packet.hold(REASON['orphan-asked'])
       case LOOKUP_RATE_LIMITED:
@@ -109,14 +109,14 @@ export class FlowMisses {
   }
 
   /** Applies the side effects of a `evaluate` verdict: starts a flow lookup and marks the packet for buffering. */
-  learn(hash: number, treatment: number, nowMs: number): void {
+  learn(hash: number, missPolicy: number, nowMs: number): void {
     const packet = this.#packet
     const { why, source, destination, ports, sequence } = packet
     if (why === REASON['orphan-absent'] || why === REASON['orphan-unanswered']) this.#values[COUNTER.orphansLocal]!++
     if (why !== REASON['orphan-held'] && why !== REASON['orphan-local']) {
       // Forwarding to the previous VIP owner is only a guess, so also ask the live peers.
-      const isPatient = why === REASON['orphan-previous'] || this.#isPatient(treatment)
-      this.asked.treat(hash, source, destination, ports, nowMs, isPatient, sequence)
+      const waitsIndefinitely = why === REASON['orphan-previous'] || this.#waitsIndefinitely(missPolicy)
+      this.asked.treat(hash, source, destination, ports, nowMs, waitsIndefinitely, sequence)
     }
     if (why !== REASON['orphan-held'] && why !== REASON['orphan-asked'] && why !== REASON['orphan-unasked']) return
     this.#keep(hash, source, ports)
@@ -135,8 +135,8 @@ export class FlowMisses {
   quoted(hash: number, client: number, ports: number, nowMs: number): number {
     const packet = this.#packet
     const { destination } = packet
-    const treatment = this.#routing.flowMissPolicyOf(destination)!
-    const isAsked = treatment === FLOW_MISSES_ASK || treatment === FLOW_MISSES_WAIT
+    const missPolicy = this.#routing.flowMissPolicyOf(destination)!
+    const isAsked = missPolicy === FLOW_MISSES_ASK || missPolicy === FLOW_MISSES_WAIT
     const isHeld = isAsked && this.asked.treat(hash, client, destination, ports, nowMs, false) === LOOKUP_PENDING
     if (!isHeld) return packet.local(REASON['no-flow'])
     this.#keep(hash, client, ports)
@@ -168,16 +168,16 @@ export class FlowMisses {
   /**
    * True if lookups must not time out, because an unreachable peer may have the flow or the control plane is stalled.
    */
-  #isPatient(treatment: number): boolean {
-    return treatment >= FLOW_MISSES_WAIT || !this.#choice.leaseFresh
+  #waitsIndefinitely(missPolicy: number): boolean {
+    return missPolicy >= FLOW_MISSES_WAIT || !this.#choice.leaseFresh
   }
 
   /**
    * Returns the previous VIP owner if flow misses should be forwarded to it, otherwise −1. That node must be on the
    * same L2 segment, because only MAC forwarding works while its daemon is down.
    */
-  #previousOf(treatment: number): number {
-    const member = treatment - FLOW_MISSES_PREVIOUS
+  #previousOf(missPolicy: number): number {
+    const member = missPolicy - FLOW_MISSES_PREVIOUS
     return member >= 0 && this.#routing.present[member] === 1 && this.#routing.ifindex[member] !== 0 ? member : -1
   }
 
@@ -185,10 +185,10 @@ export class FlowMisses {
   mayReplay(hash: number, client: number, published: number, ports: number, nowMs: number): boolean {
     const entry = this.#flows.find(hash, client, published, ports, PROTOCOL_TCP)
     if (entry >= 0 && !this.isStale(entry)) return true
-    const treatment = this.#routing.flowMissPolicyOf(published)
-    if (treatment === FLOW_MISSES_HOLD) return false
-    if (treatment === undefined || treatment < FLOW_MISSES_ASK || this.#previousOf(treatment) >= 0) return true
-    return this.asked.mayDecide(hash, client, published, ports, nowMs, this.#isPatient(treatment))
+    const missPolicy = this.#routing.flowMissPolicyOf(published)
+    if (missPolicy === FLOW_MISSES_HOLD) return false
+    if (missPolicy === undefined || missPolicy < FLOW_MISSES_ASK || this.#previousOf(missPolicy) >= 0) return true
+    return this.asked.mayDecide(hash, client, published, ports, nowMs, this.#waitsIndefinitely(missPolicy))
   }
 }
 
@@ -244,7 +244,7 @@ export class FlowLookups {
   /**
    * Returns the lookup status for a flow miss, and starts a lookup if needed.
    * @param hash the flow table hash
-   * @param isPatient true if the lookup must not time out, because an unreachable peer may have the flow
+   * @param waitsIndefinitely true if the lookup must not time out, because an unreachable peer may have the flow
    * @param sequence the packet's sequence number, or 0 if unknown
    */
   treat(
@@ -253,17 +253,17 @@ export class FlowLookups {
     published: number,
     ports: number,
     nowMs: number,
-    isPatient: boolean,
+    waitsIndefinitely: boolean,
     sequence = 0,
   ): number {
-    const treatment = this.foresee(hash, client, published, ports, nowMs, isPatient)
+    const missPolicy = this.foresee(hash, client, published, ports, nowMs, waitsIndefinitely)
     let at = this.#find(hash, client, published, ports)
-    if (treatment === LOOKUP_TIMED_OUT) {
+    if (missPolicy === LOOKUP_TIMED_OUT) {
       this.#state[at] = ABSENT
       this.#sinceMs[at] = nowMs
     }
-    if (treatment !== LOOKUP_PENDING || (at >= 0 && this.#state[at] !== ABSENT && !this.#isDueAgain(at, nowMs))) {
-      return treatment
+    if (missPolicy !== LOOKUP_PENDING || (at >= 0 && this.#state[at] !== ABSENT && !this.#isDueAgain(at, nowMs))) {
+      return missPolicy
     }
     this.#spend(nowMs)
     if (at < 0) at = this.#slotToReuse(hash)
@@ -271,7 +271,7 @@ export class FlowLookups {
     this.#published[at] = published
     this.#ports[at] = ports
     this.#state[at] = WANTED
-    this.#isOpen[at] = isPatient ? 1 : 0
+    this.#isOpen[at] = waitsIndefinitely ? 1 : 0
     this.#sinceMs[at] = nowMs
     this.#sequence[at] = sequence
     this.#queue[this.#queued++] = at
@@ -279,14 +279,23 @@ export class FlowLookups {
   }
 
   /** Like `treat`, but without side effects. */
-  foresee(hash: number, client: number, published: number, ports: number, nowMs: number, isPatient: boolean): number {
+  foresee(
+    hash: number,
+    client: number,
+    published: number,
+    ports: number,
+    nowMs: number,
+    waitsIndefinitely: boolean,
+  ): number {
     const at = this.#find(hash, client, published, ports)
     if (at >= 0) {
       const ageMs = nowMs - this.#sinceMs[at]!
       if (this.#state[at] === ABSENT) {
         if (ageMs < ABSENT_MS) return LOOKUP_NOT_FOUND
       } else {
-        return isPatient || this.#isOpen[at] === 1 || ageMs < LOOKUP_TIMEOUT_MS ? LOOKUP_PENDING : LOOKUP_TIMED_OUT
+        return waitsIndefinitely || this.#isOpen[at] === 1 || ageMs < LOOKUP_TIMEOUT_MS
+          ? LOOKUP_PENDING
+          : LOOKUP_TIMED_OUT
       }
     }
     return this.#queued < QUEUE_MAX && this.#tokensAt(nowMs) >= 1 ? LOOKUP_PENDING : LOOKUP_RATE_LIMITED
@@ -303,12 +312,12 @@ export class FlowLookups {
     published: number,
     ports: number,
     nowMs: number,
-    isPatient: boolean,
+    waitsIndefinitely: boolean,
   ): boolean {
     const at = this.#find(hash, client, published, ports)
     const isKnown = at >= 0
     if (isKnown && this.#isDueAgain(at, nowMs)) return true
-    return (this.foresee(hash, client, published, ports, nowMs, isPatient) === LOOKUP_PENDING) !== isKnown
+    return (this.foresee(hash, client, published, ports, nowMs, waitsIndefinitely) === LOOKUP_PENDING) !== isKnown
   }
 
   /** Dequeues the flows to look up. Returns undefined if there are none. */

@@ -196,16 +196,16 @@ export class FlowTracer {
     const ports = portsOfTuple(tuple)
     const hash = flows.hashOf(clientAddress, vip, ports, protocol)
     const entry = active.find(hash, clientAddress, vip, ports, protocol, nowMs)
-    const treatment = routing.flowMissPolicyOf(vip)
+    const missPolicy = routing.flowMissPolicyOf(vip)
     const tableIndex = routing.tableOf(protocol, tuple.publishedPort, vip)
     const base = {
       atMs: nowMs,
       snapshotVersion: routing.version,
       self: routing.self,
       leaseFresh: choice.leaseFresh,
-      isPublished: treatment !== undefined,
+      isPublished: missPolicy !== undefined,
       isAnnounced: routing.announces(vip),
-      isService: treatment !== undefined && tableIndex !== NO_TABLE,
+      isService: missPolicy !== undefined && tableIndex !== NO_TABLE,
       flowEntries: flows.entries,
       flowCapacity: flows.capacity,
       opening: undefined,
@@ -220,9 +220,9 @@ export class FlowTracer {
       members: [],
     })
     if (!mayBeClientOf(clientAddress, vip)) return plain({ verdict: 'drop', reason: 'no-client' })
-    if (treatment === undefined) return plain({ verdict: 'local', reason: 'not-published' })
+    if (missPolicy === undefined) return plain({ verdict: 'local', reason: 'not-published' })
     if (tableIndex === NO_TABLE) return plain({ verdict: 'local', reason: 'no-service' })
-    const asked = { flow: tuple, tableIndex, entry, hash, treatment, nowMs }
+    const asked = { flow: tuple, tableIndex, entry, hash, treatment: missPolicy, nowMs }
     const traced = {
       ...base,
       table: this.#table(asked),
@@ -248,7 +248,7 @@ export class FlowTracer {
 
   /** Returns the verdict for a simulated packet of the flow. `flags` and `sequence` apply only to TCP. */
   #ask(
-    { flow, tableIndex, entry, hash, treatment, nowMs }: Case,
+    { flow, tableIndex, entry, hash, treatment: missPolicy, nowMs }: Case,
     flags: number,
     sequence: number,
     sentByMember: boolean,
@@ -267,8 +267,8 @@ export class FlowTracer {
     packet.member = NO_MEMBER
     const verdict =
       flow.protocol === PROTOCOL_TCP
-        ? tcp.evaluate(tableIndex, hash, entry, sentByMember, treatment, true, nowMs)
-        : udp.foresee(tableIndex, entry, sentByMember, treatment, nowMs)
+        ? tcp.evaluate(tableIndex, hash, entry, sentByMember, missPolicy, true, nowMs)
+        : udp.foresee(tableIndex, entry, sentByMember, missPolicy, nowMs)
     const isLeft = verdict === VERDICT_DROP && packet.dropReason === DROP['destination-gone']
     return {
       verdict: verdictName(verdict),

@@ -18,7 +18,7 @@ export class Ipv6Addresses {
   readonly #size: number
   /** Maps numbers to IPv6 VIPs, alias addresses and the node IPs behind them. */
   #published: ReadonlyMap<number, Uint8Array> = new Map()
-  #inner: ReadonlySet<number> = new Set()
+  #aliases: ReadonlySet<number> = new Set()
   /** Client addresses. Allocated when the first IPv6 client appears. */
   #clients: ClientAddressCache | undefined
 
@@ -31,15 +31,15 @@ export class Ipv6Addresses {
   publish(addresses: readonly Pick<SnapshotAddress, 'address' | 'ipv6' | 'own' | 'home'>[]): void {
     const all = [...addresses, ...addresses.flatMap(({ own }) => own ?? [])]
     this.#published = new Map(all.flatMap(({ address, ipv6 }) => (ipv6 === undefined ? [] : [[address, ipv6]])))
-    const inner = addresses.filter(({ ipv6, own, home }) => ipv6 !== undefined && (own ?? home) !== undefined)
-    this.#inner = new Set(inner.map(({ address }) => address))
+    const aliases = addresses.filter(({ ipv6, own, home }) => ipv6 !== undefined && (own ?? home) !== undefined)
+    this.#aliases = new Set(aliases.map(({ address }) => address))
   }
 
   /** Returns the number of the address at offset `at` if it is an alias address, otherwise 0. */
   aliasAt(bytes: Uint8Array, at: number): number {
-    if (this.#inner.size === 0) return 0
+    if (this.#aliases.size === 0) return 0
     const number = this.publishedAt(bytes, at)
-    return this.#inner.has(number) ? number : 0
+    return this.#aliases.has(number) ? number : 0
   }
 
   /** Returns the number of the address at offset `at` if it is a service address, otherwise 0. */
@@ -56,9 +56,9 @@ export class Ipv6Addresses {
    * Caches a client's address. If two addresses hash to the same number, the first address is kept as long as it has
    * flows.
    */
-  meet(client: number, bytes: Uint8Array, at: number): void {
+  remember(client: number, bytes: Uint8Array, at: number): void {
     this.#clients ??= new ClientAddressCache(this.#size)
-    this.#clients.meet(client, bytes, at)
+    this.#clients.remember(client, bytes, at)
   }
 
   /** Increments or decrements the client's reference count when a flow begins or ends. */
@@ -105,7 +105,7 @@ class ClientAddressCache {
     this.#previous = new Int32Array(size)
   }
 
-  meet(number: number, bytes: Uint8Array, at: number): void {
+  remember(number: number, bytes: Uint8Array, at: number): void {
     const known = this.#find(number)
     const place = known === NONE ? this.#add(number) : known
     const words = this.#words

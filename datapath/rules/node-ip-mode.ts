@@ -113,14 +113,14 @@ export class NodeIpRules {
   }
 
   /** True if this node redirected the flow to the peer that sent the reply. */
-  #isFromBackend(bytes: Uint8Array, inner: number, nowMs: number): boolean {
+  #isFromBackend(bytes: Uint8Array, alias: number, nowMs: number): boolean {
     const packet = this.#packet
     const { protocol, destination, destinationPort, sourcePort } = packet
     const ports = ((destinationPort << 16) | sourcePort) >>> 0
     const member =
       protocol === PROTOCOL_TCP || protocol === PROTOCOL_UDP
-        ? this.#whereabouts.of(protocol, destination, inner, ports, nowMs)
-        : this.#icmp.repliedBy(bytes, inner, nowMs)
+        ? this.#whereabouts.of(protocol, destination, alias, ports, nowMs)
+        : this.#icmp.repliedBy(bytes, alias, nowMs)
     if (this.#routing.address[member] !== packet.sender || this.#routing.present[member] !== 1) return false
     packet.member = member
     return true

@@ -194,16 +194,16 @@ export class Packet extends IpView {
     if (reason !== 0 || !this.isIpv6) return reason
     const addresses = this.#addresses
     const source = offset + IPV6_SOURCE
-    const inner = addresses.aliasAt(bytes, source)
-    if (inner !== 0) {
-      this.source = inner
+    const alias = addresses.aliasAt(bytes, source)
+    if (alias !== 0) {
+      this.source = alias
       this.destination = ipv6Number(bytes, offset + IPV6_DESTINATION)
       return 0
     }
     this.destination = addresses.publishedAt(bytes, offset + IPV6_DESTINATION)
     if (this.destination === 0 || isInvalidIpv6Client(bytes, source)) return 0
     this.source = ipv6Number(bytes, source)
-    addresses.meet(this.source, bytes, source)
+    addresses.remember(this.source, bytes, source)
     return 0
   }
 

@@ -128,7 +128,7 @@ export class Routing {
   /** `SnapshotMember.sourceAddresses` of all nodes. */
   sourceAddresses: ReadonlySet<number> = new Set()
   /** True if any alias address exists (node-IP mode). Otherwise the alias address methods can be skipped. */
-  hasInner = false
+  hasAliases = false
   #anycast: ReadonlySet<number> = new Set()
   /** Maps each VIP that this node no longer owns to its new owner. */
   #successors = new Map<number, number>()
@@ -255,7 +255,7 @@ export class Routing {
     this.sourceAddresses = new Set(
       own.length === 0 ? [] : snapshot.members.flatMap((one) => one?.sourceAddresses ?? []),
     )
-    this.hasInner = own.length > 0 || this.#aliasOwners.size > 0
+    this.hasAliases = own.length > 0 || this.#aliasOwners.size > 0
     this.#successors = new Map(
       snapshot.addresses.flatMap(({ address, role, newVipOwner }) =>
         role === 'former' && newVipOwner !== undefined && newVipOwner < MEMBERS_MAX
@@ -359,13 +359,13 @@ export class Routing {
   }
 
   /** Looks up one of this node's address pairs by alias address. */
-  localAliasByAlias(inner: number): LocalAliasAddress | undefined {
-    return this.#ownByAlias.get(inner)
+  localAliasByAlias(alias: number): LocalAliasAddress | undefined {
+    return this.#ownByAlias.get(alias)
   }
 
   /** Node-IP mode: true if replies from this service address are relayed through this node. */
   isRelayed(published: number): boolean {
-    return this.hasInner && this.#ownByAlias.has(published)
+    return this.hasAliases && this.#ownByAlias.has(published)
   }
 
   /**
@@ -382,8 +382,8 @@ export class Routing {
   }
 
   /** Returns the index of the peer that owns an alias address. Undefined for this node's own aliases. */
-  aliasOwnerOf(inner: number): number | undefined {
-    return this.#aliasOwners.get(inner)
+  aliasOwnerOf(alias: number): number | undefined {
+    return this.#aliasOwners.get(alias)
   }
 
   /** True if the address is a peer's client-facing node IP. */

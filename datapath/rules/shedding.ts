@@ -56,11 +56,11 @@ export class Shedding {
    * @param lost packets dropped because the queue was full
    */
   adapt(handled: number, lost: number): void {
-    const outsiders = this.#unknownPackets
+    const unknownPackets = this.#unknownPackets
     this.#unknownPackets = 0
     if (lost > 0) {
       // Shedding new flows does not help if most packets belong to known flows.
-      if (outsiders * 2 < handled) return
+      if (unknownPackets * 2 < handled) return
       if (!this.#isLosing) this.#tooMuch = this.share
       this.#isLosing = true
       this.share = Math.max(SHARE_MIN, this.share * Math.min(SMALLER, handled / (handled + lost)))

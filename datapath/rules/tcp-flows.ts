@@ -120,7 +120,7 @@ export class TcpFlows {
    * Returns the verdict for a TCP packet addressed to a VIP, and updates the flow table.
    * @param treatment the VIP's flow miss policy from the snapshot
    */
-  decide(bytes: Uint8Array, sentByMember: boolean, checksumKnown: boolean, treatment: number, nowMs: number): number {
+  decide(bytes: Uint8Array, sentByMember: boolean, checksumKnown: boolean, missPolicy: number, nowMs: number): number {
     const packet = this.#packet
     const tableIndex = this.#routing.tableOf(ip.PROTOCOL_TCP, packet.destinationPort, packet.destination)
     if (tableIndex === NO_TABLE) return packet.local(REASON['no-service'])
@@ -141,14 +141,14 @@ export class TcpFlows {
     else if (!sentByMember && this.#handshake(packet.sequence, nowMs).repeat() && this.#move(tableIndex, entry)) {
       return this.#moved(hash, entry, nowMs)
     }
-    const verdict = this.evaluate(tableIndex, hash, entry, sentByMember, treatment, false, nowMs)
+    const verdict = this.evaluate(tableIndex, hash, entry, sentByMember, missPolicy, false, nowMs)
     if (packet.why === REASON.entry) {
       if (isSyn(packet)) this.#repeated(entry, nowMs)
       else this.#followed(entry, nowMs)
       return verdict
     }
     if (verdict === VERDICT_RESET) return packet.why === REASON.admission ? verdict : this.#dead.decide(entry, nowMs)
-    return this.#learn(verdict, tableIndex, hash, entry, sentByMember, treatment, nowMs)
+    return this.#learn(verdict, tableIndex, hash, entry, sentByMember, missPolicy, nowMs)
   }
 
   /** Selects the handshake record of the packet's flow. `initial` is the sequence number of the SYN. */
@@ -204,7 +204,7 @@ export class TcpFlows {
     hash: number,
     entry: number,
     sentByMember: boolean,
-    treatment: number,
+    missPolicy: number,
     isForeseen: boolean,
     nowMs: number,
   ): number {
@@ -237,23 +237,23 @@ export class TcpFlows {
       // Anycast: treat the packet as a flow miss, because the forwarding peer's entry may be stale. It may belong to an
       // earlier connection on the same port, which closed through another entry node.
       if (mayWait && this.#routing.isAnycast(packet.destination))
-        return this.#flowMisses.evaluate(hash, treatment, nowMs)
+        return this.#flowMisses.evaluate(hash, missPolicy, nowMs)
       // Either the local entry was lost, for example in a daemon restart, or the entry node has no entry either and
       // forwarded a spoofed packet. Deliver the packet, but do not treat the flow as established.
       return packet.local(REASON['from-member'])
     }
     if (!isForeseen && !this.#shedding.admits(hash, hash)) return packet.drop(DROP.overload)
     // During a VIP failover, most flow misses belong to the previous owner's flows and must wait for the flow sync.
-    if (treatment !== FLOW_MISSES_HOLD) {
+    if (missPolicy !== FLOW_MISSES_HOLD) {
       if (entry < 0 && flows.isFull(nowMs)) return choice.verdictFor(choice.maglevSlot(table), REASON['table-full'])
       if (nowMs < this.#pressureUntilMs) return choice.verdictFor(choice.maglevSlot(table), REASON['after-table-full'])
       // During a SYN flood, route flow misses by Maglev hash. Do not do so while an unresponsive peer may have the
       // socket.
-      if (treatment < FLOW_MISSES_WAIT && nowMs - flows.crowdedMs < CROWDED_MS) {
+      if (missPolicy < FLOW_MISSES_WAIT && nowMs - flows.crowdedMs < CROWDED_MS) {
         return choice.verdictFor(choice.maglevSlot(table), REASON.crowded)
       }
     }
-    return this.#flowMisses.evaluate(hash, treatment, nowMs)
+    return this.#flowMisses.evaluate(hash, missPolicy, nowMs)
   }
 
   /**
@@ -393,7 +393,7 @@ export class TcpFlows {
     hash: number,
     entry: number,
     sentByMember: boolean,
-    treatment: number,
+    missPolicy: number,
     nowMs: number,
   ): number {
     const packet = this.#packet
@@ -426,7 +426,7 @@ export class TcpFlows {
     if (entry >= 0) this.#flows.remove(entry)
     this.#choice.count()
     if (opens) this.#opened(tableIndex, hash, destination, sentByMember, isCounted, nowMs)
-    else if (!sentByMember || isFlowMiss(packet.why)) this.#afterFlowMiss(hash, destination, treatment, nowMs)
+    else if (!sentByMember || isFlowMiss(packet.why)) this.#afterFlowMiss(hash, destination, missPolicy, nowMs)
     else if (verdict === VERDICT_LOCAL) {
       this.#insert(hash, (packet.flags & ip.TCP_RST) !== 0 ? flow.RST : flow.HALF_OPEN, flow.LOCAL, nowMs)
     }
@@ -464,18 +464,18 @@ export class TcpFlows {
   }
 
   /** Updates the flow table and the lookup state after the verdict for a flow miss. */
-  #afterFlowMiss(hash: number, destination: number, treatment: number, nowMs: number): void {
+  #afterFlowMiss(hash: number, destination: number, missPolicy: number, nowMs: number): void {
     const { why, flags, destinationPort } = this.#packet
     if (why === REASON['table-full'] || why === REASON['after-table-full']) return
     if (why === REASON.crowded) {
       if ((flags & (ip.TCP_FIN | ip.TCP_RST)) === 0) this.#insert(hash, flow.HALF_OPEN, destination, nowMs)
       return
     }
-    this.#flowMisses.learn(hash, treatment, nowMs)
+    this.#flowMisses.learn(hash, missPolicy, nowMs)
     // The server's sockets are hidden behind NAT and cannot be listed. Create an entry to avoid repeating the flow
     // lookup.
     const isHere =
-      destination === flow.LOCAL && treatment < FLOW_MISSES_WAIT && this.#active.local.isHidden(destinationPort)
+      destination === flow.LOCAL && missPolicy < FLOW_MISSES_WAIT && this.#active.local.isHidden(destinationPort)
     if (isHere && (flags & ip.TCP_RST) === 0) this.#insert(hash, flow.HALF_OPEN, flow.LOCAL, nowMs)
   }
 

@@ -69,7 +69,7 @@ export class UdpFlows {
    * Returns the verdict for a UDP packet addressed to a VIP, and updates the flow table.
    * @param treatment the VIP's flow miss policy, which shows whether a failover is in progress
    */
-  decide(bytes: Uint8Array, sentByMember: boolean, checksumKnown: boolean, treatment: number, nowMs: number): number {
+  decide(bytes: Uint8Array, sentByMember: boolean, checksumKnown: boolean, missPolicy: number, nowMs: number): number {
     const packet = this.#packet
     const flows = this.#flows
     const tableIndex = this.#routing.tableOf(PROTOCOL_UDP, packet.destinationPort, packet.destination)
@@ -89,23 +89,23 @@ export class UdpFlows {
     }
     // Verify the checksum only if the packet changes flow state. The backend node's kernel verifies every packet.
     if (!checksumKnown && !this.#checksumRight(bytes)) return packet.drop(DROP['udp-checksum'])
-    const isOutsider = entry < 0 && !this.#routing.tables[tableIndex]!.stateless
-    if (isOutsider && !sentByMember) {
+    const isUnknownClient = entry < 0 && !this.#routing.tables[tableIndex]!.stateless
+    if (isUnknownClient && !sentByMember) {
       const moved = flows.ids.find(bytes, this.#payloadAt, this.#payloadEnd, destination, ports)
       if (moved >= 0 && this.#stays(tableIndex, moved, false)) return this.#follow(hash, moved, bytes, nowMs)
     }
-    if (isOutsider && !this.#shedding.admits(hash, hash)) return packet.drop(DROP.overload)
-    const verdict = this.#place(tableIndex, entry, sentByMember, treatment, nowMs)
+    if (isUnknownClient && !this.#shedding.admits(hash, hash)) return packet.drop(DROP.overload)
+    const verdict = this.#place(tableIndex, entry, sentByMember, missPolicy, nowMs)
     const made = this.#learn(verdict, tableIndex, hash, entry, sentByMember, nowMs)
     if (made >= 0) this.#read(made, bytes)
     return verdict
   }
 
   /** Predicts the verdict of `decide` without side effects or load shedding. `entry` is the flow's entry, or −1. */
-  foresee(tableIndex: number, entry: number, sentByMember: boolean, treatment: number, nowMs: number): number {
+  foresee(tableIndex: number, entry: number, sentByMember: boolean, missPolicy: number, nowMs: number): number {
     return entry >= 0 && this.#stays(tableIndex, entry, sentByMember)
       ? this.#choice.verdictFor(this.#flows.destination[entry]!, REASON.entry)
-      : this.#place(tableIndex, entry, sentByMember, treatment, nowMs)
+      : this.#place(tableIndex, entry, sentByMember, missPolicy, nowMs)
   }
 
   /** True if the flow keeps its current backend node. */
@@ -159,7 +159,7 @@ export class UdpFlows {
   }
 
   /** Selects a backend node for a new or moved flow. `entry` is the entry to be replaced, or −1. */
-  #place(tableIndex: number, entry: number, sentByMember: boolean, treatment: number, nowMs: number): number {
+  #place(tableIndex: number, entry: number, sentByMember: boolean, missPolicy: number, nowMs: number): number {
     const choice = this.#choice
     const table: SnapshotTable = this.#routing.tables[tableIndex]!
     if (sentByMember) return this.#packet.local(REASON['from-member'])
@@ -173,7 +173,7 @@ export class UdpFlows {
     // ECMP may send the next packet to another entry node, which must select the same backend node without a lookup.
     if (this.#routing.isAnycast(this.#packet.destination))
       return choice.verdictFor(choice.maglevSlot(table), REASON.slot)
-    if (treatment === FLOW_MISSES_HOLD) return choice.verdictFor(choice.maglevSlot(table), REASON.takeover)
+    if (missPolicy === FLOW_MISSES_HOLD) return choice.verdictFor(choice.maglevSlot(table), REASON.takeover)
     return choice.choose(table, tableIndex, entry, nowMs)
   }
 

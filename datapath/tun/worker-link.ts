@@ -197,13 +197,13 @@ export class WorkerLink {
       worker.once('error', reject)
       worker.once('exit', (code) => reject(new Error(`the TUN worker exited during startup with code ${code}`)))
     })
-    if (message.type === 'refused') throw refusalOf(message)
+    if (message.type === 'refused') throw startupErrorOf(message)
   }
 
   #receive(message: FromWorker): void {
     if (message.type === 'flows') this.#onFlows(message.kind, message.flows, message.nowMs)
     if (message.type === 'handshakes') this.#counted(message.counts)
-    if (message.type === 'refused') this.#fail(refusalOf(message))
+    if (message.type === 'refused') this.#fail(startupErrorOf(message))
     if (message.type !== 'answer') return
     const pending = this.#pending.get(message.request)
     if (pending === undefined) return
@@ -234,6 +234,6 @@ export class WorkerLink {
   }
 }
 
-function refusalOf({ code, message, remedy }: Extract<FromWorker, { type: 'refused' }>): DatapathError {
+function startupErrorOf({ code, message, remedy }: Extract<FromWorker, { type: 'refused' }>): DatapathError {
   return new DatapathError(code as DatapathErrorCode, message, remedy)
 }

@@ -76,8 +76,8 @@ export class Contacts {
     if (isNew) {
       // Two nodes learn of each other at about the same time. To avoid simultaneous dials, the node with the higher id
       // waits and lets the other node dial first.
-      const patienceMs = Math.max(this.#config.redialMinMs * (2 + this.#random()), this.#dialler.slowMs)
-      this.#note(address, 'member', id, this.#now() + (this.#ownId < id ? 0 : patienceMs))
+      const waitMs = Math.max(this.#config.redialMinMs * (2 + this.#random()), this.#dialler.slowMs)
+      this.#note(address, 'member', id, this.#now() + (this.#ownId < id ? 0 : waitMs))
     }
     this.#dialler.touch(id)
   }
@@ -261,7 +261,7 @@ export class DialTable {
    * Records a successful connection to an address. The failure count is reset only once the connection proves stable
    * (`lasted`).
    */
-  met(entry: DialEntry, id: string, nowMs: number): void {
+  recordConnected(entry: DialEntry, id: string, nowMs: number): void {
     entry.inhabitedMs = nowMs
     entry.keyFailures = 0
     entry.isProven = true

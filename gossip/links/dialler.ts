@@ -200,7 +200,7 @@ export class Dialler {
       startedAtMs: nowMs,
       // Start no second (hedged) dial for a background address that has failed before. The first dial to a seed has no
       // failures yet, so it is hedged.
-      hedgeAtMs: purpose === 'background' && entry.failures > 0 ? Infinity : nowMs + this.#patienceMs,
+      hedgeAtMs: purpose === 'background' && entry.failures > 0 ? Infinity : nowMs + this.#hedgeDelayMs,
       inFlight: 0,
       accepted: false,
       answered: false,
@@ -216,13 +216,13 @@ export class Dialler {
    * the window, because it is only waiting for the network or a stalled peer.
    */
   #isWindowFull(nowMs: number): boolean {
-    const patienceMs = this.#patienceMs
+    const hedgeDelayMs = this.#hedgeDelayMs
     let begun = 0
     let untilMs = Infinity
     for (const { wanted, startedAtMs, answered } of this.#rounds.values()) {
-      if (!wanted || (!answered && nowMs >= startedAtMs + patienceMs)) continue
+      if (!wanted || (!answered && nowMs >= startedAtMs + hedgeDelayMs)) continue
       begun++
-      if (!answered) untilMs = Math.min(untilMs, startedAtMs + patienceMs)
+      if (!answered) untilMs = Math.min(untilMs, startedAtMs + hedgeDelayMs)
     }
     if (begun < this.#window) return false
     this.#dueMs = Math.min(this.#dueMs, untilMs)
@@ -234,7 +234,7 @@ export class Dialler {
     return SLOW_FACTOR * this.#typicalMs
   }
 
-  get #patienceMs(): number {
+  get #hedgeDelayMs(): number {
     return Math.max(this.#config.dialHedgeMs, this.slowMs)
   }
 
@@ -245,7 +245,7 @@ export class Dialler {
   #hedge(round: Round, nowMs: number): void {
     if (round.accepted) return
     // This process was delayed, so a response may be waiting unread. Postpone the hedged dial.
-    if (nowMs - round.hedgeAtMs > this.#config.lateToleranceMs) round.hedgeAtMs = nowMs + this.#patienceMs
+    if (nowMs - round.hedgeAtMs > this.#config.lateToleranceMs) round.hedgeAtMs = nowMs + this.#hedgeDelayMs
     if (nowMs < round.hedgeAtMs) {
       this.#dueMs = Math.min(this.#dueMs, round.hedgeAtMs)
       return
@@ -296,12 +296,12 @@ export class Dialler {
     if (outcome.ok || round.answered) this.#typicalMs += LATEST_SHARE * (nowMs - round.startedAtMs - this.#typicalMs)
     if (outcome.ok) {
       if (nowMs - this.#halvedMs >= LATENESS_MS) this.#window = Math.min(this.#config.dialsMax, this.#window + 1)
-      this.#met(entry, outcome.connection)
+      this.#onConnected(entry, outcome.connection)
     } else this.#failed(entry, outcome.failure)
   }
 
-  #met(entry: DialEntry, connection: PeerConnection): void {
-    if (this.#dialTable.has(entry)) this.#dialTable.met(entry, connection.peer, this.#now())
+  #onConnected(entry: DialEntry, connection: PeerConnection): void {
+    if (this.#dialTable.has(entry)) this.#dialTable.recordConnected(entry, connection.peer, this.#now())
     this.#results.connected(entry, connection)
     // If another member advertises the same address and was not reached, the address will be dialed again. Record a
     // failure, so that the next dial waits for the backoff.

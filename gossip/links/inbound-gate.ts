@@ -37,7 +37,7 @@ export class InboundGate {
   }
 
   /** Marks a host as a peer after it has authenticated with the cluster key and an allowed identity. */
-  met(host: string): void {
+  markAuthenticated(host: string): void {
     this.#peers.delete(host)
     this.#peers.add(host)
     if (this.#peers.size > HOSTS_MAX) this.#peers.delete(this.#peers.values().next().value!)

@@ -43,7 +43,7 @@ interface NodeOptions {
 }
 
 /** libp2p components that its public API does not expose. */
-interface Inner {
+interface Internals {
   transport: Transport
   upgrader: Upgrader
 }
@@ -53,17 +53,17 @@ export async function createNode(options: NodeOptions): Promise<ClusterNode> {
   const { listen, keys, connectionsMax, handshakeMs } = options
   const gate = new InboundGate(() => performance.now())
   const watch = new HandshakeWatch(keys, options.onUnknownPeer, (host) => gate.isPeer(host))
-  const inner: Partial<Inner> = {}
+  const internals: Partial<Internals> = {}
   const libp2p = await createLibp2p({
     start: false,
     privateKey: options.privateKey,
     addresses: { listen: listen === undefined ? [] : [multiaddrOf(listen)] },
     transports: [
       (components) => {
-        inner.upgrader = components.upgrader
-        inner.transport = tcp()(components)
-        guardListeners(inner.transport, (host) => gate.admits(host))
-        return inner.transport
+        internals.upgrader = components.upgrader
+        internals.transport = tcp()(components)
+        guardListeners(internals.transport, (host) => gate.admits(host))
+        return internals.transport
       },
     ],
     connectionEncrypters: [noise()],
@@ -85,9 +85,9 @@ export async function createNode(options: NodeOptions): Promise<ClusterNode> {
   })
   libp2p.addEventListener('connection:open', ({ detail }: CustomEvent<Connection>) => {
     watch.completed(detail)
-    gate.met(hostOf(addressOfPeer(detail.remoteAddr)))
+    gate.markAuthenticated(hostOf(addressOfPeer(detail.remoteAddr)))
   })
-  return new ClusterNode(libp2p, inner as Inner, keys)
+  return new ClusterNode(libp2p, internals as Internals, keys)
 }
 
 /** Enforces the allow-list. The check runs after the Noise handshake, because peer ids are authenticated only then. */
@@ -108,7 +108,7 @@ type NodeDialOutcome = { ok: true; connection: Connection } | { ok: false; failu
 
 export class ClusterNode {
   readonly libp2p: Libp2p
-  readonly #inner: Inner
+  readonly #internals: Internals
   readonly #keys: KeyRing
   /** The key to try first for each address, if it is not the primary key. */
   readonly #keyFor = new Map<string, Uint8Array>()
@@ -116,9 +116,9 @@ export class ClusterNode {
   #timer: NodeJS.Timeout | undefined
   #isStopped = false
 
-  constructor(libp2p: Libp2p, inner: Inner, keys: KeyRing) {
+  constructor(libp2p: Libp2p, internals: Internals, keys: KeyRing) {
     this.libp2p = libp2p
-    this.#inner = inner
+    this.#internals = internals
     this.#keys = keys
   }
 
@@ -128,7 +128,7 @@ export class ClusterNode {
    */
   async listenToo(endpoint: Endpoint): Promise<void> {
     if (this.#isStopped) return
-    const listener = this.#inner.transport.createListener({ upgrader: this.#inner.upgrader })
+    const listener = this.#internals.transport.createListener({ upgrader: this.#internals.upgrader })
     try {
       await listener.listen(multiaddr(multiaddrOf(endpoint)))
     } catch {
@@ -190,10 +190,10 @@ export class ClusterNode {
     // The transport and the upgrader pass these options to the protector, which reads `attempt`.
     const options: ProtectOptions & { signal: AbortSignal; upgrader: Upgrader } = {
       signal,
-      upgrader: this.#inner.upgrader,
+      upgrader: this.#internals.upgrader,
       attempt,
     }
-    return this.#inner.transport.dial(multiaddr(multiaddrOf({ address: hostOf(address), port })), options)
+    return this.#internals.transport.dial(multiaddr(multiaddrOf({ address: hostOf(address), port })), options)
   }
 
   #keysToTry(address: string): readonly Uint8Array[] {

@@ -104,15 +104,15 @@ export class PeerLink {
   }
 
   /** Time of the next check. */
-  dueMs(patience: LinkTimeouts): number {
+  dueMs(timeouts: LinkTimeouts): number {
     const renewal = this.#renewal
     const renewalMs = renewal === undefined ? Infinity : renewal.isDue ? renewal.byMs : renewal.fromMs
-    return Math.min(renewalMs, this.#timeoutAtMs(patience), this.#usedAtMs + patience.idleMs)
+    return Math.min(renewalMs, this.#timeoutAtMs(timeouts), this.#usedAtMs + timeouts.idleMs)
   }
 
-  inspect(patience: LinkTimeouts, nowMs: number): LinkState {
+  inspect(timeouts: LinkTimeouts, nowMs: number): LinkState {
     const renewal = this.#renewal
-    if (nowMs >= this.#timeoutAtMs(patience)) {
+    if (nowMs >= this.#timeoutAtMs(timeouts)) {
       if (this.isUnresponsive) return 'no answer'
       this.#unresponsiveSinceMs = nowMs
       return 'silent'
@@ -122,7 +122,7 @@ export class PeerLink {
       renewal.isDue = true
       return 'renewal due'
     }
-    return nowMs >= this.#usedAtMs + patience.idleMs ? 'idle' : 'in order'
+    return nowMs >= this.#usedAtMs + timeouts.idleMs ? 'idle' : 'in order'
   }
 
   /** Time at which the connection is marked unresponsive or, if already marked, is closed. */
@@ -253,17 +253,17 @@ export class Peering {
 
   /** Time of the next check of any connection. Connections to neighbors have no idle timeout. */
   dueMs(isNeighbour: boolean): number {
-    let dueMs = this.#current.dueMs(this.#patience(isNeighbour))
+    let dueMs = this.#current.dueMs(this.#timeouts(isNeighbour))
     for (const { endAtMs } of this.#surplus) dueMs = Math.min(dueMs, endAtMs)
     return dueMs
   }
 
   /** Checks the active connection. */
   inspect(isNeighbour: boolean, nowMs: number): LinkState {
-    return this.#current.inspect(this.#patience(isNeighbour), nowMs)
+    return this.#current.inspect(this.#timeouts(isNeighbour), nowMs)
   }
 
-  #patience(isNeighbour: boolean): LinkTimeouts {
+  #timeouts(isNeighbour: boolean): LinkTimeouts {
     return {
       silentMs: this.#config.silentStreamMs * 2 ** Math.min(this.#silences, SILENCES_MAX),
       idleMs: isNeighbour ? Infinity : this.#config.linkIdleMs,

@@ -147,10 +147,10 @@ export class RpcEndpoint {
     bytesMax: number = RPC_BYTES_MAX,
   ): void {
     this.counters.questionsAsked++
-    const refusal = this.#refusal(to, topic, content)
-    if (refusal !== undefined) {
+    const rejectionReason = this.#rejectionReason(to, topic, content)
+    if (rejectionReason !== undefined) {
       this.counters.questionsUnanswered++
-      return done({ ok: false, failure: 'refused', text: refusal })
+      return done({ ok: false, failure: 'refused', text: rejectionReason })
     }
     this.#seq = (this.#seq + 1) >>> 0
     const seq = this.#seq
@@ -168,7 +168,7 @@ export class RpcEndpoint {
     this.#pump(to)
   }
 
-  #refusal(to: string, topic: string, content: Uint8Array): string | undefined {
+  #rejectionReason(to: string, topic: string, content: Uint8Array): string | undefined {
     if (!isTopic(topic)) return `${topic} is not a valid topic name`
     if (content.length > RPC_BYTES_MAX)
       return `the request is ${content.length} bytes, over the limit of ${RPC_BYTES_MAX}`

@@ -136,7 +136,7 @@ export class GossipCore {
     )
     this.#failureDetector = new FailureDetector(config, this.#roster, this.#awareness, this.counters, random, {
       send: (to, message) => this.#send(to, 'probe', message),
-      ping: (to, seq, greeting, nowMs) => this.#exchange.ping(to, seq, greeting, nowMs),
+      ping: (to, seq, isInitial, nowMs) => this.#exchange.ping(to, seq, isInitial, nowMs),
       succeeded: (nowMs) => {
         this.#stallDetector.exchangeSucceeded()
         this.#lastExchangeMs = nowMs

@@ -64,10 +64,10 @@ export class Exchange {
     this.#report.setLoad(report, nowMs)
   }
 
-  /** Sends a ping. The initial ping on a connection (`greeting`) includes this node's full record. */
-  ping(to: string, seq: number, greeting: boolean, nowMs: number): void {
+  /** Sends a ping. The initial ping on a connection (`isInitial`) includes this node's full record. */
+  ping(to: string, seq: number, isInitial: boolean, nowMs: number): void {
     const target = this.#roster.table.get(to)
-    const owed: PendingUpdate[] = greeting || this.#roster.hasLeft ? [fullUpdate(this.#roster.own.state)] : []
+    const owed: PendingUpdate[] = isInitial || this.#roster.hasLeft ? [fullUpdate(this.#roster.own.state)] : []
     // Piggyback the suspicion on the probe, so that the suspect can refute it in the ack.
     if (target?.status === 'suspect') owed.push({ state: target, record: false, statusUpdate: true })
     const { viewHash } = this.#roster.table
@@ -76,7 +76,7 @@ export class Exchange {
     // Attach a digest to the initial ping only if it can list all members. In a larger cluster, wait until the ack
     // shows that the member lists differ.
     const { all } = this.#roster.table
-    const names = greeting && !this.#roster.hasLeft && all.length <= this.#config.digestEntriesMax
+    const names = isInitial && !this.#roster.hasLeft && all.length <= this.#config.digestEntriesMax
     const digest = names ? { digest: this.#digest() } : {}
     this.#send(to, 'probe', {
       type: 'ping',

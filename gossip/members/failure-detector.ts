@@ -30,8 +30,8 @@ import type { CoreCounters } from '../counters.ts'
 
 interface FailureDetectorActions {
   send(to: string, message: Message): void
-  /** Sends a ping. The initial ping on a connection (`greeting`) includes this node's full record. */
-  ping(to: string, seq: number, greeting: boolean, nowMs: number): void
+  /** Sends a ping. The initial ping on a connection (`isInitial`) includes this node's full record. */
+  ping(to: string, seq: number, isInitial: boolean, nowMs: number): void
   /** Called when an exchange initiated by this node succeeds. */
   succeeded(nowMs: number): void
 }
@@ -115,11 +115,11 @@ export class FailureDetector {
   }
 
   /**
-   * Starts a probe and returns its sequence number, or undefined if none was sent. `greeting` marks the initial ping on
+   * Starts a probe and returns its sequence number, or undefined if none was sent. `isInitial` marks the initial ping on
    * a new connection, whose failure causes no suspicion.
    */
-  start(target: string, greeting: boolean, nowMs: number): number | undefined {
-    if (!greeting && this.#probes.isProbing(target)) return undefined
+  start(target: string, isInitial: boolean, nowMs: number): number | undefined {
+    if (!isInitial && this.#probes.isProbing(target)) return undefined
     const seq = this.#nextSeq()
     const { probeTimeoutMs, probeDeadlineMs, probeFinalMs, indirectProbes } = this.#config
     const timeoutMs = this.#awareness.scale(probeTimeoutMs)
@@ -141,9 +141,9 @@ export class FailureDetector {
       nacks: 0,
       nacksWanted: indirectProbes,
       vouchers: 0,
-      greeting,
+      greeting: isInitial,
     })
-    this.#actions.ping(target, seq, greeting, nowMs)
+    this.#actions.ping(target, seq, isInitial, nowMs)
     return seq
   }
 
@@ -233,8 +233,8 @@ export class FailureDetector {
     const { suspicionMinMs, suspicionMaxFactor } = this.#config
     // Do not scale this timeout by the awareness (local health) score, because an attacker could raise the score by
     // accusing this node repeatedly.
-    const patienceMs = suspicionMinMs * suspicionMaxFactor
-    return nowMs - state.heardAtMs > patienceMs && !this.#disputes.isSettled(state, patienceMs, nowMs)
+    const maxWaitMs = suspicionMinMs * suspicionMaxFactor
+    return nowMs - state.heardAtMs > maxWaitMs && !this.#disputes.isSettled(state, maxWaitMs, nowMs)
   }
 
   #answeredIndirectly(nowMs: number): void {
@@ -256,8 +256,8 @@ export class FailureDetector {
     }
     this.#counters.errands++
     const seq = this.#nextSeq()
-    const patienceMs = this.#config.probeDeadlineMs * HELPER_SHARE
-    this.#indirectProbes.start(seq, { requester: from, requesterSeq, target, deadlineAtMs: nowMs + patienceMs })
+    const maxWaitMs = this.#config.probeDeadlineMs * HELPER_SHARE
+    this.#indirectProbes.start(seq, { requester: from, requesterSeq, target, deadlineAtMs: nowMs + maxWaitMs })
     this.#actions.ping(target, seq, false, nowMs)
   }
 
@@ -351,14 +351,14 @@ function hasFailed(probe: Probe, nowMs: number): boolean {
 }
 
 /** Time of the next round of indirect probes. */
-function helpAtMs({ greeting, asked, pending, timeoutAtMs, deadlineAtMs, askAgainAtMs }: Probe): number {
-  if (greeting || asked === ASKED_MAX) return Infinity
+function helpAtMs({ greeting: isInitial, asked, pending, timeoutAtMs, deadlineAtMs, askAgainAtMs }: Probe): number {
+  if (isInitial || asked === ASKED_MAX) return Infinity
   if (asked === 0) return timeoutAtMs
   return pending.size === 0 ? deadlineAtMs : askAgainAtMs
 }
 
-function repeatAtMs({ greeting, repeated, deadlineAtMs }: Probe): number {
-  return greeting || repeated ? Infinity : deadlineAtMs
+function repeatAtMs({ greeting: isInitial, repeated, deadlineAtMs }: Probe): number {
+  return isInitial || repeated ? Infinity : deadlineAtMs
 }
 
 function dueMs(probe: Probe): number {
@@ -551,10 +551,10 @@ export class DisputedMembers {
   }
 
   /** Whether the member refuted recently, which proves that it is alive and only the direct link is broken. */
-  isSettled({ id, record, heardAtMs }: DisputedMember, patienceMs: number, nowMs: number): boolean {
+  isSettled({ id, record, heardAtMs }: DisputedMember, maxWaitMs: number, nowMs: number): boolean {
     const dispute = this.#disputes.get(id)
     if (dispute === undefined || dispute.atMs < heardAtMs || dispute.incarnation >= record.incarnation) return false
-    return nowMs - dispute.atMs <= patienceMs * 2 ** Math.min(DOUBLINGS_MAX, dispute.refuted + 1)
+    return nowMs - dispute.atMs <= maxWaitMs * 2 ** Math.min(DOUBLINGS_MAX, dispute.refuted + 1)
   }
 }
 

@@ -148,7 +148,7 @@ export class Roster {
     this.#metAt.delete(id)
     this.#metAt.set(id, met)
     if (this.#metAt.size > 2 * this.#config.membersMax) this.#metAt.delete(this.#metAt.keys().next().value!)
-    return whereMet(met, record) !== whereMet(before, record)
+    return selectObservedAddress(met, record) !== selectObservedAddress(before, record)
   }
 
   setRecord(record: OwnRecord, nowMs: number): void {
@@ -399,7 +399,7 @@ export class Roster {
   }
 
   #member(state: MemberState, nowMs: number): Member {
-    const metAt = whereMet(this.#metAt.get(state.id), state.record)
+    const metAt = selectObservedAddress(this.#metAt.get(state.id), state.record)
     const member = toMember(state, this.table.reports, nowMs)
     if (metAt !== undefined) member.metAt = metAt
     return member
@@ -420,7 +420,7 @@ function isNamed(address: string, record: Places | undefined): boolean {
  * Selects a peer's address from the source addresses of its connections. A multihomed host may dial from any of its
  * addresses, so the advertised address is preferred if a connection ever used it.
  */
-function whereMet(addresses: readonly string[] = [], record: Places | undefined): string | undefined {
+function selectObservedAddress(addresses: readonly string[] = [], record: Places | undefined): string | undefined {
   return addresses.some((address) => isNamed(address, record)) ? record?.gossipAddress : addresses[0]
 }
 

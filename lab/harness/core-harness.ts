@@ -186,7 +186,7 @@ export class Harness {
   clientNumber(address: string): number {
     if (familyInUse() === 4) return parseIpv4(address)
     const number = ipv6Number(ipv6Of(address), 0)
-    this.core.addresses.meet(number, ipv6Of(address), 0)
+    this.core.addresses.remember(number, ipv6Of(address), 0)
     return number
   }
 

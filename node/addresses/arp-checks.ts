@@ -223,7 +223,7 @@ export const PROBE_WAIT_MS = 60
  * Timeout for further ARP probes after the first `PROBES`. It can be longer, because these probes are sent while
  * waiting for the VIP owner to be declared dead.
  */
-const PROBE_PATIENT_MS = 250
+const PROBE_LONG_TIMEOUT_MS = 250
 const PROBES = 2
 const PROBE_EVERY_MS = 500
 /** How long an unanswered probe remains evidence that the VIP is unused. */
@@ -268,7 +268,7 @@ export class AddressProbes {
   /** If a probe is due, counts it as sent and returns its timeout, ms. Otherwise returns undefined. */
   due(nowMs: number): number | undefined {
     if (nowMs < this.#nextMs) return undefined
-    const waitMs = this.#sent < PROBES ? PROBE_WAIT_MS : PROBE_PATIENT_MS
+    const waitMs = this.#sent < PROBES ? PROBE_WAIT_MS : PROBE_LONG_TIMEOUT_MS
     this.#sent++
     this.#waiting.push(nowMs)
     this.#nextMs = nowMs + (this.#sent < PROBES ? PROBE_WAIT_MS : PROBE_EVERY_MS)
@@ -334,7 +334,7 @@ const NEIGHBOUR_FRESH_MS = 1_000
  */
 const NEIGHBOUR_EVERY_MS = 50
 /** Time without a reply after which neighbors are probed less often. */
-const NEIGHBOUR_PATIENCE_MS = 5_000
+const NEIGHBOR_BACKOFF_AFTER_MS = 5_000
 const NEIGHBOUR_RARELY_MS = 500
 
 /** Tracks whether any neighbor on a segment (a router or a peer's host) replies to ARP. */
@@ -352,9 +352,9 @@ class NeighbourWatch {
   due(nowMs: number): boolean {
     if (nowMs < this.#nextMs) return false
     // After a long pause, start again at the fast probe rate and disregard the earlier timeouts.
-    if (nowMs - this.#nextMs > NEIGHBOUR_PATIENCE_MS) this.#vainSinceMs = Infinity
+    if (nowMs - this.#nextMs > NEIGHBOR_BACKOFF_AFTER_MS) this.#vainSinceMs = Infinity
     this.#vainSinceMs = Math.min(this.#vainSinceMs, nowMs)
-    const isVain = nowMs - this.#vainSinceMs > NEIGHBOUR_PATIENCE_MS
+    const isVain = nowMs - this.#vainSinceMs > NEIGHBOR_BACKOFF_AFTER_MS
     this.#nextMs = nowMs + (isVain ? NEIGHBOUR_RARELY_MS : NEIGHBOUR_EVERY_MS)
     return true
   }

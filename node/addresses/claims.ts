@@ -263,7 +263,10 @@ export function publishedView(
     let place = 0
     for (const address of member.record.homes) {
       const own = ownBehind(address, member)
-      const why = own === undefined ? refusal(address, ranges, nodeAddresses, gateways) : ownRefusal(own, member)
+      const why =
+        own === undefined
+          ? rejectionReason(address, ranges, nodeAddresses, gateways)
+          : nodeIpRejectionReason(own, member)
       if (why === undefined) {
         list(listed, address, member, place++, true)
         continue
@@ -277,7 +280,7 @@ export function publishedView(
   for (const member of members.filter(present)) {
     let place = member.record.homes.length
     for (const { address } of member.record.announces) {
-      if (homes.has(address) || refusal(address, ranges, nodeAddresses, gateways) !== undefined) continue
+      if (homes.has(address) || rejectionReason(address, ranges, nodeAddresses, gateways) !== undefined) continue
       list(listed, address, member, place++, false)
     }
   }
@@ -332,7 +335,7 @@ function ownOf(address: string, [preferred]: readonly Member[]): Pick<Vip, 'own'
  * Returns why a node may not publish a node IP, or undefined if it may. A node may publish only its own IP, which for
  * IPv4 must be its gossip address.
  */
-function ownRefusal({ address, inner }: OwnAddress, { record }: Member): string | undefined {
+function nodeIpRejectionReason({ address, inner }: OwnAddress, { record }: Member): string | undefined {
   if (aliasAddressOf(address) !== inner) return `whose alias address is not ${inner}`
   if (isIpv6Text(address) || address === record.gossipAddress) return undefined
   return `as its node IP, but peers reach it at ${record.gossipAddress}`
@@ -457,7 +460,7 @@ export function withWithheld(
   return [...others, ...ours]
 }
 
-function refusal(
+function rejectionReason(
   address: string,
   ranges: readonly IpBlock[],
   nodeAddresses: ReadonlyMap<string, Member>,

@@ -47,10 +47,10 @@ export class EndpointVerifier {
     if (member === undefined || this.#isMeeting || nowMs < this.#nextMs) return
     this.#isMeeting = true
     this.#nextMs = nowMs + EVERY_MS
-    void this.#meet(member).finally(() => (this.#isMeeting = false))
+    void this.#verify(member).finally(() => (this.#isMeeting = false))
   }
 
-  async #meet(member: Member): Promise<void> {
+  async #verify(member: Member): Promise<void> {
     try {
       await this.#ask(member.record.id, TOPIC, new Uint8Array(0), WAIT_MS)
     } catch (error) {

@@ -196,8 +196,8 @@ export class FailoverRunner {
     const { version, unsure: stale, atMs } = this.#lastEvaluation
     const isSame =
       clusterState.version === version && clusterState.unsure === stale && clusterState.links.claimLinks === this.#links
-    const isUncertain = clusterState.lastExchangeAgeMs > this.#isolationMs / 2
-    if (isSame && !isUncertain && nowMs < this.#failover.wakeMs && nowMs - atMs < EVALUATION_INTERVAL_MAX_MS) return
+    const isGossipOverdue = clusterState.lastExchangeAgeMs > this.#isolationMs / 2
+    if (isSame && !isGossipOverdue && nowMs < this.#failover.wakeMs && nowMs - atMs < EVALUATION_INTERVAL_MAX_MS) return
     this.evaluate()
   }
 

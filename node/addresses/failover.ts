@@ -515,8 +515,8 @@ export class Failover {
    * discovered, because the responding host might be a cluster node.
    */
   #hasLastingConflict(address: string, { members }: FailoverInput, nowMs: number): boolean {
-    const outsider = this.#conflictingHosts.get(address)
-    if (outsider === undefined || nowMs - outsider.sinceMs < WITHHOLD_MS) return false
+    const conflictingHost = this.#conflictingHosts.get(address)
+    if (conflictingHost === undefined || nowMs - conflictingHost.sinceMs < WITHHOLD_MS) return false
     return members.some((member) => !member.self && present(member))
   }
 

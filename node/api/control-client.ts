@@ -61,7 +61,7 @@ async function requestJson<T>(query: ControlRequest): Promise<T> {
       cause: error,
     })
   }
-  if (statusCode !== 200) throw refusal(socketPath, `${method} ${path}`, statusCode, value)
+  if (statusCode !== 200) throw responseError(socketPath, `${method} ${path}`, statusCode, value)
   return value as T
 }
 
@@ -101,7 +101,7 @@ export async function* controlLines(
       else rest = [...lines, rest].join('\n')
     }
     if (response.statusCode !== 200) {
-      throw refusal(socketPath, `GET ${path}`, response.statusCode ?? 0, parsed(rest))
+      throw responseError(socketPath, `GET ${path}`, response.statusCode ?? 0, parsed(rest))
     }
   } catch (error) {
     throw error instanceof NodeError ? error : fail(error)
@@ -120,7 +120,7 @@ function parsed(text: string): unknown {
 }
 
 /** Builds the error for a non-200 response, keeping the daemon's error code if it sent one. */
-function refusal(socketPath: string, what: string, statusCode: number, body: unknown): NodeError {
+function responseError(socketPath: string, what: string, statusCode: number, body: unknown): NodeError {
   const { code, message, remedy, problems } = (typeof body === 'object' && body !== null ? body : {}) as Record<
     string,
     unknown

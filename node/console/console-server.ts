@@ -81,11 +81,11 @@ export function createConsoleServer(options: ConsoleOptions): ConsoleServer {
     const path = request.url.split('?', 1)[0]!
     const isPage = path === '/' || files.has(path)
     const accessType = isPage ? 'page' : READING.includes(request.method) ? 'look' : 'act'
-    const refusal = gate.refusal(request.headers, accessType)
+    const rejection = gate.rejection(request.headers, accessType)
     if (gate.isFromProxy(request.headers)) onProxy?.(true)
     else if (accessType === 'act' && token === undefined) onProxy?.(false)
-    if (refusal === undefined) return
-    await reply.code(refusal.statusCode).send({ error: 'refused', message: refusal.message })
+    if (rejection === undefined) return
+    await reply.code(rejection.statusCode).send({ error: 'refused', message: rejection.message })
   })
   // Replace the default connection limit, which rejects new clients. The new limit instead closes a connection of the
   // client that has the most connections.

@@ -31,7 +31,7 @@ export interface GateOptions {
 /** Type of access: static files without cluster data (`page`), reading cluster data (`look`), or an action (`act`). */
 export type AccessType = 'page' | 'look' | 'act'
 
-export interface Refusal {
+export interface Rejection {
   statusCode: 401 | 403
   message: string
 }
@@ -47,7 +47,7 @@ export class Gate {
     this.#proxySecret = proxySecret === undefined ? undefined : Buffer.from(proxySecret)
   }
 
-  refusal(headers: IncomingHttpHeaders, accessType: AccessType): Refusal | undefined {
+  rejection(headers: IncomingHttpHeaders, accessType: AccessType): Rejection | undefined {
     const { host, origin, authorization } = headers
     if (host === undefined || !this.#names.has(hostOf(host))) {
       const message = `host name ${host ?? '(missing)'} is not allowed for this console: if it is yours, add it to console.names`

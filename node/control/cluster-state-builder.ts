@@ -67,7 +67,7 @@ export class ClusterStateBuilder {
   #hadAnycast: boolean
   /** Time at which this node became ready to announce anycast routes, ms. */
   #readySinceMs: number | undefined
-  #hasMet = false
+  #hasReachedPeers = false
   #number = 0
 
   constructor(options: ClusterStateBuilderOptions) {
@@ -142,8 +142,8 @@ export class ClusterStateBuilder {
     if (!own.announces || (config.anycast.length === 0 && !this.#hadAnycast)) return undefined
     this.#hadAnycast = true
     this.#readySinceMs ??= nowMs
-    this.#hasMet ||= !known.some(isUnmet) || nowMs - this.#readySinceMs >= MEETING_MS
-    if (!this.#hasMet) return undefined
+    this.#hasReachedPeers ||= !known.some(isUnmet) || nowMs - this.#readySinceMs >= MEETING_MS
+    if (!this.#hasReachedPeers) return undefined
     const canServe = config.anycast.some((address) => servesAny(self.member.record, address))
     const canTake = canServe || known.some((one) => !one.member.self && mayServe(one))
     return {

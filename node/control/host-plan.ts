@@ -117,7 +117,7 @@ function clamps(
   const [smallest, largest] = [Math.min(...own), Math.max(...own)]
   const carrierBytes = encryption === 'none' ? (tunnels === 'udp' ? UDP_HEADER_BYTES : 0) : WIREGUARD_BYTES
   const addedBytes = addressing === 'nat' ? 0 : OUTER_HEADER_BYTES + carrierBytes
-  const innerSize = (arriving: number): number => Math.min(arriving, INTERNET_MTU) - addedBytes
+  const aliasSize = (arriving: number): number => Math.min(arriving, INTERNET_MTU) - addedBytes
   const isTunnelled = ({ homes }: Vip): boolean =>
     addressing !== 'nat' &&
     homes.some(
@@ -130,15 +130,15 @@ function clamps(
   const sizes = [
     ...addresses.map((one) => {
       const arriving = Math.min(smallest, arrivingMtu(one, mtus))
-      const isInner = one.own !== undefined
-      const size = isInner ? innerSize(arriving) : isTunnelled(one) ? arriving - addedBytes : arriving
-      return { address: one.address, size, isBothWays: isInner }
+      const isAlias = one.own !== undefined
+      const size = isAlias ? aliasSize(arriving) : isTunnelled(one) ? arriving - addedBytes : arriving
+      return { address: one.address, size, isBothWays: isAlias }
     }),
     // The preferred owners and segments of the addresses left by the previous daemon are not known yet.
     ...kept.map((address) => {
       const arriving = Math.min(smallest, ...mtus.values())
-      const isInner = isAliasAddress(address)
-      return { address, size: isInner ? innerSize(arriving) : arriving - addedBytes, isBothWays: isInner }
+      const isAlias = isAliasAddress(address)
+      return { address, size: isAlias ? aliasSize(arriving) : arriving - addedBytes, isBothWays: isAlias }
     }),
   ]
   return sizes

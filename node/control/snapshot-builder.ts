@@ -5,7 +5,7 @@ import type { Snapshot, SnapshotAddress, SnapshotMember, SnapshotTable } from '.
 import type { Attachment } from '../../gossip/types.ts'
 import type { PolicyView, RoutingTable } from '../../policy/types.ts'
 import { isClaimed, type Vip } from '../addresses/claims.ts'
-import { isMetElsewhere, isPreferred } from '../../gossip/preferred.ts'
+import { hasAddressMismatch, isPreferred } from '../../gossip/preferred.ts'
 import type { Placement } from '../ejection/restricted-views.ts'
 import { restoredAddress } from './host-plan.ts'
 import { hasStopped } from './own-record.ts'
@@ -51,7 +51,7 @@ export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
       ...roleOf(announced.has(published.address), indices.get(claims.formers.get(published.address) ?? '')),
       ...(published.isAnycast && { isAnycast: true as const }),
       ...(!isClaimed(published) && published.vipOwners.some(({ self }) => self) && { isRouted: true as const }),
-      ...innerOf(published, clusterState, indices),
+      ...aliasFieldsOf(published, clusterState, indices),
       flowMisses: flowMissesOf(published.address),
     })),
     services: config.services.map(({ protocol, port }, service) => ({
@@ -75,7 +75,7 @@ export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
  * Returns the details of an alias address: for this node's alias, the node IP to translate it to; for a peer's alias,
  * the peer to which replies are tunneled.
  */
-function innerOf(
+function aliasFieldsOf(
   { own, homes: [home] }: Vip,
   { config }: ClusterState,
   indices: ReadonlyMap<string, number>,
@@ -146,7 +146,7 @@ function snapshotMember(
     macs: record.attachments.filter(isOwn).map(({ mac }) => parseMac(mac)),
     address: parseIpv4(record.gossipAddress),
     ...(record.sourceAddresses !== undefined && { sourceAddresses: record.sourceAddresses.map(ipNumber) }),
-    ...(isMetElsewhere(member) && { isElsewhere: true as const }),
+    ...(hasAddressMismatch(member) && { isElsewhere: true as const }),
     mtu: link === undefined ? links.mtu : Math.min(link.ours.mtu, link.theirs.mtu),
     ...(wireguard !== undefined && record.encryption !== undefined
       ? { encrypted: true as const }

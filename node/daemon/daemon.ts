@@ -197,11 +197,11 @@ class Daemon {
 
   /** Periodically probes the anycast VIPs, to detect another cluster that uses the same addresses. */
   #detectOtherClusters({ cluster }: Joined): void {
-    const greetings = new AnycastBeacons(parseIpv4(this.#reloader.config.nodeAddress))
-    const close = (): void => greetings.close()
+    const beacons = new AnycastBeacons(parseIpv4(this.#reloader.config.nodeAddress))
+    const close = (): void => beacons.close()
     this.#undo.add('greetings', close, close)
     const others = new OtherClusters({
-      greetings,
+      greetings: beacons,
       anycast: () => this.#reloader.config.anycast,
       keys: () => cluster.keys.probeKeys,
       warnings: this.#warnings,

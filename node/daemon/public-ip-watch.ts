@@ -90,7 +90,7 @@ export class PublicIpWatch {
     if (ids.length === 0) return
     this.#isAsking = true
     void this.#follow(ids, passedOn)
-      .catch((error: unknown) => this.#complain(error))
+      .catch((error: unknown) => this.#reportError(error))
       .finally(() => (this.#isAsking = false))
   }
 
@@ -115,7 +115,7 @@ export class PublicIpWatch {
     // address.
     if (agreed !== reachOf(reloader.config) && passedOn() > 0) {
       this.#pauseMs = PAUSE_MS
-      this.#complain(
+      this.#reportError(
         `peers now reach this host at ${agreed}; the new address takes effect once no redirected connections remain`,
       )
       return
@@ -131,7 +131,9 @@ export class PublicIpWatch {
     if (isChanged || !reloader.isReachLearned) {
       if (!reloader.learnReach(reachedAt)) {
         const remedy = 'set encryption: all or tunnels: udp on every node'
-        this.#complain(`peers reach this host through NAT at ${reachedAt}, where IPIP tunnels do not work: ${remedy}`)
+        this.#reportError(
+          `peers reach this host through NAT at ${reachedAt}, where IPIP tunnels do not work: ${remedy}`,
+        )
         return
       }
       void this.#saver.save().catch(() => undefined)
@@ -141,7 +143,7 @@ export class PublicIpWatch {
       book.record({ type: 'reached-at', why: `peers reach this host at ${reachedAt} instead of ${before}` })
   }
 
-  #complain(error: unknown): void {
+  #reportError(error: unknown): void {
     if (this.#options.warnings.raise('reached-at', error))
       this.#options.log.warn({ event: 'reached-at', error }, 'keeping the current public IP')
   }

@@ -42,9 +42,9 @@ const BUSY: readonly (string | undefined)[] = ['E_HOST_BUSY', 'E_ALREADY_RUNNING
 export async function answerUnlessGone<T>(
   ask: () => Promise<T>,
   isAlive: () => Promise<boolean> = isInstanceAlive,
-  patienceMs = ANSWER_MS_MAX,
+  timeoutMs = ANSWER_MS_MAX,
 ): Promise<T | undefined> {
-  const deadlineMs = performance.now() + patienceMs
+  const deadlineMs = performance.now() + timeoutMs
   for (;;) {
     // Check for a running daemon before sending the request. If the daemon exits after the check, the retry detects
     // that. If a daemon starts after the check, the cleanup detects that.

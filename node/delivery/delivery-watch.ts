@@ -175,8 +175,8 @@ export class DeliveryWatch {
     if (sample === undefined) return
     watched.sampledMs ??= nowMs
     const isUdp = service.protocol === 'udp'
-    const patienceMs = isUdp && sample.isReached && !sample.isRefused ? REPLY_MS : STACK_MS
-    if (!sample.isAnswered && nowMs - watched.sampledMs < patienceMs) return
+    const timeoutMs = isUdp && sample.isReached && !sample.isRefused ? REPLY_MS : STACK_MS
+    if (!sample.isAnswered && nowMs - watched.sampledMs < timeoutMs) return
     const isGood = isAccepted(service.protocol, sample)
     const isInFallback = !isTransparent(route.variant)
     const wantsProbe = !sample.isFixed && (!isGood || isInFallback) && this.#isProbeDue(watched, nowMs)

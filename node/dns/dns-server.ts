@@ -128,7 +128,7 @@ class DnsConnection {
     const different: Replaced[] = []
     for (const set of sets) {
       const reply = await this.#ask((id) => queryFor(id, set.name, set.type))
-      if (reply.code !== 'NOERROR' && reply.code !== 'NXDOMAIN') throw this.#refusal(reply, 'a query')
+      if (reply.code !== 'NOERROR' && reply.code !== 'NXDOMAIN') throw this.#replyError(reply, 'a query')
       const found = addressesIn(reply, set.name, set.type)
       if (found === 'alias') {
         throw this.fault(
@@ -150,11 +150,11 @@ class DnsConnection {
 
   async replace(sets: readonly AddressSet[]): Promise<void> {
     const reply = await this.#ask((id) => updateOf(id, this.#access.zone, sets))
-    if (reply.code !== 'NOERROR') throw this.#refusal(reply, 'an update')
+    if (reply.code !== 'NOERROR') throw this.#replyError(reply, 'an update')
     if (reply.signature !== 'right') throw this.fault('answered an update without a valid TSIG signature')
   }
 
-  #refusal({ code, signature }: DnsReply, what: string): NodeError {
+  #replyError({ code, signature }: DnsReply, what: string): NodeError {
     const { key, zone } = this.#access
     switch (signature) {
       case 'bad-key':

@@ -90,19 +90,27 @@ export async function examineHost(file: string | undefined, env: NodeJS.ProcessE
     return evaluateInterfaces(attachments, config?.published.length !== 0, config?.nodeAddressIpv6)
   })
   const device = config?.datapath.device ?? DEVICE_USUAL
-  const refusal = bpfLoadError()
-  const isTransparent = refusal === undefined && config?.addressing !== 'nat'
-  const subject = { commands, config, links, attachments, device, isTransparent, engine: datapathHere(config, refusal) }
-  await examineKernel(subject, refusal, check)
+  const loadError = bpfLoadError()
+  const isTransparent = loadError === undefined && config?.addressing !== 'nat'
+  const subject = {
+    commands,
+    config,
+    links,
+    attachments,
+    device,
+    isTransparent,
+    engine: datapathHere(config, loadError),
+  }
+  await examineKernel(subject, loadError, check)
   if (attachments.length > 0) await examineNetwork(subject, check)
   return findings
 }
 
 /** @param refusal the error from loading the eBPF programs, if they failed to load */
-async function examineKernel(subject: ExaminedHost, refusal: DatapathError | undefined, check: Check): Promise<void> {
+async function examineKernel(subject: ExaminedHost, loadError: DatapathError | undefined, check: Check): Promise<void> {
   const lack = await checkTunDevice()
-  await check('kernel', () => (lack === undefined ? checkKernel(subject, refusal) : resultsOfError(lack)))
-  await check('bpf engine', () => checkBpfDatapath(subject.config, refusal))
+  await check('kernel', () => (lack === undefined ? checkKernel(subject, loadError) : resultsOfError(lack)))
+  await check('bpf engine', () => checkBpfDatapath(subject.config, loadError))
 }
 
 async function examineNetwork(subject: ExaminedHost, check: Check): Promise<void> {

@@ -84,7 +84,7 @@ export function droppedBy(tables: readonly FirewallTable[], hook: Hook, packet: 
   for (const table of seeing) {
     for (const base of table.base.filter((candidate) => candidate.hook === hook)) {
       const fates = variants.flatMap((variant) => [...fatesIn(table, base, variant)])
-      if (fates.every((fate) => fate === 'drop')) return `${table.name}, chain ${base.chain}`
+      if (fates.every((verdict) => verdict === 'drop')) return `${table.name}, chain ${base.chain}`
     }
   }
   return undefined

@@ -152,7 +152,7 @@ export class FlowHandoff {
       scope: options.scope,
       view: options.view,
       now,
-      complain: (error) => this.#complain(error, 'sockets'),
+      reportError: (error) => this.#reportError(error, 'sockets'),
     })
     this.#lists = new FlowLists({
       datapath,
@@ -190,7 +190,7 @@ export class FlowHandoff {
       reportDispute: (dispute) => this.#recordDispute(dispute),
       now,
       random: Math.random,
-      complain: (error) => this.#complain(error, 'flow misses'),
+      reportError: (error) => this.#reportError(error, 'flow misses'),
     })
     this.#previous = new PreviousVipOwners(options.neighbours)
     this.#vanished = new VanishedClients({
@@ -294,14 +294,14 @@ export class FlowHandoff {
     this.#startPulls(nowMs)
     this.#askAgain(nowMs)
     void this.#own.loadNewAddresses()
-    this.#vanished.tick().catch((error: unknown) => this.#complain(error, 'vanished clients'))
+    this.#vanished.tick().catch((error: unknown) => this.#reportError(error, 'vanished clients'))
     if (nowMs - this.#expiredMs < 1_000) return
     this.#expiredMs = nowMs
     for (const address of this.#claims.keys()) {
       if (!this.#pulls.isAnyAsked(address, LATE_ACCEPT_MS, nowMs)) this.#claims.delete(address)
     }
-    this.#idleFlows.tick().catch((error: unknown) => this.#complain(error, 'silent flows'))
-    this.#newFlows.expire().catch((error: unknown) => this.#complain(error, 'late flows'))
+    this.#idleFlows.tick().catch((error: unknown) => this.#reportError(error, 'silent flows'))
+    this.#newFlows.expire().catch((error: unknown) => this.#reportError(error, 'late flows'))
   }
 
   /**
@@ -476,7 +476,7 @@ export class FlowHandoff {
       else log.warn({ ...facts, reason }, 'flow sync from peer failed')
     } catch (error) {
       this.#pulls.done(pull, member === membership.id ? 'answered' : 'given up', now())
-      this.#complain(error, 'pull')
+      this.#reportError(error, 'pull')
     } finally {
       heard?.()
       this.#noticeChanges(now())
@@ -526,7 +526,7 @@ export class FlowHandoff {
       const destinations = this.#livePeers().flatMap((id) => view().indexOf(id) ?? [])
       await datapath.transfer.forget({ published: ipNumber(address), destinations })
     } catch (error) {
-      this.#complain(error, 'stale flows')
+      this.#reportError(error, 'stale flows')
     }
   }
 
@@ -588,7 +588,7 @@ export class FlowHandoff {
     return { address: ipNumber(address), from, self, mayHaveRewritten, sinceMs, indexOf, isService, isOurs }
   }
 
-  #complain(error: unknown, what: string): void {
+  #reportError(error: unknown, what: string): void {
     this.#options.log.warn({ event: 'handoff', what, error }, 'flow handoff failed')
   }
 }

@@ -101,7 +101,7 @@ export interface FlowLookupOptions {
   now: () => number
   random: () => number
   /** Called on datapath errors. */
-  complain: (error: unknown) => void
+  reportError: (error: unknown) => void
 }
 
 export interface AskedFlows {
@@ -211,7 +211,7 @@ export class FlowLookup {
     try {
       await this.#askAll(asked)
     } catch (error) {
-      this.#options.complain(error)
+      this.#options.reportError(error)
     } finally {
       isAnswered = true
       void this.#work()

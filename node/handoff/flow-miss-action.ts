@@ -13,7 +13,7 @@ import type { SnapshotAddress } from '../../datapath/snapshot.ts'
 import type { HandoffView } from './handoff-view.ts'
 import type { PullTracker } from './pull-tracker.ts'
 
-export interface TreatmentFacts {
+export interface FlowMissFacts {
   nowMs: number
   view: Pick<HandoffView, 'isAnycast' | 'isOwn' | 'indexOf'>
   pulls: PullTracker
@@ -25,7 +25,7 @@ export interface TreatmentFacts {
   isAnybodyOut: boolean
 }
 
-export function flowMissAction(address: string, facts: TreatmentFacts): SnapshotAddress['flowMisses'] {
+export function flowMissAction(address: string, facts: FlowMissFacts): SnapshotAddress['flowMisses'] {
   const { nowMs, view, pulls, isAnyLiving, isAlone, isAnybodyOut } = facts
   if (view.isAnycast(address)) {
     // With anycast, flow misses come in bursts, so a lookup may time out although a peer has the flow. Reset a flow

@@ -26,7 +26,7 @@ export interface OwnFlowsOptions {
   scope: () => SocketScope | undefined
   view: () => HandoffView
   now: () => number
-  complain: (error: unknown) => void
+  reportError: (error: unknown) => void
 }
 
 export class OwnFlows {
@@ -78,7 +78,7 @@ export class OwnFlows {
       await this.take(listed)
       this.#loadedAddresses = new Set(scope.addresses)
     } catch (error) {
-      this.#options.complain(error)
+      this.#options.reportError(error)
     } finally {
       this.#isLoading = false
     }

@@ -5,12 +5,12 @@
  */
 
 /** Response timeout: half the minimum TCP retransmission timeout of a client. */
-const PATIENCE_MS = 100
+const RESPONSE_TIMEOUT_MS = 100
 
 export class ResponseBarrier {
   readonly #all = Promise.withResolvers<void>()
   #left = 0
-  #patience: Promise<void> | undefined
+  #timeout: Promise<void> | undefined
   #areOver = false
 
   /**
@@ -34,14 +34,14 @@ export class ResponseBarrier {
 
   /** Resolves when all peers have responded or the timeout expires. The timeout starts with the first call. */
   wait(): Promise<void> {
-    this.#patience ??= new Promise((resolve) => {
+    this.#timeout ??= new Promise((resolve) => {
       const end = (): void => {
         this.#areOver = true
         resolve()
       }
-      setTimeout(end, PATIENCE_MS).unref()
+      setTimeout(end, RESPONSE_TIMEOUT_MS).unref()
       void this.#all.promise.then(end)
     })
-    return this.#patience
+    return this.#timeout
   }
 }

@@ -136,8 +136,8 @@ export class HealthWatch {
   readonly #served = (address: string): string => this.#own.get(address) ?? address
 
   readonly #known = (fault: Fault): Fault => {
-    const inner = [...this.#own].find(([, own]) => own === fault.address)?.[0]
-    return inner === undefined ? fault : { ...fault, address: inner }
+    const alias = [...this.#own].find(([, own]) => own === fault.address)?.[0]
+    return alias === undefined ? fault : { ...fault, address: alias }
   }
 
   /**

@@ -22,10 +22,10 @@ const REDIRECTS_MAX = 3
 /** 5xx statuses that pass the check, because a working server sends them for a request that it does not support. */
 const UNSUPPORTED = [501, 505]
 const BODY_BYTES_MAX = 65_536
-/** The timeout is at least this multiple of the slowest recent response time, capped at `PATIENCE_MS`. */
+/** The timeout is at least this multiple of the slowest recent response time, capped at `TIMEOUT_MS_MAX`. */
 const TIMEOUT_FACTOR = 4
 const RESPONSE_TIMES_KEPT = 5
-const PATIENCE_MS = 30_000
+const TIMEOUT_MS_MAX = 30_000
 /** The next request is delayed by this multiple of the fastest recent response time, capped at `REST_MS_MAX`. */
 const REST_FACTOR = 20
 const REST_MS_MAX = 10_000
@@ -114,9 +114,9 @@ export class WebCheck {
    */
   async #withinTimeout(spec: CheckSpec, target: Target): Promise<CheckResult> {
     const { responseTimesMs: times, hasStraggler } = target
-    const learnedMs = Math.min(PATIENCE_MS, Math.round(TIMEOUT_FACTOR * Math.max(0, ...times)))
+    const learnedMs = Math.min(TIMEOUT_MS_MAX, Math.round(TIMEOUT_FACTOR * Math.max(0, ...times)))
     const timeoutMs = Math.max(spec.timeoutMs, learnedMs)
-    const response = this.#follow(spec, target, hasStraggler ? timeoutMs : Math.max(timeoutMs, PATIENCE_MS))
+    const response = this.#follow(spec, target, hasStraggler ? timeoutMs : Math.max(timeoutMs, TIMEOUT_MS_MAX))
     const late = Promise.withResolvers<undefined>()
     const timer = setTimeout(() => late.resolve(undefined), timeoutMs)
     const result = await Promise.race([response, late.promise])

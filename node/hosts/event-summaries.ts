@@ -141,9 +141,9 @@ function textOf({ host, turn, events }: Draft): string {
   const moves = movesOf(events, host)
   if (host !== undefined && turn !== undefined) return [transitionText(host, turn, events), ...moves].join('; ')
   if (moves.length > 0) return moves.join('; ')
-  const { member, address, why, host: notifier, also } = events[0]!
+  const { member, address, why, host: reporter, also } = events[0]!
   const about = [member, address].filter((one) => one !== null)
-  return `${about.length > 0 ? about.join(' ') : someOf([notifier, ...also])}: ${why}`
+  return `${about.length > 0 ? about.join(' ') : someOf([reporter, ...also])}: ${why}`
 }
 
 function transitionText(host: string, turn: Transition, events: readonly MergedEventJson[]): string {

@@ -132,7 +132,7 @@ class MdnsLink {
     socket.on('error', (error: Error) => this.#failed(socket, error))
     // The library also emits warnings for undecodable packets. Report only system call errors.
     socket.on('warning', (error: NodeJS.ErrnoException) => {
-      if (error.syscall !== undefined) this.#complain(error)
+      if (error.syscall !== undefined) this.#reportError(error)
     })
     socket.on('query', (packet) => {
       this.#records.question(packet, performance.now())
@@ -177,7 +177,7 @@ class MdnsLink {
   #send(): void {
     const { questions, answers } = this.#records.due(performance.now())
     const sent = (error: Error | null): void => {
-      if (error !== null && error !== undefined) this.#complain(error)
+      if (error !== null && error !== undefined) this.#reportError(error)
     }
     if (questions !== undefined) {
       this.#counters.questionsSent++
@@ -191,7 +191,7 @@ class MdnsLink {
   }
 
   #failed(socket: MulticastDNS, error: Error): void {
-    this.#complain(error)
+    this.#reportError(error)
     if (this.#socket !== socket) return
     this.#socket = undefined
     clearTimeout(this.#timer)
@@ -199,7 +199,7 @@ class MdnsLink {
     setTimeout(() => this.open(), REOPEN_MS).unref()
   }
 
-  #complain(error: Error): void {
+  #reportError(error: Error): void {
     this.#counters.errors++
     if (this.#complained || this.#closed) return
     this.#complained = true

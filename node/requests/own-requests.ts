@@ -81,8 +81,8 @@ export class OwnRequests {
 
   #read(meter: RequestMeter, nowMs: number): void {
     const elapsedMs = Number.isFinite(this.#readMs) ? nowMs - this.#readMs : 0
-    const patienceMs = this.#services.map((times) => times.patienceMs)
-    const { services, opening: awaitingFirstRequest } = meter.read(nowMs, patienceMs)
+    const longPollMs = this.#services.map((times) => times.longPollMs)
+    const { services, opening: awaitingFirstRequest } = meter.read(nowMs, longPollMs)
     const sample = { inFlight: 0, responses: 0, timed: 0, sumMs: 0, sumSquares: 0 }
     let transfers = 0
     services.forEach((reading, i) => {
@@ -93,7 +93,7 @@ export class OwnRequests {
       this.#unanswered += reading.unanswered
       for (const [timeMs, count] of reading.times) {
         // Cap the response time, so that one long poll does not outweigh a hundred ordinary responses in the average.
-        const limitedMs = Math.min(timeMs, patienceMs[i]!)
+        const limitedMs = Math.min(timeMs, longPollMs[i]!)
         sample.timed += count
         sample.sumMs += limitedMs * count
         sample.sumSquares += limitedMs ** 2 * count

@@ -28,13 +28,13 @@ const WINDOW_MS = 10_000
  * Long-poll threshold as a multiple of the 90th percentile response time. A waiting request is classified as a long
  * poll once the server has answered another request that arrived at least this threshold after it.
  */
-const PATIENCE_FACTOR = 3
-const PATIENCE_MS_MIN = 500
-const PATIENCE_EVERY_MS = 500
+const LONG_POLL_FACTOR = 3
+const LONG_POLL_MS_MIN = 500
+const LONG_POLL_UPDATE_MS = 500
 
 export class ServiceTimes {
   /** Long-poll threshold. See `RequestMeter.read`. */
-  patienceMs = PATIENCE_MS_MIN
+  longPollMs = LONG_POLL_MS_MIN
   readonly #service: string
   /** Two overlapping windows. Both record every value, and they are reset alternately. The first is the older one. */
   readonly #recent = [histogram(), histogram()]
@@ -42,7 +42,7 @@ export class ServiceTimes {
   #inFlight = 0
   #responses = 0
   #windowMs = 0
-  #patienceAgeMs = 0
+  #longPollAgeMs = 0
 
   constructor(service: string) {
     this.#service = service
@@ -63,9 +63,12 @@ export class ServiceTimes {
       total.count += count
       total.sumMs += timeMs * count
     }
-    if ((this.#patienceAgeMs += elapsedMs) < PATIENCE_EVERY_MS) return
-    this.#patienceAgeMs = 0
-    this.patienceMs = Math.min(WAIT_MS_MAX, Math.max(PATIENCE_MS_MIN, PATIENCE_FACTOR * (this.#percentileMs(90) ?? 0)))
+    if ((this.#longPollAgeMs += elapsedMs) < LONG_POLL_UPDATE_MS) return
+    this.#longPollAgeMs = 0
+    this.longPollMs = Math.min(
+      WAIT_MS_MAX,
+      Math.max(LONG_POLL_MS_MIN, LONG_POLL_FACTOR * (this.#percentileMs(90) ?? 0)),
+    )
   }
 
   get figures(): ServiceFigures {

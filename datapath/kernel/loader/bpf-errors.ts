@@ -59,10 +59,10 @@ export function sinceAtomics(arch: string = ownArch()): LinuxVersion {
 }
 
 /** Builds an E_NO_BPF error with the cause on the first line, the verifier log after it, and a remedy. */
-export function bpfError(refusal: BpfFailure, host: BpfEnvironment = circumstances()): DatapathError {
-  const { what, errno, words = '' } = refusal
+export function bpfError(failure: BpfFailure, host: BpfEnvironment = circumstances()): DatapathError {
+  const { what, errno, words = '' } = failure
   const errnoText = getSystemErrorMessage(-errno)
-  const { reason, remedy } = explained(refusal, host)
+  const { reason, remedy } = explained(failure, host)
   const message = `${what}: ${reason ?? errnoText}${words === '' ? '' : `\n${words}`}`
   return new DatapathError('E_NO_BPF', message, remedy, new Error(`${what}: ${errnoText}`))
 }

@@ -57,19 +57,19 @@ export class Classifier {
   readonly #on = new Set<number>()
   readonly #leftOut = new Map<number, string>()
   #program: number | undefined
-  #refusal: string
+  #inactiveReason: string
 
   /** @param refusal the status reason to report until a program is loaded */
-  constructor(name: string, log: ClassifierLog, refusal: string) {
+  constructor(name: string, log: ClassifierLog, inactiveReason: string) {
     this.name = name
     this.#log = log
-    this.#refusal = refusal
+    this.#inactiveReason = inactiveReason
   }
 
   /** Sets the file descriptor of the program to attach, or the reason why no program is available. */
   use(program: number | string): void {
     this.#program = typeof program === 'number' ? program : undefined
-    if (typeof program === 'string') this.#refusal = program
+    if (typeof program === 'string') this.#inactiveReason = program
   }
 
   /**
@@ -78,7 +78,7 @@ export class Classifier {
    */
   async attach({ name, ifindex }: InterfaceIdentity): Promise<void> {
     if (this.#program === undefined) return
-    const reason = (await strictFilter(name)) ?? this.#refusalOf(ifindex, this.#program)
+    const reason = (await strictFilter(name)) ?? this.#attachErrorOf(ifindex, this.#program)
     if (reason !== undefined) return this.leaveOut({ name, ifindex }, reason)
     this.#on.add(ifindex)
     this.#leftOut.delete(ifindex)
@@ -130,13 +130,13 @@ export class Classifier {
     this.#leftOut.delete(ifindex)
   }
 
-  #refusalOf(ifindex: number, programFd: number): string | undefined {
+  #attachErrorOf(ifindex: number, programFd: number): string | undefined {
     const { errno, reason } = putFilter({ ifindex, priority: BYPASS_PREFERENCE }, programFd, this.name)
     return errno === 0 ? undefined : `cannot attach the eBPF program: ${reason}`
   }
 
   status(): ClassifierStatus {
-    if (this.#program === undefined) return { active: false, reason: this.#refusal }
+    if (this.#program === undefined) return { active: false, reason: this.#inactiveReason }
     if (this.#leftOut.size > 0) return { active: false, reason: [...this.#leftOut.values()].join('; ') }
     return this.#on.size > 0 ? { active: true } : { active: false, reason: 'no interface has steering filters' }
   }

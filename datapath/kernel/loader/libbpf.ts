@@ -115,18 +115,19 @@ export function xdpProgram(ifindex: number): number {
 /** @throws DatapathError E_NO_LIBBPF */
 function libbpf(): Library {
   if (library !== undefined) return library
-  let refusal = ''
+  let loadError = ''
   for (const path of LIBRARIES) {
     try {
       library = bind(path)
       return library
     } catch (error) {
-      refusal = error instanceof Error ? error.message.replace(/^Failed to load shared library: /u, '') : String(error)
+      loadError =
+        error instanceof Error ? error.message.replace(/^Failed to load shared library: /u, '') : String(error)
     }
   }
   throw new DatapathError(
     'E_NO_LIBBPF',
-    `libbpf cannot be loaded: ${refusal}`,
+    `libbpf cannot be loaded: ${loadError}`,
     'Install libelf and zlib (Debian and Ubuntu: apt install libelf1 zlib1g), or install libbpf 1.0 or later.',
   )
 }

@@ -340,7 +340,7 @@ export class KernelChannel {
     const { flows, core } = this.#options
     const kind = EVENT_TYPES[view.getUint8(at + EVENT.kind)]!
     if (kind === 'client') {
-      core.addresses.meet(view.getUint32(at + EVENT.key + KEY.client), this.#shared.bytes, at + EVENT.sequence)
+      core.addresses.remember(view.getUint32(at + EVENT.key + KEY.client), this.#shared.bytes, at + EVENT.sequence)
       return
     }
     event.kind = kind

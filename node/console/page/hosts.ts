@@ -94,7 +94,7 @@ export function HostPage({ name, cluster, events, about, connection }: HostPageP
   const host = withStates(cluster.hosts).find((one) => one.name === name)
   if (host === undefined) return h('p', null, `There is no node ${name} in this cluster.`)
   const { own } = host
-  const isAbout = ({ member, host: notifier }: MergedEventJson): boolean => member === name || notifier === name
+  const isAbout = ({ member, host: reporter }: MergedEventJson): boolean => member === name || reporter === name
   return h(
     'div',
     { class: 'columns' },

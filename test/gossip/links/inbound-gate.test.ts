@@ -19,7 +19,7 @@ test('limits each host and all unknown hosts together, exempting known peers fro
   let nowMs = 0
   const gate = new InboundGate(() => nowMs)
   expect(admitted(gate, same('10.9.0.9', 5_000)), 'one host').toBe(64)
-  gate.met(MEMBER)
+  gate.markAuthenticated(MEMBER)
   expect(admitted(gate, many(5_000)), 'a thousand at once, less those of the first').toBe(1_024 - 64)
   expect(admitted(gate, [MEMBER, '10.1.0.3'])).toBe(1)
   nowMs = 1_000

@@ -128,7 +128,7 @@ describe('lists', () => {
     const flows = clients.map((client, i) => flow(i + 1, 1, { clientAddress: ipNumber(client) }))
     await datapath.importFlows([...flows, flow(4, 1)])
     // The third client's flow was handed over, and the client has not spoken here.
-    for (const client of clients.slice(0, 2)) datapath.core.addresses.meet(ipNumber(client), parseIpv6(client)!, 0)
+    for (const client of clients.slice(0, 2)) datapath.core.addresses.remember(ipNumber(client), parseIpv6(client)!, 0)
     const shown = async (words: QueryParams) => (await listed(words)).flows.map(({ client }) => client).toSorted()
     expect(await shown({})).toEqual(['10.9.0.9:4', '[2001:db8:1::9]:1', '[2001:db8:2::9]:2', '[::]:3'])
     expect(await shown({ sort: 'client', limit: '1' })).toEqual(['10.9.0.9:4'])

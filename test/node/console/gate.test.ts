@@ -55,13 +55,13 @@ const cases: { name: string; headers: IncomingHttpHeaders; wish?: AccessType; fo
 describe('console access control', () => {
   it.each(cases)('$name: $found', ({ headers, wish = 'look', found }) => {
     const gate = new Gate({ listen: LISTEN, names: ['dpr.example.org'], token: TOKEN })
-    expect(gate.refusal(headers, wish)?.statusCode).toBe(found)
+    expect(gate.rejection(headers, wish)?.statusCode).toBe(found)
   })
 
   it('behind a proxy, allows reads without a token but rejects other sites', () => {
     const gate = new Gate({ listen: '127.0.0.1:9601', names: ['dpr.example.org'], token: undefined })
-    expect(gate.refusal({ host: 'dpr.example.org' }, 'look')).toBeUndefined()
-    expect(gate.refusal({ host: 'evil.example' }, 'look')?.statusCode).toBe(403)
+    expect(gate.rejection({ host: 'dpr.example.org' }, 'look')).toBeUndefined()
+    expect(gate.rejection({ host: 'evil.example' }, 'look')?.statusCode).toBe(403)
   })
 
   it.each([
@@ -73,12 +73,12 @@ describe('console access control', () => {
     const secrets = { token: undefined, proxySecret: 'the-secret-of-the-proxy' }
     const gate = new Gate({ listen: '127.0.0.1:9601', names: [], ...secrets })
     const headers = { host: 'localhost', ...(given !== undefined && { 'dpr-proxy-secret': given }) }
-    expect(gate.refusal(headers, 'act')?.statusCode).toBe(found)
-    expect(gate.refusal(headers, 'look')).toBeUndefined()
+    expect(gate.rejection(headers, 'act')?.statusCode).toBe(found)
+    expect(gate.rejection(headers, 'look')).toBeUndefined()
   })
 
   it('rejects all actions if there is no token and no proxy secret', () => {
     const gate = new Gate({ listen: '127.0.0.1:9601', names: [], token: undefined })
-    expect(gate.refusal({ host: 'localhost', 'dpr-proxy-secret': 'undefined' }, 'act')?.statusCode).toBe(403)
+    expect(gate.rejection({ host: 'localhost', 'dpr-proxy-secret': 'undefined' }, 'act')?.statusCode).toBe(403)
   })
 })

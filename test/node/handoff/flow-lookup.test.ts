@@ -68,7 +68,7 @@ class Scene {
     reportDispute: (dispute) => void this.disputes.push(dispute),
     now: () => this.nowMs,
     random: () => 0,
-    complain: (error) => {
+    reportError: (error) => {
       throw error
     },
   })

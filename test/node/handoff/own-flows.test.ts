@@ -33,7 +33,7 @@ function setUp() {
     scope,
     view: () => ({ self: { index: 0, generation: 1 } }) as never,
     now: () => nowMs,
-    complain: (error) => {
+    reportError: (error) => {
       throw error
     },
   })
