@@ -5,7 +5,7 @@
 import { fstatSync, writeFileSync } from 'node:fs'
 import { NodeError, errnoOf } from '../node/errors.ts'
 
-/** @param tell called at exit if the command succeeded but its output was incomplete */
+/** @param report called at exit if the command succeeded but its output was incomplete */
 export function watchStandardOutput(report: (error: NodeError) => void): void {
   const { stdout } = process
   let errno: string | undefined

@@ -103,7 +103,10 @@ function byCapacity({ eligible }: Eligibility): WeightedMember[] {
   return eligible.map(({ member, capacity }) => ({ index: member.index, weight: capacity }))
 }
 
-/** Returns each node's share of the ring. The shares sum to one, and this node gets whatever the peers do not. */
+/**
+ * Returns each node's share of the weighted round robin. The shares sum to one, and this node gets whatever the peers
+ * do not.
+ */
 function sharesByNeed({ self, eligible }: Eligibility, needOf: (peer: Reading) => number): WeightedMember[] {
   const capacity = totalCapacity(eligible)
   const peers = eligible

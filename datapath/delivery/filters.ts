@@ -1,6 +1,6 @@
 /**
- * The tc filters for transparent delivery (../kernel/programs/delivery.bpf.c): their priorities, and how a restarted daemon
- * reopens their eBPF maps.
+ * The tc filters for transparent delivery (../kernel/programs/delivery.bpf.c): their priorities, and how a restarted
+ * daemon reopens their eBPF maps.
  */
 import { DatapathError } from '../errors.ts'
 import { type AttachedMap, mapsOf, programId } from '../kernel/loader/program-info.ts'

@@ -1,4 +1,7 @@
-/** Constants and offsets of ../kernel/programs/include/delivery-layout.h and translations.h; a test compares them with the C definitions. */
+/**
+ * Constants and offsets of ../kernel/programs/include/delivery-layout.h and translations.h; a test compares them with
+ * the C definitions.
+ */
 
 export const DELIVERY_LAYOUT = 1
 export const SECOND_SHIFT = 30

@@ -69,8 +69,8 @@ export interface Announced {
 /**
  * Installs the suppression rules for the VIPs that this node announces. If an address family has no VIPs left, its
  * table is kept, because the kernel may still be answering for the previous VIPs.
- * @param isChanged true if this node has just become the only owner of its VIPs: the `taken` set is cleared. If false, the
- * set is kept, and rules that another program removed are restored.
+ * @param isChanged true if this node has just become the only owner of its VIPs: the `taken` set is cleared. If false,
+ * the set is kept, and rules that another program removed are restored.
  * @throws DatapathError E_HOST_COMMAND if the kernel does not support these table families
  */
 export async function installArpSuppression(

@@ -195,8 +195,8 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   }
 
   /**
-   * Installs the ARP suppression rules (arp-suppression.ts). If the kernel has no nftables ARP support, continues without
-   * them.
+   * Installs the ARP suppression rules (arp-suppression.ts). If the kernel has no nftables ARP support, continues
+   * without them.
    */
   async function applyArpSuppression(isChanged: boolean): Promise<void> {
     try {

@@ -107,8 +107,8 @@ export async function releaseAddresses(context: HostContext, plan: AddressPlan):
 
 /**
  * Restores the sysctls and removes the clsact qdisc of interfaces that are not in the plan. The sysctls under
- * `conf/all` are restored only if the plan has no interfaces and no VIPs. Otherwise a re-created interface would answer
- * ARP for the VIPs.
+ * `conf/all` are restored only if the plan has no interfaces and no VIPs. Restoring them earlier would let a
+ * re-created interface answer ARP for the VIPs.
  */
 export async function releaseInterfaces(
   context: HostContext,

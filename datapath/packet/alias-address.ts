@@ -49,7 +49,7 @@ export class NodeIpSet {
   readonly #aliases: ReadonlySet<number>
   readonly #ipv6: ReadonlySet<number>
 
-  /** @param inner alias addresses as unsigned numbers, with the bytes for IPv6 */
+  /** @param aliases alias addresses as unsigned numbers, with the bytes for IPv6 */
   constructor(aliases: readonly { address: number; ipv6?: Uint8Array }[]) {
     this.#aliases = new Set(aliases.map(({ address }) => address))
     this.#ipv6 = new Set(

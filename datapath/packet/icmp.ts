@@ -1,7 +1,7 @@
 /**
  * ICMP (RFC 792) and ICMPv6 (RFC 4443) handling: errors about client flows (`IcmpQuote`), errors about this host's
- * tunnel packets (`readTooBig`), and host liveness checks (`writeEcho`, `readIcmpLiveness`). "Fragmentation needed" errors
- * for clients are built in segment.ts.
+ * tunnel packets (`readTooBig`), and host liveness checks (`writeEcho`, `readIcmpLiveness`). "Fragmentation needed"
+ * errors for clients are built in segment.ts.
  */
 import { u16, u32, put16 } from './bytes.ts'
 import {

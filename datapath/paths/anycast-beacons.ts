@@ -1,7 +1,7 @@
 /**
- * Detects another cluster that announces the same anycast VIP by mistake. A node sends a beacon (`writeBeacon`) to the VIP
- * through the routers, so any host that receives it must also be announcing the VIP. The beacon is an ICMP message with
- * an experimental type (RFC 4727, section 4), which kernels ignore.
+ * Detects another cluster that announces the same anycast VIP by mistake. A node sends a beacon (`writeBeacon`) to the
+ * VIP through the routers, so any host that receives it must also be announcing the VIP. The beacon is an ICMP message
+ * with an experimental type (RFC 4727, section 4), which kernels ignore.
  *
  *   0  type 253, code 0, checksum     4
  *   4  magic "dpr1"                   4

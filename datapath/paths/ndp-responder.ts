@@ -1,7 +1,7 @@
 /**
  * Announces IPv6 VIPs with unsolicited neighbor advertisements and answers solicitations for them (RFC 4861, 7.2.4 to
- * 7.2.6). It is the NDP counterpart of arp-responder.ts and uses the same schedule. No I/O: it takes frames and the current
- * time, and returns frames to send.
+ * 7.2.6). It is the NDP counterpart of arp-responder.ts and uses the same schedule. No I/O: it takes frames and the
+ * current time, and returns frames to send.
  *
  * An unsolicited advertisement updates existing neighbor cache entries but creates none. The gateways are therefore
  * also sent a solicitation from the VIP, which makes them create an entry.

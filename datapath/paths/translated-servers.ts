@@ -19,7 +19,8 @@ import { LinkTable, type KernelLink } from '../linux/links.ts'
 import { routeTo, type KernelRoute } from '../linux/routes.ts'
 
 /**
- * Probe interval for a responsive server, in ms. An unresponsive server is probed again on the next call to `probeDue()`.
+ * Probe interval for a responsive server, in ms. An unresponsive server is probed again on the next call to
+ * `probeDue()`.
  */
 const ASK_EVERY_MS = 10_000
 const ANSWER_MS = 500

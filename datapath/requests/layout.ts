@@ -1,4 +1,6 @@
-/** Constants and offsets of ../kernel/programs/include/requests-layout.h; a test compares them with the C definitions. */
+/**
+ * Constants and offsets of ../kernel/programs/include/requests-layout.h; a test compares them with the C definitions.
+ */
 
 export const METER_MEMBERS = 1_024
 export const METER_SERVICES = 128

@@ -1,6 +1,7 @@
 /**
- * Least-requests backend selection in user space, based on live counts of requests in flight. ../kernel/programs/include/live-choice.h
- * makes the same choice from the same shared memory. policy/requests/live-terms.ts explains the score.
+ * Least-requests backend selection in user space, based on live counts of requests in flight.
+ * ../kernel/programs/include/live-choice.h makes the same choice from the same shared memory.
+ * policy/requests/live-terms.ts explains the score.
  */
 import { METER, METER_CANDIDATES, METER_MEMBERS, SCORE_ONE, TERMS } from './layout.ts'
 

@@ -75,7 +75,8 @@ export class LivePlacement extends LiveChoice {
   }
 
   /**
-   * Same hash as `meter_hash` in ../kernel/programs/include/request-table.h, which reads the address and ports in network byte order.
+   * Same hash as `meter_hash` in ../kernel/programs/include/request-table.h, which reads the address and ports in
+   * network byte order.
    */
   #hashOf(client: number, ports: number, isUdp: boolean): number {
     let hash = Math.imul(swap(client) ^ this.#words[METER.seed / 4]!, 0xcc9e2d51)

@@ -24,8 +24,9 @@ const PROTOCOL_TCP = 6
  */
 export const GRACE_MS = 1_000
 /**
- * If an established entry is at least this old and its socket is missing from one socket list, the entry node is
- * notified that the flow has closed. If the notification was wrong, the connection's next data packet corrects it.
+ * Minimum age of an established flow before a single socket dump that lacks its socket is trusted. This node then
+ * notifies the entry node that the flow has closed. If the notification was wrong, the connection's next data packet
+ * corrects it.
  */
 const NOTIFY_GRACE_MS = 100
 /**

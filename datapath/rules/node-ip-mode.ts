@@ -82,8 +82,8 @@ export class NodeIpRules {
 
   /**
    * Returns the verdict for an outgoing reply from an alias address, which is tunneled to the entry node.
-   * @param home the node that owns the alias address. Undefined for this node's own alias, which must never be sent
-   * out.
+   * @param aliasOwner the node that owns the alias address. Undefined for this node's own alias, which must never be
+   * sent out.
    */
   #tunnelToEntryNode(aliasOwner: number | undefined): number {
     const { present, existing } = this.#routing

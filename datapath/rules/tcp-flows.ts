@@ -118,7 +118,7 @@ export class TcpFlows {
 
   /**
    * Returns the verdict for a TCP packet addressed to a VIP, and updates the flow table.
-   * @param treatment the VIP's flow miss policy from the snapshot
+   * @param missPolicy the VIP's flow miss policy from the snapshot
    */
   decide(bytes: Uint8Array, sentByMember: boolean, checksumKnown: boolean, missPolicy: number, nowMs: number): number {
     const packet = this.#packet

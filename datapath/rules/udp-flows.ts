@@ -67,7 +67,7 @@ export class UdpFlows {
 
   /**
    * Returns the verdict for a UDP packet addressed to a VIP, and updates the flow table.
-   * @param treatment the VIP's flow miss policy, which shows whether a failover is in progress
+   * @param missPolicy the VIP's flow miss policy, which shows whether a failover is in progress
    */
   decide(bytes: Uint8Array, sentByMember: boolean, checksumKnown: boolean, missPolicy: number, nowMs: number): number {
     const packet = this.#packet

@@ -349,8 +349,8 @@ export class WorkerFlowTransfer {
   }
 
   /**
-   * Reports three kinds of events to `notify`: flow misses that need a lookup on the peers, new flows on the VIPs passed
-   * to `watch`, and local flows that have ended.
+   * Reports three kinds of events to `notify`: flow misses that need a lookup on the peers, new flows on the VIPs
+   * passed to `watch`, and local flows that have ended.
    */
   drainEvents(notify: FlowsListener, nowMs: number): void {
     const flowMisses = this.#core.flowMisses.asked.drain()

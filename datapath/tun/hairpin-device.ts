@@ -6,8 +6,8 @@
  *   169.254.77.81 ─ to .82 ─▶ device ─▶ from .82, to the VIP ─▶ firewall, server
  *   169.254.77.81 ◀─ from .82 ─ device ◀─ to .82, from the VIP ◀────────┘
  *
- * Each VIP gets its own virtual neighbor address, and one more address is the source of port probes (port-probe.ts). The
- * device disappears when this process exits.
+ * Each VIP gets its own virtual neighbor address, and one more address is the source of port probes (port-probe.ts).
+ * The device disappears when this process exits.
  */
 import { writeFile } from 'node:fs/promises'
 import { createCommands } from '../linux/command.ts'

@@ -121,7 +121,7 @@ export class WorkerLink {
 
   /**
    * @param failed called at most once, if the worker exits unexpectedly after startup
-   * @param told called with flow events for the handoff
+   * @param onFlows called with flow events for the handoff
    * @param counted called with the worker's handshake counts
    */
   constructor(

@@ -78,7 +78,7 @@ export class Links {
     const needs = {
       isLinked: (id: string) => this.#peerings.get(id)?.current.isToBeReplaced === false,
       isWanted: (id: string) => this.#neighbours.has(id) || this.#pending.has(id) || others(id),
-      isLiving: (id: string) => this.contacts.isLive(id),
+      isLive: (id: string) => this.contacts.isLive(id),
     }
     const results = {
       connected: (entry: DialEntry, connection: PeerConnection) => this.#adopt(connection, entry),

@@ -115,8 +115,8 @@ export class FailureDetector {
   }
 
   /**
-   * Starts a probe and returns its sequence number, or undefined if none was sent. `isInitial` marks the initial ping on
-   * a new connection, whose failure causes no suspicion.
+   * Starts a probe and returns its sequence number, or undefined if none was sent. `isInitial` marks the initial ping
+   * on a new connection, whose failure causes no suspicion.
    */
   start(target: string, isInitial: boolean, nowMs: number): number | undefined {
     if (!isInitial && this.#probes.isProbing(target)) return undefined

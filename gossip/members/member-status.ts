@@ -49,8 +49,8 @@ export interface StatusActions {
   /** Removes the member's record. */
   forget(state: MemberState, reason: ForgetReason): void
   /**
-   * Broadcasts an update about a member. `receivedFrom` is the sender of the update, or undefined if it originates on this
-   * node.
+   * Broadcasts an update about a member. `receivedFrom` is the sender of the update, or undefined if it originates on
+   * this node.
    */
   broadcast(owed: PendingUpdate, receivedFrom: string | undefined, nowMs: number): void
   /** Notifies a member immediately that this node has accused it. */
@@ -127,7 +127,8 @@ export class MemberStatuses {
   }
 
   /**
-   * Declares a member dead if the accusations are now sufficient. `receivedFrom` is the peer that sent the latest update.
+   * Declares a member dead if the accusations are now sufficient. `receivedFrom` is the peer that sent the latest
+   * update.
    */
   evaluate(state: MemberState, receivedFrom: string, nowMs: number): void {
     if (!this.#parts.stallDetector.isStale(nowMs)) this.#evaluate(state, receivedFrom, nowMs)

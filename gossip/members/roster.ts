@@ -20,7 +20,7 @@ import { SignatureLimits } from '../rate-limit.ts'
 const BROADCAST_RECORDS_MAX = 16
 
 /** Callbacks for the roster's side effects. */
-interface RosterActions extends Pick<StatusActions, 'news' | 'warn'> {
+interface RosterActions extends Pick<StatusActions, 'broadcast' | 'warn'> {
   emit(event: MembershipEvent): void
   /**
    * Sends a member its own last known record and an update that declares this incarnation dead. The member responds by

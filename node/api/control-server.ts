@@ -53,7 +53,7 @@ const REFUSALS: Readonly<Partial<Record<ErrorCode, number>>> = {
 
 /** Handlers of one route. They throw errors with a code from error-codes.ts; any other exception is a bug. */
 export interface Route {
-  /** @param words the query parameters */
+  /** @param params the query parameters */
   get?: (params: QueryParams, reply: FastifyReply) => unknown
   /** @param body the JSON request body; `{}` if there is none */
   post?: (body: Readonly<Record<string, unknown>>) => unknown

@@ -245,7 +245,7 @@ export const METRIC_GROUPS = {
     ),
     gauge(
       'load_ratio',
-      'Load of this node, where 1 is full load. With load source `requests`, 1 is only a display scale.',
+      'Load of this node, where 1 is full load. With load source `requests`, values above 1 do not mean overload.',
       [],
       (s) => [[s.control.load]],
     ),

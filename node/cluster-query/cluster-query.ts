@@ -102,7 +102,7 @@ export class ClusterQuery {
   }
 
   /**
-   * @param words the filters of a single-node flow query, plus `on` to query only that node's flow table
+   * @param params the filters of a single-node flow query, plus `on` to query only that node's flow table
    * @throws NodeError E_USAGE for invalid parameters
    */
   async flows({ on, ...params }: QueryParams): Promise<ClusterFlowsJson> {

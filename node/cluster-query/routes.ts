@@ -31,7 +31,7 @@ export function clusterQueryRoutes(clusterQuery: ClusterQuery, watch: ClusterWat
         if (of === undefined) return clusterQuery.history(host)
         if (of === 'all' && host === undefined) return clusterQuery.wholeHistory()
         throw new NodeError('E_USAGE', `of is ${JSON.stringify(of)}`, {
-          remedy: 'use of=all, or specify a host parameter instead',
+          remedy: 'set the parameter "of" to "all", or use the parameter "host" instead',
         })
       },
     },

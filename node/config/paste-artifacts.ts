@@ -106,7 +106,7 @@ export interface Verdict {
 /**
  * Returns errors for the paste artifacts, followed by the errors that the artifacts did not cause.
  * @param before the validation result for the original text, with at least one error
- * @param look validates a repaired text, and reports locations in the original text
+ * @param examine validates a repaired text, and reports locations in the original text
  * @param at formats an offset in the original text for messages
  */
 export function reportPasteArtifacts(

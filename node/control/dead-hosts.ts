@@ -36,7 +36,7 @@ export class DeadHosts {
   readonly #events = new DeadFlowEvents()
   readonly #emit: (event: RecordedEvent) => void
 
-  /** @param tell called once per node failure when flows to that node are held, and once when they are reset */
+  /** @param emit called once per node failure when flows to that node are held, and once when they are reset */
   constructor(asker: HostProber, resetAfterMs: number, emit: (event: RecordedEvent) => void = () => undefined) {
     this.#asker = asker
     this.#watch = new HostWatch(resetAfterMs)

@@ -119,7 +119,8 @@ export class HostFollower {
   /**
    * Applies membership and interface changes to the host. A new address is configured on the host first, and only then
    * advertised, so that peers redirect no flows to it too early.
-   * @param news counter that increases on any change to the host's network configuration, by DPR or by other software
+   * @param changeCount counter that increases on any change to the host's network configuration, by DPR or by other
+   * software
    */
   follow(changeCount: number, nowMs: number): void {
     const { plan, wanted: attachments } = this.#control.clusterState

@@ -142,7 +142,7 @@ export class MemberIndexFile {
   #saved = 0
   #text = ''
 
-  /** @param told log and warning list that receive write errors */
+  /** @param reporting log and warning list that receive write errors */
   constructor(runtimeDirectory: string, bootId: string, reporting: Pick<SaverOptions, 'log' | 'warnings'> = {}) {
     this.#path = join(runtimeDirectory, FILE)
     this.#bootId = bootId

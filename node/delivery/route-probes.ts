@@ -25,8 +25,8 @@ export function failsReversePath(delivery: Delivery, route: Route, sample: Sampl
 }
 
 /**
- * Probes the delivery variants for a sampled packet and chooses one.
- * @param served address of a client whose packets were accepted without a fallback variant
+ * Tests which ways of handing a sampled packet to the local stack the host firewall accepts, and chooses one.
+ * @param served address of a client whose packets the host accepted with the default delivery
  */
 export function probeRoute(
   { delivery, prober }: RouteProbeParts,

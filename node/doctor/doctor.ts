@@ -106,7 +106,7 @@ export async function examineHost(file: string | undefined, env: NodeJS.ProcessE
   return findings
 }
 
-/** @param refusal the error from loading the eBPF programs, if they failed to load */
+/** @param loadError the error from loading the eBPF programs, if they failed to load */
 async function examineKernel(subject: ExaminedHost, loadError: DatapathError | undefined, check: Check): Promise<void> {
   const lack = await checkTunDevice()
   await check('kernel', () => (lack === undefined ? checkKernel(subject, loadError) : resultsOfError(lack)))

@@ -66,8 +66,8 @@ export class Ejector {
 
   /**
    * Records the datapath's handshake counts.
-   * @returns true if a node on trial received new flows; call `evaluate` immediately in that case, so that the trial ends
-   * after only a few flows
+   * @returns true if a node on trial received new flows; call `evaluate` immediately in that case, so that the trial
+   * ends after only a few flows
    */
   observe(rows: readonly HandshakeCounts[], nowMs: number): boolean {
     const clusterState = this.#clusterState

@@ -213,7 +213,7 @@ export class FlowClaims {
 /**
  * Compares the claimants' sequence numbers with that of a packet from the client.
  * @param seen sequence number of the packet; 0 if unknown
- * @param said the client's next sequence number according to each claimant; 0 if not reported
+ * @param claimedSequences the client's next sequence number according to each claimant; 0 if not reported
  * @returns `left`: indices of the remaining claimants; `isProven`: exactly one matches; `isSure`: the match is too
  * close to be a guess
  */

@@ -54,8 +54,9 @@ const UNSEEN_MS_MAX = 30 * 86_400_000
  */
 const ABSENT_MS_MAX = 86_400_000
 /**
- * Limits for the saved records of members removed by `dpr peers forget`. The count is twice the length of the removal
- * list (forgetting.ts). The size, in base64 characters, leaves space for the rest of the file.
+ * Limits for the saved records of members removed by `dpr peers forget`. `FORGOTTEN_MAX` is twice the number of
+ * tombstones that the cluster keeps (forgetting.ts). The limit in base64 characters leaves space for the rest of the
+ * file.
  */
 const FORGOTTEN_MAX = 24
 const FORGOTTEN_CHARACTERS_MAX = 196_608

@@ -228,7 +228,7 @@ export class WireguardMesh {
   /**
    * Rotates this node's key pair. Tunnels pause briefly until all members have the new key and have completed a
    * handshake.
-   * @param tell advertises the new public key to the cluster
+   * @param publish advertises the new public key to the cluster
    * @returns the old and new public keys
    * @throws NodeError E_FILE_UNWRITABLE, DatapathError E_HOST_COMMAND
    */

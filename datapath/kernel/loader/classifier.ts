@@ -59,7 +59,7 @@ export class Classifier {
   #program: number | undefined
   #inactiveReason: string
 
-  /** @param refusal the status reason to report until a program is loaded */
+  /** @param inactiveReason the status reason to report until a program is loaded */
   constructor(name: string, log: ClassifierLog, inactiveReason: string) {
     this.name = name
     this.#log = log

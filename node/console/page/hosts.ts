@@ -78,7 +78,7 @@ function Load({ host, cluster }: { host: HostWithStates; cluster: ClusterJson })
     'span',
     { class: 'loaded' },
     h(LoadBar, { host, average: cluster.clusterLoad, full: fullest(cluster) }),
-    HOST_COLUMNS.load.words(host),
+    HOST_COLUMNS.load.text(host),
   )
 }
 

@@ -101,7 +101,7 @@ test.each([
   const [config, random, now] = [lanConfig(), (): number => 0.5, (): number => nowMs]
   const book = new DialTable(config.redialMinMs, config.redialMaxMs, random)
   const network: Network = { id: 'us', start: async () => {}, dial: () => {}, stop: async () => {} }
-  const needs = { isLinked: () => false, isWanted: () => true, isLiving: () => true }
+  const needs = { isLinked: () => false, isWanted: () => true, isLive: () => true }
   const dialler = new Dialler(network, book, config, needs, { connected: () => {}, failed: () => {} }, now)
   const contacts = new Contacts({ ownId: 'us', config, dialTable: book, dialler, now, random })
   contacts.noteMember('x', ADDRESS, true)

@@ -47,7 +47,7 @@ test.each<[name: string, queried: ClusterHostJson, other: ClusterHostJson, state
 ])('%s', (_name, queried, other, state, load) => {
   const shown = withStates([queried, other])[1]!
   const column = HOST_COLUMNS.load
-  expect([statesText(shown), column.words(shown), column.tone(shown)]).toEqual([state, load, undefined])
+  expect([statesText(shown), column.text(shown), column.tone(shown)]).toEqual([state, load, undefined])
 })
 
 test('admission control is reported once for all nodes', () => {

@@ -72,7 +72,7 @@ struct known {
 	__u32 next; /* the client's next sequence number; 0 if unknown */
 	__u32 acknowledged; /* the client's last ACK number */
 	__u16 seen; /* last packet time, in units of 2^8 ticks (268 ms); wraps after nearly five hours */
-	__u16 report; /* time of the next event, in the same units; if half-open, the time bucket of its start */
+	__u16 report; /* time of the next event, in the same units. A half-open flow stores its SYN's time bucket. */
 };
 
 /* Value of `client` in a reserved slot. The broadcast address is never a valid client. */
