@@ -39,7 +39,7 @@ export async function labUp(options: LabUpOptions = {}): Promise<Lab> {
   const state: LabState = { version: 1, spec, owner, phase: 'starting', daemons: {}, servers: {} }
   createState(state)
   try {
-    progress(`creating namespaces and links for ${labHosts(spec).length} hosts on ${spec.segments} segments`)
+    progress(`creating namespaces and links for ${labHosts(spec).length} hosts`)
     await buildTopology(topologyPlan(spec))
     writeHostFiles(spec)
     const lab = await startProcesses(state, progress, signal)

@@ -395,7 +395,8 @@ export const ERROR_GROUPS = {
     E_SOCKET_UNREACHABLE: {
       exitCode: 20,
       meaning: 'No daemon is listening on the control socket.',
-      remedy: 'check that the daemon is running (dpr node start), or set the socket path with --socket or DPR_SOCKET',
+      remedy:
+        'check that the daemon is running (systemctl status dpr), or set the socket path with --socket or DPR_SOCKET',
     },
     E_SOCKET_DENIED: {
       exitCode: 21,

@@ -131,7 +131,10 @@ export class EventLog {
     }
     const { unlogged } = lines
     lines.unlogged = 0
-    this.#log[level]({ event: type, ...facts, ...(unlogged > 0 && { unlogged }) }, why)
+    // `why` alone can be a fragment such as "dead", so the message starts with the address or node that it is about.
+    const subject = event.address ?? event.member
+    const message = subject === undefined || why.includes(subject) ? why : `${subject}: ${why}`
+    this.#log[level]({ event: type, ...facts, ...(unlogged > 0 && { unlogged }) }, message)
   }
 
   #linesOf(type: EventType): { rate: TokenBucket; unlogged: number } {

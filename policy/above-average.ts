@@ -6,7 +6,7 @@
  *     A          mean load of the nodes in service, weighted by capacity and report freshness
  *     C          this node's capacity in flows
  *     localLimit ceil(max(minLoad, A·(1 + tolerance))·C + z·√(A·C))
- *     weight_j   max(0, A − estimate_j + KEPT·mine_j)·capacity_j, where mine_j is j's load redirected by this node;
+ *     weight_j   max(0, A − estimate_j + KEPT·mine_j)·capacity_j, where mine_j is the load that this node sent to j;
  *                if the load source is not a flow count, max(0, A·(1 + BAND) − estimate_j)·capacity_j
  *
  * The √ term is the Poisson noise of a count around A·C. With random arrivals, half of the nodes are above the average
@@ -18,8 +18,8 @@
  * 1. A node with an aging load report (freshness f < 1) gets (1 − f)·share_j regardless of its load.
  * 2. The remainder is distributed in proportion to f·weight_j, but no node gets more than 2·share_j in total. Without
  *    this cap, all entry nodes would pick the least loaded node (herding). Any excess over the cap goes to the other
- *    nodes below the average. Otherwise this node would keep the excess, and would carry twice the mean load if it
- *    were the only entry node among 16 nodes.
+ *    nodes below the average. If this node kept the excess instead, it would carry twice the mean load when it
+ *    is the only entry node among 16 nodes.
  * 3. For a node in slow start, the amount from step 1, the weight and the cap are multiplied by its slow start factor.
  * 4. Any remainder is this node's share of the ring.
  *

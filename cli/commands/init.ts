@@ -73,17 +73,19 @@ export default class Init extends Command {
     const isNew = ensureKey(dir, keyFile)
     writeFileAtomic(configFile, text, { mode: 0o644, exclusive: !flags.force })
 
-    this.log(`${configFile} written: review it, then run ${startCommand(configFile)}`)
+    this.log(`${configFile} written: review it, run dpr doctor, then run ${startCommand(configFile)}`)
     this.#reportKey(keyFile, isNew, given.gossip.seeds.length > 0)
     if (config.publishNodeAddress === true) {
       const passedOn =
         config.encryption === 'none'
           ? `is sent unencrypted over ${config.tunnels === 'udp' ? `UDP port ${config.gossip.port}` : 'IP protocol 4'}`
-          : 'is encrypted, which requires wg'
+          : `is encrypted with WireGuard, which needs wireguard-tools and UDP port ${config.wireguard.port}`
       const address = config.reachedAt ?? hostAddress(config)
       this.log(`node-IP mode: clients connect to ${address}; traffic between nodes ${passedOn}`)
     } else if (remote.length > 0) {
-      this.log(`encryption is set to cross-segment because ${remote.join(', ')} is on another subnet; this requires wg`)
+      this.log(
+        `encryption is set to cross-segment because ${remote.join(', ')} is on another subnet; this needs wireguard-tools`,
+      )
     }
     if (hasPlaceholder) {
       this.log('publishedRanges is a placeholder: replace it with your VIP range before starting')

@@ -61,7 +61,7 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
     ['membership', membership(status, paint)],
     ['cluster key', keys(status)],
     ['announces', status.announces.join(', ') || 'nothing'],
-    ['preferred VIPs', status.homes.join(', ') || 'none'],
+    ['preferred owner of', status.homes.join(', ') || 'none'],
     ...(status.reachedAt === undefined ? [] : [['public address', reached(status.reachedAt)] as [string, string]]),
     ...(status.services ? [['services', servicesText(status.services, paint)] as [string, string]] : []),
     ...addressRows(status.addresses, paint),
@@ -72,7 +72,7 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
     ...status.checks.map((check): [string, string] => [`check ${check.service}`, checkText(check, paint)]),
     ...pathRows(status.paths, paint),
     ...counted('dropped', status.drops),
-    ...counted('event', status.events),
+    ...counted('counter', status.events),
     ...warningRows(status.warnings, paint),
   ]
   return factTable(facts, width)

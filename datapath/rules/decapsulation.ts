@@ -125,7 +125,7 @@ export class Decapsulation {
     if (packet.protocol === PROTOCOL_ICMP) {
       return routing.isMemberAddress(packet.source, nowMs) && this.#icmp.quotesService(bytes, routing.restores!)
     }
-    // Nodes reach their own server through the VIP, so a packet with a peer's source address is not client traffic.
+    // A node's own connections to the VIP never leave that node. A packet from a peer's address is thus not a client's.
     if (routing.isNoClient(packet.source, nowMs)) return false
     return routing.tableOf(packet.protocol, packet.destinationPort, routing.restores!) !== NO_TABLE
   }

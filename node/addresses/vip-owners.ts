@@ -167,8 +167,8 @@ function whyNow(
   if (ownAddress !== undefined) {
     if (vipOwner !== undefined) return 'node IP'
     const [home] = homes
-    const what =
-      home === undefined || present(home) ? 'its node is not serving it' : `${home.record.name} ${ending(home)}`
+    const name = home?.record.name ?? 'its node'
+    const what = home === undefined || present(home) ? `${name} is not serving it` : `${name} ${ending(home)}`
     return `${what}, and a node IP cannot fail over`
   }
   if (vipOwner === undefined && reasons.has(address))

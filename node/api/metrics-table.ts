@@ -245,7 +245,7 @@ export const METRIC_GROUPS = {
     ),
     gauge(
       'load_ratio',
-      'Load of this node, where 1 is full load. With load source `requests`, values above 1 do not mean overload.',
+      'Load of this node divided by `load.fullAt`. Above 1 the node is overloaded, except with load source `requests`.',
       [],
       (s) => [[s.control.load]],
     ),

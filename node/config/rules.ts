@@ -134,7 +134,7 @@ const publishedWithinRanges: Rule = (sections) => {
     .filter(({ text }) => !publishedRanges.some((range) => blockContains(range, text)))
     .map(({ text, path }) => ({
       path,
-      because: `outside publishedRanges (${publishedRanges.join(', ')})`,
+      because: `outside publishedRanges (${publishedRanges.join(', ') || 'which is empty'})`,
       remedy:
         text.includes(':') && !publishedRanges.some((range) => range.includes(':'))
           ? addressing === 'nat'

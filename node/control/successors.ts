@@ -23,7 +23,7 @@ export function returningOf({ known }: ClusterState): string[] {
 
 /**
  * Returns the VIPs that this node still claims although a peer on the same L2 segment could take them over, now or
- * after its restart.
+ * once that peer has restarted.
  */
 export function untakenOf({ addresses, claims, known, members, self }: ClusterState): string[] {
   const ours = new Set(claims.claims.map(({ address }) => address))

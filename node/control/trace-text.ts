@@ -193,8 +193,9 @@ function ringText({
 }: NonNullable<TraceJson['table']>): string | undefined {
   if (ringSlots === 0) return 'empty'
   const names = shares.map(({ name, slots }) => `${name ?? 'gone'} ${slots}`).join(', ')
-  if (stateless) return `stateless; this client hashes to ${slot ?? 'gone'}; ${ringSlots} slots: ${names}`
-  return `next ${nextSlots.map((name) => name ?? 'gone').join(', ')}; ${ringSlots} slots: ${names}`
+  const slotsText = `${ringSlots} ${ringSlots === 1 ? 'slot' : 'slots'}: ${names}`
+  if (stateless) return `stateless; this client hashes to ${slot ?? 'gone'}; ${slotsText}`
+  return `next ${nextSlots.map((name) => name ?? 'gone').join(', ')}; ${slotsText}`
 }
 
 function memberText(member: TracedMemberJson, paint: Paint): string {
@@ -205,7 +206,7 @@ function memberText(member: TracedMemberJson, paint: Paint): string {
   if (existing === 'hold') parts.push(paint('warning', 'existing flows are held'))
   if (existing === 'reset') parts.push(paint('bad', 'host is down: existing flows are reset'))
   if (path !== null) parts.push(pathText(path, paint))
-  if (mtu !== null) parts.push(`MTU ${mtu} (MSS ${mss})`)
+  if (mtu !== null) parts.push(`client packet MTU ${mtu} (MSS ${mss})`)
   return parts.join('; ')
 }
 

@@ -22,7 +22,7 @@ export function announcing({ announcer: vipOwner, anycast, homes, inner }: Addre
   // In node-IP mode, an address without an owner is only a warning, because clients still reach the host while its
   // daemon is down.
   if (by.length === 0 && inner !== undefined) {
-    const text = `${someOf(homes)} only, daemon down`
+    const text = `${someOf(homes)}, not load balanced`
     return { text, by: homes, wrong: { text, tone: 'warning' } }
   }
   if (by.length === 0) return { text: 'no owner', by, wrong: { text: 'no owner', tone: 'bad' } }

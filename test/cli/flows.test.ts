@@ -147,7 +147,7 @@ from a peer  dropped: this node redirects the flow to another node, so forwardin
 ring         next h3, h2, h3; 3 slots: h3 2, h2 1
 flow table   3 of 1024 entries
 MSS          clamped to 1440 for connections that this node serves on this address
-node h3      alive; accepts new flows; 9 flows from this node; mac, 0.12 ms (common segment); MTU 1500 (MSS 1460)`,
+node h3      alive; accepts new flows; 9 flows from this node; mac, 0.12 ms (common segment); client packet MTU 1500 (MSS 1460)`,
     )
   })
 

@@ -85,7 +85,7 @@ workers                    2
 membership                 3 alive, 1 dead; last response 120 ms ago
 cluster key                a1b2c3d4 (2 links)
 announces                  10.1.0.101
-preferred VIPs             10.1.0.101
+preferred owner of         10.1.0.101
 10.1.0.101                 h1, epoch 1, for 1 min (its home)
 load                       0.50 by flows (cluster 0.25)
 active flows               42 (redirecting starts at 50)
@@ -93,7 +93,7 @@ new flows                  10 local, 20 redirected, 30 received
 packets                    1 local, 2 by mac, 3 by ipip, 4 decapsulated, 5 held, 3 dropped
 dropped: bad-checksum      2
 dropped: truncated-header  1
-event: orphans-held        4
+counter: orphans-held      4
 warning                    <warning>h2: no path
 warning                    <warning>limit reached`,
     )
@@ -216,7 +216,7 @@ warning                    <warning>limit reached`,
       ],
       /^services +tcp\/80, tcp\/443 healthy; udp\/53 not checked; tcp\/25 <bad>refused for 12\.0 s$/mu,
     ],
-    ['an older daemon reports no services', undefined, /^preferred VIPs.*\n10\.1\.0\.101 /mu],
+    ['an older daemon reports no services', undefined, /^preferred owner of.*\n10\.1\.0\.101 /mu],
   ])('services: %s', (_name, services, text) => {
     expect(renderStatus(status(services && { services }), toned)).toMatch(text)
   })
@@ -238,7 +238,7 @@ warning                    <warning>limit reached`,
     expect(text).toMatch(/bypass +off: datapath.bypass is false\n/u)
     expect(text).toContain('42 (not redirecting)')
     expect(text).toMatch(/announces +nothing/u)
-    expect(text).toMatch(/preferred VIPs +none/u)
+    expect(text).toMatch(/preferred owner of +none/u)
     expect(text).toContain('<bad>open')
   })
 })

@@ -119,7 +119,7 @@ describe('the libbpf library', () => {
   function loadedWithout(...files: string[]): string {
     const hide = ['true', ...files.map((file) => `for f in ${file}; do mount --bind /dev/null $f; done`)]
     const script = `
-      const { xdpProgram } = await import('${kernel}/libbpf.ts')
+      const { xdpProgram } = await import('${kernel}/loader/libbpf.ts')
       try { xdpProgram(1) } catch (error) { console.log(error.code, error.message + ';', error.remedy) }
       const maps = (await import('node:fs')).readFileSync('/proc/self/maps', 'latin1')
       console.log(/\\S*libbpf\\S*/u.exec(maps)?.[0].split('/').at(-1))`

@@ -12,7 +12,7 @@ test.each<[name: string, changes: Partial<AddressJson>, text: string, tone: stri
   [
     'no daemon, and it is a node IP',
     { announcer: null, inner: '250.1.0.1', homes: ['h1'] },
-    'h1 only, daemon down',
+    'h1, not load balanced',
     'warning',
   ],
   ['all routes', { announcer: null, anycast: ['h1', 'h2'], homes: ['h1', 'h2'] }, 'anycast by all 2', undefined],
