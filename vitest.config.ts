@@ -29,7 +29,9 @@ const NOT_IN_CI = [
   'test/integration/matrix-*.test.ts',
   'test/integration/{anycast,anycast-frr,bad-input,balance,certificates,console-faults,http3,idle,dns-failover}.test.ts',
   'test/integration/{dns-updates,providers}.test.ts',
-  'test/datapath/kernel/rules-ipv6.kernel.test.ts',
+  'test/integration/{devices,lifecycle}.test.ts',
+  'test/compliance/worker-datapath.kernel.test.ts',
+  'test/datapath/kernel/{libbpf,rules-ipv6}.kernel.test.ts',
 ]
 
 /** Tag for tests that `npm test` skips and `npm run test:all` runs. */

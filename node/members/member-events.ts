@@ -12,18 +12,24 @@ export function logMembershipEvent(log: Logger, event: MembershipEvent): void {
   switch (event.type) {
     case 'joined': {
       const { name, id, incarnation } = event.member.record
-      log.info({ event: 'member-joined', member: name, id, incarnation }, 'joined')
+      log.info({ event: 'member-joined', member: name, id, incarnation }, `${name} joined`)
       break
     }
     case 'status': {
       const { record, status, deadReason } = event.member
       const { name, incarnation } = record
-      log.info({ event: 'member-status', member: name, from: event.from, status, deadReason, incarnation }, status)
+      log.info(
+        { event: 'member-status', member: name, from: event.from, status, deadReason, incarnation },
+        `${name}: ${status}`,
+      )
       break
     }
     case 'forgotten':
       if (event.reason === 'dismissed') break
-      log.info({ event: 'member-forgotten', member: event.name, id: event.id, reason: event.reason }, 'forgotten')
+      log.info(
+        { event: 'member-forgotten', member: event.name, id: event.id, reason: event.reason },
+        `${event.name} was removed from the member list`,
+      )
       break
     case 'stranger':
       log.warn({ event: 'stranger', address: event.address, reason: event.reason }, 'gossip connection rejected')
@@ -32,7 +38,7 @@ export function logMembershipEvent(log: Logger, event: MembershipEvent): void {
       log.error({ event: 'twin', address: event.address }, 'duplicate node id: another node uses this identity')
       break
     case 'facts':
-      log.debug({ event: 'member-facts', member: event.member.record.name }, 'changed')
+      log.debug({ event: 'member-facts', member: event.member.record.name }, 'member record changed')
       break
   }
 }

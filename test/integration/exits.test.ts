@@ -85,7 +85,7 @@ describe('a restart', () => {
     const after = await hostState(lab, 'h1')
     expect([withoutIds(after.filters), after.sysctls]).toEqual([withoutIds(running.filters), running.sysctls])
     const timeline = logLines(lab, 'h2').slice(since)
-    expect(timeline.filter(({ member, to }) => member === 'h1' && to === 'left')).toEqual([])
+    expect(timeline.filter(({ member, status }) => member === 'h1' && status === 'left')).toEqual([])
     await flows.stop()
   })
 

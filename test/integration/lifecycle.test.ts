@@ -352,7 +352,7 @@ describe('in the cluster', () => {
     expect((await settledStatus(lab, 'h1')).counters.received).toBe(received + 1)
 
     const timeline = newLines('h2', since).filter(({ member }) => member === 'h1')
-    expect(timeline.map(({ to }) => to)).not.toContain('dead')
+    expect(timeline.map(({ status }) => status)).not.toContain('dead')
     // Other lines name the member as well (that the way to it changed, say); only its verdicts carry an incarnation.
     const incarnations = timeline.flatMap(({ incarnation }) => (typeof incarnation === 'number' ? [incarnation] : []))
     expect(incarnations.length).toBeGreaterThan(1)

@@ -41,8 +41,8 @@ describe('the event log', () => {
       { seq: 2, at: wallMs, ageMs: 0, type: 'path', member: 'h3', address: null, epoch: null, why: 'closed' },
     ])
     expect(logged).toEqual([
-      'info {"event":"claimed","address":"10.1.0.101","epoch":4} h2 is dead',
-      'warn {"event":"path","member":"h3"} closed',
+      'info {"event":"claimed","address":"10.1.0.101","epoch":4} 10.1.0.101: h2 is dead',
+      'warn {"event":"path","member":"h3"} h3: closed',
     ])
   })
 

@@ -277,7 +277,7 @@ describe('the control client', () => {
       code: 'E_SOCKET_UNREACHABLE',
       exitCode: 20,
       message: `GET /v1/peers on ${socketPath}: the socket does not exist`,
-      remedy: expect.stringContaining('dpr node start'),
+      remedy: expect.stringContaining('systemctl status dpr'),
     })
   })
 
