@@ -54,7 +54,10 @@ it('reports that the device is in use and leaves nothing behind', async () => {
   const first = new WorkerDatapath(options())
   const second = new WorkerDatapath(options())
   await first.open()
-  await expect(second.open()).rejects.toMatchObject({ code: 'E_ENGINE', message: /dpr0 already exists/ })
+  await expect(second.open()).rejects.toMatchObject({
+    code: 'E_ENGINE',
+    message: expect.stringMatching(/dpr0 already exists/),
+  })
   await first.close()
   await second.open()
   await second.close()
@@ -62,7 +65,10 @@ it('reports that the device is in use and leaves nothing behind', async () => {
 
 it('reports which socket could not be opened when the interface is gone', async () => {
   const datapath = new WorkerDatapath(options({ links: [{ ...options().links[0]!, ifindex: 9_999 }] }))
-  await expect(datapath.open()).rejects.toMatchObject({ code: 'E_ENGINE', message: /interface 9999/ })
+  await expect(datapath.open()).rejects.toMatchObject({
+    code: 'E_ENGINE',
+    message: expect.stringMatching(/interface 9999/),
+  })
   expect(hasDevice('dpr0')).toBe(false)
 })
 
@@ -96,7 +102,10 @@ it('fails once, as a whole, when one worker fails', async () => {
   datapath.publish(complianceSnapshot(1))
   await datapath.importFlows([flowOf(1, SELF)])
   await untilPasses(() => expect(failures).toHaveLength(1), { everyMs: 5 })
-  expect(failures[0]).toMatchObject({ code: 'E_ENGINE', message: /bypass/ })
+  expect(failures[0]).toMatchObject({
+    code: 'E_ENGINE',
+    message: expect.stringMatching(/cannot delete a flow from the eBPF map/),
+  })
   await untilPasses(() => expect(hasDevice('dpr0')).toBe(false), { everyMs: 20 })
   await datapath.close()
   expect(failures).toHaveLength(1)
