@@ -171,7 +171,7 @@ function limits(): Section {
       'The ratios do not show the CPU overhead of DPR. The CPU column does: it is the share of one core that ' +
         'the daemon uses on a saturated host, including gossip and all other work. At 100 connections per ' +
         'second, most of this is fixed overhead. The column excludes packet processing in the kernel, including ' +
-        'the eBPF program. See docs/performance.md for both.',
+        'the eBPF program, which dpr bench cost measures.',
       'The centralized router in the paper became CPU-bound at four servers. Here the router forwards only a ' +
         'few hundred connections per second, so no bottleneck is expected. The result says nothing about larger ' +
         'clusters.',
