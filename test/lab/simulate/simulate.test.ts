@@ -82,12 +82,12 @@ describe('dpr simulate', () => {
   })
 
   test.each([
-    ['--loss', 'lots', '--loss is "lots"; give it a share'],
+    ['--loss', 'lots', '--loss is "lots"; use a percentage or fraction'],
     ['--loss', '100%', '--loss is 1; it must be a fraction'],
     ['--members', '1', '--members is 1; it must be an integer from 2 to 5000'],
-    ['--members', '1e3', '--members is "1e3"; give it a whole number'],
-    ['--duration', '60', '--duration is "60"; give it a time with its unit'],
-    ['--policy', 'best', '--policy is "best"; give it one or more of above-average, ring'],
+    ['--members', '1e3', '--members is "1e3"; use an integer'],
+    ['--duration', '60', '--duration is "60"; use a duration with a unit'],
+    ['--policy', 'best', '--policy is "best"; use one or more of above-average, ring'],
     ['--kill', '100', '--kill is 100; it must be'],
     ['--network', 'pigeons', '--network'],
   ])('%s %s is rejected', async (flag, value, message) => {
