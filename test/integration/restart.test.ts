@@ -74,8 +74,8 @@ it('a restart loses no packets', async () => {
   await isWhole()
   expect(logLines(lab, 'h1').filter(({ event }) => event === 'programs')).toMatchObject([
     { continued: false },
-    { continued: true, recreate: false },
-    { continued: true, recreate: true },
+    { continued: true, anew: false },
+    { continued: true, anew: true },
   ])
   expect(await kept.sentAgain(), 'one daemon with another size of table').toEqual({})
   await Promise.all(HOSTS.map(restart))
