@@ -245,7 +245,7 @@ export function networkCompliance(name: string, make: () => Promise<NetworkHarne
     it('rejects a peer with a different key and reports it at both ends', async () => {
       const [inside, outside] = [await start({ key: 'one' }), await start({ key: 'another' })]
       expect(await dial(outside, inside.address)).toEqual({ ok: false, failure: 'key' })
-      await harness.until('the stranger is noticed', () => inside.unknownPeers.length > 0)
+      await harness.until('the unauthenticated peer is reported', () => inside.unknownPeers.length > 0)
       expect([inside.opened, inside.closed, outside.closed]).toEqual([[], [], []])
     })
   })

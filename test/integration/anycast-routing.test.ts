@@ -52,7 +52,7 @@ it.for(['bird', 'frr'] as const)(
     await client.untilMoving()
     expect([...client.ended.values()]).toEqual([])
 
-    // The kernel of h2 goes on serving; the lease ends that.
+    // The kernel of h2 continues to serve until the lease expires.
     await lab.killDaemon('h2')
     await untilWays(lab, 1)
     await lab.exec('h1', ['dpr', 'node', 'undrain'])

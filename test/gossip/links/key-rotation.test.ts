@@ -285,8 +285,8 @@ test('five members rotate the key one by one without lost connections or suspici
   expect(fewest).toBe(4)
   expect(nodes.map(({ events }, i) => events.slice(before[i]))).toEqual(nodes.map(() => []))
   const dials = nodes.map(({ membership }) => membership.counters().dials)
-  expect(Math.max(...dials), 'each link was made anew').toBeGreaterThan(4)
-  // A node that has only the old key is a stranger by now.
+  expect(Math.max(...dials), 'each link was re-created').toBeGreaterThan(4)
+  // A node that has only the old key can no longer authenticate.
   const outcomes = await probeSeeds({ clusterKeys: [OLD], seeds: [`${HOST}:${nodes[0]!.port}`] })
   expect(outcomes[0]!.outcome).toBe('refused-key')
 })

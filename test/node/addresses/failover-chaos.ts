@@ -33,7 +33,7 @@ export async function live(seed: number, size: number, acts: number): Promise<Li
 
 /** Mends everything, and runs long enough for every address to be home again. */
 export function repair({ net, timeline }: Life): void {
-  timeline.push('all is mended')
+  timeline.push('all faults are repaired')
   net.heal()
   for (const { index } of net.hosts) {
     if (!net.isUp(index)) net.restart(index)

@@ -420,7 +420,7 @@ describe('two hosts on a segment without a router', () => {
     net.run(8_000)
     for (const index of [0, 1]) expect(net.host(index).failover.ownClaim(addressOf(1 - index))).toBeUndefined()
     expect(events(net, 1, 'not-claimed').at(-1)!.event).toMatchObject({ address: P0 })
-    expect(net.vipOwners(addressOf(1)), 'its own it goes on to serve').toEqual([1])
+    expect(net.vipOwners(addressOf(1)), 'it keeps serving its own VIP').toEqual([1])
   })
 })
 
