@@ -79,6 +79,8 @@ export interface SnapshotProbe {
    * Destination of the probes: a VIP that both nodes steer, so that probes take the same path as redirected packets.
    */
   address: number
+  /** The peer's gossip status, unless it is alive. Probe replies then show whether the peer still forwards packets. */
+  status?: 'suspect' | 'dead'
 }
 
 /** The local WireGuard device, which carries the tunnels to `encrypted` peers. */

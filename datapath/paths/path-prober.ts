@@ -7,6 +7,8 @@
  * - The `mac` and `nat` paths are probed every second. The `ipip` path is probed every second if it is the only path or
  *   if `mac` is suspect (not up, or its last probe timed out), and every ten seconds otherwise.
  * - In a cluster of more than six nodes, this node probes less often while it redirects no flows.
+ * - A peer that is suspect or dead in gossip is probed immediately and then every second, because a reply postpones
+ *   connection resets. After a minute without replies, it is probed every ten seconds.
  * - A probe is normally answered on one path that is up. If the probed path is suspect, the reply is sent on all paths
  *   and also by normal routing, so that a lost reply is not mistaken for a lost probe.
  * - In node-IP mode, server replies return through the tunnel, so the tunnel is considered up only if probe replies
@@ -41,7 +43,7 @@ import {
   type PathType,
 } from './path-states.ts'
 import type { SipKey } from '../packet/siphash.ts'
-import { tunnelMtuTo, type Snapshot, type SnapshotMember } from '../snapshot.ts'
+import { tunnelMtuTo, type Snapshot, type SnapshotMember, type SnapshotProbe } from '../snapshot.ts'
 import { TunnelMtu } from './tunnel-mtu.ts'
 import type { UnansweredSyns } from '../rules/active-flows.ts'
 
@@ -62,6 +64,8 @@ const PROBES_PER_SECOND = 256
 /** Probe rate while no flows are redirected. The first flows sent over a failed path trigger a probe. */
 const UNUSED_PROBES_PER_SECOND = 5
 const UNUSED_INTERVAL_MAX_MS = 10_000
+/** Time without replies after which a dead peer is probed rarely. It exceeds the longest wait for a reset (30 s). */
+const DEAD_QUIET_MS = 60_000
 /**
  * Per-peer rate limit for probe replies, which also limits replay attacks. The burst is large enough for the MTU probes
  * that a peer sends at once.
@@ -100,6 +104,9 @@ interface Peer {
   published: number
   /** The peer's UDP tunnel port, if its tunnels use UDP. */
   tunnelPort: number | undefined
+  status: SnapshotProbe['status']
+  /** Time of the last change of `status` or the last probe reply, whichever is later. */
+  activeMs: number
   /** Health of each path; undefined if the path does not exist. */
   readonly ways: [PathHealth | undefined, PathHealth | undefined, PathHealth | undefined]
   readonly mtu: TunnelMtu
@@ -238,6 +245,7 @@ export class PathProber {
     } else {
       if (pathType === BY_IPIP && came !== BY_IPIP && this.#relaysReplies) return NOTHING
       if (health === undefined || !health.answered(read.sequence, nowMs)) return this.#refuse()
+      peer.activeMs = nowMs
       this.#note(peer, pathType, health)
       this.#dueMs = Math.min(this.#dueMs, health.dueMs)
     }
@@ -301,6 +309,8 @@ export class PathProber {
       mac: new Uint8Array(6),
       published: 0,
       tunnelPort: undefined,
+      status: undefined,
+      activeMs: nowMs,
       ways: [undefined, undefined, undefined],
       mtu: new TunnelMtu(linkMtu),
       sizeSequence: 0,
@@ -316,7 +326,8 @@ export class PathProber {
 
   /** Applies a peer's snapshot entry. A path whose MAC, interface or IP has changed returns to the unknown state. */
   #follow(peer: Peer, member: SnapshotMember, linkMtu: number, nowMs: number): void {
-    const { mac: byMac, ipip: byIpip, nat: byNat, address: published } = member.probe!
+    const { mac: byMac, ipip: byIpip, nat: byNat, address: published, status } = member.probe!
+    if (status !== peer.status) this.#changeStatus(peer, status, nowMs)
     const moved = member.address !== peer.address
     const sameMac = !moved && member.ifindex === peer.ifindex && sameBytes(member.mac, peer.mac)
     peer.address = member.address
@@ -333,6 +344,16 @@ export class PathProber {
     this.#noteMtu(peer)
   }
 
+  #changeStatus(peer: Peer, status: Peer['status'], nowMs: number): void {
+    for (const pathType of PATH_TYPES) {
+      if (status !== undefined) peer.ways[pathType]?.hurry(nowMs)
+      // A path that was down because its peer was dead is not flapping, so the first reply may open it again.
+      else if (peer.status === 'dead' && peer.ways[pathType]?.isSuspect === true) peer.ways[pathType] = undefined
+    }
+    peer.status = status
+    peer.activeMs = nowMs
+  }
+
   #forget({ index }: Peer): void {
     this.#peers.delete(index)
     this.tunnelMtu[index] = UNLIMITED
@@ -345,7 +366,7 @@ export class PathProber {
     const isSpare = this.#isSpare(peer.ways, pathType)
     const crowd = Math.max(1, this.#peers.size / PROBES_PER_SECOND)
     const flags = FLAG_BY_PATH[pathType] | (health.isSuspect ? PROBE_ALL_PATHS : 0)
-    const intervalMs = isSpare ? SPARE_INTERVAL_MS : this.#isUsed ? INTERVAL_MS : this.#unusedIntervalMs()
+    const intervalMs = isSpare ? SPARE_INTERVAL_MS : this.#intervalMs(peer, nowMs)
     const sequence = health.sent(nowMs, intervalMs * crowd * jitter)
     return this.#probe(peer, pathType, flags, sequence, pathType === BY_IPIP ? TUNNELLED_BYTES : PROBE_BYTES)
   }
@@ -354,7 +375,9 @@ export class PathProber {
     return pathType === BY_IPIP && ways[BY_MAC]?.isSuspect === false && ways[BY_IPIP]?.isSuspect === false
   }
 
-  #unusedIntervalMs(): number {
+  #intervalMs({ status, activeMs }: Peer, nowMs: number): number {
+    if (status === 'dead' && nowMs - activeMs >= DEAD_QUIET_MS) return UNUSED_INTERVAL_MAX_MS
+    if (this.#isUsed || status !== undefined) return INTERVAL_MS
     const allMs = (1_000 * this.#peers.size) / UNUSED_PROBES_PER_SECOND
     return Math.min(UNUSED_INTERVAL_MAX_MS, Math.max(INTERVAL_MS, allMs))
   }

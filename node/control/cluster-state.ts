@@ -311,7 +311,8 @@ function basisOf(
   const refused = self ? [] : arriving.filter((address) => !record.accepts.includes(address))
   const hasIpv4 = !isPlaceholder(record.gossipAddress)
   const acceptsOurs = !hasIpv4 || refused.every(isIpv6Text)
-  const probe = isPeer && isLive ? probeOf(record, ways, probeTargets) : undefined
+  // Dead peers are probed too, because their paths may work although gossip does not (host-watch.ts).
+  const probe = isPeer ? probeOf(record, ways, probeTargets) : undefined
   const given = { index, generation }
   const path = isPeer ? choosePath(ways, datapath.paths, probe !== undefined, given, undefined) : undefined
   const isNarrow = path !== undefined && !carriesIpv6(path)

@@ -16,7 +16,7 @@ import { memberAddress } from '../config/placeholder.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { HostAttachment } from './host-facts.ts'
 import { HostWatch, type HostWatchInput, type HostFinding } from './host-watch.ts'
-import { usesNodeIpMode, type PathConfig } from './path-choice.ts'
+import { lastPathReplyMs, usesNodeIpMode, type PathConfig } from './path-choice.ts'
 import type { ClusterState } from './cluster-state.ts'
 
 /** ARP probe timeout. A neighbor normally replies within a millisecond; the margin covers a CPU-starved host. */
@@ -67,12 +67,11 @@ export class DeadHosts {
   ): boolean {
     const { known, engine: datapath, unsure: stale, nowMs, config } = clusterState
     const members = known.map(({ member }) => member)
-    const flowsAt = (id: string): number => {
-      const index = known.find((one) => one.id === id)?.index ?? MEMBERS_MAX
-      return datapath.flowsByMember[index] ?? 0
-    }
+    const knownOf = (id: string) => known.find((one) => one.id === id)
+    const flowsAt = (id: string): number => datapath.flowsByMember[knownOf(id)?.index ?? MEMBERS_MAX] ?? 0
+    const pathReplyMs = (id: string): number => lastPathReplyMs(knownOf(id)?.path)
     const { version } = this
-    const seen = { ...waiting, unsure: stale, nowMs, members, flowsAt }
+    const seen = { ...waiting, unsure: stale, nowMs, members, flowsAt, pathReplyMs }
     for (const id of this.#watch.update(seen)) {
       const member = members.find(({ record }) => record.id === id)!
       void this.#ask(member, seen, attachments, config)

@@ -1,16 +1,19 @@
 /**
  * Decides whether flows to a peer that appears dead are forwarded, held or reset. Pure: the inputs are the membership,
- * the results of host probes, and the time. docs/design/restarts.md explains why a reset needs so much evidence.
+ * the results of host probes and path probes, and the time. docs/design/restarts.md explains why a reset needs so much
+ * evidence.
  *
  *   alive, suspect ──────────▶ forward
  *   dead ─┬─ host responds ──▶ forward: its kernel or its datapath is still serving
+ *         ├─ path works ─────▶ forward: only gossip and the host probes are blocked
  *         ├─ unknown ────────▶ hold
  *         └─ confirmed down ─▶ reset
  *
  * A TCP RST cannot be undone, so a host is confirmed down only if all of these conditions hold:
  *
  *   - The host has sent no load report or probe reply for `resetAfterMs`. The wait is 30 s instead if the host has
- *     refused a connection, because a refusal shows that the host is up and only its daemon is dead.
+ *     refused a connection, because a refusal shows that the host is up and only its daemon is dead. It is also 30 s
+ *     if the dead peer has answered a path probe, because path probes go unanswered while its daemon restarts.
  *   - At least three probes timed out in that time (ARP on the same L2 segment, otherwise ICMP and TCP), and each time
  *     another host on the same path (a witness) was reachable. If the only witness is a local router, the wait is 30 s.
  *   - The peer has no active restart lease, and this node's cluster state is not stale after a stall.
@@ -65,6 +68,8 @@ export const ASKED_MAX = 32
 export const ASKED_MAX_PER_HOST = 2
 /** Maximum age of a probe result that can confirm a host as down. */
 const FINDING_FRESH_MS = 1_500
+/** Maximum age of a path probe reply that shows a working path. It allows for three lost probes (path-health.ts). */
+export const PATH_REPLY_FRESH_MS = 3_000
 
 interface Watched {
   status: Member['status']
@@ -77,6 +82,10 @@ interface Watched {
   lastSignMs: number
   /** Earliest time at which the host can be confirmed down. */
   heldUntilMs: number
+  /** Time at which the peer was last seen alive in gossip. */
+  aliveMs: number
+  /** Time of the latest path probe reply that arrived while the peer was suspect or dead. */
+  pathReplyMs: number
   /** Time at which the peer was declared dead. */
   deadMs: number
   /** Latest probe result; `foundMs` is its arrival time. */
@@ -94,6 +103,8 @@ export interface HostWatchInput {
   members: readonly Member[]
   /** Number of flows that this node redirects to a peer. */
   flowsAt: (id: string) => number
+  /** Time of a peer's latest reply to a path probe; 0 if there has been none. */
+  pathReplyMs: (id: string) => number
   /** Whether flow misses are pending that may belong to any dead peer. */
   flowMissesWait: boolean
   isRestarting: (id: string) => boolean
@@ -182,7 +193,7 @@ export class HostWatch {
     if (finding !== 'unknown') watched.isGone = false
   }
 
-  #note(member: Member, { nowMs, unsure: stale }: HostWatchInput): void {
+  #note(member: Member, { nowMs, unsure: stale, pathReplyMs }: HostWatchInput): void {
     const { record, status, deadReason, reportVersion } = member
     const known = this.#byId.get(record.id)
     const watched = known ?? newcomer(member, nowMs)
@@ -209,7 +220,18 @@ export class HostWatch {
       watched.isGone = false
       watched.finding = undefined
       watched.heldUntilMs = -Infinity
-    }
+      watched.aliveMs = nowMs
+      watched.pathReplyMs = -Infinity
+    } else this.#notePathReply(watched, pathReplyMs(record.id), nowMs)
+  }
+
+  /** Replies from before the suspicion are ignored, so that they do not delay the verdict on a host that has died. */
+  #notePathReply(watched: Watched, replyMs: number, nowMs: number): void {
+    if (replyMs <= Math.max(watched.aliveMs, watched.pathReplyMs)) return
+    watched.pathReplyMs = replyMs
+    watched.isGone = false
+    this.#sign(watched, nowMs)
+    if (watched.status === 'dead') watched.heldUntilMs = nowMs + HOLD_AFTER_REFUSAL_MS
   }
 
   #sign(watched: Watched, nowMs: number): void {
@@ -220,7 +242,8 @@ export class HostWatch {
   #conclude(id: string, watched: Watched, input: HostWatchInput): void {
     const mayReset = !input.unsure && !input.isRestarting(id)
     if (watched.status === 'dead' && mayReset && !watched.isGone) watched.isGone = this.#isProven(watched, input)
-    const existing = watched.status !== 'dead' ? 'forward' : watched.isGone && mayReset ? 'reset' : held(watched)
+    const existing =
+      watched.status !== 'dead' ? 'forward' : watched.isGone && mayReset ? 'reset' : held(watched, input.nowMs)
     if (existing !== watched.existing) this.version++
     watched.existing = existing
   }
@@ -254,7 +277,8 @@ export class HostWatch {
 }
 
 /** Decides how to handle flows to a dead peer whose host is not confirmed down. */
-function held({ finding, silentRounds }: Watched): 'forward' | 'hold' {
+function held({ finding, silentRounds, pathReplyMs }: Watched, nowMs: number): 'forward' | 'hold' {
+  if (nowMs - pathReplyMs < PATH_REPLY_FRESH_MS) return 'forward'
   const lives = finding === 'answers' || finding === 'refuses'
   return lives && silentRounds === 0 ? 'forward' : 'hold'
 }
@@ -272,6 +296,8 @@ function newcomer({ status, deadReason, reportVersion }: Member, nowMs: number):
     reportVersion,
     lastSignMs: nowMs,
     heldUntilMs: -Infinity,
+    aliveMs: nowMs,
+    pathReplyMs: -Infinity,
     deadMs: nowMs,
     finding: undefined,
     foundMs: -Infinity,

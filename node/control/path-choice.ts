@@ -16,7 +16,7 @@ import { IPV6_MTU_MIN } from '../../datapath/packet/segment.ts'
 import type { DatapathPaths, MemberPaths, PathFigures } from '../../datapath/paths/path-states.ts'
 import type { SnapshotProbe } from '../../datapath/snapshot.ts'
 import type { AdvertisedAddresses } from '../../gossip/endpoint.ts'
-import type { Attachment, MemberRecord } from '../../gossip/types.ts'
+import type { Attachment, MemberRecord, MemberStatus } from '../../gossip/types.ts'
 import type { Addressing, Config } from '../config/keys.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
 
@@ -149,13 +149,20 @@ export function probeOf(
   return published ?? (isPlaceholder(record.gossipAddress) ? record.gossipAddress : undefined)
 }
 
-export function snapshotProbe({ modes }: AllowedPaths, address: number): SnapshotProbe {
+export function snapshotProbe({ modes }: AllowedPaths, address: number, status: MemberStatus): SnapshotProbe {
   return {
     mac: modes.includes('mac'),
     ipip: modes.includes('ipip'),
     ...(modes.includes('nat') && { nat: true }),
     address,
+    ...((status === 'suspect' || status === 'dead') && { status }),
   }
+}
+
+/** Returns the time of the latest probe reply on any path; 0 if there has been none. */
+export function lastPathReplyMs(path: PathChoice | undefined): number {
+  const { mac, ipip, nat } = path?.probed ?? NOTHING_YET
+  return Math.max(mac.lastAnswerMs, ipip.lastAnswerMs, nat.lastAnswerMs)
 }
 
 /**

@@ -2,9 +2,9 @@
 import { parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../datapath/packet/ip-text.ts'
 import type { Snapshot, SnapshotAddress, SnapshotMember, SnapshotTable } from '../../datapath/snapshot.ts'
-import type { Attachment } from '../../gossip/types.ts'
+import type { Attachment, Member } from '../../gossip/types.ts'
 import type { PolicyView, RoutingTable } from '../../policy/types.ts'
-import { isClaimed, type Vip } from '../addresses/claims.ts'
+import { isClaimed, present, type Vip } from '../addresses/claims.ts'
 import { hasAddressMismatch, isPreferred } from '../../gossip/preferred.ts'
 import type { Placement } from '../ejection/restricted-views.ts'
 import { restoredAddress } from './host-plan.ts'
@@ -117,10 +117,14 @@ function probedAt(members: readonly KnownMember[]): Map<string, KnownMember> {
   for (const known of members) {
     const { gossipAddress } = known.member.record
     const other = found.get(gossipAddress)
-    if (known.probe === undefined || (other !== undefined && isPreferred(other.member, known.member))) continue
+    if (known.probe === undefined || (other !== undefined && isProbedFirst(other.member, known.member))) continue
     found.set(gossipAddress, known)
   }
   return found
+}
+
+function isProbedFirst(a: Member, b: Member): boolean {
+  return present(a) === present(b) ? isPreferred(a, b) : present(a)
 }
 
 function snapshotMember(
@@ -151,7 +155,7 @@ function snapshotMember(
     ...(wireguard !== undefined && record.encryption !== undefined
       ? { encrypted: true as const }
       : tunnelPortOf(config, record)),
-    ...(probe === undefined || !isProbed ? {} : { probe: snapshotProbe(ways, parseIpv4(probe)) }),
+    ...(probe === undefined || !isProbed ? {} : { probe: snapshotProbe(ways, parseIpv4(probe), member.status) }),
   }
 }
 

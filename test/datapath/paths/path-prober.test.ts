@@ -241,6 +241,26 @@ describe('a node in a 30-node cluster', () => {
     n.run(20_000)
     expect(asked(n, sinceMs).length / 20).toBeGreaterThan(25)
   })
+
+  it('probes a dead peer every second while it replies, rarely after that, and at once when it returns', () => {
+    const n = net(30)
+    n.run(10_000)
+    const { probe } = n.hosts[A]!.members[B]!
+    const probesIn = (ms: number): number => {
+      n.run(ms)
+      return asked(n, n.nowMs - ms).filter(({ to }) => to === B).length
+    }
+    n.hosts[A]!.change(B, { probe: { ...probe!, status: 'dead' } }, n.nowMs)
+    expect(probesIn(600)).toBe(1)
+    expect(probesIn(10_000)).toBeGreaterThanOrEqual(9)
+    n.loses = ({ from, to }) => from === B || to === B
+    n.run(61_000)
+    expect(probesIn(20_000)).toBeLessThanOrEqual(3)
+    n.loses = () => false
+    n.hosts[A]!.change(B, { probe: probe! }, n.nowMs)
+    n.run(100)
+    expect(n.hosts[A]!.sees(B)).toBe('up up')
+  })
 })
 
 describe('unauthenticated and forged probes', () => {

@@ -7,6 +7,7 @@ import {
   HOLD_AFTER_REFUSAL_MS,
   HOLD_UNVOUCHED_MS,
   HostWatch,
+  PATH_REPLY_FRESH_MS,
   type HostFinding,
 } from '../../../node/control/host-watch.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
@@ -28,6 +29,9 @@ class Scene {
   /** Findings about hosts that are asked; undefined: the answer is still out. */
   findings = new Map<string, HostFinding | undefined>()
   flows = new Map<string, number>()
+  /** Peers that answer path probes, and the time of each peer's last reply. */
+  tunnels = new Set<string>()
+  readonly #replyMs = new Map<string, number>()
   asked: { id: string; atMs: number }[] = []
   /** Time that silence takes to show, ms. */
   silenceMs = 0
@@ -75,7 +79,9 @@ class Scene {
       const isHeard = (state.status ?? 'alive') === 'alive' && this.findings.get(`id-${name}`) !== 'silent'
       return memberOf(name, {}, { self: i === 0, ...(isHeard && { reportVersion: this.nowMs }), ...state })
     })
+    if (this.nowMs % 1_000 === 0) for (const name of this.tunnels) this.#replyMs.set(`id-${name}`, this.nowMs)
     return this.watch.update({
+      pathReplyMs: (id) => this.#replyMs.get(id) ?? 0,
       members,
       flowsAt: (id) => this.flows.get(id) ?? 0,
       flowMissesWait: this.flowMissesWait,
@@ -515,5 +521,46 @@ describe('a host probe', () => {
     ['failed', true, 'unknown'],
   ])('routed %s, witnessed by reports %s: %s', (across, isVouched, finding) => {
     expect(findingOf({ ...ask(far, []), isVouched }, undefined, false, across)).toBe(finding)
+  })
+})
+
+describe('a dead peer whose host probes time out', () => {
+  function gossipCut(): Scene {
+    const scene = new Scene(4)
+    scene.tunnels.add('h2')
+    scene.cut('h2')
+    return scene
+  }
+
+  it('keeps getting packets for as long as it answers path probes', () => {
+    const scene = gossipCut()
+    scene.run(120_000)
+    expect([scene.existing('h2'), scene.watch.version]).toEqual(['forward', 0])
+  })
+
+  it('has its flows held when the replies stop, and reset only after the time that a restart may take', () => {
+    const scene = gossipCut()
+    scene.run(10_000)
+    scene.tunnels.clear()
+    scene.run(PATH_REPLY_FRESH_MS)
+    expect(scene.existing('h2')).toBe('hold')
+    scene.run(HOLD_AFTER_REFUSAL_MS - PATH_REPLY_FRESH_MS - 1_000)
+    expect(scene.existing('h2')).toBe('hold')
+    scene.run(2_000)
+    expect(scene.existing('h2')).toBe('reset')
+    scene.tunnels.add('h2')
+    scene.run(1_000)
+    expect(scene.existing('h2')).toBe('forward')
+  })
+
+  it('gains no time from replies that arrived before it became suspect', () => {
+    const scene = new Scene(4)
+    scene.tunnels.add('h2')
+    scene.run(1_000)
+    scene.tunnels.clear()
+    scene.cut('h2')
+    expect(scene.existing('h2')).toBe('hold')
+    scene.run(LATEST_MS - 2_100)
+    expect(scene.existing('h2')).toBe('reset')
   })
 })

@@ -172,7 +172,7 @@ describe('the snapshot', () => {
     ['alive', {}, {}, true],
     ['suspect', { status: 'suspect' }, {}, true],
     ['draining, because its flows still need a path', {}, { draining: true }, true],
-    ['dead', { status: 'dead', deadReason: 'silent' }, {}, false],
+    ['dead, because only gossip may be blocked', { status: 'dead', deadReason: 'silent' }, {}, true],
     ['on a protocol version without probes', {}, { protocol: { min: 1, max: 1 } }, false],
     ['without any locally steered address', {}, { accepts: ['10.1.0.110'] }, false],
   ])('probe decision for a node that is %s', (_name, changes, record, probed) => {
