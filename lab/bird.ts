@@ -111,7 +111,6 @@ export async function checkBird(): Promise<void> {
 /** Starts BIRD on the router, and BIRD or FRR on all hosts. */
 export async function startBird(spec: LabSpec): Promise<void> {
   const hosts = labHosts(spec)
-  const isOf = (family: LabSpec['family']) => spec.family === family || spec.family === 'both'
   const router = namespaceOf(spec.name, 'router')
   // The router hashes addresses, protocol and ports. With policy 1 it would take the hash that the client's kernel has left
   // on the packet, which changes with every repetition; no cable carries it.
@@ -120,18 +119,25 @@ export async function startBird(spec: LabSpec): Promise<void> {
     `net.${family}.fib_multipath_hash_fields=0x37`,
   ])
   await runOk(inNamespace(router, ['sysctl', '-qe', '-w', ...policies]))
-  await start(router, labDirectory(spec.name), routerConfig(hosts, isOf('6')))
-  for (const { name, namespace, address, gateway } of hosts) {
-    const { directory } = hostPaths(spec.name, name)
-    const host = {
-      routerId: address,
-      ipv4: gateway,
-      ...(isOf('6') && { ipv6: { router: ROUTER_LINK_ADDRESS, interface: 'eth0' } }),
-      anycast: anycastOf(spec),
-    }
-    if (spec.routing === 'frr') await startFrr(namespace, directory, host)
-    else await start(namespace, directory, birdConfig(host))
+  await start(router, labDirectory(spec.name), routerConfig(hosts, spec.family !== '4'))
+  for (const host of hosts) await startHostRouting(spec, host)
+}
+
+/** Starts BIRD or FRR on one host. */
+export async function startHostRouting(
+  spec: LabSpec,
+  { name, namespace, address, gateway }: LabHostPlan,
+): Promise<void> {
+  const { directory } = hostPaths(spec.name, name)
+  const host = {
+    routerId: address,
+    ipv4: gateway,
+    ...(spec.family !== '4' && { ipv6: { router: ROUTER_LINK_ADDRESS, interface: 'eth0' } }),
+    anycast: anycastOf(spec),
   }
+  if (spec.routing === 'frr') await startFrr(namespace, directory, host)
+  // By default, BIRD refuses a session for one to five minutes after a BFD timeout.
+  else await start(namespace, directory, birdConfig(host).replaceAll('bfd on;', 'bfd on;\n  error wait time 1, 2;'))
 }
 
 async function start(namespace: string, directory: string, config: string): Promise<void> {

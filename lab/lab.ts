@@ -30,7 +30,7 @@ import { HELPERS } from './topology.ts'
 /** Timeout of a request to a control socket: neither a stopped daemon nor a machine that pauses for a while may stop the lab. */
 const CONTROL_TIMEOUT_MS = 10_000
 /** Time for a daemon or server to be gone after a signal that ends it. */
-const END_TIMEOUT_MS = 10_000
+const END_TIMEOUT_MS = 60_000
 
 /** A host as `dpr lab up --json` shows it. Scripts may rely on these names. */
 export interface LabHostJson {
