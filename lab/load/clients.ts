@@ -35,6 +35,8 @@ export interface LoadProcess {
    * and then killed. Resolves even then, so that a caller can always clean up.
    */
   stop(timeoutMs: number): Promise<void>
+  /** Kills the process, which reports nothing more. */
+  kill(): Promise<void>
 }
 
 /**
@@ -59,6 +61,11 @@ export function startLoad(lab: Lab, args: readonly string[], onLine: (line: Load
   done.catch(() => undefined)
   return {
     done,
+    kill: async () => {
+      stopped = true
+      child.kill('SIGKILL')
+      await done.catch(() => undefined)
+    },
     stop: async (timeoutMs) => {
       if (child.exitCode !== null || child.signalCode !== null) return
       stopped = true
@@ -114,6 +121,8 @@ export interface SteadyLoad {
   /** Mean life of a connection, ms; 0: until the end. */
   lifeMs?: number
   timeoutMs?: number
+  /** Time in which the remaining data must arrive when a connection is closed. */
+  finishMs?: number
 }
 
 const FOR_EVER_S = 86_400
@@ -148,6 +157,7 @@ export class SteadyClient {
       ...option('open-per-s', load.openPerSecond),
       ...option('life-ms', load.lifeMs),
       ...option('timeout-ms', load.timeoutMs ?? OPEN_TIMEOUT_MS),
+      ...option('finish-ms', load.finishMs),
       ...option('duration-s', FOR_EVER_S),
       ...option('seed', firstId),
       ...(load.replace === true ? ['--replace'] : []),
@@ -164,8 +174,9 @@ export class SteadyClient {
     return this.seconds.at(-1)?.open ?? 0
   }
 
-  async untilOpen(timeoutMs = 30_000): Promise<void> {
-    const isOpen = async () => this.open() >= this.wanted
+  /** @param share of the connections; with a limited life, some are always being replaced */
+  async untilOpen(timeoutMs = 30_000, share = 1): Promise<void> {
+    const isOpen = async () => this.open() >= this.wanted * share
     await untilTrue(`${this.wanted} connections are open`, isOpen, timeoutMs).catch((error: unknown) => {
       const [first] = this.ended.values()
       const ended = first === undefined ? 'none closed' : `${this.ended.size} closed: ${JSON.stringify(first)}`
@@ -189,6 +200,10 @@ export class SteadyClient {
   /** @param finishMs what is still under way then will never come */
   async end(finishMs = FINISH_MS): Promise<void> {
     await this.#process.stop(finishMs)
+  }
+
+  kill(): Promise<void> {
+    return this.#process.kill()
   }
 }
 

@@ -13,7 +13,8 @@
  *                  [--duration-s 30] [--timeout-ms 5000] [--seed 1]
  *   main.ts flows  --url U … --connections 20 [--interval-ms 200] [--message-bytes 64] [--open-every-ms 0] …
  *   main.ts steady --url U … --echo 100 --idle 10 --receive 10 --upload 2 --download 2 [--interval-ms 200]
- *                  [--message-bytes 64] [--bulk-bytes 16384] [--open-per-s 500] [--replace] [--life-ms 0] …
+ *                  [--message-bytes 64] [--bulk-bytes 16384] [--open-per-s 500] [--replace] [--life-ms 0]
+ *                  [--udp 0] [--finish-ms 25000] …
  *   main.ts probe  --url U [--interval-ms 20] [--timeout-ms 200] [--duration-s 30]
  *   main.ts wait   --url U … [--timeout-ms 30000] [--tcp]
  *
@@ -63,6 +64,8 @@ const { values, positionals } = parseArgs({
     receive: text('0'),
     upload: text('0'),
     download: text('0'),
+    udp: text('0'),
+    'finish-ms': text('25000'),
     'bulk-bytes': text('16384'),
     'open-per-s': text('500'),
     'life-ms': text('0'),
@@ -153,6 +156,7 @@ async function main(mode: string): Promise<number> {
           receive: Number(values.receive),
           upload: Number(values.upload),
           download: Number(values.download),
+          udp: Number(values.udp),
         },
         intervalMs: Number(values['interval-ms']),
         messageBytes: Number(values['message-bytes']),
@@ -160,6 +164,7 @@ async function main(mode: string): Promise<number> {
         openPerSecond: Number(values['open-per-s']),
         replace: values.replace,
         lifeMs: Number(values['life-ms']),
+        finishMs: Number(values['finish-ms']),
         firstId: Number(values.seed),
       }
       await runSteady(checkSteadyPlan(plan), signals, emit)

@@ -9,6 +9,7 @@ import { pause } from '../waiting.ts'
 import { add } from './report.ts'
 import { request as httpRequest } from 'node:http'
 import type { Socket } from 'node:net'
+import { UdpSession } from './udp-session.ts'
 import { StreamVerifier, streamBytes } from '../bytes.ts'
 import { COLLECT_PROTOCOL, COUNT_BYTES, ECHO_PROTOCOL, HOST_HEADER, STREAM_PROTOCOL } from '../server/streams.ts'
 
@@ -32,6 +33,8 @@ interface SteadyPlan {
   /** Mean life of a connection, ms, exponentially distributed; 0: until the end. */
   readonly lifeMs: number
   readonly timeoutMs: number
+  /** Time in which the remaining data must arrive after the client has begun to close a connection. */
+  readonly finishMs: number
   readonly durationMs: number
   /** First id: ids are the seeds of the streams, so two processes need not send the same bytes. */
   readonly firstId: number
@@ -47,7 +50,23 @@ export function checkSteadyPlan(plan: SteadyPlan): SteadyPlan {
   checkRange('life-ms', plan.lifeMs, 0, 86_400_000)
   checkRange('duration-s', plan.durationMs / 1_000, 0.1, 86_400)
   checkRange('timeout-ms', plan.timeoutMs, 1, 600_000)
+  checkRange('finish-ms', plan.finishMs, 1, 600_000)
   return plan
+}
+
+/** A TCP connection or UDP session of the load. */
+export interface Flow {
+  readonly id: number
+  /** Backend node; null until the flow is open. */
+  readonly host: string | null
+  readonly verifiedBytes: number
+  /** Time for which a response has been due, ms. */
+  stalledMs(nowMs: number): number
+  open(): void
+  /** Ends the flow gracefully. */
+  finish(): void
+  /** Ends the flow immediately. */
+  abandon(): void
 }
 
 /** Runs the plan until the duration is over or it is told to stop; then every connection ends in order. */
@@ -56,13 +75,13 @@ export async function runSteady(
   signals: LoadSignals,
   emit: (line: SteadyLine) => void,
 ): Promise<void> {
-  const flows = new Set<SteadyFlow>()
+  const flows = new Set<Flow>()
   const deadline = performance.now() + plan.durationMs
   const over = () => signals.stop.aborted || performance.now() > deadline
   let nextId = plan.firstId
   let verifiedBefore = 0
   const start = (kind: SteadyKind, url: string): void => {
-    const flow: SteadyFlow = new SteadyFlow(nextId++, { ...plan, kind, url }, emit, () => {
+    const flow: Flow = new (kind === 'udp' ? UdpSession : SteadyFlow)(nextId++, { ...plan, kind, url }, emit, () => {
       flows.delete(flow)
       verifiedBefore += flow.verifiedBytes
       clearTimeout(life)
@@ -99,18 +118,20 @@ function lifeOf(meanMs: number): number {
   return Math.min(8, -Math.log(1 - Math.random())) * meanMs
 }
 
-function secondOf(flows: ReadonlySet<SteadyFlow>, verifiedBefore: number, lagMsMax: number): SteadyLine {
+function secondOf(flows: ReadonlySet<Flow>, verifiedBefore: number, lagMsMax: number): SteadyLine {
   const byHost: Record<string, number> = {}
   const nowMs = epochMs()
-  let [open, stalled, verifiedBytes] = [0, 0, verifiedBefore]
+  const stalls: SteadySecond['stalls'] = []
+  let [open, verifiedBytes] = [0, verifiedBefore]
   for (const flow of flows) {
     if (flow.host === null) continue
     open += 1
     add(byHost, flow.host, 1)
-    if (flow.stalledMs(nowMs) > STALL_MIN_MS) stalled += 1
+    const stalledMs = flow.stalledMs(nowMs)
+    if (stalledMs > STALL_MIN_MS) stalls.push({ id: flow.id, fromMs: Math.round(nowMs - stalledMs) })
     verifiedBytes += flow.verifiedBytes
   }
-  return { type: 'steady', atMs: nowMs, open, byHost, stalled, verifiedBytes, lagMsMax }
+  return { type: 'steady', atMs: nowMs, open, byHost, stalled: stalls.length, stalls, verifiedBytes, lagMsMax }
 }
 
 /** How late this process's timers are: it must not take its own slowness for a stall of the cluster. */
@@ -135,10 +156,8 @@ class LagWatch {
 
 /** Unanswered bytes at which a connection stops sending, so that a long stall costs bounded memory. */
 const OUTSTANDING_BYTES_MAX = 262_144
-/** Time in which the rest must come after the client has closed its half. */
-const FINISH_MS = 25_000
 
-interface SteadyFlowPlan {
+export interface SteadyFlowPlan {
   /** URL of which only host and port count. */
   readonly url: string
   readonly kind: SteadyKind
@@ -149,6 +168,7 @@ interface SteadyFlowPlan {
   readonly bulkBytes: number
   /** Limit for opening, ms. */
   readonly timeoutMs: number
+  readonly finishMs: number
 }
 
 const END_BY_CODE: Readonly<Record<string, SteadyEnd>> = {
@@ -164,7 +184,7 @@ export function epochMs(): number {
   return performance.timeOrigin + performance.now()
 }
 
-class SteadyFlow {
+class SteadyFlow implements Flow {
   readonly id: number
   /** Host that serves the connection; null until it is open. */
   host: string | null = null
@@ -184,6 +204,7 @@ class SteadyFlow {
   #rest: Buffer = Buffer.alloc(0)
   #finishing = false
   #finishingMs: number | null = null
+  #receivedMs: number | undefined
   /** When the next byte is due; undefined while nothing is. */
   #dueMs: number | undefined
 
@@ -242,6 +263,7 @@ class SteadyFlow {
 
   #opened(host: string, socket: Socket, head: Buffer): void {
     this.host = host
+    this.#receivedMs = epochMs()
     this.#socket = socket
     this.#port = socket.localPort ?? null
     socket.setNoDelay(true)
@@ -281,6 +303,7 @@ class SteadyFlow {
       return this.#end('corrupted', null)
     }
     const nowMs = epochMs()
+    this.#receivedMs = nowMs
     this.#noteStall(nowMs, false)
     if (this.#plan.kind === 'receive' || this.#plan.kind === 'download') {
       this.#dueMs = nowMs + this.#plan.intervalMs
@@ -302,7 +325,7 @@ class SteadyFlow {
     return true
   }
 
-  /** Ends the connection in order: what is under way comes first, within FINISH_MS. */
+  /** Ends the connection in order: what is under way comes first, within `finishMs`. */
   finish(): void {
     this.#finishing = true
     if (this.ended) return
@@ -311,7 +334,7 @@ class SteadyFlow {
     this.#finishingMs = epochMs()
     clearInterval(this.#timer)
     if (this.#plan.kind === 'idle') this.#send()
-    this.#deadline = setTimeout(() => this.#end('missing', null), FINISH_MS)
+    this.#deadline = setTimeout(() => this.#end('missing', null), this.#plan.finishMs)
     this.#socket.end()
   }
 
@@ -358,6 +381,7 @@ class SteadyFlow {
       code,
       startedMs: this.#startedMs,
       finishingMs: this.#finishingMs,
+      receivedMs: this.#receivedMs,
       atMs: nowMs,
       verifiedBytes: this.verifiedBytes,
       missingBytes: this.host === null ? 0 : this.#missingBytes(),
@@ -372,20 +396,30 @@ class SteadyFlow {
   }
 }
 
-export const STEADY_KINDS = ['echo', 'idle', 'receive', 'upload', 'download'] as const
+export const STEADY_KINDS = ['echo', 'idle', 'receive', 'upload', 'download', 'udp'] as const
 /**
  * Kind of a connection. `echo`: both directions, a message at a time. `idle`: nothing at all until the end, then an echo.
- * `receive`: the client only listens. `upload`, `download`: bulk, paced.
+ * `receive`: the client only listens. `upload`, `download`: bulk, paced. `udp`: a UDP session, see udp-session.ts.
  */
 export type SteadyKind = (typeof STEADY_KINDS)[number]
 
 /**
  * How a connection ended. `closed`: by us, in order, every byte verified. `missing`: by us, and some bytes had not come
  * by the deadline. `rst`, `fin`, `timeout` (of the kernel), `unreachable`: not by us. `corrupted`: a wrong byte.
- * `unanswered`: it never opened in time. `refused`: a RST to its SYN.
+ * `unanswered`: it never opened in time. `refused`: a RST to its SYN. `moved`: another backend took over a UDP session.
  */
 export type SteadyEnd =
-  'closed' | 'missing' | 'rst' | 'fin' | 'timeout' | 'unreachable' | 'corrupted' | 'unanswered' | 'refused' | 'other'
+  | 'closed'
+  | 'missing'
+  | 'rst'
+  | 'fin'
+  | 'timeout'
+  | 'unreachable'
+  | 'corrupted'
+  | 'unanswered'
+  | 'refused'
+  | 'moved'
+  | 'other'
 
 export interface SteadyOpened {
   type: 'opened'
@@ -421,11 +455,15 @@ export interface SteadyEnded {
   /** Host that served the connection; null: it never opened. */
   host: string | null
   how: SteadyEnd
-  /** The system's own word for the end, where `how` is none of ours. */
+  /** The system's own word for the end, where `how` is none of ours. For `moved`, the new backend. */
   code: string | null
   startedMs: number
   /** When we began to end it in order; null: we did not. */
   finishingMs: number | null
+  /** When data from the backend last arrived; absent: never. */
+  receivedMs?: number | undefined
+  /** UDP: number of datagrams that another backend answered. */
+  strays?: number
   atMs: number
   verifiedBytes: number
   /** Number of bytes that had to come and did not. */
@@ -439,6 +477,8 @@ export interface SteadySecond {
   byHost: Record<string, number>
   /** Number of connections that have stood still for longer than STALL_MIN_MS. */
   stalled: number
+  /** Those connections, and since when data has been due. */
+  stalls: { id: number; fromMs: number }[]
   verifiedBytes: number
   /** How late this process's own timers were, at most: stalls below that are its own. */
   lagMsMax: number
