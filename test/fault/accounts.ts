@@ -70,7 +70,8 @@ function count(counts: Record<string, number>, key: string): void {
 
 /** Connections as the wire's verdicts want them. */
 export function clientFlows({ opened, ended }: Ledger): ClientFlow[] {
-  return [...opened.values()].map(({ id, address, port, host, startedMs }) => {
+  const connections = [...opened.values()].filter(({ kind }) => kind !== 'udp')
+  return connections.map(({ id, address, port, host, startedMs }) => {
     const end = ended.get(id)
     const closed = end?.how === 'closed' || end?.how === 'missing'
     return {

@@ -1,21 +1,24 @@
 /**
- * Runs a chaos test: `npm run chaos -- [--seed N] [--minutes M] [--repeat STEP] [--out FILE]`. The same seed produces
- * the same faults, and `--repeat` runs one step repeatedly. Prints the seed, each step with its result, and finally the
- * daemons' memory use. The lab is always removed on exit.
+ * Runs a chaos test: `npm run chaos -- [OPTIONS]`. CONTRIBUTING.md lists the options. The same seed and options produce
+ * the same faults. Prints the seed, each step with its result, and finally the daemons' memory use. The lab is always
+ * removed on exit.
  *
- * Exit code: 0 on success, 1 if an invariant was violated, 2 for invalid arguments, 128 + the signal number if
- * interrupted.
+ * Exit code: 0 on success, 1 if an invariant was violated, 2 for invalid arguments or a failure of the test itself,
+ * 128 + the signal number if interrupted.
  */
 import { describeError } from '../../lab/errors.ts'
-import { writeFileSync } from 'node:fs'
+import { accessSync, constants as fileModes, writeFileSync } from 'node:fs'
+import { dirname } from 'node:path'
 import { constants } from 'node:os'
 import { parseArgs } from 'node:util'
 import { machineFacts } from '../../lab/bench/machine.ts'
 import { labDown } from '../../lab/up.ts'
 import { chaos, type ChaosReport } from './chaos.ts'
-import { FaultCluster } from './cluster.ts'
+import { chaosCluster, MODES } from './chaos-cluster.ts'
+import { POLICIES, selectKinds } from './chaos-plan.ts'
+import { startBusyLoops } from './inject-process.ts'
 
-const LAB_NAME = 'chaos'
+const LAB_NAME = `chaos${process.pid}`
 /** Fewest minutes after which memory is judged: a verdict needs a line, not a few points. */
 const MEMORY_MINUTES_MIN = 20
 const MB_PER_HOUR_MAX = 1
@@ -26,18 +29,43 @@ function whole(option: string, text: string): number {
   throw new Error(`--${option} is ${text}; use a number greater than 0`)
 }
 
+function oneOf<T extends string>(option: string, text: string, choices: readonly T[]): T {
+  const choice = choices.find((one) => one === text)
+  if (choice !== undefined) return choice
+  throw new Error(`--${option} is ${text}; use one of ${choices.join(', ')}`)
+}
+
 function options() {
   const { values } = parseArgs({
     options: {
+      mode: { type: 'string', default: 'floating-vip' },
+      hooks: { type: 'boolean', default: false },
+      // At this load, the policy of `dpr init` (above-average) redirects almost nothing.
+      policy: { type: 'string', default: 'ring' },
       seed: { type: 'string' },
       minutes: { type: 'string', default: '5' },
+      only: { type: 'string' },
+      without: { type: 'string' },
+      each: { type: 'boolean', default: false },
       repeat: { type: 'string' },
+      busy: { type: 'string', default: '0' },
       out: { type: 'string' },
     },
   })
-  const seed = values.seed ?? String(1 + Math.floor(Math.random() * 1e9))
-  const repeat = values.repeat === undefined ? undefined : Math.trunc(whole('repeat', values.repeat))
-  return { seed: whole('seed', seed), minutes: whole('minutes', values.minutes), repeat, out: values.out }
+  const { hooks, each, out } = values
+  const setup = { mode: oneOf('mode', values.mode, MODES), hooks, policy: oneOf('policy', values.policy, POLICIES) }
+  if (hooks && setup.mode !== 'floating-vip') throw new Error('--hooks needs --mode floating-vip')
+  if (each && values.repeat !== undefined) throw new Error('use either --each or --repeat')
+  if (out !== undefined) accessSync(dirname(out), fileModes.W_OK)
+  const plan = {
+    seed: whole('seed', values.seed ?? String(1 + Math.floor(Math.random() * 1e9))),
+    minutes: whole('minutes', values.minutes),
+    kinds: selectKinds(setup, values.only?.split(','), values.without?.split(',')),
+    repeat: values.repeat === undefined ? undefined : Math.trunc(whole('repeat', values.repeat)),
+    each,
+    evidence: out === undefined ? undefined : `${out}.evidence`,
+  }
+  return { setup, plan, busy: values.busy === '0' ? 0 : Math.trunc(whole('busy', values.busy)), out }
 }
 
 function memoryVerdicts({ memory }: ChaosReport): string[] {
@@ -49,8 +77,12 @@ function memoryVerdicts({ memory }: ChaosReport): string[] {
 }
 
 async function main(): Promise<number> {
-  const { seed, minutes, repeat, out } = options()
-  console.log(`seed ${seed}, ${minutes} minutes`)
+  const { setup, plan, busy, out } = options()
+  const { seed, minutes } = plan
+  const length = plan.each ? `${plan.kinds.length} steps` : `${minutes} minutes`
+  console.log(
+    `seed ${seed}, ${length}, mode ${setup.mode}${setup.hooks ? ' with hooks' : ''}, ${busy} busy loops, lab ${LAB_NAME}`,
+  )
   const stop = new AbortController()
   let endedBy: 'SIGINT' | 'SIGTERM' | undefined
   for (const name of ['SIGINT', 'SIGTERM'] as const) {
@@ -62,12 +94,18 @@ async function main(): Promise<number> {
       void removed().finally(() => process.exit(128 + constants.signals[name]))
     })
   }
-  const cluster = await FaultCluster.up(LAB_NAME, { signal: stop.signal })
+  const cluster = await chaosCluster(LAB_NAME, setup, stop.signal)
+  const endBusyLoops = startBusyLoops(busy)
   let report: ChaosReport
   try {
-    report = await chaos(cluster, { seed, minutes, repeat }, (line) => console.log(line), stop.signal)
+    report = await chaos(cluster, plan, (line) => console.log(line), stop.signal)
   } finally {
-    if (endedBy === undefined) await cluster.down().catch(removed)
+    endBusyLoops()
+    if (endedBy === undefined)
+      await cluster.down().catch((error: unknown) => {
+        console.error(describeError(error))
+        return removed()
+      })
   }
   const violations = [...report.violations, ...memoryVerdicts(report)]
   console.log(
@@ -75,16 +113,31 @@ async function main(): Promise<number> {
       `host, ${report.unopened} never opened; ${(report.verifiedBytes / 1e6).toFixed(0)} MB verified; duplicate VIP owners for ` +
       `at most ${report.overlapAfterHealMs} ms after a partition healed`,
   )
+  const redirected = report.redirectedShare === null ? '' : `; ${Math.round(report.redirectedShare * 100)} % redirected`
+  console.log(
+    `of these, ${report.udpSessions} UDP sessions, ${report.lostUdpSessions} lost; ${report.strayDatagrams} datagrams ` +
+      `reached another backend${redirected}; the load generator was at most ${report.lagMsMax} ms late`,
+  )
+  if (!report.memory.some(({ overMinutes }) => overMinutes >= MEMORY_MINUTES_MIN)) {
+    console.log(
+      'memory use was not judged: no daemon ran long enough (see --minutes and --without restart-all,power-all)',
+    )
+  }
   for (const { host, mbPerHour, heapMbPerHour, overMinutes, nowMb } of report.memory) {
     const growth = `${mbPerHour} MB/h, its heap by ${heapMbPerHour} MB/h`
     console.log(`memory use on ${host} after GC: ${nowMb} MB, grows by ${growth} over ${overMinutes} minutes`)
   }
-  for (const text of violations) console.log(`VIOLATED: ${text}`)
+  for (const text of violations) console.log(`VIOLATED: ${text.split('\n')[0]}`)
+  if (report.harnessError !== null) console.log(`INCOMPLETE: the test itself failed in ${report.harnessError}`)
   console.log(`seed ${seed}: ${violations.length} violations`)
   if (out !== undefined) {
-    writeFileSync(out, `${JSON.stringify({ machine: machineFacts(), minutes, ...report, violations }, null, 2)}\n`)
+    writeFileSync(
+      out,
+      `${JSON.stringify({ machine: machineFacts(), ...setup, busy, minutes, ...report, violations }, null, 2)}\n`,
+    )
   }
-  return violations.length === 0 ? 0 : 1
+  if (violations.length > 0) return 1
+  return report.harnessError === null ? 0 : 2
 }
 
 /** Removes the lab. One attempt may leave something, because its own commands were interrupted too; the next one removes that. */

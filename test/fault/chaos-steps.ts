@@ -1,7 +1,12 @@
-/** Injects and reverts one chaos step. chaos.ts evaluates the effect. */
-import { pause, type FaultCluster } from './cluster.ts'
+/** Injects and reverts one chaos step, and records the outages that it causes. chaos.ts evaluates the effect. */
+import { eventually } from '../patience.ts'
+import { PATIENCE_MS, type StepContext } from './chaos-checks.ts'
+import { ISOLATION_MS_MAX } from './chaos-outages.ts'
 import { MORTAL, type Step, type StepKind } from './chaos-plan.ts'
+import * as scripted from './chaos-scripts.ts'
+import { pause } from './cluster.ts'
 import {
+  between,
   blockDatapath,
   blockGossip,
   changeMac,
@@ -12,135 +17,170 @@ import {
   split,
   splitSegments,
 } from './inject-network.ts'
-import {
-  bootHost,
-  crashDaemon,
-  cutHost,
-  freezeDaemon,
-  harmWorker,
-  killHost,
-  killServer,
-  plugHost,
-  saturateCpu,
-  startServer,
-} from './inject-process.ts'
+import { bootHost, crashDaemon, cutHost, harmWorker, killHost, plugHost, saturateCpu } from './inject-process.ts'
 
-/** Longest isolation that surely costs no connections: after more, their host is silent for good, as far as anybody can tell. */
-const SURE_MS = 4_000
 const FLAP_EVERY_MS = 500
 const OTHER_MAC = '02:64:70:72:0f:fe'
+/** Delay of gossip after a fault, as when TCP waits for its next retransmission. */
+const LATE_GOSSIP_MS = 1_500
 
-type Act = (cluster: FaultCluster, step: Step) => Promise<void>
+type Act = (context: StepContext, step: Step) => Promise<void>
+type Inject = (context: StepContext, step: Step) => Promise<() => Promise<void>>
 
-/** Makes an act of a fault that is there for a time. */
+/** Makes an act of a fault that lasts for the step's duration. */
 const during =
-  (start: (cluster: FaultCluster, step: Step) => Promise<() => Promise<void>>): Act =>
-  async (cluster, step) => {
-    const undo = await start(cluster, step)
-    try {
-      await pause(step.durationMs)
-    } finally {
+  (inject: Inject): Act =>
+  async (context, step) => {
+    const beganMs = Date.now()
+    const undo = await inject(context, step)
+    await pause(step.durationMs)
+    const { heals } = context.cluster
+    const known = heals.length
+    await undo()
+    // A starved test process learns late that the fault is over.
+    for (const heal of heals.slice(known)) heal.fromMs = beganMs + step.durationMs
+  }
+
+/** Makes a fault count as a partition: a VIP may have two owners shortly afterwards. */
+const healing =
+  (inject: Inject): Inject =>
+  async (context, step) => {
+    const undo = await inject(context, step)
+    return async () => {
       await undo()
+      context.cluster.healed()
     }
   }
 
+/** Makes an act of a fault that isolates a host. It is an outage only if its measured duration is too long. */
+const isolating =
+  (inject: Inject, hostOf = ({ host }: Step) => host): Act =>
+  async (context, step) => {
+    const fromMs = Date.now()
+    await during(inject)(context, step)
+    const toMs = Date.now()
+    if (toMs - fromMs <= ISOLATION_MS_MAX) return
+    context.ledger.outages.push({ host: hostOf(step), what: 'host', fromMs, toMs })
+    if (step.durationMs <= ISOLATION_MS_MAX)
+      context.note(`the fault took up to ${toMs - fromMs} ms and counts as an outage`)
+  }
+
 const ACTS: Readonly<Record<StepKind, Act>> = {
-  crash: (cluster, { host }) => crashDaemon(cluster, host, true),
-  'dead-daemon': during(async (cluster, { host }) => {
+  crash: ({ cluster }, { host }) => crashDaemon(cluster, host, true),
+  'dead-daemon': during(async ({ cluster }, { host }) => {
     await crashDaemon(cluster, host, false)
     return () => cluster.startDaemon(host)
   }),
-  freeze: async (cluster, { host, durationMs }) => {
-    await freezeDaemon(cluster, host, durationMs)
-    cluster.healed()
-  },
-  restart: (cluster, { host }) => cluster.restartDaemon(host),
-  drain: async (cluster, { host, durationMs }) => {
+  freeze: during(
+    healing(async ({ cluster }, { host }) => {
+      await cluster.lab.killDaemon(host, 'SIGSTOP')
+      return () => cluster.lab.killDaemon(host, 'SIGCONT')
+    }),
+  ),
+  restart: ({ cluster }, { host }) => cluster.restartDaemon(host),
+  drain: async ({ cluster }, { host, durationMs }) => {
     await cluster.dpr(host, 'node', 'drain', '--timeout', `${Math.ceil(durationMs / 1_000)}s`)
     await cluster.dpr(host, 'node', 'undrain')
   },
-  policy: async (cluster, { host, policy, durationMs }) => {
+  policy: async ({ cluster }, { host, policy, durationMs }) => {
     await cluster.dpr(host, 'policy', 'set', policy)
     await pause(durationMs)
+    await cluster.dpr(host, 'policy', 'set', cluster.lab.spec.policy)
   },
-  worker: async (cluster, { host }) => {
+  worker: async ({ cluster }, { host }) => {
     await harmWorker(cluster, host, 'end')
-    for (let i = 0; i < 100 && cluster.lab.daemonRunning(host); i++) await pause(50)
-    if (!cluster.lab.daemonRunning(host)) await cluster.startDaemon(host)
+    const hasExited = () => !cluster.lab.daemonRunning(host)
+    await eventually(`the daemon of ${host} exits`, hasExited, Boolean, { withinMs: PATIENCE_MS })
+    await cluster.startDaemon(host)
   },
-  server: during(async (cluster, { host }) => {
-    await killServer(cluster, host)
-    return () => startServer(cluster, host)
+  server: during(async ({ cluster, ledger }, { host }) => {
+    const over = ledger.outage(host, 'server')
+    await cluster.lab.killServer(host)
+    return () => cluster.lab.startServer(host).finally(over)
   }),
-  cut: during(async (cluster, { host }) => {
+  cut: isolating(async ({ cluster }, { host }) => {
     await cutHost(cluster, host)
     return () => plugHost(cluster, host)
   }),
-  power: during(async (cluster, { host }) => {
+  power: during(async ({ cluster, ledger }, { host }) => {
+    const over = ledger.outage(host, 'host')
     await killHost(cluster, host)
-    return () => bootHost(cluster, host)
+    return () => bootHost(cluster, host).finally(over)
   }),
-  split: during(async (cluster, { host, durationMs }) => {
-    if (durationMs > SURE_MS) cluster.absent(host)
-    const heal = await split(cluster, [host])
-    return async () => {
-      await heal()
-      cluster.present(host)
-    }
-  }),
-  'split-segments': during((cluster) => splitSegments(cluster)),
-  dumb: during(async (cluster, { host }) => {
+  split: isolating(({ cluster }, { host }) => split(cluster, [host])),
+  'split-segments': isolating(
+    ({ cluster }) => splitSegments(cluster),
+    () => 'h4',
+  ),
+  dumb: during(async ({ cluster }, { host, durationMs }) => {
     const unmute = cluster.mute(host)
-    const undo = await drop(cluster, [{ host, direction: 'from', match: MATCH.everything }])
-    return async () => {
-      await undo()
-      unmute()
-    }
+    const undo = await drop(cluster, [{ host, direction: 'from', match: MATCH.everything, forMs: durationMs }])
+    return () => undo().finally(unmute)
   }),
-  deaf: during(async (cluster, { host }) => {
-    const undo = await drop(cluster, [{ host, direction: 'to', match: MATCH.everything }])
-    return async () => {
-      await undo()
-      cluster.healed()
-    }
-  }),
-  loss: during((cluster, { percent }) => lose(cluster, [...cluster.running], percent)),
-  flap: (cluster, { host, durationMs }) =>
+  deaf: during(
+    healing(({ cluster }, { host, durationMs }) =>
+      drop(cluster, [{ host, direction: 'to', match: MATCH.everything, forMs: durationMs }]),
+    ),
+  ),
+  loss: during(({ cluster }, { percent }) => lose(cluster, [...cluster.running], percent)),
+  flap: ({ cluster }, { host, durationMs }) =>
     flap(cluster, host, Math.max(2, Math.round(durationMs / FLAP_EVERY_MS)), FLAP_EVERY_MS),
-  gossip: during(async (cluster, { host }) => {
-    const undo = await blockGossip(cluster, host)
+  gossip: during(healing(({ cluster }, { host }) => blockGossip(cluster, host))),
+  datapath: during(({ cluster }, { host }) => blockDatapath(cluster, host)),
+  mac: during(
+    healing(async ({ cluster }, { host }) => {
+      await changeMac(cluster, host, OTHER_MAC)
+      cluster.healed()
+      return () => changeMac(cluster, host, cluster.lab.host(host).mac)
+    }),
+  ),
+  cpu: (_context, { durationMs }) => saturateCpu(durationMs),
+  'many-killed': during(async ({ cluster }) => {
+    await Promise.all(MORTAL.map((host) => crashDaemon(cluster, host, false)))
     return async () => {
+      for (const host of MORTAL) await cluster.startDaemon(host)
+    }
+  }),
+  'gossip-and-ping': during(healing(({ cluster }, { host }) => blockGossip(cluster, host, [MATCH.ping]))),
+  'late-gossip': during(async ({ cluster }, { host, peer, durationMs }) => {
+    const unmute = cluster.mute(host)
+    const gossip = `ip daddr ${cluster.lab.host(peer).address} ip protocol tcp`
+    const undo = await drop(cluster, [
+      { host, direction: 'from', match: MATCH.everything, forMs: durationMs },
+      { host, direction: 'from', match: gossip, forMs: durationMs + LATE_GOSSIP_MS },
+    ])
+    return async () => {
+      unmute()
+      await pause(LATE_GOSSIP_MS)
       await undo()
       cluster.healed()
     }
   }),
-  datapath: during((cluster, { host }) => blockDatapath(cluster, host)),
-  mac: during(async (cluster, { host }) => {
-    const { mac } = cluster.lab.host(host)
-    await changeMac(cluster, host, OTHER_MAC)
-    cluster.healed()
-    return async () => {
-      await changeMac(cluster, host, mac)
-      cluster.healed()
-    }
-  }),
-  cpu: (_cluster, { durationMs }) => saturateCpu(durationMs),
-  'many-killed': during(async (cluster) => {
-    const all = MORTAL.filter((host) => cluster.running.has(host))
-    await Promise.all(all.map((host) => crashDaemon(cluster, host, false)))
-    return async () => {
-      for (const host of all) await cluster.startDaemon(host)
-    }
-  }),
+  partial: during(
+    healing(({ cluster }, { host, peer }) =>
+      drop(cluster, [...between(cluster, host, peer), ...between(cluster, peer, host)]),
+    ),
+  ),
+  'one-way': during(healing(({ cluster }, { host, peer }) => drop(cluster, between(cluster, host, peer)))),
+  'restart-all': scripted.restartAll,
+  'deaf-long': scripted.receiveNothing,
+  'power-all': scripted.powerFailure,
+  stop: scripted.stopAndStart,
+  'host-death': scripted.hostDeath,
+  'vanished-clients': scripted.vanishClients,
+  reinstall: scripted.reinstall,
+  'reinstall-renamed': scripted.reinstall,
+  forget: scripted.forgetRestarting,
+  'busy-start': scripted.startUnderOverload,
 }
 
-export async function carryOut(cluster: FaultCluster, step: Step): Promise<void> {
-  const main = ACTS[step.kind](cluster, step)
+export async function carryOut(context: StepContext, step: Step): Promise<void> {
+  const main = ACTS[step.kind](context, step)
   // A failure of the main act is reported by the await below, also when the companion fails first.
   main.catch(() => undefined)
   if (step.crashToo !== undefined) {
     await pause(step.durationMs / 2)
-    await crashDaemon(cluster, step.crashToo, true)
+    await crashDaemon(context.cluster, step.crashToo, true)
   }
   await main
 }

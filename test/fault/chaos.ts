@@ -1,53 +1,59 @@
 /**
- * Chaos test: injects a seeded sequence of faults into one cluster under continuous, verified load. After each step the
- * cluster must recover, and the invariants are checked for the duration of that step.
+ * Chaos test: injects a seeded sequence of faults into one cluster under continuous, verified TCP and UDP load. After
+ * each step the cluster must recover, and the invariants are checked for the duration of that step.
  */
+import { join } from 'node:path'
 import { describeError } from '../../lab/errors.ts'
-import { clientFlows, lossesOf, total } from './accounts.ts'
-import { carryOut } from './chaos-steps.ts'
-import { chaosSteps, describeStep, SURVIVORS, type Step } from './chaos-plan.ts'
 import { SteadyClient, type SteadyLoad } from '../../lab/load/clients.ts'
+import { expectRecovery, PATIENCE_MS, type StepContext } from './chaos-checks.ts'
+import { markEvidence, saveLogs, saveStep } from './chaos-evidence.ts'
+import { ChaosLedger, type ChaosTotals } from './chaos-ledger.ts'
+import { ALL, chaosSteps, describeStep, SURVIVORS, type Step, type StepKind } from './chaos-plan.ts'
+import { carryOut } from './chaos-steps.ts'
 import { pause, type FaultCluster } from './cluster.ts'
 import { MemoryWatch, type MemoryGrowth } from './memory-watch.ts'
 import { vipOwners } from './runner.ts'
-import { wrongResets, type WrongReset } from './wire/verdicts.ts'
-import type { SteadyEnded } from '../../lab/load/steady.ts'
 
-export interface ChaosReport {
+export interface ChaosReport extends ChaosTotals {
   seed: number
   steps: number
+  stepsByKind: Partial<Record<StepKind, number>>
   violations: string[]
-  connections: number
-  lost: number
-  lostWithHost: number
-  unopened: number
-  verifiedBytes: number
+  /** Why the test itself could not continue. Not a verdict on DPR. */
+  harnessError: string | null
+  /** Share of connections that a node other than the address's own served; null in anycast mode. */
+  redirectedShare: number | null
+  /** Longest delay of the load generator's timers. */
+  lagMsMax: number
   overlapAfterHealMs: number
   memory: MemoryGrowth[]
 }
 
-const LOAD: SteadyLoad = {
-  counts: { echo: 120, idle: 10, receive: 20, upload: 5, download: 5 },
-  intervalMs: 200,
+/** About 300 messages and 6 new connections per second, so that several runs fit on a small machine. */
+const LOAD = {
+  counts: { echo: 56, idle: 24, receive: 16, upload: 4, download: 4, udp: 24 },
+  intervalMs: 400,
   lifeMs: 20_000,
   replace: true,
-}
-/**
- * Time for which connections may stand still after a host has lost power. A client that only listens to a host through that
- * host's own address hears nothing when the host loses power: nobody else knew of the connection, and the client says nothing
- * that could be answered. Such connections stand still until their life is over.
- */
-const FORGOTTEN_MS = 4 * LOAD.lifeMs!
+  timeoutMs: 60_000,
+  finishMs: PATIENCE_MS,
+} satisfies SteadyLoad
 
 export interface ChaosPlan {
   seed: number
   minutes: number
+  kinds: readonly StepKind[]
   /** Number of the only step of the seed to take, again and again; counted from 1. */
   repeat?: number | undefined
+  /** Whether to take one step of each kind and then end. */
+  each?: boolean
+  /** Directory for the events and logs of steps with violations. */
+  evidence?: string | undefined
 }
 
-function* planned({ seed, repeat }: ChaosPlan): Generator<Step> {
-  const steps = chaosSteps(seed)
+function* planned({ seed, kinds, repeat, each }: ChaosPlan): Generator<Step> {
+  if (each === true) return yield* kinds.map((kind, i) => chaosSteps(seed + i, [kind]).next().value)
+  const steps = chaosSteps(seed, kinds)
   if (repeat === undefined) return yield* steps
   for (let skipped = 1; skipped < repeat; skipped++) steps.next()
   const { value } = steps.next()
@@ -60,82 +66,86 @@ export async function chaos(
   say: (line: string) => void,
   stop: AbortSignal,
 ): Promise<ChaosReport> {
-  const { seed, minutes } = plan
-  const startMs = Date.now()
+  const endMs = Date.now() + plan.minutes * 60_000
   const client = new SteadyClient(cluster.lab, cluster.addresses(), LOAD, 1)
+  const hostOf = (address: string) => ALL.find((host) => cluster.addressesOf(host).includes(address))
+  const ledger = new ChaosLedger(client, cluster.mode === 'node-ip' ? hostOf : () => undefined)
   const memory = new MemoryWatch(cluster, SURVIVORS)
   const violations: string[] = []
+  const stepsByKind: ChaosReport['stepsByKind'] = {}
   let overlapAfterHealMs = 0
-  let [steps, lostBefore] = [0, 0]
-  const lostPower = new Map<string, number>()
-  try {
-    await client.untilOpen()
-    for (const step of planned(plan)) {
-      if (stop.aborted || Date.now() - startMs > minutes * 60_000) break
-      steps += 1
-      const sinceMs = Date.now()
-      say(`${steps}: ${describeStep(step)}`)
-      const bad: string[] = []
-      try {
-        await carryOut(cluster, step)
-        const repairedMs = Date.now()
-        await cluster.untilWhole()
-        if (step.kind === 'power') lostPower.set(step.host, repairedMs)
-        for (const [host, atMs] of lostPower) if (repairedMs - atMs > FORGOTTEN_MS) lostPower.delete(host)
-        await client.untilMoving([...lostPower.keys()])
-        say(`   recovered after ${((Date.now() - repairedMs) / 1_000).toFixed(1)} s`)
-      } catch (error) {
-        if (stop.aborted) break
-        bad.push(describeError(error))
-      }
+  let harnessError: string | null = null
+  let title = ''
+  const context: StepContext = {
+    cluster,
+    client,
+    ledger,
+    note: (text) => say(`   ${text}`),
+    violated: (text) => {
+      say(`   VIOLATED: ${text}`)
+      violations.push(`${title}: ${text}`)
+    },
+  }
+
+  /** @returns whether the cluster has recovered */
+  const take = async (step: Step): Promise<boolean> => {
+    const mark = markEvidence(cluster)
+    const number = ledger.stepsMs.push(mark.atMs)
+    const known = violations.length
+    stepsByKind[step.kind] = (stepsByKind[step.kind] ?? 0) + 1
+    title = `step ${number}, ${describeStep(step)}`
+    say(`${number}: ${new Date(mark.atMs).toISOString().slice(11, 23)} ${step.kind}: ${describeStep(step)}`)
+    try {
+      await carryOut(context, step)
+      const hasRecovered = await expectRecovery(context)
       await pause(step.pauseMs)
-      const seen = vipOwners(cluster, sinceMs)
-      overlapAfterHealMs = Math.max(overlapAfterHealMs, seen.afterHealMs)
-      bad.push(...seen.words)
-      const losses = lossesOf(client, cluster.absences)
-      const lost = total(losses.lost) - lostBefore
-      lostBefore = total(losses.lost)
-      if (lost > 0) {
-        const which = losses.ends.slice(-lost).map((end) => describeEnd(end, sinceMs))
-        bad.push(`${lost} connections lost on live hosts: ${which.join('; ')}`)
+      const owners = vipOwners(cluster, mark.atMs)
+      overlapAfterHealMs = Math.max(overlapAfterHealMs, owners.afterHealMs)
+      for (const text of [...owners.words, ...ledger.judgeEnded(cluster.observer.resets)]) context.violated(text)
+      return hasRecovered
+    } finally {
+      if (plan.evidence !== undefined && violations.length > known && !stop.aborted) {
+        const summary = { ...step, startedMs: mark.atMs, violations: violations.slice(known), outages: ledger.outages }
+        await saveStep(cluster, join(plan.evidence, `step-${number}`), mark, summary)
       }
-      if (losses.corrupted > 0) bad.push(`${losses.corrupted} connections received corrupted data`)
-      const resets = cluster.observer.resets.filter(({ atMs }) => atMs >= sinceMs)
-      const wrong = wrongResets(resets, clientFlows(client), cluster.absences)
-      if (wrong.length > 0)
-        bad.push(`${wrong.length} resets: ${wrong.map((one) => describeReset(one, sinceMs)).join('; ')}`)
-      for (const text of bad) say(`   VIOLATED: ${text}`)
-      violations.push(...bad.map((text) => `step ${steps}, ${describeStep(step)}: ${text}`))
     }
+  }
+
+  try {
+    await client.untilOpen(PATIENCE_MS, 0.8)
+    for (const step of planned(plan)) {
+      if (stop.aborted || (plan.each !== true && Date.now() > endMs)) break
+      if (await take(step)) continue
+      say('the run ends early, because further steps need a healthy cluster')
+      break
+    }
+    title = 'closing the remaining connections'
+    say(title)
+    await client.end(LOAD.finishMs + PATIENCE_MS)
+    for (const text of ledger.judgeEnded(cluster.observer.resets)) context.violated(text)
+    const unreported = [...client.opened.keys()].filter((id) => !client.ended.has(id))
+    if (unreported.length > 0) throw new Error(`the load generator did not report ${unreported.length} connections`)
+  } catch (error) {
+    // A fault may still be in place, so later losses would prove nothing.
+    harnessError = `${title}: ${describeError(error)}`
   } finally {
     memory.end()
-    await client.end()
+    await client.kill()
   }
-  const losses = lossesOf(client, cluster.absences)
+  if (plan.evidence !== undefined && !stop.aborted && (violations.length > 0 || harnessError !== null)) {
+    saveLogs(cluster, plan.evidence)
+  }
+  const redirected = [...client.opened.values()].filter(({ address, host }) => hostOf(address) !== host)
   return {
-    seed,
-    steps,
+    seed: plan.seed,
+    steps: ledger.stepsMs.length,
+    stepsByKind,
     violations,
-    connections: losses.connections,
-    lost: total(losses.lost),
-    lostWithHost: total(losses.lostWithHost),
-    unopened: losses.unopened.length,
-    verifiedBytes: losses.verifiedBytes,
+    harnessError,
+    ...ledger.totals,
+    redirectedShare: cluster.mode === 'anycast' ? null : redirected.length / Math.max(1, client.opened.size),
+    lagMsMax: Math.max(0, ...client.seconds.map(({ lagMsMax }) => lagMsMax)),
     overlapAfterHealMs,
     memory: memory.report(),
   }
-}
-
-function describeEnd(
-  { kind, address, port, host, how, missingBytes, startedMs, atMs }: SteadyEnded,
-  sinceMs: number,
-): string {
-  const ms = (time: number): string => `${Math.round(time - sinceMs)} ms`
-  const missing = missingBytes > 0 ? `, ${missingBytes} bytes missing` : ''
-  return `${kind} ${address} from port ${port}, served by ${host}: ${how}${missing}, from ${ms(startedMs)} to ${ms(atMs)} of the step`
-}
-
-function describeReset({ atMs, port, from, toPort, host, flow }: WrongReset, sinceMs: number): string {
-  const at = `${Math.round(atMs - sinceMs)} ms into the step`
-  return `by ${port} from ${from} to client port ${toPort}, served by ${host}, ${at}, ${Math.round(atMs - flow.openedMs)} ms old`
 }

@@ -11,7 +11,7 @@ import { inNamespace, run, runOk, type CommandResult } from '../../lab/command.t
 import type { Lab } from '../../lab/lab.ts'
 import { processesInNamespaces } from '../../lab/processes.ts'
 import { waitForMembers } from '../../lab/ready.ts'
-import { labHosts, labSpec, publishedBy, SERVICE_PORT, type LabSpecOptions } from '../../lab/spec.ts'
+import { anycastOf, labHosts, labSpec, publishedBy, SERVICE_PORT, type LabSpecOptions } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { Observer } from './wire/observer.ts'
 import type { Absence } from './wire/verdicts.ts'
@@ -34,24 +34,53 @@ export interface Footprint {
   addresses: string
 }
 
+export type Mode = 'floating-vip' | 'node-ip' | 'anycast'
+
+/** Differences from the fault suite's cluster. */
+export interface ClusterSetup {
+  /** Hosts that run a daemon. */
+  members?: readonly string[]
+  /** Top-level configuration keys of a host. */
+  config?: (host: string) => Record<string, unknown>
+  /** Runs before the daemons start. */
+  prepare?: (lab: Lab) => Promise<void>
+  /** Whether the network, not the VIP owner, answers ARP. The observer then sends no ARP requests. */
+  networkAnswersArp?: boolean
+}
+
 export class FaultCluster {
   readonly lab: Lab
   readonly absences: Absence[] = []
-  /** Times at which a split was mended or a cut host came back, ms since the epoch. */
-  readonly heals: number[] = []
+  /** Intervals within which a partition healed or a disconnected host came back, ms since the epoch. */
+  readonly heals: { fromMs: number; toMs: number }[] = []
   /** Hosts whose frames are lost in the switch's first port, and when, though the observer hears them. */
   readonly muted: Absence[] = []
   observer!: Observer
   /** Hosts whose daemons run when the cluster is whole. */
-  readonly running = new Set<string>(MEMBERS)
+  readonly running: Set<string>
+  /** Node ids that hosts had before they were reinstalled. */
+  readonly formerIds = new Set<string>()
+  readonly #members: readonly string[]
+  readonly #nodeNames = new Map<string, string>()
   readonly #configs = new Map<string, string>()
 
-  private constructor(lab: Lab) {
+  private constructor(lab: Lab, members: readonly string[]) {
     this.lab = lab
+    this.#members = members
+    this.running = new Set(members)
+  }
+
+  get mode(): Mode {
+    if (this.lab.spec.network === 'provider') return 'node-ip'
+    return this.lab.spec.arrivals === 'anycast' ? 'anycast' : 'floating-vip'
   }
 
   /** Builds the cluster and waits until it is whole. */
-  static async up(name: string, options: LabSpecOptions & { signal?: AbortSignal } = {}): Promise<FaultCluster> {
+  static async up(
+    name: string,
+    options: LabSpecOptions & { signal?: AbortSignal } = {},
+    setup: ClusterSetup = {},
+  ): Promise<FaultCluster> {
     const shape = {
       policy: 'ring',
       family: 'both',
@@ -61,11 +90,12 @@ export class FaultCluster {
       hostsPerSegment: 3,
       daemons: false,
     } as const
-    const overrides = Object.fromEntries(labHosts(labSpec(shape)).map((host) => [host.name, { services: CHECKED }]))
+    const { members = MEMBERS, config = () => ({ services: CHECKED }) } = setup
+    const overrides = Object.fromEntries(labHosts(labSpec(shape)).map((host) => [host.name, config(host.name)]))
     const lab = await labUp({ ...shape, overrides })
-    const cluster = new FaultCluster(lab)
+    const cluster = new FaultCluster(lab, members)
     try {
-      await cluster.#prepare()
+      await cluster.#prepare(setup)
     } catch (error) {
       await cluster.down()
       throw error
@@ -73,7 +103,7 @@ export class FaultCluster {
     return cluster
   }
 
-  async #prepare(): Promise<void> {
+  async #prepare(setup: ClusterSetup): Promise<void> {
     const { lab } = this
     const bridges = SIDES.flatMap((side, i) => [
       ...(side.endsWith('-x') ? [`link add ${side} type bridge stp_state 0 mcast_snooping 0`] : []),
@@ -81,29 +111,33 @@ export class FaultCluster {
     ])
     await runOk(['ip', '-n', lab.namespace('switch'), '-batch', '-'], { input: `${bridges.join('\n')}\n` })
     for (const { name } of lab.hosts) this.#configs.set(name, readFileSync(lab.paths(name).config, 'utf8'))
+    await setup.prepare?.(lab)
+    const isProbed = this.mode === 'floating-vip' && setup.networkAnswersArp !== true
+    const probed = (side: string) => (isProbed ? this.addressesOn(side.startsWith('br-a') ? 'lan-a' : 'lan-b') : [])
     this.observer = await Observer.start(
       lab,
-      SIDES.map((name) => ({ name, addresses: this.addressesOn(name.startsWith('br-a') ? 'lan-a' : 'lan-b') })),
+      SIDES.map((name) => ({ name, addresses: probed(name) })),
+      this.addresses(),
     )
-    for (const name of MEMBERS) await this.startDaemon(name)
+    for (const name of this.#members) await this.startDaemon(name)
     await this.untilWhole(READY_MS)
   }
 
   /** Published IPv4 addresses whose home is a member on that segment. */
   addressesOn(segment: string): string[] {
     return this.lab.hosts
-      .filter((host) => host.segment === segment && host.name !== SPARE)
+      .filter((host) => host.segment === segment && this.#members.includes(host.name))
       .flatMap(({ published }) => published)
   }
 
   /** Addresses that members publish, of both families. */
   addresses(): string[] {
-    return MEMBERS.flatMap((host) => this.addressesOf(host))
+    return [...new Set(this.#members.flatMap((host) => this.addressesOf(host)))]
   }
 
   /** Addresses that a host publishes: one of each family. */
   addressesOf(host: string): string[] {
-    return publishedBy(this.lab.host(host))
+    return this.mode === 'anycast' ? anycastOf(this.lab.spec) : publishedBy(this.lab.host(host))
   }
 
   /** Published IPv4 address of a host. */
@@ -139,6 +173,17 @@ export class FaultCluster {
     const usual = this.#configs.get(host)!
     const text = changes === undefined ? usual : stringify({ ...(parse(usual) as object), ...changes })
     writeFileSync(this.lab.paths(host).config, text, { mode: 0o600 })
+  }
+
+  /** The `name` in a host's configuration. */
+  nodeName(host: string): string {
+    return this.#nodeNames.get(host) ?? host
+  }
+
+  /** Changes the `name` that the host's next daemon uses. */
+  rename(host: string, name: string): void {
+    this.#nodeNames.set(host, name)
+    this.configure(host, { name })
   }
 
   /**
@@ -181,7 +226,7 @@ export class FaultCluster {
 
   /** Notes that everybody hears everybody again. */
   healed(): void {
-    this.heals.push(Date.now())
+    this.heals.push({ fromMs: Date.now(), toMs: Date.now() })
   }
 
   mute(host: string): () => void {
@@ -199,10 +244,12 @@ export class FaultCluster {
 
   /** Waits until these members see exactly each other alive and may send each other flows. */
   async untilMembers(names: readonly string[] = [...this.running], timeoutMs = WHOLE_MS): Promise<void> {
+    const nodeNames = new Set(names.map((name) => this.nodeName(name)))
     const watched = names.map((name) => ({
       name,
       running: () => this.lab.daemonRunning(name),
-      peers: async () => (await this.lab.peers(name)).filter((peer) => names.includes(peer.name)),
+      peers: async () =>
+        (await this.lab.peers(name)).filter((peer) => nodeNames.has(peer.name) && !this.formerIds.has(peer.id)),
       status: () => this.lab.status(name),
     }))
     const missing = await waitForMembers(watched, names.length, timeoutMs, undefined)
@@ -222,13 +269,25 @@ export class FaultCluster {
         return true
       },
       Boolean,
-      { withinMs: timeoutMs },
+      { withinMs: timeoutMs, everyMs: 200 },
+    )
+  }
+
+  /** Waits until the router has a route to every running host for each anycast VIP. */
+  async untilRouted(timeoutMs = WHOLE_MS): Promise<void> {
+    const script = this.addresses().map((address) => `ip -${address.includes(':') ? 6 : 4} route show ${address}`)
+    await eventually(
+      'the router has a route to every node',
+      () => this.sh('router', script.join(';')),
+      (routes) => routes.match(/ via /gu)?.length === script.length * this.running.size,
+      { withinMs: timeoutMs, everyMs: 500 },
     )
   }
 
   async untilWhole(timeoutMs = WHOLE_MS): Promise<void> {
     await this.untilMembers([...this.running], timeoutMs)
-    await this.untilHome(timeoutMs)
+    if (this.mode === 'floating-vip') await this.untilHome(timeoutMs)
+    if (this.mode === 'anycast') await this.untilRouted(timeoutMs)
     const missing = await this.lab.waitAnswers(this.addresses(), timeoutMs)
     if (missing !== undefined) throw new Error(`${missing.host}: ${missing.reason}`)
   }

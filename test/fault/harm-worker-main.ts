@@ -5,7 +5,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 
 const INSPECTOR = 'http://127.0.0.1:9229/json/list'
-const OPEN_WITHIN_MS = 10_000
+const OPEN_WITHIN_MS = 60_000
 const HANG_MS = 60_000
 
 const EXPRESSIONS = {

@@ -20,29 +20,43 @@ export const MATCH = {
   share: (percent: number) => `numgen random mod 1000 < ${Math.round(percent * 10)}`,
   gossip: `tcp dport ${GOSSIP_PORT}`,
   gossipAnswers: `tcp sport ${GOSSIP_PORT}`,
+  ping: 'icmp type echo-request',
   /** Match of redirected packets and probes of the way, but neither ARP nor gossip. */
-  datapath: ['ip daddr { 10.1.0.96/27, 10.2.0.96/27 }', ...TUNNELS],
+  datapath: ['ip daddr { 10.1.0.96/27, 10.2.0.96/27, 10.99.0.1 }', ...TUNNELS],
 } as const
 
 export interface DropRule {
   host: string
   direction: Direction
   match: string
+  /** Time after which the kernel stops applying the rule, so that a starved test process cannot prolong the fault. */
+  forMs?: number
 }
 
 /** Drops frames until the returned function is called; several sets of rules may be in force at a time. */
 export async function drop(cluster: FaultCluster, rules: readonly DropRule[]): Promise<() => Promise<void>> {
   const table = `${TABLE}_${(serial += 1)}`
   const chains = rules.map(
-    ({ host, direction, match }, i) => `  chain c${i} {
+    ({ host, direction, match, forMs }, i) => `${forMs === undefined ? '' : timer(`t${i}`, forMs)}  chain c${i} {
     type filter hook ${direction === 'from' ? 'ingress' : 'egress'} device "${host}" priority 0; policy accept;
-    ${match} counter drop
+    ${forMs === undefined ? '' : `meta mark @t${i}`} ${match} counter drop
   }`,
   )
   await nft(cluster, `table netdev ${table} {\n${chains.join('\n')}\n}\n`)
   return once(() => nft(cluster, `delete table netdev ${table}\n`))
 }
 let serial = 0
+
+/** A set that matches every frame until its only element expires. No frame in the switch has a mark. */
+function timer(name: string, ms: number): string {
+  return `  set ${name} { type mark; flags timeout; elements = { 0 timeout ${ms}ms }; }\n`
+}
+
+/** Rules that drop everything that one host sends to another, directly or through the router. */
+export function between(cluster: FaultCluster, from: string, to: string): DropRule[] {
+  const { mac, address } = cluster.lab.host(from)
+  return [`ether saddr ${mac}`, `ip saddr ${address}`].map((match) => ({ host: to, direction: 'to', match }))
+}
 
 /**
  * Loses a share of the frames between any two of these hosts, each way. Frames pass two ports, so each port loses 1 − √(1 −
@@ -59,12 +73,16 @@ export function lose(cluster: FaultCluster, hosts: readonly string[], percent: n
   )
 }
 
-/** Blocks gossip to and from a host; everything else passes. */
-export function blockGossip(cluster: FaultCluster, host: string): Promise<() => Promise<void>> {
+/** Blocks gossip, and the frames that match `also`, to and from a host; everything else passes. */
+export function blockGossip(
+  cluster: FaultCluster,
+  host: string,
+  also: readonly string[] = [],
+): Promise<() => Promise<void>> {
   return drop(
     cluster,
     (['from', 'to'] as const).flatMap((direction) =>
-      [MATCH.gossip, MATCH.gossipAnswers].map((match) => ({ host, direction, match })),
+      [MATCH.gossip, MATCH.gossipAnswers, ...also].map((match) => ({ host, direction, match })),
     ),
   )
 }

@@ -100,7 +100,20 @@ export async function suspendHost(cluster: FaultCluster, host: string, ms: numbe
 export async function harmWorker(cluster: FaultCluster, host: string, how: 'end' | 'hang'): Promise<void> {
   const script = join(import.meta.dirname, 'harm-worker-main.ts')
   const argv = [process.execPath, '--disable-warning=ExperimentalWarning', script, how]
-  await runOk(inNamespace(cluster.lab.namespace(host), argv), { timeoutMs: 20_000 })
+  await runOk(inNamespace(cluster.lab.namespace(host), argv), { timeoutMs: 120_000 })
+}
+
+/**
+ * Starts busy loops and returns a function that ends them. Each loop has its own session, like a service, because Linux
+ * shares the CPU between sessions first (autogroup). A loop also ends when this process is gone.
+ */
+export function startBusyLoops(count: number): () => void {
+  const loops = Array.from({ length: count }, () =>
+    spawn('sh', ['-c', `while kill -0 ${process.pid}; do :; done`], { stdio: 'ignore', detached: true }),
+  )
+  return () => {
+    for (const loop of loops) loop.kill('SIGKILL')
+  }
 }
 
 /** Runs twice as many busy loops as there are cores, at the usual priority. */

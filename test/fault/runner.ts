@@ -114,7 +114,7 @@ export function vipOwners(
   let [outside, afterHealMs] = [0, 0]
   const words: string[] = []
   for (const { address, side, macs, fromMs, toMs, questions } of overlapsOf(heard)) {
-    const healMs = heals.findLast((at) => at - 50 <= fromMs)
+    const healMs = heals.findLast((heal) => heal.fromMs - 50 <= fromMs)?.toMs
     const lasted = healMs === undefined ? Infinity : toMs - healMs
     if (lasted <= HEALED_WITHIN_MS) {
       afterHealMs = Math.max(afterHealMs, lasted)

@@ -50,9 +50,17 @@ export class Observer {
     this.#published = published
   }
 
-  /** Starts an observer; returns when it sees frames. Ports are looked up at the start: later ones are not known. */
-  static async start(lab: Lab, sides: readonly ObservedSide[]): Promise<Observer> {
-    const observer = new Observer(new Set(sides.flatMap(({ addresses }) => addresses)))
+  /**
+   * Starts an observer; returns when it sees frames. Ports are looked up at the start: later ones are not known.
+   * @param sides the VIPs to send ARP requests for, per bridge
+   * @param watched the service addresses whose ARP packets and RSTs are recorded
+   */
+  static async start(
+    lab: Lab,
+    sides: readonly ObservedSide[],
+    watched = sides.flatMap(({ addresses }) => addresses),
+  ): Promise<Observer> {
+    const observer = new Observer(new Set(watched))
     const links = JSON.parse(await runOk(['ip', '-n', lab.namespace('switch'), '-j', 'link'])) as {
       ifindex: number
       ifname: string
@@ -69,7 +77,7 @@ export class Observer {
       }),
     }
     await observer.#capture(lab)
-    observer.#ask(lab, order)
+    if (sides.some(({ addresses }) => addresses.length > 0)) observer.#ask(lab, order)
     return observer
   }
 

@@ -1,0 +1,93 @@
+/**
+ * Builds the chaos test's cluster for each mode: h1 to h3 on one segment and h4 on another, with the configuration that
+ * `dpr init` writes for such hosts and an additional UDP service.
+ */
+import { mkdirSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { runOk } from '../../lab/command.ts'
+import { labDirectory } from '../../lab/files.ts'
+import type { Lab } from '../../lab/lab.ts'
+import { powerOff } from '../../lab/power.ts'
+import { anycastOf, GOSSIP_PORT, labHosts, labSpec, publishedBy, SERVICE_PORT } from '../../lab/spec.ts'
+import type { LabSpecOptions } from '../../lab/spec.ts'
+import { ALL, type Step } from './chaos-plan.ts'
+import { FaultCluster, type Mode } from './cluster.ts'
+
+export interface ChaosSetup {
+  mode: Mode
+  /** Whether the router follows `hooks.announce`, and the network answers ARP for the assigned host. */
+  hooks: boolean
+  policy: Step['policy']
+}
+
+const NETWORKS: Readonly<Record<Mode, LabSpecOptions>> = {
+  'floating-vip': { encryption: 'cross-segment' },
+  'node-ip': { network: 'provider', encryption: 'all' },
+  anycast: { arrivals: 'anycast', encryption: 'cross-segment' },
+}
+export const MODES = Object.keys(NETWORKS) as Mode[]
+
+const SERVICES = [
+  { protocol: 'tcp', port: SERVICE_PORT, check: { type: 'web', timeoutMs: 2_000 } },
+  { protocol: 'udp', port: SERVICE_PORT },
+]
+const NODE = [process.execPath, '--disable-warning=ExperimentalWarning']
+
+export function chaosCluster(
+  name: string,
+  { mode, hooks, policy }: ChaosSetup,
+  signal: AbortSignal,
+): Promise<FaultCluster> {
+  // The emulated cloud network answers only ARP, not NDP.
+  const options = { ...NETWORKS[mode], family: hooks ? '4' : 'both', policy, loadSource: 'requests' } as const
+  const spec = labSpec({ ...options, segments: 2, hostsPerSegment: 3 })
+  const members = labHosts(spec).slice(0, ALL.length)
+  const bound = { 'floating-vip': members.flatMap(publishedBy), 'node-ip': ['0.0.0.0', '::'], anycast: anycastOf(spec) }
+  const server = [...NODE, join(import.meta.dirname, 'chaos-server-main.ts'), ...bound[mode]].map((word) => `'${word}'`)
+  // The server starts before the daemon has added the VIPs.
+  const bindAny = mode === 'node-ip' ? '' : 'sysctl -qew net.ipv4.ip_nonlocal_bind=1 net.ipv6.ip_nonlocal_bind=1; '
+  const hook = join(labDirectory(name), 'assign')
+  return FaultCluster.up(
+    name,
+    { ...options, server: `${bindAny}exec ${server.join(' ')}`, signal },
+    {
+      members: ALL,
+      networkAnswersArp: hooks,
+      config: (host) => ({
+        services: SERVICES,
+        gossip: {
+          port: GOSSIP_PORT,
+          seeds: members.filter((other) => other.name !== host).map(({ address }) => `${address}:${GOSSIP_PORT}`),
+        },
+        ...(mode === 'anycast' && { published: [] }),
+        ...(hooks && { hooks: { announce: hook, failover: 'majority' } }),
+      }),
+      prepare: async (lab) => {
+        for (const unused of lab.hosts.slice(ALL.length)) await powerOff(lab, unused.name)
+        if (hooks) await emulateCloud(lab, hook)
+      },
+    },
+  )
+}
+
+/** Writes the announce hook, assigns each VIP to its preferred owner, and starts the ARP responder. */
+async function emulateCloud(lab: Lab, hook: string): Promise<void> {
+  const assignments = join(labDirectory(lab.name), 'assignments')
+  mkdirSync(assignments)
+  const script = [
+    '#!/bin/sh -e',
+    // A reinstalled node may have a suffix in its name.
+    'case ${DPR_NODE%%-*} in',
+    ...lab.hosts.map(({ name, mac, segment }) => `  ${name}) mac=${mac} segment=${segment} ;;`),
+    'esac',
+    `echo $mac >${assignments}/new.$$`,
+    `mv ${assignments}/new.$$ ${assignments}/$DPR_ADDRESS`,
+    `exec ip -n ${lab.namespace('router')} neighbour replace $DPR_ADDRESS dev $segment lladdr $mac nud permanent`,
+  ]
+  writeFileSync(hook, `${script.join('\n')}\n`, { mode: 0o755 })
+  for (const host of ALL) {
+    await runOk(['env', `DPR_NODE=${host}`, `DPR_ADDRESS=${lab.host(host).published[0]}`, hook])
+  }
+  const responder = join(import.meta.dirname, 'wire', 'arp-responder-main.ts')
+  lab.spawn('router', [...NODE, responder, assignments], ['ignore', 'ignore', 'inherit'])
+}

@@ -1,0 +1,54 @@
+/** Saves what the daemons recorded during a chaos step, so that a violation can be explained after the lab is gone. */
+import { copyFileSync, mkdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { describeError } from '../../lab/errors.ts'
+import { eventsOf } from './chaos-checks.ts'
+import { ALL } from './chaos-plan.ts'
+import type { FaultCluster } from './cluster.ts'
+
+export interface EvidenceMark {
+  atMs: number
+  logBytes: ReadonlyMap<string, number>
+}
+
+/** Marks the point from which `saveStep` saves. */
+export function markEvidence({ lab }: FaultCluster): EvidenceMark {
+  return { atMs: Date.now(), logBytes: new Map(ALL.map((host) => [host, statSync(lab.paths(host).daemonLog).size])) }
+}
+
+/** Saves each daemon's log, events, status and peers, and the observer's RSTs and gratuitous ARPs. */
+export async function saveStep(
+  cluster: FaultCluster,
+  directory: string,
+  from: EvidenceMark,
+  summary: object,
+): Promise<void> {
+  const { lab, observer } = cluster
+  mkdirSync(directory, { recursive: true })
+  const save = (name: string, value: unknown) =>
+    writeFileSync(join(directory, name), `${JSON.stringify(value, null, 1)}\n`)
+  const isRecent = ({ atMs }: { atMs: number }) => atMs >= from.atMs
+  save('step.json', summary)
+  save('wire.json', {
+    resets: observer.resets.filter(isRecent),
+    announcements: observer.announcements.filter(isRecent),
+  })
+  for (const host of ALL) {
+    writeFileSync(
+      join(directory, `${host}.log`),
+      readFileSync(lab.paths(host).daemonLog).subarray(from.logBytes.get(host)),
+    )
+    const [events, status, peers] = await Promise.all([
+      eventsOf(cluster, host).then((all) => all.filter(({ at }) => at >= from.atMs), describeError),
+      lab.status(host).catch(describeError),
+      lab.peers(host).catch(describeError),
+    ])
+    save(`${host}.json`, { events, status, peers })
+  }
+}
+
+/** Saves the complete logs. The loss of an idle connection may show several steps after its cause. */
+export function saveLogs({ lab }: FaultCluster, directory: string): void {
+  mkdirSync(directory, { recursive: true })
+  for (const host of ALL) copyFileSync(lab.paths(host).daemonLog, join(directory, `${host}.log`))
+}

@@ -1,0 +1,179 @@
+/** Judges each connection and UDP session of the chaos test once, and describes those that violate the invariant. */
+import type { SteadyEnded, SteadyOpened, SteadySecond } from '../../lab/load/steady.ts'
+import { clientFlows, type Ledger } from './accounts.ts'
+import { isExcused, type Outage } from './chaos-outages.ts'
+import { wrongResets, type Reset } from './wire/verdicts.ts'
+
+/** Number of connections that one violation lists. */
+const LISTED_MAX = 12
+
+export interface ChaosTotals {
+  /** TCP connections and UDP sessions that were opened. */
+  connections: number
+  udpSessions: number
+  /** Connections and sessions that were lost although their entry path and backend stayed alive. */
+  lost: number
+  lostUdpSessions: number
+  lostWithHost: number
+  unopened: number
+  /** UDP datagrams that a backend other than the session's answered. */
+  strayDatagrams: number
+  verifiedBytes: number
+}
+
+export class ChaosLedger {
+  readonly outages: Outage[] = []
+  /** Start time of each step. */
+  readonly stepsMs: number[] = []
+  readonly totals: ChaosTotals = {
+    connections: 0,
+    udpSessions: 0,
+    lost: 0,
+    lostUdpSessions: 0,
+    lostWithHost: 0,
+    unopened: 0,
+    strayDatagrams: 0,
+    verifiedBytes: 0,
+  }
+  readonly #client: Ledger
+  readonly #entryOf: (address: string) => string | undefined
+  readonly #reportedHung = new Set<number>()
+  #judged = 0
+
+  /** @param entryOf the only node through which an address is reachable, if there is one */
+  constructor(client: Ledger, entryOf: (address: string) => string | undefined) {
+    this.#client = client
+    this.#entryOf = entryOf
+  }
+
+  /** Records the start of an outage. @returns a function that records its end */
+  outage(host: string, what: Outage['what']): () => void {
+    const outage: Outage = { host, what, fromMs: Date.now(), toMs: undefined }
+    this.outages.push(outage)
+    return () => {
+      outage.toMs ??= Date.now()
+    }
+  }
+
+  /** Open TCP connections that enter at this node IP and are served by another node. */
+  redirectedBy(host: string): SteadyOpened[] {
+    return [...this.#client.opened.values()].filter(
+      (flow) =>
+        flow.kind !== 'udp' &&
+        !this.#client.ended.has(flow.id) &&
+        this.#entryOf(flow.address) === host &&
+        flow.host !== host,
+    )
+  }
+
+  /** The connections in a client report that have waited for data since before `sinceMs` without an excuse. */
+  hung({ stalls, atMs }: SteadySecond, sinceMs: number): SteadySecond['stalls'] {
+    return stalls.filter(
+      ({ id, fromMs }) =>
+        fromMs < sinceMs && !this.#reportedHung.has(id) && !this.#isExcused(this.#client.opened.get(id)!, fromMs, atMs),
+    )
+  }
+
+  /** Describes hung connections. Later steps neither wait for them nor report them again. */
+  reportHung(stalls: SteadySecond['stalls']): string {
+    for (const { id } of stalls) this.#reportedHung.add(id)
+    return this.describeStalls(stalls)
+  }
+
+  describeStalls(stalls: SteadySecond['stalls']): string {
+    return listed(
+      stalls.map(({ id, fromMs }) => `${this.describe(this.#client.opened.get(id)!)}: since ${this.#time(fromMs)}`),
+    )
+  }
+
+  /**
+   * Judges the connections that have ended since the last call. RSTs are judged only now, because a RST after a graceful
+   * close is harmless and a starved client may report the close late.
+   */
+  judgeEnded(resets: readonly Reset[]): string[] {
+    const ends = [...this.#client.ended.values()].slice(this.#judged)
+    this.#judged += ends.length
+    const lost = ends.filter((end) => this.#count(end) === 'lost' && !this.#reportedHung.has(end.id))
+    const problems: string[] = []
+    for (const [what, isUdp] of [
+      ['TCP connections', false],
+      ['UDP sessions', true],
+    ] as const) {
+      const some = lost.filter(({ kind }) => (kind === 'udp') === isUdp)
+      if (some.length === 0) continue
+      problems.push(`${some.length} ${what} lost:${listed(some.map((end) => this.#describeEnd(end, resets)))}`)
+    }
+    const survivors = ends
+      .filter(({ how }) => how === 'closed')
+      .flatMap((end) => {
+        const [reset] = this.#resetsOf(end, resets)
+        const flow = this.#client.opened.get(end.id)!
+        if (reset === undefined || this.#isExcused(flow, reset.atMs, reset.atMs)) return []
+        return [`${this.describe(flow)}: ${this.#describeReset(reset)}`]
+      })
+    if (survivors.length > 0) problems.push(`${survivors.length} connections survived a wrong RST:${listed(survivors)}`)
+    return problems
+  }
+
+  #count(end: SteadyEnded): 'lost' | undefined {
+    const { totals } = this
+    const flow = this.#client.opened.get(end.id)
+    totals.verifiedBytes += end.verifiedBytes
+    totals.strayDatagrams += end.strays ?? 0
+    if (flow === undefined) totals.unopened += 1
+    else totals.connections += 1
+    if (flow?.kind === 'udp') totals.udpSessions += 1
+    // Nothing excuses corrupted data.
+    if (end.how !== 'corrupted') {
+      if (flow === undefined || end.how === 'closed') return undefined
+      if (this.#isExcused(flow, end.receivedMs ?? flow.atMs, end.atMs)) {
+        totals.lostWithHost += 1
+        return undefined
+      }
+    }
+    totals.lost += 1
+    if (end.kind === 'udp') totals.lostUdpSessions += 1
+    return 'lost'
+  }
+
+  #isExcused({ host, address, startedMs }: SteadyOpened, receivedMs: number, failedMs: number): boolean {
+    return isExcused({ backend: host, entry: this.#entryOf(address), startedMs, receivedMs, failedMs }, this.outages)
+  }
+
+  #resetsOf(end: SteadyEnded, resets: readonly Reset[]): Reset[] {
+    const flow = this.#client.opened.get(end.id)
+    const toPort = resets.filter((reset) => reset.toPort === end.port)
+    if (flow === undefined || toPort.length === 0) return []
+    const flows = clientFlows({ opened: new Map([[end.id, flow]]), ended: new Map([[end.id, end]]), stalls: [] })
+    return wrongResets(toPort, flows, [])
+  }
+
+  describe({ kind, address, port, host, startedMs }: SteadyOpened | SteadyEnded): string {
+    return `${kind} to ${address} from port ${port}, served by ${host}, opened ${this.#time(startedMs)}`
+  }
+
+  #describeEnd(end: SteadyEnded, resets: readonly Reset[]): string {
+    return [
+      `${this.describe(end)}: ${end.how}${end.code === null ? '' : ` (${end.code})`} ${this.#time(end.atMs)}`,
+      ...(end.receivedMs === undefined ? [] : [`last data ${this.#time(end.receivedMs)}`]),
+      ...(end.missingBytes > 0 ? [`${end.missingBytes} bytes missing`] : []),
+      ...this.#resetsOf(end, resets).map((reset) => this.#describeReset(reset)),
+    ].join(', ')
+  }
+
+  #describeReset({ port, atMs }: Reset): string {
+    return `RST from switch port ${port} ${this.#time(atMs)}`
+  }
+
+  #time(atMs: number): string {
+    const index = this.stepsMs.findLastIndex((stepMs) => stepMs <= atMs)
+    if (index < 0) return 'before step 1'
+    return `${((atMs - this.stepsMs[index]!) / 1_000).toFixed(2)} s into step ${index + 1}`
+  }
+}
+
+/** Formats items as indented lines. */
+export function listed(items: readonly string[]): string {
+  const more = items.length > LISTED_MAX ? [`and ${items.length - LISTED_MAX} more`] : []
+  return [...items.slice(0, LISTED_MAX), ...more].map((item) => `\n      ${item}`).join('')
+}

@@ -1,0 +1,47 @@
+/**
+ * The invariant of the chaos test as a pure function: which connections may be lost. docs/design/testing.md defines
+ * when a backend and an entry path are alive.
+ */
+
+/** The longest isolation that a host's connections must survive. Peers may reset them after `resetAfterMs` (5 s). */
+export const ISOLATION_MS_MAX = 4_000
+/** A connection that receives data this long after an outage has survived that outage. Allows for repeated RSTs. */
+const SURVIVED_AFTER_MS = 10_000
+
+export interface Outage {
+  host: string
+  /** `server`: the backend server was killed. `host`: the host was off or isolated. `stop`: `dpr node stop`. */
+  what: 'server' | 'host' | 'stop'
+  fromMs: number
+  /** Undefined while the outage lasts. */
+  toMs: number | undefined
+}
+
+export interface FlowHistory {
+  backend: string
+  /** The entry node in node-IP mode. Undefined in the other modes, in which any node can become the entry node. */
+  entry: string | undefined
+  startedMs: number
+  /** When data from the backend last arrived. */
+  receivedMs: number
+  /** When the connection failed. */
+  failedMs: number
+}
+
+/** Whether an outage of its backend or entry node explains the failure of a connection. */
+export function isExcused(flow: FlowHistory, outages: readonly Outage[]): boolean {
+  return outages.some(
+    (outage) =>
+      affects(outage, flow) &&
+      outage.fromMs <= flow.failedMs &&
+      flow.startedMs <= (outage.toMs ?? Infinity) &&
+      flow.receivedMs <= (outage.toMs ?? Infinity) + SURVIVED_AFTER_MS,
+  )
+}
+
+function affects({ host, what }: Outage, { backend, entry }: FlowHistory): boolean {
+  if (what === 'server') return host === backend
+  // Direct connections to a node IP do not need the daemon.
+  if (what === 'stop' && entry === backend) return false
+  return host === backend || host === entry
+}
