@@ -124,6 +124,8 @@ export interface SnapshotAddress {
    * the role `other` on all nodes.
    */
   own?: { address: number; ipv6?: Uint8Array }
+  /** True for this node's alias address while the node stops. The flows that it has redirected are then reset. */
+  isClosing?: true
   /**
    * For a peer's alias address: the member index of that peer. All packets sent from the alias address are tunneled to
    * it.

@@ -7,7 +7,8 @@ import { networkInterfaces } from 'node:os'
 import { Mapping } from '../kernel/loader/bpf-maps.ts'
 import { boottimeMs, close, interfaceIndex } from '../linux/libc.ts'
 import type { ProbedConnection } from '../linux/client-prober.ts'
-import { type SocketScope, type SocketTranslations, TCP_ESTABLISHED } from '../rules/local-sockets.ts'
+import { ipNumber, parseIpv6 } from '../packet/ip-text.ts'
+import { type SocketTranslations, TCP_ESTABLISHED } from '../rules/local-sockets.ts'
 import { attachedMaps } from './filters.ts'
 import {
   DELIVERY,
@@ -176,23 +177,27 @@ export class TranslationTable implements SocketTranslations {
   }
 }
 
-/** Translates a flow table connection to the local address and client port that its socket uses. */
+/**
+ * Translates a flow table connection to the local address and client port that its socket uses. The socket of a direct
+ * client always has the node IP, even without a translation table.
+ * @param nodeIps this node's IPs as they appear in packets, with their alias addresses
+ */
 export function atSocket(
   connection: ProbedConnection,
-  table: TranslationTable | undefined,
-  scope: SocketScope | undefined,
+  table: Pick<TranslationTable, 'localPortOf' | 'ownAddress'> | undefined,
+  nodeIps: readonly { address: string; inner: string }[],
 ): ProbedConnection {
-  if (table === undefined || table.addresses.length === 0) return connection
   const { client, published, ports, ipv6 } = connection
-  const [direct] = [...(scope?.own ?? [])].find(([, alias]) => alias === published) ?? []
-  const localPort = table.localPortOf(client, direct ?? published, ports)
-  if (localPort === undefined && direct === undefined) return connection
-  const own = table.ownAddress(ipv6 !== undefined)
+  const nodeIp = nodeIps.find(({ inner }) => ipNumber(inner) === published)?.address
+  const direct = nodeIp === undefined ? undefined : { number: ipNumber(nodeIp), bytes: parseIpv6(nodeIp) }
+  const localPort = connection.isRedirected ? undefined : table?.localPortOf(client, direct?.number ?? published, ports)
+  const own = direct ?? (localPort === undefined ? undefined : table?.ownAddress(ipv6 !== undefined))
+  if (own === undefined) return connection
   return {
-    client,
+    ...connection,
     published: own.number,
     ports: withClientPort(ports, localPort ?? ports >>> 16),
-    ...(ipv6 && { ipv6: { client: ipv6.client, published: own.bytes } }),
+    ...(ipv6 && { ipv6: { client: ipv6.client, published: own.bytes! } }),
   }
 }
 

@@ -6,11 +6,15 @@
  *
  *   SYN ──▶ local socket ── challenge ACK ──▶ client      connection exists: no reply
  *                        ◀────── RST ───────              connection is gone: the socket fails with ECONNRESET
+ *
+ * A connection that this host has redirected is checked in the other direction. An ACK probe (packet/reset.ts) makes the
+ * client send an ACK. If the backend node has no socket for that ACK, its kernel resets the client.
  */
 import { put16, put32 } from '../packet/bytes.ts'
 import { isIpv6Number } from '../packet/ipv6-number.ts'
-import { PROTOCOL_TCP } from '../packet/ip-view.ts'
+import { IPV6_DESTINATION, IPV6_SOURCE, PROTOCOL_TCP } from '../packet/ip-view.ts'
 import { PORT_PROBE_BYTES_MAX, writeIpv6PortProbe, writePortProbe } from '../packet/port-probe.ts'
+import { IPV6_RESET_BYTES, RESET_BYTES, writeIpv6Reset, writeReset } from '../packet/reset.ts'
 import * as libc from './libc.ts'
 
 const SOCKADDR_IN_BYTES = 16
@@ -26,6 +30,8 @@ export interface ProbedConnection {
   ports: number
   /** Addresses of an IPv6 connection, 16 bytes each. */
   ipv6?: { client: Uint8Array; published: Uint8Array }
+  /** Set if the socket is on a backend node. */
+  isRedirected?: true
 }
 
 export class ClientProber {
@@ -34,28 +40,21 @@ export class ClientProber {
   /** IPv6 socket; -1 if the host has no IPv6. */
   readonly #ipv6Fd = libc.socket(libc.AF_INET6, RAW, libc.IPPROTO_RAW)
 
-  /** Triggers a challenge ACK to the connection's client. @returns whether the kernel accepted the injected SYN */
-  ask({ client, published, ports, ipv6 }: ProbedConnection): boolean {
+  /** Probes a connection. @returns whether the kernel accepted the packet */
+  ask(connection: ProbedConnection): boolean {
+    const { client, published, ipv6, isRedirected = false } = connection
+    if (ipv6 === undefined && isIpv6Number(client)) return false
     const { bytes, address } = this.#memory
-    const [sourcePort, port] = [ports >>> 16, ports & 0xffff]
+    const length = isRedirected ? writeAckProbe(bytes, connection) : writeSyn(bytes, connection)
     const to = bytes.subarray(PORT_PROBE_BYTES_MAX)
     to.fill(0)
     if (ipv6 !== undefined) {
-      const length = writeIpv6PortProbe(bytes, { source: ipv6.client, sourcePort, destination: ipv6.published, port })
       put16(to, 0, libc.AF_INET6 << 8)
-      to.set(ipv6.published, SOCKADDR_IN6_ADDRESS)
+      to.set(isRedirected ? ipv6.client : ipv6.published, SOCKADDR_IN6_ADDRESS)
       return this.#send(this.#ipv6Fd, length, address, SOCKADDR_IN6_BYTES)
     }
-    if (isIpv6Number(client)) return false
-    const length = writePortProbe(bytes, {
-      protocol: PROTOCOL_TCP,
-      source: client,
-      sourcePort,
-      destination: published,
-      port,
-    })
     put16(to, 0, libc.AF_INET << 8)
-    put32(to, 4, published)
+    put32(to, 4, isRedirected ? client : published)
     return this.#send(this.#fd, length, address, SOCKADDR_IN_BYTES)
   }
 
@@ -66,4 +65,24 @@ export class ClientProber {
   #send(fd: number, length: number, address: number, addressBytes: number): boolean {
     return libc.sendto(fd, address, length, libc.MSG_DONTWAIT, address + PORT_PROBE_BYTES_MAX, addressBytes) === length
   }
+}
+
+/** Writes a SYN from the client to the local socket. @returns its length */
+function writeSyn(bytes: Uint8Array, { client, published, ports, ipv6 }: ProbedConnection): number {
+  const [sourcePort, port] = [ports >>> 16, ports & 0xffff]
+  return ipv6 === undefined
+    ? writePortProbe(bytes, { protocol: PROTOCOL_TCP, source: client, sourcePort, destination: published, port })
+    : writeIpv6PortProbe(bytes, { source: ipv6.client, sourcePort, destination: ipv6.published, port })
+}
+
+/** Writes an ACK probe to the client. @returns its length */
+function writeAckProbe(bytes: Uint8Array, { client, published, ports, ipv6 }: ProbedConnection): number {
+  if (ipv6 === undefined) {
+    writeReset(bytes, 0, client, published, ports, 0, 'question')
+    return RESET_BYTES
+  }
+  bytes.set(ipv6.published, IPV6_SOURCE)
+  bytes.set(ipv6.client, IPV6_DESTINATION)
+  writeIpv6Reset(bytes, 0, ports, 0, 'question')
+  return IPV6_RESET_BYTES
 }

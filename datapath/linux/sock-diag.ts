@@ -67,10 +67,15 @@ export class SockDiag {
    * Resets the connections in a scope: each client gets a RST, and the server's next call on the socket fails.
    * Listening sockets are not affected. Calls must not overlap.
    * @param perSecond rate limit, so that the clients do not all reconnect to other nodes at once
+   * @param isSelected limits the reset to some connections; `ports` is in the flow table's format
    * @returns how many connections were reset, and how many were not (already closed, or no kernel support)
    * @throws DatapathError E_SOCKET_TABLE
    */
-  async end(scope: SocketScope, perSecond: number): Promise<{ ended: number; left: number }> {
+  async end(
+    scope: SocketScope,
+    perSecond: number,
+    isSelected: (client: number, ports: number) => boolean = () => true,
+  ): Promise<{ ended: number; left: number }> {
     const list = new SocketList(scope, libc.boottimeMs())
     const take = takeSockets(list)
     const requests: ((sequence: number) => Uint8Array)[] = []
@@ -80,8 +85,10 @@ export class SockDiag {
       if (list.count > count) requests[count] = destroyRequest(bytes, at)
       return isOfUse
     })
-    const { state } = list.finish()
-    const wanted = requests.filter((_, i) => i < state.length && ENDED_STATES.has(state[i]!))
+    const { state, client, ports } = list.finish()
+    const wanted = requests.filter(
+      (_, i) => i < state.length && ENDED_STATES.has(state[i]!) && isSelected(client[i]!, ports[i]!),
+    )
     const begunMs = performance.now()
     let ended = 0
     for (const [i, request] of wanted.entries()) {

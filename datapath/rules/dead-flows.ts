@@ -1,7 +1,7 @@
 /**
  * Resets flows whose backend node has rebooted, has stopped or is confirmed down. The control plane signals this in the
  * snapshot with `reset`, `stopped` or a new generation. The entry node sends the client a TCP RST, because the backend
- * node cannot.
+ * node cannot. In node-IP mode, an entry node that stops resets its redirected flows in the same way (`isClosing`).
  *
  *   proactive   An incremental table scan sends a RST with the client's last ACK number as its sequence number. The
  *               scan is repeated twice, because a receive-only client has no other way to detect the failure. If the
@@ -66,6 +66,7 @@ export class DeadFlows {
    */
   readonly #present = new Uint32Array(MEMBERS_MAX)
   readonly #former = new Uint32Array(MEMBERS_MAX)
+  #isClosing = false
   #sinceMs = 0
   /** Index in `PASSES_AT_MS` of the current or next scan. */
   #pass: number = PASSES_AT_MS.length
@@ -92,9 +93,11 @@ export class DeadFlows {
     this.#tokens = this.#burst
   }
 
-  /** Starts a table scan if the new snapshot declares another backend node dead. */
+  /** Starts a table scan if the new snapshot declares another backend node dead, or closes the node IP. */
   update(nowMs: number): void {
-    const { present, stopped, existing, generation, firstGeneration } = this.#routing
+    const { present, stopped, existing, generation, firstGeneration, closing } = this.#routing
+    if (closing.size > 0 && !this.#isClosing) this.#beginScans(nowMs)
+    this.#isClosing = closing.size > 0
     for (let member = 0; member < MEMBERS_MAX; member++) {
       const now = generation[member]!
       const isStopped = stopped[member] === 1
@@ -104,11 +107,14 @@ export class DeadFlows {
       const isNew = (gone !== 0 && gone !== this.#present[member]) || (former !== 0 && former !== this.#former[member])
       this.#present[member] = gone
       this.#former[member] = former
-      if (!isNew) continue
-      this.#sinceMs = nowMs
-      this.#pass = 0
-      this.#cursor = 0
+      if (isNew) this.#beginScans(nowMs)
     }
+  }
+
+  #beginScans(nowMs: number): void {
+    this.#sinceMs = nowMs
+    this.#pass = 0
+    this.#cursor = 0
   }
 
   /** Milliseconds until `step` has work, or Infinity if no scan is pending. */
@@ -158,8 +164,9 @@ export class DeadFlows {
   }
 
   #isGone(entry: number): boolean {
-    const destination = this.#flows.destination[entry]!
-    return destination !== LOCAL && this.#routing.isGone(destination, this.#flows.generation[entry]!)
+    const { destination, generation, published } = this.#flows
+    const member = destination[entry]!
+    return member !== LOCAL && this.#routing.isLost(member, generation[entry]!, published[entry]!)
   }
 
   /**
@@ -198,13 +205,13 @@ export class DeadFlows {
   }
 
   /**
-   * True if the client had sent a FIN before the backend node stopped. Always false after the first scan, because that
+   * True if the client had sent a FIN before the backend node or this node stopped. Always false after the first scan, because that
    * scan also puts probed flows into the FIN state.
    */
   #isOver(entry: number): boolean {
     const { state, destination } = this.#flows
     const isEnding = state[entry] === FIN || state[entry] === ENDED
-    return isEnding && this.#pass === 0 && this.#routing.stopped[destination[entry]!] === 1
+    return isEnding && this.#pass === 0 && (this.#isClosing || this.#routing.stopped[destination[entry]!] === 1)
   }
 
   /** Returns the client's last ACK number. The eBPF map has the newer value for flows forwarded in the kernel. */

@@ -9,6 +9,7 @@
  * instead of objects so that they can be transferred between threads without copying.
  */
 import type { Datapath, FlowEntry } from '../datapath.ts'
+import type { ProbedConnection } from '../linux/client-prober.ts'
 import { ipv6Number, isIpv6Number } from '../packet/ipv6-number.ts'
 import * as flow from './flow-table.ts'
 import { STATE_NAMES, type FlowState, FLOW_STATES } from './flow-states.ts'
@@ -102,6 +103,12 @@ export function flowAt(page: FlowPage, i: number): FlowEntry {
     destination: page.destination[i]!,
     state: FLOW_STATES[page.state[i]!]!,
   }
+}
+
+/** Returns one flow of a page as a connection to probe. @param address the service address of an IPv6 flow */
+export function connectionAt(page: FlowPage, i: number, address: Uint8Array | undefined): ProbedConnection {
+  const ipv6 = address && { client: page.ipv6!.subarray(i * IPV6_BYTES, (i + 1) * IPV6_BYTES), published: address }
+  return { client: page.client[i]!, published: page.published[i]!, ports: page.ports[i]!, ...(ipv6 && { ipv6 }) }
 }
 
 /** A page limit larger than any datapath's maximum page size. */

@@ -4,18 +4,18 @@
  *
  *   entry node, from the network   to the node IP ─────▶ treat as to the alias; local packets stay unmodified
  *   entry node, from a tunnel      from the alias ─────▶ relay to the client if the sender is the flow's backend node
- *   backend node, outgoing         from the alias ─────▶ tunnel to the entry node
+ *   backend node, outgoing         from the alias ─────▶ tunnel to the entry node; answer with a RST if that node is gone
  *   any node, from the network     to or from an alias ▶ drop
  */
 import { DROP } from '../counters.ts'
 import type { DestinationChoice } from './destination-choice.ts'
-import { type FlowTable, HALF_OPEN, UDP_UNCONFIRMED, UDP_YOUNG } from './flow-table.ts'
+import { type FlowTable, HALF_OPEN, LOCAL, RST, UDP_UNCONFIRMED, UDP_YOUNG } from './flow-table.ts'
 import type { Fragments } from './fragments.ts'
 import type { Handshakes } from './handshakes.ts'
 import type { IcmpErrors } from './icmp-errors.ts'
-import { type Packet, REASON, VERDICT_REPLY } from './packet.ts'
-import { PROTOCOL_ICMP, PROTOCOL_ICMPV6, PROTOCOL_TCP, PROTOCOL_UDP, TCP_RST } from '../packet/ip-view.ts'
-import { EXISTING_RESET, type LocalAliasAddress, type Routing } from './routing.ts'
+import { type Packet, REASON, VERDICT_REPLY, VERDICT_RESET } from './packet.ts'
+import { PROTOCOL_ICMP, PROTOCOL_ICMPV6, PROTOCOL_TCP, PROTOCOL_UDP, TCP_ACK, TCP_RST } from '../packet/ip-view.ts'
+import type { LocalAliasAddress, Routing } from './routing.ts'
 import type { BackendLookup } from './backend-lookup.ts'
 
 /** No verdict: continue with the other rules. */
@@ -69,7 +69,7 @@ export class NodeIpRules {
       // peer's MAC or is addressed to this node's IP or a VIP, it is spoofed.
       const isLeaving = !fromMember && own === undefined && routing.flowMissPolicyOf(packet.destination) === undefined
       return isLeaving
-        ? this.#tunnelToEntryNode(routing.aliasOwnerOf(packet.source))
+        ? this.#tunnelToEntryNode(routing.aliasOwnerOf(packet.source), nowMs)
         : packet.drop(DROP['inner-outside'])
     }
     if (routing.isAlias(packet.destination)) return packet.drop(DROP['inner-outside'])
@@ -85,13 +85,31 @@ export class NodeIpRules {
    * @param aliasOwner the node that owns the alias address. Undefined for this node's own alias, which must never be
    * sent out.
    */
-  #tunnelToEntryNode(aliasOwner: number | undefined): number {
-    const { present, existing } = this.#routing
+  #tunnelToEntryNode(aliasOwner: number | undefined, nowMs: number): number {
+    const routing = this.#routing
     if (aliasOwner === undefined) return this.#packet.drop(DROP['inner-outside'])
+    if (routing.isGone(aliasOwner, routing.generation[aliasOwner]!)) return this.#resetServer(nowMs)
+    if (routing.present[aliasOwner] !== 1) return this.#packet.drop(DROP['destination-gone'])
     // An unresponsive entry node may still relay packets, so forward the reply instead of holding it.
-    if (present[aliasOwner] !== 1 || existing[aliasOwner] === EXISTING_RESET)
-      return this.#packet.drop(DROP['destination-gone'])
     return this.#choice.byTunnel(aliasOwner, REASON['no-flow'])
+  }
+
+  /**
+   * Returns the verdict for a reply whose entry node has stopped or is confirmed down. A TCP segment is answered with a
+   * RST on behalf of the unreachable client, which closes the server's socket (RFC 9293, 3.10.7.1).
+   */
+  #resetServer(nowMs: number): number {
+    const packet = this.#packet
+    const flows = this.#flows
+    const { protocol, fragmentOffset, flags, source, destination, sourcePort, destinationPort } = packet
+    const isAck = protocol === PROTOCOL_TCP && fragmentOffset === 0 && (flags & (TCP_ACK | TCP_RST)) === TCP_ACK
+    if (!isAck || !this.#choice.leaseFresh) return packet.drop(DROP['destination-gone'])
+    const ports = ((destinationPort << 16) | sourcePort) >>> 0
+    const entry = flows.find(flows.hashOf(destination, source, ports, protocol), destination, source, ports, protocol)
+    if (entry >= 0 && flows.destination[entry] === LOCAL) flows.setState(entry, RST, nowMs)
+    packet.why = REASON['entry-reset']
+    packet.resetSequence = packet.acknowledgement
+    return VERDICT_RESET
   }
 
   /**

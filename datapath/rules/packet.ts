@@ -26,7 +26,7 @@ export const VERDICT_WAIT = 6
 export const VERDICT_PROBE = 7
 /** Forward with DNAT to the backend node's IP. */
 export const VERDICT_NAT = 8
-/** Answer the client with a RST because the backend node is dead. */
+/** Answer the sender with a RST because the backend node, or in node-IP mode the entry node, is gone. */
 export const VERDICT_RESET = 9
 /** Relay a backend node's reply to the client, with the node IP in `packet.own` as the source. */
 export const VERDICT_REPLY = 10

@@ -129,6 +129,8 @@ export class Routing {
   sourceAddresses: ReadonlySet<number> = new Set()
   /** True if any alias address exists (node-IP mode). Otherwise the alias address methods can be skipped. */
   hasAliases = false
+  /** This node's alias addresses while the node stops. See `SnapshotAddress.isClosing`. */
+  closing: ReadonlySet<number> = new Set()
   #anycast: ReadonlySet<number> = new Set()
   /** Maps each VIP that this node no longer owns to its new owner. */
   #successors = new Map<number, number>()
@@ -246,6 +248,7 @@ export class Routing {
       snapshot.addresses.filter(({ role }) => role === 'announcer').map(({ address }) => address),
     )
     const own = snapshot.addresses.filter(isOwnAddress)
+    this.closing = new Set(own.flatMap(({ address, isClosing }) => (isClosing ? [address] : [])))
     this.#ownByAlias = new Map(own.map((one) => [one.address, one]))
     this.#ownByOwn = new Map(own.map((one) => [one.own.address, one]))
     this.#aliasOwners = new Map(
@@ -300,6 +303,11 @@ export class Routing {
     const now = this.generation[member]!
     if (generation === now) return this.stopped[member] === 1 || this.existing[member] === EXISTING_RESET
     return generation < now && generation >= this.firstGeneration[member]!
+  }
+
+  /** True if a redirected flow must be reset: its socket no longer exists, or its entry node is about to stop. */
+  isLost(member: number, generation: number, published: number): boolean {
+    return this.isGone(member, generation) || (this.closing.size > 0 && this.closing.has(published))
   }
 
   /** Returns the service table for a protocol, port and VIP, or `NO_TABLE`. */

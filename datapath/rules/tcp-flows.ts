@@ -294,7 +294,7 @@ export class TcpFlows {
     const routing = this.#routing
     const destination = this.#flows.destination[entry]!
     if (destination === flow.LOCAL) return packet.local(REASON.entry)
-    if (routing.isGone(destination, this.#flows.generation[entry]!)) {
+    if (routing.isLost(destination, this.#flows.generation[entry]!, this.#flows.published[entry]!)) {
       packet.member = destination
       if (!this.#choice.leaseFresh) return packet.hold(REASON['entry-unproven'])
       packet.why = REASON['entry-reset']

@@ -140,7 +140,7 @@ export class PacketLoop {
     else if (verdict !== VERDICT_HOLD || !this.#keep(slot, frameBytes, nowMs)) {
       core.count(verdict)
       if (verdict === VERDICT_PROBE) this.#probed(slot, nowMs)
-      else if (verdict === VERDICT_RESET) this.#transmit.answerReset()
+      else if (verdict === VERDICT_RESET) this.#transmit.answerReset(slot)
     }
     if (verdict === VERDICT_WAIT) {
       this.#early.keep(packet, slot, VNET_AT, vnet.VNET_HEADER_BYTES + frameBytes, nowMs)

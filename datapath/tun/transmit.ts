@@ -259,9 +259,10 @@ export class Transmitter {
   }
 
   /** Answers the packet with a RST. */
-  answerReset(): void {
+  answerReset(slot: Uint8Array): void {
     const { source, destination, ports, resetSequence, sequence, why } = this.#core.packet
     if (why === REASON.admission) this.#raw.reset(source, destination, ports, (sequence + 1) >>> 0, 'refusal')
+    else if (this.#core.routing.isAlias(source)) this.#raw.resetServer(slot)
     else this.#raw.reset(source, destination, ports, resetSequence, 'reset')
   }
 
@@ -518,23 +519,41 @@ class RawTransmitter {
     batch.add(header, outerBytes + headerBytes, slotAddress + packet.offset, quoted, 0)
   }
 
-  /**
-   * Sends an ICMP error to the local server when its reply from an alias address exceeds the tunnel MTU. The error is
-   * delivered like a tunneled client packet, so that it is translated to the address of the server's socket.
-   */
+  /** Sends an ICMP error to the local server when its reply from an alias address exceeds the tunnel MTU. */
   #tooBigForOwnReply(slot: Uint8Array, mtu: number): void {
     const { packet } = this.#core
-    const { bytes, address } = this.#errorFrame
-    const { tapFd, tapMac } = this.#tap
-    bytes.set(tapMac, FRAME_AT)
-    bytes.set(tapMac, FRAME_AT + MAC_BYTES)
-    put16(bytes, FRAME_AT + ETHERTYPE_AT, packet.isIpv6 ? ETHERTYPE_IPV6 : ETHERTYPE_IPV4)
+    const { bytes } = this.#errorFrame
     let length = TOO_BIG_HEADER_BYTES
     if (packet.isIpv6) {
       const quoted = writePacketTooBig(slot, packet, Math.max(mtu, IPV6_MTU_MIN), bytes, IP_AT)
       bytes.set(slot.subarray(packet.offset, packet.offset + quoted), IP_AT + length)
       length += quoted
     } else length = writeFragmentationNeeded(slot, packet, mtu, packet.destination, bytes, IP_AT)
+    this.#toServer(length)
+  }
+
+  /** Answers the local server's reply from an alias address with a RST from the client. */
+  resetServer(slot: Uint8Array): void {
+    const { isIpv6, offset, source, destination, ports, resetSequence } = this.#core.packet
+    const { bytes } = this.#errorFrame
+    if (isIpv6) {
+      bytes.set(slot.subarray(offset + IPV6_DESTINATION, offset + IPV6_DESTINATION + 16), IP_AT + IPV6_SOURCE)
+      bytes.set(slot.subarray(offset + IPV6_SOURCE, offset + IPV6_SOURCE + 16), IP_AT + IPV6_DESTINATION)
+      writeIpv6Reset(bytes, IP_AT, ports, resetSequence, 'reset')
+    } else writeReset(bytes, IP_AT, source, destination, ports, resetSequence)
+    this.#toServer(isIpv6 ? IPV6_RESET_BYTES : RESET_BYTES)
+  }
+
+  /**
+   * Delivers the packet in `#errorFrame` like a tunneled client packet, so that it is translated to the address of the
+   * server's socket.
+   */
+  #toServer(length: number): void {
+    const { bytes, address } = this.#errorFrame
+    const { tapFd, tapMac } = this.#tap
+    bytes.set(tapMac, FRAME_AT)
+    bytes.set(tapMac, FRAME_AT + MAC_BYTES)
+    put16(bytes, FRAME_AT + ETHERTYPE_AT, this.#core.packet.isIpv6 ? ETHERTYPE_IPV6 : ETHERTYPE_IPV4)
     libc.write(tapFd, address + VNET_AT, IP_AT - VNET_AT + length)
   }
 

@@ -303,6 +303,14 @@ export function isClaimed({ isAnycast: isSpread, own }: Pick<Vip, 'isAnycast' | 
   return isSpread !== true && own === undefined
 }
 
+/**
+ * Returns the node whose IP an alias address represents; undefined for other addresses. After a reinstall, the host's
+ * dead former identity has the same alias address.
+ */
+export function entryNodeOf({ own, homes }: Pick<Vip, 'own' | 'homes'>): Member | undefined {
+  return own === undefined ? undefined : (homes.find(present) ?? homes[0])
+}
+
 /** Returns only the floating VIPs. */
 export function floatingVips(published: readonly Vip[]): readonly Vip[] {
   return published.every(isClaimed) ? published : published.filter(isClaimed)

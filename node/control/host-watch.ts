@@ -21,7 +21,8 @@
  *     and the wait is 30 s.
  *
  * Normally only the peers to which this node redirects flows are probed. While flow misses are unresolved, all dead
- * peers are probed, because any of them may have those flows.
+ * peers are probed, because any of them may have those flows. A peer in node-IP mode is probed until it is confirmed
+ * down, because this node then closes the connections that the peer has redirected (stranded-connections.ts).
  */
 import type { SnapshotMember } from '../../datapath/snapshot.ts'
 import type { Member } from '../../gossip/types.ts'
@@ -96,6 +97,8 @@ interface Watched {
   /** Number of outstanding probes. */
   asked: number
   isGone: boolean
+  /** Whether clients connect to the peer's node IP. */
+  hasNodeIp: boolean
   existing: SnapshotMember['existing']
 }
 
@@ -155,7 +158,8 @@ export class HostWatch {
     for (const [id, watched] of this.#byId) {
       this.#conclude(id, watched, input)
       free -= watched.asked
-      if (isDue(watched, () => input.flowMissesWait || input.flowsAt(id) > 0, input.nowMs)) due.push([id, watched])
+      const isWanted = () => input.flowMissesWait || (watched.hasNodeIp && !watched.isGone) || input.flowsAt(id) > 0
+      if (isDue(watched, isWanted, input.nowMs)) due.push([id, watched])
     }
     // Probe the least recently probed hosts first, so that none starves.
     if (due.length > free) due.sort(([, a], [, b]) => a.askedMs - b.askedMs)
@@ -210,6 +214,7 @@ export class HostWatch {
     }
     watched.status = status
     watched.deadReason = deadReason
+    watched.hasNodeIp = (record.own?.length ?? 0) > 0
     if (reportVersion !== watched.reportVersion) {
       watched.reportVersion = reportVersion
       // A report from a dead peer was already in flight when the peer died, so it does not show that the host is up.
@@ -305,6 +310,7 @@ function newcomer({ status, deadReason, reportVersion }: Member, nowMs: number):
     askedMs: -Infinity,
     asked: 0,
     isGone: false,
+    hasNodeIp: false,
     existing: 'forward',
   }
 }

@@ -63,6 +63,8 @@ export interface AdvertisedState {
   readonly serves: boolean
   /** Whether this node is ready to serve but has been drained by the operator. */
   readonly isHeldBack: boolean
+  /** Set in the last stage of a stop, after the drain. */
+  readonly isLeaving?: true
   /** Configured VIPs that are omitted from the member record because of an address conflict. */
   readonly withheld: ReadonlySet<string>
 }
@@ -224,6 +226,7 @@ export class RecordPublisher {
       announces: stage === 'serving' || stage === 'restarting',
       serves: stage === 'serving' && !drained,
       isHeldBack: stage === 'serving' && drained,
+      ...(stage === 'leaving' && { isLeaving: true }),
       withheld: new Set(this.#config.published.filter((address) => withheld?.has(address))),
     }
   }

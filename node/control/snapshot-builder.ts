@@ -4,7 +4,7 @@ import { ipNumber, parseIpv6 } from '../../datapath/packet/ip-text.ts'
 import type { Snapshot, SnapshotAddress, SnapshotMember, SnapshotTable } from '../../datapath/snapshot.ts'
 import type { Attachment, Member } from '../../gossip/types.ts'
 import type { PolicyView, RoutingTable } from '../../policy/types.ts'
-import { isClaimed, present, type Vip } from '../addresses/claims.ts'
+import { entryNodeOf, isClaimed, present, type Vip } from '../addresses/claims.ts'
 import { hasAddressMismatch, isPreferred } from '../../gossip/preferred.ts'
 import type { Placement } from '../ejection/restricted-views.ts'
 import { restoredAddress } from './host-plan.ts'
@@ -76,10 +76,12 @@ export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
  * the peer to which replies are tunneled.
  */
 function aliasFieldsOf(
-  { own, homes: [home] }: Vip,
-  { config }: ClusterState,
+  vip: Vip,
+  { config, own: { isLeaving } }: ClusterState,
   indices: ReadonlyMap<string, number>,
-): Pick<SnapshotAddress, 'own' | 'home'> {
+): Pick<SnapshotAddress, 'own' | 'home' | 'isClosing'> {
+  const { own } = vip
+  const home = entryNodeOf(vip)
   if (own === undefined || home === undefined) return {}
   if (!home.self) {
     const index = indices.get(home.record.id)
@@ -88,7 +90,10 @@ function aliasFieldsOf(
   const ipv6 = parseIpv6(own)
   // Behind 1:1 NAT, arriving packets carry the local node IP instead of the address that peers use.
   const address = ipv6 === undefined ? config.nodeAddress : own
-  return { own: { address: ipNumber(address), ...(ipv6 !== undefined && { ipv6 }) } }
+  return {
+    own: { address: ipNumber(address), ...(ipv6 !== undefined && { ipv6 }) },
+    ...(isLeaving && { isClosing: true }),
+  }
 }
 
 /** Cache of parsed service addresses, which rarely change between snapshots. */

@@ -65,11 +65,12 @@ export class SnapshotPublisher {
     const { unsure: stale, lasting, guessesUntilMs, engine: datapath, isAwaiting, wireguard, nowMs } = clusterState
     const leaseUntilMs = nowMs + CONTROL_LEASE_MS
     const { restrictions } = clusterState.ejections
+    const { isLeaving } = clusterState.own
     const placement = restrictViews(clusterState, clusterState.config.services, restrictions)
     const tables = this.#tablesOf(clusterState, placement, version)
     const paths = datapath.paths?.version ?? 0
     const versions = [paths, hostsVersion, flowMissesVersion]
-    const madeOf = [lasting, tables, restrictions, stale, guessesUntilMs, isAwaiting, wireguard, ...versions]
+    const madeOf = [lasting, tables, restrictions, stale, guessesUntilMs, isAwaiting, wireguard, isLeaving, ...versions]
     if (last !== undefined && madeOf.every((part, i) => part === last.madeOf[i])) {
       this.#datapath.renewLease(leaseUntilMs)
       return

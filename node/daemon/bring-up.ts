@@ -26,6 +26,8 @@ import { createKernelArpFallback } from '../../datapath/host/interfaces.ts'
 import type { HostPlan } from '../../datapath/host/plan.ts'
 import { waitForPropagation, type ClientResets } from './graceful-stop.ts'
 import type { DaemonParts } from './parts.ts'
+import { aliasNumbersByNodeIp } from '../control/own-record.ts'
+import { resetRedirected } from './redirected-resets.ts'
 import type { Reloader } from './reload.ts'
 
 /** Interval for checking whether this node or a peer has resumed announcing the previous daemon's VIPs. */
@@ -208,12 +210,31 @@ export class BringUp {
     undo.add(
       'announcements',
       async () => {
-        control.withdraw()
+        await this.#withdraw()
         if (left.answered.length > 0) await this.#endPlaceholder(left.answered)
         await Promise.all([failover.stop(true), waitForPropagation(control.clusterState.members)])
       },
       () => failover.stop(false),
     )
+  }
+
+  /** Advertises that this node is leaving, and resets the connections that were redirected from its node IP. */
+  async #withdraw(): Promise<void> {
+    const { parts, reloader, log } = this.#options
+    const { control, datapath } = parts
+    try {
+      const ended = await resetRedirected({
+        datapath,
+        aliases: [...aliasNumbersByNodeIp(reloader.config).values()],
+        leave: () => control.withdraw(),
+        renewLease: () => control.published.renew(boottimeMs()),
+        sleep,
+        nowMs: boottimeMs,
+      })
+      if (ended > 0) log.info({ event: 'clients-told', ended }, 'reset the remaining redirected connections')
+    } catch (error) {
+      log.warn({ event: 'clients-told', error }, 'failed to reset the remaining redirected connections')
+    }
   }
 
   /**

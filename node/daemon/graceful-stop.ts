@@ -322,11 +322,15 @@ export class ClientResets {
   }
 }
 
-async function endSockets(scope: SocketScope): Promise<Ended> {
+/** Resets the connections in a scope, or only the selected ones. See `SockDiag.end`. */
+export async function endSockets(
+  scope: SocketScope,
+  isSelected?: (client: number, ports: number) => boolean,
+): Promise<Ended> {
   const diag = new SockDiag()
   const translations = TranslationTable.attached()
   try {
-    return await diag.end(scope.with(translations), RESETS_PER_SECOND)
+    return await diag.end(scope.with(translations), RESETS_PER_SECOND, isSelected)
   } finally {
     translations?.close()
     diag.close()

@@ -2,13 +2,15 @@
  * Creates the daemon's components and wires them together, without starting them. All dependencies between components
  * are defined here. Components that need closing are registered in the undo list.
  */
+import { setTimeout as sleep } from 'node:timers/promises'
 import type { Delivery } from '../../datapath/delivery/delivery.ts'
 import { atSocket, type TranslationTable } from '../../datapath/delivery/translation-table.ts'
 import { Programs } from '../../datapath/kernel/programs.ts'
-import { ClientProber } from '../../datapath/linux/client-prober.ts'
+import { ClientProber, type ProbedConnection } from '../../datapath/linux/client-prober.ts'
 import { Conntrack } from '../../datapath/linux/conntrack.ts'
 import { boottimeMs, monotonicMs } from '../../datapath/linux/libc.ts'
 import { SocketReader } from '../../datapath/linux/socket-reader.ts'
+import { SocketScope } from '../../datapath/rules/local-sockets.ts'
 import type { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
 import type { ClusterKeys } from '../members/cluster-keys.ts'
 import type { Cluster } from '../members/cluster.ts'
@@ -21,6 +23,8 @@ import { Drain, DrainedFile } from './drain.ts'
 import type { EarlyStart } from './early-start.ts'
 import type { EventLog } from '../event-log.ts'
 import { FlowHandoff } from '../handoff/flow-handoff.ts'
+import { StrandedConnections } from '../control/stranded-connections.ts'
+import { endSockets } from './graceful-stop.ts'
 import { Forgetting } from '../members/forgetting.ts'
 import { handoffViews } from '../handoff/handoff-view.ts'
 import { HealthWatch } from '../health/health-watch.ts'
@@ -73,6 +77,7 @@ export interface DaemonParts {
   drain: Drain
   health: HealthWatch
   handoff: FlowHandoff
+  stranded: StrandedConnections
   failover: FailoverRunner
   forgetting: Forgetting
   names: DnsUpdates
@@ -166,10 +171,28 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     log.info({ event: 'programs', continued: isContinued, anew: isRecreated }, `eBPF datapath ${what}`)
   }
   const resumed = classifier instanceof Programs && classifier.isContinued ? config.published : []
+  const clients = new ClientProber()
+  const askClient = (connection: ProbedConnection): void =>
+    void clients.ask(atSocket(connection, delivery?.table, arrivingNodeIps(reloader.config)))
+  const stranded = new StrandedConnections({
+    datapath,
+    probe: askClient,
+    destroy: async (alias, isSelected) => {
+      // A new scope, because the control plane's scope also covers the direct clients of the node IP.
+      const { addresses, servicePorts } = control.socketScope([alias])!
+      await endSockets(new SocketScope(addresses, servicePorts), isSelected)
+    },
+    sleep,
+    log,
+  })
+  undo.add('client probes', () => {
+    stranded.close()
+    clients.close()
+  })
   const handoff = makeHandoff(
     reloader,
     cluster,
-    { datapath, control, neighbours, servers, resumed, translations: delivery?.table },
+    { datapath, control, neighbours, servers, resumed, translations: delivery?.table, askClient },
     undo,
     { book, log },
   )
@@ -212,6 +235,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     drain,
     health,
     handoff,
+    stranded,
     failover,
     forgetting,
     names,
@@ -228,13 +252,13 @@ function makeHandoff(
     servers: TranslatedServers
     resumed: readonly string[]
     translations: TranslationTable | undefined
+    askClient: (connection: ProbedConnection) => void
   },
   undo: UndoList,
   { book, log }: { book: EventLog; log: Logger },
 ): FlowHandoff {
-  const { datapath, control, neighbours, servers, resumed, translations } = parts
+  const { datapath, control, neighbours, servers, resumed, translations, askClient } = parts
   const sockets = new SocketReader({ connections: new Conntrack(servers), translations })
-  const clients = new ClientProber()
   const handoff = new FlowHandoff({
     membership: {
       id: membership.id,
@@ -245,7 +269,7 @@ function makeHandoff(
     datapath,
     sockets,
     neighbours,
-    askClient: (connection) => void clients.ask(atSocket(connection, translations, control.socketScope())),
+    askClient,
     known: knownBefore,
     resumed,
     scope: () => control.socketScope(),
@@ -263,7 +287,6 @@ function makeHandoff(
   control.setHandoff(handoff)
   undo.add('handoff', () => {
     handoff.close()
-    clients.close()
     sockets.close()
   })
   return handoff

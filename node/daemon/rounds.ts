@@ -12,6 +12,7 @@ import type { ControlPlane } from '../control/control-plane.ts'
 import { DatapathWatch } from './datapath-watch.ts'
 import type { EventLog } from '../event-log.ts'
 import type { FlowHandoff } from '../handoff/flow-handoff.ts'
+import type { StrandedConnections } from '../control/stranded-connections.ts'
 import type { HealthWatch } from '../health/health-watch.ts'
 import type { HostFollower } from '../control/host-follower.ts'
 import type { Logger } from '../log.ts'
@@ -46,6 +47,7 @@ export interface RoundsParts {
   metrics: Pick<Metrics, 'observeLate'>
   health: Pick<HealthWatch, 'tick'>
   handoff: Pick<FlowHandoff, 'tick'>
+  stranded: Pick<StrandedConnections, 'follow'>
   deliveryWatch: Pick<DeliveryWatch, 'tick'> | undefined
   names: Pick<DnsUpdates, 'tick'>
   follower: Pick<HostFollower, 'follow'>
@@ -171,6 +173,7 @@ function controlRound(parts: RoundsParts): () => void {
       })
     }
     handoff.tick()
+    void parts.stranded.follow(clusterState)
     failover.tick()
     follower.follow(interfaces.changeCount, nowMs)
   }

@@ -197,6 +197,7 @@ export class FlowHandoff {
       datapath,
       self: () => options.view().self.index,
       publishedIpv6: (published) => options.view().publishedIpv6(published),
+      ownAliases: () => options.scope()?.own.values() ?? [],
       ask: options.askClient,
       now,
     })

@@ -4,6 +4,9 @@
  * stay open forever, add to the reported load and block a drain. When unresponsive peers return, this module therefore
  * probes the client of every local connection twice (client-prober.ts). Live clients are not affected.
  *
+ * In node-IP mode, backend nodes may also have closed the connections that this node redirected to them
+ * (../control/stranded-connections.ts). Those connections are probed too, so that their idle clients get a RST.
+ *
  * The probes are also sent if the peers were only suspect for a while, because in that time they may already have
  * declared this node dead.
  */
@@ -12,7 +15,7 @@ import type { Datapath } from '../../datapath/datapath.ts'
 import type { ProbedConnection } from '../../datapath/linux/client-prober.ts'
 import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
 import { isIpv6Number } from '../../datapath/packet/ipv6-number.ts'
-import { pagesOf, type FlowPage } from '../../datapath/rules/flow-query.ts'
+import { connectionAt, pagesOf, type FlowFilter, type FlowPage } from '../../datapath/rules/flow-query.ts'
 import type { Member } from '../../gossip/types.ts'
 import { SUSPICION_MIN_MS } from '../constants.ts'
 
@@ -27,7 +30,6 @@ const ASKED_AT_MS = [1_000, 5_000] as const
  */
 const PER_PAUSE = 40
 const PAUSE_MS = 100
-const IPV6_BYTES = 16
 /**
  * If this node has suspected a peer for at least this long, that peer may have declared this node dead. The value is
  * below `SUSPICION_MIN_MS`, the peer's minimum wait, because the peer's suspicion may have started earlier.
@@ -47,6 +49,8 @@ export interface VanishedClientsOptions {
   self: () => number
   /** Returns the 16-byte IPv6 service address for an address number. */
   publishedIpv6: (published: number) => Uint8Array | undefined
+  /** Returns this node's alias addresses, as numbers. */
+  ownAliases?: () => Iterable<number>
   ask: (connection: ProbedConnection) => void
   now: () => number
 }
@@ -104,19 +108,26 @@ export class VanishedClients {
   }
 
   async #askAll(): Promise<void> {
+    const { self, ownAliases } = this.#options
+    await this.#askMatching({ destination: { index: self(), generation: 0 } }, false)
+    for (const published of ownAliases?.() ?? []) await this.#askMatching({ published }, true)
+  }
+
+  /** Probes the matching flows that are either local or redirected. */
+  async #askMatching(filter: FlowFilter, isRedirected: boolean): Promise<void> {
     const { datapath, self } = this.#options
-    const filter = { protocol: PROTOCOL_TCP, destination: { index: self(), generation: 0 }, active: true } as const
-    for await (const page of pagesOf(datapath, filter, () => PER_PAUSE)) {
-      for (let i = 0; i < page.client.length; i++) this.#askOne(page, i)
+    for await (const page of pagesOf(datapath, { ...filter, protocol: PROTOCOL_TCP, active: true }, () => PER_PAUSE)) {
+      for (let i = 0; i < page.client.length; i++) {
+        if (!isRedirected || page.destination[i] !== self()) this.#askOne(page, i, isRedirected)
+      }
       if (page.client.length > 0) await sleep(PAUSE_MS)
     }
   }
 
-  #askOne(page: FlowPage, i: number): void {
-    const [client, published, ports] = [page.client[i]!, page.published[i]!, page.ports[i]!]
+  #askOne(page: FlowPage, i: number, isRedirected: boolean): void {
+    const published = page.published[i]!
     const address = isIpv6Number(published) ? this.#options.publishedIpv6(published) : undefined
-    const ipv6 = address && { client: page.ipv6!.subarray(i * IPV6_BYTES, (i + 1) * IPV6_BYTES), published: address }
-    this.#options.ask({ client, published, ports, ...(ipv6 && { ipv6 }) })
+    this.#options.ask({ ...connectionAt(page, i, address), ...(isRedirected && { isRedirected }) })
     this.asked++
   }
 

@@ -14,6 +14,7 @@ import { labDown, labUp } from '../../lab/up.ts'
 import { eventually } from '../patience.ts'
 import { answersDns, ask, DNS_SERVER, hostOf, LARGE, WHO } from './dns-server.ts'
 import { DropWatch } from './drops.ts'
+import { type IdleClients, openIdle } from './idle-client.ts'
 import { countNames, download, GETS, serverFile, sha256, upload } from './nginx.ts'
 import { capture } from './pcap.ts'
 
@@ -146,19 +147,82 @@ it('non-service traffic to the node IP reaches the host, which refuses closed po
   }
 })
 
-it('a stop reports that it drops redirected connections, because a node IP cannot fail over', async () => {
-  const held = lab.spawn('client', [
-    'bash',
-    '-c',
-    `for i in 3 4 5 6; do eval "exec $i<>/dev/tcp/${OWN}/80"; done; sleep 600`,
-  ])
-  onTestFinished(() => void held.kill())
+/** Opens one idle connection per node and address family through an entry node. */
+async function holdAt(entry: number): Promise<IdleClients> {
+  const addresses = [`10.1.0.${entry}`, `2001:db8:0:1::${entry}`]
+  for (const address of [addresses[0]!, `[${addresses[1]}]`]) {
+    await eventually(
+      `backend nodes of ${address}`,
+      async () => Object.keys(await countNames(lab, address, 8)).length,
+      (count) => count === HOSTS.length,
+    )
+  }
+  const clients = openIdle(lab, addresses, HOSTS.length)
+  await untilAnswers(clients, 1)
+  return clients
+}
+
+async function untilAnswers(clients: IdleClients, count: number): Promise<void> {
   await eventually(
-    'connections that h1 passes on',
-    async () => (await lab.peers('h1')).reduce((sum, { self, flows }) => sum + (self ? 0 : flows), 0),
-    (flows) => flows >= 3,
+    'responses',
+    clients.now,
+    (all) => all.length > 0 && all.every((one) => one.answers === count || one.end !== ''),
   )
+  expect(clients.now().filter(({ end }) => end !== '')).toEqual([])
+}
+
+async function untilRedirectedAreReset(clients: IdleClients, entry: string): Promise<void> {
+  const ends = () => clients.now().flatMap(({ host, end }) => (host === entry ? [] : [end]))
+  await eventually('ends of the redirected connections', ends, (all) => !all.includes(''))
+  expect(new Set(ends())).toEqual(new Set(['ECONNRESET']))
+}
+
+async function untilBackendsAreIdle(entry: string): Promise<void> {
+  for (const host of HOSTS.filter((other) => other !== entry)) {
+    const sockets = () => sh(host, "ss -Htn state established 'sport = :80'")
+    await eventually(`sockets on ${host}`, sockets, (text) => text === '')
+    await eventually(
+      `load of ${host}`,
+      () => lab.status(host),
+      ({ activeFlows }) => activeFlows === 0,
+    )
+  }
+}
+
+async function untilDead(peer: string, observer: string): Promise<void> {
+  const status = async () => (await lab.peers(observer)).find((one) => one.name === peer)?.status
+  await eventually(`${peer} as seen by ${observer}`, status, (found) => found === 'dead')
+}
+
+it('connections continue in both directions while gossip and ping to a node are blocked', async () => {
+  const held = [await holdAt(1), await holdAt(2)]
+  const rules = 'tcp dport 7600 drop; tcp sport 7600 drop; icmp type echo-request drop;'
+  const chain = (hook: string) => `chain ${hook} { type filter hook ${hook} priority 0; ${rules} };`
+  await sh('h2', `nft 'table inet cut { ${chain('input')} ${chain('output')} }'`)
+  onTestFinished(async () => void (await sh('h2', 'nft delete table inet cut')))
+  await untilDead('h2', 'h1')
+  for (const clients of held) {
+    clients.ask()
+    await untilAnswers(clients, 2)
+  }
+})
+
+it('backend nodes close the connections of an unreachable entry node, which resets their clients on its return', async () => {
+  const clients = await holdAt(2)
+  await lab.killHost('h2')
+  await untilBackendsAreIdle('h2')
+  const { host: backend } = clients.now().find(({ host }) => host !== 'h2')!
+  expect((await dropped.since(backend)).join(), 'RSTs that need no SOCK_DESTROY').toContain('destination-dead')
+  await lab.restoreHost('h2')
+  await untilRedirectedAreReset(clients, 'h2')
+})
+
+it('a stop resets both ends of redirected connections and reports them, because a node IP cannot fail over', async () => {
+  const clients = await holdAt(1)
+  const redirected = clients.now().filter(({ host }) => host !== 'h1').length
   const { code, stderr } = await lab.exec('h1', ['dpr', 'node', 'stop', '--timeout', '1s'], { timeoutMs: 120_000 })
-  expect(stderr).toContain('3 redirected')
-  expect(code).toBe(52)
+  expect(stderr).toMatch(/\d redirected/u)
+  expect([code, redirected > 0]).toEqual([52, true])
+  await untilRedirectedAreReset(clients, 'h1')
+  await untilBackendsAreIdle('h1')
 })

@@ -96,7 +96,9 @@ export class ConfigWriter {
       if (member === undefined || index >= at.MEMBERS) continue
       const slot = base + index * at.MEMBER.bytes
       const isSelf = index === snapshot.self
-      const forward = routing.existing[index] === EXISTING_FORWARD ? at.MEMBER_FORWARD : 0
+      // While this node closes its node IP, all redirected flows are punted, and the worker selects those to reset.
+      const isPunted = !isSelf && routing.closing.size > 0
+      const forward = routing.existing[index] === EXISTING_FORWARD && !isPunted ? at.MEMBER_FORWARD : 0
       view.setUint32(slot + at.MEMBER.generation, member.generation, true)
       view.setUint32(slot + at.MEMBER.address, member.address)
       view.setUint8(slot + at.MEMBER.flags, forward | (member.eligible ? at.MEMBER_ELIGIBLE : 0))

@@ -63,6 +63,24 @@ export function ownAddressRules(Kind: typeof Harness): void {
       expect(ofInner).toHaveLength(3)
     })
 
+    it('are reset while the node stops, unlike the flows of a VIP', () => {
+      const h = cluster({ ring: Uint16Array.of(C) })
+      const ack = { flags: 'A', sequence: 1_001, acknowledgement: 5_000 }
+      for (const flow of [{ ...to, sourcePort: 1 }, { ...to, sourcePort: 2 }, { sourcePort: 3 }]) {
+        h.send(tcpPacket(flow))
+        h.send(tcpPacket({ ...flow, ...ack }))
+      }
+      h.keepUp()
+      h.change({ addresses: h.snapshot.addresses.map((one) => (one.own ? { ...one, isClosing: true } : one)) })
+      expect(h.send(tcpPacket({ ...to, sourcePort: 1, ...ack }))).toBe('reset 5000')
+      expect(h.send(tcpPacket({ sourcePort: 3, ...ack }))).toBe('ipip c')
+      const sent = new Set<string>()
+      for (let step = 0; step < 500; step++) {
+        h.core.dead.step(++h.nowMs, (_client, _alias, ports, sequence) => sent.add(`${ports >>> 16} ${sequence}`))
+      }
+      expect(sent).toEqual(new Set(['1 5000', '2 5000']))
+    })
+
     it('are delivered locally and unchanged below the local limit', () => {
       const h = cluster({ localLimit: Infinity })
       for (const packet of [tcpPacket(to), tcpPacket({ ...to, flags: 'A', sequence: 1_001 }), udpPacket(to)]) {
@@ -164,9 +182,21 @@ export function ownAddressRules(Kind: typeof Harness): void {
       expect(h.send(answer(from))).toBe('ipip c')
       expect(h.send(answer({ ...from, ttl: 1 }))).toBe('drop ip-ttl')
       h.changeMember(C, { existing: 'reset' })
-      expect(h.send(answer(from))).toBe('drop destination-gone')
+      expect(h.send(said(from))).toBe('drop destination-gone')
       h.change({ members: h.snapshot.members.with(C, undefined) })
       expect(h.send(answer(from))).toBe('drop destination-gone')
+    })
+
+    it.each(['is confirmed down', 'has stopped'])('is answered with a RST if the entry node %s', (what) => {
+      const h = cluster()
+      const { generation } = h.snapshot.members[C]!
+      const stopped = [{ index: C, generation, firstGeneration: generation }]
+      if (what === 'has stopped') h.change({ members: h.snapshot.members.with(C, undefined), stopped })
+      else h.changeMember(C, { existing: 'reset' })
+      expect(h.send(answer({ ...from, flags: 'A', acknowledgement: 1_001 }))).toBe('reset 1001')
+      expect(h.send(answer({ ...from, flags: 'RA' })), 'a RST is never answered').toBe('drop destination-gone')
+      h.core.leaseFresh = false
+      expect(h.send(answer({ ...from, flags: 'A' })), 'without a lease').toBe('drop destination-gone')
     })
   })
 

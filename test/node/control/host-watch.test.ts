@@ -29,6 +29,7 @@ class Scene {
   /** Findings about hosts that are asked; undefined: the answer is still out. */
   findings = new Map<string, HostFinding | undefined>()
   flows = new Map<string, number>()
+  record: Partial<MemberRecord> = {}
   /** Peers that answer path probes, and the time of each peer's last reply. */
   tunnels = new Set<string>()
   readonly #replyMs = new Map<string, number>()
@@ -77,7 +78,7 @@ class Scene {
     const members = this.names.map((name, i) => {
       const state = this.#states.get(name) ?? {}
       const isHeard = (state.status ?? 'alive') === 'alive' && this.findings.get(`id-${name}`) !== 'silent'
-      return memberOf(name, {}, { self: i === 0, ...(isHeard && { reportVersion: this.nowMs }), ...state })
+      return memberOf(name, this.record, { self: i === 0, ...(isHeard && { reportVersion: this.nowMs }), ...state })
     })
     if (this.nowMs % 1_000 === 0) for (const name of this.tunnels) this.#replyMs.set(`id-${name}`, this.nowMs)
     return this.watch.update({
@@ -563,4 +564,16 @@ describe('a dead peer whose host probes time out', () => {
     scene.run(LATEST_MS - 2_100)
     expect(scene.existing('h2')).toBe('reset')
   })
+})
+
+it('probes a peer in node-IP mode until it is confirmed down, even without flows to it', () => {
+  const scene = new Scene(4)
+  scene.flows.clear()
+  scene.record = { own: [{ address: '10.1.0.2', inner: '250.1.0.2' }] }
+  scene.cut('h2')
+  scene.run(LATEST_MS - 2_100)
+  expect(scene.existing('h2')).toBe('reset')
+  scene.asked = []
+  scene.run(10_000)
+  expect([scene.existing('h2'), scene.asked]).toEqual(['reset', []])
 })

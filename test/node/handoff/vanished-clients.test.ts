@@ -1,6 +1,6 @@
 /** Which clients are probed after a network partition, and when. */
 import { expect, it } from 'vitest'
-import { B, Harness } from '../../../lab/harness/core-harness.ts'
+import { B, Harness, P1, vip } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
 import type { ProbedConnection } from '../../../datapath/linux/client-prober.ts'
 import { parseIpv6 } from '../../../datapath/packet/ip-text.ts'
@@ -11,7 +11,7 @@ import { memberOf } from '../members.ts'
 import type { Member } from '../../../gossip/types.ts'
 
 /** A host where one connection goes on, one is over and one lives elsewhere; and where a client of UDP is being served. */
-function scene() {
+function scene(ownAliases: number[] = []) {
   const h = new Harness({ ring: Uint16Array.of(B), localLimit: 3 })
   h.send(udpPacket({ sourcePort: 4 }))
   for (const sourcePort of [1, 2, 3]) {
@@ -25,7 +25,9 @@ function scene() {
     datapath: { exportFlows: async (query) => h.core.exportFlows(query, h.nowMs) },
     self: () => h.snapshot.self,
     publishedIpv6: () => undefined,
-    ask: ({ ports }) => void asked.push(ports >>> 16),
+    ownAliases: () => ownAliases,
+    // The port of a redirected connection is negative.
+    ask: ({ ports, isRedirected }) => void asked.push(isRedirected ? -(ports >>> 16) : ports >>> 16),
     now: () => clock.nowMs,
   })
   const see = (changes: Partial<Member>, record: Partial<Member['record']> = {}): void =>
@@ -97,6 +99,13 @@ it('probes the clients of local connections twice after an unresponsive peer ret
   expect(await at(15_000)).toEqual([1])
   expect(await at(60_000)).toEqual([])
   expect(vanished.asked).toBe(2)
+})
+
+it('also probes the connections that were redirected from the node IP', async () => {
+  const { see, at } = scene([vip(P1).address])
+  see({ status: 'dead', deadReason: 'silent' })
+  see({ status: 'alive' })
+  expect(await at(1_000)).toEqual([1, -3])
 })
 
 it('also probes after a suspicion long enough for the peer to have declared this node dead', async () => {

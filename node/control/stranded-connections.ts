@@ -1,0 +1,143 @@
+/**
+ * Node-IP mode, on the backend node: closes the local sockets of connections whose entry node is gone. No other node
+ * can send from that node's IP, so an idle socket would stay open forever, add to the load and block a drain.
+ *
+ *   entry node stopped or confirmed down   Probe each client (client-prober.ts). The datapath answers the kernel's
+ *                                          challenge ACK with a RST (rules/node-ip-mode.ts). This also works for servers
+ *                                          in containers. Then destroy the remaining sockets, if the kernel can.
+ *   entry node rebooted                    Destroy the sockets that are older than the reboot. The datapath cannot
+ *                                          help, because it tunnels replies to the entry node again.
+ *
+ * An entry node is confirmed down by the same evidence as a backend node (host-watch.ts).
+ */
+import type { Datapath } from '../../datapath/datapath.ts'
+import type { ProbedConnection } from '../../datapath/linux/client-prober.ts'
+import { ipNumber, parseIpv6 } from '../../datapath/packet/ip-text.ts'
+import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
+import { connectionAt, pagesOf } from '../../datapath/rules/flow-query.ts'
+import type { Member } from '../../gossip/types.ts'
+import { entryNodeOf, type Vip } from '../addresses/claims.ts'
+import type { ClusterState } from './cluster-state.ts'
+import { hasStopped } from './own-record.ts'
+import type { Logger } from '../log.ts'
+
+/** Maximum number of attempts. An older kernel answers only about 500 probes per second, so several may be needed. */
+const ATTEMPTS_MAX = 30
+/** Wait for the result of the probes. A socket sends at most one challenge ACK in 500 ms. */
+const ATTEMPT_MS = 1_000
+/** Number of probes between pauses: 5,000 per second, in bursts that fit into the TUN device's queue. */
+const PER_PAUSE = 100
+const PAUSE_MS = 20
+
+export type EntryNodeState = Pick<ClusterState, 'existing' | 'unsure' | 'nowMs'> & {
+  addresses: readonly Vip[]
+  self: { index: number }
+}
+
+export interface StrandedConnectionsOptions {
+  datapath: Pick<Datapath, 'exportFlows'>
+  /** Makes the kernel send a challenge ACK on a connection. */
+  probe: (connection: ProbedConnection) => void
+  /** Destroys the selected sockets of an alias address. `ports` is in the flow table's format. */
+  destroy: (alias: string, isSelected: (client: number, ports: number) => boolean) => Promise<unknown>
+  sleep: (ms: number) => Promise<unknown>
+  log: Pick<Logger, 'info' | 'warn'>
+}
+
+interface EntryNode {
+  bootId: string
+  /** Latest time at which the node was known to be alive with this boot id. */
+  aliveMs: number
+  isGone: boolean
+}
+
+export class StrandedConnections {
+  readonly #options: StrandedConnectionsOptions
+  /** Entry nodes by alias address. */
+  #entryNodes = new Map<string, EntryNode>()
+  #isClosed = false
+
+  constructor(options: StrandedConnectionsOptions) {
+    this.#options = options
+  }
+
+  /**
+   * Closes the connections of the entry nodes that have gone since the last call. Call it several times a second,
+   * without waiting for earlier calls. Never rejects.
+   */
+  async follow({ addresses, existing, unsure: stale, nowMs, self }: EntryNodeState): Promise<void> {
+    if (stale) return
+    const isGone = (member: Member): boolean => hasStopped(member) || existing(member.record.id) === 'reset'
+    const before = this.#entryNodes
+    const closing: Promise<void>[] = []
+    this.#entryNodes = new Map()
+    for (const vip of addresses) {
+      const node = entryNodeOf(vip)
+      if (node === undefined || node.self) continue
+      const { bootId } = node.record
+      const last = before.get(vip.address)
+      const aliveMs = node.status === 'alive' ? nowMs : (last?.aliveMs ?? nowMs)
+      const current = { bootId, aliveMs, isGone: vip.homes.every(isGone) }
+      this.#entryNodes.set(vip.address, current)
+      const close = (beforeMs: number) => this.#close(vip.address, node.record.name, self.index, beforeMs)
+      if (current.isGone && last?.isGone !== true) closing.push(close(nowMs))
+      else if (last !== undefined && last.bootId !== bootId) closing.push(close(last.aliveMs))
+    }
+    await Promise.all(closing)
+  }
+
+  /** Abandons the work in progress. */
+  close(): void {
+    this.#isClosed = true
+  }
+
+  /** Closes the connections to an alias address that were opened before `beforeMs`. */
+  async #close(alias: string, member: string, self: number, beforeMs: number): Promise<void> {
+    const { destroy, sleep, log } = this.#options
+    const isGone = (): boolean => !this.#isClosed && this.#entryNodes.get(alias)?.isGone === true
+    try {
+      let open = await this.#list(alias, self, beforeMs)
+      if (open.length === 0) return
+      log.info(
+        { event: 'entry-node-gone', member, connections: open.length },
+        'closing the connections of an entry node',
+      )
+      for (let attempt = 0; attempt < ATTEMPTS_MAX && open.length > 0; attempt++) {
+        if (isGone()) {
+          await this.#probe(open, isGone)
+          await sleep(ATTEMPT_MS)
+          open = await this.#list(alias, self, beforeMs)
+        }
+        if (open.length === 0) return
+        const keys = new Set(open.map(({ client, ports }) => `${client} ${ports}`))
+        await destroy(alias, (client, ports) => keys.has(`${client} ${ports}`))
+        if (!isGone()) return
+      }
+    } catch (error) {
+      if (this.#isClosed) return
+      log.warn({ event: 'entry-node-gone', member, error }, 'failed to close the connections of an entry node')
+    }
+  }
+
+  async #probe(connections: readonly ProbedConnection[], isGone: () => boolean): Promise<void> {
+    for (const [i, connection] of connections.entries()) {
+      if (i > 0 && i % PER_PAUSE === 0) await this.#options.sleep(PAUSE_MS)
+      if (!isGone()) return
+      this.#options.probe(connection)
+    }
+  }
+
+  async #list(alias: string, self: number, beforeMs: number): Promise<ProbedConnection[]> {
+    const found: ProbedConnection[] = []
+    if (this.#isClosed) return found
+    const ipv6 = parseIpv6(alias)
+    const destination = { index: self, generation: 0 }
+    const filter = { protocol: PROTOCOL_TCP, published: ipNumber(alias), destination, active: true } as const
+    for await (const page of pagesOf(this.#options.datapath, filter)) {
+      for (const [i, createdMs] of page.createdMs.entries()) {
+        if (createdMs <= beforeMs) found.push(connectionAt(page, i, ipv6))
+      }
+    }
+    return found
+  }
+}
