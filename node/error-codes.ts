@@ -364,6 +364,11 @@ export const ERROR_GROUPS = {
       meaning: 'The node cannot be removed from the member list because it is alive.',
       remedy: 'run dpr node stop on that node first',
     },
+    E_PEER_RESTARTING: {
+      exitCode: 91,
+      meaning: 'The node is not removed from the member list because its host may still serve connections.',
+      remedy: 'wait for its daemon to return, then run dpr node stop on that node; or repeat with --force',
+    },
     E_ASK_UNREACHABLE: {
       exitCode: 70,
       meaning:

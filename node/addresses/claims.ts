@@ -7,6 +7,7 @@
  */
 import { aliasAddressOf } from '../../datapath/packet/alias-address.ts'
 import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
+import { withoutReplaced } from '../../gossip/replaced.ts'
 import type { Anycast, Attachment, Member, OwnAddress } from '../../gossip/types.ts'
 import { isIn, parseIp, type Ip, type IpBlock } from '../config/ip.ts'
 import { parseAddress } from '../config/ipv4.ts'
@@ -220,7 +221,8 @@ export interface Vip {
   /**
    * Nodes that have the address configured (its preferred owners), alive or not. For a floating VIP, more than one is a
    * misconfiguration that `dpr status` reports. Empty if a live node still announces the VIP although the preferred
-   * owner was removed from the membership or no longer has the VIP configured.
+   * owner was removed from the membership or no longer has the VIP configured. The old id of a reinstalled host is
+   * omitted if its successor has the address configured.
    */
   homes: Member[]
 }
@@ -289,12 +291,15 @@ export function publishedView(
   const addresses = kept
     .toSorted(byValue)
     .filter(hasOwnNumber(kept, accepted, refused))
-    .map(({ address, homes: list }) => ({
-      address,
-      homes: list,
-      ...(isAnycast(address, list) && { isAnycast: true as const }),
-      ...ownOf(address, list),
-    }))
+    .map(({ address, homes: all }) => {
+      const list = withoutReplaced(all)
+      return {
+        address,
+        homes: list,
+        ...(isAnycast(address, list) && { isAnycast: true as const }),
+        ...ownOf(address, list),
+      }
+    })
   return { addresses, refused, unmet: [...unmet] }
 }
 

@@ -21,7 +21,8 @@ const drainBody = z.strictObject({ force: z.boolean().default(false) })
 const stopBody = z.strictObject({ drainMs: z.int().min(0).max(DRAIN_MS_MAX).optional() })
 /** Request body of a policy change. policy-setting.ts validates the values. */
 const policyBody = z.strictObject({ change: z.record(z.string(), z.unknown()), force: z.boolean().default(false) })
-const forgetBody = z.strictObject({ name: z.string().max(128) })
+const recallBody = z.strictObject({ name: z.string().max(128) })
+const forgetBody = recallBody.extend({ force: z.boolean().default(false) })
 const emptyBody = z.strictObject({})
 
 export interface QueryHandlers {
@@ -135,8 +136,13 @@ export function actionRoutes({
       },
     },
     '/v1/wireguard/rotate-key': { post: () => rotateKey() },
-    '/v1/peers/forget': { post: (body) => forgetting.forget(parseBody(forgetBody, body).name) },
-    '/v1/peers/recall': { post: (body) => forgetting.recall(parseBody(forgetBody, body).name) },
+    '/v1/peers/forget': {
+      post: (body) => {
+        const { name, force } = parseBody(forgetBody, body)
+        return forgetting.forget(name, force)
+      },
+    },
+    '/v1/peers/recall': { post: (body) => forgetting.recall(parseBody(recallBody, body).name) },
   }
 }
 

@@ -1,4 +1,5 @@
 /** Builds the `dpr status` warnings about inconsistent member records. Pure. */
+import { withoutReplaced } from '../../gossip/replaced.ts'
 import type { Member } from '../../gossip/types.ts'
 import type { AnnouncedAddress } from '../addresses/vip-owners.ts'
 import { shownAddress } from '../addresses/claims.ts'
@@ -22,7 +23,7 @@ interface Warned {
 export function memberWarnings({ members, addresses, config, narrow, isIpv6 }: Warned): string[] {
   return [
     ...addresses.flatMap(preferredOwnersWarning),
-    ...nameWarnings(members),
+    ...nameWarnings(withoutReplaced(members)),
     ...addressingWarnings(members, config.addressing),
     ...mtuWarnings(members),
     ...members.flatMap(translatedWarning),
@@ -32,8 +33,8 @@ export function memberWarnings({ members, addresses, config, narrow, isIpv6 }: W
 }
 
 /**
- * Warns about a VIP that is configured on several nodes. This also happens after a host is reinstalled: it joins with a
- * new id, and its old id stays in the membership until it is forgotten.
+ * Warns about a VIP that is configured on several nodes. This also happens if a host is reinstalled with
+ * another node IP, because its old id is then not recognized as replaced (gossip/replaced.ts).
  */
 function preferredOwnersWarning(row: AnnouncedAddress): string[] {
   const { homes, vipOwners, isAnycast } = row

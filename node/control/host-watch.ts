@@ -20,11 +20,14 @@
  *   - At most a third of the cluster failed at the same time. If more nodes failed, a network partition is likely,
  *     and the wait is 30 s.
  *
+ * A dead peer needs none of this evidence if a new id has replaced it on its host (gossip/replaced.ts).
+ *
  * Normally only the peers to which this node redirects flows are probed. While flow misses are unresolved, all dead
  * peers are probed, because any of them may have those flows. A peer in node-IP mode is probed until it is confirmed
  * down, because this node then closes the connections that the peer has redirected (stranded-connections.ts).
  */
 import type { SnapshotMember } from '../../datapath/snapshot.ts'
+import { confirmedSuccessorsOf } from '../../gossip/replaced.ts'
 import type { Member } from '../../gossip/types.ts'
 
 /**
@@ -155,8 +158,9 @@ export class HostWatch {
     for (const id of this.#byId.keys()) if (!ids.has(id)) this.#byId.delete(id)
     let free = ASKED_MAX
     const due: [string, Watched][] = []
+    const replaced = confirmedSuccessorsOf(input.members)
     for (const [id, watched] of this.#byId) {
-      this.#conclude(id, watched, input)
+      this.#conclude(id, watched, input, replaced.has(id))
       free -= watched.asked
       const isWanted = () => input.flowMissesWait || (watched.hasNodeIp && !watched.isGone) || input.flowsAt(id) > 0
       if (isDue(watched, isWanted, input.nowMs)) due.push([id, watched])
@@ -244,9 +248,9 @@ export class HostWatch {
     watched.silentRounds = 0
   }
 
-  #conclude(id: string, watched: Watched, input: HostWatchInput): void {
-    const mayReset = !input.unsure && !input.isRestarting(id)
-    if (watched.status === 'dead' && mayReset && !watched.isGone) watched.isGone = this.#isProven(watched, input)
+  #conclude(id: string, watched: Watched, input: HostWatchInput, isReplaced: boolean): void {
+    const mayReset = !input.unsure && (isReplaced || !input.isRestarting(id))
+    if (watched.status === 'dead' && mayReset) watched.isGone ||= isReplaced || this.#isProven(watched, input)
     const existing =
       watched.status !== 'dead' ? 'forward' : watched.isGone && mayReset ? 'reset' : held(watched, input.nowMs)
     if (existing !== watched.existing) this.version++

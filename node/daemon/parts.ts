@@ -25,6 +25,7 @@ import type { EventLog } from '../event-log.ts'
 import { FlowHandoff } from '../handoff/flow-handoff.ts'
 import { StrandedConnections } from '../control/stranded-connections.ts'
 import { endSockets } from './graceful-stop.ts'
+import { whyServing } from '../control/still-serving.ts'
 import { Forgetting } from '../members/forgetting.ts'
 import { handoffViews } from '../handoff/handoff-view.ts'
 import { HealthWatch } from '../health/health-watch.ts'
@@ -223,6 +224,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   const forgetting = new Forgetting({
     membership,
     retire: (preferredOwner) => failover.retire(preferredOwner),
+    whyServing: (id) => whyServing(control.now(), id),
     emit: (event) => book.record(event),
   })
   undo.add('forgetting', () => forgetting.close())

@@ -8,6 +8,7 @@ import { boottimeMs } from '../../datapath/linux/libc.ts'
 import type { Member } from '../../gossip/types.ts'
 import type { AttachmentFollower } from '../control/attachment-follower.ts'
 import type { Cluster } from '../members/cluster.ts'
+import type { Forgetting } from '../members/forgetting.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
 import { DatapathWatch } from './datapath-watch.ts'
 import type { EventLog } from '../event-log.ts'
@@ -42,6 +43,7 @@ export interface RoundsParts {
   load: OwnLoad
   sockets: Pick<OwnSockets, 'correct'>
   failover: Pick<FailoverRunner, 'tick'>
+  forgetting: Pick<Forgetting, 'removeReplaced'>
   cluster: Pick<Cluster, 'membership' | 'setAttachments'>
   mesh: Pick<WireguardMesh, 'tick'> | undefined
   metrics: Pick<Metrics, 'observeLate'>
@@ -94,6 +96,7 @@ export class Rounds {
     load,
     sockets,
     cluster,
+    forgetting,
     reloader,
     resources,
     warnings,
@@ -116,6 +119,7 @@ export class Rounds {
       const { clusterState } = control
       const addressOf = (number: number) => new MemberDirectory(clusterState).addressOf(number)
       conflicts.check({ conflict, members: clusterState.members, addressOf }, boottimeMs())
+      forgetting.removeReplaced(clusterState)
       const version = `${paths?.version} ${cluster.membership.version()}`
       if (version !== pathsVersion) pathLog.update(pathsJson(clusterState))
       pathsVersion = version

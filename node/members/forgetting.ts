@@ -8,11 +8,17 @@
  * anyway. For a dead member, `dpr peers forget --undo` reverts the removal, and each node restores the member from its
  * last record. The undo marks the list entry as `RECALLED` instead of deleting it, because nodes could not distinguish
  * a deleted entry from one that was evicted from the full list.
+ *
+ * The old id of a reinstalled host (gossip/replaced.ts) is removed in the same way, by any peer that has authenticated its
+ * successor. The removal thereby also reaches older versions and nodes without a connection to the successor.
  */
 import { isArrayOf, isPeerId, isRecord, isVersion, VERSION_MAX } from '../../gossip/checks.ts'
+import { GossipError } from '../../gossip/errors.ts'
 import { packValue, unpackValue } from '../../gossip/members/bounded-msgpack.ts'
+import { confirmedSuccessorsOf, successorsOf } from '../../gossip/replaced.ts'
 import type { Member, Membership, Setting } from '../../gossip/types.ts'
 import type { ForgetJson, RecallJson } from '../api/control-api.ts'
+import type { ClusterState } from '../control/cluster-state.ts'
 import { NodeError } from '../errors.ts'
 import type { RecordedEvent } from '../event-log.ts'
 
@@ -30,6 +36,11 @@ const GIVEN_UP_MAX = 12
 const FORETOLD_MAX = VERSION_MAX / 2
 /** Incarnation value that marks an undone removal. No member has incarnation 0, so older versions ignore the entry. */
 const RECALLED = 0
+/**
+ * Time for which a replaced member stays listed. The datapath resets flows only to listed members, and takes this long
+ * for 100,000 flows.
+ */
+export const REPLACED_LISTED_MS = 10_000
 
 interface GivenUp {
   id: string
@@ -46,6 +57,8 @@ export interface ForgettingParts {
    * configured.
    */
   retire: (preferredOwner: string) => void
+  /** Returns why a dead member's host may still serve connections, or undefined (../control/still-serving.ts). */
+  whyServing: (id: string) => string | undefined
   emit: (event: RecordedEvent) => void
 }
 
@@ -56,6 +69,8 @@ export class Forgetting {
   /** Id of the member that signed the list. */
   #writer = ''
   #soon: NodeJS.Immediate | undefined
+  /** Time at which each replaced member is removed, by id. */
+  #replacedUntilMs: ReadonlyMap<string, number> = new Map()
 
   constructor(parts: ForgettingParts) {
     this.#parts = parts
@@ -75,21 +90,53 @@ export class Forgetting {
   /**
    * Removes members from the whole cluster.
    * @param name name or id of a dead or departed member; a name matches all such members that have it
-   * @throws NodeError E_PEER_UNKNOWN, E_PEER_LIVES
+   * @param force whether to remove a member whose host may still serve connections
+   * @throws NodeError E_PEER_UNKNOWN, E_PEER_LIVES, E_PEER_RESTARTING
    */
-  forget(name: string): ForgetJson {
-    const { membership } = this.#parts
-    const members = membership.members()
-    const named = members.filter(({ record }) => record.name === name || record.id === name)
+  forget(name: string, force = false): ForgetJson {
+    const named = this.#parts.membership.members().filter(({ record }) => record.name === name || record.id === name)
     const gone = named.filter(isGone)
     if (named.length === 0) throw new NodeError('E_PEER_UNKNOWN', `no member is named ${JSON.stringify(name)}`)
     if (gone.length === 0) throw new NodeError('E_PEER_LIVES', `${name} is ${named[0]!.status}`)
+    for (const { record } of force ? [] : gone) {
+      const why = this.#parts.whyServing(record.id)
+      if (why === undefined) continue
+      throw new NodeError('E_PEER_RESTARTING', `${record.name} ${why}; removing it would break its connections`)
+    }
+    this.#remove(gone)
+    return { forgotten: gone.map(({ record }) => ({ name: record.name, id: record.id })) }
+  }
+
+  /**
+   * Removes the old ids of reinstalled hosts. An old id stays while it is the only record of an address, because
+   * clients may still use that address. Call it periodically.
+   */
+  removeReplaced({ members, nowMs }: Pick<ClusterState, 'members' | 'nowMs'>): void {
+    const successors = confirmedSuccessorsOf(members)
+    const untilMs = (id: string): number => this.#replacedUntilMs.get(id) ?? nowMs + REPLACED_LISTED_MS
+    const due = members.filter((member) => {
+      const id = idOf(member)
+      return successors.has(id) && nowMs >= untilMs(id) && !hasOwnVip(member, members)
+    })
+    // If a removal has no effect, it is repeated after the same delay.
+    const again = due.map((member) => [idOf(member), nowMs + REPLACED_LISTED_MS] as const)
+    this.#replacedUntilMs = new Map([...[...successors.keys()].map((id) => [id, untilMs(id)] as const), ...again])
+    try {
+      if (due.length > 0) this.#remove(due)
+    } catch (error) {
+      // A malicious member can block the setting. The old id then stays listed, but gets no traffic.
+      if (!(error instanceof GossipError)) throw error
+    }
+  }
+
+  #remove(gone: readonly Member[]): void {
+    const { membership } = this.#parts
+    const members = membership.members()
     const more = gone.map(({ record: { id, incarnation } }) => ({ id, incarnation }))
     // Drop entries for live members, which have already refuted their removal.
     const over = new Set([...more.map(({ id }) => id), ...members.filter((member) => !isGone(member)).map(idOf)])
     const others = this.#givenUp.filter(({ id }) => !over.has(id))
     membership.writeSetting(SETTING, packValue([...others, ...more].slice(-GIVEN_UP_MAX)))
-    return { forgotten: gone.map(({ record }) => ({ name: record.name, id: record.id })) }
   }
 
   /**
@@ -163,10 +210,21 @@ export class Forgetting {
       if (member.self) membership.outlive(incarnation)
       else if (membership.forget(id, incarnation)) {
         retire(id)
-        emit({ type: 'member-forgotten', member: member.record.name, why: `${by} removed ${id} from the cluster` })
+        const successor = successorsOf([...known.values()]).get(id)?.record
+        const reason =
+          successor === undefined ? '' : `: ${successor.name} (${successor.id}) has replaced it on its host`
+        const why = `${by} removed ${id} from the cluster${reason}`
+        emit({ type: 'member-forgotten', member: member.record.name, why })
       }
     }
   }
+}
+
+/** Whether a member has a VIP configured that no live member has. Alias addresses cannot fail over and do not count. */
+function hasOwnVip({ record: { homes, own = [] } }: Member, members: readonly Member[]): boolean {
+  const others = members.filter((member) => !isGone(member)).flatMap(({ record }) => record.homes)
+  const covered = new Set([...others, ...own.map(({ inner }) => inner)])
+  return homes.some((address) => !covered.has(address))
 }
 
 function isMeant({ record }: Member, { incarnation }: GivenUp): boolean {

@@ -3,6 +3,7 @@ import type { PeerState, WireguardPeer } from '../../datapath/host/wireguard.ts'
 import type { Encryption, Member } from '../../gossip/types.ts'
 import { endpointOf, endpointText } from '../../gossip/endpoint.ts'
 import { isPreferred } from '../../gossip/preferred.ts'
+import { withoutReplaced } from '../../gossip/replaced.ts'
 
 /**
  * Maximum expected time between handshakes. An active tunnel has one every two minutes (WireGuard, section 6.1), and
@@ -33,7 +34,7 @@ export function peersOf(
   // A member with this node's IP is this host's old identity from before a reinstall.
   const own = members.find(({ self }) => self)?.record
   const byAddress = new Map<string, EncryptingMember>()
-  for (const member of members) {
+  for (const member of withoutReplaced(members)) {
     const { self, status, record } = member
     if (self || record.gossipAddress === own?.gossipAddress || status === 'left' || !isEncrypting(member)) continue
     const other = byAddress.get(record.gossipAddress)

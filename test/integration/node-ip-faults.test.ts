@@ -2,6 +2,7 @@
  * Node-IP mode with UDP tunnels, on hosts and networks that interfere with it. h1 is the entry node, and h2 is the
  * backend node.
  */
+import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
@@ -132,5 +133,15 @@ describe.each(['bpf', 'tun'] as const)('%s datapath', (datapath) => {
     await untilServedBy('h1,h2')
     expect(JSON.stringify((await lab.status('h2')).warnings)).not.toContain('qdisc')
     expect(await sh('h2', 'nft list tables')).not.toContain('dpr_alias')
+  })
+
+  it('replaces the old id of a reinstalled host', async () => {
+    await sh('h1', 'dpr node stop --timeout 0s || true')
+    rmSync(lab.paths('h1').state, { recursive: true })
+    await lab.restartDaemon('h1')
+    await untilServedBy('h1,h2')
+    await untilPasses(async () => {
+      for (const host of ['h1', 'h2']) expect(await lab.peers(host), host).toHaveLength(2)
+    })
   })
 })

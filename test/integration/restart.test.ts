@@ -65,7 +65,15 @@ it('a restart loses no packets', async () => {
   // The router forgets a host that does not answer for half a second.
   await routerAsks(1_000, 150)
   const kept = await keepConnections(lab, EACH)
-  await restart('h1')
+  await lab.killDaemon('h1', 'SIGTERM')
+  await untilPasses(async () => {
+    const { code, stderr } = await lab.exec('h2', ['dpr', 'peers', 'forget', 'h1'])
+    expect([code, stderr], 'forgetting a restarting node').toEqual([
+      91,
+      expect.stringMatching(/h1 is restarting.*--force/su),
+    ])
+  })
+  await start('h1')
   await isWhole()
   expect(await kept.sentAgain(), 'one daemon').toEqual({})
   // The maps of h1 are none that the next daemon would make: it takes the flows from there.

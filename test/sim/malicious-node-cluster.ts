@@ -185,7 +185,12 @@ class MaliciousNodeCluster {
       onEvent: (listener: (event: MembershipEvent) => void) => (onEvents.add(listener), () => void 0),
       onSetting: (listener: (setting: Setting) => void) => (onSettings.add(listener), () => void 0),
     }
-    const forgetting = new Forgetting({ membership, retire: () => undefined, emit: () => undefined })
+    const forgetting = new Forgetting({
+      membership,
+      retire: () => undefined,
+      whyServing: () => undefined,
+      emit: () => undefined,
+    })
     void network.start(index === 0 ? this.#eavesdrop(peer.handlers) : peer.handlers)
     peer.begin()
     this.#seats[index] = { index, network, peer, forgetting, sinceMs: this.#clock.now() }

@@ -13,6 +13,10 @@ export default class PeersForget extends Command {
   static override examples = ['<%= config.bin %> peers forget web-3', '<%= config.bin %> peers forget web-3 --undo']
   static override args = { name: Args.string({ description: 'node name or id', required: true }) }
   static override flags = {
+    force: Flags.boolean({
+      summary: 'remove the node even if it is only restarting, which breaks its connections',
+      exclusive: ['undo'],
+    }),
     undo: Flags.boolean({ summary: 'undo the removal: list the node as dead again and keep serving its VIPs' }),
     ...socketFlags,
   }
@@ -20,7 +24,9 @@ export default class PeersForget extends Command {
   override async run(): Promise<void> {
     const { args, flags } = await this.parse(PeersForget)
     if (flags.undo) return this.#recall(args.name, flags)
-    const answer = await controlPost<ForgetJson>(flags.socket, '/v1/peers/forget', { name: args.name })
+    // Older daemons reject the `force` field.
+    const body = { name: args.name, ...(flags.force && { force: true }) }
+    const answer = await controlPost<ForgetJson>(flags.socket, '/v1/peers/forget', body)
     if (flags.json) return this.log(jsonText(answer))
     this.log(`${args.name} removed; VIPs that no other node has configured will be released in ten seconds`)
   }

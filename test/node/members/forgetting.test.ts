@@ -1,6 +1,10 @@
 import { beforeEach, describe, expect, it } from 'vitest'
+import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
 import { packValue, unpackValue } from '../../../gossip/members/bounded-msgpack.ts'
-import { Forgetting } from '../../../node/members/forgetting.ts'
+import type { Member } from '../../../gossip/types.ts'
+import { whyServing } from '../../../node/control/still-serving.ts'
+import { Forgetting, REPLACED_LISTED_MS } from '../../../node/members/forgetting.ts'
+import { clusterStateOf, memoryOf } from '../cluster-states.ts'
 import { FakeMembership } from '../fake-membership.ts'
 import { memberOf } from '../members.ts'
 
@@ -13,9 +17,10 @@ describe('forgetting a member', () => {
   let retired: string[]
   let told: string[]
   const names = () => membership.list.map(({ record }) => record.name)
-  const make = () =>
+  const make = (why?: string) =>
     new Forgetting({
       membership,
+      whyServing: () => why,
       retire: (home) => void retired.push(home),
       emit: ({ type, member, why }) => void told.push(`${type} ${member}: ${why}`),
     })
@@ -73,6 +78,79 @@ describe('forgetting a member', () => {
     ])
     make().forget('h4')
     expect(unpackValue(membership.settings()[0]!.value)).toEqual([{ id: other, incarnation: 1 }])
+  })
+
+  it('needs force if the host may still serve connections', async () => {
+    const forgetting = make('is restarting')
+    const message = 'h3 is restarting; removing it would break its connections'
+    expect(() => forgetting.forget('h3')).toThrow(expect.objectContaining({ code: 'E_PEER_RESTARTING', message }))
+    expect(membership.settings()).toEqual([])
+    expect(() => forgetting.forget('h2', true)).toThrow(expect.objectContaining({ code: 'E_PEER_LIVES' }))
+    forgetting.forget('h3', true)
+    await soon()
+    expect(names()).toEqual(['h1', 'h2'])
+  })
+
+  const CRASHED = { deadReason: 'daemon-only' } as const
+  it.each<[string, Partial<Member>, { lease?: true; flows?: number; existing?: 'hold' | 'reset' }, string | undefined]>(
+    [
+      ['a planned restart', {}, { lease: true, existing: 'hold' }, 'is restarting'],
+      ['a recent crash', { ...CRASHED, statusSinceMs: 97_000 }, {}, 'lost its daemon 3 s ago, but its host is up'],
+      [
+        'an old crash with flows',
+        CRASHED,
+        { flows: 4 },
+        "has no running daemon, but its host is up and serves 4 of this node's flows",
+      ],
+      ['an old crash without flows', CRASHED, {}, undefined],
+      ['a power failure', { deadReason: 'silent', statusSinceMs: 97_000 }, { flows: 4, existing: 'hold' }, undefined],
+      ['a clean stop', { status: 'left' }, { flows: 4 }, undefined],
+      ['a restart that ended in a reinstall', CRASHED, { lease: true, existing: 'reset' }, undefined],
+    ],
+  )('whether the host may still serve after %s', (_name, changes, { lease, flows = 0, existing }, expected) => {
+    const engine = readDatapathState(sharedCounters(sharedCountersBuffer()))
+    const clusterState = clusterStateOf(
+      {
+        members: [membership.list[0]!, { ...gone, ...changes }],
+        engine: { ...engine, flowsByMember: engine.flowsByMember.map(() => flows) },
+        existing: () => existing ?? 'forward',
+        nowMs: 100_000,
+      },
+      memoryOf({ leases: { isReturning: () => lease === true } }),
+    )
+    expect(whyServing(clusterState, ID)).toBe(expected)
+  })
+
+  describe('that a reinstalled host has replaced', () => {
+    const successor = (homes: string[]) => memberOf('new3', { homes }, { metAt: gone.record.gossipAddress })
+    async function namesAt(forgetting: Forgetting, nowMs: number): Promise<string[]> {
+      forgetting.removeReplaced({ members: membership.members(), nowMs })
+      await soon()
+      return names()
+    }
+
+    it('is automatic once its flows are reset, and lasts through a restart', async () => {
+      membership.change([...membership.list, successor(gone.record.homes)])
+      const forgetting = make()
+      expect(await namesAt(forgetting, 0)).toContain('h3')
+      expect(await namesAt(forgetting, REPLACED_LISTED_MS - 1)).toContain('h3')
+      expect(await namesAt(forgetting, REPLACED_LISTED_MS)).toEqual(['h1', 'h2', 'new3'])
+      expect(told).toEqual([
+        `member-forgotten h3: h1 removed ${ID} from the cluster: new3 (id-new3) has replaced it on its host`,
+      ])
+      forgetting.close()
+      membership.change([...membership.list.slice(0, 2), gone])
+      make()
+      await soon()
+      expect(names()).toEqual(['h1', 'h2'])
+    })
+
+    it('is left to the operator if a VIP would be lost', async () => {
+      membership.change([...membership.list, successor([])])
+      const forgetting = make()
+      await namesAt(forgetting, 0)
+      expect(await namesAt(forgetting, REPLACED_LISTED_MS)).toContain('h3')
+    })
   })
 
   describe('is undone', () => {
