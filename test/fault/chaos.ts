@@ -60,6 +60,15 @@ function* planned({ seed, kinds, repeat, each }: ChaosPlan): Generator<Step> {
   for (;;) yield value
 }
 
+/** Closes all connections gracefully, without waiting for hung ones that are excused or were already reported. */
+async function closeConnections({ client, ledger }: StepContext): Promise<void> {
+  const closed = client.end(LOAD.finishMs + PATIENCE_MS).then(() => true)
+  while (!(await Promise.race([closed, pause(1_000)]))) {
+    const report = client.seconds.at(-1)!
+    if (report.open === report.stalled && ledger.hung(report, Infinity).length === 0) return client.end()
+  }
+}
+
 export async function chaos(
   cluster: FaultCluster,
   plan: ChaosPlan,
@@ -121,7 +130,7 @@ export async function chaos(
     }
     title = 'closing the remaining connections'
     say(title)
-    await client.end(LOAD.finishMs + PATIENCE_MS)
+    await closeConnections(context)
     for (const text of ledger.judgeEnded(cluster.observer.resets)) context.violated(text)
     const unreported = [...client.opened.keys()].filter((id) => !client.ended.has(id))
     if (unreported.length > 0) throw new Error(`the load generator did not report ${unreported.length} connections`)
