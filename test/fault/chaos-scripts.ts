@@ -29,6 +29,8 @@ const COLD_FAILOVER_MS = 10_000
 const CLOSE_MS = 10_000
 /** After a partition, a node closes the connections of vanished clients within this time. */
 const VANISHED_MS = 25_000
+/** A reinstalled node redirects within this time of its start. It gets about one new connection per second. */
+const REDIRECT_MS = 20_000
 const VANISHING_CLIENTS = 32
 /** The default of `exits.restartLeaseMs`. */
 const RESTART_GRACE_MS = 10_000
@@ -114,9 +116,10 @@ async function stopNode({ cluster, ledger }: StepContext, host: string): Promise
 
 export async function stopAndStart(context: StepContext, { host, durationMs }: Step): Promise<void> {
   const { cluster, client, ledger } = context
+  const before = ledger.redirectedBy(host)
   const over = await stopNode(context, host)
   if (cluster.mode === 'node-ip') {
-    const flows = ledger.redirectedBy(host)
+    const flows = [...new Set([...before, ...ledger.redirectedBy(host)])]
     const limit = new TimeLimit(cluster, CLOSE_MS)
     await limit.expect(context, `the backend sockets of ${flows.length} connections were closed`, () =>
       openSockets(context, flows),
@@ -194,6 +197,12 @@ export async function reinstall(context: StepContext, { kind, host, graceful, du
   await pause(durationMs)
   await bootHost(cluster, host)
   over()
+  // At this load, policy above-average has no reason to redirect.
+  if (cluster.mode !== 'node-ip' || cluster.lab.spec.policy === 'above-average') return
+  const startedMs = await untilStarted(cluster, host)
+  await new TimeLimit(cluster, REDIRECT_MS, startedMs).expect(context, `${host} redirected a connection`, async () =>
+    ledger.redirectedBy(host).some((flow) => flow.startedMs > startedMs) ? undefined : 'it serves all clients itself',
+  )
 }
 
 export async function forgetRestarting({ cluster, violated, note }: StepContext, { host, peer }: Step): Promise<void> {
