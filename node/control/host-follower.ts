@@ -112,7 +112,7 @@ export class HostFollower {
   /** Attaches the fallback decapsulator, which handles tunnel packets if the daemon dies. */
   attach(): void {
     this.#isUnattached = true
-    if (this.#plan !== undefined) this.#fallback(this.#plan, [])
+    if (this.#plan !== undefined) this.#fallback(this.#plan)
     if (this.#attachments.some(({ up }) => !up)) this.#datapath.setLinks(linksOf(this.#attachments))
   }
 
@@ -126,7 +126,7 @@ export class HostFollower {
     const { plan, wanted: attachments } = this.#control.clusterState
     const version = this.#membership.version()
     if (this.#fallbackFor?.plan !== plan || this.#fallbackFor.version !== version) {
-      this.#fallback(plan, this.#peers())
+      this.#fallback(plan)
       this.#fallbackFor = { plan, version }
     }
     this.#noteAnnounced(attachments)
@@ -178,7 +178,8 @@ export class HostFollower {
    * Updates the fallback decapsulator and the UDP tunnels with the host plan and the peers. On a host without eBPF, the
    * daemon runs without these two features.
    */
-  #fallback({ interfaces, vips }: HostPlan, peers: readonly MemberRecord[]): void {
+  #fallback({ interfaces, vips }: HostPlan): void {
+    const peers = this.#peers()
     const address = knownAs(this.#membership)
     if (address !== this.#knownAs) this.#isUnattached = true
     const clear = this.#encrypts ? peers.filter(({ encryption }) => encryption === undefined) : peers
@@ -220,7 +221,7 @@ export class HostFollower {
       const links = plan.interfaces.filter(({ isWgIngress }) => isWgIngress !== true)
       if (this.#decap.isMissing(plan.interfaces) || this.#udp?.isMissing(links) === true) {
         this.#isUnattached = true
-        this.#fallback(plan, this.#peers())
+        this.#fallback(plan)
       }
       this.#warnings.clear('host')
     } catch (error) {
@@ -244,7 +245,7 @@ export class HostFollower {
       if (!isHostSame && (isAttachedAgain || fallbackAt !== this.#fallbackAt)) {
         this.#fallbackAt = fallbackAt
         this.#isUnattached = true
-        this.#fallback(plan, this.#peers())
+        this.#fallback(plan)
       }
       this.#datapathHas = attachments
       this.#control.setAccepted(plan.vips, attachments, plan.routes?.addresses)

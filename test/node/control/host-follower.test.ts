@@ -107,6 +107,11 @@ test('the fallback decapsulator gets all peers that have not left, and no redund
   expect(await follow()).toEqual(PLACEHOLDER)
 })
 
+test("the tunnel programs know the peers before they replace the previous daemon's programs", () => {
+  follower.attach()
+  expect(told).toEqual([...PLACEHOLDER, ...ATTACHED])
+})
+
 test('tunnel programs are re-attached when the gossip address changes', async () => {
   await follow()
   ;[version, knownAs] = [2, '203.0.113.1']
