@@ -9,7 +9,7 @@ import { RpcEndpoint, type RpcCallback } from './links/rpc.ts'
 import type { GossipConfig } from './config.ts'
 import { GossipCore, type GossipCoreOptions, type CoreOutput } from './members/core.ts'
 import type { SignedRecord } from './members/member-record.ts'
-import { decodeMessage, encodeMessage, type StatusUpdate } from './members/messages.ts'
+import { decodeMessage, encodeMessage, type Delta } from './members/messages.ts'
 import { endpointOf, endpointText, hostOf, isDialable, type AdvertisedAddresses } from './endpoint.ts'
 import { Links } from './links/links.ts'
 import type { Clock, Channel, Network, NetworkHandlers, PeerConnection } from './network.ts'
@@ -96,6 +96,7 @@ export class Peer {
           this.#asks.closed(id)
         },
         refused: (id) => this.#drive((nowMs) => this.core.refused(nowMs, id)),
+        hostSilent: (id) => this.core.hostSilent(clock.now(), id),
         unreachable: (id) => {
           this.#drive((nowMs) => this.core.unreachable(nowMs, id))
           this.#asks.unreachable(id)
@@ -252,9 +253,14 @@ export class Peer {
   }
 
   /** Merges records as if they had arrived by gossip. They are signed, so their source does not matter. */
-  learn(records: readonly SignedRecord[], statusUpdates: readonly StatusUpdate[] = []): void {
-    const delta = { records: [...records], statusUpdates: [...statusUpdates] }
+  learn(records: readonly SignedRecord[]): void {
+    const delta = { records: [...records], statusUpdates: [] }
     this.#drive((nowMs) => this.core.receive(nowMs, this.core.id, { type: 'push', delta, wants: [] }))
+  }
+
+  /** Lists the members that an earlier run saved. See `GossipCore.restore`. */
+  restore(page: Delta, downMs: number): void {
+    this.#drive((nowMs) => this.core.restore(nowMs, page, downMs))
   }
 
   isLinked(id: string): boolean {

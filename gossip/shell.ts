@@ -44,8 +44,8 @@ export interface MembershipOptions {
   seeds: readonly string[]
   /** Addresses that `addresses()` returned before a restart. */
   known?: readonly string[]
-  /** Saved result of `absent()`, and its age. */
-  absent?: { record: Uint8Array; ageMs: number }
+  /** Result of `saved()` before a restart, and its age. */
+  saved?: { pages: readonly Uint8Array[]; ageMs: number }
   /** Signed records that `forgotten()` returned before a restart. */
   forgotten?: readonly SignedRecord[]
   record: OwnRecord
@@ -156,17 +156,14 @@ class Shell implements Membership {
       },
     })
     if (options.allowList !== undefined) this.setAllowList(options.allowList)
-    if (options.absent !== undefined) this.#recall(options.absent)
+    if (options.saved !== undefined) this.#restore(options.saved)
   }
 
-  #recall({ record, ageMs }: { record: Uint8Array; ageMs: number }): void {
-    const verdict = decodeMessage(record)
-    if (!verdict.ok || verdict.message.type !== 'push') return
-    const { records, statusUpdates } = verdict.message.delta
-    this.#peer.learn(
-      records,
-      statusUpdates.map((statusUpdate) => ({ ...statusUpdate, ageMs: statusUpdate.ageMs + ageMs })),
-    )
+  #restore({ pages, ageMs }: NonNullable<MembershipOptions['saved']>): void {
+    for (const page of pages) {
+      const verdict = decodeMessage(page)
+      if (verdict.ok && verdict.message.type === 'push') this.#peer.restore(verdict.message.delta, ageMs)
+    }
   }
 
   async start(): Promise<void> {
@@ -252,9 +249,9 @@ class Shell implements Membership {
     this.#peer.outlive(incarnation)
   }
 
-  absent(): Uint8Array | undefined {
-    const delta = this.#peer.core.absent(this.#now())
-    return isEmptyDelta(delta) ? undefined : encodeMessage({ type: 'push', delta, wants: [] })
+  saved(): Uint8Array[] {
+    const pages = this.#peer.core.saved(this.#now())
+    return pages.every(isEmptyDelta) ? [] : pages.map((delta) => encodeMessage({ type: 'push', delta, wants: [] }))
   }
 
   settings(): Setting[] {

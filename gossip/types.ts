@@ -354,10 +354,10 @@ export interface Membership {
    */
   outlive(incarnation: number): void
   /**
-   * Returns the records of dead and departed members that had VIPs, or undefined if there are none. Save them for the
-   * next start, because by then no other node may know these VIPs, although clients still use them.
+   * Returns the encoded records of the other members, in pages. Save them for the next start, because by then no running
+   * node may know these members, although clients still use their VIPs and connections.
    */
-  absent(): Uint8Array | undefined
+  saved(): Uint8Array[]
   /** All cluster-wide settings known to this node. */
   settings(): Setting[]
   /**

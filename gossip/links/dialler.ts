@@ -25,7 +25,8 @@ interface DialNeeds {
 
 interface DialResults {
   connected(entry: DialEntry, connection: PeerConnection): void
-  failed(entry: DialEntry, failure: DialFailure): void
+  /** @param isAccepted whether the remote kernel accepted the TCP connection */
+  failed(entry: DialEntry, failure: DialFailure, isAccepted: boolean): void
 }
 
 /**
@@ -297,7 +298,7 @@ export class Dialler {
     if (outcome.ok) {
       if (nowMs - this.#halvedMs >= LATENESS_MS) this.#window = Math.min(this.#config.dialsMax, this.#window + 1)
       this.#onConnected(entry, outcome.connection)
-    } else this.#failed(entry, outcome.failure)
+    } else this.#failed(round, outcome.failure)
   }
 
   #onConnected(entry: DialEntry, connection: PeerConnection): void {
@@ -309,7 +310,7 @@ export class Dialler {
     this.reconsider(entry)
   }
 
-  #failed(entry: DialEntry, failure: DialFailure): void {
+  #failed({ entry, accepted }: Round, failure: DialFailure): void {
     this.counters.dialsFailed++
     this.#dialTable.failed(entry, this.#now())
     if (failure === 'denied' || failure === 'self') entry.nextAtMs = this.#now() + UNWANTED_PAUSE_MS
@@ -320,6 +321,6 @@ export class Dialler {
       this.#dialTable.remove(entry)
     }
     this.reconsider(entry)
-    this.#results.failed(entry, failure)
+    this.#results.failed(entry, failure, accepted)
   }
 }

@@ -27,6 +27,8 @@ interface LinkEvents {
   closed(id: string): void
   /** The peer's gossip port refused a dial, and no other connection to the peer exists. */
   refused(id: string): void
+  /** The peer's host answered a dial with neither a SYN-ACK nor a RST. */
+  hostSilent(id: string): void
   /** Messages to the peer could not be sent. */
   unreachable(id: string): void
   unknownPeer(address: string, reason: string): void
@@ -82,7 +84,8 @@ export class Links {
     }
     const results = {
       connected: (entry: DialEntry, connection: PeerConnection) => this.#adopt(connection, entry),
-      failed: (entry: DialEntry, failure: DialFailure) => this.#dialFailed(entry, failure),
+      failed: (entry: DialEntry, failure: DialFailure, isAccepted: boolean) =>
+        this.#dialFailed(entry, failure, isAccepted),
     }
     this.#dialler = new Dialler(network, this.#dialTable, config, needs, results, now)
     this.contacts = new Contacts({
@@ -388,12 +391,13 @@ export class Links {
 
   // -- failures and timers --------------------------------------------------------------------------------------------
 
-  #dialFailed(entry: DialEntry, failure: DialFailure): void {
+  #dialFailed(entry: DialEntry, failure: DialFailure, isAccepted: boolean): void {
     if (entry.keyFailures >= KEY_FAILURES)
       this.#events.unknownPeer(entry.address, "the peer rejects this node's cluster key")
     if (failure === 'self') this.#events.duplicateId(entry.address)
     for (const id of entry.ids) {
       for (let dropped = this.#pending.take(id).length; dropped > 0; dropped--) this.#counters.framesDropped++
+      if (failure === 'unreachable' && !isAccepted) this.#events.hostSilent(id)
       // If a connection to the peer exists, the refusal came from a firewall and not from the peer.
       if (this.#peerings.has(id)) continue
       if (failure === 'refused') this.#events.refused(id)

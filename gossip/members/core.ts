@@ -32,8 +32,8 @@ export type CoreOutput =
   | { type: 'forged'; from: string }
 
 const SETTING_UPDATES_PER_SECOND = 10
-/** Maximum size of the saved records of dead and departed members: a few hundred records. */
-const ABSENT_BYTES_MAX = 262_144
+/** Maximum size of one page of saved member records: a few hundred records. */
+const SAVED_PAGE_BYTES_MAX = 262_144
 
 export interface GossipCoreOptions {
   config: GossipConfig
@@ -135,6 +135,7 @@ export class GossipCore {
       },
     )
     this.#failureDetector = new FailureDetector(config, this.#roster, this.#awareness, this.counters, random, {
+      slackMs: (nowMs) => this.#stallDetector.slackMs(nowMs),
       send: (to, message) => this.#send(to, 'probe', message),
       ping: (to, seq, isInitial, nowMs) => this.#exchange.ping(to, seq, isInitial, nowMs),
       succeeded: (nowMs) => {
@@ -199,6 +200,12 @@ export class GossipCore {
     return this.#end(nowMs)
   }
 
+  /** Called when a dial to the member gets no response from its kernel, which overload does not explain. */
+  hostSilent(nowMs: number, id: string): void {
+    const state = this.#roster.table.get(id)
+    if (state !== undefined) state.hostSilentAtMs = nowMs
+  }
+
   /**
    * Called when a frame for the member could not be sent. A missing response to that frame is not evidence that the
    * member has failed.
@@ -207,6 +214,13 @@ export class GossipCore {
     this.#begin(nowMs)
     this.counters.unreachable++
     this.#failureDetector.unreachable(id, nowMs)
+    return this.#end(nowMs)
+  }
+
+  /** Lists the members of a page from `saved` as dead until peers confirm them. `downMs` is the age of the page. */
+  restore(nowMs: number, page: Delta, downMs: number): CoreOutput[] {
+    this.#begin(nowMs)
+    this.#roster.restore(page, downMs, nowMs)
     return this.#end(nowMs)
   }
 
@@ -312,13 +326,25 @@ export class GossipCore {
   }
 
   /**
-   * Returns the records and statuses to save for a restart: those of dead or departed members with a VIP that no other
-   * member has configured.
+   * Returns the records and statuses to save for a restart, in pages. The first page has only dead or departed members
+   * that are still needed, because older versions read no other page.
    */
-  absent(nowMs: number): Delta {
-    const { table, statuses } = this.#roster
-    const gone = table.all.filter((state) => !isPresent(state) && statuses.isNeeded(state, nowMs))
-    return fillDelta(gone.map(fullUpdate), ABSENT_BYTES_MAX, nowMs).delta
+  saved(nowMs: number): Delta[] {
+    const { table, statuses, own } = this.#roster
+    const peers = table.all.filter((state) => state !== own.state)
+    const gone = peers.filter((state) => !isPresent(state) && statuses.isNeeded(state, nowMs))
+    const first = fillDelta(gone.map(fullUpdate), SAVED_PAGE_BYTES_MAX, nowMs)
+    const needed = new Set(gone)
+    // A member that has left and is not needed has nothing to restore.
+    const others = peers.filter((state) => !needed.has(state) && state.status !== 'left')
+    const pages = [first.delta]
+    let rest = [...first.rest, ...others.map((state) => ({ state, record: true, statusUpdate: !isPresent(state) }))]
+    while (rest.length > 0) {
+      const page = fillDelta(rest, SAVED_PAGE_BYTES_MAX, nowMs)
+      pages.push(page.delta)
+      rest = page.rest
+    }
+    return pages
   }
 
   /** The last records of members removed by `forget`, oldest first. */
@@ -368,13 +394,10 @@ export class GossipCore {
   }
 
   #end(nowMs: number): CoreOutput[] {
-    // Schedule no suspicion timer while the member list is stale after a stall. The regular probe timer checks the
-    // suspicions later.
-    const suspicionMs = this.#stallDetector.isStale(nowMs) ? Infinity : this.#roster.suspicions.nextDueMs()
     this.#nextTickMs = Math.min(
       this.#nextProbeMs,
       this.#failureDetector.nextDueMs(),
-      suspicionMs,
+      this.#roster.statuses.suspicionDueMs(nowMs),
       this.#broadcasts.dueMs,
     )
     this.#stallDetector.expectTickAt(this.#nextTickMs)

@@ -203,8 +203,8 @@ export function difference(table: MemberTable, { complete, entries }: Digest): D
     if (named.has(entry.key)) continue
     named.add(entry.key)
     const state = table.byKey(entry.key)
-    if (state === undefined) {
-      if (!table.isFull) wants.push(unknown(entry.key))
+    if (state === undefined || state.isRestored) {
+      if (state !== undefined || !table.isFull) wants.push(unknown(entry.key))
       continue
     }
     const mine = entryOf(state)

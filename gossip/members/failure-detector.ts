@@ -34,7 +34,15 @@ interface FailureDetectorActions {
   ping(to: string, seq: number, isInitial: boolean, nowMs: number): void
   /** Called when an exchange initiated by this node succeeds. */
   succeeded(nowMs: number): void
+  /** Returns the extension of the suspicion timeout on an overloaded machine, ms. */
+  slackMs(nowMs: number): number
 }
+
+/**
+ * Share of the overload extension that also applies to probes. Every accusation costs signatures and broadcasts, so false
+ * accusations would add to the overload.
+ */
+const PROBE_SLACK_SHARE = 0.125
 
 export class FailureDetector {
   readonly #config: GossipConfig
@@ -122,8 +130,9 @@ export class FailureDetector {
     if (!isInitial && this.#probes.isProbing(target)) return undefined
     const seq = this.#nextSeq()
     const { probeTimeoutMs, probeDeadlineMs, probeFinalMs, indirectProbes } = this.#config
-    const timeoutMs = this.#awareness.scale(probeTimeoutMs)
-    const deadlineMs = this.#awareness.scale(probeDeadlineMs)
+    const slackMs = PROBE_SLACK_SHARE * this.#actions.slackMs(nowMs)
+    const timeoutMs = this.#awareness.scale(probeTimeoutMs) + slackMs / 2
+    const deadlineMs = this.#awareness.scale(probeDeadlineMs) + slackMs
     this.#counters.probesSent++
     this.#probes.start({
       seq,

@@ -63,11 +63,21 @@ export class Awareness {
  */
 const RIVALLED_MS = 60_000
 
+/** Half-life of the sum of recent timer delays, ms. It bridges the calm phases of an overloaded machine. */
+const LAG_HALF_LIFE_MS = 10_000
+/** Timeouts grow by this multiple of the recent timer delays, because a refutation waits in several event loops. */
+const SLACK_PER_LAG = 4
+/** Maximum extension of the suspicion timeout, as a multiple of its minimum. */
+const SLACK_FACTOR_MAX = 5
+
 /**
  * Detects stalls of this process (stopped, starved of CPU, suspended). During a stall, probe deadlines expire while the
  * acks wait unread, so the node would suspect all its peers. A stall is detected when an input is processed later than
  * the scheduled timer tick. A short stall extends the deadlines. A long stall marks the member list as stale, and the
  * node accuses no member until a new exchange succeeds or `staleMs` passes.
+ *
+ * Repeated delays show that the machine is overloaded. Its peers often are too, because they share a hypervisor, a
+ * traffic peak or a mass start. The node then gives them more time (`slackMs`). One stall does not have this effect.
  *
  * The node also accuses no member while another node uses the same id. That node displaces this node's connections,
  * which makes healthy peers look unresponsive.
@@ -76,6 +86,10 @@ export class StallDetector {
   readonly #toleranceMs: number
   readonly #stallMs: number
   readonly #staleMs: number
+  readonly #slackMaxMs: number
+  /** Sum of the recent delays as of `#lagAtMs`. Each delay counts with at most `#stallMs`. */
+  #lagMs = 0
+  #lagAtMs = 0
   #appointedMs = Infinity
   #staleUntilMs = -Infinity
   #rivalledUntilMs = -Infinity
@@ -85,6 +99,7 @@ export class StallDetector {
     this.#toleranceMs = config.lateToleranceMs
     this.#stallMs = config.suspicionMinMs / 2
     this.#staleMs = config.staleMs
+    this.#slackMaxMs = SLACK_FACTOR_MAX * config.suspicionMinMs
   }
 
   /** Records the time of the next scheduled tick. */
@@ -101,9 +116,21 @@ export class StallDetector {
     if (lateMs <= this.#toleranceMs) return { lateMs: 0, stalled: false }
     // The next inputs must not count the same delay again.
     this.#appointedMs = nowMs
+    this.#lagMs = this.#lagAt(nowMs) + Math.min(lateMs, this.#stallMs)
+    this.#lagAtMs = nowMs
     const stalled = lateMs > this.#stallMs
     if (stalled) this.#staleUntilMs = nowMs + this.#staleMs
     return { lateMs, stalled }
+  }
+
+  /** Time by which the suspicion timeout is extended because this machine is overloaded, ms. */
+  slackMs(nowMs: number): number {
+    if (this.#lagMs <= this.#stallMs) return 0
+    return Math.min(this.#slackMaxMs, SLACK_PER_LAG * Math.max(0, this.#lagAt(nowMs) - this.#stallMs))
+  }
+
+  #lagAt(nowMs: number): number {
+    return this.#lagMs * 0.5 ** (Math.max(0, nowMs - this.#lagAtMs) / LAG_HALF_LIFE_MS)
   }
 
   exchangeSucceeded(): void {

@@ -16,7 +16,8 @@
  * them makes that node wait for the maximum timeout.
  *
  * A dead or departed member is not forgotten while it is the only member that has a certain VIP configured, because its
- * record is needed for failover. Node IPs cannot fail over, so they do not keep a member in the list indefinitely.
+ * record is needed for failover. Node IPs cannot fail over, so they do not keep a member in the list indefinitely. A
+ * dead member that counts toward the majority for failover is never forgotten automatically.
  */
 import {
   accuse,
@@ -27,6 +28,7 @@ import {
   isGenuine,
   type Accusation,
 } from './accusations.ts'
+import { isVoter } from '../voters.ts'
 import type { GossipConfig } from '../config.ts'
 import type { Signer, Verifier } from './identity.ts'
 import type { Overlay } from './overlay.ts'
@@ -43,6 +45,11 @@ import type { CoreCounters } from '../counters.ts'
  * identify the member by its node IPs.
  */
 const OWN_REMEMBERED_FACTOR = 24
+/**
+ * Maximum downtime after which saved records are still used, as a multiple of `forgetAfterMs` (one day with the
+ * presets). After a longer downtime, the VIPs in the records may have been reassigned.
+ */
+const SAVED_FACTOR = 24
 
 export interface StatusActions {
   changed(state: MemberState, from: MemberStatus, nowMs: number): void
@@ -85,6 +92,8 @@ export class MemberStatuses {
   readonly #neededMs = new Map<MemberState, number>()
   /** Earliest time at which a dead or departed member stops being gossiped or is forgotten. */
   #goneDueMs = Infinity
+  /** Time at which the restored members that no peer has confirmed become ordinary dead members. */
+  #restoredUntilMs = Infinity
 
   constructor(parts: StatusParts) {
     this.#parts = parts
@@ -140,8 +149,19 @@ export class MemberStatuses {
     for (const state of this.#suspicions.suspects) this.#evaluate(state, undefined, nowMs)
   }
 
+  /**
+   * Time at which the next suspicion times out at the latest; Infinity while the member list is stale after a stall. The
+   * regular probe timer checks the suspicions too.
+   */
+  suspicionDueMs(nowMs: number): number {
+    const { stallDetector } = this.#parts
+    return stallDetector.isStale(nowMs) ? Infinity : this.#suspicions.nextDueMs() + stallDetector.slackMs(nowMs)
+  }
+
   #evaluate(state: MemberState, receivedFrom: string | undefined, nowMs: number): void {
-    const reason = this.#suspicions.evaluate(state, nowMs)
+    // The kernel of an overloaded host still accepts connections, so a silent host gets no extra time.
+    const slackMs = state.hostSilentAtMs > state.heardAtMs ? 0 : this.#parts.stallDetector.slackMs(nowMs)
+    const reason = this.#suspicions.evaluate(state, nowMs, slackMs)
     if (reason === undefined) return
     if (reason === 'silent') this.#counters.deathsSilent++
     else this.#counters.deathsDaemonOnly++
@@ -168,7 +188,7 @@ export class MemberStatuses {
   settle(state: MemberState): void {
     const wasPresent = state.presentAt >= 0
     const isGone = !isPresent(state)
-    state.quiet = false
+    state.quiet = state.isRestored
     this.#table.changed(state)
     if (isGone) {
       this.#gone.add(state)
@@ -200,6 +220,7 @@ export class MemberStatuses {
    * for a limited time at most.
    */
   isNeeded({ record, status, statusSinceMs: sinceMs }: GoneMember, nowMs: number): boolean {
+    if (status === 'dead' && isVoter(record)) return true
     const { id, homes, own = [] } = record
     const ownUntilMs = status === 'left' ? sinceMs : sinceMs + OWN_REMEMBERED_FACTOR * this.#config.forgetAfterMs
     const isOver = (address: string): boolean => nowMs >= ownUntilMs && own.some(({ inner }) => inner === address)
@@ -211,6 +232,26 @@ export class MemberStatuses {
           other.record.homes.includes(address),
       )
     return !homes.every((address) => isOver(address) || isListed(address))
+  }
+
+  /**
+   * Whether to restore a saved member. After a long downtime, only members that the cluster cannot have forgotten by
+   * itself are restored.
+   */
+  isWorthRestoring(gone: GoneMember, downMs: number, nowMs: number): boolean {
+    const { forgetAfterMs } = this.#config
+    if (downMs > SAVED_FACTOR * forgetAfterMs) return gone.status === 'dead' && isVoter(gone.record)
+    return nowMs - gone.statusSinceMs < forgetAfterMs || this.isNeeded(gone, downMs < forgetAfterMs ? nowMs : Infinity)
+  }
+
+  /** Lists a member that was loaded from disk as gone, until a peer confirms it. */
+  restore(state: MemberState, gone: GoneMember, reason: DeadReason, nowMs: number): void {
+    state.status = gone.status
+    state.statusSinceMs = gone.statusSinceMs
+    state.deadReason = gone.status === 'dead' ? reason : undefined
+    state.isRestored = true
+    this.#restoredUntilMs = nowMs + this.#config.introductionMs
+    this.settle(state)
   }
 
   /**
@@ -230,9 +271,11 @@ export class MemberStatuses {
    * shortly before its removal.
    */
   reapExpired(nowMs: number): void {
+    if (nowMs >= this.#restoredUntilMs) this.#endRestoration()
     if (nowMs < this.#goneDueMs) return
     this.#goneDueMs = Infinity
     for (const state of this.#gone) {
+      if (state.isRestored) continue
       if (nowMs >= this.#quietAtMs(state) && this.isNeeded(state, nowMs)) {
         this.#neededMs.set(state, nowMs)
         if (state.quiet) {
@@ -250,6 +293,16 @@ export class MemberStatuses {
         this.#table.changed(state)
       }
       this.#goneDueMs = Math.min(this.#goneDueMs, state.quiet ? forgetAtMs : this.#quietAtMs(state))
+    }
+  }
+
+  /** Starts to gossip the restored members that no peer knows, because this node may have their only records. */
+  #endRestoration(): void {
+    this.#restoredUntilMs = Infinity
+    for (const state of this.#gone) {
+      if (!state.isRestored) continue
+      state.isRestored = false
+      this.settle(state)
     }
   }
 
@@ -362,15 +415,15 @@ export class Suspicions {
     this.#dueMs = undefined
   }
 
-  /** Returns the reason to declare a suspect dead now, or undefined. */
-  evaluate(accused: MemberState, nowMs: number): DeadReason | undefined {
+  /** Returns the reason to declare a suspect dead now, or undefined. `slackMs` extends the timeout. */
+  evaluate(accused: MemberState, nowMs: number, slackMs: number): DeadReason | undefined {
     const since = this.#sinceMs.get(accused)
     if (since === undefined || accused.status !== 'suspect') return undefined
     const required = this.#required()
     let refusals = 0
     for (const { kind } of accused.accusations) if (kind === 'refused') refusals++
     if (refusals >= required) return 'daemon-only'
-    if (nowMs < since + this.#timeoutMs(accused, required)) return undefined
+    if (nowMs < since + this.#timeoutMs(accused, required) + slackMs) return undefined
     return refusals > 0 ? 'daemon-only' : 'silent'
   }
 

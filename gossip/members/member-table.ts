@@ -28,6 +28,8 @@ export interface MemberState {
   introducedMs: number
   /** Time of the last message received directly from the member. */
   heardAtMs: number
+  /** Time of the last dial to which the member's kernel did not respond. */
+  hostSilentAtMs: number
   status: MemberStatus
   deadReason: DeadReason | undefined
   statusSinceMs: number
@@ -40,6 +42,11 @@ export interface MemberState {
    * have already removed it do not add it back.
    */
   quiet: boolean
+  /**
+   * True if the record was loaded from disk and no peer has confirmed it yet. Such a member is listed as dead and is
+   * `quiet`, and any peer's version of it replaces it.
+   */
+  isRestored: boolean
   /** The member's contribution to the view hash. */
   hash: number
   /** `slot` is the index in `all` and the row in `reports`. `presentAt` is the index in `present`, or -1. */
@@ -100,10 +107,14 @@ export class MemberTable {
     return this.#viewHash
   }
 
-  /** Whether a record is newer than the stored one. Does not verify the signature. */
+  /**
+   * Whether a record is newer than the stored one, or confirms a record that was loaded from disk. Does not verify the
+   * signature.
+   */
   isNewerRecord({ record, version }: ParsedRecord): boolean {
     const state = this.#byId.get(record.id)
     if (state === undefined) return true
+    if (state.isRestored) return !isNewer(state.record.incarnation, state.recordVersion, record.incarnation, version)
     return isNewer(record.incarnation, version, state.record.incarnation, state.recordVersion)
   }
 
@@ -127,6 +138,16 @@ export class MemberTable {
     state.signed = signed
     if (reborn) this.reports.beginIncarnation(state.slot, record.incarnation)
     return { change: reborn ? 'incarnation' : 'version', state }
+  }
+
+  /** Gives a restored member the state of a member that has just become known. */
+  confirm(state: MemberState, hasLeft: boolean, nowMs: number): void {
+    state.isRestored = false
+    state.status = hasLeft ? 'left' : 'alive'
+    state.deadReason = undefined
+    state.statusSinceMs = nowMs
+    state.introducedMs = nowMs
+    this.changed(state)
   }
 
   remove(state: MemberState): void {
@@ -199,12 +220,14 @@ export function newState(parsed: ParsedRecord, signed: SignedRecord, nowMs: numb
     signed,
     introducedMs: nowMs,
     heardAtMs: -Infinity,
+    hostSilentAtMs: -Infinity,
     status: parsed.left ? 'left' : 'alive',
     deadReason: undefined,
     statusSinceMs: nowMs,
     accusations: NOTHING,
     evidence: 0,
     quiet: false,
+    isRestored: false,
     hash: 0,
     slot: -1,
     presentAt: -1,

@@ -214,11 +214,40 @@ export class Roster {
     return true
   }
 
+  // -- records saved by an earlier run --------------------------------------------------------------------------------
+
+  /**
+   * Lists the members that an earlier run saved. They count as dead, because nothing is known about them yet. For
+   * `introductionMs` they are not gossiped, so that the view of a running peer replaces them without a refutation.
+   * @param downMs time since the records were saved
+   */
+  restore({ records, statusUpdates }: Delta, downMs: number, nowMs: number): void {
+    for (const signed of records) {
+      const reading = this.#parts.readRecord(signed)
+      if (!reading.ok) continue
+      const { record, left } = reading.parsed
+      if (!this.#parts.admits(record.id) || this.table.get(record.id) !== undefined) continue
+      const saved = statusUpdates.find(({ key }) => key === shortId(record.id))
+      const gone = {
+        record,
+        status: left ? 'left' : 'dead',
+        statusSinceMs: nowMs - downMs - (saved?.ageMs ?? 0),
+      } as const
+      if (!this.statuses.isWorthRestoring(gone, downMs, nowMs)) continue
+      const admitted = this.table.admit(reading.parsed, reading.signed, nowMs)
+      if (admitted.change !== 'new') continue
+      this.#byName = undefined
+      this.statuses.restore(admitted.state, gone, saved?.deadReason ?? 'silent', nowMs)
+      this.#actions.emit({ type: 'joined', member: this.#member(admitted.state, nowMs) })
+    }
+  }
+
   // -- records --------------------------------------------------------------------------------------------------
 
   merge(delta: Delta, from: string, nowMs: number): void {
     const shouldBroadcast = delta.records.length <= BROADCAST_RECORDS_MAX
-    const held = delta.records.length === 0 ? undefined : this.table.get(from)?.signed
+    const sender = delta.records.length === 0 ? undefined : this.table.get(from)
+    const held = sender?.isRestored === false ? sender.signed : undefined
     for (const signed of delta.records) {
       // The initial ping on each connection repeats the sender's record. Skip it if it is unchanged.
       if (held !== undefined && isSame(held, signed)) continue
@@ -251,7 +280,8 @@ export class Roster {
       return this.refutation.onOwnRecord(parsed, reading.signed, nowMs) || this.#isForged(from)
     }
     if (!this.#parts.admits(id) || !this.table.isNewerRecord(parsed)) return true
-    const before = this.table.get(id)?.record
+    const known = this.table.get(id)
+    const before = known?.isRestored === false ? known.record : undefined
     const statusUpdate = before === undefined ? statusUpdates.find(({ key }) => key === shortId(id)) : undefined
     const dismissed = this.#dismissed.get(id)
     if (dismissed !== undefined && parsed.record.incarnation <= dismissed.incarnation) {
@@ -275,6 +305,7 @@ export class Roster {
     const { state, change } = admitted
     if (before?.name !== state.record.name) this.#byName = undefined
     if (before === undefined) {
+      if (state.isRestored) this.table.confirm(state, parsed.left, nowMs)
       this.#introduce(state, statusUpdate, nowMs)
     } else {
       this.table.changed(state)
@@ -322,7 +353,7 @@ export class Roster {
     this.statuses.become(state, 'left', undefined, nowMs)
   }
 
-  /** Adds a previously unknown member, initially with the status that the sender reports. */
+  /** Adds a member that was unknown or only restored from disk, initially with the status that the sender reports. */
   #introduce(state: MemberState, statusUpdate: StatusUpdate | undefined, nowMs: number): void {
     if (statusUpdate !== undefined && statusUpdate.incarnation === state.record.incarnation) {
       if (statusUpdate.status === 'dead') {

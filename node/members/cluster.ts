@@ -25,9 +25,12 @@ import { eventLogEntry, logMembershipEvent, MemberCounts } from './member-events
 import { MembersFile } from './members-file.ts'
 import { SettingsFile } from './settings-file.ts'
 
-/** Interval for checking whether the members file needs saving, and maximum time between saves. */
+/**
+ * Interval for checking whether the members file needs saving, and maximum time between saves. After a crash, the time of
+ * the last save is the estimate for the start of the downtime.
+ */
 const REMEMBER_MS = 5_000
-const REMEMBER_ANYWAY_MS = 3_600_000
+const REMEMBER_ANYWAY_MS = 600_000
 /** How long the duplicate node id warning stays active. Gossip repeats the report once per minute. */
 const DUPLICATE_ID_WARNING_MS = 150_000
 
@@ -87,7 +90,7 @@ export class Cluster {
     const [settings, unread] = await file.load()
     if (unread !== undefined)
       log.warn({ event: 'settings-file', reason: unread }, 'cannot load the saved cluster settings')
-    const absent = known.absent(keys.fingerprints)
+    const saved = known.records(keys.fingerprints)
     const membership = await createMembership({
       incarnation,
       privateKey: options.privateKey,
@@ -97,7 +100,7 @@ export class Cluster {
       ...(!isPlaceholder(config.nodeAddress) && { listenIpv6: config.nodeAddressIpv6 }),
       seeds: config.gossip.seeds,
       known: known.addresses(),
-      ...(absent && { absent }),
+      ...(saved && { saved }),
       forgotten: known.forgotten(keys.fingerprints),
       record: options.record,
       settings,
@@ -231,7 +234,7 @@ export class Cluster {
     try {
       this.#known.note(this.membership.members())
       const key = this.#keys.fingerprints[0]!
-      this.#known.noteAbsent(this.membership.absent(), key)
+      this.#known.noteRecords(this.membership.saved(), key)
       const forgotten = this.membership.forgotten().map(({ signed }) => signed)
       this.#known.noteForgotten(forgotten, key)
       await this.#known.save()

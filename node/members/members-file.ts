@@ -3,8 +3,8 @@
  * file is `members.json` in the state directory. It is replaced atomically, only after a change and at most every few
  * seconds.
  *
- * The file also holds the records of dead and departed members that had VIPs, because this node may be the only
- * survivor and must keep serving those VIPs. The last records of forgotten members (forgetting.ts) are saved too, so
+ * The file also holds the members' signed records, because this node may be the first or only one to start again. It
+ * must then keep forwarding its flows to the other hosts, and take over the VIPs of those that stay down. The last records of forgotten members (forgetting.ts) are saved too, so
  * that a removal can be undone.
  *
  * An invalid file causes a warning and does not prevent startup. A saved address is only a hint: the peer must still
@@ -45,18 +45,13 @@ export function awaitsMembersMs({ exits }: Pick<Config, 'exits'>): number {
 const FILE = 'members.json'
 const FORMAT = 1
 const MEMBERS_MAX = 2_048
-const FILE_BYTES_MAX = 1_048_576
+/** Enough for the largest cluster with records of the maximum size. */
+const FILE_BYTES_MAX = 64 * 1_048_576
 const ID_CHARACTERS_MAX = 128
 const UNSEEN_MS_MAX = 30 * 86_400_000
 /**
- * Maximum age of the saved records of dead and departed members. After a longer downtime their VIPs may have been
- * reassigned, so the node relies on gossip instead.
- */
-const ABSENT_MS_MAX = 86_400_000
-/**
  * Limits for the saved records of members removed by `dpr peers forget`. `FORGOTTEN_MAX` is twice the number of
- * tombstones that the cluster keeps (forgetting.ts). The limit in base64 characters leaves space for the rest of the
- * file.
+ * tombstones that the cluster keeps (forgetting.ts). `FORGOTTEN_CHARACTERS_MAX` counts base64 characters.
  */
 const FORGOTTEN_MAX = 24
 const FORGOTTEN_CHARACTERS_MAX = 196_608
@@ -77,7 +72,10 @@ const fileSchema = z.object({
       seenMs: z.number().min(0),
     }),
   ),
-  absent: z.object({ record: z.base64(), savedMs: z.number().min(0), key: z.string() }).optional(),
+  /** Pages of member records: the first in `record`, and the others in `more`. */
+  absent: z
+    .object({ record: z.base64(), more: z.array(z.base64()).optional(), savedMs: z.number().min(0), key: z.string() })
+    .optional(),
   forgotten: z
     .object({ records: z.array(z.object({ bytes: z.base64(), signature: z.base64() })), key: z.string() })
     .optional(),
@@ -141,22 +139,24 @@ export class MembersFile {
   }
 
   /**
-   * Returns the saved records of dead and departed members, or undefined if there are none or they are too old.
+   * Returns the saved member records and their age, or undefined if there are none.
    * @param keys fingerprints of the cluster keys; records saved under another key belong to another cluster and are
    * ignored
    */
-  absent(keys: readonly string[]): { record: Uint8Array; ageMs: number } | undefined {
+  records(keys: readonly string[]): { pages: Uint8Array[]; ageMs: number } | undefined {
     if (this.#absent === undefined || !keys.includes(this.#absent.key)) return undefined
+    const { record, more = [] } = this.#absent
     const ageMs = Math.max(0, this.#nowMs() - this.#absent.savedMs)
-    return ageMs > ABSENT_MS_MAX ? undefined : { record: Buffer.from(this.#absent.record, 'base64'), ageMs }
+    return { pages: [record, ...more].map((page) => Buffer.from(page, 'base64')), ageMs }
   }
 
   /**
-   * @param record encoded records of dead and departed members, or undefined if there are none
+   * @param pages encoded member records
    * @param key fingerprint of the cluster key
    */
-  noteAbsent(record: Uint8Array | undefined, key: string): void {
-    this.#absent = record && { record: Buffer.from(record).toString('base64'), savedMs: this.#nowMs(), key }
+  noteRecords(pages: readonly Uint8Array[], key: string): void {
+    const [record, ...more] = pages.map((page) => Buffer.from(page).toString('base64'))
+    this.#absent = record === undefined ? undefined : { record, more, savedMs: this.#nowMs(), key }
   }
 
   /** @param keys fingerprints of the cluster's keys */

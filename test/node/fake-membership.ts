@@ -105,8 +105,8 @@ export class FakeMembership implements Membership {
     this.change(this.list.map((member) => (member.self ? reborn(member) : member)))
   }
 
-  absent(): undefined {
-    return undefined
+  saved(): Uint8Array[] {
+    return []
   }
 
   settings(): Setting[] {

@@ -26,8 +26,8 @@ export interface NodeOptions {
   keys?: readonly Uint8Array[]
   allowList?: readonly string[]
   config?: Partial<GossipConfig>
-  /** Earlier answer of `absent()`. */
-  absent?: { record: Uint8Array; ageMs: number }
+  /** Earlier result of `saved()`. */
+  saved?: { pages: Uint8Array[]; ageMs: number }
 }
 
 const addressOf = (port: number): string => `${HOST}:${port}`
@@ -45,7 +45,7 @@ export async function createNode(index: number, options: NodeOptions = {}): Prom
     software: 'test',
     ...(options.allowList === undefined ? {} : { allowList: options.allowList }),
     ...(options.config === undefined ? {} : { config: options.config }),
-    ...(options.absent === undefined ? {} : { absent: options.absent }),
+    ...(options.saved === undefined ? {} : { saved: options.saved }),
   })
   const events: MembershipEvent[] = []
   membership.onEvent((event) => events.push(event))

@@ -55,17 +55,16 @@ describe('a cluster', () => {
 
   test('a restarted node remembers dead members even if no peer is left', async () => {
     const [first, second] = (await cleanups.startCluster(2)) as [Node, Node]
-    expect(first.membership.absent()).toBeUndefined()
     second.membership.setRecord(recordOf(1, { gossipAddress: HOST, gossipPort: second.port, homes: ['10.1.0.101'] }))
     const view = (node: Node) => node.membership.members().find(({ record }) => record.id === second.membership.id)
     await until('it publishes', () => view(first)?.record.homes.length === 1)
     await second.membership.stop(false)
     await until('noticed', () => view(first)?.status === 'dead')
-    const record = first.membership.absent()!
+    const pages = first.membership.saved()
     await first.membership.stop(false)
-    const again = await createNode(0, { port: first.port, absent: { record, ageMs: 60_000 } })
+    const again = await createNode(0, { port: first.port, saved: { pages, ageMs: 60_000 } })
     expect(view(again)).toMatchObject({ status: 'dead', deadReason: 'daemon-only', record: { homes: ['10.1.0.101'] } })
-    const other = await createNode(0, { port: first.port, absent: { record: record.subarray(9), ageMs: 0 } })
+    const other = await createNode(0, { port: first.port, saved: { pages: [pages[0]!.subarray(9)], ageMs: 0 } })
     expect(other.membership.members()).toHaveLength(1)
   })
 

@@ -8,7 +8,7 @@ import { VirtualClock } from '../members/virtual-clock.ts'
 
 const HANDSHAKE_CPU_MS = 20
 
-async function start(clock: VirtualClock, count: number, share: number): Promise<Peer[]> {
+async function start(clock: VirtualClock, count: number, share: number, loops: BusyLoop[] = []): Promise<Peer[]> {
   const config = lanConfig()
   const listening = new Map<string, BusyNetwork>()
   const addressOf = (index: number): string => `${recordOf(index).gossipAddress}:7600`
@@ -16,6 +16,7 @@ async function start(clock: VirtualClock, count: number, share: number): Promise
   for (let index = 0; index < count; index++) {
     const signer = await signerOf(index)
     const loop = new BusyLoop(clock, share)
+    loops.push(loop)
     const model = { cpuMs: HANDSHAKE_CPU_MS, withinMs: config.handshakeTimeoutMs }
     const network = new BusyNetwork(signer.id, addressOf(index), loop, model, listening)
     const core = {
@@ -49,3 +50,28 @@ test.each([
   expect(sum('dialsFailed')).toBeLessThan(0.05 * pairs)
   expect(sum('dials')).toBeLessThan(2 * pairs)
 })
+
+test(
+  'daemons that start on an overloaded machine declare no peer dead, and still detect a real failure',
+  { tags: 'long' },
+  async () => {
+    const [count, share] = [12, 0.04]
+    const clock = new VirtualClock()
+    const loops: BusyLoop[] = []
+    const peers = await start(clock, count, share, loops)
+    const random = seededRandom(1)
+    // Loading and configuring the datapath blocks each event loop, and later work does so too, sometimes for seconds.
+    for (const loop of loops) for (const atMs of [0, 600, 1_200]) loop.schedule(atMs, () => loop.charge(share * 500))
+    for (let tick = 0; tick < 300; tick++) {
+      for (const loop of loops) if (random() < 0.05) loop.input(share * (100 + 3_000 * random() ** 4), () => undefined)
+      clock.run(100)
+    }
+    clock.run(10_000)
+    const deaths = (): number => peers.reduce((sum, peer) => sum + peer.counters().deathsSilent, 0)
+    expect(deaths()).toBe(0)
+    loops[0]!.input(Infinity, () => undefined)
+    clock.run(30_000)
+    const statuses = peers.slice(1).map(({ core }) => core.member(clock.now(), peers[0]!.core.id)?.status)
+    expect(statuses).toEqual(statuses.map(() => 'dead'))
+  },
+)

@@ -114,7 +114,9 @@ describe('an unresponsive host', () => {
     cluster.run(factor * forgetAfterMs - forgetQuietMs)
     const status = end === 'crash' ? 'dead' : 'left'
     expect([0, 1, 2].map((viewer) => cluster.view(viewer, 3)?.status)).toEqual([status, status, status])
-    expect(cluster.host(0).core.absent(cluster.nowMs).records, 'kept over a restart').toHaveLength(factor > 1 ? 1 : 0)
+    expect(cluster.host(0).core.saved(cluster.nowMs)[0]!.records, 'kept over a restart').toHaveLength(
+      factor > 1 ? 1 : 0,
+    )
     cluster.run(5 * forgetQuietMs)
     expect([0, 1, 2].map((viewer) => cluster.view(viewer, 3))).toEqual([undefined, undefined, undefined])
   })

@@ -78,12 +78,12 @@ describe('saved members', () => {
     setMs = -nowMs
     const known = await load()
     known.note([numbered(2)])
-    known.noteAbsent(Uint8Array.of(1), 'k1')
+    known.noteRecords([Uint8Array.of(1)], 'k1')
     for (setMs of [0, 90 * DAY_MS, -90 * DAY_MS, 0]) known.note([numbered(2, { status: 'dead' })])
     expect(known.addresses()).toEqual(['10.1.0.2:7600'])
     await known.save()
     expect(await remembered()).toEqual(['10.1.0.2:7600'])
-    expect((await load()).absent(['k1'])).toMatchObject({ ageMs: 0 })
+    expect((await load()).records(['k1'])).toMatchObject({ ageMs: 0 })
     nowMs += 31 * DAY_MS
     known.note([])
     expect(known.addresses()).toEqual([])
@@ -113,21 +113,19 @@ describe('saved members', () => {
   })
 })
 
-test('records of dead and departed members are kept for a day', async () => {
+test('member records are kept with their age, the first page where older versions read it', async () => {
   const known = await load()
-  const record = Uint8Array.of(1, 2, 255)
-  known.noteAbsent(record, 'k1')
+  const pages = [Buffer.of(1, 2, 255), Buffer.of(3), Buffer.of(4)]
+  known.noteRecords(pages, 'k1')
   await known.save()
+  expect(JSON.parse(readFileSync(file(), 'utf8'))).toMatchObject({ version: 1, absent: { record: 'AQL/' } })
   nowMs += DAY_MS
   const next = await load()
-  expect(next.absent(['k2', 'k1'])).toEqual({ record: Buffer.from(record), ageMs: DAY_MS })
-  expect(next.absent(['k2']), 'of another cluster').toBeUndefined()
-  nowMs += 1
-  expect((await load()).absent(['k1'])).toBeUndefined()
-  next.noteAbsent(undefined, 'k1')
+  expect(next.records(['k2', 'k1'])).toEqual({ pages, ageMs: DAY_MS })
+  expect(next.records(['k2']), 'of another cluster').toBeUndefined()
+  next.noteRecords([], 'k1')
   await next.save()
-  nowMs = 0
-  expect((await load()).absent(['k1'])).toBeUndefined()
+  expect((await load()).records(['k1'])).toBeUndefined()
 })
 
 test('the last records of forgotten members are kept up to a size limit', async () => {
