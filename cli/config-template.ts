@@ -99,6 +99,7 @@ load:
   # refuseAboveMs: 1000
 
 # Programs to run when this node acquires or releases a VIP, for clouds where gratuitous ARP cannot move an address.
+# With three or more nodes, add failover: majority if the network answers ARP for dead hosts, as AWS and OVN do.
 # hooks: { announce: /etc/dpr/move-address, release: /etc/dpr/drop-address }
 
 # Dynamic DNS (TSIG-signed updates): keeps the cluster's addresses in a DNS record and removes those that are down.

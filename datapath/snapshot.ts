@@ -212,4 +212,6 @@ export interface Snapshot {
    * locally, and the datapath sends no RST or ARP.
    */
   leaseUntilMs: number
+  /** True if the datapath must only answer ARP and NDP requests for its VIPs, and send no announcements. */
+  isPassive?: true
 }

@@ -117,6 +117,8 @@ export class Routing {
   #sentHereUntilMs: ReadonlyMap<number, number> = new Map()
   /** True if the latest snapshot moved a VIP's traffic to or from this node. */
   haveClientsMoved = false
+  /** See `Snapshot.isPassive`. */
+  isPassive = false
   #announced = new Set<number>()
   /** This node's IPs, keyed by alias address and by node IP. */
   #ownByAlias: ReadonlyMap<number, LocalAliasAddress> = new Map()
@@ -241,6 +243,7 @@ export class Routing {
       ({ address }) => (sentBefore.get(address) === Infinity) !== (this.#sentHereUntilMs.get(address) === Infinity),
     )
     this.#anycast = new Set(snapshot.addresses.flatMap(({ address, isAnycast }) => (isAnycast ? [address] : [])))
+    this.isPassive = snapshot.isPassive === true
     this.guessesUntilMs = snapshot.guessesUntilMs ?? -Infinity
     const { restores } = snapshot
     this.restores = restores !== undefined && this.#published.has(restores) ? restores : undefined

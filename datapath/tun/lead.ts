@@ -166,6 +166,7 @@ export class Lead {
       this.#wasFresh = false
       return isChanged
     }
+    this.#links.isPassive = this.#core.routing.isPassive
     const isOtherwise = this.#links.announce(this.#core.routing.announced, !this.#wasFresh, nowMs)
     this.#wasFresh = true
     return isChanged || isOtherwise

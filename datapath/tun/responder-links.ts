@@ -38,6 +38,8 @@ interface OpenLink {
 }
 
 export class ResponderLinks {
+  /** While true, requests are answered, but announcements are skipped and address conflicts are not contested. */
+  isPassive = false
   readonly #schedule: AnnounceSchedule
   readonly #values: Float64Array
   readonly #known: Pick<Ipv6Addresses, 'write'>
@@ -128,6 +130,7 @@ export class ResponderLinks {
       if (!mayAnnounce) continue
       const { answer, conflict } = responder.receive(frame, nowMs)
       if (conflict !== undefined) this.#noteConflict(conflict, nowMs)
+      if (conflict !== undefined && this.isPassive) continue
       if (answer !== undefined && socket.send(answer)) this.#values[COUNTER.arpAnswers]!++
     }
   }
@@ -208,7 +211,9 @@ export class ResponderLinks {
 
   #send({ socket, responder }: Speaker, restart: boolean, nowMs: number): void {
     if (restart) responder.restart(nowMs)
-    for (const frame of responder.due(nowMs)) if (socket.send(frame)) this.#values[COUNTER.arpAnnouncements]!++
+    const frames = responder.due(nowMs)
+    if (this.isPassive) return
+    for (const frame of frames) if (socket.send(frame)) this.#values[COUNTER.arpAnnouncements]!++
   }
 
   /** Keeps the NDP sockets open only while there are IPv6 VIPs. @returns whether a socket was opened or closed */

@@ -6,7 +6,7 @@
  */
 import { runHookProgram } from '../hook-program.ts'
 
-const HOOK_TIMEOUT_MS = 2_000
+export const HOOK_TIMEOUT_MS = 2_000
 /**
  * Number of attempts for a release hook before the failure is reported. The hook is retried because no other node can
  * release the VIP instead. If an announce hook fails, another node can take the VIP.

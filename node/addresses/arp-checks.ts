@@ -3,6 +3,7 @@
  * isolated from the L2 segment. Pure: ARP requests are emitted as actions, and replies are passed in with timestamps.
  *
  *   ArpChecks ── per host: Isolation ── per segment: NeighbourWatch ── per VIP: AddressProbes
+ *             └─ per suspect VIP owner: HostProbes
  */
 import type { Member } from '../../gossip/types.ts'
 import { present } from './claims.ts'
@@ -14,13 +15,23 @@ import type { FailoverActions, FailoverInput } from './failover-actions.ts'
  */
 const NEIGHBOURS_MAX = 3
 
+/** Interval between connectivity tests while no peer responds, for example on the last surviving node. */
+const LONE_CHECK_MS = 500
+
 export class ArpChecks {
+  /** Incremented whenever `isPassive` changes. */
+  version = 0
   probesSent = 0
   lapses = 0
   readonly #isolation: Isolation
   readonly #actions: FailoverActions
   readonly #neighbours = new Map<string, NeighbourWatch>()
+  readonly #hosts = new Map<string, HostProbes>()
+  readonly #silentMs: number
+  readonly #expectsPeers: boolean
   #lapsed: boolean
+  #isPassive = false
+  #hasRecovered = false
   #links: FailoverInput['links'] = []
   #members: readonly Member[] = []
 
@@ -28,12 +39,28 @@ export class ArpChecks {
   constructor(actions: FailoverActions, silentMs: number, expectsPeers: boolean, nowMs: number) {
     this.#actions = actions
     this.#isolation = new Isolation(silentMs, expectsPeers, nowMs)
+    this.#silentMs = silentMs
+    this.#expectsPeers = expectsPeers
     this.#lapsed = expectsPeers
   }
 
   /** Whether announcements are suspended because this host may be isolated. */
   get lapsed(): boolean {
     return this.#lapsed
+  }
+
+  /**
+   * Whether this host receives nothing from peers or neighbors. It may still be able to send, so its gratuitous ARP would
+   * take a VIP away from the new owner. A passive node only answers ARP requests, which is safe: if it cannot receive,
+   * there is nothing to answer.
+   */
+  get isPassive(): boolean {
+    return this.#isPassive
+  }
+
+  /** True for one evaluation after the passive state has ended. The VIPs must then be probed again. */
+  get hasRecovered(): boolean {
+    return this.#hasRecovered
   }
 
   update({ members, links, lastExchangeAgeMs, unsure: stale }: FailoverInput, nowMs: number): void {
@@ -47,6 +74,8 @@ export class ArpChecks {
       this.#actions.wakeSoon(nowMs)
     }
     const neighbourMs = Math.max(-Infinity, ...[...this.#neighbours.values()].map(({ answeredMs }) => answeredMs))
+    this.#updatePassive(exchangeMs, neighbourMs, nowMs)
+    for (const [address, host] of this.#hosts) if (host.isAbandoned(nowMs)) this.#hosts.delete(address)
     const lapsed = this.#isolation.update({ carrier, exchangeMs, peersExpected, neighbourMs }, nowMs)
     if (lapsed) this.#actions.wakeSoon(nowMs)
     if (lapsed === this.#lapsed) return
@@ -60,8 +89,39 @@ export class ArpChecks {
     )
   }
 
-  answered(segment: string, nowMs: number): void {
+  #updatePassive(exchangeMs: number, neighbourMs: number, nowMs: number): void {
+    const hasPeers = this.#expectsPeers || this.#members.some(({ self, status }) => !self && status !== 'left')
+    if (hasPeers && nowMs - exchangeMs > this.#silentMs / 2 && nowMs - neighbourMs >= LONE_CHECK_MS) {
+      for (const { segment, up } of this.#links) if (up) this.askNeighbours(segment, nowMs)
+    }
+    // On a segment without a router, a node that starts alone has no host to ask, and its clients need the announcement.
+    const expectsReplies = exchangeMs > -Infinity || this.#links.some(({ gateways }) => gateways.length > 0)
+    const isPassive =
+      hasPeers && expectsReplies && nowMs - Math.max(exchangeMs, neighbourMs) > this.#silentMs + LONE_CHECK_MS
+    this.#hasRecovered = this.#isPassive && !isPassive
+    if (this.#hasRecovered) this.#actions.wakeSoon(nowMs)
+    if (isPassive !== this.#isPassive) this.version++
+    this.#isPassive = isPassive
+  }
+
+  /** Records an ARP reply from the host with the address `target`. */
+  answered(segment: string, target: string, nowMs: number): void {
     this.#neighbour(segment).answered(nowMs)
+    this.#hosts.get(target)?.answered()
+  }
+
+  /**
+   * Sends an ARP request for a peer's own address, if due. Call it repeatedly.
+   * @returns whether the peer's host has answered none of the requests, although a neighbor has just replied
+   */
+  isHostSilent({ record }: Member, segment: string, nowMs: number): boolean {
+    const target = record.attachments.find((attachment) => attachment.segment === segment)?.address
+    if (target === undefined) return false
+    const host = this.#hosts.get(target) ?? new HostProbes(nowMs)
+    this.#hosts.set(target, host)
+    if (host.due(nowMs)) this.#actions.add({ do: 'ask', target, segment })
+    this.askNeighbours(segment, nowMs)
+    return host.isSilent && nowMs - this.answeredMs(segment) <= 2 * NEIGHBOUR_EVERY_MS
   }
 
   /**
@@ -367,5 +427,42 @@ class NeighbourWatch {
 
   isFresh(nowMs: number): boolean {
     return nowMs - this.#answeredMs <= NEIGHBOUR_FRESH_MS
+  }
+}
+
+/** Number of ARP requests, `NEIGHBOUR_EVERY_MS` apart, that a host must leave unanswered to count as silent. */
+const HOST_PROBES_MIN = 4
+
+/** Tracks whether the host of a suspect VIP owner replies to ARP. One reply settles the question for this suspicion. */
+class HostProbes {
+  #sent = 0
+  #isAnswered = false
+  #nextMs = -Infinity
+  #usedMs: number
+
+  constructor(nowMs: number) {
+    this.#usedMs = nowMs
+  }
+
+  get isSilent(): boolean {
+    return !this.#isAnswered && this.#sent > HOST_PROBES_MIN
+  }
+
+  /** Whether to send a request now. If so, the request counts as sent. */
+  due(nowMs: number): boolean {
+    this.#usedMs = nowMs
+    if (this.#isAnswered || nowMs < this.#nextMs) return false
+    this.#nextMs = nowMs + NEIGHBOUR_EVERY_MS
+    this.#sent++
+    return true
+  }
+
+  answered(): void {
+    this.#isAnswered = true
+  }
+
+  /** Whether the probing was interrupted, because the suspicion ended or this process stalled. */
+  isAbandoned(nowMs: number): boolean {
+    return nowMs - this.#usedMs > HOST_PROBES_MIN * NEIGHBOUR_EVERY_MS
   }
 }

@@ -50,6 +50,13 @@ export interface PreviousVipOwner {
   why: 'dead' | 'left' | 'returned' | 'drained'
 }
 
+export function previousOf(
+  { record: { id, name } }: Member,
+  why: Member['status'] | PreviousVipOwner['why'],
+): PreviousVipOwner {
+  return { id, name, why: why === 'alive' || why === 'suspect' ? 'dead' : why }
+}
+
 /** A claim and the node that makes it. */
 export interface HeldClaim {
   member: Member

@@ -16,8 +16,10 @@ export interface FailoverInput {
   isHooked: boolean
   /** Time since the last gossip exchange with any peer; Infinity if there was none. */
   lastExchangeAgeMs: number
-  /** Whether the flow sync requested for a VIP has finished. */
+  /** Whether the flow sync requested for a VIP has finished or timed out. */
   isPulled: (address: string) => boolean
+  /** Like `isPulled`, but false for as long as any live peer's flows are still being pulled. */
+  isPulledFromAll: (address: string) => boolean
 }
 
 export interface SegmentLink {
@@ -91,4 +93,22 @@ export class FailoverActions {
     this.#list = []
     return list
   }
+}
+
+/** Whether two inputs are equal, ignoring time and loads. */
+export function isSameInput(before: FailoverInput, now: FailoverInput): boolean {
+  return (
+    before.serving === now.serving &&
+    before.drained === now.drained &&
+    before.isHooked === now.isHooked &&
+    before.links === now.links &&
+    before.members.length === now.members.length &&
+    before.published.length === now.published.length &&
+    before.published.every((address, i) => address === now.published[i]) &&
+    before.members.every((member, i) => isSameMember(member, now.members[i]!))
+  )
+}
+
+function isSameMember(before: Member, now: Member): boolean {
+  return before.record === now.record && before.status === now.status && before.metAt === now.metAt
 }

@@ -26,7 +26,8 @@ import { floatingVips, withWithheld, type IgnoredClaims, type Rendezvous } from 
 import { reasonText } from './own-claims.ts'
 import type { RestartLeases } from './restart-leases.ts'
 import type { SegmentLink, FailoverAction, FailoverEvent } from './failover-actions.ts'
-import { RELEASE_WAIT_MS, Failover, type FailoverCounts } from './failover.ts'
+import { Failover, type FailoverCounts } from './failover.ts'
+import { RELEASE_WAIT_MS } from './vip-transfer.ts'
 
 /** Timeout for a neighbor's ARP reply in a connectivity test. */
 const NEIGHBOUR_WAIT_MS = 250
@@ -71,6 +72,8 @@ export interface ClaimState {
   /** Human-readable reason for each claim, by VIP. */
   reasons: ReadonlyMap<string, string>
   announced: ReadonlySet<string>
+  /** Whether the announced VIPs get only ARP replies and no gratuitous ARP. */
+  isPassive: boolean
   /** Maps each VIP that this node used to own to the id of its current owner. */
   formers: ReadonlyMap<string, string>
   /** This node's configured VIPs that no node may accept, because a host outside the cluster uses them. */
@@ -107,7 +110,7 @@ export interface FailoverRunnerOptions {
   rendezvous: Rendezvous
   leases: RestartLeases
   neighbours: { ask(arpProbe: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined> }
-  handoff: Pick<FlowHandoff, 'begin' | 'isPulled' | 'end'>
+  handoff: Pick<FlowHandoff, 'begin' | 'isPulled' | 'isPulledFromAll' | 'end'>
   book: Pick<EventLog, 'record'>
   log: Logger
 }
@@ -136,6 +139,7 @@ export class FailoverRunner {
       leases,
       silentMs: this.#isolationMs,
       expectsPeers: config.gossip.seeds.length > 0 || membership.addresses().length > 0,
+      fastFailover: config.gossip.preset === 'lan' ? lanConfig() : undefined,
       nowMs: boottimeMs(),
     })
     this.#hooks = new AddressHooks(config.hooks, config.name)
@@ -218,6 +222,7 @@ export class FailoverRunner {
       lastExchangeAgeMs,
       isHooked: this.#hooks.movesAddresses,
       isPulled: (address: string) => handoff.isPulled(address),
+      isPulledFromAll: (address: string) => handoff.isPulledFromAll(address),
     }
     const actions = this.#failover.evaluate(input, nowMs)
     const isChanged = this.#failover.version !== this.#lastEvaluation.takeover
@@ -225,11 +230,12 @@ export class FailoverRunner {
     // Start flow syncs first, so that flow misses for a VIP are already being held when the VIP is announced.
     for (const action of actions) if (action.do === 'pull' || action.do === 'end-pull') this.#do(action)
     if (isChanged) {
-      const { claims, announced, formers, withheld, ignoredClaims } = this.#failover
+      const { claims, announced, isPassive, formers, withheld, ignoredClaims } = this.#failover
       control.setClaims({
         claims,
         reasons: new Map(claims.map(({ address }) => [address, this.#reasonOf(address)])),
         announced,
+        isPassive,
         formers: new Map(formers),
         withheld: new Set(withheld),
         ignoredClaims: new Map([...ignoredClaims].map(([address, ids]) => [address, new Set(ids)])),
@@ -306,7 +312,7 @@ export class FailoverRunner {
   async #askNeighbour({ target, segment }: FailoverAction & { do: 'ask' }): Promise<void> {
     const answer = await this.#ask(segment, target, false, NEIGHBOUR_WAIT_MS)
     if (answer === undefined || answer === 'failed') return
-    this.#failover.neighbourAnswered(segment, boottimeMs())
+    this.#failover.neighbourAnswered(segment, target, boottimeMs())
     this.#evaluateSoon()
   }
 

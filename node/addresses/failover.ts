@@ -12,15 +12,19 @@
  * This file implements the transition to "announced"; own-claims.ts has the others. The steps before a claim are:
  *
  *   owner is suspect ───────────▶ start the checks (ARP probes for the VIP, connectivity test)
+ *   and its host is silent too ─▶ claim before the owner is declared dead (`#takeFromSuspect`)
  *   VIP has no owner ───────────▶ wait for this node's turn ─▶ checks ─▶ claim (`#takeVacant`)
  *   owner does not answer ARP ──▶ same as no owner (claim-verifier.ts)
- *   owner drains, or failback ──▶ sync flows ─▶ request release ─▶ owner confirms or times out ─▶ claim
+ *   owner drains, or failback ──▶ sync flows ─▶ request release ─▶ claim (vip-transfer.ts)
+ *
+ * With `hooks.failover: majority`, contact with most nodes replaces the ARP checks (majority.ts).
  *
  * Candidates take turns: the preferred owners first, then the other nodes on the segment by rendezvous hash
  * (`successors` in claims.ts). A turn lasts longer than gossip needs to converge. If two nodes still claim the same
  * VIP, the claim ranking decides.
  */
 import { VERSION_MAX } from '../../gossip/checks.ts'
+import type { GossipConfig } from '../../gossip/config.ts'
 import { CLAIMS_MAX } from '../../gossip/members/member-record.ts'
 import type { Claim, Member } from '../../gossip/types.ts'
 import { AddressProbes, ArpChecks, PROBE_WAIT_MS } from './arp-checks.ts'
@@ -29,6 +33,7 @@ import {
   ClaimIndex,
   isNearFront,
   present,
+  previousOf,
   segmentsFor,
   successors,
   type Claimants,
@@ -37,9 +42,12 @@ import {
   type Vip,
   type Rendezvous,
 } from './claims.ts'
+import { Majority } from './majority.ts'
 import { OwnClaims, type ClaimReason, type OwnClaim } from './own-claims.ts'
 import type { RestartLeases } from './restart-leases.ts'
-import { FailoverActions, ACTION_STEP_MS, type FailoverAction, type FailoverInput } from './failover-actions.ts'
+import { FailoverActions, isSameInput, type FailoverAction, type FailoverInput } from './failover-actions.ts'
+import { PULL_MAX_MS, VipTransfer, type TransferKind } from './vip-transfer.ts'
+import { WithheldVips } from './withheld-vips.ts'
 
 export interface FailoverOptions {
   self: string
@@ -49,6 +57,8 @@ export interface FailoverOptions {
   /** See `Isolation` for `silentMs` and `expectsPeers`. */
   silentMs: number
   expectsPeers: boolean
+  /** Gossip timers, if a VIP may fail over before its owner is declared dead. */
+  fastFailover: Pick<GossipConfig, 'probeDeadlineMs' | 'probeFinalMs' | 'accusersWanted'> | undefined
   nowMs: number
 }
 
@@ -66,20 +76,14 @@ export interface FailoverCounts {
 
 /** How long each failover candidate waits for the candidate ahead of it. */
 export const TURN_MS = 1_000
-/** Like `TURN_MS`, but for a drain or failback. It is longer because the candidate ahead must sync the flows first. */
-const TRANSFER_TURN_MS = 6_000
-/** Maximum wait for the flow sync in a transfer. The sync normally times out earlier by itself. */
-const PULL_MAX_MS = 4_000
-/** Timeout for the VIP owner's response to a release request. */
-export const RELEASE_WAIT_MS = 1_000
 /**
- * Maximum time for moving a VIP from a draining node if the first failover candidate fails and the second takes over. A
- * drain does not wait for a third candidate.
+ * Time from the first unanswered gossip probe until the VIPs of a host that answers nothing fail over. With up to 0.4 s
+ * until that probe, the VIP moves before a Linux client's third retransmission, 1.65 s after its first lost segment. The
+ * next retransmission comes only after 3.3 s.
  */
-export const HANDOVER_MAX_MS = TRANSFER_TURN_MS + PULL_MAX_MS + RELEASE_WAIT_MS
-const REFUSED_RETRY_MS = 1_000
-/** How long a host outside the cluster may use one of this node's VIPs before the VIP is treated as misconfigured. */
-const WITHHOLD_MS = 5_000
+const SILENT_HOST_MS = 1_100
+/** Time without a majority after which an event reports it. Load reports arrive within seconds with every preset. */
+const NO_MAJORITY_MS = 3_000
 /** Number of failover candidates that verify the current owner's claim by ARP. */
 const WATCHERS = 2
 /** A failover candidate starts its ARP checks this long before it may claim the VIP. */
@@ -93,20 +97,9 @@ interface Attempt {
   probes: AddressProbes | undefined
   /** Key of the last reported reason for not claiming the VIP, to avoid duplicate events. */
   told: string | undefined
-  transfer: Transfer | undefined
+  transfer: VipTransfer | undefined
   /** Whether the flow sync was started while the dead owner's kernel still answers ARP for the VIP. */
   pulling: boolean
-}
-
-interface Transfer {
-  from: Member
-  kind: 'returned' | 'drained'
-  epoch: number
-  sinceMs: number
-  pulling: boolean
-  askedMs: number | undefined
-  outcome: 'stopped' | 'refused' | undefined
-  retryMs: number
 }
 
 /** The inputs for the decision about one VIP. */
@@ -137,17 +130,15 @@ export class Failover {
   readonly #rendezvous: Rendezvous
   readonly #leases: Pick<RestartLeases, 'leftMs'>
   readonly #actions = new FailoverActions()
+  readonly #fastFailover: FailoverOptions['fastFailover']
   readonly #arp: ArpChecks
+  readonly #majority = new Majority()
   readonly #claims: OwnClaims
   readonly #ignoredClaims: ClaimVerifier
   readonly #attempts = new Map<string, Attempt>()
   /** Highest epoch ever seen for each VIP. */
   readonly #epochs = new Map<string, number>()
-  /** This node's VIPs for which a host outside the cluster answers ARP, with that host's MAC. */
-  readonly #conflictingHosts = new Map<string, { mac: string; sinceMs: number }>()
-  readonly #withheld = new Set<string>()
-  /** Incremented whenever `#withheld` changes. */
-  #withheldVersion = 0
+  readonly #withheld = new WithheldVips()
   #probesAnswered = 0
   /**
    * Remaining number of other nodes' VIPs that this node may claim in this evaluation without exceeding `CLAIMS_MAX`.
@@ -159,11 +150,16 @@ export class Failover {
   /** Input of the latest full evaluation, if that evaluation found nothing to do and nothing pending. */
   #settled: { input: FailoverInput; version: number } | undefined
 
-  constructor({ self, rendezvous, leases, silentMs, expectsPeers, nowMs }: FailoverOptions) {
+  constructor({ self, rendezvous, leases, silentMs, expectsPeers, fastFailover, nowMs }: FailoverOptions) {
+    this.#fastFailover = fastFailover
     this.#rendezvous = rendezvous
     this.#leases = leases
     this.#arp = new ArpChecks(this.#actions, silentMs, expectsPeers, nowMs)
-    this.#claims = new OwnClaims(self, rendezvous, this.#actions, this.#arp)
+    this.#claims = new OwnClaims(self, rendezvous, this.#actions, {
+      isFree: (address, segment, probes, isForeign, atMs) =>
+        (this.#majority.applies && this.#majority.isConfirmed(probes)) ||
+        this.#arp.isFree(address, segment, probes, isForeign, atMs),
+    })
     this.#ignoredClaims = new ClaimVerifier(this.#actions, this.#arp)
   }
 
@@ -177,7 +173,7 @@ export class Failover {
     this.#actions.routineMs = Infinity
     this.#claims.see(input)
     this.#arp.update(input, nowMs)
-    const isStill = input.unsure || this.#arp.lapsed
+    const isStill = input.unsure || this.#arp.lapsed || this.#arp.hasRecovered
     const { version } = this
     if (!isStill && this.#settled?.version === version && isSameInput(this.#settled.input, input)) {
       this.#ignoredClaims.seeAgain(input.members, nowMs)
@@ -186,6 +182,7 @@ export class Failover {
     }
     this.#settled = undefined
     this.#ignoredClaims.begin(input.members)
+    this.#majority.update(input.members)
     this.#accepts = new Set(input.members.find(({ self }) => self)?.record.accepts)
     if (isStill) {
       for (const address of this.#attempts.keys()) this.#forget(address)
@@ -216,10 +213,8 @@ export class Failover {
 
   /** Whether no claim, address conflict or ignored claim can change without new input. */
   get #isAtRest(): boolean {
-    return (
-      this.#conflictingHosts.size + this.#withheld.size + this.#ignoredClaims.ignoredClaims.size + this.#crowdedOut ===
-        0 && this.#claims.areAtRest
-    )
+    const isQuiet = this.#withheld.isEmpty && this.#ignoredClaims.ignoredClaims.size + this.#crowdedOut === 0
+    return isQuiet && this.#claims.areAtRest
   }
 
   // -- claiming a VIP -------------------------------------------------------------------------------------------------
@@ -231,7 +226,7 @@ export class Failover {
     const waitMs = this.#claims.givenUpUntilMs(address)
     const isTop = this.#epochs.get(address)! >= VERSION_MAX
     const epoch = isTop ? VERSION_MAX : this.#epochs.get(address)! + 1
-    const isWithheld = this.#withheld.has(address)
+    const isWithheld = this.#withheld.addresses.has(address)
     const isHome = homes.some(({ self }) => self)
     const isOurs = this.#accepts.has(address) || isWithheld
     const holder = claimants.first?.member
@@ -251,9 +246,15 @@ export class Failover {
       return
     }
     const ground = this.#step({ published, claimants, segment, isHome, epoch, isTop, isWithheld }, input, nowMs)
-    this.#withhold(address, ground !== undefined, input, nowMs)
-    if (ground === undefined || isWithheld) return
-    this.#settle(address)
+    if (ground === undefined) {
+      this.#withheld.withholdIfDue(address, input.members, nowMs)
+      return
+    }
+    // The attempt ends, but its flow sync continues.
+    this.#attempts.delete(address)
+    this.#withheld.free(address)
+    // A VIP that was withheld is claimed once this host accepts packets for it again.
+    if (isWithheld) return
     this.#epochs.set(address, epoch)
     if (!isHome) this.#freeClaims--
     this.#claims.make(published, segment, epoch, ground.reason, ground.previous, nowMs)
@@ -268,36 +269,47 @@ export class Failover {
     const { address, homes } = published
     const transfer = this.#attempts.get(address)?.transfer
     // Once the owner has released the VIP or timed out, do not wait for its claim to disappear from gossip.
-    if (transfer?.askedMs !== undefined && transfer.outcome !== 'refused') {
-      this.#actions.wakeSoon(nowMs)
-      if (transfer.outcome === undefined && nowMs - transfer.askedMs < RELEASE_WAIT_MS) return undefined
-      // Treat a timeout as a refusal at the maximum epoch. The new claim could not outrank the old claim, so both nodes
-      // would announce the VIP.
-      if (transfer.outcome === undefined && now.isTop) transfer.outcome = 'refused'
-      else return { reason: transfer.kind, previous: previousOf(transfer.from, transfer.kind) }
-    }
+    const release = transfer?.releaseState(now.isTop, nowMs)
+    if (release === 'waiting') return undefined
+    if (release === 'released') return { reason: transfer!.kind, previous: previousOf(transfer!.from, transfer!.kind) }
     const { first } = claimants
     if (first === undefined) return this.#takeVacant(now, input, nowMs)
-    if (first.member.status === 'suspect') this.#prepare(now, input, nowMs)
-    else if (first.member.record.draining) this.#transfer(now, first.member, 'drained', input, nowMs)
+    if (first.member.status === 'suspect') return this.#takeFromSuspect(now, first.member, input, nowMs)
+    if (first.member.record.draining) this.#transfer(now, first.member, 'drained', input, nowMs)
     else if (isHome && !homes.some(({ record }) => record.id === first.member.record.id)) {
       this.#transfer(now, first.member, 'returned', input, nowMs)
     } else this.#forget(address)
     return undefined
   }
 
-  /** Starts the ARP checks while the owner is suspect, so that they are complete when it is declared dead. */
-  #prepare(now: Situation, input: FailoverInput, nowMs: number): void {
-    const { address } = now.published
+  /**
+   * Starts the ARP checks while the owner is suspect, so that they are complete when it is declared dead. The first
+   * candidate does not wait for that verdict if the owner's host answers no ARP either. The suspicion timeout protects
+   * stalled daemons, but the kernel of such a host would still reply.
+   */
+  #takeFromSuspect(now: Situation, owner: Member, input: FailoverInput, nowMs: number): Ground | undefined {
+    const { published, segment, isHome, isTop } = now
+    const { address } = published
     const place = this.#placeInLine(now, input, true)
-    if (place === undefined || place > 1) {
+    if (place === undefined || place > 1 || this.#majority.applies) {
       this.#forget(address)
-      return
+      return undefined
     }
-    const attempt = this.#attempt(address, now.segment)
+    const attempt = this.#attempt(address, segment)
     attempt.vacantMs = undefined
     attempt.probes ??= new AddressProbes(nowMs)
-    this.#arp.isFree(address, now.segment, attempt.probes, !now.isHome, nowMs)
+    const isFree = this.#arp.isFree(address, segment, attempt.probes, !isHome, nowMs)
+    const timers = this.#fastFailover
+    // Where hooks move the VIPs, hosts may never answer each other's ARP requests.
+    if (timers === undefined || place > 0 || input.isHooked || isTop || this.#leaseMs([owner], nowMs) > 0)
+      return undefined
+    const isSilent = this.#arp.isHostSilent(owner, segment, nowMs)
+    const possibleAccusers = input.members.filter(present).length - 1
+    const isConfirmed = (owner.accusers ?? 0) >= Math.min(timers.accusersWanted, possibleAccusers)
+    // Without a third node for indirect probes, the probe that caused the suspicion took longer.
+    const probedMs = owner.statusSinceMs - (possibleAccusers > 1 ? timers.probeDeadlineMs : timers.probeFinalMs)
+    if (!isFree || !isSilent || !isConfirmed || nowMs - probedMs < SILENT_HOST_MS) return undefined
+    return { reason: isHome ? 'home' : 'took-over', previous: previousOf(owner, 'dead') }
   }
 
   /** Takes over a VIP without an owner: the owner is dead or has left, or the VIP was never claimed. */
@@ -326,6 +338,18 @@ export class Failover {
       return undefined
     }
     attempt.probes ??= new AddressProbes(nowMs)
+    const reason = isHome ? 'home' : 'took-over'
+    const previous = gone && previousOf(gone, gone.status)
+    if (this.#majority.applies) {
+      this.#actions.wakeSoon(nowMs)
+      if (this.#majority.isConfirmed(attempt.probes)) return nowMs < dueMs ? undefined : { reason, previous }
+      // Without a majority, only the preferred owner may claim the VIP, after the usual ARP checks.
+      if (!isHome) {
+        if (nowMs >= dueMs + NO_MAJORITY_MS)
+          this.#reportNotClaimed(address, attempt, 'majority', undefined, 'this node reaches no majority of the nodes')
+        return undefined
+      }
+    }
     const isFree = this.#arp.isFree(address, segment, attempt.probes, !isHome, nowMs)
     // The owner's daemon has crashed, but its kernel answers ARP for a little longer. Use that time to sync the flows.
     const isGoingOn =
@@ -335,15 +359,15 @@ export class Failover {
     if (nowMs < dueMs) return undefined
     if (isGoingOn && !attempt.pulling) {
       attempt.pulling = true
-      this.#actions.add({ do: 'pull', address, epoch: now.epoch, previous: previousOf(gone, gone.status) })
+      this.#actions.add({ do: 'pull', address, epoch: now.epoch, previous })
     }
     if (isFree && attempt.pulling && !input.isPulled(address)) {
       this.#actions.wakeSoon(nowMs)
       return undefined
     }
-    if (isFree) return { reason: isHome ? 'home' : 'took-over', previous: gone && previousOf(gone, gone.status) }
+    if (isFree) return { reason, previous }
     if (isGoingOn && nowMs - attempt.vacantMs < PULL_MAX_MS) return undefined
-    if (attempt.probes.answeredBy !== undefined) this.#reportArpReply(address, attempt, isHome, input.members, nowMs)
+    if (attempt.probes.answeredBy !== undefined) this.#reportArpReply(address, attempt, isHome, input, nowMs)
     else if (nowMs >= dueMs + TURN_MS && !isHome && !this.#arp.isOn(segment, nowMs)) {
       const why = 'no router, peer or client on the segment answers ARP, so this node may be isolated'
       this.#reportNotClaimed(address, attempt, 'wire', undefined, why)
@@ -352,7 +376,7 @@ export class Failover {
   }
 
   /** Takes over a VIP from a live owner in a planned transfer: the owner is draining, or this is a failback. */
-  #transfer(now: Situation, from: Member, kind: Transfer['kind'], input: FailoverInput, nowMs: number): void {
+  #transfer(now: Situation, from: Member, kind: TransferKind, input: FailoverInput, nowMs: number): void {
     const { published, segment, isHome, epoch } = now
     const { address } = published
     const place = kind === 'returned' ? 0 : this.#placeInLine(now, input, false)
@@ -362,29 +386,12 @@ export class Failover {
     }
     const attempt = this.#attempt(address, segment)
     attempt.vacantMs = undefined
-    const { transfer } = attempt
-    const isSame = transfer?.from.record.id === from.record.id && transfer.kind === kind
-    const going = isSame ? transfer : newTransfer(from, kind, epoch, nowMs)
-    attempt.transfer = going
-    const dueMs = going.sinceMs + place * TRANSFER_TURN_MS
-    this.#actions.wake(Math.max(dueMs, nowMs + ACTION_STEP_MS))
-    if (nowMs < dueMs) return
-    if (!going.pulling) {
-      going.pulling = true
-      this.#actions.add({ do: 'pull', address, epoch, previous: previousOf(from, kind) })
-    }
-    if (going.outcome === 'refused') {
+    const known = attempt.transfer
+    const isSame = known?.from.record.id === from.record.id && known.kind === kind
+    attempt.transfer = isSame ? known : new VipTransfer(address, from, kind, this.#actions, nowMs)
+    const isConnected = (): boolean => isHome || this.#arp.isOn(segment, nowMs)
+    if (attempt.transfer.advance(epoch, place, isConnected, input, nowMs))
       this.#reportNotClaimed(address, attempt, 'refused', from, `${from.record.name} refuses to release the VIP`)
-      going.outcome = undefined
-      going.askedMs = undefined
-      going.retryMs = nowMs + REFUSED_RETRY_MS
-    }
-    const isOnWire = isHome || this.#arp.isOn(segment, nowMs)
-    if (!isOnWire || nowMs < going.retryMs) return
-    if (!input.isPulled(address) && nowMs - dueMs < PULL_MAX_MS) return
-    going.epoch = epoch
-    going.askedMs = nowMs
-    this.#actions.add({ do: 'release', address, epoch, from: from.record.id })
   }
 
   /**
@@ -435,14 +442,8 @@ export class Failover {
   #forget(address: string): void {
     const attempt = this.#attempts.get(address)
     if (attempt === undefined) return
-    if (attempt.transfer?.pulling === true || attempt.pulling) this.#actions.add({ do: 'end-pull', address })
+    if (attempt.transfer?.isPulling === true || attempt.pulling) this.#actions.add({ do: 'end-pull', address })
     this.#attempts.delete(address)
-  }
-
-  /** Finishes the attempt once the VIP is claimed or its conflict has ended. The flow sync continues. */
-  #settle(address: string): void {
-    this.#attempts.delete(address)
-    this.#conflictingHosts.delete(address)
   }
 
   // -- claim verification ---------------------------------------------------------------------------------------------
@@ -478,15 +479,22 @@ export class Failover {
    * Reports that another host answers ARP for the VIP. Either the owner is alive and only gossip is partitioned, or the
    * address belongs to a host outside the cluster.
    */
-  #reportArpReply(address: string, attempt: Attempt, isHome: boolean, members: readonly Member[], nowMs: number): void {
+  #reportArpReply(
+    address: string,
+    attempt: Attempt,
+    isHome: boolean,
+    { members, isHooked }: FailoverInput,
+    nowMs: number,
+  ): void {
     const mac = attempt.probes?.answeredBy
     if (mac === undefined) return
     const owner = members.find(({ record }) => record.attachments.some((attachment) => attachment.mac === mac))
-    if (owner !== undefined) this.#conflictingHosts.delete(address)
-    else if (isHome)
-      this.#conflictingHosts.set(address, { mac, sinceMs: this.#conflictingHosts.get(address)?.sinceMs ?? nowMs })
+    if (owner !== undefined) this.#withheld.endConflict(address)
+    else if (isHome) this.#withheld.noteConflict(address, mac, nowMs)
+    const mayOptIn = isHooked && !this.#majority.applies
+    const hint = mayOptIn ? '; if the network replies on behalf of dead hosts, set hooks.failover: majority' : ''
     const who = owner?.record.name ?? `${mac}, a host outside the cluster,`
-    this.#reportNotClaimed(address, attempt, mac, owner, `${who} answers ARP for the VIP`)
+    this.#reportNotClaimed(address, attempt, mac, owner, `${who} answers ARP for the VIP${hint}`)
   }
 
   /** Reports why a VIP is not claimed, once per distinct reason. */
@@ -494,30 +502,6 @@ export class Failover {
     if (attempt.told === what) return
     attempt.told = what
     this.#actions.report({ type: 'not-claimed', address, ...(member && { member: member.record.name }), why })
-  }
-
-  /**
-   * Omits a VIP from the member record while a host outside the cluster uses it. Once the conflict ends, the VIP is
-   * added to the record again, and is claimed as soon as this host accepts packets for it.
-   */
-  #withhold(address: string, isFree: boolean, input: FailoverInput, nowMs: number): void {
-    if (isFree && this.#withheld.delete(address)) {
-      this.#settle(address)
-      this.#withheldVersion++
-    } else if (!this.#withheld.has(address) && this.#hasLastingConflict(address, input, nowMs)) {
-      this.#withheld.add(address)
-      this.#withheldVersion++
-    }
-  }
-
-  /**
-   * Whether a host outside the cluster has used this node's VIP for at least `WITHHOLD_MS`. False until a peer has been
-   * discovered, because the responding host might be a cluster node.
-   */
-  #hasLastingConflict(address: string, { members }: FailoverInput, nowMs: number): boolean {
-    const conflictingHost = this.#conflictingHosts.get(address)
-    if (conflictingHost === undefined || nowMs - conflictingHost.sinceMs < WITHHOLD_MS) return false
-    return members.some((member) => !member.self && present(member))
   }
 
   // -- housekeeping before each evaluation ----------------------------------------------------------------------------
@@ -528,9 +512,8 @@ export class Failover {
     this.#claims.keepOnly(addresses, board)
     this.#ignoredClaims.keepOnly(addresses)
     for (const address of this.#attempts.keys()) if (!addresses.has(address)) this.#forget(address)
-    for (const known of [this.#conflictingHosts, this.#epochs, this.#withheld]) {
-      for (const address of known.keys()) if (!addresses.has(address)) known.delete(address)
-    }
+    this.#withheld.keepOnly(addresses)
+    for (const address of this.#epochs.keys()) if (!addresses.has(address)) this.#epochs.delete(address)
   }
 
   /**
@@ -576,16 +559,14 @@ export class Failover {
   }
 
   /** Records an ARP reply from a neighbor on a segment. */
-  neighbourAnswered(segment: string, nowMs: number): void {
-    this.#arp.answered(segment, nowMs)
+  neighbourAnswered(segment: string, target: string, nowMs: number): void {
+    this.#arp.answered(segment, target, nowMs)
   }
 
   /** Records the response to a release request. Timeouts are not reported here; `evaluate` detects them. */
   releaseAnswered(address: string, epoch: number, stopped: boolean): void {
     this.#settled = undefined
-    const transfer = this.#attempts.get(address)?.transfer
-    if (transfer?.askedMs === undefined || transfer.epoch !== epoch) return
-    transfer.outcome = stopped ? 'stopped' : 'refused'
+    this.#attempts.get(address)?.transfer?.answered(epoch, stopped)
   }
 
   /**
@@ -624,9 +605,9 @@ export class Failover {
 
   // -- state ----------------------------------------------------------------------------------------------------------
 
-  /** Incremented whenever `claims`, `announced`, `ignoredClaims`, `withheld` or `formers` changes. */
+  /** Incremented whenever `claims`, `announced`, `isPassive`, `ignoredClaims`, `withheld` or `formers` changes. */
   get version(): number {
-    return this.#claims.version + this.#withheldVersion + this.#ignoredClaims.version
+    return this.#claims.version + this.#withheld.version + this.#ignoredClaims.version + this.#arp.version
   }
 
   /** Deadline for the next call to `evaluate`; Infinity if none is needed until the input changes. */
@@ -652,6 +633,11 @@ export class Failover {
     return this.#claims.announced
   }
 
+  /** Whether this node must not send gratuitous ARP. See `ArpChecks.isPassive`. */
+  get isPassive(): boolean {
+    return this.#arp.isPassive
+  }
+
   /** Claims of peers that are ignored because they failed ARP verification. */
   get ignoredClaims(): IgnoredClaims {
     return this.#ignoredClaims.ignoredClaims
@@ -662,7 +648,7 @@ export class Failover {
    * them.
    */
   get withheld(): ReadonlySet<string> {
-    return this.#withheld
+    return this.#withheld.addresses
   }
 
   /** Maps each VIP that this node used to own to the id of its current owner. */
@@ -672,14 +658,12 @@ export class Failover {
 
   /** Warnings for `dpr status` about VIPs that this node cannot claim or announce. */
   get warnings(): string[] {
-    const texts = [...this.#conflictingHosts].map(
-      ([address, { mac }]) => `VIP ${address} is not announced: another host (${mac}) already answers ARP for it`,
-    )
+    const texts = this.#withheld.warnings
     for (const [address, { transfer }] of this.#attempts) {
       if (transfer !== undefined && this.#epochs.get(address)! >= VERSION_MAX)
         texts.push(`VIP ${address} cannot be claimed: another node claims it with the maximum epoch`)
     }
-    texts.push(...this.#ignoredClaims.warnings)
+    texts.push(...this.#ignoredClaims.warnings, ...this.#majority.warnings)
     if (this.#crowdedOut > 0)
       texts.push(`${this.#crowdedOut} VIPs are left to other nodes: a node can announce at most ${CLAIMS_MAX}`)
     for (const address of this.#claims.givenUp) {
@@ -694,6 +678,8 @@ export class Failover {
         'this node may be isolated from the network: it announces no VIPs until a peer responds ' +
           'or a link has been up for 3 s',
       )
+    else if (this.#arp.isPassive && this.#claims.announced.size > 0)
+      texts.push('no peer or router responds to this node: it sends no gratuitous ARP for its VIPs until one does')
     return texts
   }
 
@@ -702,39 +688,4 @@ export class Failover {
     const probesSent = this.#arp.probesSent + this.#ignoredClaims.probesSent
     return { claims: this.#claims.made, ...this.#claims.ends, lapses, probesSent, probesAnswered: this.#probesAnswered }
   }
-}
-
-/** Whether two inputs are equal, ignoring time and loads. */
-function isSameInput(before: FailoverInput, now: FailoverInput): boolean {
-  return (
-    before.serving === now.serving &&
-    before.drained === now.drained &&
-    before.isHooked === now.isHooked &&
-    before.links === now.links &&
-    before.members.length === now.members.length &&
-    before.published.length === now.published.length &&
-    before.published.every((address, i) => address === now.published[i]) &&
-    before.members.every((member, i) => isSameMember(member, now.members[i]!))
-  )
-}
-
-function isSameMember(before: Member, now: Member): boolean {
-  return before.record === now.record && before.status === now.status && before.metAt === now.metAt
-}
-
-function newTransfer(from: Member, kind: Transfer['kind'], epoch: number, nowMs: number): Transfer {
-  return {
-    from,
-    kind,
-    epoch,
-    sinceMs: nowMs,
-    pulling: false,
-    askedMs: undefined,
-    outcome: undefined,
-    retryMs: -Infinity,
-  }
-}
-
-function previousOf({ record: { id, name } }: Member, why: Member['status'] | Transfer['kind']): PreviousVipOwner {
-  return { id, name, why: why === 'left' || why === 'returned' || why === 'drained' ? why : 'dead' }
 }

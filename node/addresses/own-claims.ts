@@ -7,6 +7,7 @@
  */
 import { VERSION_MAX } from '../../gossip/checks.ts'
 import type { Claim, Member } from '../../gossip/types.ts'
+import { HOOK_TIMEOUT_MS } from './address-hooks.ts'
 import { AddressProbes, type ArpChecks } from './arp-checks.ts'
 import {
   outranks,
@@ -219,6 +220,8 @@ export class OwnClaims {
       )
       return
     }
+    // A peer that claimed the VIP at the same time has run its announce hook too, possibly last.
+    if (input.isHooked && first?.epoch === mine.epoch) mine.hookDueMs = nowMs + HOOK_TIMEOUT_MS
     this.#setEpoch(mine, claimants, nowMs)
     if (homes.length > 0) mine.homes = new Set(homes.map(({ record }) => record.id))
     mine.unwantedSinceMs = this.#isWanted(published, mine) ? undefined : (mine.unwantedSinceMs ?? nowMs)

@@ -8,17 +8,32 @@
  * The old daemon advertises the lease when it exits, and the new daemon advertises it until it is serving. The new
  * daemon's advertisement does not renew the lease, because otherwise a crash-looping daemon would block failover
  * forever. If a peer is already dead when first seen, its lease starts at the time it was declared dead.
+ *
+ * If this node's daemon restarts together with peers, their leases are extended. Their hosts still forward their flows, but
+ * no daemon could report those flows to a new VIP owner.
  */
 import type { Member } from '../../gossip/types.ts'
 
 /** Grace period after a restart, in which a peer may not yet accept every address or have a working path. */
 const BACK_MS = 3_000
 
+/**
+ * A peer whose daemon exited at most this long before this daemon started is restarting together with this node. Its lease
+ * lasts this long after this daemon's start.
+ */
+const TOGETHER_MS = 30_000
+
 export class RestartLeases {
+  readonly #restartedMs: number
   /** Lease expiry time by node id, including leases that have already expired. */
   readonly #untilMs = new Map<string, number>()
   /** Time at which each recently restarted peer was seen serving again, by node id. */
   readonly #backMs = new Map<string, number>()
+
+  /** @param restartedMs time at which this daemon started, if its host was not rebooted */
+  constructor(restartedMs = -Infinity) {
+    this.#restartedMs = restartedMs
+  }
 
   /**
    * Updates the leases of all peers. Call it whenever a member record may have changed, always with CLOCK_BOOTTIME in
@@ -29,7 +44,12 @@ export class RestartLeases {
     for (const { record, status, self, statusSinceMs } of members) {
       if (self || status === 'left' || record.restartLeaseMs === 0) continue
       const sinceMs = status === 'dead' ? Math.min(nowMs, statusSinceMs) : nowMs
-      restarting.set(record.id, this.#untilMs.get(record.id) ?? sinceMs + record.restartLeaseMs)
+      const isTogether = sinceMs <= this.#restartedMs && this.#restartedMs - sinceMs <= TOGETHER_MS
+      const untilMs = Math.max(
+        sinceMs + record.restartLeaseMs,
+        isTogether ? this.#restartedMs + TOGETHER_MS : -Infinity,
+      )
+      restarting.set(record.id, this.#untilMs.get(record.id) ?? untilMs)
     }
     for (const [id, backMs] of this.#backMs) if (nowMs - backMs >= BACK_MS) this.#backMs.delete(id)
     for (const { record, status } of members) {

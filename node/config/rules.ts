@@ -64,6 +64,13 @@ const ownPortsStay: Rule = (sections) => {
   })
 }
 
+/** Without a hook, ARP is what moves a VIP, so a node must not ignore a host that still answers for the VIP. */
+const majorityHasHook: Rule = ({ hooks }) => {
+  if (hooks?.failover !== 'majority' || hooks.announce !== undefined) return []
+  const remedy = 'set hooks.announce to the program that moves a VIP, or remove hooks.failover'
+  return [{ path: ['hooks', 'failover'], because: 'but hooks.announce is not set', remedy }]
+}
+
 const ownIpv6IsPublished: Rule = ({ publishNodeAddress, nodeAddressIpv6, publishedRanges }) => {
   if (nodeAddressIpv6 === undefined) return []
   const path = ['nodeAddressIpv6']
@@ -459,6 +466,7 @@ const RULES: readonly Rule[] = [
   somethingIsPublished,
   ownPortsStay,
   ownIpv6IsPublished,
+  majorityHasHook,
   ownNeedsTunnels,
   ipv6OnlyHostFits,
   translatedNeedsUdp,

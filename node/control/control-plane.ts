@@ -66,6 +66,7 @@ const NO_CLAIMS: ClaimState = {
   claims: [],
   reasons: new Map(),
   announced: new Set(),
+  isPassive: false,
   formers: new Map(),
   withheld: new Set(),
   ignoredClaims: new Map(),

@@ -5,6 +5,7 @@
  */
 import { createHash } from 'node:crypto'
 import type { Member, MemberRecord } from '../../gossip/types.ts'
+import { FAILOVER_KEY } from '../../gossip/voters.ts'
 import type { Config } from '../config/keys.ts'
 import { serviceName } from '../health/service-groups.ts'
 import { someOf } from '../warnings.ts'
@@ -19,11 +20,18 @@ const POLICY = 'policy.'
 const COMMIT_DIGITS = 7
 
 /** Returns the configuration keys that must match on all nodes and are not otherwise part of the member record. */
-export function clusterWideSettings({ publishedRanges, gossip, tunnels, policy }: Config): Record<string, string> {
+export function clusterWideSettings({
+  publishedRanges,
+  gossip,
+  tunnels,
+  policy,
+  hooks,
+}: Config): Record<string, string> {
   return {
     publishedRanges: listText([...new Set(publishedRanges)].toSorted()),
     'gossip.preset': gossip.preset,
     tunnels,
+    ...(hooks.announce !== undefined && { [FAILOVER_KEY]: hooks.failover ?? 'arp' }),
     ...Object.fromEntries(Object.entries(policy).map(([key, value]) => [`${POLICY}${key}`, String(value)])),
   }
 }

@@ -65,6 +65,7 @@ export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
       ...refusingOf(placement.policyViews[group]!, placement.ejected?.[group]),
     })),
     leaseUntilMs,
+    ...(claims.isPassive && { isPassive: true as const }),
     ...(wireguard !== undefined && { wireguard }),
     ...(restores !== undefined && { restores: parseIpv4(restores) }),
     guessesUntilMs: clusterState.guessesUntilMs,

@@ -42,7 +42,8 @@ export function readConfiguration(
  */
 function evaluateWriteAccess(path: string, config: Config): readonly CheckResult[] {
   const owners = ownersOf(config)
-  const obeyed = [path, ...Object.values(config.hooks).filter((hook) => hook !== undefined)]
+  const { announce, release, names: dnsHook } = config.hooks
+  const obeyed = [path, announce, release, dnsHook].filter((file) => file !== undefined)
   const { clusterKeyFile, gossip, names, stateDirectory, runtimeDirectory } = config
   const keys = [clusterKeyFile, ...gossip.otherClusterKeyFiles, ...(names === undefined ? [] : [names.keyFile])]
   return [

@@ -243,6 +243,12 @@ export class FlowHandoff {
     return this.#pulls.isPulled(address, this.#options.now())
   }
 
+  /** Whether the flow sync for an address is complete and no live peer's pull is still pending. */
+  isPulledFromAll(address: string): boolean {
+    this.#seeMembers()
+    return this.isPulled(address) && !this.#pulls.isAwaited(address)
+  }
+
   /**
    * Ends the handoff for an address when this node stops announcing it or abandons its attempt to claim it. The flow
    * entries are kept.

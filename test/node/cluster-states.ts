@@ -100,6 +100,7 @@ export function factsOf(chosen: Chosen): RoundFacts {
       claims: [],
       reasons: new Map(),
       announced: chosen.announced ?? new Set(['10.1.0.101']),
+      isPassive: false,
       formers: new Map(),
       withheld: new Set(),
       ignoredClaims: chosen.ignoredClaims ?? new Map(),

@@ -5,6 +5,7 @@
  * A host's link, daemon and kernel can fail independently. The kernel answers ARP for the node IP while the link is up;
  * the daemon answers for the VIPs that it announces.
  */
+import type { Delta } from '../../../gossip/members/messages.ts'
 import type { Claim, Member, OwnRecord } from '../../../gossip/types.ts'
 import { RestartLeases } from '../../../node/addresses/restart-leases.ts'
 import { publishedView, withWithheld } from '../../../node/addresses/claims.ts'
@@ -92,20 +93,30 @@ export class FailoverNetwork {
   arpLoss = 0
   /** Whether hooks move addresses. */
   isHooked = false
+  /** Whether the hosts opt in to failover by majority, from their next record change on. */
+  isByMajority = false
+  /** If set, the network answers ARP for each VIP with the MAC of the host that ran the announce hook last. */
+  assigned: Map<string, number> | undefined
+  /** Hosts that can send but receive nothing. */
+  readonly deaf = new Set<number>()
+  /** Additional time that pulls from a host take, ms. */
+  readonly slowPulls = new Map<number, number>()
+  readonly isFast: boolean
   #incarnation = 1
   /** Results that a host has worked out; while nothing changes they are the same objects, as in the daemon. */
   readonly #lasting = new WeakMap<FailoverHost, { of: string } & Pick<FailoverInput, 'published' | 'links'>>()
 
-  private constructor(cluster: VirtualCluster, size: number, homeOf: typeof addressOf) {
+  private constructor(cluster: VirtualCluster, size: number, homeOf: typeof addressOf, isFast: boolean) {
     this.cluster = cluster
+    this.isFast = isFast
     for (let index = 0; index < size; index++) this.#boot(index, [homeOf(index)], false)
   }
 
   /** Makes a network of `size` hosts that have known each other for long; each is the home of one address. */
-  static async create(seed: number, size: number, homeOf = addressOf): Promise<FailoverNetwork> {
+  static async create(seed: number, size: number, homeOf = addressOf, isFast = true): Promise<FailoverNetwork> {
     const cluster = await VirtualCluster.create(seed, size)
     cluster.startAcquainted()
-    return new FailoverNetwork(cluster, size, homeOf)
+    return new FailoverNetwork(cluster, size, homeOf, isFast)
   }
 
   get nowMs(): number {
@@ -121,9 +132,14 @@ export class FailoverNetwork {
     return this.hosts.filter((host) => this.#answers(host) && host.announced.has(address)).map(({ index }) => index)
   }
 
+  /** Hosts that send gratuitous ARP for an address. */
+  sendingGarp(address: string): number[] {
+    return this.vipOwners(address).filter((index) => !this.host(index).failover.isPassive)
+  }
+
   /** Hosts whose engines answer ARP for an address, and can be heard. */
   answering(address: string): number[] {
-    return this.vipOwners(address).filter((index) => !this.arpDropped.has(index))
+    return this.vipOwners(address).filter((index) => !this.arpDropped.has(index) && !this.deaf.has(index))
   }
 
   /** Runs the network; a host looks within a millisecond at every change in its view, as at events. */
@@ -143,10 +159,11 @@ export class FailoverNetwork {
     this.host(index).life++
   }
 
-  /** Starts a daemon anew; what it knew is forgotten. */
-  restart(index: number, homes = this.host(index).homes): void {
+  /** Starts a daemon anew; it knows only the `saved` member records. */
+  restart(index: number, homes = this.host(index).homes, saved: readonly Delta[] = []): void {
     this.host(index).life++
-    this.cluster.start(index, ++this.#incarnation)
+    const { core } = this.cluster.start(index, ++this.#incarnation + (saved.length > 0 ? 1_000 : 0))
+    for (const page of saved) core.restore(this.nowMs, page, 60_000)
     this.#boot(index, homes, true)
     for (const other of this.hosts) {
       if (other.index !== index) this.cluster.at(this.nowMs + 50, () => this.cluster.connect(index, other.index))
@@ -175,6 +192,20 @@ export class FailoverNetwork {
     }
   }
 
+  /** Drops everything that is sent to a host, until `heal`. */
+  deafen(index: number): void {
+    this.deaf.add(index)
+    for (const other of this.hosts) if (other.index !== index) this.cluster.cut(other.index, index)
+  }
+
+  /** Makes hooks move the VIPs, on a network that answers ARP for dead hosts. */
+  useHooks(isByMajority: boolean): void {
+    this.isHooked = true
+    this.isByMajority = isByMajority
+    this.assigned = new Map(this.hosts.flatMap(({ index, homes }) => homes.map((address) => [address, index])))
+    for (const host of this.hosts) this.#say(host)
+  }
+
   /** Cuts two hosts off from each other, for ARP as well. */
   part(a: number, b: number): void {
     this.#wireCut.add(pair(a, b))
@@ -188,6 +219,7 @@ export class FailoverNetwork {
 
   heal(): void {
     this.#wireCut.clear()
+    this.deaf.clear()
     for (const host of this.hosts) host.link = true
     this.cluster.heal()
   }
@@ -223,6 +255,7 @@ export class FailoverNetwork {
 
   /** Whether ARP passes between two hosts. */
   isWired(a: number, b: number): boolean {
+    if (this.deaf.has(a) || this.deaf.has(b)) return false
     return this.host(a).link && this.host(b).link && !this.#wireCut.has(pair(a, b))
   }
 
@@ -244,6 +277,7 @@ export class FailoverNetwork {
         leases,
         silentMs: 1_000,
         expectsPeers,
+        fastFailover: this.isFast ? this.cluster.config : undefined,
         nowMs: this.nowMs,
       }),
       events: this.hosts[index]?.events ?? [],
@@ -274,6 +308,7 @@ export class FailoverNetwork {
       accepts: [...this.accepted],
       draining,
       attachments: [{ segment: SEGMENT, address: `10.1.0.${index + 1}`, mac: macOf(index), mtu: 1_500 }],
+      ...(this.isByMajority && { configured: { 'hooks.failover': 'majority' } }),
       ...guise,
     })
   }
@@ -296,6 +331,7 @@ export class FailoverNetwork {
 
   #look(host: FailoverHost): void {
     if (!this.isUp(host.index)) return
+    this.cluster.host(host.index).core.setLoad(this.nowMs, { load: 0, source: 'flows', ageMs: 0 })
     const input = this.#input(host)
     host.leases.note(input.members, this.nowMs)
     for (const action of host.failover.evaluate(input, this.nowMs)) this.#do(host, action)
@@ -322,6 +358,7 @@ export class FailoverNetwork {
       isHooked: this.isHooked,
       lastExchangeAgeMs: core.lastExchangeAgeMs(this.nowMs),
       isPulled: (address) => host.tracker.isPulled(address, this.nowMs),
+      isPulledFromAll: (address) => host.tracker.isPulled(address, this.nowMs) && !host.tracker.isAwaited(address),
     }
   }
 
@@ -379,8 +416,8 @@ export class FailoverNetwork {
           index < 0
             ? (this.router || this.clients !== undefined) && host.link && !this.#wireCut.has(routerOf(host.index))
             : this.isWired(host.index, index)
-        if (isThere && this.#isHeard())
-          this.#later(host, ARP_MS, () => failover.neighbourAnswered(action.segment, this.nowMs))
+        if (isThere && this.#isHeard() && !this.deaf.has(host.index))
+          this.#later(host, ARP_MS, () => failover.neighbourAnswered(action.segment, action.target, this.nowMs))
         return
       }
       case 'pull':
@@ -410,6 +447,7 @@ export class FailoverNetwork {
       case 'hook':
         if (action.hook === 'release') return
         this.#later(host, HOOK_MS, () => {
+          if (!this.brokenHooks.has(host.index)) this.assigned?.set(action.address, host.index)
           failover.hookDone(action.address, action.epoch, !this.brokenHooks.has(host.index), this.nowMs)
         })
     }
@@ -419,7 +457,9 @@ export class FailoverNetwork {
     for (const pull of host.tracker.due(members, this.nowMs)) {
       const from = this.hosts.findIndex(({ index }) => this.cluster.host(index).id === pull.member)
       host.pulls.push({ atMs: this.nowMs, address: pull.address, from })
-      this.#later(host, PULL_MS, () => host.tracker.done(pull, 'answered', this.nowMs))
+      this.#later(host, PULL_MS + (this.slowPulls.get(from) ?? 0), () =>
+        host.tracker.done(pull, 'answered', this.nowMs),
+      )
     }
   }
 
@@ -445,6 +485,8 @@ export class FailoverNetwork {
   }
 
   #whoHas(asker: FailoverHost, address: string): string | undefined {
+    const assignee = this.assigned?.get(address)
+    if (assignee !== undefined) return assignee === asker.index ? undefined : macOf(assignee)
     const outsider = this.conflictingHosts.get(address)
     if (outsider !== undefined) return outsider
     const owner = this.answering(address).find((index) => index !== asker.index && this.isWired(index, asker.index))

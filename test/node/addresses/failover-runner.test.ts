@@ -44,7 +44,7 @@ function run(
     rendezvous: () => 0,
     leases: new RestartLeases(),
     neighbours: { ask },
-    handoff: { begin: () => undefined, isPulled: () => true, end: () => undefined },
+    handoff: { begin: () => undefined, isPulled: () => true, isPulledFromAll: () => true, end: () => undefined },
     book: { record: () => undefined },
     log: createLogger({ level: 'silent', format: 'json' }, { write: () => undefined }),
   })

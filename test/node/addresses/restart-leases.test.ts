@@ -107,3 +107,14 @@ describe('a node that is about to serve again', () => {
     expect(leases.isReturning(last, atMs)).toBe(isReturning)
   })
 })
+
+it.each([
+  { name: 'restarted together with this node', restartedMs: 100_000, diedMs: 90_000, leftMs: 30_000 },
+  { name: 'has been dead for long', restartedMs: 100_000, diedMs: 60_000, leftMs: 0 },
+  { name: 'went down with this host', restartedMs: undefined, diedMs: 96_000, leftMs: 6_000 },
+])('the lease of a peer that $name lasts another $leftMs ms', ({ restartedMs, diedMs, leftMs }) => {
+  const leases = new RestartLeases(restartedMs)
+  const peer = { ...restarting('dead'), statusSinceMs: diedMs }
+  leases.note([peer], 100_000)
+  expect(leases.leftMs(peer.record.id, 100_000)).toBe(leftMs)
+})

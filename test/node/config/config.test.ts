@@ -919,6 +919,7 @@ test('only the expected keys are reloadable', () => {
     'load.timeoutMs',
     'hooks.announce',
     'hooks.release',
+    'hooks.failover',
     'hooks.names',
     'names.server',
     'names.zone',

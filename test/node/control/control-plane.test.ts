@@ -130,6 +130,7 @@ load: { fullAt: 100 }
     reasons: new Map([[P, 'its home']]),
     announced: new Set([P]),
     ignoredClaims: new Map(),
+    isPassive: false,
     formers: new Map(),
     withheld: new Set(),
   })

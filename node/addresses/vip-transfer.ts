@@ -1,0 +1,112 @@
+/**
+ * One planned VIP move from a live owner to this node: a drain or a failback. Pure.
+ *
+ *   wait for this node's turn ─▶ sync flows ─▶ request release ─▶ owner confirms or times out ─▶ claim (failover.ts)
+ *                                                     ▲                    │
+ *                                                     └──── refused ───────┘
+ */
+import type { Member } from '../../gossip/types.ts'
+import { previousOf } from './claims.ts'
+import { ACTION_STEP_MS, type FailoverActions, type FailoverInput } from './failover-actions.ts'
+
+/** How long each candidate waits for the candidate ahead of it, which must sync the flows first. */
+const TRANSFER_TURN_MS = 6_000
+/** Maximum wait for the flow sync in a drain. The sync normally times out earlier by itself. */
+export const PULL_MAX_MS = 4_000
+/**
+ * Maximum wait for the flow sync in a failback, longer than a pull is retried (flow-pull.ts). A failback is never urgent,
+ * and a node that was isolated has stale flow entries that only a complete sync replaces.
+ */
+const FAILBACK_PULL_MAX_MS = 16_000
+/**
+ * After an outage, gossip reconnects to each peer within this time. Until then, a peer that appears dead may be alive and
+ * have flows.
+ */
+const RECONNECT_MS = 3_000
+/** Timeout for the VIP owner's response to a release request. */
+export const RELEASE_WAIT_MS = 1_000
+/**
+ * Maximum time for moving a VIP from a draining node if the first failover candidate fails and the second takes over. A
+ * drain does not wait for a third candidate.
+ */
+export const HANDOVER_MAX_MS = TRANSFER_TURN_MS + PULL_MAX_MS + RELEASE_WAIT_MS
+const REFUSED_RETRY_MS = 1_000
+
+export type TransferKind = 'returned' | 'drained'
+
+export class VipTransfer {
+  readonly from: Member
+  readonly kind: TransferKind
+  /** Whether the flow sync has been started. */
+  isPulling = false
+  readonly #address: string
+  readonly #actions: FailoverActions
+  readonly #sinceMs: number
+  /** The pending release request. */
+  #request: { epoch: number; sentMs: number; outcome?: 'stopped' | 'refused' } | undefined
+  #retryMs = -Infinity
+
+  constructor(address: string, from: Member, kind: TransferKind, actions: FailoverActions, nowMs: number) {
+    this.from = from
+    this.kind = kind
+    this.#address = address
+    this.#actions = actions
+    this.#sinceMs = nowMs
+  }
+
+  /**
+   * Returns the state of the release request: `waiting`, `released`, or undefined if none is pending or it was refused.
+   * @param isTop whether the epoch is at its maximum. A timeout then counts as a refusal, because the new claim could not
+   * outrank the old claim and both nodes would announce the VIP.
+   */
+  releaseState(isTop: boolean, nowMs: number): 'waiting' | 'released' | undefined {
+    const request = this.#request
+    if (request === undefined || request.outcome === 'refused') return undefined
+    this.#actions.wakeSoon(nowMs)
+    if (request.outcome !== undefined) return 'released'
+    if (nowMs - request.sentMs < RELEASE_WAIT_MS) return 'waiting'
+    if (!isTop) return 'released'
+    request.outcome = 'refused'
+    return undefined
+  }
+
+  /**
+   * Starts the flow sync and sends the release request when they are due.
+   * @param place number of candidates ahead of this node
+   * @param isConnected tests whether this host is connected to the VIP's segment
+   * @returns whether the owner has just refused to release the VIP
+   */
+  advance(epoch: number, place: number, isConnected: () => boolean, input: FailoverInput, nowMs: number): boolean {
+    const address = this.#address
+    const dueMs = this.#sinceMs + place * TRANSFER_TURN_MS
+    this.#actions.wake(Math.max(dueMs, nowMs + ACTION_STEP_MS))
+    if (nowMs < dueMs) return false
+    if (!this.isPulling) {
+      this.isPulling = true
+      this.#actions.add({ do: 'pull', address, epoch, previous: previousOf(this.from, this.kind) })
+      // Until this action has run, the input describes the sync from this node's earlier time as the owner.
+      return false
+    }
+    const isRefused = this.#request?.outcome === 'refused'
+    if (isRefused) {
+      this.#request = undefined
+      this.#retryMs = nowMs + REFUSED_RETRY_MS
+    }
+    if (isConnected() && nowMs >= this.#retryMs && this.#isSynced(input, nowMs - dueMs)) {
+      this.#request = { epoch, sentMs: nowMs }
+      this.#actions.add({ do: 'release', address, epoch, from: this.from.record.id })
+    }
+    return isRefused
+  }
+
+  #isSynced({ members, isPulled, isPulledFromAll }: FailoverInput, forMs: number): boolean {
+    if (this.kind === 'drained') return isPulled(this.#address) || forMs >= PULL_MAX_MS
+    if (forMs < RECONNECT_MS && members.some(({ status }) => status === 'dead')) return false
+    return isPulledFromAll(this.#address) || forMs >= FAILBACK_PULL_MAX_MS
+  }
+
+  /** Records the response to a release request. */
+  answered(epoch: number, stopped: boolean): void {
+    if (this.#request?.epoch === epoch) this.#request.outcome = stopped ? 'stopped' : 'refused'
+  }
+}
