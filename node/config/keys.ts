@@ -534,8 +534,7 @@ export const configSchema = a.section({
         is: 'program to run when this node stops announcing a VIP',
         reload: true,
       }),
-      failover: key(a.oneOf(['arp', 'majority']).optional(), {
-        otherwise: '`arp`',
+      failover: key(a.oneOf(['arp', 'majority']).default('arp'), {
         is:
           "when a dead node's VIP fails over: `arp` once it answers no ARP, `majority` once this node reaches " +
           '[most nodes](../vip-failover.md#failover-by-majority). Must be the same on every node',

@@ -31,7 +31,7 @@ export function clusterWideSettings({
     publishedRanges: listText([...new Set(publishedRanges)].toSorted()),
     'gossip.preset': gossip.preset,
     tunnels,
-    ...(hooks.announce !== undefined && { [FAILOVER_KEY]: hooks.failover ?? 'arp' }),
+    ...(hooks.announce !== undefined && { [FAILOVER_KEY]: hooks.failover }),
     ...Object.fromEntries(Object.entries(policy).map(([key, value]) => [`${POLICY}${key}`, String(value)])),
   }
 }

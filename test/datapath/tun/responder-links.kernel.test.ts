@@ -126,6 +126,15 @@ it('a neighbor resolves the VIP to its owner, and gets no reply for another addr
   expect([groups(), hosts[0]!.links.count]).toEqual([null, 1])
 })
 
+it('a passive owner answers solicitations but announces nothing', async () => {
+  hosts[0]!.links.isPassive = true
+  hosts[0]!.announced = new Set([NUMBER])
+  hosts[0]!.turn()
+  ask(P)
+  await whileHostsWork('the client knows the MAC', neighbour, (text) => text.includes(MACS[0]))
+  expect(hosts[0]!.values[COUNTER.arpAnnouncements]).toBe(0)
+})
+
 it('after a failover the client updates its cache immediately, without a solicitation', async () => {
   hosts[0]!.announced = new Set([NUMBER])
   hosts[0]!.turn()

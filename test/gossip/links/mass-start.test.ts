@@ -55,22 +55,22 @@ test(
   'daemons that start on an overloaded machine declare no peer dead, and still detect a real failure',
   { tags: 'long' },
   async () => {
-    const [count, share] = [12, 0.04]
+    const [count, share] = [12, 0.1]
     const clock = new VirtualClock()
     const loops: BusyLoop[] = []
     const peers = await start(clock, count, share, loops)
     const random = seededRandom(1)
     // Loading and configuring the datapath blocks each event loop, and later work does so too, sometimes for seconds.
     for (const loop of loops) for (const atMs of [0, 600, 1_200]) loop.schedule(atMs, () => loop.charge(share * 500))
-    for (let tick = 0; tick < 300; tick++) {
-      for (const loop of loops) if (random() < 0.05) loop.input(share * (100 + 3_000 * random() ** 4), () => undefined)
+    for (let tick = 0; tick < 200; tick++) {
+      for (const loop of loops) if (random() < 0.15) loop.input(share * (100 + 3_000 * random() ** 12), () => undefined)
       clock.run(100)
     }
     clock.run(10_000)
     const deaths = (): number => peers.reduce((sum, peer) => sum + peer.counters().deathsSilent, 0)
     expect(deaths()).toBe(0)
     loops[0]!.input(Infinity, () => undefined)
-    clock.run(30_000)
+    clock.run(15_000)
     const statuses = peers.slice(1).map(({ core }) => core.member(clock.now(), peers[0]!.core.id)?.status)
     expect(statuses).toEqual(statuses.map(() => 'dead'))
   },

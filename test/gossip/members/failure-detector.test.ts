@@ -5,6 +5,19 @@ import { Awareness, StallDetector } from '../../../gossip/members/local-health.t
 import { IndirectProbes, ProbeOrder, Probes, type Probe } from '../../../gossip/members/failure-detector.ts'
 import { accusersRequired, suspicionTimeoutMs } from '../../../gossip/members/member-status.ts'
 
+test('repeated timer delays extend the suspicion timeout for a while, but one stall does not', () => {
+  const detector = new StallDetector({ lateToleranceMs: 50, suspicionMinMs: 1_200, staleMs: 2_000 })
+  const delay = (atMs: number, lateMs: number): number => {
+    detector.expectTickAt(atMs - lateMs)
+    detector.observe(atMs)
+    return Math.round(detector.slackMs(atMs))
+  }
+  expect(delay(10_000, 5_000)).toBe(0)
+  expect(delay(10_000, 300)).toBe(1_200)
+  expect(Array.from({ length: 10 }, () => delay(10_000, 300)).at(-1)).toBe(6_000)
+  expect(detector.slackMs(40_000)).toBe(0)
+})
+
 describe('suspicion timeout', () => {
   test.each([
     { name: 'the minimum if no other member can confirm', confirmations: 0, wanted: 0, ms: 1200 },

@@ -101,7 +101,7 @@ describe('a valid file', () => {
       stateDirectory: '/var/lib/dpr',
       runtimeDirectory: '/run/dpr',
       resetAfterMs: 5_000,
-      hooks: {},
+      hooks: { failover: 'arp' },
       exits: { restartLeaseMs: 10_000, drainTimeoutMs: 30_000 },
       metrics: {},
       console: { auth: 'token', names: [], control: false },
