@@ -215,6 +215,12 @@ describe('flows without an entry', () => {
     expect([scene.taken.length, scene.denied.length, scene.questions.counters.unanswered]).toEqual([1, 0, 6])
   })
 
+  it('are not assigned to a peer with a closed connection while another peer does not respond', async () => {
+    scene.members.set('a', 'had all').set('b', 'is silent')
+    await scene.ask(flowsOf(1))
+    expect([scene.taken, scene.denied]).toEqual([[], []])
+  })
+
   it('are assigned to a peer with a closing socket only if no peer has an established one', async () => {
     scene.members.set('a', 'had all')
     scene.members.set('b', 'has all')
