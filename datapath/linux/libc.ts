@@ -130,6 +130,7 @@ const syscall: Call<[number: number, command: number, attributes: number, bytes:
 /** Returns an interface's index, or 0 if the interface does not exist. */
 export const interfaceIndex: (name: string) => number = libc.func('if_nametoindex', 'uint32', ['str'])
 const clockGettime: Call<[clock: number, timespec: number]> = libc.func('clock_gettime', 'int', ['int', 'uintptr_t'])
+const mallocTrim: Call<[padBytes: number]> = libc.func('malloc_trim', 'int', ['size_t'])
 const strerror: (errno: number) => string = libc.func('strerror', 'str', ['int'])
 
 /**
@@ -157,6 +158,11 @@ export function recvmmsgInPool(fd: number, messages: number, count: number, flag
 
 function settle(resolve: (result: number) => void, reject: (error: Error) => void) {
   return (error: Error | null, result: number): void => (error === null ? resolve(result) : reject(error))
+}
+
+/** Returns the free pages of the C heap to the kernel. Takes a few milliseconds. */
+export function trimHeap(): void {
+  mallocTrim(0)
 }
 
 /** errno of the calling thread's last failed call. */

@@ -19,6 +19,7 @@ import { KernelFlows } from '../kernel/state/kernel-flows.ts'
 import { KernelChannel, KernelMemory } from '../kernel/state/kernel-channel.ts'
 import { BypassFlows } from '../kernel/bypass.ts'
 import { DeviceQueue } from './device-queue.ts'
+import { IdleCollection } from './idle-collection.ts'
 import { LEAD_FDS, Lead } from './lead.ts'
 import type { FlowMirror } from '../kernel/state/flow-mirror.ts'
 import { PacketLoop } from './packet-loop.ts'
@@ -226,6 +227,7 @@ function runUntilClosed(opened: Opened): void {
   const ready = (i: number): boolean => pollFds.view.getInt16(i * POLLFD_BYTES + 6, true) !== 0
   const leadReady = (i: number): boolean => ready(OWN_FDS + i)
 
+  const collection = new IdleCollection(libc.boottimeMs())
   let tickedMs = 0
   let reportedMs = 0
   /**
@@ -294,6 +296,8 @@ function runUntilClosed(opened: Opened): void {
       if (hasHandshakes) reply({ type: 'handshakes', counts })
     }
     queue.tick(nowMs)
+    // cli/dpr exposes `gc` in the daemon.
+    if (collection.isDue(values[COUNTER.framesRead]!, nowMs)) globalThis.gc?.()
     if (lead?.tick(nowMs) === true) watch()
     const mayIdle = core.flows.entries === 0 && !hasHandshakes && (lead?.mayAnnounce ?? true)
     sleepMs = loop.isKeeping ? TICK_MS : mayIdle ? idleMs(lead, nowMs) : POLL_MS

@@ -192,10 +192,17 @@ function snapshotTable({ localLimit, ring, stateless, fallback, settled }: Routi
 
 const slots = new WeakMap<readonly number[], Uint16Array>()
 
+/**
+ * Returns the list in shared memory. Otherwise each snapshot would copy the Maglev table to the packet thread, which
+ * rarely collects garbage and would accumulate megabytes of copies.
+ */
 function slotsOf(list: readonly number[]): Uint16Array {
-  const known = slots.get(list) ?? Uint16Array.from(list)
-  slots.set(list, known)
-  return known
+  const known = slots.get(list)
+  if (known !== undefined) return known
+  const made = new Uint16Array(new SharedArrayBuffer(list.length * Uint16Array.BYTES_PER_ELEMENT))
+  made.set(list)
+  slots.set(list, made)
+  return made
 }
 
 /**

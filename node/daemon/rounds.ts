@@ -21,6 +21,7 @@ import type { Metrics } from '../api/metrics.ts'
 import { smallestMtu } from '../control/own-links.ts'
 import type { DeliveryWatch } from '../delivery/delivery-watch.ts'
 import type { DnsUpdates } from '../dns/dns-updates.ts'
+import { RELEASE_EVERY_MS, releaseMemory } from './memory.ts'
 import type { ResourceWatch } from './resources.ts'
 import type { Warnings } from '../warnings.ts'
 import type { WireguardMesh } from '../wireguard/mesh.ts'
@@ -72,6 +73,7 @@ export class Rounds {
   start(parts: RoundsParts): void {
     this.every(LOAD_SAMPLE_MS, controlRound(parts))
     this.every(HOUSEKEEPING_MS, this.#housekeeping(parts))
+    this.every(RELEASE_EVERY_MS, () => void releaseMemory())
   }
 
   every(ms: number, round: () => void): void {

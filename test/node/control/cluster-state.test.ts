@@ -60,6 +60,13 @@ class Cluster {
 }
 
 describe('the cluster state', () => {
+  it('shares the Maglev table with the packet thread instead of copying it', () => {
+    const { tables } = new Cluster().snapshot()
+    const received = structuredClone(tables)
+    tables[0]!.fallback[0] = 999
+    expect(received[0]!.fallback[0]).toBe(999)
+  })
+
   it('chooses mac on a shared segment and ipip between segments', () => {
     const { known } = new Cluster().look()
     expect(known.map(({ mode }) => mode)).toEqual(['self', 'mac', 'ipip'])

@@ -1,0 +1,34 @@
+/**
+ * Schedules garbage collection in a packet thread. The thread allocates so little that V8 would let old snapshots pile
+ * up for many minutes, and it has no event loop in which V8 could collect them while idle. A forced collection blocks
+ * the thread for some milliseconds, so it is skipped while the thread is busy. Pure.
+ */
+
+export const COLLECT_EVERY_MS = 60_000
+/** Highest packet rate at which a collection is forced. It then delays only a few packets. */
+export const IDLE_FRAMES_PER_SECOND = 200
+/** The packet rate is measured over this time before a collection. */
+const WINDOW_MS = 1_000
+
+export class IdleCollection {
+  #dueMs: number
+  #window: { sinceMs: number; frames: number } | undefined
+
+  constructor(nowMs: number) {
+    this.#dueMs = nowMs + COLLECT_EVERY_MS
+  }
+
+  /**
+   * Whether to collect garbage now.
+   * @param frames total number of frames that the thread has read
+   */
+  isDue(frames: number, nowMs: number): boolean {
+    if (nowMs < this.#dueMs - WINDOW_MS) return false
+    const window = (this.#window ??= { sinceMs: nowMs, frames })
+    const elapsedMs = nowMs - window.sinceMs
+    if (elapsedMs < WINDOW_MS) return false
+    this.#window = undefined
+    this.#dueMs = nowMs + COLLECT_EVERY_MS
+    return (frames - window.frames) * 1_000 <= IDLE_FRAMES_PER_SECOND * elapsedMs
+  }
+}
