@@ -17,7 +17,8 @@ export function whyServing(
   if (found.existing === 'forward' && flows > 0)
     return `has no running daemon, but its host is up and serves ${flows} of this node's flows`
   // Other nodes may forward flows to the host, and a supervisor restarts a crashed daemon within seconds.
-  const { deadReason, statusSinceMs } = found.member
-  if (deadReason !== 'daemon-only' || nowMs - statusSinceMs >= HOLD_AFTER_REFUSAL_MS) return undefined
+  const { deadReason, statusSinceMs, report } = found.member
+  if (deadReason !== 'daemon-only' || report.load === 0 || nowMs - statusSinceMs >= HOLD_AFTER_REFUSAL_MS)
+    return undefined
   return `lost its daemon ${Math.ceil((nowMs - statusSinceMs) / 1_000)} s ago, but its host is up`
 }

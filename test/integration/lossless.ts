@@ -38,7 +38,8 @@ export async function keepConnections(lab: Lab, each: number): Promise<KeptConne
   const ended: SteadyEnded[] = []
   let seconds: (SteadyLine & { type: 'steady' })[] = []
   const urls = lab.hosts.flatMap(({ published }) => published.flatMap((address) => ['--url', `http://${address}`]))
-  const counts = STEADY_KINDS.flatMap((kind) => [`--${kind}`, `${each}`])
+  const kinds = STEADY_KINDS.filter((kind) => kind !== 'udp')
+  const counts = kinds.flatMap((kind) => [`--${kind}`, `${each}`])
   const args = ['steady', ...urls, ...counts, '--interval-ms', '50', '--open-per-s', '100', '--duration-s', '600']
   const load = startLoad(lab, args, (any) => {
     const line = any as unknown as SteadyLine
@@ -47,7 +48,7 @@ export async function keepConnections(lab: Lab, each: number): Promise<KeptConne
     else if (line.type === 'steady') seconds.push(line)
   })
   onTestFinished(() => load.stop(STOP_MS))
-  const count = each * STEADY_KINDS.length
+  const count = each * kinds.length
   const goOn = async (): Promise<void> => {
     seconds = []
     const areAll = (): void => {

@@ -19,7 +19,10 @@ it('a removed address is published immediately, and a new address after a short 
   let nowMs = 0
   let ours: readonly DnsUpdateTask[] = []
   const names = new DnsUpdates({
-    config: { ...clusterStateOf({ members: [memberOf('h1', {}, { self: true })] }).config, hooks: { names: hook } },
+    config: {
+      ...clusterStateOf({ members: [memberOf('h1', {}, { self: true })] }).config,
+      hooks: { failover: 'arp', names: hook },
+    },
     control: { setNames: (tasks) => (ours = tasks) },
     warnings: { raise: () => true, clear: () => true },
     book: { record: () => undefined },

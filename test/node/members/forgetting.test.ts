@@ -92,10 +92,17 @@ describe('forgetting a member', () => {
   })
 
   const CRASHED = { deadReason: 'daemon-only' } as const
+  const RECENT = { ...CRASHED, statusSinceMs: 97_000 }
   it.each<[string, Partial<Member>, { lease?: true; flows?: number; existing?: 'hold' | 'reset' }, string | undefined]>(
     [
       ['a planned restart', {}, { lease: true, existing: 'hold' }, 'is restarting'],
-      ['a recent crash', { ...CRASHED, statusSinceMs: 97_000 }, {}, 'lost its daemon 3 s ago, but its host is up'],
+      [
+        'a recent crash',
+        { ...RECENT, report: { ...gone.report, load: 0.1 } },
+        {},
+        'lost its daemon 3 s ago, but its host is up',
+      ],
+      ['a recent crash of an idle node', { ...RECENT, report: { ...gone.report, load: 0 } }, {}, undefined],
       [
         'an old crash with flows',
         CRASHED,
