@@ -1,8 +1,9 @@
 /**
  * UDP flow tracking (RFC 768): one flow per 5-tuple, with an idle timeout. Any packet can open a flow, so there are no
- * flow misses. If a backend node fails, its flows move to another node and are never held or reset.
+ * flow misses. Flows are never reset. If a backend node fails, they move to another node.
  *
  *   known flow, backend node up ──────▶ same backend node, unless its server is down and another node has one
+ *   session, node unresponsive ───────▶ hold, like a TCP connection, until the host responds or is confirmed down
  *   from a peer ──────────────────────▶ local
  *   known QUIC connection ID ─────────▶ that connection's backend node: the client's port has changed (quic-ids.ts)
  *   flow table full, VIP failover
@@ -19,7 +20,7 @@ import { type Packet, REASON, VERDICT_LOCAL } from './packet.ts'
 import { transportValid } from '../packet/checksum.ts'
 import { PROTOCOL_UDP } from '../packet/ip-view.ts'
 import { ID_WORDS } from './quic-ids.ts'
-import { EXISTING_FORWARD, NO_TABLE, FLOW_MISSES_HOLD, type Routing } from './routing.ts'
+import { EXISTING_FORWARD, EXISTING_RESET, NO_TABLE, FLOW_MISSES_HOLD, type Routing } from './routing.ts'
 import type { Shedding } from './shedding.ts'
 import type { SnapshotTable } from '../snapshot.ts'
 import type { TcpParts } from './tcp-flows.ts'
@@ -85,7 +86,7 @@ export class UdpFlows {
       }
       this.#seen(entry, nowMs)
       this.#read(entry, bytes)
-      return this.#choice.verdictFor(flows.destination[entry]!, REASON.entry)
+      return this.#verdictFor(flows.destination[entry]!, REASON.entry)
     }
     // Verify the checksum only if the packet changes flow state. The backend node's kernel verifies every packet.
     if (!checksumKnown && !this.#checksumRight(bytes)) return packet.drop(DROP['udp-checksum'])
@@ -104,7 +105,7 @@ export class UdpFlows {
   /** Predicts the verdict of `decide` without side effects or load shedding. `entry` is the flow's entry, or −1. */
   foresee(tableIndex: number, entry: number, sentByMember: boolean, missPolicy: number, nowMs: number): number {
     return entry >= 0 && this.#stays(tableIndex, entry, sentByMember)
-      ? this.#choice.verdictFor(this.#flows.destination[entry]!, REASON.entry)
+      ? this.#verdictFor(this.#flows.destination[entry]!, REASON.entry)
       : this.#place(tableIndex, entry, sentByMember, missPolicy, nowMs)
   }
 
@@ -124,10 +125,20 @@ export class UdpFlows {
     }
     // Packets from peers are never forwarded again, and stateless services do not use entries.
     if (sentByMember || stateless || isRefused || !this.#choice.holdsGeneration(entry)) return false
-    if (this.#routing.existing[destination] !== EXISTING_FORWARD) return false
+    const existing = this.#routing.existing[destination]
     // A one-off request can be retried on another node, but a confirmed session or QUIC connection cannot move.
     const isProven = !flow.isUnproven(this.#flows.state[entry]!) || this.#flows.ids.isOpen(entry)
-    return isProven || this.#routing.eligible[destination] === 1
+    if (isProven) return existing !== EXISTING_RESET
+    return existing === EXISTING_FORWARD && this.#routing.eligible[destination] === 1
+  }
+
+  /** Returns the verdict for a flow that keeps its backend node: `hold` while that node is unresponsive. */
+  #verdictFor(destination: number, why: number): number {
+    if (destination === flow.LOCAL || this.#routing.existing[destination] === EXISTING_FORWARD) {
+      return this.#choice.verdictFor(destination, why)
+    }
+    this.#packet.member = destination
+    return this.#packet.hold(REASON['entry-held'])
   }
 
   /**
@@ -136,7 +147,7 @@ export class UdpFlows {
    */
   #follow(hash: number, known: number, bytes: Uint8Array, nowMs: number): number {
     const destination = this.#flows.destination[known]!
-    const verdict = this.#choice.verdictFor(destination, REASON['connection-id'])
+    const verdict = this.#verdictFor(destination, REASON['connection-id'])
     this.#choice.count()
     const entry = this.#insert(hash, destination, nowMs)
     if (entry >= 0) this.#read(entry, bytes)

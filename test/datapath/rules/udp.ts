@@ -101,7 +101,7 @@ export function udpRules(Kind: typeof Harness): void {
       expect(h.count('flowsReceived')).toBe(1)
     })
 
-    it('replaces a dead or unresponsive backend node, and a suspect one only for unconfirmed flows', () => {
+    it('moves unconfirmed flows off a suspect backend node, and sessions off a replaced one', () => {
       const h = new Kind()
       const confirmed = (port: number): void => {
         h.send(query(port))
@@ -115,12 +115,25 @@ export function udpRules(Kind: typeof Harness): void {
       h.change({ tables: [{ ...h.snapshot.tables[0]!, ring: Uint16Array.from([C]) }] })
       expect(h.send(query(1)), 'confirmed, suspect').toBe('mac b')
       expect(h.send(query(3)), 'unconfirmed, suspect').toBe('ipip c')
-      h.changeMember(B, { existing: 'hold' })
-      expect(h.send(query(1)), 'silent').toBe('ipip c')
-      h.changeMember(C, { id: 'other', generation: 2 })
+      h.changeMember(B, { id: 'other', generation: 2 })
       h.change({ tables: [{ ...h.snapshot.tables[0]!, ring: Uint16Array.from([SELF]) }] })
       expect(h.send(query(1)), 'gone').toBe('local')
       expect(h.count('flowsRedirected')).toBe(3)
+    })
+
+    it('holds a session while its backend node is unresponsive, and moves it once the host is confirmed down', () => {
+      const h = new Kind({ ring: Uint16Array.of(B) })
+      h.send(query(1))
+      pass(h, 2_000)
+      h.send(query(1))
+      h.send(query(2))
+      h.change({ tables: [{ ...h.snapshot.tables[0]!, ring: Uint16Array.of(C) }] })
+      h.changeMember(B, { eligible: false, existing: 'hold' })
+      expect([h.send(query(1)), h.send(query(2))], 'unresponsive').toEqual(['hold', 'ipip c'])
+      h.changeMember(B, { existing: 'forward' })
+      expect(h.send(query(1)), 'responds again').toBe('mac b')
+      h.changeMember(B, { existing: 'reset' })
+      expect(h.send(query(1)), 'confirmed down').toBe('ipip c')
     })
 
     it('moves flows off a node whose server is down, including this node, if another node can serve', () => {
