@@ -43,6 +43,7 @@ import type { SipKey } from '../packet/siphash.ts'
 import type { Snapshot } from '../snapshot.ts'
 import { TcpFlows } from './tcp-flows.ts'
 import { UdpFlows } from './udp-flows.ts'
+import { firstPacketMs } from './udp-session-times.ts'
 import {
   VERDICT_DROP,
   VERDICT_HOLD,
@@ -259,8 +260,15 @@ export class ForwardingCore {
   exportFlows(query: FlowQuery, nowMs: number): FlowPage {
     const { flows, addresses, routing } = this
     const isActive = (entry: number) => this.#active.isActive(entry, nowMs)
-    return exportFlows({ table: flows, addresses, self: routing.self, isActive }, query)
+    const udpTimesOf = (entry: number) => ({
+      firstMs: firstPacketMs(flows, entry, nowMs),
+      lastMs: this.seenAtMs(entry),
+    })
+    return exportFlows({ table: flows, addresses, self: routing.self, isActive, udpTimesOf }, query)
   }
+
+  /** Returns the time of a flow's last packet, including packets that the eBPF datapath handled. */
+  readonly seenAtMs = (entry: number): number => this.#kernel?.seenAtMs(this.flows, entry) ?? this.flows.seenAtMs(entry)
 
   /** Copies a batch of last-seen times from the eBPF flow map into the flow table. See kernel-flow-table.ts. */
   noteSeen(isFirst: boolean, nowMs: number): boolean {

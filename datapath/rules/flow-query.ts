@@ -15,6 +15,7 @@ import * as flow from './flow-table.ts'
 import { STATE_NAMES, type FlowState, FLOW_STATES } from './flow-states.ts'
 import type { Ipv6Addresses } from './ipv6-addresses.ts'
 import { ID_WORDS } from './quic-ids.ts'
+import { type SessionTimes, TIME_WORDS } from './udp-session-times.ts'
 
 /** Filter for flow entries. Omitted fields match everything. */
 export interface FlowFilter {
@@ -82,6 +83,8 @@ export interface FlowPage {
    * one.
    */
   ids?: Uint32Array<ArrayBuffer>
+  /** `SessionTimes` of the UDP flows: `TIME_WORDS` per flow, zeros for a TCP flow. Omitted if there is no UDP flow. */
+  udpTimes?: Float64Array<ArrayBuffer>
 }
 
 /** Returns the page's buffers, as a transfer list for `postMessage`. */
@@ -158,6 +161,7 @@ export interface QueriedFlows {
   /** This node's index. */
   self: number
   isActive: (entry: number) => boolean
+  udpTimesOf: (entry: number) => SessionTimes
 }
 
 /** Builds the next page of a query with limited work. An empty page is not necessarily the last. */
@@ -204,7 +208,7 @@ function ipv6Of(clients: Uint32Array, addresses: Addresses): Uint8Array<ArrayBuf
 }
 
 function pageOf(
-  { table, self, isActive }: QueriedFlows,
+  { table, self, isActive, udpTimesOf }: QueriedFlows,
   entries: Int32Array,
   counts: Pick<FlowPage, 'matched' | 'active' | 'activeHere' | 'next'>,
 ): FlowPage {
@@ -238,6 +242,11 @@ function pageOf(
     page.seenMs[i] = table.seenAtMs(entry)
     page.createdMs[i] = table.createdAtMs(entry)
     page.isActive[i] = isActive(entry) ? 1 : 0
+    if (page.protocol[i] !== 17) continue
+    const { firstMs, lastMs } = udpTimesOf(entry)
+    page.udpTimes ??= new Float64Array(count * TIME_WORDS)
+    page.udpTimes[i * TIME_WORDS] = firstMs
+    page.udpTimes[i * TIME_WORDS + 1] = lastMs
   }
   if (hasIds) page.ids = ids
   return page

@@ -18,6 +18,7 @@ import { FLOW_STATES, type FlowState, STATE_CODES } from './flow-states.ts'
 import type { FlowEntry } from '../datapath.ts'
 import type { EndedFlows } from './ended-flows.ts'
 import { ID_WORDS } from './quic-ids.ts'
+import { firstPacketMs, reportWins, ASSUMED_DURATION_MS, type SessionTimes, TIME_WORDS } from './udp-session-times.ts'
 
 /** Flow lookup result: the flow is established on this node. */
 export const FLOW_IS_HERE = 1
@@ -30,6 +31,12 @@ export const FLOW_WAS_HERE = 2
  * that another node has for the same flow.
  */
 export const FLOW_OPENS_HERE = 3
+
+/**
+ * Every node imports the anycast UDP sessions of the whole cluster. They may fill only this share of its flow table,
+ * because most of them never reach the node.
+ */
+const ANYCAST_IMPORT_SHARE = 0.5
 
 /** Capacity of `NewFlowQueue`. */
 const NEW_FLOWS_MAX = 1_024
@@ -129,6 +136,10 @@ export interface HandoffFlows {
   generation: Uint32Array<ArrayBuffer>
   /** QUIC connection IDs, as in `FlowPage`. */
   ids?: Uint32Array<ArrayBuffer>
+  /** Packet times of UDP flows, as in `FlowPage`. Older versions do not report them. */
+  udpTimes?: Float64Array<ArrayBuffer>
+  /** When this node learned that the UDP flows may have changed their entry node. Defaults to `sinceMs`. */
+  movedMs?: number
 }
 
 export interface MergeResult {
@@ -174,7 +185,12 @@ export function createHandoffFlows(count: number, word: HandoffFlows['word'], si
 /** Returns a copy of the flows from `from` up to `to`. */
 export function sliceHandoffFlows(flows: HandoffFlows, from: number, to: number): HandoffFlows {
   const ids = flows.ids?.slice(from * ID_WORDS, to * ID_WORDS)
-  return { ...pickHanded(flows, (column) => column.slice(from, to)), ...(ids && { ids }) }
+  const udpTimes = flows.udpTimes?.slice(from * TIME_WORDS, to * TIME_WORDS)
+  return {
+    ...pickHanded(flows, (column) => column.slice(from, to)),
+    ...(ids && { ids }),
+    ...(udpTimes && { udpTimes }),
+  }
 }
 
 /** Returns a copy of the flows at the given indices. */
@@ -184,16 +200,25 @@ export function handoffFlowsAt(flows: HandoffFlows, places: readonly number[]): 
     for (const [to, from] of places.entries()) picked[to] = column[from]!
     return picked
   })
-  return flows.ids === undefined ? picked : { ...picked, ids: tuplesAt(flows.ids, places, ID_WORDS) }
+  const { ids, udpTimes } = flows
+  if (ids !== undefined) picked.ids = tuplesAt(ids, places, ID_WORDS)
+  if (udpTimes !== undefined) {
+    picked.udpTimes = new Float64Array(places.length * TIME_WORDS)
+    for (const [to, from] of places.entries()) {
+      picked.udpTimes.set(udpTimes.subarray(from * TIME_WORDS, (from + 1) * TIME_WORDS), to * TIME_WORDS)
+    }
+  }
+  return picked
 }
 
 type Column = Uint8Array<ArrayBuffer> | Uint16Array<ArrayBuffer> | Uint32Array<ArrayBuffer>
 
 function pickHanded(flows: HandoffFlows, pick: (column: Column) => Column): HandoffFlows {
-  const { word, sinceMs } = flows
+  const { word, sinceMs, movedMs } = flows
   return {
     word,
     sinceMs,
+    ...(movedMs !== undefined && { movedMs }),
     protocol: pick(flows.protocol) as Uint8Array<ArrayBuffer>,
     client: pick(flows.client) as Uint32Array<ArrayBuffer>,
     published: pick(flows.published) as Uint32Array<ArrayBuffer>,
@@ -213,7 +238,10 @@ export function transferOfHandoffFlows(flows: HandoffFlows): ArrayBuffer[] {
 /** Maps indices in `FLOW_STATES` to internal flow states. */
 const CODES: readonly number[] = FLOW_STATES.map((state: FlowState) => STATE_CODES[state])
 
-/** Merges the flows from index `from` up to `to` into the flow table. Call between packets. */
+/**
+ * Merges the flows from index `from` up to `to` into the flow table. Call between packets.
+ * @param seenAtMs returns the time of an entry's last packet, including packets that the eBPF datapath handled
+ */
 export function mergeHandoffFlows(
   table: flow.FlowTable,
   routing: Routing,
@@ -221,13 +249,21 @@ export function mergeHandoffFlows(
   nowMs: number,
   from = 0,
   to = flows.client.length,
+  seenAtMs = (entry: number): number => table.seenAtMs(entry),
 ): MergeResult {
   let taken = 0
-  for (let i = from; i < to; i++) if (takeOne(table, routing, flows, i, nowMs)) taken++
+  for (let i = from; i < to; i++) if (takeOne(table, routing, flows, i, nowMs, seenAtMs)) taken++
   return { taken, refused: to - from - taken }
 }
 
-function takeOne(table: flow.FlowTable, routing: Routing, flows: HandoffFlows, i: number, nowMs: number): boolean {
+function takeOne(
+  table: flow.FlowTable,
+  routing: Routing,
+  flows: HandoffFlows,
+  i: number,
+  nowMs: number,
+  seenAtMs: (entry: number) => number,
+): boolean {
   const client = flows.client[i]!
   const published = flows.published[i]!
   const ports = flows.ports[i]!
@@ -248,15 +284,28 @@ function takeOne(table: flow.FlowTable, routing: Routing, flows: HandoffFlows, i
   }
   const hash = table.hashOf(client, published, ports, protocol)
   const known = table.find(hash, client, published, ports, protocol)
+  const times = protocol === PROTOCOL_UDP ? timesAt(flows, i, state, nowMs) : undefined
+  const isAnycastUdp = times !== undefined && routing.isAnycast(published)
+  if (
+    known < 0 &&
+    isAnycastUdp &&
+    flows.word === 'destination' &&
+    table.entries >= table.capacity * ANYCAST_IMPORT_SHARE
+  )
+    return false
   if (known >= 0) {
     if (table.destination[known] === destination && table.generation[known] === generation) {
-      confirm(table, known, state, nowMs)
+      if (times === undefined) confirm(table, known, state, nowMs)
+      else confirmUdp(table, known, state, times, nowMs)
       if (flows.ids !== undefined) table.ids.take(known, flows.ids, i * ID_WORDS)
       return true
     }
     if (
-      protocol === PROTOCOL_UDP
-        ? existingUdpEntryWins(table, routing, known, flows, i)
+      times !== undefined
+        ? existingUdpEntryWins(table, routing, known, flows, i, times, {
+            firstMs: firstPacketMs(table, known, nowMs),
+            lastMs: seenAtMs(known),
+          })
         : existingTcpEntryWins(table, routing, known, flows, state)
     )
       return false
@@ -265,38 +314,72 @@ function takeOne(table: flow.FlowTable, routing: Routing, flows: HandoffFlows, i
     table.remove(known)
     if (isDisputed) return false
   }
-  const entry = table.insert(hash, client, published, ports, protocol, state, destination, generation, nowMs)
+  // A peer's anycast session is idle, and so does not count as load, until its packets reach this node.
+  const isIdle = isAnycastUdp && state === flow.UDP_CONFIRMED && destination !== flow.LOCAL
+  const entry = table.insert(
+    hash,
+    client,
+    published,
+    ports,
+    protocol,
+    isIdle ? flow.UDP_IDLE : state,
+    destination,
+    generation,
+    nowMs,
+  )
   if (entry < 0) return false
-  if (protocol === PROTOCOL_UDP) table.initialSequence[entry] = nowMs
+  if (times !== undefined) {
+    table.initialSequence[entry] = times.firstMs
+    table.setSeen(entry, times.lastMs)
+  }
   if (flows.ids !== undefined) table.ids.take(entry, flows.ids, i * ID_WORDS)
   return true
 }
 
+/** Returns the packet times of a handed-off UDP flow. A session without times is assumed to be active. */
+function timesAt({ udpTimes }: HandoffFlows, i: number, state: number, nowMs: number): SessionTimes {
+  if (udpTimes !== undefined) return { firstMs: udpTimes[i * TIME_WORDS]!, lastMs: udpTimes[i * TIME_WORDS + 1]! }
+  return { firstMs: state === flow.UDP_CONFIRMED ? nowMs - ASSUMED_DURATION_MS : nowMs, lastMs: nowMs }
+}
+
 /**
- * True if the existing UDP entry takes precedence over the handed-off flow. A peer's confirmed session normally takes
- * precedence, because any mid-session packet may have created the existing entry. The existing entry is kept if this
- * node saw the QUIC handshake. It is also kept if it is confirmed and the peer has no QUIC connection ID for the flow.
+ * True if the existing UDP entry takes precedence over the handed-off flow. A QUIC handshake proves the backend node.
+ * Otherwise a session takes precedence over an unconfirmed flow, because any mid-session packet may have created that
+ * flow. Between two sessions, the times of their packets decide.
  */
 function existingUdpEntryWins(
   table: flow.FlowTable,
   routing: Routing,
   entry: number,
-  { state, ids }: HandoffFlows,
+  { state, ids, udpTimes, sinceMs, movedMs = sinceMs }: HandoffFlows,
   i: number,
+  reported: SessionTimes,
+  known: SessionTimes,
 ): boolean {
   if (isGone(table, routing, entry)) return false
   if (table.ids.isOpen(entry) || CODES[state[i]!] !== flow.UDP_CONFIRMED) return true
   const isOpenThere = ids !== undefined && ids[i * ID_WORDS + 2] !== 0
-  return !isOpenThere && !flow.isUnproven(table.state[entry]!)
+  if (isOpenThere || flow.isUnproven(table.state[entry]!)) return false
+  return udpTimes === undefined || !reportWins(known, reported, movedMs)
 }
 
-/** Confirms an existing entry. A socket on the backend node proves that the flow is established. */
+/** Adds a peer's report to a UDP entry with the same backend node, so that a stale report cannot replace the entry. */
+function confirmUdp(table: flow.FlowTable, entry: number, state: number, times: SessionTimes, nowMs: number): void {
+  const lastMs = Math.max(table.seenAtMs(entry), times.lastMs)
+  if (state === flow.UDP_CONFIRMED) {
+    table.initialSequence[entry] = Math.min(firstPacketMs(table, entry, nowMs), times.firstMs)
+    if (flow.isUnproven(table.state[entry]!)) table.setState(entry, state, nowMs)
+  }
+  table.setSeen(entry, lastMs)
+}
+
+/** Confirms an existing TCP entry. A socket on the backend node proves that the flow is established. */
 function confirm(table: flow.FlowTable, entry: number, state: number, nowMs: number): void {
   const known = table.state[entry]!
   if (state === flow.ESTABLISHED && (known <= flow.OPENED || known === flow.FIN || known === flow.ENDED)) {
     table.setState(entry, state, nowMs)
-  } else if (known === flow.OPENED || known === flow.ESTABLISHED || known >= flow.UDP_YOUNG) {
-    // Refresh only open TCP flows and UDP flows. Refreshing a closed or half-open entry would hide that it is older
+  } else if (known === flow.OPENED || known === flow.ESTABLISHED) {
+    // Refresh only open flows. Refreshing a closed or half-open entry would hide that it is older
     // than the failover (see `isStale` in flow-misses.ts).
     table.touch(entry, nowMs)
   }

@@ -217,8 +217,8 @@ export class WorkerFlowTransfer {
   }
 
   #takePart(handed: HandoffFlows, from: number, to: number, sum: MergeResult, nowMs: number): void {
-    const { flows, routing, flowMisses } = this.#core
-    const taken = this.#core.duringHandoff(() => mergeHandoffFlows(flows, routing, handed, nowMs, from, to))
+    const { flows, routing, flowMisses, seenAtMs } = this.#core
+    const taken = this.#core.duringHandoff(() => mergeHandoffFlows(flows, routing, handed, nowMs, from, to, seenAtMs))
     for (let i = from; i < to; i++) {
       const [client, published, ports] = [handed.client[i]!, handed.published[i]!, handed.ports[i]!]
       flowMisses.asked.answered(this.#hashOf(client, published, ports), client, published, ports)

@@ -41,10 +41,10 @@ export async function exportAll(datapath: Pick<Datapath, 'exportFlows'>, nowMs: 
   const pages: HandoffFlows[] = []
   for (let from = 0; from >= 0;) {
     const page = await datapath.exportFlows({ filter: {}, from, limit: PAGE_FLOWS })
-    const { protocol, client, published, ports, state, destination, generation, ids } = page
+    const { protocol, client, published, ports, state, destination, generation, ids, udpTimes } = page
     if (client.length > 0) {
       const flows = { protocol, client, published, ports, state, destination, generation }
-      pages.push({ word: 'rewriter', sinceMs: nowMs, ...flows, ...(ids && { ids }) })
+      pages.push({ word: 'rewriter', sinceMs: nowMs, ...flows, ...(ids && { ids }), ...(udpTimes && { udpTimes }) })
     }
     from = page.next
   }

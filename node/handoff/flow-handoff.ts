@@ -4,7 +4,8 @@
  *
  *   pull-tracker.ts          decides when to pull each VIP's flows, and from which peers
  *   flow-pull.ts             pulls the flows page by page, and serves pulls from the kernel's sockets (own-flows.ts)
- *   new-flow-notifier.ts     reports TCP flows that start while the VIP moves; UDP sessions are pulled again instead
+ *   new-flow-notifier.ts     reports TCP flows that start while the VIP moves
+ *   udp-session-sync.ts      pulls the UDP sessions again instead, and also when an anycast VIP's entry nodes change
  *
  * A mid-stream packet that still has no flow entry is a flow miss. It is handled by:
  *
@@ -22,6 +23,8 @@ import type { SocketSource } from '../../datapath/linux/socket-reader.ts'
 import type { SocketScope } from '../../datapath/rules/local-sockets.ts'
 import { formatIpv4 } from '../../datapath/packet/bytes.ts'
 import { formatIpv6, ipNumber } from '../../datapath/packet/ip-text.ts'
+import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
+import { sliceHandoffFlows } from '../../datapath/rules/handoff-flows.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
 import type { SnapshotAddress } from '../../datapath/snapshot.ts'
 import type { CpuAccount } from '../../gossip/topic.ts'
@@ -51,6 +54,7 @@ import { flowMissAction, PreviousVipOwners, type NeighborProber } from './flow-m
 import { PullTracker, type Pull } from './pull-tracker.ts'
 import { PulledClaims } from './pulled-claims.ts'
 import { IdleFlows } from './idle-flows.ts'
+import { UdpSessionSync } from './udp-session-sync.ts'
 import { VanishedClients } from './vanished-clients.ts'
 
 /**
@@ -70,12 +74,6 @@ const LATE_ACCEPT_MS = SUBSCRIPTION_MS + LATE_ASK_MS
 const WAITING_MS = 10_000
 /** Maximum number of new flows per second accepted from one peer's notifications. */
 const LATE_PER_SECOND_MAX = 4_000
-/**
- * Delays after a flow sync at which the UDP sessions are pulled again, ms, to catch sessions that started while the VIP
- * was moving. Peers report only confirmed sessions. A QUIC session is confirmed quickly by its handshake, but other UDP
- * sessions take longer, so there are two pulls.
- */
-const ASK_AGAIN_MS = [1_000, 4_000] as const
 const HALF_OPEN = FLOW_STATES.indexOf('half-open')
 const PREVIOUS_OWNER_TEXTS = { dead: 'dead', left: 'left', returned: 'failback', drained: 'draining' } as const
 
@@ -121,6 +119,7 @@ export class FlowHandoff {
   readonly #ends: FlowEndNotifier
   readonly #endReceiver: FlowEndReceiver
   readonly #idleFlows: IdleFlows
+  readonly #udpSessions: UdpSessionSync
   readonly #search: FlowLookup
   readonly #previous: PreviousVipOwners
   readonly #vanished: VanishedClients
@@ -132,8 +131,6 @@ export class FlowHandoff {
   readonly #claims = new Map<string, PulledClaims>()
   /** Start time and progress of each running flow sync, by address. */
   readonly #inProgress = new Map<string, { sinceMs: number; flows: number; members: number }>()
-  /** Times at which to pull the UDP sessions again, by synced address. */
-  readonly #askAgainMs = new Map<string, readonly number[]>()
   readonly #lateAllowances = new Map<string, { left: number; untilMs: number }>()
   #members: readonly Member[] = []
   #seenVersion = -1
@@ -176,6 +173,12 @@ export class FlowHandoff {
       now,
     })
     this.#idleFlows = new IdleFlows({ datapath, asking, view: options.view, livePeers: () => this.#livePeers(), now })
+    this.#udpSessions = new UdpSessionSync({
+      view: options.view,
+      livePeers: () => this.#livePeers(),
+      isPulling: (address, member) => this.#pulls.waitsFor(address).includes(member),
+      pull: (...pull) => this.#pullUdpSessions(...pull),
+    })
     this.#search = new FlowLookup({
       asking,
       handoff: datapath.transfer,
@@ -258,7 +261,6 @@ export class FlowHandoff {
     this.#forgotten.delete(address)
     this.#claims.delete(address)
     this.#inProgress.delete(address)
-    this.#askAgainMs.delete(address)
     this.#noticeChanges(this.#options.now())
   }
 
@@ -299,7 +301,7 @@ export class FlowHandoff {
   tick(): void {
     const nowMs = this.#options.now()
     this.#startPulls(nowMs)
-    this.#askAgain(nowMs)
+    if (this.#options.speaksUdp()) this.#udpSessions.tick(nowMs)
     void this.#own.loadNewAddresses()
     this.#vanished.tick().catch((error: unknown) => this.#reportError(error, 'vanished clients'))
     if (nowMs - this.#expiredMs < 1_000) return
@@ -347,6 +349,7 @@ export class FlowHandoff {
 
   close(): void {
     for (const end of this.#endings) end()
+    this.#udpSessions.close()
     for (const address of this.#pulls.addresses) this.#pulls.end(address)
   }
 
@@ -387,10 +390,6 @@ export class FlowHandoff {
     for (const [address, { sinceMs, flows, members }] of this.#inProgress) {
       if (!this.#pulls.isPulled(address, nowMs)) continue
       this.#inProgress.delete(address)
-      this.#askAgainMs.set(
-        address,
-        ASK_AGAIN_MS.map((ms) => nowMs + ms),
-      )
       const left = this.#pulls.waitsFor(address).map((id) => this.#nameOf(id))
       const without = left.length === 0 ? '' : `; timed out waiting for ${left.join(', ')}`
       const why = `synced ${flows} flows from ${members} nodes in ${Math.round(nowMs - sinceMs)} ms${without}`
@@ -456,7 +455,8 @@ export class FlowHandoff {
       const result = await pullFrom({
         asking: this.#options.asking,
         handoff: this.#options.datapath.transfer,
-        belief: this.#belief(address, member, sinceMs, pull.rewritten),
+        // A peer that returns is pulled long after the sync began. Sessions that moved off it meanwhile stay moved.
+        belief: { ...this.#belief(address, member, sinceMs, pull.rewritten), movedMs: begunMs },
         question: {
           address: ipNumber(address),
           epoch: pull.epoch >>> 0,
@@ -490,27 +490,16 @@ export class FlowHandoff {
     }
   }
 
-  /** Pulls the UDP sessions again, to catch those that started while their VIP was moving. */
-  #askAgain(nowMs: number): void {
-    for (const [address, times] of this.#askAgainMs) {
-      const later = times.filter((timeMs) => timeMs > nowMs)
-      if (later.length === times.length) continue
-      if (later.length === 0) this.#askAgainMs.delete(address)
-      else this.#askAgainMs.set(address, later)
-      if (!this.#options.speaksUdp()) continue
-      for (const member of this.#livePeers()) void this.#pullUdpSessions(address, member)
-    }
-  }
-
-  async #pullUdpSessions(address: string, member: string): Promise<void> {
+  async #pullUdpSessions(address: string, member: string, movedMs: number, isWanted: () => boolean): Promise<void> {
     const { asking, datapath, now } = this.#options
     const { taken } = await pullFrom({
       asking,
       handoff: datapath.transfer,
-      belief: this.#belief(address, member, now(), false),
+      belief: this.#belief(address, member, movedMs, false),
       question: { address: ipNumber(address), epoch: 0, rewritten: false, udpSessions: 'only' },
-      admit: async (flows) => flows,
-      isWanted: () => this.#pulls.has(address) && this.#livePeers().includes(member),
+      // Version 0.1 responds with its TCP connections.
+      admit: async (flows) => (flows.protocol.includes(PROTOCOL_TCP) ? sliceHandoffFlows(flows, 0, 0) : flows),
+      isWanted,
       now,
     })
     this.counters.flowsPulled += taken
@@ -546,7 +535,7 @@ export class FlowHandoff {
     if (!this.#own.areKnown || !this.#isMember(from))
       throw new CannotAnswer('this node has not loaded its local flows yet')
     // Subscribe the peer to new flows before listing the sockets, so that no flow is missed in between.
-    if (request.list === 0) await this.#newFlows.listen(from, request.address)
+    if (request.list === 0 && request.udpSessions !== 'only') await this.#newFlows.listen(from, request.address)
     signal.throwIfAborted()
     return await this.#lists.answer(from, request, cpuAccount)
   }

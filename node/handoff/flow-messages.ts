@@ -5,8 +5,9 @@
  *
  *   request   | 1 version | 1 flags | 2 zero | 4 address | 4 epoch | 4 list | 4 page |
  *   page      | 1 version | 1 flags | 1 ports | 1 nodes | 4 address | 4 list | 4 next | 4 flows |
- *             | 2 per port | (1 + n) per node id | 8 or 10 per flow | 11 per QUIC connection |
+ *             | 2 per port | (1 + n) per node id | 8 to 14 per flow | 11 per QUIC connection |
  *   flow      | 4 client | 2 client port | 1 port index | 1 state | redirected flows only: 2 backend node index |
+ *             | UDP flows only, on request: 2 time since the first packet | 2 time since the last packet |
  *   QUIC      | 2 flow index | 4, 4 connection id hash | 1 connection id length |
  *
  * Integers are big-endian. At 8 bytes per flow, 100,000 flows take thirteen pages. Version 0.1 nodes do not request
@@ -15,6 +16,7 @@
 
 import { mayBeClientOf, PROTOCOL_TCP, PROTOCOL_UDP } from '../../datapath/packet/ip-view.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
+import { SESSION_AGE_MS_MAX, TIME_WORDS } from '../../datapath/rules/udp-session-times.ts'
 import { createHandoffFlows, type HandoffFlows, sliceHandoffFlows } from '../../datapath/rules/handoff-flows.ts'
 import { ID_WORDS } from '../../datapath/rules/quic-ids.ts'
 import type { Topic } from '../../gossip/topic.ts'
@@ -47,10 +49,17 @@ const PLACES_MAX = 255
 const FLAG_REWRITTEN = 1
 const FLAG_UDP_SESSIONS = 2
 const FLAG_NO_SOCKETS = 4
+const FLAG_AGES = 8
 /** Bits in a page's flags byte. */
 const PAGE_FLAG_REWRITTEN = 1
 const PAGE_FLAG_IDS = 2
+const PAGE_FLAG_AGES = 4
 const ID_BYTES = 11
+/** On a page with ages, each UDP flow is followed by its two ages, as 16-bit multiples of `AGE_UNIT_MS`. */
+const AGES_BYTES = 4
+const AGE_UNIT_MS = SESSION_AGE_MS_MAX / 0xffff
+/** Index of the first UDP state in `FLOW_STATES`. */
+const FIRST_UDP_STATE = FLOW_STATES.indexOf('unconfirmed')
 
 export interface PullRequest {
   /** Service address as an unsigned integer. */
@@ -63,6 +72,8 @@ export interface PullRequest {
    * connections, or instead of them.
    */
   udpSessions: 'none' | 'too' | 'only'
+  /** Set to request the ages of UDP flows. Older versions cannot decode them, and ignore this request. */
+  ages?: true
   /** List id from the first page; 0 starts a new list. */
   list: number
   page: number
@@ -78,6 +89,8 @@ export interface HandedFlow {
   destination?: string
   /** QUIC connection id in the datapath's export format: `ID_WORDS` 32-bit words. */
   id?: Uint32Array
+  /** Time since a UDP flow's first and last packet. Either all UDP flows of a page have ages, or none. */
+  ages?: { firstMs: number; lastMs: number }
 }
 
 export interface PulledFlows {
@@ -95,10 +108,10 @@ export interface PulledFlows {
 const FLAGS_OF = { none: 0, too: FLAG_UDP_SESSIONS, only: FLAG_UDP_SESSIONS | FLAG_NO_SOCKETS } as const
 
 export function encodePullRequest(request: PullRequest): Uint8Array {
-  const { address, epoch, rewritten, udpSessions, list, page } = request
+  const { address, epoch, rewritten, udpSessions, ages, list, page } = request
   const view = new DataView(new ArrayBuffer(REQUEST_BYTES))
   view.setUint8(0, VERSION)
-  view.setUint8(1, (rewritten ? FLAG_REWRITTEN : 0) | FLAGS_OF[udpSessions])
+  view.setUint8(1, (rewritten ? FLAG_REWRITTEN : 0) | FLAGS_OF[udpSessions] | (ages ? FLAG_AGES : 0))
   for (const [i, value] of [address, epoch, list, page].entries()) view.setUint32(4 + i * 4, value)
   return new Uint8Array(view.buffer)
 }
@@ -111,6 +124,7 @@ export function decodePullRequest(bytes: Uint8Array): PullRequest | undefined {
     epoch: view.getUint32(8),
     rewritten: (bytes[1]! & FLAG_REWRITTEN) !== 0,
     udpSessions: udpSessionsOf(bytes[1]!),
+    ...((bytes[1]! & FLAG_AGES) !== 0 && { ages: true }),
     list: view.getUint32(12),
     page: view.getUint32(16),
   }
@@ -153,7 +167,8 @@ export function fitPage(
     const isNewPort = !ports.has(flow.publishedPort)
     const isNewId = id !== undefined && !ids.has(id)
     const idBytes = flow.id === undefined ? 0 : ID_BYTES
-    const bytes = each + idBytes + (isNewPort ? 2 : 0) + (isNewId ? 1 + Buffer.byteLength(id) : 0)
+    const agesBytes = flow.ages === undefined ? 0 : AGES_BYTES
+    const bytes = each + idBytes + agesBytes + (isNewPort ? 2 : 0) + (isNewId ? 1 + Buffer.byteLength(id) : 0)
     const isFull = fitting.length === PAGE_FLOWS_MAX || bytes > bytesLeft
     if (isFull || (isNewPort && ports.size === PLACES_MAX) || (isNewId && ids.size === PLACES_MAX)) {
       rest.push(flow)
@@ -180,10 +195,14 @@ export function encodePage({ word, address, list, next, flows }: PulledFlows): U
   const nameBytes = names.reduce((sum, { length }) => sum + 1 + length, 0)
   const each = word === 'ends' ? FLOW_BYTES : REWRITTEN_BYTES
   const connections = flows.flatMap(({ id }, place) => (id === undefined ? [] : [{ id, place }]))
-  const flowBytes = flows.length * each + connections.length * ID_BYTES
+  const withAges = flows.filter(({ ages }) => ages !== undefined).length
+  const flowBytes = flows.length * each + withAges * AGES_BYTES + connections.length * ID_BYTES
   const bytes = new Uint8Array(HEADER_BYTES + ports.length * 2 + nameBytes + flowBytes)
   const view = viewOf(bytes)
-  const pageFlags = (word === 'ends' ? 0 : PAGE_FLAG_REWRITTEN) | (connections.length > 0 ? PAGE_FLAG_IDS : 0)
+  const pageFlags =
+    (word === 'ends' ? 0 : PAGE_FLAG_REWRITTEN) |
+    (connections.length > 0 ? PAGE_FLAG_IDS : 0) |
+    (withAges > 0 ? PAGE_FLAG_AGES : 0)
   bytes.set([VERSION, pageFlags, ports.length, ids.length])
   for (const [i, value] of [address, list, next, flows.length].entries()) view.setUint32(4 + i * 4, value)
   let at = HEADER_BYTES
@@ -198,13 +217,17 @@ export function encodePage({ word, address, list, next, flows }: PulledFlows): U
   }
   const placeOfPort = new Map(ports.map((port, i) => [port, i]))
   const placeOfId = new Map(ids.map((id, i) => [id, i]))
-  for (const { client, clientPort, publishedPort, state, destination } of flows) {
+  for (const { client, clientPort, publishedPort, state, destination, ages } of flows) {
     view.setUint32(at, client)
     view.setUint16(at + 4, clientPort)
     bytes[at + 6] = placeOfPort.get(publishedPort)!
     bytes[at + 7] = state
     if (word !== 'ends') view.setUint16(at + 8, placeOfId.get(destination!)!)
     at += each
+    if (ages === undefined) continue
+    view.setUint16(at, ageUnits(ages.firstMs))
+    view.setUint16(at + 2, ageUnits(ages.lastMs))
+    at += AGES_BYTES
   }
   for (const { id, place } of connections) {
     view.setUint16(at, place)
@@ -214,6 +237,10 @@ export function encodePage({ word, address, list, next, flows }: PulledFlows): U
     at += ID_BYTES
   }
   return bytes
+}
+
+function ageUnits(ageMs: number): number {
+  return Math.round(Math.min(Math.max(0, ageMs), SESSION_AGE_MS_MAX) / AGE_UNIT_MS)
 }
 
 export function decodePage(bytes: Uint8Array): PulledFlows | undefined {
@@ -231,11 +258,11 @@ export function decodePage(bytes: Uint8Array): PulledFlows | undefined {
     at += 1 + length
   }
   const each = word === 'ends' ? FLOW_BYTES : REWRITTEN_BYTES
-  const end = at + count * each
   const hasIds = (bytes[1]! & PAGE_FLAG_IDS) !== 0
-  if (hasIds ? bytes.length <= end || (bytes.length - end) % ID_BYTES !== 0 : bytes.length !== end) return undefined
+  const hasAges = (bytes[1]! & PAGE_FLAG_AGES) !== 0
   const flows: HandedFlow[] = []
-  for (; at < end; at += each) {
+  while (flows.length < count) {
+    if (at + each > bytes.length) return undefined
     const [portPlace, state] = [bytes[at + 6]!, bytes[at + 7]!]
     if (portPlace >= portCount || state >= FLOW_STATES.length) return undefined
     const flow: HandedFlow = {
@@ -249,8 +276,15 @@ export function decodePage(bytes: Uint8Array): PulledFlows | undefined {
       if (id === undefined) return undefined
       flow.destination = id
     }
+    at += each
+    if (hasAges && state >= FIRST_UDP_STATE) {
+      if (at + AGES_BYTES > bytes.length) return undefined
+      flow.ages = { firstMs: view.getUint16(at) * AGE_UNIT_MS, lastMs: view.getUint16(at + 2) * AGE_UNIT_MS }
+      at += AGES_BYTES
+    }
     flows.push(flow)
   }
+  if (hasIds ? bytes.length <= at || (bytes.length - at) % ID_BYTES !== 0 : bytes.length !== at) return undefined
   for (; at < bytes.length; at += ID_BYTES) {
     const flow = flows[view.getUint16(at)]
     if (flow === undefined || flow.id !== undefined) return undefined
@@ -265,9 +299,6 @@ function viewOf({ buffer, byteOffset, byteLength }: Uint8Array): DataView {
 
 // -- validation ------------------------------------------------------------------------------------------------------
 
-/** Index of the first UDP state in `FLOW_STATES`. */
-const FIRST_UDP_STATE = FLOW_STATES.indexOf('unconfirmed')
-
 export interface ValidationContext {
   /** Service address whose flows were requested. */
   address: number
@@ -278,6 +309,8 @@ export interface ValidationContext {
   mayHaveRewritten: boolean
   /** Start time of the pull, CLOCK_BOOTTIME ms. */
   sinceMs: number
+  /** See `HandoffFlows.movedMs`. */
+  movedMs?: number
   /** Returns a node's current index and generation in the datapath; undefined for an unknown node. */
   indexOf: (id: string) => { index: number; generation: number } | undefined
   isService: (protocol: number, port: number) => boolean
@@ -290,14 +323,21 @@ export interface ValidationContext {
  * it redirected. Each flow must be for the requested address and a configured service, and must have a valid client
  * address. All other flows are rejected and counted. A compromised peer can therefore misreport only flows whose
  * packets it could manipulate anyway.
+ * @param nowMs when the page arrived
  * @returns the flows to add to the datapath, and the number of rejected flows
  */
-export function acceptedFlows(page: PulledFlows, belief: ValidationContext): { flows: HandoffFlows; refused: number } {
+export function acceptedFlows(
+  page: PulledFlows,
+  belief: ValidationContext,
+  nowMs = belief.sinceMs,
+): { flows: HandoffFlows; refused: number } {
   const word = page.word === 'ends' ? 'destination' : 'rewriter'
   const isRefused = page.address !== belief.address || (page.word === 'rewritten' && !belief.mayHaveRewritten)
   const flows = createHandoffFlows(isRefused ? 0 : page.flows.length, word, belief.sinceMs)
   const hasIds = page.flows.some(({ id }) => id !== undefined)
   const ids = new Uint32Array(hasIds ? flows.client.length * ID_WORDS : 0)
+  const hasAges = page.flows.some(({ ages }) => ages !== undefined)
+  const udpTimes = new Float64Array(hasAges ? flows.client.length * TIME_WORDS : 0)
   let count = 0
   for (const flow of isRefused ? [] : page.flows) {
     const { client, clientPort, publishedPort, state } = flow
@@ -318,8 +358,10 @@ export function acceptedFlows(page: PulledFlows, belief: ValidationContext): { f
     flows.destination[count] = index.index
     flows.generation[count] = index.generation
     if (isUdp && flow.id !== undefined) ids.set(flow.id, count * ID_WORDS)
+    if (flow.ages !== undefined) udpTimes.set([nowMs - flow.ages.firstMs, nowMs - flow.ages.lastMs], count * TIME_WORDS)
     count++
   }
   if (hasIds) flows.ids = ids
+  if (hasAges) Object.assign(flows, { udpTimes, movedMs: belief.movedMs })
   return { flows: sliceHandoffFlows(flows, 0, count), refused: page.flows.length - count }
 }

@@ -14,6 +14,7 @@ import { type CpuAccount, NO_CPU_ACCOUNT } from '../../gossip/topic.ts'
 import type { Datapath } from '../../datapath/datapath.ts'
 import type { FlowFilter, FlowPage } from '../../datapath/rules/flow-query.ts'
 import { ID_WORDS } from '../../datapath/rules/quic-ids.ts'
+import { TIME_WORDS } from '../../datapath/rules/udp-session-times.ts'
 import type { LocalSockets } from '../../datapath/rules/local-sockets.ts'
 import {
   acceptedFlows,
@@ -97,7 +98,12 @@ export async function pullFrom(options: MemberPullOptions): Promise<PullResult> 
 async function pullOnce(options: MemberPullOptions, result: PullResult, untilMs: number): Promise<void> {
   const { admit, asking, handoff, belief, question: request, isWanted, now } = options
   const ask = (list: number, page: number): Promise<Uint8Array> => {
-    const asked = asking.ask(belief.from, TOPIC_PULL, encodePullRequest({ ...request, list, page }), ANSWER_MS)
+    const asked = asking.ask(
+      belief.from,
+      TOPIC_PULL,
+      encodePullRequest({ ...request, ages: true, list, page }),
+      ANSWER_MS,
+    )
     // Avoid an unhandled rejection if the pull ends before this response is awaited.
     asked.catch(() => undefined)
     return asked
@@ -109,7 +115,7 @@ async function pullOnce(options: MemberPullOptions, result: PullResult, untilMs:
     if (answer === undefined || (page > 0 && answer.list !== list)) throw new Error('the peer sent an invalid page')
     if (answer.next !== page + 1 && answer.next !== LAST_PAGE) throw new Error('the peer sent pages out of order')
     if (answer.next !== LAST_PAGE) next = ask(answer.list, answer.next)
-    const { flows, refused } = acceptedFlows(answer, belief)
+    const { flows, refused } = acceptedFlows(answer, belief, now())
     const admitted = await admit(flows)
     const sum = await handoff.take(admitted)
     result.pages++
@@ -154,6 +160,8 @@ interface List {
   rewritten: boolean
   /** Whether to include UDP sessions and their QUIC connection ids. */
   udpSessions: boolean
+  /** Whether the peer can decode the ages of UDP flows. */
+  ages: boolean
   /** Flows that did not fit on the previous page. */
   left: Pick<PulledFlows, 'word' | 'flows'> | undefined
   /** Number of the last page sent. `given` caches that page for retries. */
@@ -221,6 +229,7 @@ export class FlowLists {
       nextEntry: wantsEntries ? 0 : -1,
       rewritten,
       udpSessions,
+      ages: request.ages === true,
       left: undefined,
       page: -1,
       given: new Uint8Array(),
@@ -290,7 +299,8 @@ export class FlowLists {
     return flows
   }
 
-  #pick(page: FlowPage, { rewritten, udpSessions }: List, flows: HandedFlow[]): void {
+  #pick(page: FlowPage, { rewritten, udpSessions, ages: wantsAges }: List, flows: HandedFlow[]): void {
+    const nowMs = this.#options.now()
     const { self, idOf } = this.#options.members()
     for (let i = 0; i < page.client.length; i++) {
       const isUdp = page.protocol[i] === 17
@@ -298,13 +308,15 @@ export class FlowLists {
       const id = udpSessions ? idAt(page, i) : undefined
       // Report a QUIC session as confirmed as soon as its handshake is complete, regardless of its age.
       const state = isUdp && id !== undefined ? CONFIRMED : page.state[i]!
+      const ages = isUdp && wantsAges ? agesAt(page, i, nowMs) : undefined
       if (!rewritten) {
-        if (state === CONFIRMED) flows.push({ ...flowOf(page, i), state, ...(id && { id }) })
+        if (state === CONFIRMED) flows.push({ ...flowOf(page, i), state, ...(id && { id }), ...(ages && { ages }) })
         continue
       }
       if (isUdp ? state > CONFIRMED : endsHere || (state !== ESTABLISHED && state !== FIN)) continue
       const destination = endsHere ? self.id : idOf(page.destination[i]!, page.generation[i]!)
-      if (destination !== undefined) flows.push({ ...flowOf(page, i), state, destination, ...(id && { id }) })
+      if (destination !== undefined)
+        flows.push({ ...flowOf(page, i), state, destination, ...(id && { id }), ...(ages && { ages }) })
     }
   }
 }
@@ -316,6 +328,10 @@ function flowOf(page: FlowPage, i: number): Pick<HandedFlow, 'client' | 'clientP
 
 function idAt({ ids }: FlowPage, i: number): Uint32Array | undefined {
   return ids === undefined || ids[i * ID_WORDS + 2] === 0 ? undefined : ids.slice(i * ID_WORDS, (i + 1) * ID_WORDS)
+}
+
+function agesAt({ udpTimes }: FlowPage, i: number, nowMs: number): HandedFlow['ages'] {
+  return udpTimes && { firstMs: nowMs - udpTimes[i * TIME_WORDS]!, lastMs: nowMs - udpTimes[i * TIME_WORDS + 1]! }
 }
 
 function isEnded({ sockets, left, nextEntry }: List): boolean {

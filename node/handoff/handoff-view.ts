@@ -17,6 +17,11 @@ export interface HandoffView {
    * Returns the peers that are entry nodes for a service address: its owner, or all live peers for an anycast address.
    */
   othersAnnouncing: (published: number) => readonly string[]
+  /**
+   * The addresses for which this node is or may become an entry node. Each has a text that changes whenever flows may
+   * move to this node: the live nodes and the announcers of an anycast address, or the epoch of a floating VIP.
+   */
+  entryNodes: ReadonlyMap<string, string>
   isAnycast: (address: string) => boolean
   /** Whether an address is the alias of this node's IP, which cannot fail over. */
   isOwn: (address: string) => boolean
@@ -58,7 +63,15 @@ function handoffView({ known, addresses, self, links }: ClusterState): HandoffVi
         .map(({ record }) => record.id),
     ]),
   )
+  const live = known.filter(({ member: { status } }) => status === 'alive' || status === 'suspect').map(({ id }) => id)
+  const entryNodes = new Map<string, string>()
+  for (const { address, vipOwners, isAnycast, epoch } of addresses) {
+    const announcers = vipOwners.map(({ record }) => record.id)
+    if (isAnycast === true) entryNodes.set(address, `${live.toSorted().join()} ${announcers.toSorted().join()}`)
+    else if (announcers.includes(self.id)) entryNodes.set(address, String(epoch))
+  }
   return {
+    entryNodes,
     self: { id: self.id, index: self.index },
     indexOf: (id) => byId.get(id),
     idOf(index, generation) {

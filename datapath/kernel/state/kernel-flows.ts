@@ -24,6 +24,7 @@ import {
 import { put32 } from '../../packet/bytes.ts'
 import { PROTOCOL_TCP } from '../../packet/ip-view.ts'
 import type { ForwardingCore } from '../../rules/core.ts'
+import { ASSUMED_DURATION_MS } from '../../rules/udp-session-times.ts'
 import { FlowMirror } from './flow-mirror.ts'
 import { type FoundFlow, KnownFlows, readKnown, seenAt, takeId, wholeGeneration, writeKnown } from './known.ts'
 import { KEY, KNOWN, KNOWN_WATCHED, LAYOUT, LAYOUTS, SHARED, timeOf } from './layout.ts'
@@ -403,7 +404,8 @@ function insert({ flows, routing }: Rules, found: FoundFlow, nowMs: number): boo
     flows.nextSequence[entry] = found.next
     flows.lastAck[entry] = found.acknowledged
   } else {
-    flows.initialSequence[entry] = nowMs
+    // The eBPF maps do not store when a session started.
+    flows.initialSequence[entry] = state === UDP_UNCONFIRMED ? nowMs : seenMs - ASSUMED_DURATION_MS
     takeId(flows, entry, found)
   }
   flows.setSeen(entry, seenMs)

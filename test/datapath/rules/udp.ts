@@ -1,8 +1,9 @@
 /** Tests UDP flow tracking: backend selection, timeouts, validation and ICMP errors. */
 import { describe, expect, it } from 'vitest'
 import { DROP } from '../../../datapath/counters.ts'
+import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
 import { flowsOf } from '../../../datapath/rules/flow-query.ts'
-import { type Harness, B, C, P1, P2, SELF, tableOf } from '../../../lab/harness/core-harness.ts'
+import { Harness, B, C, P1, P2, SELF, tableOf } from '../../../lab/harness/core-harness.ts'
 import {
   familyInUse,
   icmpError,
@@ -15,7 +16,7 @@ import {
   withByte,
 } from '../../../lab/harness/packets.ts'
 import { socketsOn } from '../linux/socket-lists.ts'
-import { importFlows } from '../../../datapath/rules/handoff-flows.ts'
+import { importFlows, mergeHandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
 
 /** @param Kind what decides about packets: the core alone, or behind the programs in the kernel */
 export function udpRules(Kind: typeof Harness): void {
@@ -329,6 +330,118 @@ export function udpRules(Kind: typeof Harness): void {
       expect([other.send(query(1)), other.send(query(2))]).toEqual(['mac b', 'ipip c'])
       const wrong = flows.map((item) => ({ ...item, state: 'established' as const }))
       expect(importFlows(other.core.flows, other.core.routing, wrong, other.nowMs)).toBe(0)
+    })
+  })
+
+  describe('UDP: flow sync', () => {
+    /** Sends a packet every second, to a backend node that a new flow must get. */
+    function session(h: Harness, backend: number, seconds: number): void {
+      h.change({ tables: [{ ...h.snapshot.tables[0]!, ring: Uint16Array.of(backend) }] })
+      h.send(query(1))
+      for (let i = 0; i < seconds; i++) {
+        pass(h, 1_000)
+        h.send(query(1))
+      }
+    }
+
+    /** A peer's session: its backend node, and the seconds since its first and last packet. */
+    type Report = [backend: number, first?: number, last?: number]
+
+    function report(h: Harness, [backend, first, last]: Report, movedSecondsAgo = 0, port = 1): number {
+      const source = new Harness()
+      source.send(query(port))
+      const { protocol, client, published, ports, state, destination, generation } = source.core.exportFlows(
+        { filter: {}, from: 0, limit: 1 },
+        source.nowMs,
+      )
+      const flows = {
+        word: 'destination' as const,
+        sinceMs: h.nowMs - movedSecondsAgo * 1_000,
+        protocol,
+        client,
+        published,
+        ports,
+        state: state.fill(FLOW_STATES.indexOf('confirmed')),
+        destination: destination.fill(backend),
+        generation: generation.fill(1),
+        ...(first !== undefined && { udpTimes: Float64Array.of(h.nowMs - first * 1_000, h.nowMs - last! * 1_000) }),
+      }
+      const { taken } = mergeHandoffFlows(h.core.flows, h.core.routing, flows, h.nowMs, 0, 1, h.core.seenAtMs)
+      h.keepUp()
+      return taken
+    }
+
+    const rows: [name: string, seconds: number, idle: number, moved: number, reports: Report[], then: string][] = [
+      ['corrects a guess that lasted until a slow sync ended', 6, 0, 6, [[C, 60, 7]], 'ipip c'],
+      ['corrects a guess for a session that was idle', 3, 0, 3, [[C, 200, 100]], 'ipip c'],
+      ['corrects an entry that remains from an earlier guess', 3, 20, 0, [[C, 60, 1]], 'ipip c'],
+      ['corrects an entry of a session that has moved since', 3, 20, 0, [[C, 15, 0]], 'ipip c'],
+      ["ignores a peer's earlier guess", 8, 0, 0, [[C, 6, 4]], 'mac b'],
+      ["ignores a peer's current guess", 8, 3, 3, [[C, 3, 0]], 'mac b'],
+      ['ignores a backend node that the session has left', 6, 0, 0, [[C, 60, 6]], 'mac b'],
+      [
+        "prefers the older of two peers' sessions",
+        1,
+        0,
+        0,
+        [
+          [SELF, 30, 27],
+          [C, 60, 1],
+        ],
+        'ipip c',
+      ],
+      [
+        'prefers it in either order',
+        1,
+        0,
+        0,
+        [
+          [C, 60, 1],
+          [SELF, 30, 27],
+        ],
+        'ipip c',
+      ],
+      [
+        'keeps a correct guess that its backend node has confirmed',
+        1,
+        0,
+        0,
+        [
+          [B, 60, 0],
+          [C, 30, 27],
+        ],
+        'mac b',
+      ],
+      ['from an older version corrects an unconfirmed flow', 1, 0, 0, [[C]], 'ipip c'],
+      ['from an older version keeps a session', 3, 0, 3, [[C]], 'mac b'],
+    ]
+    it.each(rows)('%s', (_name, seconds, idle, moved, reports, then) => {
+      const h = new Kind()
+      pass(h, 1_000)
+      session(h, B, seconds)
+      pass(h, idle * 1_000)
+      for (const one of reports) report(h, one, moved)
+      expect(h.send(query(1))).toBe(then)
+    })
+
+    it("reports the times of a session's first and last packet", () => {
+      const h = new Kind()
+      const startMs = h.nowMs
+      session(h, B, 8)
+      pass(h, 5_000)
+      const [firstMs, lastMs] = h.core.exportFlows({ filter: {}, from: 0, limit: 1 }, h.nowMs).udpTimes!
+      // The eBPF maps store the last packet's time with a resolution of about one second.
+      expect(Math.abs(firstMs! - startMs)).toBeLessThan(100)
+      expect(Math.abs(lastMs! - startMs - 8_000)).toBeLessThan(1_100)
+    })
+
+    it("imports peers' anycast sessions as idle, into at most half of the flow table", () => {
+      const h = new Kind({}, 16)
+      h.change({ addresses: h.snapshot.addresses.map((one) => ({ ...one, isAnycast: true })) })
+      const taken = Array.from({ length: 9 }, (_, i) => report(h, [C, 60, 0], 0, i + 1))
+      expect(taken).toEqual([1, 1, 1, 1, 1, 1, 1, 1, 0])
+      expect(h.shared.flowsByMember[C]).toBe(0)
+      expect(h.send(query(1))).toBe('ipip c')
     })
   })
 

@@ -15,7 +15,7 @@ import { FlowHandoff } from '../../../node/handoff/flow-handoff.ts'
 import { createLogger } from '../../../node/log.ts'
 import { FakeDatapath } from '../../compliance/fake-datapath.ts'
 import { member, tableOf } from '../../../lab/harness/core-harness.ts'
-import { familyInUse, ipv6Of, tcpPacket, useFamily } from '../../../lab/harness/packets.ts'
+import { familyInUse, ipv6Of, tcpPacket, udpPacket, useFamily } from '../../../lab/harness/packets.ts'
 import { socketsOn } from '../../datapath/linux/socket-lists.ts'
 import { untilPasses } from '../../patience.ts'
 import { reading, type BytesHandler } from '../fake-asks.ts'
@@ -94,13 +94,14 @@ class Side {
       askClient: () => undefined,
       known: [],
       scope: () => new SocketScope([numberOf(P)], [80]),
-      isService: (protocol, port) => protocol === PROTOCOL_TCP && port === 80,
+      isService: (protocol, port) => port === (protocol === PROTOCOL_TCP ? 80 : 53),
       speaksUdp: () => this.speaksUdp,
       view: () => ({
         self: { id, index: NAMES.indexOf(name) },
         indexOf: (of) => ({ index: NAMES.indexOf(of.slice(3) as Name), generation: this.generation }),
         idOf: (index) => `id-${NAMES[index]!}`,
         othersAnnouncing: () => NAMES.filter((one) => one !== name).map((one) => `id-${one}`),
+        entryNodes: new Map([[textOf(P), '']]),
         isAnycast: () => this.isAnycast,
         isOwn: () => false,
         isOurs: () => false,
@@ -136,7 +137,10 @@ class Side {
           flowMisses: { do: 'hold' },
         },
       ],
-      services: [{ protocol: 6, port: 80, table: 0 }],
+      services: [
+        { protocol: 6, port: 80, table: 0 },
+        { protocol: 17, port: 53, table: 0 },
+      ],
       tables: [tableOf({ localLimit: 1_000 })],
       leaseUntilMs: boottimeMs() + 60_000,
     })
@@ -248,7 +252,23 @@ describe.each([4, 6] as const)('after the failover of an IPv%i VIP', (family) =>
       a.nowMs += ms
       a.handoff.tick()
       expect(asked()).toBe(times)
+      await new Promise((resolve) => setImmediate(resolve))
     }
+  })
+
+  it("a peer's older UDP session corrects a session of an anycast address", async () => {
+    const datagramsAt = (side: Side, ...agesMs: number[]): void => {
+      const packet = udpPacket({ source: CLIENT, sourcePort: 7, destination: P, destinationPort: 53 })
+      for (const ageMs of agesMs) side.datapath.core.decide(packet, 0, packet.length, true, true, side.nowMs - ageMs)
+    }
+    datagramsAt(b, 20_000, 2_600)
+    datagramsAt(a, 2_500, 0)
+    expect(await a.flows()).toContain(`${CLIENT} 7 a confirmed`)
+    a.isAnycast = true
+    a.handoff.tick()
+    await untilPasses(async () => expect(await a.flows()).toContain(`${CLIENT} 7 b confirmed`))
+    synAt(b, 8)
+    expect(wire.asked, 'TCP flows are not reported').toEqual(['id-a pull'])
   })
 
   it('no flow table is scanned for UDP sessions without a UDP service', async () => {

@@ -54,6 +54,21 @@ const page: fc.Arbitrary<PulledFlows> = fc.oneof(
 )
 
 describe('pages', () => {
+  it('carry the ages of UDP flows, and are rejected if truncated', () => {
+    const one = { client: CLIENT, clientPort: 7, publishedPort: 53, state: FLOW_STATES.indexOf('confirmed') }
+    const flows = [
+      { ...one, state: FLOW_STATES.indexOf('established') },
+      { ...one, ages: { firstMs: 61_200, lastMs: 300 }, id: Uint32Array.of(1, 2, 8) },
+      { ...one, ages: { firstMs: 1e9, lastMs: -5 } },
+    ]
+    const bytes = encodePage({ word: 'ends', address: P, list: 1, next: LAST_PAGE, flows })
+    expect(decodePage(bytes)?.flows).toEqual([flows[0], flows[1], { ...one, ages: { firstMs: 6_553_500, lastMs: 0 } }])
+    for (let length = 0; length < bytes.length; length++) expect(decodePage(bytes.subarray(0, length))).toBeUndefined()
+    const { fitting } = fitPage('ends', Array<HandedFlow>(PAGE_FLOWS_MAX).fill(flows[2]!))
+    const full = encodePage({ word: 'ends', address: P, list: 1, next: LAST_PAGE, flows: fitting })
+    expect(full.length).toBeLessThanOrEqual(MESSAGE_BYTES_MAX)
+  })
+
   it('survive a round trip', () => {
     fc.assert(
       fc.property(page, (written) => {

@@ -49,7 +49,10 @@ class Answering {
     const { udpSessions } = this
     const ids = Uint32Array.from({ length: count * 3 }, (_, i) => (i % 3 === 2 ? 20 : i))
     return {
-      ...(udpSessions && { ids }),
+      ...(udpSessions && {
+        ids,
+        udpTimes: Float64Array.from({ length: count * 2 }, (_, i) => (i % 2 === 0 ? -9_000 : -200)),
+      }),
       matched: count,
       active: count,
       activeHere: 0,
@@ -102,6 +105,16 @@ describe('pages', () => {
     ])
     expect((await one.ask('c', P, { udpSessions: 'only' })).flows).toHaveLength(2)
     expect((await one.ask('b', P)).flows, 'a member of version 0.1').toHaveLength(1)
+  })
+
+  it('contain the ages of UDP sessions only on request, because older versions cannot decode them', async () => {
+    const one = new Answering()
+    one.entries = 1
+    one.udpSessions = true
+    const agesOf = async (request: Partial<PullRequest>) =>
+      (await one.ask('a', P, { udpSessions: 'only', ...request })).flows.map(({ ages }) => ages)
+    expect(await agesOf({ ages: true })).toEqual([{ firstMs: 9_000, lastMs: 200 }])
+    expect(await agesOf({})).toEqual([undefined])
   })
 })
 

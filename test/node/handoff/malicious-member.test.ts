@@ -61,6 +61,7 @@ class Host {
         indexOf,
         idOf: (index) => ids[index],
         othersAnnouncing: () => (self === ASKER ? [] : [ids[ASKER]!]),
+        entryNodes: new Map(),
         isAnycast: () => false,
         isOwn: () => false,
         isOurs: () => false,

@@ -1,0 +1,94 @@
+/**
+ * Schedules the pulls of UDP sessions after an address's entry nodes have changed. UDP has no flow lookup, so only these
+ * pulls correct a session that its new entry node has placed on the wrong backend node. Pure, except for the `pull`
+ * callback.
+ *
+ *   this node becomes a VIP's owner ──────────────────────────▶ pull after 1 and 4 s, in addition to the flow sync
+ *   the nodes that are alive or announce an anycast VIP change ▶ pull at once, and after 1, 4 and 35 s
+ */
+import type { HandoffView } from './handoff-view.ts'
+
+/**
+ * Peers report only confirmed sessions. A QUIC session is confirmed quickly by its handshake, but other UDP sessions take
+ * longer, so two pulls are needed to catch the sessions that started during the change.
+ */
+const FLOATING_MS = [1_000, 4_000]
+/**
+ * The last pull follows the switch to the new Maglev table, 30 s after a join (member-history.ts). A router that rehashes
+ * later than that then finds entries for the sessions that the old table placed.
+ */
+const ANYCAST_MS = [0, ...FLOATING_MS, 35_000]
+/** A pull later than this after a change no longer corrects sessions that started during the change. */
+const CORRECTING_MS = 5_000
+
+export interface UdpSessionSyncOptions {
+  view: () => Pick<HandoffView, 'entryNodes' | 'isAnycast'>
+  livePeers: () => readonly string[]
+  /** Whether the flow sync is pulling from a peer. A second pull would replace the peer's list for the first. */
+  isPulling: (address: string, member: string) => boolean
+  /** Pulls a peer's sessions, and never rejects. @param movedMs time of the change */
+  pull: (address: string, member: string, movedMs: number, isWanted: () => boolean) => Promise<void>
+}
+
+interface Schedule {
+  entryNodes: string
+  changedMs: number
+  /** Remaining delays after `changedMs`. */
+  delaysMs: readonly number[]
+  /** Time of the earliest change that a peer has not been asked about yet, by peer. */
+  due: Map<string, number>
+  running: Set<string>
+}
+
+export class UdpSessionSync {
+  readonly #options: UdpSessionSyncOptions
+  readonly #schedules = new Map<string, Schedule>()
+
+  constructor(options: UdpSessionSyncOptions) {
+    this.#options = options
+  }
+
+  /** Starts the pulls that are due. Call it every control loop round. */
+  tick(nowMs: number): void {
+    const { entryNodes, isAnycast } = this.#options.view()
+    for (const address of this.#schedules.keys()) if (!entryNodes.has(address)) this.#schedules.delete(address)
+    for (const [address, nodes] of entryNodes) {
+      let schedule = this.#schedules.get(address)
+      if (schedule?.entryNodes !== nodes) {
+        const { due = new Map<string, number>(), running = new Set<string>() } = schedule ?? {}
+        const delaysMs = isAnycast(address) ? ANYCAST_MS : FLOATING_MS
+        schedule = { entryNodes: nodes, changedMs: nowMs, delaysMs, due, running }
+        this.#schedules.set(address, schedule)
+      }
+      this.#queue(schedule, nowMs)
+      this.#start(address, schedule)
+    }
+  }
+
+  /** Abandons all pulls. */
+  close(): void {
+    this.#schedules.clear()
+  }
+
+  #queue(schedule: Schedule, nowMs: number): void {
+    const { changedMs, delaysMs, due } = schedule
+    const [delayMs = Infinity] = delaysMs
+    if (changedMs + delayMs > nowMs) return
+    schedule.delaysMs = delaysMs.filter((ms) => changedMs + ms > nowMs)
+    const movedMs = delayMs < CORRECTING_MS ? changedMs : nowMs
+    for (const member of this.#options.livePeers()) if (!due.has(member)) due.set(member, movedMs)
+  }
+
+  #start(address: string, { due, running }: Schedule): void {
+    const { livePeers, isPulling, pull } = this.#options
+    for (const [member, movedMs] of due) {
+      if (running.has(member) || isPulling(address, member)) continue
+      due.delete(member)
+      const isWanted = (): boolean =>
+        this.#schedules.get(address)?.running === running && livePeers().includes(member) && !isPulling(address, member)
+      if (!isWanted()) continue
+      running.add(member)
+      void pull(address, member, movedMs, isWanted).finally(() => running.delete(member))
+    }
+  }
+}
