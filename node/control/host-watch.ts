@@ -56,8 +56,13 @@ export const HOLD_UNVOUCHED_MS = 30_000
  * differ by this much.
  */
 export const MASS_WINDOW_MS = 10_000
-/** Maximum time that flow misses are held while a dead peer may still own the flow. */
-const UNDECIDED_MAX_MS = HOLD_AFTER_REFUSAL_MS
+/**
+ * Maximum time that flow misses are held for a dead peer whose host is up. A Linux client retransmits for about this
+ * long (net.ipv4.tcp_retries2).
+ */
+export const UNDECIDED_MAX_MS = 15 * 60_000
+/** Maximum time that flow misses are held for a host that neither responds nor can be confirmed down. */
+export const UNDECIDED_SILENT_MS = 30_000
 /** Number of probe timeouts required to confirm that a host is down. */
 export const PROBE_TIMEOUTS_MIN = 3
 /** Probe intervals for an unresponsive host and for a host that responds. */
@@ -92,6 +97,8 @@ interface Watched {
   pathReplyMs: number
   /** Time at which the peer was declared dead. */
   deadMs: number
+  /** Time of the latest reply to a host probe. */
+  hostReplyMs: number
   /** Latest probe result; `foundMs` is its arrival time. */
   finding: HostFinding | undefined
   foundMs: number
@@ -133,13 +140,15 @@ export class HostWatch {
   }
 
   /**
-   * Whether a dead peer may still have flows that no other node knows about. True until the peer's host is confirmed
-   * down, or for at most `UNDECIDED_MAX_MS`, after which its clients have probably timed out. If the host is up, its
-   * daemon has that long to restart.
+   * Whether a dead peer may still have flows that no other node knows about. A host that is up keeps its sockets
+   * until its daemon returns. A host that has not been probed counts as up, because only held flow misses start the
+   * probes.
    */
   isAnyUndecided(nowMs: number): boolean {
-    for (const { status, isGone, deadMs } of this.#byId.values()) {
-      if (status === 'dead' && !isGone && nowMs - deadMs < UNDECIDED_MAX_MS) return true
+    for (const { status, isGone, deadMs, finding, hostReplyMs, pathReplyMs } of this.#byId.values()) {
+      if (status !== 'dead' || isGone || nowMs - deadMs >= UNDECIDED_MAX_MS) continue
+      if (finding === undefined || isReply(finding)) return true
+      if (nowMs - Math.max(deadMs, hostReplyMs, pathReplyMs) < UNDECIDED_SILENT_MS) return true
     }
     return false
   }
@@ -198,7 +207,9 @@ export class HostWatch {
     // receive the host's earlier replies.
     this.#sign(watched, nowMs)
     if (finding === 'refuses') watched.heldUntilMs = nowMs + HOLD_AFTER_REFUSAL_MS
-    if (finding !== 'unknown') watched.isGone = false
+    if (finding === 'unknown') return
+    watched.isGone = false
+    watched.hostReplyMs = nowMs
   }
 
   #note(member: Member, { nowMs, unsure: stale, pathReplyMs }: HostWatchInput): void {
@@ -288,13 +299,16 @@ export class HostWatch {
 /** Decides how to handle flows to a dead peer whose host is not confirmed down. */
 function held({ finding, silentRounds, pathReplyMs }: Watched, nowMs: number): 'forward' | 'hold' {
   if (nowMs - pathReplyMs < PATH_REPLY_FRESH_MS) return 'forward'
-  const lives = finding === 'answers' || finding === 'refuses'
-  return lives && silentRounds === 0 ? 'forward' : 'hold'
+  return isReply(finding) && silentRounds === 0 ? 'forward' : 'hold'
+}
+
+function isReply(finding: HostFinding | undefined): boolean {
+  return finding === 'answers' || finding === 'refuses'
 }
 
 function isDue({ status, finding, asked, askedMs }: Watched, isWanted: () => boolean, nowMs: number): boolean {
   if (status === 'alive' || asked >= ASKED_MAX_PER_HOST) return false
-  const lives = status === 'dead' && (finding === 'answers' || finding === 'refuses')
+  const lives = status === 'dead' && isReply(finding)
   return nowMs - askedMs >= (lives ? PROBE_LIVE_EVERY_MS : ASK_EVERY_MS) && isWanted()
 }
 
@@ -308,6 +322,7 @@ function newcomer({ status, deadReason, reportVersion }: Member, nowMs: number):
     aliveMs: nowMs,
     pathReplyMs: -Infinity,
     deadMs: nowMs,
+    hostReplyMs: -Infinity,
     finding: undefined,
     foundMs: -Infinity,
     silentRounds: 0,

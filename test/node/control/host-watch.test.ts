@@ -8,6 +8,8 @@ import {
   HOLD_UNVOUCHED_MS,
   HostWatch,
   PATH_REPLY_FRESH_MS,
+  UNDECIDED_MAX_MS,
+  UNDECIDED_SILENT_MS,
   type HostFinding,
 } from '../../../node/control/host-watch.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
@@ -121,12 +123,29 @@ describe('flow misses that may belong to a dead node', () => {
     expect(new Set(scene.asked.map(({ id }) => id))).toEqual(new Set(['id-h3']))
   })
 
-  it('are held for a limited time if the host is up without its daemon', () => {
-    const scene = new Scene(5)
-    scene.set('h3', { status: 'dead', deadReason: 'daemon-only' })
-    scene.run(HOLD_AFTER_REFUSAL_MS - 1_000)
+  it.each([
+    { host: 'responds to probes', deadReason: 'silent', flowMissesWait: true },
+    { host: 'has refused a connection', deadReason: 'daemon-only', flowMissesWait: false },
+    { host: 'has not been probed yet', deadReason: 'silent', flowMissesWait: false },
+  ] as const)('are held until clients time out if the host $host', ({ deadReason, flowMissesWait }) => {
+    const scene = new Scene(2)
+    scene.flows.clear()
+    scene.flowMissesWait = flowMissesWait
+    scene.set('h2', { status: 'dead', deadReason })
+    scene.run(120_000)
     expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(true)
-    scene.run(1_200)
+    scene.run(UNDECIDED_MAX_MS - 119_000)
+    expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(false)
+  })
+
+  it('are held for a short time after the last response of a host that cannot be confirmed down', () => {
+    const scene = new Scene(2)
+    scene.set('h2', { status: 'dead', deadReason: 'daemon-only' })
+    scene.run(60_000)
+    scene.findings.set('id-h2', 'unknown')
+    scene.run(UNDECIDED_SILENT_MS - 6_000)
+    expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(true)
+    scene.run(6_100)
     expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(false)
   })
 
