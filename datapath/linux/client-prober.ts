@@ -20,6 +20,12 @@ import * as libc from './libc.ts'
 const SOCKADDR_IN_BYTES = 16
 const SOCKADDR_IN6_BYTES = 28
 const SOCKADDR_IN6_ADDRESS = 8
+/**
+ * An IPv6 SYN is routed as if it were addressed to ::1. For a raw socket's packet, the kernel clones the route, and the
+ * probed socket caches that clone. A clone of the VIP's route would block the deletion of the VIP's device
+ * (../host/anycast-device.ts) until the socket closes.
+ */
+const IPV6_LOOPBACK = Uint8Array.of(0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1)
 const RAW = libc.SOCK_RAW | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC
 
 export interface ProbedConnection {
@@ -50,7 +56,7 @@ export class ClientProber {
     to.fill(0)
     if (ipv6 !== undefined) {
       put16(to, 0, libc.AF_INET6 << 8)
-      to.set(isRedirected ? ipv6.client : ipv6.published, SOCKADDR_IN6_ADDRESS)
+      to.set(isRedirected ? ipv6.client : IPV6_LOOPBACK, SOCKADDR_IN6_ADDRESS)
       return this.#send(this.#ipv6Fd, length, address, SOCKADDR_IN6_BYTES)
     }
     put16(to, 0, libc.AF_INET << 8)

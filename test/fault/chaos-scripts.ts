@@ -1,5 +1,5 @@
 /** The chaos steps that have several phases or checks of their own. */
-import { readdirSync, rmSync } from 'node:fs'
+import { readdirSync, readFileSync, rmSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { join } from 'node:path'
 import { describeError } from '../../lab/errors.ts'
@@ -106,11 +106,18 @@ export async function powerFailure(context: StepContext, { host, durationMs }: S
 }
 
 /** Runs `dpr node stop`. @returns a function that records the end of the outage */
-async function stopNode({ cluster, ledger }: StepContext, host: string): Promise<() => void> {
+async function stopNode({ cluster, ledger, violated }: StepContext, host: string): Promise<() => void> {
   const over = ledger.outage(host, 'stop')
-  const { stderr } = await cluster.dpr(host, 'node', 'stop', '--timeout', '2s')
+  const logged = (): string => readFileSync(cluster.lab.paths(host).daemonLog, 'utf8')
+  const before = logged().length
+  const { code, stderr } = await cluster.dpr(host, 'node', 'stop', '--timeout', '2s')
   const hasExited = () => !cluster.lab.daemonRunning(host)
   await eventually(`the daemon of ${host} exits (${stderr.trim()})`, hasExited, Boolean, { withinMs: PATIENCE_MS })
+  // E_STOP_CUT only reports that connections outlasted the short drain.
+  if (code !== 0 && !stderr.includes('E_STOP_CUT'))
+    violated(`dpr node stop on ${host} exited with code ${code}: ${stderr.trim()}`)
+  // The command can succeed although the daemon's cleanup failed, because the command repeats the cleanup.
+  else if (logged().includes('"event":"undo-failed"', before)) violated(`the daemon of ${host} failed to clean up`)
   return over
 }
 

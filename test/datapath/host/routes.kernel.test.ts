@@ -1,4 +1,5 @@
 /** Anycast routes: present while the daemon runs, kept for a lease time after it exits, and removed by a stop. */
+import { once } from 'node:events'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
 import { hasIpv6 } from '../../../lab/spec.ts'
@@ -69,6 +70,32 @@ describe('anycast routes', () => {
     await program.must({ do: 'undo' })
     await program.kill()
     expect(host.run('ip address show lo; ip route; ip -br link')).toBe(before)
+  })
+
+  it.runIf(hasIpv6())('are removed by a stop while a probed IPv6 connection is open', async () => {
+    const CLIENT = '2001:db8:1::2'
+    host.run('ip address add 2001:db8:1::1/64 dev eth0 nodad')
+    host.runInClient(`ip address add ${CLIENT}/64 dev eth0 nodad && ip route add ${A6} via 2001:db8:1::1`)
+    program = host.program()
+    await program.must({ do: 'prepare', plan: plan() })
+    const script = `
+      import { once } from 'node:events'
+      import { createServer } from 'node:net'
+      import { ClientProber } from '${import.meta.resolve('../../../datapath/linux/client-prober.ts')}'
+      import { parseIpv6 } from '${import.meta.resolve('../../../datapath/packet/ip-text.ts')}'
+      const server = createServer().listen(80, '::')
+      console.log('listening')
+      const [{ remotePort }] = await once(server, 'connection')
+      const ipv6 = { client: parseIpv6('${CLIENT}'), published: parseIpv6('${A6}') }
+      new ClientProber().ask({ client: 0, published: 0, ports: remotePort * 0x10000 + 80, ipv6 })
+      console.log('probed')`
+    const output = host.start([process.execPath, '--input-type=module', '-e', script]).stdout!
+    await once(output, 'data')
+    host.start([process.execPath, '-e', `net.connect(80, '${A6}')`], 'client')
+    await once(output, 'data')
+    expect(host.run('nstat -asz TcpExtTCPSYNChallenge')).toMatch(/Challenge +1 /u)
+    await program.must({ do: 'undo' })
+    expect(host.run('ip -br link')).not.toContain('dpranycast0')
   })
 
   it.each(['kill -9', 'a restart'])('stay for a lease after %s, and the next daemon keeps them', async (how) => {
