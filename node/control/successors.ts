@@ -42,9 +42,10 @@ export function redirectedFlows({ known, engine: datapath }: ClusterState): numb
 }
 
 /** Returns the data that is needed to stop this node later if its daemon is no longer running. */
-export function servedOf({ config, shared }: ClusterState): Served {
+export function servedOf({ addresses, config, shared }: ClusterState): Served {
   const ports = config.services.filter(({ protocol }) => protocol === 'tcp').map(({ port }) => port)
-  return { ports: [...new Set(ports)], shared, drainMs: config.exits.drainTimeoutMs }
+  const anycast = addresses.filter(({ isAnycast }) => isAnycast).map(({ address }) => address)
+  return { ports: [...new Set(ports)], shared, anycast, drainMs: config.exits.drainTimeoutMs }
 }
 
 /** Adapts the control plane to the interface that the drain logic needs. */

@@ -187,6 +187,8 @@ export interface Served {
   ports: readonly number[]
   /** VIPs that a peer announces or could take over. */
   shared: readonly string[]
+  /** Anycast VIPs. The journal lists them only while their routes are announced. */
+  anycast?: readonly string[]
   /** Drain timeout of a stop. */
   drainMs: number
 }
@@ -194,6 +196,7 @@ export interface Served {
 const servedSchema = z.object({
   ports: z.array(z.int().min(1).max(65_535)),
   shared: z.array(z.string()),
+  anycast: z.array(z.string()).default([]),
   drainMs: z.int().min(0),
 })
 const journalSchema = z.object({ bootId: z.string(), addresses: z.array(z.string()) })
@@ -258,8 +261,8 @@ export class ClientResets {
    * Saves the served ports and VIPs, so that `dpr node stop` can reset client connections even after this daemon has
    * died. Call it periodically.
    */
-  note({ ports, shared, drainMs }: Served): void {
-    const text = `${JSON.stringify({ ports, shared, drainMs })}\n`
+  note({ ports, shared, anycast, drainMs }: Served): void {
+    const text = `${JSON.stringify({ ports, shared, anycast, drainMs })}\n`
     if (text === this.#text) return
     this.#text = text
     void this.#saver.save()
@@ -306,7 +309,7 @@ export class ClientResets {
     const served = this.#read(FILE, servedSchema)
     const journal = this.#read(JOURNAL, journalSchema)
     if (served === undefined || journal?.bootId !== readBootId()) return undefined
-    const ours = journal.addresses
+    const ours = [...new Set([...journal.addresses, ...served.anycast])]
     const shared = ours.filter((address) => served.shared.includes(address))
     const ending = shared.length < ours.length && (await this.#isHostEnding()) ? ours : shared
     const numbers = ending.filter((address) => parseIp(address) !== undefined).map(ipNumber)

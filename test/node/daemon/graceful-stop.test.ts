@@ -43,6 +43,13 @@ describe('connections are reset', () => {
     expect([ended, said]).toEqual([[addresses, '80 443'], ['reset the remaining client connections']])
   })
 
+  it('for an anycast VIP, which has left `lo` during the drain', async () => {
+    const { clients, ended } = host()
+    clients.note({ ...SERVED, anycast: [P3] })
+    await clients.send()
+    expect(ended).toEqual([`${P1} ${P3}`, '80 443'])
+  })
+
   it('by the stop command after the daemon has died, which then deletes the saved state', async () => {
     const { clients, make, ended, runtimeDirectory } = host()
     clients.note({ ...SERVED, shared: [] })
