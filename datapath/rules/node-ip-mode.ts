@@ -3,7 +3,8 @@
  * this folder, a node IP is represented by its alias address.
  *
  *   entry node, from the network   to the node IP ─────▶ treat as to the alias; local packets stay unmodified
- *   entry node, from a tunnel      from the alias ─────▶ relay to the client if the sender is the flow's backend node
+ *   entry node, from a tunnel      from the alias ─────▶ relay to the client if the sender is the flow's backend node,
+ *                                                        or if it is an empty ACK of an unknown flow
  *   backend node, outgoing         from the alias ─────▶ tunnel to the entry node; answer with a RST if that node is gone
  *   any node, from the network     to or from an alias ▶ drop
  */
@@ -14,9 +15,19 @@ import type { Fragments } from './fragments.ts'
 import type { Handshakes } from './handshakes.ts'
 import type { IcmpErrors } from './icmp-errors.ts'
 import { type Packet, REASON, VERDICT_REPLY, VERDICT_RESET } from './packet.ts'
-import { PROTOCOL_ICMP, PROTOCOL_ICMPV6, PROTOCOL_TCP, PROTOCOL_UDP, TCP_ACK, TCP_RST } from '../packet/ip-view.ts'
-import type { LocalAliasAddress, Routing } from './routing.ts'
-import type { BackendLookup } from './backend-lookup.ts'
+import {
+  IPV6_DESTINATION,
+  isInvalidClient,
+  PROTOCOL_ICMP,
+  PROTOCOL_ICMPV6,
+  PROTOCOL_TCP,
+  PROTOCOL_UDP,
+  TCP_ACK,
+  TCP_RST,
+} from '../packet/ip-view.ts'
+import { isInvalidIpv6Client } from '../packet/ipv6-number.ts'
+import { type LocalAliasAddress, NO_TABLE, type Routing } from './routing.ts'
+import { type BackendLookup, UNKNOWN } from './backend-lookup.ts'
 
 /** No verdict: continue with the other rules. */
 export const UNDECIDED = 0
@@ -121,7 +132,9 @@ export class NodeIpRules {
     packet.own = own
     if (packet.ttl <= 1) return packet.drop(DROP['ip-ttl'])
     if (packet.fragmentOffset > 0) return this.#fragments.later(false, nowMs)
-    const isAllowed = this.#isFromBackend(bytes, own.address, nowMs) && this.#answer(bytes, nowMs)
+    const backend = this.#backendOf(bytes, own.address, nowMs)
+    const isAllowed =
+      backend === UNKNOWN ? this.#isClientProbe(bytes, nowMs) : this.#isSender(backend) && this.#answer(bytes, nowMs)
     const verdict = isAllowed ? VERDICT_REPLY : packet.drop(DROP['inner-reply'])
     if (packet.moreFragments) {
       this.#fragments.first(verdict, nowMs)
@@ -130,22 +143,45 @@ export class NodeIpRules {
     return verdict
   }
 
-  /** True if this node redirected the flow to the peer that sent the reply. */
-  #isFromBackend(bytes: Uint8Array, alias: number, nowMs: number): boolean {
+  /** Returns the backend node of the reply's flow, as `BackendLookup.of` does. */
+  #backendOf(bytes: Uint8Array, alias: number, nowMs: number): number {
     const packet = this.#packet
     const { protocol, destination, destinationPort, sourcePort } = packet
     const ports = ((destinationPort << 16) | sourcePort) >>> 0
-    const member =
-      protocol === PROTOCOL_TCP || protocol === PROTOCOL_UDP
-        ? this.#whereabouts.of(protocol, destination, alias, ports, nowMs)
-        : this.#icmp.repliedBy(bytes, alias, nowMs)
+    return protocol === PROTOCOL_TCP || protocol === PROTOCOL_UDP
+      ? this.#whereabouts.of(protocol, destination, alias, ports, nowMs)
+      : this.#icmp.repliedBy(bytes, alias, nowMs)
+  }
+
+  /**
+   * True if the reply is an empty ACK from a service to a valid client address: a challenge ACK or a keepalive probe.
+   * This node may have removed the flow while the backend node was unreachable. The client's response is a flow miss,
+   * so a flow lookup takes it to the backend node. If the client is gone, that response is the RST that closes the socket.
+   */
+  #isClientProbe(bytes: Uint8Array, nowMs: number): boolean {
+    const packet = this.#packet
+    const routing = this.#routing
+    const { protocol, flags, source, sourcePort, destination } = packet
+    if (protocol !== PROTOCOL_TCP || flags !== TCP_ACK || packet.tcpPayloadBytes > 0 || packet.moreFragments)
+      return false
+    if (routing.tableOf(protocol, sourcePort, source) === NO_TABLE) return false
+    if (packet.isIpv6 ? isInvalidIpv6Client(bytes, packet.offset + IPV6_DESTINATION) : isInvalidClient(destination))
+      return false
+    const isService =
+      routing.flowMissPolicyOf(destination) !== undefined || routing.localAliasByNodeIp(destination) !== undefined
+    return !isService && !routing.isNoClient(destination, nowMs)
+  }
+
+  /** True if this peer sent the reply. */
+  #isSender(member: number): boolean {
+    const packet = this.#packet
     if (this.#routing.address[member] !== packet.sender || this.#routing.present[member] !== 1) return false
     packet.member = member
     return true
   }
 
   /**
-   * Updates the handshake record of the flow that `#isFromBackend` found. Returns true if the reply should be relayed
+   * Updates the handshake record of the flow that `#backendOf` found. Returns true if the reply should be relayed
    * to the client.
    */
   #answer(bytes: Uint8Array, nowMs: number): boolean {

@@ -249,7 +249,7 @@ export function handshakeRules(Kind: typeof Harness): void {
 
     it('a reply without a flow is dropped, whichever slot its client hashes to', () => {
       const h = nodeIpCluster({ stateless })
-      expect(client(h, NODE_IP).replyFrom(B, 'A')).toBe('drop inner-reply')
+      expect(client(h, NODE_IP).replyFrom(B)).toBe('drop inner-reply')
       const reply = udpPacket({ source: ALIAS, destination: CLIENT, sourcePort: 53, destinationPort: 1 })
       expect(tunnelFrom(h, B, reply)).toBe('drop inner-reply')
     })

@@ -230,8 +230,20 @@ export function ownAddressRules(Kind: typeof Harness): void {
       expect(fromB(packet())).toBe('drop inner-reply')
     })
 
+    it('is relayed without a flow entry only if it is an empty ACK from a service to a client', () => {
+      const ack = { destinationPort: 3, flags: 'A' }
+      expect(fromC(answer(ack))).toBe('reply')
+      const changes = [{ payload: pattern(1) }, { flags: 'RA' }, { flags: 'FA' }, { sourcePort: 22 }]
+      const reserved = familyInUse() === 4 ? ['127.0.0.1', '224.0.0.1'] : []
+      const destinations = [...reserved, P1, OWN, THEIRS].map((destination) => ({ destination }))
+      for (const change of [...changes, ...destinations]) {
+        expect(fromC(answer({ ...ack, ...change })), JSON.stringify(change)).toMatch(/^drop/)
+      }
+    })
+
     it('is dropped if another peer sends it or the flow is local', () => {
       expect(fromC(answer())).toBe('drop inner-reply')
+      expect(fromC(answer({ flags: 'A' }))).toBe('drop inner-reply')
       expect(fromC(said())).toBe('drop inner-reply')
       h.change({ tables: [{ ...h.snapshot.tables[0]!, localLimit: Infinity }] })
       expect(h.send(tcpPacket({ destination: OWN, sourcePort: 4 }))).toBe('local')
