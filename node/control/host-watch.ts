@@ -323,7 +323,8 @@ function newcomer({ status, deadReason, reportVersion }: Member, nowMs: number):
     pathReplyMs: -Infinity,
     deadMs: nowMs,
     hostReplyMs: -Infinity,
-    finding: undefined,
+    // After a restart, all saved peers are dead at first. Keep forwarding until a probe shows that a host is down.
+    finding: status === 'dead' ? 'answers' : undefined,
     foundMs: -Infinity,
     silentRounds: 0,
     askedMs: -Infinity,

@@ -112,7 +112,7 @@ it('with the TUN datapath, connections survive, and the next daemon resumes thei
   const events = logLines(lab, 'h1').slice(before)
   const resumed = events.findIndex(({ event }) => event === 'packets')
   expect(events[resumed]?.['flows']).toBeGreaterThan(EACH)
-  expect(resumed).toBeLessThan(events.findIndex(({ event }) => event === 'member-joined'))
+  expect(resumed).toBeLessThan(events.findIndex(({ event }) => event === 'member-joined' || event === 'member-status'))
   // Some packets are lost, and no connection.
   await kept.sentAgain()
 })

@@ -596,3 +596,14 @@ it('probes a peer in node-IP mode until it is confirmed down, even without flows
   scene.run(10_000)
   expect([scene.existing('h2'), scene.asked]).toEqual(['reset', []])
 })
+
+it('forwards to a peer that is dead when first seen, until a probe goes unanswered', () => {
+  const watch = new HostWatch(RESET_AFTER_MS)
+  const members = [memberOf('h2', {}, { status: 'dead', deadReason: 'silent' })]
+  const input = { members, flowsAt: () => 1, pathReplyMs: () => 0, isRestarting: () => false }
+  const update = (nowMs: number) => watch.update({ ...input, flowMissesWait: false, unsure: false, nowMs })
+  expect([update(1_000), watch.existing('id-h2')]).toEqual([['id-h2'], 'forward'])
+  watch.found('id-h2', 'silent', 1_000, 1_400)
+  update(1_400)
+  expect(watch.existing('id-h2')).toBe('hold')
+})
