@@ -276,8 +276,12 @@ export class FlowHandoff {
       previous: this.#previous,
       isAnyLiving: this.#livePeers().length > 0,
       isAlone: this.#isAlone,
-      isAnybodyOut: this.#options.isAnyUndecided() || this.#search.isAnyLate,
+      isAnybodyOut: this.#isAnybodyOut,
     })
+  }
+
+  get #isAnybodyOut(): boolean {
+    return this.#options.isAnyUndecided() || this.#search.isAnyLate
   }
 
   get #isAlone(): boolean {
@@ -421,7 +425,7 @@ export class FlowHandoff {
       return [address, what, ...Object.values(to)].join(' ')
     })
     // The handling of addresses without a flow sync depends on these values.
-    const others = [this.#pulls.isStarting(nowMs), this.#livePeers().length > 0, this.#isAlone]
+    const others = [this.#pulls.isStarting(nowMs), this.#livePeers().length > 0, this.#isAlone, this.#isAnybodyOut]
     const treatments = [...others, ...held].join(', ')
     if (treatments === this.#treatments) return
     this.#treatments = treatments

@@ -2,7 +2,7 @@
  * Finds dead local connections after a network partition. While this host was unreachable, peers may have reset its
  * clients' connections, or the clients may have timed out, without this host noticing. An idle server socket would then
  * stay open forever, add to the reported load and block a drain. When unresponsive peers return, this module therefore
- * probes the client of every local connection twice (client-prober.ts). Live clients are not affected.
+ * probes the client of every local connection three times (client-prober.ts). Live clients are not affected.
  *
  * In node-IP mode, backend nodes may also have closed the connections that this node redirected to them
  * (../control/stranded-connections.ts). Those connections are probed too, so that their idle clients get a RST.
@@ -15,15 +15,17 @@ import type { Datapath } from '../../datapath/datapath.ts'
 import type { ProbedConnection } from '../../datapath/linux/client-prober.ts'
 import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
 import { isIpv6Number } from '../../datapath/packet/ipv6-number.ts'
+import { ABSENT_MS } from '../../datapath/rules/flow-misses.ts'
 import { connectionAt, pagesOf, type FlowFilter, type FlowPage } from '../../datapath/rules/flow-query.ts'
 import type { Member } from '../../gossip/types.ts'
 import { SUSPICION_MIN_MS } from '../constants.ts'
 
 /**
  * Delays after the last peer returns at which clients are probed, ms. By then the VIP owners can forward the clients'
- * replies. The second probe covers packet loss.
+ * replies. The second probe covers packet loss. The third covers an entry node that saw this node return late: its flow
+ * lookup found nothing, and it caches that result for `ABSENT_MS`.
  */
-const ASKED_AT_MS = [1_000, 5_000] as const
+const ASKED_AT_MS = [1_000, 5_000, 6_000 + ABSENT_MS] as const
 /**
  * Number of clients probed between pauses. Kernels before Linux 6.0 answer only about 500 such probes per second
  * (net.ipv4.tcp_challenge_ack_limit).

@@ -71,6 +71,7 @@ class Side {
   generation = 1
   /** Whether every address is anycast. */
   isAnycast = false
+  isAnyUndecided = false
   speaksUdp = true
   readonly handoff: FlowHandoff
 
@@ -109,7 +110,7 @@ class Side {
         deadVipOwnerOf: () => undefined,
         publishedIpv6: () => undefined,
       }),
-      isAnyUndecided: () => false,
+      isAnyUndecided: () => this.isAnyUndecided,
       log: LOG,
       record: (event) => this.events.push(event),
       now: () => this.nowMs,
@@ -335,4 +336,14 @@ it('with more flows than a page and the flow table hold, the rest is rejected an
   // FakeDatapath's table has 1,024 entries.
   expect(await a.flows()).toHaveLength(1_024)
   expect(a.handoff.figures()).toMatchObject({ pullsAnswered: 1, flowsPulled: 1_024, flowsRefused: 15_000 - 1_024 })
+})
+
+it('requests a new snapshot when a peer may have unknown flows, even if no address has a flow sync', () => {
+  const side = new Side('a', new Wire(), () => [])
+  side.handoff.tick()
+  const { version } = side.handoff
+  side.isAnyUndecided = true
+  side.handoff.tick()
+  expect(side.handoff.version).toBe(version + 1)
+  side.handoff.close()
 })

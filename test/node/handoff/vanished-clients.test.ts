@@ -86,7 +86,7 @@ function pageOf(clients: readonly Uint8Array[]): FlowPage {
   }
 }
 
-it('probes the clients of local connections twice after an unresponsive peer returns', async () => {
+it('probes the clients of local connections three times after an unresponsive peer returns', async () => {
   const { see, at, vanished } = scene()
   see({ status: 'dead', deadReason: 'silent' })
   expect(await at(10_000)).toEqual([])
@@ -97,8 +97,10 @@ it('probes the clients of local connections twice after an unresponsive peer ret
   see({ status: 'alive' })
   expect(await at(12_000)).toEqual([])
   expect(await at(15_000)).toEqual([1])
+  expect(await at(25_000)).toEqual([])
+  expect(await at(26_000)).toEqual([1])
   expect(await at(60_000)).toEqual([])
-  expect(vanished.asked).toBe(2)
+  expect(vanished.asked).toBe(3)
 })
 
 it('also probes the connections that were redirected from the node IP', async () => {
@@ -128,6 +130,7 @@ it('probes again after the next return, when due', async () => {
     expect(await at(backMs + 900)).toEqual([])
     expect(await at(backMs + 1_000)).toEqual(expected)
     expect(await at(backMs + 5_000)).toEqual(expected)
+    expect(await at(backMs + 16_000)).toEqual(expected)
   }
 })
 
