@@ -22,11 +22,16 @@ export const TIME_WORDS = 2
 /** The largest age that a flow sync can transfer: 109 minutes. Older sessions count as this old. */
 export const SESSION_AGE_MS_MAX = 0xffff * 100
 
-/** Assumed duration of a session whose start is unknown: long enough not to be mistaken for a guess. */
-export const ASSUMED_DURATION_MS = 10_000
+/**
+ * How long packets may reach a new entry node before the node learns of the change. Routers react within a second,
+ * but gossip needs several seconds to detect a failure or the end of a partition.
+ */
+const NOTICE_MS = 10_000
+/** A session that ended this soon after its start has little to lose, so it yields to a successor of this age. */
+const BRIEF_MS = 3_000
 
-/** Packets may reach a new entry node this long before the node learns of the change by gossip. */
-const NOTICE_MS = 3_000
+/** Assumed duration of a session whose start is unknown: long enough not to be mistaken for a guess. */
+export const ASSUMED_DURATION_MS = 2 * NOTICE_MS
 
 /** Returns the time of a UDP flow's first packet, which the flow table stores modulo 2^32. */
 export function firstPacketMs(table: FlowTable, entry: number, nowMs: number): number {
@@ -43,5 +48,6 @@ export function reportWins(known: SessionTimes, reported: SessionTimes, movedMs:
 
 /** True if the session had left its older backend node for good before its entry node changed. */
 function hasMoved(older: SessionTimes, younger: SessionTimes, movedMs: number): boolean {
-  return younger.firstMs < movedMs - NOTICE_MS && older.lastMs < younger.firstMs + UDP_CONFIRMED_AFTER_MS
+  const noticeMs = older.lastMs - older.firstMs < BRIEF_MS ? BRIEF_MS : NOTICE_MS
+  return younger.firstMs < movedMs - noticeMs && older.lastMs < younger.firstMs + UDP_CONFIRMED_AFTER_MS
 }

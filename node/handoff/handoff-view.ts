@@ -63,7 +63,8 @@ function handoffView({ known, addresses, self, links }: ClusterState): HandoffVi
         .map(({ record }) => record.id),
     ]),
   )
-  const live = known.filter(({ member: { status } }) => status === 'alive' || status === 'suspect').map(({ id }) => id)
+  // A suspicion counts as a change, because routers detect short outages that gossip never confirms.
+  const live = known.filter(({ member: { status } }) => status === 'alive').map(({ id }) => id)
   const entryNodes = new Map<string, string>()
   for (const { address, vipOwners, isAnycast, epoch } of addresses) {
     const announcers = vipOwners.map(({ record }) => record.id)

@@ -20,6 +20,8 @@ const FLOATING_MS = [1_000, 4_000]
 const ANYCAST_MS = [0, ...FLOATING_MS, 35_000]
 /** A pull later than this after a change no longer corrects sessions that started during the change. */
 const CORRECTING_MS = 5_000
+/** Minimum interval between two pulls from a peer. Limits the work while nodes flap. */
+const INTERVAL_MS = 1_000
 
 export interface UdpSessionSyncOptions {
   view: () => Pick<HandoffView, 'entryNodes' | 'isAnycast'>
@@ -33,6 +35,8 @@ export interface UdpSessionSyncOptions {
 interface Schedule {
   entryNodes: string
   changedMs: number
+  /** Time at which the last pulls were queued. */
+  queuedMs: number
   /** Remaining delays after `changedMs`. */
   delaysMs: readonly number[]
   /** Time of the earliest change that a peer has not been asked about yet, by peer. */
@@ -55,9 +59,9 @@ export class UdpSessionSync {
     for (const [address, nodes] of entryNodes) {
       let schedule = this.#schedules.get(address)
       if (schedule?.entryNodes !== nodes) {
-        const { due = new Map<string, number>(), running = new Set<string>() } = schedule ?? {}
+        const { due = new Map<string, number>(), running = new Set<string>(), queuedMs = -Infinity } = schedule ?? {}
         const delaysMs = isAnycast(address) ? ANYCAST_MS : FLOATING_MS
-        schedule = { entryNodes: nodes, changedMs: nowMs, delaysMs, due, running }
+        schedule = { entryNodes: nodes, changedMs: nowMs, queuedMs, delaysMs, due, running }
         this.#schedules.set(address, schedule)
       }
       this.#queue(schedule, nowMs)
@@ -73,7 +77,8 @@ export class UdpSessionSync {
   #queue(schedule: Schedule, nowMs: number): void {
     const { changedMs, delaysMs, due } = schedule
     const [delayMs = Infinity] = delaysMs
-    if (changedMs + delayMs > nowMs) return
+    if (changedMs + delayMs > nowMs || nowMs - schedule.queuedMs < INTERVAL_MS) return
+    schedule.queuedMs = nowMs
     schedule.delaysMs = delaysMs.filter((ms) => changedMs + ms > nowMs)
     const movedMs = delayMs < CORRECTING_MS ? changedMs : nowMs
     for (const member of this.#options.livePeers()) if (!due.has(member)) due.set(member, movedMs)

@@ -43,6 +43,16 @@ describe('UDP sessions', () => {
     expect(await bench.runUntil(61_000)).toEqual(['60000 b 60000', '60000 c 60000'])
   })
 
+  it('are pulled at most once a second while nodes flap', async () => {
+    const bench = new Bench()
+    const pulls: string[] = []
+    for (let ms = 500; ms <= 2_500; ms += 500) {
+      bench.entryNodes.set(P, String(ms))
+      pulls.push(...(await bench.runUntil(ms)))
+    }
+    expect(pulls).toEqual(['0 b 0', '1000 b 1000', '2000 b 2000'])
+  })
+
   it('of a floating VIP are pulled only while this node owns it', async () => {
     const bench = new Bench()
     bench.isAnycast = false
