@@ -79,9 +79,10 @@ export class StrandedConnections {
       const aliveMs = node.status === 'alive' ? nowMs : (last?.aliveMs ?? nowMs)
       const current = { bootId, aliveMs, isGone: vip.homes.every(isGone) }
       this.#entryNodes.set(vip.address, current)
-      const close = (beforeMs: number) => this.#close(vip.address, node.record.name, self.index, beforeMs)
-      if (current.isGone && last?.isGone !== true) closing.push(close(nowMs))
-      else if (last !== undefined && last.bootId !== bootId) closing.push(close(last.aliveMs))
+      const close = (beforeMs: number, isFinal: boolean) =>
+        this.#close(vip.address, node.record.name, self.index, beforeMs, isFinal)
+      if (current.isGone && last?.isGone !== true) closing.push(close(nowMs, vip.homes.every(hasStopped)))
+      else if (last !== undefined && last.bootId !== bootId) closing.push(close(last.aliveMs, true))
     }
     await Promise.all(closing)
   }
@@ -91,13 +92,18 @@ export class StrandedConnections {
     this.#isClosed = true
   }
 
-  /** Closes the connections to an alias address that were opened before `beforeMs`. */
-  async #close(alias: string, member: string, self: number, beforeMs: number): Promise<void> {
+  /**
+   * Closes the connections to an alias address that were opened before `beforeMs`.
+   * @param isFinal true after a stop or reboot. Otherwise the entry node may return from a partition with its flows, and
+   * the connections that are still open then continue.
+   */
+  async #close(alias: string, member: string, self: number, beforeMs: number, isFinal: boolean): Promise<void> {
     const { destroy, sleep, log } = this.#options
     const isGone = (): boolean => !this.#isClosed && this.#entryNodes.get(alias)?.isGone === true
+    const isDone = (open: readonly unknown[]): boolean => open.length === 0 || !(isFinal || isGone())
     try {
       let open = await this.#list(alias, self, beforeMs)
-      if (open.length === 0) return
+      if (isDone(open)) return
       log.info(
         { event: 'entry-node-gone', member, connections: open.length },
         'closing the connections of an entry node',
@@ -108,7 +114,7 @@ export class StrandedConnections {
           await sleep(ATTEMPT_MS)
           open = await this.#list(alias, self, beforeMs)
         }
-        if (open.length === 0) return
+        if (isDone(open)) return
         const keys = new Set(open.map(({ client, ports }) => `${client} ${ports}`))
         await destroy(alias, (client, ports) => keys.has(`${client} ${ports}`))
         if (!isGone()) return

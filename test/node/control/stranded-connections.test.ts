@@ -70,6 +70,20 @@ it.each<[string, Member[], SnapshotMember['existing'], stale?: boolean]>([
   expect(await scene().see(homes, verdict, stale)).toEqual([])
 })
 
+it.each<[string, Member, SnapshotMember['existing'], string[]]>([
+  ['keeps the connections of an unreachable', DEAD, 'reset', []],
+  [
+    'destroys the sockets of a stopped',
+    memberOf('h2', { ...LEFT, restartLeaseMs: 0 }, { status: 'left' }),
+    'forward',
+    ['destroyed 1', 'destroyed 2'],
+  ],
+])('%s entry node that returns while the flows are being listed', async (_, node, verdict, expected) => {
+  const { see } = scene()
+  await see([ALIVE])
+  expect((await Promise.all([see([node], verdict), see([ALIVE])])).flat()).toEqual(expected)
+})
+
 it('destroys only the sockets that are older than a reboot of the entry node', async () => {
   const { see, open } = scene()
   await see([ALIVE])
