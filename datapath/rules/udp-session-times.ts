@@ -27,7 +27,7 @@ export const SESSION_AGE_MS_MAX = 0xffff * 100
  * but gossip needs several seconds to detect a failure or the end of a partition.
  */
 const NOTICE_MS = 10_000
-/** A session that ended this soon after its start has little to lose, so it yields to a successor of this age. */
+/** A session that ended this soon after its start has little to lose, so it yields to any later session. */
 const BRIEF_MS = 3_000
 
 /** Assumed duration of a session whose start is unknown: long enough not to be mistaken for a guess. */
@@ -48,6 +48,6 @@ export function reportWins(known: SessionTimes, reported: SessionTimes, movedMs:
 
 /** True if the session had left its older backend node for good before its entry node changed. */
 function hasMoved(older: SessionTimes, younger: SessionTimes, movedMs: number): boolean {
-  const noticeMs = older.lastMs - older.firstMs < BRIEF_MS ? BRIEF_MS : NOTICE_MS
-  return younger.firstMs < movedMs - noticeMs && older.lastMs < younger.firstMs + UDP_CONFIRMED_AFTER_MS
+  if (older.lastMs >= younger.firstMs + UDP_CONFIRMED_AFTER_MS) return false
+  return younger.firstMs < movedMs - NOTICE_MS || older.lastMs - older.firstMs < BRIEF_MS
 }

@@ -380,7 +380,7 @@ export function udpRules(Kind: typeof Harness): void {
       ["ignores a peer's current guess", 8, 3, 3, [[C, 3, 0]], 'mac b'],
       ['corrects a guess made long before gossip noticed the change', 7, 0, 0, [[C, 60, 7]], 'ipip c'],
       ['ignores a backend node that the session has left', 12, 0, 0, [[C, 60, 12]], 'mac b'],
-      ['ignores a backend node that the session left soon after its start', 5, 0, 0, [[C, 12, 10]], 'mac b'],
+      ['ignores a backend node that the session left soon after its start', 2, 0, 0, [[C, 8, 6]], 'mac b'],
       [
         "prefers the older of two peers' sessions",
         1,
