@@ -19,7 +19,7 @@ export interface HandoffView {
   othersAnnouncing: (published: number) => readonly string[]
   /**
    * The addresses for which this node is or may become an entry node. Each has a text that changes whenever flows may
-   * move to this node: the live nodes and the announcers of an anycast address, or the epoch of a floating VIP.
+   * move to this node: the live nodes and the VIP owners of an anycast address, or the epoch of a floating VIP.
    */
   entryNodes: ReadonlyMap<string, string>
   isAnycast: (address: string) => boolean
@@ -67,9 +67,9 @@ function handoffView({ known, addresses, self, links }: ClusterState): HandoffVi
   const live = known.filter(({ member: { status } }) => status === 'alive').map(({ id }) => id)
   const entryNodes = new Map<string, string>()
   for (const { address, vipOwners, isAnycast, epoch } of addresses) {
-    const announcers = vipOwners.map(({ record }) => record.id)
-    if (isAnycast === true) entryNodes.set(address, `${live.toSorted().join()} ${announcers.toSorted().join()}`)
-    else if (announcers.includes(self.id)) entryNodes.set(address, String(epoch))
+    const owners = vipOwners.map(({ record }) => record.id)
+    if (isAnycast === true) entryNodes.set(address, `${live.toSorted().join()} ${owners.toSorted().join()}`)
+    else if (owners.includes(self.id)) entryNodes.set(address, String(epoch))
   }
   return {
     entryNodes,
