@@ -131,7 +131,7 @@ it("a host loses power after the entry node's daemon has restarted: idle clients
   const flows = await connect('h1')
   await lab.killDaemon('h1')
   await lab.startDaemon('h1')
-  await eventually('h1 is back', async () => (await lab.status('h1')).steering === 'on', Boolean, { withinMs: WITHIN_MS })
+  await eventually('h1 is back', async () => (await lab.status('h1')).announces.length > 0, Boolean, { withinMs: WITHIN_MS })
   await untilWhole()
   await flows.untilMoving()
   const theirs = servedBy(flows, 'h2')
