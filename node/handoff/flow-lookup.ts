@@ -36,7 +36,7 @@ import {
   createHandoffFlows,
   type HandoffFlows,
 } from '../../datapath/rules/handoff-flows.ts'
-import { lookupsPerSecond } from '../../datapath/rules/flow-misses.ts'
+import { LOOKUP_TIMEOUT_MS, lookupsPerSecond } from '../../datapath/rules/flow-misses.ts'
 import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
 
 const VERSION = 1
@@ -322,10 +322,11 @@ export class FlowLookup {
       await this.#take(last!, tuplesAt(flows, nobodys), sinceMs, HALF_OPEN)
       return
     }
-    if (timeouts === 0) {
+    // Flows that an earlier lookup left unresolved would time out if the wait ended before their retry.
+    if (timeouts === 0 && now() - this.#lateMs > LOOKUP_TIMEOUT_MS) {
       this.#lateSinceMs = Infinity
       this.#lateMs = -Infinity
-    } else if (nobodys.length > 0) {
+    } else if (timeouts > 0 && nobodys.length > 0) {
       // Restart the `LATE_MS_MAX` period after a long interval without timeouts.
       if (now() - this.#lateMs >= LATE_MS_MAX) this.#lateSinceMs = now()
       this.#lateMs = now()

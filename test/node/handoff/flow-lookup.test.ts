@@ -172,6 +172,10 @@ describe('flows without an entry', () => {
     expect(scene.questions.isAnyLate, 'after a pause').toBe(true)
     scene.members.set('a', 'has none')
     await scene.ask(flowsOf(1))
+    expect(scene.questions.isAnyLate, 'until the unresolved flows have been retried').toBe(true)
+    scene.nowMs += 3_001
+    await sleep(SLOTS_MS)
+    await scene.ask(flowsOf(1))
     expect(scene.questions.isAnyLate).toBe(false)
     scene.members.set('b', 'is silent')
     await scene.ask(flowsOf(1))
