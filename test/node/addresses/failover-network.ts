@@ -159,7 +159,7 @@ export class FailoverNetwork {
     this.host(index).life++
   }
 
-  /** Starts a daemon anew; it knows only the `saved` member records. */
+  /** Restarts a daemon; it knows only the `saved` member records. */
   restart(index: number, homes = this.host(index).homes, saved: readonly Delta[] = []): void {
     this.host(index).life++
     const { core } = this.cluster.start(index, ++this.#incarnation + (saved.length > 0 ? 1_000 : 0))
