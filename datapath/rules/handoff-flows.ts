@@ -138,8 +138,6 @@ export interface HandoffFlows {
   ids?: Uint32Array<ArrayBuffer>
   /** Packet times of UDP flows, as in `FlowPage`. Older versions do not report them. */
   udpTimes?: Float64Array<ArrayBuffer>
-  /** When this node learned that the UDP flows may have changed their entry node. Defaults to `sinceMs`. */
-  movedMs?: number
 }
 
 export interface MergeResult {
@@ -214,11 +212,10 @@ export function handoffFlowsAt(flows: HandoffFlows, places: readonly number[]): 
 type Column = Uint8Array<ArrayBuffer> | Uint16Array<ArrayBuffer> | Uint32Array<ArrayBuffer>
 
 function pickHanded(flows: HandoffFlows, pick: (column: Column) => Column): HandoffFlows {
-  const { word, sinceMs, movedMs } = flows
+  const { word, sinceMs } = flows
   return {
     word,
     sinceMs,
-    ...(movedMs !== undefined && { movedMs }),
     protocol: pick(flows.protocol) as Uint8Array<ArrayBuffer>,
     client: pick(flows.client) as Uint32Array<ArrayBuffer>,
     published: pick(flows.published) as Uint32Array<ArrayBuffer>,
@@ -351,7 +348,7 @@ function existingUdpEntryWins(
   table: flow.FlowTable,
   routing: Routing,
   entry: number,
-  { state, ids, udpTimes, sinceMs, movedMs = sinceMs }: HandoffFlows,
+  { state, ids, udpTimes }: HandoffFlows,
   i: number,
   reported: SessionTimes,
   known: SessionTimes,
@@ -360,7 +357,7 @@ function existingUdpEntryWins(
   if (table.ids.isOpen(entry) || CODES[state[i]!] !== flow.UDP_CONFIRMED) return true
   const isOpenThere = ids !== undefined && ids[i * ID_WORDS + 2] !== 0
   if (isOpenThere || flow.isUnproven(table.state[entry]!)) return false
-  return udpTimes === undefined || !reportWins(known, reported, movedMs)
+  return udpTimes === undefined || !reportWins(known, reported)
 }
 
 /** Adds a peer's report to a UDP entry with the same backend node, so that a stale report cannot replace the entry. */

@@ -5,10 +5,12 @@
  * lasts 2 s, that node has a session too, and reports it for five minutes. The times of the packets show which is right:
  *
  *   older    ━━━━━━━━━━━━━━┓ entry node changed     ━━━━━━┓   ┏━━━━━━━━━     ━━━━━━┓ backend node failed
- *   younger                ┗━━                            ┗━━━┛                    ┗━━━━━━━━━━━━
+ *   younger                ┗━━                            ┗━━━┛                    ┗━━━━━ 30 s ━━━━━
  *            older wins: the younger is a guess     older wins: corrected    younger wins: the session has moved
+ *
+ * The result does not depend on who asks or when, so all entry nodes of an anycast VIP agree.
  */
-import { type FlowTable, UDP_CONFIRMED_AFTER_MS } from './flow-table.ts'
+import type { FlowTable } from './flow-table.ts'
 
 /** Times of a flow's first and last packet on one backend node, in CLOCK_BOOTTIME ms. */
 export interface SessionTimes {
@@ -23,31 +25,24 @@ export const TIME_WORDS = 2
 export const SESSION_AGE_MS_MAX = 0xffff * 100
 
 /**
- * How long packets may reach a new entry node before the node learns of the change. Routers react within a second,
- * but gossip needs several seconds to detect a failure or the end of a partition.
+ * A session returns to its older backend node until another node has served it for this long. By then the client has
+ * given up, or has started over with the other node.
  */
-const NOTICE_MS = 10_000
-/** A session that ended this soon after its start has little to lose, so it yields to any later session. */
-const BRIEF_MS = 3_000
+const MOVED_AFTER_MS = 30_000
 
 /** Assumed duration of a session whose start is unknown: long enough not to be mistaken for a guess. */
-export const ASSUMED_DURATION_MS = 2 * NOTICE_MS
+export const ASSUMED_DURATION_MS = MOVED_AFTER_MS
 
 /** Returns the time of a UDP flow's first packet, which the flow table stores modulo 2^32. */
 export function firstPacketMs(table: FlowTable, entry: number, nowMs: number): number {
   return nowMs - Math.min((nowMs - table.initialSequence[entry]!) >>> 0, SESSION_AGE_MS_MAX)
 }
 
-/**
- * True if a session belongs to the backend node that a peer reports, instead of the one in the flow table.
- * @param movedMs when this node learned that the session may have changed its entry node
- */
-export function reportWins(known: SessionTimes, reported: SessionTimes, movedMs: number): boolean {
-  return reported.firstMs < known.firstMs ? !hasMoved(reported, known, movedMs) : hasMoved(known, reported, movedMs)
+/** True if a session belongs to the backend node that a peer reports, instead of the one in the flow table. */
+export function reportWins(known: SessionTimes, reported: SessionTimes): boolean {
+  return reported.firstMs < known.firstMs ? !hasMoved(reported, known) : hasMoved(known, reported)
 }
 
-/** True if the session had left its older backend node for good before its entry node changed. */
-function hasMoved(older: SessionTimes, younger: SessionTimes, movedMs: number): boolean {
-  if (older.lastMs >= younger.firstMs + UDP_CONFIRMED_AFTER_MS) return false
-  return younger.firstMs < movedMs - NOTICE_MS || older.lastMs - older.firstMs < BRIEF_MS
+function hasMoved(older: SessionTimes, younger: SessionTimes): boolean {
+  return younger.lastMs - Math.max(older.lastMs, younger.firstMs) >= MOVED_AFTER_MS
 }

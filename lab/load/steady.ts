@@ -464,6 +464,8 @@ export interface SteadyEnded {
   receivedMs?: number | undefined
   /** UDP: number of datagrams that another backend answered. */
   strays?: number
+  /** UDP: longest time during which only other backends answered. */
+  strayMsMax?: number
   atMs: number
   verifiedBytes: number
   /** Number of bytes that had to come and did not. */

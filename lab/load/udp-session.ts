@@ -10,11 +10,8 @@ import type { Flow, SteadyEnd, SteadyFlowPlan, SteadyLine } from './steady.ts'
 
 /** A session is open once one backend has answered for this long. DPR treats a flow as a session after 2 s. */
 const OPEN_AFTER_MS = 3_000
-/**
- * A session has moved once only other backends have answered for this long. After a VIP move, a few datagrams may reach
- * the wrong backend until flow sync corrects the flow. The last sync starts after 4 s.
- */
-const MOVED_AFTER_MS = 10_000
+/** A session has moved once only other backends have answered for this long. Until then, DPR moves it back. */
+const MOVED_AFTER_MS = 30_000
 const SEQUENCE_BYTES = 4
 
 /** Decides from the responses which backend a session belongs to. */
@@ -22,11 +19,21 @@ export class BackendTracker {
   backend: string | null = null
   /** Number of responses from other backends since the session opened. */
   strays = 0
+  /** Longest series of such responses. */
+  strayMsMax = 0
   /** Start of the current series of responses: from one host while opening, and from other backends afterwards. */
   #series: { host: string; fromMs: number } | undefined
 
-  /** @param sentMs when the datagram was sent, so that a delay in the client cannot lengthen a series */
-  answered(host: string, sentMs: number): 'opening' | 'opened' | 'kept' | 'stray' | 'moved' {
+  /**
+   * A session fails to open if its first datagram is lost or several backends answer it. The client then cannot know
+   * which backend had the session first.
+   * @param sentMs when the datagram was sent, so that a delay in the client cannot lengthen a series
+   */
+  answered(
+    host: string,
+    sequence: number,
+    sentMs: number,
+  ): 'opening' | 'failed' | 'opened' | 'kept' | 'stray' | 'moved' {
     if (host === this.backend) {
       this.#series = undefined
       return 'kept'
@@ -34,9 +41,11 @@ export class BackendTracker {
     if (this.backend !== null) {
       this.strays += 1
       this.#series ??= { host, fromMs: sentMs }
-      return sentMs - this.#series.fromMs >= MOVED_AFTER_MS ? 'moved' : 'stray'
+      this.strayMsMax = Math.max(this.strayMsMax, sentMs - this.#series.fromMs)
+      return this.strayMsMax >= MOVED_AFTER_MS ? 'moved' : 'stray'
     }
-    if (this.#series?.host !== host) this.#series = { host, fromMs: sentMs }
+    if (sequence === 0) this.#series = { host, fromMs: sentMs }
+    if (this.#series?.host !== host) return 'failed'
     if (sentMs - this.#series.fromMs < OPEN_AFTER_MS) return 'opening'
     this.backend = host
     this.#series = undefined
@@ -116,7 +125,8 @@ export class UdpSession implements Flow {
     }
     this.verifiedBytes += bytes
     const host = message.toString('latin1', bytes)
-    const verdict = this.#tracker.answered(host, sentMs)
+    const verdict = this.#tracker.answered(host, sequence, sentMs)
+    if (verdict === 'failed') return this.#end('unanswered', null)
     if (verdict === 'moved') return this.#end('moved', host)
     if (verdict !== 'opened' && verdict !== 'kept') return
     const atMs = Date.now()
@@ -162,6 +172,7 @@ export class UdpSession implements Flow {
       finishingMs: this.#finishingMs,
       receivedMs: this.#receivedMs,
       strays: this.#tracker.strays,
+      strayMsMax: this.#tracker.strayMsMax,
       atMs: Date.now(),
       verifiedBytes: this.verifiedBytes,
       missingBytes: 0,

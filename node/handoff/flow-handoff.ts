@@ -459,8 +459,7 @@ export class FlowHandoff {
       const result = await pullFrom({
         asking: this.#options.asking,
         handoff: this.#options.datapath.transfer,
-        // A peer that returns is pulled long after the sync began. Sessions that moved off it meanwhile stay moved.
-        belief: { ...this.#belief(address, member, sinceMs, pull.rewritten), movedMs: begunMs },
+        belief: this.#belief(address, member, sinceMs, pull.rewritten),
         question: {
           address: ipNumber(address),
           epoch: pull.epoch >>> 0,
@@ -494,12 +493,12 @@ export class FlowHandoff {
     }
   }
 
-  async #pullUdpSessions(address: string, member: string, movedMs: number, isWanted: () => boolean): Promise<void> {
+  async #pullUdpSessions(address: string, member: string, isWanted: () => boolean): Promise<boolean> {
     const { asking, datapath, now } = this.#options
-    const { taken } = await pullFrom({
+    const { outcome, taken } = await pullFrom({
       asking,
       handoff: datapath.transfer,
-      belief: this.#belief(address, member, movedMs, false),
+      belief: this.#belief(address, member, now(), false),
       question: { address: ipNumber(address), epoch: 0, rewritten: false, udpSessions: 'only' },
       // Version 0.1 responds with its TCP connections.
       admit: async (flows) => (flows.protocol.includes(PROTOCOL_TCP) ? sliceHandoffFlows(flows, 0, 0) : flows),
@@ -507,6 +506,7 @@ export class FlowHandoff {
       now,
     })
     this.counters.flowsPulled += taken
+    return outcome === 'answered'
   }
 
   #count(address: string, flows: number): void {

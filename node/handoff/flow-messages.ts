@@ -309,8 +309,6 @@ export interface ValidationContext {
   mayHaveRewritten: boolean
   /** Start time of the pull, CLOCK_BOOTTIME ms. */
   sinceMs: number
-  /** See `HandoffFlows.movedMs`. */
-  movedMs?: number
   /** Returns a node's current index and generation in the datapath; undefined for an unknown node. */
   indexOf: (id: string) => { index: number; generation: number } | undefined
   isService: (protocol: number, port: number) => boolean
@@ -362,6 +360,6 @@ export function acceptedFlows(
     count++
   }
   if (hasIds) flows.ids = ids
-  if (hasAges) Object.assign(flows, { udpTimes, movedMs: belief.movedMs })
+  if (hasAges) flows.udpTimes = udpTimes
   return { flows: sliceHandoffFlows(flows, 0, count), refused: page.flows.length - count }
 }

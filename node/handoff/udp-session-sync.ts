@@ -1,10 +1,10 @@
 /**
  * Schedules the pulls of UDP sessions after an address's entry nodes have changed. UDP has no flow lookup, so only these
- * pulls correct a session that its new entry node has placed on the wrong backend node. Pure, except for the `pull`
- * callback.
+ * pulls correct a session that its new entry node has placed on the wrong backend node. A pull stays due until the peer
+ * has responded. Pure, except for the `pull` callback.
  *
  *   this node becomes a VIP's owner ──────────────────────────▶ pull after 1 and 4 s, in addition to the flow sync
- *   the nodes that are alive or announce an anycast VIP change ▶ pull at once, and after 1, 4 and 35 s
+ *   the nodes that are alive or announce an anycast VIP change ▶ pull at once, and after 1, 4, 20 and 35 s
  */
 import type { HandoffView } from './handoff-view.ts'
 
@@ -15,11 +15,10 @@ import type { HandoffView } from './handoff-view.ts'
 const FLOATING_MS = [1_000, 4_000]
 /**
  * The last pull follows the switch to the new Maglev table, 30 s after a join (member-history.ts). A router that rehashes
- * later than that then finds entries for the sessions that the old table placed.
+ * later than that then finds entries for the sessions that the old table placed. No gap between two pulls is long enough
+ * for a wrong guess to become permanent (udp-session-times.ts).
  */
-const ANYCAST_MS = [0, ...FLOATING_MS, 35_000]
-/** A pull later than this after a change no longer corrects sessions that started during the change. */
-const CORRECTING_MS = 5_000
+const ANYCAST_MS = [0, ...FLOATING_MS, 20_000, 35_000]
 /** Minimum interval between two pulls from a peer. Limits the work while nodes flap. */
 const INTERVAL_MS = 1_000
 
@@ -28,8 +27,8 @@ export interface UdpSessionSyncOptions {
   livePeers: () => readonly string[]
   /** Whether the flow sync is pulling from a peer. A second pull would replace the peer's list for the first. */
   isPulling: (address: string, member: string) => boolean
-  /** Pulls a peer's sessions, and never rejects. @param movedMs time of the change */
-  pull: (address: string, member: string, movedMs: number, isWanted: () => boolean) => Promise<void>
+  /** Pulls a peer's sessions, and never rejects. @returns whether the peer responded */
+  pull: (address: string, member: string, isWanted: () => boolean) => Promise<boolean>
 }
 
 interface Schedule {
@@ -39,8 +38,8 @@ interface Schedule {
   queuedMs: number
   /** Remaining delays after `changedMs`. */
   delaysMs: readonly number[]
-  /** Time of the earliest change that a peer has not been asked about yet, by peer. */
-  due: Map<string, number>
+  /** Peers to pull from. */
+  due: Set<string>
   running: Set<string>
 }
 
@@ -59,7 +58,7 @@ export class UdpSessionSync {
     for (const [address, nodes] of entryNodes) {
       let schedule = this.#schedules.get(address)
       if (schedule?.entryNodes !== nodes) {
-        const { due = new Map<string, number>(), running = new Set<string>(), queuedMs = -Infinity } = schedule ?? {}
+        const { due = new Set<string>(), running = new Set<string>(), queuedMs = -Infinity } = schedule ?? {}
         const delaysMs = isAnycast(address) ? ANYCAST_MS : FLOATING_MS
         schedule = { entryNodes: nodes, changedMs: nowMs, queuedMs, delaysMs, due, running }
         this.#schedules.set(address, schedule)
@@ -80,20 +79,29 @@ export class UdpSessionSync {
     if (changedMs + delayMs > nowMs || nowMs - schedule.queuedMs < INTERVAL_MS) return
     schedule.queuedMs = nowMs
     schedule.delaysMs = delaysMs.filter((ms) => changedMs + ms > nowMs)
-    const movedMs = delayMs < CORRECTING_MS ? changedMs : nowMs
-    for (const member of this.#options.livePeers()) if (!due.has(member)) due.set(member, movedMs)
+    for (const member of this.#options.livePeers()) due.add(member)
   }
 
   #start(address: string, { due, running }: Schedule): void {
-    const { livePeers, isPulling, pull } = this.#options
-    for (const [member, movedMs] of due) {
+    const { livePeers, isPulling } = this.#options
+    for (const member of due) {
       if (running.has(member) || isPulling(address, member)) continue
       due.delete(member)
       const isWanted = (): boolean =>
         this.#schedules.get(address)?.running === running && livePeers().includes(member) && !isPulling(address, member)
-      if (!isWanted()) continue
-      running.add(member)
-      void pull(address, member, movedMs, isWanted).finally(() => running.delete(member))
+      // The return of a dead peer triggers another pull.
+      if (isWanted()) void this.#pull(address, member, { due, running }, isWanted)
     }
+  }
+
+  async #pull(
+    address: string,
+    member: string,
+    { due, running }: Pick<Schedule, 'due' | 'running'>,
+    isWanted: () => boolean,
+  ): Promise<void> {
+    running.add(member)
+    if (!(await this.#options.pull(address, member, isWanted))) due.add(member)
+    running.delete(member)
   }
 }

@@ -16,8 +16,10 @@ export interface ChaosTotals {
   lostUdpSessions: number
   lostWithHost: number
   unopened: number
-  /** UDP datagrams that a backend other than the session's answered. */
+  /** UDP sessions that survived although other backends answered for a while, those responses, and the longest series. */
+  strayedSessions: number
   strayDatagrams: number
+  strayMsMax: number
   verifiedBytes: number
 }
 
@@ -33,6 +35,8 @@ export class ChaosLedger {
     lostWithHost: 0,
     unopened: 0,
     strayDatagrams: 0,
+    strayedSessions: 0,
+    strayMsMax: 0,
     verifiedBytes: 0,
   }
   readonly #client: Ledger
@@ -119,7 +123,11 @@ export class ChaosLedger {
     const { totals } = this
     const flow = this.#client.opened.get(end.id)
     totals.verifiedBytes += end.verifiedBytes
-    totals.strayDatagrams += end.strays ?? 0
+    if (end.how === 'closed' && end.strays !== undefined && end.strays > 0) {
+      totals.strayDatagrams += end.strays
+      totals.strayedSessions += 1
+      totals.strayMsMax = Math.max(totals.strayMsMax, end.strayMsMax ?? 0)
+    }
     if (flow === undefined) totals.unopened += 1
     else totals.connections += 1
     if (flow?.kind === 'udp') totals.udpSessions += 1

@@ -24,9 +24,8 @@ import {
 import { put32 } from '../../packet/bytes.ts'
 import { PROTOCOL_TCP } from '../../packet/ip-view.ts'
 import type { ForwardingCore } from '../../rules/core.ts'
-import { ASSUMED_DURATION_MS } from '../../rules/udp-session-times.ts'
 import { FlowMirror } from './flow-mirror.ts'
-import { type FoundFlow, KnownFlows, readKnown, seenAt, takeId, wholeGeneration, writeKnown } from './known.ts'
+import { type FoundFlow, KnownFlows, readKnown, restoreUdp, seenAt, wholeGeneration, writeKnown } from './known.ts'
 import { KEY, KNOWN, KNOWN_WATCHED, LAYOUT, LAYOUTS, SHARED, timeOf } from './layout.ts'
 import type { KernelMemory } from './kernel-channel.ts'
 import type { HandshakeMemory } from '../../rules/handshakes.ts'
@@ -403,11 +402,7 @@ function insert({ flows, routing }: Rules, found: FoundFlow, nowMs: number): boo
     flows.initialSequence[entry] = found.initialSequence
     flows.nextSequence[entry] = found.next
     flows.lastAck[entry] = found.acknowledged
-  } else {
-    // The eBPF maps do not store when a session started.
-    flows.initialSequence[entry] = state === UDP_UNCONFIRMED ? nowMs : seenMs - ASSUMED_DURATION_MS
-    takeId(flows, entry, found)
-  }
+  } else restoreUdp(flows, entry, found, nowMs)
   flows.setSeen(entry, seenMs)
   return true
 }

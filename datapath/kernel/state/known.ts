@@ -17,6 +17,7 @@ import {
   type FlowTable,
 } from '../../rules/flow-table.ts'
 import { ID_WORDS } from '../../rules/quic-ids.ts'
+import { ASSUMED_DURATION_MS, firstPacketMs } from '../../rules/udp-session-times.ts'
 import type { KernelHalfOpenFlow } from '../../rules/kernel-flow-table.ts'
 import type { Mapping } from '../loader/bpf-maps.ts'
 import {
@@ -38,6 +39,7 @@ import {
   STATE_RESET,
   TAKEN,
   ticksOf,
+  timeOf,
   UNIT_SHIFT,
 } from './layout.ts'
 import { FlowHash, swap } from './half-open.ts'
@@ -215,7 +217,7 @@ export function writeKnown(view: DataView, at: number, flows: FlowTable, entry: 
   const report = inKernel === STATE_HALF_OPEN ? now >>> SPAN_SHIFT : due
   view.setUint32(at + KNOWN.clientPort, flows.ports[entry]!)
   view.setUint32(at + KNOWN.published, flows.published[entry]!)
-  if (isUdp) writeId(view, at, flows, entry)
+  if (isUdp) writeUdp(view, at, flows, entry, nowMs)
   else {
     view.setUint32(at + KNOWN.initial, flows.initialSequence[entry]!, true)
     view.setUint32(at + KNOWN.next, flows.nextSequence[entry]!, true)
@@ -237,17 +239,24 @@ function dueOf(firstMs: number, nowMs: number): number {
   return ticksOf(nowMs - ageMs + UDP_CONFIRMED_AFTER_MS, nowMs) >>> UNIT_SHIFT
 }
 
-/** UDP flows store their QUIC connection ID in the TCP sequence number fields, so that it survives a daemon restart. */
+/**
+ * UDP flows store their QUIC connection ID in the TCP sequence number fields, so that it survives a daemon restart. A
+ * flow without an ID stores the time of its first packet in `initial`, in ticks. Older versions left that field 0.
+ */
 const ID_PLACES = [KNOWN.initial, KNOWN.next, KNOWN.acknowledged] as const
 const id = new Uint32Array(ID_WORDS)
 
-function writeId(view: DataView, at: number, flows: FlowTable, entry: number): void {
-  if (!flows.ids.write(entry, id, 0)) id.fill(0)
+function writeUdp(view: DataView, at: number, flows: FlowTable, entry: number, nowMs: number): void {
+  if (!flows.ids.write(entry, id, 0)) id.fill(0)[0] = ticksOf(firstPacketMs(flows, entry, nowMs), nowMs)
   for (const [i, place] of ID_PLACES.entries()) view.setUint32(at + place, id[i]!, true)
 }
 
-/** Restores an entry's QUIC connection ID from a flow read from an eBPF map. */
-export function takeId(flows: FlowTable, entry: number, { initialSequence, next, acknowledged }: FoundFlow): void {
+/** Restores a UDP entry's start time and QUIC connection ID from a flow read from an eBPF map. */
+export function restoreUdp(flows: FlowTable, entry: number, found: FoundFlow, nowMs: number): void {
+  const { initialSequence, next, acknowledged, state, seen } = found
+  const assumedMs = state === STATE_LASTED ? timeOf(seen, nowMs) - ASSUMED_DURATION_MS : nowMs
+  const hasStart = acknowledged === 0 && initialSequence !== 0
+  flows.initialSequence[entry] = hasStart ? timeOf(initialSequence, nowMs) : assumedMs
   id.set([initialSequence, next, acknowledged])
   flows.ids.take(entry, id, 0)
 }

@@ -7,7 +7,7 @@ import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../../datapath/packet/ip-view.ts'
 import { OPENED } from '../../../datapath/rules/flow-table.ts'
 import { B, C, P1 } from '../../../lab/harness/core-harness.ts'
 import { KernelHarness } from '../../../lab/harness/kernel-harness.ts'
-import { tcpPacket } from '../../../lab/harness/packets.ts'
+import { tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
 
 const CLIENT = parseIpv4('10.9.0.9')
 const PUBLISHED = parseIpv4(P1)
@@ -166,6 +166,18 @@ describe('the next daemon', () => {
       forget(after, port)
       expect(isKnown(after, port)).toBe(false)
     }
+  })
+
+  it('knows when a UDP session started', () => {
+    const before = new KernelHarness({ ring: Uint16Array.of(B) })
+    const startMs = before.nowMs
+    for (let i = 0; i < 5; i++) {
+      expect(before.send(udpPacket({ sourcePort: 1 }))).toBe('mac b')
+      before.nowMs += 1_000
+    }
+    const after = next(before)
+    const [firstMs] = after.core.exportFlows({ filter: {}, from: 0, limit: 1 }, after.nowMs).udpTimes!
+    expect(Math.abs(firstMs! - startMs)).toBeLessThan(100)
   })
 
   it('frees the slots that the previous daemon had reserved when it was killed', () => {

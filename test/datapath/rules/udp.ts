@@ -347,7 +347,7 @@ export function udpRules(Kind: typeof Harness): void {
     /** A peer's session: its backend node, and the seconds since its first and last packet. */
     type Report = [backend: number, first?: number, last?: number]
 
-    function report(h: Harness, [backend, first, last]: Report, movedSecondsAgo = 0, port = 1): number {
+    function report(h: Harness, [backend, first, last]: Report, port = 1): number {
       const source = new Harness()
       source.send(query(port))
       const { protocol, client, published, ports, state, destination, generation } = source.core.exportFlows(
@@ -356,7 +356,7 @@ export function udpRules(Kind: typeof Harness): void {
       )
       const flows = {
         word: 'destination' as const,
-        sinceMs: h.nowMs - movedSecondsAgo * 1_000,
+        sinceMs: h.nowMs,
         protocol,
         client,
         published,
@@ -371,20 +371,19 @@ export function udpRules(Kind: typeof Harness): void {
       return taken
     }
 
-    const rows: [name: string, seconds: number, idle: number, moved: number, reports: Report[], then: string][] = [
-      ['corrects a guess that lasted until a slow sync ended', 6, 0, 6, [[C, 60, 7]], 'ipip c'],
-      ['corrects a guess for a session that was idle', 3, 0, 3, [[C, 200, 100]], 'ipip c'],
-      ['corrects an entry that remains from an earlier guess', 3, 20, 0, [[C, 60, 1]], 'ipip c'],
-      ['corrects an entry of a session that has moved since', 3, 20, 0, [[C, 15, 0]], 'ipip c'],
-      ["ignores a peer's earlier guess", 8, 0, 0, [[C, 6, 4]], 'mac b'],
-      ["ignores a peer's current guess", 8, 3, 3, [[C, 3, 0]], 'mac b'],
-      ['corrects a guess made long before gossip noticed the change', 7, 0, 0, [[C, 60, 7]], 'ipip c'],
-      ['ignores a backend node that the session has left', 12, 0, 0, [[C, 60, 12]], 'mac b'],
-      ['ignores a backend node that the session left soon after its start', 2, 0, 0, [[C, 8, 6]], 'mac b'],
+    const rows: [name: string, seconds: number, idle: number, reports: Report[], then: string][] = [
+      ['corrects a guess that lasted until a slow sync ended', 28, 0, [[C, 60, 29]], 'ipip c'],
+      ['corrects a guess for a session that was idle', 3, 0, [[C, 200, 100]], 'ipip c'],
+      ['corrects a guess for a session that had just started', 4, 0, [[C, 7, 5]], 'ipip c'],
+      ['corrects an entry that remains from an earlier guess', 3, 20, [[C, 60, 1]], 'ipip c'],
+      ['corrects an entry of a session that has moved since', 3, 40, [[C, 35, 0]], 'ipip c'],
+      ["ignores a peer's earlier guess", 8, 0, [[C, 6, 4]], 'mac b'],
+      ["ignores a peer's current guess", 8, 3, [[C, 3, 0]], 'mac b'],
+      ["ignores a peer's repeated guesses", 40, 1, [[C, 38, 0]], 'mac b'],
+      ['ignores a backend node that the session has left', 32, 0, [[C, 60, 33]], 'mac b'],
       [
         "prefers the older of two peers' sessions",
         1,
-        0,
         0,
         [
           [SELF, 30, 27],
@@ -396,7 +395,6 @@ export function udpRules(Kind: typeof Harness): void {
         'prefers it in either order',
         1,
         0,
-        0,
         [
           [C, 60, 1],
           [SELF, 30, 27],
@@ -407,22 +405,21 @@ export function udpRules(Kind: typeof Harness): void {
         'keeps a correct guess that its backend node has confirmed',
         1,
         0,
-        0,
         [
           [B, 60, 0],
           [C, 30, 27],
         ],
         'mac b',
       ],
-      ['from an older version corrects an unconfirmed flow', 1, 0, 0, [[C]], 'ipip c'],
-      ['from an older version keeps a session', 3, 0, 3, [[C]], 'mac b'],
+      ['from an older version corrects an unconfirmed flow', 1, 0, [[C]], 'ipip c'],
+      ['from an older version keeps a session', 3, 0, [[C]], 'mac b'],
     ]
-    it.each(rows)('%s', (_name, seconds, idle, moved, reports, then) => {
+    it.each(rows)('%s', (_name, seconds, idle, reports, then) => {
       const h = new Kind()
       pass(h, 1_000)
       session(h, B, seconds)
       pass(h, idle * 1_000)
-      for (const one of reports) report(h, one, moved)
+      for (const one of reports) report(h, one)
       expect(h.send(query(1))).toBe(then)
     })
 
@@ -440,7 +437,7 @@ export function udpRules(Kind: typeof Harness): void {
     it("imports peers' anycast sessions as idle, into at most half of the flow table", () => {
       const h = new Kind({}, 16)
       h.change({ addresses: h.snapshot.addresses.map((one) => ({ ...one, isAnycast: true })) })
-      const taken = Array.from({ length: 9 }, (_, i) => report(h, [C, 60, 0], 0, i + 1))
+      const taken = Array.from({ length: 9 }, (_, i) => report(h, [C, 60, 0], i + 1))
       expect(taken).toEqual([1, 1, 1, 1, 1, 1, 1, 1, 0])
       expect(h.shared.flowsByMember[C]).toBe(0)
       expect(h.send(query(1))).toBe('ipip c')

@@ -10,16 +10,16 @@ class Bench {
   isAnycast = true
   peers = ['b']
   isPulling = false
-  /** Started pulls, as "TIME PEER MOVED_TIME". */
+  /** Started pulls, as "TIME PEER". */
   readonly pulls: string[] = []
-  response = Promise.resolve()
+  response = Promise.resolve(true)
   isWanted = (): boolean => false
   readonly #sync = new UdpSessionSync({
     view: () => ({ entryNodes: this.entryNodes, isAnycast: () => this.isAnycast }),
     livePeers: () => this.peers,
     isPulling: () => this.isPulling,
-    pull: (_address, member, movedMs, isWanted) => {
-      this.pulls.push(`${this.nowMs} ${member} ${movedMs}`)
+    pull: (_address, member, isWanted) => {
+      this.pulls.push(`${this.nowMs} ${member}`)
       this.isWanted = isWanted
       return this.response
     },
@@ -37,10 +37,10 @@ class Bench {
 describe('UDP sessions', () => {
   it('of an anycast VIP are pulled after each change of its entry nodes', async () => {
     const bench = new Bench()
-    expect(await bench.runUntil(60_000)).toEqual(['0 b 0', '1000 b 0', '4000 b 0', '35000 b 35000'])
+    expect(await bench.runUntil(60_000)).toEqual(['0 b', '1000 b', '4000 b', '20000 b', '35000 b'])
     bench.entryNodes.set(P, 'second')
     bench.peers = ['b', 'c']
-    expect(await bench.runUntil(61_000)).toEqual(['60000 b 60000', '60000 c 60000'])
+    expect(await bench.runUntil(61_000)).toEqual(['60000 b', '60000 c'])
   })
 
   it('are pulled at most once a second while nodes flap', async () => {
@@ -50,13 +50,13 @@ describe('UDP sessions', () => {
       bench.entryNodes.set(P, String(ms))
       pulls.push(...(await bench.runUntil(ms)))
     }
-    expect(pulls).toEqual(['0 b 0', '1000 b 1000', '2000 b 2000'])
+    expect(pulls).toEqual(['0 b', '1000 b', '2000 b'])
   })
 
   it('of a floating VIP are pulled only while this node owns it', async () => {
     const bench = new Bench()
     bench.isAnycast = false
-    expect(await bench.runUntil(2_000)).toEqual(['1000 b 0'])
+    expect(await bench.runUntil(2_000)).toEqual(['1000 b'])
     expect(bench.isWanted()).toBe(true)
     bench.entryNodes.clear()
     expect(await bench.runUntil(60_000)).toEqual([])
@@ -68,17 +68,27 @@ describe('UDP sessions', () => {
     bench.isPulling = true
     expect(await bench.runUntil(6_000)).toEqual([])
     bench.isPulling = false
-    expect(await bench.runUntil(10_000)).toEqual(['6000 b 0'])
+    expect(await bench.runUntil(10_000)).toEqual(['6000 b'])
   })
 
-  it('are pulled from a slow peer one pull at a time, and the earliest change counts', async () => {
+  it('are pulled from a slow peer one pull at a time', async () => {
     const bench = new Bench()
-    const { promise, resolve } = Promise.withResolvers<void>()
+    const { promise, resolve } = Promise.withResolvers<boolean>()
     bench.response = promise
     await bench.runUntil(2_000)
     bench.entryNodes.set(P, 'second')
     expect(await bench.runUntil(8_000)).toEqual([])
-    resolve()
-    expect(await bench.runUntil(10_000)).toEqual(['8500 b 0'])
+    resolve(true)
+    expect(await bench.runUntil(10_000)).toEqual(['8500 b'])
+  })
+
+  it('are pulled until the peer responds or dies', async () => {
+    const bench = new Bench()
+    bench.isAnycast = false
+    await bench.runUntil(4_000)
+    bench.response = Promise.resolve(false)
+    expect(await bench.runUntil(5_000)).toEqual(['4000 b', '4500 b'])
+    bench.peers = []
+    expect(await bench.runUntil(60_000)).toEqual([])
   })
 })

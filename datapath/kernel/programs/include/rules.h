@@ -515,7 +515,7 @@ inline_always int has_quic_connections(const struct packet *packet)
 inline_always int follow_udp(struct packet *packet, const struct flow *flow, struct bucket *bucket, __u64 hash)
 {
 	__u16 at = packet->now >> UNIT_SHIFT;
-	struct flow opened = { .destination = flow->destination, .generation = flow->generation };
+	struct flow opened = { .destination = flow->destination, .generation = flow->generation, .initial = flow->seen };
 
 	if (flow->known) {
 		int has_lasted = flow->state == STATE_LASTED;
