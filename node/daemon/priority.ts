@@ -2,7 +2,7 @@
  * Raises the daemon's CPU priority, so that a server at 100% CPU cannot starve failure detection. On Linux the nice
  * value is per thread (setpriority(2)), and new threads inherit it.
  */
-import { readdirSync } from 'node:fs'
+import { existsSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { getPriority, setPriority } from 'node:os'
 import { errnoOf } from '../errors.ts'
 
@@ -18,8 +18,24 @@ export function raisePriority(): string | undefined {
     for (const thread of readdirSync('/proc/self/task').map(Number)) {
       if (getPriority(thread) > NICE) setPriority(thread, NICE)
     }
+    raiseAutogroup()
     return undefined
   } catch (error) {
     return errnoOf(error) ?? String(error)
   }
+}
+
+/**
+ * With autogroup scheduling, the default on Debian and Ubuntu, nice values apply only within a session, and each session
+ * has a nice value of its own (sched(7)). It is raised only if the daemon leads its session, as it does under systemd.
+ * Otherwise the session belongs to an operator's shell.
+ */
+function raiseAutogroup(): void {
+  const path = '/proc/self/autogroup'
+  const stat = readFileSync('/proc/self/stat', 'utf8')
+  // The fields after the command name are the state, the parent, the process group and the session.
+  const session = Number(stat.slice(stat.lastIndexOf(')') + 2).split(' ')[3])
+  if (session !== process.pid || !existsSync(path)) return
+  const nice = Number(/nice (-?\d+)/u.exec(readFileSync(path, 'utf8'))?.[1])
+  if (nice > NICE) writeFileSync(path, String(NICE))
 }
