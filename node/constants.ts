@@ -15,6 +15,11 @@ export const SUSPICION_MIN_MS = 1_200
 export const CONTROL_LEASE_MS = 1_000
 /** Maximum time that a restarted daemon waits for the peers that it knew before the restart. */
 export const STARTUP_HOLD_MS = 10_000
+/**
+ * Maximum time that flow misses are held for a peer whose host is up but whose daemon does not respond. A Linux client
+ * retransmits for about this long (net.ipv4.tcp_retries2).
+ */
+export const UNDECIDED_MAX_MS = 15 * 60_000
 
 /** A load report has full weight up to this age. Its weight then falls gradually to zero at `REPORT_STALE_MS`. */
 export const REPORT_FRESH_MS = 2_000

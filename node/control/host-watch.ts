@@ -26,6 +26,7 @@
  * peers are probed, because any of them may have those flows. A peer in node-IP mode is probed until it is confirmed
  * down, because this node then closes the connections that the peer has redirected (stranded-connections.ts).
  */
+import { UNDECIDED_MAX_MS } from '../constants.ts'
 import type { SnapshotMember } from '../../datapath/snapshot.ts'
 import { confirmedSuccessorsOf } from '../../gossip/replaced.ts'
 import type { Member } from '../../gossip/types.ts'
@@ -56,11 +57,6 @@ export const HOLD_UNVOUCHED_MS = 30_000
  * differ by this much.
  */
 export const MASS_WINDOW_MS = 10_000
-/**
- * Maximum time that flow misses are held for a dead peer whose host is up. A Linux client retransmits for about this
- * long (net.ipv4.tcp_retries2).
- */
-export const UNDECIDED_MAX_MS = 15 * 60_000
 /** Maximum time that flow misses are held for a host that neither responds nor can be confirmed down. */
 export const UNDECIDED_SILENT_MS = 30_000
 /** Number of probe timeouts required to confirm that a host is down. */

@@ -17,6 +17,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
 import type { Topic } from '../../gossip/topic.ts'
+import { UNDECIDED_MAX_MS } from '../constants.ts'
 import { type Dispute, FlowClaims, FlowDisputes } from './flow-disputes.ts'
 import { CannotAnswer, type Asking } from './flow-messages.ts'
 import { ResponseBarrier } from './response-barrier.ts'
@@ -58,8 +59,6 @@ const FLAG_SEQUENCES = 1
  */
 const ATTEMPTS = 8
 const RETRY_MS = 300
-/** Maximum time that flows are held for a peer that never responds. */
-const LATE_MS_MAX = 30_000
 const ESTABLISHED = FLOW_STATES.indexOf('established')
 const HALF_OPEN = FLOW_STATES.indexOf('half-open')
 
@@ -162,11 +161,11 @@ export class FlowLookup {
   /**
    * Whether a slow live peer may still claim flows. In a large cluster, a lookup must first connect to most peers,
    * which can exceed the response timeout. The lookup is repeated while packets keep arriving, for at most
-   * `LATE_MS_MAX`.
+   * `UNDECIDED_MAX_MS`.
    */
   get isAnyLate(): boolean {
     const forMs = this.#options.now() - this.#lateSinceMs
-    return forMs >= 0 && forMs < LATE_MS_MAX
+    return forMs >= 0 && forMs < UNDECIDED_MAX_MS
   }
 
   /**
@@ -327,8 +326,8 @@ export class FlowLookup {
       this.#lateSinceMs = Infinity
       this.#lateMs = -Infinity
     } else if (timeouts > 0 && nobodys.length > 0) {
-      // Restart the `LATE_MS_MAX` period after a long interval without timeouts.
-      if (now() - this.#lateMs >= LATE_MS_MAX) this.#lateSinceMs = now()
+      // Restart the `UNDECIDED_MAX_MS` period after a long interval without timeouts.
+      if (now() - this.#lateMs >= UNDECIDED_MAX_MS) this.#lateSinceMs = now()
       this.#lateMs = now()
     }
     timeouts += unversed.length

@@ -1,4 +1,5 @@
 import { describe, expect, it } from 'vitest'
+import { UNDECIDED_MAX_MS } from '../../../node/constants.ts'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import {
   ASKED_MAX,
@@ -8,7 +9,6 @@ import {
   HOLD_UNVOUCHED_MS,
   HostWatch,
   PATH_REPLY_FRESH_MS,
-  UNDECIDED_MAX_MS,
   UNDECIDED_SILENT_MS,
   type HostFinding,
 } from '../../../node/control/host-watch.ts'
