@@ -72,9 +72,14 @@ export function eventsOf(cluster: FaultCluster, host: string): Promise<EventJson
   return controlGet<EventJson[]>(cluster.lab.paths(host).socket, '/v1/events', PATIENCE_MS)
 }
 
+/** Time of a daemon's `started` event; undefined before the event, and once the event log has dropped it. */
+export async function startedMs(cluster: FaultCluster, host: string): Promise<number | undefined> {
+  return (await eventsOf(cluster, host)).find(({ type }) => type === 'started')?.at
+}
+
 /** Waits until a host's daemon is serving. @returns the time of its `started` event */
 export async function untilStarted(cluster: FaultCluster, host: string): Promise<number> {
-  const started = async () => (await eventsOf(cluster, host)).find(({ type }) => type === 'started')?.at
+  const started = () => startedMs(cluster, host)
   const limits = { withinMs: PATIENCE_MS, everyMs: POLL_MS }
   return (await eventually(`the daemon of ${host} has started`, started, (atMs) => atMs !== undefined, limits))!
 }
@@ -110,23 +115,37 @@ export async function expectFailover({ cluster, violated }: StepContext, host: s
 export async function expectNoFalseDeaths({ cluster, violated }: StepContext, sinceMs: number): Promise<void> {
   const hosts = [...cluster.running]
   const events = await Promise.all(hosts.map((host) => eventsOf(cluster, host)))
-  const startedMs = new Map(
+  const startsMs = new Map(
     hosts.map((host, i) => [cluster.nodeName(host), events[i]!.find(({ type }) => type === 'started')?.at ?? 0]),
   )
   const verdicts = hosts.flatMap((host, i) =>
     events[i]!.filter(
       ({ type, at, member }) =>
-        type === 'member-dead' && at > Math.max(sinceMs, startedMs.get(member ?? '') ?? Infinity),
+        type === 'member-dead' && at > Math.max(sinceMs, startsMs.get(member ?? '') ?? Infinity),
     ).map(({ member, at, why }) => `${host} declared ${member} dead after ${Math.round(at - sinceMs)} ms: ${why}`),
   )
   if (verdicts.length > 0) violated(`${verdicts.length} false death verdicts:${listed(verdicts)}`)
+}
+
+/** Waits until the load generator has opened a new TCP connection to each address. */
+async function untilAccepted(client: SteadyClient, addresses: readonly string[]): Promise<void> {
+  const sinceMs = Date.now()
+  const silent = (): string[] => {
+    const opened = [...client.opened.values()].filter(({ kind, atMs }) => kind !== 'udp' && atMs > sinceMs)
+    return addresses.filter((address) => !opened.some((flow) => flow.address === address))
+  }
+  await eventually('every address accepts a connection', silent, ({ length }) => length === 0, {
+    withinMs: PATIENCE_MS,
+    everyMs: POLL_MS,
+  })
 }
 
 /** Waits until the cluster has recovered and every connection that must survive has received data again. */
 export async function expectRecovery({ cluster, client, ledger, violated, note }: StepContext): Promise<boolean> {
   const repairedMs = Date.now()
   try {
-    await cluster.untilWhole(PATIENCE_MS)
+    await cluster.untilConverged(PATIENCE_MS)
+    await untilAccepted(client, cluster.addresses())
   } catch (error) {
     violated(`the cluster did not recover: ${describeError(error)}`)
     return false

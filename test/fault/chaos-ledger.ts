@@ -1,7 +1,7 @@
 /** Judges each connection and UDP session of the chaos test once, and describes those that violate the invariant. */
 import type { SteadyEnded, SteadyOpened, SteadySecond } from '../../lab/load/steady.ts'
 import { clientFlows, type Ledger } from './accounts.ts'
-import { isExcused, type Outage } from './chaos-outages.ts'
+import { isExcused, isUnreported, type Outage } from './chaos-outages.ts'
 import { wrongResets, type Reset } from './wire/verdicts.ts'
 
 /** Number of connections that one violation lists. */
@@ -15,6 +15,8 @@ export interface ChaosTotals {
   lost: number
   lostUdpSessions: number
   lostWithHost: number
+  /** UDP sessions that moved while their backend node had no daemon. */
+  lostWithDaemon: number
   unopened: number
   /** UDP sessions that survived although other backends answered for a while, those responses, and the longest series. */
   strayedSessions: number
@@ -25,6 +27,8 @@ export interface ChaosTotals {
 
 export class ChaosLedger {
   readonly outages: Outage[] = []
+  /** Time at which each host's latest daemon started serving. */
+  readonly daemonStartsMs = new Map<string, number>()
   /** Start time of each step. */
   readonly stepsMs: number[] = []
   readonly totals: ChaosTotals = {
@@ -33,6 +37,7 @@ export class ChaosLedger {
     lost: 0,
     lostUdpSessions: 0,
     lostWithHost: 0,
+    lostWithDaemon: 0,
     unopened: 0,
     strayDatagrams: 0,
     strayedSessions: 0,
@@ -136,6 +141,10 @@ export class ChaosLedger {
       if (flow === undefined || end.how === 'closed') return undefined
       if (this.#isExcused(flow, end.receivedMs ?? flow.atMs, end.atMs)) {
         totals.lostWithHost += 1
+        return undefined
+      }
+      if (end.how === 'moved' && isUnreported(end.atMs, this.daemonStartsMs.get(flow.host) ?? 0)) {
+        totals.lostWithDaemon += 1
         return undefined
       }
     }

@@ -8,6 +8,9 @@ export const ISOLATION_MS_MAX = 4_000
 /** A connection that receives data this long after an outage has survived that outage. Allows for repeated RSTs. */
 const SURVIVED_AFTER_MS = 10_000
 
+/** Time that a restarted daemon gets to report its UDP sessions. */
+const SYNC_MS = 10_000
+
 export interface Outage {
   host: string
   /** `server`: the backend server was killed. `host`: the host was off or isolated. `stop`: `dpr node stop`. */
@@ -44,4 +47,14 @@ function affects({ host, what }: Outage, { backend, entry }: FlowHistory): boole
   // Direct connections to a node IP do not need the daemon.
   if (what === 'stop' && entry === backend) return false
   return host === backend || host === entry
+}
+
+/**
+ * Whether a UDP session moved because its backend node could not report it in time. Only a running daemon can tell a new
+ * entry node about its sessions.
+ * @param movedMs when the client gave up on the session
+ * @param startedMs when the backend node's daemon started serving
+ */
+export function isUnreported(movedMs: number, startedMs: number): boolean {
+  return movedMs < startedMs + SYNC_MS
 }

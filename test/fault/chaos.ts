@@ -5,7 +5,7 @@
 import { join } from 'node:path'
 import { describeError } from '../../lab/errors.ts'
 import { SteadyClient, type SteadyLoad } from '../../lab/load/clients.ts'
-import { expectRecovery, PATIENCE_MS, type StepContext } from './chaos-checks.ts'
+import { expectRecovery, PATIENCE_MS, startedMs, type StepContext } from './chaos-checks.ts'
 import { markEvidence, saveLogs, saveStep } from './chaos-evidence.ts'
 import { ChaosLedger, type ChaosTotals } from './chaos-ledger.ts'
 import { ALL, chaosSteps, describeStep, SURVIVORS, type Step, type StepKind } from './chaos-plan.ts'
@@ -107,6 +107,7 @@ export async function chaos(
     try {
       await carryOut(context, step)
       const hasRecovered = await expectRecovery(context)
+      for (const host of hasRecovered ? ALL : []) ledger.daemonStartsMs.set(host, (await startedMs(cluster, host)) ?? 0)
       await pause(step.pauseMs)
       const owners = vipOwners(cluster, mark.atMs)
       overlapAfterHealMs = Math.max(overlapAfterHealMs, owners.afterHealMs)

@@ -285,11 +285,16 @@ export class FaultCluster {
   }
 
   async untilWhole(timeoutMs = WHOLE_MS): Promise<void> {
+    await this.untilConverged(timeoutMs)
+    const missing = await this.lab.waitAnswers(this.addresses(), timeoutMs)
+    if (missing !== undefined) throw new Error(`${missing.host}: ${missing.reason}`)
+  }
+
+  /** Waits until the membership is complete and traffic enters at the usual nodes. */
+  async untilConverged(timeoutMs = WHOLE_MS): Promise<void> {
     await this.untilMembers([...this.running], timeoutMs)
     if (this.mode === 'floating-vip') await this.untilHome(timeoutMs)
     if (this.mode === 'anycast') await this.untilRouted(timeoutMs)
-    const missing = await this.lab.waitAnswers(this.addresses(), timeoutMs)
-    if (missing !== undefined) throw new Error(`${missing.host}: ${missing.reason}`)
   }
 
   /** Footprint of the daemon on a host: it must be the same after a fault as before. */

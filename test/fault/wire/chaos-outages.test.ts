@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import { isExcused, type FlowHistory, type Outage } from '../chaos-outages.ts'
+import { isExcused, isUnreported, type FlowHistory, type Outage } from '../chaos-outages.ts'
 
 const FLOW: FlowHistory = { backend: 'h1', entry: undefined, startedMs: 0, receivedMs: 9_000, failedMs: 15_000 }
 
@@ -20,4 +20,8 @@ it.each<[string, Partial<FlowHistory>, Partial<Outage>, boolean]>([
 ])('%s', (_title, flow, outage, excused) => {
   const outages: Outage[] = [{ host: 'h1', what: 'host', fromMs: 10_000, toMs: 20_000, ...outage }]
   expect(isExcused({ ...FLOW, ...flow }, outages)).toBe(excused)
+})
+
+it('a moved UDP session is excused only if its backend node had no daemon in time to report it', () => {
+  expect([45_000, 21_000, 20_000].map((startedMs) => isUnreported(30_000, startedMs))).toEqual([true, true, false])
 })
