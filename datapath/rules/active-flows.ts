@@ -280,13 +280,14 @@ export class ActiveFlows implements FlowListener {
     const entry = flows.find(hash, client, published, ports, protocol)
     const halfOpen = entry < 0 ? this.#kernel?.findHalfOpen(client, published, ports, protocol) : undefined
     if (halfOpen === undefined) return entry
-    const { destination, generation, initialSequence } = halfOpen
+    const { destination, generation, initialSequence, seenMs = nowMs } = halfOpen
     const isTcp = protocol === PROTOCOL_TCP
     const state = isTcp ? YOUNG : UDP_YOUNG
     const made = flows.insert(hash, client, published, ports, protocol, state, destination, generation, nowMs)
     if (made < 0) return made
+    flows.setSeen(made, seenMs)
     if (!isTcp) {
-      flows.initialSequence[made] = nowMs
+      flows.initialSequence[made] = seenMs
       return made
     }
     flows.initialSequence[made] = initialSequence

@@ -42,6 +42,8 @@ export function lookupsPerSecond(members: number): number {
 export const ABSENT_MS = 10_000
 /** Flow lookup timeout. After it, the flow is treated as not found and its packets are no longer held. */
 export const LOOKUP_TIMEOUT_MS = 3_000
+/** A client retransmits its SYN after 1 s (RFC 6298), so a half-open flow of this age may have a successor. */
+const SYN_REPEATED_MS = 900
 /** Dimensions of the set-associative lookup table. Both are powers of two. */
 const SETS = 8_192
 const WAYS = 4
@@ -166,6 +168,33 @@ export class FlowMisses {
   }
 
   /**
+   * Anycast: true if a half-open flow's next packet must wait for a flow lookup. The client may have retransmitted its
+   * SYN through another entry node, which chose another backend node. Linux makes this likely with IPv6, because it
+   * changes the flow label after a timeout. The entry is followed unless a peer has the connection established.
+   */
+  isInDoubt(entry: number, hash: number, nowMs: number): boolean {
+    const { state, client, published, ports } = this.#flows
+    if (state[entry]! > HALF_OPEN || !this.#routing.isAnycast(published[entry]!) || this.isStale(entry)) return false
+    if (nowMs - this.#flows.seenAtMs(entry) < SYN_REPEATED_MS) return false
+    if (this.#routing.flowMissPolicyOf(published[entry]!) !== FLOW_MISSES_WAIT) return false
+    return this.asked.foresee(hash, client[entry]!, published[entry]!, ports[entry]!, nowMs, false) === LOOKUP_PENDING
+  }
+
+  /** Starts a flow lookup although the packet's flow has an entry, and buffers the packet if it is held. */
+  verify(hash: number, isHeld: boolean, nowMs: number): void {
+    const { source, destination, ports, sequence } = this.#packet
+    this.asked.treat(hash, source, destination, ports, nowMs, false, sequence)
+    if (isHeld) this.#keep(hash, source, ports)
+  }
+
+  /** Ends the lookup of a flow that a peer has reported, whether or not the report has replaced the entry. */
+  answered(hash: number, client: number, published: number, ports: number, nowMs: number): void {
+    const entry = this.#flows.find(hash, client, published, ports, PROTOCOL_TCP)
+    if (entry >= 0 && this.isInDoubt(entry, hash, nowMs)) this.#flows.touch(entry, nowMs)
+    this.asked.answered(hash, client, published, ports)
+  }
+
+  /**
    * True if lookups must not time out, because an unreachable peer may have the flow or the control plane is stalled.
    */
   #waitsIndefinitely(missPolicy: number): boolean {
@@ -184,7 +213,7 @@ export class FlowMisses {
   /** True if a flow's buffered packets can be reprocessed. */
   mayReplay(hash: number, client: number, published: number, ports: number, nowMs: number): boolean {
     const entry = this.#flows.find(hash, client, published, ports, PROTOCOL_TCP)
-    if (entry >= 0 && !this.isStale(entry)) return true
+    if (entry >= 0 && !this.isStale(entry)) return !this.isInDoubt(entry, hash, nowMs)
     const missPolicy = this.#routing.flowMissPolicyOf(published)
     if (missPolicy === FLOW_MISSES_HOLD) return false
     if (missPolicy === undefined || missPolicy < FLOW_MISSES_ASK || this.#previousOf(missPolicy) >= 0) return true

@@ -405,7 +405,8 @@ function existingTcpEntryWins(
   if (handed !== flow.ESTABLISHED && (isOpen || isOurs)) return true
   // Keep a local entry, because this node has the socket or completed the handshake itself.
   if (destination === flow.LOCAL && !flow.isUnproven(state)) return true
-  return isOpenedHere && table.createdAtMs(entry) + flow.CREATED_UNIT_MS > sinceMs
+  // The entry of a half-open flow from the eBPF maps is created later than its SYN was seen.
+  return isOpenedHere && Math.min(table.createdAtMs(entry), table.seenAtMs(entry)) + flow.CREATED_UNIT_MS > sinceMs
 }
 
 /** True if the entry's backend node has left the cluster or has a new generation. */

@@ -44,6 +44,8 @@ export interface KernelFlowEvent {
 
 /** A half-open flow in the eBPF datapath: only a SYN or a single UDP packet has been seen. */
 export interface KernelHalfOpenFlow {
+  /** Time of the last SYN, or of the first UDP packet. Unknown for the flows of a previous daemon's maps. */
+  seenMs?: number
   initialSequence: number
   destination: number
   generation: number

@@ -227,6 +227,9 @@ export class TcpFlows {
       return choice.choose(table, tableIndex, entry, nowMs)
     }
     if (disagrees) return packet.drop(DROP.loop, REASON.loop)
+    if (entry >= 0 && !sentByMember && this.#flowMisses.isInDoubt(entry, hash, nowMs)) {
+      return packet.hold(REASON['orphan-asked'])
+    }
     if (entry >= 0 && (sentByMember || !this.#flowMisses.isStale(entry))) return this.#known(entry)
     if (sentByMember) {
       // A peer may have forwarded this packet speculatively. The connection is not local, because all local connections
@@ -402,9 +405,16 @@ export class TcpFlows {
         // Save the ACK number, which a RST needs if the backend node is later declared dead.
         this.#noteAck(entry)
         return verdict
+      case REASON.loop:
+        // The lookup makes the sender remove its entry, which would otherwise misdirect the flow for good.
+        if (this.#routing.isAnycast(packet.destination)) this.#flowMisses.verify(hash, false, nowMs)
+        return verdict
+      case REASON['orphan-asked']:
+        if (entry < 0 || !this.#flowMisses.isInDoubt(entry, hash, nowMs)) break
+        this.#flowMisses.verify(hash, true, nowMs)
+        return verdict
       case REASON['entry-gone']:
       case REASON['entry-unproven']:
-      case REASON.loop:
       case REASON.refused:
         return verdict
     }

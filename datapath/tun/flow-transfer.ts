@@ -221,7 +221,7 @@ export class WorkerFlowTransfer {
     const taken = this.#core.duringHandoff(() => mergeHandoffFlows(flows, routing, handed, nowMs, from, to, seenAtMs))
     for (let i = from; i < to; i++) {
       const [client, published, ports] = [handed.client[i]!, handed.published[i]!, handed.ports[i]!]
-      flowMisses.asked.answered(this.#hashOf(client, published, ports), client, published, ports)
+      flowMisses.answered(this.#hashOf(client, published, ports), client, published, ports, nowMs)
     }
     this.#values[COUNTER.flowsTaken]! += taken.taken
     this.#values[COUNTER.flowsRefused]! += taken.refused

@@ -7,6 +7,7 @@ import { handshakeRules } from './handshakes.ts'
 import { limitRules } from './limits.ts'
 import { ownAddressRules } from './node-ip-mode.ts'
 import { quicRules } from './quic.ts'
+import { retransmittedSynRules } from './retransmitted-syn.ts'
 import { tcpRules } from './tcp.ts'
 import { tunnelRules } from './tunnel.ts'
 import { udpRules } from './udp.ts'
@@ -23,4 +24,5 @@ export const RULES = {
   quic: quicRules,
   'own-addresses': ownAddressRules,
   handshakes: handshakeRules,
+  'retransmitted-syn': retransmittedSynRules,
 } as const

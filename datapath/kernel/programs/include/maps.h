@@ -16,6 +16,8 @@
  * UDP_CONFIRMED_AFTER_MS.
  */
 #define CONFIRMED 1888
+/* See SYN_REPEATED_MS in flow-misses.ts. */
+#define SYN_REPEATED 858
 /* After the flow table was full, UDP flows without an entry are routed by Maglev hash for this long: 5 min. */
 #define PRESSURE 286102
 /* Half-open flow timeout: 60 s. */

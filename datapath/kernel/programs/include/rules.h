@@ -465,6 +465,10 @@ inline_always int decide_known(const struct config *config, struct per_cpu *per_
 		return punt(per_cpu, PASS_STALE);
 	if (is_stray(published, packet, flow))
 		return punt(per_cpu, PASS_STALE);
+	/* The client may have retransmitted its SYN through another anycast entry node (see flow-misses.ts). */
+	if (flow->state == STATE_HALF_OPEN && (published->flags & ADDRESS_ANYCAST) && !packet->from_member &&
+	    (__s32)(packet->now - flow->seen) >= SYN_REPEATED && (__s32)(shared.lease - packet->now) >= 0)
+		return punt(per_cpu, PASS_STALE);
 	if (flow->state == STATE_HALF_OPEN ? open_flow(packet, flow, bucket, hash) : follow(published, packet, flow))
 		return punt(per_cpu, PASS_NEWS);
 	return verdict_for(config, per_cpu, packet, flow->destination);

@@ -1,0 +1,77 @@
+/** A client retransmits its SYN through another entry node, and its later packets reach the first entry node again. */
+import { describe, expect, it } from 'vitest'
+import { FLOW_STATES, type FlowState } from '../../../datapath/rules/flow-states.ts'
+import { createHandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
+import { WorkerFlowTransfer } from '../../../datapath/tun/flow-transfer.ts'
+import { B, C, type Harness } from '../../../lab/harness/core-harness.ts'
+import { tcpPacket } from '../../../lab/harness/packets.ts'
+
+const data = () => tcpPacket({ sourcePort: 1, flags: 'AP', sequence: 8, acknowledgement: 5_000 })
+
+function pass(h: Harness, ms: number): void {
+  h.nowMs += ms
+  h.keepUp()
+}
+
+/** Answers the pending flow lookup. */
+function answer(h: Harness, backend: number, state: FlowState): void {
+  const [client, published, ports] = h.core.flowMisses.asked.drain()!
+  const flows = createHandoffFlows(1, 'all', h.nowMs)
+  const fields = { protocol: 6, client, published, ports, state: FLOW_STATES.indexOf(state), destination: backend }
+  for (const [name, value] of Object.entries({ ...fields, generation: 1 })) flows[name as 'client'][0] = value!
+  const transfer = new WorkerFlowTransfer(h.core, h.shared.values, () => h.nowMs)
+  transfer.take(flows, () => undefined)
+  transfer.step(h.nowMs)
+  h.keepUp()
+}
+
+export function retransmittedSynRules(Kind: typeof Harness): void {
+  const halfOpen = (address: object): Harness => {
+    const h = new Kind()
+    h.change({ addresses: h.snapshot.addresses.map((one) => ({ ...one, flowMisses: { do: 'wait' }, ...address })) })
+    expect(h.send(tcpPacket({ sourcePort: 1, sequence: 7 }))).toBe('mac b')
+    return h
+  }
+
+  describe('a half-open anycast flow whose next packet is a second late', () => {
+    const late = (): Harness => {
+      const h = halfOpen({ isAnycast: true })
+      pass(h, 1_000)
+      expect(h.send(data())).toBe('hold')
+      return h
+    }
+
+    it.each<[string, number, FlowState, string]>([
+      ['moves to a peer that has the connection established', C, 'established', 'ipip c'],
+      ['stays if its backend node has the half-open socket', B, 'half-open', 'mac b'],
+    ])('%s', (_title, backend, state, then) => {
+      const h = late()
+      answer(h, backend, state)
+      expect(h.send(data())).toBe(then)
+    })
+
+    it('stays if the lookup times out', () => {
+      const h = late()
+      pass(h, 3_100)
+      expect(h.send(data())).toBe('mac b')
+    })
+  })
+
+  it("an anycast flow that a peer forwards to the wrong node triggers a lookup, which removes the peer's entry", () => {
+    const h = halfOpen({ isAnycast: true })
+    expect(h.send(data())).toBe('mac b')
+    expect(h.send(data(), { fromMember: true })).toBe('drop loop')
+    expect(h.core.flowMisses.asked.drain()).toHaveLength(3)
+  })
+
+  it('a half-open flow from before a failback is looked up', () => {
+    const h = halfOpen({})
+    for (const role of ['other', 'announcer'] as const) {
+      pass(h, 1_000)
+      h.change({ addresses: h.snapshot.addresses.map((one) => ({ ...one, role })) })
+    }
+    expect(h.send(data())).toBe('hold')
+    answer(h, C, 'established')
+    expect(h.send(data())).toBe('ipip c')
+  })
+}
