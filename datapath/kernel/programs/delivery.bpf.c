@@ -30,8 +30,12 @@ int dpr_arrive(struct __sk_buff *skb)
 	struct translation *entry;
 	const struct headers *h;
 
-	if (skb->mark & JUDGED_MARK)
+	if (skb->mark & JUDGED_MARK) {
+		/* After a MAC address change, the frame has the old address until the daemon has updated the maps. */
+		if (skb->pkt_type == 3 /* PACKET_OTHERHOST */)
+			bpf_skb_change_type(skb, 0 /* PACKET_HOST */);
 		return TC_ACT_OK;
+	}
 	meter_redirected(skb);
 	if (!d || d->outbound_at == 0 || !may_be_own(skb, d, DESTINATION) || !(h = parse_frame(skb)) ||
 	    h->protocol != IPPROTO_UDP || !is_own(&d->families[h->is_ipv6 & 1], h, DESTINATION))

@@ -60,7 +60,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     delivery.close()
   })
 
-  function run(program: 'dpr_from_tun' | 'dpr_depart', packet: Uint8Array, isTunnelled = false) {
+  function run(program: 'dpr_from_tun' | 'dpr_depart' | 'dpr_unjudged', packet: Uint8Array, isTunnelled = false) {
     const frame = new Uint8Array(14 + packet.length)
     frame[6] = isTunnelled ? 0 : 2
     put16(frame, 12, family === 4 ? 0x0800 : 0x86dd)
@@ -94,6 +94,15 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     for (const fields of [{ sourcePort: 40_001, flags: 'A' }, { destinationPort: 81 }]) {
       expect(redirected(request(ALIAS, fields))).toEqual(request(ALIAS, fields))
     }
+  })
+
+  it("samples direct packets, but not another host's packets that a switch has flooded", () => {
+    const routes = delivery.setServices([{ protocol: 'udp', port: 53 }])
+    const samples = () => routes.filter(({ sample }) => sample !== undefined).length
+    run('dpr_unjudged', datagram('10.1.0.3'))
+    expect(samples()).toBe(0)
+    run('dpr_unjudged', datagram(OWN))
+    expect(samples()).toBe(1)
   })
 
   it.each([[[]], [[1]]])('clamps the MSS in both directions, after the options %j', (before) => {

@@ -375,6 +375,12 @@ __attribute__((noinline)) int deliver(struct __sk_buff *skb, __u32 came)
 
 	if (!d || !d->is_active || !(h = parse_frame(skb)))
 		return hand_over(skb, NULL, came);
+	/*
+	 * A switch floods the frames of a host that has gone down. As a sample, such a packet would make the firewall
+	 * seem to block the service.
+	 */
+	if ((came & CAME_UNJUDGED) && !is_own(&d->families[h->is_ipv6 & 1], h, DESTINATION))
+		return TC_ACT_UNSPEC;
 	if (h->fragment == LATER_FRAGMENT)
 		return deliver_fragment(skb, d, h, came);
 	if (has_ports(h))
