@@ -50,6 +50,11 @@ const OWN_REMEMBERED_FACTOR = 24
  * presets). After a longer downtime, the VIPs in the records may have been reassigned.
  */
 const SAVED_FACTOR = 24
+/**
+ * A voter that has left is remembered for this multiple of `forgetAfterMs` (30 days with the presets). A peer that was down
+ * meanwhile would otherwise bring it back as a dead voter.
+ */
+const LEFT_VOTER_FACTOR = 30 * 24
 
 export interface StatusActions {
   changed(state: MemberState, from: MemberStatus, nowMs: number): void
@@ -220,7 +225,8 @@ export class MemberStatuses {
    * for a limited time at most.
    */
   isNeeded({ record, status, statusSinceMs: sinceMs }: GoneMember, nowMs: number): boolean {
-    if (status === 'dead' && isVoter(record)) return true
+    const leftUntilMs = sinceMs + LEFT_VOTER_FACTOR * this.#config.forgetAfterMs
+    if (isVoter(record) && (status === 'dead' || nowMs < leftUntilMs)) return true
     const { id, homes, own = [] } = record
     const ownUntilMs = status === 'left' ? sinceMs : sinceMs + OWN_REMEMBERED_FACTOR * this.#config.forgetAfterMs
     const isOver = (address: string): boolean => nowMs >= ownUntilMs && own.some(({ inner }) => inner === address)

@@ -320,7 +320,8 @@ export function isClaimed({ isAnycast: isSpread, own }: Pick<Vip, 'isAnycast' | 
  * dead former identity has the same alias address.
  */
 export function entryNodeOf({ own, homes }: Pick<Vip, 'own' | 'homes'>): Member | undefined {
-  return own === undefined ? undefined : (homes.find(present) ?? homes[0])
+  if (own === undefined) return undefined
+  return homes.find(present) ?? homes.toSorted((a, b) => b.statusSinceMs - a.statusSinceMs)[0]
 }
 
 /** Returns only the floating VIPs. */

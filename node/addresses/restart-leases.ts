@@ -25,14 +25,19 @@ const TOGETHER_MS = 30_000
 
 export class RestartLeases {
   readonly #restartedMs: number
+  readonly #announced: readonly string[]
   /** Lease expiry time by node id, including leases that have already expired. */
   readonly #untilMs = new Map<string, number>()
   /** Time at which each recently restarted peer was seen serving again, by node id. */
   readonly #backMs = new Map<string, number>()
 
-  /** @param restartedMs time at which this daemon started, if its host was not rebooted */
-  constructor(restartedMs = -Infinity) {
+  /**
+   * @param restartedMs time at which this daemon started, if its host was not rebooted
+   * @param announced the VIPs that the previous daemon owned. A peer whose VIP had already failed over gets no extension.
+   */
+  constructor(restartedMs = -Infinity, announced: readonly string[] = []) {
     this.#restartedMs = restartedMs
+    this.#announced = announced
   }
 
   /**
@@ -44,7 +49,8 @@ export class RestartLeases {
     for (const { record, status, self, statusSinceMs } of members) {
       if (self || status === 'left' || record.restartLeaseMs === 0) continue
       const sinceMs = status === 'dead' ? Math.min(nowMs, statusSinceMs) : nowMs
-      const isTogether = sinceMs <= this.#restartedMs && this.#restartedMs - sinceMs <= TOGETHER_MS
+      const isRecent = sinceMs <= this.#restartedMs && this.#restartedMs - sinceMs <= TOGETHER_MS
+      const isTogether = isRecent && !record.homes.some((address) => this.#announced.includes(address))
       const untilMs = Math.max(
         sinceMs + record.restartLeaseMs,
         isTogether ? this.#restartedMs + TOGETHER_MS : -Infinity,

@@ -76,7 +76,7 @@ export class StrandedConnections {
       if (node === undefined || node.self) continue
       const { bootId } = node.record
       const last = before.get(vip.address)
-      const aliveMs = node.status === 'alive' ? nowMs : (last?.aliveMs ?? nowMs)
+      const aliveMs = node.status === 'alive' ? nowMs : (last?.aliveMs ?? -Infinity)
       const current = { bootId, aliveMs, isGone: vip.homes.every(isGone) }
       this.#entryNodes.set(vip.address, current)
       const close = (beforeMs: number, isFinal: boolean) =>

@@ -113,7 +113,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   const socketReader = new SocketReader({ connections: new Conntrack(servers), translations: delivery?.table })
   undo.add('socket reader', () => socketReader.close())
   const load = new OwnLoad({ config, reader: sourceReader, nowMs: boottimeMs() })
-  const leases = new RestartLeases(left.served.length > 0 ? boottimeMs() : undefined)
+  const leases = new RestartLeases(left.served.length > 0 ? boottimeMs() : undefined, left.answered)
   const control = new ControlPlane({
     config,
     attachments,

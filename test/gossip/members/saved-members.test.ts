@@ -82,13 +82,16 @@ test.each([
   expect(cluster.view(0, 2) !== undefined).toBe(isListed)
 })
 
-test('a dead voter never expires, but one that has left does', async () => {
+test('a dead voter never expires, and one that has left expires late', async () => {
   const cluster = await running(VOTER, { forgetAfterMs: 2_000, forgetQuietMs: 500 })
   cluster.setRecord(1, VOTER)
   cluster.leave(1)
   cluster.run(100)
   cluster.crash(1)
   cluster.crash(2)
+  const statuses = () => [1, 2].map((index) => cluster.view(0, index)?.status)
   cluster.run(100_000)
-  expect([1, 2].map((index) => cluster.view(0, index)?.status)).toEqual([undefined, 'dead'])
+  expect(statuses()).toEqual(['left', 'dead'])
+  cluster.run(1_400_000)
+  expect(statuses()).toEqual([undefined, 'dead'])
 })

@@ -91,3 +91,16 @@ it('destroys only the sockets that are older than a reboot of the entry node', a
   open(3)
   expect(await see([memberOf('h2', { bootId: 'second boot' })])).toEqual(['destroyed 1', 'destroyed 2'])
 })
+
+it("keeps the connections of a restarting entry node whose host's former identity is still listed", async () => {
+  const { see } = scene()
+  const former = memberOf('h1', { bootId: 'earlier boot' }, { status: 'dead', statusSinceMs: -1 })
+  await see([former, ALIVE])
+  expect(await see([former, DEAD])).toEqual([])
+})
+
+it('does not take an outdated saved record for a reboot of the entry node', async () => {
+  const { see } = scene()
+  await see([memberOf('h2', { bootId: 'earlier boot' }, { status: 'dead' })])
+  expect(await see([ALIVE])).toEqual([])
+})
