@@ -5,7 +5,7 @@
 import { KernelFlows } from '../../datapath/kernel/state/kernel-flows.ts'
 import { EVENTS, SHARED } from '../../datapath/kernel/state/layout.ts'
 import type { PredecessorMaps } from '../../datapath/kernel/state/predecessor.ts'
-import { Programs, type XdpHook } from '../../datapath/kernel/programs.ts'
+import type { Programs, XdpHook } from '../../datapath/kernel/programs.ts'
 import { COUNTER, DROP, DROP_REASONS } from '../../datapath/counters.ts'
 import type { DatapathLink } from '../../datapath/datapath.ts'
 import { formatIpv4, formatMac, parseIpv4, parseMac, put16, u32 } from '../../datapath/packet/bytes.ts'
@@ -16,6 +16,7 @@ import { sipKey } from '../../datapath/packet/siphash.ts'
 import type { Snapshot, SnapshotTable } from '../../datapath/snapshot.ts'
 import { runBpfProgram } from './bpf-calls.ts'
 import { Harness, type HarnessOptions } from './core-harness.ts'
+import { type LoadedPrograms, loadPrograms } from './program-pool.ts'
 import { KernelMemory, KernelChannel } from '../../datapath/kernel/state/kernel-channel.ts'
 import { HostLoad, UnansweredSyns } from '../../datapath/rules/active-flows.ts'
 
@@ -56,6 +57,8 @@ export class KernelHarness extends Harness {
   readonly programs: Programs
   readonly memory: KernelMemory
   readonly #clock: { nowMs: number }
+  /** Undefined if the programs belong to an earlier harness. */
+  readonly #loaded: LoadedPrograms | undefined
 
   /**
    * @param before harness whose programs and maps this one goes on with, as a daemon does that was restarted; or maps of
@@ -70,10 +73,9 @@ export class KernelHarness extends Harness {
   ) {
     const isSame = before instanceof KernelHarness
     const { deliveryMaps } = options
-    const programs = isSame
-      ? before.programs
-      : new Programs({ flowTableEntries, hook, deliveryMaps, log: { warn: () => undefined } })
-    const own = isSame ? before.memory.maps : programs.open().kernel
+    const isAttached = options.link !== undefined
+    const loaded = isSame ? undefined : loadPrograms({ flowTableEntries, hook, deliveryMaps, isAttached })
+    const { programs, maps: own } = isSame ? { programs: before.programs, maps: before.memory.maps } : loaded!
     const maps = isSame || before === undefined ? own : { ...own, predecessor: before }
     const clock = { nowMs: options.nowMs ?? 1_000 }
     const memory = new KernelMemory(maps, sipKey(new Uint8Array(16).fill(7)), clock.nowMs)
@@ -81,6 +83,7 @@ export class KernelHarness extends Harness {
     const host = { load: new HostLoad(), unanswered: new UnansweredSyns() }
     super(table, flowTableEntries, { ...options, kernel: kernelFlows, host, isLate: true })
     this.#clock = clock
+    this.#loaded = loaded
     this.memory = memory
     this.programs = programs
     this.kernelFlows = kernelFlows
@@ -108,11 +111,11 @@ export class KernelHarness extends Harness {
     KernelHarness.#open.add(this)
   }
 
-  /** Removes the programs and memory of all harnesses, after each test. */
+  /** Releases the programs and memory of all harnesses, after each test. */
   static closeAll(): void {
     for (const harness of KernelHarness.#open) {
+      harness.#loaded?.release(harness.memory)
       harness.memory.close()
-      harness.programs.close()
     }
     KernelHarness.#open.clear()
   }

@@ -1,0 +1,57 @@
+/**
+ * Reuses loaded eBPF programs between tests. The verifier needs about a second for them, which is a hundred times as
+ * long as most tests take.
+ */
+import { Entries, HashMap } from '../../datapath/kernel/loader/bpf-maps.ts'
+import { Programs, type XdpHook } from '../../datapath/kernel/programs.ts'
+import type { KernelMaps, KernelMemory } from '../../datapath/kernel/state/kernel-channel.ts'
+import { KEY, KNOWN } from '../../datapath/kernel/state/layout.ts'
+
+export interface LoadedPrograms {
+  programs: Programs
+  maps: KernelMaps
+  /** Unloads the programs, or empties their maps for the next test. Call it before `memory` is closed. */
+  release(memory: KernelMemory): void
+}
+
+export interface ProgramsWanted {
+  flowTableEntries: number
+  hook: XdpHook
+  deliveryMaps: Readonly<Record<string, number>> | undefined
+  /** Whether the test may attach the programs to an interface. */
+  isAttached: boolean
+}
+
+const free = new Map<string, LoadedPrograms[]>()
+const WALK_ENTRIES = 4_096
+
+/** Returns programs with empty maps. */
+export function loadPrograms({ flowTableEntries, hook, deliveryMaps, isAttached }: ProgramsWanted): LoadedPrograms {
+  const key = `${flowTableEntries} ${hook}`
+  const pool = isAttached || deliveryMaps !== undefined ? undefined : (free.get(key) ?? [])
+  if (pool !== undefined) free.set(key, pool)
+  const reused = pool?.pop()
+  if (reused !== undefined) return reused
+  const programs = new Programs({ flowTableEntries, hook, deliveryMaps, log: { warn: () => undefined } })
+  const loaded: LoadedPrograms = {
+    programs,
+    maps: programs.open().kernel,
+    release(memory) {
+      if (pool === undefined) return programs.close()
+      empty(memory)
+      pool.push(loaded)
+    },
+  }
+  return loaded
+}
+
+/** The `counted` map can stay as it is, because it holds only hashes, and each test gets new hash factors. */
+function empty({ maps, shared, perCpu, halfOpenFlows, known, handshakes }: KernelMemory): void {
+  for (const { bytes } of [shared, perCpu, halfOpenFlows, known, handshakes]) bytes.fill(0)
+  const overflow = new HashMap(maps.flows)
+  const entries = new Entries(WALK_ENTRIES, KEY.bytes, KNOWN.bytes)
+  for (let more = true; more;) {
+    more = overflow.walk(entries, true)
+    overflow.remove(entries)
+  }
+}
