@@ -170,12 +170,12 @@ export class FlowMisses {
   /**
    * Anycast: true if a half-open flow's next packet must wait for a flow lookup. The client may have retransmitted its
    * SYN through another entry node, which chose another backend node. Linux makes this likely with IPv6, because it
-   * changes the flow label after a timeout. The entry is followed unless a peer has the connection established.
+   * changes the flow label after a timeout. The entry is followed if the lookup finds nothing or times out.
    */
   isInDoubt(entry: number, hash: number, nowMs: number): boolean {
     const { state, client, published, ports } = this.#flows
     if (state[entry]! > HALF_OPEN || !this.#routing.isAnycast(published[entry]!) || this.isStale(entry)) return false
-    if (nowMs - this.#flows.seenAtMs(entry) < SYN_REPEATED_MS) return false
+    if (nowMs - this.#flows.seenAtMs(entry) < SYN_REPEATED_MS || !this.#choice.leaseFresh) return false
     if (this.#routing.flowMissPolicyOf(published[entry]!) !== FLOW_MISSES_WAIT) return false
     return this.asked.foresee(hash, client[entry]!, published[entry]!, ports[entry]!, nowMs, false) === LOOKUP_PENDING
   }
@@ -183,7 +183,7 @@ export class FlowMisses {
   /** Starts a flow lookup although the packet's flow has an entry, and buffers the packet if it is held. */
   verify(hash: number, isHeld: boolean, nowMs: number): void {
     const { source, destination, ports, sequence } = this.#packet
-    this.asked.treat(hash, source, destination, ports, nowMs, false, sequence)
+    this.asked.treat(hash, source, destination, ports, nowMs, !isHeld, sequence)
     if (isHeld) this.#keep(hash, source, ports)
   }
 

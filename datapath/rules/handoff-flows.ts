@@ -292,7 +292,7 @@ function takeOne(
     return false
   if (known >= 0) {
     if (table.destination[known] === destination && table.generation[known] === generation) {
-      if (times === undefined) confirm(table, known, state, nowMs)
+      if (times === undefined) confirm(table, known, state, flows.word, nowMs)
       else confirmUdp(table, known, state, times, nowMs)
       if (flows.ids !== undefined) table.ids.take(known, flows.ids, i * ID_WORDS)
       return true
@@ -371,13 +371,13 @@ function confirmUdp(table: flow.FlowTable, entry: number, state: number, times: 
 }
 
 /** Confirms an existing TCP entry. A socket on the backend node proves that the flow is established. */
-function confirm(table: flow.FlowTable, entry: number, state: number, nowMs: number): void {
+function confirm(table: flow.FlowTable, entry: number, state: number, word: HandoffFlows['word'], nowMs: number): void {
   const known = table.state[entry]!
   if (state === flow.ESTABLISHED && (known <= flow.OPENED || known === flow.FIN || known === flow.ENDED)) {
     table.setState(entry, state, nowMs)
-  } else if (known === flow.OPENED || known === flow.ESTABLISHED) {
-    // Refresh only open flows. Refreshing a closed or half-open entry would hide that it is older
-    // than the failover (see `isStale` in flow-misses.ts).
+  } else if (known === flow.OPENED || known === flow.ESTABLISHED || (word === 'all' && known <= flow.HALF_OPEN)) {
+    // Refreshing a closed or half-open entry hides that it is older than the failover (see `isStale` in flow-misses.ts).
+    // Only a flow lookup may do so, because it has asked all peers.
     table.touch(entry, nowMs)
   }
 }
@@ -396,6 +396,15 @@ function existingTcpEntryWins(
   const destination = table.destination[entry]!
   if (isGone(table, routing, entry)) return false
   if (word === 'rewriter') return true
+  // Anycast: a lookup has also asked the backend node of a half-open entry, so only a later SYN overrides the result.
+  if (
+    word === 'all' &&
+    state <= flow.HALF_OPEN &&
+    destination !== flow.LOCAL &&
+    routing.isAnycast(table.published[entry]!)
+  ) {
+    return table.seenAtMs(entry) + flow.CREATED_UNIT_MS > sinceMs
+  }
   const isOpenedHere = table.initialSequence[entry] !== 0
   // A peer's half-open or closing socket does not override an open or recently used entry. The half-open socket may be
   // left from a SYN whose retransmission went to another node. The closing socket may be left from an earlier

@@ -59,6 +59,8 @@ const FLAG_SEQUENCES = 1
  */
 const ATTEMPTS = 8
 const RETRY_MS = 300
+/** A client that still waits retransmits within this time: Linux's maximum retransmission timeout is 120 s. */
+const RETRANSMITTED_MS = 150_000
 const ESTABLISHED = FLOW_STATES.indexOf('established')
 const HALF_OPEN = FLOW_STATES.indexOf('half-open')
 
@@ -327,7 +329,7 @@ export class FlowLookup {
       this.#lateMs = -Infinity
     } else if (timeouts > 0 && nobodys.length > 0) {
       // Restart the `UNDECIDED_MAX_MS` period after a long interval without timeouts.
-      if (now() - this.#lateMs >= UNDECIDED_MAX_MS) this.#lateSinceMs = now()
+      if (now() - this.#lateMs >= RETRANSMITTED_MS) this.#lateSinceMs = now()
       this.#lateMs = now()
     }
     timeouts += unversed.length

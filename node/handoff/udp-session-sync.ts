@@ -1,7 +1,7 @@
 /**
  * Schedules the pulls of UDP sessions after an address's entry nodes have changed. UDP has no flow lookup, so only these
- * pulls correct a session that its new entry node has placed on the wrong backend node. A pull stays due until the peer
- * has responded. Pure, except for the `pull` callback.
+ * pulls correct a session that its new entry node has placed on the wrong backend node. A failed pull is repeated while it
+ * can still correct a session. Pure, except for the `pull` callback.
  *
  *   this node becomes a VIP's owner ──────────────────────────▶ pull after 1 and 4 s, in addition to the flow sync
  *   the nodes that are alive or announce an anycast VIP change ▶ pull at once, and after 1, 4, 20 and 35 s
@@ -21,6 +21,8 @@ const FLOATING_MS = [1_000, 4_000]
 const ANYCAST_MS = [0, ...FLOATING_MS, 20_000, 35_000]
 /** Minimum interval between two pulls from a peer. Limits the work while nodes flap. */
 const INTERVAL_MS = 1_000
+/** Failed pulls are repeated for this long after the change. By then, a wrong guess has become permanent. */
+const RETRY_MS = 35_000
 
 export interface UdpSessionSyncOptions {
   view: () => Pick<HandoffView, 'entryNodes' | 'isAnycast'>
@@ -64,7 +66,7 @@ export class UdpSessionSync {
         this.#schedules.set(address, schedule)
       }
       this.#queue(schedule, nowMs)
-      this.#start(address, schedule)
+      this.#start(address, schedule, nowMs)
     }
   }
 
@@ -82,26 +84,20 @@ export class UdpSessionSync {
     for (const member of this.#options.livePeers()) due.add(member)
   }
 
-  #start(address: string, { due, running }: Schedule): void {
-    const { livePeers, isPulling } = this.#options
+  #start(address: string, { due, running, changedMs }: Schedule, nowMs: number): void {
+    const { livePeers, isPulling, pull } = this.#options
     for (const member of due) {
       if (running.has(member) || isPulling(address, member)) continue
       due.delete(member)
       const isWanted = (): boolean =>
         this.#schedules.get(address)?.running === running && livePeers().includes(member) && !isPulling(address, member)
       // The return of a dead peer triggers another pull.
-      if (isWanted()) void this.#pull(address, member, { due, running }, isWanted)
+      if (!isWanted()) continue
+      running.add(member)
+      void pull(address, member, isWanted).then((isAnswered) => {
+        if (!isAnswered && nowMs - changedMs < RETRY_MS) due.add(member)
+        return running.delete(member)
+      })
     }
-  }
-
-  async #pull(
-    address: string,
-    member: string,
-    { due, running }: Pick<Schedule, 'due' | 'running'>,
-    isWanted: () => boolean,
-  ): Promise<void> {
-    running.add(member)
-    if (!(await this.#options.pull(address, member, isWanted))) due.add(member)
-    running.delete(member)
   }
 }

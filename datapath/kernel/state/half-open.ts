@@ -2,7 +2,7 @@
  * User space access to the `openings` map (layout.h). It holds the eBPF programs' half-open flows, and the presence
  * bits that let a SYN skip the flow lookup.
  */
-import { BUCKET, BUCKET_HALF_OPEN_FLOWS, HALF_OPEN, SHARED, ticksOf, timeOf } from './layout.ts'
+import { BUCKET, BUCKET_HALF_OPEN_FLOWS, CLOCK_LAG, HALF_OPEN, SHARED, ticksOf, timeOf } from './layout.ts'
 import type { Mapping } from '../loader/bpf-maps.ts'
 import { PROTOCOL_UDP } from '../../packet/ip-view.ts'
 import type { KernelHalfOpenFlow } from '../../rules/kernel-flow-table.ts'
@@ -50,7 +50,7 @@ export class HalfOpenFlows {
       const age = (ticksOf(nowMs + AHEAD_MS, nowMs) - view.getUint32(at + HALF_OPEN.created, true)) >>> 0
       if (age > ticksOf(HALF_OPEN_MS + AHEAD_MS, HALF_OPEN_MS)) continue
       return {
-        seenMs: timeOf(view.getUint32(at + HALF_OPEN.created, true), nowMs),
+        seenMs: timeOf(view.getUint32(at + HALF_OPEN.created, true) + CLOCK_LAG, nowMs),
         initialSequence: view.getUint32(at + HALF_OPEN.initial, true),
         destination: view.getUint16(at + HALF_OPEN.destination, true),
         generation: view.getUint32(at + HALF_OPEN.generation, true),

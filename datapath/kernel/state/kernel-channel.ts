@@ -17,6 +17,7 @@ import { ConfigWriter, uplinkOf } from './config-writer.ts'
 import { wholeGeneration } from './known.ts'
 import type { KernelFlows } from './kernel-flows.ts'
 import {
+  CLOCK_LAG,
   EVENT,
   EVENTS,
   KERNEL_COUNTERS,
@@ -58,8 +59,6 @@ const HOPS_EVERY_MS = 1_000
 const CONFIG_AGE_MS_MAX = 60_000
 /** Tolerated error in the offset between CLOCK_BOOTTIME and CLOCK_MONOTONIC, in ticks. */
 const CLOCK_SLACK = 8
-/** Maximum lag of the eBPF programs' clock, in ticks. See maps.h. */
-const CLOCK_LAG = 20
 /**
  * Interval for telling the eBPF programs which service ports have QUIC connections. The programs remember a port for 90
  * s. The interval is much shorter because they must learn of a port quickly after a VIP and its connections have moved

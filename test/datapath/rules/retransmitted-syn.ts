@@ -15,11 +15,13 @@ function pass(h: Harness, ms: number): void {
 
 /** Answers the pending flow lookup. */
 function answer(h: Harness, backend: number, state: FlowState): void {
-  const [client, published, ports] = h.core.flowMisses.asked.drain()!
+  const asked = h.core.flowMisses.asked.drain()!
+  const [client, published, ports] = asked
   const flows = createHandoffFlows(1, 'all', h.nowMs)
   const fields = { protocol: 6, client, published, ports, state: FLOW_STATES.indexOf(state), destination: backend }
   for (const [name, value] of Object.entries({ ...fields, generation: 1 })) flows[name as 'client'][0] = value!
   const transfer = new WorkerFlowTransfer(h.core, h.shared.values, () => h.nowMs)
+  transfer.nextSequences(asked, 'elsewhere')
   transfer.take(flows, () => undefined)
   transfer.step(h.nowMs)
   h.keepUp()
@@ -43,6 +45,7 @@ export function retransmittedSynRules(Kind: typeof Harness): void {
 
     it.each<[string, number, FlowState, string]>([
       ['moves to a peer that has the connection established', C, 'established', 'ipip c'],
+      ['moves to a peer that has the only half-open socket', C, 'half-open', 'ipip c'],
       ['stays if its backend node has the half-open socket', B, 'half-open', 'mac b'],
     ])('%s', (_title, backend, state, then) => {
       const h = late()
@@ -64,14 +67,17 @@ export function retransmittedSynRules(Kind: typeof Harness): void {
     expect(h.core.flowMisses.asked.drain()).toHaveLength(3)
   })
 
-  it('a half-open flow from before a failback is looked up', () => {
+  it.each<[number, FlowState, string]>([
+    [C, 'established', 'ipip c'],
+    [B, 'half-open', 'mac b'],
+  ])('a half-open flow from before a failback is looked up once: node %i reports it as %s', (backend, state, then) => {
     const h = halfOpen({})
     for (const role of ['other', 'announcer'] as const) {
       pass(h, 1_000)
       h.change({ addresses: h.snapshot.addresses.map((one) => ({ ...one, role })) })
     }
     expect(h.send(data())).toBe('hold')
-    answer(h, C, 'established')
-    expect(h.send(data())).toBe('ipip c')
+    answer(h, backend, state)
+    expect(h.send(data())).toBe(then)
   })
 }

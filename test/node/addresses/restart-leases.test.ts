@@ -120,7 +120,11 @@ it.each([
 })
 
 it('the lease of a peer is not extended if this node had taken over its VIP before restarting', () => {
-  const peer = memberOf('h2', { restartLeaseMs: LEASE_MS, homes: ['10.1.0.102'] }, { status: 'dead', statusSinceMs: 80_000 })
+  const peer = memberOf(
+    'h2',
+    { restartLeaseMs: LEASE_MS, homes: ['10.1.0.102'] },
+    { status: 'dead', statusSinceMs: 80_000 },
+  )
   const leases = new RestartLeases(100_000, ['10.1.0.102'])
   leases.note([peer], 100_000)
   expect(leases.leftMs(peer.record.id, 100_000)).toBe(0)

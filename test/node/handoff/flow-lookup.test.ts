@@ -159,14 +159,17 @@ describe('flows without an entry', () => {
     scene.members.set('a', 'is silent')
     await scene.ask(flowsOf(1))
     expect(scene.questions.isAnyLate).toBe(true)
-    scene.nowMs += 15 * 60_000 - 1
-    await scene.ask(flowsOf(1))
+    for (const ms of [...Array<number>(7).fill(120_000), 59_999]) {
+      scene.nowMs += ms
+      await sleep(SLOTS_MS)
+      await scene.ask(flowsOf(1))
+    }
     expect(scene.questions.isAnyLate).toBe(true)
     scene.nowMs += 1
     expect(scene.questions.isAnyLate).toBe(false)
     await scene.ask(flowsOf(1))
     expect(scene.questions.isAnyLate, 'it never answers').toBe(false)
-    scene.nowMs += 15 * 60_000
+    scene.nowMs += 150_000
     await sleep(SLOTS_MS)
     await scene.ask(flowsOf(1))
     expect(scene.questions.isAnyLate, 'after a pause').toBe(true)

@@ -82,13 +82,12 @@ describe('UDP sessions', () => {
     expect(await bench.runUntil(10_000)).toEqual(['8500 b'])
   })
 
-  it('are pulled until the peer responds or dies', async () => {
+  it('are pulled again after a failure, for a limited time', async () => {
     const bench = new Bench()
     bench.isAnycast = false
     await bench.runUntil(4_000)
     bench.response = Promise.resolve(false)
     expect(await bench.runUntil(5_000)).toEqual(['4000 b', '4500 b'])
-    bench.peers = []
-    expect(await bench.runUntil(60_000)).toEqual([])
+    expect((await bench.runUntil(60_000)).at(-1)).toBe('35000 b')
   })
 })
