@@ -21,6 +21,7 @@ import { B, member } from '../../../lab/harness/core-harness.ts'
 import { KernelHarness } from '../../../lab/harness/kernel-harness.ts'
 import { namespaceFile } from '../../../lab/processes.ts'
 import { SERVICE_PORT } from '../../../lab/spec.ts'
+import { eventually } from '../../patience.ts'
 import { Connection, enter } from '../../stock-kernels/guest/traffic.ts'
 
 const H1 = '10.1.0.1'
@@ -91,7 +92,7 @@ function keepUp(): void {
   }
 }
 
-beforeAll(() => {
+beforeAll(async () => {
   for (const name of Object.keys(names)) execFileSync('ip', ['netns', 'add', namespaceOf(name as Name)])
   run('net', 'ip link add br0 type bridge; ip link set br0 up')
   connectToNetwork('client', CLIENT, CLIENT_IPV6)
@@ -101,6 +102,9 @@ beforeAll(() => {
     'h2',
     `ip address add ${ALIAS_OF_H1}/32 dev lo; ip address add ${ALIAS_IPV6_OF_H1}/128 dev lo nodad; sysctl -qw net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.eth0.rp_filter=0`,
   )
+  // Until its link-local address is usable, a host drops the first SYN or its reply.
+  const isReady = (name: Name) => run(name, 'ip -6 address show dev eth0 scope link -tentative') !== ''
+  await eventually('IPv6 is ready', () => (['client', 'h1', 'h2'] as const).every(isReady), Boolean)
   const flowMisses = { do: 'local' } as const
   const inner = [{ address: parseIpv4(ALIAS_OF_H1) }, numbered(ALIAS_IPV6_OF_H1)]
   const own = [{ address: parseIpv4(H1) }, numbered(H1_IPV6)]
