@@ -40,8 +40,13 @@ export function lookupsPerSecond(members: number): number {
 
 /** How long a negative lookup result is cached. */
 export const ABSENT_MS = 10_000
-/** Flow lookup timeout. After it, the flow is treated as not found and its packets are no longer held. */
+/** Timeout of one attempt of a flow lookup. After the last attempt, the flow is treated as not found. */
 export const LOOKUP_TIMEOUT_MS = 3_000
+/**
+ * Retries of a flow miss's lookup. On an overloaded host, the control plane needs much longer than one attempt to notice
+ * that a peer is slow and to make the lookups wait for it.
+ */
+export const LOOKUP_RETRIES = 9
 /** A client retransmits its SYN after 1 s (RFC 6298), so a half-open flow of this age may have a successor. */
 const SYN_REPEATED_MS = 900
 /** Dimensions of the set-associative lookup table. Both are powers of two. */
@@ -118,7 +123,7 @@ export class FlowMisses {
     if (why !== REASON['orphan-held'] && why !== REASON['orphan-local']) {
       // Forwarding to the previous VIP owner is only a guess, so also ask the live peers.
       const waitsIndefinitely = why === REASON['orphan-previous'] || this.#waitsIndefinitely(missPolicy)
-      this.asked.treat(hash, source, destination, ports, nowMs, waitsIndefinitely, sequence)
+      this.asked.treat(hash, source, destination, ports, nowMs, waitsIndefinitely, sequence, LOOKUP_RETRIES)
     }
     if (why !== REASON['orphan-held'] && why !== REASON['orphan-asked'] && why !== REASON['orphan-unasked']) return
     this.#keep(hash, source, ports)
@@ -226,7 +231,7 @@ export class FlowMisses {
  * are held. They are delivered locally only after a negative result or a timeout.
  *
  *   (unknown) ──first packet, within rate limit──▶ wanted ──sent──▶ asked ──not found──▶ absent ──10 s──▶ (unknown)
- *                                                     └── 3 s timeout, all peers reachable ──▲
+ *                                                     └── ten timeouts, all peers reachable ─▲
  *                                                         (otherwise retry)
  *
  * The table is set-associative and has a fixed size. An ACK scan can evict other lookups, which restart when their
@@ -242,10 +247,10 @@ export class FlowLookups {
   /** Sequence number of the packet that triggered the lookup, or 0 if unknown. */
   readonly #sequence = new Uint32Array(SETS * WAYS)
   /**
-   * 1 if the lookup started while a peer was unreachable or the control plane was stalled. A missing response proves
-   * nothing in that case, so the lookup must be retried before it can time out.
+   * Number of retries before the lookup can time out. An attempt does not count if a peer was unreachable or the control
+   * plane was stalled, because a missing response proves nothing in that case.
    */
-  readonly #isOpen = new Uint8Array(SETS * WAYS)
+  readonly #retries = new Uint8Array(SETS * WAYS)
   /** Table slots whose lookups have not yet been sent to the main thread. */
   readonly #queue = new Int32Array(QUEUE_MAX)
   #queued = 0
@@ -284,6 +289,7 @@ export class FlowLookups {
     nowMs: number,
     waitsIndefinitely: boolean,
     sequence = 0,
+    retries = 0,
   ): number {
     const missPolicy = this.foresee(hash, client, published, ports, nowMs, waitsIndefinitely)
     let at = this.#find(hash, client, published, ports)
@@ -295,12 +301,13 @@ export class FlowLookups {
       return missPolicy
     }
     this.#spend(nowMs)
+    const left = at >= 0 && this.#state[at] === ASKED ? this.#retries[at]! - 1 : retries
     if (at < 0) at = this.#slotToReuse(hash)
     this.#client[at] = client
     this.#published[at] = published
     this.#ports[at] = ports
     this.#state[at] = WANTED
-    this.#isOpen[at] = waitsIndefinitely ? 1 : 0
+    this.#retries[at] = waitsIndefinitely ? Math.max(1, retries) : left
     this.#sinceMs[at] = nowMs
     this.#sequence[at] = sequence
     this.#queue[this.#queued++] = at
@@ -322,7 +329,7 @@ export class FlowLookups {
       if (this.#state[at] === ABSENT) {
         if (ageMs < ABSENT_MS) return LOOKUP_NOT_FOUND
       } else {
-        return waitsIndefinitely || this.#isOpen[at] === 1 || ageMs < LOOKUP_TIMEOUT_MS
+        return waitsIndefinitely || this.#retries[at]! > 0 || ageMs < LOOKUP_TIMEOUT_MS
           ? LOOKUP_PENDING
           : LOOKUP_TIMED_OUT
       }

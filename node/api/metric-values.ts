@@ -101,7 +101,7 @@ export const DATAPATH_EVENT_MEANINGS: Meanings = {
   orphansAsked: 'flow misses held during a flow lookup, which asks the peers for the connection',
   orphansAbsent: 'subset of `orphansLocal`: no node has the connection',
   orphansUnanswered:
-    'subset of `orphansLocal`: a peer did not respond within 3 s, and the lookup was not waiting for a dead node',
+    'subset of `orphansLocal`: a peer did not respond within 30 s, and the lookup was not waiting for a dead node',
   orphansUnasked:
     'flow misses held without a flow lookup because the lookup limit was reached. Indicates a scan or an ACK flood',
   packetsReplayed: 'held packets that were processed again after more became known about their flow',

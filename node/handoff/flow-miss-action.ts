@@ -5,7 +5,7 @@
  *   flow sync is in progress ─────────────────────────────▶ hold
  *   previous owner's daemon is dead, but its host is up ──▶ previous: its kernel may have the socket
  *   a peer that may have the flow cannot respond yet ─────▶ wait: look the flow up, and hold until it is resolved
- *   all peers can respond ────────────────────────────────▶ ask: look the flow up, for at most 3 s (flow-lookup.ts)
+ *   all peers can respond ────────────────────────────────▶ ask: look the flow up, for at most 30 s (flow-lookup.ts)
  *   there are no peers ───────────────────────────────────▶ local
  */
 import type { NeighbourQuery } from '../../datapath/paths/neighbours.ts'

@@ -8,6 +8,7 @@ import { socketsOn } from '../linux/socket-lists.ts'
 import {
   FlowLookups,
   ABSENT_MS,
+  LOOKUP_RETRIES,
   LOOKUP_TIMEOUT_MS,
   LOOKUP_NOT_FOUND,
   LOOKUP_TIMED_OUT,
@@ -277,9 +278,11 @@ describe.each([
     expect(send()).toBe('hold')
     h.core.leaseFresh = true
     h.core.flowMisses.asked.drain()
-    h.nowMs += LOOKUP_TIMEOUT_MS
-    expect([send(), h.core.flowMisses.asked.wanted], 'asked about once more').toEqual(['hold', 1])
-    h.core.flowMisses.asked.drain()
+    for (let retry = 0; retry < LOOKUP_RETRIES; retry++) {
+      h.nowMs += LOOKUP_TIMEOUT_MS
+      expect([send(), h.core.flowMisses.asked.wanted], 'retried').toEqual(['hold', 1])
+      h.core.flowMisses.asked.drain()
+    }
     h.nowMs += LOOKUP_TIMEOUT_MS
     expect(send()).toBe('local')
   })
