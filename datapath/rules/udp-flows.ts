@@ -78,9 +78,9 @@ export class UdpFlows {
     const { source, destination, ports } = packet
     const hash = flows.hashOf(source, destination, ports, PROTOCOL_UDP)
     const entry = this.#active.find(hash, source, destination, ports, PROTOCOL_UDP, nowMs)
-    if (entry >= 0 && this.#stays(tableIndex, entry, sentByMember)) {
+    if (entry >= 0 && this.#stays(tableIndex, entry, sentByMember, nowMs)) {
       const right = sentByMember ? NO_ENTRY : flows.ids.findBetter(entry, bytes, this.#payloadAt, this.#payloadEnd)
-      if (right >= 0 && this.#stays(tableIndex, right, false)) {
+      if (right >= 0 && this.#stays(tableIndex, right, false, nowMs)) {
         flows.remove(entry)
         return this.#follow(hash, right, bytes, nowMs)
       }
@@ -93,7 +93,7 @@ export class UdpFlows {
     const isUnknownClient = entry < 0 && !this.#routing.tables[tableIndex]!.stateless
     if (isUnknownClient && !sentByMember) {
       const moved = flows.ids.find(bytes, this.#payloadAt, this.#payloadEnd, destination, ports)
-      if (moved >= 0 && this.#stays(tableIndex, moved, false)) return this.#follow(hash, moved, bytes, nowMs)
+      if (moved >= 0 && this.#stays(tableIndex, moved, false, nowMs)) return this.#follow(hash, moved, bytes, nowMs)
     }
     if (isUnknownClient && !this.#shedding.admits(hash, hash)) return packet.drop(DROP.overload)
     const verdict = this.#place(tableIndex, entry, sentByMember, missPolicy, nowMs)
@@ -104,13 +104,13 @@ export class UdpFlows {
 
   /** Predicts the verdict of `decide` without side effects or load shedding. `entry` is the flow's entry, or −1. */
   foresee(tableIndex: number, entry: number, sentByMember: boolean, missPolicy: number, nowMs: number): number {
-    return entry >= 0 && this.#stays(tableIndex, entry, sentByMember)
+    return entry >= 0 && this.#stays(tableIndex, entry, sentByMember, nowMs)
       ? this.#verdictFor(this.#flows.destination[entry]!, REASON.entry)
       : this.#place(tableIndex, entry, sentByMember, missPolicy, nowMs)
   }
 
   /** True if the flow keeps its current backend node. */
-  #stays(tableIndex: number, entry: number, sentByMember: boolean): boolean {
+  #stays(tableIndex: number, entry: number, sentByMember: boolean, nowMs: number): boolean {
     const table = this.#routing.tables[tableIndex]!
     const { ring } = table
     const stateless = this.#routing.isStateless(table, this.#packet.destination)
@@ -127,9 +127,16 @@ export class UdpFlows {
     if (sentByMember || stateless || isRefused || !this.#choice.holdsGeneration(entry)) return false
     const existing = this.#routing.existing[destination]
     // A one-off request can be retried on another node, but a confirmed session or QUIC connection cannot move.
-    const isProven = !flow.isUnproven(this.#flows.state[entry]!) || this.#flows.ids.isOpen(entry)
-    if (isProven) return existing !== EXISTING_RESET
+    if (this.#isSession(entry, nowMs)) return existing !== EXISTING_RESET
     return existing === EXISTING_FORWARD && this.#routing.eligible[destination] === 1
+  }
+
+  #isSession(entry: number, nowMs: number): boolean {
+    const flows = this.#flows
+    if (!flow.isUnproven(flows.state[entry]!) || flows.ids.isOpen(entry)) return true
+    // The eBPF programs confirm no flow while the control plane is stalled. A retry after a timeout is no session.
+    const seenMs = this.#kernel?.seenAtMs(flows, entry) ?? flows.seenAtMs(entry)
+    return this.#confirms(entry, nowMs) && nowMs - seenMs < flow.UDP_CONFIRMED_AFTER_MS / 2
   }
 
   /** Returns the verdict for a flow that keeps its backend node: `hold` while that node is unresponsive. */

@@ -137,6 +137,18 @@ export function udpRules(Kind: typeof Harness): void {
       expect(h.send(query(1)), 'confirmed down').toBe('ipip c')
     })
 
+    it('keeps a stream on a suspect backend node from the packet that confirms it, but moves a late retry', () => {
+      const h = new Kind({ ring: Uint16Array.of(B) })
+      h.send(query(2))
+      for (const ms of [1_000, 700, 500]) {
+        h.send(query(1))
+        pass(h, ms)
+      }
+      h.change({ tables: [{ ...h.snapshot.tables[0]!, ring: Uint16Array.of(C) }] })
+      h.changeMember(B, { eligible: false })
+      expect([h.send(query(1)), h.send(query(2))]).toEqual(['mac b', 'ipip c'])
+    })
+
     it('moves flows off a node whose server is down, including this node, if another node can serve', () => {
       const h = new Kind({ localLimit: 1, ring: Uint16Array.from([B]) })
       expect([h.send(query(1)), h.send(query(2))]).toEqual(['local', 'mac b'])
