@@ -143,6 +143,8 @@ export class TcpFlows {
     }
     const verdict = this.evaluate(tableIndex, hash, entry, sentByMember, missPolicy, false, nowMs)
     if (packet.why === REASON.entry) {
+      // Forget a verification that has timed out, so that it runs again if this entry turns out to be wrong.
+      if (!sentByMember && this.#flows.state[entry]! <= flow.HALF_OPEN) this.#flowMisses.begun(hash)
       if (isSyn(packet)) this.#repeated(entry, nowMs)
       else this.#followed(entry, nowMs)
       return verdict

@@ -16,6 +16,7 @@ import {
   RST,
   STRAYED,
   UDP_CONFIRMED,
+  UDP_CONFIRMED_AFTER_MS,
   UDP_IDLE,
   UDP_UNCONFIRMED,
   UDP_YOUNG,
@@ -25,7 +26,16 @@ import { put32 } from '../../packet/bytes.ts'
 import { PROTOCOL_TCP } from '../../packet/ip-view.ts'
 import type { ForwardingCore } from '../../rules/core.ts'
 import { FlowMirror } from './flow-mirror.ts'
-import { type FoundFlow, KnownFlows, readKnown, restoreUdp, seenAt, wholeGeneration, writeKnown } from './known.ts'
+import {
+  type FoundFlow,
+  KnownFlows,
+  readKnown,
+  restoreUdp,
+  seenAt,
+  udpStartMs,
+  wholeGeneration,
+  writeKnown,
+} from './known.ts'
 import { KEY, KNOWN, KNOWN_WATCHED, LAYOUT, LAYOUTS, SHARED, timeOf } from './layout.ts'
 import type { KernelMemory } from './kernel-channel.ts'
 import type { HandshakeMemory } from '../../rules/handshakes.ts'
@@ -395,7 +405,7 @@ function insert({ flows, routing }: Rules, found: FoundFlow, nowMs: number): boo
   const hash = flows.hashOf(client, published, ports, protocol)
   const generation = wholeGeneration(found.generation, routing.generation[destination] ?? 0)
   const seenMs = timeOf(found.seen, nowMs)
-  const state = stateOf(found, nowMs - seenMs)
+  const state = stateOf(found, nowMs)
   const entry = flows.insert(hash, client, published, ports, protocol, state, destination, generation, nowMs)
   if (entry < 0) return false
   if (protocol === PROTOCOL_TCP) {
@@ -407,12 +417,16 @@ function insert({ flows, routing }: Rules, found: FoundFlow, nowMs: number): boo
   return true
 }
 
-/** Returns the flow table state for a flow from an eBPF map. `idleMs` is the time since its last packet. */
-function stateOf({ protocol, state, hasStrayed }: FoundFlow, idleMs: number): number {
+/** Returns the flow table state for a flow from an eBPF map. */
+function stateOf(found: FoundFlow, nowMs: number): number {
+  const { protocol, state, hasStrayed, seen } = found
   const shown = FLOW_STATES[state]!
   if (protocol === PROTOCOL_TCP) return hasStrayed && shown === ESTABLISHED ? STRAYED : shown
-  if (shown !== ESTABLISHED) return UDP_UNCONFIRMED
-  return idleMs < FLOW_TIMEOUT_MS[UDP_CONFIRMED]! ? UDP_CONFIRMED : UDP_IDLE
+  const seenMs = timeOf(seen, nowMs)
+  // The eBPF programs confirm no session while no daemon runs.
+  const hasLasted = seenMs - udpStartMs(found, nowMs) >= UDP_CONFIRMED_AFTER_MS
+  if (shown !== ESTABLISHED && !hasLasted) return UDP_UNCONFIRMED
+  return nowMs - seenMs < FLOW_TIMEOUT_MS[UDP_CONFIRMED]! ? UDP_CONFIRMED : UDP_IDLE
 }
 
 /** A flow key. `ports` is packed as in the flow table. */

@@ -251,12 +251,16 @@ function writeUdp(view: DataView, at: number, flows: FlowTable, entry: number, n
   for (const [i, place] of ID_PLACES.entries()) view.setUint32(at + place, id[i]!, true)
 }
 
+/** Returns the time of the first packet of a UDP flow read from an eBPF map, or an estimate. */
+export function udpStartMs({ initialSequence, acknowledged, state, seen }: FoundFlow, nowMs: number): number {
+  if (acknowledged === 0 && initialSequence !== 0) return timeOf(initialSequence, nowMs)
+  return state === STATE_LASTED ? timeOf(seen, nowMs) - ASSUMED_DURATION_MS : nowMs
+}
+
 /** Restores a UDP entry's start time and QUIC connection ID from a flow read from an eBPF map. */
 export function restoreUdp(flows: FlowTable, entry: number, found: FoundFlow, nowMs: number): void {
-  const { initialSequence, next, acknowledged, state, seen } = found
-  const assumedMs = state === STATE_LASTED ? timeOf(seen, nowMs) - ASSUMED_DURATION_MS : nowMs
-  const hasStart = acknowledged === 0 && initialSequence !== 0
-  flows.initialSequence[entry] = hasStart ? timeOf(initialSequence, nowMs) : assumedMs
+  const { initialSequence, next, acknowledged } = found
+  flows.initialSequence[entry] = udpStartMs(found, nowMs)
   id.set([initialSequence, next, acknowledged])
   flows.ids.take(entry, id, 0)
 }

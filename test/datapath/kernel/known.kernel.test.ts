@@ -4,6 +4,7 @@ import { KnownFlows, wholeGeneration } from '../../../datapath/kernel/state/know
 import { KNOWN, LAYOUT, LAYOUTS, SHARED, TAKEN } from '../../../datapath/kernel/state/layout.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../../datapath/packet/ip-view.ts'
+import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
 import { OPENED } from '../../../datapath/rules/flow-table.ts'
 import { B, C, P1 } from '../../../lab/harness/core-harness.ts'
 import { KernelHarness } from '../../../lab/harness/kernel-harness.ts'
@@ -168,16 +169,18 @@ describe('the next daemon', () => {
     }
   })
 
-  it('knows when a UDP session started', () => {
-    const before = new KernelHarness({ ring: Uint16Array.of(B) })
+  it.each([true, false])('knows a UDP session and when it started; a daemon was running: %s', (hasDaemon) => {
+    const before = new KernelHarness({ localLimit: Infinity })
+    before.core.leaseFresh = hasDaemon
     const startMs = before.nowMs
     for (let i = 0; i < 5; i++) {
-      expect(before.send(udpPacket({ sourcePort: 1 }))).toBe('mac b')
+      expect(before.send(udpPacket({ sourcePort: 1, payload: new Uint8Array(30) }))).toBe('local')
       before.nowMs += 1_000
     }
     const after = next(before)
-    const [firstMs] = after.core.exportFlows({ filter: {}, from: 0, limit: 1 }, after.nowMs).udpTimes!
-    expect(Math.abs(firstMs! - startMs)).toBeLessThan(100)
+    const { udpTimes, state } = after.core.exportFlows({ filter: {}, from: 0, limit: 1 }, after.nowMs)
+    expect(FLOW_STATES[state[0]!]).toBe('confirmed')
+    expect(Math.abs(udpTimes![0]! - startMs)).toBeLessThan(500)
   })
 
   it('frees the slots that the previous daemon had reserved when it was killed', () => {

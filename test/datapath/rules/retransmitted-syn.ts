@@ -58,6 +58,17 @@ export function retransmittedSynRules(Kind: typeof Harness): void {
       pass(h, 3_100)
       expect(h.send(data())).toBe('mac b')
     })
+
+    it('is looked up again if the entry that it followed after a timeout is removed', () => {
+      const h = late()
+      h.core.flowMisses.asked.drain()
+      pass(h, 3_100)
+      h.send(data())
+      for (const entry of [...h.core.flows.used()]) h.core.flows.remove(entry)
+      expect(h.send(data())).toBe('hold')
+      answer(h, C, 'established')
+      expect(h.send(data())).toBe('ipip c')
+    })
   })
 
   it("an anycast flow that a peer forwards to the wrong node triggers a lookup, which removes the peer's entry", () => {
