@@ -5,7 +5,8 @@
  * An ICMP "fragmentation needed" error for the outer packet (RFC 1191) lowers the MTU immediately. If ICMP is filtered,
  * probes of the current MTU detect the black hole, and smaller probes find a size that works (PLPMTUD, RFC 8899).
  * Instead of a search, a few common sizes are tried: those of tunnels, mobile links, the IPv6 minimum and RFC 791's
- * 576. Larger sizes are retried after ten minutes (RFC 8899, PMTU_RAISE_TIMER).
+ * 576. Larger sizes are retried after ten minutes (RFC 8899, PMTU_RAISE_TIMER). Packet loss can look like a black
+ * hole, so after lost probes the retries begin at once and back off.
  */
 import { PROBE_TIMEOUT_MS } from './path-health.ts'
 
@@ -16,6 +17,7 @@ const STEPS: readonly number[] = [1_500, 1_450, 1_400, 1_300, 1_280, TUNNEL_MTU_
 /** Number of unanswered probes after which a packet size is considered too large (RFC 8899, MAX_PROBES). */
 const TRIES = 3
 const RAISE_MS = 600_000
+const FIRST_RAISE_MS = 2_000
 /** Interval for confirming the current MTU while the tunnel is in use. Each check costs a full-size packet. */
 const CHECK_IN_USE_MS = 5_000
 const CHECK_IDLE_MS = 120_000
@@ -27,6 +29,7 @@ export class TunnelMtu {
   #linkMtu: number
   #checkedMs = -Infinity
   #raiseMs = Infinity
+  #raiseIntervalMs = RAISE_MS
   /** Time at which the pending MTU probes were sent; -Infinity if none are pending. */
   #askedMs = -Infinity
   #tries = 0
@@ -54,7 +57,8 @@ export class TunnelMtu {
       return this.#missed(nowMs)
     }
     if (nowMs >= this.#raiseMs) {
-      this.#raiseMs = nowMs + RAISE_MS
+      this.#raiseIntervalMs = Math.min(RAISE_MS, 2 * this.#raiseIntervalMs)
+      this.#raiseMs = nowMs + this.#raiseIntervalMs
       return this.#sizes().filter((size) => size > this.value)
     }
     if (nowMs - this.#checkedMs < (inUse ? CHECK_IN_USE_MS : CHECK_IDLE_MS)) return NONE
@@ -74,7 +78,7 @@ export class TunnelMtu {
 
   /** Records a "fragmentation needed" error for a tunnel packet, from a router or from this host. */
   tooBig(mtu: number, nowMs: number): void {
-    this.#lower(Math.max(TUNNEL_MTU_MIN, mtu), nowMs)
+    this.#lower(Math.max(TUNNEL_MTU_MIN, mtu), RAISE_MS, nowMs)
   }
 
   #missed(nowMs: number): readonly number[] {
@@ -84,15 +88,16 @@ export class TunnelMtu {
       // Also send smaller probes from now on, to distinguish an MTU black hole from ordinary packet loss.
       return this.#sizes().filter((size) => size <= this.value)
     }
-    if (this.#largest > 0) this.#lower(this.#largest, nowMs)
+    if (this.#largest > 0) this.#lower(this.#largest, FIRST_RAISE_MS, nowMs)
     this.#finish(nowMs)
     return NONE
   }
 
-  #lower(mtu: number, nowMs: number): void {
+  #lower(mtu: number, raiseAfterMs: number, nowMs: number): void {
     if (mtu >= this.value) return
     this.value = mtu
-    this.#raiseMs = nowMs + RAISE_MS
+    this.#raiseIntervalMs = raiseAfterMs
+    this.#raiseMs = nowMs + raiseAfterMs
     this.#finish(nowMs)
   }
 

@@ -490,13 +490,11 @@ describe('tunnel MTU', () => {
     expect(until(n, () => n.hosts[B]!.mtuTo(A) === 1_400, 130_000)).toBeLessThanOrEqual(125_000)
   })
 
-  it('rises again after ten minutes', () => {
+  it('rises again when the black hole is gone', () => {
     const n = net()
     n.loses = blackHole(1_400)
     n.run(3_000)
     n.loses = () => false
-    n.run(590_000)
-    expect(n.hosts[A]!.mtuTo(B)).toBe(1_400)
     n.run(20_000)
     expect(n.hosts[A]!.mtuTo(B)).toBe(1_500)
   })
