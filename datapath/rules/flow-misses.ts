@@ -177,7 +177,7 @@ export class FlowMisses {
    * SYN through another entry node, which chose another backend node. Linux makes this likely with IPv6, because it
    * changes the flow label after a timeout. The entry is followed if the lookup finds nothing or times out.
    */
-  isInDoubt(entry: number, hash: number, nowMs: number): boolean {
+  isUnverified(entry: number, hash: number, nowMs: number): boolean {
     const { state, client, published, ports } = this.#flows
     if (state[entry]! > HALF_OPEN || !this.#routing.isAnycast(published[entry]!) || this.isStale(entry)) return false
     if (nowMs - this.#flows.seenAtMs(entry) < SYN_REPEATED_MS || !this.#choice.leaseFresh) return false
@@ -195,7 +195,7 @@ export class FlowMisses {
   /** Ends the lookup of a flow that a peer has reported, whether or not the report has replaced the entry. */
   answered(hash: number, client: number, published: number, ports: number, nowMs: number): void {
     const entry = this.#flows.find(hash, client, published, ports, PROTOCOL_TCP)
-    if (entry >= 0 && this.isInDoubt(entry, hash, nowMs)) this.#flows.touch(entry, nowMs)
+    if (entry >= 0 && this.isUnverified(entry, hash, nowMs)) this.#flows.touch(entry, nowMs)
     this.asked.answered(hash, client, published, ports)
   }
 
@@ -218,7 +218,7 @@ export class FlowMisses {
   /** True if a flow's buffered packets can be reprocessed. */
   mayReplay(hash: number, client: number, published: number, ports: number, nowMs: number): boolean {
     const entry = this.#flows.find(hash, client, published, ports, PROTOCOL_TCP)
-    if (entry >= 0 && !this.isStale(entry)) return !this.isInDoubt(entry, hash, nowMs)
+    if (entry >= 0 && !this.isStale(entry)) return !this.isUnverified(entry, hash, nowMs)
     const missPolicy = this.#routing.flowMissPolicyOf(published)
     if (missPolicy === FLOW_MISSES_HOLD) return false
     if (missPolicy === undefined || missPolicy < FLOW_MISSES_ASK || this.#previousOf(missPolicy) >= 0) return true

@@ -229,7 +229,7 @@ export class TcpFlows {
       return choice.choose(table, tableIndex, entry, nowMs)
     }
     if (disagrees) return packet.drop(DROP.loop, REASON.loop)
-    if (entry >= 0 && !sentByMember && this.#flowMisses.isInDoubt(entry, hash, nowMs)) {
+    if (entry >= 0 && !sentByMember && this.#flowMisses.isUnverified(entry, hash, nowMs)) {
       return packet.hold(REASON['orphan-asked'])
     }
     if (entry >= 0 && (sentByMember || !this.#flowMisses.isStale(entry))) return this.#known(entry)
@@ -412,7 +412,7 @@ export class TcpFlows {
         if (this.#routing.isAnycast(packet.destination)) this.#flowMisses.verify(hash, false, nowMs)
         return verdict
       case REASON['orphan-asked']:
-        if (entry < 0 || !this.#flowMisses.isInDoubt(entry, hash, nowMs)) break
+        if (entry < 0 || !this.#flowMisses.isUnverified(entry, hash, nowMs)) break
         this.#flowMisses.verify(hash, true, nowMs)
         return verdict
       case REASON['entry-gone']:

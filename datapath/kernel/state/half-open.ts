@@ -2,11 +2,13 @@
  * User space access to the `openings` map (layout.h). It holds the eBPF programs' half-open flows, and the presence
  * bits that let a SYN skip the flow lookup.
  */
-import { BUCKET, BUCKET_HALF_OPEN_FLOWS, CLOCK_LAG, HALF_OPEN, SHARED, ticksOf, timeOf } from './layout.ts'
+import { BUCKET, BUCKET_HALF_OPEN_FLOWS, HALF_OPEN, SHARED, ticksOf, timeOf } from './layout.ts'
 import type { Mapping } from '../loader/bpf-maps.ts'
 import { PROTOCOL_UDP } from '../../packet/ip-view.ts'
 import type { KernelHalfOpenFlow } from '../../rules/kernel-flow-table.ts'
 
+/** Maximum lag of the eBPF programs' clock, in ticks. See maps.h. */
+export const CLOCK_LAG = 20
 /** Half-open flow timeout. */
 const HALF_OPEN_MS = 60_000
 /** Tolerance for half-open flows with a future timestamp, which a clock correction can cause. */

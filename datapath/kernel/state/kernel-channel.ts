@@ -15,9 +15,9 @@ import { MODE_IPIP } from '../../rules/routing.ts'
 import type { Snapshot } from '../../snapshot.ts'
 import { ConfigWriter, uplinkOf } from './config-writer.ts'
 import { wholeGeneration } from './known.ts'
+import { CLOCK_LAG } from './half-open.ts'
 import type { KernelFlows } from './kernel-flows.ts'
 import {
-  CLOCK_LAG,
   EVENT,
   EVENTS,
   KERNEL_COUNTERS,

@@ -205,8 +205,6 @@ export type KernelCounter = (typeof KERNEL_COUNTERS)[number]
 /** Offsets in `struct per_cpu`. */
 export const PER_CPU = { counters: 0, clock: 248, bytes: 256 } as const
 
-/** Maximum lag of the eBPF programs' clock, in ticks. See maps.h. */
-export const CLOCK_LAG = 20
 const TICK_MS = 2 ** TICK_SHIFT / 1e6
 /**
  * Maximum distance of a converted time from now: a quarter of the 32-bit tick range. Times further away, including
