@@ -6,7 +6,7 @@
  * probes of the current MTU detect the black hole, and smaller probes find a size that works (PLPMTUD, RFC 8899).
  * Instead of a search, a few common sizes are tried: those of tunnels, mobile links, the IPv6 minimum and RFC 791's
  * 576. Larger sizes are retried after ten minutes (RFC 8899, PMTU_RAISE_TIMER). Packet loss can look like a black
- * hole, so after lost probes the retries begin at once and back off.
+ * hole, so after lost probes the retries begin after 2 s and back off.
  */
 import { PROBE_TIMEOUT_MS } from './path-health.ts'
 
