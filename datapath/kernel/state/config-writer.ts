@@ -253,6 +253,13 @@ export class ConfigWriter {
       this.#table(base + at.CONFIG.tables + index * at.TABLE.bytes, table, ringAt, stableAt)
       return true
     })
+    // These tables are optional, so they get only the space that is left.
+    for (const [index, { settled, fallback }] of snapshot.tables.entries()) {
+      if (known[index] !== true) continue
+      const settledAt = settled?.length === fallback.length ? allocator.put(settled) : -1
+      const field = base + at.CONFIG.tables + index * at.TABLE.bytes + at.TABLE.settled
+      view.setUint32(field, settled === undefined ? 0 : at.SETTLED_AT + settledAt, true)
+    }
     for (const { protocol, port, table, ipv6Table = table } of snapshot.services) {
       if (known[table] !== true) continue
       const ports = protocol === PROTOCOL_TCP ? at.CONFIG.tcp : at.CONFIG.udp
@@ -274,7 +281,6 @@ export class ConfigWriter {
     view.setUint32(slot + at.TABLE.ring_slots, table.ring.length, true)
     view.setUint32(slot + at.TABLE.stable_at, stableAt, true)
     view.setUint32(slot + at.TABLE.stable_slots, table.fallback.length, true)
-    view.setUint32(slot + at.TABLE.is_settling, table.settled === undefined ? 0 : 1, true)
     for (const member of table.refusing ?? []) {
       if (member >= at.MEMBERS) continue
       const word = slot + at.TABLE.refusing + (member >>> 5) * 4

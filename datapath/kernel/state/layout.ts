@@ -98,6 +98,9 @@ export const MEMBER = {
 /** Offsets in `struct address`. */
 export const ADDRESS = { address: 0, flags: 4, successor: 6, ours_since: 8, counterpart: 8, bytes: 12 } as const
 
+/** Added to the offset in `settled` of `struct table`. */
+export const SETTLED_AT = 2
+
 /** Offsets in `struct table`. */
 export const TABLE = {
   limit: 0,
@@ -107,7 +110,7 @@ export const TABLE = {
   ring_slots: 16,
   stable_at: 20,
   stable_slots: 24,
-  is_settling: 28,
+  settled: 28,
   refusing: 32,
   bytes: 160,
 } as const

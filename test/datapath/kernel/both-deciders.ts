@@ -225,6 +225,7 @@ export class BothDeciders {
           ring,
           stateless: random.chance(0.2),
           fallback: Uint16Array.of(SELF, B, C),
+          ...(random.chance(0.3) && { settled: random.one([Uint16Array.of(C, SELF, SELF), Uint16Array.of(B)]) }),
           refusing: Uint16Array.from([SELF, B, C].filter(() => random.chance(0.15))),
         },
       ],

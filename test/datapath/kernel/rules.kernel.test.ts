@@ -60,6 +60,12 @@ it('a UDP request that passes both XDP and tc counts once', () => {
   expect([h.core.activeFlows(100), h.core.flows.entries]).toEqual([1, 0])
 })
 
+it('new anycast UDP flows need no worker after a node has joined, so they keep their backend through a restart', () => {
+  const h = new KernelHarness({ fallback: Uint16Array.of(C, C), settled: Uint16Array.of(B, B) })
+  h.change({ addresses: h.snapshot.addresses.map((one) => ({ ...one, isAnycast: true })) })
+  expect(h.sendUnread(udpPacket({ sourcePort: 7, payload: new Uint8Array(30) }))).toBe('mac b')
+})
+
 it('a packet that the kernel cannot resize is dropped and counted', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(C), localLimit: 0 })
   const packet = tcpPacket({ sourcePort: 40_003, flags: 'S' })

@@ -115,8 +115,12 @@ inline_always __u32 client_slot(const struct config *config, const struct table 
 	return slot_at(config, table->ring_at, table->ring_slots, sip_hash(words, 0));
 }
 
-/* Looks up a flow in the Maglev table, which is the same on all nodes. With policy `hash`, the ring is used instead. */
-inline_always __u32 maglev_slot(const struct config *config, const struct table *table, const struct flow_key *key)
+/*
+ * Looks up a flow in the Maglev table at offset `at`, which is the same on all nodes. With policy `hash`, the ring is
+ * used instead.
+ */
+inline_always __u32 maglev_slot(const struct config *config, const struct table *table, __u32 at,
+				const struct flow_key *key)
 {
 	__u64 addresses = bpf_ntohl(key->client) | (__u64)bpf_ntohl(key->published) << 32;
 	__u32 ports = (__u32)bpf_ntohs(key->client_port) << 16 | bpf_ntohs(key->published_port);
@@ -125,8 +129,7 @@ inline_always __u32 maglev_slot(const struct config *config, const struct table 
 		return table->ring_slots == 0 ? HERE : client_slot(config, table, key);
 	if (table->stable_slots == 0)
 		return HERE;
-	return slot_at(config, table->stable_at, table->stable_slots,
-		       sip_hash(addresses, ports | (__u64)key->protocol << 32));
+	return slot_at(config, at, table->stable_slots, sip_hash(addresses, ports | (__u64)key->protocol << 32));
 }
 
 #endif

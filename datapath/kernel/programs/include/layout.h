@@ -221,6 +221,11 @@ struct address {
 };
 
 #define NO_LIMIT 0xffffffff
+/*
+ * `settled` is 0 if there is no such table, and 1 if only the worker has it. Otherwise it is SETTLED_AT plus the
+ * table's offset in `slots`, and the table has `stable_slots` slots.
+ */
+#define SETTLED_AT 2
 
 struct table {
 	__u32 limit; /* local limit, in active flows */
@@ -230,7 +235,7 @@ struct table {
 	__u32 ring_slots;
 	__u32 stable_at;
 	__u32 stable_slots;
-	__u32 is_settling; /* a node has just joined or left, so punt new anycast UDP flows */
+	__u32 settled; /* the Maglev table from before a node joined or left; see SETTLED_AT */
 	__u64 refusing[MEMBERS / 64]; /* one bit per node that is up but has no working server */
 };
 

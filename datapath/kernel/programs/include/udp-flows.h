@@ -1,0 +1,180 @@
+/* UDP flow tracking. Mirrors udp-flows.ts. */
+#ifndef DPR_UDP_FLOWS_H
+#define DPR_UDP_FLOWS_H
+
+#include "backend-choice.h"
+
+/* True if a UDP flow keeps its current backend node. */
+inline_always int stays(const struct config *config, const struct table *table, const struct address *published,
+			const struct packet *packet, const struct flow *flow)
+{
+	const struct member *member = &config->members[flow->destination & (MEMBERS - 1)];
+
+	if (flow->destination == HERE) {
+		if (packet->from_member || table->ring_slots == 0)
+			return 1;
+		if (is_stateless(table, published))
+			return client_slot(config, table, &packet->key) == config->self;
+		return !is_refusing(config, table, HERE);
+	}
+	if (packet->from_member || is_stateless(table, published) || !forwards(config, flow))
+		return 0;
+	if (table->ring_slots != 0 && is_refusing(config, table, flow->destination))
+		return 0;
+	/*
+	 * Keep a confirmed session or a QUIC connection on its backend node, because QUIC cannot change servers after
+	 * the handshake. For UDP, `acknowledged` holds the QUIC connection ID length.
+	 */
+	return flow->state == STATE_LASTED || flow->acknowledged != 0 || (member->flags & MEMBER_ELIGIBLE);
+}
+
+inline_always __u8 quic_time(const struct packet *packet)
+{
+	/* Set the low bit, because 0 means "never". */
+	return packet->now >> QUIC_SHIFT | 1;
+}
+
+/* True if the packet's service port has had QUIC connections recently. */
+inline_always int has_quic_connections(const struct packet *packet)
+{
+	__u8 latest = shared.quic[port_index(packet->key.published_port)];
+
+	return latest != 0 && (__u8)(quic_time(packet) - latest) <= QUIC_PORT_LIFETIME;
+}
+
+/*
+ * Updates a UDP flow for any packet after its first.
+ * @returns true to punt, because the maps are full or the worker must learn the current QUIC connection ID
+ */
+inline_always int follow_udp(struct packet *packet, const struct flow *flow, struct bucket *bucket, __u64 hash)
+{
+	__u16 at = packet->now >> UNIT_SHIFT;
+	struct flow opened = { .destination = flow->destination, .generation = flow->generation, .initial = flow->seen };
+
+	if (flow->known) {
+		int has_lasted = flow->state == STATE_LASTED;
+
+		flow->known->seen = at;
+		/*
+		 * The event is also due if the due time seems more than one interval ahead. Such a time has wrapped
+		 * around: it passed hours ago, while no daemon was running.
+		 */
+		if ((__u16)(flow->report - at - 1) < LASTED || !has_event_space() || (__s32)(shared.lease - packet->now) < 0)
+			return 0;
+		/*
+		 * A flow is confirmed two seconds after its first packet. If that moment falls within the current time
+		 * unit, leave the state unchanged, so that the next packet is reported as well.
+		 */
+		if (!has_lasted && at != flow->report)
+			has_lasted = change_state(flow, STATE_LASTED);
+		if (has_lasted)
+			flow->known->report = at + LASTED;
+		if (packet->quic == QUIC_SHORT && has_quic_connections(packet))
+			return 1;
+		emit_event(packet, flow, EVENT_PACKET);
+		return 0;
+	}
+	/* The event ring is full, so retry with the next packet. */
+	if (!has_event_space())
+		return 0;
+	/* The event's sequence field carries the flow's age. */
+	packet->sequence = packet->now - flow->seen;
+	opened.state = packet->sequence >= CONFIRMED ? STATE_LASTED : STATE_OPENED;
+	opened.seen = packet->now;
+	opened.report = opened.state == STATE_LASTED ? at + LASTED : (flow->seen + CONFIRMED) >> UNIT_SHIFT;
+	note_opened(flow, packet->now, 1);
+	note_known(bucket, hash);
+	if (!add_known(&packet->key, hash, &opened))
+		return 1;
+	if (packet->is_ipv6)
+		emit_client_address(packet);
+	emit_event(packet, &opened, EVENT_OPENED);
+	flow->half_open->hash = 0;
+	return 0;
+}
+
+/*
+ * Returns the verdict for a UDP packet. A new flow is stored as half-open, because most UDP flows have only one
+ * request.
+ */
+inline_always int decide_udp(const struct config *config, struct per_cpu *per_cpu, const struct table *table, __u32 number,
+			     const struct address *published, struct packet *packet, const struct flow *flow,
+			     struct bucket *bucket, __u64 hash)
+{
+	struct flow fresh = {
+		.destination = HERE,
+		.state = STATE_HALF_OPEN,
+		.seen = packet->now,
+		.report = packet->now >> SPAN_SHIFT,
+	};
+
+	if (flow->what & KNOWN_WATCHED)
+		return punt(per_cpu, PASS_WATCHED);
+	if (flow->what) {
+		if (!stays(config, table, published, packet, flow))
+			return punt(per_cpu, PASS_STALE);
+		if (follow_udp(packet, flow, bucket, hash))
+			return punt(per_cpu, flow->known ? PASS_QUIC : PASS_NEWS);
+		return verdict_for(config, per_cpu, packet, flow->destination);
+	}
+	if (!packet->is_ipv6 && is_no_client(packet->key.client))
+		return punt(per_cpu, PASS_ODD);
+	if (packet->from_member) {
+		count(per_cpu, COUNT_FLOWS_RECEIVED);
+	} else {
+		__u32 destination = HERE, maglev_at = table->stable_at;
+		if ((published->flags & ADDRESS_ANYCAST) && table->settled) {
+			if (table->settled < SETTLED_AT)
+				return punt(per_cpu, PASS_DESTINATION);
+			maglev_at = table->settled - SETTLED_AT;
+		}
+		/*
+		 * Use the Maglev table, which is the same on all nodes, because another entry node may receive other
+		 * packets of this flow.
+		 */
+		if (!table->stateless && ((published->flags & (ADDRESS_ANYCAST | ADDRESS_TAKEN_OVER)) ||
+					  packet->now - shared.crowded + CLOCK_LAG < PRESSURE))
+			destination = maglev_slot(config, table, maglev_at, &packet->key);
+		else if (!is_stateless(table, published))
+			destination = place(config, per_cpu, table, number, published, packet);
+		if (destination != HERE && destination != config->self) {
+			if (destination == UNPLACED || !takes_new(config, destination))
+				return punt(per_cpu, PASS_DESTINATION);
+			fresh.destination = destination;
+			fresh.generation = config->members[destination & (MEMBERS - 1)].generation;
+			if (is_relayed(published))
+				note_placed(config, packet, hash, destination);
+		}
+		count(per_cpu, fresh.destination == HERE ? COUNT_FLOWS_HERE : COUNT_FLOWS_SENT);
+	}
+	put_half_open(bucket, hash, &fresh);
+	note_half_open(packet->now, fresh.destination == HERE, 1);
+	return verdict_for(config, per_cpu, packet, fresh.destination);
+}
+
+/*
+ * True if a QUIC packet must be punted (quic-ids.ts). The worker learns connection IDs from handshakes, and matches
+ * them against packets of unknown flows on QUIC ports.
+ */
+inline_always int needs_quic_inspection(const struct address *published, const struct packet *packet, const struct flow *flow)
+{
+	/*
+	 * Punt handshake packets on the backend node too. It must learn the connection ID, because a new entry node
+	 * fetches the ID from the backend node after a failover.
+	 */
+	if (packet->quic == QUIC_LONG) {
+		shared.quic[port_index(packet->key.published_port)] = quic_time(packet);
+		return 1;
+	}
+	if (packet->quic != QUIC_SHORT || packet->from_member)
+		return 0;
+	/*
+	 * During a VIP failover, punt packets of flows without a connection ID, because the IDs are still being synced.
+	 * For UDP, `acknowledged` holds the connection ID length.
+	 */
+	if ((published->flags & ADDRESS_TAKEN_OVER) && flow->acknowledged == 0)
+		return 1;
+	return !flow->what && has_quic_connections(packet);
+}
+
+#endif
