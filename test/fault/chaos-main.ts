@@ -124,9 +124,8 @@ async function main(): Promise<number> {
       'memory use was not judged: no daemon ran long enough (see --minutes and --without restart-all,power-all)',
     )
   }
-  for (const { host, mbPerHour, heapMbPerHour, overMinutes, nowMb } of report.memory) {
-    const growth = `${mbPerHour} MB/h, its heap by ${heapMbPerHour} MB/h`
-    console.log(`memory use on ${host} after GC: ${nowMb} MB, grows by ${growth} over ${overMinutes} minutes`)
+  for (const { host, mbPerHour, overMinutes, nowMb } of report.memory) {
+    console.log(`memory use on ${host}: ${nowMb} MB, grows by ${mbPerHour} MB/h over ${overMinutes} minutes`)
   }
   for (const text of violations) console.log(`VIOLATED: ${text.split('\n')[0]}`)
   if (report.harnessError !== null) console.log(`INCOMPLETE: the test itself failed in ${report.harnessError}`)

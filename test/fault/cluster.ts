@@ -212,10 +212,10 @@ export class FaultCluster {
     return pid
   }
 
-  /** Resident memory of a daemon, MB. */
+  /** Resident anonymous memory of a daemon in MB. Mapped files are left out, because the kernel can evict them. */
   residentMb(host: string): number {
     const status = readFileSync(`/proc/${this.daemonPid(host)}/status`, 'utf8')
-    return Number(/^VmRSS:\s+(\d+) kB/m.exec(status)![1]) / 1_024
+    return Number(/^RssAnon:\s+(\d+) kB/m.exec(status)![1]) / 1_024
   }
 
   /** Notes that from now on this host's connections may be lost; `present` ends that. */
