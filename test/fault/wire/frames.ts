@@ -3,6 +3,7 @@
  * https://www.tcpdump.org/linktypes/LINKTYPE_LINUX_SLL2.html), which identify the interface, containing ARP (RFC 826)
  * and bare TCP RST packets. The parser is deliberately separate from those of the system under test.
  */
+import { SocketAddress } from 'node:net'
 
 /** An ARP frame that says where an address is: an answer, or unasked. */
 export interface ArpSeen {
@@ -38,6 +39,7 @@ const MAGIC = 0xa1b2c3d4
 const LINKTYPE_LINUX_SLL2 = 276
 const SLL2_BYTES = 20
 const ETHERTYPE_IPV4 = 0x0800
+const ETHERTYPE_IPV6 = 0x86dd
 const ETHERTYPE_ARP = 0x0806
 const PROTOCOL_TCP = 6
 const FLAG_RST = 4
@@ -90,15 +92,16 @@ function readRecord(atMs: number, record: Buffer): Seen | undefined {
       target: ip(body, 24),
     }
   }
-  if (etherType !== ETHERTYPE_IPV4 || body.length < 40 || body[9] !== PROTOCOL_TCP) return undefined
-  const tcp = (body[0]! & 15) * 4
+  const isIpv6 = etherType === ETHERTYPE_IPV6
+  if ((etherType !== ETHERTYPE_IPV4 && !isIpv6) || body[isIpv6 ? 6 : 9] !== PROTOCOL_TCP) return undefined
+  const tcp = isIpv6 ? 40 : (body[0]! & 15) * 4
   if (body.length < tcp + 14 || (body[tcp + 13]! & FLAG_RST) === 0) return undefined
   return {
     type: 'reset',
     ...head,
-    from: ip(body, 12),
+    from: isIpv6 ? ipv6(body, 8) : ip(body, 12),
     fromPort: body.readUInt16BE(tcp),
-    to: ip(body, 16),
+    to: isIpv6 ? ipv6(body, 24) : ip(body, 16),
     toPort: body.readUInt16BE(tcp + 2),
   }
 }
@@ -109,6 +112,11 @@ function mac(bytes: Buffer, at: number): string {
 
 function ip(bytes: Buffer, at: number): string {
   return bytes.subarray(at, at + 4).join('.')
+}
+
+function ipv6(bytes: Buffer, at: number): string {
+  const address = bytes.toString('hex', at, at + 16).replaceAll(/.{4}(?!$)/gu, '$&:')
+  return new SocketAddress({ address, family: 'ipv6' }).address
 }
 
 /**

@@ -14,7 +14,8 @@ import type { AskedRound, AskerOrder } from './arp-prober-main.ts'
 import type { Answer, Reset } from './verdicts.ts'
 
 export const ASK_EVERY_MS = 200
-const FILTER = 'arp or (tcp[tcpflags] & tcp-rst != 0)'
+/** libpcap's `tcp[]` matches only IPv4. */
+const FILTER = 'arp or (tcp[tcpflags] & tcp-rst != 0) or (ip6[6] = 6 and ip6[53] & tcp-rst != 0)'
 const KERNEL_BUFFER_KIB = '16384'
 /** Largest number of records in memory; a run of an hour has some 200,000 answers. */
 const RECORDS_MAX = 2_000_000
