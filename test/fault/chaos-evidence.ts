@@ -2,6 +2,7 @@
 import { copyFileSync, mkdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describeError } from '../../lab/errors.ts'
+import { controlGet } from '../../node/api/control-client.ts'
 import { eventsOf } from './chaos-checks.ts'
 import { ALL } from './chaos-plan.ts'
 import type { FaultCluster } from './cluster.ts'
@@ -16,7 +17,7 @@ export function markEvidence({ lab }: FaultCluster): EvidenceMark {
   return { atMs: Date.now(), logBytes: new Map(ALL.map((host) => [host, statSync(lab.paths(host).daemonLog).size])) }
 }
 
-/** Saves each daemon's log, events, status and peers, and the observer's RSTs and gratuitous ARPs. */
+/** Saves each daemon's log, events, status, peers and flows, and the observer's RSTs and gratuitous ARPs. */
 export async function saveStep(
   cluster: FaultCluster,
   directory: string,
@@ -38,12 +39,13 @@ export async function saveStep(
       join(directory, `${host}.log`),
       readFileSync(lab.paths(host).daemonLog).subarray(from.logBytes.get(host)),
     )
-    const [events, status, peers] = await Promise.all([
+    const [events, status, peers, flows] = await Promise.all([
       eventsOf(cluster, host).then((all) => all.filter(({ at }) => at >= from.atMs), describeError),
       lab.status(host).catch(describeError),
       lab.peers(host).catch(describeError),
+      controlGet(lab.paths(host).socket, '/v1/flows?limit=10000').catch(describeError),
     ])
-    save(`${host}.json`, { events, status, peers })
+    save(`${host}.json`, { events, status, peers, flows })
   }
 }
 
