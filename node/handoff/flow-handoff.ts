@@ -276,7 +276,8 @@ export class FlowHandoff {
       previous: this.#previous,
       isAnyLiving: this.#livePeers().length > 0,
       isAlone: this.#isAlone,
-      isAnybodyOut: this.#isAnybodyOut,
+      isAnyUndecided: this.#options.isAnyUndecided(),
+      isAnyLate: this.#search.isAnyLate,
     })
   }
 

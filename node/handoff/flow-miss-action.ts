@@ -21,12 +21,15 @@ export interface FlowMissFacts {
   /** Whether any peer is alive. `isAlone` is true if there are no peers or all have left. */
   isAnyLiving: boolean
   isAlone: boolean
-  /** Whether the socket may be on a peer that has not responded yet, or that is dead but not confirmed down. */
-  isAnybodyOut: boolean
+  /** Whether the socket may be on a peer that is dead but not confirmed down. */
+  isAnyUndecided: boolean
+  /** Whether the socket may be on a live peer that is slow to answer lookups. */
+  isAnyLate: boolean
 }
 
 export function flowMissAction(address: string, facts: FlowMissFacts): SnapshotAddress['flowMisses'] {
-  const { nowMs, view, pulls, isAnyLiving, isAlone, isAnybodyOut } = facts
+  const { nowMs, view, pulls, isAnyLiving, isAlone } = facts
+  const isAnybodyOut = facts.isAnyUndecided || facts.isAnyLate
   if (view.isAnycast(address)) {
     // With anycast, flow misses come in bursts, so a lookup may time out although a peer has the flow. Reset a flow
     // only after all peers have responded that they do not have it.
@@ -47,7 +50,9 @@ export function flowMissAction(address: string, facts: FlowMissFacts): SnapshotA
   const state = previous === undefined ? undefined : facts.previous.stateOf(previous.id)
   // Hold the packets until the probe of the previous owner's host has a result, which takes a few milliseconds.
   if (state === 'unknown' && pulls.isFresh(address, nowMs)) return { do: 'hold' }
-  if (state === 'answers') {
+  // A daemon that is back resets the connections that it does not know. If they may be another peer's, ask instead.
+  const isAmbiguous = pulls.isAlive(previous?.id) && (facts.isAnyUndecided || pulls.isAwaited(address, previous?.id))
+  if (state === 'answers' && !isAmbiguous) {
     const index = view.indexOf(previous!.id)
     if (index !== undefined) return { do: 'previous', member: index.index }
   }

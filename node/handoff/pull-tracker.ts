@@ -184,6 +184,10 @@ export class PullTracker {
     return [...(this.#begun.get(address)?.asked ?? [])].flatMap(([id, { outcome }]) => (outcome === 'open' ? [id] : []))
   }
 
+  isAlive(member: string | undefined): boolean {
+    return member !== undefined && this.#lifeIfAlive(member) !== undefined
+  }
+
   /** Whether the pull from a peer has succeeded or failed since the peer last became alive. */
   hasEnded(address: string, member: string): boolean {
     const asked = this.#begun.get(address)?.asked.get(member)
@@ -191,13 +195,13 @@ export class PullTracker {
   }
 
   /**
-   * Whether this node is still waiting for the flows of any live peer. It does not wait for a peer whose pull has
-   * failed.
+   * Whether this node is still waiting for the flows of any live peer other than `except`. It does not wait for a peer
+   * whose pull has failed.
    */
-  isAwaited(address: string): boolean {
+  isAwaited(address: string, except?: string): boolean {
     const asked = this.#begun.get(address)?.asked
     for (const [id, life] of this.#lives) {
-      if (!life.isLiving) continue
+      if (!life.isLiving || id === except) continue
       const about = asked?.get(id)
       if (about === undefined || about.pull.life !== life.number || about.outcome === 'open') return true
     }

@@ -41,6 +41,12 @@
 /* Internal verdict: call `meter_request`, then pass the packet to the stack unchanged. */
 #define TO_METER 0x80
 
+/* Returns the tc action for a packet that is neither delivered nor forwarded. */
+inline_always int undelivered(int verdict)
+{
+	return verdict == TO_DROP ? TC_ACT_SHOT : TC_ACT_UNSPEC;
+}
+
 /* Delivers a packet to the local stack. `flags` are the ADDRESS_* flags of its destination. */
 inline_always int enter(struct __sk_buff *skb, const struct packet *packet, __u16 flags, __u32 came, struct per_cpu *per_cpu)
 {
@@ -184,8 +190,9 @@ inline_always int strip(struct __sk_buff *skb, const struct config *config, stru
 	if (!published || !is_allowed_transport(config, outer, skb->ifindex))
 		return to_worker(per_cpu, PASS_TUNNEL);
 	is_congested = (outer->tos & 3) == CONGESTED;
-	if (decide(config, per_cpu, published, &packet) != TO_STACK)
-		return TC_ACT_UNSPEC;
+	verdict = decide(config, per_cpu, published, &packet);
+	if (verdict != TO_STACK)
+		return undelivered(verdict);
 	verdict = is_ipv6 ? ipv6_to_stack(skb) : ipv4_to_stack(skb);
 	if (verdict == TC_ACT_UNSPEC)
 		return to_worker(per_cpu, PASS_TUNNEL);
@@ -281,7 +288,7 @@ __attribute__((noinline)) int decide_ipv4(struct __sk_buff *skb)
 			return send_mac(data, bytes, member, per_cpu);
 		return send_ipip(skb, bytes, packet.key.published, config, member, per_cpu);
 	}
-	return TC_ACT_UNSPEC;
+	return undelivered(verdict);
 }
 
 SEC("tc")
@@ -475,7 +482,7 @@ __attribute__((noinline)) int decide_ipv6(struct __sk_buff *skb)
 	if (verdict == TO_MEMBER)
 		return send_ipv6(skb, data, bytes, published->flags & ADDRESS_HAS_ALIAS, config,
 				 &config->members[packet.destination & (MEMBERS - 1)], per_cpu);
-	return TC_ACT_UNSPEC;
+	return undelivered(verdict);
 }
 
 SEC("tc")

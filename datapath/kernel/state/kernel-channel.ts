@@ -98,6 +98,7 @@ const COUNTED: Readonly<Record<KernelCounter, readonly (CounterName | DropReason
   passQuic: ['passedQuic'],
   changeFailed: ['change-failed', 'packetsBypassed'],
   innerOutside: ['inner-outside', 'packetsBypassed'],
+  loop: ['loop', 'packetsBypassed'],
   innerReply: ['inner-reply', 'packetsBypassed'],
   returned: ['packetsNat', 'packetsBypassed'],
   tunnelBytes: ['tunnelBytes'],

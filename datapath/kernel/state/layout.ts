@@ -202,6 +202,7 @@ export const KERNEL_COUNTERS = [
   'returned',
   'tunnelBytes',
   'passQuic',
+  'loop',
 ] as const
 export type KernelCounter = (typeof KERNEL_COUNTERS)[number]
 

@@ -66,6 +66,16 @@ it('new anycast UDP flows need no worker after a node has joined, so they keep t
   expect(h.sendUnread(udpPacket({ sourcePort: 7, payload: new Uint8Array(30) }))).toBe('mac b')
 })
 
+it("without a daemon, a peer's packet of a redirected flow never reaches the stack, which would reset it", () => {
+  const h = new KernelHarness({ ring: Uint16Array.of(B), localLimit: 0 })
+  const packet = (flags: string) => tcpPacket({ sourcePort: 40_006, flags })
+  expect([h.send(packet('S')), h.send(packet('A'))]).toEqual(['mac b', 'mac b'])
+  h.core.leaseFresh = false
+  h.keepUp()
+  expect([h.sendUnread(packet('A'), true), h.sendUnread(ipipPacket({}, packet('A')))]).toEqual(['drop', 'drop'])
+  expect(h.sendUnread(packet('A'))).toBe('mac b')
+})
+
 it('a packet that the kernel cannot resize is dropped and counted', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(C), localLimit: 0 })
   const packet = tcpPacket({ sourcePort: 40_003, flags: 'S' })

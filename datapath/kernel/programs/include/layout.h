@@ -354,6 +354,7 @@ enum counter {
 	COUNT_RETURNED, /* replies relayed to clients */
 	COUNT_TUNNEL_BYTES, /* bytes tunneled to peers, including outer headers */
 	PASS_QUIC, /* a QUIC handshake, or a packet that may carry a known connection ID */
+	COUNT_LOOP, /* dropped because a peer sent a packet of another node's flow */
 	COUNTERS = 31,
 };
 

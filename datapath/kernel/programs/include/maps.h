@@ -96,11 +96,12 @@ struct {
 
 struct shared shared;
 
-/* Verdicts: punt to user space, deliver locally, or forward to a peer. */
+/* Verdicts: punt to user space, deliver locally, forward to a peer, or drop. */
 enum verdict {
 	TO_WORKER,
 	TO_STACK,
 	TO_MEMBER,
+	TO_DROP,
 };
 
 /* The QUIC header form that a datagram appears to have (RFC 8999). Long headers are used during the handshake. */

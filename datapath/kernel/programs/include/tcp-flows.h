@@ -313,8 +313,13 @@ inline_always int decide_known(const struct config *config, struct per_cpu *per_
 	if (flow->what & KNOWN_WATCHED)
 		return punt(per_cpu, PASS_WATCHED);
 	if (flow->destination != HERE) {
-		if (packet->from_member)
-			return punt(per_cpu, PASS_ODD);
+		if (packet->from_member) {
+			if ((__s32)(shared.lease - packet->now) >= 0)
+				return punt(per_cpu, PASS_ODD);
+			/* Without a daemon, a punted packet reaches the local stack, which would reset the connection. */
+			count(per_cpu, COUNT_LOOP);
+			return TO_DROP;
+		}
 		if (!forwards(config, flow))
 			return punt(per_cpu, PASS_DESTINATION);
 	}
