@@ -316,11 +316,13 @@ export class KernelFlows implements KernelFlowTable {
   #recoverOne(rules: Rules, found: FoundFlow, isApart: boolean, nowMs: number): void {
     const { client, published, ports, protocol } = found
     const entry = entryOf(rules.flows, found)
-    if (entry >= 0) {
+    if (entry >= 0 && protocol === PROTOCOL_TCP) {
       if (isApart) this.#overflow.know(entry, true)
       return
     }
     this.beginEvent(client, published, ports, protocol, isApart)
+    // An event that waited for this daemon makes a UDP session look new. The map knows its true age.
+    if (entry >= 0) rules.flows.remove(entry)
     const isInserted = insert(rules, found, nowMs)
     this.endEvent()
     if (!isInserted) this.forget(client, published, ports, protocol)

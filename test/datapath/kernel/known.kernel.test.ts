@@ -1,5 +1,5 @@
 /** Tests the eBPF flow map with concurrent writers, full buckets and daemon restarts. */
-import { afterEach, describe, expect, it } from 'vitest'
+import { afterEach, describe, expect, it, vi } from 'vitest'
 import { KnownFlows, wholeGeneration } from '../../../datapath/kernel/state/known.ts'
 import { KNOWN, LAYOUT, LAYOUTS, SHARED, TAKEN } from '../../../datapath/kernel/state/layout.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
@@ -169,11 +169,13 @@ describe('the next daemon', () => {
     }
   })
 
-  it.each([true, false])('knows a UDP session and when it started; a daemon was running: %s', (hasDaemon) => {
+  it.each([0, 1, 2, 3, 4, 5])('knows a UDP session and its start if the daemon died after %i packets', (packets) => {
     const before = new KernelHarness({ localLimit: Infinity })
-    before.core.leaseFresh = hasDaemon
     const startMs = before.nowMs
-    for (let i = 0; i < 5; i++) {
+    for (let i = 0; i < 8; i++) {
+      // A dead daemon reads no events, and its lease expires a little later.
+      if (i === packets) vi.spyOn(before.link, 'drain').mockReturnValue()
+      before.core.leaseFresh = i <= packets
       expect(before.send(udpPacket({ sourcePort: 1, payload: new Uint8Array(30) }))).toBe('local')
       before.nowMs += 1_000
     }
