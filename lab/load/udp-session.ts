@@ -13,6 +13,9 @@ const OPEN_AFTER_MS = 3_000
 /** A session has moved once only other backends have answered for this long. Until then, DPR moves it back. */
 const MOVED_AFTER_MS = 30_000
 const SEQUENCE_BYTES = 4
+/** Client ports are used in turn. To a load balancer, a port that is reused within minutes continues the old session. */
+const FIRST_PORT = 1_024
+const PORTS = 60_000
 
 /** Decides from the responses which backend a session belongs to. */
 export class BackendTracker {
@@ -94,6 +97,7 @@ export class UdpSession implements Flow {
     // An ICMP error is a lost datagram.
     this.#socket.on('error', () => undefined)
     this.#socket.on('message', (message) => this.#receive(message))
+    this.#socket.bind(FIRST_PORT + (this.id % PORTS))
     // A connected socket discards responses from any other address.
     this.#socket.connect(SERVICE_PORT, this.#address, (error?: Error) => {
       if (this.#ended) return
