@@ -1,0 +1,168 @@
+/**
+ * Twenty one-line bugs that measure the test suite: each is seeded alone, and some test should then fail. They were
+ * chosen from the product source without reading or running any test. Do not replace a bug because no test finds it.
+ */
+
+export interface SeededBug {
+  name: string
+  /** Path from the repository root. After a change to a C source, the eBPF programs must be recompiled. */
+  file: string
+  /** Text that occurs exactly once in `file`. */
+  correct: string
+  /** Replacement for `correct`. */
+  faulty: string
+  /** What users would suffer. */
+  harm: string
+}
+
+export const BUGS: readonly SeededBug[] = [
+  // Policy
+  {
+    name: 'unreachable-node-eligible',
+    file: 'policy/eligibility.ts',
+    correct: '(member.reachable && !avoided.has(member.id))',
+    faulty: '!avoided.has(member.id)',
+    harm: 'The ring keeps a node whose forwarding path is broken, so its share of new connections is misdirected.',
+  },
+  {
+    name: 'maglev-cache-ignores-capacity',
+    file: 'policy/fallback.ts',
+    correct: ', capacity }) => `${index} ${capacity} ',
+    faulty: ' }) => `${index} ',
+    harm: 'After a capacity change, nodes keep outdated Maglev tables and disagree with restarted nodes about hashed flows.',
+  },
+  {
+    name: 'redirected-load-subtracted',
+    file: 'policy/above-average.ts',
+    correct: 'average - estimate + KEPT * mine',
+    faulty: 'average - estimate - KEPT * mine',
+    harm: 'Peers stop getting flows well below the average load, so the entry node is overloaded and the load oscillates.',
+  },
+  {
+    name: 'draining-node-keeps-local-limit',
+    file: 'policy/above-average.ts',
+    correct: 'service.selfServes ? (view.localLimit ?? limitAt(average, service.self.capacityFlows, settings)) : 0',
+    faulty: 'view.localLimit ?? (service.selfServes ? limitAt(average, service.self.capacityFlows, settings) : 0)',
+    harm: 'With a load source other than the flow count, a draining or unhealthy entry node still serves new connections.',
+  },
+
+  // Failover and membership
+  {
+    name: 'half-is-majority',
+    file: 'node/addresses/majority.ts',
+    correct: '2 * reached.length > this.#voters.length',
+    faulty: '2 * reached.length >= this.#voters.length',
+    harm: 'When a partition splits the voters evenly, both halves own the same VIP.',
+  },
+  {
+    name: 'failover-ignores-stall',
+    file: 'node/addresses/failover-runner.ts',
+    correct: 'unsure: stale,\n',
+    faulty: 'unsure: false,\n',
+    harm: 'A node that resumes after a stall acts on stale cluster state and announces a VIP that has a new owner.',
+  },
+  {
+    name: 'candidates-skip-turns',
+    file: 'node/addresses/failover.ts',
+    correct: '?? -Infinity) + place * TURN_MS',
+    faulty: '?? -Infinity)',
+    harm: 'All failover candidates claim a vacant VIP at once, so it has several owners until gossip converges.',
+  },
+  {
+    name: 'old-incarnation-wins',
+    file: 'gossip/members/member-table.ts',
+    correct: '(incarnation === heldIncarnation && version > heldVersion)',
+    faulty: 'version > heldVersion',
+    harm: "A delayed record from before a restart replaces the node's current record and restores its old VIP claims.",
+  },
+
+  // Flow handoff
+  {
+    name: 'stale-flows-kept',
+    file: 'node/handoff/flow-handoff.ts',
+    correct: 'if (!isResumed) this.#forgotten.set(',
+    faulty: 'if (isResumed) this.#forgotten.set(',
+    harm: 'After a failback, stale flow entries send connections on reused client ports to the wrong backend node.',
+  },
+  {
+    name: 'lookup-skips-suspect-peers',
+    file: 'node/handoff/flow-handoff.ts',
+    correct: "!self && (status === 'alive' || status === 'suspect')",
+    faulty: "!self && status === 'alive'",
+    harm: 'Flow lookups skip a backend node that is briefly suspect, so its connections stall or are reset.',
+  },
+  {
+    name: 'pulled-ports-swapped',
+    file: 'node/handoff/flow-pull.ts',
+    correct: 'clientPort: ports >>> 16, publishedPort: ports & 0xffff',
+    faulty: 'clientPort: ports & 0xffff, publishedPort: ports >>> 16',
+    harm: 'The flow sync loses UDP sessions and redirected flows, so UDP sessions change servers when a VIP moves.',
+  },
+  {
+    name: 'previous-owner-state-inverted',
+    file: 'node/handoff/flow-miss-action.ts',
+    correct: "if (state === 'answers') {",
+    faulty: "if (state === 'silent') {",
+    harm: "After the VIP owner's daemon crashes, connections on its host stall, and flow misses go to hosts that are down.",
+  },
+
+  // TUN datapath
+  {
+    name: 'refragmenting-clears-more-fragments',
+    file: 'datapath/packet/segment.ts',
+    correct: 'start + payloadBytes < whole || view.moreFragments',
+    faulty: 'start + payloadBytes < whole',
+    harm: 'A fragment that is split again for a tunnel ends its datagram early, so large UDP datagrams are lost.',
+  },
+  {
+    name: 'absent-udp-checksum-updated',
+    file: 'datapath/packet/nat.ts',
+    correct: 'if (!partial && u16(bytes, at) === 0) return',
+    faulty: 'if (partial && u16(bytes, at) === 0) return',
+    harm: 'An address rewrite gives a UDP packet without a checksum a wrong checksum, and the receiver drops the packet.',
+  },
+  {
+    name: 'retransmitted-syn-placed-again',
+    file: 'datapath/rules/tcp-flows.ts',
+    correct: 'halfOpen && isKnown && !this.#isRetransmittedSyn(entry)',
+    faulty: 'halfOpen && isKnown',
+    harm: "A retransmitted SYN goes to another backend node, which resets a client that accepts the first node's SYN-ACK.",
+  },
+  {
+    name: 'synced-flows-to-wrong-worker',
+    file: 'datapath/tun/flow-transfer.ts',
+    correct: '(i) => flows.client[i]!, choice',
+    faulty: '(i) => flows.published[i]!, choice',
+    harm: 'With several workers, synced flows reach a worker that never sees their packets, so connections hang after a failover.',
+  },
+
+  // eBPF datapath
+  {
+    name: 'closed-flows-counted-as-active',
+    file: 'datapath/kernel/programs/include/tcp-flows.h',
+    correct: 'add_active(flow, was_over ? 1 : -1);',
+    faulty: 'add_active(flow, was_over ? -1 : 1);',
+    harm: 'Closing a connection raises the active flow count, so a node below its local limit redirects new connections.',
+  },
+  {
+    name: 'forwarding-ignores-generation',
+    file: 'datapath/kernel/programs/include/backend-choice.h',
+    correct: '(member->flags & MEMBER_FORWARD) && is_member(member, flow)',
+    faulty: 'member->flags & MEMBER_FORWARD',
+    harm: "Packets of a departed node's flows are forwarded to the unrelated node that now has the same index.",
+  },
+  {
+    name: 'rewrite-omits-pseudo-header',
+    file: 'datapath/kernel/programs/include/rewrite.h',
+    correct: 'from[0], to[0], BPF_F_PSEUDO_HDR | 4)',
+    faulty: 'from[0], to[0], 4)',
+    harm: 'With checksum offload, IPv4 packets get a wrong TCP or UDP checksum after an address rewrite and are dropped.',
+  },
+  {
+    name: 'tunnel-overhead-added',
+    file: 'datapath/kernel/state/config-writer.ts',
+    correct: 'tunnelMtu[index]!) - OUTER_HEADER_BYTES',
+    faulty: 'tunnelMtu[index]!) + OUTER_HEADER_BYTES',
+    harm: 'Full-size packets exceed the MTU after IPIP encapsulation and are lost, so uploads on redirected connections hang.',
+  },
+]
