@@ -98,29 +98,34 @@ function run([command, ...args]: readonly string[]): boolean {
 interface Outcome {
   files: FileReport[]
   processor: Took[]
+  repeated: string[]
   isWhole: boolean
 }
 
 function runFiles(projects: readonly string[], more: readonly string[] = []): Outcome {
   const directory = mkdtempSync(join(tmpdir(), 'dpr-test-'))
   const file = join(directory, 'report.json')
-  const times = join(directory, 'processor')
-  process.env['PROCESSOR_TIMES'] = times
+  const times = (process.env['PROCESSOR_TIMES'] = join(directory, 'processor'))
+  const repeats = (process.env['REPEATS'] = join(directory, 'repeats'))
   try {
     const names = projects.flatMap((project) => ['--project', project])
     const reporters = ['--reporter=default', '--reporter=json', `--outputFile.json=${file}`]
     const ok = run(['vitest', 'run', ...names, ...reporters, ...more])
     const { testResults } = JSON.parse(readFileSync(file, 'utf8')) as { testResults: FileReport[] }
-    const lines = existsSync(times) ? readFileSync(times, 'utf8').trimEnd().split('\n') : []
-    const processor = lines.map((line) => JSON.parse(line) as Took)
+    const processor = linesOf(times).map((line) => JSON.parse(line) as Took)
     // An error outside of all tests must not go unnoticed.
-    return { files: testResults, processor, isWhole: ok || testResults.some(({ status }) => status === 'failed') }
+    const isWhole = ok || testResults.some(({ status }) => status === 'failed')
+    return { files: testResults, processor, repeated: linesOf(repeats), isWhole }
   } catch (error) {
     console.error(`no report: ${String(error)}`)
-    return { files: [], processor: [], isWhole: false }
+    return { files: [], processor: [], repeated: [], isWhole: false }
   } finally {
     rmSync(directory, { recursive: true, force: true })
   }
+}
+
+function linesOf(file: string): string[] {
+  return existsSync(file) ? readFileSync(file, 'utf8').trimEnd().split('\n') : []
 }
 
 function failuresOf({ name, assertionResults }: FileReport): string[] {
@@ -149,6 +154,7 @@ function runProjects(check: Extract<Check, { projects: unknown }>, tally: Tally)
     last.files = last.files.filter(({ name }) => !names.includes(relative(process.cwd(), name)))
     outcomes.push(runFiles(projects, [...filter, ...names]))
   }
+  tally.repeated.push(...outcomes.flatMap(({ repeated }) => repeated))
   tally.failed += outcomes.filter(({ isWhole }) => !isWhole).length
   for (const { name, status, startTime, endTime, assertionResults: all } of outcomes.flatMap(({ files }) => files)) {
     // What the filter left out is no test that was skipped.
@@ -210,7 +216,7 @@ async function main(): Promise<number> {
   console.log(`\nchecks, s:\n${mostOf(tally.checks)}`)
   console.log(`\nslowest files, s:\n${mostOf(tally.files)}`)
   if (tally.processor.length > 0) console.log(`\nfiles with most processor time, s:\n${mostOf(tally.processor)}`)
-  if (tally.repeated.length > 0) console.log(`\nfailed, and were run again:\n${tally.repeated.join('\n')}`)
+  console.log([`\nrepeats: ${tally.repeated.length}`, ...tally.repeated].join('\n'))
   const skipped = tally.skipped === 0 ? '' : `, ${tally.skipped} skipped`
   console.log(`\n${tally.passed} passed, ${tally.failed} failed${skipped}`)
   return tally.failed === 0 ? 0 : 1

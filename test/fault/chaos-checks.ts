@@ -2,13 +2,13 @@
  * The checks that belong to particular chaos steps, such as time limits. A limit is extended by the time that the
  * daemons spent waiting for a CPU, and only an observation that began after the limit can violate it.
  */
-import { readFileSync } from 'node:fs'
 import type { SteadyClient } from '../../lab/load/clients.ts'
 import type { SteadyOpened } from '../../lab/load/steady.ts'
 import { describeError } from '../../lab/errors.ts'
 import type { EventJson } from '../../node/api/control-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
 import { eventually } from '../patience.ts'
+import { schedulerTimes } from '../stall-meter.ts'
 import { listed, type ChaosLedger } from './chaos-ledger.ts'
 import { pause, type FaultCluster } from './cluster.ts'
 
@@ -37,12 +37,12 @@ export class TimeLimit {
     this.#limitMs = limitMs
     this.#fromMs = fromMs
     const pids = cluster.lab.toJSON().hosts.flatMap(({ daemonPid }) => daemonPid ?? [])
-    this.#waitedMs = new Map(pids.map((pid) => [pid, runQueueMs(pid)]))
+    this.#waitedMs = new Map(pids.map((pid) => [pid, schedulerTimes(pid).waitMs]))
   }
 
   /** The end of the limit, given the daemons' waiting time so far. */
   endMs(): number {
-    const waits = [...this.#waitedMs].map(([pid, before]) => runQueueMs(pid) - before)
+    const waits = [...this.#waitedMs].map(([pid, before]) => schedulerTimes(pid).waitMs - before)
     return this.#fromMs + this.#limitMs + Math.max(0, ...waits)
   }
 
@@ -56,15 +56,6 @@ export class TimeLimit {
       if (isLate) return violated(`expected within ${this.#limitMs / 1_000} s: ${what}; ${after}: ${wrong}`)
       await pause(POLL_MS)
     }
-  }
-}
-
-/** Total time that a process's main thread has been runnable without running; 0 if the process is gone. */
-function runQueueMs(pid: number): number {
-  try {
-    return Number(readFileSync(`/proc/${pid}/schedstat`, 'utf8').split(' ')[1]) / 1e6
-  } catch {
-    return 0
   }
 }
 

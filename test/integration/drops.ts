@@ -3,8 +3,9 @@
  * peers that it does not know yet.
  */
 import type { Lab } from '../../lab/lab.ts'
+import type { EventJson } from '../../node/api/control-api.ts'
+import { controlGet } from '../../node/api/control-client.ts'
 import { settledStatus } from './hosts.ts'
-import { unsureness } from './undisturbed.ts'
 
 type Counts = Readonly<Record<string, number>>
 
@@ -22,7 +23,7 @@ export class DropWatch {
   /** Begins to watch every host of the lab. */
   static async begin(lab: Lab): Promise<DropWatch> {
     const counts = lab.hosts.map(async ({ name }) => [name, (await lab.status(name)).drops] as const)
-    return new DropWatch(lab, new Map(await Promise.all(counts)), await unsureness(lab))
+    return new DropWatch(lab, new Map(await Promise.all(counts)), await stallEvents(lab))
   }
 
   /**
@@ -32,9 +33,18 @@ export class DropWatch {
   async since(host: string): Promise<[reason: string, packets: number][]> {
     const { drops } = await settledStatus(this.#lab, host)
     const before = this.#before.get(host)
-    const stoodStill = (await unsureness(this.#lab))[host] !== this.#stale[host]
+    const stoodStill = (await stallEvents(this.#lab))[host] !== this.#stale[host]
     return Object.entries(drops)
       .map(([reason, packets]): [string, number] => [reason, packets - (before?.[reason] ?? 0)])
       .filter(([reason, packets]) => packets !== 0 && !(stoodStill && reason === 'overload'))
   }
+}
+
+/** Counts each node's events about its own stalls. */
+async function stallEvents(lab: Lab): Promise<Counts> {
+  const counts = lab.hosts.map(async ({ name }) => {
+    const events = await controlGet<EventJson[]>(lab.paths(name).socket, '/v1/events')
+    return [name, events.filter(({ type }) => type === 'unsure').length] as const
+  })
+  return Object.fromEntries(await Promise.all(counts))
 }

@@ -10,7 +10,7 @@ import { labDown, labUp } from '../../lab/up.ts'
 import type { FlowJson, FlowsJson, TracedPacketJson, TraceJson } from '../../node/api/control-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
 import { dprJson } from './hosts.ts'
-import { undisturbed } from './undisturbed.ts'
+import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 import { eventually } from '../patience.ts'
 
 const NAME = `flows${process.pid}`
@@ -91,42 +91,39 @@ function served({ verdict, to }: TraceJson['packet'], here: string): string {
   return verdict === 'local' ? here : to!
 }
 
-it(
-  'a trace predicts the backend of the next connection, and both nodes list the flow',
-  undisturbed(
-    () => lab,
-    async () => {
-      const names = new Set<string>()
-      let otherwise = 0
-      if (answers.has(String(firstPort))) firstPort += FLOWS
-      for (let port = firstPort; port < firstPort + FLOWS; port++) {
-        const before = await traced('h1', port)
-        expect(before).toMatchObject({ entry: null, isService: true, steering: 'on', announcer: 'h1' })
-        const host = await opened(port, p('h1'))
-        if (host !== served(before.opening!, 'h1')) {
-          // A connection may begin elsewhere only because of a new ring in between.
-          otherwise++
-          expect(before.snapshotVersion).toBeLessThan((await traced('h1', port)).snapshotVersion)
-        }
-        names.add(host)
-        const entry = await eventually(
-          `entry of ${port}`,
-          () => stateOf('h1', port),
-          (flow) => flow?.state === 'established',
-        )
-        const own = { client: `${clientAddress}:${port}`, published: `${p('h1')}:80`, protocol: 'tcp' }
-        expect(entry).toMatchObject({ ...own, to: host, here: host === 'h1', held: false })
-        expect(entry!.mode).toBe(host === 'h1' ? 'self' : 'mac')
-        expect(await stateOf(host, port)).toMatchObject({ ...own, to: host, here: true, mode: 'self' })
-        const after = await traced('h1', port)
-        expect(served(after.packet, 'h1')).toBe(host)
-        expect(after).toMatchObject({ packet: { reason: 'entry' }, entry: { state: 'established', to: host } })
+it('a trace predicts the backend of the next connection, and both nodes list the flow', () =>
+  repeatAfterStall(lab, async () => {
+    const names = new Set<string>()
+    let otherwise = 0
+    if (answers.has(String(firstPort))) firstPort += FLOWS
+    for (let port = firstPort; port < firstPort + FLOWS; port++) {
+      const before = await traced('h1', port)
+      expect(before).toMatchObject({ entry: null, isService: true, steering: 'on', announcer: 'h1' })
+      const host = await opened(port, p('h1'))
+      if (host !== served(before.opening!, 'h1')) {
+        // A connection may begin elsewhere only because of a new ring in between.
+        otherwise++
+        expect(before.snapshotVersion).toBeLessThan((await traced('h1', port)).snapshotVersion)
       }
+      names.add(host)
+      const entry = await eventually(
+        `entry of ${port}`,
+        () => stateOf('h1', port),
+        (flow) => flow?.state === 'established',
+      )
+      const own = { client: `${clientAddress}:${port}`, published: `${p('h1')}:80`, protocol: 'tcp' }
+      expect(entry).toMatchObject({ ...own, to: host, here: host === 'h1', held: false })
+      expect(entry!.mode).toBe(host === 'h1' ? 'self' : 'mac')
+      expect(await stateOf(host, port)).toMatchObject({ ...own, to: host, here: true, mode: 'self' })
+      const after = await traced('h1', port)
+      expect(served(after.packet, 'h1')).toBe(host)
+      expect(after).toMatchObject({ packet: { reason: 'entry' }, entry: { state: 'established', to: host } })
+    }
+    unlessStalled(() => {
       expect([...names].toSorted()).toEqual(HOSTS)
       expect(otherwise).toBeLessThan(FLOWS / 3)
-    },
-  ),
-)
+    })
+  }))
 
 it('filters, sorting and counts are consistent', async () => {
   // Other flows are left out: the lab has tried its servers from the same address before.
@@ -170,34 +167,31 @@ function looseAges(flow: FlowJson): FlowJson {
 
 let nextPort = 26_001
 
-it(
-  'flows stay local below the local limit and are redirected above it, as the trace predicts',
-  undisturbed(
-    () => lab,
-    async () => {
-      const met = new Set<string>()
-      let wrong = 0
-      const first = nextPort
-      nextPort += 40
-      for (let port = first; port < nextPort; port++) {
-        const before = await traced('h2', port)
-        const host = await opened(port, p('h2'))
-        const after = await traced('h2', port)
-        const { reason } = before.opening!
-        met.add(reason)
-        const { activeFlows, localLimit } = before.table!
-        expect(reason === 'below-limit', JSON.stringify(before)).toBe(activeFlows < (localLimit ?? Infinity))
-        if (host === served(before.opening!, 'h2')) continue
-        // Limit and ring follow the cluster ten times a second; only when they changed may the connection have come to another
-        // host.
-        wrong++
-        expect(before.snapshotVersion, JSON.stringify(before)).toBeLessThan(after.snapshotVersion)
-      }
+it('flows stay local below the local limit and are redirected above it, as the trace predicts', () =>
+  repeatAfterStall(lab, async () => {
+    const met = new Set<string>()
+    let wrong = 0
+    const first = nextPort
+    nextPort += 40
+    for (let port = first; port < nextPort; port++) {
+      const before = await traced('h2', port)
+      const host = await opened(port, p('h2'))
+      const after = await traced('h2', port)
+      const { reason } = before.opening!
+      met.add(reason)
+      const { activeFlows, localLimit } = before.table!
+      expect(reason === 'below-limit', JSON.stringify(before)).toBe(activeFlows < (localLimit ?? Infinity))
+      if (host === served(before.opening!, 'h2')) continue
+      // Limit and ring follow the cluster ten times a second; only when they changed may the connection have come to another
+      // host.
+      wrong++
+      expect(before.snapshotVersion, JSON.stringify(before)).toBeLessThan(after.snapshotVersion)
+    }
+    unlessStalled(() => {
       expect(wrong).toBeLessThan(10)
       expect([...met]).toEqual(expect.arrayContaining(['below-limit', 'ring']))
-    },
-  ),
-)
+    })
+  }))
 
 it('reports an unknown service, VIP or flow', async () => {
   expect(await traced('h1', 50_000, `${p('h1')}:81`)).toMatchObject({

@@ -10,7 +10,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { logLines } from './hosts.ts'
 import { countNames, GETS } from './nginx.ts'
-import { undisturbed } from './undisturbed.ts'
+import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 import { eventually } from '../patience.ts'
 
 const NAME = `health${process.pid}`
@@ -74,13 +74,11 @@ async function shareOf(host: string): Promise<number> {
  */
 async function onlyAnswer(port: 80 | 8443, hosts: readonly string[]): Promise<void> {
   const isSo = (names: Set<string>) => [...names].sort().join() === [...hosts].sort().join()
-  await undisturbed(
-    () => lab,
-    async () => {
-      await eventually(`answers on port ${port}`, () => whoAnswers(port, 6), isSo)
-      expect(await whoAnswers(port)).toEqual(new Set(hosts))
-    },
-  )()
+  await repeatAfterStall(lab, async () => {
+    await eventually(`answers on port ${port}`, () => whoAnswers(port, 6), isSo)
+    const names = await whoAnswers(port)
+    unlessStalled(() => expect(names).toEqual(new Set(hosts)))
+  })
 }
 
 function moodOf(host: string, mood: string): void {

@@ -13,7 +13,7 @@ import { DropWatch } from './drops.ts'
 import { goOn, openFlows } from './long-lived-flows.ts'
 import { agreed } from './hosts.ts'
 import { countNames, NGINX_SERVER, serverFile, sha256, upload } from './nginx.ts'
-import { undisturbed } from './undisturbed.ts'
+import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
 const name = `six${process.pid}`
@@ -31,18 +31,13 @@ afterAll(async () => {
   await labDown(name)
 })
 
-it(
-  'new IPv4 and IPv6 connections are redirected to all peers',
-  undisturbed(
-    () => lab,
-    async () => {
-      for (const one of [address, lab.host('h1').published[0]!]) {
-        const names = await countNames(lab, one, 30)
-        expect(Object.keys(names).toSorted(), one).toEqual(['h2', 'h3', 'h4'])
-      }
-    },
-  ),
-)
+it('new IPv4 and IPv6 connections are redirected to all peers', () =>
+  repeatAfterStall(lab, async () => {
+    for (const one of [address, lab.host('h1').published[0]!]) {
+      const names = await countNames(lab, one, 30)
+      unlessStalled(() => expect(Object.keys(names).toSorted(), one).toEqual(['h2', 'h3', 'h4']))
+    }
+  }))
 
 /** Uploads 5 MB to every host that serves. */
 async function uploadToAll(): Promise<void> {

@@ -12,7 +12,7 @@ import { olderDaemon } from '../older-version.ts'
 import { eventually } from '../patience.ts'
 import { agreed } from './hosts.ts'
 import { GETS } from './nginx.ts'
-import { undisturbed } from './undisturbed.ts'
+import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 
 const NAME = `listen${process.pid}`
 const HOSTS = ['h1', 'h2', 'h3']
@@ -76,13 +76,12 @@ async function whoAnswers(protocol: 'tcp' | 'udp', address: string): Promise<str
 /** At first clients may still find what was before; a moment later none may. */
 async function onlyAnswer(protocol: 'tcp' | 'udp', address: string, hosts: string): Promise<void> {
   const look = (): Promise<string> => whoAnswers(protocol, address)
-  await undisturbed(
-    () => lab,
-    async () => {
-      await eventually(`answers at ${address}`, look, (said) => said === hosts, { withinMs: 30_000 })
-      expect(await look()).toBe(hosts)
-    },
-  )()
+  await repeatAfterStall(lab, async () => {
+    await eventually(`answers at ${address}`, look, (said) => said === hosts, { withinMs: 30_000 })
+    const names = await look()
+    expect(names).not.toMatch(/failed|nobody/u)
+    unlessStalled(() => expect(names).toBe(hosts))
+  })
 }
 
 const warnings = async (): Promise<string> => (await lab.status('h2')).warnings.join('\n')

@@ -15,7 +15,7 @@ import { DropWatch } from './drops.ts'
 import { agreed, startNode, steers, writeConfig } from './hosts.ts'
 import { countNames, download, NGINX_SERVER, serverFile, sha256, upload } from './nginx.ts'
 import { capture, type Frame } from './pcap.ts'
-import { undisturbed } from './undisturbed.ts'
+import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 import { eventually, untilPasses } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
@@ -105,59 +105,55 @@ function redirected(packet: Uint8Array, to: string): Uint8Array {
 }
 
 describe('on the wire', () => {
-  it(
-    'the destination is rewritten with valid checksums, and replies go directly from the backend with the VIP as source',
-    undisturbed(
-      () => lab,
-      async () => {
-        // Checksums must be complete from the start, or a capture shows what the sender left to its device.
-        await sh('client', 'ethtool -K eth0 tx off')
-        onTestFinished(async () => void (await sh('client', 'ethtool -K eth0 tx on')))
-        const stop = await capture(lab, 'h1', join(directory, 'h1.pcap'), 'tcp port 80')
-        const servers = await Promise.all(
-          DESTINATIONS.map(async (host) => ({
-            host,
-            end: await capture(lab, host, join(directory, host), 'tcp port 80'),
-          })),
-        )
-        const names = await countNames(lab, P, 30)
-        let passed = ''
-        await eventually(
-          'the last packets',
-          async () => {
-            const before = passed
-            passed = JSON.stringify((await lab.status('h1')).packets)
-            return passed === before
-          },
-          (isAtRest) => isAtRest,
-        )
-        const frames = await stop()
-        expect(Object.keys(names).toSorted()).toEqual(DESTINATIONS)
-        const { mac } = lab.host('h1')
-        const arrived = frames.filter((frame) => frame.destinationMac === mac && destination(frame) === P)
-        const left = frames.filter((frame) => frame.sourceMac === mac)
-        expect(left.length).toBe(arrived.length)
-        expect(
-          frames.filter((frame) => source(frame) === P),
-          'no reply passes the rewriter',
-        ).toEqual([])
-        const wanted = (to: string) => new Set(arrived.map(({ ip }) => hex(redirected(ip, to))))
-        for (const { host, end } of servers) {
-          const { address, mac: its } = lab.host(host)
-          const toIt = left.filter((frame) => destination(frame) === address)
-          expect(toIt.length, host).toBeGreaterThan(10 * 4)
-          const right = wanted(address)
-          for (const frame of toIt) {
-            expect(right.has(hex(frame.ip)), `one hop on: ${hex(frame.ip)}`).toBe(true)
-            expect(frame.destinationMac === its).toBe(host === 'h2')
-          }
-          const replies = (await end()).filter((frame) => destination(frame) === CLIENT_ADDRESS)
-          expect(replies.length, host).toBeGreaterThan(10 * 3)
-          expect(new Set(replies.map(source)), host).toEqual(new Set([P]))
+  it('the destination is rewritten with valid checksums, and replies go directly from the backend with the VIP as source', () =>
+    repeatAfterStall(lab, async () => {
+      // Checksums must be complete from the start, or a capture shows what the sender left to its device.
+      await sh('client', 'ethtool -K eth0 tx off')
+      onTestFinished(async () => void (await sh('client', 'ethtool -K eth0 tx on')))
+      const stop = await capture(lab, 'h1', join(directory, 'h1.pcap'), 'tcp port 80')
+      const servers = await Promise.all(
+        DESTINATIONS.map(async (host) => ({
+          host,
+          end: await capture(lab, host, join(directory, host), 'tcp port 80'),
+        })),
+      )
+      const names = await countNames(lab, P, 30)
+      let passed = ''
+      await eventually(
+        'the last packets',
+        async () => {
+          const before = passed
+          passed = JSON.stringify((await lab.status('h1')).packets)
+          return passed === before
+        },
+        (isAtRest) => isAtRest,
+      )
+      const frames = await stop()
+      // A node that served locally after a stall would also break the comparisons below.
+      unlessStalled(() => expect(Object.keys(names).toSorted()).toEqual(DESTINATIONS))
+      const { mac } = lab.host('h1')
+      const arrived = frames.filter((frame) => frame.destinationMac === mac && destination(frame) === P)
+      const left = frames.filter((frame) => frame.sourceMac === mac)
+      expect(left.length).toBe(arrived.length)
+      expect(
+        frames.filter((frame) => source(frame) === P),
+        'no reply passes the rewriter',
+      ).toEqual([])
+      const wanted = (to: string) => new Set(arrived.map(({ ip }) => hex(redirected(ip, to))))
+      for (const { host, end } of servers) {
+        const { address, mac: its } = lab.host(host)
+        const toIt = left.filter((frame) => destination(frame) === address)
+        expect(toIt.length, host).toBeGreaterThan(10 * 4)
+        const right = wanted(address)
+        for (const frame of toIt) {
+          expect(right.has(hex(frame.ip)), `one hop on: ${hex(frame.ip)}`).toBe(true)
+          expect(frame.destinationMac === its).toBe(host === 'h2')
         }
-      },
-    ),
-  )
+        const replies = (await end()).filter((frame) => destination(frame) === CLIENT_ADDRESS)
+        expect(replies.length, host).toBeGreaterThan(10 * 3)
+        expect(new Set(replies.map(source)), host).toEqual(new Set([P]))
+      }
+    }))
 
   it('a keep-alive connection stays on its backend', async () => {
     const urls = Array.from({ length: 40 }, () => `http://${P}/`).join(' ')
@@ -187,29 +183,21 @@ describe('on the wire', () => {
     await noDrops()
   })
 
-  it(
-    'UDP: queries reach a DNS server, and responses come from the VIP',
-    undisturbed(
-      () => lab,
-      async () => {
-        const answers = await ask(
-          lab,
-          P,
-          WHO,
-          Array.from({ length: 30 }, (_, i) => 20_000 + i),
-        )
-        expect(new Set(answers.map(({ from }) => from))).toEqual(new Set([`${P}:53`]))
-        expect(new Set(answers.map(hostOf))).toEqual(new Set(DESTINATIONS))
-      },
-    ),
-  )
+  it('UDP: queries reach a DNS server, and responses come from the VIP', () =>
+    repeatAfterStall(lab, async () => {
+      const answers = await ask(
+        lab,
+        P,
+        WHO,
+        Array.from({ length: 30 }, (_, i) => 20_000 + i),
+      )
+      expect(new Set(answers.map(({ from }) => from))).toEqual(new Set([`${P}:53`]))
+      unlessStalled(() => expect(new Set(answers.map(hostOf))).toEqual(new Set(DESTINATIONS)))
+    }))
 
-  it(
-    'fragmented datagrams arrive intact, even with a very short last fragment',
-    undisturbed(
-      () => lab,
-      async () => {
-        const script = `
+  it('fragmented datagrams arrive intact, even with a very short last fragment', () =>
+    repeatAfterStall(lab, async () => {
+      const script = `
       const { createSocket } = require('node:dgram'), { createHash } = require('node:crypto')
       const lengths = [20_000, ...[1, 2, 3].map((last) => 13 * 1_480 + last - 8)]
       const one = (port, length) => new Promise((resolve, reject) => {
@@ -221,13 +209,13 @@ describe('on the wire', () => {
       })
       const all = Array.from({ length: 24 }, (_, i) => one(30_001 + i, lengths[i >> 2 & 3]))
       Promise.all(all).then((answers) => console.log(JSON.stringify(answers)))`
-        const { stdout, stderr } = await lab.exec('client', [process.execPath, '-e', script])
-        expect(stderr).toBe('')
-        expect(new Set(JSON.parse(stdout) as string[])).toEqual(new Set(DESTINATIONS))
-        await noDrops()
-      },
-    ),
-  )
+      const { stdout, stderr } = await lab.exec('client', [process.execPath, '-e', script])
+      expect(stderr).toBe('')
+      const hosts = JSON.parse(stdout) as (string | false)[]
+      expect(hosts).not.toContain(false)
+      await noDrops()
+      unlessStalled(() => expect(new Set(hosts)).toEqual(new Set(DESTINATIONS)))
+    }))
 
   it('non-service traffic to a node IP reaches the host, which refuses closed ports, even for fragments', async () => {
     const script = `

@@ -21,7 +21,7 @@ import {
   UDP_LISTENER,
   UDP_PORT,
 } from './odd-server.ts'
-import { undisturbed } from './undisturbed.ts'
+import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 import { eventually } from '../patience.ts'
 
 const name = `odd${process.pid}`
@@ -72,64 +72,44 @@ const hostsOf = (outcomes: readonly { host: string }[]): string[] =>
   [...new Set(outcomes.map(({ host }) => host))].toSorted()
 
 describe('TCP', () => {
-  it(
-    'half-close: the client receives all remaining data after sending its FIN',
-    undisturbed(
-      () => lab,
-      async () => {
-        const outcomes = await talk('half', from(30_000, 9))
-        expect(hostsOf(outcomes)).toEqual(SERVERS)
-        for (const { bytes, end } of outcomes) expect([bytes, end]).toEqual([REPLY_BYTES + 3, 'end'])
-      },
-    ),
-  )
+  it('half-close: the client receives all remaining data after sending its FIN', () =>
+    repeatAfterStall(lab, async () => {
+      const outcomes = await talk('half', from(30_000, 9))
+      for (const { bytes, end } of outcomes) expect([bytes, end]).toEqual([REPLY_BYTES + 3, 'end'])
+      unlessStalled(() => expect(hostsOf(outcomes)).toEqual(SERVERS))
+    }))
 
-  it(
-    'a client port is reused twelve times in a row, and each connection is balanced separately',
-    undisturbed(
-      () => lab,
-      async () => {
-        const outcomes = await talk('close', Array<number>(12).fill(31_000), true)
-        expect(outcomes.map(({ end }) => end)).toEqual(outcomes.map(() => 'end'))
-        expect(hostsOf(outcomes)).toEqual(SERVERS)
-      },
-    ),
-  )
+  it('a client port is reused twelve times in a row, and each connection is balanced separately', () =>
+    repeatAfterStall(lab, async () => {
+      const outcomes = await talk('close', Array<number>(12).fill(31_000), true)
+      expect(outcomes.map(({ end }) => end)).toEqual(outcomes.map(() => 'end'))
+      unlessStalled(() => expect(hostsOf(outcomes)).toEqual(SERVERS))
+    }))
 
-  it(
-    'a RST from the server reaches the client',
-    undisturbed(
-      () => lab,
-      async () => {
-        const outcomes = await talk('reset', from(32_000, 9))
-        expect(hostsOf(outcomes)).toEqual(SERVERS)
-        expect(outcomes.map(({ end }) => end)).toEqual(outcomes.map(() => 'ECONNRESET'))
-      },
-    ),
-  )
+  it('a RST from the server reaches the client', () =>
+    repeatAfterStall(lab, async () => {
+      const outcomes = await talk('reset', from(32_000, 9))
+      expect(outcomes.map(({ end }) => end)).toEqual(outcomes.map(() => 'ECONNRESET'))
+      unlessStalled(() => expect(hostsOf(outcomes)).toEqual(SERVERS))
+    }))
 
-  it(
-    'a RST from the client reaches the server',
-    undisturbed(
-      () => lab,
-      async () => {
-        const heard = (): Record<string, number> => {
-          const count = (host: string): number => {
-            const file = join(lab.paths(host).work, RESETS_FILE)
-            return existsSync(file) ? readFileSync(file).length : 0
-          }
-          return Object.fromEntries(SERVERS.map((host) => [host, count(host)]))
+  it('a RST from the client reaches the server', () =>
+    repeatAfterStall(lab, async () => {
+      const heard = (): Record<string, number> => {
+        const count = (host: string): number => {
+          const file = join(lab.paths(host).work, RESETS_FILE)
+          return existsSync(file) ? readFileSync(file).length : 0
         }
-        const before = heard()
-        const outcomes = await talk('abort', from(23_000, 9))
-        expect(hostsOf(outcomes)).toEqual(SERVERS)
-        const expected = Object.fromEntries(
-          SERVERS.map((host) => [host, before[host]! + outcomes.filter((o) => o.host === host).length]),
-        )
-        await eventually('resets', heard, (now) => JSON.stringify(now) === JSON.stringify(expected))
-      },
-    ),
-  )
+        return Object.fromEntries(SERVERS.map((host) => [host, count(host)]))
+      }
+      const before = heard()
+      const outcomes = await talk('abort', from(23_000, 9))
+      const expected = Object.fromEntries(
+        SERVERS.map((host) => [host, before[host]! + outcomes.filter((o) => o.host === host).length]),
+      )
+      await eventually('resets', heard, (now) => JSON.stringify(now) === JSON.stringify(expected))
+      unlessStalled(() => expect(hostsOf(outcomes)).toEqual(SERVERS))
+    }))
 })
 
 describe('fragments', () => {

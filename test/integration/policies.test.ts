@@ -13,7 +13,7 @@ import type { PolicyName } from '../../policy/types.ts'
 import { DropWatch } from './drops.ts'
 import { BODY_BYTES, countNames, download, getNameFrom, NGINX_SERVER, serverFile, sha256, upload } from './nginx.ts'
 import { settledStatus } from './hosts.ts'
-import { undisturbed } from './undisturbed.ts'
+import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 import { eventually } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
@@ -80,28 +80,23 @@ function suite(options: LabUpOptions, policy: PolicyName, serve: readonly string
     before = await settledStatus(lab, 'h1')
   })
 
-  it(
-    'distributes new connections as specified',
-    undisturbed(
-      () => lab,
-      async () => {
-        const count = 60
-        const before = await settledStatus(lab, 'h1')
-        const names = await countNames(lab, address, count)
+  it('distributes new connections as specified', () =>
+    repeatAfterStall(lab, async () => {
+      const count = 60
+      const before = await settledStatus(lab, 'h1')
+      const names = await countNames(lab, address, count)
+      const { counters, drops, snapshotVersion } = await settledStatus(lab, 'h1')
+      const local = counters.local - before.counters.local
+      const redirected = counters.redirected - before.counters.redirected
+      expect([local, redirected], JSON.stringify(drops)).toEqual([names['h1'] ?? 0, count - (names['h1'] ?? 0)])
+      unlessStalled(() => {
         expect(Object.keys(names).sort()).toEqual(serve)
-        const { counters, drops, snapshotVersion } = await settledStatus(lab, 'h1')
-        const local = counters.local - before.counters.local
-        const redirected = counters.redirected - before.counters.redirected
-        expect([local, redirected], JSON.stringify(drops)).toEqual([names['h1'] ?? 0, count - (names['h1'] ?? 0)])
-        if (policy === 'ring' || policy === 'router') {
-          // The order is smooth: everybody is within one of its share; each new ring in between may start one off at either end.
-          const slack = 1 + 2 * (snapshotVersion - before.snapshotVersion)
-          for (const host of serve)
-            expect(Math.abs(names[host]! - count / serve.length), host).toBeLessThanOrEqual(slack)
-        }
-      },
-    ),
-  )
+        if (policy !== 'ring' && policy !== 'router') return
+        // Each node is within one connection of its share. Each new ring can shift that by one at either end.
+        const slack = 1 + 2 * (snapshotVersion - before.snapshotVersion)
+        for (const host of serve) expect(Math.abs(names[host]! - count / serve.length), host).toBeLessThanOrEqual(slack)
+      })
+    }))
 
   it('forwards by mac within a segment, and by ipip across segments or when forced', async () => {
     const modes = Object.fromEntries((await lab.peers('h1')).map((peer) => [peer.name, peer.mode]))

@@ -15,7 +15,7 @@ import { DropWatch } from './drops.ts'
 import { settledStatus } from './hosts.ts'
 import { countNames, NGINX_SERVER, serverFile, sha256, upload } from './nginx.ts'
 import { capture, type Frame } from './pcap.ts'
-import { undisturbed } from './undisturbed.ts'
+import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 import { FORWARDS_MAX } from '../../datapath/rules/loop-guard.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
@@ -86,27 +86,20 @@ function hopless(packet: Uint8Array): Uint8Array {
 }
 
 describe('on the wire', () => {
-  it(
-    'the entry node forwards every request packet and sees no reply',
-    undisturbed(
-      () => lab,
-      async () => {
-        const stop = await capture(lab, 'h1', join(directory, 'h1.pcap'), 'ip')
-        const servers = await Promise.all(['h2', 'h3', 'h4'].map((h) => capture(lab, h, join(directory, h), 'ip')))
-        const names = await countNames(lab, address, 30)
-        const atRewriter = await stop()
-        const atServers = (await Promise.all(servers.map((end) => end()))).flat()
-        expect(names['h1']).toBeUndefined()
-        const requests = atRewriter.filter(
-          (frame) => destination(frame) === address && source(frame) === CLIENT_ADDRESS,
-        )
-        expect(requests.length, 'SYN, ACK, GET, FIN of each').toBeGreaterThan(30 * 4)
-        expect(atRewriter.filter((frame) => source(frame) === address)).toEqual([])
-        const replies = atServers.filter((frame) => source(frame) === address && destination(frame) === CLIENT_ADDRESS)
-        expect(replies.length, 'SYN-ACK, answer, FIN of each').toBeGreaterThan(30 * 3)
-      },
-    ),
-  )
+  it('the entry node forwards every request packet and sees no reply', () =>
+    repeatAfterStall(lab, async () => {
+      const stop = await capture(lab, 'h1', join(directory, 'h1.pcap'), 'ip')
+      const servers = await Promise.all(['h2', 'h3', 'h4'].map((h) => capture(lab, h, join(directory, h), 'ip')))
+      const names = await countNames(lab, address, 30)
+      const atRewriter = await stop()
+      const atServers = (await Promise.all(servers.map((end) => end()))).flat()
+      unlessStalled(() => expect(names['h1']).toBeUndefined())
+      const requests = atRewriter.filter((frame) => destination(frame) === address && source(frame) === CLIENT_ADDRESS)
+      expect(requests.length, 'SYN, ACK, GET, FIN of each').toBeGreaterThan(30 * 4)
+      expect(atRewriter.filter((frame) => source(frame) === address)).toEqual([])
+      const replies = atServers.filter((frame) => source(frame) === address && destination(frame) === CLIENT_ADDRESS)
+      expect(replies.length, 'SYN-ACK, answer, FIN of each').toBeGreaterThan(30 * 3)
+    }))
 
   it('mac mode changes only the Ethernet header and the TTL', async () => {
     const stop = await capture(lab, 'h1', join(directory, 'mac.pcap'), 'tcp port 80')

@@ -10,7 +10,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { settledStatus } from './hosts.ts'
 import { BODY_BYTES, GETS, NGINX_SERVER, serverFile, sha256 } from './nginx.ts'
-import { undisturbed } from './undisturbed.ts'
+import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 import { eventually } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
@@ -52,31 +52,28 @@ it('status shows the number of workers, and each is a thread of the daemon', asy
   }
 })
 
-it(
-  'new connections from all clients follow the ring, and each is counted once',
-  undisturbed(
-    () => lab,
-    async () => {
-      const before = await Promise.all(HOSTS.map((host) => settledStatus(lab, host)))
-      const urls = `http://${p1}/ `.repeat(GETS_EACH)
-      const gets = CLIENTS.map((client) => `${GETS.join(' ')} --fail-early --interface ${client} ${urls} || exit 1`)
-      const { code, stdout, stderr } = await lab.exec('client', ['sh', '-c', gets.join('\n')], { timeoutMs: 120_000 })
-      expect([code, stderr]).toEqual([0, ''])
-      const names = stdout.trim().split('\n')
-      const count = CLIENTS.length * GETS_EACH
-      expect(names).toHaveLength(count)
-      const served = HOSTS.map((host) => names.filter((name) => name === host).length)
-      const after = await Promise.all(HOSTS.map((host) => settledStatus(lab, host)))
-      const grown = (i: number, what: 'local' | 'redirected' | 'received'): number =>
-        after[i]!.counters[what] - before[i]!.counters[what]
-      expect([grown(0, 'local'), grown(0, 'redirected')]).toEqual([served[0], count - served[0]!])
-      for (const i of [1, 2, 3]) expect([grown(i, 'received'), HOSTS[i]]).toEqual([served[i], HOSTS[i]])
-      // Each worker goes round by itself, and a new ring in between may start one off at either end.
-      const slack = WORKERS * (1 + 2 * (after[0]!.snapshotVersion - before[0]!.snapshotVersion))
+it('new connections from all clients follow the ring, and each is counted once', () =>
+  repeatAfterStall(lab, async () => {
+    const before = await Promise.all(HOSTS.map((host) => settledStatus(lab, host)))
+    const urls = `http://${p1}/ `.repeat(GETS_EACH)
+    const gets = CLIENTS.map((client) => `${GETS.join(' ')} --fail-early --interface ${client} ${urls} || exit 1`)
+    const { code, stdout, stderr } = await lab.exec('client', ['sh', '-c', gets.join('\n')], { timeoutMs: 120_000 })
+    expect([code, stderr]).toEqual([0, ''])
+    const names = stdout.trim().split('\n')
+    const count = CLIENTS.length * GETS_EACH
+    expect(names).toHaveLength(count)
+    const served = HOSTS.map((host) => names.filter((name) => name === host).length)
+    const after = await Promise.all(HOSTS.map((host) => settledStatus(lab, host)))
+    const grown = (i: number, what: 'local' | 'redirected' | 'received'): number =>
+      after[i]!.counters[what] - before[i]!.counters[what]
+    expect([grown(0, 'local'), grown(0, 'redirected')]).toEqual([served[0], count - served[0]!])
+    for (const i of [1, 2, 3]) expect([grown(i, 'received'), HOSTS[i]]).toEqual([served[i], HOSTS[i]])
+    // Each worker goes round by itself, and a new ring in between may start one off at either end.
+    const slack = WORKERS * (1 + 2 * (after[0]!.snapshotVersion - before[0]!.snapshotVersion))
+    unlessStalled(() => {
       for (const share of served) expect(Math.abs(share - count / HOSTS.length)).toBeLessThanOrEqual(slack)
-    },
-  ),
-)
+    })
+  }))
 
 it('uploads arrive intact through both workers', async () => {
   for (const [i, client] of CLIENTS.slice(0, UPLOADS).entries()) {

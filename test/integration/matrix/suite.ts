@@ -13,7 +13,7 @@ import { publishedBy, type DatapathName } from '../../../lab/spec.ts'
 import { labDown, labUp } from '../../../lab/up.ts'
 import { uniqueName } from '../../lab/labs.ts'
 import { eventually } from '../../patience.ts'
-import { undisturbed } from '../undisturbed.ts'
+import { repeatAfterStall, unlessStalled } from '../repeat-after-stall.ts'
 import { clientAddress } from './clients.ts'
 import { MODES, type Mode } from './modes.ts'
 import { nginxCommand, UDP_SERVER } from './servers.ts'
@@ -43,10 +43,7 @@ export function describeMatrix(mode: Mode, datapath: DatapathName): void {
       it(setUp.name, async ({ skip }) => {
         skip(setUp.unavailable !== undefined, setUp.unavailable)
         await setUp.apply?.(lab, setUp.port)
-        await undisturbed(
-          () => lab,
-          () => compareClients(lab, setUp),
-        )()
+        await repeatAfterStall(lab, () => compareClients(lab, setUp))
       })
     }
   })
@@ -60,7 +57,10 @@ async function compareClients(lab: Lab, setUp: SetUp): Promise<void> {
   )
   const [direct, redirected] = await Promise.all([answersAt(lab, BACKEND, setUp), answersAt(lab, ENTRY, setUp)])
   const expected = publishedBy(lab.host(BACKEND)).map((address) => `${BACKEND} ${clientAddress(address)}`)
-  expect({ direct, redirected }).toEqual({ direct: expected, redirected: expected })
+  // After a stall, the entry node may serve a client itself.
+  const served = redirected.map((answer) => answer.replace(new RegExp(`^${ENTRY} `, 'u'), `${BACKEND} `))
+  expect({ direct, served }).toEqual({ direct: expected, served: expected })
+  unlessStalled(() => expect(redirected).toEqual(expected))
 }
 
 async function startServers(lab: Lab, setUps: readonly SetUp[]): Promise<void> {
