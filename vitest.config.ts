@@ -24,6 +24,7 @@ const CLUSTER = 'test/integration/wire.test.ts'
 
 /** Files that `npm run test:ci` skips and `npm run test:all` runs. */
 const NOT_IN_CI = [
+  'test/stock-kernels/{bullseye,bookworm,trixie}.test.ts',
   'test/updates/**',
   'test/lab/package/*.kernel.test.ts',
   'test/integration/matrix-*.test.ts',
@@ -33,6 +34,8 @@ const NOT_IN_CI = [
   'test/compliance/worker-datapath.kernel.test.ts',
   'test/datapath/kernel/{libbpf,rules-ipv6}.kernel.test.ts',
 ]
+
+const SKIPPED = process.env['TEST_TIER'] === 'ci' ? NOT_IN_CI : []
 
 /** Tag for tests that `npm test` skips and `npm run test:all` runs. */
 const TAGS = [{ name: 'long', description: 'computes for more than half a second: many random runs, large clusters' }]
@@ -126,7 +129,7 @@ export default defineConfig({
           ...KERNEL,
           name: 'kernel',
           include: ['test/integration/**/*.test.ts', 'test/**/*.kernel.test.ts'],
-          exclude: [CLUSTER, ...(process.env['TEST_TIER'] === 'ci' ? NOT_IN_CI : [])],
+          exclude: [CLUSTER, ...SKIPPED],
         },
       },
       {
@@ -150,7 +153,7 @@ export default defineConfig({
           env: { DPR_LAB_DATAPATH: 'tun' },
         },
       },
-      { test: { ...KERNEL, name: 'stock-kernels', include: ['test/stock-kernels/**/*.test.ts'] } },
+      { test: { ...KERNEL, name: 'stock-kernels', include: ['test/stock-kernels/*.test.ts'], exclude: SKIPPED } },
     ],
   },
 })

@@ -64,7 +64,6 @@ const QUICK: readonly Check[] = [
   { name: 'a cluster', projects: ['cluster'], long: false },
 ]
 const SLOW: readonly Check[] = [
-  { name: 'long unit tests', projects: ['unit'], long: true },
   { name: 'simulations', projects: ['simulation'] },
   { name: 'build', command: ['npm', 'run', '--silent', 'build'] },
   // Whoever installs from a checkout has no compiler for them; the set-up has made them anew if the sources have changed.
@@ -77,8 +76,8 @@ const SLOW: readonly Check[] = [
   { name: 'cluster test with large uploads', projects: ['cluster'], onHosts: true, long: true },
   { name: 'kernel tests', projects: ['kernel', 'kernel-tun', 'fault'], onHosts: true },
 ]
-/** CI boots one stock kernel of three. vitest.config.ts names the files that it skips. */
-const CI_KERNEL = 'bookworm'
+/** Only `npm run test:all` has these checks. vitest.config.ts names the files that CI skips in the others. */
+const SLOWEST: readonly Check[] = [{ name: 'long unit tests', projects: ['unit'], long: true }]
 /** Of the files that take longest. */
 const LISTED = 20
 /** Characters of why a test failed. */
@@ -199,9 +198,9 @@ async function main(): Promise<number> {
     values.tally !== undefined && existsSync(values.tally)
       ? (JSON.parse(readFileSync(values.tally, 'utf8')) as Tally)
       : { passed: 0, failed: 0, skipped: 0, checks: [], files: [], processor: [], repeated: [] }
-  const isCi = positionals.includes('ci')
-  if (isCi) Object.assign(process.env, { STOCK_KERNELS: CI_KERNEL, TEST_TIER: 'ci' })
-  for (const check of isCi || positionals.includes('all') ? [...QUICK, ...SLOW] : QUICK) {
+  const [tier = 'quick'] = positionals
+  process.env['TEST_TIER'] = tier
+  for (const check of [...QUICK, ...(tier === 'quick' ? [] : SLOW), ...(tier === 'all' ? SLOWEST : [])]) {
     if (tally.checks.some(({ name }) => name === check.name)) continue
     console.log(`\n── ${check.name}`)
     const startedMs = performance.now()

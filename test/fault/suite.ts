@@ -1,7 +1,6 @@
 /**
- * The subset of the fault suite that every change must pass. Scenarios run in sequence on one cluster. Each calling
- * file has its own cluster, and two files run in parallel. For the full suite, use `npm run faults` and `npm run
- * chaos`.
+ * Runs fault scenarios as tests: all of them in `npm run test:all`, otherwise the main ones. Scenarios run in sequence on
+ * one cluster. Each calling file has its own cluster, and two files run in parallel.
  */
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { DatapathName } from '../../lab/spec.ts'
@@ -10,6 +9,7 @@ import { runScenario } from './runner.ts'
 import type { Scenario } from './scenario.ts'
 
 const IDS_EACH = 100_000
+const IS_FULL = process.env['TEST_TIER'] === 'all'
 
 export function testFaults(datapath: DatapathName, scenarios: readonly Scenario[]): void {
   const name = `fault${process.pid}`
@@ -30,7 +30,7 @@ export function testFaults(datapath: DatapathName, scenarios: readonly Scenario[
     beforeAll(async () => void (await whole()))
     afterAll(() => cluster?.down())
 
-    it.each(scenarios.filter(({ ci }) => ci === true))('$name: $title', async (scenario) => {
+    it.each(scenarios.filter(({ ci }) => ci === true || IS_FULL))('$name: $title', async (scenario) => {
       const options = { repetitions: 1, say: () => undefined, firstId: 1 + IDS_EACH * turn++ }
       const result = await runScenario(await whole(), scenario, options)
       await endUnless(result.problems.length === 0)

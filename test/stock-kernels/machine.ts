@@ -13,7 +13,7 @@ import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { promisify } from 'node:util'
 import { CABLES } from './guest/nics.ts'
-import type { Kernel } from './guest/checks.ts'
+import type { CheckList, Kernel } from './guest/checks.ts'
 import { joinArchives } from './initrd.ts'
 
 const HERE = import.meta.dirname
@@ -39,6 +39,8 @@ export interface MachineOptions {
   project: string
   /** Directory for the files that the machine boots with, and for RELEASE.log, which gets its output on the first serial port. */
   directory: string
+  /** The checks to run. */
+  list?: CheckList
   /** Command that is run instead of the checks. */
   command?: readonly string[]
   /** Time limit: a machine that is at work for longer is ended. */
@@ -53,14 +55,22 @@ const CONSOLE_LINES = 40
 
 /** Runs a machine until it is off. @throws Error with the reason, unless it ended by itself */
 export async function runMachine(options: MachineOptions): Promise<void> {
-  const { release, project, directory, command = [] } = options
+  const { release, project, directory, list = 'cluster', command = [] } = options
   const cache = join(CACHE, release)
   await promisify(execFile)('sh', [join(HERE, 'fetch-kernel.sh'), release, cache])
   const initrd = join(directory, `${release}.cpio`)
   joinArchives([project, join(cache, 'networks.cpio')], initrd)
   // The first process gets the words after the dashes as its arguments.
   const words = command.length === 0 ? [] : ['--', ...command.map((word) => `"${word}"`)]
-  const commandLine = ['console=ttyS0', 'quiet', 'panic=-1', 'mitigations=off', `KERNEL=${release}`, ...words]
+  const commandLine = [
+    'console=ttyS0',
+    'quiet',
+    'panic=-1',
+    'mitigations=off',
+    `KERNEL=${release}`,
+    `LIST=${list}`,
+    ...words,
+  ]
   const qemu = [
     ['qemu-system-x86_64', '-M', 'q35', '-nodefaults', '-display', 'none', '-no-reboot', '-m', `${MEMORY_MB}`],
     ['-accel', 'tcg,tb-size=512', '-icount', 'shift=0,sleep=off', '-rtc', 'clock=vm'],

@@ -1,13 +1,13 @@
 /**
- * `checks-main.ts KERNEL`: runs the checks for a kernel, logs progress to the console, and writes one JSON line per
+ * `checks-main.ts KERNEL LIST`: runs a list of checks for a kernel, logs progress to the console, and writes one JSON line per
  * check.
  */
 import { inspect } from 'node:util'
-import { checksOn, Machine, type Kernel } from './checks.ts'
+import { checksOn, Machine, type CheckList, type Kernel } from './checks.ts'
 import type { Finding } from '../machine.ts'
 
 const machine = new Machine()
-for (const { name, run } of checksOn(process.argv[2] as Kernel)) {
+for (const { name, run } of checksOn(process.argv[2] as Kernel, process.argv[3] as CheckList)) {
   console.error(`── ${name}`)
   const start = performance.now()
   let failure: string | null = null

@@ -50,8 +50,7 @@ const ENCRYPTED = { encryption: 'all', datapath: { engine: 'tun' } }
 /** Length of a transfer, which makes super-packets on their way through all hosts. */
 const EXCHANGED_BYTES = 300_000
 
-export const CHECKS: readonly Check[] = [
-  ...programs(),
+const CLUSTER_CHECKS: readonly Check[] = [
   { name: 'a host adds an IPv6 VIP, and neighbors resolve it', run: publishIpv6 },
   {
     name: 'a cluster starts with the eBPF datapath',
@@ -114,8 +113,10 @@ export const CHECKS: readonly Check[] = [
   { name: 'a stop reverts all host changes', run: ({ stage }) => stage.stop() },
 ]
 
-export function checksOn(kernel: Kernel): Check[] {
-  return CHECKS.filter(({ on }) => on === undefined || on.includes(kernel))
+export type CheckList = 'programs' | 'cluster'
+
+export function checksOn(kernel: Kernel, list: CheckList): Check[] {
+  return (list === 'programs' ? programs() : CLUSTER_CHECKS).filter(({ on }) => on === undefined || on.includes(kernel))
 }
 
 /** Makes one check for each program of the project. */
