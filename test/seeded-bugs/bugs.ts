@@ -101,8 +101,8 @@ export const BUGS: readonly SeededBug[] = [
   {
     name: 'previous-owner-state-inverted',
     file: 'node/handoff/flow-miss-action.ts',
-    correct: "if (state === 'answers') {",
-    faulty: "if (state === 'silent') {",
+    correct: "if (state === 'answers' &&",
+    faulty: "if (state === 'silent' &&",
     harm: "After the VIP owner's daemon crashes, connections on its host stall, and flow misses go to hosts that are down.",
   },
 

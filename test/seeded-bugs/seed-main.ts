@@ -1,0 +1,76 @@
+/**
+ * Measures the test suite: `npm run seeded-bugs -- [--only NAME]… [COMMAND…]`. Seeds each bug of bugs.ts alone into a
+ * clone of HEAD, and runs COMMAND there (default: `.ci/run`). A bug is caught if the command fails. The command must pass
+ * on the unchanged clone, which is checked first.
+ *
+ * Exit code: 0 if every bug was caught, 1 if any was missed, 2 if nothing could be measured.
+ */
+import { execFileSync, spawnSync } from 'node:child_process'
+import { closeSync, mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { parseArgs } from 'node:util'
+import { describeError } from '../../lab/errors.ts'
+import { BUGS, type SeededBug } from './bugs.ts'
+
+const PROJECT = join(import.meta.dirname, '..', '..')
+
+function inClone(clone: string, script: string): void {
+  execFileSync('sh', ['-ec', script], { cwd: clone, stdio: ['ignore', 'ignore', 'inherit'] })
+}
+
+/** Commits the bug with its formatting and compiled programs, so that only its behavior can fail a check. */
+function seed(clone: string, { file, correct, faulty }: SeededBug): void {
+  const path = join(clone, file)
+  const parts = readFileSync(path, 'utf8').split(correct)
+  if (parts.length !== 2) throw new Error(`${file} must contain exactly once: ${correct}`)
+  writeFileSync(path, parts.join(faulty))
+  inClone(clone, file.endsWith('.ts') ? `node_modules/.bin/prettier --write ${file}` : 'sh datapath/kernel/compile.sh')
+  inClone(clone, 'git -c user.name=test -c user.email=test@example.com commit -qam "seed a bug"')
+}
+
+function passes(clone: string, [command, ...args]: readonly string[], logPath: string): boolean {
+  const log = openSync(logPath, 'w')
+  const { status } = spawnSync(command!, args, { cwd: clone, stdio: ['ignore', log, log] })
+  closeSync(log)
+  return status === 0
+}
+
+function main(): number {
+  const { values, positionals } = parseArgs({
+    options: { only: { type: 'string', multiple: true, default: [] } },
+    allowPositionals: true,
+  })
+  const names = BUGS.map(({ name }) => name)
+  const unknown = values.only.find((name) => !names.includes(name))
+  if (unknown !== undefined) throw new Error(`unknown bug ${unknown}; use one of ${names.join(', ')}`)
+  const bugs = BUGS.filter(({ name }) => values.only.length === 0 || values.only.includes(name))
+  const command = positionals.length > 0 ? positionals : ['.ci/run']
+  const directory = mkdtempSync(join(tmpdir(), 'dpr-seeded-'))
+  const clone = join(directory, 'clone')
+  console.log(`logs: ${directory}`)
+  try {
+    execFileSync('git', ['clone', '--quiet', PROJECT, clone])
+    inClone(clone, 'sh lab/setup.sh')
+    if (!passes(clone, command, join(directory, 'unchanged.log'))) throw new Error('the command fails without a bug')
+    let caught = 0
+    for (const bug of bugs) {
+      seed(clone, bug)
+      const isCaught = !passes(clone, command, join(directory, `${bug.name}.log`))
+      console.log(isCaught ? `caught  ${bug.name}` : `MISSED  ${bug.name}: ${bug.harm}`)
+      if (isCaught) caught++
+      inClone(clone, 'git reset --quiet --hard HEAD~')
+    }
+    console.log(`${caught} of ${bugs.length} caught`)
+    return caught === bugs.length ? 0 : 1
+  } finally {
+    rmSync(clone, { recursive: true, force: true })
+  }
+}
+
+try {
+  process.exitCode = main()
+} catch (error) {
+  console.error(describeError(error))
+  process.exitCode = 2
+}
