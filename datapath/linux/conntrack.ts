@@ -32,15 +32,15 @@ import {
 } from '../rules/local-sockets.ts'
 import * as libc from './libc.ts'
 import {
-  NetlinkDump,
-  type DumpCounters,
   ATTRIBUTE_HEADER_BYTES,
-  finishRequest,
-  NLM_F_DUMP,
-  NLM_F_REQUEST,
+  encodeRequest,
+  fixedHeader,
+  NetlinkDump,
   NLA_TYPE_MASK,
-  NLMSG_HEADER_BYTES,
+  NLM_F_DUMP,
   u16le,
+  u32Attribute,
+  type DumpCounters,
   type MessageHandler,
 } from './netlink.ts'
 import { failure } from './sock-diag.ts'
@@ -191,19 +191,9 @@ const SERVER_FIRST: Readonly<Record<number, number>> = {
 }
 
 /** Builds a dump request for all DNAT connections. A kernel without filter support returns all connections. */
-export function connectionsRequest(sequence: number): Uint8Array<ArrayBuffer> {
-  const filter = ATTRIBUTE_HEADER_BYTES + 4
-  const bytes = new Uint8Array(NLMSG_HEADER_BYTES + NFGENMSG_BYTES + 2 * filter)
-  const view = new DataView(bytes.buffer)
-  finishRequest(view, CT_GET, NLM_F_REQUEST | NLM_F_DUMP, sequence)
-  let at = NLMSG_HEADER_BYTES + NFGENMSG_BYTES
-  for (const type of [CTA_STATUS, CTA_STATUS_MASK]) {
-    view.setUint16(at, filter, true)
-    view.setUint16(at + 2, type, true)
-    view.setUint32(at + ATTRIBUTE_HEADER_BYTES, IPS_ASSURED | IPS_DST_NAT)
-    at += filter
-  }
-  return bytes
+export function connectionsRequest(sequence: number): Uint8Array {
+  const filter = [CTA_STATUS, CTA_STATUS_MASK].map((type) => u32Attribute(type, IPS_ASSURED | IPS_DST_NAT, 'network'))
+  return encodeRequest(CT_GET, NLM_F_DUMP, sequence, fixedHeader(NFGENMSG_BYTES), ...filter)
 }
 
 /** The conntrack tuple of one direction. IPv6 addresses are stored as their `ipv6Number`. */

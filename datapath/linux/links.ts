@@ -17,18 +17,21 @@
  */
 import { readFileSync } from 'node:fs'
 import { DatapathError } from '../errors.ts'
+import { formatIpv4, formatMac } from '../packet/bytes.ts'
 import { formatIpv6 } from '../packet/ip-text.ts'
 import * as libc from './libc.ts'
 import {
-  ATTRIBUTE_HEADER_BYTES,
-  DATAGRAM_BYTES_MAX,
-  dumpProgress,
   eachAttribute,
+  encodeRequest,
+  fixedHeader,
   NLM_F_DUMP,
-  NLM_F_REQUEST,
   NLMSG_HEADER_BYTES,
-  finishRequest,
+  openSocket,
+  query,
   readMessages,
+  receive,
+  u32Attribute,
+  withSocket,
   type DumpProgress,
 } from './netlink.ts'
 import { attachFilter, type Instruction } from './socket-filter.ts'
@@ -123,23 +126,21 @@ export interface KernelLink extends InterfaceIdentity {
   hasIngressQdisc?: true
 }
 
-const buffer = new libc.NativeMemory(DATAGRAM_BYTES_MAX)
-const request = new libc.NativeMemory(128)
+const sockaddr = new libc.NativeMemory(SOCKADDR_BYTES)
 
 export class LinkTable {
   #fd = -1
-  #sequence = 0
 
   /** Subscribes to change notifications. @throws DatapathError E_LINK_TABLE */
   open(): void {
     if (this.#fd >= 0) return
-    const fd = openSocket(libc.SOCK_NONBLOCK)
-    request.bytes.fill(0, 0, SOCKADDR_BYTES)
-    request.view.setUint16(0, libc.AF_NETLINK, true)
+    const fd = openSocket(libc.NETLINK_ROUTE, libc.SOCK_NONBLOCK)
+    if (fd < 0) throw failure(lastError())
+    sockaddr.view.setUint16(0, libc.AF_NETLINK, true)
     const hasFilter = attachFilter(fd, FILTER)
-    request.view.setUint32(8, hasFilter ? CHANGE_GROUPS | ROUTE_GROUPS : CHANGE_GROUPS, true)
-    if (libc.bind(fd, request.address, SOCKADDR_BYTES) < 0) {
-      const why = libc.describeErrno(libc.errno())
+    sockaddr.view.setUint32(8, hasFilter ? CHANGE_GROUPS | ROUTE_GROUPS : CHANGE_GROUPS, true)
+    if (libc.bind(fd, sockaddr.address, SOCKADDR_BYTES) < 0) {
+      const why = lastError()
       libc.close(fd)
       throw failure(`cannot subscribe to change notifications: ${why}`)
     }
@@ -150,8 +151,7 @@ export class LinkTable {
   changed(): boolean {
     let notifications = 0
     while (notifications < NOTIFICATIONS_MAX) {
-      const length = libc.recvfrom(this.#fd, buffer.address, DATAGRAM_BYTES_MAX, libc.MSG_DONTWAIT, 0, 0)
-      if (length < 0 && libc.errno() === libc.EAGAIN) break
+      if (receive(this.#fd) < 0 && libc.errno() === libc.EAGAIN) break
       notifications++
     }
     return notifications > 0
@@ -159,16 +159,9 @@ export class LinkTable {
 
   /** Reads every interface, with its IPv4 addresses. @throws DatapathError E_LINK_TABLE */
   read(): KernelLink[] {
-    const fd = openSocket(0)
-    try {
-      for (let attempt = 1; ; attempt++) {
-        const links = new Map<number, KernelLink>()
-        const isWhole = [requestLinks, requestAddresses, requestQdiscs].every((make) => this.#dump(fd, make, links))
-        if (isWhole || attempt === ATTEMPTS) return [...links.values()]
-      }
-    } finally {
-      libc.close(fd)
-    }
+    const links = withSocket(libc.NETLINK_ROUTE, [], readLinks)
+    if (links === undefined) throw failure(lastError())
+    return links
   }
 
   /** Unsubscribes from change notifications. Idempotent. */
@@ -176,21 +169,22 @@ export class LinkTable {
     if (this.#fd >= 0) libc.close(this.#fd)
     this.#fd = -1
   }
+}
 
-  /** Dumps one table into `links`. @returns false if the dump was interrupted and may be incomplete */
-  #dump(fd: number, make: (sequence: number) => Uint8Array, links: Map<number, KernelLink>): boolean {
-    const dump = dumpProgress(++this.#sequence)
-    const asked = make(dump.sequence)
-    request.bytes.set(asked)
-    if (libc.send(fd, request.address, asked.length, 0) !== asked.length) throw failure(lastError())
-    while (!dump.done) {
-      const length = libc.recvfrom(fd, buffer.address, DATAGRAM_BYTES_MAX, libc.MSG_DONTWAIT, 0, 0)
-      if (length < 0) throw failure(lastError())
-      readLinkMessages(buffer.view, length, dump, links)
-    }
-    if (dump.errno !== 0) throw failure(libc.describeErrno(dump.errno))
-    return !dump.interrupted
+function readLinks(fd: number): KernelLink[] {
+  for (let attempt = 1; ; attempt++) {
+    const links = new Map<number, KernelLink>()
+    const isWhole = [requestLinks, requestAddresses, requestQdiscs].every((make) => dumpTable(fd, make, links))
+    if (isWhole || attempt === ATTEMPTS) return [...links.values()]
   }
+}
+
+/** Dumps one table into `links`. @returns false if the dump was interrupted and may be incomplete */
+function dumpTable(fd: number, make: (sequence: number) => Uint8Array, links: Map<number, KernelLink>): boolean {
+  const result = query(fd, make, Infinity, (datagram, bytes, dump) => readLinkMessages(datagram, bytes, dump, links))
+  if (result === undefined) throw failure(lastError())
+  if (result.errno !== 0) throw failure(libc.describeErrno(result.errno))
+  return !result.interrupted
 }
 
 /**
@@ -201,12 +195,6 @@ export class LinkTable {
  */
 export function hasEgressHook({ ifindex }: Pick<InterfaceIdentity, 'ifindex'>): boolean {
   return !new LinkTable().read().some((link) => link.ifindex === ifindex && link.hasIngressQdisc === true)
-}
-
-function openSocket(flags: number): number {
-  const fd = libc.socket(libc.AF_NETLINK, libc.SOCK_RAW | libc.SOCK_CLOEXEC | flags, libc.NETLINK_ROUTE)
-  if (fd < 0) throw failure(lastError())
-  return fd
 }
 
 function lastError(): string {
@@ -222,23 +210,16 @@ function failure(why: string): DatapathError {
 }
 
 export function requestLinks(sequence: number): Uint8Array {
-  const request = new DataView(new ArrayBuffer(NLMSG_HEADER_BYTES + LINK_BYTES + ATTRIBUTE_HEADER_BYTES + 4))
-  const at = NLMSG_HEADER_BYTES + LINK_BYTES
-  request.setUint16(at, ATTRIBUTE_HEADER_BYTES + 4, true)
-  request.setUint16(at + 2, IFLA_EXT_MASK, true)
-  request.setUint32(at + 4, RTEXT_FILTER_SKIP_STATS, true)
-  return finishRequest(request, RTM_GETLINK, NLM_F_REQUEST | NLM_F_DUMP, sequence)
+  const withoutStatistics = u32Attribute(IFLA_EXT_MASK, RTEXT_FILTER_SKIP_STATS)
+  return encodeRequest(RTM_GETLINK, NLM_F_DUMP, sequence, fixedHeader(LINK_BYTES), withoutStatistics)
 }
 
 export function requestAddresses(sequence: number): Uint8Array {
-  const request = new DataView(new ArrayBuffer(NLMSG_HEADER_BYTES + ADDRESS_BYTES))
-  request.setUint8(NLMSG_HEADER_BYTES, libc.AF_INET)
-  return finishRequest(request, RTM_GETADDR, NLM_F_REQUEST | NLM_F_DUMP, sequence)
+  return encodeRequest(RTM_GETADDR, NLM_F_DUMP, sequence, fixedHeader(ADDRESS_BYTES, libc.AF_INET))
 }
 
 function requestQdiscs(sequence: number): Uint8Array {
-  const request = new DataView(new ArrayBuffer(NLMSG_HEADER_BYTES + QDISC_BYTES))
-  return finishRequest(request, RTM_GETQDISC, NLM_F_REQUEST | NLM_F_DUMP, sequence)
+  return encodeRequest(RTM_GETQDISC, NLM_F_DUMP, sequence, fixedHeader(QDISC_BYTES))
 }
 
 /** Parses one response datagram into `links`, keyed by interface index. Addresses of unknown interfaces are skipped. */
@@ -272,7 +253,9 @@ function readLink(datagram: DataView, body: number, end: number, links: Map<numb
   eachAttribute(datagram, body + LINK_BYTES, end, (type, from, bytes) => {
     if (type === IFLA_IFNAME) link.name = text(datagram, from, bytes)
     else if (type === IFLA_MTU && bytes >= 4) link.mtu = datagram.getUint32(from, true)
-    else if (type === IFLA_ADDRESS && bytes === 6 && isEthernet) link.mac = macText(datagram, from)
+    else if (type === IFLA_ADDRESS && bytes === 6 && isEthernet) {
+      link.mac = formatMac(new Uint8Array(datagram.buffer, datagram.byteOffset + from, bytes))
+    }
   })
   if (link.name !== '') links.set(ifindex, link)
 }
@@ -288,8 +271,8 @@ function readAddress(datagram: DataView, body: number, end: number, links: Map<n
   let local: string | undefined
   eachAttribute(datagram, body + ADDRESS_BYTES, end, (type, from, bytes) => {
     if (bytes !== 4) return
-    if (type === IFA_LOCAL) local = addressText(datagram, from)
-    else if (type === IFA_ADDRESS) address = addressText(datagram, from)
+    if (type === IFA_LOCAL) local = formatIpv4(datagram.getUint32(from))
+    else if (type === IFA_ADDRESS) address = formatIpv4(datagram.getUint32(from))
   })
   const own = local ?? address
   if (own !== undefined) link.addresses.push({ address: own, prefixLength: datagram.getUint8(body + 1) })
@@ -303,19 +286,6 @@ function text(datagram: DataView, from: number, bytes: number): string {
     name += String.fromCodePoint(code)
   }
   return name
-}
-
-function macText(datagram: DataView, from: number): string {
-  return Array.from({ length: 6 }, (_, i) =>
-    datagram
-      .getUint8(from + i)
-      .toString(16)
-      .padStart(2, '0'),
-  ).join(':')
-}
-
-function addressText(datagram: DataView, from: number): string {
-  return Array.from({ length: 4 }, (_, i) => datagram.getUint8(from + i)).join('.')
 }
 
 /**

@@ -14,24 +14,21 @@ import { formatIpv6 } from '../packet/ip-text.ts'
 import * as libc from './libc.ts'
 import {
   ATTRIBUTE_HEADER_BYTES,
-  finishRequest,
+  encodeRequest,
   NetlinkDump,
   NLA_TYPE_MASK,
   NLM_F_DUMP,
-  NLM_F_REQUEST,
-  NLMSG_HEADER_BYTES,
   u16le,
   u32le,
   type MessageHandler,
 } from './netlink.ts'
-import { INET_DIAG_MSG_BYTES, SOCK_DIAG_BY_FAMILY } from './sock-diag.ts'
+import { diagHeader, INET_DIAG_MSG_BYTES, SOCK_DIAG_BY_FAMILY } from './sock-diag.ts'
 
 export type Protocol = 'tcp' | 'udp'
 
 /** Kernel ABI constants from include/net/tcp_states.h and <linux/inet_diag.h>. */
 const TCP_CLOSE = 7
 const TCP_LISTEN = 10
-const REQUEST_BYTES = 56
 const INET_DIAG_SKV6ONLY = 11
 /** Socket state of a listening TCP socket and of an unconnected UDP socket. */
 const LISTENING = { tcp: TCP_LISTEN, udp: TCP_CLOSE } as const
@@ -118,14 +115,9 @@ function failure(why: string): DatapathError {
   )
 }
 
-function listenerRequest(family: number, protocol: Protocol, sequence: number): Uint8Array<ArrayBuffer> {
-  const bytes = new Uint8Array(NLMSG_HEADER_BYTES + REQUEST_BYTES)
-  const view = new DataView(bytes.buffer)
-  finishRequest(view, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST | NLM_F_DUMP, sequence)
-  bytes[NLMSG_HEADER_BYTES] = family
-  bytes[NLMSG_HEADER_BYTES + 1] = NUMBERS[protocol]
-  view.setUint32(NLMSG_HEADER_BYTES + 4, 1 << LISTENING[protocol], true)
-  return bytes
+function listenerRequest(family: number, protocol: Protocol, sequence: number): Uint8Array {
+  const header = diagHeader(family, NUMBERS[protocol], 1 << LISTENING[protocol])
+  return encodeRequest(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, sequence, header)
 }
 
 /** Returns a message handler that adds dumped sockets to `listeners`. */

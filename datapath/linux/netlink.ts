@@ -1,10 +1,12 @@
 /**
- * Netlink table dumps (netlink(7), <linux/netlink.h>). The kernel responds with datagrams of table-specific messages,
- * terminated by NLMSG_DONE. Headers are in host byte order, which is little-endian on both supported architectures.
+ * The netlink client (netlink(7), <linux/netlink.h>). The kernel responds to a dump request with datagrams of
+ * table-specific messages, terminated by NLMSG_DONE. Headers are in host byte order, which is little-endian on both
+ * supported architectures.
  *
  *   (nlmsghdr 16: length 4 | type 2 | flags 2 | sequence 4 | port 4; payload)… nlmsghdr of DONE | int 0 or −errno
  *
- * The callers build the requests and parse the payloads: sock-diag.ts, conntrack.ts, links.ts, routes.ts.
+ * The callers build and parse the payloads. They send cheap requests with `query`, and expensive ones with
+ * `NetlinkDump`.
  */
 import * as libc from './libc.ts'
 
@@ -13,7 +15,7 @@ export const NLMSG_NOOP = 1
 export const NLMSG_ERROR = 2
 export const NLMSG_DONE = 3
 export const NLMSG_OVERRUN = 4
-export const NLM_F_REQUEST = 0x1
+const NLM_F_REQUEST = 0x1
 export const NLM_F_ACK = 0x4
 export const NLM_F_DUMP = 0x300
 /** Response flag: the table changed during the dump, so entries may be missing. */
@@ -23,20 +25,44 @@ export const ATTRIBUTE_HEADER_BYTES = 4
 /** Mask for an attribute's type. Bits 14 and 15 are flags. */
 export const NLA_TYPE_MASK = 0x3fff
 /** Maximum size of a response datagram. */
-export const DATAGRAM_BYTES_MAX = 32_768
+const DATAGRAM_BYTES_MAX = 32_768
+const SOL_NETLINK = 270
 
-/** Writes the netlink header of a request whose payload is already in place. */
-export function finishRequest(
-  request: DataView<ArrayBuffer>,
-  type: number,
-  flags: number,
-  sequence: number,
-): Uint8Array<ArrayBuffer> {
-  request.setUint32(0, request.byteLength, true)
-  request.setUint16(4, type, true)
-  request.setUint16(6, flags, true)
-  request.setUint32(8, sequence, true)
-  return new Uint8Array(request.buffer)
+/**
+ * Builds a request.
+ * @param flags flags in addition to NLM_F_REQUEST
+ * @param payload the message type's fixed header, then its attributes
+ */
+export function encodeRequest(type: number, flags: number, sequence: number, ...payload: Uint8Array[]): Buffer {
+  const request = Buffer.concat([new Uint8Array(NLMSG_HEADER_BYTES), ...payload])
+  request.writeUInt32LE(request.length, 0)
+  request.writeUInt16LE(type, 4)
+  request.writeUInt16LE(NLM_F_REQUEST | flags, 6)
+  request.writeUInt32LE(sequence >>> 0, 8)
+  return request
+}
+
+/** Builds a fixed header of `length` bytes that starts with the `leading` bytes. The other bytes are zero. */
+export function fixedHeader(length: number, ...leading: number[]): Buffer {
+  const header = Buffer.alloc(length)
+  header.set(leading)
+  return header
+}
+
+/** Builds an attribute: length 2 (including this header) | type 2 | value, padded to a multiple of 4 bytes. */
+export function encodeAttribute(type: number, value: Uint8Array): Buffer {
+  const length = ATTRIBUTE_HEADER_BYTES + value.length
+  const attribute = Buffer.alloc((length + 3) & ~3)
+  attribute.writeUInt16LE(length, 0)
+  attribute.writeUInt16LE(type, 2)
+  attribute.set(value, ATTRIBUTE_HEADER_BYTES)
+  return attribute
+}
+
+/** Builds an attribute with a 32-bit value in host or network byte order. */
+export function u32Attribute(type: number, value: number, order: 'host' | 'network' = 'host'): Buffer {
+  const bytes = Uint8Array.of(value, value >>> 8, value >>> 16, value >>> 24)
+  return encodeAttribute(type, order === 'host' ? bytes : bytes.toReversed())
 }
 
 /** Progress of one dump. */
@@ -139,6 +165,63 @@ export function u16le(bytes: Uint8Array, at: number): number {
 
 export function u32le(bytes: Uint8Array, at: number): number {
   return (bytes[at]! | (bytes[at + 1]! << 8) | (bytes[at + 2]! << 16) | (bytes[at + 3]! << 24)) >>> 0
+}
+
+/** Buffer for this thread's synchronous calls. Every call overwrites it. */
+const memory = new libc.NativeMemory(DATAGRAM_BYTES_MAX)
+let lastSequence = 0
+
+/** Opens a netlink socket. @returns its descriptor, or -1 with errno set */
+export function openSocket(protocol: number, flags = 0): number {
+  return libc.socket(libc.AF_NETLINK, libc.SOCK_RAW | libc.SOCK_CLOEXEC | flags, protocol)
+}
+
+/**
+ * Calls `act` with a temporary socket.
+ * @param options SOL_NETLINK options to enable; those that the kernel lacks are skipped
+ * @returns undefined, with errno set, if the socket cannot be opened
+ */
+export function withSocket<T>(protocol: number, options: readonly number[], act: (fd: number) => T): T | undefined {
+  const fd = openSocket(protocol)
+  if (fd < 0) return undefined
+  try {
+    memory.view.setInt32(0, 1, true)
+    for (const option of options) libc.setsockopt(fd, SOL_NETLINK, option, memory.address, 4)
+    return act(fd)
+  } finally {
+    libc.close(fd)
+  }
+}
+
+/** Parses one response datagram and updates `dump`. The datagram is valid only during the call. */
+export type DatagramHandler = (datagram: DataView, bytes: number, dump: DumpProgress) => void
+
+/**
+ * Sends a request and reads up to `datagramsMax` datagrams of the response. Does not block: the kernel generates the
+ * response during the send and receive calls.
+ * @returns undefined, with errno set, if a system call failed
+ */
+export function query(
+  fd: number,
+  makeRequest: (sequence: number) => Uint8Array,
+  datagramsMax: number,
+  read: DatagramHandler,
+): DumpProgress | undefined {
+  const dump = dumpProgress(++lastSequence >>> 0)
+  const request = makeRequest(dump.sequence)
+  memory.bytes.set(request)
+  if (libc.send(fd, memory.address, request.length, 0) !== request.length) return undefined
+  for (let i = 0; i < datagramsMax && !dump.done; i++) {
+    const length = receive(fd)
+    if (length < 0) return undefined
+    read(memory.view, length, dump)
+  }
+  return dump
+}
+
+/** Receives one datagram without blocking. @returns its length, or -1 with errno set */
+export function receive(fd: number): number {
+  return libc.recvfrom(fd, memory.address, DATAGRAM_BYTES_MAX, libc.MSG_DONTWAIT, 0, 0)
 }
 
 /** Number of datagrams per recvmmsg call. One datagram holds about 260 sockets. */
@@ -266,7 +349,7 @@ export class NetlinkDump {
   /** Opens the socket if needed. @returns false if the kernel does not support the netlink protocol */
   #open(): boolean {
     if (this.#fd >= 0) return true
-    const fd = libc.socket(libc.AF_NETLINK, libc.SOCK_RAW | libc.SOCK_CLOEXEC, this.#protocol)
+    const fd = openSocket(this.#protocol)
     if (fd < 0) {
       const code = libc.errno()
       if (NOT_OFFERED.has(code)) return false

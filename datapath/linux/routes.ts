@@ -13,15 +13,14 @@ import { formatIpv4, parseMac } from '../packet/bytes.ts'
 import { formatIpv6 } from '../packet/ip-text.ts'
 import * as libc from './libc.ts'
 import {
-  ATTRIBUTE_HEADER_BYTES,
-  DATAGRAM_BYTES_MAX,
-  dumpProgress,
   eachAttribute,
+  encodeRequest,
+  fixedHeader,
   NLM_F_DUMP,
-  NLM_F_REQUEST,
-  NLMSG_HEADER_BYTES,
-  finishRequest,
+  query,
   readMessages,
+  u32Attribute,
+  withSocket,
   type DumpProgress,
 } from './netlink.ts'
 
@@ -41,7 +40,6 @@ const RTN_UNICAST = 1
 const IPV6_BYTES = 16
 /** First ten bits of fe80::/10. */
 const LINK_PREFIX = 0x3fa
-const SOL_NETLINK = 270
 /** Socket option since Linux 4.20 that makes the kernel apply a dump request's filters. */
 const NETLINK_GET_STRICT_CHK = 12
 /**
@@ -60,10 +58,6 @@ const FRESH_MS = 1_000
  * gateway and change together.
  */
 const ASKED_AGAIN_MAX = 8
-
-const buffer = new libc.NativeMemory(DATAGRAM_BYTES_MAX)
-const request = new libc.NativeMemory(128)
-let sequence = 0
 
 /** Result of a kernel route lookup. */
 export interface KernelRoute {
@@ -124,7 +118,7 @@ export class NextHops {
     const again = isDue ? [...this.#routes.keys()] : []
     if (fresh.length + again.length === 0) return
     this.#neighbours = readNeighbours()
-    withSocket((fd) => {
+    withRouteSocket((fd) => {
       for (const destination of fresh) this.#ask(fd, destination)
       const changed = again.slice(0, ASKED_AGAIN_MAX).filter((destination) => this.#ask(fd, destination))
       if (changed.length > 0) for (const destination of again.slice(ASKED_AGAIN_MAX)) this.#ask(fd, destination)
@@ -134,7 +128,7 @@ export class NextHops {
   /** Looks up the route to a destination. @returns whether the route has changed */
   #ask(fd: number, destination: number): boolean {
     const before = this.#routes.get(destination)
-    const [now] = ask(fd, (sequence) => requestRoute(sequence, destination, this.#source), 1)
+    const [now] = queryRoutes(fd, (sequence) => requestRoute(sequence, destination, this.#source), 1)
     // Move the entry to the end of the refresh order.
     this.#routes.delete(destination)
     this.#routes.set(destination, now)
@@ -153,16 +147,15 @@ export class NextHops {
 
 /** Looks up the route to a destination without a source address. Returns undefined if there is no route. */
 export function routeTo(destination: number): KernelRoute | undefined {
-  let found: KernelRoute | undefined
-  withSocket((fd) => ([found] = ask(fd, (number) => requestRoute(number, destination, 0), 1)))
-  return found
+  return withRouteSocket((fd) => queryRoutes(fd, (sequence) => requestRoute(sequence, destination, 0), 1))?.[0]
 }
 
 /** Returns the IPv4 gateways on an interface, from all routing tables. */
 export function gatewaysOf(interfaceName: string): number[] {
   const index = libc.interfaceIndex(interfaceName)
-  let routes: KernelRoute[] = []
-  if (index > 0) withSocket((fd) => (routes = ask(fd, (sequence) => requestRoutesBy(sequence, index), DATAGRAMS_MAX)))
+  if (index === 0) return []
+  const make = (sequence: number) => requestRoutesBy(sequence, index)
+  const routes = withRouteSocket((fd) => queryRoutes(fd, make, DATAGRAMS_MAX)) ?? []
   const behind = routes.filter(({ ifindex, gateway }) => ifindex === index && gateway !== 0)
   return [...new Set(behind.map(({ gateway }) => gateway))]
 }
@@ -183,8 +176,8 @@ export interface Ipv6Routes {
  */
 export function readIpv6Routes(interfaces: readonly number[]): Ipv6Routes {
   const found: Ipv6Routes = { toClients: false, gateways: [] }
-  withSocket((fd) => {
-    ask(fd, requestIpv6Routes, DATAGRAMS_MAX, (datagram, bytes, dump) => {
+  withRouteSocket((fd) => {
+    query(fd, requestIpv6Routes, DATAGRAMS_MAX, (datagram, bytes, dump) => {
       readMessages(datagram, bytes, dump, (type, body, end) => {
         if (type === RTM_NEWROUTE && body + ROUTE_BYTES <= end) readIpv6Route(datagram, body, end, interfaces, found)
       })
@@ -201,46 +194,22 @@ export function ipv6GatewaysOf(interfaceName: string): Uint8Array[] {
   const index = libc.interfaceIndex(interfaceName)
   const gateways = new Map<string, Uint8Array>()
   if (index === 0) return []
-  withSocket((fd) => {
+  withRouteSocket((fd) => {
     const make = (sequence: number) => requestRoutesBy(sequence, index, libc.AF_INET6)
-    ask(fd, make, DATAGRAMS_MAX, (datagram, bytes, dump) => readIpv6Gateways(datagram, bytes, dump, index, gateways))
+    query(fd, make, DATAGRAMS_MAX, (datagram, bytes, dump) => readIpv6Gateways(datagram, bytes, dump, index, gateways))
   })
   return [...gateways.values()]
 }
 
-/** Calls `act` with an rtnetlink socket. If the socket cannot be opened, `act` is not called. */
-function withSocket(act: (fd: number) => void): void {
-  const fd = libc.socket(libc.AF_NETLINK, libc.SOCK_RAW | libc.SOCK_CLOEXEC, libc.NETLINK_ROUTE)
-  if (fd < 0) return
-  try {
-    request.view.setInt32(0, 1, true)
-    libc.setsockopt(fd, SOL_NETLINK, NETLINK_GET_STRICT_CHK, request.address, 4)
-    act(fd)
-  } finally {
-    libc.close(fd)
-  }
+/** Calls `act` with an rtnetlink socket. Returns undefined if the socket cannot be opened. */
+function withRouteSocket<T>(act: (fd: number) => T): T | undefined {
+  return withSocket(libc.NETLINK_ROUTE, [NETLINK_GET_STRICT_CHK], act)
 }
 
-/**
- * Sends a request and reads the response. Does not block: the kernel generates the response during the send and receive
- * calls.
- */
-function ask(
-  fd: number,
-  make: (sequence: number) => Uint8Array,
-  datagramsMax: number,
-  read: typeof readRoutes = readRoutes,
-): KernelRoute[] {
+/** Sends a request and returns the IPv4 routes of the response. After an error, returns the routes read so far. */
+function queryRoutes(fd: number, make: (sequence: number) => Uint8Array, datagramsMax: number): KernelRoute[] {
   const routes: KernelRoute[] = []
-  const answer = dumpProgress(++sequence)
-  const asked = make(answer.sequence)
-  request.bytes.set(asked)
-  if (libc.send(fd, request.address, asked.length, 0) !== asked.length) return []
-  for (let i = 0; i < datagramsMax && !answer.done; i++) {
-    const length = libc.recvfrom(fd, buffer.address, DATAGRAM_BYTES_MAX, libc.MSG_DONTWAIT, 0, 0)
-    if (length < 0) break
-    read(buffer.view, length, answer, routes)
-  }
+  query(fd, make, datagramsMax, (datagram, bytes, dump) => readRoutes(datagram, bytes, dump, routes))
   return routes
 }
 
@@ -278,37 +247,21 @@ export function parseNeighbours(text: string): Neighbours {
 
 /** Builds a route lookup request for a packet from `source` to `destination`. Policy routing rules apply. */
 export function requestRoute(sequence: number, destination: number, source: number): Uint8Array {
-  const request = new DataView(new ArrayBuffer(NLMSG_HEADER_BYTES + ROUTE_BYTES + 2 * (ATTRIBUTE_HEADER_BYTES + 4)))
-  request.setUint8(NLMSG_HEADER_BYTES, libc.AF_INET)
-  request.setUint8(NLMSG_HEADER_BYTES + 1, 32)
-  request.setUint8(NLMSG_HEADER_BYTES + 2, 32)
-  const at = NLMSG_HEADER_BYTES + ROUTE_BYTES
-  for (const [i, [type, address]] of [[RTA_DST, destination] as const, [RTA_SRC, source] as const].entries()) {
-    request.setUint16(at + i * 8, ATTRIBUTE_HEADER_BYTES + 4, true)
-    request.setUint16(at + i * 8 + 2, type, true)
-    request.setUint32(at + i * 8 + 4, address)
-  }
-  return finishRequest(request, RTM_GETROUTE, NLM_F_REQUEST, sequence)
+  const addresses = [u32Attribute(RTA_DST, destination, 'network'), u32Attribute(RTA_SRC, source, 'network')]
+  return encodeRequest(RTM_GETROUTE, 0, sequence, fixedHeader(ROUTE_BYTES, libc.AF_INET, 32, 32), ...addresses)
 }
 
 /**
  * Builds a dump request for an interface's routes in all tables. Without NETLINK_GET_STRICT_CHK, the kernel returns all
  * routes.
  */
-export function requestRoutesBy(sequence: number, ifindex: number, family: number = libc.AF_INET): Uint8Array {
-  const request = new DataView(new ArrayBuffer(NLMSG_HEADER_BYTES + ROUTE_BYTES + ATTRIBUTE_HEADER_BYTES + 4))
-  request.setUint8(NLMSG_HEADER_BYTES, family)
-  const at = NLMSG_HEADER_BYTES + ROUTE_BYTES
-  request.setUint16(at, ATTRIBUTE_HEADER_BYTES + 4, true)
-  request.setUint16(at + 2, RTA_OIF, true)
-  request.setInt32(at + 4, ifindex, true)
-  return finishRequest(request, RTM_GETROUTE, NLM_F_REQUEST | NLM_F_DUMP, sequence)
+function requestRoutesBy(sequence: number, ifindex: number, family: number = libc.AF_INET): Uint8Array {
+  const byInterface = u32Attribute(RTA_OIF, ifindex)
+  return encodeRequest(RTM_GETROUTE, NLM_F_DUMP, sequence, fixedHeader(ROUTE_BYTES, family), byInterface)
 }
 
 function requestIpv6Routes(sequence: number): Uint8Array {
-  const request = new DataView(new ArrayBuffer(NLMSG_HEADER_BYTES + ROUTE_BYTES))
-  request.setUint8(NLMSG_HEADER_BYTES, libc.AF_INET6)
-  return finishRequest(request, RTM_GETROUTE, NLM_F_REQUEST | NLM_F_DUMP, sequence)
+  return encodeRequest(RTM_GETROUTE, NLM_F_DUMP, sequence, fixedHeader(ROUTE_BYTES, libc.AF_INET6))
 }
 
 function readIpv6Route(

@@ -24,15 +24,14 @@ import {
 } from '../rules/local-sockets.ts'
 import * as libc from './libc.ts'
 import {
+  encodeAttribute,
+  encodeRequest,
+  fixedHeader,
   NetlinkDump,
-  type DumpCounters,
-  type MessageHandler,
-  ATTRIBUTE_HEADER_BYTES,
-  finishRequest,
   NLM_F_ACK,
   NLM_F_DUMP,
-  NLM_F_REQUEST,
-  NLMSG_HEADER_BYTES,
+  type DumpCounters,
+  type MessageHandler,
 } from './netlink.ts'
 import { u16, u32 } from '../packet/bytes.ts'
 import { ipv6Number, isIpv6Number } from '../packet/ipv6-number.ts'
@@ -163,23 +162,19 @@ const ADDRESS_TEST_BYTES = OP_BYTES + 12
 const REJECT = Infinity
 
 /** Builds a dump request for the scope's sockets of one address family, in the states `LISTED_STATES`. */
-export function dumpRequest(family: number, scope: SocketScope, sequence: number): Uint8Array<ArrayBuffer> {
+export function dumpRequest(family: number, scope: SocketScope, sequence: number): Uint8Array {
   const filter = scopeFilter(scope)
-  const filterBytes = filter.length === 0 ? 0 : ATTRIBUTE_HEADER_BYTES + filter.length
-  const bytes = new Uint8Array(NLMSG_HEADER_BYTES + REQUEST_BYTES + filterBytes)
-  const view = new DataView(bytes.buffer)
-  finishRequest(view, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST | NLM_F_DUMP, sequence)
-  bytes[NLMSG_HEADER_BYTES] = family
-  bytes[NLMSG_HEADER_BYTES + 1] = IPPROTO_TCP
+  const attributes = filter.length === 0 ? [] : [encodeAttribute(INET_DIAG_REQ_BYTECODE, filter)]
   // SYN_RECV also matches request sockets (incomplete handshakes).
-  view.setUint32(NLMSG_HEADER_BYTES + 4, LISTED_STATES, true)
-  if (filterBytes > 0) {
-    const at = NLMSG_HEADER_BYTES + REQUEST_BYTES
-    view.setUint16(at, filterBytes, true)
-    view.setUint16(at + 2, INET_DIAG_REQ_BYTECODE, true)
-    bytes.set(filter, at + ATTRIBUTE_HEADER_BYTES)
-  }
-  return bytes
+  const header = diagHeader(family, IPPROTO_TCP, LISTED_STATES)
+  return encodeRequest(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, sequence, header, ...attributes)
+}
+
+/** Builds a struct inet_diag_req_v2. @param states bit mask of the socket states to list */
+export function diagHeader(family: number, protocol: number, states: number): Buffer {
+  const header = fixedHeader(REQUEST_BYTES, family, protocol)
+  header.writeUInt32LE(states, 4)
+  return header
 }
 
 /**
@@ -250,16 +245,9 @@ export function takeSockets(list: SocketList): MessageHandler {
  * @param at offset in `bytes` of the socket's dump message
  */
 export function destroyRequest(bytes: Uint8Array, at: number): (sequence: number) => Uint8Array {
-  const request = new Uint8Array(NLMSG_HEADER_BYTES + REQUEST_BYTES)
-  const view = new DataView(request.buffer)
-  request[NLMSG_HEADER_BYTES] = bytes[at]!
-  request[NLMSG_HEADER_BYTES + 1] = IPPROTO_TCP
-  const identity = bytes.subarray(at + IDENTITY_IN_MESSAGE, at + IDENTITY_IN_MESSAGE + IDENTITY_BYTES)
-  request.set(identity, NLMSG_HEADER_BYTES + IDENTITY_IN_REQUEST)
-  return (sequence) => {
-    finishRequest(view, SOCK_DESTROY, NLM_F_REQUEST | NLM_F_ACK, sequence)
-    return request
-  }
+  const header = diagHeader(bytes[at]!, IPPROTO_TCP, 0)
+  header.set(bytes.subarray(at + IDENTITY_IN_MESSAGE, at + IDENTITY_IN_MESSAGE + IDENTITY_BYTES), IDENTITY_IN_REQUEST)
+  return (sequence) => encodeRequest(SOCK_DESTROY, NLM_F_ACK, sequence, header)
 }
 
 function readSocket(bytes: Uint8Array, at: number, list: SocketList): void {

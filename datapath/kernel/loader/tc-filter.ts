@@ -8,26 +8,27 @@
  *     attributes:  length u16 (with its header of 4), type u16, value, padded to 4
  */
 import { getSystemErrorMessage } from 'node:util'
-import koffi from 'koffi'
-import { close } from '../../linux/libc.ts'
+import * as libc from '../../linux/libc.ts'
+import {
+  eachAttribute,
+  encodeAttribute,
+  encodeRequest,
+  NLM_F_ACK,
+  NLMSG_ERROR,
+  NLMSG_HEADER_BYTES,
+  query,
+  u32Attribute,
+  withSocket,
+} from '../../linux/netlink.ts'
 
 /** Constants from the kernel ABI. */
-const AF_NETLINK = 16
-const SOCK_RAW = 3
-const SOCK_CLOEXEC = 0o2000000
-const NETLINK_ROUTE = 0
-const SOL_NETLINK = 270
 const NETLINK_CAP_ACK = 10
 const NETLINK_EXT_ACK = 11
-const MSG_DONTWAIT = 0x40
 const RTM_NEWTFILTER = 44
 const RTM_DELTFILTER = 45
 const RTM_GETTFILTER = 46
-const NLM_F_REQUEST = 0x001
-const NLM_F_ACK = 0x004
 const NLM_F_ACK_TLVS = 0x200
 const NLM_F_CREATE = 0x400
-const NLMSG_ERROR = 2
 const NLMSGERR_ATTR_MSG = 1
 const TC_H_CLSACT_INGRESS = 0xfffffff2
 const TC_H_CLSACT_EGRESS = 0xfffffff3
@@ -41,10 +42,14 @@ const TCA_BPF_FLAGS = 8
 const TCA_BPF_ID = 11
 const TCA_BPF_FLAG_ACT_DIRECT = 1
 const NLA_F_NESTED = 0x8000
+const TCMSG_BYTES = 20
+/** Offset of the attributes in a filter message. */
+const FILTER_ATTRIBUTES_AT = NLMSG_HEADER_BYTES + TCMSG_BYTES
+/** Offset of the attributes in an NLMSG_ERROR: after its header, the errno and the request's header. */
+const ACK_ATTRIBUTES_AT = 2 * NLMSG_HEADER_BYTES + 4
 
 const KIND = 'bpf'
 const HANDLE = 1
-const REPLY_BYTES = 4_096
 
 export interface FilterPosition {
   ifindex: number
@@ -60,19 +65,6 @@ export interface NetlinkAck {
   errno: number
   reason: string
 }
-
-const libc = koffi.load(null)
-const socket = libc.func('socket', 'int', ['int', 'int', 'int']) as (...args: number[]) => number
-const setsockopt = libc.func('setsockopt', 'int', ['int', 'int', 'int', 'void *', 'uint32']) as (
-  fd: number,
-  level: number,
-  option: number,
-  value: Uint8Array,
-  bytes: number,
-) => number
-type Transfer = (fd: number, buffer: Uint8Array, bytes: number, flags: number) => number
-const send = libc.func('send', 'long', ['int', 'void *', 'size_t', 'int']) as Transfer
-const recv = libc.func('recv', 'long', ['int', 'void *', 'size_t', 'int']) as Transfer
 
 /**
  * Attaches a direct-action program for untagged frames of one address family. An existing DPR filter is replaced
@@ -99,58 +91,46 @@ export function filterName(place: FilterPosition): string | undefined {
 }
 
 function filterOptions(place: FilterPosition): Buffer | undefined {
-  const reply = exchange(encode(RTM_GETTFILTER, 0, place, [attribute(TCA_KIND, text(KIND))]))
-  if (!Buffer.isBuffer(reply) || reply.length < 36 || reply.readUInt16LE(4) !== RTM_NEWTFILTER) return undefined
-  return valueOf(reply.subarray(36, reply.readUInt32LE(0)), TCA_OPTIONS)
+  const reply = exchange(encode(RTM_GETTFILTER, 0, place))
+  if (!Buffer.isBuffer(reply) || reply.length < FILTER_ATTRIBUTES_AT) return undefined
+  if (reply.readUInt16LE(4) !== RTM_NEWTFILTER) return undefined
+  return valueOf(reply.subarray(FILTER_ATTRIBUTES_AT, reply.readUInt32LE(0)), TCA_OPTIONS)
 }
 
+/** Returns the value of the first attribute of a type. */
 function valueOf(attributes: Buffer, wanted: number): Buffer | undefined {
-  for (let at = 0; at + 4 <= attributes.length;) {
-    const bytes = attributes.readUInt16LE(at)
-    if (bytes < 4 || at + bytes > attributes.length) return undefined
-    if ((attributes.readUInt16LE(at + 2) & ~NLA_F_NESTED) === wanted) return attributes.subarray(at + 4, at + bytes)
-    at += (bytes + 3) & ~3
-  }
-  return undefined
+  let value: Buffer | undefined
+  const view = new DataView(attributes.buffer, attributes.byteOffset, attributes.length)
+  eachAttribute(view, 0, attributes.length, (type, from, bytes) => {
+    if (type === wanted) value ??= attributes.subarray(from, from + bytes)
+  })
+  return value
 }
 
 export function encodePut(place: FilterPosition, programFd: number, name: string): Buffer {
-  const options = [
-    attribute(TCA_BPF_FD, word(programFd)),
-    attribute(TCA_BPF_NAME, text(name)),
-    attribute(TCA_BPF_FLAGS, word(TCA_BPF_FLAG_ACT_DIRECT)),
-  ]
-  return encode(RTM_NEWTFILTER, NLM_F_CREATE, place, [
-    attribute(TCA_KIND, text(KIND)),
-    attribute(TCA_OPTIONS | NLA_F_NESTED, Buffer.concat(options)),
+  const options = Buffer.concat([
+    u32Attribute(TCA_BPF_FD, programFd),
+    textAttribute(TCA_BPF_NAME, name),
+    u32Attribute(TCA_BPF_FLAGS, TCA_BPF_FLAG_ACT_DIRECT),
   ])
+  return encode(RTM_NEWTFILTER, NLM_F_CREATE, place, encodeAttribute(TCA_OPTIONS | NLA_F_NESTED, options))
 }
 
 export function encodeRemove(place: FilterPosition): Buffer {
-  return encode(RTM_DELTFILTER, 0, place, [attribute(TCA_KIND, text(KIND))])
+  return encode(RTM_DELTFILTER, 0, place)
 }
 
 /** Parses an NLMSG_ERROR: the negative errno, the request's header, then optional NETLINK_EXT_ACK attributes. */
 export function decodeNetlinkAck(reply: Buffer): NetlinkAck {
-  if (reply.length < 36 || reply.readUInt16LE(4) !== NLMSG_ERROR)
+  if (reply.length < ACK_ATTRIBUTES_AT || reply.readUInt16LE(4) !== NLMSG_ERROR)
     throw new Error('rtnetlink reply is not an acknowledgment')
-  const errno = Math.abs(reply.readInt32LE(16))
-  const end = Math.min(reply.length, reply.readUInt32LE(0))
-  let at = (reply.readUInt16LE(6) & NLM_F_ACK_TLVS) === 0 ? end : 36
-  while (at + 4 <= end) {
-    const bytes = reply.readUInt16LE(at)
-    if (bytes < 4 || at + bytes > end) break
-    if (reply.readUInt16LE(at + 2) === NLMSGERR_ATTR_MSG) {
-      return { errno, reason: reply.toString('latin1', at + 4, at + bytes - 1) }
-    }
-    at += (bytes + 3) & ~3
-  }
-  return { errno, reason: describe(errno) }
+  const errno = Math.abs(reply.readInt32LE(NLMSG_HEADER_BYTES))
+  const attributes = reply.subarray(ACK_ATTRIBUTES_AT, reply.readUInt32LE(0))
+  const message = (reply.readUInt16LE(6) & NLM_F_ACK_TLVS) === 0 ? undefined : valueOf(attributes, NLMSGERR_ATTR_MSG)
+  return { errno, reason: message?.subarray(0, -1).toString('latin1') ?? describe(errno) }
 }
 
-/**
- * Sends a request and returns its acknowledgment. rtnetlink is synchronous, so the reply is ready when send() returns.
- */
+/** Sends a request and returns its acknowledgment. */
 function request(message: Buffer): NetlinkAck {
   const reply = exchange(message)
   return Buffer.isBuffer(reply) ? decodeNetlinkAck(reply) : reply
@@ -158,24 +138,18 @@ function request(message: Buffer): NetlinkAck {
 
 /** Sends a message and returns the first reply, or the socket error. */
 function exchange(message: Buffer): Buffer | NetlinkAck {
-  const fd = socket(AF_NETLINK, SOCK_RAW | SOCK_CLOEXEC, NETLINK_ROUTE)
-  if (fd < 0) return lastError()
-  try {
-    // Older kernels lack these two options. They still acknowledge requests, but without an error message.
-    setsockopt(fd, SOL_NETLINK, NETLINK_CAP_ACK, word(1), 4)
-    setsockopt(fd, SOL_NETLINK, NETLINK_EXT_ACK, word(1), 4)
-    if (send(fd, message, message.length, 0) < 0) return lastError()
-    const reply = Buffer.alloc(REPLY_BYTES)
-    const bytes = recv(fd, reply, reply.length, MSG_DONTWAIT)
-    if (bytes < 0) return lastError()
-    return reply.subarray(0, bytes)
-  } finally {
-    close(fd)
-  }
+  // Older kernels lack these two options. They still acknowledge requests, but without an error message.
+  const result = withSocket(libc.NETLINK_ROUTE, [NETLINK_CAP_ACK, NETLINK_EXT_ACK], (fd) => {
+    let reply: Buffer | undefined
+    const copy = (datagram: DataView, bytes: number) => (reply = Buffer.from(datagram.buffer.slice(0, bytes)))
+    query(fd, () => message, 1, copy)
+    return reply ?? lastError()
+  })
+  return result ?? lastError()
 }
 
 function lastError(): NetlinkAck {
-  const errno = koffi.errno()
+  const errno = libc.errno()
   return { errno, reason: describe(errno) }
 }
 
@@ -183,34 +157,16 @@ function describe(errno: number): string {
   return errno === 0 ? '' : getSystemErrorMessage(-errno)
 }
 
-function encode(type: number, flags: number, place: FilterPosition, attributes: Buffer[]): Buffer {
-  const head = Buffer.alloc(36)
-  head.writeUInt16LE(type, 4)
-  head.writeUInt16LE(NLM_F_REQUEST | NLM_F_ACK | flags, 6)
-  head.writeInt32LE(place.ifindex, 20)
-  head.writeUInt32LE(HANDLE, 24)
-  head.writeUInt32LE(place.isEgress === true ? TC_H_CLSACT_EGRESS : TC_H_CLSACT_INGRESS, 28)
-  head.writeUInt16BE(place.isIpv6 === true ? ETH_P_IPV6 : ETH_P_IP, 32)
-  head.writeUInt16LE(place.priority, 34)
-  const message = Buffer.concat([head, ...attributes])
-  message.writeUInt32LE(message.length, 0)
-  return message
+function encode(type: number, flags: number, place: FilterPosition, ...attributes: Buffer[]): Buffer {
+  const tcmsg = Buffer.alloc(TCMSG_BYTES)
+  tcmsg.writeInt32LE(place.ifindex, 4)
+  tcmsg.writeUInt32LE(HANDLE, 8)
+  tcmsg.writeUInt32LE(place.isEgress === true ? TC_H_CLSACT_EGRESS : TC_H_CLSACT_INGRESS, 12)
+  tcmsg.writeUInt16BE(place.isIpv6 === true ? ETH_P_IPV6 : ETH_P_IP, 16)
+  tcmsg.writeUInt16LE(place.priority, 18)
+  return encodeRequest(type, NLM_F_ACK | flags, 0, tcmsg, textAttribute(TCA_KIND, KIND), ...attributes)
 }
 
-function attribute(type: number, value: Buffer): Buffer {
-  const bytes = Buffer.alloc(4 + ((value.length + 3) & ~3))
-  bytes.writeUInt16LE(4 + value.length, 0)
-  bytes.writeUInt16LE(type, 2)
-  value.copy(bytes, 4)
-  return bytes
-}
-
-function word(value: number): Buffer {
-  const bytes = Buffer.alloc(4)
-  bytes.writeUInt32LE(value)
-  return bytes
-}
-
-function text(value: string): Buffer {
-  return Buffer.from(`${value}\0`, 'latin1')
+function textAttribute(type: number, text: string): Buffer {
+  return encodeAttribute(type, Buffer.from(`${text}\0`, 'latin1'))
 }
