@@ -7,6 +7,7 @@
  * FRR prefers a connected address to any kernel route. To announce an anycast VIP, DPR therefore adds it to `lo`, and
  * removes it from `lo` to withdraw it (routes.ts).
  */
+import { runBatch } from '../linux/command.ts'
 import type { AddressedInterface } from '../linux/ip.ts'
 import { writeSysctl } from '../linux/sysctl.ts'
 import { isIpv6Text } from '../packet/ip-text.ts'
@@ -42,7 +43,7 @@ export async function acceptAnycast(
     `link set dev ${ANYCAST_DEVICE} alias ${OUR_ALIAS} up`,
     ...missing.map((address) => addressLine('replace', address, ANYCAST_DEVICE)),
   ]
-  await commands.run('ip', ['-batch', '-'], `${lines.join('\n')}\n`)
+  await runBatch(commands, 'ip', lines)
 }
 
 /** Removes anycast VIPs that are not in the plan, and deletes the device if none remain. */
@@ -61,7 +62,7 @@ export async function releaseAnycast(
       : device === undefined
         ? []
         : [`link delete dev ${ANYCAST_DEVICE}`]
-  if (lines.length > 0) await context.commands.run('ip', ['-batch', '-'], `${lines.join('\n')}\n`)
+  await runBatch(context.commands, 'ip', lines)
   if (anycast.length > 0) return
   await journal.record((draft) => {
     draft.devices = draft.devices.filter((name) => name !== ANYCAST_DEVICE)

@@ -9,10 +9,9 @@ import { DatapathError, isBpfError } from '../errors.ts'
 import * as libc from '../linux/libc.ts'
 import { openTap } from '../tun/tap.ts'
 import { BypassProgram } from '../kernel/bypass.ts'
-import type { Commands } from '../linux/command.ts'
+import { runBatch, type Commands } from '../linux/command.ts'
 import { createFallbackDecap } from '../kernel/fallback.ts'
 import { clampTables, resetTables } from './nft.ts'
-import { runBatch } from './steering.ts'
 import { addLine, wantedFilters } from '../linux/tc.ts'
 
 const DEVICE = 'dpr0'
@@ -41,7 +40,7 @@ export function dryRun(commands: Commands, workers: number): Promise<DryRun> {
       devices.push(...openDevice(workers))
       await commands.run('ip', ['link', 'set', 'dev', LOOPBACK.name, 'up'])
       const filters = wantedFilters(LOOPBACK, [NODE_ADDRESS], [VIP])
-      await runBatch(commands, [
+      await runBatch(commands, 'tc', [
         `qdisc add dev ${LOOPBACK.name} clsact`,
         ...filters.map((steered) => addLine(LOOPBACK.name, steered, DEVICE)),
       ])

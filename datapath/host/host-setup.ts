@@ -32,8 +32,8 @@ import {
   releaseInterfaces,
   releaseIpv6Settings,
 } from './interfaces.ts'
-import { createCommands } from '../linux/command.ts'
-import { addFilters, releaseFilters, runBatch } from './steering.ts'
+import { createCommands, runBatch } from '../linux/command.ts'
+import { addFilters, releaseFilters } from './steering.ts'
 import { installArpSuppression, removeYieldTables, type Announced } from './arp-suppression.ts'
 import { createGuard, endForeignGuard } from './guard.ts'
 import { interfaceGone, LockedJournal, type HostContext, type HostLog } from './host-context.ts'
@@ -322,7 +322,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
 
     // Remove the stale filters only if every interface still has the MAC in the plan. If an interface has changed back
     // to its previous MAC, the stale filters are the ones that match.
-    if (stale.length > 0 && (await haveTheirMacs(plan.interfaces))) await runBatch(commands, stale)
+    if (stale.length > 0 && (await haveTheirMacs(plan.interfaces))) await runBatch(commands, 'tc', stale)
     await releaseFilters(context, plan)
     if (steering) {
       const journal = await context.journal()
@@ -404,7 +404,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
           `address replace ${DEVICE_ADDRESS}/32 dev ${device} scope link`,
           `link set dev ${device} mtu ${deviceMtu(links)}`,
         ]
-        await commands.run('ip', ['-batch', '-'], `${lines.join('\n')}\n`)
+        await runBatch(commands, 'ip', lines)
       }),
 
     steer: (plan) =>

@@ -14,7 +14,7 @@
  */
 import { removeDeliveryFilters } from '../delivery/filters.ts'
 import { DatapathError } from '../errors.ts'
-import { deleteDevices, readDevice, readInterfaces, type AddressedInterface } from '../linux/ip.ts'
+import { deleteDevices, listAddresses, readDevice, readInterfaces, type AddressedInterface } from '../linux/ip.ts'
 import { interfaceGone, matchesInterface, type HostContext } from './host-context.ts'
 import type { HostPlan } from './plan.ts'
 import { removeFallback, removeQdisc } from './steering.ts'
@@ -29,7 +29,7 @@ import {
   restore,
   writeSysctl,
 } from '../linux/sysctl.ts'
-import type { Commands } from '../linux/command.ts'
+import { runBatch, type Commands } from '../linux/command.ts'
 import { isIpv6Text } from '../packet/ip-text.ts'
 
 /** Device that holds the anycast VIPs. It is listed in the journal as long as it may exist. */
@@ -220,9 +220,8 @@ async function removeLoopbackAddresses(commands: Commands, addresses: readonly s
 }
 
 async function loopbackBatch(commands: Commands, verb: 'replace' | 'delete', addresses: readonly string[]) {
-  if (addresses.length === 0) return
   const lines = addresses.map((address) => addressLine(verb, address, 'lo'))
-  await commands.run('ip', ['-batch', '-'], `${lines.join('\n')}\n`)
+  await runBatch(commands, 'ip', lines)
 }
 
 /**
@@ -233,11 +232,6 @@ export function addressLine(verb: 'replace' | 'delete', address: string, device:
   const life = seconds === undefined ? '' : ` valid_lft ${seconds}`
   const settings = isIpv6Text(address) ? ` ${DEPRECATED}` : seconds === undefined ? '' : ` preferred_lft ${seconds}`
   return `address ${verb} ${alone(address)} dev ${device}${verb === 'replace' ? life + settings : ''}`
-}
-
-interface AddressJson {
-  ifname?: string
-  addr_info?: { family?: string; local?: string; prefixlen?: number; dynamic?: boolean }[]
 }
 
 /**
@@ -267,16 +261,13 @@ export interface KernelArpFallback {
 }
 
 export function createKernelArpFallback(commands: Commands): KernelArpFallback {
-  async function batch(lines: readonly string[]): Promise<void> {
-    if (lines.length > 0) await commands.run('ip', ['-batch', '-'], `${lines.join('\n')}\n`)
-  }
   return {
     async begin(interfaces, addresses, seconds) {
-      if (seconds >= 1) await batch(kernelArpLines(interfaces, addresses, seconds))
+      if (seconds >= 1) await runBatch(commands, 'ip', kernelArpLines(interfaces, addresses, seconds))
     },
 
     async end(addresses) {
-      const listed = JSON.parse(await commands.run('ip', ['-j', 'address', 'show'])) as AddressJson[]
+      const listed = await listAddresses(commands)
       const lines = listed.flatMap(({ ifname = '', addr_info: there = [] }) =>
         there.flatMap(({ local = '', prefixlen: length, dynamic }) =>
           // Delete only addresses with a lifetime, because DPR never adds a permanent one for this purpose.
@@ -285,7 +276,7 @@ export function createKernelArpFallback(commands: Commands): KernelArpFallback {
             : [],
         ),
       )
-      await batch(lines)
+      await runBatch(commands, 'ip', lines)
     },
   }
 }

@@ -11,7 +11,8 @@
  * then removes the signals on its own. Addresses and IPv6 routes are simply given a lifetime. IPv4 routes cannot have
  * one, so they use a preferred source address that expires, and the kernel removes them together with that address.
  */
-import type { Commands } from '../linux/command.ts'
+import { runBatch, type Commands } from '../linux/command.ts'
+import { listAddresses, listRoutes } from '../linux/ip.ts'
 import { ROUTE_PROTOCOL } from '../linux/links.ts'
 import { isIpv6Text } from '../packet/ip-text.ts'
 import type { HostContext } from './host-context.ts'
@@ -34,17 +35,6 @@ const FORMER_LEASE_ADDRESS = '169.254.77.78'
 
 type Routes = NonNullable<HostPlan['routes']>
 
-interface RouteJson {
-  dst?: string
-  prefsrc?: string
-  /** Remaining lifetime in seconds. Absent for a permanent route. */
-  expires?: number
-}
-
-interface AddressJson {
-  addr_info?: { local?: string; dynamic?: boolean; valid_life_time?: number }[]
-}
-
 /**
  * Adds a permanent route and `lo` address for each VIP that lacks them. Correct entries are left untouched, to avoid
  * triggering routing updates.
@@ -64,7 +54,7 @@ export async function addRoutes(
   const signs = await readRouteSignals(context.commands, addresses.some(isIpv6Text))
   const isLasting = (address: string) => signs.routes.get(address) === true && signs.onLoopback.get(address) === true
   const missing = addresses.filter((address) => !isLasting(address))
-  await batch(context.commands, routeLines(journal.entries, missing, device, undefined))
+  await runBatch(context.commands, 'ip', routeLines(journal.entries, missing, device, undefined))
 }
 
 /** Existing routes and `lo` addresses by VIP. The value is true if the entry is permanent. */
@@ -73,21 +63,17 @@ interface RouteSignals {
   onLoopback: ReadonlyMap<string, boolean>
 }
 
-async function list(commands: Commands, ...args: string[]): Promise<unknown> {
-  return JSON.parse((await commands.run('ip', ['-j', ...args])) || '[]') as unknown
-}
-
-const OUR_ROUTES = ['route', 'show', 'proto', String(ROUTE_PROTOCOL)]
+const OUR_ROUTES = ['proto', String(ROUTE_PROTOCOL)]
 
 async function readRouteSignals(commands: Commands, hasIpv6: boolean): Promise<RouteSignals> {
-  const ipv4 = (await list(commands, ...OUR_ROUTES)) as RouteJson[]
-  const ipv6 = hasIpv6 ? ((await list(commands, '-6', ...OUR_ROUTES)) as RouteJson[]) : []
-  const [lo] = (await list(commands, 'address', 'show', 'dev', 'lo')) as AddressJson[]
+  const ipv4 = await listRoutes(commands, 4, ...OUR_ROUTES)
+  const ipv6 = hasIpv6 ? await listRoutes(commands, 6, ...OUR_ROUTES) : []
+  const [lo] = await listAddresses(commands, 'dev', 'lo')
   const onLoopback = new Map(lo?.addr_info?.map(({ local = '', dynamic }) => [local, dynamic !== true]))
   const isLeaseLasting = onLoopback.get(LEASE_ADDRESS) === true
   const routes = new Map([
-    ...ipv4.map(({ dst = '', prefsrc }) => [dst, isLeaseLasting && prefsrc === LEASE_ADDRESS] as const),
-    ...ipv6.map(({ dst = '', expires }) => [dst, expires === undefined] as const),
+    ...ipv4.map(({ dst, prefsrc }) => [dst, isLeaseLasting && prefsrc === LEASE_ADDRESS] as const),
+    ...ipv6.map(({ dst, expires }) => [dst, expires === undefined] as const),
   ])
   return { routes, onLoopback }
 }
@@ -106,7 +92,7 @@ export async function releaseRoutes(context: HostContext, plan: AddressPlan): Pr
     ...stale.map((address) => `route delete ${routeOf(address)}`),
   ]
   if (!kept.some(isIpv4)) lines.push(`address delete ${LEASE_ADDRESS}/32 dev lo`)
-  await batch(context.commands, lines, ['-force']).catch(async (error: unknown) => {
+  await runBatch(context.commands, 'ip', lines, ['-force']).catch(async (error: unknown) => {
     // Some entries may already have expired.
     const signs = await readRouteSignals(context.commands, stale.some(isIpv6Text))
     const isLeft = hidden.some((address) => signs.onLoopback.has(address)) || stale.some((one) => signs.routes.has(one))
@@ -126,10 +112,10 @@ export async function renewLease(context: HostContext): Promise<void> {
   const { commands } = context
   const { routes } = (await context.journal()).entries
   if (!routes.some(isIpv4)) return
-  const former = ((await list(commands, ...OUR_ROUTES)) as RouteJson[])
-    .filter(({ dst = '', prefsrc }) => prefsrc === FORMER_LEASE_ADDRESS && routes.includes(dst))
-    .map(({ dst = '' }) => dst)
-  const [lo] = (await list(commands, 'address', 'show', 'dev', 'lo')) as AddressJson[]
+  const former = (await listRoutes(commands, 4, ...OUR_ROUTES))
+    .filter(({ dst, prefsrc }) => prefsrc === FORMER_LEASE_ADDRESS && routes.includes(dst))
+    .map(({ dst }) => dst)
+  const [lo] = await listAddresses(commands, 'dev', 'lo')
   const lease = lo?.addr_info?.find(({ local }) => local === FORMER_LEASE_ADDRESS)
   // The address has no lifetime if the previous daemon's guard process was killed before it could set one.
   const seconds = lease?.dynamic === true ? Math.max(1, lease.valid_life_time ?? 1) : undefined
@@ -138,7 +124,7 @@ export async function renewLease(context: HostContext): Promise<void> {
       ? former.map((address) => `route delete ${routeOf(address)}`)
       : [...leaseLines(former, seconds), `address delete ${FORMER_LEASE_ADDRESS}/32 dev lo`]
   // Ignore errors: a route may expire just before it is updated.
-  await batch(commands, lines, ['-force']).catch(() => undefined)
+  await runBatch(commands, 'ip', lines, ['-force']).catch(() => undefined)
 }
 
 /** Makes the kernel remove the routes and `lo` addresses of these VIPs after `seconds`. */
@@ -149,7 +135,7 @@ export async function leaseRoutes(
   seconds: number,
 ): Promise<void> {
   const { entries } = await context.journal()
-  await batch(context.commands, routeLines(entries, addresses, device, seconds))
+  await runBatch(context.commands, 'ip', routeLines(entries, addresses, device, seconds))
 }
 
 /**
@@ -196,8 +182,4 @@ function isIpv4(address: string): boolean {
 function routeOf(address: string): string {
   const target = isIpv6Text(address) ? `${address}/128` : `blackhole ${address}/32`
   return `${target} proto ${ROUTE_PROTOCOL} metric ${ROUTE_METRIC}`
-}
-
-async function batch(commands: Commands, lines: readonly string[], options: readonly string[] = []): Promise<void> {
-  if (lines.length > 0) await commands.run('ip', [...options, '-batch', '-'], `${lines.join('\n')}\n`)
 }

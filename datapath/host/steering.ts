@@ -5,8 +5,8 @@
  * installed.
  */
 import { DatapathError } from '../errors.ts'
-import { readInterfaces } from '../linux/ip.ts'
-import type { Commands } from '../linux/command.ts'
+import { listLinks, readInterfaces } from '../linux/ip.ts'
+import { runBatch, type Commands } from '../linux/command.ts'
 import type { HostPlan } from './plan.ts'
 import {
   addLine,
@@ -103,7 +103,7 @@ export async function addFilters(
   // Outgoing packets from an alias address are steered to the datapath, because they must leave only through a tunnel.
   const aliases = plan.vips.filter(isAliasAddress)
   const leaving = await egressChanges(context.commands, plan.interfaces, withoutEgressHook, aliases, device)
-  await runBatch(context.commands, [
+  await runBatch(context.commands, 'tc', [
     ...withoutQdisc.map(({ name }) => `qdisc add dev ${name} clsact`),
     ...leaving,
     ...stale.flatMap(({ name }) => [deleteBypassLine(name), ...(changes.ipv6Programs.get(name) ?? [])]),
@@ -250,11 +250,6 @@ export async function steeringChanges(
   return changes
 }
 
-/** Runs tc commands as one batch. */
-export async function runBatch(commands: Commands, lines: readonly string[]): Promise<void> {
-  if (lines.length > 0) await commands.run('tc', ['-batch', '-'], `${lines.join('\n')}\n`)
-}
-
 /**
  * Removes DPR's filters from an interface. Each tc priority is deleted as a whole, unless it also has another program's
  * filter, in which case DPR's filters are deleted one by one. The bypass classifier is removed first, because its flow
@@ -275,7 +270,7 @@ export async function removeFilters(
       ...removalLines(name, listing, preferences, devices),
       ...leaving.map((family) => deleteEgressFilterLine(name, family)),
     ]
-    await runBatch(commands, mentionsBypass(listing) ? [deleteBypassLine(name), ...lines] : lines)
+    await runBatch(commands, 'tc', mentionsBypass(listing) ? [deleteBypassLine(name), ...lines] : lines)
   })
 }
 
@@ -311,7 +306,7 @@ export async function removeFallback(
       ...deleteIpv6ProgramLines(name, listing),
       ...(mentionsFallback(listing) ? [deleteFallbackLine(name)] : []),
     ]
-    await runBatch(commands, lines)
+    await runBatch(commands, 'tc', lines)
     removeReplies(identity)
     removeUdpTunnels(identity)
     await removeXdpProgram(commands, name, drivers)
@@ -324,15 +319,10 @@ export async function removeFallback(
  * @param ours IDs of DPR's programs
  */
 export async function removeXdpProgram(commands: Commands, name: string, ours: readonly number[]): Promise<void> {
-  const links = JSON.parse(await commands.run('ip', ['-j', '-d', 'link', 'show', 'dev', name])) as LinkWithXdp[]
+  const links = await listLinks(commands, 'dev', name)
   const program = links[0]?.xdp?.prog
   if (program === undefined || (program.name !== XDP_PROGRAM && !ours.includes(program.id))) return
   await commands.run('ip', ['link', 'set', 'dev', name, 'xdpdrv', 'off'])
-}
-
-/** XDP program of an interface, as `ip -j -d link` shows it. */
-interface LinkWithXdp {
-  xdp?: { prog?: { id: number; name?: string } }
 }
 
 /** Removes a clsact qdisc that DPR created, unless another program has added filters to it. */

@@ -13,7 +13,7 @@ import { connect } from 'node:net'
 import { randomBytes } from 'node:crypto'
 import { DatapathError } from '../errors.ts'
 import { deleteDevices, readDevice, type Device } from '../linux/ip.ts'
-import type { Commands } from '../linux/command.ts'
+import { runBatch, type Commands } from '../linux/command.ts'
 import { WG_INGRESS_PRIORITY } from '../kernel/wg-ingress-drops.ts'
 import { filterProgram, putFilter } from '../kernel/loader/tc-filter.ts'
 import { formatMac, parseMac } from '../packet/bytes.ts'
@@ -269,7 +269,7 @@ export async function openWgIngress(
     `address replace ${WG_INGRESS_ADDRESS}/32 dev ${name} scope link`,
     `link set dev ${name} mtu ${mtu} up`,
   ]
-  await commands.run('ip', ['-batch', '-'], `${lines.join('\n')}\n`)
+  await runBatch(commands, 'ip', lines)
   const wgIngress = { name, ifindex, mac }
   // Fill in the eBPF programs' constant `wg_ingress`: interface index, MAC and two bytes of padding.
   const constants = Buffer.alloc(12)
@@ -303,7 +303,7 @@ async function makeWgIngress(commands: Commands, name: string): Promise<WgIngres
   // Make it a locally administered unicast address (IEEE 802).
   mac[0] = (mac[0]! & 0xfc) | 0x02
   const lines = [`tuntap add dev ${name} mode tap`, `link set dev ${name} alias ${OUR_ALIAS} address ${formatMac(mac)}`]
-  await commands.run('ip', ['-batch', '-'], `${lines.join('\n')}\n`)
+  await runBatch(commands, 'ip', lines)
   return (await readDevice(commands, name))!
 }
 

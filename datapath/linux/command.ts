@@ -150,3 +150,13 @@ function commandFailed(
       'cls_u32, act_mirred, nf_tables) or another program that changed the same setting at the same time.',
   )
 }
+
+/** Runs ip or tc commands as one batch. Runs nothing if there are no commands. */
+export async function runBatch(
+  commands: Commands,
+  tool: 'ip' | 'tc',
+  lines: readonly string[],
+  options: readonly string[] = [],
+): Promise<void> {
+  if (lines.length > 0) await commands.run(tool, [...options, '-batch', '-'], `${lines.join('\n')}\n`)
+}

@@ -1,4 +1,4 @@
-/** Reads interfaces and addresses with ip(8), for code that also changes them with ip(8). */
+/** Reads interfaces, addresses and routes with ip(8), for code that also changes them with ip(8). */
 import type { Commands } from './command.ts'
 
 /** An interface with its addresses. */
@@ -12,16 +12,32 @@ export interface AddressedInterface {
   ipv6Sources: string[]
 }
 
+/** An interface as `ip -j address` lists it. */
 interface IpAddressJson {
   ifname?: string
   ifindex?: number
   mtu?: number
-  addr_info?: { family?: string; local?: string; scope?: string; deprecated?: boolean }[]
+  addr_info?: {
+    family?: string
+    local?: string
+    prefixlen?: number
+    scope?: string
+    deprecated?: boolean
+    /** Whether the address has a lifetime. */
+    dynamic?: boolean
+    /** Remaining lifetime in seconds. */
+    valid_life_time?: number
+  }[]
+}
+
+/** Lists the addresses of all interfaces, or of those that match a selector such as `dev lo`. */
+export async function listAddresses(commands: Commands, ...selector: string[]): Promise<IpAddressJson[]> {
+  return JSON.parse(await commands.run('ip', ['-j', 'address', 'show', ...selector])) as IpAddressJson[]
 }
 
 /** Reads all interfaces of this network namespace, by name. It uses ip(8) because /sys may show another namespace. */
 export async function readInterfaces(commands: Commands): Promise<Map<string, AddressedInterface>> {
-  const listed = JSON.parse(await commands.run('ip', ['-j', 'address', 'show'])) as IpAddressJson[]
+  const listed = await listAddresses(commands)
   const interfaces = new Map<string, AddressedInterface>()
   for (const { ifname, ifindex, mtu, addr_info: there = [] } of listed) {
     if (ifname === undefined || ifindex === undefined) continue
@@ -50,17 +66,25 @@ export interface Device {
   alias: string | undefined
 }
 
+/** An interface as `ip -d -j link` lists it. */
 interface IpLinkJson {
   ifname?: string
   ifindex?: number
   address?: string
   ifalias?: string
-  linkinfo?: { info_kind?: string }
+  flags?: readonly string[]
+  linkinfo?: { info_kind?: string; info_data?: { local?: string; nf_call_iptables?: number } }
+  xdp?: { prog?: { id: number; name?: string } }
+}
+
+/** Lists all interfaces, or those that match a selector such as `dev eth0`. */
+export async function listLinks(commands: Commands, ...selector: string[]): Promise<IpLinkJson[]> {
+  return JSON.parse(await commands.run('ip', ['-d', '-j', 'link', 'show', ...selector])) as IpLinkJson[]
 }
 
 /** Reads every interface. */
 export async function readDevices(commands: Commands): Promise<Device[]> {
-  const listed = JSON.parse(await commands.run('ip', ['-d', '-j', 'link', 'show'])) as IpLinkJson[]
+  const listed = await listLinks(commands)
   return listed.flatMap(({ ifname: name, ifindex, address: mac = '', ifalias: alias, linkinfo }) =>
     name === undefined || ifindex === undefined ? [] : [{ name, ifindex, mac, kind: linkinfo?.info_kind, alias }],
   )
@@ -76,4 +100,20 @@ export async function deleteDevices(commands: Commands, names: readonly string[]
   for (const name of names) {
     if ((await readDevice(commands, name)) !== undefined) await commands.run('ip', ['link', 'delete', 'dev', name])
   }
+}
+
+/** A route as `ip -j route` lists it. */
+export interface ListedRoute {
+  dst: string
+  type?: string
+  dev?: string
+  prefsrc?: string
+  /** Remaining lifetime in seconds. Absent for a permanent route. */
+  expires?: number
+}
+
+/** Lists the routes that match a selector such as `proto 205`. */
+export async function listRoutes(commands: Commands, family: 4 | 6, ...selector: string[]): Promise<ListedRoute[]> {
+  const text = await commands.run('ip', ['-j', ...(family === 6 ? ['-6'] : []), 'route', 'show', ...selector])
+  return text.trim() === '' ? [] : (JSON.parse(text) as ListedRoute[])
 }

@@ -10,7 +10,7 @@
  * The device disappears when this process exits.
  */
 import { writeFile } from 'node:fs/promises'
-import { createCommands } from '../linux/command.ts'
+import { createCommands, runBatch } from '../linux/command.ts'
 import { isTracking } from '../linux/conntrack.ts'
 import * as libc from '../linux/libc.ts'
 import { formatIpv4, parseIpv4, put32 } from '../packet/bytes.ts'
@@ -200,7 +200,7 @@ async function makeDevice(): Promise<number> {
     // The file does not exist on a kernel without IPv6.
     await writeFile(`/proc/sys/net/ipv6/conf/${name}/disable_ipv6`, '1').catch(() => undefined)
     const lines = [`address add ${formatIpv4(OWN)}/${PREFIX_LENGTH} dev ${name} scope link`, `link set dev ${name} up`]
-    await createCommands().run('ip', ['-batch', '-'], `${lines.join('\n')}\n`)
+    await runBatch(createCommands(), 'ip', lines)
     return fd
   } catch (error) {
     libc.close(fd)

@@ -6,6 +6,7 @@ import { readFile } from 'node:fs/promises'
 import { ANYCAST_DEVICE } from '../../datapath/host/interfaces.ts'
 import { hasEarlyProgram } from '../../datapath/kernel/loader/program-info.ts'
 import { FALLBACK_DECAP_PRIORITY } from '../../datapath/kernel/fallback.ts'
+import { listLinks, listRoutes, type ListedRoute } from '../../datapath/linux/ip.ts'
 import { checkIpv6, readSysctl } from '../../datapath/linux/sysctl.ts'
 import { BYPASS_PREFERENCE, isOurs, parseFilters, PREFERENCES } from '../../datapath/linux/tc.ts'
 import { ask } from '../firewall/read-firewall.ts'
@@ -38,17 +39,9 @@ export async function checkIpv6Routing(
   return [warning(found, 'add an IPv6 default route; until then other nodes serve IPv6 clients')]
 }
 
-/** Route as `ip -j route` lists it. */
-export interface ListedRoute {
-  dst: string
-  type?: string
-  dev?: string
-}
-
 /** Reads the routes into the alias address range, from all routing tables. */
 export async function readAliasRoutes(commands: Commands): Promise<readonly ListedRoute[]> {
-  const text = await commands.run('ip', ['-j', 'route', 'show', 'table', 'all', 'root', ALIAS_RANGE])
-  return text.trim() === '' ? [] : (JSON.parse(text) as ListedRoute[])
+  return listRoutes(commands, 4, 'table', 'all', 'root', ALIAS_RANGE)
 }
 
 /** Checks that the alias address range is unused, except for the addresses that the daemon puts on `lo`. */
@@ -265,13 +258,6 @@ export function evaluateLoopback({ steered, onLoopback, arp, networkManager }: L
 
 // ── tunnels ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
-/** Interface as `ip -d -j link show` lists it. */
-interface ListedLink {
-  ifname?: string
-  flags?: readonly string[]
-  linkinfo?: { info_kind?: string; info_data?: { local?: string; nf_call_iptables?: number } }
-}
-
 export interface LinkKind {
   name: string
   isUp: boolean
@@ -284,7 +270,7 @@ export interface LinkKind {
 }
 
 export async function readLinkKinds(commands: Commands): Promise<LinkKind[]> {
-  const listed = JSON.parse(await commands.run('ip', ['-d', '-j', 'link', 'show'])) as ListedLink[]
+  const listed = await listLinks(commands)
   return listed.map(({ ifname = '', flags = [], linkinfo: { info_kind: kind, info_data: data } = {} }) => ({
     name: ifname,
     isUp: flags.includes('UP'),
