@@ -8,8 +8,8 @@ import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
 import { MEMBERS_MAX } from '../../datapath/counters.ts'
-import { readStored } from '../../datapath/linux/stored-file.ts'
 import { replaceFileAtomic } from '../files/atomic-file.ts'
+import { readJsonFile } from '../files/json-file.ts'
 import { Saver, type SaverOptions } from '../files/saver.ts'
 
 export interface IndexedMember {
@@ -156,13 +156,10 @@ export class MemberIndexFile {
 
   /** Reads the indices saved by the previous daemon. Returns none if the file is invalid or from an earlier boot. */
   read(): KeptIndex[] {
-    try {
-      const { bootId, members } = schema.parse(JSON.parse(readStored(this.#path, BYTES_MAX).toString()))
-      const isSound = new Set(members.map((member) => member.index)).size === members.length
-      return bootId === this.#bootId && isSound ? members : []
-    } catch {
-      return []
-    }
+    const saved = readJsonFile(this.#path, BYTES_MAX, schema).value
+    if (saved?.bootId !== this.#bootId) return []
+    const isSound = new Set(saved.members.map((member) => member.index)).size === saved.members.length
+    return isSound ? saved.members : []
   }
 
   /**

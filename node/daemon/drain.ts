@@ -10,14 +10,12 @@ import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
 import type { Datapath } from '../../datapath/datapath.ts'
-import { readStored } from '../../datapath/linux/stored-file.ts'
 import { ipNumber } from '../../datapath/packet/ip-text.ts'
 import { pagesOf } from '../../datapath/rules/flow-query.ts'
 import { TCP_FIN_WAIT2, type LocalSockets } from '../../datapath/rules/local-sockets.ts'
 import type { DrainJson } from '../api/control-api.ts'
 import { NodeError, errnoOf } from '../errors.ts'
-import { writeFileAtomic } from '../files/atomic-file.ts'
-import { makeDirectory } from '../files/directory.ts'
+import { readJsonFile, writeJsonFile } from '../files/json-file.ts'
 import type { ExitRequest } from './exits.ts'
 import type { LiveFlows } from './reload.ts'
 
@@ -242,12 +240,10 @@ export function isDrained({ local, redirected }: Pick<DrainJson, 'local' | 'redi
  * power failure. A requested stop clears the state; a failed start does not.
  */
 export class DrainedFile {
-  readonly #directory: string
   readonly #path: string
   readonly #bootId: string
 
   constructor(runtimeDirectory: string, bootId: string) {
-    this.#directory = runtimeDirectory
     this.#path = join(runtimeDirectory, FILE)
     this.#bootId = bootId
   }
@@ -256,13 +252,8 @@ export class DrainedFile {
    * Returns the drain's start time in ms since the Unix epoch, or undefined if there is no valid drain for this boot.
    */
   read(): number | undefined {
-    try {
-      const text = readStored(this.#path, FILE_BYTES_MAX).toString()
-      const { bootId, sinceWallMs } = fileSchema.parse(JSON.parse(text))
-      return bootId === this.#bootId ? sinceWallMs : undefined
-    } catch {
-      return undefined
-    }
+    const saved = readJsonFile(this.#path, FILE_BYTES_MAX, fileSchema).value
+    return saved?.bootId === this.#bootId ? saved.sinceWallMs : undefined
   }
 
   /** Clears the drain state if the daemon exits because of a stop. @param request the shutdown request, if any */
@@ -272,13 +263,8 @@ export class DrainedFile {
 
   /** Saves the drain's start time; undefined removes the file. @throws NodeError E_FILE_UNWRITABLE */
   write(sinceWallMs: number | undefined): void {
-    if (sinceWallMs === undefined) {
-      this.#remove()
-      return
-    }
-    makeDirectory(this.#directory, 0o755)
-    const text = JSON.stringify({ version: 1, bootId: this.#bootId, sinceWallMs })
-    writeFileAtomic(this.#path, `${text}\n`, { mode: 0o600 })
+    if (sinceWallMs === undefined) this.#remove()
+    else writeJsonFile(this.#path, { version: 1, bootId: this.#bootId, sinceWallMs }, 0o755)
   }
 
   #remove(): void {

@@ -18,10 +18,10 @@ import { z } from 'zod'
 import { TranslationTable } from '../../datapath/delivery/translation-table.ts'
 import { ipNumber } from '../../datapath/packet/ip-text.ts'
 import { RESETS_PER_SECOND } from '../../datapath/rules/dead-flows.ts'
-import { readStored } from '../../datapath/linux/stored-file.ts'
 import { SockDiag } from '../../datapath/linux/sock-diag.ts'
 import { SocketScope } from '../../datapath/rules/local-sockets.ts'
 import { replaceFileAtomic } from '../files/atomic-file.ts'
+import { readJsonFile } from '../files/json-file.ts'
 import { Saver } from '../files/saver.ts'
 import type { PeerJson, DrainJson } from '../api/control-api.ts'
 import { PROBE_INTERVAL_MS } from '../constants.ts'
@@ -317,11 +317,7 @@ export class ClientResets {
   }
 
   #read<T>(name: string, schema: z.ZodType<T>): T | undefined {
-    try {
-      return schema.parse(JSON.parse(readStored(join(this.#directory, name), BYTES_MAX).toString()))
-    } catch {
-      return undefined
-    }
+    return readJsonFile(join(this.#directory, name), BYTES_MAX, schema).value
   }
 }
 

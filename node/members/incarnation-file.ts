@@ -6,10 +6,7 @@
  */
 import { join } from 'node:path'
 import { z } from 'zod'
-import { readStored } from '../../datapath/linux/stored-file.ts'
-import { writeFileAtomic } from '../files/atomic-file.ts'
-import { makeDirectory } from '../files/directory.ts'
-import { errnoOf } from '../errors.ts'
+import { readJsonFile, writeJsonFile } from '../files/json-file.ts'
 
 const FILE = 'incarnation.json'
 const BYTES_MAX = 4_096
@@ -27,16 +24,15 @@ const schema = z.object({ version: z.literal(1), incarnation: z.int().min(1).max
  * @returns the incarnation, and the read error if any
  */
 export function nextIncarnation(stateDirectory: string, wallMs: number): { incarnation: number; problem?: string } {
-  const { last, problem } = readLast(join(stateDirectory, FILE))
+  const { value, problem } = readJsonFile(join(stateDirectory, FILE), BYTES_MAX, schema)
+  const last = value?.incarnation ?? 0
   const incarnation = apart(Math.max(1, Math.floor(wallMs / 1_000), last + 1), last)
   return problem === undefined ? { incarnation } : { incarnation, problem }
 }
 
 /** Saves an incarnation to disk synchronously. @throws NodeError E_FILE_UNWRITABLE */
 export function keepIncarnation(stateDirectory: string, incarnation: number): void {
-  makeDirectory(stateDirectory, 0o700)
-  const text = `${JSON.stringify({ version: 1, incarnation })}\n`
-  writeFileAtomic(join(stateDirectory, FILE), text, { mode: 0o600 })
+  writeJsonFile(join(stateDirectory, FILE), { version: 1, incarnation }, 0o700)
 }
 
 /**
@@ -47,13 +43,4 @@ export function keepIncarnation(stateDirectory: string, incarnation: number): vo
 function apart(incarnation: number, last: number): number {
   const ahead = (incarnation - last) % REPORTED_LIVES
   return last === 0 || ahead >= REFUTATIONS ? incarnation : incarnation + REFUTATIONS - ahead
-}
-
-function readLast(path: string): { last: number; problem?: string } {
-  try {
-    return { last: schema.parse(JSON.parse(readStored(path, BYTES_MAX).toString())).incarnation }
-  } catch (error) {
-    if (errnoOf(error) === 'ENOENT') return { last: 0 }
-    return { last: 0, problem: `ignoring ${path}: ${error instanceof Error ? error.message : String(error)}` }
-  }
 }

@@ -13,16 +13,16 @@
 import { join } from 'node:path'
 import { z } from 'zod'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
-import { readStored, quarantineFile } from '../../datapath/linux/stored-file.ts'
+import { quarantineFile } from '../../datapath/linux/stored-file.ts'
 import { endpointText, readEndpoint } from '../../gossip/endpoint.ts'
 import type { ForgottenMember, Member } from '../../gossip/types.ts'
 import { replaceFileAtomic } from '../files/atomic-file.ts'
-import { errnoOf } from '../errors.ts'
 import { parseIp } from '../config/ip.ts'
 import { isUnicast } from '../config/ipv4.ts'
 import type { Config } from '../config/keys.ts'
 import { memberAddress } from '../config/placeholder.ts'
 import { STARTUP_HOLD_MS } from '../constants.ts'
+import { readJsonFile } from '../files/json-file.ts'
 
 type Signed = ForgottenMember['signed']
 
@@ -114,19 +114,19 @@ export class MembersFile {
     steadyMs: () => number = boottimeMs,
   ): Promise<[MembersFile, string?]> {
     const known = new MembersFile(stateDirectory, wallMs, steadyMs)
-    try {
-      const { members, absent, forgotten } = parseFile(readStored(known.#path, FILE_BYTES_MAX).toString())
-      for (const member of members) known.#byId.set(member.id, member)
-      known.#absent = absent
-      known.#forgotten = forgotten
-      known.#forget()
-      return [known]
-    } catch (error) {
-      if (errnoOf(error) === 'ENOENT') return [known]
+    const what = `a member list in format version ${FORMAT}`
+    const { value, problem } = readJsonFile(known.#path, FILE_BYTES_MAX, fileSchema, what)
+    if (problem !== undefined) {
       // Keep the file as a backup, because a newer version may have written it and may need it again.
       quarantineFile(known.#path)
-      return [known, `ignoring ${known.#path}: ${error instanceof Error ? error.message : String(error)}`]
+      return [known, problem]
     }
+    if (value === undefined) return [known]
+    for (const member of value.members) known.#byId.set(member.id, member)
+    known.#absent = value.absent
+    known.#forgotten = value.forgotten
+    known.#forget()
+    return [known]
   }
 
   /** Addresses to dial, most recently seen first. */
@@ -251,18 +251,6 @@ export class MembersFile {
 
 function latestFirst(a: RememberedMember, b: RememberedMember): number {
   return b.seenMs - a.seenMs || (a.id < b.id ? -1 : 1)
-}
-
-function parseFile(text: string): KnownFile {
-  let value: unknown
-  try {
-    value = JSON.parse(text)
-  } catch {
-    throw new Error('invalid JSON')
-  }
-  const parsed = fileSchema.safeParse(value)
-  if (!parsed.success) throw new Error(`not a member list in format version ${FORMAT}`)
-  return parsed.data
 }
 
 function isEndpoint(text: string): boolean {

@@ -11,7 +11,6 @@
  */
 import { join } from 'node:path'
 import { z } from 'zod'
-import { readStored } from '../../datapath/linux/stored-file.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import type { Membership, ObservedAddress } from '../../gossip/types.ts'
 import { parseJson } from '../bounded-json.ts'
@@ -19,8 +18,7 @@ import { isUnicast, parseAddress } from '../config/ipv4.ts'
 import type { Config } from '../config/keys.ts'
 import { checkRules, type Sections } from '../config/rules.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
-import { writeFileAtomic } from '../files/atomic-file.ts'
-import { makeDirectory } from '../files/directory.ts'
+import { readJsonFile, writeJsonFile } from '../files/json-file.ts'
 
 /**
  * RPC that returns the caller's observed address. The request is empty, and any payload from a newer version is
@@ -154,13 +152,8 @@ export function readReach({
   stateDirectory,
   nodeAddress,
 }: Pick<Config, 'stateDirectory' | 'nodeAddress'>): string | undefined {
-  try {
-    const kept = fileSchema.parse(JSON.parse(readStored(join(stateDirectory, FILE), FILE_BYTES_MAX).toString()))
-    return kept.nodeAddress === nodeAddress ? kept.reachedAt : undefined
-  } catch {
-    // The address will be discovered again.
-    return undefined
-  }
+  const saved = readJsonFile(join(stateDirectory, FILE), FILE_BYTES_MAX, fileSchema).value
+  return saved?.nodeAddress === nodeAddress ? saved.reachedAt : undefined
 }
 
 /** @throws NodeError E_FILE_UNWRITABLE */
@@ -168,7 +161,5 @@ export function keepReach(
   { stateDirectory, nodeAddress }: Pick<Config, 'stateDirectory' | 'nodeAddress'>,
   reachedAt: string,
 ): void {
-  makeDirectory(stateDirectory, 0o700)
-  const text = `${JSON.stringify({ version: 1, nodeAddress, reachedAt })}\n`
-  writeFileAtomic(join(stateDirectory, FILE), text, { mode: 0o600 })
+  writeJsonFile(join(stateDirectory, FILE), { version: 1, nodeAddress, reachedAt }, 0o700)
 }

@@ -5,10 +5,10 @@
  */
 import { join } from 'node:path'
 import { z } from 'zod'
-import { readStored, quarantineFile } from '../../datapath/linux/stored-file.ts'
+import { quarantineFile } from '../../datapath/linux/stored-file.ts'
 import type { Setting, SignedSetting } from '../../gossip/types.ts'
 import { replaceFileAtomic } from '../files/atomic-file.ts'
-import { errnoOf } from '../errors.ts'
+import { readJsonFile } from '../files/json-file.ts'
 
 const FILE = 'settings.json'
 const FORMAT = 1
@@ -30,16 +30,12 @@ export class SettingsFile {
 
   /** @returns the settings, and the reason if the file was ignored */
   async load(): Promise<[SignedSetting[], string?]> {
-    try {
-      const parsed = fileSchema.safeParse(jsonOf(readStored(this.#path, FILE_BYTES_MAX).toString()))
-      if (!parsed.success) throw new Error(`not a settings file in format version ${FORMAT}`)
-      return [parsed.data.settings]
-    } catch (error) {
-      if (errnoOf(error) === 'ENOENT') return [[]]
-      // Keep the file as a backup, because a newer version may have written it and may need it again.
-      quarantineFile(this.#path)
-      return [[], `ignoring ${this.#path}: ${error instanceof Error ? error.message : String(error)}`]
-    }
+    const what = `a settings file in format version ${FORMAT}`
+    const { value, problem } = readJsonFile(this.#path, FILE_BYTES_MAX, fileSchema, what)
+    if (problem === undefined) return [value?.settings ?? []]
+    // Keep the file as a backup, because a newer version may have written it and may need it again.
+    quarantineFile(this.#path)
+    return [[], problem]
   }
 
   /** @throws NodeError E_FILE_UNWRITABLE */
@@ -55,12 +51,4 @@ function fileText(settings: readonly Setting[]): string {
     signature: Buffer.from(signed.signature).toString('base64'),
   }))
   return `${JSON.stringify({ version: FORMAT, settings: list }, null, 1)}\n`
-}
-
-function jsonOf(text: string): unknown {
-  try {
-    return JSON.parse(text)
-  } catch {
-    throw new Error('invalid JSON')
-  }
 }
