@@ -44,7 +44,7 @@ const FOLDERS: Readonly<Record<string, readonly string[]>> = {
   'node/firewall': ['config'],
   'node/delivery': ['config', 'health'],
   'node/requests': ['config', 'health'],
-  'node/dns': ['config', 'addresses'],
+  'node/dns': ['config', 'files', 'addresses'],
   'node/wireguard': ['config', 'files'],
   'node/members': ['config', 'files'],
   'node/api': ['config', 'files', 'members'],

@@ -7,19 +7,24 @@
  *       secret "…";                          algorithm: hmac-sha256
  *     };                                     secret: …
  */
-import { closeSync, constants, fstatSync, openSync, readFileSync } from 'node:fs'
 import { parse } from 'yaml'
-import { NodeError, errnoOf, remedyForUnreadable } from '../errors.ts'
-import { decodeText, escapeInvisible } from '../text.ts'
+import { NodeError } from '../errors.ts'
+import { readKeyFile, type KeyFile } from '../files/private-file.ts'
+import { escapeInvisible } from '../text.ts'
 import { TSIG_ALGORITHMS, type TsigAlgorithm, type TsigKey } from './dns-messages.ts'
 
-const FILE_BYTES_MAX = 4_096
+const KEY_FILE: KeyFile = {
+  name: 'TSIG key',
+  bytesMax: 4_096,
+  codes: { missing: 'E_NAMES_KEY', exposed: 'E_NAMES_KEY', invalid: 'E_NAMES_KEY' },
+  afterExposure: 'replace the key on the name server',
+}
 const KEY_NAME = /^[\w-]{1,63}(?:\.[\w-]{1,63})*$/u
 const NAME_MAX = 253
 
 /** @throws NodeError E_NAMES_KEY, whose message never contains the secret */
 export function readTsigKeyFile(path: string): TsigKey {
-  const keys = keysIn(readText(path))
+  const keys = keysIn(readKeyFile(path, KEY_FILE))
   const [key, another] = keys
   if (key === undefined) throw new NodeError('E_NAMES_KEY', `${path} contains no TSIG key`)
   if (another !== undefined) {
@@ -90,33 +95,4 @@ function definedOnly(key: Record<keyof WrittenKey, string | undefined>): Written
 
 function isAlgorithm(name: string): name is TsigAlgorithm {
   return Object.hasOwn(TSIG_ALGORITHMS, name)
-}
-
-function readText(path: string): string {
-  let descriptor: number
-  try {
-    // Without O_NONBLOCK, opening a named pipe would block the daemon.
-    descriptor = openSync(path, constants.O_RDONLY | constants.O_NONBLOCK)
-  } catch (error) {
-    const errno = errnoOf(error) ?? 'error'
-    const what =
-      errno === 'ENOENT' ? `no TSIG key at ${escapeInvisible(path)}` : `cannot read the TSIG key ${path} (${errno})`
-    throw new NodeError('E_NAMES_KEY', what, { cause: error, ...remedyForUnreadable(errno) })
-  }
-  try {
-    // Check the open descriptor instead of the path, to avoid a race with a file replacement.
-    const stats = fstatSync(descriptor)
-    if (!stats.isFile()) throw new NodeError('E_NAMES_KEY', `${path} is not a regular file`)
-    if ((stats.mode & 0o077) !== 0) {
-      const bits = (stats.mode & 0o777).toString(8).padStart(4, '0')
-      throw new NodeError('E_NAMES_KEY', `${path} has mode ${bits}: other users can access it`, {
-        remedy: `chmod 600 ${path}; if other users may have read it, replace the key on the name server`,
-      })
-    }
-    if (stats.size > FILE_BYTES_MAX)
-      throw new NodeError('E_NAMES_KEY', `${path} is too large for a TSIG key (${stats.size} bytes)`)
-    return decodeText(readFileSync(descriptor))
-  } finally {
-    closeSync(descriptor)
-  }
 }

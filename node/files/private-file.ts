@@ -1,5 +1,5 @@
-/** Reads this node's secret files. They must be accessible only to their owner, and are never replaced silently. */
-import { closeSync, fstatSync, readFileSync } from 'node:fs'
+/** Reads secret files. They must be accessible only to their owner, and are never replaced silently. */
+import { closeSync, constants, fstatSync, openSync, readFileSync } from 'node:fs'
 import { dirname } from 'node:path'
 import {
   isOpenToOthers,
@@ -9,7 +9,8 @@ import {
   UntrustedFile,
 } from '../../datapath/linux/stored-file.ts'
 import type { ErrorCode } from '../error-codes.ts'
-import { NodeError, errnoOf } from '../errors.ts'
+import { errnoOf, NodeError, remedyForUnreadable } from '../errors.ts'
+import { decodeText, escapeInvisible } from '../text.ts'
 
 export interface PrivateFile {
   /** Path in the state directory. */
@@ -55,8 +56,8 @@ function read({ path, code, bytesMax, harm, afterRemoval, isNamed }: PrivateFile
       throw new UntrustedFile(`it is owned by user ${uid}`)
     }
     if (!stats.isFile()) throw new NodeError(code, `${path} is not a regular file`)
-    if ((mode & 0o077) !== 0) {
-      const bits = (mode & 0o777).toString(8).padStart(4, '0')
+    const bits = exposedMode(mode)
+    if (bits !== undefined) {
       throw new NodeError(code, `${path} has mode ${bits}: ${harm}`, {
         remedy: `chmod 600 ${path}, or remove the file if other users may have read it: ${afterRemoval}`,
       })
@@ -68,4 +69,50 @@ function read({ path, code, bytesMax, harm, afterRemoval, isNamed }: PrivateFile
   } finally {
     closeSync(descriptor)
   }
+}
+
+/** A key file that the operator supplies. Unlike a `PrivateFile`, it must exist and is never quarantined. */
+export interface KeyFile {
+  /** Name of the key in error messages, such as "cluster key". */
+  name: string
+  bytesMax: number
+  codes: Readonly<Record<'missing' | 'exposed' | 'invalid', ErrorCode>>
+  /** What to do if other users may have read the file. Inserted into the remedy. */
+  afterExposure: string
+}
+
+/** Reads the text of a key file. @throws NodeError with one of the given codes */
+export function readKeyFile(path: string, { name, bytesMax, codes, afterExposure }: KeyFile): string {
+  let descriptor: number
+  try {
+    // Open without blocking, because a named pipe would stall the daemon until a writer opens it.
+    descriptor = openSync(path, constants.O_RDONLY | constants.O_NONBLOCK)
+  } catch (error) {
+    const errno = errnoOf(error) ?? 'error'
+    const what =
+      errno === 'ENOENT' ? `no ${name} at ${escapeInvisible(path)}` : `cannot read the ${name} ${path} (${errno})`
+    throw new NodeError(codes.missing, what, { cause: error, ...remedyForUnreadable(errno) })
+  }
+  try {
+    // Check the open descriptor, because the path may point to a different file by now.
+    const stats = fstatSync(descriptor)
+    if (!stats.isFile()) throw new NodeError(codes.invalid, `${path} is not a regular file`)
+    const bits = exposedMode(stats.mode)
+    if (bits !== undefined) {
+      throw new NodeError(codes.exposed, `${path} has mode ${bits} and is accessible to other users`, {
+        remedy: `chmod 600 ${path}; if untrusted users may have read the file, ${afterExposure}`,
+      })
+    }
+    if (stats.size > bytesMax) {
+      throw new NodeError(codes.invalid, `${path} is too large for a ${name} (${stats.size} bytes)`)
+    }
+    return decodeText(readFileSync(descriptor))
+  } finally {
+    closeSync(descriptor)
+  }
+}
+
+/** Returns the permissions in octal, such as `0644`, if they give other users any access. */
+function exposedMode(mode: number): string | undefined {
+  return (mode & 0o077) === 0 ? undefined : (mode & 0o777).toString(8).padStart(4, '0')
 }

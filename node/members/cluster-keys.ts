@@ -3,22 +3,26 @@
  * Derives each key's display fingerprint and mDNS tag.
  *
  * A key file is identical on every node and must be readable only by its owner. Its format is defined in
- * gossip/links/cluster-key.ts. This file handles reading, permission checks and error messages.
+ * gossip/links/cluster-key.ts.
  */
 import { createHash, hkdfSync } from 'node:crypto'
 import type { Config } from '../config/keys.ts'
+import { readKeyFile, type KeyFile } from '../files/private-file.ts'
 import { mdnsTag } from './mdns-records.ts'
-import { closeSync, constants, fstatSync, openSync, readFileSync } from 'node:fs'
 import { parseClusterKey } from '../../gossip/links/cluster-key.ts'
-import { NodeError, errnoOf, remedyForUnreadable } from '../errors.ts'
-import { decodeText, escapeInvisible } from '../text.ts'
+import { NodeError } from '../errors.ts'
 
 export { generateClusterKey } from '../../gossip/links/cluster-key.ts'
 
 /** Fingerprint length. 32 bits distinguish a few keys without revealing anything useful about them. */
 const FINGERPRINT_DIGITS = 8
 const PROBE_KEY_BYTES = 16
-const FILE_BYTES_MAX = 1_024
+const KEY_FILE: KeyFile = {
+  name: 'cluster key',
+  bytesMax: 1_024,
+  codes: { missing: 'E_CLUSTER_KEY_MISSING', exposed: 'E_CLUSTER_KEY_EXPOSED', invalid: 'E_CLUSTER_KEY_INVALID' },
+  afterExposure: 'rotate the cluster key',
+}
 
 export interface ClusterKeys {
   /** Keys in the transport's format. The first is used for dialing. */
@@ -77,7 +81,7 @@ export interface ClusterKey {
  * @throws NodeError E_CLUSTER_KEY_MISSING, E_CLUSTER_KEY_EXPOSED or E_CLUSTER_KEY_INVALID; never shows the secret
  */
 export function readClusterKeyFile(path: string): ClusterKey {
-  const text = readText(path)
+  const text = readKeyFile(path, KEY_FILE)
   try {
     const swarmKey = parseClusterKey(text)
     const digits = Buffer.from(swarmKey).toString('latin1').split('\n').at(-1)!
@@ -85,41 +89,5 @@ export function readClusterKeyFile(path: string): ClusterKey {
   } catch (error) {
     const what = error instanceof Error ? error.message : 'cannot be read'
     throw new NodeError('E_CLUSTER_KEY_INVALID', `${path}: ${what}`, { cause: error })
-  }
-}
-
-function readText(path: string): string {
-  let descriptor: number
-  try {
-    // Open without blocking, because a named pipe would stall the daemon until a writer opens it.
-    descriptor = openSync(path, constants.O_RDONLY | constants.O_NONBLOCK)
-  } catch (error) {
-    const errno = errnoOf(error) ?? 'error'
-    const what =
-      errno === 'ENOENT'
-        ? `no cluster key at ${escapeInvisible(path)}`
-        : `cannot read the cluster key ${path} (${errno})`
-    throw new NodeError('E_CLUSTER_KEY_MISSING', what, { cause: error, ...remedyForUnreadable(errno) })
-  }
-  try {
-    // Check the open descriptor, because the path may point to a different file by now.
-    const stats = fstatSync(descriptor)
-    if (!stats.isFile()) throw new NodeError('E_CLUSTER_KEY_INVALID', `${path} is not a regular file`)
-    const { mode, size } = stats
-    if ((mode & 0o077) !== 0) {
-      const bits = (mode & 0o777).toString(8).padStart(4, '0')
-      throw new NodeError('E_CLUSTER_KEY_EXPOSED', `${path} has mode ${bits} and is accessible to other users`, {
-        remedy: `chmod 600 ${path}; if untrusted users may have read the file, rotate the cluster key`,
-      })
-    }
-    if (size > FILE_BYTES_MAX) {
-      throw new NodeError(
-        'E_CLUSTER_KEY_INVALID',
-        `${path} is ${size} bytes, but a cluster key file is under 100 bytes`,
-      )
-    }
-    return decodeText(readFileSync(descriptor))
-  } finally {
-    closeSync(descriptor)
   }
 }

@@ -78,7 +78,7 @@ describe('dpr config check', () => {
     chmodSync(names, 0o640)
     expect(await runDpr(['config', 'check', file])).toMatchObject({
       exitCode: 4,
-      stderr: [expect.stringContaining(`${names} has mode 0640: other users can access it; chmod 600 ${names}`)],
+      stderr: [expect.stringContaining(`${names} has mode 0640 and is accessible to other users; chmod 600 ${names}`)],
     })
   })
 

@@ -60,7 +60,7 @@ describe('a key', () => {
   })
 
   it('is rejected if other users can read it or it is missing', () => {
-    expect(() => read(BIND, 0o640)).toThrow(/mode 0640: other users can access it/u)
+    expect(() => read(BIND, 0o640)).toThrow(/mode 0640 and is accessible to other users/u)
     rmSync(path)
     expect(() => readTsigKeyFile(path)).toThrow(/no TSIG key at/u)
     expect(() => readTsigKeyFile(directory)).toThrow(/is not a regular file/u)
