@@ -30,6 +30,7 @@ import {
   writePathProbe,
   type PathProbe,
 } from '../packet/path-probe.ts'
+import { TokenBucket } from '../token-bucket.ts'
 import { PathHealth } from './path-health.ts'
 import {
   BY_IPIP,
@@ -112,8 +113,7 @@ interface Peer {
   readonly mtu: TunnelMtu
   /** Sequence number of the latest MTU probe. */
   sizeSequence: number
-  answerTokens: number
-  refilledMs: number
+  readonly replyLimit: TokenBucket
   hintedMs: number
 }
 
@@ -314,8 +314,7 @@ export class PathProber {
       ways: [undefined, undefined, undefined],
       mtu: new TunnelMtu(linkMtu),
       sizeSequence: 0,
-      answerTokens: ANSWERS_BURST,
-      refilledMs: nowMs,
+      replyLimit: new TokenBucket(ANSWERS_PER_SECOND, ANSWERS_BURST),
       hintedMs: -Infinity,
     }
     this.#peers.set(index, peer)
@@ -415,11 +414,7 @@ export class PathProber {
   }
 
   #answer(peer: Peer, published: number, nowMs: number): readonly OutgoingProbe[] {
-    const refill = ((nowMs - peer.refilledMs) / 1_000) * ANSWERS_PER_SECOND
-    peer.answerTokens = Math.min(ANSWERS_BURST, peer.answerTokens + Math.max(0, refill))
-    peer.refilledMs = nowMs
-    if (peer.answerTokens < 1) return this.#refuse()
-    peer.answerTokens--
+    if (!peer.replyLimit.take(nowMs)) return this.#refuse()
     const { flags, nonce, sequence, wireBytes } = this.#read
     const { routing } = this.#options
     const key = this.#keys[0]!

@@ -16,6 +16,7 @@
  * is expired.
  */
 import { COUNTER, DROP, MEMBERS_MAX } from '../counters.ts'
+import { TokenBucket } from '../token-bucket.ts'
 import { ENDED, FIN, FREE, type FlowTable, HALF_OPEN, LOCAL, RST } from './flow-table.ts'
 import { PROTOCOL_TCP, TCP_RST } from '../packet/ip-view.ts'
 import { EXISTING_RESET, type Routing } from './routing.ts'
@@ -56,10 +57,7 @@ export class DeadFlows {
   readonly #values: Float64Array
   readonly #packet: Packet
   readonly #kernel: KernelFlowTable | undefined
-  readonly #perSecond: number
-  readonly #burst: number
-  #tokens: number
-  #refilledMs = -Infinity
+  readonly #resetLimit: TokenBucket
   /**
    * Per node, the flows that are being reset: those of generation `#present`, and those of generations below `#former`.
    * 0 means none.
@@ -88,9 +86,7 @@ export class DeadFlows {
     this.#choice = choice
     this.#values = values
     this.#packet = packet
-    this.#perSecond = perSecond
-    this.#burst = Math.max(1, perSecond * BURST_SHARE)
-    this.#tokens = this.#burst
+    this.#resetLimit = new TokenBucket(perSecond, Math.max(1, perSecond * BURST_SHARE))
   }
 
   /** Starts a table scan if the new snapshot declares another backend node dead, or closes the node IP. */
@@ -243,14 +239,8 @@ export class DeadFlows {
 
   /** Takes a token from the RST rate limiter. Returns false if none is left. */
   #take(nowMs: number): boolean {
-    const refill = (Math.max(0, nowMs - this.#refilledMs) / 1_000) * this.#perSecond
-    this.#tokens = Math.min(this.#burst, this.#tokens + refill)
-    this.#refilledMs = nowMs
-    if (this.#tokens < 1) {
-      this.#values[COUNTER.resetsLimited]!++
-      return false
-    }
-    this.#tokens--
-    return true
+    if (this.#resetLimit.take(nowMs)) return true
+    this.#values[COUNTER.resetsLimited]!++
+    return false
   }
 }

@@ -16,6 +16,7 @@
  * Stateless services route by hash and have no flow misses.
  */
 import { COUNTER } from '../counters.ts'
+import { TokenBucket } from '../token-bucket.ts'
 import { ENDED, FIN, HALF_OPEN, LOCAL, RST, type FlowTable } from './flow-table.ts'
 import { PROTOCOL_TCP } from '../packet/ip-view.ts'
 import { FLOW_MISSES_ASK, FLOW_MISSES_HOLD, FLOW_MISSES_PREVIOUS, FLOW_MISSES_WAIT, type Routing } from './routing.ts'
@@ -254,10 +255,7 @@ export class FlowLookups {
   /** Table slots whose lookups have not yet been sent to the main thread. */
   readonly #queue = new Int32Array(QUEUE_MAX)
   #queued = 0
-  #perMs = 0
-  #tokensMax = 0
-  #tokens = Infinity
-  #filledMs = 0
+  readonly #limit = new TokenBucket(0, Infinity)
 
   constructor(perSecond = LOOKUPS_PER_SECOND_MIN) {
     this.setRate(perSecond)
@@ -265,9 +263,7 @@ export class FlowLookups {
 
   /** Sets the lookup rate limit. `perSecond` is this worker's share of the node's limit. */
   setRate(perSecond: number): void {
-    this.#perMs = perSecond / 1_000
-    this.#tokensMax = Math.max(1, perSecond * LOOKUP_BURST_SHARE)
-    this.#tokens = Math.min(this.#tokens, this.#tokensMax)
+    this.#limit.setRate(perSecond, Math.max(1, perSecond * LOOKUP_BURST_SHARE))
   }
 
   /** Number of lookups not yet sent to the main thread. */
@@ -300,7 +296,7 @@ export class FlowLookups {
     if (missPolicy !== LOOKUP_PENDING || (at >= 0 && this.#state[at] !== ABSENT && !this.#isDueAgain(at, nowMs))) {
       return missPolicy
     }
-    this.#spend(nowMs)
+    this.#limit.take(nowMs)
     const left = at >= 0 && this.#state[at] === ASKED ? this.#retries[at]! - 1 : retries
     if (at < 0) at = this.#slotToReuse(hash)
     this.#client[at] = client
@@ -334,7 +330,7 @@ export class FlowLookups {
           : LOOKUP_TIMED_OUT
       }
     }
-    return this.#queued < QUEUE_MAX && this.#tokensAt(nowMs) >= 1 ? LOOKUP_PENDING : LOOKUP_RATE_LIMITED
+    return this.#queued < QUEUE_MAX && this.#limit.has(nowMs) ? LOOKUP_PENDING : LOOKUP_RATE_LIMITED
   }
 
   /**
@@ -422,16 +418,7 @@ export class FlowLookups {
   /** True if a pending lookup is due for a retry. A peer may have the flow by now. */
   #isDueAgain(at: number, nowMs: number): boolean {
     const isOld = this.#state[at] === ASKED && nowMs - this.#sinceMs[at]! >= LOOKUP_TIMEOUT_MS
-    return isOld && this.#queued < QUEUE_MAX && this.#tokensAt(nowMs) >= 1
-  }
-
-  #tokensAt(nowMs: number): number {
-    return Math.min(this.#tokensMax, this.#tokens + Math.max(0, nowMs - this.#filledMs) * this.#perMs)
-  }
-
-  #spend(nowMs: number): void {
-    this.#tokens = this.#tokensAt(nowMs) - 1
-    this.#filledMs = nowMs
+    return isOld && this.#queued < QUEUE_MAX && this.#limit.has(nowMs)
   }
 }
 

@@ -18,6 +18,7 @@ import {
   replaceQuoted,
 } from '../packet/nat.ts'
 import type { FlowMirror } from '../kernel/state/flow-mirror.ts'
+import { TokenBucket } from '../token-bucket.ts'
 import { SendBatch } from './send-batch.ts'
 import { put16, put32, u32 } from '../packet/bytes.ts'
 import { IPV6_RESET_BYTES, RESET_BYTES, type ResetKind, writeIpv6Reset, writeReset } from '../packet/reset.ts'
@@ -356,9 +357,7 @@ class RawTransmitter {
   readonly #ipv6 = new SendBatch(NAMED_MAX, SOCKADDR_IN6_BYTES)
   #cutCount = 0
   #outerId: number
-  readonly #icmpPerSecond: number
-  #icmpTokens: number
-  #icmpRefilledMs = 0
+  readonly #icmpLimit: TokenBucket
 
   /** @param flushAll sends all queued packets, including these batches, and then calls `sent` */
   constructor(options: RawTransmitterOptions, flushAll: () => void) {
@@ -368,8 +367,7 @@ class RawTransmitter {
     this.#nodeAddress = nodeAddress
     this.#flushAll = flushAll
     this.#tap = options
-    this.#icmpPerSecond = icmpPerSecond
-    this.#icmpTokens = icmpPerSecond
+    this.#icmpLimit = new TokenBucket(icmpPerSecond, icmpPerSecond)
     // Stagger the workers' IP IDs, so that two fragmentable packets to one peer do not get the same ID (RFC 6864, 4.3).
     this.#outerId = Math.floor(share * 0xffff) + 1
   }
@@ -488,11 +486,7 @@ class RawTransmitter {
   tooBig(slot: Uint8Array, slotAddress: number, mtu: number, nowMs: number): void {
     const { packet } = this.#core
     this.#values[DROP['mtu-exceeded']]!++
-    const refill = ((nowMs - this.#icmpRefilledMs) / 1_000) * this.#icmpPerSecond
-    this.#icmpTokens = Math.min(this.#icmpPerSecond, this.#icmpTokens + Math.max(0, refill))
-    this.#icmpRefilledMs = nowMs
-    if (this.#icmpTokens < 1) return
-    this.#icmpTokens--
+    if (!this.#icmpLimit.take(nowMs)) return
     this.#values[COUNTER.icmpSent]!++
     if (!packet.isReply && this.#core.routing.isAlias(packet.source)) {
       this.#tooBigForOwnReply(slot, mtu)
