@@ -14,6 +14,7 @@ import { type EndedFlows, ENDED_WORDS } from '../../datapath/rules/ended-flows.t
 import { type FlowTransfer, type MemberNumber, tuplesAt } from '../../datapath/rules/handoff-flows.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import { CannotAnswer, ACK_BYTES } from './flow-messages.ts'
+import { PeerQuota } from './peer-quota.ts'
 
 const VERSION = 1
 const HEADER_BYTES = 4
@@ -131,7 +132,7 @@ export class FlowEndReceiver {
   received = 0
   readonly #options: FlowEndReceiverOptions
   /** Remaining per-second quota of flows for each peer. */
-  readonly #allowances = new Map<string, { left: number; untilMs: number }>()
+  readonly #quota = new PeerQuota(() => RECEIVED_PER_SECOND_MAX)
 
   constructor(options: FlowEndReceiverOptions) {
     this.#options = options
@@ -144,19 +145,10 @@ export class FlowEndReceiver {
   async receive(from: string, flows: EndedFlows): Promise<Uint8Array> {
     const member = this.#options.indexOf(from)
     if (member === undefined) throw new CannotAnswer('no flows were redirected to the sender')
-    if (!this.#allows(from, flows.length / ENDED_WORDS)) throw new CannotAnswer('flow rate limit exceeded')
+    if (!this.#quota.take(from, flows.length / ENDED_WORDS, this.#options.now()))
+      throw new CannotAnswer('flow rate limit exceeded')
     this.received += await this.#options.handoff.end(flows, member, Infinity)
     return new Uint8Array()
-  }
-
-  #allows(from: string, count: number): boolean {
-    const nowMs = this.#options.now()
-    for (const [id, { untilMs }] of this.#allowances) if (untilMs <= nowMs) this.#allowances.delete(id)
-    const allowance = this.#allowances.get(from) ?? { left: RECEIVED_PER_SECOND_MAX, untilMs: nowMs + 1_000 }
-    if (allowance.left < count) return false
-    allowance.left -= count
-    this.#allowances.set(from, allowance)
-    return true
   }
 }
 

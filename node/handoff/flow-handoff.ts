@@ -51,6 +51,7 @@ import { SUBSCRIPTION_MS, NewFlowNotifier } from './new-flow-notifier.ts'
 import { type AskedFlows, FlowLookup, TOPIC_WHO } from './flow-lookup.ts'
 import { OwnFlows, SocketLists } from './own-flows.ts'
 import { flowMissAction, PreviousVipOwners, type NeighborProber } from './flow-miss-action.ts'
+import { PeerQuota } from './peer-quota.ts'
 import { PullTracker, type Pull } from './pull-tracker.ts'
 import { PulledClaims } from './pulled-claims.ts'
 import { IdleFlows } from './idle-flows.ts'
@@ -131,7 +132,7 @@ export class FlowHandoff {
   readonly #claims = new Map<string, PulledClaims>()
   /** Start time and progress of each running flow sync, by address. */
   readonly #inProgress = new Map<string, { sinceMs: number; flows: number; members: number }>()
-  readonly #lateAllowances = new Map<string, { left: number; untilMs: number }>()
+  readonly #lateQuota = new PeerQuota(() => LATE_PER_SECOND_MAX)
   #members: readonly Member[] = []
   #seenVersion = -1
   #treatments = ''
@@ -558,7 +559,8 @@ export class FlowHandoff {
     }
     if (!this.#pulls.isAskedOf(address, from, LATE_ACCEPT_MS, this.#options.now()))
       throw new CannotAnswer('the flow sync has already ended')
-    if (!this.#allowsLate(from, page.flows.length)) throw new CannotAnswer('flow rate limit exceeded')
+    if (!this.#lateQuota.take(from, page.flows.length, this.#options.now()))
+      throw new CannotAnswer('flow rate limit exceeded')
     // Accept only half-open flows. Established flows were covered by the pull.
     const begun = { ...page, flows: page.flows.filter(({ state }) => state === HALF_OPEN) }
     const { flows, refused } = acceptedFlows(begun, this.#belief(address, from, this.#options.now(), false))
@@ -566,16 +568,6 @@ export class FlowHandoff {
     this.counters.flowsRefused += refused + page.flows.length - begun.flows.length
     await this.#options.datapath.transfer.take((await this.#claims.get(address)?.admit(flows)) ?? flows)
     return new Uint8Array()
-  }
-
-  #allowsLate(from: string, count: number): boolean {
-    const nowMs = this.#options.now()
-    for (const [id, { untilMs }] of this.#lateAllowances) if (untilMs <= nowMs) this.#lateAllowances.delete(id)
-    const allowance = this.#lateAllowances.get(from) ?? { left: LATE_PER_SECOND_MAX, untilMs: nowMs + 1_000 }
-    if (allowance.left < count) return false
-    allowance.left -= count
-    this.#lateAllowances.set(from, allowance)
-    return true
   }
 
   #isMember(id: string): boolean {

@@ -20,6 +20,7 @@ import type { Topic } from '../../gossip/topic.ts'
 import { UNDECIDED_MAX_MS } from '../constants.ts'
 import { type Dispute, FlowClaims, FlowDisputes } from './flow-disputes.ts'
 import { CannotAnswer, type Asking } from './flow-messages.ts'
+import { PeerQuota } from './peer-quota.ts'
 import { ResponseBarrier } from './response-barrier.ts'
 import {
   FLOW_IS_HERE,
@@ -142,7 +143,7 @@ export class FlowLookup {
   #lateMs = -Infinity
   readonly #options: FlowLookupOptions
   /** Remaining per-second lookup quota of each peer, in flows. */
-  readonly #allowances = new Map<string, { left: number; untilMs: number }>()
+  readonly #quota = new PeerQuota(() => 2 * this.#perSecond())
   readonly #waiting: Asked[] = []
   #waitingFlows = 0
   /** Lookup slots in use. Each is a function that frees its slot early if a full batch is queued. */
@@ -250,7 +251,8 @@ export class FlowLookup {
       if (!isKnown(publishedOf(flows, i)))
         throw new CannotAnswer('this node has not loaded the flows for that address yet')
     }
-    if (!this.#allows(from, tupleCount(flows))) throw new CannotAnswer('lookup rate limit exceeded')
+    if (!this.#quota.take(from, tupleCount(flows), this.#options.now()))
+      throw new CannotAnswer('lookup rate limit exceeded')
     this.counters.heard += tupleCount(flows)
     const [words, sequences] = await Promise.all([
       handoff.endHere(flows, indexOf(from)),
@@ -387,16 +389,6 @@ export class FlowLookup {
   /** Per-node lookup limit, in flows per second. */
   #perSecond(): number {
     return lookupsPerSecond(this.#options.livePeers().length + 1)
-  }
-
-  #allows(from: string, count: number): boolean {
-    const nowMs = this.#options.now()
-    for (const [id, { untilMs }] of this.#allowances) if (untilMs <= nowMs) this.#allowances.delete(id)
-    const allowance = this.#allowances.get(from) ?? { left: 2 * this.#perSecond(), untilMs: nowMs + 1_000 }
-    if (allowance.left < count) return false
-    allowance.left -= count
-    this.#allowances.set(from, allowance)
-    return true
   }
 }
 
