@@ -2,6 +2,7 @@
  * Validators (type, range, length) for single fields received from peers. Each returns true if the value is acceptable,
  * so a parser is a list of validator calls.
  */
+import { isIPv4 } from 'node:net'
 
 /** Maximum incarnation or version number. Leaves headroom to jump past any value that an attacker claims. */
 export const VERSION_MAX = 2 ** 48
@@ -57,9 +58,7 @@ export function escapeToken(text: string): string {
 }
 
 export function isIpv4(value: unknown): value is string {
-  if (typeof value !== 'string' || value.length > 15) return false
-  const parts = value.split('.')
-  return parts.length === 4 && parts.every((part) => /^(0|[1-9]\d{0,2})$/.test(part) && Number(part) <= 255)
+  return typeof value === 'string' && value.length <= 15 && isIPv4(value)
 }
 
 export function isMac(value: unknown): value is string {

@@ -7,9 +7,9 @@ import { Readable } from 'node:stream'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Datapath } from '../../datapath/datapath.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
+import { formatIpv4 } from '../../datapath/packet/bytes.ts'
 import { pagesOf, type FlowFilter, type FlowPage } from '../../datapath/rules/flow-query.ts'
 import type { FlowTuple } from '../../datapath/rules/flow-trace.ts'
-import { formatAddress } from '../config/ipv4.ts'
 import { formatIpv6, parseIpv6 } from '../../datapath/packet/ip-text.ts'
 import { isIpv6Number } from '../../datapath/packet/ipv6-number.ts'
 import type { MemberDirectory } from '../control/member-directory.ts'
@@ -344,7 +344,7 @@ function filterOf(request: FlowsRequest, directory: MemberDirectory): FlowFilter
 const UNKNOWN = '::'
 
 function clientText({ client, ipv6 }: Row, { clientIpv6 }: FlowsRequest): string {
-  if (!isIpv6Number(client)) return formatAddress(client)
+  if (!isIpv6Number(client)) return formatIpv4(client)
   const text = ipv6 === undefined ? UNKNOWN : formatIpv6(ipv6)
   return text === UNKNOWN && clientIpv6?.prefixLength === 128 ? clientIpv6.address : text
 }

@@ -2,10 +2,10 @@
  * Builds the response to `GET /v1/trace` from the datapath's trace, adding node names and peer details from the cluster
  * state. Does no I/O.
  */
+import { formatIpv4 } from '../../datapath/packet/bytes.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { FlowTrace, TracedPacket, TracedMember, TracedVerdict } from '../../datapath/rules/flow-trace.ts'
 import type { PathJson, TracedPacketJson, TracedMemberJson, TraceJson, VerdictJson } from './control-api.ts'
-import { formatAddress } from '../config/ipv4.ts'
 import type { DirectoryEntry, MemberDirectory } from '../control/member-directory.ts'
 import type { ClusterState } from '../control/cluster-state.ts'
 import type { FlowEnd, TraceRequest } from './flow-request.ts'
@@ -25,7 +25,7 @@ export interface TraceContext {
 
 export function traceJson(request: TraceRequest, trace: FlowTrace, context: TraceContext): TraceJson {
   const { directory, steering, clusterState, paths } = context
-  const address = request.published.ipv6 ?? formatAddress(request.published.address)
+  const address = request.published.ipv6 ?? formatIpv4(request.published.address)
   const row = directory.rowOf(address)
   const vipOwners = row?.vipOwners.map(({ record }) => record.name) ?? []
   const { entry, table, atMs } = trace
@@ -95,7 +95,7 @@ export function traceJson(request: TraceRequest, trace: FlowTrace, context: Trac
 }
 
 function endpointOf({ address, port, ipv6 }: FlowEnd): string {
-  return flowEndText(ipv6 ?? formatAddress(address), port)
+  return flowEndText(ipv6 ?? formatIpv4(address), port)
 }
 
 /** Formats an address and port: `10.9.0.9:40000` or `[2001:db8::9]:40000`. */

@@ -2,6 +2,7 @@
  * Cluster queries: sends a request to all nodes in parallel and merges the responses within a second or two. A node
  * that is down, too slow or too old does not block the result, and is listed with the reason.
  */
+import { formatIpv4 } from '../../datapath/packet/bytes.ts'
 import type { Membership } from '../../gossip/types.ts'
 import type {
   ClusterEventJson,
@@ -18,7 +19,6 @@ import type {
 } from '../api/control-api.ts'
 import { flowsRequest, traceRequest, type FlowsRequest, type SortKey, type QueryParams } from '../api/flow-request.ts'
 import { nearest } from '../config/did-you-mean.ts'
-import { formatAddress } from '../config/ipv4.ts'
 import { NodeError, errnoOf } from '../errors.ts'
 import { TOO_OLD } from '../format.ts'
 import { HistorySum } from './history.ts'
@@ -152,7 +152,7 @@ export class ClusterQuery {
   /** @throws NodeError like `history`, and E_USAGE for an invalid flow */
   async trace({ host, ...flow }: QueryParams): Promise<ClusterTraceJson> {
     const { published } = traceRequest(flow)
-    const address = published.ipv6 ?? formatAddress(published.address)
+    const address = published.ipv6 ?? formatIpv4(published.address)
     const { addresses, name } = this.#of.status()
     const { announcer: vipOwner = null, anycast = [] } = addresses.find((one) => one.address === address) ?? {}
     // With anycast, routers may send the flow to any node that announces the VIP.

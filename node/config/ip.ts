@@ -2,8 +2,9 @@
  * IPv4 and IPv6 addresses and CIDR blocks, for VIPs and client addresses. IPv4 is a number as in ipv4.ts and IPv6 is a
  * bigint, so the type identifies the address family and `<` sorts IPv4 first. IPv6 text follows RFC 5952.
  */
+import { formatIpv4 } from '../../datapath/packet/bytes.ts'
 import { formatIpv6, parseIpv6 } from '../../datapath/packet/ip-text.ts'
-import { blockOf as ipv4BlockOf, coveringBlock, formatAddress, parseAddress, type Block } from './ipv4.ts'
+import { blockOf as ipv4BlockOf, parseAddress, type Block } from './ipv4.ts'
 
 export type Ip = number | bigint
 
@@ -26,7 +27,7 @@ export function parseIp(text: string): Ip | undefined {
 }
 
 export function formatIp(address: Ip): string {
-  if (typeof address === 'number') return formatAddress(address)
+  if (typeof address === 'number') return formatIpv4(address)
   return formatIpv6(Buffer.from(address.toString(16).padStart(IPV6_BITS / 4, '0'), 'hex'))
 }
 
@@ -64,14 +65,14 @@ export function isIn(block: IpBlock, address: Ip): boolean {
 
 /** Returns, for each address family present, the smallest block that contains all addresses of that family. */
 export function coveringBlocks(addresses: readonly Ip[]): IpBlock[] {
-  const ipv4 = addresses.filter((address) => typeof address === 'number')
-  const ipv6 = addresses.filter((address) => typeof address === 'bigint')
-  let prefixLength = IPV6_BITS
-  while (!ipv6.every((address) => isIn(ipBlockOf(ipv6[0]!, prefixLength), address))) prefixLength--
-  return [
-    ...(ipv4.length > 0 ? [coveringBlock(ipv4)] : []),
-    ...(ipv6.length > 0 ? [ipBlockOf(ipv6[0]!, prefixLength)] : []),
-  ]
+  return ['number', 'bigint'].flatMap((type) => {
+    const family = addresses.filter((address) => typeof address === type)
+    const [first] = family
+    if (first === undefined) return []
+    let prefixLength = bitsOf(first)
+    while (!family.every((address) => isIn(ipBlockOf(first, prefixLength), address))) prefixLength--
+    return [ipBlockOf(first, prefixLength)]
+  })
 }
 
 function bitsOf(address: Ip): number {

@@ -15,8 +15,7 @@ import {
 } from '../../datapath/linux/links.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
-import { canonicalIp, isIn, parseIp, parseIpBlock } from '../config/ip.ts'
-import { blockOf, formatBlock, parsePrefix } from '../config/ipv4.ts'
+import { canonicalIp, formatIpBlock, ipBlockOf, isIn, parseIp, parseIpBlock } from '../config/ip.ts'
 import type { Config } from '../config/keys.ts'
 import { hostAddress, isPlaceholder } from '../config/placeholder.ts'
 import { WORKERS_MAX } from '../config/values.ts'
@@ -292,7 +291,7 @@ function readFact(path: string): string {
 }
 
 function cidrOf({ address, prefixLength }: KernelAddress): string {
-  return formatBlock(blockOf(parsePrefix(`${address}/${prefixLength}`)!.address, prefixLength))
+  return formatIpBlock(ipBlockOf(parseIp(address)!, prefixLength))
 }
 
 /** Lists addresses as `eth0 10.1.0.1/24, lan1 10.2.0.1/24` */

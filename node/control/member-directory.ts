@@ -2,10 +2,10 @@
  * Maps the numbers in flow entries to node names and service addresses, and maps names from user input back to numbers.
  * Pure.
  */
+import { formatIpv4 } from '../../datapath/packet/bytes.ts'
 import { isIpv6Number } from '../../datapath/packet/ipv6-number.ts'
 import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { nearest } from '../config/did-you-mean.ts'
-import { formatAddress } from '../config/ipv4.ts'
 import { shownAddress } from '../addresses/claims.ts'
 import { NodeError } from '../errors.ts'
 import type { KnownMember, ClusterState } from './cluster-state.ts'
@@ -43,7 +43,7 @@ export class MemberDirectory {
         .filter(({ address, own }) => isIpv6Text(address) || own !== undefined)
         .map((one) => [ipNumber(one.address), shownAddress(one)]),
     )
-    return this.#shown.get(number) ?? (isIpv6Number(number) ? undefined : formatAddress(number))
+    return this.#shown.get(number) ?? (isIpv6Number(number) ? undefined : formatIpv4(number))
   }
 
   /** Finds a service address by its display text. */

@@ -3,11 +3,12 @@
  * destination address that its connections can have.
  */
 import { readFile } from 'node:fs/promises'
+import { isIn } from '../config/ip.ts'
 import type { Config } from '../config/keys.ts'
 import { hostAddress } from '../config/placeholder.ts'
 import { isInstanceAlive } from '../daemon/single-instance.ts'
 import { formatIpv6, isIpv6Text } from '../../datapath/packet/ip-text.ts'
-import { contains, parseAddress, parseBlock } from '../config/ipv4.ts'
+import { parseAddress, parseBlock } from '../config/ipv4.ts'
 import { servedFamilies, type AddressConfig, type ServedFamily } from './client-addresses.ts'
 import { mayBeTranslated, type FirewallTable } from '../firewall/rules.ts'
 import { ok, orOk, problem, warning, type CheckResult } from './check.ts'
@@ -137,7 +138,7 @@ function coversCluster(
 ): boolean {
   const ranges = publishedRanges.flatMap((range) => parseBlock(range) ?? [])
   const own = published.filter((address) => parseAddress(address) !== undefined)
-  const listed = here.filter((address) => ranges.some((range) => contains(range, parseAddress(address)!)))
+  const listed = here.filter((address) => ranges.some((range) => isIn(range, parseAddress(address)!)))
   const possible = ranges.reduce((sum, { prefixLength }) => sum + 2 ** (32 - prefixLength), 0)
   return own.every((address) => here.includes(address)) && listed.length >= Math.min(possible, own.length + 1)
 }

@@ -1,15 +1,7 @@
 import * as fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import {
-  blockOf,
-  contains,
-  coveringBlock,
-  formatAddress,
-  formatBlock,
-  isUnicast,
-  parseAddress,
-  parseBlock,
-} from '../../../node/config/ipv4.ts'
+import { coveringBlocks, formatIpBlock, isIn } from '../../../node/config/ip.ts'
+import { blockOf, isUnicast, parseAddress, parseBlock, type Block } from '../../../node/config/ipv4.ts'
 
 const address = fc.integer({ min: 0, max: 0xffffffff })
 const SEEDED = { seed: 4, numRuns: 500 }
@@ -30,15 +22,6 @@ describe('addresses', () => {
     ['', undefined],
   ])('"%s" is %s', (text, number) => {
     expect(parseAddress(text)).toBe(number)
-  })
-
-  test('formatting and parsing round-trip', () => {
-    fc.assert(
-      fc.property(address, (number) => {
-        expect(parseAddress(formatAddress(number))).toBe(number)
-      }),
-      SEEDED,
-    )
   })
 
   test.each<[text: string, unicast: boolean]>([
@@ -72,7 +55,7 @@ describe('blocks', () => {
   ])('"%s" is a block: %s', (text, valid) => {
     const block = parseBlock(text)
     expect(block !== undefined).toBe(valid)
-    if (block !== undefined) expect(formatBlock(block)).toBe(text)
+    if (block !== undefined) expect(formatIpBlock(block)).toBe(text)
   })
 
   test('a block contains its address, but not the address after its end', () => {
@@ -80,8 +63,8 @@ describe('blocks', () => {
       fc.property(address, fc.integer({ min: 1, max: 32 }), (number, prefixLength) => {
         const block = blockOf(number, prefixLength)
         const next = block.base + 2 ** (32 - prefixLength)
-        expect(contains(block, number)).toBe(true)
-        if (next <= 0xffffffff) expect(contains(block, next)).toBe(false)
+        expect(isIn(block, number)).toBe(true)
+        if (next <= 0xffffffff) expect(isIn(block, next)).toBe(false)
       }),
       SEEDED,
     )
@@ -90,8 +73,8 @@ describe('blocks', () => {
   test('the covering block contains all addresses, and neither of its halves does', () => {
     fc.assert(
       fc.property(fc.array(address, { minLength: 1, maxLength: 5 }), (numbers) => {
-        const { base, prefixLength } = coveringBlock(numbers)
-        const inside = (length: number, at: number) => numbers.every((number) => contains(blockOf(at, length), number))
+        const { base, prefixLength } = coveringBlocks(numbers)[0] as Block
+        const inside = (length: number, at: number) => numbers.every((number) => isIn(blockOf(at, length), number))
         expect(inside(prefixLength, base)).toBe(true)
         if (prefixLength < 32) {
           expect(inside(prefixLength + 1, base)).toBe(false)

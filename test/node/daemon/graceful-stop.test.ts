@@ -3,8 +3,8 @@ import { mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
+import { formatIpv4 } from '../../../datapath/packet/bytes.ts'
 import type { SocketScope } from '../../../datapath/rules/local-sockets.ts'
-import { formatAddress } from '../../../node/config/ipv4.ts'
 import { readBootId } from '../../../node/control/host-facts.ts'
 import { isHostShuttingDown, ClientResets } from '../../../node/daemon/graceful-stop.ts'
 
@@ -20,7 +20,7 @@ function host({ isEnding = false, bootId = readBootId(), count = { ended: 3, lef
   const said: string[] = []
   const end = async ({ addresses, servicePorts }: SocketScope) => {
     if (throws) throw new Error('no netlink')
-    ended.push([...addresses].map(formatAddress).join(' '), [...servicePorts].join(' '))
+    ended.push([...addresses].map(formatIpv4).join(' '), [...servicePorts].join(' '))
     return count
   }
   const log = {
