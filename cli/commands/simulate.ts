@@ -3,11 +3,11 @@ import { accessSync, constants, statSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { Command, Flags } from '@oclif/core'
 import type { SimulationSpec } from '../../lab/simulate/spec.ts'
+import { POLICY_NAMES } from '../../node/config/keys.ts'
 import { NodeError } from '../../node/errors.ts'
 import { milliseconds, namesOf, share, wholeNumber } from '../quantities.ts'
 
 const NETWORKS = ['streams', 'datagrams'] as const satisfies readonly SimulationSpec['network'][]
-const POLICIES = ['above-average', 'ring', 'hash', 'router', 'local'] as const satisfies SimulationSpec['policies']
 const ARRIVALS = ['uniform', 'skewed', 'one', 'none'] as const satisfies readonly SimulationSpec['arrivals'][]
 
 export default class Simulate extends Command {
@@ -71,7 +71,7 @@ export default class Simulate extends Command {
       latencyMs: milliseconds('latency', flags.latency),
       loss: share('loss', flags.loss),
       arrivals: flags.arrivals,
-      policies: namesOf('policy', flags.policy, POLICIES),
+      policies: namesOf('policy', flags.policy, POLICY_NAMES),
       kill: wholeNumber('kill', flags.kill),
       crash: wholeNumber('crash', flags.crash),
       stallMs: milliseconds('stall', flags.stall),

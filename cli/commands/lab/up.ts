@@ -1,12 +1,12 @@
 /** `dpr lab up`: starts a test cluster in network namespaces, which runs until `dpr lab down`. */
 import { Command, Flags } from '@oclif/core'
 import type { LabSpec } from '../../../lab/spec.ts'
+import { POLICY_NAMES } from '../../../node/config/keys.ts'
 import { calledAs } from '../../called-as.ts'
 import { endSignal } from './end-signal.ts'
 import { renderLab } from './render-lab.ts'
 import { nameFlag } from './name-flag.ts'
 
-const POLICIES = ['above-average', 'ring', 'hash', 'router', 'local'] as const satisfies readonly LabSpec['policy'][]
 const DATAPATHS = ['auto', 'bpf', 'tun'] as const satisfies readonly LabSpec['datapath'][]
 const ADDRESSING = ['auto', 'mac', 'ipip', 'nat'] as const satisfies readonly LabSpec['addressing'][]
 const FAMILIES = ['4', '6', 'both'] as const satisfies readonly LabSpec['family'][]
@@ -29,7 +29,7 @@ export default class LabUp extends Command {
     name: nameFlag,
     segments: Flags.integer({ summary: 'L2 segments', default: 2 }),
     'hosts-per-segment': Flags.integer({ summary: 'hosts on each segment', default: 2 }),
-    policy: Flags.option({ options: POLICIES })({ summary: 'balancing policy' }),
+    policy: Flags.option({ options: POLICY_NAMES })({ summary: 'balancing policy' }),
     'load-source': Flags.option({ options: ['flows', 'requests'] as const })({
       summary: 'load metric to balance; default: flows (dpr init configures requests)',
     }),
