@@ -7,6 +7,7 @@ import { networkInterfaces } from 'node:os'
 import { Mapping } from '../kernel/loader/bpf-maps.ts'
 import { boottimeMs, close, interfaceIndex } from '../linux/libc.ts'
 import type { ProbedConnection } from '../linux/client-prober.ts'
+import { swap32 } from '../packet/bytes.ts'
 import { ipNumber, parseIpv6 } from '../packet/ip-text.ts'
 import { type SocketTranslations, TCP_ESTABLISHED } from '../rules/local-sockets.ts'
 import { attachedMaps } from './filters.ts'
@@ -170,8 +171,8 @@ export class TranslationTable implements SocketTranslations {
   #bucketOf(client: number, ports: number): number {
     const { view } = this.state
     const seed = view.getUint32(DELIVERY.seed, true)
-    let hash = Math.imul(swapBytes(client) ^ seed, 0xcc9e_2d51)
-    hash = Math.imul((hash ^ (hash >>> 15)) + swapBytes(ports), 0x85eb_ca6b)
+    let hash = Math.imul(swap32(client) ^ seed, 0xcc9e_2d51)
+    hash = Math.imul((hash ^ (hash >>> 15)) + swap32(ports), 0x85eb_ca6b)
     hash = Math.imul((hash ^ (hash >>> 13)) + seed, 0xc2b2_ae35)
     return (hash >>> view.getUint32(DELIVERY.bucket_shift, true)) * NAT_BUCKET.bytes
   }
@@ -203,8 +204,4 @@ export function atSocket(
 
 function withClientPort(ports: number, clientPort: number): number {
   return ((clientPort << 16) | (ports & 0xffff)) >>> 0
-}
-
-function swapBytes(word: number): number {
-  return (word << 24) | ((word & 0xff00) << 8) | ((word >>> 8) & 0xff00) | (word >>> 24)
 }

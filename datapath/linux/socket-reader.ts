@@ -3,6 +3,7 @@
  * containers from conntrack (conntrack.ts) and keeps statistics.
  */
 import { open } from 'node:fs/promises'
+import { swap32 } from '../packet/bytes.ts'
 import { SocketList, type LocalSockets, type SocketScope, type SocketTranslations } from '../rules/local-sockets.ts'
 import { Conntrack } from './conntrack.ts'
 import { boottimeMs } from './libc.ts'
@@ -146,8 +147,7 @@ export function readLine(line: string, list: SocketList): void {
 function addressOf(hex: string): number | undefined {
   const word = hex.startsWith(MAPPED_PREFIX) ? hex.slice(MAPPED_PREFIX.length) : hex
   if (word.length !== 8) return undefined
-  const little = parseInt(word, 16)
-  return (((little & 255) << 24) | ((little & 0xff00) << 8) | ((little >>> 8) & 0xff00) | (little >>> 24)) >>> 0
+  return swap32(parseInt(word, 16)) >>> 0
 }
 
 async function readFileInto(list: SocketList, path: string): Promise<void> {

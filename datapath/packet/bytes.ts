@@ -20,6 +20,11 @@ export function put32(bytes: Uint8Array, offset: number, value: number): void {
   bytes[offset + 3] = value
 }
 
+/** Reverses the bytes of a 32-bit word. The result is signed. */
+export function swap32(word: number): number {
+  return (word << 24) | ((word & 0xff00) << 8) | ((word >>> 8) & 0xff00) | (word >>> 24)
+}
+
 /** "10.1.0.1" → unsigned number. Throws RangeError on anything else. */
 export function parseIpv4(text: string): number {
   const match = /^(\d{1,3})\.(\d{1,3})\.(\d{1,3})\.(\d{1,3})$/.exec(text)

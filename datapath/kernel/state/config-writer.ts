@@ -16,7 +16,7 @@ import {
   type Routing,
 } from '../../rules/routing.ts'
 import { OUTER_HEADER_BYTES } from '../../packet/ipip.ts'
-import { u32 } from '../../packet/bytes.ts'
+import { swap32, u32 } from '../../packet/bytes.ts'
 import { PROTOCOL_TCP } from '../../packet/ip-view.ts'
 import type { DatapathLink } from '../../datapath.ts'
 import type { Snapshot, SnapshotAddress, SnapshotTable } from '../../snapshot.ts'
@@ -213,7 +213,7 @@ export class ConfigWriter {
   /** Inserts an address by linear probing. Returns the entry's byte offset, or −1 if all probed slots are taken. */
   #address(base: number, address: number, flag: number): number {
     const { view } = this.#shared
-    const first = Math.imul(swap(address), HASH) >>> 20
+    const first = Math.imul(swap32(address), HASH) >>> 20
     for (let i = 0; i < at.PROBES; i++) {
       const slot = base + ((first + i) & (at.ADDRESSES - 1)) * at.ADDRESS.bytes
       const there = view.getUint32(slot + at.ADDRESS.address)
@@ -330,8 +330,4 @@ const NO_NEIGHBOUR = Uint8Array.of(2, 0, 0, 0, 0, 0)
 function wireguardHop({ wireguard }: Snapshot): NextHop | undefined {
   if (wireguard === undefined || wireguard.ifindex === 0) return undefined
   return { ifindex: wireguard.ifindex, ownMac: NO_NEIGHBOUR, mac: NO_NEIGHBOUR }
-}
-
-function swap(word: number): number {
-  return ((word << 24) | ((word & 0xff00) << 8) | ((word >>> 8) & 0xff00) | (word >>> 24)) >>> 0
 }

@@ -2,6 +2,7 @@
  * User space access to the `openings` map (layout.h). It holds the eBPF programs' half-open flows, and the presence
  * bits that let a SYN skip the flow lookup.
  */
+import { swap32 } from '../../packet/bytes.ts'
 import { BUCKET, BUCKET_HALF_OPEN_FLOWS, HALF_OPEN, SHARED, ticksOf, timeOf } from './layout.ts'
 import type { Mapping } from '../loader/bpf-maps.ts'
 import { PROTOCOL_UDP } from '../../packet/ip-view.ts'
@@ -117,7 +118,7 @@ export class FlowHash {
     let low = 0
     let high = 0
     for (let i = 0; i < 3; i++) {
-      const word = i === 0 ? swap(client) : i === 1 ? swap(published) : swapHalves(ports)
+      const word = i === 0 ? swap32(client) >>> 0 : i === 1 ? swap32(published) >>> 0 : swapHalves(ports)
       const factorLow = this.#view.getUint32(this.#factors + i * 8, true)
       const factorHigh = this.#view.getUint32(this.#factors + i * 8 + 4, true)
       const product = Math.imul(word, factorLow) >>> 0
@@ -138,10 +139,6 @@ function upperHalf(a: number, b: number): number {
   const middle = (a >>> 16) * (b & 0xffff) + Math.floor(low / 0x1_0000)
   const other = (a & 0xffff) * (b >>> 16) + (middle % 0x1_0000)
   return ((a >>> 16) * (b >>> 16) + Math.floor(middle / 0x1_0000) + Math.floor(other / 0x1_0000)) >>> 0
-}
-
-export function swap(word: number): number {
-  return ((word << 24) | ((word & 0xff00) << 8) | ((word >>> 8) & 0xff00) | (word >>> 24)) >>> 0
 }
 
 /** Swaps the bytes of each port. */

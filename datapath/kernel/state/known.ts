@@ -3,6 +3,7 @@
  * system calls are needed. Flows whose bucket is full go to the overflow map `flows`, in the same format
  * (kernel-flows.ts).
  */
+import { swap32 } from '../../packet/bytes.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../packet/ip-view.ts'
 import {
   ENDED,
@@ -42,7 +43,7 @@ import {
   timeOf,
   UNIT_SHIFT,
 } from './layout.ts'
-import { FlowHash, swap } from './half-open.ts'
+import { FlowHash } from './half-open.ts'
 
 /** Grace period before a removed flow's slot is reused. A running eBPF program may still point to the slot. */
 const KEPT_BACK_MS = 1_000
@@ -112,7 +113,7 @@ export class KnownFlows {
       if (Atomics.compareExchange(words, place / 4, 0, TAKEN | 0) === 0) at = place
     }
     writeKnown(view, at, flows, entry, nowMs)
-    Atomics.store(words, at / 4, swap(client) | 0)
+    Atomics.store(words, at / 4, swap32(client))
     return true
   }
 
