@@ -16,6 +16,7 @@ import { IPV6_DESTINATION, IPV6_SOURCE, PROTOCOL_TCP } from '../packet/ip-view.t
 import { PORT_PROBE_BYTES_MAX, writeIpv6PortProbe, writePortProbe } from '../packet/port-probe.ts'
 import { IPV6_RESET_BYTES, RESET_BYTES, writeIpv6Reset, writeReset } from '../packet/reset.ts'
 import * as libc from './libc.ts'
+import { openRawSocket } from './raw-sockets.ts'
 
 const SOCKADDR_IN_BYTES = 16
 const SOCKADDR_IN6_BYTES = 28
@@ -26,7 +27,6 @@ const SOCKADDR_IN6_ADDRESS = 8
  * (../host/anycast-device.ts) until the socket closes.
  */
 const IPV6_LOOPBACK = Uint8Array.of(0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1)
-const RAW = libc.SOCK_RAW | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC
 
 export interface ProbedConnection {
   /** Addresses in the flow table's format. */
@@ -42,9 +42,9 @@ export interface ProbedConnection {
 
 export class ClientProber {
   readonly #memory = new libc.NativeMemory(PORT_PROBE_BYTES_MAX + SOCKADDR_IN6_BYTES)
-  readonly #fd = libc.socket(libc.AF_INET, RAW, libc.IPPROTO_RAW)
+  readonly #fd = openRawSocket(libc.IPPROTO_RAW)
   /** IPv6 socket; -1 if the host has no IPv6. */
-  readonly #ipv6Fd = libc.socket(libc.AF_INET6, RAW, libc.IPPROTO_RAW)
+  readonly #ipv6Fd = openRawSocket(libc.IPPROTO_RAW, libc.AF_INET6)
 
   /** Probes a connection. @returns whether the kernel accepted the packet */
   ask(connection: ProbedConnection): boolean {

@@ -197,6 +197,14 @@ export class NativeMemory {
   }
 }
 
+const option = new NativeMemory(4)
+
+/** setsockopt(2) for an option of type int. @returns 0, or -1 with errno set */
+export function setIntOption(fd: number, level: number, name: number, value: number): number {
+  option.view.setInt32(0, value, true)
+  return setsockopt(fd, level, name, option.address, 4)
+}
+
 const timespec = new NativeMemory(16)
 
 /** CLOCK_BOOTTIME in ms: monotonic, counts suspended time, the same for every process and thread of the host. */

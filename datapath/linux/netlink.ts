@@ -185,8 +185,7 @@ export function withSocket<T>(protocol: number, options: readonly number[], act:
   const fd = openSocket(protocol)
   if (fd < 0) return undefined
   try {
-    memory.view.setInt32(0, 1, true)
-    for (const option of options) libc.setsockopt(fd, SOL_NETLINK, option, memory.address, 4)
+    for (const option of options) libc.setIntOption(fd, SOL_NETLINK, option, 1)
     return act(fd)
   } finally {
     libc.close(fd)

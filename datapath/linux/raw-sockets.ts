@@ -26,6 +26,17 @@ const PACKETS_PER_ROUND = 16
 const SO_BINDTOIFINDEX = 62
 const CLOSED = -1
 
+/** Opens a non-blocking raw socket. @returns its descriptor, or -1 with errno set */
+export function openRawSocket(protocol: number, domain: number = libc.AF_INET): number {
+  return libc.socket(domain, libc.SOCK_RAW | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC, protocol)
+}
+
+/** Makes a raw ICMP socket block the ICMP types 0 to 31, except the given ones. Higher types always pass. */
+export function filterIcmp(fd: number, passing: readonly number[]): void {
+  const blocked = passing.reduce((mask, type) => mask & ~(1 << type), -1)
+  libc.setIntOption(fd, SOL_RAW, ICMP_FILTER, blocked)
+}
+
 /** A raw socket that receives reassembled packets of one IP protocol addressed to this host. */
 export class RawSocket {
   readonly fd: number
@@ -40,7 +51,7 @@ export class RawSocket {
   constructor(protocol: number, what: string, bytesMax = PACKET_BYTES_MAX) {
     this.memory = new libc.NativeMemory(bytesMax)
     this.#bytesMax = bytesMax
-    this.fd = libc.socket(libc.AF_INET, libc.SOCK_RAW | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC, protocol)
+    this.fd = openRawSocket(protocol)
     if (this.fd < 0) throw socketError(what, libc.errno())
   }
 
@@ -60,8 +71,7 @@ export class RawSocket {
 export function routeAsFrom(fd: number, address: number): void {
   const memory = new libc.NativeMemory(SOCKADDR_IN_BYTES)
   // IP_FREEBIND: the interface and its address may be temporarily missing.
-  memory.view.setInt32(0, 1, true)
-  libc.setsockopt(fd, libc.IPPROTO_IP, IP_FREEBIND, memory.address, 4)
+  libc.setIntOption(fd, libc.IPPROTO_IP, IP_FREEBIND, 1)
   memory.view.setUint32(0, libc.AF_INET, true)
   memory.view.setUint32(4, address)
   libc.bind(fd, memory.address, SOCKADDR_IN_BYTES)
@@ -74,11 +84,9 @@ export function routeAsFrom(fd: number, address: number): void {
  * @param domain address family of the socket
  */
 export function ignoreCachedPathMtu(fd: number, domain: number): void {
-  const memory = new libc.NativeMemory(4)
-  memory.view.setInt32(0, PMTUDISC_PROBE, true)
   const isIpv6 = domain === libc.AF_INET6
   const [level, option] = isIpv6 ? [libc.IPPROTO_IPV6, IPV6_MTU_DISCOVER] : [libc.IPPROTO_IP, IP_MTU_DISCOVER]
-  libc.setsockopt(fd, level, option, memory.address, 4)
+  libc.setIntOption(fd, level, option, PMTUDISC_PROBE)
 }
 
 /** Socket for ICMP "destination unreachable". */
@@ -88,10 +96,7 @@ export class IcmpSocket {
 
   constructor(nodeAddress: number) {
     this.#nodeAddress = nodeAddress
-    const { memory } = this.#socket
-    // A set bit blocks that ICMP type.
-    memory.view.setUint32(0, ~(1 << DESTINATION_UNREACHABLE), true)
-    libc.setsockopt(this.fd, SOL_RAW, ICMP_FILTER, memory.address, 4)
+    filterIcmp(this.fd, [DESTINATION_UNREACHABLE])
   }
 
   get fd(): number {
@@ -136,7 +141,6 @@ export class ProbeReplySocket {
  */
 export class WireguardSocket {
   readonly #sendBufferBytes: number
-  readonly #option = new libc.NativeMemory(4)
   #fd = CLOSED
   #ifindex = 0
 
@@ -154,10 +158,10 @@ export class WireguardSocket {
     if (ifindex === this.#ifindex) return
     this.close()
     if (ifindex === 0) return
-    const fd = libc.socket(libc.AF_INET, libc.SOCK_RAW | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC, libc.IPPROTO_RAW)
+    const fd = openRawSocket(libc.IPPROTO_RAW)
     if (fd < 0) return
-    this.#set(fd, libc.SO_SNDBUFFORCE, this.#sendBufferBytes)
-    if (this.#set(fd, SO_BINDTOIFINDEX, ifindex) < 0) {
+    libc.setIntOption(fd, libc.SOL_SOCKET, libc.SO_SNDBUFFORCE, this.#sendBufferBytes)
+    if (libc.setIntOption(fd, libc.SOL_SOCKET, SO_BINDTOIFINDEX, ifindex) < 0) {
       libc.close(fd)
       return
     }
@@ -170,10 +174,5 @@ export class WireguardSocket {
     if (this.#fd !== CLOSED) libc.close(this.#fd)
     this.#fd = CLOSED
     this.#ifindex = 0
-  }
-
-  #set(fd: number, name: number, value: number): number {
-    this.#option.view.setInt32(0, value, true)
-    return libc.setsockopt(fd, libc.SOL_SOCKET, name, this.#option.address, 4)
   }
 }

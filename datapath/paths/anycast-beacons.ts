@@ -15,7 +15,7 @@ import { addWords, fold, setIpv4Checksum } from '../packet/checksum.ts'
 import { IpView, PROTOCOL_ICMP } from '../packet/ip-view.ts'
 import { sipHash4, sipHashHigh, type SipKey } from '../packet/siphash.ts'
 import * as libc from '../linux/libc.ts'
-import { routeAsFrom } from '../linux/raw-sockets.ts'
+import { filterIcmp, openRawSocket, routeAsFrom } from '../linux/raw-sockets.ts'
 
 const ICMP_EXPERIMENT = 253
 const MAGIC = 0x6470_7231
@@ -32,10 +32,6 @@ const SOCKADDR_IN_BYTES = 16
  * gateway. A lookup of the VIP itself would deliver the beacon locally.
  */
 const BEYOND = parseIpv4('192.0.2.1')
-const SOL_RAW = 255
-const ICMP_FILTER = 1
-/** ICMP type filter. A set bit blocks a type, so this blocks types 0 to 31. */
-const FILTER = 0xffff_ffff
 const CLOSED = -1
 
 /** A host that uses the same anycast VIP but does not have this cluster's key. */
@@ -127,11 +123,9 @@ export class AnycastBeacons {
 
   #open(): void {
     this.close()
-    const type = libc.SOCK_RAW | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC
-    this.#sending = libc.socket(libc.AF_INET, type, libc.IPPROTO_RAW)
+    this.#sending = openRawSocket(libc.IPPROTO_RAW)
     routeAsFrom(this.#sending, this.#nodeAddress)
-    this.#receiving = libc.socket(libc.AF_INET, type, PROTOCOL_ICMP)
-    this.#memory.view.setUint32(0, FILTER, true)
-    libc.setsockopt(this.#receiving, SOL_RAW, ICMP_FILTER, this.#memory.address, 4)
+    this.#receiving = openRawSocket(PROTOCOL_ICMP)
+    filterIcmp(this.#receiving, [])
   }
 }

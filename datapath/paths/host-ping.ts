@@ -6,6 +6,7 @@
  */
 import { randomInt } from 'node:crypto'
 import { connect, isIPv4 } from 'node:net'
+import { filterIcmp, openRawSocket } from '../linux/raw-sockets.ts'
 import { parseIpv4, put16, put32 } from '../packet/bytes.ts'
 import { PROTOCOL_ICMP } from '../packet/ip-view.ts'
 import { ECHO_BYTES, readIcmpLiveness, writeEcho } from '../packet/icmp.ts'
@@ -30,10 +31,8 @@ const PACKETS_PER_POLL_MAX = 64
 const ECHO_FIRST_MS = 300
 const PACKET_BYTES_MAX = 256
 const SOCKADDR_IN_BYTES = 16
-const SOL_RAW = 255
-const ICMP_FILTER = 1
-/** ICMP type filter. A set bit blocks a type; only echo reply (0) and destination unreachable (3) pass. */
-const FILTER = ~((1 << 0) | (1 << 3))
+/** ICMP types that show whether a host is up: echo reply and destination unreachable. */
+const REPLY_TYPES = [0, 3]
 /** Local send errors, which say nothing about the remote host. */
 const NOT_ASKED = new Set([
   'ENETUNREACH',
@@ -90,10 +89,9 @@ export class HostPing {
     if (hearers === undefined) this.#open.set(address, new Set([listener]))
     else hearers.add(listener)
     if (this.#fd >= 0) return
-    this.#fd = libc.socket(libc.AF_INET, libc.SOCK_RAW | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC, PROTOCOL_ICMP)
+    this.#fd = openRawSocket(PROTOCOL_ICMP)
     if (this.#fd < 0) return
-    this.#memory.view.setUint32(0, FILTER >>> 0, true)
-    libc.setsockopt(this.#fd, SOL_RAW, ICMP_FILTER, this.#memory.address, 4)
+    filterIcmp(this.#fd, REPLY_TYPES)
     this.#timer = setInterval(() => this.#poll(), POLL_INTERVAL_MS)
   }
 

@@ -85,7 +85,7 @@ function openSocket(domain: number, protocol: number, what: string): number {
   const fd = libc.socket(domain, libc.SOCK_RAW | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC, protocol)
   if (fd < 0) throw socketError(what, libc.errno())
   descriptors.push(fd)
-  setOption(fd, libc.SOL_SOCKET, libc.SO_SNDBUFFORCE, SEND_BUFFER_BYTES)
+  libc.setIntOption(fd, libc.SOL_SOCKET, libc.SO_SNDBUFFORCE, SEND_BUFFER_BYTES)
   return fd
 }
 
@@ -95,28 +95,21 @@ function openIpv6Socket(): number {
   const fd = libc.socket(libc.AF_INET6, kind, libc.IPPROTO_RAW)
   if (fd < 0) return fd
   descriptors.push(fd)
-  setOption(fd, libc.SOL_SOCKET, libc.SO_MARK, JUDGED_MARK)
+  libc.setIntOption(fd, libc.SOL_SOCKET, libc.SO_MARK, JUDGED_MARK)
   ignoreCachedPathMtu(fd, libc.AF_INET6)
   return fd
 }
 
-const optionValue = new libc.NativeMemory(4)
-
-function setOption(fd: number, level: number, name: number, value: number): number {
-  optionValue.view.setInt32(0, value, true)
-  return libc.setsockopt(fd, level, name, optionValue.address, 4)
-}
-
 function openAll(): Opened {
   const packetFd = openSocket(libc.AF_PACKET, 0, 'a packet socket')
-  if (setOption(packetFd, libc.SOL_PACKET, libc.PACKET_VNET_HDR, 1) < 0) {
+  if (libc.setIntOption(packetFd, libc.SOL_PACKET, libc.PACKET_VNET_HDR, 1) < 0) {
     throw socketError('a packet socket with PACKET_VNET_HDR', libc.errno())
   }
   const rawFd = openSocket(libc.AF_INET, libc.IPPROTO_RAW, 'a raw IP socket')
   // The mark exempts the datapath's own RSTs from RST suppression.
-  setOption(rawFd, libc.SOL_SOCKET, libc.SO_MARK, JUDGED_MARK)
+  libc.setIntOption(rawFd, libc.SOL_SOCKET, libc.SO_MARK, JUDGED_MARK)
   const clientFd = openSocket(libc.AF_INET, libc.IPPROTO_RAW, 'a raw IP socket')
-  setOption(clientFd, libc.SOL_SOCKET, libc.SO_MARK, JUDGED_MARK)
+  libc.setIntOption(clientFd, libc.SOL_SOCKET, libc.SO_MARK, JUDGED_MARK)
   ignoreCachedPathMtu(clientFd, libc.AF_INET)
   const rawIpv6Fd = openIpv6Socket()
   const wireguard = new WireguardSocket(SEND_BUFFER_BYTES)

@@ -4,7 +4,7 @@
  */
 import type { DatapathError } from '../../datapath/errors.ts'
 import { createCommands } from '../../datapath/linux/command.ts'
-import { isLroEnabled } from '../../datapath/linux/receive-offload.ts'
+import { isLroEnabled } from '../../datapath/linux/ethtool.ts'
 import { checkCapabilities, checkTunDevice } from '../../datapath/linux/preflight.ts'
 import { readSysctl } from '../../datapath/linux/sysctl.ts'
 import type { Config } from '../config/keys.ts'

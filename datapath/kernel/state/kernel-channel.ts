@@ -42,7 +42,7 @@ import {
 import { Mapping } from '../loader/bpf-maps.ts'
 import { type InheritedConfig, readActiveConfig, Predecessor, type PredecessorMaps } from './predecessor.ts'
 import { NextHops, type NextHop } from '../../linux/routes.ts'
-import { offloadsTunnels } from '../../linux/tunnel-offload.ts'
+import { offloadsTunnels } from '../../linux/ethtool.ts'
 import type { SipKey } from '../../packet/siphash.ts'
 import { PROTOCOL_UDP } from '../../packet/ip-view.ts'
 import type { HostLoad } from '../../rules/active-flows.ts'

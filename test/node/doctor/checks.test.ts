@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { DatapathError } from '../../../datapath/errors.ts'
-import { isLroEnabled } from '../../../datapath/linux/receive-offload.ts'
+import { isLroEnabled } from '../../../datapath/linux/ethtool.ts'
 import { parseConfig } from '../../../node/config/config.ts'
 import { evaluateAnycast, type AnycastFacts } from '../../../node/doctor/anycast.ts'
 import {

@@ -1,11 +1,12 @@
-/** Reads whether an interface offloads the segmentation of IP-in-IP packets (`ethtool -k`: tx-ipxip4-segmentation). */
+/** Reads the offload settings of an interface, like `ethtool -k`. */
 import * as libc from './libc.ts'
 
 const SIOCETHTOOL = 0x8946
 const ETHTOOL_GSTRINGS = 0x1b
+const ETHTOOL_GFLAGS = 0x25
 const ETHTOOL_GFEATURES = 0x3a
 const ETH_SS_FEATURES = 4
-const SOCK_DGRAM = 2
+const ETH_FLAG_LRO = 1 << 15
 const FEATURE = 'tx-ipxip4-segmentation'
 /** Size of struct ifreq, and the offset of its pointer to the command. */
 const IFREQ_BYTES = 40
@@ -34,13 +35,22 @@ export function offloadsTunnels(name: string): boolean {
   return ((active >>> (feature & 31)) & 1) === 1
 }
 
+/**
+ * Whether large receive offload (LRO) is enabled. Packets merged by LRO cannot be split again for forwarding. The
+ * kernel disables LRO automatically only if IP forwarding is on.
+ * @returns false also if the interface does not exist or does not support the query
+ */
+export function isLroEnabled(name: string): boolean {
+  return ethtool(name, ETHTOOL_GFLAGS, 0) && (command.view.getUint32(4, true) & ETH_FLAG_LRO) !== 0
+}
+
 function ethtool(name: string, code: number, argument: number): boolean {
   request.bytes.fill(0).set(new TextEncoder().encode(name).subarray(0, IFREQ_DATA - 1))
   request.view.setBigUint64(IFREQ_DATA, BigInt(command.address), true)
   command.bytes.fill(0)
   command.view.setUint32(0, code, true)
   command.view.setUint32(4, argument, true)
-  const fd = libc.socket(libc.AF_INET, SOCK_DGRAM | libc.SOCK_CLOEXEC, 0)
+  const fd = libc.socket(libc.AF_INET, libc.SOCK_DGRAM | libc.SOCK_CLOEXEC, 0)
   if (fd < 0) return false
   const isAnswered = libc.ioctl(fd, SIOCETHTOOL, request.address) >= 0
   libc.close(fd)
