@@ -1,22 +1,20 @@
 /** The example commands that `dpr` prints must work in the user's shell. */
 import { spawnSync } from 'node:child_process'
-import { mkdirSync, mkdtempSync, rmSync, symlinkSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { mkdirSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
-import { afterAll, beforeAll, expect, test } from 'vitest'
+import { beforeAll, expect, test } from 'vitest'
 import { calledAs } from '../../cli/called-as.ts'
 import { renderLab } from '../../cli/commands/lab/render-lab.ts'
+import { temporaryDirectory } from '../temporary.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
-let directory: string
+const directory = temporaryDirectory('called')
 
 beforeAll(() => {
-  directory = mkdtempSync(join(tmpdir(), 'dpr-called-'))
   for (const name of ['installed', 'another']) mkdirSync(join(directory, name))
   symlinkSync(join(ROOT, 'cli/dpr'), join(directory, 'installed/dpr'))
   symlinkSync('/bin/true', join(directory, 'another/dpr'))
 })
-afterAll(() => rmSync(directory, { recursive: true }))
 
 test.each([
   ['a fresh clone', './cli/dpr', [], './cli/dpr'],

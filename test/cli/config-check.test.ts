@@ -1,20 +1,19 @@
-import { chmodSync, mkdtempSync, readFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { chmodSync, readFileSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { afterEach, beforeEach, describe, expect, test } from 'vitest'
+import { beforeEach, describe, expect, test } from 'vitest'
 import { generateClusterKey } from '../../gossip/links/cluster-key.ts'
+import { scratchDirectory } from '../scratch.ts'
 import { runDpr } from './run-dpr.ts'
 
 let dir: string
 let file: string
 let key: string
 beforeEach(() => {
-  dir = mkdtempSync(join(tmpdir(), 'dpr-check-'))
+  dir = scratchDirectory('check')
   file = join(dir, 'config.yaml')
   key = join(dir, 'cluster.key')
   writeFileSync(key, generateClusterKey(), { mode: 0o600 })
 })
-afterEach(() => rmSync(dir, { recursive: true }))
 
 function write(more = ''): void {
   const text = `name: h1

@@ -4,20 +4,15 @@
  */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer, type Server } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
+import { expect, onTestFinished, test } from 'vitest'
+import { temporaryDirectory } from '../temporary.ts'
 import { DPR } from './run-dpr.ts'
 
 const MAIN = join(import.meta.dirname, '../../cli/main.ts')
 
-let directory: string
-beforeAll(() => {
-  directory = mkdtempSync(join(tmpdir(), 'dpr-debugger-'))
-})
-afterAll(() => rmSync(directory, { recursive: true, force: true }))
+const directory = temporaryDirectory('debugger')
 
 /** Starts a server that accepts and never answers: a command that asks there waits for five seconds. */
 async function silentServer(path: string): Promise<Server> {

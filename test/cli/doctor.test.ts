@@ -1,17 +1,13 @@
 /** `dpr doctor` on the command line; its findings on a host are tested in test/node/doctor. */
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { afterAll, beforeAll, expect, test } from 'vitest'
+import { expect, test } from 'vitest'
 import type { Finding } from '../../node/doctor/check.ts'
+import { temporaryDirectory } from '../temporary.ts'
 import { runDpr } from './run-dpr.ts'
 import { renderFindings } from '../../cli/commands/doctor.ts'
 
-let dir: string
-beforeAll(() => {
-  dir = mkdtempSync(join(tmpdir(), 'dpr-doctor-'))
-})
-afterAll(() => rmSync(dir, { recursive: true, force: true }))
+const dir = temporaryDirectory('doctor')
 
 test('prints one line per finding, with details and the fix below it', () => {
   const findings: Finding[] = [

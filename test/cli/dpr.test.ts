@@ -1,5 +1,4 @@
-import { copyFileSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { copyFileSync, mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { COMMANDS } from '../../cli/commands.ts'
@@ -8,27 +7,24 @@ import { createControlServer, type ControlServer } from '../../node/api/control-
 import { ERROR_CODES } from '../../node/error-codes.ts'
 import { VERSION } from '../../node/version.ts'
 import { peer, status } from '../node/api/control-fixtures.ts'
+import { temporaryDirectory } from '../temporary.ts'
 import { runDpr, runScript, startDpr } from './run-dpr.ts'
 import { queryRoutes } from '../../node/api/routes.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
 
-let dir: string
+const dir = temporaryDirectory('cli')
 let socketPath: string
 let server: ControlServer
 
 const PEERS = [peer('h1', { self: true, mode: 'self' }), peer('h2', { status: 'suspect' })]
 
 beforeAll(async () => {
-  dir = mkdtempSync(join(tmpdir(), 'dpr-cli-'))
   socketPath = join(dir, 'control.sock')
   server = createControlServer(socketPath, queryRoutes({ peers: () => PEERS, status: () => status() }))
   await server.start()
 })
-afterAll(async () => {
-  await server.stop()
-  rmSync(dir, { recursive: true, force: true })
-})
+afterAll(() => server.stop())
 
 describe('querying a daemon', () => {
   test('prints peers and status as tables, without colors if stdout is not a terminal', async () => {

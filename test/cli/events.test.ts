@@ -1,6 +1,4 @@
 /** `dpr events`: output, requests and errors for invalid input. */
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import type { EventJson } from '../../node/api/control-api.ts'
@@ -8,6 +6,7 @@ import { createControlServer, type ControlServer } from '../../node/api/control-
 import { EventLog } from '../../node/event-log.ts'
 import { EventQueries } from '../../node/api/event-queries.ts'
 import { status } from '../node/api/control-fixtures.ts'
+import { temporaryDirectory } from '../temporary.ts'
 import { runDpr } from './run-dpr.ts'
 import { queryRoutes } from '../../node/api/routes.ts'
 import { renderEvent, renderEvents } from '../../cli/commands/events.ts'
@@ -37,21 +36,17 @@ test('a table, oldest first', () => {
 })
 
 describe('the command', () => {
-  let dir: string
+  const dir = temporaryDirectory('events')
   let server: ControlServer
   const book = new EventLog({ log: undefined as never, now: () => performance.now() })
 
   beforeAll(async () => {
-    dir = mkdtempSync(join(tmpdir(), 'dpr-events-'))
     const socketPath = join(dir, 'control.sock')
     server = createControlServer(socketPath, queryRoutes({ peers: () => [], status, events: new EventQueries(book) }))
     await server.start()
     book.note({ type: 'path', member: 'h3', why: 'mac: it answers' })
   })
-  afterAll(async () => {
-    await server.stop()
-    rmSync(dir, { recursive: true, force: true })
-  })
+  afterAll(() => server.stop())
 
   const events = (...flags: string[]) => runDpr(['events', '--socket', join(dir, 'control.sock'), ...flags])
 

@@ -1,6 +1,4 @@
 /** `dpr flows` and `dpr trace`: output, requests and errors for invalid input. */
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Readable } from 'node:stream'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
@@ -9,6 +7,7 @@ import { createControlServer, type ControlServer } from '../../node/api/control-
 import { NodeError } from '../../node/errors.ts'
 import type { FlowsRequest, TraceRequest } from '../../node/api/flow-request.ts'
 import { path, status } from '../node/api/control-fixtures.ts'
+import { temporaryDirectory } from '../temporary.ts'
 import { runDpr } from './run-dpr.ts'
 import { queryRoutes } from '../../node/api/routes.ts'
 import { renderClusterFlows, renderCount, renderFlows } from '../../cli/commands/flows.ts'
@@ -258,14 +257,13 @@ next packet  delivered locally: tcp/81 is not a configured service; the local ne
 })
 
 describe('querying a daemon', () => {
-  let dir: string
+  const dir = temporaryDirectory('flows')
   let socketPath: string
   let server: ControlServer
   const asked: FlowsRequest[] = []
   const traced: TraceRequest[] = []
 
   beforeAll(async () => {
-    dir = mkdtempSync(join(tmpdir(), 'dpr-flows-'))
     socketPath = join(dir, 'control.sock')
     server = createControlServer(
       socketPath,
@@ -308,10 +306,7 @@ describe('querying a daemon', () => {
     )
     await server.start()
   })
-  afterAll(async () => {
-    await server.stop()
-    rmSync(dir, { recursive: true, force: true })
-  })
+  afterAll(() => server.stop())
   const dpr = (line: string) => runDpr(line.split(' '), { DPR_SOCKET: socketPath })
 
   test('passes every filter to the daemon', async () => {

@@ -1,9 +1,10 @@
-import { existsSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
-import { tmpdir, type NetworkInterfaceInfo } from 'node:os'
+import { existsSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
+import { type NetworkInterfaceInfo } from 'node:os'
 import { join } from 'node:path'
-import { afterEach, beforeEach, describe, expect, test } from 'vitest'
+import { beforeEach, describe, expect, test } from 'vitest'
 import { renderConfig } from '../../cli/config-template.ts'
 import { loadConfig, parseConfig } from '../../node/config/config.ts'
+import { scratchDirectory } from '../scratch.ts'
 import { runDpr } from './run-dpr.ts'
 import { generateClusterKey } from '../../gossip/links/cluster-key.ts'
 import { readClusterKeyFile } from '../../node/members/cluster-keys.ts'
@@ -23,11 +24,10 @@ let dir: string
 let config: string
 let key: string
 beforeEach(() => {
-  dir = join(mkdtempSync(join(tmpdir(), 'dpr-init-')), 'etc', 'dpr')
+  dir = join(scratchDirectory('init'), 'etc', 'dpr')
   config = join(dir, 'config.yaml')
   key = join(dir, 'cluster.key')
 })
-afterEach(() => rmSync(join(dir, '..', '..'), { recursive: true, force: true }))
 
 const ADDRESS = ['--node-address', '10.1.0.1']
 

@@ -1,10 +1,10 @@
 /** The example systemd units: whether systemd accepts them, and what they do on stop. */
 import { execFileSync, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
-import { chmodSync, mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { chmodSync, mkdirSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
+import { scratchDirectory } from '../scratch.ts'
 
 const DOCS = join(import.meta.dirname, '../../docs')
 const UNITS = ['dpr.service', 'dpr-shutdown.service'] as const
@@ -15,15 +15,9 @@ function unit(name: string): string {
   return readFileSync(join(DOCS, name), 'utf8')
 }
 
-function directory(): string {
-  const path = mkdtempSync(join(tmpdir(), 'dpr-units-'))
-  onTestFinished(() => rmSync(path, { recursive: true, force: true }))
-  return path
-}
-
 /** Complaints of systemd, with these units enabled beside a web server that has this line in its unit. */
 function complaints(line: string, change: (text: string) => string = (text) => text): string {
-  const path = directory()
+  const path = scratchDirectory('units')
   const wants = join(path, 'multi-user.target.wants')
   mkdirSync(wants)
   const web = `[Unit]\n${line}\n[Service]\nExecStart=/bin/true\n`
@@ -56,7 +50,7 @@ describe.each(UNITS)('when systemd stops %s', (name) => {
 
   /** Signals and commands that the node gets where the system is in this state, and has this job for shutdown.target. */
   async function toldIn(state: string, job = ''): Promise<string[]> {
-    const path = directory()
+    const path = scratchDirectory('units')
     const program = (file: string, text: string): void => {
       writeFileSync(join(path, file), `#!/bin/sh\n${text}\n`)
       chmodSync(join(path, file), 0o755)

@@ -1,11 +1,11 @@
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { closeSync, constants, mkdtempSync, openSync, readSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { closeSync, constants, openSync, readSync } from 'node:fs'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { afterEach, expect, onTestFinished, test } from 'vitest'
 import { createOutput } from '../../node/log-output.ts'
+import { scratchDirectory } from '../scratch.ts'
 
 const LOG = join(import.meta.dirname, '../../node/log.ts')
 
@@ -89,8 +89,7 @@ test.each([
   { name: 'reads too slowly gets 3 s', everyMs: 100, bytes: 4_096, isAll: false, tookMs: 3_000 },
   { name: 'reads nothing is not waited for', everyMs: Infinity, bytes: 0, isAll: false, tookMs: 200 },
 ])('at exit, a reader that $name', ({ everyMs, bytes, isAll, tookMs }) => {
-  const directory = mkdtempSync(join(tmpdir(), 'dpr-log-'))
-  onTestFinished(() => rmSync(directory, { recursive: true }))
+  const directory = scratchDirectory('log')
   execFileSync('mkfifo', [join(directory, 'pipe')])
   // The pipe is open at both ends, and holds 64 KiB.
   const pipe = openSync(join(directory, 'pipe'), constants.O_RDWR | constants.O_NONBLOCK)

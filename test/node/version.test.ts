@@ -1,8 +1,8 @@
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { mkdirSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
-import { expect, it, onTestFinished } from 'vitest'
+import { expect, it } from 'vitest'
 import { versionAt } from '../../node/version.ts'
+import { scratchDirectory } from '../scratch.ts'
 
 const [ONE, OTHER] = ['1'.repeat(40), 'a'.repeat(40)]
 
@@ -20,8 +20,7 @@ it.each<[name: string, files: Record<string, string>, version: string]>([
   ['a detached HEAD', { HEAD: `${OTHER}\n` }, '1.2.3+aaaaaaa'],
   ['a branch without commits', { HEAD: 'ref: refs/heads/main\n' }, '1.2.3'],
 ])('%s', (_name, files, version) => {
-  const root = mkdtempSync(join(tmpdir(), 'dpr-version-'))
-  onTestFinished(() => rmSync(root, { recursive: true }))
+  const root = scratchDirectory('version')
   writeFileSync(join(root, 'package.json'), '{ "version": "1.2.3" }')
   for (const [name, text] of Object.entries(files)) {
     const path = join(root, '.git', name)

@@ -1,10 +1,9 @@
 /** `dpr top` in a real terminal, connected to a fake daemon. */
 import { execFileSync, spawn, type ChildProcess } from 'node:child_process'
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, expect, test } from 'vitest'
 import { untilPasses } from '../../patience.ts'
+import { scratchDirectory } from '../../scratch.ts'
 import { runDpr } from '../run-dpr.ts'
 import { fakeDaemon, happening, host, live, type FakeDaemon } from './fake-cluster.ts'
 import { VirtualTerminal } from './virtual-terminal.ts'
@@ -18,7 +17,7 @@ let daemon: FakeDaemon
 let shell: ChildProcess | undefined
 
 beforeEach(async () => {
-  dir = mkdtempSync(join(tmpdir(), 'dpr-top-'))
+  dir = scratchDirectory('top')
   socket = join(dir, 'control.sock')
   daemon = await fakeDaemon(socket, live(HOSTS))
 })
@@ -26,7 +25,6 @@ afterEach(async () => {
   shell?.kill()
   shell = undefined
   await daemon.close()
-  rmSync(dir, { recursive: true, force: true })
 })
 
 /** Opens a shell on a terminal of its own, which says how `dpr top` ended and how it left the terminal. */

@@ -1,21 +1,20 @@
 /** The dry run tests the running kernel, reports failures, and returns the thread to its original namespace. */
-import { chmodSync, mkdtempSync, readlinkSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { chmodSync, readlinkSync, writeFileSync } from 'node:fs'
 import { delimiter, join } from 'node:path'
 import { afterEach, beforeEach, expect, it } from 'vitest'
 import { createCommands, systemPath } from '../../../datapath/linux/command.ts'
 import { dryRun } from '../../../datapath/host/dry-run.ts'
+import { scratchDirectory } from '../../scratch.ts'
 
 const namespace = () => readlinkSync('/proc/thread-self/ns/net')
 
 let directory: string
 let home: string
 beforeEach(() => {
-  directory = mkdtempSync(join(tmpdir(), 'dpr-dry-run-'))
+  directory = scratchDirectory('dry-run')
   home = namespace()
 })
 afterEach(() => {
-  rmSync(directory, { recursive: true, force: true })
   expect(namespace()).toBe(home)
 })
 

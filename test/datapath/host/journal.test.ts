@@ -1,7 +1,6 @@
 import {
   chownSync,
   existsSync,
-  mkdtempSync,
   readFileSync,
   readdirSync,
   renameSync,
@@ -10,11 +9,11 @@ import {
   symlinkSync,
   writeFileSync,
 } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { afterEach, beforeEach, expect, it } from 'vitest'
+import { beforeEach, expect, it } from 'vitest'
 import { openJournal } from '../../../datapath/host/journal.ts'
 import { takeHostLock } from '../../../datapath/host/host-context.ts'
+import { scratchDirectory } from '../../scratch.ts'
 
 const isRoot = process.getuid!() === 0
 const OUTSIDER = 4_711
@@ -25,10 +24,9 @@ const openIt = () => openJournal(directory, 'dpr0', (why) => voided.push(why))
 const file = () => join(directory, 'host.json')
 
 beforeEach(() => {
-  directory = mkdtempSync(join(tmpdir(), 'dpr-journal-'))
+  directory = scratchDirectory('journal')
   voided = []
 })
-afterEach(() => rmSync(directory, { recursive: true, force: true }))
 
 it('is created by the first change, outlives its writer, and is deleted when empty', async () => {
   const journal = await openIt()

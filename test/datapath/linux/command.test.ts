@@ -1,16 +1,14 @@
 /** Running external commands, with a script in place of the real tool. */
-import { chmodSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { chmodSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { beforeEach, expect, it, onTestFinished } from 'vitest'
+import { beforeEach, expect, it } from 'vitest'
 import { createCommands } from '../../../datapath/linux/command.ts'
+import { scratchDirectory } from '../../scratch.ts'
 
 let directory: string
 
 beforeEach(() => {
-  directory = mkdtempSync(join(tmpdir(), 'dpr-command-'))
-  const made = directory
-  onTestFinished(() => rmSync(made, { recursive: true }))
+  directory = scratchDirectory('command')
 })
 
 function runIp(script: string): Promise<string> {

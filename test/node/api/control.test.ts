@@ -1,17 +1,6 @@
-import {
-  chmodSync,
-  chownSync,
-  existsSync,
-  mkdtempSync,
-  readdirSync,
-  renameSync,
-  rmSync,
-  statSync,
-  writeFileSync,
-} from 'node:fs'
+import { chmodSync, chownSync, existsSync, readdirSync, renameSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { createServer as createHttpServer, request } from 'node:http'
 import { connect, createServer, type Server, type Socket } from 'node:net'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { GossipError } from '../../../gossip/errors.ts'
@@ -21,6 +10,7 @@ import type { EventQueries } from '../../../node/api/event-queries.ts'
 import { type QueryHandlers, queryRoutes } from '../../../node/api/routes.ts'
 import { NodeError } from '../../../node/errors.ts'
 import { untilPasses } from '../../patience.ts'
+import { scratchDirectory } from '../../scratch.ts'
 import { peer, status } from './control-fixtures.ts'
 
 let dir: string
@@ -28,13 +18,12 @@ let socketPath: string
 let endings: (() => unknown)[]
 
 beforeEach(() => {
-  dir = mkdtempSync(join(tmpdir(), 'dpr-control-'))
+  dir = scratchDirectory('control')
   socketPath = join(dir, 'control.sock')
   endings = []
 })
 afterEach(async () => {
   for (const end of endings) await end()
-  rmSync(dir, { recursive: true, force: true })
 })
 
 function server(questions: Partial<QueryHandlers> = {}, more: Routes = {}): ControlServer {

@@ -1,18 +1,17 @@
 /** Console startup. A console failure is only a warning and does not stop load balancing. */
-import { chmodSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { chmodSync, readFileSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { afterEach, beforeEach, expect, it } from 'vitest'
+import { beforeEach, expect, it } from 'vitest'
 import type { Config } from '../../../node/config/keys.ts'
 import { DaemonConsole } from '../../../node/daemon/console.ts'
 import type { UndoList } from '../../../node/daemon/undo-list.ts'
 import type { ClusterWatch } from '../../../node/cluster-query/watch.ts'
 import { Warnings } from '../../../node/warnings.ts'
 import { freePort } from '../../compliance/free-port.ts'
+import { scratchDirectory } from '../../scratch.ts'
 
 let stateDirectory: string
-beforeEach(() => void (stateDirectory = mkdtempSync(join(tmpdir(), 'dpr-console-'))))
-afterEach(() => rmSync(stateDirectory, { recursive: true }))
+beforeEach(() => void (stateDirectory = scratchDirectory('console')))
 
 interface Started {
   listen: string

@@ -1,13 +1,13 @@
 /** Draining: counting the remaining connections, and starting, ending and persisting a drain. */
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { describe, expect, it, onTestFinished } from 'vitest'
+import { describe, expect, it } from 'vitest'
 import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import type { FlowPage } from '../../../datapath/rules/flow-query.ts'
 import { SocketList, SocketScope, type LocalSockets } from '../../../datapath/rules/local-sockets.ts'
 import { Drain, DrainedFile } from '../../../node/daemon/drain.ts'
+import { scratchDirectory } from '../../scratch.ts'
 
 const HERE = 0
 const P1 = parseIpv4('10.1.0.101')
@@ -194,8 +194,7 @@ describe('a drain request', () => {
   })
 
   it('survives a daemon restart, but not a reboot or a corrupt file', () => {
-    const dir = mkdtempSync(join(tmpdir(), 'dpr-drained-'))
-    onTestFinished(() => rmSync(dir, { recursive: true, force: true }))
+    const dir = scratchDirectory('drained')
     const file = new DrainedFile(join(dir, 'run'), 'boot-1')
     expect(file.read()).toBeUndefined()
     file.write(5_000)
@@ -209,8 +208,7 @@ describe('a drain request', () => {
   })
 
   it('is cleared only by a requested stop', () => {
-    const dir = mkdtempSync(join(tmpdir(), 'dpr-drained-'))
-    onTestFinished(() => rmSync(dir, { recursive: true, force: true }))
+    const dir = scratchDirectory('drained')
     const file = new DrainedFile(dir, 'boot-1')
     file.write(5_000)
     file.end(undefined)

@@ -1,7 +1,5 @@
 /** Daemon shutdown: exit requests, the waits of a graceful stop, and supervisor notifications. */
 import { execFile, spawn } from 'node:child_process'
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
@@ -12,6 +10,7 @@ import { HANDOVER_MAX_MS } from '../../../node/addresses/vip-transfer.ts'
 import { actionRoutes, type RouteActions } from '../../../node/api/routes.ts'
 import { exitOf, ExitRequests, isSupervised, throttle } from '../../../node/daemon/exits.ts'
 import { waitUntilDrained } from '../../../node/daemon/graceful-stop.ts'
+import { scratchDirectory } from '../../scratch.ts'
 
 describe('exit mode', () => {
   it.each([
@@ -269,8 +268,7 @@ describe('supervisor notifications', () => {
     ['a path', (dir: string) => join(dir, 'notify')],
     ['an abstract name', (dir: string) => `@${dir}`],
   ])('are sent as datagrams: %s', async (_, addressIn) => {
-    const dir = mkdtempSync(join(tmpdir(), 'dpr-notify-'))
-    onTestFinished(() => rmSync(dir, { recursive: true, force: true }))
+    const dir = scratchDirectory('notify')
     const address = addressIn(dir)
     const script = `import socket,sys
 s=socket.socket(socket.AF_UNIX,socket.SOCK_DGRAM)

@@ -1,20 +1,19 @@
 /** TCP RSTs sent to clients when a node is stopped, by the daemon or by `dpr node stop` after the daemon has died. */
-import { mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { describe, expect, it, onTestFinished } from 'vitest'
+import { describe, expect, it } from 'vitest'
 import { formatIpv4 } from '../../../datapath/packet/bytes.ts'
 import type { SocketScope } from '../../../datapath/rules/local-sockets.ts'
 import { readBootId } from '../../../node/control/host-facts.ts'
 import { isHostShuttingDown, ClientResets } from '../../../node/daemon/graceful-stop.ts'
+import { scratchDirectory } from '../../scratch.ts'
 
 const [P1, P2, P3] = ['10.1.0.101', '10.1.0.102', '10.1.0.103'] as const
 const SERVED = { ports: [80, 443], shared: [P1, P3], drainMs: 30_000 }
 
 /** A host on whose `lo` the daemon has put P1 and P2; P3 was there before. */
 function host({ isEnding = false, bootId = readBootId(), count = { ended: 3, left: 0 }, throws = false } = {}) {
-  const runtimeDirectory = mkdtempSync(join(tmpdir(), 'dpr-leave-'))
-  onTestFinished(() => rmSync(runtimeDirectory, { recursive: true, force: true }))
+  const runtimeDirectory = scratchDirectory('leave')
   writeFileSync(join(runtimeDirectory, 'host.json'), JSON.stringify({ version: 1, bootId, addresses: [P1, P2] }))
   const ended: string[] = []
   const said: string[] = []

@@ -1,7 +1,6 @@
 /** Public IP discovery without `reachedAt`: when a node queries its peers, and how it uses the responses. */
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
-import { existsSync, mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { parseConfig } from '../../../node/config/config.ts'
 import { PublicIpWatch } from '../../../node/daemon/public-ip-watch.ts'
@@ -10,6 +9,7 @@ import { EventLog } from '../../../node/event-log.ts'
 import { createLogger } from '../../../node/log.ts'
 import { readReach } from '../../../node/members/reached-at.ts'
 import { Warnings } from '../../../node/warnings.ts'
+import { scratchDirectory } from '../../scratch.ts'
 import { FakeMembership } from '../fake-membership.ts'
 import { memberOf } from '../members.ts'
 
@@ -25,7 +25,7 @@ let passedOn: number
 
 beforeEach(() => {
   vi.useFakeTimers()
-  stateDirectory = mkdtempSync(join(tmpdir(), 'dpr-reach-'))
+  stateDirectory = scratchDirectory('reach')
   membership = new FakeMembership([SELF])
   warnings = new Warnings()
   book = new EventLog({ log, now: Date.now })
@@ -33,7 +33,6 @@ beforeEach(() => {
 })
 afterEach(() => {
   vi.useRealTimers()
-  rmSync(stateDirectory, { recursive: true, force: true })
 })
 
 function watchOf(changes: object = {}): { watch: PublicIpWatch; reloader: Reloader } {

@@ -1,7 +1,6 @@
-import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { chmodSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { afterEach, beforeEach, describe, expect, test, it } from 'vitest'
+import { beforeEach, describe, expect, test, it } from 'vitest'
 import { readClusterKeys } from '../../../node/members/cluster-keys.ts'
 import { parseConfig } from '../../../node/config/config.ts'
 import { NodeError } from '../../../node/errors.ts'
@@ -9,15 +8,15 @@ import { createLogger } from '../../../node/log.ts'
 import { reread, Reloader, type ReloaderParts, Withdrawals, type LiveFlows } from '../../../node/daemon/reload.ts'
 import { generateClusterKey } from '../../../gossip/links/cluster-key.ts'
 import type { Config } from '../../../node/config/keys.ts'
+import { scratchDirectory } from '../../scratch.ts'
 import { memberOf } from '../members.ts'
 import { clusterStateOf } from '../cluster-states.ts'
 
 const ID = '12D3KooWLqLxEfJ9nDdEe8Kh8PFvNPQRYDQBwyL7CMM7HhVd5LsX'
 let dir: string
 beforeEach(() => {
-  dir = mkdtempSync(join(tmpdir(), 'dpr-reload-'))
+  dir = scratchDirectory('reload')
 })
-afterEach(() => rmSync(dir, { recursive: true, force: true }))
 
 function key(name: string, text = generateClusterKey()): string {
   const path = join(dir, name)

@@ -1,8 +1,5 @@
 /** Resource shortages on the host. Each shortage is reported once. */
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
-import { join } from 'node:path'
-import { describe, expect, it, onTestFinished } from 'vitest'
+import { describe, expect, it } from 'vitest'
 import {
   FREE_BYTES_MIN,
   CHECK_EVERY_MS,
@@ -13,6 +10,7 @@ import {
 } from '../../../node/daemon/resources.ts'
 import type { RecordedEvent } from '../../../node/event-log.ts'
 import { Warnings } from '../../../node/warnings.ts'
+import { scratchDirectory } from '../../scratch.ts'
 
 const WELL: ResourceReading = { descriptors: { open: 50, max: 1_000 }, free: [{ path: '/s', bytes: 1e9, files: 1e6 }] }
 
@@ -81,8 +79,7 @@ it('is checked every second, without overlapping checks', async () => {
 })
 
 it('is read correctly for this process', async () => {
-  const dir = mkdtempSync(join(tmpdir(), 'dpr-resources-'))
-  onTestFinished(() => rmSync(dir, { recursive: true, force: true }))
+  const dir = scratchDirectory('resources')
   const { descriptors, free } = await readResources([dir, '/nowhere'])
   expect(descriptors).toMatchObject({ open: expect.any(Number), max: expect.any(Number) })
   expect((descriptors as { open: number }).open).toBeGreaterThan(3)

@@ -1,8 +1,7 @@
 /** Stopping a node whose daemon does not respond: detecting that the daemon is gone, and clearing its state. */
-import { chownSync, existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { chownSync, existsSync, mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { describe, expect, it, onTestFinished } from 'vitest'
+import { describe, expect, it } from 'vitest'
 import { DrainedFile } from '../../../node/daemon/drain.ts'
 import {
   answerUnlessGone,
@@ -11,6 +10,7 @@ import {
   waitForConnections,
 } from '../../../node/daemon/stopped-host.ts'
 import { NodeError } from '../../../node/errors.ts'
+import { scratchDirectory } from '../../scratch.ts'
 
 /** A daemon; `looks` say whether its lock is held, and whether its control socket answers. */
 function daemon(looks: readonly { alive: boolean; answers: boolean }[]) {
@@ -58,8 +58,7 @@ describe('the stop request', () => {
 })
 
 it.runIf(process.getuid!() === 0)('ignores files that another user has written', async () => {
-  const dir = mkdtempSync(join(tmpdir(), 'dpr-stopped-'))
-  onTestFinished(() => rmSync(dir, { recursive: true, force: true }))
+  const dir = scratchDirectory('stopped')
   writeFileSync(join(dir, 'host.json'), '{}')
   chownSync(join(dir, 'host.json'), 4_711, 4_711)
   const log = { info: () => undefined, warn: () => undefined }
@@ -70,8 +69,7 @@ it.runIf(process.getuid!() === 0)('ignores files that another user has written',
 })
 
 it("clears a dead daemon's drain state, even if there is nothing else to clean up", async () => {
-  const dir = mkdtempSync(join(tmpdir(), 'dpr-stopped-'))
-  onTestFinished(() => rmSync(dir, { recursive: true, force: true }))
+  const dir = scratchDirectory('stopped')
   new DrainedFile(dir, 'boot-1').write(5_000)
   const log = { info: () => undefined, warn: () => undefined }
   expect(await undoStoppedHost(dir, log)).toBe(false)

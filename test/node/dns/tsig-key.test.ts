@@ -1,13 +1,12 @@
 /** TSIG key files as name server tools generate them, and with typical copy-and-paste changes. */
-import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { chmodSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { afterAll, describe, expect, it } from 'vitest'
+import { describe, expect, it } from 'vitest'
 import { readTsigKeyFile } from '../../../node/dns/tsig-key.ts'
+import { temporaryDirectory } from '../../temporary.ts'
 
-const directory = mkdtempSync(join(tmpdir(), 'dpr-tsig-'))
+const directory = temporaryDirectory('tsig')
 const path = join(directory, 'names.key')
-afterAll(() => rmSync(directory, { recursive: true }))
 
 const SECRET = 'c2VjcmV0IG9mIHRoZSBuYW1lIHNlcnZlcg=='
 const BIND = `key "dpr" {\n\talgorithm hmac-sha256;\n\tsecret "${SECRET}";\n};\n`

@@ -1,8 +1,7 @@
 /** Table-driven tests of the `dpr doctor` checks: host state in, findings out. */
-import { chmodSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { chmodSync, mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { describe, expect, it, onTestFinished } from 'vitest'
+import { describe, expect, it } from 'vitest'
 import { DatapathError } from '../../../datapath/errors.ts'
 import { isLroEnabled } from '../../../datapath/linux/ethtool.ts'
 import { parseConfig } from '../../../node/config/config.ts'
@@ -35,6 +34,7 @@ import { evaluateInterfaces, readConfiguration } from '../../../node/doctor/conf
 import { evaluateGossipPort, evaluateServers, listenersIn, type Listener } from '../../../node/doctor/listeners.ts'
 import { evaluateNodeRelease, readReleaseDay, releaseLine } from '../../../node/doctor/node-release.ts'
 import { evaluateSelinux, type SelinuxFacts } from '../../../node/doctor/selinux.ts'
+import { scratchDirectory } from '../../scratch.ts'
 import { HOST_ATTACHMENT } from '../members.ts'
 
 /** Findings as `problem: what was found`; each one that is not ok says what to do. */
@@ -657,8 +657,7 @@ describe('SELinux', () => {
 
 describe('files that other users can modify', () => {
   const findings = (modes: Readonly<Record<string, number>>) => {
-    const directory = mkdtempSync(join(tmpdir(), 'dpr-doctor-'))
-    onTestFinished(() => rmSync(directory, { recursive: true }))
+    const directory = scratchDirectory('doctor')
     const at = (name: string) => join(directory, name)
     writeFileSync(
       at('config'),

@@ -2,18 +2,18 @@
  * Doctor findings about the parent directories of the daemon's files. A user who can write to one can replace the files
  * below it.
  */
-import { chmodSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { chmodSync, mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { afterEach, beforeEach, expect, test } from 'vitest'
+import { beforeEach, expect, test } from 'vitest'
 import { readConfiguration } from '../../../node/doctor/configuration.ts'
+import { scratchDirectory } from '../../scratch.ts'
 
 const PLACES = ['config', 'hook', 'key', 'other-key', 'tsig-key', 'state', 'run']
 
 let directory: string
 const at = (place: string): string => join(directory, place, 'mine')
 beforeEach(() => {
-  directory = mkdtempSync(join(tmpdir(), 'dpr-doctor-'))
+  directory = scratchDirectory('doctor')
   for (const place of PLACES) mkdirSync(join(directory, place), { mode: 0o755 })
   for (const place of ['state', 'run']) mkdirSync(at(place), { mode: 0o755 })
   for (const place of ['hook', 'key', 'other-key', 'tsig-key']) writeFileSync(at(place), '', { mode: 0o700 })
@@ -30,7 +30,6 @@ runtimeDirectory: ${at('run')}
 `
   writeFileSync(at('config'), text)
 })
-afterEach(() => rmSync(directory, { recursive: true }))
 
 function warnings(): string[] {
   const { judgements } = readConfiguration(at('config'), {})

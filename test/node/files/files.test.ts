@@ -3,28 +3,25 @@ import {
   chmodSync,
   existsSync,
   mkdirSync,
-  mkdtempSync,
   readFileSync,
   readdirSync,
-  rmSync,
   statSync,
   symlinkSync,
   writeFileSync,
 } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { afterEach, beforeEach, describe, expect, test } from 'vitest'
+import { beforeEach, describe, expect, test } from 'vitest'
 import { makeDirectory } from '../../../node/files/directory.ts'
 import { loadOrCreateIdentity } from '../../../node/members/identity-file.ts'
 import { removeHalfWritten, writeFileAtomic } from '../../../node/files/atomic-file.ts'
 import { generateClusterKey } from '../../../gossip/links/cluster-key.ts'
 import { readClusterKeyFile } from '../../../node/members/cluster-keys.ts'
+import { scratchDirectory } from '../../scratch.ts'
 
 let dir: string
 beforeEach(() => {
-  dir = mkdtempSync(join(tmpdir(), 'dpr-files-'))
+  dir = scratchDirectory('files')
 })
-afterEach(() => rmSync(dir, { recursive: true, force: true }))
 
 function modeOf(path: string): string {
   return (statSync(path).mode & 0o777).toString(8)

@@ -8,16 +8,14 @@ import {
   existsSync,
   lchownSync,
   mkdirSync,
-  mkdtempSync,
   readdirSync,
   readFileSync,
   rmSync,
   symlinkSync,
   writeFileSync,
 } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { afterEach, beforeEach, describe, expect, test } from 'vitest'
+import { beforeEach, describe, expect, test } from 'vitest'
 import type { Config } from '../../../node/config/keys.ts'
 import {
   checkOwnership,
@@ -27,6 +25,7 @@ import {
 } from '../../../node/files/owners.ts'
 import { generateClusterKey, readClusterKeys } from '../../../node/members/cluster-keys.ts'
 import { loadOrCreateIdentity } from '../../../node/members/identity-file.ts'
+import { scratchDirectory } from '../../scratch.ts'
 
 const isRoot = process.getuid!() === 0
 const OUTSIDER = 4_711
@@ -36,13 +35,12 @@ let config: Pick<Config, 'clusterKeyFile' | 'gossip' | 'stateDirectory' | 'runti
 const at = (name: string): string => join(directory, name)
 
 beforeEach(() => {
-  directory = mkdtempSync(join(tmpdir(), 'dpr-owners-'))
+  directory = scratchDirectory('owners')
   for (const name of ['state', 'run']) mkdirSync(at(name), { mode: 0o755 })
   writeFileSync(at('key'), generateClusterKey(), { mode: 0o600 })
   const gossip = { port: 7_600, seeds: [], preset: 'lan', otherClusterKeyFiles: [] } as const
   config = { clusterKeyFile: at('key'), gossip, stateDirectory: at('state'), runtimeDirectory: at('run') }
 })
-afterEach(() => rmSync(directory, { recursive: true, force: true }))
 
 function plant(name: string, content = 'planted'): void {
   writeFileSync(at(name), content, { mode: 0o600 })

@@ -1,26 +1,20 @@
 /** Crash safety of state files. After a kill at any step of a write, the file has either the old or the new content. */
 import { spawnSync } from 'node:child_process'
-import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { describe, expect, it, onTestFinished } from 'vitest'
+import { describe, expect, it } from 'vitest'
 import { keepIncarnation, nextIncarnation } from '../../../node/members/incarnation-file.ts'
+import { scratchDirectory } from '../../scratch.ts'
 
 const ATOMIC = join(import.meta.dirname, '../../../node/files/atomic-file.ts')
 const PRELOAD = join(import.meta.dirname, 'crash-at-write.ts')
-
-function directory(): string {
-  const dir = mkdtempSync(join(tmpdir(), 'dpr-persist-'))
-  onTestFinished(() => rmSync(dir, { recursive: true, force: true }))
-  return dir
-}
 
 describe('a writer that is killed', () => {
   it.each([
     ['writeFileAtomic', "writeFileAtomic(process.argv[1], 'new', { mode: 0o600 })"],
     ['replaceFileAtomic', "await replaceFileAtomic(process.argv[1], 'new', 0o600)"],
   ])('at any step leaves the old file or the new one: %s', { tags: 'long' }, (name, call) => {
-    const file = join(directory(), 'file')
+    const file = join(scratchDirectory('persist'), 'file')
     const run = (crashAt: number) =>
       spawnSync(process.execPath, ['--import', PRELOAD, '--input-type=module', '-e', script(name, call), file], {
         env: { PATH: process.env['PATH'], CRASH_AT: String(crashAt) },
@@ -52,7 +46,7 @@ function live(dir: string, wallMs: number): ReturnType<typeof nextIncarnation> {
 
 describe('the incarnation number', () => {
   it('follows the wall clock, and still increases if the clock went back', () => {
-    const dir = directory()
+    const dir = scratchDirectory('persist')
     expect(live(dir, 5_000_900)).toEqual({ incarnation: 5_000 })
     expect(live(dir, 5_000_900)).toEqual({ incarnation: 5_032 })
     expect(live(dir, 1_000)).toEqual({ incarnation: 5_064 })
@@ -63,7 +57,7 @@ describe('the incarnation number', () => {
   it.each(['', '{"version":1,"incarn', '{"version":1,"incarnation":1e300}', '\0\0\0'])(
     'from a corrupt file is ignored and reported: %j',
     (text) => {
-      const dir = directory()
+      const dir = scratchDirectory('persist')
       writeFileSync(join(dir, 'incarnation.json'), text)
       const { incarnation, problem } = live(dir, 5_000_000)
       expect([incarnation, problem?.startsWith('ignoring ')]).toEqual([5_000, true])

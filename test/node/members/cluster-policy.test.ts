@@ -1,8 +1,7 @@
 /** The cluster-wide policy: validation, precedence over the configuration file, and persistence. */
-import { mkdirSync, mkdtempSync, rmSync, statSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { mkdirSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest'
+import { beforeEach, describe, expect, test, vi } from 'vitest'
 import type { Setting } from '../../../gossip/types.ts'
 import { ClusterPolicy } from '../../../node/members/cluster-policy.ts'
 import { EventLog } from '../../../node/event-log.ts'
@@ -18,6 +17,7 @@ import {
 } from '../../../node/members/policy-setting.ts'
 import { SettingsFile } from '../../../node/members/settings-file.ts'
 import { Warnings } from '../../../node/warnings.ts'
+import { scratchDirectory } from '../../scratch.ts'
 import { FakeMembership } from '../fake-membership.ts'
 import { renderPolicy } from '../../../cli/commands/policy/show.ts'
 
@@ -31,14 +31,12 @@ let book: EventLog
 let used: PolicyValue[]
 
 beforeEach(() => {
-  dir = mkdtempSync(join(tmpdir(), 'dpr-policy-'))
+  dir = scratchDirectory('policy')
   membership = new FakeMembership()
   warnings = new Warnings()
   book = new EventLog({ log: SILENT, now: () => 0 })
   used = []
 })
-// Files that are being saved may still come into the directory.
-afterEach(() => rmSync(dir, { recursive: true, force: true, maxRetries: 5 }))
 
 function policyOf(): ClusterPolicy {
   const file = new SettingsFile(dir)

@@ -1,17 +1,8 @@
 import { execFileSync } from 'node:child_process'
-import {
-  mkdirSync,
-  mkdtempSync,
-  readFileSync,
-  readdirSync,
-  rmSync,
-  statSync,
-  symlinkSync,
-  writeFileSync,
-} from 'node:fs'
-import { tmpdir } from 'node:os'
+import { mkdirSync, readFileSync, readdirSync, rmSync, statSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { afterEach, beforeEach, describe, expect, test } from 'vitest'
+import { beforeEach, describe, expect, test } from 'vitest'
+import { scratchDirectory } from '../../scratch.ts'
 import { memberOf } from '../members.ts'
 import { MembersFile } from '../../../node/members/members-file.ts'
 
@@ -25,11 +16,10 @@ const steadyMs = () => nowMs
 const file = () => join(dir, 'members.json')
 
 beforeEach(() => {
-  dir = mkdtempSync(join(tmpdir(), 'dpr-known-'))
+  dir = scratchDirectory('known')
   nowMs = 1_800_000_000_000
   setMs = 0
 })
-afterEach(() => rmSync(dir, { recursive: true, force: true }))
 
 async function load(): Promise<MembersFile> {
   const [known, ignored] = await MembersFile.load(dir, wallMs, steadyMs)
@@ -180,7 +170,7 @@ describe('the members file', () => {
     known.note([numbered(2)])
     rmSync(dir, { recursive: true })
     await expect(known.save()).rejects.toMatchObject({ code: 'E_FILE_UNWRITABLE' })
-    dir = mkdtempSync(join(tmpdir(), 'dpr-known-'))
+    dir = scratchDirectory('known')
     const other = await load()
     expect(other.addresses()).toEqual([])
   })

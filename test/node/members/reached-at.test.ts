@@ -1,8 +1,7 @@
 /** Public IP discovery: the peers' responses, the resulting address and its persistence. */
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { afterEach, beforeEach, describe, expect, test } from 'vitest'
+import { beforeEach, describe, expect, test } from 'vitest'
 import { parseConfig } from '../../../node/config/config.ts'
 import {
   agreedAddress,
@@ -15,6 +14,7 @@ import {
 } from '../../../node/members/reached-at.ts'
 import type { MemberStatus } from '../../../gossip/types.ts'
 import { evaluatePublicIp } from '../../../node/doctor/configuration.ts'
+import { scratchDirectory } from '../../scratch.ts'
 import { FakeMembership } from '../fake-membership.ts'
 import { memberOf } from '../members.ts'
 
@@ -93,8 +93,7 @@ describe('the responding peer', () => {
 
 describe('a discovered address', () => {
   let stateDirectory: string
-  beforeEach(() => void (stateDirectory = mkdtempSync(join(tmpdir(), 'dpr-reach-'))))
-  afterEach(() => rmSync(stateDirectory, { recursive: true, force: true }))
+  beforeEach(() => void (stateDirectory = scratchDirectory('reach')))
   const configOf = (changes: object) =>
     parseConfig(
       JSON.stringify({

@@ -1,22 +1,21 @@
 /** This node's WireGuard key, and the selection of WireGuard peers. */
 import { execFileSync } from 'node:child_process'
-import { chmodSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { chmodSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { afterEach, beforeEach, describe, expect, test } from 'vitest'
+import { beforeEach, describe, expect, test } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { createWireguardKey, loadOrCreateWireguardKey, readWireguardKey } from '../../../node/wireguard/key-file.ts'
 import { Handshakes, KeyOrigins, peersOf } from '../../../node/wireguard/peers.ts'
+import { scratchDirectory } from '../../scratch.ts'
 import { memberOf } from '../members.ts'
 
 describe('the key file', () => {
   let directory: string
   let path: string
   beforeEach(() => {
-    directory = mkdtempSync(join(tmpdir(), 'dpr-wireguard-'))
+    directory = scratchDirectory('wireguard')
     path = join(directory, 'wireguard.key')
   })
-  afterEach(() => rmSync(directory, { recursive: true, force: true }))
 
   test('is created once with owner-only access, and replaced on demand', () => {
     expect(readWireguardKey(directory)).toBeUndefined()
