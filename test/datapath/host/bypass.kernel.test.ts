@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import { afterEach, describe, expect, it } from 'vitest'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
 import { ACK, frame, SYN, tcp } from './frames.ts'
-import { CLIENT_ADDRESS, createTestHost, DEVICE, type HostProgram, type TestHost } from './namespaces.ts'
+import { CLIENT_ADDRESS, createTestHost, DEVICE, setUpSteering, type HostProgram, type TestHost } from './namespaces.ts'
 import { eventually } from '../../patience.ts'
 
 const P1 = '10.77.0.101'
@@ -29,14 +29,8 @@ const planFor = (host: TestHost, changes: Partial<HostPlan> = {}): HostPlan => (
   ...changes,
 })
 
-async function steered(host: TestHost, env: Record<string, string> = {}, plan = planFor(host)): Promise<HostProgram> {
-  const program = host.program({ env })
-  await program.must({ do: 'repair' })
-  await program.must({ do: 'tap' })
-  await program.must({ do: 'prepare', plan })
-  await program.must({ do: 'deviceReady' })
-  await program.must({ do: 'steer', plan })
-  return program
+function steered(host: TestHost, env: Record<string, string> = {}, plan = planFor(host)): Promise<HostProgram> {
+  return setUpSteering(host.program({ env }), plan, ['repair'])
 }
 
 /** Preferences and kinds of an interface's filters, in order. */

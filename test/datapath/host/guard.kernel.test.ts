@@ -4,7 +4,15 @@ import { join } from 'node:path'
 import { setTimeout as delay } from 'node:timers/promises'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
-import { createTestHost, DEVICE, guardPid, isAlive, type HostProgram, type TestHost } from './namespaces.ts'
+import {
+  createTestHost,
+  DEVICE,
+  guardPid,
+  isAlive,
+  setUpSteering,
+  type HostProgram,
+  type TestHost,
+} from './namespaces.ts'
 import { eventually } from '../../patience.ts'
 
 const P1 = '10.77.0.101'
@@ -20,15 +28,7 @@ beforeEach(() => {
 afterEach(() => host.destroy())
 
 /** Steers packets to a device that is never read: they disappear. */
-async function steering(): Promise<HostProgram> {
-  const program = host.program()
-  await program.must({ do: 'repair' })
-  await program.must({ do: 'tap' })
-  await program.must({ do: 'prepare', plan })
-  await program.must({ do: 'deviceReady' })
-  await program.must({ do: 'steer', plan })
-  return program
-}
+const steering = () => setUpSteering(host.program(), plan, ['repair'])
 
 /** Filters except the bypass, which the guard leaves: what it does happens anyway while nothing is steered. */
 const filters = () => host.run('tc filter show dev eth0 ingress').replaceAll(/^filter .* pref 48100 bpf .*\n/gmu, '')

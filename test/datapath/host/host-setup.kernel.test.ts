@@ -3,7 +3,15 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
-import { createTestHost, DEVICE, guardPid, isAlive, type HostProgram, type TestHost } from './namespaces.ts'
+import {
+  createTestHost,
+  DEVICE,
+  guardPid,
+  isAlive,
+  setUpSteering,
+  type HostProgram,
+  type TestHost,
+} from './namespaces.ts'
 
 const P1 = '10.77.0.101'
 const P2 = '10.77.0.102'
@@ -23,14 +31,7 @@ beforeEach(() => {
 afterEach(() => host.destroy())
 
 /** Starts a daemon that goes all the way to steering. */
-async function steering(to: HostPlan = plan): Promise<HostProgram> {
-  const program = host.program()
-  for (const step of ['preflight', 'repair', 'tap'] as const) await program.must({ do: step })
-  await program.must({ do: 'prepare', plan: to })
-  await program.must({ do: 'deviceReady' })
-  await program.must({ do: 'steer', plan: to })
-  return program
-}
+const steering = (to = plan) => setUpSteering(host.program(), to, ['preflight', 'repair'])
 
 async function undoAndEnd(program: HostProgram): Promise<void> {
   await program.must({ do: 'undo' })

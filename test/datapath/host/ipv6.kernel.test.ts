@@ -18,7 +18,8 @@ import {
   DEVICE,
   HOST_ADDRESS,
   HOST_MAC,
-  type HostProgram,
+  setUpSteering,
+  steeredUntil,
   type TestHost,
 } from './namespaces.ts'
 import { eventually } from '../../patience.ts'
@@ -45,14 +46,7 @@ beforeEach(() => {
 })
 afterEach(() => host.destroy())
 
-async function steering(to: HostPlan = plan): Promise<HostProgram> {
-  const program = host.program()
-  await program.must({ do: 'tap' })
-  await program.must({ do: 'prepare', plan: to })
-  await program.must({ do: 'deviceReady' })
-  await program.must({ do: 'steer', plan: to })
-  return program
-}
+const steering = (to = plan) => setUpSteering(host.program(), to)
 
 /** State of the host once nothing changes by itself any more: the kernel has given the interface its address. */
 async function settledState(): Promise<string> {
@@ -180,21 +174,7 @@ it('steers IPv6 in IPv4 and all VIP traffic except neighbor solicitations', asyn
     'client',
   )
   expect(await once(sender, 'close')).toEqual([0, null])
-  const seen: string[] = []
-  let asking: Promise<void> | undefined
-  const collect = async () => {
-    seen.push(...(await program.must({ do: 'frames' })))
-    asking = undefined
-  }
-  await eventually(
-    'the last one is steered',
-    () => {
-      asking ??= collect()
-      return seen.includes(last)
-    },
-    Boolean,
-  )
-  await asking
+  const seen = await steeredUntil(program, last)
   // The kernel itself has not said anything there either.
   expect(seen).toEqual([...wanted, last])
   await program.kill()

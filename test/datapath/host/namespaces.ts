@@ -7,7 +7,7 @@ import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
-import type { HostInterface } from '../../../datapath/host/plan.ts'
+import type { HostInterface, HostPlan } from '../../../datapath/host/plan.ts'
 import { eventually } from '../../patience.ts'
 import type { HostAnswer, HostRequest } from './host-program.ts'
 
@@ -153,6 +153,42 @@ function drive(child: ChildProcess): HostProgram {
       await eventually('the program is gone', () => child.exitCode !== null || child.signalCode !== null, Boolean)
     },
   }
+}
+
+/**
+ * Runs the steps of a host setup up to and including the steering filters.
+ * @param first the steps before the TAP device is opened
+ */
+export async function setUpSteering(
+  program: HostProgram,
+  plan: HostPlan,
+  first: readonly ('preflight' | 'repair')[] = [],
+): Promise<HostProgram> {
+  for (const step of [...first, 'tap'] as const) await program.must({ do: step })
+  await program.must({ do: 'prepare', plan })
+  await program.must({ do: 'deviceReady' })
+  await program.must({ do: 'steer', plan })
+  return program
+}
+
+/** Collects the frames that are steered to the TAP device, until `last` is among them. */
+export async function steeredUntil(program: HostProgram, last: string): Promise<string[]> {
+  const seen: string[] = []
+  let asking: Promise<void> | undefined
+  const collect = async () => {
+    seen.push(...(await program.must({ do: 'frames' })))
+    asking = undefined
+  }
+  await eventually(
+    'the last frame is steered',
+    () => {
+      asking ??= collect()
+      return seen.includes(last)
+    },
+    Boolean,
+  )
+  await asking
+  return seen
 }
 
 export function isAlive(pid: number): boolean {

@@ -4,7 +4,7 @@ import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
 import { hasIpv6 } from '../../../lab/spec.ts'
 import { eventually } from '../../patience.ts'
-import { createTestHost, DEVICE, type HostProgram, type TestHost } from './namespaces.ts'
+import { createTestHost, DEVICE, setUpSteering, type HostProgram, type TestHost } from './namespaces.ts'
 
 const A = '203.0.113.10'
 const B = '203.0.113.11'
@@ -43,14 +43,7 @@ function routes(): string[] {
   return found
 }
 
-async function steer(to: HostPlan): Promise<HostProgram> {
-  const started = host.program()
-  for (const step of ['preflight', 'repair', 'tap'] as const) await started.must({ do: step })
-  await started.must({ do: 'prepare', plan: to })
-  await started.must({ do: 'deviceReady' })
-  await started.must({ do: 'steer', plan: to })
-  return started
-}
+const steer = (to: HostPlan) => setUpSteering(host.program(), to, ['preflight', 'repair'])
 
 beforeEach(() => {
   host = createTestHost({ ipv6: hasIpv6() })

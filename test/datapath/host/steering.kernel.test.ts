@@ -3,7 +3,16 @@ import { once } from 'node:events'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
 import { frame, SYN, tcp } from './frames.ts'
-import { CLIENT_ADDRESS, createTestHost, DEVICE, HOST_ADDRESS, type HostProgram, type TestHost } from './namespaces.ts'
+import {
+  CLIENT_ADDRESS,
+  createTestHost,
+  DEVICE,
+  HOST_ADDRESS,
+  setUpSteering,
+  steeredUntil,
+  type HostProgram,
+  type TestHost,
+} from './namespaces.ts'
 import { eventually } from '../../patience.ts'
 
 const P1 = '10.77.0.101'
@@ -27,11 +36,7 @@ beforeAll(async () => {
     vips: [P1, P2],
     clamps: [{ address: P1, mss: 1_000 }],
   }
-  program = host.program()
-  await program.must({ do: 'tap' })
-  await program.must({ do: 'prepare', plan })
-  await program.must({ do: 'deviceReady' })
-  await program.must({ do: 'steer', plan })
+  program = await setUpSteering(host.program(), plan)
 })
 afterAll(() => host.destroy())
 
@@ -61,21 +66,7 @@ let marks = 50_000
 async function steeredOf(...frames: string[]): Promise<string[]> {
   const mark = frame({ to: P2, protocol: 6, payload: syn(P2, (marks += 1)) })
   await send(...frames, mark)
-  const seen: string[] = []
-  let asking: Promise<void> | undefined
-  const collect = async () => {
-    seen.push(...(await program.must({ do: 'frames' })))
-    asking = undefined
-  }
-  await eventually(
-    'the mark is steered',
-    () => {
-      asking ??= collect()
-      return seen.includes(mark)
-    },
-    Boolean,
-  )
-  await asking
+  const seen = await steeredUntil(program, mark)
   return seen.filter((one) => one !== mark)
 }
 

@@ -1,29 +1,20 @@
 /**
  * Lists a large flow table repeatedly while a real worker processes packets. A client in another namespace connects to
  * a port without a service, and the kernel answers with a RST.
- *
- *   client 10.77.9.9 ── peer0 ══ eth0 10.77.9.1 ─ tc ─▶ dpr0 ─ worker ─▶ local stack, 10.1.9.1 on lo: RST
  */
-import { execFileSync, spawn } from 'node:child_process'
+import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { writeFileSync } from 'node:fs'
 import { createInterface } from 'node:readline'
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { FlowEntry } from '../../../datapath/datapath.ts'
 import { pagesOf } from '../../../datapath/rules/flow-query.ts'
-import { addLine, wantedFilters } from '../../../datapath/linux/tc.ts'
-import { boottimeMs } from '../../../datapath/linux/libc.ts'
-import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
-import { WorkerDatapath } from '../../../datapath/tun/worker-datapath.ts'
+import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
+import type { WorkerDatapath } from '../../../datapath/tun/worker-datapath.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 import { untilPasses } from '../../patience.ts'
-import { member, tableOf } from '../../../lab/harness/core-harness.ts'
+import { member } from '../../../lab/harness/core-harness.ts'
+import { connectClient, P, startWorker } from './steered-worker.ts'
 
-const P = '10.1.9.1'
-const HOST = '10.77.9.1'
-const CLIENT = '10.77.9.9'
-const HOST_MAC = '02:00:00:77:09:01'
-const DEVICE = 'dpr0'
 const ENTRIES = 200_000
 const CAPACITY = 1_048_576
 
@@ -53,9 +44,6 @@ interface Report {
   max: number
 }
 
-const command = (file: string, line: string, input = ''): string =>
-  execFileSync(file, line.split(' '), { input, encoding: 'utf8' })
-
 const client = spawn('unshare', ['--net', process.execPath, '-e', PROBE], { stdio: ['pipe', 'pipe', 'inherit'] })
 const reports: Report[] = []
 createInterface({ input: client.stdout }).on('line', (line) => reports.push(JSON.parse(line) as Report))
@@ -63,39 +51,8 @@ enterOwnNetworkNamespace()
 let datapath: WorkerDatapath
 
 beforeAll(async () => {
-  for (const name of ['all', 'default']) writeFileSync(`/proc/sys/net/ipv4/conf/${name}/rp_filter`, '0')
-  command('ip', 'link set lo up')
-  command('ip', `link add eth0 address ${HOST_MAC} type veth peer name peer0`)
-  // The child has a namespace of its own only a moment after it was started.
-  await untilPasses(() => command('ip', `link set peer0 netns ${client.pid}`), { everyMs: 50 })
-  command('ip', `address add ${HOST}/24 dev eth0`)
-  command('ip', `address add ${P}/32 dev lo`)
-  command('ip', 'link set eth0 up')
-  const there = `--net=/proc/${client.pid}/ns/net ip`
-  command('nsenter', `${there} address add ${CLIENT}/24 dev peer0`)
-  command('nsenter', `${there} link set peer0 up`)
-  command('nsenter', `${there} route add ${P}/32 via ${HOST}`)
-  const [listed] = JSON.parse(command('ip', '-j link show eth0')) as { ifindex: number }[]
-  datapath = new WorkerDatapath({
-    device: DEVICE,
-    links: [{ name: 'eth0', ifindex: listed!.ifindex, mac: parseMac(HOST_MAC), address: parseIpv4(HOST) }],
-    flowTableEntries: CAPACITY,
-    announce: { scheduleMs: [0], everyMs: 5_000 },
-    hashKey: new Uint8Array(16).fill(7),
-  })
-  await datapath.open()
-  datapath.publish({
-    version: 1,
-    self: 0,
-    members: [member('a', HOST, { mode: 'self', macs: [] }), member('b', '10.77.9.2')],
-    addresses: [{ address: parseIpv4(P), role: 'other', flowMisses: { do: 'local' } }],
-    services: [{ protocol: 6, port: 80, table: 0 }],
-    tables: [tableOf({ localLimit: Infinity, ring: new Uint16Array(0) })],
-    leaseUntilMs: boottimeMs() + 3_600_000,
-  })
-  await untilPasses(() => expect(datapath.state().snapshotVersion).toBe(1))
-  const filters = wantedFilters({ mac: HOST_MAC }, [HOST], [P]).map((filter) => addLine('eth0', filter, DEVICE))
-  command('tc', '-batch -', `${['qdisc add dev eth0 clsact', ...filters].join('\n')}\n`)
+  await connectClient(client.pid!)
+  datapath = await startWorker(CAPACITY, [member('b', '10.77.9.2')])
 })
 afterAll(async () => {
   client.kill('SIGKILL')

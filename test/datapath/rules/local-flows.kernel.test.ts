@@ -1,37 +1,24 @@
 /**
  * Tests socket reconciliation with the real datapath and kernel: a client in another namespace, steering filters, a TAP
  * device, a dual-stack server (Node's default), and socket lists built as in the control plane.
- *
- *   client 10.77.9.9 ── peer0 ══ eth0 10.77.9.1 ─ tc ─▶ dpr0 ─ worker ─▶ local stack, 10.1.9.1:80 on lo
  */
-import { execFileSync, fork, type ChildProcess } from 'node:child_process'
+import { fork, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import { writeFileSync } from 'node:fs'
 import { createServer, type Socket } from 'node:net'
 import { join } from 'node:path'
 import { afterAll, afterEach, beforeAll, beforeEach, expect, it } from 'vitest'
 import type { FlowEntry } from '../../../datapath/datapath.ts'
 import { flowsOf } from '../../../datapath/rules/flow-query.ts'
-import { addLine, wantedFilters } from '../../../datapath/linux/tc.ts'
-import { boottimeMs } from '../../../datapath/linux/libc.ts'
 import { SocketReader } from '../../../datapath/linux/socket-reader.ts'
 import { SocketScope } from '../../../datapath/rules/local-sockets.ts'
-import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
-import { WorkerDatapath } from '../../../datapath/tun/worker-datapath.ts'
+import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
+import type { WorkerDatapath } from '../../../datapath/tun/worker-datapath.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 import { untilPasses } from '../../patience.ts'
-import { member, tableOf } from '../../../lab/harness/core-harness.ts'
 import type { ClientEvent, ClientRequest } from '../linux/tcp-client-main.ts'
+import { command, connectClient, P, startWorker } from './steered-worker.ts'
 
-const P = '10.1.9.1'
-const HOST = '10.77.9.1'
-const CLIENT = '10.77.9.9'
-const HOST_MAC = '02:00:00:77:09:01'
-const DEVICE = 'dpr0'
 const DEADLINE = { everyMs: 200 }
-
-const command = (file: string, line: string, input = ''): string =>
-  execFileSync(file, line.split(' '), { input, encoding: 'utf8' })
 
 // The client's namespace belongs to a child process, which is forked before this thread has a namespace of its own.
 enterOwnNetworkNamespace()
@@ -57,16 +44,7 @@ let datapath: WorkerDatapath
 
 beforeAll(async () => {
   await alive
-  for (const name of ['all', 'default']) writeFileSync(`/proc/sys/net/ipv4/conf/${name}/rp_filter`, '0')
-  command('ip', 'link set lo up')
-  command('ip', `link add eth0 address ${HOST_MAC} type veth peer name peer0 netns ${client.pid}`)
-  command('ip', `address add ${HOST}/24 dev eth0`)
-  command('ip', `address add ${P}/32 dev lo`)
-  command('ip', 'link set eth0 up')
-  const there = `--net=/proc/${client.pid}/ns/net ip`
-  command('nsenter', `${there} address add ${CLIENT}/24 dev peer0`)
-  command('nsenter', `${there} link set peer0 up`)
-  command('nsenter', `${there} route add ${P}/32 via ${HOST}`)
+  await connectClient(client.pid!)
   // Without an address Node listens on ::, so the sockets are IPv6 ones with mapped addresses.
   server.listen(80)
   await once(server, 'listening')
@@ -81,34 +59,9 @@ afterAll(async () => {
 })
 
 beforeEach(async () => {
-  datapath = await startDatapath()
+  datapath = await startWorker(65_536)
 })
 afterEach(() => stopDatapath())
-
-async function startDatapath(): Promise<WorkerDatapath> {
-  const [listed] = JSON.parse(command('ip', '-j link show eth0')) as { ifindex: number }[]
-  const started = new WorkerDatapath({
-    device: DEVICE,
-    links: [{ name: 'eth0', ifindex: listed!.ifindex, mac: parseMac(HOST_MAC), address: parseIpv4(HOST) }],
-    flowTableEntries: 65_536,
-    announce: { scheduleMs: [0], everyMs: 5_000 },
-    hashKey: new Uint8Array(16).fill(7),
-  })
-  await started.open()
-  started.publish({
-    version: 1,
-    self: 0,
-    members: [member('a', HOST, { mode: 'self', macs: [] })],
-    addresses: [{ address: parseIpv4(P), role: 'other', flowMisses: { do: 'local' } }],
-    services: [{ protocol: 6, port: 80, table: 0 }],
-    tables: [tableOf({ localLimit: Infinity, ring: new Uint16Array(0) })],
-    leaseUntilMs: boottimeMs() + 3_600_000,
-  })
-  await untilPasses(() => expect(started.state().snapshotVersion).toBe(1), DEADLINE)
-  const filters = wantedFilters({ mac: HOST_MAC }, [HOST], [P]).map((filter) => addLine('eth0', filter, DEVICE))
-  command('tc', '-batch -', `${['qdisc add dev eth0 clsact', ...filters].join('\n')}\n`)
-  return started
-}
 
 async function stopDatapath(): Promise<void> {
   command('tc', 'qdisc del dev eth0 clsact')
@@ -170,7 +123,7 @@ it('lost entries are restored with the state of their sockets', async () => {
   halfClosed.end()
   await untilPasses(() => expect(events).toContain('41013 ended'), DEADLINE)
   await stopDatapath()
-  datapath = await startDatapath()
+  datapath = await startWorker(65_536)
   expect(await flows()).toEqual([])
   const lost = ['41002 established 0', '41011 established 0', '41012 fin 0', '41013 established 0']
   await untilPasses(async () => {
