@@ -4,6 +4,7 @@ import * as checksum from '../../../datapath/packet/checksum.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
 import * as segment from '../../../datapath/packet/segment.ts'
 import { ipPacket, pattern, tcpPacket } from '../../../lab/harness/packets.ts'
+import { slowSum } from './slow-parser.ts'
 
 function hex(text: string): Uint8Array {
   return Uint8Array.from(Buffer.from(text.replaceAll(/\s+/g, ''), 'hex'))
@@ -15,14 +16,9 @@ function view(packet: Uint8Array): IpView {
   return parsed
 }
 
-/** Checksum of RFC 1071, section 1, word by word. */
+/** Checksum of RFC 1071, section 1. */
 function slowChecksum(bytes: Uint8Array): number {
-  let sum = 0
-  for (let i = 0; i < bytes.length; i += 2) {
-    sum += (bytes[i]! << 8) + (bytes[i + 1] ?? 0)
-    sum = (sum & 0xffff) + (sum >> 16)
-  }
-  return ~sum & 0xffff
+  return ~slowSum(bytes) & 0xffff
 }
 
 describe('checksums', () => {

@@ -152,7 +152,8 @@ export function deadFlowRules(Kind: typeof Harness): void {
       expect(h.send(udpPacket({ sourcePort: 3, destinationPort: 53 }))).toBe('ipip c')
     })
 
-    it('are probed for their ACK number after a handoff, and the response gets a RST', () => {
+    /** Returns a node with one flow to b that it knows only from a handoff. */
+    function handedOver(): Harness {
       const h = toB()
       const flow = {
         clientAddress: h.clientNumber(CLIENT),
@@ -166,6 +167,11 @@ export function deadFlowRules(Kind: typeof Harness): void {
         [{ ...flow, protocol: 6, state: 'established', destination: B }],
         h.nowMs,
       )
+      return h
+    }
+
+    it('are probed for their ACK number after a handoff, and the response gets a RST', () => {
+      const h = handedOver()
       gone(h)
       expect(sweep(h)).toEqual(['1 ?'])
       expect(sweep(h, 1_000)).toEqual(['1 ?'])
@@ -177,19 +183,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
     })
 
     it('expire two minutes after an unanswered probe, however often the scan restarts', () => {
-      const h = toB()
-      const flow = {
-        clientAddress: h.clientNumber(CLIENT),
-        clientPort: 1,
-        vip: vip(P1).address,
-        publishedPort: 80,
-      }
-      importFlows(
-        h.core.flows,
-        h.core.routing,
-        [{ ...flow, protocol: 6, state: 'established', destination: B }],
-        h.nowMs,
-      )
+      const h = handedOver()
       for (let minute = 0; minute < 2; minute++) {
         gone(h)
         expect(sweep(h, 59_000)).toEqual(['1 ?', '1 ?', '1 ?'])

@@ -5,21 +5,7 @@ import { resolveAttachments } from '../../../node/control/host-facts.ts'
 import { createLogger } from '../../../node/log.ts'
 import { Warnings } from '../../../node/warnings.ts'
 import type { KernelLink } from '../../../datapath/linux/links.ts'
-
-function link(name: string, ifindex: number, addresses: string[], changes: Partial<KernelLink> = {}): KernelLink {
-  return {
-    name,
-    ifindex,
-    mac: `02:00:00:00:00:0${ifindex}`,
-    mtu: 1_500,
-    up: true,
-    addresses: addresses.map((text) => {
-      const [address, length] = text.split('/')
-      return { address: address!, prefixLength: Number(length) }
-    }),
-    ...changes,
-  }
-}
+import { link } from './kernel-links.ts'
 
 const ETH0 = link('eth0', 2, ['10.1.0.1/24'])
 const ETH1 = link('eth1', 3, ['10.2.0.1/24'])

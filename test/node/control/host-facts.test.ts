@@ -8,26 +8,13 @@ import {
   withIpv6,
 } from '../../../node/control/host-facts.ts'
 import { LinkTable, type KernelLink } from '../../../datapath/linux/links.ts'
+import { link } from './kernel-links.ts'
 
-function host(name: string, ifindex: number, ...addresses: string[]): KernelLink {
-  return {
-    name,
-    ifindex,
-    mac: `02:00:00:00:00:0${ifindex}`,
-    mtu: 1500,
-    up: true,
-    addresses: addresses.map((text) => {
-      const [address, length] = text.split('/')
-      return { address: address!, prefixLength: Number(length) }
-    }),
-  }
-}
-
-const LO = host('lo', 1, '127.0.0.1/8', '10.1.0.101/32')
-const ETH0 = host('eth0', 2, '10.1.0.7/24', '10.1.0.1/24')
-const ETH1 = host('eth1', 3, '10.2.0.101/24', '10.2.0.1/24')
-const HOST = [LO, ETH0, ETH1, host('eth2', 4)]
-const ANYCAST = host('dpranycast0', 5, '10.1.0.110/32')
+const LO = link('lo', 1, ['127.0.0.1/8', '10.1.0.101/32'])
+const ETH0 = link('eth0', 2, ['10.1.0.7/24', '10.1.0.1/24'])
+const ETH1 = link('eth1', 3, ['10.2.0.101/24', '10.2.0.1/24'])
+const HOST = [LO, ETH0, ETH1, link('eth2', 4, [])]
+const ANYCAST = link('dpranycast0', 5, ['10.1.0.110/32'])
 
 const config = { nodeAddress: '10.1.0.1', published: ['10.1.0.101', '10.2.0.101'], attachments: [] }
 
@@ -80,7 +67,7 @@ describe('attachments', () => {
     [
       'a node IP on lo, although interfaces are listed',
       { nodeAddress: '10.9.0.1', attachments: [{ interface: 'eth0' }] },
-      [host('lo', 1, '10.9.0.1/32'), ETH0],
+      [link('lo', 1, ['10.9.0.1/32']), ETH0],
       'E_INTERFACE_UNKNOWN',
       'nodeAddress 10.9.0.1 is on lo, which is not listed under attachments',
     ],
@@ -115,14 +102,14 @@ describe('attachments', () => {
     [
       'an interface without an address',
       { attachments: [{ interface: 'eth2' }] },
-      [ETH0, host('eth2', 4)],
+      [ETH0, link('eth2', 4, [])],
       'E_INTERFACE_UNKNOWN',
       'attachments[0].interface eth2 has no IPv4 address; assigned addresses: eth0 10.1.0.7/24, eth0 10.1.0.1/24',
     ],
     [
       'an interface with only VIPs',
       { attachments: [{ interface: 'eth1' }] },
-      [ETH0, host('eth1', 3, '10.2.0.101/24')],
+      [ETH0, link('eth1', 3, ['10.2.0.101/24'])],
       'E_INTERFACE_UNKNOWN',
       'eth1 has only VIPs and no address of its own',
     ],
@@ -138,8 +125,8 @@ describe('attachments', () => {
 
   test.each([
     ['is not there', [LO, ETH0]],
-    ['has no address', [LO, ETH0, host('eth1', 3)]],
-    ['has only VIPs', [LO, ETH0, host('eth1', 3, '10.1.0.101/32')]],
+    ['has no address', [LO, ETH0, link('eth1', 3, [])]],
+    ['has only VIPs', [LO, ETH0, link('eth1', 3, ['10.1.0.101/32'])]],
   ])('a daemon starts without an interface that %s', (_name, interfaces) => {
     expect(() => resolveAttachments(both, interfaces)).toThrow('eth1')
     expect(attachmentsAtStart(both, interfaces)).toMatchObject([{ interface: 'eth0', segment: 'lan-a' }])
