@@ -94,8 +94,10 @@ export class UdpSession implements Flow {
   }
 
   open(): void {
-    // An ICMP error is a lost datagram.
-    this.#socket.on('error', () => undefined)
+    this.#socket.on('error', ({ syscall, code }: NodeJS.ErrnoException) => {
+      // Any other error is an ICMP error, and so only a lost datagram.
+      if (syscall === 'bind') this.#end('other', code ?? null)
+    })
     this.#socket.on('message', (message) => this.#receive(message))
     this.#socket.bind(FIRST_PORT + (this.id % PORTS))
     // A connected socket discards responses from any other address.

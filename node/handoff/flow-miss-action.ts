@@ -51,7 +51,8 @@ export function flowMissAction(address: string, facts: FlowMissFacts): SnapshotA
   // Hold the packets until the probe of the previous owner's host has a result, which takes a few milliseconds.
   if (state === 'unknown' && pulls.isFresh(address, nowMs)) return { do: 'hold' }
   // A daemon that is back resets the connections that it does not know. If they may be another peer's, ask instead.
-  const isAmbiguous = pulls.isAlive(previous?.id) && (facts.isAnyUndecided || pulls.isAwaited(address, previous?.id))
+  const isOtherUnknown = facts.isAnyUndecided || pulls.isAnyUnseen(nowMs) || pulls.isAwaited(address, previous?.id)
+  const isAmbiguous = pulls.isAlive(previous?.id) && isOtherUnknown
   if (state === 'answers' && !isAmbiguous) {
     const index = view.indexOf(previous!.id)
     if (index !== undefined) return { do: 'previous', member: index.index }

@@ -317,7 +317,8 @@ inline_always int decide_known(const struct config *config, struct per_cpu *per_
 			if ((__s32)(shared.lease - packet->now) >= 0)
 				return punt(per_cpu, PASS_ODD);
 			/* Without a daemon, a punted packet reaches the local stack, which would reset the connection. */
-			count(per_cpu, COUNT_LOOP);
+			if (!packet->is_early)
+				count(per_cpu, COUNT_LOOP);
 			return TO_DROP;
 		}
 		if (!forwards(config, flow))
