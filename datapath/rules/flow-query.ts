@@ -15,7 +15,7 @@ import * as flow from './flow-table.ts'
 import { STATE_NAMES, type FlowState, FLOW_STATES } from './flow-states.ts'
 import type { Ipv6Addresses } from './ipv6-addresses.ts'
 import { ID_WORDS } from './quic-ids.ts'
-import { type SessionTimes, TIME_WORDS } from './udp-session-times.ts'
+import { hasLasted, type SessionTimes, TIME_WORDS } from './udp-session-times.ts'
 
 /** Filter for flow entries. Omitted fields match everything. */
 export interface FlowFilter {
@@ -243,10 +243,11 @@ function pageOf(
     page.createdMs[i] = table.createdAtMs(entry)
     page.isActive[i] = isActive(entry) ? 1 : 0
     if (page.protocol[i] !== 17) continue
-    const { firstMs, lastMs } = udpTimesOf(entry)
+    const times = udpTimesOf(entry)
+    if (flow.isUnproven(table.state[entry]!) && hasLasted(times)) page.state[i] = NAME_INDEX[flow.UDP_CONFIRMED]!
     page.udpTimes ??= new Float64Array(count * TIME_WORDS)
-    page.udpTimes[i * TIME_WORDS] = firstMs
-    page.udpTimes[i * TIME_WORDS + 1] = lastMs
+    page.udpTimes[i * TIME_WORDS] = times.firstMs
+    page.udpTimes[i * TIME_WORDS + 1] = times.lastMs
   }
   if (hasIds) page.ids = ids
   return page

@@ -18,7 +18,14 @@ import { FLOW_STATES, type FlowState, STATE_CODES } from './flow-states.ts'
 import type { FlowEntry } from '../datapath.ts'
 import type { EndedFlows } from './ended-flows.ts'
 import { ID_WORDS } from './quic-ids.ts'
-import { firstPacketMs, reportWins, ASSUMED_DURATION_MS, type SessionTimes, TIME_WORDS } from './udp-session-times.ts'
+import {
+  firstPacketMs,
+  hasLasted,
+  reportWins,
+  ASSUMED_DURATION_MS,
+  type SessionTimes,
+  TIME_WORDS,
+} from './udp-session-times.ts'
 
 /** Flow lookup result: the flow is established on this node. */
 export const FLOW_IS_HERE = 1
@@ -356,7 +363,7 @@ function existingUdpEntryWins(
   if (isGone(table, routing, entry)) return false
   if (table.ids.isOpen(entry) || CODES[state[i]!] !== flow.UDP_CONFIRMED) return true
   const isOpenThere = ids !== undefined && ids[i * ID_WORDS + 2] !== 0
-  if (isOpenThere || flow.isUnproven(table.state[entry]!)) return false
+  if (isOpenThere || (flow.isUnproven(table.state[entry]!) && !hasLasted(known))) return false
   return udpTimes === undefined || !reportWins(known, reported)
 }
 

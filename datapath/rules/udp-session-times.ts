@@ -10,7 +10,7 @@
  *
  * The result does not depend on who asks or when, so all entry nodes of an anycast VIP agree.
  */
-import type { FlowTable } from './flow-table.ts'
+import { type FlowTable, UDP_CONFIRMED_AFTER_MS } from './flow-table.ts'
 
 /** Times of a flow's first and last packet on one backend node, in CLOCK_BOOTTIME ms. */
 export interface SessionTimes {
@@ -36,6 +36,14 @@ export const ASSUMED_DURATION_MS = MOVED_AFTER_MS
 /** Returns the time of a UDP flow's first packet, which the flow table stores modulo 2^32. */
 export function firstPacketMs(table: FlowTable, entry: number, nowMs: number): number {
   return nowMs - Math.min((nowMs - table.initialSequence[entry]!) >>> 0, SESSION_AGE_MS_MAX)
+}
+
+/**
+ * True if a flow is a session by the times of its packets. Its state may lag behind, because the eBPF programs report
+ * few packets, and none while the daemon is stalled or down.
+ */
+export function hasLasted({ firstMs, lastMs }: SessionTimes): boolean {
+  return lastMs - firstMs >= UDP_CONFIRMED_AFTER_MS
 }
 
 /** True if a session belongs to the backend node that a peer reports, instead of the one in the flow table. */

@@ -16,7 +16,6 @@ import {
   RST,
   STRAYED,
   UDP_CONFIRMED,
-  UDP_CONFIRMED_AFTER_MS,
   UDP_IDLE,
   UDP_UNCONFIRMED,
   UDP_YOUNG,
@@ -25,6 +24,7 @@ import {
 import { put32 } from '../../packet/bytes.ts'
 import { PROTOCOL_TCP } from '../../packet/ip-view.ts'
 import type { ForwardingCore } from '../../rules/core.ts'
+import { hasLasted } from '../../rules/udp-session-times.ts'
 import { FlowMirror } from './flow-mirror.ts'
 import {
   type FoundFlow,
@@ -425,9 +425,7 @@ function stateOf(found: FoundFlow, nowMs: number): number {
   const shown = FLOW_STATES[state]!
   if (protocol === PROTOCOL_TCP) return hasStrayed && shown === ESTABLISHED ? STRAYED : shown
   const seenMs = timeOf(seen, nowMs)
-  // The eBPF programs confirm no session while no daemon runs.
-  const hasLasted = seenMs - udpStartMs(found, nowMs) >= UDP_CONFIRMED_AFTER_MS
-  if (shown !== ESTABLISHED && !hasLasted) return UDP_UNCONFIRMED
+  if (shown !== ESTABLISHED && !hasLasted({ firstMs: udpStartMs(found, nowMs), lastMs: seenMs })) return UDP_UNCONFIRMED
   return nowMs - seenMs < FLOW_TIMEOUT_MS[UDP_CONFIRMED]! ? UDP_CONFIRMED : UDP_IDLE
 }
 

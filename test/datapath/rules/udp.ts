@@ -446,6 +446,18 @@ export function udpRules(Kind: typeof Harness): void {
       expect(Math.abs(lastMs! - startMs - 8_000)).toBeLessThan(1_100)
     })
 
+    it('reports and defends a session whose confirmation the worker has missed', () => {
+      const h = new Kind()
+      h.core.leaseFresh = false
+      for (let i = 0; i < 5; i++) {
+        expect(h.send(query(1))).toBe('local')
+        pass(h, 1_000)
+      }
+      h.core.leaseFresh = true
+      expect(flowsOf(h.core.exportFlows({ filter: {}, from: 0, limit: 1 }, h.nowMs))[0]!.state).toBe('confirmed')
+      expect(report(h, [C, 3, 0]), 'a younger session is rejected').toBe(0)
+    })
+
     it("imports peers' anycast sessions as idle, into at most half of the flow table", () => {
       const h = new Kind({}, 16)
       h.change({ addresses: h.snapshot.addresses.map((one) => ({ ...one, isAnycast: true })) })
