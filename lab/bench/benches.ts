@@ -2,7 +2,8 @@
  * Registry of the `dpr bench` benchmarks, each with a one-line description. Benchmark modules are loaded lazily,
  * because the CLI reads this list for its help text.
  */
-import type { BenchResult, RunContext } from './tables.ts'
+import type { RunContext } from './context.ts'
+import type { BenchResult } from './tables.ts'
 import type { DatapathName } from '../spec.ts'
 import { nearest } from '../../node/config/did-you-mean.ts'
 import { NodeError } from '../../node/errors.ts'
@@ -14,232 +15,174 @@ export const REPORTS = {
   balance: 'Compare response times with HAProxy leastconn and DNS round robin.',
 } as const
 
-/** Bench that prints tables; several of them may run one after the other. */
-export interface TableBench {
-  readonly name: string
+interface TableBenchSpec {
   readonly measures: string
-  /** Engines that the bench says something about. What is no engine's is measured beside `tun`. */
+  /** Datapaths that the benchmark supports. Benchmarks of other components are listed under `tun`. */
   readonly engines: readonly DatapathName[]
-  /** Whether the bench builds network namespaces, or loads programs into the kernel. */
-  readonly needsRoot: boolean
-  readonly load: () => Promise<(context: RunContext) => Promise<BenchResult>>
+  /** Whether the benchmark needs neither network namespaces nor eBPF. */
+  readonly isUnprivileged?: true
+  readonly load: () => Promise<{ bench: (context: RunContext) => Promise<BenchResult> }>
 }
+
+export type TableBench = TableBenchSpec & { readonly name: string }
 
 const BOTH = ['bpf', 'tun'] as const
 const BPF = ['bpf'] as const
 const TUN = ['tun'] as const
 
-/** Benches that print tables, in the order in which they run. */
-export const TABLE_BENCHES: readonly TableBench[] = [
-  {
-    name: 'cost',
+/** Benchmarks that print tables, in the order in which they run. */
+export const TABLE_BENCHES: readonly TableBench[] = Object.entries<TableBenchSpec>({
+  cost: {
     measures: 'ns per packet of the eBPF program, with up to a million flows',
     engines: BPF,
-    needsRoot: true,
-    load: async () => (await import('./datapath/cost.ts')).benchCost,
+    load: () => import('./datapath/cost.ts'),
   },
-  {
-    name: 'core',
+  core: {
     measures: 'ns per packet and packets/s of the forwarding decision alone',
     engines: TUN,
-    needsRoot: false,
-    load: async () => (await import('./datapath/core.ts')).benchCore,
+    isUnprivileged: true,
+    load: () => import('./datapath/core.ts'),
   },
-  {
-    name: 'packets',
+  packets: {
     measures: 'packets/s through the TUN datapath alone, compared with a C program that only reads and writes',
     engines: TUN,
-    needsRoot: true,
-    load: async () => (await import('./datapath/packets.ts')).benchPackets,
+    load: () => import('./datapath/packets.ts'),
   },
-  {
-    name: 'hop',
+  hop: {
     measures: 'GET/s redirected via mac and ipip ÷ through a bare hop (a static tc forwarder)',
     engines: BPF,
-    needsRoot: true,
-    load: async () => (await import('./hosts/hop.ts')).benchHop,
+    load: () => import('./hosts/hop.ts'),
   },
-  {
-    name: 'families',
+  families: {
     measures: 'GET/s redirected over IPv6 ÷ over IPv4',
     engines: BOTH,
-    needsRoot: true,
-    load: async () => (await import('./hosts/families.ts')).benchFamilies,
+    load: () => import('./hosts/families.ts'),
   },
-  {
-    name: 'get',
+  get: {
     measures: 'GET/s through DPR ÷ direct: redirected via mac and ipip, and served locally through the datapath',
     engines: TUN,
-    needsRoot: true,
-    load: async () => (await import('./hosts/get.ts')).benchGet,
+    load: () => import('./hosts/get.ts'),
   },
-  {
-    name: 'proxies',
+  proxies: {
     measures: 'GET/s through DPR ÷ through HAProxy and nginx stream on the same hosts',
     engines: BOTH,
-    needsRoot: true,
-    load: async () => (await import('./hosts/proxies.ts')).benchProxies,
+    load: () => import('./hosts/proxies.ts'),
   },
-  {
-    name: 'http3',
+  http3: {
     measures: 'HTTP/3 requests/s redirected ÷ direct, and ÷ through nginx stream on the same hosts',
     engines: BOTH,
-    needsRoot: true,
-    load: async () => (await import('./hosts/http3.ts')).benchHttp3,
+    load: () => import('./hosts/http3.ts'),
   },
-  {
-    name: 'dns',
+  dns: {
     measures: 'DNS responses/s redirected ÷ direct, and ÷ through nginx stream on the same hosts',
     engines: BOTH,
-    needsRoot: true,
-    load: async () => (await import('./hosts/dns.ts')).benchDns,
+    load: () => import('./hosts/dns.ts'),
   },
-  {
-    name: 'own',
+  own: {
     measures: 'GET/s redirected in node-IP mode ÷ with direct server return, and ÷ through HAProxy',
     engines: BOTH,
-    needsRoot: true,
-    load: async () => (await import('./hosts/node-ip.ts')).benchOwn,
+    load: () => import('./hosts/node-ip.ts'),
   },
-  {
-    name: 'latency',
+  latency: {
     measures: 'latency that redirecting adds to one GET',
     engines: BOTH,
-    needsRoot: true,
-    load: async () => (await import('./hosts/latency.ts')).benchLatency,
+    load: () => import('./hosts/latency.ts'),
   },
-  {
-    name: 'bulk',
+  bulk: {
     measures: 'transfers of 1 GiB through DPR ÷ direct (tun), uploads ÷ through a bare hop (bpf)',
     engines: BOTH,
-    needsRoot: true,
-    load: async () => (await import('./hosts/bulk.ts')).benchBulk,
+    load: () => import('./hosts/bulk.ts'),
   },
-  {
-    name: 'encryption',
+  encryption: {
     measures: 'GET/s and uploads redirected through WireGuard ÷ through the same WireGuard without DPR, and ÷ direct',
     engines: BOTH,
-    needsRoot: true,
-    load: async () => (await import('./hosts/encryption.ts')).benchEncryption,
+    load: () => import('./hosts/encryption.ts'),
   },
-  {
-    name: 'local',
+  local: {
     measures: 'CPU overhead of the datapath on a node that redirects nothing, at 10,000 GET/s',
     engines: BPF,
-    needsRoot: true,
-    load: async () => (await import('./hosts/local.ts')).benchLocal,
+    load: () => import('./hosts/local.ts'),
   },
-  {
-    name: 'replace',
+  replace: {
     measures: 'packet loss while the daemon of an entry node restarts',
     engines: BPF,
-    needsRoot: true,
-    load: async () => (await import('./hosts/replace.ts')).benchReplace,
+    load: () => import('./hosts/replace.ts'),
   },
-  {
-    name: 'handoff',
+  handoff: {
     measures: 'time to sync 10,000 and 100,000 flows on VIP failover and failback',
     engines: TUN,
-    needsRoot: true,
-    load: async () => (await import('./hosts/handoff.ts')).benchHandoff,
+    load: () => import('./hosts/handoff.ts'),
   },
-  {
-    name: 'moved',
+  moved: {
     measures: 'response time of 100,000 anycast connections after an ECMP rehash moves them all at once',
     engines: BOTH,
-    needsRoot: true,
-    load: async () => (await import('./hosts/moved.ts')).benchMoved,
+    load: () => import('./hosts/moved.ts'),
   },
-  {
-    name: 'flood',
+  flood: {
     measures: 'effect of spoofed SYN, ACK, UDP and blind handshake floods on active connections',
     engines: TUN,
-    needsRoot: true,
-    load: async () => (await import('./hosts/flood.ts')).benchFlood,
+    load: () => import('./hosts/flood.ts'),
   },
-  {
-    name: 'heap',
+  heap: {
     measures: 'heap usage after forced garbage collection, early and late in a run at full packet rate',
     engines: TUN,
-    needsRoot: true,
-    load: async () => (await import('./datapath/heap.ts')).benchHeap,
+    load: () => import('./datapath/heap.ts'),
   },
-  {
-    name: 'sockets',
+  sockets: {
     measures: 'time to list 20,000 sockets via netlink ÷ via /proc, and to reconcile the flow table',
     engines: TUN,
-    needsRoot: true,
-    load: async () => (await import('./datapath/sockets.ts')).benchSockets,
+    load: () => import('./datapath/sockets.ts'),
   },
-  {
-    name: 'checks',
+  checks: {
     measures: 'CPU cost of health checks for ten services',
     engines: TUN,
-    needsRoot: true,
-    load: async () => (await import('./hosts/checks.ts')).benchChecks,
+    load: () => import('./hosts/checks.ts'),
   },
-  {
-    name: 'idle',
+  idle: {
     measures: 'resource usage of an idle daemon in clusters of 4, 16 and 100 nodes',
     engines: BOTH,
-    needsRoot: true,
-    load: async () => (await import('./members/idle.ts')).benchIdle,
+    load: () => import('./members/idle.ts'),
   },
-  {
-    name: 'console',
+  console: {
     measures: 'resource usage of the web console with ten browsers',
     engines: BPF,
-    needsRoot: true,
-    load: async () => (await import('./members/console.ts')).benchConsole,
+    load: () => import('./members/console.ts'),
   },
-  {
-    name: 'liar',
+  liar: {
     measures: 'load that one malicious node causes on its four peers',
     engines: BOTH,
-    needsRoot: true,
-    load: async () => (await import('./members/malicious-node.ts')).benchMaliciousNode,
+    load: () => import('./members/malicious-node.ts'),
   },
-  {
-    name: 'links',
+  links: {
     measures: 'resource usage of the membership protocol with 50 peers',
     engines: TUN,
-    needsRoot: false,
-    load: async () => (await import('./members/links.ts')).benchLinks,
+    isUnprivileged: true,
+    load: () => import('./members/links.ts'),
   },
-  {
-    name: 'detect',
+  detect: {
     measures: 'time until all nodes detect a killed daemon or a disconnected host, with and without 15 % packet loss',
     engines: TUN,
-    needsRoot: true,
-    load: async () => (await import('./members/detect.ts')).benchDetect,
+    load: () => import('./members/detect.ts'),
   },
-  {
-    name: 'calm',
+  calm: {
     measures: 'healthy nodes falsely declared dead at 15 % packet loss',
     engines: TUN,
-    needsRoot: true,
-    load: async () => (await import('./members/false-positives.ts')).benchCalm,
+    load: () => import('./members/false-positives.ts'),
   },
-  {
-    name: 'simulation',
+  simulation: {
     measures: '5 to 1,000 simulated nodes: false positives, detection time, gossip traffic, age of load reports',
     engines: TUN,
-    needsRoot: false,
-    load: async () => (await import('./members/simulation.ts')).benchSimulation,
+    isUnprivileged: true,
+    load: () => import('./members/simulation.ts'),
   },
-]
-
-interface Choice {
-  readonly benches: readonly TableBench[]
-  readonly datapath: DatapathName
-}
+}).map(([name, spec]) => ({ name, ...spec }))
 
 /**
- * @param names of TABLES, or `all` that the engine has
- * @param activeDatapath `bpf` unless it is said, or a wanted bench has figures of `tun` alone
+ * @param names benchmark names, or `all` for every benchmark of the datapath
+ * @param activeDatapath the default is `bpf`, unless a named benchmark supports only `tun`
  * @throws NodeError E_USAGE
  */
-export function chosenBenches(names: readonly string[], activeDatapath?: DatapathName): Choice {
+export function chosenBenches(names: readonly string[], activeDatapath?: DatapathName) {
   const wanted = names.filter((name) => name !== 'all').map(benchNamed)
   const datapath =
     activeDatapath ?? (wanted.some(({ engines: datapaths }) => !datapaths.includes('bpf')) ? 'tun' : 'bpf')

@@ -1,107 +1,135 @@
-/** A child process that handles one IPC request at a time. Errors include its stderr output. */
+/**
+ * Calls functions in a child process. The child's module passes an object of functions to `serve`, and exports the
+ * object's type for the parent.
+ */
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
-import { basename, extname } from 'node:path'
+import { availableParallelism } from 'node:os'
+import { extname, join } from 'node:path'
+import { pauseRun, type Scope, scoped } from './context.ts'
+import type { Simulator } from './simulator-main.ts'
 import { inNamespace } from '../command.ts'
+import { describeError } from '../errors.ts'
+import { unlessEnded } from '../waiting.ts'
 
 const STDERR_CHARACTERS_MAX = 4_000
+/** Default limit for one call. It only catches hangs. */
+const CALL_MS = 180_000
+/** Time for the members in several children to converge, on few cores. */
+const CONVERGE_MS = 240_000
+/** Limit for one simulation. A thousand nodes for ten virtual minutes need a good part of it. */
+const SIMULATION_MS = 4 * 3_600_000
+const NODE = [process.execPath, '--disable-sigusr1', '--disable-warning=ExperimentalWarning']
 
-export class Child<Sent extends { type: string }, Received extends { type: string }> {
-  readonly #child: ChildProcess
-  readonly #name: string
-  readonly #exited: Promise<unknown>
-  readonly #received: Received[] = []
+type Functions = Readonly<Record<string, (...args: never[]) => unknown>>
+type Request = { id: number; name: string; args: never[] }
+type Response = { id: number; result?: unknown; error?: string }
+
+interface ChildOptions {
+  /** Network namespace of the child. The default is that of this process. */
+  readonly namespace?: string
+  /** Whether the child has its own session, like a daemon. See `Lab.spawnService`. */
+  readonly isService?: boolean
+  readonly timeoutMs?: number | undefined
+}
+
+/** Returns the file of a module in lab/bench: `.ts` in a checkout, `.js` in a package. */
+export function programPath(module: string): string {
+  return join(import.meta.dirname, module + extname(import.meta.filename))
+}
+
+export class Child<Api extends Functions> {
+  readonly #process: ChildProcess
   readonly #signal: AbortSignal
-  #stderr = ''
-  #wake: (() => void) | undefined
-  #ended = false
+  readonly #timeoutMs: number
+  /** Resolves with an error message when the child has exited. */
+  readonly #exited: Promise<string>
+  readonly #pending = new Map<number, (response: Response) => void>()
+  #calls = 0
 
-  /**
-   * @param entry path of its module, without ending: `.ts` in a checkout, `.js` in a package
-   * @param namespace of the network in which it runs, in a session of its own, as daemons do (see `Lab.spawnService`); absent:
-   *   that of this process
-   */
-  constructor(entry: string, signal: AbortSignal, namespace?: string) {
-    this.#name = basename(entry)
-    this.#signal = signal
-    // Ctrl-C reaches the whole foreground group: these children end by themselves then, and their namespaces with them.
-    const flags = ['--disable-sigusr1', '--disable-warning=ExperimentalWarning']
-    const [execPath, ...execArgv] =
-      namespace === undefined ? [process.execPath, ...flags] : inNamespace(namespace, [process.execPath, ...flags])
-    this.#child = fork(entry + extname(import.meta.filename), {
-      execPath,
+  /** Starts a child that is killed when the scope ends. @param module see `programPath` */
+  constructor(scope: Scope, module: string, { namespace, isService = false, timeoutMs = CALL_MS }: ChildOptions = {}) {
+    const [execPath, ...execArgv] = namespace === undefined ? NODE : inNamespace(namespace, NODE)
+    this.#signal = scope.signal
+    this.#timeoutMs = timeoutMs
+    this.#process = fork(programPath(module), {
+      execPath: execPath!,
       execArgv,
-      detached: namespace !== undefined,
+      detached: isService,
+      serialization: 'advanced',
       stdio: ['ignore', 'inherit', 'pipe', 'ipc'],
     })
-    this.#exited = once(this.#child, 'close')
-    this.#child.stderr!.on('data', (chunk: Buffer) => {
-      this.#stderr = (this.#stderr + chunk.toString()).slice(-STDERR_CHARACTERS_MAX)
-    })
-    this.#child.on('message', (message) => {
-      this.#received.push(message as Received)
-      this.#wake?.()
-    })
-    // `close` and not `exit`: the child's last words have been read by then.
-    this.#child.on('close', () => {
-      this.#ended = true
-      this.#wake?.()
-    })
-    this.#child.on('error', () => undefined)
+    let stderr = ''
+    this.#process.stderr!.on('data', (chunk) => (stderr = (stderr + String(chunk)).slice(-STDERR_CHARACTERS_MAX)))
+    this.#process.on('message', (response: Response) => this.#pending.get(response.id)?.(response))
+    // Unlike `exit`, `close` waits for the end of the error output.
+    this.#exited = once(this.#process, 'close').then(() => `${module} exited: ${stderr.trim()}`, describeError)
+    scope.defer(() => this.#process.kill('SIGKILL') && this.#exited)
   }
 
   get pid(): number {
-    return this.#child.pid!
+    return this.#process.pid!
   }
 
-  send(message: Sent): void {
-    if (this.#child.connected) this.#child.send(message)
-  }
-
-  /**
-   * Waits for the next message, which must be of this type.
-   * @throws Error with the child's last words if it ends before, says something else, or takes too long
-   */
-  async receive<T extends Received['type']>(type: T, timeoutMs: number): Promise<Extract<Received, { type: T }>> {
-    const deadline = performance.now() + timeoutMs
-    while (this.#received.length === 0) {
-      this.#signal.throwIfAborted()
-      const left = deadline - performance.now()
-      if (this.#ended) throw new Error(`${this.#name} exited: ${this.#stderr.trim()}`)
-      if (left <= 0) throw new Error(`${this.#name} did not send "${type}" within ${timeoutMs} ms`)
-      await this.#somethingHappens(left)
-    }
-    const message = this.#received.shift()!
-    if (message.type !== type) throw new Error(`${this.#name} sent "${message.type}" instead of "${type}"`)
-    return message as Extract<Received, { type: T }>
-  }
-
-  async ask<T extends Received['type']>(
-    message: Sent,
-    type: T,
-    timeoutMs: number,
-  ): Promise<Extract<Received, { type: T }>> {
-    this.send(message)
-    return this.receive(type, timeoutMs)
-  }
-
-  /** Kills the child, which owns nothing that outlives it. */
-  async end(): Promise<void> {
-    this.#child.kill('SIGKILL')
-    await this.#exited.catch(() => undefined)
-  }
-
-  async #somethingHappens(withinMs: number): Promise<void> {
-    await new Promise<void>((resolve) => {
-      const done = (): void => {
-        clearTimeout(timer)
-        this.#signal.removeEventListener('abort', done)
-        this.#wake = undefined
-        resolve()
-      }
-      const timer = setTimeout(done, withinMs)
-      this.#signal.addEventListener('abort', done)
-      this.#wake = done
+  /** @throws Error if the function throws, the child exits, or the call times out */
+  async call<Name extends keyof Api & string>(name: Name, ...args: Parameters<Api[Name]>) {
+    const id = ++this.#calls
+    const { promise, resolve } = Promise.withResolvers<Response>()
+    const timer = setTimeout(resolve, this.#timeoutMs, { id, error: `${name} took longer than ${this.#timeoutMs} ms` })
+    this.#pending.set(id, resolve)
+    void this.#exited.then((error) => resolve({ id, error }))
+    // Sending fails only if the child is gone, which `#exited` reports.
+    this.#process.send({ id, name, args }, () => undefined)
+    const { result, error } = await unlessEnded(this.#signal, promise).finally(() => {
+      clearTimeout(timer)
+      this.#pending.delete(id)
     })
+    if (error !== undefined) throw new Error(error)
+    return result as Awaited<ReturnType<Api[Name]>>
   }
+}
+
+/** Serves the parent's calls, and exits with the parent. */
+export function serve(functions: Functions): void {
+  const respond = async ({ id, name, args }: Request): Promise<Response> => {
+    try {
+      return { id, result: await functions[name]!(...args) }
+    } catch (error) {
+      return { id, error: describeError(error) }
+    }
+  }
+  process.on('message', (request: Request) => void respond(request).then((response) => process.send!(response)))
+  process.on('disconnect', () => process.exit())
+}
+
+/** Polls the `report` function of several children until every report is as wanted. */
+export async function untilReported<Api extends Functions>(
+  scope: Scope,
+  children: readonly Child<Api>[],
+  isWanted: (report: Awaited<ReturnType<Api['report']>>) => boolean,
+  pollMs = 1_000,
+): Promise<void> {
+  for (const deadline = performance.now() + CONVERGE_MS; ; await pauseRun(scope, pollMs)) {
+    const reports = await Promise.all(
+      children.map((child) => child.call('report', ...([] as Parameters<Api['report']>))),
+    )
+    if (reports.every(isWanted)) return
+    if (performance.now() > deadline) throw new Error(`the members did not converge: ${JSON.stringify(reports)}`)
+  }
+}
+
+/** Distributes simulations in their order over one process per core, up to `processesMax`. */
+export async function simulateAll<Job>(
+  parent: Scope,
+  jobs: readonly Job[],
+  run: (simulator: Child<Simulator>, job: Job) => Promise<void>,
+  processesMax = Infinity,
+): Promise<void> {
+  const queue = jobs.values()
+  const work = async (scope: Scope): Promise<void> => {
+    const child = new Child<Simulator>(scope, 'simulator-main', { timeoutMs: SIMULATION_MS })
+    for (const job of queue) await run(child, job)
+  }
+  const length = Math.min(availableParallelism(), processesMax, jobs.length)
+  await scoped(parent, (scope) => Promise.all(Array.from({ length }, () => work(scope))))
 }

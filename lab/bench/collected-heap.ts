@@ -11,8 +11,9 @@
  * up only in resident memory.
  */
 import { once } from 'node:events'
-import { Session } from 'node:inspector'
+import { Session } from 'node:inspector/promises'
 import { setFlagsFromString } from 'node:v8'
+import { runOn } from './labs.ts'
 import type { Lab } from '../lab.ts'
 
 export interface IsolateHeap {
@@ -27,86 +28,53 @@ export interface IsolateHeap {
 export const PLANTED_BYTES_MIN = 8e6
 const PLANT = 'globalThis.planted = Array.from({ length: 250000 }, () => [0]); 0'
 const DROP = 'globalThis.planted = undefined; 0'
-/** Collects twice: what a finalizer keeps goes with the second collection. */
-const COLLECT = { method: 'Runtime.evaluate', params: { expression: 'gc(); gc(); 0' } }
-const ANSWER_MS = 120_000
+const RESPONSE_MS = 120_000
 
-interface Answer {
-  result?: { exceptionDetails?: { text: string }; usedSize?: number; backingStorageSize?: number }
-  error?: { message: string }
-}
-
-type Ask = (method: string, params?: object) => Promise<Answer>
+type Result = { exceptionDetails?: { text: string }; usedSize?: number; backingStorageSize?: number }
+type Post = (method: string, params?: object) => Promise<Result>
 
 /** Allows forced collections. Must be called before the worker is started, which has no `gc` otherwise. */
 export function allowCollection(): void {
   setFlagsFromString('--expose-gc')
 }
 
-export class IsolateHeaps {
-  readonly #session = new Session()
-  readonly #pending = new Map<number, (answer: Answer) => void>()
-  #workerSession: string | undefined
-  #asked = 0
-
-  /** Opens a session with the worker, which must be running and the only one. */
-  async open(): Promise<void> {
-    const session = this.#session
-    session.connect()
-    session.on('NodeWorker.receivedMessageFromWorker', ({ params }) => {
-      const answer = JSON.parse(params.message) as Answer & { id: number }
-      this.#pending.get(answer.id)?.(answer)
-    })
-    const attached = once(session, 'NodeWorker.attachedToWorker')
-    session.post('NodeWorker.enable', { waitForDebuggerOnStart: false })
-    const [{ params }] = (await attached) as [{ params: { sessionId: string } }]
-    this.#workerSession = params.sessionId
+/** Connects to the worker, which must be running and the only one. @returns a function that measures both isolates */
+export async function inspectIsolates(): Promise<() => Promise<Record<'main' | 'worker', IsolateHeap>>> {
+  const session = new Session()
+  session.connect()
+  const attached = once(session, 'NodeWorker.attachedToWorker')
+  await session.post('NodeWorker.enable', { waitForDebuggerOnStart: false })
+  const [{ params: worker }] = (await attached) as [{ params: { sessionId: string } }]
+  const toMain: Post = async (method, params) => (await session.post(method, params)) as unknown as Result
+  // Requests are sequential and no notifications are enabled, so the next message is the response.
+  const toWorker: Post = async (method, params) => {
+    const received = once(session, 'NodeWorker.receivedMessageFromWorker', { signal: AbortSignal.timeout(RESPONSE_MS) })
+    const message = JSON.stringify({ id: 1, method, params })
+    await session.post('NodeWorker.sendMessageToWorker', { sessionId: worker.sessionId, message })
+    const [{ params: response }] = (await received) as [{ params: { message: string } }]
+    const { result, error } = JSON.parse(response.message) as { result: Result; error?: { message: string } }
+    if (error !== undefined) throw new Error(`${method}: ${error.message}`)
+    return result
   }
-
-  /** Heap of this thread, whose context is older than `gc`, but which has an event loop. */
-  async main(): Promise<IsolateHeap> {
-    return collected((method, params) => this.#askMain(method, params), { method: 'HeapProfiler.collectGarbage' })
-  }
-
-  async worker(): Promise<IsolateHeap> {
-    return collected((method, params) => this.#askWorker(method, params), COLLECT)
-  }
-
-  #askMain(method: string, params: object = {}): Promise<Answer> {
-    return new Promise((resolve) => {
-      this.#session.post(method, params, (error, result) =>
-        resolve(error === null ? { result: result ?? {} } : { error }),
-      )
-    })
-  }
-
-  #askWorker(method: string, params: object = {}): Promise<Answer> {
-    const id = ++this.#asked
-    return new Promise((resolve, reject) => {
-      const timer = setTimeout(() => reject(new Error(`the worker did not respond to ${method}`)), ANSWER_MS)
-      this.#pending.set(id, (answer) => {
-        clearTimeout(timer)
-        this.#pending.delete(id)
-        resolve(answer)
-      })
-      const message = JSON.stringify({ id, method, params })
-      this.#session.post('NodeWorker.sendMessageToWorker', { sessionId: this.#workerSession!, message })
-    })
-  }
+  return async () => ({
+    // The main thread's context predates `gc`, but it has an event loop.
+    main: await collected(toMain, () => toMain('HeapProfiler.collectGarbage')),
+    // The second collection frees what finalizers kept.
+    worker: await collected(toWorker, () => evaluate(toWorker, 'gc(); gc(); 0')),
+  })
 }
 
-async function collected(ask: Ask, collect: { method: string; params?: object }): Promise<IsolateHeap> {
-  const run = async (method: string, params?: object): Promise<NonNullable<Answer['result']>> => {
-    const { result, error } = await ask(method, params)
-    const problem = error?.message ?? result?.exceptionDetails?.text
-    if (problem !== undefined) throw new Error(`${method} ${JSON.stringify(params)}: ${problem}`)
-    return result!
-  }
-  await run('Runtime.evaluate', { expression: PLANT })
-  const { usedSize: plantedBytes } = await run('Runtime.getHeapUsage')
-  await run('Runtime.evaluate', { expression: DROP })
-  await run(collect.method, collect.params)
-  const { usedSize, backingStorageSize } = await run('Runtime.getHeapUsage')
+async function evaluate(post: Post, expression: string): Promise<void> {
+  const { exceptionDetails } = await post('Runtime.evaluate', { expression })
+  if (exceptionDetails !== undefined) throw new Error(`${expression}: ${exceptionDetails.text}`)
+}
+
+async function collected(post: Post, collect: () => Promise<unknown>): Promise<IsolateHeap> {
+  await evaluate(post, PLANT)
+  const { usedSize: plantedBytes } = await post('Runtime.getHeapUsage')
+  await evaluate(post, DROP)
+  await collect()
+  const { usedSize, backingStorageSize } = await post('Runtime.getHeapUsage')
   return { usedBytes: usedSize!, bufferBytes: backingStorageSize!, plantedBytes: plantedBytes! }
 }
 
@@ -136,8 +104,5 @@ process.exit()
 
 /** @param host whose daemon was started as `INSPECTED` */
 export async function collectedHeapMiB(lab: Lab, host: string): Promise<number> {
-  const argv = [process.execPath, '--input-type=module', '-e', ASK_DAEMON]
-  const { code, stdout, stderr } = await lab.exec(host, argv, { timeoutMs: 30_000 })
-  if (code !== 0) throw new Error(`cannot measure the heap of ${host}: ${stderr.trim()}`)
-  return Number(stdout) / 2 ** 20
+  return Number(await runOn(lab, host, [process.execPath, '--input-type=module', '-e', ASK_DAEMON])) / 2 ** 20
 }

@@ -2,8 +2,9 @@
  * Builds synthetic frames for high-rate senders: floods with spoofed source addresses, and short-lived clients. All
  * checksums are valid.
  */
+import { execFileSync } from 'node:child_process'
 import * as libc from '../../datapath/linux/libc.ts'
-import { formatIpv4, parseIpv4, put16, put32 } from '../../datapath/packet/bytes.ts'
+import { parseIpv4, parseMac, put16, put32 } from '../../datapath/packet/bytes.ts'
 import { addWords, fold, setIpv4Checksum } from '../../datapath/packet/checksum.ts'
 import { SendBatch } from '../../datapath/tun/send-batch.ts'
 import { fixTcpChecksum, icmpError, ipPacket, tcpPacket, udpPacket } from '../harness/packets.ts'
@@ -24,19 +25,60 @@ export function ethernetFrame(packet: Uint8Array, from: Uint8Array, to: Uint8Arr
   return frame
 }
 
-/** A packet socket, and a batch of frames that leave through one interface by it. */
-export function frameSender(ifindex: number, batchFrames: number): { fd: number; batch: SendBatch } {
-  const fd = libc.socket(libc.AF_PACKET, libc.SOCK_RAW | libc.SOCK_CLOEXEC, 0)
-  if (fd < 0) throw new Error(`packet socket: ${libc.describeErrno(libc.errno())}`)
-  const batch = new SendBatch(batchFrames, SOCKADDR_LL_BYTES)
-  const addresses = new DataView(batch.addresses.buffer, batch.addresses.byteOffset)
-  for (let i = 0; i < batchFrames; i++) {
-    const at = i * SOCKADDR_LL_BYTES
-    addresses.setUint16(at, libc.AF_PACKET, true)
-    addresses.setUint16(at + 2, 0x0800, false)
-    addresses.setInt32(at + 4, ifindex, true)
+/** Looks up an interface in the network namespace of this thread. */
+export function linkOf(device: string): { ifindex: number; address: string } {
+  const listing = execFileSync('ip', ['-j', 'link', 'show', device], { encoding: 'utf8' })
+  return (JSON.parse(listing) as { ifindex: number; address: string }[])[0]!
+}
+
+export const BATCH_FRAMES = 64
+
+export interface SendCount {
+  /** Frames that the kernel accepted. */
+  sent: number
+  /** Frames that the kernel rejected because the receiving side was full. */
+  refused: number
+  tookMs: number
+}
+
+/** Sends batches of frames through a packet socket with sendmmsg(2). */
+export class FrameSender {
+  readonly batch = new SendBatch(BATCH_FRAMES, SOCKADDR_LL_BYTES)
+  /** MAC address of the interface. */
+  readonly mac: Uint8Array
+  readonly fd = libc.socket(libc.AF_PACKET, libc.SOCK_RAW | libc.SOCK_CLOEXEC, 0)
+
+  constructor(device: string) {
+    if (this.fd < 0) throw new Error(`packet socket: ${libc.describeErrno(libc.errno())}`)
+    const { ifindex, address } = linkOf(device)
+    const addresses = new DataView(this.batch.addresses.buffer, this.batch.addresses.byteOffset)
+    this.mac = parseMac(address)
+    for (let at = 0; at < BATCH_FRAMES * SOCKADDR_LL_BYTES; at += SOCKADDR_LL_BYTES) {
+      addresses.setUint16(at, libc.AF_PACKET, true)
+      addresses.setUint16(at + 2, 0x0800, false)
+      addresses.setInt32(at + 4, ifindex, true)
+    }
   }
-  return { fd, batch }
+
+  /** Sends full batches for some time, and blocks meanwhile. @param fill adds `BATCH_FRAMES` frames to the batch */
+  repeat(forMs: number, fill: (offered: number) => void, framesPerSecond = Infinity): SendCount {
+    const { batch } = this
+    const sleeper = new Int32Array(new SharedArrayBuffer(4))
+    const startedMs = performance.now()
+    let offered = 0
+    batch.queueFull = batch.failed = 0
+    for (let tookMs = 0; tookMs < forMs; tookMs = performance.now() - startedMs) {
+      if (offered / framesPerSecond > tookMs / 1_000) {
+        Atomics.wait(sleeper, 0, 0, 1)
+        continue
+      }
+      fill(offered)
+      batch.flush(this.fd)
+      offered += BATCH_FRAMES
+    }
+    const refused = batch.queueFull + batch.failed
+    return { sent: offered - refused, refused, tookMs: performance.now() - startedMs }
+  }
 }
 
 export const FLOOD_KINDS = ['syn', 'ack', 'udp', 'pairs'] as const
@@ -44,11 +86,11 @@ export const FLOOD_KINDS = ['syn', 'ack', 'udp', 'pairs'] as const
 export type FloodKind = (typeof FLOOD_KINDS)[number]
 
 /** First of the 65,536 senders of floods. Their block is for benchmarks, never on the Internet (RFC 2544). */
-const FLOOD_SOURCES = 0xc612_0000
+const FLOOD_SOURCES = '198.18.0.0'
 
 interface FloodTarget {
   kind: FloodKind
-  address: number
+  address: string
   port: number
   /** Ethernet addresses, 6 bytes. */
   from: Uint8Array
@@ -57,12 +99,7 @@ interface FloodTarget {
 
 /** Frame from which `writeSender` makes any other of the flood. Of `pairs`, `even` ones are SYNs. */
 export function floodTemplate({ kind, address, port, from, to }: FloodTarget, even: boolean): Uint8Array {
-  const ends = {
-    source: formatIpv4(FLOOD_SOURCES),
-    destination: formatIpv4(address),
-    destinationPort: port,
-    id: 0xffff,
-  }
+  const ends = { source: FLOOD_SOURCES, destination: address, destinationPort: port, id: 0xffff }
   const isSyn = kind === 'syn' || (kind === 'pairs' && even)
   const packet =
     kind === 'udp'
@@ -112,14 +149,6 @@ const ROUTER = '10.9.0.254'
 const FRAGMENT_BYTES = 24
 const SEQUENCE = 0x1000
 
-const FLAGS: Readonly<Record<'syn' | 'handshake' | 'fin' | 'rst' | 'flowMiss', string>> = {
-  syn: 'S',
-  handshake: 'A',
-  fin: 'FA',
-  rst: 'R',
-  flowMiss: 'A',
-}
-
 /** The kinds in the order in which a turn sends them. */
 export function orderOfTurn(turn: number): readonly ChurnKind[] {
   if (turn % REVERSED_EVERY !== 0) return CHURN_KINDS
@@ -137,8 +166,8 @@ export class Churn {
 
   /** Takes the Ethernet addresses of both interfaces, and the service that the frames ask for. */
   constructor(from: Uint8Array, to: Uint8Array, destination: string, port: number) {
-    const tcp = (kind: keyof typeof FLAGS): Uint8Array =>
-      tcpPacket({ destination, destinationPort: port, flags: FLAGS[kind], sequence: SEQUENCE })
+    const frame = (packet: Uint8Array): Uint8Array => ethernetFrame(packet, from, to)
+    const tcp = (flags: string) => frame(tcpPacket({ destination, destinationPort: port, flags, sequence: SEQUENCE }))
     const segment = tcpPacket({ destinationPort: port, sourcePort: FIRST_PORT, flags: 'A' }).subarray(IP_BYTES)
     const datagram = new Uint8Array(2 * FRAGMENT_BYTES)
     datagram.set(segment)
@@ -147,20 +176,10 @@ export class Churn {
     const tail = ipPacket({ ...fragment, fragmentOffset: FRAGMENT_BYTES }, datagram.subarray(FRAGMENT_BYTES))
     // Packet that the server is said to have sent, from the VIP to the client.
     const sent = tcpPacket({ source: destination, sourcePort: port, flags: 'A' }).subarray(0, IP_BYTES + ICMP_BYTES)
-    const packets: Record<ChurnKind, Uint8Array> = {
-      syn: tcp('syn'),
-      handshake: tcp('handshake'),
-      fin: tcp('fin'),
-      rst: tcp('rst'),
-      flowMiss: tcp('flowMiss'),
-      head,
-      tail,
-      // Host unreachable (RFC 792): no stack learns anything from it.
-      icmp: icmpError({ source: ROUTER, destination }, 3, 1, sent),
-    }
-    this.#templates = Object.fromEntries(
-      Object.entries(packets).map(([kind, packet]) => [kind, ethernetFrame(packet, from, to)]),
-    ) as unknown as Record<ChurnKind, Uint8Array>
+    // Host unreachable (RFC 792) changes no state in a network stack.
+    const icmp = frame(icmpError({ source: ROUTER, destination }, 3, 1, sent))
+    const segments = { syn: tcp('S'), handshake: tcp('A'), fin: tcp('FA'), rst: tcp('R'), flowMiss: tcp('A') }
+    this.#templates = { ...segments, head: frame(head), tail: frame(tail), icmp }
   }
 
   /**

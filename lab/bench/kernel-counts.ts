@@ -1,22 +1,38 @@
 /** Reads kernel statistics: CPU time of threads, processes and the machine, memory usage, and interface counters. */
 import { readdirSync, readFileSync } from 'node:fs'
 import { cpuTime } from './machine.ts'
+import { total } from './statistics.ts'
+import { threadCpuMs } from '../../datapath/linux/libc.ts'
 
 /** USER_HZ, fixed by the kernel's ABI on every architecture that runs this. */
 export const TICKS_PER_SECOND = 100
 
-/** Processor time, in seconds since some fixed time. */
-export interface CpuReading {
-  process: number
-  machine: number
-}
+/** CPU time of one process and of the whole machine, in seconds. */
+export type CpuReading = Record<'process' | 'machine', number>
 
 export function readCpu(pid: number): CpuReading {
   return { process: processSeconds(pid), machine: cpuTime().busy / TICKS_PER_SECOND }
 }
 
-export function cpuBetween(from: CpuReading, to: CpuReading): CpuReading {
-  return { process: to.process - from.process, machine: to.machine - from.machine }
+/** Measures the CPU time of a process during a task. `share` is the used share of one core. */
+export async function cpuDuring<T>(pid: number, task: () => Promise<T>) {
+  const [before, startedMs] = [processSeconds(pid), performance.now()]
+  const result = await task()
+  const [cpuSeconds, seconds] = [processSeconds(pid) - before, (performance.now() - startedMs) / 1_000]
+  return { result, seconds, cpuSeconds, share: cpuSeconds / seconds }
+}
+
+/** Runs a time-sliced job to its end, and measures the CPU time of its longest slice and of all slices. */
+export function timeSlices(job: { readonly pending: boolean; step(nowMs: number): unknown }, nowMs: number) {
+  const result = { slices: 0, longestMs: 0, sumMs: 0 }
+  for (; job.pending; result.slices++) {
+    const before = threadCpuMs()
+    job.step(nowMs)
+    const tookMs = threadCpuMs() - before
+    result.longestMs = Math.max(result.longestMs, tookMs)
+    result.sumMs += tookMs
+  }
+  return result
 }
 
 /** Processor time of all threads of a process, without those that have ended. /proc/PID/stat has it only in ticks of 10 ms. */
@@ -24,14 +40,12 @@ export function processSeconds(pid: number): number {
   return together(threadsOf(pid)).ranMs / 1_000
 }
 
-/** Processor time of the programs that a process has started and that have ended, with those they started. In ticks of 10 ms. */
-export function programSeconds(pid: number): number {
-  return parseProgramSeconds(readFileSync(`/proc/${pid}/stat`, 'latin1'))
-}
-
-/** Reads fields 16 and 17 of /proc/PID/stat, cutime and cstime (proc_pid_stat(5)). */
-export function parseProgramSeconds(stat: string): number {
-  // The name, in brackets, may hold anything.
+/**
+ * CPU time of the child processes that have exited, including their own children, with a resolution of 10 ms. These are
+ * fields 16 and 17 of /proc/PID/stat, cutime and cstime (proc_pid_stat(5)).
+ */
+export function programSeconds(pid: number, stat = readFileSync(`/proc/${pid}/stat`, 'latin1')): number {
+  // The name in parentheses may contain any character.
   const fields = stat.slice(stat.lastIndexOf(')') + 2).split(' ')
   return (Number(fields[13]) + Number(fields[14])) / TICKS_PER_SECOND
 }
@@ -58,32 +72,15 @@ function threadsOf(pid: number): string[] {
 }
 
 function together(threads: readonly string[]): SchedulerTimes {
-  const times = threads.map(schedulerTimes)
-  return {
-    ranMs: times.reduce((sum, { ranMs }) => sum + ranMs, 0),
-    waitedMs: times.reduce((sum, { waitedMs }) => sum + waitedMs, 0),
-  }
+  return total([{ ranMs: 0, waitedMs: 0 }, ...threads.map(schedulerTimes)])
 }
 
 export function residentMiB(pid: number): number {
-  return parseRssMiB(readFileSync(`/proc/${pid}/status`, 'latin1'))
+  return Number(/^VmRSS:\s+(\d+) kB$/m.exec(readFileSync(`/proc/${pid}/status`, 'latin1'))?.[1]) / 1_024
 }
 
-/** Reads VmRSS of /proc/PID/status. */
-export function parseRssMiB(status: string): number {
-  return Number(/^VmRSS:\s+(\d+) kB$/m.exec(status)?.[1]) / 1_024
-}
-
-/** Counts of an interface. */
-export interface LinkCounts {
-  rxBytes: number
-  rxPackets: number
-  rxDropped: number
-  txBytes: number
-  txPackets: number
-  /** Frames that were dropped; for a TAP, those for which its queue towards the reader had no room. */
-  txDropped: number
-}
+/** For a TAP device, `txDropped` counts the frames for which the reader's queue was full. */
+export type LinkCounts = Record<`${'rx' | 'tx'}${'Bytes' | 'Packets' | 'Dropped'}`, number>
 
 interface LinkJson {
   ifname: string
@@ -103,4 +100,11 @@ export function linkCounts(listing: string, name: string): LinkCounts {
     txPackets: tx.packets,
     txDropped: tx.dropped,
   }
+}
+
+/** Returns the packet counts of all counters in the output of `nft -j list`, in order. @throws Error if there is none */
+export function nftCounters(listing: string): number[] {
+  const counts = [...listing.matchAll(/"packets": ?(\d+)/gu)].map(([, packets]) => Number(packets))
+  if (counts.length === 0) throw new Error(`no counter in: ${listing.slice(0, 200)}`)
+  return counts
 }

@@ -5,14 +5,13 @@
  */
 import { describeMachine } from './machine.ts'
 import {
-  type BarFigure,
-  warningsOf,
+  type BenchTable,
   type Figure,
   type Report,
   type RunFacts,
   type Section,
-  type BenchTable,
   versionsOf,
+  warningsOf,
 } from './report.ts'
 import { FAINT, GRID_LINES, INK, LINE_COLOURS, PAPER_COLOUR } from '../charts/draw.ts'
 
@@ -86,7 +85,7 @@ ${text.map((paragraph) => `<p>${escaped(paragraph)}</p>\n`).join('')}${
 `
 }
 
-function htmlFigure({ file, caption }: Figure | BarFigure, svg: string): string {
+function htmlFigure({ file, caption }: Figure, svg: string): string {
   return `<figure id="${escaped(file)}">\n<div class="wide">${svg}</div>\n<figcaption>${escaped(caption)}</figcaption>\n</figure>\n`
 }
 
@@ -133,7 +132,7 @@ function markdownSection({ title, text, table, figures = [] }: Section): string[
   ]
 }
 
-function markdownFigure({ file, caption }: Figure | BarFigure): string[] {
+function markdownFigure({ file, caption }: Figure): string[] {
   return [`[![${plain(caption)}](figures/${file}.png)](figures/${file}.svg)`, `_${plain(caption)}_`]
 }
 

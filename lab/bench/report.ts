@@ -7,17 +7,12 @@ import type { BarChart } from '../charts/bars.ts'
 import type { Panel } from '../charts/draw.ts'
 import { VERSION } from '../../node/version.ts'
 
-export interface Figure {
-  /** Name of the figure's files, without an ending: `figure-2`. */
+export type Figure = {
+  /** File name without the extension: `figure-2`. */
   readonly file: string
-  /** Caption that says what there is to see, in a sentence or two. */
+  /** One or two sentences on what the chart shows. */
   readonly caption: string
-  readonly panels: readonly Panel[]
-}
-
-export interface BarFigure extends Omit<Figure, 'panels'> {
-  readonly bars: BarChart
-}
+} & ({ readonly panels: readonly Panel[] } | { readonly bars: BarChart })
 
 export interface BenchTable {
   readonly columns: readonly string[]
@@ -30,7 +25,7 @@ export interface Section {
   /** Paragraphs of plain text. */
   readonly text: readonly string[]
   readonly table?: BenchTable
-  readonly figures?: readonly (Figure | BarFigure)[]
+  readonly figures?: readonly Figure[]
 }
 
 export interface Report {

@@ -2,6 +2,7 @@
  * Runs a benchmark that writes a report. Privileges, the output directory and the chart converter are checked first, so
  * that a long run does not fail at the end.
  */
+import { type Scope, scoped } from './context.ts'
 import { showProgress } from './progress.ts'
 import { warningsOf, observeRun, type Report, type RunIntent } from './report.ts'
 import { claimDirectory, writeReport } from './write-report.ts'
@@ -9,13 +10,11 @@ import { checkConverter } from '../charts/png.ts'
 import { requireRoot } from '../up.ts'
 
 /** Context that every such bench is given besides its own options. */
-export interface BenchContext {
+export interface BenchContext extends Scope {
   /** Seed from which everything random follows. */
   readonly seed: number
   /** Whether there are fewer points and less time for each: to see that the bench works, not to be published. */
   readonly quick: boolean
-  /** Signal that Ctrl-C, SIGTERM and SIGHUP abort: what was built must be gone when the benchmark rejects. */
-  readonly signal: AbortSignal
   /** Name for labs, or the beginning of their names. */
   readonly lab: string
   readonly progress: Progress
@@ -26,7 +25,7 @@ export interface Progress {
   /** Tells how long all the work will take, by estimate. Called once, before it begins. */
   begin(totalSeconds: number): void
   /** Tells what is being done: `stateless, 40 GET/s`. */
-  say(text: string): void
+  readonly say: (text: string) => void
   /** Counts these seconds of the estimated work as done. */
   advance(seconds: number): void
 }
@@ -42,14 +41,8 @@ export interface BenchRun extends RunIntent {
   readonly stderr: NodeJS.WritableStream & { isTTY?: boolean }
 }
 
-interface Outcome {
-  readonly summary: readonly string[]
-  /** Reasons why the figures should not be published. */
-  readonly warnings: readonly string[]
-}
-
-/** @param measure the benchmark; when it rejects, nothing of it is left */
-export async function runBench(run: BenchRun, measure: (context: BenchContext) => Promise<Report>): Promise<Outcome> {
+/** @returns the report's summary, and the reasons why its figures should not be published */
+export async function runBench(run: BenchRun, measure: (context: BenchContext) => Promise<Report>) {
   const { out, lab, needsRoot, signal, stderr, ...intent } = run
   if (needsRoot) requireRoot()
   checkConverter()
@@ -62,7 +55,7 @@ export async function runBench(run: BenchRun, measure: (context: BenchContext) =
   }
   signal.addEventListener('abort', onAbort, { once: true })
   try {
-    const report = await measure({ seed: run.seed, quick: run.quick, signal, lab, progress })
+    const report = await scoped({ seed: run.seed, quick: run.quick, signal, lab, progress }, measure)
     signal.throwIfAborted()
     const facts = observed()
     await writeReport(out, report, facts)

@@ -4,9 +4,10 @@
  */
 import { closeSync, openSync, writeFileSync } from 'node:fs'
 import type { TableBench } from './benches.ts'
+import { scoped, type TableOptions } from './context.ts'
 import { describeMachine, warningsAfter, warningsBefore } from './machine.ts'
 import { observeRun, type Report, type RunFacts } from './report.ts'
-import { type BenchResult, refusals, renderTable, type ResultTable, sectionOf, type TableOptions } from './tables.ts'
+import { type BenchResult, refusals, renderTable, type ResultTable, sectionOf } from './tables.ts'
 import { claimDirectory, writeReport } from './write-report.ts'
 import { describeError } from '../errors.ts'
 import { requireRoot } from '../up.ts'
@@ -39,7 +40,7 @@ interface Outcome {
  */
 export async function runTables(run: TablesRun): Promise<boolean> {
   const { benches, options, out, command, signal, endedBy, print, say } = run
-  if (benches.some(({ needsRoot }) => needsRoot)) requireRoot()
+  if (benches.some(({ isUnprivileged }) => isUnprivileged !== true)) requireRoot()
   const names = benches.map(({ name }) => name)
   const write = out === undefined ? undefined : outputTo(out, names)
   // Simulations begin with seed 1; nothing else is drawn.
@@ -67,8 +68,8 @@ async function measureAll({ benches, options, signal, print, say }: TablesRun): 
     if (signal.aborted) break
     say(`${name}:`)
     try {
-      const bench = await load()
-      const result = await bench({ options, signal, say })
+      const { bench } = await load()
+      const result = await scoped({ options, signal, say }, bench)
       results[name] = result
       for (const table of result.sections) print(renderTable(table))
     } catch (error) {
@@ -98,16 +99,8 @@ function outputTo(out: string, benches: readonly string[]): Write {
     throw new NodeError('E_FILE_UNWRITABLE', `cannot write ${out} (${errnoOf(cause) ?? 'error'})`, { cause })
   }
   return async ({ machine, options, seconds, stealShare }, outcome, _isCut, endedBy) => {
-    const figures = {
-      version: 1,
-      machine,
-      options: { benches, ...options, out },
-      seconds,
-      stealShare,
-      endedBy,
-      ...outcome,
-    }
-    writeFileSync(out, `${JSON.stringify(figures, null, 2)}\n`)
+    const run = { version: 1, machine, options: { benches, ...options, out }, seconds, stealShare, endedBy }
+    writeFileSync(out, `${JSON.stringify({ ...run, ...outcome }, null, 2)}\n`)
   }
 }
 

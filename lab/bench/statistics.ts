@@ -11,15 +11,6 @@ export interface Interval {
   coverage: number
 }
 
-export interface Summary {
-  n: number
-  median: number
-  min: number
-  max: number
-  /** Interval of the median, 95 %; undefined below 6 values, where even the smallest and the largest do not suffice. */
-  interval: Interval | undefined
-}
-
 export type Target = { atLeast: number } | { atMost: number }
 
 const CONFIDENCE = 0.95
@@ -36,8 +27,10 @@ export function median(values: readonly number[]): number {
  * probability ½, so the interval misses it when fewer than k values lie on one side:
  *
  *     coverage = 1 − 2 · P(Binomial(n, ½) < k)
+ *
+ * @returns undefined for fewer than 6 values, where even the full range has too little coverage
  */
-export function medianInterval(values: readonly number[], confidence = CONFIDENCE): Interval | undefined {
+export function medianInterval(values: readonly number[]): Interval | undefined {
   const sorted = ascending(values)
   const n = sorted.length
   let best: Interval | undefined
@@ -47,7 +40,7 @@ export function medianInterval(values: readonly number[], confidence = CONFIDENC
   for (let k = 1; k <= n / 2; k++) {
     tail += mass
     const coverage = 1 - 2 * tail
-    if (coverage < confidence) break
+    if (coverage < CONFIDENCE) break
     best = { low: sorted[k - 1]!, high: sorted[n - k]!, coverage }
     mass *= (n - k + 1) / k
   }
@@ -61,22 +54,34 @@ export function pairedRatios(ours: readonly number[], reference: readonly number
   return ours.map((value, i) => value / reference[i]!)
 }
 
-export function summarize(values: readonly number[]): Summary {
-  const sorted = ascending(values)
-  return {
-    n: sorted.length,
-    median: median(sorted),
-    min: sorted[0]!,
-    max: sorted.at(-1)!,
-    interval: medianInterval(sorted),
-  }
-}
-
 /** Judges a target, which is met if the interval reaches it; without an interval nothing is claimed. */
-export function judge(target: Target, { interval }: Summary): 'met' | 'missed' | 'open' {
+export function judge(target: Target, values: readonly number[]): 'met' | 'missed' | 'open' {
+  const interval = medianInterval(values)
   if (interval === undefined) return 'open'
   const reaches = 'atLeast' in target ? interval.high >= target.atLeast : interval.low <= target.atMost
   return reaches ? 'met' : 'missed'
+}
+
+export function sum<T>(items: readonly T[], of: (item: T) => number): number {
+  return items.reduce((result, item) => result + of(item), 0)
+}
+
+export function mean(values: readonly number[]): number {
+  return sum(values, Number) / values.length
+}
+
+type Counters<T> = { readonly [Name in keyof T]: number }
+
+/** Returns the growth of each counter between two readings. A counter that is new starts at 0. */
+export function difference<T extends Counters<T>>(before: T, after: T): T {
+  const names = Object.keys(after) as (keyof T)[]
+  return Object.fromEntries(names.map((name) => [name, after[name] - (before[name] ?? 0)])) as T
+}
+
+/** Adds up several readings, counter by counter. */
+export function total<T extends Counters<T>>(readings: readonly T[]): T {
+  const names = Object.keys(readings[0] ?? {}) as (keyof T)[]
+  return Object.fromEntries(names.map((name) => [name, sum(readings, (reading) => reading[name])])) as T
 }
 
 function ascending(values: readonly number[]): number[] {

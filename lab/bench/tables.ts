@@ -1,142 +1,138 @@
 /**
- * Shared code for benchmarks that print tables: options, interleaved runs, and rows. A row holds either a result and
- * its target, or the reasons why the result was rejected.
+ * Result tables. A benchmark declares its rows as data and its columns as functions of a row. A row with problems shows
+ * them instead of its figures.
  */
-import { setTimeout as sleep } from 'node:timers/promises'
 import Table from 'cli-table3'
-import type { Section } from './report.ts'
-import { judge, median, pairedRatios, summarize, type Summary, type Target } from './statistics.ts'
-import type { DatapathName } from '../spec.ts'
+import { type Format, ratio } from './format.ts'
+import type { BenchTable, Section } from './report.ts'
+import { judge, median, medianInterval, pairedRatios, type Target } from './statistics.ts'
 
-/** Options that say how much is measured, and on what. Each bench takes what it needs. */
-export interface TableOptions {
-  /** The engine that is measured. */
-  readonly datapath: DatapathName
-  /** Whether `own` sends what hosts pass on through WireGuard. */
-  readonly encryption: 'none' | 'all'
-  /** Name of the labs that are built, one after the other. */
-  readonly lab: string
-  /** Number of runs of each kind. */
-  readonly pairs: number
-  /** Number of faults of each kind in `detect`. */
-  readonly rounds: number
-  /** Length of each measured run. */
-  readonly seconds: number
-  /** Time for which `calm` and `heap` watch, and the virtual minutes of the longest run of `simulation`. */
-  readonly minutes: number
-  /** Number of simulations of each kind. */
-  readonly seeds: number
-  /** Size of the largest cluster that is simulated. */
-  readonly members: number
-  /** Folder for the pictures of `simulation`. */
-  readonly plots: string | undefined
-}
+type Row = { name: string; cells: readonly string[] } | { name: string; refused: readonly string[] }
 
-export interface RunContext {
-  readonly options: TableOptions
-  /** Signal that Ctrl-C, SIGTERM and SIGHUP abort. */
-  readonly signal: AbortSignal
-  /** Hears of progress, a line at a time; it is not part of the result. */
-  readonly say: (line: string) => void
-}
-
-/** Waits for some time; rejects as soon as the run is told to end. */
-export async function pauseRun(context: RunContext, ms: number): Promise<void> {
-  await sleep(ms, undefined, { signal: context.signal })
-}
-
-type Ways = Readonly<Record<string, () => Promise<unknown>>>
-type Latest<W extends Ways> = { [Name in keyof W]: Awaited<ReturnType<W[Name]>> }
-type Runs<W extends Ways> = { [Name in keyof W]: Awaited<ReturnType<W[Name]>>[] }
-
-/**
- * Runs of several kinds, side by side in time: one of each in a round, and every other round backwards, so that none profits
- * from its place.
- * @param each hears what a round has brought
- */
-export async function interleave<W extends Ways>(
-  rounds: number,
-  ways: W,
-  each: (round: number, latest: Latest<W>) => void = () => undefined,
-): Promise<Runs<W>> {
-  const names = Object.keys(ways)
-  const runs = new Map(names.map((name) => [name, [] as unknown[]]))
-  for (let round = 1; round <= rounds; round++) {
-    for (const name of round % 2 === 1 ? names : names.toReversed()) runs.get(name)!.push(await ways[name]!())
-    each(round, Object.fromEntries([...runs].map(([name, all]) => [name, all.at(-1)])) as Latest<W>)
-  }
-  return Object.fromEntries(runs) as Runs<W>
-}
-
-/** A line of a table. What could not be verified has reasons instead of figures. */
-export type Row = { name: string; cells: readonly string[] } | { name: string; refused: readonly string[] }
-
+/** A table as it appears in the JSON output. */
 export interface ResultTable {
   title: string
-  /** Sentence or two that say how it was measured. */
+  /** One or two sentences on the method. */
   how: string
-  /** Column heads after the first, which is the row's name. */
+  /** Headings of all columns but the first, which has the row names. */
   columns: readonly string[]
   rows: Row[]
-  /** Remarks that a reader must know before he believes a figure. */
-  remarks: string[]
+  /** Caveats that a reader needs to interpret the figures. */
+  remarks: readonly string[]
 }
 
-/** Result of a bench: tables to print, and everything it measured. */
 export interface BenchResult {
   sections: ResultTable[]
+  /** All measurements. Scripts may rely on the field names. */
   raw: unknown
 }
 
-export const RATIO_COLUMNS = ['target', 'median', '95 % interval', 'verdict', 'each pair', 'DPR', 'reference'] as const
-
-/** The cells under RATIO_COLUMNS. */
-export function ratioCells(
-  ratios: readonly number[],
-  target: Target | undefined,
-  ours: string,
-  reference: string,
-): string[] {
-  const summary = summarize(ratios)
-  return [...summaryCells(summary, target, ratio), ratios.map(ratio).join(' '), ours, reference]
+/** Returns the messages of the checks that failed. Write each check as `isWrong && 'message'`. */
+export function failedChecks(...checks: (string | false)[]): string[] {
+  return checks.filter((check) => check !== false)
 }
 
-/** Row of ratios, our runs ÷ those of the reference, pair by pair; refused if one of them was no measurement. */
+export interface RowData {
+  name: string
+  /** Reasons why the row has no valid result. */
+  problems?: readonly string[]
+}
+
+/** Maps each column heading to a function that formats the cell. The functions are not called for rows with problems. */
+export type Columns<Data> = Readonly<Record<string, (row: Data) => string>>
+
+export interface TableSpec<Data> extends Pick<ResultTable, 'title' | 'how'> {
+  rows: readonly Data[]
+  columns: NoInfer<Columns<Data>>
+  remarks?: readonly string[]
+}
+
+export function tableOf<Data extends RowData>(spec: TableSpec<Data>): ResultTable {
+  const { title, how, columns, remarks = [] } = spec
+  const rows = spec.rows.map((row): Row => {
+    const { name, problems = [] } = row
+    if (problems.length > 0) return { name, refused: [...new Set(problems)] }
+    return { name, cells: Object.values(columns).map((cell) => cell(row)) }
+  })
+  return { title, how, columns: Object.keys(columns), rows, remarks }
+}
+
+/** A row with repeated measurements of one figure. */
+export interface Series extends RowData {
+  values: readonly number[]
+  target?: Target | undefined
+  show: Format
+}
+
+/** Columns that judge a series by the confidence interval of its median. */
+export const SERIES_COLUMNS = {
+  target: ({ target, show }) => {
+    if (target === undefined) return '–'
+    return 'atLeast' in target ? `≥ ${show(target.atLeast)}` : `≤ ${show(target.atMost)}`
+  },
+  median: ({ values, show }) => show(median(values)),
+  '95 % interval': ({ values, show }) => {
+    const interval = medianInterval(values)
+    return interval === undefined ? 'n too small' : `${show(interval.low)} to ${show(interval.high)}`
+  },
+  verdict: ({ values, target }) => (target === undefined ? '–' : judge(target, values)),
+} as const satisfies Columns<Series>
+
+/** Extracts one figure from a run, and formats it. */
+export interface Metric<Run> {
+  figure(run: Run): number
+  readonly show: Format
+}
+
+/** A series that compares two contenders, with the figure of each contender in each round. */
+export interface Pair extends Series {
+  problems: readonly string[]
+  ours: readonly number[]
+  reference: readonly number[]
+  showFigure: Format
+}
+
+/** Divides our figure by that of the reference, round by round. One invalid run invalidates the row. */
 export function ratioRow<Run extends { problems: readonly string[] }>(
-  name: string,
-  target: Target | undefined,
-  [ours, reference]: readonly [ours: readonly Run[], reference: readonly Run[]],
-  of: (run: Run) => number,
-  show: (value: number) => string,
-): Row {
-  const problems = [...new Set([...ours, ...reference].flatMap((run) => run.problems))]
-  if (problems.length > 0) return { name, refused: problems }
-  const [a, b] = [ours.map(of), reference.map(of)]
-  return { name, cells: ratioCells(pairedRatios(a, b), target, show(median(a)), show(median(b))) }
+  { name, target }: Pick<Series, 'name' | 'target'>,
+  metric: Metric<NoInfer<Run>>,
+  ...sides: [ours: readonly Run[], reference: readonly Run[]]
+): Pair {
+  const problems = sides.flat().flatMap((run) => run.problems)
+  const [ours = [], reference = []] = problems.length > 0 ? [] : sides.map((runs) => runs.map((r) => metric.figure(r)))
+  const values = pairedRatios(ours, reference)
+  return { name, problems, target, values, show: ratio, ours, reference, showFigure: metric.show }
 }
 
-/** Cells for target, median, interval and verdict. */
-export function summaryCells(summary: Summary, target: Target | undefined, show: (value: number) => string): string[] {
-  const { interval } = summary
-  return [
-    target === undefined ? '–' : 'atLeast' in target ? `≥ ${show(target.atLeast)}` : `≤ ${show(target.atMost)}`,
-    show(summary.median),
-    interval === undefined ? 'n too small' : `${show(interval.low)} to ${show(interval.high)}`,
-    target === undefined ? '–' : judge(target, summary),
-  ]
+export const RATIO_COLUMNS = {
+  ...SERIES_COLUMNS,
+  'each pair': ({ values, show }) => values.map((value) => show(value)).join(' '),
+  DPR: ({ ours, showFigure }) => showFigure(median(ours)),
+  reference: ({ reference, showFigure }) => showFigure(median(reference)),
+} as const satisfies Columns<Pair>
+
+/** A row with one value and an optional upper limit. */
+export interface Limited extends RowData {
+  value: number
+  atMost?: number | undefined
+  show: Format
 }
 
-function ratio(value: number): string {
-  return value.toFixed(3)
+export const LIMIT_COLUMNS = {
+  target: ({ atMost, show }) => (atMost === undefined ? '–' : `≤ ${show(atMost)}`),
+  measured: ({ value, show }) => show(value),
+  verdict: ({ value, atMost }) => (atMost === undefined ? '–' : verdictOf(value <= atMost)),
+} as const satisfies Columns<Limited>
+
+/** @param isConclusive false if the run was too short to meet the target, although it could miss it */
+export function verdictOf(isMet: boolean, isConclusive = true): 'met' | 'missed' | 'open' {
+  if (!isMet) return 'missed'
+  return isConclusive ? 'met' : 'open'
 }
 
-/** Whole number, in groups of three digits. */
-export function count(value: number): string {
-  return Math.round(value).toLocaleString('en-US')
-}
-
-export function percent(share: number): string {
-  return `${(share * 100).toFixed(share < 0.1 ? 1 : 0)} %`
+/** Formats a limit and its verdict in one cell: `≤ 5 ms: met`. */
+export function limitCell(value: number, atMost: number, show: Format): string {
+  return `≤ ${show(atMost)}: ${verdictOf(value <= atMost)}`
 }
 
 export function refusals(tables: readonly ResultTable[]): number {
@@ -151,7 +147,7 @@ function reasonsOf(rows: readonly Row[]): string[] {
   return rows.flatMap((row) => ('refused' in row ? [`no result for ${row.name}: ${row.refused.join('; ')}`] : []))
 }
 
-/** Table as text for a terminal. */
+/** Renders a table for a terminal. */
 export function renderTable({ title, how, columns, rows, remarks }: ResultTable): string {
   const table = new Table({ head: ['', ...columns], style: { head: [], border: [] } })
   for (const row of rows) table.push(cellsOf(row, columns))
@@ -160,7 +156,12 @@ export function renderTable({ title, how, columns, rows, remarks }: ResultTable)
   return [`\n${title}`, how, table.toString(), ...reasons, ...notes].join('\n')
 }
 
-/** Table as a section of a report's pages. */
+/** Builds a table of a report, whose first column is declared like the others. */
+export function reportTable<Data>(rows: readonly Data[], columns: Columns<Data>): BenchTable {
+  return { columns: Object.keys(columns), rows: rows.map((row) => Object.values(columns).map((cell) => cell(row))) }
+}
+
+/** Converts a table to a section of a report. */
 export function sectionOf({ title, how, columns, rows, remarks }: ResultTable): Section {
   return {
     title,

@@ -47,16 +47,8 @@ export async function writeReport(directory: string, report: Report, run: RunFac
 
 function resultsOf(report: Report, run: RunFacts): string {
   const { title, summary, raw, versions } = report
-  const results = {
-    version: 1,
-    title,
-    ...run,
-    doubts: warningsOf(run),
-    versions: versionsOf(run, versions),
-    summary,
-    raw,
-  }
-  return `${JSON.stringify(results, null, 2)}\n`
+  const checked = { doubts: warningsOf(run), versions: versionsOf(run, versions) }
+  return `${JSON.stringify({ version: 1, title, ...run, ...checked, summary, raw }, null, 2)}\n`
 }
 
 /**

@@ -20,7 +20,7 @@ export default class BenchBalance extends Command {
     const options = { simulatedOnly: flags.simulated }
     await runBenchCommand(this, { bench: 'balance', flags, options, needsRoot: !flags.simulated }, async (context) => {
       const { runBalance } = await import('../../../lab/bench/balance/run.ts')
-      return runBalance(options, context)
+      return runBalance(flags.simulated, context)
     })
   }
 }

@@ -18,7 +18,7 @@ export default class BenchPaper extends Command {
     const options = { datapaths: datapathsOf(flags.datapath) }
     await runBenchCommand(this, { bench: 'paper', flags, options, needsRoot: true }, async (context) => {
       const { runPaper } = await import('../../../lab/bench/paper/run.ts')
-      return runPaper(options, context)
+      return runPaper(options.datapaths, context)
     })
   }
 }

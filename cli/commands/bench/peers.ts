@@ -17,7 +17,7 @@ export default class BenchPeers extends Command {
     const options = { datapaths: datapathsOf(flags.datapath) }
     await runBenchCommand(this, { bench: 'peers', flags, options, needsRoot: true }, async (context) => {
       const { runPeers } = await import('../../../lab/bench/peers/run.ts')
-      return runPeers(options, context)
+      return runPeers(options.datapaths, context)
     })
   }
 }

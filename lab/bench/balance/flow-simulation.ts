@@ -9,6 +9,7 @@ import { exponential, randomStream } from '../../simulate/random.ts'
 import { type KnownCluster, RoutingTables, settingsFor } from '../../simulate/routing-tables.ts'
 import type { VirtualClock } from '../../simulate/virtual-clock.ts'
 import { DrawnReports, type HostFacts } from './sampled-reports.ts'
+import { mean } from '../statistics.ts'
 import { LOAD_SAMPLE_MS } from '../../../node/constants.ts'
 import { MinHeap } from '../../../policy/min-heap.ts'
 
@@ -52,7 +53,7 @@ interface LoadedCluster extends KnownCluster {
 export async function simulateFlows(spec: FlowSpec): Promise<FlowResult> {
   const facts = Array.from({ length: HOSTS }, () => ({ capacity: 1, capacityFlows: FULL_AT }))
   const cluster = spec.gossip === 'drawn' ? new DrawnReports(spec.seed, facts) : await withGossip(spec.seed, facts)
-  return new FlowSimulation(spec, cluster).run()
+  return run(spec, cluster)
 }
 
 async function withGossip(seed: number, facts: readonly HostFacts[]): Promise<SimulatedCluster> {
@@ -67,93 +68,54 @@ async function withGossip(seed: number, facts: readonly HostFacts[]): Promise<Si
   return cluster
 }
 
-class FlowSimulation {
-  readonly #spec: FlowSpec
-  readonly #cluster: LoadedCluster
-  readonly #tables: RoutingTables
-  readonly #queues = new Queues(Array.from({ length: HOSTS }, () => WORKERS))
-  #connections = 0
-  #redirected = 0
-
-  constructor(spec: FlowSpec, cluster: LoadedCluster) {
-    this.#spec = spec
-    this.#cluster = cluster
-    this.#tables = new RoutingTables(cluster, settingsFor(spec.policy))
+function run({ arrivals, policy, seed }: FlowSpec, cluster: LoadedCluster): FlowResult {
+  const { clock } = cluster
+  const tables = new RoutingTables(cluster, settingsFor(policy))
+  const queues = new Queues(Array.from({ length: HOSTS }, () => WORKERS))
+  const { active } = queues
+  const counts = { connections: 0, redirected: 0 }
+  const every = (ms: number, act: () => void): void => {
+    act()
+    clock.at(clock.now() + ms, () => every(ms, act))
   }
-
-  run(): FlowResult {
-    const { clock } = this.#cluster
-    const { active } = this.#queues
-    this.#reportLoads()
-    this.#startArrivals()
-    clock.run(WARM_UP_MS)
-    this.#connections = this.#redirected = 0
-    const sums = { samples: 0, ratio: 0, mean: 0 }
-    this.#every(BALANCE_SAMPLE_MS, () => {
-      const mean = active.reduce((sum, count) => sum + count, 0) / HOSTS
-      sums.samples++
-      sums.ratio += Math.max(...active) / mean
-      sums.mean += mean
+  // The datapath's rule: a connection stays while the entry node is below its limit, and otherwise takes a ring slot.
+  const place = (entry: number, hash: number): number => {
+    const { localLimit, ring, stateless } = tables.of(entry, active[entry]! / FULL_AT)
+    if (active[entry]! < localLimit || ring.length === 0) return entry
+    return stateless ? ring[Math.floor(hash * ring.length)]! : tables.nextSlot(entry)
+  }
+  // Poisson arrivals. The random draws do not depend on the policy.
+  const meanGapMs = LIFETIME.moment(1) / (UTILISATION * WORKERS * HOSTS)
+  const [entries, random] = [randomStream(seed, 'arrivals'), randomStream(seed, 'connections')]
+  const arrive = (): void => {
+    const entry = arrivals === 'one' ? 0 : Math.floor(entries() * HOSTS)
+    const lifetimeMs = draw(LIFETIME, random)
+    const backend = place(entry, random())
+    const isRedirected = backend !== entry
+    if (isRedirected) tables.placed(entry, backend, 1)
+    clock.at(queues.enter(backend, lifetimeMs, clock.now()), () => {
+      queues.leave(backend)
+      if (isRedirected) tables.placed(entry, backend, -1)
     })
-    clock.run(MEASURED_MS)
-    return {
-      redirected: round(this.#redirected / this.#connections),
-      maxToMean: round(sums.ratio / sums.samples),
-      active: round(sums.mean / sums.samples),
-    }
+    counts.connections++
+    if (isRedirected) counts.redirected++
+    clock.at(clock.now() + exponential(random, meanGapMs), arrive)
   }
-
-  /** Starts Poisson arrivals. The random draws do not depend on the policy. */
-  #startArrivals(): void {
-    const { arrivals, seed } = this.#spec
-    const { clock } = this.#cluster
-    const meanGapMs = LIFETIME.moment(1) / (UTILISATION * WORKERS * HOSTS)
-    const [entries, random] = [randomStream(seed, 'arrivals'), randomStream(seed, 'connections')]
-    const arrive = (): void => {
-      const nowMs = clock.now()
-      const entry = arrivals === 'one' ? 0 : Math.floor(entries() * HOSTS)
-      const lifetimeMs = draw(LIFETIME, random)
-      const backend = this.#place(entry, random())
-      const isRedirected = backend !== entry
-      if (isRedirected) this.#tables.placed(entry, backend, 1)
-      clock.at(this.#queues.enter(backend, lifetimeMs, nowMs), () => {
-        this.#queues.leave(backend)
-        if (isRedirected) this.#tables.placed(entry, backend, -1)
-      })
-      this.#connections++
-      if (isRedirected) this.#redirected++
-      clock.at(nowMs + exponential(random, meanGapMs), arrive)
-    }
-    arrive()
+  // The hosts sample their loads as often as daemons do, out of phase.
+  for (let host = 0; host < HOSTS; host++) {
+    const sample = (): void => cluster.setLoad(host, active[host]! / FULL_AT)
+    clock.at(clock.now() + (host * LOAD_SAMPLE_MS) / HOSTS, () => every(LOAD_SAMPLE_MS, sample))
   }
-
-  /**
-   * The datapath's rule: a connection stays while the entry node is below its limit, else it goes to a slot of the ring.
-   * @param hash of the client's address and port, 0 to 1
-   */
-  #place(entry: number, hash: number): number {
-    const active = this.#queues.active[entry]!
-    const { localLimit, ring, stateless } = this.#tables.of(entry, active / FULL_AT)
-    if (active < localLimit || ring.length === 0) return entry
-    return stateless ? ring[Math.floor(hash * ring.length)]! : this.#tables.nextSlot(entry)
-  }
-
-  /** Samples each host's load as often as the daemon does, out of phase. */
-  #reportLoads(): void {
-    const { clock } = this.#cluster
-    for (let host = 0; host < HOSTS; host++) {
-      const sample = (): void => this.#cluster.setLoad(host, this.#queues.active[host]! / FULL_AT)
-      clock.at(clock.now() + (host * LOAD_SAMPLE_MS) / HOSTS, () => this.#every(LOAD_SAMPLE_MS, sample))
-    }
-  }
-
-  #every(ms: number, act: () => void): void {
-    const { clock } = this.#cluster
-    const again = (): void => {
-      act()
-      clock.at(clock.now() + ms, again)
-    }
-    again()
+  arrive()
+  clock.run(WARM_UP_MS)
+  counts.connections = counts.redirected = 0
+  const samples: number[][] = []
+  every(BALANCE_SAMPLE_MS, () => samples.push([...active]))
+  clock.run(MEASURED_MS)
+  return {
+    redirected: round(counts.redirected / counts.connections),
+    maxToMean: round(mean(samples.map((hosts) => Math.max(...hosts) / mean(hosts)))),
+    active: round(mean(samples.map(mean))),
   }
 }
 

@@ -1,5 +1,4 @@
 /** Scenarios and targets of `dpr bench balance`. */
-import type { FlowSpec } from './flow-simulation.ts'
 import type { RequestSpec } from './request-simulation.ts'
 import { uniformServiceMs } from '../../load/poisson.ts'
 import type { Capacity } from '../../server/work.ts'
@@ -92,9 +91,6 @@ export interface RequestJob {
   readonly balancer: RequestSpec['balancer']
   readonly seed: number
 }
-
-/** One simulation, as a message for a worker thread. */
-export type Job = RequestJob | FlowSpec
 
 export function requestSpecOf({ scenario, size, balancer, seed }: RequestJob): RequestSpec {
   const { utilisation, hotShare, slowdown } = scenario

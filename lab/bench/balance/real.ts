@@ -2,16 +2,14 @@
  * Runs the scenarios on four hosts in network namespaces. DPR, HAProxy and DNS round robin get the same clients at the same
  * time, so other work on the machine affects all three alike. Each balancer has its own server process on every host.
  */
-import { writeFileSync } from 'node:fs'
-import { join } from 'node:path'
 import { INIT_SECTIONS, onEveryHost } from './init-config.ts'
 import { type Extent, NORMAL_HOST, type Scenario, SCENARIOS, TIMEOUT_MS, WORK_MS } from './plan.ts'
-import { withLab } from '../labs.ts'
-import { HAPROXY } from '../peers/proxies.ts'
+import { clusterCounts, openLab, runOn, startService } from '../labs.ts'
+import { redirectedShare } from '../packet-path.ts'
+import { HAPROXY, type ProxyProgram, startProxy } from '../peers/proxies.ts'
 import type { BenchContext } from '../run-bench.ts'
-import { inNamespace, runOk } from '../../command.ts'
+import { difference } from '../statistics.ts'
 import { LabError } from '../../errors.ts'
-import { labDirectory } from '../../files.ts'
 import type { Lab } from '../../lab.ts'
 import { measurePoisson } from '../../load/clients.ts'
 import { IDLE_MS, type PoissonSummary } from '../../load/poisson.ts'
@@ -24,9 +22,10 @@ import { DEFAULTS } from '../../../node/config/keys.ts'
 const PORTS = { dpr: SERVICE_PORT, dns: 8_081, haproxy: 8_082 } as const
 type Balancer = keyof typeof PORTS
 const HAPROXY_ADDRESS = `127.0.0.1:${PORTS.haproxy}`
+/** The backend is the last section of the configuration. */
+const LEASTCONN: ProxyProgram = { ...HAPROXY, config: (...args) => `${HAPROXY.config(...args)}  balance leastconn\n` }
 
 const READY_TIMEOUT_MS = 60_000
-const STDERR_CHARACTERS_MAX = 2_000
 /** Estimated time to build, warm up and remove the lab. */
 const LAB_SECONDS = 25
 
@@ -60,57 +59,45 @@ export function realSeconds(extent: Extent): number {
 
 export async function measureReal(extent: Extent, context: BenchContext): Promise<RealRun[]> {
   const { lab: name, signal, progress } = context
-  const say = (line: string): void => progress.say(line)
-  const hasHaproxy = HAPROXY.missing() === undefined
+  const { say } = progress
+  const hasHaproxy = HAPROXY.isInstalled()
   if (!hasHaproxy) say('HAProxy is not installed; measuring DPR and DNS round robin only')
   const rivals: Balancer[] = hasHaproxy ? ['dns', 'haproxy'] : ['dns']
-  return withLab({ ...BALANCE_LAB, name, signal, progress: say }, async (lab) => {
-    await startRivals(lab, rivals, signal)
-    say('warming up')
-    // A discarded run: slow start ends meanwhile, and the JIT compiler optimizes the servers.
-    const warmUp = { ...extent, warmUpMs: 0, measuredMs: DEFAULTS.policy.slowStartMs }
-    await measure(lab, SCENARIOS[0]!, ['dpr', ...rivals], warmUp, context)
-    progress.advance(LAB_SECONDS)
-    const runs: RealRun[] = []
-    for (const scenario of SCENARIOS) {
-      say(scenario.name)
-      runs.push(await measure(lab, scenario, ['dpr', ...rivals], extent, context))
-      progress.advance(scenarioSeconds(scenario, extent))
-    }
-    return runs
-  })
+  const lab = await openLab(context, { ...BALANCE_LAB, name, progress: say })
+  await startRivals(lab, rivals, signal)
+  say('warming up')
+  // A discarded run: slow start ends meanwhile, and the JIT compiler optimizes the servers.
+  const warmUp = { ...extent, warmUpMs: 0, measuredMs: DEFAULTS.policy.slowStartMs }
+  await measure(lab, SCENARIOS[0]!, ['dpr', ...rivals], warmUp, context)
+  progress.advance(LAB_SECONDS)
+  const runs: RealRun[] = []
+  for (const scenario of SCENARIOS) {
+    say(scenario.name)
+    runs.push(await measure(lab, scenario, ['dpr', ...rivals], extent, context))
+    progress.advance(scenarioSeconds(scenario, extent))
+  }
+  return runs
 }
 
 /** Starts the rivals' servers and HAProxy. Removing the lab ends them. */
 async function startRivals(lab: Lab, rivals: readonly Balancer[], signal: AbortSignal): Promise<void> {
-  let stderr = ''
-  const start = (node: string, argv: readonly string[]): void => {
-    const keep = (text: unknown): void => void (stderr = (stderr + String(text)).slice(-STDERR_CHARACTERS_MAX))
-    lab.spawnService(node, argv).on('error', keep).stderr!.on('data', keep)
-  }
+  const outputs: (() => string)[] = []
   const waitFor = async (urls: readonly string[]): Promise<void> => {
     const unresponsive = await waitForAddresses(lab.namespace('client'), urls, false, READY_TIMEOUT_MS, signal)
-    if (unresponsive.length === 0) return
-    throw new LabError(
-      'E_LAB_NOT_READY',
-      `no response from ${unresponsive.join(', ')}`,
-      `check the error output: ${stderr.trim()}`,
-    )
+    const remedy = `check the error output: ${outputs.map((output) => output()).join('')}`
+    if (unresponsive.length > 0)
+      throw new LabError('E_LAB_NOT_READY', `no response from ${unresponsive.join(', ')}`, remedy)
   }
-
   for (const rival of rivals) {
     for (const { name } of lab.hosts) {
       const settings = [`DPR_HOST=${name}`, `DPR_PORT=${PORTS[rival]}`, `DPR_WORKERS=${NORMAL_HOST.workers}`]
-      start(name, ['env', ...settings, ...serverCommand(undefined)])
+      outputs.push(startService(lab, name, ['env', ...settings, ...serverCommand(undefined)]))
     }
   }
   await waitFor(rivals.flatMap((rival) => lab.hosts.map(({ address }) => `http://${address}:${PORTS[rival]}/`)))
   if (!rivals.includes('haproxy')) return
-  const file = join(labDirectory(lab.name), 'haproxy.cfg')
   const servers = lab.hosts.map(({ name, address }) => ({ name, address: `${address}:${PORTS.haproxy}` }))
-  // The backend is the last section of the configuration.
-  writeFileSync(file, `${HAPROXY.config(HAPROXY_ADDRESS, servers, `${file}.pid`, 1)}  balance leastconn\n`)
-  start('client', HAPROXY.argv(file))
+  outputs.push(startProxy(lab, 'client', LEASTCONN, HAPROXY_ADDRESS, servers, 1))
   await waitFor([`http://${HAPROXY_ADDRESS}/`])
 }
 
@@ -130,25 +117,15 @@ async function measure(
   const times = { warmUpMs: warmUpMsOf(scenario, extent), durationMs: extent.measuredMs, timeoutMs: TIMEOUT_MS }
   const plan = { rate, weights, requestsPerConnection, workMs: WORK_MS, seed, ...times }
   await setFirstHost(lab, scenario, balancers)
-  const before = await clusterState(lab)
-  const results = new Map(
-    await Promise.all(
-      balancers.map(async (balancer) => {
-        const urls = lab.hosts.map((host) => urlFor(balancer, host))
-        return [balancer, await measurePoisson(lab, { ...plan, urls }, signal)] as const
-      }),
-    ),
-  )
-  const after = await clusterState(lab)
-  const redirected = after.redirected - before.redirected
-  return {
-    scenario,
-    dpr: results.get('dpr')!,
-    dns: results.get('dns')!,
-    haproxy: results.get('haproxy'),
-    redirected: redirected / Math.max(1, redirected + after.local - before.local),
-    loadSources: after.loadSources,
+  const before = await clusterCounts(lab)
+  const run = async (balancer: Balancer) => {
+    const urls = lab.hosts.map((host) => urlFor(balancer, host))
+    return balancers.includes(balancer) ? measurePoisson(lab, { ...plan, urls }, signal) : undefined
   }
+  const [dpr, dns, haproxy] = await Promise.all([run('dpr'), run('dns'), run('haproxy')])
+  const redirected = redirectedShare(difference(before, await clusterCounts(lab)))
+  const loadSources = await Promise.all(lab.hosts.map(async ({ name }) => (await lab.status(name)).loadSource))
+  return { scenario, dpr: dpr!, dns: dns!, haproxy, redirected, loadSources }
 }
 
 /** Sends a POST to each URL in its arguments. */
@@ -159,16 +136,5 @@ const POST_SCRIPT =
 async function setFirstHost(lab: Lab, { firstHost }: Scenario, balancers: readonly Balancer[]): Promise<void> {
   const query = `workers=${firstHost.workers}&speed=${firstHost.speed}`
   const urls = balancers.map((balancer) => `http://127.0.0.1:${PORTS[balancer]}/capacity?${query}`)
-  const { name, namespace } = lab.hosts[0]!
-  const argv = [process.execPath, '--input-type=module', '--eval', POST_SCRIPT, ...urls]
-  await runOk(inNamespace(namespace, argv), { env: lab.environment(name) })
-}
-
-async function clusterState(lab: Lab): Promise<{ local: number; redirected: number; loadSources: string[] }> {
-  const statuses = await Promise.all(lab.hosts.map(({ name }) => lab.status(name)))
-  return {
-    local: statuses.reduce((sum, { counters }) => sum + counters.local, 0),
-    redirected: statuses.reduce((sum, { counters }) => sum + counters.redirected, 0),
-    loadSources: statuses.map(({ loadSource }) => loadSource),
-  }
+  await runOn(lab, 'h1', [process.execPath, '--input-type=module', '--eval', POST_SCRIPT, ...urls])
 }

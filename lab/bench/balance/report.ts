@@ -1,8 +1,9 @@
 /** Report of `dpr bench balance`: verdicts, tables and the chart. */
 import { type Extent, SIMULATED_RATIO_MAX, TIMEOUT_MS, WORK_MS, WORKERS } from './plan.ts'
 import type { RealRun } from './real.ts'
-import type { BarFigure, Report, Section } from '../report.ts'
-import { percent } from '../tables.ts'
+import type { BenchTable, Figure, Report, Section } from '../report.ts'
+import { fixed, percent } from '../format.ts'
+import { failedChecks, LIMIT_COLUMNS, reportTable, verdictOf } from '../tables.ts'
 import { IDLE_MS, percentileText, type PoissonSummary, THINK_MS } from '../../load/poisson.ts'
 
 interface SimulatedRun {
@@ -33,6 +34,8 @@ const FLOWS_MAX_TO_MEAN_MAX = 1.15
 /** End of the chart's scale. Overloaded hosts take many times longer, and would flatten all other bars. */
 const CHART_MS_MAX = 1_000
 
+const FLOWS_METHOD = 'Five simulated hosts with over 200 connections each, balanced by connection count.'
+
 const BALANCERS = [
   ['dpr', 'DPR'],
   ['haproxy', 'HAProxy leastconn'],
@@ -41,22 +44,19 @@ const BALANCERS = [
 
 export function balanceReport(results: BalanceResults): Report {
   const { extent, simulated, real } = results
-  const flows = flowsSection(simulated)
+  const flows = flowsTable(simulated)
   return {
     title: 'Response times with DPR, HAProxy and DNS round robin',
     summary: [
       ...warningsOf(real),
       ...real.map(realSummary),
       ...[...Map.groupBy(simulated.requests, ({ scenario }) => scenario)].map(simulatedSummary),
-      ...flows.table.rows.map(
-        ([what, measured, target, verdict]) =>
-          `Simulated, load source flows. ${what}: ${measured} (${target}): ${verdict}`,
-      ),
+      ...flows.rows.map((row) => `Simulated, load source flows. ${row[0]}: ${row[1]} (${row[2]}): ${row[3]}`),
     ],
     sections: [
       ...(real.length === 0 ? [] : [realSection(real, extent), detailSection(real)]),
       simulatedSection(simulated),
-      flows,
+      { title: 'Load source flows', text: [FLOWS_METHOD], table: flows },
     ],
     raw: results,
   }
@@ -64,18 +64,12 @@ export function balanceReport(results: BalanceResults): Report {
 
 function warningsOf(real: readonly RealRun[]): string[] {
   const fallback = real.flatMap(({ loadSources }) => loadSources).find((source) => source !== 'requests')
-  return [
-    ...(real.some(({ haproxy }) => haproxy === undefined)
-      ? ['HAProxy is not installed (apt-get install haproxy), so its results and the ratios are missing.']
-      : []),
-    ...(fallback === undefined
-      ? []
-      : [`A node used load source ${fallback} instead of requests, so these are not the results of the defaults.`]),
-  ]
-}
-
-function verdictOf(isMet: boolean): string {
-  return isMet ? 'met' : 'missed'
+  return failedChecks(
+    real.some(({ haproxy }) => haproxy === undefined) &&
+      'HAProxy is not installed (apt-get install haproxy), so its results and the ratios are missing.',
+    fallback !== undefined &&
+      `A node used load source ${fallback} instead of requests, so these are not the results of the defaults.`,
+  )
 }
 
 function failedShare({ failed, requests }: PoissonSummary): number {
@@ -132,7 +126,7 @@ function realSection(real: readonly RealRun[], { measuredMs }: Extent): Section 
   }
 }
 
-function chartOf(real: readonly RealRun[]): BarFigure {
+function chartOf(real: readonly RealRun[]): Figure {
   const balancers = balancersIn(real[0]!)
   return {
     file: 'balance',
@@ -151,26 +145,19 @@ function chartOf(real: readonly RealRun[]): BarFigure {
 }
 
 function detailSection(real: readonly RealRun[]): Section {
+  const rows = real.flatMap((run) => balancersIn(run).map(([key, name]) => ({ ...run[key]!, run, key, name })))
   return {
     title: 'Four real hosts: details',
     text: ['The share of redirected connections includes the warm-up.'],
-    table: {
-      columns: ['scenario', 'balancer', 'requests', 'p50', 'p99', 'failed', 'redirected'],
-      rows: real.flatMap((run) =>
-        balancersIn(run).map(([key, name]) => {
-          const result = run[key]!
-          return [
-            run.scenario.name,
-            name,
-            String(result.requests),
-            percentileText(result.p50Ms, result),
-            percentileText(result.p99Ms, result),
-            `${result.failed} (${percent(failedShare(result))})`,
-            key === 'dpr' ? percent(run.redirected) : '–',
-          ]
-        }),
-      ),
-    },
+    table: reportTable(rows, {
+      scenario: ({ run }) => run.scenario.name,
+      balancer: ({ name }) => name,
+      requests: ({ requests }) => String(requests),
+      p50: (row) => percentileText(row.p50Ms, row),
+      p99: (row) => percentileText(row.p99Ms, row),
+      failed: (row) => `${row.failed} (${percent(failedShare(row))})`,
+      redirected: ({ key, run }) => (key === 'dpr' ? percent(run.redirected) : '–'),
+    }),
   }
 }
 
@@ -192,42 +179,26 @@ function simulatedSection({ requests }: Simulated): Section {
         'them. The reference is a central leastconn balancer with exact counts. Hosts have the same workers and service ' +
         'times as the real ones, at 75 to 80 % utilisation, and each connection carries one request.',
     ],
-    table: {
-      columns: ['scenario', 'hosts', 'DPR p99', 'leastconn p99', 'redirected', 'DPR ÷ leastconn', 'target', 'verdict'],
-      rows: requests.map((run) => [
-        run.scenario,
-        String(run.size),
-        `${run.p99Ms.toFixed(0)} ms`,
-        `${run.leastconnP99Ms.toFixed(0)} ms`,
-        percent(run.redirected),
-        ratioOf(run).toFixed(2),
-        `≤ ${SIMULATED_RATIO_MAX}`,
-        verdictOf(ratioOf(run) <= SIMULATED_RATIO_MAX),
-      ]),
-    },
+    table: reportTable(requests, {
+      scenario: ({ scenario }) => scenario,
+      hosts: ({ size }) => String(size),
+      'DPR p99': ({ p99Ms }) => `${p99Ms.toFixed(0)} ms`,
+      'leastconn p99': ({ leastconnP99Ms }) => `${leastconnP99Ms.toFixed(0)} ms`,
+      redirected: ({ redirected }) => percent(redirected),
+      'DPR ÷ leastconn': (run) => ratioOf(run).toFixed(2),
+      target: () => `≤ ${SIMULATED_RATIO_MAX}`,
+      verdict: (run) => verdictOf(ratioOf(run) <= SIMULATED_RATIO_MAX),
+    }),
   }
 }
 
-function flowsSection({ flows: { redirected, ringRedirected, maxToMean } }: Simulated) {
-  return {
-    title: 'Load source flows',
-    text: ['Five simulated hosts with over 200 connections each, balanced by connection count.'],
-    table: {
-      columns: ['figure', 'measured', 'target', 'verdict'],
-      rows: [
-        [
-          `Redirected with even arrivals (policy ring: ${percent(ringRedirected)})`,
-          percent(redirected),
-          `≤ ${percent(FLOWS_REDIRECTED_MAX)}`,
-          verdictOf(redirected <= FLOWS_REDIRECTED_MAX),
-        ],
-        [
-          'Busiest host ÷ mean with all arrivals at one host',
-          maxToMean.toFixed(2),
-          `≤ ${FLOWS_MAX_TO_MEAN_MAX}`,
-          verdictOf(maxToMean <= FLOWS_MAX_TO_MEAN_MAX),
-        ],
-      ],
-    },
-  } satisfies Section
+function flowsTable({ flows: { redirected, ringRedirected, maxToMean } }: Simulated): BenchTable {
+  const even = `Redirected with even arrivals (policy ring: ${percent(ringRedirected)})`
+  const skewed = 'Busiest host ÷ mean with all arrivals at one host'
+  const rows = [
+    { name: even, value: redirected, atMost: FLOWS_REDIRECTED_MAX, show: percent },
+    { name: skewed, value: maxToMean, atMost: FLOWS_MAX_TO_MEAN_MAX, show: fixed(2) },
+  ]
+  const { measured, target, verdict } = LIMIT_COLUMNS
+  return reportTable(rows, { figure: ({ name }) => name, measured, target, verdict })
 }

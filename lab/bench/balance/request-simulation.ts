@@ -12,6 +12,7 @@ import { type RequestLoad, RequestLoadEstimator, smooth } from '../../../policy/
 import { exponential, indexByShare, type Random, randomStream, shuffle } from '../../simulate/random.ts'
 import { VirtualClock } from '../../simulate/virtual-clock.ts'
 import { delaysFor, drawMs } from './sampled-reports.ts'
+import { mean } from '../statistics.ts'
 
 export interface SimulatedHost {
   readonly workers: number
@@ -267,6 +268,6 @@ function rttMs(a: SimulatedHost, b: SimulatedHost): number {
 }
 
 function deviation(values: readonly number[]): number {
-  const mean = values.reduce((sum, value) => sum + value, 0) / values.length
-  return Math.sqrt(values.reduce((sum, value) => sum + (value - mean) ** 2, 0) / values.length)
+  const center = mean(values)
+  return Math.sqrt(mean(values.map((value) => (value - center) ** 2)))
 }

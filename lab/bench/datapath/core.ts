@@ -3,28 +3,21 @@
  * calls. One packet buffer is reused, like the datapath's slots, so it stays in the CPU cache as a freshly read packet
  * would. The flow table does not fit in the cache, so the results include its cache misses.
  */
-import { COUNTER, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
+import { COUNTER } from '../../../datapath/counters.ts'
 import { threadCpuMs } from '../../../datapath/linux/libc.ts'
 import { formatIpv4, parseIpv4, put16 } from '../../../datapath/packet/bytes.ts'
-import { sipKey } from '../../../datapath/packet/siphash.ts'
-import { ForwardingCore, VERDICT_IPIP, VERDICT_LOCAL, VERDICT_MAC } from '../../../datapath/rules/core.ts'
+import { VERDICT_IPIP, VERDICT_LOCAL, VERDICT_MAC } from '../../../datapath/rules/core.ts'
 import { FLOW_TIMEOUT_MS, HALF_OPEN } from '../../../datapath/rules/flow-table.ts'
-import { median, summarize, type Target } from '../statistics.ts'
-import {
-  type BenchResult,
-  count,
-  pauseRun,
-  type ResultTable,
-  type Row,
-  type RunContext,
-  summaryCells,
-} from '../tables.ts'
-import { B, C, member, P1, SELF, tableOf } from '../../harness/core-harness.ts'
+import { pauseRun, type RunContext } from '../context.ts'
+import { count, fixed } from '../format.ts'
+import { median } from '../statistics.ts'
+import { type BenchResult, failedChecks, SERIES_COLUMNS, tableOf } from '../tables.ts'
+import { B, C, Harness, P1 } from '../../harness/core-harness.ts'
 import { tcpPacket } from '../../harness/packets.ts'
 import { DEFAULTS } from '../../../node/config/keys.ts'
 
 /** Target for packets/s of a known flow; with a million of them at random, memory decides. */
-const KNOWN_PER_SECOND: Target = { atLeast: 5e6 }
+const KNOWN_PER_SECOND = { atLeast: 5e6 }
 const ROUNDS = 9
 /** Rounds before those that count, for the compiler. */
 const WARM_UPS = 3
@@ -44,158 +37,103 @@ const IP_AT = 34
 const TCP_AT = IP_AT + 20
 const PACKET_BYTES = 40
 
+/** For each expected path: the member that the ring chooses for new flows, the verdict, and the counter. */
+const PATHS = {
+  mac: { ring: B, verdict: VERDICT_MAC, counter: COUNTER.packetsMac },
+  ipip: { ring: C, verdict: VERDICT_IPIP, counter: COUNTER.packetsIpip },
+  local: { ring: B, verdict: VERDICT_LOCAL, counter: COUNTER.packetsLocal },
+}
+
 interface Case {
   name: string
-  /** Flags of the packets. SYN: each flow once a round. ACK: flows at random. */
-  flags: 'S' | 'A'
+  /** `known`: ACKs of random open flows. `new`: one SYN per flow. `miss`: ACKs of flows that were never opened. */
+  kind: 'known' | 'new' | 'miss'
   flows: number
-  packets: number
-  /** Members to which the ring sends new flows; empty: they stay. */
-  ring: readonly number[]
-  verdict: number
-  /** Whether the flows are opened before the rounds. */
-  known: boolean
+  path: keyof typeof PATHS
 }
 
-const ACK = { flags: 'A', packets: PACKETS } as const
 const CASES: readonly Case[] = [
-  { name: 'known flow, mac, 1 flow', ...ACK, flows: 1, ring: [B], verdict: VERDICT_MAC, known: true },
-  { name: 'known flow, mac, 1,000,000 flows', ...ACK, flows: MANY_FLOWS, ring: [B], verdict: VERDICT_MAC, known: true },
-  { name: 'known flow, ipip, 1 flow', ...ACK, flows: 1, ring: [C], verdict: VERDICT_IPIP, known: true },
-  {
-    name: 'SYN of a new flow, mac',
-    flags: 'S',
-    packets: SYNS,
-    flows: SYNS,
-    ring: [B],
-    verdict: VERDICT_MAC,
-    known: false,
-  },
-  { name: 'flow miss, delivered locally', ...ACK, flows: MANY_FLOWS, ring: [B], verdict: VERDICT_LOCAL, known: false },
+  { name: 'known flow, mac, 1 flow', kind: 'known', flows: 1, path: 'mac' },
+  { name: 'known flow, mac, 1,000,000 flows', kind: 'known', flows: MANY_FLOWS, path: 'mac' },
+  { name: 'known flow, ipip, 1 flow', kind: 'known', flows: 1, path: 'ipip' },
+  { name: 'SYN of a new flow, mac', kind: 'new', flows: SYNS, path: 'mac' },
+  { name: 'flow miss, delivered locally', kind: 'miss', flows: MANY_FLOWS, path: 'local' },
 ]
 
-interface CoreRaw {
-  name: string
-  /** Whether every packet was of a known flow, and the number of flows. */
-  known: boolean
-  flows: number
-  nsPerPacket: number[]
-  /** Sum of the verdicts of each round; the same in every round. */
-  verdictSums: number[]
-  /** Cost of the loop without the decision, ns per packet. */
-  loopNs: number
-  problems: string[]
-}
+const nanoseconds = fixed(0, 'ns')
 
-export async function benchCore(context: RunContext): Promise<BenchResult> {
-  const raw: CoreRaw[] = []
+export async function bench(context: RunContext): Promise<BenchResult> {
+  const raw: ReturnType<typeof measure>[] = []
   for (const spec of CASES) {
-    // A pause lets signals in: a case blocks for seconds.
+    // A case blocks for seconds. The pause lets signal handlers run.
     await pauseRun(context, 1)
     raw.push(measure(spec))
-    context.say(`  ${spec.name}: ${median(raw.at(-1)!.nsPerPacket).toFixed(0)} ns`)
+    context.say(`  ${spec.name}: ${nanoseconds(median(raw.at(-1)!.nsPerPacket))}`)
   }
-  const loop = median(raw.map(({ loopNs }) => loopNs))
-  const section = {
+  const loopNs = median(raw.map((row) => row.loopNs))
+  const times = tableOf({
     title: 'Forwarding decision alone',
     how:
       `CPU time, median of ${ROUNDS} rounds of ${count(PACKETS)} packets (SYNs: ${count(SYNS)}, TCP ` +
       'checksum verified). With multiple flows, each packet belongs to a uniformly random flow.',
-    columns: ['median', 'min', 'max'],
-    rows: raw.map(rowOf),
-    remarks: [`every result includes ${loop.toFixed(1)} ns for choosing a flow and writing its port`],
-  }
-  return { sections: [section, rateSection(raw)], raw }
-}
-
-/** Table of the same rounds as packets/s of one thread, for known flows. */
-function rateSection(raw: readonly CoreRaw[]): ResultTable {
-  const millions = (perSecond: number): string => `${(perSecond / 1e6).toFixed(2)} M/s`
-  return {
+    rows: raw,
+    columns: {
+      median: ({ nsPerPacket }) => nanoseconds(median(nsPerPacket)),
+      min: ({ nsPerPacket }) => nanoseconds(Math.min(...nsPerPacket)),
+      max: ({ nsPerPacket }) => nanoseconds(Math.max(...nsPerPacket)),
+    },
+    remarks: [`every result includes ${loopNs.toFixed(1)} ns for choosing a flow and writing its port`],
+  })
+  const rates = tableOf({
     title: 'Forwarding decision alone, packets per second',
     how: `The same ${ROUNDS} rounds, on one dedicated thread.`,
-    columns: ['target', 'median', '95 % interval', 'verdict'],
     rows: raw
       .filter(({ known }) => known)
-      .map(({ name, flows, nsPerPacket, problems }) => {
-        if (problems.length > 0) return { name, refused: problems }
-        const rates = nsPerPacket.map((ns) => 1e9 / ns)
-        return { name, cells: summaryCells(summarize(rates), flows === 1 ? KNOWN_PER_SECOND : undefined, millions) }
-      }),
-    remarks: [],
-  }
+      .map((row) => ({
+        ...row,
+        values: row.nsPerPacket.map((ns) => 1e9 / ns),
+        target: row.flows === 1 ? KNOWN_PER_SECOND : undefined,
+        show: fixed(2, 'M/s', 1e-6),
+      })),
+    columns: SERIES_COLUMNS,
+  })
+  return { sections: [times, rates], raw }
 }
 
-function rowOf({ name, nsPerPacket, problems }: CoreRaw): Row {
-  if (problems.length > 0) return { name, refused: problems }
-  const show = (value: number): string => `${value.toFixed(0)} ns`
+function measure(spec: Case) {
+  const { name, kind, flows } = spec
+  const core = new CoreBench(spec)
+  const rounds = Array.from({ length: WARM_UPS + ROUNDS }, () => core.round())
+  const loops = Array.from({ length: WARM_UPS + 1 }, () => timed(PACKETS, () => core.loopAlone()))
   return {
     name,
-    cells: [show(median(nsPerPacket)), show(Math.min(...nsPerPacket)), show(Math.max(...nsPerPacket))],
+    known: kind === 'known',
+    flows,
+    nsPerPacket: rounds.slice(WARM_UPS).map(({ ns }) => ns),
+    verdictSums: rounds.slice(WARM_UPS).map(({ sum }) => sum),
+    // Cost of the loop without the decision.
+    loopNs: loops.at(-1)!.ns,
+    problems: [...new Set(rounds.flatMap(({ problems }) => problems))],
   }
 }
 
-function measure(spec: Case): CoreRaw {
-  const bench = new CoreBench(spec)
-  const raw: CoreRaw = {
-    name: spec.name,
-    known: spec.known,
-    flows: spec.flows,
-    nsPerPacket: [],
-    verdictSums: [],
-    loopNs: 0,
-    problems: [],
-  }
-  for (let round = -WARM_UPS; round < ROUNDS; round++) {
-    bench.prepare()
-    const startedMs = threadCpuMs()
-    const verdicts = bench.round()
-    const tookMs = threadCpuMs() - startedMs
-    raw.problems.push(...bench.problems(verdicts))
-    if (round < 0) continue
-    raw.nsPerPacket.push((tookMs * 1e6) / spec.packets)
-    raw.verdictSums.push(verdicts)
-  }
-  for (let round = -WARM_UPS; round <= 0; round++) {
-    const startedMs = threadCpuMs()
-    if (bench.loopAlone() === 0) raw.problems.push('the loop wrote nothing')
-    raw.loopNs = ((threadCpuMs() - startedMs) * 1e6) / spec.packets
-  }
-  return { ...raw, problems: [...new Set(raw.problems)] }
+/** Measures the CPU time per packet of a loop. The loop returns a sum, so that the compiler cannot remove it. */
+function timed(packets: number, loop: () => number): { sum: number; ns: number } {
+  const startedMs = threadCpuMs()
+  const sum = loop()
+  return { sum, ns: ((threadCpuMs() - startedMs) * 1e6) / packets }
 }
 
 class CoreBench {
   readonly #spec: Case
-  readonly #shared = sharedCounters(sharedCountersBuffer())
-  readonly #core: ForwardingCore
+  readonly #harness: Harness
   readonly #syns = templates('S')
   readonly #acks = templates('A')
-  #nowMs = 1_000
-  #counted = 0
 
   constructor(spec: Case) {
     this.#spec = spec
-    this.#core = new ForwardingCore({
-      flowTableEntries: DEFAULTS.datapath.flowTableEntries,
-      key: sipKey(new Uint8Array(16).fill(7)),
-      ownAddresses: [parseIpv4('10.1.0.1')],
-      shared: this.#shared,
-    })
-    const snapshot = {
-      version: 1,
-      self: SELF,
-      members: [
-        member('a', '10.1.0.1', { mode: 'self' as const }),
-        member('b', '10.1.0.2'),
-        member('c', '10.2.0.1', { mode: 'ipip' as const, ifindex: 0, mac: new Uint8Array(6), macs: [] }),
-      ],
-      addresses: [{ address: parseIpv4(P1), role: 'announcer' as const, flowMisses: { do: 'local' as const } }],
-      services: [{ protocol: 6 as const, port: 80, table: 0 }],
-      tables: [tableOf({ ring: Uint16Array.from(spec.ring) })],
-      leaseUntilMs: Infinity,
-    }
-    this.#core.publish(snapshot, this.#nowMs)
-    if (!spec.known) return
+    this.#harness = new Harness({ ring: Uint16Array.of(PATHS[spec.path].ring) }, DEFAULTS.datapath.flowTableEntries)
+    if (spec.kind !== 'known') return
     for (let first = 0; first < spec.flows; first += SYNS) {
       const end = Math.min(first + SYNS, spec.flows)
       this.#each(this.#syns, first, end)
@@ -203,45 +141,30 @@ class CoreBench {
     }
   }
 
-  /** Prepares a round: flows that SYNs have opened expire, untimed, so that each round finds none. */
-  prepare(): void {
-    if (this.#spec.flags === 'S') {
-      // Young flows become half-open first, and wait from then on.
-      for (; this.#core.flows.entries > 0; this.#nowMs += HALF_OPEN_MS) this.#core.tick(this.#nowMs)
-    }
-    this.#counted = this.#count()
-  }
-
-  /** @returns sum of the verdicts */
-  round(): number {
-    const { flags, flows, packets } = this.#spec
-    return flags === 'S' ? this.#each(this.#syns, 0, packets) : this.#random(flows, packets)
-  }
-
-  /** Reasons why a round is no measurement. */
-  problems(verdicts: number): string[] {
-    const { packets, verdict, known, flags, flows } = this.#spec
-    const problems: string[] = []
-    if (verdicts !== packets * verdict)
-      problems.push(`the sum of all verdicts is ${verdicts}, expected ${packets * verdict}`)
-    const counted = this.#count() - this.#counted
-    if (counted !== packets) problems.push(`the core counted ${counted} of ${packets} packets`)
-    const entries = known || flags === 'S' ? flows : 0
-    const { flows: table } = this.#core
-    if (table.entries !== entries) problems.push(`the flow table has ${table.entries} entries, expected ${entries}`)
-    if (table.evicted > 0) problems.push(`${table.evicted} flows were evicted`)
-    return problems
-  }
-
-  #count(): number {
-    const name = this.#spec.verdict === VERDICT_MAC ? 'packetsMac' : 'packetsIpip'
-    return this.#shared.values[COUNTER[this.#spec.verdict === VERDICT_LOCAL ? 'packetsLocal' : name]]!
+  round(): { sum: number; ns: number; problems: string[] } {
+    const { kind, flows, path } = this.#spec
+    const { verdict, counter } = PATHS[path]
+    const harness = this.#harness
+    const table = harness.core.flows
+    const packets = kind === 'new' ? flows : PACKETS
+    // The flows of the previous round expire first. They are young, then half-open, so this takes several ticks.
+    if (kind === 'new') for (; table.entries > 0; harness.nowMs += HALF_OPEN_MS) harness.core.tick(harness.nowMs)
+    const before = harness.shared.values[counter]!
+    const { sum, ns } = timed(packets, () => (kind === 'new' ? this.#each(this.#syns, 0, flows) : this.#random(flows)))
+    const counted = harness.shared.values[counter]! - before
+    const entries = kind === 'miss' ? 0 : flows
+    const problems = failedChecks(
+      sum !== packets * verdict && `the sum of all verdicts is ${sum}, expected ${packets * verdict}`,
+      counted !== packets && `the core counted ${counted} of ${packets} packets`,
+      table.entries !== entries && `the flow table has ${table.entries} entries, expected ${entries}`,
+      table.evicted > 0 && `${table.evicted} flows were evicted`,
+    )
+    return { sum, ns, problems }
   }
 
   /** Decides on one packet of each flow from `first` to `end` − 1. */
   #each(packets: Uint8Array, first: number, end: number): number {
-    const core = this.#core
-    const nowMs = this.#nowMs
+    const { core, nowMs } = this.#harness
     let sum = 0
     for (let flow = first; flow < end; flow++) {
       sum += core.decide(packets, write(packets, flow), PACKET_BYTES, false, false, nowMs)
@@ -249,13 +172,12 @@ class CoreBench {
     return sum
   }
 
-  #random(flows: number, packets: number): number {
-    const core = this.#core
+  #random(flows: number): number {
+    const { core, nowMs } = this.#harness
     const bytes = this.#acks
-    const nowMs = this.#nowMs
     let sum = 0
     let random = 0x2545_f491
-    for (let i = 0; i < packets; i++) {
+    for (let i = 0; i < PACKETS; i++) {
       random = xorshift(random)
       sum += core.decide(bytes, write(bytes, (random >>> 0) % flows), PACKET_BYTES, false, false, nowMs)
     }
@@ -264,10 +186,10 @@ class CoreBench {
 
   /** Does everything that a round does, but the decision. */
   loopAlone(): number {
-    const { flows, packets } = this.#spec
+    const { flows } = this.#spec
     let sum = 0
     let random = 0x2545_f491
-    for (let i = 0; i < packets; i++) {
+    for (let i = 0; i < PACKETS; i++) {
       random = xorshift(random)
       sum += write(this.#acks, (random >>> 0) % flows)
     }

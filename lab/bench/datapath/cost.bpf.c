@@ -24,10 +24,11 @@ enum clients {
 	SAME, /* as in the header */
 	NEXT, /* another one with each packet */
 	RANDOM, /* one of so many */
+	HANDSHAKES, /* another one with every second packet; the packets alternate between both frames */
 };
 
 struct {
-	__u8 frame[FRAME_BYTES + 2];
+	__u8 frames[2][FRAME_BYTES + 2];
 	__u32 clients;
 	__u32 number; /* the next one, or how many */
 } setup;
@@ -35,7 +36,8 @@ struct {
 SEC("xdp.frags")
 int again(struct xdp_md *context)
 {
-	__u16 *to, *from = (__u16 *)setup.frame;
+	__u32 alternates = setup.clients == HANDSHAKES;
+	__u16 *to, *from = (__u16 *)setup.frames[setup.number & alternates];
 	void *data;
 	__u32 client;
 
@@ -50,7 +52,7 @@ int again(struct xdp_md *context)
 	for (int i = 0; i < FRAME_BYTES / 2; i++)
 		to[i] = from[i];
 	if (setup.clients != SAME) {
-		client = setup.clients == NEXT ? setup.number++ : bpf_get_prandom_u32() % setup.number;
+		client = setup.clients == RANDOM ? bpf_get_prandom_u32() % setup.number : setup.number++ >> alternates;
 		/* Clients have no order, and another number is another client. */
 		client = client * 0x2c1b3d & 0xffffff;
 		client ^= client >> 11;

@@ -1,178 +1,147 @@
 /**
- * Measures the eBPF program's cost in ns per packet: the time that the kernel reports for a few hundred thousand test
- * runs (program-runs.ts), minus the time of an empty program. Packet types are interleaved, so background load affects
- * them equally.
+ * Measures the eBPF program's cost in ns per packet: the time that the kernel reports for a test run (program-runs.ts),
+ * minus the time of an empty program. Packet types are interleaved, so background load affects them equally.
+ *
+ * The targets are multiples of a reference that is measured in the same round: the XDP test run of the empty program.
  */
-import { ProgramRuns } from './program-runs.ts'
-import { median, pairedRatios, summarize, type Target } from '../statistics.ts'
-import {
-  type BenchResult,
-  count,
-  pauseRun,
-  RATIO_COLUMNS,
-  ratioCells,
-  type Row,
-  type RunContext,
-  summaryCells,
-} from '../tables.ts'
+import { type Clients, type PacketName, ProgramRuns, type XdpProgram } from './program-runs.ts'
+import { interleave } from '../compare.ts'
+import { pauseRun, type RunContext } from '../context.ts'
+import { count, fixed } from '../format.ts'
+import { median, pairedRatios } from '../statistics.ts'
+import { type BenchResult, RATIO_COLUMNS, ratioRow, SERIES_COLUMNS, tableOf } from '../tables.ts'
 import { DEFAULTS } from '../../../node/config/keys.ts'
 
 const PACKETS = 200_000
-/** Number of bursts in which new flows come, 8,000 in each. */
-const SYN_BURSTS = 25
-/** Largest number of flows: as many fit into the default flow table. */
+/** The capacity of the default flow table. */
 const MANY_FLOWS = 1_000_000
-/** Rounds for each of `--pairs`. */
-const ROUNDS = 7
+/** Rounds for each of `--pairs`. The default gives 9 rounds, and a confidence interval needs 6. */
+const ROUNDS = 3
 
-interface CostRow {
+interface PacketType {
   name: string
-  /** Target, ns. */
-  atMost: number | undefined
-  whole: (runs: ProgramRuns) => number
-  /** Part of the time that is not the program's own. */
-  subtracted: (runs: ProgramRuns) => number
+  /** Target for the program's own time ÷ the reference. */
+  ratioMax?: number
+  /** Returns the ns per packet of DPR's program, or of the baseline that is subtracted. */
+  run: (runs: ProgramRuns, isBaseline: boolean) => number
 }
 
-const PACKET_ROWS: readonly CostRow[] = [
-  {
-    name: 'known flow, mac',
-    atMost: 25,
-    whole: (runs) => runs.run('dpr_xdp', 'known, by mac', PACKETS),
-    subtracted: (runs) => runs.run('nothing', 'known, by mac', PACKETS),
-  },
-  {
-    name: 'known UDP flow, mac',
-    atMost: undefined,
-    whole: (runs) => runs.run('dpr_xdp', 'known, of UDP', PACKETS),
-    subtracted: (runs) => runs.run('nothing', 'known, of UDP', PACKETS),
-  },
-  {
-    name: 'known flow, ipip',
-    atMost: 60,
-    whole: (runs) => runs.run('dpr_xdp', 'known, by ipip', PACKETS),
-    subtracted: (runs) => runs.run('move', 'known, by ipip', PACKETS),
-  },
-  {
-    name: 'new flow, mac',
-    atMost: 120,
-    whole: (runs) => runs.runSyns('dpr_xdp', SYN_BURSTS),
-    subtracted: (runs) => runs.runSyns('nothing', SYN_BURSTS),
-  },
-  {
-    name: 'not addressed to a VIP',
-    atMost: 15,
-    whole: (runs) => runs.run('dpr_xdp', 'not ours', PACKETS),
-    subtracted: (runs) => runs.run('nothing', 'not ours', PACKETS),
-  },
-  {
-    name: 'unmodified egress packet (tc)',
-    atMost: 5,
-    whole: (runs) => runs.runLeaving('dpr_reply', PACKETS),
-    subtracted: (runs) => runs.runLeaving('nothing', PACKETS),
-  },
+function xdp(packet: PacketName, baseline: XdpProgram = 'nothing', clients?: Clients): PacketType['run'] {
+  return (runs, isBaseline) => runs.run(isBaseline ? baseline : 'dpr_xdp', packet, PACKETS, clients)
+}
+
+const syns: PacketType['run'] = (runs, isBaseline) => runs.runSyns(isBaseline ? 'nothing' : 'dpr_xdp')
+const egress: PacketType['run'] = (runs, isBaseline) => runs.runLeaving(isBaseline ? 'nothing' : 'dpr_reply', PACKETS)
+
+function local(family: 4 | 6): PacketType {
+  const name = `known local flow (tc), IPv${family}`
+  return { name, run: (runs, isBaseline) => runs.runLocal(isBaseline ? 'nothing' : family, PACKETS) }
+}
+
+// Each target is a budget in ns, divided by the 8 ns that the reference took on the AMD EPYC for which it was set.
+const TCP: PacketType = { name: 'known flow, mac', ratioMax: 25 / 8, run: xdp('known, by mac') }
+const UDP: PacketType = { name: 'known UDP flow, mac', run: xdp('known, of UDP') }
+const [IPV4, IPV6] = [local(4), local(6)]
+
+const FEW_FLOWS: readonly PacketType[] = [
+  TCP,
+  UDP,
+  { name: 'known flow, ipip', ratioMax: 60 / 8, run: xdp('known, by ipip', 'move') },
+  { name: 'new flow, mac', ratioMax: 120 / 8, run: syns },
+  { name: 'not addressed to a VIP', ratioMax: 15 / 8, run: xdp('not ours') },
+  { name: 'unmodified egress packet (tc)', ratioMax: 5 / 8, run: egress },
+  IPV4,
+  IPV6,
 ]
-/** Rows of known flows that stay here, over IPv4 and over IPv6. */
-const LOCAL_ROWS = ([4, 6] as const).map((family): CostRow => ({
-  name: `known local flow (tc), IPv${family}`,
-  atMost: undefined,
-  whole: (runs) => runs.runLocal(family, PACKETS),
-  subtracted: (runs) => runs.runLocal('nothing', PACKETS),
-}))
-const IPV6_TARGET: Target = { atMost: 1.3 }
-const UDP_TARGET: Target = { atMost: 1.2 }
 
-/** Rows of known flows in random order: what a packet costs that misses the processor's caches. */
-const FLOWS_ROWS = (
-  [
-    [1_000, 30],
-    [100_000, 170],
-    [MANY_FLOWS, 250],
-  ] as const
-).map(([random, atMost]): CostRow => ({
+/** Packets of known flows in random order, which miss the CPU caches. */
+const RANDOM_FLOWS: readonly PacketType[] = [
+  { random: 1_000, ratioMax: 30 / 8 },
+  { random: 100_000, ratioMax: 170 / 8 },
+  { random: MANY_FLOWS, ratioMax: 250 / 8 },
+].map(({ random, ratioMax }) => ({
   name: `known flow, mac, ${count(random)} flows`,
-  atMost,
-  whole: (runs) => runs.run('dpr_xdp', 'ack', PACKETS, { random }),
-  subtracted: (runs) => runs.run('nothing', 'ack', PACKETS, { random }),
+  ratioMax,
+  run: xdp('ack', 'nothing', { random }),
 }))
 
-interface CostRaw {
-  name: string
-  atMost: number | undefined
-  wholeNs: number[]
-  subtractedNs: number[]
-}
+type Sample = { wholeNs: number; subtractedNs: number; problems: string[] }
+const OWN_TIME = { figure: ({ wholeNs, subtractedNs }: Sample) => wholeNs - subtractedNs, show: fixed(0, 'ns') }
 
-export async function benchCost(context: RunContext): Promise<BenchResult> {
+export async function bench(context: RunContext): Promise<BenchResult> {
   const runs = new ProgramRuns(DEFAULTS.datapath.flowTableEntries)
-  try {
-    const raw = await measure(context, runs, [...PACKET_ROWS, ...LOCAL_ROWS])
-    const [ipv4, ipv6] = raw.slice(PACKET_ROWS.length).map(own) as [number[], number[]]
-    const [tcp, udp] = raw.map(own) as [number[], number[]]
-    context.say(`  ${count(MANY_FLOWS)} flows`)
-    const ackNs = await runs.fill(MANY_FLOWS)
-    raw.push(...(await measure(context, runs, FLOWS_ROWS)))
-    const section = {
-      title: 'eBPF program, ns per packet',
-      how:
-        `BPF test runs of dpr_xdp, ${count(PACKETS)} packets each; ${raw[0]!.wholeNs.length} interleaved rounds. ` +
-        'The time of a program that only returns XDP_TX is subtracted.\n' +
-        'For ipip, the time to remove the outer header between packets is also subtracted.',
-      columns: ['target', 'median', '95 % interval', 'verdict', 'total', 'subtracted'],
-      rows: raw.map(report),
-      remarks: [
-        'the cost of a new flow is that of its SYN; the following ACK inserts the flow into the eBPF map, in ' +
-          `${ackNs.toFixed(0)} ns on average`,
-      ],
-    }
-    const ratio = (name: string, target: Target, ours: number[], reference: number[]): Row => ({
-      name,
-      cells: ratioCells(
-        pairedRatios(ours, reference),
-        target,
-        nanoseconds(median(ours)),
-        nanoseconds(median(reference)),
-      ),
-    })
-    const ratios = {
-      title: 'Cost ratios between packet types',
-      how: 'Ratios of the results above, computed per round.',
-      columns: RATIO_COLUMNS,
-      rows: [
-        ratio('known local flow (tc), IPv6 ÷ IPv4', IPV6_TARGET, ipv6, ipv4),
-        ratio('known flow, mac, UDP ÷ TCP', UDP_TARGET, udp, tcp),
-      ],
-      remarks: [],
-    }
-    return { sections: [section, ratios], raw: { rows: raw, ackNs } }
-  } finally {
-    runs.close()
+  context.defer(() => runs.close())
+  const few = await measure(context, runs, FEW_FLOWS)
+  context.say(`  opening ${count(MANY_FLOWS)} flows`)
+  const ackNs = await runs.fill(MANY_FLOWS)
+  const all = [...few, ...(await measure(context, runs, RANDOM_FLOWS))]
+  const costs = costTable(all, ackNs)
+  const ratioOf = (name: string, atMost: number, ...types: [PacketType, PacketType]) => {
+    const [ours, reference] = types.map((type) => few[FEW_FLOWS.indexOf(type)]!.samples)
+    return ratioRow({ name, target: { atMost } }, OWN_TIME, ours!, reference!)
   }
+  const ratios = tableOf({
+    title: 'Cost ratios between packet types',
+    how: 'Ratios of the results above, computed per round.',
+    rows: [
+      ratioOf('known local flow (tc), IPv6 ÷ IPv4', 1.3, IPV6, IPV4),
+      ratioOf('known flow, mac, UDP ÷ TCP', 1.2, UDP, TCP),
+    ],
+    columns: RATIO_COLUMNS,
+  })
+  const rows = all.map(({ name, ratioMax, samples, referenceNs }) => ({
+    name,
+    // The target in ns on this machine.
+    atMost: ratioMax && ratioMax * median(referenceNs),
+    wholeNs: samples.map(({ wholeNs }) => wholeNs),
+    subtractedNs: samples.map(({ subtractedNs }) => subtractedNs),
+    referenceNs,
+  }))
+  return { sections: [costs, ratios], raw: { rows, ackNs } }
 }
 
-async function measure(context: RunContext, runs: ProgramRuns, rows: readonly CostRow[]): Promise<CostRaw[]> {
-  const raw = rows.map(({ name, atMost }): CostRaw => ({ name, atMost, wholeNs: [], subtractedNs: [] }))
-  for (let round = 0; round < context.options.pairs * ROUNDS; round++) {
-    // Test runs do not return to the event loop, where signals are heard.
+type Measured = Omit<PacketType, 'run'> & { samples: Sample[]; referenceNs: number[] }
+
+async function measure(context: RunContext, runs: ProgramRuns, types: readonly PacketType[]): Promise<Measured[]> {
+  const sample = async ({ run }: PacketType): Promise<Sample> => {
+    // Test runs block the event loop. The pause lets signal handlers run.
     await pauseRun(context, 1)
-    for (const [i, { whole, subtracted }] of rows.entries()) {
-      raw[i]!.wholeNs.push(whole(runs))
-      raw[i]!.subtractedNs.push(subtracted(runs))
-    }
+    return { wholeNs: run(runs, false), subtractedNs: run(runs, true), problems: [] }
   }
-  return raw
+  // The baseline of `TCP` is the reference.
+  const runners = Object.fromEntries([TCP, ...types].map((type) => [type.name, () => sample(type)]))
+  const show = (one: Sample): string => OWN_TIME.show(OWN_TIME.figure(one))
+  const samples = await interleave(context, runners, { name: 'own time', show, rounds: context.options.pairs * ROUNDS })
+  const referenceNs = samples[TCP.name]!.map(({ subtractedNs }) => subtractedNs)
+  return types.map((type) => ({ ...type, samples: samples[type.name]!, referenceNs }))
 }
 
-function own({ wholeNs, subtractedNs }: CostRaw): number[] {
-  return wholeNs.map((ns, i) => ns - subtractedNs[i]!)
-}
-
-function report(row: CostRaw): Row {
-  const { name, atMost, wholeNs, subtractedNs } = row
-  const cells = summaryCells(summarize(own(row)), atMost === undefined ? undefined : { atMost }, nanoseconds)
-  return { name, cells: [...cells, nanoseconds(median(wholeNs)), nanoseconds(median(subtractedNs))] }
-}
-
-function nanoseconds(value: number): string {
-  return `${value.toFixed(0)} ns`
+export function costTable(all: readonly Measured[], ackNs: number) {
+  const { figure, show } = OWN_TIME
+  return tableOf({
+    title: 'eBPF program, ns per packet',
+    how:
+      `BPF test runs of dpr_xdp, ${count(PACKETS)} packets each; ${all[0]!.samples.length} interleaved rounds. ` +
+      'The time of a program that only returns XDP_TX is subtracted.\n' +
+      'For ipip, the time to remove the outer header between packets is also subtracted.\n' +
+      `The targets apply to the ratio to that program's time in the same round, here ${show(median(all[0]!.referenceNs))}.`,
+    rows: all.map(({ name, ratioMax, samples, referenceNs }) => {
+      const values = samples.map(figure)
+      const target = ratioMax === undefined ? undefined : { atMost: ratioMax }
+      const ratios = { name, values: pairedRatios(values, referenceNs), target, show: fixed(2) }
+      return { name, samples, values, show, ratios }
+    }),
+    columns: {
+      ...SERIES_COLUMNS,
+      target: ({ ratios }) => SERIES_COLUMNS.target(ratios),
+      verdict: ({ ratios }) => SERIES_COLUMNS.verdict(ratios),
+      total: ({ samples }) => show(median(samples.map(({ wholeNs }) => wholeNs))),
+      subtracted: ({ samples }) => show(median(samples.map(({ subtractedNs }) => subtractedNs))),
+      ratio: ({ ratios }) => SERIES_COLUMNS.median(ratios),
+    },
+    remarks: [
+      'the cost of a new flow is that of its SYN; the following ACK inserts the flow into the eBPF map, in ' +
+        `${show(ackNs)} on average`,
+    ],
+  })
 }

@@ -1,7 +1,7 @@
 /**
  * Runs the TUN datapath without a daemon or peers, in a private network namespace that is removed when the process
- * exits. It can run the C program in reference.c instead, with the same network and IPC messages. That program has no
- * counters, so the device counters are used. Spawned by datapath-alone.ts and controlled over IPC.
+ * exits. It can run the C program in reference.c instead, with the same network. That program has no
+ * counters, so the device counters are used. Started by datapath-alone.ts.
  *
  * The interface, addresses and steering filters match a real node. One peer is configured, either at an unused MAC
  * address (`mac`) or behind a gateway with an unused MAC address (`ipip`). Forwarded packets therefore leave through
@@ -9,7 +9,7 @@
  */
 import { execFileSync, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { existsSync, readFileSync, writeFileSync } from 'node:fs'
+import { readFileSync } from 'node:fs'
 import { boottimeMs } from '../../../datapath/linux/libc.ts'
 import { SocketReader } from '../../../datapath/linux/socket-reader.ts'
 import { addLine, wantedFilters } from '../../../datapath/linux/tc.ts'
@@ -17,45 +17,37 @@ import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
 import { SocketScope } from '../../../datapath/rules/local-sockets.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
 import { WorkerDatapath } from '../../../datapath/tun/worker-datapath.ts'
-import { allowCollection, IsolateHeaps } from '../collected-heap.ts'
-import {
-  DATAPATH_ADDRESS,
-  DATAPATH_DEVICE,
-  type DatapathSample,
-  type FromDatapath,
-  type HeapSample,
-  type PacketMode,
-  VIP,
-  SERVICE_PORT,
-  type ToDatapath,
-} from './datapath-alone.ts'
-import { linkCounts, schedulerTimes, workerTimes } from '../kernel-counts.ts'
+import { type AloneSpec, type PacketMode, SERVICE_PORT, setSysctl, VIP } from './datapath-alone.ts'
+import { serve } from '../child.ts'
+import { allowCollection, inspectIsolates } from '../collected-heap.ts'
+import { linkOf } from '../frames.ts'
+import { linkCounts, nftCounters, schedulerTimes, workerTimes } from '../kernel-counts.ts'
 import { member, tableOf } from '../../harness/core-harness.ts'
 import { enterOwnNetworkNamespace } from '../../harness/own-namespace.ts'
 import { DEFAULTS } from '../../../node/config/keys.ts'
 import { GARP_EVERY_MS, GARP_SCHEDULE_MS } from '../../../node/constants.ts'
 
+const DEVICE = 'dpr0'
+const NODE_IP = '10.1.0.1'
+const GATEWAY = '10.1.0.254'
+const UNUSED_MAC = '02:00:00:00:00:fe'
 const REMOTE_MEMBER = '10.2.0.1'
 const LEASE_MS = 3_600_000
 const LEASE_EVERY_MS = 100
 const PUBLISH_EVERY_MS = 1_000
-/** Place of received packets in a line of /proc/net/dev, after the name. */
-const RX_PACKETS = 1
 const SELF = 0
 const PEER = 1
 
-type Setup = Extract<ToDatapath, { type: 'setup' }>
-
 function snapshotFor(mode: PacketMode, ifindex: number): Snapshot {
-  const nobody = parseMac(NOBODYS_MAC)
+  const unused = parseMac(UNUSED_MAC)
   const peer =
     mode === 'ipip'
       ? member('b', REMOTE_MEMBER, { mode: 'ipip', ifindex: 0, mac: new Uint8Array(6), macs: [] })
-      : member('b', '10.1.0.2', { mode: 'mac', ifindex, mac: nobody, macs: [nobody] })
+      : member('b', '10.1.0.2', { mode: 'mac', ifindex, mac: unused, macs: [unused] })
   return {
     version: 1,
     self: SELF,
-    members: [member('a', DATAPATH_ADDRESS, { mode: 'self', macs: [] }), peer],
+    members: [member('a', NODE_IP, { mode: 'self', macs: [] }), peer],
     addresses: [{ address: parseIpv4(VIP), role: 'other', flowMisses: { do: 'local' } }],
     services: [{ protocol: 6, port: SERVICE_PORT, table: 0 }],
     tables: [tableOf({ ring: mode === 'local' ? new Uint16Array(0) : Uint16Array.of(PEER) })],
@@ -63,33 +55,21 @@ function snapshotFor(mode: PacketMode, ifindex: number): Snapshot {
   }
 }
 
-/** Engine that is measured, or the C program in its place. */
-interface Measured {
-  /** MAC address of eth0. */
-  mac: string
-  sample(): Omit<DatapathSample, 'links'>
+/** Counters that only grow. `drops` has the packets that the core rejected or that could not be sent, by reason. */
+type PacketCounts = Record<'flowEntries' | `packets${'Local' | 'Mac' | 'Ipip' | 'Held'}`, number> & {
+  drops: Record<string, number>
 }
 
-interface MeasuredDatapath extends Measured {
-  datapath: WorkerDatapath
-  snapshot: Snapshot
-}
+let datapath: WorkerDatapath
+let snapshot: Snapshot
+/** Reads the counters and scheduler times of the datapath, or of the C program in its place. */
+let read: () => PacketCounts & { ranMs: number; waitedMs: number }
+let measureHeaps: Awaited<ReturnType<typeof inspectIsolates>>
 
-function sampleOf(datapath: WorkerDatapath): Omit<DatapathSample, 'links'> {
-  const { counters, flowEntries } = datapath.state()
-  const atMs = performance.now()
-  const { ranMs, waitedMs } = workerTimes(process.pid)
-  if (ranMs === 0) throw new Error('the datapath has no thread named dpr-tun')
-  const { packetsLocal, packetsMac, packetsIpip, packetsHeld, drops } = counters
-  const packets = { packetsLocal, packetsMac, packetsIpip, packetsHeld, drops }
-  return { atMs, flowEntries, ...packets, workerCpuMs: ranMs, workerWaitMs: waitedMs }
-}
-
-async function startDatapath({ mode, workers, blasterPid }: Setup): Promise<MeasuredDatapath> {
-  const { ifindex, mac } = makeNetwork(blasterPid)
-  const datapath = new WorkerDatapath({
-    device: DATAPATH_DEVICE,
-    links: [{ name: 'eth0', ifindex, mac: parseMac(mac), address: parseIpv4(DATAPATH_ADDRESS) }],
+async function startDatapath({ mode, workers = 1 }: AloneSpec, ifindex: number, mac: string): Promise<void> {
+  datapath = new WorkerDatapath({
+    device: DEVICE,
+    links: [{ name: 'eth0', ifindex, mac: parseMac(mac), address: parseIpv4(NODE_IP) }],
     flowTableEntries: DEFAULTS.datapath.flowTableEntries,
     announce: { scheduleMs: GARP_SCHEDULE_MS, everyMs: GARP_EVERY_MS },
     hashKey: new Uint8Array(16).fill(7),
@@ -99,110 +79,37 @@ async function startDatapath({ mode, workers, blasterPid }: Setup): Promise<Meas
     throw error
   })
   await datapath.open()
-  const snapshot = snapshotFor(mode, ifindex)
+  snapshot = snapshotFor(mode, ifindex)
   datapath.publish(snapshot)
   while (datapath.state().snapshotVersion !== 1) await new Promise((resolve) => setTimeout(resolve, 5))
-  steer(mac)
-  return { datapath, snapshot, mac, sample: () => sampleOf(datapath) }
+  read = () => {
+    const { counters, flowEntries } = datapath.state()
+    const { packetsLocal, packetsMac, packetsIpip, packetsHeld, drops } = counters
+    return { flowEntries, packetsLocal, packetsMac, packetsIpip, packetsHeld, drops, ...workerTimes(process.pid) }
+  }
 }
 
-async function startProgram(program: string, blasterPid: number): Promise<Measured> {
-  const { mac } = makeNetwork(blasterPid)
-  const child = spawn(program, [DATAPATH_DEVICE], { stdio: ['ignore', 'pipe', 'inherit'] })
+async function startProgram(program: string): Promise<void> {
+  const child = spawn(program, [DEVICE], { stdio: ['ignore', 'pipe', 'inherit'] })
   child.on('exit', (code) => {
-    console.error(`${program} exited with ${code}`)
-    process.exit(1)
+    throw new Error(`${program} exited with ${code}`)
   })
   await once(child.stdout, 'data')
-  steer(mac)
-  const sample = (): Omit<DatapathSample, 'links'> => {
-    const atMs = performance.now()
-    const { ranMs, waitedMs } = schedulerTimes(`/proc/${child.pid}`)
-    const packets = { packetsLocal: writtenPackets(), packetsMac: 0, packetsIpip: 0, packetsHeld: 0, drops: {} }
-    return { atMs, flowEntries: 0, ...packets, workerCpuMs: ranMs, workerWaitMs: waitedMs }
-  }
-  return { mac, sample }
-}
-
-/** Number of packets that the program has written to its device. */
-function writtenPackets(): number {
-  const device = new RegExp(`^\\s*${DATAPATH_DEVICE}:\\s*(.*)$`, 'm')
-  const fields = device.exec(readFileSync('/proc/self/net/dev', 'utf8'))?.[1]?.split(/\s+/)
-  return Number(fields?.[RX_PACKETS])
-}
-
-/** Does what a daemon does meanwhile: reads the counters ten times a second, lists sockets and publishes once a second. */
-function govern(datapath: WorkerDatapath, snapshot: Snapshot): void {
-  const reader = new SocketReader()
-  const scope = new SocketScope([parseIpv4(VIP)], [SERVICE_PORT])
-  let { version } = snapshot
-  setInterval(() => {
-    if (datapath.state().counters.packetsHeld > 0) throw new Error('the datapath unexpectedly held packets')
-    datapath.renewLease(boottimeMs() + LEASE_MS)
-  }, LEASE_EVERY_MS)
-  let listing = false
-  const list = async (): Promise<void> => {
-    // Sockets are listed one list at a time, however long the machine takes for it.
-    if (listing) return
-    listing = true
-    const sockets = await reader.list(scope)
-    listing = false
-    datapath.reconcileLocal(sockets)
-  }
-  setInterval(() => {
-    datapath.publish({ ...snapshot, version: ++version, leaseUntilMs: boottimeMs() + LEASE_MS })
-    void list()
-  }, PUBLISH_EVERY_MS)
-}
-
-async function heapSample(datapath: WorkerDatapath, heaps: IsolateHeaps): Promise<HeapSample> {
-  const [main, worker] = [await heaps.main(), await heaps.worker()]
-  const { flowEntries, counters } = datapath.state()
-  const { flowsRedirected, events } = counters
-  const rssBytes = process.memoryUsage.rss()
-  return { atMs: performance.now(), main, worker, rssBytes, flowEntries, flowsRedirected, events }
-}
-
-function reply(message: FromDatapath): void {
-  process.send!(message)
-}
-
-async function answer(message: ToDatapath): Promise<void> {
-  switch (message.type) {
-    case 'setup':
-      if (message.program === undefined) measured = made = await startDatapath(message)
-      else measured = await startProgram(message.program, message.blasterPid)
-      reply({ type: 'ready', mac: measured.mac })
-      break
-    case 'sample':
-      reply({ type: 'sample', sample: { ...measured!.sample(), ...(message.links ? { links: linkSample() } : {}) } })
-      break
-    case 'govern':
-      await heaps.open()
-      govern(made!.datapath, made!.snapshot)
-      reply({ type: 'governed' })
-      break
-    case 'heap':
-      reply({ type: 'heap', heap: await heapSample(made!.datapath, heaps) })
-      break
+  const none = { flowEntries: 0, packetsMac: 0, packetsIpip: 0, packetsHeld: 0, drops: {} }
+  read = () => {
+    // The second column has the packets that the device received from the program.
+    const written = new RegExp(`${DEVICE}:\\s*\\d+\\s+(\\d+)`).exec(readFileSync('/proc/self/net/dev', 'utf8'))
+    return { ...none, packetsLocal: Number(written?.[1]), ...schedulerTimes(`/proc/${child.pid}`) }
   }
 }
 
-const GATEWAY = '10.1.0.254'
-const NOBODYS_MAC = '02:00:00:00:00:fe'
-
-/** Runs a command, synchronously on purpose: libuv's threads were born in the namespace that we left. */
-function command(file: string, args: readonly string[], input = ''): string {
-  return execFileSync(file, args, { input, encoding: 'utf8', stdio: ['pipe', 'pipe', 'pipe'] })
+/** Runs a command synchronously, because libuv's threads are still in the original network namespace. */
+function command(file: string, args: readonly string[], input: readonly string[] = []): string {
+  return execFileSync(file, args, { input: `${input.join('\n')}\n`, encoding: 'utf8', stdio: 'pipe' })
 }
 
-function setSysctl(key: string, value: string): void {
-  const file = `/proc/sys/net/${key}`
-  if (existsSync(file)) writeFileSync(file, value)
-}
-
-/** @returns ifindex and MAC of eth0, whose other end is peer0 in the blaster's namespace */
-function makeNetwork(blasterPid: number): { ifindex: number; mac: string } {
+/** Creates eth0, whose other end is peer0 in the blaster's namespace. */
+function createNetwork(blasterPid: number): void {
   for (const scope of ['all', 'default']) {
     setSysctl(`ipv4/conf/${scope}/rp_filter`, '0')
     setSysctl(`ipv6/conf/${scope}/disable_ipv6`, '1')
@@ -210,46 +117,73 @@ function makeNetwork(blasterPid: number): { ifindex: number; mac: string } {
   const lines = [
     'link set lo up',
     `link add eth0 type veth peer name peer0 netns ${blasterPid}`,
-    `addr add ${DATAPATH_ADDRESS}/24 dev eth0`,
+    `addr add ${NODE_IP}/24 dev eth0`,
     `addr add ${VIP}/32 dev lo`,
     'link set eth0 up',
-    `neigh add ${GATEWAY} lladdr ${NOBODYS_MAC} dev eth0 nud permanent`,
+    `neigh add ${GATEWAY} lladdr ${UNUSED_MAC} dev eth0 nud permanent`,
     `route add default via ${GATEWAY}`,
   ]
-  command('ip', ['-batch', '-'], `${lines.join('\n')}\n`)
+  command('ip', ['-batch', '-'], lines)
   const rule = `ip daddr ${VIP} tcp dport ${SERVICE_PORT} counter drop`
-  const chain = `chain input {\ntype filter hook input priority 0;\n${rule}\n}`
-  command('nft', ['-f', '-'], `table ip bench {\n${chain}\n}\n`)
-  const listed = JSON.parse(command('ip', ['-j', 'link', 'show', 'eth0'])) as { ifindex: number; address: string }[]
-  return { ifindex: listed[0]!.ifindex, mac: listed[0]!.address }
+  command('nft', ['-f', '-'], [`table ip bench { chain input { type filter hook input priority 0; ${rule}; }; }`])
 }
 
-/** Steers packets for the VIP to the device, which must exist. */
-function steer(mac: string): void {
-  const filters = wantedFilters({ mac }, [DATAPATH_ADDRESS], [VIP])
-  const lines = ['qdisc add dev eth0 clsact', ...filters.map((filter) => addLine('eth0', filter, DATAPATH_DEVICE))]
-  command('tc', ['-batch', '-'], `${lines.join('\n')}\n`)
+const alone = {
+  /** @returns the MAC address of eth0 */
+  async start(spec: AloneSpec, blasterPid: number): Promise<string> {
+    createNetwork(blasterPid)
+    const { ifindex, address: mac } = linkOf('eth0')
+    await (spec.program === undefined ? startDatapath(spec, ifindex, mac) : startProgram(spec.program))
+    const filters = wantedFilters({ mac }, [NODE_IP], [VIP]).map((filter) => addLine('eth0', filter, DEVICE))
+    command('tc', ['-batch', '-'], ['qdisc add dev eth0 clsact', ...filters])
+    return mac
+  },
+
+  /** `workerCpuMs` and `workerWaitMs` are the times of all worker threads on a core and in the run queue. */
+  sample() {
+    const { ranMs, waitedMs, ...counts } = read()
+    if (ranMs === 0) throw new Error('the datapath has no thread named dpr-tun')
+    return { atMs: performance.now(), ...counts, workerCpuMs: ranMs, workerWaitMs: waitedMs }
+  },
+
+  /** Reads the interface counters. This starts processes, which would disturb a measurement. */
+  links() {
+    const links = command('ip', ['-j', '-s', 'link'])
+    const [deliveredPackets] = nftCounters(command('nft', ['-j', 'list', 'table', 'ip', 'bench']))
+    return { eth0: linkCounts(links, 'eth0'), device: linkCounts(links, DEVICE), deliveredPackets: deliveredPackets! }
+  },
+
+  /** Drives the datapath like a daemon: reads the counters ten times a second, and lists sockets and publishes once a second. */
+  async govern(): Promise<void> {
+    measureHeaps = await inspectIsolates()
+    const reader = new SocketReader()
+    const scope = new SocketScope([parseIpv4(VIP)], [SERVICE_PORT])
+    let { version } = snapshot
+    setInterval(() => {
+      if (datapath.state().counters.packetsHeld > 0) throw new Error('the datapath unexpectedly held packets')
+      datapath.renewLease(boottimeMs() + LEASE_MS)
+    }, LEASE_EVERY_MS)
+    const publish = (): void => {
+      datapath.publish({ ...snapshot, version: ++version, leaseUntilMs: boottimeMs() + LEASE_MS })
+      // The timer restarts after the listing, so that listings never overlap.
+      void reader.list(scope).then((sockets) => {
+        datapath.reconcileLocal(sockets)
+        return timer.refresh()
+      })
+    }
+    const timer = setTimeout(publish, PUBLISH_EVERY_MS)
+  },
+
+  /** Measures memory after a forced garbage collection. Requires `govern`. */
+  async heap() {
+    const heaps = await measureHeaps()
+    const { flowEntries, counters } = datapath.state()
+    const counts = { flowEntries, flowsRedirected: counters.flowsRedirected, events: counters.events }
+    return { atMs: performance.now(), ...heaps, rssBytes: process.memoryUsage.rss(), ...counts }
+  },
 }
 
-/** Counts of the interfaces, and of packets that were delivered. Reading them costs processes. */
-function linkSample(): NonNullable<DatapathSample['links']> {
-  const links = command('ip', ['-j', '-s', 'link'])
-  const table = JSON.parse(command('nft', ['-j', 'list', 'table', 'ip', 'bench'])) as {
-    nftables: { rule?: { expr: { counter?: { packets: number } }[] } }[]
-  }
-  const counter = table.nftables.flatMap(({ rule }) => rule?.expr ?? []).find((part) => part.counter !== undefined)
-  return {
-    eth0: linkCounts(links, 'eth0'),
-    device: linkCounts(links, DATAPATH_DEVICE),
-    deliveredPackets: counter!.counter!.packets,
-  }
-}
-
-let measured: Measured | undefined
-/** Engine that is measured; undefined if it is the C program. */
-let made: MeasuredDatapath | undefined
+export type DatapathAlone = typeof alone
 enterOwnNetworkNamespace()
 allowCollection()
-const heaps = new IsolateHeaps()
-process.on('disconnect', () => process.exit())
-process.on('message', (message: ToDatapath) => void answer(message))
+serve(alone)

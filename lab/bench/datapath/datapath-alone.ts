@@ -7,181 +7,77 @@
  *      │ send failed                   │ queue full    ├─ local ──▶ dpr0 ──▶ network stack, dropped by nft, counted
  *      ▼                               ▼               └─ dropped by the datapath, counted by reason
  */
-import { join } from 'node:path'
-import { setTimeout as sleep } from 'node:timers/promises'
+import { existsSync, writeFileSync } from 'node:fs'
+import type { Blaster } from './blaster-main.ts'
+import type { DatapathAlone } from './datapath-alone-main.ts'
 import { Child } from '../child.ts'
-import type { IsolateHeap } from '../collected-heap.ts'
-import type { LinkCounts } from '../kernel-counts.ts'
+import { pauseRun, type Scope, scoped } from '../context.ts'
+import type { SendCount } from '../frames.ts'
+import { atRest } from '../labs.ts'
+import { sum } from '../statistics.ts'
+import { failedChecks } from '../tables.ts'
 
 export type PacketMode = 'mac' | 'ipip' | 'local'
+export type DatapathSample = ReturnType<DatapathAlone['sample']> & { links?: ReturnType<DatapathAlone['links']> }
 
-/** Requests to the engine's child, which answers each with one message. */
-export type ToDatapath =
-  /** `program` is started instead of an engine. */
-  | { type: 'setup'; mode: PacketMode; workers: number; blasterPid: number; program?: string }
-  | { type: 'sample'; links: boolean }
-  /** From now on the engine is governed as a daemon does it; heaps may be asked for. */
-  | { type: 'govern' }
-  | { type: 'heap' }
-
-export type FromDatapath =
-  | { type: 'ready'; mac: string }
-  | { type: 'sample'; sample: DatapathSample }
-  | { type: 'governed' }
-  | { type: 'heap'; heap: HeapSample }
-
-/** Counters at one moment; they only grow. */
-export interface DatapathSample {
-  /** Time by performance.now() of the child. */
-  atMs: number
-  flowEntries: number
-  packetsLocal: number
-  packetsMac: number
-  packetsIpip: number
-  packetsHeld: number
-  /** Packets dropped by decision or because sending failed, by reason. */
-  drops: Record<string, number>
-  /** Times of the engine's worker threads together: on a core, and able to run but without one, ms. */
-  workerCpuMs: number
-  workerWaitMs: number
-  /** Counts of interfaces, only if asked for: reading them costs processes, which would disturb a run. */
-  links?: { eth0: LinkCounts; device: LinkCounts; deliveredPackets: number }
-}
-
-/** Everything about memory, after a forced collection; `events` as the engine names them. */
-export interface HeapSample {
-  atMs: number
-  main: IsolateHeap
-  worker: IsolateHeap
-  rssBytes: number
-  flowEntries: number
-  flowsRedirected: number
-  events: Record<string, number>
-}
-
-/** Requests to the blaster's child, which answers each with one message; it says `born` by itself. */
-export type ToBlaster =
-  | { type: 'open'; mac: string; flows: number; clients: number }
-  | { type: 'blast'; forMs: number }
-  /** Every other frame is of clients that come and go. */
-  | { type: 'churn'; forMs: number }
-
-export type FromBlaster = { type: 'born' } | { type: 'opened' } | { type: 'blasted'; count: BlastCount }
-
-export interface BlastCount {
-  /** Frames that the kernel took. */
-  sent: number
-  /** Frames that the kernel refused: the receiving side had no room. */
-  refused: number
-  tookMs: number
-}
-
-export const DATAPATH_DEVICE = 'dpr0'
-export const DATAPATH_ADDRESS = '10.1.0.1'
 export const VIP = '10.1.0.101'
 export const SERVICE_PORT = 80
 
-/** Times before the window, for caches and the compiler, and after it, so that the blaster outlasts the window. */
+/** The sender starts before the window, to warm up caches and the JIT compiler, and stops after it. */
 const RAMP_MS = 500
 const TAIL_MS = 200
-const ANSWER_MS = 10_000
-const QUIET_MS = 50
-const QUIET_DEADLINE_MS = 5_000
-/** Largest number of strays that may be counted on an interface besides our packets, such as an ARP request: none is expected. */
+/** Tolerance for other frames on an interface, such as ARP requests. None is expected. */
 const STRAYS_MAX = 16
-
-/** Smallest share of the window for a worker on a core: below it something else was the limit, and the figure is no maximum. */
-export const SATURATED_SHARE = 0.9
 
 export interface AloneSpec {
   mode: PacketMode
   flows: number
-  /** Number of addresses that the flows come from: those of one belong to one worker. 1 if it is not said. */
+  /** Number of client addresses, 1 by default. One worker handles all flows of an address. */
   clients?: number
-  /** Number of workers, 1 if it is not said. */
+  /** Number of workers, 1 by default. */
   workers?: number
   windowMs: number
-  /** C program in the engine's place, for `local`. */
+  /** C program that replaces the datapath, for `local`. */
   program?: string
 }
 
-/** Samples of a run, from the quiet before the blast to the quiet after it, with the two ends of the window between them. */
-export interface AloneRun {
-  before: DatapathSample
-  windowStart: DatapathSample
-  windowEnd: DatapathSample
-  after: DatapathSample
-  blast: BlastCount
+/** Samples at rest before and after the blast, and at both ends of the measurement window. */
+export type AloneRun = Record<'before' | 'windowStart' | 'windowEnd' | 'after', DatapathSample> & { blast: SendCount }
+
+/** Sets a network sysctl in the namespace of this thread, if the kernel has it. */
+export function setSysctl(key: string, value: string): void {
+  if (existsSync(`/proc/sys/net/${key}`)) writeFileSync(`/proc/sys/net/${key}`, value)
 }
 
-export interface AloneFigures {
-  offeredPerSecond: number
-  forwardedPerSecond: number
-  /** Share of what the blaster sent that found the device's queue full. */
-  deviceDropShare: number
-  /** Shares of the window in which a worker was on a core, and in which it wanted one and had none. */
-  workerShare: number
-  waitShare: number
-  cpuNsPerPacket: number
+/** Starts the datapath and the sender, and opens the flows. @param blastMsMax limit for one call of the sender */
+export async function startAlone(scope: Scope, spec: AloneSpec, blastMsMax?: number) {
+  const blaster = new Child<Blaster>(scope, 'datapath/blaster-main', { timeoutMs: blastMsMax })
+  const datapath = new Child<DatapathAlone>(scope, 'datapath/datapath-alone-main')
+  const mac = await datapath.call('start', spec, await blaster.call('pid'))
+  await blaster.call('open', mac, spec.flows, spec.clients ?? 1)
+  const sampleAll = async () => ({ ...(await datapath.call('sample')), links: await datapath.call('links') })
+  return { blaster, datapath, sampleAll }
 }
 
-type DatapathChild = Child<ToDatapath, FromDatapath>
-
-export function startDatapath(signal: AbortSignal): DatapathChild {
-  return new Child(join(import.meta.dirname, 'datapath-alone-main'), signal)
-}
-
-export function startBlaster(signal: AbortSignal): Child<ToBlaster, FromBlaster> {
-  return new Child(join(import.meta.dirname, 'blaster-main'), signal)
-}
-
-export async function runAlone(spec: AloneSpec, signal: AbortSignal): Promise<AloneRun> {
-  const blaster = startBlaster(signal)
-  const { program } = spec
-  const datapath = startDatapath(signal)
-  try {
-    await blaster.receive('born', ANSWER_MS)
-    const { mode, flows, workers = 1, clients = 1 } = spec
-    const chosen = program === undefined ? {} : { program }
-    const setup = { type: 'setup', mode, workers, blasterPid: blaster.pid, ...chosen } as const
-    const { mac } = await datapath.ask(setup, 'ready', ANSWER_MS)
-    await blaster.ask({ type: 'open', mac, flows, clients }, 'opened', ANSWER_MS)
-    const before = await quiet(datapath, signal)
-    if (program === undefined && before.flowEntries !== flows) {
-      throw new Error(`the flow table has ${before.flowEntries} entries after ${flows} flows were opened`)
+export function runAlone(spec: AloneSpec, signal: AbortSignal): Promise<AloneRun> {
+  return scoped({ signal }, async (scope) => {
+    const { blaster, datapath, sampleAll } = await startAlone(scope, spec)
+    const sampleAfter = (ms: number) => pauseRun(scope, ms).then(() => datapath.call('sample'))
+    const sampleAtRest = () => atRest(scope, () => datapath.call('sample').then(decidedPackets)).then(sampleAll)
+    const before = await sampleAtRest()
+    if (spec.program === undefined && before.flowEntries !== spec.flows) {
+      throw new Error(`the flow table has ${before.flowEntries} entries after ${spec.flows} flows were opened`)
     }
-    const blasted = blaster.ask(
-      { type: 'blast', forMs: RAMP_MS + spec.windowMs + TAIL_MS },
-      'blasted',
-      spec.windowMs + ANSWER_MS,
-    )
-    // The answer is awaited below; until then a failure must not end the process.
-    blasted.catch(() => undefined)
-    await sleep(RAMP_MS, undefined, { signal })
-    const windowStart = await sampleOf(datapath, false)
-    await sleep(spec.windowMs, undefined, { signal })
-    const windowEnd = await sampleOf(datapath, false)
-    const { count: blast } = await blasted
-    return { before, windowStart, windowEnd, after: await quiet(datapath, signal), blast }
-  } finally {
-    await Promise.all([blaster.end(), datapath.end()])
-  }
-}
-
-async function sampleOf(datapath: DatapathChild, links: boolean): Promise<DatapathSample> {
-  return (await datapath.ask({ type: 'sample', links }, 'sample', ANSWER_MS)).sample
-}
-
-/** Waits until no packet moves any more, and counts everything then. */
-async function quiet(datapath: DatapathChild, signal: AbortSignal): Promise<DatapathSample> {
-  const deadline = performance.now() + QUIET_DEADLINE_MS
-  for (let last = -1; ;) {
-    const decided = decidedPackets(await sampleOf(datapath, false))
-    if (decided === last) return sampleOf(datapath, true)
-    if (performance.now() > deadline) throw new Error('packets still arrive after the sender stopped')
-    last = decided
-    await sleep(QUIET_MS, undefined, { signal })
-  }
+    const sampleWindow = async () => ({
+      windowStart: await sampleAfter(RAMP_MS),
+      windowEnd: await sampleAfter(spec.windowMs),
+    })
+    const [blast, window] = await Promise.all([
+      blaster.call('blast', RAMP_MS + spec.windowMs + TAIL_MS),
+      sampleWindow(),
+    ])
+    return { before, ...window, after: await sampleAtRest(), blast }
+  })
 }
 
 /** Reason that is counted once a second from the device's own statistics, which are read here without that delay. */
@@ -197,16 +93,12 @@ const SENDING_DROPS: ReadonlySet<string> = new Set([
 ])
 
 function sendingDrops({ drops }: DatapathSample): number {
-  return sum(drops, (reason) => SENDING_DROPS.has(reason))
+  return sum([...SENDING_DROPS], (reason) => drops[reason] ?? 0)
 }
 
 /** Number of packets that the core refused, by its verdict. */
 function refusedPackets({ drops }: DatapathSample): number {
-  return sum(drops, (reason) => !SENDING_DROPS.has(reason) && reason !== DEVICE_DROP)
-}
-
-function sum(drops: Readonly<Record<string, number>>, which: (reason: string) => boolean): number {
-  return Object.entries(drops).reduce((total, [reason, count]) => total + (which(reason) ? count : 0), 0)
+  return sum(Object.entries(drops), ([reason, n]) => (SENDING_DROPS.has(reason) || reason === DEVICE_DROP ? 0 : n))
 }
 
 /** Packets that the worker has read. */
@@ -232,20 +124,18 @@ export function aloneProblems({ mode }: Pick<AloneSpec, 'mode'>, { before, after
   /** Packets that were handed to eth0: a raw socket reports success although the interface had no room. */
   const leftOnEth0 = grown(({ links }) => links!.eth0.txPackets + (mode === 'ipip' ? links!.eth0.txDropped : 0))
   const arrived = mode === 'local' ? grown(({ links }) => links!.deliveredPackets) : leftOnEth0
-  const problems: string[] = []
-  const equal = (what: string, a: number, b: number): void => {
-    if (Math.abs(a - b) > STRAYS_MAX) problems.push(`${what}: ${a} vs. ${b}`)
-  }
-  equal('sent vs. read or dropped at the device', blast.sent, read + deviceDropped)
-  equal('read vs. forwarded', read, forwarded + lostOnLeaving)
-  equal(mode === 'local' ? 'forwarded vs. delivered' : 'forwarded vs. transmitted on eth0', forwarded, arrived)
-  if (refused > 0) problems.push(`the datapath rejected ${refused} packets of known flows`)
-  if (forwarded <= 0) problems.push('nothing was forwarded')
-  return problems
+  const differ = (what: string, a: number, b: number) => Math.abs(a - b) > STRAYS_MAX && `${what}: ${a} vs. ${b}`
+  return failedChecks(
+    differ('sent vs. read or dropped at the device', blast.sent, read + deviceDropped),
+    differ('read vs. forwarded', read, forwarded + lostOnLeaving),
+    differ(mode === 'local' ? 'forwarded vs. delivered' : 'forwarded vs. transmitted on eth0', forwarded, arrived),
+    refused > 0 && `the datapath rejected ${refused} packets of known flows`,
+    forwarded <= 0 && 'nothing was forwarded',
+  )
 }
 
 /** @throws RangeError from a run in which nothing was forwarded */
-export function aloneFigures({ mode, workers = 1 }: Pick<AloneSpec, 'mode' | 'workers'>, run: AloneRun): AloneFigures {
+export function aloneFigures({ mode, workers = 1 }: Pick<AloneSpec, 'mode' | 'workers'>, run: AloneRun) {
   const { windowStart, windowEnd, before, after, blast } = run
   const windowMs = windowEnd.atMs - windowStart.atMs
   const forwarded = forwardedPackets(mode, windowEnd) - forwardedPackets(mode, windowStart)
@@ -257,6 +147,7 @@ export function aloneFigures({ mode, workers = 1 }: Pick<AloneSpec, 'mode' | 'wo
     offeredPerSecond: ((blast.sent + blast.refused) / blast.tookMs) * 1_000,
     forwardedPerSecond: (forwarded / windowMs) * 1_000 * (1 - lost / left),
     deviceDropShare: (after.links!.device.txDropped - before.links!.device.txDropped) / blast.sent,
+    // Shares of the window that a worker spent on a core, and in the run queue.
     workerShare: cpuMs / windowMs / workers,
     waitShare: (windowEnd.workerWaitMs - windowStart.workerWaitMs) / windowMs / workers,
     cpuNsPerPacket: (cpuMs * 1e6) / forwarded,

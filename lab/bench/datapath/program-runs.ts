@@ -5,19 +5,12 @@
  *
  * The worker side of the shared memory is set up as in a daemon, except that events from the eBPF programs are
  * discarded. A million packets per second produce more events than a worker can read.
+ *
+ * Each XDP test run waits for RCU grace periods in the kernel, so the number of runs determines the duration.
  */
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import {
-  CONFIG,
-  KERNEL_COUNTERS,
-  type KernelCounter,
-  PER_CPU,
-  MEMBER,
-  SHARED,
-  SPAN,
-  SPANS,
-} from '../../../datapath/kernel/state/layout.ts'
+import * as layout from '../../../datapath/kernel/state/layout.ts'
 import { type KernelObject, loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { putInMap, runRepeatedly } from '../../harness/bpf-calls.ts'
 import { compileForKernel } from '../../harness/compile.ts'
@@ -27,25 +20,23 @@ import { type TcpFields, tcpPacket, udpPacket, useFamily } from '../../harness/p
 import { Mapping } from '../../../datapath/kernel/loader/bpf-maps.ts'
 import { isIpv6Packet } from '../../../datapath/packet/checksum.ts'
 
+const { CONFIG, KERNEL_COUNTERS, MEMBER, PER_CPU, SHARED, SPAN, SPANS } = layout
 const PROGRAMS = ['again', 'nothing', 'move', 'nothing_tc'] as const
 const MAPS = ['measured', '.bss'] as const
 /** Offsets in `setup` of cost.bpf.c, and its size. */
-const SETUP = { frame: 0, clients: 56, number: 60, bytes: 64 } as const
-const CLIENTS = { same: 0, next: 1, random: 2 } as const
+const SETUP = { frames: [0, 56], clients: 112, number: 116, bytes: 120 } as const
+const CLIENTS = { same: 0, next: 1, random: 2, handshakes: 3 } as const
 
-const ETHERNET_BYTES = 14
+const ROUTER_MAC = [0x02, 0, 0, 0, 0, 0xfe]
 /** Interface on which packets of a test run arrive. */
 const LOOPBACK_IFINDEX = 1
 const XDP_PASS = 2
 const XDP_TX = 3
 const TC_ACT_OK = 0
 const TC_ACT_UNSPEC = 0xffff_ffff
-/** Handshakes of a burst: so many a second are no flood, and so much news finds room. */
+/** Packets of new flows per test run. More would count as a flood, or overflow the event ring. */
 const BURST = 8_000
-/** Handshakes that begin at once to fill the table: few enough that hardly any displaces another. */
-const FILLING_BURST = 1_000
-const CHANCES = 4
-/** Time after which a flow that goes on is news once more, ms. */
+/** Time after which the next packet of a new flow causes a second event. */
 const LASTED_MS = 2_500
 
 type Fields = TcpFields & { isUdp?: true }
@@ -58,15 +49,16 @@ const PACKETS = {
   'not ours': { fields: { destination: '10.3.3.3' }, verdict: XDP_PASS, counter: undefined },
   syn: { fields: { flags: 'S', sequence: 1_000 }, verdict: XDP_TX, counter: 'mac' },
   ack: { fields: { flags: 'A', sequence: 1_001 }, verdict: XDP_TX, counter: 'mac' },
-} as const satisfies Record<string, { fields: Fields; verdict: number; counter: KernelCounter | undefined }>
-type PacketName = keyof typeof PACKETS
+} as const satisfies Record<string, { fields: Fields; verdict: number; counter: layout.KernelCounter | undefined }>
+export type PacketName = keyof typeof PACKETS
 type Family = 4 | 6
 /** Packet of a flow to a daemon of its own, which serves everything itself. */
 const LOCAL: TcpFields = { flags: 'A', sequence: 1_001, sourcePort: 7 }
 const LOCAL_TABLE_ENTRIES = 1_024
 
-/** Clients that send the packets of a run: one, a new one each time, or any of so many. */
-type Clients = 'same' | 'next' | { random: number }
+/** The senders of a run's packets: one client, a new one per packet or per handshake, or a random one of a number. */
+export type Clients = 'same' | 'next' | 'handshakes' | { random: number }
+export type XdpProgram = 'dpr_xdp' | 'nothing' | 'move'
 
 export class ProgramRuns {
   readonly #object: KernelObject<(typeof PROGRAMS)[number], (typeof MAPS)[number]>
@@ -75,6 +67,8 @@ export class ProgramRuns {
   readonly #local: Readonly<Record<Family, { fd: number; frame: Uint8Array }>>
   /** Number of clients that have been used so far. */
   #next = 0
+  /** The program that `again` currently calls. */
+  #program: XdpProgram | undefined
 
   /** @param flowTableEntries as a daemon's */
   constructor(flowTableEntries: number) {
@@ -102,46 +96,37 @@ export class ProgramRuns {
   }
 
   /**
-   * Runs `dpr_xdp`, or what it is compared with, on so many packets.
-   * @returns ns per packet, with those that writing the packet takes
-   * @throws Error if the program did something else with one of them than it should
+   * Runs `dpr_xdp` or a baseline program.
+   * @returns ns per packet, including the time to restore the packet
+   * @throws Error if a packet got an unexpected verdict
    */
-  run(program: 'dpr_xdp' | 'nothing' | 'move', name: PacketName, packets: number, clients: Clients = 'same'): number {
-    const { ns, counted } = this.#test(program, name, packets, clients)
-    if (program !== 'dpr_xdp' || counted === undefined || counted === packets) return ns
-    throw new Error(`${name}: ${PACKETS[name].counter} counted only ${counted} of ${packets} packets`)
-  }
-
-  #test(
-    program: 'dpr_xdp' | 'nothing' | 'move',
-    name: PacketName,
-    packets: number,
-    clients: Clients,
-  ): { ns: number; counted: number | undefined } {
+  run(program: XdpProgram, name: PacketName, packets: number, clients: Clients = 'same'): number {
     const { fields, verdict, counter } = PACKETS[name]
     const frame = frameOf(fields, OWN_MAC)
     const { view, bytes } = this.#setup
-    bytes.set(frame, SETUP.frame)
+    bytes.set(frame, SETUP.frames[0])
+    bytes.set(frameOf(PACKETS.ack.fields, OWN_MAC), SETUP.frames[1])
     const [kind, number] = typeof clients === 'string' ? [clients, this.#next] : (['random', clients.random] as const)
     view.setUint32(SETUP.clients, CLIENTS[kind], true)
-    view.setUint32(SETUP.number, number, true)
+    view.setUint32(SETUP.number, kind === 'handshakes' ? 2 * number : number, true)
     const isOurs = program === 'dpr_xdp'
-    const fd = isOurs ? this.#harness.programs.fd(program)! : this.#object.programs[program]
-    putInMap(this.#object.maps.measured, Buffer.alloc(4), wordOf(fd))
-    this.#dropNews()
+    if (program !== this.#program) {
+      const fd = isOurs ? this.#harness.programs.fd(program)! : this.#object.programs[program]
+      putInMap(this.#object.maps.measured, Buffer.alloc(4), Buffer.from(Uint32Array.of(fd).buffer))
+      this.#program = program
+    }
+    this.#dropEvents()
     const before = counter && this.#counted(counter)
-    const result = runRepeatedly(this.#object.programs.again, frame, packets)
-    const counted = counter && this.#counted(counter) - before!
-    return { ns: checked(name, result, isOurs ? verdict : XDP_TX), counted }
+    const ns = checked(name, runRepeatedly(this.#object.programs.again, frame, packets), isOurs ? verdict : XDP_TX)
+    const counted = isOurs && counter !== undefined ? this.#counted(counter) - before! : packets
+    if (counted !== packets) throw new Error(`${name}: ${counter} counted only ${counted} of ${packets} packets`)
+    return ns
   }
 
-  /** Runs a program on new flows: SYNs of clients that nobody knows yet. */
-  runSyns(program: 'dpr_xdp' | 'nothing', bursts: number): number {
-    let ns = 0
-    for (let i = 0; i < bursts; i++) {
-      ns += this.run(program, 'syn', BURST, 'next') / bursts
-      this.#next += BURST
-    }
+  /** Runs a program on SYNs of new clients. */
+  runSyns(program: XdpProgram): number {
+    const ns = this.run(program, 'syn', BURST, 'next')
+    this.#next += BURST
     return ns
   }
 
@@ -156,29 +141,22 @@ export class ProgramRuns {
   }
 
   /**
-   * Opens flows of the clients 0 to `flows` − 1, by their SYNs and ACKs.
-   * @returns ns per ACK, which puts a flow into the map
-   * @throws Error if one of them is not there in the end
+   * Opens the flows of clients 0 to `flows` − 1.
+   * @returns ns per ACK, which inserts a flow into the map
+   * @throws Error if a flow is missing afterwards
    */
   async fill(flows: number): Promise<number> {
-    const handshakes = (): number =>
-      this.#eachBurst(flows, () => {
-        this.#test('dpr_xdp', 'syn', FILLING_BURST, 'next')
-        return this.#test('dpr_xdp', 'ack', FILLING_BURST, 'next').ns
-      })
-    const ackNs = handshakes()
-    // Handshakes that begin at once may displace each other, and get other chances, nearly alone.
-    for (let i = 0; i < CHANCES; i++) handshakes()
+    const synNs = this.runSyns('dpr_xdp')
+    let handshakesNs = 0
+    for (this.#next = 0; this.#next < flows; this.#next += BURST / 2) {
+      const packets = Math.min(BURST, 2 * (flows - this.#next))
+      handshakesNs += packets * this.run('dpr_xdp', 'syn', packets, 'handshakes')
+    }
     await sleep(LASTED_MS)
-    this.#eachBurst(flows, () => this.run('dpr_xdp', 'ack', FILLING_BURST, 'next'))
-    return ackNs
-  }
-
-  /** @returns the mean of what `act` does */
-  #eachBurst(flows: number, act: () => number): number {
-    let sum = 0
-    for (this.#next = 0; this.#next < flows; this.#next += FILLING_BURST) sum += act()
-    return (sum * FILLING_BURST) / flows
+    for (this.#next = 0; this.#next < flows; this.#next += BURST) {
+      this.run('dpr_xdp', 'ack', Math.min(BURST, flows - this.#next), 'next')
+    }
+    return handshakesNs / flows - synNs
   }
 
   /**
@@ -192,7 +170,7 @@ export class ProgramRuns {
     return checked('leaving', result, isOurs ? TC_ACT_UNSPEC : TC_ACT_OK)
   }
 
-  #counted(name: KernelCounter): number {
+  #counted(name: layout.KernelCounter): number {
     const { memory } = this.#harness
     let sum = 0
     for (let lane = 0; lane < memory.maps.processors; lane++) {
@@ -213,8 +191,8 @@ export class ProgramRuns {
     }
   }
 
-  /** Drops news as if the worker had read it, and as if the last second's handshakes were over: else they look like a flood. */
-  #dropNews(): void {
+  /** Discards the events as if the worker had read them, and resets the handshake counts, which would signal a flood. */
+  #dropEvents(): void {
     const { words, bytes } = this.#harness.memory.shared
     words[SHARED.read / 4] = words[SHARED.written / 4]!
     bytes.fill(0, SHARED.spans, SHARED.spans + SPANS * SPAN.bytes)
@@ -247,21 +225,11 @@ function packetOf({ isUdp, ...fields }: Fields): Uint8Array {
 /** @param to MAC address; zeros are the loopback device's, for which the frame is when a program of traffic control asks */
 function frameOf(packet: Fields, to: Uint8Array = new Uint8Array(6)): Uint8Array {
   const bytes = packetOf(packet)
-  const frame = new Uint8Array(ETHERNET_BYTES + bytes.length)
-  frame.set(to)
-  frame.set([0x02, 0, 0, 0, 0, 0xfe], 6)
-  frame.set(isIpv6Packet(bytes, 0) ? [0x86, 0xdd] : [0x08, 0x00], 12)
-  frame.set(bytes, ETHERNET_BYTES)
-  return frame
+  const etherType = isIpv6Packet(bytes, 0) ? [0x86, 0xdd] : [0x08, 0x00]
+  return Uint8Array.from([...to, ...ROUTER_MAC, ...etherType, ...bytes])
 }
 
 function checked(name: string, { verdict, nanoseconds }: ReturnType<typeof runRepeatedly>, wanted: number): number {
   if (verdict === wanted) return nanoseconds
   throw new Error(`${name}: the program returned ${verdict}, expected ${wanted}`)
-}
-
-function wordOf(value: number): Buffer {
-  const word = Buffer.alloc(4)
-  word.writeUInt32LE(value)
-  return word
 }

@@ -11,42 +11,31 @@
  */
 import { join } from 'node:path'
 import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
+import { type Contender, viaVip } from '../compare.ts'
+import type { Scope } from '../context.ts'
+import { runOn } from '../labs.ts'
 import { compileForKernel } from '../../harness/compile.ts'
 import type { Lab } from '../../lab.ts'
 
-const PREFERENCE = '48000'
+const FILTER = ['dev', 'eth0', 'ingress', 'protocol', 'ip', 'pref', '48000', 'bpf']
 
-export interface BareHop {
-  /** Runs a task while the bare hop forwards TCP traffic to h1's VIP. */
-  during<T>(act: () => Promise<T>): Promise<T>
-}
-
-/** @param use is given the hop, whose program is removed afterwards */
-export async function withBareHop<T>(lab: Lab, mode: 'mac' | 'ipip', use: (hop: BareHop) => Promise<T>): Promise<T> {
+/** Compiles the bare hop, and returns a contender that attaches it for each of its runs. */
+export function bareHop(scope: Scope, lab: Lab, mode: 'mac' | 'ipip'): Contender {
   const [h1, h2] = [lab.host('h1'), lab.host('h2')]
   const macs = new Uint32Array(Uint8Array.from([...parseMac(h2.mac), ...parseMac(h1.mac)]).buffer)
-  const program = compileForKernel(join(import.meta.dirname, 'hop.bpf.c'), {
+  const { path, remove } = compileForKernel(join(import.meta.dirname, 'hop.bpf.c'), {
     PUBLISHED: `${parseIpv4(h1.published[0]!)}u`,
     HERE: `${parseIpv4(h1.address)}u`,
     THERE: `${parseIpv4(h2.address)}u`,
     MACS: [...macs].map((word) => `${word}u`).join(','),
   })
-  const filter = async (verb: 'add' | 'del', ...rest: string[]): Promise<void> => {
-    const argv = ['tc', 'filter', verb, 'dev', 'eth0', 'ingress', 'protocol', 'ip', 'pref', PREFERENCE, 'bpf', ...rest]
-    const { code, stderr } = await lab.exec('h1', argv)
-    if (code !== 0) throw new Error(`${argv.join(' ')}: ${stderr.trim()}`)
-  }
-  const during = async <R>(act: () => Promise<R>): Promise<R> => {
-    await filter('add', 'direct-action', 'object-file', program.path, 'section', `tc/${mode}`)
-    try {
-      return await act()
-    } finally {
-      await filter('del')
-    }
-  }
-  try {
-    return await use({ during })
-  } finally {
-    program.remove()
+  scope.defer(remove)
+  const program = ['direct-action', 'object-file', path, 'section', `tc/${mode}`]
+  return {
+    ...viaVip('hop'),
+    async during(run) {
+      await runOn(lab, 'h1', ['tc', 'filter', 'add', ...FILTER, ...program])
+      return run().finally(() => runOn(lab, 'h1', ['tc', 'filter', 'del', ...FILTER]))
+    },
   }
 }

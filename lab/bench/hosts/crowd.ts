@@ -2,108 +2,56 @@
  * Manages a large number of connections to one lab address, with client processes in the client namespace and echo
  * servers on the nodes. Checks whether all connections survive an event, and how long they take to respond.
  */
-import type { ChildProcess } from 'node:child_process'
-import { extname, join } from 'node:path'
-import { createInterface, type Interface } from 'node:readline'
-import type { Order, ClientProof } from './crowd-client-main.ts'
+import type { CrowdClient } from './crowd-client-main.ts'
+import { Child, programPath } from '../child.ts'
+import type { Scope } from '../context.ts'
+import { runOn } from '../labs.ts'
+import { total } from '../statistics.ts'
 import type { Lab } from '../../lab.ts'
-import { unlessEnded } from '../../waiting.ts'
+import { quantiles } from '../../simulate/quantiles.ts'
 
-const SERVERS_PER_HOST = 4
-/** Largest number of connections of a client process. Each process has an address of its own. */
+/** A process may open about 20,000 files. Each client process has its own address. */
 const PER_CLIENT_MAX = 17_000
-/** Ending of the programs' names: from a checkout the sources are run, from a package the compiled files. */
-const ENDING = extname(import.meta.filename)
-const SERVER = `${process.execPath} ${join(import.meta.dirname, `crowd-server-main${ENDING}`)}`
-/** Shell command that serves on the lab's hosts. */
-export const CROWD_SERVER = `for i in ${Array.from({ length: SERVERS_PER_HOST }, (_, i) => i).join(' ')}; do ${SERVER} & done; wait`
+const OPEN_MS = 600_000
+const SERVER = `${process.execPath} ${programPath('hosts/crowd-server-main')}`
 
-/** Numbers that say what became of connections that were asked, and how long they had to wait. */
-export interface Proof extends Omit<ClientProof, 'tookMs'> {
-  medianMs: number
-  p99Ms: number
-  slowestMs: number
-}
+/** Lab with four echo server processes per host, whose nodes never count as full. */
+export const CROWD_LAB = {
+  segments: 1,
+  policy: 'ring',
+  fullAt: 1_000_000,
+  server: `for i in 1 2 3 4; do ${SERVER} & done; wait`,
+} as const
 
-/** Processes in the client's namespace that hold connections to an address: none may open more than some 20,000 files. */
+export type Proof = Awaited<ReturnType<Crowd['prove']>>
+
 export class Crowd {
-  readonly count: number
-  readonly #children: { child: ChildProcess; lines: Interface }[]
+  readonly #clients: Child<CrowdClient>[] = []
 
-  private constructor(count: number, children: { child: ChildProcess; lines: Interface }[]) {
-    this.count = count
-    this.#children = children
-  }
-
-  static async open(lab: Lab, address: string, count: number, signal: AbortSignal): Promise<Crowd> {
-    const program = join(import.meta.dirname, `crowd-client-main${ENDING}`)
-    const size = Math.ceil(count / PER_CLIENT_MAX)
-    const children: { child: ChildProcess; lines: Interface }[] = []
-    for (let i = 0; i < size; i++) {
+  /** Opens connections that stay open until the scope ends. */
+  static async open(scope: Scope, lab: Lab, address: string, count: number): Promise<Crowd> {
+    const crowd = new Crowd()
+    const length = Math.ceil(count / PER_CLIENT_MAX)
+    const options = { namespace: lab.namespace('client'), timeoutMs: OPEN_MS }
+    const openShare = async (_: unknown, i: number): Promise<void> => {
+      const client = new Child<CrowdClient>(scope, 'hosts/crowd-client-main', options)
       const source = `10.9.0.${20 + i}`
-      await lab.exec('client', ['ip', 'address', 'replace', `${source}/24`, 'dev', 'eth0'])
-      const own = Math.floor(count / size) + (i < count % size ? 1 : 0)
-      const argv = [process.execPath, program, source, address, String(own)]
-      const child = lab.spawn('client', argv, ['pipe', 'pipe', 'inherit'])
-      children.push({ child, lines: createInterface({ input: child.stdout! }) })
+      crowd.#clients.push(client)
+      await runOn(lab, 'client', ['ip', 'address', 'replace', `${source}/24`, 'dev', 'eth0'])
+      await client.call('open', source, address, Math.floor((count + i) / length))
     }
-    const crowd = new Crowd(count, children)
-    try {
-      await unlessEnded(signal, Promise.all(children.map(nextLine)))
-    } catch (error) {
-      crowd.end()
-      throw error
-    }
+    await Promise.all(Array.from({ length }, openShare))
     return crowd
   }
 
   /**
-   * Has so many of the connections, spread over all of them, say something and wait until it comes back.
-   * @param withinMs each at a moment of its own within this time; 0: one after another, as quickly as they are answered
+   * Runs an echo test on evenly spread connections. Response times count from the scheduled send time.
+   * @param withinMs period over which the messages are spread; 0 sends as fast as the responses arrive
    */
-  async prove(asked: number, withinMs = 0): Promise<Proof> {
-    const order: Order = { asked: Math.ceil(asked / this.#children.length), withinMs }
-    const proofs = await Promise.all(
-      this.#children.map(async (each) => {
-        const line = nextLine(each)
-        each.child.stdin!.write(`${JSON.stringify(order)}\n`)
-        return JSON.parse(await line) as ClientProof
-      }),
-    )
-    const sum = (key: Exclude<keyof ClientProof, 'tookMs'>): number =>
-      proofs.reduce((total, proof) => total + proof[key], 0)
-    const took = proofs.flatMap(({ tookMs }) => tookMs).toSorted(([a], [b]) => a - b)
-    return {
-      asked: sum('asked'),
-      alive: sum('alive'),
-      broken: sum('broken'),
-      silent: sum('silent'),
-      wrong: sum('wrong'),
-      medianMs: msOfShare(took, 0.5),
-      p99Ms: msOfShare(took, 0.99),
-      slowestMs: msOfShare(took, 1),
-    }
+  async prove(connections: number, withinMs = 0) {
+    const each = Math.ceil(connections / this.#clients.length)
+    const proofs = await Promise.all(this.#clients.map((client) => client.call('prove', each, withinMs)))
+    const { median, p99, max } = quantiles(proofs.flatMap(({ tookMs }) => tookMs))
+    return { ...total(proofs.map(({ counts }) => counts)), medianMs: median, p99Ms: p99, slowestMs: max }
   }
-
-  end(): void {
-    for (const { child } of this.#children) child.kill('SIGKILL')
-  }
-}
-
-function nextLine({ child, lines }: { child: ChildProcess; lines: Interface }): Promise<string> {
-  return new Promise((resolve, reject) => {
-    lines.once('line', resolve)
-    child.once('exit', (code) => reject(new Error(`a client process exited with ${code}`)))
-  })
-}
-
-/** Time within which this share of the connections was answered. @param took in rising order */
-function msOfShare(took: ClientProof['tookMs'], share: number): number {
-  const wanted = share * took.reduce((sum, [, connections]) => sum + connections, 0)
-  let seen = 0
-  for (const [ms, connections] of took) {
-    seen += connections
-    if (seen >= wanted) return ms
-  }
-  return 0
 }

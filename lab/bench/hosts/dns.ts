@@ -4,60 +4,63 @@
  */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { benchDatagrams } from './datagrams.ts'
-import type { BenchResult, RunContext } from '../tables.ts'
+import { benchDatagrams, type DatagramResult } from './datagrams.ts'
+import type { RunContext } from '../context.ts'
+import { runOn } from '../labs.ts'
+import { type BenchResult, failedChecks } from '../tables.ts'
 import { DNS_NAME, DNS_PORT, dnsperf, dnsServer } from '../../server/dns.ts'
 import { unlessEnded } from '../../waiting.ts'
 
-/** Numbers of sockets that ask, and of questions that are open at a time. */
-const CLIENTS = 50
-const OPEN = 200
+const SOURCE_PORTS = 50
+const OUTSTANDING = 200
 const OVERTIME_MS = 30_000
-/** Largest share of the questions that may stay without an answer. */
+/** Share of the queries that may get no response. */
 const LOST_SHARE_MAX = 0.001
 
-export interface DnsperfResult {
-  perSecond: number
-  problems: string[]
-}
-
-/** @throws Error on output without figures */
-export function parseDnsperf(output: string): DnsperfResult {
-  const figure = (label: string): number => Number(new RegExp(`^\\s*${label}:\\s+([\\d.]+)`, 'mu').exec(output)?.[1])
-  const [sent, completed, perSecond] = [
-    figure('Queries sent'),
-    figure('Queries completed'),
-    figure('Queries per second'),
-  ]
-  if (Number.isNaN(sent + completed + perSecond))
-    throw new Error(`unexpected dnsperf output: ${output.trim().slice(-400)}`)
-  const good = Number(/NOERROR (\d+)/u.exec(output)?.[1] ?? 0)
-  const lost = sent - completed
-  return {
-    perSecond,
-    problems: [
-      ...(lost > sent * LOST_SHARE_MAX ? [`${lost} of ${sent} queries got no response`] : []),
-      ...(good < completed ? [`${completed - good} responses were errors`] : []),
-    ],
+/** @throws Error on output without statistics */
+export function parseDnsperf(output: string): DatagramResult {
+  const figure = (label: string): number => {
+    const text = new RegExp(`^\\s*Queries ${label}:\\s+([\\d.]+)`, 'mu').exec(output)?.[1]
+    if (text === undefined) throw new Error(`unexpected dnsperf output: ${output.trim().slice(-400)}`)
+    return Number(text)
   }
+  const [sent, completed] = [figure('sent'), figure('completed')]
+  const errors = completed - Number(/NOERROR (\d+)/u.exec(output)?.[1] ?? 0)
+  const problems = failedChecks(
+    sent - completed > sent * LOST_SHARE_MAX && `${sent - completed} of ${sent} queries got no response`,
+    errors > 0 && `${errors} responses were errors`,
+  )
+  return { perSecond: figure('per second'), problems }
 }
 
-export function benchDns(context: RunContext): Promise<BenchResult> {
+export function bench(context: RunContext): Promise<BenchResult> {
   return benchDatagrams(context, {
-    answers: 'DNS responses',
+    name: 'DNS responses',
+    how: `Knot with one worker; dnsperf with ${SOURCE_PORTS} source ports and ${OUTSTANDING} outstanding queries`,
     port: DNS_PORT,
     session: 'proxy_responses 1; proxy_timeout 5s;',
     server: dnsServer(),
-    how: `Knot with one worker; dnsperf with ${CLIENTS} source ports and ${OPEN} outstanding queries`,
     async load(lab, address, port, seconds) {
-      const questions = join(lab.paths('h1').work, 'questions')
-      writeFileSync(questions, `${DNS_NAME} A\n`, { mode: 0o644 })
-      const options = { '-s': address, '-p': port, '-d': questions, '-l': seconds, '-c': CLIENTS, '-q': OPEN, '-T': 1 }
-      const argv = dnsperf(Object.entries(options).flatMap(([name, value]) => [name, String(value)]))
-      const asked = lab.exec('client', argv, { timeoutMs: seconds * 1_000 + OVERTIME_MS })
-      const { code, stdout, stderr } = await unlessEnded(context.signal, asked)
-      if (code !== 0) throw new Error(`dnsperf exited with ${code}: ${stderr.trim()}`)
-      return parseDnsperf(stdout)
+      const file = join(lab.paths('h1').work, 'queries')
+      writeFileSync(file, `${DNS_NAME} A\n`, { mode: 0o644 })
+      const args = [
+        '-s',
+        address,
+        '-p',
+        port,
+        '-d',
+        file,
+        '-l',
+        seconds,
+        '-c',
+        SOURCE_PORTS,
+        '-q',
+        OUTSTANDING,
+        '-T',
+        1,
+      ]
+      const output = runOn(lab, 'client', dnsperf(args.map(String)), { timeoutMs: seconds * 1_000 + OVERTIME_MS })
+      return parseDnsperf(await unlessEnded(context.signal, output))
     },
   })
 }

@@ -4,29 +4,41 @@
  */
 import koffi from 'koffi'
 import * as libc from '../../../datapath/linux/libc.ts'
+import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 
+const SOCK_STREAM = 1
 const EPOLLIN = 1
 const EPOLL_CTL_ADD = 1
 const EVENTS = 256
 /** Size of struct epoll_event, which is packed on x86-64 only. */
 const EVENT_BYTES = process.arch === 'x64' ? 12 : 16
 const DATA_AT = EVENT_BYTES - 8
+const SOCKADDR_IN_BYTES = 16
 
 const c = koffi.load('libc.so.6')
-type Call<A extends number[]> = (...args: A) => number
-const epollCreate: Call<[flags: number]> = c.func('epoll_create1', 'int', ['int'])
-const epollCtl: Call<[epoll: number, operation: number, fd: number, event: number]> = c.func('epoll_ctl', 'int', [
-  'int',
-  'int',
-  'int',
-  'uintptr_t',
-])
-const epollWait: Call<[epoll: number, events: number, count: number, timeoutMs: number]> = c.func('epoll_wait', 'int', [
-  'int',
-  'uintptr_t',
-  'int',
-  'int',
-])
+type Call = (...args: number[]) => number
+const epollCreate: Call = c.func('int epoll_create1(int flags)')
+const epollCtl: Call = c.func('int epoll_ctl(int epoll, int operation, int fd, uintptr_t event)')
+const epollWait: Call = c.func('int epoll_wait(int epoll, uintptr_t events, int count, int timeoutMs)')
+export const listen: Call = c.func('int listen(int fd, int backlog)')
+export const accept4: Call = c.func('int accept4(int fd, uintptr_t address, uintptr_t bytes, int flags)')
+
+const scratch = new libc.NativeMemory(SOCKADDR_IN_BYTES)
+
+/** Creates a TCP socket with some options switched on. */
+export function tcpSocket(flags: number, level: number, options: readonly number[]): number {
+  const fd = must('socket', libc.socket(libc.AF_INET, SOCK_STREAM | flags, 0))
+  scratch.view.setInt32(0, 1, true)
+  for (const option of options) must('setsockopt', libc.setsockopt(fd, level, option, scratch.address, 4))
+  return fd
+}
+
+export function withEndpoint(call: 'bind' | 'connect', fd: number, address: string, port: number): void {
+  scratch.view.setUint16(0, libc.AF_INET, true)
+  scratch.view.setUint16(2, port)
+  scratch.view.setUint32(4, parseIpv4(address))
+  must(call, libc[call](fd, scratch.address, SOCKADDR_IN_BYTES))
+}
 
 export function must(what: string, result: number): number {
   if (result < 0) throw new Error(`${what}: ${libc.describeErrno(libc.errno())}`)
@@ -37,7 +49,7 @@ export class Epoll {
   readonly #fd = must('epoll', epollCreate(0))
   readonly #events = new libc.NativeMemory(EVENTS * EVENT_BYTES)
 
-  /** @param name by which `wait` tells of the socket */
+  /** @param name the value that `wait` returns for this socket */
   add(fd: number, name: number): void {
     const { view, address } = this.#events
     view.setUint32(0, EPOLLIN, true)
@@ -45,7 +57,7 @@ export class Epoll {
     must('epoll_ctl', epollCtl(this.#fd, EPOLL_CTL_ADD, fd, address))
   }
 
-  /** Names of the sockets that can be read, a few at a time. */
+  /** Returns the names of some readable sockets. */
   wait(timeoutMs: number): number[] {
     const count = epollWait(this.#fd, this.#events.address, EVENTS, timeoutMs)
     return Array.from({ length: Math.max(0, count) }, (_, i) =>

@@ -1,90 +1,77 @@
 /**
  * The legitimate client in a flood benchmark. It transfers data continuously on established flows and keeps opening new
- * connections. Usage: `node flood-client-main.ts '{"address": …}'`. Prints "ready" once all flows are established, and
- * one JSON line at the end.
+ * connections. Started by flood.ts.
  */
 import { createHash } from 'node:crypto'
 import { once } from 'node:events'
-import { connect, type Socket } from 'node:net'
+import { connect } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { serve } from '../child.ts'
 import { pattern } from '../../harness/packets.ts'
-
-export interface LoadOrder {
-  address: string
-  port: number
-  flows: number
-  /** Size of a chunk of each flow, and the time from one to the next. */
-  chunkBytes: number
-  chunkEveryMs: number
-  /** Time between new connections; 0: none. */
-  openEveryMs: number
-  seconds: number
-}
+import { SERVICE_PORT } from '../../spec.ts'
 
 export interface LoadOutcome {
   flows: { host: string; intact: boolean; bytes: number; error: string }[]
-  /** New connections: how long each took to its answer, ms; and what went wrong with the others. */
+  /** Response times of the new connections that succeeded, and errors of the others. */
   openedMs: number[]
   failures: string[]
 }
 
-const CONNECT_TIMEOUT_MS = 15_000
-const END_TIMEOUT_MS = 60_000
+/** An established flow sends one chunk in each interval. A new connection sends a single small one. */
+const FLOW = { chunkBytes: 16_384, intervalMs: 50, timeoutMs: 60_000 }
+const NEW_CONNECTION = { chunkBytes: 1_000, intervalMs: 0, timeoutMs: 15_000 }
+const OPEN_EVERY_MS = 100
 
-async function talk(order: LoadOrder, bytes: number, chunks: number, started: () => void, atOnce: boolean) {
-  const body = pattern(bytes)
-  const sent = createHash('sha256')
-  const socket: Socket = connect({ host: order.address, port: order.port })
-  socket.setNoDelay(true)
-  let said = ''
+/** Connects and waits for the server's name. @returns a function that sends the data and verifies the server's hash */
+async function open(host: string, { chunkBytes, intervalMs, timeoutMs }: typeof FLOW, chunks: number) {
+  const [body, bytes, sent] = [pattern(chunkBytes), chunkBytes * chunks, createHash('sha256')]
+  const socket = connect({ host, port: SERVICE_PORT, noDelay: true })
+  let response = ''
   let error = ''
-  socket.on('data', (data: Buffer) => (said += data.toString()))
+  socket.on('data', (data: Buffer) => (response += data.toString()))
   socket.on('error', (cause: NodeJS.ErrnoException) => (error = cause.code ?? cause.message))
-  socket.setTimeout(atOnce ? CONNECT_TIMEOUT_MS : END_TIMEOUT_MS, () => socket.destroy(new Error('timeout')))
+  socket.setTimeout(timeoutMs, () => socket.destroy(new Error('timeout')))
   const closed = once(socket, 'close').catch(() => undefined)
-  socket.write(`${bytes * chunks}\n`)
-  const isOver = (): boolean => error !== '' || socket.destroyed
-  while (!said.includes('\n') && !isOver()) await sleep(2)
-  started()
-  for (let i = 0; i < chunks && !isOver(); i++) {
-    sent.update(body)
-    if (!socket.write(body)) await Promise.race([once(socket, 'drain').catch(() => undefined), closed])
-    if (!atOnce) await sleep(order.chunkEveryMs)
+  socket.write(`${bytes}\n`)
+  while (!response.includes('\n') && !socket.destroyed) await sleep(2)
+  return async (): Promise<LoadOutcome['flows'][number]> => {
+    for (let i = 0; i < chunks && !socket.destroyed; i++) {
+      sent.update(body)
+      if (!socket.write(body)) await Promise.race([once(socket, 'drain').catch(() => undefined), closed])
+      if (intervalMs > 0) await sleep(intervalMs)
+    }
+    await closed
+    const [server = '', hash = ''] = response.split('\n')
+    return { host: server, intact: hash === sent.digest('hex'), bytes, error }
   }
-  await closed
-  const [host = '', hash = ''] = said.split('\n')
-  return { host, intact: hash === sent.digest('hex'), bytes: bytes * chunks, error }
 }
 
-async function open(order: LoadOrder, outcome: LoadOutcome): Promise<void> {
-  const fromMs = performance.now()
-  const { intact, error } = await talk(order, 1_000, 1, () => undefined, true)
-  if (intact) outcome.openedMs.push(performance.now() - fromMs)
-  else outcome.failures.push(error === '' ? 'no response' : error)
-}
-
-async function run(order: LoadOrder): Promise<LoadOutcome> {
-  const chunks = Math.ceil((order.seconds * 1_000) / order.chunkEveryMs)
-  let standing = 0
-  const begun = Promise.withResolvers<void>()
-  const started = (): void => {
-    if (++standing === order.flows) begun.resolve()
+async function openRepeatedly(host: string, seconds: number): Promise<Omit<LoadOutcome, 'flows'>> {
+  const outcome = { openedMs: [] as number[], failures: [] as string[] }
+  const attempt = async (): Promise<void> => {
+    const startedMs = performance.now()
+    const { intact, error } = await (await open(host, NEW_CONNECTION, 1))()
+    if (intact) outcome.openedMs.push(performance.now() - startedMs)
+    else outcome.failures.push(error || 'no response')
   }
-  const flows = Array.from({ length: order.flows }, () => talk(order, order.chunkBytes, chunks, started, false))
-  await begun.promise
-  process.stdout.write('ready\n')
-  const outcome: LoadOutcome = { flows: [], openedMs: [], failures: [] }
-  const halfOpen: Promise<void>[] = []
-  const untilMs = performance.now() + order.seconds * 1_000
-  while (order.openEveryMs > 0 && performance.now() < untilMs) {
-    halfOpen.push(open(order, outcome))
-    await sleep(order.openEveryMs)
-  }
-  outcome.flows = await Promise.all(flows)
-  await Promise.all(halfOpen)
+  const attempts: Promise<void>[] = []
+  const untilMs = performance.now() + seconds * 1_000
+  for (; performance.now() < untilMs; await sleep(OPEN_EVERY_MS)) attempts.push(attempt())
+  await Promise.all(attempts)
   return outcome
 }
 
-const outcome = await run(JSON.parse(process.argv[2]!) as LoadOrder)
-process.stdout.write(`${JSON.stringify(outcome)}\n`)
-process.exit()
+let outcome: Promise<LoadOutcome> | undefined
+
+const client = {
+  /** Returns when all flows are established. */
+  async start(host: string, flowCount: number, seconds: number): Promise<void> {
+    const chunks = Math.ceil((seconds * 1_000) / FLOW.intervalMs)
+    const senders = await Promise.all(Array.from({ length: flowCount }, () => open(host, FLOW, chunks)))
+    const flows = Promise.all(senders.map((send) => send()))
+    outcome = openRepeatedly(host, seconds).then(async (opened) => ({ flows: await flows, ...opened }))
+  },
+  finish: () => outcome!,
+}
+export type FloodClient = typeof client
+serve(client)

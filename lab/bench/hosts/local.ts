@@ -4,29 +4,30 @@
  * The eBPF program runs during packet reception, so the scheduler charges its time to arbitrary processes. That part is
  * therefore computed as the packet count times the per-packet time of a test run (datapath/program-runs.ts).
  */
+import { type Gets, gets } from './workloads.ts'
+import { interleave, measureRun, TWO_NODES, viaVip, type Workload } from '../compare.ts'
+import { pauseRun, type RunContext } from '../context.ts'
 import { ProgramRuns } from '../datapath/program-runs.ts'
-import { bpfProblems, runProblems } from './gets.ts'
-import { cpuBetween, readCpu } from '../kernel-counts.ts'
-import { counting, inLab } from '../labs.ts'
-import { median, summarize } from '../statistics.ts'
-import { type BenchResult, count, interleave, pauseRun, type Row, type RunContext, summaryCells } from '../tables.ts'
+import { count, percentOfCore } from '../format.ts'
+import { cpuDuring } from '../kernel-counts.ts'
+import { benchLab, daemonPid } from '../labs.ts'
+import { median } from '../statistics.ts'
+import { type BenchResult, SERIES_COLUMNS, tableOf } from '../tables.ts'
 import type { Lab } from '../../lab.ts'
-import { NGINX_SERVER } from '../../server/nginx.ts'
-import { pacedArguments, runWrk } from '../../load/tools.ts'
+import { pacedArguments, type WrkResult } from '../../load/tools.ts'
 
+/** The figures are scaled to this rate. The measured rate may differ from it by `RATE_TOLERANCE`. */
 const RATE = 10_000
-/** Largest share by which the measured rate may differ from RATE, to which the figures are scaled. */
 const RATE_TOLERANCE = 0.5
-/** Largest share of a core. */
-const SHARE_MAX = 0.01
-/** Time to settle after a start: there is work left to do, and garbage. */
+const TARGET = { atMost: 0.01 }
+/** Time for the daemon's startup work and the following garbage collections. */
 const SETTLE_MS = 15_000
-/** Number of discarded runs: a flow costs the daemon half as much once its code has been compiled for the purpose. */
+/** A new flow costs the daemon half as much after the JIT compiler has optimized its code. */
 const WARM_UPS = 3
 const TEST_RUNS = 21
 const TEST_RUN_PACKETS = 200_000
 
-/** Run with clients. Shares are of a core: that of the daemon at the measured rate, that of the program at 10,000 GET/s. */
+/** Shares of a core: that of the daemon at the measured rate, and that of the eBPF program at `RATE`. */
 interface LocalRun {
   getsPerSecond: number
   daemonShare: number
@@ -34,94 +35,78 @@ interface LocalRun {
   problems: string[]
 }
 
-export interface LocalRaw {
+interface LocalRaw {
   name: string
   ours: LocalRun[]
-  /** Share of a core that the daemon takes when nobody asks. */
+  /** The daemon's share of a core without clients. */
   reference: number[]
 }
 
-export async function benchLocal(context: RunContext): Promise<BenchResult> {
+export async function bench(context: RunContext): Promise<BenchResult> {
   const packetNs = costOfPacket()
-  const spec = { segments: 1, hostsPerSegment: 2, policy: 'local', server: NGINX_SERVER } as const
-  const raw = await inLab(context, spec, async (lab) => {
-    await pauseRun(context, SETTLE_MS)
-    const keepAlive = await measure(context, lab, packetNs, false)
-    return [keepAlive, await measure(context, lab, packetNs, true)]
-  })
-  const section = {
+  const lab = await benchLab(context, { ...TWO_NODES, policy: 'local' })
+  await pauseRun(context, SETTLE_MS)
+  const paced = pacedArguments(lab)
+  const raw = [
+    await measure(context, lab, gets(false, '/', paced), packetNs),
+    // Connecting takes time, so the same rate needs more connections.
+    await measure(context, lab, gets(true, '/', [...paced, '-c80']), packetNs),
+  ]
+  const table = tableOf({
     title: `Datapath CPU overhead on a node that serves ${count(RATE)} GET/s and redirects nothing`,
     how:
       'Share of a core: CPU time of the daemon above its idle usage, plus the packet count ×\n' +
       `${packetNs} ns (the eBPF program's time per packet in a test run). Scaled to ${count(RATE)} GET/s.\n` +
       `${context.options.seconds} s per run; interleaved pairs: ${context.options.pairs}.`,
-    columns: ['target', 'median', '95 % interval', 'verdict', 'each pair', 'daemon', 'program', 'measured at'],
     rows: raw.map(localRow),
-    remarks: [],
-  }
-  return { sections: [section], raw: { packetNs, rows: raw } }
+    columns: {
+      ...SERIES_COLUMNS,
+      'each pair': ({ values }) => values.map(percentOfCore).join(' '),
+      daemon: ({ daemon }) => percentOfCore(median(daemon)),
+      program: ({ ours }) => percentOfCore(median(ours.map((run) => run.programShare))),
+      'measured at': ({ ours }) => `${count(median(ours.map((run) => run.getsPerSecond)))} GET/s`,
+    },
+  })
+  return { sections: [table], raw: { packetNs, rows: raw } }
 }
 
-/** Cost of a packet of a known flow that stays, ns. */
+/** Returns the ns per packet of a known local flow. */
 function costOfPacket(): number {
   const runs = new ProgramRuns(1_024)
+  const measureOnce = (): number => runs.runLocal(4, TEST_RUN_PACKETS) - runs.runLocal('nothing', TEST_RUN_PACKETS)
   try {
-    const own = Array.from(
-      { length: TEST_RUNS },
-      () => runs.runLocal(4, TEST_RUN_PACKETS) - runs.runLocal('nothing', TEST_RUN_PACKETS),
-    )
-    return median(own)
+    return median(Array.from({ length: TEST_RUNS }, measureOnce))
   } finally {
     runs.close()
   }
 }
 
-async function measure(context: RunContext, lab: Lab, packetNs: number, perGet: boolean): Promise<LocalRaw> {
-  const { pairs, seconds } = context.options
-  const pid = lab.toJSON().hosts.find(({ name }) => name === 'h1')!.daemonPid!
-  const name = perGet ? 'a connection per GET' : 'keep-alive'
-  // A new connection takes its time: it takes more of them to ask as often.
-  const args = [...pacedArguments(lab), ...(perGet ? ['-c80', '-H', 'Connection: close'] : [])]
-  const shareDuring = async <T>(act: () => Promise<T>): Promise<[share: number, result: T]> => {
-    const [before, startedMs] = [readCpu(pid), performance.now()]
-    const result = await act()
-    const cpuSeconds = cpuBetween(before, readCpu(pid)).process
-    return [(cpuSeconds * 1_000) / (performance.now() - startedMs), result]
+async function measure(context: RunContext, lab: Lab, workload: Gets, packetNs: number): Promise<LocalRaw> {
+  const pid = daemonPid(lab, 'h1')
+  const timed: Workload<{ wrk: WrkResult; share: number }> = {
+    ...workload,
+    run: (...args) => cpuDuring(pid, () => workload.run(...args)).then(({ result, share }) => ({ ...result, share })),
   }
-  const busy = async (): Promise<LocalRun> => {
-    const url = `http://${lab.host('h1').published[0]}/`
-    const { result, ...counts } = await counting(context, lab, () =>
-      shareDuring(() => runWrk(lab, url, seconds, args, context.signal)),
-    )
-    const [share, wrk] = result
-    const { requests, requestsPerSecond: getsPerSecond } = wrk
-    const problems = [...runProblems('local', perGet, { wrk, ...counts }), ...bpfProblems(counts)]
+  const busy = async (seconds: number): Promise<LocalRun> => {
+    const { wrk, share, h1, problems } = await measureRun(context, lab, timed, viaVip('local'), seconds)
+    const getsPerSecond = wrk.requestsPerSecond
     if (Math.abs(getsPerSecond / RATE - 1) > RATE_TOLERANCE) problems.push(`only ${count(getsPerSecond)} GET/s`)
-    const packetsPerSecond = (RATE * counts.h1.packetsLocal) / requests
+    const packetsPerSecond = (RATE * h1.packetsLocal) / wrk.requests
     return { getsPerSecond, daemonShare: share, programShare: (packetsPerSecond * packetNs) / 1e9, problems }
   }
-  const idle = async (): Promise<number> => (await shareDuring(() => pauseRun(context, seconds * 1_000)))[0]
-  for (let i = 0; i < WARM_UPS; i++) await busy()
-  const runs = await interleave(pairs, { ours: busy, reference: idle }, (pair, { ours, reference: idleShare }) => {
-    const { daemonShare, getsPerSecond } = ours
-    const shares = `${percentOfCore(daemonShare)} at ${count(getsPerSecond)} GET/s, ${percentOfCore(idleShare)} idle`
-    context.say(`  ${name}: pair ${pair} of ${pairs}: ${shares}`)
-  })
-  return { name, ...runs }
+  const idle = async (seconds: number): Promise<LocalRun> => {
+    const { share } = await cpuDuring(pid, () => pauseRun(context, seconds * 1_000))
+    return { getsPerSecond: 0, daemonShare: share, programShare: 0, problems: [] }
+  }
+  for (let i = 0; i < WARM_UPS; i++) await busy(context.options.seconds)
+  const { name } = workload
+  const runs = await interleave(context, { busy, idle }, { name, show: (one) => percentOfCore(one.daemonShare) })
+  return { name, ours: runs.busy, reference: runs.idle.map(({ daemonShare }) => daemonShare) }
 }
 
-export function localRow({ name, ours, reference }: LocalRaw): Row {
-  const problems = [...new Set(ours.flatMap((run) => run.problems))]
-  if (problems.length > 0) return { name, refused: problems }
+export function localRow({ name, ours, reference }: LocalRaw) {
   const daemon = ours.map((run, i) => ((run.daemonShare - reference[i]!) * RATE) / run.getsPerSecond)
-  const program = ours.map((run) => run.programShare)
-  const both = daemon.map((share, i) => share + program[i]!)
-  const cells = summaryCells(summarize(both), { atMost: SHARE_MAX }, percentOfCore)
-  const parts = [daemon, program].map((shares) => percentOfCore(median(shares)))
-  const rate = `${count(median(ours.map((run) => run.getsPerSecond)))} GET/s`
-  return { name, cells: [...cells, both.map(percentOfCore).join(' '), ...parts, rate] }
-}
-
-function percentOfCore(share: number): string {
-  return `${(share * 100).toFixed(2)} %`
+  const values = daemon.map((share, i) => share + ours[i]!.programShare)
+  const problems = ours.flatMap((run) => run.problems)
+  return { name, problems, values, target: TARGET, show: percentOfCore, daemon, ours }
 }

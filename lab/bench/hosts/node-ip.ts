@@ -9,88 +9,51 @@
  *
  * If the tunnel is WireGuard, HAProxy is measured twice: unencrypted and through WireGuard.
  */
-import { tunnelForProxy } from './encryption.ts'
-import { endProxy, startProxy } from './proxies.ts'
-import { getsInTurns, getsRow, runGets, runPlainGets, type WrkRun } from './gets.ts'
-import { inLab } from '../labs.ts'
+import { tunnelForProxy, wireGuardName } from './encryption.ts'
+import { viaProxy } from './proxies.ts'
+import { CONNECTION_PER_GET, describeGets, KEEP_ALIVE } from './workloads.ts'
+import { compare, type Contender, ratioResult, TWO_NODES, viaVip } from '../compare.ts'
+import type { RunContext } from '../context.ts'
+import { benchLab } from '../labs.ts'
 import { HAPROXY } from '../peers/proxies.ts'
-import { type BenchResult, RATIO_COLUMNS, type RunContext } from '../tables.ts'
+import { type BenchResult, ratioRow } from '../tables.ts'
 import type { Lab } from '../../lab.ts'
-import { NGINX_SERVER } from '../../server/nginx.ts'
-import { CONNECTIONS } from '../../load/tools.ts'
 
-const PROXY = { port: 8_081, program: HAPROXY }
-const ENCRYPTED_PROXY = { port: 8_082, program: HAPROXY }
-/** Smallest ratios that meet the targets. */
-const OF_STRAIGHT = 0.9
-const OF_PROXY = 1.3
+const KEYS = { publishNodeAddress: true, tunnels: 'udp' }
+const PROXY_PORT = 8_081
+const ENCRYPTED_PROXY_PORT = 8_082
+const BACK: Contender = { path: 'ipip', address: (lab) => lab.host('h1').address }
 
-interface OwnRaw {
-  name: string
-  back: WrkRun[]
-  straight: WrkRun[]
-  proxied: WrkRun[]
-  /** Runs through HAProxy and WireGuard, if DPR's tunnels are WireGuard. */
-  encrypted?: WrkRun[]
-}
+/** The contenders that `back` is compared with. */
+const REFERENCES = [
+  { key: 'straight', name: 'direct server return', target: { atLeast: 0.9 } },
+  { key: 'proxied', name: 'HAProxy in TCP mode', target: { atLeast: 1.3 } },
+  { key: 'encrypted', name: 'HAProxy through WireGuard', target: { atLeast: 1.3 } },
+] as const
 
-export async function benchOwn(context: RunContext): Promise<BenchResult> {
-  const { encryption, lab: name } = context.options
-  const keys = { publishNodeAddress: true, tunnels: 'udp' }
-  const hosts = { segments: 1, hostsPerSegment: 2, server: NGINX_SERVER } as const
-  const ours = { ...hosts, policy: 'router', encryption, overrides: { h1: keys, h2: keys } } as const
-  const besides = { ...context, options: { ...context.options, lab: `${name}-proxy` } }
-  let raw: OwnRaw[] = []
-  let tunnels = 'UDP'
-  await inLab(context, ours, async (lab) => {
-    if (encryption === 'all') {
-      const { by } = (await lab.status('h1')).encryption!
-      tunnels = by === 'kernel' ? 'kernel WireGuard' : 'wireguard-go'
+export async function bench(context: RunContext): Promise<BenchResult> {
+  const { encryption, lab: labName } = context.options
+  const cases = async (lab: Lab, scope: RunContext) => {
+    const plain = await benchLab(scope, { ...TWO_NODES, name: `${labName}-proxy`, daemons: false })
+    const contenders = {
+      back: BACK,
+      straight: viaVip('ipip'),
+      proxied: await viaProxy(scope, plain, HAPROXY, PROXY_PORT),
+      ...(encryption === 'all' && {
+        encrypted: await viaProxy(scope, plain, HAPROXY, ENCRYPTED_PROXY_PORT, await tunnelForProxy(plain)),
+      }),
     }
-    await inLab(besides, { ...hosts, daemons: false }, async (plain) => (raw = await measure(context, lab, plain)))
-  })
-  const { pairs, seconds } = context.options
-  const section = {
+    const tunnel = encryption === 'all' ? await wireGuardName(lab) : 'UDP'
+    return [CONNECTION_PER_GET, KEEP_ALIVE].map((workload) => ({ name: workload.name, workload, contenders, tunnel }))
+  }
+  const measured = await compare(context, [{ spec: { encryption, overrides: { h1: KEYS, h2: KEYS } }, cases }])
+  return ratioResult(measured, {
     title: 'GET/s in node-IP mode, all redirected, with replies through the entry node',
-    how:
-      `Tunnel: ${tunnels}; nginx with one worker; wrk -t1 -c${CONNECTIONS} -d${seconds}; interleaved ` +
-      `pairs: ${pairs}, after a warm-up.`,
-    columns: RATIO_COLUMNS,
-    rows: raw.flatMap(({ name, back, straight, proxied, encrypted }) => [
-      getsRow(`${name} ÷ direct server return`, OF_STRAIGHT, back, straight),
-      getsRow(`${name} ÷ HAProxy in TCP mode`, OF_PROXY, back, proxied),
-      ...(encrypted ? [getsRow(`${name} ÷ HAProxy through WireGuard`, OF_PROXY, back, encrypted)] : []),
-    ]),
-    remarks: [],
-  }
-  return { sections: [section], raw }
-}
-
-/** @param plain lab whose hosts have no DPR */
-async function measure(context: RunContext, lab: Lab, plain: Lab): Promise<OwnRaw[]> {
-  const { address, published } = lab.host('h1')
-  const isEncrypted = context.options.encryption === 'all'
-  const raw: OwnRaw[] = []
-  const proxies = [await startProxy(context, plain, PROXY)]
-  try {
-    if (isEncrypted) proxies.push(await startProxy(context, plain, ENCRYPTED_PROXY, await tunnelForProxy(plain)))
-    for (const connectionPerGet of [true, false]) {
-      const name = connectionPerGet ? 'a connection per GET' : 'keep-alive'
-      const through = (to: string) => (seconds: number) =>
-        runGets(context, lab, { way: 'ipip', address: to, seconds, connectionPerGet })
-      const by = (port: number) => (seconds: number) =>
-        runPlainGets(context, plain, { address: `${plain.host('h1').address}:${port}`, seconds, connectionPerGet })
-      const ways = { back: through(address), straight: through(published[0]!), proxied: by(PROXY.port) }
-      const runs = isEncrypted
-        ? await getsInTurns<keyof typeof ways | 'encrypted', WrkRun>(context, name, {
-            ...ways,
-            encrypted: by(ENCRYPTED_PROXY.port),
-          })
-        : await getsInTurns<keyof typeof ways, WrkRun>(context, name, ways)
-      raw.push({ name, ...runs })
-    }
-  } finally {
-    for (const proxy of proxies) await endProxy(proxy)
-  }
-  return raw
+    how: `Tunnel: ${measured[0]!.tunnel}; ${describeGets(context)}`,
+    rows: measured.flatMap(({ workload, runs }) =>
+      REFERENCES.filter(({ key }) => key in runs).map(({ key, name, target }) =>
+        ratioRow({ name: `${workload.name} ÷ ${name}`, target }, workload, runs.back, runs[key]!),
+      ),
+    ),
+  })
 }

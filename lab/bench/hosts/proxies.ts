@@ -9,154 +9,77 @@
  * The proxies are Debian's packages. They run with one worker and otherwise use the configuration in
  * lab/bench/peers/proxies.ts.
  */
-import type { ChildProcess } from 'node:child_process'
-import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { type GetRun, getsInTurns, getsRow, runGets } from './gets.ts'
-import { inLab } from '../labs.ts'
-import { HAPROXY, NGINX_STREAM, type ProxyProgram } from '../peers/proxies.ts'
-import { type BenchResult, pauseRun, RATIO_COLUMNS, type Row, type RunContext } from '../tables.ts'
+import { CONNECTION_PER_GET, describeGets, gets, KEEP_ALIVE } from './workloads.ts'
+import { compare, type Contender, DIRECT, ratioResult, viaVip } from '../compare.ts'
+import type { RunContext } from '../context.ts'
+import { redirectedShare } from '../packet-path.ts'
+import { HAPROXY, NGINX_STREAM, type ProxyProgram, startProxy } from '../peers/proxies.ts'
+import { untilForwarding } from '../peers/setup.ts'
+import { type BenchResult, ratioRow } from '../tables.ts'
 import type { Lab } from '../../lab.ts'
-import { NGINX_SERVER } from '../../server/nginx.ts'
-import { CONNECTIONS } from '../../load/tools.ts'
 
-interface Proxy {
-  name: string
-  port: number
-  /** Smallest ratio that meets the target, DPR's tun engine ÷ proxy. */
-  target: number
-  program: ProxyProgram
-}
-
-const PROXIES: readonly Proxy[] = [
-  { name: 'HAProxy in TCP mode', port: 8_081, target: 1.4, program: HAPROXY },
-  { name: 'nginx stream', port: 8_082, target: 1.5, program: NGINX_STREAM },
+/** With the TUN datapath, the target for DPR ÷ proxy depends on the proxy. */
+const PROXIES = [
+  { name: 'HAProxy in TCP mode', port: 8_081, program: HAPROXY, tunTarget: 1.4 },
+  { name: 'nginx stream', port: 8_082, program: NGINX_STREAM, tunTarget: 1.5 },
 ]
-/** Threads of a proxy: as many as the engine has that it is compared with. */
-const THREADS = 1
 
-interface Body {
-  name: string
-  path: string
-  /** Whether each GET has a connection of its own. */
-  connectionPerGet?: boolean
-  /** Smallest ratio that meets the target, bpf engine ÷ proxy, whatever the proxy. */
-  bpfTarget: number
-  /** Smallest ratio that meets the target, bpf engine ÷ direct. */
-  directTarget?: number
-}
-
+const LARGE_FILE = 'files/100k'
 const LARGE_BYTES = 102_400
-const LARGE_FILE = '100k'
-const BODIES: readonly Body[] = [
-  { name: 'tiny, a connection per GET', path: '/', connectionPerGet: true, bpfTarget: 1.4, directTarget: 0.8 },
-  { name: 'tiny', path: '/', bpfTarget: 1.7, directTarget: 0.9 },
-  { name: '100 KB', path: `/files/${LARGE_FILE}`, bpfTarget: 2.5 },
+/** With the eBPF datapath, it depends on the response, and DPR ÷ direct also has a target. */
+const RESPONSES = [
+  { name: 'tiny, a connection per GET', workload: CONNECTION_PER_GET, bpfTarget: 1.4, ofDirect: { atLeast: 0.8 } },
+  { name: 'tiny', workload: KEEP_ALIVE, bpfTarget: 1.7, ofDirect: { atLeast: 0.9 } },
+  { name: '100 KB', workload: gets(false, `/${LARGE_FILE}`), bpfTarget: 2.5, ofDirect: undefined },
 ]
 
-const LISTEN_POLL_MS = 50
-const LISTEN_DEADLINE_MS = 5_000
-
-interface ProxyRaw {
-  name: string
-  through: GetRun[]
-  proxied: GetRun[]
-  /** Runs without anybody in between: more is not to be had. */
-  direct: GetRun[]
-}
-
-export async function benchProxies(context: RunContext): Promise<BenchResult> {
-  const spec = { segments: 1, hostsPerSegment: 2, policy: 'router', addressing: 'mac', server: NGINX_SERVER } as const
-  const rows: Row[] = []
-  const raw: ProxyRaw[] = []
-  await inLab(context, spec, async (lab) => {
-    writeFileSync(join(lab.paths('h2').work, 'files', LARGE_FILE), Buffer.alloc(LARGE_BYTES, 'x'), { mode: 0o644 })
-    for (const proxy of PROXIES) {
-      const child = await startProxy(context, lab, proxy)
-      try {
-        for (const body of BODIES) {
-          const runs = await measure(context, lab, proxy, body)
-          raw.push(runs)
-          const { name, through, proxied, direct } = runs
-          const isBpf = context.options.datapath === 'bpf'
-          rows.push(getsRow(name, isBpf ? body.bpfTarget : proxy.target, through, proxied))
-          rows.push(getsRow(`${name}: direct ÷ proxy`, undefined, direct, proxied))
-          const least = Math.min(...through.map(({ h1 }) => h1.flowsRedirected / (h1.flowsRedirected + h1.flowsLocal)))
-          const share = `${(100 * least).toFixed(1)} % redirected`
-          rows.push(getsRow(`${name}: DPR ÷ direct, ${share}`, isBpf ? body.directTarget : undefined, through, direct))
-        }
-      } finally {
-        await endProxy(child)
-      }
-    }
-  })
-  const { pairs, seconds } = context.options
-  const section = {
+export async function bench(context: RunContext): Promise<BenchResult> {
+  const isBpf = context.options.datapath === 'bpf'
+  const cases = async (lab: Lab) => {
+    writeFileSync(join(lab.paths('h2').work, LARGE_FILE), Buffer.alloc(LARGE_BYTES, 'x'), { mode: 0o644 })
+    const proxied = await Promise.all(PROXIES.map(({ program, port }) => viaProxy(context, lab, program, port)))
+    return PROXIES.flatMap((proxy, i) =>
+      RESPONSES.map(({ name, workload, bpfTarget, ofDirect }) => ({
+        name: `${proxy.name}, ${name}`,
+        workload,
+        contenders: { through: viaVip('mac'), proxied: proxied[i]!, direct: DIRECT },
+        target: { atLeast: isBpf ? bpfTarget : proxy.tunTarget },
+        ofDirect: isBpf ? ofDirect : undefined,
+      })),
+    )
+  }
+  const measured = await compare(context, [{ spec: { addressing: 'mac' }, cases }])
+  return ratioResult(measured, {
     title: 'GET/s through DPR ÷ through a proxy on the same host',
     how:
-      'All connections are redirected via mac, or forwarded by one proxy thread, to nginx with one worker; wrk ' +
-      `-t1 -c${CONNECTIONS} -d${seconds}, keep-alive unless noted; interleaved pairs: ${pairs}, after a ` +
-      'warm-up.',
-    columns: RATIO_COLUMNS,
-    rows,
-    remarks: [],
-  }
-  return { sections: [section], raw }
+      'All connections are redirected via mac, or forwarded by one proxy thread; keep-alive unless noted; ' +
+      describeGets(context),
+    rows: measured.flatMap(({ name, workload, target, ofDirect, runs: { through, proxied, direct } }) => {
+      const share = `${(100 * Math.min(...through.map(({ h1 }) => redirectedShare(h1)))).toFixed(1)} % redirected`
+      return [
+        ratioRow({ name, target }, workload, through, proxied),
+        ratioRow({ name: `${name}: direct ÷ proxy` }, workload, direct, proxied),
+        ratioRow({ name: `${name}: DPR ÷ direct, ${share}`, target: ofDirect }, workload, through, direct),
+      ]
+    }),
+  })
 }
 
 /**
- * Starts a proxy from a port of h1 to the web server of h2, which serves until the child is ended. @param server the address by
- * which the proxy goes there
+ * Starts a proxy on h1 that forwards to h2. It has one thread, like the datapath. It uses node IPs, which no datapath sees.
+ * @param server h2's address, as the proxy uses it
  */
-export async function startProxy(
-  context: RunContext,
+export async function viaProxy(
+  { signal }: RunContext,
   lab: Lab,
-  { port, program }: Pick<Proxy, 'port' | 'program'>,
+  program: ProxyProgram,
+  port: number,
   server = lab.host('h2').address,
-): Promise<ChildProcess> {
-  const [from, to] = [`${lab.host('h1').address}:${port}`, `${server}:80`]
-  const file = join(lab.paths('h1').work, `proxy-${port}.conf`)
-  const config = program.config(from, [{ name: 'h2', address: to }], `${file}.pid`, THREADS)
-  writeFileSync(file, config, { mode: 0o644 })
-  const child = lab.spawnService('h1', program.argv(file))
-  let words = ''
-  child.stderr!.setEncoding('utf8').on('data', (text: string) => (words = (words + text).slice(-2_000)))
-  const deadline = performance.now() + LISTEN_DEADLINE_MS
-  for (;;) {
-    const { code } = await lab.exec('client', ['curl', '-sS', '-m', '1', '-o', '/dev/null', `http://${from}/`])
-    if (code === 0) return child
-    if (child.exitCode !== null || performance.now() > deadline) {
-      await endProxy(child)
-      const hint = `install the packages ${program.packages}`
-      throw new Error(`${program.argv(file).join(' ')} is not forwarding: ${words.trim() || hint}`)
-    }
-    await pauseRun(context, LISTEN_POLL_MS)
-  }
-}
-
-export async function endProxy(child: ChildProcess): Promise<void> {
-  if (child.exitCode !== null || child.signalCode !== null) return
-  const ended = once(child, 'exit')
-  child.kill('SIGTERM')
-  await ended
-}
-
-async function measure(
-  context: RunContext,
-  lab: Lab,
-  proxy: Proxy,
-  { name, path, connectionPerGet = false }: Body,
-): Promise<ProxyRaw> {
-  const h1 = lab.host('h1')
-  const gets = (way: 'mac' | 'direct', address: string) => (seconds: number) =>
-    runGets(context, lab, { way, address, path, seconds, connectionPerGet })
-  const ways = {
-    through: gets('mac', h1.published[0]!),
-    // A proxy speaks to node addresses, which no engine sees.
-    proxied: gets('direct', `${h1.address}:${proxy.port}`),
-    direct: gets('direct', lab.host('h2').address),
-  }
-  const title = `${proxy.name}, ${name}`
-  return { name: title, ...(await getsInTurns(context, title, ways)) }
+): Promise<Contender> {
+  const address = `${lab.host('h1').address}:${port}`
+  const output = startProxy(lab, 'h1', program, address, [{ name: 'h2', address: `${server}:80` }], 1)
+  await untilForwarding(lab, address, signal, () => `${output()} (it needs the packages ${program.packages})`)
+  return { path: 'direct', address: () => address, lab }
 }

@@ -5,213 +5,133 @@
  *
  *   client (counts sent packets) ─▶ router ─▶ h1 (daemon restarts) ─▶ h2 (counts received packets) ─▶ client
  */
-import { inLab, interfaceCounts } from '../labs.ts'
-import { median } from '../statistics.ts'
-import { type BenchResult, count, interleave, pauseRun, type Row, type RunContext } from '../tables.ts'
+import { interleave, MODES, TWO_NODES } from '../compare.ts'
+import { pauseRun, type RunContext, scoped } from '../context.ts'
+import { count } from '../format.ts'
+import { nftCounters } from '../kernel-counts.ts'
+import { atRest, benchLab, interfaceCounts, runOn } from '../labs.ts'
+import { difference, median, sum } from '../statistics.ts'
+import { type BenchResult, failedChecks, type ResultTable, tableOf, verdictOf } from '../tables.ts'
 import type { Lab } from '../../lab.ts'
-import { NGINX_SERVER } from '../../server/nginx.ts'
 import { pacedArguments, runWrkDuring, type WrkResult } from '../../load/tools.ts'
+import { untilTrue } from '../../waiting.ts'
 
-/** Wrapper that tells a daemon of its supervisor. Without one, TERM has it hand over everything, since nobody comes after it. */
+/** Without a supervisor, a daemon expects no successor and hands over its VIPs on SIGTERM. */
 const SUPERVISED = ['env', 'DPR_SUPERVISED=1']
-const POLL_MS = 50
-/** Time for a new daemon to steer. */
-const START_DEADLINE_MS = 30_000
-/** Longest time of one run: the deadline, and what comes before and after. */
+const START_MS = 30_000
+/** Limit for one run, including the restart. */
 const SECONDS_MAX = 180
 const REST_POLL_MS = 200
-
-export async function benchReplace(context: RunContext): Promise<BenchResult> {
-  const raw: ReplaceRaw[] = []
-  for (const mode of ['mac', 'ipip'] as const) {
-    const spec = { segments: 1, hostsPerSegment: 2, policy: 'router', addressing: mode, server: NGINX_SERVER } as const
-    raw.push({ mode, ...(await inLab(context, spec, (lab) => measure(context, lab, mode))) })
-  }
-  const section = {
-    title: 'Packet loss while the daemon of an entry node restarts',
-    how:
-      'Packets sent by the client − packets received by the backend node, on keep-alive connections, from a ' +
-      'few seconds before SIGTERM\nuntil a few seconds after the new daemon forwards. Restarts: ' +
-      `${context.options.pairs}, each paired with an equally long control run.`,
-    columns: REPLACE_COLUMNS,
-    rows: raw.map(replacementRow),
-    remarks: [],
-  }
-  return { sections: [section], raw }
-}
-
-async function measure(context: RunContext, lab: Lab, mode: string): Promise<Pick<ReplaceRaw, 'ours' | 'reference'>> {
-  const address = lab.host('h1').published[0]!
-  const counts = [
-    await PacketCount.begin(lab, 'client', 'sent', address),
-    await PacketCount.begin(lab, 'h2', 'arrived', address),
-    await PacketCount.begin(lab, 'h1', 'arrived', address),
-  ]
-  const readAtRest = async (): Promise<readonly number[]> => {
-    for (let last: readonly number[] | undefined; ;) {
-      const now = await Promise.all(counts.map((one) => one.read()))
-      if (last !== undefined && now.every((packets, i) => packets === last![i])) return now
-      last = now
-      await pauseRun(context, REST_POLL_MS)
-    }
-  }
-  const run = async (act: () => Promise<number>): Promise<ReplaceRun> => {
-    const [before, link] = [await readAtRest(), await interfaceCounts(lab, 'h1')]
-    let tookMs = 0
-    const wrk = await runWrkDuring(lab, `http://${address}/`, SECONDS_MAX, pacedArguments(lab), async () => {
-      await pauseRun(context, context.options.seconds * 500)
-      tookMs = await act()
-      await pauseRun(context, context.options.seconds * 500)
-    })
-    const [sent, arrived, strayed] = (await readAtRest()).map((packets, i) => packets - before[i]!)
-    const passed = (await interfaceCounts(lab, 'h1')).rxPackets - link.rxPackets
-    return { wrk, tookMs, sent: sent!, passed, arrived: arrived!, strayed: strayed! }
-  }
-  // The lab's own daemon has no supervisor: one that has takes its place first.
-  await replaceDaemon(context, lab)
-  /** Duration of the replacement before: a run beside it takes as long. */
-  let lastMs = 0
-  const replaced = (): Promise<ReplaceRun> => run(async () => (lastMs = await replaceDaemon(context, lab)))
-  const undisturbed = (): Promise<ReplaceRun> =>
-    run(async () => {
-      await pauseRun(context, lastMs)
-      return 0
-    })
-  return interleave(context.options.pairs, { ours: replaced, reference: undisturbed }, (pair, { ours, reference }) => {
-    const lost = [ours, reference].map(({ sent, arrived }) => count(sent - arrived))
-    context.say(`  ${mode}: ${pair} of ${context.options.pairs}: ${lost[0]} packets lost, ${lost[1]} without a restart`)
-  })
-}
-
-/** @returns how long it took until the new daemon steers and announces the address, ms */
-async function replaceDaemon(context: RunContext, lab: Lab): Promise<number> {
-  const startedMs = performance.now()
-  await lab.killDaemon('h1', 'SIGTERM')
-  await lab.startDaemon('h1', SUPERVISED)
-  for (;;) {
-    const status = await lab.status('h1').catch(() => undefined)
-    const tookMs = performance.now() - startedMs
-    const isBack = status?.steering === 'on' && status.announces.includes(lab.host('h1').published[0]!)
-    if (isBack && status.members.alive === lab.hosts.length) return tookMs
-    if (tookMs > START_DEADLINE_MS) throw new Error(`the new daemon on h1 is not ready after ${START_DEADLINE_MS} ms`)
-    await pauseRun(context, POLL_MS)
-  }
-}
-
-/** Smallest number of GETs a second: fewer could miss the moment in which something is amiss. */
+/** A lower rate could miss a short outage. */
 const GETS_PER_SECOND_MIN = 1_000
 
-export const REPLACE_COLUMNS = [
-  'target',
-  'max lost',
-  'verdict',
-  'each restart',
-  'sent',
-  'delivered locally on h1',
-  'socket errors',
-  'max restart time',
-] as const
+/** nftables hooks that count the packets to the VIP. `prerouting` comes after the datapath. */
+const HOOKS = { client: 'output priority 0', h1: 'prerouting priority -300', h2: 'prerouting priority -300' }
 
 export interface ReplaceRun {
   wrk: WrkResult
-  /** Time from the old daemon's TERM until the new one steered, ms; 0: nobody was replaced. */
+  /** Time from SIGTERM until the new daemon forwards; 0 in a control run. */
   tookMs: number
-  /** Packets: from the client, to the interface of h1, to the stack of h2, and to that of h1, where nothing should end. */
+  /** Packets that left the client, reached h1's interface, reached h2's network stack, and wrongly reached h1's stack. */
   sent: number
   passed: number
   arrived: number
   strayed: number
 }
 
-interface ReplaceRaw {
-  mode: 'mac' | 'ipip'
-  ours: ReplaceRun[]
-  reference: ReplaceRun[]
+type ReplaceRaw = { mode: string } & Record<'ours' | 'reference', ReplaceRun[]>
+
+export async function bench(context: RunContext): Promise<BenchResult> {
+  const raw: ReplaceRaw[] = []
+  for (const mode of MODES) raw.push(await scoped(context, (scope) => measure(scope, mode)))
+  return { sections: [replaceTable(raw)], raw }
 }
 
-/** Row that says what runs with and without a replacement have shown; refused if they show nothing. */
-export function replacementRow({ mode, ours, reference }: ReplaceRaw): Row {
-  const name = `redirected via ${mode}`
-  const problems = [...[...ours, ...reference].flatMap(notSteady), ...reference.flatMap(disturbed)]
-  if (problems.length > 0) return { name, refused: [...new Set(problems)] }
-  const lost = ours.map(({ sent, arrived }) => sent - arrived)
-  const errors = ours.reduce((sum, { wrk }) => sum + wrk.socketErrors, 0)
-  const cells = [
-    count(Math.max(...lost)),
-    lost.every((packets) => packets === 0) && errors === 0 ? 'met' : 'missed',
-    lost.map(count).join(' '),
-    count(median(ours.map(({ sent }) => sent))),
-    count(Math.max(...ours.map(({ strayed }) => strayed))),
-    count(errors),
-    `${count(Math.max(...ours.map(({ tookMs }) => tookMs)))} ms`,
-  ]
-  return { name, cells: ['0', ...cells] }
+async function measure(context: RunContext, mode: 'mac' | 'ipip'): Promise<ReplaceRaw> {
+  const lab = await benchLab(context, { ...TWO_NODES, addressing: mode })
+  const vip = lab.host('h1').published[0]!
+  for (const [node, hook] of Object.entries(HOOKS)) {
+    const input = `table ip bench { chain seen { type filter hook ${hook}; ip daddr ${vip} ip protocol tcp counter; }; }`
+    await runOn(lab, node, ['nft', '-f', '-'], { input })
+  }
+  const seenOn = async (node: string) => nftCounters(await runOn(lab, node, ['nft', '-j', 'list table ip bench']))[0]!
+  const readSeen = async () => ({
+    sent: await seenOn('client'),
+    arrived: await seenOn('h2'),
+    strayed: await seenOn('h1'),
+  })
+  const readCounts = async () => ({
+    ...(await atRest(context, readSeen, REST_POLL_MS)),
+    passed: (await interfaceCounts(lab, 'h1')).rxPackets,
+  })
+  const run = async (seconds: number, act: () => Promise<unknown>) => {
+    const before = await readCounts()
+    const wrk = await runWrkDuring(lab, `http://${vip}/`, SECONDS_MAX, pacedArguments(lab), async () => {
+      await pauseRun(context, seconds * 500)
+      await act()
+      await pauseRun(context, seconds * 500)
+    })
+    return { wrk, ...difference(before, await readCounts()) }
+  }
+  // The lab's daemon has no supervisor, so it is replaced once before the measurement.
+  let tookMs = await replaceDaemon(context, lab)
+  const restart = async () => (tookMs = await replaceDaemon(context, lab))
+  const runners = {
+    ours: async (seconds: number) => ({ ...(await run(seconds, restart)), tookMs }),
+    // A control run waits as long as the last restart took.
+    reference: async (seconds: number) => ({ ...(await run(seconds, () => pauseRun(context, tookMs))), tookMs: 0 }),
+  }
+  const show = (one: ReplaceRun): string => `${count(lostIn(one))} packets lost`
+  return { mode, ...(await interleave(context, runners, { name: mode, show })) }
 }
 
-/** Reasons why a run had no steady traffic that h1 redirected, all the time. */
-function notSteady({ wrk, sent, passed }: ReplaceRun): string[] {
-  const problems: string[] = []
-  if (wrk.requestsPerSecond < GETS_PER_SECOND_MIN) {
-    problems.push(`${count(wrk.requestsPerSecond)} GET/s is too low to detect packet loss`)
+/** @returns the time until the new daemon forwards and owns its VIP, in ms */
+async function replaceDaemon({ signal }: RunContext, lab: Lab): Promise<number> {
+  const startedMs = performance.now()
+  await lab.restartDaemon('h1', SUPERVISED)
+  const isReady = async (): Promise<boolean> => {
+    const { steering, announces, members } = await lab.status('h1')
+    return steering === 'on' && announces.includes(lab.host('h1').published[0]!) && members.alive === lab.hosts.length
   }
-  if (passed < sent) {
-    problems.push(`only ${count(passed)} of ${count(sent)} packets went through h1: another node took over its VIP`)
-  }
-  return problems
+  await untilTrue('the new daemon on h1 is ready', isReady, START_MS, signal)
+  return performance.now() - startedMs
 }
 
-/** Losses of a run without a replacement: what this machine loses by itself is nobody's fault. */
-function disturbed({ sent, arrived, wrk }: ReplaceRun): string[] {
-  if (sent === arrived && wrk.socketErrors === 0) return []
-  return [
-    `${count(sent - arrived)} packets were lost, with ${wrk.socketErrors} socket errors, in the control ` +
-      'run without a restart',
-  ]
+const lostIn = ({ sent, arrived }: ReplaceRun): number => sent - arrived
+const isClean = (run: ReplaceRun): boolean => lostIn(run) === 0 && run.wrk.socketErrors === 0
+
+/** Every run needs steady traffic through h1. If a control run loses packets, the machine is at fault. */
+function runProblems(run: ReplaceRun, isControl: boolean): string[] {
+  const { wrk, sent, passed } = run
+  const rate = wrk.requestsPerSecond
+  return failedChecks(
+    rate < GETS_PER_SECOND_MIN && `${count(rate)} GET/s is too low to detect packet loss`,
+    passed < sent && `only ${count(passed)} of ${count(sent)} packets went through h1: another node took over its VIP`,
+    isControl && !isClean(run) && `the control run lost ${lostIn(run)} packets, with ${wrk.socketErrors} socket errors`,
+  )
 }
 
-const TABLE = 'bench'
-const HOOKS = {
-  sent: 'hook output priority 0',
-  /** Hook behind everything that an engine does. */
-  arrived: 'hook prerouting priority -300',
-} as const
-
-/** Counter of TCP packets to one address: nft counts them where they are sent, and where a host's own stack takes them. */
-class PacketCount {
-  readonly #lab: Lab
-  readonly #node: string
-
-  private constructor(lab: Lab, node: string) {
-    this.#lab = lab
-    this.#node = node
-  }
-
-  /** Counts on a host or the client from now on, until the lab is removed. */
-  static async begin(lab: Lab, node: string, where: keyof typeof HOOKS, address: string): Promise<PacketCount> {
-    const rules = `table ip ${TABLE} {
-      counter seen { }
-      chain ${where} { type filter ${HOOKS[where]}; ip daddr ${address} ip protocol tcp counter name seen; }
-    }`
-    const count = new PacketCount(lab, node)
-    await count.#nft(['-f', '-'], rules)
-    return count
-  }
-
-  async read(): Promise<number> {
-    return parseCounter(await this.#nft(['-j', 'list', 'counters', 'table', 'ip', TABLE]))
-  }
-
-  async #nft(args: readonly string[], input?: string): Promise<string> {
-    const { code, stdout, stderr } = await this.#lab.exec(this.#node, ['nft', ...args], { input })
-    if (code !== 0) throw new Error(`nft ${args.join(' ')} on ${this.#node}: ${stderr.trim()}`)
-    return stdout
-  }
-}
-
-/** @throws Error if there is no counter */
-export function parseCounter(listing: string): number {
-  const { nftables } = JSON.parse(listing) as { nftables: { counter?: { packets: number } }[] }
-  const packets = nftables.find(({ counter }) => counter !== undefined)?.counter?.packets
-  if (packets === undefined) throw new Error(`no counter in: ${listing.slice(0, 200)}`)
-  return packets
+export function replaceTable(raw: readonly ReplaceRaw[]): ResultTable {
+  return tableOf({
+    title: 'Packet loss while the daemon of an entry node restarts',
+    how:
+      'Packets sent by the client − packets received by the backend node, on keep-alive connections, from a ' +
+      'few seconds before SIGTERM\nuntil a few seconds after the new daemon forwards. Restarts: ' +
+      `${raw[0]!.ours.length}, each paired with an equally long control run.`,
+    rows: raw.map(({ mode, ours, reference }) => ({
+      name: `redirected via ${mode}`,
+      problems: [...ours, ...reference].flatMap((run) => runProblems(run, reference.includes(run))),
+      ours,
+    })),
+    columns: {
+      target: () => '0',
+      'max lost': ({ ours }) => count(Math.max(...ours.map(lostIn))),
+      verdict: ({ ours }) => verdictOf(ours.every(isClean)),
+      'each restart': ({ ours }) => ours.map(lostIn).map(count).join(' '),
+      sent: ({ ours }) => count(median(ours.map(({ sent }) => sent))),
+      'delivered locally on h1': ({ ours }) => count(Math.max(...ours.map(({ strayed }) => strayed))),
+      'socket errors': ({ ours }) => count(sum(ours, ({ wrk }) => wrk.socketErrors)),
+      'max restart time': ({ ours }) => `${count(Math.max(...ours.map(({ tookMs }) => tookMs)))} ms`,
+    },
+  })
 }

@@ -3,130 +3,70 @@
  * % of incoming packets. The benchmark reads the daemon logs, which record every status change. Polling could miss a
  * brief one.
  */
-import { closeSync, fstatSync, openSync, readSync, statSync } from 'node:fs'
-import {
-  type LossCount,
-  lossCounts,
-  lossProblems,
-  members,
-  untilWhole,
-  withFiveMembers,
-  withLoss,
-} from './five-members.ts'
-import { type BenchResult, count, pauseRun, type ResultTable, type Row, type RunContext } from '../tables.ts'
-import type { Lab } from '../../lab.ts'
+import { readFileSync, statSync } from 'node:fs'
+import { type LossCount, lossProblems, MEMBERS, openFiveMembers, startLoss, untilAllAlive } from './five-members.ts'
+import { pauseRun, type RunContext } from '../context.ts'
+import { count, fixed } from '../format.ts'
+import { logEvents } from '../labs.ts'
+import { sum } from '../statistics.ts'
+import { type BenchResult, type ResultTable, tableOf, verdictOf } from '../tables.ts'
 
-/** Minutes that a verdict needs: in fewer the absence of deaths is a look, not a result. */
-const MINUTES_WANTED = 10
-const SAY_EVERY_MS = 60_000
-const LOG_BYTES_MAX = 64 * 1024 * 1024
-
-interface StatusChange {
-  observer: string
-  member: string
-  status: string
-  /** Wall clock of the log line, ms. */
-  atMs: number
-}
+const MINUTES_FOR_A_VERDICT = 10
 
 export interface Calm {
   minutes: number
-  changes: StatusChange[]
+  /** Status changes of members, with the wall clock time of each log line. */
+  changes: { observer: string; member: string; status: string; atMs: number }[]
   loss: LossCount[]
-  /** Daemons whose logs have holes: what is missing might have been a death. */
+  /** Daemons whose logs have gaps, which could hide a false positive. */
   incomplete: string[]
 }
 
-interface Reading {
-  changes: StatusChange[]
-  incomplete: string[]
-}
-
-export async function benchCalm(context: RunContext): Promise<BenchResult> {
-  return withFiveMembers(context, async (lab) => {
-    const names = members(lab)
-    const offsets = new Map(names.map((name) => [name, logSize(lab, name)]))
-    const calm = await withLoss(lab, names, async (): Promise<Calm> => {
-      const startedMs = performance.now()
-      const untilMs = startedMs + context.options.minutes * 60_000
-      while (performance.now() < untilMs) {
-        await pauseRun(context, Math.min(SAY_EVERY_MS, untilMs - performance.now()))
-        const dead = readLogs(lab, offsets).changes.filter(({ status }) => status === 'dead').length
-        context.say(`  after ${minutesSince(startedMs).toFixed(1)} minutes: ${dead} false positives`)
-      }
-      const minutes = minutesSince(startedMs)
-      return { minutes, ...readLogs(lab, offsets), loss: await lossCounts(lab, names) }
-    })
-    // A member that ended, or was never heard again, would have passed for calm.
-    await untilWhole(context, lab)
-    return { sections: [calmSection(calm)], raw: calm }
-  })
-}
-
-function minutesSince(startedMs: number): number {
-  return (performance.now() - startedMs) / 60_000
-}
-
-function logSize(lab: Lab, name: string): number {
-  return statSync(lab.paths(name).daemonLog).size
-}
-
-function readLogs(lab: Lab, offsets: ReadonlyMap<string, number>): Reading {
-  const logs = [...offsets].map(([name, offset]) => [name, readFrom(lab.paths(name).daemonLog, offset)] as const)
-  return {
-    changes: logs.flatMap(([name, log]) => parseChanges(name, log)),
-    incomplete: logs.filter(([, log]) => log.includes('"log-lines-dropped"')).map(([name]) => name),
+export async function bench(context: RunContext): Promise<BenchResult> {
+  const lab = await openFiveMembers(context)
+  const files = MEMBERS.map((name) => lab.paths(name).daemonLog)
+  const offsets = files.map((file) => statSync(file).size)
+  const readLogs = (): Pick<Calm, 'changes' | 'incomplete'> => {
+    const logs = files.map((file, i) => readFileSync(file).subarray(offsets[i]).toString())
+    const changes = MEMBERS.flatMap((observer, i) =>
+      logEvents(logs[i]!, 'member-status').map(({ member, status, atMs }) => {
+        return { observer, member: String(member), status: String(status), atMs }
+      }),
+    )
+    return { changes, incomplete: MEMBERS.filter((_, i) => logs[i]!.includes('"log-lines-dropped"')) }
   }
-}
-
-function readFrom(path: string, offset: number): string {
-  const file = openSync(path, 'r')
-  try {
-    const bytes = Buffer.alloc(Math.min(LOG_BYTES_MAX, fstatSync(file).size - offset))
-    readSync(file, bytes, 0, bytes.length, offset)
-    return bytes.toString()
-  } finally {
-    closeSync(file)
+  const endLoss = await startLoss(lab)
+  const { minutes } = context.options
+  for (let minute = 1; minute <= minutes; minute++) {
+    await pauseRun(context, 60_000)
+    context.say(`  after ${minute} minutes: ${withStatus(readLogs().changes, 'dead').length} false positives`)
   }
+  const calm = { minutes, ...readLogs(), loss: await endLoss() }
+  // A daemon that exited or stayed isolated would log no false positives either.
+  await untilAllAlive(context, lab)
+  return { sections: [calmTable(calm)], raw: calm }
 }
 
-/** The changes of status in a daemon's log; lines that are cut off or no JSON are none. */
-export function parseChanges(observer: string, log: string): StatusChange[] {
-  return log.split('\n').flatMap((line) => {
-    if (!line.includes('"member-status"')) return []
-    try {
-      const { event, member, status, time } = JSON.parse(line) as Record<string, unknown>
-      if (event !== 'member-status' || typeof member !== 'string' || typeof status !== 'string') return []
-      return [{ observer, member, status, atMs: Date.parse(String(time)) }]
-    } catch {
-      return []
-    }
-  })
+function withStatus(changes: Calm['changes'], wanted: string): Calm['changes'] {
+  return changes.filter(({ status }) => status === wanted)
 }
 
-export function calmSection({ minutes, changes, loss, incomplete }: Calm): ResultTable {
-  const times = (status: string): number => changes.filter((change) => change.status === status).length
+export function calmTable({ minutes, changes, loss, incomplete }: Calm): ResultTable {
+  const deaths = withStatus(changes, 'dead')
+  const [arrived, dropped] = [sum(loss, (host) => host.arrived), sum(loss, (host) => host.dropped)]
   const problems = [...lossProblems(loss), ...incomplete.map((name) => `the log of ${name} has gaps`)]
-  const deaths = times('dead')
-  const verdict = deaths > 0 ? 'missed' : minutes >= MINUTES_WANTED ? 'met' : 'open'
-  const row: Row =
-    problems.length > 0
-      ? { name: 'five nodes, 15 % loss', refused: problems }
-      : {
-          name: 'five nodes, 15 % loss',
-          cells: ['0', count(deaths), verdict, minutes.toFixed(1), count(times('suspect')), shownLoss(loss)],
-        }
-  const wrong = changes.filter(({ status }) => status === 'dead')
-  return {
+  return tableOf({
     title: 'Healthy nodes falsely declared dead at 15 % packet loss',
     how: 'Read from the logs of all five daemons. No node fails, and every host drops 15 % of incoming frames.',
-    columns: ['target', 'false positives', 'verdict', 'minutes', 'suspicions', 'measured loss'],
-    rows: [row],
-    remarks: [...new Set(wrong.map(({ observer, member }) => `${observer} declared ${member} dead`))],
-  }
-}
-
-function shownLoss(loss: readonly LossCount[]): string {
-  const sum = (of: (one: LossCount) => number): number => loss.reduce((total, one) => total + of(one), 0)
-  return `${((100 * sum(({ dropped }) => dropped)) / sum(({ arrived }) => arrived)).toFixed(1)} % of ${count(sum(({ arrived }) => arrived))}`
+    rows: [{ name: 'five nodes, 15 % loss', problems }],
+    columns: {
+      target: () => '0',
+      'false positives': () => count(deaths.length),
+      verdict: () => verdictOf(deaths.length === 0, minutes >= MINUTES_FOR_A_VERDICT),
+      minutes: () => minutes.toFixed(1),
+      suspicions: () => count(withStatus(changes, 'suspect').length),
+      'measured loss': () => `${fixed(1, '%', 100)(dropped / arrived)} of ${count(arrived)}`,
+    },
+    remarks: [...new Set(deaths.map(({ observer, member }) => `${observer} declared ${member} dead`))],
+  })
 }

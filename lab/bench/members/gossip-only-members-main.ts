@@ -1,6 +1,6 @@
 /**
  * Process that hosts gossip-only members. Each runs the real membership protocol on its own node IP, publishes a record
- * like a daemon's, and sends and answers path probes. The process is controlled over IPC and stopped by a kill.
+ * like a daemon's, and sends and answers path probes. Started by gossip-only-members.ts.
  */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { Socket, type NetConnectOpts } from 'node:net'
@@ -15,7 +15,9 @@ import { readClusterKeys } from '../../../node/members/cluster-keys.ts'
 import { VERSION } from '../../../node/version.ts'
 import { cachedReader, cachedVerifier, recordOf } from '../../simulate/identities.ts'
 import { ProbeOnlyDatapath } from './probe-only-datapath.ts'
-import type { FarMember, FromFarMembers, ToFarMembers } from './gossip-only-members.ts'
+import { serve } from '../child.ts'
+import { sum } from '../statistics.ts'
+import { GOSSIP_PORT } from '../../spec.ts'
 
 /** Interval at which members report their loads, that of a daemon. */
 const LOAD_EVERY_MS = 100
@@ -39,24 +41,31 @@ const readRecord = cachedReader([])
 /** Node address of the member whose work is being done. */
 const own = new AsyncLocalStorage<string>()
 const members: { address: string; membership: Membership; datapath: ProbeOnlyDatapath; version: number }[] = []
-let out = -1
+const out = libc.socket(libc.AF_INET, libc.SOCK_RAW | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC, libc.IPPROTO_RAW)
+if (out < 0) throw new Error(`cannot open a raw socket: ${libc.describeErrno(libc.errno())}`)
 
-async function startOne({ index, address, published }: FarMember, message: ToFarMembers & { type: 'start' }) {
-  const keys = readClusterKeys({ clusterKeyFile: message.clusterKeyFile, gossip: { otherClusterKeyFiles: [] } })
-  const port = message.port
+/** `published` has the VIPs of this member, and `accepts` has all VIPs of the cluster. */
+type MemberSpec = { index: number; address: string; clusterKeyFile: string } & Record<
+  'published' | 'accepts' | 'seeds',
+  string[]
+>
+
+async function start({ index, address, clusterKeyFile, published, accepts, seeds }: MemberSpec): Promise<void> {
+  const keys = readClusterKeys({ clusterKeyFile, gossip: { otherClusterKeyFiles: [] } })
+  const mac = `02:64:70:72:ff:${index.toString(16).padStart(2, '0')}`
   const options = {
     privateKey: await generateIdentity(),
     clusterKeys: keys.contents,
-    listen: { address, port },
-    seeds: message.seeds,
+    listen: { address, port: GOSSIP_PORT },
+    seeds,
     record: recordOf(index, 0, {
       name: `far${index}`,
       gossipAddress: address,
-      gossipPort: port,
-      attachments: [{ segment: 'far', address, mac: macOf(index), mtu: 1_500 }],
-      homes: [...published],
+      gossipPort: GOSSIP_PORT,
+      attachments: [{ segment: 'far', address, mac, mtu: 1_500 }],
+      homes: published,
       announces: published.map((one) => ({ address: one, epoch: 1 })),
-      accepts: [...message.accepts],
+      accepts,
       unserved: [],
       routesIpv6: true,
     }),
@@ -88,10 +97,6 @@ function dialFromOwnAddress(): void {
   }
 }
 
-function macOf(index: number): string {
-  return `02:64:70:72:ff:${index.toString(16).padStart(2, '0')}`
-}
-
 function look(): void {
   const nowMs = libc.boottimeMs()
   for (const one of members) {
@@ -102,30 +107,19 @@ function look(): void {
   }
 }
 
-async function answer(message: ToFarMembers): Promise<FromFarMembers> {
-  if (message.type === 'start') {
-    for (const member of message.members) await startOne(member, message)
-    return { type: 'started' }
-  }
+/** Returns the fewest nodes that any member sees alive, and the total number of paths that are down. */
+function report() {
   const views = members.map(({ membership }) => membership.members().filter(({ status }) => status === 'alive').length)
-  return {
-    type: 'report',
-    fewestAlive: Math.min(...views),
-    closed: members.reduce((n, { datapath }) => n + datapath.closed, 0),
-  }
+  return { fewestAlive: Math.min(...views), closed: sum(members, ({ datapath }) => datapath.closed) }
 }
 
+export type GossipOnlyMembers = { start: typeof start; report: typeof report }
 raisePriority()
 dialFromOwnAddress()
-out = libc.socket(libc.AF_INET, libc.SOCK_RAW | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC, libc.IPPROTO_RAW)
-if (out < 0) throw new Error(`cannot open a raw socket: ${libc.describeErrno(libc.errno())}`)
 setInterval(look, LOOK_EVERY_MS)
 setInterval(() => {
   for (const { address, membership } of members) {
     own.run(address, () => membership.setLoad({ load: 0, source: 'flows', ageMs: 0 }))
   }
 }, LOAD_EVERY_MS)
-process.on('message', (message) => {
-  void answer(message as ToFarMembers).then((reply) => process.send?.(reply))
-})
-process.on('disconnect', () => process.exit())
+serve({ start, report })

@@ -1,13 +1,11 @@
-/**
- * Process that hosts real members on 127.0.0.1 for the 50-peer benchmark. It is controlled over IPC and stopped by a
- * kill.
- */
+/** Process that hosts real members on 127.0.0.1. Started by links.ts. */
 import { createServer, type AddressInfo } from 'node:net'
 import { generateIdentity } from '../../../gossip/members/identity.ts'
 import { createMembership } from '../../../gossip/shell.ts'
 import type { Membership } from '../../../gossip/types.ts'
 import { recordOf } from '../../simulate/identities.ts'
-import type { FromHost, ToHost } from './links.ts'
+import { serve } from '../child.ts'
+import { sum } from '../statistics.ts'
 
 const HOST = '127.0.0.1'
 /** Interval at which loads change, that at which a daemon samples its own. */
@@ -23,13 +21,14 @@ async function freePort(): Promise<number> {
   return port
 }
 
-async function startOne(index: number, clusterKey: Uint8Array, seed: number | undefined): Promise<number> {
+/** Starts a member. @returns its port */
+async function start(index: number, clusterKey: string, seedPort?: number): Promise<number> {
   const port = await freePort()
   const membership = await createMembership({
     privateKey: await generateIdentity(),
-    clusterKey,
+    clusterKey: Buffer.from(clusterKey),
     listen: { address: HOST, port },
-    seeds: seed === undefined ? [] : [`${HOST}:${seed}`],
+    seeds: seedPort === undefined ? [] : [`${HOST}:${seedPort}`],
     record: recordOf(index, 0, { gossipAddress: HOST, gossipPort: port }),
     software: 'bench',
   })
@@ -43,33 +42,19 @@ async function startOne(index: number, clusterKey: Uint8Array, seed: number | un
   return port
 }
 
-function report(): Extract<FromHost, { type: 'report' }> {
+/** Returns the fewest links and the most connections of any member in this process, and the sums of the other figures. */
+function report() {
   const all = memberships.map((membership) => membership.counters())
   return {
-    type: 'report',
     fewestLinks: Math.min(...all.map(({ links }) => links)),
     connections: Math.max(...all.map(({ connections }) => connections)),
-    framesSent: sum(all.map(({ framesSent }) => framesSent)),
-    framesReceived: sum(all.map(({ framesReceived }) => framesReceived)),
-    bytesSent: sum(all.map(({ bytesSent }) => bytesSent)),
-    bytesReceived: sum(all.map(({ bytesReceived }) => bytesReceived)),
-    notAlive: sum(memberships.map((one) => one.members().filter(({ status }) => status !== 'alive').length)),
+    framesSent: sum(all, ({ framesSent }) => framesSent),
+    framesReceived: sum(all, ({ framesReceived }) => framesReceived),
+    bytesSent: sum(all, ({ bytesSent }) => bytesSent),
+    bytesReceived: sum(all, ({ bytesReceived }) => bytesReceived),
+    notAlive: sum(memberships, (one) => one.members().filter(({ status }) => status !== 'alive').length),
   }
 }
 
-const sum = (values: readonly number[]): number => values.reduce((total, value) => total + value, 0)
-
-async function answer(message: ToHost): Promise<FromHost> {
-  if (message.type === 'report') return report()
-  const ports: number[] = []
-  for (let i = 0; i < message.count; i++) {
-    const index = message.firstIndex + i
-    ports.push(await startOne(index, Buffer.from(message.clusterKey), message.seed))
-  }
-  return { type: 'started', ports }
-}
-
-process.on('message', (message) => {
-  void answer(message as ToHost).then((reply) => process.send?.(reply))
-})
-process.on('disconnect', () => process.exit())
+export type MemberHost = { start: typeof start; report: typeof report }
+serve({ start, report })

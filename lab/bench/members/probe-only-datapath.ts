@@ -16,10 +16,10 @@ import { BY_IPIP, DIRECT, readPaths, sharedPaths, sharedPathsBuffer } from '../.
 import { UnansweredSyns } from '../../../datapath/rules/active-flows.ts'
 import type { SnapshotMember } from '../../../datapath/snapshot.ts'
 import type { Member } from '../../../gossip/types.ts'
+import { member as memberAt } from '../../harness/core-harness.ts'
 
 const PACKET_BYTES_MAX = 2_048
 const SOCKADDR_IN_BYTES = 16
-const MTU = 1_500
 
 export class ProbeOnlyDatapath {
   readonly #address: number
@@ -110,17 +110,7 @@ export class ProbeOnlyDatapath {
 /** Member as a snapshot has it. Probes go to an address of IPv4 that the member steers. */
 function snapshotMember({ record, self }: Member): SnapshotMember {
   const steered = record.accepts.find((address) => !address.includes(':'))
-  return {
-    id: record.id,
-    generation: 1,
-    eligible: true,
-    existing: 'forward',
-    mode: self ? 'self' : 'ipip',
-    ifindex: 0,
-    mac: new Uint8Array(6),
-    macs: [],
-    address: parseIpv4(record.gossipAddress),
-    mtu: MTU,
-    ...(!self && steered !== undefined && { probe: { mac: false, ipip: true, address: parseIpv4(steered) } }),
-  }
+  const probe = !self && steered !== undefined && { probe: { mac: false, ipip: true, address: parseIpv4(steered) } }
+  const path = { mode: self ? 'self' : 'ipip', ifindex: 0, mac: new Uint8Array(6) } as const
+  return memberAt(record.id, record.gossipAddress, { ...path, macs: [], ...probe })
 }

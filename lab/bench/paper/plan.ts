@@ -120,49 +120,35 @@ const CELL_OVERHEAD_SECONDS = 1.2
 
 /** Plan in which no cluster is built twice: one lab after the other, and in each all points that need a lab like it. */
 export function planOf(datapaths: readonly DatapathName[], pace: Pace): LabPlan[] {
-  const cells = [...overhead(datapaths, pace), ...scalability(datapaths, pace)]
-  const labs = new Map<string, { engine: DatapathName | null; hosts: number; cells: Cell[] }>()
-  for (const cell of cells) {
-    // A host without DPR is not disturbed by others that nobody asks: all baselines share a lab.
-    const hosts = cell.engine === null ? TWO_HOSTS.servers : hostsOf(cell.configuration)
-    const key = `${cell.engine} ${hosts}`
-    const lab = labs.get(key) ?? { engine: cell.engine, hosts, cells: [] }
-    labs.set(key, lab)
-    lab.cells.push(cell)
-  }
-  return [...labs.values()]
+  const cells = cellsOf(datapaths, pace)
+  // Unused hosts do not disturb a host without DPR, so all baselines share a lab.
+  const hostsFor = (cell: Cell): number => (cell.engine === null ? TWO_HOSTS.servers : hostsOf(cell.configuration))
+  const labs = Map.groupBy(cells, (cell) => `${cell.engine} ${hostsFor(cell)}`)
+  return [...labs.values()].map((own) => ({ engine: own[0]!.engine, hosts: hostsFor(own[0]!), cells: own }))
 }
 
-/** Points of section 4.1. */
-function overhead(datapaths: readonly DatapathName[], { rates, seconds, saturatedSeconds }: Pace): Cell[] {
-  const curve = (datapath: DatapathName | null, configuration: Configuration, share = 1): Cell[] =>
-    rates.map((rate) => ({
-      engine: datapath,
-      configuration,
-      load: { kind: 'get', rate: rate * share },
-      seconds: rate < SATURATED_RATE ? seconds : saturatedSeconds,
+function cellsOf(datapaths: readonly DatapathName[], pace: Pace): Cell[] {
+  const seconds = (isSaturated: boolean): number => (isSaturated ? pace.saturatedSeconds : pace.seconds)
+  const gets = (share: number) =>
+    pace.rates.map((rate) => ({
+      load: { kind: 'get', rate: rate * share } as const,
+      seconds: seconds(rate >= SATURATED_RATE),
     }))
+  const surge = pace.users.map((users) => ({
+    load: { kind: 'surge', users } as const,
+    seconds: seconds(users >= SATURATED_USERS),
+  }))
+  const curves = (engine: Cell['engine'], all: readonly Configuration[], loads: Pick<Cell, 'load' | 'seconds'>[]) =>
+    all.flatMap((configuration) => loads.map((load) => ({ engine, configuration, ...load })))
+  const scaling = pace.sizes.flatMap((servers) => SCALING_POLICIES.map((policy) => scaled(policy, servers)))
   return [
-    ...curve(null, ONE_HOST, 1 / 2),
-    ...curve(null, TWO_HOSTS),
-    ...datapaths.flatMap((datapath) => THROUGH_DPR.flatMap((configuration) => curve(datapath, configuration))),
-  ]
-}
-
-/** Points of section 4.2. */
-function scalability(datapaths: readonly DatapathName[], { users, sizes, seconds, saturatedSeconds }: Pace): Cell[] {
-  const curve = (datapath: DatapathName | null, configuration: Configuration): Cell[] =>
-    users.map((each) => ({
-      engine: datapath,
-      configuration,
-      load: { kind: 'surge', users: each },
-      seconds: each < SATURATED_USERS ? seconds : saturatedSeconds,
-    }))
-  return [
-    ...curve(null, scaled(null, 1)),
-    ...datapaths.flatMap((datapath) =>
-      sizes.flatMap((servers) => SCALING_POLICIES.flatMap((policy) => curve(datapath, scaled(policy, servers)))),
-    ),
+    // Section 4.1
+    ...curves(null, [ONE_HOST], gets(1 / 2)),
+    ...curves(null, [TWO_HOSTS], gets(1)),
+    ...datapaths.flatMap((datapath) => curves(datapath, THROUGH_DPR, gets(1))),
+    // Section 4.2
+    ...curves(null, [scaled(null, 1)], surge),
+    ...datapaths.flatMap((datapath) => curves(datapath, scaling, surge)),
   ]
 }
 

@@ -1,10 +1,10 @@
 /** Report of `dpr bench paper`: the measured results next to those in the paper, the targets, and the limitations. */
 import type { Report, Section, Figure } from '../report.ts'
-import { curveOf, loadOf, processorShare, saturation, speedup, keptUp, peak } from './findings.ts'
+import { type Curve, curveOf, loadOf, processorShare, saturation, speedup, keptUp, peak } from './findings.ts'
 import type { Point } from './measure.ts'
 import {
-  SATURATED_RATE,
   SATURATED_USERS,
+  type Cell,
   type Configuration,
   HOST_CAPACITY,
   ONE_HOST,
@@ -16,78 +16,64 @@ import {
   THROUGH_DPR,
   TWO_HOSTS,
 } from './plan.ts'
+import { fixed, type Format, ratio } from '../format.ts'
+import { verdictOf } from '../tables.ts'
 import type { DatapathName } from '../../spec.ts'
 import type { ChartLine, Panel } from '../../charts/draw.ts'
 
 const BASELINE = PAPER.saturation[TWO_HOSTS.name]!
-
-interface Target {
-  readonly what: string
-  readonly paper: string
-  readonly atLeast: number
-  readonly measured: (points: readonly Point[]) => number | undefined
-}
+const POLICIES = ['ring', 'above-average'] as const
+const percent = fixed(1, '%', 100)
 
 export function reportOf(points: readonly Point[], datapaths: readonly DatapathName[]): Report {
-  const targets = datapaths.flatMap(targetsOf)
-  const [figure2, figure3, figure4, figure5] = picturesOf(points, datapaths)
+  const targets = datapaths.flatMap((datapath) => targetsOf(points, datapath))
+  const figures = picturesOf(points, datapaths)
   return {
     title: 'Reproduction of the experiments in the DPR paper',
-    summary: targets.map((target) => {
-      const { value, verdict } = judged(target, points)
-      return `${target.what}: ${value} (target ≥ ${target.atLeast}, paper ${target.paper}): ${verdict}`
-    }),
+    summary: targets.map(
+      ([what, paper, target, value, verdict]) => `${what}: ${value} (target ${target}, paper ${paper}): ${verdict}`,
+    ),
     sections: [
-      {
-        title: 'Targets',
-        text: [],
-        table: {
-          columns: ['', 'paper', 'target', 'measured', 'verdict'],
-          rows: targets.map((target) => {
-            const { value, verdict } = judged(target, points)
-            return [target.what, target.paper, `≥ ${target.atLeast}`, value, verdict]
-          }),
-        },
-      },
-      { ...overhead(points, datapaths), figures: [figure2!, figure3!] },
-      { ...scalability(points, datapaths), figures: [figure4!, figure5!] },
-      limits(),
+      { title: 'Targets', text: [], table: { columns: ['', 'paper', 'target', 'measured', 'verdict'], rows: targets } },
+      { ...overhead(points, datapaths), figures: figures.slice(0, 2) },
+      { ...scalability(points, datapaths), figures: figures.slice(2) },
+      LIMITATIONS,
       ...refused(points),
     ],
     raw: { capacity: HOST_CAPACITY, points },
   }
 }
 
-function targetsOf(datapath: DatapathName): Target[] {
-  const stateful = datapath === 'bpf' ? 0.98 : 0.95
-  const ofPaper = (name: string): string => (PAPER.saturation[name]! / BASELINE).toFixed(3)
+/** Returns the rows of the table of targets. */
+function targetsOf(points: readonly Point[], datapath: DatapathName): string[][] {
+  const row = (what: string, paper: string, atLeast: number, value: number | undefined): string[] => {
+    const verdict = value === undefined ? 'open' : verdictOf(value >= atLeast)
+    return [`${datapath}: ${what}`, paper, `≥ ${atLeast}`, shown(value, ratio), verdict]
+  }
   return [
-    ...THROUGH_DPR.filter(({ policy }) => policy === 'ring' || policy === 'hash').map((configuration): Target => ({
-      what: `${datapath}: saturation, ${configuration.name} ÷ ${TWO_HOSTS.name}`,
-      paper: ofPaper(configuration.name),
-      atLeast: configuration.name === STATELESS ? 0.98 : stateful,
-      measured: (points) => saturation(points, datapath, configuration),
-    })),
-    ...(['ring', 'above-average'] as const).map((policy): Target => ({
-      what: `${datapath}: peak of 5 hosts with ${policy} ÷ ideal`,
-      paper: 'about 1',
-      atLeast: 0.98,
-      measured: (points) => speedup(points, datapath, scaled(policy, 5)),
-    })),
+    ...THROUGH_DPR.filter(({ policy }) => policy === 'ring' || policy === 'hash').map((configuration) => {
+      const { name } = configuration
+      const atLeast = name === STATELESS || datapath === 'bpf' ? 0.98 : 0.95
+      const paper = ratio(PAPER.saturation[name]! / BASELINE)
+      return row(`saturation, ${name} ÷ ${TWO_HOSTS.name}`, paper, atLeast, saturation(points, datapath, configuration))
+    }),
+    ...POLICIES.map((policy) =>
+      row(`peak of 5 hosts with ${policy} ÷ ideal`, 'about 1', 0.98, speedup(points, datapath, scaled(policy, 5))),
+    ),
   ]
 }
 
-function judged({ measured, atLeast }: Target, points: readonly Point[]): { value: string; verdict: string } {
-  const value = measured(points)
-  if (value === undefined) return { value: 'no result', verdict: 'open' }
-  return { value: ratio(value), verdict: value >= atLeast ? 'met' : 'missed' }
-}
-
 function overhead(points: readonly Point[], datapaths: readonly DatapathName[]): Section {
-  const perSecond = (datapath: DatapathName | null, configuration: (typeof THROUGH_DPR)[number]): string => {
-    const found = curveOf(points, datapath, configuration, 'get').filter((point) => loadOf(point) >= SATURATED_RATE)
-    const sum = found.reduce((total, { achievedPerS }) => total + achievedPerS, 0)
-    return found.length === 0 ? 'no result' : (sum / found.length).toFixed(1)
+  const baseline = [shown(peak(points, null, TWO_HOSTS, 'get'), fixed(1)), '1', '–', '–']
+  const row = (configuration: Configuration): string[] => {
+    const paper = PAPER.saturation[configuration.name]
+    const cells = datapaths.flatMap((datapath) => [
+      shown(peak(points, datapath, configuration, 'get'), fixed(1)),
+      shown(saturation(points, datapath, configuration), ratio),
+      shown(curveOf(points, datapath, configuration, 'get').at(-1)?.redirected, percent),
+      shown(processorShare(points, datapath, configuration), percent),
+    ])
+    return [configuration.name, shown(paper, String, '–'), shown(paper && paper / BASELINE, ratio, '–'), ...cells]
   }
   return {
     title: 'Overhead (section 4.1)',
@@ -105,32 +91,7 @@ function overhead(points: readonly Point[], datapaths: readonly DatapathName[]):
         '÷ 2-Host',
         ...datapaths.flatMap((datapath) => [`${datapath}, GET/s`, '÷ 2-Host', 'redirected', 'CPU']),
       ],
-      rows: [
-        [
-          TWO_HOSTS.name,
-          String(BASELINE),
-          '1',
-          ...datapaths.flatMap(() => [perSecond(null, TWO_HOSTS), '1', '–', '–']),
-        ],
-        ...THROUGH_DPR.map((configuration) => {
-          const paper = PAPER.saturation[configuration.name]
-          const cells = datapaths.flatMap((datapath) => {
-            const [share, processor] = [
-              saturation(points, datapath, configuration),
-              processorShare(points, datapath, configuration),
-            ]
-            const redirected = curveOf(points, datapath, configuration, 'get').at(-1)?.redirected
-            return [
-              perSecond(datapath, configuration),
-              shown(share, ratio),
-              shown(redirected, percent),
-              shown(processor, percent),
-            ]
-          })
-          const ofPaper = paper === undefined ? ['–', '–'] : [String(paper), ratio(paper / BASELINE)]
-          return [configuration.name, ...ofPaper, ...cells]
-        }),
-      ],
+      rows: [[TWO_HOSTS.name, String(BASELINE), '1', ...datapaths.flatMap(() => baseline)], ...THROUGH_DPR.map(row)],
     },
   }
 }
@@ -160,185 +121,132 @@ function scalability(points: readonly Point[], datapaths: readonly DatapathName[
   }
 }
 
-function limits(): Section {
-  return {
-    title: 'Limitations',
-    text: [
-      'The hosts are network namespaces on one machine. Packets, datapaths, daemons and connections are real, ' +
-        'but server work is emulated: a worker sleeps for the service time of a GET. Servers therefore saturate ' +
-        'at the configured rate, not at the limit of the machine. The ratios show whether DPR wastes server ' +
-        'capacity by sending requests to the wrong host, delaying them or dropping them.',
-      'The ratios do not show the CPU overhead of DPR. The CPU column does: it is the share of one core that ' +
-        'the daemon uses on a saturated host, including gossip and all other work. At 100 connections per ' +
-        'second, most of this is fixed overhead. The column excludes packet processing in the kernel, including ' +
-        'the eBPF program, which dpr bench cost measures.',
-      'The centralized router in the paper became CPU-bound at four servers. Here the router forwards only a ' +
-        'few hundred connections per second, so no bottleneck is expected. The result says nothing about larger ' +
-        'clusters.',
-    ],
-  }
+const LIMITATIONS: Section = {
+  title: 'Limitations',
+  text: [
+    'The hosts are network namespaces on one machine. Packets, datapaths, daemons and connections are real, ' +
+      'but server work is emulated: a worker sleeps for the service time of a GET. Servers therefore saturate ' +
+      'at the configured rate, not at the limit of the machine. The ratios show whether DPR wastes server ' +
+      'capacity by sending requests to the wrong host, delaying them or dropping them.',
+    'The ratios do not show the CPU overhead of DPR. The CPU column does: it is the share of one core that ' +
+      'the daemon uses on a saturated host, including gossip and all other work. At 100 connections per ' +
+      'second, most of this is fixed overhead. The column excludes packet processing in the kernel, including ' +
+      'the eBPF program, which dpr bench cost measures.',
+    'The centralized router in the paper became CPU-bound at four servers. Here the router forwards only a ' +
+      'few hundred connections per second, so no bottleneck is expected. The result says nothing about larger ' +
+      'clusters.',
+  ],
 }
 
 /** Points whose packets did not go the way they should have: they are in no table and no picture. */
 function refused(points: readonly Point[]): Section[] {
   const wrong = points.filter(({ problems }) => problems.length > 0)
-  if (wrong.length === 0) return []
-  return [
-    {
-      title: 'Refused',
-      text: ['These data points failed validation and are excluded from all tables and charts.'],
-      table: {
-        columns: ['', 'load', 'reason'],
-        rows: wrong.map((point) => [
-          `${point.cell.engine ?? 'no DPR'}: ${point.cell.configuration.name}`,
-          `${loadOf(point)} ${point.cell.load.kind === 'get' ? 'GET/s' : 'users per server'}`,
-          point.problems.join('; '),
-        ]),
-      },
-    },
-  ]
+  const text = ['These data points failed validation and are excluded from all tables and charts.']
+  const rows = wrong.map(({ cell, problems }) => [
+    `${cell.engine ?? 'no DPR'}: ${cell.configuration.name}`,
+    describeLoad(cell),
+    problems.join('; '),
+  ])
+  return rows.length === 0 ? [] : [{ title: 'Refused', text, table: { columns: ['', 'load', 'reason'], rows } }]
 }
 
-function shown(value: number | undefined, show: (value: number) => string, otherwise = 'no result'): string {
+export function describeLoad({ load }: Cell): string {
+  return load.kind === 'get' ? `${load.rate} GET/s` : `${load.users} users per server`
+}
+
+function shown(value: number | undefined, show: Format, otherwise = 'no result'): string {
   return value === undefined ? otherwise : show(value)
 }
 
-function ratio(value: number): string {
-  return value.toFixed(3)
-}
-
-function percent(share: number): string {
-  return `${(share * 100).toFixed(1)} %`
-}
-
-type Points = [number, number][]
-
 /** The paper’s figures 2 to 5, with our figures in them: one panel for each engine. */
 function picturesOf(points: readonly Point[], datapaths: readonly DatapathName[]): Figure[] {
-  const each = (draw: (datapath: DatapathName) => Panel): Panel[] => datapaths.map(draw)
   return [
     {
       file: 'figure-2',
       caption: 'Throughput of DPR variants (figure 2 in the paper): achieved rate against requested rate.',
-      panels: each((datapath) => throughput(points, datapath)),
+      panels: datapaths.map((datapath) => ({
+        title: `Throughput, ${datapath} datapath`,
+        x: { name: 'requested GET/s', min: 0 },
+        y: { name: 'achieved GET/s', min: 0 },
+        lines: overheadLines(points, datapath, throughput),
+      })),
     },
     {
       file: 'figure-3',
       caption:
         'Request delay of DPR variants (figure 3): mean response time at loads below saturation. A GET occupies ' +
         `a worker for ${HOST_CAPACITY.workMs} ms on average.`,
-      panels: each((datapath) => delay(points, datapath)),
+      panels: datapaths.map((datapath) => ({
+        title: `Delay, ${datapath} datapath`,
+        x: { name: 'achieved GET/s', min: 0 },
+        y: { name: 'ms per GET', min: 0 },
+        lines: overheadLines(points, datapath, delay),
+      })),
     },
     {
       file: 'figure-4',
       caption: 'Throughput against user equivalents per server (figure 4), for DPR and a centralized router.',
-      panels: datapaths.flatMap((datapath) => [
-        growth(points, datapath, 'ring'),
-        growth(points, datapath, 'above-average'),
-      ]),
+      panels: datapaths.flatMap((datapath) => POLICIES.map((policy) => growth(points, datapath, policy))),
     },
     {
       file: 'figure-5',
       caption:
         'Peak throughput against the number of servers (figure 5), compared with the ideal and with the ' +
         'results in the paper.',
-      panels: each((datapath) => peakThroughput(points, datapath)),
+      panels: datapaths.map((datapath) => peakThroughput(points, datapath)),
     },
   ]
 }
 
-function throughput(points: readonly Point[], datapath: DatapathName): Panel {
-  const curve = (from: DatapathName | null, configuration: Configuration): ChartLine =>
-    line(
-      configuration.name,
-      curveOf(points, from, configuration, 'get').map((point) => [loadOf(point), point.achievedPerS]),
-    )
-  return {
-    title: `Throughput, ${datapath} datapath`,
-    x: { name: 'requested GET/s', min: 0 },
-    y: { name: 'achieved GET/s', min: 0 },
-    lines: [
-      reference(curve(null, ONE_HOST)),
-      reference(curve(null, TWO_HOSTS)),
-      ...THROUGH_DPR.map((one) => curve(datapath, one)),
-    ],
-  }
+type Points = ChartLine['points']
+
+function throughput(...curve: Curve): Points {
+  return curveOf(...curve).map((point) => [loadOf(point), point.achievedPerS])
 }
 
-function delay(points: readonly Point[], datapath: DatapathName): Panel {
-  const curve = (from: DatapathName | null, configuration: Configuration): ChartLine => {
-    const kept = curveOf(points, from, configuration, 'get').filter(keptUp)
-    return line(
-      configuration.name,
-      kept.map(({ achievedPerS, getMs }) => [achievedPerS, getMs]),
-    )
-  }
-  return {
-    title: `Delay, ${datapath} datapath`,
-    x: { name: 'achieved GET/s', min: 0 },
-    y: { name: 'ms per GET', min: 0 },
-    lines: [
-      reference(curve(null, ONE_HOST)),
-      reference(curve(null, TWO_HOSTS)),
-      ...THROUGH_DPR.map((one) => curve(datapath, one)),
-    ],
-  }
+function delay(...curve: Curve): Points {
+  return curveOf(...curve).flatMap((point) => (keptUp(point) ? [[point.achievedPerS, point.getMs] as const] : []))
 }
 
-function growth(points: readonly Point[], datapath: DatapathName, policy: 'ring' | 'above-average'): Panel {
-  const curve = (configuration: Configuration, dashed: boolean): ChartLine => {
-    const found = curveOf(points, datapath, configuration, 'surge')
-    return {
-      ...line(
-        configuration.name,
-        found.map((point) => [loadOf(point), point.achievedPerS]),
-      ),
-      dashed,
-    }
-  }
-  const drawn = (which: 'ring' | 'above-average' | 'router', dashed: boolean): ChartLine[] =>
-    SIZES.map((servers) => curve(scaled(which, servers), dashed)).filter(({ points: found }) => found.length > 0)
+function line(name: string, points: Points, dashed = false): ChartLine {
+  return { name, points, symbols: true, dashed }
+}
+
+function overheadLines(points: readonly Point[], datapath: DatapathName, draw: typeof delay): ChartLine[] {
+  return [
+    ...[ONE_HOST, TWO_HOSTS].map((baseline) => line(baseline.name, draw(points, null, baseline, 'get'), true)),
+    ...THROUGH_DPR.map((variant) => line(variant.name, draw(points, datapath, variant, 'get'))),
+  ]
+}
+
+function growth(points: readonly Point[], datapath: DatapathName, policy: (typeof POLICIES)[number]): Panel {
+  const lines = [policy, 'router' as const]
+    .flatMap((one) => SIZES.map((servers) => scaled(one, servers)))
+    .map((variant) => line(variant.name, throughput(points, datapath, variant, 'surge'), variant.policy === 'router'))
   return {
     title: `DPR (${policy}) and centralized, ${datapath} datapath`,
     x: { name: 'user equivalents per server', min: 0 },
     y: { name: 'GET/s', min: 0 },
-    lines: [...drawn(policy, false), ...drawn('router', true)],
+    lines: lines.filter((one) => one.points.length > 0),
   }
 }
 
 function peakThroughput(points: readonly Point[], datapath: DatapathName): Panel {
-  const single = peak(points, null, scaled(null, 1))
-  const sizes = [1, ...SIZES]
+  const single = peak(points, null, scaled(null, 1), 'surge') ?? NaN
+  const bySize = (valueAt: (servers: number) => number | undefined): Points =>
+    [1, ...SIZES]
+      .map((servers) => [servers, valueAt(servers) ?? NaN] as const)
+      .filter(([, value]) => !Number.isNaN(value))
+  const ideal = bySize((servers) => single * servers)
+  const ofPaper = bySize((servers) => single * servers * (PAPER.centralized[servers] ?? NaN))
   const measured = SCALING_POLICIES.map((policy) => {
-    const peaks = SIZES.flatMap((servers): Points => {
-      const value = peak(points, datapath, scaled(policy, servers))
-      return value === undefined ? [] : [[servers, value]]
-    })
+    const peaks = bySize((servers) => peak(points, datapath, scaled(policy, servers), 'surge'))
     return line(policy === 'router' ? 'Centralized' : `DPR, ${policy}`, peaks)
   })
-  const ideal = (factors: Readonly<Record<number, number>> | undefined): Points =>
-    single === undefined
-      ? []
-      : sizes.flatMap((servers): Points => {
-          const factor = factors === undefined ? 1 : factors[servers]
-          return factor === undefined ? [] : [[servers, single * servers * factor]]
-        })
   return {
     title: `Peak throughput, ${datapath} datapath`,
     x: { name: 'servers', min: 1 },
     y: { name: 'GET/s', min: 0 },
-    lines: [
-      reference(line('Ideal', ideal(undefined))),
-      ...measured,
-      reference(line('Centralized in the paper', ideal(PAPER.centralized))),
-    ],
+    lines: [line('Ideal', ideal, true), ...measured, line('Centralized in the paper', ofPaper, true)],
   }
-}
-
-function line(name: string, points: Points): ChartLine {
-  return { name, points, symbols: true }
-}
-
-function reference(one: ChartLine): ChartLine {
-  return { ...one, dashed: true }
 }

@@ -1,10 +1,11 @@
 /** The DPR setup: DPR runs on the three servers with three VIPs and no extra host. Each lab uses one datapath. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { processSeconds } from '../kernel-counts.ts'
-import { setPolicy } from '../labs.ts'
-import { serversOf, type Setup, type Witness } from './setup.ts'
+import { serversOf, type Setup } from './setup.ts'
+import { clusterCounts, daemonSeconds, setPolicy } from '../labs.ts'
+import { allPackets, type DatapathCounts, redirectedShare } from '../packet-path.ts'
+import { difference } from '../statistics.ts'
+import { failedChecks } from '../tables.ts'
 import type { Lab } from '../../lab.ts'
-import type { StatusJson } from '../../../node/api/control-api.ts'
 import type { PolicyName } from '../../../policy/types.ts'
 import { untilTrue } from '../../waiting.ts'
 
@@ -25,101 +26,45 @@ const SETTINGS: Readonly<Partial<Record<PolicyName, readonly string[]>>> = {
   ],
 }
 
-export class DprSetup implements Setup {
-  readonly name: string
-  readonly lab: Lab
-  readonly addresses: readonly string[]
-  readonly forwarder: string
-  readonly settings: readonly string[]
-  readonly #policy: PolicyName
-
-  constructor(lab: Lab, policy: PolicyName) {
-    this.name = `DPR ${lab.spec.datapath}, ${policy}`
-    this.lab = lab
-    this.addresses = serversOf(lab).flatMap(({ published }) => published)
-    this.forwarder = serversOf(lab)[0]!.name
-    this.settings = SETTINGS[policy] ?? []
-    this.#policy = policy
-  }
-
-  async missing(): Promise<undefined> {
-    return undefined
-  }
-
-  /** Gives the running cluster the policy. Its daemons are the lab's, and stay. */
-  async start(signal: AbortSignal): Promise<void> {
-    await untilTrue('the cluster has converged', () => this.#isWhole(), WHOLE_MS, signal)
-    await setPolicy(this.lab, this.#policy, signal)
-  }
-
-  async stop(): Promise<void> {}
-
-  cpuSeconds(): number {
-    const pids = this.lab.toJSON().hosts.flatMap(({ daemonPid }) => daemonPid ?? [])
-    return pids.reduce((sum, pid) => sum + processSeconds(pid), 0)
-  }
-
-  readonly crash = async (): Promise<void> => {
-    await this.lab.killDaemon(this.forwarder, 'SIGKILL')
-    await sleep(RESTART_MS)
-    await this.lab.startDaemon(this.forwarder, ['env', 'DPR_SUPERVISED=1'])
-  }
-
-  async watch(): Promise<(connections: number) => Promise<Witness>> {
-    const before = await this.#counts()
-    return async (connections) => {
-      await sleep(LAST_PACKETS_MS)
-      const counts = grown(before, await this.#counts())
-      const { datapath } = await this.lab.status(this.forwarder)
-      const problems = dprProblems(counts, connections, this.#policy, datapath)
-      return { problems, redirected: counts.redirected / Math.max(1, counts.redirected + counts.local) }
-    }
-  }
-
-  /** Whether every member is alive and ready for flows, and every address announced by its home (again, after a death). */
-  async #isWhole(): Promise<boolean> {
-    const views = await Promise.all(
-      this.lab.hosts.map(async ({ name, published }) => {
-        const [{ announces }, peers] = await Promise.all([this.lab.status(name), this.lab.peers(name)])
-        const ready = peers.filter(({ status, eligible, mode }) => status === 'alive' && (eligible || mode === null))
-        return ready.length === this.lab.hosts.length && announces.join() === published.join()
-      }),
-    )
-    return views.every(Boolean)
-  }
-
-  async #counts(): Promise<DprCounts> {
-    return countsOf(await Promise.all(this.lab.hosts.map(({ name }) => this.lab.status(name))))
-  }
-}
-
-export interface DprCounts {
-  /** New flows that stayed on the host which they reached first, and those that it sent on. */
-  local: number
-  redirected: number
-  packets: number
-  /** Packets among these that the kernel saw to without the engine's worker. */
-  bypassed: number
-}
-
-export function countsOf(statuses: readonly Pick<StatusJson, 'counters' | 'packets' | 'events'>[]): DprCounts {
-  const sum = (of: (status: (typeof statuses)[number]) => number): number =>
-    statuses.reduce((total, status) => total + of(status), 0)
+export function dprSetup(lab: Lab, policy: PolicyName): Setup {
+  const forwarder = serversOf(lab)[0]!.name
   return {
-    local: sum(({ counters }) => counters.local),
-    redirected: sum(({ counters }) => counters.redirected),
-    packets: sum(({ packets }) => packets.local + packets.mac + packets.ipip),
-    bypassed: sum(({ events }) => events['packetsBypassed'] ?? 0),
+    name: `DPR ${lab.spec.datapath}, ${policy}`,
+    lab,
+    addresses: serversOf(lab).flatMap(({ published }) => published),
+    forwarder,
+    settings: SETTINGS[policy] ?? [],
+    // The daemons belong to the lab and keep running, so only the policy changes.
+    async start({ signal }) {
+      await untilTrue('the cluster has converged', () => hasConverged(lab), WHOLE_MS, signal)
+      await setPolicy(lab, policy, signal)
+    },
+    cpuSeconds: () => daemonSeconds(lab),
+    async crash() {
+      await lab.killDaemon(forwarder, 'SIGKILL')
+      await sleep(RESTART_MS)
+      await lab.startDaemon(forwarder, ['env', 'DPR_SUPERVISED=1'])
+    },
+    async watch() {
+      const before = await clusterCounts(lab)
+      return async (connections) => {
+        await sleep(LAST_PACKETS_MS)
+        const counts = difference(before, await clusterCounts(lab))
+        const { datapath } = await lab.status(forwarder)
+        return { problems: dprProblems(counts, connections, policy, datapath), redirected: redirectedShare(counts) }
+      }
+    },
   }
 }
 
-export function grown(from: DprCounts, to: DprCounts): DprCounts {
-  return {
-    local: to.local - from.local,
-    redirected: to.redirected - from.redirected,
-    packets: to.packets - from.packets,
-    bypassed: to.bypassed - from.bypassed,
-  }
+/** Whether every node is alive and eligible, and every VIP is at its preferred owner. */
+async function hasConverged(lab: Lab): Promise<boolean> {
+  const views = lab.hosts.map(async ({ name, published }) => {
+    const [{ announces }, peers] = await Promise.all([lab.status(name), lab.peers(name)])
+    const ready = peers.filter(({ status, eligible, mode }) => status === 'alive' && (eligible || mode === null))
+    return ready.length === lab.hosts.length && announces.join() === published.join()
+  })
+  return (await Promise.all(views)).every(Boolean)
 }
 
 /**
@@ -133,23 +78,21 @@ const RING_REDIRECTED = { min: 0.45, max: 0.85 }
 const SLOW_MAX = 300
 const SLOW_SHARE_MAX = 0.01
 
-/** Reasons why DPR did not do in a run what is claimed, by what its engines counted, all hosts together. Pure. */
+/** Returns the counters, summed over all nodes, that contradict the policy or the datapath. */
 export function dprProblems(
-  counts: DprCounts,
+  counts: DatapathCounts,
   connections: number,
   policy: PolicyName,
-  datapath: StatusJson['datapath'],
+  datapath: string,
 ): string[] {
-  const problems: string[] = []
-  const flows = counts.local + counts.redirected
-  if (flows < connections * COUNTED_MIN) problems.push(`the datapaths saw ${flows} of ${connections} connections`)
-  const share = counts.redirected / Math.max(1, flows)
-  if (policy === 'ring' && (share < RING_REDIRECTED.min || share > RING_REDIRECTED.max)) {
-    problems.push(`${Math.round(share * 100)} % of all connections were redirected, not two thirds`)
-  }
-  const slow = counts.packets - counts.bypassed
-  if (datapath === 'bpf' && slow > Math.max(SLOW_MAX, counts.packets * SLOW_SHARE_MAX)) {
-    problems.push(`${slow} of ${counts.packets} packets were handled in user space instead of in eBPF`)
-  }
-  return problems
+  const [flows, share] = [counts.flowsLocal + counts.flowsRedirected, redirectedShare(counts)]
+  const packets = allPackets(counts)
+  const slow = packets - counts.packetsBypassed
+  const isUneven = policy === 'ring' && (share < RING_REDIRECTED.min || share > RING_REDIRECTED.max)
+  const isSlow = datapath === 'bpf' && slow > Math.max(SLOW_MAX, packets * SLOW_SHARE_MAX)
+  return failedChecks(
+    flows < connections * COUNTED_MIN && `the datapaths saw ${flows} of ${connections} connections`,
+    isUneven && `${Math.round(share * 100)} % of all connections were redirected, not two thirds`,
+    isSlow && `${slow} of ${packets} packets were handled in user space instead of in eBPF`,
+  )
 }

@@ -3,16 +3,15 @@
  * host. Each failure is injected in turn into every setup to which it applies. Open connections verify every byte, and
  * new connections are attempted continuously.
  */
-import { setTimeout as sleep } from 'node:timers/promises'
-import { type Ground, mortalsOf, withLabs } from './labs.ts'
+import { type Ground, mortalsOf, openGround } from './labs.ts'
 import { type DeathKind, DEATHS, deathSeconds, LAB_SECONDS, type Plan } from './plan.ts'
 import { serversOf, type Setup } from './setup.ts'
+import { pauseRun, type Scope, scoped } from '../context.ts'
 import type { BenchContext } from '../run-bench.ts'
 import { describeError } from '../../errors.ts'
-import type { Lab } from '../../lab.ts'
 import { ProbeClient, SteadyClient } from '../../load/clients.ts'
 import { untilTrue } from '../../waiting.ts'
-import { epochMs, type ProbeAttempt, type SteadyEnded, type SteadyOpened, type SteadyStall } from '../../load/steady.ts'
+import { epochMs, type ProbeAttempt } from '../../load/steady.ts'
 
 export interface DeathResults {
   readonly runs: readonly DeathRun[]
@@ -21,48 +20,42 @@ export interface DeathResults {
 }
 
 export async function measureDeaths(
-  context: BenchContext,
+  parent: BenchContext,
   plan: Plan,
   grounds: readonly Ground[],
 ): Promise<DeathResults> {
-  if (!plan.atOnce) {
-    const results: DeathResults[] = []
-    for (const ground of grounds) results.push(await deathsOn(context, plan, ground, 1))
-    return together(results)
-  }
-  const all = await Promise.allSettled(grounds.map((ground) => deathsOn(context, plan, ground, 1 / grounds.length)))
-  const failed = all.find((one) => one.status === 'rejected')
-  if (failed !== undefined) throw failed.reason
-  return together(all.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : [])))
+  const measure = (ground: Ground) =>
+    scoped(parent, (context) => deathsOn(context, plan, ground, plan.atOnce ? 1 / grounds.length : 1))
+  const started = plan.atOnce ? grounds.map(measure) : []
+  // Every lab must be removed before an error ends the run.
+  await Promise.allSettled(started)
+  const results: DeathResults[] = []
+  for (const [i, ground] of grounds.entries()) results.push(await (started[i] ?? measure(ground)))
+  return { runs: results.flatMap(({ runs }) => runs), failures: results.flatMap(({ failures }) => failures) }
 }
 
-/** @param pace share of the estimated time that passes for this lab, while others are at work at the same time */
+/** @param pace share of the estimated time that counts for this lab, if several labs run at once */
 async function deathsOn(context: BenchContext, plan: Plan, ground: Ground, pace: number): Promise<DeathResults> {
   const { progress, signal } = context
   const runs: DeathRun[] = []
   const failures: DeathResults['failures'][number][] = []
-  await withLabs(context, [ground], undefined, async (labs) => {
-    progress.advance(LAB_SECONDS * pace)
-    for (const setup of labs.flatMap(mortalsOf)) {
-      if ((await setup.missing()) !== undefined) continue
-      for (const death of plan.deaths) {
-        progress.say(`${setup.name}: ${DEATHS[death]}`)
-        try {
-          const run = await die(setup, death, plan.watchSeconds * 1_000, signal)
-          if (run !== undefined) runs.push(run)
-        } catch (error) {
-          signal.throwIfAborted()
-          failures.push({ setup: setup.name, death, reason: describeError(error) })
-        }
-        progress.advance(deathSeconds(plan) * pace)
+  const lab = await openGround(context, ground)
+  progress.advance(LAB_SECONDS * pace)
+  for (const setup of mortalsOf(lab)) {
+    if ((await setup.missing?.()) !== undefined) continue
+    for (const death of plan.deaths) {
+      progress.say(`${setup.name}: ${DEATHS[death]}`)
+      try {
+        const run = await scoped(context, (scope) => die(scope, setup, death, plan.watchSeconds * 1_000))
+        if (run !== undefined) runs.push(run)
+      } catch (error) {
+        signal.throwIfAborted()
+        failures.push({ setup: setup.name, death, reason: describeError(error) })
       }
+      progress.advance(deathSeconds(plan) * pace)
     }
-  })
+  }
   return { runs, failures }
-}
-
-function together(results: readonly DeathResults[]): DeathResults {
-  return { runs: results.flatMap(({ runs }) => runs), failures: results.flatMap(({ failures }) => failures) }
 }
 
 export interface DeathRun {
@@ -88,82 +81,58 @@ const BEFORE_MS = 1_000
 const FINISH_MS = 1_500
 
 interface Course {
-  /** Host whose connections are lost with its server, whatever stands in front of it. */
-  readonly gone: string | undefined
+  /** The host whose server is lost, if any. No load balancer can save its connections. */
+  readonly gone?: string
   readonly act: () => Promise<void>
   readonly repair?: () => Promise<void>
 }
 
-/** Host whose server dies: not the one that new connections to the first address meet first. */
-const victimOf = (lab: Lab): string => serversOf(lab)[1]!.name
-
-/** Courses of the deaths; undefined: there is nothing that could die in this way. */
-const COURSES: Readonly<Record<DeathKind, (setup: Setup) => Course | undefined>> = {
-  'forwarder-killed': ({ crash }) => (crash === null ? undefined : { gone: undefined, act: crash }),
-  'server-killed': ({ lab }) => {
-    const gone = victimOf(lab)
-    return { gone, act: () => lab.killServer(gone), repair: () => lab.startServer(gone) }
-  },
-  'server-cut': ({ lab }) => cutOff(lab, victimOf(lab)),
-  'forwarder-cut': ({ lab, forwarder }) => (forwarder === undefined ? undefined : cutOff(lab, forwarder)),
-}
-
-function cutOff(lab: Lab, gone: string): Course {
+/** @returns undefined if the failure does not apply to the setup */
+function courseOf({ lab, crash, forwarder }: Setup, death: DeathKind): Course | undefined {
+  if (death === 'forwarder-killed') return crash && { act: crash }
+  // The failing server is not on the host that receives the new connections.
+  const gone = death === 'forwarder-cut' ? forwarder : serversOf(lab)[1]!.name
+  if (gone === undefined) return undefined
+  if (death === 'server-killed') return { gone, act: () => lab.killServer(gone), repair: () => lab.startServer(gone) }
   return { gone, act: () => lab.killHost(gone), repair: () => lab.restoreHost(gone) }
 }
 
-/** @throws Error that says how many connections are open, and what became of the others */
+/** @throws Error with the number of open connections, and the reasons why the others closed */
 function allOpen(client: SteadyClient): true {
   if (client.open() >= client.wanted) return true
-  const ends = [...client.ended.values()].map(({ how, code }) => code ?? how)
-  throw new Error(
-    `${client.open()} of ${client.wanted} are open; close reasons: ${[...new Set(ends)].join(', ') || 'none'}`,
-  )
+  const reasons = new Set([...client.ended.values()].map(({ how, code }) => code ?? how))
+  throw new Error(`${client.open()} of ${client.wanted} are open; close reasons: ${[...reasons].join(', ') || 'none'}`)
 }
 
-/** @returns undefined if there is nothing that could die in this way */
-async function die(
-  setup: Setup,
-  death: DeathKind,
-  watchMs: number,
-  signal: AbortSignal,
-): Promise<DeathRun | undefined> {
-  const course = COURSES[death](setup)
+async function die(scope: Scope, setup: Setup, death: DeathKind, watchedMs: number): Promise<DeathRun | undefined> {
+  const course = courseOf(setup, death)
   if (course === undefined) return undefined
   const { lab, addresses } = setup
-  await setup.start(signal)
+  await setup.start?.(scope)
   const client = new SteadyClient(lab, addresses, { counts: { echo: OPEN_CONNECTIONS }, intervalMs: INTERVAL_MS }, 1)
   const probe = new ProbeClient(lab, addresses[0]!, PROBE_EVERY_MS, PROBE_TIMEOUT_MS)
   const endClients = () => Promise.all([client.end(FINISH_MS), probe.end()])
-  try {
-    await untilTrue('all connections are open', async () => allOpen(client), OPEN_MS, signal)
-    const succeeding = async () => probe.attempts.length > 10 && probe.attempts.slice(-10).every(({ ok }) => ok)
-    await untilTrue('new connections succeed', succeeding, OPEN_MS, signal)
-    await sleep(BEFORE_MS, undefined, { signal })
-    const fromMs = epochMs()
-    await Promise.all([course.act(), sleep(watchMs, undefined, { signal })])
-    const watched = { fromMs, toMs: epochMs() }
-    await endClients()
-    return {
-      setup: setup.name,
-      death,
-      watchedMs: watchMs,
-      fates: fatesOf(client, watched, course.gone),
-      recovery: recoveryOf(probe.attempts, watched),
-      answered: answeredOverTime(probe.attempts, watched),
-    }
-  } finally {
-    await endClients()
-    await course.repair?.()
-    await setup.stop()
+  scope.defer(endClients)
+  await untilTrue('all connections are open', async () => allOpen(client), OPEN_MS, scope.signal)
+  const succeeding = async () => probe.attempts.length > 10 && probe.attempts.slice(-10).every(({ ok }) => ok)
+  await untilTrue('new connections succeed', succeeding, OPEN_MS, scope.signal)
+  await pauseRun(scope, BEFORE_MS)
+  const fromMs = epochMs()
+  scope.defer(() => course.repair?.())
+  await Promise.all([course.act(), pauseRun(scope, watchedMs)])
+  const watched = { fromMs, toMs: epochMs() }
+  await endClients()
+  return {
+    setup: setup.name,
+    death,
+    watchedMs,
+    fates: fatesOf(client, watched, course.gone),
+    recovery: recoveryOf(probe.attempts, watched),
+    answered: answeredOverTime(probe.attempts, watched),
   }
 }
 
-interface Ledger {
-  readonly opened: ReadonlyMap<number, SteadyOpened>
-  readonly ended: ReadonlyMap<number, SteadyEnded>
-  readonly stalls: readonly SteadyStall[]
-}
+type Ledger = Pick<SteadyClient, 'opened' | 'ended' | 'stalls'>
 
 /** Time from the death until we stopped watching. */
 interface Watched {
@@ -254,14 +223,8 @@ export function answeredOverTime(
   { fromMs, toMs }: Watched,
   binMs = 250,
 ): [number, number][] {
-  const bins = new Map<number, { ok: number; tried: number }>()
-  for (const { startedMs, ok } of all) {
-    if (startedMs > toMs) continue
-    const bin = Math.floor((startedMs - fromMs) / binMs)
-    const { ok: answered, tried } = bins.get(bin) ?? { ok: 0, tried: 0 }
-    bins.set(bin, { ok: answered + (ok ? 1 : 0), tried: tried + 1 })
-  }
-  return [...bins]
+  const attempts = all.filter(({ startedMs }) => startedMs <= toMs)
+  return [...Map.groupBy(attempts, ({ startedMs }) => Math.floor((startedMs - fromMs) / binMs))]
     .toSorted(([a], [b]) => a - b)
-    .map(([bin, { ok, tried }]) => [((bin + 0.5) * binMs) / 1_000, ok / tried])
+    .map(([bin, tried]) => [((bin + 0.5) * binMs) / 1_000, tried.filter(({ ok }) => ok).length / tried.length])
 }

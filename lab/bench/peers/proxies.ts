@@ -2,22 +2,15 @@
  * HAProxy in TCP mode and the nginx stream module in a typical configuration: Debian's packages with their defaults,
  * plus the few settings needed to handle a backend failure. Non-default settings are documented here and in the report.
  */
-import type { ChildProcess } from 'node:child_process'
-import { once } from 'node:events'
 import { existsSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { addVip, BALANCER, onBalancer, serversOf, type Setup, untilForwarding } from './setup.ts'
 import { processSeconds } from '../kernel-counts.ts'
-import {
-  addAddress,
-  BALANCER,
-  balancerAddress,
-  removeAddress,
-  serversOf,
-  type Setup,
-  untilForwarding,
-} from './setup.ts'
+import { startService } from '../labs.ts'
+import { sum } from '../statistics.ts'
 import { isInstalled } from '../../command.ts'
+import { labDirectory } from '../../files.ts'
 import type { Lab } from '../../lab.ts'
 import { processesInNamespaces, signal as send, waitForEnd } from '../../processes.ts'
 import { SERVICE_PORT } from '../../spec.ts'
@@ -32,8 +25,7 @@ export interface ProxyProgram {
   readonly name: string
   /** Debian packages that bring the program. */
   readonly packages: string
-  /** Returns why the program cannot run here; undefined: it can. */
-  missing(): string | undefined
+  isInstalled(): boolean
   /** The configuration file's text. @param threads all cores unless said otherwise, which is the default of both */
   config(from: string, to: readonly ProxyServer[], pidFile: string, threads?: number): string
   argv(configFile: string): string[]
@@ -43,7 +35,7 @@ export interface ProxyProgram {
 export const HAPROXY: ProxyProgram = {
   name: 'HAProxy',
   packages: 'haproxy',
-  missing: () => (isInstalled('haproxy') ? undefined : 'the haproxy binary'),
+  isInstalled: () => isInstalled('haproxy'),
   config: (from, to, _pidFile, threads) => `global
   maxconn 4096
 ${threads === undefined ? '' : `  nbthread ${threads}\n`}defaults
@@ -70,8 +62,7 @@ const STREAM_MODULE = '/usr/lib/nginx/modules/ngx_stream_module.so'
 export const NGINX_STREAM: ProxyProgram = {
   name: 'nginx stream',
   packages: 'nginx-light libnginx-mod-stream',
-  missing: () =>
-    isInstalled('nginx') ? (existsSync(STREAM_MODULE) ? undefined : 'the nginx stream module') : 'the nginx binary',
+  isInstalled: () => isInstalled('nginx') && existsSync(STREAM_MODULE),
   config: (from, to, pidFile, threads) => `load_module ${STREAM_MODULE};
 worker_processes ${threads ?? 'auto'};
 pid ${pidFile};
@@ -96,78 +87,47 @@ ${to.map(({ address }) => `    server ${address};\n`).join('')}  }
 /** Pause before a killed proxy is started again: systemd's RestartSec, unless a unit says otherwise. */
 const RESTART_MS = 100
 const END_MS = 5_000
-const WORDS_MAX = 2_000
 
-/** A proxy on the balancer's host, under what a supervisor does: KILL ends all of it, and 100 ms later it is there again. */
-export class ProxySetup implements Setup {
-  readonly name: string
-  readonly lab: Lab
-  readonly addresses: readonly string[]
-  readonly forwarder = BALANCER
-  readonly settings: readonly string[]
-  readonly #program: ProxyProgram
-  #child: ChildProcess | undefined
-  #words = ''
+/** Writes a proxy's configuration and starts it. @param from the address and port on which it listens. Returns as `startService` does */
+export function startProxy(
+  lab: Lab,
+  node: string,
+  program: ProxyProgram,
+  from: string,
+  to: readonly ProxyServer[],
+  threads?: number,
+): () => string {
+  const file = join(labDirectory(lab.name), `proxy-${from}.conf`)
+  writeFileSync(file, program.config(from, to, `${file}.pid`, threads), { mode: 0o644 })
+  return startService(lab, node, program.argv(file))
+}
 
-  constructor(lab: Lab, program: ProxyProgram) {
-    this.name = program.name
-    this.lab = lab
-    this.addresses = [balancerAddress(lab)]
-    this.settings = program.settings
-    this.#program = program
-  }
-
-  async missing(): Promise<string | undefined> {
-    const missing = this.#program.missing()
-    return missing === undefined ? undefined : `not installed: apt-get install ${this.#program.packages}`
-  }
-
-  async start(signal: AbortSignal): Promise<void> {
-    await addAddress(this.lab)
-    this.#spawn()
-    await untilForwarding(this.lab, signal, () => `output of ${this.name}: ${this.#words.trim()}`)
-  }
-
-  async stop(): Promise<void> {
-    const child = this.#child
-    this.#child = undefined
-    if (child !== undefined && child.exitCode === null && child.signalCode === null) {
-      const ended = once(child, 'exit')
-      child.kill('SIGTERM')
-      await ended
-    }
-    await removeAddress(this.lab)
-  }
-
-  /** CPU time of all processes on the host, which has no others. */
-  cpuSeconds(): number {
-    return this.#processes().reduce((sum, { pid }) => sum + processSeconds(pid), 0)
-  }
-
-  /** Kills the proxy as systemd treats a unit whose main process has died: what is left of it is killed, too. */
-  readonly crash = async (): Promise<void> => {
-    const all = this.#processes()
-    for (const ref of all) send(ref, 'SIGKILL')
+/** A proxy on the balancer's host, which runs no other processes. */
+export function proxySetup(lab: Lab, program: ProxyProgram): Setup {
+  const from = `${onBalancer(lab).vip}:${SERVICE_PORT}`
+  const to = serversOf(lab).map(({ name, address }) => ({ name, address: `${address}:${SERVICE_PORT}` }))
+  const processes = () => processesInNamespaces([lab.namespace(BALANCER)])
+  // Like systemd, this signals all processes of the service.
+  const stop = async (signal: NodeJS.Signals): Promise<void> => {
+    const all = processes()
+    for (const ref of all) send(ref, signal)
     await waitForEnd(all, END_MS)
-    await sleep(RESTART_MS)
-    this.#spawn()
   }
-
-  #processes() {
-    return processesInNamespaces([this.lab.namespace(BALANCER)])
-  }
-
-  #spawn(): void {
-    const to = serversOf(this.lab).map(({ name, address }) => ({ name, address: `${address}:${SERVICE_PORT}` }))
-    const file = join(this.lab.paths(BALANCER).work, `${this.#program.name.replaceAll(' ', '-')}.conf`)
-    writeFileSync(file, this.#program.config(`${this.addresses[0]}:${SERVICE_PORT}`, to, `${file}.pid`), {
-      mode: 0o644,
-    })
-    const child = this.lab.spawnService(BALANCER, this.#program.argv(file))
-    child
-      .stderr!.setEncoding('utf8')
-      .on('data', (text: string) => (this.#words = (this.#words + text).slice(-WORDS_MAX)))
-    child.on('error', (error) => (this.#words += error.message))
-    this.#child = child
+  return {
+    name: program.name,
+    ...onBalancer(lab),
+    settings: program.settings,
+    missing: async () => (program.isInstalled() ? undefined : `not installed: apt-get install ${program.packages}`),
+    async start(scope) {
+      await addVip(scope, lab)
+      scope.defer(() => stop('SIGTERM'))
+      await untilForwarding(lab, from, scope.signal, startProxy(lab, BALANCER, program, from, to))
+    },
+    cpuSeconds: () => sum(processes(), ({ pid }) => processSeconds(pid)),
+    async crash() {
+      await stop('SIGKILL')
+      await sleep(RESTART_MS)
+      startProxy(lab, BALANCER, program, from, to)
+    },
   }
 }

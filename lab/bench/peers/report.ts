@@ -2,9 +2,11 @@
 import { OPEN_CONNECTIONS, type DeathResults, type DeathRun, PROBE_TIMEOUT_MS } from './failures.ts'
 import { type DeathKind, DEATHS, type Plan } from './plan.ts'
 import { KEPT_CONNECTIONS, type SpeedResults, type Visit } from './speed.ts'
+import { count, fixed, type Format } from '../format.ts'
 import type { Figure, Report, Section } from '../report.ts'
-import { median, summarize } from '../statistics.ts'
-import type { Panel } from '../../charts/draw.ts'
+import { median, medianInterval } from '../statistics.ts'
+import { type Columns, reportTable } from '../tables.ts'
+import type { ChartLine, Panel } from '../../charts/draw.ts'
 
 export interface PeersResults {
   readonly plan: Plan
@@ -36,20 +38,18 @@ function setupSection({ setups, absences }: SpeedResults): Section {
       'A result counts only if every server received its share of the traffic. The request counters of the ' +
         'servers verify this before the first run and in every run.',
     ],
-    table: {
-      columns: ['', 'configuration'],
-      rows: setups.map(({ name, settings }) => [
-        name,
+    table: reportTable(setups, {
+      '': ({ name }) => name,
+      configuration: ({ name, settings }) =>
         absences.find(({ setup }) => setup === name)?.reason ?? settings.join('; '),
-      ]),
-    },
+    }),
   }
 }
 
 function summaryOf({ speed, deaths }: PeersResults): string[] {
-  const ratios = speed.setups.flatMap(({ name }) => {
-    const ratio = name === 'direct' ? undefined : ratioToDirect(speed, name, 'perGet')
-    return ratio === undefined ? [] : [`${name} ${ratio.toFixed(2)}`]
+  const ratios = visitsBySetup(speed).flatMap((row) => {
+    const values = row.name === DIRECT ? undefined : versusDirect(row, perGet, ratio)
+    return values === undefined ? [] : [`${row.name} ${two(median(values))}`]
   })
   const killed = deaths.runs.filter(({ death }) => death === 'forwarder-killed')
   const lost = killed.map(({ setup, fates }) => `${setup} ${fates.broken + fates.still} of ${fates.living}`)
@@ -62,74 +62,64 @@ function summaryOf({ speed, deaths }: PeersResults): string[] {
 
 const DIRECT = 'direct'
 
-/** One figure of a visit, and what speaks against it. */
-interface Reading {
-  readonly value: number
-  readonly problems: readonly string[]
-}
-type Read = (visit: Visit) => Reading
+/** Extracts one figure from a visit, with the problems of the run that it comes from. */
+type Read = (visit: Visit) => { value: number; problems: readonly string[] }
 
 const perGet: Read = ({ perGet: { wrk, problems } }) => ({ value: wrk.requestsPerSecond, problems })
 const kept: Read = ({ kept: { wrk, problems } }) => ({ value: wrk.requestsPerSecond, problems })
-const latency =
-  (which: 'p50' | 'p90' | 'p99' | 'p999'): Read =>
-  ({ constant: { summary, problems } }) => ({ value: (summary.dueMs ?? summary.getMs)[which], problems })
 const machine: Read = ({ constant: { machineSeconds, problems } }) => ({ value: machineSeconds, problems })
-/** Processor time of that setup's own processes, whosever turn it was. */
-const own =
-  (setup: string): Read =>
-  ({ constant: { ownSeconds, problems } }) => ({ value: ownSeconds[setup] ?? NaN, problems })
 
-/** Figures of all rounds, by their number; undefined if one of them could not be verified, or there are none. */
-function roundsOf({ visits }: SpeedResults, setup: string, read: Read): Map<number, number> | undefined {
-  const here = visits.filter((visit) => visit.setup === setup)
-  if (here.length === 0 || here.some((visit) => read(visit).problems.length > 0)) return undefined
-  return new Map(here.map((visit) => [visit.round, read(visit).value]))
+function latency(percentile: 'p50' | 'p90' | 'p99' | 'p999'): Read {
+  return ({ constant: { summary, problems } }) => ({ value: (summary.dueMs ?? summary.getMs)[percentile], problems })
 }
 
-function valuesOf(results: SpeedResults, setup: string, read: Read): number[] | undefined {
-  const rounds = roundsOf(results, setup, read)
-  return rounds === undefined ? undefined : [...rounds.values()]
+/** CPU time of one setup's processes, also during the visits of other setups. */
+function processesOf(setup: string): Read {
+  return ({ constant: { ownSeconds, problems } }) => ({ value: ownSeconds[setup] ?? NaN, problems })
 }
 
-/** Compares a setup with the direct way round by round: what disturbs a round cancels. undefined if either has no figures. */
-function beside(
-  results: SpeedResults,
-  setup: string,
-  read: Read,
-  compare: (ours: number, direct: number) => number,
-): number[] | undefined {
-  const [ours, direct] = [roundsOf(results, setup, read), roundsOf(results, DIRECT, read)]
-  const compared = [...(ours ?? [])].flatMap(([round, value]) => {
-    const reference = direct?.get(round)
-    return reference === undefined ? [] : [compare(value, reference)]
-  })
-  return compared.length === 0 ? undefined : compared
+/** The visits of one setup, and those of the direct setup. */
+type SetupRow = { name: string } & Record<'visits' | 'direct', readonly Visit[]>
+
+function visitsBySetup({ setups, visits }: SpeedResults): SetupRow[] {
+  const of = (name: string): Visit[] => visits.filter(({ setup }) => setup === name)
+  return setups
+    .map(({ name }) => ({ name, visits: of(name), direct: of(DIRECT) }))
+    .filter((row) => row.visits.length > 0)
+}
+
+/** Returns one figure of each round, or undefined if any of these runs is invalid. */
+function valuesOf(visits: readonly Visit[], read: Read): number[] | undefined {
+  const readings = visits.map(read)
+  return readings.some(({ problems }) => problems.length > 0) ? undefined : readings.map(({ value }) => value)
+}
+
+/** Compares a setup with the direct setup, round by round. A setup that fails is absent from all later rounds. */
+function versusDirect({ visits, direct }: SetupRow, read: Read, compare: typeof ratio): number[] | undefined {
+  const [ours = [], reference = []] = [valuesOf(visits, read), valuesOf(direct, read)]
+  const values = ours.slice(0, reference.length).map((value, i) => compare(value, reference[i]!))
+  return values.length === 0 ? undefined : values
 }
 
 const ratio = (ours: number, direct: number): number => ours / direct
 const difference = (ours: number, direct: number): number => ours - direct
+const two = fixed(2)
+const signed: Format = (value) => `${value < 0 ? '−' : ''}${Math.abs(value).toFixed(3)}`
 
-function ratioToDirect(results: SpeedResults, setup: string, how: 'perGet' | 'kept'): number | undefined {
-  const ratios = beside(results, setup, how === 'perGet' ? perGet : kept, ratio)
-  return ratios === undefined ? undefined : median(ratios)
+function shown(values: readonly number[] | undefined, show: Format): string {
+  if (values === undefined) return 'refused'
+  if (values.some(Number.isNaN)) return '–'
+  const [middle, interval] = [show(median(values)), medianInterval(values)]
+  return interval === undefined ? middle : `${middle} (${show(interval.low)} to ${show(interval.high)})`
 }
-
-const NONE = 'refused'
-
-function shown(values: readonly number[] | undefined, show: (value: number) => string): string {
-  if (values === undefined) return NONE
-  const { median: middle, interval } = summarize(values)
-  return interval === undefined ? show(middle) : `${show(middle)} (${show(interval.low)} to ${show(interval.high)})`
-}
-
-const whole = (value: number): string => Math.round(value).toLocaleString('en-US')
-const two = (value: number): string => value.toFixed(2)
-const one = (value: number): string => value.toFixed(1)
 
 function speedSections(results: SpeedResults, rounds: number): Section[] {
-  const present = results.setups.filter(({ name }) => results.visits.some(({ setup }) => setup === name))
-  const names = present.map(({ name }) => name)
+  const rows = visitsBySetup(results)
+  const balancers = rows.filter(({ name }) => name !== DIRECT)
+  const throughput = (row: SetupRow, read: Read): string[] => [
+    shown(valuesOf(row.visits, read), count),
+    row.name === DIRECT ? '1' : shown(versusDirect(row, read, ratio), two),
+  ]
   const middles =
     `Medians of ${rounds} ${rounds === 1 ? 'round' : 'rounds'}, each with one run per ` +
     `setup${rounds < 6 ? '' : '; 95 % confidence interval in parentheses'}.`
@@ -141,43 +131,35 @@ function speedSections(results: SpeedResults, rounds: number): Section[] {
         'All hosts share the cores of one machine, and CPU is the bottleneck. The results therefore measure ' +
           'the total work per GET: CPU time used by a load balancer is not available to the servers. A load ' +
           'balancer on a dedicated machine would not slow the servers down until it saturates.',
-        ...refusals(results, names, 'a connection per GET', perGet),
-        ...refusals(results, names, 'keep-alive', kept),
+        ...refusals(rows, 'a connection per GET', perGet),
+        ...refusals(rows, 'keep-alive', kept),
       ],
       table: {
         columns: ['', 'GET/s, a connection per GET', '÷ direct', 'GET/s, keep-alive', '÷ direct', 'redirected by DPR'],
-        rows: names.map((name) => [
-          name,
-          shown(valuesOf(results, name, perGet), whole),
-          name === DIRECT ? '1' : shown(beside(results, name, perGet, ratio), two),
-          shown(valuesOf(results, name, kept), whole),
-          name === DIRECT ? '1' : shown(beside(results, name, kept, ratio), two),
-          redirected(results, name),
-        ]),
+        rows: rows.map((row) => [row.name, ...throughput(row, perGet), ...throughput(row, kept), redirected(row)]),
       },
-      ...(rounds > 1 ? { figures: [speedFigure(results, names)] } : {}),
+      ...(rounds > 1 ? { figures: [speedFigure(rows)] } : {}),
     },
     {
-      title: `Latency at ${whole(results.rate)} GET/s`,
+      title: `Latency at ${count(results.rate)} GET/s`,
       text: [
         'This rate is below a third of the maximum of the slowest setup, so no setup is saturated. Each GET ' +
           'uses a new connection. Latency is measured from the scheduled send time to the end of the response. ' +
           middles,
-        ...refusals(results, names, 'at a constant rate', machine),
+        ...refusals(rows, 'at a constant rate', machine),
       ],
-      table: {
-        columns: ['', 'p50, ms', 'p99, ms', 'p99.9, ms'],
-        rows: names.map((name) => [
-          name,
-          ...(['p50', 'p99', 'p999'] as const).map((which) => shown(valuesOf(results, name, latency(which)), two)),
-        ]),
-      },
-      figures: [latencyFigure(results, names)],
+      table: reportTable(rows, {
+        '': ({ name }) => name,
+        'p50, ms': ({ visits }) => shown(valuesOf(visits, latency('p50')), two),
+        'p99, ms': ({ visits }) => shown(valuesOf(visits, latency('p99')), two),
+        'p99.9, ms': ({ visits }) => shown(valuesOf(visits, latency('p999')), two),
+      }),
+      figures: [latencyFigure(rows, results.rate)],
     },
     {
       title: 'CPU time',
       text: [
-        `CPU seconds per 1,000 GETs at ${whole(results.rate)} GET/s. ${middles}`,
+        `CPU seconds per 1,000 GETs at ${count(results.rate)} GET/s. ${middles}`,
         '“Whole machine” is all non-idle CPU time, minus that of the direct setup in the same round. It is the ' +
           'total cost of the load balancer, including softirqs and the extra work that an additional hop or ' +
           'connection causes on the client, router and servers.',
@@ -185,54 +167,39 @@ function speedSections(results: SpeedResults, rounds: number): Section[] {
           'usage during the direct run. nftables, IPVS and the eBPF datapath of DPR run in softirqs. No process ' +
           'is charged for that time, so it appears only in the first column.',
       ],
-      table: {
-        columns: ['', 'whole machine, above direct', 'balancer processes'],
-        rows: names
-          .filter((name) => name !== DIRECT)
-          .map((name) => [
-            name,
-            shown(beside(results, name, machine, difference), signed),
-            ownShown(beside(results, name, own(name), difference)),
-          ]),
-      },
+      table: reportTable(balancers, {
+        '': ({ name }) => name,
+        'whole machine, above direct': (row) => shown(versusDirect(row, machine, difference), signed),
+        'balancer processes': (row) => shown(versusDirect(row, processesOf(row.name), difference), signed),
+      }),
     },
   ]
 }
 
-const signed = (value: number): string => `${value < 0 ? '−' : ''}${Math.abs(value).toFixed(3)}`
-
-function ownShown(values: readonly number[] | undefined): string {
-  if (values === undefined) return NONE
-  return values.some(Number.isNaN) ? '–' : shown(values, signed)
+function redirected({ visits }: SetupRow): string {
+  const shares = visits.flatMap((visit) => visit.perGet.redirected ?? [])
+  return shares.length === 0 ? '–' : fixed(1, '%', 100)(median(shares))
 }
 
-function redirected({ visits }: SpeedResults, setup: string): string {
-  const shares = visits.flatMap((visit) => (visit.setup === setup ? (visit.perGet.redirected ?? []) : []))
-  return shares.length === 0 ? '–' : `${one(median(shares) * 100)} %`
-}
-
-/** Sentences on what could not be verified, and why. */
-function refusals({ visits }: SpeedResults, names: readonly string[], what: string, read: Read): string[] {
-  return names.flatMap((name) => {
-    const problems = visits.filter(({ setup }) => setup === name).flatMap((visit) => read(visit).problems)
-    return problems.length === 0 ? [] : [`No result for ${name}, ${what}: ${[...new Set(problems)].join('; ')}.`]
+/** Returns one sentence for each setup with invalid runs. */
+function refusals(rows: readonly SetupRow[], what: string, read: Read): string[] {
+  return rows.flatMap(({ name, visits }) => {
+    const problems = [...new Set(visits.flatMap((visit) => read(visit).problems))]
+    return problems.length === 0 ? [] : [`No result for ${name}, ${what}: ${problems.join('; ')}.`]
   })
 }
 
-function speedFigure({ visits }: SpeedResults, names: readonly string[]): Figure {
-  const panel = (title: string, read: Read) => ({
-    title,
-    x: { name: 'round', min: 1 },
-    y: { name: 'GET/s' },
-    lines: names.map((name) => ({
-      name,
-      symbols: true,
-      dashed: name === DIRECT,
-      points: visits
-        .filter((visit) => visit.setup === name && read(visit).problems.length === 0)
-        .map((visit) => [visit.round, read(visit).value] as const),
-    })),
-  })
+function lineOf(name: string, points: ChartLine['points']): ChartLine {
+  return { name, points, symbols: true, dashed: name === DIRECT }
+}
+
+function speedFigure(rows: readonly SetupRow[]): Figure {
+  const panel = (title: string, read: Read): Panel => {
+    const pointOf = (visit: Visit) =>
+      read(visit).problems.length > 0 ? [] : [[visit.round, read(visit).value] as const]
+    const lines = rows.map(({ name, visits }) => lineOf(name, visits.flatMap(pointOf)))
+    return { title, x: { name: 'round', min: 1 }, y: { name: 'GET/s' }, lines }
+  }
   return {
     file: 'speed',
     caption: 'GET/s in each round. A consistent order of the lines is more meaningful than any single point.',
@@ -248,24 +215,17 @@ const PERCENTILES = [
   [1_000, 'p999'],
 ] as const
 
-function latencyFigure(results: SpeedResults, names: readonly string[]): Figure {
+function latencyFigure(rows: readonly SetupRow[], rate: number): Figure {
+  const lines = rows.flatMap(({ name, visits }) => {
+    if (valuesOf(visits, machine) === undefined) return []
+    const points = PERCENTILES.map(([oneIn, which]) => [oneIn, median(valuesOf(visits, latency(which))!)] as const)
+    return [lineOf(name, points)]
+  })
+  const [x, y] = ['1 in N GETs takes longer', 'latency, ms'].map((name) => ({ name, log: true }))
   return {
     file: 'latency',
     caption: 'Median, 90th, 99th and 99.9th percentile of GET latency.',
-    panels: [
-      {
-        title: `At ${whole(results.rate)} GET/s`,
-        x: { name: '1 in N GETs takes longer', log: true },
-        y: { name: 'latency, ms', log: true },
-        lines: names.flatMap((name) => {
-          const points = PERCENTILES.flatMap(([oneOf, which]) => {
-            const values = valuesOf(results, name, latency(which))
-            return values === undefined ? [] : [[oneOf, median(values)] as const]
-          })
-          return points.length === 0 ? [] : [{ name, symbols: true, dashed: name === DIRECT, points }]
-        }),
-      },
-    ],
+    panels: [{ title: `At ${count(rate)} GET/s`, x: x!, y: y!, lines }],
   }
 }
 
@@ -314,7 +274,7 @@ function deathSections({ runs, failures }: DeathResults, plan: Plan): Section[] 
     return {
       title: titleOf(death),
       text: [...WORDS[death], ...missing.map(({ setup, reason }) => `No results for ${setup}: ${reason}.`)],
-      table: { columns: COLUMNS, rows: here.map(rowOf) },
+      table: reportTable(here, FAILURE_COLUMNS),
     }
   })
   const [first, ...others] = sections
@@ -331,35 +291,27 @@ function deathSections({ runs, failures }: DeathResults, plan: Plan): Section[] 
   return [{ ...first, text: [intro, ...first.text], figures: [figure] }, ...others]
 }
 
-const COLUMNS = [
-  '',
-  'lost connections to healthy servers',
-  'longest stall of surviving connections',
-  'new connections recover after',
-  'clients of the failed server notified after',
-]
+const never = ({ watchedMs }: DeathRun): string => `not within ${watchedMs / 1_000} s`
 
-function rowOf({ setup, death, fates, recovery, watchedMs }: DeathRun): string[] {
-  const { living, broken, still, pauseMs, orphaned, told, toldMs } = fates
-  const lost = broken + still
-  const how = still === 0 ? 'closed' : broken === 0 ? 'stalled' : `${still} of them stalled`
-  const never = `not within ${watchedMs / 1_000} s`
-  return [
-    setup,
-    lost === 0 ? `0 of ${living}` : `${lost} of ${living}, ${how}`,
-    lost === living ? '–' : pauseMs === 0 ? 'none' : seconds(pauseMs),
-    recovery.afterMs !== null ? seconds(recovery.afterMs) : neverAgain(death, recovery.failingInTheEnd, never),
-    orphaned === 0
-      ? '–'
-      : told === 0
-        ? never
-        : `${seconds(toldMs)}${told < orphaned ? `, ${told} of ${orphaned}` : ''}`,
-  ]
-}
-
-function neverAgain(death: DeathKind, failing: number, never: string): string {
-  if (failing < 1) return `${never}: ${Math.round(failing * 100)} % still fail`
-  return death === 'forwarder-cut' ? `${never}: needs a second balancer` : never
+const FAILURE_COLUMNS: Columns<DeathRun> = {
+  '': ({ setup }) => setup,
+  'lost connections to healthy servers'({ fates: { living, broken, still } }) {
+    const how = still === 0 ? 'closed' : broken === 0 ? 'stalled' : `${still} of them stalled`
+    return broken + still === 0 ? `0 of ${living}` : `${broken + still} of ${living}, ${how}`
+  },
+  'longest stall of surviving connections': ({ fates: { living, broken, still, pauseMs } }) =>
+    broken + still === living ? '–' : pauseMs === 0 ? 'none' : seconds(pauseMs),
+  'new connections recover after'(run) {
+    const { afterMs, failingInTheEnd } = run.recovery
+    if (afterMs !== null) return seconds(afterMs)
+    if (failingInTheEnd < 1) return `${never(run)}: ${Math.round(failingInTheEnd * 100)} % still fail`
+    return run.death === 'forwarder-cut' ? `${never(run)}: needs a second balancer` : never(run)
+  },
+  'clients of the failed server notified after'(run) {
+    const { orphaned, told, toldMs } = run.fates
+    if (told === 0) return orphaned === 0 ? '–' : never(run)
+    return `${seconds(toldMs)}${told < orphaned ? `, ${told} of ${orphaned}` : ''}`
+  },
 }
 
 function seconds(ms: number): string {

@@ -6,42 +6,38 @@
 import { writeFileSync } from 'node:fs'
 import { cpus } from 'node:os'
 import { join } from 'node:path'
-import { setTimeout as sleep } from 'node:timers/promises'
-import { TICKS_PER_SECOND } from '../kernel-counts.ts'
-import { cpuTime } from '../machine.ts'
 import { setupsOf } from './labs.ts'
 import { LOOK_SECONDS, type Plan, visitSeconds } from './plan.ts'
 import { SERVERS, serversOf, type Setup } from './setup.ts'
+import { inRoundOrder } from '../compare.ts'
+import { pauseRun, scoped } from '../context.ts'
+import { type Served, servedSoFar, wrkErrors } from '../hosts/workloads.ts'
+import { TICKS_PER_SECOND } from '../kernel-counts.ts'
+import { runWorkload } from '../labs.ts'
+import { cpuTime } from '../machine.ts'
 import type { BenchContext } from '../run-bench.ts'
+import { difference, sum } from '../statistics.ts'
+import { failedChecks } from '../tables.ts'
 import { describeError } from '../../errors.ts'
 import type { Lab } from '../../lab.ts'
-import { startLoad } from '../../load/clients.ts'
-import type { WorkSummary } from '../../load/work.ts'
 import { runWrk, type WrkResult } from '../../load/tools.ts'
-import { unlessEnded } from '../../waiting.ts'
+import type { WorkSummary } from '../../load/work.ts'
 
-/** One turn of one setup. */
-export interface Visit {
+/** The three runs of one setup in one round. */
+export interface Visit extends Record<'perGet' | 'kept', Awaited<ReturnType<typeof runFast>>> {
   readonly setup: string
   readonly round: number
-  readonly perGet: WrkRun
-  readonly kept: WrkRun
-  readonly constant: ConstantRun
-}
-
-interface Absence {
-  readonly setup: string
-  /** Reason why there are no figures: the setup is not here, or did not do what it should. */
-  readonly reason: string
+  readonly constant: Awaited<ReturnType<typeof runConstant>>
 }
 
 export interface SpeedResults {
-  /** All setups, in the order of the tables, and how each is set up. */
-  readonly setups: readonly { readonly name: string; readonly settings: readonly string[] }[]
-  /** The constant rate, GET/s. */
+  /** All setups, in the order of the tables. */
+  readonly setups: readonly Pick<Setup, 'name' | 'settings'>[]
+  /** The constant rate, in GET/s. */
   readonly rate: number
-  readonly visits: readonly Visit[]
-  readonly absences: readonly Absence[]
+  readonly visits: Visit[]
+  /** Setups that are unavailable or that failed. */
+  readonly absences: { setup: string; reason: string }[]
 }
 
 /** Share of what the slowest can do, which is asked of all: so nobody is near its limit. */
@@ -56,26 +52,24 @@ export function constantRate(slowestPerS: number): number {
 
 export async function measureSpeed(context: BenchContext, plan: Plan, labs: readonly Lab[]): Promise<SpeedResults> {
   const { progress, signal } = context
-  const absences: Absence[] = []
+  const absences: SpeedResults['absences'] = []
   const visits: Visit[] = []
   const isHere = ({ name }: Setup): boolean => absences.every(({ setup }) => setup !== name)
   /** Starts a setup and works with it. Whoever fails once is left out from then on. */
   const attempt = async (setup: Setup, work: () => Promise<unknown>): Promise<void> => {
     if (!isHere(setup)) return
-    try {
-      await setup.start(signal)
+    await scoped(context, async (scope) => {
+      await setup.start?.(scope)
       await work()
-    } catch (error) {
+    }).catch((error: unknown) => {
       signal.throwIfAborted()
       absences.push({ setup: setup.name, reason: `failed: ${describeError(error)}` })
-    } finally {
-      await setup.stop()
-    }
+    })
   }
   const setups = labs.flatMap(setupsOf)
   let slowestPerS = Infinity
   for (const setup of setups) {
-    const reason = await setup.missing()
+    const reason = await setup.missing?.()
     if (reason !== undefined) absences.push({ setup: setup.name, reason })
     progress.say(`${setup.name}: verifying that every server gets its share`)
     await attempt(setup, async () => (slowestPerS = Math.min(slowestPerS, await look(setup, signal))))
@@ -84,9 +78,7 @@ export async function measureSpeed(context: BenchContext, plan: Plan, labs: read
   const here = setups.filter(isHere)
   const rate = constantRate(slowestPerS)
   for (let round = 1; round <= plan.rounds; round++) {
-    // Each round begins with another setup.
-    const first = round % here.length
-    for (const setup of [...here.slice(first), ...here.slice(0, first)]) {
+    for (const setup of inRoundOrder(here, round)) {
       progress.say(`${setup.name}: GETs, round ${round} of ${plan.rounds}`)
       await attempt(setup, async () => {
         const perGet = await runFast(setup, true, plan.fastSeconds, signal)
@@ -117,47 +109,28 @@ async function look(setup: Setup, signal: AbortSignal): Promise<number> {
 const THREADS = SERVERS
 export const KEPT_CONNECTIONS = 17 * THREADS
 
-interface WrkRun {
-  readonly wrk: WrkResult
-  /** Counts of the servers themselves. */
-  readonly served: Readonly<Record<string, Served>>
-  /** Share of connections that DPR sent on; undefined for the others. */
-  readonly redirected: number | undefined
-  readonly problems: readonly string[]
-}
-
-interface ConstantRun {
-  readonly summary: WorkSummary
-  /** Processor seconds per 1,000 GETs: of the whole machine, and of everybody's own processes, whosever turn it was. */
-  readonly machineSeconds: number
-  readonly ownSeconds: Readonly<Record<string, number>>
-  readonly problems: readonly string[]
-}
-
-/** Makes GETs as fast as they go. */
-export async function runFast(
-  setup: Setup,
-  connectionPerGet: boolean,
-  seconds: number,
-  signal: AbortSignal,
-): Promise<WrkRun> {
+/** Measures the maximum GET/s. The result includes the servers' own counts, and the share that DPR redirected. */
+export async function runFast(setup: Setup, connectionPerGet: boolean, seconds: number, signal: AbortSignal) {
   const { lab, addresses } = setup
   const script = join(lab.paths(serversOf(lab)[0]!.name).directory, 'addresses.lua')
   writeFileSync(script, addressesScript(addresses), { mode: 0o644 })
   const close = connectionPerGet ? ['-H', 'Connection: close'] : []
-  const before = await servedSoFar(lab)
-  const witness = await setup.watch?.()
+  const before = await servedSoFar(lab, serversOf(lab))
+  const checkPath = await setup.watch?.()
   const args = [`-t${THREADS}`, `-c${KEPT_CONNECTIONS}`, '-s', script, ...close]
   const wrk = await runWrk(lab, `http://${addresses[0]}/`, seconds, args, signal)
-  const went = await witness?.(connectionPerGet ? wrk.requests : KEPT_CONNECTIONS)
-  const after = await servedSoFar(lab)
-  const served = Object.fromEntries(Object.keys(after).map((host) => [host, grown(before[host]!, after[host]!)]))
-  const problems = [...wrkProblems(wrk, served, KEPT_CONNECTIONS), ...(went?.problems ?? [])]
-  return { wrk, served, redirected: went?.redirected, problems }
+  const path = await checkPath?.(connectionPerGet ? wrk.requests : KEPT_CONNECTIONS)
+  const served: Record<string, Served> = {}
+  for (const [host, after] of Object.entries(await servedSoFar(lab, serversOf(lab)))) {
+    // Reading the counters is also one connection and one request.
+    served[host] = difference({ connections: 1, requests: 1 }, difference(before[host]!, after))
+  }
+  const problems = [...wrkProblems(wrk, served, KEPT_CONNECTIONS), ...(path?.problems ?? [])]
+  return { wrk, served, redirected: path?.redirected, problems }
 }
 
 /** Script for wrk, which knows one URL; its threads may have an address each (wrk's SCRIPTING, "setup"). */
-export function addressesScript(addresses: readonly string[]): string {
+function addressesScript(addresses: readonly string[]): string {
   return `local addresses = { ${addresses.map((address) => `"${address}"`).join(', ')} }
 local threads = 0
 function setup(thread)
@@ -167,91 +140,41 @@ end
 `
 }
 
-/** Growth of a server's counts without the question for them, which is a connection and a request as well. */
-function grown(from: Served, to: Served): Served {
-  return { connections: to.connections - from.connections - 1, requests: to.requests - from.requests - 1 }
-}
-
-async function servedSoFar(lab: Lab): Promise<Record<string, Served>> {
-  const servers = serversOf(lab)
-  const urls = servers.map(({ address }) => `http://${address}/status`)
-  const { code, stdout, stderr } = await lab.exec('client', ['curl', '-sS', '-m', '5', ...urls])
-  if (code !== 0) throw new Error(`cannot read the request counters of the servers: ${stderr.trim()}`)
-  const counts = parseServed(stdout)
-  return Object.fromEntries(servers.map(({ name }, i) => [name, counts[i]!]))
-}
-
 const WARM_UP_S = 1
 /** Time for the generator to start, beyond its warm-up; processor time is read within the time that it measures. */
 const START_S = 1
 
 /**
- * Makes GETs at a constant rate, a new connection for each, and reads what they cost.
- * @param everybody setups whose processes may be at work, though it is not their turn
+ * Sends GETs at a constant rate, each on a new connection, and measures CPU seconds per 1,000 GETs.
+ * @param all the setups whose processes are measured, including the idle ones
  */
-async function runConstant(
-  setup: Setup,
-  everybody: readonly Setup[],
-  rate: number,
-  seconds: number,
-  signal: AbortSignal,
-): Promise<ConstantRun> {
+async function runConstant(setup: Setup, all: readonly Setup[], rate: number, seconds: number, signal: AbortSignal) {
   const urls = setup.addresses.flatMap((address) => ['--url', `http://${address}`])
-  const numbers = [
-    '--rate',
-    rate,
-    '--warm-up-s',
-    WARM_UP_S,
-    '--duration-s',
-    seconds + 2 * START_S,
-    '--timeout-ms',
-    5_000,
-  ]
-  const summaries: WorkSummary[] = []
-  const load = startLoad(setup.lab, ['get', ...urls, ...numbers.map(String)], (line) => {
-    if (line.type === 'work-summary') summaries.push(line)
-  })
-  try {
-    await sleep((WARM_UP_S + START_S) * 1_000, undefined, { signal })
-    const from = processorSeconds(everybody)
-    await sleep(seconds * 1_000, undefined, { signal })
-    const to = processorSeconds(everybody)
-    await unlessEnded(signal, load.done)
-    const summary = summaries[0]
-    if (summary === undefined) throw new Error('the load generator exited without a summary')
-    const thousands = (summary.achievedPerS * (to.atS - from.atS)) / 1_000
-    return {
-      summary,
-      machineSeconds: (to.machine - from.machine) / thousands,
-      ownSeconds: Object.fromEntries(
-        Object.entries(to.own).map(([name, seconds]) => [name, (seconds - from.own[name]!) / thousands]),
-      ),
-      problems: constantProblems(
-        summary,
-        rate,
-        serversOf(setup.lab).map(({ name }) => name),
-      ),
-    }
-  } finally {
-    await load.stop(0)
+  const duration = seconds + 2 * START_S
+  const options = `--rate ${rate} --warm-up-s ${WARM_UP_S} --duration-s ${duration} --timeout-ms 5000`.split(' ')
+  const readCpuAfter = (waitS: number) => pauseRun({ signal }, waitS * 1_000).then(() => cpuSeconds(all))
+  const measureCpu = async () => difference(await readCpuAfter(WARM_UP_S + START_S), await readCpuAfter(seconds))
+  const load = runWorkload({ signal }, setup.lab, ['get', ...urls, ...options], WARM_UP_S + duration)
+  const [summary, { elapsed, machine, ...own }] = await Promise.all([load, measureCpu()])
+  const thousands = (summary.achievedPerS * elapsed) / 1_000
+  const servers = serversOf(setup.lab).map(({ name }) => name)
+  return {
+    summary,
+    machineSeconds: machine / thousands,
+    ownSeconds: Object.fromEntries(Object.entries<number>(own).map(([name, used]) => [name, used / thousands])),
+    problems: constantProblems(summary, rate, servers),
   }
 }
 
 /**
- * Processor time so far. That of the machine is all the time in which processors were not idle, which the kernel knows exactly;
- * user, system and softirq time it only samples.
+ * Returns the CPU time of the machine, and that of each setup's processes under the setup's name. The machine's time is
+ * derived from the idle time, which the kernel knows exactly. It only samples user, system and softirq time.
  */
-function processorSeconds(everybody: readonly Setup[]): { atS: number; machine: number; own: Record<string, number> } {
-  const own = Object.fromEntries(
-    everybody.flatMap((setup) => {
-      const seconds = setup.cpuSeconds()
-      return seconds === null ? [] : [[setup.name, seconds]]
-    }),
-  )
-  const atS = performance.now() / 1_000
+function cpuSeconds(setups: readonly Setup[]): { elapsed: number; machine: number } {
+  const own = setups.flatMap((setup) => (setup.cpuSeconds ? [[setup.name, setup.cpuSeconds()] as const] : []))
+  const elapsed = performance.now() / 1_000
   const { total, busy } = cpuTime()
-  const idle = (total - busy) / TICKS_PER_SECOND
-  return { atS, machine: atS * cpus().length - idle, own }
+  return { ...Object.fromEntries(own), elapsed, machine: elapsed * cpus().length - (total - busy) / TICKS_PER_SECOND }
 }
 
 /** Smallest part that a server must get, as a share of its due, or it got none: a few kept connections scatter. */
@@ -261,23 +184,9 @@ const UNHEARD_FOR_EACH = 2
 /** Smallest share of the constant rate that must be achieved. */
 const ACHIEVED_MIN = 0.97
 
-/** Counts of a server since it began, or in a run. */
-interface Served {
-  readonly connections: number
-  readonly requests: number
-}
-
-/** Counts of each server, from the pages of nginx's `stub_status` one after the other: accepts, handled, requests. */
-export function parseServed(pages: string): Served[] {
-  return [...pages.matchAll(/^ (\d+) \d+ (\d+) $/gm)].map(([, connections, requests]) => ({
-    connections: Number(connections),
-    requests: Number(requests),
-  }))
-}
-
 /** Reasons why servers did not share the connections; `connections` by the server that accepted them. */
 function sharingProblems(connections: Readonly<Record<string, number>>, servers: readonly string[]): string[] {
-  const all = sum(Object.values(connections))
+  const all = sum(Object.values(connections), Number)
   const part = all / servers.length
   const idle = servers.filter((server) => (connections[server] ?? 0) < part * PART_MIN)
   const outsiders = Object.keys(connections).filter((host) => !servers.includes(host))
@@ -293,25 +202,20 @@ function sharingProblems(connections: Readonly<Record<string, number>>, servers:
  */
 export function wrkProblems(wrk: WrkResult, served: Readonly<Record<string, Served>>, connections: number): string[] {
   const accepted = Object.fromEntries(Object.entries(served).map(([host, one]) => [host, one.connections]))
-  const problems = sharingProblems(accepted, Object.keys(served))
-  const all = sum(Object.values(served).map(({ requests }) => requests))
-  if (wrk.requests === 0) problems.push('no request got a response')
-  if (wrk.socketErrors > 0) problems.push(`wrk had ${wrk.socketErrors} socket errors`)
-  if (wrk.badAnswers > 0) problems.push(`${wrk.badAnswers} responses were neither 2xx nor 3xx`)
-  if (all < wrk.requests || all > wrk.requests + UNHEARD_FOR_EACH * connections) {
-    problems.push(`the servers counted ${all} requests, but wrk counted ${wrk.requests} responses`)
-  }
-  return problems
+  const all = sum(Object.values(served), ({ requests }) => requests)
+  const isMiscounted = all < wrk.requests || all > wrk.requests + UNHEARD_FOR_EACH * connections
+  return failedChecks(
+    ...sharingProblems(accepted, Object.keys(served)),
+    ...wrkErrors(wrk),
+    isMiscounted && `the servers counted ${all} requests, but wrk counted ${wrk.requests} responses`,
+  )
 }
 
 export function constantProblems(summary: WorkSummary, rate: number, servers: readonly string[]): string[] {
-  const problems = sharingProblems(summary.byHost, servers)
-  const { achievedPerS, failed, errors } = summary
-  if (failed > 0) problems.push(`${failed} GETs failed: ${JSON.stringify(errors)}`)
-  if (achievedPerS < rate * ACHIEVED_MIN) problems.push(`${Math.round(achievedPerS)} of ${rate} GET/s were achieved`)
-  return problems
-}
-
-function sum(values: readonly number[]): number {
-  return values.reduce((total, value) => total + value, 0)
+  const { byHost, achievedPerS, failed, errors } = summary
+  return failedChecks(
+    ...sharingProblems(byHost, servers),
+    failed > 0 && `${failed} GETs failed: ${JSON.stringify(errors)}`,
+    achievedPerS < rate * ACHIEVED_MIN && `${Math.round(achievedPerS)} of ${rate} GET/s were achieved`,
+  )
 }

@@ -54,14 +54,6 @@ describe('real hosts', () => {
     expect(rowsOf(reportOf(change), 0)[0]!.slice(-3)).toEqual([ratio, '≤ 1.25', verdict])
   })
 
-  test('the details have p50, p99, failed requests and the share redirected', () => {
-    expect(rowsOf(reportOf({}), 1).map((row) => row.slice(1))).toEqual([
-      ['DPR', '1000', '80 ms', '110 ms', '0 (0.0 %)', '18 %'],
-      ['HAProxy leastconn', '1000', '80 ms', '100 ms', '0 (0.0 %)', '–'],
-      ['DNS round robin', '1000', '80 ms', '≥ 5,000 ms', '240 (24 %)', '–'],
-    ])
-  })
-
   test('without HAProxy the report says so, and keeps the other columns and bars', () => {
     const report = reportOf({ haproxy: undefined })
     expect(report.summary[0]).toContain('HAProxy is not installed')

@@ -16,7 +16,7 @@ describe('a test run', () => {
     expect(runs.run('dpr_xdp', name, PACKETS)).toBeGreaterThan(0)
   })
 
-  it('measures new flows', () => expect(runs.runSyns('dpr_xdp', 2)).toBeGreaterThan(0))
+  it('measures new flows', () => expect(runs.runSyns('dpr_xdp')).toBeGreaterThan(0))
 
   it.each([4, 6] as const)('measures local IPv%i packets', (family) =>
     expect(runs.runLocal(family, PACKETS)).toBeGreaterThan(0),

@@ -2,29 +2,27 @@
  * Runs every compared setup on real hosts, and checks with the servers' counters that connections reach every server.
  */
 import { describe, expect, test } from 'vitest'
-import { type Ground, setupsOf, withLabs } from '../../../../lab/bench/peers/labs.ts'
+import { scoped } from '../../../../lab/bench/context.ts'
+import { type Ground, openGround, setupsOf } from '../../../../lab/bench/peers/labs.ts'
 import { runFast } from '../../../../lab/bench/peers/speed.ts'
-import type { BenchContext } from '../../../../lab/bench/run-bench.ts'
 import { NGINX_SERVER } from '../../../../lab/server/nginx.ts'
 import { uniqueName } from '../../labs.ts'
 
 const signal = new AbortController().signal
 const silent = { begin: () => undefined, say: () => undefined, advance: () => undefined }
-const context: BenchContext = { seed: 1, quick: true, signal, lab: uniqueName(), progress: silent }
+const context = { seed: 1, quick: true, signal, lab: uniqueName(), progress: silent }
 
-/** Problems of each set-up by its name: what speaks against it, why it cannot run on this machine, or nothing. */
-async function look(ground: Ground): Promise<Record<string, string[]>> {
-  return withLabs(context, [ground], NGINX_SERVER, async (labs) => {
+/** Returns the problems of each setup, or the reason why it cannot run on this machine. */
+function look(ground: Ground): Promise<Record<string, string[]>> {
+  return scoped(context, async (labScope) => {
     const found: Record<string, string[]> = {}
-    for (const setup of labs.flatMap(setupsOf)) {
-      const missing = await setup.missing()
-      if (missing !== undefined) {
-        found[setup.name] = [missing]
-        continue
-      }
-      await setup.start(signal)
-      found[setup.name] = [...(await runFast(setup, true, 1, signal)).problems]
-      await setup.stop()
+    for (const setup of setupsOf(await openGround(labScope, ground, NGINX_SERVER))) {
+      const missing = await setup.missing?.()
+      found[setup.name] = await scoped(context, async (scope) => {
+        if (missing !== undefined) return [missing]
+        await setup.start?.(scope)
+        return (await runFast(setup, true, 1, signal)).problems
+      })
     }
     return found
   })
