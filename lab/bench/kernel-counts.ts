@@ -50,11 +50,8 @@ export function programSeconds(pid: number, stat = readFileSync(`/proc/${pid}/st
   return (Number(fields[13]) + Number(fields[14])) / TICKS_PER_SECOND
 }
 
-/** Time on a core, and time of waiting for one, ms. */
-interface SchedulerTimes {
-  ranMs: number
-  waitedMs: number
-}
+/** Time on a core, and time in the run queue. */
+type SchedulerTimes = Record<'ranMs' | 'waitedMs', number>
 
 /** Reads the scheduler's statistics, which count in ns. @param directory in /proc, of a thread */
 export function schedulerTimes(directory: string): SchedulerTimes {

@@ -54,10 +54,12 @@ export async function runWorkload({ signal }: Abortable, lab: Lab, args: readonl
     if (line.type === 'work-summary') summary = line
   })
   const timer = setTimeout(() => void load.stop(0), seconds * 1_000 + OVERTIME_MS)
-  await unlessEnded(signal, load.done).finally(() => {
+  try {
+    await unlessEnded(signal, load.done)
+  } finally {
     clearTimeout(timer)
-    return load.stop(0)
-  })
+    await load.stop(0)
+  }
   if (summary === undefined) throw new Error(`the load generator did not finish in time: ${args.join(' ')}`)
   return summary
 }

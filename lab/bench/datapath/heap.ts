@@ -61,9 +61,8 @@ function heapProblems({ readings, from, to }: HeapRaw): string[] {
   const [forwarded, delivered] = [to.packetsMac - from.packetsMac, to.packetsLocal - from.packetsLocal]
   return failedChecks(
     ...(['main', 'worker'] as const).map((isolate) => {
-      const kept = readings.filter(
-        ({ [isolate]: heap }) => heap.plantedBytes - heap.usedBytes < PLANTED_BYTES_MIN,
-      ).length
+      const heaps = readings.map((reading) => reading[isolate])
+      const kept = heaps.filter((heap) => heap.plantedBytes - heap.usedBytes < PLANTED_BYTES_MIN).length
       return kept > 0 && `${kept} garbage collections in the ${isolate} isolate did not free the test allocation`
     }),
     forwarded < PACKETS_MIN && `only ${forwarded} packets were forwarded`,

@@ -15,8 +15,9 @@ import { interleave } from '../compare.ts'
 import type { RunContext, Scope } from '../context.ts'
 import { count, percent, perSecond } from '../format.ts'
 import { type BenchResult, failedChecks, type Metric, RATIO_COLUMNS, ratioRow, tableOf } from '../tables.ts'
-import { isInstalled } from '../../command.ts'
+import { describeError } from '../../errors.ts'
 
+const COMPILER = 'cc'
 const FLOWS = 1_000
 const SPECS: readonly Omit<AloneSpec, 'windowMs'>[] = [
   ...(['mac', 'ipip', 'local'] as const).flatMap((mode) => [1, FLOWS].map((flows) => ({ mode, flows }))),
@@ -52,8 +53,7 @@ export async function bench(context: RunContext): Promise<BenchResult> {
     cells.push(await measure(spec, false))
     context.say(`  ${nameOf(spec)}: ${showRate(cells.at(-1)!)}`)
   }
-  // Without a compiler, only the comparison is missing.
-  const program = isInstalled('cc') ? compileReference(context) : undefined
+  const { program, problems } = compileReference(context)
   const runners = {
     local: () => measure({ mode: 'local', flows: FLOWS }),
     mac: () => measure({ mode: 'mac', flows: FLOWS }),
@@ -61,16 +61,20 @@ export async function bench(context: RunContext): Promise<BenchResult> {
   }
   const rounds = program === undefined ? 0 : context.options.pairs
   const pairs = await interleave(context, runners, { name: 'datapath and C program', show: showRate, rounds })
-  return { sections: [ratesTable(cells), pairsTable(pairs)], raw: { cells, pairs } }
+  return { sections: [ratesTable(cells), pairsTable(pairs, problems)], raw: { cells, pairs } }
 }
 
-/** Compiles reference.c into a directory that is removed when the scope ends. @returns the program's path */
-export function compileReference({ defer }: Pick<Scope, 'defer'>): string {
+/** Compiles reference.c into a directory that is removed when the scope ends. Without it, the other figures remain. */
+export function compileReference({ defer }: Pick<Scope, 'defer'>): { program?: string; problems?: string[] } {
   const directory = mkdtempSync(join(tmpdir(), 'dpr-bench-'))
   const [program, source] = [join(directory, 'reference'), join(import.meta.dirname, 'reference.c')]
   defer(() => rmSync(directory, { recursive: true, force: true }))
-  execFileSync('cc', ['-O2', '-Wall', '-Wextra', '-Werror', '-o', program, source], { stdio: 'pipe' })
-  return program
+  try {
+    execFileSync(COMPILER, ['-O2', '-Wall', '-Wextra', '-Werror', '-o', program, source], { stdio: 'pipe' })
+    return { program }
+  } catch (error) {
+    return { problems: [`${describeError(error)}; on Debian, install the packages gcc and libc6-dev`] }
+  }
 }
 
 function nameOf({ mode, flows, clients, workers = 1 }: (typeof SPECS)[number]): string {
@@ -110,21 +114,20 @@ const PER_CPU_SECOND: Metric<Measured> = {
   show: (rate) => `${count(1e9 / rate)} ns`,
 }
 
-export function pairsTable({ local, mac, C }: Record<'local' | 'mac' | 'C', Measured[]>) {
+export function pairsTable({ local, mac, C }: Record<'local' | 'mac' | 'C', Measured[]>, problems?: string[]) {
   const rows = [
     ratioRow({ name: 'local ÷ C program, packets/s', target: { atLeast: 0.8 } }, PER_SECOND, local, C),
     ratioRow({ name: 'mac ÷ C program, packets/s' }, PER_SECOND, mac, C),
     ratioRow({ name: 'local ÷ C program, packets per CPU second' }, PER_CPU_SECOND, local, C),
     ratioRow({ name: 'mac ÷ C program, packets per CPU second' }, PER_CPU_SECOND, mac, C),
   ]
-  const problems = ['C compiler cc not found; on Debian, install the packages gcc and libc6-dev']
   return tableOf({
     title: 'TUN datapath ÷ a C program that only calls read() and write()',
     how:
       `${count(FLOWS)} flows, minimum-size Ethernet frames, interleaved runs under overload. The C ` +
       'program writes every\nframe back to the same device without parsing it. The datapath uses the same path ' +
       'in `local`.',
-    rows: C.length === 0 ? rows.map((row) => ({ ...row, problems })) : rows,
+    rows: rows.map((row) => ({ ...row, problems: problems ?? row.problems })),
     columns: RATIO_COLUMNS,
     remarks: Object.entries({ local, mac, C }).flatMap(([name, runs]) => saturationRemarks(name, runs)),
   })

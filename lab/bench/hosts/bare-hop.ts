@@ -12,7 +12,7 @@
 import { join } from 'node:path'
 import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
 import { type Contender, viaVip } from '../compare.ts'
-import type { Scope } from '../context.ts'
+import { type Scope, scoped } from '../context.ts'
 import { runOn } from '../labs.ts'
 import { compileForKernel } from '../../harness/compile.ts'
 import type { Lab } from '../../lab.ts'
@@ -31,11 +31,11 @@ export function bareHop(scope: Scope, lab: Lab, mode: 'mac' | 'ipip'): Contender
   })
   scope.defer(remove)
   const program = ['direct-action', 'object-file', path, 'section', `tc/${mode}`]
-  return {
-    ...viaVip('hop'),
-    async during(run) {
+  const during: Contender['during'] = (run) =>
+    scoped(scope, async ({ defer }) => {
       await runOn(lab, 'h1', ['tc', 'filter', 'add', ...FILTER, ...program])
-      return run().finally(() => runOn(lab, 'h1', ['tc', 'filter', 'del', ...FILTER]))
-    },
-  }
+      defer(() => runOn(lab, 'h1', ['tc', 'filter', 'del', ...FILTER]))
+      return run()
+    })
+  return { ...viaVip('hop'), during }
 }

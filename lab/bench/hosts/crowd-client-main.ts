@@ -21,8 +21,8 @@ function open(source: string, target: string, count: number): void {
   for (let i = 0; i < count; i++) {
     // The option defers the choice of the port until `connect`. Otherwise the search for a free port becomes slow.
     const fd = tcpSocket(0, IPPROTO_IP, [IP_BIND_ADDRESS_NO_PORT])
-    withEndpoint('bind', fd, source, 0)
-    withEndpoint('connect', fd, target, SERVICE_PORT)
+    withEndpoint(libc.bind, fd, source, 0)
+    withEndpoint(libc.connect, fd, target, SERVICE_PORT)
     epoll.add(fd, fds.push(fd) - 1)
   }
 }

@@ -25,7 +25,7 @@ function echo(fd: number): void {
   else if (bytes === 0 || libc.errno() !== libc.EAGAIN) libc.close(fd)
 }
 
-withEndpoint('bind', server, '0.0.0.0', 80)
+withEndpoint(libc.bind, server, '0.0.0.0', 80)
 must('listen', listen(server, BACKLOG))
 epoll.add(server, server)
 for (;;) {

@@ -33,11 +33,12 @@ export function tcpSocket(flags: number, level: number, options: readonly number
   return fd
 }
 
-export function withEndpoint(call: 'bind' | 'connect', fd: number, address: string, port: number): void {
+/** Calls `bind` or `connect`. */
+export function withEndpoint(call: typeof libc.bind, fd: number, address: string, port: number): void {
   scratch.view.setUint16(0, libc.AF_INET, true)
   scratch.view.setUint16(2, port)
   scratch.view.setUint32(4, parseIpv4(address))
-  must(call, libc[call](fd, scratch.address, SOCKADDR_IN_BYTES))
+  must(`${address}:${port}`, call(fd, scratch.address, SOCKADDR_IN_BYTES))
 }
 
 export function must(what: string, result: number): number {

@@ -134,9 +134,8 @@ export function runFlood(lab: Lab, spec: FloodSpec, signal = new AbortController
     await client.call('start', address, spec.flows, spec.seconds + 2)
     const before = await countsOf(lab)
     const sampleMemory = async (): Promise<number[]> => {
-      const [samples, untilMs] = [[] as number[], performance.now() + spec.seconds * 1_000]
-      for (; performance.now() < untilMs; await pauseRun(scope, SAMPLE_MS))
-        samples.push(residentMiB(daemonPid(lab, 'h1')))
+      const [pid, samples, untilMs] = [daemonPid(lab, 'h1'), [] as number[], performance.now() + spec.seconds * 1_000]
+      for (; performance.now() < untilMs; await pauseRun(scope, SAMPLE_MS)) samples.push(residentMiB(pid))
       return samples
     }
     const flooding = spec.kind === 'none' ? undefined : flood(lab, address, spec, spec.kind, signal)

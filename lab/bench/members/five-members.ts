@@ -38,9 +38,8 @@ export async function openFiveMembers(context: RunContext): Promise<Lab> {
   const hosts = labHosts(labSpec(SHAPE)).filter(({ name }) => MEMBERS.includes(name))
   const seedsOf = (name: string): string[] =>
     hosts.filter((other) => other.name !== name).map(({ address }) => `${address}:${GOSSIP_PORT}`)
-  const overrides = Object.fromEntries(
-    MEMBERS.map((name) => [name, { gossip: { port: GOSSIP_PORT, seeds: seedsOf(name) } }]),
-  )
+  const keysOf = (name: string) => ({ gossip: { port: GOSSIP_PORT, seeds: seedsOf(name) } })
+  const overrides = Object.fromEntries(MEMBERS.map((name) => [name, keysOf(name)]))
   const lab = await benchLab(context, { ...SHAPE, overrides })
   for (const name of MEMBERS) await lab.startDaemon(name)
   await untilAllAlive(context, lab)

@@ -32,11 +32,8 @@ export async function bench(context: RunContext): Promise<BenchResult> {
     await untilReported(context, [host], ({ fewestLinks }) => fewestLinks >= i, JOIN_POLL_MS)
     if (i % 10 === 0) context.say(`  ${i} peers are connected`)
   }
-  await untilReported(
-    context,
-    [hub, ...others],
-    (r) => r.fewestLinks === PEERS && r.connections === PEERS && r.notAlive === 0,
-  )
+  const all = [hub, ...others]
+  await untilReported(context, all, (r) => r.fewestLinks === PEERS && r.connections === PEERS && r.notAlive === 0)
   const settledAfterMs = performance.now() - startedMs
   context.say(`  full mesh after ${(settledAfterMs / 1_000).toFixed(0)} s`)
   await pauseRun(context, SETTLE_MS)

@@ -109,7 +109,7 @@ interface Question {
   name: string
   target: string
   /** Returns what is simulated. The seed and the network model are added. */
-  spec(effort: Effort): Partial<SimulationSpec>
+  spec: (effort: Effort) => Partial<SimulationSpec>
   seedsMax?: number
   answer(reports: readonly SimulationReport[]): { shown: string; isMet: boolean; more: string }
   /** Effort that a verdict needs: with less the target may be missed, but not met. */

@@ -18,8 +18,8 @@ it.each<AloneSpec>([
 })
 
 it('runs the reference C program instead of the datapath', async () => {
-  const program = compileReference({ defer: (cleanUp) => onTestFinished(() => void cleanUp()) })
-  const spec: AloneSpec = { mode: 'local', flows: 100, windowMs: 100, program }
+  const { program } = compileReference({ defer: (cleanUp) => onTestFinished(() => void cleanUp()) })
+  const spec: AloneSpec = { mode: 'local', flows: 100, windowMs: 100, program: program! }
   const run = await runAlone(spec, new AbortController().signal)
   expect(aloneProblems(spec, run)).toEqual([])
   expect(aloneFigures(spec, run).forwardedPerSecond).toBeGreaterThan(0)

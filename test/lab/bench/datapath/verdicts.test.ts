@@ -49,7 +49,7 @@ test('the comparison with the C program needs a compiler and a sender that overr
   const cellsAgainst = (C: ReturnType<typeof runs>) => cellsOf(pairsTable({ local: runs(100), mac: runs(100), C }))
   expect(cellsAgainst(runs(100))).toMatchObject({ target: '≥ 0.800', median: '1.000' })
   expect(cellsAgainst(runs(1))).toEqual(refused(/the sender was the bottleneck/))
-  expect(cellsOf(pairsTable({ local: [], mac: [], C: [] }))).toEqual(refused(/not found.*packages gcc/))
+  expect(cellsOf(pairsTable({ local: [], mac: [], C: [] }, ['no compiler']))).toEqual(refused(/^no compiler$/))
 })
 
 test.each([
