@@ -105,7 +105,7 @@ async function startProgram(program: string): Promise<void> {
 
 /** Runs a command synchronously, because libuv's threads are still in the original network namespace. */
 function command(file: string, args: readonly string[], input: readonly string[] = []): string {
-  return execFileSync(file, args, { input: `${input.join('\n')}\n`, encoding: 'utf8', stdio: 'pipe' })
+  return execFileSync(file, args, { input: input.map((line) => `${line}\n`).join(''), encoding: 'utf8', stdio: 'pipe' })
 }
 
 /** Creates eth0, whose other end is peer0 in the blaster's namespace. */
