@@ -16,6 +16,7 @@ import type { SendCount } from '../frames.ts'
 import { atRest } from '../labs.ts'
 import { sum } from '../statistics.ts'
 import { failedChecks } from '../tables.ts'
+import { untilTrue } from '../../waiting.ts'
 
 export type PacketMode = 'mac' | 'ipip' | 'local'
 export type DatapathSample = ReturnType<DatapathAlone['sample']> & { links?: ReturnType<DatapathAlone['links']> }
@@ -28,6 +29,7 @@ const RAMP_MS = 500
 const TAIL_MS = 200
 /** Tolerance for other frames on an interface, such as ARP requests. None is expected. */
 const STRAYS_MAX = 16
+const DRAIN_MS = 30_000
 
 export interface AloneSpec {
   mode: PacketMode
@@ -63,8 +65,13 @@ export function runAlone(spec: AloneSpec, signal: AbortSignal): Promise<AloneRun
   return scoped({ signal }, async (scope) => {
     const { blaster, datapath, sampleAll } = await startAlone(scope, spec)
     const sampleAfter = (ms: number) => pauseRun(scope, ms).then(() => datapath.call('sample'))
-    const sampleAtRest = () => atRest(scope, () => datapath.call('sample').then(decidedPackets)).then(sampleAll)
-    const before = await sampleAtRest()
+    const sampleAtRest = async (frames: number): Promise<DatapathSample> => {
+      // A worker that waits for a core also has constant counters. Frames that never arrive are reported by the checks.
+      const isDrained = async () => seenFrames(await sampleAll()) >= frames
+      await untilTrue('the queue is empty', isDrained, DRAIN_MS, signal).catch(() => signal.throwIfAborted())
+      return atRest(scope, () => datapath.call('sample').then(decidedPackets)).then(sampleAll)
+    }
+    const before = await sampleAtRest(2 * spec.flows)
     if (spec.program === undefined && before.flowEntries !== spec.flows) {
       throw new Error(`the flow table has ${before.flowEntries} entries after ${spec.flows} flows were opened`)
     }
@@ -76,7 +83,7 @@ export function runAlone(spec: AloneSpec, signal: AbortSignal): Promise<AloneRun
       blaster.call('blast', RAMP_MS + spec.windowMs + TAIL_MS),
       sampleWindow(),
     ])
-    return { before, ...window, after: await sampleAtRest(), blast }
+    return { before, ...window, after: await sampleAtRest(seenFrames(before) + blast.sent), blast }
   })
 }
 
@@ -107,6 +114,8 @@ function decidedPackets(sample: DatapathSample): number {
   return packetsLocal + packetsMac + packetsIpip + packetsHeld + refusedPackets(sample)
 }
 
+const seenFrames = (sample: DatapathSample): number => decidedPackets(sample) + sample.links!.device.txDropped
+
 /** Packets that went the way they should and were not lost on leaving. */
 function forwardedPackets(mode: PacketMode, sample: DatapathSample): number {
   const packets = { mac: sample.packetsMac, ipip: sample.packetsIpip, local: sample.packetsLocal }[mode]
@@ -119,14 +128,13 @@ export function aloneProblems({ mode }: Pick<AloneSpec, 'mode'>, { before, after
   const read = grown(decidedPackets)
   const forwarded = grown((sample) => forwardedPackets(mode, sample))
   const refused = grown(refusedPackets)
-  const deviceDropped = grown(({ links }) => links!.device.txDropped)
   const lostOnLeaving = grown(sendingDrops)
   /** Packets that were handed to eth0: a raw socket reports success although the interface had no room. */
   const leftOnEth0 = grown(({ links }) => links!.eth0.txPackets + (mode === 'ipip' ? links!.eth0.txDropped : 0))
   const arrived = mode === 'local' ? grown(({ links }) => links!.deliveredPackets) : leftOnEth0
   const differ = (what: string, a: number, b: number) => Math.abs(a - b) > STRAYS_MAX && `${what}: ${a} vs. ${b}`
   return failedChecks(
-    differ('sent vs. read or dropped at the device', blast.sent, read + deviceDropped),
+    differ('sent vs. read or dropped at the device', blast.sent, grown(seenFrames)),
     differ('read vs. forwarded', read, forwarded + lostOnLeaving),
     differ(mode === 'local' ? 'forwarded vs. delivered' : 'forwarded vs. transmitted on eth0', forwarded, arrived),
     refused > 0 && `the datapath rejected ${refused} packets of known flows`,
