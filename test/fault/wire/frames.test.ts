@@ -54,7 +54,7 @@ it('parses ARP and RST packets from a stream split at any offset', () => {
 })
 
 it('parses IPv6 RST packets', () => {
-  const addresses = '20010db8000000010000000000000101' + '20010db8000000090000000000000009'
+  const addresses = ['20010db8000000010000000000000101', '20010db8000000090000000000000009'].join('')
   const body = Buffer.concat([Buffer.from(`6000000000140640${addresses}`, 'hex'), reset.subarray(20)])
   expect(new CaptureReader().take(capture({ etherType: 0x86dd, body }))).toMatchObject([
     { type: 'reset', from: '2001:db8:0:1::101', to: '2001:db8:0:9::9', toPort: 0x1234 },
