@@ -42,7 +42,7 @@ const corpus: Uint8Array[] = []
 let topics: readonly TopicExamples[]
 let identities: Omit<MaliciousNode, 'nowMs'>
 /** Random numbers for everything outside the attack sequences. */
-const chance = randomStream(1, 'liar')
+const chance = randomStream(1, 'malicious')
 let requests = 0
 let messages = 0
 let isMutatingResponses = false
@@ -62,7 +62,7 @@ async function start(clusterKey: string, address: string, seeds: readonly string
   const own = createSigner(privateKey)
   const invented = (await Promise.all(Array.from({ length: INVENTED }, () => generateIdentity()))).map(createSigner)
   const ids = [own, ...invented].map(({ id }) => id)
-  const record = recordOf(0, 1, { name: 'liar', gossipAddress: address, gossipPort: GOSSIP_PORT, accepts: [vip] })
+  const record = recordOf(0, 1, { name: 'malicious', gossipAddress: address, gossipPort: GOSSIP_PORT, accepts: [vip] })
   const incarnation = Math.floor(Date.now() / 1_000)
   identities = { own, invented, ids }
   topics = topicExamples(vip)
