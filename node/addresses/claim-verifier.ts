@@ -170,8 +170,9 @@ export class ClaimVerifier {
     nowMs: number,
   ): void {
     const check = this.#checkOf(address, claimant, nowMs)
-    // A reply for the previous epoch does not verify the new claim.
-    if (epoch !== check.epoch && check.isAnswered) {
+    // The result for the previous epoch does not apply to the new claim. Two nodes that ignore each other's claims raise
+    // their epochs in turn, and only a reply ends that.
+    if (epoch !== check.epoch && (check.isAnswered || check.unverifiedUntilMs !== undefined)) {
       check.isAnswered = false
       check.nextMs = nowMs
     }
@@ -373,6 +374,11 @@ export class ClaimVerifier {
     const { concern, claimant } = check
     // The claimant has died or withdrawn its claim in the meantime, so the timeout means nothing.
     if (check.look !== this.#evaluation || concern === undefined) return
+    // One probe is enough for a claim that is ignored anyway.
+    if (check.unverifiedUntilMs !== undefined && nowMs < check.unverifiedUntilMs) {
+      check.nextMs = check.unverifiedUntilMs
+      return
+    }
     if (!isOthers && this.#arp.answeredMs(concern.segment) < check.sentMs) {
       check.silent = 0
       return

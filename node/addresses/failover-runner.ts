@@ -305,7 +305,9 @@ export class FailoverRunner {
   }
 
   async #arpProbe(arpProbe: FailoverAction & { do: 'question' }): Promise<void> {
-    const answer = await this.#ask(arpProbe.segment, arpProbe.target, true, arpProbe.waitMs)
+    const { segment, address, target, waitMs } = arpProbe
+    // The request for the claimant's own address tests the path to its host, in both directions.
+    const answer = await this.#ask(segment, target, target === address, waitMs)
     if (this.#failover.claimProbed(arpProbe, outcomeOf(answer), boottimeMs())) this.#evaluateSoon()
   }
 

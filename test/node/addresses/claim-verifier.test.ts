@@ -125,6 +125,21 @@ describe('a node whose ARP replies are lost', () => {
   })
 })
 
+describe("two nodes that ignore each other's claims", () => {
+  it('agree on one owner as soon as their ARP replies arrive again', async () => {
+    const net = await settled(8)
+    for (const { index } of net.hosts) net.arpDropped.add(index)
+    expect(net.run(30_000, () => told(net, 0).some(({ address }) => address === P0))).toBe(true)
+    net.run(2_000)
+    expect(net.vipOwners(P0).length).toBeGreaterThan(1)
+    net.arpDropped.clear()
+    net.run(4_000)
+    const owners = new Set<number>()
+    net.run(60_000, () => void owners.add(net.vipOwners(P0).length))
+    expect(Math.max(...owners)).toBe(1)
+  })
+})
+
 describe('a correct owner keeps its VIP', () => {
   const none = (net: FailoverNetwork) => net.hosts.flatMap(({ index }) => told(net, index))
 

@@ -101,3 +101,26 @@ it('a connectivity test needs a real ARP reply, while any ARP packet shows that 
   expect(asked.get(parseIpv4('10.1.0.14')), 'the router').toBe(true)
   return untilPasses(() => expect(asked.get(parseIpv4(address)), 'the address').toBe(false))
 })
+
+it("a claimant's host counts as reachable only if it replies to this node's ARP request", () => {
+  const address = '10.1.0.101'
+  const attachments = [{ segment: LINK.segment, address: '10.1.0.2', mac: '02:00:00:00:00:02', mtu: 1_500 }]
+  const owner = memberOf('h2', { homes: [address], announces: [{ address, epoch: 1 }], attachments })
+  const membership = new FakeMembership([memberOf('h1', { accepts: [address] }, { self: true }), owner])
+  const clusterState: ClaimClusterState = {
+    version: 1,
+    members: membership.list,
+    addresses: [{ address, homes: [owner], vipOwners: [owner], gone: undefined, epoch: 1, sinceMs: 0, why: '' }],
+    unsure: false,
+    lastExchangeAgeMs: 1,
+    links: { claimLinks: [LINK] },
+    own: { serves: true, isHeldBack: false, withheld: new Set() },
+  }
+  const asked: (boolean | undefined)[] = []
+  run(membership, clusterState, ({ target, mustHearUs }) => {
+    if (target === parseIpv4('10.1.0.2')) asked.push(mustHearUs)
+    return Promise.resolve(undefined)
+  })
+  // The first request is the connectivity test, and the second one belongs to the claim verification.
+  return untilPasses(() => expect(asked.slice(0, 2)).toEqual([true, true]))
+})
