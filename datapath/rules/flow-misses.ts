@@ -61,6 +61,7 @@ const FREE = 0
 const WANTED = 1
 const ASKED = 2
 const ABSENT = 3
+const UNANSWERED = 4
 
 /** Lookup status: pending, so the packet is held. */
 export const LOOKUP_PENDING = 0
@@ -232,7 +233,7 @@ export class FlowMisses {
  * are held. They are delivered locally only after a negative result or a timeout.
  *
  *   (unknown) ──first packet, within rate limit──▶ wanted ──sent──▶ asked ──not found──▶ absent ──10 s──▶ (unknown)
- *                                                     └── ten timeouts, all peers reachable ─▲
+ *                                                     └── ten timeouts, all peers reachable ──▶ unanswered, for 10 s
  *                                                         (otherwise retry)
  *
  * The table is set-associative and has a fixed size. An ACK scan can evict other lookups, which restart when their
@@ -290,10 +291,10 @@ export class FlowLookups {
     const missPolicy = this.foresee(hash, client, published, ports, nowMs, waitsIndefinitely)
     let at = this.#find(hash, client, published, ports)
     if (missPolicy === LOOKUP_TIMED_OUT) {
-      this.#state[at] = ABSENT
+      this.#state[at] = UNANSWERED
       this.#sinceMs[at] = nowMs
     }
-    if (missPolicy !== LOOKUP_PENDING || (at >= 0 && this.#state[at] !== ABSENT && !this.#isDueAgain(at, nowMs))) {
+    if (missPolicy !== LOOKUP_PENDING || (at >= 0 && this.#state[at]! < ABSENT && !this.#isDueAgain(at, nowMs))) {
       return missPolicy
     }
     this.#limit.take(nowMs)
@@ -322,8 +323,9 @@ export class FlowLookups {
     const at = this.#find(hash, client, published, ports)
     if (at >= 0) {
       const ageMs = nowMs - this.#sinceMs[at]!
-      if (this.#state[at] === ABSENT) {
-        if (ageMs < ABSENT_MS) return LOOKUP_NOT_FOUND
+      if (this.#state[at]! >= ABSENT) {
+        // A timeout proves nothing, so it is no result for a packet that must wait for one.
+        if (ageMs < ABSENT_MS && (this.#state[at] === ABSENT || !waitsIndefinitely)) return LOOKUP_NOT_FOUND
       } else {
         return waitsIndefinitely || this.#retries[at]! > 0 || ageMs < LOOKUP_TIMEOUT_MS
           ? LOOKUP_PENDING

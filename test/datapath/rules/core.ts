@@ -3,6 +3,7 @@ import { describe, expect, it } from 'vitest'
 import { DROP, DROP_REASONS } from '../../../datapath/counters.ts'
 import { put16 } from '../../../datapath/packet/bytes.ts'
 import { setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
+import { LOOKUP_TIMEOUT_MS } from '../../../datapath/rules/flow-misses.ts'
 import { importFlows } from '../../../datapath/rules/handoff-flows.ts'
 import { type Harness, B, C, member, P1, P2, vip, SELF } from '../../../lab/harness/core-harness.ts'
 import {
@@ -524,6 +525,20 @@ export function coreRules(Kind: typeof Harness): void {
       expect([asked[0], asked[2]! >>> 16]).toEqual([h.clientNumber('200.0.0.9'), 7])
       h.core.flowMisses.asked.deny(asked, (...flow) => h.core.flows.hashOf(...flow, 6), h.nowMs)
       expect(h.send(error)).toBe('local')
+    })
+
+    it('does not reset an anycast flow because the lookup for its ICMP error has timed out', () => {
+      const h = new Kind()
+      const { addresses } = h.snapshot
+      h.change({ addresses: addresses.map((one) => ({ ...one, isAnycast: true, flowMisses: { do: 'wait' } })) })
+      const quoted = tcpPacket({ source: P1, destination: '200.0.0.9', sourcePort: 80, destinationPort: 7 })
+      const error = icmpError({ source: '10.9.0.254', destination: P1 }, 3, 4, quoted)
+      expect(h.send(error)).toBe('hold')
+      h.core.flowMisses.asked.drain()
+      h.nowMs += LOOKUP_TIMEOUT_MS
+      expect(h.send(error)).toBe('local')
+      expect(h.send(tcpPacket({ source: '200.0.0.9', sourcePort: 7, flags: 'A' }))).toBe('hold')
+      expect(h.core.flowMisses.asked.wanted).toBe(1)
     })
 
     it('forwards an ICMP error to the backend node of the quoted flow', () => {
