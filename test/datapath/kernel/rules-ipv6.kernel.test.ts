@@ -1,8 +1,9 @@
 /** Runs the IPv6 forwarding rule tests on the eBPF programs, with the core handling punted packets. */
 import { afterAll, afterEach, describe, expect, it } from 'vitest'
 import { ipv6Number } from '../../../datapath/packet/ipv6-number.ts'
+import { B, C, tableOf } from '../../../lab/harness/core-harness.ts'
 import { KernelHarness } from '../../../lab/harness/kernel-harness.ts'
-import { ipipPacket, ipv6Of, pattern, tcpPacket, useFamily } from '../../../lab/harness/packets.ts'
+import { ipipPacket, ipv6Of, pattern, tcpPacket, udpPacket, useFamily } from '../../../lab/harness/packets.ts'
 import { RULES } from '../rules/all.ts'
 import { ipv6Rules } from '../rules/ipv6.ts'
 
@@ -25,4 +26,20 @@ it('a tunneled flow reaches the stack without a punt, and the worker learns its 
   expect(h.core.flows.entries).toBe(1)
   expect(h.core.addresses.write(ipv6Number(ipv6Of(source), 0), client, 0)).toBe(true)
   expect(client).toEqual(ipv6Of(source))
+})
+
+it('with a separate IPv6 table, a UDP flow that starts while no daemon runs gets an entry', () => {
+  const h = new KernelHarness({ ring: Uint16Array.of(B) })
+  h.change({
+    tables: [h.snapshot.tables[0]!, tableOf({ ring: Uint16Array.of(C) })],
+    services: h.snapshot.services.map((service) => ({ ...service, ipv6Table: 1 })),
+  })
+  h.keepUp()
+  const packet = udpPacket({ payload: new Uint8Array(30) })
+  expect(h.sendUnread(packet)).toBe('passed on')
+  h.core.leaseFresh = false
+  h.keepUp()
+  expect([h.sendUnread(packet), h.sendUnread(packet)]).toEqual(['local', 'local'])
+  h.keepUp()
+  expect(h.core.flows.entries).toBe(1)
 })

@@ -22,8 +22,12 @@ inline_always int decide(const struct config *config, struct per_cpu *per_cpu, c
 	packet->now = now(per_cpu);
 	packet->from_member = opaque(packet->from_member, hash);
 	find_flow(&packet->key, hash, bucket, is_syn || is_udp, packet->now, &flow);
-	if (packet->is_ipv6 && (number & IPV6_APART) && !packet->from_member && (is_syn || !flow.what))
-		return punt(per_cpu, PASS_DESTINATION);
+	if (packet->is_ipv6 && (number & IPV6_APART) && !packet->from_member && (is_syn || !flow.what)) {
+		if (!is_udp || table->stateless || (__s32)(shared.lease - packet->now) >= 0)
+			return punt(per_cpu, PASS_DESTINATION);
+		/* Without a daemon, a punted UDP flow would be served here too, but the next daemon would not know it. */
+		packet->from_member = 1;
+	}
 	if (is_stateless(table, published) && !packet->from_member && !flow.what) {
 		__u32 destination;
 		if (!packet->is_ipv6 && is_no_client(packet->key.client))
