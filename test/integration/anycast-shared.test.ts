@@ -26,30 +26,31 @@ beforeAll(async () => {
   writeFileSync(clusterKeyFile, newClusterKey(), { mode: 0o600 })
   const alone = { clusterKeyFile, gossip: { port: 7_600, seeds: [], mdns: false } }
   writeFileSync(config, stringify({ ...(parse(readFileSync(config, 'utf8')) as object), ...alone }))
-  for (const { name } of lab.hosts) await lab.startDaemon(name)
+  // Override ECMP before any daemon starts. Otherwise an early hello from h3 could reach h2.
   await runOk(['ip', '-n', lab.namespace('router'), 'rule', 'add', 'pref', '10', 'lookup', ROUTES])
+  await arriveAt('h3')
+  for (const { name } of lab.hosts) await lab.startDaemon(name)
 })
 afterAll(async () => await labDown(NAME))
 
-/** Lets all packets to the address go to this host. */
+/** Routes all packets for the VIP to one host. */
 async function arriveAt(host: string): Promise<void> {
   const way = ['via', lab.host(host).address]
   await runOk(['ip', '-n', lab.namespace('router'), 'route', 'replace', address, 'table', ROUTES, ...way])
 }
 
-function told(host: string): Promise<string[]> {
+function warningsOf(host: string): Promise<string[]> {
   const read = async (): Promise<string[]> =>
     (await lab.status(host)).warnings.filter((text) => text.includes('another cluster'))
-  return eventually(`${host} has heard`, read, (texts) => texts.length > 0)
+  return eventually(`warnings of ${host}`, read, (texts) => texts.length > 0)
 }
 
 it('warns about a node of the other cluster, but not about its own peers', async () => {
-  await arriveAt('h3')
-  const [text] = await told('h3')
+  const [text] = await warningsOf('h3')
   expect(text).toContain(address)
   expect(text).toMatch(new RegExp(`${lab.host('h1').address}|${lab.host('h2').address}`, 'u'))
   await arriveAt('h1')
-  // Greetings of h2 come to h1 as well.
-  expect(await told('h1')).toEqual([expect.stringContaining(lab.host('h3').address)])
+  // The hellos from h2 reach h1 too.
+  expect(await warningsOf('h1')).toEqual([expect.stringContaining(lab.host('h3').address)])
   expect((await lab.status('h2')).warnings.join()).not.toContain('another cluster')
 })

@@ -68,7 +68,7 @@ describe('a flood', () => {
     const run = await runFlood(lab, spec)
     unharmed(run)
     const { counted, sent } = run
-    expect(sent!.sent).toBeGreaterThan(50_000)
+    expect(sent!.sent).toBeGreaterThan(ENTRIES)
     // Every frame is accounted for: seen to by the kernel, or read or dropped by the device; each that was read has one verdict.
     const seen = counted['packetsBypassed']! + counted['deviceRead']! + counted['deviceDropped']!
     expect(seen).toBeGreaterThan(sent!.sent * 0.99)

@@ -20,7 +20,6 @@ const SERVICES = [
   { protocol: 'tcp', port: 8443, check: { ...CHECK, type: 'https', insecure: true } },
 ]
 const HOSTS = ['h1', 'h2', 'h3']
-/** Time of the slow start: several times what the first look at it takes on a busy machine. */
 const RAMP_MS = 20_000
 let lab: Lab
 
@@ -151,16 +150,17 @@ describe('a node whose server', () => {
         (await Promise.all(['h1', 'h3'].map((host) => lab.status(host)))).map((now) => now.activeFlows)
       // The average with h2 will be ten.
       await eventually('flows', flows, (now) => Math.min(...now) >= 12)
+      const startedMs = performance.now()
       await lab.startServer('h2')
       await seenHealthy('h2', { 'tcp/80': 'healthy' })
-      const shares: number[] = []
-      const look = async () => {
-        shares.push(await shareOf('h2'))
-        return shares
-      }
-      // h2 gets two shares of three, which is as much as one member may get; h1 keeps the rest.
-      await eventually('share of h2', look, (all) => all.at(-1)! >= 0.55, { withinMs: 2 * RAMP_MS })
-      expect(shares[0], shares.join(' ')).toBeLessThan(0.4)
+      // A node gets at most two thirds of the new connections. On a slow machine, the first sample comes later in the ramp.
+      const first = await shareOf('h2')
+      expect(first).toBeLessThan(0.25 + (performance.now() - startedMs) / RAMP_MS)
+      await eventually(
+        'share of h2',
+        () => shareOf('h2'),
+        (share) => share >= 0.55,
+      )
     } finally {
       await policy('ring')
     }

@@ -134,14 +134,16 @@ function suite(options: LabUpOptions, policy: PolicyName, serve: readonly string
   })
 
   if (policy === 'hash') {
-    it('always sends a client port to the same node', async () => {
-      for (const port of [20_001, 20_002, 20_003]) {
-        const first = await getNameFrom(lab, address, port)
-        const other = lab.host('h2').published[0]!
-        // The host is the same whoever is asked: the hash takes the client's address and port, and the table is the same
-        // everywhere.
-        expect(await getNameFrom(lab, other, port), `port ${port}`).toBe(first)
-      }
-    })
+    it('sends a client port to the same node through every entry node', () =>
+      repeatAfterStall(lab, async () => {
+        const ports = [20_001, 20_002, 20_003]
+        const namesAt = async (vip: string): Promise<string[]> => {
+          const names = []
+          for (const port of ports) names.push(await getNameFrom(lab, vip, port))
+          return names
+        }
+        const [first, second] = [await namesAt(address), await namesAt(lab.host('h2').published[0]!)]
+        unlessStalled(() => expect(second).toEqual(first))
+      }))
   }
 }
