@@ -76,6 +76,8 @@ export interface ClaimState {
   isPassive: boolean
   /** Maps each VIP that this node used to own to the id of its current owner. */
   formers: ReadonlyMap<string, string>
+  /** Number of claims that peers have outranked since the start. */
+  lost: number
   /** This node's configured VIPs that no node may accept, because a host outside the cluster uses them. */
   withheld: ReadonlySet<string>
   /** Claims of peers that are ignored because they failed verification. */
@@ -237,6 +239,7 @@ export class FailoverRunner {
         announced,
         isPassive,
         formers: new Map(formers),
+        lost: this.#failover.counts.lost,
         withheld: new Set(withheld),
         ignoredClaims: new Map([...ignoredClaims].map(([address, ids]) => [address, new Set(ids)])),
       })

@@ -49,8 +49,8 @@ import { SnapshotPublisher } from './snapshot-publisher.ts'
 
 /**
  * Peers may forward flow misses to this host in case its kernel has the socket. This is how long they may continue to
- * do so after this node starts steering, ms. A peer stops once its flow sync from this node has finished or timed out
- * (handoff/flow-pull.ts).
+ * do so after a start, a stall or the loss of a VIP, ms. A peer stops once its flow sync from this node has finished or
+ * timed out (handoff/flow-pull.ts).
  */
 const GUESSES_MS = 16_000
 /** Interval between control loop rounds while this node has no flows and the cluster is idle. */
@@ -68,6 +68,7 @@ const NO_CLAIMS: ClaimState = {
   announced: new Set(),
   isPassive: false,
   formers: new Map(),
+  lost: 0,
   withheld: new Set(),
   ignoredClaims: new Map(),
 }
@@ -416,6 +417,8 @@ export class ControlPlane {
 
   /** Applies this node's VIP claims to the member record and the datapath immediately. */
   setClaims(state: ClaimState): void {
+    // The peer that took over the VIP considered this node dead, for example during a partition.
+    if (state.lost > this.#claims.lost) this.#guessesUntilMs = Math.max(this.#guessesUntilMs, boottimeMs() + GUESSES_MS)
     this.#claims = state
     this.#record.setClaims(state.claims, state.withheld)
     this.#requestRound()

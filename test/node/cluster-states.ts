@@ -102,6 +102,7 @@ export function factsOf(chosen: Chosen): RoundFacts {
       announced: chosen.announced ?? new Set(['10.1.0.101']),
       isPassive: false,
       formers: new Map(),
+      lost: 0,
       withheld: new Set(),
       ignoredClaims: chosen.ignoredClaims ?? new Map(),
     },

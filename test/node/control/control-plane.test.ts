@@ -132,6 +132,7 @@ load: { fullAt: 100 }
     ignoredClaims: new Map(),
     isPassive: false,
     formers: new Map(),
+    lost: 0,
     withheld: new Set(),
   })
   if (!isStarting) control.runRound()
@@ -427,6 +428,14 @@ describe('speculatively forwarded flow misses', () => {
     control.runRound()
     expect(datapath.latest.guessesUntilMs).toBeGreaterThanOrEqual(until)
     expect(datapath.latest.guessesUntilMs).not.toBe(Infinity)
+  })
+
+  it('are expected again when a peer has taken over a VIP', () => {
+    const { control, datapath } = node('ring')
+    const until = datapath.latest.guessesUntilMs!
+    control.setClaims({ ...control.clusterState.claims, claims: [], announced: new Set(), lost: 1 })
+    control.runRound()
+    expect(datapath.latest.guessesUntilMs).toBeGreaterThan(until)
   })
 })
 
