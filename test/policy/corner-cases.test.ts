@@ -220,6 +220,12 @@ describe('above-average, when', () => {
     expect(table.localLimit).toBe(375)
   })
 
+  it('the load source sets the local limit: it applies only to a node that serves', () => {
+    const limitOf = (self: Partial<PolicyMember>) =>
+      tableOf('above-average', { ...viewOf(self, none), localLimit: 7 }).localLimit
+    expect([none, draining, refused].map(limitOf)).toEqual([7, 0, 0])
+  })
+
   it('slow start is off: a member that joined this instant counts in full', () => {
     expect(sharesOf(tableOf('above-average', viewOf(none, justSeen), { slowStartMs: 0 }).ring)).toEqual({ 1: 100 })
   })
@@ -235,6 +241,7 @@ describe('above-average, when', () => {
 describe.each<{ name: PolicyName; members: Partial<PolicyMember>[]; ring: Record<number, number>; limit: number }>([
   { name: 'ring', members: [none, none, { capacity: 2 }], ring: { 0: 25, 1: 25, 2: 50 }, limit: 0 },
   { name: 'ring', members: [draining, none, none], ring: { 1: 50, 2: 50 }, limit: 0 },
+  { name: 'ring', members: [none, unreachable, none], ring: { 0: 50, 2: 50 }, limit: 0 },
   { name: 'ring', members: [none, dead], ring: { 0: 100 }, limit: 0 },
   { name: 'ring', members: [draining, dead], ring: {}, limit: 0 },
   { name: 'router', members: [none, none, { capacity: 3 }], ring: { 1: 25, 2: 75 }, limit: 0 },

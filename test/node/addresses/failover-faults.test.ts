@@ -150,7 +150,7 @@ describe('on a network that answers ARP for dead hosts', () => {
     { size: 3, side: [0], moved: [0] },
     { size: 4, side: [0, 1], moved: [] },
     { size: 9, side: [0, 1, 2], moved: [0, 1, 2] },
-  ])('in a partition of $side from $size nodes, only a majority acts', { tags: 'long' }, async (row) => {
+  ])('in a partition of $side from $size nodes, only a majority acts', async (row) => {
     const net = await hooked(row.size)
     const others = net.hosts.map(({ index }) => index).filter((index) => !row.side.includes(index))
     for (const a of row.side) for (const b of others) net.part(a, b)

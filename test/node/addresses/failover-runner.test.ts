@@ -2,7 +2,9 @@
 import { onTestFinished, expect, it } from 'vitest'
 import { boottimeMs } from '../../../datapath/linux/libc.ts'
 import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
+import type { NeighbourQuery } from '../../../datapath/paths/neighbours.ts'
 import { packValue, unpackValue } from '../../../gossip/members/bounded-msgpack.ts'
+import type { Member } from '../../../gossip/types.ts'
 import { RestartLeases } from '../../../node/addresses/restart-leases.ts'
 import {
   FailoverRunner,
@@ -15,10 +17,11 @@ import { untilPasses } from '../../patience.ts'
 import { FakeMembership } from '../fake-membership.ts'
 import { memberOf } from '../members.ts'
 
+const ROUTER = '10.1.0.14'
 const LINK: ClaimLink = {
   segment: 'lan-a',
   up: true,
-  gateways: ['10.1.0.14'],
+  gateways: [ROUTER],
   acquaintances: [],
   ifindex: 7,
   mac: '02:00:00:00:00:01',
@@ -79,48 +82,46 @@ it('a flood of release requests does not trigger an evaluation per request', asy
   expect(looks - before.looks).toBeLessThanOrEqual(1 + (boottimeMs() - before.atMs) / 100)
 })
 
-it('a connectivity test needs a real ARP reply, while any ARP packet shows that a VIP is in use', () => {
-  const address = '10.1.0.101'
-  const self = memberOf('h1', { accepts: [address] }, { self: true })
-  const home = memberOf('h2', { homes: [address] }, { status: 'dead' })
-  const membership = new FakeMembership([self, home])
+const VIP = '10.1.0.101'
+
+/** Runs a node that could take over a peer's VIP. @returns the ARP queries, which never get a reply from the peer */
+function queriesAbout(owner: Member, unsure = false): NeighbourQuery[] {
+  const membership = new FakeMembership([memberOf('h1', { accepts: [VIP] }, { self: true }), owner])
   const clusterState: ClaimClusterState = {
     version: 1,
     members: membership.list,
-    addresses: [{ address, homes: [home], vipOwners: [], gone: undefined, epoch: 0, sinceMs: 0, why: '' }],
-    unsure: false,
+    addresses: [{ address: VIP, homes: [owner], vipOwners: [], gone: undefined, epoch: 0, sinceMs: 0, why: '' }],
+    unsure,
     lastExchangeAgeMs: 1,
     links: { claimLinks: [LINK] },
     own: { serves: true, isHeldBack: false, withheld: new Set() },
   }
-  const asked = new Map<unknown, boolean | undefined>()
-  run(membership, clusterState, ({ target, mustHearUs }) => {
-    asked.set(target, mustHearUs)
-    return Promise.resolve(parseMac('02:00:00:00:00:0e'))
+  const queries: NeighbourQuery[] = []
+  run(membership, clusterState, (query) => {
+    queries.push(query)
+    return Promise.resolve(query.target === parseIpv4(ROUTER) ? parseMac('02:00:00:00:00:0e') : undefined)
   })
-  expect(asked.get(parseIpv4('10.1.0.14')), 'the router').toBe(true)
-  return untilPasses(() => expect(asked.get(parseIpv4(address)), 'the address').toBe(false))
+  return queries
+}
+
+const needReplies = (queries: readonly NeighbourQuery[], address: string) =>
+  queries.filter(({ target }) => target === parseIpv4(address)).map(({ mustHearUs }) => mustHearUs)
+
+const dead = (): Member => memberOf('h2', { homes: [VIP] }, { status: 'dead' })
+
+it('a connectivity test needs a real ARP reply, while any ARP packet shows that a VIP is in use', () => {
+  const queries = queriesAbout(dead())
+  expect(needReplies(queries, ROUTER)).toEqual([true])
+  return untilPasses(() => expect(needReplies(queries, VIP)[0]).toBe(false))
+})
+
+it('no failover starts while the cluster state is stale', () => {
+  expect(queriesAbout(dead(), true)).toEqual([])
 })
 
 it("a claimant's host counts as reachable only if it replies to this node's ARP request", () => {
-  const address = '10.1.0.101'
   const attachments = [{ segment: LINK.segment, address: '10.1.0.2', mac: '02:00:00:00:00:02', mtu: 1_500 }]
-  const owner = memberOf('h2', { homes: [address], announces: [{ address, epoch: 1 }], attachments })
-  const membership = new FakeMembership([memberOf('h1', { accepts: [address] }, { self: true }), owner])
-  const clusterState: ClaimClusterState = {
-    version: 1,
-    members: membership.list,
-    addresses: [{ address, homes: [owner], vipOwners: [owner], gone: undefined, epoch: 1, sinceMs: 0, why: '' }],
-    unsure: false,
-    lastExchangeAgeMs: 1,
-    links: { claimLinks: [LINK] },
-    own: { serves: true, isHeldBack: false, withheld: new Set() },
-  }
-  const asked: (boolean | undefined)[] = []
-  run(membership, clusterState, ({ target, mustHearUs }) => {
-    if (target === parseIpv4('10.1.0.2')) asked.push(mustHearUs)
-    return Promise.resolve(undefined)
-  })
+  const queries = queriesAbout(memberOf('h2', { homes: [VIP], announces: [{ address: VIP, epoch: 1 }], attachments }))
   // The first request is the connectivity test, and the second one belongs to the claim verification.
-  return untilPasses(() => expect(asked.slice(0, 2)).toEqual([true, true]))
+  return untilPasses(() => expect(needReplies(queries, '10.1.0.2').slice(0, 2)).toEqual([true, true]))
 })
