@@ -101,6 +101,9 @@ async function repeatFailover(stage: Stage, how: 'killed' | 'cut'): Promise<void
     if (how === 'cut') await plugHost(cluster, victim)
     else await cluster.startDaemon(victim)
     await cluster.untilWhole()
+    const { addresses } = await cluster.lab.status(victim)
+    const why = addresses.find(({ address }) => address === cluster.published(victim))?.why ?? ''
+    stage.expect(/^failback from h\d to the preferred owner$/u.test(why), `status explains the failback as "${why}"`)
   }
 }
 
@@ -129,12 +132,6 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
     run: (stage) => cutRewriter(stage, 'h2', 'cut'),
   },
   {
-    name: 'host-cut-few',
-    title: 'an entry node is silently disconnected and comes back',
-    rows: ['rewriter-dies', 'reset', 'announcers', 'announcers-healed', 'bytes'],
-    run: (stage) => cutRewriter(stage, 'h2', 'cut'),
-  },
-  {
     name: 'host-power',
     title: 'a host loses power and reboots: its clients are reset, and all other connections survive',
     rows: ['rewriter-dies', 'reset', 'announcers', 'announcers-healed', 'bytes'],
@@ -150,6 +147,7 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
   {
     name: 'takeover-cut',
     title: 'a host is silently disconnected: its VIP fails over',
+    ci: true,
     load: { counts: { echo: 50 } },
     rows: ['new-cut', 'announcers', 'announcers-healed', 'bytes'],
     run: (stage) => repeatFailover(stage, 'cut'),

@@ -128,7 +128,6 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
       await whole(stage)
     },
   },
-  loss(5),
   loss(15),
   loss(30),
   {

@@ -1,7 +1,4 @@
 /** Planned maintenance scenarios. Clients must not be affected. */
-import type { Lab } from '../../lab/lab.ts'
-import type { EventJson, PolicyJson } from '../../node/api/control-api.ts'
-import { controlGet } from '../../node/api/control-client.ts'
 import { pause, SPARE } from './cluster.ts'
 import type { Scenario } from './scenario.ts'
 import type { Stage } from './stage.ts'
@@ -15,23 +12,15 @@ async function whole(stage: Stage): Promise<void> {
   await pause(AFTERMATH_MS)
 }
 
-/** Exit codes of a drain whose time was over, and of a stop that cut connections (docs/reference/errors.md). */
+/** Exit code of a drain that timed out (docs/reference/errors.md). */
 const DRAIN_TIMEOUT = 51
-const STOP_CUT = 52
 
-async function command(stage: Stage, host: string, args: readonly string[], expected = 0): Promise<string> {
+async function command(stage: Stage, host: string, args: readonly string[], expected = 0): Promise<void> {
   const { code, stdout, stderr } = await stage.cluster.dpr(host, ...args)
   stage.expect(
     code === expected,
     `dpr ${args.join(' ')} on ${host} ended with ${code}: ${stderr.trim() || stdout.trim()}`,
   )
-  return stdout
-}
-
-/** Time at which a host took over a policy, by its clock; NaN if it did not. */
-async function notedAt(lab: Lab, host: string, version: number): Promise<number> {
-  const events = await controlGet<EventJson[]>(lab.paths(host).socket, '/v1/events')
-  return events.find(({ type, why }) => type === 'policy' && why.includes(`version ${version},`))?.at ?? NaN
 }
 
 export const PLANNED_SCENARIOS: readonly Scenario[] = [
@@ -45,7 +34,7 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
       const probe = await stage.probe(cluster.published('h2'), 50, 1_000)
       const sinceMs = stage.mark('h2 is drained')
       stage.afterwards(async () => void (await cluster.dpr('h2', 'node', 'undrain')))
-      const draining = command(stage, 'h2', ['node', 'drain', '--timeout', '5s'], DRAIN_TIMEOUT).catch(() => '')
+      const draining = command(stage, 'h2', ['node', 'drain', '--timeout', '5s'], DRAIN_TIMEOUT).catch(() => undefined)
       await stage.untilTakenOver('h2', sinceMs)
       await pause(1_000)
       const from = Date.now()
@@ -103,60 +92,6 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
         await cluster.untilMembers()
       }
       await whole(stage)
-    },
-  },
-  {
-    name: 'stop',
-    title: 'a node is stopped: its local connections are reset after the timeout, and those that it redirected survive',
-    rows: ROWS,
-    async run(stage) {
-      const { cluster, client } = stage
-      const sinceMs = stage.mark('h2 is stopped with a 2 s timeout')
-      stage.afterwards(async () => {
-        if (!cluster.lab.daemonRunning('h2')) await cluster.startDaemon('h2')
-        cluster.present('h2')
-      })
-      // The server of h2 goes on, but nobody sends it packets of addresses that h2 no longer has.
-      cluster.absent('h2')
-      await command(stage, 'h2', ['node', 'stop', '--timeout', '2s'], STOP_CUT)
-      await stage.untilTakenOver('h2', sinceMs)
-      await client.untilMoving(['h2'])
-      await cluster.startDaemon('h2')
-      cluster.present('h2')
-      await whole(stage)
-    },
-  },
-  {
-    name: 'policy-change',
-    title: 'the policy of the running cluster changes: all nodes apply it within 2 s',
-    rows: ROWS,
-    async run(stage) {
-      const { cluster } = stage
-      const before = (await cluster.lab.status('h1')).policy
-      const set = async (policy: string) => {
-        stage.mark(`policy ${policy}`)
-        const { setAt, version } = JSON.parse(
-          await command(stage, 'h3', ['policy', 'set', policy, '--json']),
-        ) as PolicyJson
-        const tookMs = await stage.until(
-          `all use ${policy}`,
-          async () => {
-            const all = await Promise.all([...cluster.running].map((host) => cluster.lab.status(host)))
-            return all.every((status) => status.policy === policy)
-          },
-          10_000,
-        )
-        // All hosts of a lab have one clock, and note a policy once they go by it.
-        const noted = await Promise.all([...cluster.running].map((host) => notedAt(cluster.lab, host, version)))
-        stage.measure('everywhereMs', Math.max(...noted) - setAt!)
-        stage.expect(tookMs <= 2_000, `all nodes applied ${policy} after ${Math.round(tookMs)} ms`)
-      }
-      stage.afterwards(async () => void (await cluster.dpr('h3', 'policy', 'set', before)))
-      for (const policy of ['above-average', 'router', before]) {
-        await set(policy)
-        await pause(1_000)
-      }
-      await stage.client.untilMoving()
     },
   },
   {

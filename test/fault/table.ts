@@ -63,7 +63,7 @@ const PLANS: readonly RowPlan[] = [
   },
   {
     row: 'planned',
-    what: 'connections lost on drain, failback, daemon restart, rolling restart, policy change or join',
+    what: 'connections lost on drain, failback, daemon restart, rolling restart or join',
     target: '0',
     judge: lost,
   },

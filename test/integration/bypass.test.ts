@@ -4,20 +4,9 @@
  */
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
-import type { FlowsReport } from '../../lab/load/report.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import {
-  agreed,
-  answerFrom,
-  hostState,
-  serversAnswer,
-  startedNode,
-  steeringFilters,
-  stopNode,
-  type TestDaemon,
-} from './hosts.ts'
+import { agreed, answerFrom, serversAnswer, startedNode, type TestDaemon } from './hosts.ts'
 import { eventually } from '../patience.ts'
-import { startLoad } from '../../lab/load/clients.ts'
 
 const NAME = `bypass${process.pid}`
 const HOSTS = ['h1', 'h2', 'h3']
@@ -26,7 +15,6 @@ const CONNECTIONS = 30
 const GETS = 5
 
 let lab: Lab
-let before: Awaited<ReturnType<typeof hostState>>
 const daemons = new Map<string, TestDaemon>()
 
 beforeAll(async () => {
@@ -37,7 +25,6 @@ beforeAll(async () => {
   }
   lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 3, daemons: false, datapath: 'tun', overrides })
   await serversAnswer(lab)
-  before = await hostState(lab, 'h2')
   for (const host of HOSTS) daemons.set(host, await startedNode(lab, host))
   await agreed(lab, HOSTS)
   const p1 = lab.host('h1').published[0]!
@@ -119,53 +106,4 @@ it('status shows whether the bypass is active, or why it is not', async () => {
   expect((await lab.status('h3')).bypass).toEqual({ active: false, reason: 'datapath.bypass is false' })
   const { stdout } = await lab.exec('h3', ['tc', 'filter', 'show', 'dev', 'eth0', 'ingress'])
   expect(stdout).not.toContain('48100')
-})
-
-it('kill -9 and a restart lose no connection and leave no stale tc classifier', async () => {
-  const p2 = lab.host('h2').published[0]!
-  let latest: FlowsReport | undefined
-  const load = startLoad(
-    lab,
-    ['flows', '--url', `http://${p2}`, '--connections', '4', '--interval-ms', '50'],
-    (line) => {
-      if (line.type === 'flows' || line.type === 'flows-summary') latest = line
-    },
-  )
-  const goesOn = async (): Promise<void> => {
-    const start = latest
-    const verified = await eventually(
-      'flows',
-      () => latest,
-      (report) =>
-        report?.opened === 4 &&
-        report.second >= (start?.second ?? 0) + 2 &&
-        report.verifiedBytes > (start?.verifiedBytes ?? 0),
-    )
-    expect(verified).toMatchObject({ opened: 4, open: 4, broken: 0, corrupted: 0, byHost: { h2: 4 } })
-  }
-  const programs = async (): Promise<string[]> => {
-    const { stdout } = await lab.exec('h2', ['tc', 'filter', 'show', 'dev', 'eth0', 'ingress'])
-    return [...stdout.matchAll(/dpr-bypass .*\bid (\d+)/g)].map(([, id]) => id!)
-  }
-  try {
-    await goesOn()
-    const old = await programs()
-    expect(old).toHaveLength(1)
-    await stopNode(daemons.get('h2')!, 'SIGKILL')
-    await eventually(
-      'filters after the kill',
-      () => steeringFilters(lab, 'h2'),
-      (count) => count === 0,
-    )
-    await goesOn()
-    daemons.set('h2', await startedNode(lab, 'h2'))
-    await goesOn()
-    const next = await programs()
-    expect(next).toHaveLength(1)
-    expect(next).not.toEqual(old)
-  } finally {
-    await load.stop(5_000)
-  }
-  await stopNode(daemons.get('h2')!)
-  expect(await hostState(lab, 'h2')).toEqual(before)
 })

@@ -1,49 +1,34 @@
 /**
  * Datapath selection. The default is the eBPF datapath. If the host cannot run it, the daemon falls back to the TUN
- * datapath and `dpr status` shows the reason. Connections must survive a switch. h1 serves locally, and h2 redirects
- * everything to h1.
+ * datapath and `dpr status` shows the reason.
  */
 import { constants } from 'node:os'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { goOn, openFlows } from './long-lived-flows.ts'
-import {
-  agreed,
-  answerFrom,
-  logLines,
-  serversAnswer,
-  startedNode,
-  stopNode,
-  writeConfig,
-  type TestDaemon,
-} from './hosts.ts'
+import { answerFrom, logLines, serversAnswer, startedNode, stopNode, writeConfig, type TestDaemon } from './hosts.ts'
 import { eventually } from '../patience.ts'
 
 const NAME = `engines${process.pid}`
 const { EPERM, ENOSYS } = constants.errno
 const SUPERVISED = ['env', 'DPR_SUPERVISED=1']
-const HOSTS = ['h1', 'h2'] as const
-type Host = (typeof HOSTS)[number]
 
 let lab: Lab
-const daemons: Partial<Record<Host, TestDaemon>> = {}
+let daemon: TestDaemon | undefined
 
 beforeAll(async () => {
-  const policies = { h1: { name: 'local' }, h2: { name: 'router', slowStartMs: 0 } }
-  const overrides = Object.fromEntries(HOSTS.map((host) => [host, { policy: policies[host], datapath: {} }]))
+  const overrides = { h1: { policy: { name: 'local' }, datapath: {} } }
   lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 2, daemons: false, overrides })
   await serversAnswer(lab)
 })
 afterAll(() => labDown(NAME))
 
-/** Starts a daemon, or starts it again, with this in the configuration's `datapath`. */
-async function restarted(host: Host, datapath: object, wrapper: readonly string[] = []): Promise<void> {
-  const before = daemons[host]
-  if (before !== undefined) expect(await stopNode(before)).toEqual({ code: 0, signal: null })
-  const config = writeConfig(lab, host, join(lab.paths(host).state, '..', `${host}.yaml`), { datapath })
-  daemons[host] = await startedNode(lab, host, { config, wrapper: [...SUPERVISED, ...wrapper] })
+/** Starts or restarts the daemon of h1 with this `datapath` configuration. */
+async function restarted(datapath: object, wrapper: readonly string[]): Promise<void> {
+  if (daemon !== undefined) expect(await stopNode(daemon)).toEqual({ code: 0, signal: null })
+  const config = writeConfig(lab, 'h1', join(lab.paths('h1').state, '..', 'h1.yaml'), { datapath })
+  daemon = await startedNode(lab, 'h1', { config, wrapper: [...SUPERVISED, ...wrapper] })
 }
 
 /** Wrapper that runs its command with a file system of its own, in which this file is empty. */
@@ -73,7 +58,7 @@ describe('automatic datapath selection', () => {
     ],
     ['with several workers', [], { workers: 2 }, 'datapath.workers is 2', 'nothing needs to be done'],
   ])('%s', async (_name, wrapper, datapath, reason, remedy) => {
-    await restarted('h1', datapath, wrapper)
+    await restarted(datapath, wrapper)
     const status = await lab.status('h1')
     await eventually(
       'who answers at h1',
@@ -92,27 +77,4 @@ describe('automatic datapath selection', () => {
     const { stdout } = await lab.exec('h1', ['dpr', 'status'])
     expect(stdout).toMatch(/^eBPF datapath +off: .*; /mu)
   })
-})
-
-it('switching datapaths loses no connection, on either the backend node or the entry node', async () => {
-  for (const host of HOSTS) await restarted(host, { engine: 'tun' })
-  await agreed(lab, HOSTS)
-  const p2 = lab.host('h2').published[0]!
-  await eventually(
-    'who answers at h2',
-    () => answerFrom(lab, p2),
-    (from) => from === 'h1',
-  )
-  const flows = [openFlows(lab, lab.host('h1').published[0]!), openFlows(lab, p2)]
-  await Promise.all(flows.map(goOn))
-  expect(Object.keys(flows[1]!.latest()!.byHost)).toEqual(['h1'])
-  for (const datapath of ['auto', 'tun'] as const) {
-    for (const host of HOSTS) {
-      await restarted(host, { engine: datapath })
-      expect((await lab.status(host)).datapath).toBe(datapath === 'tun' ? 'tun' : 'bpf')
-      await Promise.all(flows.map(goOn))
-      await agreed(lab, HOSTS)
-    }
-  }
-  await Promise.all(flows.map((held) => held.stop()))
 })

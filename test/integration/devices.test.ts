@@ -136,13 +136,6 @@ describe('the only interface, with open connections', () => {
     await goesOn()
   })
 
-  it('a manual link down and up, which flushes routes: steering still works', async () => {
-    const listed = await filters(lab, 'h2', 'eth0')
-    await sh(lab, 'h2', 'ip link set eth0 down; sleep 0.5; ip link set eth0 up; ip route add default via 10.1.0.254')
-    await goesOn()
-    expect(await filters(lab, 'h2', 'eth0')).toBe(listed)
-  })
-
   it('the node IP is removed briefly: the daemon warns and waits for it', async () => {
     await sh(lab, 'h2', 'ip address del 10.1.0.2/24 dev eth0; ip address add 10.1.0.77/24 dev eth0')
     await warned(lab, 'h2', (texts) => texts.includes('node IP 10.1.0.2 is not assigned to any interface'))

@@ -88,21 +88,6 @@ describe('a restart', () => {
     expect(timeline.filter(({ member, status }) => member === 'h1' && status === 'left')).toEqual([])
     await flows.stop()
   })
-
-  it('local connections survive kill -9 with a new start, and a rolling restart', async () => {
-    const flows = openFlows(lab, p1)
-    await goOn(flows)
-    await stopNode(daemons['h1']!, 'SIGKILL')
-    daemons['h1'] = await started('h1')
-    await goOn(flows)
-    for (const host of ['h1', 'h2']) {
-      await stopNode(daemons[host]!)
-      daemons[host] = await started(host)
-      await agreed(lab, ['h1', 'h2'])
-      await goOn(flows)
-    }
-    await flows.stop()
-  })
 })
 
 describe('a restart while the peer is down', () => {

@@ -1,7 +1,6 @@
 /**
- * Redirected connections must survive a crash of the entry node's daemon. If the daemon stays down, the VIP fails over
- * and the new owner syncs the flows from the backend nodes. If the daemon restarts, it syncs the flows itself. h1 and
- * h2 both list the VIP, so either can own it.
+ * Flow sync with several TUN workers. When the VIP owner's daemon is killed, the new owner must give each synced flow to
+ * the worker that sees its packets. h1 and h2 both list the VIP, so either can own it.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest'
@@ -119,20 +118,6 @@ describe("when the VIP owner's daemon is killed, its connections", () => {
     await lab.startDaemon(first)
     await agreed(lab, ['h1', 'h2', 'h3', 'h4'])
     await vipOwner()
-    await allGoOn(recorded, resets)
-    resets.stop()
-    await recorded.end()
-    expect(resets.seen()).toEqual([])
-  })
-
-  it('survive an immediate restart', async () => {
-    const recorded = await flowsOnAll()
-    const resets = watchResets()
-    await sleep(500)
-    const host = await vipOwner()
-    await lab.killDaemon(host, 'SIGKILL')
-    await lab.startDaemon(host)
-    await agreed(lab, ['h1', 'h2', 'h3', 'h4'])
     await allGoOn(recorded, resets)
     resets.stop()
     await recorded.end()

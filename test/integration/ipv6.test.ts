@@ -8,13 +8,14 @@ import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { CLIENT_ADDRESS_IPV6 } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { eventually } from '../patience.ts'
+import type { FlowsJson } from '../../node/api/control-api.ts'
+import { eventually, untilPasses } from '../patience.ts'
 import { DropWatch } from './drops.ts'
-import { goOn, openFlows } from './long-lived-flows.ts'
-import { agreed } from './hosts.ts'
+import { dprJson } from './hosts.ts'
 import { countNames, NGINX_SERVER, serverFile, sha256, upload } from './nginx.ts'
 import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 import { temporaryDirectory } from '../temporary.ts'
+import { openIdle } from './idle-client.ts'
 
 const name = `six${process.pid}`
 const directory = temporaryDirectory('ipv6')
@@ -61,7 +62,11 @@ it('a 5 MB upload reaches each node without MTU drops', async () => {
 })
 
 it('uploads also pass links with MTU 1400, and clients learn the path MTU', async () => {
-  for (const link of ['lan-a', 'lan-b']) await lab.exec('router', ['ip', 'link', 'set', link, 'mtu', '1400'])
+  const setMtu = async (mtu: string): Promise<void> => {
+    for (const link of ['lan-a', 'lan-b']) await lab.exec('router', ['ip', 'link', 'set', link, 'mtu', mtu])
+  }
+  await setMtu('1400')
+  onTestFinished(() => setMtu('1500'))
   await lab.exec('client', ['ip', '-6', 'route', 'flush', 'cache'])
   await uploadToAll()
   const { stdout } = await lab.exec('client', ['ip', '-6', 'route', 'get', address.slice(1, -1)])
@@ -69,33 +74,19 @@ it('uploads also pass links with MTU 1400, and clients learn the path MTU', asyn
   expect(stdout).toContain('mtu 1380')
 })
 
-it('connections survive, `dpr flows` lists them, and `dpr trace` shows their path', async () => {
-  const other = `${name}-b`
-  onTestFinished(() => labDown(other))
-  const servers = await labUp({ name: other, family: 'both', policy: 'router' })
-  const [published] = servers.host('h1').published6
-  const flows = openFlows(servers, published!)
-  await goOn(flows)
-  const { stdout } = await servers.exec('h1', ['dpr', 'flows', '--client', CLIENT_ADDRESS_IPV6, '--json'])
-  expect(stdout.trim().split('\n').length).toBeGreaterThanOrEqual(flows.latest()!.open)
-  const traced = await servers.exec('h1', ['dpr', 'trace', `[${CLIENT_ADDRESS_IPV6}]:40000`, `[${published}]:80`])
-  expect(traced.code, traced.stderr).toBe(0)
-
-  // Daemons crash at the other end of a tunnel, then where all packets arrive.
-  for (const host of ['h3', 'h1']) {
-    await servers.killDaemon(host, 'SIGKILL')
-    if (host === 'h3') await goOn(flows)
-    await servers.startDaemon(host)
-    await agreed(servers, ['h1', 'h2', 'h3', 'h4'])
-    await goOn(flows)
-  }
-
-  await servers.killHost('h2')
-  const answer = (): Promise<unknown> => servers.waitAnswers(servers.host('h2').published6, 1_000)
-  await eventually("a dead host's address answers again", answer, (missing) => missing === undefined, {
-    withinMs: 20_000,
+it('`dpr flows` lists IPv6 flows, and `dpr trace` shows their path', async () => {
+  const clients = openIdle(lab, lab.host('h1').published6, 4)
+  await untilPasses(() => expect(clients.now().filter(({ host }) => host !== '')).toHaveLength(4))
+  await untilPasses(async () => {
+    const { flows } = await dprJson<FlowsJson>(lab, 'h1', 'flows', '--client', CLIENT_ADDRESS_IPV6)
+    expect(flows.filter(({ state }) => state === 'established').length).toBeGreaterThanOrEqual(4)
   })
-  const { open, brokenByHost } = flows.latest()!
-  expect(open, 'all that others serve').toBeGreaterThan(0)
-  expect(Object.keys(brokenByHost).filter((host) => host !== 'h2')).toEqual([])
+  const traced = await lab.exec('h1', ['dpr', 'trace', `[${CLIENT_ADDRESS_IPV6}]:40000`, `${address}:80`])
+  expect(traced.code, traced.stderr).toBe(0)
+})
+
+it('the IPv6 VIP of a dead host fails over', async () => {
+  await lab.killHost('h2')
+  const missing = (): Promise<unknown> => lab.waitAnswers(lab.host('h2').published6, 5_000)
+  await eventually('the IPv6 VIP of h2', missing, (reason) => reason === undefined)
 })

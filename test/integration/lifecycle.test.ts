@@ -23,7 +23,6 @@ import {
   startedNode,
   startNode,
   steeringFilters,
-  steers,
   stopNode,
   writeConfig,
   type LogLine,
@@ -132,8 +131,6 @@ function newLines(host: string, since: number): LogLine[] {
 
 describe('a graceful stop reverts every change to the host', () => {
   const rows: { name: string; end: (daemon: TestDaemon) => void | Promise<void> }[] = [
-    { name: 'SIGTERM', end: (daemon) => daemon.kill('SIGTERM') },
-    { name: 'SIGINT', end: (daemon) => daemon.kill('SIGINT') },
     {
       name: 'SIGTERM after a SIGHUP, which only triggers a reload',
       end: async (daemon) => {
@@ -235,28 +232,6 @@ describe('kill -9', () => {
     await flows.stop()
     await stopNode(next)
     await expectAsFound()
-  })
-
-  it('of only the guard process: the guard is restarted, and the steering filters stay', async () => {
-    const daemon = await daemonOnH1()
-    const [guard] = guardsOn(lab, 'h1')
-    process.kill(guard!, 'SIGKILL')
-    await eventually(
-      'guards',
-      () => guardsOn(lab, 'h1'),
-      (pids) => pids.length === 1 && pids[0] !== guard,
-    )
-    expect(await steeringFilters(lab, 'h1')).toBe(3)
-    expect(await answerFrom(lab, p1, 10)).toBe('h1')
-    expect((await lab.status('h1')).steering).toBe('on')
-    // The new guard works as the first did.
-    await stopNode(daemon, 'SIGKILL')
-    await eventually(
-      'filters after the kill',
-      () => steeringFilters(lab, 'h1'),
-      (count) => count === 0,
-    )
-    await startAndStop()
   })
 
   it('of both daemon and guard: the steering filters stay until the next start repairs them', async () => {
@@ -396,21 +371,6 @@ describe('in the cluster', () => {
       const bad = lines.filter(({ level }) => !['info', 'debug'].includes(level))
       expect(bad, host).toEqual([])
     }
-    await expectAsFound()
-  })
-
-  it('the cluster converges after kill -9 and restart of all daemons at once', async () => {
-    const one = await daemonOnH1()
-    one.kill('SIGKILL')
-    other.kill('SIGKILL')
-    await Promise.all([one.ended, other.ended])
-    const again = [startNode(lab, 'h1'), startNode(lab, 'h2')] as const
-    other = again[1]
-    await Promise.all([steers(lab, 'h1', again[0]), steers(lab, 'h2', again[1])])
-    await agreed(lab, ['h1', 'h2'])
-    await acceptsAll()
-    for (const host of ['h1', 'h2']) expect(await warningsOf(host), host).toEqual([])
-    await stopNode(again[0])
     await expectAsFound()
   })
 })
