@@ -4,23 +4,18 @@
  */
 import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import { setTimeout as sleep } from 'node:timers/promises'
-import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { recordLoad, type RecordedLoad } from './load.ts'
 import { eventually } from '../patience.ts'
+import { expectSurvival, flowsByHost, openFlows } from '../integration/long-lived-flows.ts'
 
 const name = `dest${process.pid}`
-/**
- * Time limit for noticing a dead host, generous for two busy cores: the benchmark measures detection, this only bounds the test.
- */
-const DETECTED_WITHIN_MS = 15_000
 
 let lab: Lab
 let address: string
 const captures: ChildProcess[] = []
-const loads: RecordedLoad[] = []
 
 beforeAll(async () => {
   // Every host takes a quarter of the connections that arrive at h1, over both ways.
@@ -42,66 +37,32 @@ afterAll(async () => {
   }
   await labDown(name)
 })
-afterEach(async () => {
-  await Promise.all(loads.splice(0).map((load) => load.end()))
-})
 
-function load(args: readonly string[]): RecordedLoad {
-  const recorded = recordLoad(lab, args)
-  loads.push(recorded)
+/** Opens new connections at a constant rate, each answered after 100 ms. Returns when every host serves some. */
+async function startRequests(): Promise<RecordedLoad> {
+  const options = '--rate 40 --hold-ms 100 --timeout-ms 10000 --duration-s 600'.split(' ')
+  const recorded = recordLoad(lab, ['open', '--url', `http://${address}`, ...options])
+  onTestFinished(() => recorded.end())
+  await eventually('all four serve', () => lab.hosts.every((host) => served(recorded, host.name) > 0), Boolean)
   return recorded
 }
 
-/** Opens new connections at a constant rate, each answered after 100 ms. */
-const requests = (): RecordedLoad =>
-  load([
-    'open',
-    '--url',
-    `http://${address}`,
-    '--rate',
-    '40',
-    '--hold-ms',
-    '100',
-    '--timeout-ms',
-    '10000',
-    '--duration-s',
-    '120',
-  ])
+/** Waits for a hundred more responses, and ends the requests. */
+async function endRequests(recorded: RecordedLoad): Promise<void> {
+  const answered = (): number => recorded.seconds.reduce((sum, second) => sum + second.answered, 0)
+  const before = answered()
+  await eventually('responses', answered, (count) => count >= before + 100)
+  await recorded.end()
+}
 
-/** Opens long-lived connections on which every byte that comes back is verified. */
-const longLived = (): RecordedLoad =>
-  load([
-    'flows',
-    '--url',
-    `http://${address}`,
-    '--connections',
-    '40',
-    '--interval-ms',
-    '100',
-    '--timeout-ms',
-    '20000',
-    '--duration-s',
-    '120',
-  ])
-
-const others = (gone: string): string[] => lab.hosts.map((host) => host.name).filter((host) => host !== gone)
-
-/** Waits until everybody else sees the member in one of the states, and nobody may send it new flows. @returns how long, ms */
-async function untilNobodySends(gone: string, status: readonly string[]): Promise<number> {
-  const startMs = performance.now()
+/** Waits until all peers see the node in one of the states, and none may send it new flows. */
+async function untilNobodySends(gone: string, states: readonly string[]): Promise<void> {
+  const peers = lab.hosts.filter((host) => host.name !== gone)
   await eventually(
-    `${gone} leaves every view`,
-    async () => {
-      const views = await Promise.all(others(gone).map((host) => lab.peers(host)))
-      return views.every((view) => {
-        const peer = view.find((candidate) => candidate.name === gone)!
-        return status.includes(peer.status) && !peer.eligible
-      })
-    },
-    Boolean,
-    { withinMs: DETECTED_WITHIN_MS, everyMs: 25 },
+    `${gone} as seen by its peers`,
+    () => Promise.all(peers.map(async (host) => (await lab.peers(host.name)).find((peer) => peer.name === gone)!)),
+    (views) => views.every(({ status, eligible }) => states.includes(status) && !eligible),
   )
-  return performance.now() - startMs
 }
 
 async function untilWhole(): Promise<void> {
@@ -127,30 +88,20 @@ describe.each([
     expect((await lab.peers('h1')).find((peer) => peer.name === victim)!.mode).toBe(
       lab.spec.encryption === 'all' ? 'ipip' : way,
     )
-    const recorded = requests()
-    await eventually(
-      'all four serve',
-      async () => lab.hosts.every((host) => served(recorded, host.name) > 0),
-      Boolean,
-      { withinMs: 20_000 },
-    )
+    const recorded = await startRequests()
     const cutMs = Date.now()
     await lab.killHost(victim)
     try {
-      const tookMs = await untilNobodySends(victim, ['dead', 'suspect'])
-      const droppedMs = cutMs + tookMs
-      await eventually('its share goes to the rest', async () => served(recorded, victim) === 0, Boolean, {
-        withinMs: 20_000,
-      })
+      await untilNobodySends(victim, ['dead', 'suspect'])
+      const droppedMs = Date.now()
+      await eventually('its share goes to the rest', () => served(recorded, victim) === 0, Boolean)
       expect(served(recorded, 'h1')).toBeGreaterThan(0)
-      await sleep(3_000)
-      await recorded.end()
+      await endRequests(recorded)
       const late = recorded.failures.filter(({ startedMs }) => startedMs > droppedMs)
       expect(late, `cut at ${cutMs}, dropped from every table at ${droppedMs}`).toEqual([])
       // Only requests that the victim itself was serving were lost, and those that it never answered.
       const elsewhere = recorded.failures.filter(({ host }) => host !== null && host !== victim)
       expect(elsewhere).toEqual([])
-      expect(recorded.summary!.answered).toBeGreaterThan(200)
     } finally {
       await lab.restoreHost(victim)
     }
@@ -158,52 +109,24 @@ describe.each([
   })
 
   it('only its daemon is killed: no new or existing connection fails', async () => {
-    const recorded = requests()
-    const flows = longLived()
-    await eventually(
-      'all long-lived flows are open, some of them on the victim',
-      async () => {
-        const { byHost = {} } = flows.flows.at(-1) ?? {}
-        const open = Object.values(byHost).reduce((sum, count) => sum + count, 0)
-        return open === 40 && (byHost[victim] ?? 0) > 0
-      },
-      Boolean,
-      { withinMs: 20_000 },
-    )
-    await eventually(
-      'all four serve',
-      async () => lab.hosts.every((host) => served(recorded, host.name) > 0),
-      Boolean,
-      { withinMs: 20_000 },
-    )
-    const before = flows.flows.at(-1)!
+    const recorded = await startRequests()
+    const flows = openFlows(lab, address, 40, 100)
+    await expectSurvival(flows)
+    expect(flowsByHost(flows)[victim]).toBeGreaterThan(0)
     await lab.killDaemon(victim, 'SIGKILL')
     try {
       await untilNobodySends(victim, ['dead'])
       const view = await lab.peers('h1')
       expect(view.find((peer) => peer.name === victim)!.deadReason).toBe('daemon-only')
-      await eventually('its share goes to the rest', async () => served(recorded, victim) === 0, Boolean, {
-        withinMs: 20_000,
-      })
-      // A line of the load tells of stalls of two seconds.
-      const { second } = flows.flows.at(-1)!
-      const areMoving = async (): Promise<boolean> => {
-        const later = flows.flows.at(-1)!
-        return later.second >= second + 5 && (later.stalledByHost[victim] ?? 0) === 0
-      }
-      await eventually('its flows move', areMoving, Boolean, { withinMs: 20_000 })
-      expect(flows.flows.at(-1)!.byHost[victim], 'and are still there').toBe(before.byHost[victim])
+      await eventually('its share goes to the rest', () => served(recorded, victim) === 0, Boolean)
+      await expectSurvival(flows, 4_000)
     } finally {
       await lab.startDaemon(victim)
     }
     await untilWhole()
-    await eventually('it serves again', async () => served(recorded, victim) > 0, Boolean, { withinMs: 30_000 })
-    await sleep(2_000)
-    await Promise.all([recorded.end(), flows.end()])
+    await eventually('it serves again', () => served(recorded, victim) > 0, Boolean)
+    await endRequests(recorded)
     expect(recorded.failures).toEqual([])
-    expect(recorded.summary!.answered).toBeGreaterThan(200)
-    const last = flows.flows.at(-1)!
-    expect([last.broken, last.corrupted], JSON.stringify(last)).toEqual([0, 0])
-    expect(last.verifiedBytes).toBeGreaterThan(before.verifiedBytes)
+    await expectSurvival(flows)
   })
 })

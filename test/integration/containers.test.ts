@@ -8,7 +8,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { DrainJson } from '../../node/api/control-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
-import { goOn, openFlows } from './long-lived-flows.ts'
+import { expectSurvival, openFlows } from './long-lived-flows.ts'
 import { agreed, serversAnswer, startedNode, stopNode, type TestDaemon } from './hosts.ts'
 import { eventually } from '../patience.ts'
 
@@ -90,9 +90,9 @@ describe('servers in containers', () => {
 describe('connections to containers', () => {
   it('are counted on the backend node until they close', async () => {
     const flows = [openFlows(lab, p1), openFlows(lab, p6)]
-    await Promise.all(flows.map(goOn))
+    await Promise.all(flows.map((some) => expectSurvival(some)))
     await areCounted(2 * CONNECTIONS)
-    await Promise.all(flows.map((some) => some.stop()))
+    await Promise.all(flows.map((some) => some.end()))
     await areCounted(0)
   })
 
@@ -101,47 +101,47 @@ describe('connections to containers', () => {
     ['SIGKILL', 6],
   ] as const)('survive a %s of the daemons on their path, over IPv%i', async (signal, family) => {
     const flows = openFlows(lab, family === 4 ? p1 : p6)
-    await goOn(flows)
+    await expectSurvival(flows)
     for (const host of HOSTS) {
       await stopNode(daemons[host]!, signal)
       await start(host)
       await agreed(lab, HOSTS)
-      await goOn(flows)
+      await expectSurvival(flows)
     }
     await areCounted(CONNECTIONS)
-    await flows.stop()
+    await flows.end()
   })
 
   it('survive the removal of the qdisc by another program', async () => {
     const flows = openFlows(lab, p1)
-    await goOn(flows)
+    await expectSurvival(flows)
     for (const host of HOSTS) {
       const { stderr } = await lab.exec(host, ['tc', 'qdisc', 'del', 'dev', 'eth0', 'clsact'])
       expect(stderr).toBe('')
     }
-    await goOn(flows)
+    await expectSurvival(flows)
     await eventually(
       'steering',
       () => Promise.all(HOSTS.map((host) => lab.status(host))),
       (statuses) => statuses.every(({ steering }) => steering === 'on'),
     )
-    await goOn(flows)
-    await flows.stop()
+    await expectSurvival(flows)
+    await flows.end()
   })
 
   it('survive the loss of the entry node: the new VIP owner looks up the flows', async () => {
     const flows = openFlows(lab, p1)
-    await goOn(flows)
+    await expectSurvival(flows)
     await lab.killHost('h1')
     await eventually(
       `an announcer of ${p1}`,
       () => Promise.all(['h2', 'h3'].map((host) => lab.status(host))),
       (statuses) => statuses.some(({ announces }) => announces.includes(p1)),
     )
-    await goOn(flows)
+    await expectSurvival(flows)
     await lab.restoreHost('h1')
     await agreed(lab, HOSTS)
-    await goOn(flows)
-    await flows.stop()
+    await expectSurvival(flows)
+    await flows.end()
   })
 })

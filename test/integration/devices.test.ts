@@ -8,13 +8,13 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
-import type { FlowsReport } from '../../lab/load/report.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { PathJson } from '../../node/api/control-api.ts'
 import { untilPasses, eventually } from '../patience.ts'
 import { agreed, answerFrom, logLines, settledStatus, startedNode, type TestDaemon } from './hosts.ts'
 import { NGINX_SERVER, serverFile, sha256, upload } from './nginx.ts'
-import { startLoad, type LoadProcess } from '../../lab/load/clients.ts'
+import { SteadyClient } from '../../lab/load/clients.ts'
+import { expectSurvival, flowsByHost } from './long-lived-flows.ts'
 
 async function sh(lab: Lab, node: string, script: string): Promise<string> {
   const { code, stdout, stderr } = await lab.exec(node, ['sh', '-ec', script])
@@ -44,8 +44,7 @@ describe('the only interface, with open connections', () => {
   const daemons: TestDaemon[] = []
   let lab: Lab
   let p1: string
-  let load: LoadProcess
-  let latest: FlowsReport | undefined
+  let flows: SteadyClient
 
   beforeAll(async () => {
     // Connections that arrive at one of the two hosts are served by the other.
@@ -55,14 +54,12 @@ describe('the only interface, with open connections', () => {
     p1 = lab.host('h1').published[0]!
     await pathBecomes(lab, 'h1', 'h2', { mode: 'mac', open: true })
     await served('h2')
-    const args = ['flows', '--url', `http://${p1}`, '--connections', `${CONNECTIONS}`, '--interval-ms', '50']
-    load = startLoad(lab, args, (line) => {
-      if (line.type === 'flows' || line.type === 'flows-summary') latest = line
-    })
-    await goesOn()
+    flows = new SteadyClient(lab, [p1], { counts: { echo: CONNECTIONS }, intervalMs: 50 }, 1)
+    await expectSurvival(flows)
+    expect(flowsByHost(flows)).toEqual({ h2: CONNECTIONS })
   })
   afterAll(async () => {
-    await load?.stop(5_000)
+    await flows?.end(5_000)
     for (const daemon of daemons) daemon.kill('SIGKILL')
     await labDown(name)
   })
@@ -73,21 +70,6 @@ describe('the only interface, with open connections', () => {
       () => answerFrom(lab, p1),
       (from) => from === by,
     )
-
-  /** Checks that all connections are those of the start, on h2, and that bytes go on coming. */
-  async function goesOn(): Promise<void> {
-    const start = latest
-    const report = await eventually(
-      'connections',
-      () => latest,
-      (now) =>
-        now?.opened === CONNECTIONS &&
-        now.second >= (start?.second ?? 0) + 2 &&
-        now.verifiedBytes > (start?.verifiedBytes ?? 0) + 10_000,
-    )
-    const whole = { opened: CONNECTIONS, open: CONNECTIONS, broken: 0, corrupted: 0, byHost: { h2: CONNECTIONS } }
-    expect(report).toMatchObject(whole)
-  }
 
   const atRouter = async (address: string): Promise<string> =>
     /lladdr (\S+)/.exec(await sh(lab, 'router', `ip neigh show ${address}`))?.[1] ?? 'none'
@@ -105,10 +87,10 @@ describe('the only interface, with open connections', () => {
       listing.includes(`${hex.slice(4)}/ffffffff at -12`) &&
       !listing.includes(lab.host('h2').mac.replaceAll(':', '').slice(4))
     await eventually('filters of h2', () => filters(lab, 'h2', 'eth0'), isFollowed)
-    await goesOn()
+    await expectSurvival(flows)
     await pathBecomes(lab, 'h1', 'h2', { mode: 'mac', open: true })
     const { packets: before } = await settledStatus(lab, 'h1')
-    await goesOn()
+    await expectSurvival(flows)
     const { packets } = await settledStatus(lab, 'h1')
     expect(packets.mac).toBeGreaterThan(before.mac)
     expect(packets.ipip, 'nothing by ipip once the peer has heard of it').toBe(before.ipip)
@@ -119,7 +101,7 @@ describe('the only interface, with open connections', () => {
     expect(await atRouter(p1)).toBe(lab.host('h1').mac)
     await sh(lab, 'h1', `ip link set eth0 address ${mac}`)
     await announcedAtOnce(mac)
-    await goesOn()
+    await expectSurvival(flows)
     await served('h2')
     await pathBecomes(lab, 'h2', 'h1', { mode: 'mac', open: true })
   })
@@ -133,7 +115,7 @@ describe('the only interface, with open connections', () => {
     await sh(lab, 'switch', 'ip link set h1 up')
     await announcedAtOnce('02:64:70:72:01:c1')
     await warned(lab, 'h1', (texts) => !texts.includes('eth0'))
-    await goesOn()
+    await expectSurvival(flows)
   })
 
   it('the node IP is removed briefly: the daemon warns and waits for it', async () => {
@@ -152,7 +134,7 @@ describe('the only interface, with open connections', () => {
     await warned(lab, 'h2', (texts) => !texts.includes('node IP'))
     await agreed(lab, HOSTS)
     await pathBecomes(lab, 'h1', 'h2', { mode: 'mac', open: true })
-    await goesOn()
+    await expectSurvival(flows)
     await served('h2')
   })
 
@@ -175,7 +157,7 @@ describe('the only interface, with open connections', () => {
     await warned(lab, 'h2', (texts) => texts === '')
     await agreed(lab, HOSTS)
     await pathBecomes(lab, 'h1', 'h2', { mode: 'mac', open: true })
-    await goesOn()
+    await expectSurvival(flows)
     await served('h2')
   })
 
@@ -189,7 +171,7 @@ describe('the only interface, with open connections', () => {
     expect(await sh(lab, 'h1', `${remove}; tc filter show dev eth0 ingress`)).toBe('')
     await eventually('all of it', there, isWhole)
     // The stack of h1 got packets meanwhile of connections that live on h2.
-    await goesOn()
+    await expectSurvival(flows)
     await served('h2')
   })
 

@@ -11,7 +11,7 @@ import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { RotateKeyJson, StatusJson } from '../../node/api/control-api.ts'
 import { ipipPacket, tcpPacket } from '../../lab/harness/packets.ts'
-import { goOn, openFlows } from './long-lived-flows.ts'
+import { expectSurvival, openFlows } from './long-lived-flows.ts'
 import {
   agreed,
   answerFrom,
@@ -113,16 +113,16 @@ describe('encryption', () => {
 
   it('can be enabled node by node without losing a connection', async () => {
     const flows = openFlows(lab, p1)
-    await goOn(flows)
+    await expectSurvival(flows)
     for (const host of HOSTS) {
       await stopNode(daemons[host]!)
       await start(host, 'cross-segment')
       await agreed(lab, HOSTS)
-      await goOn(flows)
+      await expectSurvival(flows)
     }
     await pathIs((path) => path.open && path.encrypted)
-    await goOn(flows)
-    await flows.stop()
+    await expectSurvival(flows)
+    await flows.end()
   })
 
   it('when enabled, an on-path observer sees no plaintext, and all data arrives', async () => {
@@ -156,7 +156,7 @@ describe('encryption', () => {
 
   it('reports the loss of the WireGuard device and recovers, without sending plaintext', async () => {
     const flows = openFlows(lab, p1)
-    await goOn(flows)
+    await expectSurvival(flows)
     const { encryption } = await lab.status('h1')
     const stop = await capture(lab, 'h2', join(directory, 'lost.pcap'), 'inbound and ip proto 4')
     const lose =
@@ -165,7 +165,7 @@ describe('encryption', () => {
     const told = async () => (await dprJson<{ type: string; why: string }[]>(lab, 'h1', 'events')).map(({ why }) => why)
     await eventually('the event', told, (whys) => whys.some((why) => why.includes(`${encryption!.device} is missing`)))
     await pathIs((path) => path.open && path.encrypted)
-    await goOn(flows)
+    await expectSurvival(flows)
     // A device that ends again soon is made anew with more and more patience, and that can be seen.
     const seenAs = async () => {
       await lab.exec('h1', ['sh', '-c', lose])
@@ -174,14 +174,14 @@ describe('encryption', () => {
     }
     await eventually('the state without it', seenAs, (isSeen) => isSeen)
     await pathIs((path) => path.open && path.encrypted)
-    await goOn(flows)
+    await expectSurvival(flows)
     expect((await stop()).length).toBe(0)
-    await flows.stop()
+    await flows.end()
   })
 
   it('rotating the key pair loses no connection', async () => {
     const flows = openFlows(lab, p1)
-    await goOn(flows)
+    await expectSurvival(flows)
     const { before: old, publicKey } = await dprJson<RotateKeyJson>(lab, 'h1', 'node', 'rotate-key')
     expect((await lab.status('h1')).encryption!.publicKey).toBe(publicKey)
     const peers = async () => {
@@ -190,8 +190,8 @@ describe('encryption', () => {
     }
     await eventually('the peers of h2', peers, (now) => now === publicKey)
     expect(old).not.toBe(publicKey)
-    await goOn(flows)
-    await flows.stop()
+    await expectSurvival(flows)
+    await flows.end()
   })
 
   it('a node that has left can no longer send, and its host changes are reverted', async () => {

@@ -12,7 +12,7 @@ import { labDown, labUp } from '../../lab/up.ts'
 import type { DrainJson, ReloadJson } from '../../node/api/control-api.ts'
 import { controlGet, controlPost } from '../../node/api/control-client.ts'
 import { startDpr } from '../cli/run-dpr.ts'
-import { goOn, openFlows } from './long-lived-flows.ts'
+import { expectSurvival, openFlows } from './long-lived-flows.ts'
 import {
   agreed,
   answerFrom,
@@ -68,7 +68,7 @@ function socketOf(host: string): string {
 describe('a restart', () => {
   it('by SIGTERM keeps VIPs, sysctls and connections, and peers do not see the node leave', async () => {
     const flows = openFlows(lab, p1)
-    await goOn(flows)
+    await expectSurvival(flows)
     const since = logLines(lab, 'h2').length
     const running = await hostState(lab, 'h1')
     expect(await stopNode(daemons['h1']!)).toEqual({ code: 0, signal: null })
@@ -78,15 +78,15 @@ describe('a restart', () => {
     expect(between.addresses.replaceAll(/\d+: dpr0[^]*$/gu, '')).toContain(`${p1}/32`)
     expect(between.sysctls).toContain('net.ipv4.conf.all.arp_ignore = 1')
     expect(between.nft, 'resets are held back').toContain('dpr_guard')
-    await goOn(flows)
+    await expectSurvival(flows)
     daemons['h1'] = await started('h1')
     await agreed(lab, ['h1', 'h2'])
-    await goOn(flows)
+    await expectSurvival(flows)
     const after = await hostState(lab, 'h1')
     expect([withoutIds(after.filters), after.sysctls]).toEqual([withoutIds(running.filters), running.sysctls])
     const timeline = logLines(lab, 'h2').slice(since)
     expect(timeline.filter(({ member, status }) => member === 'h1' && status === 'left')).toEqual([])
-    await flows.stop()
+    await flows.end()
   })
 })
 
@@ -102,22 +102,22 @@ describe('a restart while the peer is down', () => {
     await lab.killHost('h2')
     await announcesIt()
     const flows = openFlows(lab, p2)
-    await goOn(flows)
+    await expectSurvival(flows)
     await stopNode(daemons['h1']!)
     daemons['h1'] = await started('h1')
     await announcesIt()
-    await goOn(flows)
+    await expectSurvival(flows)
     expect((await hostState(lab, 'h1')).addresses).toContain(`${p2}/32`)
     await lab.restoreHost('h2')
     await agreed(lab, ['h1', 'h2'])
-    await flows.stop()
+    await flows.end()
   })
 })
 
 describe('a drain', () => {
   it('shows the remaining connections, persists across a restart, and can be canceled', async () => {
     const flows = openFlows(lab, p1)
-    await goOn(flows)
+    await expectSurvival(flows)
     const drain = await startDpr(['node', 'drain', '--timeout', '2s', '--socket', socketOf('h1')])
     expect(drain).toMatchObject({ exitCode: 51 })
     expect(drain.stdout).toMatch(/^4 local connections, \d+ redirected/mu)
@@ -127,13 +127,13 @@ describe('a drain', () => {
       async () => (await lab.peers('h2')).find(({ name }) => name === 'h1'),
       (peer) => peer?.draining === true && !peer.eligible,
     )
-    await goOn(flows)
+    await expectSurvival(flows)
     await stopNode(daemons['h1']!)
     daemons['h1'] = await started('h1')
     await agreed(lab, ['h1', 'h2'])
     expect(await controlGet<DrainJson>(socketOf('h1'), '/v1/drain')).toMatchObject({ draining: true })
-    await goOn(flows)
-    await flows.stop()
+    await expectSurvival(flows)
+    await flows.end()
     const last = await startDpr(['node', 'drain', '--timeout', '60s', '--socket', socketOf('h1')])
     expect(last).toMatchObject({ exitCode: 0, stderr: [] })
     expect((await startDpr(['node', 'undrain', '--socket', socketOf('h1')])).exitCode).toBe(0)
@@ -159,7 +159,7 @@ describe('a reload', () => {
   it('adds a VIP and a service, and removes them after their connections close', async () => {
     const added = p1.replace(/\d+$/u, (last) => String(Number(last) + 7))
     const flows = openFlows(lab, p1)
-    await goOn(flows)
+    await expectSurvival(flows)
     change('h1', {
       published: [p1, added],
       services: [
@@ -192,8 +192,8 @@ describe('a reload', () => {
       async () => (await hostState(lab, 'h1')).addresses,
       (addresses) => !addresses.includes(added) && addresses.includes(p1),
     )
-    await goOn(flows)
-    await flows.stop()
+    await expectSurvival(flows)
+    await flows.end()
   })
 
   it('rejects an invalid file with the error location, and does not block on a FIFO', async () => {
@@ -223,7 +223,7 @@ describe('a reload', () => {
 describe('a stop', () => {
   it('by command exits with 80 under a supervisor, hands over VIPs, resets unfinished connections and cleans up', async () => {
     const flows = openFlows(lab, p1)
-    await goOn(flows)
+    await expectSurvival(flows)
     const stop = await startDpr(['node', 'stop', '--no-drain', '--socket', socketOf('h1')])
     expect(stop.exitCode).toBe(52)
     // The address was never found vacant, although this stop waits for no connection.

@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
-import type { FlowsReport, LoadSummary } from '../../lab/load/report.ts'
+import type { LoadSummary } from '../../lab/load/report.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import {
   agreed,
@@ -30,6 +30,7 @@ import {
 } from './hosts.ts'
 import { eventually } from '../patience.ts'
 import { startLoad } from '../../lab/load/clients.ts'
+import { expectSurvival, openFlows } from './long-lived-flows.ts'
 
 const NAME = `life${process.pid}`
 /** Moments after the spawn at which a start is killed, ms: from before the first line of code to after the last. */
@@ -100,29 +101,6 @@ async function startAndStop(): Promise<void> {
   expect(await stopNode(daemon)).toEqual({ code: 0, signal: null })
   expect(daemon.stderr()).toBe('')
   await expectAsFound()
-}
-
-/** Opens long-lived connections to an address; `latest` is their last report. */
-function openFlows(address: string): { latest: () => FlowsReport | undefined; stop: () => Promise<void> } {
-  let latest: FlowsReport | undefined
-  const args = ['flows', '--url', `http://${address}`, '--connections', '4', '--interval-ms', '50']
-  const load = startLoad(lab, args, (line) => {
-    if (line.type === 'flows' || line.type === 'flows-summary') latest = line
-  })
-  onTestFinished(() => load.stop(5_000))
-  return { latest: () => latest, stop: () => load.stop(5_000) }
-}
-
-/** Waits until these connections have moved verified bytes in both directions after the call. */
-async function flowsGoOn(flows: ReturnType<typeof openFlows>): Promise<void> {
-  const start = flows.latest()
-  const verified = await eventually(
-    'flows',
-    () => flows.latest(),
-    (now) =>
-      now?.opened === 4 && now.second >= (start?.second ?? 0) + 2 && now.verifiedBytes > (start?.verifiedBytes ?? 0),
-  )
-  expect(verified).toMatchObject({ opened: 4, open: 4, broken: 0, corrupted: 0, byHost: { h1: 4 } })
 }
 
 function newLines(host: string, since: number): LogLine[] {
@@ -209,8 +187,8 @@ describe('a graceful stop reverts every change to the host', () => {
 describe('kill -9', () => {
   it('fails open: the local server responds, local connections survive, and the next start repairs the host', async () => {
     const daemon = await daemonOnH1()
-    const flows = openFlows(p1)
-    await flowsGoOn(flows)
+    const flows = openFlows(lab, p1)
+    await expectSurvival(flows)
     expect(await stopNode(daemon, 'SIGKILL')).toEqual({ code: null, signal: 'SIGKILL' })
     await eventually(
       'filters after the kill',
@@ -218,7 +196,7 @@ describe('kill -9', () => {
       (count) => count === 0,
     )
     expect(await answerFrom(lab, p1, 5)).toBe('h1')
-    await flowsGoOn(flows)
+    await expectSurvival(flows)
     await eventually(
       'guards',
       () => guardsOn(lab, 'h1'),
@@ -228,8 +206,8 @@ describe('kill -9', () => {
     const next = await daemonOnH1()
     expect(await warningsOf('h1')).toEqual([])
     expect(await answerFrom(lab, p1, 5)).toBe('h1')
-    await flowsGoOn(flows)
-    await flows.stop()
+    await expectSurvival(flows)
+    await flows.end()
     await stopNode(next)
     await expectAsFound()
   })

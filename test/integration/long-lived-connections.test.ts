@@ -8,6 +8,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { SteadyClient } from '../../lab/load/clients.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { eventually, untilPasses } from '../patience.ts'
+import { expectSurvival } from './long-lived-flows.ts'
 
 const name = `held${process.pid}`
 const HOSTS = ['h1', 'h2', 'h3'] as const
@@ -31,20 +32,6 @@ async function isWhole(): Promise<void> {
 }
 
 const ended = () => [...client.ended.values()]
-
-/** Time in which each connection says something several times, ms. */
-const HEARD_MS = 2_000
-
-/** Checks that each connection has been heard after the call, and that whatever was sent meanwhile has been answered. */
-async function noneIsLost(after: string): Promise<void> {
-  const sinceMs = Date.now() + HEARD_MS
-  await eventually(
-    'connections that all move',
-    () => client.seconds.at(-1)!,
-    ({ atMs, stalled }) => atMs > sinceMs && stalled === 0,
-  )
-  expect(ended(), after).toEqual([])
-}
 
 beforeAll(async () => {
   // Other hosts wait for a start, however long it takes on this machine.
@@ -74,7 +61,7 @@ it.each(['SIGTERM', 'SIGKILL'] as const)(
       await lab.killDaemon(host, signal)
       await start(host)
       await isWhole()
-      await noneIsLost(`${signal} to ${host}`)
+      await expectSurvival(client, 2_000)
     }
   },
 )
@@ -82,7 +69,7 @@ it.each(['SIGTERM', 'SIGKILL'] as const)(
 it('no connection breaks during a drain', async () => {
   const drain = await lab.exec('h2', ['dpr', 'node', 'drain', '--timeout', '0s'])
   expect(drain.stderr, 'it waits for none of them').toContain('E_DRAIN_TIMEOUT')
-  await noneIsLost('a drain')
+  await expectSurvival(client, 2_000)
   await lab.exec('h2', ['dpr', 'node', 'undrain'])
   await isWhole()
 })

@@ -1,51 +1,40 @@
 /** Long-lived client connections that verify every byte, for tests that change the cluster under load. */
 import { expect, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
-import type { FlowsReport } from '../../lab/load/report.ts'
+import { SteadyClient } from '../../lab/load/clients.ts'
 import { eventually } from '../patience.ts'
-import { startLoad } from '../../lab/load/clients.ts'
-import { urlOf } from '../../lab/spec.ts'
 
-const CONNECTIONS = 4
-const STOP_MS = 5_000
+/** Longer than the delay after which the load generator reports a connection as stalled. */
+const STALL_REPORTED_MS = 200
 
-export interface HeldFlows {
-  latest: () => FlowsReport | undefined
-  stop: () => Promise<void>
+/** Opens echo connections, which end with the test at the latest. */
+export function openFlows(lab: Lab, address: string, connections = 4, intervalMs = 50): SteadyClient {
+  const client = new SteadyClient(lab, [address], { counts: { echo: connections }, intervalMs }, 1)
+  onTestFinished(() => client.end(5_000))
+  return client
 }
 
-/** Opens connections, which end with the test at the latest. */
-export function openFlows(lab: Lab, address: string): HeldFlows {
-  let latest: FlowsReport | undefined
-  const args = [
-    'flows',
-    '--url',
-    urlOf(address),
-    '--connections',
-    String(CONNECTIONS),
-    '--interval-ms',
-    '50',
-    '--duration-s',
-    '300',
-  ]
-  const load = startLoad(lab, args, (line) => {
-    if (line.type === 'flows' || line.type === 'flows-summary') latest = line
-  })
-  onTestFinished(() => load.stop(STOP_MS))
-  return { latest: () => latest, stop: () => load.stop(STOP_MS) }
-}
-
-/** Waits until the connections have moved verified bytes in both directions after the call; none may have broken meanwhile. */
-export async function goOn(flows: HeldFlows): Promise<void> {
-  const start = flows.latest()
-  const now = await eventually(
-    'flows',
-    () => flows.latest(),
+/**
+ * Waits until all connections are open and have transferred data after the call. Fails if any connection has ended.
+ * @param observeMs everything sent within this time must be answered; at least twice the interval between messages
+ */
+export async function expectSurvival(client: SteadyClient, observeMs = 1_000): Promise<void> {
+  const untilMs = Date.now() + observeMs
+  const bytesBefore = client.seconds.at(-1)?.verifiedBytes ?? 0
+  await eventually(
+    'the connections',
+    () => client.seconds.at(-1),
     (report) =>
-      report?.opened === CONNECTIONS &&
-      report.second >= (start?.second ?? 0) + 2 &&
-      report.verifiedBytes > (start?.verifiedBytes ?? 0) &&
-      Object.keys(report.stalledByHost).length === 0,
+      client.ended.size > 0 ||
+      (report?.open === client.wanted &&
+        report.atMs > untilMs + STALL_REPORTED_MS &&
+        report.verifiedBytes > bytesBefore &&
+        report.stalls.every(({ fromMs }) => fromMs > untilMs)),
   )
-  expect(now).toMatchObject({ opened: CONNECTIONS, open: CONNECTIONS, broken: 0, corrupted: 0 })
+  expect([...client.ended.values()]).toEqual([])
+}
+
+/** Number of open connections on each backend node. */
+export function flowsByHost(client: SteadyClient): Record<string, number> {
+  return client.seconds.at(-1)?.byHost ?? {}
 }

@@ -7,17 +7,14 @@
  */
 import { expect, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
-import { untilPasses } from '../patience.ts'
-import { startLoad } from '../../lab/load/clients.ts'
-import { STEADY_KINDS, type SteadyEnded, type SteadyLine, type SteadyOpened } from '../../lab/load/steady.ts'
+import { SteadyClient } from '../../lab/load/clients.ts'
+import { expectSurvival } from './long-lived-flows.ts'
 
 /** Settings with which no timeout retransmits earlier: segments that follow a lost one have told of it long before (RFC 8985). */
 const PATIENT = `sysctl -qw net.ipv4.tcp_early_retrans=0
   ip route show | sed 's/ rto_min.*//' | while read -r route; do ip route change $route rto_min 10s; done`
 const PORT = ':80'
-/** Number of reports of the load that are waited for, one a second. */
-const SECONDS = 3
-const STOP_MS = 5_000
+const OBSERVE_MS = 2_000
 
 export interface KeptConnections {
   /**
@@ -34,30 +31,12 @@ export async function keepConnections(lab: Lab, each: number): Promise<KeptConne
     const { code, stderr } = await lab.exec(node, ['sh', '-ec', PATIENT])
     expect(code, stderr).toBe(0)
   }
-  const opened = new Map<number, SteadyOpened>()
-  const ended: SteadyEnded[] = []
-  let seconds: (SteadyLine & { type: 'steady' })[] = []
-  const urls = lab.hosts.flatMap(({ published }) => published.flatMap((address) => ['--url', `http://${address}`]))
-  const kinds = STEADY_KINDS.filter((kind) => kind !== 'udp')
-  const counts = kinds.flatMap((kind) => [`--${kind}`, `${each}`])
-  const args = ['steady', ...urls, ...counts, '--interval-ms', '50', '--open-per-s', '100', '--duration-s', '600']
-  const load = startLoad(lab, args, (any) => {
-    const line = any as unknown as SteadyLine
-    if (line.type === 'opened') opened.set(line.port, line)
-    else if (line.type === 'ended') ended.push(line)
-    else if (line.type === 'steady') seconds.push(line)
-  })
-  onTestFinished(() => load.stop(STOP_MS))
-  const count = each * kinds.length
-  const goOn = async (): Promise<void> => {
-    seconds = []
-    const areAll = (): void => {
-      expect(ended).toEqual([])
-      expect(seconds.filter(({ open }) => open === count).length).toBeGreaterThanOrEqual(SECONDS)
-      expect(seconds.at(-1)!.verifiedBytes).toBeGreaterThan(seconds[0]!.verifiedBytes)
-    }
-    await untilPasses(areAll, { withinMs: 120_000, everyMs: 100 })
-  }
+  const addresses = lab.hosts.flatMap(({ published }) => published)
+  const counts = { echo: each, idle: each, receive: each, upload: each, download: each }
+  const load = new SteadyClient(lab, addresses, { counts, intervalMs: 50, openPerSecond: 100 }, 1)
+  onTestFinished(() => load.end(5_000))
+  await expectSurvival(load, OBSERVE_MS)
+  const opened = new Map([...load.opened.values()].map((flow) => [flow.port, flow]))
   const read = async (): Promise<Map<string, number>> => {
     const sums = new Map<string, number>()
     for (const node of ['client', ...hosts]) {
@@ -74,13 +53,12 @@ export async function keepConnections(lab: Lab, each: number): Promise<KeptConne
     }
     return sums
   }
-  await goOn()
   const served = new Set([...opened.values()].map(({ address, host }) => `${address} ${host}`))
   expect(served.size, 'every host serves every address').toBe(hosts.length ** 2)
   let before = await read()
   return {
     async sentAgain() {
-      await goOn()
+      await expectSurvival(load, OBSERVE_MS)
       const now = await read()
       const grown = [...now].flatMap(([what, times]) => {
         const more = times - (before.get(what) ?? 0)
