@@ -10,6 +10,7 @@ import { labDown, labUp } from '../../lab/up.ts'
 import { recordLoad, type RecordedLoad } from './load.ts'
 import { eventually } from '../patience.ts'
 import { expectSurvival, flowsByHost, openFlows } from '../integration/long-lived-flows.ts'
+import { untilEligible } from '../integration/hosts.ts'
 
 const name = `dest${process.pid}`
 
@@ -65,18 +66,6 @@ async function untilNobodySends(gone: string, states: readonly string[]): Promis
   )
 }
 
-async function untilWhole(): Promise<void> {
-  await eventually(
-    'all members may serve again',
-    async () => {
-      const views = await Promise.all(lab.hosts.map((host) => lab.peers(host.name)))
-      return views.every((view) => view.length === 4 && view.every((peer) => peer.status === 'alive' && peer.eligible))
-    },
-    Boolean,
-    { withinMs: 30_000 },
-  )
-}
-
 const served = (recorded: RecordedLoad, host: string): number =>
   recorded.seconds.slice(-3).reduce((sum, second) => sum + (second.byHost[host] ?? 0), 0)
 
@@ -105,7 +94,7 @@ describe.each([
     } finally {
       await lab.restoreHost(victim)
     }
-    await untilWhole()
+    await untilEligible(lab)
   })
 
   it('only its daemon is killed: no new or existing connection fails', async () => {
@@ -123,7 +112,7 @@ describe.each([
     } finally {
       await lab.startDaemon(victim)
     }
-    await untilWhole()
+    await untilEligible(lab)
     await eventually('it serves again', () => served(recorded, victim) > 0, Boolean)
     await endRequests(recorded)
     expect(recorded.failures).toEqual([])

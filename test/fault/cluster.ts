@@ -15,7 +15,7 @@ import { anycastOf, labHosts, labSpec, publishedBy, SERVICE_PORT, type LabSpecOp
 import { labDown, labUp } from '../../lab/up.ts'
 import { Observer } from './wire/observer.ts'
 import type { Absence } from './wire/verdicts.ts'
-import { nftTables } from '../integration/hosts.ts'
+import { nftTables, sh } from '../integration/hosts.ts'
 import { eventually } from '../patience.ts'
 
 export const MEMBERS = ['h1', 'h2', 'h3', 'h4', 'h5'] as const
@@ -153,11 +153,9 @@ export class FaultCluster {
     return this.lab.exec(node, argv)
   }
 
-  /** Runs a script in a node's namespace. @throws Error with its words if it fails */
-  async sh(node: string, script: string): Promise<string> {
-    const { code, stdout, stderr } = await this.lab.exec(node, ['sh', '-ec', script])
-    if (code !== 0) throw new Error(`${node}: ${script}: ${stderr.trim() || stdout.trim()}`)
-    return stdout
+  /** Runs a script in a node's namespace. @throws Error if a command fails */
+  sh(node: string, script: string): Promise<string> {
+    return sh(this.lab, node, script)
   }
 
   /** Runs `dpr …` on a host, as its operator types it. */

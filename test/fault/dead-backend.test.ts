@@ -12,6 +12,7 @@ import { labDown, labUp } from '../../lab/up.ts'
 import { capture } from '../integration/pcap.ts'
 import { SteadyClient } from '../../lab/load/clients.ts'
 import { eventually } from '../patience.ts'
+import { untilEligible } from '../integration/hosts.ts'
 
 const name = `gone${process.pid}`
 const RESET_AFTER_MS = 2_000
@@ -58,18 +59,6 @@ const portsOf = ({ opened }: SteadyClient, ids: readonly number[]): number[] => 
 async function seen(by: string, member: string): Promise<string> {
   const peer = (await lab.peers(by)).find((candidate) => candidate.name === member)!
   return `${peer.status} ${peer.deadReason ?? ''}`.trim()
-}
-
-async function untilWhole(): Promise<void> {
-  await eventually(
-    'all members may serve again',
-    async () => {
-      const views = await Promise.all(lab.hosts.map((host) => lab.peers(host.name)))
-      return views.every((view) => view.every((peer) => peer.status === 'alive' && peer.eligible))
-    },
-    Boolean,
-    { withinMs: WITHIN_MS },
-  )
 }
 
 /**
@@ -124,7 +113,7 @@ it.each([
   expect(others(flows, victim)).toEqual([])
   await flows.end()
   await powerOn(lab, victim)
-  await untilWhole()
+  await untilEligible(lab)
 }) // prettier-ignore
 
 it("a host loses power after the entry node's daemon has restarted: idle clients still get a RST", async () => {
@@ -132,7 +121,7 @@ it("a host loses power after the entry node's daemon has restarted: idle clients
   await lab.killDaemon('h1')
   await lab.startDaemon('h1')
   await eventually('h1 is back', async () => (await lab.status('h1')).announces.length > 0, Boolean, { withinMs: WITHIN_MS })
-  await untilWhole()
+  await untilEligible(lab)
   await flows.untilMoving()
   const theirs = servedBy(flows, 'h2')
   await powerOff(lab, 'h2')
@@ -143,7 +132,7 @@ it("a host loses power after the entry node's daemon has restarted: idle clients
   expect(others(flows, 'h2')).toEqual([])
   await flows.end()
   await powerOn(lab, 'h2')
-  await untilWhole()
+  await untilEligible(lab)
 }) // prettier-ignore
 
 it('only the daemon is killed: its clients never get a RST, even while another host is confirmed down', async () => {
@@ -161,7 +150,7 @@ it('only the daemon is killed: its clients never get a RST, even while another h
   await flows.untilMoving(['h3'])
   await lab.startDaemon('h2')
   await powerOn(lab, 'h3')
-  await untilWhole()
+  await untilEligible(lab)
   expect(others(flows, 'h3')).toEqual([])
   const times = await resets()
   const spared = [...flows.opened.values()].filter(({ host }) => host !== 'h3').map(({ port }) => port)
@@ -188,5 +177,5 @@ it("a host reboots: its clients get a RST only after it is back", async () => {
   const lastMs = Math.max(...theirs.map((id) => flows.ended.get(id)!.atMs))
   console.log(`reboot: the last of ${theirs.length} clients was told ${Math.round(lastMs - backMs)} ms after it was seen alive`)
   expect(others(flows, 'h2')).toEqual([])
-  await untilWhole()
+  await untilEligible(lab)
 }) // prettier-ignore

@@ -16,15 +16,12 @@ import {
   suspendHost,
 } from './inject-process.ts'
 import type { Scenario } from './scenario.ts'
-import type { Stage } from './stage.ts'
+import { AFTERMATH_MS, type Stage } from './stage.ts'
 
 /** Time after which connections are reset, from the default configuration; `RESET_SLACK_MS`: how much later that may be. */
 export const RESET_AFTER_MS = 5_000
 const RESET_SLACK_MS = 1_000
 const MANY = { counts: { echo: 1_100, idle: 60, receive: 60, upload: 10, download: 10 }, intervalMs: 500 }
-
-/** Pause that is long enough to see what a fault does to connections after everybody knows of it. */
-const AFTERMATH_MS = 2_000
 
 /** Cuts a rewriter's host: connections that it served are lost, those that it rewrote pause and go on. */
 async function cutRewriter(stage: Stage, victim: string, how: 'cut' | 'power'): Promise<void> {
@@ -113,13 +110,11 @@ const frozen = (seconds: number): Scenario => ({
   ci: seconds === 5,
   rows: ['announcers', 'bytes'],
   async run(stage) {
-    const { cluster, client } = stage
+    const { cluster } = stage
     stage.mark(`h2 is paused for ${seconds} s`)
     await freezeDaemon(cluster, 'h2', seconds * 1_000)
     cluster.healed()
-    await cluster.untilWhole()
-    await client.untilMoving()
-    await pause(AFTERMATH_MS)
+    await stage.untilRecovered()
   },
 })
 
@@ -165,9 +160,7 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
       await client.untilMoving()
       await pause(Math.max(0, sinceMs + 12_000 - Date.now()))
       await cluster.startDaemon('h2')
-      await cluster.untilWhole()
-      await client.untilMoving()
-      await pause(AFTERMATH_MS)
+      await stage.untilRecovered()
     },
   },
   {
@@ -210,15 +203,13 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
     title: 'kill -9 and restart of all daemons at once: no loss',
     rows: ['planned', 'announcers', 'bytes'],
     async run(stage) {
-      const { cluster, client } = stage
+      const { cluster } = stage
       stage.mark('all daemons are killed')
       const all = [...cluster.running]
       await Promise.all(all.map((host) => crashDaemon(cluster, host, false)))
       await pause(1_000)
       for (const host of all) await cluster.startDaemon(host)
-      await cluster.untilWhole()
-      await client.untilMoving()
-      await pause(AFTERMATH_MS)
+      await stage.untilRecovered()
     },
   },
   {
@@ -266,14 +257,12 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
     ci: how === 'hang',
     rows: ['planned', 'announcers', 'bytes'],
     async run(stage) {
-      const { cluster, client } = stage
+      const { cluster } = stage
       stage.mark(`the worker of h2 ${how === 'end' ? 'exits' : 'hangs'}`)
       await harmWorker(cluster, 'h2', how)
       await stage.until('the daemon exits by itself', async () => !cluster.lab.daemonRunning('h2'), 10_000)
       await cluster.startDaemon('h2')
-      await cluster.untilWhole()
-      await client.untilMoving()
-      await pause(AFTERMATH_MS)
+      await stage.untilRecovered()
     },
   })),
   {
@@ -281,23 +270,10 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
     title: 'four busy loops on two cores for 10 s: no node is declared dead, no loss',
     rows: ['announcers', 'bytes'],
     async run(stage) {
-      const { cluster, client } = stage
       stage.mark('both cores are saturated')
-      const deaths: string[] = []
-      const watch = setInterval(() => {
-        void Promise.all(cluster.others().map((host) => cluster.lab.peers(host)))
-          .then((views) =>
-            deaths.push(...views.flat().flatMap(({ name, status }) => (status === 'dead' ? [name] : []))),
-          )
-          .catch(() => undefined)
-      }, 500)
-      try {
-        await saturateCpu(10_000)
-      } finally {
-        clearInterval(watch)
-      }
-      stage.expect(deaths.length === 0, `falsely declared dead: ${[...new Set(deaths)].join(', ')}`)
-      await client.untilMoving()
+      const deaths = await stage.deathsDuring(() => saturateCpu(10_000))
+      stage.expect(deaths.length === 0, `falsely declared dead: ${deaths.join(', ')}`)
+      await stage.client.untilMoving()
     },
   },
 ]

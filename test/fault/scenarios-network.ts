@@ -13,16 +13,8 @@ import {
   splitSegments,
 } from './inject-network.ts'
 import type { Scenario } from './scenario.ts'
-import type { Stage } from './stage.ts'
 
 const APART_MS = 8_000
-const AFTERMATH_MS = 2_000
-
-async function whole(stage: Stage): Promise<void> {
-  await stage.cluster.untilWhole()
-  await stage.client.untilMoving()
-  await pause(AFTERMATH_MS)
-}
 
 const loss = (percent: number): Scenario => ({
   name: `loss-${percent}`,
@@ -44,7 +36,7 @@ const loss = (percent: number): Scenario => ({
     if (percent <= 15) {
       stage.expect(foreign.length === 0, `${new Set(foreign.map(({ address }) => address)).size} VIPs failed over`)
     }
-    await whole(stage)
+    await stage.untilRecovered()
   },
 })
 
@@ -67,7 +59,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
       await pause(Math.max(0, sinceMs + APART_MS - Date.now()))
       await heal()
       cluster.present('h1')
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -81,7 +73,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
       stage.afterwards(heal)
       await pause(3_500)
       await heal()
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -94,7 +86,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
       stage.afterwards(heal)
       await pause(3_500)
       await heal()
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -111,7 +103,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
       await pause(3_500)
       await undo()
       unmute()
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -125,7 +117,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
       await pause(4_000)
       await undo()
       stage.cluster.healed()
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   loss(15),
@@ -138,7 +130,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
     async run(stage) {
       stage.mark('the port of h2 flaps')
       await flap(stage.cluster, 'h2', 10, 500)
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -148,7 +140,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
     async run(stage) {
       stage.mark('eth0 of h3 flaps')
       await flapInside(stage.cluster, 'h3', 5, 1_000)
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -174,7 +166,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
       await probe.untilSucceeding(Date.now())
       await undo()
       await client.untilMoving([], 30_000)
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -197,7 +189,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
       stage.expect(!taken, `${address} failed over although its owner answered ARP`)
       await undo()
       cluster.healed()
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -216,7 +208,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
       await stage.client.untilMoving()
       await changeMac(cluster, 'h2', mac)
       cluster.healed()
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
 ]

@@ -5,17 +5,10 @@ import { pause } from './cluster.ts'
 import { crashDaemon, exhaustDescriptors, startOnSmallDisk, startWithClock } from './inject-process.ts'
 import type { Scenario } from './scenario.ts'
 import { publishedRanges } from '../../lab/spec.ts'
-import type { Stage } from './stage.ts'
+import { AFTERMATH_MS, type Stage } from './stage.ts'
 import { OLDER, olderDaemon } from '../older-version.ts'
 
-const AFTERMATH_MS = 2_000
 const GATEWAY = '10.1.0.254'
-
-async function whole(stage: Stage): Promise<void> {
-  await stage.cluster.untilWhole()
-  await stage.client.untilMoving()
-  await pause(AFTERMATH_MS)
-}
 
 /** Stops a daemon in order and starts it again with a changed configuration; after the scenario it is as before. */
 async function restartWith(
@@ -59,16 +52,10 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
         stage.expect(!lo.includes(GATEWAY), `${host} accepts packets for the gateway`)
       }
       // The daemon either refuses to start with a sentence, or runs and warns.
-      if (cluster.lab.daemonRunning('h2')) {
-        const { warnings } = await cluster.lab.status('h2')
-        stage.expect(
-          warnings.some((text) => text.includes(GATEWAY)),
-          'no warning names the gateway',
-        )
-      }
+      if (cluster.lab.daemonRunning('h2')) await warned(stage, 'h2', GATEWAY)
       cluster.configure('h2', undefined)
       await cluster.restartDaemon('h2')
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -83,14 +70,10 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
       await restartWith(stage, 'h2', { published: [...own, twice] })
       await cluster.untilMembers()
       await pause(4_000)
-      const { warnings } = await cluster.lab.status('h3')
-      stage.expect(
-        warnings.some((text) => text.includes(twice)),
-        'no warning names the address',
-      )
+      await warned(stage, 'h3', twice)
       cluster.configure('h2', undefined)
       await cluster.restartDaemon('h2')
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -109,14 +92,10 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
         20_000,
       )
       await pause(AFTERMATH_MS)
-      const { warnings } = await cluster.lab.status('h1')
-      stage.expect(
-        warnings.some((text) => text.includes('h4')),
-        'no warning names h4',
-      )
+      await warned(stage, 'h1', 'h4')
       cluster.configure('h5', undefined)
       await cluster.restartDaemon('h5')
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -130,7 +109,7 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
         set = await startWithClock(cluster, 'h2')
       })
       await cluster.untilWhole()
-      const deaths = await deathsWhile(stage, async () => {
+      const deaths = await stage.deathsDuring(async () => {
         for (const seconds of [3_600, -3_600, 0]) {
           stage.mark(`the clock of h2 is ${seconds} s off`)
           await set(seconds)
@@ -139,7 +118,7 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
       })
       stage.expect(deaths.length === 0, `falsely declared dead: ${deaths.join(', ')}`)
       await cluster.restartDaemon('h2')
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -165,7 +144,7 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
       await warned(stage, 'h3', 'is free in')
       await cluster.untilMembers()
       await crashDaemon(cluster, 'h3', true)
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -183,7 +162,7 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
       // The daemon could not be asked while it lacked descriptors; it warns of that for a while.
       if (cluster.lab.daemonRunning('h2')) await warned(stage, 'h2', 'file descriptor')
       else await cluster.startDaemon('h2')
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -209,7 +188,7 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
       await cluster.untilMembers()
       cluster.configure('h5', undefined)
       await cluster.restartDaemon('h5')
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
 ]
@@ -220,22 +199,4 @@ async function warned(stage: Stage, host: string, words: string): Promise<void> 
     warnings.some((text) => text.includes(words)),
     `no warning of ${host} says "${words}": ${warnings.join('; ')}`,
   )
-}
-
-/** Names of members that somebody called dead while `act` ran. */
-async function deathsWhile(stage: Stage, act: () => Promise<void>): Promise<string[]> {
-  const { cluster } = stage
-  const deaths = new Set<string>()
-  const over = new AbortController()
-  const watch = (async () => {
-    while (!over.signal.aborted) {
-      const views = await Promise.all(cluster.others().map((host) => cluster.lab.peers(host).catch(() => [])))
-      for (const { name, status } of views.flat()) if (status === 'dead') deaths.add(name)
-      await pause(250)
-    }
-  })()
-  await act()
-  over.abort()
-  await watch
-  return [...deaths]
 }

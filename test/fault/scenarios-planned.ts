@@ -1,16 +1,9 @@
 /** Planned maintenance scenarios. Clients must not be affected. */
 import { pause, SPARE } from './cluster.ts'
 import type { Scenario } from './scenario.ts'
-import type { Stage } from './stage.ts'
+import { AFTERMATH_MS, type Stage } from './stage.ts'
 
-const AFTERMATH_MS = 2_000
 const ROWS = ['planned', 'announcers', 'bytes'] as const
-
-async function whole(stage: Stage): Promise<void> {
-  await stage.cluster.untilWhole()
-  await stage.client.untilMoving()
-  await pause(AFTERMATH_MS)
-}
 
 /** Exit code of a drain that timed out (docs/reference/errors.md). */
 const DRAIN_TIMEOUT = 51
@@ -45,7 +38,7 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
       stage.measure('failedAttempts', probe.recovery(sinceMs).failed)
       await draining
       await command(stage, 'h2', ['node', 'undrain'])
-      await whole(stage)
+      await stage.untilRecovered()
       stage.measure('failedAttemptsAtReturn', probe.recovery(from).failed)
     },
   },
@@ -58,7 +51,7 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
       const { cluster } = stage
       stage.mark('the daemon of h2 is restarted')
       await cluster.restartDaemon('h2')
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -74,7 +67,7 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
         cluster.configure('h2', { datapath: { engine: activeDatapath } })
         stage.mark(`the daemon of h2 is restarted with the ${activeDatapath} datapath`)
         await cluster.restartDaemon('h2')
-        await whole(stage)
+        await stage.untilRecovered()
         const { datapath } = await cluster.lab.status('h2')
         stage.expect(datapath === activeDatapath, `it runs with ${datapath}`)
       }
@@ -91,7 +84,7 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
         await cluster.restartDaemon(host)
         await cluster.untilMembers()
       }
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -113,7 +106,7 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
       await cluster.untilMembers([...cluster.running, SPARE])
       await pause(AFTERMATH_MS)
       await cluster.lab.killDaemon(SPARE, 'SIGTERM')
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
 ]

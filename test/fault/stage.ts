@@ -1,7 +1,10 @@
 /** The context in which a scenario runs: the cluster, its clients and the recorded measurements. */
 import { ProbeClient, type SteadyClient } from '../../lab/load/clients.ts'
-import type { FaultCluster } from './cluster.ts'
+import { pause, type FaultCluster } from './cluster.ts'
 import { eventually } from '../patience.ts'
+
+/** Time in which the late effects of a fault on connections show. */
+export const AFTERMATH_MS = 2_000
 
 export class Stage {
   readonly cluster: FaultCluster
@@ -92,6 +95,34 @@ export class Stage {
       timeoutMs,
     )
     return Date.now() - sinceMs
+  }
+
+  /** Names of the nodes that any node declared dead while `act` ran. */
+  async deathsDuring(act: () => Promise<void>): Promise<string[]> {
+    const { cluster } = this
+    const deaths = new Set<string>()
+    const over = new AbortController()
+    const watch = (async () => {
+      while (!over.signal.aborted) {
+        const views = await Promise.all(cluster.others().map((host) => cluster.lab.peers(host).catch(() => [])))
+        for (const { name, status } of views.flat()) if (status === 'dead') deaths.add(name)
+        await pause(250)
+      }
+    })()
+    try {
+      await act()
+    } finally {
+      over.abort()
+      await watch
+    }
+    return [...deaths]
+  }
+
+  /** Waits until the cluster has recovered and all connections transfer data, and watches for late effects. */
+  async untilRecovered(): Promise<void> {
+    await this.cluster.untilWhole()
+    await this.client.untilMoving()
+    await pause(AFTERMATH_MS)
   }
 
   async end(): Promise<void> {

@@ -54,9 +54,7 @@ beforeAll(async () => {
   await serversAnswer(lab)
   other = await startedNode(lab, 'h2')
 })
-afterAll(async () => {
-  await labDown(NAME)
-})
+afterAll(() => labDown(NAME))
 
 /** Wrapper that runs its command with a file system of its own, changed by shell commands. */
 function withMounts(script: string): string[] {

@@ -9,7 +9,7 @@ import { labDown, labUp } from '../../lab/up.ts'
 import type { ClusterFlowsJson, ClusterJson, FlowsJson } from '../../node/api/control-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
 import { untilPasses } from '../patience.ts'
-import { agreed, dprJson } from './hosts.ts'
+import { agreed, dprJson, metric, metricsText } from './hosts.ts'
 import { openIdle, type IdleClients } from './idle-client.ts'
 
 const NAME = `numbers${process.pid}`
@@ -59,18 +59,8 @@ async function sockets(host: string): Promise<number> {
   return stdout.split('\n').filter((line) => line !== '').length
 }
 
-async function metricsText(host: string): Promise<string> {
-  const { socket } = lab.paths(host)
-  return (await lab.exec(host, ['curl', '-sS', '--unix-socket', socket, 'http://dpr/metrics'])).stdout
-}
-
-async function handoffEvents(host: string, event: string): Promise<number> {
-  const line = new RegExp(`^dpr_handoff_events_total\\{event="${event}"\\} (\\d+)$`, 'mu')
-  return Number(line.exec(await metricsText(host))?.[1])
-}
-
 async function metrics(host: string): Promise<{ here: number; sentOn: number }> {
-  const stdout = await metricsText(host)
+  const stdout = await metricsText(lab, host)
   const gauge = (name: string): number => Number(new RegExp(`^${name} (\\d+)$`, 'mu').exec(stdout)?.[1])
   return { here: gauge('dpr_active_flows'), sentOn: gauge('dpr_active_flows_elsewhere') }
 }
@@ -186,6 +176,6 @@ it('counts stay correct when servers reset a hundred redirected connections', as
   expect(open(await agreeAfter('a reset by every server'))).toBe(0)
   expect(clients.now().every(({ end }) => end === 'ECONNRESET')).toBe(true)
   // The members were told, and did not have to ask.
-  const heard = await Promise.all(HOSTS.map((name) => handoffEvents(name, 'endsHeard')))
+  const heard = await Promise.all(HOSTS.map((name) => metric(lab, name, 'dpr_handoff_events_total{event="endsHeard"}')))
   expect(heard.reduce((sum, count) => sum + count, 0)).toBeGreaterThan(100)
 })

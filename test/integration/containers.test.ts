@@ -9,12 +9,11 @@ import { labDown, labUp } from '../../lab/up.ts'
 import type { DrainJson } from '../../node/api/control-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
 import { expectSurvival, openFlows } from './long-lived-flows.ts'
-import { agreed, serversAnswer, startedNode, stopNode, type TestDaemon } from './hosts.ts'
+import { agreed, serversAnswer, startedNode, stopNode, SUPERVISED, untilEligible, type TestDaemon } from './hosts.ts'
 import { eventually } from '../patience.ts'
 
 const NAME = `cont${process.pid}`
 const HOSTS = ['h1', 'h2', 'h3']
-const SUPERVISED = ['env', 'DPR_SUPERVISED=1']
 /** Number of connections that `openFlows` holds. */
 const CONNECTIONS = 4
 
@@ -48,11 +47,7 @@ beforeAll(async () => {
   await serversAnswer(lab)
   await Promise.all(HOSTS.map(start))
   await agreed(lab, HOSTS)
-  await eventually(
-    'those that h1 sends connections to',
-    () => lab.peers('h1'),
-    (peers) => peers.every(({ self, eligible }) => self || eligible),
-  )
+  await untilEligible(lab, ['h1'])
 })
 afterAll(() => labDown(NAME))
 

@@ -7,12 +7,19 @@ import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { answerFrom, logLines, serversAnswer, startedNode, stopNode, writeConfig, type TestDaemon } from './hosts.ts'
-import { eventually } from '../patience.ts'
+import {
+  logLines,
+  serversAnswer,
+  startedNode,
+  stopNode,
+  SUPERVISED,
+  untilAnswerFrom,
+  writeConfig,
+  type TestDaemon,
+} from './hosts.ts'
 
 const NAME = `engines${process.pid}`
 const { EPERM, ENOSYS } = constants.errno
-const SUPERVISED = ['env', 'DPR_SUPERVISED=1']
 
 let lab: Lab
 let daemon: TestDaemon | undefined
@@ -60,11 +67,7 @@ describe('automatic datapath selection', () => {
   ])('%s', async (_name, wrapper, datapath, reason, remedy) => {
     await restarted(datapath, wrapper)
     const status = await lab.status('h1')
-    await eventually(
-      'who answers at h1',
-      () => answerFrom(lab, lab.host('h1').published[0]!),
-      (from) => from === 'h1',
-    )
+    await untilAnswerFrom(lab, lab.host('h1').published[0]!, 'h1')
     if (reason === null) {
       expect(status).toMatchObject({ datapath: 'bpf', hook: 'tc', datapathReason: null })
       return

@@ -14,7 +14,7 @@ import { olderDaemon } from '../older-version.ts'
 import { eventually, untilPasses } from '../patience.ts'
 import { enter } from '../stock-kernels/guest/traffic.ts'
 import { temporaryDirectory } from '../temporary.ts'
-import { agreed, dprJson } from './hosts.ts'
+import { agreed, dprJson, SUPERVISED } from './hosts.ts'
 
 const NAME = `delivery${process.pid}`
 const HOSTS = ['h1', 'h2']
@@ -59,7 +59,7 @@ beforeAll(async () => {
   await serve('h2', [H2, ALIAS_OF_H1])
   enter(namespaceFile(lab.namespace('client')))
   await lab.startDaemon('h1')
-  await lab.startDaemon('h2', ['env', 'DPR_SUPERVISED=1', ...olderDaemon(directory, BEFORE)])
+  await lab.startDaemon('h2', [...SUPERVISED, ...olderDaemon(directory, BEFORE)])
   await agreed(lab, HOSTS)
 })
 afterEach(() => {
@@ -117,7 +117,7 @@ const udpAnswer = (socket: UdpSocket) => eventually('a reply', () => askUdp(sock
 async function restart(signal: NodeJS.Signals, meanwhile?: () => Promise<void>): Promise<void> {
   await lab.killDaemon('h2', signal)
   await meanwhile?.()
-  await lab.startDaemon('h2', ['env', 'DPR_SUPERVISED=1'])
+  await lab.startDaemon('h2', SUPERVISED)
   await agreed(lab, HOSTS)
 }
 

@@ -11,28 +11,23 @@ import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { PathJson } from '../../node/api/control-api.ts'
 import { untilPasses, eventually } from '../patience.ts'
-import { agreed, answerFrom, logLines, settledStatus, startedNode, type TestDaemon } from './hosts.ts'
+import {
+  agreed,
+  answerFrom,
+  logLines,
+  settledStatus,
+  sh,
+  startedNode,
+  untilAnswerFrom,
+  untilPath,
+  type TestDaemon,
+} from './hosts.ts'
 import { NGINX_SERVER, serverFile, sha256, upload } from './nginx.ts'
 import { SteadyClient } from '../../lab/load/clients.ts'
 import { expectSurvival, flowsByHost } from './long-lived-flows.ts'
 
-async function sh(lab: Lab, node: string, script: string): Promise<string> {
-  const { code, stdout, stderr } = await lab.exec(node, ['sh', '-ec', script])
-  if (code !== 0) throw new Error(`${script}: ${stderr}`)
-  return stdout
-}
-
 const filters = (lab: Lab, host: string, device: string): Promise<string> =>
   sh(lab, host, `tc filter show dev ${device} ingress`)
-
-async function pathBecomes(lab: Lab, host: string, to: string, wanted: Partial<PathJson>): Promise<PathJson> {
-  return await eventually(
-    `path from ${host} to ${to}`,
-    async () => (await lab.status(host)).paths.find(({ name }) => name === to)!,
-    (path) =>
-      path !== undefined && Object.entries(wanted).every(([key, value]) => path[key as keyof PathJson] === value),
-  )
-}
 
 const warned = (lab: Lab, host: string, isRight: (texts: string) => boolean): Promise<string> =>
   eventually(`warnings of ${host}`, async () => (await lab.status(host)).warnings.join('\n'), isRight)
@@ -52,8 +47,8 @@ describe('the only interface, with open connections', () => {
     for (const host of HOSTS) daemons.push(await startedNode(lab, host))
     await agreed(lab, HOSTS)
     p1 = lab.host('h1').published[0]!
-    await pathBecomes(lab, 'h1', 'h2', { mode: 'mac', open: true })
-    await served('h2')
+    await untilPath(lab, 'h1', 'h2', { mode: 'mac', open: true })
+    await untilAnswerFrom(lab, p1, 'h2')
     flows = new SteadyClient(lab, [p1], { counts: { echo: CONNECTIONS }, intervalMs: 50 }, 1)
     await expectSurvival(flows)
     expect(flowsByHost(flows)).toEqual({ h2: CONNECTIONS })
@@ -63,13 +58,6 @@ describe('the only interface, with open connections', () => {
     for (const daemon of daemons) daemon.kill('SIGKILL')
     await labDown(name)
   })
-
-  const served = (by: string): Promise<string> =>
-    eventually(
-      `${p1} served by ${by}`,
-      () => answerFrom(lab, p1),
-      (from) => from === by,
-    )
 
   const atRouter = async (address: string): Promise<string> =>
     /lladdr (\S+)/.exec(await sh(lab, 'router', `ip neigh show ${address}`))?.[1] ?? 'none'
@@ -88,7 +76,7 @@ describe('the only interface, with open connections', () => {
       !listing.includes(lab.host('h2').mac.replaceAll(':', '').slice(4))
     await eventually('filters of h2', () => filters(lab, 'h2', 'eth0'), isFollowed)
     await expectSurvival(flows)
-    await pathBecomes(lab, 'h1', 'h2', { mode: 'mac', open: true })
+    await untilPath(lab, 'h1', 'h2', { mode: 'mac', open: true })
     const { packets: before } = await settledStatus(lab, 'h1')
     await expectSurvival(flows)
     const { packets } = await settledStatus(lab, 'h1')
@@ -102,8 +90,8 @@ describe('the only interface, with open connections', () => {
     await sh(lab, 'h1', `ip link set eth0 address ${mac}`)
     await announcedAtOnce(mac)
     await expectSurvival(flows)
-    await served('h2')
-    await pathBecomes(lab, 'h2', 'h1', { mode: 'mac', open: true })
+    await untilAnswerFrom(lab, p1, 'h2')
+    await untilPath(lab, 'h2', 'h1', { mode: 'mac', open: true })
   })
 
   it('brief carrier loss: filters stay, all VIPs are announced when the carrier returns, connections survive', async () => {
@@ -133,9 +121,9 @@ describe('the only interface, with open connections', () => {
     )
     await warned(lab, 'h2', (texts) => !texts.includes('node IP'))
     await agreed(lab, HOSTS)
-    await pathBecomes(lab, 'h1', 'h2', { mode: 'mac', open: true })
+    await untilPath(lab, 'h1', 'h2', { mode: 'mac', open: true })
     await expectSurvival(flows)
-    await served('h2')
+    await untilAnswerFrom(lab, p1, 'h2')
   })
 
   it('the interface is deleted and re-created: steering is restored, peers reconnect, connections survive', async () => {
@@ -156,9 +144,9 @@ describe('the only interface, with open connections', () => {
     )
     await warned(lab, 'h2', (texts) => texts === '')
     await agreed(lab, HOSTS)
-    await pathBecomes(lab, 'h1', 'h2', { mode: 'mac', open: true })
+    await untilPath(lab, 'h1', 'h2', { mode: 'mac', open: true })
     await expectSurvival(flows)
-    await served('h2')
+    await untilAnswerFrom(lab, p1, 'h2')
   })
 
   it('filters, addresses and sysctls are restored after external changes', async () => {
@@ -172,7 +160,7 @@ describe('the only interface, with open connections', () => {
     await eventually('all of it', there, isWhole)
     // The stack of h1 got packets meanwhile of connections that live on h2.
     await expectSurvival(flows)
-    await served('h2')
+    await untilAnswerFrom(lab, p1, 'h2')
   })
 
   it('no daemon exited during these changes', () => {
@@ -268,7 +256,7 @@ describe('a second interface on a shared L2 segment', () => {
     await sh(lab, 'h2', 'ip link del x0 2>/dev/null || true')
   }
 
-  const by = (mode: 'mac' | 'ipip'): Promise<PathJson> => pathBecomes(lab, 'h1', 'h2', { mode, open: true })
+  const by = (mode: 'mac' | 'ipip'): Promise<PathJson> => untilPath(lab, 'h1', 'h2', { mode, open: true })
 
   /** Checks that redirected bytes arrive as they were sent, and by this way only. */
   async function carries(mode: 'mac' | 'ipip', file: string): Promise<void> {
@@ -295,7 +283,7 @@ describe('a second interface on a shared L2 segment', () => {
   it('link down: traffic moves to tunnels immediately, and moves back on link up', async () => {
     await carries('mac', 'first')
     await sh(lab, 'h1', 'ip link set x0 down')
-    const path = await pathBecomes(lab, 'h1', 'h2', { mode: 'ipip', open: true })
+    const path = await untilPath(lab, 'h1', 'h2', { mode: 'ipip', open: true })
     expect(path.why).toBe('no shared L2 segment')
     await warned(lab, 'h1', (texts) => texts.includes('interface x0 is down'))
     // The other end of the cable has no carrier then.
@@ -309,9 +297,9 @@ describe('a second interface on a shared L2 segment', () => {
   it('MTU change: the node record, tunnel, MSS clamp and TUN device are updated', async () => {
     expect((await by('mac')).tunnelMtu).toBe(1_500)
     await sh(lab, 'h2', 'ip link set x0 mtu 1400')
-    await pathBecomes(lab, 'h1', 'h2', { tunnelMtu: 1_400 })
+    await untilPath(lab, 'h1', 'h2', { tunnelMtu: 1_400 })
     await sh(lab, 'h2', 'ip link set x0 mtu 4000')
-    await pathBecomes(lab, 'h1', 'h2', { tunnelMtu: 1_500 })
+    await untilPath(lab, 'h1', 'h2', { tunnelMtu: 1_500 })
     const device = (): Promise<string> => sh(lab, 'h2', 'cat /proc/self/net/dev >/dev/null; ip -o link show dpr0')
     await eventually('device of h2', device, (text) => text.includes('mtu 4000 '))
     await sh(lab, 'h2', 'ip link set x0 mtu 1500')

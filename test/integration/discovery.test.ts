@@ -9,7 +9,17 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { newClusterKey } from '../../lab/files.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { agreed, logLines, startedNode, stopNode, writeConfig, type LogLine, type TestDaemon } from './hosts.ts'
+import {
+  agreed,
+  logLines,
+  metric,
+  metricsText,
+  startedNode,
+  stopNode,
+  writeConfig,
+  type LogLine,
+  type TestDaemon,
+} from './hosts.ts'
 import { INCOMPLETE_REASON } from '../../gossip/rate-limit.ts'
 import { eventually } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
@@ -37,19 +47,10 @@ beforeAll(async () => {
   lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 5, daemons: false, servers: false, overrides })
   for (const host of [...ONE, ...TWO]) daemons.set(host, await startedNode(lab, host))
 })
-afterAll(async () => {
-  await labDown(NAME)
-})
+afterAll(() => labDown(NAME))
 
 async function names(host: string): Promise<string[]> {
   return (await lab.peers(host)).map(({ name }) => name).toSorted()
-}
-
-async function metric(host: string, name: string): Promise<number> {
-  const socket = lab.paths(host).socket
-  const { stdout } = await lab.exec(host, ['curl', '-s', '--unix-socket', socket, 'http://dpr/metrics'])
-  const line = stdout.split('\n').find((text) => text.startsWith(`${name} `))
-  return Number(line?.slice(name.length + 1))
 }
 
 /**
@@ -81,16 +82,15 @@ describe('without seeds', () => {
     for (const host of TWO) expect(await names(host)).toEqual([...TWO])
     for (const host of [...ONE, ...TWO]) {
       expect(complaints(host), host).toEqual([])
-      expect(await metric(host, 'dpr_mdns_events_total{event="hints"}'), host).toBeGreaterThan(0)
-      expect(await metric(host, 'dpr_mdns_events_total{event="errors"}'), host).toBe(0)
+      expect(await metric(lab, host, 'dpr_mdns_events_total{event="hints"}'), host).toBeGreaterThan(0)
+      expect(await metric(lab, host, 'dpr_mdns_events_total{event="errors"}'), host).toBe(0)
     }
   })
 
   it('the reference lists every gossip event counter', async () => {
     const reference = readFileSync(join(import.meta.dirname, '../../docs/reference/counters.md'), 'utf8')
-    const socket = lab.paths('h1').socket
-    const { stdout } = await lab.exec('h1', ['curl', '-s', '--unix-socket', socket, 'http://dpr/metrics'])
-    const events = [...stdout.matchAll(/^dpr_gossip_events_total\{event="([^"]+)"\}/gmu)].map((match) => match[1]!)
+    const text = await metricsText(lab, 'h1')
+    const events = [...text.matchAll(/^dpr_gossip_events_total\{event="([^"]+)"\}/gmu)].map((match) => match[1]!)
     expect(events.length).toBeGreaterThan(10)
     expect(events.filter((event) => !reference.includes(`\n| \`${event}\` |`))).toEqual([])
   })
@@ -100,7 +100,7 @@ describe('without seeds', () => {
     await eventually('members.json', kept, (text) => ['10.1.0.2:7600', '10.1.0.3:7600'].every((a) => text.includes(a)))
     await restarted('h1', { gossip: { port: GOSSIP_PORT, seeds: [], mdns: false } })
     await agreed(lab, ONE)
-    expect(await metric('h1', 'dpr_mdns_events_total{event="hints"}')).toBeNaN()
+    expect(await metric(lab, 'h1', 'dpr_mdns_events_total{event="hints"}')).toBeNaN()
   })
 
   it('a corrupt member list is logged, ignored and replaced', async () => {

@@ -11,6 +11,7 @@ import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { eventually } from '../patience.ts'
 import { startNameServer, type NameServer } from './name-servers.ts'
+import { metric } from './hosts.ts'
 
 const name = `names${process.pid}`
 const HOSTS = ['h1', 'h2', 'h3'] as const
@@ -93,15 +94,10 @@ async function untilNamed(hosts: readonly string[]): Promise<number> {
 }
 
 async function notifier(): Promise<string> {
-  const figures = await Promise.all(
-    HOSTS.map(async (host) => {
-      const socket = `${lab.paths(host).runtime}/control.sock`
-      const { stdout } = await lab.exec(host, ['curl', '-sS', '--unix-socket', socket, 'http://localhost/metrics'])
-      return stdout.includes('dpr_names_teller{to="server"} 1') ? [host] : []
-    }),
-  )
-  expect(figures.flat()).toHaveLength(1)
-  return figures.flat()[0]!
+  const flags = await Promise.all(HOSTS.map((host) => metric(lab, host, 'dpr_names_teller{to="server"}')))
+  const updaters = HOSTS.filter((_, i) => flags[i] === 1)
+  expect(updaters).toHaveLength(1)
+  return updaters[0]!
 }
 
 it('removes and restores the DNS record of a failed node, even if that node is the DNS updater', async () => {

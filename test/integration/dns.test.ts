@@ -5,7 +5,7 @@ import { labDown, labUp } from '../../lab/up.ts'
 import { eventually } from '../patience.ts'
 import { answersDns, ask, DNS_SERVER, hostOf, LARGE, WHO } from './dns-server.ts'
 import { DropWatch } from './drops.ts'
-import { settledStatus } from './hosts.ts'
+import { metric, settledStatus } from './hosts.ts'
 
 const name = `dns${process.pid}`
 const SERVICES = [
@@ -31,14 +31,6 @@ beforeAll(async () => {
 })
 afterAll(async () => await labDown(name))
 
-async function metric(host: string, line: string): Promise<number> {
-  const socket = `${lab.paths(host).runtime}/control.sock`
-  const { stdout } = await lab.exec(host, ['curl', '-sS', '--unix-socket', socket, 'http://localhost/metrics'])
-  const found = stdout.split('\n').find((text) => text.startsWith(`${line} `))
-  if (found === undefined) throw new Error(`no metric ${line} at ${host}: ${stdout.slice(0, 200)}`)
-  return Number(found.slice(line.length))
-}
-
 describe('a DNS server', () => {
   it('is reached by mac and by ipip, and responds from the VIP', async () => {
     const ports = Array.from({ length: 30 }, (_, i) => 20_000 + i)
@@ -55,7 +47,7 @@ describe('a DNS server', () => {
     expect((await ask(lab, address, WHO, ports)).map(hostOf)).toEqual(first)
     // Entries of the lab's own TCP connections stay for longer. The kernel keeps questions of one packet to itself.
     const others = process.env['DPR_LAB_DATAPATH'] === 'tun' ? 30 : 0
-    const entries = (): Promise<number> => metric('h1', 'dpr_flow_entries')
+    const entries = (): Promise<number> => metric(lab, 'h1', 'dpr_flow_entries')
     const old = (await eventually('flow entries', entries, (count) => count >= 12 + others)) - 12 - others
     await eventually('flow entries that are left', entries, (left) => left <= old, {
       withinMs: IDLE_DEADLINE_MS,

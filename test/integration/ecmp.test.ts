@@ -9,6 +9,7 @@ import { SteadyClient } from '../../lab/load/clients.ts'
 import { publishedBy, segmentName } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { DatapathName } from '../../lab/spec.ts'
+import { sh } from './hosts.ts'
 
 const NAME = `spread${process.pid}`
 const CONNECTIONS = 200
@@ -18,21 +19,16 @@ const AFTERMATH_MS = 2_000
 
 let lab: Lab
 
-async function sh(node: string, script: string): Promise<string> {
-  const { code, stdout, stderr } = await lab.exec(node, ['sh', '-ec', script])
-  if (code !== 0) throw new Error(`${node}: ${script}: ${stderr}`)
-  return stdout
-}
-
 /** Lets the router send the addresses of h1, of both families, to these hosts. */
 async function spread(...hosts: string[]): Promise<void> {
-  const links = await Promise.all(hosts.map((host) => sh(host, 'ip -6 -o address show dev eth0 scope link')))
+  const links = await Promise.all(hosts.map((host) => sh(lab, host, 'ip -6 -o address show dev eth0 scope link')))
   const [ipv4, ipv6] = publishedBy(lab.host('h1'))
   const [hops, hops6] = [
     hosts.map((host) => `nexthop via ${lab.host(host).address}`),
     links.map((text) => `nexthop via ${/fe80[^/]+/u.exec(text)![0]} dev ${segmentName(1)}`),
   ]
   await sh(
+    lab,
     'router',
     `ip route replace ${ipv4}/32 ${hops.join(' ')}; ip -6 route replace ${ipv6}/128 ${hops6.join(' ')}`,
   )
@@ -41,7 +37,7 @@ async function spread(...hosts: string[]): Promise<void> {
 describe.each<DatapathName>(['bpf', 'tun'])('connections during ECMP rehashing, %s', (datapath) => {
   beforeAll(async () => {
     lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 4, policy: 'ring', family: 'both', datapath })
-    await sh('router', 'sysctl -qw net.ipv4.fib_multipath_hash_policy=1 net.ipv6.fib_multipath_hash_policy=1')
+    await sh(lab, 'router', 'sysctl -qw net.ipv4.fib_multipath_hash_policy=1 net.ipv6.fib_multipath_hash_policy=1')
     await spread('h1', 'h2', 'h3')
   })
   afterAll(() => labDown(NAME))
@@ -54,7 +50,7 @@ describe.each<DatapathName>(['bpf', 'tun'])('connections during ECMP rehashing, 
     await spread('h1', 'h2', 'h3', 'h4')
     await sleep(AFTERMATH_MS)
     // h4 knows the flows that it serves, and those that came there by the new routes though others serve them.
-    const known = (await sh('h4', 'dpr flows --limit 10000 --json')).trim().split('\n')
+    const known = (await sh(lab, 'h4', 'dpr flows --limit 10000 --json')).trim().split('\n')
     expect(known.length).toBeGreaterThan(CONNECTIONS / 4)
     await spread('h2', 'h3', 'h4')
     await sleep(AFTERMATH_MS)

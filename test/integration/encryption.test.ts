@@ -9,28 +9,29 @@ import { parseMac } from '../../datapath/packet/bytes.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import type { RotateKeyJson, StatusJson } from '../../node/api/control-api.ts'
+import type { RotateKeyJson } from '../../node/api/control-api.ts'
 import { ipipPacket, tcpPacket } from '../../lab/harness/packets.ts'
 import { expectSurvival, openFlows } from './long-lived-flows.ts'
 import {
   agreed,
-  answerFrom,
   dprJson,
   hostState,
   serversAnswer,
   settledStatus,
   startedNode,
   stopNode,
+  SUPERVISED,
+  untilAnswerFrom,
+  untilPath,
   writeConfig,
   type TestDaemon,
 } from './hosts.ts'
-import { capture, type Frame } from './pcap.ts'
+import { capture, protocol, type Frame } from './pcap.ts'
 import { eventually } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
 const NAME = `enc${process.pid}`
 const HOSTS = ['h1', 'h2'] as const
-const SUPERVISED = ['env', 'DPR_SUPERVISED=1']
 const SEND_FRAMES = join(import.meta.dirname, '../datapath/host/send-frames.ts')
 const MARK = 'nobody-on-the-way-shall-read-this'
 const IPIP = 4
@@ -52,24 +53,13 @@ beforeAll(async () => {
   before = await hostState(lab, 'h2')
   for (const host of HOSTS) await start(host, 'none')
   await agreed(lab, HOSTS)
-  await pathIs((path) => path.open && !path.encrypted)
+  await untilPath(lab, 'h1', 'h2', { open: true, encrypted: false })
 })
-afterAll(async () => {
-  await labDown(NAME)
-})
+afterAll(() => labDown(NAME))
 
 async function start(host: string, encryption: string): Promise<void> {
   const config = writeConfig(lab, host, join(directory, `${host}.yaml`), { encryption })
   daemons[host] = await startedNode(lab, host, { config, wrapper: SUPERVISED })
-}
-
-/** Waits until the path from h1 to h2 is right. */
-async function pathIs(isRight: (path: StatusJson['paths'][number]) => boolean): Promise<void> {
-  await eventually(
-    'the path to h2',
-    async () => (await lab.status('h1')).paths,
-    ([path]) => path !== undefined && isRight(path),
-  )
 }
 
 /** Sends packets from the router, which stands for everything that is on the way. */
@@ -90,15 +80,10 @@ function clearTunnel(sourcePort: number): Uint8Array {
 }
 
 const isMarked = ({ ip }: Frame): boolean => Buffer.from(ip).includes(MARK)
-const protocol = ({ ip }: Frame): number => ip[9]!
 
 /** Frames on their way to h2 while clients send a mark through h1. A capture on h2 would also show the decrypted packets. */
 async function seenAtH2(): Promise<Frame[]> {
-  await eventually(
-    'the host that answers',
-    () => answerFrom(lab, p1),
-    (host) => host === 'h2',
-  )
+  await untilAnswerFrom(lab, p1, 'h2')
   const stop = await capture(lab, 'router', join(directory, 'h2.pcap'), 'outbound and ip', 'lan-b')
   const argv = ['curl', '-sS', '-m', '10', '-o', '/dev/null', '-D', '-', '-H', `X-Mark: ${MARK}`, `http://${p1}/`]
   for (let i = 0; i < 5; i++) expect((await lab.exec('client', argv)).stdout).toMatch(/x-dpr-host: h2/iu)
@@ -120,7 +105,7 @@ describe('encryption', () => {
       await agreed(lab, HOSTS)
       await expectSurvival(flows)
     }
-    await pathIs((path) => path.open && path.encrypted)
+    await untilPath(lab, 'h1', 'h2', { open: true, encrypted: true })
     await expectSurvival(flows)
     await flows.end()
   })
@@ -144,7 +129,7 @@ describe('encryption', () => {
   })
 
   it('replayed WireGuard packets have no effect', async () => {
-    await pathIs((path) => path.open && path.encrypted)
+    await untilPath(lab, 'h1', 'h2', { open: true, encrypted: true })
     const caught = (await seenAtH2()).filter((frame) => protocol(frame) === UDP)
     const decapsulated = async (): Promise<number> => (await lab.status('h2')).packets.decapsulated
     const start = await decapsulated()
@@ -164,7 +149,7 @@ describe('encryption', () => {
     expect((await lab.exec('h1', ['sh', '-c', lose])).code).toBe(0)
     const told = async () => (await dprJson<{ type: string; why: string }[]>(lab, 'h1', 'events')).map(({ why }) => why)
     await eventually('the event', told, (whys) => whys.some((why) => why.includes(`${encryption!.device} is missing`)))
-    await pathIs((path) => path.open && path.encrypted)
+    await untilPath(lab, 'h1', 'h2', { open: true, encrypted: true })
     await expectSurvival(flows)
     // A device that ends again soon is made anew with more and more patience, and that can be seen.
     const seenAs = async () => {
@@ -173,7 +158,7 @@ describe('encryption', () => {
       return now!.by === null && warnings.some((warning) => warning.includes(`${encryption!.device} is missing`))
     }
     await eventually('the state without it', seenAs, (isSeen) => isSeen)
-    await pathIs((path) => path.open && path.encrypted)
+    await untilPath(lab, 'h1', 'h2', { open: true, encrypted: true })
     await expectSurvival(flows)
     expect((await stop()).length).toBe(0)
     await flows.end()

@@ -15,7 +15,6 @@ import { startDpr } from '../cli/run-dpr.ts'
 import { expectSurvival, openFlows } from './long-lived-flows.ts'
 import {
   agreed,
-  answerFrom,
   hostState,
   logLines,
   seen,
@@ -24,13 +23,16 @@ import {
   startNode,
   steeringFilters,
   stopNode,
+  SUPERVISED,
+  untilAnswerFrom,
+  untilSeen,
+  untilStatus,
   type TestDaemon,
 } from './hosts.ts'
 import { eventually } from '../patience.ts'
 
 const NAME = `exits${process.pid}`
 const DPR = join(import.meta.dirname, '../../cli/dpr')
-const SUPERVISED = ['env', 'DPR_SUPERVISED=1']
 
 let lab: Lab
 let p1: string
@@ -93,12 +95,7 @@ describe('a restart', () => {
 describe('a restart while the peer is down', () => {
   it('keeps the VIP taken over from the peer, and the connections to it', async () => {
     const p2 = lab.host('h2').published[0]!
-    const announcesIt = () =>
-      eventually(
-        `${p2} at h1`,
-        async () => (await lab.status('h1')).announces,
-        (addresses) => addresses.includes(p2),
-      )
+    const announcesIt = () => untilStatus(lab, 'h1', ({ announces }) => announces.includes(p2))
     await lab.killHost('h2')
     await announcesIt()
     const flows = openFlows(lab, p2)
@@ -169,11 +166,7 @@ describe('a reload', () => {
     })
     const reload = await startDpr(['node', 'reload', '--socket', socketOf('h1')])
     expect(reload).toMatchObject({ exitCode: 0, stdout: 'applied: published, services\n' })
-    await eventually(
-      added,
-      () => answerFrom(lab, added),
-      (from) => from === 'h1',
-    )
+    await untilAnswerFrom(lab, added, 'h1')
     await eventually(
       'what h2 says of h1',
       async () => (await lab.status('h2')).warnings,
@@ -231,11 +224,7 @@ describe('a stop', () => {
     expect(addresses.find(({ address }) => address === p1)?.why).toBe('taken over from h1, which is draining')
     expect(await daemons['h1']!.ended).toEqual({ code: 80, signal: null })
     expect(await hostState(lab, 'h1')).toEqual(before)
-    await eventually(
-      'h1 as seen by h2',
-      () => seen(lab, 'h2', 'h1'),
-      (status) => status === 'left',
-    )
+    await untilSeen(lab, 'h2', 'h1', 'left')
     const again = await startDpr(['node', 'stop', '--socket', socketOf('h1')])
     expect(again).toMatchObject({ exitCode: 0, stdout: 'no daemon is running\n' })
 
@@ -252,11 +241,7 @@ describe('a stop', () => {
       exitCode: 0,
       stdout: expect.stringContaining('h1 restored to the member list') as string,
     })
-    await eventually(
-      'the address is served again',
-      async () => (await lab.status('h2')).announces,
-      (announces) => announces.includes(p1),
-    )
+    await untilStatus(lab, 'h2', ({ announces }) => announces.includes(p1))
 
     const alone = await startDpr(['node', 'drain', '--timeout', '1s', '--socket', socketOf('h2')])
     expect(alone).toMatchObject({ exitCode: 50 })

@@ -11,21 +11,18 @@ import { labDown, labUp } from '../../lab/up.ts'
 import type { PolicyJson } from '../../node/api/control-api.ts'
 import { olderDaemon } from '../older-version.ts'
 import { eventually } from '../patience.ts'
-import { dprJson, logLines, startedNode, stopNode, type StartOptions, type TestDaemon } from './hosts.ts'
+import { dprJson, logLines, startedNode, stopNode, SUPERVISED, type StartOptions, type TestDaemon } from './hosts.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
 const NAME = `files${process.pid}`
 const OUTSIDER = 4_711
-const SUPERVISED = ['env', 'DPR_SUPERVISED=1']
 const directory = temporaryDirectory('files')
 let lab: Lab
 
 beforeAll(async () => {
   lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 1, daemons: false, servers: false })
 })
-afterAll(async () => {
-  await labDown(NAME)
-})
+afterAll(() => labDown(NAME))
 
 async function started(options: StartOptions): Promise<TestDaemon> {
   const daemon = await startedNode(lab, 'h1', options)

@@ -9,7 +9,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { FlowJson, FlowsJson, TracedPacketJson, TraceJson } from '../../node/api/control-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
-import { dprJson } from './hosts.ts'
+import { dprJson, metricsText } from './hosts.ts'
 import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 import { eventually } from '../patience.ts'
 
@@ -246,21 +246,12 @@ it('shows the end of a flow that the client resets', async () => {
 it('on every node, received packets equal the sum of all verdicts', async () => {
   for (const host of HOSTS) {
     const metrics = async () => {
-      const { stdout } = await lab.exec(host, [
-        'curl',
-        '-s',
-        '--unix-socket',
-        lab.paths(host).socket,
-        'http://dpr/metrics',
-      ])
+      const text = await metricsText(lab, host)
       const sum = (name: string): number =>
-        [...stdout.matchAll(new RegExp(`^${name}(?:\\{[^}]*\\})? (\\d+)$`, 'gmu'))].reduce(
-          (n, [, v]) => n + Number(v),
-          0,
-        )
-      const waiting = Number(/^dpr_engine_limit_used\{of="early_fragments"\} (\d+)$/mu.exec(stdout)![1])
+        [...text.matchAll(new RegExp(`^${name}(?:\\{[^}]*\\})? (\\d+)$`, 'gmu'))].reduce((n, [, v]) => n + Number(v), 0)
+      const waiting = Number(/^dpr_engine_limit_used\{of="early_fragments"\} (\d+)$/mu.exec(text)![1])
       const packets = sum('dpr_packets_total')
-      const dropped = Number(/^dpr_packets_total\{verdict="dropped"\} (\d+)$/mu.exec(stdout)![1])
+      const dropped = Number(/^dpr_packets_total\{verdict="dropped"\} (\d+)$/mu.exec(text)![1])
       return {
         missing: sum('dpr_packets_in_total') - packets - waiting,
         dropped,

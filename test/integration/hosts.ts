@@ -1,6 +1,6 @@
 /**
- * Helpers that start daemons individually in a bare lab, so that a test can see their exit codes and error messages.
- * Also takes snapshots of all host state that a daemon may change.
+ * Helpers for tests on a lab's hosts. They run commands, wait for cluster state, snapshot all host state that a daemon
+ * may change, and start daemons individually, so that a test can see their exit codes and error messages.
  */
 import { spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
@@ -10,9 +10,19 @@ import { parse, stringify } from 'yaml'
 import type { Lab } from '../../lab/lab.ts'
 import { inNamespace } from '../../lab/command.ts'
 import { processesInNamespaces } from '../../lab/processes.ts'
-import type { StatusJson } from '../../node/api/control-api.ts'
+import type { PathJson, PeerJson, StatusJson } from '../../node/api/control-api.ts'
 import { cleanEnvironment, daemonCommand } from '../../lab/programs.ts'
 import { eventually } from '../patience.ts'
+
+/** Wrapper for a daemon under a supervisor: SIGTERM then means a restart. */
+export const SUPERVISED = ['env', 'DPR_SUPERVISED=1'] as const
+
+/** Runs a shell script on a node. @throws Error if a command fails */
+export async function sh(lab: Lab, node: string, script: string): Promise<string> {
+  const { code, stdout, stderr } = await lab.exec(node, ['sh', '-ec', script], { timeoutMs: 120_000 })
+  if (code !== 0) throw new Error(`${node}: ${script}: ${stderr.trim() || stdout.trim()}`)
+  return stdout
+}
 
 const SECTIONS = {
   addresses: 'ip address show',
@@ -92,6 +102,14 @@ export function guardsOn(lab: Lab, host: string): number[] {
 export async function steeringFilters(lab: Lab, host: string): Promise<number> {
   const { stdout } = await lab.exec(host, ['tc', 'filter', 'show', 'dev', 'eth0', 'ingress'])
   return stdout.split('mirred').length - 1
+}
+
+export async function untilSteeringFilters(lab: Lab, host: string, count: number): Promise<void> {
+  await eventually(
+    `steering filters of ${host}`,
+    () => steeringFilters(lab, host),
+    (found) => found === count,
+  )
 }
 
 export interface End {
@@ -174,6 +192,41 @@ export async function seen(lab: Lab, host: string, member: string): Promise<stri
   return peers.find(({ name }) => name === member)?.status ?? 'unknown'
 }
 
+export async function untilSeen(lab: Lab, host: string, member: string, status: string): Promise<void> {
+  await eventually(
+    `${member} as seen by ${host}`,
+    () => seen(lab, host, member),
+    (found) => found === status,
+  )
+}
+
+export function untilStatus(lab: Lab, host: string, isRight: (status: StatusJson) => boolean): Promise<StatusJson> {
+  return eventually(`status of ${host}`, () => lab.status(host), isRight)
+}
+
+/** Waits until the path from `host` to `to` has these properties. */
+export async function untilPath(lab: Lab, host: string, to: string, wanted: Partial<PathJson>): Promise<PathJson> {
+  const found = await eventually(
+    `path from ${host} to ${to}`,
+    async () => (await lab.status(host)).paths.find(({ name }) => name === to),
+    (path) =>
+      path !== undefined && Object.entries(wanted).every(([key, value]) => path[key as keyof PathJson] === value),
+  )
+  return found!
+}
+
+/** Waits until each of these hosts may redirect new flows to every other host of the lab. */
+export async function untilEligible(lab: Lab, hosts = lab.hosts.map(({ name }) => name)): Promise<void> {
+  const isComplete = (peers: readonly PeerJson[]): boolean =>
+    peers.length === lab.hosts.length &&
+    peers.every(({ self, status, eligible }) => self || (status === 'alive' && eligible))
+  await eventually(
+    'peers',
+    () => Promise.all(hosts.map((host) => lab.peers(host))),
+    (views) => views.every(isComplete),
+  )
+}
+
 /** Waits until all these hosts see each other alive. */
 export async function agreed(lab: Lab, hosts: readonly string[]): Promise<void> {
   const views = async () => {
@@ -189,15 +242,28 @@ export async function answerFrom(lab: Lab, address: string, seconds = 2): Promis
   return stdout.trim() || stderr.trim()
 }
 
+export async function untilAnswerFrom(lab: Lab, address: string, host: string): Promise<void> {
+  await eventually(
+    `the host that answers at ${address}`,
+    () => answerFrom(lab, address),
+    (from) => from === host,
+  )
+}
+
 /** Returns when the server of every host answers the client at the node address, past the daemons. */
 export async function serversAnswer(lab: Lab): Promise<void> {
-  for (const { address, name } of lab.hosts) {
-    await eventually(
-      `server of ${name}`,
-      () => answerFrom(lab, address),
-      (from) => from === name,
-    )
-  }
+  for (const { address, name } of lab.hosts) await untilAnswerFrom(lab, address, name)
+}
+
+/** A daemon's metrics in the Prometheus text format. */
+export async function metricsText(lab: Lab, host: string): Promise<string> {
+  return (await lab.exec(host, ['curl', '-sS', '--unix-socket', lab.paths(host).socket, 'http://dpr/metrics'])).stdout
+}
+
+/** @param series a metric's name with its labels @returns NaN if the daemon has no such series */
+export async function metric(lab: Lab, host: string, series: string): Promise<number> {
+  const line = (await metricsText(lab, host)).split('\n').find((text) => text.startsWith(`${series} `))
+  return Number(line?.slice(series.length + 1))
 }
 
 /** Runs `dpr … --json` on a host, and parses what it prints. @throws Error with its complaint */

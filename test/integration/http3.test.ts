@@ -8,12 +8,11 @@ import { labDown, labUp } from '../../lab/up.ts'
 import { HTTP3_SERVICES } from '../../lab/server/http3.ts'
 import { untilPasses } from '../patience.ts'
 import { heldServer, Http3Downloads } from './http3-downloads.ts'
+import { metricsText, SUPERVISED } from './hosts.ts'
 
 const NAME = `http3${process.pid}`
 const HOSTS = ['h1', 'h2', 'h3', 'h4']
 const DOWNLOADS = 100
-/** Wrapper with which SIGTERM means a restart. */
-const SUPERVISED = ['env', 'DPR_SUPERVISED=1']
 
 let lab: Lab
 let downloads: Http3Downloads
@@ -46,9 +45,7 @@ async function drain(host: string): Promise<void> {
 
 /** Number of clients of this host's addresses that got another port, and stayed with their server. */
 async function followed(host: string): Promise<number> {
-  const argv = ['curl', '-sS', '--unix-socket', lab.paths(host).socket, 'http://localhost/metrics']
-  const { stdout } = await lab.exec(host, argv)
-  return Number(/event="flowsFollowed"\} (\d+)/u.exec(stdout)?.[1])
+  return Number(/event="flowsFollowed"\} (\d+)/u.exec(await metricsText(lab, host))?.[1])
 }
 
 /** Waits until this host, and nobody else, announces the address. */

@@ -3,32 +3,25 @@
  * dual-stack nodes, they serve the IPv6 clients.
  */
 import { randomBytes } from 'node:crypto'
-import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { afterEach, beforeEach, expect, it } from 'vitest'
+import { afterEach, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { powerOff } from '../../lab/power.ts'
 import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6, type DatapathName } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { eventually } from '../patience.ts'
 import { GETS, sha256 } from './nginx.ts'
 import { LARGE_BYTES, telling } from './whoami-server.ts'
+import { temporaryDirectory } from '../temporary.ts'
+import { untilSeen } from './hosts.ts'
 
 const [program, ...words] = telling('$DPR_HOST')
 const SERVER = `exec ${program} -e '${words[1]!.replaceAll("'", `'"'"'`)}' "$DPR_HOST"`
 const URL = 'http://[2001:db8:0:1::1]/'
 
-let name: string
-let directory: string
-beforeEach(() => {
-  name = `alone${process.pid}`
-  directory = mkdtempSync(join(tmpdir(), 'dpr-alone-'))
-})
-afterEach(async () => {
-  await labDown(name)
-  rmSync(directory, { recursive: true, force: true })
-})
+const name = `alone${process.pid}`
+const directory = temporaryDirectory('ipv6-only')
+afterEach(() => labDown(name))
 
 /** Hosts that answer some GETs, and the client that they see. */
 async function answers(lab: Lab, url: string): Promise<string[]> {
@@ -73,11 +66,7 @@ it.each<DatapathName>(['bpf', 'tun'])(
     }
 
     await powerOff(lab, 'h3')
-    await eventually(
-      'a host that is dead to h1',
-      async () => (await lab.peers('h1')).find(({ name: host }) => host === 'h3')?.status,
-      (status) => status === 'dead',
-    )
+    await untilSeen(lab, 'h1', 'h3', 'dead')
     expect(await answers(lab, URL)).toEqual(servedBy(['h1', 'h2'], CLIENT_ADDRESS_IPV6))
   },
 )

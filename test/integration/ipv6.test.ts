@@ -28,9 +28,7 @@ beforeAll(async () => {
   lab = await labUp({ name, family: 'both', policy: 'router', server: NGINX_SERVER })
   address = `[${lab.host('h1').published6[0]!}]`
 })
-afterAll(async () => {
-  await labDown(name)
-})
+afterAll(() => labDown(name))
 
 it('new IPv4 and IPv6 connections are redirected to all peers', () =>
   repeatAfterStall(lab, async () => {

@@ -32,9 +32,7 @@ beforeAll(async () => {
   await agreed(lab, HOSTS)
   old = (await lab.status('h1')).keys[0]!.fingerprint
 })
-afterAll(async () => {
-  await labDown(NAME)
-})
+afterAll(() => labDown(NAME))
 
 function keyFile(host: string, name: string): string {
   return join(directory, host, name)

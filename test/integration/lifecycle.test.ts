@@ -17,13 +17,15 @@ import {
   guardsOn,
   hostState,
   logLines,
-  seen,
   serversAnswer,
   settledStatus,
   startedNode,
   startNode,
   steeringFilters,
   stopNode,
+  untilAnswerFrom,
+  untilSeen,
+  untilSteeringFilters,
   writeConfig,
   type LogLine,
   type TestDaemon,
@@ -70,17 +72,8 @@ async function daemonOnH1(): Promise<TestDaemon> {
 
 /** Waits until h1 accepts and steers the published addresses of both hosts, and both answer. */
 async function acceptsAll(): Promise<void> {
-  await eventually(
-    'steered addresses',
-    () => steeringFilters(lab, 'h1'),
-    (count) => count === 3,
-  )
-  for (const address of [p1, p2])
-    await eventually(
-      address,
-      () => answerFrom(lab, address),
-      (from) => from === 'h1',
-    )
+  await untilSteeringFilters(lab, 'h1', 3)
+  for (const address of [p1, p2]) await untilAnswerFrom(lab, address, 'h1')
 }
 
 async function expectAsFound(): Promise<void> {
@@ -190,11 +183,7 @@ describe('kill -9', () => {
     const flows = openFlows(lab, p1)
     await expectSurvival(flows)
     expect(await stopNode(daemon, 'SIGKILL')).toEqual({ code: null, signal: 'SIGKILL' })
-    await eventually(
-      'filters after the kill',
-      () => steeringFilters(lab, 'h1'),
-      (count) => count === 0,
-    )
+    await untilSteeringFilters(lab, 'h1', 0)
     expect(await answerFrom(lab, p1, 5)).toBe('h1')
     await expectSurvival(flows)
     await eventually(
@@ -287,16 +276,8 @@ describe('in the cluster', () => {
     const { id } = await lab.status('h1')
     const since = logLines(lab, 'h2').length
     await stopNode(first)
-    await eventually(
-      'h1 as seen by h2',
-      () => seen(lab, 'h2', 'h1'),
-      (status) => status === 'left',
-    )
-    await eventually(
-      p2,
-      () => answerFrom(lab, p2),
-      (from) => from === 'h2',
-    )
+    await untilSeen(lab, 'h2', 'h1', 'left')
+    await untilAnswerFrom(lab, p2, 'h2')
 
     const second = await daemonOnH1()
     expect((await lab.status('h1')).id).toBe(id)
@@ -335,11 +316,7 @@ describe('in the cluster', () => {
       } else {
         expect(await stopNode(daemon)).toEqual({ code: 0, signal: null })
         expect(daemon.stderr()).toBe('')
-        await eventually(
-          'h1 as seen by h2',
-          () => seen(lab, 'h2', 'h1'),
-          (status) => status === 'left',
-        )
+        await untilSeen(lab, 'h2', 'h1', 'left')
       }
       await lab.exec('client', ['sh', '-c', 'kill $(ss -Htnp | grep -o "pid=[0-9]*" | cut -d= -f2) 2>/dev/null; true'])
     }

@@ -10,7 +10,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { olderDaemon } from '../older-version.ts'
 import { eventually } from '../patience.ts'
-import { agreed } from './hosts.ts'
+import { agreed, SUPERVISED } from './hosts.ts'
 import { GETS } from './nginx.ts'
 import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 
@@ -114,7 +114,7 @@ describe('a node whose server', () => {
     const directory = mkdtempSync(join(tmpdir(), 'dpr-older-'))
     onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
     await lab.killDaemon('h3', 'SIGTERM')
-    await lab.startDaemon('h3', ['env', 'DPR_SUPERVISED=1', ...olderDaemon(join(directory, 'older'))])
+    await lab.startDaemon('h3', [...SUPERVISED, ...olderDaemon(join(directory, 'older'))])
     await agreed(lab, HOSTS)
     await onlyAnswer('tcp', P3, 'h1 h2 h3')
     await serveAt('tcp', [P1, P2])

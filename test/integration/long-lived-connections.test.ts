@@ -9,6 +9,7 @@ import { SteadyClient } from '../../lab/load/clients.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { eventually, untilPasses } from '../patience.ts'
 import { expectSurvival } from './long-lived-flows.ts'
+import { SUPERVISED } from './hosts.ts'
 
 const name = `held${process.pid}`
 const HOSTS = ['h1', 'h2', 'h3'] as const
@@ -18,7 +19,7 @@ let lab: Lab
 let client: SteadyClient
 
 /** Starts a daemon under a supervisor: SIGTERM is a restart then. */
-const start = (host: string): Promise<void> => lab.startDaemon(host, ['env', 'DPR_SUPERVISED=1'])
+const start = (host: string): Promise<void> => lab.startDaemon(host, SUPERVISED)
 
 /** Waits until all hosts may send each other new connections. */
 async function isWhole(): Promise<void> {

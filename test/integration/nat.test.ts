@@ -6,15 +6,15 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { randomBytes } from 'node:crypto'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
-import { formatIpv4, parseIpv4, put16, put32, u32 } from '../../datapath/packet/bytes.ts'
+import { parseIpv4, put16, put32 } from '../../datapath/packet/bytes.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { answersDns, dnsmasq, ask, hostOf, WHO } from './dns-server.ts'
 import { DropWatch } from './drops.ts'
-import { agreed, startNode, steers, writeConfig } from './hosts.ts'
+import { agreed, sh, startNode, steers, writeConfig } from './hosts.ts'
 import { countNames, download, NGINX_SERVER, serverFile, sha256, upload } from './nginx.ts'
-import { capture, type Frame } from './pcap.ts'
+import { capture, checksum, destination, hex, source } from './pcap.ts'
 import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 import { eventually, untilPasses } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
@@ -52,15 +52,7 @@ beforeAll(async () => {
   await answersDns(lab)
   dropped = await DropWatch.begin(lab)
 })
-afterAll(async () => {
-  await labDown(name)
-})
-
-async function sh(node: string, script: string): Promise<string> {
-  const { code, stdout, stderr } = await lab.exec(node, ['sh', '-ec', script])
-  if (code !== 0) throw new Error(`${script}: ${stderr}`)
-  return stdout
-}
+afterAll(() => labDown(name))
 
 /** Waits until exactly these hosts answer. */
 async function served(hosts: readonly string[]): Promise<void> {
@@ -73,18 +65,6 @@ async function served(hosts: readonly string[]): Promise<void> {
 
 async function noDrops(): Promise<void> {
   for (const { name: host } of lab.hosts) expect(await dropped.since(host), host).toEqual([])
-}
-
-const source = ({ ip }: Frame): string => formatIpv4(u32(ip, 12))
-const destination = ({ ip }: Frame): string => formatIpv4(u32(ip, 16))
-const hex = (bytes: Uint8Array): string => Buffer.from(bytes).toString('hex')
-
-/** Checksum of RFC 1071, word by word; independent of the code under test. */
-function checksum(bytes: Uint8Array, start = 0): number {
-  let sum = start
-  for (let i = 0; i < bytes.length; i += 2) sum += (bytes[i]! << 8) + (bytes[i + 1] ?? 0)
-  while (sum > 0xffff) sum = (sum & 0xffff) + (sum >>> 16)
-  return ~sum & 0xffff
 }
 
 function transportChecksum(ip: Uint8Array): number {
@@ -108,8 +88,8 @@ describe('on the wire', () => {
   it('the destination is rewritten with valid checksums, and replies go directly from the backend with the VIP as source', () =>
     repeatAfterStall(lab, async () => {
       // Checksums must be complete from the start, or a capture shows what the sender left to its device.
-      await sh('client', 'ethtool -K eth0 tx off')
-      onTestFinished(async () => void (await sh('client', 'ethtool -K eth0 tx on')))
+      await sh(lab, 'client', 'ethtool -K eth0 tx off')
+      onTestFinished(async () => void (await sh(lab, 'client', 'ethtool -K eth0 tx on')))
       const stop = await capture(lab, 'h1', join(directory, 'h1.pcap'), 'tcp port 80')
       const servers = await Promise.all(
         DESTINATIONS.map(async (host) => ({
@@ -157,7 +137,7 @@ describe('on the wire', () => {
 
   it('a keep-alive connection stays on its backend', async () => {
     const urls = Array.from({ length: 40 }, () => `http://${P}/`).join(' ')
-    const out = await sh('client', `curl -sS -m 20 -w '%{num_connects} ' ${urls}`)
+    const out = await sh(lab, 'client', `curl -sS -m 20 -w '%{num_connects} ' ${urls}`)
     expect(out.match(/[01](?= )/g)?.filter((connects) => connects === '1')).toHaveLength(1)
     expect(new Set(out.match(/h\d/g)).size).toBe(1)
   })
@@ -232,11 +212,11 @@ describe('on the wire', () => {
   })
 
   it('status shows the forwarding mode and its packet count', async () => {
-    const text = await sh('h1', 'dpr status')
+    const text = await sh(lab, 'h1', 'dpr status')
     expect(text).toMatch(/path to h2 +nat, \d+\.\d\d ms \(addressing: nat\)/u)
     expect(text).toMatch(/path to h3 +nat, \d+\.\d\d ms, MTU 1500 \(addressing: nat\)/u)
     expect(text).toMatch(/packets .* \d+ by nat, /u)
-    expect(await sh('h1', 'dpr peers')).toMatch(/h4 .* nat /u)
+    expect(await sh(lab, 'h1', 'dpr peers')).toMatch(/h4 .* nat /u)
     expect(
       (await lab.exec('h2', ['nft', 'list', 'ruleset'])).stdout,
       'nothing grows, so nothing is clamped',
@@ -246,14 +226,14 @@ describe('on the wire', () => {
 
 describe('a link with a smaller MTU', () => {
   it('between router and backend: probes detect it, the client learns the path MTU, and an upload succeeds', async () => {
-    await sh('router', 'ip link set lan-b mtu 1400')
-    onTestFinished(async () => void (await sh('router', 'ip link set lan-b mtu 1500')))
+    await sh(lab, 'router', 'ip link set lan-b mtu 1400')
+    onTestFinished(async () => void (await sh(lab, 'router', 'ip link set lan-b mtu 1500')))
     const path = join(directory, 'small')
     writeFileSync(path, randomBytes(3_000_000))
     const hosts = new Set<string>()
     for (let i = 0; i < 9 && hosts.size < DESTINATIONS.length; i++) {
       // The client would remember what it was told about one destination for all of them: they share an address.
-      await sh('client', 'ip route flush cache')
+      await sh(lab, 'client', 'ip route flush cache')
       const host = await upload(lab, P, path, `small-${i}`)
       expect(sha256(serverFile(lab, host, `small-${i}`)), host).toBe(sha256(readFileSync(path)))
       hosts.add(host)
@@ -266,8 +246,8 @@ describe('a link with a smaller MTU', () => {
   })
 
   it("toward the client: the router's ICMP error to the VIP reaches the backend that sent the oversized packet", async () => {
-    await sh('router', 'ip link set client mtu 1300')
-    onTestFinished(async () => void (await sh('router', 'ip link set client mtu 1500')))
+    await sh(lab, 'router', 'ip link set client mtu 1300')
+    onTestFinished(async () => void (await sh(lab, 'router', 'ip link set client mtu 1500')))
     const hosts = new Set<string>()
     for (let i = 0; i < 9 && hosts.size < DESTINATIONS.length; i++) {
       const { host, sha256: got } = await download(lab, P)
@@ -275,8 +255,8 @@ describe('a link with a smaller MTU', () => {
       hosts.add(host)
     }
     for (const host of DESTINATIONS) {
-      expect(await sh(host, `ip route get ${CLIENT_ADDRESS} from ${P}`), host).toContain('mtu 1300')
-      await sh(host, 'ip route flush cache')
+      expect(await sh(lab, host, `ip route get ${CLIENT_ADDRESS} from ${P}`), host).toContain('mtu 1300')
+      await sh(lab, host, 'ip route flush cache')
     }
   })
 })
@@ -322,7 +302,7 @@ describe('other configurations', () => {
         'h1, h2, h3 have addressing: nat, but this node has addressing: auto; no connections are redirected between them and this node',
       )
     })
-    expect(await sh('h1', 'dpr status')).toMatch(/path to h4 +closed \(the peer does not use addressing: nat\)/u)
+    expect(await sh(lab, 'h1', 'dpr status')).toMatch(/path to h4 +closed \(the peer does not use addressing: nat\)/u)
     daemon.kill('SIGTERM')
     await daemon.ended
   })

@@ -9,7 +9,7 @@ import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { DropWatch } from './drops.ts'
-import { settledStatus } from './hosts.ts'
+import { settledStatus, sh } from './hosts.ts'
 import { serverFile, sha256, upload } from './nginx.ts'
 import { oddServer, UDP_PORT } from './odd-server.ts'
 import { eventually } from '../patience.ts'
@@ -39,22 +39,14 @@ beforeAll(async () => {
   await eventually('UDP servers', listening, (count) => count === HOSTS.length)
   drops = await DropWatch.begin(lab)
 })
-afterAll(async () => {
-  await labDown(name)
-})
-
-async function sh(node: string, script: string): Promise<string> {
-  const { code, stdout, stderr } = await lab.exec(node, ['sh', '-ec', script])
-  if (code !== 0) throw new Error(`${script}: ${stderr}`)
-  return stdout
-}
+afterAll(() => labDown(name))
 
 /** Checks that nothing was dropped for what it looked like, and that no receiver's kernel found a wrong checksum. */
 async function nothingBroken(): Promise<void> {
   for (const host of ['h1', 'h2', 'h3', 'h4']) {
     const odd = (await drops.since(host)).filter(([reason]) => reason !== 'mtu-exceeded')
     expect(odd, host).toEqual([])
-    const errors = (await sh(host, 'cat /proc/net/netstat /proc/net/snmp'))
+    const errors = (await sh(lab, host, 'cat /proc/net/netstat /proc/net/snmp'))
       .split('\n')
       .flatMap((line, i, lines) =>
         i % 2 === 0 ? line.split(' ').map((key, k) => [key, lines[i + 1]?.split(' ')[k]]) : [],
@@ -108,7 +100,7 @@ const EVERYWHERE: [node: string, devices: string[]][] = [
 async function ethtool(nodes: readonly string[], features: string): Promise<void> {
   for (const [node, devices] of EVERYWHERE) {
     if (!nodes.includes(node)) continue
-    await sh(node, devices.map((device) => `ethtool -K ${device} ${features}`).join('; '))
+    await sh(lab, node, devices.map((device) => `ethtool -K ${device} ${features}`).join('; '))
   }
 }
 
@@ -144,8 +136,9 @@ it('partial checksums without TSO', async () => {
 })
 
 it('TSO packets from a sender that reacts to ECN congestion marks', async () => {
-  await sh('client', 'sysctl -qw net.ipv4.tcp_ecn=1')
+  await sh(lab, 'client', 'sysctl -qw net.ipv4.tcp_ecn=1')
   await sh(
+    lab,
     'router',
     `nft -f - <<'END'
 table ip congest {
@@ -160,10 +153,10 @@ END`,
   )
   const sent = await uploads('ecn')
   expect(Math.max(sent.mac, sent.ipip)).toBeLessThan(0.9)
-  const counter = await sh('router', 'nft list counter ip congest answered')
+  const counter = await sh(lab, 'router', 'nft list counter ip congest answered')
   expect(Number(/packets (\d+)/.exec(counter)?.[1]), 'super-packets with CWR').toBeGreaterThan(2)
-  await sh('router', 'nft delete table ip congest')
-  await sh('client', 'sysctl -qw net.ipv4.tcp_ecn=2')
+  await sh(lab, 'router', 'nft delete table ip congest')
+  await sh(lab, 'client', 'sysctl -qw net.ipv4.tcp_ecn=2')
 })
 
 const raw = (args: readonly string[]) =>

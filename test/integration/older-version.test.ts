@@ -12,7 +12,7 @@ import { labDown, labUp } from '../../lab/up.ts'
 import { recordLoad } from '../fault/load.ts'
 import { olderDaemon } from '../older-version.ts'
 import { eventually } from '../patience.ts'
-import { agreed } from './hosts.ts'
+import { agreed, SUPERVISED } from './hosts.ts'
 import { countNames, NGINX_SERVER } from './nginx.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
@@ -25,9 +25,7 @@ beforeAll(async () => {
   // h1 serves nothing itself, so everything at its published addresses is redirected.
   lab = await labUp({ name: NAME, family: 'both', policy: 'router', server: NGINX_SERVER })
 })
-afterAll(async () => {
-  await labDown(NAME)
-})
+afterAll(() => labDown(NAME))
 
 it('a node of an older release gets IPv4 flows, and IPv6 flows only after its upgrade', async () => {
   const [published, published6] = [lab.host('h1').published[0]!, `[${lab.host('h1').published6[0]!}]`]
@@ -48,7 +46,7 @@ it('a node of an older release gets IPv4 flows, and IPv6 flows only after its up
   await lab.killDaemon('h3', 'SIGTERM')
   const older = { ...config, published: ofIPv4(config.published), publishedRanges: ofIPv4(config.publishedRanges) }
   writeFileSync(file, stringify(older))
-  await lab.startDaemon('h3', ['env', 'DPR_SUPERVISED=1', ...olderDaemon(join(directory, 'older'))])
+  await lab.startDaemon('h3', [...SUPERVISED, ...olderDaemon(join(directory, 'older'))])
   await agreed(lab, HOSTS)
   const options = '--rate 20 --timeout-ms 10000 --duration-s 120'.split(' ')
   const load = recordLoad(lab, ['open', '--url', `http://${published}/`, ...options])
@@ -64,7 +62,7 @@ it('a node of an older release gets IPv4 flows, and IPv6 flows only after its up
       ...['all', 'lo', 'eth0'].map((name) => `net.ipv6.conf.${name}.disable_ipv6=${isOff}`),
     ])
   const restarted = async (): Promise<void> => {
-    await lab.startDaemon('h3', ['env', 'DPR_SUPERVISED=1'])
+    await lab.startDaemon('h3', SUPERVISED)
     await agreed(lab, HOSTS)
   }
   const route = (await lab.exec('h3', ['ip', '-6', 'route', 'show', 'default'])).stdout.trim()

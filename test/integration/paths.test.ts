@@ -10,18 +10,12 @@ import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { PathJson } from '../../node/api/control-api.ts'
 import { DropWatch } from './drops.ts'
-import { logLines } from './hosts.ts'
+import { logLines, sh, untilPath } from './hosts.ts'
 import { countNames, NGINX_SERVER, serverFile, sha256, upload } from './nginx.ts'
 import { eventually } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
 const directory = temporaryDirectory('paths')
-
-async function sh(lab: Lab, node: string, script: string): Promise<string> {
-  const { code, stdout, stderr } = await lab.exec(node, ['sh', '-ec', script])
-  if (code !== 0) throw new Error(`${script}: ${stderr}`)
-  return stdout
-}
 
 /** Drops frames that enter the switch from a host and match. */
 async function dropAtSwitch(lab: Lab, from: string, ...matches: string[]): Promise<() => Promise<unknown>> {
@@ -44,14 +38,6 @@ async function dropAtRouter(lab: Lab, hook: 'forward' | 'output', match: string)
 
 async function pathFrom(lab: Lab, host: string, to: string): Promise<PathJson> {
   return (await lab.status(host)).paths.find(({ name }) => name === to)!
-}
-
-async function becomes(lab: Lab, host: string, to: string, wanted: Partial<PathJson>): Promise<PathJson> {
-  return await eventually(
-    `path from ${host} to ${to}`,
-    () => pathFrom(lab, host, to),
-    (path) => Object.entries(wanted).every(([key, value]) => path[key as keyof PathJson] === value),
-  )
 }
 
 /** Waits until one host serves all of four requests: status is of this moment, the engine's table of the last round. */
@@ -89,7 +75,7 @@ describe('on one segment', () => {
   afterAll(() => labDown(name))
 
   it('mac is used, and status shows it with its round-trip time', async () => {
-    const path = await becomes(lab, 'h1', 'h2', { mode: 'mac', open: true })
+    const path = await untilPath(lab, 'h1', 'h2', { mode: 'mac', open: true })
     expect(path).toMatchObject({ why: 'same L2 segment', mac: { state: 'up' }, tunnelMtu: 1_500 })
     expect(path.mac!.rttMicros).toBeGreaterThan(10)
     await served(lab, p1, 'h2')
@@ -107,7 +93,7 @@ describe('on one segment', () => {
       (peers) => peers.some(({ flows, self }) => !self && flows > 0),
     )
     const repair = await dropAtSwitch(lab, 'h1', `${toH2} ip daddr 10.1.0.96/27`)
-    const path = await becomes(lab, 'h1', 'h2', { mode: 'ipip', open: true })
+    const path = await untilPath(lab, 'h1', 'h2', { mode: 'ipip', open: true })
     expect(path.why).toMatch(/^no probe reply over mac for \d+ s$/u)
     await eventually(
       'the log',
@@ -120,12 +106,12 @@ describe('on one segment', () => {
     expect([stdout, stderr]).toEqual(['201', ''])
     expect(sha256(serverFile(lab, 'h2', 'slow'))).toBe(sha256(readFileSync(file)))
     await repair()
-    await becomes(lab, 'h1', 'h2', { mode: 'mac', open: true, why: 'same L2 segment' })
+    await untilPath(lab, 'h1', 'h2', { mode: 'mac', open: true, why: 'same L2 segment' })
   })
 
   it('all paths from h1 to h2 fail in one direction: h1 serves locally, and h2 still redirects', async () => {
     const repair = await dropAtSwitch(lab, 'h1', `${toH2} ip daddr 10.1.0.96/27`, `${toH2} ip protocol 4`)
-    const path = await becomes(lab, 'h1', 'h2', { open: false })
+    const path = await untilPath(lab, 'h1', 'h2', { open: false })
     expect(path).toMatchObject({ mac: { state: 'down' }, ipip: { state: 'down' } })
     await served(lab, p1, 'h1')
     await served(lab, p2, 'h1')
@@ -141,7 +127,7 @@ describe('on one segment', () => {
     ])
     expect((await lab.exec('h1', ['dpr', 'peers'])).stdout).toMatch(/^h2 +unreachable /mu)
     await repair()
-    await becomes(lab, 'h1', 'h2', { mode: 'mac', open: true })
+    await untilPath(lab, 'h1', 'h2', { mode: 'mac', open: true })
     await served(lab, p1, 'h2')
   })
 
@@ -169,15 +155,15 @@ describe('across a router', () => {
   it('IP protocol 4 is filtered: the peer leaves the ring, and returns when the filter is removed', async () => {
     await served(lab, p1, 'h2')
     const repair = await dropAtRouter(lab, 'forward', 'ip protocol 4')
-    await becomes(lab, 'h1', 'h2', { open: false, mac: null })
-    await becomes(lab, 'h2', 'h1', { open: false, mac: null })
+    await untilPath(lab, 'h1', 'h2', { open: false, mac: null })
+    await untilPath(lab, 'h2', 'h1', { open: false, mac: null })
     expect((await lab.peers('h1')).map(({ status }) => status)).toEqual(['alive', 'alive'])
     await served(lab, p1, 'h1')
     expect((await lab.exec('h1', ['dpr', 'status'])).stdout).toMatch(
       /path to h2 +closed \(no probe reply over ipip for \d+ s\)/u,
     )
     await repair()
-    await becomes(lab, 'h1', 'h2', { mode: 'ipip', open: true, why: 'no shared L2 segment' })
+    await untilPath(lab, 'h1', 'h2', { mode: 'ipip', open: true, why: 'no shared L2 segment' })
     await served(lab, p1, 'h2')
   })
 

@@ -1,6 +1,7 @@
 /** Runs tcpdump inside a lab and parses the capture (libpcap format, microsecond timestamps, Ethernet). */
 import { readFileSync } from 'node:fs'
 import { once } from 'node:events'
+import { formatIpv4, u32 } from '../../datapath/packet/bytes.ts'
 import type { Lab } from '../../lab/lab.ts'
 
 const FILE_HEADER_BYTES = 24
@@ -14,6 +15,19 @@ export interface Frame {
   etherType: number
   /** IP packet without Ethernet padding; empty for other frames. */
   ip: Uint8Array
+}
+
+export const source = ({ ip }: Frame): string => formatIpv4(u32(ip, 12))
+export const destination = ({ ip }: Frame): string => formatIpv4(u32(ip, 16))
+export const protocol = ({ ip }: Frame): number => ip[9]!
+export const hex = (bytes: Uint8Array): string => Buffer.from(bytes).toString('hex')
+
+/** Checksum of RFC 1071, word by word; independent of the code under test. */
+export function checksum(bytes: Uint8Array, start = 0): number {
+  let sum = start
+  for (let i = 0; i < bytes.length; i += 2) sum += (bytes[i]! << 8) + (bytes[i + 1] ?? 0)
+  while (sum > 0xffff) sum = (sum & 0xffff) + (sum >>> 16)
+  return ~sum & 0xffff
 }
 
 /** Starts a capture on a node's interface; the returned function ends it and gives the frames. */

@@ -6,7 +6,7 @@ import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { untilPasses } from '../patience.ts'
-import { logLines, writeConfig } from './hosts.ts'
+import { logLines, SUPERVISED, writeConfig } from './hosts.ts'
 import { keepConnections } from './lossless.ts'
 
 const NAME = `rest${process.pid}`
@@ -27,7 +27,7 @@ async function routerAsks(everyMs: number, retryMs: number): Promise<void> {
 
 let lab: Lab
 
-const start = (host: string): Promise<void> => lab.startDaemon(host, ['env', 'DPR_SUPERVISED=1'])
+const start = (host: string): Promise<void> => lab.startDaemon(host, SUPERVISED)
 
 /** Waits until every host announces its address again, and reaches every other one. */
 async function isWhole(): Promise<void> {

@@ -6,8 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { agreed, logLines } from './hosts.ts'
-import { eventually } from '../patience.ts'
+import { agreed, logLines, untilStatus } from './hosts.ts'
 
 const NAME = `stall${process.pid}`
 /**
@@ -32,26 +31,14 @@ describe('a daemon that was paused for three seconds', () => {
   it('announces no VIP and serves new flows locally while no peer responds, then announces when its link returns', async () => {
     await lab.killHost('h1')
     await stall('h1')
-    const doubting = await eventually(
-      'h1',
-      () => lab.status('h1'),
-      ({ unsure: stale }) => stale,
-    )
+    const doubting = await untilStatus(lab, 'h1', ({ unsure: stale }) => stale)
     expect(doubting).toMatchObject({ announces: [], localLimit: null })
-    const sure = await eventually(
-      'h1',
-      () => lab.status('h1'),
-      ({ unsure: stale }) => !stale,
-    )
+    const sure = await untilStatus(lab, 'h1', ({ unsure: stale }) => !stale)
     // The host has no link: nobody would hear it.
     expect(sure.announces).toEqual([])
     await lab.restoreHost('h1')
     await agreed(lab, ['h1', 'h2'])
-    await eventually(
-      'h1',
-      () => lab.status('h1'),
-      ({ announces }) => announces.includes(lab.host('h1').published[0]!),
-    )
+    await untilStatus(lab, 'h1', ({ announces }) => announces.includes(lab.host('h1').published[0]!))
   })
 
   it('recovers on the first response, without suspecting a peer', async () => {
@@ -59,20 +46,12 @@ describe('a daemon that was paused for three seconds', () => {
     const before = await lab.status('h1')
     await stall('h1')
     await agreed(lab, ['h1', 'h2'])
-    const after = await eventually(
-      'h1',
-      () => lab.status('h1'),
-      ({ unsure: stale }) => !stale,
-    )
+    const after = await untilStatus(lab, 'h1', ({ unsure: stale }) => !stale)
     // There is one snapshot in doubt, and one without.
     expect(after.snapshotVersion).toBeGreaterThanOrEqual(before.snapshotVersion + 2)
     expect(after.localLimit).toBe(before.localLimit)
     // The daemon asks, before it announces again, whether somebody else does by now.
-    await eventually(
-      'h1',
-      () => lab.status('h1'),
-      ({ announces }) => announces.join() === before.announces.join(),
-    )
+    await untilStatus(lab, 'h1', ({ announces }) => announces.join() === before.announces.join())
     const deaths = logLines(lab, 'h1')
       .slice(since)
       .filter(({ status }) => status === 'dead')

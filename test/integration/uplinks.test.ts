@@ -12,6 +12,7 @@ import { powerOff } from '../../lab/power.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { countNames } from './nginx.ts'
 import { eventually } from '../patience.ts'
+import { sh } from './hosts.ts'
 
 const SERVICES = [
   { protocol: 'tcp', port: 80 },
@@ -28,10 +29,7 @@ describe.each(['tun', 'bpf'] as const)('two uplinks, %s datapath', (datapath) =>
   const name = `uplinks${process.pid}-${datapath}`
   let lab: Lab
 
-  const ip = async (node: string, ...lines: string[]): Promise<void> => {
-    const { code, stderr } = await lab.exec(node, ['sh', '-ec', lines.map((line) => `ip ${line}`).join('\n')])
-    if (code !== 0) throw new Error(stderr)
-  }
+  const ip = (node: string, ...lines: string[]) => sh(lab, node, lines.map((line) => `ip ${line}`).join('\n'))
 
   beforeAll(async () => {
     const overrides = Object.fromEntries(

@@ -14,7 +14,7 @@ import { fixTcpChecksum } from '../../lab/harness/packets.ts'
 import { DropWatch } from './drops.ts'
 import { settledStatus } from './hosts.ts'
 import { countNames, NGINX_SERVER, serverFile, sha256, upload } from './nginx.ts'
-import { capture, type Frame } from './pcap.ts'
+import { capture, checksum, destination, hex, protocol, source } from './pcap.ts'
 import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 import { FORWARDS_MAX } from '../../datapath/rules/loop-guard.ts'
 import { temporaryDirectory } from '../temporary.ts'
@@ -31,22 +31,7 @@ beforeAll(async () => {
   address = lab.host('h1').published[0]!
   drops = await DropWatch.begin(lab)
 })
-afterAll(async () => {
-  await labDown(name)
-})
-
-const source = ({ ip }: Frame): string => formatIpv4(u32(ip, 12))
-const destination = ({ ip }: Frame): string => formatIpv4(u32(ip, 16))
-const protocol = ({ ip }: Frame): number => ip[9]!
-const hex = (bytes: Uint8Array): string => Buffer.from(bytes).toString('hex')
-
-/** Checksum of RFC 1071, word by word; independent of the code under test. */
-function checksum(bytes: Uint8Array): number {
-  let sum = 0
-  for (let i = 0; i < bytes.length; i += 2) sum += (bytes[i]! << 8) + (bytes[i + 1] ?? 0)
-  while (sum > 0xffff) sum = (sum & 0xffff) + (sum >>> 16)
-  return ~sum & 0xffff
-}
+afterAll(() => labDown(name))
 
 /** Packet after one hop into a tunnel: TTL one less, all checksums complete. */
 function afterHop(packet: Uint8Array): Uint8Array {

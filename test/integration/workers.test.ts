@@ -38,9 +38,7 @@ beforeAll(async () => {
   const add = CLIENTS.map((client) => `ip address add ${client}/24 dev eth0`).join(' && ')
   expect((await lab.exec('client', ['sh', '-c', add])).stderr).toBe('')
 })
-afterAll(async () => {
-  await labDown(NAME)
-})
+afterAll(() => labDown(NAME))
 
 it('status shows the number of workers, and each is a thread of the daemon', async () => {
   for (const host of HOSTS) {

@@ -9,7 +9,7 @@ import { join } from 'node:path'
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { agreed, logLines, writeConfig, settledStatus } from './hosts.ts'
+import { agreed, logLines, settledStatus, sh, untilStatus, writeConfig } from './hosts.ts'
 import { countNames, NGINX_SERVER, serverFile, sha256, upload } from './nginx.ts'
 import { eventually } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
@@ -23,23 +23,13 @@ const PASS = `__attribute__((section("xdp"), used)) int pass(void *context) { re
 const WITHOUT_ADMIN = ['setpriv', '--bounding-set=-sys_admin']
 let lab: Lab
 
-async function sh(node: string, script: string): Promise<string> {
-  const { code, stdout, stderr } = await lab.exec(node, ['sh', '-ec', script])
-  if (code !== 0) throw new Error(`${node}: ${script}: ${stderr}`)
-  return stdout
-}
-
 const programOn = async (host: string): Promise<string> =>
-  /prog\/xdp id \d+ name (\S+)/.exec(await sh(host, 'ip link show eth0'))?.[1] ?? 'none'
+  /prog\/xdp id \d+ name (\S+)/.exec(await sh(lab, host, 'ip link show eth0'))?.[1] ?? 'none'
 
 /** Waits until h1 steers, and its driver has this program. */
 async function driverHas(program: string): Promise<void> {
   await agreed(lab, HOSTS)
-  await eventually(
-    'steering',
-    () => lab.status('h1'),
-    ({ steering }) => steering === 'on',
-  )
+  await untilStatus(lab, 'h1', ({ steering }) => steering === 'on')
   await eventually(
     program,
     () => programOn('h1'),
@@ -53,18 +43,16 @@ beforeAll(async () => {
   const shape = { segments: 1, hostsPerSegment: 3, policy: 'router', server: NGINX_SERVER } as const
   lab = await labUp({ ...shape, name, overrides, daemons: false })
   const each = (commands: string) => `for device in $(ls /sys/class/net | grep -v lo); do ${commands}; done`
-  await sh('switch', each('ethtool -K $device gro on; ethtool -K $device tx off || true'))
-  for (const node of ['client', 'router', ...HOSTS]) await sh(node, each('ethtool -K $device tx off'))
+  await sh(lab, 'switch', each('ethtool -K $device gro on; ethtool -K $device tx off || true'))
+  for (const node of ['client', 'router', ...HOSTS]) await sh(lab, node, each('ethtool -K $device tx off'))
   // h3 has somebody else's program in its driver, which passes everything.
   const object = join(directory, 'pass.o')
   execFileSync('clang', ['-target', 'bpf', '-O2', '-g', '-x', 'c', '-c', '-', '-o', object], { input: PASS })
-  await sh('h3', `ip link set dev eth0 xdpdrv obj ${object} sec xdp`)
+  await sh(lab, 'h3', `ip link set dev eth0 xdpdrv obj ${object} sec xdp`)
   for (const host of HOSTS) await lab.startDaemon(host)
   await agreed(lab, HOSTS)
 }, 180_000)
-afterAll(async () => {
-  await labDown(name)
-})
+afterAll(() => labDown(name))
 
 it('forwards with XDP, and reports it in status', async () => {
   await driverHas('dpr_xdp')
@@ -101,14 +89,14 @@ it('keeps its flows after a crash, with only the capabilities of the systemd uni
 })
 
 it('recognizes its XDP program without CAP_SYS_ADMIN: the next daemon replaces it, and a stop detaches it', async () => {
-  const number = async () => Number(/prog\/xdp id (\d+)/.exec(await sh('h1', 'ip link show eth0'))?.[1])
+  const number = async () => Number(/prog\/xdp id (\d+)/.exec(await sh(lab, 'h1', 'ip link show eth0'))?.[1])
   const before = await number()
   await lab.killDaemon('h1')
   await lab.startDaemon('h1', WITHOUT_ADMIN)
   await driverHas('dpr_xdp')
   await eventually('a program of its own', number, (there) => there > before)
   expect(await lab.status('h1')).toMatchObject({ datapath: 'bpf', hook: 'xdp' })
-  await sh('h1', 'dpr node stop --no-drain')
+  await sh(lab, 'h1', 'dpr node stop --no-drain')
   await eventually(
     'an empty driver',
     () => programOn('h1'),
@@ -137,22 +125,18 @@ it.each([
 })
 
 it('leaves a third-party XDP program attached, and falls back to tc', async () => {
-  await eventually(
-    'the steering',
-    () => lab.status('h3'),
-    ({ steering }) => steering === 'on',
-  )
+  await untilStatus(lab, 'h3', ({ steering }) => steering === 'on')
   expect(await programOn('h3')).toBe('pass')
   expect(await lab.status('h3')).toMatchObject({ datapath: 'bpf', hook: 'tc' })
 })
 
 it('detaches its XDP program on stop', async () => {
-  await sh('h2', 'dpr node stop --no-drain')
+  await sh(lab, 'h2', 'dpr node stop --no-drain')
   await eventually(
     'program',
     () => programOn('h2'),
     (program) => program === 'none',
   )
-  await sh('h3', 'dpr node stop --no-drain')
+  await sh(lab, 'h3', 'dpr node stop --no-drain')
   expect(await programOn('h3')).toBe('pass')
 })

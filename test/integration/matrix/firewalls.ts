@@ -9,7 +9,8 @@ import { DebianPrograms } from '../../../lab/debian-programs.ts'
 import type { Lab } from '../../../lab/lab.ts'
 import { GOSSIP_PORT } from '../../../lab/spec.ts'
 import { untilPasses } from '../../patience.ts'
-import { runDuringTest, shell } from './site.ts'
+import { runDuringTest } from './site.ts'
+import { sh } from '../hosts.ts'
 
 const WIREGUARD_PORT = 51_820
 /** What docs/network.md tells users to open besides their services. */
@@ -28,17 +29,17 @@ const programs = new DebianPrograms(
 /** Runs a script in the unpacked system until the end of the test. @returns when the script has loaded the rule */
 async function runFirewall(lab: Lab, host: string, script: string, isLoaded: string): Promise<void> {
   programs.fetch()
-  const tables = async (): Promise<string[]> => (await shell(lab, host, 'nft list tables')).split('\n')
+  const tables = async (): Promise<string[]> => (await sh(lab, host, 'nft list tables')).split('\n')
   const before = await tables()
   // Registered first, so it runs after the firewall has ended.
   onTestFinished(async () => {
     const added = (await tables()).filter((table) => !before.includes(table) && !table.includes(' dpr'))
-    for (const table of added) await untilPasses(() => shell(lab, host, `nft delete ${table}`))
+    for (const table of added) await untilPasses(() => sh(lab, host, `nft delete ${table}`))
   })
   const scratch = mkdtempSync(join(lab.paths(host).work, 'root-'))
   const isolated = ['unshare', '--mount', '--pid', '--kill-child', 'sh', join(import.meta.dirname, 'in-root.sh')]
   runDuringTest(lab, host, [...isolated, programs.root, scratch, script], 'SIGKILL')
-  await untilPasses(() => shell(lab, host, isLoaded.replace('SCRATCH', scratch)), { everyMs: 200 })
+  await untilPasses(() => sh(lab, host, isLoaded.replace('SCRATCH', scratch)), { everyMs: 200 })
 }
 
 /** Enables ufw with its default policies. @param rule arguments of `ufw allow` */

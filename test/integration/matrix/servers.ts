@@ -5,7 +5,8 @@ import { homedir } from 'node:os'
 import { join } from 'node:path'
 import { isInstalled, runOk } from '../../../lab/command.ts'
 import type { Lab } from '../../../lab/lab.ts'
-import { endpoint, shell, siteAddresses, startProcess } from './site.ts'
+import { endpoint, siteAddresses, startProcess } from './site.ts'
+import { sh } from '../hosts.ts'
 
 export const UDP_SERVER = [process.execPath, join(import.meta.dirname, 'udp-server-main.ts')]
 export const LARGE_BYTES = 8_000_000
@@ -63,11 +64,7 @@ export async function makeCertificate(lab: Lab, host: string, name: string): Pro
   const { work } = lab.paths(host)
   const [cert, key] = [`${work}/${name}.crt`, `${work}/${name}.key`]
   const newKey = `-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout ${key}`
-  await shell(
-    lab,
-    host,
-    `openssl req -x509 ${newKey} -subj /CN=${name} -addext subjectAltName=DNS:${name} -out ${cert}`,
-  )
+  await sh(lab, host, `openssl req -x509 ${newKey} -subj /CN=${name} -addext subjectAltName=DNS:${name} -out ${cert}`)
   return { cert, key }
 }
 

@@ -10,7 +10,8 @@ import { untilPasses } from '../../patience.ts'
 import { clientAddress, http3Get, httpGet, httpGetFrom, transfer, udpEcho, udpRequest, type Client } from './clients.ts'
 import { CLUSTER_PORTS, enableUfw, startFirewalld } from './firewalls.ts'
 import { canRunCaddy, nginxCommand, nginxSite, onAllAddresses, onSiteAddresses, startCaddy } from './servers.ts'
-import { BACKEND, change, ENTRY, loadChains, runDuringTest, shell, siteAddresses, startProcess } from './site.ts'
+import { BACKEND, change, ENTRY, loadChains, runDuringTest, siteAddresses, startProcess } from './site.ts'
+import { sh } from '../hosts.ts'
 
 export interface SetUp {
   name: string
@@ -237,5 +238,5 @@ export const SET_UPS: readonly SetUp[] = [
 /** Waits until the container answers its own host, in both address families. */
 async function untilServed(lab: Lab): Promise<void> {
   const script = 'nft list table ip6 containers; curl -sSm 1 http://172.17.0.2/; curl -sSm 1 "http://[fd00:17::2]/"'
-  await untilPasses(() => shell(lab, BACKEND, script), { everyMs: 100 })
+  await untilPasses(() => sh(lab, BACKEND, script), { everyMs: 100 })
 }

@@ -5,6 +5,7 @@ import { onTestFinished } from 'vitest'
 import type { Lab } from '../../../lab/lab.ts'
 import { publishedBy } from '../../../lab/spec.ts'
 import { isIpv6Text } from '../../../datapath/packet/ip-text.ts'
+import { sh } from '../hosts.ts'
 
 export const ENTRY = 'h1'
 export const BACKEND = 'h2'
@@ -18,17 +19,10 @@ export function endpoint(address: string, port: number): string {
   return `${isIpv6Text(address) ? `[${address}]` : address}:${port}`
 }
 
-/** Runs a shell script on a node. @throws Error if a command fails */
-export async function shell(lab: Lab, node: string, script: string): Promise<string> {
-  const { code, stdout, stderr } = await lab.exec(node, ['sh', '-ec', script], { timeoutMs: 120_000 })
-  if (code !== 0) throw new Error(`on ${node}: ${script}\n${stderr}`)
-  return stdout
-}
-
 /** Changes a node until the end of the current test. */
 export async function change(lab: Lab, node: string, apply: string, revert: string): Promise<void> {
-  onTestFinished(async () => void (await shell(lab, node, revert)))
-  await shell(lab, node, apply)
+  onTestFinished(async () => void (await sh(lab, node, revert)))
+  await sh(lab, node, apply)
 }
 
 /** Loads nft chains on a node until the end of the current test. */

@@ -18,7 +18,8 @@ import { clientAddress } from './clients.ts'
 import { MODES, type Mode } from './modes.ts'
 import { nginxCommand, UDP_SERVER } from './servers.ts'
 import { PEER_PORT, SET_UPS, type SetUp } from './set-ups.ts'
-import { BACKEND, ENTRY, shell, siteAddresses, startProcess } from './site.ts'
+import { BACKEND, ENTRY, siteAddresses, startProcess } from './site.ts'
+import { sh } from '../hosts.ts'
 
 export function describeMatrix(mode: Mode, datapath: DatapathName): void {
   const isNodeIp = 'network' in MODES[mode]
@@ -52,9 +53,7 @@ export function describeMatrix(mode: Mode, datapath: DatapathName): void {
 async function compareClients(lab: Lab, setUp: SetUp): Promise<void> {
   await untilEligible(lab, setUp)
   // A path MTU that an earlier row has learned would hide the loss of a first large datagram.
-  await Promise.all(
-    ['client', BACKEND].map((node) => shell(lab, node, 'ip route flush cache; ip -6 route flush cache')),
-  )
+  await Promise.all(['client', BACKEND].map((node) => sh(lab, node, 'ip route flush cache; ip -6 route flush cache')))
   const [direct, redirected] = await Promise.all([answersAt(lab, BACKEND, setUp), answersAt(lab, ENTRY, setUp)])
   const expected = publishedBy(lab.host(BACKEND)).map((address) => `${BACKEND} ${clientAddress(address)}`)
   // After a stall, the entry node may serve a client itself.
@@ -69,7 +68,7 @@ async function startServers(lab: Lab, setUps: readonly SetUp[]): Promise<void> {
     // Servers can bind to a VIP only after the daemon has added it.
     const isBindable = (listing: string): boolean =>
       siteAddresses(lab, host).every((one) => listing.includes(` ${one}/`))
-    await eventually(`addresses of ${host}`, () => shell(lab, host, 'ip -brief address'), isBindable)
+    await eventually(`addresses of ${host}`, () => sh(lab, host, 'ip -brief address'), isBindable)
     const sites = setUps.flatMap(({ nginx, port }) => nginx?.(lab, host, port) ?? [])
     const sockets = setUps.flatMap(({ udp, port }) => udp?.(lab, host).map((address) => `${address}/${port}`) ?? [])
     startProcess(lab, host, nginxCommand(lab.paths(host).work, 'nginx', sites))
