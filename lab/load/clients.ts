@@ -125,6 +125,8 @@ export interface SteadyLoad {
   finishMs?: number
 }
 
+/** Default timeout of a wait for recovery. It only catches hangs. */
+const PATIENCE_MS = 120_000
 const FOR_EVER_S = 86_400
 const OPEN_TIMEOUT_MS = 20_000
 /** Time to finish: unfinished connections have 25 s, and everything else some more. */
@@ -185,7 +187,7 @@ export class SteadyClient {
   }
 
   /** Waits until no connection stands still, those of these hosts aside. */
-  async untilMoving(except: readonly string[] = [], timeoutMs = 20_000): Promise<void> {
+  async untilMoving(except: readonly string[] = [], timeoutMs = PATIENCE_MS): Promise<void> {
     await untilTrue(
       'all connections transfer data',
       async () => {
@@ -221,7 +223,7 @@ export class ProbeClient {
   }
 
   /** Waits until so many attempts in a row, all of them started since `sinceMs`, have succeeded. */
-  async untilSucceeding(sinceMs: number, inARow = 15, timeoutMs = 30_000): Promise<void> {
+  async untilSucceeding(sinceMs: number, inARow = 15, timeoutMs = PATIENCE_MS): Promise<void> {
     await untilTrue(
       `new connections to ${this.address} succeed`,
       async () => {

@@ -14,7 +14,7 @@ import { eventually } from '../patience.ts'
 
 /** Time after a healing within which two announcers are one again. */
 export const HEALED_WITHIN_MS = 3_000
-const FOOTPRINT_MS = 15_000
+const OPEN_MS = 120_000
 
 export const USUAL_LOAD: SteadyLoad = {
   counts: { echo: 100, idle: 10, receive: 20, upload: 5, download: 5 },
@@ -41,7 +41,7 @@ export async function runScenario(
   const client = new SteadyClient(cluster.lab, addresses, scenario.load ?? USUAL_LOAD, firstId)
   const stage = new Stage(cluster, client, repetitions, say)
   try {
-    await client.untilOpen()
+    await client.untilOpen(OPEN_MS)
     await scenario.run(stage)
   } catch (error) {
     stage.problem(describeError(error))
@@ -149,7 +149,6 @@ async function sameFootprints(cluster: FaultCluster, before: ReadonlyMap<string,
       return words === ''
     },
     Boolean,
-    { withinMs: FOOTPRINT_MS },
   ).catch(() => {
     throw new Error(`leaked state: ${words}`)
   })

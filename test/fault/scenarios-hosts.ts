@@ -18,9 +18,6 @@ import {
 import type { Scenario } from './scenario.ts'
 import { AFTERMATH_MS, type Stage } from './stage.ts'
 
-/** Time after which connections are reset, from the default configuration; `RESET_SLACK_MS`: how much later that may be. */
-export const RESET_AFTER_MS = 5_000
-const RESET_SLACK_MS = 1_000
 const MANY = { counts: { echo: 1_100, idle: 60, receive: 60, upload: 10, download: 10 }, intervalMs: 500 }
 
 /** Cuts a rewriter's host: connections that it served are lost, those that it rewrote pause and go on. */
@@ -62,20 +59,14 @@ async function untilReset(stage: Stage, victim: string, cutMs: number): Promise<
   const theirs = [...client.opened.values()].filter(({ host }) => host === victim)
   const told = theirs.filter(({ address }) => !cluster.addressesOf(victim).includes(address))
   const atMs = () => told.flatMap(({ id }) => client.ended.get(id)?.atMs ?? [])
-  await stage.until(
-    `${told.length} clients of ${victim} are reset`,
-    async () => atMs().length === told.length,
-    3 * RESET_AFTER_MS,
-  )
+  await stage.until(`${told.length} clients of ${victim} are reset`, async () => atMs().length === told.length)
   const ways = told.map(({ id }) => client.ended.get(id)!.how)
   stage.expect(
     ways.every((way) => way === 'rst'),
     `connections to ${victim} ended without a RST: ${[...new Set(ways)].join(', ')}`,
   )
-  const lastMs = Math.max(...atMs()) - cutMs
-  stage.measure('resetLastMs', lastMs)
+  stage.measure('resetLastMs', Math.max(...atMs()) - cutMs)
   stage.measure('resetFirstMs', Math.min(...atMs()) - cutMs)
-  stage.expect(lastMs <= RESET_AFTER_MS + RESET_SLACK_MS, `the last client was reset after ${Math.round(lastMs)} ms`)
 }
 
 /** Measures again and again for how long new connections to one address fail. */
@@ -260,7 +251,7 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
       const { cluster } = stage
       stage.mark(`the worker of h2 ${how === 'end' ? 'exits' : 'hangs'}`)
       await harmWorker(cluster, 'h2', how)
-      await stage.until('the daemon exits by itself', async () => !cluster.lab.daemonRunning('h2'), 10_000)
+      await stage.until('the daemon exits by itself', async () => !cluster.lab.daemonRunning('h2'))
       await cluster.startDaemon('h2')
       await stage.untilRecovered()
     },

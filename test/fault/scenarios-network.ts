@@ -98,7 +98,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
     async run(stage) {
       stage.mark('packets from h2 are dropped')
       const unmute = stage.cluster.mute('h2')
-      const undo = await drop(stage.cluster, [{ host: 'h2', direction: 'from', match: MATCH.everything }])
+      const undo = await drop(stage.cluster, [{ host: 'h2', direction: 'from', match: MATCH.everything, forMs: 3_500 }])
       stage.afterwards(undo)
       await pause(3_500)
       await undo()
@@ -111,12 +111,12 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
     title: 'one-way loss: packets to h2 are dropped for 4 s',
     rows: ['announcers', 'announcers-healed', 'bytes'],
     async run(stage) {
-      stage.mark('packets to h2 are dropped')
-      const undo = await drop(stage.cluster, [{ host: 'h2', direction: 'to', match: MATCH.everything }])
+      const sinceMs = stage.mark('packets to h2 are dropped')
+      const undo = await drop(stage.cluster, [{ host: 'h2', direction: 'to', match: MATCH.everything, forMs: 4_000 }])
       stage.afterwards(undo)
       await pause(4_000)
       await undo()
-      stage.cluster.healed()
+      stage.cluster.heals.push({ fromMs: sinceMs + 4_000, toMs: Date.now() })
       await stage.untilRecovered()
     },
   },
@@ -154,18 +154,11 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
       const sinceMs = stage.mark('redirected packets to h3 are dropped')
       const undo = await blockDatapath(cluster, 'h3')
       stage.afterwards(undo)
-      await stage.until(
-        'no node sends new flows to h3',
-        async () => {
-          const views = await Promise.all(cluster.others('h3').map((host) => cluster.lab.peers(host)))
-          return views.every((view) => view.find(({ name }) => name === 'h3')?.eligible === false)
-        },
-        15_000,
-      )
+      await stage.untilIneligible('h3')
       stage.measure('avoidedMs', Date.now() - sinceMs)
       await probe.untilSucceeding(Date.now())
       await undo()
-      await client.untilMoving([], 30_000)
+      await client.untilMoving()
       await stage.untilRecovered()
     },
   },

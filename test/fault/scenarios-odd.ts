@@ -5,8 +5,9 @@ import { pause } from './cluster.ts'
 import { crashDaemon, exhaustDescriptors, startOnSmallDisk, startWithClock } from './inject-process.ts'
 import type { Scenario } from './scenario.ts'
 import { publishedRanges } from '../../lab/spec.ts'
-import { AFTERMATH_MS, type Stage } from './stage.ts'
+import type { Stage } from './stage.ts'
 import { OLDER, olderDaemon } from '../older-version.ts'
+import { eventually } from '../patience.ts'
 
 const GATEWAY = '10.1.0.254'
 
@@ -42,7 +43,6 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
       await stage.until(
         'h2 is running or has exited',
         async () => !cluster.lab.daemonRunning('h2') || (await cluster.lab.status('h2')).steering === 'on',
-        15_000,
       )
       await pause(4_000)
       const claimed = cluster.observer.announcements.filter((one) => one.atMs > sinceMs && one.address === GATEWAY)
@@ -89,9 +89,7 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
         async () =>
           (await cluster.lab.peers('h1')).filter(({ name, status }) => name === 'h4' && status === 'alive').length ===
           2,
-        20_000,
       )
-      await pause(AFTERMATH_MS)
       await warned(stage, 'h1', 'h4')
       cluster.configure('h5', undefined)
       await cluster.restartDaemon('h5')
@@ -193,10 +191,10 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
   },
 ]
 
-async function warned(stage: Stage, host: string, words: string): Promise<void> {
-  const { warnings } = await stage.cluster.lab.status(host)
-  stage.expect(
-    warnings.some((text) => text.includes(words)),
-    `no warning of ${host} says "${words}": ${warnings.join('; ')}`,
+async function warned({ cluster }: Stage, host: string, words: string): Promise<void> {
+  await eventually(
+    `a warning of ${host} with "${words}"`,
+    async () => (await cluster.lab.status(host)).warnings,
+    (warnings) => warnings.some((text) => text.includes(words)),
   )
 }

@@ -29,6 +29,7 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
       stage.afterwards(async () => void (await cluster.dpr('h2', 'node', 'undrain')))
       const draining = command(stage, 'h2', ['node', 'drain', '--timeout', '5s'], DRAIN_TIMEOUT).catch(() => undefined)
       await stage.untilTakenOver('h2', sinceMs)
+      await stage.untilIneligible('h2')
       await pause(1_000)
       const from = Date.now()
       await probe.untilSucceeding(from)

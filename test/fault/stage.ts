@@ -50,11 +50,8 @@ export class Stage {
     if (!condition) this.problem(text)
   }
 
-  /** Waits until a condition holds. @returns how long that took, ms */
-  async until(what: string, condition: () => Promise<boolean>, timeoutMs: number): Promise<number> {
-    const startMs = performance.now()
-    await eventually(what, condition, Boolean, { withinMs: timeoutMs, everyMs: 25 })
-    return performance.now() - startMs
+  async until(what: string, condition: () => Promise<boolean>): Promise<void> {
+    await eventually(what, condition, Boolean, { everyMs: 25 })
   }
 
   /** Opens a new connection to an address all the time, from a client in another subnet, until the scenario is over. */
@@ -72,29 +69,28 @@ export class Stage {
   }
 
   /** Waits until all others see the member in one of the states. */
-  untilSeen(member: string, states: readonly string[], timeoutMs = 15_000): Promise<number> {
-    return this.until(
-      `${member} is ${states.join(' or ')}`,
-      async () => {
-        const views = await Promise.all(this.cluster.others(member).map((host) => this.cluster.lab.peers(host)))
-        return views.every((view) => states.includes(view.find(({ name }) => name === member)?.status ?? 'unknown'))
-      },
-      timeoutMs,
-    )
+  untilSeen(member: string, states: readonly string[]): Promise<void> {
+    return this.until(`${member} is ${states.join(' or ')}`, async () => {
+      const views = await Promise.all(this.cluster.others(member).map((host) => this.cluster.lab.peers(host)))
+      return views.every((view) => states.includes(view.find(({ name }) => name === member)?.status ?? 'unknown'))
+    })
+  }
+
+  untilIneligible(member: string): Promise<void> {
+    return this.until(`no peer sends new flows to ${member}`, async () => {
+      const views = await Promise.all(this.cluster.others(member).map((host) => this.cluster.lab.peers(host)))
+      return views.every((view) => view.find(({ name }) => name === member)?.eligible === false)
+    })
   }
 
   /** Waits until somebody else in the segment answers for the host's address, as the observer hears it. */
-  async untilTakenOver(host: string, sinceMs: number, timeoutMs = 15_000): Promise<number> {
+  async untilTakenOver(host: string, sinceMs: number): Promise<void> {
     const { observer } = this.cluster
     const address = this.cluster.published(host)
     const own = this.cluster.lab.host(host).mac
-    await this.until(
-      `${address} has failed over`,
-      async () =>
-        observer.announcements.some((one) => one.atMs > sinceMs && one.address === address && one.mac !== own),
-      timeoutMs,
+    await this.until(`${address} has failed over`, async () =>
+      observer.announcements.some((one) => one.atMs > sinceMs && one.address === address && one.mac !== own),
     )
-    return Date.now() - sinceMs
   }
 
   /** Names of the nodes that any node declared dead while `act` ran. */

@@ -2,8 +2,10 @@
  * Pure functions that build the results table: each metric with its target, measured value, sample count and command.
  */
 import type { Row, ScenarioResult } from './scenario.ts'
-import { RESET_AFTER_MS } from './scenarios-hosts.ts'
 import { total } from './accounts.ts'
+
+/** The default of `resetAfterMs`. */
+const RESET_AFTER_MS = 5_000
 
 export interface TableRow {
   what: string

@@ -35,8 +35,8 @@ const kernelHasWireguard = spawnSync('unshare', ['-n', 'ip', 'link', 'add', 'typ
 /** Time for which refusals are watched; those that repeat are told once a minute. */
 const OUTSIDER_WATCH_MS = 6_000
 
-/** Time limit of a refusal: any takes less, with three tries of a seed that does not answer, and what a busy machine adds. */
-const END_MS = 15_000
+/** Time after which a daemon that should have refused to start is stopped. */
+const END_MS = 120_000
 
 /** Directory for everything that a case may need; others than root may read it. */
 const directory = temporaryDirectory('bad')

@@ -70,9 +70,7 @@ it('balances traffic that arrives at one node: max/mean ≤ 1.2 over 30 s', asyn
   const activeFlows = async (): Promise<number[]> =>
     (await Promise.all(hosts().map((host) => lab.status(host)))).map((status) => status.activeFlows)
   await sleep(WARM_UP_MS)
-  await eventually('200 flows a host', async () => (await activeFlows()).reduce((a, b) => a + b, 0) >= 800, Boolean, {
-    withinMs: 20_000,
-  })
+  await eventually('200 flows a host', async () => (await activeFlows()).reduce((a, b) => a + b, 0) >= 800, Boolean)
   const ratios: number[] = []
   const sums = [0, 0, 0, 0]
   const startMs = performance.now()

@@ -72,7 +72,7 @@ Promise.all(ports.map(ask)).then((all) => console.log(JSON.stringify(all)),
 
 /** Asks once from each of these ports; every question must be answered. */
 export async function ask(lab: Lab, address: string, name: string, ports: readonly number[]): Promise<Answer[]> {
-  const request = JSON.stringify({ address, name, ports, waitMs: 5_000 })
+  const request = JSON.stringify({ address, name, ports, waitMs: 20_000 })
   const { code, stdout, stderr } = await lab.exec('client', [process.execPath, '-e', ASK, request])
   if (code !== 0) throw new Error(`asking ${address} for ${name}: ${stderr.trim()}`)
   return JSON.parse(stdout) as Answer[]

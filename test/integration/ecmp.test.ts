@@ -2,7 +2,6 @@
  * An ECMP router hashes connections to one VIP across several nodes, and rehashes when a node joins or leaves. Most
  * connections then arrive at a node that has no flow entry for them, and must survive.
  */
-import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { SteadyClient } from '../../lab/load/clients.ts'
@@ -10,12 +9,10 @@ import { publishedBy, segmentName } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { DatapathName } from '../../lab/spec.ts'
 import { sh } from './hosts.ts'
+import { expectSurvival } from './long-lived-flows.ts'
 
 const NAME = `spread${process.pid}`
 const CONNECTIONS = 200
-const STALL_MS_MAX = 1_000
-/** Time that is long enough to see who stands still. */
-const AFTERMATH_MS = 2_000
 
 let lab: Lab
 
@@ -46,16 +43,13 @@ describe.each<DatapathName>(['bpf', 'tun'])('connections during ECMP rehashing, 
     const load = { counts: { echo: CONNECTIONS }, intervalMs: 100 }
     const client = new SteadyClient(lab, publishedBy(lab.host('h1')), load, 1)
     onTestFinished(() => client.end())
-    await client.untilOpen()
+    await expectSurvival(client)
     await spread('h1', 'h2', 'h3', 'h4')
-    await sleep(AFTERMATH_MS)
+    await expectSurvival(client, 2_000)
     // h4 knows the flows that it serves, and those that came there by the new routes though others serve them.
     const known = (await sh(lab, 'h4', 'dpr flows --limit 10000 --json')).trim().split('\n')
     expect(known.length).toBeGreaterThan(CONNECTIONS / 4)
     await spread('h2', 'h3', 'h4')
-    await sleep(AFTERMATH_MS)
-    await client.untilMoving()
-    expect([...client.ended.values()]).toEqual([])
-    expect(Math.max(0, ...client.stalls.map(({ fromMs, toMs }) => toMs - fromMs))).toBeLessThan(STALL_MS_MAX)
+    await expectSurvival(client, 2_000)
   })
 })

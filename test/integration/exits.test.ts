@@ -17,7 +17,6 @@ import {
   agreed,
   hostState,
   logLines,
-  seen,
   serversAnswer,
   startedNode,
   startNode,

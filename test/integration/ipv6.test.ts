@@ -76,7 +76,7 @@ it('`dpr flows` lists IPv6 flows, and `dpr trace` shows their path', async () =>
   const clients = openIdle(lab, lab.host('h1').published6, 4)
   await untilPasses(() => expect(clients.now().filter(({ host }) => host !== '')).toHaveLength(4))
   await untilPasses(async () => {
-    const { flows } = await dprJson<FlowsJson>(lab, 'h1', 'flows', '--client', CLIENT_ADDRESS_IPV6)
+    const { flows } = await dprJson<FlowsJson>(lab, 'h1', 'flows', '--client', CLIENT_ADDRESS_IPV6, '--limit', '1000')
     expect(flows.filter(({ state }) => state === 'established').length).toBeGreaterThanOrEqual(4)
   })
   const traced = await lab.exec('h1', ['dpr', 'trace', `[${CLIENT_ADDRESS_IPV6}]:40000`, `${address}:80`])

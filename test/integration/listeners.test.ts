@@ -77,7 +77,7 @@ async function whoAnswers(protocol: 'tcp' | 'udp', address: string): Promise<str
 async function onlyAnswer(protocol: 'tcp' | 'udp', address: string, hosts: string): Promise<void> {
   const look = (): Promise<string> => whoAnswers(protocol, address)
   await repeatAfterStall(lab, async () => {
-    await eventually(`answers at ${address}`, look, (said) => said === hosts, { withinMs: 30_000 })
+    await eventually(`answers at ${address}`, look, (said) => said === hosts)
     const names = await look()
     expect(names).not.toMatch(/failed|nobody/u)
     unlessStalled(() => expect(names).toBe(hosts))

@@ -111,4 +111,4 @@ for (const port of ports) {
   socket.bind(port, () => { if (++bound === ports.length) console.log('ready') })
 }
 const done = () => { console.log(JSON.stringify([...got])); process.exit() }
-setTimeout(done, 10_000)`
+setTimeout(done, 60_000)`

@@ -24,10 +24,7 @@ const CALL_EVERY_MS = 15
 const CALL_TIMEOUT_MS = 40_000
 /** Port of a published service without a server: clients that ask for it must be told at once. */
 const NOBODYS_PORT = 81
-/** Time limit for a member's start, and for the others to send it connections, on a busy machine. */
-const SERVES_MS = 45_000
-
-/** Time limit for the held connections to open, and to move again after a restart, on a busy machine. */
+/** Time limit for the held connections to open on a busy machine. */
 const SETTLE_MS = 120_000
 
 /** Version of these sources in the form of Debian's; it sorts after all that were released. */
@@ -105,7 +102,7 @@ export class UpdatedHost {
       `what runs on ${this.name}`,
       () => this.#running(),
       (now) => now !== undefined && now.pid !== before?.pid && installed.startsWith(`dpr ${now.version}`),
-      { withinMs: SERVES_MS, everyMs: 250 },
+      { everyMs: 250 },
     )
     return epochMs()
   }
@@ -206,10 +203,7 @@ export class UpdatedCluster {
         const silent = this.hosts.filter(({ name }) => !calls.some(({ host }) => host === name))
         return silent.map(({ name }) => `${name} through ${url}`)
       })
-    await eventually('hosts that serve nobody', missing, ({ length }) => length === 0, {
-      withinMs: SERVES_MS,
-      everyMs: 250,
-    })
+    await eventually('hosts that serve nobody', missing, ({ length }) => length === 0, { everyMs: 250 })
   }
 
   /**
@@ -224,7 +218,7 @@ export class UpdatedCluster {
       (settledMs) => settledMs > nowMs,
       { withinMs: 2 * CALL_TIMEOUT_MS },
     )
-    await this.#held!.untilMoving([], SETTLE_MS)
+    await this.#held!.untilMoving()
     const held = [...this.#held!.ended.values()]
       .filter(({ atMs }) => atMs >= sinceMs)
       .map(({ how, kind, address, host }) => `${how}: ${kind} held at ${host} through ${address}`)
