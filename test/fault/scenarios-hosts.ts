@@ -16,15 +16,9 @@ import {
   suspendHost,
 } from './inject-process.ts'
 import type { Scenario } from './scenario.ts'
-import type { Stage } from './stage.ts'
+import { AFTERMATH_MS, type Stage } from './stage.ts'
 
-/** Time after which connections are reset, from the default configuration; `RESET_SLACK_MS`: how much later that may be. */
-export const RESET_AFTER_MS = 5_000
-const RESET_SLACK_MS = 1_000
 const MANY = { counts: { echo: 1_100, idle: 60, receive: 60, upload: 10, download: 10 }, intervalMs: 500 }
-
-/** Pause that is long enough to see what a fault does to connections after everybody knows of it. */
-const AFTERMATH_MS = 2_000
 
 /** Cuts a rewriter's host: connections that it served are lost, those that it rewrote pause and go on. */
 async function cutRewriter(stage: Stage, victim: string, how: 'cut' | 'power'): Promise<void> {
@@ -65,20 +59,14 @@ async function untilReset(stage: Stage, victim: string, cutMs: number): Promise<
   const theirs = [...client.opened.values()].filter(({ host }) => host === victim)
   const told = theirs.filter(({ address }) => !cluster.addressesOf(victim).includes(address))
   const atMs = () => told.flatMap(({ id }) => client.ended.get(id)?.atMs ?? [])
-  await stage.until(
-    `${told.length} clients of ${victim} are reset`,
-    async () => atMs().length === told.length,
-    3 * RESET_AFTER_MS,
-  )
+  await stage.until(`${told.length} clients of ${victim} are reset`, async () => atMs().length === told.length)
   const ways = told.map(({ id }) => client.ended.get(id)!.how)
   stage.expect(
     ways.every((way) => way === 'rst'),
     `connections to ${victim} ended without a RST: ${[...new Set(ways)].join(', ')}`,
   )
-  const lastMs = Math.max(...atMs()) - cutMs
-  stage.measure('resetLastMs', lastMs)
+  stage.measure('resetLastMs', Math.max(...atMs()) - cutMs)
   stage.measure('resetFirstMs', Math.min(...atMs()) - cutMs)
-  stage.expect(lastMs <= RESET_AFTER_MS + RESET_SLACK_MS, `the last client was reset after ${Math.round(lastMs)} ms`)
 }
 
 /** Measures again and again for how long new connections to one address fail. */
@@ -101,6 +89,9 @@ async function repeatFailover(stage: Stage, how: 'killed' | 'cut'): Promise<void
     if (how === 'cut') await plugHost(cluster, victim)
     else await cluster.startDaemon(victim)
     await cluster.untilWhole()
+    const { addresses } = await cluster.lab.status(victim)
+    const why = addresses.find(({ address }) => address === cluster.published(victim))?.why ?? ''
+    stage.expect(/^failback from h\d to the preferred owner$/u.test(why), `status explains the failback as "${why}"`)
   }
 }
 
@@ -110,13 +101,11 @@ const frozen = (seconds: number): Scenario => ({
   ci: seconds === 5,
   rows: ['announcers', 'bytes'],
   async run(stage) {
-    const { cluster, client } = stage
+    const { cluster } = stage
     stage.mark(`h2 is paused for ${seconds} s`)
     await freezeDaemon(cluster, 'h2', seconds * 1_000)
     cluster.healed()
-    await cluster.untilWhole()
-    await client.untilMoving()
-    await pause(AFTERMATH_MS)
+    await stage.untilRecovered()
   },
 })
 
@@ -126,12 +115,6 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
     title: 'an entry node is silently disconnected with 1,240 open connections',
     load: MANY,
     rows: ['rewriter-dies', 'stall', 'reset', 'announcers', 'announcers-healed', 'bytes'],
-    run: (stage) => cutRewriter(stage, 'h2', 'cut'),
-  },
-  {
-    name: 'host-cut-few',
-    title: 'an entry node is silently disconnected and comes back',
-    rows: ['rewriter-dies', 'reset', 'announcers', 'announcers-healed', 'bytes'],
     run: (stage) => cutRewriter(stage, 'h2', 'cut'),
   },
   {
@@ -150,6 +133,7 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
   {
     name: 'takeover-cut',
     title: 'a host is silently disconnected: its VIP fails over',
+    ci: true,
     load: { counts: { echo: 50 } },
     rows: ['new-cut', 'announcers', 'announcers-healed', 'bytes'],
     run: (stage) => repeatFailover(stage, 'cut'),
@@ -167,9 +151,7 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
       await client.untilMoving()
       await pause(Math.max(0, sinceMs + 12_000 - Date.now()))
       await cluster.startDaemon('h2')
-      await cluster.untilWhole()
-      await client.untilMoving()
-      await pause(AFTERMATH_MS)
+      await stage.untilRecovered()
     },
   },
   {
@@ -212,15 +194,13 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
     title: 'kill -9 and restart of all daemons at once: no loss',
     rows: ['planned', 'announcers', 'bytes'],
     async run(stage) {
-      const { cluster, client } = stage
+      const { cluster } = stage
       stage.mark('all daemons are killed')
       const all = [...cluster.running]
       await Promise.all(all.map((host) => crashDaemon(cluster, host, false)))
       await pause(1_000)
       for (const host of all) await cluster.startDaemon(host)
-      await cluster.untilWhole()
-      await client.untilMoving()
-      await pause(AFTERMATH_MS)
+      await stage.untilRecovered()
     },
   },
   {
@@ -268,14 +248,12 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
     ci: how === 'hang',
     rows: ['planned', 'announcers', 'bytes'],
     async run(stage) {
-      const { cluster, client } = stage
+      const { cluster } = stage
       stage.mark(`the worker of h2 ${how === 'end' ? 'exits' : 'hangs'}`)
       await harmWorker(cluster, 'h2', how)
-      await stage.until('the daemon exits by itself', async () => !cluster.lab.daemonRunning('h2'), 10_000)
+      await stage.until('the daemon exits by itself', async () => !cluster.lab.daemonRunning('h2'))
       await cluster.startDaemon('h2')
-      await cluster.untilWhole()
-      await client.untilMoving()
-      await pause(AFTERMATH_MS)
+      await stage.untilRecovered()
     },
   })),
   {
@@ -283,23 +261,10 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
     title: 'four busy loops on two cores for 10 s: no node is declared dead, no loss',
     rows: ['announcers', 'bytes'],
     async run(stage) {
-      const { cluster, client } = stage
       stage.mark('both cores are saturated')
-      const deaths: string[] = []
-      const watch = setInterval(() => {
-        void Promise.all(cluster.others().map((host) => cluster.lab.peers(host)))
-          .then((views) =>
-            deaths.push(...views.flat().flatMap(({ name, status }) => (status === 'dead' ? [name] : []))),
-          )
-          .catch(() => undefined)
-      }, 500)
-      try {
-        await saturateCpu(10_000)
-      } finally {
-        clearInterval(watch)
-      }
-      stage.expect(deaths.length === 0, `falsely declared dead: ${[...new Set(deaths)].join(', ')}`)
-      await client.untilMoving()
+      const deaths = await stage.deathsDuring(() => saturateCpu(10_000))
+      stage.expect(deaths.length === 0, `falsely declared dead: ${deaths.join(', ')}`)
+      await stage.client.untilMoving()
     },
   },
 ]

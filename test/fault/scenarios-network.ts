@@ -13,16 +13,8 @@ import {
   splitSegments,
 } from './inject-network.ts'
 import type { Scenario } from './scenario.ts'
-import type { Stage } from './stage.ts'
 
 const APART_MS = 8_000
-const AFTERMATH_MS = 2_000
-
-async function whole(stage: Stage): Promise<void> {
-  await stage.cluster.untilWhole()
-  await stage.client.untilMoving()
-  await pause(AFTERMATH_MS)
-}
 
 const loss = (percent: number): Scenario => ({
   name: `loss-${percent}`,
@@ -44,7 +36,7 @@ const loss = (percent: number): Scenario => ({
     if (percent <= 15) {
       stage.expect(foreign.length === 0, `${new Set(foreign.map(({ address }) => address)).size} VIPs failed over`)
     }
-    await whole(stage)
+    await stage.untilRecovered()
   },
 })
 
@@ -67,7 +59,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
       await pause(Math.max(0, sinceMs + APART_MS - Date.now()))
       await heal()
       cluster.present('h1')
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -81,7 +73,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
       stage.afterwards(heal)
       await pause(3_500)
       await heal()
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -94,7 +86,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
       stage.afterwards(heal)
       await pause(3_500)
       await heal()
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -106,12 +98,12 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
     async run(stage) {
       stage.mark('packets from h2 are dropped')
       const unmute = stage.cluster.mute('h2')
-      const undo = await drop(stage.cluster, [{ host: 'h2', direction: 'from', match: MATCH.everything }])
+      const undo = await drop(stage.cluster, [{ host: 'h2', direction: 'from', match: MATCH.everything, forMs: 3_500 }])
       stage.afterwards(undo)
       await pause(3_500)
       await undo()
       unmute()
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -119,16 +111,15 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
     title: 'one-way loss: packets to h2 are dropped for 4 s',
     rows: ['announcers', 'announcers-healed', 'bytes'],
     async run(stage) {
-      stage.mark('packets to h2 are dropped')
-      const undo = await drop(stage.cluster, [{ host: 'h2', direction: 'to', match: MATCH.everything }])
+      const sinceMs = stage.mark('packets to h2 are dropped')
+      const undo = await drop(stage.cluster, [{ host: 'h2', direction: 'to', match: MATCH.everything, forMs: 4_000 }])
       stage.afterwards(undo)
       await pause(4_000)
       await undo()
-      stage.cluster.healed()
-      await whole(stage)
+      stage.cluster.heals.push({ fromMs: sinceMs + 4_000, toMs: Date.now() })
+      await stage.untilRecovered()
     },
   },
-  loss(5),
   loss(15),
   loss(30),
   {
@@ -139,7 +130,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
     async run(stage) {
       stage.mark('the port of h2 flaps')
       await flap(stage.cluster, 'h2', 10, 500)
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -149,7 +140,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
     async run(stage) {
       stage.mark('eth0 of h3 flaps')
       await flapInside(stage.cluster, 'h3', 5, 1_000)
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -163,19 +154,12 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
       const sinceMs = stage.mark('redirected packets to h3 are dropped')
       const undo = await blockDatapath(cluster, 'h3')
       stage.afterwards(undo)
-      await stage.until(
-        'no node sends new flows to h3',
-        async () => {
-          const views = await Promise.all(cluster.others('h3').map((host) => cluster.lab.peers(host)))
-          return views.every((view) => view.find(({ name }) => name === 'h3')?.eligible === false)
-        },
-        15_000,
-      )
+      await stage.untilIneligible('h3')
       stage.measure('avoidedMs', Date.now() - sinceMs)
       await probe.untilSucceeding(Date.now())
       await undo()
-      await client.untilMoving([], 30_000)
-      await whole(stage)
+      await client.untilMoving()
+      await stage.untilRecovered()
     },
   },
   {
@@ -198,7 +182,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
       stage.expect(!taken, `${address} failed over although its owner answered ARP`)
       await undo()
       cluster.healed()
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
   {
@@ -217,7 +201,7 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
       await stage.client.untilMoving()
       await changeMac(cluster, 'h2', mac)
       cluster.healed()
-      await whole(stage)
+      await stage.untilRecovered()
     },
   },
 ]

@@ -2,8 +2,10 @@
  * Pure functions that build the results table: each metric with its target, measured value, sample count and command.
  */
 import type { Row, ScenarioResult } from './scenario.ts'
-import { RESET_AFTER_MS } from './scenarios-hosts.ts'
 import { total } from './accounts.ts'
+
+/** The default of `resetAfterMs`. */
+const RESET_AFTER_MS = 5_000
 
 export interface TableRow {
   what: string
@@ -63,7 +65,7 @@ const PLANS: readonly RowPlan[] = [
   },
   {
     row: 'planned',
-    what: 'connections lost on drain, failback, daemon restart, rolling restart, policy change or join',
+    what: 'connections lost on drain, failback, daemon restart, rolling restart or join',
     target: '0',
     judge: lost,
   },

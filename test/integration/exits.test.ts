@@ -12,25 +12,26 @@ import { labDown, labUp } from '../../lab/up.ts'
 import type { DrainJson, ReloadJson } from '../../node/api/control-api.ts'
 import { controlGet, controlPost } from '../../node/api/control-client.ts'
 import { startDpr } from '../cli/run-dpr.ts'
-import { goOn, openFlows } from './long-lived-flows.ts'
+import { expectSurvival, openFlows } from './long-lived-flows.ts'
 import {
   agreed,
-  answerFrom,
   hostState,
   logLines,
-  seen,
   serversAnswer,
   startedNode,
   startNode,
   steeringFilters,
   stopNode,
+  SUPERVISED,
+  untilAnswerFrom,
+  untilSeen,
+  untilStatus,
   type TestDaemon,
 } from './hosts.ts'
 import { eventually } from '../patience.ts'
 
 const NAME = `exits${process.pid}`
 const DPR = join(import.meta.dirname, '../../cli/dpr')
-const SUPERVISED = ['env', 'DPR_SUPERVISED=1']
 
 let lab: Lab
 let p1: string
@@ -68,7 +69,7 @@ function socketOf(host: string): string {
 describe('a restart', () => {
   it('by SIGTERM keeps VIPs, sysctls and connections, and peers do not see the node leave', async () => {
     const flows = openFlows(lab, p1)
-    await goOn(flows)
+    await expectSurvival(flows)
     const since = logLines(lab, 'h2').length
     const running = await hostState(lab, 'h1')
     expect(await stopNode(daemons['h1']!)).toEqual({ code: 0, signal: null })
@@ -78,61 +79,41 @@ describe('a restart', () => {
     expect(between.addresses.replaceAll(/\d+: dpr0[^]*$/gu, '')).toContain(`${p1}/32`)
     expect(between.sysctls).toContain('net.ipv4.conf.all.arp_ignore = 1')
     expect(between.nft, 'resets are held back').toContain('dpr_guard')
-    await goOn(flows)
+    await expectSurvival(flows)
     daemons['h1'] = await started('h1')
     await agreed(lab, ['h1', 'h2'])
-    await goOn(flows)
+    await expectSurvival(flows)
     const after = await hostState(lab, 'h1')
     expect([withoutIds(after.filters), after.sysctls]).toEqual([withoutIds(running.filters), running.sysctls])
     const timeline = logLines(lab, 'h2').slice(since)
     expect(timeline.filter(({ member, status }) => member === 'h1' && status === 'left')).toEqual([])
-    await flows.stop()
-  })
-
-  it('local connections survive kill -9 with a new start, and a rolling restart', async () => {
-    const flows = openFlows(lab, p1)
-    await goOn(flows)
-    await stopNode(daemons['h1']!, 'SIGKILL')
-    daemons['h1'] = await started('h1')
-    await goOn(flows)
-    for (const host of ['h1', 'h2']) {
-      await stopNode(daemons[host]!)
-      daemons[host] = await started(host)
-      await agreed(lab, ['h1', 'h2'])
-      await goOn(flows)
-    }
-    await flows.stop()
+    await flows.end()
   })
 })
 
 describe('a restart while the peer is down', () => {
   it('keeps the VIP taken over from the peer, and the connections to it', async () => {
     const p2 = lab.host('h2').published[0]!
-    const announcesIt = () =>
-      eventually(
-        `${p2} at h1`,
-        async () => (await lab.status('h1')).announces,
-        (addresses) => addresses.includes(p2),
-      )
+    const announcesIt = () => untilStatus(lab, 'h1', ({ announces }) => announces.includes(p2))
     await lab.killHost('h2')
     await announcesIt()
     const flows = openFlows(lab, p2)
-    await goOn(flows)
+    await expectSurvival(flows)
     await stopNode(daemons['h1']!)
     daemons['h1'] = await started('h1')
     await announcesIt()
-    await goOn(flows)
+    await expectSurvival(flows)
     expect((await hostState(lab, 'h1')).addresses).toContain(`${p2}/32`)
     await lab.restoreHost('h2')
     await agreed(lab, ['h1', 'h2'])
-    await flows.stop()
+    await flows.end()
   })
 })
 
 describe('a drain', () => {
   it('shows the remaining connections, persists across a restart, and can be canceled', async () => {
     const flows = openFlows(lab, p1)
-    await goOn(flows)
+    await expectSurvival(flows)
     const drain = await startDpr(['node', 'drain', '--timeout', '2s', '--socket', socketOf('h1')])
     expect(drain).toMatchObject({ exitCode: 51 })
     expect(drain.stdout).toMatch(/^4 local connections, \d+ redirected/mu)
@@ -142,13 +123,13 @@ describe('a drain', () => {
       async () => (await lab.peers('h2')).find(({ name }) => name === 'h1'),
       (peer) => peer?.draining === true && !peer.eligible,
     )
-    await goOn(flows)
+    await expectSurvival(flows)
     await stopNode(daemons['h1']!)
     daemons['h1'] = await started('h1')
     await agreed(lab, ['h1', 'h2'])
     expect(await controlGet<DrainJson>(socketOf('h1'), '/v1/drain')).toMatchObject({ draining: true })
-    await goOn(flows)
-    await flows.stop()
+    await expectSurvival(flows)
+    await flows.end()
     const last = await startDpr(['node', 'drain', '--timeout', '60s', '--socket', socketOf('h1')])
     expect(last).toMatchObject({ exitCode: 0, stderr: [] })
     expect((await startDpr(['node', 'undrain', '--socket', socketOf('h1')])).exitCode).toBe(0)
@@ -174,7 +155,7 @@ describe('a reload', () => {
   it('adds a VIP and a service, and removes them after their connections close', async () => {
     const added = p1.replace(/\d+$/u, (last) => String(Number(last) + 7))
     const flows = openFlows(lab, p1)
-    await goOn(flows)
+    await expectSurvival(flows)
     change('h1', {
       published: [p1, added],
       services: [
@@ -184,11 +165,7 @@ describe('a reload', () => {
     })
     const reload = await startDpr(['node', 'reload', '--socket', socketOf('h1')])
     expect(reload).toMatchObject({ exitCode: 0, stdout: 'applied: published, services\n' })
-    await eventually(
-      added,
-      () => answerFrom(lab, added),
-      (from) => from === 'h1',
-    )
+    await untilAnswerFrom(lab, added, 'h1')
     await eventually(
       'what h2 says of h1',
       async () => (await lab.status('h2')).warnings,
@@ -207,8 +184,8 @@ describe('a reload', () => {
       async () => (await hostState(lab, 'h1')).addresses,
       (addresses) => !addresses.includes(added) && addresses.includes(p1),
     )
-    await goOn(flows)
-    await flows.stop()
+    await expectSurvival(flows)
+    await flows.end()
   })
 
   it('rejects an invalid file with the error location, and does not block on a FIFO', async () => {
@@ -238,7 +215,7 @@ describe('a reload', () => {
 describe('a stop', () => {
   it('by command exits with 80 under a supervisor, hands over VIPs, resets unfinished connections and cleans up', async () => {
     const flows = openFlows(lab, p1)
-    await goOn(flows)
+    await expectSurvival(flows)
     const stop = await startDpr(['node', 'stop', '--no-drain', '--socket', socketOf('h1')])
     expect(stop.exitCode).toBe(52)
     // The address was never found vacant, although this stop waits for no connection.
@@ -246,11 +223,7 @@ describe('a stop', () => {
     expect(addresses.find(({ address }) => address === p1)?.why).toBe('taken over from h1, which is draining')
     expect(await daemons['h1']!.ended).toEqual({ code: 80, signal: null })
     expect(await hostState(lab, 'h1')).toEqual(before)
-    await eventually(
-      'h1 as seen by h2',
-      () => seen(lab, 'h2', 'h1'),
-      (status) => status === 'left',
-    )
+    await untilSeen(lab, 'h2', 'h1', 'left')
     const again = await startDpr(['node', 'stop', '--socket', socketOf('h1')])
     expect(again).toMatchObject({ exitCode: 0, stdout: 'no daemon is running\n' })
 
@@ -267,11 +240,7 @@ describe('a stop', () => {
       exitCode: 0,
       stdout: expect.stringContaining('h1 restored to the member list') as string,
     })
-    await eventually(
-      'the address is served again',
-      async () => (await lab.status('h2')).announces,
-      (announces) => announces.includes(p1),
-    )
+    await untilStatus(lab, 'h2', ({ announces }) => announces.includes(p1))
 
     const alone = await startDpr(['node', 'drain', '--timeout', '1s', '--socket', socketOf('h2')])
     expect(alone).toMatchObject({ exitCode: 50 })

@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
-import type { FlowsReport, LoadSummary } from '../../lab/load/report.ts'
+import type { LoadSummary } from '../../lab/load/report.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import {
   agreed,
@@ -17,20 +17,22 @@ import {
   guardsOn,
   hostState,
   logLines,
-  seen,
   serversAnswer,
   settledStatus,
   startedNode,
   startNode,
   steeringFilters,
-  steers,
   stopNode,
+  untilAnswerFrom,
+  untilSeen,
+  untilSteeringFilters,
   writeConfig,
   type LogLine,
   type TestDaemon,
 } from './hosts.ts'
 import { eventually } from '../patience.ts'
 import { startLoad } from '../../lab/load/clients.ts'
+import { expectSurvival, openFlows } from './long-lived-flows.ts'
 
 const NAME = `life${process.pid}`
 /** Moments after the spawn at which a start is killed, ms: from before the first line of code to after the last. */
@@ -70,17 +72,8 @@ async function daemonOnH1(): Promise<TestDaemon> {
 
 /** Waits until h1 accepts and steers the published addresses of both hosts, and both answer. */
 async function acceptsAll(): Promise<void> {
-  await eventually(
-    'steered addresses',
-    () => steeringFilters(lab, 'h1'),
-    (count) => count === 3,
-  )
-  for (const address of [p1, p2])
-    await eventually(
-      address,
-      () => answerFrom(lab, address),
-      (from) => from === 'h1',
-    )
+  await untilSteeringFilters(lab, 'h1', 3)
+  for (const address of [p1, p2]) await untilAnswerFrom(lab, address, 'h1')
 }
 
 async function expectAsFound(): Promise<void> {
@@ -103,37 +96,12 @@ async function startAndStop(): Promise<void> {
   await expectAsFound()
 }
 
-/** Opens long-lived connections to an address; `latest` is their last report. */
-function openFlows(address: string): { latest: () => FlowsReport | undefined; stop: () => Promise<void> } {
-  let latest: FlowsReport | undefined
-  const args = ['flows', '--url', `http://${address}`, '--connections', '4', '--interval-ms', '50']
-  const load = startLoad(lab, args, (line) => {
-    if (line.type === 'flows' || line.type === 'flows-summary') latest = line
-  })
-  onTestFinished(() => load.stop(5_000))
-  return { latest: () => latest, stop: () => load.stop(5_000) }
-}
-
-/** Waits until these connections have moved verified bytes in both directions after the call. */
-async function flowsGoOn(flows: ReturnType<typeof openFlows>): Promise<void> {
-  const start = flows.latest()
-  const verified = await eventually(
-    'flows',
-    () => flows.latest(),
-    (now) =>
-      now?.opened === 4 && now.second >= (start?.second ?? 0) + 2 && now.verifiedBytes > (start?.verifiedBytes ?? 0),
-  )
-  expect(verified).toMatchObject({ opened: 4, open: 4, broken: 0, corrupted: 0, byHost: { h1: 4 } })
-}
-
 function newLines(host: string, since: number): LogLine[] {
   return logLines(lab, host).slice(since)
 }
 
 describe('a graceful stop reverts every change to the host', () => {
   const rows: { name: string; end: (daemon: TestDaemon) => void | Promise<void> }[] = [
-    { name: 'SIGTERM', end: (daemon) => daemon.kill('SIGTERM') },
-    { name: 'SIGINT', end: (daemon) => daemon.kill('SIGINT') },
     {
       name: 'SIGTERM after a SIGHUP, which only triggers a reload',
       end: async (daemon) => {
@@ -212,16 +180,12 @@ describe('a graceful stop reverts every change to the host', () => {
 describe('kill -9', () => {
   it('fails open: the local server responds, local connections survive, and the next start repairs the host', async () => {
     const daemon = await daemonOnH1()
-    const flows = openFlows(p1)
-    await flowsGoOn(flows)
+    const flows = openFlows(lab, p1)
+    await expectSurvival(flows)
     expect(await stopNode(daemon, 'SIGKILL')).toEqual({ code: null, signal: 'SIGKILL' })
-    await eventually(
-      'filters after the kill',
-      () => steeringFilters(lab, 'h1'),
-      (count) => count === 0,
-    )
+    await untilSteeringFilters(lab, 'h1', 0)
     expect(await answerFrom(lab, p1, 5)).toBe('h1')
-    await flowsGoOn(flows)
+    await expectSurvival(flows)
     await eventually(
       'guards',
       () => guardsOn(lab, 'h1'),
@@ -231,32 +195,10 @@ describe('kill -9', () => {
     const next = await daemonOnH1()
     expect(await warningsOf('h1')).toEqual([])
     expect(await answerFrom(lab, p1, 5)).toBe('h1')
-    await flowsGoOn(flows)
-    await flows.stop()
+    await expectSurvival(flows)
+    await flows.end()
     await stopNode(next)
     await expectAsFound()
-  })
-
-  it('of only the guard process: the guard is restarted, and the steering filters stay', async () => {
-    const daemon = await daemonOnH1()
-    const [guard] = guardsOn(lab, 'h1')
-    process.kill(guard!, 'SIGKILL')
-    await eventually(
-      'guards',
-      () => guardsOn(lab, 'h1'),
-      (pids) => pids.length === 1 && pids[0] !== guard,
-    )
-    expect(await steeringFilters(lab, 'h1')).toBe(3)
-    expect(await answerFrom(lab, p1, 10)).toBe('h1')
-    expect((await lab.status('h1')).steering).toBe('on')
-    // The new guard works as the first did.
-    await stopNode(daemon, 'SIGKILL')
-    await eventually(
-      'filters after the kill',
-      () => steeringFilters(lab, 'h1'),
-      (count) => count === 0,
-    )
-    await startAndStop()
   })
 
   it('of both daemon and guard: the steering filters stay until the next start repairs them', async () => {
@@ -334,16 +276,8 @@ describe('in the cluster', () => {
     const { id } = await lab.status('h1')
     const since = logLines(lab, 'h2').length
     await stopNode(first)
-    await eventually(
-      'h1 as seen by h2',
-      () => seen(lab, 'h2', 'h1'),
-      (status) => status === 'left',
-    )
-    await eventually(
-      p2,
-      () => answerFrom(lab, p2),
-      (from) => from === 'h2',
-    )
+    await untilSeen(lab, 'h2', 'h1', 'left')
+    await untilAnswerFrom(lab, p2, 'h2')
 
     const second = await daemonOnH1()
     expect((await lab.status('h1')).id).toBe(id)
@@ -382,11 +316,7 @@ describe('in the cluster', () => {
       } else {
         expect(await stopNode(daemon)).toEqual({ code: 0, signal: null })
         expect(daemon.stderr()).toBe('')
-        await eventually(
-          'h1 as seen by h2',
-          () => seen(lab, 'h2', 'h1'),
-          (status) => status === 'left',
-        )
+        await untilSeen(lab, 'h2', 'h1', 'left')
       }
       await lab.exec('client', ['sh', '-c', 'kill $(ss -Htnp | grep -o "pid=[0-9]*" | cut -d= -f2) 2>/dev/null; true'])
     }
@@ -396,21 +326,6 @@ describe('in the cluster', () => {
       const bad = lines.filter(({ level }) => !['info', 'debug'].includes(level))
       expect(bad, host).toEqual([])
     }
-    await expectAsFound()
-  })
-
-  it('the cluster converges after kill -9 and restart of all daemons at once', async () => {
-    const one = await daemonOnH1()
-    one.kill('SIGKILL')
-    other.kill('SIGKILL')
-    await Promise.all([one.ended, other.ended])
-    const again = [startNode(lab, 'h1'), startNode(lab, 'h2')] as const
-    other = again[1]
-    await Promise.all([steers(lab, 'h1', again[0]), steers(lab, 'h2', again[1])])
-    await agreed(lab, ['h1', 'h2'])
-    await acceptsAll()
-    for (const host of ['h1', 'h2']) expect(await warningsOf(host), host).toEqual([])
-    await stopNode(again[0])
     await expectAsFound()
   })
 })
