@@ -100,6 +100,16 @@ describe('segmentation and fragmentation', () => {
     expect(rebuilt).toEqual(packet.slice(20))
   })
 
+  it('marks every part of a fragment that is not the last with "more fragments"', () => {
+    const packet = ipPacket(
+      { protocol: 17, dontFragment: false, moreFragments: true, fragmentOffset: 800 },
+      pattern(1_600),
+    )
+    const out = new Uint8Array(20)
+    segment.writeFragmentHeader(packet, view(packet), 800, 1, out, 0)
+    expect(u16(out, 6)).toBe(0x2000 | (1_600 / 8))
+  })
+
   it('completes a partial checksum to what a full computation gives', () => {
     const packet = tcpPacket({ payload: pattern(333) })
     const right = u16(packet, 36)

@@ -5,7 +5,8 @@ import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { B, C, Harness, P1, P2 } from '../../../lab/harness/core-harness.ts'
 import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
 import { createHandoffFlows, type HandoffFlows, type MergeResult } from '../../../datapath/rules/handoff-flows.ts'
-import { WorkerFlowTransfer, SLICE_MS } from '../../../datapath/tun/flow-transfer.ts'
+import { workerOf } from '../../../datapath/kernel/queue.ts'
+import { TunFlowTransfer, WorkerFlowTransfer, SLICE_MS } from '../../../datapath/tun/flow-transfer.ts'
 
 const CLIENT = parseIpv4('10.9.0.9')
 
@@ -176,4 +177,20 @@ describe('flow transfer', () => {
     bench.work()
     expect(bench.ports()).toEqual([1, 2, 3])
   })
+})
+
+it("a synced flow goes to the worker that receives its client's packets", async () => {
+  const choice = { seed: 7, workers: 3 }
+  const received = new Map<number, number>()
+  const linkOf = (worker: number) => ({
+    ask: async (build: (request: number) => { flows: HandoffFlows }) => {
+      const { client } = build(0).flows
+      for (const one of client) received.set(one, worker)
+      return { taken: client.length, refused: 0 }
+    },
+  })
+  const flows = handed(30)
+  for (const i of flows.client.keys()) flows.client[i] = CLIENT + i
+  await new TunFlowTransfer(linkOf as never, () => choice).take(flows)
+  expect(received).toEqual(new Map(Array.from(flows.client, (client) => [client, workerOf(client, choice)])))
 })

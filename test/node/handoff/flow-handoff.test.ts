@@ -164,9 +164,9 @@ let a: Side
 let b: Side
 let wire: Wire
 
-async function build(aSockets: number[], bSockets: number[]): Promise<void> {
+async function build(aSockets: number[], bSockets: number[], bStatus: Member['status'] = 'alive'): Promise<void> {
   wire = new Wire()
-  const members = (): Member[] => NAMES.map((name) => memberOf(name))
+  const members = (): Member[] => [memberOf('a'), memberOf('b', {}, { status: bStatus })]
   a = new Side('a', wire, members)
   b = new Side('b', wire, members)
   a.sockets = aSockets
@@ -326,6 +326,17 @@ describe.each([4, 6] as const)('after the failover of an IPv%i VIP', (family) =>
     synAt(b, 7)
     expect(wire.asked).toEqual([])
   })
+})
+
+it('a flow lookup also asks a suspect peer', async () => {
+  await build([], [2], 'suspect')
+  await b.handoff.recover(new SocketScope([numberOf(P)], [80]), true)
+  const [client, ports] = [numberOf(CLIENT), (2 << 16) | 80]
+  const { flows, flowMisses } = a.datapath.core
+  flowMisses.asked.treat(flows.hashOf(client, numberOf(P), ports, PROTOCOL_TCP), client, numberOf(P), ports, 0, false)
+  a.datapath.tellNews()
+  await untilPasses(() => expect(a.handoff.figures()['orphansFound']! + a.handoff.figures()['orphansDenied']!).toBe(1))
+  expect(await a.flows()).toEqual([`${CLIENT} 2 b established`])
 })
 
 it('with more flows than a page and the flow table hold, the rest is rejected and the pull ends', async () => {
