@@ -135,7 +135,10 @@ describe("two nodes that ignore each other's claims", () => {
     net.arpDropped.clear()
     net.run(4_000)
     const owners = new Set<number>()
-    net.run(60_000, () => void owners.add(net.vipOwners(P0).length))
+    net.run(60_000, () => {
+      owners.add(net.vipOwners(P0).length)
+      return false
+    })
     expect(Math.max(...owners)).toBe(1)
   })
 })
