@@ -15,15 +15,13 @@
  */
 import { existsSync } from 'node:fs'
 import { endpointText } from '../gossip/endpoint.ts'
-import type { PolicyName } from '../policy/types.ts'
+import { POLICY_NAMES, type PolicyName } from '../policy/types.ts'
 import { LabError } from './errors.ts'
 
 /** Largest sizes: the last octets 1 to 26 (hosts) and 101 to 126 (published, inside .96/27) must not meet. */
 export const SEGMENTS_MAX = 8
 export const HOSTS_PER_SEGMENT_MAX = 26
 
-/** Policies by name, for flags and validation alike. */
-export const POLICY_NAMES: readonly PolicyName[] = ['above-average', 'ring', 'hash', 'router', 'local']
 /** Engines by name; `auto` is the bpf engine where it runs, else the tun engine. */
 export const DATAPATH_NAMES = ['auto', 'bpf', 'tun'] as const
 const LOAD_SOURCE_NAMES = ['flows', 'requests'] as const

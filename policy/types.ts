@@ -77,7 +77,8 @@ export interface PolicyView {
   isRefusing?: true
 }
 
-export type PolicyName = 'above-average' | 'ring' | 'hash' | 'router' | 'local'
+export const POLICY_NAMES = ['above-average', 'ring', 'hash', 'router', 'local'] as const
+export type PolicyName = (typeof POLICY_NAMES)[number]
 
 export interface PolicySettings {
   name: PolicyName

@@ -1,8 +1,7 @@
 /** Simulation parameters as plain data, validated once. Times are in ms of virtual time. */
 import type { GossipConfig } from '../../gossip/config.ts'
-import type { PolicyName } from '../../policy/types.ts'
+import { POLICY_NAMES, type PolicyName } from '../../policy/types.ts'
 import { LabError } from '../errors.ts'
-import { POLICY_NAMES } from '../spec.ts'
 import type { Weather } from './conditions.ts'
 import type { NetworkModel } from './connection.ts'
 

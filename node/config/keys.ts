@@ -5,12 +5,13 @@
  * the checks that depend on the host.
  */
 import { z } from 'zod'
+import { POLICY_NAMES } from '../../policy/types.ts'
 import * as a from './values.ts'
 import { defaultWireguardDevice } from './wireguard-device.ts'
 
 export const CONFIG_FILE_DEFAULT = '/etc/dpr/config.yaml'
 
-export const POLICY_NAMES = ['above-average', 'ring', 'hash', 'router', 'local'] as const
+export { POLICY_NAMES }
 export const LOAD_SOURCES = ['flows', 'requests', 'cpu', 'psi', 'http', 'file'] as const
 
 /** Default number of active flows at which a node is at full load (1.0). */
