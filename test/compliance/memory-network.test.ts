@@ -1,13 +1,14 @@
+import { VirtualClock } from '../../lab/simulate/virtual-clock.ts'
 import { MemoryNetwork, MemoryWorld } from './memory-network.ts'
 import { networkCompliance } from './network-suite.ts'
-import { realTime } from './real-time.ts'
-import { realClock } from '../../gossip/network.ts'
+import { virtualTime } from './virtual-time.ts'
 
 networkCompliance('in memory', () => {
-  const world = new MemoryWorld(realClock())
+  const clock = new VirtualClock()
+  const world = new MemoryWorld(clock)
   let count = 0
   return {
-    ...realTime,
+    ...virtualTime(clock),
     create: ({ key = '', older = false } = {}) => {
       const number = ++count
       const address = `10.1.0.${number}:7600`

@@ -5,7 +5,6 @@
  * invariants.
  */
 import { hash } from 'node:crypto'
-import { lanConfig } from '../../gossip/config.ts'
 import { accuse, isGenuine } from '../../gossip/members/accusations.ts'
 import { packValue } from '../../gossip/members/bounded-msgpack.ts'
 import type { Signer, Verifier } from '../../gossip/members/identity.ts'
@@ -14,15 +13,22 @@ import { decodeMessage, EMPTY_DELTA, encodeMessage, shortId, type Message } from
 import type { NetworkHandlers, PeerConnection } from '../../gossip/network.ts'
 import { Peer } from '../../gossip/peer.ts'
 import type { Member, MembershipEvent, OwnRecord, Setting } from '../../gossip/types.ts'
+import { gossipAddressOf } from '../../lab/simulate/identities.ts'
 import { randomStream, type Random } from '../../lab/simulate/random.ts'
 import { publishedView } from '../../node/addresses/claims.ts'
 import { parseBlock } from '../../node/config/ipv4.ts'
 import { Forgetting } from '../../node/members/forgetting.ts'
 import { MemoryNetwork, MemoryWorld } from '../compliance/memory-network.ts'
-import { cheapSigner, inventedId } from '../gossip/members/fuzz-cluster.ts'
 import { below, pick } from '../../lab/harness/mutations.ts'
 import { forgeMessage } from '../../lab/harness/forged-messages.ts'
-import { recordOf, signerOf } from '../gossip/members/fixtures.ts'
+import {
+  cheapSigner,
+  cheapVerifier,
+  coreOptions,
+  inventedSigners,
+  recordOf,
+  signerOf,
+} from '../gossip/members/fixtures.ts'
 import { VirtualClock } from '../gossip/members/virtual-clock.ts'
 
 const RANGES = [parseBlock('10.2.0.0/16')!]
@@ -105,12 +111,8 @@ class MaliciousNodeCluster {
     this.#isPlain = (seed + signers.length) % 2 === 0
     this.#isAccuser = seed % 3 === 0
     this.#signers = signers
-    this.#invented = Array.from({ length: INVENTED }, () => cheapSigner(inventedId(this.#random)))
-    const known = new Map([...signers, ...this.#invented].map((signer) => [signer.id, signer]))
-    this.#verify = (id, bytes, signature) => {
-      const signer = known.get(id)
-      return signer !== undefined && Buffer.compare(signer.sign(bytes), signature) === 0
-    }
+    this.#invented = inventedSigners(this.#random, INVENTED)
+    this.#verify = cheapVerifier([...signers, ...this.#invented])
   }
 
   async run(ms: number): Promise<{ lies: number; forged: number }> {
@@ -152,23 +154,19 @@ class MaliciousNodeCluster {
   // -- members ------------------------------------------------------------------------------------------------------
 
   #start(index: number, incarnation: number): void {
-    const address = addressOf(index)
-    const network = new MemoryNetwork(this.#world, this.#signers[index]!.id, `${address}:7600`)
+    const network = new MemoryNetwork(this.#world, this.#signers[index]!.id, gossipAddressOf(index))
     const onEvents = new Set<(event: MembershipEvent) => void>()
     const onSettings = new Set<(setting: Setting) => void>()
     const peer = new Peer({
-      core: {
-        config: lanConfig(),
-        signer: this.#signers[index]!,
+      core: coreOptions(index, this.#signers[index]!, {
         verify: this.#verify,
         record: honestRecord(index),
-        software: 'test',
         incarnation,
         random: randomStream(below(this.#random, 2 ** 31), `member ${index}`),
-      },
+      }),
       network: index === 0 ? this.#tapped(network) : network,
       clock: this.#clock,
-      seeds: [1, 2, 3].map((seed) => `${addressOf(seed)}:7600`),
+      seeds: [1, 2, 3].map(gossipAddressOf),
       onEvent: (event) => onEvents.forEach((listener) => listener(event)),
       onSetting: (setting) => onSettings.forEach((listener) => listener(setting)),
     })
@@ -385,12 +383,9 @@ class MaliciousNodeCluster {
   }
 }
 
-const addressOf = (index: number): string => `10.1.0.${index + 1}`
-
 function honestRecord(index: number): OwnRecord {
   const home = `10.2.0.${index + 1}`
   return recordOf(index, {
-    gossipAddress: addressOf(index),
     homes: [home],
     announces: [{ address: home, epoch: 1 }],
     encryption: { scope: 'all', publicKey: hash('sha256', `key ${index}`, 'base64'), port: 51_820 },

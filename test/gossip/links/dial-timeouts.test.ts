@@ -2,11 +2,10 @@
 import { expect, test, vi } from 'vitest'
 import { lanConfig } from '../../../gossip/config.ts'
 import { Dialler } from '../../../gossip/links/dialler.ts'
-import { verifySignature } from '../../../gossip/members/identity.ts'
 import { Links } from '../../../gossip/links/links.ts'
 import type { Network, PeerConnection } from '../../../gossip/network.ts'
 import { Peer } from '../../../gossip/peer.ts'
-import { recordOf, seededRandom, signerOf } from '../members/fixtures.ts'
+import { coreOptions, signerOf } from '../members/fixtures.ts'
 import { DialTable } from '../../../gossip/links/contacts.ts'
 
 const config = lanConfig()
@@ -68,15 +67,7 @@ test('a stalled process extends its response deadlines, even if it reads before 
     }
     const signer = await signerOf(0)
     const peer = new Peer({
-      core: {
-        config,
-        signer,
-        verify: verifySignature,
-        record: recordOf(0),
-        software: 'test 1',
-        incarnation: 1,
-        random: seededRandom(1),
-      },
+      core: coreOptions(0, signer),
       network: { id: signer.id, start: async () => {}, stop: async () => {}, dial() {} },
       clock: {
         now: () => nowMs,

@@ -2,8 +2,9 @@
 import { expect, test } from 'vitest'
 import { lanConfig } from '../../../gossip/config.ts'
 import { Peer } from '../../../gossip/peer.ts'
+import { gossipAddressOf } from '../../../lab/simulate/identities.ts'
 import { BusyLoop, BusyNetwork } from './busy-network.ts'
-import { recordOf, seededRandom, signerOf } from '../members/fixtures.ts'
+import { coreOptions, seededRandom, signerOf } from '../members/fixtures.ts'
 import { VirtualClock } from '../members/virtual-clock.ts'
 
 const HANDSHAKE_CPU_MS = 20
@@ -11,24 +12,15 @@ const HANDSHAKE_CPU_MS = 20
 async function start(clock: VirtualClock, count: number, share: number, loops: BusyLoop[] = []): Promise<Peer[]> {
   const config = lanConfig()
   const listening = new Map<string, BusyNetwork>()
-  const addressOf = (index: number): string => `${recordOf(index).gossipAddress}:7600`
   const peers: Peer[] = []
   for (let index = 0; index < count; index++) {
     const signer = await signerOf(index)
     const loop = new BusyLoop(clock, share)
     loops.push(loop)
     const model = { cpuMs: HANDSHAKE_CPU_MS, withinMs: config.handshakeTimeoutMs }
-    const network = new BusyNetwork(signer.id, addressOf(index), loop, model, listening)
-    const core = {
-      config,
-      signer,
-      verify: () => true,
-      record: recordOf(index),
-      software: 'test',
-      incarnation: 1,
-      random: seededRandom(index + 1),
-    }
-    const peer = new Peer({ core, network, clock: loop, seeds: [addressOf(0)], onEvent: () => undefined })
+    const network = new BusyNetwork(signer.id, gossipAddressOf(index), loop, model, listening)
+    const core = coreOptions(index, signer, { verify: () => true })
+    const peer = new Peer({ core, network, clock: loop, seeds: [gossipAddressOf(0)], onEvent: () => undefined })
     await network.start(peer.handlers)
     peers.push(peer)
   }

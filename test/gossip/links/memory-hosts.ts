@@ -1,10 +1,12 @@
 /** Fixture: complete members on an in-memory network in virtual time, which tests can start and kill. */
 import { lanConfig, type GossipConfig } from '../../../gossip/config.ts'
-import { verifySignature } from '../../../gossip/members/identity.ts'
+import { hostOf } from '../../../gossip/endpoint.ts'
+import type { Signer } from '../../../gossip/members/identity.ts'
 import { Peer } from '../../../gossip/peer.ts'
-import type { MembershipEvent } from '../../../gossip/types.ts'
+import type { MembershipEvent, OwnRecord } from '../../../gossip/types.ts'
+import { gossipAddressOf } from '../../../lab/simulate/identities.ts'
 import { MemoryNetwork, MemoryWorld } from '../../compliance/memory-network.ts'
-import { recordOf, seededRandom, signerOf } from '../members/fixtures.ts'
+import { coreOptions, recordOf, signerOf } from '../members/fixtures.ts'
 import { VirtualClock } from '../members/virtual-clock.ts'
 
 export interface MemoryHost {
@@ -19,24 +21,18 @@ export class MemoryHosts {
   readonly clock = new VirtualClock()
   readonly world = new MemoryWorld(this.clock)
 
-  async start(index: number, { incarnation = 1, config = {} }: HostOptions = {}): Promise<MemoryHost> {
-    const signer = await signerOf(index)
-    const address = addressOf(index)
+  async start(index: number, options: HostOptions = {}): Promise<MemoryHost> {
+    const { address = gossipAddressOf(index), seeds = index === 0 ? [] : [gossipAddressOf(0)], known = [] } = options
+    const { incarnation = 1, config, admits, signer = await signerOf(index) } = options
     const network = new MemoryNetwork(this.world, signer.id, address)
     const events: MembershipEvent[] = []
+    const record = recordOf(index, addressFields(index, address))
     const peer = new Peer({
-      core: {
-        config: lanConfig(config),
-        signer,
-        verify: verifySignature,
-        record: recordOf(index, { gossipAddress: address.split(':')[0]! }),
-        software: 'test',
-        incarnation,
-        random: seededRandom(index + 1),
-      },
+      core: coreOptions(index, signer, { config: lanConfig(config), record, incarnation, ...(admits && { admits }) }),
       network,
       clock: this.clock,
-      seeds: index === 0 ? [] : [addressOf(0)],
+      seeds,
+      known,
       onEvent: (event) => events.push(event),
     })
     await network.start(peer.handlers)
@@ -48,8 +44,7 @@ export class MemoryHosts {
   async startAll(size: number, options: HostOptions = {}): Promise<MemoryHost[]> {
     const all: MemoryHost[] = []
     for (let i = 0; i < size; i++) all.push(await this.start(i, options))
-    const sees = (host: MemoryHost): boolean => all.every(({ id }) => this.statusOf(host, id) === 'alive')
-    this.clock.until('all see all', () => all.every(sees), 60_000)
+    this.clock.until('all see all', () => all.every((host) => this.seesAll(host, all)), 60_000)
     return all
   }
 
@@ -63,6 +58,10 @@ export class MemoryHosts {
     return viewer.peer.core.member(this.clock.now(), id)?.status
   }
 
+  seesAll(viewer: MemoryHost, all: readonly MemoryHost[]): boolean {
+    return all.every(({ id }) => this.statusOf(viewer, id) === 'alive')
+  }
+
   /** Cuts each of these off from each of those, both ways, silently. */
   cut(these: readonly MemoryHost[], those: readonly MemoryHost[]): void {
     for (const a of these) for (const b of those) if (a !== b) this.world.cut(a.address, b.address)
@@ -70,8 +69,17 @@ export class MemoryHosts {
 }
 
 interface HostOptions {
+  address?: string
+  seeds?: readonly string[]
+  known?: readonly string[]
+  admits?: (id: string) => boolean
+  signer?: Signer
   incarnation?: number
   config?: Partial<GossipConfig>
 }
 
-const addressOf = (index: number): string => `10.1.${Math.floor(index / 250)}.${(index % 250) + 1}:7600`
+/** Returns the record fields for a gossip address. A host without IPv4 advertises a placeholder. */
+function addressFields(index: number, address: string): Partial<OwnRecord> {
+  const host = hostOf(address)
+  return host.includes(':') ? { gossipAddress: `0.0.0.${index + 1}`, gossipIpv6: host } : { gossipAddress: host }
+}

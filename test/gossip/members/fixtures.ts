@@ -1,9 +1,16 @@
 /** Deterministic identities, records and random numbers for the membership tests. */
+import { hash } from 'node:crypto'
 import { generateKeyPairFromSeed, privateKeyToProtobuf } from '@libp2p/crypto/keys'
-import { createSigner, type Signer } from '../../../gossip/members/identity.ts'
+import { lanConfig } from '../../../gossip/config.ts'
+import type { GossipCoreOptions } from '../../../gossip/members/core.ts'
+import { createSigner, verifySignature, type Signer, type Verifier } from '../../../gossip/members/identity.ts'
 import type { OwnRecord } from '../../../gossip/types.ts'
+import { pick } from '../../../lab/harness/mutations.ts'
+import { mulberry32 as seededRandom } from '../../../lab/load/load.ts'
+import { nodeAddressOf } from '../../../lab/simulate/identities.ts'
+import type { Random } from '../../../lab/simulate/random.ts'
 
-export { mulberry32 as seededRandom } from '../../../lab/load/load.ts'
+export { seededRandom }
 
 /** Identity of host `index`, as the file on its disk. */
 export async function identityOf(index: number): Promise<Uint8Array> {
@@ -17,7 +24,7 @@ export async function signerOf(index: number): Promise<Signer> {
 }
 
 export function recordOf(index: number, changes: Partial<OwnRecord> = {}): OwnRecord {
-  const address = `10.1.${Math.floor(index / 250)}.${(index % 250) + 1}`
+  const address = nodeAddressOf(index)
   return {
     name: `h${String(index).padStart(3, '0')}`,
     bootId: `boot-${index}`,
@@ -34,4 +41,45 @@ export function recordOf(index: number, changes: Partial<OwnRecord> = {}): OwnRe
     capacityFlows: 1000,
     ...changes,
   }
+}
+
+export type CoreOptions = Omit<GossipCoreOptions, 'nowMs'>
+
+/** Options for the protocol core of host `index`, with the LAN preset. */
+export function coreOptions(index: number, signer: Signer, changes: Partial<CoreOptions> = {}): CoreOptions {
+  return {
+    config: lanConfig(),
+    signer,
+    verify: verifySignature,
+    record: recordOf(index),
+    software: 'test',
+    incarnation: 1,
+    random: seededRandom(index + 1),
+    ...changes,
+  }
+}
+
+/**
+ * Signs with a hash that has the id as its key, which a fuzzer cannot forge. Ed25519 would take nine tenths of a
+ * fuzzer's time, and other tests cover it.
+ */
+export function cheapSigner(id: string): Signer {
+  return { id, sign: (bytes) => hash('sha512', Buffer.concat([Buffer.from(`secret of ${id}`), bytes]), 'buffer') }
+}
+
+/** Accepts only signatures of these cheap signers. */
+export function cheapVerifier(signers: readonly Signer[]): Verifier {
+  const known = new Map(signers.map((signer) => [signer.id, signer]))
+  return (id, bytes, signature) => {
+    const signer = known.get(id)
+    return signer !== undefined && Buffer.compare(signer.sign(bytes), signature) === 0
+  }
+}
+
+const BASE58 = Array.from('123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz')
+
+/** Returns cheap signers with random ids, which a malicious node uses to invent members. */
+export function inventedSigners(random: Random, count: number): Signer[] {
+  const inventId = (): string => `12D3KooW${Array.from({ length: 44 }, () => pick(random, BASE58)).join('')}`
+  return Array.from({ length: count }, () => cheapSigner(inventId()))
 }

@@ -3,14 +3,13 @@
  * normally and also sends the fuzzer's messages. Every message passes through the codec, and the invariants in `Harm`
  * are checked after every input.
  */
-import { hash } from 'node:crypto'
 import { lanConfig } from '../../../gossip/config.ts'
 import { GossipCore, type CoreOutput } from '../../../gossip/members/core.ts'
 import type { Signer, Verifier } from '../../../gossip/members/identity.ts'
 import { decodeMessage, encodeMessage, type Message } from '../../../gossip/members/messages.ts'
 import type { Random } from '../../../lab/simulate/random.ts'
 import { below, pick } from '../../../lab/harness/mutations.ts'
-import { recordOf, signerOf } from './fixtures.ts'
+import { cheapSigner, cheapVerifier, coreOptions, inventedSigners, recordOf, signerOf } from './fixtures.ts'
 
 /** Number of members that do as they should; one more is compromised, one more comes and goes. */
 const HONEST = 5
@@ -72,15 +71,12 @@ export class FuzzedCluster {
   private constructor(random: Random, signers: readonly Signer[]) {
     this.#random = random
     this.#signers = signers.map((signer) => ({ id: signer.id, sign: (bytes) => (this.#signed++, signer.sign(bytes)) }))
-    this.invented = Array.from({ length: INVENTED }, () => cheapSigner(inventedId(random)))
-    const known = new Map([...signers, ...this.invented].map((signer) => [signer.id, signer]))
-    this.#verify = (id, bytes, signature) => {
-      this.#verified++
-      const signer = known.get(id)
-      return signer !== undefined && Buffer.compare(signer.sign(bytes), signature) === 0
-    }
+    this.invented = inventedSigners(random, INVENTED)
+    const known = [...signers, ...this.invented]
+    const verify = cheapVerifier(known)
+    this.#verify = (...signed) => (this.#verified++, verify(...signed))
     this.maliciousNode = signers[MALICIOUS_NODE]!
-    this.ids = [...known.keys()]
+    this.ids = known.map(({ id }) => id)
     this.#seats = signers.slice(0, VISITOR).map((_, i) => this.#seat(i))
     this.#acquaint(this.#seats)
     this.run(3_000)
@@ -172,16 +168,8 @@ export class FuzzedCluster {
   }
 
   #seat(index: number): Seat {
-    const core = new GossipCore({
-      config: this.#config,
-      signer: this.#signers[index]!,
-      verify: this.#verify,
-      record: recordOf(index),
-      software: 'fuzz',
-      incarnation: 1,
-      random: this.#random,
-      nowMs: this.nowMs,
-    })
+    const options = { config: this.#config, verify: this.#verify, software: 'fuzz', random: this.#random }
+    const core = new GossipCore({ ...coreOptions(index, this.#signers[index]!, options), nowMs: this.nowMs })
     return { core, incarnation: 1, heard: 0 }
   }
 
@@ -261,20 +249,6 @@ export class FuzzedCluster {
     if (this.corpus.length < CORPUS_MAX) this.corpus.push(frame)
     else if (this.#random() < 0.1) this.corpus[below(this.#random, CORPUS_MAX)] = frame
   }
-}
-
-/**
- * Makes signatures that only their owner can make, as far as a fuzzer that does not know the secret can tell: a hash with the id
- * as key. Ed25519 would take nine tenths of the time and is tried elsewhere.
- */
-export function cheapSigner(id: string): Signer {
-  return { id, sign: (bytes) => hash('sha512', Buffer.concat([Buffer.from(`secret of ${id}`), bytes]), 'buffer') }
-}
-
-const BASE58 = Array.from('123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz')
-
-export function inventedId(random: Random): string {
-  return `12D3KooW${Array.from({ length: 44 }, () => pick(random, BASE58)).join('')}`
 }
 
 function shown(message: Message): string {

@@ -319,22 +319,6 @@ describe('members that must not be declared dead', () => {
       expect(cluster.wrongDeaths(), `seed ${seed}`).toEqual([])
     }
   })
-
-  test('the peers of a member that resumes after a 5 s stall', async () => {
-    for (let seed = 1; seed <= 10; seed++) {
-      const cluster = await converged(seed, 5)
-      cluster.pause(2, 5_000)
-      cluster.run(4_999)
-      const sleeper = cluster.host(2).id
-      cluster.run(5_000)
-      expect(cluster.converged(), `seed ${seed}`).toBe(true)
-      expect(cluster.host(2).core.counters.stalls).toBe(1)
-      expect(
-        cluster.wrongDeaths().filter((death) => !death.includes('h002')),
-        `${seed} ${sleeper}`,
-      ).toEqual([])
-    }
-  })
 })
 
 describe('a stalled member', () => {
@@ -345,6 +329,7 @@ describe('a stalled member', () => {
       cluster.pause(2, ms)
       cluster.run(ms + 5_000)
       expect(cluster.converged(), `seed ${seed}`).toBe(true)
+      if (ms >= 3_000) expect(cluster.host(2).core.counters.stalls).toBe(1)
       const accused = cluster.hosts.flatMap((host) =>
         host.events.flatMap(({ event }) =>
           event.type === 'status' && event.member.status !== 'alive' ? [event.member.record.name] : [],

@@ -6,10 +6,11 @@
  */
 import { lanConfig, type GossipConfig } from '../../../gossip/config.ts'
 import { GossipCore, type GossipCoreOptions, type CoreOutput } from '../../../gossip/members/core.ts'
-import { readRecord, type RecordReader, type SignedRecord } from '../../../gossip/members/member-record.ts'
-import { verifySignature, type Signer, type Verifier } from '../../../gossip/members/identity.ts'
+import type { RecordReader, SignedRecord } from '../../../gossip/members/member-record.ts'
+import type { Signer } from '../../../gossip/members/identity.ts'
 import { decodeMessage, encodeMessage, type Message } from '../../../gossip/members/messages.ts'
 import type { Member, MemberStatus, MembershipEvent, OwnRecord } from '../../../gossip/types.ts'
+import { cachedReader, cachedVerifier, nodeAddressOf } from '../../../lab/simulate/identities.ts'
 import { VirtualClock } from '../../../lab/simulate/virtual-clock.ts'
 import { recordOf, seededRandom, signerOf } from './fixtures.ts'
 
@@ -54,7 +55,7 @@ export class VirtualCluster {
   readonly random: () => number
   readonly #clock = new VirtualClock()
   readonly #signers: Signer[]
-  readonly #verify: Verifier
+  readonly #verify = cachedVerifier()
   readonly #readRecord: RecordReader
   readonly #byId = new Map<string, Host>()
   readonly #cut = new Set<string>()
@@ -66,23 +67,7 @@ export class VirtualCluster {
     this.random = seededRandom(seed)
     this.#signers = signers
     this.config = lanConfig(config)
-    // One verification of the same bytes stands for all: otherwise the simulation would do little else.
-    const verified = new Map<string, boolean>()
-    this.#verify = (id, bytes, signature) => {
-      const key = `${id} ${Buffer.from(signature).toString('latin1')} ${Buffer.from(bytes).toString('latin1')}`
-      const known = verified.get(key) ?? verifySignature(id, bytes, signature)
-      if (verified.size < 10_000) verified.set(key, known)
-      return known
-    }
-    const read = new Map<string, ReturnType<RecordReader>>()
-    this.#readRecord = (signed) => {
-      const key = Buffer.from(signed.signature).toString('latin1')
-      const known = read.get(key)
-      if (known?.ok && Buffer.compare(known.signed.bytes, signed.bytes) === 0) return known
-      const verdict = readRecord(signed)
-      if (read.size < 10_000) read.set(key, verdict)
-      return verdict
-    }
+    this.#readRecord = cachedReader(signers.map(({ id }) => id))
   }
 
   static async create(seed: number, size: number, config: Partial<GossipConfig> = {}): Promise<VirtualCluster> {
@@ -171,7 +156,7 @@ export class VirtualCluster {
 
   /** Lets nothing pass from `a` to `b`. */
   cut(a: number, b: number): void {
-    this.#cut.add(`${a}>${b}`)
+    this.mute(a, b)
     this.#connected.delete(pair(a, b))
   }
 
@@ -203,8 +188,8 @@ export class VirtualCluster {
     if (this.#connected.has(key) || !this.hosts[a]?.up || !this.hosts[b]?.up) return
     if (this.#cut.has(`${a}>${b}`) || this.#cut.has(`${b}>${a}`)) return
     this.#connected.add(key)
-    this.#input(this.host(a), (core) => core.connected(this.nowMs, this.host(b).id, addressOf(b)))
-    this.#input(this.host(b), (core) => core.connected(this.nowMs, this.host(a).id, addressOf(a)))
+    this.#input(this.host(a), (core) => core.connected(this.nowMs, this.host(b).id, nodeAddressOf(b)))
+    this.#input(this.host(b), (core) => core.connected(this.nowMs, this.host(a).id, nodeAddressOf(a)))
   }
 
   at(atMs: number, run: () => void): void {
@@ -336,11 +321,6 @@ export class VirtualCluster {
   #latency(): number {
     return LATENCY_MS[0] + this.random() * (LATENCY_MS[1] - LATENCY_MS[0])
   }
-}
-
-/** True address of a host, whatever it says. */
-function addressOf(index: number): string {
-  return recordOf(index).gossipAddress
 }
 
 function pair(a: number, b: number): string {

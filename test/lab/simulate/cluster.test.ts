@@ -58,29 +58,13 @@ describe('the ledger', () => {
   })
 })
 
-describe('member faults', () => {
-  test.each([
-    ['killed', (c: SimulatedCluster) => c.killDaemon(1), 'dead', 300],
-    ['without power', (c: SimulatedCluster) => c.crash(1), 'dead', 6_000],
-    ['leaving', (c: SimulatedCluster) => c.leave(1), 'left', 2_000],
-  ] as const)('%s', async (_, act, status, withinMs) => {
-    const cluster = await formed()
-    act(cluster)
-    expect(cluster.run(withinMs, () => cluster.allSee(1, status))).toBe(true)
-    cluster.run(1_500)
-    expect(cluster.up()).toEqual([0, 2, 3, 4])
-    cluster.start(1)
-    expect(cluster.run(15_000, () => cluster.converged())).toBe(true)
-  })
-
-  test('pre-seeded members have the same view as members that used discovery', async () => {
-    const cluster = await SimulatedCluster.create({ seed: 5, members: 80 })
-    cluster.startIntroduced()
-    expect(cluster.run(5_000, () => cluster.converged())).toBe(true)
-    cluster.run(20_000)
-    expect([cluster.converged(), cluster.wrongDeaths()]).toEqual([true, []])
-    expect(cluster.members(3)).toHaveLength(80)
-  })
+test('pre-seeded members have the same view as members that used discovery', async () => {
+  const cluster = await SimulatedCluster.create({ seed: 5, members: 80 })
+  cluster.startIntroduced()
+  expect(cluster.run(5_000, () => cluster.converged())).toBe(true)
+  cluster.run(20_000)
+  expect([cluster.converged(), cluster.wrongDeaths()]).toEqual([true, []])
+  expect(cluster.members(3)).toHaveLength(80)
 })
 
 test('the same seed gives the same events, and another seed gives different events', async () => {

@@ -8,6 +8,7 @@ import { ProcessLoop } from '../../../lab/simulate/process-loop.ts'
 import { randomStream } from '../../../lab/simulate/random.ts'
 import { VirtualClock } from '../../../lab/simulate/virtual-clock.ts'
 import { networkCompliance, type NetworkHarness } from '../../compliance/network-suite.ts'
+import { virtualTime } from '../../compliance/virtual-time.ts'
 
 const CALM: Weather = { latencyMs: 0.5, jitterMs: 0.2, loss: 0, duplicates: 0, reordered: 0, reorderMs: 0 }
 const HOSTS = 8
@@ -38,14 +39,7 @@ class World {
 function harness(world: World): NetworkHarness {
   const host = (address: string): number => world.network.hostAt(address)!
   return {
-    until: (what, condition, withinMs = 20_000) =>
-      world.clock.run(withinMs, condition)
-        ? Promise.resolve()
-        : Promise.reject(new Error(`not within ${withinMs} ms: ${what}`)),
-    pass: (ms) => {
-      world.clock.run(ms)
-      return Promise.resolve()
-    },
+    ...virtualTime(world.clock),
     create: ({ key = '', older = false } = {}) => Promise.resolve(world.create(key, older)),
     cut: (a, b) => {
       world.conditions.cut(host(a), host(b))
