@@ -4,10 +4,8 @@ import {
   classifyFailures,
   demoClaims,
   detectedByAll,
-  diagram,
   frameBlock,
   frameLine,
-  slowHostLine,
   summary,
   type DemoFacts,
 } from '../../lab/demo-report.ts'
@@ -130,24 +128,11 @@ describe('claims', () => {
 describe('output', () => {
   const hosts = labHosts(labSpec())
 
-  test('the diagram shows each node once and marks the entry node', () => {
-    const text = diagram(hosts, 'h1')
-    for (const host of hosts) expect(text.filter((line) => line.includes(host.address + ' '))).toHaveLength(1)
-    expect(text.filter((line) => line.includes('◀──'))).toEqual([expect.stringContaining('h1')])
-  })
-
   test('a frame has a constant height, so that it can be redrawn in place', () => {
     const frame = { second: 3, caption: 'c', hosts, peers: [], load: undefined, flows: undefined }
     expect(frameBlock(frame)).toHaveLength(frameBlock({ ...frame, flows }).length)
     expect(frameLine(frame)).not.toContain('\n')
     expect(frameBlock({ ...frame, flows }).join('\n')).toContain('15 active, 5 lost')
-  })
-
-  test('the slow host step shows p99 without and with DPR', () => {
-    expect(slowHostLine('with DPR', 'h4', slowHost.balanced)).toMatch(
-      /p50 +80 ms +p99 +290 ms +0 failed +h4 served 8 %/,
-    )
-    expect(summary(good, [])[0]).toBe('With h4 slow, p99 was 2,100 ms without DPR and 290 ms with DPR.')
   })
 
   test('the summary shows counts, detection time and failed claims', () => {

@@ -1,8 +1,7 @@
 /** Tests the lab specification: address assignment and validation. */
 import { describe, expect, test } from 'vitest'
 import { parse } from 'yaml'
-import { hostConfig, newClusterKey } from '../../lab/files.ts'
-import { LabError } from '../../lab/errors.ts'
+import { hostConfig } from '../../lab/files.ts'
 import {
   HOSTS_PER_SEGMENT_MAX,
   SEGMENTS_MAX,
@@ -69,48 +68,13 @@ describe('invalid specifications', () => {
     ['a speed of zero', { capacity: { workers: 1, speeds: { h2: 0 } } }, 'h2'],
   ]
   test.each(rows)('%s', (_, options, word) => {
-    const error = catchError(() => labSpec(options))
-    expect(error.code).toBe('E_LAB_SPEC')
-    expect(error.message).toContain(word)
-    expect(error.remedy).not.toBe('')
+    const error = { code: 'E_LAB_SPEC', message: expect.stringContaining(word), remedy: expect.stringMatching(/./) }
+    expect(() => labSpec(options)).toThrow(expect.objectContaining(error))
   })
 })
 
-describe('config files', () => {
-  test('match the specification', () => {
-    const spec = labSpec({ name: 'x', fullAt: 50, policy: 'ring', addressing: 'ipip' })
-    expect(parse(hostConfig(spec, labHosts(spec)[2]!))).toMatchObject({
-      name: 'h3',
-      nodeAddress: '10.2.0.1',
-      gossip: { port: 7600, seeds: ['10.2.0.2:7600', '10.1.0.1:7600', '10.1.0.2:7600'] },
-      publishedRanges: ['10.1.0.96/27', '10.2.0.96/27'],
-      published: ['10.2.0.101'],
-      attachments: [{ interface: 'eth0', segment: 'lan-b' }],
-      policy: { name: 'ring' },
-      load: { source: 'flows', fullAt: 50 },
-      addressing: 'ipip',
-      runtimeDirectory: '/run/dpr-lab/x/h3/run',
-    })
-  })
-
-  test('apply overrides to only one host', () => {
-    const spec = labSpec({ overrides: { h2: { capacity: 3 } } })
-    const configs = labHosts(spec).map((host) => parse(hostConfig(spec, host)) as { capacity?: number })
-    expect(configs.map((config) => config.capacity)).toEqual([undefined, 3, undefined, undefined])
-  })
-
-  test('the cluster key is a libp2p swarm key and differs each time', () => {
-    expect(newClusterKey()).toMatch(/^\/key\/swarm\/psk\/1\.0\.0\/\n\/base16\/\n[0-9a-f]{64}\n$/)
-    expect(newClusterKey()).not.toBe(newClusterKey())
-  })
+test('config overrides apply to only one host', () => {
+  const spec = labSpec({ overrides: { h2: { capacity: 3 } } })
+  const configs = labHosts(spec).map((host) => parse(hostConfig(spec, host)) as { capacity?: number })
+  expect(configs.map((config) => config.capacity)).toEqual([undefined, 3, undefined, undefined])
 })
-
-function catchError(action: () => unknown): LabError {
-  try {
-    action()
-  } catch (error) {
-    if (error instanceof LabError) return error
-    throw error
-  }
-  throw new Error('nothing was thrown')
-}

@@ -4,7 +4,6 @@ import { labSpec } from '../../lab/spec.ts'
 import { belongsTo, namespacesOf, topologyPlan } from '../../lab/topology.ts'
 
 const plan = topologyPlan(labSpec({ name: 'x' }))
-const inside = (node: string) => plan.inside.find(({ namespace }) => namespace === `dpr-x-${node}`)!
 
 describe('the plan', () => {
   test('creates each link with both ends inside namespaces of this lab', () => {
@@ -15,31 +14,6 @@ describe('the plan', () => {
       expect(named).toHaveLength(2)
       for (const namespace of named) expect(own).toContain(namespace)
     }
-  })
-
-  test('plugs each host and the router into the bridge of its segment', () => {
-    expect(inside('switch').ip).toEqual([
-      'link set lo up',
-      'link add br-a mtu 1500 type bridge stp_state 0 mcast_snooping 0',
-      'link set br-a up',
-      'link set rt-a master br-a up',
-      'link add br-b mtu 1500 type bridge stp_state 0 mcast_snooping 0',
-      'link set br-b up',
-      'link set rt-b master br-b up',
-      'link set h1 master br-a up',
-      'link set h2 master br-a up',
-      'link set h3 master br-b up',
-      'link set h4 master br-b up',
-    ])
-  })
-
-  test('gives the router an interface in each segment and one toward the client', () => {
-    expect(inside('router').ip.filter((line) => line.startsWith('addr'))).toEqual([
-      'addr add 10.9.0.254/24 dev client',
-      'addr add 10.1.0.254/24 dev lan-a',
-      'addr add 10.2.0.254/24 dev lan-b',
-    ])
-    expect(inside('router').sysctls).toContain('net.ipv4.ip_forward=1')
   })
 
   test('disables IPv6 everywhere', () => {

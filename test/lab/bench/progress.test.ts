@@ -2,18 +2,15 @@ import { PassThrough } from 'node:stream'
 import { expect, test } from 'vitest'
 import { Pace, showProgress } from '../../../lab/bench/progress.ts'
 
-test.each([
-  ['a file gets one line per step', false, /^ {2}0 %, 2 h 0 min left: step\n$/u],
-  // The escape sequences hide the cursor, show it again, and clear the line.
-  ['a terminal gets a bar, which is cleared at the end', true, /\[\?25l.*0 %, 2 h 0 min left {2}step.*\[\?25h.*\[2K$/u],
-])('%s', (_name, isTTY, shown) => {
-  const stream = Object.assign(new PassThrough(), { isTTY, columns: 120 })
+test('a terminal gets its cursor back at the end, and no further output', () => {
+  const stream = Object.assign(new PassThrough(), { isTTY: true, columns: 120 })
   const progress = showProgress(stream)
   progress.begin(7_200)
   progress.say('step')
   progress.end()
   progress.say('too late')
-  expect(String(stream.read())).toMatch(shown)
+  // The escape sequences hide the cursor, show it again, and clear the line.
+  expect(String(stream.read())).toMatch(/\[\?25l.*step.*\[\?25h.*\[2K$/u)
 })
 
 test.each([

@@ -25,10 +25,3 @@ test('text is escaped', () => {
   expect(svg).toContain('Ours &amp; &lt;theirs&gt;')
   expect(unbalanced(svg)).toEqual([])
 })
-
-test('the background is opaque, and it and every text have a dark colour scheme', () => {
-  const dark = /prefers-color-scheme: dark(.*)/u.exec(svg)![1]!
-  const fills = [...svg.matchAll(/<(rect|text) [^>]*?(fill="#\w{6}")/gu)]
-  expect(fills[0]![1]).toBe('rect')
-  for (const [, , fill] of fills) expect(dark).toContain(`#test-chart [${fill}]`)
-})

@@ -1,12 +1,12 @@
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { expect, onTestFinished, test } from 'vitest'
+import { expect, test } from 'vitest'
 import { parse } from 'yaml'
 import { BALANCE_LAB } from '../../../../lab/bench/balance/real.ts'
 import { hostConfig } from '../../../../lab/files.ts'
 import { labHosts, labSpec } from '../../../../lab/spec.ts'
 import { runDpr } from '../../../cli/run-dpr.ts'
+import { scratchDirectory } from '../../../scratch.ts'
 
 function balancingSections(yaml: string): unknown {
   const { services, policy, capacity, load } = parse(yaml) as Record<string, unknown>
@@ -14,8 +14,7 @@ function balancingSections(yaml: string): unknown {
 }
 
 test('every host of the benchmark has the services, policy, capacity and load that dpr init writes', async () => {
-  const directory = mkdtempSync(join(tmpdir(), 'dpr-init-'))
-  onTestFinished(() => rmSync(directory, { recursive: true }))
+  const directory = scratchDirectory('init')
   const flags = ['--dir', directory, '--name', 'h1', '--node-address', '10.1.0.1', '--services', 'tcp/80']
   expect(await runDpr(['init', ...flags])).toMatchObject({ exitCode: 0 })
   const written = balancingSections(readFileSync(join(directory, 'config.yaml'), 'utf8'))

@@ -1,13 +1,13 @@
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { describe, expect, onTestFinished, test } from 'vitest'
+import { describe, expect, test } from 'vitest'
 import { QUICK, SCENARIOS } from '../../../../lab/bench/balance/plan.ts'
 import type { RealRun } from '../../../../lab/bench/balance/real.ts'
 import { balanceReport, type Simulated } from '../../../../lab/bench/balance/report.ts'
 import { observeRun, type Report } from '../../../../lab/bench/report.ts'
 import { writeReport } from '../../../../lab/bench/write-report.ts'
 import { summaryOf } from '../../load/summaries.ts'
+import { scratchDirectory } from '../../../scratch.ts'
 
 const TIMED_OUT = summaryOf({ p99Ms: 5_000, failed: 240 })
 const RUN: RealRun = {
@@ -71,8 +71,7 @@ describe('real hosts', () => {
   })
 
   test('the chart is written with the report', async () => {
-    const directory = mkdtempSync(join(tmpdir(), 'dpr-balance-'))
-    onTestFinished(() => rmSync(directory, { recursive: true }))
+    const directory = scratchDirectory('balance')
     const facts = observeRun({ bench: 'balance', command: 'dpr bench balance', options: {}, seed: 1, quick: true })()
     await writeReport(directory, reportOf({}), facts)
     expect(readFileSync(join(directory, 'figures/balance.svg'), 'utf8')).toContain('>≥ 5,000 ms, 24 % failed<')
