@@ -27,7 +27,7 @@ import { packValue } from '../gossip/members/bounded-msgpack.ts'
 import { icmpError, ipipPacket, tcpPacket } from '../lab/harness/packets.ts'
 import { mulberry32 } from '../lab/load/load.ts'
 import { readReleased, TOPIC_RELEASE } from '../node/addresses/failover-runner.ts'
-import { followSeconds, flowsRequest, traceRequest } from '../node/api/flow-request.ts'
+import { FLOWS_PARAMS, followSeconds, flowsRequest, traceRequest } from '../node/api/flow-request.ts'
 import { TOPIC_HANDSHAKE } from '../node/ejection/diagnosis.ts'
 import { decodeEnded, encodeEnded, MESSAGE_FLOWS_MAX } from '../node/handoff/flow-end-notifier.ts'
 import {
@@ -442,15 +442,7 @@ describe('untrusted bytes', () => {
 
 /** Words of right questions, and some that are in nobody's interest. */
 const WORDS = [
-  'client',
-  'service',
-  'state',
-  'to',
-  'sort',
-  'reverse',
-  'limit',
-  'count',
-  'protocol',
+  ...FLOWS_PARAMS,
   'published',
   'follow',
   '__proto__',

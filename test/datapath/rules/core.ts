@@ -514,13 +514,19 @@ export function coreRules(Kind: typeof Harness): void {
   })
 
   describe('forwarding core: ICMP', () => {
-    it('starts a flow lookup for an ICMP error that quotes an unknown anycast flow', () => {
+    /** Returns a node that holds an ICMP error for an unknown anycast flow. */
+    function heldAnycastError() {
       const h = new Kind()
       const { addresses } = h.snapshot
       h.change({ addresses: addresses.map((one) => ({ ...one, isAnycast: true, flowMisses: { do: 'wait' } })) })
       const quoted = tcpPacket({ source: P1, destination: '200.0.0.9', sourcePort: 80, destinationPort: 7 })
       const error = icmpError({ source: '10.9.0.254', destination: P1 }, 3, 4, quoted)
       expect(h.send(error)).toBe('hold')
+      return { h, error }
+    }
+
+    it('starts a flow lookup for an ICMP error that quotes an unknown anycast flow', () => {
+      const { h, error } = heldAnycastError()
       const asked = h.core.flowMisses.asked.drain()!
       expect([asked[0], asked[2]! >>> 16]).toEqual([h.clientNumber('200.0.0.9'), 7])
       h.core.flowMisses.asked.deny(asked, (...flow) => h.core.flows.hashOf(...flow, 6), h.nowMs)
@@ -528,12 +534,7 @@ export function coreRules(Kind: typeof Harness): void {
     })
 
     it('does not reset an anycast flow because the lookup for its ICMP error has timed out', () => {
-      const h = new Kind()
-      const { addresses } = h.snapshot
-      h.change({ addresses: addresses.map((one) => ({ ...one, isAnycast: true, flowMisses: { do: 'wait' } })) })
-      const quoted = tcpPacket({ source: P1, destination: '200.0.0.9', sourcePort: 80, destinationPort: 7 })
-      const error = icmpError({ source: '10.9.0.254', destination: P1 }, 3, 4, quoted)
-      expect(h.send(error)).toBe('hold')
+      const { h, error } = heldAnycastError()
       h.core.flowMisses.asked.drain()
       h.nowMs += LOOKUP_TIMEOUT_MS
       expect(h.send(error)).toBe('local')

@@ -1,6 +1,7 @@
 import { expect, it } from 'vitest'
 import { aboveAverage } from '../../../policy/above-average.ts'
 import type { PolicyMember, PolicySettings } from '../../../policy/types.ts'
+import { memberWith } from '../views.ts'
 
 const SETTINGS: PolicySettings = {
   name: 'above-average',
@@ -16,24 +17,7 @@ const SETTINGS: PolicySettings = {
 
 /** The local limit, and each member's share of the ring. The first member is this node. */
 function tableOf(...changes: Partial<PolicyMember>[]): [number, number[]] {
-  const members = changes.map((change, index): PolicyMember => ({
-    index,
-    id: `n${index}`,
-    hash: [index, index + 1],
-    self: index === 0,
-    status: 'alive',
-    health: 'healthy',
-    draining: false,
-    reachable: true,
-    capacity: 1,
-    capacityFlows: 1_000,
-    load: 0,
-    reportAgeMs: 0,
-    myFlows: 0,
-    myFlowsAtReport: 0,
-    eligibleForMs: Infinity,
-    ...change,
-  }))
+  const members = changes.map((change, index) => memberWith(index, { load: 0, reportAgeMs: 0, ...change }))
   const { localLimit, ring } = aboveAverage({ members, isLive: true }, SETTINGS, 1)
   return [
     localLimit,
