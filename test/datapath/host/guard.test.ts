@@ -21,17 +21,22 @@ const TIMEOUT = 'while [ "${1#-}" != "$1" ]; do shift; done; shift; "$@"; exit 1
 const ORDERS = 'last link show;address show\nset eth0,eth1 add table ip x;\n'
 
 /** Runs the guard until it ends. @returns what the tools were told when the daemon had died, a line for each call */
-async function fire(shell: string, orders: string, hanging: readonly string[] = []): Promise<string[]> {
+async function fire(
+  shell: string,
+  orders: string,
+  hanging: readonly string[] = [],
+  script = GUARD_SCRIPT,
+): Promise<string[]> {
   const directory = mkdtempSync(join(tmpdir(), 'dpr-guard-'))
   const file = (name: string): string => join(directory, name)
   try {
     const scripts = TOOLS.map((name) => [name, hanging.includes(name) ? HANG : WRITE_DOWN] as const)
-    for (const [name, script] of [...scripts, ['timeout', TIMEOUT] as const]) {
-      writeFileSync(file(name), `#!/bin/sh\n${script}\n`)
+    for (const [name, body] of [...scripts, ['timeout', TIMEOUT] as const]) {
+      writeFileSync(file(name), `#!/bin/sh\n${body}\n`)
       chmodSync(file(name), 0o755)
     }
     writeFileSync(file('log'), '')
-    const guard = spawn(shell, ['-c', GUARD_SCRIPT, 'dpr-guard', ...TOOLS.map(file)], {
+    const guard = spawn(shell, ['-c', script, 'dpr-guard', ...TOOLS.map(file)], {
       argv0: 'sh',
       env: { PATH: `${directory}:${process.env['PATH']}`, LOG: file('log') },
       stdio: ['pipe', 'ignore', 'ignore'],
@@ -59,7 +64,8 @@ describe.concurrent.each(SHELLS)('in %s', (shell) => {
   })
 
   it('exits even if the filters cannot be removed', async () => {
-    expect(await fire(shell, ORDERS, ['tc'])).toHaveLength(2)
+    // No tool responds, so the timeouts can expire immediately.
+    expect(await fire(shell, ORDERS, TOOLS, `sleep() { :; }${GUARD_SCRIPT}`)).toEqual([])
   })
 
   it('does nothing after a clean shutdown', async () => {

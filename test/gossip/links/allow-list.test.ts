@@ -31,7 +31,7 @@ describe('an allow-list', () => {
     expect([known(first), known(unknownPeer), first.membership.counters().connections]).toEqual([1, 1, 0])
   })
 
-  test('ignores gossip about unlisted peers', async () => {
+  test('ignores gossip about unlisted peers', { tags: 'long' }, async () => {
     const first = await cleanups.startNode(0, { allowList: await idsOf(0, 1) })
     const second = await cleanups.startNode(1, { seeds: [first.port] })
     const third = await cleanups.startNode(2, { seeds: [second.port] })
@@ -40,16 +40,20 @@ describe('an allow-list', () => {
     expect(known(first)).toBe(2)
   })
 
-  test('removes a delisted peer immediately and readmits it when the list is cleared', async () => {
+  async function delistAndReadmit(waitsUntilIsolated: boolean): Promise<void> {
     const nodes = await cleanups.startCluster(3)
     const [first, second, third] = nodes as [Node, Node, Node]
     for (const node of [first, second]) node.membership.setAllowList(await idsOf(0, 1))
     expect(statusOf(first, third.membership.id)).toBe(undefined)
     expect(first.events.at(-1)).toMatchObject({ type: 'forgotten', id: third.membership.id })
     await until('its links end', () => third.membership.counters().connections === 0)
-    await until('it is alone', () => third.membership.members().every(({ self, status }) => self || status === 'dead'))
+    const isIsolated = () => third.membership.members().every(({ self, status }) => self || status === 'dead')
+    if (waitsUntilIsolated) await until('it is alone', isIsolated)
     expect([seesAll(first, [second]), seesAll(second, [first])]).toEqual([true, true])
     for (const node of [first, second]) node.membership.setAllowList(undefined)
     await until('back', () => nodes.every((node) => seesAll(node, nodes)))
-  })
+  }
+
+  test('removes a delisted peer immediately and readmits it when the list is cleared', () => delistAndReadmit(false))
+  test('readmits a delisted peer that has declared all others dead', { tags: 'long' }, () => delistAndReadmit(true))
 })

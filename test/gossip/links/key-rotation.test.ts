@@ -14,6 +14,7 @@ import type { DialOutcome, PeerConnection } from '../../../gossip/network.ts'
 import { probeSeeds } from '../../../gossip/links/seeds.ts'
 import { freePort } from '../../compliance/free-port.ts'
 import { Cleanups, HOST, until } from './loopback-cluster.ts'
+import { longIf } from '../../long.ts'
 
 const newKey = (): Uint8Array => Buffer.from(generateClusterKey())
 const OLD = newKey()
@@ -92,25 +93,28 @@ async function pnetNode(key: Uint8Array): Promise<{ node: Libp2p; address: strin
 }
 
 describe('wire compatibility with @libp2p/pnet', () => {
-  test.each([
+  const rows = [
     { name: 'the primary key', keys: [OLD, NEW], theirs: OLD },
     { name: 'a secondary key', keys: [NEW, OLD], theirs: OLD },
     { name: 'the last of four', keys: [newKey(), newKey(), newKey(), OLD], theirs: OLD },
-  ])('dials a pnet listener that uses $name', async ({ keys, theirs }) => {
-    const [ours, { node, address }] = [await listenFor(2 * SHORT_HANDSHAKE_MS, keys), await pnetNode(theirs)]
-    const got: string[] = []
-    await node.handle('/dpr/probe/1', (stream) => {
-      stream.addEventListener('message', ({ data }) => got.push(Buffer.from(data.subarray().subarray(4)).toString()))
+  ]
+  for (const { name, keys, theirs } of rows) {
+    test(`dials a pnet listener that uses ${name}`, longIf(keys.length > 2), async () => {
+      const [ours, { node, address }] = [await listenFor(2 * SHORT_HANDSHAKE_MS, keys), await pnetNode(theirs)]
+      const got: string[] = []
+      await node.handle('/dpr/probe/1', (stream) => {
+        stream.addEventListener('message', ({ data }) => got.push(Buffer.from(data.subarray().subarray(4)).toString()))
+      })
+      // The other end may just wait for more after a wrong key: then the next dial tries the next key. 4 keys, 3 misunderstandings;
+      // once more round for a dial that took too long.
+      let outcome: DialOutcome = { ok: false, failure: 'unreachable' }
+      for (let i = 0; i < 8 && !outcome.ok; i++) outcome = await dial(ours, address)
+      if (!outcome.ok) throw new Error(outcome.failure)
+      outcome.connection.send('probe', Buffer.from('a frame'))
+      await until('it arrives', () => got.length > 0)
+      expect(got).toEqual(['a frame'])
     })
-    // The other end may just wait for more after a wrong key: then the next dial tries the next key. 4 keys, 3 misunderstandings;
-    // once more round for a dial that took too long.
-    let outcome: DialOutcome = { ok: false, failure: 'unreachable' }
-    for (let i = 0; i < 8 && !outcome.ok; i++) outcome = await dial(ours, address)
-    if (!outcome.ok) throw new Error(outcome.failure)
-    outcome.connection.send('probe', Buffer.from('a frame'))
-    await until('it arrives', () => got.length > 0)
-    expect(got).toEqual(['a frame'])
-  })
+  }
 
   test.each([
     { name: 'our first key', keys: [OLD, NEW] },

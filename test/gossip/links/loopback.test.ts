@@ -80,7 +80,7 @@ describe('a cluster', () => {
     expect(await first.membership.observeAddress('nobody')).toBeUndefined()
   })
 
-  test('converges on one stable connection per pair', async () => {
+  test('converges on one stable connection per pair', { tags: 'long' }, async () => {
     const nodes = await cleanups.startCluster(3)
     const before = nodes.map((node) => node.events.length)
     await until('settled', () => nodes.every((node) => node.membership.counters().connections === 2))

@@ -16,7 +16,9 @@ it('benchmark names are unique', () => {
   expect(new Set(names).size).toBe(names.length)
 })
 
-it.each(TABLE_BENCHES)('$name can be loaded', async ({ load }) => expect((await load()).bench).toBeInstanceOf(Function))
+it.each(TABLE_BENCHES)('$name can be loaded', { tags: 'long' }, async ({ load }) =>
+  expect((await load()).bench).toBeInstanceOf(Function),
+)
 
 it.each<{ names: string[]; engine?: DatapathName; means: string[]; on: DatapathName }>([
   { names: ['all'], means: allOf('bpf'), on: 'bpf' },

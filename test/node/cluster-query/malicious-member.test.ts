@@ -37,10 +37,7 @@ const LONGEST = {
   ),
 }
 
-it.each([
-  { what: 'four megabytes of brackets', answers: { host: BRACKETS, events: BRACKETS }, isBelieved: false },
-  { what: 'the largest allowed response', answers: LONGEST, isBelieved: true },
-])("that responds with $what does not delay the requester's probes", async ({ answers, isBelieved }) => {
+async function checkCpuTime(answers: typeof LONGEST, isBelieved: boolean): Promise<void> {
   const [asker, maliciousNode] = await cleanups.startCluster(2)
   const packed = { host: await encodeResponse(answers.host), events: await encodeResponse(answers.events) }
   maliciousNode!.membership.onAsk(TOPIC_CLUSTER_QUERY, (_from, { about }) =>
@@ -64,4 +61,10 @@ it.each([
   for (let i = 0; i < ROUNDS; i++) expect((await rounds.next()).done).toBe(false)
   const { user, system } = process.threadCpuUsage(before)
   expect((user + system) / 1_000 / ROUNDS).toBeLessThan(ROUND_MS_MAX)
-})
+}
+
+it("the largest allowed response does not delay the requester's probes", () => checkCpuTime(LONGEST, true))
+
+it("four megabytes of brackets do not delay the requester's probes", { tags: 'long' }, () =>
+  checkCpuTime({ host: BRACKETS, events: BRACKETS }, false),
+)

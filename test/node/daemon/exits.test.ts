@@ -98,6 +98,8 @@ function waitFor(
     hurryAtHandover?: number
     /** Number of looks at which routers still send packets here. */
     passing?: number
+    /** Time that the first of those checks takes. */
+    firstPassingMs?: number
   } = {},
 ) {
   let look = -1
@@ -135,7 +137,7 @@ function waitFor(
   const returning = (): string[] => (look < (options.returningFor ?? 0) ? ['h3'] : [])
   let passed = 0
   const isPassingOn = async (): Promise<boolean> => {
-    nowMs += 1_000
+    nowMs += passed === 0 ? (options.firstPassingMs ?? 1_000) : 1_000
     return passed++ < (options.passing ?? 0)
   }
   const cut = async (): Promise<DrainJson> => ({ ...(await left()), redirected: 0 })
@@ -236,8 +238,8 @@ describe('a stop keeps forwarding anycast traffic after the routes are withdrawn
   })
 
   it('for 30 s at most', async () => {
-    const { passed, warned } = await waitFor([{}], { passing: Infinity })
-    expect([passed, warned]).toMatchObject([30, [{ event: 'handover' }]])
+    const { passed, warned } = await waitFor([{}], { passing: Infinity, firstPassingMs: 28_000 })
+    expect([passed, warned]).toMatchObject([3, [{ event: 'handover' }]])
   })
 })
 

@@ -1,4 +1,3 @@
-import { setTimeout as sleep } from 'node:timers/promises'
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { lookupsPerSecond } from '../../../datapath/rules/flow-misses.ts'
 import type { Dispute } from '../../../node/handoff/flow-disputes.ts'
@@ -113,8 +112,10 @@ class Scene {
 
 let scene: Scene
 beforeEach(() => {
+  vi.useFakeTimers()
   scene = new Scene()
 })
+afterEach(() => void vi.useRealTimers())
 
 describe('flows without an entry', () => {
   it('are assigned to the peer that has them', async () => {
@@ -161,7 +162,7 @@ describe('flows without an entry', () => {
     expect(scene.questions.isAnyLate).toBe(true)
     for (const ms of [...Array<number>(7).fill(120_000), 59_999]) {
       scene.nowMs += ms
-      await sleep(SLOTS_MS)
+      await vi.advanceTimersByTimeAsync(SLOTS_MS)
       await scene.ask(flowsOf(1))
     }
     expect(scene.questions.isAnyLate).toBe(true)
@@ -170,14 +171,14 @@ describe('flows without an entry', () => {
     await scene.ask(flowsOf(1))
     expect(scene.questions.isAnyLate, 'it never answers').toBe(false)
     scene.nowMs += 150_000
-    await sleep(SLOTS_MS)
+    await vi.advanceTimersByTimeAsync(SLOTS_MS)
     await scene.ask(flowsOf(1))
     expect(scene.questions.isAnyLate, 'after a pause').toBe(true)
     scene.members.set('a', 'has none')
     await scene.ask(flowsOf(1))
     expect(scene.questions.isAnyLate, 'until the unresolved flows have been retried').toBe(true)
     scene.nowMs += 3_001
-    await sleep(SLOTS_MS)
+    await vi.advanceTimersByTimeAsync(SLOTS_MS)
     await scene.ask(flowsOf(1))
     expect(scene.questions.isAnyLate).toBe(false)
     scene.members.set('b', 'is silent')
@@ -217,7 +218,7 @@ describe('flows without an entry', () => {
     await scene.ask(flowsOf(2))
     scene.members.set('b', 'has none')
     scene.isAnyAbsent = true
-    await sleep(SLOTS_MS)
+    await vi.advanceTimersByTimeAsync(SLOTS_MS)
     await scene.ask(flowsOf(2))
     expect([scene.taken.length, scene.denied.length, scene.questions.counters.unanswered]).toEqual([1, 0, 6])
   })
@@ -243,20 +244,15 @@ describe('flows without an entry', () => {
   })
 
   it('are all looked up, even if many arrive one by one while a peer is unresponsive', async () => {
-    vi.useFakeTimers()
-    try {
-      scene.members.set('b', 'is stuck')
-      const asked = Array.from({ length: 100 }, () => scene.ask(flowsOf(1)))
-      expect(scene.asked).toBe(2 * 3)
-      await vi.advanceTimersByTimeAsync(300)
-      // The searches that waited went together, and did not wait for the member that is stuck.
-      expect(scene.asked).toBe(2 * 4)
-      expect(scene.questions.counters).toMatchObject({ asked: 100, dropped: 0 })
-      scene.release()
-      await Promise.all(asked)
-    } finally {
-      vi.useRealTimers()
-    }
+    scene.members.set('b', 'is stuck')
+    const asked = Array.from({ length: 100 }, () => scene.ask(flowsOf(1)))
+    expect(scene.asked).toBe(2 * 3)
+    await vi.advanceTimersByTimeAsync(300)
+    // The searches that waited went together, and did not wait for the member that is stuck.
+    expect(scene.asked).toBe(2 * 4)
+    expect(scene.questions.counters).toMatchObject({ asked: 100, dropped: 0 })
+    scene.release()
+    await Promise.all(asked)
   })
 
   it.each<[string, Answer, number[]]>([
@@ -264,23 +260,18 @@ describe('flows without an entry', () => {
     ['denied if that peer then has none', 'has none', [0, 1, 0]],
     ['unresolved if that peer never becomes ready', 'cannot tell yet', [0, 0, 1]],
   ])('are %s', async (_name, then, [taken, denied, open]) => {
-    vi.useFakeTimers()
-    try {
-      scene.members.set('b', 'cannot tell yet')
-      const asked = scene.ask(flowsOf(1))
-      await vi.advanceTimersByTimeAsync(1_000)
-      expect([scene.taken.length, scene.denied.length]).toEqual([0, 0])
-      scene.members.set('b', then)
-      await vi.advanceTimersByTimeAsync(2_000)
-      await asked
-      expect([scene.taken.length, scene.denied.length, scene.questions.counters.unanswered]).toEqual([
-        taken,
-        denied,
-        open,
-      ])
-    } finally {
-      vi.useRealTimers()
-    }
+    scene.members.set('b', 'cannot tell yet')
+    const asked = scene.ask(flowsOf(1))
+    await vi.advanceTimersByTimeAsync(1_000)
+    expect([scene.taken.length, scene.denied.length]).toEqual([0, 0])
+    scene.members.set('b', then)
+    await vi.advanceTimersByTimeAsync(2_000)
+    await asked
+    expect([scene.taken.length, scene.denied.length, scene.questions.counters.unanswered]).toEqual([
+      taken,
+      denied,
+      open,
+    ])
   })
 
   it('are looked up in requests within the size limit', async () => {
@@ -294,11 +285,7 @@ const givenTo = (): string[] => scene.taken.map(({ destination }) => (destinatio
 
 describe('flows that one peer claims while another is unresponsive', () => {
   beforeEach(() => {
-    vi.useFakeTimers()
     scene.members.set('a', 'is stuck').set('b', 'has all')
-  })
-  afterEach(() => {
-    vi.useRealTimers()
   })
 
   it.each<[string, number | undefined, number]>([
@@ -349,34 +336,29 @@ describe('flows that two peers claim', () => {
   })
 
   it('move to a later claimant with proof, but never away from a proven claimant', async () => {
-    vi.useFakeTimers()
-    try {
-      scene.next.set('b', 5_000)
-      scene.members.set('b', 'cannot tell yet')
-      const asked = scene.ask(flowsOf(1))
-      await vi.advanceTimersByTimeAsync(100)
-      expect(givenTo()).toEqual(['a'])
-      scene.members.set('b', 'has all')
-      await vi.advanceTimersByTimeAsync(300)
-      await asked
-      expect(givenTo()).toEqual(['a', 'b'])
+    scene.next.set('b', 5_000)
+    scene.members.set('b', 'cannot tell yet')
+    const asked = scene.ask(flowsOf(1))
+    await vi.advanceTimersByTimeAsync(100)
+    expect(givenTo()).toEqual(['a'])
+    scene.members.set('b', 'has all')
+    await vi.advanceTimersByTimeAsync(300)
+    await asked
+    expect(givenTo()).toEqual(['a', 'b'])
 
-      scene.members.set('a', 'cannot tell yet')
-      const askedAgain = scene.ask(flowsOf(1))
-      await vi.advanceTimersByTimeAsync(100)
-      scene.members.set('a', 'has all')
-      await vi.advanceTimersByTimeAsync(300)
-      await askedAgain
-      expect(givenTo()).toEqual(['a', 'b', 'b'])
-      expect(scene.questions.disputes.disputed).toBe(2)
-    } finally {
-      vi.useRealTimers()
-    }
+    scene.members.set('a', 'cannot tell yet')
+    const askedAgain = scene.ask(flowsOf(1))
+    await vi.advanceTimersByTimeAsync(100)
+    scene.members.set('a', 'has all')
+    await vi.advanceTimersByTimeAsync(300)
+    await askedAgain
+    expect(givenTo()).toEqual(['a', 'b', 'b'])
+    expect(scene.questions.disputes.disputed).toBe(2)
   })
 
   it('are not randomly assigned for ten minutes to a peer that has lost three times', async () => {
     const settle = async (): Promise<string> => {
-      await sleep(SLOTS_MS)
+      await vi.advanceTimersByTimeAsync(SLOTS_MS)
       await scene.ask(flowsOf(1))
       return givenTo().at(-1)!
     }
@@ -394,7 +376,7 @@ describe('flows that two peers claim', () => {
 
   it('are reported once a minute per pair of nodes, with the total count, for at most eight pairs', async () => {
     const settle = async (): Promise<void> => {
-      await sleep(SLOTS_MS)
+      await vi.advanceTimersByTimeAsync(SLOTS_MS)
       await scene.ask(flowsOf(1))
     }
     for (let i = 0; i < 3; i++) await settle()
