@@ -120,6 +120,7 @@ export default defineConfig({
           include: SIMULATIONS,
           isolate: false,
           maxWorkers: availableParallelism(),
+          tags: TAGS,
           ...FOR_HANGING,
         },
       },

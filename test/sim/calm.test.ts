@@ -5,6 +5,7 @@
 import { describe, expect, test } from 'vitest'
 import { wanConfig } from '../../gossip/config.ts'
 import type { SimulatedCluster } from '../../lab/simulate/cluster.ts'
+import { longIf } from '../long.ts'
 import { range, settled, timeUntil } from './scenarios-cluster.ts'
 
 const MINUTE_MS = 60_000
@@ -19,24 +20,25 @@ function dials(cluster: SimulatedCluster): number {
 }
 
 describe('on a LAN with 2 % packet loss', () => {
-  test.each([
+  const rows = [
     { members: 2, model: 'streams', minutes: 60, suspectedAtMost: 20 },
     { members: 3, model: 'streams', minutes: 120, suspectedAtMost: 3 },
     { members: 3, model: 'datagrams', minutes: 60, suspectedAtMost: 20 },
+    { members: 5, model: 'streams', minutes: 20, suspectedAtMost: 0 },
     { members: 5, model: 'streams', minutes: 120, suspectedAtMost: 0 },
     { members: 5, model: 'datagrams', minutes: 120, suspectedAtMost: 2 },
     { members: 40, model: 'streams', minutes: 5, suspectedAtMost: 0 },
-  ] as const)(
-    '$members members, $model: at most $suspectedAtMost accusations in $minutes minutes',
-    async ({ members, model, minutes, suspectedAtMost }) => {
+  ] as const
+  for (const { members, model, minutes, suspectedAtMost } of rows) {
+    const name = `${members} members, ${model}: at most ${suspectedAtMost} accusations in ${minutes} minutes`
+    test(name, longIf(members * minutes >= 200), async () => {
       const cluster = await settled(members, { network: { model, loss: 0.02 } })
       const before = accusations(cluster)
       cluster.run(minutes * MINUTE_MS)
       expect(accusations(cluster) - before).toBeLessThanOrEqual(suspectedAtMost)
       expect(cluster.wrongDeaths()).toEqual([])
-    },
-    60_000,
-  )
+    })
+  }
 
   test('members without common neighbors do not dial intermediaries for a single lost segment', async () => {
     // The overlay is as among a thousand: one neighbour in common, more or less.
@@ -59,22 +61,26 @@ describe('three sites 80 ms apart with queueing delay, 1 % loss and the wan pres
   describe.each([{ model: 'streams' }, { model: 'datagrams' }] as const)('$model:', ({ model }) => {
     const network = { model, loss: 0.01 }
 
-    test('no member is suspected in an hour', async () => {
-      const cluster = await settled(12, { ...spec, network })
-      const before = accusations(cluster)
-      cluster.run(60 * MINUTE_MS)
-      expect(accusations(cluster)).toBe(before)
-    })
+    for (const minutes of [5, 60]) {
+      test(`no member is suspected in ${minutes} minutes`, longIf(minutes > 5), async () => {
+        const cluster = await settled(12, { ...spec, network })
+        const before = accusations(cluster)
+        cluster.run(minutes * MINUTE_MS)
+        expect(accusations(cluster)).toBe(before)
+      })
+    }
 
-    test.each([6, 12, 66])('an unresponsive host among %i is detected by all within 12 s', async (members) => {
-      const cluster = await settled(members, { ...spec, network })
-      // A round of probes passes first: then everybody has heard from everybody.
-      cluster.run(30_000)
-      cluster.crash(4)
-      const tookMs = timeUntil(cluster, 'noticed by all', 12_000, () => cluster.allSee(4, 'dead'))
-      expect(tookMs).toBeGreaterThan(5_000)
-      expect(cluster.wrongDeaths()).toEqual([])
-    })
+    for (const members of [6, 12, 66]) {
+      test(`an unresponsive host among ${members} is detected by all within 12 s`, longIf(members > 12), async () => {
+        const cluster = await settled(members, { ...spec, network })
+        // A round of probes passes first: then everybody has heard from everybody.
+        cluster.run(30_000)
+        cluster.crash(4)
+        const tookMs = timeUntil(cluster, 'noticed by all', 12_000, () => cluster.allSee(4, 'dead'))
+        expect(tookMs).toBeGreaterThan(5_000)
+        expect(cluster.wrongDeaths()).toEqual([])
+      })
+    }
 
     test('a killed daemon is detected by all within 1.5 s', async () => {
       const cluster = await settled(12, { ...spec, network })

@@ -1,6 +1,7 @@
 /** Compares load source `requests` with a central least-connections balancer, in virtual time. */
 import { describe, expect, test } from 'vitest'
 import { type RequestSpec, type SimulatedHost, simulateRequests } from '../../lab/bench/balance/request-simulation.ts'
+import { longIf } from '../long.ts'
 
 interface Shape {
   size?: number
@@ -35,11 +36,13 @@ function compared(shape: Shape) {
 
 const SKEWED = { hosts: 1, share: 0.47 }
 
-describe.each([
+const SERVERS = [
   { workers: 8, meanMs: 75 },
   { workers: 4, meanMs: 300 },
   { workers: 32, meanMs: 10 },
-])('four hosts with $workers workers and requests of $meanMs ms', (servers) => {
+]
+
+function fourHosts(servers: (typeof SERVERS)[number]): void {
   test.each([
     ['even arrivals', {}, 1.25],
     ['60 % at one address', { hot: SKEWED }, 1.25],
@@ -58,7 +61,12 @@ describe.each([
   test('a host that fails fast gets little more than its own arrivals', () => {
     expect(compared({ ...servers, odd: { slower: 0.01 } }).shares[3]).toBeLessThan(0.32)
   })
-})
+}
+
+for (const [index, servers] of SERVERS.entries()) {
+  const name = `four hosts with ${servers.workers} workers and requests of ${servers.meanMs} ms`
+  describe(name, longIf(index > 0), () => fourHosts(servers))
+}
 
 test.each([100, 300])('servers that pause for %i ms now and then do not upset the learned capacities', (forMs) => {
   const spec = { ...specOf({}), pauses: { everyMs: 20_000, forMs } }
@@ -90,7 +98,7 @@ describe('two of four hosts are 80 ms away', () => {
   })
 })
 
-describe.each(process.env['TEST_TIER'] === 'ci' ? [100] : [100, 1_000])('%i hosts', (size) => {
+function manyHosts(size: number): void {
   test.each([
     ['even arrivals', {}],
     ['half of the arrivals at a tenth of the hosts', { hot: { hosts: size / 10, share: 0.5 } }],
@@ -100,4 +108,6 @@ describe.each(process.env['TEST_TIER'] === 'ci' ? [100] : [100, 1_000])('%i host
     expect(ratio).toBeLessThanOrEqual(1.4)
     expect(Math.max(...spread) / Math.min(...spread)).toBeLessThan(1.6)
   })
-})
+}
+
+for (const size of [40, 100, 1_000]) describe(`${size} hosts`, longIf(size > 40), () => manyHosts(size))

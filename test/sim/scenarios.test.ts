@@ -5,6 +5,7 @@
 import { describe, expect, test } from 'vitest'
 import { SimulatedCluster } from '../../lab/simulate/cluster.ts'
 import type { NetworkModel } from '../../lab/simulate/connection.ts'
+import { longIf } from '../long.ts'
 import { changes, incarnationOf, range, runWithMaliciousNode, said, settled, timeUntil } from './scenarios-cluster.ts'
 
 describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagrams' }])('$model:', ({ model }) => {
@@ -235,10 +236,12 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
       expect(incarnationOf(cluster, 2)).toBeGreaterThan(before)
     })
 
-    test('100 members join through one seed', async () => {
-      const cluster = await settled(100, { network, seeds: [0] })
-      expect(cluster.wrongDeaths()).toEqual([])
-    })
+    for (const members of [20, 100]) {
+      test(`${members} members join through one seed`, longIf(members > 20), async () => {
+        const cluster = await settled(members, { network, seeds: [0] })
+        expect(cluster.wrongDeaths()).toEqual([])
+      })
+    }
 
     test('two clusters with different keys on one segment never mix', async () => {
       const cluster = await SimulatedCluster.create({
@@ -296,12 +299,14 @@ describe.each<{ model: NetworkModel }>([{ model: 'streams' }, { model: 'datagram
 })
 
 // A thousand members take minutes to join; the benchmark `simulation` has the time.
-test('200 members with at most 32 neighbors each detect ten deaths', async () => {
-  const cluster = await settled(200, { network: { loss: 0.01 }, seeds: range(3) })
-  const victims = range(10, 100)
-  for (const victim of victims) cluster.crash(victim)
-  timeUntil(cluster, 'all deaths noticed by all', 4_000, () =>
-    victims.every((victim) => cluster.allSee(victim, 'dead')),
-  )
-  expect(cluster.wrongDeaths()).toEqual([])
-}, 120_000)
+for (const members of [80, 200]) {
+  test(`${members} members with at most 32 neighbors each detect ten deaths`, longIf(members > 80), async () => {
+    const cluster = await settled(members, { network: { loss: 0.01 }, seeds: range(3) })
+    const victims = range(10, members / 2)
+    for (const victim of victims) cluster.crash(victim)
+    timeUntil(cluster, 'all deaths noticed by all', 4_000, () =>
+      victims.every((victim) => cluster.allSee(victim, 'dead')),
+    )
+    expect(cluster.wrongDeaths()).toEqual([])
+  })
+}

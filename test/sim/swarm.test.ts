@@ -7,10 +7,10 @@
  *
  * SWARM_COUNT=5000 runs more sequences, starting at SWARM_SEED.
  */
-import { execFile } from 'node:child_process'
 import { join } from 'node:path'
-import { expect, test } from 'vitest'
+import { describe, expect, test } from 'vitest'
 import { lanConfig } from '../../gossip/config.ts'
+import { jsonReport } from '../json-report.ts'
 import { noticedMs, recoveredMs } from './swarm-invariants.ts'
 import type { SwarmReport } from './swarm-main.ts'
 import { shortest } from './swarm-run.ts'
@@ -19,44 +19,30 @@ import { scheduleOf, told, type Step } from './swarm-schedule.ts'
 const SEED = Number(process.env['SWARM_SEED'] ?? 20_261)
 /** Number of histories; a seed alone asks for that one. */
 const COUNT = Number(process.env['SWARM_COUNT'] ?? (process.env['SWARM_SEED'] === undefined ? 300 : 1))
-const PROCESSES = Math.min(2, COUNT)
+/** Number of sequences in the short run. The long run has the others, and uses two processes. */
+const SHORT_COUNT = Math.min(COUNT, 30)
 const TIMEOUT_MS = 300_000 + COUNT * 1_000
+const MAIN = join(import.meta.dirname, 'swarm-main.ts')
 
-function swarm(seed: number, count: number): Promise<SwarmReport> {
-  const argv = [
-    '--disable-warning=ExperimentalWarning',
-    join(import.meta.dirname, 'swarm-main.ts'),
-    `${seed}`,
-    `${count}`,
-  ]
-  return new Promise((resolve, reject) => {
-    execFile(process.execPath, argv, { timeout: TIMEOUT_MS }, (error, stdout, stderr) => {
-      try {
-        resolve(JSON.parse(stdout) as SwarmReport)
-      } catch {
-        reject(new Error(`no report from seed ${seed} on: ${stderr || error?.message}`))
-      }
-    })
+async function checkSequences(seed: number, count: number): Promise<void> {
+  const { failures, histories } = await jsonReport<SwarmReport>([MAIN, `${seed}`, `${count}`], TIMEOUT_MS)
+  const shown = failures.map((failure) => {
+    const replay = `SWARM_SEED=${failure.seed} npx vitest run test/sim/swarm.test.ts`
+    return `${failure.what}\n${failure.told}\nagain: ${replay}`
   })
+  expect(shown.join('\n\n')).toBe('')
+  expect(histories).toBe(count)
 }
 
-test(
-  'dead members are detected, live members recover and views converge in every run',
-  async () => {
-    const share = Math.ceil(COUNT / PROCESSES)
-    const reports = await Promise.all(
-      Array.from({ length: PROCESSES }, (_, i) => swarm(SEED + i * share, Math.min(share, COUNT - i * share))),
-    )
-    const failures = reports.flatMap((report) => report.failures)
-    const shown = failures.map((failure) => {
-      const replay = `SWARM_SEED=${failure.seed} npx vitest run test/sim/swarm.test.ts`
-      return `${failure.what}\n${failure.told}\nagain: ${replay}`
-    })
-    expect(shown.join('\n\n')).toBe('')
-    expect(reports.reduce((sum, { histories }) => sum + histories, 0)).toBe(COUNT)
-  },
-  TIMEOUT_MS,
-)
+describe('dead members are detected, live members recover and views converge', { timeout: TIMEOUT_MS }, () => {
+  test('in the first sequences', () => checkSequences(SEED, SHORT_COUNT))
+
+  test('in all other sequences', { tags: 'long' }, async () => {
+    const [first, count] = [SEED + SHORT_COUNT, COUNT - SHORT_COUNT]
+    const half = Math.ceil(count / 2)
+    await Promise.all([checkSequences(first, half), checkSequences(first + half, count - half)])
+  })
+})
 
 test('the time limits match what the configuration guarantees', () => {
   expect(noticedMs(lanConfig(), 5)).toBeLessThan(15_000)

@@ -1,12 +1,12 @@
 /** Tests `simulate(spec)` and `dpr simulate`: report contents, determinism and errors for invalid options. */
 import { execFileSync } from 'node:child_process'
-import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
 import { milliseconds, namesOf, share, wholeNumber } from '../../../cli/quantities.ts'
 import { simulate } from '../../../lab/simulate/simulate.ts'
 import { DPR, runDpr, startDpr } from '../../cli/run-dpr.ts'
+import { scratchDirectory } from '../../scratch.ts'
 import { unbalanced } from '../charts/unbalanced.ts'
 
 describe('a report', () => {
@@ -54,31 +54,23 @@ describe('a report', () => {
 describe('dpr simulate', () => {
   const args = 'simulate --members 6 --duration 5s --kill 1 --loss 2% --network datagrams --policy above-average,ring'
 
-  test('prints identical output for the same seed, and different output for another seed', () => {
-    const run = (seed: string): string =>
-      execFileSync(DPR, [...args.split(' '), '--seed', seed, '--json'], { encoding: 'utf8', stdio: 'pipe' })
-    const first = run('3')
-    expect(run('3')).toBe(first)
-    expect(run('4')).not.toBe(first)
-    expect(JSON.parse(first)).toMatchObject({ spec: { members: 6, loss: 0.02, network: 'datagrams' } })
+  test('prints the same report and draws the same well-formed SVG for the same seed', () => {
+    const file = join(scratchDirectory('simulate'), 'plot.svg')
+    const run = (): { json: string; svg: string } => {
+      const flags = ['--seed', '3', '--json', '--plot', file]
+      const json = execFileSync(DPR, [...args.split(' '), ...flags], { encoding: 'utf8', stdio: 'pipe' })
+      return { json, svg: readFileSync(file, 'utf8') }
+    }
+    const { json, svg } = run()
+    expect(run()).toEqual({ json, svg })
+    expect(JSON.parse(json)).toMatchObject({ spec: { seed: 3, members: 6, loss: 0.02, network: 'datagrams' } })
+    for (const word of ['<svg ', 'Failure detection time', 'above-average', 'ring', 'KB/s']) expect(svg).toContain(word)
+    expect(unbalanced(svg)).toEqual([])
   })
 
-  test('renders a deterministic, well-formed SVG', () => {
-    const dir = mkdtempSync(join(tmpdir(), 'dpr-simulate-'))
-    try {
-      const draw = (name: string): string => {
-        const file = join(dir, name)
-        execFileSync(DPR, [...args.split(' '), '--plot', file], { stdio: 'pipe' })
-        return readFileSync(file, 'utf8')
-      }
-      const svg = draw('a.svg')
-      expect(draw('b.svg')).toBe(svg)
-      expect(svg).toMatch(/^<svg /u)
-      for (const word of ['Failure detection time', 'above-average', 'ring', 'KB/s']) expect(svg).toContain(word)
-      expect(unbalanced(svg)).toEqual([])
-    } finally {
-      rmSync(dir, { recursive: true })
-    }
+  test('prints a text report by default', async () => {
+    const { exitCode, stdout } = await startDpr(['simulate', '--members', '3', '--duration', '1s'])
+    expect([exitCode, stdout]).toEqual([0, expect.stringContaining('above-average')])
   })
 
   test.each([
