@@ -22,22 +22,23 @@ const SIMULATIONS = ['test/{sim,lab/simulate}/**/*.test.ts', 'test/gossip/member
 /** The one cluster test that runs for every change. The `kernel` project has the others. */
 const CLUSTER = 'test/integration/wire.test.ts'
 
-/** Files that `npm run test:ci` skips and `npm run test:all` runs. */
-const NOT_IN_CI = [
-  'test/stock-kernels/{bullseye,bookworm,trixie}.test.ts',
-  'test/updates/**',
-  'test/lab/package/*.kernel.test.ts',
-  'test/integration/matrix-*.test.ts',
-  'test/integration/{anycast,anycast-frr,bad-input,balance,certificates,console-faults,http3,idle,dns-failover}.test.ts',
-  'test/integration/{dns-updates,providers}.test.ts',
-  'test/integration/{devices,lifecycle}.test.ts',
-  'test/compliance/worker-datapath.kernel.test.ts',
-  'test/datapath/kernel/{libbpf,rules-ipv6}.kernel.test.ts',
+const IS_CI = process.env['TEST_TIER'] === 'ci'
+
+/** Kernel test files for `npm run test:ci`, which covers each major feature once. `npm run test:all` runs all files. */
+const CI_KERNEL = [
+  'test/{datapath,node}/**/*.kernel.test.ts',
+  'test/integration/{anycast-udp,dns,encryption,exits,flows,handoff,node-ip,policy-setting,restart}.test.ts',
+]
+const NOT_IN_CI = ['test/datapath/kernel/{libbpf,rules-ipv6}.kernel.test.ts', 'test/datapath/host/crash.kernel.test.ts']
+
+/** Packet-level tests that run a second time with the TUN datapath. CI runs only the first pattern. */
+const TUN = [
+  'test/integration/{odd-packets,wire}.test.ts',
+  'test/integration/{encryption,flows,long-lived-connections,ipv6,offloads,node-ip}.test.ts',
+  'test/fault/dead-backend.test.ts',
 ]
 
-const SKIPPED = process.env['TEST_TIER'] === 'ci' ? NOT_IN_CI : []
-
-/** Tag for tests that `npm test` skips and `npm run test:all` runs. */
+/** Tag for tests that only `npm run test:all` runs. */
 const TAGS = [{ name: 'long', description: 'computes for more than half a second: many random runs, large clusters' }]
 
 /**
@@ -49,8 +50,7 @@ const FOR_HANGING = { testTimeout: 900_000, hookTimeout: 900_000 }
 const KERNEL_WORKERS = Number(process.env['KERNEL_WORKERS'] ?? 1)
 /**
  * Options for tests with real network namespaces. Each file has its own namespaces, so `KERNEL_WORKERS=3` runs three
- * files in parallel. The default is one, because some tests have one-second deadlines that a CPU-starved node misses.
- * test/run.ts retries those tests.
+ * files in parallel. test/run.ts uses two.
  */
 const KERNEL = {
   maxWorkers: KERNEL_WORKERS,
@@ -73,7 +73,7 @@ const LONGEST = [
   'health',
   'exits',
   'host-setup',
-  'tun-engine.kernel',
+  'integration/restart',
   'policies',
   'backend',
 ]
@@ -129,15 +129,15 @@ export default defineConfig({
         test: {
           ...KERNEL,
           name: 'kernel',
-          include: ['test/integration/**/*.test.ts', 'test/**/*.kernel.test.ts'],
-          exclude: [CLUSTER, ...SKIPPED],
+          include: IS_CI ? CI_KERNEL : ['test/integration/**/*.test.ts', 'test/**/*.kernel.test.ts'],
+          exclude: IS_CI ? NOT_IN_CI : [CLUSTER],
         },
       },
       {
         test: {
           ...KERNEL,
           name: 'fault',
-          include: ['test/fault/*.test.ts'],
+          include: [IS_CI ? 'test/fault/suite-*.test.ts' : 'test/fault/*.test.ts'],
           // Runs last and at most two at a time, because these tests measure failure detection time.
           maxWorkers: Math.min(2, KERNEL_WORKERS),
           sequence: { groupOrder: 2 },
@@ -147,14 +147,13 @@ export default defineConfig({
         test: {
           ...KERNEL,
           name: 'kernel-tun',
-          include: [
-            'test/integration/{encryption,flows,long-lived-connections,ipv6,odd-packets,offloads,node-ip,wire}.test.ts',
-            'test/fault/dead-backend.test.ts',
-          ],
+          include: IS_CI ? TUN.slice(0, 1) : TUN,
           env: { DPR_LAB_DATAPATH: 'tun' },
         },
       },
-      { test: { ...KERNEL, name: 'stock-kernels', include: ['test/stock-kernels/*.test.ts'], exclude: SKIPPED } },
+      {
+        test: { ...KERNEL, name: 'stock-kernels', include: [`test/stock-kernels/${IS_CI ? 'programs' : '*'}.test.ts`] },
+      },
     ],
   },
 })

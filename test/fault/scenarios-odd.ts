@@ -166,6 +166,7 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
   {
     name: 'older-version',
     title: 'a node runs an older release: it serves connections, and is then upgraded',
+    ci: true,
     rows: ['announcers', 'bytes'],
     avoids: 'h5',
     async run(stage) {
