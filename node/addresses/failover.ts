@@ -361,10 +361,7 @@ export class Failover {
       attempt.pulling = true
       this.#actions.add({ do: 'pull', address, epoch: now.epoch, previous })
     }
-    if (isFree && attempt.pulling && !input.isPulled(address)) {
-      this.#actions.wakeSoon(nowMs)
-      return undefined
-    }
+    // Do not wait for the sync, because the next candidate's turn is running out.
     if (isFree) return { reason, previous }
     if (isGoingOn && nowMs - attempt.vacantMs < PULL_MAX_MS) return undefined
     if (attempt.probes.answeredBy !== undefined) this.#reportArpReply(address, attempt, isHome, input, nowMs)

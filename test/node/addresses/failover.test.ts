@@ -105,6 +105,16 @@ function failover(homeOf: typeof addressOf): void {
     expect(net.hosts.flatMap(({ index }) => events(net, index, 'not-claimed'))).toEqual([])
   })
 
+  it('does not wait for a slow flow sync, during which the second candidate would claim the VIP too', async () => {
+    const net = await settled(11, 5, homeOf)
+    for (const { index } of net.hosts) net.slowPulls.set(index, 2_500)
+    net.killDaemon(0)
+    net.conflictingHosts.set(home, net.cluster.view(1, 0)!.record.attachments[0]!.mac)
+    net.run(1_000)
+    net.conflictingHosts.delete(home)
+    expect(takenAfter(net, 4_000, home)).toBeLessThan(500)
+  })
+
   it(
     'goes to the first candidate, whenever the kernel of a killed daemon stops answering',
     { tags: 'long' },
