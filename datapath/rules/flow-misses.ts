@@ -48,6 +48,11 @@ export const LOOKUP_TIMEOUT_MS = 3_000
  * that a peer is slow and to make the lookups wait for it.
  */
 export const LOOKUP_RETRIES = 9
+/**
+ * Retries of the lookup that verifies a half-open flow. They outlast a network outage of 4 s and the reconnection to the
+ * peers. More would delay slow handshakes further while a peer is unreachable.
+ */
+const VERIFY_RETRIES = 2
 /** A client retransmits its SYN after 1 s (RFC 6298), so a half-open flow of this age may have a successor. */
 const SYN_REPEATED_MS = 900
 /** Dimensions of the set-associative lookup table. Both are powers of two. */
@@ -190,7 +195,7 @@ export class FlowMisses {
   /** Starts a flow lookup although the packet's flow has an entry, and buffers the packet if it is held. */
   verify(hash: number, isHeld: boolean, nowMs: number): void {
     const { source, destination, ports, sequence } = this.#packet
-    this.asked.treat(hash, source, destination, ports, nowMs, !isHeld, sequence)
+    this.asked.treat(hash, source, destination, ports, nowMs, !isHeld, sequence, isHeld ? VERIFY_RETRIES : 0)
     if (isHeld) this.#keep(hash, source, ports)
   }
 
@@ -220,7 +225,11 @@ export class FlowMisses {
   /** True if a flow's buffered packets can be reprocessed. */
   mayReplay(hash: number, client: number, published: number, ports: number, nowMs: number): boolean {
     const entry = this.#flows.find(hash, client, published, ports, PROTOCOL_TCP)
-    if (entry >= 0 && !this.isStale(entry)) return !this.isUnverified(entry, hash, nowMs)
+    if (entry >= 0 && !this.isStale(entry)) {
+      return (
+        !this.isUnverified(entry, hash, nowMs) || this.asked.mayDecide(hash, client, published, ports, nowMs, false)
+      )
+    }
     const missPolicy = this.#routing.flowMissPolicyOf(published)
     if (missPolicy === FLOW_MISSES_HOLD) return false
     if (missPolicy === undefined || missPolicy < FLOW_MISSES_ASK || this.#previousOf(missPolicy) >= 0) return true

@@ -53,17 +53,23 @@ export function retransmittedSynRules(Kind: typeof Harness): void {
       expect(h.send(data())).toBe(then)
     })
 
-    it('stays if the lookup times out', () => {
-      const h = late()
+    /** Lets one attempt of the lookup time out, and replays the held packet. */
+    const timeOut = (h: Harness): string => {
+      const [client, published, ports] = h.core.flowMisses.asked.drain()!
       pass(h, 3_100)
-      expect(h.send(data())).toBe('mac b')
+      const hash = h.core.flows.hashOf(client!, published!, ports!, 6)
+      expect(h.core.flowMisses.mayReplay(hash, client!, published!, ports!, h.nowMs)).toBe(true)
+      return h.send(data())
+    }
+
+    it('is looked up three times, to outlast a short network outage, and then stays', () => {
+      const h = late()
+      expect([timeOut(h), timeOut(h), timeOut(h)]).toEqual(['hold', 'hold', 'mac b'])
     })
 
     it('is looked up again if the entry that it followed after a timeout is removed', () => {
       const h = late()
-      h.core.flowMisses.asked.drain()
-      pass(h, 3_100)
-      h.send(data())
+      while (timeOut(h) === 'hold');
       const [entry] = h.core.flows.used()
       h.core.flows.remove(entry!)
       expect(h.send(data())).toBe('hold')
