@@ -146,10 +146,11 @@ export class KernelHarness extends Harness {
 
   /** Decision of the program alone on a packet, while there is no worker. */
   sendUnread(packet: Uint8Array, fromMember = false): string {
-    const { verdict, frame } = runBpfProgram(
-      this.programs.fd(isIpv6Packet(packet, 0) ? 'dpr_tc_ipv6' : 'dpr_tc')!,
-      frameOf(packet, fromMember),
-    )
+    const program = this.programs.fd(isIpv6Packet(packet, 0) ? 'dpr_tc_ipv6' : 'dpr_tc')!
+    const input = frameOf(packet, fromMember)
+    // The program's clock runs in real time, so reset it to the test's virtual time as late as possible.
+    while (!this.link.setClock());
+    const { verdict, frame } = runBpfProgram(program, input)
     if (verdict === TC_ACT_UNSPEC) return 'passed on'
     KernelHarness.decidedInAll++
     if (verdict === TC_ACT_OK) return 'local'

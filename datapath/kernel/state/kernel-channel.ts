@@ -245,7 +245,7 @@ export class KernelChannel {
     // The worker and the eBPF programs share the ring cursors, because both place new flows.
     core.routing.shareCursors(new Uint32Array(view.buffer, SHARED.cursors, TABLES))
     this.#crowded = view.getUint32(SHARED.crowded, true)
-    for (let isSet = false; !isSet;) isSet = this.#setClock()
+    for (let isSet = false; !isSet;) isSet = this.setClock()
     this.#readCounters((index, count) => (this.#counted[index] = count))
   }
 
@@ -299,7 +299,7 @@ export class KernelChannel {
     const { values, load, core, flows } = this.#options
     const { view, words } = this.#shared
     // On a CPU-starved host, comparing the clocks may take several attempts.
-    for (let tries = 0; tries < CLOCK_TRIES && !this.#setClock(); tries++);
+    for (let tries = 0; tries < CLOCK_TRIES && !this.setClock(); tries++);
     view.setUint32(SHARED.lease, ticksOf(values[COUNTER.leaseUntilMs]!, nowMs), true)
     const halfOpen = this.#recent(SPAN.here, nowMs)
     load.addYoung(halfOpen - this.#halfOpen)
@@ -372,7 +372,7 @@ export class KernelChannel {
    * Publishes the host's total suspend time (CLOCK_BOOTTIME − CLOCK_MONOTONIC) if it has changed significantly.
    * @returns false if the two clock readings were too far apart to compare
    */
-  #setClock(): boolean {
+  setClock(): boolean {
     const { view } = this.#shared
     const monotonicMs = libc.monotonicMs()
     const nowMs = this.#options.now()
