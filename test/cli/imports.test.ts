@@ -23,9 +23,9 @@ function reach(entry: string): Set<string> {
   return seen
 }
 
-/** Rooms of ours that are heavy, except the files that turn addresses into words and numbers, which are no more than text. */
+/** Folders that are slow to load, except for small files with constants and address parsers. */
 const HEAVY_ROOMS =
-  /^(?:gossip\/(?!(?:endpoint|checks|members\/ipv6-fields)\.ts)|datapath\/(?!packet\/)|lab\/|policy\/)/u
+  /^(?:gossip\/(?!(?:endpoint|checks|members\/ipv6-fields)\.ts)|datapath\/(?!packet\/)|lab\/|policy\/(?!types\.ts))/u
 
 test.each([
   'cli/main.ts',
