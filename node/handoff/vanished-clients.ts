@@ -6,6 +6,7 @@
  *
  * In node-IP mode, backend nodes may also have closed the connections that this node redirected to them
  * (../control/stranded-connections.ts). Those connections are probed too, so that their idle clients get a RST.
+ * That includes flows that a backend node has reported as ended, because the report can arrive before the first probe.
  *
  * The probes are also sent if the peers were only suspect for a while, because in that time they may already have
  * declared this node dead.
@@ -63,6 +64,8 @@ export class VanishedClients {
   readonly #options: VanishedClientsOptions
   /** Unresponsive peers by id. */
   readonly #unresponsive = new Map<string, Outage>()
+  /** Start of the earliest outage that the current probes follow. */
+  #outageMs = Infinity
   #backMs = -Infinity
   /** Index of the next delay in `ASKED_AT_MS`. */
   #next: number = ASKED_AT_MS.length
@@ -84,7 +87,7 @@ export class VanishedClients {
       } else if (outage !== undefined) {
         const wasLong = outage.isDead || nowMs - outage.sinceMs >= SUSPECTED_MS
         // A changed boot id means that the peer was really down and there was no partition.
-        if (status === 'alive' && wasLong && outage.bootId === record.bootId) this.#begin()
+        if (status === 'alive' && wasLong && outage.bootId === record.bootId) this.#begin(outage.sinceMs)
         this.#unresponsive.delete(record.id)
       }
     }
@@ -104,25 +107,34 @@ export class VanishedClients {
     }
   }
 
-  #begin(): void {
+  #begin(outageMs: number): void {
+    const isProbing = this.#isAsking || this.#next < ASKED_AT_MS.length
+    this.#outageMs = isProbing ? Math.min(this.#outageMs, outageMs) : outageMs
     this.#backMs = this.#options.now()
     this.#next = 0
   }
 
   async #askAll(): Promise<void> {
     const { self, ownAliases } = this.#options
-    await this.#askMatching({ destination: { index: self(), generation: 0 } }, false)
-    for (const published of ownAliases?.() ?? []) await this.#askMatching({ published }, true)
+    await this.#askMatching({ destination: { index: self(), generation: 0 }, active: true }, false, () => true)
+    const outageMs = this.#outageMs
+    const wasOpen = (page: FlowPage, i: number): boolean =>
+      page.destination[i] !== self() &&
+      (page.isActive[i] === 1 || (page.createdMs[i]! <= outageMs && page.seenMs[i]! >= outageMs))
+    for (const published of ownAliases?.() ?? []) {
+      await this.#askMatching({ published, states: ['established', 'fin'] }, true, wasOpen)
+    }
   }
 
-  /** Probes the matching flows that are either local or redirected. */
-  async #askMatching(filter: FlowFilter, isRedirected: boolean): Promise<void> {
-    const { datapath, self } = this.#options
-    for await (const page of pagesOf(datapath, { ...filter, protocol: PROTOCOL_TCP, active: true }, () => PER_PAUSE)) {
-      for (let i = 0; i < page.client.length; i++) {
-        if (!isRedirected || page.destination[i] !== self()) this.#askOne(page, i, isRedirected)
-      }
-      if (page.client.length > 0) await sleep(PAUSE_MS)
+  async #askMatching(
+    filter: FlowFilter,
+    isRedirected: boolean,
+    isSelected: (page: FlowPage, i: number) => boolean,
+  ): Promise<void> {
+    for await (const page of pagesOf(this.#options.datapath, { ...filter, protocol: PROTOCOL_TCP }, () => PER_PAUSE)) {
+      const selected = [...page.client.keys()].filter((i) => isSelected(page, i))
+      for (const i of selected) this.#askOne(page, i, isRedirected)
+      if (selected.length > 0) await sleep(PAUSE_MS)
     }
   }
 

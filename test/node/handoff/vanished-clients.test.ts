@@ -6,6 +6,7 @@ import type { ProbedConnection } from '../../../datapath/linux/client-prober.ts'
 import { parseIpv6 } from '../../../datapath/packet/ip-text.ts'
 import { ipv6Number } from '../../../datapath/packet/ipv6-number.ts'
 import type { FlowPage } from '../../../datapath/rules/flow-query.ts'
+import { FIN } from '../../../datapath/rules/flow-states.ts'
 import { VanishedClients } from '../../../node/handoff/vanished-clients.ts'
 import { memberOf } from '../members.ts'
 import type { Member } from '../../../gossip/types.ts'
@@ -37,7 +38,7 @@ function scene(ownAliases: number[] = []) {
     await vanished.tick()
     return asked.splice(0)
   }
-  return { see, at, vanished }
+  return { h, clock, see, at, vanished }
 }
 
 /** A host with many connections, listed by an engine that only notes what it is asked. */
@@ -108,6 +109,24 @@ it('also probes the connections that were redirected from the node IP', async ()
   see({ status: 'dead', deadReason: 'silent' })
   see({ status: 'alive' })
   expect(await at(1_000)).toEqual([1, -3])
+})
+
+it('probes a redirected flow that its backend node reported as ended after the partition', async () => {
+  const { h, clock, see, at } = scene([vip(P1).address])
+  const { flows } = h.core
+  const entry = flows.ports.findIndex((ports) => ports >>> 16 === 3)
+  clock.nowMs = h.nowMs + 2_000
+  see({ status: 'dead', deadReason: 'silent' })
+  clock.nowMs += 8_000
+  flows.setState(entry, FIN, clock.nowMs)
+  see({ status: 'alive' })
+  expect(await at(clock.nowMs + 1_000)).toEqual([1, -3])
+  // The next outage begins after the flow has ended.
+  await at(clock.nowMs + 60_000)
+  await at(clock.nowMs)
+  see({ status: 'dead', deadReason: 'silent' })
+  see({ status: 'alive' })
+  expect(await at(clock.nowMs + 1_000)).toEqual([1])
 })
 
 it('also probes after a suspicion long enough for the peer to have declared this node dead', async () => {
