@@ -61,7 +61,10 @@ export function runRepeatedly(
     view.setUint32(40, CONTEXT_BYTES, true)
     putAddress(view, 48, context.address)
   }
-  if (call(PROG_TEST_RUN) < 0) throw new Error(`test run: errno ${libc.errno()}`)
+  // The kernel abandons a repeated run whenever a signal or deferred work is pending for the thread.
+  while (call(PROG_TEST_RUN) < 0) {
+    if (libc.errno() !== libc.EINTR) throw new Error(`test run: errno ${libc.errno()}`)
+  }
   return {
     verdict: view.getUint32(4, true),
     frame: Buffer.from(frameOut.bytes.subarray(0, view.getUint32(12, true))),

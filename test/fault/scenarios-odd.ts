@@ -4,7 +4,7 @@
 import { pause } from './cluster.ts'
 import { crashDaemon, exhaustDescriptors, startOnSmallDisk, startWithClock } from './inject-process.ts'
 import type { Scenario } from './scenario.ts'
-import { publishedRanges } from '../../lab/spec.ts'
+import { publishedRanges, SERVICE_PORT } from '../../lab/spec.ts'
 import type { Stage } from './stage.ts'
 import { OLDER, olderDaemon } from '../older-version.ts'
 import { eventually } from '../patience.ts'
@@ -172,11 +172,13 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
     async run(stage) {
       const { cluster } = stage
       stage.mark(`h5 runs ${OLDER}`)
-      // The older version knows no IPv6, and nobody else publishes that address of h5.
-      const ranges = publishedRanges(cluster.lab.spec).filter((range) => !range.includes(':'))
-      await restartWith(stage, 'h5', { published: [cluster.published('h5')], publishedRanges: ranges }, () =>
-        cluster.startDaemon('h5', olderDaemon(cluster.directory('older'))),
-      )
+      // The older release supports neither IPv6 nor health checks.
+      const config = {
+        published: [cluster.published('h5')],
+        publishedRanges: publishedRanges(cluster.lab.spec).filter((range) => !range.includes(':')),
+        services: [{ protocol: 'tcp', port: SERVICE_PORT }],
+      }
+      await restartWith(stage, 'h5', config, () => cluster.startDaemon('h5', olderDaemon(cluster.directory('older'))))
       await cluster.untilMembers()
       await stage.client.untilMoving()
       const sinceMs = stage.mark('its neighbor h4 is killed')

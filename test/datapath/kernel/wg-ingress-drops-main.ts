@@ -10,7 +10,7 @@ import { runRepeatedly } from '../../../lab/harness/bpf-calls.ts'
 import { ipipPacket, tcpPacket } from '../../../lab/harness/packets.ts'
 
 const LOOPBACK = 1
-/** Number of runs: each puts one more header on the same packet, until the kernel has enough of that. */
+/** Each run adds another header to the same packet, until the kernel refuses. */
 const RUNS = 2_000
 const BEFORE = [0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 9, 0x08, 0x00]
 
@@ -26,9 +26,10 @@ const { errno, reason } = putFilter(
 if (errno !== 0) throw new Error(reason)
 const drops = new WgIngressDrops()
 drops.follow(LOOPBACK)
-const before = drops.grown()
 const tunnelled = Buffer.from([...BEFORE, ...ipipPacket({}, tcpPacket())])
+runRepeatedly(programs.dpr_inlet, tunnelled, 1)
+const before = drops.grown()
 const { verdict } = runRepeatedly(programs.dpr_inlet, tunnelled, RUNS)
 const after = drops.grown()
-console.log(JSON.stringify({ before, verdict, isCounted: after > 0 && after < RUNS, again: drops.grown() }))
+console.log(JSON.stringify({ before, verdict, isCounted: after > 0, again: drops.grown() }))
 drops.close()

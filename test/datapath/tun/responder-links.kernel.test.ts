@@ -90,7 +90,10 @@ beforeEach(async () => {
   here(`for a in ${P} ${UNANNOUNCED}; do ip address add $a/128 dev lo; done`)
   hosts = MACS.map((mac, i) => new TestArpResponder(`host${i + 1}`, mac))
   const isReady = (text: string) => text.includes('fe80') && !text.includes('tentative')
-  await eventually('the links have addresses', () => here('ip -6 address show scope link'), isReady)
+  // A node ignores solicitations for an address that is still tentative.
+  for (const run of [here, atClient]) {
+    await eventually('link-local addresses', () => run('ip -6 address show scope link'), isReady)
+  }
   // The switch relies on the answers to its question about groups a tenth of a second after the first one.
   const questions = () => atClient('ip link xstats type bridge dev br0')
   await eventually('the switch looks at groups', questions, (text) => /MLD queries:\s+RX: v1 0 v2 [2-9]/.test(text))
