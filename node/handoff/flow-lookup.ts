@@ -308,9 +308,9 @@ export class FlowLookup {
     ])
     claims.close(await seen)
     let nobodys = Array.from({ length: count }, (_, place) => place).filter((place) => !claims.has(place))
-    if (isEverybodyAsked()) {
-      // A peer that did not respond may have a newer connection on the same port. Only a half-open flow is newer still.
-      if (timeouts > 0) for (const place of perhaps.keys()) if (!opens.has(place)) perhaps.delete(place)
+    // A peer that did not respond may have the real connection: a newer one on the same port, or the one that a
+    // retransmitted SYN has opened.
+    if (timeouts === 0 && isEverybodyAsked()) {
       for (const id of new Set(perhaps.values())) {
         const theirs = nobodys.filter((place) => perhaps.get(place) === id)
         if (theirs.length > 0) await this.#take(id, tuplesAt(flows, theirs), sinceMs, HALF_OPEN)
