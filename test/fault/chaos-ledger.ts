@@ -139,11 +139,15 @@ export class ChaosLedger {
     // Nothing excuses corrupted data.
     if (end.how !== 'corrupted') {
       if (flow === undefined || end.how === 'closed') return undefined
-      if (this.#isExcused(flow, end.receivedMs ?? flow.atMs, end.atMs)) {
+      const daemonStartMs = this.daemonStartsMs.get(flow.host) ?? 0
+      const receivedMs = end.receivedMs ?? flow.atMs
+      // A rebooted host answers a UDP session by chance until it has synced flows. That does not show that the session survived.
+      const isChance = end.how === 'moved' && isUnreported(receivedMs, daemonStartMs)
+      if (this.#isExcused(flow, isChance ? flow.atMs : receivedMs, end.atMs)) {
         totals.lostWithHost += 1
         return undefined
       }
-      if (end.how === 'moved' && isUnreported(end.atMs, this.daemonStartsMs.get(flow.host) ?? 0)) {
+      if (end.how === 'moved' && isUnreported(end.atMs, daemonStartMs)) {
         totals.lostWithDaemon += 1
         return undefined
       }
