@@ -27,7 +27,7 @@ const IS_CI = process.env['TEST_TIER'] === 'ci'
 /** Kernel test files for `npm run test:ci`, which covers each major feature once. `npm run test:all` runs all files. */
 const CI_KERNEL = [
   'test/{datapath,node}/**/*.kernel.test.ts',
-  'test/integration/{anycast-udp,dns,encryption,exits,flows,handoff,node-ip,policy-setting,restart}.test.ts',
+  'test/integration/{anycast-udp,dns,dns-failover,dns-route53,dns-updates,encryption,exits,flows,handoff,node-ip,policy-setting,restart}.test.ts',
 ]
 const NOT_IN_CI = ['test/datapath/kernel/{libbpf,rules-ipv6}.kernel.test.ts', 'test/datapath/host/crash.kernel.test.ts']
 
@@ -119,7 +119,7 @@ export default defineConfig({
           name: 'simulation',
           include: SIMULATIONS,
           isolate: false,
-          maxWorkers: availableParallelism(),
+          maxWorkers: availableParallelism() + 1,
           tags: TAGS,
           ...FOR_HANGING,
         },

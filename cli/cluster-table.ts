@@ -1,6 +1,7 @@
 /** Renders `dpr status --cluster`: the health summary, current problems and one row per node. */
 import type { ClusterJson, UnresponsiveNodeJson } from '../node/api/control-api.ts'
 import type { HostColumnName } from '../node/hosts/columns.ts'
+import { dnsFacts } from '../node/hosts/dns.ts'
 import { headline } from '../node/hosts/headline.ts'
 import { mixedSourcesText, SERVICE_COLUMNS } from '../node/hosts/requests.ts'
 import { withStates } from '../node/hosts/states.ts'
@@ -32,6 +33,7 @@ export function clusterTable(cluster: ClusterJson, paint: Paint, width = Infinit
   ]
   const mixed = mixedSourcesText(withStates(hosts), by)
   if (mixed !== undefined) facts.push(['load sources', mixed])
+  facts.push(...dnsRows(cluster, paint))
   const summary = headline(hosts).map(({ text, tone }) => paint(tone, text))
   return [
     paragraph(summary.join('; '), width),
@@ -42,6 +44,14 @@ export function clusterTable(cluster: ClusterJson, paint: Paint, width = Infinit
     ...serviceTable(cluster, width),
     factTable(facts, width),
   ].join('\n')
+}
+
+/** Returns one row per DNS record that the cluster updates. */
+export function dnsRows(status: Parameters<typeof dnsFacts>[0], paint: Paint): [string, string][] {
+  return dnsFacts(status).map(({ subject, text, tone }) => [
+    `DNS ${subject}`,
+    tone === 'good' ? text : paint(tone, text),
+  ])
 }
 
 /**

@@ -33,12 +33,16 @@ nodeAddress: ${flow(config.nodeAddress)}
 # Public address of this host, if the node IP is behind NAT.
 ${config.reachedAt === undefined ? '# reachedAt: "203.0.113.7"' : `reachedAt: ${flow(config.reachedAt)}`}
 
+# publish | auto | withhold: whether DNS failover publishes a private node IP. auto withholds it while this host may
+# have a public address.
+privateAddress: ${config.privateAddress}
+
 # Shared cluster key. Copy the same file to every node, with mode 0600.
 clusterKeyFile: ${flow(config.clusterKeyFile)}
 
 gossip:
   port: ${gossip.port}
-  # Peers to contact at startup, as ADDRESS:PORT. One reachable seed is enough; the others are retried forever. If the
+  # Peers to contact at startup, as HOST:PORT. One reachable seed is enough; the others are retried forever. If the
   # list is empty, nodes on the same network discover each other with mDNS. Set mdns: true or false to override that.
   seeds: ${flow(gossip.seeds)}
   # lan | wan: failure detection timing. Must be the same on every node.
@@ -77,6 +81,9 @@ encryption: ${config.encryption}
 # ip | udp: encapsulation of unencrypted traffic between nodes. Use udp (port ${gossip.port}) if IPIP is blocked.
 ${config.tunnels === 'udp' ? '' : '# '}tunnels: udp
 
+# public | auto: with auto, WireGuard tunnels between nodes behind NAT use their private network if they share one.
+tunnelNetwork: ${config.tunnelNetwork}
+
 datapath:
   # auto | bpf | tun. auto uses the eBPF datapath if the host supports it, and otherwise the slower user-space TUN
   # datapath. dpr status and dpr doctor show which one is used and why.
@@ -102,8 +109,9 @@ load:
 # With three or more nodes, add failover: majority if the network answers ARP for dead hosts, as AWS and OVN do.
 # hooks: { announce: /etc/dpr/move-address, release: /etc/dpr/drop-address }
 
-# Dynamic DNS (TSIG-signed updates): keeps the cluster's addresses in a DNS record and removes those that are down.
-# names: { server: 10.1.0.53, zone: example.org, records: [www.example.org], keyFile: /etc/dpr/names.key }
+# DNS failover: keeps the cluster's working addresses in a DNS record. The provider is cloudflare, route53 or rfc2136
+# (your own DNS server). See docs/dns-failover.md.
+# names: { provider: cloudflare, records: [www.example.org], keyFile: /etc/dpr/names.key }
 
 stateDirectory: ${flow(config.stateDirectory)}
 runtimeDirectory: ${flow(config.runtimeDirectory)}

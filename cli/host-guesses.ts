@@ -101,15 +101,15 @@ export function temporaryAddresses(known: string): ReadonlySet<string> {
   )
 }
 
-/** Returns the seeds (ADDRESS:PORT) that are not on a directly connected subnet. */
+/** Returns the seeds (HOST:PORT) that are not known to be on a directly connected subnet. */
 export function remoteSeeds(seeds: readonly string[], interfaces = networkInterfaces()): string[] {
   const networks = Object.values(interfaces)
     .flatMap((entries = []) => entries)
     .flatMap(({ cidr }) => parseIpPrefix(cidr ?? '') ?? [])
     .map(({ address, prefixLength }) => ipBlockOf(address, prefixLength))
   return seeds.filter((seed) => {
-    const { ip } = splitEndpoint(seed)!
-    return !networks.some((network) => isIn(network, ip))
+    const ip = splitEndpoint(seed)?.ip
+    return ip === undefined || !networks.some((network) => isIn(network, ip))
   })
 }
 

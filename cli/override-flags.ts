@@ -4,7 +4,8 @@
  */
 import { Flags, type Interfaces } from '@oclif/core'
 import type { FlagValues } from '../node/config/config.ts'
-import { KEYS, type KeyFlag } from '../node/config/keys.ts'
+import type { KeyFlag } from '../node/config/key-notes.ts'
+import { KEYS } from '../node/config/keys.ts'
 
 const HELP_VALUES: Readonly<Record<KeyFlag['kind'], string>> = {
   text: 'VALUE',

@@ -40,9 +40,14 @@ export function endpointOf(
   { gossipAddress, gossipIpv6, gossipPort: port }: AdvertisedAddresses,
   own: AdvertisedAddresses,
 ): Endpoint | undefined {
-  if (isDialable(gossipAddress, own.gossipAddress)) return { address: gossipAddress, port }
-  const isCommon = own.gossipIpv6 !== undefined && gossipIpv6 !== undefined && isGlobal(gossipIpv6)
-  return isCommon ? { address: gossipIpv6, port } : undefined
+  const address = [gossipAddress, gossipIpv6].find((host) => host !== undefined && isDialableHost(host, own))
+  return address === undefined ? undefined : { address, port }
+}
+
+/** Whether this node has the address family of a peer's address, and the address is safe to dial. */
+export function isDialableHost(address: string, own: AdvertisedAddresses): boolean {
+  if (!address.includes(':')) return isDialable(address, own.gossipAddress)
+  return own.gossipIpv6 !== undefined && isGlobal(address)
 }
 
 /**

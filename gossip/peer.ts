@@ -10,7 +10,7 @@ import type { GossipConfig } from './config.ts'
 import { GossipCore, type GossipCoreOptions, type CoreOutput } from './members/core.ts'
 import type { SignedRecord } from './members/member-record.ts'
 import { decodeMessage, encodeMessage, type Delta } from './members/messages.ts'
-import { endpointOf, endpointText, hostOf, isDialable, type AdvertisedAddresses } from './endpoint.ts'
+import { endpointOf, endpointText, hostOf, isDialableHost, type AdvertisedAddresses } from './endpoint.ts'
 import { Links } from './links/links.ts'
 import type { Clock, Channel, Network, NetworkHandlers, PeerConnection } from './network.ts'
 import type { LoadReport, MembershipEvent, OwnRecord, Setting } from './types.ts'
@@ -193,7 +193,7 @@ export class Peer {
 
   /** Adds a discovered peer address. */
   discovered(address: string): void {
-    if (this.#isOwn(address) || !isDialable(hostOf(address), this.#place.gossipAddress)) return
+    if (this.#isOwn(address) || !isDialableHost(hostOf(address), this.#place)) return
     this.#links.contacts.noteAddress(address, 'found')
     this.#schedule()
   }

@@ -291,14 +291,20 @@ class Shell implements Membership {
     return this.#peer.serve(name, answerer, questionBytes)
   }
 
-  async observeAddress(id: string): Promise<ObservedAddress | undefined> {
+  async observeAddress(id: string, isPreferred?: (address: string) => boolean): Promise<ObservedAddress | undefined> {
     const link = this.#peer.linkTo(id)
     const member = this.#peer.core.member(this.#now(), id)
     if (link === undefined || member === undefined || !isIpv4(link.host)) return undefined
+    const answersAt = async (host: string) =>
+      (await this.identify(`${host}:${member.record.gossipPort}`, SIGHT_MS)) === id
     const { host: address, isDialled } = link
-    if (isDialled) return { address, answers: true }
-    const found = await this.#network.identify(`${address}:${member.record.gossipPort}`, SIGHT_MS)
-    return { address, answers: found === id }
+    const other = isPreferred?.(address) === false ? this.#network.hostsOf(id).find(isPreferred) : undefined
+    if (other !== undefined && (await answersAt(other))) return { address: other, answers: true }
+    return { address, answers: isDialled || (await answersAt(address)) }
+  }
+
+  async identify(endpoint: string, timeoutMs: number): Promise<string | undefined> {
+    return this.#running ? this.#network.identify(endpoint, timeoutMs) : undefined
   }
 
   counters(): PeerCounters {

@@ -73,6 +73,28 @@ export interface DnsUpdateTask {
   task: string
   /** False after the member's updates have failed. Members without failures are preferred. */
   works: boolean
+  /** The provider and the first record name, for display. Absent in older versions. */
+  provider?: string
+  record?: string
+  /** The content of the records. Only the member that runs the task reports it. */
+  holds?: HeldRecords
+}
+
+export interface HeldRecords {
+  /** The first `HELD_ADDRESSES_MAX` of `count` addresses. */
+  addresses: string[]
+  count: number
+  /** 0 if unknown. */
+  ttlSeconds: number
+  /** Whether the provider is still distributing the last change. */
+  pending: boolean
+}
+
+/** The result of authenticating another member at one of its node IPs. */
+export interface WitnessedAddress {
+  id: string
+  address: string
+  ok: boolean
 }
 
 /** A member's WireGuard settings for redirected packets. */
@@ -146,6 +168,13 @@ export interface MemberRecord {
   tunnelPort?: number
   /** The member's DNS update tasks. Absent if there are none, and in older versions. */
   names?: DnsUpdateTask[]
+  /** The peers' node IPs that this member has tested. Absent if no member uses DNS failover, and in older versions. */
+  witnessed?: WitnessedAddress[]
+  /**
+   * Set if the node IP is private and should not be published in DNS: never (`withhold`), or not if the cluster is on a
+   * public network (`auto`).
+   */
+  privateAddress?: 'auto' | 'withhold'
   draining: boolean
   /** Time allowed for a planned daemon restart, in ms from receipt of this record. 0 if no restart is in progress. */
   restartLeaseMs: number
@@ -329,7 +358,7 @@ export interface Membership {
   setAllowList(ids: readonly string[] | undefined): void
   /** Number of open connections per cluster key, in key order. Shows the progress of a key rotation. */
   linksByKey(): number[]
-  /** Adds an address (`a.b.c.d:port`) discovered by mDNS. It is dialed until it has failed repeatedly. */
+  /** Adds an endpoint from mDNS or from a seed's host name. It is dialed until it has failed repeatedly. */
   discovered(address: string): void
   /** Addresses of the other members, to be saved for the next start. Includes dead members but not those that left. */
   addresses(): { id: string; address: string }[]
@@ -391,12 +420,22 @@ export interface Membership {
   onAsk<Question>(topic: Topic<Question>, handler: RpcHandler<Question>): () => void
   /**
    * Returns the member's observed address, or undefined if it is not connected. For an inbound connection, this node
-   * dials back for up to 2 s to test whether the member is reachable there. No other address is ever dialed.
+   * dials back for up to 2 s to test whether the member is reachable there. Only addresses from which the member has
+   * connected are dialed.
+   * @param isPreferred selects addresses of the member's earlier connections to try before the current one
    */
-  observeAddress(id: string): Promise<ObservedAddress | undefined>
+  observeAddress(id: string, isPreferred?: (address: string) => boolean): Promise<ObservedAddress | undefined>
+  /**
+   * Opens a test connection to an endpoint, and returns the id that authenticates there. Returns undefined if no
+   * handshake succeeds in time.
+   */
+  identify(endpoint: string, timeoutMs: number): Promise<string | undefined>
   /** Counters since startup and gauges, by name, for metrics. */
   counters(): PeerCounters
 }
 
 /** Maximum `sourceAddresses` per member: a /27 of secondary addresses, which takes at most 1.3 KiB of the record. */
 export const SOURCE_ADDRESSES_MAX = 32
+/** Maximum entries in `witnessed` and in `HeldRecords.addresses`. */
+export const WITNESSED_MAX = 32
+export const HELD_ADDRESSES_MAX = 64

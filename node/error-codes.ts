@@ -255,9 +255,9 @@ export const ERROR_GROUPS = {
     E_NAMES_KEY: {
       exitCode: 89,
       meaning:
-        'The TSIG key file (`names.keyFile`) is missing, readable by other users, ' +
+        'The DNS credentials file (`names.keyFile`) is missing, readable by other users, ' +
         'or does not contain exactly one valid key.',
-      remedy: 'save the output of tsig-keygen or keymgr -t in names.keyFile, with mode 0600',
+      remedy: 'save the credentials in names.keyFile, with mode 0600; see docs/dns-providers.md',
     },
     E_IDENTITY_INVALID: {
       exitCode: 17,
@@ -319,8 +319,8 @@ export const ERROR_GROUPS = {
     },
     E_NAMES_SERVER: {
       exitCode: 90,
-      meaning: 'The DNS server (`names.server`) is unreachable or refused the update.',
-      remedy: "check the DNS server's response in the message; see docs/dns-failover.md",
+      meaning: 'The DNS server or provider is unreachable, or did not make a change.',
+      remedy: 'check the response in the message; see docs/dns-providers.md',
     },
     E_CONSOLE_LISTEN: {
       exitCode: 87,

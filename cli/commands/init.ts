@@ -61,7 +61,8 @@ export default class Init extends Command {
     const remote = remoteSeeds(given.gossip.seeds)
     const isAsked = flags['encryption'] !== undefined
     const encryption = isAsked ? given.encryption : encryptionFor(given, remote)
-    const config: Config = { ...given, encryption, load: { ...given.load, source: 'requests' } }
+    const load = { ...given.load, source: 'requests' } as const
+    const config: Config = { ...given, encryption, load, privateAddress: 'auto', tunnelNetwork: 'auto' }
     const text = renderConfig(config, hasPlaceholder)
     // Validate the text with the daemon's parser before writing it.
     parseConfig(text, configFile)

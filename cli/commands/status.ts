@@ -18,7 +18,7 @@ import { serviceState } from '../../node/hosts/states.ts'
 import { VERSION } from '../../node/version.ts'
 import { duration, volume, type Paint } from '../../node/format.ts'
 import { responseText, paint } from '../output.ts'
-import { clusterTable } from '../cluster-table.ts'
+import { clusterTable, dnsRows } from '../cluster-table.ts'
 import { clusterFlag, socketFlags } from '../socket-flags.ts'
 import { factTable, terminalWidth } from '../tables.ts'
 
@@ -65,6 +65,7 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
     ...(status.reachedAt === undefined ? [] : [['public address', reached(status.reachedAt)] as [string, string]]),
     ...(status.services ? [['services', servicesText(status.services, paint)] as [string, string]] : []),
     ...addressRows(status.addresses, paint),
+    ...dnsRows(status, paint),
     ['load', `${status.load.toFixed(2)} by ${status.loadSource} (cluster ${status.clusterLoad.toFixed(2)})`],
     ...activityRows(status, paint),
     ['new flows', `${counters.local} local, ${counters.redirected} redirected, ${counters.received} received`],

@@ -8,7 +8,7 @@
 import { generateKeyPair } from '@libp2p/crypto/keys'
 import type { Connection, PrivateKey, Stream, StreamMessageEvent } from '@libp2p/interface'
 import { enableFastPath } from './direct-streams.ts'
-import { type Endpoint, hostOf } from '../endpoint.ts'
+import { hostOf, type Endpoint } from '../endpoint.ts'
 import { KeyRing } from './key-ring.ts'
 import { addressOfPeer, createNode, startNode, type ClusterNode } from './libp2p-node.ts'
 import type { DialOutcome, DialStage, Channel, Network, NetworkHandlers, PeerConnection } from '../network.ts'
@@ -20,6 +20,11 @@ const CHANNELS = ['bulk', 'ask'] as const
 type StreamChannel = (typeof CHANNELS)[number]
 /** Maximum streams per protocol and connection. The peer opens one, and a second may overlap during replacement. */
 const STREAMS_MAX = 2
+/** A test connection stays open this long, so that the peer completes the handshake too. */
+const TEST_CONNECTION_MS = 500
+/** Limits for the remembered remote addresses: a private, a public and an IPv6 address per peer. */
+const HOSTS_PER_PEER_MAX = 3
+const PEERS_NOTED_MAX = 2_048
 
 interface Libp2pNetworkOptions {
   /** Private key of the node's identity. If absent, a temporary identity is generated. */
@@ -48,6 +53,7 @@ export class Libp2pNetwork implements Network {
   readonly #node: ClusterNode
   readonly #shared: Shared
   readonly #connections = new Map<Connection, Libp2pConnection>()
+  readonly #hosts = new Map<string, readonly string[]>()
 
   /** Creates the network without opening sockets. Throws GossipError for invalid keys. */
   static async create(options: Libp2pNetworkOptions): Promise<Libp2pNetwork> {
@@ -84,7 +90,10 @@ export class Libp2pNetwork implements Network {
         limits,
       )
     }
-    libp2p.addEventListener('connection:open', ({ detail }) => this.#expectProbeStream(detail))
+    libp2p.addEventListener('connection:open', ({ detail }) => {
+      this.#noteHost(detail)
+      this.#expectProbeStream(detail)
+    })
     this.#shared.handlers = handlers
     const { listen, listenIpv6 } = this.#options
     await startNode(libp2p, listen)
@@ -146,8 +155,13 @@ export class Libp2pNetwork implements Network {
   async identify(address: string, timeoutMs: number): Promise<string | undefined> {
     const dialled = await this.#node.dial(address, AbortSignal.timeout(timeoutMs))
     if (!dialled.ok) return undefined
-    abortConnection(dialled.connection, 'test connection')
+    setTimeout(() => abortConnection(dialled.connection, 'test connection'), TEST_CONNECTION_MS).unref()
     return dialled.connection.remotePeer.toString()
+  }
+
+  /** Remote addresses of the peer's latest connections, including test connections, newest first. */
+  hostsOf(id: string): readonly string[] {
+    return this.#hosts.get(id) ?? []
   }
 
   /**
@@ -221,6 +235,14 @@ export class Libp2pNetwork implements Network {
     below.addEventListener('close', ended)
     if (below.status !== 'open' || probe.status !== 'open') ended()
     return connection
+  }
+
+  #noteHost({ remotePeer, remoteAddr }: Connection): void {
+    const [id, host] = [remotePeer.toString(), hostOf(addressOfPeer(remoteAddr))]
+    const hosts = [...new Set([host, ...this.hostsOf(id)])].slice(0, HOSTS_PER_PEER_MAX)
+    this.#hosts.delete(id)
+    this.#hosts.set(id, hosts)
+    if (this.#hosts.size > PEERS_NOTED_MAX) this.#hosts.delete(this.#hosts.keys().next().value!)
   }
 
   /** Closes an inbound connection that opens no probe stream in time, because it occupies a connection slot. */

@@ -25,6 +25,7 @@ import {
   nameOf,
 } from '../checks.ts'
 import { packValue, unpackValue } from './bounded-msgpack.ts'
+import { DNS_FIELD_CHECKS, freezeDnsFields } from './dns-fields.ts'
 import type { Signer, Verifier } from './identity.ts'
 import { isCanonicalIpv6, joinIpv6, splitIpv6 } from './ipv6-fields.ts'
 import { packUnserved, readUnserved, UNSERVED_MAX } from './unserved-fields.ts'
@@ -35,7 +36,6 @@ import type {
   Claim,
   Encryption,
   MemberRecord,
-  DnsUpdateTask,
   OwnAddress,
   ServiceRecord,
   UnservedRecord,
@@ -84,9 +84,6 @@ const ATTACHMENTS_MAX = 16
 const OWN_MAX = 2 * ATTACHMENTS_MAX
 const SERVICES_MAX = 64
 const NAME_MAX = 63
-/** Maximum DNS update tasks in `names`, and maximum length of a task identifier. */
-const NAME_TASKS_MAX = 8
-const NAME_TASK_CHARACTERS_MAX = 64
 /** Limits for `configured`: number of keys, key length and value length. */
 const CONFIGURED_MAX = 16
 const CONFIGURED_KEY_MAX = 32
@@ -196,7 +193,7 @@ export function wrongField(
     restores: (v) => v === undefined || typeof v === 'boolean',
     encryption: (v) => v === undefined || isEncryption(v),
     tunnelPort: (v) => v === undefined || isInteger(v, 1, 65_535),
-    names: (v) => v === undefined || isArrayOf(v, NAME_TASKS_MAX, isNameTask),
+    ...DNS_FIELD_CHECKS,
     draining: (v) => typeof v === 'boolean',
     restartLeaseMs: (v) => isInteger(v, 0, RESTART_LEASE_MS_MAX),
     capacity: (v) => isNumber(v, Number.MIN_VALUE, 1e6),
@@ -262,10 +259,6 @@ function isEncryption(value: unknown): value is Encryption {
   )
 }
 
-function isNameTask(value: unknown): value is DnsUpdateTask {
-  return isRecord(value) && isText(value['task'], NAME_TASK_CHARACTERS_MAX) && typeof value['works'] === 'boolean'
-}
-
 function isConfigured(value: unknown): boolean {
   if (!isRecord(value)) return false
   const entries = Object.entries(value)
@@ -318,7 +311,7 @@ function freezeRecord(map: MemberRecord): MemberRecord {
     ...(map.restores === true && { restores: true }),
     ...(map.encryption !== undefined && { encryption: freezeEncryption(map.encryption) }),
     ...(map.tunnelPort !== undefined && { tunnelPort: map.tunnelPort }),
-    ...(map.names !== undefined && { names: frozenList(map.names, ({ task, works }) => ({ task, works })) }),
+    ...freezeDnsFields(map),
     draining: map.draining,
     restartLeaseMs: map.restartLeaseMs,
     capacity: map.capacity,

@@ -458,6 +458,24 @@ export interface AddressJson {
   why: string
 }
 
+/** A DNS record that the cluster updates. The content is null until the DNS updater has read or written it. */
+export interface DnsJson {
+  /** `rfc2136`, `cloudflare`, `route53` or `hook`. */
+  provider: string
+  /** The first of the configured names; null for a hook and for older versions. */
+  record: string | null
+  /** Name of the DNS updater; null if no reachable node can update the record. */
+  updater: string | null
+  /** False if the updater's attempts are failing. */
+  works: boolean
+  /** Up to 64 of the `count` addresses in the records. For a hook, the addresses of its last successful run. */
+  addresses: string[] | null
+  count: number | null
+  ttlSeconds: number | null
+  /** Whether the provider is still distributing the last change to its name servers. */
+  pending: boolean
+}
+
 /** This node's WireGuard state. */
 export interface EncryptionJson {
   scope: 'cross-segment' | 'all'
@@ -502,6 +520,8 @@ export interface StatusJson {
   reachedAt?: { address: string; nodeAddress: string; learned: boolean }
   /** All service addresses of the cluster. */
   addresses: AddressJson[]
+  /** The cluster's DNS update tasks. Older daemons omit this field. */
+  dns?: DnsJson[]
   load: number
   /** The load source currently in use. */
   loadSource: string
@@ -653,6 +673,8 @@ export interface ClusterJson {
   /** Mean load of the serving nodes, weighted by capacity. */
   clusterLoad: number
   addresses: AddressJson[]
+  /** See `StatusJson`. */
+  dns?: DnsJson[]
   hosts: ClusterHostJson[]
 }
 

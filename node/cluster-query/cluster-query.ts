@@ -62,14 +62,14 @@ export class ClusterQuery {
   }
 
   async status(timeoutMs = CLUSTER_QUERY_TIMEOUT_MS): Promise<ClusterJson> {
-    const { name, policy, clusterLoad, addresses } = this.#of.status()
+    const { name, policy, clusterLoad, addresses, dns } = this.#of.status()
     const hosts = await Promise.all(
       this.#of.peers().map(async (peer) => {
         const answer = await this.#ask(peer, 'host', {}, timeoutMs)
         return answer.ok ? { ...peer, own: answer.value, silent: null } : { ...peer, own: null, silent: answer.why }
       }),
     )
-    return { by: name, at: this.#of.wall(), policy, clusterLoad, addresses, hosts }
+    return { by: name, at: this.#of.wall(), policy, clusterLoad, addresses, ...(dns && { dns }), hosts }
   }
 
   /** Returns the latest events of all nodes, oldest first. */

@@ -9,7 +9,8 @@ import type { z } from 'zod'
 import { NodeError, errnoOf, remedyForUnreadable, type Problem } from '../errors.ts'
 import { decodeText, escapeInvisible } from '../text.ts'
 import { nearest } from './did-you-mean.ts'
-import { CONFIG_FILE_DEFAULT, KEYS, configSchema, knownKeys, type Config, type KeyFlag } from './keys.ts'
+import type { KeyFlag } from './key-notes.ts'
+import { CONFIG_FILE_DEFAULT, KEYS, configSchema, knownKeys, type Config } from './keys.ts'
 import { checkRules, type KeyPath, type RuleProblem, type Sections } from './rules.ts'
 import { formatService, remedyForService } from './service-syntax.ts'
 import { withPlaceholder } from './placeholder.ts'
@@ -377,8 +378,9 @@ function issueProblems(issue: z.core.$ZodIssue, path: KeyPath, tree: unknown, pl
 
 function ruleProblem(found: RuleProblem, tree: unknown, place: Place): Problem {
   const { path, because, remedy } = found
-  const value = shown(valueAt(tree, path))
-  return { message: `${place.where(path)}: ${keyText(path)} is ${value}, ${because}`, remedy }
+  const value = valueAt(tree, path)
+  const what = value === undefined && because === '' ? 'missing' : `${shown(value)}, ${because}`
+  return { message: `${place.where(path)}: ${keyText(path)} is ${what}`, remedy }
 }
 
 function unknownKeyProblem(key: string, parent: KeyPath, place: Place): Problem {

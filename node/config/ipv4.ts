@@ -36,3 +36,18 @@ export function isUnicast(address: number): boolean {
   const first = address >>> 24
   return first !== 0 && first !== 127 && first >>> 4 !== 14 && address !== 0xffff_ffff
 }
+
+/** Private networks (RFC 1918) and shared address space (RFC 6598). */
+const PRIVATE = ['10.0.0.0/8', '172.16.0.0/12', '192.168.0.0/16', '100.64.0.0/10'].map((text) => parseBlock(text)!)
+
+/** Whether the text is an IPv4 address that is not routed on the internet. */
+export function isPrivateIpv4(text: string): boolean {
+  const address = parseAddress(text)
+  return address !== undefined && PRIVATE.some(({ base, prefixLength }) => blockOf(address, prefixLength).base === base)
+}
+
+/** Whether the text is an IPv4 address that can be reached from the internet. */
+export function isPublicIpv4(text: string): boolean {
+  const address = parseAddress(text)
+  return address !== undefined && isUnicast(address) && !isPrivateIpv4(text) && !text.startsWith('169.254.')
+}

@@ -6,6 +6,8 @@
  */
 import { z } from 'zod'
 import { POLICY_NAMES } from '../../policy/types.ts'
+import { namesSchema } from './dns-keys.ts'
+import { key, NOTES, type KeyNotes } from './key-notes.ts'
 import * as a from './values.ts'
 import { defaultWireguardDevice } from './wireguard-device.ts'
 
@@ -45,44 +47,6 @@ const LOAD_INTERVAL_MS_MAX = 2_500
 const RESET_AFTER_MS_MIN = 1_000
 const RESET_AFTER_MS_MAX = 3_600_000
 const DRAIN_TIMEOUT_MS_MAX = 86_400_000
-/** Maximum number of DNS records. Each record is queried separately. */
-const NAMED_RECORDS_MAX = 16
-/**
- * Maximum DNS TTL. A longer TTL would be pointless, because resolvers that cache a record for an hour miss nearly all
- * updates.
- */
-const TTL_SECONDS_MAX = 3_600
-
-export interface KeyNotes {
-  /** Description of the key for the reference manual, in Markdown. */
-  is: string
-  /** Describes the behavior when the key is unset, if the default is not a single value. */
-  otherwise?: string
-  /** Whether SIGHUP and `dpr node reload` apply a new value. Other keys need a restart. */
-  reload?: true | 'not with nat'
-  /** Command-line flag and environment variable that override the key. */
-  flag?: KeyFlag
-}
-
-export interface KeyFlag {
-  /** Long flag without dashes. */
-  name: string
-  /** Environment variable, if the key has one. */
-  env?: `DPR_${string}`
-  commands: readonly ('init' | 'start')[]
-  kind: 'text' | 'number' | 'list' | 'services'
-  /** Help text of the flag. */
-  summary: string
-}
-
-const NOTES = new WeakMap<z.core.$ZodType, KeyNotes>()
-
-function key<Schema extends z.ZodType>(schema: Schema, notes: KeyNotes): Schema {
-  // Clone the schema, because several keys share the same value schema.
-  const own = schema.clone()
-  NOTES.set(own, notes)
-  return own
-}
 
 /** Health check of a service. rules.ts validates which keys apply to which check type. */
 const check = a.section({
@@ -196,6 +160,12 @@ export const configSchema = a.section({
       summary: 'public IPv4 address of this host, if the node IP is behind 1:1 NAT',
     },
   }),
+  privateAddress: key(a.oneOf(['publish', 'auto', 'withhold']).default('publish'), {
+    is:
+      'whether DNS failover [publishes a private node IP](../dns-failover.md#private-addresses) while no public IP is ' +
+      'known. `auto` withholds it if the node may have a public IP. `dpr init` writes `auto`',
+    reload: true,
+  }),
   clusterKeyFile: key(a.path.default('/etc/dpr/cluster.key'), {
     is: 'file that contains the shared cluster key. Must have mode 0600 and the same content on every node',
     reload: true,
@@ -212,16 +182,16 @@ export const configSchema = a.section({
           summary: 'TCP port for gossip',
         },
       }),
-      seeds: key(a.list('list of `ADDRESS` or `ADDRESS:PORT`', a.seed, '["10.1.0.2:7600"]').default([]), {
+      seeds: key(a.list('list of `HOST` or `HOST:PORT`', a.seed, '["10.1.0.2:7600"]').default([]), {
         is:
-          'seed nodes to contact when joining the cluster. The port defaults to `gossip.port`. One reachable seed is ' +
-          'enough, and the list may include this node',
+          'seed nodes to contact when joining the cluster, by address or host name. The port defaults to `gossip.port`. ' +
+          'One reachable seed is enough, and the list may include this node',
         flag: {
           name: 'seeds',
           env: 'DPR_SEEDS',
           commands: ['init', 'start'],
           kind: 'list',
-          summary: 'comma-separated seed nodes to join, each ADDRESS or ADDRESS:PORT',
+          summary: 'comma-separated seed nodes to join, each HOST or HOST:PORT',
         },
       }),
       mdns: key(a.flag.optional(), {
@@ -481,6 +451,12 @@ export const configSchema = a.section({
       summary: 'encapsulation of unencrypted tunnels between nodes: ip (IPIP) or udp',
     },
   }),
+  tunnelNetwork: key(a.oneOf(['public', 'auto']).default('public'), {
+    is:
+      "network for WireGuard tunnels between nodes behind 1:1 NAT. `auto` uses a peer's private address if the peer is " +
+      'reachable there. `dpr init` writes `auto`',
+    reload: true,
+  }),
   wireguard: a
     .section({
       device: key(a.wireguardDevice.default(defaultWireguardDevice), {
@@ -544,36 +520,14 @@ export const configSchema = a.section({
       names: key(a.path.optional(), {
         otherwise: 'none',
         is:
-          'program to run when the set of healthy service addresses changes, to [update DNS](../dns-failover.md). It ' +
-          'runs on only one of the nodes that set this key',
+          'program that [sets the DNS record](../dns-providers.md#hook) to the working service addresses. One of the ' +
+          'nodes that set this key runs it after every change, and periodically',
         reload: true,
       }),
     })
     .prefault({}),
-  /** Dynamic DNS updates. If the section is omitted, the node sends no updates. */
-  names: a
-    .section({
-      server: key(a.nameServer, { is: 'primary DNS server of the zone. The port defaults to 53', reload: true }),
-      zone: key(a.domainName, { is: 'DNS zone to update', reload: true }),
-      records: key(
-        a
-          .list(`list of 1 to ${NAMED_RECORDS_MAX} domain names`, a.domainName, '[www.example.org]')
-          .min(1, { error: 'use at least one name, such as [www.example.org]' })
-          .max(NAMED_RECORDS_MAX, { error: `use at most ${NAMED_RECORDS_MAX} names, and define the rest as CNAMEs` }),
-        { is: 'names in the zone whose A and AAAA records are set to the healthy service addresses', reload: true },
-      ),
-      ttlSeconds: key(a.integer(1, TTL_SECONDS_MAX).default(30), {
-        is: 'TTL of the records in seconds. Resolvers may send clients to a failed node for this long',
-        reload: true,
-      }),
-      keyFile: key(a.path, {
-        is:
-          'file with the TSIG key that authorizes the updates, in the output format of `tsig-keygen` or `keymgr -t`. ' +
-          'Must have mode 0600',
-        reload: true,
-      }),
-    })
-    .optional(),
+  /** DNS failover. If the section is omitted, the node changes no records. */
+  names: namesSchema.optional(),
   exits: a
     .section({
       restartLeaseMs: key(a.integer(0, RESTART_LEASE_MS_MAX).default(10_000), {

@@ -346,7 +346,7 @@ const loadFits: Rule = ({ load }) => {
 /** Records must be inside the zone, or the DNS server rejects the update. */
 const recordsInZone: Rule = ({ names }) =>
   (names?.records ?? []).flatMap((record, index) =>
-    names === undefined || record === names.zone || record.endsWith(`.${names.zone}`)
+    names?.zone === undefined || record === names.zone || record.endsWith(`.${names.zone}`)
       ? []
       : [
           {
@@ -356,6 +356,27 @@ const recordsInZone: Rule = ({ names }) =>
           },
         ],
   )
+
+/** RFC 2136 needs a server and a zone. The other providers have an API instead of a server. */
+const providerHasItsKeys: Rule = ({ names }) => {
+  if (names === undefined) return []
+  const { provider = 'rfc2136' } = names
+  const isServer = provider === 'rfc2136'
+  const missing = isServer ? (['server', 'zone'] as const).filter((key) => names[key] === undefined) : []
+  const surplus = (isServer ? (['zoneId', 'endpoint'] as const) : (['server'] as const)).filter((key) => names[key])
+  return [
+    ...missing.map((key) => ({
+      path: ['names', key],
+      because: '',
+      remedy: `add names.${key}, or set names.provider to cloudflare or route53`,
+    })),
+    ...surplus.map((key) => ({
+      path: ['names', key],
+      because: `but the provider ${provider} does not use this key`,
+      remedy: 'remove the key, or correct names.provider',
+    })),
+  ]
+}
 
 const interfacesOnce: Rule = ({ attachments }) =>
   repeated(
@@ -485,6 +506,7 @@ const RULES: readonly Rule[] = [
   once(['gossip', 'seeds'], ({ gossip }) => gossip?.seeds),
   once(['gossip', 'allow'], ({ gossip }) => gossip?.allow),
   keyFilesOnce,
+  providerHasItsKeys,
   recordsInZone,
   once(['names', 'records'], ({ names }) => names?.records),
   metricsApart,

@@ -241,12 +241,12 @@ function remedyForNone(text: string): string {
 const seedError = ({ input }: { input?: unknown }): string => {
   const isIpv6 = typeof input === 'string' && /:.*:/u.test(input)
   const [bare, withPort] = isIpv6 ? ['2001:db8::2', '[2001:db8::2]:7600'] : ['10.1.0.2', '10.1.0.2:7600']
-  return `use the address of another node, such as ${bare} or "${withPort}"`
+  return `use the address or host name of another node, such as ${bare} or "${withPort}"`
 }
 export const seed = z
   .string({ error: seedError })
   .refine((value) => seedAt(value, 1) !== undefined, { error: seedError })
-  .describe('`ADDRESS` or `ADDRESS:PORT`')
+  .describe('`HOST` or `HOST:PORT`')
 
 /**
  * Adds the default port to a seed that has none. Nodes usually share the same gossip port.
@@ -257,9 +257,20 @@ export function withPort(seed: string, port: number): string {
 }
 
 function seedAt(value: string, usual: number): string | undefined {
+  const named = splitNamedEndpoint(value)
+  if (named !== undefined) return `${named.name}:${named.port ?? usual}`
   const { ip, port = usual } = splitEndpoint(value) ?? {}
   const isRight = typeof ip === 'bigint' ? remedyForIpv6(ip) === undefined : ip !== undefined && isUnicast(ip)
   return isRight ? endpointText({ address: formatIp(ip!), port }) : undefined
+}
+
+/** Parses `node2.example.org` or `node2.example.org:7600`. Returns undefined for anything else, such as an IP address. */
+export function splitNamedEndpoint(text: string): { name: string; port?: number } | undefined {
+  const [, host = '', digits] = /^([^:]+)(?::([1-9]\d{0,4}))?$/u.exec(text) ?? []
+  const name = canonicalName(host)
+  // A mistyped IPv4 address, such as 10.1.0.2o, is not a host name.
+  if (!DOMAIN_NAME.test(name) || /^(?:\d+\.){2,3}\d\w*$/u.test(name) || Number(digits) > 65_535) return undefined
+  return { name, ...(digits !== undefined && { port: Number(digits) }) }
 }
 
 const listenError = ({ input }: { input?: unknown }): string => {
@@ -339,6 +350,19 @@ export const hostName = ascii('host name, with or without port', 'use a host nam
 export const domainName = ascii('domain name', 'use a fully qualified domain name such as www.example.org', (value) =>
   DOMAIN_NAME.test(canonicalName(value)),
 ).overwrite(canonicalName)
+/** Name of a DNS record. The first label may be a wildcard. */
+export const recordName = ascii(
+  'domain name',
+  'use a fully qualified domain name such as www.example.org, or "*.example.org" in quotes',
+  (value) => DOMAIN_NAME.test(canonicalName(value).replace(/^\*\./u, 'x.')),
+).overwrite(canonicalName)
+export const zoneId = text('zone id', "use the zone id from the provider's dashboard", (value) =>
+  /^\w{1,32}$/u.test(value),
+)
+/** Credentials are sent to this URL, so it must use TLS unless it is on this host. */
+export const apiUrl = text('https URL', 'use an https URL; http is allowed only for 127.0.0.1', (value) => {
+  return isHttpUrl(value) && (new URL(value).protocol === 'https:' || new URL(value).hostname === '127.0.0.1')
+})
 const DNS_PORT = 53
 export const nameServer = text(
   '`ADDRESS` or `ADDRESS:PORT`',

@@ -18,6 +18,7 @@ export const SHARED_MODULES = [
   'format.ts',
   'hosts/announcing.ts',
   'hosts/columns.ts',
+  'hosts/dns.ts',
   'hosts/event-descriptions.ts',
   'hosts/stats.ts',
   'hosts/headline.ts',

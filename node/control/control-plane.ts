@@ -21,7 +21,7 @@ import type { SocketSource } from '../../datapath/linux/socket-reader.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { SocketScope } from '../../datapath/rules/local-sockets.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
-import type { Membership, DnsUpdateTask } from '../../gossip/types.ts'
+import type { Membership } from '../../gossip/types.ts'
 import { EndpointVerifier } from '../addresses/endpoint-verifier.ts'
 import type { RestartLeases } from '../addresses/restart-leases.ts'
 import type { ClaimState } from '../addresses/failover-runner.ts'
@@ -42,7 +42,7 @@ import { DeadHosts, type HostProber } from './dead-hosts.ts'
 import type { HostAttachment, LeftoverAddresses } from './host-facts.ts'
 import type { MemberIndexFile } from './member-index.ts'
 import { ownLinks, RouterWatch, type OwnLinks } from './own-links.ts'
-import { RecordPublisher } from './own-record.ts'
+import { RecordPublisher, type AdvertisedDns } from './own-record.ts'
 import type { RoundFacts, ClusterState } from './cluster-state.ts'
 import { hashesOf, ClusterStateBuilder } from './cluster-state-builder.ts'
 import { SnapshotPublisher } from './snapshot-publisher.ts'
@@ -402,9 +402,8 @@ export class ControlPlane {
     this.#record.setWireguardKey(publicKey)
   }
 
-  /** Advertises the DNS names that this node can update. Only one of the capable nodes updates each name. */
-  setNames(names: readonly DnsUpdateTask[]): void {
-    this.#record.setNames(names)
+  setDns(dns: AdvertisedDns): void {
+    this.#record.setDns(dns)
   }
 
   /**

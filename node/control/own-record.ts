@@ -12,7 +12,9 @@
 import { aliasAddressOf } from '../../datapath/packet/alias-address.ts'
 import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { SocketScope } from '../../datapath/rules/local-sockets.ts'
-import type { Attachment, Claim, Member, Membership, DnsUpdateTask, OwnAddress, OwnRecord } from '../../gossip/types.ts'
+import type { Attachment, Claim, Member, Membership, OwnAddress, OwnRecord } from '../../gossip/types.ts'
+import { hostOf } from '../../gossip/endpoint.ts'
+import { isPrivateIpv4, isPublicIpv4 } from '../config/ipv4.ts'
 import type { Config } from '../config/keys.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
 import { flowsFullAt } from '../health/own-load.ts'
@@ -22,6 +24,9 @@ import { clusterWideSettings } from './differences.ts'
 import type { HostAttachment } from './host-facts.ts'
 
 export type Stage = 'starting' | 'serving' | 'restarting' | 'leaving'
+
+/** The DNS update tasks that this node can run, and its results as a witness. */
+export type AdvertisedDns = Required<Pick<OwnRecord, 'names' | 'witnessed'>>
 
 export interface OwnState {
   stage: Stage
@@ -39,8 +44,7 @@ export interface OwnState {
   routesIpv6?: boolean
   /** Public key of this node's WireGuard device, if it has one. */
   wireguardKey?: string | undefined
-  /** DNS names that this node can update. */
-  names?: readonly DnsUpdateTask[]
+  dns?: AdvertisedDns
   /** Health check results by `serviceName`. A service without an entry is advertised as healthy. */
   health?: ReadonlyMap<string, Health>
   /** Health of the services over IPv6, if checked. */
@@ -76,7 +80,7 @@ export function ownRecord(
   bootId: string,
   own: OwnState,
 ): OwnRecord {
-  const { stage, drained, accepts, routes, claims, withheld, health, ipv6Health, routesIpv6, wireguardKey, names } = own
+  const { stage, drained, accepts, routes, claims, withheld, health, ipv6Health, routesIpv6, wireguardKey, dns } = own
   const isServing = stage === 'serving' || stage === 'restarting'
   const sourceAddresses = (attachments[0]?.sourceAddresses ?? []).filter(
     (address) => !publishedNodeIps(config).some((advertised) => advertised.address === address),
@@ -120,13 +124,23 @@ export function ownRecord(
       }),
     ...(config.tunnels === 'udp' && { tunnelPort: config.gossip.port }),
     // A node that is leaving or restarting hands DNS updates over to another node.
-    ...(stage === 'serving' && names !== undefined && names.length > 0 && { names: [...names] }),
+    ...(stage === 'serving' && dns !== undefined && dns.names.length > 0 && { names: dns.names }),
+    ...(dns !== undefined && { witnessed: dns.witnessed }),
+    ...privateAddressOf(config),
     draining: drained || !isServing,
     restartLeaseMs: stage === 'starting' || stage === 'restarting' ? config.exits.restartLeaseMs : 0,
     capacity: config.capacity,
     capacityFlows: flowsFullAt(config.load),
     configured: clusterWideSettings(config),
   }
+}
+
+/** A node with a public seed reaches the internet, and may be behind 1:1 NAT. */
+function privateAddressOf(config: Config): Pick<OwnRecord, 'privateAddress'> {
+  const { privateAddress, publishNodeAddress, nodeAddress, reachedAt, gossip } = config
+  const isUnknown = publishNodeAddress === true && reachedAt === undefined && isPrivateIpv4(nodeAddress)
+  if (!isUnknown || privateAddress === 'publish') return {}
+  return { privateAddress: gossip.seeds.map(hostOf).some(isPublicIpv4) ? 'withhold' : privateAddress }
 }
 
 type OwnKeys = Pick<Config, 'publishNodeAddress' | 'nodeAddress' | 'nodeAddressIpv6' | 'reachedAt'>
@@ -270,8 +284,8 @@ export class RecordPublisher {
     if (wireguardKey !== this.#own.wireguardKey) this.#publishChange({ wireguardKey })
   }
 
-  setNames(names: readonly DnsUpdateTask[]): void {
-    if (JSON.stringify(names) !== JSON.stringify(this.#own.names ?? [])) this.#publishChange({ names })
+  setDns(dns: AdvertisedDns): void {
+    if (JSON.stringify(dns) !== JSON.stringify(this.#own.dns)) this.#publishChange({ dns })
   }
 
   /** Advertises whether this host has a route to IPv6 clients. Route changes are polled, so call it regularly. */
@@ -333,10 +347,11 @@ export class RecordPublisher {
     try {
       this.#membership.setRecord(record)
     } catch (error) {
-      // If the record exceeds its size limit, omit the source addresses, which are the least important field.
-      const { sourceAddresses, ...smaller } = record
-      if (sourceAddresses === undefined) throw error
-      this.#membership.setRecord(smaller)
+      // If the record exceeds its size limit, omit the least important fields.
+      const { sourceAddresses, witnessed, names, ...smaller } = record
+      if (sourceAddresses === undefined && witnessed === undefined) throw error
+      const tasks = names?.map(({ task, works }) => ({ task, works }))
+      this.#membership.setRecord({ ...smaller, ...(tasks && { names: tasks }) })
     }
   }
 }

@@ -10,6 +10,7 @@ import type { AnnouncedAddress } from '../addresses/vip-owners.ts'
 import { shownAddress } from '../addresses/claims.ts'
 import type { AddressJson, EjectionJson, EncryptionJson, PathJson, PeerJson, StatusJson } from '../api/control-api.ts'
 import { memberAddress } from '../config/placeholder.ts'
+import { dnsJson } from '../dns/dns-status.ts'
 import { ejectedText } from '../ejection/ejection-text.ts'
 import type { EjectionState } from '../ejection/ejector.ts'
 import { serviceName } from '../health/service-groups.ts'
@@ -155,6 +156,7 @@ export function statusJson(
     homes: [...config.published, ...config.anycast, ...publishedNodeIps(config).map(({ address }) => address)],
     ...reachJson(config, host),
     addresses: clusterState.addresses.map((row) => addressJson(row, nowMs)),
+    dns: dnsJson(clusterState),
     load: round(loadOf(self, clusterState)),
     loadSource: loadSourceOf(clusterState),
     ...(requests && { requests }),

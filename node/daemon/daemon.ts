@@ -19,6 +19,7 @@ import { AttachmentFollower } from '../control/attachment-follower.ts'
 import { readClusterKeys, type ClusterKeys } from '../members/cluster-keys.ts'
 import { Cluster } from '../members/cluster.ts'
 import { serveObservedAddresses, isReachOpen, readReach } from '../members/reached-at.ts'
+import { resolveSeeds } from '../members/seed-names.ts'
 import type { EarlyStart } from './early-start.ts'
 import { errorLines, exitCodeOf, NodeError } from '../errors.ts'
 import { EventLog } from '../event-log.ts'
@@ -233,7 +234,8 @@ class Daemon {
     const interfaces = table.read()
     const attachments = attachmentsAtStart(config, interfaces)
     const left = leftoverAddresses(config, withIpv6(interfaces))
-    const isAnybodyThere = await checkSeeds(config, keys.contents)
+    const { endpoints: seeds } = await resolveSeeds(config.gossip.seeds)
+    const isAnybodyThere = await checkSeeds(seeds, config, keys.contents)
     asked.throwIfAborted()
     const isAllowed = (key: Uint8Array): boolean => config.gossip.allow?.includes(idOf(key)) ?? false
     const identity = await loadOrCreateIdentity(config.stateDirectory, generateIdentity, isAllowed)
@@ -256,7 +258,17 @@ class Daemon {
     // known.
     const record = recordBy(isReachAsked ? { ...config, publishNodeAddress: false } : config)
     const { key: privateKey } = identity
-    const cluster = await Cluster.create({ config, keys, privateKey, record, attachments, log, eventLog, warnings })
+    const cluster = await Cluster.create({
+      config,
+      keys,
+      seeds,
+      privateKey,
+      record,
+      attachments,
+      log,
+      eventLog,
+      warnings,
+    })
     await cluster.start()
     undo.add(
       'membership',
@@ -265,7 +277,15 @@ class Daemon {
     )
     const { membership } = cluster
     const endAnswers = serveObservedAddresses(membership, boottimeMs)
-    const reach = new PublicIpWatch({ membership, reloader, book: eventLog, log, warnings, now: boottimeMs })
+    const reach = new PublicIpWatch({
+      membership,
+      seeds: () => cluster.seeds,
+      reloader,
+      book: eventLog,
+      log,
+      warnings,
+      now: boottimeMs,
+    })
     undo.add('address that others reach', async () => {
       endAnswers()
       await reach.close()
@@ -457,8 +477,11 @@ function idOf(key: Uint8Array): string {
  * @returns whether at least one seed accepts this node
  * @throws NodeError E_CLUSTER_KEY_REFUSED if seeds respond but none accepts the cluster key
  */
-async function checkSeeds(config: Config, clusterKeys: readonly Uint8Array[]): Promise<boolean> {
-  const { seeds } = config.gossip
+async function checkSeeds(
+  seeds: readonly string[],
+  config: Config,
+  clusterKeys: readonly Uint8Array[],
+): Promise<boolean> {
   if (seeds.length === 0) return false
   const outcomes = await probeSeeds({ seeds, clusterKeys })
   const refusing = outcomes.filter(({ outcome }) => outcome === 'refused-key').map(({ seed }) => seed)

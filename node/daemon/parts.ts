@@ -37,6 +37,7 @@ import { DnsUpdates } from '../dns/dns-updates.ts'
 import type { UndoList } from './undo-list.ts'
 import type { Warnings } from '../warnings.ts'
 import type { WireguardMesh } from '../wireguard/mesh.ts'
+import { PrivateNetwork } from '../wireguard/private-network.ts'
 import { shownBy } from '../addresses/claims.ts'
 import { RestartLeases } from '../addresses/restart-leases.ts'
 import { FailoverRunner } from '../addresses/failover-runner.ts'
@@ -89,6 +90,7 @@ export interface DaemonParts {
   delivery: Delivery | undefined
   deliveryWatch: DeliveryWatch | undefined
   mesh: WireguardMesh | undefined
+  privateNetwork: PrivateNetwork
 }
 
 export function makeParts(setup: PartsSetup): DaemonParts {
@@ -208,7 +210,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     book,
     log,
   })
-  const names = new DnsUpdates({ config, control, warnings, book, now: boottimeMs })
+  const names = new DnsUpdates({ config, control, membership, warnings, book, now: boottimeMs })
   undo.add('names', () => names.close())
   reloader.connect({
     failover,
@@ -244,6 +246,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     delivery,
     deliveryWatch,
     mesh,
+    privateNetwork: new PrivateNetwork(membership.identify.bind(membership), (event) => book.note(event)),
   }
 }
 

@@ -5,11 +5,13 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Membership, ObservedAddress } from '../../gossip/types.ts'
+import { isPrivateIpv4, isPublicIpv4 } from '../config/ipv4.ts'
 import type { EventLog } from '../event-log.ts'
 import { Saver } from '../files/saver.ts'
 import type { Logger } from '../log.ts'
 import {
-  agreedAddress,
+  agreedPublicAddress,
+  dialPublicAddresses,
   queryObservedAddresses,
   isReachOpen,
   keepReach,
@@ -28,7 +30,9 @@ const PAUSE_MS = 1_000
 const SETTLED_MS = 120_000
 
 export interface PublicIpWatchOptions {
-  membership: Pick<Membership, 'id' | 'members' | 'ask'>
+  membership: Pick<Membership, 'id' | 'members' | 'ask' | 'identify'>
+  /** The seeds, with host names resolved. */
+  seeds: () => readonly string[]
   reloader: Pick<Reloader, 'config' | 'isReachLearned' | 'learnReach'>
   book: Pick<EventLog, 'record'>
   log: Logger
@@ -43,6 +47,7 @@ export class PublicIpWatch {
   #isAsking = false
   #pauseMs = PAUSE_MS
   #nextMs = -Infinity
+  #publicPeers = 0
 
   constructor(options: PublicIpWatchOptions) {
     this.#options = options
@@ -58,19 +63,18 @@ export class PublicIpWatch {
 
   /** Learns the public IP at startup, if the peers agree in time. @param asked aborts the wait */
   async first(asked: AbortSignal): Promise<void> {
-    const { membership, now } = this.#options
+    const { membership, reloader, now } = this.#options
+    const seeds = await dialPublicAddresses([], this.#options.seeds(), reloader.config, membership)
     const untilMs = now() + FIRST_MS
     // Collect responses across attempts: more peers are discovered over time, and a peer responds at most once per half
     // second.
     const observations = new Map<string, ObservedAddress>()
     while (this.#isOpen && now() < untilMs && !asked.aborted) {
-      const ids = membersToAsk(membership)
+      const ids = this.#peersToAsk(seeds)
       const left = ids.filter((id) => observations.get(id)?.answers !== true)
       for (const [id, sighting] of await queryObservedAddresses(left, membership)) observations.set(id, sighting)
-      const agreed = agreedAddress(
-        ids.flatMap((id) => observations.get(id) ?? []),
-        ids.length,
-      )
+      const current = new Map([...observations].filter(([id]) => ids.includes(id)))
+      const agreed = agreedPublicAddress(current, ids.length, reloader.config.nodeAddress, seeds)
       // Accept the address only after all known peers have been asked. Otherwise the result could depend on the first
       // peer alone, and that peer may report a wrong address.
       const isComplete = membersToAsk(membership).every((id) => ids.includes(id))
@@ -85,7 +89,9 @@ export class PublicIpWatch {
    */
   poll(passedOn: () => number): void {
     const { membership, now } = this.#options
-    if (!this.#isOpen || this.#isAsking || now() < this.#nextMs) return
+    if (!this.#isOpen || this.#isAsking) return
+    if (this.#hasNewPublicPeer()) [this.#nextMs, this.#pauseMs] = [-Infinity, PAUSE_MS]
+    if (now() < this.#nextMs) return
     const ids = membersToAsk(membership)
     if (ids.length === 0) return
     this.#isAsking = true
@@ -103,14 +109,38 @@ export class PublicIpWatch {
     return reloader.isReachLearned || isReachOpen(reloader.config)
   }
 
+  /** Whether another peer could now observe a public IP of this node, which has only a private address so far. */
+  #hasNewPublicPeer(): boolean {
+    const { membership, reloader } = this.#options
+    if (!isPrivateIpv4(reachOf(reloader.config))) return false
+    const before = this.#publicPeers
+    this.#publicPeers = membership.members().filter(({ self, status, record, metAt = '' }) => {
+      return !self && status === 'alive' && (isPublicIpv4(record.gossipAddress) || isPublicIpv4(metAt))
+    }).length
+    return this.#publicPeers > before
+  }
+
+  #peersToAsk(seeds: ReadonlySet<string>): string[] {
+    return [...new Set([...membersToAsk(this.#options.membership), ...seeds])]
+  }
+
   async #follow(ids: readonly string[], passedOn: () => number): Promise<void> {
     const { membership, reloader, now } = this.#options
-    const sightings = await queryObservedAddresses(ids, membership)
-    const agreed = agreedAddress([...sightings.values()], ids.length)
+    const { nodeAddress } = reloader.config
+    const seeds = await dialPublicAddresses(ids, this.#options.seeds(), reloader.config, membership)
+    const asked = [...new Set([...ids, ...seeds])]
+    const agreed = agreedPublicAddress(
+      await queryObservedAddresses(asked, membership),
+      asked.length,
+      nodeAddress,
+      seeds,
+    )
     this.#pauseMs = Math.min(SETTLED_MS, 2 * this.#pauseMs)
     this.#nextMs = now() + this.#pauseMs
     // A reload may have set `reachedAt` in the meantime.
     if (agreed === undefined || !this.#isOpen) return
+    // Peers in the same private network cannot show that a known public IP is gone.
+    if (agreed === nodeAddress && isPrivateIpv4(agreed) && isPublicIpv4(reachOf(reloader.config))) return
     // Keep the old public IP while redirected connections exist, because peers identify those connections by the old
     // address.
     if (agreed !== reachOf(reloader.config) && passedOn() > 0) {

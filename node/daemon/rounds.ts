@@ -25,6 +25,7 @@ import { RELEASE_EVERY_MS, releaseMemory } from './memory.ts'
 import type { ResourceWatch } from './resources.ts'
 import type { Warnings } from '../warnings.ts'
 import type { WireguardMesh } from '../wireguard/mesh.ts'
+import type { PrivateNetwork } from '../wireguard/private-network.ts'
 import { ConflictWatch } from '../addresses/conflicts.ts'
 import { GroupWatch } from '../addresses/neighbour-groups.ts'
 import { watchLoad, type OwnLoad } from '../health/own-load.ts'
@@ -47,6 +48,7 @@ export interface RoundsParts {
   forgetting: Pick<Forgetting, 'removeReplaced'>
   cluster: Pick<Cluster, 'membership' | 'setAttachments'>
   mesh: Pick<WireguardMesh, 'tick'> | undefined
+  privateNetwork: PrivateNetwork
   metrics: Pick<Metrics, 'observeLate'>
   health: Pick<HealthWatch, 'tick'>
   handoff: Pick<FlowHandoff, 'tick'>
@@ -99,6 +101,7 @@ export class Rounds {
     sockets,
     cluster,
     forgetting,
+    privateNetwork,
     reloader,
     resources,
     warnings,
@@ -122,6 +125,7 @@ export class Rounds {
       const addressOf = (number: number) => new MemberDirectory(clusterState).addressOf(number)
       conflicts.check({ conflict, members: clusterState.members, addressOf }, boottimeMs())
       forgetting.removeReplaced(clusterState)
+      privateNetwork.tick(clusterState)
       const version = `${paths?.version} ${cluster.membership.version()}`
       if (version !== pathsVersion) pathLog.update(pathsJson(clusterState))
       pathsVersion = version
@@ -160,7 +164,8 @@ function controlRound(parts: RoundsParts): () => void {
       control.want(attachments)
       cluster.setAttachments(attachments)
     }
-    mesh?.tick({ members, version: membership.version(), mtu: smallestMtu(attachments) })
+    const privateAddresses = parts.privateNetwork.addresses
+    mesh?.tick({ members, version: membership.version(), mtu: smallestMtu(attachments), privateAddresses })
     parts.deliveryWatch?.tick(nowMs)
     health.tick()
     control.tick()

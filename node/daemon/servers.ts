@@ -102,7 +102,7 @@ function statusOf(sources: Sources): StatusJson {
 
 function untimedStatus({ reloader, cluster, choice, warnings, steering, parts, startedMs }: ServerSources): StatusJson {
   const { classifier, reason } = choice
-  const { datapath, control, drain, health, failover, mesh } = parts
+  const { datapath, control, drain, health, failover, names, mesh } = parts
   return statusJson(
     control.now(),
     control.published,
@@ -119,7 +119,7 @@ function untimedStatus({ reloader, cluster, choice, warnings, steering, parts, s
       isPolicySet: cluster.policy.isSet,
       isReachLearned: reloader.isReachLearned,
       requests: control.requests.services,
-      warnings: [...warnings.texts, ...health.warnings, ...drain.warnings(), ...failover.warnings],
+      warnings: [...warnings.texts, ...health.warnings, ...drain.warnings(), ...failover.warnings, ...names.warnings],
     },
     startedMs,
   )
@@ -199,7 +199,10 @@ function makeMetrics({ parts, cluster, reloader, steering, warnings, startedMs }
     name: reloader.config.name,
     policy: cluster.policy.policy.name,
     isSteering: steering() === 'on',
-    warnings: { host: [...warnings.texts, ...health.warnings, ...failover.warnings], drain: drain.warnings() },
+    warnings: {
+      host: [...warnings.texts, ...health.warnings, ...failover.warnings, ...names.warnings],
+      drain: drain.warnings(),
+    },
     control: controlFigures(
       control.now(),
       control.published,

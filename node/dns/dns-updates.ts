@@ -1,57 +1,63 @@
 /**
- * Health-based DNS updates. When the set of healthy addresses changes (dns-addresses.ts), one node updates a name
- * server or runs the operator's hook.
+ * DNS failover: connects its parts to the daemon. Every node is a witness if any node has DNS failover configured. One
+ * of the configured nodes is the DNS updater. Providers can be slow or fail, so the daemon never waits for them.
  *
- *     cluster state ─▶ addresses ─▶ elect the updater ─▶ update the records in `names` (dns-server.ts)
- *                                   (dns-updater.ts)       ╰▶ run the `hooks.names` program
- *
- * The name server and the hook can be slow or fail, so the rest of the daemon never waits for them.
+ *     cluster state ─▶ address states ─▶ plan ─▶ reconciler ─▶ provider in `names`, or the `hooks.names` program
+ *          ▲           address-states.ts  record-plan.ts       providers/
+ *          ╰── witness.ts
  */
 import { createHash } from 'node:crypto'
-import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
-import type { DnsUpdateTask } from '../../gossip/types.ts'
-import { parseNameServer } from '../config/values.ts'
+import { isDialableHost } from '../../gossip/endpoint.ts'
+import { HELD_ADDRESSES_MAX, type DnsUpdateTask, type Membership } from '../../gossip/types.ts'
 import type { Config } from '../config/keys.ts'
 import type { ClusterState } from '../control/cluster-state.ts'
+import type { AdvertisedDns } from '../control/own-record.ts'
 import { sentenceOf } from '../errors.ts'
 import type { EventLog } from '../event-log.ts'
-import { runHookProgram } from '../hook-program.ts'
 import { someOf, type Warnings } from '../warnings.ts'
-import type { AddressSet } from './dns-messages.ts'
-import { putAddresses, type Replaced, type ZoneAccess } from './dns-server.ts'
-import { RunningTask, type NameTaskCounts, type NameRound } from './update-task.ts'
-import { dnsAddresses } from './dns-addresses.ts'
+import { AddressStates } from './address-states.ts'
+import type { DnsInput } from './dns-addresses.ts'
+import { addressWarnings } from './dns-status.ts'
 import { dnsUpdaterOf } from './dns-updater.ts'
-import { readTsigKeyFile } from './tsig-key.ts'
+import { isAnyPortOpen, PortProbes } from './port-probes.ts'
+import type { DnsProvider, RecordChange } from './provider.ts'
+import { hookProvider } from './providers/hook.ts'
+import { openProvider, type NamesSettings } from './providers/open.ts'
+import { Reconciler, type Outcome, type ReconcilerCounts } from './reconciler.ts'
+import { Witness } from './witness.ts'
 
-/** Delay before a new address is published, to batch changes and damp flapping. Removals are published immediately. */
-const SETTLED_MS = 500
 /**
  * Delay after startup before the first update, so that this node has learned the cluster state and peers have learned
  * its addresses.
  */
 const LEARNT_MS = 3_000
-/** Interval between checks that the name server still has the correct records. */
-const CHECK_MS = 60_000
-/**
- * Delay before the records are checked again after an update. It is short because a peer may have written outdated
- * records at the same time.
- */
-const CHECK_SOON_MS = 5_000
-/** Hook timeout. The hook may need several API calls. */
-const HOOK_TIMEOUT_MS = 30_000
+/** Interval between updates of the member record. */
+const ADVERTISE_MS = 250
+/** Duration of the warning about a manual change. */
+const EDIT_WARNING_MS = 600_000
+/** Number of TCP services that are probed on an unreachable node. */
+const PROBED_PORTS_MAX = 3
 const TASK_DIGITS = 16
 
-type Settings = Pick<Config, 'name' | 'names' | 'hooks'>
-type ZoneSettings = NonNullable<Config['names']>
+type Settings = Pick<Config, 'name' | 'names' | 'hooks' | 'services'>
+export type DnsClusterState = DnsInput & Pick<ClusterState, 'unsure' | 'isAwaiting'>
+
+/** The I/O of DNS failover. */
+export interface DnsNetwork {
+  openProvider: (names: NamesSettings) => Promise<DnsProvider>
+  hookProvider: typeof hookProvider
+  isAnyPortOpen: typeof isAnyPortOpen
+}
 
 export interface DnsUpdatesOptions {
   config: Settings
-  control: { setNames: (names: readonly DnsUpdateTask[]) => void }
+  control: { setDns: (dns: AdvertisedDns) => void }
+  membership: Pick<Membership, 'identify'>
   warnings: Pick<Warnings, 'raise' | 'clear'>
   book: Pick<EventLog, 'record'>
   /** Monotonic clock, ms. */
   now: () => number
+  network?: DnsNetwork
 }
 
 export interface NamesFigures {
@@ -59,175 +65,234 @@ export interface NamesFigures {
   addresses: number | undefined
   /** Whether this node is the DNS updater, by target (`server` or `hook`). */
   tells: Readonly<Record<string, boolean>>
-  results: Readonly<Record<string, NameTaskCounts>>
+  results: Readonly<Record<string, ReconcilerCounts>>
 }
 
-type About = 'server' | 'hook'
+/** `server` stands for the `names` section, with any provider. */
+type Target = 'server' | 'hook'
+
+interface Task {
+  readonly target: Target
+  readonly advertised: Pick<DnsUpdateTask, 'task' | 'provider' | 'record'>
+  /** Absent while the provider's library is loading. */
+  running?: { reconciler: Reconciler; ttlSeconds: number }
+  isUpdater: boolean
+  edit?: { text: string; atMs: number }
+}
 
 export class DnsUpdates {
   readonly #options: DnsUpdatesOptions
-  readonly #ended = new AbortController()
+  readonly #network: DnsNetwork
+  readonly #states = new AddressStates()
+  readonly #witness: Witness
+  readonly #ports: PortProbes
   #config: Settings
-  #tasks: ReadonlyMap<About, RunningTask>
-  #ours: ReadonlySet<About> = new Set()
+  #tasks: readonly Task[]
   #firstMs: number | undefined
-  #seen: ClusterState | undefined
-  /** The currently healthy addresses, each with the time since which it has been healthy, ms. */
-  #sinceMs: ReadonlyMap<string, number> = new Map()
+  #advertisedMs = -Infinity
+  #seen: DnsClusterState | undefined
+  /** Whether any node has had DNS failover configured since this daemon started. */
+  #isUsed = false
 
   constructor(options: DnsUpdatesOptions) {
+    const { membership, now } = options
     this.#options = options
+    this.#network = options.network ?? { openProvider, hookProvider, isAnyPortOpen }
+    this.#witness = new Witness((endpoint, timeoutMs) => membership.identify(endpoint, timeoutMs), now)
+    this.#ports = new PortProbes({
+      canReach: (host) => this.#canReach(host),
+      probe: (hosts) => this.#probe(hosts),
+      now,
+    })
     this.#config = options.config
     this.#tasks = this.#tasksOf(options.config)
   }
 
   /** Applies a reloaded configuration. The update tasks restart if the DNS settings have changed. */
   update(config: Settings): void {
-    const before = this.#config
+    const textOf = ({ names, hooks }: Settings): string => JSON.stringify([names, hooks.names])
+    const isSame = textOf(config) === textOf(this.#config)
     this.#config = config
-    const isSame =
-      JSON.stringify([before.names, before.hooks.names]) === JSON.stringify([config.names, config.hooks.names])
     if (isSame) return
-    for (const about of this.#tasks.keys()) this.#options.warnings.clear(warningOf(about))
+    for (const { target } of this.#tasks) this.#options.warnings.clear(warningOf(target))
+    this.close()
     this.#tasks = this.#tasksOf(config)
-    // Withdraw the old tasks, so that peers do not rely on this node for updates that it no longer performs.
-    this.#options.control.setNames([])
   }
 
-  /** Starts any update that is due. Call it every control loop round. */
-  tick(clusterState: ClusterState): void {
-    if (this.#ended.signal.aborted) return
+  /** Starts any update or verification that is due. Call it every control loop round. */
+  tick(clusterState: DnsClusterState): void {
     const nowMs = this.#options.now()
     this.#firstMs ??= nowMs
-    if (this.#tasks.size === 0 || clusterState.unsure) return
-    this.#see(clusterState, nowMs)
-    if (nowMs - this.#firstMs < LEARNT_MS || clusterState.isAwaiting) return
-    const list = [...this.#sinceMs].flatMap(([address, sinceMs]) => (nowMs - sinceMs >= SETTLED_MS ? [address] : []))
-    this.#options.control.setNames([...this.#tasks.values()].map(({ state }) => state))
-    const ours = new Set<About>()
-    for (const [about, task] of this.#tasks) {
-      const isOurs = dnsUpdaterOf(task.state.task, clusterState)?.self === true
-      if (isOurs) ours.add(about)
-      if (list.length > 0) task.tick(list, isOurs)
+    if (clusterState.unsure) return
+    if (clusterState !== this.#seen) this.#see(clusterState)
+    if (!this.#isUsed) return
+    if (this.#tasks.length > 0 || hasTasks(clusterState)) this.#witness.tick()
+    const isReady = nowMs - this.#firstMs >= LEARNT_MS && !clusterState.isAwaiting
+    for (const task of isReady ? this.#tasks : []) {
+      task.isUpdater = dnsUpdaterOf(task.advertised.task, clusterState)?.self === true
+      task.running?.reconciler.tick(task.isUpdater)
     }
-    this.#ours = ours
-  }
-
-  #see(clusterState: ClusterState, nowMs: number): void {
-    if (clusterState === this.#seen) return
-    this.#seen = clusterState
-    const before = this.#sinceMs
-    const named = dnsAddresses(clusterState, new Set(before.keys()))
-    this.#sinceMs = new Map(named.map((address) => [address, before.get(address) ?? nowMs]))
+    if (nowMs - this.#advertisedMs < ADVERTISE_MS) return
+    this.#advertisedMs = nowMs
+    const names = isReady ? this.#tasks.flatMap((task) => this.#advertisementOf(task) ?? []) : []
+    this.#options.control.setDns({ names, witnessed: this.#witness.results })
   }
 
   get figures(): NamesFigures {
-    const tasks = [...this.#tasks]
+    const working = [...this.#states.addresses.values()].filter(({ state, privacy }) => {
+      return privacy !== 'withhold' && (state === 'serving' || state === 'waiting' || state === 'changing')
+    })
+    const none = { changed: 0, unchanged: 0, failed: 0 }
     return {
-      addresses: tasks.length === 0 ? undefined : this.#sinceMs.size,
-      tells: Object.fromEntries(tasks.map(([about]) => [about, this.#ours.has(about)])),
-      results: Object.fromEntries(tasks.map(([about, { counts }]) => [about, counts])),
+      addresses: this.#tasks.length === 0 ? undefined : working.length,
+      tells: Object.fromEntries(this.#tasks.map(({ target, isUpdater }) => [target, isUpdater])),
+      results: Object.fromEntries(
+        this.#tasks.map(({ target, running }) => [target, running?.reconciler.counts ?? none]),
+      ),
     }
   }
 
-  /** Aborts a running hook. Another node takes over the updates. */
-  close(): void {
-    this.#ended.abort()
+  /** Warnings for `dpr status`, except for failed updates. */
+  get warnings(): string[] {
+    if (this.#seen === undefined || !hasTasks(this.#seen)) return []
+    const nowMs = this.#options.now()
+    const own = this.#tasks.filter(({ isUpdater }) => isUpdater)
+    if (this.#states.quorum.share === 'alone') {
+      return own.length === 0
+        ? []
+        : ['DNS failover removes no addresses and runs no hook until this node has met a peer']
+    }
+    const restored = own.flatMap(({ running }) => running?.reconciler.restored ?? [])
+    const disputed = `${someOf(restored)} was restored in DNS by another writer, although this node cannot reach its node`
+    return [
+      ...addressWarnings(this.#states.addresses.values(), own.length > 0, nowMs),
+      ...own.flatMap(({ edit }) => (edit !== undefined && nowMs - edit.atMs < EDIT_WARNING_MS ? [edit.text] : [])),
+      ...(restored.length === 0 ? [] : [`${disputed}; check the network between the nodes`]),
+    ]
   }
 
-  #tasksOf({ names, hooks }: Settings): ReadonlyMap<About, RunningTask> {
-    const tasks = new Map<About, RunningTask>()
-    if (names !== undefined)
-      tasks.set(
-        'server',
-        this.#taskOf('server', zoneTask(names), (list) => updateServer(names, list)),
+  /** Cancels running updates. Another node takes over. */
+  close(): void {
+    for (const { running } of this.#tasks) running?.reconciler.close()
+    this.#tasks = []
+  }
+
+  #see(clusterState: DnsClusterState): void {
+    const isChanged = clusterState.lasting !== this.#seen?.lasting
+    const wasUsed = this.#isUsed
+    this.#seen = clusterState
+    this.#isUsed ||= this.#tasks.length > 0 || (isChanged && hasTasks(clusterState))
+    if (!this.#isUsed) return
+    this.#states.update(clusterState)
+    if (isChanged || !wasUsed) this.#witness.assign(clusterState.members)
+  }
+
+  #canReach(host: string): boolean {
+    const own = this.#seen!.members.find(({ self }) => self)!.record
+    return isDialableHost(host, own)
+  }
+
+  #probe(hosts: readonly string[]): Promise<boolean> {
+    const ports = this.#config.services.flatMap(({ protocol, port }) => (protocol === 'tcp' ? [port] : []))
+    return this.#network.isAnyPortOpen(hosts, ports.slice(0, PROBED_PORTS_MAX))
+  }
+
+  #advertisementOf({ advertised, running }: Task): DnsUpdateTask | undefined {
+    if (running === undefined) return undefined
+    const { reconciler, ttlSeconds } = running
+    const { works, records } = reconciler
+    if (records === undefined) return { ...advertised, works }
+    // Addresses that are being removed come first, because `dpr node stop` waits for them to disappear.
+    const isLeaving = (address: string): number => Number(this.#states.addresses.get(address)?.state === 'down')
+    const addresses = records.addresses.toSorted().toSorted((a, b) => isLeaving(b) - isLeaving(a))
+    const holds = { addresses: addresses.slice(0, HELD_ADDRESSES_MAX), count: addresses.length }
+    return { ...advertised, works, holds: { ...holds, ttlSeconds, pending: records.isPending } }
+  }
+
+  #tasksOf({ names, hooks: { names: hook } }: Settings): Task[] {
+    const tasks: Task[] = []
+    if (names !== undefined) {
+      const advertised = { task: zoneTask(names), provider: names.provider ?? 'rfc2136', record: names.records[0]! }
+      const task: Task = { target: 'server', advertised, isUpdater: false }
+      tasks.push(task)
+      this.#network.openProvider(names).then(
+        (provider) => this.#start(task, provider),
+        (error: unknown) => this.#reportFailure(task, error, true),
       )
-    const { names: path } = hooks
-    if (path !== undefined)
-      tasks.set(
-        'hook',
-        this.#taskOf('hook', 'hook', (list) => this.#runHook(path, list)),
+    }
+    if (hook !== undefined) {
+      const task: Task = { target: 'hook', advertised: { task: 'hook', provider: 'hook' }, isUpdater: false }
+      tasks.push(task)
+      this.#start(
+        task,
+        this.#network.hookProvider(hook, () => this.#config.name),
       )
+    }
     return tasks
   }
 
-  #taskOf(
-    about: About,
-    task: string,
-    publishAddresses: (addresses: readonly string[]) => Promise<NameRound>,
-  ): RunningTask {
-    const { warnings, book, now } = this.#options
-    const isCurrent = (): boolean => this.#tasks.get(about) === running && !this.#ended.signal.aborted
-    const running: RunningTask = new RunningTask({
-      task,
-      publish: publishAddresses,
-      now,
-      succeeded({ changes }, wasFailing) {
-        if (!isCurrent()) return
-        warnings.clear(warningOf(about))
-        if (wasFailing) book.record({ type: 'names', why: `${SUBJECTS[about]} works again` })
-        for (const why of changes) book.record({ type: 'names', why })
-      },
-      failed(error, isFirst) {
-        if (!isCurrent()) return
-        const text = `DNS update failed, so records may point to dead nodes: ${sentenceOf(error)}`
-        if (warnings.raise(warningOf(about), text) || isFirst) book.record({ type: 'names', why: text }, 'warn')
-      },
+  #start(task: Task, provider: DnsProvider): void {
+    const reconciler = new Reconciler({
+      provider,
+      states: this.#states,
+      silentMs: (hosts) => this.#ports.silentMs(hosts),
+      now: this.#options.now,
+      succeeded: (outcome) => this.#reportSuccess(task, outcome),
+      failed: (error, isFirst) => this.#reportFailure(task, error, isFirst),
     })
-    return running
+    task.running = { reconciler, ttlSeconds: provider.ttlSeconds }
   }
 
-  async #runHook(path: string, addresses: readonly string[]): Promise<NameRound> {
-    const env = { DPR_HOOK: 'names', DPR_ADDRESSES: addresses.join(' '), DPR_NODE: this.#config.name }
-    const run = { path, args: addresses, env, timeoutMs: HOOK_TIMEOUT_MS, signal: this.#ended.signal }
-    const failure = await runHookProgram(run)
-    if (failure !== undefined) throw new Error(`the hook ${path} failed: ${failure}`)
-    return { changes: [`ran the hook ${path} with ${someOf(addresses)}`], againMs: Infinity }
+  #reportSuccess(task: Task, { changes, revertsEdit, wasFailing }: Outcome): void {
+    const { warnings, book, now } = this.#options
+    if (!this.#tasks.includes(task)) return
+    warnings.clear(warningOf(task.target))
+    if (wasFailing) book.record({ type: 'names', why: `${SUBJECTS[task.target]} works again` })
+    if (changes.length === 0) return
+    const addresses = changes.flatMap((change) => change.addresses)
+    const texts =
+      task.target === 'hook'
+        ? [`ran the hook ${this.#config.hooks.names} with ${someOf(addresses)}`]
+        : changes.map(changeText)
+    for (const why of texts) book.record({ type: 'names', why })
+    if (!revertsEdit) return
+    const text = `a DNS record was changed outside DPR, and DPR has reverted the change (${texts[0]}); drain a node to remove its address`
+    task.edit = { text, atMs: now() }
+    book.record({ type: 'names', why: text }, 'warn')
+  }
+
+  #reportFailure(task: Task, error: unknown, isFirst: boolean): void {
+    const { warnings, book } = this.#options
+    if (!this.#tasks.includes(task)) return
+    const text = `DNS update failed, so records may point to dead nodes: ${sentenceOf(error)}`
+    if (warnings.raise(warningOf(task.target), text) || isFirst) book.record({ type: 'names', why: text }, 'warn')
   }
 }
 
-const SUBJECTS: Readonly<Record<About, string>> = { server: 'the name server', hook: 'the names hook' }
+const SUBJECTS: Readonly<Record<Target, string>> = { server: 'the DNS provider', hook: 'the names hook' }
 
-function warningOf(about: About): string {
-  return `names ${about}`
+function warningOf(target: Target): string {
+  return `names ${target}`
+}
+
+function hasTasks({ members }: DnsInput): boolean {
+  return members.some(({ status, record }) => status !== 'left' && record.names !== undefined)
 }
 
 /**
  * Returns the name of the DNS update task. It depends only on the zone and the records, so that nodes can take over
- * from each other even if they reach the name server at different addresses.
+ * from each other even if they reach the name server at different addresses. The other providers find the zone
+ * themselves.
  */
-function zoneTask({ zone, records }: ZoneSettings): string {
+function zoneTask({ provider = 'rfc2136', zone, records }: NamesSettings): string {
   return createHash('sha256')
-    .update(JSON.stringify([zone, records.toSorted()]))
+    .update(JSON.stringify([provider === 'rfc2136' ? zone : provider, records.toSorted()]))
     .digest('hex')
     .slice(0, TASK_DIGITS)
 }
 
-async function updateServer(names: ZoneSettings, addresses: readonly string[]): Promise<NameRound> {
-  const replaced = await putAddresses(accessOf(names), setsOf(names, addresses))
-  return { changes: replaced.map(changeText), againMs: replaced.length > 0 ? CHECK_SOON_MS : CHECK_MS }
-}
-
-/**
- * Returns the zone's server and key. The key file is read on every call, so that a changed key takes effect
- * immediately.
- * @throws NodeError E_NAMES_KEY
- */
-export function accessOf({ server, zone, keyFile }: ZoneSettings): ZoneAccess {
-  return { ...parseNameServer(server)!, zone, key: readTsigKeyFile(keyFile) }
-}
-
-/** Builds the RRsets. An address family without addresses is skipped, because its records may be managed elsewhere. */
-function setsOf({ records, ttlSeconds }: ZoneSettings, addresses: readonly string[]): AddressSet[] {
-  const families = [
-    { type: 'A' as const, own: addresses.filter((address) => !isIpv6Text(address)) },
-    { type: 'AAAA' as const, own: addresses.filter(isIpv6Text) },
-  ].filter(({ own }) => own.length > 0)
-  return records.flatMap((name) => families.map(({ type, own }) => ({ name, type, ttlSeconds, addresses: own })))
-}
-
 /** Describes a change: `www.example.org A: removed 10.1.0.103; 2 in total` */
-function changeText({ set: { name, type, addresses }, before }: Replaced): string {
+function changeText({ before: { name, type, addresses: before }, addresses }: RecordChange): string {
   const gone = before.filter((address) => !addresses.includes(address))
   const added = addresses.filter((address) => !before.includes(address))
   const changes = [

@@ -8,7 +8,7 @@ import { KEYS, type Config } from '../config/keys.ts'
 import { NodeError, problemsOf, type Problem } from '../errors.ts'
 import { readClusterKeyFile } from '../members/cluster-keys.ts'
 import { checkKeyOwnership, ownersOf } from '../files/owners.ts'
-import { readTsigKeyFile } from '../dns/tsig-key.ts'
+import { checkCredentials } from '../dns/providers/open.ts'
 import { escapeInvisible } from '../text.ts'
 
 export interface FileVerdict {
@@ -40,7 +40,7 @@ export function validateConfigFile(named: string | undefined, env: Environment):
   const others = [
     ...keys.map((path) => validateReferencedFile(() => readClusterKeyFile(path))),
     ...authorities.map((path) => validateReferencedFile(() => readCaFile(path))),
-    ...(config.names === undefined ? [] : [validateReferencedFile(() => readTsigKeyFile(config.names!.keyFile))]),
+    ...(config.names === undefined ? [] : [validateReferencedFile(() => checkCredentials(config.names!))]),
   ]
   const problems = others.flatMap((each) => each.problems)
   const foreign = checkKeyOwnership(config, ownersOf(config))

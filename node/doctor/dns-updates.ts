@@ -1,18 +1,43 @@
-/** Checks that the DNS server in `names` accepts dynamic updates, by sending an update that changes nothing. */
+/** Checks DNS failover: whether it is configured, whether the credentials may change the records, and their content. */
+import { join } from 'node:path'
+import type { StatusJson } from '../api/control-api.ts'
+import { CONTROL_SOCKET, controlGet } from '../api/control-client.ts'
 import type { Config } from '../config/keys.ts'
-import { checkZone } from '../dns/dns-server.ts'
-import { accessOf } from '../dns/dns-updates.ts'
-import { resultsOfError, ok, type CheckResult } from './check.ts'
+import { openProvider, type NamesSettings } from '../dns/providers/open.ts'
+import { someOf } from '../format.ts'
+import { dnsFacts, NO_DNS_FAILOVER, NO_DNS_FAILOVER_REMEDY } from '../hosts/dns.ts'
+import { resultsOfError, ok, warning, type CheckResult } from './check.ts'
+
+const STATUS_MS = 2_000
+const CHECK_MS = 30_000
+
+export async function checkDnsFailover(config: Config): Promise<readonly CheckResult[]> {
+  const { names, hooks, publishNodeAddress, runtimeDirectory } = config
+  const asked = controlGet<StatusJson>(join(runtimeDirectory, CONTROL_SOCKET), '/v1/status', STATUS_MS)
+  const { dns = [] } = (await asked.catch(() => undefined)) ?? {}
+  const running = dnsFacts({ dns, addresses: [] }).map(({ subject, text, tone }) =>
+    tone === 'good' ? ok(`${subject}: ${text}`) : warning(`${subject}: ${text}`, 'run dpr status --cluster to see why'),
+  )
+  if (names !== undefined) return [...(await checkProvider(names)), ...running]
+  if (running.length > 0) return running
+  if (hooks.names !== undefined) return [ok(`the hook ${hooks.names} is configured; this check does not run it`)]
+  return publishNodeAddress === true ? [warning(NO_DNS_FAILOVER, NO_DNS_FAILOVER_REMEDY)] : []
+}
 
 /**
- * Tests a DNS update. A failure is only a warning, because the daemon can start without the DNS server and another node
- * may be able to reach the server.
+ * A failure is only a warning, because the daemon can start without the provider and another node may be able to reach
+ * the provider.
  */
-export async function checkDnsUpdates(names: NonNullable<Config['names']>): Promise<readonly CheckResult[]> {
+async function checkProvider(names: NamesSettings): Promise<readonly CheckResult[]> {
   try {
-    const access = accessOf(names)
-    await checkZone(access)
-    return [ok(`${names.server} accepts TSIG key ${access.key.name} for zone ${names.zone}`)]
+    const provider = await openProvider(names)
+    const signal = AbortSignal.timeout(CHECK_MS)
+    await provider.check(signal)
+    const { sets } = await provider.read(signal)
+    return names.records.map((record) => {
+      const addresses = sets.flatMap((set) => (set.name === record ? set.addresses : [])).toSorted()
+      return ok(`${names.keyFile} may change ${record}, which holds ${someOf(addresses) || 'no address'}`)
+    })
   } catch (error) {
     return resultsOfError(error, 'warning')
   }

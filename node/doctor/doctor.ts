@@ -18,7 +18,7 @@ import { checkEncryption } from './encryption.ts'
 import { readFirewall } from '../firewall/read-firewall.ts'
 import { evaluateBridges, evaluateFirewall } from './firewall.ts'
 import type { FirewallTable } from '../firewall/rules.ts'
-import { checkDnsUpdates } from './dns-updates.ts'
+import { checkDnsFailover } from './dns-updates.ts'
 import { evaluateNodeRelease, readReleaseDay } from './node-release.ts'
 import { evaluateSelinux, readSelinux } from './selinux.ts'
 import {
@@ -167,8 +167,7 @@ async function examineServices(
   const withoutEgress = subject.attachments.filter((own) => own.hasIngressQdisc === true).map((own) => own.interface)
   await check('load source', () => evaluateLoadSource(config, { hasBpf: isTransparent, withoutEgress }))
   await check('health checks', () => evaluateHealthChecks(config))
-  const { names } = config
-  if (names !== undefined) await check('names', () => checkDnsUpdates(names))
+  await check('names', () => checkDnsFailover(config))
 }
 
 /** Runs one check. An operational error becomes a finding; any other error is a bug and is rethrown. */

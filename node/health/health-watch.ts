@@ -299,7 +299,7 @@ export class HealthWatch {
 export function checkedServices({ services, names }: Pick<Config, 'services' | 'names'>): CheckedService[] {
   return services.map(({ protocol, port, check }) => {
     if (check === undefined) return { protocol, port }
-    const siteName = check.type === 'web' ? names?.records[0] : undefined
+    const siteName = check.type === 'web' ? names?.records.find((name) => !name.startsWith('*')) : undefined
     const { type, path = '/', host = siteName, statuses, insecure = false, ca, ...times } = check
     const authority = ca === undefined ? undefined : readCaFile(ca)
     return { protocol, port, check: { type, path, host, statuses, insecure, authority, ...times } }

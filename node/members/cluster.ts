@@ -13,7 +13,7 @@ import type { HostAttachment } from '../control/host-facts.ts'
 import type { Logger } from '../log.ts'
 import type { MetricSource } from '../api/metrics-table.ts'
 import { VERSION } from '../version.ts'
-import type { Warnings } from '../warnings.ts'
+import { someOf, type Warnings } from '../warnings.ts'
 import type { Config } from '../config/keys.ts'
 import { hostAddress, isPlaceholder } from '../config/placeholder.ts'
 import { PROBE_INTERVAL_MS, SUSPICION_MIN_MS } from '../constants.ts'
@@ -23,6 +23,7 @@ import { keepIncarnation, nextIncarnation } from './incarnation-file.ts'
 import { Mdns } from './mdns.ts'
 import { eventLogEntry, logMembershipEvent, MemberCounts } from './member-events.ts'
 import { MembersFile } from './members-file.ts'
+import { isNamedSeed, resolveSeeds } from './seed-names.ts'
 import { SettingsFile } from './settings-file.ts'
 
 /**
@@ -31,12 +32,16 @@ import { SettingsFile } from './settings-file.ts'
  */
 const REMEMBER_MS = 5_000
 const REMEMBER_ANYWAY_MS = 600_000
+/** Interval between lookups of the seeds' host names while a peer is alive. Otherwise it is `REMEMBER_MS`. */
+const RESOLVE_MS = 300_000
 /** How long the duplicate node id warning stays active. Gossip repeats the report once per minute. */
 const DUPLICATE_ID_WARNING_MS = 150_000
 
 export interface ClusterOptions {
   config: Config
   keys: ClusterKeys
+  /** The seeds, with host names resolved. */
+  seeds?: readonly string[]
   privateKey: Uint8Array
   record: OwnRecord
   attachments: readonly HostAttachment[]
@@ -63,6 +68,8 @@ export class Cluster {
   #config: Config
   #keys: ClusterKeys
   #timer: NodeJS.Timeout | undefined
+  #seeds: readonly string[]
+  #resolvedMs = -Infinity
   #notedVersion = -1
   #notedMs = -Infinity
   #duplicateIdSeenMs = -Infinity
@@ -98,7 +105,7 @@ export class Cluster {
       ...(config.gossip.allow === undefined ? {} : { allowList: config.gossip.allow }),
       listen: { address: hostAddress(config), port: config.gossip.port },
       ...(!isPlaceholder(config.nodeAddress) && { listenIpv6: config.nodeAddressIpv6 }),
-      seeds: config.gossip.seeds,
+      seeds: config.gossip.seeds.filter((seed) => !isNamedSeed(seed)),
       known: known.addresses(),
       ...(saved && { saved }),
       forgotten: known.forgotten(keys.fingerprints),
@@ -127,6 +134,7 @@ export class Cluster {
     this.policy = new ClusterPolicy({ initial: config.policy, membership, file, book: eventLog, log, warnings })
     this.#config = config
     this.#keys = keys
+    this.#seeds = options.seeds ?? []
     this.#hashKey = keys.fingerprints[0]!
     this.#log = options.log
     this.#eventLog = options.eventLog
@@ -150,7 +158,8 @@ export class Cluster {
   async start(): Promise<void> {
     await this.membership.start()
     this.#mdns?.start()
-    this.#timer = setInterval(() => void this.#remember(), REMEMBER_MS)
+    this.#dialNamedSeeds()
+    this.#timer = setInterval(() => void Promise.all([this.#remember(), this.#resolveSeeds()]), REMEMBER_MS)
   }
 
   /**
@@ -162,6 +171,11 @@ export class Cluster {
     await Promise.all([this.#remember(), this.policy.stop(), this.#incarnations.stop({ once: true })])
     await this.#mdns?.stop()
     await this.membership.stop(leave)
+  }
+
+  /** The seeds, with host names resolved. */
+  get seeds(): readonly string[] {
+    return this.#seeds
   }
 
   /** The active cluster keys. */
@@ -206,6 +220,25 @@ export class Cluster {
       lastExchangeAgeMs: this.membership.lastExchangeAgeMs(),
       mdns: this.#mdns?.counters,
     }
+  }
+
+  /** Looks up the seeds' host names again. A name may get its address late, or move to another node. */
+  async #resolveSeeds(): Promise<void> {
+    const { seeds } = this.#config.gossip
+    if (!seeds.some(isNamedSeed)) return
+    const isAlone = this.membership.members().every(({ self, status }) => self || status !== 'alive')
+    if (!isAlone) this.#warnings.clear('seed-names')
+    if (!isAlone && boottimeMs() - this.#resolvedMs < RESOLVE_MS) return
+    this.#resolvedMs = boottimeMs()
+    const { endpoints, unresolved } = await resolveSeeds(seeds)
+    this.#seeds = endpoints
+    this.#dialNamedSeeds()
+    if (!isAlone || unresolved.length === 0) this.#warnings.clear('seed-names')
+    else this.#warnings.raise('seed-names', `cannot resolve the seed ${someOf(unresolved)}: check gossip.seeds`)
+  }
+
+  #dialNamedSeeds(): void {
+    for (const seed of this.#seeds) if (!this.#config.gossip.seeds.includes(seed)) this.membership.discovered(seed)
   }
 
   #checkForSelf(): void {

@@ -8,13 +8,17 @@
  * The dial-back distinguishes a 1:1 NAT from an outbound-only NAT gateway, whose address accepts no inbound
  * connections. If there are several peers, at least two must confirm the address. The result is saved, because the next
  * start needs it before any peer is connected.
+ *
+ * Peers in the same private network see only the private address, unless a connection has used a public address. A node
+ * therefore first connects to the public addresses that it knows, and a peer prefers the public address that it has seen.
  */
 import { join } from 'node:path'
 import { z } from 'zod'
+import { endpointText, hostOf } from '../../gossip/endpoint.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import type { Membership, ObservedAddress } from '../../gossip/types.ts'
 import { parseJson } from '../bounded-json.ts'
-import { isUnicast, parseAddress } from '../config/ipv4.ts'
+import { isPrivateIpv4, isPublicIpv4, isUnicast, parseAddress } from '../config/ipv4.ts'
 import type { Config } from '../config/keys.ts'
 import { checkRules, type Sections } from '../config/rules.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
@@ -35,6 +39,9 @@ const RESPONSE_LIMITS = { bytes: TOPIC_REACH.answerBytes, values: 64 }
 const ANSWER_MS = 5_000
 /** Maximum peers to ask: enough to detect one wrong report. */
 const ASKED_MAX = 8
+/** Maximum seeds, and maximum peers, to connect to before asking, and the timeout for that. */
+const DIALED_MAX = 3
+const DIAL_MS = 2_000
 /** Each peer may send one request per interval of this length. */
 const EACH_MS = 500
 /** Maximum peers served per interval, because each request may cost a handshake. */
@@ -67,6 +74,54 @@ export function agreedAddress(sightings: readonly ObservedAddress[], asked: numb
   const witnesses = sightings.filter(({ answers }) => answers).length
   const isAgreed = sightings.every((one) => one.address === first?.address)
   return isAgreed && witnesses >= Math.min(asked, WITNESSES_MIN) ? first?.address : undefined
+}
+
+/**
+ * Returns the public IP of a node with a private node IP, ignoring the peers that see the private address. If only
+ * those peers remain, a seed that this node reaches at a public address is a sufficient witness: the operator has named
+ * it, and no other peer can see the public IP.
+ * @param seeds ids of the seeds that have public addresses
+ */
+export function agreedPublicAddress(
+  sightings: ReadonlyMap<string, ObservedAddress>,
+  asked: number,
+  nodeAddress: string,
+  seeds: ReadonlySet<string>,
+): string | undefined {
+  const outside = [...sightings].filter(([, { address: seen }]) => seen !== nodeAddress)
+  if (!isPrivateIpv4(nodeAddress) || outside.length === 0 || !outside.every(([, one]) => isPublicIpv4(one.address))) {
+    return agreedAddress([...sightings.values()], asked)
+  }
+  const hasSeed = outside.length < sightings.size && outside.some(([id, { answers }]) => answers && seeds.has(id))
+  return agreedAddress(
+    outside.map(([, one]) => one),
+    hasSeed ? 1 : asked,
+  )
+}
+
+/**
+ * Connects to some seeds and peers at their public addresses, so that they see this node's public IP.
+ * @returns the ids of the seeds that were reached
+ */
+export async function dialPublicAddresses(
+  ids: readonly string[],
+  seeds: readonly string[],
+  config: Keys,
+  membership: Pick<Membership, 'members' | 'identify'>,
+): Promise<Set<string>> {
+  if (!isPrivateIpv4(config.nodeAddress)) return new Set()
+  const peers = membership
+    .members()
+    // A peer that has its public address on an interface is not behind the same NAT, and already sees the public IP.
+    .filter(({ record }) => ids.includes(record.id) && record.attachments.every((one) => isPrivateIpv4(one.address)))
+    .map(({ record }) => endpointText({ address: record.gossipAddress, port: record.gossipPort }))
+  const isOutside = (endpoint: string) => isPublicIpv4(hostOf(endpoint)) && hostOf(endpoint) !== reachOf(config)
+  const some = (endpoints: readonly string[]) => endpoints.filter(isOutside).slice(0, DIALED_MAX)
+  const dialing = [...new Set([...some(seeds), ...some(peers)])].map(async (endpoint) => {
+    const id = await membership.identify(endpoint, DIAL_MS)
+    return id !== undefined && seeds.includes(endpoint) ? [id] : []
+  })
+  return new Set((await Promise.all(dialing)).flat())
 }
 
 /**
@@ -109,7 +164,7 @@ export function serveObservedAddresses(
     for (const [id, atMs] of askers) if (nowMs - atMs >= EACH_MS) askers.delete(id)
     if (askers.has(from) || askers.size >= ASKERS_MAX) throw new Error('too many requests')
     askers.set(from, nowMs)
-    const seen = await membership.observeAddress(from)
+    const seen = await membership.observeAddress(from, isPublicIpv4)
     if (seen === undefined) throw new Error('the caller has no IPv4 connection to this node')
     return Buffer.from(JSON.stringify(seen))
   })

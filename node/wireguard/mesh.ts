@@ -70,6 +70,8 @@ export interface MeshInputs {
   version: number
   /** Smallest MTU of this host's interfaces, bytes. */
   mtu: number
+  /** Addresses to use instead of the peers' public ones, by peer id. The same object until one changes. */
+  privateAddresses?: ReadonlyMap<string, string>
 }
 
 /**
@@ -108,6 +110,7 @@ export class WireguardMesh {
   #liveCount = 0
   /** The member list version last applied to the device. */
   #followed = ''
+  #privateAddresses: MeshInputs['privateAddresses']
   /** The operation in progress. Only one runs at a time. */
   #doing: Promise<void> | undefined
   /** Whether the devices may be out of sync and must be reopened. */
@@ -176,7 +179,7 @@ export class WireguardMesh {
   }
 
   #peersOf(members: readonly Member[]): ReadonlyMap<string, MemberPeer> {
-    return peersOf(members, this.#origins.note(members))
+    return peersOf(members, this.#origins.note(members), this.#privateAddresses)
   }
 
   /** Adds these members as WireGuard peers without removing any. @throws DatapathError E_HOST_COMMAND */
@@ -201,7 +204,7 @@ export class WireguardMesh {
   }
 
   /** Syncs the device with the member list. Cheap if nothing has changed, so it can be called often. */
-  tick({ members, version, mtu }: MeshInputs): void {
+  tick({ members, version, mtu, privateAddresses }: MeshInputs): void {
     const nowMs = this.#options.now()
     if (this.#doing !== undefined || this.#isStopped || this.#snapshot === undefined || nowMs < this.#retryMs) return
     if (this.#needsReopen || this.#snapshot.ifindex === 0 || mtu !== this.#mtu) {
@@ -211,6 +214,8 @@ export class WireguardMesh {
       })
       return
     }
+    if (privateAddresses !== this.#privateAddresses) this.#followed = ''
+    this.#privateAddresses = privateAddresses
     // Do not remove peers right after startup, because the member list may still be incomplete.
     const isComplete = nowMs - this.#startedMs > STARTUP_HOLD_MS
     const membership = `${version} ${isComplete}`

@@ -26,10 +26,12 @@ export interface MemberPeer extends WireguardPeer {
  * Returns the members to configure as WireGuard peers, by public key: all members on other hosts that use encryption
  * and have not left. Dead members are included, because their kernel may still be serving without the daemon.
  * @param origins node IPs by public key, from KeyOrigins
+ * @param privateAddresses addresses to use instead of the advertised ones, by peer id
  */
 export function peersOf(
   members: readonly Member[],
   origins: ReadonlyMap<string, string> = new Map(),
+  privateAddresses: ReadonlyMap<string, string> = new Map(),
 ): Map<string, MemberPeer> {
   // A member with this node's IP is this host's old identity from before a reinstall.
   const own = members.find(({ self }) => self)?.record
@@ -55,7 +57,7 @@ export function peersOf(
       if (place === undefined) return []
       const aliveSinceMs = status === 'alive' && record.accepts.length > 0 ? statusSinceMs : undefined
       const isLiving = status === 'alive' || status === 'suspect'
-      const endpoint = endpointText(place)
+      const endpoint = endpointText({ port, address: privateAddresses.get(record.id) ?? place.address })
       return [[publicKey, { publicKey, address, endpoint, name: record.name, aliveSinceMs, isLiving }]]
     }),
   )

@@ -117,8 +117,19 @@ it('dpr doctor queries the name server', async () => {
   expect(JSON.parse(stdout)).toContainEqual({
     check: 'names',
     status: 'ok',
-    found: '10.9.0.9 accepts TSIG key dpr for zone example.org',
+    found: expect.stringMatching(/dpr\.key may change www\.example\.org, which holds 10\.1\.0\.1, /u),
   })
+})
+
+it('dpr status shows the record and its updater on every node', async () => {
+  const row = new RegExp(`DNS www.example.org +holds 10.1.0.1, [^]*updated\\s+by\\s+${await notifier()}`, 'u')
+  for (const host of HOSTS) {
+    await eventually(
+      `status of ${host}`,
+      async () => (await lab.exec(host, ['dpr', 'status'])).stdout,
+      (text) => row.test(text),
+    )
+  }
 })
 
 it('warns while the name server is down, and resumes updates afterwards', async () => {
@@ -133,4 +144,12 @@ it('warns while the name server is down, and resumes updates afterwards', async 
   await eventually('no warning', warnings, (text) => !text.includes('the name server'))
   await lab.restoreHost(dead!)
   await untilNamed(HOSTS)
+})
+
+it('dpr node stop --wait-for-dns stops the node after its IP has left the record', async () => {
+  const { code, stdout } = await lab.exec('h3', ['dpr', 'node', 'stop', '--wait-for-dns', '--dns-ttl', '1s'], {
+    timeoutMs: 300_000,
+  })
+  expect([code, stdout]).toEqual([0, expect.stringMatching(/to leave DNS\nremoved from DNS[^]*daemon stopped/u)])
+  await untilNamed(['h1', 'h2'])
 })

@@ -1,85 +1,122 @@
 /** Sends TSIG-signed DNS updates to name servers that are configured as in the manual. */
 import { execFileSync } from 'node:child_process'
 import { Resolver } from 'node:dns/promises'
-import { chmodSync, mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
+import { once } from 'node:events'
+import { chmodSync, writeFileSync } from 'node:fs'
+import { createServer } from 'node:net'
 import { join } from 'node:path'
-import { afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
+import { AUTHORITATIVE_ANSWER, streamDecode, streamEncode } from 'dns-packet'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { enterOwnNetworkNamespace } from '../../lab/harness/own-namespace.ts'
-import type { AddressSet } from '../../node/dns/dns-messages.ts'
-import { checkZone, putAddresses, type ZoneAccess } from '../../node/dns/dns-server.ts'
-import { readTsigKeyFile } from '../../node/dns/tsig-key.ts'
-import { NAME_SERVERS, startNameServer, type NameServer } from './name-servers.ts'
+import { RecordConflict } from '../../node/dns/provider.ts'
+import { openProvider, type NamesSettings } from '../../node/dns/providers/open.ts'
+import { readTsigKeyFile } from '../../node/dns/providers/tsig-key.ts'
+import { dnsProviderSuite, named, NEVER, setAddresses } from '../compliance/dns-provider-suite.ts'
+import { eventually } from '../patience.ts'
+import { temporaryDirectory } from '../temporary.ts'
+import { fetchNameServers, NAME_SERVERS, startNameServer, type NameServer } from './name-servers.ts'
 
 const ADDRESS = '127.0.0.1'
-const NAME = 'www.example.org'
-const IPV4 = { name: NAME, type: 'A', ttlSeconds: 30, addresses: ['10.1.0.101', '10.1.0.102'] } satisfies AddressSet
-const IPV6 = { name: NAME, type: 'AAAA', ttlSeconds: 30, addresses: ['2001:db8::101'] } satisfies AddressSet
-
-let directory: string
-let server: NameServer
-let access: ZoneAccess
+const directory = temporaryDirectory('names')
 const resolver = new Resolver()
+let server: NameServer
 beforeAll(() => {
+  fetchNameServers()
   enterOwnNetworkNamespace()
   execFileSync('ip', ['link', 'set', 'lo', 'up'])
   resolver.setServers([ADDRESS])
 })
-beforeEach(() => void (directory = mkdtempSync(join(tmpdir(), 'dpr-names-'))))
-afterEach(async () => {
-  await server.stop()
-  rmSync(directory, { recursive: true })
-})
 
-async function start(kind: (typeof NAME_SERVERS)[number]): Promise<void> {
-  server = await startNameServer(kind, { directory, address: ADDRESS, network: '127.0.0.0/8' })
+async function start(kind: (typeof NAME_SERVERS)[number], place: string, edit?: (config: string) => string) {
+  const where = { directory: join(directory, `${kind}-${place}`), address: ADDRESS, network: '127.0.0.0/8' }
+  server = await startNameServer(kind, where, edit)
   chmodSync(server.keyFile, 0o600)
-  access = { address: ADDRESS, port: 53, zone: 'example.org', key: readTsigKeyFile(server.keyFile) }
 }
 
-const serial = async (): Promise<number> => (await resolver.resolveSoa('example.org')).serial
+const open = (records: string[], changes: Partial<NamesSettings> = {}) =>
+  openProvider({ server: ADDRESS, zone: 'example.org', records, ttlSeconds: 90, keyFile: server.keyFile, ...changes })
+
+function keyFile(name: string, secret: Uint8Array): string {
+  const path = join(directory, 'other.key')
+  const text = `key ${name} { algorithm hmac-sha256; secret "${Buffer.from(secret).toString('base64')}"; };`
+  writeFileSync(path, text, { mode: 0o600 })
+  return path
+}
+
+/** Lets the key change every name in the zone, and allows large RRsets. */
+const forAllNames = (config: string): string =>
+  config
+    .replace('type primary;', '$& max-records-per-type 0;')
+    .replace('name www.example.org', 'zonesub')
+    .replaceAll(/^ *update-owner.*\n/gmu, '')
 
 describe.each(NAME_SERVERS)('%s', (kind) => {
-  it('stores the requested addresses, and gets no update while they match', async () => {
-    await start(kind)
-    await checkZone(access)
-    expect(await serial()).toBe(1)
-    const before: string[] = []
-    expect(await putAddresses(access, [IPV4, IPV6])).toEqual([
-      { set: IPV4, before },
-      { set: IPV6, before },
-    ])
-    expect(
-      (await resolver.resolve4(NAME, { ttl: true })).toSorted((a, b) => a.address.localeCompare(b.address)),
-    ).toEqual(IPV4.addresses.map((address) => ({ address, ttl: 30 })))
-    expect(await resolver.resolve6(NAME)).toEqual(IPV6.addresses)
+  beforeAll(() => start(kind, 'all', forAllNames))
+  afterAll(() => server.stop())
 
-    const changed = await serial()
-    expect(await putAddresses(access, [IPV4, IPV6])).toEqual([])
-    expect(await serial()).toBe(changed)
-
-    const less = { ...IPV4, addresses: ['10.1.0.102'] }
-    expect(await putAddresses(access, [less, IPV6])).toEqual([{ set: less, before: expect.any(Array) as string[] }])
-    expect(await resolver.resolve4(NAME)).toEqual(['10.1.0.102'])
-    expect(await resolver.resolve6(NAME)).toEqual(IPV6.addresses)
-    expect(await resolver.resolveTxt(NAME)).toEqual([["an operator's"]])
-    expect(await resolver.resolve4('mail.example.org')).toEqual(['10.1.0.25'])
-    await expect(putAddresses(access, [{ ...less, ttlSeconds: 60 }])).resolves.toHaveLength(1)
-  })
+  dnsProviderSuite(() => ({
+    open: (records, ttlSeconds = 90) => open(records, { ttlSeconds }),
+    lookUp: async (name, type) => ((await resolver.resolve(name, type)) as string[]).flat(),
+    version: async () => (await resolver.resolveSoa('example.org')).serial,
+  }))
 
   it('rejects a wrong secret, key name or zone, and the error is reported', async () => {
-    await start(kind)
-    const { key } = access
-    const failure = (changes: Partial<ZoneAccess>) =>
-      putAddresses({ ...access, ...changes }, [IPV4]).then(
-        () => 'none',
-        (error: unknown) => String(error),
-      )
-    expect(await failure({ key: { ...key, secret: Buffer.from('another') } })).toMatch(
+    const failure = async (changes: Partial<NamesSettings>) =>
+      (await open([named('www')], changes)).check(NEVER).then(() => 'none', String)
+    const { secret } = readTsigKeyFile(server.keyFile)
+    expect(await failure({ keyFile: keyFile('dpr', Buffer.from('another')) })).toMatch(
       /a different secret|refused|does not allow the key/u,
     )
-    expect(await failure({ key: { ...key, name: 'another' } })).toMatch(/the (?:TSIG )?key another|refused/u)
+    expect(await failure({ keyFile: keyFile('another', secret) })).toMatch(/the (?:TSIG )?key another|refused/u)
     expect(await failure({ zone: 'example.com' })).toMatch(/not authoritative for zone example.com|refused/u)
-    await expect(resolver.resolve4(NAME)).rejects.toThrow(/ENODATA/u)
   })
+})
+
+it.each(['BIND', 'Knot'] as const)(
+  "with the manual's policy for %s, the key changes only its own name",
+  async (kind) => {
+    await start(kind, 'www')
+    onTestFinished(() => server.stop())
+    await (await open([named('www')])).check(NEVER)
+    await setAddresses(await open([named('www')]), ['10.1.0.1'])
+    await expect((await open([named('mail')])).check(NEVER)).rejects.toThrow(/refused|does not allow the key/u)
+  },
+)
+
+it("BIND's dnssec-policy causes no failure, although it serves changes late", async () => {
+  await start('BIND', 'signed', (config) => config.replace('type primary;', '$& dnssec-policy default;'))
+  onTestFinished(() => server.stop())
+  const provider = await open([named('www')])
+  const trySetting = (address: string) =>
+    setAddresses(provider, [address]).then(
+      () => 'done',
+      (error: unknown) => (error instanceof RecordConflict ? 'conflict' : String(error)),
+    )
+  for (let last = 1; last <= 20; last++) {
+    const result = await eventually(
+      'a change',
+      () => trySetting(`10.1.0.${last}`),
+      (text) => text !== 'conflict',
+    )
+    expect(result).toBe('done')
+  }
+})
+
+it('an unsigned response is not believed', async () => {
+  const forger = createServer((socket) => {
+    socket.on('error', () => undefined)
+    socket.on('data', (bytes: Buffer) => {
+      const answers = [{ name: named('www'), type: 'A' as const, ttl: 90, data: '10.1.0.1' }]
+      socket.write(streamEncode({ type: 'response', id: streamDecode(bytes).id, flags: AUTHORITATIVE_ANSWER, answers }))
+    })
+  })
+  await once(forger.listen(5_353, ADDRESS), 'listening')
+  onTestFinished(() => void forger.close())
+  const settings = { zone: 'example.org', records: [named('www')], ttlSeconds: 90 }
+  const provider = await openProvider({
+    ...settings,
+    server: `${ADDRESS}:5353`,
+    keyFile: keyFile('dpr', Buffer.from('a')),
+  })
+  await expect(provider.read(NEVER)).rejects.toThrow('answered a query without a valid TSIG signature')
 })

@@ -1,5 +1,5 @@
 /**
- * Starts Debian 13's DNS servers with the commands and configuration from docs/dns-failover.md. System paths are
+ * Starts Debian 13's DNS servers with the commands and configuration from docs/dns-providers.md. System paths are
  * replaced by a test directory.
  */
 import { execFileSync, spawn, type ChildProcess } from 'node:child_process'
@@ -8,19 +8,19 @@ import { closeSync, mkdirSync, openSync, readdirSync, readFileSync, writeFileSyn
 import { homedir } from 'node:os'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
+import { ZONE_RECORDS } from '../compliance/dns-provider-suite.ts'
 import { eventually } from '../patience.ts'
 
 const HERE = import.meta.dirname
 const ROOT = join(homedir(), '.cache/dpr/debian/name-servers-trixie')
 const PACKAGES = 'bind9,knot,pdns-server,pdns-backend-sqlite3'
-const PAGE = readFileSync(join(HERE, '../../docs/dns-failover.md'), 'utf8')
+const PAGE = readFileSync(join(HERE, '../../docs/dns-providers.md'), 'utf8')
 const ZONE = `$ORIGIN example.org.
 $TTL 3600
 @ SOA ns1 hostmaster 1 3600 900 604800 300
 @ NS ns1
 ns1 A 10.1.0.53
-www TXT "an operator's"
-mail A 10.1.0.25
+${ZONE_RECORDS.map((fields) => fields.join(' ')).join('\n')}
 `
 /** Network of the hosts on the page, and of the name server there. */
 const PAGE_NETWORK = '10.1.0.0/24'
@@ -42,7 +42,7 @@ function sectionOf(kind: Kind): { commands: string; config: string } {
   const [section = ''] = new RegExp(`^\\*\\*${kind}[^]*?(?=^\\*\\*|^## )`, 'mu').exec(PAGE) ?? []
   const [, commands, config] = /^```sh\n([^]*?)^```$[^]*?^```\n([^]*?)^```$/mu.exec(section) ?? []
   if (commands === undefined || config === undefined)
-    throw new Error(`docs/dns-failover.md does not say how to set up ${kind}`)
+    throw new Error(`docs/dns-providers.md does not say how to set up ${kind}`)
   return { commands, config }
 }
 
@@ -109,9 +109,17 @@ local-address=${address}
   }),
 }
 
-/** Starts a name server with the zone `example.org`. */
-export async function startNameServer(kind: Kind, place: Place): Promise<NameServer> {
+export function fetchNameServers(): void {
   execFileSync('sh', [join(HERE, '..', 'fetch-debian.sh'), ROOT, PACKAGES], { stdio: 'inherit' })
+}
+
+/** Starts a name server with the zone `example.org`. @param edit changes the manual's configuration */
+export async function startNameServer(
+  kind: Kind,
+  place: Place,
+  edit = (config: string) => config,
+): Promise<NameServer> {
+  fetchNameServers()
   const { directory, address, network, into = [] } = place
   const path = (name: string) => join(directory, name)
   const here = (text: string) =>
@@ -119,7 +127,7 @@ export async function startNameServer(kind: Kind, place: Place): Promise<NameSer
   const { commands, config } = sectionOf(kind)
   const { daemon, file, text } = REST[kind](place)
   mkdirSync(directory, { recursive: true })
-  writeFileSync(path(file), text + here(config))
+  writeFileSync(path(file), text + edit(here(config)))
   for (const name of ['example.org', 'example.org.zone']) writeFileSync(path(name), ZONE)
   const pdnsutil = program('usr/bin/pdnsutil', [`--config-dir=${directory}`])
   if (kind === 'PowerDNS') {

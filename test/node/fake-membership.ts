@@ -155,6 +155,11 @@ export class FakeMembership implements Membership {
   async observeAddress(id: string): Promise<ObservedAddress | undefined> {
     return this.sights.get(id)
   }
+  /** The id that authenticates at each endpoint. */
+  readonly endpoints = new Map<string, string>()
+  async identify(endpoint: string): Promise<string | undefined> {
+    return this.endpoints.get(endpoint)
+  }
   counters(): ReturnType<Membership['counters']> {
     throw new Error('no test asks for them')
   }

@@ -5,6 +5,7 @@ import { Command, Flags } from '@oclif/core'
 import type { DrainJson, StopJson } from '../../../node/api/control-api.ts'
 import { controlGet, controlPost } from '../../../node/api/control-client.ts'
 import { NodeError, errnoOf } from '../../../node/errors.ts'
+import { dnsWaitOn, waitForDns } from '../../dns-wait.ts'
 import { milliseconds } from '../../quantities.ts'
 import { socketFlags } from '../../socket-flags.ts'
 import { drainText, progressOn } from './drain.ts'
@@ -23,11 +24,21 @@ export default class NodeStop extends Command {
   static override examples = [
     '<%= config.bin %> node stop',
     '<%= config.bin %> node stop --timeout 5min',
+    '<%= config.bin %> node stop --wait-for-dns',
     '<%= config.bin %> node stop --no-drain',
   ]
   static override flags = {
     timeout: Flags.string({ summary: 'how long to wait for connections, such as 30s or 5min', helpValue: 'TIME' }),
     'no-drain': Flags.boolean({ summary: 'do not wait for connections', exclusive: ['timeout'] }),
+    'wait-for-dns': Flags.boolean({
+      summary: "first wait until DNS failover has removed this node's IPs and their TTL has passed",
+      exclusive: ['no-drain'],
+    }),
+    'dns-ttl': Flags.string({
+      summary: "TTL to wait for; default: the record's TTL, or 60s with a hook",
+      helpValue: 'TIME',
+      dependsOn: ['wait-for-dns'],
+    }),
     ...socketFlags,
   }
 
@@ -39,6 +50,11 @@ export default class NodeStop extends Command {
     const params = drainParameters(flags['no-drain'], flags.timeout)
     const { answerUnlessGone } = await import('../../../node/daemon/stopped-host.ts')
     const { isInstanceAlive } = await import('../../../node/daemon/single-instance.ts')
+    if (flags['wait-for-dns']) {
+      const ttlMs = flags['dns-ttl'] === undefined ? undefined : milliseconds('dns-ttl', flags['dns-ttl'])
+      const say = flags.json ? () => undefined : (text: string) => this.log(text)
+      await answerUnlessGone(() => waitForDns(dnsWaitOn(socket), ttlMs, say))
+    }
     const ask = () => answerUnlessGone(() => controlPost<StopJson>(socket, '/v1/stop', params))
     // It is not an error if no daemon is running.
     let asked = await ask()

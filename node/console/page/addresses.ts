@@ -2,6 +2,7 @@
 import { h } from 'preact'
 import type { AddressJson, ClusterHostJson, ClusterJson, MergedEventJson } from '../../api/control-api.ts'
 import { announcing } from '../../hosts/announcing.ts'
+import { dnsFacts } from '../../hosts/dns.ts'
 import { hasRequests, SERVICE_COLUMNS } from '../../hosts/requests.ts'
 import { isGone, serviceState } from '../../hosts/states.ts'
 import { duration } from '../../format.ts'
@@ -37,6 +38,15 @@ export function Addresses({ cluster }: { cluster: ClusterJson }): View {
       { title: 'Reason', cell: ({ why }) => why },
     ],
   })
+}
+
+/** Shows what the DNS records hold and which node updates them. */
+export function DnsRecords({ cluster }: { cluster: ClusterJson }): View | null {
+  const facts = dnsFacts(cluster).map(({ subject, text, tone }) => {
+    const badge = tone !== 'good' && h(Badge, { tone }, tone === 'bad' ? 'failing' : 'warning')
+    return [`DNS ${subject}`, h('span', null, badge, ` ${text}`)] as const
+  })
+  return facts.length === 0 ? null : h(Facts, { facts })
 }
 
 function VipOwner({ one }: { one: AddressJson }): View {

@@ -8,7 +8,7 @@ import { meanCount } from '../../hosts/requests.ts'
 import { HOST_STATES } from '../../hosts/states.ts'
 import { problems } from '../../hosts/problems.ts'
 import { shortCount, duration } from '../../format.ts'
-import { AddressPage, Addresses, ServicePage, ServicesPage } from './addresses.ts'
+import { AddressPage, Addresses, DnsRecords, ServicePage, ServicesPage } from './addresses.ts'
 import { Connection, type ConnectionState } from './connection.ts'
 import { EventsPage, Timeline } from './events.ts'
 import { FlowsPage } from './flows.ts'
@@ -163,7 +163,13 @@ function Overview({ cluster, events, connection }: OverviewProps): View {
     h(
       'div',
       { class: 'columns' },
-      h('section', { class: 'card' }, h('h2', null, 'Addresses'), h(Addresses, { cluster })),
+      h(
+        'section',
+        { class: 'card' },
+        h('h2', null, 'Addresses'),
+        h(Addresses, { cluster }),
+        h(DnsRecords, { cluster }),
+      ),
       h('section', { class: 'card' }, h('h2', null, 'Recent events'), h(Timeline, { events, most: 20 })),
       h('section', { class: 'card wide' }, h('h2', null, 'History'), h(History, { connection })),
     ),

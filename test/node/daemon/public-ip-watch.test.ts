@@ -40,7 +40,10 @@ function watchOf(changes: object = {}): { watch: PublicIpWatch; reloader: Reload
   const services = [{ protocol: 'tcp', port: 80 }]
   const config = parseConfig(JSON.stringify({ ...tree, services, stateDirectory, ...changes }), 'c.yaml')
   const reloader = new Reloader(config, () => config, log)
-  return { reloader, watch: new PublicIpWatch({ membership, reloader, book, log, warnings, now: Date.now }) }
+  return {
+    reloader,
+    watch: new PublicIpWatch({ membership, seeds: () => [], reloader, book, log, warnings, now: Date.now }),
+  }
 }
 
 /** Lets these other members live, and see this host at these addresses. */
@@ -77,8 +80,8 @@ test('the first node learns its public IP when the second joins, saves it, and d
   expect(reloader.config.reachedAt).toBe(MOVED)
   others({ h2: PRIVATE, h3: PRIVATE })
   await pass(watch, 300)
-  expect(reloader.config.reachedAt).toBeUndefined()
-  const moves = [`${PUBLIC} instead of ${PRIVATE}`, `${MOVED} instead of ${PUBLIC}`, `${PRIVATE} instead of ${MOVED}`]
+  expect(reloader.config.reachedAt, 'peers in the private network cannot see the public IP').toBe(MOVED)
+  const moves = [`${PUBLIC} instead of ${PRIVATE}`, `${MOVED} instead of ${PUBLIC}`]
   expect(told()).toEqual(moves.map((move) => `reached-at: peers reach this host at ${move}`))
 })
 

@@ -1,7 +1,8 @@
-/** Selection of the addresses to publish in DNS, based on node state. */
+/** The health of service addresses for DNS failover, and the election of the DNS updater. */
 import { describe, expect, it } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
-import { dnsAddresses, type DnsInputAddress } from '../../../node/dns/dns-addresses.ts'
+import { AddressStates } from '../../../node/dns/address-states.ts'
+import { addressHealth, type DnsInputAddress } from '../../../node/dns/dns-addresses.ts'
 import { dnsUpdaterOf } from '../../../node/dns/dns-updater.ts'
 import { memberOf } from '../members.ts'
 import { memoryOf, clusterStateOf } from '../cluster-states.ts'
@@ -20,68 +21,53 @@ const host = (name: string, address: string, rest: Partial<Member> = {}, record:
 const h1 = host('h1', P1, { self: true })
 const h2 = host('h2', P2)
 
-function named(
-  members: readonly Member[],
-  { before = [] as string[], returning = [] as string[], announced = [P1], nowMs = NOW_MS } = {},
-  memory = memoryOf({ leases: { isReturning: ({ record }) => returning.includes(record.name) } }),
-) {
-  return dnsAddresses(clusterStateOf({ members, announced: new Set(announced), nowMs }, memory), new Set(before))
+function healthOf(members: readonly Member[], { returning = '', nowMs = NOW_MS } = {}, memory?: Memory) {
+  const kept = memory ?? memoryOf({ leases: { isReturning: ({ record }) => record.name === returning } })
+  return addressHealth(clusterStateOf({ members, nowMs }, kept)).find(({ address }) => address === P3)?.health
 }
 
 describe('a floating VIP', () => {
-  it.each<[string, Member, string[]]>([
-    ['alive', host('h3', P3), [P1, P2, P3]],
-    ['suspect', host('h3', P3, { status: 'suspect' }), [P1, P2, P3]],
-    ['dead', host('h3', P3, { status: 'dead', deadReason: 'silent' }), [P1, P2]],
-    ['gone', host('h3', P3, { status: 'left' }), [P1, P2]],
-    ['alive but does not announce it', host('h3', P3, {}, { announces: [] }), [P1, P2]],
-    [
-      'unhealthy but still announces it',
-      host('h3', P3, {}, { services: [{ protocol: 'tcp', port: 80, health: 'refused' }] }),
-      [P1, P2, P3],
-    ],
+  const ELSEWHERE = { attachments: [{ segment: 'lan-b', address: '10.2.0.3', mac: '02:00:00:00:00:03', mtu: 1_500 }] }
+  const DEAD: Partial<Member> = { status: 'dead', deadReason: 'silent' }
+  const REFUSED = { services: [{ protocol: 'tcp' as const, port: 80, health: 'refused' as const }] }
+
+  it.each<[string, Member, string]>([
+    ['alive', host('h3', P3), 'up'],
+    ['suspect', host('h3', P3, { status: 'suspect' }), 'up'],
+    ['unhealthy but still announces it', host('h3', P3, {}, REFUSED), 'up'],
+    ['unresponsive, on a segment without a successor', host('h3', P3, SILENT, ELSEWHERE), 'lost'],
+    ['dead, on a segment without a successor', host('h3', P3, DEAD, ELSEWHERE), 'lost'],
+    ['gone, from a segment without a successor', host('h3', P3, { status: 'left' }, ELSEWHERE), 'down'],
+    ['alive but does not announce it', host('h3', P3, {}, { ...ELSEWHERE, announces: [] }), 'down'],
   ])('whose owner is %s', (_name, h3, expected) => {
-    expect(named([h1, h2, h3])).toEqual(expected)
+    const memory = memoryOf()
+    healthOf([h1, h2, h3], {}, memory)
+    expect(healthOf([h1, h2, h3], { nowMs: NOW_MS + 500 }, memory)).toBe(expected)
   })
 
-  it('is published again once a peer announces it', () => {
-    const dead = host('h3', P3, { status: 'dead', deadReason: 'silent' })
+  it('keeps working during a failover, for a limited time', () => {
+    const memory = memoryOf()
+    const at = (ms: number, status: Partial<Member>, peer = h2) =>
+      healthOf([h1, peer, host('h3', P3, status)], { nowMs: NOW_MS + ms }, memory)
+    expect([at(0, SILENT), at(400, DEAD), at(800, DEAD), at(900, DEAD)]).toEqual([
+      'changing',
+      'changing',
+      'changing',
+      'lost',
+    ])
     const heir = host('h2', P2, {}, { announces: [P2, P3].map((address) => ({ address, epoch: 2 })) })
-    expect(named([h1, heir, dead])).toEqual([P1, P2, P3])
+    expect(at(1_000, DEAD, heir)).toBe('up')
   })
 
-  it('stays published during a failover if there is a candidate', () => {
-    const before = [P1, P2, P3]
-    const elsewhere = [{ segment: 'lan-b', address: '10.2.0.3', mac: '02:00:00:00:00:03', mtu: 1_500 }]
-    const namedAt = (nowMs: number, memory: Memory, status: Partial<Member>, record: Partial<MemberRecord> = {}) =>
-      named([h1, h2, host('h3', P3, status, record)], { before, nowMs }, memory)
-    const dead: Partial<Member> = { status: 'dead', deadReason: 'silent' }
-    const near = memoryOf()
-    expect(namedAt(NOW_MS, near, SILENT)).toEqual(before)
-    expect(namedAt(NOW_MS + 400, near, dead)).toEqual(before)
-    expect(namedAt(NOW_MS + 800, near, dead)).toEqual(before)
-    expect(namedAt(NOW_MS + 900, near, dead)).toEqual([P1, P2])
-    const far = memoryOf()
-    expect(namedAt(NOW_MS - 100, far, SILENT, { attachments: elsewhere })).toEqual(before)
-    expect(namedAt(NOW_MS, far, SILENT, { attachments: elsewhere })).toEqual([P1, P2])
-  })
-
-  it('stays published during a restart, but is not published before its node first serves', () => {
+  it('stays in DNS during a restart, but is not added before its node first serves', () => {
     const starting = host('h3', P3, {}, { announces: [], draining: true, restartLeaseMs: 10_000 })
-    expect(named([h1, h2, starting], { before: [P1, P2, P3], returning: ['h3'] })).toEqual([P1, P2, P3])
-    expect(named([h1, h2, starting], { before: [P1, P2], returning: ['h3'] })).toEqual([P1, P2])
-  })
-
-  it('is published with all others if no VIP is announced', () => {
-    const lost = host('h2', P2, { status: 'dead', deadReason: 'silent' })
-    expect(named([h1, lost], { announced: [] })).toEqual([P1, P2])
-    expect(named([h1, lost])).toEqual([P1])
-  })
-
-  it('is compared only with addresses of the same family', () => {
-    const v6 = '2001:db8::102'
-    const lost = host('h2', P2, { status: 'dead', deadReason: 'silent' }, { homes: [P2, v6], accepts: [P1, P2, v6] })
-    expect(named([h1, lost])).toEqual([P1, v6])
+    const stateAfter = (before: readonly Member[]) => {
+      const memory = memoryOf({ leases: { isReturning: ({ record }) => record.restartLeaseMs > 0 } })
+      const states = new AddressStates()
+      for (const members of [before, [h1, h2, starting]]) states.update(clusterStateOf({ members }, memory))
+      return states.addresses.get(P3)!.state
+    }
+    expect([stateAfter([h1, h2, host('h3', P3)]), stateAfter([h1, h2])]).toEqual(['changing', 'down'])
   })
 })
 
@@ -94,25 +80,19 @@ describe('a node IP', () => {
     gone: undefined,
     sinceMs: 0,
   })
-  const fixed = (h3: Member) => {
-    const members = [h1, h2, h3]
-    return dnsAddresses({ ...clusterStateOf({ members, nowMs: NOW_MS }), addresses: members.map(row) }, new Set([P3]))
-  }
 
-  it.each<[string, Member, boolean]>([
-    ['serves', host('h3', P3), true],
-    ['is suspect', host('h3', P3, { ...SILENT, statusSinceMs: NOW_MS - 700 }), true],
-    ['has been suspected by several peers for a while', host('h3', P3, SILENT), false],
-    ['has been suspected by one peer for a while', host('h3', P3, { ...SILENT, accusers: 1 }), true],
-    ['is dead', host('h3', P3, { status: 'dead', deadReason: 'silent' }), false],
-    ['drains', host('h3', P3, {}, { draining: true }), false],
-    [
-      'has an unhealthy server',
-      host('h3', P3, {}, { services: [{ protocol: 'tcp', port: 80, health: 'failing' }] }),
-      false,
-    ],
-  ])('whose node %s', (_name, h3, isNamed) => {
-    expect(fixed(h3)).toEqual(isNamed ? [P1, P2, P3] : [P1, P2])
+  it.each<[string, Member, string]>([
+    ['serves', host('h3', P3), 'up'],
+    ['is suspect', host('h3', P3, { ...SILENT, statusSinceMs: NOW_MS - 700 }), 'up'],
+    ['has been suspected by several peers for a while', host('h3', P3, SILENT), 'lost'],
+    ['has been suspected by one peer for a while', host('h3', P3, { ...SILENT, accusers: 1 }), 'up'],
+    ['is dead', host('h3', P3, { status: 'dead', deadReason: 'silent' }), 'lost'],
+    ['drains', host('h3', P3, {}, { draining: true }), 'down'],
+    ['is unhealthy', host('h3', P3, {}, { services: [{ protocol: 'tcp', port: 80, health: 'failing' }] }), 'down'],
+  ])('whose node %s', (_name, h3, expected) => {
+    const members = [h1, h2, h3]
+    const input = { ...clusterStateOf({ members, nowMs: NOW_MS }), addresses: members.map(row) }
+    expect(addressHealth(input)[2]).toMatchObject({ address: P3, health: expected })
   })
 })
 

@@ -5,6 +5,7 @@ import { beforeEach, describe, expect, test } from 'vitest'
 import { parseConfig } from '../../../node/config/config.ts'
 import {
   agreedAddress,
+  agreedPublicAddress,
   serveObservedAddresses,
   queryObservedAddresses,
   keepReach,
@@ -41,6 +42,19 @@ describe('agreement on the observed address', () => {
     ['one peer has reached the private address', 2, [at(PUBLIC), at(PRIVATE)], undefined],
     ['all peers have reached the private address', 2, [at(PRIVATE), at(PRIVATE)], PRIVATE],
   ])('%s', (_, asked, sightings, agreed) => expect(agreedAddress(sightings, asked)).toBe(agreed))
+
+  test.each([
+    ['two peers have reached the public IP', [at(PUBLIC), at(PUBLIC), at(PRIVATE)], [], PUBLIC],
+    ['only a seed has reached the public IP', [at(PUBLIC), at(PRIVATE)], ['0'], PUBLIC],
+    ['only a peer that is no seed has reached it', [at(PUBLIC), at(PRIVATE)], ['1'], undefined],
+    ['a seed sees an outbound-only NAT gateway', [at(GATEWAY, false), at(PRIVATE)], ['0'], undefined],
+    ['another peer contradicts the seed', [at(PUBLIC), at(GATEWAY), at(PRIVATE)], ['0'], undefined],
+    ['another peer outside cannot confirm the seed', [at(PUBLIC), at(PUBLIC, false)], ['0'], undefined],
+    ['no peer sees a public IP', [at(PRIVATE), at(PRIVATE)], [], PRIVATE],
+  ])('in a private network, %s', (_, sightings, seeds, agreed) => {
+    const byId = new Map(sightings.map((one, i) => [String(i), one]))
+    expect(agreedPublicAddress(byId, byId.size, PRIVATE, new Set(seeds))).toBe(agreed)
+  })
 
   test('failed and invalid responses are ignored', async () => {
     const membership = new FakeMembership(

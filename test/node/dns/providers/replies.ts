@@ -1,7 +1,7 @@
 /** Builds TSIG-signed responses (RFC 8945, section 5.3) byte by byte. */
 import { createHmac } from 'node:crypto'
 import { AUTHORITATIVE_ANSWER, encode, type Answer } from 'dns-packet'
-import type { Signed, TsigKey } from '../../../node/dns/dns-messages.ts'
+import type { Signed, TsigKey } from '../../../../node/dns/providers/dns-messages.ts'
 
 export const KEY: TsigKey = { name: 'dpr', algorithm: 'hmac-sha256', secret: Buffer.from('a secret') }
 

@@ -8,9 +8,9 @@
  *     };                                     secret: …
  */
 import { parse } from 'yaml'
-import { NodeError } from '../errors.ts'
-import { readKeyFile, type KeyFile } from '../files/private-file.ts'
-import { escapeInvisible } from '../text.ts'
+import { NodeError } from '../../errors.ts'
+import { readKeyFile, type KeyFile } from '../../files/private-file.ts'
+import { escapeInvisible } from '../../text.ts'
 import { TSIG_ALGORITHMS, type TsigAlgorithm, type TsigKey } from './dns-messages.ts'
 
 const KEY_FILE: KeyFile = {
@@ -58,16 +58,33 @@ export function readTsigKeyFile(path: string): TsigKey {
 type WrittenKey = Partial<Record<'id' | 'algorithm' | 'secret', string>>
 
 function keysIn(text: string): WrittenKey[] {
-  const plain = text.replaceAll(/\/\*[^]*?\*\/|^\s*(?:\/\/|#).*$/gmu, '')
-  const blocks = [...plain.matchAll(/\bkey\s+(?:"([^"]*)"|([^\s"{]+))\s*\{([^}]*)\}/gu)]
-  if (blocks.length > 0) {
-    return blocks.map(([, quoted, bare, body]) => {
-      const value = (word: string) => new RegExp(`\\b${word}\\s+"?([^\\s";]+)`, 'u').exec(body!)?.[1]
-      return definedOnly({ id: quoted ?? bare, algorithm: value('algorithm'), secret: value('secret') })
-    })
-  }
+  const blocks = bindKeys(text)
+  if (blocks.length > 0) return blocks
   const listed = listedKeys(text)
   return Array.isArray(listed) ? listed.map(writtenKey) : []
+}
+
+/** Comments, quoted strings, punctuation and words of BIND's configuration syntax. A quoted string may span lines. */
+const BIND_TOKEN = /\/\*[^]*?\*\/|(?:\/\/|#).*|"([^"]*)"|([{};]|[^\s{};"#]+)/gu
+
+function bindKeys(text: string): WrittenKey[] {
+  const tokens = [...text.matchAll(BIND_TOKEN)].flatMap(([, quoted, word]) => quoted ?? word ?? [])
+  return tokens.flatMap((token, at) => {
+    if (token.toLowerCase() !== 'key' || tokens[at + 2] !== '{') return []
+    const body = tokens.slice(at + 3, tokens.indexOf('}', at))
+    // BIND ignores white space in a secret.
+    const valueOf = (word: string): string | undefined => {
+      const start = body.findIndex((one, i) => one.toLowerCase() === word && (i === 0 || body[i - 1] === ';'))
+      const end = body.indexOf(';', start)
+      return start < 0
+        ? undefined
+        : body
+            .slice(start + 1, end < 0 ? undefined : end)
+            .join('')
+            .replaceAll(/\s/gu, '')
+    }
+    return [definedOnly({ id: tokens[at + 1], algorithm: valueOf('algorithm'), secret: valueOf('secret') })]
+  })
 }
 
 /** Returns the `key` list of a Knot configuration. */

@@ -2,8 +2,8 @@
 import { chmodSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
-import { readTsigKeyFile } from '../../../node/dns/tsig-key.ts'
-import { temporaryDirectory } from '../../temporary.ts'
+import { readTsigKeyFile } from '../../../../node/dns/providers/tsig-key.ts'
+import { temporaryDirectory } from '../../../temporary.ts'
 
 const directory = temporaryDirectory('tsig')
 const path = join(directory, 'names.key')
@@ -30,6 +30,9 @@ describe('a key', () => {
       'dpr.example.org',
       'hmac-sha512',
     ],
+    ['with a wrapped secret', BIND.replace(SECRET, SECRET.replace(/.{16}/u, '$&\n\t')), 'dpr', 'hmac-sha256'],
+    ['with a space in the secret', BIND.replace(SECRET, SECRET.replace(/.{16}/u, '$& ')), 'dpr', 'hmac-sha256'],
+    ['with a comment after a value', BIND.replace('256;', '256; # secret from the vault }'), 'dpr', 'hmac-sha256'],
     ['with Windows line endings', BIND.replaceAll('\n', '\r\n'), 'dpr', 'hmac-sha256'],
   ])('%s', (_name, text, name, algorithm) => {
     const key = read(text)

@@ -1,20 +1,30 @@
 /** The DNS wire format. test/integration/dns-updates.test.ts tests it against real name servers. */
 import { decode } from 'dns-packet'
 import { describe, expect, it } from 'vitest'
-import { addressesIn, queryFor, readReply, sign, updateOf } from '../../../node/dns/dns-messages.ts'
+import {
+  addressesIn,
+  queryFor,
+  readReply,
+  replaceSet,
+  requireSet,
+  sign,
+  updateOf,
+} from '../../../../node/dns/providers/dns-messages.ts'
 import { KEY, plainReply, signedReply } from './replies.ts'
 
 const NAME = 'www.example.org'
 const query = sign(queryFor(7, NAME, 'A'), KEY, 1_800_000_000)
 const WWW = '03777777076578616d706c65036f726700'
 
-it('an update deletes the RRset and adds the new records', () => {
+it('an update requires the old RRset, deletes it and adds the new records', () => {
   const set = { name: NAME, type: 'A' as const, ttlSeconds: 30, addresses: ['10.1.0.101'] }
-  expect(updateOf(7, 'example.org', [set]).toString('hex')).toBe(
+  const before = requireSet({ ...set, addresses: ['10.1.0.102'] })
+  expect(updateOf(7, 'example.org', before, replaceSet(set)).toString('hex')).toBe(
     [
-      // The header: id, opcode 5; one zone, nothing required, two changes.
-      '000728000001000000020000',
+      // The header: id, opcode 5; one zone, one prerequisite, two changes.
+      '000728000001000100020000',
       '076578616d706c65036f72670000060001',
+      `${WWW}000100010000000000040a010066`,
       `${WWW}000100ff000000000000`,
       `${WWW}000100010000001e00040a010065`,
     ].join(''),

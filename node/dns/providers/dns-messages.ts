@@ -1,11 +1,14 @@
 /**
  * Builds and parses DNS queries (RFC 1035) and dynamic updates (RFC 2136) for address records, signed with TSIG (RFC
- * 8945). Pure: the time and the message id are arguments. The dns-packet package encodes the records; this file adds
- * RRset deletion and TSIG, which the package lacks.
+ * 8945). Pure: the time and the message id are arguments. The dns-packet package handles queries and responses; this file adds
+ * updates and TSIG, which the package lacks.
  */
 import { createHmac, timingSafeEqual } from 'node:crypto'
 import { AUTHORITATIVE_ANSWER, decode, encode, type Answer, type DecodedPacket } from 'dns-packet'
-import { canonicalIp, parseIp } from '../config/ip.ts'
+import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
+import { parseIpv6 } from '../../../datapath/packet/ip-text.ts'
+import { canonicalIp, parseIp } from '../../config/ip.ts'
+import type { AddressSet, AddressType } from '../provider.ts'
 
 /** Hash function for each TSIG algorithm name (RFC 8945, section 6). MD5, GSS and truncated MACs are not supported. */
 export const TSIG_ALGORITHMS = {
@@ -24,23 +27,16 @@ export interface TsigKey {
   secret: Uint8Array
 }
 
-export type AddressType = 'A' | 'AAAA'
-
-/** An A or AAAA RRset: all addresses of one type for a name. */
-export interface AddressSet {
-  name: string
-  type: AddressType
-  ttlSeconds: number
-  /** Addresses in canonical notation. */
-  addresses: readonly string[]
-}
-
 const OPCODE_UPDATE = 5 << 11
-const TYPE_NUMBERS: Readonly<Record<AddressType, number>> = { A: 1, AAAA: 28 }
+const TYPE_NUMBERS = { A: 1, CNAME: 5, AAAA: 28, ANY: 255 } as const
+const CLASS_IN = 1
+const CLASS_NONE = 254
 const TYPE_TSIG = 250
 const CLASS_ANY = 255
 const HEADER_BYTES = 12
-/** Offset of ARCOUNT in the header. */
+/** Offsets of the record counts in the header: prerequisites, updates and additional records. */
+const PRCOUNT_AT = 6
+const UPCOUNT_AT = 8
 const ARCOUNT_AT = 10
 /** Permitted clock skew in seconds, as recommended by RFC 8945, section 10. */
 const FUDGE_SECONDS = 300
@@ -49,34 +45,49 @@ export function queryFor(id: number, name: string, type: AddressType | 'SOA'): B
   return encode({ type: 'query', id, flags: 0, questions: [{ name, type }] })
 }
 
-/** Builds an update that atomically replaces these RRsets (RFC 2136, sections 2.5.2 and 2.5.1). */
-export function updateOf(id: number, zone: string, sets: readonly AddressSet[]): Buffer {
-  const changes = sets.flatMap(({ name, type, ttlSeconds, addresses }) => [
-    deletionOf(name, type),
-    ...addresses.map((data): Answer => ({ name, type, ttl: ttlSeconds, class: 'IN', data })),
-  ])
-  // An update carries the zone in the question section and the changes in the authority section.
-  return encode({
-    type: 'query',
-    id,
-    flags: OPCODE_UPDATE,
-    questions: [{ name: zone, type: 'SOA' }],
-    authorities: changes,
-  })
+/** Builds an update from encoded records. The server applies the changes only if all prerequisites hold. */
+export function updateOf(
+  id: number,
+  zone: string,
+  prerequisites: readonly Buffer[],
+  changes: readonly Buffer[],
+): Buffer {
+  const header = encode({ type: 'query', id, flags: OPCODE_UPDATE, questions: [{ name: zone, type: 'SOA' }] })
+  header.writeUInt16BE(prerequisites.length, PRCOUNT_AT)
+  header.writeUInt16BE(changes.length, UPCOUNT_AT)
+  return Buffer.concat([header, ...prerequisites, ...changes])
 }
 
-/**
- * Builds the empty record that deletes an RRset. dns-packet encodes empty data only for unknown types, so the type is
- * given by number.
- */
-function deletionOf(name: string, type: AddressType): Answer {
-  return {
-    name,
-    type: `UNKNOWN_${TYPE_NUMBERS[type]}`,
-    class: 'ANY',
-    ttl: 0,
-    data: Buffer.alloc(0),
-  } as unknown as Answer
+/** Prerequisite: the RRset has exactly these addresses, or does not exist (RFC 2136, sections 2.4.2 and 2.4.3). */
+export function requireSet({ name, type, addresses }: AddressSet): Buffer[] {
+  if (addresses.length === 0) return [requireNo(name, type)]
+  return addresses.map((address) => recordOf(name, type, CLASS_IN, 0, address))
+}
+
+export function requireNo(name: string, type: AddressType | 'CNAME'): Buffer {
+  return recordOf(name, type, CLASS_NONE)
+}
+
+/** Prerequisite: the name has records of its own. Unlike a query, it ignores wildcards (section 2.4.4). */
+export function requireName(name: string): Buffer {
+  return recordOf(name, 'ANY', CLASS_ANY)
+}
+
+/** Change: replace an RRset (sections 2.5.2 and 2.5.1). */
+export function replaceSet({ name, type, ttlSeconds, addresses }: AddressSet): Buffer[] {
+  const added = addresses.map((address) => recordOf(name, type, CLASS_IN, ttlSeconds, address))
+  return [recordOf(name, type, CLASS_ANY), ...added]
+}
+
+/** Change: delete one address, if the name has it (section 2.5.4). */
+export function deleteAddress(name: string, type: AddressType, address: string): Buffer {
+  return recordOf(name, type, CLASS_NONE, 0, address)
+}
+
+function recordOf(name: string, type: keyof typeof TYPE_NUMBERS, dnsClass: number, ttl = 0, address?: string): Buffer {
+  const data = address === undefined ? Buffer.alloc(0) : (parseIpv6(address) ?? uint32(parseIpv4(address)))
+  const fields = [uint16(TYPE_NUMBERS[type]), uint16(dnsClass), uint32(ttl), uint16(data.length)]
+  return Buffer.concat([wireName(name), ...fields, data])
 }
 
 // -- TSIG ------------------------------------------------------------------------------------------------------------

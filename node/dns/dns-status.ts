@@ -1,0 +1,67 @@
+/** Describes DNS failover for `dpr status`, from the member records. Pure. */
+import type { Member } from '../../gossip/types.ts'
+import type { DnsJson } from '../api/control-api.ts'
+import { someOf } from '../format.ts'
+import type { TrackedAddress } from './address-states.ts'
+import type { DnsInput } from './dns-addresses.ts'
+import { dnsUpdaterOf } from './dns-updater.ts'
+
+/** An address problem is reported after this time, because verification and learning a public IP take a few seconds. */
+const REPORT_AFTER_MS = 15_000
+
+/** Returns one entry per DNS update task in the cluster, including the tasks of unreachable nodes. */
+export function dnsJson(clusterState: Pick<DnsInput, 'members' | 'nowMs' | 'config'>): DnsJson[] {
+  const tasks = clusterState.members.flatMap(({ status, record }) => (status === 'left' ? [] : (record.names ?? [])))
+  return [...Map.groupBy(tasks, ({ task }) => task)].map(([task, advertised]) => {
+    const updater = dnsUpdaterOf(task, clusterState)
+    const { works = false, holds } = updater?.record.names?.find((one) => one.task === task) ?? {}
+    const { provider = task === 'hook' ? 'hook' : 'rfc2136', record = null } =
+      advertised.find((one) => one.provider !== undefined) ?? {}
+    return {
+      provider,
+      record,
+      updater: updater?.record.name ?? null,
+      works,
+      addresses: holds === undefined ? null : [...holds.addresses],
+      count: holds?.count ?? null,
+      ttlSeconds: holds?.ttlSeconds || null,
+      pending: holds?.pending ?? false,
+    }
+  })
+}
+
+/**
+ * Returns warnings about healthy nodes whose addresses are not added to DNS.
+ * @param isUpdater whether to include the addresses of peers
+ */
+export function addressWarnings(addresses: Iterable<TrackedAddress>, isUpdater: boolean, nowMs: number): string[] {
+  const lasting = [...addresses].filter(({ sinceMs, nodes }) => {
+    return nowMs - sinceMs >= REPORT_AFTER_MS && nodes.some(({ self }) => self || isUpdater)
+  })
+  const warning = (isAffected: (one: TrackedAddress) => boolean, text: (list: string, node: Member) => string) => {
+    const affected = lasting.filter(isAffected)
+    const list = someOf(affected.map(({ address, nodes }) => `${address} (${nodes[0]!.record.name})`))
+    return affected.length === 0 ? [] : [text(list, affected[0]!.nodes[0]!)]
+  }
+  const check = ({ record }: Member): string =>
+    `check the node's address and reachedAt, and that peers may connect to TCP port ${record.gossipPort} there`
+  const choose = 'set reachedAt to the public IP, or privateAddress: publish if clients use the private address'
+  return [
+    ...warning(
+      ({ state, privacy }) => state === 'unverified' && privacy !== 'withhold',
+      (list, node) => `not added to DNS, because no peer has reached the node at this address: ${list}; ${check(node)}`,
+    ),
+    ...warning(
+      ({ state }) => state === 'failed',
+      (list, node) => `removed from DNS, because peers do not reach the node at this address: ${list}; ${check(node)}`,
+    ),
+    ...warning(
+      ({ state, privacy }) => state !== 'lost' && privacy === 'withhold',
+      (list) => `withheld from DNS, because the address is private and no public IP is known: ${list}; ${choose}`,
+    ),
+    ...warning(
+      ({ state, privacy }) => state !== 'lost' && privacy === 'auto',
+      (list) => `DNS failover knows only a private address: ${list}; ${choose}`,
+    ),
+  ]
+}
