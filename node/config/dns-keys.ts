@@ -11,8 +11,7 @@ const RECORDS_MAX = 16
 const TTL_SECONDS_MAX = 3_600
 
 export const namesSchema = a.section({
-  provider: key(a.oneOf(['rfc2136', 'cloudflare', 'route53']).optional(), {
-    otherwise: '`rfc2136`',
+  provider: key(a.oneOf(['rfc2136', 'cloudflare', 'route53']).default('rfc2136'), {
     is: '[DNS provider](../dns-providers.md). `rfc2136` sends dynamic updates to your own DNS server',
     reload: true,
   }),

@@ -360,7 +360,7 @@ const recordsInZone: Rule = ({ names }) =>
 /** RFC 2136 needs a server and a zone. The other providers have an API instead of a server. */
 const providerHasItsKeys: Rule = ({ names }) => {
   if (names === undefined) return []
-  const { provider = 'rfc2136' } = names
+  const { provider } = names
   const isServer = provider === 'rfc2136'
   const missing = isServer ? (['server', 'zone'] as const).filter((key) => names[key] === undefined) : []
   const surplus = (isServer ? (['zoneId', 'endpoint'] as const) : (['server'] as const)).filter((key) => names[key])

@@ -212,7 +212,7 @@ export class DnsUpdates {
   #tasksOf({ names, hooks: { names: hook } }: Settings): Task[] {
     const tasks: Task[] = []
     if (names !== undefined) {
-      const advertised = { task: zoneTask(names), provider: names.provider ?? 'rfc2136', record: names.records[0]! }
+      const advertised = { task: zoneTask(names), provider: names.provider, record: names.records[0]! }
       const task: Task = { target: 'server', advertised, isUpdater: false }
       tasks.push(task)
       this.#network.openProvider(names).then(
@@ -284,7 +284,7 @@ function hasTasks({ members }: DnsInput): boolean {
  * from each other even if they reach the name server at different addresses. The other providers find the zone
  * themselves.
  */
-function zoneTask({ provider = 'rfc2136', zone, records }: NamesSettings): string {
+function zoneTask({ provider, zone, records }: NamesSettings): string {
   return createHash('sha256')
     .update(JSON.stringify([provider === 'rfc2136' ? zone : provider, records.toSorted()]))
     .digest('hex')

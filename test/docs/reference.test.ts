@@ -56,8 +56,6 @@ describe('configuration reference', () => {
       'services[].check.type',
       'attachments[].interface',
       // These keys are required within an optional section.
-      'names.server',
-      'names.zone',
       'names.records',
       'names.keyFile',
     ]

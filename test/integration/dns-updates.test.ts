@@ -34,7 +34,15 @@ async function start(kind: (typeof NAME_SERVERS)[number], place: string, edit?: 
 }
 
 const open = (records: string[], changes: Partial<NamesSettings> = {}) =>
-  openProvider({ server: ADDRESS, zone: 'example.org', records, ttlSeconds: 90, keyFile: server.keyFile, ...changes })
+  openProvider({
+    provider: 'rfc2136',
+    server: ADDRESS,
+    zone: 'example.org',
+    records,
+    ttlSeconds: 90,
+    keyFile: server.keyFile,
+    ...changes,
+  })
 
 function keyFile(name: string, secret: Uint8Array): string {
   const path = join(directory, 'other.key')
@@ -112,7 +120,7 @@ it('an unsigned response is not believed', async () => {
   })
   await once(forger.listen(5_353, ADDRESS), 'listening')
   onTestFinished(() => void forger.close())
-  const settings = { zone: 'example.org', records: [named('www')], ttlSeconds: 90 }
+  const settings = { provider: 'rfc2136' as const, zone: 'example.org', records: [named('www')], ttlSeconds: 90 }
   const provider = await openProvider({
     ...settings,
     server: `${ADDRESS}:5353`,

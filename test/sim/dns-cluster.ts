@@ -88,7 +88,7 @@ export class DnsCluster {
   /** The last numbers of the addresses in the record, such as `1 2 3`. */
   get listed(): string {
     return this.record
-      .map((address) => address.split('.')[3])
+      .map((address) => address.split('.')[3]!)
       .toSorted()
       .join(' ')
   }
@@ -143,7 +143,7 @@ export class DnsCluster {
       for (const { run } of due) run()
       for (const node of this.nodes) node.daemon?.tick(this.#stateOf(node))
       // Lets the promises of the daemons continue.
-      for (let turn = 0; turn < 8; turn++) await undefined
+      for (let turn = 0; turn < 8; turn++) await Promise.resolve()
       this.onTick()
     }
   }
@@ -259,7 +259,7 @@ export class DnsCluster {
           if (this.failure !== undefined) throw this.failure
           resolve(apply())
         } catch (error) {
-          reject(error as Error)
+          reject(error)
         }
       })
     })

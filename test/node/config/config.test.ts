@@ -97,6 +97,8 @@ describe('a valid file', () => {
       addressing: 'auto',
       encryption: 'none',
       tunnels: 'ip',
+      tunnelNetwork: 'public',
+      privateAddress: 'publish',
       wireguard: { device: defaultWireguardDevice(), port: 51_820 },
       stateDirectory: '/var/lib/dpr',
       runtimeDirectory: '/run/dpr',
@@ -178,7 +180,7 @@ describe('a valid file', () => {
 
 const UNICAST = 'use a unicast IPv4 address such as 10.1.0.1'
 const BLOCK = 'use an IPv4 block in CIDR form without host bits, such as 10.1.0.96/28'
-const SEED = 'use the address of another node, such as 10.1.0.2 or "10.1.0.2:7600"'
+const SEED = 'use the address or host name of another node, such as 10.1.0.2 or "10.1.0.2:7600"'
 const PORT = 'use an integer from 1 to 65535'
 const LISTEN = 'use ADDRESS:PORT of this host, such as "127.0.0.1:9600"'
 const ID = 'use a node id as shown by dpr peers --json: 52 characters that start with 12D3KooW'
@@ -221,7 +223,7 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     'an IPv6 seed with a port but no brackets',
     'gossip: { seeds: ["2001:db8:1:2:3:4:5:6:7600"] }',
     [
-      'c.yaml:5:19: gossip.seeds[0] is "2001:db8:1:2:3:4:5:6:7600"; use the address of another node, such as 2001:db8::2 or ' +
+      'c.yaml:5:19: gossip.seeds[0] is "2001:db8:1:2:3:4:5:6:7600"; use the address or host name of another node, such as 2001:db8::2 or ' +
         '"[2001:db8::2]:7600"',
     ],
   ],
@@ -246,11 +248,7 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     'gossip: { seeds: ["10.1.0.2:"] }',
     [`c.yaml:5:19: gossip.seeds[0] is "10.1.0.2:"; ${SEED}`],
   ],
-  [
-    'a seed given as a host name',
-    'gossip: { seeds: ["h2:7600"] }',
-    [`c.yaml:5:19: gossip.seeds[0] is "h2:7600"; ${SEED}`],
-  ],
+  ['a seed given as a URL', 'gossip: { seeds: ["tcp://h2"] }', [`c.yaml:5:19: gossip.seeds[0] is "tcp://h2"; ${SEED}`]],
   [
     'seeds that are not a list',
     'gossip: { seeds: "10.1.0.2:7600" }',
@@ -668,11 +666,28 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     ],
   ],
   [
+    'DNS failover without a provider or a server',
+    'names: { zone: example.org, records: ["*.example.org"], keyFile: /k }',
+    ['c.yaml:5:8: names.server is missing; add names.server, or set names.provider to cloudflare or route53'],
+  ],
+  [
+    'a DNS server together with a DNS provider',
+    'names: { provider: route53, server: 10.1.0.53, records: [www.example.org], keyFile: /k }',
+    [
+      'c.yaml:5:37: names.server is "10.1.0.53", but the provider route53 does not use this key; remove the key, or correct names.provider',
+    ],
+  ],
+  [
+    'an API endpoint without TLS',
+    'names: { provider: route53, endpoint: "http://10.1.0.9", records: [www.example.org], keyFile: /k }',
+    ['c.yaml:5:39: names.endpoint is "http://10.1.0.9"; use an https URL; http is allowed only for 127.0.0.1'],
+  ],
+  [
     'a DNS server given as a host name, and other invalid DNS settings',
     'names: { server: ns1.example.org, zone: example.org, records: [www.example.org], ttlSeconds: 0, keyFile: /k }',
     [
-      'c.yaml:5:18: names.server is "ns1.example.org"; use the address of the zone\'s primary DNS server, such as 10.1.0.53, "10.1.0.53:5353" or "[2001:db8::53]:5353"',
       'c.yaml:5:94: names.ttlSeconds is 0; use an integer from 1 to 3600',
+      'c.yaml:5:18: names.server is "ns1.example.org"; use the address of the zone\'s primary DNS server, such as 10.1.0.53, "10.1.0.53:5353" or "[2001:db8::53]:5353"',
     ],
   ],
   [
@@ -896,6 +911,7 @@ test("the worker limit matches the datapath's limit", () => expect(WORKERS_MAX).
 test('only the expected keys are reloadable', () => {
   expect(KEYS.flatMap(({ path, reload }) => (reload === undefined ? [] : path.join('.')))).toEqual([
     'reachedAt',
+    'privateAddress',
     'clusterKeyFile',
     'gossip.allow',
     'gossip.otherClusterKeyFiles',
@@ -917,15 +933,19 @@ test('only the expected keys are reloadable', () => {
     'load.key',
     'load.intervalMs',
     'load.timeoutMs',
+    'tunnelNetwork',
     'hooks.announce',
     'hooks.release',
     'hooks.failover',
     'hooks.names',
+    'names.provider',
+    'names.records',
+    'names.keyFile',
+    'names.ttlSeconds',
     'names.server',
     'names.zone',
-    'names.records',
-    'names.ttlSeconds',
-    'names.keyFile',
+    'names.zoneId',
+    'names.endpoint',
     'exits.restartLeaseMs',
     'exits.drainTimeoutMs',
     'log.level',
@@ -985,7 +1005,7 @@ describe('variables override the file, and flags override variables', () => {
       { 'node-address': 'b' },
       `from --node-address: nodeAddress is "b"; ${UNICAST}`,
     ],
-    ['one item of a list', { DPR_SEEDS: '10.1.0.2:7600,h3' }, {}, `from DPR_SEEDS: gossip.seeds[1] is "h3"; ${SEED}`],
+    ['one item of a list', { DPR_SEEDS: '10.1.0.2:7600,h3:' }, {}, `from DPR_SEEDS: gossip.seeds[1] is "h3:"; ${SEED}`],
     [
       'an empty flag',
       {},

@@ -14,6 +14,7 @@ type Answer =
   | 'has none'
   | 'has all'
   | 'had all'
+  | 'opens all'
   | 'is silent'
   | 'talks nonsense'
   | 'knows no questions'
@@ -104,7 +105,7 @@ class Scene {
     expect(areSequencesWanted).toBe(true)
     const count = tupleCount(flows)
     const words = new Uint8Array(count + (answer === 'talks nonsense' ? 1 : 0)).fill(
-      answer === 'has all' ? 1 : answer === 'had all' ? 2 : 0,
+      ['has all', 'had all', 'opens all'].indexOf(answer ?? '') + 1,
     )
     return Promise.resolve(Uint8Array.of(1, 0, 0, 0, ...words, ...this.#sequences(id, count)))
   }
@@ -223,11 +224,17 @@ describe('flows without an entry', () => {
     expect([scene.taken.length, scene.denied.length, scene.questions.counters.unanswered]).toEqual([1, 0, 6])
   })
 
-  it('are not assigned to a peer with a closed connection while another peer does not respond', async () => {
-    scene.members.set('a', 'had all').set('b', 'is silent')
-    await scene.ask(flowsOf(1))
-    expect([scene.taken, scene.denied]).toEqual([[], []])
-  })
+  it.each([
+    ['closed', 'had all'],
+    ['half-open', 'opens all'],
+  ] as const)(
+    'are not assigned to a peer with a %s connection while another peer does not respond',
+    async (_, answer) => {
+      scene.members.set('a', answer).set('b', 'is silent')
+      await scene.ask(flowsOf(1))
+      expect([scene.taken, scene.denied]).toEqual([[], []])
+    },
+  )
 
   it('are assigned to a peer with a closing socket only if no peer has an established one', async () => {
     scene.members.set('a', 'had all')

@@ -21,7 +21,7 @@ function scene(config: Partial<PrivateNetworkState['config']> = {}, address = '1
     for (let left = seconds; left > 0; left--) {
       const known = [{ member, path: { mode: 'ipip' as const, open, probed: undefined } }]
       network.tick({ config: { ...CONFIG, ...config }, known, nowMs: (nowMs += 1_000) })
-      await undefined
+      await Promise.resolve()
     }
     return peersOf([member], undefined, network.addresses).get('key')!.endpoint
   }

@@ -73,8 +73,8 @@ export class CloudflareServer {
     const refuse = ({ status = 400, code = 9_207, message, headers }: Partial<Failure>) =>
       send(status, { success: false, errors: [{ code, message }], messages: [], result: null }, headers)
     this.requests++
-    if (this.failure !== undefined) return refuse(this.failure)
-    this.#answer(request).then((body) => send(200, { success: true, errors: [], messages: [], ...body }), refuse)
+    if (this.failure !== undefined) refuse(this.failure)
+    else this.#answer(request).then((body) => send(200, { success: true, errors: [], messages: [], ...body }), refuse)
   })
 
   async start(): Promise<void> {
