@@ -3,6 +3,7 @@ import { withoutReplaced } from '../../gossip/replaced.ts'
 import type { Member } from '../../gossip/types.ts'
 import type { AnnouncedAddress } from '../addresses/vip-owners.ts'
 import { shownAddress } from '../addresses/claims.ts'
+import { isPrivateIpv4, isPublicIpv4 } from '../config/ipv4.ts'
 import type { Addressing, Config } from '../config/keys.ts'
 import { escapeInvisible, stripInvisible } from '../text.ts'
 import { someOf } from '../warnings.ts'
@@ -83,6 +84,8 @@ function addressingWarnings(members: readonly Member[], addressing: Addressing):
 function translatedWarning({ self, status, record, metAt }: Member): string[] {
   const isAdvertised = record.own?.some(({ address }) => address === record.gossipAddress) === true
   if (self || status !== 'alive' || !isAdvertised || metAt === undefined || metAt === record.gossipAddress) return []
+  // A peer in the same private network connects from its private address.
+  if (isPrivateIpv4(metAt) && isPublicIpv4(record.gossipAddress)) return []
   return [
     `${record.name} advertises node IP ${record.gossipAddress}, but peers reach it at ${metAt}: ` +
       `if it is behind 1:1 NAT, set reachedAt: ${metAt} on ${record.name}`,

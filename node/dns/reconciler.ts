@@ -5,7 +5,7 @@
  *              plan changed, or periodic check due
  *     waiting ─────────────────────────────────────▶ read ──▶ plan ──▶ write the differences ──▶ waiting
  *        ▲                                                                │
- *        ╰── back-off: 1 s, 2 s … 30 s; 5 min if a peer took over ─────── failed
+ *        ╰── back-off: 1 s to 5 or 30 s; 5 min if a peer took over ────── failed
  *
  * After two failures a node advertises that it is failing, and the next node takes over. The failing node keeps
  * retrying so that it can become eligible again.
@@ -86,7 +86,8 @@ export class Reconciler {
   #successes = 0
   #failures = 0
   #conflicts = 0
-  #endedMs = -Infinity
+  /** Start of the pause before the next attempt. */
+  #pausedMs = -Infinity
   #plannedMs = -Infinity
   /** Latest times at which the plan changed, an address was lost, and a manual change was found. */
   #changedMs = -Infinity
@@ -133,7 +134,7 @@ export class Reconciler {
     }
     const isChanged = isUpdater && plan !== undefined && plan !== this.#tried
     if (isChanged) this.#changedMs = nowMs
-    if (nowMs < this.#notBeforeMs || nowMs - this.#endedMs < this.#pauseMs(isChanged, nowMs)) return
+    if (nowMs < this.#notBeforeMs || nowMs - this.#pausedMs < this.#pauseMs(isChanged, nowMs)) return
     this.#notePlan(plan)
     void this.#run()
   }
@@ -151,18 +152,22 @@ export class Reconciler {
     this.#tried = undefined
     this.#changedMs = nowMs
     // Skip any back-off, because no other node is able to send the update.
-    if (isUpdater) this.#endedMs = -Infinity
+    if (isUpdater) this.#pausedMs = -Infinity
   }
 
   #pauseMs(isChanged: boolean, nowMs: number): number {
     if (!this.#isUpdater) return ASIDE_PAUSE_MS
-    if (this.#failures > 0) return Math.min(CHECK_MS, FIRST_PAUSE_MS * (isChanged ? 1 : 2 ** (this.#failures - 1)))
+    const isUnsettled = nowMs - Math.max(this.#changedMs, this.#lostMs) < UNSETTLED_MS
+    if (this.#failures > 0) {
+      const backOffMs = FIRST_PAUSE_MS * (isChanged ? 1 : 2 ** (this.#failures - 1))
+      return Math.min(backOffMs, isUnsettled ? CHECK_SOON_MS : CHECK_MS)
+    }
     if (this.#conflicts > 0) return CONFLICT_PAUSE_MS * 2 ** (this.#conflicts - 1)
     if (isChanged || this.#successes === 0) return 0
     const isBlind = this.#options.provider.read === undefined
     // A hook cannot show that another node has restored an address, so repeating the removal could undo that forever.
     if (isBlind && this.#plan.isUnilateral) return this.#successes === 1 ? HOOK_REPEAT_MS : Infinity
-    if (nowMs - Math.max(this.#changedMs, this.#lostMs) >= UNSETTLED_MS) return CHECK_MS
+    if (!isUnsettled) return CHECK_MS
     const names = (this.#sets?.length ?? 0) / ADDRESS_TYPES.length
     return isBlind ? HOOK_SOON_MS : CHECK_SOON_MS * Math.ceil(names / NAMES_PER_INTERVAL)
   }
@@ -204,6 +209,7 @@ export class Reconciler {
   async #run(): Promise<void> {
     const { succeeded, now } = this.#options
     const attempt = { abort: new AbortController() }
+    const startedMs = now()
     this.#attempt = attempt
     try {
       const outcome = await this.#reconcile(attempt)
@@ -217,8 +223,8 @@ export class Reconciler {
       if (attempt.abort.signal.aborted) this.#successes = 0
       else this.#noteFailure(error)
     }
-    // A canceled attempt must not delay the next one.
-    if (!attempt.abort.signal.aborted) this.#endedMs = now()
+    // A canceled attempt must not delay the next one, and a timeout counts toward the back-off.
+    if (!attempt.abort.signal.aborted) this.#pausedMs = this.#failures > 0 ? startedMs : now()
     this.#attempt = undefined
   }
 

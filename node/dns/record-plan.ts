@@ -26,7 +26,7 @@ const RESTORED_WAIT_MS = 15_000
 const ACTIVE_MS = 45_000
 
 export interface PlanInputs {
-  states: Pick<AddressStates, 'addresses' | 'quorum'>
+  states: Pick<AddressStates, 'addresses' | 'quorum' | 'isVerifying'>
   /** Time for which none of the hosts has accepted a connection; undefined if one does, or if that is not known. */
   silentMs: (hosts: readonly string[]) => number | undefined
   now: () => number
@@ -105,8 +105,11 @@ export class RecordPlan {
     const allowed = family.filter(({ privacy }) => privacy === undefined || (privacy === 'auto' && !isPublic))
     // Damping must not keep the only working addresses out of the record.
     const best = allowed.some(({ state }) => state === 'serving') ? 'serving' : 'waiting'
+    const own = allowed.find(({ state, nodes }) => state === 'unverified' && nodes.some(({ self }) => self))
+    // The last survivor has no witness. Its own address is the only one that can work.
+    const rescue = own !== undefined && this.#isNoneReachable(current, own.address) ? own : undefined
     const isWanted = ({ address, state }: TrackedAddress): boolean => {
-      if (state === best) return true
+      if (state === best || address === rescue?.address) return true
       if (!present.has(address) || state === 'down' || state === 'failed') return false
       return state !== 'lost' || !this.#mayRemove(address)
     }
@@ -118,9 +121,20 @@ export class RecordPlan {
     if (wanted.length > 0) return wanted
     // No address is known to work. An unhealthy node is better than none, and the health checks may be wrong.
     const unhealthy = allowed.filter(({ state, isVerified }) => state === 'down' && isVerified)
-    const own = allowed.filter(({ state, nodes }) => state === 'unverified' && nodes.some(({ self }) => self))
-    const added = current.length + unhealthy.length > 0 ? unhealthy : own
-    return [...new Set([...current, ...added.map(({ address }) => address)])]
+    return [...new Set([...current, ...unhealthy.map(({ address }) => address)])]
+  }
+
+  /** Whether no other address in the record has a responsive node or an open service port. */
+  #isNoneReachable(current: readonly string[], own: string): boolean {
+    const { states, silentMs } = this.#inputs
+    const others = [...states.addresses.values()].filter(
+      ({ address }) => address !== own && typeOf(address) === typeOf(own),
+    )
+    if (others.some(({ state }) => state === 'serving' || (state === 'unverified' && states.isVerifying))) return false
+    return current.every((address) => {
+      const tracked = states.addresses.get(address)
+      return address === own || (tracked?.state === 'lost' && silentMs(hostsOf(address, tracked)) !== undefined)
+    })
   }
 
   /** Whether a majority of the cluster has been in contact with this node since the address was lost. */

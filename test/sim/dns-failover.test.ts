@@ -166,7 +166,7 @@ describe.each(['api', 'hook'] as const)('with a provider of kind %s', (kind) => 
     cluster.crash(nodes[2])
     await cluster.run(3_600_000)
     expect(nodes[0].allWarnings).toEqual([expect.stringContaining('HTTP status 503')])
-    expect(cluster.requests.length).toBeLessThan(150)
+    expect(cluster.requests.length).toBeLessThan(800)
     cluster.failure = undefined
     await cluster.run(35_000)
     expect([cluster.listed, nodes[0].allWarnings]).toEqual(['1 2', []])
@@ -187,6 +187,11 @@ test('an address that the witnesses cannot probe stays in the record', async () 
     nodes[2].address = 'behind a NAT without hairpinning'
   })
   expect(await contents(cluster, 300_000)).toEqual(['1 2 3'])
+})
+
+test('the DNS updater does not add its own unverified address to a new record', async () => {
+  const { cluster } = await started(3, 'api', (nodes) => nodes[0].advertise('198.51.100.9'))
+  expect(cluster.listed).toBe('2 3')
 })
 
 test('a private address is withheld from a record that holds public addresses', async () => {

@@ -9,6 +9,9 @@ const DELAY_MS_MAX = 25_000
 /** At most one request is delayed in this time. With every request delayed, no updater could meet a deadline. */
 const DELAYS_APART_MS = 30_000
 
+/** Number of histories that ended with a dead node's address in the record, because it had been restored. */
+let disputed = 0
+
 /** @returns the violations */
 async function runHistory(seed: number): Promise<string[]> {
   const random = randomStream(seed, 'dns')
@@ -74,26 +77,42 @@ async function runHistory(seed: number): Promise<string[]> {
 
   const { working, record } = cluster
   const isExact = working.length === 0 || working.toSorted().join() === record.toSorted().join()
+  // A side without a majority does not remove an address that the other side has restored, and warns about it.
+  const warnings = nodes.flatMap((node) => (node.daemon === undefined ? [] : node.allWarnings))
+  const isDisputed = (address: string) =>
+    warnings.some((text) => text.includes(address) && text.includes('was restored'))
+  const isExcused =
+    working.every((address) => record.includes(address)) &&
+    record.every((address) => working.includes(address) || isDisputed(address))
+  if (!isExact && isExcused) disputed++
   const violations = [
     wasEmpty && 'the record was empty',
     outageMs > OUTAGE_MS_MAX && `no working address for ${outageMs} ms`,
-    !isExact && `the record is ${cluster.listed} in the end`,
+    !isExact && !isExcused && `the record is ${cluster.listed} in the end`,
   ].filter((text) => text !== false)
   return violations.map((text) => `seed ${seed}, ${nodes.length} nodes: ${text}\n  ${log.join('\n  ')}`)
 }
 
-async function violationsIn(first: number, count: number): Promise<string[]> {
+async function violationsIn(seeds: readonly number[]): Promise<string[]> {
   const violations: string[] = []
-  for (let seed = first; seed < first + count; seed++) violations.push(...(await runHistory(seed)))
+  for (const seed of seeds) violations.push(...(await runHistory(seed)))
   return violations
 }
 
+const seedsUpTo = (last: number): number[] => Array.from({ length: last }, (_, i) => i + 1)
+const FIRST_SEEDS = seedsUpTo(40)
+/** Histories with an unverified last survivor, a long back-off, or a restored address. */
+const RARE_SEEDS = [98, 396, 409, 486, 621, 657, 806]
 const replayed = process.env['DNS_SEED']
 
 test('the record has a working address within 15 s, and is exact 60 s after the last fault', async () => {
-  expect(await (replayed === undefined ? violationsIn(1, 50) : violationsIn(Number(replayed), 1))).toEqual([])
+  const seeds = replayed === undefined ? [...FIRST_SEEDS, ...RARE_SEEDS] : [Number(replayed)]
+  expect(await violationsIn(seeds)).toEqual([])
 })
 
 test.skipIf(replayed !== undefined)('the same holds in 1,000 histories', { tags: 'long' }, async () => {
-  expect(await violationsIn(1, 1_000)).toEqual([])
+  disputed = 0
+  expect(await violationsIn(seedsUpTo(1_000))).toEqual([])
+  console.log(`${disputed} of 1,000 histories end with a restored address of a dead node`)
+  expect(disputed).toBeLessThan(10)
 })
