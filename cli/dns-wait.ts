@@ -31,8 +31,13 @@ export function dnsWaitOn(socket: string): DnsWait {
  */
 export async function waitForDns(wait: DnsWait, ttlMs: number | undefined, say: (text: string) => void): Promise<void> {
   const { dns: tasks = [], addresses } = await wait.status()
-  const own = addresses.flatMap(({ address, inner, here }) => (inner !== undefined && here ? [address] : []))
-  if (own.length === 0) return say('not waiting for DNS: clients use no node IP of this node')
+  // The only address of a family stays in the record.
+  const hasOther = (address: string) =>
+    addresses.some((one) => !one.here && one.address.includes(':') === address.includes(':'))
+  const own = addresses.flatMap(({ address, inner, here }) =>
+    inner !== undefined && here && hasOther(address) ? [address] : [],
+  )
+  if (own.length === 0) return say('not waiting for DNS: this node has no node IP that could leave the record')
   if (tasks.length === 0) {
     throw new NodeError('E_USAGE', 'cannot wait for DNS: no node has DNS failover configured', {
       remedy: 'remove the address from DNS yourself, and stop the node without --wait-for-dns',
@@ -44,7 +49,7 @@ export async function waitForDns(wait: DnsWait, ttlMs: number | undefined, say: 
     held !== null && !pending && !own.some((address) => held.includes(address))
   for (let waitedMs = 0; waitedMs < REMOVAL_MS; waitedMs += POLL_MS) {
     await wait.sleep(POLL_MS)
-    const { dns = [] } = await wait.status()
+    const dns = ((await wait.status()).dns ?? []).filter(({ updater }) => updater !== null)
     if (dns.length === 0 || !dns.every(isRemoved)) continue
     const leftMs = ttlMs ?? Math.max(...dns.map(({ ttlSeconds }) => (ttlSeconds ?? 0) * 1_000 || HOOK_TTL_MS))
     say(`removed from DNS; waiting ${duration(leftMs)} for the TTL to pass`)

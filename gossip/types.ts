@@ -168,7 +168,7 @@ export interface MemberRecord {
   tunnelPort?: number
   /** The member's DNS update tasks. Absent if there are none, and in older versions. */
   names?: DnsUpdateTask[]
-  /** The peers' node IPs that this member has tested. Absent if no member uses DNS failover, and in older versions. */
+  /** The peers' node IPs that this member has tested. Always present in node-IP mode, except in older versions. */
   witnessed?: WitnessedAddress[]
   /**
    * Set if the node IP is private and should not be published in DNS: never (`withhold`), or not if the cluster is on a

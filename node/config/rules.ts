@@ -357,6 +357,18 @@ const recordsInZone: Rule = ({ names }) =>
         ],
   )
 
+/** Without `names.zone`, the records must still share a zone, which has at least two labels. */
+const recordsShareZone: Rule = ({ names }) => {
+  if (names === undefined || names.zone !== undefined) return []
+  const domains = names.records.map((record) => record.split('.').slice(-2).join('.'))
+  const because = `which is not in the zone of ${names.records[0]}`
+  return domains.flatMap((domain, index) =>
+    domain === domains[0]
+      ? []
+      : [{ path: ['names', 'records', index], because, remedy: 'define that name as a CNAME' }],
+  )
+}
+
 /** RFC 2136 needs a server and a zone. The other providers have an API instead of a server. */
 const providerHasItsKeys: Rule = ({ names }) => {
   if (names === undefined) return []
@@ -508,6 +520,7 @@ const RULES: readonly Rule[] = [
   keyFilesOnce,
   providerHasItsKeys,
   recordsInZone,
+  recordsShareZone,
   once(['names', 'records'], ({ names }) => names?.records),
   metricsApart,
   consoleListensLocally,

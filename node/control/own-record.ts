@@ -125,7 +125,7 @@ export function ownRecord(
     ...(config.tunnels === 'udp' && { tunnelPort: config.gossip.port }),
     // A node that is leaving or restarting hands DNS updates over to another node.
     ...(stage === 'serving' && dns !== undefined && dns.names.length > 0 && { names: dns.names }),
-    ...(dns !== undefined && { witnessed: dns.witnessed }),
+    ...(config.publishNodeAddress === true || dns !== undefined ? { witnessed: dns?.witnessed ?? [] } : {}),
     ...privateAddressOf(config),
     draining: drained || !isServing,
     restartLeaseMs: stage === 'starting' || stage === 'restarting' ? config.exits.restartLeaseMs : 0,
@@ -349,9 +349,9 @@ export class RecordPublisher {
     } catch (error) {
       // If the record exceeds its size limit, omit the least important fields.
       const { sourceAddresses, witnessed, names, ...smaller } = record
-      if (sourceAddresses === undefined && witnessed === undefined) throw error
+      if (sourceAddresses === undefined && own.dns === undefined) throw error
       const tasks = names?.map(({ task, works }) => ({ task, works }))
-      this.#membership.setRecord({ ...smaller, ...(tasks && { names: tasks }) })
+      this.#membership.setRecord({ ...smaller, ...(witnessed && { witnessed: [] }), ...(tasks && { names: tasks }) })
     }
   }
 }

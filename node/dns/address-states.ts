@@ -11,7 +11,7 @@
  *     down         no         no     draining or unhealthy
  *     failed       no         no     node IP at which the witnesses no longer reach the node
  */
-import type { Member, MemberRecord } from '../../gossip/types.ts'
+import { WITNESSED_MAX, type Member, type MemberRecord } from '../../gossip/types.ts'
 import { isPublicIpv4 } from '../config/ipv4.ts'
 import { addressHealth, type AddressHealth, type DnsInput } from './dns-addresses.ts'
 import { Quorum } from './quorum.ts'
@@ -49,7 +49,6 @@ export class AddressStates {
   /** The latest evidence by `witnessKey`. It outlasts the witnesses that supplied it. */
   #evidence: ReadonlyMap<string, Evidence> = new Map()
   #seesPublicNetwork = false
-  #hasOnlyOlderPeers = false
 
   /** All service addresses, in the order of the cluster state. */
   get addresses(): ReadonlyMap<string, TrackedAddress> {
@@ -58,11 +57,8 @@ export class AddressStates {
 
   /** Whether the first results of the witnesses are still expected. */
   get isVerifying(): boolean {
-    return this.#isYoung && this.#addresses.values().some(({ state }) => state === 'unverified')
-  }
-
-  get #isYoung(): boolean {
-    return this.#nowMs - (this.#startedMs ?? this.#nowMs) < VERIFICATION_MS
+    const isYoung = this.#nowMs - (this.#startedMs ?? this.#nowMs) < VERIFICATION_MS
+    return isYoung && this.#addresses.values().some(({ state }) => state === 'unverified')
   }
 
   update(input: DnsInput): void {
@@ -80,13 +76,14 @@ export class AddressStates {
     const nowMs = this.#nowMs
     const last = this.#addresses.get(address)
     const node = nodes.find(({ status }) => status === 'alive') ?? nodes[0]
-    const evidence = isNodeIp && node !== undefined ? this.#evidenceFor(node, address) : 'verified'
+    const evidence =
+      isNodeIp && node !== undefined ? this.#evidence.get(witnessKey(node.record.id, address)) : 'verified'
     let state: AddressState
     if (health === 'lost') state = 'lost'
     else if (evidence === 'failed') state = 'failed'
     else if (health === 'down') state = 'down'
     else if (evidence === undefined) state = 'unverified'
-    else if (health === 'changing') state = isFirst || last?.state === 'serving' ? 'changing' : (last?.state ?? 'down')
+    else if (health === 'changing') state = isFirst ? 'changing' : stateInChange(last, isNodeIp)
     else state = isFirst || hasRecovered(last, nowMs) ? 'serving' : 'waiting'
     const hasFailed = (last?.state === 'serving' || last?.state === 'changing') && !WORKING.has(state)
     const recent = (last?.failuresMs ?? []).filter((atMs) => nowMs - atMs < RECENT_MS)
@@ -102,12 +99,6 @@ export class AddressStates {
     }
   }
 
-  #evidenceFor(node: Member, address: string): Evidence | undefined {
-    // Older versions are no witnesses, so the first upgraded node has to trust its own configuration.
-    if (node.self && this.#hasOnlyOlderPeers && !this.#isYoung) return 'verified'
-    return this.#evidence.get(witnessKey(node.record.id, address))
-  }
-
   /** One success outweighs failures, because a witness may fail for reasons of its own, or lie. */
   #readRecords(members: readonly Member[]): void {
     const current = new Map<string, Evidence>()
@@ -120,12 +111,19 @@ export class AddressStates {
         else if (ok) former.add(key)
       }
     }
-    const keys = members.flatMap(({ record }) =>
-      (record.own ?? []).map(({ address }) => witnessKey(record.id, address)),
-    )
+    const nodeIps = members.flatMap((member) => (member.record.own ?? []).map(({ address }) => ({ member, address })))
+    // Older versions are no witnesses. The first upgraded node has to trust its own addresses, and in a large cluster also
+    // those that it cannot verify alone.
+    const isOlder = ({ record }: Member): boolean => record.witnessed === undefined
+    const peers = members.filter(({ self, status }) => !self && status !== 'left')
+    const isUpgrading = 2 * peers.filter(isOlder).length > peers.length
+    const isTrusted = (member: Member) =>
+      isUpgrading && (member.self || (isOlder(member) && nodeIps.length > WITNESSED_MAX))
     this.#evidence = new Map(
-      keys.flatMap((key) => {
-        const evidence = current.get(key) ?? this.#evidence.get(key) ?? (former.has(key) ? 'verified' : undefined)
+      nodeIps.flatMap(({ member, address }) => {
+        const key = witnessKey(member.record.id, address)
+        const assumed = former.has(key) || isTrusted(member) ? 'verified' : undefined
+        const evidence = current.get(key) ?? this.#evidence.get(key) ?? assumed
         return evidence === undefined ? [] : [[key, evidence]]
       }),
     )
@@ -133,12 +131,16 @@ export class AddressStates {
       ({ record, metAt = '' }) =>
         record.privateAddress === 'withhold' || isPublicIpv4(record.gossipAddress) || isPublicIpv4(metAt),
     )
-    const peers = members.filter(({ self, status }) => !self && status === 'alive')
-    this.#hasOnlyOlderPeers = peers.length > 0 && peers.every(({ record }) => record.witnessed === undefined)
   }
 }
 
 const WORKING: ReadonlySet<AddressState> = new Set(['serving', 'changing'])
+
+/** A failover or restart neither adds an address to the record nor removes it. */
+function stateInChange(last: TrackedAddress | undefined, isNodeIp: boolean): AddressState {
+  if (last === undefined) return isNodeIp ? 'unverified' : 'down'
+  return last.state === 'serving' || last.state === 'lost' ? 'changing' : last.state
+}
 
 function hasRecovered(last: TrackedAddress | undefined, nowMs: number): boolean {
   if (last?.state !== 'waiting') return last !== undefined && WORKING.has(last.state)

@@ -46,6 +46,8 @@ export class RecordPlan {
   /** Time at which each address that belongs to no node was first seen in the record. */
   #unknownMs: ReadonlyMap<string, number> = new Map()
   #foreignChangeMs = -Infinity
+  /** Whether the record has held a private node IP. A public address that appears later is then a manual change. */
+  #isPrivateRecord = false
 
   constructor(inputs: PlanInputs) {
     this.#inputs = inputs
@@ -69,6 +71,7 @@ export class RecordPlan {
     const { states, now } = this.#inputs
     const nowMs = now()
     if (isForeign) this.#foreignChangeMs = nowMs
+    this.#isPrivateRecord ||= [...addresses].some((address) => states.addresses.get(address)?.privacy === 'auto')
     const unknown = [...addresses].filter((address) => !states.addresses.has(address))
     this.#unknownMs = new Map(unknown.map((address) => [address, this.#unknownMs.get(address) ?? nowMs]))
     for (const [address, removal] of this.#removals) {
@@ -101,11 +104,13 @@ export class RecordPlan {
     const family = [...addresses.values()].filter(({ address }) => typeOf(address) === type)
     if (family.length === 0) return current
     const present = new Set(current)
-    const isPublic = current.some(isPublicIpv4)
+    const isPublic = !this.#isPrivateRecord && current.some(isPublicIpv4)
     const allowed = family.filter(({ privacy }) => privacy === undefined || (privacy === 'auto' && !isPublic))
     // Damping must not keep the only working addresses out of the record.
     const best = allowed.some(({ state }) => state === 'serving') ? 'serving' : 'waiting'
-    const own = allowed.find(({ state, nodes }) => state === 'unverified' && nodes.some(({ self }) => self))
+    const own = allowed.find(
+      ({ state, nodes }) => (state === 'unverified' || state === 'failed') && nodes.some(({ self }) => self),
+    )
     // The last survivor has no witness. Its own address is the only one that can work.
     const rescue = own !== undefined && this.#isNoneReachable(current, own.address) ? own : undefined
     const isWanted = ({ address, state }: TrackedAddress): boolean => {

@@ -19,7 +19,8 @@ const RECORD: DnsJson = {
 async function waited(dnsAt: (ms: number) => Partial<DnsJson>[], ttlMs?: number, isNodeIp = true) {
   let nowMs = 0
   let drains = 0
-  const addresses = [{ address: OWN, here: true, ...(isNodeIp && { inner: '251.0.113.1' }) } as AddressJson]
+  const own = [OWN, '2001:db8::1'].map((address) => ({ address, here: true, ...(isNodeIp && { inner: 'alias' }) }))
+  const addresses = [...own, { address: '203.0.113.2', here: false }] as AddressJson[]
   const wait = {
     status: async () => ({ addresses, dns: dnsAt(nowMs).map((changes) => ({ ...RECORD, ...changes })) }),
     drain: async () => drains++,
@@ -36,6 +37,8 @@ it.each([
   ['while the change is pending', until(20, { pending: true }), undefined, 50],
   ['while the content is unknown', until(2, { addresses: null }), undefined, 32],
   ['a minute with a hook', () => [{}, { ttlSeconds: null }], undefined, 60.5],
+  ['not for the only IPv6 address', () => [{ addresses: ['2001:db8::1'] }], undefined, 30.5],
+  ["not for a dead node's record", () => [{}, { updater: null, addresses: null }], undefined, 30.5],
   ['for the given TTL', () => [{}], 300_000, 300.5],
 ])('drains the node and waits %s', async (_name, dnsAt, ttlMs, seconds) => {
   expect(await waited(dnsAt, ttlMs)).toEqual({ seconds, drains: 1, failure: undefined })

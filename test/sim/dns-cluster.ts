@@ -37,6 +37,8 @@ export class SimulatedNode {
   side = 0
   /** Whether the partition also blocks the service port. */
   blocksPorts = true
+  /** Whether the node runs a release that is no witness. It does not update DNS either. */
+  isOlder = false
   reachesClients = true
   reachesProvider = true
   daemon: DnsUpdates | undefined
@@ -104,7 +106,7 @@ export class DnsCluster {
   /** Starts a daemon. It lists the peers of its previous run as dead. */
   start(node: SimulatedNode): void {
     const { names: _names, witnessed: _witnessed, ...record } = node.record
-    node.record = { ...record, incarnation: record.incarnation + 1 }
+    node.record = { ...record, ...(!node.isOlder && { witnessed: [] }), incarnation: record.incarnation + 1 }
     for (const view of node.peers.values()) view.member = { ...view.member, status: 'dead', statusSinceMs: this.nowMs }
     node.warnings = new Warnings()
     node.daemon = new DnsUpdates({
@@ -141,7 +143,7 @@ export class DnsCluster {
       const due = this.#timers.filter(({ atMs }) => atMs <= this.nowMs)
       this.#timers = this.#timers.filter(({ atMs }) => atMs > this.nowMs)
       for (const { run } of due) run()
-      for (const node of this.nodes) node.daemon?.tick(this.#stateOf(node))
+      for (const node of this.nodes) if (!node.isOlder) node.daemon?.tick(this.#stateOf(node))
       // Lets the promises of the daemons continue.
       for (let turn = 0; turn < 8; turn++) await Promise.resolve()
       this.onTick()
@@ -184,7 +186,7 @@ export class DnsCluster {
         const { gossipAddress: address } = member.record
         return { address, own: address, homes: [member], vipOwners: [member], gone: undefined, sinceMs: 0 }
       }),
-      known: members.map((member) => ({ member, health: ['healthy'], isReturning: false })),
+      known: members.map((member) => ({ member, health: ['healthy'], isReturning: member.record.restartLeaseMs > 0 })),
       lasting: isSame ? before!.lasting : {},
       unsure: false,
       isAwaiting: false,

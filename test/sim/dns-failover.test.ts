@@ -132,6 +132,35 @@ describe.each(['api', 'hook'] as const)('with a provider of kind %s', (kind) => 
     expect(cluster.listed).toBe('1 2 3')
   })
 
+  test('the first upgraded node stays in the record when an older peer dies or is upgraded', async () => {
+    const { cluster, nodes } = await started(3, kind, (all) => all.slice(1).map((node) => (node.isOlder = true)))
+    nodes[1].isOlder = false
+    cluster.start(nodes[1])
+    expect(await contents(cluster, 20_000)).toEqual(['1 2 3'])
+    cluster.crash(nodes[2])
+    expect(await contents(cluster, 20_000)).toEqual(['1 2 3', '1 2'])
+  })
+
+  test('the last survivor adds its address although its dead witness could not reach it', async () => {
+    const { cluster, nodes } = await started(2, kind)
+    nodes[0].address = 'filtered'
+    await cluster.run(45_000)
+    expect(cluster.listed).toBe('2')
+    cluster.crash(nodes[1])
+    await cluster.run(15_000)
+    expect(cluster.record).toContain('203.0.113.1')
+  })
+
+  test('an address that stayed while its daemon was unreachable also stays while the daemon starts', async () => {
+    const { cluster, nodes } = await started(2, kind)
+    for (const node of nodes) node.blocksPorts = false
+    Object.assign(nodes[1], { side: 1, reachesProvider: false })
+    await cluster.run(20_000)
+    nodes[1].change({ draining: true, restartLeaseMs: 10_000 })
+    nodes[1].side = 0
+    expect(await contents(cluster, 5_000)).toEqual(['1 2'])
+  })
+
   test('the record never becomes empty', async () => {
     const { cluster, nodes } = await started(3, kind)
     for (const node of nodes) node.change({ draining: true })
@@ -192,6 +221,17 @@ test('an address that the witnesses cannot probe stays in the record', async () 
 test('the DNS updater does not add its own unverified address to a new record', async () => {
   const { cluster } = await started(3, 'api', (nodes) => nodes[0].advertise('198.51.100.9'))
   expect(cluster.listed).toBe('2 3')
+})
+
+test('a public address that is added by hand does not displace the private addresses of a LAN', async () => {
+  const { cluster } = await started(2, 'api', (nodes) => {
+    for (const [i, node] of nodes.entries()) {
+      node.advertise((node.address = `192.168.1.${i + 1}`))
+      node.change({ privateAddress: 'auto' })
+    }
+  })
+  cluster.record = [...cluster.record, '198.51.100.9']
+  expect(await contents(cluster, 60_000)).toEqual(['1 2 9', '1 2'])
 })
 
 test('a private address is withheld from a record that holds public addresses', async () => {

@@ -58,11 +58,18 @@ type StoredRecord = Pick<ARecord | AAAARecord, 'name' | 'type' | 'ttl'> & {
 type Batch = Omit<RecordBatchParams, 'zone_id'>
 type Client = ReturnType<typeof clientOf>
 
-function clientOf(apiToken: string, baseURL: string) {
+function clientOf(apiToken: string, baseURL: string, canceled: AbortSignal) {
+  // The SDK's own timeout does not cover the response body, and it takes any other content for an empty list.
+  const fetchJson: typeof fetch = async (url, init) => {
+    const signal = AbortSignal.any([canceled, AbortSignal.timeout(REQUEST_TIMEOUT_MS)])
+    const response = await fetch(url, { ...init, signal })
+    if (response.ok && response.headers.get('content-type')?.includes('json') !== true) throw new Error('not JSON')
+    return response
+  }
   // The null values keep the SDK from taking other credentials from the environment.
   const others = { apiKey: null, apiEmail: null, userServiceKey: null }
-  const limits = { maxRetries: 0, timeout: REQUEST_TIMEOUT_MS, logLevel: 'off' } as const
-  return createClient({ resources: [BaseRecords, BaseZones], apiToken, baseURL, ...others, ...limits })
+  const options = { apiToken, baseURL, fetch: fetchJson, maxRetries: 0, logLevel: 'off' } as const
+  return createClient({ resources: [BaseRecords, BaseZones], ...options, ...others })
 }
 
 export class CloudflareProvider implements ReadableProvider {
@@ -144,7 +151,7 @@ export class CloudflareProvider implements ReadableProvider {
     const stored: StoredRecord[] = []
     for (let page = 1; page <= PAGES_MAX; page++) {
       const query = { zone_id, name: { exact: name }, page, per_page: PAGE_RECORDS }
-      const { result, result_info } = await this.#call(name, (api) => api.dns.records.list(query, { signal }))
+      const { result, result_info } = await this.#call(name, signal, (api) => api.dns.records.list(query))
       for (const record of result.filter((one) => one.name === name)) {
         if (record.type === 'CNAME') throw cnameConflict(PROVIDER, name)
         if (record.type !== 'A' && record.type !== 'AAAA') continue
@@ -160,14 +167,14 @@ export class CloudflareProvider implements ReadableProvider {
 
   async #send(name: string, batch: Batch, signal: AbortSignal): Promise<void> {
     const zone_id = await this.#findZone(signal)
-    await this.#call(name, (api) => api.dns.records.batch({ zone_id, ...batch }, { signal }))
+    await this.#call(name, signal, (api) => api.dns.records.batch({ zone_id, ...batch }))
   }
 
   async #findZone(signal: AbortSignal): Promise<string> {
     const known = this.#settings.zoneId ?? this.#zoneId
     if (known !== undefined) return known
     for (const name of zoneCandidates(this.#settings)) {
-      const { result } = await this.#call(name, (api) => api.zones.list({ name }, { signal }))
+      const { result } = await this.#call(name, signal, (api) => api.zones.list({ name }))
       // A zone can exist in several accounts, but is active in only one.
       const zone = result.find(({ status }) => status === 'active') ?? result[0]
       if (zone !== undefined) return (this.#zoneId = zone.id)
@@ -176,11 +183,15 @@ export class CloudflareProvider implements ReadableProvider {
   }
 
   /** Sends a request. The token is read each time, so that a replaced token takes effect immediately. */
-  async #call<Result>(name: string, request: (client: Client) => PromiseLike<Result>): Promise<Result> {
+  async #call<Result>(
+    name: string,
+    signal: AbortSignal,
+    request: (client: Client) => PromiseLike<Result>,
+  ): Promise<Result> {
     const { keyFile, endpoint = ENDPOINT } = this.#settings
     const token = readCloudflareToken(keyFile)
     try {
-      return await request(clientOf(token, endpoint))
+      return await request(clientOf(token, endpoint, signal))
     } catch (error) {
       if (!(error instanceof APIError) || error.status === undefined) throw unreachable(PROVIDER, error)
       const converted = convertError(error as APIError<number, Headers>, name, token)

@@ -678,6 +678,13 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     ],
   ],
   [
+    'DNS records in two zones',
+    'names: { provider: route53, records: [a.example.org, b.example.net], keyFile: /k }',
+    [
+      'c.yaml:5:54: names.records[1] is "b.example.net", which is not in the zone of a.example.org; define that name as a CNAME',
+    ],
+  ],
+  [
     'an API endpoint without TLS',
     'names: { provider: route53, endpoint: "http://10.1.0.9", records: [www.example.org], keyFile: /k }',
     ['c.yaml:5:39: names.endpoint is "http://10.1.0.9"; use an https URL; http is allowed only for 127.0.0.1'],

@@ -90,6 +90,11 @@ describe('an error is explained without the token', () => {
     expect((await failureOf(open([named('mail')]))).line).toContain('Cloudflare failed with HTTP status 503')
   })
 
+  it('a page that is not JSON', async () => {
+    server.failure = { status: 200, code: 0, message: '', headers: { 'content-type': 'text/html' } }
+    expect((await failureOf(open([named('mail')], { zoneId: ZONE_ID }))).line).toContain('no valid response')
+  })
+
   it('a closed port', async () => {
     const endpoint = `http://127.0.0.1:${await freePort()}`
     expect((await failureOf(open([named('mail')], { endpoint }))).line).toContain('cannot be reached (ECONNREFUSED)')
