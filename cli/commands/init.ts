@@ -21,6 +21,7 @@ import {
   guessIpv6Address,
   guessName,
   guessNodeAddress,
+  isInNatCloud,
   startCommand,
 } from '../host-guesses.ts'
 import { overrideFlags, overrideValues } from '../override-flags.ts'
@@ -62,7 +63,8 @@ export default class Init extends Command {
     const isAsked = flags['encryption'] !== undefined
     const encryption = isAsked ? given.encryption : encryptionFor(given, remote)
     const load = { ...given.load, source: 'requests' } as const
-    const config: Config = { ...given, encryption, load, privateAddress: 'auto', tunnelNetwork: 'auto' }
+    const privateAddress = isInNatCloud() ? 'withhold' : 'auto'
+    const config: Config = { ...given, encryption, load, privateAddress, tunnelNetwork: 'auto' }
     const text = renderConfig(config, hasPlaceholder)
     // Validate the text with the daemon's parser before writing it.
     parseConfig(text, configFile)

@@ -163,7 +163,7 @@ export const configSchema = a.section({
   privateAddress: key(a.oneOf(['publish', 'auto', 'withhold']).default('publish'), {
     is:
       'whether DNS failover [publishes a private node IP](../dns-failover.md#private-addresses) while no public IP is ' +
-      'known. `auto` withholds it if the node may have a public IP. `dpr init` writes `auto`',
+      'known. `auto` withholds it if the node may have a public IP. `dpr init` writes `auto` or `withhold`',
     reload: true,
   }),
   clusterKeyFile: key(a.path.default('/etc/dpr/cluster.key'), {

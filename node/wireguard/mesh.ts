@@ -21,6 +21,7 @@ import {
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import { parseMac } from '../../datapath/packet/bytes.ts'
 import type { SnapshotWireguard } from '../../datapath/snapshot.ts'
+import { hostOf } from '../../gossip/endpoint.ts'
 import type { Member } from '../../gossip/types.ts'
 import type { Config } from '../config/keys.ts'
 import type { EncryptionJson } from '../api/control-api.ts'
@@ -344,6 +345,12 @@ export class WireguardMesh {
     const [device] = this.devices as [string]
     this.#needsReopen ||= isWgIngressBroken(this.#wgIngress!, this.#snapshot!.ifindex)
     const { peers: seen } = await readWireguard(commands, device)
+    // WireGuard replies to the source of the latest packet, so one packet in flight can undo the move to a private address.
+    const privateHosts = new Set(this.#privateAddresses?.values())
+    const strayed = [...peers.values()].filter(
+      ({ publicKey, endpoint }) => privateHosts.has(hostOf(endpoint)) && seen.get(publicKey)?.endpoint !== endpoint,
+    )
+    if (strayed.length > 0) await setPeers(commands, device, { gone: [], wanted: strayed })
     const missing = this.#handshakes.check(seen)
     const unresponsive = [...peers.values()].filter(
       ({ publicKey, aliveSinceMs }) =>

@@ -18,6 +18,8 @@ const CONCURRENT_MAX = 2
 const DOWN_MS = 4_000
 /** Delay before a failed private address is tried again. */
 const RETRY_MS = 600_000
+/** The same delay after the first failed handshake, which may only show that a host was busy. */
+const FIRST_RETRY_MS = 15_000
 
 export interface PrivateNetworkState {
   readonly config: Pick<Config, 'tunnelNetwork' | 'nodeAddress' | 'reachedAt'>
@@ -28,6 +30,7 @@ export interface PrivateNetworkState {
 interface Candidate {
   address: string
   isUsed: boolean
+  wasTried?: true
   /** Time of the next attempt; Infinity during one. */
   nextMs: number
   /** Latest time at which the tunnel was working or was not expected to work. */
@@ -88,7 +91,8 @@ export class PrivateNetwork {
     const found = await this.#identify(endpointText({ address, port: record.gossipPort }), HANDSHAKE_MS)
     this.#running--
     candidate.isUsed = found === record.id
-    candidate.nextMs = nowMs + RETRY_MS
+    candidate.nextMs = nowMs + (candidate.wasTried ? RETRY_MS : FIRST_RETRY_MS)
+    candidate.wasTried = true
     const why = `the tunnel to ${record.name} uses the private address ${address}`
     if (candidate.isUsed) this.#note({ type: 'wireguard', why })
   }

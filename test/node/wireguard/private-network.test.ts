@@ -37,7 +37,7 @@ it('a tunnel uses the private address while it works there', async () => {
 })
 
 it.each([
-  ['another node answers at the private address', scene({}, '172.31.0.8', 'id-other'), 1],
+  ['another node answers at the private address', scene({}, '172.31.0.8', 'id-other'), 2],
   ['the private address is in another network', scene({}, '10.0.0.8'), 0],
   ['this node has the same private address', scene({}, CONFIG.nodeAddress), 0],
   ['the configuration predates the key', scene({ tunnelNetwork: 'public' }), 0],
