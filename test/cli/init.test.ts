@@ -9,6 +9,7 @@ import { runDpr } from './run-dpr.ts'
 import { generateClusterKey } from '../../gossip/links/cluster-key.ts'
 import { readClusterKeyFile } from '../../node/members/cluster-keys.ts'
 import {
+  isInNatCloud,
   defaultIpv6Interface,
   defaultRouteInterface,
   remoteSeeds,
@@ -332,4 +333,14 @@ test('the interface of the IPv6 default route', () => {
   ]
   expect(defaultIpv6Interface(lines.join('\n'))).toBe('eth0')
   expect(defaultIpv6Interface(lines.slice(0, 2).join('\n'))).toBeUndefined()
+})
+
+test.each([
+  ['sys_vendor', 'Amazon EC2', true],
+  ['chassis_asset_tag', 'OracleCloud.com', true],
+  ['sys_vendor', 'Dell Inc.', false],
+])('a host whose %s is %s is in a cloud with NAT: %s', (name, text, expected) => {
+  const directory = scratchDirectory('dmi')
+  writeFileSync(`${directory}/${name}`, `${text}\n`)
+  expect(isInNatCloud(directory)).toBe(expected)
 })
