@@ -76,6 +76,25 @@ it("without a daemon, a peer's packet of a redirected flow never reaches the sta
   expect(h.sendUnread(packet('A'))).toBe('mac b')
 })
 
+it('a closed connection stops counting toward the local limit before the worker has read the event', () => {
+  const h = new KernelHarness({ ring: Uint16Array.of(B), localLimit: 1 })
+  const send = (sourcePort: number, flags: string, sequence: number) =>
+    h.sendUnread(tcpPacket({ sourcePort, flags, sequence }))
+  h.keepUp()
+  expect([send(40_001, 'S', 1_000), send(40_001, 'A', 1_001)]).toEqual(['local', 'local'])
+  expect(send(40_002, 'S', 1_000), 'at the limit').toBe('mac b')
+  expect(send(40_001, 'FA', 1_001)).toBe('local')
+  expect(send(40_003, 'S', 1_000), 'below the limit again').toBe('local')
+})
+
+it('the programs encapsulate a packet only if it then fits the MTU, and punt a larger one', () => {
+  const h = new KernelHarness({ ring: Uint16Array.of(C), localLimit: 0 })
+  h.changeMember(C, { mtu: 1_400 })
+  const ofSize = (bytes: number) => tcpPacket({ flags: 'A', sequence: 1_001, payload: new Uint8Array(bytes - 40) })
+  expect([h.send(tcpPacket({ flags: 'S' })), h.send(ofSize(40))]).toEqual(['ipip c', 'ipip c'])
+  expect([h.sendUnread(ofSize(1_380)), h.sendUnread(ofSize(1_381))]).toEqual(['ipip c', 'passed on'])
+})
+
 it('a packet that the kernel cannot resize is dropped and counted', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(C), localLimit: 0 })
   const packet = tcpPacket({ sourcePort: 40_003, flags: 'S' })
