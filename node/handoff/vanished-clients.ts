@@ -117,10 +117,10 @@ export class VanishedClients {
   async #askAll(): Promise<void> {
     const { self, ownAliases } = this.#options
     await this.#askMatching({ destination: { index: self(), generation: 0 }, active: true }, false, () => true)
-    const outageMs = this.#outageMs
+    const [outageMs, backMs] = [this.#outageMs, this.#backMs]
     const wasOpen = (page: FlowPage, i: number): boolean =>
       page.destination[i] !== self() &&
-      (page.isActive[i] === 1 || (page.createdMs[i]! <= outageMs && page.seenMs[i]! >= outageMs))
+      (page.isActive[i] === 1 || (page.createdMs[i]! <= backMs && page.seenMs[i]! >= outageMs))
     for (const published of ownAliases?.() ?? []) {
       await this.#askMatching({ published, states: ['established', 'fin'] }, true, wasOpen)
     }

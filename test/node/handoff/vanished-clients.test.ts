@@ -129,6 +129,20 @@ it('probes a redirected flow that its backend node reported as ended after the p
   expect(await at(clock.nowMs + 1_000)).toEqual([1])
 })
 
+it('probes an ended flow that was opened between two partitions in quick succession', async () => {
+  const { h, clock, see, at } = scene([vip(P1).address])
+  const { flows } = h.core
+  const entry = flows.ports.findIndex((ports) => ports >>> 16 === 3)
+  for (const sinceMs of [h.nowMs - 3_000, h.nowMs + 1_000]) {
+    clock.nowMs = sinceMs
+    see({ status: 'dead', deadReason: 'silent' })
+    clock.nowMs += 2_000
+    see({ status: 'alive' })
+  }
+  flows.setState(entry, FIN, clock.nowMs)
+  expect(await at(clock.nowMs + 1_000)).toEqual([1, -3])
+})
+
 it('also probes after a suspicion long enough for the peer to have declared this node dead', async () => {
   const { see, at } = scene()
   see({ status: 'suspect' })
