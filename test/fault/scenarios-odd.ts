@@ -166,17 +166,18 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
   {
     name: 'older-version',
     title: 'a node runs an older release: it serves connections, and is then upgraded',
-    ci: true,
     rows: ['announcers', 'bytes'],
     avoids: 'h5',
+    isIpv4Only: true,
     async run(stage) {
       const { cluster } = stage
       stage.mark(`h5 runs ${OLDER}`)
-      // The older release supports neither IPv6 nor health checks.
+      // The older release supports neither IPv6 nor health checks, and its sources have no compiled eBPF programs.
       const config = {
         published: [cluster.published('h5')],
         publishedRanges: publishedRanges(cluster.lab.spec).filter((range) => !range.includes(':')),
         services: [{ protocol: 'tcp', port: SERVICE_PORT }],
+        datapath: { engine: 'tun' },
       }
       await restartWith(stage, 'h5', config, () => cluster.startDaemon('h5', olderDaemon(cluster.directory('older'))))
       await cluster.untilMembers()
