@@ -183,7 +183,10 @@ export function choosePath(
   if (kept === undefined) return { mode: undefined, open: false, probed: undefined }
   if (paths === undefined || !isProbed) return { mode: kept, open: true, probed: undefined }
   const probed = paths.member(index, generation) ?? NOTHING_YET
-  const up = modes.find((mode) => probed[mode].state === 'up')
+  // When a peer stops answering, its standby path times out after the path in use. An older reply does not show that the
+  // standby path still works, and a needless switch to a tunnel drops full-size packets.
+  const failedAfterMs = kept === last && probed[kept].state === 'down' ? probed[kept].lastAnswerMs : 0
+  const up = modes.find((mode) => probed[mode].state === 'up' && probed[mode].lastAnswerMs >= failedAfterMs)
   return { mode: up ?? kept, open: up !== undefined, probed }
 }
 

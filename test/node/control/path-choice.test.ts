@@ -62,6 +62,20 @@ describe('the path to a peer on the same L2 segment', () => {
     expect(`${mode} ${open ? 'open' : 'closed'}`).toBe(chosen)
   })
 
+  it.each<[ipipAnswerMs: number, chosen: string]>([
+    [1_000, 'mac closed'],
+    [6_500, 'ipip open'],
+  ])('mac fails after its reply at 5,000 ms, and ipip last replied at %i ms: %s', (ipipAnswerMs, chosen) => {
+    const probed = found('down', 'up').member(HOLDER.index, HOLDER.generation)!
+    const member = () => ({
+      ...probed,
+      mac: { ...probed.mac, lastAnswerMs: 5_000 },
+      ipip: { ...probed.ipip, lastAnswerMs: ipipAnswerMs },
+    })
+    const { mode, open } = choosePath(ways(), { version: 1, member }, true, HOLDER, 'mac')
+    expect(`${mode} ${open ? 'open' : 'closed'}`).toBe(chosen)
+  })
+
   it('ignores probe results for a previous node with the same index', () => {
     expect(choosePath(ways(), found('up', 'up', 2), true, HOLDER, undefined).open).toBe(false)
   })
