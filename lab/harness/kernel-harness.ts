@@ -141,7 +141,7 @@ export class KernelHarness extends Harness {
     if (decided === 'drop') {
       return `drop ${DROP_REASONS.find((reason, i) => this.shared.values[DROP[reason]]! > before[i]!)}`
     }
-    return decided === 'passed on' ? super.send(packet, options) : decided
+    return decided === 'punted' ? super.send(packet, options) : decided
   }
 
   /** Decision of the program alone on a packet, while there is no worker. */
@@ -151,7 +151,7 @@ export class KernelHarness extends Harness {
     // The program's clock runs in real time, so reset it to the test's virtual time as late as possible.
     while (!this.link.setClock());
     const { verdict, frame } = runBpfProgram(program, input)
-    if (verdict === TC_ACT_UNSPEC) return 'passed on'
+    if (verdict === TC_ACT_UNSPEC) return 'punted'
     KernelHarness.decidedInAll++
     if (verdict === TC_ACT_OK) return 'local'
     if (verdict === TC_ACT_SHOT) return 'drop'

@@ -283,7 +283,7 @@ export class BothDeciders {
     this.#load[1] = this.#halfOpenHere()
     const outcome = this.#program(packet, fromMember, isLeaving)
     const isLate = libc.monotonicMs() - sinceMs > LATE_MS
-    const kind = outcome?.verdict ?? 'passed on'
+    const kind = outcome?.verdict ?? 'punted'
     this.reached.set(kind, (this.reached.get(kind) ?? 0) + 1)
     if (outcome === undefined) {
       this.#decided(behind, packet, fromMember, isLeaving)

@@ -61,7 +61,7 @@ function forget(h: KernelHarness, port: number): void {
 /** Whether the programs know the flow: new ones get another destination. */
 function isKnown(h: KernelHarness, port: number): boolean {
   const went = h.sendUnread(ack(port))
-  expect(['mac b', 'passed on']).toContain(went)
+  expect(['mac b', 'punted']).toContain(went)
   return went === 'mac b'
 }
 

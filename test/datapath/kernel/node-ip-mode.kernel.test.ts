@@ -31,7 +31,7 @@ const VERDICTS: Readonly<Record<number, string>> = {
   0: 'to the stack',
   2: 'dropped',
   7: 'sent',
-  0xffff_ffff: 'passed on',
+  0xffff_ffff: 'punted',
 }
 
 const OWN = '10.1.0.1'
@@ -107,7 +107,7 @@ describe('on the entry node, a client packet to the node IP', () => {
 
   it('is punted if it is too large for the tunnel', () => {
     const packet = request({ flags: 'A', sequence: 1_001, payload: pattern(1_441) })
-    expect(run(h, packet)).toEqual(unchanged(packet, 'passed on'))
+    expect(run(h, packet)).toEqual(unchanged(packet, 'punted'))
   })
 
   it('is left to the host if it is not for a service', () => {
@@ -117,7 +117,7 @@ describe('on the entry node, a client packet to the node IP', () => {
       udpPacket({ destination: OWN, destinationPort: 9 }),
       icmpError({ destination: OWN }, 8, 0, pattern(56)),
     ]
-    for (const packet of others) expect(run(h, packet)).toEqual(unchanged(packet, 'passed on'))
+    for (const packet of others) expect(run(h, packet)).toEqual(unchanged(packet, 'punted'))
     expect(counters(h)).toEqual(before)
   })
 
@@ -166,7 +166,7 @@ describe('on the backend node, an outgoing packet', () => {
     ['too large for a tunnel', reply({ ...from, payload: pattern(1_441) })],
     ['with options', reply({ ...from, options: Uint8Array.of(1, 1, 1, 1) })],
   ])('is left unchanged or punted: %s', (_name, packet) => {
-    expect(run(h, packet, 'dpr_reply')).toEqual(unchanged(packet, 'passed on'))
+    expect(run(h, packet, 'dpr_reply')).toEqual(unchanged(packet, 'punted'))
   })
 })
 
@@ -176,7 +176,7 @@ it('a reply is tunneled to an unresponsive entry node, and punted if that node i
   h.changeMember(B, { existing: 'hold' })
   expect(run(h, packet, 'dpr_reply').verdict).toBe('sent')
   h.changeMember(B, { existing: 'reset' })
-  expect(run(h, packet, 'dpr_reply')).toEqual(unchanged(packet, 'passed on'))
+  expect(run(h, packet, 'dpr_reply')).toEqual(unchanged(packet, 'punted'))
   KernelHarness.closeAll()
 })
 
@@ -214,7 +214,7 @@ describe("on the entry node, a backend node's reply", () => {
     ['with an expiring TTL', from('10.1.0.2', reply({ ttl: 1 }))],
     ["from another node's alias address", from('10.1.0.2', reply({ source: ALIAS_OF_B }))],
   ])('is punted: %s', (_name, packet) => {
-    expect(run(h, packet)).toEqual(unchanged(packet, 'passed on'))
+    expect(run(h, packet)).toEqual(unchanged(packet, 'punted'))
   })
 
   it('is dropped if the flow was not redirected to its sender', () => {
@@ -279,14 +279,14 @@ describe('an alias address', () => {
     expect(run(after, packet, 'dpr_reply').verdict).toBe('sent')
     const another = member('e', '10.5.0.1', { ...BY_TUNNEL, generation: 2 })
     after.change({ members: [after.snapshot.members[0], another] })
-    expect(run(after, packet, 'dpr_reply').verdict, 'its index is another member’s').toBe('passed on')
+    expect(run(after, packet, 'dpr_reply').verdict, 'its index is another member’s').toBe('punted')
   })
 })
 
 it('none of this applies outside node-IP mode', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(B) })
-  expect(run(h, request()).verdict).toBe('passed on')
-  expect(run(h, reply({ source: ALIAS_OF_B }), 'dpr_reply').verdict).toBe('passed on')
+  expect(run(h, request()).verdict).toBe('punted')
+  expect(run(h, reply({ source: ALIAS_OF_B }), 'dpr_reply').verdict).toBe('punted')
   KernelHarness.closeAll()
 })
 
@@ -348,12 +348,12 @@ describe('node-IP mode with IPv6', () => {
     expect(verdict).toBe('sent')
     expect(sent.subarray(OUTER_BYTES)).toEqual(packet)
     expect([...sent.subarray(9, 10), ...sent.subarray(12, OUTER_BYTES)]).toEqual([41, 10, 1, 0, 1, 10, 1, 0, 2])
-    expect(run(h, reply(), 'dpr_reply_ipv6')).toEqual(unchanged(reply(), 'passed on'))
+    expect(run(h, reply(), 'dpr_reply_ipv6')).toEqual(unchanged(reply(), 'punted'))
   })
 
   it('non-service and cluster traffic stays local, and alias addresses are dropped outside tunnels', () => {
     const ssh = request({ destinationPort: 22 })
-    expect(run(h, ssh, 'dpr_tc_ipv6')).toEqual(unchanged(ssh, 'passed on'))
+    expect(run(h, ssh, 'dpr_tc_ipv6')).toEqual(unchanged(ssh, 'punted'))
     const ofHost = withAddress(request(), SOURCE, ownOfB)
     expect(run(h, ofHost, 'dpr_tc_ipv6')).toEqual(unchanged(ofHost, 'to the stack'))
     for (const packet of [withAddress(request(), DESTINATION, inner), withAddress(request(), SOURCE, innerOfB)])

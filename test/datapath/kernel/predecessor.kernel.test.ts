@@ -211,7 +211,7 @@ describe.each(VERSIONS)('$name', ({ maps, follow }) => {
     after.keepUp()
     expect(after.sendUnread(data(1))).toBe('mac b')
     expect(after.sendUnread(data(2))).toMatch(/^ipip/u)
-    expect(after.sendUnread(ack(3)), 'known to no program').toBe('passed on')
+    expect(after.sendUnread(ack(3)), 'known to no program').toBe('punted')
     expect(after.kernelFlows.findHalfOpen(CLIENT, PUBLISHED, ((3 << 16) | 80) >>> 0, 6)).toMatchObject({
       destination: C,
     })
@@ -223,7 +223,7 @@ describe.each(VERSIONS)('$name', ({ maps, follow }) => {
     const after = new KernelHarness({ ring: Uint16Array.of(C) }, FLOWS, {}, 'tc', predecessor)
     for (const port of [1, 2]) open(before, port)
     follow(before, predecessor)
-    expect(after.sendUnread(data(1)), 'known to no program').toBe('passed on')
+    expect(after.sendUnread(data(1)), 'known to no program').toBe('punted')
     expect(after.send(data(1)), 'by the worker').toBe('mac b')
     for (let i = 0; i < 9; i++) {
       after.nowMs += 100

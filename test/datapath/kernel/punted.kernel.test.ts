@@ -75,7 +75,7 @@ it('a UDP session keeps its backend node when the packet that confirms it is pun
   const large = udpPacket({ sourcePort: 7, payload: pattern(900), dontFragment: false })
   h.keepUp()
   expect(h.sendUnread(small)).toBe('ipip b')
-  expect(h.sendUnread(large)).toBe('passed on')
+  expect(h.sendUnread(large)).toBe('punted')
   expect(loop.read(large)).toBe(B)
   expect(h.sendUnread(small)).toBe('ipip b')
   h.keepUp()

@@ -36,7 +36,7 @@ it('with a separate IPv6 table, a UDP flow that starts while no daemon runs gets
   })
   h.keepUp()
   const packet = udpPacket({ payload: new Uint8Array(30) })
-  expect(h.sendUnread(packet)).toBe('passed on')
+  expect(h.sendUnread(packet)).toBe('punted')
   h.core.leaseFresh = false
   h.keepUp()
   expect([h.sendUnread(packet), h.sendUnread(packet)]).toEqual(['local', 'local'])

@@ -28,8 +28,8 @@ it('the programs and the core reject the same client addresses', () => {
   for (let first = 0; first < 256; first++) {
     for (const rest of ['0.0.1', '255.255.254', '255.255.255']) {
       const source = `${first}.${rest}`
-      const isPassedOn = h.sendUnread(tcpPacket({ source })) === 'passed on'
-      expect(isPassedOn, source).toBe(isInvalidClient(parseIpv4(source)))
+      const isPunted = h.sendUnread(tcpPacket({ source })) === 'punted'
+      expect(isPunted, source).toBe(isInvalidClient(parseIpv4(source)))
     }
   }
 })
@@ -92,7 +92,7 @@ it('the programs encapsulate a packet only if it then fits the MTU, and punt a l
   h.changeMember(C, { mtu: 1_400 })
   const ofSize = (bytes: number) => tcpPacket({ flags: 'A', sequence: 1_001, payload: new Uint8Array(bytes - 40) })
   expect([h.send(tcpPacket({ flags: 'S' })), h.send(ofSize(40))]).toEqual(['ipip c', 'ipip c'])
-  expect([h.sendUnread(ofSize(1_380)), h.sendUnread(ofSize(1_381))]).toEqual(['ipip c', 'passed on'])
+  expect([h.sendUnread(ofSize(1_380)), h.sendUnread(ofSize(1_381))]).toEqual(['ipip c', 'punted'])
 })
 
 it('a packet that the kernel cannot resize is dropped and counted', () => {
