@@ -4,13 +4,29 @@
  */
 import type { PeerJson } from '../node/api/control-api.ts'
 import { percentileText, type PoissonSummary } from './load/poisson.ts'
-import type { FlowsReport, LoadFailure, LoadSecond } from './load/report.ts'
+import type { SteadyClient } from './load/clients.ts'
+import { add, type LoadFailure, type LoadSecond } from './load/report.ts'
 import { CLIENT_ADDRESS, publishedBy, segmentName, type LabHostPlan } from './spec.ts'
 
 /** Smallest share of the requests that each host must serve, or the load was not spread. */
 const SHARE_MIN = 0.05
 /** Smallest share of the offered load that must be answered after detection; what was lost with the victim is missing. */
 const ANSWERED_SHARE_MIN = 0.8
+/** Time without an echo after which a long-lived connection counts as lost. */
+const STALLED_MS = 2_000
+
+/** State of the long-lived connections. */
+export interface FlowsReport {
+  readonly opened: number
+  /** Connections by backend node, including the lost ones. */
+  readonly byHost: Readonly<Record<string, number>>
+  /** Connections that ended or are stalled, by backend node. */
+  readonly lostByHost: Readonly<Record<string, number>>
+  /** Connections that received a wrong byte. */
+  readonly corrupted: number
+  /** Longest wait for an echo in the last second. */
+  readonly stallMsMax: number
+}
 
 /** Highest share of the requests that the slow host may serve with DPR, ÷ its share without DPR. */
 const SLOW_SHARE_RATIO_MAX = 0.8
@@ -94,11 +110,23 @@ function answersByMode(facts: DemoFacts, mode: 'mac' | 'ipip'): number {
   return hosts.reduce((sum, host) => sum + (facts.total[host] ?? 0), 0)
 }
 
-/** Long-lived connections that broke or stand still, by host. */
-function lostConnections(flows: FlowsReport): Record<string, number> {
-  const lost = { ...flows.brokenByHost }
-  for (const [host, count] of Object.entries(flows.stalledByHost)) lost[host] = (lost[host] ?? 0) + count
-  return lost
+/** Summarizes the output of a running client. Call it before the client closes its connections. */
+export function flowsReport(client: Pick<SteadyClient, 'opened' | 'ended' | 'stalls' | 'seconds'>): FlowsReport {
+  const { opened, ended } = client
+  const { atMs = 0, stalls = [] } = client.seconds.at(-1) ?? {}
+  const byHost: Record<string, number> = {}
+  const lostByHost: Record<string, number> = {}
+  for (const { host } of opened.values()) add(byHost, host, 1)
+  for (const { host } of ended.values()) add(lostByHost, host ?? 'unknown', 1)
+  for (const { id, fromMs } of stalls) {
+    if (atMs - fromMs > STALLED_MS && !ended.has(id)) add(lostByHost, opened.get(id)!.host, 1)
+  }
+  const waitsMs = [
+    ...stalls.map(({ fromMs }) => atMs - fromMs),
+    ...client.stalls.filter(({ toMs }) => toMs > atMs - 1_000).map(({ fromMs, toMs }) => toMs - fromMs),
+  ]
+  const corrupted = [...ended.values()].filter(({ how }) => how === 'corrupted').length
+  return { opened: opened.size, byHost, lostByHost, corrupted, stallMsMax: Math.round(Math.max(0, ...waitsMs)) }
 }
 
 function sum(counts: Readonly<Record<string, number>>): number {
@@ -133,7 +161,7 @@ export function demoClaims(facts: DemoFacts): DemoClaim[] {
   const served = (host: string) => (before[host] ?? 0) >= SHARE_MIN * sum(before)
   const idle = facts.hosts.filter((host) => !served(host))
   const answeredPerSecond = facts.afterSeconds === 0 ? 0 : sum(after) / facts.afterSeconds
-  const lostElsewhere = sum(lostConnections(facts.flows)) - (lostConnections(facts.flows)[victim] ?? 0)
+  const lostElsewhere = sum(facts.flows.lostByHost) - (facts.flows.lostByHost[victim] ?? 0)
   return [
     slowHostClaim(facts.slowHost),
     {
@@ -187,7 +215,7 @@ export interface Frame {
   /** Members as the entrance sees them; empty if it did not answer. */
   readonly peers: readonly PeerJson[]
   readonly load: LoadSecond | undefined
-  readonly flows: FlowsReport | undefined
+  readonly flows: FlowsReport
 }
 
 export function diagram(hosts: readonly LabHostPlan[], entrance: string): string[] {
@@ -254,10 +282,10 @@ function loadWords(load: LoadSecond | undefined): string {
   return `requests: ${load.answered}/s completed, ${failed}, ${p50.toFixed(1)} ms median, ${p99.toFixed(0)} ms p99`
 }
 
-function flowsWords(flows: FlowsReport | undefined): string {
-  if (flows === undefined) return 'long-lived connections: none yet'
+function flowsWords(flows: FlowsReport): string {
+  if (flows.opened === 0) return 'long-lived connections: none yet'
   const stall = flows.stallMsMax > 300 ? `, longest stall ${flows.stallMsMax} ms` : ''
-  const lost = sum(lostConnections(flows))
+  const lost = sum(flows.lostByHost)
   return `long-lived connections: ${flows.opened - lost} active, ${lost} lost or stalled${stall}`
 }
 
@@ -266,7 +294,7 @@ export function summary(facts: DemoFacts, claims: readonly DemoClaim[]): string[
   const { entrance, victim } = facts
   const detected = detectedByAll(facts)
   const seconds = (ms: number) => `${(ms / 1_000).toFixed(1)} s`
-  const lost = sum(lostConnections(facts.flows))
+  const lost = sum(facts.flows.lostByHost)
   const onVictim = facts.flows.byHost[victim] ?? 0
   const { host: slow, without, balanced } = facts.slowHost
   return [

@@ -10,6 +10,7 @@ import { SLOWDOWN, WORK_MS, WORKERS } from './bench/balance/plan.ts'
 import {
   demoClaims,
   diagram,
+  flowsReport,
   frameBlock,
   frameLine,
   slowHostLine,
@@ -21,11 +22,11 @@ import {
 } from './demo-report.ts'
 import { LabError } from './errors.ts'
 import type { Lab } from './lab.ts'
-import { add, type FlowsReport, type LoadFailure, type LoadLine, type LoadSecond } from './load/report.ts'
+import { add, type LoadFailure, type LoadLine, type LoadSecond } from './load/report.ts'
 import { checkName, hasIpv6, publishedBy, urlOf, type LabSpecOptions } from './spec.ts'
 import { labProcesses, leftovers } from './teardown.ts'
 import { labUp } from './up.ts'
-import { measurePoisson, startLoad, type LoadProcess } from './load/clients.ts'
+import { measurePoisson, startLoad, SteadyClient, type LoadProcess } from './load/clients.ts'
 
 const ENTRANCE = 'h1'
 const VICTIM = 'h2'
@@ -40,7 +41,8 @@ const RATE = 100
 const HOLD_MS = 500
 /** Timeout of a request, beyond SYN retransmissions after 1 and 3 s: an attempt begun during the detection may still succeed. */
 const REQUEST_TIMEOUT_MS = 5_000
-const CONNECTIONS = 20
+/** The long-lived connections open one by one while the requests run, so that they spread as the requests do. */
+const LONG_LIVED = { counts: { echo: 20 }, openPerSecond: 2.5, timeoutMs: REQUEST_TIMEOUT_MS }
 /** Seconds of the second and third step. Slow start ends during the first; requests lost at the cut fail within the third. */
 const BALANCE_S = 10
 const AFTER_S = 15
@@ -119,7 +121,6 @@ async function removeAndVerify(lab: Lab, say: (line: string) => void): Promise<v
 class DemoScript {
   readonly #lab: Lab
   readonly #options: DemoOptions
-  readonly #loads: LoadProcess[] = []
   readonly #failures: LoadFailure[] = []
   readonly #before: Record<string, number> = {}
   readonly #after: Record<string, number> = {}
@@ -127,7 +128,8 @@ class DemoScript {
   #total: Record<string, number> = {}
   #afterSeconds = 0
   #second: LoadSecond | undefined
-  #flows: FlowsReport | undefined
+  #requests: LoadProcess | undefined
+  #longLived: SteadyClient | undefined
   #peers: PeerJson[] = []
   #drawnLines = 0
 
@@ -149,7 +151,10 @@ class DemoScript {
     for (const line of diagram(this.#lab.hosts, ENTRANCE)) this.#say(line)
     this.#say('')
     this.#say(`${RATE} requests/s, each held for ${HOLD_MS} ms on average, to ${urls.join(' and ')}`)
-    this.#startLoads(urls)
+    const requests = `open --rate ${RATE} --hold-ms ${HOLD_MS} --duration-s 600 --timeout-ms ${REQUEST_TIMEOUT_MS}`
+    const args = [...requests.split(' '), ...urls.flatMap((url) => ['--url', url])]
+    this.#requests = startLoad(this.#lab, args, (line) => this.#record(line))
+    this.#longLived = new SteadyClient(this.#lab, publishedBy(entrance), LONG_LIVED, 1)
 
     await this.#watch(BALANCE_S, `${ENTRANCE} serves its share and redirects the rest`)
     const modes = Object.fromEntries(this.#peers.map((peer) => [peer.name, peer.mode]))
@@ -167,6 +172,7 @@ class DemoScript {
     ])
     this.#act = 'ended'
     const { counters } = await this.#lab.status(ENTRANCE)
+    const flows = flowsReport(this.#longLived)
     await this.end()
     this.#options.signal.throwIfAborted()
     return {
@@ -185,7 +191,7 @@ class DemoScript {
       cutMs,
       detectedMs,
       failures: this.#failures,
-      flows: this.#flows ?? noFlows(),
+      flows,
       takeoverMs: failoverMs,
     }
   }
@@ -219,22 +225,7 @@ class DemoScript {
   /** Ends the load generators, patiently at the end of the story and at once when it is cut short; idempotent. */
   async end(): Promise<void> {
     const patienceMs = this.#options.signal.aborted ? 200 : REQUEST_TIMEOUT_MS * 2
-    await Promise.all(this.#loads.map((load) => load.stop(patienceMs)))
-  }
-
-  #startLoads(urls: readonly string[]): void {
-    const onLine = (line: LoadLine) => this.#record(line)
-    const common = [
-      ...urls.flatMap((url) => ['--url', url]),
-      '--duration-s',
-      '600',
-      '--timeout-ms',
-      String(REQUEST_TIMEOUT_MS),
-    ]
-    const requests = ['open', '--rate', String(RATE), '--hold-ms', String(HOLD_MS), ...common]
-    // Connections are opened one by one while the load runs, so that they spread as the requests do.
-    const flows = ['flows', '--connections', String(CONNECTIONS), '--open-every-ms', '400', ...common]
-    this.#loads.push(startLoad(this.#lab, requests, onLine), startLoad(this.#lab, flows, onLine))
+    await Promise.all([this.#requests?.stop(patienceMs), this.#longLived?.kill()])
   }
 
   #record(line: LoadLine): void {
@@ -254,10 +245,6 @@ class DemoScript {
       case 'failure':
         this.#failures.push(line)
         break
-      case 'flows':
-      case 'flows-summary':
-        this.#flows = line
-        break
       case 'summary':
         this.#total = line.byHost
         break
@@ -269,8 +256,9 @@ class DemoScript {
 
   /** Shows a frame a second. Fails if a load generator does. */
   async #watch(seconds: number, caption: string): Promise<void> {
+    const loads = [this.#requests!, this.#longLived!]
     for (let i = 0; i < seconds; i++) {
-      await Promise.race([this.#pause(1_000), ...this.#loads.map((load) => load.done.then(() => this.#pause(1_000)))])
+      await Promise.race([this.#pause(1_000), ...loads.map((load) => load.done.then(() => this.#pause(1_000)))])
       this.#peers = await this.#lab.peers(ENTRANCE).catch(() => this.#peers)
       this.#draw({
         second: this.#second?.second ?? 0,
@@ -278,7 +266,7 @@ class DemoScript {
         hosts: this.#lab.hosts,
         peers: this.#peers,
         load: this.#second,
-        flows: this.#flows,
+        flows: flowsReport(this.#longLived!),
       })
     }
   }
@@ -327,21 +315,5 @@ class DemoScript {
 
   #say(line: string): void {
     this.#options.write(`${line}\n`)
-  }
-}
-
-function noFlows(): FlowsReport {
-  return {
-    type: 'flows-summary',
-    second: 0,
-    opened: 0,
-    open: 0,
-    byHost: {},
-    broken: 0,
-    brokenByHost: {},
-    stalledByHost: {},
-    corrupted: 0,
-    verifiedBytes: 0,
-    stallMsMax: 0,
   }
 }

@@ -172,6 +172,11 @@ export class SteadyClient {
     })
   }
 
+  /** Settles when the generator exits; see `LoadProcess`. */
+  get done(): Promise<void> {
+    return this.#process.done
+  }
+
   open(): number {
     return this.seconds.at(-1)?.open ?? 0
   }

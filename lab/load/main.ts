@@ -11,7 +11,6 @@
  *   main.ts surge  --url U … --users 300 --work-ms 20 [--time-scale 1] [as get, without --rate, --bytes, --in-flight-max]
  *   main.ts poisson --url U … --rate 200 --work-ms 75 [--requests-per-connection 1] [--weights 4,1] [--warm-up-s 0]
  *                  [--duration-s 30] [--timeout-ms 5000] [--seed 1]
- *   main.ts flows  --url U … --connections 20 [--interval-ms 200] [--message-bytes 64] [--open-every-ms 0] …
  *   main.ts steady --url U … --echo 100 --idle 10 --receive 10 --upload 2 --download 2 [--interval-ms 200]
  *                  [--message-bytes 64] [--bulk-bytes 16384] [--open-per-s 500] [--replace] [--life-ms 0]
  *                  [--udp 0] [--finish-ms 25000] …
@@ -23,7 +22,6 @@
  */
 import { parseArgs } from 'node:util'
 import { LabError } from '../errors.ts'
-import { checkFlowsPlan, runFlows } from './flows.ts'
 import { checkLoadPlan, runLoad } from './load.ts'
 import { checkGetPlan, runGet } from './get.ts'
 import { checkPoissonPlan, type PoissonSummary, runPoisson } from './poisson.ts'
@@ -40,7 +38,6 @@ const { values, positionals } = parseArgs({
     url: { type: 'string', multiple: true, default: [] },
     rate: text('100'),
     concurrency: text('16'),
-    connections: text('16'),
     'hold-ms': text('0'),
     'work-ms': text('0'),
     'work-ms-per-kb': text('0'),
@@ -58,7 +55,6 @@ const { values, positionals } = parseArgs({
     seed: text('1'),
     'interval-ms': text('200'),
     'message-bytes': text('64'),
-    'open-every-ms': text('0'),
     echo: text('0'),
     idle: text('0'),
     receive: text('0'),
@@ -136,17 +132,6 @@ async function main(mode: string): Promise<number> {
       emit(await runPoisson(checkPoissonPlan(plan), signals))
       return 0
     }
-    case 'flows': {
-      const plan = {
-        ...common,
-        connections: Number(values.connections),
-        intervalMs: Number(values['interval-ms']),
-        messageBytes: Number(values['message-bytes']),
-        openEveryMs: Number(values['open-every-ms']),
-      }
-      await runFlows(checkFlowsPlan(plan), signals, emit)
-      return 0
-    }
     case 'steady': {
       const plan = {
         ...common,
@@ -181,7 +166,7 @@ async function main(mode: string): Promise<number> {
       throw new LabError(
         'E_LAB_LOAD',
         `unknown mode "${mode}"`,
-        'use open, closed, get, surge, poisson, flows, steady, probe or wait',
+        'use open, closed, get, surge, poisson, steady, probe or wait',
       )
   }
 }

@@ -59,27 +59,6 @@ export interface LoadSummary extends LoadCounts {
   durationMs: number
 }
 
-/** One second, or all (`summary`), of the `flows` mode: long-lived connections that exchange verified bytes. */
-export interface FlowsReport {
-  type: 'flows' | 'flows-summary'
-  second: number
-  opened: number
-  open: number
-  /** Connections by the host that holds them, the broken ones included. */
-  byHost: Record<string, number>
-  /** Connections that ended before they were told to. */
-  broken: number
-  brokenByHost: Record<string, number>
-  /** Connections that stand still: not broken, but their echo is more than two seconds late. */
-  stalledByHost: Record<string, number>
-  /** Connections on which a wrong byte came back. */
-  corrupted: number
-  /** Bytes that came back and were right, since the start. */
-  verifiedBytes: number
-  /** Longest time any connection waited for an echo: in this second, or ever (`flows-summary`). */
-  stallMsMax: number
-}
-
 /** An address answered (`wait` mode); `host` is null for a server that does not say who it is. */
 interface WaitAnswer {
   type: 'answer'
@@ -88,7 +67,7 @@ interface WaitAnswer {
 }
 
 /** Any line the generator writes; those of `steady` and `probe` are in steady.ts. */
-export type LoadLine = LoadSecond | LoadFailure | LoadSummary | WorkSummary | FlowsReport | WaitAnswer
+export type LoadLine = LoadSecond | LoadFailure | LoadSummary | WorkSummary | WaitAnswer
 
 /** Counts requests and renders the lines. Times are arguments, so it runs in virtual time as well. */
 export class RequestReport {

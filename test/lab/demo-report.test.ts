@@ -17,16 +17,10 @@ const CUT = 100_000
 const DETECTED = CUT + 1_800
 
 const flows: DemoFacts['flows'] = {
-  type: 'flows-summary',
-  second: 30,
   opened: 20,
-  open: 15,
   byHost: { h1: 6, h2: 5, h3: 5, h4: 4 },
-  broken: 4,
-  brokenByHost: { h2: 4 },
-  stalledByHost: { h2: 1 },
+  lostByHost: { h2: 5 },
   corrupted: 0,
-  verifiedBytes: 100_000,
   stallMsMax: 30,
 }
 
@@ -105,8 +99,7 @@ describe('claims', () => {
     ],
     ['half of the load went unanswered', { after: { h1: 300, h3: 350 } }, /site stayed up: 50 responses/],
     ['nothing was answered at all', { after: {}, afterSeconds: 0 }, /site stayed up: 0/],
-    ['a connection on h3 broke', { flows: { ...flows, broken: 5, brokenByHost: { h2: 4, h3: 1 } } }, /broke.*\(1\)/],
-    ['a stalled connection on h4', { flows: { ...flows, stalledByHost: { h4: 1 } } }, /broke.*\(1\)/],
+    ['a connection on h3 broke', { flows: { ...flows, lostByHost: { h2: 4, h3: 1 } } }, /broke.*\(1\)/],
     ['a wrong byte', { flows: { ...flows, corrupted: 1 } }, /no data was corrupted/],
     ['no connection was ever open', { flows: { ...flows, opened: 0 } }, /long-lived/],
   ]
@@ -129,7 +122,7 @@ describe('output', () => {
   const hosts = labHosts(labSpec())
 
   test('a frame has a constant height, so that it can be redrawn in place', () => {
-    const frame = { second: 3, caption: 'c', hosts, peers: [], load: undefined, flows: undefined }
+    const frame = { second: 3, caption: 'c', hosts, peers: [], load: undefined, flows: { ...flows, opened: 0 } }
     expect(frameBlock(frame)).toHaveLength(frameBlock({ ...frame, flows }).length)
     expect(frameLine(frame)).not.toContain('\n')
     expect(frameBlock({ ...frame, flows }).join('\n')).toContain('15 active, 5 lost')

@@ -1,13 +1,15 @@
 /** Tests the load generator against the built-in server over a real network. */
 import { createHash } from 'node:crypto'
-import { afterAll, beforeAll, describe, expect, test } from 'vitest'
+import { afterAll, beforeAll, describe, expect, onTestFinished, test } from 'vitest'
 import { streamBytes } from '../../lab/bytes.ts'
 import type { Lab } from '../../lab/lab.ts'
-import type { FlowsReport, LoadFailure, LoadLine, LoadSecond, LoadSummary } from '../../lab/load/report.ts'
+import type { LoadFailure, LoadLine, LoadSecond, LoadSummary } from '../../lab/load/report.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { answering, uniqueName } from './labs.ts'
-import { startLoad } from '../../lab/load/clients.ts'
+import { startLoad, SteadyClient } from '../../lab/load/clients.ts'
 import type { WorkSummary } from '../../lab/load/work.ts'
+import { flowsReport } from '../../lab/demo-report.ts'
+import { untilPasses } from '../patience.ts'
 
 const name = uniqueName()
 let lab: Lab
@@ -68,15 +70,12 @@ describe('the server', () => {
 })
 
 /** Runs a load to its end, or until `stopAfter` says so; returns every line. */
-async function load(args: string[], stopAfter?: (line: LoadLine) => boolean | Promise<boolean>): Promise<LoadLine[]> {
+async function load(args: string[], stopAfter?: (line: LoadLine) => boolean): Promise<LoadLine[]> {
   const lines: LoadLine[] = []
   let stopping: Promise<void> | undefined
-  const judge = async (line: LoadLine) => {
-    if (await stopAfter?.(line)) stopping ??= process.stop(20_000)
-  }
   const process = startLoad(lab, args, (line) => {
     lines.push(line)
-    void judge(line)
+    if (stopAfter?.(line) === true) stopping ??= process.stop(20_000)
   })
   await process.done
   await stopping
@@ -176,43 +175,20 @@ describe('the load generator', () => {
     expect(summary.byHost['h1']! / summary.byHost['h2']!).toBeCloseTo(2, 0)
   })
 
-  test('flows: every byte is echoed, and a link failure shows as a temporary stall', async () => {
-    const args = ['flows', '--url', h1, '--url', h2, '--connections', '6', '--interval-ms', '50', '--duration-s', '60']
-    let cut = false
-    const lines = await load(args, async (line) => {
-      if (line.type !== 'flows') return false
-      if (!cut && line.open === 6) {
-        cut = true
-        await lab.killHost('h2')
-      } else if (cut && line.stallMsMax > 500 && Object.keys(line.stalledByHost).includes('h2')) {
-        await lab.restoreHost('h2')
-      } else if (cut && line.second > 3 && line.stallMsMax < 200) return true
-      return false
-    })
-    const summary = ofType<FlowsReport>(lines, 'flows-summary')[0]!
-    expect(summary).toMatchObject({ opened: 6, open: 6, broken: 0, corrupted: 0, byHost: { h1: 3, h2: 3 } })
-    expect(summary.stalledByHost).toEqual({})
-    expect(summary.stallMsMax).toBeGreaterThan(500)
-    expect(summary.verifiedBytes).toBeGreaterThan(6 * 64 * 10)
-  })
-
-  test('flows: a connection to a killed server counts as broken for that host', async () => {
-    const args = ['flows', '--url', h1, '--url', h2, '--connections', '4', '--duration-s', '60']
-    let killed = false
-    const lines = await load(args, async (line) => {
-      if (line.type !== 'flows') return false
-      if (!killed && line.open === 4) {
-        killed = true
-        await lab.killServer('h2')
-      }
-      return line.broken > 0
-    })
-    expect(ofType<FlowsReport>(lines, 'flows-summary')[0]).toMatchObject({
-      open: 2,
-      broken: 2,
-      brokenByHost: { h2: 2 },
-    })
-    await lab.startServer('h2')
-    await answering(lab)
+  test('steady: connections count as lost on their host while its link is down, and after its server is killed', async () => {
+    const client = new SteadyClient(lab, ['10.1.0.1', '10.2.0.1'], { counts: { echo: 6 }, intervalMs: 50 }, 1)
+    onTestFinished(() => client.kill())
+    const untilLost = (lost: object) => untilPasses(() => expect(flowsReport(client).lostByHost).toEqual(lost))
+    await client.untilOpen()
+    await lab.killHost('h2')
+    await untilLost({ h2: 3 })
+    expect(flowsReport(client).stallMsMax).toBeGreaterThanOrEqual(2_000)
+    await lab.restoreHost('h2')
+    await untilLost({})
+    expect(client.seconds.at(-1)!.verifiedBytes).toBeGreaterThan(6 * 64 * 10)
+    await lab.killServer('h2')
+    await untilPasses(() => expect(client.ended.size).toBe(3))
+    await untilLost({ h2: 3 })
+    expect(flowsReport(client)).toMatchObject({ opened: 6, corrupted: 0, byHost: { h1: 3, h2: 3 } })
   })
 })
