@@ -35,6 +35,7 @@ import {
   type DumpProgress,
 } from './netlink.ts'
 import { attachFilter, type Instruction } from './socket-filter.ts'
+import { readTextOr } from './optional-file.ts'
 
 /** Kernel ABI constants. */
 const RTM_NEWLINK = 16
@@ -293,11 +294,7 @@ function text(datagram: DataView, from: number, bytes: number): string {
  * compared to detect changes.
  */
 export function readIpv6Addresses(): string {
-  try {
-    return readFileSync('/proc/net/if_inet6', 'latin1')
-  } catch {
-    return ''
-  }
+  return readTextOr('/proc/net/if_inet6')
 }
 
 /**

@@ -13,9 +13,9 @@
  * and the replies would go to the VIP owner. use_oif_addrs_only=1 restricts source selection to the outgoing interface.
  * The source is then link-local, or the connection fails immediately.
  */
-import { readFileSync } from 'node:fs'
 import { readFile, writeFile } from 'node:fs/promises'
 import { DatapathError } from '../errors.ts'
+import { readTextOr } from './optional-file.ts'
 
 /** Minimum values for each interface and for `all`. */
 const MINIMA = [
@@ -118,13 +118,7 @@ const WATCHED = {
 
 /** Returns the watched sysctls of these interfaces and of `all` as one string, for change detection. */
 export function readSettings(interfaces: readonly string[]): string {
-  const read = (path: string): string => {
-    try {
-      return readFileSync(path, 'latin1').trim()
-    } catch {
-      return '-'
-    }
-  }
+  const read = (path: string): string => readTextOr(path, '-').trim()
   return ['all', ...interfaces]
     .flatMap((name) =>
       Object.entries(WATCHED).flatMap(([family, keys]) =>

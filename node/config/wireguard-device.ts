@@ -8,7 +8,8 @@
  * device is deleted. All other hosts use `dprwg0`.
  */
 import { spawnSync } from 'node:child_process'
-import { readFileSync, readlinkSync, statSync } from 'node:fs'
+import { readlinkSync, statSync } from 'node:fs'
+import { readTextOr } from '../../datapath/linux/optional-file.ts'
 
 const USUAL = 'dprwg0'
 /** Number of namespace digits in the name. The name plus `-in` must fit in 15 characters. */
@@ -100,9 +101,5 @@ function exists(device: string): boolean {
 }
 
 function readProc(name: string): string {
-  try {
-    return readFileSync(`/proc/thread-self/net/${name}`, 'latin1')
-  } catch {
-    return ''
-  }
+  return readTextOr(`/proc/thread-self/net/${name}`)
 }

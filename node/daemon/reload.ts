@@ -23,6 +23,7 @@ import type { Logger } from '../log.ts'
 import type { Cluster } from '../members/cluster.ts'
 import type { DnsUpdates } from '../dns/dns-updates.ts'
 import type { Drain } from './drain.ts'
+import { formatService } from '../config/service-syntax.ts'
 
 export interface ReloaderParts {
   failover: Pick<FailoverRunner, 'setHooks'>
@@ -301,7 +302,7 @@ export class Withdrawals {
   /** Names of the VIPs and services that are being withdrawn. */
   names(): string[] {
     const addresses = [...this.#addresses, ...this.#anycast].map(({ item }) => item)
-    return [...addresses, ...this.#services.map(({ item }) => serviceKey(item))]
+    return [...addresses, ...this.#services.map(({ item }) => formatService(item))]
   }
 
   /**
@@ -318,7 +319,7 @@ export class Withdrawals {
     }
     this.#addresses = gone(this.#addresses, before.published, next.published, (address) => address)
     this.#anycast = gone(this.#anycast, before.anycast, next.anycast, (address) => address)
-    this.#services = gone(this.#services, before.services, next.services, serviceKey)
+    this.#services = gone(this.#services, before.services, next.services, formatService)
   }
 
   /**
@@ -346,8 +347,4 @@ export class Withdrawals {
       services: [...config.services, ...this.#services.map(({ item }) => item)],
     }
   }
-}
-
-function serviceKey({ protocol, port }: Service): string {
-  return `${protocol}/${port}`
 }

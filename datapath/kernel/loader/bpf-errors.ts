@@ -6,11 +6,11 @@
  * or kernel lockdown, and verifier errors do not say that the kernel is too old. The cause is therefore inferred from
  * /proc and /sys.
  */
-import { readFileSync } from 'node:fs'
 import { constants, arch as ownArch, release as ownRelease } from 'node:os'
 import { getSystemErrorMessage } from 'node:util'
 import { DatapathError } from '../../errors.ts'
 import { missingCapabilities, type Capability } from '../../linux/preflight.ts'
+import { readTextOr } from '../../linux/optional-file.ts'
 
 /** Major and minor Linux version. */
 export type LinuxVersion = readonly [number, number]
@@ -153,28 +153,20 @@ function isOlder(release: string, [major, minor]: LinuxVersion): boolean {
 }
 
 function circumstances(): BpfEnvironment {
-  const status = readOr('/proc/self/status', '')
+  const status = readTextOr('/proc/self/status')
   // CAP_SYS_ADMIN implies CAP_BPF and CAP_PERFMON.
   const missing = missingCapabilities(status, true, ['CAP_BPF', 'CAP_PERFMON', 'CAP_SYS_ADMIN', 'CAP_NET_ADMIN'])
   const isAdministrator = !missing.includes('CAP_SYS_ADMIN')
   const needed = missing.filter((name) => name === 'CAP_NET_ADMIN' || (name !== 'CAP_SYS_ADMIN' && !isAdministrator))
-  const locked = /^Max locked memory\s+(\d+)/mu.exec(readOr('/proc/self/limits', ''))
+  const locked = /^Max locked memory\s+(\d+)/mu.exec(readTextOr('/proc/self/limits'))
   return {
     release: ownRelease(),
     missing: needed,
-    isInUserNamespace: !/^\s*0\s+0\s+4294967295\s*$/u.test(readOr('/proc/self/uid_map', '0 0 4294967295')),
+    isInUserNamespace: !/^\s*0\s+0\s+4294967295\s*$/u.test(readTextOr('/proc/self/uid_map', '0 0 4294967295')),
     // This sysctl exists if and only if the kernel has CONFIG_BPF_SYSCALL.
-    hasBpf: readOr('/proc/sys/kernel/unprivileged_bpf_disabled', '') !== '',
+    hasBpf: readTextOr('/proc/sys/kernel/unprivileged_bpf_disabled') !== '',
     isFiltered: /^Seccomp:\s*2$/mu.test(status),
-    lockdown: /\[(\w+)\]/u.exec(readOr('/sys/kernel/security/lockdown', ''))?.[1],
+    lockdown: /\[(\w+)\]/u.exec(readTextOr('/sys/kernel/security/lockdown'))?.[1],
     lockedBytesMax: locked === null ? Infinity : Number(locked[1]),
-  }
-}
-
-function readOr(path: string, otherwise: string): string {
-  try {
-    return readFileSync(path, 'latin1')
-  } catch {
-    return otherwise
   }
 }
