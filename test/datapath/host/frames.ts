@@ -6,6 +6,7 @@ import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
 import { parseIpv6 } from '../../../datapath/packet/ip-text.ts'
 import { unsolicitedAdvertisement } from '../../../datapath/packet/nd.ts'
 import { CLIENT_ADDRESS, CLIENT_MAC, HOST_MAC, type TestHost } from './namespaces.ts'
+import { checksum } from '../../integration/pcap.ts'
 
 export interface FrameSpec {
   mac?: string
@@ -57,14 +58,6 @@ export function tcp(
   const pseudo = Buffer.from([...from.split('.'), ...to.split('.'), 0, 6, 0, segment.length].map(Number))
   segment.writeUInt16BE(checksum(Buffer.concat([pseudo, segment])), 16)
   return segment
-}
-
-/** Checksum of RFC 1071, for an even number of bytes. */
-function checksum(bytes: Buffer): number {
-  let sum = 0
-  for (let at = 0; at < bytes.length; at += 2) sum += bytes.readUInt16BE(at)
-  while (sum > 0xffff) sum = (sum & 0xffff) + (sum >>> 16)
-  return ~sum & 0xffff
 }
 
 /** Says on the wire, as somebody beside the host, that he has an address: by ARP, or by neighbour discovery. */

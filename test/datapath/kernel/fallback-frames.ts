@@ -1,5 +1,6 @@
 /** Builds IPIP frames with valid checksums for the fallback decapsulator tests. */
 import { parseIpv6 } from '../../../datapath/packet/ip-text.ts'
+import { checksum } from '../../integration/pcap.ts'
 
 export interface FrameFields {
   destinationMac: number[]
@@ -118,9 +119,6 @@ function ipv4(header: {
   bytes[9] = header.protocol
   bytes.set(header.source.split('.').map(Number), 12)
   bytes.set(header.destination.split('.').map(Number), 16)
-  let sum = 0
-  for (let at = 0; at < 20; at += 2) sum += bytes.readUInt16BE(at)
-  while (sum > 0xffff) sum = (sum & 0xffff) + (sum >> 16)
-  bytes.writeUInt16BE(~sum & 0xffff, 10)
+  bytes.writeUInt16BE(checksum(bytes), 10)
   return bytes
 }

@@ -4,11 +4,10 @@
  *   client 10.77.9.9 ── eth0 10.77.9.1, 10.1.9.1 on lo: port 80 is the container's, 81 another port of the host ── ct0
  *                                                                                    172.17.0.2:8080 container ─┘
  */
-import { execFileSync, fork, spawn, type ChildProcess } from 'node:child_process'
+import { execFileSync, spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
 import { writeFileSync } from 'node:fs'
-import { connect, createServer, type Server, type Socket } from 'node:net'
-import { join } from 'node:path'
+import { connect } from 'node:net'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import { Conntrack } from '../../../datapath/linux/conntrack.ts'
 import { boottimeMs } from '../../../datapath/linux/libc.ts'
@@ -19,9 +18,9 @@ import { HairpinDevice } from '../../../datapath/tun/hairpin-device.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 import { untilPasses } from '../../patience.ts'
 import { socketTexts } from './socket-lists.ts'
-import type { ClientEvent, ClientRequest } from './tcp-client-main.ts'
 import { Neighbours } from '../../../datapath/paths/neighbours.ts'
 import { TranslatedServers } from '../../../datapath/paths/translated-servers.ts'
+import { TcpClient } from './tcp-client.ts'
 
 const P = '10.1.9.1'
 const CLIENT = '10.77.9.9'
@@ -31,27 +30,12 @@ const DEADLINE = { everyMs: 50 }
 const command = (file: string, line: string, input = ''): string =>
   execFileSync(file, line.split(' '), { input, encoding: 'utf8' })
 
-const accepted = new Map<number, Socket>()
-function serve(port: number): Server {
-  const server = createServer({ allowHalfOpen: true }, (socket) => {
-    socket.on('error', () => undefined)
-    socket.resume()
-    accepted.set(socket.remotePort!, socket)
-  })
-  // Without an address a server listens at once, in the namespace that this thread is in at that moment.
-  return server.listen(port)
-}
-
 // Processes and sockets stay in the namespace in which they were started or opened when this thread goes on to the next.
 enterOwnNetworkNamespace()
-const client: ChildProcess = fork(join(import.meta.dirname, 'tcp-client-main.ts'), { stdio: 'inherit' })
-const events: string[] = []
-const isAlive = new Promise<void>((resolve) => {
-  client.on('message', ({ id, event }: ClientEvent) => {
-    if (id === 0) resolve()
-    else events.push(`${id} ${event}`)
-  })
-})
+const client = new TcpClient()
+const { accepted } = client
+// Without an address, a server listens immediately, in this thread's current namespace.
+const serve = (port: number) => client.server().listen(port)
 enterOwnNetworkNamespace()
 const container: ChildProcess = spawn('sleep', ['infinity'], { stdio: 'ignore' })
 const servers = [serve(8_080)]
@@ -72,13 +56,13 @@ const at = (child: ChildProcess, line: string): string =>
   command('nsenter', `--net=/proc/${child.pid}/ns/net ip ${line}`)
 
 beforeAll(async () => {
-  await isAlive
+  await client.ready
   for (const name of ['all', 'default']) writeFileSync(`/proc/sys/net/ipv4/conf/${name}/rp_filter`, '0')
   writeFileSync('/proc/sys/net/ipv4/ip_forward', '1')
   command('ip', 'link set lo up')
   command('ip', `address add ${P}/32 dev lo`)
   for (const [name, child, own, other] of [
-    ['eth0', client, '10.77.9.1/24', `${CLIENT}/24`],
+    ['eth0', client.child, '10.77.9.1/24', `${CLIENT}/24`],
     ['ct0', container, '172.17.0.1/16', `${CONTAINER}/16`],
   ] as const) {
     command('ip', `link add ${name} type veth peer name peer0 netns ${child.pid}`)
@@ -91,24 +75,14 @@ beforeAll(async () => {
 })
 
 afterAll(async () => {
-  for (const socket of accepted.values()) socket.destroy()
   for (const server of servers) server.close()
   reader.close()
   neighbours.close()
-  for (const child of [client, container]) {
-    child.kill('SIGKILL')
-    await once(child, 'exit')
-  }
+  container.kill('SIGKILL')
+  await Promise.all([once(container, 'exit'), client.close()])
 })
 
-async function connected(id: number, port = 80): Promise<Socket> {
-  client.send({ do: 'connect', id, host: P, port, localPort: id } satisfies ClientRequest)
-  await untilPasses(
-    () => expect([events.includes(`${id} connected`), accepted.has(id)]).toEqual([true, true]),
-    DEADLINE,
-  )
-  return accepted.get(id)!
-}
+const connected = (id: number, port = 80) => client.connect(id, P, port)
 
 /** Number of this namespace's sockets of processes for netlink's protocol 12, NETLINK_NETFILTER. */
 const netfilterSockets = (): number => command('cat', '/proc/net/netlink').match(/^\S+ 12 +[1-9]/gmu)?.length ?? 0
@@ -155,7 +129,7 @@ it('a connection to a container is listed like a local socket, in every state', 
   await connected(41_002)
   const serverEnds = await connected(41_003)
   await connected(41_004, 81)
-  client.send({ do: 'end', id: 41_002 } satisfies ClientRequest)
+  client.send({ do: 'end', id: 41_002 })
   serverEnds.end()
   await untilPasses(
     async () =>
@@ -173,7 +147,7 @@ it('a connection to a container is listed like a local socket, in every state', 
 })
 
 it('a closed connection is no longer listed', async () => {
-  client.send({ do: 'end', id: 41_003 } satisfies ClientRequest)
+  client.send({ do: 'end', id: 41_003 })
   accepted.get(41_002)!.resetAndDestroy()
   await untilPasses(async () => expect(await listed()).toHaveLength(2), DEADLINE)
 })

@@ -2,10 +2,7 @@
  * Tests socket reconciliation with the real datapath and kernel: a client in another namespace, steering filters, a TAP
  * device, a dual-stack server (Node's default), and socket lists built as in the control plane.
  */
-import { fork, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import { createServer, type Socket } from 'node:net'
-import { join } from 'node:path'
 import { afterAll, afterEach, beforeAll, beforeEach, expect, it } from 'vitest'
 import type { FlowEntry } from '../../../datapath/datapath.ts'
 import { flowsOf } from '../../../datapath/rules/flow-query.ts'
@@ -15,47 +12,34 @@ import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import type { WorkerDatapath } from '../../../datapath/tun/worker-datapath.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 import { untilPasses } from '../../patience.ts'
-import type { ClientEvent, ClientRequest } from '../linux/tcp-client-main.ts'
 import { command, connectClient, P, startWorker } from './steered-worker.ts'
+import { TcpClient } from '../linux/tcp-client.ts'
 
 const DEADLINE = { everyMs: 200 }
 
 // The client's namespace belongs to a child process, which is forked before this thread has a namespace of its own.
 enterOwnNetworkNamespace()
-const client: ChildProcess = fork(join(import.meta.dirname, '../linux/tcp-client-main.ts'), { stdio: 'inherit' })
-const events: string[] = []
-const alive = new Promise<void>((resolve) => {
-  client.on('message', ({ id, event }: ClientEvent) => {
-    if (id === 0) resolve()
-    else events.push(`${id} ${event}`)
-  })
-})
+const client = new TcpClient()
+const { accepted, events } = client
 enterOwnNetworkNamespace()
 
-const accepted = new Map<number, Socket>()
-const server = createServer({ allowHalfOpen: true }, (socket) => {
-  socket.on('error', () => undefined)
-  socket.resume()
-  accepted.set(socket.remotePort!, socket)
-})
+const server = client.server()
 const reader = new SocketReader()
 const scope = new SocketScope([parseIpv4(P)], [80])
 let datapath: WorkerDatapath
 
 beforeAll(async () => {
-  await alive
-  await connectClient(client.pid!)
+  await client.ready
+  await connectClient(client.child.pid!)
   // Without an address Node listens on ::, so the sockets are IPv6 ones with mapped addresses.
   server.listen(80)
   await once(server, 'listening')
 })
 
 afterAll(async () => {
-  for (const socket of accepted.values()) socket.destroy()
   server.close()
   reader.close()
-  client.kill('SIGKILL')
-  await once(client, 'exit')
+  await client.close()
 })
 
 beforeEach(async () => {
@@ -68,19 +52,7 @@ async function stopDatapath(): Promise<void> {
   await datapath.close()
 }
 
-function ask(request: ClientRequest): void {
-  client.send(request)
-}
-
-/** Opens a connection and waits until both ends have it; the client's port is its number. */
-async function connected(id: number): Promise<Socket> {
-  ask({ do: 'connect', id, host: P, port: 80, localPort: id })
-  await untilPasses(
-    () => expect([events.includes(`${id} connected`), accepted.has(id)]).toEqual([true, true]),
-    DEADLINE,
-  )
-  return accepted.get(id)!
-}
+const connected = (id: number) => client.connect(id, P, 80)
 
 async function flows(): Promise<string[]> {
   const text = ({ clientPort, state, destination }: FlowEntry): string => `${clientPort} ${state} ${destination}`
@@ -119,7 +91,7 @@ it('lost entries are restored with the state of their sockets', async () => {
   await connected(41_011)
   await connected(41_012)
   const halfClosed = await connected(41_013)
-  ask({ do: 'end', id: 41_012 })
+  client.send({ do: 'end', id: 41_012 })
   halfClosed.end()
   await untilPasses(() => expect(events).toContain('41013 ended'), DEADLINE)
   await stopDatapath()
@@ -146,7 +118,7 @@ it('connections that open and close during a socket dump are never removed by mi
     for (; !ended.signal.aborted; made++) await reconcile()
     return made
   })()
-  for (const id of ids) ask({ do: 'connect', id, host: P, port: 80, localPort: id })
+  for (const id of ids) client.send({ do: 'connect', id, host: P, port: 80, localPort: id })
   await untilPasses(() => expect(ids.every((id) => accepted.has(id))).toBe(true), DEADLINE)
   ended.abort()
   expect(await lists).toBeGreaterThan(1)

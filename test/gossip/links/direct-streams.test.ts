@@ -1,18 +1,11 @@
 /** The stream fast path must behave like libp2p's own streams in every state. */
-import type { Logger } from '@libp2p/interface'
 import { AbstractMessageStream, type SendResult } from '@libp2p/utils'
 import * as fc from 'fast-check'
 import { expect, it } from 'vitest'
 import { enableFastPath } from '../../../gossip/links/direct-streams.ts'
+import { silent } from './silent-logger.ts'
 
 type Piece = Uint8Array | { subarray(): Uint8Array; byteLength: number }
-
-const silent: Logger = Object.assign(() => undefined, {
-  error: () => undefined,
-  trace: () => undefined,
-  enabled: false,
-  newScope: () => silent,
-})
 
 /** A stream above something that takes so many bytes before it wants to drain. */
 class TestStream extends AbstractMessageStream {

@@ -10,10 +10,11 @@ import {
   readWithoutThrowing,
 } from '../../../gossip/links/muxer.ts'
 import { generateKeyPair } from '@libp2p/crypto/keys'
-import type { Logger, MessageStream } from '@libp2p/interface'
+import type { MessageStream } from '@libp2p/interface'
 import { noise } from '@libp2p/noise'
 import { multiaddrConnectionPair } from '@libp2p/utils'
 import { untilPasses } from '../../patience.ts'
+import { silent } from './silent-logger.ts'
 
 const [DATA, WINDOW_UPDATE, PING, GO_AWAY] = [0, 1, 2, 3]
 const [NONE, SYN, FIN, RST] = [0, 1, 4, 8]
@@ -124,12 +125,6 @@ afterEach(() => {
 })
 
 const realRangeError = RangeError
-const silent: Logger = Object.assign(() => undefined, {
-  error: () => undefined,
-  trace: () => undefined,
-  enabled: false,
-  newScope: () => silent,
-})
 
 async function encrypted(): Promise<[MessageStream, MessageStream]> {
   const [near, far] = multiaddrConnectionPair()

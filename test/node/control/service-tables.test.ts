@@ -1,18 +1,16 @@
 import { describe, expect, test } from 'vitest'
-import type { PolicyMember, PolicySettings, RoutingTable } from '../../../policy/types.ts'
+import type { PolicyMember, RoutingTable } from '../../../policy/types.ts'
 import { TableCache } from '../../../node/control/service-tables.ts'
+import { settingsWith } from '../../policy/views.ts'
 
-const SETTINGS: PolicySettings = {
-  name: 'above-average',
+const SETTINGS = settingsWith({
   tolerance: 0,
   z: 0,
   minLoad: 0,
   slowStartMs: 10_000,
   ringSlotsMax: 16,
   maglevSlots: 31,
-  reportFreshMs: 2_000,
-  reportStaleMs: 5_000,
-}
+})
 const MEMBERS = {}
 
 function member(changes: Partial<PolicyMember> = {}): PolicyMember {

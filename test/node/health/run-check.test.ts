@@ -11,6 +11,7 @@ import type { CheckSpec } from '../../../node/health/check-basics.ts'
 import { checkRunner } from '../../../node/health/run-check.ts'
 import { WebCheck } from '../../../node/health/web-check.ts'
 import { temporaryDirectory } from '../../temporary.ts'
+import { freePort } from '../../compliance/free-port.ts'
 
 const HERE = '127.0.0.1'
 /** Address that clients reach when they ask for HERE, by rules that this host's own connections do not meet. */
@@ -72,14 +73,6 @@ afterAll(() => {
 function check(port: number, spec: Partial<CheckSpec> = {}, address = HERE) {
   const whole = { type: 'http', path: '/', intervalMs: 1_000, timeoutMs: PATIENT_MS, rise: 2, fall: 2, insecure: false }
   return runCheck({ ...whole, ...spec } as CheckSpec, address, port, new AbortController().signal)
-}
-
-async function freePort(): Promise<number> {
-  const server = createServer()
-  await new Promise<void>((resolve) => server.listen(0, HERE, resolve))
-  const { port } = server.address() as AddressInfo
-  await new Promise((resolve) => server.close(resolve))
-  return port
 }
 
 const passed = { outcome: 'passed', answer: expect.stringMatching(/^(?:connection accepted|status 200)$/u) as string }

@@ -1,19 +1,16 @@
 import { expect, it } from 'vitest'
 import { aboveAverage } from '../../../policy/above-average.ts'
-import type { PolicyMember, PolicySettings } from '../../../policy/types.ts'
-import { memberWith } from '../views.ts'
+import type { PolicyMember } from '../../../policy/types.ts'
+import { settingsWith, memberWith } from '../views.ts'
 
-const SETTINGS: PolicySettings = {
-  name: 'above-average',
+const SETTINGS = settingsWith({
   tolerance: 0,
   z: 0,
   minLoad: 0,
   slowStartMs: 10_000,
   ringSlotsMax: 1_024,
   maglevSlots: 101,
-  reportFreshMs: 2_000,
-  reportStaleMs: 5_000,
-}
+})
 
 /** The local limit, and each member's share of the ring. The first member is this node. */
 function tableOf(...changes: Partial<PolicyMember>[]): [number, number[]] {
