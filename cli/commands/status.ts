@@ -1,7 +1,7 @@
 /** `dpr status`: shows the state of this node or the whole cluster. */
 import { Command } from '@oclif/core'
+import type { ClusterJson } from '../../node/api/cluster-api.ts'
 import type {
-  ClusterJson,
   StatusJson,
   AddressJson,
   OwnServiceJson,

@@ -1,6 +1,6 @@
 /** `dpr trace`: explains how the running datapath would handle a packet of a given flow. */
 import { Args, Command, Flags } from '@oclif/core'
-import type { TracedPacketJson, TraceJson } from '../../node/api/control-api.ts'
+import type { TracedPacketJson, TraceJson } from '../../node/api/flow-api.ts'
 import { controlGet, controlLines } from '../../node/api/control-client.ts'
 import { FOLLOW_SECONDS_DEFAULT, followSeconds, queryOf, traceRequest } from '../../node/api/flow-request.ts'
 import { verdictAction, traceFacts } from '../../node/control/trace-text.ts'

@@ -1,6 +1,6 @@
 /**
  * The control API server: HTTP over a Unix socket that only the daemon's user may open. GET requests read state; POST
- * requests perform actions and take a JSON object. routes.ts defines the routes, and control-api.ts the response types.
+ * requests perform actions and take a JSON object. routes.ts defines the routes, and *-api.ts the response types.
  * Limits on connections, sizes and times protect the daemon from misbehaving clients.
  */
 import { lstatSync, rmSync, type BigIntStats } from 'node:fs'

@@ -11,12 +11,11 @@ import type {
   ClusterHistoryJson,
   ClusterJson,
   ClusterTraceJson,
-  FlowJson,
   HistoryJson,
-  PeerJson,
   UnresponsiveNodeJson,
-  StatusJson,
-} from '../api/control-api.ts'
+} from '../api/cluster-api.ts'
+import type { PeerJson, StatusJson } from '../api/control-api.ts'
+import type { FlowJson } from '../api/flow-api.ts'
 import { flowsRequest, traceRequest, type FlowsRequest, type SortKey, type QueryParams } from '../api/flow-request.ts'
 import { nearest } from '../config/did-you-mean.ts'
 import { NodeError, errnoOf } from '../errors.ts'

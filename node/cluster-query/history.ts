@@ -2,7 +2,7 @@
  * This node's statistics for the last 24 hours, at one point per minute. They let an operator look back in time even if
  * no monitoring system scrapes the metrics. The history is kept in memory and is lost on restart.
  */
-import type { HistoryJson, RatesJson } from '../api/control-api.ts'
+import type { HistoryJson, RatesJson } from '../api/cluster-api.ts'
 
 export const HISTORY_STEP_MS = 60_000
 const POINTS = 1_440

@@ -3,7 +3,7 @@
  * loads nothing from other sites. The console is read-only unless `console.control` is set.
  */
 import { readEndpoint } from '../../gossip/endpoint.ts'
-import type { ConsoleJson } from '../api/control-api.ts'
+import type { ConsoleJson } from '../api/cluster-api.ts'
 import { createApp, type Routes } from '../api/control-server.ts'
 import { limitConnections, listening } from '../api/tcp-server.ts'
 import type { Config } from '../config/keys.ts'

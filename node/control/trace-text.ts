@@ -1,5 +1,5 @@
 /** Formats the result of `dpr trace`: how the datapath handles one client's packets, and why. Pure. */
-import type { TraceJson, TracedMemberJson, VerdictJson } from '../api/control-api.ts'
+import type { TraceJson, TracedMemberJson, VerdictJson } from '../api/flow-api.ts'
 import { someOf } from '../warnings.ts'
 import { duration, plain, type Paint } from '../format.ts'
 import { pathText } from './path-report.ts'

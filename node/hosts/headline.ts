@@ -2,7 +2,7 @@
  * One-line summary of cluster health, with the most important facts first. It is the first line of `dpr status
  * --cluster`, `dpr top` and the console. This module does no I/O and also runs in the browser.
  */
-import type { ClusterHostJson } from '../api/control-api.ts'
+import type { ClusterHostJson } from '../api/cluster-api.ts'
 import { someOf, type Severity } from '../format.ts'
 import { isGone, rankOf, withStates, withoutReplacedNodes, type HostWithStates } from './states.ts'
 

@@ -3,7 +3,7 @@
  * console, `dpr top` and `dpr status --cluster` all show the same texts. This module does no I/O and also runs in the
  * browser.
  */
-import type { ClusterJson } from '../api/control-api.ts'
+import type { ClusterJson } from '../api/cluster-api.ts'
 import { duration, someOf, type Severity } from '../format.ts'
 import { announcing } from './announcing.ts'
 import { rankOf, withStates, withoutReplacedNodes, type StateLabel, type HostWithStates } from './states.ts'

@@ -18,7 +18,7 @@ import { clusterKeyFile } from '../../files.ts'
 import type { Lab } from '../../lab.ts'
 import { GOSSIP_PORT } from '../../spec.ts'
 import { pause } from '../../waiting.ts'
-import type { ClusterEventsJson } from '../../../node/api/control-api.ts'
+import type { ClusterEventsJson } from '../../../node/api/cluster-api.ts'
 import { controlGet, controlPost } from '../../../node/api/control-client.ts'
 
 const HISTORIES = 1_000

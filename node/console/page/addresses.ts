@@ -1,6 +1,7 @@
 /** Console tables of VIPs and services, and the detail page of each. */
 import { h } from 'preact'
-import type { AddressJson, ClusterHostJson, ClusterJson, MergedEventJson } from '../../api/control-api.ts'
+import type { ClusterHostJson, ClusterJson, MergedEventJson } from '../../api/cluster-api.ts'
+import type { AddressJson } from '../../api/control-api.ts'
 import { announcing } from '../../hosts/announcing.ts'
 import { dnsFacts } from '../../hosts/dns.ts'
 import { hasRequests, SERVICE_COLUMNS } from '../../hosts/requests.ts'

@@ -1,7 +1,7 @@
 /** The console's sortable, searchable node table, and the detail page of a node. */
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
-import type { ClusterJson, ConsoleJson, MergedEventJson, HistoryJson } from '../../api/control-api.ts'
+import type { ClusterJson, ConsoleJson, MergedEventJson, HistoryJson } from '../../api/cluster-api.ts'
 import { columnsFor, HOST_COLUMNS, MAIN_COLUMNS, type HostColumn, type HostColumnName } from '../../hosts/columns.ts'
 import { hostRequestFacts, loadSourceText, mixedSourcesText } from '../../hosts/requests.ts'
 import { isGone, serviceState, statesText, withStates, type HostWithStates } from '../../hosts/states.ts'

@@ -1,7 +1,7 @@
 /** The trace page: explains which node would serve a given connection and why. Queries the VIP owner by default. */
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
-import type { ClusterJson, ClusterTraceJson } from '../../api/control-api.ts'
+import type { ClusterJson, ClusterTraceJson } from '../../api/cluster-api.ts'
 import type { Connection } from './connection.ts'
 import { formValues, Facts, HostLink, type View } from './parts.ts'
 import { useQuery, type Query } from './use-query.ts'

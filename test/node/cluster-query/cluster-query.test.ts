@@ -2,7 +2,8 @@
 import { Readable } from 'node:stream'
 import { afterEach, describe, expect, it, vi } from 'vitest'
 import { GossipError, type RpcErrorCode } from '../../../gossip/errors.ts'
-import type { EventJson, FlowJson, FlowsJson, PeerJson } from '../../../node/api/control-api.ts'
+import type { EventJson, PeerJson } from '../../../node/api/control-api.ts'
+import type { FlowJson, FlowsJson } from '../../../node/api/flow-api.ts'
 import { ClusterQueryResponder } from '../../../node/cluster-query/responder.ts'
 import {
   decodeResponse,

@@ -1,0 +1,189 @@
+/** Response types of the control API for cluster queries and the console. Field names are stable. */
+import type { AddressJson, DnsJson, EventJson, PeerJson, RequestsJson, StatusJson } from './control-api.ts'
+import type { FlowJson } from './flow-api.ts'
+
+/** A node's self-reported status. The counters are the same as in `StatusJson`. */
+export interface HostJson {
+  version: string
+  uptimeMs: number
+  policy: string
+  datapath: string
+  /** See `StatusJson`. Older versions omit this and the other optional fields. */
+  datapathReason?: string | null | undefined
+  steering: string
+  /**
+   * Whether the node's cluster state may be stale after a process stall. While true, it announces no VIPs and keeps new
+   * flows local.
+   */
+  unsure: boolean
+  /** VIPs that the node announces. */
+  announces: string[]
+  loadSource: string
+  /** Present while `loadSource` is `requests`. */
+  requests?: RequestsJson | undefined
+  /** Number of active flows that the node serves. */
+  activeFlows: number
+  localLimit: number | null
+  /** Number of flows that the node has redirected, per backend node, largest first. */
+  sent: { to: string; flows: number }[]
+  /**
+   * The node's services. `answer` is the server's response to the latest health check. `isDoubted` means that the
+   * latest check failed, but too few checks have failed to mark the service as unhealthy.
+   */
+  services: {
+    service: string
+    health: string
+    sinceMs: number | null
+    checked: boolean
+    answer?: string | undefined
+    isDoubted?: boolean | undefined
+  }[]
+  counters: StatusJson['counters']
+  /** Total packets seen by the datapath, regardless of verdict. */
+  packets: number
+  warnings: string[]
+  warningsForMs?: number[] | undefined
+  overloadedForMs?: number | null | undefined
+  /** Sequence number of the node's latest event. */
+  lastEvent: number
+}
+
+/** Recent per-second rates: new flows (as counted in `StatusJson`), packets seen and packets dropped. */
+export interface RatesJson {
+  local: number
+  redirected: number
+  received: number
+  packets: number
+  dropped: number
+}
+
+export interface ClusterHostJson extends PeerJson {
+  /** The node's self-reported status; null if it did not respond. */
+  own: HostJson | null
+  /** Why the node did not respond; null if it did. */
+  silent: string | null
+  /** The node's rates; null if not yet known. Only in `GET /v1/cluster/live`. */
+  perSecond?: RatesJson | null
+}
+
+/**
+ * Response to `GET /v1/cluster/status`. For each node, it has the node's self-reported status and what the queried node
+ * knows about that node.
+ */
+export interface ClusterJson {
+  /** Name of the node that received the request and queried its peers. */
+  by: string
+  /** Time of the response, in ms since the Unix epoch, by the queried node's clock. */
+  at: number
+  policy: string
+  /** Mean load of the serving nodes, weighted by capacity. */
+  clusterLoad: number
+  addresses: AddressJson[]
+  /** See `StatusJson`. */
+  dns?: DnsJson[]
+  hosts: ClusterHostJson[]
+}
+
+/** A node that did not respond to a cluster query, and why. */
+export interface UnresponsiveNodeJson {
+  name: string
+  why: string
+}
+
+/**
+ * An event and the node that reported it. `at` is converted to the queried node's clock, so that the times of events
+ * from different nodes can be compared.
+ */
+export interface ClusterEventJson extends EventJson {
+  host: string
+}
+
+/** Response to `GET /v1/cluster/events`, oldest first. With `follow`, one event per line. */
+export interface ClusterEventsJson {
+  events: ClusterEventJson[]
+  silent: UnresponsiveNodeJson[]
+}
+
+/**
+ * Response to `GET /v1/cluster/flows`: entries from all flow tables. A redirected flow has one entry on the entry node
+ * and one on the backend node.
+ */
+export interface ClusterFlowsJson {
+  flows: (FlowJson & { host: string })[]
+  /** Matching entries in all flow tables. Includes closed connections, and counts a redirected flow twice. */
+  matched: number
+  shown: number
+  /**
+   * Number of active connections. Each connection is counted once, on its backend node. null if any node runs a version
+   * that is too old to report this number.
+   */
+  active?: number | null
+  silent: UnresponsiveNodeJson[]
+}
+
+/** An event merged from matching reports of several nodes. */
+export interface MergedEventJson extends ClusterEventJson {
+  /** Names of the other nodes that reported the same event. */
+  also: string[]
+}
+
+/** One line of the `GET /v1/cluster/live` stream, sent once per second. */
+export interface LiveJson {
+  cluster: ClusterJson
+  /** The latest events, oldest first; absent if unchanged since the previous line. */
+  events?: MergedEventJson[]
+}
+
+/**
+ * Response to `GET /v1/cluster/history?host=NAME`: a node's own time series for the last few hours, with one value per
+ * `stepMs`, newest last.
+ */
+export interface HistoryJson {
+  host: string
+  stepMs: number
+  /** Age of the newest value, in ms. */
+  ageMs: number
+  /** Mean load per step; null if the daemon was not running or missed the sample. */
+  load: (number | null)[]
+  clusterLoad: (number | null)[]
+  activeFlows: (number | null)[]
+  /** Rates per second. */
+  rates: Record<keyof RatesJson, (number | null)[]>
+}
+
+/** Response to `GET /v1/cluster/history?of=all`. Loads are averaged over all nodes; the other values are summed. */
+export interface ClusterHistoryJson extends Omit<HistoryJson, 'host'> {
+  /** Nodes that did not respond and are missing from the totals. */
+  silent: UnresponsiveNodeJson[]
+}
+
+/**
+ * Response to `GET /v1/cluster/trace?host=NAME&…`: how that node would handle the flow. `host` defaults to the VIP
+ * owner.
+ */
+export interface ClusterTraceJson {
+  host: string
+  /** Human-readable result as pairs of label and text. */
+  facts: [name: string, text: string][]
+}
+
+/** Information about the daemon that serves the console. */
+export interface ConsoleJson {
+  name: string
+  version: string
+  /** Whether the console may drain this node. */
+  control: boolean
+}
+
+/** Response to `GET /v1/console`: how to reach this node's console. */
+export interface ConsoleAddressJson {
+  /** Console URL, including the token if one is required. */
+  url: string
+  /** Address and port on which the console listens: `a.b.c.d:port`. */
+  listen: string
+  /**
+   * File to include in the reverse proxy's configuration. The file makes the proxy send a secret, which the console
+   * requires for actions such as draining. Absent if no secret is required.
+   */
+  proxyFile?: string
+}
