@@ -22,7 +22,10 @@ let packages: string
 beforeAll(async () => {
   packages = mkdtempSync(join(tmpdir(), 'dpr-updates-'))
   await packVersions(packages, [TODAY])
-  if (setUps.some(({ versions = VERSIONS }) => versions.includes('5e6e38d'))) olderPackage(packages, '5e6e38d')
+  for (const version of new Set(setUps.flatMap(({ versions = VERSIONS }) => versions))) {
+    // 501e46e has no package: it is installed from a checkout.
+    if (version !== '501e46e' && version !== 'today') olderPackage(packages, version)
+  }
   if (setUps.some(({ update }) => update !== undefined)) copyCheckout(join(packages, 'checkout'))
 }, FETCH_MS)
 afterAll(() => rmSync(packages, { recursive: true, force: true }))
