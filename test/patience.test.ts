@@ -1,5 +1,5 @@
 /** Tests which time counts toward a test's timeout. */
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { eventually, Patience, untilPasses } from './patience.ts'
 
 describe('a one-second timeout', () => {
@@ -60,13 +60,15 @@ describe('waiting', () => {
   })
 
   it('counts the time that each poll takes', async () => {
+    vi.useFakeTimers({ toFake: ['setInterval', 'clearInterval', 'performance'] })
+    onTestFinished(() => void vi.useRealTimers())
     let looks = 0
-    const slow = async (): Promise<boolean> => {
+    const slow = (): boolean => {
       looks++
-      await new Promise((resolve) => setTimeout(resolve, 600))
+      vi.advanceTimersByTime(600)
       return false
     }
     await expect(eventually('it is so', slow, Boolean, { withinMs: 600, everyMs: 1 })).rejects.toThrow('still false')
-    expect(looks).toBeLessThan(5)
+    expect(looks).toBe(2)
   })
 })

@@ -18,7 +18,6 @@ const PORT = '80'
 const UPLOAD_BYTES = 5_000_000
 /** Number of segments of the upload: an MSS of 1,440 with timestamps leaves 1,428 bytes for each. */
 const SEGMENTS = UPLOAD_BYTES / 1_428
-const DEADLINE_MS = 30_000
 const CLIENT = `fbd-${process.pid}-c`
 const PEER = `fbd-${process.pid}-p`
 const HOST = `fbd-${process.pid}-h`
@@ -197,9 +196,7 @@ describe('tunneled flows', () => {
     const unreachable = snmp('Icmp', 'OutDestUnreachs')
     const accepted = snmp('Tcp', 'PassiveOpens')
     const connection = upload()
-    await eventually('ICMP for the stranger', () => snmp('Icmp', 'OutDestUnreachs') > unreachable, Boolean, {
-      withinMs: DEADLINE_MS,
-    })
+    await eventually('ICMP for the stranger', () => snmp('Icmp', 'OutDestUnreachs') > unreachable, Boolean)
     expect(snmp('Tcp', 'PassiveOpens')).toBe(accepted)
 
     expect(await daemon.ask('setMembers', ['10.1.0.1', '10.1.0.77'])).toBe('done')
@@ -211,9 +208,7 @@ describe('tunneled flows', () => {
     expect(await daemon.ask('setPublished', ['10.1.0.102'])).toBe('done')
     const unreachable = snmp('Icmp', 'OutDestUnreachs')
     const connection = upload()
-    await eventually('ICMP for the address', () => snmp('Icmp', 'OutDestUnreachs') > unreachable, Boolean, {
-      withinMs: DEADLINE_MS,
-    })
+    await eventually('ICMP for the address', () => snmp('Icmp', 'OutDestUnreachs') > unreachable, Boolean)
     expect(await daemon.ask('setPublished', [P])).toBe('done')
     expect(await connection).toEqual(INTACT)
   })
@@ -234,7 +229,7 @@ describe('after a daemon crash', () => {
     const redirected = () => Number(inside(HOST, 'cat /sys/class/net/eth1/statistics/tx_packets'))
     const before = redirected()
     const connection = upload()
-    await eventually('a redirected SYN', () => redirected() > before, Boolean, { withinMs: DEADLINE_MS })
+    await eventually('a redirected SYN', () => redirected() > before, Boolean)
 
     await daemon.kill()
     inside(HOST, 'tc filter del dev eth0 ingress prio 48110')

@@ -22,7 +22,8 @@ const ETHERNET_BYTES = 14
 const VIRTIO_BYTES = 10
 /** The driver has pages only for frames that are longer than one. */
 const PAYLOAD_BYTES = 5_000
-const WAIT_MS = 3_000
+/** Expires only if a frame is lost. */
+const WAIT_MS = 120_000
 
 const { fds, mac } = openTap(NAME, { workers: 1, seed: 0 })
 for (const command of [

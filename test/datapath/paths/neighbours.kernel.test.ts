@@ -11,7 +11,8 @@ import { HostPing } from '../../../datapath/paths/host-ping.ts'
 enterOwnNetworkNamespace()
 const OWN = '10.78.0.1'
 const PEER = '10.78.0.2'
-const ANSWER_MS = 2_000
+/** Timeout of requests that get a reply or an error. */
+const ANSWER_MS = 120_000
 const neighbours = new Neighbours()
 let peer: ChildProcess
 
@@ -104,7 +105,7 @@ describe('neighbors', () => {
     ip(`link set ${ours} down`)
     await expect(ask(PEER, ANSWER_MS)).rejects.toMatchObject({ code: 'E_INTERFACE_GONE' })
     ip(`link set ${ours} up`)
-    const asked = ask('10.78.0.3', 30_000)
+    const asked = ask('10.78.0.3', ANSWER_MS)
     ip(`link set ${ours} down`)
     await expect(asked).rejects.toMatchObject({ code: 'E_INTERFACE_GONE' })
     ip(`link set ${ours} up`)

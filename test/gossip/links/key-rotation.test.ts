@@ -15,17 +15,15 @@ import { probeSeeds } from '../../../gossip/links/seeds.ts'
 import { freePort } from '../../compliance/free-port.ts'
 import { Cleanups, HOST, until } from './loopback-cluster.ts'
 import { longIf } from '../../long.ts'
+import { untilPasses } from '../../patience.ts'
 
 const newKey = (): Uint8Array => Buffer.from(generateClusterKey())
 const OLD = newKey()
 const NEW = newKey()
 const OTHER = newKey()
-/**
- * Time limits of a dial and of a handshake, which are long: a handshake that runs out of time on a busy machine would be one more
- * stranger.
- */
-const DIAL_MS = 6_000
-const HANDSHAKE_MS = 6_000
+/** Dial and handshake timeouts. They exceed the time limit of `until`, so an outcome that needs a timeout fails the test. */
+const DIAL_MS = 300_000
+const HANDSHAKE_MS = 300_000
 /** Time limit of a handshake in tests that wait for its end. */
 const SHORT_HANDSHAKE_MS = 700
 
@@ -105,12 +103,12 @@ describe('wire compatibility with @libp2p/pnet', () => {
       await node.handle('/dpr/probe/1', (stream) => {
         stream.addEventListener('message', ({ data }) => got.push(Buffer.from(data.subarray().subarray(4)).toString()))
       })
-      // The other end may just wait for more after a wrong key: then the next dial tries the next key. 4 keys, 3 misunderstandings;
-      // once more round for a dial that took too long.
-      let outcome: DialOutcome = { ok: false, failure: 'unreachable' }
-      for (let i = 0; i < 8 && !outcome.ok; i++) outcome = await dial(ours, address)
-      if (!outcome.ok) throw new Error(outcome.failure)
-      outcome.connection.send('probe', Buffer.from('a frame'))
+      // After a wrong key, the listener may wait for more data until the handshake times out. The next dial tries the next key.
+      const connection = await untilPasses(async () => {
+        const outcome = await dial(ours, address)
+        return outcome.ok ? outcome.connection : expect.fail(outcome.failure)
+      })
+      connection.send('probe', Buffer.from('a frame'))
       await until('it arrives', () => got.length > 0)
       expect(got).toEqual(['a frame'])
     })
@@ -151,7 +149,7 @@ describe('two key rings', () => {
     const [a, b] = [await listen(...near), await listen(...far)]
     const got: DialOutcome[] = []
     a.network.dial(b.address, DIAL_MS, (one) => got.push(one))
-    await until('an outcome, without waiting for time to run out', () => got.length > 0, HANDSHAKE_MS / 2)
+    await until('an outcome, without waiting for time to run out', () => got.length > 0)
     expect(got.map((one) => (one.ok ? 'ok' : one.failure))).toEqual([outcome])
     if (outcome === 'ok') await until('open', () => b.opened.length === 1)
     else await until('noticed', () => b.unknownPeers.length > 0)
@@ -237,7 +235,7 @@ test('a replayed key proof is rejected', async () => {
 
 test('an unauthenticated host gets only a share of the handshake slots', async () => {
   // The time limit is so long that nobody is hung up on because of it.
-  const [ours, member] = [await listenFor(60_000, [NEW]), await listen(NEW)]
+  const [ours, member] = [await listen(NEW), await listen(NEW)]
   const [host, port] = ours.address.split(':')
   let hungUp = 0
   for (let i = 0; i < 50; i++) {

@@ -126,7 +126,7 @@ test('startup collects responses from peers that appear one by one and respond o
     return Buffer.from(JSON.stringify({ address: PUBLIC, answers: true }))
   })
   // The clock stands still: without an answer only this ends it.
-  await watch.first(AbortSignal.timeout(20_000))
+  await watch.first(AbortSignal.timeout(300_000))
   expect(reloader.config.reachedAt).toBe(PUBLIC)
 })
 

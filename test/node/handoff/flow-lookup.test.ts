@@ -134,7 +134,7 @@ describe('flows without an entry', () => {
     scene.members.set('b', 'has all')
     // Three searches have a question each; the others share one.
     for (let i = 0; i < 5; i++, scene.nowMs += 10) void scene.ask(flowsOf(1))
-    await vi.waitFor(() => expect(scene.taken).toHaveLength(4))
+    await vi.waitFor(() => expect(scene.taken).toHaveLength(4), { timeout: 300_000 })
     expect(scene.taken.map(({ client, sinceMs }) => [client.length, sinceMs])).toEqual([
       [1, 1_000],
       [1, 1_010],
