@@ -19,6 +19,28 @@ process.env['NODE_COMPILE_CACHE'] ??= join(import.meta.dirname, 'node_modules', 
 /** Cluster simulations in virtual time, and gossip fuzz tests. */
 const SIMULATIONS = ['test/{sim,lab/simulate}/**/*.test.ts', 'test/gossip/members/fuzz.test.ts']
 
+const NOT_UNIT = [
+  'test/{integration,stock-kernels}/**',
+  'test/fault/*.test.ts',
+  'test/**/*.kernel.test.ts',
+  ...SIMULATIONS,
+]
+
+/** Unit test files that run in CI instead of `npm test`, which must finish in two minutes on two cores. */
+const SLOW_UNIT = [
+  // Benchmarks, packaging and other development tools.
+  'test/lab/**/*.test.ts',
+  // A repeat of rules.test.ts for IPv6.
+  'test/datapath/rules/rules-ipv6.test.ts',
+  // These simulate many members or clients.
+  'test/gossip/members/overlay.test.ts',
+  'test/policy/closed-loop.test.ts',
+  // These start processes that load the whole program.
+  'test/cli/{bench,called-as,debugger,top/terminal}.test.ts',
+]
+/** Only test/run.ts moves the slow files to the project `slow-unit`, so `vitest --project unit FILE` finds every file. */
+const DEFERRED = process.env['TEST_TIER'] === undefined ? [] : SLOW_UNIT
+
 /** The one cluster test that runs for every change. The `kernel` project has the others. */
 const CLUSTER = 'test/integration/wire.test.ts'
 
@@ -46,6 +68,19 @@ const TAGS = [{ name: 'long', description: 'computes for more than half a second
  * failures.
  */
 const FOR_HANGING = { testTimeout: 900_000, hookTimeout: 900_000 }
+
+const UNPRIVILEGED = {
+  // Reloading modules for each file would be a quarter of the work. A test that changes module state must restore it.
+  isolate: false,
+  // Node.js imports the sources itself, as in production. Vite's module runner would transform every file and turn each
+  // use of an import into a getter call, which costs a quarter of the CPU time. `vi.mock` is unavailable.
+  experimental: { viteModuleRunner: false, nodeLoader: false },
+  execArgv: [NO_TIERING],
+  // Some tests wait for timers and sockets. By default, vitest leaves one of two cores idle.
+  maxWorkers: availableParallelism() + 1,
+  tags: TAGS,
+  ...FOR_HANGING,
+}
 
 const KERNEL_WORKERS = Number(process.env['KERNEL_WORKERS'] ?? 1)
 /**
@@ -88,42 +123,16 @@ class LongestFirst extends BaseSequencer {
 }
 
 /**
- * `unit` and `simulation` test pure logic without privileges. `cluster`, `kernel` and `fault` use real namespaces,
- * devices and daemons. `kernel-tun` repeats the packet-level tests with the TUN datapath.
+ * `unit`, `slow-unit` and `simulation` test logic without privileges. `cluster`, `kernel` and `fault` use real
+ * namespaces, devices and daemons. `kernel-tun` repeats the packet-level tests with the TUN datapath.
  */
 export default defineConfig({
   test: {
     sequence: { sequencer: LongestFirst },
     projects: [
-      {
-        test: {
-          name: 'unit',
-          include: ['test/**/*.test.ts'],
-          exclude: [
-            'test/{integration,stock-kernels}/**',
-            'test/fault/*.test.ts',
-            'test/**/*.kernel.test.ts',
-            ...SIMULATIONS,
-          ],
-          // Reloading modules for each file would be a quarter of the work. A test that changes module state must
-          // restore it.
-          isolate: false,
-          // Some tests wait for timers and sockets. By default, vitest leaves one of two cores idle.
-          maxWorkers: availableParallelism() + 1,
-          tags: TAGS,
-          ...FOR_HANGING,
-        },
-      },
-      {
-        test: {
-          name: 'simulation',
-          include: SIMULATIONS,
-          isolate: false,
-          maxWorkers: availableParallelism() + 1,
-          tags: TAGS,
-          ...FOR_HANGING,
-        },
-      },
+      { test: { ...UNPRIVILEGED, name: 'unit', include: ['test/**/*.test.ts'], exclude: [...NOT_UNIT, ...DEFERRED] } },
+      { test: { ...UNPRIVILEGED, name: 'slow-unit', include: DEFERRED, exclude: NOT_UNIT } },
+      { test: { ...UNPRIVILEGED, name: 'simulation', include: SIMULATIONS } },
       { test: { ...KERNEL, name: 'cluster', include: [CLUSTER] } },
       {
         test: {

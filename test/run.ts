@@ -1,7 +1,8 @@
 /**
- * Runs the checks of one tier. `npm test` has the static checks, the unit tests and one real cluster. `npm run test:ci`
- * adds the simulations and the main kernel tests, and `npm run test:all` adds everything else. A check that is not a test
- * runner counts as one test. Nothing is retried here; see repeat-after-stall.ts for the only kind of repeat.
+ * Runs the checks of one tier. `npm test` has the code analysis, most unit tests and one real cluster. `npm run test:ci`
+ * adds the format check, the slow unit tests, the simulations and the main kernel tests, and `npm run test:all` adds
+ * everything else. A check that is not a test runner counts as one test. Nothing is retried here; see
+ * repeat-after-stall.ts for the only kind of repeat.
  *
  * The last line prints the totals. `--tally FILE` resumes an earlier run: checks recorded in FILE are skipped, and
  * their results are included in the totals.
@@ -53,10 +54,6 @@ const QUICK: readonly Check[] = [
   { name: 'types', command: ['tsc', '--noEmit'] },
   { name: 'console page types', command: ['tsc', '--noEmit', '-p', 'node/console/page'] },
   { name: 'lint', command: ['oxlint', '--type-aware'] },
-  {
-    name: 'format',
-    command: ['prettier', '--check', '--cache', '--cache-strategy', 'content', '--log-level', 'warn', '.'],
-  },
   { name: 'unused code', command: ['knip'] },
   { name: 'unit tests', projects: ['unit'], long: false },
   { name: 'a cluster', projects: ['cluster'], long: false },
@@ -64,7 +61,11 @@ const QUICK: readonly Check[] = [
 /** vitest.config.ts selects the files of these projects for CI. */
 const CI: readonly Check[] = [
   ...QUICK,
-  { name: 'simulations', projects: ['simulation'], long: false },
+  {
+    name: 'format',
+    command: ['prettier', '--check', '--cache', '--cache-strategy', 'content', '--log-level', 'warn', '.'],
+  },
+  { name: 'slow unit tests and simulations', projects: ['slow-unit', 'simulation'], long: false },
   { name: 'build', command: ['npm', 'run', '--silent', 'build'] },
   // Users who install from a checkout have no eBPF compiler. The set-up has recompiled any program whose source changed.
   {
@@ -78,7 +79,7 @@ const CI: readonly Check[] = [
 const ALL: readonly Check[] = [
   ...CI,
   { name: 'cluster test with large uploads', projects: ['cluster'], isBundled: true, long: true },
-  { name: 'long unit tests and simulations', projects: ['unit', 'simulation'], long: true },
+  { name: 'long unit tests and simulations', projects: ['unit', 'slow-unit', 'simulation'], long: true },
 ]
 const TIERS: Readonly<Record<string, readonly Check[]>> = { quick: QUICK, ci: CI, all: ALL }
 /** Length of the lists of slowest files. */
