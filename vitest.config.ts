@@ -32,10 +32,13 @@ const SLOW_UNIT = [
   'test/lab/**/*.test.ts',
   // A repeat of rules.test.ts for IPv6.
   'test/datapath/rules/rules-ipv6.test.ts',
-  // These simulate many members or clients.
-  'test/gossip/members/overlay.test.ts',
-  'test/policy/closed-loop.test.ts',
-  // These start processes that load the whole program.
+  // These simulate many members or clients, or generate many random inputs.
+  'test/gossip/members/{overlay,virtual-cluster}.test.ts',
+  'test/node/addresses/failover-faults.test.ts',
+  'test/policy/{closed-loop,limit-integrator}.test.ts',
+  'test/parsers.test.ts',
+  // These load a cloud SDK, or start processes that load the whole program.
+  'test/node/dns/providers/cloudflare.test.ts',
   'test/cli/{bench,called-as,debugger,top/terminal}.test.ts',
 ]
 /** Only test/run.ts moves the slow files to the project `slow-unit`, so `vitest --project unit FILE` finds every file. */

@@ -1,8 +1,8 @@
 /**
- * Runs the checks of one tier. `npm test` has the code analysis, most unit tests and one real cluster. `npm run test:ci`
- * adds the format check, the slow unit tests, the simulations and the main kernel tests, and `npm run test:all` adds
- * everything else. A check that is not a test runner counts as one test. Nothing is retried here; see
- * repeat-after-stall.ts for the only kind of repeat.
+ * Runs the checks of one tier. `npm test` has the type check, the linter, most unit tests and one real cluster.
+ * `npm run test:ci` adds the other static checks, the slow unit tests, the simulations and the main kernel tests, and
+ * `npm run test:all` adds everything else. A check that is not a test runner counts as one test. Nothing is retried
+ * here; see repeat-after-stall.ts for the only kind of repeat.
  *
  * The last line prints the totals. `--tally FILE` resumes an earlier run: checks recorded in FILE are skipped, and
  * their results are included in the totals.
@@ -54,7 +54,6 @@ const QUICK: readonly Check[] = [
   { name: 'types', command: ['tsc', '--noEmit'] },
   { name: 'console page types', command: ['tsc', '--noEmit', '-p', 'node/console/page'] },
   { name: 'lint', command: ['oxlint', '--type-aware'] },
-  { name: 'unused code', command: ['knip'] },
   { name: 'unit tests', projects: ['unit'], long: false },
   { name: 'a cluster', projects: ['cluster'], long: false },
 ]
@@ -65,6 +64,7 @@ const CI: readonly Check[] = [
     name: 'format',
     command: ['prettier', '--check', '--cache', '--cache-strategy', 'content', '--log-level', 'warn', '.'],
   },
+  { name: 'unused code', command: ['knip'] },
   { name: 'slow unit tests and simulations', projects: ['slow-unit', 'simulation'], long: false },
   { name: 'build', command: ['npm', 'run', '--silent', 'build'] },
   // Users who install from a checkout have no eBPF compiler. The set-up has recompiled any program whose source changed.
