@@ -37,27 +37,11 @@ beforeAll(async () => {
 })
 afterAll(async () => await labDown(name))
 
-/**
- * Largest number of new connections that are reset, of all that come during a flood. One was seen in a table as small as this: a
- * handshake that is displaced after the ring had placed it, before the table counts as crowded; or one whose client was starved
- * of processor time for as long as an entry is kept. The benchmark, in a table of the usual size, allows none.
- */
-const RESET_MAX = 1
-/**
- * Number of new connections, of some dozens, that may be too late: the flood's sender takes most of the two cores that everybody
- * here shares. The benchmark, on a longer run, allows none.
- */
-const LATE_MAX = 1
-
-/** Checks that everybody is where he was, whole, and that whoever came was served. */
+/** Checks that all established flows are intact, that every new connection succeeded, and that memory use is flat. */
 function unharmed({ load, rssMiB }: FloodRun): void {
   expect(load.flows.filter(({ intact }) => !intact)).toEqual([])
   expect(new Set(load.flows.map(({ host }) => host))).toEqual(new Set(['h1', 'h2', 'h3']))
-  const late = load.failures.filter((failure) => failure === 'timeout')
-  expect(late.length).toBeLessThanOrEqual(LATE_MAX)
-  const others = load.failures.filter((failure) => failure !== 'timeout')
-  expect(others.filter((failure) => failure !== 'ECONNRESET')).toEqual([])
-  expect(others.length).toBeLessThanOrEqual(RESET_MAX)
+  expect(load.failures).toEqual([])
   expect(load.openedMs.length).toBeGreaterThan(10)
   expect(Math.max(...rssMiB) - rssMiB[0]!, `MiB: ${rssMiB.map(Math.round).join(' ')}`).toBeLessThan(GROWN_MIB_MAX)
 }
