@@ -8,8 +8,7 @@
  * device is deleted. All other hosts use `dprwg0`.
  */
 import { spawnSync } from 'node:child_process'
-import { readlinkSync, statSync } from 'node:fs'
-import { readTextOr } from '../../datapath/linux/optional-file.ts'
+import { readFileSync, readlinkSync, statSync } from 'node:fs'
 
 const USUAL = 'dprwg0'
 /** Number of namespace digits in the name. The name plus `-in` must fit in 15 characters. */
@@ -101,5 +100,9 @@ function exists(device: string): boolean {
 }
 
 function readProc(name: string): string {
-  return readTextOr(`/proc/thread-self/net/${name}`)
+  try {
+    return readFileSync(`/proc/thread-self/net/${name}`, 'latin1')
+  } catch {
+    return ''
+  }
 }
