@@ -115,6 +115,8 @@ export class StrandedConnections {
           open = await this.#list(alias, self, beforeMs)
         }
         if (isDone(open)) return
+        // The first probes can precede the snapshot that marks the entry node as gone.
+        if (attempt === 0 && isGone()) continue
         const keys = new Set(open.map(({ client, ports }) => `${client} ${ports}`))
         await destroy(alias, (client, ports) => keys.has(`${client} ${ports}`))
         if (!isGone()) return

@@ -12,7 +12,7 @@ const DEAD = memberOf('h2', {}, { status: 'dead', deadReason: 'silent' })
 const LEFT = { draining: true, accepts: [] }
 
 /** A backend node with connections from the client ports 1 and 2. `P1` stands for the entry node's alias address. */
-function scene() {
+function scene(lostProbes = 0) {
   const h = new Harness({ localLimit: Infinity })
   const done: string[] = []
   const open = (sourcePort: number): void => {
@@ -26,7 +26,7 @@ function scene() {
   const stranded = new StrandedConnections({
     datapath: { exportFlows: async (query) => h.core.exportFlows(query, h.nowMs) },
     // The socket of port 2 ignores probes.
-    probe: ({ ports }) => void (ports >>> 16 !== 2 && close('probed', ports >>> 16)),
+    probe: ({ ports }) => void (lostProbes-- <= 0 && ports >>> 16 !== 2 && close('probed', ports >>> 16)),
     async destroy(_alias, isSelected) {
       const client = h.core.flows.client[[...h.core.flows.used()][0]!]!
       for (const port of [1, 2, 3]) if (isSelected(client, (port << 16) | 80)) close('destroyed', port)
@@ -58,6 +58,12 @@ it.each<[string, Member, SnapshotMember['existing']]>([
   const { see } = scene()
   expect(await see([ALIVE])).toEqual([])
   expect(await see([node], verdict)).toEqual(['probed 1', 'destroyed 2'])
+})
+
+it('probes again before it destroys sockets, because the datapath may apply the snapshot late', async () => {
+  const { see } = scene(2)
+  await see([ALIVE])
+  expect(await see([DEAD], 'reset')).toEqual(['probed 1', 'destroyed 2'])
 })
 
 it.each<[string, Member[], SnapshotMember['existing'], stale?: boolean]>([
