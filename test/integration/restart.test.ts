@@ -91,14 +91,20 @@ it('a restart loses no packets', async () => {
   expect(await kept.sentAgain(), 'all daemons at once').toEqual({})
 })
 
-it('a crash loses no packets', async () => {
+it('a crash loses no packets, except on a VIP that fails over', async () => {
   // The router asks seldom: the kernel answers for as long as a start takes, but not for as long as it may take on this machine.
   await routerAsks(600_000, 1_000)
   const kept = await keepConnections(lab, EACH)
+  const before = logLines(lab, 'h2').length
   await lab.killDaemon('h1', 'SIGKILL')
   await start('h1')
   await isWhole()
-  expect(await kept.sentAgain()).toEqual({})
+  // If the start takes more than 3 s, h2 takes over the VIP of h1. While a VIP moves, only two packets of an unknown flow
+  // are buffered, so its connections must survive but may retransmit.
+  const claims = logLines(lab, 'h2').filter(({ event }, line) => line >= before && event === 'claimed')
+  const hasMoved = (flow: string): boolean => claims.some(({ address }) => flow.includes(` by ${String(address)} `))
+  const retransmissions = Object.entries(await kept.sentAgain())
+  expect(retransmissions.filter(([flow]) => !hasMoved(flow))).toEqual([])
 })
 
 it('with the TUN datapath, connections survive, and the next daemon resumes their flows before it rejoins the cluster', async () => {
