@@ -150,8 +150,9 @@ export default defineConfig({
           ...KERNEL,
           name: 'fault',
           include: [IS_CI ? 'test/fault/suite-*.test.ts' : 'test/fault/*.test.ts'],
-          // Runs last and at most two at a time, because these tests measure failure detection time.
-          maxWorkers: Math.min(2, KERNEL_WORKERS),
+          // Runs last. One cluster under load needs more than a core, and an overloaded machine would turn planned restarts
+          // into failovers.
+          maxWorkers: availableParallelism() >= 4 ? Math.min(2, KERNEL_WORKERS) : 1,
           sequence: { groupOrder: 2 },
         },
       },
