@@ -36,10 +36,10 @@ const servers: Server[] = []
 const sockets = new Set<Socket>()
 const directory = temporaryDirectory('check')
 
-async function listening(server: Server, host = HERE): Promise<number> {
+async function listening(server: Server, host = HERE, port = 0): Promise<number> {
   servers.push(server)
   server.on('connection', (socket: Socket) => sockets.add(socket))
-  await new Promise<void>((resolve) => server.listen(0, host, resolve))
+  await new Promise<void>((resolve) => server.listen(port, host, resolve))
   return (server.address() as AddressInfo).port
 }
 
@@ -207,7 +207,8 @@ describe('without a listener on the host, the check is repeated as if from outsi
       hosts.push(headers.host)
       if (status > 0) response.writeHead(status).end()
     })
-    const port = await listening(server, OUTSIDE)
+    // The port must be closed on HERE, where the servers of earlier tests still listen.
+    const port = await listening(server, OUTSIDE, await freePort())
     expect(await check(port, { timeoutMs: status === 0 ? TIMEOUT_MS : PATIENT_MS })).toEqual(result)
     // A silent server's check may have run out of time before the server was asked.
     if (status > 0) expect(hosts).toEqual([`${HERE}:${port}`])
