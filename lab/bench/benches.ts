@@ -198,7 +198,7 @@ export function chosenBenches(names: readonly string[], activeDatapath?: Datapat
 function benchNamed(name: string): TableBench {
   const bench = TABLE_BENCHES.find((one) => one.name === name)
   if (bench !== undefined) return bench
-  if (name in REPORTS) {
+  if (Object.hasOwn(REPORTS, name)) {
     const remedy = `run dpr bench ${name} separately`
     throw new NodeError('E_USAGE', `${name} writes a separate report`, { remedy })
   }
