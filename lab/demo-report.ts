@@ -248,8 +248,8 @@ export function frameBlock(frame: Frame): string[] {
         BAR_WIDTH,
       )}    ${reached(peer)}`
     }),
-    `  ${loadWords(frame.load)}`,
-    `  ${flowsWords(frame.flows)}`,
+    `  ${loadText(frame.load)}`,
+    `  ${flowsText(frame.flows)}`,
   ]
 }
 
@@ -259,7 +259,7 @@ export function frameLine(frame: Frame): string {
     const peer = frame.peers.find((peer) => peer.name === host.name)
     return `${host.name} ${frame.load?.byHost[host.name] ?? 0}/s load ${loadOf(peer)} (${reached(peer)})`
   })
-  return `${frame.second} s  ${hosts.join('  ')}  | ${loadWords(frame.load)} | ${flowsWords(frame.flows)}`
+  return `${frame.second} s  ${hosts.join('  ')}  | ${loadText(frame.load)} | ${flowsText(frame.flows)}`
 }
 
 /** Load of a member, which nobody knows if the member is not heard. */
@@ -274,7 +274,7 @@ function reached(peer: PeerJson | undefined): string {
   return peer.mode === null ? 'no path' : `via ${peer.mode}, ${peer.flows} flows`
 }
 
-function loadWords(load: LoadSecond | undefined): string {
+function loadText(load: LoadSecond | undefined): string {
   if (load === undefined) return 'requests: starting'
   const kinds = Object.entries(load.errors).map(([kind, count]) => `${count} ${kind}`)
   const failed = load.failed === 0 ? '0 failed' : `${load.failed} failed (${kinds.join(', ')})`
@@ -282,7 +282,7 @@ function loadWords(load: LoadSecond | undefined): string {
   return `requests: ${load.answered}/s completed, ${failed}, ${p50.toFixed(1)} ms median, ${p99.toFixed(0)} ms p99`
 }
 
-function flowsWords(flows: FlowsReport): string {
+function flowsText(flows: FlowsReport): string {
   if (flows.opened === 0) return 'long-lived connections: none yet'
   const stall = flows.stallMsMax > 300 ? `, longest stall ${flows.stallMsMax} ms` : ''
   const lost = sum(flows.lostByHost)
