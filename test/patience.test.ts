@@ -1,6 +1,6 @@
 /** Tests which time counts toward a test's timeout. */
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
-import { eventually, Patience, untilPasses } from './patience.ts'
+import { eventually, FailedConnection, Patience, untilPasses } from './patience.ts'
 
 describe('a one-second timeout', () => {
   const rows: { name: string; turnsAtMs: number[]; isOver: boolean }[] = [
@@ -57,6 +57,15 @@ describe('waiting', () => {
     const isSo = (): boolean => performance.now() - startMs > 1_550
     setTimeout(() => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1_500), 1)
     expect(await eventually('it is so', isSo, Boolean, { withinMs: 600, everyMs: 5 })).toBe(true)
+  })
+
+  it('does not retry a failed connection', async () => {
+    let looks = 0
+    const failsOnce = (): boolean => {
+      if (looks++ === 0) throw new FailedConnection('reset')
+      return true
+    }
+    await expect(eventually('it is served', failsOnce, Boolean)).rejects.toThrow('reset')
   })
 
   it('counts the time that each poll takes', async () => {

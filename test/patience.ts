@@ -20,7 +20,10 @@ interface Limits {
   everyMs?: number
 }
 
-/** Looks until nothing is thrown. @throws what was thrown last */
+/** A client's connection was refused, reset or timed out. Polling never retries it, because a retry would hide the loss. */
+export class FailedConnection extends Error {}
+
+/** Looks until nothing is thrown. @throws what was thrown last, or the first `FailedConnection` */
 export async function untilPasses<T>(
   look: () => T | Promise<T>,
   { withinMs = PATIENCE_MS, everyMs = 10 }: Limits = {},
@@ -33,7 +36,7 @@ export async function untilPasses<T>(
       try {
         return await look()
       } catch (error) {
-        if (isLast) throw error
+        if (isLast || error instanceof FailedConnection) throw error
       }
       await sleep(everyMs)
       await afterReading()
@@ -55,7 +58,7 @@ export function eventually<T>(
     try {
       value = await look()
     } catch (cause) {
-      throw new Error(`${what}: looking fails`, { cause })
+      throw cause instanceof FailedConnection ? cause : new Error(`${what}: looking fails`, { cause })
     }
     if (isRight(value)) return value
     throw new Error(`${what}: still ${inspect(value, { depth: 6, breakLength: Infinity })}`)

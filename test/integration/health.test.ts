@@ -76,6 +76,7 @@ async function onlyAnswer(port: 80 | 8443, hosts: readonly string[]): Promise<vo
   await repeatAfterStall(lab, async () => {
     await eventually(`answers on port ${port}`, () => whoAnswers(port, 6), isSo)
     const names = await whoAnswers(port)
+    expect(names).not.toContain('failed')
     unlessStalled(() => expect(names).toEqual(new Set(hosts)))
   })
 }

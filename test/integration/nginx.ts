@@ -3,6 +3,7 @@ import { createHash } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import type { Lab } from '../../lab/lab.ts'
+import { FailedConnection } from '../patience.ts'
 
 export { BODY_BYTES, NGINX_SERVER } from '../../lab/server/nginx.ts'
 
@@ -20,7 +21,7 @@ export async function getNameFrom(lab: Lab, address: string, localPort: number):
   const script = `require('node:http').get({ host: '${address}', localPort: ${localPort}, agent: false },
     (response) => response.on('data', (text) => process.stdout.write(text)))`
   const { code, stdout, stderr } = await lab.exec('client', [process.execPath, '-e', script])
-  if (code !== 0) throw new Error(`GET from port ${localPort}: ${stderr.trim()}`)
+  if (code !== 0) throw new FailedConnection(`GET from port ${localPort}: ${stderr.trim()}`)
   return stdout.trim()
 }
 
@@ -31,7 +32,7 @@ export const GETS = ['curl', '-sS', '-m', '10', '-H', 'Connection:close'] as con
 export async function countNames(lab: Lab, address: string, count: number): Promise<Record<string, number>> {
   const urls = Array.from({ length: count }, () => `http://${address}/`)
   const { code, stdout, stderr } = await lab.exec('client', [...GETS, '--fail-early', ...urls], { timeoutMs: 120_000 })
-  if (code !== 0) throw new Error(`GETs to ${address}: ${stderr.trim()}`)
+  if (code !== 0) throw new FailedConnection(`GETs to ${address}: ${stderr.trim()}`)
   const names: Record<string, number> = {}
   for (const name of stdout.trim().split('\n')) names[name] = (names[name] ?? 0) + 1
   return names
@@ -46,7 +47,7 @@ export interface Transfer {
 export async function download(lab: Lab, address: string): Promise<Transfer> {
   const script = `curl -sS -m 60 -w '%{stderr}%header{x-dpr-host}' http://${address}/files/down | sha256sum`
   const { code, stdout, stderr } = await lab.exec('client', ['sh', '-c', script], { timeoutMs: 70_000 })
-  if (code !== 0) throw new Error(`download: ${stderr}`)
+  if (code !== 0) throw new FailedConnection(`download: ${stderr}`)
   return { host: stderr.trim(), sha256: stdout.slice(0, 64) }
 }
 
@@ -56,6 +57,6 @@ export async function upload(lab: Lab, address: string, path: string, name: stri
   const argv = ['curl', '-sS', '-m', '60', '-w', '%{stderr}%{http_code} %header{x-dpr-host}', '-T', path, url]
   const { code, stderr } = await lab.exec('client', argv, { timeoutMs: 70_000 })
   const [status = '', host = ''] = stderr.trim().split(' ')
-  if (code !== 0 || !/^20[14]$/.test(status)) throw new Error(`upload: ${stderr}`)
+  if (code !== 0 || !/^20[14]$/.test(status)) throw new FailedConnection(`upload: ${stderr}`)
   return host
 }

@@ -59,7 +59,7 @@ it('forwards with XDP, and reports it in status', async () => {
   expect(await lab.status('h1')).toMatchObject({ datapath: 'bpf', hook: 'xdp' })
   await eventually(
     'both peers serve',
-    () => countNames(lab, ADDRESS, 6).catch(() => ({})),
+    () => countNames(lab, ADDRESS, 6),
     (names) => 'h2' in names && 'h3' in names,
   )
   const path = join(directory, 'up')
