@@ -128,7 +128,7 @@ log:
 `
 }
 
-/** Adds a health check to a TCP service. UDP services get none, because a missing reply does not indicate a failure. */
+/** Adds a health check to a TCP service. UDP services get none, because their request depends on the application. */
 function checked({ protocol, port }: Config['services'][number]): object {
   const check = WEB_PORTS.has(port) ? { type: 'web', timeoutMs: WEB_TIMEOUT_MS } : { type: 'tcp' }
   return { protocol, port, ...(protocol === 'tcp' && { check }) }

@@ -1,6 +1,6 @@
 /**
- * Runs an operator-supplied hook program. The hook gets its own process group, so a timeout also kills its children.
- * Otherwise a leftover child, such as a cloud API call, could apply an outdated change later.
+ * Runs an operator-supplied hook or health check program. The program gets its own process group, so a timeout also
+ * kills its children. Otherwise a leftover child, such as a cloud API call, could apply an outdated change later.
  */
 import { spawn, type ChildProcess } from 'node:child_process'
 import { closeSync, constants, openSync, readSync } from 'node:fs'
@@ -22,6 +22,14 @@ export interface HookProgram {
   timeoutMs: number
   /** Aborting kills the hook and its children. */
   signal?: AbortSignal
+  /** Whether to kill background children when the program exits. */
+  killsLeftovers?: boolean
+}
+
+export interface ProgramFailure {
+  why: string
+  /** Error code, if the program could not be started. */
+  errno?: string | undefined
 }
 
 /**
@@ -29,7 +37,13 @@ export interface HookProgram {
  * times out or cannot be started.
  * @returns the reason for the failure, or undefined on success
  */
-export function runHookProgram({ path, args, env, timeoutMs, signal }: HookProgram): Promise<string | undefined> {
+export async function runHookProgram(program: HookProgram): Promise<string | undefined> {
+  return (await runProgram(program))?.why
+}
+
+/** Like `runHookProgram`, but also reports the error code if the program cannot be started. */
+export function runProgram(program: HookProgram): Promise<ProgramFailure | undefined> {
+  const { path, args, env, timeoutMs, signal, killsLeftovers = false } = program
   return new Promise((resolve) => {
     let child: ChildProcess
     try {
@@ -37,7 +51,7 @@ export function runHookProgram({ path, args, env, timeoutMs, signal }: HookProgr
       child = spawn(path, args, { env: all, cwd: '/', detached: true, stdio: ['ignore', 'pipe', 'pipe'] })
     } catch (error) {
       // `spawn` throws for a few causes, such as lack of memory or permissions. It reports most as `error` events.
-      resolve(error instanceof Error ? error.message : String(error))
+      resolve({ why: error instanceof Error ? error.message : String(error), errno: errnoOf(error) })
       return
     }
     const outputs = [captureOutput(child.stderr), captureOutput(child.stdout)]
@@ -48,18 +62,19 @@ export function runHookProgram({ path, args, env, timeoutMs, signal }: HookProgr
     }, timeoutMs)
     const abort = (): void => killGroup(child.pid)
     signal?.addEventListener('abort', abort)
-    const end = (how: string | undefined): void => {
+    const end = (how: string | undefined, errno?: string): void => {
       clearTimeout(timer)
       signal?.removeEventListener('abort', abort)
       child.stdout?.destroy()
       child.stderr?.destroy()
       const text = outputs.map((readOutput) => readOutput().trim()).find((readOutput) => readOutput !== '')
-      resolve(how === undefined || text === undefined ? how : `${how}: ${text}`)
+      resolve(how === undefined ? undefined : { why: text === undefined ? how : `${how}: ${text}`, errno })
     }
     child.once('error', (error) => {
-      end(`${error.message}${errnoOf(error) === 'ENOENT' ? interpreterFault(path) : ''}`)
+      end(`${error.message}${errnoOf(error) === 'ENOENT' ? interpreterFault(path) : ''}`, errnoOf(error))
     })
     child.once('exit', (code, signal) => {
+      if (killsLeftovers) killGroup(child.pid)
       const how = late ? `timed out after ${timeoutMs} ms` : howItEnded(code, signal)
       const outputTimer = setTimeout(() => end(how), OUTPUT_WAIT_MS)
       child.once('close', () => {

@@ -47,14 +47,21 @@ const LOAD_INTERVAL_MS_MAX = 2_500
 const RESET_AFTER_MS_MIN = 1_000
 const RESET_AFTER_MS_MAX = 3_600_000
 const DRAIN_TIMEOUT_MS_MAX = 86_400_000
+/** Maximum number of arguments of a check program. A longer command line belongs in a script. */
+const ARGUMENTS_MAX = 32
 
 /** Health check of a service. rules.ts validates which keys apply to which check type. */
 const check = a.section({
-  type: key(a.oneOf(['tcp', 'web', 'http', 'https']), {
+  type: key(a.oneOf(['tcp', 'web', 'http', 'https', 'udp', 'program']), {
     is:
       'health check type. `tcp`: the server accepts a connection. `web`: a GET request (with TLS on ports 443 and ' +
       '8443) neither times out nor returns a 5xx status. `http`, `https`: the server returns one of `statuses` and ' +
-      'the complete response body, or its first 64 KiB',
+      'the complete response body, or its first 64 KiB. `udp`: the server responds to a datagram. `program`: ' +
+      '`command` exits with 0',
+  }),
+  port: key(a.integer(1, 65_535).optional(), {
+    otherwise: 'the service port',
+    is: 'port to check. Required for a TCP check of a UDP service, and for a UDP check of a TCP service',
   }),
   path: key(a.httpPath.optional(), { otherwise: '`/`', is: '`web`, `http`, `https`: request path' }),
   host: key(a.hostName.optional(), {
@@ -72,7 +79,7 @@ const check = a.section({
     is: 'interval between health checks in milliseconds, with up to 10% jitter',
   }),
   timeoutMs: key(a.integer(10, 60_000).default(1_000), {
-    is: 'response timeout in milliseconds. `web` extends the timeout for a slow server',
+    is: 'response timeout in milliseconds. `web` extends the timeout for a slow server. A `program` is killed',
   }),
   rise: key(a.integer(1, 100).default(2), {
     is: 'consecutive successful checks after which an unhealthy server becomes healthy',
@@ -85,6 +92,30 @@ const check = a.section({
     otherwise: "the system's CA certificates",
     is: '`https`: PEM file with the CA certificate, or with the server certificate itself',
   }),
+  send: key(a.payloadText.optional(), {
+    otherwise: 'none',
+    is: '`udp`: request payload, sent as UTF-8. Either `send` or `sendHex` is required',
+  }),
+  sendHex: key(a.payloadHex.optional(), {
+    otherwise: 'none',
+    is: '`udp`: binary request payload. Spaces between bytes are allowed',
+  }),
+  expect: key(a.payloadText.optional(), { otherwise: 'any response', is: '`udp`: text that the response must contain' }),
+  expectHex: key(a.payloadHex.optional(), {
+    otherwise: 'any response',
+    is: '`udp`: bytes that the response must contain',
+  }),
+  command: key(a.command.optional(), {
+    otherwise: 'none',
+    is: "`program`: the [check program](../health-checks.md#check-with-a-program), required. Runs with the daemon's privileges",
+  }),
+  args: key(
+    a
+      .list(`list of at most ${ARGUMENTS_MAX} strings`, a.argument, '["--timeout", "1"]')
+      .max(ARGUMENTS_MAX, { error: `use at most ${ARGUMENTS_MAX} arguments` })
+      .optional(),
+    { otherwise: 'none', is: '`program`: arguments of `command`, passed unchanged and without a shell' },
+  ),
 })
 
 /** Load balancing policy keys. The schema also validates a policy that is set on a running cluster. */

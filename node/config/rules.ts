@@ -277,21 +277,18 @@ const CHECK_KEYS = [
   { key: 'statuses', types: ['http', 'https'] },
   { key: 'insecure', types: ['https'] },
   { key: 'ca', types: ['https'] },
+  { key: 'send', types: ['udp'] },
+  { key: 'sendHex', types: ['udp'] },
+  { key: 'expect', types: ['udp'] },
+  { key: 'expectHex', types: ['udp'] },
+  { key: 'command', types: ['program'] },
+  { key: 'args', types: ['program'] },
 ] as const
 
 const checksFit: Rule = ({ services }) =>
-  (services ?? []).flatMap(({ protocol, check }, index): RuleProblem[] => {
+  (services ?? []).flatMap(({ check }, index): RuleProblem[] => {
     if (check === undefined) return []
     const at = (key: string): KeyPath => ['services', index, 'check', key]
-    if (protocol === 'udp') {
-      return [
-        {
-          path: at('type'),
-          because: 'but UDP services have no health checks, because a healthy UDP server need not reply',
-          remedy: 'remove the check, or check a TCP service of the same server',
-        },
-      ]
-    }
     const { type } = check
     const idle = CHECK_KEYS.filter(({ key, types }) => check[key] !== undefined && !types.some((one) => one === type))
     const problems = idle.map(({ key, types }) => ({
@@ -302,6 +299,35 @@ const checksFit: Rule = ({ services }) =>
     if (check.insecure !== true || check.ca === undefined) return problems
     const because = 'but insecure is true, so the certificate is not verified'
     return [...problems, { path: at('ca'), because, remedy: 'remove one of the two' }]
+  })
+
+/** A check needs the keys that say what to test, each in only one form. */
+const checksAreComplete: Rule = ({ services }) =>
+  (services ?? []).flatMap(({ protocol, check }, index): RuleProblem[] => {
+    if (check === undefined) return []
+    const problems: RuleProblem[] = []
+    const report = (key: string, because: string, remedy: string): void => {
+      problems.push({ path: ['services', index, 'check', key], because, remedy })
+    }
+    if (check.type === 'program') {
+      if (check.command === undefined) report('command', '', 'set command to the absolute path of the check program')
+      return problems
+    }
+    if ((check.type === 'udp') !== (protocol === 'udp') && check.port === undefined) {
+      const [types, other] = protocol === 'udp' ? ['udp or program', 'TCP'] : ['tcp, web, http, https or program', 'UDP']
+      const remedy = `use type ${types}, or set check.port to a ${other} port of the same server`
+      report('type', `but the service uses ${protocol.toUpperCase()}`, remedy)
+    }
+    if (check.type !== 'udp') return problems
+    if (check.send === undefined && check.sendHex === undefined) {
+      report('send', '', 'set send or sendHex to a request that the server responds to')
+    }
+    for (const key of ['send', 'expect'] as const) {
+      if (check[key] !== undefined && check[`${key}Hex`] !== undefined) {
+        report(`${key}Hex`, `but ${key} is set too`, 'remove one of the two')
+      }
+    }
+    return problems
   })
 
 const loadFits: Rule = ({ load }) => {
@@ -526,6 +552,7 @@ const RULES: readonly Rule[] = [
   consoleListensLocally,
   servicesOnce,
   checksFit,
+  checksAreComplete,
   loadFits,
   interfacesOnce,
   segmentsOnce,

@@ -343,6 +343,32 @@ export const httpPath = ascii(
   'use a path that starts with / and has only printable characters and no spaces',
   (value) => HTTP_PATH.test(value),
 )
+
+/** Maximum size of a UDP check's request and expected response. The request then fits into one Ethernet frame. */
+const PAYLOAD_BYTES_MAX = 1_400
+export const payloadText = text(
+  `text of 1 to ${PAYLOAD_BYTES_MAX} bytes`,
+  `use text of 1 to ${PAYLOAD_BYTES_MAX} bytes in double quotes, such as "PING\\r\\n"`,
+  (value) => value !== '' && Buffer.byteLength(value) <= PAYLOAD_BYTES_MAX,
+)
+export const payloadHex = text(
+  `1 to ${PAYLOAD_BYTES_MAX} bytes in hex`,
+  `use 1 to ${PAYLOAD_BYTES_MAX} pairs of hex digits in quotes and without 0x, such as "00 ff 1a"`,
+  (value) => /^\s*(?:[\da-f]{2}\s*)+$/iu.test(value) && value.replaceAll(/\s/gu, '').length <= 2 * PAYLOAD_BYTES_MAX,
+)
+/** Path of a program. Whitespace is rejected, because it almost always means that the user wrote a command line. */
+export const command = text(
+  'absolute path without spaces',
+  'use the absolute path of a program, without spaces, and list its arguments in args',
+  (value) => ABSOLUTE_PATH.test(value) && !/\s/u.test(value),
+)
+const ARGUMENT_BYTES_MAX = 4_096
+export const argument = text(
+  'text',
+  `use text of at most ${ARGUMENT_BYTES_MAX} bytes without NUL, in quotes if it is a number`,
+  (value) => !value.includes('\0') && Buffer.byteLength(value) <= ARGUMENT_BYTES_MAX,
+)
+
 export const hostName = ascii('host name, with or without port', 'use a host name, with or without a port', (value) =>
   HOST_NAME.test(value),
 )

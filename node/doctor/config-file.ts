@@ -2,10 +2,11 @@
  * Validates a configuration file offline, as any user and on any host. This is the daemon's own validation without the
  * checks that depend on the target host.
  */
+import { accessSync, constants } from 'node:fs'
 import { readCaFile } from '../config/ca-file.ts'
 import { configFileOf, loadConfig, type Environment } from '../config/config.ts'
 import { KEYS, type Config } from '../config/keys.ts'
-import { NodeError, problemsOf, type Problem } from '../errors.ts'
+import { NodeError, errnoOf, problemsOf, type Problem } from '../errors.ts'
 import { readClusterKeyFile } from '../members/cluster-keys.ts'
 import { checkKeyOwnership, ownersOf } from '../files/owners.ts'
 import { checkCredentials } from '../dns/providers/open.ts'
@@ -47,9 +48,20 @@ export function validateConfigFile(named: string | undefined, env: Environment):
   notes.push(
     ...invisibleCharacterNotes(config, ''),
     ...others.flatMap((each) => each.notes),
+    ...[...new Set(config.services.flatMap(({ check }) => check?.command ?? []))].flatMap(programNotes),
     ...foreign.map(({ found }) => found),
   )
   return { file, valid: problems.length === 0, problems, notes }
+}
+
+/** Reports a check program that the current user cannot run. The program may exist only on the target host. */
+function programNotes(path: string): string[] {
+  try {
+    accessSync(path, constants.X_OK)
+    return []
+  } catch (error) {
+    return [`health check program ${path} cannot be run here (${errnoOf(error)}), so the check would fail`]
+  }
 }
 
 /**
@@ -57,6 +69,8 @@ export function validateConfigFile(named: string | undefined, env: Environment):
  * was not saved as UTF-8.
  */
 function invisibleCharacterNotes(value: unknown, key: string): string[] {
+  // UDP payloads often contain line endings on purpose.
+  if (/\.check\.(?:send|expect)(?:Hex)?$/u.test(key)) return []
   if (typeof value === 'string') {
     const shown = escapeInvisible(value)
     return shown === value ? [] : [`${key} is "${shown}", which contains invisible characters`]

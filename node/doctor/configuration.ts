@@ -37,13 +37,14 @@ export function readConfiguration(
 }
 
 /**
- * Warns if other users can modify the daemon's configuration, hooks, keys or directories. The check works even if `dpr
- * doctor` and the daemon run as different users.
+ * Warns if other users can modify the daemon's configuration, hooks, check programs, keys or directories. The check
+ * works even if `dpr doctor` and the daemon run as different users.
  */
 function evaluateWriteAccess(path: string, config: Config): readonly CheckResult[] {
   const owners = ownersOf(config)
   const { announce, release, names: dnsHook } = config.hooks
-  const obeyed = [path, announce, release, dnsHook].filter((file) => file !== undefined)
+  const programs = new Set(config.services.map(({ check }) => check?.command))
+  const obeyed = [path, announce, release, dnsHook, ...programs].filter((file) => file !== undefined)
   const { clusterKeyFile, gossip, names, stateDirectory, runtimeDirectory } = config
   const keys = [clusterKeyFile, ...gossip.otherClusterKeyFiles, ...(names === undefined ? [] : [names.keyFile])]
   return [

@@ -3,9 +3,12 @@ import { connect } from 'node:net'
 import type { HairpinAddresses } from '../../datapath/tun/hairpin-device.ts'
 import { errnoOf } from '../errors.ts'
 import type { CheckResult } from './health-checks.ts'
+import type { OwnService } from './service-groups.ts'
 
 export interface CheckSpec {
-  readonly type: 'tcp' | 'web' | 'http' | 'https'
+  readonly type: 'tcp' | 'web' | 'http' | 'https' | 'udp' | 'program'
+  /** Port to check. Defaults to the service port. */
+  readonly port?: number | undefined
   readonly path: string
   /** Name for the Host header and, with HTTPS, for certificate verification. Defaults to the address. */
   readonly host?: string | undefined
@@ -18,6 +21,25 @@ export interface CheckSpec {
   readonly insecure: boolean
   /** CA certificate that signed the server's certificate, in PEM format. */
   readonly authority?: string | undefined
+  /** UDP request payload, in hex without spaces. */
+  readonly sendHex?: string | undefined
+  /** Bytes that the UDP response must contain, in hex without spaces. By default any response passes. */
+  readonly expectHex?: string | undefined
+  /** Absolute path of the check program. */
+  readonly command?: string | undefined
+  readonly args?: readonly string[] | undefined
+}
+
+/** Returns the protocol and port that a check tests. For a program, the protocol is that of the service. */
+export function checkedPort({ type, port }: Pick<CheckSpec, 'type' | 'port'>, service: OwnService): OwnService {
+  const protocol = type === 'program' ? service.protocol : type === 'udp' ? 'udp' : 'tcp'
+  return { protocol, port: port ?? service.port }
+}
+
+/** Whether a check connects to the service port itself. Only such a check shows whether the server is listening. */
+export function reachesServicePort(spec: Pick<CheckSpec, 'type' | 'port'>, service: OwnService): boolean {
+  const { protocol, port } = checkedPort(spec, service)
+  return spec.type !== 'program' && protocol === service.protocol && port === service.port
 }
 
 /** Errors caused by local resource limits or permissions, which say nothing about the server. */

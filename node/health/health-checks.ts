@@ -8,7 +8,7 @@
  */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { parseIp } from '../config/ip.ts'
-import type { CheckSpec } from './check-basics.ts'
+import { reachesServicePort, type CheckSpec } from './check-basics.ts'
 import { serviceName, worstOf, type Health, type OwnService } from './service-groups.ts'
 
 export interface CheckedService extends OwnService {
@@ -150,6 +150,13 @@ export class HealthChecks {
     }))
   }
 
+  /** Returns the states of the checks that connect to the service port. Other services still need a listener scan. */
+  servicePortStates(): Pick<CheckStatus, 'service' | 'address' | 'health'>[] {
+    return [...this.#checks.values()]
+      .filter(({ spec, target }) => reachesServicePort(spec, target))
+      .map(({ service, address, state: { health } }) => ({ service, address, health }))
+  }
+
   /** Returns the number of results by outcome, for metrics. */
   results(): Readonly<Record<CheckResult['outcome'], number>> {
     return { ...this.#results }
@@ -165,7 +172,8 @@ export class HealthChecks {
     this.#checks = new Map()
     for (const service of this.#services) {
       if (service.check === undefined) continue
-      for (const address of this.#addresses) {
+      const addresses = service.check.type === 'program' ? firstOfEachFamily(this.#addresses) : this.#addresses
+      for (const address of addresses) {
         const key = `${serviceName(service)} ${address}`
         const old = known.get(key)
         const isSame = old !== undefined && JSON.stringify(old.spec) === JSON.stringify(service.check)
@@ -277,6 +285,11 @@ function checkedOf(announced: readonly string[], all: readonly string[], isIpv6:
   const here = accepted.filter((address) => own.has(address)).toSorted(byNumber)
   const elsewhere = accepted.filter((address) => !own.has(address)).toSorted(byNumber)
   return [...here.slice(0, ANNOUNCED_CHECKED_MAX), ...elsewhere.slice(0, 1)]
+}
+
+/** A program runs for only one address per family, because starting a process costs far more than a connection. */
+function firstOfEachFamily(addresses: readonly string[]): string[] {
+  return [addresses.find((address) => !isIpv6Text(address)) ?? [], addresses.find(isIpv6Text) ?? []].flat()
 }
 
 function byNumber(a: string, b: string): number {

@@ -14,12 +14,13 @@ import type { RecordedEvent } from '../event-log.ts'
 import type { Logger } from '../log.ts'
 import type { MetricSource } from '../api/metrics-table.ts'
 import { changeTexts, faultChanges, faultWarnings, isServed, servingOf, type Fault, type Serving } from './faults.ts'
-import { HealthChecks, type CheckedService, type HealthChange, type RunServiceCheck } from './health-checks.ts'
+import { HealthChecks, type CheckedService, type HealthChange } from './health-checks.ts'
 import { ListenerWatch } from './listener-watch.ts'
-import { hostHeader } from './http-get.ts'
-import { checkRunner, type RunCheck } from './run-check.ts'
+import { ProgramCheck } from './program-check.ts'
+import { checkRunner } from './run-check.ts'
+import { serviceCheckRunner } from './service-check.ts'
 import { serviceName, type Health, type OwnService } from './service-groups.ts'
-import { schemeOf, WebCheck } from './web-check.ts'
+import { WebCheck } from './web-check.ts'
 import { readCaFile } from '../config/ca-file.ts'
 import type { Config } from '../config/keys.ts'
 
@@ -96,7 +97,12 @@ export class HealthWatch {
     })
     this.#checks = new HealthChecks({
       services: checkedServices(config),
-      run: this.#asClients(checkRunner(this.#outside, new WebCheck({ signal: this.#stopped.signal }))),
+      run: serviceCheckRunner({
+        network: checkRunner(this.#outside, new WebCheck({ signal: this.#stopped.signal })),
+        program: new ProgramCheck(config.name),
+        shown: (address) => shownBy()(address),
+        destinationsOf: this.#destinationsOf,
+      }),
       seed: id,
       onChange: (change) => this.#reportChange(change),
     })
@@ -151,22 +157,11 @@ export class HealthWatch {
     return own === undefined ? [served] : [own, served]
   }
 
-  /** Wraps a check so that it uses the same destination address and Host header as real client connections. */
-  #asClients(run: RunCheck): RunServiceCheck {
-    return async (spec, address, service, signal) => {
-      const { host = hostHeader(this.#shownBy()(address), service.port, schemeOf(spec, service.port)) } = spec
-      const [preferred, fallback] = this.#destinationsOf(service, address)
-      const result = await run({ ...spec, host }, preferred, service.port, signal)
-      if (result.outcome !== 'refused' || fallback === undefined || signal.aborted) return result
-      return run({ ...spec, host }, fallback, service.port, signal)
-    }
-  }
-
   /** Scans for listeners on the addresses that no health check covers. */
   #listen(): void {
     const nowMs = boottimeMs()
     if (!this.#listeners.isDue(nowMs)) return
-    const checks = this.#checks.states()
+    const checks = this.#checks.servicePortStates()
     const isChecked = (service: string, address: string): boolean => {
       const ofIt = checks.filter((check) => check.service === service)
       // If all checks are refused, the server is down, and per-address faults would add nothing.
@@ -300,8 +295,13 @@ export function checkedServices({ services, names }: Pick<Config, 'services' | '
   return services.map(({ protocol, port, check }) => {
     if (check === undefined) return { protocol, port }
     const siteName = check.type === 'web' ? names?.records.find((name) => !name.startsWith('*')) : undefined
-    const { type, path = '/', host = siteName, statuses, insecure = false, ca, ...times } = check
+    const { type, path = '/', host = siteName, statuses, insecure = false, ca, send, expect, ...others } = check
+    const payloads = { sendHex: hexOf(send, check.sendHex), expectHex: hexOf(expect, check.expectHex) }
     const authority = ca === undefined ? undefined : readCaFile(ca)
-    return { protocol, port, check: { type, path, host, statuses, insecure, authority, ...times } }
+    return { protocol, port, check: { type, path, host, statuses, insecure, authority, ...others, ...payloads } }
   })
+}
+
+function hexOf(text: string | undefined, hex: string | undefined): string | undefined {
+  return text === undefined ? hex?.replaceAll(/\s/gu, '') : Buffer.from(text).toString('hex')
 }

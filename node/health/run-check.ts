@@ -9,9 +9,13 @@ import type { HairpinDevice, HairpinAddresses } from '../../datapath/tun/hairpin
 import { httpGet, hostHeader } from './http-get.ts'
 import { connectCheck, timedOut, verdictOn, type CheckSpec } from './check-basics.ts'
 import type { CheckResult } from './health-checks.ts'
+import { udpCheck } from './udp-check.ts'
 import { schemeOf, type WebCheck } from './web-check.ts'
 
-/** @param signal aborts the check; the result is then meaningless */
+/**
+ * Runs a check of any type except `program`.
+ * @param signal aborts the check; the result is then meaningless
+ */
 export type RunCheck = (spec: CheckSpec, address: string, port: number, signal: AbortSignal) => Promise<CheckResult>
 
 /** Maximum number of response bytes to read. A longer response is truncated, which does not fail the check. */
@@ -27,7 +31,8 @@ export function checkRunner(outside: Pick<HairpinDevice, 'use'>, web: WebCheck):
     try {
       if (spec.type === 'web') return await web.run(spec, hairpin, port, signal)
       if (spec.type === 'tcp') return await connectCheck(spec, hairpin, port, signal)
-      return await checkHttp(spec, spec.type, hairpin, port, signal)
+      if (spec.type === 'udp') return await udpCheck(spec, hairpin, port, signal)
+      return await checkHttp(spec, schemeOf(spec, port), hairpin, port, signal)
     } catch (error) {
       return verdictOn(error)
     }

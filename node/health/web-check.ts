@@ -89,8 +89,9 @@ export class WebCheck {
     return connected
   }
 
-  #target({ path }: CheckSpec, hairpin: HairpinAddresses, port: number): Target {
-    const key = `${hairpin.address} ${port} ${path}`
+  #target(spec: CheckSpec, hairpin: HairpinAddresses, port: number): Target {
+    // Several services may check different virtual hosts on one check port.
+    const key = `${hairpin.address} ${port} ${spec.path} ${spec.port === undefined ? '' : spec.host}`
     const fresh = { way: hairpin, port, responseTimesMs: [], running: undefined, last: undefined, hasStraggler: false }
     const target = this.#targets.get(key) ?? fresh
     this.#targets.set(key, target)

@@ -238,7 +238,10 @@ function failedCheckProblems({ name, own }: HostWithStates): Problem[] {
     }))
 }
 
-/** Warns about TCP services without a health check, because only a check detects a hung server. UDP has no checks. */
+/**
+ * Warns about TCP services without a health check, because only a check detects a hung server. UDP services are exempt,
+ * because some UDP servers never respond.
+ */
 function uncheckedProblems({ name, own }: HostWithStates): Problem[] {
   return (own?.services ?? [])
     .filter(({ service, checked }) => !checked && service.startsWith('tcp/'))

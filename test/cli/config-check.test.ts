@@ -81,6 +81,17 @@ describe('dpr config check', () => {
     })
   })
 
+  test('notes a missing check program, but not a line ending in a UDP request', async () => {
+    write()
+    const services = [
+      { protocol: 'tcp', port: 80, check: { type: 'program', command: join(dir, 'check') } },
+      { protocol: 'udp', port: 80, check: { type: 'udp', send: 'PING\r\n' } },
+    ]
+    writeFileSync(file, readFileSync(file, 'utf8').replace(/services: .*/u, `services: ${JSON.stringify(services)}`))
+    const missing = `health check program ${dir}/check cannot be run here (ENOENT), so the check would fail`
+    expect((await runDpr(['config', 'check', file])).stdout).toBe(`${file} is valid\n${missing}\n`)
+  })
+
   test("validates a health check's certificate if it is readable", async () => {
     const ca = join(dir, 'ca.pem')
     write()

@@ -341,10 +341,10 @@ const BAD_LINES: [name: string, line: string, lines: string[]][] = [
     ['c.yaml:4:11: services is []; use at least one service, such as [{ protocol: tcp, port: 80 }]'],
   ],
   [
-    'a check of a UDP service',
+    'a TCP check of a UDP service without a port',
     'services: [{ protocol: udp, port: 53, check: { type: tcp } }]',
     [
-      'c.yaml:4:54: services[0].check.type is "tcp", but UDP services have no health checks, because a healthy UDP server need not reply; remove the check, or check a TCP service of the same server',
+      'c.yaml:4:54: services[0].check.type is "tcp", but the service uses UDP; use type udp or program, or set check.port to a TCP port of the same server',
     ],
   ],
   [

@@ -8,7 +8,7 @@ import { beforeEach, expect, test } from 'vitest'
 import { readConfiguration } from '../../../node/doctor/configuration.ts'
 import { scratchDirectory } from '../../scratch.ts'
 
-const PLACES = ['config', 'hook', 'key', 'other-key', 'tsig-key', 'state', 'run']
+const PLACES = ['config', 'hook', 'program', 'key', 'other-key', 'tsig-key', 'state', 'run']
 
 let directory: string
 const at = (place: string): string => join(directory, place, 'mine')
@@ -16,11 +16,11 @@ beforeEach(() => {
   directory = scratchDirectory('doctor')
   for (const place of PLACES) mkdirSync(join(directory, place), { mode: 0o755 })
   for (const place of ['state', 'run']) mkdirSync(at(place), { mode: 0o755 })
-  for (const place of ['hook', 'key', 'other-key', 'tsig-key']) writeFileSync(at(place), '', { mode: 0o700 })
+  for (const place of ['hook', 'program', 'key', 'other-key', 'tsig-key']) writeFileSync(at(place), '', { mode: 0o700 })
   const text = `name: h1
 nodeAddress: 10.0.0.1
 publishedRanges: [10.1.0.96/28]
-services: [{ protocol: tcp, port: 80 }]
+services: [{ protocol: tcp, port: 80, check: { type: program, command: ${at('program')} } }]
 hooks: { announce: ${at('hook')} }
 clusterKeyFile: ${at('key')}
 gossip: { otherClusterKeyFiles: [${at('other-key')}] }
@@ -47,5 +47,5 @@ test.each(PLACES)('a group-writable directory above the %s', (place) => {
 
 test('one finding for a writable directory above all files', () => {
   chmodSync(directory, 0o777)
-  expect(warnings()).toEqual([expect.stringMatching(/\/mine, .*\/mine and 2 more$/u)])
+  expect(warnings()).toEqual([expect.stringMatching(/\/mine, .*\/mine and 3 more$/u)])
 })

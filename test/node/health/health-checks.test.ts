@@ -86,6 +86,27 @@ class Host {
 }
 
 describe('checks', () => {
+  it('run a program for one address of each family', async () => {
+    const host = new Host([{ ...WEB, check: { ...SPEC, type: 'program' } }])
+    host.announced = [P2]
+    host.accepted = [P1, P2, P6]
+    await host.pass(TICK_MS)
+    expect(host.runs.map(({ target }) => target)).toEqual([`${P2}:80`, `${P6}:80`])
+  })
+
+  it.each<[CheckedService, Partial<CheckSpec>, number]>([
+    [WEB, {}, 1],
+    [WEB, { port: 80 }, 1],
+    [WEB, { port: 81 }, 0],
+    [WEB, { type: 'program' }, 0],
+    [DNS, { type: 'udp' }, 1],
+    [DNS, { type: 'tcp', port: 53 }, 0],
+  ])('replace the listener scan only if they reach the service port (%#)', async (service, spec, count) => {
+    const host = new Host([{ ...service, check: { ...SPEC, ...spec } }])
+    await host.pass(TICK_MS)
+    expect(host.checks.servicePortStates()).toHaveLength(count)
+  })
+
   it('run immediately and then at a jittered interval that differs between nodes', async () => {
     const [one, other] = [new Host([WEB]), new Host([WEB], 'h2')]
     await one.pass(100_000)
