@@ -24,7 +24,7 @@ export const REQUESTS_FULL_AT = 100
  * Maximum numbers of VIPs, services and interfaces, and maximum restart grace period. They must fit in the node's
  * gossip member record (see member-record.ts).
  */
-const PUBLISHED_MAX = 256
+export const PUBLISHED_MAX = 256
 const SERVICES_MAX = 64
 const ATTACHMENTS_MAX = 16
 const RESTART_LEASE_MS_MAX = 600_000
@@ -100,7 +100,10 @@ const check = a.section({
     otherwise: 'none',
     is: '`udp`: binary request payload. Spaces between bytes are allowed',
   }),
-  expect: key(a.payloadText.optional(), { otherwise: 'any response', is: '`udp`: text that the response must contain' }),
+  expect: key(a.payloadText.optional(), {
+    otherwise: 'any response',
+    is: '`udp`: text that the response must contain',
+  }),
   expectHex: key(a.payloadHex.optional(), {
     otherwise: 'any response',
     is: '`udp`: bytes that the response must contain',
@@ -277,7 +280,9 @@ export const configSchema = a.section({
       .max(PUBLISHED_MAX, { error: `use at most ${PUBLISHED_MAX} addresses, and assign the rest to other nodes` })
       .default([]),
     {
-      is: 'floating VIPs whose preferred owner is this node. Each must be inside `publishedRanges`',
+      is:
+        'floating VIPs whose preferred owner is this node. Each must be inside `publishedRanges`. The limit also ' +
+        'counts `anycast` and, in node-IP mode, the node IPs',
       reload: true,
       flag: {
         name: 'published',
@@ -312,7 +317,7 @@ export const configSchema = a.section({
     {
       is:
         '[anycast](../anycast.md) VIPs. Every node that lists an address announces it through a routing daemon. Each ' +
-        'must be inside `publishedRanges`',
+        'must be inside `publishedRanges`. The limit is shared with `published`',
       reload: true,
     },
   ),

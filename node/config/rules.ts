@@ -3,10 +3,11 @@
  * that passed schema validation, so one typo does not hide errors in other keys.
  */
 import type { z } from 'zod'
-import type { configSchema } from './keys.ts'
+import { PUBLISHED_MAX, type configSchema } from './keys.ts'
 import { endpointText, hostOf, readEndpoint } from '../../gossip/endpoint.ts'
 import { isIn, parseIp, parseIpBlock } from './ip.ts'
 import { parseBlock } from './ipv4.ts'
+import { isPlaceholder } from './placeholder.ts'
 
 const SSH_PORT = 22
 
@@ -174,6 +175,24 @@ const floatingOrAnycast: Rule = ({ published, anycast, addressing }) => {
   )
 }
 
+/** The member record has one list for floating VIPs, anycast VIPs and node IPs. Peers reject a longer list. */
+const addressesFitRecord: Rule = (sections) => {
+  const { publishNodeAddress, nodeAddress, nodeAddressIpv6 } = sections
+  const nodeIps = publishNodeAddress === true ? [nodeAddress, nodeAddressIpv6] : []
+  const nodeIpCount = nodeIps.filter((address) => address !== undefined && !isPlaceholder(address)).length
+  const surplus = publishedHere(sections).slice(PUBLISHED_MAX - nodeIpCount)
+  if (surplus[0] === undefined) return []
+  const counted = nodeIpCount === 0 ? 'published and anycast' : 'published, anycast and its node IPs'
+  const total = PUBLISHED_MAX + surplus.length
+  return [
+    {
+      path: surplus[0].path,
+      because: `but a node can have at most ${PUBLISHED_MAX} addresses in ${counted} together, and this node has ${total}`,
+      remedy: `move ${surplus.length === 1 ? '1 VIP' : `${surplus.length} VIPs`} to another node`,
+    },
+  ]
+}
+
 const nodeAddressOutsideRanges: Rule = (sections) => {
   const { nodeAddress, publishedRanges } = sections
   if (nodeAddress === undefined || publishedHere(sections).some(({ text }) => text === nodeAddress)) return []
@@ -314,7 +333,8 @@ const checksAreComplete: Rule = ({ services }) =>
       return problems
     }
     if ((check.type === 'udp') !== (protocol === 'udp') && check.port === undefined) {
-      const [types, other] = protocol === 'udp' ? ['udp or program', 'TCP'] : ['tcp, web, http, https or program', 'UDP']
+      const [types, other] =
+        protocol === 'udp' ? ['udp or program', 'TCP'] : ['tcp, web, http, https or program', 'UDP']
       const remedy = `use type ${types}, or set check.port to a ${other} port of the same server`
       report('type', `but the service uses ${protocol.toUpperCase()}`, remedy)
     }
@@ -442,6 +462,32 @@ const deviceIsNoAttachment: Rule = ({ attachments, datapath }) => {
   ]
 }
 
+/** Interface names that the daemon passes to commands. Must match `isInterfaceName` in datapath/host/plan.ts. */
+export const USABLE_INTERFACE_NAME = /^\w[\w.+-]{0,14}$/u
+const USABLE_NAME_TEXT = 'only letters, digits, _, ., + and -, starting with a letter, digit or _'
+/** Names that the kernel refuses for a new device. `all` and `default` are directories in /proc/sys/net/ipv4/conf. */
+const RESERVED_DEVICES = new Set(['lo', 'all', 'default'])
+
+const deviceCanBeCreated: Rule = ({ datapath }) => {
+  if (datapath === undefined) return []
+  const path = ['datapath', 'device']
+  if (RESERVED_DEVICES.has(datapath.device)) {
+    return [{ path, because: 'a name that is reserved by the kernel', remedy: 'choose an unused name, such as dpr0' }]
+  }
+  if (USABLE_INTERFACE_NAME.test(datapath.device)) return []
+  return [{ path, because: 'a name that DPR does not support', remedy: `use ${USABLE_NAME_TEXT}` }]
+}
+
+/** One usable name is enough, because the daemon starts without a further interface while that interface is missing. */
+const someInterfaceIsUsable: Rule = ({ attachments = [] }) => {
+  if (attachments.some((attachment) => USABLE_INTERFACE_NAME.test(attachment.interface))) return []
+  return attachments.map((_attachment, index) => ({
+    path: ['attachments', index, 'interface'],
+    because: 'a name that DPR does not support',
+    remedy: `rename the interface, using ${USABLE_NAME_TEXT}`,
+  }))
+}
+
 /**
  * NAT mode needs exactly one VIP. The entry node overwrites the packet's destination address, and the backend node can
  * restore that address only if there is just one VIP.
@@ -538,6 +584,7 @@ const RULES: readonly Rule[] = [
   publishedIsNotNodeAddress,
   nodeAddressOutsideRanges,
   floatingOrAnycast,
+  addressesFitRecord,
   once(['published'], ({ published }) => published),
   once(['anycast'], ({ anycast }) => anycast),
   once(['publishedRanges'], ({ publishedRanges }) => publishedRanges),
@@ -557,6 +604,8 @@ const RULES: readonly Rule[] = [
   interfacesOnce,
   segmentsOnce,
   deviceIsNoAttachment,
+  deviceCanBeCreated,
+  someInterfaceIsUsable,
 ]
 
 export function checkRules(sections: Sections): RuleProblem[] {

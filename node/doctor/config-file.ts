@@ -6,6 +6,7 @@ import { accessSync, constants } from 'node:fs'
 import { readCaFile } from '../config/ca-file.ts'
 import { configFileOf, loadConfig, type Environment } from '../config/config.ts'
 import { KEYS, type Config } from '../config/keys.ts'
+import { USABLE_INTERFACE_NAME } from '../config/rules.ts'
 import { NodeError, errnoOf, problemsOf, type Problem } from '../errors.ts'
 import { readClusterKeyFile } from '../members/cluster-keys.ts'
 import { checkKeyOwnership, ownersOf } from '../files/owners.ts'
@@ -49,6 +50,12 @@ export function validateConfigFile(named: string | undefined, env: Environment):
     ...invisibleCharacterNotes(config, ''),
     ...others.flatMap((each) => each.notes),
     ...[...new Set(config.services.flatMap(({ check }) => check?.command ?? []))].flatMap(programNotes),
+    ...config.attachments
+      .filter((attachment) => !USABLE_INTERFACE_NAME.test(attachment.interface))
+      .map(
+        ({ interface: name }) =>
+          `DPR does not support the interface name ${name}; the daemon cannot start if the interface has an address`,
+      ),
     ...foreign.map(({ found }) => found),
   )
   return { file, valid: problems.length === 0, problems, notes }

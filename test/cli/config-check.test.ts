@@ -81,6 +81,11 @@ describe('dpr config check', () => {
     })
   })
 
+  test('notes an interface that DPR cannot use', async () => {
+    write('attachments: [{ interface: eth0 }, { interface: "vlan@7" }]\n')
+    expect((await runDpr(['config', 'check', file])).stdout).toContain('does not support the interface name vlan@7')
+  })
+
   test('notes a missing check program, but not a line ending in a UDP request', async () => {
     write()
     const services = [
