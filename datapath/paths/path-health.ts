@@ -39,6 +39,8 @@ export class PathHealth {
   /** Minimum RTT in ms, which excludes queueing and scheduling delays. It falls immediately and rises slowly. */
   leastRttMs = 0
   lastAnswerMs = 0
+  /** Time of the first reply since the last timeout. */
+  answeringSinceMs = 0
   /** When the next probe is due. */
   nextMs: number
 
@@ -101,7 +103,7 @@ export class PathHealth {
     this.#answered = sequence
     this.#isWaiting = false
     this.#misses = 0
-    this.#answersInRow++
+    if (this.#answersInRow++ === 0) this.answeringSinceMs = nowMs
     if (this.state === PATH_UP) return true
     if (!this.#wasUp || this.#answersInRow >= this.#answersToRise) {
       this.state = PATH_UP

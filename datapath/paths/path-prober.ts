@@ -460,6 +460,8 @@ export class PathProber {
   #note({ index }: Peer, pathType: PathType, health: PathHealth | undefined): void {
     const slot = PATH_TYPE_COUNT * index + pathType
     const state = health?.state ?? 0
+    // The reader does not lock. In this order, it never pairs a new reply with the start of an earlier series.
+    this.#shared.answeringSinceMs[slot] = health?.answeringSinceMs ?? 0
     this.#shared.lastAnswerMs[slot] = health?.lastAnswerMs ?? 0
     this.#shared.rttMicros[slot] = (health?.rttMs ?? 0) * 1_000
     this.#shared.leastRttMicros[slot] = (health?.leastRttMs ?? 0) * 1_000
@@ -482,6 +484,7 @@ export class PathProber {
       const slot = PATH_TYPE_COUNT * index + pathType
       this.#shared.state[slot] = 0
       this.#shared.lastAnswerMs[slot] = 0
+      this.#shared.answeringSinceMs[slot] = 0
       this.#shared.rttMicros[slot] = 0
       this.#shared.leastRttMicros[slot] = 0
     }

@@ -33,6 +33,8 @@ export interface PathFigures {
   state: PathState
   /** Time of the last reply (CLOCK_BOOTTIME, ms); 0 if there has been none. */
   lastAnswerMs: number
+  /** Time of the first reply since the last probe timeout; 0 if there has been no reply. */
+  answeringSinceMs: number
   /** Smoothed RTT in µs; 0 if not measured yet. */
   rttMicros: number
   /** Minimum RTT in µs, which excludes queueing and scheduling delays; 0 if not measured yet. */
@@ -61,13 +63,14 @@ export interface SharedPaths {
   readonly generation: Uint32Array
   readonly state: Uint8Array
   readonly lastAnswerMs: Float64Array
+  readonly answeringSinceMs: Float64Array
   readonly rttMicros: Float64Array
   readonly leastRttMicros: Float64Array
   readonly tunnelMtu: Int32Array
 }
 
 const VERSION_BYTES = 8
-const BYTES_PER_MEMBER = PATH_TYPE_COUNT * (8 + 8 + 8 + 1) + 4 + 4
+const BYTES_PER_MEMBER = PATH_TYPE_COUNT * (8 + 8 + 8 + 8 + 1) + 4 + 4
 
 export function sharedPathsBuffer(): SharedArrayBuffer {
   return new SharedArrayBuffer(VERSION_BYTES + MEMBERS_MAX * BYTES_PER_MEMBER)
@@ -83,6 +86,7 @@ export function sharedPaths(buffer: SharedArrayBuffer): SharedPaths {
   return {
     version: new Uint32Array(buffer, 0, 1),
     lastAnswerMs: new Float64Array(buffer, next(PATH_TYPE_COUNT * 8), PATH_TYPE_COUNT * MEMBERS_MAX),
+    answeringSinceMs: new Float64Array(buffer, next(PATH_TYPE_COUNT * 8), PATH_TYPE_COUNT * MEMBERS_MAX),
     rttMicros: new Float64Array(buffer, next(PATH_TYPE_COUNT * 8), PATH_TYPE_COUNT * MEMBERS_MAX),
     leastRttMicros: new Float64Array(buffer, next(PATH_TYPE_COUNT * 8), PATH_TYPE_COUNT * MEMBERS_MAX),
     generation: new Uint32Array(buffer, next(4), MEMBERS_MAX),
@@ -95,6 +99,7 @@ export function readPaths(shared: SharedPaths): DatapathPaths {
   const figures = (slot: number): PathFigures => ({
     state: NAMES[shared.state[slot]!]!,
     lastAnswerMs: shared.lastAnswerMs[slot]!,
+    answeringSinceMs: shared.answeringSinceMs[slot]!,
     rttMicros: shared.rttMicros[slot]!,
     leastRttMicros: shared.leastRttMicros[slot]!,
   })

@@ -23,6 +23,13 @@ import { isPlaceholder } from '../config/placeholder.ts'
 /** First gossip protocol version in which nodes answer path probes. */
 const PROBED_SINCE_PROTOCOL = 2
 
+/**
+ * How long the tunnel must answer probes while the MAC path does not, before flows move to the tunnel. When a peer's
+ * daemon restarts, its two paths fail and recover up to one probe interval apart, and a needless switch to the tunnel
+ * drops full-size packets.
+ */
+const FALLBACK_EVIDENCE_MS = 1_200
+
 /** Forwarding modes that are probed: all addressing modes of the datapath except `self`. */
 export type ProbedMode = 'mac' | 'ipip' | 'nat'
 
@@ -183,10 +190,12 @@ export function choosePath(
   if (kept === undefined) return { mode: undefined, open: false, probed: undefined }
   if (paths === undefined || !isProbed) return { mode: kept, open: true, probed: undefined }
   const probed = paths.member(index, generation) ?? NOTHING_YET
-  // When a peer stops answering, its standby path times out after the path in use. An older reply does not show that the
-  // standby path still works, and a needless switch to a tunnel drops full-size packets.
-  const failedAfterMs = kept === last && probed[kept].state === 'down' ? probed[kept].lastAnswerMs : 0
-  const up = modes.find((mode) => probed[mode].state === 'up' && probed[mode].lastAnswerMs >= failedAfterMs)
+  const mayUse = (mode: ProbedMode): boolean => {
+    if (last !== 'mac' || kept !== 'mac' || mode === 'mac') return true
+    const { lastAnswerMs, answeringSinceMs } = probed[mode]
+    return lastAnswerMs - Math.max(answeringSinceMs, probed.mac.lastAnswerMs) >= FALLBACK_EVIDENCE_MS
+  }
+  const up = modes.find((mode) => probed[mode].state === 'up' && mayUse(mode))
   return { mode: up ?? kept, open: up !== undefined, probed }
 }
 
@@ -196,5 +205,5 @@ export function carriesIpv6({ mode, probed }: PathChoice): boolean {
   return mode !== 'ipip' || outerMtu === 0 || outerMtu >= IPV6_MTU_MIN + OUTER_HEADER_BYTES
 }
 
-const UNKNOWN: PathFigures = { state: 'unknown', lastAnswerMs: 0, rttMicros: 0, leastRttMicros: 0 }
+const UNKNOWN: PathFigures = { state: 'unknown', lastAnswerMs: 0, answeringSinceMs: 0, rttMicros: 0, leastRttMicros: 0 }
 const NOTHING_YET: MemberPaths = { mac: UNKNOWN, ipip: UNKNOWN, nat: UNKNOWN, tunnelMtu: 0 }

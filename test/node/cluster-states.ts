@@ -50,7 +50,8 @@ export function found(
 ): DatapathPaths {
   const figures = (state: PathState) => ({
     state,
-    lastAnswerMs: state === 'unknown' ? 0 : 5_000,
+    lastAnswerMs: { unknown: 0, down: 5_000, up: 7_000 }[state],
+    answeringSinceMs: state === 'unknown' ? 0 : 1_000,
     rttMicros: 0,
     leastRttMicros: 0,
   })

@@ -62,15 +62,19 @@ describe('the path to a peer on the same L2 segment', () => {
     expect(`${mode} ${open ? 'open' : 'closed'}`).toBe(chosen)
   })
 
-  it.each<[ipipAnswerMs: number, chosen: string]>([
-    [1_000, 'mac closed'],
-    [6_500, 'ipip open'],
-  ])('mac fails after its reply at 5,000 ms, and ipip last replied at %i ms: %s', (ipipAnswerMs, chosen) => {
+  it.each<[string, macAnswerMs: number, ipipSinceMs: number, ipipAnswerMs: number, chosen: string]>([
+    ['ipip was last probed earlier', 5_000, 100, 1_000, 'mac closed'],
+    ['the peer crashed just after a reply by ipip', 5_000, 100, 5_900, 'mac closed'],
+    ['the peer has restarted, and ipip replies first', 5_000, 9_000, 9_500, 'mac closed'],
+    ['the peer has restarted, and mac needs more replies to come up', 11_000, 9_000, 11_000, 'mac closed'],
+    ['ipip keeps replying', 5_000, 100, 6_500, 'ipip open'],
+    ['only ipip recovers', 5_000, 9_000, 10_500, 'ipip open'],
+  ])('mac is down, and %s', (_, macAnswerMs, ipipSinceMs, ipipAnswerMs, chosen) => {
     const probed = found('down', 'up').member(HOLDER.index, HOLDER.generation)!
     const member = () => ({
       ...probed,
-      mac: { ...probed.mac, lastAnswerMs: 5_000 },
-      ipip: { ...probed.ipip, lastAnswerMs: ipipAnswerMs },
+      mac: { ...probed.mac, lastAnswerMs: macAnswerMs },
+      ipip: { ...probed.ipip, answeringSinceMs: ipipSinceMs, lastAnswerMs: ipipAnswerMs },
     })
     const { mode, open } = choosePath(ways(), { version: 1, member }, true, HOLDER, 'mac')
     expect(`${mode} ${open ? 'open' : 'closed'}`).toBe(chosen)
