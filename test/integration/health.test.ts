@@ -8,7 +8,7 @@ import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { logLines } from './hosts.ts'
+import { logLines, sh, writeConfig } from './hosts.ts'
 import { countNames, GETS } from './nginx.ts'
 import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 import { eventually } from '../patience.ts'
@@ -187,4 +187,23 @@ describe('a node whose server', () => {
     rmSync(file)
     await seenHealthy('h1', { 'tcp/8443': 'healthy' })
   })
+})
+
+it('a reload switches to a check program, to a check of another port and to a UDP check', async () => {
+  const { work, config } = lab.paths('h2')
+  const checkWith = async (check: object): Promise<void> => {
+    writeConfig(lab, 'h2', config, { services: [{ protocol: 'tcp', port: 80, check }, SERVICES[1]] })
+    await sh(lab, 'h2', 'dpr node reload')
+  }
+  const ready = join(work, 'ready')
+  await checkWith({ type: 'program', command: '/usr/bin/test', args: ['-e', ready], timeoutMs: 30_000 })
+  await seenHealthy('h2', { 'tcp/80': 'failing' })
+  await onlyAnswer(80, ['h1', 'h3'])
+  writeFileSync(ready, '')
+  await seenHealthy('h2', { 'tcp/80': 'healthy' })
+  await checkWith({ type: 'udp', port: 9, send: 'ping' })
+  await seenHealthy('h2', { 'tcp/80': 'failing' })
+  await checkWith({ type: 'tcp', port: 8443 })
+  await seenHealthy('h2', { 'tcp/80': 'healthy' })
+  await onlyAnswer(80, HOSTS)
 })
