@@ -66,12 +66,13 @@ const refusals = () =>
     0,
   )
 
-/** Answer that the client gets, in tcpdump's words. */
+/** Returns the response to a frame from a client port. Retransmissions for the ports of earlier tests are ignored. */
 async function answerTo(
   one: string,
   port: number,
-  filter = 'tcp',
+  protocol: 'tcp' | 'icmp' = 'tcp',
 ): Promise<{ text: string; fate: 'held back' | 'sent' }> {
+  const filter = protocol === 'tcp' ? `tcp dst port ${port}` : protocol
   const sniffer = host.start(['tcpdump', '-lnni', 'eth0', '-c', '1', `${filter} and src ${P1}`], 'client')
   let text = ''
   let complaints = ''
@@ -106,10 +107,10 @@ describe.each([
     ['SYN to a closed port', opening, 80, 'tcp', '[R.]'],
     ['SYN to a container that is not listening', opening, CONTAINER_PORT, 'tcp', '[R.]'],
     ['datagram to a closed port', datagram, 53, 'icmp', 'unreachable'],
-  ] as const)(`%s: ${expected}`, async (_what, make, port, filter, words) => {
+  ] as const)(`%s: ${expected}`, async (_what, make, port, protocol, words) => {
     sourcePort++
     const from = firstPort + (sourcePort % 1_000)
-    const { text, fate } = await answerTo(make(port, from), port, filter)
+    const { text, fate } = await answerTo(make(port, from), from, protocol)
     expect(fate).toBe(expected)
     if (expected === 'sent') expect(text).toContain(words)
   })
@@ -127,7 +128,7 @@ it('the MSS of a container is clamped too', async () => {
   host.run(`nft 'add rule ip containers pre fib daddr type local tcp dport 8081 dnat to ${CONTAINER}:80'`)
   const options = Buffer.from([2, 4, 1_460 >> 8, 1_460 & 255])
   const payload = tcp({ sourcePort: 51_999, port: 8_081, flags: SYN, options }, CLIENT_ADDRESS, P1)
-  const { text } = await answerTo(frame({ to: P1, protocol: 6, payload }), 8_081)
+  const { text } = await answerTo(frame({ to: P1, protocol: 6, payload }), 51_999)
   expect(text).toMatch(/Flags \[S\.\].*mss 1000/)
 })
 
@@ -144,8 +145,7 @@ it('suppression expires without a daemon, and ends immediately after a permanent
   const expires = /10\.77\.0\.101 expires (?:1m|(\d+)s)/.exec(host.run('nft list table ip dpr_guard'))
   expect(Number(expires?.[1] ?? 60)).toBeLessThanOrEqual(RESET_HOLD_SECONDS)
   host.run('nft flush set ip dpr_guard published')
-  // The filter leaves out what the container goes on saying to the handshake above.
-  expect((await answerTo(middle(80, 45_000), 80, 'tcp dst port 45000')).text).toContain('[R]')
+  expect((await answerTo(middle(80, 45_000), 45_000)).text).toContain('[R]')
   await program.must({ do: 'open', holdResets: false })
   expect(host.run('nft list tables')).not.toContain('dpr_guard')
 })
@@ -183,9 +183,9 @@ describe.skipIf(!hasBridgeFilter)('on a bridge with bridge netfilter (needs br_n
       ['mid-stream, to the local stack', middle, 80, 'tcp', '[R]'],
       ['SYN to a closed port', opening, 80, 'tcp', '[R.]'],
       ['datagram to a closed port', datagram, 53, 'icmp', 'unreachable'],
-    ] as const)(`%s: ${expected}`, async (_what, make, port, filter, words) => {
+    ] as const)(`%s: ${expected}`, async (_what, make, port, protocol, words) => {
       const from = 41_000 + (sourcePort++ % 1_000)
-      const { text, fate } = await answerTo(make(port, from), port, filter)
+      const { text, fate } = await answerTo(make(port, from), from, protocol)
       expect(fate).toBe(expected)
       if (expected === 'sent') expect(text).toContain(words)
     })
