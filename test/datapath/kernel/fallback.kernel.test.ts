@@ -196,7 +196,7 @@ describe('tunneled flows', () => {
     const unreachable = snmp('Icmp', 'OutDestUnreachs')
     const accepted = snmp('Tcp', 'PassiveOpens')
     const connection = upload()
-    await eventually('ICMP for the stranger', () => snmp('Icmp', 'OutDestUnreachs') > unreachable, Boolean)
+    await eventually('ICMP for the non-peer', () => snmp('Icmp', 'OutDestUnreachs') > unreachable, Boolean)
     expect(snmp('Tcp', 'PassiveOpens')).toBe(accepted)
 
     expect(await daemon.ask('setMembers', ['10.1.0.1', '10.1.0.77'])).toBe('done')
