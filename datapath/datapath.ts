@@ -93,7 +93,10 @@ export interface HandshakeCounts {
   /** Member index of the backend node; this node's own index for local flows. */
   member: number
   protocol: 6 | 17
+  /** A port of the service. */
   port: number
+  /** A service address of the service, if it is needed to tell the service from others on the same port. */
+  address?: number
   isIpv6: boolean
   /**
    * Number of new flows. If a SYN is moved to another backend node, the flow is counted for both nodes. For UDP, only

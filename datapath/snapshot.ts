@@ -150,14 +150,33 @@ export interface SnapshotAddress {
     | { do: 'local' }
 }
 
+/**
+ * A frontend: a port or port range of a service, at one address or at all. The datapath first looks for an entry with
+ * the packet's address, and then for an entry without an address. Entries with the same `address` do not overlap.
+ */
 export interface SnapshotService {
   protocol: 6 | 17
   port: number
+  /** Last port of a range. Defaults to `port`. */
+  lastPort?: number
+  /** The service address, as in `SnapshotAddress`. */
+  address?: number
   /** Index into `tables`. */
   table: number
   /** Index into `tables` for IPv6 flows, which some nodes may be unable to serve. Defaults to `table`. */
   ipv6Table?: number
+  /** Index into `Snapshot.access`. Absent if all clients may connect. */
+  access?: number
 }
+
+/** The clients that may open flows, as IPv4 and IPv6 blocks in canonical CIDR form. `deny` overrides `allow`. */
+export interface SnapshotAccess {
+  allow?: readonly string[]
+  deny?: readonly string[]
+}
+
+/** A slot of `SnapshotTable.fixed` that belongs to no node. */
+export const NOT_FIXED = 0xffff
 
 export interface SnapshotTable {
   /**
@@ -168,6 +187,23 @@ export interface SnapshotTable {
   /** Member indices of the backend nodes, used in turn. This node's own index means local delivery. */
   ring: Uint16Array
   stateless: boolean
+  /**
+   * Client affinity: a new flow goes to the slot of `fallback` that the client's address (for IPv6, its /64) hashes to,
+   * regardless of the VIP, the ports and the load. Flows still get entries.
+   */
+  affinity?: true
+  /**
+   * True if this node does not run the table's services. A new flow is then never served locally, not even after the
+   * lease has expired. If no backend node is available, the flow is refused.
+   */
+  isRemote?: true
+  /** True if the ring is used in turn even while other tables select backend nodes by live request counts. */
+  ignoresLoad?: true
+  /**
+   * Fixed shares: slots that new flows take in turn before the local limit and the ring apply. A flow that gets a member
+   * index goes to that node, and a flow that gets `NOT_FIXED` is placed as usual.
+   */
+  fixed?: Uint16Array
   /** Maglev table of member indices, used for new flows while the flow table is under pressure. */
   fallback: Uint16Array
   /**
@@ -176,7 +212,7 @@ export interface SnapshotTable {
    */
   settled?: Uint16Array
   /**
-   * Nodes that have no listening server or are ejected; may include this node. Their UDP flows and retransmitted SYNs
+   * Nodes that do not run the service, have no listening server or are ejected; may include this node. Their UDP flows and retransmitted SYNs
    * are moved to another backend node, and new flows skip their slots. Absent if there are none.
    */
   refusing?: Uint16Array
@@ -191,8 +227,14 @@ export interface Snapshot {
   /** Nodes that have stopped and are no longer in `members`. Absent if there are none. */
   stopped?: readonly SnapshotStopped[]
   addresses: SnapshotAddress[]
-  /** Each service applies to all service addresses. */
+  /**
+   * This list, `access`, `bans` and the slot arrays of `tables` can be large and rarely change. They are the same
+   * objects as in the previous snapshot unless they have changed.
+   */
   services: SnapshotService[]
+  access?: readonly SnapshotAccess[]
+  /** Clients that may open no flow to any service, as IPv4 and IPv6 blocks in canonical CIDR form. */
+  bans?: readonly string[]
   tables: SnapshotTable[]
   /**
    * NAT mode: the VIP to restore as the destination of service packets that are addressed to this node's IP. Absent if
