@@ -2,6 +2,8 @@
 import { WEB_PORTS } from '../node/health/web-check.ts'
 import type { Config } from '../node/config/keys.ts'
 import { isPlaceholder, withoutPlaceholder } from '../node/config/placeholder.ts'
+import type { OwnService } from '../node/services/service.ts'
+import { servicesOf } from '../node/services/table.ts'
 
 /**
  * Placeholders for `publishedRanges`: the documentation ranges of RFC 5737, which no real network uses. The cluster has
@@ -67,8 +69,9 @@ published: ${flow(config.published)}
 
 # Ports to load balance. Must be the same on every node. While a health check fails, new connections go to other
 # nodes. Check type tcp only connects. Type web requests / and fails on a timeout or a 5xx status; add
-# host: www.example.org if the server needs a host name, or path: /healthz to request another page.
-services: ${flow(config.services.map(checked))}
+# host: www.example.org if the server needs a host name, or path: /healthz to request another page. A service can also have
+# a name, port ranges, its own vips, nodes and policy, affinity: client, and allow and deny lists (docs/services.md).
+services: ${flow(servicesOf(config).map(checked))}
 
 # Interfaces that face clients and peers. Default: the interface of nodeAddress, with its subnet as the segment name.
 # Nodes on the same L2 segment forward packets to each other without a tunnel.
@@ -129,7 +132,7 @@ log:
 }
 
 /** Adds a health check to a TCP service. UDP services get none, because their request depends on the application. */
-function checked({ protocol, port }: Config['services'][number]): object {
+function checked({ protocol, port }: OwnService): object {
   const check = WEB_PORTS.has(port) ? { type: 'web', timeoutMs: WEB_TIMEOUT_MS } : { type: 'tcp' }
   return { protocol, port, ...(protocol === 'tcp' && { check }) }
 }

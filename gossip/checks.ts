@@ -81,3 +81,17 @@ export function isBytes(value: unknown, min: number, max: number): value is Uint
 export function isWireguardKey(value: unknown): value is string {
   return typeof value === 'string' && /^[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=$/.test(value)
 }
+
+/** Node labels. A key may have a prefix with a slash, such as `example.org/role`. */
+export const LABEL_KEY = /^[A-Za-z0-9][A-Za-z0-9./_-]{0,62}$/
+export const LABEL_VALUE = /^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$/
+export const LABELS_MAX = 16
+
+export function isLabels(value: unknown): value is Record<string, string> {
+  if (!isRecord(value)) return false
+  const entries = Object.entries(value)
+  return (
+    entries.length <= LABELS_MAX &&
+    entries.every(([key, text]) => LABEL_KEY.test(key) && typeof text === 'string' && LABEL_VALUE.test(text))
+  )
+}

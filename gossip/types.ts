@@ -65,6 +65,11 @@ export interface UnservedRecord extends ServiceRecord {
   addresses: string[]
 }
 
+/** Like `UnservedRecord`, for the service with this offer id. */
+export interface UnservedOffer extends UnservedRecord {
+  id: number
+}
+
 /**
  * A DNS update task that keeps a record pointed at healthy addresses. One of the members that share the task runs it.
  */
@@ -145,9 +150,15 @@ export interface MemberRecord {
   announces: Claim[]
   /** VIPs that this node accepts and steers. Peers must not redirect flows for other VIPs to it. */
   accepts: string[]
-  /** The member's services, each with its worst health across all VIPs. */
+  /** Labels that services select nodes by. Absent if there are none, and in older versions. */
+  labels?: Readonly<Record<string, string>>
+  /** The state of each of the member's services, packed as in offers.ts. Absent in older versions. */
+  offers?: Uint8Array
+  /** Offers that refuse connections on only some VIPs. Absent if there are none. */
+  unservedOffers?: UnservedOffer[]
+  /** The single ports that the member's services have on all VIPs, each with its worst health across the VIPs. */
   services: ServiceRecord[]
-  /** Services that refuse connections on only some VIPs. Absent in older versions, which means unknown. */
+  /** Ports that refuse connections on only some VIPs. Absent in older versions, which means unknown. */
   unserved?: UnservedRecord[]
   /**
    * Whether the host has a return route to IPv6 clients. Absent in older versions and if there is no IPv6 VIP. IPv6

@@ -56,6 +56,13 @@ export interface PolicyMember {
    * absent. Maglev tables ignore it, because they must be identical on all nodes.
    */
   share?: number
+  /** The member's fixed share of the service's new flows, 0 to 1. Absent if the policy determines its share. */
+  fixedShare?: number
+  /**
+   * Set if the member's host is believed to accept forwarded packets, whatever its `status` and `reachable` are.
+   * `starting`: its daemon or this node's daemon is starting, and the member will probably be eligible in a moment.
+   */
+  forwarding?: 'yes' | 'starting'
   /** Whether the member is in another region. Set only with least-requests balancing (`PolicyView.isLive`). */
   isDistant?: boolean
 }
@@ -75,6 +82,10 @@ export interface PolicyView {
   isLive?: true
   /** Whether admission control is active. */
   isRefusing?: true
+  /** Whether this node does not run the service. Its own health is then `refused`. */
+  isRemote?: true
+  /** Whether the client's address alone selects the backend node. */
+  hasAffinity?: true
 }
 
 export const POLICY_NAMES = ['above-average', 'ring', 'hash', 'router', 'local'] as const
@@ -94,6 +105,8 @@ export interface PolicySettings {
   ringSlotsMax: number
   /** Maglev table size: a prime well above 100 × the number of nodes, at most 65,537. */
   maglevSlots: number
+  /** Number of Maglev tables that the caller uses at the same time. It sizes a cache, and never affects a result. */
+  tablesInUse?: number
   /** Age at which a load report starts to lose weight in favor of plain capacity weights, ms. */
   reportFreshMs: number
   /** Age at which a load report is ignored, ms. */
@@ -125,7 +138,14 @@ export interface RoutingTable {
   fallback: readonly number[]
   /** The `fallback` table for the membership before a recent change. Absent if there was no such change. */
   settled?: readonly number[]
+  /** Whether new flows go to the slot of `fallback` that the client's address hashes to. */
+  affinity?: true
+  /** A ring of member indices and `NOT_FIXED`. New flows take its slots in turn before `localLimit` and `ring` apply. */
+  fixed?: readonly number[]
 }
+
+/** A slot of `RoutingTable.fixed` that belongs to no node. */
+export const NOT_FIXED = 0xffff
 
 /**
  * A balancing policy. Deterministic, and never throws for a well-formed view.

@@ -133,7 +133,7 @@ function deadline(closes: number, position: number, positions: number): number {
 }
 
 /** The MurmurHash3 finalizer, which maps consecutive seeds to unrelated unsigned 32-bit values. */
-function mix32(seed: number): number {
+export function mix32(seed: number): number {
   let h = seed | 0
   h = Math.imul(h ^ (h >>> 16), 0x85ebca6b)
   h = Math.imul(h ^ (h >>> 13), 0xc2b2ae35)

@@ -15,6 +15,7 @@ import {
   isBytes,
   isInteger,
   isIpv4,
+  isLabels,
   isMac,
   isNumber,
   isPeerId,
@@ -29,6 +30,7 @@ import { DNS_FIELD_CHECKS, freezeDnsFields } from './dns-fields.ts'
 import type { Signer, Verifier } from './identity.ts'
 import { isCanonicalIpv6, joinIpv6, splitIpv6 } from './ipv6-fields.ts'
 import { packUnserved, readUnserved, UNSERVED_MAX } from './unserved-fields.ts'
+import { isOffers, OFFER_ID_MAX } from '../offers.ts'
 import { SOURCE_ADDRESSES_MAX } from '../types.ts'
 import type {
   Anycast,
@@ -82,7 +84,8 @@ const ACCEPTS_MAX = 1_024
 const ATTACHMENTS_MAX = 16
 /** Maximum node IPs in `own`: one IPv4 and one IPv6 address per interface. */
 const OWN_MAX = 2 * ATTACHMENTS_MAX
-const SERVICES_MAX = 64
+/** Maximum entries in `services`. Older versions reject a longer list. */
+export const PORT_SERVICES_MAX = 64
 const NAME_MAX = 63
 /** Limits for `configured`: number of keys, key length and value length. */
 const CONFIGURED_MAX = 16
@@ -93,12 +96,13 @@ const RESTART_LEASE_MS_MAX = 600_000
 const DOMAIN = Buffer.from('dpr-gossip-facts-1\0')
 
 export function signRecord(parsed: ParsedRecord, signer: Signer): SignedRecord {
-  const { unserved, ...record } = parsed.record
+  const { unserved, unservedOffers, ...record } = parsed.record
   const bytes = packValue({
     v: parsed.version,
     left: parsed.left,
     ...splitIpv6(withoutOthers(record)),
     ...(unserved !== undefined && { unserved: packUnserved(unserved, ipv4First(record.accepts)) }),
+    ...(unservedOffers !== undefined && { unservedOffers: packUnserved(unservedOffers, ipv4First(record.accepts)) }),
   })
   return { bytes, signature: signer.sign(Buffer.concat([DOMAIN, bytes])) }
 }
@@ -137,7 +141,7 @@ export function parseRecord(bytes: Uint8Array): RecordVerdict {
   const { v: version, left } = map
   if (!isInteger(version, 1, Number.MAX_SAFE_INTEGER) || !isVersion(version)) return { ok: false, reason: 'facts: v' }
   if (typeof left !== 'boolean') return { ok: false, reason: 'facts: left' }
-  const { unserved: packed, ...plain } = map
+  const { unserved: packed, unservedOffers: packedOffers, ...plain } = map
   const wrong = wrongField(plain, isIpv4)
   if (wrong !== undefined) return { ok: false, reason: `facts: ${wrong}` }
   const record = plain as unknown as MemberRecord
@@ -148,7 +152,10 @@ export function parseRecord(bytes: Uint8Array): RecordVerdict {
   if (!areWithinLimits(lists)) return { ok: false, reason: 'facts: ipv6' }
   const unserved = packed === undefined ? undefined : readUnserved(packed, lists.accepts, isService)
   if (packed !== undefined && unserved === undefined) return { ok: false, reason: 'facts: unserved' }
-  const whole = { ...record, ...lists, ...(unserved !== undefined && { unserved }) }
+  const unservedOffers =
+    packedOffers === undefined ? undefined : readUnserved(packedOffers, lists.accepts, isOfferedService)
+  if (packedOffers !== undefined && unservedOffers === undefined) return { ok: false, reason: 'facts: unservedOffers' }
+  const whole = { ...record, ...lists, ...(unserved && { unserved }), ...(unservedOffers && { unservedOffers }) }
   return { ok: true, parsed: { record: freezeRecord(whole), version, left } }
 }
 
@@ -187,7 +194,10 @@ export function wrongField(
     own: (v) => v === undefined || isArrayOf(v, OWN_MAX, isOwnAddress),
     announces: (v) => isArrayOf(v, CLAIMS_MAX, isClaim),
     accepts: (v) => isArrayOf(v, ACCEPTS_MAX, isPublished),
-    services: (v) => isArrayOf(v, SERVICES_MAX, isService),
+    services: (v) => isArrayOf(v, PORT_SERVICES_MAX, isService),
+    labels: (v) => v === undefined || isLabels(v),
+    offers: (v) => v === undefined || isOffers(v),
+    unservedOffers: (v) => v === undefined || (isArrayOf(v, UNSERVED_MAX, isUnserved) && v.every(isOfferedService)),
     unserved: (v) => v === undefined || isArrayOf(v, UNSERVED_MAX, isUnserved),
     routesIpv6: (v) => v === undefined || typeof v === 'boolean',
     restores: (v) => v === undefined || typeof v === 'boolean',
@@ -240,6 +250,10 @@ function isService(value: unknown): value is ServiceRecord {
     isHealth(value['health']) &&
     (value['ipv6'] === undefined || isHealth(value['ipv6']))
   )
+}
+
+function isOfferedService(value: unknown): value is ServiceRecord & { id: number } {
+  return isService(value) && isInteger((value as { id?: unknown }).id, 0, OFFER_ID_MAX)
 }
 
 function isUnserved(value: unknown): value is UnservedRecord {
@@ -301,11 +315,11 @@ function freezeRecord(map: MemberRecord): MemberRecord {
     announces: frozenList(map.announces, ({ address, epoch }) => ({ address, epoch })),
     accepts: frozenList(map.accepts, (address) => address),
     services: frozenList(map.services, freezeService),
-    ...(map.unserved !== undefined && {
-      unserved: frozenList(map.unserved, (one) => ({
-        ...freezeService(one),
-        addresses: frozenList(one.addresses, (address) => address),
-      })),
+    ...(map.unserved !== undefined && { unserved: frozenList(map.unserved, freezeUnserved) }),
+    ...(map.labels !== undefined && { labels: Object.freeze({ ...map.labels }) }),
+    ...(map.offers !== undefined && { offers: new Uint8Array(map.offers) }),
+    ...(map.unservedOffers !== undefined && {
+      unservedOffers: frozenList(map.unservedOffers, (one) => ({ ...freezeUnserved(one), id: one.id })),
     }),
     ...(map.routesIpv6 === true && { routesIpv6: true }),
     ...(map.restores === true && { restores: true }),
@@ -324,6 +338,10 @@ function freezeRecord(map: MemberRecord): MemberRecord {
 
 function freezeService({ protocol, port, health, ipv6 }: ServiceRecord): ServiceRecord {
   return { protocol, port, health, ...(ipv6 !== undefined && { ipv6 }) }
+}
+
+function freezeUnserved(one: UnservedRecord): UnservedRecord {
+  return { ...freezeService(one), addresses: frozenList(one.addresses, (address) => address) }
 }
 
 function freezeEncryption({ scope, publicKey, port }: Encryption): Encryption {

@@ -4,6 +4,7 @@
  * over the record's `accepts` list: IPv4 addresses first, then IPv6.
  *
  *     unserved:  list of maps { protocol, port, health, ipv6?, at: bit n of byte n >> 3 for address n }
+ *     unservedOffers:  the same, with the offer's id
  */
 import { isBytes, isRecord } from '../checks.ts'
 import type { ServiceRecord, UnservedRecord } from '../types.ts'
@@ -26,21 +27,18 @@ export function packUnserved(unserved: readonly UnservedRecord[], accepts: reado
   })
 }
 
-/** Parses the output of `packUnserved`. Returns undefined if it is malformed. */
-export function readUnserved(
+/** Parses the output of `packUnserved`. Returns undefined if it is malformed. Entries may keep unknown fields. */
+export function readUnserved<Service extends ServiceRecord>(
   value: unknown,
   accepts: readonly string[],
-  isService: (value: unknown) => value is ServiceRecord,
-): UnservedRecord[] | undefined {
+  isService: (value: unknown) => value is Service,
+): (Service & UnservedRecord)[] | undefined {
   if (!Array.isArray(value) || value.length > UNSERVED_MAX) return undefined
-  const read: UnservedRecord[] = []
+  const read: (Service & UnservedRecord)[] = []
   for (const one of value as unknown[]) {
-    if (!isRecord(one) || !isService(one)) return undefined
-    const { at } = one as { at?: unknown }
-    if (!isBytes(at, 0, AT_BYTES_MAX)) return undefined
-    const { protocol, port, health, ipv6 } = one
-    const addresses = accepts.filter((_, place) => ((at[place >> 3] ?? 0) & (1 << (place & 7))) !== 0)
-    read.push({ protocol, port, health, ...(ipv6 !== undefined && { ipv6 }), addresses })
+    const at = isRecord(one) ? one['at'] : undefined
+    if (!isService(one) || !isBytes(at, 0, AT_BYTES_MAX)) return undefined
+    read.push({ ...one, addresses: accepts.filter((_, place) => ((at[place >> 3] ?? 0) & (1 << (place & 7))) !== 0) })
   }
   return read
 }

@@ -6,7 +6,7 @@
  *
  * The last route is never withdrawn: a faulty health check that fails on all nodes must not take the site offline.
  */
-import { servesAny } from '../../gossip/served.ts'
+import type { MemberRecord } from '../../gossip/types.ts'
 import type { AnnouncedAddress } from './vip-owners.ts'
 
 export interface AnnouncingHost {
@@ -14,6 +14,8 @@ export interface AnnouncingHost {
   isLeaving: boolean
   /** Whether this node can serve new flows or redirect them to a peer that can. */
   canTake: boolean
+  /** Whether a member has a working server at the address. */
+  serves: (record: MemberRecord, address: string) => boolean
 }
 
 /**
@@ -23,17 +25,17 @@ export interface AnnouncingHost {
 export function announcedByRoutes(
   published: readonly AnnouncedAddress[],
   own: readonly string[],
-  { isLeaving, canTake }: AnnouncingHost,
+  { isLeaving, canTake, serves }: AnnouncingHost,
 ): string[] {
   const mayGo = isLeaving || !canTake
   return published
-    .filter((one) => own.includes(one.address) && (!mayGo || !isAnnouncedByHealthyPeer(one)))
+    .filter((one) => own.includes(one.address) && (!mayGo || !isAnnouncedByHealthyPeer(one, serves)))
     .map(({ address }) => address)
 }
 
 /** Whether a healthy peer that is not draining announces the address. */
-function isAnnouncedByHealthyPeer({ address, vipOwners }: AnnouncedAddress): boolean {
+function isAnnouncedByHealthyPeer({ address, vipOwners }: AnnouncedAddress, serves: AnnouncingHost['serves']): boolean {
   return vipOwners.some(
-    ({ self, status, record }) => !self && status === 'alive' && !record.draining && servesAny(record, address),
+    ({ self, status, record }) => !self && status === 'alive' && !record.draining && serves(record, address),
   )
 }

@@ -102,28 +102,6 @@ export interface RecallJson {
   recalled: { name: string | null; id: string }[]
 }
 
-/** Response to `GET /v1/drain`, `POST /v1/drain` and `POST /v1/undrain`. */
-export interface DrainJson {
-  /** Whether this node is draining and accepts no new flows. */
-  draining: boolean
-  /** Time since the operator requested the drain, in ms; null if no drain was requested. */
-  forMs: number | null
-  /** Whether the daemon exits when the drain completes or times out. */
-  stopping: boolean
-  /** Whether the daemon has stopped waiting for connections to finish. If true, the flow counts are final. */
-  ended: boolean
-  /** Number of local flows: open TCP sockets plus active UDP sessions. */
-  local: number
-  /** Number of redirected flows that this node still forwards to peers. */
-  redirected: number
-  /** VIPs that this node announces. */
-  announces: string[]
-  /** VIPs that a peer could take over, but that this node still owns. */
-  untaken: string[]
-  /** Peers that can accept new flows from this node. */
-  takers: string[]
-}
-
 /** Response to `POST /v1/stop`. */
 export interface StopJson {
   pid: number
@@ -141,12 +119,16 @@ export interface ReloadJson {
 
 /** Service health as reported by the node that runs the service. */
 export interface ServiceJson {
-  /** Protocol and port: `tcp/80`. */
+  /** Name of the service. The default name is the protocol and port: `tcp/80`. */
   service: string
   /** Health of the service. A service that is not configured on the node is reported as `refused`. */
   health: 'healthy' | 'failing' | 'refused'
   /** Set if the service is not configured on the node. */
   missing?: true
+  /** Set if the node has the service but does not run it, because `nodes` does not select it. `health` is `refused`. */
+  excluded?: true
+  /** The node's fixed share of new connections, 0 to 1. Absent if the policy determines its share. */
+  share?: number
   /** Time since this node saw the health change, in ms; null if it has not changed since the peer was discovered. */
   sinceMs: number | null
 }
@@ -159,7 +141,7 @@ export interface OwnServiceJson extends ServiceJson {
 
 /** A health check on this node, for one service on one service address. */
 export interface CheckJson {
-  /** Protocol and port: `tcp/80`. */
+  /** Name of the service. The default name is the protocol and port: `tcp/80`. */
   service: string
   address: string
   health: 'healthy' | 'failing' | 'refused'

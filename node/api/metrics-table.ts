@@ -7,7 +7,7 @@ import type { DatapathState } from '../../datapath/datapath.ts'
 import type { Member } from '../../gossip/types.ts'
 import type { EncryptionJson } from './control-api.ts'
 import type { MdnsCounters } from '../members/mdns.ts'
-import type { Health } from '../health/service-groups.ts'
+import type { Health } from '../services/service.ts'
 import type { FailoverCounts } from '../addresses/failover.ts'
 import type { NamesFigures } from '../dns/dns-updates.ts'
 import {

@@ -6,8 +6,10 @@
  */
 import { z } from 'zod'
 import { POLICY_NAMES } from '../../policy/types.ts'
+import type { ServiceTable } from '../services/table.ts'
 import { namesSchema } from './dns-keys.ts'
 import { key, NOTES, type KeyNotes } from './key-notes.ts'
+import { servicesSchema } from './service-keys.ts'
 import * as a from './values.ts'
 import { defaultWireguardDevice } from './wireguard-device.ts'
 
@@ -21,11 +23,10 @@ export const FLOWS_FULL_AT = 1_000
 /** Default number of requests in flight that is displayed as load 1.0. */
 export const REQUESTS_FULL_AT = 100
 /**
- * Maximum numbers of VIPs, services and interfaces, and maximum restart grace period. They must fit in the node's
+ * Maximum numbers of VIPs and interfaces, and maximum restart grace period. They must fit in the node's
  * gossip member record (see member-record.ts).
  */
 export const PUBLISHED_MAX = 256
-const SERVICES_MAX = 64
 const ATTACHMENTS_MAX = 16
 const RESTART_LEASE_MS_MAX = 600_000
 /**
@@ -47,79 +48,6 @@ const LOAD_INTERVAL_MS_MAX = 2_500
 const RESET_AFTER_MS_MIN = 1_000
 const RESET_AFTER_MS_MAX = 3_600_000
 const DRAIN_TIMEOUT_MS_MAX = 86_400_000
-/** Maximum number of arguments of a check program. A longer command line belongs in a script. */
-const ARGUMENTS_MAX = 32
-
-/** Health check of a service. rules.ts validates which keys apply to which check type. */
-const check = a.section({
-  type: key(a.oneOf(['tcp', 'web', 'http', 'https', 'udp', 'program']), {
-    is:
-      'health check type. `tcp`: the server accepts a connection. `web`: a GET request (with TLS on ports 443 and ' +
-      '8443) neither times out nor returns a 5xx status. `http`, `https`: the server returns one of `statuses` and ' +
-      'the complete response body, or its first 64 KiB. `udp`: the server responds to a datagram. `program`: ' +
-      '`command` exits with 0',
-  }),
-  port: key(a.integer(1, 65_535).optional(), {
-    otherwise: 'the service port',
-    is: 'port to check. Required for a TCP check of a UDP service, and for a UDP check of a TCP service',
-  }),
-  path: key(a.httpPath.optional(), { otherwise: '`/`', is: '`web`, `http`, `https`: request path' }),
-  host: key(a.hostName.optional(), {
-    otherwise: "the IP address; `web` first tries the names in `names.records` and in the server's certificate",
-    is: '`web`, `http`, `https`: Host header and TLS server name (SNI). With `https`, the certificate must match it',
-  }),
-  statuses: key(
-    a
-      .list('list of 100 to 599', a.integer(100, 599), '[200, 204]')
-      .min(1, { error: 'list at least one status, or omit the key to accept 200 to 399' })
-      .optional(),
-    { otherwise: '200 to 399', is: '`http`, `https`: HTTP status codes that count as healthy' },
-  ),
-  intervalMs: key(a.integer(100, 3_600_000).default(1_000), {
-    is: 'interval between health checks in milliseconds, with up to 10% jitter',
-  }),
-  timeoutMs: key(a.integer(10, 60_000).default(1_000), {
-    is: 'response timeout in milliseconds. `web` extends the timeout for a slow server. A `program` is killed',
-  }),
-  rise: key(a.integer(1, 100).default(2), {
-    is: 'consecutive successful checks after which an unhealthy server becomes healthy',
-  }),
-  fall: key(a.integer(1, 100).default(2), {
-    is: 'consecutive failed checks after which a healthy server becomes unhealthy',
-  }),
-  insecure: key(a.flag.optional(), { otherwise: '`false`', is: '`https`: skip certificate verification' }),
-  ca: key(a.path.optional(), {
-    otherwise: "the system's CA certificates",
-    is: '`https`: PEM file with the CA certificate, or with the server certificate itself',
-  }),
-  send: key(a.payloadText.optional(), {
-    otherwise: 'none',
-    is: '`udp`: request payload, sent as UTF-8. Either `send` or `sendHex` is required',
-  }),
-  sendHex: key(a.payloadHex.optional(), {
-    otherwise: 'none',
-    is: '`udp`: binary request payload. Spaces between bytes are allowed',
-  }),
-  expect: key(a.payloadText.optional(), {
-    otherwise: 'any response',
-    is: '`udp`: text that the response must contain',
-  }),
-  expectHex: key(a.payloadHex.optional(), {
-    otherwise: 'any response',
-    is: '`udp`: bytes that the response must contain',
-  }),
-  command: key(a.command.optional(), {
-    otherwise: 'none',
-    is: "`program`: the [check program](../health-checks.md#check-with-a-program), required. Runs with the daemon's privileges",
-  }),
-  args: key(
-    a
-      .list(`list of at most ${ARGUMENTS_MAX} strings`, a.argument, '["--timeout", "1"]')
-      .max(ARGUMENTS_MAX, { error: `use at most ${ARGUMENTS_MAX} arguments` })
-      .optional(),
-    { otherwise: 'none', is: '`program`: arguments of `command`, passed unchanged and without a shell' },
-  ),
-})
 
 /** Load balancing policy keys. The schema also validates a policy that is set on a running cluster. */
 export const policySchema = a.section({
@@ -168,6 +96,11 @@ export const configSchema = a.section({
       kind: 'text',
       summary: 'name of this node',
     },
+  }),
+  labels: key(a.labels.optional(), {
+    otherwise: 'none',
+    is: 'labels of this node, such as `{ role: mail }`. A service can select its `nodes` by label',
+    reload: true,
   }),
   nodeAddress: key(a.host, {
     is:
@@ -321,32 +254,7 @@ export const configSchema = a.section({
       reload: true,
     },
   ),
-  services: key(
-    a
-      .list(
-        `list of 1 to ${SERVICES_MAX} \`{ protocol, port }\` entries`,
-        a.service({
-          protocol: key(a.protocol, {
-            is: 'transport protocol. To serve TCP and UDP on the same port, list two services',
-          }),
-          port: key(a.servicePort, { is: 'port that clients connect to' }),
-          check: check.optional(),
-        }),
-        '[{ protocol: tcp, port: 80 }]',
-      )
-      .min(1, { error: 'use at least one service, such as [{ protocol: tcp, port: 80 }]' })
-      .max(SERVICES_MAX, { error: `use at most ${SERVICES_MAX} services` }),
-    {
-      is: 'protocols and ports to load balance, on all VIPs and published node IPs. Must be the same on every node',
-      reload: 'not with nat',
-      flag: {
-        name: 'services',
-        commands: ['init'],
-        kind: 'services',
-        summary: 'comma-separated services to load balance, each PROTOCOL/PORT',
-      },
-    },
-  ),
+  services: servicesSchema,
   attachments: key(
     a
       .list(
@@ -639,7 +547,10 @@ export const configSchema = a.section({
 type DeepReadonly<T> = T extends object ? { readonly [Key in keyof T]: DeepReadonly<T[Key]> } : T
 
 /** A validated, frozen configuration with all defaults applied. */
-export type Config = DeepReadonly<z.output<typeof configSchema>>
+export type Config = DeepReadonly<z.output<typeof configSchema>> & {
+  /** Not a key. The daemon sets it to replace `services`, for example while removed services still have connections. */
+  readonly serviceTable?: ServiceTable
+}
 
 export type Addressing = Config['addressing']
 

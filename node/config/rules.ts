@@ -2,28 +2,21 @@
  * Validation rules that involve several values, such as duplicates and address ranges. Each rule sees only the sections
  * that passed schema validation, so one typo does not hide errors in other keys.
  */
-import type { z } from 'zod'
-import { PUBLISHED_MAX, type configSchema } from './keys.ts'
+import { PUBLISHED_MAX } from './keys.ts'
 import { endpointText, hostOf, readEndpoint } from '../../gossip/endpoint.ts'
-import { isIn, parseIp, parseIpBlock } from './ip.ts'
 import { parseBlock } from './ipv4.ts'
 import { isPlaceholder } from './placeholder.ts'
-
-const SSH_PORT = 22
-
-/** Path to a configuration value, such as `gossip`, `seeds`, 0. */
-export type KeyPath = readonly PropertyKey[]
-
-export type Sections = Partial<z.output<typeof configSchema>>
-
-export interface RuleProblem {
-  path: KeyPath
-  /** Explanation that follows `KEY is VALUE, ` in the message; empty if the value needs none. */
-  because: string
-  remedy: string
-}
-
-type Rule = (sections: Sections) => RuleProblem[]
+import {
+  blockContains,
+  EVERYWHERE,
+  once,
+  repeated,
+  type KeyPath,
+  type Rule,
+  type RuleProblem,
+  type Sections,
+} from './rule.ts'
+import { SERVICE_RULES } from './service-rules.ts'
 
 /** Returns this node's floating and anycast VIPs, each with its configuration path. */
 function publishedHere({ published, anycast }: Sections): { text: string; path: KeyPath }[] {
@@ -38,31 +31,6 @@ const somethingIsPublished: Rule = ({ publishedRanges, publishNodeAddress }) => 
   if (publishedRanges === undefined || publishedRanges.length > 0 || publishNodeAddress === true) return []
   const remedy = 'list at least one CIDR block, such as ["10.1.0.96/28"], or set publishNodeAddress: true'
   return [{ path: ['publishedRanges'], because: 'but publishNodeAddress is not true', remedy }]
-}
-
-/** In node-IP mode, a service must not use a port that the host itself needs on the node IP. */
-const ownPortsStay: Rule = (sections) => {
-  const { publishNodeAddress, services, gossip, tunnels, wireguard, metrics, console, nodeAddress, nodeAddressIpv6 } =
-    sections
-  if (publishNodeAddress !== true) return []
-  const portOf = (listen: string | undefined): number | undefined => {
-    const { address = '', port } = readEndpoint(listen ?? '') ?? {}
-    return [nodeAddress, nodeAddressIpv6, ...EVERYWHERE].includes(address) ? port : undefined
-  }
-  const taken = [
-    { protocol: 'tcp', port: SSH_PORT, by: 'SSH (logins would be load balanced across nodes)' },
-    { protocol: 'tcp', port: gossip?.port, by: 'gossip' },
-    { protocol: 'udp', port: wireguard?.port, by: 'WireGuard' },
-    { protocol: 'udp', port: tunnels === 'udp' ? gossip?.port : undefined, by: 'UDP tunnels' },
-    { protocol: 'tcp', port: portOf(metrics?.listen), by: 'the metrics endpoint' },
-    { protocol: 'tcp', port: portOf(console?.listen), by: 'the console' },
-  ]
-  return (services ?? []).flatMap(({ protocol, port }, index): RuleProblem[] => {
-    const other = taken.find((one) => one.protocol === protocol && one.port === port)
-    if (other === undefined) return []
-    const because = `which is used by ${other.by}, and publishNodeAddress is true`
-    return [{ path: ['services', index, 'port'], because, remedy: 'change one of the two ports' }]
-  })
 }
 
 /** Without a hook, ARP is what moves a VIP, so a node must not ignore a host that still answers for the VIP. */
@@ -224,8 +192,6 @@ const keyFilesOnce: Rule = ({ gossip, clusterKeyFile }) => {
   return [problem, ...twice]
 }
 
-const EVERYWHERE: readonly string[] = ['0.0.0.0', '::']
-
 function placeOfGossip(nodeAddress: string, gossip: Sections['gossip']): string {
   return endpointText({ address: nodeAddress, port: gossip?.port ?? 0 })
 }
@@ -278,77 +244,6 @@ const metricsApart: Rule = ({ metrics, gossip, nodeAddress = '', publishedRanges
   if (!endpointsConflict(listen, placeOfGossip(nodeAddress, gossip))) return []
   return [{ path: ['metrics', 'listen'], because: 'which conflicts with the gossip port', remedy: 'use another port' }]
 }
-
-const servicesOnce: Rule = ({ services }) =>
-  repeated(
-    services,
-    ({ protocol, port }) => `${protocol}/${port}`,
-    (path) => ['services', path],
-  )
-
-/**
- * Health check keys and the check types that use them. Setting a key that the check type does not use is an error,
- * because the user would expect the key to have an effect.
- */
-const CHECK_KEYS = [
-  { key: 'path', types: ['web', 'http', 'https'] },
-  { key: 'host', types: ['web', 'http', 'https'] },
-  { key: 'statuses', types: ['http', 'https'] },
-  { key: 'insecure', types: ['https'] },
-  { key: 'ca', types: ['https'] },
-  { key: 'send', types: ['udp'] },
-  { key: 'sendHex', types: ['udp'] },
-  { key: 'expect', types: ['udp'] },
-  { key: 'expectHex', types: ['udp'] },
-  { key: 'command', types: ['program'] },
-  { key: 'args', types: ['program'] },
-] as const
-
-const checksFit: Rule = ({ services }) =>
-  (services ?? []).flatMap(({ check }, index): RuleProblem[] => {
-    if (check === undefined) return []
-    const at = (key: string): KeyPath => ['services', index, 'check', key]
-    const { type } = check
-    const idle = CHECK_KEYS.filter(({ key, types }) => check[key] !== undefined && !types.some((one) => one === type))
-    const problems = idle.map(({ key, types }) => ({
-      path: at(key),
-      because: `but check type ${type} does not use this key`,
-      remedy: `remove it, or use type ${types.join(', ').replace(/, (?=\w+$)/u, ' or ')}`,
-    }))
-    if (check.insecure !== true || check.ca === undefined) return problems
-    const because = 'but insecure is true, so the certificate is not verified'
-    return [...problems, { path: at('ca'), because, remedy: 'remove one of the two' }]
-  })
-
-/** A check needs the keys that say what to test, each in only one form. */
-const checksAreComplete: Rule = ({ services }) =>
-  (services ?? []).flatMap(({ protocol, check }, index): RuleProblem[] => {
-    if (check === undefined) return []
-    const problems: RuleProblem[] = []
-    const report = (key: string, because: string, remedy: string): void => {
-      problems.push({ path: ['services', index, 'check', key], because, remedy })
-    }
-    if (check.type === 'program') {
-      if (check.command === undefined) report('command', '', 'set command to the absolute path of the check program')
-      return problems
-    }
-    if ((check.type === 'udp') !== (protocol === 'udp') && check.port === undefined) {
-      const [types, other] =
-        protocol === 'udp' ? ['udp or program', 'TCP'] : ['tcp, web, http, https or program', 'UDP']
-      const remedy = `use type ${types}, or set check.port to a ${other} port of the same server`
-      report('type', `but the service uses ${protocol.toUpperCase()}`, remedy)
-    }
-    if (check.type !== 'udp') return problems
-    if (check.send === undefined && check.sendHex === undefined) {
-      report('send', '', 'set send or sendHex to a request that the server responds to')
-    }
-    for (const key of ['send', 'expect'] as const) {
-      if (check[key] !== undefined && check[`${key}Hex`] !== undefined) {
-        report(`${key}Hex`, `but ${key} is set too`, 'remove one of the two')
-      }
-    }
-    return problems
-  })
 
 const loadFits: Rule = ({ load }) => {
   if (load === undefined) return []
@@ -569,7 +464,6 @@ const wireguardHasItsDevice: Rule = ({ wireguard, datapath, attachments }) => {
 
 const RULES: readonly Rule[] = [
   somethingIsPublished,
-  ownPortsStay,
   ownIpv6IsPublished,
   majorityHasHook,
   ownNeedsTunnels,
@@ -597,9 +491,7 @@ const RULES: readonly Rule[] = [
   once(['names', 'records'], ({ names }) => names?.records),
   metricsApart,
   consoleListensLocally,
-  servicesOnce,
-  checksFit,
-  checksAreComplete,
+  ...SERVICE_RULES,
   loadFits,
   interfacesOnce,
   segmentsOnce,
@@ -610,37 +502,4 @@ const RULES: readonly Rule[] = [
 
 export function checkRules(sections: Sections): RuleProblem[] {
   return RULES.flatMap((rule) => rule(sections))
-}
-
-function blockContains(range: string, address: string): boolean {
-  const block = parseIpBlock(range)
-  const ip = parseIp(address)
-  return block !== undefined && ip !== undefined && isIn(block, ip)
-}
-
-/** Builds a rule that rejects duplicates in a list. */
-function once(list: KeyPath, textsOf: (sections: Sections) => readonly string[] | undefined): Rule {
-  return (sections) =>
-    repeated(
-      textsOf(sections),
-      (text) => text,
-      (index) => [...list, index],
-    )
-}
-
-/** Returns an error for each item whose key equals an earlier item's key. Items without a key are skipped. */
-function repeated<Item>(
-  items: readonly Item[] | undefined,
-  keyOf: (item: Item) => string | undefined,
-  pathOf: (index: number) => KeyPath,
-): RuleProblem[] {
-  const seen = new Set<string>()
-  const problems: RuleProblem[] = []
-  for (const [index, item] of (items ?? []).entries()) {
-    const key = keyOf(item)
-    if (key === undefined) continue
-    if (seen.has(key)) problems.push({ path: pathOf(index), because: 'listed twice', remedy: 'remove one of the two' })
-    seen.add(key)
-  }
-  return problems
 }

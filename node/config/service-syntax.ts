@@ -40,12 +40,8 @@ export function asMapping({ protocol, port }: Service): string {
 export function remedyForService(written: unknown, as: (service: Service) => string): string | undefined {
   const { protocol, port, last } = guessService(written) ?? {}
   if (protocol === undefined || port === undefined) return undefined
-  const first = as({ protocol, port })
-  if (last === undefined) return `write ${first}`
-  return (
-    `list each port separately: ${first}, ` +
-    `${as({ protocol, port: port + 1 })}${last > port + 1 ? ' and so on' : ''}`
-  )
+  if (last === undefined) return `write ${as({ protocol, port })}`
+  return `write { protocol: ${protocol}, ports: [${port}-${last}] } in the configuration file`
 }
 
 /** Guesses the intended service. `last` is the end of a port range. */

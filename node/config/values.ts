@@ -16,8 +16,9 @@ import {
   specialIpv6,
 } from './ip.ts'
 import { isUnicast, parseAddress, parseBlock } from './ipv4.ts'
+import { formatPortRange, parsePortRange } from './ports.ts'
 import { asMapping, guessService, PORT_MAX, remedyForService } from './service-syntax.ts'
-import { NODE_NAME } from '../../gossip/checks.ts'
+import { LABEL_KEY, LABEL_VALUE, LABELS_MAX, NODE_NAME } from '../../gossip/checks.ts'
 import { endpointText } from '../../gossip/endpoint.ts'
 
 /** Interface name. The kernel's IFNAMSIZ is 16, including the terminating NUL. */
@@ -128,13 +129,54 @@ const portRight = bareError(`use an integer from 1 to ${PORT_MAX}`)
 const portError = ({ input }: { input?: unknown }): string => {
   const meant = typeof input === 'string' && !/^\d+$/u.test(input) ? guessService(input) : undefined
   if (meant === undefined) return portRight({ input })
-  return meant.last === undefined ? `write ${meant.port}` : 'list a separate service for each port'
+  return meant.last === undefined ? `write ${meant.port}` : `write ports: [${meant.port}-${meant.last}]`
 }
 export const servicePort = z
   .int({ error: portError })
   .min(1, { error: portError })
   .max(PORT_MAX, { error: portError })
   .describe(`1 to ${PORT_MAX}`)
+
+const RANGE_RIGHT = `use a port from 1 to ${PORT_MAX}, or a range from low to high such as 30000-30100`
+export const portRange = z
+  .union([z.number(), z.string()], { error: RANGE_RIGHT })
+  .refine((written) => parsePortRange(written) !== undefined, { error: RANGE_RIGHT })
+  .overwrite((written) => {
+    const range = parsePortRange(written)
+    return range === undefined ? written : range.first === range.last ? range.first : formatPortRange(range)
+  })
+
+export const serviceName = ascii(
+  '1 to 63 letters, digits, `.`, `_`, `-`',
+  'use 1 to 63 letters, digits, dots, underscores and dashes, starting with a letter or digit',
+  (value) => NODE_NAME.test(value),
+)
+
+const LABEL_RIGHT = 'use 1 to 63 letters, digits, dots, underscores and dashes'
+const labelValueError = ({ input }: { input?: unknown }): string =>
+  typeof input === 'number' || typeof input === 'boolean' ? `put it in quotes: "${input}"` : LABEL_RIGHT
+export const labels = z
+  .record(
+    z.string().regex(LABEL_KEY),
+    z.string({ error: labelValueError }).regex(LABEL_VALUE, { error: LABEL_RIGHT }),
+    {
+      error: ({ code }) =>
+        code === 'invalid_key' ? `${LABEL_RIGHT} in the label's key` : 'use a mapping: { role: mail }',
+    },
+  )
+  .refine((all) => Object.keys(all).length <= LABELS_MAX, { error: `use at most ${LABELS_MAX} labels` })
+  .describe(`mapping of at most ${LABELS_MAX} labels`)
+
+export const selector = ascii(
+  'node name or label',
+  'use a node name such as web1, or a label such as role=mail',
+  (text) => {
+    const [key, value, ...rest] = text.split('=') as [string, ...string[]]
+    return value === undefined
+      ? NODE_NAME.test(key)
+      : rest.length === 0 && LABEL_KEY.test(key) && LABEL_VALUE.test(value)
+  },
+)
 
 export const flag = z.boolean({ error: bareError('use true or false') }).describe('`true`, `false`')
 
@@ -215,6 +257,21 @@ export const block = ip('CIDR block', BLOCK_RIGHT, (text) => {
   if (range.base !== address) return `write it without host bits: ${formatIpBlock(range)}`
   return mappedIpv4(address as bigint) === undefined ? remedyForIpv6(address as bigint, IPV6_BLOCK_RIGHT) : BLOCK_RIGHT
 })
+
+const CLIENT_BLOCK_RIGHT = 'use an address or a CIDR block, such as 203.0.113.7, 198.51.100.0/24 or 2001:db8::/32'
+
+/** Client addresses in an allow or deny list. A single address is normalized to a /32 or /128 block. */
+export const clientBlock = ip('address or CIDR block', CLIENT_BLOCK_RIGHT, (text) => {
+  const { address, prefixLength } = parseIpPrefix(asBlock(text)) ?? {}
+  if (address === undefined || prefixLength === undefined) return CLIENT_BLOCK_RIGHT
+  if (typeof address === 'bigint' && mappedIpv4(address) !== undefined) return 'write it as an IPv4 address or block'
+  const range = ipBlockOf(address, prefixLength)
+  return range.base === address ? undefined : `write it without host bits: ${formatIpBlock(range)}`
+}).overwrite(asBlock)
+
+function asBlock(text: string): string {
+  return text.includes('/') ? text : `${text}/${text.includes(':') ? 128 : 32}`
+}
 
 function remedyForIpv6(address: bigint, right = PUBLISHED_RIGHT): string | undefined {
   const ipv4 = mappedIpv4(address)

@@ -5,23 +5,25 @@
 import { MEMBERS_MAX } from '../../datapath/counters.ts'
 import type { HostPlan, RoutePlan } from '../../datapath/host/plan.ts'
 import { sipHashBytes, sipHashHigh, sipKey } from '../../datapath/packet/siphash.ts'
-import { servesAny } from '../../gossip/served.ts'
+import type { MemberRecord } from '../../gossip/types.ts'
 import { VipOwners, type VipOwnerChange } from '../addresses/vip-owners.ts'
 import { announcedByRoutes } from '../addresses/anycast.ts'
 import type { RestartLeases } from '../addresses/restart-leases.ts'
+import { servesAny } from '../services/advertised.ts'
+import { servicesOf } from '../services/table.ts'
 import type { LeftoverAddresses } from './host-facts.ts'
 import { hostPlan } from './host-plan.ts'
 import { MemberHistory } from './member-history.ts'
 import { MemberIndex, type MemberIndexFile } from './member-index.ts'
 import {
   concludeMembers,
+  isUnmet,
   makeMembershipState,
   mayServe,
   type RoundFacts,
   type MembershipState,
   type Memory,
   type ClusterState,
-  type KnownMember,
 } from './cluster-state.ts'
 
 /**
@@ -142,22 +144,17 @@ export class ClusterStateBuilder {
     if (!own.announces || (config.anycast.length === 0 && !this.#hadAnycast)) return undefined
     this.#hadAnycast = true
     this.#readySinceMs ??= nowMs
-    this.#hasReachedPeers ||= !known.some(isUnmet) || nowMs - this.#readySinceMs >= MEETING_MS
+    this.#hasReachedPeers ||=
+      !known.some(({ status, path }) => isUnmet(status, path)) || nowMs - this.#readySinceMs >= MEETING_MS
     if (!this.#hasReachedPeers) return undefined
-    const canServe = config.anycast.some((address) => servesAny(self.member.record, address))
+    const serves = (record: MemberRecord, address: string) => servesAny(record, servicesOf(config), address)
+    const canServe = config.anycast.some((address) => serves(self.member.record, address))
     const canTake = canServe || known.some((one) => !one.member.self && mayServe(one))
     return {
-      addresses: announcedByRoutes(addresses, config.anycast, { isLeaving: own.drained, canTake }),
+      addresses: announcedByRoutes(addresses, config.anycast, { isLeaving: own.drained, canTake, serves }),
       leaseSeconds: Math.ceil(config.exits.restartLeaseMs / 1_000),
     }
   }
-}
-
-/** Whether all paths to a peer are still waiting for their first probe result. */
-function isUnmet({ member: { status }, path }: KnownMember): boolean {
-  if (status !== 'alive' || path?.probed === undefined || path.open) return false
-  const { mac, ipip, nat } = path.probed
-  return [mac, ipip, nat].every(({ state }) => state === 'unknown')
 }
 
 function isMadeOf(before: readonly unknown[], now: readonly unknown[]): boolean {

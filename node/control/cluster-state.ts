@@ -15,7 +15,6 @@ import type { HostPlan } from '../../datapath/host/plan.ts'
 import type { WgIngress } from '../../datapath/host/wireguard.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { AddressingMode, SnapshotMember, SnapshotWireguard } from '../../datapath/snapshot.ts'
-import { healthOf, ipv6HealthOf, servedAddresses } from '../../gossip/served.ts'
 import type { Member, MemberRecord } from '../../gossip/types.ts'
 import type { PolicyMember, PolicyView } from '../../policy/types.ts'
 import type { AnnouncedAddress, VipOwnerChange, VipOwners } from '../addresses/vip-owners.ts'
@@ -26,8 +25,12 @@ import type { IpBlock } from '../config/ip.ts'
 import type { Config } from '../config/keys.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
 import type { EjectionState } from '../ejection/ejector.ts'
-import { groupServices, serviceName, type Health, type ServiceGroups } from '../health/service-groups.ts'
 import type { RequestState } from '../requests/request-balancer.ts'
+import { serviceOn } from '../services/advertised.ts'
+import { groupServices, healthAt, type GroupedNode, type ServiceGroup, type ServiceGroups } from '../services/groups.ts'
+import type { Health } from '../services/service.ts'
+import { servicesOf } from '../services/table.ts'
+import { serviceWarnings } from '../services/warnings.ts'
 import type { HostAttachment } from './host-facts.ts'
 import type { MemberHistory } from './member-history.ts'
 import type { IndexedMember, MemberIndex } from './member-index.ts'
@@ -171,9 +174,7 @@ export interface MembershipState {
   readonly mtus: SegmentMtus
 }
 
-interface MemberBasis {
-  readonly id: string
-  readonly status: Member['status']
+interface MemberBasis extends GroupedNode {
   readonly index: number
   readonly generation: number
   /**
@@ -186,19 +187,23 @@ interface MemberBasis {
   readonly probe: string | undefined
   /** False for an IPv6-only host. */
   readonly hasIpv4: boolean
+  /**
+   * False if the node does not accept the IPv6 addresses that this node announces, has no route to IPv6 clients, or has
+   * too small a tunnel MTU.
+   */
+  readonly hasIpv6: boolean
   /** Whether the node accepts every IPv4 address that this node announces. Always true for an IPv6-only host. */
   readonly acceptsOurs: boolean
   /** Whether the tunnel MTU to the node is below the minimum IPv6 MTU. */
   readonly isNarrow: boolean
-  /** Health of each locally configured service on the node, in configuration order. */
+  /** IPv4 health of each service on the node, in table order, for display. `refused` if the node does not run it. */
   readonly health: readonly Health[]
   /** Time of the last health change of each service, ms; undefined if there was none. */
   readonly healthSinceMs: readonly (number | undefined)[]
-  /**
-   * Health of the node's services over IPv6. Undefined if the node does not accept the IPv6 addresses that this node
-   * announces, has no route to IPv6 clients, or has too small a tunnel MTU.
-   */
+  /** Like `health`, for IPv6. Undefined unless `hasIpv6` is true. */
   readonly ipv6Health: readonly Health[] | undefined
+  /** Whether the node accepts connections of at least one service, at some VIP. */
+  readonly hasServer: boolean
   /** Time at which the node started draining, ms; undefined if it is not draining or was draining when first seen. */
   readonly drainingSinceMs: number | undefined
   /**
@@ -238,22 +243,11 @@ export function makeMembershipState(
   // As destinations for path probes, prefer the addresses for which this host is the entry node, because those are the
   // addresses whose packets it redirects.
   const arriving = [...announced, ...ours.map(({ address }) => address)]
-  const reached = {
-    arriving,
-    probeTargets: [...arriving, ...addresses.map(({ address }) => address)],
-    served: config.services.map((service) => ({
-      ipv4: servedAddresses(
-        members,
-        service,
-        arriving.filter((address) => !isIpv6Text(address)),
-      ),
-      ipv6: servedAddresses(members, service, arriving.filter(isIpv6Text)),
-    })),
-  }
+  const reached = { arriving, probeTargets: [...arriving, ...addresses.map(({ address }) => address)] }
   const noIndex: string[] = []
-  const bases: MemberBasis[] = []
+  const bases: BareBasis[] = []
   for (const member of members) {
-    history.noteDraining(member.record.id, member.record.draining, nowMs)
+    history.noteDraining(member.record, nowMs)
     const { id, bootId, incarnation } = member.record
     const given = index.take(id, bootId, incarnation)
     if (given === undefined)
@@ -264,24 +258,47 @@ export function makeMembershipState(
   }
   const isIpv6 = addresses.some(({ address }) => isIpv6Text(address))
   const isIpv4 = addresses.some(({ address }) => !isIpv6Text(address))
-  const services = groupServices(config.services, bases, history, nowMs, { isIpv4, isIpv6 })
-  const names = config.services.map(serviceName)
+  const services = groupServices({
+    services: servicesOf(config),
+    self: config,
+    nodes: bases,
+    // Clients cannot reach this node at a peer's alias address.
+    addresses: addresses.filter((one) => one.own === undefined || ours.includes(one)).map(({ address }) => address),
+    families: { isIpv4, isIpv6 },
+    history,
+    nowMs,
+  })
+  const arrivingSet = new Set(arriving)
+  const withHealth = (basis: BareBasis, position: number): MemberBasis => {
+    const health = healthAt(services, basis, position, arrivingSet)
+    const healthSinceMs = servicesOf(config).map(({ name }, place) => {
+      history.serviceSinceMs(basis.id, name, health[place]!, nowMs)
+      return history.serviceChangedMs(basis.id, name)
+    })
+    const ipv6Health = basis.hasIpv6 ? basis.services.map((state) => state?.ipv6 ?? 'refused') : undefined
+    const hasServer = basis.services.some((state, place) =>
+      [state?.health, ipv6Health?.[place]].some((one) => one === 'healthy' || one === 'failing'),
+    )
+    return { ...basis, health, ipv6Health, healthSinceMs, hasServer }
+  }
   const narrow = new Set(bases.flatMap(({ id, isNarrow }) => (isNarrow ? [id] : [])))
   const warningInput = { members, addresses, config, narrow, isIpv6 }
   return {
     changes,
     lasting: {
-      bases: bases.map((basis) => ({
-        ...basis,
-        healthSinceMs: names.map((name) => history.serviceChangedMs(basis.id, name)),
-      })),
+      bases: bases.map(withHealth),
       addresses,
       unmet: published.unmet,
       announced,
       shared: sharedAddresses(addresses, members),
       isAnycast: spread.length > 0,
       isCalm: members.every(({ status }) => status === 'alive' || status === 'left'),
-      warnings: [...published.refused, ...noIndex, ...memberWarnings(warningInput)],
+      warnings: [
+        ...published.refused,
+        ...noIndex,
+        ...memberWarnings(warningInput),
+        ...serviceWarnings(servicesOf(config), members),
+      ],
       services,
       mtus: segmentMtus(members),
     },
@@ -292,17 +309,18 @@ interface Reached {
   /** Service addresses for which this host is the entry node. */
   arriving: readonly string[]
   probeTargets: readonly string[]
-  /** For each service, the addresses on which a backend node must serve it. */
-  served: readonly { ipv4: readonly string[]; ipv6: readonly string[] }[]
 }
+
+/** A member's basis without the fields that depend on the service groups. */
+type BareBasis = Omit<MemberBasis, 'health' | 'ipv6Health' | 'healthSinceMs' | 'hasServer'>
 
 function basisOf(
   member: Member,
   { index, generation, firstGeneration }: IndexedMember,
-  { arriving, probeTargets, served }: Reached,
+  { arriving, probeTargets }: Reached,
   { engine: datapath, links, config }: RoundFacts,
   { history, hashes }: Memory,
-): MemberBasis {
+): BareBasis {
   const { record, status, self } = member
   const isPeer = !self && status !== 'left'
   const link = isPeer ? commonSegment(links.usable, record.attachments) : undefined
@@ -327,12 +345,8 @@ function basisOf(
     hasIpv4,
     acceptsOurs,
     isNarrow,
-    ipv6Health:
-      record.routesIpv6 === true && !isNarrow && !refused.some(isIpv6Text)
-        ? config.services.map((service, place) => ipv6HealthOf(record, service, served[place]!.ipv6))
-        : undefined,
-    health: config.services.map((service, place) => healthOf(record, service, served[place]!.ipv4)),
-    healthSinceMs: [],
+    hasIpv6: record.routesIpv6 === true && !isNarrow && !refused.some(isIpv6Text),
+    services: servicesOf(config).map((service) => serviceOn(record, service)),
     drainingSinceMs: history.drainingSinceMs(record.id),
     able: isLive && !record.draining && acceptsOurs,
     hash: hashes(record.id),
@@ -356,8 +370,8 @@ export function concludeMembers(
   }
   const self = known.find(({ member }) => member.self)
   if (self === undefined) throw new Error('this node is missing from the membership list')
-  const first = { members: known.map(({ policy }) => policy) }
-  return { self, known, policyViews: [first, ...furtherViews(known, lasting.services, facts.nowMs)] }
+  const [first, ...further] = lasting.services.groups.map((group) => viewOf(group, known, facts.nowMs))
+  return { self, known, policyViews: [first!, ...further] }
 }
 
 function conclude(
@@ -380,14 +394,20 @@ function conclude(
   // Flows imported by a flow handoff are not new load: the backend node already had them at its last load report.
   const moved = datapath.movedByMember[index] ?? 0
   const { flowsAtReport, ableForMs } = history.observe(member, basis.able && isOpen, flows - moved, nowMs)
+  const existingFlows = self ? 'forward' : existing(record.id)
+  const isReturning = !self && leases.isReturning(member, nowMs)
+  const isStarting = self
+    ? !own.announces && !own.drained && own.isLeaving !== true
+    : (isReturning && !history.wasDrained(record.id)) || (basis.able && isUnmet(status, path))
+  const isForwarding = mode !== undefined && existingFlows === 'forward' && (isStarting || (isOpen && acceptsOurs))
   return {
     ...basis,
     member,
-    existing: self ? 'forward' : existing(record.id),
+    existing: existingFlows,
     mode,
     path,
     ableForMs,
-    isReturning: !self && leases.isReturning(member, nowMs),
+    isReturning,
     // The member record of a starting node does not show whether the operator has drained it, so use the local flag.
     drains: isDraining(record) || (self && own.drained),
     policy: {
@@ -406,24 +426,35 @@ function conclude(
       myFlows: self ? 0 : flows,
       myFlowsAtReport: self ? 0 : flowsAtReport + moved,
       eligibleForMs: Math.min(ableForMs, nowMs - groups[0]!.sinceMs[place]!),
+      ...(isForwarding && { forwarding: isStarting ? ('starting' as const) : ('yes' as const) }),
       ...(isAnycast && { served: history.served(member, nowMs) }),
     },
   }
 }
 
-/** Returns the policy inputs for the remaining service groups, which differ only in health and recovery time. */
-function furtherViews(known: readonly KnownMember[], { groups }: ServiceGroups, nowMs: number): PolicyView[] {
-  return groups.slice(1).map(({ health, sinceMs }) => ({
+/** Whether all paths to a peer are still waiting for their first probe result. */
+export function isUnmet(status: Member['status'], path: PathChoice | undefined): boolean {
+  if (status !== 'alive' || path?.probed === undefined || path.open) return false
+  const { mac, ipip, nat } = path.probed
+  return [mac, ipip, nat].every(({ state }) => state === 'unknown')
+}
+
+/** Returns the policy's input for a service group. */
+function viewOf(group: ServiceGroup, known: readonly KnownMember[], nowMs: number): PolicyView {
+  const { health, sinceMs, shares, isRemote, affinity } = group
+  return {
     members: known.map(({ policy, ableForMs }, place) => ({
       ...policy,
       health: health[place]!,
       eligibleForMs: Math.min(ableForMs, nowMs - sinceMs[place]!),
+      ...(shares[place] !== undefined && { fixedShare: shares[place] }),
     })),
-  }))
+    ...(isRemote && { isRemote }),
+    ...(affinity !== undefined && { hasAffinity: true }),
+  }
 }
 
 /** Whether this node may send new flows of at least one service to the given node. */
-export function mayServe({ member, policy, health }: KnownMember): boolean {
-  const refuses = health.every((one) => one === 'refused')
-  return member.status === 'alive' && !policy.draining && !refuses && policy.reachable
+export function mayServe({ member, policy, hasServer }: KnownMember): boolean {
+  return member.status === 'alive' && !policy.draining && hasServer && policy.reachable
 }

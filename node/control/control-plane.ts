@@ -32,11 +32,11 @@ import { Diagnosis } from '../ejection/diagnosis.ts'
 import { Ejector } from '../ejection/ejector.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { FlowHandoff } from '../handoff/flow-handoff.ts'
-import type { Serving } from '../health/faults.ts'
 import type { OwnLoad } from '../health/own-load.ts'
 import { awaitsMembersMs } from '../members/members-file.ts'
 import type { MeterAccess } from '../requests/own-requests.ts'
 import { RequestBalancer } from '../requests/request-balancer.ts'
+import type { Serving } from '../services/advertised.ts'
 import type { WireguardMesh } from '../wireguard/mesh.ts'
 import { DeadHosts, type HostProber } from './dead-hosts.ts'
 import type { HostAttachment, LeftoverAddresses } from './host-facts.ts'
@@ -427,6 +427,21 @@ export class ControlPlane {
   setPolicy(policy: Config['policy']): void {
     this.published.policy = policy
     this.#maker.setSlowStart(policy.slowStartMs)
+    this.#requestRound()
+  }
+
+  /**
+   * Advertises this node's fixed shares of new connections, by service name and from 0 to 1.
+   * @throws GossipError E_GOSSIP_FACTS, in which case nothing has changed
+   */
+  setShares(shares: ReadonlyMap<string, number>): void {
+    this.#record.setShares(shares)
+    this.#requestRound()
+  }
+
+  /** Sets the clients that may open no new flows, as CIDR blocks in canonical form. */
+  setBans(bans: readonly string[]): void {
+    this.published.bans = bans
     this.#requestRound()
   }
 

@@ -7,7 +7,7 @@ import { createHash } from 'node:crypto'
 import type { Member, MemberRecord } from '../../gossip/types.ts'
 import { FAILOVER_KEY } from '../../gossip/voters.ts'
 import type { Config } from '../config/keys.ts'
-import { serviceName } from '../health/service-groups.ts'
+import { serviceName } from '../services/service.ts'
 import { someOf } from '../warnings.ts'
 
 /** Maximum number of differing values shown per key, most common first. */

@@ -8,6 +8,7 @@ import { UDP_HEADER_BYTES } from '../../datapath/snapshot.ts'
 import { commonSegment, PUBLISHED_MAX, type Vip } from '../addresses/claims.ts'
 import type { Config } from '../config/keys.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
+import { servicesOf } from '../services/table.ts'
 import type { HostAttachment } from './host-facts.ts'
 import { encryptionBetween } from './path-choice.ts'
 import { arrivingNodeIps } from './own-record.ts'
@@ -57,6 +58,7 @@ export function hostPlan(
     | 'reachedAt'
     | 'publishNodeAddress'
     | 'services'
+    | 'serviceTable'
     | 'datapath'
     | 'tunnels'
   >,
@@ -65,7 +67,7 @@ export function hostPlan(
   keptApart: readonly string[] = [],
   routes?: RoutePlan,
 ): HostPlan {
-  const { addressing, services, datapath } = config
+  const { addressing, datapath } = config
   // Keep only as many leftover addresses as fit within the cluster's address limit. Other addresses may have been added
   // while this daemon was down.
   const stillKept = kept.slice(0, Math.max(0, PUBLISHED_MAX - view.addresses.length))
@@ -101,7 +103,9 @@ export function hostPlan(
     ...(routes !== undefined && { routes }),
     ...(own.length > 0 && { ownAddresses: own }),
     ...(config.tunnels === 'udp' && { hasUdpTunnels: true as const }),
-    ...((isNat || own.length > 0) && { nodePorts: services.map(({ protocol, port }) => ({ protocol, port })) }),
+    ...((isNat || own.length > 0) && {
+      nodePorts: servicesOf(config).map(({ protocol, port }) => ({ protocol, port })),
+    }),
   }
 }
 

@@ -6,7 +6,7 @@
  * The flow count is taken at the time the peer measured its load, not when the report arrived, because flows redirected
  * in between are not included in the reported load.
  */
-import type { Member, ServiceRecord } from '../../gossip/types.ts'
+import type { Member, MemberRecord, ServiceRecord } from '../../gossip/types.ts'
 import type { ProbedMode } from './path-choice.ts'
 
 /** Retention time for flow count samples. No policy uses older load reports. */
@@ -42,6 +42,7 @@ interface Remembered {
    * Whether the node advertises that it is draining, and since when; -Infinity if unchanged since it was first seen.
    */
   draining: { is: boolean; sinceMs: number } | undefined
+  wasDrained?: boolean
   /** Current health and time of the last change, for each service that has ever been unhealthy. */
   services: Map<string, { health: ServiceRecord['health']; sinceMs: number }>
 }
@@ -112,10 +113,16 @@ export class MemberHistory {
   }
 
   /** Records whether a node is draining. Call it on every member record change. */
-  noteDraining(id: string, is: boolean, nowMs: number): void {
+  noteDraining({ id, draining: is, accepts }: Pick<MemberRecord, 'id' | 'draining' | 'accepts'>, nowMs: number): void {
     const known = this.#remembered(id)
+    if (accepts.length > 0) known.wasDrained = is
     if (known.draining?.is === is) return
     known.draining = { is, sinceMs: known.draining === undefined ? -Infinity : nowMs }
+  }
+
+  /** Whether a node was draining when it last accepted addresses. The record of a starting node does not show this. */
+  wasDrained(id: string): boolean {
+    return this.#byId.get(id)?.wasDrained === true
   }
 
   /**

@@ -17,9 +17,11 @@ import { hostOf } from '../../gossip/endpoint.ts'
 import { isPrivateIpv4, isPublicIpv4 } from '../config/ipv4.ts'
 import type { Config } from '../config/keys.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
+import { eachPort } from '../config/ports.ts'
 import { flowsFullAt } from '../health/own-load.ts'
-import type { Serving } from '../health/faults.ts'
-import { serviceName, type Health } from '../health/service-groups.ts'
+import { advertise, type Serving } from '../services/advertised.ts'
+import type { Health } from '../services/service.ts'
+import { serviceTableOf, servicesOf } from '../services/table.ts'
 import { clusterWideSettings } from './differences.ts'
 import type { HostAttachment } from './host-facts.ts'
 
@@ -51,6 +53,8 @@ export interface OwnState {
   ipv6Health?: ReadonlyMap<string, Health>
   /** Services that have no listener on specific addresses. */
   unserved?: Serving['unserved']
+  /** This node's fixed shares of new connections by service name, 0 to 1. */
+  shares?: ReadonlyMap<string, number>
 }
 
 export const STARTING: OwnState = { stage: 'starting', drained: false, accepts: [] }
@@ -80,7 +84,7 @@ export function ownRecord(
   bootId: string,
   own: OwnState,
 ): OwnRecord {
-  const { stage, drained, accepts, routes, claims, withheld, health, ipv6Health, routesIpv6, wireguardKey, dns } = own
+  const { stage, drained, accepts, routes, claims, withheld, routesIpv6, wireguardKey, dns } = own
   const isServing = stage === 'serving' || stage === 'restarting'
   const sourceAddresses = (attachments[0]?.sourceAddresses ?? []).filter(
     (address) => !publishedNodeIps(config).some((advertised) => advertised.address === address),
@@ -109,13 +113,8 @@ export function ownRecord(
           .map(({ address, epoch }) => ({ address, epoch }))
       : [],
     accepts: [...accepts],
-    services: config.services.map(({ protocol, port }) => {
-      const name = serviceName({ protocol, port })
-      const ipv4 = health?.get(name) ?? 'healthy'
-      const ipv6 = ipv6Health?.get(name) ?? ipv4
-      return { protocol, port, health: ipv4, ...(ipv6 !== ipv4 && { ipv6 }) }
-    }),
-    unserved: [...(own.unserved ?? [])],
+    ...(config.labels !== undefined && { labels: config.labels }),
+    ...advertise(servicesOf(config), config, own, own.shares),
     ...(routesIpv6 === true && { routesIpv6 }),
     ...(config.addressing === 'nat' && { restores: true }),
     ...(config.encryption !== 'none' &&
@@ -252,7 +251,7 @@ export class RecordPublisher {
 
   /** Returns the socket filter for the TCP services on these addresses. */
   scopeOf(addresses: readonly string[]): SocketScope {
-    const ports = this.#config.services.filter(({ protocol }) => protocol === 'tcp').map(({ port }) => port)
+    const ports = eachPort(serviceTableOf(this.#config).ports('tcp'))
     return new SocketScope(addresses.map(ipNumber), ports, aliasNumbersByNodeIp(this.#config))
   }
 
@@ -291,6 +290,10 @@ export class RecordPublisher {
   /** Advertises whether this host has a route to IPv6 clients. Route changes are polled, so call it regularly. */
   setRoutesIpv6(routesIpv6: boolean): void {
     if (routesIpv6 !== (this.#own.routesIpv6 ?? false)) this.#publishChange({ routesIpv6 })
+  }
+
+  setShares(shares: ReadonlyMap<string, number>): void {
+    this.#publishChange({ shares })
   }
 
   setDrained(drained: boolean): void {

@@ -2,14 +2,23 @@
  * Caches the policy's routing table for each service group. While all services have the same health on every node,
  * there is one group and the policy runs only once.
  */
+import { isDeepStrictEqual } from 'node:util'
 import type { PolicySettings, PolicyView, RoutingTable } from '../../policy/types.ts'
-import type { ServiceGroups } from '../health/service-groups.ts'
+import type { ServiceGroup, ServiceGroups } from '../services/groups.ts'
+
+/**
+ * Maximum number of tables that a round recomputes only because loads have changed. Further groups take turns, which
+ * limits the CPU time for hundreds of groups. Any other change applies to all tables immediately.
+ */
+const LOAD_UPDATES_MAX = 16
 
 export class ServiceTables {
   /** Table cache by group key. */
   #caches = new Map<string, TableCache>()
   #groups: ServiceGroups | undefined
   #tables: readonly RoutingTable[] = []
+  /** The first group whose turn it is to follow the loads. */
+  #turn = 0
 
   /**
    * Returns one table per group; the same array as last time if no table has changed.
@@ -20,11 +29,15 @@ export class ServiceTables {
     services: ServiceGroups,
     views: readonly PolicyView[],
     settings: PolicySettings,
-    compute: (view: PolicyView) => RoutingTable,
+    compute: (view: PolicyView, group: ServiceGroup) => RoutingTable,
   ): readonly RoutingTable[] {
     if (services !== this.#groups) this.#keep(services)
     const caches = [...this.#caches.values()]
-    const tables = views.map((view, group) => caches[group]!.get(membership, view, settings, () => compute(view)))
+    const turn = (this.#turn = (this.#turn + LOAD_UPDATES_MAX) % views.length)
+    const tables = views.map((view, group) => {
+      const followsLoad = (group + views.length - turn) % views.length < LOAD_UPDATES_MAX
+      return caches[group]!.get(membership, view, settings, () => compute(view, services.groups[group]!), followsLoad)
+    })
     const isSame =
       tables.length === this.#tables.length && tables.every((table, group) => table === this.#tables[group])
     if (!isSame) this.#tables = tables
@@ -49,9 +62,6 @@ export class ServiceTables {
   }
 }
 
-/** Number of policy inputs per node that can change without a membership change. */
-const FIELDS = 9
-
 /**
  * Memoizes a policy's result, because policies are pure and run ten times a second, usually with unchanged inputs.
  * Report ages and eligibility times change on every call, so they invalidate the cache only while they affect the
@@ -59,7 +69,8 @@ const FIELDS = 9
  */
 export class TableCache {
   #membership: unknown
-  #inputs: Float64Array = new Float64Array(0)
+  #states: readonly number[] = []
+  #loads: readonly number[] = []
   #settings: PolicySettings | undefined
   #table: RoutingTable | undefined
 
@@ -67,63 +78,55 @@ export class TableCache {
    * Returns the table for this view. Returns the same object as last time if the policy's inputs or its result are
    * unchanged.
    * @param membership token for all node properties that change only with the membership; compared by identity
+   * @param followsLoad false to keep the table if only loads have changed
    */
-  get(membership: unknown, view: PolicyView, settings: PolicySettings, compute: () => RoutingTable): RoutingTable {
-    const inputs = readInputs(view, settings)
-    const isSame = membership === this.#membership && sameSettings(settings, this.#settings)
-    if (this.#table !== undefined && isSame && sameNumbers(inputs, this.#inputs)) {
-      return this.#table
-    }
+  get(
+    membership: unknown,
+    view: PolicyView,
+    settings: PolicySettings,
+    compute: () => RoutingTable,
+    followsLoad = true,
+  ): RoutingTable {
+    const states = readStates(view)
+    const isSame =
+      membership === this.#membership && sameSettings(settings, this.#settings) && sameNumbers(states, this.#states)
+    if (this.#table !== undefined && isSame && !followsLoad) return this.#table
+    const loads = readLoads(view, settings)
+    if (this.#table !== undefined && isSame && sameNumbers(loads, this.#loads)) return this.#table
     const table = compute()
     this.#membership = membership
-    this.#inputs = inputs
+    this.#states = states
+    this.#loads = loads
     this.#settings = settings
-    if (this.#table === undefined || !sameTable(table, this.#table)) this.#table = table
-    return this.#table
+    if (!isDeepStrictEqual(table, this.#table)) this.#table = table
+    return this.#table!
   }
 }
 
-function readInputs({ members, localLimit, isRefusing }: PolicyView, settings: PolicySettings): Float64Array {
-  const inputs = new Float64Array(members.length * FIELDS + 2)
-  let at = 0
-  inputs[at++] = localLimit ?? NaN
-  inputs[at++] = Number(isRefusing === true)
-  for (const member of members) {
-    const { reportAgeMs, eligibleForMs } = member
-    inputs[at++] = member.load
-    inputs[at++] = reportAgeMs <= settings.reportFreshMs ? 0 : Math.min(reportAgeMs, settings.reportStaleMs)
-    inputs[at++] = eligibleForMs >= settings.slowStartMs ? Infinity : eligibleForMs
-    inputs[at++] = member.myFlows
-    inputs[at++] = member.myFlowsAtReport
-    inputs[at++] = member.reachable ? 1 : 0
-    inputs[at++] = member.served === undefined ? NaN : member.served ? 1 : 0
-    inputs[at++] = member.share ?? 1
-    inputs[at++] = member.isDistant === undefined ? NaN : Number(member.isDistant)
+/** Returns the inputs that can change a node's eligibility without a membership change. */
+function readStates({ members, isRefusing }: PolicyView): number[] {
+  const states = [Number(isRefusing === true)]
+  for (const { reachable, served, share = 1, isDistant, forwarding } of members) {
+    states.push(Number(reachable), Number(served), share, Number(isDistant))
+    states.push(Number(forwarding === 'yes'), Number(forwarding === 'starting'))
   }
-  return inputs
+  return states
+}
+
+function readLoads({ members, localLimit = NaN }: PolicyView, settings: PolicySettings): number[] {
+  const loads = [localLimit]
+  for (const { load, reportAgeMs, eligibleForMs, myFlows, myFlowsAtReport } of members) {
+    const ageMs = reportAgeMs <= settings.reportFreshMs ? 0 : Math.min(reportAgeMs, settings.reportStaleMs)
+    loads.push(load, ageMs, eligibleForMs >= settings.slowStartMs ? Infinity : eligibleForMs, myFlows, myFlowsAtReport)
+  }
+  return loads
 }
 
 function sameSettings(a: PolicySettings, b: PolicySettings | undefined): boolean {
   return b !== undefined && Object.entries(a).every(([key, value]) => Object.is(value, b[key as keyof PolicySettings]))
 }
 
-/**
- * Compares two number arrays. NaN, which a broken load source can produce, equals itself. The identity check is a fast
- * path for Maglev tables, which are long and rarely change.
- */
-function sameNumbers(a: ArrayLike<number>, b: ArrayLike<number>): boolean {
-  if (a === b) return true
-  if (a.length !== b.length) return false
-  for (let i = 0; i < a.length; i++) if (!Object.is(a[i], b[i])) return false
-  return true
-}
-
-function sameTable(a: RoutingTable, b: RoutingTable): boolean {
-  return (
-    a.localLimit === b.localLimit &&
-    a.stateless === b.stateless &&
-    sameNumbers(a.ring, b.ring) &&
-    sameNumbers(a.fallback, b.fallback) &&
-    sameNumbers(a.settled ?? [], b.settled ?? [])
-  )
+/** Compares two number arrays. NaN, which a broken load source can produce, equals itself. */
+function sameNumbers(a: readonly number[], b: readonly number[]): boolean {
+  return a.length === b.length && a.every((number, i) => Object.is(number, b[i]))
 }

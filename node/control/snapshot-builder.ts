@@ -1,4 +1,5 @@
 /** Builds the datapath's snapshot from the cluster state and the policy's tables. Pure. */
+import { isDeepStrictEqual } from 'node:util'
 import { parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../datapath/packet/ip-text.ts'
 import type { Snapshot, SnapshotAddress, SnapshotMember, SnapshotTable } from '../../datapath/snapshot.ts'
@@ -7,6 +8,8 @@ import type { PolicyView, RoutingTable } from '../../policy/types.ts'
 import { entryNodeOf, isClaimed, present, type Vip } from '../addresses/claims.ts'
 import { hasAddressMismatch, isPreferred } from '../../gossip/preferred.ts'
 import type { Placement } from '../ejection/restricted-views.ts'
+import { frontendsOf, type Frontends } from '../services/frontends.ts'
+import { serviceTableOf } from '../services/table.ts'
 import { restoredAddress } from './host-plan.ts'
 import { hasStopped } from './own-record.ts'
 import { snapshotProbe, tunnelPortOf } from './path-choice.ts'
@@ -14,13 +17,18 @@ import { mayServe, type KnownMember, type ClusterState } from './cluster-state.t
 
 const NO_MAC = new Uint8Array(6)
 
+export type ServiceRouting = RoutingTable & Pick<SnapshotTable, 'isRemote' | 'ignoresLoad'>
+
 export interface SnapshotInputs {
   version: number
   clusterState: ClusterState
   /** Service groups and policy views with ejections applied. Defaults to those in the cluster state. */
   placement?: Placement
+  /** Defaults to the frontends of `placement`. */
+  frontends?: Frontends
+  bans?: readonly string[]
   /** Routing table for each service group. */
-  tables: readonly RoutingTable[]
+  tables: readonly ServiceRouting[]
   leaseUntilMs: number
   /** Returns how to handle flow misses (mid-stream packets without a flow entry) for an address. */
   flowMissesOf: (address: string) => SnapshotAddress['flowMisses']
@@ -30,7 +38,7 @@ export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
   const { version, clusterState, tables, leaseUntilMs, flowMissesOf } = inputs
   const placement: Placement = inputs.placement ?? clusterState
   const { known, addresses, config, claims, unsure: stale, wireguard } = clusterState
-  const { groupOf, ipv6GroupOf = groupOf } = placement.services
+  const { frontends = frontendsOf(serviceTableOf(config), placement.services), bans = [] } = inputs
   const size = known.reduce((max, { index }) => Math.max(max, index + 1), 0)
   const members: (SnapshotMember | undefined)[] = Array.from({ length: size }, () => undefined)
   const probed = new Set(probedAt(known).values())
@@ -54,12 +62,8 @@ export function buildSnapshot(inputs: SnapshotInputs): Snapshot {
       ...aliasFieldsOf(published, clusterState, indices),
       flowMisses: flowMissesOf(published.address),
     })),
-    services: config.services.map(({ protocol, port }, service) => ({
-      protocol: protocol === 'tcp' ? 6 : 17,
-      port,
-      table: groupOf[service]!,
-      ...(ipv6GroupOf[service] !== groupOf[service] && { ipv6Table: ipv6GroupOf[service]! }),
-    })),
+    ...frontends,
+    ...(bans.length > 0 && { bans }),
     tables: tables.map((table, group) => ({
       ...snapshotTable(stale ? keeping(table) : table),
       ...refusingOf(placement.policyViews[group]!, placement.ejected?.[group]),
@@ -165,7 +169,7 @@ function snapshotMember(
   }
 }
 
-/** Returns the live nodes that have no listener for a service group, and the nodes that are ejected for it. */
+/** Returns the live nodes that have no server for a service group, and the nodes that are ejected for it. */
 function refusingOf({ members }: PolicyView, ejected: readonly number[] = []): Pick<SnapshotTable, 'refusing'> {
   const refusing = members.filter(
     ({ index, status, health }) => (status === 'alive' && health === 'refused') || ejected.includes(index),
@@ -175,19 +179,25 @@ function refusingOf({ members }: PolicyView, ejected: readonly number[] = []): P
 
 /**
  * Returns a routing table that keeps all new flows local. A stateless table is returned unchanged, because it also
- * routes the packets of existing flows, and changing it would move those flows.
+ * routes the packets of existing flows. So is a table whose flows must not be served by just any node.
  */
-function keeping(table: RoutingTable): RoutingTable {
-  return table.stateless ? table : { ...table, localLimit: Infinity, ring: [] }
+function keeping(table: ServiceRouting): ServiceRouting {
+  const { fixed: _fixed, ...shared } = table
+  return table.stateless || table.affinity || table.isRemote ? table : { ...shared, localLimit: Infinity, ring: [] }
 }
 
 /**
  * Converts a policy table to the datapath's format. Identical slot lists share one array, because the eBPF datapath has
  * a limited number of slots.
  */
-function snapshotTable({ localLimit, ring, stateless, fallback, settled }: RoutingTable): SnapshotTable {
-  const slots = { ring: slotsOf(ring), fallback: slotsOf(fallback) }
-  return { localLimit, stateless, ...slots, ...(settled !== undefined && { settled: slotsOf(settled) }) }
+function snapshotTable({ ring, fallback, settled, fixed, ...options }: ServiceRouting): SnapshotTable {
+  return {
+    ...options,
+    ring: slotsOf(ring),
+    fallback: slotsOf(fallback),
+    ...(settled !== undefined && { settled: slotsOf(settled) }),
+    ...(fixed !== undefined && { fixed: slotsOf(fixed) }),
+  }
 }
 
 const slots = new WeakMap<readonly number[], Uint16Array>()
@@ -233,15 +243,5 @@ export function withBefore(snapshot: Snapshot, before: Snapshot): Snapshot {
 
 /** Whether two snapshots are equal apart from version and lease. */
 export function sameRouting(a: Snapshot, b: Snapshot): boolean {
-  return routingText(a) === routingText(b)
-}
-
-function routingText(snapshot: Snapshot): string {
-  return JSON.stringify({ ...snapshot, version: 0, leaseUntilMs: 0 }, (_key, value: unknown) =>
-    value instanceof Uint16Array || value instanceof Uint8Array
-      ? Buffer.from(value.buffer, value.byteOffset, value.byteLength).toString('base64')
-      : value === Infinity
-        ? 'Infinity'
-        : value,
-  )
+  return isDeepStrictEqual(a, { ...b, version: a.version, leaseUntilMs: a.leaseUntilMs })
 }

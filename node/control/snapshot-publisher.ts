@@ -5,16 +5,18 @@
 import type { Datapath } from '../../datapath/datapath.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
 import { targetOf } from '../../policy/above-average.ts'
-import { policies } from '../../policy/policies.ts'
-import type { PolicySettings, PolicyView, RoutingTable } from '../../policy/types.ts'
+import { servicePolicy } from '../../policy/service-policy.ts'
+import type { PolicySettings, PolicyView } from '../../policy/types.ts'
 import type { Config } from '../config/keys.ts'
 import { CONTROL_LEASE_MS, RING_SLOTS_MAX, MAGLEV_SLOTS, REPORT_FRESH_MS, REPORT_STALE_MS } from '../constants.ts'
 import { restrictViews, type Placement } from '../ejection/restricted-views.ts'
 import type { OwnLoad } from '../health/own-load.ts'
 import type { RequestBalancer } from '../requests/request-balancer.ts'
+import { FrontendCache } from '../services/frontends.ts'
+import { serviceTableOf, servicesOf } from '../services/table.ts'
 import { ServiceTables } from './service-tables.ts'
 import type { ClusterState } from './cluster-state.ts'
-import { buildSnapshot, sameRouting, withBefore, type SnapshotInputs } from './snapshot-builder.ts'
+import { buildSnapshot, sameRouting, withBefore, type ServiceRouting, type SnapshotInputs } from './snapshot-builder.ts'
 
 /** Snapshot inputs that are not part of the cluster state, with version counters for change detection. */
 export interface Concluded {
@@ -31,12 +33,15 @@ export class SnapshotPublisher {
   /** Per-node random seed, so that the nodes do not all put the backends in the same round-robin order. */
   readonly #seed: number
   readonly #tables = new ServiceTables()
+  readonly #frontends = new FrontendCache()
   #last: { snapshot: Snapshot; unsure: boolean; madeOf: readonly unknown[] } | undefined
   readonly #before: Snapshot | undefined
   /** Version of the flow miss handling at the last `publish`. */
   flowMissVersion = 0
   /** Balancing policy for new flows. */
   policy: Config['policy']
+  /** Banned clients. */
+  bans: readonly string[] = []
 
   constructor(
     datapath: Pick<Datapath, 'publish' | 'renewLease'>,
@@ -66,16 +71,26 @@ export class SnapshotPublisher {
     const leaseUntilMs = nowMs + CONTROL_LEASE_MS
     const { restrictions } = clusterState.ejections
     const { isLeaving } = clusterState.own
-    const placement = restrictViews(clusterState, clusterState.config.services, restrictions)
+    const placement = restrictViews(clusterState, servicesOf(clusterState.config), restrictions)
     const tables = this.#tablesOf(clusterState, placement, version)
     const paths = datapath.paths?.version ?? 0
-    const versions = [paths, hostsVersion, flowMissesVersion]
+    const versions = [paths, hostsVersion, flowMissesVersion, this.bans]
     const madeOf = [lasting, tables, restrictions, stale, guessesUntilMs, isAwaiting, wireguard, isLeaving, ...versions]
     if (last !== undefined && madeOf.every((part, i) => part === last.madeOf[i])) {
       this.#datapath.renewLease(leaseUntilMs)
       return
     }
-    const built = buildSnapshot({ version, clusterState, placement, tables, leaseUntilMs, flowMissesOf })
+    const frontends = this.#frontends.get(serviceTableOf(clusterState.config), placement.services)
+    const built = buildSnapshot({
+      version,
+      clusterState,
+      placement,
+      frontends,
+      bans: this.bans,
+      tables,
+      leaseUntilMs,
+      flowMissesOf,
+    })
     const snapshot = this.#before !== undefined && isAwaiting ? withBefore(built, this.#before) : built
     if (last !== undefined && sameRouting(last.snapshot, snapshot)) {
       this.#last = { snapshot: last.snapshot, unsure: stale, madeOf }
@@ -114,13 +129,25 @@ export class SnapshotPublisher {
     clusterState: ClusterState,
     { services, policyViews }: Placement,
     version: number,
-  ): readonly RoutingTable[] {
-    const settings = policySettings(this.policy, clusterState.config.load)
+  ): readonly ServiceRouting[] {
+    // A group has up to three Maglev tables: with and without fixed shares, and from before a membership change.
+    const settings = {
+      ...policySettings(this.policy, clusterState.config.load),
+      tablesInUse: 3 * (policyViews.length - 1),
+    }
     const views = this.#limited(this.#requests.balance(clusterState, policyViews, this.policy), clusterState, settings)
-    // With request-based balancing, use a fixed seed. Otherwise the order of backends in the ring would change, and
-    // each change would require a new snapshot.
-    return this.#tables.get(clusterState.lasting, services, views, settings, (policyView) =>
-      policies[settings.name](policyView, settings, policyView.isLive ? this.#seed : this.#seed ^ version),
+    return this.#tables.get(
+      clusterState.lasting,
+      services,
+      views,
+      settings,
+      (view, { policy: name = settings.name }) => ({
+        // With request-based balancing, use a fixed seed. Otherwise the order of backends in the ring would change, and
+        // each change would require a new snapshot.
+        ...servicePolicy(view, { ...settings, name }, view.isLive ? this.#seed : this.#seed ^ version),
+        ...(view.isRemote && { isRemote: true }),
+        ...(view.isLive && name !== 'above-average' && { ignoresLoad: true }),
+      }),
     )
   }
 

@@ -8,12 +8,20 @@ import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { MemberRecord } from '../../gossip/types.ts'
 import type { AnnouncedAddress } from '../addresses/vip-owners.ts'
 import { shownAddress } from '../addresses/claims.ts'
-import type { AddressJson, EjectionJson, EncryptionJson, PathJson, PeerJson, StatusJson } from '../api/control-api.ts'
+import type {
+  AddressJson,
+  EjectionJson,
+  EncryptionJson,
+  PathJson,
+  PeerJson,
+  ServiceJson,
+  StatusJson,
+} from '../api/control-api.ts'
 import { memberAddress } from '../config/placeholder.ts'
 import { dnsJson } from '../dns/dns-status.ts'
 import { ejectedText } from '../ejection/ejection-text.ts'
 import type { EjectionState } from '../ejection/ejector.ts'
-import { serviceName } from '../health/service-groups.ts'
+import { servicesOf } from '../services/table.ts'
 import { countStatuses } from '../members/member-events.ts'
 import type { ServiceFigures } from '../requests/service-times.ts'
 import type { HistorySample } from '../cluster-query/history.ts'
@@ -58,14 +66,14 @@ export type HostStatus = Pick<
 
 /** Lists the nodes for `dpr peers`. */
 export function peersJson(clusterState: ClusterState): PeerJson[] {
-  const services = clusterState.config.services.map(serviceName)
+  const services = servicesOf(clusterState.config).map(({ name }) => name)
   return clusterState.known.map((known) => peerJson(known, services, clusterState))
 }
 
 function peerJson(known: KnownMember, services: readonly string[], clusterState: ClusterState): PeerJson {
   const { engine: datapath, nowMs } = clusterState
   const ejections = ejectionsJson(clusterState).filter(({ id }) => id === known.id)
-  const { member, mode, ways, index, health, healthSinceMs, drains, drainingSinceMs } = known
+  const { member, mode, ways, index, health, drains, drainingSinceMs } = known
   const { record, report, status, deadReason, self } = member
   const requests = nodeRequestsJson(known, clusterState)
   return {
@@ -80,13 +88,8 @@ function peerJson(known: KnownMember, services: readonly string[], clusterState:
     draining: drains,
     ...(drains && { drainingForMs: age(drainingSinceMs, nowMs) }),
     ...(record.restartLeaseMs > 0 && status !== 'left' && { restarting: true as const }),
-    healthy: health.every((one) => one === 'healthy'),
-    services: services.map((service, place) => ({
-      service,
-      health: health[place]!,
-      ...(!record.services.some((one) => serviceName(one) === service) && { missing: true as const }),
-      sinceMs: age(healthSinceMs[place], nowMs),
-    })),
+    healthy: health.every((one, place) => one === 'healthy' || known.services[place]?.runs === false),
+    services: services.map((service, place) => serviceJson(service, place, known, nowMs)),
     self,
     segments: record.attachments.map(({ segment }) => segment),
     homes: record.homes.map((vip) => record.own?.find(({ inner }) => inner === vip)?.address ?? vip),
@@ -96,7 +99,7 @@ function peerJson(known: KnownMember, services: readonly string[], clusterState:
     mode: mode ?? null,
     encrypted: mode === 'ipip' && ways.encryption !== 'none',
     ...(mode === 'ipip' && ways.tunnelPort !== undefined && { tunnelPort: ways.tunnelPort }),
-    eligible: mode !== undefined && mayServe(known) && !isFullyEjected(ejections, clusterState),
+    eligible: mode !== undefined && mayServe(known) && !isFullyEjected(ejections, known, clusterState),
     ...(ejections.length > 0 && { ejections }),
     statusForMs: Math.max(0, Math.round(nowMs - member.statusSinceMs)),
     version: record.software,
@@ -105,15 +108,31 @@ function peerJson(known: KnownMember, services: readonly string[], clusterState:
   }
 }
 
+function serviceJson(service: string, place: number, known: KnownMember, nowMs: number): ServiceJson {
+  const state = known.services[place]
+  return {
+    service,
+    health: known.health[place]!,
+    ...(state === undefined && { missing: true as const }),
+    ...(state?.runs === false && { excluded: true as const }),
+    ...(state?.share !== undefined && { share: state.share }),
+    sinceMs: age(known.healthSinceMs[place], nowMs),
+  }
+}
+
 function ejectionsJson({ ejections, nowMs }: ClusterState): EjectionJson[] {
   return ejections.ejected.map(({ sinceMs, ...ejection }) => ({ ...ejection, forMs: Math.round(nowMs - sinceMs) }))
 }
 
-/** Whether one node's ejections cover every service in every address family that is in use. */
-function isFullyEjected(ejections: readonly EjectionJson[], { config, addresses }: ClusterState): boolean {
+/** Whether one node's ejections cover every service that it runs, in every address family that is in use. */
+function isFullyEjected(
+  ejections: readonly EjectionJson[],
+  { services }: KnownMember,
+  { addresses }: ClusterState,
+): boolean {
   if (ejections.length === 0) return false
   const families = new Set(addresses.map(({ address }) => isIpv6Text(address)))
-  return ejections.length >= config.services.length * families.size
+  return ejections.length >= services.filter((state) => state?.runs).length * families.size
 }
 
 /** Returns the time since a state change, ms; null if no change was observed. */
@@ -175,10 +194,8 @@ export function statusJson(
     keys: host.keys,
     hashKey: host.hashKey,
     allowed: host.allowed,
-    services: config.services.map((service, place) => ({
-      service: serviceName(service),
-      health: self.health[place]!,
-      sinceMs: age(self.healthSinceMs[place], nowMs),
+    services: servicesOf(config).map((service, place) => ({
+      ...serviceJson(service.name, place, self, nowMs),
       checked: service.check !== undefined,
     })),
     ejections: ejectionsJson(clusterState),

@@ -4,6 +4,8 @@
  */
 import { ipNumber } from '../../datapath/packet/ip-text.ts'
 import { floatingVips, segmentsFor, sharedAddresses, successors, type Vip } from '../addresses/claims.ts'
+import { eachPort } from '../config/ports.ts'
+import { serviceTableOf } from '../services/table.ts'
 import type { DrainParts } from '../daemon/drain.ts'
 import type { Served } from '../daemon/graceful-stop.ts'
 import type { ControlPlane } from './control-plane.ts'
@@ -43,9 +45,9 @@ export function redirectedFlows({ known, engine: datapath }: ClusterState): numb
 
 /** Returns the data that is needed to stop this node later if its daemon is no longer running. */
 export function servedOf({ addresses, config, shared }: ClusterState): Served {
-  const ports = config.services.filter(({ protocol }) => protocol === 'tcp').map(({ port }) => port)
+  const ports = eachPort(serviceTableOf(config).ports('tcp'))
   const anycast = addresses.filter(({ isAnycast }) => isAnycast).map(({ address }) => address)
-  return { ports: [...new Set(ports)], shared, anycast, drainMs: config.exits.drainTimeoutMs }
+  return { ports, shared, anycast, drainMs: config.exits.drainTimeoutMs }
 }
 
 /** Adapts the control plane to the interface that the drain logic needs. */

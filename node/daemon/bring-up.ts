@@ -10,6 +10,7 @@ import type { HostSetup } from '../../datapath/host/host-setup.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import type { Membership } from '../../gossip/types.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
+import { servicesOf } from '../services/table.ts'
 import { exportAll, saveDatapath, type SavedDatapath } from './datapath-file.ts'
 import { readBootId, type HostAttachment, type LeftoverAddresses } from '../control/host-facts.ts'
 import { HostFollower } from '../control/host-follower.ts'
@@ -164,11 +165,11 @@ export class BringUp {
   #follow(plan: HostPlan): HostFollower {
     const { parts, attachments, host, membership, reloader, undo, warnings, log } = this.#options
     const { datapath, control, mesh } = parts
-    const { services, tunnels, nodeAddress: own, gossip } = reloader.config
+    const { tunnels, nodeAddress: own, gossip } = reloader.config
     const udp = tunnels === 'udp' ? new UdpTunnels({ own, port: gossip.port }) : undefined
     const restored = restoredAddress(reloader.config)
     const decap = createFallbackDecap(
-      restored === undefined ? undefined : { published: restored, services },
+      restored === undefined ? undefined : { published: restored, services: servicesOf(reloader.config) },
       parts.delivery !== undefined,
     )
     const encrypts = mesh !== undefined

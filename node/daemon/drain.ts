@@ -13,7 +13,8 @@ import type { Datapath } from '../../datapath/datapath.ts'
 import { ipNumber } from '../../datapath/packet/ip-text.ts'
 import { pagesOf } from '../../datapath/rules/flow-query.ts'
 import { TCP_FIN_WAIT2, type LocalSockets } from '../../datapath/rules/local-sockets.ts'
-import type { DrainJson } from '../api/control-api.ts'
+import type { DrainJson } from '../api/drain-api.ts'
+import { hasPort } from '../config/ports.ts'
 import { NodeError, errnoOf } from '../errors.ts'
 import { readJsonFile, writeJsonFile } from '../files/json-file.ts'
 import type { ExitRequest } from './exits.ts'
@@ -161,9 +162,12 @@ export class Drain {
   /** Counts local and redirected connections, by VIP and by service. */
   async live(): Promise<LiveFlows> {
     const { self } = this.#parts.control.announced()
-    const counts = new Map<string, number>()
+    /** Connection counts by service address, and then by protocol × 65,536 + port. */
+    const counts = new Map<number, Map<number, number>>()
     const count = (protocol: number, address: number, port: number) => {
-      for (const key of [String(address), `${protocol}/${port}`]) counts.set(key, (counts.get(key) ?? 0) + 1)
+      const byPort = counts.get(address) ?? new Map<number, number>()
+      const key = (protocol << 16) | port
+      counts.set(address, byPort.set(key, (byPort.get(key) ?? 0) + 1))
     }
     const sockets = await this.#parts.control.sockets()
     for (const [i, state] of sockets?.state.entries() ?? []) {
@@ -175,9 +179,17 @@ export class Drain {
         count(protocol, page.published[i]!, page.ports[i]! & 0xffff)
       }
     }
+    const sum = (addresses: Iterable<number>, isCounted: (key: number) => boolean): number =>
+      [...addresses]
+        .flatMap((address) => [...(counts.get(address) ?? [])])
+        .reduce((total, [key, flows]) => total + (isCounted(key) ? flows : 0), 0)
     return {
-      at: (address) => counts.get(String(ipNumber(address))) ?? 0,
-      of: ({ protocol, port }) => counts.get(`${protocol === 'tcp' ? PROTOCOL_TCP : PROTOCOL_UDP}/${port}`) ?? 0,
+      at: (address) => sum([ipNumber(address)], () => true),
+      of: ({ protocol, ports, vips }) =>
+        sum(
+          vips?.map(ipNumber) ?? counts.keys(),
+          (key) => key >> 16 === (protocol === 'tcp' ? PROTOCOL_TCP : PROTOCOL_UDP) && hasPort(ports, key & 0xffff),
+        ),
     }
   }
 

@@ -34,6 +34,8 @@ import { OwnLoad } from '../health/own-load.ts'
 import { readBootId, type HostAttachment, type LeftoverAddresses } from '../control/host-facts.ts'
 import type { Logger } from '../log.ts'
 import { DnsUpdates } from '../dns/dns-updates.ts'
+import { hasPort } from '../config/ports.ts'
+import { serviceTableOf } from '../services/table.ts'
 import type { UndoList } from './undo-list.ts'
 import type { Warnings } from '../warnings.ts'
 import type { WireguardMesh } from '../wireguard/mesh.ts'
@@ -150,7 +152,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     delivery &&
     new DeliveryWatch({
       delivery,
-      subject: () => ({ config: reloader.config, accepted: control.clusterState.plan.vips }),
+      subject: () => ({ config: control.clusterState.config, accepted: control.clusterState.plan.vips }),
       setFaults: (faults) => health.setFaults('delivery', faults),
       observeUdp: (port, isIpv6, isAnswered) => control.observeLocalUdp(port, isIpv6, isAnswered),
       note: (event) => book.note(event),
@@ -193,7 +195,6 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     clients.close()
   })
   const handoff = makeHandoff(
-    reloader,
     cluster,
     { datapath, control, neighbours, servers, resumed, translations: delivery?.table, askClient },
     undo,
@@ -251,7 +252,6 @@ export function makeParts(setup: PartsSetup): DaemonParts {
 }
 
 function makeHandoff(
-  reloader: Reloader,
   { membership, knownBefore }: Cluster,
   parts: Pick<DaemonParts, 'datapath' | 'control' | 'neighbours'> & {
     servers: TranslatedServers
@@ -279,10 +279,8 @@ function makeHandoff(
     resumed,
     scope: () => control.socketScope(),
     isService: (number, port) =>
-      reloader.config.services.some(
-        (service) => service.port === port && (service.protocol === 'tcp' ? 6 : 17) === number,
-      ),
-    speaksUdp: () => reloader.config.services.some(({ protocol }) => protocol === 'udp'),
+      hasPort(serviceTableOf(control.clusterState.config).ports(number === 6 ? 'tcp' : 'udp'), port),
+    speaksUdp: () => serviceTableOf(control.clusterState.config).ports('udp').length > 0,
     view: handoffViews(() => control.clusterState),
     isAnyUndecided: () => control.isAnyUndecided(),
     log,

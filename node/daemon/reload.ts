@@ -7,7 +7,8 @@
  */
 import { reachOf, withReach } from '../members/reached-at.ts'
 import { readClusterKeys, type ClusterKeys } from '../members/cluster-keys.ts'
-import { checkRules, type Sections } from '../config/rules.ts'
+import type { Sections } from '../config/rule.ts'
+import { checkRules } from '../config/rules.ts'
 import { KEYS, type Config } from '../config/keys.ts'
 import { boottimeMs } from '../../datapath/linux/libc.ts'
 import type { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
@@ -23,7 +24,9 @@ import type { Logger } from '../log.ts'
 import type { Cluster } from '../members/cluster.ts'
 import type { DnsUpdates } from '../dns/dns-updates.ts'
 import type { Drain } from './drain.ts'
-import { formatService } from '../config/service-syntax.ts'
+import type { Service } from '../services/service.ts'
+import { serviceTableOf, servicesOf } from '../services/table.ts'
+import { uncovered, withWithdrawn } from '../services/withdrawn.ts'
 
 export interface ReloaderParts {
   failover: Pick<FailoverRunner, 'setHooks'>
@@ -235,7 +238,7 @@ function mergedOf(current: Config, next: Config, waiting: ReadonlySet<string>): 
   /** Returns the new value if `key` is reloadable, otherwise the old value. */
   const choose = (key: string, before: unknown, after: unknown): unknown => {
     if (JSON.stringify(before) === JSON.stringify(after)) return before
-    if (key !== '' && !key.includes('.') && isSection(before) && isSection(after))
+    if (key !== '' && !key.includes('.') && !RELOADED.has(key) && isSection(before) && isSection(after))
       return merge(`${key}.`, before, after)
     ;(isLive(key) ? changed : needRestart).push(key)
     return isLive(key) ? after : before
@@ -253,8 +256,6 @@ function mergedOf(current: Config, next: Config, waiting: ReadonlySet<string>): 
 function isSection(value: unknown): value is Tree {
   return typeof value === 'object' && value !== null && !Array.isArray(value)
 }
-
-type Service = Config['services'][number]
 
 /** Connection counts by VIP and by service, covering local and redirected flows. */
 export interface LiveFlows {
@@ -302,11 +303,11 @@ export class Withdrawals {
   /** Names of the VIPs and services that are being withdrawn. */
   names(): string[] {
     const addresses = [...this.#addresses, ...this.#anycast].map(({ item }) => item)
-    return [...addresses, ...this.#services.map(({ item }) => formatService(item))]
+    return [...addresses, ...this.#services.map(({ item }) => item.name)]
   }
 
   /**
-   * Starts withdrawing the VIPs and services that were removed in the `next` configuration. Cancels the withdrawal of
+   * Starts withdrawing the VIPs, services and ports that were removed in the `next` configuration. Cancels the withdrawal of
    * those that were added back.
    */
   note(before: Config, next: Config, nowMs: number): void {
@@ -319,7 +320,10 @@ export class Withdrawals {
     }
     this.#addresses = gone(this.#addresses, before.published, next.published, (address) => address)
     this.#anycast = gone(this.#anycast, before.anycast, next.anycast, (address) => address)
-    this.#services = gone(this.#services, before.services, next.services, formatService)
+    const table = serviceTableOf(next)
+    this.#services = [...this.#services, ...servicesOf(before).map((item) => ({ item, untilMs }))].flatMap((pending) =>
+      uncovered(pending.item, table).map((item) => ({ ...pending, item })),
+    )
   }
 
   /**
@@ -344,7 +348,10 @@ export class Withdrawals {
       ...config,
       published: [...config.published, ...this.#addresses.map(({ item }) => item)],
       anycast: [...config.anycast, ...this.#anycast.map(({ item }) => item)],
-      services: [...config.services, ...this.#services.map(({ item }) => item)],
+      serviceTable: withWithdrawn(
+        serviceTableOf(config),
+        this.#services.map(({ item }) => item),
+      ),
     }
   }
 }

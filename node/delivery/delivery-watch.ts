@@ -19,7 +19,8 @@ import type { Config } from '../config/keys.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { Fault } from '../health/faults.ts'
-import { type OwnService, serviceName } from '../health/service-groups.ts'
+import { type OwnService, serviceName } from '../services/service.ts'
+import { servicesOf } from '../services/table.ts'
 import type { Logger } from '../log.ts'
 import { failsReversePath, probeRoute } from './route-probes.ts'
 import { isAccepted, type VariantChoice } from './variant-choice.ts'
@@ -73,7 +74,7 @@ export class DeliveryWatch {
   readonly #options: DeliveryWatchOptions
   readonly #prober: DeliveryProber
   #watched: Watched[] = []
-  #services: Config['services'] | undefined
+  #services: readonly OwnService[] | undefined
   #own: readonly string[] = []
   #isProbing = false
 
@@ -85,7 +86,9 @@ export class DeliveryWatch {
   /** Passes the services and node IPs to the eBPF programs. Call it before steering starts. */
   configure(accepted: readonly string[]): void {
     const { delivery, subject } = this.#options
-    const { services, nodeAddress, nodeAddressIpv6 } = subject().config
+    const { config } = subject()
+    const { nodeAddress, nodeAddressIpv6 } = config
+    const services = servicesOf(config)
     if (services !== this.#services) {
       this.#services = services
       this.#watched = delivery.setServices(services).map((route) => ({

@@ -10,7 +10,7 @@ import type { AnnouncedAddress } from '../addresses/vip-owners.ts'
 import { isClaimed, segmentsFor, shownAddress, successors } from '../addresses/claims.ts'
 import type { Config } from '../config/keys.ts'
 import { SUSPICION_MIN_MS } from '../constants.ts'
-import type { Health } from '../health/service-groups.ts'
+import type { Health } from '../services/service.ts'
 
 /** Fraction of the suspicion timeout after which a suspect node counts as lost. */
 const SUSPECT_SHARE = 2 / 3

@@ -15,6 +15,7 @@ import type { AdvertisedDns } from '../control/own-record.ts'
 import { sentenceOf } from '../errors.ts'
 import type { EventLog } from '../event-log.ts'
 import { someOf, type Warnings } from '../warnings.ts'
+import { serviceTableOf } from '../services/table.ts'
 import { AddressStates } from './address-states.ts'
 import type { DnsInput } from './dns-addresses.ts'
 import { addressWarnings } from './dns-status.ts'
@@ -193,7 +194,9 @@ export class DnsUpdates {
   }
 
   #probe(hosts: readonly string[]): Promise<boolean> {
-    const ports = this.#config.services.flatMap(({ protocol, port }) => (protocol === 'tcp' ? [port] : []))
+    const ports = serviceTableOf(this.#config)
+      .listing('tcp')
+      .map(({ port }) => port)
     return this.#network.isAnyPortOpen(hosts, ports.slice(0, PROBED_PORTS_MAX))
   }
 

@@ -4,8 +4,9 @@
  * warnings.
  */
 import type { Config } from '../config/keys.ts'
-import { serviceName } from '../health/service-groups.ts'
+import { serviceName } from '../services/service.ts'
 import { WEB_PORTS } from '../health/web-check.ts'
+import { servicesOf } from '../services/table.ts'
 import { ok, warning, type CheckResult } from './check.ts'
 
 export interface MeterSupport {
@@ -52,8 +53,8 @@ function obstacleToRequests(
  * Suggests health check type `web` for web ports. With a TCP check or no check, a server that hangs or returns errors
  * stays in service.
  */
-export function evaluateHealthChecks({ services }: Pick<Config, 'services'>): CheckResult[] {
-  return services
+export function evaluateHealthChecks(config: Pick<Config, 'services'>): CheckResult[] {
+  return servicesOf(config)
     .filter(
       ({ protocol, port, check }) => protocol === 'tcp' && WEB_PORTS.has(port) && (check?.type ?? 'tcp') === 'tcp',
     )

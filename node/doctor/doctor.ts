@@ -11,6 +11,7 @@ import type { Config } from '../config/keys.ts'
 import { isErrorCode } from '../error-codes.ts'
 import { errnoOf } from '../errors.ts'
 import { HostTable, type HostAttachment } from '../control/host-facts.ts'
+import { servicesOf } from '../services/table.ts'
 import { evaluateAnycast, readAnycast } from './anycast.ts'
 import { evaluateHealthChecks, evaluateLoadSource } from './balancing.ts'
 import { evaluateClusterKey, evaluateInterfaces, evaluatePublicIp, readConfiguration } from './configuration.ts'
@@ -159,7 +160,7 @@ async function examineServices(
   })
   await check('bridges', async () => {
     const isFiltered = (await readSysctl('net/bridge/bridge-nf-call-iptables')) === 1
-    return evaluateBridges({ tables, attachments, device, links: kinds, isFiltered, services: config.services })
+    return evaluateBridges({ tables, attachments, device, links: kinds, isFiltered, services: servicesOf(config) })
   })
   await check('servers', async () =>
     evaluateServers({ listeners: await readListeningProcesses(), config, tables, isTransparent }),

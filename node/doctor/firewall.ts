@@ -14,6 +14,8 @@ import type { Config } from '../config/keys.ts'
 import { hostAddress, isPlaceholder } from '../config/placeholder.ts'
 import { droppedBy, mayBeTranslated, type Hook, type FirewallPacket, type FirewallTable } from '../firewall/rules.ts'
 import { someOf } from '../warnings.ts'
+import type { Service } from '../services/service.ts'
+import { servicesOf } from '../services/table.ts'
 import { orOk, problem, warning, type CheckResult } from './check.ts'
 import { servedFamilies, servesIpv6, type AddressConfig, type ServedFamily } from './client-addresses.ts'
 import type { LinkKind } from './interfaces.ts'
@@ -48,7 +50,7 @@ export function evaluateFirewall(facts: FirewallFacts): readonly CheckResult[] {
     return chain === undefined ? [] : [{ status, found: `${chain}, drops ${what}`, remedy }]
   })
   return orOk(
-    [...found, ...host.config.services.flatMap((service) => evaluateService(facts, service))],
+    [...found, ...servicesOf(host.config).flatMap((service) => evaluateService(facts, service))],
     'found no rule that is certain to drop DPR traffic',
   )
 }
@@ -79,8 +81,6 @@ function gossipNeeds({ attachments, config }: Host): Need[] {
     ]
   })
 }
-
-type Service = Config['services'][number]
 
 /** Ingress interface and destination of a connection's first packet. An absent `daddr` means any VIP. */
 interface Arrival {
@@ -180,7 +180,7 @@ function tunnelNeeds({ attachments, config }: Host): Need[] {
  * firewalld's default reverse path filter drops such connections.
  */
 function ipv6Needs({ device, isTransparent, config }: Host): Need[] {
-  const [service] = config.services
+  const [service] = servicesOf(config)
   if (isTransparent || service === undefined || !servesIpv6(config)) return []
   const { protocol, port } = service
   const packet = {
@@ -209,7 +209,7 @@ export interface BridgeFacts extends Omit<FirewallFacts, 'config' | 'isTranspare
   links: readonly LinkKind[]
   /** Whether net.bridge.bridge-nf-call-iptables is enabled. Docker and kube-proxy enable it. */
   isFiltered: boolean
-  services: Config['services']
+  services: readonly Service[]
 }
 
 /** Checks bridge interfaces. With bridge netfilter, the firewall sees frames before DPR's steering filters do. */

@@ -9,6 +9,7 @@ import { hostAddress } from '../config/placeholder.ts'
 import { isInstanceAlive } from '../daemon/single-instance.ts'
 import { formatIpv6, isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { parseAddress, parseBlock } from '../config/ipv4.ts'
+import { servicesOf } from '../services/table.ts'
 import { servedFamilies, type AddressConfig, type ServedFamily } from './client-addresses.ts'
 import { mayBeTranslated, type FirewallTable } from '../firewall/rules.ts'
 import { ok, orOk, problem, warning, type CheckResult } from './check.ts'
@@ -83,7 +84,7 @@ export interface ServerFacts {
 
 export function evaluateServers(facts: ServerFacts): readonly CheckResult[] {
   const { listeners, config, tables } = facts
-  const found = config.services.flatMap(({ protocol, port }): CheckResult[] => {
+  const found = servicesOf(config).flatMap(({ protocol, port }): CheckResult[] => {
     const packet = { protocol, dport: String(port), daddrtype: 'local', ctstate: 'new', ctstatus: 'none' }
     const families = servedFamilies(config)
     if (families.some(({ nfproto }) => mayBeTranslated(tables, { ...packet, nfproto }))) return []
@@ -101,7 +102,12 @@ export function evaluateServers(facts: ServerFacts): readonly CheckResult[] {
       return [warning(`nothing is listening on ${name}`, `start the server and bind it to all addresses (${wildcard})`)]
     return [warning(`the server for ${name} listens only on IPv4`, 'bind the server to [::] as well')]
   })
-  return orOk(found, `listening on ${config.services.map(({ protocol, port }) => `${protocol}/${port}`).join(', ')}`)
+  return orOk(
+    found,
+    `listening on ${servicesOf(config)
+      .map(({ protocol, port }) => `${protocol}/${port}`)
+      .join(', ')}`,
+  )
 }
 
 /**

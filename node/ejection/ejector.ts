@@ -7,6 +7,7 @@ import { isSameFlow, type FlowTuple } from '../../datapath/rules/flow-trace.ts'
 import type { EjectionJson, EjectionStage } from '../api/control-api.ts'
 import type { ClusterState } from '../control/cluster-state.ts'
 import type { RecordedEvent } from '../event-log.ts'
+import { serviceTableOf } from '../services/table.ts'
 import type { Diagnosis } from './diagnosis.ts'
 import { ejectedText, restoredText } from './ejection-text.ts'
 import { NO_COUNTS, type Counts } from './handshake-history.ts'
@@ -35,8 +36,8 @@ export const NO_EJECTIONS: EjectionState = { restrictions: new Map(), ejected: [
 
 /** The backend nodes of one service and address family. */
 interface Pool {
-  readonly protocol: 'tcp' | 'udp'
-  readonly port: number
+  /** Name of the service. */
+  readonly service: string
   readonly isIpv6: boolean
   readonly detector: OutlierDetector
   readonly ejected: Map<string, { ejection: Ejection; isAnnounced: boolean }>
@@ -76,7 +77,7 @@ export class Ejector {
     let isUrgent = false
     for (const row of rows) {
       const id = ids.get(row.member)
-      const pool = this.#poolOf(clusterState, row.protocol === 6 ? 'tcp' : 'udp', row.port, row.isIpv6)
+      const pool = this.#poolOf(clusterState, row)
       if (id === undefined || pool === undefined) continue
       pool.detector.observe(id, withoutRepeats(pool, row), nowMs)
       keepSample(pool, id, row)
@@ -89,7 +90,7 @@ export class Ejector {
     const clusterState = this.#clusterState
     if (clusterState === undefined) return
     const counts = { ...NO_COUNTS, started: 1, completed: isAnswered ? 1 : 0 }
-    this.#poolOf(clusterState, 'udp', port, isIpv6)?.detector.observe(clusterState.self.id, counts, nowMs)
+    this.#poolOf(clusterState, { protocol: 17, port, isIpv6 })?.detector.observe(clusterState.self.id, counts, nowMs)
   }
 
   /** Runs the outlier detectors. @returns whether `state` differs from the ejections in the given cluster state */
@@ -114,15 +115,26 @@ export class Ejector {
   /**
    * Returns undefined for a service that is not configured. Pools are created on demand, so idle services cost nothing.
    */
-  #poolOf(clusterState: ClusterState, protocol: 'tcp' | 'udp', port: number, isIpv6: boolean): Pool | undefined {
-    const key = poolKey(protocol, port, isIpv6)
+  #poolOf(
+    clusterState: ClusterState,
+    { protocol, port, address, isIpv6 }: Pick<HandshakeCounts, 'protocol' | 'port' | 'address' | 'isIpv6'>,
+  ): Pool | undefined {
+    const table = serviceTableOf(clusterState.config)
+    const found = table.find(
+      protocol === 6 ? 'tcp' : 'udp',
+      port,
+      address === undefined ? undefined : table.vipOf(address),
+    )
+    if (found === undefined) return undefined
+    const service = found.name
+    const key = poolKey(service, isIpv6)
     const known = this.#pools.get(key)
     if (known !== undefined) return known
-    const candidates = candidatesOf(clusterState, { protocol, port, isIpv6 })
+    const candidates = candidatesOf(clusterState, { service, isIpv6 })
     if (candidates === undefined) return undefined
-    const detector = new OutlierDetector(protocol)
+    const detector = new OutlierDetector(found.protocol)
     detector.setCandidates(candidates)
-    const pool = { protocol, port, isIpv6, detector, ejected: new Map(), samples: new Map(), retransmitted: [] }
+    const pool = { service, isIpv6, detector, ejected: new Map(), samples: new Map(), retransmitted: [] }
     this.#pools.set(key, pool)
     return pool
   }
@@ -139,7 +151,7 @@ export class Ejector {
       const ejection: Ejection = {
         node: known.find((one) => one.id === id)!.member.record.name,
         id,
-        service: `${pool.protocol}/${pool.port}`,
+        service: pool.service,
         family: pool.isIpv6 ? 'ipv6' : 'ipv4',
         stage: 'unknown',
         sinceMs: nowMs,
@@ -177,10 +189,9 @@ export class Ejector {
 /** Returns the live nodes, or undefined if the service is not configured. */
 function candidatesOf(
   { config, services, policyViews, known, nowMs }: ClusterState,
-  { protocol, port, isIpv6 }: Pick<Pool, 'protocol' | 'port' | 'isIpv6'>,
+  { service, isIpv6 }: Pick<Pool, 'service' | 'isIpv6'>,
 ): Candidate[] | undefined {
-  const service = config.services.findIndex((one) => one.protocol === protocol && one.port === port)
-  const group = (isIpv6 ? services.ipv6GroupOf : services.groupOf)?.[service]
+  const group = (isIpv6 ? services.ipv6GroupOf : services.groupOf)?.[serviceTableOf(config).placeOf(service)]
   if (group === undefined) return undefined
   return policyViews[group]!.members.flatMap((member, place): Candidate[] => {
     const { id, self, status, health, draining, reachable, reportAgeMs } = member

@@ -3,7 +3,7 @@
  * routing table. Does no I/O.
  */
 import type { PolicyView } from '../../policy/types.ts'
-import type { ServiceGroup, ServiceGroups } from '../health/service-groups.ts'
+import type { ServiceGroup, ServiceGroups } from '../services/groups.ts'
 import type { Restriction } from './outlier-detector.ts'
 
 /** Restrictions by `poolKey`, then by node id. Services without restrictions are absent. */
@@ -21,42 +21,45 @@ export interface Placement {
 }
 
 /** Identifies a service and address family. */
-export function poolKey(protocol: 'tcp' | 'udp', port: number, isIpv6: boolean): string {
-  return `${protocol}/${port} ${isIpv6 ? 6 : 4}`
+export function poolKey(service: string, isIpv6: boolean): string {
+  return `${service} ${isIpv6 ? 6 : 4}`
 }
 
 /** @param configured this node's services, in the order of `groupOf` */
 export function restrictViews(
   base: Placement,
-  configured: readonly { protocol: 'tcp' | 'udp'; port: number }[],
+  configured: readonly { name: string }[],
   restrictions: Restrictions,
 ): Placement {
   if (restrictions.size === 0) return base
   const groups: ServiceGroup[] = []
   const policyViews: PolicyView[] = []
   const ejected: number[][] = []
-  const regroup = (groupOf: readonly number[], isIpv6: boolean): number[] =>
-    configured.map(({ protocol, port }, service) => {
-      const group = base.services.groups[groupOf[service]!]!
-      const byId = restrictions.get(poolKey(protocol, port, isIpv6))
-      const key = byId === undefined ? group.key : `${group.key} ${JSON.stringify([...byId])}`
-      const known = groups.findIndex((one) => one.key === key)
-      if (known !== -1) return known
-      const { members } = base.policyViews[groupOf[service]!]!
-      policyViews.push({
-        members: members.map((member) => {
-          const restriction = byId?.get(member.id)
-          return restriction === undefined ? member : { ...member, share: restriction.share }
-        }),
-      })
-      ejected.push(members.filter(({ id }) => byId?.get(id)?.isRefusing).map(({ index }) => index))
-      return groups.push({ ...group, key }) - 1
+  const indices = new Map<string, number>()
+  const regroup = (index: number, service: number, isIpv6: boolean): number => {
+    const group = base.services.groups[index]!
+    const byId = restrictions.get(poolKey(configured[service]!.name, isIpv6))
+    const key = byId === undefined ? group.key : `${group.key} ${JSON.stringify([...byId])}`
+    const known = indices.get(key)
+    if (known !== undefined) return known
+    const view = base.policyViews[index]!
+    const members = view.members.map((member) => {
+      const restriction = byId?.get(member.id)
+      return restriction === undefined ? member : { ...member, share: restriction.share }
     })
-  const { groupOf, ipv6GroupOf, staleMs } = base.services
+    policyViews.push({ ...view, members })
+    ejected.push(members.filter(({ id }) => byId?.get(id)?.isRefusing).map((member) => member.index))
+    indices.set(key, groups.length)
+    return groups.push({ ...group, key }) - 1
+  }
+  const { groupOf, ipv6GroupOf, byVip, staleMs } = base.services
+  // The first group stays first, because status output reads it.
+  regroup(0, groupOf.indexOf(0), false)
   const services = {
     groups,
-    groupOf: regroup(groupOf, false),
-    ...(ipv6GroupOf !== undefined && { ipv6GroupOf: regroup(ipv6GroupOf, true) }),
+    groupOf: groupOf.map((group, service) => regroup(group, service, false)),
+    ...(ipv6GroupOf && { ipv6GroupOf: ipv6GroupOf.map((group, service) => regroup(group, service, true)) }),
+    byVip: byVip.map((one) => ({ ...one, group: regroup(one.group, one.service, one.address.includes(':')) })),
     staleMs,
   }
   return { services, policyViews, ejected }

@@ -3,7 +3,7 @@ import { connect } from 'node:net'
 import type { HairpinAddresses } from '../../datapath/tun/hairpin-device.ts'
 import { errnoOf } from '../errors.ts'
 import type { CheckResult } from './health-checks.ts'
-import type { OwnService } from './service-groups.ts'
+import type { OwnService } from '../services/service.ts'
 
 export interface CheckSpec {
   readonly type: 'tcp' | 'web' | 'http' | 'https' | 'udp' | 'program'

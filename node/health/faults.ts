@@ -8,10 +8,10 @@
  */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { UNSERVED_MAX } from '../../gossip/members/unserved-fields.ts'
-import type { UnservedRecord } from '../../gossip/types.ts'
+import type { Serving } from '../services/advertised.ts'
 import { someOf } from '../warnings.ts'
 import type { CheckStatus } from './health-checks.ts'
-import { serviceName, worstOf, type Health, type OwnService } from './service-groups.ts'
+import { serviceName, worstOf, type Health, type OwnService } from '../services/service.ts'
 
 export interface Fault {
   /** Service name, such as `tcp/80`. Faults of services that are not configured are ignored. */
@@ -22,16 +22,6 @@ export interface Fault {
   why: string
   /** Advice for the operator, in complete sentences. */
   remedy: string
-}
-
-/** Health of this node's services, as advertised to peers. */
-export interface Serving {
-  /** IPv4 health by service. Services with neither a health check nor a fault are omitted. */
-  health: ReadonlyMap<string, Health>
-  /** IPv6 health by service. */
-  ipv6Health: ReadonlyMap<string, Health>
-  /** Services that refuse connections on only some addresses. */
-  unserved: readonly UnservedRecord[]
 }
 
 /**
@@ -46,11 +36,12 @@ export function servingOf(
 ): Serving {
   const health = new Map<string, Health>()
   const ipv6Health = new Map<string, Health>()
-  const unserved: UnservedRecord[] = []
+  const unserved: Serving['unserved'][number][] = []
   const ipv4 = accepted.filter((address) => !isIpv6Text(address))
   const ipv6 = accepted.filter(isIpv6Text)
-  for (const { protocol, port } of services) {
-    const service = serviceName({ protocol, port })
+  for (const one of services) {
+    const { protocol, port, name } = one
+    const service = serviceName(one)
     const found = checks.filter((check) => check.service === service)
     const wrong = faults.filter((fault) => fault.service === service)
     if (found.length === 0 && wrong.length === 0) continue
@@ -60,7 +51,14 @@ export function servingOf(
     if (to6 !== undefined) ipv6Health.set(service, to6.worst)
     const addresses = [...to4.refused, ...(to6?.refused ?? [])]
     if (addresses.length === 0) continue
-    unserved.push({ protocol, port, health: to4.elsewhere, ...(to6 && { ipv6: to6.elsewhere }), addresses })
+    unserved.push({
+      protocol,
+      port,
+      ...(name !== undefined && { name }),
+      health: to4.elsewhere,
+      ...(to6 && { ipv6: to6.elsewhere }),
+      addresses,
+    })
   }
   return { health, ipv6Health, unserved: unserved.slice(0, UNSERVED_MAX) }
 }

@@ -9,7 +9,7 @@
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { parseIp } from '../config/ip.ts'
 import { reachesServicePort, type CheckSpec } from './check-basics.ts'
-import { serviceName, worstOf, type Health, type OwnService } from './service-groups.ts'
+import { serviceName, worstOf, type Health, type OwnService } from '../services/service.ts'
 
 export interface CheckedService extends OwnService {
   /** Health check settings. A service without a check is considered healthy. */

@@ -13,14 +13,16 @@ import type { ClusterState } from '../control/cluster-state.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { Logger } from '../log.ts'
 import type { MetricSource } from '../api/metrics-table.ts'
-import { changeTexts, faultChanges, faultWarnings, isServed, servingOf, type Fault, type Serving } from './faults.ts'
+import { changeTexts, faultChanges, faultWarnings, isServed, servingOf, type Fault } from './faults.ts'
 import { HealthChecks, type CheckedService, type HealthChange } from './health-checks.ts'
 import { ListenerWatch } from './listener-watch.ts'
 import { ProgramCheck } from './program-check.ts'
 import { checkRunner } from './run-check.ts'
 import { serviceCheckRunner } from './service-check.ts'
-import { serviceName, type Health, type OwnService } from './service-groups.ts'
+import { serviceName, type Health, type OwnService } from '../services/service.ts'
 import { WebCheck } from './web-check.ts'
+import type { Serving } from '../services/advertised.ts'
+import { servicesOf, type ServiceConfig } from '../services/table.ts'
 import { readCaFile } from '../config/ca-file.ts'
 import type { Config } from '../config/keys.ts'
 
@@ -85,7 +87,7 @@ export class HealthWatch {
     this.#shownBy = shownBy
     this.#ownOf = ownOf
     this.#own = ownOf(config)
-    this.#services = config.services
+    this.#services = servicesOf(config)
     this.#listeners = new ListenerWatch({
       outside: this.#outside,
       report: (faults) => this.setFaults('listeners', faults.map(this.#known)),
@@ -194,7 +196,7 @@ export class HealthWatch {
     this.#checks.update(checkedServices(config))
     this.#own = this.#ownOf(config)
     this.#arriving = { announced: [], all: [] }
-    this.#services = config.services
+    this.#services = servicesOf(config)
     this.#advertise()
   }
 
@@ -291,14 +293,15 @@ export class HealthWatch {
  * Returns the configured services with their check defaults applied and CA certificates loaded.
  * @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read
  */
-export function checkedServices({ services, names }: Pick<Config, 'services' | 'names'>): CheckedService[] {
-  return services.map(({ protocol, port, check }) => {
-    if (check === undefined) return { protocol, port }
+export function checkedServices(config: ServiceConfig & Pick<Config, 'names'>): CheckedService[] {
+  const { names } = config
+  return servicesOf(config).map(({ name, protocol, port, check }) => {
+    if (check === undefined) return { name, protocol, port }
     const siteName = check.type === 'web' ? names?.records.find((name) => !name.startsWith('*')) : undefined
     const { type, path = '/', host = siteName, statuses, insecure = false, ca, send, expect, ...others } = check
     const payloads = { sendHex: hexOf(send, check.sendHex), expectHex: hexOf(expect, check.expectHex) }
     const authority = ca === undefined ? undefined : readCaFile(ca)
-    return { protocol, port, check: { type, path, host, statuses, insecure, authority, ...others, ...payloads } }
+    return { name, protocol, port, check: { type, path, host, statuses, insecure, authority, ...others, ...payloads } }
   })
 }
 

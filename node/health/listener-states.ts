@@ -16,7 +16,7 @@ import { isAliasAddress } from '../../datapath/packet/alias-address.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { Fault } from './faults.ts'
 import { afterResult, untested, type CheckResult, type CheckState } from './health-checks.ts'
-import { serviceName, type OwnService } from './service-groups.ts'
+import { serviceName, type OwnService } from '../services/service.ts'
 
 /**
  * Number of consecutive probe results needed to change the state. `fall` is high enough that a normal server restart

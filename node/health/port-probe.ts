@@ -12,7 +12,7 @@ import type { Translations } from '../../datapath/linux/translations.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { HairpinDevice } from '../../datapath/tun/hairpin-device.ts'
 import type { ProbeResult, ProbeTarget } from './listener-states.ts'
-import type { OwnService } from './service-groups.ts'
+import type { OwnService } from '../services/service.ts'
 
 const TIMEOUT_MS = 300
 

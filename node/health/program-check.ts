@@ -6,7 +6,7 @@ import { runProgram, type ProgramFailure } from '../hook-program.ts'
 import { escapeInvisible } from '../text.ts'
 import { checkedPort, timedOut, type CheckSpec } from './check-basics.ts'
 import type { CheckResult } from './health-checks.ts'
-import { serviceName, type OwnService } from './service-groups.ts'
+import { serviceName, type OwnService } from '../services/service.ts'
 
 /** Time to wait for a killed program to exit. A process in uninterruptible sleep may never exit. */
 const EXIT_WAIT_MS = 1_000

@@ -6,7 +6,7 @@ import { checkedPort, reachesServicePort } from './check-basics.ts'
 import type { CheckResult, RunServiceCheck } from './health-checks.ts'
 import { hostHeader } from './http-get.ts'
 import type { RunCheck } from './run-check.ts'
-import { serviceName, type OwnService } from './service-groups.ts'
+import { serviceName, type OwnService } from '../services/service.ts'
 import { schemeOf } from './web-check.ts'
 
 export interface ServiceCheckOptions {

@@ -2,7 +2,8 @@
 import type { RequestMeter } from '../../datapath/requests/request-meter.ts'
 import { type RequestLoad, RequestLoadEstimator, smooth } from '../../policy/requests/request-load.ts'
 import type { Config } from '../config/keys.ts'
-import { serviceName } from '../health/service-groups.ts'
+import { serviceName } from '../services/service.ts'
+import { servicesOf, type ServiceConfig } from '../services/table.ts'
 import { type ServiceFigures, ServiceTimes } from './service-times.ts'
 
 export interface MeterAccess {
@@ -42,8 +43,8 @@ export class OwnRequests {
   }
 
   /** Starts or stops measuring. Nothing changes while the source and the service ports stay the same. */
-  configure({ load, services }: Pick<Config, 'load' | 'services'>): void {
-    const measured = load.source === 'requests' ? services : []
+  configure(config: ServiceConfig & Pick<Config, 'load'>): void {
+    const measured = config.load.source === 'requests' ? servicesOf(config) : []
     const names = measured.map(serviceName)
     if (names.join() === this.#key) return
     this.#key = names.join()

@@ -55,7 +55,7 @@ export class RequestBalancer {
   }
 
   /** @returns this node's request load; undefined while load is measured in flows */
-  measure(config: Pick<Config, 'load' | 'services'>): RequestLoad | undefined {
+  measure(config: Parameters<OwnRequests['configure']>[0]): RequestLoad | undefined {
     if (this.#meter?.isClosed === true) return undefined
     this.#own.configure(config)
     return (this.#load = this.#own.measure())
@@ -101,7 +101,7 @@ export class RequestBalancer {
     }
     const { terms, keepUpTo } = liveTerms(cluster, facts, policy)
     terms.forEach((one, i) => choice.setTerms(indices[i]!, one))
-    const isPlacing = policy.name === 'above-average'
+    const isPlacing = clusterState.services.groups.some((group) => (group.policy ?? policy.name) === 'above-average')
     const limitMs = isPlacing ? config.load.refuseAboveMs : undefined
     const refused = limitMs === undefined ? 0 : (datapath.counters.drops['admission'] ?? 0)
     const refuseAbove = this.#admission.limit(reporting, cluster, limitMs, refused, nowMs)
@@ -110,7 +110,8 @@ export class RequestBalancer {
     const nodes = new Map(known.map(({ id }, i) => [id, cluster.nodes[i]!]))
     const localLimit = isPlacing ? Math.max(0, Math.floor(choice.keepUpTo * own.capacity - own.padding)) : undefined
     this.state = { nodes, localLimit, average: cluster.average, isRefusing: Number.isFinite(refuseAbove) }
-    return views.map(({ members }) => ({
+    return views.map(({ members, ...view }) => ({
+      ...view,
       isLive: true,
       ...(Number.isFinite(refuseAbove) && { isRefusing: true as const }),
       members: members.map((member, i) => ({

@@ -4,6 +4,8 @@ import type { Member, MemberRecord, MemberStatus } from '../../../gossip/types.t
 import { announcedByRoutes, type AnnouncingHost } from '../../../node/addresses/anycast.ts'
 import { floatingVips, publishedView, sharedAddresses } from '../../../node/addresses/claims.ts'
 import { parseIpBlock } from '../../../node/config/ip.ts'
+import { servesAny } from '../../../node/services/advertised.ts'
+import { servicesFrom } from '../services/fixtures.ts'
 import { memberOf } from '../members.ts'
 import { clusterStateOf } from '../cluster-states.ts'
 
@@ -28,9 +30,11 @@ describe('an anycast address', () => {
     expect(floatingVips(addresses)).toMatchObject([{ address: A }])
   })
 
-  const serving: AnnouncingHost = { isLeaving: false, canTake: true }
-  const leaving: AnnouncingHost = { isLeaving: true, canTake: true }
-  const broken: AnnouncingHost = { isLeaving: false, canTake: false }
+  const serves: AnnouncingHost['serves'] = (record, address) =>
+    servesAny(record, servicesFrom('{ protocol: tcp, port: 80 }'), address)
+  const serving: AnnouncingHost = { isLeaving: false, canTake: true, serves }
+  const leaving: AnnouncingHost = { isLeaving: true, canTake: true, serves }
+  const broken: AnnouncingHost = { isLeaving: false, canTake: false, serves }
   const unhealthy: MemberRecord['services'] = [{ protocol: 'tcp', port: 80, health: 'refused' }]
   const rows: [
     what: string,

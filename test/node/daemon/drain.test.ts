@@ -142,7 +142,8 @@ it('are counted by VIP and by service for withdrawals', async () => {
   ]
   const live = await node(entries, { sockets: [1, 1, 5] }).drain.live()
   expect([live.at('10.1.0.101'), live.at('10.1.0.102'), live.at('10.1.0.103')]).toEqual([3, 2, 0])
-  const of = (protocol: 'tcp' | 'udp', port: number) => live.of({ protocol, port })
+  const of = (protocol: 'tcp' | 'udp', port: number) =>
+    live.of({ name: 'any', protocol, port, ports: [{ first: port, last: port }] })
   // The entries above are of port 0, the sockets of port 80.
   expect([of('tcp', 80), of('tcp', 0), of('udp', 0), of('udp', 80)]).toEqual([2, 1, 2, 0])
 })

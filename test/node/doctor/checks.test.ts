@@ -2,6 +2,7 @@
 import { chmodSync, mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
+import { servicesOf } from '../../../node/services/table.ts'
 import { DatapathError } from '../../../datapath/errors.ts'
 import { isLroEnabled } from '../../../datapath/linux/ethtool.ts'
 import { parseConfig } from '../../../node/config/config.ts'
@@ -517,7 +518,7 @@ describe('bridges', () => {
     ['no bridge', { isFiltered: true, tables: closed, links: [link('br0')] }, []],
     ['a bridge that DPR does not use', { isFiltered: true, tables: closed, attachments: ['eth0'] }, []],
   ])('%s', (_name, facts, found) => {
-    const { services } = config()
+    const services = servicesOf(config())
     const host = {
       attachments: ['br0'],
       device: 'dpr0',

@@ -1,5 +1,6 @@
 /** Tests how handshake counts affect routing tables, status and events, in virtual time. */
 import { describe, expect, it } from 'vitest'
+import { servicesOf } from '../../../node/services/table.ts'
 import type { HandshakeCounts } from '../../../datapath/datapath.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
 import type { Member } from '../../../gossip/types.ts'
@@ -38,7 +39,7 @@ class Cluster {
   clusterState!: ClusterState
 
   constructor(policy: Config['policy']['name'] = 'above-average') {
-    const services = CONFIG.services.map(({ protocol, port }) => ({ protocol, port, health: 'healthy' as const }))
+    const services = servicesOf(CONFIG).map(({ protocol, port }) => ({ protocol, port, health: 'healthy' as const }))
     const common = { services, accepts: [VIP] }
     const home = { homes: [VIP], announces: [{ address: VIP, epoch: 1 }] }
     this.members = [

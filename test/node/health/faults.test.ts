@@ -8,7 +8,7 @@ import {
   servingOf,
   type Fault,
 } from '../../../node/health/faults.ts'
-import type { Health } from '../../../node/health/service-groups.ts'
+import type { Health } from '../../../node/services/service.ts'
 
 const [P1, P2, P6] = ['10.1.0.101', '10.1.0.102', '2001:db8::101'] as const
 const SERVICES = [

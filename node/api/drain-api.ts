@@ -1,0 +1,23 @@
+/** JSON types of the control API routes that take a node out of service. */
+
+/** Response to `GET /v1/drain`, `POST /v1/drain` and `POST /v1/undrain`. */
+export interface DrainJson {
+  /** Whether this node is draining and accepts no new flows. */
+  draining: boolean
+  /** Time since the operator requested the drain, in ms; null if no drain was requested. */
+  forMs: number | null
+  /** Whether the daemon exits when the drain completes or times out. */
+  stopping: boolean
+  /** Whether the daemon has stopped waiting for connections to finish. If true, the flow counts are final. */
+  ended: boolean
+  /** Number of local flows: open TCP sockets plus active UDP sessions. */
+  local: number
+  /** Number of redirected flows that this node still forwards to peers. */
+  redirected: number
+  /** VIPs that this node announces. */
+  announces: string[]
+  /** VIPs that a peer could take over, but that this node still owns. */
+  untaken: string[]
+  /** Peers that can accept new flows from this node. */
+  takers: string[]
+}

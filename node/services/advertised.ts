@@ -1,0 +1,159 @@
+/**
+ * Services in member records: what this node advertises, and how it reads the records of its peers. Each node decides
+ * from its own configuration whether it runs a service, so all entry nodes see the same backend nodes. Pure.
+ *
+ * A record lists services twice. `offers` has every service, by name. `services` has plain port numbers, for older
+ * versions and for peers that have the same port under another name, as during a rolling configuration change.
+ */
+import { createHash } from 'node:crypto'
+import { PORT_SERVICES_MAX } from '../../gossip/members/member-record.ts'
+import { UNSERVED_MAX } from '../../gossip/members/unserved-fields.ts'
+import { findOffer, OFFER_ID_BYTES, packOffers, SHARE_WHOLE, type Offer } from '../../gossip/offers.ts'
+import type { MemberRecord, ServiceRecord, UnservedRecord } from '../../gossip/types.ts'
+import { mergePorts } from '../config/ports.ts'
+import { isPlainPort, runsOn, serviceName, singlePorts, worstOf } from './service.ts'
+import type { Health, OwnService, Selectable, Service } from './service.ts'
+
+/** Health of this node's services by name. A service without an entry is healthy. */
+export interface Serving {
+  /** Worst health across the IPv4 addresses. */
+  health: ReadonlyMap<string, Health>
+  ipv6Health: ReadonlyMap<string, Health>
+  /** Services that refuse connections on only some addresses. */
+  unserved: readonly (UnservedRecord & OwnService)[]
+}
+
+type ServiceFields = Pick<MemberRecord, 'services' | 'unserved' | 'offers' | 'unservedOffers'>
+type ServingRecord = ServiceFields & Selectable
+
+/**
+ * Returns the service fields of this node's record.
+ * @param shares this node's fixed shares by service name, 0 to 1
+ */
+export function advertise(
+  services: readonly Service[],
+  node: Selectable,
+  serving: Partial<Serving>,
+  shares: ReadonlyMap<string, number> = new Map(),
+): ServiceFields {
+  const stated = services.map((service) => {
+    const runs = runsOn(service, node)
+    const health = runs ? (serving.health?.get(service.name) ?? 'healthy') : 'refused'
+    const ipv6 = runs ? (serving.ipv6Health?.get(service.name) ?? health) : 'refused'
+    const partly = runs ? serving.unserved?.find((one) => serviceName(one) === service.name) : undefined
+    return { service, runs, health, ipv6, partly }
+  })
+  const offers = stated.map(({ service, runs, health, ipv6 }): Offer => {
+    const share = shares.get(service.name)
+    return { ...hashesOf(service), runs, health, ipv6, ...(share !== undefined && { share: toThousandths(share) }) }
+  })
+  const ports = stated
+    .filter(({ service }) => service.vips === undefined)
+    .flatMap((one) => singlePorts(one.service).map((port) => ({ ...one, protocol: one.service.protocol, port })))
+    .slice(0, PORT_SERVICES_MAX)
+  const unservedOffers = stated.flatMap(({ service, partly }) =>
+    partly === undefined ? [] : [{ id: hashesOf(service).id, ...withoutName(partly) }],
+  )
+  return {
+    services: ports.map(({ protocol, port, health, ipv6 }) => ({
+      protocol,
+      port,
+      health,
+      ...(ipv6 !== health && { ipv6 }),
+    })),
+    unserved: ports
+      .flatMap(({ partly, port }) => (partly === undefined ? [] : [{ ...withoutName(partly), port }]))
+      .slice(0, UNSERVED_MAX),
+    offers: packOffers(offers),
+    ...(unservedOffers.length > 0 && { unservedOffers: unservedOffers.slice(0, UNSERVED_MAX) }),
+  }
+}
+
+function toThousandths(share: number): number {
+  return Math.round(share * SHARE_WHOLE)
+}
+
+function withoutName({ name: _name, ...unserved }: Serving['unserved'][number]): UnservedRecord {
+  return unserved
+}
+
+const hashes = new WeakMap<Service, Pick<Offer, 'id' | 'digest'>>()
+
+/** Returns the hashes of a service's name and definition. Health checks may differ between nodes and are left out. */
+export function hashesOf(service: Service): Pick<Offer, 'id' | 'digest'> {
+  const known = hashes.get(service)
+  if (known !== undefined) return known
+  const { name, port: _port, ports, check: _check, ...keys } = service
+  const sorted = Object.entries(keys)
+    .filter(([, value]) => value !== undefined)
+    .map(([key, value]) => `${key} ${Array.isArray(value) ? value.toSorted(byText).join() : String(value)}`)
+    .toSorted(byText)
+  const made = {
+    id: sha256(name).readUIntBE(0, OFFER_ID_BYTES),
+    digest: sha256(JSON.stringify([mergePorts(ports), sorted])).readUInt16BE(0),
+  }
+  hashes.set(service, made)
+  return made
+}
+
+function sha256(text: string): Buffer {
+  return createHash('sha256').update(text).digest()
+}
+
+function byText(a: string, b: string): number {
+  return a < b ? -1 : Number(a > b)
+}
+
+/** The state of a service on one member. */
+export interface MemberService {
+  /** False if the member knows the service but is not one of its `nodes`. */
+  readonly runs: boolean
+  /** Health at all addresses but `refusedAt`. */
+  readonly health: Health
+  readonly ipv6: Health
+  readonly refusedAt: readonly string[]
+  /** Fixed share of new connections, 0 to 1. */
+  readonly share?: number
+}
+
+/** Returns the state of a service on a member, or undefined if the member does not have the service. */
+export function serviceOn(record: ServingRecord, service: Service): MemberService | undefined {
+  const { id } = hashesOf(service)
+  const offer = record.offers && findOffer(record.offers, id)
+  if (offer === undefined) return byPortNumbers(record, service)
+  const partly = record.unservedOffers?.find((one) => one.id === id)
+  const state = stateOf(offer.runs ? (partly ?? offer) : { health: 'refused' })
+  return { ...state, runs: offer.runs, ...(offer.share !== undefined && { share: offer.share / SHARE_WHOLE }) }
+}
+
+/** Finds a service in a record that does not have its name. All of its ports must be listed as plain port numbers. */
+function byPortNumbers(record: ServingRecord, service: Service): MemberService | undefined {
+  if (record.offers === undefined && !isPlainPort(service)) return undefined
+  const states = singlePorts(service).flatMap((port) => {
+    const isIt = (one: ServiceRecord): boolean => one.protocol === service.protocol && one.port === port
+    const listed = record.unserved?.find(isIt) ?? record.services.find(isIt)
+    return listed === undefined ? [] : [stateOf(listed)]
+  })
+  if (states.length < service.ports.length) return undefined
+  if (!runsOn(service, record)) return { ...stateOf({ health: 'refused' }), runs: false }
+  return {
+    runs: true,
+    health: worstOf(states.map(({ health }) => health)),
+    ipv6: worstOf(states.map(({ ipv6 }) => ipv6)),
+    refusedAt: states.flatMap(({ refusedAt }) => refusedAt),
+  }
+}
+
+function stateOf(listed: { health: Health; ipv6?: Health; addresses?: readonly string[] }) {
+  const { health, ipv6 = health, addresses = [] } = listed
+  return { health, ipv6, refusedAt: addresses }
+}
+
+/** Whether any service accepts connections to the address on this member. */
+export function servesAny(record: ServingRecord, services: readonly Service[], address: string): boolean {
+  return services.some((service) => {
+    const state = service.vips?.includes(address) === false ? undefined : serviceOn(record, service)
+    if (state === undefined || state.refusedAt.includes(address)) return false
+    return (address.includes(':') ? state.ipv6 : state.health) !== 'refused'
+  })
+}

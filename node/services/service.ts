@@ -1,0 +1,56 @@
+/** A service: the unit of configuration, routing, health and display (docs/services.md). */
+import type { ServiceRecord } from '../../gossip/types.ts'
+import type { Config } from '../config/keys.ts'
+import type { PortRange } from '../config/ports.ts'
+
+type ServiceEntry = Config['services'][number]
+
+/** An entry of `services` in the configuration, with its name and ports resolved. All other keys are passed through. */
+export interface Service extends Omit<ServiceEntry, 'name' | 'port' | 'ports'> {
+  /** Identifies the service on all nodes: the configured name, or a default such as `tcp/80`. */
+  readonly name: string
+  /** The first port, which health checks use by default. */
+  readonly port: number
+  readonly ports: readonly PortRange[]
+}
+
+/** One port of a service, or a port that is not tied to a service. */
+export type OwnService = Pick<Service, 'protocol' | 'port'> & { readonly name?: string }
+
+export type Health = ServiceRecord['health']
+const WORST: readonly Health[] = ['refused', 'failing', 'healthy']
+
+export function worstOf(some: readonly Health[]): Health {
+  return WORST.find((one) => some.includes(one)) ?? 'healthy'
+}
+
+export function serviceName({ name, protocol, port }: OwnService): string {
+  return name ?? `${protocol}/${port}`
+}
+
+/** The properties of a node that `nodes` selects by. */
+export interface Selectable {
+  readonly name: string
+  readonly labels?: Readonly<Record<string, string>> | undefined
+}
+
+/** Whether a node runs the service: the service has no `nodes`, or an entry matches the node's name or a label. */
+export function runsOn({ nodes }: Pick<Service, 'nodes'>, node: Selectable): boolean {
+  return nodes === undefined || nodes.some((selector) => matches(selector, node))
+}
+
+/** @param selector a node name, or a label as `KEY=VALUE` */
+export function matches(selector: string, { name, labels = {} }: Selectable): boolean {
+  const [key, value] = selector.split('=') as [string, string?]
+  return value === undefined ? key === name : Object.hasOwn(labels, key) && labels[key] === value
+}
+
+/** Whether a version that knows services only as port numbers can be a backend node of this service. */
+export function isPlainPort({ ports, vips, nodes }: Service): boolean {
+  return ports.length === 1 && ports[0]!.first === ports[0]!.last && vips === undefined && nodes === undefined
+}
+
+/** Returns the ports that are not part of a range. A server must listen on them, whereas it opens range ports on demand. */
+export function singlePorts({ ports }: Pick<Service, 'ports'>): number[] {
+  return ports.flatMap(({ first, last }) => (first === last ? first : []))
+}

@@ -1,0 +1,43 @@
+/** Keeps the ports and VIPs that a reload has removed from a service in the table while they have connections. Pure. */
+import { OFFERS_MAX } from '../../gossip/offers.ts'
+import { formatPortRange, withoutPorts, type PortRange } from '../config/ports.ts'
+import type { Service } from './service.ts'
+import { ServiceTable } from './table.ts'
+
+/** Returns the parts of a service that no service in the table covers, as one service for each distinct set of ports. */
+export function uncovered(service: Service, table: ServiceTable): Service[] {
+  const without = (ports: readonly PortRange[], vip?: string) =>
+    withoutPorts(
+      ports,
+      table.listing(service.protocol, vip).flatMap((other) => other.ports),
+    )
+  const ports = without(service.ports)
+  if (ports.length === 0) return []
+  if (service.vips === undefined) return [{ ...service, port: ports[0]!.first, ports }]
+  const left = service.vips.map((vip) => ({ vip, ports: without(ports, vip) })).filter((one) => one.ports.length > 0)
+  return [...Map.groupBy(left, (one) => one.ports.map(formatPortRange).join()).values()].map((same) => ({
+    ...service,
+    port: same[0]!.ports[0]!.first,
+    ports: same[0]!.ports,
+    vips: same.map(({ vip }) => vip),
+  }))
+}
+
+/** Returns the table with the uncovered parts of removed services added, as far as they fit in the member record. */
+export function withWithdrawn(table: ServiceTable, removed: readonly Service[]): ServiceTable {
+  let extended = table
+  for (const service of removed) {
+    for (const part of uncovered(service, extended)) {
+      if (extended.all.length >= OFFERS_MAX) return extended
+      extended = new ServiceTable([...extended.all, { ...part, name: unusedName(part.name, extended) }])
+    }
+  }
+  return extended
+}
+
+function unusedName(name: string, { all }: ServiceTable): string {
+  const used = new Set(all.map((service) => service.name))
+  let unused = name
+  for (let count = 1; used.has(unused); count++) unused = `${name} (removed${count === 1 ? '' : ` ${count}`})`
+  return unused
+}

@@ -1,0 +1,124 @@
+/**
+ * Computes the routing table of a service: its policy, combined with client affinity, fixed shares, and the rule that a
+ * node never serves a service that it does not run.
+ *
+ *     affinity ────▶ a rendezvous table over the healthy nodes; the policy and the load are ignored
+ *     fixed shares ▶ these nodes get their shares first, and the policy places the rest on the other nodes
+ *     otherwise ───▶ the policy
+ */
+import { eligibilityOf, type Eligibility } from './eligibility.ts'
+import { maglevTables } from './fallback.ts'
+import { policies } from './policies.ts'
+import { readView, totalCapacity, type Reading } from './readings.ts'
+import { rendezvousTable } from './rendezvous.ts'
+import { NOT_FIXED, type Policy, type PolicyMember, type PolicySettings, type PolicyView } from './types.ts'
+import { weightedRing } from './weighted-ring.ts'
+
+/** Shares are set in thousandths, so a ring of this size represents them exactly. */
+const FIXED_SLOTS_MAX = 1_000
+/** A remaining share below this value is a rounding error. */
+const SHARE_MIN = 1e-9
+
+export const servicePolicy: Policy = (given, settings, seed) => {
+  const view = given.isRemote === true ? withLastResort(given, settings) : given
+  if (view.hasAffinity === true) return byClientAddress(view, settings, seed)
+  return view.members.some(isFixed) ? withFixedShares(view, settings, seed) : byPolicy(view, settings, seed)
+}
+
+/** Policy `local` needs a local server. Without one, the flows are spread by capacity. */
+function byPolicy(view: PolicyView, settings: PolicySettings, seed: number, mayServe = view.isRemote !== true) {
+  return policies[settings.name === 'local' && !mayServe ? 'ring' : settings.name](view, settings, seed)
+}
+
+function isFixed({ fixedShare }: PolicyMember): boolean {
+  return fixedShare !== undefined
+}
+
+function inService(member: PolicyMember): PolicyMember {
+  return { ...member, status: 'alive', draining: false, reachable: true, eligibleForMs: Infinity }
+}
+
+/**
+ * A node without an eligible backend node normally serves new flows itself. If it does not run the service, it uses the
+ * nodes that are draining or have no daemon instead, because their servers may still work.
+ */
+function withLastResort(view: PolicyView, settings: PolicySettings): PolicyView {
+  if (eligibilityOf(readView(view, settings)).eligible.length > 0) return view
+  return {
+    ...view,
+    members: view.members.map((member) => (member.forwarding ? inService({ ...member, share: 1 }) : member)),
+  }
+}
+
+const byClientAddress: Policy = (view, settings, seed) => {
+  // Without loads, panic mode starts only when no node is healthy. An ejected node's clients move to their second
+  // choice, which is the same on every entry node.
+  const members = view.members.map((member): PolicyMember => {
+    const steady = { ...(member.forwarding === 'starting' ? inService(member) : member), load: 0, share: 1 }
+    return member.share === 0 ? { ...steady, health: 'refused' } : steady
+  })
+  const service = weighted(eligibilityOf(readView({ members }, settings)))
+  return {
+    localLimit: 0,
+    ring: ringOf(service.lasting, settings, seed),
+    stateless: false,
+    affinity: true,
+    ...maglevTables(service, settings, rendezvousTable),
+  }
+}
+
+const withFixedShares: Policy = (view, settings, seed) => {
+  const service = weighted(eligibilityOf(readView(view, settings)))
+  const tables = maglevTables(service, settings)
+  if (settings.name === 'hash') {
+    return {
+      localLimit: 0,
+      ring: service.lasting.length > 0 ? tables.fallback : [],
+      stateless: true,
+      fallback: tables.fallback,
+    }
+  }
+  const fixed = service.eligible.filter(({ member }) => isFixed(member))
+  if (fixed.length === service.eligible.length) {
+    const isLocal = settings.name === 'local' && view.isRemote !== true && fixed.length === 0
+    return { localLimit: isLocal ? Infinity : 0, ring: ringOf(fixed, settings, seed), stateless: false, ...tables }
+  }
+  const others = {
+    ...view,
+    members: view.members.map((member) => (isFixed(member) ? { ...member, draining: true } : member)),
+  }
+  const { localLimit, ring } = byPolicy(others, settings, seed, view.isRemote !== true && !isFixed(service.self.member))
+  const shares = [...fixed.map(weightOf), { index: NOT_FIXED, weight: 1 - totalCapacity(fixed) }]
+  // The order must not depend on the seed, or the shares would be exact only between two changes of the table.
+  return { localLimit, ring, stateless: false, ...tables, fixed: weightedRing(shares, FIXED_SLOTS_MAX, 0) }
+}
+
+function weightOf({ member, capacity }: Reading) {
+  return { index: member.index, weight: capacity }
+}
+
+function ringOf(nodes: readonly Reading[], { ringSlotsMax }: PolicySettings, seed: number): number[] {
+  return weightedRing(nodes.map(weightOf), ringSlotsMax, seed)
+}
+
+/** Applies fixed shares to the lists of nodes. */
+function weighted(service: Eligibility): Eligibility {
+  const lasting = byShare(service.lasting)
+  const settled = service.settled === service.lasting ? lasting : byShare(service.settled)
+  return { ...service, eligible: byShare(service.eligible), lasting, settled }
+}
+
+/**
+ * Replaces each node's capacity with its share of the flows, and removes nodes without a share. Nodes without a fixed
+ * share divide the remainder by capacity. If all nodes have a share of 0, they all stay, so that the service stays up.
+ */
+function byShare(nodes: readonly Reading[]): readonly Reading[] {
+  const others = nodes.filter(({ member }) => !isFixed(member))
+  if (others.length === nodes.length) return nodes
+  const remainder = 1 - nodes.reduce((sum, { member }) => sum + (member.fixedShare ?? 0), 0)
+  const perCapacity = remainder / totalCapacity(others)
+  const shared = nodes
+    .map((node) => ({ ...node, capacity: node.member.fixedShare ?? node.capacity * perCapacity }))
+    .filter(({ capacity }) => capacity > SHARE_MIN)
+  return shared.length > 0 ? shared : nodes
+}

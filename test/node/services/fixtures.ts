@@ -1,0 +1,35 @@
+/** Builds services and the member records that advertise them. */
+import type { Member } from '../../../gossip/types.ts'
+import { parseConfig } from '../../../node/config/config.ts'
+import type { Config } from '../../../node/config/keys.ts'
+import { advertise, type Serving } from '../../../node/services/advertised.ts'
+import type { Service } from '../../../node/services/service.ts'
+import { servicesOf } from '../../../node/services/table.ts'
+import { memberOf } from '../members.ts'
+
+export const [A, B, C] = ['10.1.0.101', '10.1.0.102', '10.1.0.103']
+
+/** @param services the items of `services`, in YAML flow style */
+export function configWith(services: string, more = ''): Config {
+  const ranges = '["10.1.0.96/28", "2001:db8::/64"]'
+  return parseConfig(
+    `name: h1\nnodeAddress: 10.1.0.1\npublishedRanges: ${ranges}\nservices: [${services}]\n${more}`,
+    'f',
+  )
+}
+
+export function servicesFrom(services: string): readonly Service[] {
+  return servicesOf(configWith(services))
+}
+
+export interface NodeState extends Partial<Serving> {
+  labels?: Record<string, string>
+  shares?: Record<string, number>
+}
+
+/** A member that advertises these services. Member h1 is this node. */
+export function memberWith(name: string, services: readonly Service[], state: NodeState = {}): Member {
+  const { labels, shares = {} } = state
+  const fields = advertise(services, { name, labels }, state, new Map(Object.entries(shares)))
+  return memberOf(name, { ...fields, ...(labels && { labels }), accepts: [A, B, C] }, { self: name === 'h1' })
+}
