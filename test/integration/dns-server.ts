@@ -52,27 +52,36 @@ export interface Answer {
  */
 const ASK = `
 const { createSocket } = require('node:dgram')
-const { address, name, ports, waitMs } = JSON.parse(process.argv[1])
+const { address, name, ports, times, waitMs } = JSON.parse(process.argv[1])
 const labels = name.split('.').map((l) => Buffer.from([l.length, ...Buffer.from(l)]))
 const question = Buffer.concat([Buffer.from('123401000001000000000001', 'hex'), ...labels,
   Buffer.from('0000100001' + '000029100000000000' + '0000', 'hex')])
 const ask = (port) => new Promise((resolve, reject) => {
   const socket = createSocket('udp4')
   const timer = setTimeout(() => reject(new Error('no answer to port ' + port)), waitMs)
-  socket.on('message', (bytes, { address, port }) => {
+  const answers = []
+  socket.on('message', (bytes, from) => {
+    answers.push({ from: from.address + ':' + from.port, bytes: bytes.length, text: bytes.toString('latin1') })
+    if (answers.length < times) return socket.send(question, 53, address)
     clearTimeout(timer)
     socket.close()
-    resolve({ from: address + ':' + port, bytes: bytes.length, text: bytes.toString('latin1') })
+    resolve(answers)
   })
   socket.on('error', reject)
   socket.bind(port, () => socket.send(question, 53, address))
 })
-Promise.all(ports.map(ask)).then((all) => console.log(JSON.stringify(all)),
+Promise.all(ports.map(ask)).then((all) => console.log(JSON.stringify(all.flat())),
   (error) => { console.error(error.message); process.exit(1) })`
 
-/** Asks once from each of these ports; every question must be answered. */
-export async function ask(lab: Lab, address: string, name: string, ports: readonly number[]): Promise<Answer[]> {
-  const request = JSON.stringify({ address, name, ports, waitMs: 20_000 })
+/** Sends `times` consecutive queries from each of these ports. Every query must be answered. */
+export async function ask(
+  lab: Lab,
+  address: string,
+  name: string,
+  ports: readonly number[],
+  times = 1,
+): Promise<Answer[]> {
+  const request = JSON.stringify({ address, name, ports, times, waitMs: 20_000 })
   const { code, stdout, stderr } = await lab.exec('client', [process.execPath, '-e', ASK, request])
   if (code !== 0) throw new Error(`asking ${address} for ${name}: ${stderr.trim()}`)
   return JSON.parse(stdout) as Answer[]

@@ -43,8 +43,9 @@ describe('a DNS server', () => {
 
   it('keeps a client port on one backend, and expires the session after 30 s idle', async () => {
     const ports = Array.from({ length: 12 }, (_, i) => 21_000 + i)
-    const first = (await ask(lab, address, WHO, ports)).map(hostOf)
-    expect((await ask(lab, address, WHO, ports)).map(hostOf)).toEqual(first)
+    // One process sends both queries. If they were two seconds apart, the session would get the long idle timeout.
+    const hosts = (await ask(lab, address, WHO, ports, 2)).map(hostOf)
+    expect(hosts.filter((_, i) => i % 2 === 1)).toEqual(hosts.filter((_, i) => i % 2 === 0))
     // Entries of the lab's own TCP connections stay for longer. The kernel keeps questions of one packet to itself.
     const others = process.env['DPR_LAB_DATAPATH'] === 'tun' ? 30 : 0
     const entries = (): Promise<number> => metric(lab, 'h1', 'dpr_flow_entries')
