@@ -344,14 +344,12 @@ export class Withdrawals {
   /** Returns the effective configuration: `config` plus the VIPs and services that are still being withdrawn. */
   over(config: Config): Config {
     if (this.isEmpty) return config
+    const removed = this.#services.map(({ item }) => item)
     return {
       ...config,
       published: [...config.published, ...this.#addresses.map(({ item }) => item)],
       anycast: [...config.anycast, ...this.#anycast.map(({ item }) => item)],
-      serviceTable: withWithdrawn(
-        serviceTableOf(config),
-        this.#services.map(({ item }) => item),
-      ),
+      ...(removed.length > 0 && { serviceTable: withWithdrawn(serviceTableOf(config), removed) }),
     }
   }
 }

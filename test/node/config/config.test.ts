@@ -129,6 +129,7 @@ test("the worker limit matches the datapath's limit", () => expect(WORKERS_MAX).
 
 test('only the expected keys are reloadable', () => {
   expect(KEYS.flatMap(({ path, reload }) => (reload === undefined ? [] : path.join('.')))).toEqual([
+    'labels',
     'reachedAt',
     'privateAddress',
     'clusterKeyFile',

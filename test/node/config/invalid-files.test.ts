@@ -65,7 +65,7 @@ services: [{ protocol: ${protocol}, port: ${port} }]`
 describe('a list that exceeds the member record limit is rejected', () => {
   const rows: [key: string, list: (length: number) => unknown[], max: number][] = [
     ['published', (length) => Array.from({ length }, (_, n) => `10.1.${4 + (n >> 8)}.${n & 255}`), 256],
-    ['services', (length) => Array.from({ length }, (_, n) => ({ protocol: 'tcp', port: n + 1 })), 64],
+    ['services', (length) => Array.from({ length }, (_, n) => ({ protocol: 'tcp', port: n + 1 })), 1_024],
     ['attachments', (length) => Array.from({ length }, (_, n) => ({ interface: `e${n}` })), 16],
   ]
   test.each(rows)('%s', (key, list, max) => {
@@ -95,7 +95,7 @@ describe('an entirely invalid file', () => {
 
   const SYNTAX = 'fix the syntax: indent with spaces, and put a colon and a space after each key'
   const BROKEN: [name: string, text: string, line: string][] = [
-    ['a list', '- name', 'c.yaml:1:1: this is not a YAML mapping; use a mapping with the keys name, nodeAddress,'],
+    ['a list', '- name', 'c.yaml:1:1: this is not a YAML mapping; use a mapping with the keys name, labels,'],
     ['a key twice', 'name: a\nname: b\n', 'c.yaml:2:1: name is a duplicate key; remove one of the two'],
     ['an unterminated quote', 'name: "h1\n', `c.yaml:2:1: this is not valid YAML (Missing closing "quote); ${SYNTAX}`],
     [

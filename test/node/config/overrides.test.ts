@@ -73,15 +73,19 @@ describe('variables override the file, and flags override variables', () => {
       ['tcp/https', 'write tcp/443'],
       ['http:8080', 'write tcp/8080'],
       ['53/udp', 'write udp/53'],
-      ['tcp/80-90', 'list each port separately: tcp/80, tcp/81 and so on'],
-      ['tcp/80-81', 'list each port separately: tcp/80, tcp/81'],
+      ['tcp/80-90', 'write { protocol: tcp, ports: [80-90] } in the configuration file'],
     ].map(([services, remedy]): (typeof ORIGINS)[number] => [
       `${services} for a service`,
       {},
       { services: `tcp/22,${services}` },
       `from --services: "${services}" is not a valid service; ${remedy}`,
     ]),
-    ['a service without port', {}, { services: 'tcp' }, `from --services: services[0].port is missing; ${PORT}`],
+    [
+      'a service without port',
+      {},
+      { services: 'tcp' },
+      `from --services: services[0].port is missing; set port, or ports for several ports or a range`,
+    ],
   ]
   test.each(ORIGINS)('a message names the origin: %s', (_name, env, flags, line) => {
     expect(refusals(MINIMAL, env, flags)).toEqual([line])

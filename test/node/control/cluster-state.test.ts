@@ -1,5 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
+import { ipNumber } from '../../../datapath/packet/ip-text.ts'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { hostPlan } from '../../../node/control/host-plan.ts'
 import { MemberHistory } from '../../../node/control/member-history.ts'
@@ -97,32 +98,25 @@ describe('the cluster state', () => {
       unserved: [{ ...web, health: 'healthy', addresses }],
     })
     const older = { accepts: [P, P2] }
-    const rows: [name: string, announced: string[], records: Partial<MemberRecord>[], ring: number[]][] = [
-      ['of this host', [P2], [all, lacks(P2), all], [0, 2]],
-      ['but gets the clients of other VIPs', [P], [all, lacks(P2), all], [0, 1, 2]],
-      ['this node does not keep such clients either', [P2], [lacks(P2), all, all], [1, 2]],
-      [
-        'unless no node listens on that VIP, as when web and mail have separate VIPs',
-        [P, P2],
-        [lacks(P2), lacks(P2), lacks(P2)],
-        [0, 1, 2],
-      ],
-      [
-        'each server listens only on its own VIP: every node serves its own clients',
-        [P],
-        [lacks(P2), lacks(P), lacks(P)],
-        [0],
-      ],
-      ['older versions do not advertise per-address listeners', [P, P2], [lacks(P2), lacks(P2), older], [0, 1, 2]],
+    const rows: [name: string, records: Partial<MemberRecord>[], atP: number[], atP2: number[]][] = [
+      ['a peer', [all, lacks(P2), all], [0, 1, 2], [0, 2]],
+      ['this node', [lacks(P2), all, all], [0, 1, 2], [1, 2]],
+      ['all nodes, as when web and mail have separate VIPs', [lacks(P2), lacks(P2), lacks(P2)], [0, 1, 2], []],
+      ['each VIP has its own servers, and one node owns both VIPs', [lacks(P2), lacks(P), lacks(P)], [0], [1, 2]],
+      ['older versions do not advertise per-address listeners', [lacks(P2), lacks(P2), older], [0, 1, 2], [2]],
     ]
-    it.each(rows)('%s', (_name, announced, records, ring) => {
+    it.each(rows)('%s', (_name, records, atP, atP2) => {
       const cluster = new Cluster()
-      const homes = { homes: [P, P2], announces: announced.map((address) => ({ address, epoch: 1 })) }
+      const homes = { homes: [P, P2], announces: [P, P2].map((address) => ({ address, epoch: 1 })) }
       for (const [i, record] of records.entries()) {
         cluster.replace(i, { record: { ...cluster.members[i]!.record, ...(i === 0 && homes), ...record } })
       }
-      const { tables } = cluster.snapshot({ announced: new Set(announced) })
-      expect([...new Set(tables[0]!.ring)].toSorted((a, b) => a - b)).toEqual(ring)
+      const { tables, services } = cluster.snapshot({ announced: new Set([P, P2]) })
+      const backendsAt = (vip: string): number[] => {
+        const { table } = services.find(({ address }) => address === ipNumber(vip)) ?? services[0]!
+        return [...new Set(tables[table]!.ring)].toSorted((a, b) => a - b)
+      }
+      expect([backendsAt(P), backendsAt(P2)]).toEqual([atP, atP2])
     })
   })
 

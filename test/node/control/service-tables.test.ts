@@ -1,91 +1,49 @@
-import { describe, expect, test } from 'vitest'
+/** The cache of routing tables by service group. */
+import { expect, it } from 'vitest'
+import { ServiceTables } from '../../../node/control/service-tables.ts'
+import type { ServiceGroup, ServiceGroups } from '../../../node/services/groups.ts'
 import type { PolicyMember, RoutingTable } from '../../../policy/types.ts'
-import { TableCache } from '../../../node/control/service-tables.ts'
-import { settingsWith } from '../../policy/views.ts'
+import { settingsWith, viewOf } from '../../policy/views.ts'
 
-const SETTINGS = settingsWith({
-  tolerance: 0,
-  z: 0,
-  minLoad: 0,
-  slowStartMs: 10_000,
-  ringSlotsMax: 16,
-  maglevSlots: 31,
+function groupsOf(keys: readonly string[]): ServiceGroups {
+  return { groups: keys.map((key) => ({ key }) as ServiceGroup), groupOf: [], byVip: [], staleMs: Infinity }
+}
+
+/** Each computed table has the next number as its local limit. */
+function counting() {
+  const cache = new ServiceTables()
+  const counter = { computed: 0 }
+  const compute = (): RoutingTable => ({ localLimit: ++counter.computed, ring: [], stateless: false, fallback: [0] })
+  const get = (services: ServiceGroups, peer: Partial<PolicyMember> = {}) =>
+    cache.get(
+      1,
+      services,
+      services.groups.map(() => viewOf({}, peer)),
+      settingsWith(),
+      compute,
+    )
+  return { get, counter }
+}
+
+it('returns the same array while nothing changes, and keeps the table of a group that moves', () => {
+  const { get } = counting()
+  const [one, two] = [groupsOf(['a']), groupsOf(['b', 'a'])]
+  const first = get(one)
+  expect(get(one)).toBe(first)
+  const both = get(two)
+  expect(both.map(({ localLimit }) => localLimit)).toEqual([2, 1])
+  expect(both[1]).toBe(first[0])
 })
-const MEMBERS = {}
 
-function member(changes: Partial<PolicyMember> = {}): PolicyMember {
-  return {
-    index: 0,
-    id: 'a',
-    hash: [1, 2],
-    self: false,
-    status: 'alive',
-    health: 'healthy',
-    draining: false,
-    reachable: true,
-    capacity: 1,
-    capacityFlows: 100,
-    load: 0.5,
-    reportAgeMs: 100,
-    myFlows: 3,
-    myFlowsAtReport: 2,
-    eligibleForMs: Infinity,
-    ...changes,
+it('follows loads in turns, but a broken path in all groups at once', () => {
+  const { get, counter } = counting()
+  const groups = groupsOf(Array.from({ length: 64 }, (_, n) => String(n)))
+  const computedBy = (peer: Partial<PolicyMember>): number => {
+    const before = counter.computed
+    get(groups, peer)
+    return counter.computed - before
   }
-}
-
-/** Asks twice. @returns whether the policy was asked the second time, and whether the very same table came back */
-function again(first: Partial<PolicyMember>, second: Partial<PolicyMember>, answers: RoutingTable[], other = MEMBERS) {
-  const cache = new TableCache()
-  let computed = 0
-  const compute = () => structuredClone(answers[computed++]!)
-  const one = cache.get(MEMBERS, { members: [member(first)] }, SETTINGS, compute)
-  const two = cache.get(other, { members: [member(second)] }, SETTINGS, compute)
-  return { computedAgain: computed === 2, same: one === two, table: two }
-}
-
-const TABLE: RoutingTable = { localLimit: 5, ring: [1, 2], stateless: false, fallback: [1] }
-const OTHER: RoutingTable = { ...TABLE, ring: [2, 1] }
-
-describe('the cached table is used', () => {
-  const rows: [name: string, first: Partial<PolicyMember>, second: Partial<PolicyMember>][] = [
-    ['when nothing has changed', {}, {}],
-    ['for a report that has aged but is still fresh', { reportAgeMs: 0 }, { reportAgeMs: 2_000 }],
-    ['for a stale report that has aged further', { reportAgeMs: 5_000 }, { reportAgeMs: 60_000 }],
-    ['for a node that has finished slow start', { eligibleForMs: 10_000 }, { eligibleForMs: 10_100 }],
-    ['for a load that stays NaN', { load: NaN }, { load: NaN }],
-  ]
-  test.each(rows)('%s', (_name, first, second) => {
-    expect(again(first, second, [TABLE, OTHER])).toMatchObject({ computedAgain: false, same: true })
-  })
-})
-
-describe('the table is recomputed', () => {
-  const rows: [name: string, second: Partial<PolicyMember>][] = [
-    ['for another load', { load: 0.6 }],
-    ['for a report that is fading out', { reportAgeMs: 2_001 }],
-    ['for a node in slow start', { eligibleForMs: 9_999 }],
-    ['for an additional flow', { myFlows: 4 }],
-    ['for a changed flow count at report time', { myFlowsAtReport: 3 }],
-  ]
-  test.each(rows)('%s', (_name, second) => {
-    expect(again({}, second, [TABLE, OTHER])).toMatchObject({ computedAgain: true, same: false, table: OTHER })
-    expect(again({}, second, [TABLE, TABLE])).toMatchObject({ computedAgain: true, same: true })
-  })
-
-  test('for a changed membership, even with equal inputs', () => {
-    expect(again({}, {}, [TABLE, OTHER], {})).toMatchObject({ computedAgain: true, table: OTHER })
-  })
-
-  test('and a result that differs in one field is a new table', () => {
-    const changes: Partial<RoutingTable>[] = [
-      { localLimit: 6 },
-      { ring: [1, 2, 2] },
-      { stateless: true },
-      { fallback: [2] },
-    ]
-    for (const change of changes) {
-      expect(again({}, { load: 1 }, [TABLE, { ...TABLE, ...change }]).same, JSON.stringify(change)).toBe(false)
-    }
-  })
+  expect(computedBy({})).toBe(64)
+  expect([1, 2, 3, 4, 5].map(() => computedBy({ load: 0.9 }))).toEqual([16, 16, 16, 16, 0])
+  expect(computedBy({ load: 0.9, reachable: false })).toBe(64)
 })

@@ -1,6 +1,7 @@
 import { chmodSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { beforeEach, describe, expect, test, it } from 'vitest'
+import { servicesOf } from '../../../node/services/table.ts'
 import { readClusterKeys } from '../../../node/members/cluster-keys.ts'
 import { parseConfig } from '../../../node/config/config.ts'
 import { NodeError } from '../../../node/errors.ts'
@@ -294,7 +295,8 @@ describe('a VIP or service removed from the configuration', () => {
     const next = serving([P1], [80])
     withdrawals.note(serving([P1, P2], [80, 443]), next, 0)
     expect(withdrawals.names()).toEqual([P2, 'tcp/443'])
-    expect(withdrawals.over(next)).toEqual({ ...serving([P1, P2], [80, 443]) })
+    expect(withdrawals.over(next).published).toEqual([P1, P2])
+    expect(servicesOf(withdrawals.over(next))).toEqual(servicesOf(serving([P1], [80, 443])))
     expect(withdrawals.finish(flows({ [P2]: 3, 443: 1 }), nowhere, 1_000)).toBe(false)
     expect(withdrawals.finish(flows({ [P2]: 3 }), nowhere, 2_000)).toBe(true)
     expect(withdrawals.names()).toEqual([P2])

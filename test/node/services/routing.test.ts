@@ -1,0 +1,176 @@
+/** From the configured services and the member records to the datapath's frontends and backend nodes. */
+import { describe, expect, it } from 'vitest'
+import { ipNumber } from '../../../datapath/packet/ip-text.ts'
+import type { Member } from '../../../gossip/types.ts'
+import { MemberHistory } from '../../../node/control/member-history.ts'
+import { serviceOn } from '../../../node/services/advertised.ts'
+import { frontendsOf } from '../../../node/services/frontends.ts'
+import { groupServices, type ServiceGroups } from '../../../node/services/groups.ts'
+import type { Service } from '../../../node/services/service.ts'
+import { ServiceTable } from '../../../node/services/table.ts'
+import { serviceWarnings } from '../../../node/services/warnings.ts'
+import { withWithdrawn } from '../../../node/services/withdrawn.ts'
+import { memberOf } from '../members.ts'
+import { A, B, C, memberWith, servicesFrom, type NodeState } from './fixtures.ts'
+
+const tcp = (...entries: string[]): readonly Service[] =>
+  servicesFrom(entries.map((keys) => `{ protocol: tcp, ${keys} }`).join())
+const cluster = (services: readonly Service[], ...states: NodeState[]): Member[] =>
+  states.map((state, i) => memberWith(`h${i + 1}`, services, state))
+const newHistory = () => new MemberHistory(-1_000_000, 10_000)
+const refuses = (name: string): NodeState => ({ health: new Map([[name, 'refused']]) })
+
+function groupsOf(services: readonly Service[], members: Member[], history = newHistory(), nowMs = 0): ServiceGroups {
+  const nodes = members.map(({ record, status }) => ({
+    id: record.id,
+    status,
+    services: services.map((service) => serviceOn(record, service)),
+    hasIpv4: true,
+    hasIpv6: record.name !== 'h3',
+  }))
+  const families = { isIpv4: true, isIpv6: false }
+  return groupServices({ services, self: members[0]!.record, nodes, addresses: [A, B, C], families, history, nowMs })
+}
+
+/** Returns the names of the nodes that may serve a connection, looked up as the datapath does. */
+function backends(services: readonly Service[], members: Member[], vip: string, port: number): string {
+  const groups = groupsOf(services, members)
+  const entries = frontendsOf(new ServiceTable(services), groups).services.filter(
+    (entry) => entry.port <= port && port <= (entry.lastPort ?? entry.port),
+  )
+  const own = entries.filter(({ address }) => address === ipNumber(vip))
+  expect(own.length).toBeLessThan(2)
+  const entry = own[0] ?? entries.find(({ address }) => address === undefined)
+  if (entry === undefined) return 'no service'
+  const { health } = groups.groups[entry.table]!
+  return members.flatMap(({ record }, i) => (health[i] === 'refused' ? [] : record.name)).join(' ')
+}
+
+describe('backend nodes', () => {
+  it('are selected by name or label, per VIP and port', () => {
+    const services = tcp(
+      'port: 443',
+      `port: 443, vips: [${A}], nodes: [h2]`,
+      `ports: [443, 5000-5100], vips: [${B}], nodes: [role=mail, h1]`,
+    )
+    const members = cluster(services, {}, { labels: { role: 'web' } }, { labels: { role: 'mail' } })
+    const at = (vip: string, port: number) => backends(services, members, vip, port)
+    expect([at(A, 443), at(B, 443), at(C, 443)]).toEqual(['h2', 'h1 h3', 'h1 h2 h3'])
+    expect([at(B, 5_100), at(B, 5_101), at(A, 5_000)]).toEqual(['h1 h3', 'no service', 'no service'])
+  })
+
+  it('exclude a node only at the VIP where its server refuses, and never override the service of that VIP', () => {
+    const services = tcp('name: web, ports: [80, 443]', `port: 443, vips: [${A}], nodes: [h2]`)
+    const unserved = [{ name: 'web', protocol: 'tcp' as const, port: 80, health: 'healthy' as const, addresses: [A] }]
+    const members = cluster(services, {}, { ...refuses('web'), unserved })
+    const at = (vip: string, port: number) => backends(services, members, vip, port)
+    expect([at(A, 80), at(B, 80), at(A, 443), at(B, 443)]).toEqual(['h1', 'h1 h2', 'h2', 'h1 h2'])
+  })
+
+  it.each([
+    ['name: web, port: 80, affinity: client', 'h1 h2'],
+    [`port: 80, vips: [${A}]`, 'h1'],
+    ['port: 80, nodes: [h1, h2]', 'h1'],
+    ['ports: [80, 81]', 'h1'],
+    ['ports: [80-81]', 'h1'],
+  ])('include an older version only for a plain port: %s', (keys, expected) => {
+    const services = tcp(keys)
+    expect(backends(services, [memberWith('h1', services), memberOf('h2')], A, 80)).toBe(expected)
+  })
+
+  it('include selected nodes that still have the port without its new name', () => {
+    const [before, after] = [tcp('port: 25'), tcp('name: mail, port: 25, nodes: [h2]')]
+    const members = [memberWith('h1', after), memberWith('h2', before), memberWith('h3', before)]
+    expect(backends(after, members, A, 25)).toBe('h2')
+    expect(backends(before, members, A, 25)).toBe('h2 h3')
+  })
+})
+
+it('older versions see only the ports that a node serves on all VIPs', () => {
+  const services = tcp('ports: [80, 100-200]', 'port: 25, nodes: [h2]', `port: 443, vips: [${A}]`)
+  expect(memberWith('h1', services).record.services).toEqual([
+    { protocol: 'tcp', port: 80, health: 'healthy' },
+    { protocol: 'tcp', port: 25, health: 'refused' },
+  ])
+})
+
+describe('services share a routing table', () => {
+  const three = tcp('port: 80', 'port: 443', 'port: 8443')
+
+  it.each<[string, readonly Service[], NodeState[], number[]]>([
+    ['while they are equally healthy', three, [{}, {}], [0, 0, 0]],
+    ['unless one is down on a node', three, [{}, refuses('tcp/8443')], [0, 0, 1]],
+    ['unless one has a fixed share', three, [{}, { shares: { 'tcp/443': 0.05 } }], [0, 1, 0]],
+    [
+      'unless their placement differs',
+      tcp('port: 1', 'port: 2, policy: ring', 'port: 3, affinity: client'),
+      [{}],
+      [0, 1, 2],
+    ],
+    [
+      'if they select the same nodes',
+      tcp('port: 1, nodes: [h2]', 'port: 2, nodes: [a=b]', 'port: 3'),
+      [{}, { labels: { a: 'b' } }],
+      [1, 1, 0],
+    ],
+  ])('%s', (_name, services, states, groupOf) => {
+    expect(groupsOf(services, cluster(services, ...states)).groupOf).toEqual(groupOf)
+  })
+
+  it('but a recovered service has its own until slow start ends', () => {
+    const history = newHistory()
+    groupsOf(three, cluster(three, {}, refuses('tcp/8443')), history, 1_000)
+    const recovered = groupsOf(three, cluster(three, {}, {}), history, 5_000)
+    expect(recovered).toMatchObject({ groupOf: [0, 0, 1], staleMs: 15_000 })
+    expect(recovered.groups[1]!.sinceMs).toEqual([-Infinity, 5_000])
+    expect(groupsOf(three, cluster(three, {}, {}), history, 15_000)).toMatchObject({
+      groupOf: [0, 0, 0],
+      staleMs: Infinity,
+    })
+  })
+})
+
+it.each<[string, string[], string[], string[]]>([
+  ['a renamed service keeps nothing', ['port: 80'], ['name: web, port: 80'], []],
+  [
+    'a removed port stays',
+    ['name: web, ports: [80, 100-200]'],
+    ['name: web, ports: [80, 150-200]'],
+    ['web (removed) 100-149'],
+  ],
+  [
+    'a removed VIP stays',
+    [`name: a, port: 80, vips: [${A}, ${B}]`],
+    [`name: a, port: 80, vips: [${A}]`],
+    [`a (removed) 80-80 ${B}`],
+  ],
+  ['the other VIPs stay', ['port: 80'], [`port: 80, vips: [${A}]`], ['tcp/80 80-80']],
+  ['a VIP that all VIPs now include needs nothing', [`port: 80, vips: [${A}]`], ['port: 80'], []],
+])('after a reload, %s', (_name, before, after, kept) => {
+  const added = withWithdrawn(new ServiceTable(tcp(...after)), tcp(...before)).all.slice(after.length)
+  expect(
+    added.map(({ name, ports, vips = [] }) =>
+      [name, ...ports.map(({ first, last }) => `${first}-${last}`), ...vips].join(' '),
+    ),
+  ).toEqual(kept)
+})
+
+describe('warnings', () => {
+  const web = 'name: web, port: 80'
+
+  it.each<[own: string[], peer: string[] | 'older', warning: string | undefined]>([
+    [[`${web}, nodes: [h1, h2]`], [`${web}, nodes: [h2, h1], check: { type: tcp }`], undefined],
+    [[web], 'older', undefined],
+    [[`${web}, nodes: [role=web]`], [`${web}, nodes: [role=web]`], 'no node runs web (nodes: role=web)'],
+    [[`${web}, nodes: [h1, h9]`], [`${web}, nodes: [h1, h9]`], 'no node matches h9'],
+    [[`${web}, affinity: client`], [web], 'h2: different settings for web'],
+    [[web, `port: 443, vips: [${A}]`], [web], `h2: no service tcp/443@${A}`],
+    [[web], [web, `port: 443, vips: [${A}]`], 'h2: a service that this node lacks'],
+    [[`${web}, deny: [10.0.0.0/8]`], 'older', 'h2: an older version of DPR, which ignores the settings of web'],
+  ])('%j beside %j: %s', (own, peer, warning) => {
+    const members = [memberWith('h1', tcp(...own)), peer === 'older' ? memberOf('h2') : memberWith('h2', tcp(...peer))]
+    expect(serviceWarnings(tcp(...own), members)).toEqual(
+      warning === undefined ? [] : [expect.stringContaining(warning)],
+    )
+  })
+})

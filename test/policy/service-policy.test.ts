@@ -1,0 +1,127 @@
+/** Client affinity, fixed shares and services that this node does not run, on top of each policy. */
+import { describe, expect, it } from 'vitest'
+import { servicePolicy } from '../../policy/service-policy.ts'
+import { NOT_FIXED, POLICY_NAMES } from '../../policy/types.ts'
+import type { PolicyMember, PolicyName, PolicyView, RoutingTable } from '../../policy/types.ts'
+import { settingsWith, slotsOf, viewOf } from './views.ts'
+
+type Members = Partial<PolicyMember>[]
+
+function tableOf(members: Members, name: PolicyName = 'above-average', options: Partial<PolicyView> = {}) {
+  return servicePolicy({ ...viewOf(...members), ...options }, settingsWith({ name, maglevSlots: 16_381 }), 7)
+}
+
+const shareOf = (slots: readonly number[], index: number): number => (slotsOf(slots).get(index) ?? 0) / slots.length
+const nodesOf = (slots: readonly number[]): number[] => [...slotsOf(slots).keys()].toSorted((a, b) => a - b)
+
+describe('client affinity', () => {
+  const five = (changes: Record<number, Partial<PolicyMember>> = {}): Members =>
+    [0, 1, 2, 3, 4].map((i) => changes[i] ?? {})
+  const slots = (members: Members, name?: PolicyName) => tableOf(members, name, { hasAffinity: true }).fallback
+  const before = slots(five())
+
+  it('spreads clients by capacity', () => {
+    const table = slots(five({ 4: { capacity: 4 } }))
+    for (const index of [0, 1, 2, 3]) expect(shareOf(table, index)).toBeCloseTo(1 / 8, 1.7)
+    expect(shareOf(table, 4)).toBeCloseTo(1 / 2, 1.5)
+  })
+
+  it.each<[string, Partial<PolicyMember>]>([
+    ['dies', { status: 'dead' }],
+    ['drains', { draining: true }],
+    ['fails its health check', { health: 'failing' }],
+    ['is ejected', { share: 0 }],
+    ['gets a share of 0', { fixedShare: 0 }],
+  ])('moves only the clients of a node that %s', (_name, change) => {
+    const after = slots(five({ 3: change }))
+    expect(nodesOf(after)).toEqual([0, 1, 2, 4])
+    expect(after.filter((node, slot) => node !== before[slot] && before[slot] !== 3)).toEqual([])
+  })
+
+  it.each<[string, Partial<PolicyMember>]>([
+    ['is overloaded', { load: 50 }],
+    ['is suspect', { status: 'suspect' }],
+    ['is in slow start', { eligibleForMs: 0 }],
+    ['restarts its daemon', { status: 'dead', draining: true, reachable: false, forwarding: 'starting' }],
+  ])('moves no client if a node %s', (_name, change) => {
+    expect(slots(five({ 3: change }))).toEqual(before)
+  })
+
+  it('does not return a failing node to service because of load', () => {
+    const busy = five().map((_, i) => ({ load: 5, ...(i === 3 && { health: 'failing' as const }) }))
+    expect(nodesOf(slots(busy))).toEqual([0, 1, 2, 4])
+  })
+
+  it('is the same on every entry node and under every policy', () => {
+    expect(slots(five({ 0: { self: false }, 2: { self: true } }))).toEqual(before)
+    for (const name of POLICY_NAMES) expect(slots(five(), name)).toEqual(before)
+  })
+
+  it('gives a canary its share, and takes clients only to the canary', () => {
+    const [without, canary] = [slots(five({ 4: { fixedShare: 0 } })), slots(five({ 4: { fixedShare: 0.05 } }))]
+    expect(shareOf(canary, 4)).toBeCloseTo(0.05, 2)
+    expect(canary.filter((node, slot) => node !== without[slot] && node !== 4)).toEqual([])
+  })
+})
+
+describe('fixed shares', () => {
+  /** The share of new flows that a node gets from an entry node that is above its local limit. */
+  function received({ fixed = [NOT_FIXED], ring }: RoutingTable, index: number): number {
+    return (
+      shareOf(fixed, index) +
+      shareOf(fixed, NOT_FIXED) * (ring.length === 0 ? Number(index === 0) : shareOf(ring, index))
+    )
+  }
+
+  describe.each(POLICY_NAMES)('with policy %s', (name) => {
+    it.each([0, 0.05, 0.5, 1])('an idle peer gets %d, also in the Maglev table', (fixedShare) => {
+      const table = tableOf([{ load: 0.9 }, {}, { load: 0, fixedShare }], name)
+      expect(received(table, 2)).toBeCloseTo(fixedShare, 3)
+      expect(shareOf(table.fallback, 2)).toBeCloseTo(fixedShare, 3)
+    })
+
+    it('this node keeps only its share, however idle it is', () => {
+      const table = tableOf([{ load: 0, fixedShare: 0.05 }, {}, {}], name)
+      expect(table.localLimit).toBe(0)
+      expect(received(table, 0)).toBeCloseTo(0.05, 3)
+    })
+  })
+
+  it.each<[string, Members, number[]]>([
+    ['shares above 100 % are scaled', [{ fixedShare: 0.9 }, { fixedShare: 0.3 }, {}], [0.75, 0.25, 0]],
+    ['shares of all nodes are scaled up', [{ fixedShare: 0.1 }, { fixedShare: 0.3 }], [0.25, 0.75]],
+    ['the share of a dead node goes to the others', [{}, {}, { fixedShare: 0.5, status: 'dead' }], [0.5, 0.5, 0]],
+    ['a node with 0 % serves if no other node can', [{ health: 'refused' }, { fixedShare: 0 }], [0, 1]],
+  ])('%s', (_name, members, shares) => {
+    const table = tableOf(members, 'ring')
+    shares.forEach((share, index) => expect(received(table, index)).toBeCloseTo(share, 3))
+  })
+
+  it('leaves the rest to the load-aware policy', () => {
+    const { localLimit, ring } = tableOf([{ load: 0.4 }, { load: 0.4 }, { load: 0.1 }, { load: 0, fixedShare: 0.05 }])
+    expect([localLimit, nodesOf(ring)]).toEqual([333, [0, 2]])
+  })
+})
+
+describe.each(POLICY_NAMES)('a service that this node does not run, with policy %s', (name) => {
+  const remote = (...peers: Members) =>
+    tableOf([{ health: 'refused', forwarding: 'yes' }, ...peers], name, { isRemote: true })
+
+  it('is redirected to the nodes that run it', () => {
+    const { localLimit, ring, fallback } = remote({}, { health: 'refused' }, {}, { draining: true, forwarding: 'yes' })
+    expect([localLimit, nodesOf(ring), nodesOf(fallback)]).toEqual([0, [1, 3], [1, 3]])
+  })
+
+  it('uses a draining node or a host without a daemon as the last resort', () => {
+    const { ring } = remote(
+      { draining: true, forwarding: 'yes' },
+      { status: 'dead', forwarding: 'yes' },
+      { status: 'dead' },
+    )
+    expect(nodesOf(ring)).toEqual([1, 2])
+  })
+
+  it('has an empty ring if no node is left', () => {
+    expect(remote({ status: 'dead' }).ring).toEqual([])
+  })
+})
