@@ -3,7 +3,7 @@
  * collisions, and firewalls that were adapted to earlier releases. Servers and clients run in this process.
  */
 import { createSocket, type Socket as UdpSocket } from 'node:dgram'
-import { once } from 'node:events'
+import { EventEmitter, once } from 'node:events'
 import { connect, createServer, type Socket } from 'node:net'
 import { afterAll, afterEach, beforeAll, expect, it, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
@@ -11,10 +11,11 @@ import { namespaceFile } from '../../lab/processes.ts'
 import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { olderDaemon } from '../older-version.ts'
-import { eventually, untilPasses } from '../patience.ts'
+import { eventually, FailedConnection, untilPasses } from '../patience.ts'
 import { enter } from '../stock-kernels/guest/traffic.ts'
 import { temporaryDirectory } from '../temporary.ts'
-import { agreed, dprJson, SUPERVISED } from './hosts.ts'
+import { backendOf, followHealthEvents, untilBackends } from './backends.ts'
+import { agreed, dprJson, SUPERVISED, untilStatus } from './hosts.ts'
 
 const NAME = `delivery${process.pid}`
 const HOSTS = ['h1', 'h2']
@@ -27,6 +28,8 @@ const SERVICES = [
 ]
 /** Not the default, since all namespaces share the names of wireguard-go. */
 const WIREGUARD = `dprd${process.pid}`
+const UDP = { address: H1, protocol: 'udp', port: 5300 } as const
+const REPLY_TIMEOUT_MS = 30_000
 const directory = temporaryDirectory('delivery')
 
 let lab: Lab
@@ -60,7 +63,7 @@ beforeAll(async () => {
   enter(namespaceFile(lab.namespace('client')))
   await lab.startDaemon('h1')
   await lab.startDaemon('h2', [...SUPERVISED, ...olderDaemon(directory, BEFORE)])
-  await agreed(lab, HOSTS)
+  await converged()
 })
 afterEach(() => {
   for (const socket of clients.splice(0)) socket.destroy()
@@ -70,9 +73,25 @@ afterAll(async () => {
   await labDown(NAME)
 })
 
-async function ask(socket: Socket, timeoutMs = 30_000): Promise<string> {
+/** Waits until each node has had a probe reply through the tunnel, and has both nodes in its ring. */
+async function converged(): Promise<void> {
+  await agreed(lab, HOSTS)
+  for (const { name, address } of lab.hosts) {
+    await untilStatus(lab, name, ({ paths }) => paths[0]?.ipip?.state === 'up')
+    await untilBackends(lab, { address }, HOSTS)
+  }
+}
+
+/** Waits for the next event of a socket. @throws FailedConnection after an error or a timeout */
+function reply(socket: EventEmitter, event: 'data' | 'message'): Promise<unknown[]> {
+  return once(socket, event, { signal: AbortSignal.timeout(REPLY_TIMEOUT_MS) }).catch((cause: unknown) => {
+    throw new FailedConnection('no reply', { cause })
+  })
+}
+
+async function ask(socket: Socket): Promise<string> {
   socket.write('?')
-  return String((await once(socket, 'data', { signal: AbortSignal.timeout(timeoutMs) }))[0])
+  return String((await reply(socket, 'data'))[0])
 }
 
 let nextPort = 20_000
@@ -83,7 +102,7 @@ function open(host: string, localPort = nextPort++): Socket {
   return socket
 }
 
-/** Opens connections to an address until one gets this answer. */
+/** Opens connections to an address until one gets this answer. Every connection must get an answer. */
 async function answeredBy(address: string, answer: string): Promise<Socket> {
   const attempt = async () => {
     const socket = open(address)
@@ -92,33 +111,51 @@ async function answeredBy(address: string, answer: string): Promise<Socket> {
   return (await eventually(`an answer "${answer}"`, attempt, ({ said }) => said === answer)).socket
 }
 
+function openUdp(): UdpSocket {
+  const socket = createSocket('udp4')
+  onTestFinished(() => void socket.close())
+  return socket
+}
+
 async function askUdp(socket: UdpSocket): Promise<string> {
   socket.send('?', 5300, H1)
-  const [data, from] = (await once(socket, 'message', { signal: AbortSignal.timeout(1_000) })) as [
-    Buffer,
-    { address: string },
-  ]
-  expect(from.address).toBe(H1)
+  const [data, from] = (await reply(socket, 'message')) as [Buffer, { address: string }]
+  if (from.address !== H1) throw new FailedConnection(`a reply from ${from.address}`)
   return String(data)
 }
 
+/** Opens UDP flows until one gets this answer. Every flow must get an answer. */
 async function udpFlowAnsweredBy(answer: string): Promise<UdpSocket> {
   const attempt = async () => {
-    const socket = createSocket('udp4')
-    onTestFinished(() => void socket.close())
-    return { socket, said: await askUdp(socket).catch(() => 'nothing') }
+    const socket = openUdp()
+    return { socket, said: await askUdp(socket) }
   }
   return (await eventually(`a datagram "${answer}"`, attempt, ({ said }) => said === answer)).socket
 }
 
-/** Datagrams may be lost while a daemon is replaced. */
-const udpAnswer = (socket: UdpSocket) => eventually('a reply', () => askUdp(socket), Boolean)
+/**
+ * Opens UDP flows until h2 reports this change of its delivery method. Until then, the firewall of h2 drops the flows
+ * that h2 should serve. Every other flow must get an answer.
+ */
+async function untilUdpDelivery(change: string): Promise<void> {
+  const events = await followHealthEvents(lab, 'h2')
+  const attempt = async (): Promise<string> => {
+    const socket = openUdp()
+    await once(socket.bind(nextPort++), 'listening')
+    const answer = askUdp(socket)
+    answer.catch(() => undefined)
+    if ((await backendOf(lab, UDP, socket.address().port)) !== 'h2') await answer
+    return events()
+  }
+  const isChanged = (text: string): boolean => text.includes(`tunneled IPv4 connections to udp/5300 ${change}`)
+  await eventually('events of h2', attempt, isChanged, { everyMs: 200 })
+}
 
 async function restart(signal: NodeJS.Signals, meanwhile?: () => Promise<void>): Promise<void> {
   await lab.killDaemon('h2', signal)
   await meanwhile?.()
   await lab.startDaemon('h2', SUPERVISED)
-  await agreed(lab, HOSTS)
+  await converged()
 }
 
 async function firewall(policy: 'accept' | 'drop', rule: string): Promise<void> {
@@ -136,11 +173,11 @@ async function removeFirewall(): Promise<void> {
 it('flows that are open during an upgrade stay at the alias address, and new ones use the node IP', async () => {
   const tcp = await answeredBy(H1, `h2 ${ALIAS_OF_H1}`)
   const udp = await udpFlowAnsweredBy(`h2 ${ALIAS_OF_H1}`)
-  await udpAnswer(udp)
+  await askUdp(udp)
   await restart('SIGTERM')
   await answeredBy(H1, `h2 ${H2}`)
   await udpFlowAnsweredBy(`h2 ${H2}`)
-  expect([await ask(tcp), await udpAnswer(udp)]).toEqual([`h2 ${ALIAS_OF_H1}`, `h2 ${ALIAS_OF_H1}`])
+  expect([await ask(tcp), await askUdp(udp)]).toEqual([`h2 ${ALIAS_OF_H1}`, `h2 ${ALIAS_OF_H1}`])
 })
 
 it('one client port towards both nodes: both connections work, also without a daemon and with the next one', async () => {
@@ -182,12 +219,14 @@ it.each([
     await firewall('drop', `${match} tcp dport 80 accept; ${match} udp dport 5300 accept`)
     onTestFinished(removeFirewall)
     await answeredBy(H1, `h2 ${address}`)
+    await untilUdpDelivery('are now delivered')
     await udpFlowAnsweredBy(`h2 ${address}`)
 
     // A rule that only transparent delivery passes.
     await removeFirewall()
     await firewall('drop', `iifname eth0 ip daddr ${H2} meta l4proto { tcp, udp } accept`)
     await answeredBy(H1, `h2 ${H2}`)
+    await untilUdpDelivery('use transparent delivery again')
     await udpFlowAnsweredBy(`h2 ${H2}`)
   },
 )
@@ -197,18 +236,24 @@ it('a one-way UDP service behind a port redirect is not reported as refused, and
   expect((await lab.exec('h2', ['nft', `table inet site { chain in { ${chain}; }; }`])).stderr).toBe('')
   onTestFinished(removeFirewall)
   const received: string[] = []
+  const arrivals = new EventEmitter()
   enter(namespaceFile(lab.namespace('h2')))
   const server = createSocket('udp4').on('message', (data, { address }) => {
-    if (address === CLIENT_ADDRESS) received.push(String(data))
+    if (address !== CLIENT_ADDRESS) return
+    received.push(String(data))
+    arrivals.emit('message')
   })
   await once(server.bind(5301), 'listening')
   onTestFinished(() => void server.close())
   enter(namespaceFile(lab.namespace('client')))
   await untilPasses(
-    () => {
+    async () => {
+      // Every datagram must arrive: at the one-way server of h2, or at the server of h1, which replies.
       for (const host of [H1, H2]) {
-        const socket = createSocket('udp4')
-        socket.send('log', 5300, host, () => socket.close())
+        openUdp()
+          .on('message', () => arrivals.emit('message'))
+          .send('log', 5300, host)
+        await reply(arrivals, 'message')
       }
       expect(received.length).toBeGreaterThan(40)
     },

@@ -6,7 +6,9 @@
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
+import { expectBackends, untilBackends } from './backends.ts'
 import { agreed, answerFrom, startedNode, type TestDaemon } from './hosts.ts'
+import { countNames } from './nginx.ts'
 import { eventually } from '../patience.ts'
 
 const NAME = `firewall${process.pid}`
@@ -43,29 +45,23 @@ beforeAll(async () => {
   await rules('h2', closed('iifname "eth0" tcp dport 80 accept'))
   for (const host of HOSTS) daemons.push(await startedNode(lab, host))
   await agreed(lab, HOSTS)
+  for (const { published } of lab.hosts) await untilBackends(lab, { address: published[0]! }, HOSTS)
 })
 afterAll(async () => {
   for (const daemon of daemons) daemon.kill('SIGKILL')
   await labDown(NAME)
 })
 
-/** Hosts that have answered, at all published addresses. */
-async function answers(): Promise<string[]> {
-  const found: string[] = []
-  for (const { published } of lab.hosts) {
-    for (let i = 0; i < REQUESTS; i++) found.push(await answerFrom(lab, published[0]!, 10))
-  }
-  return found
+/** Keeps connecting until every node has served. Every connection must succeed. */
+async function untilAllServe(address: string): Promise<void> {
+  const names = async () => Object.keys(await countNames(lab, address, REQUESTS))
+  await eventually(`nodes that serve ${address}`, names, (found) => found.length === HOSTS.length)
 }
 
 it('new connections are delivered on the interface that each firewall allows, for every entry node', async () => {
-  const served = new Set<string>()
-  await eventually(
-    'all hosts serve',
-    async () => (await answers()).forEach((from) => served.add(from)),
-    () => HOSTS.every((host) => served.has(host)),
-  )
-  expect(new Set(await answers())).toEqual(new Set(HOSTS))
+  const vips = lab.hosts.map(({ published }) => published[0]!)
+  for (const address of vips) await untilAllServe(address)
+  for (const address of vips) await expectBackends(lab, { address }, HOSTS)
 })
 
 it('a closed port refuses connections even when packet marks are overwritten', async () => {
@@ -75,14 +71,19 @@ it('a closed port refuses connections even when packet marks are overwritten', a
 })
 
 it('a node whose firewall drops a service is ejected, and serves again when the firewall is opened', async () => {
+  const address = lab.host('h1').published[0]!
   await rules('h3', closed(''))
+  // Clients do not wait for each other: an ejection needs retransmitted SYNs from several connections.
+  const answers: Promise<string>[] = []
   const warnings = async () => {
-    // In parallel: one client that waits for each timeout is too little evidence.
-    await Promise.all(Array.from({ length: REQUESTS }, () => answerFrom(lab, lab.host('h1').published[0]!, 3)))
+    answers.push(answerFrom(lab, address, 60))
     return (await lab.status('h1')).warnings.filter((text) => text.includes('h3') && text.includes('tcp/80'))
   }
-  await eventually('h1 has ejected h3', warnings, (found) => found.length > 0)
+  await eventually('h1 has ejected h3', warnings, (found) => found.length > 0, { everyMs: 100 })
+  // The ejection moves the handshakes that h3 has dropped, so no connection fails.
+  expect(new Set(await Promise.all(answers.splice(0)))).toEqual(new Set(['h1', 'h2']))
   await lab.exec('h3', ['nft', 'delete', 'table', 'inet', 'site'])
-  await eventually('h3 serves again', answers, (found) => found.includes('h3'))
-  await eventually('the warning has gone', warnings, (found) => found.length === 0)
+  await untilAllServe(address)
+  await eventually('the warning has gone', warnings, (found) => found.length === 0, { everyMs: 100 })
+  expect(HOSTS).toEqual(expect.arrayContaining(await Promise.all(answers)))
 })

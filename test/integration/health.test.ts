@@ -3,15 +3,18 @@
  * ports. Three nodes run real servers with HTTP and HTTPS health checks. The tests check where new connections go and
  * that other clients are unaffected.
  */
+import { once } from 'node:events'
 import { rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { createInterface } from 'node:readline'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
+import { expectBackends } from './backends.ts'
 import { logLines, sh, writeConfig } from './hosts.ts'
 import { countNames, GETS } from './nginx.ts'
-import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
-import { eventually } from '../patience.ts'
+import { eventually, FailedConnection } from '../patience.ts'
 
 const NAME = `health${process.pid}`
 const CHECK = { type: 'http', intervalMs: 500, timeoutMs: 500 }
@@ -49,16 +52,13 @@ async function seenHealthy(member: string, wanted: Record<string, string>): Prom
   await eventually(`health of ${member}`, look, (views) => views.every(isWanted))
 }
 
-/** Hosts that answer new connections, `count` of them at each published address; anything that fails is named. */
-async function whoAnswers(port: 80 | 8443, count = 12): Promise<Set<string>> {
-  const scheme = port === 80 ? 'http' : 'https'
-  const urls = HOSTS.flatMap((host) => lab.host(host).published).map((address) => `${scheme}://${address}:${port}/`)
-  const all = Array.from({ length: count }, () => urls).flat()
-  const argv = [...GETS, '-k', '-w', '%{onerror}failed\n', ...all]
-  const { stdout, stderr } = await lab.exec('client', argv, { timeoutMs: 120_000 })
-  const names = stdout.trim().split('\n')
-  expect(names.length, stderr).toBe(count * urls.length)
-  return new Set(names)
+/** Sends HTTPS requests on new connections, all of which must succeed. @returns the nodes that served them */
+async function httpsResponses(address: string): Promise<string[]> {
+  const urls = Array.from({ length: 12 }, () => `https://${address}:8443/`)
+  const argv = [...GETS, '-k', '--fail-early', ...urls]
+  const { code, stdout, stderr } = await lab.exec('client', argv, { timeoutMs: 120_000 })
+  if (code !== 0) throw new FailedConnection(`GETs to ${address}:8443: ${stderr.trim()}`)
+  return stdout.trim().split('\n')
 }
 
 /** Share of new connections at the address of h1 that a host serves. */
@@ -67,45 +67,34 @@ async function shareOf(host: string): Promise<number> {
   return (names[host] ?? 0) / 60
 }
 
-/**
- * Checks that new connections go to these hosts, and to no other. Engines follow what their nodes say by a tenth of a second, so
- * the first round may still show what was before; the one after it may not.
- */
+/** Checks that new connections to every VIP succeed, and go to exactly these nodes. */
 async function onlyAnswer(port: 80 | 8443, hosts: readonly string[]): Promise<void> {
-  const isSo = (names: Set<string>) => [...names].sort().join() === [...hosts].sort().join()
-  await repeatAfterStall(lab, async () => {
-    await eventually(`answers on port ${port}`, () => whoAnswers(port, 6), isSo)
-    const names = await whoAnswers(port)
-    expect(names).not.toContain('failed')
-    unlessStalled(() => expect(names).toEqual(new Set(hosts)))
-  })
+  for (const address of lab.hosts.flatMap(({ published }) => published)) {
+    await expectBackends(lab, { address, port }, hosts, port === 80 ? undefined : () => httpsResponses(address))
+  }
 }
 
 function moodOf(host: string, mood: string): void {
   writeFileSync(join(lab.paths(host).work, 'mood'), mood)
 }
 
-/**
- * Holds requests open at the address of h1, one begun every `everyMs`.
- * @returns what curl said, a line each: who answered, or what broke
- */
-function held(count: number, ms: number, everyMs = 0) {
+/** Sends a slow request to the VIP of h1, and returns when the response headers have named the backend node. */
+async function slowRequest(ms: number) {
   const url = `http://${lab.host('h1').published[0]!}/hold?ms=${ms}`
-  // The shell writes each line in one piece: by itself curl writes what broke letter by letter, mixed with the lines of others.
-  const request = `{ said=$(curl -sS -m 300 '${url}' 2>&1); echo "$said"; } & sleep ${everyMs / 1_000}`
-  const child = lab.spawn('client', ['sh', '-c', `for i in $(seq ${count}); do ${request}; done; wait; echo done`])
-  let text = ''
-  child.stdout!.on('data', (chunk: Buffer) => (text += chunk.toString()))
-  child.stderr!.on('data', (chunk: Buffer) => (text += chunk.toString()))
-  return new Promise<string[]>((resolve) => child.on('close', () => resolve(text.trim().split('\n'))))
+  const curl = lab.spawn('client', ['curl', '-sS', '--connect-timeout', '30', '-o', '/dev/null', '-D', '-', url])
+  const isComplete = once(curl, 'exit').then(([code]) => code === 0)
+  for await (const line of createInterface(curl.stdout!)) {
+    const host = /^x-dpr-host: (\w+)/u.exec(line)?.[1]
+    if (host !== undefined) return { host, isComplete, isOpen: () => curl.exitCode === null }
+  }
+  throw new FailedConnection(`no response from ${url}`)
 }
 
 describe('a node whose server', () => {
   it('is killed gets no new connections, and peers serve its VIP without client errors', async () => {
     await onlyAnswer(80, HOSTS)
-    const flowsHere = async () => (await lab.status('h2')).activeFlows
-    const lives = held(9, 12_000)
-    await eventually('flows that are served by h2', flowsHere, (flows) => flows >= 2)
+    const requests = await Promise.all(Array.from({ length: 9 }, () => slowRequest(12_000)))
+    expect(new Set(requests.map(({ host }) => host))).toEqual(new Set(HOSTS))
     // Earlier lines are left out: at a start the first look at a server may come before it can answer.
     const logged = logLines(lab, 'h2').length
     await lab.killServer('h2')
@@ -123,12 +112,8 @@ describe('a node whose server', () => {
     )
     const said = logLines(lab, 'h2').slice(logged)
     expect(said.find(({ event }) => event === 'health')).toMatchObject({ to: 'refused', level: 'warn' })
-    const ends = await lives
-    const broken = ends.filter((line) => line.startsWith('curl'))
-    expect(ends.at(-1)).toBe('done')
-    // Only requests that h2 itself served are broken: a third of nine.
-    expect(broken.length, ends.join('; ')).toBeLessThanOrEqual(4)
-    expect(ends.filter((line) => line === 'h1' || line === 'h3').length + broken.length, ends.join('; ')).toBe(9)
+    // Only the requests that h2 itself was serving may break.
+    for (const { host, isComplete } of requests) if (host !== 'h2') expect(await isComplete, host).toBe(true)
   })
 
   it('recovers gets connections again', async () => {
@@ -140,13 +125,18 @@ describe('a node whose server', () => {
   it('recovers is ramped up, and at first gets only a small share of the excess load of h1', async () => {
     const policy = (...words: string[]) => lab.exec('h1', ['dpr', 'policy', 'set', ...words])
     const exact = ['--tolerance', '0', '--z', '0', '--min-load', '0']
+    await lab.killServer('h2')
+    await seenHealthy('h2', { 'tcp/80': 'refused', 'tcp/8443': 'refused' })
+    await onlyAnswer(80, ['h1', 'h3'])
     await policy('above-average', ...exact, '--slow-start-ms', String(RAMP_MS))
     try {
-      await lab.killServer('h2')
-      await seenHealthy('h2', { 'tcp/80': 'refused', 'tcp/8443': 'refused' })
       // The requests last longer than anything in this test; the lab ends them. They begin one by one: all at once, they would
       // have begun before h3 says its load.
-      void held(30, 3_600_000, 400)
+      const requests = []
+      for (let i = 0; i < 30; i++) {
+        requests.push(await slowRequest(3_600_000))
+        await sleep(400)
+      }
       const flows = async () =>
         (await Promise.all(['h1', 'h3'].map((host) => lab.status(host)))).map((now) => now.activeFlows)
       // The average with h2 will be ten.
@@ -162,6 +152,7 @@ describe('a node whose server', () => {
         () => shareOf('h2'),
         (share) => share >= 0.55,
       )
+      expect(requests.filter(({ isOpen }) => !isOpen())).toEqual([])
     } finally {
       await policy('ring')
     }

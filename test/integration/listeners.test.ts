@@ -9,10 +9,9 @@ import { afterAll, afterEach, beforeAll, describe, expect, it, onTestFinished } 
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { olderDaemon } from '../older-version.ts'
-import { eventually } from '../patience.ts'
+import { eventually, FailedConnection } from '../patience.ts'
+import { expectBackends } from './backends.ts'
 import { agreed, SUPERVISED } from './hosts.ts'
-import { GETS } from './nginx.ts'
-import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 
 const NAME = `listen${process.pid}`
 const HOSTS = ['h1', 'h2', 'h3']
@@ -22,20 +21,16 @@ const SERVICES = [
   { protocol: 'tcp', port: 80 },
   { protocol: 'udp', port: 7 },
 ]
-/** New clients of UDP, each of which asks three times: who answered, or `nobody`. */
-const ASK = `
-const ask = async () => {
+/** Sends one datagram from each of 30 new UDP clients, and prints the replies. Fails if one is missing. */
+const UDP_CLIENTS = `
+const request = async () => {
   const socket = require('node:dgram').createSocket('udp4')
-  const answer = new Promise((resolve) => socket.on('message', (bytes) => resolve(String(bytes))))
-  let said
-  for (let i = 0; i < 3 && !said; i++) {
-    socket.send('?', 7, process.argv[1])
-    said = await Promise.race([answer, new Promise((resolve) => setTimeout(resolve, 700))])
-  }
+  socket.send('?', 7, process.argv[1])
+  const [reply] = await require('node:events').once(socket, 'message', { signal: AbortSignal.timeout(30_000) })
   socket.close()
-  return said ?? 'nobody'
+  return reply
 }
-Promise.all(Array.from({ length: 30 }, ask)).then((said) => console.log(said.join(' ')))`
+Promise.all(Array.from({ length: 30 }, request)).then((replies) => console.log(replies.join(' ')))`
 let lab: Lab
 
 beforeAll(async () => {
@@ -64,24 +59,17 @@ async function serveAt(protocol: 'tcp' | 'udp', addresses: readonly string[]): P
   await eventually(`h2 warns of ${service}`, warnings, isNoticed)
 }
 
-/** Who answers new clients of an address; `failed` and `nobody` are who did not. */
-async function whoAnswers(protocol: 'tcp' | 'udp', address: string): Promise<string> {
-  const urls = Array.from({ length: 30 }, () => `http://${address}/`)
-  const argv =
-    protocol === 'tcp' ? [...GETS, '-w', '%{onerror}failed\n', ...urls] : [process.execPath, '-e', ASK, address]
-  const { stdout } = await lab.exec('client', argv, { timeoutMs: 60_000 })
-  return [...new Set(stdout.trim().split(/\s+/u))].toSorted().join(' ')
+async function udpReplies(address: string): Promise<string[]> {
+  const argv = [process.execPath, '-e', UDP_CLIENTS, address]
+  const { code, stdout, stderr } = await lab.exec('client', argv, { timeoutMs: 120_000 })
+  if (code !== 0) throw new FailedConnection(`datagrams to ${address}: ${stderr}`)
+  return stdout.trim().split(' ')
 }
 
-/** At first clients may still find what was before; a moment later none may. */
-async function onlyAnswer(protocol: 'tcp' | 'udp', address: string, hosts: string): Promise<void> {
-  const look = (): Promise<string> => whoAnswers(protocol, address)
-  await repeatAfterStall(lab, async () => {
-    await eventually(`answers at ${address}`, look, (said) => said === hosts)
-    const names = await look()
-    expect(names).not.toMatch(/failed|nobody/u)
-    unlessStalled(() => expect(names).toBe(hosts))
-  })
+function onlyAnswer(protocol: 'tcp' | 'udp', address: string, hosts: string): Promise<void> {
+  return protocol === 'tcp'
+    ? expectBackends(lab, { address }, hosts.split(' '))
+    : expectBackends(lab, { address, protocol, port: 7 }, hosts.split(' '), () => udpReplies(address))
 }
 
 const warnings = async (): Promise<string> => (await lab.status('h2')).warnings.join('\n')

@@ -8,9 +8,8 @@ import { afterAll, afterEach, beforeAll, expect, it } from 'vitest'
 import { aliasAddressOf } from '../../datapath/packet/alias-address.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import type { EventJson } from '../../node/api/control-api.ts'
 import { eventually } from '../patience.ts'
-import { GETS } from './nginx.ts'
+import { expectBackends, followHealthEvents } from './backends.ts'
 
 const NAME = `ownl${process.pid}`
 const HOSTS = ['h1', 'h2', 'h3'] as const
@@ -35,26 +34,14 @@ beforeAll(async () => {
 })
 afterAll(() => labDown(NAME))
 afterEach(async () => {
-  for (const host of HOSTS) rmSync(fileOf(host), { force: true })
+  await listenOn(() => ['0.0.0.0'])
   for (const { address } of lab.hosts) await answers(address, 'h1 h2 h3')
 })
 
 const fileOf = (host: Host): string => join(lab.paths(host).work, 'tcp')
 const warnings = async (host: Host): Promise<string> => (await lab.status(host)).warnings.join('\n')
 
-async function answers(address: string, hosts: string): Promise<void> {
-  const urls = Array.from({ length: 30 }, () => `http://${address}/`)
-  const ask = async (): Promise<string> => {
-    const { stdout } = await lab.exec('client', [...GETS, '-w', '%{onerror}failed\n', ...urls], { timeoutMs: 60_000 })
-    return [...new Set(stdout.trim().split(/\s+/u))].toSorted().join(' ')
-  }
-  await eventually(`who answers at ${address}`, ask, (said) => said === hosts)
-}
-
-async function events(host: Host): Promise<EventJson[]> {
-  const { stdout } = await lab.exec(host, ['dpr', 'events', '--json'])
-  return JSON.parse(stdout) as EventJson[]
-}
+const answers = (address: string, hosts: string): Promise<void> => expectBackends(lab, { address }, hosts.split(' '))
 
 /** Lets h2 and h3 listen on the given addresses only, and waits until they do. */
 async function listenOn(addressesOf: (host: Host) => string[]): Promise<void> {
@@ -93,9 +80,7 @@ it('a server on alias addresses only serves redirected clients, and its own clie
 })
 
 it('a service without a server is never reported as recovered, whichever check detects the failure', async () => {
-  const since = (await events('h3')).at(-1)!.seq
-  const news = async (): Promise<string[]> =>
-    (await events('h3')).filter(({ seq, type }) => seq > since && type === 'health').map(({ why }) => why)
+  const events = await followHealthEvents(lab, 'h3')
   writeFileSync(fileOf('h3'), '')
   for (const { address } of lab.hosts) await answers(address, 'h1 h2')
   const checks = async () => (await lab.status('h3')).checks.map(({ health }) => health)
@@ -107,11 +92,10 @@ it('a service without a server is never reported as recovered, whichever check d
     async () => (await lab.status('h3')).uptimeMs,
     (uptimeMs) => uptimeMs > looked,
   )
-  const said = await news()
-  expect(said.join('\n')).toContain('refused')
-  expect(said.join('\n')).not.toContain('healthy')
+  expect(await events()).toContain('refused')
+  expect(await events()).not.toContain('healthy')
   rmSync(fileOf('h3'))
-  await eventually('a server that is back', news, (all) => all.join('\n').includes('healthy'))
+  await eventually('a server that is back', events, (text) => text.includes('healthy'))
 })
 
 it('no message shows an alias address', async () => {

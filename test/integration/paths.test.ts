@@ -9,9 +9,10 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { PathJson } from '../../node/api/control-api.ts'
+import { expectBackends } from './backends.ts'
 import { DropWatch } from './drops.ts'
 import { logLines, sh, untilPath } from './hosts.ts'
-import { countNames, NGINX_SERVER, serverFile, sha256, upload } from './nginx.ts'
+import { NGINX_SERVER, serverFile, sha256, upload } from './nginx.ts'
 import { eventually } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
@@ -40,15 +41,7 @@ async function pathFrom(lab: Lab, host: string, to: string): Promise<PathJson> {
   return (await lab.status(host)).paths.find(({ name }) => name === to)!
 }
 
-/** Waits until one host serves all of four requests: status is of this moment, the engine's table of the last round. */
-async function served(lab: Lab, address: string, by: string): Promise<void> {
-  await eventually(
-    `all of ${address} served by ${by}`,
-    // An error of a GET counts as a name that no host has.
-    () => countNames(lab, address, 4).catch((error: unknown): Record<string, number> => ({ [String(error)]: 1 })),
-    (names) => names[by] === 4,
-  )
-}
+const served = (lab: Lab, address: string, by: string): Promise<void> => expectBackends(lab, { address }, [by])
 
 function randomFile(name: string, bytes: number): string {
   const path = join(directory, name)
