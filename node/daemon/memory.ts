@@ -6,10 +6,30 @@
 import { measureMemory } from 'node:vm'
 import { trimHeap } from '../../datapath/linux/libc.ts'
 
-/** Interval between collections. One collection takes about 0.1 s of CPU time, in small steps. */
+/** Minimum interval between collections. One collection takes about 0.1 s of CPU time, in small steps. */
 export const RELEASE_EVERY_MS = 60_000
+/** Growth of the resident size that justifies a collection. An idle daemon grows by much less in a minute. */
+export const GROWTH_BYTES_MIN = 4 * 2 ** 20
+/** Data can become garbage without any growth, so at most this many collections in a row are skipped. */
+export const SKIPPED_MAX = 9
 /** V8 frees dead array buffers on a background thread after a collection. */
 const SWEEP_MS = 1_000
+
+/** Skips the collections that would free little, because they are a large part of an idle daemon's CPU time. Pure. */
+export class ReleaseSchedule {
+  /** Smallest resident size since the last collection. */
+  #leastBytes = 0
+  #skipped = 0
+
+  /** Whether to collect now. Call it every `RELEASE_EVERY_MS`. */
+  isDue(residentBytes: number): boolean {
+    this.#leastBytes = Math.min(this.#leastBytes, residentBytes)
+    if (residentBytes - this.#leastBytes < GROWTH_BYTES_MIN && this.#skipped++ < SKIPPED_MAX) return false
+    this.#leastBytes = residentBytes
+    this.#skipped = 0
+    return true
+  }
+}
 
 /** Collects the main thread's garbage, then releases the free pages of all threads. */
 export async function releaseMemory(): Promise<void> {

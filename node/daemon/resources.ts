@@ -5,13 +5,11 @@
  *
  *     every second: read usage ─▶ shortage? ─▶ warning ──30 s without a shortage──▶ warning cleared
  */
-import { readdir, readFile, statfs } from 'node:fs/promises'
+import { readdirSync, readFileSync, statfsSync, statSync } from 'node:fs'
 import { errnoOf } from '../errors.ts'
 import type { EventLog } from '../event-log.ts'
 import type { Warnings } from '../warnings.ts'
 
-/** Check interval. */
-export const CHECK_EVERY_MS = 1_000
 /**
  * Fraction of the file descriptor limit that triggers a warning. The remainder is headroom for new gossip connections
  * and pending requests.
@@ -32,15 +30,18 @@ export interface ResourceReading {
   free: readonly { path: string; bytes: number; files: number | undefined }[]
 }
 
-/** Reads the current resource usage. Never rejects. @param directories the directories that the daemon writes to */
-export async function readResources(directories: readonly string[]): Promise<ResourceReading> {
-  const free = await Promise.all(directories.map(freeIn))
-  return { descriptors: await readDescriptors(), free: free.filter((found) => found !== undefined) }
+/**
+ * Reads the current resource usage. Never throws. The reads are synchronous, because the thread pool would cost
+ * several times as much as the system calls.
+ * @param directories the directories that the daemon writes to
+ */
+export function readResources(directories: readonly string[]): ResourceReading {
+  return { descriptors: readDescriptors(), free: directories.map(freeIn).filter((found) => found !== undefined) }
 }
 
-async function freeIn(path: string): Promise<ResourceReading['free'][number] | undefined> {
+function freeIn(path: string): ResourceReading['free'][number] | undefined {
   try {
-    const { bavail, bsize, files, ffree } = await statfs(path)
+    const { bavail, bsize, files, ffree } = statfsSync(path)
     return { path, bytes: bavail * bsize, files: files > 0 ? ffree : undefined }
   } catch {
     return undefined
@@ -48,10 +49,11 @@ async function freeIn(path: string): Promise<ResourceReading['free'][number] | u
 }
 
 /** Reads the number of open descriptors and the limit, which prlimit can change at run time. */
-async function readDescriptors(): Promise<ResourceReading['descriptors']> {
+function readDescriptors(): ResourceReading['descriptors'] {
   try {
-    const max = /^Max open files\s+(\d+)/mu.exec(await readFile('/proc/self/limits', 'utf8'))?.[1]
-    const open = (await readdir('/proc/self/fd')).length
+    const max = /^Max open files\s+(\d+)/mu.exec(readFileSync('/proc/self/limits', 'utf8'))?.[1]
+    // Since Linux 6.2, the size of the directory is the number of descriptors. Before, it is 0.
+    const open = statSync('/proc/self/fd').size || readdirSync('/proc/self/fd').length
     return max === undefined ? undefined : { open, max: Number(max) }
   } catch (error) {
     return ['EMFILE', 'ENFILE'].includes(errnoOf(error) ?? '') ? 'none' : undefined
@@ -65,8 +67,6 @@ export class ResourceWatch {
   readonly #read: typeof readResources
   /** Resources that are low, and when each was last seen to be low. */
   readonly #shortMs = new Map<string, number>()
-  #readMs = -Infinity
-  #isReading = false
 
   constructor(
     directories: readonly string[],
@@ -80,19 +80,9 @@ export class ResourceWatch {
     this.#read = read
   }
 
-  /** Checks the resources if a check is due. Call it every second. Resolves after the check, for use in tests. */
-  async tick(nowMs: number): Promise<void> {
-    if (this.#isReading || nowMs - this.#readMs < CHECK_EVERY_MS) return
-    this.#isReading = true
-    this.#readMs = nowMs
-    try {
-      this.#check(await this.#read(this.#directories), nowMs)
-    } finally {
-      this.#isReading = false
-    }
-  }
-
-  #check({ descriptors, free }: ResourceReading, nowMs: number): void {
+  /** Checks the resources. Call it every second. */
+  tick(nowMs: number): void {
+    const { descriptors, free } = this.#read(this.#directories)
     if (descriptors !== undefined) this.#note('file descriptors', descriptorsText(descriptors), nowMs)
     for (const { path, bytes, files } of free) {
       const what = bytes < FREE_BYTES_MIN ? 'less than 1 MiB is free' : files === 0 ? 'no inodes are free' : undefined

@@ -21,7 +21,7 @@ import type { Metrics } from '../api/metrics.ts'
 import { smallestMtu } from '../control/own-links.ts'
 import type { DeliveryWatch } from '../delivery/delivery-watch.ts'
 import type { DnsUpdates } from '../dns/dns-updates.ts'
-import { RELEASE_EVERY_MS, releaseMemory } from './memory.ts'
+import { RELEASE_EVERY_MS, releaseMemory, ReleaseSchedule } from './memory.ts'
 import type { ResourceWatch } from './resources.ts'
 import type { Warnings } from '../warnings.ts'
 import type { WireguardMesh } from '../wireguard/mesh.ts'
@@ -65,7 +65,8 @@ export interface RoundsParts {
 }
 
 export class Rounds {
-  readonly #timers: NodeJS.Timeout[] = []
+  readonly #tasks: { everyMs: number; dueMs: number; run: () => void }[] = []
+  #timer: NodeJS.Timeout | undefined
   readonly #die: (event: string, error: unknown) => void
 
   constructor(die: (event: string, error: unknown) => void) {
@@ -75,23 +76,38 @@ export class Rounds {
   start(parts: RoundsParts): void {
     this.every(LOAD_SAMPLE_MS, controlRound(parts))
     this.every(HOUSEKEEPING_MS, this.#housekeeping(parts))
-    this.every(RELEASE_EVERY_MS, () => void releaseMemory())
+    const releases = new ReleaseSchedule()
+    this.every(RELEASE_EVERY_MS, () => {
+      if (releases.isDue(process.memoryUsage.rss())) void releaseMemory()
+    })
   }
 
-  every(ms: number, round: () => void): void {
-    this.#timers.push(
-      setInterval(() => {
-        try {
-          round()
-        } catch (error) {
-          this.#die('control-plane-failed', error)
-        }
-      }, ms),
-    )
+  /**
+   * Adds a periodic task. All tasks share one timer, because a wakeup with cold CPU caches costs more than most tasks.
+   * A task therefore runs in the tick that is nearest to its due time.
+   */
+  every(everyMs: number, run: () => void): void {
+    this.#tasks.push({ everyMs, dueMs: performance.now() + everyMs, run })
+    this.#timer ??= setInterval(() => this.#tick(), LOAD_SAMPLE_MS)
   }
 
   stop(): void {
-    for (const timer of this.#timers.splice(0)) clearInterval(timer)
+    clearInterval(this.#timer)
+    this.#timer = undefined
+    this.#tasks.length = 0
+  }
+
+  #tick(): void {
+    const nowMs = performance.now()
+    for (const task of this.#tasks) {
+      if (task.dueMs - nowMs > LOAD_SAMPLE_MS / 2) continue
+      task.dueMs = nowMs + task.everyMs
+      try {
+        task.run()
+      } catch (error) {
+        this.#die('control-plane-failed', error)
+      }
+    }
   }
 
   #housekeeping({
@@ -118,7 +134,7 @@ export class Rounds {
       const { heartbeatMs, paths, counters, conflict } = datapath.state()
       const stalledMs = watch.check(heartbeatMs, boottimeMs())
       if (stalledMs !== undefined) this.#die('engine-hung', datapathHung(stalledMs))
-      void resources.tick(boottimeMs())
+      resources.tick(boottimeMs())
       watchLoad({ warning: (nowMs) => control.requests.warning ?? load.warning(nowMs) }, warnings, book, boottimeMs())
       groups.update(counters.events['groupsMissed'] ?? 0, boottimeMs())
       const { clusterState } = control

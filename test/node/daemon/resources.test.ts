@@ -2,7 +2,6 @@
 import { describe, expect, it } from 'vitest'
 import {
   FREE_BYTES_MIN,
-  CHECK_EVERY_MS,
   readResources,
   ResourceWatch,
   CLEAR_AFTER_MS,
@@ -12,20 +11,18 @@ import type { RecordedEvent } from '../../../node/event-log.ts'
 import { Warnings } from '../../../node/warnings.ts'
 import { scratchDirectory } from '../../scratch.ts'
 
+const CHECK_EVERY_MS = 1_000
 const WELL: ResourceReading = { descriptors: { open: 50, max: 1_000 }, free: [{ path: '/s', bytes: 1e9, files: 1e6 }] }
 
 function watch() {
-  const state = { now: WELL, reads: 0 }
+  const state = { now: WELL }
   const warnings = new Warnings()
   const events: string[] = []
   const record = ({ type, why }: RecordedEvent, level = 'info') => void events.push(`${level} ${type} ${why}`)
-  const resources = new ResourceWatch(['/s'], warnings, { record }, async () => {
-    state.reads++
-    return state.now
-  })
+  const resources = new ResourceWatch(['/s'], warnings, { record }, () => state.now)
   let nowMs = 0
-  const run = async (ms: number) => {
-    for (const endMs = nowMs + ms; nowMs < endMs; nowMs += 1_000) await resources.tick(nowMs)
+  const run = (ms: number) => {
+    for (const endMs = nowMs + ms; nowMs < endMs; nowMs += CHECK_EVERY_MS) resources.tick(nowMs)
   }
   return { state, warnings, events, run }
 }
@@ -37,16 +34,16 @@ describe('a shortage of', () => {
     ["descriptors, too few even to count them", { descriptors: 'none' }, /^out of file descriptors: /u],
     ['disk space', { free: [{ path: '/s', bytes: FREE_BYTES_MIN - 1, files: 9 }] }, /^less than 1 MiB is free in \/s: .* Free up disk space/u],
     ['inodes', { free: [{ path: '/s', bytes: 1e9, files: 0 }] }, /^no inodes are free in \/s: /u],
-  ])('%s', async (_, reading, text) => {
+  ])('%s', (_, reading, text) => {
     const { state, warnings, events, run } = watch()
-    await run(10_000)
+    run(10_000)
     state.now = { ...WELL, ...reading }
-    await run(600_000)
+    run(600_000)
     expect(warnings.texts).toEqual([expect.stringMatching(text)])
     // The shortage is told once, however long it lasts.
     expect(events).toEqual([`warn resources ${warnings.texts[0]}`])
     state.now = WELL
-    await run(CLEAR_AFTER_MS + CHECK_EVERY_MS)
+    run(CLEAR_AFTER_MS + CHECK_EVERY_MS)
     expect(warnings.texts).toEqual([])
     expect(events.slice(1)).toEqual([expect.stringMatching(/^info resources enough .* again$/u)])
   }) // prettier-ignore
@@ -55,32 +52,26 @@ describe('a shortage of', () => {
     ['nothing', {}],
     ['resources with unknown usage', { descriptors: undefined, free: [] }],
     ['inodes on a file system without an inode limit', { free: [{ path: '/s', bytes: 1e9, files: undefined }] }],
-  ])('not: %s', async (_, reading) => {
+  ])('not: %s', (_, reading) => {
     const { state, warnings, events, run } = watch()
     state.now = { ...WELL, ...reading }
-    await run(60_000)
+    run(60_000)
     expect([warnings.texts, events]).toEqual([[], []])
   })
 })
 
-it('a flapping shortage is reported once', async () => {
+it('a flapping shortage is reported once', () => {
   const { state, events, run } = watch()
   for (let i = 0; i < 20; i++) {
     state.now = { ...WELL, ...(i % 2 === 0 && { descriptors: { open: 999, max: 1_000 } }) }
-    await run(CHECK_EVERY_MS)
+    run(CHECK_EVERY_MS)
   }
   expect(events).toHaveLength(1)
 })
 
-it('is checked every second, without overlapping checks', async () => {
-  const { state, run } = watch()
-  await run(60_000)
-  expect(state.reads).toBe(60)
-})
-
-it('is read correctly for this process', async () => {
+it('is read correctly for this process', () => {
   const dir = scratchDirectory('resources')
-  const { descriptors, free } = await readResources([dir, '/nowhere'])
+  const { descriptors, free } = readResources([dir, '/nowhere'])
   expect(descriptors).toMatchObject({ open: expect.any(Number), max: expect.any(Number) })
   expect((descriptors as { open: number }).open).toBeGreaterThan(3)
   expect(free).toEqual([{ path: dir, bytes: expect.any(Number), files: expect.any(Number) }])
