@@ -13,8 +13,10 @@ const COARSE = { unit: 1, steps: 16, max: 0xff }
 type Scale = typeof FINE
 
 export function encodeRequests({ inFlight, responseMs, rate, precision }: RequestFigures): Uint8Array {
-  const words = [inFlight, responseMs, rate].map((value) => encode(value, FINE))
-  return Uint8Array.of(...words.flatMap((word) => [word >> 8, word & 0xff]), encode(precision, COARSE))
+  const first = encode(inFlight, FINE)
+  const second = encode(responseMs, FINE)
+  const third = encode(rate, FINE)
+  return Uint8Array.of(first >> 8, first, second >> 8, second, third >> 8, third, encode(precision, COARSE))
 }
 
 /** Any byte values decode to finite, non-negative numbers. */
