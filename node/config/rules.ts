@@ -2,6 +2,7 @@
  * Validation rules that involve several values, such as duplicates and address ranges. Each rule sees only the sections
  * that passed schema validation, so one typo does not hide errors in other keys.
  */
+import { ALIAS_RANGE } from '../../datapath/packet/alias-address.ts'
 import { PUBLISHED_MAX } from './keys.ts'
 import { endpointText, hostOf, readEndpoint } from '../../gossip/endpoint.ts'
 import { parseBlock } from './ipv4.ts'
@@ -56,6 +57,12 @@ const ownIpv6IsPublished: Rule = ({ publishNodeAddress, nodeAddressIpv6, publish
   if (range === undefined) return []
   const because = `inside publishedRanges (${range}), so any node may claim it as a VIP`
   return [{ path, because, remedy: 'narrow publishedRanges so that it contains only VIPs' }]
+}
+
+const nodeIpIsNoAlias: Rule = ({ publishNodeAddress, nodeAddress }) => {
+  if (publishNodeAddress !== true || !blockContains(ALIAS_RANGE, nodeAddress ?? '')) return []
+  const because = `inside ${ALIAS_RANGE}, which node-IP mode uses for alias addresses`
+  return [{ path: ['nodeAddress'], because, remedy: 'use another address of this host' }]
 }
 
 /** Node-IP mode needs tunnels: packets addressed to a node IP cannot be forwarded to a peer in any other way. */
@@ -453,7 +460,11 @@ const tunnelsFit: Rule = ({ addressing, tunnels }) => {
 }
 
 /** The WireGuard device and its ingress device must not share a name with any other configured interface. */
-const wireguardHasItsDevice: Rule = ({ wireguard, datapath, attachments }) => {
+const wireguardHasItsDevice: Rule = ({ wireguard, datapath, attachments, encryption }) => {
+  if (encryption !== 'none' && RESERVED_DEVICES.has(wireguard?.device ?? '')) {
+    const because = 'a name that is reserved by the kernel'
+    return [{ path: ['wireguard', 'device'], because, remedy: 'choose an unused name, such as dprwg0' }]
+  }
   const names = [datapath?.device, ...(attachments ?? []).map((own) => own.interface)]
   const taken = [wireguard?.device, `${wireguard?.device}-in`].find((name) => names.includes(name))
   if (wireguard === undefined || taken === undefined) return []
@@ -466,6 +477,7 @@ const RULES: readonly Rule[] = [
   somethingIsPublished,
   ownIpv6IsPublished,
   majorityHasHook,
+  nodeIpIsNoAlias,
   ownNeedsTunnels,
   ipv6OnlyHostFits,
   translatedNeedsUdp,

@@ -1,5 +1,6 @@
 /** Validation of services: ports, VIPs, selectors, access lists and limits. */
 import { describe, expect, it } from 'vitest'
+import { parseConfig } from '../../../node/config/config.ts'
 import { problemsOf } from '../../../node/errors.ts'
 import { A, B, configWith, servicesFrom } from '../services/fixtures.ts'
 
@@ -94,4 +95,15 @@ it('limits the combinations of VIPs and ports', () => {
     tcp(`vips: [${vips}], ports: [${Array.from({ length }, (_, n) => 100 + n).join()}]`)
   expect(problems(withPorts(32))).toEqual([])
   expect(problems(withPorts(33))).toEqual([expect.stringContaining('the limit is 8192')])
+})
+
+it.each([
+  ['encryption: all\nwireguard: { device: lo }', '10.1.0.1', 'reserved by the kernel'],
+  [NODE_IP, '240.1.0.1', 'which node-IP mode uses for alias addresses'],
+])('refuses %j with node IP %s, because the daemon could not start', (more, address, problem) => {
+  const text = `name: h1\nnodeAddress: ${address}\npublishedRanges: [10.2.0.0/24]\nservices: [${tcp('port: 80')}]\n${more}`
+  const parse = () => parseConfig(text, 'f')
+  expect(parse).toThrow(
+    expect.objectContaining({ problems: [expect.objectContaining({ message: expect.stringContaining(problem) })] }),
+  )
 })
