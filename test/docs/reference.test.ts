@@ -52,7 +52,6 @@ describe('configuration reference', () => {
     const without = rows.filter(([, , , text]) => text === '').map(([, key]) => key!)
     const items = [
       'services[].protocol',
-      'services[].port',
       'services[].check.type',
       'attachments[].interface',
       // These keys are required within an optional section.
