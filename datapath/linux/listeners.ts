@@ -60,6 +60,16 @@ export class Listeners {
     known.isAny6 ||= family !== 4
   }
 
+  /** Whether a socket listens on the wildcard address of the family. */
+  hasWildcard(protocol: Protocol, port: number, isIpv6: boolean): boolean {
+    return this.#ports.get(`${protocol}/${port}`)?.[isIpv6 ? 'isAny6' : 'isAny4'] === true
+  }
+
+  /** Returns the specific addresses on which sockets listen. */
+  boundAddresses(protocol: Protocol, port: number): string[] {
+    return [...(this.#ports.get(`${protocol}/${port}`)?.addresses ?? [])]
+  }
+
   /** Whether a socket listens on this address and port. */
   has(protocol: Protocol, port: number, address: string): boolean {
     const known = this.#ports.get(`${protocol}/${port}`)

@@ -240,7 +240,7 @@ export class DeliveryWatch {
     route.variant = variant
     watched.reason = isTransparent(variant) ? undefined : sample
     const why = this.#describe(route, variant, sample)
-    this.#options.note({ type: 'health', why })
+    this.#options.note({ type: 'health', member: this.#options.subject().config.name, why })
     this.#options.log.info({ event: 'delivery', service: serviceName(route.service), ...variant }, why)
   }
 

@@ -11,7 +11,7 @@ import { UNSERVED_MAX } from '../../gossip/members/unserved-fields.ts'
 import type { Serving } from '../services/advertised.ts'
 import { someOf } from '../warnings.ts'
 import type { CheckStatus } from './health-checks.ts'
-import { serviceName, worstOf, type Health, type OwnService } from '../services/service.ts'
+import { serviceName, worstOf, type Health, type OwnService, type Service } from '../services/service.ts'
 
 export interface Fault {
   /** Service name, such as `tcp/80`. Faults of services that are not configured are ignored. */
@@ -29,7 +29,7 @@ export interface Fault {
  * @param accepted service addresses that this host accepts
  */
 export function servingOf(
-  services: readonly OwnService[],
+  services: readonly (OwnService & Pick<Service, 'vips'>)[],
   accepted: readonly string[],
   checks: readonly Pick<CheckStatus, 'service' | 'address' | 'health'>[],
   faults: readonly Fault[],
@@ -37,17 +37,21 @@ export function servingOf(
   const health = new Map<string, Health>()
   const ipv6Health = new Map<string, Health>()
   const unserved: Serving['unserved'][number][] = []
-  const ipv4 = accepted.filter((address) => !isIpv6Text(address))
-  const ipv6 = accepted.filter(isIpv6Text)
+  const everywhere = byFamily(accepted)
+  const checksOf = Map.groupBy(checks, ({ service }) => service)
+  const faultsOf = Map.groupBy(faults, ({ service }) => service)
   for (const one of services) {
-    const { protocol, port, name } = one
+    const { protocol, port, name, vips } = one
     const service = serviceName(one)
-    const found = checks.filter((check) => check.service === service)
-    const wrong = faults.filter((fault) => fault.service === service)
+    const found = checksOf.get(service) ?? []
+    const wrong = faultsOf.get(service) ?? []
     if (found.length === 0 && wrong.length === 0) continue
-    const to4 = familyOf(ipv4, found, wrong)
+    const [ipv4, ipv6] =
+      vips === undefined ? everywhere : byFamily(vips.filter((vip) => everywhere.some((some) => some.has(vip))))
+    const to6 = ipv6.size === 0 ? undefined : familyOf(ipv6, found, wrong)
+    // A service with only IPv6 VIPs must not appear healthy for lack of IPv4 results.
+    const to4 = vips !== undefined && ipv4.size === 0 && to6 ? { ...to6, refused: [] } : familyOf(ipv4, found, wrong)
     health.set(service, to4.worst)
-    const to6 = ipv6.length === 0 ? undefined : familyOf(ipv6, found, wrong)
     if (to6 !== undefined) ipv6Health.set(service, to6.worst)
     const addresses = [...to4.refused, ...(to6?.refused ?? [])]
     if (addresses.length === 0) continue
@@ -63,6 +67,10 @@ export function servingOf(
   return { health, ipv6Health, unserved: unserved.slice(0, UNSERVED_MAX) }
 }
 
+function byFamily(addresses: readonly string[]): [ipv4: Set<string>, ipv6: Set<string>] {
+  return [new Set(addresses.filter((address) => !isIpv6Text(address))), new Set(addresses.filter(isIpv6Text))]
+}
+
 /** Health of a service in one address family. */
 interface Family {
   /** Worst health over all addresses. */
@@ -75,20 +83,19 @@ interface Family {
 }
 
 function familyOf(
-  accepted: readonly string[],
+  accepted: ReadonlySet<string>,
   checks: readonly Pick<CheckStatus, 'address' | 'health'>[],
   faults: readonly Fault[],
 ): Family {
-  const own = new Set(accepted)
-  const found = checks.filter(({ address }) => own.has(address))
+  const found = checks.filter(({ address }) => accepted.has(address))
   const places = new Set(faults.map(({ address }) => address))
   for (const check of found) if (check.health === 'refused') places.add(check.address)
-  const refused = accepted.filter((address) => places.has(address))
+  const refused = [...places].filter((address): address is string => address !== undefined && accepted.has(address))
   const others = found.filter(({ address }) => !places.has(address)).map(({ health }) => health)
   // Health checks cover only a sample of the addresses. If all checked addresses refuse connections, assume that the
   // others do too.
   const isDead = places.has(undefined) || (found.length > 0 && found.every(({ health }) => health === 'refused'))
-  if (isDead || (refused.length > 0 && refused.length === accepted.length)) {
+  if (isDead || (refused.length > 0 && refused.length === accepted.size)) {
     return { worst: 'refused', refused: [], elsewhere: 'refused' }
   }
   const elsewhere = worstOf(others)
@@ -97,12 +104,17 @@ function familyOf(
 
 /** Maximum number of addresses listed in one message. */
 const NAMED_MAX = 3
+/** Maximum number of warnings. A last warning counts the rest. */
+const WARNINGS_MAX = 64
 
 /** Returns the warnings for `dpr status`: one per service and reason, with a remedy. */
 export function faultWarnings(faults: readonly Fault[]): string[] {
-  return together(faults).map(
+  const warnings = together(faults).map(
     ({ service, at, why, remedy }) => `${service}${at} gets no new connections on this node because ${why}. ${remedy}`,
   )
+  if (warnings.length <= WARNINGS_MAX) return warnings
+  const rest = `${warnings.length - WARNINGS_MAX} more warnings about services are not shown. Run dpr doctor on this node.`
+  return [...warnings.slice(0, WARNINGS_MAX), rest]
 }
 
 /**

@@ -9,6 +9,7 @@
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { parseIp } from '../config/ip.ts'
 import { reachesServicePort, type CheckSpec } from './check-basics.ts'
+import type { AddressesOf } from './service-addresses.ts'
 import { serviceName, worstOf, type Health, type OwnService } from '../services/service.ts'
 
 export interface CheckedService extends OwnService {
@@ -71,7 +72,12 @@ interface Check {
   running: AbortController | undefined
 }
 
-const NONE: ReadonlyMap<string, Health> = new Map()
+/**
+ * Limits the checks that one tick starts, so that a thousand checks cannot stall the control loop. Further checks wait
+ * for the next tick. Starting a program takes about as long as `PROGRAM_COST` network checks.
+ */
+export const STARTS_MAX = 384
+const PROGRAM_COST = 24
 
 export class HealthChecks {
   readonly #run: RunServiceCheck
@@ -80,13 +86,12 @@ export class HealthChecks {
   #services: readonly CheckedService[]
   /** Checks by service and address. */
   #checks = new Map<string, Check>()
-  #addresses: readonly string[] = []
-  /** The lists from which `#addresses` was chosen. */
-  #chosenFrom: { announced: readonly string[]; accepted: readonly string[] } | undefined
+  #announced: readonly string[] = []
+  #addressesOf: AddressesOf = () => []
   #dueMs = Infinity
   #nowMs = 0
-  #health = NONE
-  #ipv6Health = NONE
+  /** Service health for IPv4 and IPv6; undefined if a change has outdated it. */
+  #health: [ReadonlyMap<string, Health>, ReadonlyMap<string, Health>] | undefined
   #results = { passed: 0, failed: 0, refused: 0, unknown: 0 }
 
   constructor({ services, run, seed, onChange }: HealthChecksOptions) {
@@ -97,40 +102,45 @@ export class HealthChecks {
   }
 
   /** Applies a new list of services and checks. Unchanged checks keep their state. */
-  update(services: readonly CheckedService[]): void {
+  update(services: readonly CheckedService[], addressesOf = this.#addressesOf): void {
     this.#services = services
+    this.#addressesOf = addressesOf
     this.#adopt(this.#nowMs)
   }
 
   /**
    * Starts the checks that are due. Cheap enough to call often.
    * @param announced service addresses that this node announces
-   * @param accepted service addresses configured on `lo`
+   * @param addressesOf each service's addresses that are configured on `lo`; the same function until they change
    */
-  tick(nowMs: number, announced: readonly string[], accepted: readonly string[]): void {
+  tick(nowMs: number, announced: readonly string[], addressesOf: AddressesOf): void {
     this.#nowMs = nowMs
-    if (announced !== this.#chosenFrom?.announced || accepted !== this.#chosenFrom.accepted) {
-      this.#chosenFrom = { announced, accepted }
-      this.#addresses = addressesToCheck(announced, accepted)
+    if (announced !== this.#announced || addressesOf !== this.#addressesOf) {
+      this.#announced = announced
+      this.#addressesOf = addressesOf
       this.#adopt(nowMs)
     }
     if (nowMs < this.#dueMs) return
-    for (const check of this.#checks.values()) {
-      if (check.dueMs <= nowMs && check.running === undefined) this.#start(check, nowMs)
+    const due = [...this.#checks.values()].filter(({ dueMs, running }) => dueMs <= nowMs && running === undefined)
+    let cost = 0
+    for (const check of due.toSorted((a, b) => a.dueMs - b.dueMs)) {
+      if (cost >= STARTS_MAX) break
+      cost += check.spec.type === 'program' ? PROGRAM_COST : 1
+      this.#start(check, nowMs)
     }
     this.#planNext()
   }
 
   /** Returns the IPv4 health of each checked service; the same map as long as nothing changes. */
   health(): ReadonlyMap<string, Health> {
-    return this.#health
+    return this.#conclude()[0]
   }
 
   /**
    * Returns the IPv6 health of each checked service. This map and the map from `health()` are always replaced together.
    */
   ipv6Health(): ReadonlyMap<string, Health> {
-    return this.#ipv6Health
+    return this.#conclude()[1]
   }
 
   /** Whether every check has produced a result. */
@@ -169,34 +179,44 @@ export class HealthChecks {
 
   #adopt(nowMs: number): void {
     const known = this.#checks
+    const before = this.#conclude()
+    const checked = this.#services.filter(({ check }) => check !== undefined)
+    const announcedMax = announcedPerService(checked.length)
+    const chosen = new Map<readonly string[], string[]>()
     this.#checks = new Map()
-    for (const service of this.#services) {
-      if (service.check === undefined) continue
-      const addresses = service.check.type === 'program' ? firstOfEachFamily(this.#addresses) : this.#addresses
-      for (const address of addresses) {
-        const key = `${serviceName(service)} ${address}`
+    for (const service of checked) {
+      const spec = service.check!
+      const all = this.#addressesOf(service)
+      if (!chosen.has(all)) chosen.set(all, addressesToCheck(this.#announced, all, announcedMax))
+      for (const address of spec.type === 'program' ? firstOfEachFamily(chosen.get(all)!) : chosen.get(all)!) {
+        const key = `${serviceName(service)} ${service.protocol}/${service.port} ${address}`
         const old = known.get(key)
-        const isSame = old !== undefined && JSON.stringify(old.spec) === JSON.stringify(service.check)
-        this.#checks.set(key, isSame ? old : this.#newCheck(service, service.check, address, key, nowMs))
-        if (isSame) known.delete(key)
+        if (old !== undefined && (old.spec === spec || JSON.stringify(old.spec) === JSON.stringify(spec))) {
+          this.#checks.set(key, old)
+          known.delete(key)
+          continue
+        }
+        // A new check, for example on another address, inherits the service's known health until its first result.
+        const health = before[isIpv6Text(address) ? 1 : 0].get(serviceName(service)) ?? 'healthy'
+        this.#checks.set(key, this.#newCheck(service, spec, address, { ...untested(nowMs), health }))
       }
     }
     for (const { running } of known.values()) running?.abort()
-    this.#conclude()
+    this.#health = undefined
     this.#planNext()
   }
 
-  #newCheck(service: OwnService, spec: CheckSpec, address: string, key: string, nowMs: number): Check {
+  #newCheck(service: OwnService, spec: CheckSpec, address: string, state: CheckState): Check {
+    const name = serviceName(service)
     return {
-      service: serviceName(service),
-      target: { protocol: service.protocol, port: service.port },
+      service: name,
+      target: { name, protocol: service.protocol, port: service.port },
       address,
       spec,
-      jitter: new Jitter(hash32(`${this.#seed} ${key}`)),
-      // A new check, for example on another address, inherits the service's known health until its first result.
-      state: { ...untested(nowMs), health: this.#healthAt(address).get(serviceName(service)) ?? 'healthy' },
+      jitter: new Jitter(hash32(`${this.#seed} ${name} ${address}`)),
+      state,
       answer: undefined,
-      dueMs: nowMs,
+      dueMs: state.sinceMs,
       running: undefined,
     }
   }
@@ -213,7 +233,7 @@ export class HealthChecks {
     check.running = undefined
     if (signal.aborted) return
     this.#applyResult(check, result)
-    this.#planNext()
+    this.#dueMs = Math.min(this.#dueMs, check.dueMs)
   }
 
   #applyResult(check: Check, result: CheckResult): void {
@@ -224,21 +244,17 @@ export class HealthChecks {
     const { health, why } = check.state
     if (health === before.health) return
     const { service, address } = check
+    this.#health = undefined
     this.#onChange({ service, address, from: before.health, to: health, why, afterMs: this.#nowMs - before.sinceMs })
-    this.#conclude()
-  }
-
-  #healthAt(address: string): ReadonlyMap<string, Health> {
-    return isIpv6Text(address) ? this.#ipv6Health : this.#health
   }
 
   /**
    * Computes service health per address family, because a server that listens only on IPv4 is healthy for IPv4 clients.
    */
-  #conclude(): void {
-    const checks = [...this.#checks.values()]
-    this.#health = worstByService(checks.filter(({ address }) => !isIpv6Text(address)))
-    this.#ipv6Health = worstByService(checks.filter(({ address }) => isIpv6Text(address)))
+  #conclude(): [ReadonlyMap<string, Health>, ReadonlyMap<string, Health>] {
+    const of = (isIpv6: boolean) =>
+      worstByService([...this.#checks.values()].filter(({ address }) => isIpv6Text(address) === isIpv6))
+    return (this.#health ??= [of(false), of(true)])
   }
 
   #planNext(): void {
@@ -264,6 +280,13 @@ function worstByService(checks: readonly Check[]): Map<string, Health> {
  * daemon CPU per check).
  */
 export const ANNOUNCED_CHECKED_MAX = 4
+/** With more checked services than this, each is checked on fewer addresses. */
+const FULLY_CHECKED_SERVICES = 64
+
+function announcedPerService(services: number): number {
+  const fair = Math.floor((ANNOUNCED_CHECKED_MAX * FULLY_CHECKED_SERVICES) / services)
+  return Math.max(1, Math.min(ANNOUNCED_CHECKED_MAX, fair))
+}
 
 /**
  * Chooses the service addresses to check. A host accepts all addresses of the cluster, possibly a thousand. A wildcard
@@ -275,25 +298,26 @@ export const ANNOUNCED_CHECKED_MAX = 4
  * because a server may listen on only one family.
  * @param accepted addresses already configured on `lo`; a check of any other address would reach another host
  */
-export function addressesToCheck(announced: readonly string[], accepted: readonly string[]): string[] {
-  return [...checkedOf(announced, accepted, false), ...checkedOf(announced, accepted, true)]
-}
-
-function checkedOf(announced: readonly string[], all: readonly string[], isIpv6: boolean): string[] {
-  const accepted = all.filter((address) => isIpv6Text(address) === isIpv6)
+export function addressesToCheck(
+  announced: readonly string[],
+  accepted: readonly string[],
+  announcedMax = ANNOUNCED_CHECKED_MAX,
+): string[] {
+  const sorted = accepted
+    .map((address) => ({ address, number: parseIp(address)! }))
+    .toSorted((a, b) => (a.number < b.number ? -1 : 1))
+    .map(({ address }) => address)
   const own = new Set(announced)
-  const here = accepted.filter((address) => own.has(address)).toSorted(byNumber)
-  const elsewhere = accepted.filter((address) => !own.has(address)).toSorted(byNumber)
-  return [...here.slice(0, ANNOUNCED_CHECKED_MAX), ...elsewhere.slice(0, 1)]
+  return [false, true].flatMap((isIpv6) => {
+    const family = sorted.filter((address) => isIpv6Text(address) === isIpv6)
+    const here = family.filter((address) => own.has(address))
+    return [...here.slice(0, announcedMax), ...family.filter((address) => !own.has(address)).slice(0, 1)]
+  })
 }
 
 /** A program runs for only one address per family, because starting a process costs far more than a connection. */
 function firstOfEachFamily(addresses: readonly string[]): string[] {
   return [addresses.find((address) => !isIpv6Text(address)) ?? [], addresses.find(isIpv6Text) ?? []].flat()
-}
-
-function byNumber(a: string, b: string): number {
-  return parseIp(a)! < parseIp(b)! ? -1 : 1
 }
 
 // -- health state ----------------------------------------------------------------------------------------------------

@@ -18,11 +18,12 @@ import { HealthChecks, type CheckedService, type HealthChange } from './health-c
 import { ListenerWatch } from './listener-watch.ts'
 import { ProgramCheck } from './program-check.ts'
 import { checkRunner } from './run-check.ts'
+import { addressLookup, listeningPorts, localServices, type AddressesOf } from './service-addresses.ts'
 import { serviceCheckRunner } from './service-check.ts'
-import { serviceName, type Health, type OwnService } from '../services/service.ts'
+import { serviceName, type Health, type OwnService, type Service } from '../services/service.ts'
 import { WebCheck } from './web-check.ts'
 import type { Serving } from '../services/advertised.ts'
-import { servicesOf, type ServiceConfig } from '../services/table.ts'
+import { serviceTableOf, type ServiceConfig, type ServiceTable } from '../services/table.ts'
 import { readCaFile } from '../config/ca-file.ts'
 import type { Config } from '../config/keys.ts'
 
@@ -65,11 +66,17 @@ export class HealthWatch {
   /** Current node IPs by alias address. */
   #own: ReadonlyMap<string, string>
   /** Service addresses for which this node is the entry node. */
-  #arriving: { announced: readonly string[]; all: readonly string[] } = { announced: [], all: [] }
+  #arriving: { announced: readonly string[]; all: readonly string[] } | undefined
   readonly #listeners: ListenerWatch
-  #services: readonly OwnService[]
+  readonly #name: string
+  #table: ServiceTable
+  /** The services that this node runs, and their ports that need a listener. */
+  #services: readonly Service[]
+  #ports: readonly OwnService[]
   /** Service addresses that the host accepts or is about to accept. */
   #accepted: readonly string[] = []
+  /** Each service's addresses among `#accepted`, and the same with node IPs instead of this node's alias addresses. */
+  #addressesOf: { accepted: AddressesOf; served: AddressesOf } = { accepted: () => [], served: () => [] }
   /** Faults by reporting source. */
   readonly #faults = new Map<string, readonly Fault[]>()
   #serving: Serving = { health: new Map(), ipv6Health: new Map(), unserved: [] }
@@ -87,7 +94,10 @@ export class HealthWatch {
     this.#shownBy = shownBy
     this.#ownOf = ownOf
     this.#own = ownOf(config)
-    this.#services = servicesOf(config)
+    this.#name = config.name
+    this.#table = serviceTableOf(config)
+    this.#services = localServices(config)
+    this.#ports = listeningPorts(this.#services)
     this.#listeners = new ListenerWatch({
       outside: this.#outside,
       report: (faults) => this.setFaults('listeners', faults.map(this.#known)),
@@ -113,25 +123,41 @@ export class HealthWatch {
   /** Checks every local server once before the node advertises its services. Waits at most `FIRST_MS`. */
   async first(announced: readonly string[], accepted: readonly string[]): Promise<void> {
     const endMs = boottimeMs() + FIRST_MS
-    this.#accepted = accepted
-    this.#checks.tick(boottimeMs(), this.#arrivingAt(announced), accepted)
+    this.#accept(accepted)
+    const check = (): void => this.#checks.tick(boottimeMs(), this.#arrivingAt(announced), this.#addressesOf.accepted)
+    check()
     this.#listen()
     await Promise.race([this.#listeners.scanned(), sleep(FIRST_MS)])
-    while (!this.#checks.allTested() && boottimeMs() < endMs) await sleep(FIRST_POLL_MS)
+    while (!this.#checks.allTested() && boottimeMs() < endMs) {
+      await sleep(FIRST_POLL_MS)
+      check()
+    }
     this.#advertise()
   }
 
   /** Runs the checks that are due and advertises any change. Called every control loop round. */
   tick(): void {
-    this.#accepted = this.#control.clusterState.own.accepts
-    this.#checks.tick(boottimeMs(), this.#arrivingAt(this.#control.clusterState.announced), this.#accepted)
+    const { own, announced } = this.#control.clusterState
+    if (own.accepts !== this.#accepted && own.accepts.join() !== this.#accepted.join()) this.#accept(own.accepts)
+    this.#checks.tick(boottimeMs(), this.#arrivingAt(announced), this.#addressesOf.accepted)
     this.#listen()
     this.#advertise()
   }
 
+  #accept(accepted: readonly string[]): void {
+    this.#accepted = accepted
+    this.#addressesOf = {
+      accepted: addressLookup(this.#table, accepted),
+      served: addressLookup(this.#table, accepted.map(this.#served)),
+    }
+  }
+
   /** Returns the addresses for which this node is the entry node; the same array until `announced` changes. */
   #arrivingAt(announced: readonly string[]): readonly string[] {
-    if (announced !== this.#arriving.announced) {
+    if (
+      this.#arriving === undefined ||
+      (announced !== this.#arriving.announced && announced.join() !== this.#arriving.announced.join())
+    ) {
       this.#arriving = { announced, all: [...announced, ...this.#own.keys()] }
     }
     return this.#arriving.all
@@ -163,23 +189,25 @@ export class HealthWatch {
   #listen(): void {
     const nowMs = boottimeMs()
     if (!this.#listeners.isDue(nowMs)) return
-    const checks = this.#checks.servicePortStates()
-    const isChecked = (service: string, address: string): boolean => {
-      const ofIt = checks.filter((check) => check.service === service)
+    const checks = Map.groupBy(this.#checks.servicePortStates(), ({ service }) => service)
+    const table = this.#table
+    const isChecked = (service: OwnService, address: string): boolean => {
+      const ofIt = checks.get(serviceName(service)) ?? []
       // If all checks are refused, the server is down, and per-address faults would add nothing.
       const isDead = ofIt.length > 0 && ofIt.every(({ health }) => health === 'refused')
       // If a health check on an alias address is refused, report the listener fault too, because its remedy explains
       // how to accept redirected connections.
       const prefersListenerFault = (health: Health): boolean => health === 'refused' && isAliasAddress(address)
+      if (isDead) return true
       return (
-        isDead || ofIt.some((check) => this.#served(check.address) === address && !prefersListenerFault(check.health))
+        table.all[table.placeOf(serviceName(service))]?.port === service.port &&
+        ofIt.some((check) => this.#served(check.address) === address && !prefersListenerFault(check.health))
       )
     }
-    const accepted = this.#accepted.map(this.#served)
     this.#listeners.scan(
       {
-        services: this.#services,
-        accepted,
+        services: this.#ports,
+        addressesOf: this.#addressesOf.served,
         isChecked,
         destinationsOf: this.#destinationsOf,
         completedHandshakes: this.#completedHandshakes,
@@ -193,10 +221,14 @@ export class HealthWatch {
    * @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read, in which case nothing has changed
    */
   update(config: Config): void {
-    this.#checks.update(checkedServices(config))
+    const checked = checkedServices(config)
     this.#own = this.#ownOf(config)
-    this.#arriving = { announced: [], all: [] }
-    this.#services = servicesOf(config)
+    this.#arriving = undefined
+    this.#table = serviceTableOf(config)
+    this.#services = localServices(config)
+    this.#ports = listeningPorts(this.#services)
+    this.#accept(this.#accepted)
+    this.#checks.update(checked, this.#addressesOf.accepted)
     this.#advertise()
   }
 
@@ -212,25 +244,26 @@ export class HealthWatch {
     const changes = faultChanges(before, faults)
     const { begun, ended } = changeTexts({
       begun: this.#shown(changes.begun),
-      ended: this.#shown(changes.ended.filter(this.#isServed)),
+      ended: this.#shown(this.#recovered(changes.ended)),
     })
     for (const why of begun) {
-      this.#note({ type: 'health', why })
+      this.#note({ type: 'health', member: this.#name, why })
       this.#log.warn({ event: 'health', why }, 'a local service refuses connections; new flows are redirected to peers')
     }
     for (const why of ended) {
-      this.#note({ type: 'health', why })
+      this.#note({ type: 'health', member: this.#name, why })
       this.#log.info({ event: 'health', why }, 'a local service accepts connections again')
     }
   }
 
   /**
-   * Whether to report the end of a fault. False if a health check has found the same problem or has no result yet,
-   * because that check will report the recovery.
+   * Selects the ended faults to report. If a health check has found the same problem or has no result yet, that check
+   * will report the recovery. A service that this node no longer runs has not recovered.
    */
-  readonly #isServed = ({ service, address }: Fault): boolean => {
-    const isUntested = this.#checks.states().some((check) => check.service === service && !check.tested)
-    return !isUntested && isServed(this.#serving, service, address)
+  #recovered(ended: readonly Fault[]): Fault[] {
+    const settled = new Set(this.#services.map(serviceName))
+    for (const { service, tested } of this.#checks.states()) if (!tested) settled.delete(service)
+    return ended.filter(({ service, address }) => settled.has(service) && isServed(this.#serving, service, address))
   }
 
   /** Warnings about the current faults, for `dpr status`. */
@@ -260,7 +293,7 @@ export class HealthWatch {
     return { services: this.#serving.health, results: this.#checks.results() }
   }
 
-  /** Returns the faults of the configured services. */
+  /** Returns the faults of the services that this node runs. */
   #allFaults(): Fault[] {
     const names = new Set(this.#services.map(serviceName))
     return [...this.#faults.values()].flat().filter(({ service }) => names.has(service))
@@ -282,7 +315,12 @@ export class HealthWatch {
 
   #reportChange(change: HealthChange): void {
     const [{ service, address, from, to, why, afterMs }] = this.#shown([change]) as [HealthChange]
-    this.#note({ type: 'health', address, why: `${service} is ${to}${why === undefined ? '' : `: ${why}`}` })
+    this.#note({
+      type: 'health',
+      member: this.#name,
+      address,
+      why: `${service} is ${to}${why === undefined ? '' : `: ${why}`}`,
+    })
     const facts = { event: 'health', service, address, from, to, ...(why !== undefined && { why }), afterMs }
     if (to === 'healthy') this.#log.info(facts, 'the local server is healthy again')
     else this.#log.warn(facts, 'the local server is unhealthy; new flows are redirected to peers')
@@ -290,12 +328,12 @@ export class HealthWatch {
 }
 
 /**
- * Returns the configured services with their check defaults applied and CA certificates loaded.
+ * Returns the services that this node runs, with their check defaults applied and CA certificates loaded.
  * @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read
  */
-export function checkedServices(config: ServiceConfig & Pick<Config, 'names'>): CheckedService[] {
+export function checkedServices(config: ServiceConfig & Pick<Config, 'names' | 'name' | 'labels'>): CheckedService[] {
   const { names } = config
-  return servicesOf(config).map(({ name, protocol, port, check }) => {
+  return localServices(config).map(({ name, protocol, port, check }) => {
     if (check === undefined) return { name, protocol, port }
     const siteName = check.type === 'web' ? names?.records.find((name) => !name.startsWith('*')) : undefined
     const { type, path = '/', host = siteName, statuses, insecure = false, ca, send, expect, ...others } = check

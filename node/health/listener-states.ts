@@ -16,6 +16,7 @@ import { isAliasAddress } from '../../datapath/packet/alias-address.ts'
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { Fault } from './faults.ts'
 import { afterResult, untested, type CheckResult, type CheckState } from './health-checks.ts'
+import type { AddressesOf } from './service-addresses.ts'
 import { serviceName, type OwnService } from '../services/service.ts'
 
 /**
@@ -37,6 +38,12 @@ const REFUSAL_LIFETIME_MS = 15_000
 const OVERRULING_SCANS = 2
 /** Maximum number of probes per scan. Addresses are probed round-robin. */
 export const PROBES_MAX = 32
+/**
+ * Number of tracked addresses that the ports without a wildcard listener share. A port with more addresses than its
+ * share is probed on a sample, so the cost of a scan does not grow with services × VIPs.
+ */
+export const TRACKED_MAX = 2_048
+const SAMPLE_MIN = 2
 
 /**
  * Result of a port probe. Undefined if there was no reply, or if real clients might get a different reply than the
@@ -57,19 +64,20 @@ export interface ProbeTarget extends OwnService {
 }
 
 export interface ListenerScan {
+  /** One entry for each port that needs a listener. */
   services: readonly OwnService[]
-  /** VIPs, alias addresses and node IPs that this node accepts. */
-  accepted: readonly string[]
-  listeners: Pick<Listeners, 'has'>
+  /** The VIPs, alias addresses and node IPs at which a port belongs to its service. */
+  addressesOf: AddressesOf
+  listeners: Pick<Listeners, 'has' | 'hasWildcard' | 'boundAddresses'>
   destinationsOf: (service: OwnService, address: string) => readonly string[]
   /** Running total of the handshakes that real clients have completed with this node's server. */
   completedHandshakes: (service: OwnService, isIpv6: boolean) => number
-  /** Whether a health check covers the service at this address. */
-  isChecked: (service: string, address: string) => boolean
+  /** Whether a health check covers the port at this address. */
+  isChecked: (service: OwnService, address: string) => boolean
 }
 
 interface Tracked {
-  readonly service: OwnService
+  readonly port: Port
   readonly address: string
   /** Undefined while there is a listening socket. */
   destinations: readonly string[] | undefined
@@ -80,54 +88,70 @@ interface Tracked {
   isRefusing: boolean
 }
 
-/** Client handshake counts for a service and address family in which every address refuses probes. */
+/** Client handshake counts for a port and address family in which every address refuses probes. */
 interface Traffic {
   completed: number
   scansWithHandshakes: number
 }
 
+/** The state of one port of a service in one address family. */
+interface Port {
+  readonly service: OwnService
+  readonly isIpv6: boolean
+  addresses: readonly string[]
+  /** By address. An address with a listening socket and no fault is not tracked. */
+  tracked: Map<string, Tracked>
+  /** Whether the last scan found a listening socket for any address. */
+  hasSocket: boolean
+  traffic: Traffic | undefined
+}
+
 export class ListenerStates {
-  /** Tracked addresses by `placeKey`. An address with a listening socket and no fault is not tracked. */
-  readonly #tracked = new Map<string, Tracked>()
-  /** How each service's server was found, by service name. */
+  /** By `portKey`, with one entry per address family. */
+  #ports = new Map<string, Port[]>()
+  /** How each port's server was found, by `portKey`. */
   readonly #seenBy = new Map<string, 'socket' | 'probe'>()
-  /** Client traffic by `familyKey`. */
-  #traffic = new Map<string, Traffic>()
-  #last: Omit<ListenerScan, 'listeners'> | undefined
+  readonly #families = new WeakMap<readonly string[], Map<boolean, string[]>>()
+  #isChecked: ListenerScan['isChecked'] = () => false
 
   /**
    * Processes one scan of the socket table.
    * @returns the targets to probe; pass each result to `probed`
    */
-  scan({ listeners, ...scan }: ListenerScan, nowMs: number): ProbeTarget[] {
-    const knownServices = new Set(this.#last?.services.map(serviceName))
-    const knownAddresses = new Set(this.#last?.accepted)
-    const current = new Set<string>()
-    for (const service of scan.services) {
-      for (const address of scan.accepted) {
-        const key = placeKey(service, address)
-        current.add(key)
-        const destinations = scan.destinationsOf(service, address)
-        if (destinations.some((one) => listeners.has(service.protocol, service.port, one))) {
-          this.#seenBy.set(serviceName(service), 'socket')
-          this.#socketFound(key, nowMs)
-          continue
-        }
-        const wasServed = knownServices.has(serviceName(service)) && knownAddresses.has(address)
-        const tracked = this.#tracked.get(key) ?? newTracked(service, address, wasServed, nowMs)
-        this.#tracked.set(key, Object.assign(tracked, { destinations }))
-      }
+  scan(scan: ListenerScan, nowMs: number): ProbeTarget[] {
+    const known = this.#ports
+    this.#ports = new Map()
+    this.#isChecked = scan.isChecked
+    const found = scan.services.flatMap((service) => {
+      const key = portKey(service)
+      const families = [...this.#byFamily(scan.addressesOf(service))].map(([isIpv6, addresses]) => ({
+        key,
+        port: known.get(key)?.find((one) => one.isIpv6 === isIpv6) ?? newPort(service, isIpv6),
+        addresses,
+        hasWildcard: scan.listeners.hasWildcard(service.protocol, service.port, isIpv6),
+      }))
+      this.#ports.set(
+        key,
+        families.map(({ port }) => port),
+      )
+      return families
+    })
+    const share = Math.max(SAMPLE_MIN, TRACKED_MAX / found.filter(({ hasWildcard }) => !hasWildcard).length)
+    for (const { key, port, addresses, hasWildcard } of found) {
+      if (hasWildcard && port.tracked.size === 0) Object.assign(port, { addresses, hasSocket: true })
+      else track(port, addresses, share, scan, nowMs)
+      if (port.hasSocket) this.#seenBy.set(key, 'socket')
+      observeTraffic(port, scan.completedHandshakes)
     }
-    for (const key of this.#tracked.keys()) if (!current.has(key)) this.#tracked.delete(key)
-    this.#last = scan
-    this.#observeTraffic(scan)
+    for (const key of this.#seenBy.keys()) if (!this.#ports.has(key)) this.#seenBy.delete(key)
     return this.#due(nowMs)
   }
 
   probed(target: ProbeTarget, result: ProbeResult, nowMs: number): void {
-    const name = serviceName(target)
-    if (result === 'open' && !this.#seenBy.has(name)) this.#seenBy.set(name, 'probe')
-    const tracked = this.#tracked.get(placeKey(target, target.address))
+    const key = portKey(target)
+    if (result === 'open' && !this.#seenBy.has(key)) this.#seenBy.set(key, 'probe')
+    const port = this.#ports.get(key)?.find(({ isIpv6 }) => isIpv6 === isIpv6Text(target.address))
+    const tracked = port?.tracked.get(target.address)
     if (tracked === undefined) return
     if (result !== undefined) tracked.answeredMs = nowMs
     else if (tracked.isRefusing && isRateLimited(target) && nowMs - tracked.answeredMs < REFUSAL_LIFETIME_MS) return
@@ -136,64 +160,82 @@ export class ListenerStates {
 
   /** Faults at the addresses that no health check covers. */
   faults(): Fault[] {
-    if (this.#last === undefined) return []
-    const { accepted, isChecked } = this.#last
-    const refused = [...this.#tracked.values()].filter(
-      ({ service, address, state }) =>
-        state.health !== 'healthy' && !isChecked(serviceName(service), address) && !this.#isOverruled(service, address),
-    )
-    return [...Map.groupBy(refused, ({ service }) => serviceName(service))].flatMap(([service, places]) =>
-      places.length === accepted.length
-        ? { service, ...NO_SERVER }
-        : places.map(({ address }) => ({ service, address, ...(isAliasAddress(address) ? AT_ALIAS : AT_ADDRESS) })),
-    )
+    const isRefused = ({ port, address, state }: Tracked): boolean =>
+      state.health !== 'healthy' &&
+      !this.#isChecked(port.service, address) &&
+      (port.traffic?.scansWithHandshakes ?? 0) < OVERRULING_SCANS
+    return [...this.#ports.values()].flatMap((families) => {
+      const tracked = families.flatMap((port) => [...port.tracked.values()])
+      const refused = tracked.filter(isRefused)
+      if (refused.length === 0) return []
+      const { service } = families[0]!
+      // Without any socket, the tracked addresses stand for those outside the sample.
+      const isCovered = families.every((port) => !port.hasSocket || port.tracked.size === port.addresses.length)
+      if (isCovered && refused.length === tracked.length) return faultOf(service)
+      return refused.map(({ address }) => faultOf(service, address))
+    })
   }
 
-  #socketFound(key: string, nowMs: number): void {
-    const tracked = this.#tracked.get(key)
-    if (tracked === undefined) return
-    tracked.destinations = undefined
-    record(tracked, PASSED, nowMs)
-    if (tracked.state.health === 'healthy') this.#tracked.delete(key)
-  }
-
-  /**
-   * Tracks client handshakes for services that refuse probes on every address of a family. If only some addresses
-   * refuse, handshakes prove nothing, because they are not counted per address.
-   */
-  #observeTraffic({ services, accepted, completedHandshakes }: Omit<ListenerScan, 'listeners'>): void {
-    const before = this.#traffic
-    this.#traffic = new Map()
-    for (const [isIpv6, addresses] of Map.groupBy(accepted, isIpv6Text)) {
-      for (const service of services) {
-        if (!addresses.every((address) => this.#tracked.get(placeKey(service, address))?.isRefusing)) continue
-        const key = familyKey(service, isIpv6)
-        const completed = completedHandshakes(service, isIpv6)
-        const last = before.get(key) ?? { completed, scansWithHandshakes: 0 }
-        const scansWithHandshakes = last.scansWithHandshakes + (completed > last.completed ? 1 : 0)
-        this.#traffic.set(key, { completed, scansWithHandshakes })
-      }
-    }
-  }
-
-  #isOverruled(service: OwnService, address: string): boolean {
-    const traffic = this.#traffic.get(familyKey(service, isIpv6Text(address)))
-    return traffic !== undefined && traffic.scansWithHandshakes >= OVERRULING_SCANS
+  #byFamily(addresses: readonly string[]): Map<boolean, string[]> {
+    if (!this.#families.has(addresses)) this.#families.set(addresses, Map.groupBy(addresses, isIpv6Text))
+    return this.#families.get(addresses)!
   }
 
   #due(nowMs: number): ProbeTarget[] {
     const isDue = ({ destinations, state, probedMs }: Tracked): boolean =>
       destinations !== undefined && nowMs - probedMs >= (state.tested && state.streak === 0 ? STABLE_PROBE_MS : 0)
-    const due = [...this.#tracked.values()].filter(isDue).toSorted((a, b) => a.probedMs - b.probedMs)
+    // An address whose state is about to change does not wait for a whole round of probes.
+    const isSteady = ({ state }: Tracked): number => Number(state.streak === 0)
+    const due = [...this.#ports.values()]
+      .flatMap((families) => families.flatMap(({ tracked }) => [...tracked.values()].filter(isDue)))
+      .toSorted((a, b) => isSteady(a) - isSteady(b) || a.probedMs - b.probedMs)
     // With ICMP rate limiting only the first probes get a reply, so probe the addresses with the oldest reply first.
     const chosen = due.slice(0, PROBES_MAX).toSorted((a, b) => a.answeredMs - b.answeredMs)
     return chosen.map((tracked) => {
       tracked.probedMs = nowMs
-      const { service, address, destinations = [] } = tracked
-      const { protocol, port } = service
-      return { protocol, port, address, destinations, seenBy: this.#seenBy.get(serviceName(service)) }
+      const { port, address, destinations = [] } = tracked
+      return { ...port.service, address, destinations, seenBy: this.#seenBy.get(portKey(port.service)) }
     })
   }
+}
+
+/** Tracks the first `share` addresses without a listening socket, and the faulty addresses that have one again. */
+function track(port: Port, addresses: readonly string[], share: number, scan: ListenerScan, nowMs: number): void {
+  const { service, tracked: before, addresses: earlier } = port
+  Object.assign(port, { addresses, tracked: new Map(), hasSocket: false })
+  for (const address of addresses) {
+    if (port.tracked.size >= share) break
+    const destinations = scan.destinationsOf(service, address)
+    const known = before.get(address)
+    if (!destinations.some((one) => scan.listeners.has(service.protocol, service.port, one))) {
+      const tracked = known ?? newTracked(port, address, earlier.includes(address), nowMs)
+      port.tracked.set(address, Object.assign(tracked, { destinations }))
+      continue
+    }
+    port.hasSocket = true
+    if (known === undefined) continue
+    known.destinations = undefined
+    record(known, PASSED, nowMs)
+    if (known.state.health !== 'healthy') port.tracked.set(address, known)
+  }
+  if (port.tracked.size < share) return
+  port.hasSocket ||= scan.listeners
+    .boundAddresses(service.protocol, service.port)
+    .some((one) => addresses.includes(one))
+}
+
+/**
+ * Tracks client handshakes for a port that refuses probes on every address of a family. If only some addresses refuse,
+ * handshakes prove nothing, because they are not counted per address.
+ */
+function observeTraffic(port: Port, completedHandshakes: ListenerScan['completedHandshakes']): void {
+  if (port.hasSocket || !port.tracked.values().every(({ isRefusing }) => isRefusing)) {
+    port.traffic = undefined
+    return
+  }
+  const completed = completedHandshakes(port.service, port.isIpv6)
+  const last = port.traffic ?? { completed, scansWithHandshakes: 0 }
+  port.traffic = { completed, scansWithHandshakes: last.scansWithHandshakes + (completed > last.completed ? 1 : 0) }
 }
 
 /** The kernel rate-limits ICMP errors, except on loopback, which IPv6 probes use. */
@@ -201,9 +243,13 @@ function isRateLimited({ protocol, address }: ProbeTarget): boolean {
   return protocol === 'udp' && !isIpv6Text(address)
 }
 
-function newTracked(service: OwnService, address: string, wasServed: boolean, nowMs: number): Tracked {
+function newPort(service: OwnService, isIpv6: boolean): Port {
+  return { service, isIpv6, addresses: [], tracked: new Map(), hasSocket: false, traffic: undefined }
+}
+
+function newTracked(port: Port, address: string, wasServed: boolean, nowMs: number): Tracked {
   const state = { ...untested(nowMs), tested: wasServed }
-  return { service, address, destinations: [], state, probedMs: -Infinity, answeredMs: -Infinity, isRefusing: false }
+  return { port, address, destinations: [], state, probedMs: -Infinity, answeredMs: -Infinity, isRefusing: false }
 }
 
 function record(tracked: Tracked, result: CheckResult, nowMs: number): void {
@@ -211,16 +257,23 @@ function record(tracked: Tracked, result: CheckResult, nowMs: number): void {
   tracked.state = afterResult(tracked.state, result, THRESHOLDS, nowMs)
 }
 
-const placeKey = (service: OwnService, address: string): string => `${serviceName(service)} ${address}`
-const familyKey = (service: OwnService, isIpv6: boolean): string => `${serviceName(service)} ${isIpv6 ? 6 : 4}`
+const portKey = (service: OwnService): string => `${serviceName(service)} ${service.protocol}/${service.port}`
 
 const PASSED: CheckResult = { outcome: 'passed' }
 const REFUSED: CheckResult = { outcome: 'refused', why: 'nothing is listening' }
 
-const NO_SERVER = {
-  why: 'nothing is listening on this port',
-  remedy: 'Start the server, or remove the service from the configuration.',
+/** Describes a refusal at one address, or at all addresses. Names the port unless the service is named after it. */
+function faultOf({ name, protocol, port }: OwnService, address?: string): Fault {
+  const portName = serviceName({ protocol, port })
+  const service = name ?? portName
+  if (address === undefined) {
+    const why = `nothing is listening on ${service === portName ? 'this port' : portName}`
+    return { service, why, remedy: 'Start the server, or remove the service from the configuration.' }
+  }
+  const { why, remedy } = isAliasAddress(address) ? AT_ALIAS : AT_ADDRESS
+  return { service, address, why: service === portName ? why : `${why} (${portName})`, remedy }
 }
+
 const AT_ADDRESS = {
   why: 'the server is not listening on every VIP',
   remedy: 'Configure the server to listen on all addresses (0.0.0.0 and [::]), or add the missing VIPs.',

@@ -5,6 +5,7 @@ import {
   addressesToCheck,
   afterResult,
   HealthChecks,
+  STARTS_MAX,
   untested,
   type CheckedService,
   type CheckResult,
@@ -12,6 +13,7 @@ import {
   type HealthChange,
 } from '../../../node/health/health-checks.ts'
 import type { CheckSpec } from '../../../node/health/check-basics.ts'
+import type { AddressesOf } from '../../../node/health/service-addresses.ts'
 
 const P1 = '10.1.0.101'
 const P2 = '10.1.0.102'
@@ -29,6 +31,8 @@ const WEB: CheckedService = { protocol: 'tcp', port: 80, check: SPEC }
 const TLS: CheckedService = { protocol: 'tcp', port: 8443, check: { ...SPEC, type: 'tcp' } }
 const DNS: CheckedService = { protocol: 'udp', port: 53 }
 const TICK_MS = 100
+
+const lookups = new WeakMap<readonly string[], AddressesOf>()
 
 class Host {
   nowMs = 0
@@ -72,13 +76,19 @@ class Host {
     })
   }
 
+  #addressesOf(): AddressesOf {
+    const { accepted } = this
+    if (!lookups.has(accepted)) lookups.set(accepted, () => accepted)
+    return lookups.get(accepted)!
+  }
+
   endWaiting(result: CheckResult): void {
     for (const end of this.#waiting.splice(0)) end(result)
   }
 
   async pass(ms: number): Promise<void> {
     for (const endMs = this.nowMs + ms; this.nowMs < endMs; this.nowMs += TICK_MS) {
-      this.checks.tick(this.nowMs, this.announced, this.accepted)
+      this.checks.tick(this.nowMs, this.announced, this.#addressesOf())
       // Results are promises: let them arrive before time goes on.
       for (let turn = 0; turn < 5; turn++) await Promise.resolve()
     }
@@ -86,6 +96,21 @@ class Host {
 }
 
 describe('checks', () => {
+  it(
+    'of a thousand services use two addresses each, start over several ticks, and all get a turn',
+    { tags: 'long' },
+    async () => {
+      const host = new Host(Array.from({ length: 1_000 }, (_, i) => ({ ...WEB, name: `web${i}` })))
+      host.accepted = Array.from({ length: 250 }, (_, i) => `10.2.0.${i + 1}`)
+      host.announced = host.accepted.slice(0, 50)
+      await host.pass(TICK_MS)
+      expect(host.runs).toHaveLength(STARTS_MAX)
+      await host.pass(5 * TICK_MS)
+      expect(host.runs).toHaveLength(2_000)
+      expect(host.checks.allTested()).toBe(true)
+    },
+  )
+
   it('run a program for one address of each family', async () => {
     const host = new Host([{ ...WEB, check: { ...SPEC, type: 'program' } }])
     host.announced = [P2]

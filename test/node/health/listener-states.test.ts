@@ -8,10 +8,12 @@ import { isAliasAddress } from '../../../datapath/packet/alias-address.ts'
 import {
   ListenerStates,
   PROBES_MAX,
+  TRACKED_MAX,
   type ListenerScan,
   type ProbeResult,
 } from '../../../node/health/listener-states.ts'
 import { probeAll, probeByLoopback } from '../../../node/health/port-probe.ts'
+import type { OwnService } from '../../../node/services/service.ts'
 import { eventually } from '../../patience.ts'
 
 const [P1, P2, P6] = ['10.1.0.101', '10.1.0.102', '2001:db8::101'] as const
@@ -20,7 +22,7 @@ const DNS = { protocol: 'udp', port: 53 } as const
 
 class Host {
   readonly states = new ListenerStates()
-  services: readonly (typeof WEB | typeof DNS)[] = [WEB]
+  services: readonly OwnService[] = [WEB]
   accepted: readonly string[] = [P1, P2]
   /** Addresses with a socket for each service. */
   sockets: readonly string[] = [P1, P2]
@@ -46,7 +48,7 @@ class Host {
       this.handshakes += this.handshakesPerScan
       const scan: ListenerScan = {
         services,
-        accepted,
+        addressesOf: () => accepted,
         listeners,
         isChecked: (_, address) => this.checked.includes(address),
         destinationsOf: (_, address) => (own !== undefined && isAliasAddress(address) ? [own, address] : [address]),
@@ -205,6 +207,16 @@ describe('without a listening socket', () => {
     expect(await host.look(6)).toEqual(['tcp/80'])
     host.found = () => 'open'
     expect(await host.look(5)).toEqual([])
+  })
+
+  it('ports with too many addresses in total are judged by a sample', { tags: 'long' }, async () => {
+    const host = new Host()
+    const accepted = Array.from({ length: 250 }, (_, i) => `10.2.0.${i + 1}`)
+    const services = Array.from({ length: 16 }, (_, i) => ({ ...WEB, port: 1_000 + i }))
+    Object.assign(host, { accepted, services, sockets: [] })
+    expect(await host.look(TRACKED_MAX / PROBES_MAX)).toEqual(services.map(({ port }) => `tcp/${port}`))
+    host.sockets = [accepted.at(-1)!]
+    expect(await host.look()).not.toContain('tcp/1000')
   })
 
   it('a thousand addresses are probed round-robin', async () => {
