@@ -1,13 +1,16 @@
-/** Renders `dpr status --cluster`: the health summary, current problems and one row per node. */
+/** Renders `dpr status --cluster`: the health summary, current problems, the nodes and the services. */
 import type { ClusterJson, UnresponsiveNodeJson } from '../node/api/cluster-api.ts'
 import type { HostColumnName } from '../node/hosts/columns.ts'
 import { dnsFacts } from '../node/hosts/dns.ts'
 import { headline } from '../node/hosts/headline.ts'
 import { mixedSourcesText, SERVICE_COLUMNS } from '../node/hosts/requests.ts'
+import { serviceCountsText } from '../node/hosts/service-texts.ts'
+import { serviceStatuses } from '../node/hosts/services.ts'
 import { withStates } from '../node/hosts/states.ts'
 import { problems, problemText } from '../node/hosts/problems.ts'
-import type { Paint } from '../node/format.ts'
+import { mostImportant, type Paint } from '../node/format.ts'
 import { hostTable } from './host-columns.ts'
+import { serviceTable } from './service-table.ts'
 import { factTable, paragraph, textTable, type TextColumn } from './tables.ts'
 
 const COLUMNS: readonly HostColumnName[] = [
@@ -26,6 +29,10 @@ const COLUMNS: readonly HostColumnName[] = [
   'up',
 ]
 
+/** Maximum numbers of problems and services listed. The others are only counted. */
+const PROBLEMS_MAX = 32
+const SERVICES_MAX = 16
+
 export function clusterTable(cluster: ClusterJson, paint: Paint, width = Infinity): string {
   const { by, hosts } = cluster
   const facts: [string, string][] = [
@@ -34,16 +41,36 @@ export function clusterTable(cluster: ClusterJson, paint: Paint, width = Infinit
   const mixed = mixedSourcesText(withStates(hosts), by)
   if (mixed !== undefined) facts.push(['load sources', mixed])
   facts.push(...dnsRows(cluster, paint))
-  const summary = headline(hosts).map(({ text, tone }) => paint(tone, text))
+  const summary = headline(cluster).map(({ text, tone }) => paint(tone, text))
   return [
     paragraph(summary.join('; '), width),
-    ...problems(cluster).map((one) => paragraph(paint(one.tone, problemText(one)), width)),
+    ...problemLines(cluster, paint).map((line) => paragraph(line, width)),
     '',
     hostTable(COLUMNS, hosts, paint, width),
     '',
-    ...serviceTable(cluster, width),
+    ...serviceLines(cluster, paint, width),
+    '',
+    ...requestTable(cluster, width),
     factTable(facts, width),
   ].join('\n')
+}
+
+function problemLines(cluster: ClusterJson, paint: Paint): string[] {
+  const found = problems(cluster)
+  const lines = found.slice(0, PROBLEMS_MAX).map((one) => paint(one.tone, problemText(one)))
+  return found.length > lines.length ? [...lines, `${found.length - lines.length} more; see dpr top --once`] : lines
+}
+
+/** Renders one row per service. If there are many services, those that are up are only counted. */
+function serviceLines(cluster: ClusterJson, paint: Paint, width: number): string[] {
+  const all = serviceStatuses(cluster)
+  const shown = all.length <= SERVICES_MAX ? all : all.slice(0, SERVICES_MAX).filter(({ state }) => state !== 'up')
+  const others = all.slice(shown.length)
+  const count = `${serviceCountsText(others, shown.length === 0 ? 'service' : 'other service')}; see dpr services`
+  return [
+    ...(shown.length > 0 ? [serviceTable(shown, { policy: cluster.policy, paint, width })] : []),
+    ...(others.length > 0 ? [paragraph(count, width)] : []),
+  ]
 }
 
 /** Returns one row per DNS record that the cluster updates. */
@@ -55,10 +82,10 @@ export function dnsRows(status: Parameters<typeof dnsFacts>[0], paint: Paint): [
 }
 
 /**
- * Renders one row per node and service. Returns nothing if there is only one service, because the node table already
- * shows the same values.
+ * Renders the request statistics of the busiest services, with one row per node and service. Returns nothing if there
+ * is only one service, because the node table already shows the same values.
  */
-function serviceTable({ hosts }: ClusterJson, width: number): string[] {
+function requestTable({ hosts }: ClusterJson, width: number): string[] {
   const figures = hosts.flatMap(({ name, own }) => (own?.requests?.services ?? []).map((one) => ({ name, ...one })))
   const byService = Map.groupBy(figures, ({ service }) => service)
   if (byService.size < 2) return []
@@ -67,7 +94,9 @@ function serviceTable({ hosts }: ClusterJson, width: number): string[] {
     { title: 'NODE' },
     ...SERVICE_COLUMNS.map(({ title }, i): TextColumn => ({ title: title.toUpperCase(), align: 'right', leave: -i })),
   ]
-  const rows = [...byService.values()]
+  const rows = mostImportant([...byService.values()], SERVICES_MAX, (some) =>
+    some.reduce((sum, one) => sum + one.responses, 0),
+  )
     .flat()
     .map((one) => [one.service, one.name, ...SERVICE_COLUMNS.map(({ text }) => text(one))])
   return [textTable(columns, rows, width), '']

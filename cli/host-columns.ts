@@ -22,6 +22,7 @@ const COLUMN_LAYOUT: Readonly<Record<HostColumnName, Omit<TextColumn, 'title' | 
   sent: { least: 18, leave: 10 },
   announces: { least: 12, leave: 9, short: (cell) => cell.replaceAll(/ \(epoch \d+\)/gu, '') },
   address: { leave: 8 },
+  labels: { least: 12, leave: 8 },
   mode: { leave: 7 },
   fromHere: { least: 4, leave: 6 },
   eligible: { least: 5 },

@@ -54,10 +54,19 @@ const VOLUMES = [
 /** Maximum number of names listed in one message. */
 const NAMED_MAX = 5
 
-/** Formats a truncated list of names: `h1, h2, h3, h4, h5 and 120 more` */
-export function someOf(names: readonly string[], most = NAMED_MAX): string {
-  const more = names.length - most
+/**
+ * Formats a truncated list of names: `h1, h2, h3, h4, h5 and 120 more`
+ * @param total length of the complete list, if `names` is only its beginning
+ */
+export function someOf(names: readonly string[], most = NAMED_MAX, total = names.length): string {
+  const more = total - Math.min(most, names.length)
   return more > 0 ? `${names.slice(0, most).join(', ')} and ${more} more` : names.join(', ')
+}
+
+/** Shortens a list to its `most` items with the highest importance, and keeps their order. */
+export function mostImportant<Item>(items: readonly Item[], most: number, importance: (item: Item) => number): Item[] {
+  const kept = new Set(items.toSorted((a, b) => importance(b) - importance(a)).slice(0, most))
+  return items.filter((item) => kept.has(item))
 }
 
 /** Formats `12 active connections`. Returns undefined if an older node did not report the count. */

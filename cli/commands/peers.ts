@@ -42,6 +42,7 @@ const COLUMNS: readonly HostColumnName[] = [
   'announces',
   'homes',
   'report',
+  'labels',
 ]
 
 /**

@@ -104,12 +104,12 @@ function titleLines(state: TopState, { cluster }: TopData): ScreenLine[] {
     `${shortCount(newPerSecond)} new/s, ${shortCount(packetsPerSecond)} packets/s; as seen by ${by}`
   const right = [mark, { text: timeText(at, at), style: 'quiet' as const }]
   const left = cutLine([{ text: figures }], state.columns - lineWidth(right) - 2)
-  return [...headlineLines(state, hosts), apart(left, right, state.columns)]
+  return [...headlineLines(state, cluster), apart(left, right, state.columns)]
 }
 
 /** Renders the health summary in at most two lines, or one in a short terminal. */
-function headlineLines({ columns, rows }: TopState, hosts: TopData['cluster']['hosts']): ScreenLine[] {
-  const phrases = headline(hosts).map(({ text, tone }): ScreenLine => [{ text, style: tone }])
+function headlineLines({ columns, rows }: TopState, cluster: TopData['cluster']): ScreenLine[] {
+  const phrases = headline(cluster).map(({ text, tone }): ScreenLine => [{ text, style: tone }])
   const all = flowing(phrases, '; ', columns)
   const shown = rows === Infinity ? all : all.slice(0, rows < ROWS_FOR_TWO ? 1 : 2)
   const more: ScreenLine = shown.length < all.length ? [{ text: `; ${ELLIPSIS}` }] : []

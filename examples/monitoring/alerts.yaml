@@ -142,15 +142,19 @@ groups:
       # -- servers and load
 
       - alert: DprServiceDown
-        expr: max by (job, service) (dpr_service_health{health="healthy"}) == 0
+        # Uses the maximum, because a partitioned node may wrongly report a service as down. Older versions export only
+        # dpr_service_health.
+        expr: >-
+          (max by (job, service) (dpr_service_up) or max by (job, service) (dpr_service_health{health="healthy"})) == 0
         for: 1m
         labels: { severity: critical }
         annotations:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#reading-dpr-status'
           summary: '{{ $labels.job }}: no node has a healthy server for {{ $labels.service }}'
           description: >-
-            Run `dpr status` on any node of {{ $labels.job }} to see the health check result. If the servers are
-            working, correct the health check. See docs/troubleshooting.md#reading-dpr-status.
+            Run `dpr services {{ $labels.service }}` on any node of {{ $labels.job }} to see the affected VIPs and the
+            health check results. If the servers are working, correct the health check. See
+            docs/troubleshooting.md#reading-dpr-status.
 
       - alert: DprServerIll
         expr: >-

@@ -1,5 +1,14 @@
 /** Response types of the control API for cluster queries and the console. Field names are stable. */
-import type { AddressJson, DnsJson, EventJson, PeerJson, RequestsJson, StatusJson } from './control-api.ts'
+import type {
+  AddressJson,
+  DnsJson,
+  EventJson,
+  PeerJson,
+  RequestsJson,
+  ServiceHealth,
+  ServiceSettingsJson,
+  StatusJson,
+} from './control-api.ts'
 import type { FlowJson } from './flow-api.ts'
 
 /** A node's self-reported status. The counters are the same as in `StatusJson`. */
@@ -27,7 +36,8 @@ export interface HostJson {
   /** Number of flows that the node has redirected, per backend node, largest first. */
   sent: { to: string; flows: number }[]
   /**
-   * The node's services. `answer` is the server's response to the latest health check. `isDoubted` means that the
+   * The services that the node runs: at most 64, with preference for those that need attention.
+   * `answer` is the server's response to the latest health check. `isDoubted` means that the
    * latest check failed, but too few checks have failed to mark the service as unhealthy.
    */
   services: {
@@ -38,6 +48,8 @@ export interface HostJson {
     answer?: string | undefined
     isDoubted?: boolean | undefined
   }[]
+  /** Number of TCP services that the node runs without a health check. Present if `services` is incomplete. */
+  uncheckedServices?: number | undefined
   counters: StatusJson['counters']
   /** Total packets seen by the datapath, regardless of verdict. */
   packets: number
@@ -81,7 +93,43 @@ export interface ClusterJson {
   addresses: AddressJson[]
   /** See `StatusJson`. */
   dns?: DnsJson[]
+  /** Settings of the queried node's services. Older daemons omit this field. */
+  services?: ServiceSettingsJson[]
   hosts: ClusterHostJson[]
+}
+
+/** A service's status in the whole cluster, as printed by `dpr services --json`. Derived from `ClusterJson`. */
+export interface ServiceStatusJson extends ServiceSettingsJson {
+  /**
+   * `down`: no node can serve the service, or one of its `vips`. `degraded`: some of its nodes get no new connections.
+   */
+  state: 'up' | 'degraded' | 'down'
+  /** The VIPs without a healthy node, if other VIPs have one. */
+  downAt?: string[]
+  /** Number of nodes that are alive, healthy, not draining and not ejected, at the VIP that has the fewest. */
+  healthy: number
+  /** The nodes that run the service, including dead ones. */
+  nodes: ServiceNodeJson[]
+}
+
+/** A service on one of the nodes that run it. */
+export interface ServiceNodeJson {
+  name: string
+  status: PeerJson['status'] | 'restarting'
+  /** Worst health at the service's VIPs. For a dead node, the last reported health. */
+  health: ServiceHealth
+  /** The affected VIPs, if the service is healthy at others. */
+  unhealthyAt?: string[]
+  /** See `ServiceJson` for the next three fields. */
+  sinceMs: number | null
+  missing?: true
+  share?: number
+  draining: boolean
+  /** Whether the queried node has ejected the node for this service. */
+  ejected: boolean
+  /** Whether the service has a health check, and the latest result. Absent if the node did not report them. */
+  checked?: boolean
+  reason?: string
 }
 
 /** A node that did not respond to a cluster query, and why. */

@@ -13,6 +13,8 @@ export interface PeerJson {
   deadReason?: DeadReason
   /** Node IP. */
   address: string
+  /** Labels that the `nodes` of a service can select; absent if none. */
+  labels?: Readonly<Record<string, string>>
   load: number
   /** Present if both this node and the peer use load source `requests`. */
   requests?: NodeRequestsJson
@@ -80,7 +82,7 @@ export interface EjectionJson {
   /** Name and id of the backend node, which may be this node. */
   node: string
   id: string
-  /** For example `tcp/80`. */
+  /** Name of the service. */
   service: string
   family: 'ipv4' | 'ipv6'
   stage: EjectionStage
@@ -117,15 +119,40 @@ export interface ReloadJson {
   needRestart: string[]
 }
 
+export type ServiceHealth = 'healthy' | 'failing' | 'refused'
+
+/** The settings of a service, from this node's configuration. */
+export interface ServiceSettingsJson {
+  /** Name of the service. */
+  service: string
+  protocol: 'tcp' | 'udp'
+  /** Ports and port ranges: `21`, `30000-30100`. */
+  ports: string[]
+  /** Absent if the service is offered at all service addresses except `exceptVips`. */
+  vips?: string[]
+  /** VIPs at which the service's first port belongs to another service. */
+  exceptVips?: string[]
+  /** The node names and labels in the `nodes` key. Absent if all nodes run the service. */
+  selectors?: string[]
+  /** Absent if the cluster's policy applies. */
+  policy?: string
+  affinity?: string
+  /** Sizes of the access lists; absent without such a list. */
+  allowEntries?: number
+  denyEntries?: number
+}
+
 /** Service health as reported by the node that runs the service. */
 export interface ServiceJson {
   /** Name of the service. The default name is the protocol and port: `tcp/80`. */
   service: string
   /** Health of the service. A service that is not configured on the node is reported as `refused`. */
-  health: 'healthy' | 'failing' | 'refused'
+  health: ServiceHealth
+  /** Set if the health depends on the VIP: the VIPs that refuse connections, and the health at the other VIPs. */
+  byVip?: { refusedAt: string[]; ipv4: ServiceHealth; ipv6: ServiceHealth }
   /** Set if the service is not configured on the node. */
   missing?: true
-  /** Set if the node has the service but does not run it, because `nodes` does not select it. `health` is `refused`. */
+  /** Set if `nodes` does not select the node. `health` is then `refused`, which is not a fault. */
   excluded?: true
   /** The node's fixed share of new connections, 0 to 1. Absent if the policy determines its share. */
   share?: number
@@ -144,7 +171,7 @@ export interface CheckJson {
   /** Name of the service. The default name is the protocol and port: `tcp/80`. */
   service: string
   address: string
-  health: 'healthy' | 'failing' | 'refused'
+  health: ServiceHealth
   /** Whether the check has run yet. The service is reported as healthy until the first result. */
   tested: boolean
   /** Time since the check's health state changed, in ms. */
@@ -396,6 +423,8 @@ export interface StatusJson {
   allowed: number | null
   /** Services in configuration order. Older daemons omit this field. */
   services?: OwnServiceJson[]
+  /** Settings of the services, in the same order. Older daemons omit this field. */
+  serviceSettings?: ServiceSettingsJson[]
   /** Backend nodes that this node has ejected. Older daemons omit this field. */
   ejections?: EjectionJson[]
   /** State of the configured health checks. */

@@ -87,6 +87,8 @@ const LIMITS: Readonly<Record<keyof Limits, string>> = {
   heldPackets: 'held_packets',
 }
 
+const HEALTH_STATES: readonly Health[] = ['healthy', 'failing', 'refused']
+
 /** Gossip counters that have a dedicated metric. All others are reported in `dpr_gossip_events_total`. */
 const GOSSIP_FRAMES = { framesSent: 'out', framesReceived: 'in' } as const
 const GOSSIP_BYTES = { bytesSent: 'out', bytesReceived: 'in' } as const
@@ -233,8 +235,33 @@ export const METRIC_GROUPS = {
       'Health check state of each local service: 1 for the current state, 0 for the other states.',
       ['service', 'health'],
       (s) =>
-        [...s.health.services].flatMap(([service, found]) =>
-          (['healthy', 'failing', 'refused'] as const).map((one): Sample => [found === one ? 1 : 0, service, one]),
+        s.control.ownServices.flatMap(({ service, excluded }) => {
+          const found = excluded === true ? undefined : s.health.services.get(service)
+          return found === undefined ? [] : HEALTH_STATES.map((one): Sample => [found === one ? 1 : 0, service, one])
+        }),
+    ),
+    gauge(
+      'service_up',
+      '0 while no node in the cluster can serve the service, or one of the VIPs in its `vips`. Otherwise 1.',
+      ['service'],
+      (s) => s.control.services.map(({ state, service }) => [state === 'down' ? 0 : 1, service]),
+    ),
+    gauge('service_nodes', 'Number of nodes that run the service, including dead nodes.', ['service'], (s) =>
+      s.control.services.map(({ nodes, service }) => [nodes.length, service]),
+    ),
+    gauge(
+      'service_healthy_nodes',
+      "Number of the service's nodes that are alive, healthy, not draining and not ejected, at the VIP with the fewest.",
+      ['service'],
+      (s) => s.control.services.map(({ healthy, service }) => [healthy, service]),
+    ),
+    gauge(
+      'service_fixed_share_ratio',
+      "This node's fixed share of the service's new connections, 0 to 1. Absent if the policy determines the share.",
+      ['service'],
+      (s) =>
+        s.control.ownServices.flatMap(({ share, service }): Sample[] =>
+          share === undefined ? [] : [[share, service]],
         ),
     ),
     gauge('wireguard_up', '1 while WireGuard is up. Absent if encryption is off.', [], ({ encryption }) =>

@@ -61,14 +61,23 @@ export class ClusterQuery {
   }
 
   async status(timeoutMs = CLUSTER_QUERY_TIMEOUT_MS): Promise<ClusterJson> {
-    const { name, policy, clusterLoad, addresses, dns } = this.#of.status()
+    const { name, policy, clusterLoad, addresses, dns, serviceSettings: services } = this.#of.status()
     const hosts = await Promise.all(
       this.#of.peers().map(async (peer) => {
         const answer = await this.#ask(peer, 'host', {}, timeoutMs)
         return answer.ok ? { ...peer, own: answer.value, silent: null } : { ...peer, own: null, silent: answer.why }
       }),
     )
-    return { by: name, at: this.#of.wall(), policy, clusterLoad, addresses, ...(dns && { dns }), hosts }
+    return {
+      by: name,
+      at: this.#of.wall(),
+      policy,
+      clusterLoad,
+      addresses,
+      ...(dns && { dns }),
+      ...(services && { services }),
+      hosts,
+    }
   }
 
   /** Returns the latest events of all nodes, oldest first. */
@@ -94,10 +103,18 @@ export class ClusterQuery {
     return answer.ok ? this.dated(peer.name, answer.value.slice(-latest)) : []
   }
 
-  /** Recomputes event times from their ages and the local clock, because a peer's wall clock may be wrong. */
+  /**
+   * Recomputes event times from their ages and the local clock, because a peer's wall clock may be wrong. Also adds the
+   * node to the health events of older versions, which are always about the reporting node.
+   */
   dated(host: string, events: Responses['events']): ClusterEventJson[] {
     const nowMs = this.#of.wall()
-    return events.map((event) => ({ ...event, at: Math.round(nowMs - event.ageMs), host }))
+    return events.map((event) => ({
+      ...event,
+      member: event.member ?? (event.type === 'health' ? host : null),
+      at: Math.round(nowMs - event.ageMs),
+      host,
+    }))
   }
 
   /**

@@ -214,6 +214,9 @@ function list<Item extends z.ZodType>(item: Item, most: number) {
     })
 }
 
+/** Maximum number of services in a status report. Older versions reject a report with more. */
+export const REPORTED_SERVICES_MAX = 64
+
 const flowCounts = z.object({ local: count, redirected: count, received: count, dropped: count })
 
 const requests = z.object({
@@ -224,7 +227,7 @@ const requests = z.object({
   refusing: z.boolean(),
   services: list(
     z.object({ service: name, inFlight: count, responses: count, p50Ms: age.nullable(), p99Ms: age.nullable() }),
-    64,
+    REPORTED_SERVICES_MAX,
   ),
 })
 
@@ -251,8 +254,9 @@ const host = z.object({
       answer: text.optional(),
       isDoubted: z.boolean().optional(),
     }),
-    64,
+    REPORTED_SERVICES_MAX,
   ),
+  uncheckedServices: count.optional(),
   counters: flowCounts,
   packets: count,
   warnings: list(text, 64),

@@ -12,8 +12,10 @@ import type { CheckJson, EventJson, PeerJson, StatusJson } from '../api/control-
 import type { FlowQueries } from '../api/flow-queries.ts'
 import type { FlowsRequest } from '../api/flow-request.ts'
 import { traceFacts } from '../control/trace-text.ts'
+import { mostImportant } from '../format.ts'
 import {
   encodeResponse,
+  REPORTED_SERVICES_MAX,
   TEXT_CHARACTERS_MAX,
   TOPIC_CLUSTER_QUERY,
   type EventsRequest,
@@ -153,7 +155,16 @@ export function hostJson(
     unsure: status.unsure,
     announces: status.announces,
     loadSource: status.loadSource,
-    ...(status.requests && { requests: status.requests }),
+    ...(status.requests && {
+      requests: {
+        ...status.requests,
+        services: mostImportant(
+          status.requests.services,
+          REPORTED_SERVICES_MAX,
+          ({ inFlight, p99Ms }) => p99Ms ?? inFlight,
+        ),
+      },
+    }),
     activeFlows: status.activeFlows,
     localLimit: status.localLimit,
     sent: peers
@@ -161,18 +172,7 @@ export function hostJson(
       .map(({ name, flows }) => ({ to: name, flows }))
       .toSorted((a, b) => b.flows - a.flows)
       .slice(0, SENT_MAX),
-    services: (status.services ?? []).map(({ service, health, sinceMs, checked }) => {
-      const { why, answer = why } = worstOf(status.checks.filter((check) => check.service === service))
-      const isUnverified = health === 'healthy' && why !== undefined
-      return {
-        service,
-        health,
-        sinceMs,
-        checked,
-        ...(answer !== undefined && { answer: answer.slice(0, ANSWER_CHARACTERS_MAX) }),
-        ...(isUnverified && { isDoubted: isUnverified }),
-      }
-    }),
+    ...reportedServices(status),
     counters: status.counters,
     warnings: status.warnings.slice(0, WARNINGS_MAX).map((warning) => warning.slice(0, TEXT_CHARACTERS_MAX)),
     ...(status.warningsForMs && { warningsForMs: status.warningsForMs.slice(0, WARNINGS_MAX) }),
@@ -182,6 +182,31 @@ export function hostJson(
 }
 
 const ANSWER_CHARACTERS_MAX = 120
+
+/** Lists only the services that the node runs, because older versions would show the others as refusing connections. */
+function reportedServices(status: StatusJson): Pick<HostJson, 'services' | 'uncheckedServices'> {
+  const checks = Map.groupBy(status.checks, ({ service }) => service)
+  const udp = new Set(status.serviceSettings?.flatMap(({ service, protocol }) => (protocol === 'udp' ? service : [])))
+  const all = (status.services ?? [])
+    .filter(({ excluded }) => excluded !== true)
+    .map(({ service, health, sinceMs, checked }) => {
+      const { why, answer = why } = worstOf(checks.get(service) ?? [])
+      const isUnverified = health === 'healthy' && why !== undefined
+      return {
+        service,
+        health,
+        sinceMs,
+        checked,
+        ...(answer !== undefined && { answer: answer.slice(0, ANSWER_CHARACTERS_MAX) }),
+        ...(isUnverified && { isDoubted: isUnverified }),
+      }
+    })
+  const unchecked = new Set(all.filter(({ service, checked }) => !checked && !udp.has(service)))
+  const services = mostImportant(all, REPORTED_SERVICES_MAX, (one) =>
+    one.health !== 'healthy' ? 3 : one.isDoubted === true ? 2 : Number(unchecked.has(one)),
+  )
+  return { services, ...(services.length < all.length && { uncheckedServices: unchecked.size }) }
+}
 
 /**
  * Returns a service's last health check result. If the service is checked on several addresses, a failed result takes

@@ -23,6 +23,8 @@ export const SHARED_MODULES = [
   'hosts/stats.ts',
   'hosts/headline.ts',
   'hosts/requests.ts',
+  'hosts/services.ts',
+  'hosts/service-texts.ts',
   'hosts/states.ts',
   'hosts/event-summaries.ts',
   'hosts/problems.ts',

@@ -17,10 +17,12 @@ import type {
   ServiceJson,
   StatusJson,
 } from '../api/control-api.ts'
+import type { ServiceStatusJson } from '../api/cluster-api.ts'
 import { memberAddress } from '../config/placeholder.ts'
 import { dnsJson } from '../dns/dns-status.ts'
 import { ejectedText } from '../ejection/ejection-text.ts'
 import type { EjectionState } from '../ejection/ejector.ts'
+import { serviceStatuses } from '../hosts/services.ts'
 import { servicesOf } from '../services/table.ts'
 import { countStatuses } from '../members/member-events.ts'
 import type { ServiceFigures } from '../requests/service-times.ts'
@@ -39,6 +41,7 @@ import {
   requestsJson,
   type RequestMetrics,
 } from './request-status.ts'
+import { serviceSettingsJson, servicesJson } from './service-status.ts'
 
 /** Status fields that are not part of the cluster state. */
 export type HostStatus = Pick<
@@ -66,30 +69,31 @@ export type HostStatus = Pick<
 
 /** Lists the nodes for `dpr peers`. */
 export function peersJson(clusterState: ClusterState): PeerJson[] {
-  const services = servicesOf(clusterState.config).map(({ name }) => name)
-  return clusterState.known.map((known) => peerJson(known, services, clusterState))
+  return clusterState.known.map((known) => peerJson(known, clusterState))
 }
 
-function peerJson(known: KnownMember, services: readonly string[], clusterState: ClusterState): PeerJson {
+function peerJson(known: KnownMember, clusterState: ClusterState): PeerJson {
   const { engine: datapath, nowMs } = clusterState
   const ejections = ejectionsJson(clusterState).filter(({ id }) => id === known.id)
-  const { member, mode, ways, index, health, drains, drainingSinceMs } = known
+  const { member, mode, ways, index, drains, drainingSinceMs } = known
   const { record, report, status, deadReason, self } = member
   const requests = nodeRequestsJson(known, clusterState)
+  const services = servicesJson(known, clusterState)
   return {
     name: record.name,
     id: record.id,
     status,
     ...(deadReason === undefined ? {} : { deadReason }),
     address: memberAddress(record),
+    ...(Object.keys(record.labels ?? {}).length > 0 && { labels: record.labels! }),
     load: round(loadOf(known, clusterState)),
     ...(requests && { requests }),
     ...(report.requests !== undefined && { measuresRequests: true as const }),
     draining: drains,
     ...(drains && { drainingForMs: age(drainingSinceMs, nowMs) }),
     ...(record.restartLeaseMs > 0 && status !== 'left' && { restarting: true as const }),
-    healthy: health.every((one, place) => one === 'healthy' || known.services[place]?.runs === false),
-    services: services.map((service, place) => serviceJson(service, place, known, nowMs)),
+    healthy: services.every(({ health, excluded }) => health === 'healthy' || excluded),
+    services,
     self,
     segments: record.attachments.map(({ segment }) => segment),
     homes: record.homes.map((vip) => record.own?.find(({ inner }) => inner === vip)?.address ?? vip),
@@ -105,18 +109,6 @@ function peerJson(known: KnownMember, services: readonly string[], clusterState:
     version: record.software,
     flows: self ? datapath.activeFlows : (datapath.flowsByMember[index] ?? 0),
     reportAgeMs: Math.round(report.ageMs),
-  }
-}
-
-function serviceJson(service: string, place: number, known: KnownMember, nowMs: number): ServiceJson {
-  const state = known.services[place]
-  return {
-    service,
-    health: known.health[place]!,
-    ...(state === undefined && { missing: true as const }),
-    ...(state?.runs === false && { excluded: true as const }),
-    ...(state?.share !== undefined && { share: state.share }),
-    sinceMs: age(known.healthSinceMs[place], nowMs),
   }
 }
 
@@ -194,10 +186,11 @@ export function statusJson(
     keys: host.keys,
     hashKey: host.hashKey,
     allowed: host.allowed,
-    services: servicesOf(config).map((service, place) => ({
-      ...serviceJson(service.name, place, self, nowMs),
-      checked: service.check !== undefined,
+    services: servicesJson(self, clusterState).map((service, place) => ({
+      ...service,
+      checked: servicesOf(config)[place]!.check !== undefined,
     })),
+    serviceSettings: serviceSettingsJson(config),
     ejections: ejectionsJson(clusterState),
     checks: host.checks,
     uptimeMs: Math.round(nowMs - startedMs),
@@ -288,6 +281,10 @@ export interface ControlFigures {
   uptimeMs: number
   paths: PathCounts
   ejections: Pick<EjectionState, 'ejected' | 'total'>
+  /** Cluster-wide status of each service. */
+  services: readonly ServiceStatusJson[]
+  /** State of each service on this node. */
+  ownServices: readonly ServiceJson[]
 }
 
 /** Collects the control plane values for metrics. */
@@ -317,6 +314,12 @@ export function controlFigures(
     uptimeMs: nowMs - startedMs,
     paths: countPaths(clusterState),
     ejections: clusterState.ejections,
+    services: serviceStatuses({
+      hosts: peersJson(clusterState),
+      addresses: addresses.map((row) => ({ address: shownAddress(row) })),
+      services: serviceSettingsJson(clusterState.config),
+    }),
+    ownServices: servicesJson(self, clusterState),
   }
 }
 

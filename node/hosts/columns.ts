@@ -98,6 +98,7 @@ export const HOST_COLUMNS = {
   },
   warnings: number('Warnings', ({ own }) => own?.warnings.length),
   address: { title: 'Address', value: ({ address }) => address, text: ({ address }) => address },
+  labels: { title: 'Labels', value: labelsText, text: (host) => labelsText(host) || NONE },
   // The following columns show each peer from the queried node's point of view.
   fromHere: number('Flows sent', ({ flows }) => flows),
   mode: {
@@ -145,9 +146,17 @@ export const MAIN_COLUMNS = [
 
 const REQUEST_COLUMNS: ReadonlySet<string> = new Set<HostColumnName>(['requests', 'mean', 'p50', 'p99', 'capacity'])
 
-/** Omits the request statistics columns if no node reports request statistics. */
+/** Omits the columns for request statistics and labels if no node has any. */
 export function columnsFor<Name extends string>(names: readonly Name[], hosts: readonly KnownHost[]): readonly Name[] {
-  return hasRequests(hosts) ? names : names.filter((name) => !REQUEST_COLUMNS.has(name))
+  const hasLabels = hosts.some(({ labels }) => labels !== undefined)
+  return names.filter((name) => (REQUEST_COLUMNS.has(name) ? hasRequests(hosts) : name !== 'labels' || hasLabels))
+}
+
+/** Formats a node's labels: `role=mail, zone=a` */
+export function labelsText({ labels = {} }: KnownHost): string {
+  return Object.entries(labels)
+    .map(([key, value]) => `${key}=${value}`)
+    .join(', ')
 }
 
 /** @param read returns undefined if the value is unknown */

@@ -2,9 +2,16 @@
  * One-line summary of cluster health, with the most important facts first. It is the first line of `dpr status
  * --cluster`, `dpr top` and the console. This module does no I/O and also runs in the browser.
  */
-import type { ClusterHostJson } from '../api/cluster-api.ts'
+import type { ServiceStatusJson } from '../api/cluster-api.ts'
 import { someOf, type Severity } from '../format.ts'
+import { hasOutage, healthyCountText, SERVICE_TONES, stateText } from './service-texts.ts'
+import { serviceStatuses, type ServiceSources } from './services.ts'
 import { isGone, rankOf, withStates, withoutReplacedNodes, type HostWithStates } from './states.ts'
+
+/** Maximum number of services named in one phrase, and of phrases about services that are down. */
+const SERVICES_MAX = 3
+/** Maximum number of phrases about nodes. */
+const NODE_PHRASES_MAX = 6
 
 /** One part of the summary. Parts are joined with `; `. */
 export interface Phrase {
@@ -13,19 +20,37 @@ export interface Phrase {
 }
 
 /**
- * Builds the summary: `2 of 5 nodes serving`, `refusing tcp/80: h1, h2`, `overloaded: h5 (load 2.27)`. Each node is
- * listed once, under its most severe state.
+ * Builds the summary: `mail is down (0 of 2 healthy)`, `3 of 5 nodes serving`, `refusing mail: h1, h2`, `overloaded: h5
+ * (load 2.27)`. Each node is listed once, under its most severe state.
  */
-export function headline(all: readonly ClusterHostJson[]): Phrase[] {
-  const hosts = withStates(withoutReplacedNodes(all)).filter(({ status }) => status !== 'left')
+export function headline(cluster: ServiceSources): Phrase[] {
+  const hosts = withStates(withoutReplacedNodes(cluster.hosts)).filter(({ status }) => status !== 'left')
   const groups = Map.groupBy(
     hosts.filter(({ states: [{ word }] }) => word !== 'alive'),
-    ({ states: [{ word, services }] }) => [word, services.join(', ')].filter(Boolean).join(' '),
+    ({ states: [{ word, services }] }) => [word, someOf(services, SERVICES_MAX)].filter(Boolean).join(' '),
   )
   const problems = [...groups]
     .toSorted(([, [a]], [, [b]]) => rankOf(a!.states[0]) - rankOf(b!.states[0]))
     .map(([what, some]): Phrase => ({ text: `${what}: ${namesOf(some)}`, tone: some[0]!.states[0].tone }))
-  return [...isolation(hosts), serving(hosts), ...problems, ...builds(hosts)]
+  const down = outages(serviceStatuses(cluster).filter(hasOutage))
+  // "All nodes serving" would be false reassurance next to a service that is down.
+  const count = [serving(hosts)].filter(({ tone }) => down.length === 0 || tone !== 'good')
+  const more = problems.slice(NODE_PHRASES_MAX)
+  const omitted = more.slice(0, 1).map(({ tone }): Phrase => ({ text: `${more.length} more`, tone }))
+  return [...isolation(hosts), ...down, ...count, ...problems.slice(0, NODE_PHRASES_MAX), ...omitted, ...builds(hosts)]
+}
+
+/** Names the services that are down: each in its own phrase, or all in one if there are many. */
+function outages(services: readonly ServiceStatusJson[]): Phrase[] {
+  if (services.length > SERVICES_MAX) {
+    const names = services.map(({ service }) => service)
+    const text = `${names.length} services are down: ${someOf(names, SERVICES_MAX)}`
+    return [{ text, tone: SERVICE_TONES[services[0]!.state] }]
+  }
+  return services.map((one) => ({
+    text: `${one.service} is ${stateText(one)} (${healthyCountText(one)})`,
+    tone: SERVICE_TONES[one.state],
+  }))
 }
 
 /**

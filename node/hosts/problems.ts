@@ -3,14 +3,16 @@
  * console, `dpr top` and `dpr status --cluster` all show the same texts. This module does no I/O and also runs in the
  * browser.
  */
-import type { ClusterJson } from '../api/cluster-api.ts'
+import type { ClusterJson, ServiceStatusJson } from '../api/cluster-api.ts'
 import { duration, someOf, type Severity } from '../format.ts'
 import { announcing } from './announcing.ts'
+import { hasOutage, notesText, stateText } from './service-texts.ts'
+import { serviceStatuses } from './services.ts'
 import { rankOf, withStates, withoutReplacedNodes, type StateLabel, type HostWithStates } from './states.ts'
 
 export interface Problem {
   tone: Exclude<Severity, 'good'>
-  /** Node names, or a VIP. */
+  /** Names of nodes or services, or VIPs. */
   who: readonly string[]
   /** Description of the problem, as a clause. */
   what: string
@@ -19,11 +21,13 @@ export interface Problem {
   /** Suggested action, with commands in backticks. Empty if `what` already includes the action. */
   remedy: string
   /** Type of console page that has the details. */
-  about: 'host' | 'address'
+  about: 'host' | 'address' | 'service'
 }
 
-/** @param by name of the queried node */
-export function problems({ by, hosts: all, addresses }: Pick<ClusterJson, 'by' | 'hosts' | 'addresses'>): Problem[] {
+export function problems(cluster: Pick<ClusterJson, 'by' | 'hosts' | 'addresses' | 'services'>): Problem[] {
+  const { by, hosts: all, addresses } = cluster
+  const services = serviceStatuses(cluster)
+  const udp = new Set(services.flatMap(({ service, protocol }) => (protocol === 'udp' ? service : [])))
   const hosts = withStates(withoutReplacedNodes(all)).filter(({ status }) => status !== 'left')
   const isAlone = hosts.length > 2 && hosts.every(({ self, status }) => self || status === 'dead')
   const asked = hosts.find(({ self }) => self)
@@ -39,12 +43,13 @@ export function problems({ by, hosts: all, addresses }: Pick<ClusterJson, 'by' |
       about: 'address',
     }))
   const found = [
+    ...services.filter(hasOutage).map(outageProblem),
     ...nobody,
     ...nodeProblems,
     ...versionProblems(hosts),
     ...hosts.flatMap(failedCheckProblems),
     ...hosts.flatMap(warningProblems),
-    ...hosts.flatMap(uncheckedProblems),
+    ...hosts.flatMap((host) => uncheckedProblems(host, udp)),
   ]
   return together(found).toSorted((a, b) => Number(b.tone === 'bad') - Number(a.tone === 'bad'))
 }
@@ -53,6 +58,25 @@ export function problems({ by, hosts: all, addresses }: Pick<ClusterJson, 'by' |
 export function problemText({ who, what, forMs, remedy }: Problem): string {
   const since = forMs === null ? '' : `, for ${duration(forMs)}`
   return `${someOf(who)}${since}: ${what}${remedy === '' ? '' : `; ${remedy.replaceAll('`', '')}`}`
+}
+
+function outageProblem(service: ServiceStatusJson): Problem {
+  const { state, nodes, selectors } = service
+  // The outage began when the last node failed.
+  const since = nodes.map(({ status, health, sinceMs }) => (status === 'dead' || health === 'healthy' ? null : sinceMs))
+  const unneeded =
+    state === 'down' ? '' : '; if it is not meant to be offered there, list its vips in the configuration'
+  return {
+    tone: state === 'down' ? 'bad' : 'warning',
+    who: [service.service],
+    what: `the service is ${stateText(service)}: ${notesText(service)}`,
+    forMs: since.length === 0 || since.includes(null) ? null : Math.min(...(since as number[])),
+    remedy:
+      nodes.length === 0
+        ? `start or label a node that matches ${someOf(selectors ?? ['the service'])}`
+        : `check its backend servers; \`dpr services\` shows each node${unneeded}`,
+    about: 'service',
+  }
 }
 
 /** Problem text and remedy for each node state. States that are not listed need no action. */
@@ -115,7 +139,7 @@ function failureOf({ states, own }: HostWithStates, label: StateLabel): string {
   const results = own?.services
     .filter(({ service }) => services.includes(service))
     .flatMap(({ answer }) => answer ?? [])
-  return results === undefined || results.length === 0 ? details : `${details} (${[...new Set(results)].join(', ')})`
+  return results === undefined || results.length === 0 ? details : `${details} (${someOf([...new Set(results)])})`
 }
 
 function stateProblems(host: HostWithStates, by: string, asked: HostWithStates | undefined): Problem[] {
@@ -137,7 +161,8 @@ function sinceOf(host: HostWithStates, label: StateLabel, services: readonly str
   if (label === 'dead' || label === 'suspect') return host.statusForMs ?? null
   if (label === 'draining') return host.drainingForMs ?? null
   if (label === 'overloaded') return host.own?.overloadedForMs ?? null
-  const since = host.services.filter(({ service }) => services.includes(service)).map(({ sinceMs }) => sinceMs ?? 0)
+  const affected = new Set(services)
+  const since = host.services.filter(({ service }) => affected.has(service)).map(({ sinceMs }) => sinceMs ?? 0)
   return since.length === 0 ? null : Math.max(...since)
 }
 
@@ -226,34 +251,39 @@ function warningsOf({ own }: HostWithStates, services: readonly string[]): strin
  * Warns early about a service that failed its last health check but has not yet reached `fall` consecutive failures.
  */
 function failedCheckProblems({ name, own }: HostWithStates): Problem[] {
-  return (own?.services ?? [])
-    .filter(({ isDoubted: isUnverified }) => isUnverified === true)
-    .map(({ service, answer }) => ({
-      tone: 'warning',
-      who: [name],
-      what: `${service} failed its last health check: ${answer}`,
-      forMs: null,
-      remedy: 'check the backend server on that node; if the failures continue, its traffic goes to other nodes',
-      about: 'host',
-    }))
+  const failed = (own?.services ?? []).filter(({ isDoubted: isUnverified }) => isUnverified === true)
+  return [...Map.groupBy(failed, ({ answer }) => answer)].map(([answer, some]) => ({
+    tone: 'warning',
+    who: [name],
+    what: `${someOf(some.map(({ service }) => service))} failed ${some.length === 1 ? 'its' : 'their'} last health check: ${answer}`,
+    forMs: null,
+    remedy: 'check the backend server on that node; if the failures continue, its traffic goes to other nodes',
+    about: 'host',
+  }))
 }
 
 /**
  * Warns about TCP services without a health check, because only a check detects a hung server. UDP services are exempt,
  * because some UDP servers never respond.
  */
-function uncheckedProblems({ name, own }: HostWithStates): Problem[] {
-  return (own?.services ?? [])
-    .filter(({ service, checked }) => !checked && service.startsWith('tcp/'))
-    .map(({ service }) => ({
+function uncheckedProblems({ name, own }: HostWithStates, udp: ReadonlySet<string>): Problem[] {
+  const names = (own?.services ?? [])
+    .filter(({ service, checked }) => !checked && !udp.has(service) && !service.startsWith('udp/'))
+    .map(({ service }) => service)
+  if (names.length === 0) return []
+  const total = own?.uncheckedServices ?? names.length
+  const subject = `${someOf(names, undefined, total)} ${total === 1 ? 'has' : 'have'}`
+  return [
+    {
       tone: 'warning',
       who: [name],
-      what: `${service} has no health check, so a hung server would keep receiving connections`,
+      what: `${subject} no health check, so a hung server would keep receiving connections`,
       forMs: null,
       remedy:
         'add `check: { type: tcp }` to the service in the configuration, or `check: { type: web }` for a web server',
       about: 'host',
-    }))
+    },
+  ]
 }
 
 /** Merges identical problems on several nodes into one entry. */

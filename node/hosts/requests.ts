@@ -3,7 +3,7 @@
  * also runs in the browser.
  */
 import type { NodeRequestsJson, ServiceRequestsJson } from '../api/control-api.ts'
-import { duration, shortCount, someOf } from '../format.ts'
+import { duration, shortCount, mostImportant, someOf } from '../format.ts'
 import { isGone, measuresRequests, type KnownHost, type HostWithStates } from './states.ts'
 
 const NONE = '-'
@@ -71,8 +71,10 @@ function serviceColumn(
 
 type Fact = [name: string, text: string]
 
+const SERVICE_ROWS_MAX = 16
+
 /**
- * Returns rows with one node's request statistics, including a row for each service.
+ * Returns rows with one node's request statistics, including a row for each of its busiest services.
  * @param localLimit requests in flight at which redirecting starts; null if the node never redirects
  */
 export function requestFacts(
@@ -84,7 +86,10 @@ export function requestFacts(
   const mean = meanMs === null ? '' : `, mean ${responseTime(meanMs)}`
   return [
     ['requests', `${meanCount(inFlight)} in flight (${limit}); ${meanCount(perSecond)} responses/s${mean}`],
-    ...services.map((service): Fact => [`requests ${service.service}`, serviceText(service)]),
+    ...mostImportant(services, SERVICE_ROWS_MAX, ({ responses }) => responses).map((service): Fact => [
+      `requests ${service.service}`,
+      serviceText(service),
+    ]),
     ['learned capacity', `${capacity.toFixed(2)} (the median node has 1.00)`],
   ]
 }

@@ -4,8 +4,8 @@
  * also runs in the browser.
  */
 import type { ClusterHostJson } from '../api/cluster-api.ts'
-import type { PeerJson } from '../api/control-api.ts'
-import { duration, TOO_OLD, type Severity } from '../format.ts'
+import type { PeerJson, ServiceJson } from '../api/control-api.ts'
+import { duration, someOf, TOO_OLD, type Severity } from '../format.ts'
 
 /** A node as the queried node knows it from gossip, plus the node's own status report if one was requested. */
 export type KnownHost = PeerJson & Partial<Pick<ClusterHostJson, 'own' | 'silent' | 'perSecond'>>
@@ -204,7 +204,7 @@ function statesOf(host: ScaledHost, version: string, hasPaths: boolean): HostSta
   } else if (unhealthy !== undefined) states.push(unhealthy)
   if (host.ejections !== undefined) {
     const details = host.ejections.map(({ service, family, stage }) => `${service} ${family}: ${stage}`)
-    states.push({ ...stateOf('ejected', details.join(', ')), serves: host.eligible })
+    states.push({ ...stateOf('ejected', someOf(details)), serves: host.eligible })
   }
   // A draining node gets no new connections, so overload is not reported.
   if (!host.draining) states.push(...overload(host))
@@ -213,7 +213,9 @@ function statesOf(host: ScaledHost, version: string, hasPaths: boolean): HostSta
     if (own.unsure) states.push(stateOf('stalled'))
     if (isOlder(own.version, version)) states.push(stateOf('older version', own.version))
   } else if (silent) states.push(silent === TOO_OLD ? stateOf('older version') : stateOf('unresponsive', silent))
-  const isCutOff = hasPaths && !host.self && !host.eligible && states.every(({ serves }) => serves)
+  // A node that runs no service is never eligible, but still works as an entry node.
+  const isWanted = host.services.length === 0 || servicesRunBy(host).length > 0
+  const isCutOff = hasPaths && isWanted && !host.self && !host.eligible && states.every(({ serves }) => serves)
   // In node-IP mode, an unreachable node still serves the clients that connect to its node IP.
   const hasClients = (host.ownAddresses?.length ?? 0) > 0
   return isCutOff ? [...states, { ...stateOf('unreachable'), serves: hasClients }] : states
@@ -233,7 +235,8 @@ function overload(host: ScaledHost): HostState[] {
   return [{ ...stateOf('overloaded', `by ${own.loadSource}`), explanation }]
 }
 
-function serviceHealthState({ services }: KnownHost): HostState | undefined {
+function serviceHealthState(host: KnownHost): HostState | undefined {
+  const services = servicesRunBy(host)
   const unhealthy = services.filter(({ health }) => health !== 'healthy')
   if (unhealthy.length === 0) return undefined
   const word = unhealthy.every(({ health }) => health === 'refused') ? 'refusing' : 'failing'
@@ -242,13 +245,21 @@ function serviceHealthState({ services }: KnownHost): HostState | undefined {
   )
   return stateOf(
     unhealthy.length === services.length ? word : `partly ${word}`,
-    details.join(', '),
+    someOf(details),
     unhealthy.map(({ service }) => service),
   )
 }
 
+export function servicesRunBy({ services }: Pick<PeerJson, 'services'>): ServiceJson[] {
+  return services.filter(({ excluded }) => excluded !== true)
+}
+
 /** Formats a service's health: `healthy`, `not checked`, `refused for 12.0 s` */
-export function serviceState({ health, sinceMs, checked = true }: ServiceFacts): { text: string; tone: Severity } {
+export function serviceState({ health, sinceMs, checked = true, excluded }: ServiceFacts): {
+  text: string
+  tone: Severity
+} {
+  if (excluded === true) return { text: 'not run on this node', tone: 'good' }
   if (health === 'healthy') return { text: checked ? health : 'not checked', tone: 'good' }
   return { text: `${health}${sinceMs === null ? '' : ` for ${duration(sinceMs)}`}`, tone: 'bad' }
 }
@@ -258,6 +269,7 @@ interface ServiceFacts {
   sinceMs: number | null
   /** Whether the service has a health check. Without one, the service is healthy as long as a socket is listening. */
   checked?: boolean
+  excluded?: true
 }
 
 /**

@@ -45,9 +45,9 @@ test('status --cluster shows the highest percentiles per node, then each service
   expect(text).toContain('load sources | requests on h1; flows on h2.')
 })
 
-test('status --cluster has no service table for a single service', () => {
+test('status --cluster has no request table for a single service', () => {
   const hosts = [requestHost(1, { services: requests().services.slice(0, 1) })]
-  expect(clusterTable(live(hosts).cluster, plain)).not.toContain('SERVICE')
+  expect(clusterTable(live(hosts).cluster, plain)).not.toContain('RESPONSES')
 })
 
 test('top fits the request columns into 80 columns, and shows services on a host page', () => {

@@ -150,7 +150,7 @@ function Overview({ cluster, events, connection }: OverviewProps): View {
     h(
       'ul',
       { class: 'headline' },
-      headline(cluster.hosts).map(({ text, tone }) => h('li', { key: text, class: tone }, text)),
+      headline(cluster).map(({ text, tone }) => h('li', { key: text, class: tone }, text)),
     ),
     h(Problems, { cluster }),
     h(

@@ -69,6 +69,10 @@ export function HostLink({ name }: { name: string }): View {
   return h('a', { href: place('host', name) }, name)
 }
 
+export function ServiceLink({ name }: { name: string }): View {
+  return h('a', { href: place('service', name) }, name)
+}
+
 export function AddressLink({ address }: { address: string }): View {
   return h('a', { href: place('address', address), class: 'code' }, address)
 }

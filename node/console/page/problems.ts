@@ -4,7 +4,7 @@ import { useState } from 'preact/hooks'
 import { problems, type Problem } from '../../hosts/problems.ts'
 import type { ClusterJson } from '../../api/cluster-api.ts'
 import { duration, SEVERITY_LABELS } from '../../format.ts'
-import { AddressLink, Advice, Badge, HostLink, withCommas, type View } from './parts.ts'
+import { AddressLink, Advice, Badge, HostLink, ServiceLink, withCommas, type View } from './parts.ts'
 
 /** Number of problems shown before "Show all". Nodes with the same problem share one line. */
 const SHOWN_MAX = 8
@@ -32,7 +32,11 @@ export function Problems({ cluster }: { cluster: ClusterJson }): View | null {
 function Line({ one: { tone, who, about, what, forMs, remedy } }: { one: Problem }): View {
   const named = who
     .slice(0, NAMED_MAX)
-    .map((name) => (about === 'host' ? h(HostLink, { key: name, name }) : h(AddressLink, { key: name, address: name })))
+    .map((name) =>
+      about === 'address'
+        ? h(AddressLink, { key: name, address: name })
+        : h(about === 'host' ? HostLink : ServiceLink, { key: name, name }),
+    )
   return h(
     'li',
     { class: tone },

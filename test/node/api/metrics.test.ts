@@ -15,6 +15,8 @@ afterEach(async () => {
   for (const end of endings.splice(0)) await end()
 })
 
+const NODE = { name: 'h1', status: 'alive', health: 'healthy', sinceMs: null, draining: false, ejected: false } as const
+
 function source(changes: Partial<MetricSource> = {}): MetricSource {
   const shared = sharedCounters(sharedCountersBuffer())
   shared.values[COUNTER.flowsRedirected] = 7
@@ -65,6 +67,14 @@ function source(changes: Partial<MetricSource> = {}): MetricSource {
         ejected: [{ node: 'h2', id: 'id-h2', service: 'tcp/80', family: 'ipv6', stage: 'no-reply', sinceMs: 0 }],
         total: 3,
       },
+      services: [
+        { service: 'mail', protocol: 'tcp', ports: ['25'], state: 'down', healthy: 0, nodes: [] },
+        { service: 'tcp/80', protocol: 'tcp', ports: ['80'], state: 'degraded', healthy: 1, nodes: [NODE, NODE] },
+      ],
+      ownServices: [
+        { service: 'mail', health: 'refused', sinceMs: null, excluded: true },
+        { service: 'tcp/80', health: 'failing', sinceMs: 0, share: 0.05 },
+      ],
       paths: {
         ways: {
           mac: { up: 1, down: 1, unknown: 0 },
@@ -145,6 +155,26 @@ describe('the metrics text', () => {
         'dpr_mdns_events_total{event="questionsSent"} 3',
       ]),
     )
+  })
+
+  test('describes each service, and has no local health for a service that this node does not run', async () => {
+    const services = new Map([
+      ['tcp/80', 'failing'],
+      ['mail', 'refused'],
+    ] as const)
+    const text = await lines({ health: { services, results: {} } })
+    expect(text.filter((line) => line.startsWith('dpr_service_'))).toEqual([
+      'dpr_service_health{service="tcp/80",health="healthy"} 0',
+      'dpr_service_health{service="tcp/80",health="failing"} 1',
+      'dpr_service_health{service="tcp/80",health="refused"} 0',
+      'dpr_service_up{service="mail"} 0',
+      'dpr_service_up{service="tcp/80"} 1',
+      'dpr_service_nodes{service="mail"} 0',
+      'dpr_service_nodes{service="tcp/80"} 2',
+      'dpr_service_healthy_nodes{service="mail"} 0',
+      'dpr_service_healthy_nodes{service="tcp/80"} 1',
+      'dpr_service_fixed_share_ratio{service="tcp/80"} 0.05',
+    ])
   })
 
   test('is rebuilt on each scrape, and the control loop delays accumulate', async () => {

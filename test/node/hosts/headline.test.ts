@@ -22,14 +22,22 @@ const clusterOf = (hosts: readonly Changes[]): ClusterHostJson[] =>
 test.each<[name: string, hosts: Changes[], text: string]>([
   ['all healthy', [{}, {}, {}], 'good: all 3 nodes serving'],
   ['one healthy node', [{}], 'good: 1 node serving'],
-  ['a single node whose server is down', [REFUSED], 'bad: 0 of 1 node serving; bad: refusing tcp/80: h1'],
+  [
+    'a single node whose server is down',
+    [REFUSED],
+    'bad: tcp/80 is down (0 of 1 healthy); bad: 0 of 1 node serving; bad: refusing tcp/80: h1',
+  ],
   ['one dead', [{}, {}, DEAD], 'warning: 2 of 3 nodes serving; bad: dead: h3'],
   [
     'all nodes but one refuse connections',
     [REFUSED, REFUSED, REFUSED, REFUSED, { load: 2.27 }],
     'warning: 1 of 5 nodes serving; bad: refusing tcp/80: h1, h2, h3, h4; warning: overloaded: h5 (load 2.27)',
   ],
-  ['all refuse', [REFUSED, REFUSED], 'bad: 0 of 2 nodes serving; bad: refusing tcp/80: h1, h2'],
+  [
+    'all refuse',
+    [REFUSED, REFUSED],
+    'bad: tcp/80 is down (0 of 2 healthy); bad: 0 of 2 nodes serving; bad: refusing tcp/80: h1, h2',
+  ],
   [
     'overloaded nodes, highest load first',
     [{ load: 1.1 }, { load: 1.5 }],
@@ -67,6 +75,6 @@ test.each<[name: string, hosts: Changes[], text: string]>([
     'bad: h1 cannot reach any of its 99 peers; warning: 1 of 100 nodes serving; bad: dead: h2, h3, h4, h5, h6 and 94 more',
   ],
 ])('%s', (_name, hosts, text) => {
-  const phrases = headline(clusterOf(hosts))
+  const phrases = headline({ hosts: clusterOf(hosts), addresses: [] })
   expect(phrases.map(({ tone, text: part }) => `${tone}: ${part}`).join('; ')).toBe(text)
 })

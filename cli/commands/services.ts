@@ -1,0 +1,73 @@
+/** `dpr services`: lists the services with their settings, and their health on each node. */
+import { Args, Command } from '@oclif/core'
+import type { ClusterJson, ServiceStatusJson } from '../../node/api/cluster-api.ts'
+import type { PeerJson, StatusJson } from '../../node/api/control-api.ts'
+import { controlGet } from '../../node/api/control-client.ts'
+import { nearest } from '../../node/config/did-you-mean.ts'
+import { NodeError } from '../../node/errors.ts'
+import { someOf, type Paint } from '../../node/format.ts'
+import { serviceCountsText } from '../../node/hosts/service-texts.ts'
+import { serviceStatuses, type ServiceSources } from '../../node/hosts/services.ts'
+import { paint, responseText } from '../output.ts'
+import { serviceDetails, serviceTable } from '../service-table.ts'
+import { socketFlags } from '../socket-flags.ts'
+import { terminalWidth } from '../tables.ts'
+
+export default class Services extends Command {
+  static override summary = 'List the services with their VIPs, ports and health on each node.'
+  static override examples = [
+    '<%= config.bin %> services',
+    '<%= config.bin %> services tcp/443',
+    '<%= config.bin %> services --json | jq -r ".[] | select(.state == \\"down\\") | .service"',
+  ]
+  static override args = { name: Args.string({ description: 'show only this service, with one row per node' }) }
+  static override flags = socketFlags
+
+  override async run(): Promise<void> {
+    const { args, flags } = await this.parse(Services)
+    const cluster = await clusterOf(flags.socket)
+    const { policy } = cluster
+    const services = serviceStatuses(cluster)
+    const width = terminalWidth()
+    this.log(
+      args.name === undefined
+        ? responseText(services, flags.json, (all) => renderServices(all, policy, paint, width))
+        : responseText(findService(services, args.name), flags.json, (one) =>
+            serviceDetails(one, { policy, paint, width }),
+          ),
+    )
+  }
+}
+
+/** Queries the cluster. Version 0.1.0 has no cluster queries, but knows the health of its peers from gossip. */
+async function clusterOf(socket: string): Promise<ServiceSources & Pick<ClusterJson, 'policy'>> {
+  try {
+    return await controlGet<ClusterJson>(socket, '/v1/cluster/status')
+  } catch (error) {
+    if (!(error instanceof NodeError) || !error.message.includes('returned status 404')) throw error
+    const { policy } = await controlGet<StatusJson>(socket, '/v1/status')
+    return { policy, addresses: [], hosts: await controlGet<PeerJson[]>(socket, '/v1/peers') }
+  }
+}
+
+export function renderServices(
+  services: readonly ServiceStatusJson[],
+  policy: string,
+  paint: Paint,
+  width = Infinity,
+): string {
+  return `${serviceTable(services, { policy, paint, width })}\n\n${serviceCountsText(services)}`
+}
+
+/** @throws NodeError E_USAGE if no service has this name */
+export function findService(services: readonly ServiceStatusJson[], name: string): ServiceStatusJson {
+  const found = services.find(({ service }) => service === name)
+  if (found !== undefined) return found
+  const names = services.map(({ service }) => service)
+  const byPort = services
+    .filter(({ protocol, ports }) => ports.some((port) => name === port || name === `${protocol}/${port}`))
+    .map(({ service }) => service)
+  const guess = byPort.length > 0 ? someOf(byPort) : nearest(name, names)
+  const remedy = guess === undefined ? `the services are ${someOf(names)}` : `did you mean ${guess}?`
+  throw new NodeError('E_USAGE', `unknown service ${JSON.stringify(name)}`, { remedy })
+}

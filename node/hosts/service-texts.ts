@@ -1,0 +1,148 @@
+/**
+ * Texts and table columns for the status of services (services.ts), shared by the CLI and the console. This module does
+ * no I/O and also runs in the browser.
+ */
+import type { ServiceNodeJson, ServiceStatusJson } from '../api/cluster-api.ts'
+import { duration, someOf, type Severity } from '../format.ts'
+
+/** Maximum number of VIPs, ports or nodes in a table cell. */
+const CELL_ITEMS_MAX = 3
+const NONE = '-'
+
+export const SERVICE_TONES = { down: 'bad', degraded: 'warning', up: 'good' } as const
+
+export interface StatusColumn<Row> {
+  title: string
+  /** @param policy the cluster's policy */
+  text: (row: Row, policy: string) => string
+  tone?: (row: Row) => Severity
+}
+
+/** Columns of a table with one row per service. */
+export const SERVICE_STATUS_COLUMNS = {
+  service: { title: 'Service', text: ({ service }) => service },
+  state: { title: 'State', text: stateText, tone: ({ state }) => SERVICE_TONES[state] },
+  healthy: { title: 'Healthy', text: ({ healthy, nodes }) => `${healthy} of ${nodes.length}` },
+  ports: { title: 'Ports', text: (one) => portsText(one, CELL_ITEMS_MAX) },
+  vips: { title: 'VIPs', text: (one) => vipsText(one, CELL_ITEMS_MAX) },
+  policy: { title: 'Policy', text: policyText },
+  access: { title: 'Access', text: (one) => accessText(one) || NONE },
+  notes: { title: 'Notes', text: (one) => notesText(one) || NONE },
+} as const satisfies Readonly<Record<string, StatusColumn<ServiceStatusJson>>>
+
+/** Columns of a table with one row per node of a service. */
+export const SERVICE_NODE_COLUMNS = {
+  node: { title: 'Node', text: ({ name }) => name },
+  health: { title: 'Health', text: (node) => conditionsOf(node).join(', ') || healthyText(node), tone: toneOfNode },
+  since: { title: 'Duration', text: (node) => (node.sinceMs === null || isDead(node) ? NONE : duration(node.sinceMs)) },
+  share: { title: 'Fixed share', text: ({ share }) => (share === undefined ? NONE : shareText(share)) },
+  reason: { title: 'Last check', text: ({ reason }) => reason ?? NONE },
+} as const satisfies Readonly<Record<string, StatusColumn<ServiceNodeJson>>>
+
+/** Formats `up`, `degraded`, `down` or `down at 10.1.0.102`. */
+export function stateText({ state, downAt }: ServiceStatusJson): string {
+  return downAt === undefined ? state : `down at ${someOf(downAt, CELL_ITEMS_MAX)}`
+}
+
+/** Formats `2 of 3 healthy` or `no node runs it`. */
+export function healthyCountText({ healthy, nodes }: ServiceStatusJson): string {
+  return nodes.length === 0 ? 'no node runs it' : `${healthy} of ${nodes.length} healthy`
+}
+
+/** Whether connections to at least one VIP of the service have no healthy node. */
+export function hasOutage({ state, downAt }: ServiceStatusJson): boolean {
+  return state === 'down' || downAt !== undefined
+}
+
+/** Formats `1024 services: 2 down, 1 degraded, 1021 up`. */
+export function serviceCountsText(services: readonly ServiceStatusJson[], noun = 'service'): string {
+  const counts = [...Map.groupBy(services, ({ state }) => state)].map(([state, some]) => `${some.length} ${state}`)
+  return `${services.length} ${noun}${services.length === 1 ? '' : 's'}: ${counts.join(', ')}`
+}
+
+/** Returns the settings of a service as pairs of label and text. */
+export function serviceFacts(service: ServiceStatusJson, policy: string): [name: string, text: string][] {
+  return [
+    ['ports', portsText(service, Infinity)],
+    ['VIPs', vipsText(service, Infinity)],
+    ['nodes', service.selectors?.join(', ') ?? 'all'],
+    ['policy', policyText(service, policy)],
+    ['access', accessText(service) || 'all clients'],
+  ]
+}
+
+/** Sorts a service's nodes so that those that need attention come first. */
+export function nodesWorstFirst({ nodes }: ServiceStatusJson): ServiceNodeJson[] {
+  const order: readonly Severity[] = ['bad', 'warning', 'good']
+  return nodes.toSorted((a, b) => order.indexOf(toneOfNode(a)) - order.indexOf(toneOfNode(b)))
+}
+
+export function shareText(share: number): string {
+  return `${Math.round(share * 1_000) / 10}%`
+}
+
+function portsText({ protocol, ports }: ServiceStatusJson, most: number): string {
+  return `${protocol}/${someOf(ports, most)}`
+}
+
+function vipsText({ vips, exceptVips }: ServiceStatusJson, most: number): string {
+  if (vips !== undefined) return someOf(vips, most)
+  return exceptVips === undefined ? 'all' : `all except ${someOf(exceptVips, most)}`
+}
+
+function policyText({ policy, affinity }: ServiceStatusJson, clusterPolicy: string): string {
+  return affinity === undefined ? (policy ?? clusterPolicy) : `${affinity} affinity`
+}
+
+function accessText({ allowEntries, denyEntries }: ServiceStatusJson): string {
+  return [allowEntries && `${allowEntries} allow`, denyEntries && `${denyEntries} deny`].filter(Boolean).join(', ')
+}
+
+/** Lists the nodes that are not plainly healthy: `h2, h3 failing (status 502); h4 draining; h5 share 5%`. */
+export function notesText(service: ServiceStatusJson): string {
+  if (service.nodes.length === 0) return healthyCountText(service)
+  const noted = service.nodes.filter((node) => noteOf(node) !== '')
+  const groups = Map.groupBy(nodesWorstFirst({ ...service, nodes: noted }), noteOf)
+  const notes = [...groups].map(([note, some]) => `${namesOf(some)} ${note}`)
+  const more = notes.length > CELL_ITEMS_MAX ? [`${notes.length - CELL_ITEMS_MAX} more`] : []
+  return [...notes.slice(0, CELL_ITEMS_MAX), ...more].join('; ')
+}
+
+function namesOf(nodes: readonly ServiceNodeJson[]): string {
+  const names = nodes.map(({ name }) => name)
+  return someOf(names, CELL_ITEMS_MAX)
+}
+
+function noteOf(node: ServiceNodeJson): string {
+  const { health, reason, share } = node
+  const note = [...conditionsOf(node), ...(share === undefined ? [] : [`share ${shareText(share)}`])].join(', ')
+  return health === 'healthy' || reason === undefined ? note : `${note} (${reason})`
+}
+
+function isDead({ status }: ServiceNodeJson): boolean {
+  return status === 'dead'
+}
+
+/** Returns everything that keeps new connections away from the node. */
+function conditionsOf(node: ServiceNodeJson): string[] {
+  const { status, health, unhealthyAt, missing, ejected, draining } = node
+  if (isDead(node)) return [status]
+  const at = unhealthyAt === undefined ? '' : ` at ${someOf(unhealthyAt, CELL_ITEMS_MAX)}`
+  return [
+    health !== 'healthy' && (missing === true ? 'not configured' : `${health}${at}`),
+    ejected && 'ejected',
+    draining && 'draining',
+    status !== 'alive' && status,
+  ].filter((condition) => condition !== false)
+}
+
+function healthyText({ checked }: ServiceNodeJson): string {
+  return checked === false ? 'not checked' : 'healthy'
+}
+
+function toneOfNode(node: ServiceNodeJson): Severity {
+  if (isDead(node)) return 'bad'
+  // Stopping the server during a drain is normal.
+  if (node.draining || node.status !== 'alive') return 'warning'
+  return node.health !== 'healthy' || node.ejected ? 'bad' : 'good'
+}

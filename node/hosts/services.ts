@@ -1,0 +1,115 @@
+/**
+ * Derives each service's cluster-wide status from its state on the nodes, for `dpr services`, `dpr status --cluster`,
+ * `dpr top`, the console and metrics. This module does no I/O and also runs in the browser.
+ */
+import type { ServiceNodeJson, ServiceStatusJson } from '../api/cluster-api.ts'
+import type { AddressJson, ServiceHealth, ServiceJson, ServiceSettingsJson } from '../api/control-api.ts'
+import { servicesRunBy, withoutReplacedNodes, type KnownHost } from './states.ts'
+
+export interface ServiceSources {
+  readonly hosts: readonly KnownHost[]
+  readonly addresses: readonly Pick<AddressJson, 'address'>[]
+  /** Older daemons do not report the settings. */
+  readonly services?: readonly ServiceSettingsJson[]
+}
+
+const STATES: readonly ServiceStatusJson['state'][] = ['down', 'degraded', 'up']
+const HEALTH: readonly ServiceHealth[] = ['refused', 'failing', 'healthy']
+
+/** Several parts of a view need the statuses of the same cluster state. */
+const known = new WeakMap<ServiceSources, readonly ServiceStatusJson[]>()
+
+/** Returns the status of all services: those that are down, then degraded, then up, each in configuration order. */
+export function serviceStatuses(cluster: ServiceSources): readonly ServiceStatusJson[] {
+  const cached = known.get(cluster)
+  if (cached !== undefined) return cached
+  const hosts = withoutReplacedNodes(cluster.hosts).filter(({ status }) => status !== 'left')
+  const runners = Map.groupBy(hosts.flatMap(runnersOn), ({ state }) => state.service)
+  const addresses = cluster.addresses.map(({ address }) => address)
+  const statuses = (cluster.services ?? settingsFromNames(cluster.hosts))
+    .map((settings) => statusOf(settings, runners.get(settings.service) ?? [], addresses))
+    .toSorted((a, b) => STATES.indexOf(a.state) - STATES.indexOf(b.state))
+  known.set(cluster, statuses)
+  return statuses
+}
+
+/** Older daemons have only services with one port, which are named like `tcp/80`. */
+function settingsFromNames(hosts: readonly KnownHost[]): ServiceSettingsJson[] {
+  return (hosts.find(({ self }) => self)?.services ?? []).map(({ service }) => {
+    const [protocol, ...ports] = service.split('/')
+    return { service, protocol: protocol === 'udp' ? 'udp' : 'tcp', ports }
+  })
+}
+
+/** A node that runs a service. */
+interface Runner {
+  host: KnownHost
+  state: ServiceJson
+  /** The service's entry in the node's status report. */
+  report: NonNullable<KnownHost['own']>['services'][number] | undefined
+}
+
+function runnersOn(host: KnownHost): Runner[] {
+  const reports = new Map(host.own?.services.map((one) => [one.service, one]))
+  return servicesRunBy(host).map((state) => ({ host, state, report: reports.get(state.service) }))
+}
+
+function statusOf(
+  settings: ServiceSettingsJson,
+  runners: readonly Runner[],
+  addresses: readonly string[],
+): ServiceStatusJson {
+  // Normally a node has the same health at all VIPs, so `undefined` can represent them all.
+  const differs = runners.some(({ host, state }) => state.byVip !== undefined || host.ejections !== undefined)
+  const listed = differs ? (settings.vips ?? addresses.filter((one) => !settings.exceptVips?.includes(one))) : []
+  const vips = listed.length > 0 ? listed : [undefined]
+  const downAt = vips.filter((vip) => !runners.some((runner) => canServe(runner, vip)))
+  const inService = runners.filter(({ host }) => host.status === 'alive' && !host.draining && host.restarting !== true)
+  const healthy = Math.min(...vips.map((vip) => inService.filter((runner) => canServe(runner, vip)).length))
+  const isPartlyDown = downAt.length > 0 && downAt.length < vips.length
+  // Without `vips`, a service may be absent from a VIP on purpose: mail and web servers may each listen on their own.
+  const isDown = downAt.length > 0 && (!isPartlyDown || settings.vips !== undefined)
+  return {
+    ...settings,
+    state: isDown ? 'down' : healthy < runners.length ? 'degraded' : 'up',
+    ...(isPartlyDown && { downAt: downAt as string[] }),
+    healthy,
+    nodes: runners.map((runner) => nodeOf(runner, vips)),
+  }
+}
+
+/** Whether the node can serve a connection, at least as a last resort while it is draining, restarting or suspect. */
+function canServe({ host, state }: Runner, vip: string | undefined): boolean {
+  if (host.status === 'dead' && host.restarting !== true) return false
+  const family = familyOf(vip)
+  const isEjected = host.ejections?.some((one) => one.service === state.service && one.family === family)
+  return isEjected !== true && healthAt(state, vip) === 'healthy'
+}
+
+function familyOf(vip: string | undefined): 'ipv4' | 'ipv6' {
+  return vip?.includes(':') === true ? 'ipv6' : 'ipv4'
+}
+
+function healthAt({ health, byVip }: ServiceJson, vip: string | undefined): ServiceHealth {
+  if (byVip === undefined || vip === undefined) return health
+  return byVip.refusedAt.includes(vip) ? 'refused' : byVip[familyOf(vip)]
+}
+
+function nodeOf({ host, state, report }: Runner, vips: readonly (string | undefined)[]): ServiceNodeJson {
+  const unhealthyAt = vips.filter((vip) => healthAt(state, vip) !== 'healthy')
+  const health = HEALTH.find((one) => unhealthyAt.some((vip) => healthAt(state, vip) === one)) ?? 'healthy'
+  const node: ServiceNodeJson = {
+    name: host.name,
+    status: host.restarting === true ? 'restarting' : host.status,
+    health,
+    sinceMs: health === state.health ? state.sinceMs : null,
+    draining: host.draining,
+    ejected: host.ejections?.some(({ service }) => service === state.service) ?? false,
+  }
+  if (unhealthyAt.length > 0 && unhealthyAt.length < vips.length) node.unhealthyAt = unhealthyAt as string[]
+  if (state.missing === true) node.missing = true
+  if (state.share !== undefined) node.share = state.share
+  if (report !== undefined) node.checked = report.checked
+  if (report?.answer !== undefined) node.reason = report.answer
+  return node
+}
