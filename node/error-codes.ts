@@ -68,9 +68,8 @@ export const ERROR_GROUPS = {
   exits: {
     E_DRAIN_LAST: {
       exitCode: 50,
-      meaning: 'This node cannot be drained because no other node can accept connections.',
-      remedy:
-        'bring another node into service first, or use --force to mark this node as draining while it keeps serving',
+      meaning: 'This node cannot be drained because it is the last healthy node of a service.',
+      remedy: 'bring another node of the service into service first, or use --force to drain this node anyway',
     },
     E_DRAIN_TIMEOUT: {
       exitCode: 51,

@@ -2,20 +2,58 @@
  * Finds the peers that can take over a draining or stopping node's connections and VIPs, based on the cluster state.
  * Pure.
  */
-import { ipNumber } from '../../datapath/packet/ip-text.ts'
+import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { floatingVips, segmentsFor, sharedAddresses, successors, type Vip } from '../addresses/claims.ts'
 import { eachPort } from '../config/ports.ts'
-import { serviceTableOf } from '../services/table.ts'
+import { someOf } from '../format.ts'
+import type { ServiceGroup } from '../services/groups.ts'
+import { serviceTableOf, servicesOf } from '../services/table.ts'
 import type { DrainParts } from '../daemon/drain.ts'
 import type { Served } from '../daemon/graceful-stop.ts'
 import type { ControlPlane } from './control-plane.ts'
 import type { OwnSockets } from './own-sockets.ts'
-import { mayServe, type ClusterState } from './cluster-state.ts'
+import { mayServe, type ClusterState, type KnownMember } from './cluster-state.ts'
 import { rendezvous } from './cluster-state-builder.ts'
 
 /** Returns the names of the peers to which this node may redirect new flows. */
 export function takersOf({ known }: ClusterState): string[] {
   return known.filter((one) => !one.member.self && mayServe(one)).map(({ member }) => member.record.name)
+}
+
+/**
+ * Returns the services of which this node is the last healthy backend node, for display. If that is true only for some
+ * of a service's addresses, the text names them: `web over IPv6`, `web at 10.1.0.101`.
+ */
+export function lastServicesOf({ addresses, config, known, services }: ClusterState): string[] {
+  const { groups, groupOf, ipv6GroupOf = groupOf, byVip } = services
+  const isLast = groups.map((group) => isLastOf(group, known))
+  if (!isLast.includes(true)) return []
+  // Clients cannot reach this node at a peer's alias address.
+  const shown = new Map(
+    addresses
+      .filter(({ own, homes }) => own === undefined || homes.some(({ self }) => self))
+      .map(({ address, own }) => [address, own ?? address]),
+  )
+  const vipGroups = new Map(byVip.map(({ service, address, group }) => [`${service} ${address}`, group]))
+  return servicesOf(config).flatMap(({ name, vips }, place) => {
+    const groupAt = (address: string): number =>
+      vipGroups.get(`${place} ${address}`) ?? (isIpv6Text(address) ? ipv6GroupOf : groupOf)[place]!
+    const all = vips?.filter((vip) => shown.has(vip)) ?? [...shown.keys()]
+    // A cluster without addresses yet has only the default group.
+    if (all.length === 0) return isLast[groupOf[place]!] ? name : []
+    const last = all.filter((address) => isLast[groupAt(address)])
+    if (last.length === 0) return []
+    if (last.length === all.length) return name
+    const isIpv6 = isIpv6Text(last[0]!)
+    const isFamily = all.filter((address) => isIpv6Text(address) === isIpv6).join() === last.join()
+    if (isFamily) return `${name} over ${isIpv6 ? 'IPv6' : 'IPv4'}`
+    return `${name} at ${someOf(last.map((address) => shown.get(address)!))}`
+  })
+}
+
+function isLastOf({ health }: ServiceGroup, known: readonly KnownMember[]): boolean {
+  const healthy = known.filter((one, place) => health[place] === 'healthy' && (one.member.self || mayServe(one)))
+  return healthy.length === 1 && healthy[0]!.member.self
 }
 
 /** Returns the names of the peers in a planned restart, which can accept new flows once they are back. */
@@ -66,6 +104,7 @@ export function drainedHost(control: ControlPlane, sockets: Pick<OwnSockets, 'li
       return { self: self.index, addresses: numbers, texts: announced }
     },
     takers: () => takersOf(control.clusterState),
+    lastServices: () => lastServicesOf(control.latest()),
     returning: () => returningOf(control.clusterState),
     untaken: () => untakenOf(control.clusterState),
     anycast: () => new Set(control.clusterState.config.anycast.map(ipNumber)),

@@ -17,11 +17,14 @@ import type { DrainJson } from '../api/drain-api.ts'
 import { hasPort } from '../config/ports.ts'
 import { NodeError, errnoOf } from '../errors.ts'
 import { readJsonFile, writeJsonFile } from '../files/json-file.ts'
+import { someOf } from '../format.ts'
 import type { ExitRequest } from './exits.ts'
 import type { LiveFlows } from './reload.ts'
 
 /** Routers are assumed to have converged once no packet has arrived for a withdrawn anycast VIP for this long. */
 const QUIET_MS = 2_000
+/** Maximum number of services that an error message names. */
+const SERVICES_NAMED_MAX = 10
 const PROTOCOL_TCP = 6
 const PROTOCOL_UDP = 17
 
@@ -40,6 +43,8 @@ export interface DrainParts {
     announced(): { self: number; addresses: ReadonlySet<number>; texts: readonly string[] }
     /** Names of the peers that can accept new flows from this node. */
     takers(): string[]
+    /** Services of which this node is the last healthy backend node. */
+    lastServices(): string[]
     /** Names of restarting peers that can accept new flows once they are back. */
     returning(): string[]
     /** VIPs that this node still claims although a peer could take them over. */
@@ -86,18 +91,24 @@ export class Drain {
 
   /**
    * Starts a drain. Does nothing if a drain is already in progress.
-   * @param force drain even if no peer can accept new flows
+   * @param force drain even if this node is the last healthy backend node of a service
    * @throws NodeError E_DRAIN_LAST, E_FILE_UNWRITABLE
    */
   begin(force: boolean): void {
     if (this.#sinceWallMs !== undefined) return
-    if (!force && this.#parts.control.takers().length === 0) {
-      throw new NodeError('E_DRAIN_LAST', 'cannot drain: no other node can accept new connections')
-    }
+    if (!force) this.refuseIfLast()
     const sinceWallMs = this.#parts.wallMs()
     this.#parts.keep(sinceWallMs)
     this.#sinceWallMs = sinceWallMs
     this.#parts.control.drain(true)
+  }
+
+  /** @throws NodeError E_DRAIN_LAST if this node is the last healthy backend node of a service */
+  refuseIfLast(): void {
+    const services = this.#parts.control.lastServices()
+    if (services.length === 0) return
+    const names = someOf(services, SERVICES_NAMED_MAX)
+    throw new NodeError('E_DRAIN_LAST', `cannot drain: this is the last healthy node of ${names}`)
   }
 
   /** Ends the drain, so that the node accepts new flows again. Idempotent. @throws NodeError E_FILE_UNWRITABLE */

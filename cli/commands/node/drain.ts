@@ -23,13 +23,20 @@ export default class NodeDrain extends Command {
     "New connections go to other nodes, which also take over this node's VIPs. Existing connections continue. " +
     'Exits with 0 when no connections remain and all VIPs have moved. The node stays drained until dpr node ' +
     'undrain, even if this command is interrupted or times out, or the daemon restarts.'
-  static override examples = ['<%= config.bin %> node drain', '<%= config.bin %> node drain --timeout 5min']
+  static override examples = [
+    '<%= config.bin %> node drain',
+    '<%= config.bin %> node drain --timeout 5min',
+    '<%= config.bin %> node drain --local-only',
+  ]
   static override flags = {
     timeout: Flags.string({
       summary: 'how long to wait, such as 30s, 5min or 0s; default: no limit',
       helpValue: 'TIME',
     }),
-    force: Flags.boolean({ summary: 'drain even if no other node can accept connections' }),
+    'local-only': Flags.boolean({
+      summary: "wait only for the local servers' connections, not for redirected connections and VIP failover",
+    }),
+    force: Flags.boolean({ summary: 'drain even if this is the last healthy node of a service' }),
     ...socketFlags,
   }
 
@@ -39,12 +46,16 @@ export default class NodeDrain extends Command {
     const startMs = performance.now()
     const endMs = startMs + timeoutMs
     const progress = flags.json ? undefined : progressOn(process.stdout)
+    const awaited = (left: DrainJson) =>
+      flags['local-only']
+        ? { connections: left.local, untaken: [] }
+        : { connections: left.local + left.redirected, untaken: left.untaken }
     let left = await controlPost<DrainJson>(flags.socket, '/v1/drain', { force: flags.force })
     for (;;) {
       progress?.show(left)
       const forMs = performance.now() - startMs
-      const isGivenAway = left.untaken.length === 0 || forMs >= HANDOVER_MS
-      const isOver = left.local + left.redirected === 0 && isGivenAway && forMs >= PROPAGATION_MS
+      const isGivenAway = awaited(left).untaken.length === 0 || forMs >= HANDOVER_MS
+      const isOver = awaited(left).connections === 0 && isGivenAway && forMs >= PROPAGATION_MS
       if (isOver || performance.now() >= endMs) break
       await sleep(Math.min(POLL_MS, endMs - performance.now()))
       left = await controlGet<DrainJson>(flags.socket, '/v1/drain')
@@ -58,10 +69,10 @@ export default class NodeDrain extends Command {
         remedy: 'run dpr node drain again if the node should be drained',
       })
     }
-    if (left.local + left.redirected > 0) {
+    if (awaited(left).connections > 0) {
       throw new NodeError('E_DRAIN_TIMEOUT', `${drainText(left)} after ${flags.timeout ?? ''}`)
     }
-    if (left.untaken.length > 0) {
+    if (awaited(left).untaken.length > 0) {
       throw new NodeError('E_DRAIN_TIMEOUT', `no peer has taken over ${left.untaken.join(', ')} yet`, {
         remedy: 'wait until dpr status shows a new VIP owner before you shut down this host',
       })

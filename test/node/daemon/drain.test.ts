@@ -73,6 +73,7 @@ function node(
       sockets: async () => (options.sockets === undefined ? undefined : socketsIn(options.sockets)),
       announced: () => ({ self: HERE, addresses: new Set(options.announced ?? [P1]), texts: [] }),
       takers: () => takers,
+      lastServices: () => (takers.length === 0 ? ['web', 'mail over IPv6'] : []),
       returning: () => [],
       untaken: () => [],
       anycast: () => new Set(options.anycast),
@@ -168,10 +169,12 @@ describe('a drain request', () => {
     expect(kept).toEqual([5_000, undefined, undefined])
   })
 
-  it('is rejected if no peer can serve, unless forced', () => {
+  it('is rejected on the last healthy node of a service, unless forced', () => {
     const { drain, told, nobodyElse } = node([])
     nobodyElse()
-    expect(() => drain.begin(false)).toThrow(expect.objectContaining({ code: 'E_DRAIN_LAST' }))
+    expect(() => drain.begin(false)).toThrow(
+      expect.objectContaining({ code: 'E_DRAIN_LAST', message: expect.stringContaining('web, mail over IPv6') }),
+    )
     expect(told).toEqual([])
     drain.begin(true)
     expect(told).toEqual([true])
