@@ -18,6 +18,7 @@ export const COMMANDS: Readonly<Record<string, () => Promise<{ default: Command.
   'node:open': () => import('./commands/node/open.ts'),
   peers: () => import('./commands/peers.ts'),
   'peers:forget': () => import('./commands/peers/forget.ts'),
+  services: () => import('./commands/services.ts'),
   status: () => import('./commands/status.ts'),
   top: () => import('./commands/top.ts'),
   flows: () => import('./commands/flows.ts'),

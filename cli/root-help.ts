@@ -5,7 +5,7 @@ import { TOPICS } from './commands.ts'
 /** Command ids and topic names under each heading, in display order. */
 const GROUPS: readonly (readonly [heading: string, ids: readonly string[]])[] = [
   ['GETTING STARTED', ['init', 'doctor', 'node:start', 'status', 'peers']],
-  ['MONITORING AND TROUBLESHOOTING', ['top', 'console', 'events', 'flows', 'trace']],
+  ['MONITORING AND TROUBLESHOOTING', ['services', 'top', 'console', 'events', 'flows', 'trace']],
   [
     'MAINTENANCE',
     [
