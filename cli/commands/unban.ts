@@ -1,0 +1,37 @@
+/** `dpr unban`: lifts bans on all nodes. */
+import { Args, Command, Flags } from '@oclif/core'
+import type { UnbanJson } from '../../node/api/ban-api.ts'
+import { controlPost } from '../../node/api/control-client.ts'
+import { NodeError } from '../../node/errors.ts'
+import { renderUnbanned } from '../ban-text.ts'
+import { responseText } from '../output.ts'
+import { socketFlags } from '../socket-flags.ts'
+
+export default class Unban extends Command {
+  static override summary = 'Lift bans in the whole cluster.'
+  static override description =
+    'Give each address or block as `dpr bans` lists it. Wider and narrower bans stay in force. An address that has no ' +
+    'ban is not an error.'
+  static override examples = ['<%= config.bin %> unban 203.0.113.7', '<%= config.bin %> unban --all']
+  static override strict = false
+  static override args = {
+    address: Args.string({ description: 'one or more IP addresses or CIDR blocks', ignoreStdin: true }),
+  }
+  static override flags = {
+    all: Flags.boolean({ summary: 'lift the bans of all addresses' }),
+    'own-reason': Flags.string({
+      summary: 'lift only the bans that this node set with this reason',
+      helpValue: 'TEXT',
+    }),
+    ...socketFlags,
+  }
+
+  override async run(): Promise<void> {
+    const { argv, flags } = await this.parse(Unban)
+    if (flags.all ? argv.length > 0 : argv.length === 0) {
+      throw new NodeError('E_USAGE', 'dpr unban needs either addresses or --all', { remedy: 'see dpr unban --help' })
+    }
+    const body = { blocks: flags.all ? 'all' : argv, ownReason: flags['own-reason'] }
+    this.log(responseText(await controlPost<UnbanJson>(flags.socket, '/v1/unban', body), flags.json, renderUnbanned))
+  }
+}

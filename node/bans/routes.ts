@@ -1,0 +1,84 @@
+/** The control API routes for bans, and the validation of their requests. The response types are in ban-api.ts. */
+import { z } from 'zod'
+import { BAN_MS_DEFAULT, BAN_MS_MAX, BAN_MS_MIN, REASON_BYTES_MAX } from '../api/ban-api.ts'
+import type { Routes } from '../api/control-server.ts'
+import { parseBody } from '../api/routes.ts'
+import { parseIpBlock } from '../config/ip.ts'
+import { clientBlock } from '../config/values.ts'
+import { NodeError } from '../errors.ts'
+import { BANS_MAX } from './ban-list.ts'
+import { isReason } from './ban-messages.ts'
+import type { Bans } from './bans.ts'
+import { IPV4_PREFIX_MIN, IPV6_PREFIX_MIN, isNarrow } from './blocks.ts'
+
+/** Maximum request size: a full list of the longest IPv6 blocks. */
+const bodyBytesMax = 64 * BANS_MAX
+
+const texts = z.array(z.string()).min(1)
+const banBody = z.strictObject({
+  blocks: texts,
+  forMs: z.number().default(BAN_MS_DEFAULT),
+  reason: z.string().default(''),
+})
+const unbanBody = z.strictObject({ blocks: texts.or(z.literal('all')), ownReason: z.string().optional() })
+const listQuery = z.strictObject({ covering: z.string().optional() })
+
+export function banRoutes(bans: Pick<Bans, 'list' | 'ban' | 'unban'>): Routes {
+  return {
+    '/v1/bans': {
+      get(params) {
+        const { covering } = parseBody(listQuery, params)
+        return bans.list(covering === undefined ? undefined : blockOf(covering))
+      },
+    },
+    '/v1/ban': {
+      bodyBytesMax,
+      post(body) {
+        const { blocks, forMs, reason } = parseBody(banBody, body)
+        return bans.ban(blocksOf(blocks).map(narrow), checkedDuration(forMs), checkedReason(reason))
+      },
+    },
+    '/v1/unban': {
+      bodyBytesMax,
+      post(body) {
+        const { blocks, ownReason } = parseBody(unbanBody, body)
+        return bans.unban(blocks === 'all' ? blocks : blocksOf(blocks), ownReason)
+      },
+    },
+  }
+}
+
+function blocksOf(given: readonly string[]): string[] {
+  if (given.length <= BANS_MAX) return [...new Set(given.map(blockOf))]
+  throw new NodeError('E_USAGE', `${given.length} addresses were given`, { remedy: `give at most ${BANS_MAX}` })
+}
+
+function blockOf(text: string): string {
+  const parsed = clientBlock.safeParse(text)
+  if (parsed.success) return parsed.data
+  const message = `${JSON.stringify(text.slice(0, 64))} is not a valid address or CIDR block`
+  throw new NodeError('E_USAGE', message, { remedy: parsed.error.issues[0]!.message })
+}
+
+function narrow(block: string): string {
+  if (isNarrow(parseIpBlock(block)!)) return block
+  throw new NodeError('E_BAN_REFUSED', `${block} is too wide to ban`, {
+    remedy:
+      `ban at most a /${IPV4_PREFIX_MIN} of IPv4 or a /${IPV6_PREFIX_MIN} of public IPv6 addresses; ` +
+      "to admit only some clients, use a service's allow list",
+  })
+}
+
+function checkedDuration(forMs: number): number {
+  if (forMs >= BAN_MS_MIN && forMs <= BAN_MS_MAX) return Math.round(forMs)
+  throw new NodeError('E_USAGE', `the ban's duration is too ${forMs < BAN_MS_MIN ? 'short' : 'long'}`, {
+    remedy: "use 1s to 30d; for a permanent ban, use a service's deny list",
+  })
+}
+
+function checkedReason(reason: string): string {
+  if (isReason(reason)) return reason
+  throw new NodeError('E_USAGE', 'the reason is too long or contains control characters', {
+    remedy: `use one line of at most ${REASON_BYTES_MAX} bytes`,
+  })
+}
