@@ -12,7 +12,7 @@ import { type AttachedMap, programId, programName } from '../kernel/loader/progr
 import * as libc from '../linux/libc.ts'
 import { hasEgressHook, type InterfaceIdentity } from '../linux/links.ts'
 import { routeTo } from '../linux/routes.ts'
-import type { NodePort } from '../linux/tc.ts'
+import type { NodePort } from '../linux/node-ports.ts'
 import { parseIpv4, parseMac } from '../packet/bytes.ts'
 import { ipNumber, isIpv6Text, parseIpv6 } from '../packet/ip-text.ts'
 import { METER } from '../requests/layout.ts'
@@ -29,7 +29,7 @@ import {
   secondsOf,
   UDP_SECONDS,
 } from './layout.ts'
-import { type Route, setServices } from './routes.ts'
+import { type Route, setServices, slotOf } from './routes.ts'
 import { TranslationTable } from './translation-table.ts'
 
 const PROGRAMS = ['dpr_arrive', 'dpr_unjudged', 'dpr_from_tun', 'dpr_depart', 'dpr_observe', 'dpr_inject'] as const
@@ -224,6 +224,11 @@ export class Delivery {
 
   setServices(services: readonly NodePort[]): Route[] {
     return setServices(this.table.state, services)
+  }
+
+  /** Returns the slot of a port's routes, or 0 if it is not a service port. */
+  slotOf(port: NodePort): number {
+    return this.#isClosed ? 0 : slotOf(this.table.state, port)
   }
 
   /**

@@ -21,6 +21,8 @@ const FILE = 'host.json'
 /** File size limit, far above what a thousand addresses and filters need. */
 const BYTES_MAX = 16_777_216
 
+const port = z.int().min(1).max(65_535)
+
 const interfaceName = z.string().refine(isInterfaceName)
 const address = z.string().refine(isAddress)
 const ipv6Address = z.string().refine((text) => isPublishable(text) && isIpv6Text(text))
@@ -80,7 +82,11 @@ const fileSchema = z.object({
    * suppressed in the same way as RSTs from VIPs.
    */
   own: z
-    .object({ addresses: z.array(z.string().refine(isPublishable)), ports: z.array(z.int().min(1).max(65_535)) })
+    .object({
+      addresses: z.array(z.string().refine(isPublishable)),
+      ports: z.array(port),
+      ranges: z.array(z.tuple([port, port])).optional(),
+    })
     .optional(),
   /** The guard process. Its start time protects against PID reuse. */
   guard: z.object({ pid: z.int().min(2), startTicks: z.int().nonnegative() }).optional(),

@@ -188,10 +188,14 @@ export function resetTables({ addresses, own, ...guard }: ResetGuard): string {
     (address) => address,
     (family, ofIt) => {
       const ownOfIt = own?.addresses.filter(family.has) ?? []
-      const hasOwn = ownOfIt.length > 0 && own!.ports.length > 0
+      const hasOwn = ownOfIt.length > 0 && portElements(own!).length > 0
       return resetTable(family, { ...guard, addresses: ofIt, ...(hasOwn && { own: { ...own!, addresses: ownOfIt } }) })
     },
   )
+}
+
+function portElements({ ports, ranges = [] }: OwnPorts): string[] {
+  return [...ports.map(String), ...ranges.map((range) => range.join('-'))]
 }
 
 function resetTable(
@@ -203,16 +207,18 @@ function resetTable(
   const others = `0x${(~JUDGED_MARK >>> 0).toString(16)}`
   const acceptMarked = `meta mark & ${verdictMark} == ${verdictMark} meta mark set meta mark & ${others} accept;`
   const steered = interfaces.map((name) => `"${name}"`).join(', ')
-  const ownEndpoints = own?.addresses.flatMap((address) => own.ports.map((port) => `${address} . ${port}`)) ?? []
   const remembers = (type: string) =>
     `{ type ${type}; flags dynamic,timeout; timeout ${ANSWER_SECONDS}s; size ${REMEMBERED_MAX}; };`
   return [
     deleteTables([resets]).trimEnd(),
     `table ${name} ${RESET_TABLE} {`,
     `set published { type ${addressType};${timeout} elements = { ${addresses.join(', ')} }; };`,
-    ...(ownEndpoints.length === 0
+    ...(own === undefined
       ? []
-      : [`set own { type ${addressType} . inet_service;${timeout} elements = { ${ownEndpoints.join(', ')} }; };`]),
+      : [
+          `set own { type ${addressType};${timeout} elements = { ${own.addresses.join(', ')} }; };`,
+          `set own_ports { type inet_service; flags interval; elements = { ${portElements(own).join(', ')} }; };`,
+        ]),
     `set flows ${remembers(`${addressType} . inet_service . ${addressType} . inet_service`)}`,
     `set clients ${remembers(`${addressType} . ${addressType}`)}`,
     `set crowded ${remembers(addressType)}`,
@@ -251,9 +257,9 @@ function resetTable(
     `meta iifkind "bridge" meta mark & ${verdictMark} == ${verdictMark} jump returned;`,
     acceptMarked,
     ...(steered === '' ? [] : [`iifname { ${steered} } ${name} daddr @published jump unjudged;`]),
-    ...(steered === '' || ownEndpoints.length === 0
+    ...(steered === '' || own === undefined
       ? []
-      : [`iifname { ${steered} } ${name} daddr . tcp dport @own jump unjudged;`]),
+      : [`iifname { ${steered} } ${name} daddr @own tcp dport @own_ports jump unjudged;`]),
     '};',
     `chain from_bridge { type filter hook input priority ${BEFORE_OTHERS}; policy accept;`,
     `meta iifkind "bridge" meta mark & ${verdictMark} == ${verdictMark} jump judged;`,
@@ -262,7 +268,7 @@ function resetTable(
     `chain answering { type filter hook output priority ${BEFORE_OTHERS}; policy accept;`,
     acceptMarked,
     `${name} saddr @published jump refusals;`,
-    ...(ownEndpoints.length === 0 ? [] : [`${name} saddr . tcp sport @own jump refusals;`]),
+    ...(own === undefined ? [] : [`${name} saddr @own tcp sport @own_ports jump refusals;`]),
     '};',
     // This chain handles replies from containers. Locally generated packets have no input interface.
     `chain translated { type filter hook postrouting priority ${AFTER_TRANSLATION}; policy accept;`,
@@ -311,8 +317,11 @@ function ownPorts({
   ownAddresses = [],
   nodePorts = [],
 }: Pick<HostPlan, 'ownAddresses' | 'nodePorts'>): OwnPorts | undefined {
-  const ports = nodePorts.flatMap(({ protocol, port }) => (protocol === 'tcp' ? port : []))
-  return ownAddresses.length === 0 ? undefined : { addresses: [...ownAddresses], ports }
+  if (ownAddresses.length === 0) return undefined
+  const tcp = nodePorts.filter(({ protocol }) => protocol === 'tcp')
+  const ports = tcp.flatMap(({ port, last }) => (last === undefined ? port : []))
+  const ranges = tcp.flatMap(({ port, last }): [number, number][] => (last === undefined ? [] : [[port, last]]))
+  return { addresses: [...ownAddresses], ports, ...(ranges.length > 0 && { ranges }) }
 }
 
 /** Removes the IPv4 and IPv6 tables with the given name. */

@@ -6,7 +6,9 @@ import { isIPv4 } from 'node:net'
 import { DatapathError } from '../errors.ts'
 import { formatIpv6, parseIpv6 } from '../packet/ip-text.ts'
 import type { MssClamp } from './nft.ts'
-import type { NodePort } from '../linux/tc.ts'
+import type { NodePort } from '../linux/node-ports.ts'
+
+export type { NodePort }
 
 /** An interface of this host that DPR uses (an entry of `attachments`). */
 export interface HostInterface {
@@ -55,7 +57,6 @@ export interface HostPlan {
 /** Maximum number of VIPs. Each VIP adds one comparison for every ingress frame; see tc.ts. */
 const VIPS_MAX = 1_024
 const INTERFACES_MAX = 64
-const NODE_PORTS_MAX = 64
 /** Minimum MSS that every host must accept (RFC 9293, section 3.7.1). A lower clamp is an error. */
 const MSS_MIN = 536
 const MSS_MAX = 65_495
@@ -88,10 +89,9 @@ export function checkPlan(plan: HostPlan, device: string): void {
   }
   for (const address of ownAddresses)
     if (!isPublishable(address)) refuse(`node IP ${address} is not a valid IP address`)
-  if (nodePorts.length > NODE_PORTS_MAX)
-    refuse(`too many steered ports: ${nodePorts.length} (maximum ${NODE_PORTS_MAX})`)
-  for (const { port } of nodePorts) {
+  for (const { port, last = port } of nodePorts) {
     if (!Number.isInteger(port) || port < 1 || port > 65_535) refuse(`${port} is not a valid port`)
+    if (!Number.isInteger(last) || last < port || last > 65_535) refuse(`${port}-${last} is not a valid port range`)
   }
   for (const { address, mss } of clamps) {
     if (!isPublishable(address)) refuse(`MSS clamp address ${address} is not a valid IP address`)

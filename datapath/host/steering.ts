@@ -10,6 +10,7 @@ import { runBatch, type Commands } from '../linux/command.ts'
 import type { HostPlan } from './plan.ts'
 import {
   addLine,
+  addTableLines,
   BYPASS_PREFERENCE,
   deleteBypassLine,
   deleteFallbackLine,
@@ -19,6 +20,7 @@ import {
   deletePreferenceLine,
   IPV6_PREFERENCES,
   isOurs,
+  isSkip,
   egressFilterState,
   type EgressFamily,
   addEgressFilterLine,
@@ -28,9 +30,10 @@ import {
   mentionsPrograms,
   parseFilters,
   PREFERENCES,
-  sameSteered,
+  steeredKey,
   wantedFilters,
   type ListedFilter,
+  type Steered,
   PROGRAMS_NAME,
 } from '../linux/tc.ts'
 import { removeReplies } from '../kernel/loader/classifier.ts'
@@ -69,7 +72,7 @@ export async function addFilters(
   const journal = await context.journal()
   await addAliasGuard(context, plan.interfaces)
   const changes = await steeringChanges(context.commands, plan, device)
-  const { add, remove } = changes
+  const { add } = changes
   for (const program of journal.entries.drivers) classifier?.drivers.add(program)
   const qdiscs = await readQdiscs(context.commands)
   const withoutQdisc = plan.interfaces.filter(({ name }) => !qdiscs.has(name))
@@ -109,6 +112,8 @@ export async function addFilters(
     ...stale.flatMap(({ name }) => [deleteBypassLine(name), ...(changes.ipv6Programs.get(name) ?? [])]),
     ...add,
   ])
+  const rest = changes.isPartial ? await steeringChanges(context.commands, plan, device) : undefined
+  if (rest !== undefined) await runBatch(context.commands, 'tc', rest.add)
   for (const { name } of stale) await removeXdpProgram(context.commands, name, journal.entries.drivers)
   for (const own of plan.interfaces) {
     const here = changes.classifiers.get(own.name)
@@ -125,7 +130,7 @@ export async function addFilters(
     else classifier.attachReplies(own, aliases.some(isIpv6Text))
   }
   if (withoutEgressHook.length === 0) await removeAliasGuard(context)
-  return remove
+  return (rest ?? changes).remove
 }
 
 /** Returns the tc commands that add or remove the egress filters for packets from alias addresses. */
@@ -198,6 +203,11 @@ export interface SteeringChanges {
   add: string[]
   remove: string[]
   /**
+   * True if a port hash table was left out because its priority does not exist yet. A hash table can outlive its
+   * priority, and tc lists it only once the priority exists again. Run `add`, and compute the changes again.
+   */
+  isPartial: boolean
+  /**
    * Type of filter at the classifier's tc priority, by interface. `bypass` and `programs` may belong to a previous
    * daemon.
    */
@@ -220,7 +230,13 @@ export async function steeringChanges(
   }: Pick<HostPlan, 'interfaces' | 'vips' | 'nodePorts' | 'ownAddresses'>,
   device: string,
 ): Promise<SteeringChanges> {
-  const changes: SteeringChanges = { add: [], remove: [], classifiers: new Map(), ipv6Programs: new Map() }
+  const changes: SteeringChanges = {
+    add: [],
+    remove: [],
+    isPartial: false,
+    classifiers: new Map(),
+    ipv6Programs: new Map(),
+  }
   const tunnelAddresses = interfaces.map(({ address }) => address)
   const hasIpv6 = vips.some(isIpv6Text)
   const ownIpv6 = ownAddresses.filter(isIpv6Text)
@@ -235,19 +251,53 @@ export async function steeringChanges(
     const foreign = listed.find((filter) => !isOurs(filter, [device]))
     if (foreign !== undefined) throw filterTaken(own.name, foreign)
 
-    const live = listed.filter((filter) => filter.device !== '*')
-    const kept = new Set<ListedFilter>()
-    for (const steered of wanted) {
-      const present = live.find((filter) => filter.steered !== undefined && sameSteered(filter.steered, steered))
-      if (present === undefined) changes.add.push(addLine(own.name, steered, device))
-      else kept.add(present)
-    }
-    for (const filter of listed) if (!kept.has(filter)) changes.remove.push(deleteLine(own.name, filter))
+    diffFilters(changes, { name: own.name, listing, listed }, wanted, device)
     const ipv6Program = deleteIpv6ProgramLines(own.name, listing)
     changes.ipv6Programs.set(own.name, ipv6Program)
     if (!hasIpv6) changes.remove.push(...removalLines(own.name, listing, IPV6_PREFERENCES, [device]), ...ipv6Program)
   }
   return changes
+}
+
+/** Adds the commands that turn the listed filters of one interface into the wanted ones. */
+function diffFilters(
+  changes: SteeringChanges,
+  { name, listing, listed }: { name: string; listing: string; listed: readonly ListedFilter[] },
+  wanted: readonly Steered[],
+  device: string,
+): void {
+  const live = listed.filter((filter) => filter.device !== '*' && filter.steered !== undefined)
+  const present = new Map(live.toReversed().map((filter) => [steeredKey(filter.steered!), filter]))
+  const stale = new Set(listed)
+  // Filters that redirect to a deleted device would drop packets as soon as their hash table is linked again.
+  for (const filter of listed) {
+    if (filter.device !== '*' || filter.steered?.bucket === undefined) continue
+    changes.add.push(deleteLine(name, filter))
+    stale.delete(filter)
+  }
+  const hashed = new Set(wanted.filter(({ isLink }) => isLink).map(({ preference }) => preference))
+  const postponed = [...hashed].filter((preference) => !mentionsPreference(listing, preference))
+  changes.isPartial ||= postponed.length > 0
+  for (const preference of hashed) {
+    if (!postponed.includes(preference)) changes.add.push(...addTableLines(name, preference, listing))
+  }
+  const orders = new Set(listed.map(({ handle }) => parseInt(handle.split(':')[2]!, 16)))
+  for (const steered of wanted) {
+    const found = present.get(steeredKey(steered))
+    if (found !== undefined) stale.delete(found)
+    else if (isSkip(steered)) changes.add.push(addLine(name, steered, device, takeLowest(orders)))
+    else if (!postponed.includes(steered.preference) || (steered.bucket === undefined && !steered.isLink)) {
+      changes.add.push(addLine(name, steered, device))
+    }
+  }
+  for (const filter of stale) changes.remove.push(deleteLine(name, filter))
+}
+
+function takeLowest(used: Set<number>): number {
+  let free = 1
+  while (used.has(free)) free++
+  used.add(free)
+  return free
 }
 
 /**

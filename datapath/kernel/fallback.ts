@@ -15,7 +15,7 @@ import { filterProgram, putFilter, removeFilter } from './loader/tc-filter.ts'
 import { DatapathError } from '../errors.ts'
 import { errno } from '../linux/libc.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
-import type { NodePort } from '../linux/tc.ts'
+import type { NodePort } from '../linux/node-ports.ts'
 import { formatIpv4 } from '../packet/bytes.ts'
 import { ipNumber, isIpv6Text } from '../packet/ip-text.ts'
 

@@ -151,12 +151,17 @@ function commandFailed(
   )
 }
 
-/** Runs ip or tc commands as one batch. Runs nothing if there are no commands. */
+/** Maximum number of commands per process, so that thousands of filters stay well within the command timeout. */
+const BATCH_LINES_MAX = 1_024
+
+/** Runs ip or tc commands in batches. Runs nothing if there are no commands. */
 export async function runBatch(
   commands: Commands,
   tool: 'ip' | 'tc',
   lines: readonly string[],
   options: readonly string[] = [],
 ): Promise<void> {
-  if (lines.length > 0) await commands.run(tool, [...options, '-batch', '-'], `${lines.join('\n')}\n`)
+  for (let at = 0; at < lines.length; at += BATCH_LINES_MAX) {
+    await commands.run(tool, [...options, '-batch', '-'], `${lines.slice(at, at + BATCH_LINES_MAX).join('\n')}\n`)
+  }
 }

@@ -27,17 +27,24 @@
  * Filters that match beyond the IP header have their own priority, which comes last. If a packet is too short for a
  * match, as a last fragment can be, u32 skips the whole priority and not just that filter.
  *
+ * Skip filters use that rule on purpose. A skip filter comes first in its priority and matches packets that no other
+ * filter there can match. Its last key lies beyond the end of any packet, so u32 continues with the next priority.
+ *
+ * With more than `FLAT_PORTS_MAX` port filters, they move to a u32 hash table with one bucket per 256 ports. The filter
+ * that links to the table matches the MAC and the node IP.
+ *
  * VIP filters ignore ports, because non-first fragments and ICMP errors have none. They must match the MAC, because tc
  * also sees flooded and promiscuous frames for other hosts, which would then be answered twice. u32 evaluates the
  * filters linearly for every IPv4 frame at up to 10 ns each, so 300 VIPs cost up to 3 µs per frame. More VIPs would
  * need a u32 hash table on the last octet.
  *
- * The priorities are reserved only by convention. A filter counts as DPR's only if it also has DPR's class ID, or
- * redirects to DPR's device or to `*` (tc's name for a deleted device). The clsact qdisc is shared with other programs
+ * The priorities are reserved only by convention. A filter counts as DPR's only if it also has DPR's class ID, links
+ * to DPR's hash table, or redirects to DPR's device or to `*` (tc's name for a deleted device). The clsact qdisc is shared with other programs
  * and is never removed while it has filters.
  */
 import { ALIAS_RANGE, ALIAS_RANGE_IPV6 } from '../packet/alias-address.ts'
 import { formatIpv6, isIpv6Text } from '../packet/ip-text.ts'
+import { portPrefixes, type NodePort } from './node-ports.ts'
 
 const ADDRESS_PREFERENCE = 48_101
 /** Priorities of the node IP filters: those that match only the IP header, and those that match beyond it. */
@@ -58,11 +65,13 @@ export type EgressFamily = keyof typeof EGRESS_FILTERS
 /** Class ID that marks DPR's non-redirecting filters. */
 const PASSING_CLASS = 'bbee:1'
 
-/** A service port that DPR handles on this node's IPs. */
-export interface NodePort {
-  protocol: 'tcp' | 'udp'
-  port: number
-}
+/** Up to this many port filters form a plain list, which is all that releases without hash tables can remove. */
+const FLAT_PORTS_MAX = 64
+/** u32 IDs of the port hash tables, by priority. The kernel assigns IDs from 800. */
+const PORT_TABLES: Readonly<Record<number, string>> = { [PORTS_PREFERENCE]: '7b1', [IPV6_PORTS_PREFERENCE]: '7b2' }
+const BUCKET_PORTS = 256
+/** The last key of a skip filter. Even a packet merged by GRO is shorter than this offset. */
+const SKIP_KEY = key(2 ** 24, 1, 1)
 
 const IPPROTO = { tcp: 6, udp: 17 } as const
 const IPIP_PROTOCOL = 4
@@ -105,12 +114,16 @@ const SOLICITATION_KEYS = `${nextHeaderKey(ICMPV6_PROTOCOL)} ${key(BEHIND_IPV6, 
 /** Match conditions of one steering filter. */
 export interface Steered {
   preference: number
-  /** MAC in lower case. */
+  /** MAC in lower case; empty matches any. */
   mac: string
   /** Destination address; empty matches any. */
   address: string
   /** Further conditions, as u32 keys `offset:value/mask`, in order of offset, joined by spaces. */
   keys: string
+  /** Bucket of the port hash table that holds the filter. */
+  bucket?: number
+  /** Set if the filter links to the port hash table instead of redirecting. */
+  isLink?: true
 }
 
 /** A u32 filter, or another classifier's entry, as listed. */
@@ -124,70 +137,102 @@ export interface ListedFilter {
   device: string | undefined
   /** Class ID of a non-redirecting filter. */
   classId: string | undefined
+  /** Whether the filter links to DPR's port hash table. */
+  isLink?: true
   /** Match conditions, if the filter has the form of a steering filter. */
   steered: Steered | undefined
 }
 
+/** @param nodePorts undefined unless the node IPs take part in load balancing */
 export function wantedFilters(
   own: { mac: string },
   tunnelAddresses: readonly string[],
   vips: readonly string[],
-  nodePorts: readonly NodePort[] = [],
+  nodePorts?: readonly NodePort[],
   ownIpv6: readonly string[] = [],
 ): Steered[] {
   const mac = own.mac.toLowerCase()
   const hasIpv6 = vips.some(isIpv6Text)
-  const tunnels = [IPIP_PROTOCOL, ...(hasIpv6 ? [IPV6_PROTOCOL] : [])].map(protocolKey)
-  const atNodes = [
-    ...[...tunnels, ...headerKeys(nodePorts)].map((keys) => ({ preference: HEADER_PREFERENCE, keys })),
-    ...portKeys(nodePorts).map((keys) => ({ preference: PORTS_PREFERENCE, keys })),
-  ]
+  const ownIpv4 = [...new Set(tunnelAddresses)]
+  const protocols = [IPIP_PROTOCOL, ...(hasIpv6 ? [IPV6_PROTOCOL] : []), ...(nodePorts ? [PROBE_PROTOCOL] : [])]
   return [
     ...(hasIpv6 ? [{ preference: NEIGHBOUR_PREFERENCE, mac, address: '', keys: SOLICITATION_KEYS }] : []),
     ...[...new Set(vips)].map((address) => {
       const preference = isIpv6Text(address) ? IPV6_PREFERENCE : ADDRESS_PREFERENCE
       return { preference, mac, address, keys: '' }
     }),
-    ...[...new Set(tunnelAddresses)].flatMap((address) => atNodes.map((one) => ({ ...one, mac, address }))),
-    ...ownIpv6.flatMap((address) => ipv6Keys(nodePorts).map((one) => ({ ...one, mac, address }))),
+    ...atAddresses(HEADER_PREFERENCE, mac, ownIpv4, protocols.map(protocolKey)),
+    ...(nodePorts === undefined || nodePorts.length === 0
+      ? []
+      : [...ipv4Filters(mac, ownIpv4, nodePorts), ...ipv6Filters(mac, ownIpv6, nodePorts)]),
   ]
 }
 
-/** Filters for service traffic to an IPv6 node IP. */
-function ipv6Keys(ports: readonly NodePort[]): Pick<Steered, 'preference' | 'keys'>[] {
-  const errors = ICMPV6_ERRORS.map(({ type, mask }) => key(BEHIND_IPV6, type * 2 ** 24, mask * 2 ** 24))
-  return [
-    ...EXTENSION_HEADERS.map((header) => ({ preference: IPV6_PREFERENCE, keys: nextHeaderKey(header) })),
-    ...[
-      ...ports.map(({ protocol, port }) => `${nextHeaderKey(IPPROTO[protocol])} ${key(BEHIND_IPV6, port, 0xffff)}`),
-      ...errors.map((error) => `${nextHeaderKey(ICMPV6_PROTOCOL)} ${error}`),
-    ].map((keys) => ({ preference: IPV6_PORTS_PREFERENCE, keys })),
-  ]
+function atAddresses(preference: number, mac: string, addresses: readonly string[], all: readonly string[]): Steered[] {
+  return addresses.flatMap((address) => all.map((keys) => ({ preference, mac, address, keys })))
 }
 
-/**
- * u32 keys for path probes and for packets whose ports are not at the usual offset. Empty if no node ports are steered.
- */
-function headerKeys(ports: readonly NodePort[]): string[] {
-  if (ports.length === 0) return []
-  return [
-    protocolKey(PROBE_PROTOCOL),
+/** Filters for service traffic to IPv4 node IPs, including packets whose ports are not at the usual offset. */
+function ipv4Filters(mac: string, addresses: readonly string[], ports: readonly NodePort[]): Steered[] {
+  const unusual = [
     ...Array.from({ length: FRAGMENT_BITS }, (_, bit) => key(IDENTIFICATION, 1 << bit, 1 << bit)),
     // Match IP headers with options (IHL above 5). The first key covers IHL 6 and 7, the second 8 to 15.
     key(LENGTHS, 0x0600_0000, 0x0e00_0000),
     key(LENGTHS, 0x0800_0000, 0x0800_0000),
   ]
+  const usual = `${key(LENGTHS, 0x0500_0000, 0x0f00_0000)} ${key(IDENTIFICATION, 0, 2 ** FRAGMENT_BITS - 1)}`
+  const skipped = Object.values(IPPROTO).map((protocol) => `${usual} ${protocolKey(protocol)} ${SKIP_KEY}`)
+  const errors = ICMP_ERROR_TYPES.map(
+    (type) => `${protocolKey(ICMP_PROTOCOL)} ${key(PORTS, type * 2 ** 24, ICMP_TYPE_MASK * 2 ** 24)}`,
+  )
+  return [
+    ...atAddresses(ADDRESS_PREFERENCE, '', addresses, [SKIP_KEY]),
+    ...atAddresses(HEADER_PREFERENCE, mac, addresses, unusual),
+    ...atAddresses(HEADER_PREFERENCE, '', [''], skipped),
+    ...portFilters(PORTS_PREFERENCE, mac, addresses, ports),
+    ...atAddresses(PORTS_PREFERENCE, mac, addresses, errors),
+  ]
 }
 
-/** u32 keys for packets to service ports, and for ICMP errors. */
-function portKeys(ports: readonly NodePort[]): string[] {
-  if (ports.length === 0) return []
+/** Filters for service traffic to IPv6 node IPs. */
+function ipv6Filters(mac: string, addresses: readonly string[], ports: readonly NodePort[]): Steered[] {
+  const skipped = Object.values(IPPROTO).map((protocol) => `${nextHeaderKey(protocol)} ${SKIP_KEY}`)
+  const errors = ICMPV6_ERRORS.map(
+    ({ type, mask }) => `${nextHeaderKey(ICMPV6_PROTOCOL)} ${key(BEHIND_IPV6, type * 2 ** 24, mask * 2 ** 24)}`,
+  )
   return [
-    ...ports.map(({ protocol, port }) => `${protocolKey(IPPROTO[protocol])} ${key(PORTS, port, 0xffff)}`),
-    ...ICMP_ERROR_TYPES.map(
-      (type) => `${protocolKey(ICMP_PROTOCOL)} ${key(PORTS, type * 2 ** 24, ICMP_TYPE_MASK * 2 ** 24)}`,
-    ),
+    ...atAddresses(IPV6_PREFERENCE, mac, addresses, EXTENSION_HEADERS.map(nextHeaderKey)),
+    ...atAddresses(IPV6_PREFERENCE, '', addresses, skipped),
+    ...portFilters(IPV6_PORTS_PREFERENCE, mac, addresses, ports),
+    ...atAddresses(IPV6_PORTS_PREFERENCE, mac, addresses, errors),
   ]
+}
+
+function portFilters(
+  preference: number,
+  mac: string,
+  addresses: readonly string[],
+  ports: readonly NodePort[],
+): Steered[] {
+  if (addresses.length === 0) return []
+  const typeKey = preference === PORTS_PREFERENCE ? protocolKey : nextHeaderKey
+  const prefixes = (sizeMax?: number) =>
+    ports.flatMap((range) =>
+      portPrefixes(range, sizeMax).map(({ port, mask }) => ({
+        keys: `${typeKey(IPPROTO[range.protocol])} ${key(portsOffset(preference), port, mask)}`,
+        bucket: Math.floor(port / BUCKET_PORTS),
+      })),
+    )
+  const flat = prefixes().map(({ keys }) => keys)
+  if (flat.length <= FLAT_PORTS_MAX) return atAddresses(preference, mac, addresses, flat)
+  return [
+    ...prefixes(BUCKET_PORTS).map((prefix) => ({ preference, mac: '', address: '', ...prefix })),
+    ...addresses.map((address) => ({ preference, mac, address, keys: '', isLink: true as const })),
+  ]
+}
+
+function portsOffset(preference: number): number {
+  return preference === PORTS_PREFERENCE ? PORTS : BEHIND_IPV6
 }
 
 function nextHeaderKey(header: number): string {
@@ -206,18 +251,37 @@ function hex(value: number): string {
   return value.toString(16).padStart(8, '0')
 }
 
-export function sameSteered(a: Steered, b: Steered): boolean {
-  return a.preference === b.preference && a.mac === b.mac && a.address === b.address && a.keys === b.keys
+/** Returns a text that is equal for equal filters. */
+export function steeredKey({ preference, mac, address, keys, bucket, isLink }: Steered): string {
+  return [preference, mac, address, keys, bucket, isLink].join()
 }
 
-export function addLine(interfaceName: string, { preference, mac, address, keys }: Steered, device: string): string {
+export function isSkip({ keys }: Steered): boolean {
+  return keys.endsWith(SKIP_KEY)
+}
+
+/** @param order position of a skip filter in its priority, below 0x800, where the other filters start */
+export function addLine(interfaceName: string, steered: Steered, device: string, order?: number): string {
+  const { preference, mac, address, keys, bucket, isLink } = steered
   const isIpv6 = IPV6_PREFERENCES.includes(preference)
   const own = keys.replaceAll(/(\d+):(\w+)\/(\w+) ?/g, ' match u32 0x$2 0x$3 at $1')
   const destination = address === '' ? '' : isIpv6 ? ` match ip6 dst ${address}/128` : ` match ip dst ${address}/32`
-  const action =
-    preference === NEIGHBOUR_PREFERENCE ? `classid ${PASSING_CLASS}` : `action mirred egress redirect dev ${device}`
   // Put the most selective matches first, because u32 stops at the first mismatch.
-  return `filter add dev ${interfaceName} ingress ${at(preference)} u32${own}${destination} match ether dst ${mac} ${action}`
+  const matches = (isSkip(steered) ? destination + own : own + destination) + (mac && ` match ether dst ${mac}`)
+  const table = PORT_TABLES[preference]
+  const place =
+    bucket === undefined ? (order === undefined ? '' : ` order ${order}`) : ` ht ${table}:${bucket.toString(16)}:`
+  let action = `action mirred egress redirect dev ${device}`
+  if (preference === NEIGHBOUR_PREFERENCE) action = `classid ${PASSING_CLASS}`
+  if (isLink) action = `hashkey mask 0x0000ff00 at ${portsOffset(preference)} link ${table}:`
+  return `filter add dev ${interfaceName} ingress ${at(preference)} u32${place}${matches} ${action}`
+}
+
+/** tc command that creates the port hash table of a priority, unless the listing has it. */
+export function addTableLines(interfaceName: string, preference: number, listing: string): string[] {
+  const table = PORT_TABLES[preference]!
+  if (listing.includes(` fh ${table}: `)) return []
+  return [`filter add dev ${interfaceName} ingress ${at(preference)} handle ${table}: u32 divisor 256`]
 }
 
 /** tc command that adds the egress filter for packets from alias addresses. */
@@ -314,6 +378,7 @@ export function deleteFallbackLine(interfaceName: string): string {
 
 export function isOurs(filter: ListedFilter, devices: readonly string[]): boolean {
   if (filter.kind !== 'u32') return false
+  if (filter.isLink) return true
   return filter.device === undefined ? filter.classId === PASSING_CLASS : ['*', ...devices].includes(filter.device)
 }
 
@@ -328,7 +393,7 @@ export function mentionsPreference(listing: string, preference: number): boolean
  */
 export function parseFilters(listing: string): ListedFilter[] {
   const filters: ListedFilter[] = []
-  let matches = new Map<number, string>()
+  const matchesOf = new Map<ListedFilter, Map<number, string>>()
   for (const line of listing.split('\n')) {
     const header = /^filter (?:.+ )?protocol (\S+) pref (\d+) (\S+) chain \d+(?: (?:fh|handle) (\S+))?/.exec(line)
     if (header !== null) {
@@ -336,20 +401,21 @@ export function parseFilters(listing: string): ListedFilter[] {
       // Skip u32 lines that are not filters: hash tables (handle "800:") and lines without a handle. A filter's handle
       // looks like "800::801".
       if (kind === 'u32' ? !/^[0-9a-f]+:[0-9a-f]*:[0-9a-f]+$/.test(handle) : handle === '') continue
-      matches = new Map()
       const classId = / \*?flowid ([0-9a-f]+:[0-9a-f]+) /.exec(line)?.[1]
       const filter = { preference: Number(preference), protocol, kind, handle, device: undefined, classId }
-      filters.push({ ...filter, steered: undefined })
+      const isLink = / link ([0-9a-f]+): /.exec(line)?.[1] === (PORT_TABLES[filter.preference] ?? '')
+      filters.push({ ...filter, ...(isLink && { isLink }), steered: undefined })
+      matchesOf.set(filters.at(-1)!, new Map())
       continue
     }
     const filter = filters.at(-1)
     if (filter === undefined) continue
     const match = /^ {2}match ([0-9a-f]{8}\/[0-9a-f]{8}) at (-?\d+)$/.exec(line)
-    if (match !== null) matches.set(Number(match[2]), match[1]!)
+    if (match !== null) matchesOf.get(filter)!.set(Number(match[2]), match[1]!)
     filter.device ??= /mirred \(Egress Redirect to device (\S+)\)/.exec(line)?.[1]
-    if (filter.device !== undefined || filter.classId === PASSING_CLASS) {
-      filter.steered = steeredBy(filter.preference, matches)
-    }
+  }
+  for (const [filter, found] of matchesOf) {
+    if (isOurs(filter, [filter.device ?? ''])) filter.steered = steeredBy(filter, found)
   }
   return filters
 }
@@ -358,15 +424,22 @@ export function parseFilters(listing: string): ListedFilter[] {
  * Extracts a filter's match conditions. The destination MAC is at offsets -16 (two bytes) and -12. The destination IP
  * is at offset 16 for IPv4, or in four words from offset 24 for IPv6.
  */
-function steeredBy(preference: number, matches: ReadonlyMap<number, string>): Steered | undefined {
+function steeredBy(
+  { preference, handle, isLink }: ListedFilter,
+  matches: ReadonlyMap<number, string>,
+): Steered | undefined {
   const whole = (at: number) => /^([0-9a-f]{8})\/ffffffff$/.exec(matches.get(at) ?? '')?.[1]
   const macHigh = /^0000([0-9a-f]{4})\/0000ffff$/.exec(matches.get(-16) ?? '')?.[1]
   const macLow = whole(-12)
   const isIpv6 = IPV6_PREFERENCES.includes(preference)
   const destinationAt: readonly number[] = isIpv6 ? IPV6_DESTINATION : [16]
   const words = destinationAt.map(whole)
-  const isAny = isIpv6 && !destinationAt.some((at) => matches.has(at))
-  if (macHigh === undefined || macLow === undefined || (words.includes(undefined) && !isAny)) return undefined
+  const isAny = !destinationAt.some((at) => matches.has(at))
+  const isAnyMac = !matches.has(-16) && !matches.has(-12)
+  if ((!isAnyMac && (macHigh === undefined || macLow === undefined)) || (words.includes(undefined) && !isAny)) {
+    return undefined
+  }
+  const [table, bucket = ''] = handle.split(':')
   const bytes = Uint8Array.from(Buffer.from(words.join(''), 'hex'))
   const keys = [...matches]
     .filter(([at]) => at >= 0 && !destinationAt.includes(at))
@@ -376,7 +449,9 @@ function steeredBy(preference: number, matches: ReadonlyMap<number, string>): St
   return {
     preference,
     keys,
-    mac: (macHigh + macLow).match(/../g)!.join(':'),
+    mac: isAnyMac ? '' : `${macHigh}${macLow}`.match(/../g)!.join(':'),
     address: isAny ? '' : isIpv6 ? formatIpv6(bytes) : bytes.join('.'),
+    ...(table === PORT_TABLES[preference] && { bucket: parseInt(bucket || '0', 16) }),
+    ...(isLink && { isLink }),
   }
 }

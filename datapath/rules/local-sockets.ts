@@ -81,7 +81,8 @@ export class SocketScope {
   readonly translated: readonly number[]
   readonly #shown: ReadonlySet<number>
   readonly #onWire: ReadonlySet<number>
-  readonly #ports: ReadonlySet<number>
+  /** One bit per port, because a range may have thousands of ports. */
+  readonly #ports = new Uint8Array(65_536 / 8)
 
   constructor(
     addresses: Iterable<number>,
@@ -90,19 +91,19 @@ export class SocketScope {
     translations?: SocketTranslations,
   ) {
     this.addresses = Uint32Array.from(addresses)
-    this.servicePorts = Uint16Array.from(servicePorts)
+    this.servicePorts = servicePorts instanceof Uint16Array ? servicePorts : Uint16Array.from(servicePorts)
     this.own = own
     this.translations = translations
     this.translated = translations?.addresses ?? []
     this.#onWire = new Set([...this.addresses, ...own.keys()])
     this.#shown = new Set([...this.#onWire, ...this.translated])
     this.shown = Uint32Array.from(this.#shown)
-    this.#ports = new Set(this.servicePorts)
+    for (const port of this.servicePorts) this.#ports[port >> 3]! |= 1 << (port & 7)
   }
 
   /** True if a socket's local address and port are in scope. */
   has(address: number, port: number): boolean {
-    return this.#ports.has(port) && this.#shown.has(address)
+    return (this.#ports[port >> 3]! & (1 << (port & 7))) !== 0 && this.#shown.has(address)
   }
 
   /** Maps an on-wire destination to the service address used in flow keys. Undefined if it is out of scope. */

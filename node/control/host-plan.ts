@@ -8,7 +8,8 @@ import { UDP_HEADER_BYTES } from '../../datapath/snapshot.ts'
 import { commonSegment, PUBLISHED_MAX, type Vip } from '../addresses/claims.ts'
 import type { Config } from '../config/keys.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
-import { servicesOf } from '../services/table.ts'
+import { nodePortsOf } from '../services/node-ports.ts'
+import { serviceTableOf } from '../services/table.ts'
 import type { HostAttachment } from './host-facts.ts'
 import { encryptionBetween } from './path-choice.ts'
 import { arrivingNodeIps } from './own-record.ts'
@@ -104,7 +105,7 @@ export function hostPlan(
     ...(own.length > 0 && { ownAddresses: own }),
     ...(config.tunnels === 'udp' && { hasUdpTunnels: true as const }),
     ...((isNat || own.length > 0) && {
-      nodePorts: servicesOf(config).map(({ protocol, port }) => ({ protocol, port })),
+      nodePorts: nodePortsOf(serviceTableOf(config)),
     }),
   }
 }

@@ -1,6 +1,6 @@
 /**
  * Verifies that the host's network stack accepts the packets that DPR delivers to local servers. A delivery route is a
- * combination of service, address family and arrival type (tunneled or not). Ten times a second, the eBPF programs
+ * combination of port or port range, address family and arrival type (tunneled or not). Ten times a second, the eBPF programs
  * sample the first packet of one flow per route. If the stack does not accept the sample, probes select another
  * delivery variant (ingress interface and destination address) for the route (variant-choice.ts). No probes are sent
  * while the samples are accepted.
@@ -19,10 +19,11 @@ import type { Config } from '../config/keys.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { Fault } from '../health/faults.ts'
-import { type OwnService, serviceName } from '../services/service.ts'
-import { servicesOf } from '../services/table.ts'
+import { toNodePort } from '../services/node-ports.ts'
+import { type OwnService, runsOn, type Service, serviceName, singlePorts } from '../services/service.ts'
+import { serviceTableOf, ServiceTable } from '../services/table.ts'
 import type { Logger } from '../log.ts'
-import { failsReversePath, probeRoute } from './route-probes.ts'
+import { addressText, failsReversePath, probeRoute } from './route-probes.ts'
 import { isAccepted, type VariantChoice } from './variant-choice.ts'
 
 /** Time allowed for the network stack to process a first packet, and for a UDP server to reply. */
@@ -61,8 +62,6 @@ interface Watched {
   served: Uint8Array | undefined
   /** The sampled packet that caused the switch to a fallback delivery variant. */
   reason: Sample | undefined
-  /** Number of sampled packets that the server replied to. */
-  answered: number
   pauseMs: number
   probedMs: number
   ruleset: number | undefined
@@ -74,7 +73,10 @@ export class DeliveryWatch {
   readonly #options: DeliveryWatchOptions
   readonly #prober: DeliveryProber
   #watched: Watched[] = []
-  #services: readonly OwnService[] | undefined
+  #bySlot = new Map<number, Watched[]>()
+  #table = new ServiceTable([])
+  /** Number of sampled packets that a server replied to, by `answeredKey`. */
+  readonly #answered = new Map<string, number>()
   #own: readonly string[] = []
   #isProbing = false
 
@@ -88,20 +90,27 @@ export class DeliveryWatch {
     const { delivery, subject } = this.#options
     const { config } = subject()
     const { nodeAddress, nodeAddressIpv6 } = config
-    const services = servicesOf(config)
-    if (services !== this.#services) {
-      this.#services = services
-      this.#watched = delivery.setServices(services).map((route) => ({
+    const table = serviceTableOf(config)
+    if (table !== this.#table) {
+      const hadFaults = this.#watched.some(({ unreachable }) => unreachable !== undefined)
+      this.#table = table
+      this.#answered.clear()
+      // Services of other nodes need slots only for connections that began while this node still ran them.
+      const ports = table.all
+        .toSorted((a, b) => Number(runsOn(b, config)) - Number(runsOn(a, config)))
+        .flatMap((service) => service.ports.map((range) => toNodePort(service.protocol, range)))
+      this.#watched = delivery.setServices(ports).map((route) => ({
         route,
         sampledMs: undefined,
         served: undefined,
         reason: undefined,
-        answered: 0,
         pauseMs: 0,
         probedMs: -Infinity,
         ruleset: undefined,
         unreachable: undefined,
       }))
+      this.#bySlot = Map.groupBy(this.#watched, ({ route }) => route.slot)
+      if (hadFaults) this.#options.setFaults([])
     }
     // Enable address translation only if this host accepts an alias address. Once enabled, translation stays on,
     // because connections may outlive their alias address.
@@ -163,19 +172,38 @@ export class DeliveryWatch {
 
   /** Returns the number of sampled packets that the server has replied to. */
   answered(service: OwnService, isIpv6: boolean): number {
-    return this.#of(service, isIpv6).reduce((sum, { answered }) => sum + answered, 0)
+    return this.#answered.get(answeredKey(service, isIpv6)) ?? 0
   }
 
   #of({ protocol, port }: OwnService, isIpv6: boolean): Watched[] {
-    return this.#watched.filter(
-      ({ route }) => route.service.protocol === protocol && route.service.port === port && route.isIpv6 === isIpv6,
-    )
+    const slot = this.#options.delivery.slotOf({ protocol, port })
+    return this.#bySlot.get(slot)?.filter(({ route }) => route.isIpv6 === isIpv6) ?? []
+  }
+
+  /** Returns the service of a sample if its port needs a listener. Range ports may be closed or blocked until needed. */
+  #serviceOf({ protocol }: Route, { port, destination }: Sample): Service | undefined {
+    const service = this.#table.find(protocol, port, addressText(destination))
+    return service !== undefined && singlePorts(service).includes(port) ? service : undefined
+  }
+
+  #count(route: Route, sample: Sample): void {
+    const { protocol, isIpv6, isTunnelled } = route
+    const { port, isAnswered } = sample
+    const service = this.#serviceOf(route, sample)
+    if (service === undefined) return
+    const key = answeredKey({ name: service.name, protocol, port }, isIpv6)
+    if (isAnswered) this.#answered.set(key, (this.#answered.get(key) ?? 0) + 1)
+    // The observer identifies a service by its port alone.
+    if (protocol === 'udp' && !isTunnelled && service.vips === undefined && this.#options.delivery.seesReplies) {
+      this.#options.observeUdp(port, isIpv6, isAnswered)
+    }
   }
 
   #readSample(watched: Watched, nowMs: number): void {
     const { route } = watched
-    const { sample, service } = route
+    const { sample } = route
     if (sample === undefined) return
+    const service = { protocol: route.protocol, port: sample.port }
     watched.sampledMs ??= nowMs
     const isUdp = service.protocol === 'udp'
     const timeoutMs = isUdp && sample.isReached && !sample.isRefused ? REPLY_MS : STACK_MS
@@ -187,14 +215,11 @@ export class DeliveryWatch {
     if (wantsProbe && this.#isProbing) return
     route.dropSample()
     watched.sampledMs = undefined
-    if (sample.isAnswered) watched.answered++
-    if (isUdp && !route.isTunnelled && this.#options.delivery.seesReplies) {
-      this.#options.observeUdp(service.port, route.isIpv6, sample.isAnswered)
-    }
+    this.#count(route, sample)
     if (isGood && (sample.isFixed || !isInFallback)) {
       for (const sibling of this.#of(service, route.isIpv6)) sibling.served = sample.client
     }
-    if (isGood) this.#setUnreachable(watched)
+    if (isGood && sample.port === watched.unreachable?.sample.port) this.#setUnreachable(watched)
     if (!wantsProbe) return
     // On a host with two uplinks, rp_filter drops only some clients, so one accepted sample does not show that the
     // fallback is unnecessary. If rp_filter would still drop the client that caused the fallback, probe with that
@@ -218,7 +243,7 @@ export class DeliveryWatch {
     this.#isProbing = true
     try {
       const choice = await probeRoute({ delivery, prober: this.#prober }, watched.route, sample, watched.served)
-      log.debug({ event: 'delivery', service: serviceName(watched.route.service), choice }, 'probed delivery variants')
+      log.debug({ event: 'delivery', service: portName(watched.route, sample), choice }, 'probed delivery variants')
       if (delivery.canObserve && this.#watched.includes(watched)) this.#follow(watched, sample, choice)
     } catch (error) {
       log.warn({ event: 'delivery', error }, 'failed to probe delivery variants')
@@ -231,8 +256,9 @@ export class DeliveryWatch {
   #follow(watched: Watched, sample: Sample, choice: VariantChoice): void {
     const { route } = watched
     const isDropped = choice.is === 'blocked' || (choice.is === 'failed' && !choice.isReached)
-    const isUnreachable = isDropped && route.service.protocol === 'udp' && this.#options.delivery.seesReplies
-    this.#setUnreachable(watched, isUnreachable ? sample : undefined)
+    const isUnreachable = isDropped && route.protocol === 'udp' && this.#options.delivery.seesReplies
+    if (isUnreachable && this.#serviceOf(route, sample) !== undefined) this.#setUnreachable(watched, sample)
+    else if (sample.port === watched.unreachable?.sample.port) this.#setUnreachable(watched)
     if (choice.is === 'failed') return
     const variant = choice.is === 'blocked' ? TRANSPARENT : choice.variant
     const before = route.variant
@@ -241,15 +267,16 @@ export class DeliveryWatch {
     watched.reason = isTransparent(variant) ? undefined : sample
     const why = this.#describe(route, variant, sample)
     this.#options.note({ type: 'health', member: this.#options.subject().config.name, why })
-    this.#options.log.info({ event: 'delivery', service: serviceName(route.service), ...variant }, why)
+    this.#options.log.info({ event: 'delivery', service: portName(route, sample), ...variant }, why)
   }
 
-  #describe({ service, isIpv6, isTunnelled }: Route, variant: Variant, { arrival }: Sample): string {
+  #describe(route: Route, variant: Variant, sample: Sample): string {
+    const { isIpv6, isTunnelled } = route
     const { device, uplink, all } = this.#options.delivery.links
     const kind = `${isTunnelled ? 'tunneled' : 'local'} ${isIpv6 ? 'IPv6' : 'IPv4'}`
-    const flows = `${kind} connections to ${serviceName(service)}`
+    const flows = `${kind} connections to ${portName(route, sample)}`
     if (isTransparent(variant)) return `${flows} use transparent delivery again`
-    const link = { clients: undefined, arrival: all.find(({ ifindex }) => ifindex === arrival), device, uplink }[
+    const link = { clients: undefined, arrival: all.find(({ ifindex }) => ifindex === sample.arrival), device, uplink }[
       variant.entrance
     ]
     const how = [link === undefined ? [] : `on ${link.name}`, variant.keepsAlias ? 'at their alias address' : []].flat()
@@ -261,18 +288,27 @@ export class DeliveryWatch {
     watched.unreachable = sample && { sample, sinceMs: boottimeMs() }
     const { accepted } = this.#options.subject()
     this.#options.setFaults(
-      this.#watched
-        .filter(({ unreachable }) => unreachable !== undefined)
-        .flatMap(({ route: { service, isIpv6 } }) =>
-          accepted
-            .filter((address) => isIpv6Text(address) === isIpv6)
-            .map((address) => ({
-              service: serviceName(service),
-              address,
-              why: "UDP packets were dropped before they reached the server's socket",
-              remedy: `Allow ${serviceName(service)} in the firewall of this host.`,
-            })),
-        ),
+      this.#watched.flatMap(({ route, unreachable }) => {
+        const service = unreachable && this.#serviceOf(route, unreachable.sample)
+        if (unreachable === undefined || service === undefined) return []
+        return this.#table
+          .addressesOf(service, accepted, unreachable.sample.port)
+          .filter((address) => isIpv6Text(address) === route.isIpv6)
+          .map((address) => ({
+            service: service.name,
+            address,
+            why: "UDP packets were dropped before they reached the server's socket",
+            remedy: `Allow ${portName(route, unreachable.sample)} in the firewall of this host.`,
+          }))
+      }),
     )
   }
+}
+
+function portName({ protocol }: Route, { port }: Sample): string {
+  return serviceName({ protocol, port })
+}
+
+function answeredKey(service: OwnService, isIpv6: boolean): string {
+  return `${serviceName(service)} ${service.port} ${isIpv6}`
 }

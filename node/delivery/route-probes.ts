@@ -48,7 +48,7 @@ export function probeRoute(
     link: links[entrance]!,
     destination: isTranslated && !keepsAlias ? own : sample.destination,
   })
-  const { service } = route
+  const service = { protocol: route.protocol, port: sample.port }
   return chooseVariant(
     {
       protocol: service.protocol,
@@ -81,5 +81,9 @@ function linksOf(delivery: Delivery, { isIpv6, isTunnelled }: Route, { arrival, 
 }
 
 function isAlias(address: Uint8Array): boolean {
-  return isAliasAddress(address.length > 4 ? formatIpv6(address) : formatIpv4(u32(address, 0)))
+  return isAliasAddress(addressText(address))
+}
+
+export function addressText(address: Uint8Array): string {
+  return address.length > 4 ? formatIpv6(address) : formatIpv4(u32(address, 0))
 }

@@ -105,6 +105,21 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect(samples()).toBe(1)
   })
 
+  it('gives a range one slot, shares the last slots among further ports, and moves no port on a change', () => {
+    const dns = { protocol: 'udp', port: 53 } as const
+    const many = Array.from({ length: 300 }, (_, i) => ({ protocol: 'tcp' as const, port: 1_000 + i }))
+    delivery.setServices([dns])
+    const slot = delivery.slotOf(dns)
+    const routes = delivery.setServices([{ protocol: 'udp', port: 50, last: 60 }, ...many, dns])
+    const udp = (port: number) => delivery.slotOf({ protocol: 'udp', port })
+    expect([49, 53, 60, 61].map(udp)).toEqual([0, slot, udp(50), 0])
+    expect(new Set(many.map((port) => delivery.slotOf(port))).size).toBe(124)
+    expect(many.map((port) => delivery.slotOf(port))).not.toContain(0)
+    for (const route of routes) route.dropSample()
+    run('dpr_unjudged', datagram(OWN))
+    expect(routes.flatMap(({ sample }) => sample?.port ?? [])).toEqual([53])
+  })
+
   it.each([[[]], [[1]]])('clamps the MSS in both directions, after the options %j', (before) => {
     const [large, small] = [1_460, MSS].map((mss) => ({ tcpOptions: mssOption(mss, ...before) }))
     expect(redirected(request(ALIAS, large))).toEqual(request(OWN, small))

@@ -190,6 +190,46 @@ describe('in NAT mode, traffic to the node IP', () => {
   })
 })
 
+describe('with port ranges', () => {
+  const to = (port: number, mac?: string) =>
+    frame({ ...(mac && { mac }), to: HOST_ADDRESS, protocol: 6, payload: tcp({ port }, CLIENT_ADDRESS, HOST_ADDRESS) })
+  const range = { protocol: 'tcp', port: 30_001, last: 30_600 } as const
+  const many = Array.from({ length: 100 }, (_, i) => ({ protocol: 'tcp' as const, port: 200 + 2 * i }))
+  const listing = () => host.run('tc filter show dev eth0 ingress')
+  afterAll(() => program.must({ do: 'update', plan }))
+
+  it.each([
+    ['a list', [range], []],
+    ['a hash table', [range, ...many], [200, 398]],
+    ['a changed hash table', [range, ...many.slice(1)], [398]],
+    ['a list again', [range], []],
+  ])('%s steers exactly the service ports, and is recognized', async (_name, nodePorts, singles) => {
+    await program.must({ do: 'update', plan: { ...plan, nodePorts } })
+    const ports = [22, 200, 201, 398, 30_000, 30_001, 30_208, 30_600, 30_601]
+    const steered = await steeredOf(...ports.map((port) => to(port)), to(30_001, FOREIGN_MAC))
+    expect(steered).toEqual([...singles, 30_001, 30_208, 30_600].map((port) => to(port)))
+    const before = listing()
+    await program.must({ do: 'update', plan: { ...plan, nodePorts } })
+    expect(listing()).toBe(before)
+  })
+
+  it('reuses a hash table that has outlived its priority', async () => {
+    await program.must({ do: 'update', plan: { ...plan, nodePorts: many } })
+    host.run('tc filter del dev eth0 ingress protocol ip pref 48103 u32')
+    await program.must({ do: 'update', plan: { ...plan, nodePorts: many.slice(1) } })
+    expect(await steeredOf(to(200), to(202))).toEqual([to(202)])
+  })
+
+  it('ordinary packets skip the VIP and header filters', async () => {
+    await program.must({ do: 'update', plan: { ...plan, nodePorts: [range] } })
+    for (const preference of [48_101, 48_102]) {
+      const filter = `dev eth0 ingress protocol ip pref ${preference}`
+      host.run(`tc filter add ${filter} u32 match ip dport 9 0xffff action mirred egress redirect dev ${DEVICE}`)
+    }
+    expect(await steeredOf(to(9))).toEqual([])
+  })
+})
+
 it('the kernel answers ARP for the node IP but not for the VIPs', async () => {
   const connecting = async (to: string) => {
     const script = `require('net').connect({ host: '${to}', port: 9 }).on('error', (error) => console.log(error.code))`

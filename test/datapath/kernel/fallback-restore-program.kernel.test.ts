@@ -5,7 +5,7 @@
 import * as fc from 'fast-check'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
-import type { NodePort } from '../../../datapath/linux/tc.ts'
+import type { NodePort } from '../../../datapath/linux/node-ports.ts'
 import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
 import { replaceDestination } from '../../../datapath/packet/nat.ts'

@@ -3,10 +3,12 @@ import {
   addLine,
   deleteLine,
   isOurs,
+  isSkip,
   mentionsFallback,
   mentionsPreference,
   parseFilters,
-  sameSteered,
+  steeredKey,
+  type Steered,
   wantedFilters,
   type ListedFilter,
 } from '../../../datapath/linux/tc.ts'
@@ -64,6 +66,8 @@ filter protocol ipv6 pref 48111 u32 chain 0 fh 801::800 order 2048 key ht 801 bk
 	action order 1: mirred (Egress Redirect to device dpr0) stolen
 	index 1 ref 1 bind 1
 `
+
+const sameSteered = (a: Steered, b: Steered): boolean => steeredKey(a) === steeredKey(b)
 
 const MAC = '42:5a:f9:97:4b:24'
 
@@ -175,7 +179,7 @@ describe('the filters of an interface', () => {
       { protocol: 'udp', port: 53 },
     ] as const
     const wanted = wantedFilters({ mac: MAC }, ['10.1.0.1'], ['10.1.0.101'], ports)
-    const keysAt = (at: number) => wanted.filter(({ preference }) => preference === at).map(({ keys }) => keys)
+    const keysAt = (at: number) => wanted.filter((one) => one.preference === at && !isSkip(one)).map(({ keys }) => keys)
     expect(keysAt(48_101)).toEqual([''])
     expect(keysAt(48_102), 'all that is known by the header').toEqual([
       '8:00040000/00ff0000',
@@ -209,7 +213,7 @@ describe('the filters of an interface', () => {
   it('an IPv6 node IP gets filters for service ports, ICMP errors and extension headers', () => {
     const ports = [{ protocol: 'tcp', port: 80 }] as const
     const wanted = wantedFilters({ mac: MAC }, ['10.1.0.1'], ['a001:db8::7'], ports, ['2001:db8::7'])
-    const own = wanted.filter(({ address }) => address === '2001:db8::7')
+    const own = wanted.filter((one) => one.address === '2001:db8::7' && !isSkip(one))
     expect(own.map(({ preference, keys }) => `${preference} ${keys}`)).toEqual([
       '48111 4:00000000/0000ff00',
       '48111 4:00003c00/0000ff00',
