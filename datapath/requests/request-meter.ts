@@ -30,10 +30,9 @@ import {
 import { LiveChoice } from './live-choice.ts'
 import { Transfers } from './transfers.ts'
 
-export interface MeteredService {
-  protocol: 'tcp' | 'udp'
-  port: number
-}
+/** The ports whose requests are measured together. A port belongs to the first slot that lists it. */
+export type MeterSlot = readonly { protocol: 'tcp' | 'udp'; port: number; last?: number }[]
+export const METER_SLOTS = METER_SERVICES - 1
 
 export interface ServiceReading {
   waiting: number
@@ -109,20 +108,36 @@ export class RequestMeter {
     words[METER.seed / 4] = seed
   }
 
-  /** Starts measuring these services, or stops if the list is empty. Requests in flight are discarded. */
-  configure(services: readonly MeteredService[]): void {
-    const measured = services.slice(0, METER_SERVICES - 1)
+  /** Starts measuring these slots, or stops if the list is empty. Requests in flight are discarded. */
+  configure(slots: readonly MeterSlot[]): void {
     this.#words[METER.is_on / 4] = 0
     this.choice.setPlacing(false)
     this.#bytes.fill(0, METER.terms, METER.bytes)
-    this.#responses.fill(0)
-    this.#bins.fill(0)
-    measured.forEach(({ protocol, port }, i) => {
-      this.#bytes[METER.ports + (protocol === 'udp' ? PORTS : 0) + (((port & 0xff) << 8) | (port >> 8))] = i + 1
-      this.#words[timesAt(i + 1) + SERVICE_TIMES.sends_tickets / 4] = TICKETS_ASSUMED
-    })
-    this.#services = measured.length
-    this.#words[METER.is_on / 4] = Number(measured.length > 0)
+    this.update(slots, slots.keys())
+    this.#words[METER.is_on / 4] = Number(slots.length > 0)
+  }
+
+  /**
+   * Changes the ports of at most `METER_SLOTS` slots, and keeps the requests in flight.
+   * @param renewed indices of the slots that now measure another server
+   */
+  update(slots: readonly MeterSlot[], renewed: Iterable<number>): void {
+    for (const index of renewed) {
+      const number = index + 1
+      this.#words.fill(0, timesAt(number), timesAt(number + 1))
+      this.#words[timesAt(number) + SERVICE_TIMES.sends_tickets / 4] = TICKETS_ASSUMED
+      this.#responses[number] = 0
+      this.#bins.fill(0, number * TIME_BINS, (number + 1) * TIME_BINS)
+    }
+    const table = new Uint8Array(2 * PORTS)
+    for (const [index, slot] of [...slots.entries()].toReversed()) {
+      for (const { protocol, port: first, last = first } of slot) {
+        const at = protocol === 'udp' ? PORTS : 0
+        for (let port = first; port <= last; port++) table[at + (((port & 0xff) << 8) | (port >> 8))] = index + 1
+      }
+    }
+    this.#bytes.set(table, METER.ports)
+    this.#services = slots.length
   }
 
   /** Turns the meter off, because the eBPF programs may outlive the daemon. */

@@ -2,8 +2,9 @@
 import type { RequestMeter } from '../../datapath/requests/request-meter.ts'
 import { type RequestLoad, RequestLoadEstimator, smooth } from '../../policy/requests/request-load.ts'
 import type { Config } from '../config/keys.ts'
-import { serviceName } from '../services/service.ts'
+import { runsOn } from '../services/service.ts'
 import { servicesOf, type ServiceConfig } from '../services/table.ts'
+import { assignSlots, type NamedSlot } from './meter-slots.ts'
 import { type ServiceFigures, ServiceTimes } from './service-times.ts'
 
 export interface MeterAccess {
@@ -29,7 +30,10 @@ export class OwnRequests {
    */
   uncounted = 0
   readonly #access: MeterAccess
-  #key = ''
+  /** Inputs of the last `configure`. */
+  #madeOf: readonly unknown[] = []
+  #slots: readonly NamedSlot[] = []
+  /** By slot. */
   #services: ServiceTimes[] = []
   #estimator = new RequestLoadEstimator()
   #load: RequestLoad | undefined
@@ -42,14 +46,26 @@ export class OwnRequests {
     this.#access = access
   }
 
-  /** Starts or stops measuring. Nothing changes while the source and the service ports stay the same. */
-  configure(config: ServiceConfig & Pick<Config, 'load'>): void {
+  /** Starts or stops measuring. Services that a reload keeps also keep their measurements. */
+  configure(config: ServiceConfig & Pick<Config, 'load' | 'name' | 'labels'>): void {
+    const madeOf = [config.load.source, servicesOf(config), config.labels]
+    if (madeOf.every((part, i) => part === this.#madeOf[i])) return
+    this.#madeOf = madeOf
+    const before = this.#slots
     const measured = config.load.source === 'requests' ? servicesOf(config) : []
-    const names = measured.map(serviceName)
-    if (names.join() === this.#key) return
-    this.#key = names.join()
-    this.#access.meter?.configure(measured)
-    this.#services = names.map((name) => new ServiceTimes(name))
+    const slots = assignSlots(measured, (service) => runsOn(service, config), before)
+    if (slots.length === 0 && before.length === 0) return
+    const renewed = [...slots.keys()].filter((i) => before[i] === undefined || before[i].name !== slots[i]!.name)
+    const ports = slots.map((slot) => slot.ports)
+    this.#slots = slots
+    this.#services = slots.map(({ name = '' }, i) =>
+      renewed.includes(i) ? new ServiceTimes(name) : this.#services[i]!,
+    )
+    if (slots.length > 0 && before.length > 0) {
+      this.#access.meter?.update(ports, renewed)
+      return
+    }
+    this.#access.meter?.configure(ports)
     this.#estimator = new RequestLoadEstimator()
     this.#load = undefined
     this.#responses = this.#unanswered = 0
@@ -77,7 +93,7 @@ export class OwnRequests {
   }
 
   get services(): ServiceFigures[] {
-    return this.#services.map(({ figures }) => figures)
+    return this.#services.filter((_, i) => this.#slots[i]!.name !== undefined).map(({ figures }) => figures)
   }
 
   #read(meter: RequestMeter, nowMs: number): void {

@@ -35,7 +35,7 @@ beforeAll(() => {
   live = new LivePlacement(memory.words, monotonicMs)
 })
 beforeEach(() => {
-  delivery.meter.configure(SERVICES)
+  delivery.meter.configure(SERVICES.map((service) => [service]))
   startedMs = monotonicMs()
   read()
 })

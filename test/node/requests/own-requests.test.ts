@@ -4,7 +4,12 @@ import { RequestMeter } from '../../../datapath/requests/request-meter.ts'
 import { RequestBalancer } from '../../../node/requests/request-balancer.ts'
 
 const services = [{ protocol: 'tcp' as const, port: 80 }]
-const REQUESTS = { services, load: { source: 'requests' as const, intervalMs: 500, timeoutMs: 400 } }
+const REQUESTS = {
+  name: 'h1',
+  labels: {},
+  services,
+  load: { source: 'requests' as const, intervalMs: 500, timeoutMs: 400 },
+}
 
 function nodeWith(seesReplies = true) {
   const words = new Int32Array(METER.bytes / 4)
@@ -20,9 +25,10 @@ function nodeWith(seesReplies = true) {
 it('the meter runs only with load source requests', () => {
   const { words, balancer } = nodeWith()
   expect([balancer.measure(REQUESTS)?.inFlight, words[METER.is_on / 4]]).toEqual([0, 1])
-  expect([balancer.measure({ services, load: { ...REQUESTS.load, source: 'flows' } }), words[METER.is_on / 4]]).toEqual(
-    [undefined, 0],
-  )
+  expect([
+    balancer.measure({ ...REQUESTS, load: { ...REQUESTS.load, source: 'flows' } }),
+    words[METER.is_on / 4],
+  ]).toEqual([undefined, 0])
   expect(balancer.warning).toBeUndefined()
 })
 
