@@ -6,7 +6,7 @@
 import type { Config } from '../config/keys.ts'
 import { serviceName } from '../services/service.ts'
 import { WEB_PORTS } from '../health/web-check.ts'
-import { servicesOf } from '../services/table.ts'
+import { localServices } from '../health/service-addresses.ts'
 import { ok, warning, type CheckResult } from './check.ts'
 
 export interface MeterSupport {
@@ -53,8 +53,8 @@ function obstacleToRequests(
  * Suggests health check type `web` for web ports. With a TCP check or no check, a server that hangs or returns errors
  * stays in service.
  */
-export function evaluateHealthChecks(config: Pick<Config, 'services'>): CheckResult[] {
-  return servicesOf(config)
+export function evaluateHealthChecks(config: Pick<Config, 'services' | 'name' | 'labels'>): CheckResult[] {
+  return localServices(config)
     .filter(
       ({ protocol, port, check }) => protocol === 'tcp' && WEB_PORTS.has(port) && (check?.type ?? 'tcp') === 'tcp',
     )

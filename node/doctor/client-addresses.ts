@@ -2,6 +2,8 @@
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { Config } from '../config/keys.ts'
 import { arrivingNodeIps } from '../control/own-record.ts'
+import type { Service } from '../services/service.ts'
+import type { ServiceTable } from '../services/table.ts'
 
 export type AddressConfig = Pick<
   Config,
@@ -30,6 +32,20 @@ export function servedFamilies(config: AddressConfig): ServedFamily[] {
     }
   })
   return families.filter(({ own, hasVips }) => own !== undefined || hasVips)
+}
+
+/** Narrows the node's address families to the addresses at which a port belongs to the service. */
+export function familiesOf(
+  families: readonly ServedFamily[],
+  table: ServiceTable,
+  service: Service,
+  port: number,
+): ServedFamily[] {
+  return families.flatMap((family) => {
+    const listed = service.vips?.filter((vip) => isIpv6Text(vip) === (family.nfproto === 'ipv6'))
+    if (listed !== undefined) return listed.length === 0 ? [] : { ...family, own: undefined, vips: listed }
+    return { ...family, vips: table.addressesOf(service, family.vips, port) }
+  })
 }
 
 export function servesIpv6(config: AddressConfig): boolean {

@@ -11,7 +11,7 @@ import { NodeError, errnoOf, problemsOf, type Problem } from '../errors.ts'
 import { readClusterKeyFile } from '../members/cluster-keys.ts'
 import { checkKeyOwnership, ownersOf } from '../files/owners.ts'
 import { checkCredentials } from '../dns/providers/open.ts'
-import { servicesOf } from '../services/table.ts'
+import { localServices } from '../health/service-addresses.ts'
 import { escapeInvisible } from '../text.ts'
 
 export interface FileVerdict {
@@ -39,7 +39,7 @@ export function validateConfigFile(named: string | undefined, env: Environment):
     return { file, valid: false, problems: error.problems, notes }
   }
   const keys = [config.clusterKeyFile, ...config.gossip.otherClusterKeyFiles]
-  const authorities = servicesOf(config).flatMap(({ check }) => check?.ca ?? [])
+  const authorities = [...new Set(localServices(config).flatMap(({ check }) => check?.ca ?? []))]
   const others = [
     ...keys.map((path) => validateReferencedFile(() => readClusterKeyFile(path))),
     ...authorities.map((path) => validateReferencedFile(() => readCaFile(path))),
@@ -50,7 +50,7 @@ export function validateConfigFile(named: string | undefined, env: Environment):
   notes.push(
     ...invisibleCharacterNotes(config, ''),
     ...others.flatMap((each) => each.notes),
-    ...[...new Set(servicesOf(config).flatMap(({ check }) => check?.command ?? []))].flatMap(programNotes),
+    ...[...new Set(localServices(config).flatMap(({ check }) => check?.command ?? []))].flatMap(programNotes),
     ...config.attachments
       .filter((attachment) => !USABLE_INTERFACE_NAME.test(attachment.interface))
       .map(

@@ -10,7 +10,7 @@ import { isPlaceholder } from '../config/placeholder.ts'
 import { errnoOf } from '../errors.ts'
 import { checkOwnership, checkParentDirectories, othersCanWrite, ownersOf } from '../files/owners.ts'
 import type { HostAttachment } from '../control/host-facts.ts'
-import { servicesOf } from '../services/table.ts'
+import { localServices } from '../health/service-addresses.ts'
 import { resultsOfError, ok, warning, type CheckResult } from './check.ts'
 
 /** @param file the path given on the command line, if any */
@@ -44,7 +44,7 @@ export function readConfiguration(
 function evaluateWriteAccess(path: string, config: Config): readonly CheckResult[] {
   const owners = ownersOf(config)
   const { announce, release, names: dnsHook } = config.hooks
-  const programs = new Set(servicesOf(config).map(({ check }) => check?.command))
+  const programs = new Set(localServices(config).map(({ check }) => check?.command))
   const obeyed = [path, announce, release, dnsHook, ...programs].filter((file) => file !== undefined)
   const { clusterKeyFile, gossip, names, stateDirectory, runtimeDirectory } = config
   const keys = [clusterKeyFile, ...gossip.otherClusterKeyFiles, ...(names === undefined ? [] : [names.keyFile])]

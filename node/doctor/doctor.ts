@@ -11,6 +11,7 @@ import type { Config } from '../config/keys.ts'
 import { isErrorCode } from '../error-codes.ts'
 import { errnoOf } from '../errors.ts'
 import { HostTable, type HostAttachment } from '../control/host-facts.ts'
+import { ephemeralPortConflicts } from '../health/ephemeral-ports.ts'
 import { servicesOf } from '../services/table.ts'
 import { evaluateAnycast, readAnycast } from './anycast.ts'
 import { evaluateHealthChecks, evaluateLoadSource } from './balancing.ts'
@@ -149,6 +150,7 @@ async function examineServices(
     await check('own address', async () => [
       ...evaluateAliasRoutes(await readAliasRoutes(commands)),
       ...evaluatePublicIp(config),
+      ...ephemeralPortConflicts(config).map((conflict): CheckResult => ({ status: 'warning', ...conflict })),
     ])
   }
   await check('IPv6', () => checkIpv6Routing(subject.attachments, config))

@@ -11,13 +11,15 @@
  */
 import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import type { Config } from '../config/keys.ts'
+import { formatPortRange, type PortRange } from '../config/ports.ts'
 import { hostAddress, isPlaceholder } from '../config/placeholder.ts'
 import { droppedBy, mayBeTranslated, type Hook, type FirewallPacket, type FirewallTable } from '../firewall/rules.ts'
+import { localServices } from '../health/service-addresses.ts'
 import { someOf } from '../warnings.ts'
 import type { Service } from '../services/service.ts'
-import { servicesOf } from '../services/table.ts'
+import { serviceTableOf } from '../services/table.ts'
 import { orOk, problem, warning, type CheckResult } from './check.ts'
-import { servedFamilies, servesIpv6, type AddressConfig, type ServedFamily } from './client-addresses.ts'
+import { familiesOf, servedFamilies, servesIpv6, type AddressConfig, type ServedFamily } from './client-addresses.ts'
 import type { LinkKind } from './interfaces.ts'
 
 export interface FirewallFacts {
@@ -28,7 +30,8 @@ export interface FirewallFacts {
   device: string
   /** Whether DPR's eBPF programs can make redirected connections look like direct connections to the firewall. */
   isTransparent: boolean
-  config: AddressConfig & Pick<Config, 'addressing' | 'encryption' | 'gossip' | 'services' | 'wireguard'>
+  config: AddressConfig &
+    Pick<Config, 'addressing' | 'encryption' | 'gossip' | 'services' | 'wireguard' | 'name' | 'labels'>
 }
 
 /** First packet of an IPv4 connection. */
@@ -49,10 +52,7 @@ export function evaluateFirewall(facts: FirewallFacts): readonly CheckResult[] {
     const chain = droppedBy(tables, hook, packet)
     return chain === undefined ? [] : [{ status, found: `${chain}, drops ${what}`, remedy }]
   })
-  return orOk(
-    [...found, ...servicesOf(host.config).flatMap((service) => evaluateService(facts, service))],
-    'found no rule that is certain to drop DPR traffic',
-  )
+  return orOk([...found, ...evaluateServices(facts)], 'found no rule that is certain to drop DPR traffic')
 }
 
 type Host = Omit<FirewallFacts, 'tables'>
@@ -89,12 +89,37 @@ interface Arrival {
   daddr?: string
 }
 
-/** Reports a problem if the firewall blocks all clients of the service, and a warning if it blocks only some. */
-function evaluateService(facts: FirewallFacts, service: Service): CheckResult[] {
-  const { tables, attachments, device, isTransparent, config } = facts
-  const name = `${service.protocol}/${service.port}`
-  const families = servedFamilies(config)
-  const chainOf = (arrival: Arrival): string | undefined => droppingChain(tables, service, arrival)
+/** Approximate number of combinations of a port and a VIP to test. With more, each port is tested on fewer VIPs. */
+const COMBINATIONS_MAX = 2_048
+
+/** Checks the services that this node runs. DPR redirects the other services before the firewall sees them. */
+function evaluateServices(facts: FirewallFacts): CheckResult[] {
+  const { config } = facts
+  const served = servedFamilies(config)
+  const ports = localServices(config).flatMap((service) => service.ports.map((range) => ({ service, range })))
+  const vipsMax = Math.ceil(COMBINATIONS_MAX / ports.length)
+  return ports.flatMap(({ service, range }) => {
+    const families = familiesOf(served, serviceTableOf(config), service, range.first)
+    const sampled = families.map((family) => ({ ...family, vips: family.vips.slice(0, vipsMax) }))
+    return evaluatePorts(facts, service, range, sampled)
+  })
+}
+
+/**
+ * Reports a problem if the firewall blocks all clients of a port, and a warning if it blocks only some. A range is
+ * tested at both ends, and gets at most a warning, because a conntrack helper may open its ports on demand.
+ */
+function evaluatePorts(
+  { tables, attachments, device, isTransparent }: FirewallFacts,
+  { protocol, vips }: Service,
+  range: PortRange,
+  families: readonly ServedFamily[],
+): CheckResult[] {
+  const name = `${protocol}/${formatPortRange(range)}${vips === undefined ? '' : ` at ${someOf(vips, NAMED_MAX)}`}`
+  const isRange = range.first < range.last
+  const chainOf = (arrival: Arrival): string | undefined =>
+    droppingChain(tables, { protocol, port: range.first }, arrival) ??
+    (isRange ? droppingChain(tables, { protocol, port: range.last }, arrival) : undefined)
   const direct = attachments.flatMap((iifname) => families.flatMap((family) => arrivalsOn(iifname, family)))
   const viaDevice = families.flatMap((family) => [...arrivalsOn(device, family), ...aliasArrivals(device, family)])
   const needed = isTransparent ? direct : [...viaDevice, ...direct]
@@ -103,6 +128,7 @@ function evaluateService(facts: FirewallFacts, service: Service): CheckResult[] 
   // therefore fully blocked only if the TUN device is blocked too.
   const chains = (isTransparent ? [...direct, ...viaDevice] : viaDevice).map(chainOf)
   if (chains.length > 0 && !chains.includes(undefined)) {
+    if (isRange) return [warning(`${chains[0]}, drops new connections to some or all of ${name}`, remedy)]
     return [problem(`${chains[0]}, drops all new connections to ${name}`, remedy)]
   }
   const dropped = needed.filter((arrival) => chainOf(arrival) !== undefined)
@@ -138,7 +164,7 @@ function aliasArrivals(iifname: string, { nfproto, own }: ServedFamily): Arrival
 /** Returns the chain, if any, that drops a new connection before it reaches a local server or a container. */
 function droppingChain(
   tables: readonly FirewallTable[],
-  { protocol, port }: Service,
+  { protocol, port }: Pick<Service, 'protocol' | 'port'>,
   arrival: Arrival,
 ): string | undefined {
   const packet = { ...FRESH, ...arrival, protocol, dport: String(port), daddrtype: 'local' }
@@ -180,7 +206,7 @@ function tunnelNeeds({ attachments, config }: Host): Need[] {
  * firewalld's default reverse path filter drops such connections.
  */
 function ipv6Needs({ device, isTransparent, config }: Host): Need[] {
-  const [service] = servicesOf(config)
+  const [service] = localServices(config)
   if (isTransparent || service === undefined || !servesIpv6(config)) return []
   const { protocol, port } = service
   const packet = {
@@ -219,17 +245,19 @@ export function evaluateBridges(facts: BridgeFacts): readonly CheckResult[] {
       kind === 'bridge' && facts.attachments.includes(name) && (facts.isFiltered || isFiltered),
   )
   const remedy = 'run sysctl -w net.bridge.bridge-nf-call-iptables=0, unless other software on this host needs it'
+  const ports = facts.services.flatMap(({ protocol, ports: ranges }) => ranges.map((range) => ({ protocol, range })))
+  const distinct = new Map(ports.map((one) => [`${one.protocol}/${formatPortRange(one.range)}`, one]))
   return bridges.flatMap(({ name }) =>
-    facts.services.flatMap(({ protocol, port }): CheckResult[] => {
-      const packet = { ...FRESH, iifname: name, protocol, dport: String(port) }
+    [...distinct].flatMap(([portName, { protocol, range }]): CheckResult[] => {
+      const packet = { ...FRESH, iifname: name, protocol, dport: String(range.first) }
       const why = `${name} is a bridge with bridge netfilter enabled`
       if (mayBeTranslated(facts.tables, { ...packet, daddrtype: 'local' })) {
-        const what = `a DNAT rule (for example to a container) rewrites ${protocol}/${port} before DPR sees it`
+        const what = `a DNAT rule (for example to a container) rewrites ${portName} before DPR sees it`
         return [warning(`${why}: ${what}`, remedy)]
       }
       const chain = droppedBy(facts.tables, 'forward', { ...packet, oifname: name })
       if (chain === undefined) return []
-      return [warning(`${why}: ${chain}, drops ${protocol}/${port} between hosts on the bridge`, remedy)]
+      return [warning(`${why}: ${chain}, drops ${portName} between hosts on the bridge`, remedy)]
     }),
   )
 }

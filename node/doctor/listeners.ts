@@ -9,8 +9,11 @@ import { hostAddress } from '../config/placeholder.ts'
 import { isInstanceAlive } from '../daemon/single-instance.ts'
 import { formatIpv6, isIpv6Text } from '../../datapath/packet/ip-text.ts'
 import { parseAddress, parseBlock } from '../config/ipv4.ts'
-import { servicesOf } from '../services/table.ts'
-import { servedFamilies, type AddressConfig, type ServedFamily } from './client-addresses.ts'
+import { localServices } from '../health/service-addresses.ts'
+import { singlePorts } from '../services/service.ts'
+import { serviceTableOf } from '../services/table.ts'
+import { someOf } from '../warnings.ts'
+import { familiesOf, servedFamilies, type AddressConfig, type ServedFamily } from './client-addresses.ts'
 import { mayBeTranslated, type FirewallTable } from '../firewall/rules.ts'
 import { ok, orOk, problem, warning, type CheckResult } from './check.ts'
 
@@ -72,7 +75,7 @@ export function evaluateGossipPort(
 
 export interface ServerFacts {
   listeners: readonly Listener[]
-  config: AddressConfig & Pick<Config, 'services'>
+  config: AddressConfig & Pick<Config, 'services' | 'name' | 'labels'>
   /** Firewall rules. A port with a DNAT rule, for example to a container, needs no listener on the host. */
   tables: readonly FirewallTable[]
   /**
@@ -82,16 +85,33 @@ export interface ServerFacts {
   isTransparent: boolean
 }
 
+/** Maximum number of ports or addresses listed in one finding. */
+const NAMED_MAX = 16
+
+/** Checks the single ports of the services that this node runs. Servers open range ports on demand. */
 export function evaluateServers(facts: ServerFacts): readonly CheckResult[] {
   const { listeners, config, tables } = facts
-  const found = servicesOf(config).flatMap(({ protocol, port }): CheckResult[] => {
+  const served = servedFamilies(config)
+  const byPort = Map.groupBy(listeners, ({ protocol, port }) => `${protocol}/${port}`)
+  const ports = localServices(config).flatMap((service) => singlePorts(service).map((port) => ({ service, port })))
+  const found = ports.flatMap(({ service, port }): CheckResult[] => {
+    const { protocol, vips } = service
+    const name = `${protocol}/${port}`
     const packet = { protocol, dport: String(port), daddrtype: 'local', ctstate: 'new', ctstatus: 'none' }
-    const families = servedFamilies(config)
+    const families = familiesOf(served, serviceTableOf(config), service, port)
     if (families.some(({ nfproto }) => mayBeTranslated(tables, { ...packet, nfproto }))) return []
-    const sockets = listeners.filter((one) => one.protocol === protocol && one.port === port)
+    const sockets = byPort.get(name) ?? []
+    if (vips !== undefined) {
+      const missing = families.flatMap((family) => {
+        const bound = new Set(addressesOf(sockets, family))
+        return bound.has('*') ? [] : family.vips.filter((vip) => !bound.has(vip))
+      })
+      if (missing.length === 0) return []
+      const remedy = `start the server of ${service.name} and bind it to the service's VIPs`
+      return [warning(`nothing is listening on ${name} at ${someOf(missing, NAMED_MAX)}`, remedy)]
+    }
     const lacking = families.find((family) => !isCovered(family, addressesOf(sockets, family), facts))
     if (lacking === undefined) return []
-    const name = `${protocol}/${port}`
     const addresses = addressesOf(sockets, lacking)
     const wildcard = lacking.nfproto === 'ipv4' ? '0.0.0.0' : '[::]'
     if (addresses.length > 0) {
@@ -102,11 +122,10 @@ export function evaluateServers(facts: ServerFacts): readonly CheckResult[] {
       return [warning(`nothing is listening on ${name}`, `start the server and bind it to all addresses (${wildcard})`)]
     return [warning(`the server for ${name} listens only on IPv4`, 'bind the server to [::] as well')]
   })
+  const names = [...new Set(ports.map(({ service, port }) => `${service.protocol}/${port}`))]
   return orOk(
     found,
-    `listening on ${servicesOf(config)
-      .map(({ protocol, port }) => `${protocol}/${port}`)
-      .join(', ')}`,
+    names.length === 0 ? 'no port needs a listener on this node' : `listening on ${someOf(names, NAMED_MAX)}`,
   )
 }
 
@@ -131,19 +150,15 @@ function isCovered(
   // Otherwise the server would have to bind every peer's alias address.
   if (own !== undefined && !(isTransparent && addresses.includes(own.address))) return false
   if (!hasVips) return true
-  return nfproto === 'ipv4' ? coversCluster(addresses, config) : addresses.length > 0
+  return nfproto === 'ipv4' ? coversCluster(addresses, family.vips, config.publishedRanges) : addresses.length > 0
 }
 
 /**
  * Guesses whether a server that binds individual addresses covers all VIPs of the cluster. The other nodes' VIPs are
  * unknown here, so the server passes if it binds this node's VIPs and at least one other address in `publishedRanges`.
  */
-function coversCluster(
-  here: readonly string[],
-  { published, publishedRanges }: Pick<Config, 'published' | 'publishedRanges'>,
-): boolean {
+function coversCluster(here: readonly string[], own: readonly string[], publishedRanges: readonly string[]): boolean {
   const ranges = publishedRanges.flatMap((range) => parseBlock(range) ?? [])
-  const own = published.filter((address) => parseAddress(address) !== undefined)
   const listed = here.filter((address) => ranges.some((range) => isIn(range, parseAddress(address)!)))
   const possible = ranges.reduce((sum, { prefixLength }) => sum + 2 ** (32 - prefixLength), 0)
   return own.every((address) => here.includes(address)) && listed.length >= Math.min(possible, own.length + 1)

@@ -13,6 +13,7 @@ import type { ClusterState } from '../control/cluster-state.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { Logger } from '../log.ts'
 import type { MetricSource } from '../api/metrics-table.ts'
+import { ephemeralPortConflicts } from './ephemeral-ports.ts'
 import { changeTexts, faultChanges, faultWarnings, isServed, servingOf, type Fault } from './faults.ts'
 import { HealthChecks, type CheckedService, type HealthChange } from './health-checks.ts'
 import { ListenerWatch } from './listener-watch.ts'
@@ -68,7 +69,7 @@ export class HealthWatch {
   /** Service addresses for which this node is the entry node. */
   #arriving: { announced: readonly string[]; all: readonly string[] } | undefined
   readonly #listeners: ListenerWatch
-  readonly #name: string
+  #config: Config
   #table: ServiceTable
   /** The services that this node runs, and their ports that need a listener. */
   #services: readonly Service[]
@@ -94,7 +95,7 @@ export class HealthWatch {
     this.#shownBy = shownBy
     this.#ownOf = ownOf
     this.#own = ownOf(config)
-    this.#name = config.name
+    this.#config = config
     this.#table = serviceTableOf(config)
     this.#services = localServices(config)
     this.#ports = listeningPorts(this.#services)
@@ -224,6 +225,7 @@ export class HealthWatch {
     const checked = checkedServices(config)
     this.#own = this.#ownOf(config)
     this.#arriving = undefined
+    this.#config = config
     this.#table = serviceTableOf(config)
     this.#services = localServices(config)
     this.#ports = listeningPorts(this.#services)
@@ -247,11 +249,11 @@ export class HealthWatch {
       ended: this.#shown(this.#recovered(changes.ended)),
     })
     for (const why of begun) {
-      this.#note({ type: 'health', member: this.#name, why })
+      this.#note({ type: 'health', member: this.#config.name, why })
       this.#log.warn({ event: 'health', why }, 'a local service refuses connections; new flows are redirected to peers')
     }
     for (const why of ended) {
-      this.#note({ type: 'health', member: this.#name, why })
+      this.#note({ type: 'health', member: this.#config.name, why })
       this.#log.info({ event: 'health', why }, 'a local service accepts connections again')
     }
   }
@@ -266,9 +268,12 @@ export class HealthWatch {
     return ended.filter(({ service, address }) => settled.has(service) && isServed(this.#serving, service, address))
   }
 
-  /** Warnings about the current faults, for `dpr status`. */
+  /** Warnings about the current faults and port conflicts, for `dpr status`. */
   get warnings(): string[] {
-    return faultWarnings(this.#shown(this.#allFaults()))
+    const conflicts = ephemeralPortConflicts(this.#config).map(
+      ({ found, remedy }) => `${found}. To fix this, ${remedy}.`,
+    )
+    return [...faultWarnings(this.#shown(this.#allFaults())), ...conflicts]
   }
 
   async stop(): Promise<void> {
@@ -317,7 +322,7 @@ export class HealthWatch {
     const [{ service, address, from, to, why, afterMs }] = this.#shown([change]) as [HealthChange]
     this.#note({
       type: 'health',
-      member: this.#name,
+      member: this.#config.name,
       address,
       why: `${service} is ${to}${why === undefined ? '' : `: ${why}`}`,
     })
