@@ -13,8 +13,8 @@ import type {
 import { controlGet } from '../../node/api/control-client.ts'
 import { pathText } from '../../node/control/path-report.ts'
 import { announcing, announcingText } from '../../node/hosts/announcing.ts'
+import { serviceGroups } from '../../node/hosts/node-services.ts'
 import { requestFacts } from '../../node/hosts/requests.ts'
-import { serviceState } from '../../node/hosts/states.ts'
 import { VERSION } from '../../node/version.ts'
 import { duration, volume, type Paint } from '../../node/format.ts'
 import { responseText, paint } from '../output.ts'
@@ -70,7 +70,7 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
     ...activityRows(status, paint),
     ['new flows', `${counters.local} local, ${counters.redirected} redirected, ${counters.received} received`],
     ['packets', packetCounts(status)],
-    ...status.checks.map((check): [string, string] => [`check ${check.service}`, checkText(check, paint)]),
+    ...checkRows(status.checks, paint),
     ...pathRows(status.paths, paint),
     ...counted('dropped', status.drops),
     ...counted('counter', status.events),
@@ -138,13 +138,21 @@ function others(name: string, like: number, fine: number, how: string): [string,
  * Groups the services by health, for example `tcp/80, tcp/443 healthy; udp/53 not checked; tcp/25 refused for 12.0 s`.
  */
 function servicesText(services: readonly OwnServiceJson[], paint: Paint): string {
-  const names = new Map<string, string[]>()
-  for (const one of services) {
-    const { text, tone } = serviceState(one)
-    const state = tone === 'good' ? text : paint(tone, text)
-    names.set(state, [...(names.get(state) ?? []), one.service])
-  }
-  return [...names].map(([state, some]) => `${some.join(', ')} ${state}`).join('; ')
+  return serviceGroups(services)
+    .map(({ text, tone }) => (tone === 'good' ? text : paint(tone, text)))
+    .join('; ')
+}
+
+/** Maximum number of health check rows. With more checks, only those that fail are listed. */
+const CHECKS_MAX = 32
+
+function checkRows(checks: readonly CheckJson[], paint: Paint): [string, string][] {
+  const odd =
+    checks.length <= CHECKS_MAX ? checks : checks.filter(({ health, why }) => health !== 'healthy' || why !== null)
+  const rows = odd
+    .slice(0, CHECKS_MAX)
+    .map((check): [string, string] => [`check ${check.service}`, checkText(check, paint)])
+  return [...rows, ...others('other checks', odd.length - rows.length, checks.length - odd.length, 'healthy')]
 }
 
 const WARNINGS_MAX = 32

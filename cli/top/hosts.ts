@@ -1,10 +1,11 @@
 /**
- * Main page of `dpr top`: one row per node, busiest first, with panels for warnings, VIPs and events below. Does no
+ * Main page of `dpr top`: one row per node, busiest first, with panels for warnings, services, VIPs and events below. Does no
  * I/O.
  */
 import {
   columnsFor,
   HOST_COLUMNS,
+  labelsText,
   MAIN_COLUMNS,
   type HostColumn,
   type HostColumnName,
@@ -14,6 +15,7 @@ import { isGone, statesText, withStates, type HostWithStates } from '../../node/
 import { problems, problemText } from '../../node/hosts/problems.ts'
 import { terminalColumn } from '../host-columns.ts'
 import { cutLine, flowing, padded, table, type ScreenLine, type LineColumn, type Span } from './lines.ts'
+import { servicePanelLines } from './services.ts'
 import { MARK_WIDTH, type Sheet } from './sheet.ts'
 import type { TopData, Sort, TopState } from './state.ts'
 import { vipOwnerSpan, timeText } from './format.ts'
@@ -78,7 +80,7 @@ export function balance(load: number, average: number): string {
 
 function matches(host: HostWithStates, filter: string): boolean {
   const { name, address, homes, own } = host
-  const texts = [name, address, statesText(host), ...homes, ...(own?.announces ?? [])]
+  const texts = [name, address, statesText(host), labelsText(host), ...homes, ...(own?.announces ?? [])]
   return texts.some((text) => text.toLowerCase().includes(filter.toLowerCase()))
 }
 
@@ -100,15 +102,17 @@ export function sorted(hosts: readonly HostWithStates[], sort: Sort, isReversed:
 const NAMES = 9
 
 /**
- * Renders the panels for warnings, VIPs and recent events. If a panel is truncated, it shows which key to press for the
+ * Renders the panels for warnings, services, VIPs and recent events. If a panel is truncated, it shows which key to press for the
  * full list.
  */
 function panels(clusterState: TopData, columns: number, availableRows: number): ScreenLine[] {
   const wrong = problems(clusterState.cluster).map((one): ScreenLine => [{ text: problemText(one), style: one.tone }])
   // `availableRows` is Infinity when the output is not a terminal.
   const third = Math.floor(availableRows / 3)
+  const quarter = Math.floor(availableRows / 4)
   const above = [
     ...panel('warnings', wrong, third, 'w'),
+    ...panel('services', servicePanelLines(clusterState.cluster, columns - NAMES - 2), quarter, 'v'),
     ...panel('addresses', addressLines(clusterState, columns - NAMES - 2), third, 'a'),
   ]
   const left = availableRows === Infinity ? EVENTS_PRINTED : availableRows - above.length

@@ -68,6 +68,8 @@ function commanded(state: TopState, text: string): Pressed {
       return opened(state, { kind: 'events' })
     case 'a':
       return opened(state, { kind: 'addresses' })
+    case 'v':
+      return opened(state, { kind: 'services' })
     case 'w':
       return opened(state, { kind: 'warnings' })
     case 's':
@@ -141,6 +143,7 @@ function entered(state: TopState): Pressed {
     const host = state.shown?.cluster.hosts.find(({ id }) => id === key)
     return host === undefined ? { state } : opened(state, { kind: 'host', id: host.id, name: host.name })
   }
+  if (page.kind === 'services') return opened(state, { kind: 'service', name: key })
   const flow = page.kind === 'flows' ? flowOfRow(page, key) : undefined
   return flow === undefined ? { state } : opened(state, { kind: 'flow', flow })
 }
@@ -190,6 +193,8 @@ function asked(page: Page, serial: number): { effect?: Effect } {
       return { effect: { ask: 'trace', words: { host, client, published, protocol }, serial } }
     }
     case 'hosts':
+    case 'services':
+    case 'service':
     case 'events':
     case 'addresses':
     case 'warnings':

@@ -1,16 +1,19 @@
 /**
- * Renders the secondary pages of `dpr top`: node details, flow list, flow trace, events, VIPs, warnings and help. Does
+ * Renders the secondary pages of `dpr top`: node details, services, flow list, flow trace, events, VIPs, warnings and help. Does
  * no I/O.
  */
 import { announcing, announcingText } from '../../node/hosts/announcing.ts'
+import { labelsText } from '../../node/hosts/columns.ts'
+import { hostServiceGroups } from '../../node/hosts/node-services.ts'
 import { newPerSecond, sentText } from '../../node/hosts/stats.ts'
 import { hostRequestFacts, loadSourceText } from '../../node/hosts/requests.ts'
-import { serviceState, withStates, type HostWithStates } from '../../node/hosts/states.ts'
+import { withStates, type HostWithStates } from '../../node/hosts/states.ts'
 import { problems, problemText } from '../../node/hosts/problems.ts'
 import { shortCount, duration, activeConnectionsText } from '../../node/format.ts'
 import { loadChart } from './chart.ts'
 import { factLines, table, wrapped, type Fact, type ScreenLine, type LineColumn } from './lines.ts'
 import { hostsSheet } from './hosts.ts'
+import { serviceLines, servicesSheet } from './services.ts'
 import { MARK_WIDTH, type Sheet } from './sheet.ts'
 import type { FlowRow, FlowsPageState, Opened, Page, TopData, PageResponse, TopState } from './state.ts'
 import { eventText, timeText } from './format.ts'
@@ -28,6 +31,10 @@ export function sheetOf(state: TopState, { page, filter }: Opened): Sheet {
       return hostsSheet(state, clusterState, filter)
     case 'host':
       return text(hostLines(page, clusterState, columns))
+    case 'services':
+      return servicesSheet(clusterState.cluster, filter, columns)
+    case 'service':
+      return text(serviceLines(page.name, clusterState.cluster, columns))
     case 'flows':
       return flowsSheet(page, filter, columns)
     case 'flow':
@@ -49,11 +56,13 @@ export function titleOf(page: Page): string {
     case 'hosts':
       return 'nodes'
     case 'host':
+    case 'service':
       return page.name
     case 'flows':
       return 'to' in page.of ? `flows served by ${page.of.to}` : `flows from ${page.of.client}`
     case 'flow':
       return `${page.flow.client} to ${page.flow.published}`
+    case 'services':
     case 'events':
     case 'addresses':
     case 'warnings':
@@ -106,6 +115,7 @@ function hostFacts(host: HostWithStates, { cluster }: TopData): Fact[] {
       'node IP',
       `${host.address}${host.mode === null || host.self ? '' : `, reached by ${host.mode} from ${cluster.by}`}`,
     ],
+    ...(host.labels === undefined ? [] : [['labels', labelsText(host)] as const]),
   ]
   // If the node sent no status report, stop here. The status rows already show the reason.
   if (!own) return facts
@@ -134,10 +144,7 @@ function hostFacts(host: HostWithStates, { cluster }: TopData): Fact[] {
         ]
       : []),
     ['announces', own.announces.join(', ') || 'nothing'],
-    ...own.services.map((one): Fact => {
-      const { text: state, tone } = serviceState(one)
-      return [one.service, state, tone]
-    }),
+    ...hostServiceGroups(host).map(({ text: group, tone }, at): Fact => [at === 0 ? 'services' : '', group, tone]),
     ['daemon', `${own.version}, up ${duration(own.uptimeMs)}, ${own.datapath} datapath, policy ${own.policy}`],
     ...own.warnings.map((warning): Fact => ['warning', warning, 'warning']),
   ]
@@ -252,12 +259,13 @@ function warningLines(clusterState: TopData, filter: string, columns: number): S
 
 const KEYS: readonly Fact[] = [
   ['↑ ↓ PgUp PgDn', 'move; also j and k, Home and End'],
-  ['Enter', 'open the selected node or flow'],
+  ['Enter', 'open the selected node, service or flow'],
   ['Esc', 'back; also ← and Backspace'],
   ['s  r', 'sort by the next column; reverse the order'],
   ['/', 'filter rows; Enter keeps the filter, Esc clears it'],
   ['f', 'show the flows that the selected node serves'],
   ['c', 'show the flows of a client address'],
+  ['v', 'show the services'],
   ['e  a  w', 'show all events; VIPs and their owners; warnings'],
   ['g', 'refresh the flow list or node history, which do not update automatically'],
   ['p', 'pause or resume updates'],

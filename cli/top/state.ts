@@ -10,6 +10,7 @@ import type {
 } from '../../node/api/cluster-api.ts'
 import type { SortKey } from '../../node/api/flow-request.ts'
 import { MAIN_COLUMNS } from '../../node/hosts/columns.ts'
+import { unpackServices } from '../../node/hosts/packed-services.ts'
 
 export interface TopData {
   cluster: ClusterJson
@@ -33,6 +34,8 @@ export interface FlowsPageState {
 export type Page =
   | { kind: 'hosts' }
   | { kind: 'host'; id: string; name: string; told?: PageResponse<HistoryJson> }
+  | { kind: 'services' }
+  | { kind: 'service'; name: string }
   | FlowsPageState
   | { kind: 'flow'; flow: FlowRow; told?: PageResponse<ClusterTraceJson> }
   | { kind: 'events' }
@@ -95,7 +98,7 @@ export function beginning(columns: number, rows: number): TopState {
 
 export function withLive(state: TopState, { cluster, events }: LiveJson): TopState {
   const { lost: _, ...rest } = state
-  const latest = { cluster, events: events ?? state.latest?.events ?? [] }
+  const latest = { cluster: unpackServices(cluster), events: events ?? state.latest?.events ?? [] }
   return { ...rest, latest, shown: state.isPaused ? (state.shown ?? latest) : latest }
 }
 

@@ -6,6 +6,7 @@ import type {
   PeerJson,
   RequestsJson,
   ServiceHealth,
+  ServiceJson,
   ServiceSettingsJson,
   StatusJson,
 } from './control-api.ts'
@@ -76,6 +77,14 @@ export interface ClusterHostJson extends PeerJson {
   silent: string | null
   /** The node's rates; null if not yet known. Only in `GET /v1/cluster/live`. */
   perSecond?: RatesJson | null
+  /** Only in `GET /v1/cluster/live` with more than 64 services. `services` is then empty. */
+  packedServices?: PackedServicesJson
+}
+
+/** A node's distinct service states, and for each service in `ClusterJson.services` the index of its state. */
+export interface PackedServicesJson {
+  states: Omit<ServiceJson, 'service'>[]
+  indices: number[]
 }
 
 /**

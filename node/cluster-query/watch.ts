@@ -4,6 +4,7 @@
  */
 import type { ClusterEventJson, ClusterHostJson, HostJson, LiveJson, RatesJson } from '../api/cluster-api.ts'
 import { NodeError } from '../errors.ts'
+import { packServices } from '../hosts/packed-services.ts'
 import { mergeEvents } from './merged-events.ts'
 import { ratesBetween } from './history.ts'
 import type { ClusterQuery } from './cluster-query.ts'
@@ -159,7 +160,7 @@ export class ClusterWatch {
     const hosts = cluster.hosts.map((host) => this.#known(host))
     const before = this.#moment
     const hasNewEvents = (await this.#fetchEvents(cluster.hosts)) || before === undefined
-    const live = { cluster: { ...cluster, hosts } }
+    const live = { cluster: packServices({ ...cluster, hosts }) }
     const events = hasNewEvents ? mergeEvents(this.#events.toSorted((a, b) => a.at - b.at)) : before.whole.events!
     this.#moment = {
       live,

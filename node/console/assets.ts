@@ -22,6 +22,8 @@ export const SHARED_MODULES = [
   'hosts/event-descriptions.ts',
   'hosts/stats.ts',
   'hosts/headline.ts',
+  'hosts/node-services.ts',
+  'hosts/packed-services.ts',
   'hosts/requests.ts',
   'hosts/services.ts',
   'hosts/service-texts.ts',

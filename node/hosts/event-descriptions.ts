@@ -56,9 +56,17 @@ export const EVENT_DESCRIPTIONS: Readonly<Record<EventType, { says: string; tone
   policy: { says: "the cluster's balancing policy was changed" },
 }
 
+/** Splits a health event such as `mail is failing: timed out` into the service and the text after "is". */
+export function healthChangeOf({ type, why }: EventFields): { service: string; change: string } | undefined {
+  const parts =
+    type === 'health' ? /^(\S+(?: \(removed[ \d]*\))?) is ((?:healthy|failing|refused)\b.*)$/su.exec(why) : null
+  return parts === null ? undefined : { service: parts[1]!, change: parts[2]! }
+}
+
 /** Returns an event's severity, or undefined for an informational event. */
 export function severityOfEvent({ type, why }: EventFields): Exclude<Severity, 'good'> | undefined {
-  if (type === 'health' && /failing|refused/u.test(why)) return 'bad'
+  // Skip the service's name, which may contain any word.
+  if (type === 'health' && /failing|refused/u.test(healthChangeOf({ type, why })?.change ?? why)) return 'bad'
   // A recovery has the same event type as the failure, but is only informational. It is recognized by its text, which
   // ends in "again".
   return why.endsWith('again') ? undefined : describeEventType(type)?.tone

@@ -10,7 +10,7 @@
  */
 import type { MergedEventJson } from '../api/cluster-api.ts'
 import { someOf, type Severity } from '../format.ts'
-import { severityOfEvent } from './event-descriptions.ts'
+import { healthChangeOf, severityOfEvent } from './event-descriptions.ts'
 
 export interface EventSummary {
   /** Time of the first event, in Unix milliseconds. */
@@ -93,7 +93,9 @@ function beginning(event: MergedEventJson): Draft {
   }
 }
 
-function belongsTo({ host, turn, addresses, events: [first] }: Draft, event: MergedEventJson): boolean {
+function belongsTo({ host, turn, addresses, events }: Draft, event: MergedEventJson): boolean {
+  const [first] = events
+  if (event.type === 'health') return first!.type === 'health' && isSameHealthChange(events, event)
   const next = TRANSITIONS[event.type]
   if (next !== undefined) {
     return (
@@ -109,6 +111,25 @@ function belongsTo({ host, turn, addresses, events: [first] }: Draft, event: Mer
   // went down.
   if (host !== undefined && event.member === host) return true
   return event.type === first!.type && event.why === first!.why && event.member === first!.member
+}
+
+/** Whether the events and one more report the same change: of one service on any nodes, or of any services on one node. */
+function isSameHealthChange(events: readonly MergedEventJson[], event: MergedEventJson): boolean {
+  const isSameNode = (one: MergedEventJson): boolean => subjectOf(one) === subjectOf(event)
+  // A repeated change follows an opposite one, so it must come later in the list.
+  if (events.some((one) => isSameNode(one) && one.why === event.why && one.address === event.address)) return false
+  if (events.every(({ why }) => why === event.why)) return true
+  const change = healthChangeOf(event)?.change
+  return change !== undefined && change === healthChangeOf(events[0]!)?.change && events.every(isSameNode)
+}
+
+/** Formats `h1, h2: tcp/443 is failing: status 502 (on 10.1.0.101)`. */
+function healthText({ events, addresses }: Draft): string {
+  const nodes = new Set(events.flatMap((event) => (event.member === null ? [event.host, ...event.also] : event.member)))
+  const services = [...new Set(events.flatMap((event) => healthChangeOf(event)?.service ?? []))]
+  const first = events[0]!
+  const what = services.length > 1 ? `${someOf(services)} are ${healthChangeOf(first)!.change}` : first.why
+  return `${someOf([...nodes])}: ${what}${addresses.size === 0 ? '' : ` (on ${someOf([...addresses], 2)})`}`
 }
 
 /** Whether a VIP event mentions a node, either as the old or new owner or in the event text. */
@@ -137,7 +158,9 @@ function summarize(draft: Draft): EventSummary {
   }
 }
 
-function textOf({ host, turn, events }: Draft): string {
+function textOf(draft: Draft): string {
+  const { host, turn, events } = draft
+  if (events[0]!.type === 'health') return healthText(draft)
   const moves = movesOf(events, host)
   if (host !== undefined && turn !== undefined) return [transitionText(host, turn, events), ...moves].join('; ')
   if (moves.length > 0) return moves.join('; ')

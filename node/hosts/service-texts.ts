@@ -71,6 +71,15 @@ export function serviceFacts(service: ServiceStatusJson, policy: string): [name:
   ]
 }
 
+/** Returns the text that a search for a service looks in. */
+export function serviceSearchText(one: ServiceStatusJson): string {
+  const { service, state, protocol, ports, vips = [], selectors = [], nodes } = one
+  const portTexts = ports.map((port) => `${protocol}/${port}`)
+  return [service, state, stateText(one), ...portTexts, ...vips, ...selectors, ...nodes.map(({ name }) => name)].join(
+    ' ',
+  )
+}
+
 /** Sorts a service's nodes so that those that need attention come first. */
 export function nodesWorstFirst({ nodes }: ServiceStatusJson): ServiceNodeJson[] {
   const order: readonly Severity[] = ['bad', 'warning', 'good']

@@ -264,7 +264,7 @@ export function serviceState({ health, sinceMs, checked = true, excluded }: Serv
   return { text: `${health}${sinceMs === null ? '' : ` for ${duration(sinceMs)}`}`, tone: 'bad' }
 }
 
-interface ServiceFacts {
+export interface ServiceFacts {
   health: string
   sinceMs: number | null
   /** Whether the service has a health check. Without one, the service is healthy as long as a socket is listening. */

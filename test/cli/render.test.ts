@@ -214,7 +214,7 @@ warning                    <warning>limit reached`,
         { service: 'tcp/443', health: 'healthy', sinceMs: 60_000, checked: true },
         { service: 'tcp/25', health: 'refused', sinceMs: 12_000, checked: true },
       ],
-      /^services +tcp\/80, tcp\/443 healthy; udp\/53 not checked; tcp\/25 <bad>refused for 12\.0 s$/mu,
+      /^services +tcp\/80, tcp\/443 healthy; udp\/53 not checked; <bad>tcp\/25 refused for 12\.0 s$/mu,
     ],
     ['an older daemon reports no services', undefined, /^preferred owner of.*\n10\.1\.0\.101 /mu],
   ])('services: %s', (_name, services, text) => {

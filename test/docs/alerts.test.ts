@@ -265,6 +265,21 @@ const CASES: readonly Case[] = [
     ],
   },
   {
+    is: 'no node runs a service',
+    when: { 'all dpr_service_up{service="mail"}': 0 },
+    fires: [['DprServiceDown', { job: 'web', service: 'mail' }, 'web: no node has a healthy server for mail']],
+  },
+  {
+    is: 'a service is down at one of its VIPs, which its health checks have not sampled',
+    when: { 'all dpr_service_up{service="tcp/80"}': 0 },
+    fires: [['DprServiceDown', { job: 'web', service: 'tcp/80' }, 'web: no node has a healthy server for tcp/80']],
+  },
+  {
+    is: 'only one node sees a service as down',
+    when: { 'all dpr_service_up{service="mail"}': 1, 'h1 dpr_service_up{service="mail"}': 0 },
+    fires: [],
+  },
+  {
     is: 'all nodes are full',
     when: { 'all dpr_load_ratio': 0.95, 'all dpr_cluster_load_ratio': 0.95 },
     fires: [['DprClusterFull', cluster, 'web: average load is 95% of capacity']],

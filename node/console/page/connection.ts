@@ -3,6 +3,7 @@
  * reopened, since the daemon may have restarted or the laptop may have been suspended.
  */
 import type { ClusterJson, ConsoleJson, MergedEventJson } from '../../api/cluster-api.ts'
+import { unpackServices } from '../../hosts/packed-services.ts'
 import { withoutReplacedNodes } from '../../hosts/states.ts'
 import { fetchFromDaemon, Refused, type FetchOptions } from './api-client.ts'
 import { liveClusterStates } from './live.ts'
@@ -141,7 +142,7 @@ export class Connection {
       for await (const { cluster, events } of liveClusterStates(about.version, token, this.#stop.signal)) {
         listen()
         this.#set({
-          cluster: { ...cluster, hosts: withoutReplacedNodes(cluster.hosts) },
+          cluster: unpackServices({ ...cluster, hosts: withoutReplacedNodes(cluster.hosts) }),
           state: 'live',
           heardMs: Date.now(),
           problem: '',

@@ -2,9 +2,17 @@
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
 import type { ClusterJson, ConsoleJson, MergedEventJson, HistoryJson } from '../../api/cluster-api.ts'
-import { columnsFor, HOST_COLUMNS, MAIN_COLUMNS, type HostColumn, type HostColumnName } from '../../hosts/columns.ts'
+import {
+  columnsFor,
+  HOST_COLUMNS,
+  labelsText,
+  MAIN_COLUMNS,
+  type HostColumn,
+  type HostColumnName,
+} from '../../hosts/columns.ts'
 import { hostRequestFacts, loadSourceText, mixedSourcesText } from '../../hosts/requests.ts'
-import { isGone, serviceState, statesText, withStates, type HostWithStates } from '../../hosts/states.ts'
+import { isGone, statesText, withStates, type HostWithStates } from '../../hosts/states.ts'
+import { hostServiceGroups } from '../../hosts/node-services.ts'
 import { worstFirst } from '../../hosts/problems.ts'
 import { shortCount, duration } from '../../format.ts'
 import { Chart } from './chart.ts'
@@ -32,14 +40,14 @@ import { useQuery, errorMessage } from './use-query.ts'
 /** Refresh interval of the history, which has one point per minute. */
 const HISTORY_MS = 60_000
 
-const COLUMNS: readonly HostColumnName[] = [...MAIN_COLUMNS, 'warnings', 'version']
+const COLUMNS: readonly HostColumnName[] = [...MAIN_COLUMNS, 'warnings', 'version', 'labels']
 
 export function HostsPage({ cluster }: { cluster: ClusterJson }): View {
   const [text, setText] = useState('')
   const hosts = withStates(cluster.hosts)
   const mixed = mixedSourcesText(hosts, cluster.by)
   const rows = worstFirst(hosts).filter((host) =>
-    matches(text, [host.name, host.address, ...host.segments, statesText(host)]),
+    matches(text, [host.name, host.address, ...host.segments, statesText(host), labelsText(host)]),
   )
   return h(
     'section',
@@ -138,6 +146,7 @@ function factsOf(host: HostWithStates, cluster: ClusterJson): (readonly [string,
       ),
     ],
     ['node IP', h(Copied, { text: host.address })],
+    ...(host.labels === undefined ? [] : [['labels', labelsText(host)] as const]),
     ['segments', host.segments.join(', ') || '–'],
     ['load', h('span', null, h(Load, { host, cluster }), `${source}, average ${cluster.clusterLoad.toFixed(2)}`)],
   ]
@@ -164,12 +173,7 @@ function factsOf(host: HostWithStates, cluster: ClusterJson): (readonly [string,
       'new flows/s',
       perSecond ? `${perSecond.local} local, ${perSecond.redirected} redirected, ${perSecond.received} received` : '–',
     ],
-    [
-      'services',
-      own.services
-        .map((one) => `${one.service} ${serviceState(one).text}${one.answer === undefined ? '' : `: ${one.answer}`}`)
-        .join(', ') || 'none',
-    ],
+    ['services', hostServiceGroups(host).map(({ text }) => h('p', { key: text, class: 'state' }, text))],
     [
       'datapath',
       `${own.datapath}${own.steering === 'open' ? ', fail-open (not balancing)' : ''}; policy ${own.policy}`,

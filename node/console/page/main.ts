@@ -8,12 +8,13 @@ import { meanCount } from '../../hosts/requests.ts'
 import { HOST_STATES } from '../../hosts/states.ts'
 import { problems } from '../../hosts/problems.ts'
 import { shortCount, duration } from '../../format.ts'
-import { AddressPage, Addresses, DnsRecords, ServicePage, ServicesPage } from './addresses.ts'
+import { AddressPage, Addresses, DnsRecords } from './addresses.ts'
 import { Connection, type ConnectionState } from './connection.ts'
 import { EventsPage, Timeline } from './events.ts'
 import { FlowsPage } from './flows.ts'
 import { History, HostPage, HostsPage } from './hosts.ts'
 import { Advice, formValues, type View } from './parts.ts'
+import { ServicePage, ServicesPage, ServiceSummary } from './services.ts'
 import { Topology } from './topology.ts'
 import { TracePage } from './trace.ts'
 import { Problems } from './problems.ts'
@@ -153,6 +154,7 @@ function Overview({ cluster, events, connection }: OverviewProps): View {
       headline(cluster).map(({ text, tone }) => h('li', { key: text, class: tone }, text)),
     ),
     h(Problems, { cluster }),
+    h(ServiceSummary, { cluster }),
     h(
       'ul',
       { class: 'figures' },

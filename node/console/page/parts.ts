@@ -77,6 +77,10 @@ export function AddressLink({ address }: { address: string }): View {
   return h('a', { href: place('address', address), class: 'code' }, address)
 }
 
+export function endpoint(address: string, port: string): string {
+  return address.includes(':') ? `[${address}]:${port}` : `${address}:${port}`
+}
+
 /** Joins items with commas, or returns a dash if there are none. */
 export function withCommas(items: readonly ComponentChildren[]): ComponentChildren {
   return items.length === 0 ? '–' : items.flatMap((item, at) => (at === 0 ? [item] : [', ', item]))
@@ -158,9 +162,12 @@ interface TableProps<Row> {
   empty: string
   /** File name for the CSV export. Without it, there is no export button. */
   file?: string
+  /** Number of rows shown before "Show all". Sorting and the export cover all rows. */
+  most?: number
 }
 
-export function Table<Row>({ label, columns, rows, id, empty, file }: TableProps<Row>): View {
+export function Table<Row>({ label, columns, rows, id, empty, file, most = Infinity }: TableProps<Row>): View {
+  const [isAll, setAll] = useState(false)
   const [sorted, sort] = useState<{ title: string; sign: 1 | -1 } | undefined>(undefined)
   const key = columns.find(({ title }) => title === sorted?.title)?.key
   const shown =
@@ -193,7 +200,7 @@ export function Table<Row>({ label, columns, rows, id, empty, file }: TableProps
       h(
         'tbody',
         null,
-        shown.map((row) =>
+        (isAll ? shown : shown.slice(0, most)).map((row) =>
           h(
             'tr',
             { key: id(row) },
@@ -205,9 +212,13 @@ export function Table<Row>({ label, columns, rows, id, empty, file }: TableProps
       ),
     ),
   )
-  return file === undefined
-    ? table
-    : h('div', null, table, h('p', null, h('button', { type: 'button', onClick: saveAll }, 'Save as CSV')))
+  const buttons = [
+    !isAll &&
+      rows.length > most &&
+      h('button', { key: 'all', type: 'button', onClick: () => setAll(true) }, `Show all ${rows.length}`),
+    file !== undefined && h('button', { key: 'save', type: 'button', onClick: saveAll }, 'Save as CSV'),
+  ].filter(Boolean)
+  return buttons.length === 0 ? table : h('div', null, table, h('p', { class: 'buttons' }, buttons))
 }
 
 /** Natural sort order, with h2 before h10. */

@@ -2,8 +2,10 @@
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
 import type { ClusterJson, ClusterTraceJson } from '../../api/cluster-api.ts'
+import { serviceStatuses } from '../../hosts/services.ts'
 import type { Connection } from './connection.ts'
-import { formValues, Facts, HostLink, type View } from './parts.ts'
+import { endpoint, formValues, Facts, HostLink, type View } from './parts.ts'
+import { firstPort } from './services.ts'
 import { useQuery, type Query } from './use-query.ts'
 
 const TRACE = '/v1/cluster/trace'
@@ -26,8 +28,9 @@ export function TracePage({ asked, cluster, connection }: TracePageProps): View 
     event.preventDefault()
     setQuestion({ path: TRACE, words: formValues(event), turn: (question?.turn ?? 0) + 1 })
   }
-  const service = cluster.hosts.find(({ self }) => self)?.services[0]?.service.split('/')[1] ?? '80'
-  const first = cluster.addresses[0]?.address ?? '10.1.0.101'
+  const [example] = serviceStatuses(cluster)
+  const service = example === undefined ? '80' : firstPort(example)
+  const first = example?.vips?.[0] ?? cluster.addresses[0]?.address ?? '10.1.0.101'
   return h(
     'section',
     { class: 'card' },
@@ -84,8 +87,4 @@ export function TracePage({ asked, cluster, connection }: TracePageProps): View 
       typeof answer === 'object' && h(Facts, { facts: answer.facts }),
     ),
   )
-}
-
-function endpoint(address: string, port: string): string {
-  return address.includes(':') ? `[${address}]:${port}` : `${address}:${port}`
 }

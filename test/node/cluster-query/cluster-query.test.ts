@@ -137,6 +137,12 @@ describe('status of the whole cluster', () => {
 })
 
 describe('events of the whole cluster', () => {
+  it('name the node in a health event of an older version', async () => {
+    const events = [event(1, 9, { type: 'health', member: null }), event(2, 1, { type: 'started', member: null })]
+    const response = await clusterQueryOf({ 'id-h2': member('h2', { events }) }, [peer('h2')]).events({})
+    expect(response.events.map(({ member: name }) => name)).toEqual(['h2', null])
+  })
+
   it("are ordered by age, regardless of the nodes' wall clocks", async () => {
     const clusterQuery = clusterQueryOf(
       {

@@ -117,3 +117,38 @@ test('every event type has a description, and recoveries are informational', () 
   expect(describeEventType('toString')).toBeUndefined()
   expect(severityOfEvent({ type: 'resources', why: 'enough file descriptors again' })).toBeUndefined()
 })
+
+test.each<[name: string, lines: string, said: string[]]>([
+  [
+    'one service on several nodes, one of which is too old to name itself',
+    `1.0 h1 health h1 10.1.0.101: web is failing: status 502
+     1.1 h2 health - 10.1.0.102: web is failing: status 502`,
+    ['h1, h2: web is failing: status 502 (on 10.1.0.101, 10.1.0.102)'],
+  ],
+  [
+    'several services on one node, and another service on another node',
+    `1.0 h1 health h1 -: web is refused: no listener
+     1.1 h1 health h1 -: mail is refused: no listener
+     1.2 h2 health h2 -: dns is refused: no listener`,
+    ['h1: web, mail are refused: no listener', 'h2: dns is refused: no listener'],
+  ],
+  [
+    'a failure just after a start',
+    `1.0 h1 started - -: serving
+     2.0 h1 health h1 -: web is failing`,
+    ['h1 started', 'h1: web is failing'],
+  ],
+  [
+    'a flapping service ends with its current state',
+    `1.0 h1 health h1 -: web is failing
+     2.0 h1 health h1 -: web is healthy
+     3.0 h1 health h1 -: web is failing`,
+    ['h1: web is failing', 'h1: web is healthy', 'h1: web is failing'],
+  ],
+])('health events name the node and the service: %s', (_name, lines, said) => {
+  expect(eventSummariesOf(events(lines)).map(({ text }) => text)).toEqual(said)
+})
+
+test('the name of a service does not determine the severity of its health event', () => {
+  expect(severityOfEvent({ type: 'health', why: 'refused-mail is healthy' })).toBeUndefined()
+})

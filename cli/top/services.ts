@@ -1,0 +1,69 @@
+/** The services in `dpr top`: the panel on the main page, the service list and the details of a service. Does no I/O. */
+import type { ClusterJson } from '../../node/api/cluster-api.ts'
+import {
+  healthyCountText,
+  nodesWorstFirst,
+  SERVICE_TONES,
+  serviceCountsText,
+  serviceFacts,
+  serviceSearchText,
+  stateText,
+} from '../../node/hosts/service-texts.ts'
+import { serviceStatuses } from '../../node/hosts/services.ts'
+import { SERVICE_NODE_TABLE, SERVICE_TABLE, type TerminalColumn } from '../service-table.ts'
+import { factLines, flowing, table, type ScreenLine, type ScreenTable } from './lines.ts'
+import { MARK_WIDTH, type Sheet } from './sheet.ts'
+
+/** Maximum number of services named in the panel. */
+const PANEL_SERVICES_MAX = 8
+
+/** Lists the services as `mail down, 0 of 2 healthy`. If there are many, counts them and names only problems. */
+export function servicePanelLines(cluster: ClusterJson, width: number): ScreenLine[] {
+  const all = serviceStatuses(cluster)
+  const isMany = all.length > PANEL_SERVICES_MAX
+  const pieces = all
+    .slice(0, PANEL_SERVICES_MAX)
+    .filter(({ state }) => !isMany || state !== 'up')
+    .map((one): ScreenLine => [
+      { text: `${one.service} ` },
+      { text: stateText(one), style: SERVICE_TONES[one.state] },
+      { text: `, ${healthyCountText(one)}` },
+    ])
+  return flowing(isMany ? [[{ text: `${serviceCountsText(all)} (press v)` }], ...pieces] : pieces, '   ', width)
+}
+
+export function servicesSheet(cluster: ClusterJson, filter: string, columns: number): Sheet {
+  const wanted = filter.toLowerCase()
+  const services = serviceStatuses(cluster).filter(
+    (one) => wanted === '' || serviceSearchText(one).toLowerCase().includes(wanted),
+  )
+  const { head, rows, left } = tableOf(SERVICE_TABLE, services, cluster, columns - MARK_WIDTH)
+  return {
+    head: [head],
+    rows: rows.map((line, at) => ({ key: services[at]!.service, line })),
+    chooses: true,
+    left,
+    none: 'no matching services',
+  }
+}
+
+export function serviceLines(name: string, cluster: ClusterJson, columns: number): ScreenLine[] {
+  const one = serviceStatuses(cluster).find(({ service }) => service === name)
+  if (one === undefined) return [[{ text: `${name} is no longer a service`, style: 'bad' }]]
+  const state = ['state', `${stateText(one)}, ${healthyCountText(one)}`, SERVICE_TONES[one.state]] as const
+  const facts = factLines([state, ...serviceFacts(one, cluster.policy)], columns)
+  const { head, rows } = tableOf(SERVICE_NODE_TABLE, nodesWorstFirst(one), cluster, columns)
+  return rows.length === 0 ? facts : [...facts, [], head, ...rows]
+}
+
+function tableOf<Row>(
+  columns: readonly TerminalColumn<Row>[],
+  rows: readonly Row[],
+  { policy }: ClusterJson,
+  width: number,
+): ScreenTable {
+  const lines = rows.map((row) =>
+    columns.map(({ text, tone }) => ({ text: text(row, policy), ...(tone && { style: tone(row) }) })),
+  )
+  return table(columns, lines, width)
+}

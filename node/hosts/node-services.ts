@@ -1,0 +1,48 @@
+/**
+ * Summarizes the services of one node in a few phrases, however many services there are. This module does no I/O and
+ * also runs in the browser.
+ */
+import { mostImportant, someOf, type Severity } from '../format.ts'
+import { shareText } from './service-texts.ts'
+import { serviceState, type KnownHost, type ServiceFacts } from './states.ts'
+
+/** Maximum numbers of groups, and of services named in a group. */
+const GROUPS_MAX = 8
+const NAMED_MAX = 8
+
+type NodeService = ServiceFacts & { service: string; share?: number; answer?: string | undefined }
+
+export interface ServiceGroup {
+  /** For example `tcp/80, tcp/443 healthy` or `mail refused for 12.0 s`. */
+  text: string
+  tone: Severity
+}
+
+/** Groups services by their state. If there are too many groups, the unhealthy ones are kept. */
+export function serviceGroups(services: readonly NodeService[]): ServiceGroup[] {
+  const stated = services.map((one) => {
+    const { text, tone } = serviceState(one)
+    const share = one.share === undefined ? '' : `, share ${shareText(one.share)}`
+    return { name: one.service, tone, state: `${text}${share}${one.answer === undefined ? '' : `: ${one.answer}`}` }
+  })
+  const all = [...Map.groupBy(stated, ({ state }) => state).values()]
+  const kept = mostImportant(all, GROUPS_MAX, (some) => (some[0]!.tone === 'good' ? some.length : services.length))
+  const groups = kept.map((some): ServiceGroup => {
+    const names = some.map(({ name }) => name)
+    return { text: `${someOf(names, NAMED_MAX)} ${some[0]!.state}`, tone: some[0]!.tone }
+  })
+  const others = all.filter((some) => !kept.includes(some)).flat()
+  if (others.length === 0) return groups
+  const unhealthy = others.filter(({ tone }) => tone !== 'good').length
+  const text = `${others.length} more, ${unhealthy} of them unhealthy`
+  return [...groups, { text, tone: unhealthy > 0 ? 'bad' : 'good' }]
+}
+
+/** Groups a node's services. Gossip lists all of them, and the node's status report has the details of some. */
+export function hostServiceGroups({ services, own }: KnownHost): ServiceGroup[] {
+  const byName = new Map<string, NodeService>()
+  for (const one of [...services.filter(({ missing }) => missing !== true), ...(own?.services ?? [])]) {
+    byName.set(one.service, { ...byName.get(one.service), ...one })
+  }
+  return serviceGroups([...byName.values()])
+}
