@@ -6,13 +6,14 @@ import { parseBody } from '../api/routes.ts'
 import { parseIpBlock } from '../config/ip.ts'
 import { clientBlock } from '../config/values.ts'
 import { NodeError } from '../errors.ts'
-import { BANS_MAX } from './ban-list.ts'
 import { isReason } from './ban-messages.ts'
 import type { Bans } from './bans.ts'
 import { IPV4_PREFIX_MIN, IPV6_PREFIX_MIN, isNarrow } from './blocks.ts'
 
-/** Maximum request size: a full list of the longest IPv6 blocks. */
-const bodyBytesMax = 64 * BANS_MAX
+/** Maximum blocks per request. They take about 50 ms of CPU, during which the daemon answers no gossip probes. */
+const BLOCKS_MAX = 1_000
+/** Maximum request size. It is generous, so that a request with too many blocks gets the specific error. */
+const bodyBytesMax = 1_048_576
 
 const texts = z.array(z.string()).min(1)
 const banBody = z.strictObject({
@@ -49,8 +50,10 @@ export function banRoutes(bans: Pick<Bans, 'list' | 'ban' | 'unban'>): Routes {
 }
 
 function blocksOf(given: readonly string[]): string[] {
-  if (given.length <= BANS_MAX) return [...new Set(given.map(blockOf))]
-  throw new NodeError('E_USAGE', `${given.length} addresses were given`, { remedy: `give at most ${BANS_MAX}` })
+  if (given.length <= BLOCKS_MAX) return [...new Set(given.map(blockOf))]
+  throw new NodeError('E_USAGE', `${given.length} addresses were given`, {
+    remedy: `give at most ${BLOCKS_MAX} at a time, for example with xargs -n ${BLOCKS_MAX}`,
+  })
 }
 
 function blockOf(text: string): string {

@@ -165,7 +165,7 @@ describe('limits', () => {
     [{ blocks: [A, 'example.org'] }, 'E_USAGE', '"example.org" is not a valid'],
     [{ blocks: ['203.0.113.7/24'] }, 'E_USAGE', 'not a valid'],
     [{ blocks: [] }, 'E_USAGE', 'blocks'],
-    [{ blocks: addresses(BANS_MAX + 1) }, 'E_USAGE', '10001 addresses'],
+    [{ blocks: addresses(1_001) }, 'E_USAGE', '1001 addresses'],
     [{ blocks: [A], forMs: 0 }, 'E_USAGE', 'too short'],
     [{ blocks: [A], forMs: BAN_MS_MAX + 1 }, 'E_USAGE', 'too long'],
     [{ blocks: [A], reason: 'a\nb' }, 'E_USAGE', 'reason'],
