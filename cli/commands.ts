@@ -12,6 +12,8 @@ export const COMMANDS: Readonly<Record<string, () => Promise<{ default: Command.
   'node:start': () => import('./commands/node/start.ts'),
   'node:drain': () => import('./commands/node/drain.ts'),
   'node:undrain': () => import('./commands/node/undrain.ts'),
+  'node:deploy': () => import('./commands/node/deploy.ts'),
+  'node:weight': () => import('./commands/node/weight.ts'),
   'node:stop': () => import('./commands/node/stop.ts'),
   'node:reload': () => import('./commands/node/reload.ts'),
   'node:rotate-key': () => import('./commands/node/rotate-key.ts'),
@@ -41,7 +43,7 @@ export const COMMANDS: Readonly<Record<string, () => Promise<{ default: Command.
 
 export const TOPICS = {
   config: { description: 'Validate the configuration file.' },
-  node: { description: 'Start, drain, reload and stop the daemon on this node.' },
+  node: { description: 'Start, drain, deploy, reload and stop this node.' },
   policy: { description: 'Show or change the balancing policy of the running cluster.' },
   bench: { description: 'Run benchmarks and write reports with charts.' },
   lab: { description: 'Run a test cluster in network namespaces on this machine.' },

@@ -13,6 +13,8 @@ const GROUPS: readonly (readonly [heading: string, ids: readonly string[]])[] = 
       'node:reload',
       'node:drain',
       'node:undrain',
+      'node:deploy',
+      'node:weight',
       'node:stop',
       'node:open',
       'node:rotate-key',

@@ -76,6 +76,40 @@ export const ERROR_GROUPS = {
       meaning: 'The drain timed out and the node is still draining, or another command canceled the drain.',
       remedy: 'keep waiting with dpr node drain, cancel with dpr node undrain, or stop the daemon with dpr node stop',
     },
+    E_DEPLOY_COMMAND: {
+      exitCode: 100,
+      meaning: 'The command of a deploy failed. The node stays drained and blocks deploys on other nodes.',
+      remedy:
+        'this node stays drained and blocks other deploys: repair it with dpr node deploy, or run dpr node undrain',
+    },
+    E_DEPLOY_UNHEALTHY: {
+      exitCode: 101,
+      meaning:
+        'The command of a deploy succeeded, but the node did not become healthy. The node stays drained and blocks ' +
+        'deploys on other nodes.',
+      remedy:
+        'this node stays drained and blocks other deploys: repair it with dpr node deploy, or run dpr node undrain',
+    },
+    E_DEPLOY_BLOCKED: {
+      exitCode: 102,
+      meaning: 'The deploy did not start, because a deploy on another node has failed.',
+      remedy: 'repair that node with dpr node deploy, or run dpr node undrain on it',
+    },
+    E_DEPLOY_NO_MAJORITY: {
+      exitCode: 103,
+      meaning: 'The deploy did not start, because this node reaches no majority of the nodes.',
+      remedy: 'check dpr peers; start the missing nodes, or remove those that will not return with dpr peers forget',
+    },
+    E_DEPLOY_BUSY: {
+      exitCode: 104,
+      meaning: 'The deploy did not start, because another deploy is in progress on this node.',
+      remedy: 'wait until it ends; if its dpr node deploy was killed, that takes 15 s',
+    },
+    E_DEPLOY_CANCELED: {
+      exitCode: 105,
+      meaning: 'A signal canceled the deploy before its command, or the node was undrained during the deploy.',
+      remedy: 'check the node with dpr status, then deploy again',
+    },
     E_STOP_CUT: {
       exitCode: 52,
       meaning: 'The daemon stopped, but dropped connections that did not finish in time.',

@@ -130,6 +130,15 @@ function responseError(socketPath: string, what: string, statusCode: number, bod
     const text = typeof message === 'string' ? message : what
     return new NodeError(code, text, each === undefined ? { remedy } : { remedy, problems: each })
   }
+  if (statusCode === 404) {
+    return new NodeError(
+      'E_CONTROL_FAILED',
+      `${what} on ${socketPath} returned status 404: the daemon has no such route`,
+      {
+        remedy: 'the daemon is probably older than this command; restart it to run the installed version',
+      },
+    )
+  }
   const text = typeof message === 'string' ? `: ${message}` : ''
   const description = `${what} on ${socketPath} returned status ${statusCode}${text}`
   return new NodeError('E_CONTROL_FAILED', description, typeof remedy === 'string' ? { remedy } : {})

@@ -5,10 +5,13 @@
 import { z } from 'zod'
 import type { Drain } from '../daemon/drain.ts'
 import type { ExitRequests } from '../daemon/exits.ts'
+import type { Deploys } from '../deploy/deploys.ts'
+import type { Weights } from '../deploy/weights.ts'
 import { NodeError } from '../errors.ts'
 import type { ClusterPolicy } from '../members/cluster-policy.ts'
 import type { Forgetting } from '../members/forgetting.ts'
 import type { PeerJson, ReloadJson, RotateKeyJson, StatusJson, StopJson } from './control-api.ts'
+import { DEPLOY_STEPS, type LastDeployJson } from './deploy-api.ts'
 import type { DrainJson } from './drain-api.ts'
 import type { Routes } from './control-server.ts'
 import type { EventQueries } from './event-queries.ts'
@@ -19,6 +22,15 @@ import type { MetricsText } from './metrics.ts'
 const DRAIN_MS_MAX = 86_400_000
 
 const drainBody = z.strictObject({ force: z.boolean().default(false) })
+const deployBody = drainBody.extend({
+  id: z.string().min(1).max(64),
+  step: z.enum(DEPLOY_STEPS),
+  why: z.string().default('aborted by the client'),
+})
+const weightBody = z.strictObject({
+  service: z.string(),
+  percent: z.number().min(0).max(100).multipleOf(0.1).nullable(),
+})
 const stopBody = z.strictObject({ drainMs: z.int().min(0).max(DRAIN_MS_MAX).optional() })
 /** Request body of a policy change. policy-setting.ts validates the values. */
 const policyBody = z.strictObject({ change: z.record(z.string(), z.unknown()), force: z.boolean().default(false) })
@@ -76,6 +88,8 @@ export function queryRoutes({ peers, status, flows, events, metrics }: Partial<Q
 
 export interface RouteActions {
   drain: Drain
+  deploys: Pick<Deploys, 'json' | 'step' | 'undrain'>
+  weights: Pick<Weights, 'list' | 'set'>
   exits: ExitRequests
   /** Returns the configured time that `dpr node stop` waits for connections to finish. */
   drainTimeoutMs: () => number
@@ -89,6 +103,8 @@ export interface RouteActions {
 
 export function actionRoutes({
   drain,
+  deploys,
+  weights,
   exits,
   drainTimeoutMs,
   reload,
@@ -107,8 +123,19 @@ export function actionRoutes({
     '/v1/undrain': {
       post: (body): Promise<DrainJson> => {
         parseBody(emptyBody, body)
-        drain.end()
+        deploys.undrain()
         return drain.left()
+      },
+    },
+    '/v1/deploy': {
+      get: (): LastDeployJson => ({ deploy: deploys.json }),
+      post: (body) => deploys.step(parseBody(deployBody, body)),
+    },
+    '/v1/weights': {
+      get: () => weights.list(),
+      post: (body) => {
+        const { service, percent } = parseBody(weightBody, body)
+        return weights.set(service, percent)
       },
     },
     '/v1/reload': {

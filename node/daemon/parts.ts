@@ -19,6 +19,9 @@ import { arrivingNodeIps } from '../control/own-record.ts'
 import { OwnSockets } from '../control/own-sockets.ts'
 import { drainedHost } from '../control/successors.ts'
 import { DeliveryWatch } from '../delivery/delivery-watch.ts'
+import { mustStayDrained } from '../deploy/deploy.ts'
+import { Deploys, storedDeploy } from '../deploy/deploys.ts'
+import { Weights } from '../deploy/weights.ts'
 import { Drain, DrainedFile } from './drain.ts'
 import type { EarlyStart } from './early-start.ts'
 import type { EventLog } from '../event-log.ts'
@@ -79,6 +82,8 @@ export interface DaemonParts {
   load: OwnLoad
   sockets: OwnSockets
   drain: Drain
+  deploys: Deploys
+  weights: Weights
   health: HealthWatch
   handoff: FlowHandoff
   stranded: StrandedConnections
@@ -103,7 +108,9 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   const datapath = early?.datapath ?? createDatapath(config, attachments, keys, choice)
   const bootId = readBootId()
   const drained = new DrainedFile(config.runtimeDirectory, bootId)
-  const drainedSince = drained.read()
+  const stored = { stateDirectory: config.stateDirectory, log, warnings }
+  const lastDeploy = storedDeploy(stored)
+  const drainedSince = drained.read() ?? (mustStayDrained(lastDeploy.value) ? Date.now() : undefined)
   undo.add('drained file', () => drained.end(exits.request))
   const indexFile = new MemberIndexFile(config.runtimeDirectory, bootId, { log, warnings })
   undo.add(
@@ -138,6 +145,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   })
   const sockets = new OwnSockets({ sockets: socketReader, datapath, scope: () => control.socketScope() })
   cluster.policy.follow(control)
+  const weights = new Weights({ ...stored, control, book })
   const keep = (since: number | undefined) => {
     const was = control.clusterState.own.drained
     drained.write(since)
@@ -170,6 +178,9 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     note: (event) => book.note(event),
   })
   undo.add('health checks', () => health.stop())
+  const isExiting = () => exits.request !== undefined
+  const deploys = new Deploys({ ...stored, record: lastDeploy, membership, control, drain, health, isExiting, book })
+  undo.add('deploys', () => deploys.close())
   if (classifier instanceof Programs) {
     const { isContinued, isRecreated } = classifier
     const what = isContinued ? 'resumed with the flows of the previous daemon' : 'started with an empty flow table'
@@ -238,6 +249,8 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     load,
     sockets,
     drain,
+    deploys,
+    weights,
     health,
     handoff,
     stranded,

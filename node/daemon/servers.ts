@@ -102,7 +102,7 @@ function statusOf(sources: Sources): StatusJson {
 
 function untimedStatus({ reloader, cluster, choice, warnings, steering, parts, startedMs }: ServerSources): StatusJson {
   const { classifier, reason } = choice
-  const { datapath, control, drain, health, failover, names, mesh } = parts
+  const { datapath, control, drain, deploys, health, failover, names, mesh } = parts
   return statusJson(
     control.now(),
     control.published,
@@ -119,7 +119,14 @@ function untimedStatus({ reloader, cluster, choice, warnings, steering, parts, s
       isPolicySet: cluster.policy.isSet,
       isReachLearned: reloader.isReachLearned,
       requests: control.requests.services,
-      warnings: [...warnings.texts, ...health.warnings, ...drain.warnings(), ...failover.warnings, ...names.warnings],
+      warnings: [
+        ...warnings.texts,
+        ...health.warnings,
+        ...drain.warnings(),
+        ...deploys.warnings,
+        ...failover.warnings,
+        ...names.warnings,
+      ],
     },
     startedMs,
   )
@@ -173,9 +180,11 @@ function clusterQueryOf(sources: Sources): { clusterQuery: ClusterQuery; watch: 
 }
 
 function actionsOf({ parts, reloader, cluster, exits }: ServerSources): Routes {
-  const { control, drain, forgetting, mesh } = parts
+  const { control, drain, deploys, weights, forgetting, mesh } = parts
   return actionRoutes({
     drain,
+    deploys,
+    weights,
     exits,
     drainTimeoutMs: () => reloader.config.exits.drainTimeoutMs,
     reload: () => reloader.reload(),
@@ -193,14 +202,14 @@ function actionsOf({ parts, reloader, cluster, exits }: ServerSources): Routes {
 }
 
 function makeMetrics({ parts, cluster, reloader, steering, warnings, startedMs }: ServerSources): Metrics {
-  const { neighbours, control, sockets, drain, health, handoff, failover, names, mesh } = parts
+  const { neighbours, control, sockets, drain, deploys, health, handoff, failover, names, mesh } = parts
   return new Metrics(() => ({
     version: VERSION,
     name: reloader.config.name,
     policy: cluster.policy.policy.name,
     isSteering: steering() === 'on',
     warnings: {
-      host: [...warnings.texts, ...health.warnings, ...failover.warnings, ...names.warnings],
+      host: [...warnings.texts, ...health.warnings, ...deploys.warnings, ...failover.warnings, ...names.warnings],
       drain: drain.warnings(),
     },
     control: controlFigures(

@@ -7,7 +7,9 @@ import { jsonText } from '../../output.ts'
 
 export default class NodeUndrain extends Command {
   static override summary = 'Accept new connections on this node again.'
-  static override description = 'Cancels dpr node drain at any time. It cannot cancel dpr node stop.'
+  static override description =
+    'Cancels dpr node drain at any time. It also ends a running or failed dpr node deploy, so that other nodes ' +
+    'can deploy. It cannot cancel dpr node stop.'
   static override examples = ['<%= config.bin %> node undrain']
   static override flags = socketFlags
 

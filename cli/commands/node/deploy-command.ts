@@ -1,0 +1,75 @@
+/** The child process of `dpr node deploy`, and the signals that interrupt a deploy. */
+import { spawn, type ChildProcess } from 'node:child_process'
+import { accessSync, constants, statSync } from 'node:fs'
+import { constants as system } from 'node:os'
+import { delimiter, resolve } from 'node:path'
+import { NodeError, errnoOf } from '../../../node/errors.ts'
+
+const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const
+/** The search path of execvp(3) if PATH is not set. */
+const PATH_DEFAULT = '/usr/bin:/bin'
+/** Exit codes as in a shell: a program that cannot be started, and the offset for a signal number. */
+const [NOT_STARTED, SIGNALED] = [126, 128]
+
+export interface CommandResult {
+  exitCode: number
+  /** How the command ended, such as `exited with 1`. */
+  text: string
+}
+
+export class DeployCommand {
+  /** The first signal that this process received. */
+  interruptedBy: string | undefined
+  readonly #file: string
+  readonly #args: readonly string[]
+  readonly #isJson: boolean
+  #child: ChildProcess | undefined
+
+  /**
+   * @param isJson whether to keep standard output free, by sending the command's output to standard error
+   * @throws NodeError E_USAGE if the program does not exist, so that a typo drains no node
+   */
+  constructor(file: string, args: readonly string[], isJson: boolean) {
+    const directories = file.includes('/') ? ['.'] : (process.env['PATH'] ?? PATH_DEFAULT).split(delimiter)
+    if (!directories.some((directory) => isExecutable(resolve(directory, file)))) {
+      throw new NodeError('E_USAGE', `${JSON.stringify(file)} is not an executable program`, {
+        remedy: "check the name and PATH; for a shell command line, use -- sh -c 'COMMAND LINE'",
+      })
+    }
+    this.#file = file
+    this.#args = args
+    this.#isJson = isJson
+  }
+
+  /** Catches the termination signals, so that this process outlives the command. @returns a function that undoes it */
+  catchSignals(): () => void {
+    const onSignal = (signal: NodeJS.Signals): void => {
+      this.interruptedBy ??= signal
+      // A terminal sends Ctrl-C to the command too.
+      if (signal !== 'SIGINT') this.#child?.kill(signal)
+    }
+    for (const signal of SIGNALS) process.on(signal, onSignal)
+    return () => SIGNALS.forEach((signal) => process.off(signal, onSignal))
+  }
+
+  run(): Promise<CommandResult> {
+    return new Promise<CommandResult>((done, fail) => {
+      const child = spawn(this.#file, this.#args, { stdio: [0, this.#isJson ? 2 : 1, 2] })
+      this.#child = child
+      child.on('error', (error) => child.pid === undefined && fail(error))
+      child.once('exit', (code, signal) => {
+        if (signal === null) done({ exitCode: code!, text: `exited with ${code}` })
+        else done({ exitCode: SIGNALED + system.signals[signal], text: `was killed by ${signal}` })
+      })
+    }).catch((error: unknown) => ({ exitCode: NOT_STARTED, text: `could not be started (${errnoOf(error)})` }))
+  }
+}
+
+function isExecutable(path: string): boolean {
+  try {
+    accessSync(path, constants.X_OK)
+    return statSync(path).isFile()
+  } catch {
+    return false
+  }
+}

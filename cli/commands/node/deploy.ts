@@ -1,0 +1,69 @@
+/** `dpr node deploy`: runs a command while this node is drained, on one node of the cluster at a time. */
+import { Command, Flags } from '@oclif/core'
+import { NodeError } from '../../../node/errors.ts'
+import { escapeInvisible } from '../../../node/text.ts'
+import { jsonText } from '../../output.ts'
+import { milliseconds } from '../../quantities.ts'
+import { socketFlags } from '../../socket-flags.ts'
+import { DeployClient, daemonAt } from './deploy-client.ts'
+import { DeployCommand } from './deploy-command.ts'
+
+export default class NodeDeploy extends Command {
+  static override summary = 'Drain this node, run a command, and undrain the node when it is healthy.'
+  static override description =
+    'Nodes take turns, so you can start the command on all nodes at once. It waits for the turn, drains the node, ' +
+    "waits for the local servers' connections, runs COMMAND without a shell, waits until all services of the node " +
+    'are healthy, and undrains the node. If COMMAND fails (exit code 100) or a service stays unhealthy (101), the ' +
+    'node stays drained and blocks deploys on all other nodes (102) until it is undrained or deployed successfully.'
+  static override usage = 'node deploy [FLAGS] -- COMMAND…'
+  static override examples = [
+    '<%= config.bin %> node deploy -- systemctl restart nginx',
+    "<%= config.bin %> node deploy --timeout 30s -- sh -c 'docker compose pull && docker compose up -d'",
+  ]
+  static override strict = false
+  static override flags = {
+    timeout: Flags.string({
+      summary: 'how long to wait for local connections before running the command anyway; default: no limit',
+      helpValue: 'TIME',
+    }),
+    'health-timeout': Flags.string({
+      summary: 'how long to wait for healthy services after the command',
+      helpValue: 'TIME',
+      default: '2min',
+    }),
+    force: Flags.boolean({ summary: 'deploy even if this is the last healthy node of a service' }),
+    ...socketFlags,
+    json: Flags.boolean({ summary: "print the result as JSON, and the command's output on standard error" }),
+  }
+
+  override async run(): Promise<void> {
+    // Parse only the words before `--`, so that the command's own flags stay untouched.
+    const end = this.argv.includes('--') ? this.argv.indexOf('--') : this.argv.length
+    const [file, ...args] = this.argv.slice(end + 1)
+    const misplaced = new NodeError('E_USAGE', 'the command must follow --', {
+      remedy: 'use dpr node deploy [FLAGS] -- COMMAND, as in dpr node deploy -- systemctl restart nginx',
+    })
+    if (file === undefined) throw misplaced
+    const { flags, argv } = await this.parse(NodeDeploy, this.argv.slice(0, end))
+    if (argv.length > 0) throw misplaced
+    const drainMs = flags.timeout === undefined ? Infinity : milliseconds('timeout', flags.timeout)
+    const healthMs = milliseconds('health-timeout', flags['health-timeout'])
+    const command = new DeployCommand(file, args, flags.json)
+    const client = new DeployClient({
+      ...daemonAt(flags.socket),
+      command,
+      force: flags.force,
+      drainMs,
+      healthMs,
+      // Standard output belongs to the command.
+      say: flags.json ? () => undefined : (text) => console.error(`dpr: ${escapeInvisible(text)}`),
+    })
+    const stopCatching = command.catchSignals()
+    try {
+      await client.run()
+    } finally {
+      stopCatching()
+      if (flags.json && client.result !== undefined) this.log(jsonText(client.result))
+    }
+  }
+}

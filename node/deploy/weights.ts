@@ -1,0 +1,99 @@
+/** Run-time weights: this node's fixed shares of the new connections of its services (`dpr node weight`). */
+import { z } from 'zod'
+import type { WeightJson, WeightsJson } from '../api/deploy-api.ts'
+import { nearest } from '../config/did-you-mean.ts'
+import type { ClusterState } from '../control/cluster-state.ts'
+import type { ControlPlane } from '../control/control-plane.ts'
+import { NodeError } from '../errors.ts'
+import type { EventLog } from '../event-log.ts'
+import { someOf } from '../format.ts'
+import { runsOn } from '../services/service.ts'
+import { servicesOf } from '../services/table.ts'
+import { StoredState, type StateOptions } from './stored-state.ts'
+
+/** Percentages by service name. */
+const weightsSchema = z.array(z.tuple([z.string(), z.number().min(0).max(100)]))
+
+export interface WeightsOptions extends StateOptions {
+  control: Pick<ControlPlane, 'setShares' | 'latest'>
+  book: Pick<EventLog, 'record'>
+}
+
+export class Weights {
+  readonly #options: WeightsOptions
+  readonly #stored: StoredState<z.infer<typeof weightsSchema>>
+
+  /** Applies the stored weights. Create it before the node starts serving. */
+  constructor(options: WeightsOptions) {
+    this.#options = options
+    this.#stored = new StoredState('weights.json', weightsSchema, options)
+    if (this.#stored.value !== undefined) this.#apply()
+  }
+
+  list(): WeightsJson {
+    return weightsOf(this.#options.control.latest())
+  }
+
+  /**
+   * Sets or clears this node's weight for a service.
+   * @param percent null clears the weight
+   * @throws NodeError E_USAGE, E_FILE_UNWRITABLE; nothing has changed then
+   */
+  set(name: string, percent: number | null): WeightsJson {
+    const { config } = this.#options.control.latest()
+    const services = servicesOf(config)
+    const names = services.map((service) => service.name)
+    const service = services[names.indexOf(name)]
+    const weights = new Map(this.#stored.value)
+    if (service === undefined && !(percent === null && weights.has(name))) {
+      const meant = nearest(name, names)
+      const remedy = meant === undefined ? `use one of ${someOf(names)}` : `did you mean ${meant}?`
+      throw new NodeError('E_USAGE', `no service is named ${JSON.stringify(name)}`, { remedy })
+    }
+    if (percent === null) weights.delete(name)
+    else if (runsOn(service!, config)) weights.set(name, percent)
+    else {
+      const remedy = `run the command on one of its nodes: ${someOf(service!.nodes!)}`
+      throw new NodeError('E_USAGE', `${config.name} does not run ${name}`, { remedy })
+    }
+    // Drop the weights of removed services, which limits the size of the file.
+    this.#stored.save(
+      [...weights].filter(([each]) => names.includes(each)),
+      true,
+    )
+    this.#apply()
+    const why = percent === null ? `weight of ${name} cleared` : `weight of ${name} set to ${percent}%`
+    this.#options.book.record({ type: 'policy', why })
+    return this.list()
+  }
+
+  #apply(): void {
+    this.#options.control.setShares(new Map(this.#stored.value?.map(([name, percent]) => [name, percent / 100])))
+  }
+}
+
+function weightsOf({ config, known }: ClusterState): WeightsJson {
+  const live = known.filter(({ status }) => status === 'alive' || status === 'suspect')
+  const warnings: string[] = []
+  const weights = servicesOf(config).flatMap(({ name }, place) => {
+    const running = live.filter(({ services }) => services[place]?.runs)
+    const fixed = running.flatMap(({ member: { self, record }, services }): WeightJson[] => {
+      const { share } = services[place]!
+      return share === undefined ? [] : [{ service: name, node: record.name, self, percent: toTenths(100 * share) }]
+    })
+    const sum = toTenths(fixed.reduce((total, { percent }) => total + percent, 0))
+    const total = `the weights of ${name} add up to ${sum}%`
+    if (sum > 100) warnings.push(`${total}, so they are scaled to 100%, and nodes without a weight get no connections`)
+    else if (fixed.length > 0 && fixed.length === running.length && sum < 100)
+      warnings.push(`${total}, but these nodes get all connections, because no other node runs the service`)
+    return fixed
+  })
+  const older = live.flatMap(({ member: { record } }) => (record.offers === undefined ? record.name : []))
+  if (weights.length > 0 && older.length > 0)
+    warnings.push(`${someOf(older)}: an older version of DPR, which ignores weights for connections that arrive there`)
+  return { weights, warnings }
+}
+
+function toTenths(percent: number): number {
+  return Math.round(10 * percent) / 10
+}
