@@ -1,7 +1,15 @@
 /** Parsers for flag values: durations (`500ms`, `1.5min`), fractions (`2%`, `0.02`) and integers (`1000`, `1_000`). */
 import { NodeError } from '../node/errors.ts'
 
-const UNITS_MS: Readonly<Record<string, number>> = { us: 0.001, ms: 1, s: 1_000, m: 60_000, min: 60_000, h: 3_600_000 }
+const UNITS_MS: Readonly<Record<string, number>> = {
+  us: 0.001,
+  ms: 1,
+  s: 1_000,
+  m: 60_000,
+  min: 60_000,
+  h: 3_600_000,
+  d: 86_400_000,
+}
 
 /**
  * Parses a duration. Like all parsers below, throws NodeError E_USAGE with the flag, the value and the expected format.

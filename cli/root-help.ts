@@ -23,6 +23,7 @@ const GROUPS: readonly (readonly [heading: string, ids: readonly string[]])[] = 
       'policy:set',
     ],
   ],
+  ['ACCESS CONTROL', ['ban', 'unban', 'bans']],
   ['TESTING AND BENCHMARKS', ['lab', 'simulate', 'bench']],
 ]
 

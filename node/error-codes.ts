@@ -402,6 +402,16 @@ export const ERROR_GROUPS = {
       meaning: 'The node is not removed from the member list because its host may still serve connections.',
       remedy: 'wait for its daemon to return, then run dpr node stop on that node; or repeat with --force',
     },
+    E_BAN_REFUSED: {
+      exitCode: 110,
+      meaning: 'Nothing was banned, because a block covers an address of a node or is too wide.',
+      remedy: 'ban narrower blocks that contain no address of a node',
+    },
+    E_BANS_FULL: {
+      exitCode: 111,
+      meaning: 'Nothing was banned, because the ban list is full.',
+      remedy: 'lift bans with dpr unban, use shorter bans, or ban blocks instead of single addresses',
+    },
     E_ASK_UNREACHABLE: {
       exitCode: 70,
       meaning:

@@ -63,6 +63,7 @@ export const EVENT_TYPES = [
   'load-source',
   // Cluster-wide settings.
   'policy',
+  'ban',
 ] as const
 export type EventType = (typeof EVENT_TYPES)[number]
 

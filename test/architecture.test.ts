@@ -50,6 +50,7 @@ const FOLDERS: Readonly<Record<string, readonly string[]>> = {
   'node/wireguard': ['config', 'files'],
   'node/members': ['config', 'files'],
   'node/api': ['config', 'services', 'files', 'members'],
+  'node/bans': ['config', 'files', 'api'],
   'node/control': [
     'config',
     'services',
@@ -76,6 +77,7 @@ const FOLDERS: Readonly<Record<string, readonly string[]>> = {
     'dns',
     'wireguard',
     'api',
+    'bans',
     'control',
     'cluster-query',
     'console',

@@ -44,6 +44,8 @@ const REFUSALS: Readonly<Partial<Record<ErrorCode, number>>> = {
   E_CLUSTER_KEY_EXPOSED: 400,
   E_GOSSIP_FACTS: 400,
   E_GOSSIP_SETTING: 400,
+  E_BAN_REFUSED: 400,
+  E_BANS_FULL: 409,
   E_DRAIN_LAST: 409,
   E_DEPLOY_BLOCKED: 409,
   E_DEPLOY_BUSY: 409,
@@ -62,6 +64,8 @@ export interface Route {
   get?: (params: QueryParams, reply: FastifyReply) => unknown
   /** @param body the JSON request body; `{}` if there is none */
   post?: (body: Readonly<Record<string, unknown>>) => unknown
+  /** Maximum size of the request body, if it is not `BODY_BYTES_MAX`. */
+  bodyBytesMax?: number
 }
 
 export type Routes = Readonly<Record<string, Route>>
@@ -110,12 +114,13 @@ export function createApp(routes: Routes, guard?: onRequestAsyncHookHandler): Fa
   })
   app.server.maxConnections = CONNECTIONS_MAX
   if (guard !== undefined) app.addHook('onRequest', guard)
-  for (const [url, { get, post }] of Object.entries(routes)) {
+  for (const [url, { get, post, bodyBytesMax: bodyLimit = BODY_BYTES_MAX }] of Object.entries(routes)) {
     if (get !== undefined)
       app.get(url, { exposeHeadRoute: hasHead(url) }, async (request, reply) =>
         reply.send(await get(paramsOf(request.query), reply)),
       )
-    if (post !== undefined) app.post(url, async (request, reply) => reply.send(await post(bodyOf(request.body))))
+    if (post !== undefined)
+      app.post(url, { bodyLimit }, async (request, reply) => reply.send(await post(bodyOf(request.body))))
     const understood = [
       ...(get === undefined ? [] : ['GET']),
       ...(get !== undefined && hasHead(url) ? ['HEAD'] : []),

@@ -175,7 +175,7 @@ export function actionRoutes({
 }
 
 /** Validates a request body. @throws NodeError E_USAGE */
-function parseBody<T extends z.ZodType>(schema: T, body: unknown): z.output<T> {
+export function parseBody<T extends z.ZodType>(schema: T, body: unknown): z.output<T> {
   const parsed = schema.safeParse(body)
   if (parsed.success) return parsed.data
   const issue = parsed.error.issues[0]

@@ -12,6 +12,8 @@ import { boottimeMs, monotonicMs } from '../../datapath/linux/libc.ts'
 import { SocketReader } from '../../datapath/linux/socket-reader.ts'
 import { SocketScope } from '../../datapath/rules/local-sockets.ts'
 import type { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
+import { BanFile } from '../bans/ban-file.ts'
+import { Bans } from '../bans/bans.ts'
 import type { ClusterKeys } from '../members/cluster-keys.ts'
 import type { Cluster } from '../members/cluster.ts'
 import { ControlPlane } from '../control/control-plane.ts'
@@ -89,6 +91,7 @@ export interface DaemonParts {
   stranded: StrandedConnections
   failover: FailoverRunner
   forgetting: Forgetting
+  bans: Bans
   names: DnsUpdates
   /**
    * The eBPF programs that deliver packets to the local network stack, and their monitor. Undefined if the programs are
@@ -242,6 +245,18 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     emit: (event) => book.record(event),
   })
   undo.add('forgetting', () => forgetting.close())
+  const bans = new Bans({
+    membership,
+    name: config.name,
+    file: new BanFile(config.stateDirectory, bootId),
+    enforce: (blocks) => control.setBans(blocks),
+    emit: (event) => book.record(event),
+    log,
+    warnings,
+    now: boottimeMs,
+    wall: Date.now,
+  })
+  undo.add('bans', () => bans.close())
   return {
     datapath,
     neighbours,
@@ -256,6 +271,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     stranded,
     failover,
     forgetting,
+    bans,
     names,
     delivery,
     deliveryWatch,

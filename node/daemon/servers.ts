@@ -8,6 +8,7 @@ import { FlowQueries } from '../api/flow-queries.ts'
 import { createMetricsServer, Metrics, processFigures } from '../api/metrics.ts'
 import { queryRoutes, actionRoutes } from '../api/routes.ts'
 import type { StatusJson } from '../api/control-api.ts'
+import { banRoutes } from '../bans/routes.ts'
 import { MemberDirectory } from '../control/member-directory.ts'
 import { pathsJson } from '../control/path-report.ts'
 import { isNodeOverloaded } from '../control/request-status.ts'
@@ -59,6 +60,7 @@ export async function startServers(given: ServerSources): Promise<Metrics> {
     ...queryRoutesOf(sources, metrics),
     ...clusterQueryRoutes(clusterQuery, watch),
     ...actionsOf(sources),
+    ...banRoutes(sources.parts.bans),
   }
   const console = new DaemonConsole(reloader.config)
   const server = createControlServer(socketPath, { ...routes, ...console.routes })

@@ -54,6 +54,7 @@ export const EVENT_DESCRIPTIONS: Readonly<Record<EventType, { says: string; tone
   restored: { says: 'an ejected node was restored' },
   'load-source': { says: 'the load source changed, failed or recovered' },
   policy: { says: "the cluster's balancing policy was changed" },
+  ban: { says: 'clients were banned or unbanned on this node' },
 }
 
 /** Splits a health event such as `mail is failing: timed out` into the service and the text after "is". */
