@@ -63,6 +63,11 @@ export function someOf(names: readonly string[], most = NAMED_MAX, total = names
   return more > 0 ? `${names.slice(0, most).join(', ')} and ${more} more` : names.join(', ')
 }
 
+/** Returns the first word of a text. A warning about a service starts with the service's name. */
+export function firstWord(text: string): string {
+  return text.split(' ', 1)[0]!
+}
+
 /** Shortens a list to its `most` items with the highest importance, and keeps their order. */
 export function mostImportant<Item>(items: readonly Item[], most: number, importance: (item: Item) => number): Item[] {
   const kept = new Set(items.toSorted((a, b) => importance(b) - importance(a)).slice(0, most))

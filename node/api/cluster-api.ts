@@ -136,7 +136,7 @@ export interface ServiceNodeJson {
   draining: boolean
   /** Whether the queried node has ejected the node for this service. */
   ejected: boolean
-  /** Whether the service has a health check, and the latest result. Absent if the node did not report them. */
+  /** Whether the service has a health check, and the latest result or fault. Absent if the node did not report them. */
   checked?: boolean
   reason?: string
 }

@@ -12,7 +12,7 @@ import type { CheckJson, EventJson, PeerJson, StatusJson } from '../api/control-
 import type { FlowQueries } from '../api/flow-queries.ts'
 import type { FlowsRequest } from '../api/flow-request.ts'
 import { traceFacts } from '../control/trace-text.ts'
-import { mostImportant } from '../format.ts'
+import { firstWord, mostImportant } from '../format.ts'
 import {
   encodeResponse,
   REPORTED_SERVICES_MAX,
@@ -145,6 +145,12 @@ export function hostJson(
   peers: readonly PeerJson[],
   rest: Pick<HostJson, 'packets' | 'lastEvent'>,
 ): HostJson {
+  // There can be a warning for each service, and those must not displace the other warnings.
+  const names = new Set(status.services?.map(({ service }) => service))
+  const warnings = mostImportant([...status.warnings.entries()], WARNINGS_MAX, ([, warning]) =>
+    Number(!names.has(firstWord(warning))),
+  )
+  const { warningsForMs } = status
   return {
     version: status.version,
     uptimeMs: status.uptimeMs,
@@ -174,8 +180,8 @@ export function hostJson(
       .slice(0, SENT_MAX),
     ...reportedServices(status),
     counters: status.counters,
-    warnings: status.warnings.slice(0, WARNINGS_MAX).map((warning) => warning.slice(0, TEXT_CHARACTERS_MAX)),
-    ...(status.warningsForMs && { warningsForMs: status.warningsForMs.slice(0, WARNINGS_MAX) }),
+    warnings: warnings.map(([, warning]) => warning.slice(0, TEXT_CHARACTERS_MAX)),
+    ...(warningsForMs && { warningsForMs: warnings.map(([at]) => warningsForMs[at]!) }),
     ...(status.overloadedForMs !== undefined && { overloadedForMs: status.overloadedForMs }),
     ...rest,
   }
@@ -190,8 +196,9 @@ function reportedServices(status: StatusJson): Pick<HostJson, 'services' | 'unch
   const all = (status.services ?? [])
     .filter(({ excluded }) => excluded !== true)
     .map(({ service, health, sinceMs, checked }) => {
-      const { why, answer = why } = worstOf(checks.get(service) ?? [])
-      const isUnverified = health === 'healthy' && why !== undefined
+      const results = checks.get(service) ?? []
+      const { why, answer = why } = worstOf(results)
+      const isUnverified = health === 'healthy' && results.some((one) => one.health === 'healthy' && one.why !== null)
       return {
         service,
         health,

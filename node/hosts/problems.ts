@@ -4,7 +4,7 @@
  * browser.
  */
 import type { ClusterJson, ServiceStatusJson } from '../api/cluster-api.ts'
-import { duration, someOf, type Severity } from '../format.ts'
+import { duration, firstWord, someOf, type Severity } from '../format.ts'
 import { announcing } from './announcing.ts'
 import { hasOutage, notesText, stateText } from './service-texts.ts'
 import { serviceStatuses } from './services.ts'
@@ -23,6 +23,9 @@ export interface Problem {
   /** Type of console page that has the details. */
   about: 'host' | 'address' | 'service'
 }
+
+/** Maximum number of outages, and of one node's warnings about services, that are described one by one. */
+const DETAILED_MAX = 3
 
 export function problems(cluster: Pick<ClusterJson, 'by' | 'hosts' | 'addresses' | 'services'>): Problem[] {
   const { by, hosts: all, addresses } = cluster
@@ -43,7 +46,7 @@ export function problems(cluster: Pick<ClusterJson, 'by' | 'hosts' | 'addresses'
       about: 'address',
     }))
   const found = [
-    ...services.filter(hasOutage).map(outageProblem),
+    ...services.filter(hasOutage).map((one, at) => outageProblem(one, at < DETAILED_MAX)),
     ...nobody,
     ...nodeProblems,
     ...versionProblems(hosts),
@@ -60,7 +63,8 @@ export function problemText({ who, what, forMs, remedy }: Problem): string {
   return `${someOf(who)}${since}: ${what}${remedy === '' ? '' : `; ${remedy.replaceAll('`', '')}`}`
 }
 
-function outageProblem(service: ServiceStatusJson): Problem {
+/** @param isDetailed false to omit the nodes, so that the problem merges with other outages */
+function outageProblem(service: ServiceStatusJson, isDetailed: boolean): Problem {
   const { state, nodes, selectors } = service
   // The outage began when the last node failed.
   const since = nodes.map(({ status, health, sinceMs }) => (status === 'dead' || health === 'healthy' ? null : sinceMs))
@@ -69,7 +73,7 @@ function outageProblem(service: ServiceStatusJson): Problem {
   return {
     tone: state === 'down' ? 'bad' : 'warning',
     who: [service.service],
-    what: `the service is ${stateText(service)}: ${notesText(service)}`,
+    what: `the service is ${stateText(service)}: ${isDetailed || nodes.length === 0 ? notesText(service) : 'no node is healthy'}`,
     forMs: since.length === 0 || since.includes(null) ? null : Math.min(...(since as number[])),
     remedy:
       nodes.length === 0
@@ -146,7 +150,13 @@ function stateProblems(host: HostWithStates, by: string, asked: HostWithStates |
   return host.states.flatMap(({ word: label, tone, services }): Problem[] => {
     const describe = OF_STATES[label]
     // Skip the state if the node's own warnings already describe the service in more detail.
-    const isExplained = services.length > 0 && services.every((service) => warningsOf(host, [service]).length > 0)
+    const isExplained =
+      services.length > 0 &&
+      services.every((service) =>
+        serviceWarnings(host)
+          .slice(0, DETAILED_MAX)
+          .some((text) => firstWord(text) === service),
+      )
     // Skip the `unreachable` state if the queried node already has a warning about unreachable peers.
     const isReported =
       label === 'unreachable' && asked?.own?.warnings.some((text) => text.startsWith('packets do not reach '))
@@ -205,6 +215,8 @@ function versionProblems(hosts: readonly HostWithStates[]): Problem[] {
 
 /** Prefix of the drain warning (daemon/drain.ts), which duplicates the `draining` state. */
 const OF_DRAIN = 'draining since '
+/** Prefix of the warning about services without a node (services/warnings.ts), which duplicates their outage. */
+const OF_NO_NODE = 'no node runs '
 /** Matches the warning about an ejected backend node (ejection/ejection-text.ts). */
 const OF_EJECTION = /^\S+ is ejected for /u
 const INTENTIONAL_SUFFIX = 'nothing needs to be done'
@@ -214,20 +226,14 @@ function warningProblems(host: HostWithStates): Problem[] {
   const { own } = host
   if (!own) return []
   const isUnhealthy = host.states.some(({ services }) => services.length > 0)
-  const ofServices = new Set(
-    isUnhealthy
-      ? warningsOf(
-          host,
-          host.services.map(({ service }) => service),
-        )
-      : [],
-  )
+  const ofServices = serviceWarnings(host)
   const warnings = own.warnings.flatMap((what, i): Problem[] => {
-    if (OF_VERSIONS.test(what) || what.startsWith(OF_DRAIN)) return []
+    if (OF_VERSIONS.test(what) || what.startsWith(OF_DRAIN) || what.startsWith(OF_NO_NODE)) return []
+    if (ofServices.indexOf(what) >= DETAILED_MAX) return []
     const forMs = own.warningsForMs?.[i] ?? null
     return [
       {
-        tone: ofServices.has(what) || OF_EJECTION.test(what) ? 'bad' : 'warning',
+        tone: (isUnhealthy && ofServices.includes(what)) || OF_EJECTION.test(what) ? 'bad' : 'warning',
         who: [host.name],
         what,
         forMs,
@@ -242,9 +248,12 @@ function warningProblems(host: HostWithStates): Problem[] {
   return [...warnings, { tone: 'warning', who: [host.name], what, forMs: own.uptimeMs, remedy: '', about: 'host' }]
 }
 
-/** Returns the node's warnings that start with one of these service names. */
-function warningsOf({ own }: HostWithStates, services: readonly string[]): string[] {
-  return (own?.warnings ?? []).filter((text) => services.some((service) => text.startsWith(`${service} `)))
+/** Returns the node's warnings about one of its services. */
+function serviceWarnings({ own, services }: HostWithStates): string[] {
+  return (own?.warnings ?? []).filter((text) => {
+    const word = firstWord(text)
+    return services.some(({ service }) => service === word)
+  })
 }
 
 /**

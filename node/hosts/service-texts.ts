@@ -36,7 +36,7 @@ export const SERVICE_NODE_COLUMNS = {
   health: { title: 'Health', text: (node) => conditionsOf(node).join(', ') || healthyText(node), tone: toneOfNode },
   since: { title: 'Duration', text: (node) => (node.sinceMs === null || isDead(node) ? NONE : duration(node.sinceMs)) },
   share: { title: 'Fixed share', text: ({ share }) => (share === undefined ? NONE : shareText(share)) },
-  reason: { title: 'Last check', text: ({ reason }) => reason ?? NONE },
+  reason: { title: 'Reason', text: ({ reason }) => reason ?? NONE },
 } as const satisfies Readonly<Record<string, StatusColumn<ServiceNodeJson>>>
 
 /** Formats `up`, `degraded`, `down` or `down at 10.1.0.102`. */

@@ -110,6 +110,13 @@ function nodeOf({ host, state, report }: Runner, vips: readonly (string | undefi
   if (state.missing === true) node.missing = true
   if (state.share !== undefined) node.share = state.share
   if (report !== undefined) node.checked = report.checked
-  if (report?.answer !== undefined) node.reason = report.answer
+  const reason = report?.answer ?? (health === 'healthy' ? undefined : faultOf(host, state.service))
+  if (reason !== undefined) node.reason = reason
   return node
+}
+
+/** Finds the reason in a node's warning about a service (health/faults.ts), which needs no health check. */
+function faultOf({ own }: KnownHost, service: string): string | undefined {
+  const warning = own?.warnings.find((text) => text.startsWith(`${service} `))
+  return warning && / on this node because (.+?)\.(?: |$)/u.exec(warning)?.[1]
 }

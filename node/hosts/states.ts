@@ -183,6 +183,9 @@ export function withoutReplacedNodes<Host extends PeerJson>(hosts: readonly Host
   return hosts.filter((host) => !isGone(host) || !liveNames.has(host.name))
 }
 
+/** Maximum number of services in the details of a state. */
+const DETAILS_MAX = 3
+
 function stateOf(word: StateLabel, details = '', services: readonly string[] = []): HostState {
   return { word, ...HOST_STATES[word], details, services }
 }
@@ -204,7 +207,7 @@ function statesOf(host: ScaledHost, version: string, hasPaths: boolean): HostSta
   } else if (unhealthy !== undefined) states.push(unhealthy)
   if (host.ejections !== undefined) {
     const details = host.ejections.map(({ service, family, stage }) => `${service} ${family}: ${stage}`)
-    states.push({ ...stateOf('ejected', someOf(details)), serves: host.eligible })
+    states.push({ ...stateOf('ejected', someOf(details, DETAILS_MAX)), serves: host.eligible })
   }
   // A draining node gets no new connections, so overload is not reported.
   if (!host.draining) states.push(...overload(host))
@@ -240,12 +243,12 @@ function serviceHealthState(host: KnownHost): HostState | undefined {
   const unhealthy = services.filter(({ health }) => health !== 'healthy')
   if (unhealthy.length === 0) return undefined
   const word = unhealthy.every(({ health }) => health === 'refused') ? 'refusing' : 'failing'
-  const details = unhealthy.map((one) =>
-    one.missing === true ? `${one.service} not configured` : `${one.service} ${serviceState(one).text}`,
-  )
+  const details = unhealthy
+    .slice(0, DETAILS_MAX)
+    .map((one) => (one.missing === true ? `${one.service} not configured` : `${one.service} ${serviceState(one).text}`))
   return stateOf(
     unhealthy.length === services.length ? word : `partly ${word}`,
-    someOf(details),
+    someOf(details, DETAILS_MAX, unhealthy.length),
     unhealthy.map(({ service }) => service),
   )
 }

@@ -66,7 +66,7 @@ test('shows one service with a row for each node that runs it', () => {
     'policy|client affinity',
     'access|2 allow, 1 deny',
     '',
-    'NODE|HEALTH|DURATION|FIXED SHARE|LAST CHECK',
+    'NODE|HEALTH|DURATION|FIXED SHARE|REASON',
     'h3|failing|0 ms|-|timed out',
     'h4|draining|-|-|-',
     'h2|healthy|-|5%|-',
@@ -91,7 +91,7 @@ test('works with a daemon that has no cluster queries', async () => {
     '/v1/peers': [peer('h1', { self: true }), peer('h2', { services: refused })],
   }
   const server = createServer(({ url }, response) => {
-    response.writeHead(url! in responses ? 200 : 404).end(JSON.stringify(responses[url!] ?? {}))
+    response.writeHead(Object.hasOwn(responses, url!) ? 200 : 404).end(JSON.stringify(responses[url!] ?? {}))
   })
   await new Promise<void>((resolve) => server.listen(socket, resolve))
   onTestFinished(() => {

@@ -44,3 +44,24 @@ test('services without a health check are one problem, which counts those that t
   const found = problems({ by: 'h1', addresses: [], hosts: [{ ...peer('h1', { self: true }), own, silent: null }] })
   expect(found.map(({ what }) => what)).toEqual([expect.stringContaining(' and 995 more have no health check')])
 })
+
+test('warnings about many services do not displace another warning', () => {
+  const services = Array.from({ length: 20 }, (_, i) => ({
+    service: `s${i}`,
+    health: 'refused' as const,
+    sinceMs: 0,
+    checked: false,
+  }))
+  const warnings = [...services.map(({ service }) => `${service} gets no new connections`), 'the hook fails']
+  const report = hostJson(status({ services, warnings, warningsForMs: [...warnings.keys()] }), [], REST)
+  expect([report.warnings.at(-1), report.warningsForMs!.at(-1)]).toEqual(['the hook fails', 20])
+})
+
+test.each([
+  ['healthy', true],
+  ['refused', undefined],
+] as const)('a failed check whose state is %s is an early warning: %s', (health, isEarly) => {
+  const services = [{ service: 'web', health: 'healthy' as const, sinceMs: null, checked: true }]
+  const checks = [{ service: 'web', address: '10.1.0.101', health, tested: true, sinceMs: 0, why: 'refused' }]
+  expect(hostJson(status({ services, checks }), [], REST).services[0]!.isDoubted).toBe(isEarly)
+})

@@ -1,12 +1,15 @@
 /** The status of services in the headline, the problem list and the node states, from real cluster states. */
 import { describe, expect, test } from 'vitest'
 import type { ClusterJson } from '../../../node/api/cluster-api.ts'
+import { hostJson } from '../../../node/cluster-query/responder.ts'
+import { faultWarnings } from '../../../node/health/faults.ts'
 import { headline } from '../../../node/hosts/headline.ts'
 import { hostServiceGroups } from '../../../node/hosts/node-services.ts'
 import { packServices, unpackServices } from '../../../node/hosts/packed-services.ts'
 import { problems, problemText } from '../../../node/hosts/problems.ts'
 import { healthyCountText, notesText, stateText } from '../../../node/hosts/service-texts.ts'
 import { serviceStatuses } from '../../../node/hosts/services.ts'
+import { status } from '../api/control-fixtures.ts'
 import { A, B } from '../services/fixtures.ts'
 import { clusterWith, failing, IPV6, manyServices, refusingAt, type TestNode } from './service-clusters.ts'
 
@@ -135,6 +138,20 @@ test('a service that is down is the first problem', () => {
   expect(problemText(problems(cluster)[0]!)).toBe(
     'web: the service is down: no node runs it; start or label a node that matches role=web',
   )
+})
+
+test("a node's warnings give the reason without a health check, and only a few of them become problems", () => {
+  const names = Array.from({ length: 10 }, (_, i) => `s${i}`)
+  const warnings = faultWarnings(
+    names.map((service) => ({ service, why: 'nothing is listening', remedy: 'Start it.' })),
+  )
+  const own = hostJson(status({ warnings }), [], { packets: 0, lastEvent: 0 })
+  const cluster = clusterWith(manyServices(11), [{}, { ...failing(...names), seen: { own } }])
+  expect(notesText(serviceStatuses(cluster)[9]!)).toBe('h2 failing (nothing is listening)')
+  expect(problems(cluster).map(({ what }) => what)).toEqual([
+    ...warnings.slice(0, 3),
+    expect.stringMatching(/^some services are unhealthy: .* and 7 more$/u),
+  ])
 })
 
 test('a few services are not packed, because older clients read them', () => {
