@@ -79,6 +79,8 @@ export class SocketScope {
   readonly translations: SocketTranslations | undefined
   /** Local addresses whose sockets may be translated. */
   readonly translated: readonly number[]
+  /** Whether a port is a service port at a service address. Undefined if all ports apply at all addresses. */
+  readonly isService: ((address: number, port: number) => boolean) | undefined
   readonly #shown: ReadonlySet<number>
   readonly #onWire: ReadonlySet<number>
   /** One bit per port, because a range may have thousands of ports. */
@@ -89,7 +91,9 @@ export class SocketScope {
     servicePorts: Iterable<number>,
     own: ReadonlyMap<number, number> = new Map(),
     translations?: SocketTranslations,
+    isService?: SocketScope['isService'],
   ) {
+    this.isService = isService
     this.addresses = Uint32Array.from(addresses)
     this.servicePorts = servicePorts instanceof Uint16Array ? servicePorts : Uint16Array.from(servicePorts)
     this.own = own
@@ -115,7 +119,7 @@ export class SocketScope {
   with(translations: SocketTranslations | undefined): SocketScope {
     return translations === undefined
       ? this
-      : new SocketScope(this.addresses, this.servicePorts, this.own, translations)
+      : new SocketScope(this.addresses, this.servicePorts, this.own, translations, this.isService)
   }
 }
 
@@ -168,7 +172,7 @@ export class SocketList {
       ? this.scope.translations!.onWire(client, (clientPort << 16) | publishedPort, shown)
       : undefined
     const published = this.scope.publishedAt(wire?.destination ?? address)
-    if (published === undefined) return
+    if (published === undefined || this.scope.isService?.(published, publishedPort) === false) return
     if (this.#count === this.#arrays.state.length && !this.#grow()) {
       this.#complete = false
       return
