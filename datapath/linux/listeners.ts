@@ -43,13 +43,17 @@ interface Port {
   readonly addresses: Set<string>
 }
 
+function keyOf(protocol: Protocol, port: number): number {
+  return NUMBERS[protocol] * 65_536 + port
+}
+
 /** The set of addresses and ports that have a listening socket. */
 export class Listeners {
-  readonly #ports = new Map<string, Port>()
+  readonly #ports = new Map<number, Port>()
 
   /** @param address the bound address; undefined for the wildcard address of `family` */
   add(protocol: Protocol, port: number, address: string | undefined, family: 4 | 6 | 'both'): void {
-    const key = `${protocol}/${port}`
+    const key = keyOf(protocol, port)
     const known = this.#ports.get(key) ?? { isAny4: false, isAny6: false, addresses: new Set() }
     this.#ports.set(key, known)
     if (address !== undefined) {
@@ -62,17 +66,17 @@ export class Listeners {
 
   /** Whether a socket listens on the wildcard address of the family. */
   hasWildcard(protocol: Protocol, port: number, isIpv6: boolean): boolean {
-    return this.#ports.get(`${protocol}/${port}`)?.[isIpv6 ? 'isAny6' : 'isAny4'] === true
+    return this.#ports.get(keyOf(protocol, port))?.[isIpv6 ? 'isAny6' : 'isAny4'] === true
   }
 
   /** Returns the specific addresses on which sockets listen. */
   boundAddresses(protocol: Protocol, port: number): string[] {
-    return [...(this.#ports.get(`${protocol}/${port}`)?.addresses ?? [])]
+    return [...(this.#ports.get(keyOf(protocol, port))?.addresses ?? [])]
   }
 
   /** Whether a socket listens on this address and port. */
   has(protocol: Protocol, port: number, address: string): boolean {
-    const known = this.#ports.get(`${protocol}/${port}`)
+    const known = this.#ports.get(keyOf(protocol, port))
     if (known === undefined) return false
     return (address.includes(':') ? known.isAny6 : known.isAny4) || known.addresses.has(address)
   }

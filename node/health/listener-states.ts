@@ -96,9 +96,12 @@ interface Traffic {
 
 /** The state of one port of a service in one address family. */
 interface Port {
+  readonly key: string
   readonly service: OwnService
   readonly isIpv6: boolean
   addresses: readonly string[]
+  /** The addresses at the previous scan. */
+  scanned: readonly string[]
   /** By address. An address with a listening socket and no fault is not tracked. */
   tracked: Map<string, Tracked>
   /** Whether the last scan found a listening socket for any address. */
@@ -111,40 +114,52 @@ export class ListenerStates {
   #ports = new Map<string, Port[]>()
   /** How each port's server was found, by `portKey`. */
   readonly #seenBy = new Map<string, 'socket' | 'probe'>()
-  readonly #families = new WeakMap<readonly string[], Map<boolean, string[]>>()
-  #isChecked: ListenerScan['isChecked'] = () => false
+  #last: Pick<ListenerScan, 'services' | 'addressesOf' | 'isChecked'> | undefined
 
   /**
    * Processes one scan of the socket table.
    * @returns the targets to probe; pass each result to `probed`
    */
   scan(scan: ListenerScan, nowMs: number): ProbeTarget[] {
-    const known = this.#ports
-    this.#ports = new Map()
-    this.#isChecked = scan.isChecked
-    const found = scan.services.flatMap((service) => {
-      const key = portKey(service)
-      const families = [...this.#byFamily(scan.addressesOf(service))].map(([isIpv6, addresses]) => ({
-        key,
-        port: known.get(key)?.find((one) => one.isIpv6 === isIpv6) ?? newPort(service, isIpv6),
-        addresses,
-        hasWildcard: scan.listeners.hasWildcard(service.protocol, service.port, isIpv6),
-      }))
-      this.#ports.set(
-        key,
-        families.map(({ port }) => port),
-      )
-      return families
-    })
-    const share = Math.max(SAMPLE_MIN, TRACKED_MAX / found.filter(({ hasWildcard }) => !hasWildcard).length)
-    for (const { key, port, addresses, hasWildcard } of found) {
-      if (hasWildcard && port.tracked.size === 0) Object.assign(port, { addresses, hasSocket: true })
-      else track(port, addresses, share, scan, nowMs)
-      if (port.hasSocket) this.#seenBy.set(key, 'socket')
+    const { services, addressesOf, isChecked, listeners } = scan
+    if (services !== this.#last?.services || addressesOf !== this.#last.addressesOf) this.#adopt(scan)
+    this.#last = { services, addressesOf, isChecked }
+    const uncertain: Port[] = []
+    for (const families of this.#ports.values()) {
+      for (const port of families) {
+        const { protocol, port: number } = port.service
+        if (port.tracked.size > 0 || !listeners.hasWildcard(protocol, number, port.isIpv6)) {
+          uncertain.push(port)
+          continue
+        }
+        port.scanned = port.addresses
+        port.hasSocket = true
+        this.#seenBy.set(port.key, 'socket')
+      }
+    }
+    const share = Math.max(SAMPLE_MIN, TRACKED_MAX / uncertain.length)
+    for (const port of uncertain) {
+      track(port, share, scan, nowMs)
+      if (port.hasSocket) this.#seenBy.set(port.key, 'socket')
       observeTraffic(port, scan.completedHandshakes)
     }
+    return this.#due(uncertain, nowMs)
+  }
+
+  /** Applies a change of the services or addresses. Remaining ports keep their state. */
+  #adopt({ services, addressesOf }: ListenerScan): void {
+    const known = this.#ports
+    const byFamily = new Map<readonly string[], Map<boolean, string[]>>()
+    this.#ports = new Map()
+    for (const service of services) {
+      const [key, all] = [portKey(service), addressesOf(service)]
+      if (!byFamily.has(all)) byFamily.set(all, Map.groupBy(all, isIpv6Text))
+      const families = [...byFamily.get(all)!].map(([isIpv6, addresses]) =>
+        Object.assign(known.get(key)?.find((one) => one.isIpv6 === isIpv6) ?? newPort(service, isIpv6), { addresses }),
+      )
+      this.#ports.set(key, families)
+    }
     for (const key of this.#seenBy.keys()) if (!this.#ports.has(key)) this.#seenBy.delete(key)
-    return this.#due(nowMs)
   }
 
   probed(target: ProbeTarget, result: ProbeResult, nowMs: number): void {
@@ -162,9 +177,10 @@ export class ListenerStates {
   faults(): Fault[] {
     const isRefused = ({ port, address, state }: Tracked): boolean =>
       state.health !== 'healthy' &&
-      !this.#isChecked(port.service, address) &&
+      !this.#last!.isChecked(port.service, address) &&
       (port.traffic?.scansWithHandshakes ?? 0) < OVERRULING_SCANS
-    return [...this.#ports.values()].flatMap((families) => {
+    const tracking = [...this.#ports.values()].filter((families) => families.some(({ tracked }) => tracked.size > 0))
+    return tracking.flatMap((families) => {
       const tracked = families.flatMap((port) => [...port.tracked.values()])
       const refused = tracked.filter(isRefused)
       if (refused.length === 0) return []
@@ -176,33 +192,28 @@ export class ListenerStates {
     })
   }
 
-  #byFamily(addresses: readonly string[]): Map<boolean, string[]> {
-    if (!this.#families.has(addresses)) this.#families.set(addresses, Map.groupBy(addresses, isIpv6Text))
-    return this.#families.get(addresses)!
-  }
-
-  #due(nowMs: number): ProbeTarget[] {
+  #due(ports: readonly Port[], nowMs: number): ProbeTarget[] {
     const isDue = ({ destinations, state, probedMs }: Tracked): boolean =>
       destinations !== undefined && nowMs - probedMs >= (state.tested && state.streak === 0 ? STABLE_PROBE_MS : 0)
     // An address whose state is about to change does not wait for a whole round of probes.
     const isSteady = ({ state }: Tracked): number => Number(state.streak === 0)
-    const due = [...this.#ports.values()]
-      .flatMap((families) => families.flatMap(({ tracked }) => [...tracked.values()].filter(isDue)))
+    const due = ports
+      .flatMap(({ tracked }) => [...tracked.values()].filter(isDue))
       .toSorted((a, b) => isSteady(a) - isSteady(b) || a.probedMs - b.probedMs)
     // With ICMP rate limiting only the first probes get a reply, so probe the addresses with the oldest reply first.
     const chosen = due.slice(0, PROBES_MAX).toSorted((a, b) => a.answeredMs - b.answeredMs)
     return chosen.map((tracked) => {
       tracked.probedMs = nowMs
       const { port, address, destinations = [] } = tracked
-      return { ...port.service, address, destinations, seenBy: this.#seenBy.get(portKey(port.service)) }
+      return { ...port.service, address, destinations, seenBy: this.#seenBy.get(port.key) }
     })
   }
 }
 
 /** Tracks the first `share` addresses without a listening socket, and the faulty addresses that have one again. */
-function track(port: Port, addresses: readonly string[], share: number, scan: ListenerScan, nowMs: number): void {
-  const { service, tracked: before, addresses: earlier } = port
-  Object.assign(port, { addresses, tracked: new Map(), hasSocket: false })
+function track(port: Port, share: number, scan: ListenerScan, nowMs: number): void {
+  const { service, addresses, tracked: before, scanned: earlier } = port
+  Object.assign(port, { scanned: addresses, tracked: new Map(), hasSocket: false })
   for (const address of addresses) {
     if (port.tracked.size >= share) break
     const destinations = scan.destinationsOf(service, address)
@@ -244,7 +255,16 @@ function isRateLimited({ protocol, address }: ProbeTarget): boolean {
 }
 
 function newPort(service: OwnService, isIpv6: boolean): Port {
-  return { service, isIpv6, addresses: [], tracked: new Map(), hasSocket: false, traffic: undefined }
+  return {
+    key: portKey(service),
+    service,
+    isIpv6,
+    addresses: [],
+    scanned: [],
+    tracked: new Map(),
+    hasSocket: false,
+    traffic: undefined,
+  }
 }
 
 function newTracked(port: Port, address: string, wasServed: boolean, nowMs: number): Tracked {
