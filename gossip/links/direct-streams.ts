@@ -10,9 +10,15 @@
 interface Pieces {
   byteLength: number
   sublist: (start?: number) => Pieces
+  subarray: () => Uint8Array
 }
 
-type Data = Uint8Array | Pieces
+export type Data = Uint8Array | Pieces
+/**
+ * Writes all of the data to the layer below, without the buffer list that `sendData` needs.
+ * @returns whether the layer can take more; undefined if nothing was written and `sendData` must be used
+ */
+export type DirectWriter = (data: Data) => boolean | undefined
 type MessageListener = (event: { data: Data }) => void
 
 /** The internals of libp2p's AbstractMessageStream that this patch uses. */
@@ -54,10 +60,10 @@ const FUNCTIONS = [
  * Enables the fast path on a stream. Call it before adding the message listener.
  * @returns false if the stream's internals do not match `StreamInternals`; the stream is then left unchanged
  */
-export function enableFastPath(stream: object): boolean {
+export function enableFastPath(stream: object, write?: DirectWriter): boolean {
   if (!isAsDescribed(stream)) return false
   receiveDirectly(stream)
-  sendDirectly(stream)
+  sendDirectly(stream, write)
   return true
 }
 
@@ -96,14 +102,14 @@ function receiveDirectly(stream: StreamInternals): void {
   }
 }
 
-function sendDirectly(stream: StreamInternals): void {
+function sendDirectly(stream: StreamInternals, write: DirectWriter | undefined): void {
   const { send, writeBuffer: waiting } = stream
   stream.send = (data) => {
     const bytes = data.byteLength
     const isFree = stream.writeStatus === 'writable' && !stream.writableNeedsDrain && !stream.sendingData
     const isSmall = bytes > 0 && bytes <= (stream.maxMessageSize ?? Infinity)
     if (!isFree || !isSmall || waiting.byteLength > 0) return send.call(stream, data)
-    const { sentBytes, canSendMore } = sendNow(stream, data)
+    const { sentBytes, canSendMore } = sendNow(stream, data, write)
     if (sentBytes < bytes) {
       waiting.prepend(data instanceof Uint8Array ? data.subarray(sentBytes) : data.sublist(sentBytes))
     }
@@ -112,14 +118,16 @@ function sendDirectly(stream: StreamInternals): void {
   }
 }
 
-function sendNow(stream: StreamInternals, data: Data): ReturnType<StreamInternals['sendData']> {
+function sendNow(stream: StreamInternals, data: Data, write?: DirectWriter): ReturnType<StreamInternals['sendData']> {
   const { writeBuffer } = stream
-  // `sendData` consumes the list that it receives, so pass it a separate list.
-  writeBuffer.append(data)
-  const pieces = writeBuffer.sublist()
-  writeBuffer.consume(pieces.byteLength)
   stream.sendingData = true
   try {
+    const canSendMore = write?.(data)
+    if (canSendMore !== undefined) return { sentBytes: data.byteLength, canSendMore }
+    // `sendData` consumes the list that it receives, so pass it a separate list.
+    writeBuffer.append(data)
+    const pieces = writeBuffer.sublist()
+    writeBuffer.consume(pieces.byteLength)
     return stream.sendData(pieces)
   } catch (error) {
     stream.abort(error as Error)

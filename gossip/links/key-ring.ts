@@ -14,6 +14,7 @@
 import { timingSafeEqual } from 'node:crypto'
 import type { ConnectionProtector, Logger, MessageStream, MultiaddrConnection } from '@libp2p/interface'
 import { AbstractMultiaddrConnection, byteStream, type SendResult } from '@libp2p/utils'
+import { Socket } from 'node:net'
 import xsalsa20 from 'xsalsa20'
 import { parseClusterKey } from './cluster-key.ts'
 import { enableFastPath } from './direct-streams.ts'
@@ -202,7 +203,9 @@ class Enciphered extends AbstractMultiaddrConnection {
     this.#incoming = xsalsa20(remoteNonce, key)
     this.#outgoing = xsalsa20(localNonce, key)
     this.#attempt = attempt
-    for (const stream of [below, this]) enableFastPath(stream)
+    const { socket } = below as { socket?: unknown }
+    enableFastPath(below, socket instanceof Socket ? (data) => socket.write(data.subarray()) : undefined)
+    enableFastPath(this, (data) => this.sendData(data).canSendMore)
     if (received !== undefined) this.#take(received)
     below.addEventListener('message', ({ data }) => {
       if (data instanceof Uint8Array) this.#take(data)

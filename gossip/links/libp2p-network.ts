@@ -8,6 +8,7 @@
 import { generateKeyPair } from '@libp2p/crypto/keys'
 import type { Connection, PrivateKey, Stream, StreamMessageEvent } from '@libp2p/interface'
 import { enableFastPath } from './direct-streams.ts'
+import { u32 } from './small-messages.ts'
 import { hostOf, type Endpoint } from '../endpoint.ts'
 import { KeyRing } from './key-ring.ts'
 import { addressOfPeer, createNode, startNode, type ClusterNode } from './libp2p-node.ts'
@@ -381,10 +382,11 @@ function abortConnection(connection: Connection, reason: string): void {
 
 /** Size of a frame's length prefix. */
 const HEADER_BYTES = 4
+const NO_BYTES = new Uint8Array(0)
 
 export function encodeFrame(body: Uint8Array): Uint8Array {
-  const frame = new Uint8Array(HEADER_BYTES + body.length)
-  new DataView(frame.buffer).setUint32(0, body.length)
+  const frame = Buffer.allocUnsafe(HEADER_BYTES + body.length)
+  frame.writeUInt32BE(body.length)
   frame.set(body, HEADER_BYTES)
   return frame
 }
@@ -392,7 +394,7 @@ export function encodeFrame(body: Uint8Array): Uint8Array {
 /** Splits a byte stream into frames. An oversized length prefix is rejected before any of the body is buffered. */
 export class FrameDecoder {
   readonly #bytesMax: number
-  #buffer = new Uint8Array(0)
+  #buffer = NO_BYTES
 
   constructor(bytesMax: number) {
     this.#bytesMax = bytesMax
@@ -404,18 +406,17 @@ export class FrameDecoder {
    */
   push(chunk: Uint8Array): Uint8Array[] | undefined {
     const data = this.#buffer.length === 0 ? chunk : Buffer.concat([this.#buffer, chunk])
-    const view = new DataView(data.buffer, data.byteOffset, data.byteLength)
     const frames: Uint8Array[] = []
     let offset = 0
     while (data.length - offset >= HEADER_BYTES) {
-      const length = view.getUint32(offset)
+      const length = u32(data, offset)
       if (length > this.#bytesMax) return undefined
       if (data.length - offset - HEADER_BYTES < length) break
       frames.push(data.subarray(offset + HEADER_BYTES, offset + HEADER_BYTES + length))
       offset += HEADER_BYTES + length
     }
     // Copy the remainder, because the underlying stream owns the chunk.
-    this.#buffer = data.slice(offset)
+    this.#buffer = offset === data.length ? NO_BYTES : new Uint8Array(data.subarray(offset))
     return frames
   }
 }

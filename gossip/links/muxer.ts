@@ -5,6 +5,7 @@
 import { yamux } from '@libp2p/yamux'
 import type { MessageStream, StreamMuxerFactory } from '@libp2p/interface'
 import { enableFastPath } from './direct-streams.ts'
+import { shortcutNoise, shortcutYamux, u16, u32, YAMUX } from './small-messages.ts'
 
 export function muxers(): StreamMuxerFactory {
   const inner = yamux({ enableKeepAlive: false })()
@@ -12,19 +13,15 @@ export function muxers(): StreamMuxerFactory {
     protocol: inner.protocol,
     createStreamMuxer: (connection) => {
       readWithoutThrowing(connection)
-      enableFastPath(connection)
+      enableFastPath(connection, shortcutNoise(connection))
       holdWindowUpdates(connection)
-      return inner.createStreamMuxer(connection)
+      const muxer = inner.createStreamMuxer(connection)
+      shortcutYamux(muxer)
+      return muxer
     },
   }
 }
 
-/** Yamux frame header size and field offsets, from the specification. */
-const HEADER_BYTES = 12
-const TYPE_AT = 1
-const FLAGS_AT = 2
-const STREAM_AT = 4
-const LENGTH_AT = 8
 const TYPE_WINDOW_UPDATE = 1
 /** The FIN and RST flags, which close a stream. */
 const ENDS = 4 | 8
@@ -39,8 +36,6 @@ export const HELD_STREAMS_MAX = 16
  * wire and a TCP ACK to each message of about 60 bytes. Updates are additive (Yamux specification, "Flow Control"), so
  * they are accumulated until they justify a TCP segment.
  *
- *     header   version 1 byte = 0 │ type 1 byte │ flags 2 bytes │ stream 4 bytes │ length 4 bytes     big-endian
- *
  * The withheld credit is less than a quarter of the minimum window, so a sender never blocks on it.
  *
  * This function intercepts all later writes to `below`. The muxer must write each frame in a single call.
@@ -49,26 +44,29 @@ export function holdWindowUpdates(below: Pick<MessageStream, 'send'>): void {
   const send = below.send.bind(below)
   const held = new Map<number, number>()
   below.send = (data) => {
-    if (!(data instanceof Uint8Array) || data.length !== HEADER_BYTES || data[TYPE_AT] !== TYPE_WINDOW_UPDATE) {
+    if (
+      !(data instanceof Uint8Array) ||
+      data.length !== YAMUX.headerBytes ||
+      data[YAMUX.typeAt] !== TYPE_WINDOW_UPDATE
+    ) {
       return send(data)
     }
-    const header = new DataView(data.buffer, data.byteOffset, HEADER_BYTES)
-    const stream = header.getUint32(STREAM_AT)
-    const flags = header.getUint16(FLAGS_AT)
+    const stream = u32(data, YAMUX.streamAt)
+    const flags = u16(data, YAMUX.flagsAt)
     if (flags !== 0) {
       if ((flags & ENDS) !== 0) held.delete(stream)
       return send(data)
     }
     const before = held.get(stream)
     if (before === undefined && held.size >= HELD_STREAMS_MAX) return send(data)
-    const bytes = (before ?? 0) + header.getUint32(LENGTH_AT)
+    const bytes = (before ?? 0) + u32(data, YAMUX.lengthAt)
     if (bytes < HELD_BYTES_MAX) {
       held.set(stream, bytes)
       return true
     }
     held.set(stream, 0)
     const update = data.slice()
-    new DataView(update.buffer).setUint32(LENGTH_AT, bytes)
+    new DataView(update.buffer).setUint32(YAMUX.lengthAt, bytes)
     return send(update)
   }
 }

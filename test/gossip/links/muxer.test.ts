@@ -1,6 +1,6 @@
 /**
- * Batching of Yamux window updates, and the patched Noise reader. The reader tests use real libp2p connections, so they
- * fail if the library's internals change.
+ * Batching of Yamux window updates, the patched Noise reader and the shortcuts for small messages. The tests of the last two
+ * use real libp2p connections, so they fail if the library's internals change.
  */
 import { describe, expect, it, afterEach, vi } from 'vitest'
 import {
@@ -9,10 +9,12 @@ import {
   holdWindowUpdates,
   readWithoutThrowing,
 } from '../../../gossip/links/muxer.ts'
+import { shortcutNoise, shortcutYamux } from '../../../gossip/links/small-messages.ts'
 import { generateKeyPair } from '@libp2p/crypto/keys'
-import type { MessageStream } from '@libp2p/interface'
+import { type MessageStream, StreamMessageEvent } from '@libp2p/interface'
 import { noise } from '@libp2p/noise'
 import { multiaddrConnectionPair } from '@libp2p/utils'
+import { yamux } from '@libp2p/yamux'
 import { untilPasses } from '../../patience.ts'
 import { silent } from './silent-logger.ts'
 
@@ -178,4 +180,68 @@ it.each([
   const before = JSON.stringify(connection)
   expect(readWithoutThrowing(connection)).toBe(false)
   expect(JSON.stringify(connection)).toBe(before)
+})
+
+describe('the shortcuts for small messages', () => {
+  type Layer = { onData(data: Uint8Array): void }
+  const CUTS = [
+    { how: 'one by one', cut: (messages: Buffer[]) => messages },
+    { how: 'together', cut: (messages: Buffer[]) => [Buffer.concat(messages)] },
+    { how: 'in parts', cut: ([a, b]: Buffer[], bytes: number) => [a!, b!.subarray(0, bytes), b!.subarray(bytes)] },
+  ]
+
+  /** Connects two Noise ends that both have the shortcut. The test carries the messages from one to the other. */
+  async function noiseEnds() {
+    const [near, far] = await encrypted()
+    const [nearBelow, farBelow] = [near, far].map((end) => (end as unknown as { stream: MessageStream }).stream)
+    const wire: Buffer[] = []
+    nearBelow!.send = (data) => wire.push(Buffer.from(data.subarray())) > 0
+    // The library's streams pass on lists. With gossip's fast path, the Noise reader gets the bytes themselves.
+    const deliver = (data: Buffer) => farBelow!.dispatchEvent(new StreamMessageEvent(data))
+    shortcutNoise(far)
+    const received: string[] = []
+    far.addEventListener('message', ({ data }) => received.push(Buffer.from(data.subarray()).toString()))
+    return { near, far, wire, received, deliver }
+  }
+
+  it.each(CUTS)('Noise messages of the shortcut and of the library arrive $how', async ({ cut }) => {
+    const { near, wire, received, deliver } = await noiseEnds()
+    expect(shortcutNoise(near)!(Buffer.from('one'))).toBe(true)
+    near.send(Buffer.from('two'))
+    for (const data of cut(wire, 2)) deliver(data)
+    await untilPasses(() => expect(received.join('')).toBe('onetwo'))
+  })
+
+  it('a forged Noise message ends the connection', async () => {
+    const { near, far, wire, received, deliver } = await noiseEnds()
+    near.send(Buffer.from('one'))
+    wire[0]![2]! ^= 1
+    deliver(wire[0]!)
+    expect([far.status, received]).toEqual(['aborted', []])
+  })
+
+  it('data that needs several Noise messages is left to the library', async () => {
+    const { near, wire } = await noiseEnds()
+    expect([shortcutNoise(near)!(new Uint8Array(65_520)), wire]).toEqual([undefined, []])
+  })
+
+  it.each(CUTS)('Yamux frames arrive $how', ({ cut }) => {
+    const muxer = yamux({ enableKeepAlive: false })().createStreamMuxer(multiaddrConnectionPair()[0])
+    const frames: unknown[] = []
+    const handleFrame = ({ header, data }: { header: object; data: Uint8Array }) =>
+      frames.push([header, [...data.subarray()]])
+    expect(shortcutYamux(Object.assign(muxer, { handleFrame }))).toBe(true)
+    const small = Buffer.concat([frame(DATA, FIN, 0x8000_0003, 1), Uint8Array.of(7)])
+    // When it is cut after its header, the rest of this frame looks like a whole frame.
+    const nested = Buffer.concat([frame(DATA, NONE, 1, small.length), small])
+    for (const data of cut([small, nested], 12)) (muxer as unknown as Layer).onData(data)
+    expect(frames).toEqual([
+      [{ type: DATA, flag: FIN, streamID: 0x8000_0003, length: 1 }, [7]],
+      [{ type: DATA, flag: NONE, streamID: 1, length: small.length }, [...small]],
+    ])
+  })
+
+  it('leave unknown internals unchanged', () => {
+    expect([shortcutNoise({ decoder: {} }), shortcutYamux({ decoder: {} })]).toEqual([undefined, false])
+  })
 })
