@@ -1,23 +1,24 @@
 /**
- * Measures an idle daemon in clusters of 4, 16 and 100 nodes with IPv4 and IPv6 VIPs: CPU time including child
- * processes, network traffic and memory. The measurement starts two minutes after startup and lasts several seconds.
+ * Measures an idle daemon's CPU time, traffic and memory in clusters of 4 and 16 nodes with the configuration of
+ * `dpr init`, and of 100 nodes. If DPR_BENCH_BASELINE names another release's `dpr`, it runs beside the 4 nodes.
  */
 import { startGossipOnlyMembers, withGossipOnlyMembers } from './gossip-only-members.ts'
+import { INIT_SECTIONS, onEveryHost } from '../balance/init-config.ts'
 import { pauseRun, type RunContext, scoped } from '../context.ts'
-import { count, percentOfCore } from '../format.ts'
+import { count, percentOfCore, ratio } from '../format.ts'
 import { processSeconds, programSeconds, residentMiB } from '../kernel-counts.ts'
 import { benchLab, daemonPid, interfaceCounts, metricValue, readPage, untilConverged } from '../labs.ts'
 import { difference, median } from '../statistics.ts'
 import { type BenchResult, LIMIT_COLUMNS, type ResultTable, tableOf } from '../tables.ts'
 import type { Lab } from '../../lab.ts'
+import { startOtherRelease } from '../../other-release.ts'
 
-/** Length of a run as a multiple of `--seconds`: 20 s by default. */
-const RUNS = 4
+/** Length of a run as a multiple of `--seconds`: by default a minute, the period of the rarest task. */
+const RUNS = 12
 /** Time for the work that follows startup: dials, first reports, garbage collection and JIT compilation. */
 const SETTLE_MS = 120_000
 /** Time for each daemon to join, on a busy machine. */
 const READY_MS = 240_000
-const SEGMENTS = 2
 
 interface Cluster {
   members: number
@@ -41,50 +42,52 @@ type IdleCost = Awaited<ReturnType<typeof readUsage>> & { host: string; rssMiB: 
 export async function bench(context: RunContext): Promise<BenchResult> {
   const raw = []
   for (const cluster of CLUSTERS.filter(({ members }) => members <= context.options.members)) {
-    raw.push({ cluster, costs: await scoped(context, (scope) => measure(scope, cluster)) })
+    const other = cluster === CLUSTERS[0] ? process.env['DPR_BENCH_BASELINE'] : undefined
+    const [costs, baseline] = await scoped(context, async (scope) => {
+      const labs = [await start(scope, cluster), ...(other ? [await start(scope, cluster, other)] : [])]
+      await pauseRun(scope, SETTLE_MS)
+      return Promise.all(
+        labs.map((lab) => Promise.all(lab.hosts.map(({ name }) => measure(scope, lab, name, cluster)))),
+      )
+    })
+    raw.push({ cluster, costs: costs!, baseline })
   }
-  return { sections: raw.map(({ cluster, costs }) => idleTable(cluster, costs)), raw }
+  return { sections: raw.map(({ cluster, costs, baseline }) => idleTable(cluster, costs, baseline)), raw }
 }
 
-async function measure(context: RunContext, { members, far = 0 }: Cluster): Promise<IdleCost[]> {
+async function start(context: RunContext, { members, far = 0 }: Cluster, other?: string): Promise<Lab> {
+  const shape = { segments: 2, hostsPerSegment: (members - far) / 2, family: 'both', daemons: false } as const
   const spec = {
-    segments: SEGMENTS,
-    hostsPerSegment: (members - far) / SEGMENTS,
-    family: 'both',
-    daemons: false,
-  } as const
+    ...shape,
+    name: context.options.lab + (other ? 'b' : ''),
+    overrides: onEveryHost(shape, INIT_SECTIONS),
+  }
   const lab = await benchLab(context, far === 0 ? spec : withGossipOnlyMembers(spec))
-  const hosts = lab.hosts.map(({ name }) => name)
   const untilOthersConverged = far === 0 ? undefined : await startGossipOnlyMembers(context, lab, far)
   // Daemons that start at the same time would compete for the CPU, and some would give up.
-  for (const [i, host] of hosts.entries()) {
-    await lab.startDaemon(host)
-    await untilConverged(lab, [host], READY_MS, context.signal, far + i + 1)
+  for (const [i, { name }] of lab.hosts.entries()) {
+    await (other ? startOtherRelease(lab, name, other) : lab.startDaemon(name))
+    await untilConverged(lab, [name], READY_MS, context.signal, far + i + 1)
     context.say(`  ${far + i + 1} of ${members} nodes have joined`)
   }
-  await untilConverged(lab, hosts, READY_MS, context.signal, members)
   await untilOthersConverged?.(members)
-  await pauseRun(context, SETTLE_MS)
-  const measureHost = async (host: string): Promise<IdleCost> => {
-    const before = await readUsage(lab, host)
-    await pauseRun(context, context.options.seconds * RUNS * 1_000)
-    return { host, ...difference(before, await readUsage(lab, host)), rssMiB: residentMiB(daemonPid(lab, host)) }
-  }
-  const costs = await Promise.all(hosts.map(measureHost))
+  return lab
+}
+
+async function measure(context: RunContext, lab: Lab, host: string, { members }: Cluster): Promise<IdleCost> {
+  const before = await readUsage(lab, host)
+  await pauseRun(context, context.options.seconds * RUNS * 1_000)
+  const cost = { host, ...difference(before, await readUsage(lab, host)), rssMiB: residentMiB(daemonPid(lab, host)) }
   // A daemon that lost some peers would have had less work.
-  await untilConverged(lab, hosts, READY_MS, context.signal, members)
-  context.say(`  one daemon of ${members}: ${percentOfCore(median(costs.map(cpuShare)))} of a core`)
-  return costs
+  await untilConverged(lab, [host], READY_MS, context.signal, members)
+  return cost
 }
 
 async function readUsage(lab: Lab, host: string) {
   const pid = daemonPid(lab, host)
   const { rxBytes, txBytes } = await interfaceCounts(lab, host)
-  const times = {
-    seconds: performance.now() / 1_000,
-    cpuSeconds: processSeconds(pid),
-    programSeconds: programSeconds(pid),
-  }
+  const seconds = performance.now() / 1_000
+  const times = { seconds, cpuSeconds: processSeconds(pid), programSeconds: programSeconds(pid) }
   const metrics = await readPage(lab, host, '/metrics')
   // Payload only, without libp2p, TCP and IP.
   const gossipSentBytes = metricValue(metrics, 'dpr_gossip_bytes_total{direction="out"}')
@@ -92,15 +95,11 @@ async function readUsage(lab: Lab, host: string) {
   return { ...times, rxBytes, txBytes, gossipSentBytes, gossipReceivedBytes }
 }
 
-/** Returns the share of a core that a daemon and its child processes use. */
-function cpuShare(cost: IdleCost): number {
-  return (cost.cpuSeconds + cost.programSeconds) / cost.seconds
-}
+const cpuShare = (cost: IdleCost): number => (cost.cpuSeconds + cost.programSeconds) / cost.seconds
 
-export function idleTable(
-  { members, cpuShareMax, bytesPerSecondMax }: Cluster,
-  costs: readonly IdleCost[],
-): ResultTable {
+export function idleTable(cluster: Cluster, costs: readonly IdleCost[], baseline?: readonly IdleCost[]): ResultTable {
+  const { members, cpuShareMax, bytesPerSecondMax } = cluster
+  const ratios = baseline && costs.map((cost) => cpuShare(cost) / median(baseline.map(cpuShare)))
   const rates = (field: Exclude<keyof IdleCost, 'host'>): number[] => costs.map((cost) => cost[field] / cost.seconds)
   const bytes = (value: number): string => `${count(value)} B/s`
   const rows = [
@@ -111,6 +110,7 @@ export function idleTable(
     { name: 'gossip only, received', values: rates('gossipReceivedBytes'), show: bytes },
     { name: 'gossip only, sent', values: rates('gossipSentBytes'), show: bytes },
     { name: 'resident memory', values: costs.map(({ rssMiB }) => rssMiB), show: (mib: number) => `${count(mib)} MiB` },
+    ...(ratios ? [{ name: 'CPU, ratio to the baseline release', values: ratios, show: ratio }] : []),
   ]
   return tableOf({
     title: `One idle daemon in a cluster of ${members} nodes`,
@@ -125,8 +125,6 @@ export function idleTable(
       max: ({ values, show }) => show(Math.max(...values)),
       serf: ({ serf = '–' }) => serf,
     },
-    remarks: [
-      'A daemon run from a checkout uses about 35 MiB more than an installed daemon, because Node has to strip types.',
-    ],
+    remarks: ['A daemon run from a checkout uses about 35 MiB more than an installed one, because Node strips types.'],
   })
 }

@@ -51,9 +51,11 @@ test('the idle verdict uses the median and includes child processes', () => {
     rssMiB: 1,
     ...bytes,
   })
-  const table = idleTable({ members: 4, cpuShareMax: 0.015, bytesPerSecondMax: 3_000 }, [0.1, 0.12, 2].map(cost))
+  const cluster = { members: 4, cpuShareMax: 0.015, bytesPerSecondMax: 3_000 }
+  const table = idleTable(cluster, [0.1, 0.12, 2].map(cost), [0.2, 0.29, 0.3].map(cost))
   expect(cellsOf(table, 0)).toMatchObject({ target: '≤ 1.50 %', median: '1.70 %', verdict: 'missed', max: '20.50 %' })
   expect(cellsOf(table, 2)).toMatchObject({ median: '4,000 B/s', verdict: 'missed' })
+  expect(cellsOf(table, 7)).toMatchObject({ median: '0.500' })
 })
 
 test('the console verdict uses the added cost of viewers in each pair', () => {
