@@ -12,6 +12,7 @@ import {
 import { verifySignature, type Signer, type Verifier } from '../../../gossip/members/identity.ts'
 import { EMPTY_DELTA, NO_REPORTS, type Message } from '../../../gossip/members/messages.ts'
 import { MemberTable, newState } from '../../../gossip/members/member-table.ts'
+import type { UnservedRecord } from '../../../gossip/types.ts'
 import { a, b, c, parsedRecord, coreOf, deliver, sends } from './trust-fixtures.ts'
 
 /** Fields of a record about IPv6: so many bytes of zeros. */
