@@ -376,7 +376,9 @@ export class Peer {
 
   #sweep(): void {
     this.#follow()
-    if (this.#clock.now() >= this.#links.dueMs) this.#links.sweep(this.#clock.now())
+    // Most deadlines of links are obsolete, because the response has arrived. Checking them early saves a wakeup.
+    const aheadMs = this.#clock.now() + this.#config.probeIntervalMs + EARLY_MS
+    if (aheadMs >= this.#links.dueMs) this.#links.sweep(this.#clock.now(), aheadMs)
     this.#schedule()
   }
 

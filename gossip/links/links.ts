@@ -186,14 +186,15 @@ export class Links {
     for (const link of this.#links.values()) link.extendDeadline(lateMs)
   }
 
-  sweep(nowMs: number): void {
+  /** Handles the deadlines that have passed, and recomputes those up to `aheadMs`. */
+  sweep(nowMs: number, aheadMs = nowMs): void {
     if (this.#stopped) return
     for (const { id, frames } of this.#pending.expired(nowMs)) {
       this.#counters.framesDropped += frames
       this.#dialler.touch(id)
     }
     for (const peering of this.#watched) {
-      if (nowMs < peering.checkAtMs) continue
+      if (aheadMs < peering.checkAtMs) continue
       for (const link of peering.over(nowMs)) this.#drop(link, 'surplus connection')
       this.#inspect(peering, nowMs)
       if (this.#peerings.get(peering.id) === peering) this.#attend(peering)
