@@ -8,8 +8,8 @@ import { trimHeap } from '../../datapath/linux/libc.ts'
 
 /** Minimum interval between collections. One collection takes about 0.1 s of CPU time, in small steps. */
 export const RELEASE_EVERY_MS = 60_000
-/** Growth of the resident size that justifies a collection. An idle daemon grows by much less in a minute. */
-export const GROWTH_BYTES_MIN = 4 * 2 ** 20
+/** Growth of the resident size that justifies a collection. An idle daemon grows by about 1 MiB per minute. */
+export const GROWTH_BYTES_MIN = 8 * 2 ** 20
 /** Data can become garbage without any growth, so at most this many collections in a row are skipped. */
 export const SKIPPED_MAX = 9
 /** V8 frees dead array buffers on a background thread after a collection. */

@@ -65,8 +65,7 @@ export interface RoundsParts {
 }
 
 export class Rounds {
-  readonly #tasks: { everyMs: number; dueMs: number; run: () => void }[] = []
-  #timer: NodeJS.Timeout | undefined
+  readonly #timers: NodeJS.Timeout[] = []
   readonly #die: (event: string, error: unknown) => void
 
   constructor(die: (event: string, error: unknown) => void) {
@@ -82,32 +81,20 @@ export class Rounds {
     })
   }
 
-  /**
-   * Adds a periodic task. All tasks share one timer, because a wakeup with cold CPU caches costs more than most tasks.
-   * A task therefore runs in the tick that is nearest to its due time.
-   */
-  every(everyMs: number, run: () => void): void {
-    this.#tasks.push({ everyMs, dueMs: performance.now() + everyMs, run })
-    this.#timer ??= setInterval(() => this.#tick(), LOAD_SAMPLE_MS)
+  every(ms: number, round: () => void): void {
+    this.#timers.push(
+      setInterval(() => {
+        try {
+          round()
+        } catch (error) {
+          this.#die('control-plane-failed', error)
+        }
+      }, ms),
+    )
   }
 
   stop(): void {
-    clearInterval(this.#timer)
-    this.#timer = undefined
-    this.#tasks.length = 0
-  }
-
-  #tick(): void {
-    const nowMs = performance.now()
-    for (const task of this.#tasks) {
-      if (task.dueMs - nowMs > LOAD_SAMPLE_MS / 2) continue
-      task.dueMs = nowMs + task.everyMs
-      try {
-        task.run()
-      } catch (error) {
-        this.#die('control-plane-failed', error)
-      }
-    }
+    for (const timer of this.#timers.splice(0)) clearInterval(timer)
   }
 
   #housekeeping({
@@ -187,9 +174,6 @@ function controlRound(parts: RoundsParts): () => void {
     control.tick()
     const { clusterState } = control
     names.tick(clusterState)
-    // Skip the rest of this control loop iteration if the cluster state is unchanged, which is usual on an idle node.
-    if (clusterState === followed) return
-    followed = clusterState
     if (clusterState.unsure !== stale) {
       stale = clusterState.unsure
       book.note({
@@ -199,6 +183,9 @@ function controlRound(parts: RoundsParts): () => void {
           : 'recovered from the stall; cluster state is current again',
       })
     }
+    // On an idle node, most ticks leave the cluster state unchanged. Only failover has deadlines to check then.
+    if (clusterState === followed) return failover.tick()
+    followed = clusterState
     handoff.tick()
     void parts.stranded.follow(clusterState)
     failover.tick()
