@@ -60,7 +60,7 @@ function statusOf(
   addresses: readonly string[],
 ): ServiceStatusJson {
   // Normally a node has the same health at all VIPs, so `undefined` can represent them all.
-  const differs = runners.some(({ host, state }) => state.byVip !== undefined || host.ejections !== undefined)
+  const differs = runners.some((runner) => runner.state.byVip !== undefined || hasEjection(runner))
   const listed = differs ? (settings.vips ?? addresses.filter((one) => !settings.exceptVips?.includes(one))) : []
   const vips = listed.length > 0 ? listed : [undefined]
   const downAt = vips.filter((vip) => !runners.some((runner) => canServe(runner, vip)))
@@ -79,11 +79,15 @@ function statusOf(
 }
 
 /** Whether the node can serve a connection, at least as a last resort while it is draining, restarting or suspect. */
-function canServe({ host, state }: Runner, vip: string | undefined): boolean {
+function canServe(runner: Runner, vip: string | undefined): boolean {
+  const { host, state } = runner
   if (host.status === 'dead' && host.restarting !== true) return false
-  const family = familyOf(vip)
-  const isEjected = host.ejections?.some((one) => one.service === state.service && one.family === family)
-  return isEjected !== true && healthAt(state, vip) === 'healthy'
+  return !hasEjection(runner, familyOf(vip)) && healthAt(state, vip) === 'healthy'
+}
+
+/** @param family undefined for any address family */
+function hasEjection({ host, state }: Runner, family?: string): boolean {
+  return host.ejections?.some((one) => one.service === state.service && (family ?? one.family) === one.family) ?? false
 }
 
 function familyOf(vip: string | undefined): 'ipv4' | 'ipv6' {
@@ -95,7 +99,8 @@ function healthAt({ health, byVip }: ServiceJson, vip: string | undefined): Serv
   return byVip.refusedAt.includes(vip) ? 'refused' : byVip[familyOf(vip)]
 }
 
-function nodeOf({ host, state, report }: Runner, vips: readonly (string | undefined)[]): ServiceNodeJson {
+function nodeOf(runner: Runner, vips: readonly (string | undefined)[]): ServiceNodeJson {
+  const { host, state, report } = runner
   const unhealthyAt = vips.filter((vip) => healthAt(state, vip) !== 'healthy')
   const health = HEALTH.find((one) => unhealthyAt.some((vip) => healthAt(state, vip) === one)) ?? 'healthy'
   const node: ServiceNodeJson = {
@@ -104,7 +109,7 @@ function nodeOf({ host, state, report }: Runner, vips: readonly (string | undefi
     health,
     sinceMs: health === state.health ? state.sinceMs : null,
     draining: host.draining,
-    ejected: host.ejections?.some(({ service }) => service === state.service) ?? false,
+    ejected: hasEjection(runner),
   }
   if (unhealthyAt.length > 0 && unhealthyAt.length < vips.length) node.unhealthyAt = unhealthyAt as string[]
   if (state.missing === true) node.missing = true
