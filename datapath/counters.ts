@@ -54,6 +54,10 @@ export const DROP_REASONS = [
   'inner-outside',
   'inner-reply',
   'admission',
+  'denied',
+  'banned',
+  'no-backend',
+  'not-backend',
 ] as const
 export type DropReason = (typeof DROP_REASONS)[number]
 
@@ -145,6 +149,7 @@ export const COUNTER_NAMES = [
   'tunnelBytes',
   'flowsFollowed',
   'passedQuic',
+  'puntedServices',
 ] as const
 export type CounterName = (typeof COUNTER_NAMES)[number]
 
@@ -196,6 +201,7 @@ export function readDatapathState(shared: SharedCounters): DatapathState {
     snapshotVersion: values[COUNTER.snapshotVersion]!,
     activeFlows: values[COUNTER.activeFlows]!,
     flowEntries: values[COUNTER.flowEntries]!,
+    puntedServices: values[COUNTER.puntedServices]!,
     flowsByMember,
     movedByMember,
     heartbeatMs: values[COUNTER.heartbeatMs]!,

@@ -60,6 +60,11 @@ export interface DatapathState {
   activeFlows: number
   /** Number of flow table entries of all kinds. */
   flowEntries: number
+  /**
+   * eBPF datapath: number of entries of `Snapshot.services` that did not fit in the kernel. Their new flows still work,
+   * but pass through user space and need a running daemon.
+   */
+  puntedServices?: number
   /** Number of active flows that this node has placed on each backend node, by member index in the snapshot. */
   flowsByMember: Uint32Array
   /**
@@ -93,9 +98,9 @@ export interface HandshakeCounts {
   /** Member index of the backend node; this node's own index for local flows. */
   member: number
   protocol: 6 | 17
-  /** A port of the service. */
+  /** The `port` of the service's entry in `Snapshot.services`. */
   port: number
-  /** A service address of the service, if it is needed to tell the service from others on the same port. */
+  /** The `address` of that entry, if it has one. */
   address?: number
   isIpv6: boolean
   /**

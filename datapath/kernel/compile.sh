@@ -1,6 +1,7 @@
 #!/bin/sh
 # Compiles each programs/*.bpf.c to an object file beside it. An object is rebuilt only if the source checksums in
 # its .sum file have changed. The build is reproducible: the same sources and compiler give the same bytes anywhere.
+# Also generates state/layout.generated.ts from layout.h.
 #   compile.sh [DIRECTORY]    also copies the object files to DIRECTORY
 set -eu
 
@@ -18,6 +19,12 @@ for source in *.bpf.c; do
     # The kernel needs only BTF. Strip the debug and linker data, which is twice as large as the rest.
     llvm-objcopy --strip-debug --remove-section .rel.BTF.ext "$object.new"
     mv "$object.new" "$object"
+    if [ "$source" = dpr.bpf.c ]; then
+      awk -f ../layout.awk include/layout.h | clang "$@" -S -x c - -o layout.s
+      sed -n 's/^[[:space:]]*# ts://p' layout.s >../state/layout.generated.ts
+      rm layout.s
+      files="$files ../layout.awk"
+    fi
     # $files is unquoted on purpose, so that it splits into file names.
     # shellcheck disable=SC2086
     sha256sum ../compile.sh $files >"$object.sum"

@@ -14,7 +14,17 @@ import { Classifier, type ClassifierLog, replyFilterPosition } from './loader/cl
 import { BYPASS_PREFERENCE, IPV6_PROGRAM_PREFERENCE, PROGRAMS_NAME } from '../linux/tc.ts'
 import * as libc from '../linux/libc.ts'
 import type { KernelMaps } from './state/kernel-channel.ts'
-import { BUCKET, BUCKET_HALF_OPEN_FLOWS, KNOWN, PER_CPU, LAYOUT, PLACES, SHARED, LAYOUTS } from './state/layout.ts'
+import {
+  BUCKET,
+  BUCKET_HALF_OPEN_FLOWS,
+  CELL,
+  KNOWN,
+  PER_CPU,
+  LAYOUT,
+  PLACES,
+  SHARED,
+  LAYOUTS,
+} from './state/layout.ts'
 import { type KernelObject, loadObject, attachXdp, xdpProgram } from './loader/libbpf.ts'
 import { Mapping } from './loader/bpf-maps.ts'
 import { descriptorsOf, type PredecessorMaps } from './state/predecessor.ts'
@@ -27,7 +37,7 @@ const OBJECT = 'dpr.bpf.o'
 /** Program names, one per hook. */
 export type ProgramName = (typeof ALWAYS)[number] | 'dpr_xdp'
 const ALWAYS = ['dpr_tc', 'dpr_tc_ipv6', 'dpr_reply', 'dpr_reply_ipv6'] as const
-const MAPS = ['flows', 'known', 'openings', 'lanes', '.bss'] as const
+const MAPS = ['flows', 'known', 'openings', 'lanes', '.bss', 'cells'] as const
 type MapName = (typeof MAPS)[number]
 /** All loaded maps. Each daemon creates its own `handshakes` map, whereas the others can be inherited. */
 type LoadedMap = MapName | 'handshakes'
@@ -38,6 +48,7 @@ const KERNEL_NAMES: Readonly<Record<MapName, string>> = {
   openings: 'openings',
   lanes: 'lanes',
   '.bss': 'dpr.bss',
+  cells: 'cells',
 }
 
 /**
@@ -55,6 +66,12 @@ const ENTRIES_PER_BUCKET = 2
 const OVERFLOW_SHARE = 0.25
 /** Fraction of the host's memory that the `known` map may use: 64 MiB on a 4 GiB host. */
 const PLACES_MEMORY_SHARE = 1 / 64
+/**
+ * Size of the `cells` map: 256 Maglev tables and their rings take 8.5 MiB, and the largest service list and client
+ * filters 1.1 MiB. A host with less than 1.5 GiB of memory gets a smaller map.
+ */
+const CELLS_MIB_MAX = 11
+const CELLS_MEMORY_SHARE = 1 / 128
 
 export interface ProgramsOptions {
   flowTableEntries: number
@@ -107,7 +124,8 @@ export class Programs extends Classifier {
     const knownBuckets = knownBucketsOf(flowTableEntries, totalmem())
     const flowsApart = Math.ceil(flowTableEntries * OVERFLOW_SHARE)
     const processors = processorsOf(readPossible())
-    const entries = { flows: flowsApart, known: knownBuckets, openings: buckets, lanes: processors, '.bss': 1 }
+    const cells = cellsOf(totalmem())
+    const entries = { flows: flowsApart, known: knownBuckets, openings: buckets, lanes: processors, '.bss': 1, cells }
     const { kept, predecessor } = mapsBefore(interfaces, entries)
     this.isContinued = kept !== undefined || predecessor !== undefined
     this.isRecreated = predecessor !== undefined
@@ -127,7 +145,7 @@ export class Programs extends Classifier {
       if (object.programs.dpr_xdp !== undefined) this.drivers.add(programId(object.programs.dpr_xdp))
       this.use(object.programs.dpr_tc)
       const { '.bss': shared, ...mapped } = object.maps
-      const maps = { ...mapped, shared, processors, buckets, knownBuckets, awaitsMembersMs }
+      const maps = { ...mapped, shared, processors, buckets, knownBuckets, cellCount: cells, awaitsMembersMs }
       return { kernel: { ...maps, ...(predecessor && { predecessor }) } }
     } catch (error) {
       for (const fd of predecessor === undefined ? [] : descriptorsOf(predecessor)) libc.close(fd)
@@ -243,6 +261,7 @@ function mapsBefore(interfaces: readonly number[], entries: Readonly<Record<MapN
     openings: BUCKET.bytes,
     lanes: PER_CPU.bytes,
     '.bss': SHARED.bytes,
+    cells: CELL.bytes,
   }
   for (const ifindex of interfaces) {
     const place = { ifindex, priority: BYPASS_PREFERENCE }
@@ -302,6 +321,11 @@ function readPossible(): string {
 export function knownBucketsOf(flowTableEntries: number, memoryBytes: number): number {
   const affordable = (memoryBytes * PLACES_MEMORY_SHARE) / (PLACES * KNOWN.bytes)
   return 2 ** Math.round(Math.log2(Math.min(flowTableEntries / ENTRIES_PER_BUCKET, affordable)))
+}
+
+/** Returns the size of the `cells` map. `memoryBytes` is the host's total memory. */
+function cellsOf(memoryBytes: number): number {
+  return (Math.min(CELLS_MIB_MAX, Math.ceil((memoryBytes * CELLS_MEMORY_SHARE) / 2 ** 20)) * 2 ** 20) / CELL.bytes
 }
 
 /** Returns the highest CPU number plus 1. For example, `0-3,8-11` gives 12. */

@@ -46,21 +46,23 @@ function aliasIpv4Of(own: number): number {
 
 /** The set of node IPs that map to the given alias addresses. False positives are possible but rare. */
 export class NodeIpSet {
-  readonly #aliases: ReadonlySet<number>
-  readonly #ipv6: ReadonlySet<number>
+  /** Maps IPv4 alias addresses and IPv6 node IPs to the alias address. */
+  readonly #aliases = new Map<number, number>()
 
   /** @param aliases alias addresses as unsigned numbers, with the bytes for IPv6 */
   constructor(aliases: readonly { address: number; ipv6?: Uint8Array }[]) {
-    this.#aliases = new Set(aliases.map(({ address }) => address))
-    this.#ipv6 = new Set(
-      aliases.flatMap(({ ipv6 }) =>
-        ipv6 === undefined ? [] : IPV6_BEGINNINGS.map((bits) => ipv6Number(ipv6.with(0, (ipv6[0]! & 0x1f) | bits), 0)),
-      ),
-    )
+    for (const { address, ipv6 } of aliases) {
+      const keys = ipv6 && IPV6_BEGINNINGS.map((bits) => ipv6Number(ipv6.with(0, (ipv6[0]! & 0x1f) | bits), 0))
+      for (const key of keys ?? [address]) this.#aliases.set(key, address)
+    }
   }
 
   /** @param address an unsigned number for IPv4, or the `ipv6Number` for IPv6 */
   has(address: number): boolean {
-    return isIpv6Number(address) ? this.#ipv6.has(address) : this.#aliases.has(aliasIpv4Of(address))
+    return this.aliasOf(address) !== undefined
+  }
+
+  aliasOf(address: number): number | undefined {
+    return this.#aliases.get(isIpv6Number(address) ? address : aliasIpv4Of(address))
   }
 }

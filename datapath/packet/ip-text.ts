@@ -9,11 +9,15 @@ import { ipv6Number } from './ipv6-number.ts'
 /** Parses an IPv6 address in any notation into 16 bytes. Returns undefined if it is invalid or has a zone ID. */
 export function parseIpv6(text: string): Uint8Array | undefined {
   if (!isIPv6(text) || text.includes('%')) return undefined
-  const [front, back] = canonical(text)
+  return Uint8Array.from(ipv6Groups(text).flatMap((group) => [group >>> 8, group & 0xff]))
+}
+
+/** Returns the eight 16-bit groups of a valid IPv6 address. */
+export function ipv6Groups(text: string): number[] {
+  const [front, back] = (text.includes('.') ? canonical(text) : text)
     .split('::')
-    .map((half) => (half === '' ? [] : half.split(':')))
-  const groups = [...front!, ...Array<string>(8 - front!.length - (back?.length ?? 0)).fill('0'), ...(back ?? [])]
-  return Uint8Array.from(groups.flatMap((group) => [parseInt(group, 16) >>> 8, parseInt(group, 16) & 0xff]))
+    .map((half) => (half === '' ? [] : half.split(':').map((group) => parseInt(group, 16))))
+  return [...front!, ...Array<number>(8 - front!.length - (back?.length ?? 0)).fill(0), ...(back ?? [])]
 }
 
 /** Formats an IPv6 address in canonical form (RFC 5952): lower case, with the longest run of zeros compressed. */

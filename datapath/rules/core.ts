@@ -29,13 +29,12 @@ import { Ipv6Addresses } from './ipv6-addresses.ts'
 import type { LocalSockets } from './local-sockets.ts'
 import { lookupsPerSecond, FlowMisses } from './flow-misses.ts'
 import {
+  extensionBytes,
   PROTOCOL_ICMP,
   PROTOCOL_ICMPV6,
   PROTOCOL_PROBE,
   PROTOCOL_TCP,
   PROTOCOL_UDP,
-  TCP_ACK,
-  TCP_SYN,
 } from '../packet/ip-view.ts'
 import { FLOW_MISSES_LOCAL, Routing } from './routing.ts'
 import { Shedding } from './shedding.ts'
@@ -154,6 +153,7 @@ export class ForwardingCore {
     const handshakes = new Handshakes(
       options.handshakes ??
         kernel?.handshakes ?? { words: new Int32Array(HANDSHAKES_BYTES / 4), hashOf: flows.hashOf.bind(flows) },
+      routing,
     )
     const parts = {
       active,
@@ -357,7 +357,7 @@ export class ForwardingCore {
   /** Counts the packet under its verdict. A queued fragment is counted later, when it gets its final verdict. */
   count(verdict: number): void {
     if (verdict === VERDICT_WAIT) return
-    const isDropped = verdict === VERDICT_DROP || (verdict === VERDICT_RESET && this.packet.why === REASON.admission)
+    const isDropped = verdict === VERDICT_DROP || (verdict === VERDICT_RESET && this.packet.isRefused)
     this.#values[isDropped ? this.packet.dropReason : COUNTER_OF_VERDICT[verdict]!]!++
   }
 
@@ -413,14 +413,15 @@ export class ForwardingCore {
     if (this.routing.hasAliases) {
       const verdict = this.#own.decide(bytes, fromMember, nowMs)
       if (verdict !== UNDECIDED) return verdict
-      // If the client is itself a cluster node, serve it locally. Otherwise its flow could be redirected to the client
-      // itself, which would receive packets with its own source address.
+      // If the client is itself a cluster node, serve it locally if this node runs the service. Its flow must never be
+      // redirected to the client itself, which would receive packets with its own source address.
       sentByMember ||=
         packet.own !== undefined &&
         (this.#decapsulation.isFromHost(nowMs) ||
           this.routing.isPeerNodeIp(packet.source) ||
           this.routing.localAliasByNodeIp(packet.source) !== undefined ||
           (needsBackendSelection(packet) && this.routing.isSourceOfNode(packet.source)))
+      if (sentByMember && packet.own !== undefined) packet.clientMember = this.routing.peerAt(packet.source) ?? -1
     }
     if (packet.stripped === 0 && packet.own === undefined && this.#decapsulation.isToNodeIp()) {
       return this.#atNodeAddress(bytes, fromMember, checksumKnown, nowMs)
@@ -450,6 +451,10 @@ export class ForwardingCore {
     if (protocol === PROTOCOL_TCP) return this.#tcp.decide(bytes, sentByMember, checksumKnown, missPolicy, nowMs)
     if (protocol === PROTOCOL_UDP) return this.#udp.decide(bytes, sentByMember, checksumKnown, missPolicy, nowMs)
     if (protocol === PROTOCOL_ICMP || protocol === PROTOCOL_ICMPV6) return this.#icmp.decide(bytes, sentByMember, nowMs)
+    // Too many extension headers hide the port, so the client filters cannot be applied.
+    const isHidden = this.packet.isIpv6 && extensionBytes(protocol, 0) > 0
+    const isAtEntry = !sentByMember || this.packet.own !== undefined
+    if (isHidden && isAtEntry && !this.routing.filters.isEmpty) return this.packet.drop(DROP.denied, REASON.denied)
     return this.packet.local(REASON['no-flow'])
   }
 
@@ -494,8 +499,8 @@ export class ForwardingCore {
  * True if the packet can open a flow: a TCP SYN or any UDP packet. Other TCP packets follow their flow entry, even if
  * the client has since joined the cluster.
  */
-function needsBackendSelection({ protocol, flags }: Packet): boolean {
-  return protocol === PROTOCOL_UDP || (protocol === PROTOCOL_TCP && (flags & (TCP_SYN | TCP_ACK)) === TCP_SYN)
+function needsBackendSelection({ protocol, isSyn }: Packet): boolean {
+  return protocol === PROTOCOL_UDP || isSyn
 }
 
 /** Maps each verdict to its packet counter. Dropped packets are counted under their drop reason instead. */

@@ -78,7 +78,10 @@ export class Decapsulation {
     // Path probes travel between two datapaths, so the client and VIP checks do not apply.
     if (packet.protocol === PROTOCOL_PROBE && packet.fragmentOffset === 0) return 0
     if (routing.flowMissPolicyOf(packet.destination) === undefined) return DROP['ipip-inner-destination']
-    if (!packet.isOfClient || this.isFromHost(nowMs)) return DROP['ipip-inner-source']
+    // A peer can be the client of another peer's node IP, which redirects the flow if it does not run the service.
+    const mayBePeer = routing.aliasOwnerOf(packet.destination) !== undefined
+    if (!packet.isOfClient || (mayBePeer ? this.#isFromHere() : this.isFromHost(nowMs)))
+      return DROP['ipip-inner-source']
     const carried =
       packet.fragmentOffset > 0 ||
       routing.tableOf(packet.protocol, packet.destinationPort, packet.destination) !== NO_TABLE ||
@@ -92,12 +95,13 @@ export class Decapsulation {
    * these addresses as client addresses.
    */
   isFromHost(nowMs: number): boolean {
+    return this.#isFromHere() || this.#routing.isNoClient(this.#packet.source, nowMs)
+  }
+
+  /** True if the source address is a service address or this node's IP. */
+  #isFromHere(): boolean {
     const { source } = this.#packet
-    return (
-      this.#own.has(source) ||
-      this.#routing.flowMissPolicyOf(source) !== undefined ||
-      this.#routing.isNoClient(source, nowMs)
-    )
+    return this.#own.has(source) || this.#routing.flowMissPolicyOf(source) !== undefined
   }
 
   /** True if NAT mode is on and the packet is addressed to the node IP, so it may have been redirected. */
@@ -135,7 +139,6 @@ export class Decapsulation {
    * packet.
    */
   isOwnSource(): boolean {
-    const { protocol, source } = this.#packet
-    return protocol !== PROTOCOL_ICMP && (this.#own.has(source) || this.#routing.flowMissPolicyOf(source) !== undefined)
+    return this.#packet.protocol !== PROTOCOL_ICMP && this.#isFromHere()
   }
 }

@@ -12,6 +12,7 @@ import {
   eventCounterOf,
   type Packet,
   REASON,
+  VERDICT_DROP,
   VERDICT_IPIP,
   VERDICT_LOCAL,
   VERDICT_MAC,
@@ -19,11 +20,12 @@ import {
   VERDICT_RESET,
 } from './packet.ts'
 import { EXISTING_FORWARD, MODE_IPIP, MODE_MAC, MODE_NAT, MODE_SELF, type Routing } from './routing.ts'
+import { affinityHash, type AffinitySeeds, affinitySeeds } from '../packet/affinity-hash.ts'
 import { PROTOCOL_UDP } from '../packet/ip-view.ts'
 import { sipHash4, type SipKey } from '../packet/siphash.ts'
 import { REFUSED } from '../requests/live-choice.ts'
 import type { LivePlacement } from '../requests/live-placement.ts'
-import type { SnapshotTable } from '../snapshot.ts'
+import { NOT_FIXED, type SnapshotService, type SnapshotTable } from '../snapshot.ts'
 
 /**
  * Size of the cache of recent flows that have no flow entry. With the cache, each such flow is counted once instead of
@@ -34,6 +36,10 @@ const RECENT_FLOWS = 4_096
 const CROWDED_MS = 1_000
 /** Maximum ring slots searched for an alternative backend node. Limits the work per packet. */
 const ALTERNATIVE_SLOTS_MAX = 64
+/** Client affinity still applies for this long after the lease has expired, so that a daemon restart moves no client. */
+const AFFINITY_GRACE_MS = 60_000
+const BEST_RANK = 4
+const NO_MEMBER = -1
 
 export class DestinationChoice {
   /** True while the control plane renews its lease. */
@@ -44,6 +50,7 @@ export class DestinationChoice {
   readonly #flows: FlowTable
   readonly #values: Float64Array
   readonly #key: SipKey
+  readonly #seeds: AffinitySeeds
   readonly #packet: Packet
   readonly #live: LivePlacement | undefined
   readonly #recent = new Int32Array(RECENT_FLOWS)
@@ -62,7 +69,31 @@ export class DestinationChoice {
     this.#flows = active.flows
     this.#values = values
     this.#key = key
+    this.#seeds = affinitySeeds(key)
     this.#packet = packet
+  }
+
+  /** True if the packet's client is banned or may not use the service. The packet then has its drop reason. */
+  isDenied({ access }: SnapshotService): boolean {
+    const { filters } = this.#routing
+    if (filters.isEmpty) return false
+    const packet = this.#packet
+    const address = packet.addressOf(packet.source)
+    if (filters.bans[0]?.blocks(address, packet.isIpv6)) packet.drop(DROP.banned, REASON.banned)
+    else if (access === undefined || !filters.access[access]!.blocks(address, packet.isIpv6)) return false
+    else packet.drop(DROP.denied, REASON.denied)
+    return true
+  }
+
+  /** Returns the verdict for a new flow that a peer has redirected to this node. */
+  accept({ isRemote }: SnapshotTable): number {
+    const packet = this.#packet
+    return isRemote ? packet.drop(DROP['not-backend'], REASON['not-backend']) : packet.local(REASON['from-member'])
+  }
+
+  /** True while a flood evicts half-open entries. */
+  isCrowded(nowMs: number): boolean {
+    return nowMs - this.#flows.crowdedMs < CROWDED_MS
   }
 
   /**
@@ -72,19 +103,39 @@ export class DestinationChoice {
    */
   choose(table: SnapshotTable, tableIndex: number, entry: number, nowMs: number): number {
     const packet = this.#packet
-    if (!this.leaseFresh) return packet.local(REASON['lease-expired'])
-    const isCrowded = nowMs - this.#flows.crowdedMs < CROWDED_MS
-    if (isCrowded || table.stateless) {
-      const slot = this.maglevSlot(table)
-      const isUnresponsive = table.stateless && slot !== LOCAL && this.#routing.existing[slot] !== EXISTING_FORWARD
-      const destination = this.isRefusing(table, slot) ? this.alternativeTo(table, slot) : isUnresponsive ? LOCAL : slot
-      return this.verdictFor(destination, isCrowded ? REASON.crowded : REASON.slot)
+    const { affinity, isRemote, stateless, fixed } = table
+    if (!this.leaseFresh && !isRemote) {
+      const isInGrace = affinity && nowMs <= this.#values[COUNTER.leaseUntilMs]! + AFFINITY_GRACE_MS
+      if (!isInGrace) return packet.local(REASON['lease-expired'])
     }
-    const { localLimit, ring } = table
-    if (ring.length === 0) return packet.local(REASON['ring-empty'])
+    if (affinity) return this.byMaglev(table, REASON.affinity)
+    const isCrowded = this.isCrowded(nowMs)
+    if (isCrowded || stateless) {
+      const slot = this.maglevSlot(table)
+      const why = isCrowded ? REASON.crowded : REASON.slot
+      if (this.isRefusing(table, slot))
+        return this.assign(table, isRemote ? LOCAL : this.alternativeTo(table, slot), why)
+      const isUnresponsive = stateless && slot !== LOCAL && this.#routing.existing[slot] !== EXISTING_FORWARD
+      return this.assign(table, isUnresponsive ? LOCAL : slot, why)
+    }
+    if (fixed !== undefined && fixed.length > 0) {
+      const member = this.#routing.fixedSlot(tableIndex, fixed)
+      packet.hasFixedSlot = true
+      const isUsable = member !== NOT_FIXED && this.#isReachable(table, member) && !this.isRefusing(table, member)
+      if (isUsable) return this.verdictFor(member, REASON.fixed)
+    }
+    return this.#chooseByLoad(table, tableIndex, entry)
+  }
+
+  #chooseByLoad(table: SnapshotTable, tableIndex: number, entry: number): number {
+    const packet = this.#packet
+    const { ring, isRemote } = table
+    const localLimit = isRemote ? 0 : table.localLimit
+    if (ring.length === 0) return this.assign(table, LOCAL, REASON[isRemote ? 'other-backend' : 'ring-empty'])
     const live = this.liveFor(table)
     if (live === undefined) {
-      if (this.#active.countWithout(entry, localLimit) < localLimit) return packet.local(REASON['below-limit'])
+      const isBelowLimit = !isRemote && this.#active.countWithout(entry, localLimit) < localLimit
+      if (isBelowLimit) return packet.local(REASON['below-limit'])
     } else if (localLimit > 0 && live.keeps(this.#routing.self)) {
       return packet.local(REASON['at-average'])
     }
@@ -92,29 +143,92 @@ export class DestinationChoice {
     // the routers update. The new owner would not know a flow redirected to a third node. It learns of flows served on
     // this node through flow sync.
     const successor = this.#routing.successorOf(packet.destination)
-    if (successor !== undefined) return this.verdictFor(successor, REASON.former)
+    if (successor !== undefined && !this.isRefusing(table, successor))
+      return this.assign(table, successor, REASON.former)
     if (live !== undefined) return this.#chooseLive(live, table, tableIndex)
     const next = this.#routing.slotAhead(tableIndex, ring, 0)
+    if (isRemote) return this.assign(table, next, REASON.ring)
     if (next === this.#routing.self) return packet.local(REASON['ring-self'])
     return this.#routing.present[next] === 0 ? packet.local(REASON['ring-absent']) : this.verdictFor(next, REASON.ring)
   }
 
   /** Returns the selector that uses live request counts, if it applies to this service table. */
-  liveFor({ localLimit, stateless }: SnapshotTable): LivePlacement | undefined {
-    return this.#live?.isPlacing === true && localLimit !== Infinity && !stateless ? this.#live : undefined
+  liveFor({ localLimit, stateless, affinity, ignoresLoad }: SnapshotTable): LivePlacement | undefined {
+    if (this.#live?.isPlacing !== true || localLimit === Infinity || stateless || affinity || ignoresLoad)
+      return undefined
+    // The scores need the control plane, and the best candidate could be the client.
+    return this.leaseFresh && this.#packet.clientMember < 0 ? this.#live : undefined
   }
 
-  #chooseLive(live: LivePlacement, { localLimit, ring }: SnapshotTable, tableIndex: number): number {
+  #chooseLive(live: LivePlacement, table: SnapshotTable, tableIndex: number): number {
+    const { localLimit, ring, isRemote } = table
     const packet = this.#packet
     const { self, present } = this.#routing
     const cursor = this.#routing.cursorOf(tableIndex, ring)
-    const member = live.choose(self, localLimit > 0, ring, cursor, packet.protocol !== PROTOCOL_UDP)
+    const member = live.choose(self, localLimit > 0 && !isRemote, ring, cursor, packet.protocol !== PROTOCOL_UDP)
     if (member === REFUSED) {
       packet.drop(DROP.admission, REASON.admission)
       return VERDICT_RESET
     }
     packet.member = member
-    return present[member] === 0 ? packet.local(REASON['ring-absent']) : this.verdictFor(member, REASON['lowest-score'])
+    if (present[member] === 0 && !isRemote) return packet.local(REASON['ring-absent'])
+    return this.assign(table, member, REASON['lowest-score'])
+  }
+
+  /**
+   * Returns the verdict that gives a new flow to `destination`. If this node does not run the service and the flow
+   * cannot be redirected there, it goes to another backend node or is refused.
+   */
+  assign(table: SnapshotTable, destination: number, why: number): number {
+    if (!table.isRemote || this.#isReachable(table, destination)) return this.verdictFor(destination, why)
+    const other = this.#otherBackend(table)
+    if (other !== NO_MEMBER) return this.verdictFor(other, why)
+    const packet = this.#packet
+    packet.drop(DROP['no-backend'], REASON['no-backend'])
+    return packet.isSyn && this.leaseFresh ? VERDICT_RESET : VERDICT_DROP
+  }
+
+  /** Returns the verdict that gives the packet's flow to its node in the Maglev table. */
+  byMaglev(table: SnapshotTable, why: number): number {
+    return this.assign(table, this.maglevSlot(table), why)
+  }
+
+  /** True if a node can be given a new flow at all. */
+  #isReachable({ isRemote }: SnapshotTable, destination: number): boolean {
+    const { self, present, existing } = this.#routing
+    if (destination === LOCAL || destination === self) return !isRemote
+    const isUp = present[destination] === 1 && existing[destination] === EXISTING_FORWARD
+    return isUp && destination !== this.#packet.clientMember
+  }
+
+  /**
+   * Ranks a node as a backend: 0 if it is unusable, at most `BEST_RANK`. Affinity ignores eligibility, which may differ
+   * between entry nodes.
+   */
+  #rank(table: SnapshotTable, member: number): number {
+    if (!this.#isReachable(table, member)) return 0
+    return 1 + (this.isRefusing(table, member) ? 0 : 2) + (table.affinity ? 1 : this.#routing.eligible[member]!)
+  }
+
+  /**
+   * Returns the first node of the highest rank in the slots from `start` on, or `NO_MEMBER` if none is usable.
+   * @param failed a node that comes after all others of its rank
+   */
+  #bestFrom(table: SnapshotTable, slots: Uint16Array, start: number, failed = NO_MEMBER): number {
+    let best = NO_MEMBER
+    let highest = 0
+    for (let i = 0; i < Math.min(slots.length, ALTERNATIVE_SLOTS_MAX) && highest < BEST_RANK; i++) {
+      const member = slots[(start + i) % slots.length]!
+      const rank = this.#rank(table, member) - (member === failed ? 0.5 : 0)
+      if (rank <= highest) continue
+      best = member
+      highest = rank
+    }
+    return best
+  }
+
+  #otherBackend(table: SnapshotTable, failed?: number): number {
+    return this.#bestFrom(table, table.ring.length > 0 ? table.ring : table.fallback, this.#packet.sourcePort, failed)
   }
 
   /** Converts a destination (`LOCAL` or a node index) to a node index. */
@@ -130,10 +244,15 @@ export class DestinationChoice {
   /**
    * Selects a replacement for a failed backend node: this node if it can serve, otherwise another node in the ring. If
    * there is no replacement, the flow keeps its backend node, unless that node refuses connections. In that case the
-   * flow is served locally.
+   * flow is served locally if this node runs the service. With affinity, the client's hash selects the replacement.
    */
   alternativeTo(table: SnapshotTable, failed: number): number {
     const { self, eligible, existing } = this.#routing
+    if (table.affinity || table.isRemote) {
+      const other = table.affinity ? this.maglevSlot(table) : this.#otherBackend(table, failed)
+      if (other === NO_MEMBER || !this.#isReachable(table, other)) return failed
+      return other === self ? LOCAL : other
+    }
     if (!this.leaseFresh || (eligible[self] === 1 && !this.isRefusing(table, self))) return LOCAL
     const { ring } = table
     for (let i = 0; i < Math.min(ring.length, ALTERNATIVE_SLOTS_MAX); i++) {
@@ -144,9 +263,10 @@ export class DestinationChoice {
     return this.isRefusing(table, failed) ? LOCAL : failed
   }
 
-  /** Advances the ring cursor if `choose` placed the flow by the ring. */
+  /** Advances the cursors whose slots `choose` has used. */
   commitRingSlot(tableIndex: number): void {
-    const { why, member, source, ports, protocol } = this.#packet
+    const { why, member, source, ports, protocol, hasFixedSlot } = this.#packet
+    if (hasFixedSlot) this.#routing.moveFixedOn(tableIndex)
     const isLive = why === REASON['lowest-score']
     if (isLive || why === REASON.ring || why === REASON['ring-self'] || why === REASON['ring-absent']) {
       this.#routing.moveOn(tableIndex)
@@ -189,20 +309,19 @@ export class DestinationChoice {
    * Looks up a flow in the Maglev table. All nodes have the same table, so any node can find the backend node of a flow
    * that has no entry. When a node joins or leaves, routers rehash ECMP and flows change their entry node. UDP flows to
    * an anycast VIP therefore use the table from before the change (`settled`), which keeps them on their backend node.
-   * With policy `hash`, the ring is used instead of the Maglev table.
+   * With policy `hash`, the ring is used instead of the Maglev table. With affinity, only the client's address is
+   * hashed, and the slots of nodes that cannot serve the flow are skipped.
    */
-  maglevSlotOf(
-    { fallback, settled, stateless, ring }: SnapshotTable,
-    client: number,
-    published: number,
-    ports: number,
-    protocol: number,
-  ): number {
+  maglevSlotOf(table: SnapshotTable, client: number, published: number, ports: number, protocol: number): number {
+    const { fallback, settled, stateless, ring } = table
     if (stateless) return ring.length === 0 ? LOCAL : this.bySlot(ring, client, ports >>> 16)
     const isSpread = settled !== undefined && protocol === PROTOCOL_UDP && this.#routing.isAnycast(published)
     const slots = isSpread ? settled : fallback
     if (slots.length === 0) return LOCAL
-    return slots[(sipHash4(this.#key, client, published, ports, protocol) >>> 0) % slots.length]!
+    if (!table.affinity) return slots[(sipHash4(this.#key, client, published, ports, protocol) >>> 0) % slots.length]!
+    const address = this.#packet.addressOf(client)
+    const member = this.#bestFrom(table, slots, affinityHash(this.#seeds, address[0]!, address[1]!) % slots.length)
+    return member === NO_MEMBER ? LOCAL : member
   }
 
   /**

@@ -32,6 +32,8 @@ import { LOCAL } from './flow-table.ts'
 export interface FlowTuple {
   protocol: 6 | 17
   clientAddress: number
+  /** For a trace: the 16 bytes of an IPv6 client that the datapath may not have seen. */
+  clientIpv6?: Uint8Array
   clientPort: number
   vip: number
   publishedPort: number
@@ -211,17 +213,21 @@ export class FlowTracer {
       opening: undefined,
       repeated: undefined,
     }
-    const plain = (packet: TracedVerdict): FlowTrace => ({
+    const plain = (verdict: TracedVerdict): FlowTrace => ({
       ...base,
       table: undefined,
       entry: undefined,
-      packet,
-      packetFromMember: packet,
+      packet: verdict,
+      packetFromMember: verdict,
       members: [],
     })
     if (!mayBeClientOf(clientAddress, vip)) return plain({ verdict: 'drop', reason: 'no-client' })
     if (missPolicy === undefined) return plain({ verdict: 'local', reason: 'not-published' })
     if (tableIndex === NO_TABLE) return plain({ verdict: 'local', reason: 'no-service' })
+    const { packet } = this.#parts
+    packet.begin()
+    if (tuple.clientIpv6 !== undefined) packet.setIpv6Source(clientAddress, tuple.clientIpv6, 0)
+    if (routing.isRelayed(vip)) packet.clientMember = routing.peerAt(clientAddress) ?? NO_MEMBER
     const asked = { flow: tuple, tableIndex, entry, hash, treatment: missPolicy, nowMs }
     const traced = {
       ...base,
@@ -253,7 +259,7 @@ export class FlowTracer {
     sequence: number,
     sentByMember: boolean,
   ): TracedVerdict {
-    const { packet, tcp, udp } = this.#parts
+    const { packet, tcp, udp, routing, choice } = this.#parts
     packet.assume(isIpv6Number(flow.vip), flow.protocol, {
       client: flow.clientAddress,
       published: flow.vip,
@@ -265,6 +271,10 @@ export class FlowTracer {
     })
     packet.ttl = TTL
     packet.member = NO_MEMBER
+    const service = routing.services.find(flow.protocol, flow.publishedPort, flow.vip)!
+    if (!sentByMember && (flow.protocol !== PROTOCOL_TCP || packet.isSyn) && choice.isDenied(service)) {
+      return { verdict: 'drop', reason: reasonName(packet.why) }
+    }
     const verdict =
       flow.protocol === PROTOCOL_TCP
         ? tcp.evaluate(tableIndex, hash, entry, sentByMember, missPolicy, true, nowMs)
@@ -295,7 +305,8 @@ export class FlowTracer {
     const { active, routing, choice } = this.#parts
     const { clientAddress, clientPort, vip, protocol } = flow
     const table = routing.tables[tableIndex]!
-    const { ring, stateless, localLimit, fallback } = table
+    const { ring, stateless, fallback } = table
+    const localLimit = table.isRemote ? 0 : table.localLimit
     const counts = new Map<number, number>()
     for (const member of ring) counts.set(member, (counts.get(member) ?? 0) + 1)
     const live = choice.liveFor(table)

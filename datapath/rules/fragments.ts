@@ -113,7 +113,7 @@ export class Fragments {
     if (where >= REPLIED) return this.#laterReply(where - REPLIED)
     packet.isRestored = where === RESTORED
     if (where === LOCAL || where === RESTORED) return packet.local(REASON.fragment)
-    if (sentByMember) return packet.drop(DROP.loop)
+    if (sentByMember && packet.own === undefined) return packet.drop(DROP.loop)
     const held = this.#routing.present[where] === 1 && this.#routing.generation[where] === this.#generation[slot]
     return held ? this.#choice.verdictFor(where, REASON.fragment) : packet.drop(DROP['destination-gone'])
   }

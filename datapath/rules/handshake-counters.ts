@@ -6,6 +6,7 @@
 import type { HandshakeCounts } from '../datapath.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
 import { isIpv6Number } from '../packet/ipv6-number.ts'
+import type { SnapshotService } from '../snapshot.ts'
 import type { FlowTuple } from './flow-trace.ts'
 
 /** Counter indices within a row. The first two counters also store a sample flow. */
@@ -29,8 +30,8 @@ export const ROW_LAYOUT = {
 } as const
 const { ROW_BITS, ROW_USED, ROW_UDP, ROW_IPV6, ROW_PORT_SHIFT, ROW_COUNTS, PROBES } = ROW_LAYOUT
 
-/** Word offsets within a row, after the key. A sample consists of client address, VIP and client port. */
-const COUNTS_AT = 1
+/** Word offsets within a row, after the two words of the key. A sample consists of client address, VIP and ports. */
+const COUNTS_AT = 2
 const SAMPLES_AT = COUNTS_AT + ROW_COUNTS
 const SAMPLE_WORDS = 3
 const ROW_WORDS = 16
@@ -39,29 +40,35 @@ export const ROWS_BYTES = ROWS * ROW_WORDS * 4
 
 export class HandshakeCounters {
   readonly #words: Int32Array
+  /** The same memory, for changing a key atomically. */
+  readonly #keys: BigUint64Array
 
   constructor(words: Int32Array) {
     this.#words = words
+    this.#keys = new BigUint64Array(words.buffer, words.byteOffset, ROWS_BYTES / 8)
   }
 
   /**
    * Counts a handshake event. The event is ignored if the table has no space for its row. `ports` is packed as in the
    * flow table.
    */
-  add(member: number, event: number, client: number, published: number, ports: number, isUdp: boolean): void {
+  add(member: number, event: number, service: SnapshotService, client: number, published: number, ports: number): void {
     const words = this.#words
-    const kind = (isUdp ? ROW_UDP : 0) | (isIpv6Number(published) ? ROW_IPV6 : 0)
-    const key = ROW_USED | member | kind | (ports << ROW_PORT_SHIFT)
-    const first = Math.imul(key, 0x9e37_79b1) >>> (32 - ROW_BITS)
+    const kind = (service.protocol === PROTOCOL_UDP ? ROW_UDP : 0) | (isIpv6Number(published) ? ROW_IPV6 : 0)
+    const key = ROW_USED | member | kind | (service.port << ROW_PORT_SHIFT)
+    const address = (service.address ?? 0) | 0
+    const first = Math.imul(key + Math.imul(address, 0x85eb_ca6b), 0x9e37_79b1) >>> (32 - ROW_BITS)
     for (let i = 0; i < PROBES; i++) {
       const row = ((first + i) & (ROWS - 1)) * ROW_WORDS
-      const found = words[row] || Atomics.compareExchange(words, row, 0, key)
-      if (found !== 0 && found !== key) continue
+      if (words[row] === 0) {
+        Atomics.compareExchange(this.#keys, row / 2, 0n, (BigInt(address >>> 0) << 32n) | BigInt(key >>> 0))
+      }
+      if (words[row] !== key || words[row + 1] !== address) continue
       if (event <= RETRANSMITTED) {
         const sample = row + SAMPLES_AT + event * SAMPLE_WORDS
         words[sample] = client
         words[sample + 1] = published
-        words[sample + 2] = ports >>> 16
+        words[sample + 2] = ports
       }
       Atomics.add(words, row + COUNTS_AT + event, 1)
       return
@@ -72,16 +79,16 @@ export class HandshakeCounters {
   take(): HandshakeCounts[] {
     const words = this.#words
     // Merge rows by key. A key can occupy two rows if an earlier row in its probe sequence was freed.
-    const taken = new Map<number, HandshakeCounts>()
+    const taken = new Map<bigint, HandshakeCounts>()
     for (let row = 0; row < ROWS * ROW_WORDS; row += ROW_WORDS) {
-      const key = words[row]!
-      if (key === 0) continue
+      if (words[row] === 0) continue
+      const key = Atomics.load(this.#keys, row / 2)
       const added = EVENTS.map((_, event) => Atomics.exchange(words, row + COUNTS_AT + event, 0))
       if (added.every((count) => count === 0)) {
-        Atomics.store(words, row, 0)
+        Atomics.store(this.#keys, row / 2, 0n)
         continue
       }
-      const counts = taken.get(key) ?? emptyCounts(key)
+      const counts = taken.get(key) ?? emptyCounts(words[row]!, words[row + 1]! >>> 0)
       taken.set(key, counts)
       for (const [event, name] of EVENTS.entries()) counts[name] += added[event]!
       if (added[STARTED]! > 0) counts.lastStarted = this.#sample(row, STARTED, counts)
@@ -90,24 +97,25 @@ export class HandshakeCounters {
     return [...taken.values()]
   }
 
-  #sample(row: number, event: number, { protocol, port }: HandshakeCounts): FlowTuple {
+  #sample(row: number, event: number, { protocol }: HandshakeCounts): FlowTuple {
     const words = this.#words
     const at = row + SAMPLES_AT + event * SAMPLE_WORDS
     return {
       protocol,
       clientAddress: words[at]! >>> 0,
-      clientPort: words[at + 2]!,
+      clientPort: words[at + 2]! >>> 16,
       vip: words[at + 1]! >>> 0,
-      publishedPort: port,
+      publishedPort: words[at + 2]! & 0xffff,
     }
   }
 }
 
-function emptyCounts(key: number): HandshakeCounts {
+function emptyCounts(key: number, address: number): HandshakeCounts {
   return {
     member: key & (ROW_USED - 1),
     protocol: (key & ROW_UDP) === 0 ? PROTOCOL_TCP : PROTOCOL_UDP,
     port: key >>> ROW_PORT_SHIFT,
+    ...(address !== 0 && { address }),
     isIpv6: (key & ROW_IPV6) !== 0,
     started: 0,
     completed: 0,

@@ -1,21 +1,23 @@
 /**
  * Handshake tracking on the entry node. Every new flow that this node places has a record until its handshake
- * completes, whether or not it has a flow table entry. The record holds the backend node and four flags:
+ * completes, whether or not it has a flow table entry. The record holds the backend node and five flags:
  *
  *   REPEATED   the client retransmitted its SYN while the flow was on this backend node
  *   MOVED      the flow was on another backend node before
  *   REPLIED    a reply was relayed to the client, so the flow must not move
  *   REFUSED    the backend node answered with a RST or an ICMP error
+ *   HASHED     the flow began during a flood, so the Maglev table placed it and can find it again
  *
  * A backend node's reply may be relayed at the same moment as a retransmitted SYN is moved to another backend node.
  * Both operations update the record by compare-and-swap, so only one of them succeeds. The eBPF programs
  * (../kernel/programs/include/handshakes.h) apply the same operations to the same memory.
  *
- * The table is set-associative, and the oldest record is evicted. A flow without a record is not counted and is never
- * moved to another backend node.
+ * The table is set-associative, and the oldest record is evicted. HASHED records count as older, so a flood leaves the
+ * handshakes that began before it time to complete. A flow without a record is not counted and is never moved to
+ * another backend node.
  */
 import type { HandshakeCounts } from '../datapath.ts'
-import { PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
+import { PROTOCOL_TCP } from '../packet/ip-view.ts'
 import {
   COMPLETED,
   HandshakeCounters,
@@ -25,6 +27,7 @@ import {
   ROWS_BYTES,
   STARTED,
 } from './handshake-counters.ts'
+import type { Routing } from './routing.ts'
 
 /** Record layout. A test checks these constants against `struct handshake` in ../kernel/programs/include/layout.h. */
 export const RECORD_LAYOUT = {
@@ -36,6 +39,8 @@ export const RECORD_LAYOUT = {
   HANDSHAKE_MOVED: 0x1000,
   HANDSHAKE_REPLIED: 0x2000,
   HANDSHAKE_REFUSED: 0x4000,
+  HANDSHAKE_HASHED: 0x8000,
+  HANDSHAKE_HASHED_AGE: 48,
   HANDSHAKE_TIME_SHIFT: 16,
   HANDSHAKE_UNIT_SHIFT: 6,
   HANDSHAKE_REPEAT_GAP: 8,
@@ -50,6 +55,8 @@ const {
   HANDSHAKE_MOVED,
   HANDSHAKE_REPLIED,
   HANDSHAKE_REFUSED,
+  HANDSHAKE_HASHED,
+  HANDSHAKE_HASHED_AGE,
   HANDSHAKE_TIME_SHIFT,
   HANDSHAKE_UNIT_SHIFT,
   HANDSHAKE_REPEAT_GAP,
@@ -79,6 +86,7 @@ export interface HandshakeMemory {
  */
 export class Handshakes {
   readonly #memory: HandshakeMemory
+  readonly #routing: Pick<Routing, 'services'>
   readonly #words: Int32Array
   readonly #counters: HandshakeCounters
   readonly #flow = { client: 0, published: 0, ports: 0, protocol: 0 }
@@ -89,7 +97,8 @@ export class Handshakes {
   #at = NONE
   #state = 0
 
-  constructor(memory: HandshakeMemory) {
+  constructor(memory: HandshakeMemory, routing: Pick<Routing, 'services'>) {
+    this.#routing = routing
     this.#memory = memory
     this.#words = memory.words
     this.#counters = new HandshakeCounters(memory.words.subarray(RECORDS_WORDS))
@@ -119,14 +128,15 @@ export class Handshakes {
   }
 
   /** Records that the flow was assigned to a backend node. */
-  start(member: number): void {
+  start(member: number, isHashed: boolean): void {
+    const state = HANDSHAKE_USED | (isHashed ? HANDSHAKE_HASHED : 0) | member
     if (this.#at === NONE) {
       const at = this.#oldest()
       this.#words[at - 1] = this.#tag
-      Atomics.store(this.#words, at, this.#stamped(HANDSHAKE_USED | member))
+      Atomics.store(this.#words, at, this.#stamped(state))
     } else {
       if ((this.#state & HANDSHAKE_MEMBER) === member) return
-      Atomics.store(this.#words, this.#at, this.#stamped(HANDSHAKE_USED | HANDSHAKE_MOVED | member))
+      Atomics.store(this.#words, this.#at, this.#stamped(state | HANDSHAKE_MOVED))
     }
     this.#count(member, STARTED)
   }
@@ -156,10 +166,12 @@ export class Handshakes {
     return true
   }
 
-  /** Records the final ACK of a TCP handshake, or the first reply of a UDP flow. */
-  complete(): void {
+  /** Records the final ACK of a TCP handshake. Returns the flow's backend node, or −1 if there is no record. */
+  complete(): number {
     const state = this.#state
-    if (this.#at !== NONE && this.#swap(0)) this.#count(state, COMPLETED)
+    if (this.#at === NONE || !this.#swap(0)) return NONE
+    this.#count(state, COMPLETED)
+    return state & HANDSHAKE_MEMBER
   }
 
   /**
@@ -191,7 +203,8 @@ export class Handshakes {
 
   #count(member: number, event: number): void {
     const { client, published, ports, protocol } = this.#flow
-    this.#counters.add(member & HANDSHAKE_MEMBER, event, client, published, ports, protocol === PROTOCOL_UDP)
+    const service = this.#routing.services.find(protocol, ports & 0xffff, published)
+    if (service !== undefined) this.#counters.add(member & HANDSHAKE_MEMBER, event, service, client, published, ports)
   }
 
   /**
@@ -200,6 +213,12 @@ export class Handshakes {
    */
   #ageOf(state: number): number {
     return state === 0 ? AGE_MAX : (this.#now + 1 - (state >>> HANDSHAKE_TIME_SHIFT)) & AGE_MAX
+  }
+
+  #evictionAge(state: number): number {
+    return state === 0
+      ? 2 * AGE_MAX
+      : this.#ageOf(state) + ((state & HANDSHAKE_HASHED) === 0 ? 0 : HANDSHAKE_HASHED_AGE)
   }
 
   #stamped(state: number): number {
@@ -215,7 +234,7 @@ export class Handshakes {
   #oldest(): number {
     let oldest = this.#bucket + 1
     for (let at = oldest + 2; at < this.#bucket + BUCKET_WORDS; at += 2) {
-      if (this.#ageOf(this.#words[at]!) >= this.#ageOf(this.#words[oldest]!)) oldest = at
+      if (this.#evictionAge(this.#words[at]!) >= this.#evictionAge(this.#words[oldest]!)) oldest = at
     }
     return oldest
   }

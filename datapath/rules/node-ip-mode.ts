@@ -16,6 +16,7 @@ import type { Handshakes } from './handshakes.ts'
 import type { IcmpErrors } from './icmp-errors.ts'
 import { type Packet, REASON, VERDICT_REPLY, VERDICT_RESET } from './packet.ts'
 import {
+  extensionBytes,
   IPV6_DESTINATION,
   isInvalidClient,
   PROTOCOL_ICMP,
@@ -84,7 +85,7 @@ export class NodeIpRules {
         : packet.drop(DROP['inner-outside'])
     }
     if (routing.isAlias(packet.destination)) return packet.drop(DROP['inner-outside'])
-    if (own !== undefined && mayBeOfFlow(packet.protocol)) {
+    if (own !== undefined && mayBeOfFlow(packet)) {
       packet.own = own
       packet.destination = own.address
     }
@@ -208,7 +209,8 @@ export class NodeIpRules {
   }
 }
 
-function mayBeOfFlow(protocol: number): boolean {
+function mayBeOfFlow({ protocol, isIpv6 }: Packet): boolean {
+  if (isIpv6 && extensionBytes(protocol, 0) > 0) return true
   return (
     protocol === PROTOCOL_TCP || protocol === PROTOCOL_UDP || protocol === PROTOCOL_ICMP || protocol === PROTOCOL_ICMPV6
   )

@@ -8,8 +8,10 @@
  * The eBPF equivalent is `struct packet` in datapath/kernel/.
  */
 import { COUNTER, type CounterName } from '../counters.ts'
-import { IPV6_DESTINATION, IPV6_SOURCE, IpView, isInvalidClient } from '../packet/ip-view.ts'
-import { ipv6Number, isInvalidIpv6Client } from '../packet/ipv6-number.ts'
+import { u32 } from '../packet/bytes.ts'
+import { IPV6_DESTINATION, IPV6_SOURCE, IpView, isInvalidClient, TCP_ACK, TCP_SYN } from '../packet/ip-view.ts'
+import { ipv6Number, isIpv6Number, isInvalidIpv6Client } from '../packet/ipv6-number.ts'
+import { ADDRESS_WORDS } from './client-filters.ts'
 import type { Ipv6Addresses } from './ipv6-addresses.ts'
 import type { LocalAliasAddress } from './routing.ts'
 
@@ -82,6 +84,19 @@ const REASONS = {
   'at-average': undefined,
   'lowest-score': undefined,
   admission: undefined,
+  /** New flow placed by the hash of the client's address, or by a fixed share. */
+  affinity: undefined,
+  fixed: undefined,
+  /** The service's access list excludes the client, or the client is banned. */
+  denied: undefined,
+  banned: undefined,
+  /**
+   * This node does not run the service. `other-backend`: the ring is empty, so the Maglev table supplied a node.
+   * `no-backend`: no node is available. `not-backend`: a peer sent the new flow.
+   */
+  'other-backend': undefined,
+  'no-backend': undefined,
+  'not-backend': undefined,
   /** New flow sent to the new VIP owner because a router still sends the VIP's traffic to this node. */
   former: 'toNewAnnouncer',
   /** Placed by hash in a stateless ring or the Maglev table. `slot-held`: the selected node is unresponsive. */
@@ -144,6 +159,11 @@ export function reasonName(why: number): TraceReason {
 
 export class Packet extends IpView {
   readonly #addresses: Ipv6Addresses
+  /** The full IPv6 source address, and the number that it belongs to. */
+  readonly #sourceWords = new Uint32Array(ADDRESS_WORDS)
+  #sourceNumber = 0
+  readonly #otherWords = new Uint32Array(ADDRESS_WORDS)
+  readonly #otherBytes = new Uint8Array(4 * ADDRESS_WORDS)
 
   /** Lower 32 bits of the frame's source MAC. Set by the datapath before each packet. */
   sourceMac = 0
@@ -170,6 +190,10 @@ export class Packet extends IpView {
    * case, `destination` holds the alias address.
    */
   own: LocalAliasAddress | undefined
+  /** Node-IP mode: the index of the peer that is the client, or −1. */
+  clientMember = -1
+  /** True if backend selection has used a slot of the table's fixed shares. */
+  hasFixedSlot = false
   /** NAT mode, verdict `local`: true if the destination must be rewritten from the node IP to `routing.restores`. */
   isRestored = false
   /** True if the packet is a first fragment, so that queued fragments of its datagram can now be processed. */
@@ -204,7 +228,35 @@ export class Packet extends IpView {
     if (this.destination === 0 || isInvalidIpv6Client(bytes, source)) return 0
     this.source = ipv6Number(bytes, source)
     addresses.remember(this.source, bytes, source)
+    this.setIpv6Source(this.source, bytes, source)
     return 0
+  }
+
+  /** Sets the full address that `addressOf` returns for a number. Other clients may have the same number. */
+  setIpv6Source(number: number, bytes: Uint8Array, at: number): void {
+    this.#sourceNumber = number
+    for (let i = 0; i < ADDRESS_WORDS; i++) this.#sourceWords[i] = u32(bytes, at + 4 * i)
+  }
+
+  /** Returns a client's full address (see `ADDRESS_WORDS`), valid until the next call. All zeros if it is unknown. */
+  addressOf(client: number): Uint32Array {
+    const words = this.#otherWords
+    const isIpv6 = isIpv6Number(client)
+    if (isIpv6 && client === this.#sourceNumber) return this.#sourceWords
+    const isCached = isIpv6 && this.#addresses.write(client, this.#otherBytes, 0)
+    for (let i = 0; i < ADDRESS_WORDS; i++) words[i] = isCached ? u32(this.#otherBytes, 4 * i) : 0
+    if (!isIpv6) words[0] = client
+    return words
+  }
+
+  /** True for a SYN without ACK, the only TCP packet that opens a flow. */
+  get isSyn(): boolean {
+    return (this.flags & (TCP_SYN | TCP_ACK)) === TCP_SYN
+  }
+
+  /** True if the verdict refuses a new flow. The packet counts as dropped, even if it is answered with a RST. */
+  get isRefused(): boolean {
+    return this.why === REASON.admission || this.why === REASON['no-backend']
   }
 
   /** True if the source is a valid client address. */
@@ -221,6 +273,8 @@ export class Packet extends IpView {
   begin(): void {
     this.stripped = 0
     this.own = undefined
+    this.clientMember = -1
+    this.hasFixedSlot = false
     this.isRestored = false
     this.isFirstFragment = false
     this.isKept = false

@@ -88,6 +88,7 @@ export class QuicIds {
   #chains = new Int32Array(0)
   /** ID length statistics: one weight per service and length. */
   #weights = new Float64Array(0)
+  readonly #weightByPort = new Map<number, number>()
   /** Hash of the most recently parsed ID. */
   #readLow = 0
   #readHigh = 0
@@ -192,9 +193,9 @@ export class QuicIds {
       : holder
   }
 
-  /** True if any QUIC connections are known for this service. */
-  hasConnectionsAt(published: number, ports: number): boolean {
-    return this.#known.length > 0 && this.#nextLength(serviceOf(published, ports), Infinity, 0) > 0
+  /** Returns the service ports that have known QUIC connections. */
+  servicePorts(): Iterable<number> {
+    return this.#weightByPort.keys()
   }
 
   /** Serializes a flow's ID for handoff as `ID_WORDS` words at offset `at`. Returns false if the flow has no ID. */
@@ -342,6 +343,11 @@ export class QuicIds {
   #weigh(entry: number, change: number): void {
     const { published, ports } = this.#flows
     this.#weights[serviceOf(published[entry]!, ports[entry]!) + this.#bytes[entry]!]! += change
+    if (this.#bytes[entry] === 0) return
+    const port = ports[entry]! & 0xffff
+    const weight = (this.#weightByPort.get(port) ?? 0) + change
+    if (weight > 0) this.#weightByPort.set(port, weight)
+    else this.#weightByPort.delete(port)
   }
 
   #likeliest(entry: number): number {

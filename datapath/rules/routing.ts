@@ -5,9 +5,9 @@
 import { MEMBERS_MAX } from '../counters.ts'
 import { put16, put32 } from '../packet/bytes.ts'
 import { NodeIpSet } from '../packet/alias-address.ts'
-import { PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
-import { isIpv6Number } from '../packet/ipv6-number.ts'
 import { tunnelMtuTo, type Snapshot, type SnapshotAddress, type SnapshotTable } from '../snapshot.ts'
+import { ClientFilters } from './client-filters.ts'
+import { ServiceIndex, tableIndexOf } from './service-index.ts'
 
 export const MODE_SELF = 0
 export const MODE_MAC = 1
@@ -25,7 +25,6 @@ export const FLOW_MISSES_WAIT = 3
 /** Flow miss policy: forward to the previous VIP owner. That node's index is added to this value. */
 export const FLOW_MISSES_PREVIOUS = 4
 export const NO_TABLE = -1
-const PORTS = 65_536
 
 /**
  * Grace period after a peer leaves. During this period, its IPIP packets are still accepted, and frames from its MAC
@@ -89,6 +88,8 @@ export class Routing {
   /** MAC addresses, 6 bytes per node. */
   readonly mac = new Uint8Array(MEMBERS_MAX * 6)
   tables: readonly SnapshotTable[] = []
+  services = new ServiceIndex([])
+  readonly filters = new ClientFilters()
   /**
    * NAT mode: the VIP to restore in packets addressed to the node IP. Undefined if the snapshot names no such address,
    * or if the address is not among its VIPs.
@@ -101,14 +102,9 @@ export class Routing {
   guessesUntilMs = -Infinity
   /** True if a peer shares no L2 segment with this node, so that its packets arrive with a router's MAC. */
   hasRoutedMember = false
-  /** Next ring slot for each service table. */
+  /** Two cursors per service table: the next ring slot, and the next slot of the fixed shares. */
   cursors: Uint32Array = new Uint32Array(0)
 
-  /** Maps each port to its service table, or to `NO_TABLE`. */
-  readonly #tableOfTcp = new Int16Array(PORTS).fill(NO_TABLE)
-  readonly #tableOfUdp = new Int16Array(PORTS).fill(NO_TABLE)
-  /** Service tables that are specific to IPv6, keyed by protocol × 65,536 + port. */
-  #ipv6Tables: ReadonlyMap<number, number> = new Map()
   readonly #share: number
   #published = new Map<number, number>()
   /** Per VIP: the time at which this node became the owner or started taking it over. */
@@ -129,6 +125,8 @@ export class Routing {
   #ownOfOthers = new NodeIpSet([])
   /** `SnapshotMember.sourceAddresses` of all nodes. */
   sourceAddresses: ReadonlySet<number> = new Set()
+  /** Node-IP mode: maps the node IPs and source addresses of peers to their indices. */
+  peerByAddress: ReadonlyMap<number, number> = new Map()
   /** True if any alias address exists (node-IP mode). Otherwise the alias address methods can be skipped. */
   hasAliases = false
   /** This node's alias addresses while the node stops. See `SnapshotAddress.isClosing`. */
@@ -167,7 +165,16 @@ export class Routing {
 
   /** Advances a table's ring cursor by one slot. */
   moveOn(tableIndex: number): void {
-    this.cursors[tableIndex]!++
+    this.cursors[2 * tableIndex]!++
+  }
+
+  /** Returns the next slot of a table's fixed shares, which must not be empty. */
+  fixedSlot(tableIndex: number, fixed: Uint16Array): number {
+    return fixed[(this.cursors[2 * tableIndex + 1]! + Math.floor(this.#share * fixed.length)) % fixed.length]!
+  }
+
+  moveFixedOn(tableIndex: number): void {
+    this.cursors[2 * tableIndex + 1]!++
   }
 
   /** Returns the node `ahead` slots after the ring cursor (0 is the next slot). The ring must not be empty. */
@@ -177,7 +184,7 @@ export class Routing {
 
   /** Returns this worker's ring cursor, not yet reduced modulo the ring length. */
   cursorOf(tableIndex: number, ring: Uint16Array): number {
-    return this.cursors[tableIndex]! + Math.floor(this.#share * ring.length)
+    return this.cursors[2 * tableIndex]! + Math.floor(this.#share * ring.length)
   }
 
   /** Loads a snapshot. The caller must check that its version is newer. */
@@ -261,6 +268,13 @@ export class Routing {
     this.sourceAddresses = new Set(
       own.length === 0 ? [] : snapshot.members.flatMap((one) => one?.sourceAddresses ?? []),
     )
+    this.peerByAddress = new Map(
+      (own.length === 0 ? [] : snapshot.members).flatMap((one, index) =>
+        one === undefined || index === snapshot.self
+          ? []
+          : [one.address, ...(one.sourceAddresses ?? [])].map((address) => [address, index] as const),
+      ),
+    )
     this.hasAliases = own.length > 0 || this.#aliasOwners.size > 0
     this.#successors = new Map(
       snapshot.addresses.flatMap(({ address, role, newVipOwner }) =>
@@ -269,19 +283,10 @@ export class Routing {
           : [],
       ),
     )
-    this.#tableOfTcp.fill(NO_TABLE)
-    this.#tableOfUdp.fill(NO_TABLE)
-    for (const { protocol, port, table } of snapshot.services) {
-      if (protocol === PROTOCOL_TCP) this.#tableOfTcp[port] = table
-      else this.#tableOfUdp[port] = table
-    }
-    this.#ipv6Tables = new Map(
-      snapshot.services.flatMap(({ protocol, port, ipv6Table }) =>
-        ipv6Table === undefined ? [] : [[protocol * PORTS + port, ipv6Table]],
-      ),
-    )
-    if (this.cursors.length < snapshot.tables.length) {
-      const cursors = new Uint32Array(snapshot.tables.length)
+    if (snapshot.services !== this.services.source) this.services = new ServiceIndex(snapshot.services)
+    this.filters.load(snapshot.access, snapshot.bans)
+    if (this.cursors.length < 2 * snapshot.tables.length) {
+      const cursors = new Uint32Array(2 * snapshot.tables.length)
       cursors.set(this.cursors)
       this.cursors = cursors
     }
@@ -315,12 +320,8 @@ export class Routing {
 
   /** Returns the service table for a protocol, port and VIP, or `NO_TABLE`. */
   tableOf(protocol: number, port: number, published: number): number {
-    if (this.#ipv6Tables.size > 0 && isIpv6Number(published)) {
-      const table = this.#ipv6Tables.get(protocol * PORTS + port)
-      if (table !== undefined) return table
-    }
-    if (protocol === PROTOCOL_TCP) return this.#tableOfTcp[port]!
-    return protocol === PROTOCOL_UDP ? this.#tableOfUdp[port]! : NO_TABLE
+    const service = this.services.find(protocol, port, published)
+    return service === undefined ? NO_TABLE : tableIndexOf(service, published)
   }
 
   /** Returns a VIP's flow miss policy, or undefined if the address is not a VIP. */
@@ -400,6 +401,12 @@ export class Routing {
   /** True if the address is a peer's client-facing node IP. */
   isPeerNodeIp(address: number): boolean {
     return this.#ownOfOthers.has(address)
+  }
+
+  /** Node-IP mode: returns the index of the peer that has this address. */
+  peerAt(address: number): number | undefined {
+    const alias = this.#ownOfOthers.aliasOf(address)
+    return alias === undefined ? this.peerByAddress.get(address) : this.#aliasOwners.get(alias)
   }
 
   isAlias(address: number): boolean {

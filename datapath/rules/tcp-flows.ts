@@ -1,6 +1,7 @@
 /**
  * TCP connection tracking (RFC 9293), from the SYN to the FIN or RST. Only the client's packets are visible.
  *
+ *   SYN of a denied client ─────────────────▶ drop
  *   known flow ─────────────────────────────▶ same backend node
  *   retransmitted SYN, backend node failed ─▶ another backend node (handshakes.ts)
  *   SYN ────────────────────────────────────▶ local if below the local limit, otherwise the next ring slot
@@ -22,7 +23,8 @@ import { type Packet, REASON, VERDICT_DROP, VERDICT_HOLD, VERDICT_LOCAL, VERDICT
 import { transportValid } from '../packet/checksum.ts'
 import * as ip from '../packet/ip-view.ts'
 import { isIpv6Number } from '../packet/ipv6-number.ts'
-import { EXISTING_FORWARD, NO_TABLE, FLOW_MISSES_HOLD, FLOW_MISSES_WAIT, type Routing } from './routing.ts'
+import { EXISTING_FORWARD, FLOW_MISSES_HOLD, FLOW_MISSES_WAIT, type Routing } from './routing.ts'
+import { tableIndexOf } from './service-index.ts'
 import type { Shedding } from './shedding.ts'
 import type { SnapshotTable } from '../snapshot.ts'
 
@@ -89,6 +91,8 @@ export class TcpFlows {
   readonly #kernel: KernelFlowTable | undefined
   readonly #handshakes: Handshakes
   #pressureUntilMs = -Infinity
+  /** The node that was given the SYN, if the current packet completes a recorded handshake. Otherwise −1. */
+  #synMember = -1
 
   constructor(parts: TcpParts) {
     this.#active = parts.active
@@ -120,10 +124,13 @@ export class TcpFlows {
    * Returns the verdict for a TCP packet addressed to a VIP, and updates the flow table.
    * @param missPolicy the VIP's flow miss policy from the snapshot
    */
-  decide(bytes: Uint8Array, sentByMember: boolean, checksumKnown: boolean, missPolicy: number, nowMs: number): number {
+  decide(bytes: Uint8Array, isFromPeer: boolean, checksumKnown: boolean, missPolicy: number, nowMs: number): number {
     const packet = this.#packet
-    const tableIndex = this.#routing.tableOf(ip.PROTOCOL_TCP, packet.destinationPort, packet.destination)
-    if (tableIndex === NO_TABLE) return packet.local(REASON['no-service'])
+    const service = this.#routing.services.find(ip.PROTOCOL_TCP, packet.destinationPort, packet.destination)
+    if (service === undefined) return packet.local(REASON['no-service'])
+    const isToNodeIp = packet.own !== undefined
+    if (packet.isSyn && (!isFromPeer || isToNodeIp) && this.#choice.isDenied(service)) return VERDICT_DROP
+    const tableIndex = tableIndexOf(service, packet.destination)
     // Verify the checksum only if the packet changes flow state. The backend node's kernel verifies every packet.
     const changesState = (packet.flags & (ip.TCP_SYN | ip.TCP_FIN | ip.TCP_RST)) !== 0
     if (changesState && !checksumKnown && !packet.moreFragments) {
@@ -135,9 +142,13 @@ export class TcpFlows {
     const { source, destination, ports } = packet
     const hash = this.#flows.hashOf(source, destination, ports, ip.PROTOCOL_TCP)
     const known = this.#active.find(hash, source, destination, ports, ip.PROTOCOL_TCP, nowMs)
-    const entry = !isSyn(packet) && this.#isStray(known, sentByMember) ? NO_ENTRY : known
+    // A peer that connects to the node IP is a client like any other if its flow must be redirected, or has an entry.
+    const isClient = isToNodeIp && (this.#routing.tables[tableIndex]!.isRemote || (known >= 0 && !packet.isSyn))
+    const sentByMember = isFromPeer && !isClient
+    this.#synMember = -1
+    const entry = !packet.isSyn && this.#isStray(known, sentByMember) ? NO_ENTRY : known
     if (entry !== known) this.#flows.remove(known)
-    if (!sentByMember && !isSyn(packet)) this.#acknowledged(entry, nowMs)
+    if (!sentByMember && !packet.isSyn) this.#acknowledged(entry, nowMs)
     else if (!sentByMember && this.#handshake(packet.sequence, nowMs).repeat() && this.#move(tableIndex, entry)) {
       return this.#moved(hash, entry, nowMs)
     }
@@ -145,11 +156,11 @@ export class TcpFlows {
     if (packet.why === REASON.entry) {
       // Forget a verification that has timed out, so that it runs again if this entry turns out to be wrong.
       if (!sentByMember && this.#flows.state[entry]! <= flow.HALF_OPEN) this.#flowMisses.begun(hash)
-      if (isSyn(packet)) this.#repeated(entry, nowMs)
+      if (packet.isSyn) this.#repeated(entry, nowMs)
       else this.#followed(entry, nowMs)
       return verdict
     }
-    if (verdict === VERDICT_RESET) return packet.why === REASON.admission ? verdict : this.#dead.decide(entry, nowMs)
+    if (verdict === VERDICT_RESET) return packet.isRefused ? verdict : this.#dead.decide(entry, nowMs)
     return this.#learn(verdict, tableIndex, hash, entry, sentByMember, missPolicy, nowMs)
   }
 
@@ -166,7 +177,7 @@ export class TcpFlows {
     const { state, initialSequence } = this.#flows
     if (entry >= 0 && (state[entry]! > flow.HALF_OPEN || this.#isBlind(entry))) return
     if ((this.#packet.flags & (ip.TCP_SYN | ip.TCP_RST)) !== 0) return
-    this.#handshake(entry < 0 ? this.#packet.sequence - 1 : initialSequence[entry]!, nowMs).complete()
+    this.#synMember = this.#handshake(entry < 0 ? this.#packet.sequence - 1 : initialSequence[entry]!, nowMs).complete()
   }
 
   /**
@@ -180,7 +191,8 @@ export class TcpFlows {
     const choice = this.#choice
     const table = this.#routing.tables[tableIndex]!
     const from = this.#flows.destination[entry]!
-    const isRelayed = from !== flow.LOCAL && this.#routing.isRelayed(this.#packet.destination)
+    // A lost SYN must not move a client that has affinity.
+    const isRelayed = from !== flow.LOCAL && this.#routing.isRelayed(this.#packet.destination) && !table.affinity
     if (!isRelayed && !choice.isRefusing(table, from)) return false
     const to = choice.alternativeTo(table, from)
     this.#packet.member = to
@@ -214,7 +226,7 @@ export class TcpFlows {
     const flows = this.#flows
     const choice = this.#choice
     const table = this.#routing.tables[tableIndex]!
-    const opens = isSyn(packet)
+    const opens = packet.isSyn
     if (!sentByMember && this.#routing.isStateless(table, packet.destination))
       return this.#bySlot(table, entry, opens, nowMs)
     const disagrees = this.#disagrees(entry, sentByMember)
@@ -223,9 +235,9 @@ export class TcpFlows {
         return choice.verdictFor(flows.destination[entry]!, REASON.entry)
       }
       if (!isForeseen && !this.#shedding.admits(hash, hash ^ packet.sequence)) return packet.drop(DROP.overload)
-      if (sentByMember) return packet.local(REASON['from-member'])
+      if (sentByMember) return choice.accept(table)
       // Replacing an existing entry needs no free space.
-      if (entry < 0 && flows.isFull(nowMs)) return choice.verdictFor(choice.maglevSlot(table), REASON['table-full'])
+      if (entry < 0 && flows.isFull(nowMs)) return choice.byMaglev(table, REASON['table-full'])
       return choice.choose(table, tableIndex, entry, nowMs)
     }
     if (disagrees) return packet.drop(DROP.loop, REASON.loop)
@@ -247,16 +259,17 @@ export class TcpFlows {
       // forwarded a spoofed packet. Deliver the packet, but do not treat the flow as established.
       return packet.local(REASON['from-member'])
     }
+    // During a SYN flood, route flow misses by Maglev hash. Do not do so while an unresponsive peer may have the socket.
+    const isCrowded =
+      missPolicy !== FLOW_MISSES_HOLD && missPolicy < FLOW_MISSES_WAIT && nowMs - flows.crowdedMs < CROWDED_MS
+    // The policy may have placed the flow just before the flood began. Its handshake record outlasts its entry.
+    if (isCrowded && !isForeseen && this.#synMember >= 0) return choice.verdictFor(this.#synMember, REASON.crowded)
     if (!isForeseen && !this.#shedding.admits(hash, hash)) return packet.drop(DROP.overload)
     // During a VIP failover, most flow misses belong to the previous owner's flows and must wait for the flow sync.
     if (missPolicy !== FLOW_MISSES_HOLD) {
-      if (entry < 0 && flows.isFull(nowMs)) return choice.verdictFor(choice.maglevSlot(table), REASON['table-full'])
-      if (nowMs < this.#pressureUntilMs) return choice.verdictFor(choice.maglevSlot(table), REASON['after-table-full'])
-      // During a SYN flood, route flow misses by Maglev hash. Do not do so while an unresponsive peer may have the
-      // socket.
-      if (missPolicy < FLOW_MISSES_WAIT && nowMs - flows.crowdedMs < CROWDED_MS) {
-        return choice.verdictFor(choice.maglevSlot(table), REASON.crowded)
-      }
+      if (entry < 0 && flows.isFull(nowMs)) return choice.byMaglev(table, REASON['table-full'])
+      if (nowMs < this.#pressureUntilMs) return choice.byMaglev(table, REASON['after-table-full'])
+      if (isCrowded) return choice.byMaglev(table, REASON.crowded)
     }
     return this.#flowMisses.evaluate(hash, missPolicy, nowMs)
   }
@@ -276,7 +289,7 @@ export class TcpFlows {
     // A RST during the handshake does not indicate another connection. If the backend node has an old socket, the
     // client resets that socket with the old sequence numbers and then resends its SYN.
     if (state <= flow.HALF_OPEN && (flags & (ip.TCP_RST | ip.TCP_ACK)) === ip.TCP_RST) return false
-    if (isSyn(packet)) return isOpen && sequence !== this.#flows.initialSequence[entry]
+    if (packet.isSyn) return isOpen && sequence !== this.#flows.initialSequence[entry]
     const kernel = this.#kernel?.has(entry) === true ? this.#kernel : undefined
     // The eBPF map returns 0 for an unknown value, for example if the handshake has only just completed.
     const next = kernel?.next(source, destination, ports) || this.#flows.nextSequence[entry]!
@@ -323,6 +336,12 @@ export class TcpFlows {
       if (!opens) return this.#known(entry)
       if (!this.#opensNewConnection(entry, nowMs))
         return this.#choice.verdictFor(this.#flows.destination[entry]!, REASON.entry)
+    }
+    if (opens && table.isRemote) {
+      const slot = this.#choice.maglevSlot(table)
+      if (this.#choice.indexOf(slot) === this.#routing.self || this.#choice.isRefusing(table, slot)) {
+        return this.#choice.assign(table, flow.LOCAL, REASON['slot-refusing'])
+      }
     }
     // Route by hash even if the control plane is stalled. Stateless flows have no entries, so serving new flows locally
     // would also divert the packets of existing flows.
@@ -417,16 +436,18 @@ export class TcpFlows {
         return verdict
       case REASON['entry-gone']:
       case REASON['entry-unproven']:
+      case REASON['no-backend']:
+      case REASON['not-backend']:
       case REASON.refused:
         return verdict
     }
-    const opens = isSyn(packet)
+    const opens = packet.isSyn
     const destination = verdict === VERDICT_LOCAL ? flow.LOCAL : packet.member
     const isStateless = this.#routing.isStateless(this.#routing.tables[tableIndex]!, packet.destination)
     const isUntracked = isStateless && packet.why === REASON['ring-empty']
     if (opens && !sentByMember && !isUntracked && verdict !== VERDICT_DROP && verdict !== VERDICT_HOLD) {
       // `decide` has already selected the handshake record.
-      this.#handshakes.start(this.#choice.indexOf(destination))
+      this.#handshakes.start(this.#choice.indexOf(destination), this.#choice.isCrowded(nowMs))
     }
     if (!sentByMember && isStateless) {
       if (opens && entry >= 0) this.#flows.remove(entry)
@@ -480,7 +501,8 @@ export class TcpFlows {
     const { why, flags, destinationPort } = this.#packet
     if (why === REASON['table-full'] || why === REASON['after-table-full']) return
     if (why === REASON.crowded) {
-      if ((flags & (ip.TCP_FIN | ip.TCP_RST)) === 0) this.#insert(hash, flow.HALF_OPEN, destination, nowMs)
+      const state = this.#synMember < 0 ? flow.HALF_OPEN : flow.OPENED
+      if ((flags & (ip.TCP_FIN | ip.TCP_RST)) === 0) this.#insert(hash, state, destination, nowMs)
       return
     }
     this.#flowMisses.learn(hash, missPolicy, nowMs)
@@ -618,9 +640,4 @@ function isFlowMiss(why: number): boolean {
 
 function isEnding({ flags }: Packet): boolean {
   return (flags & (ip.TCP_FIN | ip.TCP_RST)) !== 0
-}
-
-/** True for a SYN without ACK, the only packet that opens a flow. */
-function isSyn({ flags }: Packet): boolean {
-  return (flags & (ip.TCP_SYN | ip.TCP_ACK)) === ip.TCP_SYN
 }

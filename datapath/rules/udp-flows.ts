@@ -2,6 +2,7 @@
  * UDP flow tracking (RFC 768): one flow per 5-tuple, with an idle timeout. Any packet can open a flow, so there are no
  * flow misses. Flows are never reset. If a backend node fails, they move to another node.
  *
+ *   any packet of a denied client ────▶ drop
  *   known flow, backend node up ──────▶ same backend node, unless its server is down and another node has one
  *   session, node unresponsive ───────▶ hold, like a TCP connection, until the host responds or is confirmed down
  *   from a peer ──────────────────────▶ local
@@ -16,11 +17,12 @@ import type { DestinationChoice } from './destination-choice.ts'
 import * as flow from './flow-table.ts'
 import type { Handshakes } from './handshakes.ts'
 import type { KernelFlowTable, KernelFlowEvent } from './kernel-flow-table.ts'
-import { type Packet, REASON, VERDICT_LOCAL } from './packet.ts'
+import { type Packet, REASON, VERDICT_DROP, VERDICT_LOCAL } from './packet.ts'
 import { transportValid } from '../packet/checksum.ts'
 import { PROTOCOL_UDP } from '../packet/ip-view.ts'
 import { ID_WORDS } from './quic-ids.ts'
-import { EXISTING_FORWARD, EXISTING_RESET, NO_TABLE, FLOW_MISSES_HOLD, type Routing } from './routing.ts'
+import { EXISTING_FORWARD, EXISTING_RESET, FLOW_MISSES_HOLD, type Routing } from './routing.ts'
+import { tableIndexOf } from './service-index.ts'
 import type { Shedding } from './shedding.ts'
 import type { SnapshotTable } from '../snapshot.ts'
 import type { TcpParts } from './tcp-flows.ts'
@@ -70,11 +72,16 @@ export class UdpFlows {
    * Returns the verdict for a UDP packet addressed to a VIP, and updates the flow table.
    * @param missPolicy the VIP's flow miss policy, which shows whether a failover is in progress
    */
-  decide(bytes: Uint8Array, sentByMember: boolean, checksumKnown: boolean, missPolicy: number, nowMs: number): number {
+  decide(bytes: Uint8Array, isFromPeer: boolean, checksumKnown: boolean, missPolicy: number, nowMs: number): number {
     const packet = this.#packet
     const flows = this.#flows
-    const tableIndex = this.#routing.tableOf(PROTOCOL_UDP, packet.destinationPort, packet.destination)
-    if (tableIndex === NO_TABLE) return packet.local(REASON['no-service'])
+    const service = this.#routing.services.find(PROTOCOL_UDP, packet.destinationPort, packet.destination)
+    if (service === undefined) return packet.local(REASON['no-service'])
+    const isToNodeIp = packet.own !== undefined
+    if ((!isFromPeer || isToNodeIp) && this.#choice.isDenied(service)) return VERDICT_DROP
+    const tableIndex = tableIndexOf(service, packet.destination)
+    // A peer that sends to the node IP is a client like any other if its flow must be redirected.
+    const sentByMember = isFromPeer && !(isToNodeIp && this.#routing.tables[tableIndex]!.isRemote)
     const { source, destination, ports } = packet
     const hash = flows.hashOf(source, destination, ports, PROTOCOL_UDP)
     const entry = this.#active.find(hash, source, destination, ports, PROTOCOL_UDP, nowMs)
@@ -97,6 +104,7 @@ export class UdpFlows {
     }
     if (isUnknownClient && !this.#shedding.admits(hash, hash)) return packet.drop(DROP.overload)
     const verdict = this.#place(tableIndex, entry, sentByMember, missPolicy, nowMs)
+    if (packet.why === REASON['no-backend'] || packet.why === REASON['not-backend']) return verdict
     const made = this.#learn(verdict, tableIndex, hash, entry, sentByMember, nowMs)
     if (made >= 0) this.#read(made, bytes)
     return verdict
@@ -128,7 +136,9 @@ export class UdpFlows {
     const existing = this.#routing.existing[destination]
     // A one-off request can be retried on another node, but a confirmed session or QUIC connection cannot move.
     if (this.#isSession(entry, nowMs)) return existing !== EXISTING_RESET
-    return existing === EXISTING_FORWARD && this.#routing.eligible[destination] === 1
+    // Tables with affinity or without a local server may place flows on ineligible nodes.
+    const mayServe = this.#routing.eligible[destination] === 1 || table.affinity === true || table.isRemote === true
+    return existing === EXISTING_FORWARD && mayServe
   }
 
   #isSession(entry: number, nowMs: number): boolean {
@@ -180,18 +190,21 @@ export class UdpFlows {
   #place(tableIndex: number, entry: number, sentByMember: boolean, missPolicy: number, nowMs: number): number {
     const choice = this.#choice
     const table: SnapshotTable = this.#routing.tables[tableIndex]!
-    if (sentByMember) return this.#packet.local(REASON['from-member'])
+    if (sentByMember) return choice.accept(table)
     if (this.#routing.isStateless(table, this.#packet.destination)) {
+      if (table.isRemote && choice.indexOf(choice.maglevSlot(table)) === this.#routing.self) {
+        return choice.assign(table, flow.LOCAL, REASON['slot-refusing'])
+      }
       return table.ring.length === 0 ? this.#packet.local(REASON['ring-empty']) : choice.verdictByHash(table.ring)
     }
-    if (entry < 0 && this.#flows.isFull(nowMs)) return choice.verdictFor(choice.maglevSlot(table), REASON['table-full'])
+    if (entry < 0 && this.#flows.isFull(nowMs)) return choice.byMaglev(table, REASON['table-full'])
     // Policy `hash` always selects by ring slot.
-    if (table.stateless && this.#choice.leaseFresh) return choice.choose(table, tableIndex, entry, nowMs)
-    if (nowMs < this.#pressureUntilMs) return choice.verdictFor(choice.maglevSlot(table), REASON['after-table-full'])
+    if (table.stateless && (choice.leaseFresh || table.isRemote)) return choice.choose(table, tableIndex, entry, nowMs)
+    if (nowMs < this.#pressureUntilMs) return choice.byMaglev(table, REASON['after-table-full'])
     // ECMP may send the next packet to another entry node, which must select the same backend node without a lookup.
     if (this.#routing.isAnycast(this.#packet.destination))
-      return choice.verdictFor(choice.maglevSlot(table), REASON.slot)
-    if (missPolicy === FLOW_MISSES_HOLD) return choice.verdictFor(choice.maglevSlot(table), REASON.takeover)
+      return choice.byMaglev(table, table.affinity ? REASON.affinity : REASON.slot)
+    if (missPolicy === FLOW_MISSES_HOLD) return choice.byMaglev(table, REASON.takeover)
     return choice.choose(table, tableIndex, entry, nowMs)
   }
 
@@ -225,7 +238,9 @@ export class UdpFlows {
     // Track the outcome of a UDP flow only if its replies are relayed through this node. Otherwise this node cannot see
     // whether the backend node answers.
     if (!isLocal && this.#routing.isRelayed(destination)) {
-      this.#handshakes.select(source, destination, ports, PROTOCOL_UDP, 0, nowMs).start(member)
+      this.#handshakes
+        .select(source, destination, ports, PROTOCOL_UDP, 0, nowMs)
+        .start(member, this.#choice.isCrowded(nowMs))
     }
     return this.#insert(hash, isLocal ? flow.LOCAL : member, nowMs)
   }

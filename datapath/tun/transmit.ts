@@ -3,7 +3,7 @@
  * packet socket, or as IP packets through a raw socket. Packets are sent in batches (sendmmsg), and GSO packets stay
  * unsegmented where possible. A packet is counted once its send result is known.
  */
-import { type Packet, REASON, type ForwardingCore } from '../rules/core.ts'
+import { type Packet, type ForwardingCore } from '../rules/core.ts'
 import { COUNTER, DROP } from '../counters.ts'
 import type { SendReset } from '../rules/dead-flows.ts'
 import * as libc from '../linux/libc.ts'
@@ -261,8 +261,8 @@ export class Transmitter {
 
   /** Answers the packet with a RST. */
   answerReset(slot: Uint8Array): void {
-    const { source, destination, ports, resetSequence, sequence, why } = this.#core.packet
-    if (why === REASON.admission) this.#raw.reset(source, destination, ports, (sequence + 1) >>> 0, 'refusal')
+    const { source, destination, ports, resetSequence, sequence, isRefused } = this.#core.packet
+    if (isRefused) this.#raw.reset(source, destination, ports, (sequence + 1) >>> 0, 'refusal')
     else if (this.#core.routing.isAlias(source)) this.#raw.resetServer(slot)
     else this.#raw.reset(source, destination, ports, resetSequence, 'reset')
   }

@@ -24,6 +24,7 @@ import type { Snapshot } from '../snapshot.ts'
 import type { KernelMaps } from '../kernel/state/kernel-channel.ts'
 import type { BypassMaps } from '../kernel/bypass.ts'
 import { WORKERS_MAX, workerOf, type QueueChoice } from '../kernel/queue.ts'
+import { SnapshotEncoder } from './snapshot-delta.ts'
 import { openTap, type Tap } from './tap.ts'
 import { WorkerLink } from './worker-link.ts'
 import { commonBuffer, nextPlace, partitionFlows, partitionSockets, workerPlace, WorkerStates } from './workers.ts'
@@ -92,6 +93,7 @@ export class WorkerDatapath implements Datapath {
   /** Why fewer workers are running than configured. */
   #reason: string | undefined
   #states = new WorkerStates(newCounters(1).map(sharedCounters))
+  #encoder = new SnapshotEncoder()
   #tap: Tap | undefined
   #workers: readonly WorkerLink[] = []
   #ending: Promise<void> | undefined
@@ -114,6 +116,7 @@ export class WorkerDatapath implements Datapath {
   async open(): Promise<void> {
     if (this.#tap !== undefined) throw new Error('the datapath is already open')
     this.#ending = undefined
+    this.#encoder = new SnapshotEncoder()
     const tap = this.#openTap()
     this.#tap = tap
     const counters = newCounters(tap.fds.length)
@@ -170,7 +173,8 @@ export class WorkerDatapath implements Datapath {
 
   publish(snapshot: Snapshot): void {
     this.renewLease(snapshot.leaseUntilMs)
-    for (const worker of this.#workers) worker.send({ type: 'publish', snapshot })
+    const delta = this.#encoder.encode(snapshot)
+    for (const worker of this.#workers) worker.send({ type: 'publish', delta })
   }
 
   /**

@@ -10,7 +10,7 @@ import type { DatapathLink, FlowEntry, HandshakeCounts } from '../datapath.ts'
 import type { FlowPage, FlowQuery } from '../rules/flow-query.ts'
 import type { FlowTrace, FlowTuple, TracedPackets } from '../rules/flow-trace.ts'
 import type { LocalSockets } from '../rules/local-sockets.ts'
-import type { Snapshot } from '../snapshot.ts'
+import type { SnapshotDelta } from './snapshot-delta.ts'
 import type { EndedFlows } from '../rules/ended-flows.ts'
 import type {
   FlowsKind,
@@ -61,7 +61,7 @@ export interface WorkerSetup {
 }
 
 export type ToWorker =
-  | { type: 'publish'; snapshot: Snapshot }
+  | { type: 'publish'; delta: SnapshotDelta }
   | { type: 'links'; links: readonly DatapathLink[] }
   | { type: 'probe-keys'; keys: readonly Uint8Array[] }
   | { type: 'local-sockets'; sockets: LocalSockets }

@@ -26,6 +26,7 @@ import { PacketLoop } from './packet-loop.ts'
 import { ignoreCachedPathMtu, routeAsFrom, WireguardSocket } from '../linux/raw-sockets.ts'
 import { JUDGED_MARK } from '../kernel/loader/classifier.ts'
 import { WorkerFlowTransfer } from './flow-transfer.ts'
+import { SnapshotDecoder } from './snapshot-delta.ts'
 import { commonMemory } from './workers.ts'
 import { importFlows } from '../rules/handoff-flows.ts'
 import type { FromWorker, HandoffAnswer, ToWorker, WorkerSetup } from './worker-link.ts'
@@ -73,6 +74,7 @@ interface Opened {
 const setup = workerData as WorkerSetup
 const shared = sharedCounters(setup.shared[setup.index]!)
 const values = shared.values
+const snapshots = new SnapshotDecoder()
 
 /** Descriptors to close, in order. */
 const descriptors: number[] = []
@@ -344,12 +346,13 @@ function handleMessages(opened: Opened, nowMs: number): boolean {
     switch (message.type) {
       case 'publish': {
         const { ownAddress } = core.routing
-        core.publish(message.snapshot, nowMs)
-        if (core.routing.version !== message.snapshot.version) break
+        const snapshot = snapshots.decode(message.delta)
+        core.publish(snapshot, nowMs)
+        if (core.routing.version !== snapshot.version) break
         if (core.routing.ownAddress !== ownAddress) followAddresses(opened)
-        opened.wireguard.follow(message.snapshot.wireguard?.ifindex ?? 0)
-        lead?.update(message.snapshot, nowMs)
-        kernel?.publish(message.snapshot, nowMs)
+        opened.wireguard.follow(snapshot.wireguard?.ifindex ?? 0)
+        lead?.update(snapshot, nowMs)
+        kernel?.publish(snapshot, nowMs)
         break
       }
       case 'links':

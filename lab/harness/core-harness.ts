@@ -93,6 +93,8 @@ export class Harness {
   readonly core: core.ForwardingCore
   snapshot: Snapshot
   nowMs: number
+  /** When the lease expired, if `core.leaseFresh` is false. */
+  protected leaseEndMs = -Infinity
 
   constructor(
     table: Partial<SnapshotTable> = {},
@@ -151,6 +153,13 @@ export class Harness {
   /** Does what an engine does between packets, if it has more than the core. */
   keepUp(): void {}
 
+  /** Lets the lease expire now, as when the control plane stalls. */
+  expireLease(): void {
+    this.core.leaseFresh = false
+    this.leaseEndMs = this.nowMs - 100
+    this.shared.values[COUNTER.leaseUntilMs] = this.leaseEndMs
+  }
+
   /** Publishes the snapshot with changes, as a new version. */
   change(changes: Partial<Snapshot>): void {
     this.snapshot = { ...this.snapshot, ...changes, version: this.snapshot.version + 1 }
@@ -177,7 +186,7 @@ export class Harness {
     }
     const name = NAMES[verdict]!
     if (this.core.packet.isRestored) return `${name}, restored`
-    if (this.core.packet.why === core.REASON.admission) return 'refused'
+    if (this.core.packet.isRefused) return 'refused'
     if (name === 'reset') return `reset ${this.core.packet.resetSequence}`
     return ['mac', 'ipip', 'nat'].includes(name) ? `${name} ${'abc'[this.core.packet.member]}` : name
   }

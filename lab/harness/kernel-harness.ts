@@ -105,6 +105,7 @@ export class KernelHarness extends Harness {
       offloadsTunnels: () => options.offloadsTunnels === true,
       hops: { follow: () => undefined, to: () => ({ ifindex: link.ifindex, ownMac: link.mac, mac }) },
     })
+    this.shared.values[COUNTER.leaseUntilMs] = Infinity
     // The worker begins to turn before it hears of the cluster.
     this.link.drain(clock.nowMs)
     this.begin()
@@ -159,6 +160,14 @@ export class KernelHarness extends Harness {
     return this.#sentTo(frame)
   }
 
+  /** Lets time pass without a worker. Use `sendUnread` afterwards. */
+  stopWorker(forMs = 2_000): void {
+    this.expireLease()
+    this.keepUp()
+    this.nowMs += forMs
+    this.#clock.nowMs = this.nowMs
+  }
+
   /** Pretends that more has happened than the worker was told of. */
   fillNews(): void {
     Atomics.add(this.memory.shared.words, SHARED.written / 4, EVENTS)
@@ -166,7 +175,7 @@ export class KernelHarness extends Harness {
 
   override keepUp(): void {
     this.#clock.nowMs = this.nowMs
-    this.shared.values[COUNTER.leaseUntilMs] = this.core.leaseFresh ? Infinity : -Infinity
+    this.shared.values[COUNTER.leaseUntilMs] = this.core.leaseFresh ? Infinity : this.leaseEndMs
     this.kernelFlows.flush()
     this.link.drain(this.nowMs)
     this.link.tick(this.nowMs)

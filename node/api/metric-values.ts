@@ -69,6 +69,11 @@ export const DROP_REASON_MEANINGS: Readonly<Record<DropReason, string>> = {
     "the flow's backend node is confirmed down, has rebooted or was stopped. The client gets a TCP RST, unless the " +
     'packet was a RST itself or the rate limit was reached (`resetsLimited`)',
   admission: 'SYN refused with a TCP RST by admission control (`load.refuseAboveMs`)',
+  denied: "SYN or UDP datagram from a client that the service's `allow` or `deny` list excludes",
+  banned: 'SYN or UDP datagram from a banned client',
+  'no-backend':
+    'new flow of a service that this node does not run, while no backend node is available. A SYN gets a TCP RST',
+  'not-backend': 'a peer redirected a new flow to this node, which does not run the service',
   overload:
     'SYN, UDP datagram or mid-stream packet without a flow entry, shed during overload or a stall to protect ' +
     "established flows. The client's retransmission can still be served",

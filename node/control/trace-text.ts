@@ -133,6 +133,20 @@ function reason({ reason: why, to }: VerdictJson, { published, table, protocol }
       return `${ownScore(table)}; ${to ?? 'this node'} has the lowest score among the candidates`
     case 'admission':
       return 'admission control: every node is slower than load.refuseAboveMs, and no candidate has spare capacity'
+    case 'affinity':
+      return "client affinity: the hash of the client's address selects the node"
+    case 'fixed':
+      return `${to ?? 'this node'} has a fixed share of the service, and it is that node's turn`
+    case 'denied':
+      return "the service's allow or deny list excludes the client"
+    case 'banned':
+      return 'the client is banned'
+    case 'other-backend':
+      return 'this node does not run the service and the ring is empty, so the Maglev table selects the node'
+    case 'no-backend':
+      return 'this node does not run the service, and no backend node is available'
+    case 'not-backend':
+      return 'this node does not run the service, and packets from a peer are never redirected again'
     case 'former':
       return `${active}, and ${to ?? 'another node'} now owns the VIP`
     case 'slot':

@@ -43,8 +43,16 @@ function samples(): string[] {
   ).flatMap(({ name, read }) => read(source).map(([value, ...labels]) => `${name} ${labels.join(' ')} ${value}`))
 }
 
-/** Counters that are not exported. The two threads use them to exchange timestamps and address conflicts. */
-const PRIVATE = new Set(['leaseUntilMs', 'heartbeatMs', 'batches', 'conflictAddress', 'conflictMac', 'conflictMs'])
+/** Counters that are not exported. The two threads use them to exchange timestamps, address conflicts and status. */
+const PRIVATE = new Set([
+  'leaseUntilMs',
+  'heartbeatMs',
+  'batches',
+  'conflictAddress',
+  'conflictMac',
+  'conflictMs',
+  'puntedServices',
+])
 
 describe('counters, metrics and the reference', () => {
   test.each(COUNTER_NAMES.filter((name) => !PRIVATE.has(name)))('%s is exported', (name) => {

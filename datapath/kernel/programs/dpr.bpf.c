@@ -4,6 +4,7 @@
  * owns the flow table. See Bestavros et al. 1998, section 3, "Stateful Approach".
  *
  *   known flow ─────▶ same backend node
+ *   denied client ──▶ drop
  *   from a peer ────▶ local stack, never forwarded again
  *   SYN ────────────▶ local stack if below the local limit, otherwise the next ring slot
  *   policy `hash` ──▶ ring slot by hash, without an entry
@@ -29,6 +30,7 @@
 #include "include/delivery.h"
 #include "include/relay.h"
 #include "include/rules.h"
+#include "include/screen.h"
 #include "include/tunnel.h"
 
 /* ── tc ingress ───────────────────────────────────────────────────────────────────────────────────────────────── */
@@ -40,16 +42,21 @@
 #define TO_DELIVERY 0x100
 /* Internal verdict: call `meter_request`, then pass the packet to the stack unchanged. */
 #define TO_METER 0x80
+/* Internal verdict: the packet is not service traffic. Unlike a punted packet, it needs no screening. */
+#define TO_NEXT_FILTER 0x40
+/* Internal verdict: call `decide_by_service`. */
+#define TO_LOOKUP 0x20
 
 /* Returns the tc action for a packet that is neither delivered nor forwarded. */
 inline_always int undelivered(int verdict)
 {
-	return verdict == TO_DROP ? TC_ACT_SHOT : TC_ACT_UNSPEC;
+	return verdict == TO_SERVICE ? TO_LOOKUP : verdict == TO_DROP ? TC_ACT_SHOT : TC_ACT_UNSPEC;
 }
 
-/* Delivers a packet to the local stack. `flags` are the ADDRESS_* flags of its destination. */
-inline_always int enter(struct __sk_buff *skb, const struct packet *packet, __u16 flags, __u32 came, struct per_cpu *per_cpu)
+/* Delivers a packet to the local stack. */
+inline_always int enter(struct __sk_buff *skb, const struct packet *packet, __u32 came, struct per_cpu *per_cpu)
 {
+	__u16 flags = packet->address_flags;
 	enum target target = flags & ADDRESS_ALIAS ? TARGET_ALIAS : flags & ADDRESS_HAS_ALIAS ? TARGET_OWN : TARGET_VIP;
 	struct meter *m;
 
@@ -70,6 +77,10 @@ inline_always int finish(struct __sk_buff *skb, int verdict)
 {
 	struct per_cpu *per_cpu;
 
+	if (verdict == TC_ACT_UNSPEC && active_config()->screens)
+		return screen(skb);
+	if (verdict == TO_NEXT_FILTER)
+		return TC_ACT_UNSPEC;
 	if (verdict < TO_METER)
 		return verdict;
 	if (verdict == TO_METER) {
@@ -150,20 +161,39 @@ inline_always const struct address *read_tunnelled_ipv6(const struct config *con
 	 */
 	if (!is_simple_tunnel(config, &tunnelled->outer, published, traffic_class(ip)) ||
 	    read_packet_ipv6(&tunnelled->inner, carried_bytes(&tunnelled->outer, available), packet) != 0 ||
-	    find_address(config, packet->key.client))
+	    !is_tunnel_source(find_address(config, packet->key.client), published))
 		return NULL;
 	return published;
 }
 
+/* Carries out the verdict for a tunneled packet. */
+inline_always int act_on_tunnelled(struct __sk_buff *skb, struct per_cpu *per_cpu, const struct packet *packet, int verdict)
+{
+	const struct iphdr *outer = (void *)(long)skb->data + ETH_HLEN;
+	int is_congested;
+
+	if (verdict != TO_STACK || (void *)(outer + 1) > (void *)(long)skb->data_end)
+		return undelivered(verdict);
+	is_congested = (outer->tos & 3) == CONGESTED;
+	verdict = packet->is_ipv6 ? ipv6_to_stack(skb) : ipv4_to_stack(skb);
+	if (verdict == TC_ACT_UNSPEC)
+		return to_worker(per_cpu, PASS_TUNNEL);
+	if (verdict != TC_ACT_OK)
+		return drop(per_cpu);
+	count(per_cpu, COUNT_STRIPPED);
+	if (is_congested)
+		bpf_skb_ecn_set_ce(skb);
+	return enter(skb, packet, CAME_TUNNELLED, per_cpu);
+}
+
 /* Decapsulates and processes an IPv4 or IPv6 packet that a peer has tunneled to this node. */
-inline_always int strip(struct __sk_buff *skb, const struct config *config, struct per_cpu *per_cpu, int is_ipv6)
+inline_always int strip(struct __sk_buff *skb, const struct config *config, struct per_cpu *per_cpu, struct packet *packet,
+			int is_ipv6)
 {
 	__u32 available = skb->len - ETH_HLEN;
 	void *data = (void *)(long)skb->data;
-	struct packet packet = { .from_member = 1 };
 	const struct address *published, *source;
 	const struct iphdr *outer;
-	int verdict, is_congested;
 
 	/* Either the packet is too short for an inner TCP header, or its headers are not in the linear area. */
 	if (data + (is_ipv6 ? TUNNELLED_BYTES_IPV6 : TUNNELLED_BYTES) > (void *)(long)skb->data_end) {
@@ -177,70 +207,64 @@ inline_always int strip(struct __sk_buff *skb, const struct config *config, stru
 		source = find_alias_ipv6(config, &((struct tunnelled_ipv6 *)(data + ETH_HLEN))->inner.ip.saddr);
 		if (source)
 			return relay_reply_ipv6(skb, config, per_cpu, source, data + ETH_HLEN, available);
-		published = read_tunnelled_ipv6(config, data + ETH_HLEN, available, &packet);
+		published = read_tunnelled_ipv6(config, data + ETH_HLEN, available, packet);
 	} else {
 		if (data + TUNNELLED_BYTES > (void *)(long)skb->data_end)
 			return to_worker(per_cpu, PASS_TUNNEL);
 		source = find_address(config, ((struct tunnelled *)(data + ETH_HLEN))->inner.ip.saddr);
 		if (source && (source->flags & ADDRESS_ALIAS))
 			return relay_reply(skb, config, per_cpu, source, data + ETH_HLEN, available);
-		published = source ? NULL : read_tunnelled(config, data + ETH_HLEN, available, &packet);
+		published = read_tunnelled(config, data + ETH_HLEN, available, packet);
+		if (!is_tunnel_source(source, published))
+			published = NULL;
 	}
 	outer = data + ETH_HLEN;
 	if (!published || !is_allowed_transport(config, outer, skb->ifindex))
 		return to_worker(per_cpu, PASS_TUNNEL);
-	is_congested = (outer->tos & 3) == CONGESTED;
-	verdict = decide(config, per_cpu, published, &packet);
-	if (verdict != TO_STACK)
+	packet->from_member = 1;
+	packet->is_tunnelled = 1;
+	return act_on_tunnelled(skb, per_cpu, packet, decide(config, per_cpu, published, packet));
+}
+
+/* Carries out the verdict for an IPv4 packet that is not tunneled. */
+inline_always int act_on_ipv4(struct __sk_buff *skb, const struct config *config, struct per_cpu *per_cpu,
+			      const struct packet *packet, int verdict)
+{
+	const struct member *member = &config->members[packet->destination & (MEMBERS - 1)];
+	void *data = (void *)(long)skb->data;
+
+	if (verdict == TO_STACK)
+		return enter(skb, packet, 0, per_cpu);
+	if (verdict != TO_MEMBER || data + FRAME_BYTES > (void *)(long)skb->data_end)
 		return undelivered(verdict);
-	verdict = is_ipv6 ? ipv6_to_stack(skb) : ipv4_to_stack(skb);
-	if (verdict == TC_ACT_UNSPEC)
-		return to_worker(per_cpu, PASS_TUNNEL);
-	if (verdict != TC_ACT_OK)
-		return drop(per_cpu);
-	count(per_cpu, COUNT_STRIPPED);
-	if (is_congested)
-		bpf_skb_ecn_set_ce(skb);
-	return enter(skb, &packet, published->flags, CAME_TUNNELLED, per_cpu);
+	if (member->mode == MODE_MAC && !is_relayed(packet))
+		return send_mac(data, data + ETH_HLEN, member, per_cpu);
+	return send_ipip(skb, data + ETH_HLEN, packet->key.published, config, member, per_cpu);
 }
 
-inline_always int is_alias_address(const struct config *config, __be32 address)
+/* Carries out the verdict of `decide_by_service`. */
+verified_once int resume_ipv4(struct __sk_buff *skb, const struct packet *packet, int verdict)
 {
-	const struct address *found = is_reserved(address) ? find_address(config, address) : NULL;
+	struct per_cpu *per_cpu = this_cpu();
 
-	return found && (found->flags & ADDRESS_ALIAS);
+	if (!packet || !per_cpu)
+		return TC_ACT_UNSPEC;
+	if (packet->is_tunnelled)
+		return act_on_tunnelled(skb, per_cpu, packet, verdict);
+	return act_on_ipv4(skb, active_config(), per_cpu, packet, verdict);
 }
 
-/*
- * True if the address belongs to a cluster node. Such a client is served locally. Otherwise its flow could be
- * redirected to the client itself, which would receive packets with its own source address.
- */
-inline_always int is_of_host(const struct config *config, __be32 address)
-{
-	return find_address(config, address) || is_alias_address(config, address | bpf_htonl(RESERVED));
-}
-
-/* True if the packet may need backend selection: a SYN, any UDP packet, or any packet of a stateless service. */
-inline_always int needs_backend_selection(const struct config *config, const struct packet *packet)
-{
-	__u32 number = table_of(config, &packet->key);
-
-	return (packet->tcp_flags & (SYN | ACK)) == SYN || packet->key.protocol == IPPROTO_UDP ||
-	       config->tables[(number - 1) & (TABLES - 1)].stateless;
-}
-
-__attribute__((noinline)) int decide_ipv4(struct __sk_buff *skb)
+verified_once int decide_ipv4(struct __sk_buff *skb, struct packet *packet)
 {
 	const struct config *config = active_config();
 	void *data = (void *)(long)skb->data;
 	const struct address *published;
-	struct packet packet = {};
 	struct tcp_packet *bytes;
 	struct per_cpu *per_cpu;
-	int verdict, reason;
+	int reason;
 
-	if (!is_ipv4_for_us(skb))
-		return TC_ACT_UNSPEC;
+	if (!packet || !is_ipv4_for_us(skb))
+		return TO_NEXT_FILTER;
 	if (data + FRAME_BYTES > (void *)(long)skb->data_end) {
 		/* Either the packet is very short, or its headers are not in the linear area. */
 		if (bpf_skb_pull_data(skb, FRAME_BYTES) != 0)
@@ -252,49 +276,43 @@ __attribute__((noinline)) int decide_ipv4(struct __sk_buff *skb)
 	bytes = data + ETH_HLEN;
 	published = find_address(config, bytes->ip.daddr);
 	if (!published)
-		return TC_ACT_UNSPEC;
+		return TO_NEXT_FILTER;
 	per_cpu = this_cpu();
 	if (!per_cpu)
 		return TC_ACT_UNSPEC;
 	if (!(published->flags & ADDRESS_PUBLISHED)) {
 		int is_ipv6 = bytes->ip.protocol == IPPROTO_IPV6;
 		if ((published->flags & ADDRESS_OWN) && (bytes->ip.protocol == IPPROTO_IPIP || is_ipv6))
-			return strip(skb, config, per_cpu, is_ipv6);
+			return strip(skb, config, per_cpu, packet, is_ipv6);
 		if (!(published->flags & ADDRESS_HAS_ALIAS))
-			return TC_ACT_UNSPEC;
+			return TO_NEXT_FILTER;
 	}
-	if ((published->flags & ADDRESS_ALIAS) || is_alias_address(config, bytes->ip.saddr)) {
+	if ((published->flags & ADDRESS_ALIAS) || find_alias(config, bytes->ip.saddr)) {
 		count(per_cpu, COUNT_INNER_OUTSIDE);
 		return TC_ACT_SHOT;
 	}
-	reason = read_packet(bytes, skb->len - ETH_HLEN, &packet);
-	packet.from_member = is_sender(config, mac_of(data + ETH_ALEN));
+	reason = read_packet(bytes, skb->len - ETH_HLEN, packet);
+	packet->from_member = is_sender(config, mac_of(data + ETH_ALEN));
 	if (published->flags & ADDRESS_HAS_ALIAS) {
 		/* Traffic to other ports of the node IP is not load balanced. */
-		if (reason != 0 || table_of(config, &packet.key) == 0)
-			return TC_ACT_UNSPEC;
-		packet.key.published = published->counterpart;
-		if (needs_backend_selection(config, &packet) && is_of_host(config, packet.key.client))
-			packet.from_member = 1;
+		if (reason != 0 || !is_service_port(config, &packet->key))
+			return reason != 0 ? TC_ACT_UNSPEC : TO_NEXT_FILTER;
+		packet->key.published = published->counterpart;
 	}
 	if (reason != 0)
 		return to_worker(per_cpu, reason);
-	verdict = decide(config, per_cpu, published, &packet);
-	if (verdict == TO_STACK)
-		return enter(skb, &packet, published->flags, 0, per_cpu);
-	if (verdict == TO_MEMBER) {
-		const struct member *member = &config->members[packet.destination & (MEMBERS - 1)];
-		if (member->mode == MODE_MAC && !(published->flags & ADDRESS_HAS_ALIAS))
-			return send_mac(data, bytes, member, per_cpu);
-		return send_ipip(skb, bytes, packet.key.published, config, member, per_cpu);
-	}
-	return undelivered(verdict);
+	return act_on_ipv4(skb, config, per_cpu, packet, decide(config, per_cpu, published, packet));
 }
 
 SEC("tc")
 int dpr_tc(struct __sk_buff *skb)
 {
-	return finish(skb, decide_ipv4(skb));
+	struct packet packet = {};
+	int verdict = decide_ipv4(skb, &packet);
+
+	if (verdict == TO_LOOKUP)
+		verdict = resume_ipv4(skb, &packet, decide_by_service(&packet));
+	return finish(skb, verdict);
 }
 
 /* ── tc egress ────────────────────────────────────────────────────────────────────────────────────────────────── */
@@ -427,18 +445,38 @@ int dpr_reply_ipv6(struct __sk_buff *skb)
 	return encapsulate_and_send(&outer, skb, home, per_cpu);
 }
 
-__attribute__((noinline)) int decide_ipv6(struct __sk_buff *skb)
+/* Carries out the verdict for an IPv6 packet. */
+inline_always int act_on_ipv6(struct __sk_buff *skb, const struct config *config, struct per_cpu *per_cpu,
+			      const struct packet *packet, int verdict)
+{
+	void *data = (void *)(long)skb->data;
+
+	if (verdict == TO_STACK)
+		return enter(skb, packet, 0, per_cpu);
+	if (verdict != TO_MEMBER || data + FRAME_BYTES_IPV6 > (void *)(long)skb->data_end)
+		return undelivered(verdict);
+	return send_ipv6(skb, data, data + ETH_HLEN, is_relayed(packet), config,
+			 &config->members[packet->destination & (MEMBERS - 1)], per_cpu);
+}
+
+verified_once int resume_ipv6(struct __sk_buff *skb, const struct packet *packet, int verdict)
+{
+	struct per_cpu *per_cpu = this_cpu();
+
+	return packet && per_cpu ? act_on_ipv6(skb, active_config(), per_cpu, packet, verdict) : TC_ACT_UNSPEC;
+}
+
+verified_once int decide_ipv6(struct __sk_buff *skb, struct packet *packet)
 {
 	const struct config *config = active_config();
 	void *data = (void *)(long)skb->data;
 	const struct address *published;
-	struct packet packet = {};
 	struct tcp_packet_ipv6 *bytes;
 	struct per_cpu *per_cpu = this_cpu();
-	int verdict, reason;
+	int reason;
 
-	if (!per_cpu || !is_for_us(skb, ETH_P_IPV6))
-		return TC_ACT_UNSPEC;
+	if (!packet || !per_cpu || !is_for_us(skb, ETH_P_IPV6))
+		return TO_NEXT_FILTER;
 	if (data + FRAME_BYTES_IPV6 > (void *)(long)skb->data_end) {
 		if (bpf_skb_pull_data(skb, FRAME_BYTES_IPV6) != 0)
 			return TC_ACT_UNSPEC;
@@ -447,83 +485,51 @@ __attribute__((noinline)) int decide_ipv6(struct __sk_buff *skb)
 			return TC_ACT_UNSPEC;
 	}
 	bytes = data + ETH_HLEN;
-	packet.key.published = ipv6_number(&bytes->ip.daddr);
-	published = find_address(config, packet.key.published);
+	packet->key.published = ipv6_number(&bytes->ip.daddr);
+	published = find_address(config, packet->key.published);
 	if (!published || !(published->flags & (ADDRESS_PUBLISHED | ADDRESS_HAS_ALIAS)))
-		return TC_ACT_UNSPEC;
+		return TO_NEXT_FILTER;
 	if ((published->flags & ADDRESS_ALIAS) || find_alias_ipv6(config, &bytes->ip.saddr)) {
 		count(per_cpu, COUNT_INNER_OUTSIDE);
 		return TC_ACT_SHOT;
 	}
-	reason = read_packet_ipv6(bytes, skb->len - ETH_HLEN, &packet);
-	packet.from_member = is_sender(config, mac_of(data + ETH_ALEN));
+	reason = read_packet_ipv6(bytes, skb->len - ETH_HLEN, packet);
+	packet->from_member = is_sender(config, mac_of(data + ETH_ALEN));
 	if (published->flags & ADDRESS_HAS_ALIAS) {
-		struct in6_addr inner = bytes->ip.saddr;
-		if (reason != 0 || table_of(config, &packet.key) == 0)
-			return TC_ACT_UNSPEC;
-		packet.key.published = published->counterpart;
-		inner.in6_u.u6_addr32[0] = reserved_word(inner.in6_u.u6_addr32[0]);
-		if (needs_backend_selection(config, &packet)) {
-			if (find_alias_ipv6(config, &inner))
-				packet.from_member = 1;
-			else if (find_address(config, packet.key.client))
-				/*
-				 * The source is a VIP or collides with a VIP's 32-bit number. The worker compares the
-				 * full addresses.
-				 */
-				return to_worker(per_cpu, PASS_ODD);
-		}
+		if (reason != 0 || !is_service_port(config, &packet->key))
+			return reason != 0 ? TC_ACT_UNSPEC : TO_NEXT_FILTER;
+		packet->key.published = published->counterpart;
 	}
 	if (reason != 0)
 		return to_worker(per_cpu, reason);
-	verdict = decide(config, per_cpu, published, &packet);
-	if (verdict == TO_STACK)
-		return enter(skb, &packet, published->flags, 0, per_cpu);
-	if (verdict == TO_MEMBER)
-		return send_ipv6(skb, data, bytes, published->flags & ADDRESS_HAS_ALIAS, config,
-				 &config->members[packet.destination & (MEMBERS - 1)], per_cpu);
-	return undelivered(verdict);
+	return act_on_ipv6(skb, config, per_cpu, packet, decide(config, per_cpu, published, packet));
 }
 
 SEC("tc")
 int dpr_tc_ipv6(struct __sk_buff *skb)
 {
-	return finish(skb, decide_ipv6(skb));
+	struct packet packet = {};
+	int verdict = decide_ipv6(skb, &packet);
+
+	if (verdict == TO_LOOKUP)
+		verdict = resume_ipv6(skb, &packet, decide_by_service(&packet));
+	return finish(skb, verdict);
 }
 
 /* ── XDP ──────────────────────────────────────────────────────────────────────────────────────────────────────── */
 
-SEC("xdp.frags")
-int dpr_xdp(struct xdp_md *context)
+/* Carries out a verdict in XDP. Packets that are neither forwarded nor dropped go to `dpr_tc`. */
+inline_always int act_early(struct xdp_md *context, const struct config *config, struct per_cpu *per_cpu,
+			    const struct packet *packet, int verdict)
 {
-	const struct config *config = active_config();
+	const struct member *member = &config->members[packet->destination & (MEMBERS - 1)];
 	void *data = (void *)(long)context->data;
+	struct tcp_packet *bytes = data + ETH_HLEN;
 	struct ethhdr *ethernet = data;
-	const struct address *published;
-	const struct member *member;
-	struct packet packet = {};
-	struct tcp_packet *bytes;
 	struct iphdr outer;
-	struct per_cpu *per_cpu;
 
-	if (data + FRAME_BYTES > (void *)(long)context->data_end || ethernet->h_proto != bpf_htons(ETH_P_IP))
-		return XDP_PASS;
-	bytes = data + ETH_HLEN;
-	published = find_address(config, bytes->ip.daddr);
-	if (!published || (published->flags & (ADDRESS_PUBLISHED | ADDRESS_ALIAS)) != ADDRESS_PUBLISHED ||
-	    is_alias_address(config, bytes->ip.saddr))
-		return XDP_PASS;
-	/* XDP also sees frames for other hosts and has no `pkt_type`, so check the destination MAC. */
-	if (!is_sender(config, mac_of(ethernet->h_dest) | OWN_MAC))
-		return XDP_PASS;
-	per_cpu = this_cpu();
-	if (!per_cpu || read_packet(bytes, 65535, &packet) != 0)
-		return XDP_PASS;
-	packet.from_member = is_sender(config, mac_of(ethernet->h_source));
-	packet.is_early = 1;
-	if (decide(config, per_cpu, published, &packet) != TO_MEMBER)
-		return XDP_PASS;
-	member = &config->members[packet.destination & (MEMBERS - 1)];
+	if (verdict != TO_MEMBER || data + FRAME_BYTES > (void *)(long)context->data_end)
+		return verdict == TO_SERVICE ? TO_LOOKUP : verdict == TO_DROP ? XDP_DROP : XDP_PASS;
 	/*
 	 * Forward in XDP only if the packet leaves through the interface on which it arrived. Many drivers, and all
 	 * VLAN devices, would drop a packet that XDP redirects to them.
@@ -556,6 +562,49 @@ int dpr_xdp(struct xdp_md *context)
 		per_cpu->counters[COUNT_TUNNEL_BYTES] += bpf_ntohs(outer.tot_len);
 	}
 	return XDP_TX;
+}
+
+verified_once int resume_early(struct xdp_md *context, const struct packet *packet, int verdict)
+{
+	struct per_cpu *per_cpu = this_cpu();
+
+	return packet && per_cpu ? act_early(context, active_config(), per_cpu, packet, verdict) : XDP_PASS;
+}
+
+verified_once int decide_early(struct xdp_md *context, struct packet *packet)
+{
+	const struct config *config = active_config();
+	void *data = (void *)(long)context->data;
+	struct ethhdr *ethernet = data;
+	const struct address *published;
+	struct tcp_packet *bytes;
+	struct per_cpu *per_cpu;
+
+	if (!packet || data + FRAME_BYTES > (void *)(long)context->data_end || ethernet->h_proto != bpf_htons(ETH_P_IP))
+		return XDP_PASS;
+	bytes = data + ETH_HLEN;
+	published = find_address(config, bytes->ip.daddr);
+	if (!published || (published->flags & (ADDRESS_PUBLISHED | ADDRESS_ALIAS)) != ADDRESS_PUBLISHED ||
+	    find_alias(config, bytes->ip.saddr))
+		return XDP_PASS;
+	/* XDP also sees frames for other hosts and has no `pkt_type`, so check the destination MAC. */
+	if (!is_sender(config, mac_of(ethernet->h_dest) | OWN_MAC))
+		return XDP_PASS;
+	per_cpu = this_cpu();
+	if (!per_cpu || read_packet(bytes, 65535, packet) != 0)
+		return XDP_PASS;
+	packet->from_member = is_sender(config, mac_of(ethernet->h_source));
+	packet->is_early = 1;
+	return act_early(context, config, per_cpu, packet, decide(config, per_cpu, published, packet));
+}
+
+SEC("xdp.frags")
+int dpr_xdp(struct xdp_md *context)
+{
+	struct packet packet = {};
+	int verdict = decide_early(context, &packet);
+
+	return verdict == TO_LOOKUP ? resume_early(context, &packet, decide_by_service(&packet)) : verdict;
 }
 
 char LICENSE[] SEC("license") = "Apache-2.0";

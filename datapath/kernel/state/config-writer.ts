@@ -4,8 +4,8 @@
  * 100 ms), it could read a mix of two snapshots. The programs mask every array index, so the worst result is a wrong
  * backend node.
  *
- * Services, nodes and tables that exceed the limits in layout.h are omitted, and their packets are punted to user
- * space.
+ * Nodes and addresses that exceed the limits in layout.h are omitted, and their packets are punted to user space.
+ * service-writer.ts writes the services.
  */
 import {
   MODE_IPIP as BY_IPIP,
@@ -17,22 +17,21 @@ import {
 } from '../../rules/routing.ts'
 import { OUTER_HEADER_BYTES } from '../../packet/ipip.ts'
 import { swap32, u32 } from '../../packet/bytes.ts'
-import { PROTOCOL_TCP } from '../../packet/ip-view.ts'
 import type { DatapathLink } from '../../datapath.ts'
-import type { Snapshot, SnapshotAddress, SnapshotTable } from '../../snapshot.ts'
+import type { Snapshot, SnapshotAddress } from '../../snapshot.ts'
 import type { Mapping } from '../loader/bpf-maps.ts'
 import type { InheritedConfig } from './predecessor.ts'
 import { ticksOf } from './layout.ts'
 import type { NextHop } from '../../linux/routes.ts'
+import { CellStore } from './cell-store.ts'
+import { ServiceWriter, writeRange } from './service-writer.ts'
 import * as at from './layout.ts'
 
-/** Half-open flows count toward the local limit only up to this fraction of it. See active-flows.ts. */
-const HALF_OPEN_SHARE = 0.1
 /**
  * Maximum number of additional source addresses of nodes, such as secondary addresses. More would fill the address hash
  * table and slow down the lookup for every packet.
  */
-const SOURCE_ADDRESSES_MAX = at.ADDRESSES / 4
+const SOURCE_ADDRESSES_MAX = at.ADDRESSES / 8
 const HASH = 0x9e37_79b1
 const MAC_BYTES = 6
 /** Size of a `senders` entry: a MAC and a flag that marks this node's own MACs. */
@@ -56,37 +55,56 @@ export interface ConfigSource {
 
 export class ConfigWriter {
   readonly #shared: Mapping
+  readonly #cells: CellStore
+  readonly #services: ServiceWriter
 
-  constructor(shared: Mapping) {
+  /** @param cellCount the size of the `cells` map */
+  constructor(shared: Mapping, cells: Mapping, cellCount: number) {
+    const { view } = shared
+    const active = at.SHARED.images + (view.getUint32(at.SHARED.current, true) & 1) * at.CONFIG.bytes
     this.#shared = shared
+    this.#cells = new CellStore(cells.bytes, cellCount, view.getUint32(active + at.CONFIG.cellsEnd, true))
+    this.#services = new ServiceWriter(shared, this.#cells)
   }
 
   /**
    * Writes a snapshot to the inactive buffer and activates it.
    * @param kept the previous daemon's peers and addresses, which keep flows working until gossip rediscovers them
+   * @returns the number of services whose new flows are punted because they did not fit
    */
-  publish(source: ConfigSource, nowMs: number, kept?: InheritedConfig): void {
+  publish(source: ConfigSource, nowMs: number, kept?: InheritedConfig): number {
+    for (let attempt = 1; ; attempt++) {
+      const punted = this.#write(source, nowMs, kept)
+      // The parts that did not fit beside those of the previous snapshot may fit now.
+      if (!this.#cells.commit() || punted === 0 || attempt === 2) return punted
+    }
+  }
+
+  #write(source: ConfigSource, nowMs: number, kept: InheritedConfig | undefined): number {
     const { view, words, bytes } = this.#shared
     const next = 1 - (view.getUint32(at.SHARED.current, true) & 1)
     const base = at.SHARED.images + next * at.CONFIG.bytes
-    // The slots need no clearing, because only ranges that a table refers to are read.
-    bytes.fill(0, base, base + at.CONFIG.slots)
+    bytes.fill(0, base, base + at.CONFIG.tcpPorts)
     view.setUint32(base + at.CONFIG.version, source.snapshot.version, true)
     view.setUint32(base + at.CONFIG.self, source.snapshot.self, true)
     view.setUint32(base + at.CONFIG.wgIngress, source.snapshot.wireguard?.wgIngress.ifindex ?? 0, true)
-    view.setUint32(base + at.CONFIG.offloads_tunnels, source.offloadsTunnels ? 1 : 0, true)
+    view.setUint32(base + at.CONFIG.offloadsTunnels, source.offloadsTunnels ? 1 : 0, true)
     this.#members(base + at.CONFIG.members, source)
-    this.#addresses(base + at.CONFIG.addresses, source, nowMs)
+    const omitted = this.#addresses(base + at.CONFIG.addresses, source, nowMs)
     for (const mac of source.routing.memberMacs(nowMs)) this.#sender(base + at.CONFIG.senders, mac, 0)
     for (const mac of source.macOfInterface.values()) this.#sender(base + at.CONFIG.senders, mac, 1)
     if (kept !== undefined) {
       this.#keepMembers(base + at.CONFIG.members, kept, source.snapshot)
-      this.#keepAddresses(base + at.CONFIG.addresses, kept, source.snapshot)
+      this.#keepAddresses(base + at.CONFIG.addresses, kept, source)
       for (const mac of kept.senders) this.#sender(base + at.CONFIG.senders, mac, 0)
     }
     this.#sourceAddresses(base + at.CONFIG.addresses, source.routing)
-    this.#services(base, source)
+    const punted = this.#services.write(base, source.routing)
+    view.setUint32(base + at.CONFIG.cellsEnd, this.#cells.end, true)
     Atomics.store(words, at.SHARED.current / 4, next)
+    const { services } = source.routing
+    const atOmitted = omitted.reduce((sum, address) => sum + (services.rangeOf(address)?.count ?? 1), 0)
+    return Math.min(services.sorted.length, punted + atOmitted)
   }
 
   #members(base: number, source: ConfigSource): void {
@@ -113,7 +131,7 @@ export class ConfigWriter {
         view.setUint8(slot + at.MEMBER.mode, at.MODE_MAC)
         view.setUint32(slot + at.MEMBER.ifindex, member.ifindex, true)
         bytes.set(member.mac, slot + at.MEMBER.mac)
-        bytes.set(ownMac, slot + at.MEMBER.own_mac)
+        bytes.set(ownMac, slot + at.MEMBER.ownMac)
       } else if (mode === BY_IPIP) {
         const hop = member.encrypted === true ? wireguardHop(snapshot) : source.nextHop(member.address)
         if (hop === undefined) continue
@@ -123,7 +141,7 @@ export class ConfigWriter {
         view.setUint32(slot + at.MEMBER.size, size, true)
         view.setUint16(slot + at.MEMBER.port, member.tunnelPort ?? 0)
         if (hop.mac !== undefined) bytes.set(hop.mac, slot + at.MEMBER.mac)
-        bytes.set(hop.ownMac, slot + at.MEMBER.own_mac)
+        bytes.set(hop.ownMac, slot + at.MEMBER.ownMac)
       }
     }
   }
@@ -138,15 +156,16 @@ export class ConfigWriter {
       view.setUint32(slot + at.MEMBER.ifindex, member.ifindex, true)
       view.setUint32(slot + at.MEMBER.size, member.size, true)
       bytes.set(member.mac, slot + at.MEMBER.mac)
-      bytes.set(member.ownMac, slot + at.MEMBER.own_mac)
+      bytes.set(member.ownMac, slot + at.MEMBER.ownMac)
       view.setUint8(slot + at.MEMBER.mode, member.mode)
       view.setUint16(slot + at.MEMBER.port, member.port)
       view.setUint8(slot + at.MEMBER.flags, member.flags & at.MEMBER_FORWARD)
     }
   }
 
-  #keepAddresses(base: number, { addresses, members: before }: InheritedConfig, { members }: Snapshot): void {
+  #keepAddresses(base: number, { addresses, members: before }: InheritedConfig, source: ConfigSource): void {
     const { view } = this.#shared
+    const { members } = source.snapshot
     /**
      * True if the node index has been reassigned. The new node must not receive replies that are sent from the previous
      * node's alias address.
@@ -163,38 +182,48 @@ export class ConfigWriter {
       // For a known peer, the snapshot decides whether unencrypted tunnels are accepted.
       const added = (known & at.ADDRESS_MEMBER) === 0 ? flags : flags & at.ADDRESS_PUBLISHED
       view.setUint16(slot + at.ADDRESS.flags, known | added, true)
-      if ((known & at.ADDRESS_PUBLISHED) !== 0) continue
+      if ((known & at.ADDRESS_PUBLISHED) !== 0 || (flags & at.ADDRESS_PUBLISHED) === 0) continue
+      writeRange(view, slot + at.ADDRESS.services, source.routing.services.rangeOf(address))
       view.setUint16(slot + at.ADDRESS.successor, successor, true)
-      view.setUint32(slot + at.ADDRESS.ours_since, oursSince, true)
+      view.setUint32(slot + at.ADDRESS.oursSince, oursSince, true)
     }
   }
 
-  #addresses(base: number, { snapshot, routing, ownAddresses }: ConfigSource, nowMs: number): void {
+  /** Returns the service addresses that did not fit. */
+  #addresses(base: number, { snapshot, routing, ownAddresses }: ConfigSource, nowMs: number): number[] {
     const { view } = this.#shared
+    const omitted: number[] = []
     for (const published of snapshot.addresses) {
       const { address, isAnycast } = published
       const anycast = isAnycast ? at.ADDRESS_ANYCAST : 0
       const left = routing.sentHereUntilMs(address) === Infinity ? 0 : at.ADDRESS_LEFT
       const taken = routing.flowMissPolicyOf(address) === FLOW_MISSES_HOLD ? at.ADDRESS_TAKEN_OVER : 0
       const slot = this.#address(base, address, at.ADDRESS_PUBLISHED | anycast | left | taken)
-      if (slot < 0) continue
+      if (slot < 0) {
+        omitted.push(address)
+        continue
+      }
+      writeRange(view, slot + at.ADDRESS.services, routing.services.rangeOf(address))
       view.setUint16(slot + at.ADDRESS.successor, routing.successorOf(address) ?? at.HERE, true)
-      view.setUint32(slot + at.ADDRESS.ours_since, ticksOf(routing.oursSince(address) - CLOCK_LAG_MS, nowMs), true)
+      view.setUint32(slot + at.ADDRESS.oursSince, ticksOf(routing.oursSince(address) - CLOCK_LAG_MS, nowMs), true)
       this.#alias(base, slot, published)
     }
     for (const address of ownAddresses) this.#address(base, address, at.ADDRESS_OWN)
     for (const address of routing.memberAddresses(nowMs)) {
       const clear = routing.maySendClear(address, nowMs) ? at.ADDRESS_CLEAR : 0
-      this.#address(base, address, at.ADDRESS_MEMBER | clear)
+      this.#address(base, address, at.ADDRESS_MEMBER | clear, routing.peerByAddress.get(address))
     }
+    return omitted
   }
 
   /**
    * Adds the nodes' additional source addresses, without flags. Call this method last, so that these addresses take
    * only the slots that are left.
    */
-  #sourceAddresses(base: number, { sourceAddresses }: Routing): void {
-    for (const address of [...sourceAddresses].slice(0, SOURCE_ADDRESSES_MAX)) this.#address(base, address, 0)
+  #sourceAddresses(base: number, { sourceAddresses, peerByAddress }: Routing): void {
+    for (const address of [...sourceAddresses].slice(0, SOURCE_ADDRESSES_MAX)) {
+      this.#address(base, address, 0, peerByAddress.get(address))
+    }
   }
 
   /** Marks an alias address. If it belongs to this node, also links the alias and node IP entries to each other. */
@@ -206,18 +235,18 @@ export class ConfigWriter {
     view.setUint16(slot + at.ADDRESS.successor, home ?? at.HERE, true)
     if (own === undefined || ownSlot < 0) return
     view.setUint32(slot + at.ADDRESS.counterpart, own.ipv6 === undefined ? own.address : u32(own.ipv6, 0))
-    view.setUint16(ownSlot + at.ADDRESS.successor, at.HERE, true)
     view.setUint32(ownSlot + at.ADDRESS.counterpart, address)
   }
 
   /** Inserts an address by linear probing. Returns the entry's byte offset, or −1 if all probed slots are taken. */
-  #address(base: number, address: number, flag: number): number {
+  #address(base: number, address: number, flag: number, owner: number = at.HERE): number {
     const { view } = this.#shared
-    const first = Math.imul(swap32(address), HASH) >>> 20
+    const first = Math.imul(swap32(address), HASH) >>> (32 - at.ADDRESS_BITS)
     for (let i = 0; i < at.PROBES; i++) {
       const slot = base + ((first + i) & (at.ADDRESSES - 1)) * at.ADDRESS.bytes
       const there = view.getUint32(slot + at.ADDRESS.address)
       if (there !== 0 && there !== address) continue
+      if (there === 0) view.setUint16(slot + at.ADDRESS.successor, owner, true)
       view.setUint32(slot + at.ADDRESS.address, address)
       view.setUint16(slot + at.ADDRESS.flags, view.getUint16(slot + at.ADDRESS.flags, true) | flag, true)
       return slot
@@ -240,79 +269,6 @@ export class ConfigWriter {
       bytes[slot + MAC_BYTES] = own
       return
     }
-  }
-
-  #services(base: number, { snapshot }: ConfigSource): void {
-    const { view, bytes } = this.#shared
-    const allocator = new SlotAllocator(view, base + at.CONFIG.slots)
-    const known = snapshot.tables.map((table, index) => {
-      if (index >= at.TABLES) return false
-      const ringAt = allocator.put(table.ring)
-      const stableAt = allocator.put(table.fallback)
-      if (ringAt < 0 || stableAt < 0) return false
-      this.#table(base + at.CONFIG.tables + index * at.TABLE.bytes, table, ringAt, stableAt)
-      return true
-    })
-    // These tables are optional, so they get only the space that is left.
-    for (const [index, { settled, fallback }] of snapshot.tables.entries()) {
-      if (known[index] !== true) continue
-      const settledAt = settled?.length === fallback.length ? allocator.put(settled) : -1
-      const field = base + at.CONFIG.tables + index * at.TABLE.bytes + at.TABLE.settled
-      view.setUint32(field, settled === undefined ? 0 : at.SETTLED_AT + settledAt, true)
-    }
-    for (const { protocol, port, table, ipv6Table = table } of snapshot.services) {
-      if (known[table] !== true) continue
-      const ports = protocol === PROTOCOL_TCP ? at.CONFIG.tcp : at.CONFIG.udp
-      bytes[base + ports + port] = (table + 1) | (ipv6Table === table ? 0 : at.IPV6_APART)
-    }
-  }
-
-  #table(slot: number, table: SnapshotTable, ringAt: number, stableAt: number): void {
-    const { view } = this.#shared
-    const isLimited = table.localLimit < 2 ** 31
-    view.setUint32(slot + at.TABLE.limit, isLimited ? Math.ceil(table.localLimit) : at.NO_LIMIT, true)
-    view.setUint32(
-      slot + at.TABLE.opening_max,
-      isLimited ? Math.ceil(table.localLimit * HALF_OPEN_SHARE) : at.NO_LIMIT >>> 1,
-      true,
-    )
-    view.setUint32(slot + at.TABLE.stateless, table.stateless ? 1 : 0, true)
-    view.setUint32(slot + at.TABLE.ring_at, ringAt, true)
-    view.setUint32(slot + at.TABLE.ring_slots, table.ring.length, true)
-    view.setUint32(slot + at.TABLE.stable_at, stableAt, true)
-    view.setUint32(slot + at.TABLE.stable_slots, table.fallback.length, true)
-    for (const member of table.refusing ?? []) {
-      if (member >= at.MEMBERS) continue
-      const word = slot + at.TABLE.refusing + (member >>> 5) * 4
-      view.setUint32(word, view.getUint32(word, true) | (1 << (member & 31)), true)
-    }
-  }
-}
-
-/**
- * Allocates slot storage for all rings and Maglev tables. A Maglev table shared by several services is written once.
- */
-class SlotAllocator {
-  readonly #view: DataView
-  readonly #base: number
-  readonly #placed = new Map<Uint16Array, number>()
-  #used = 0
-
-  constructor(view: DataView, base: number) {
-    this.#view = view
-    this.#base = base
-  }
-
-  /** Writes a slot array unless it is already stored. Returns its first index, or −1 if it does not fit. */
-  put(slots: Uint16Array): number {
-    const placed = this.#placed.get(slots)
-    if (placed !== undefined) return placed
-    if (this.#used + slots.length > at.SLOTS) return -1
-    const first = this.#used
-    for (const [i, member] of slots.entries()) this.#view.setUint16(this.#base + (first + i) * 2, member, true)
-    this.#used += slots.length
-    this.#placed.set(slots, first)
-    return first
   }
 }
 

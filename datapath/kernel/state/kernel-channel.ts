@@ -38,11 +38,13 @@ import {
   LAYOUTS,
   ticksOf,
   BUCKET,
+  CELL,
 } from './layout.ts'
 import { Mapping } from '../loader/bpf-maps.ts'
 import { type InheritedConfig, readActiveConfig, Predecessor, type PredecessorMaps } from './predecessor.ts'
 import { NextHops, type NextHop } from '../../linux/routes.ts'
 import { offloadsTunnels } from '../../linux/ethtool.ts'
+import { affinitySeeds } from '../../packet/affinity-hash.ts'
 import type { SipKey } from '../../packet/siphash.ts'
 import { PROTOCOL_UDP } from '../../packet/ip-view.ts'
 import type { HostLoad } from '../../rules/active-flows.ts'
@@ -102,6 +104,10 @@ const COUNTED: Readonly<Record<KernelCounter, readonly (CounterName | DropReason
   innerReply: ['inner-reply', 'packetsBypassed'],
   returned: ['packetsNat', 'packetsBypassed'],
   tunnelBytes: ['tunnelBytes'],
+  denied: ['denied', 'packetsBypassed'],
+  banned: ['banned', 'packetsBypassed'],
+  noBackend: ['no-backend', 'packetsBypassed'],
+  notBackend: ['not-backend', 'packetsBypassed'],
 }
 const COUNTER_AT: Readonly<Record<CounterName | DropReason, number>> = { ...COUNTER, ...DROP }
 const COUNTERS = KERNEL_COUNTERS.map((name) => COUNTED[name].map((counter) => COUNTER_AT[counter]))
@@ -114,6 +120,9 @@ export interface KernelMaps {
   lanes: number
   shared: number
   handshakes: number
+  cells: number
+  /** Size of the `cells` map. */
+  cellCount: number
   /** Number of possible CPUs. Each has its own counters in the `lanes` map. */
   processors: number
   /** Bucket counts of the `openings` and `known` maps. Both are powers of two. */
@@ -135,6 +144,7 @@ export class KernelMemory {
   readonly halfOpenFlows: Mapping
   readonly known: Mapping
   readonly handshakes: Mapping
+  readonly cells: Mapping
   /** True if these maps were inherited from the previous daemon and may already contain flows. */
   readonly isContinued: boolean
   /** The previous daemon's maps, until their flows have been migrated. */
@@ -148,8 +158,10 @@ export class KernelMemory {
     this.halfOpenFlows = new Mapping(maps.openings, BUCKET.bytes * maps.buckets)
     this.known = new Mapping(maps.known, PLACES * KNOWN.bytes * maps.knownBuckets)
     this.handshakes = new Mapping(maps.handshakes, HANDSHAKES_BYTES)
+    this.cells = new Mapping(maps.cells, CELL.bytes * maps.cellCount)
     const { view } = this.shared
     for (const [i, word] of key.entries()) view.setInt32(SHARED.key + i * 4, word, true)
+    for (const [i, seed] of affinitySeeds(key).entries()) view.setInt32(SHARED.affinitySeeds + i * 4, seed, true)
     this.isContinued = view.getUint32(SHARED.layout, true) === LAYOUT
     this.predecessor = maps.predecessor && new Predecessor(maps.predecessor)
     if (this.isContinued) return
@@ -157,7 +169,7 @@ export class KernelMemory {
       view.setBigUint64(SHARED.factors + i * 8, randomBytes(8).readBigUInt64LE() | 1n, true)
     }
     view.setUint32(SHARED.buckets, maps.buckets, true)
-    view.setUint32(SHARED.places_shift, 64 - Math.log2(maps.knownBuckets), true)
+    view.setUint32(SHARED.placesShift, 64 - Math.log2(maps.knownBuckets), true)
     view.setUint32(SHARED.crowded, ticksOf(-Infinity, nowMs), true)
     view.setUint32(SHARED.layout, LAYOUT, true)
   }
@@ -165,7 +177,8 @@ export class KernelMemory {
   /** Unmaps the memory. Any later access crashes the process, so call this last. */
   close(): void {
     this.forgetPredecessor()
-    for (const mapping of [this.shared, this.perCpu, this.halfOpenFlows, this.known, this.handshakes]) mapping.close()
+    const { shared, perCpu, halfOpenFlows, known, handshakes, cells } = this
+    for (const mapping of [shared, perCpu, halfOpenFlows, known, handshakes, cells]) mapping.close()
   }
 
   forgetPredecessor(): void {
@@ -238,12 +251,12 @@ export class KernelChannel {
     this.#links = options.links
     this.#shared = memory.shared
     this.#perCpu = memory.perCpu
-    this.#configWriter = new ConfigWriter(memory.shared)
+    this.#configWriter = new ConfigWriter(memory.shared, memory.cells, memory.maps.cellCount)
     this.#hops = options.hops ?? new NextHops(options.nodeAddress)
     this.#counted = new Float64Array(memory.maps.processors * KERNEL_COUNTERS.length)
     const { view } = memory.shared
     // The worker and the eBPF programs share the ring cursors, because both place new flows.
-    core.routing.shareCursors(new Uint32Array(view.buffer, SHARED.cursors, TABLES))
+    core.routing.shareCursors(new Uint32Array(view.buffer, SHARED.cursors, 2 * TABLES))
     this.#crowded = view.getUint32(SHARED.crowded, true)
     for (let isSet = false; !isSet;) isSet = this.setClock()
     this.#readCounters((index, count) => (this.#counted[index] = count))
@@ -267,6 +280,7 @@ export class KernelChannel {
       if (memory.isContinued) flows.recover(core, nowMs)
       flows.inherit(core, nowMs)
     }
+    if (isFirst) this.#renew(nowMs)
     this.#write(nowMs)
   }
 
@@ -300,7 +314,8 @@ export class KernelChannel {
     const { view, words } = this.#shared
     // On a CPU-starved host, comparing the clocks may take several attempts.
     for (let tries = 0; tries < CLOCK_TRIES && !this.setClock(); tries++);
-    view.setUint32(SHARED.lease, ticksOf(values[COUNTER.leaseUntilMs]!, nowMs), true)
+    // Until the first snapshot, inherited programs keep the previous daemon's lease, which client affinity outlasts.
+    if (this.#snapshot !== undefined) this.#renew(nowMs)
     const halfOpen = this.#recent(SPAN.here, nowMs)
     load.addYoung(halfOpen - this.#halfOpen)
     this.#halfOpen = halfOpen
@@ -335,6 +350,12 @@ export class KernelChannel {
     if (isOld || (nowMs - this.#hopsMs > HOPS_EVERY_MS && this.#haveTunnelPathsChanged(nowMs))) this.#write(nowMs)
   }
 
+  #renew(nowMs: number): void {
+    const { view } = this.#shared
+    view.setUint32(SHARED.lease, ticksOf(this.#options.values[COUNTER.leaseUntilMs]!, nowMs), true)
+    view.setUint32(SHARED.heartbeat, ticksOf(nowMs, nowMs), true)
+  }
+
   #follow(view: DataView, at: number, nowMs: number): void {
     const event = this.#event
     const { flows, core } = this.#options
@@ -348,7 +369,7 @@ export class KernelChannel {
     event.published = view.getUint32(at + EVENT.key + KEY.published)
     event.ports = view.getUint32(at + EVENT.key + KEY.clientPort)
     event.protocol = view.getUint32(at + EVENT.key + KEY.protocol, true)
-    event.flags = view.getUint8(at + EVENT.tcp_flags)
+    event.flags = view.getUint8(at + EVENT.tcpFlags)
     event.sequence = view.getUint32(at + EVENT.sequence, true)
     event.ageMs = event.protocol === PROTOCOL_UDP && kind === 'opened' ? lastingMs(event.sequence + CLOCK_LAG) : 0
     event.acknowledgement = view.getUint32(at + EVENT.acknowledged, true)
@@ -362,7 +383,7 @@ export class KernelChannel {
       event.published,
       event.ports,
       event.protocol,
-      view.getUint16(at + EVENT.is_apart, true) === 1,
+      view.getUint16(at + EVENT.isApart, true) === 1,
     )
     core.follow(event, nowMs)
     flows.endEvent()
@@ -388,13 +409,9 @@ export class KernelChannel {
    * punt packets that may carry a known connection ID.
    */
   #noteQuic(nowMs: number): void {
-    const { addresses = [], services = [] } = this.#snapshot ?? {}
     const { ids } = this.#options.core.flows
     const now = (ticksOf(nowMs, nowMs) >>> QUIC_SHIFT) | 1
-    for (const { protocol, port } of services) {
-      if (protocol !== PROTOCOL_UDP || !addresses.some(({ address }) => ids.hasConnectionsAt(address, port))) continue
-      this.#shared.view.setUint8(SHARED.quic + port, now & 0xff)
-    }
+    for (const port of ids.servicePorts()) this.#shared.view.setUint8(SHARED.quic + port, now & 0xff)
     this.#quicMs = nowMs
   }
 
@@ -431,7 +448,8 @@ export class KernelChannel {
     const own = { ownAddresses, macOfInterface, links }
     this.#isOffloading = this.#offloadsTunnels()
     const source = { snapshot, routing: core.routing, ...own, tunnelMtu, nextHop, offloadsTunnels: this.#isOffloading }
-    this.#configWriter.publish(source, nowMs, nowMs < this.#keepMembersUntilMs ? this.#kept : undefined)
+    const kept = nowMs < this.#keepMembersUntilMs ? this.#kept : undefined
+    this.#options.values[COUNTER.puntedServices] = this.#configWriter.publish(source, nowMs, kept)
     this.#publishedMs = nowMs
     this.#tunnelPaths = this.#currentTunnelPaths(nextHop)
     this.#keepCrowdedPast()

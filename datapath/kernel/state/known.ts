@@ -84,7 +84,7 @@ export class KnownFlows {
     this.#memory = memory
     this.#at = layout.flow as KnownLayout
     this.#hash = new FlowHash(shared.view, layout.shared.factors)
-    this.#shift = shared.view.getUint32(layout.shared.places_shift!, true) - 32
+    this.#shift = shared.view.getUint32(layout.shared.placesShift!, true) - 32
     this.#bucketBytes = layout.places! * this.#at.bytes
     this.#bytes = 2 ** (32 - this.#shift) * this.#bucketBytes
   }

@@ -91,7 +91,7 @@ export function readActiveConfig({ view, bytes }: Pick<Mapping, 'view' | 'bytes'
       ifindex: view.getUint32(at + member.ifindex, true),
       size: view.getUint32(at + member.size, true),
       mac: mac(at + member.mac),
-      ownMac: mac(at + member.own_mac),
+      ownMac: mac(at + member.ownMac),
       mode: view.getUint8(at + member.mode),
       flags: view.getUint8(at + member.flags),
       port: view.getUint16(at + member.port),
@@ -105,7 +105,7 @@ export function readActiveConfig({ view, bytes }: Pick<Mapping, 'view' | 'bytes'
       address: view.getUint32(at + address.address),
       flags: view.getUint16(at + address.flags, true),
       successor: view.getUint16(at + address.successor, true),
-      oursSince: view.getUint32(at + address.ours_since, true),
+      oursSince: view.getUint32(at + address.oursSince, true),
     })
   }
   const senders: Uint8Array[] = []

@@ -47,7 +47,14 @@ import {
 } from '../../../datapath/rules/flow-table.ts'
 import { HANDSHAKES_BYTES, RECORD_LAYOUT } from '../../../datapath/rules/handshakes.ts'
 import { consumeHop } from '../../../datapath/rules/loop-guard.ts'
-import type { Snapshot, SnapshotAddress, SnapshotMember } from '../../../datapath/snapshot.ts'
+import {
+  NOT_FIXED,
+  type Snapshot,
+  type SnapshotAddress,
+  type SnapshotMember,
+  type SnapshotService,
+  type SnapshotTable,
+} from '../../../datapath/snapshot.ts'
 import { readFromMap, runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { B, C, Harness, member, P1, P2, vip, SELF } from '../../../lab/harness/core-harness.ts'
 import { frameOf, KernelHarness, OWN_MAC } from '../../../lab/harness/kernel-harness.ts'
@@ -66,6 +73,9 @@ const IPV4_BYTES = 20
 const IPV6_BYTES = 40
 const HEADROOM = 64
 const FLOWS = 4_096
+const TABLES = 3
+/** Blocks that contain some of the clients in random-packets.ts. */
+const BLOCKS = ['10.9.0.1/32', '10.9.0.2/31', '10.0.0.0/8', '2001:db8::a09:3/128', '2001:db8::a09:0/127', '::/0']
 const FACTORS = [0x9e37_79b9_7f4a_7c15n, 0xbf58_476d_1ce4_e5b9n, 0x94d0_49bb_1331_11ebn]
 /**
  * Step in which time goes by, ms: no multiple is near a limit of the rules, 2 s and 5 s, since the kernel's clock is not exact.
@@ -187,7 +197,10 @@ export class BothDeciders {
 
   /** @param isFresh the control plane is alive */
   #setLease(isFresh: boolean): void {
-    for (const { core: rules } of [this.#alone, this.#behind]) rules.leaseFresh = isFresh
+    for (const harness of [this.#alone, this.#behind]) {
+      if (isFresh) harness.core.leaseFresh = true
+      else harness.expireLease()
+    }
   }
 
   #change(): void {
@@ -211,24 +224,53 @@ export class BothDeciders {
       mac: new Uint8Array(6),
       macs: [],
     } satisfies Partial<SnapshotMember>
-    const ring = Uint16Array.from({ length: 1 + random.below(4) }, () => random.one([SELF, B, C, B, C]))
+    const addresses = [...this.#addresses(4), ...this.#addresses(6)]
+    const blocks = (chance: number) => BLOCKS.filter(() => random.chance(chance))
     return {
       members: [
         member('a', '10.1.0.1', { mode: 'self', eligible: random.chance(0.8) }),
         member('b', '10.1.0.2', health()),
         member('c', '10.2.0.1', { ...tunnel, ...health(), mtu: random.one([1_500, 1_400]) }),
       ],
-      addresses: [...this.#addresses(4), ...this.#addresses(6)],
-      tables: [
-        {
-          localLimit: random.one([0, 0, 0, 0, 3, Infinity]),
-          ring,
-          stateless: random.chance(0.2),
-          fallback: Uint16Array.of(SELF, B, C),
-          ...(random.chance(0.3) && { settled: random.one([Uint16Array.of(C, SELF, SELF), Uint16Array.of(B)]) }),
-          refusing: Uint16Array.from([SELF, B, C].filter(() => random.chance(0.15))),
-        },
-      ],
+      addresses,
+      services: this.#services(addresses),
+      access: [{ deny: blocks(0.2) }, { allow: blocks(0.7), deny: blocks(0.1) }],
+      bans: blocks(0.04),
+      tables: Array.from({ length: TABLES }, () => this.#table()),
+    }
+  }
+
+  /** The ports of the random packets at every address, and ranges around them at some addresses. */
+  #services(addresses: readonly SnapshotAddress[]): SnapshotService[] {
+    const random = this.#random
+    const service = (protocol: 6 | 17, port: number): SnapshotService => ({
+      protocol,
+      port,
+      table: random.below(TABLES),
+      ...(random.chance(0.3) && { ipv6Table: random.below(TABLES) }),
+      ...(random.chance(0.3) && { access: random.below(2) }),
+    })
+    const ranges = addresses.flatMap(({ address }) => [
+      { ...service(TCP, random.one([70, 80, 81])), lastPort: random.one([81, 442]), address },
+      { ...service(UDP, 50), lastPort: random.one([52, 53]), address },
+    ])
+    return [service(TCP, 80), service(UDP, 53), ...ranges.filter(() => random.chance(0.4))]
+  }
+
+  #table(): SnapshotTable {
+    const random = this.#random
+    const slots = (members: number[]) => Uint16Array.from({ length: random.below(12) }, () => random.one(members))
+    const kind = random.one(['plain', 'plain', 'stateless', 'affinity', 'fixed'])
+    return {
+      localLimit: random.one([0, 0, 0, 0, 3, Infinity]),
+      ring: slots([SELF, B, C, B, C]),
+      stateless: kind === 'stateless',
+      ...(kind === 'affinity' && { affinity: true }),
+      ...(kind === 'fixed' && { fixed: slots([SELF, B, C, NOT_FIXED, NOT_FIXED]) }),
+      ...(random.chance(0.3) && { isRemote: true }),
+      fallback: slots([SELF, B, C]),
+      ...(random.chance(0.3) && { settled: random.one([Uint16Array.of(C, SELF, SELF), Uint16Array.of(B)]) }),
+      refusing: Uint16Array.from([SELF, B, C].filter(() => random.chance(0.15))),
     }
   }
 
@@ -278,7 +320,7 @@ export class BothDeciders {
     behind.keepUp()
     const keys = this.#keysOf(packet)
     for (const key of keys) this.#copy(key)
-    this.#alone.core.routing.cursors[0] = behind.core.routing.cursors[0]!
+    this.#alone.core.routing.cursors.set(behind.core.routing.cursors.subarray(0, 2 * TABLES))
     this.#load[0] = behind.core.activeFlows(0)
     this.#load[1] = this.#halfOpenHere()
     const outcome = this.#program(packet, fromMember, isLeaving)

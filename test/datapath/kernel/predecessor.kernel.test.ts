@@ -34,13 +34,13 @@ const LATER: FlatLayout = {
     ifindex: 8,
     size: 12,
     mac: 24,
-    own_mac: 32,
+    ownMac: 32,
     mode: 40,
     flags: 41,
     port: 44,
     bytes: 48,
   },
-  address: { address: 4, flags: 8, successor: 10, ours_since: 12, bytes: 16 },
+  address: { address: 4, flags: 8, successor: 10, oursSince: 12, bytes: 16 },
   counts: { members: 1_024, addresses: 4_096, senders: 4_096 },
 }
 const FLOWS = 64
@@ -58,8 +58,8 @@ const LENGTHS: Places = Object.fromEntries(
   Object.entries({
     1: 'mode',
     2: 'destination flags successor port',
-    4: 'generation initial created address ifindex size ours_since current buckets',
-    6: 'mac own_mac',
+    4: 'generation initial created address ifindex size oursSince current buckets',
+    6: 'mac ownMac',
     8: 'hash',
     24: 'factors',
   }).flatMap(([length, names]) => names.split(' ').map((name) => [name, Number(length)])),

@@ -37,7 +37,15 @@ it('the program and the core agree on verdict, reason, output bytes and flow sta
     for (const [verdict, count] of both.reached) reached.set(verdict, (reached.get(verdict) ?? 0) + count)
   }
   // A program that leaves everything to the worker would agree, too.
-  for (const verdict of ['local', 'sent', 'drop inner-outside', 'drop inner-reply']) {
+  for (const verdict of [
+    'local',
+    'sent',
+    'drop inner-outside',
+    'drop inner-reply',
+    'drop denied',
+    'drop banned',
+    'drop not-backend',
+  ]) {
     expect(reached.get(verdict), verdict).toBeGreaterThan(20 * SEEDS)
   }
 })

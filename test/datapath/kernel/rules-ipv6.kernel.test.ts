@@ -28,18 +28,15 @@ it('a tunneled flow reaches the stack without a punt, and the worker learns its 
   expect(client).toEqual(ipv6Of(source))
 })
 
-it('with a separate IPv6 table, a UDP flow that starts while no daemon runs gets an entry', () => {
+it('a separate IPv6 table needs no worker', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(B) })
   h.change({
     tables: [h.snapshot.tables[0]!, tableOf({ ring: Uint16Array.of(C) })],
     services: h.snapshot.services.map((service) => ({ ...service, ipv6Table: 1 })),
   })
   h.keepUp()
-  const packet = udpPacket({ payload: new Uint8Array(30) })
-  expect(h.sendUnread(packet)).toBe('punted')
-  h.core.leaseFresh = false
-  h.keepUp()
-  expect([h.sendUnread(packet), h.sendUnread(packet)]).toEqual(['local', 'local'])
-  h.keepUp()
-  expect(h.core.flows.entries).toBe(1)
+  expect([h.sendUnread(udpPacket({ payload: new Uint8Array(30) })), h.sendUnread(tcpPacket({}))]).toEqual([
+    'ipip c',
+    'ipip c',
+  ])
 })

@@ -1,4 +1,5 @@
 /** Lists all forwarding rule test suites by name. */
+import { clientFilterRules } from './client-filters.ts'
 import { coreRules } from './core.ts'
 import { deadFlowRules } from './dead-flows.ts'
 import { formerVipOwnerRules } from './former-vip-owner.ts'
@@ -8,6 +9,7 @@ import { limitRules } from './limits.ts'
 import { ownAddressRules } from './node-ip-mode.ts'
 import { quicRules } from './quic.ts'
 import { retransmittedSynRules } from './retransmitted-syn.ts'
+import { serviceRules } from './services.ts'
 import { tcpRules } from './tcp.ts'
 import { tunnelRules } from './tunnel.ts'
 import { udpRules } from './udp.ts'
@@ -25,4 +27,6 @@ export const RULES = {
   'own-addresses': ownAddressRules,
   handshakes: handshakeRules,
   'retransmitted-syn': retransmittedSynRules,
+  services: serviceRules,
+  'client-filters': clientFilterRules,
 } as const

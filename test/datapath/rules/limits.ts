@@ -165,6 +165,14 @@ export function limitRules(Kind: typeof Harness): void {
       expect(again(h, 1)).toBe(verdict)
     })
 
+    it('of SYNs resets no handshake that the ring placed before the flood', () => {
+      const h = new Kind({ fallback: Uint16Array.of(0) }, 64)
+      const ways = [1, 2, 3].map((port) => h.send(tcpPacket({ sourcePort: port })))
+      expect(ways).toEqual(['mac b', 'ipip c', 'mac b'])
+      for (let n = 0; n < 200; n++) h.send(tcpPacket({ source: forged(n), sourcePort: 7 }))
+      expect([1, 2, 3, 1].map((port) => again(h, port))).toEqual([...ways, 'mac b'])
+    })
+
     it('of SYNs that evicts handshakes: their ACKs still reach the same backend node', () => {
       const h = new Kind({}, 64)
       const verdict = establish(h, 1)

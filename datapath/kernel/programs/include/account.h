@@ -30,6 +30,12 @@ inline_always int punt(struct per_cpu *per_cpu, enum counter reason)
 	return TO_WORKER;
 }
 
+inline_always int discard(struct per_cpu *per_cpu, enum counter reason)
+{
+	count(per_cpu, reason);
+	return TO_DROP;
+}
+
 /* Returns the number of active local flows, including a capped number of half-open flows. See active-flows.ts. */
 inline_always __s32 active_local_flows(const struct table *table, __u32 at)
 {

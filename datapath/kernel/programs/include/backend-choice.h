@@ -14,10 +14,10 @@
  * Looks up a flow in the maps of established and half-open flows. The maps of established flows are large and usually
  * miss the CPU cache. For a SYN, they are therefore searched only if the flow's bit in the presence bitmap is set.
  */
-inline_always void find_flow(const struct flow_key *key, __u64 hash, struct bucket *bucket, int is_syn, __u32 at,
+inline_always void find_flow(const struct flow_key *key, __u64 hash, struct bucket *bucket, int is_opening, __u32 at,
 			     struct flow *flow)
 {
-	struct flow_bucket *flow_bucket = is_syn && !may_be_known(bucket, hash) ? NULL : flow_bucket_of(hash);
+	struct flow_bucket *flow_bucket = is_opening && !may_be_known(bucket, hash) ? NULL : flow_bucket_of(hash);
 	struct known *known = flow_bucket ? find_known(flow_bucket, key, hash) : NULL;
 	struct half_open *half_open;
 
@@ -64,77 +64,187 @@ inline_always int is_refusing(const struct config *config, const struct table *t
 }
 
 /* Node-IP mode: true if replies are relayed through this node. */
-inline_always int is_relayed(const struct address *published)
+inline_always int is_relayed(const struct packet *packet)
 {
-	return published->flags & ADDRESS_HAS_ALIAS;
+	return packet->address_flags & ADDRESS_HAS_ALIAS;
 }
 
 /*
  * True if redirected flows get no flow entries. In node-IP mode they always get entries, because the entry node relays
  * a reply only if it matches a flow entry.
  */
-inline_always int is_stateless(const struct table *table, const struct address *published)
+inline_always int is_stateless(const struct table *table, const struct packet *packet)
 {
-	return table->stateless && !is_relayed(published);
+	return (table->options & OPTION_STATELESS) && !is_relayed(packet);
 }
 
 /* True if this node can serve the flows of a failed backend node. If not, the worker picks another backend node. */
 inline_always int is_fallback(const struct config *config, const struct table *table, const struct packet *packet)
 {
-	return (__s32)(shared.lease - packet->now) < 0 ||
+	if (is_remote(table))
+		return 0;
+	return is_lease_expired(packet->now) ||
 	       ((config->members[index_of(config, HERE)].flags & MEMBER_ELIGIBLE) && !is_refusing(config, table, HERE));
 }
 
-/*
- * Selects the backend node for a new flow (see destination-choice.ts). If the packet will be punted, the counters and
- * the ring cursor are left for the worker to update.
- */
-inline_always __u32 place(const struct config *config, struct per_cpu *per_cpu, const struct table *table, __u32 number,
-			  const struct address *published, const struct packet *packet)
+/* True if a node can be given a new flow at all. `client` is the client's node index, or HERE. */
+inline_always int is_reachable(const struct config *config, const struct table *table, __u32 destination, __u32 client)
 {
-	int is_crowded = packet->now - shared.crowded + CLOCK_LAG < CROWDED;
-	__u32 destination, *cursor;
-	int standing;
+	if (destination == HERE || destination == config->self)
+		return !is_remote(table);
+	return destination < MEMBERS && destination != client &&
+	       (config->members[destination & (MEMBERS - 1)].flags & MEMBER_FORWARD);
+}
 
-	if ((__s32)(shared.lease - packet->now) < 0) {
-		count(per_cpu, COUNT_LEASE_EXPIRED);
-		return HERE;
-	}
-	if (is_crowded || table->stateless) {
-		destination = maglev_slot(config, table, table->stable_at, &packet->key);
-		if (is_refusing(config, table, destination)) {
-			if (!is_fallback(config, table, packet))
-				return UNPLACED;
-			destination = HERE;
+/* See ALTERNATIVE_SLOTS_MAX in destination-choice.ts. */
+#define ALTERNATIVE_SLOTS_MAX 64
+#define BEST_RANK 4
+
+/* Ranks a node as a backend: 0 if it is unusable, at most BEST_RANK. See `#rank` in destination-choice.ts. */
+verified_once __u32 rank_of(__u32 number, __u32 member, __u32 client)
+{
+	const struct config *config = active_config();
+	const struct table *table = &config->tables[number & (TABLES - 1)];
+
+	if (!is_reachable(config, table, member, client))
+		return 0;
+	return 1 + 2 * !is_refusing(config, table, member) +
+	       ((table->options & OPTION_AFFINITY) || (config->members[member & (MEMBERS - 1)].flags & MEMBER_ELIGIBLE));
+}
+
+/* Returns the first node of the highest rank in the slots from `start` on, or UNPLACED if none is usable. */
+verified_once __u32 best_from(__u32 number, const struct list *slots, __u32 start, __u32 client)
+{
+	__u32 best = UNPLACED, highest = 0;
+
+	if (!slots || slots->count == 0)
+		return UNPLACED;
+	start %= slots->count;
+#pragma nounroll
+	for (__u32 i = 0; i < ALTERNATIVE_SLOTS_MAX; i++) {
+		__u32 member = slot_at(slots, start + i), rank = rank_of(number, member, client);
+
+		if (rank == BEST_RANK)
+			return member;
+		if (rank > highest) {
+			best = member;
+			highest = rank;
 		}
-		if (destination == config->self)
-			destination = HERE;
-		if (is_crowded && (destination == HERE || takes_new(config, destination)))
-			count(per_cpu, COUNT_CROWDED);
-		return destination;
 	}
-	if (table->ring_slots == 0 || table->limit == NO_LIMIT)
+	return best;
+}
+
+/* Selects a backend node for a service that this node does not run, if the policy's choice cannot be used. */
+inline_always __u32 other_backend(const struct table *table, __u32 number, const struct packet *packet)
+{
+	return best_from(number, table->ring.count ? &table->ring : &table->fallback, bpf_ntohs(packet->key.client_port),
+			 packet->client_member);
+}
+
+/* Returns `destination`, or another backend node if the flow must be redirected and cannot go there. */
+inline_always __u32 assign(const struct config *config, const struct table *table, __u32 number,
+			   const struct packet *packet, __u32 destination)
+{
+	if (is_remote(table) && !is_reachable(config, table, destination, packet->client_member))
+		return other_backend(table, number, packet);
+	return destination == config->self ? HERE : destination;
+}
+
+/* Looks up a flow in a Maglev table, which is the same on all nodes. With policy `hash`, the ring is used instead. */
+inline_always __u32 maglev_slot(const struct table *table, __u32 number, const struct list *slots,
+				const struct packet *packet)
+{
+	__u32 destination;
+
+	if (table->options & OPTION_STATELESS)
+		return table->ring.count == 0 ? HERE : client_slot(table, &packet->key);
+	if (slots->count == 0)
 		return HERE;
-	standing = live_standing();
-	if (table->limit != 0 &&
+	if (!(table->options & OPTION_AFFINITY))
+		return slot_at(slots, maglev_hash(&packet->key));
+	destination = best_from(number, slots, affinity_hash(packet), packet->client_member);
+	return destination == UNPLACED ? HERE : destination;
+}
+
+inline_always int is_crowded(const struct packet *packet)
+{
+	return packet->now - shared.crowded + CLOCK_LAG < CROWDED;
+}
+
+/* True if the packet of a new flow is not punted. Only then may counters and cursors change. */
+inline_always int is_placed(const struct config *config, __u32 destination)
+{
+	return destination == HERE || (destination != UNPLACED && takes_new(config, destination));
+}
+
+/* Selects the backend node by the local limit, the live request counts and the ring. */
+inline_always __u32 place_by_load(const struct config *config, struct per_cpu *per_cpu, const struct table *table,
+				  __u32 number, const struct packet *packet)
+{
+	__u32 destination, *cursor;
+	int standing = NOT_LIVE;
+
+	if (table->ring.count == 0 || (table->limit == NO_LIMIT && !is_remote(table)))
+		return assign(config, table, number, packet, HERE);
+	if (!(table->options & OPTION_IGNORES_LOAD) && table->limit != NO_LIMIT && packet->client_member == HERE &&
+	    !is_lease_expired(packet->now))
+		standing = live_standing();
+	if (table->limit != 0 && !is_remote(table) &&
 	    (standing == NOT_LIVE ? active_local_flows(table, packet->now) < (__s32)table->limit : standing == AT_AVERAGE))
 		return HERE;
-	if (published->successor != HERE) {
-		if (takes_new(config, published->successor))
+	if (packet->successor != HERE && !is_refusing(config, table, packet->successor)) {
+		destination = assign(config, table, number, packet, packet->successor);
+		if (is_placed(config, destination))
 			count(per_cpu, COUNT_TO_SUCCESSOR);
-		return published->successor;
+		return destination;
 	}
+	cursor = &shared.cursors[2 * (number & (TABLES - 1))];
 	if (standing != NOT_LIVE) {
 		destination = choose_live(number, packet->key.protocol == IPPROTO_UDP);
 		if (destination < UNPLACED)
 			count_redirected(destination, client_key(&packet->key), packet->key.protocol == IPPROTO_UDP);
+		return destination == HERE && is_remote(table) ? UNPLACED : destination;
+	}
+	destination = assign(config, table, number, packet, slot_at(&table->ring, __sync_fetch_and_add(cursor, 1)));
+	if (!is_placed(config, destination))
+		__sync_fetch_and_add(cursor, -1);
+	return destination;
+}
+
+/*
+ * Selects the backend node for a new flow (see destination-choice.ts). If the packet will be punted, the counters and
+ * the cursors are left for the worker to update.
+ */
+inline_always __u32 place(const struct config *config, struct per_cpu *per_cpu, const struct table *table, __u32 number,
+			  const struct packet *packet)
+{
+	__u32 grace = table->options & OPTION_AFFINITY ? AFFINITY_GRACE : 0;
+	__u32 destination = HERE, *cursor = &shared.cursors[2 * (number & (TABLES - 1)) + 1];
+
+	if (is_lease_expired(packet->now - grace) && !is_remote(table)) {
+		count(per_cpu, COUNT_LEASE_EXPIRED);
+		return HERE;
+	}
+	if (is_crowded(packet) || (table->options & (OPTION_STATELESS | OPTION_AFFINITY))) {
+		destination = maglev_slot(table, number, &table->fallback, packet);
+		if (!(table->options & OPTION_AFFINITY) && is_refusing(config, table, destination)) {
+			if (!is_remote(table) && !is_fallback(config, table, packet))
+				return UNPLACED;
+			destination = HERE;
+		}
+		destination = assign(config, table, number, packet, destination);
+		if (is_crowded(packet) && !(table->options & OPTION_AFFINITY) && is_placed(config, destination))
+			count(per_cpu, COUNT_CROWDED);
 		return destination;
 	}
-	cursor = &shared.cursors[number & (TABLES - 1)];
-	destination = slot_at(config, table->ring_at, table->ring_slots, __sync_fetch_and_add(cursor, 1));
-	if (destination == config->self)
-		return HERE;
-	if (!takes_new(config, destination))
+	if (table->fixed.count != 0)
+		destination = slot_at(&table->fixed, __sync_fetch_and_add(cursor, 1));
+	if (destination == HERE || !is_reachable(config, table, destination, packet->client_member) ||
+	    is_refusing(config, table, destination))
+		destination = place_by_load(config, per_cpu, table, number, packet);
+	else if (destination == config->self)
+		destination = HERE;
+	if (table->fixed.count != 0 && !is_placed(config, destination))
 		__sync_fetch_and_add(cursor, -1);
 	return destination;
 }

@@ -12,7 +12,7 @@ inline_always const struct config *active_config(void)
 
 inline_always const struct address *find_address(const struct config *config, __be32 address)
 {
-	__u32 slot = (address * 0x9e3779b1) >> 20;
+	__u32 slot = (address * 0x9e3779b1) >> (32 - ADDRESS_BITS);
 
 #pragma unroll
 	for (int i = 0; i < PROBES; i++) {
@@ -38,13 +38,18 @@ inline_always __u32 port_index(__be16 port)
 	return index & 0xffff;
 }
 
-/* Returns the service's table index plus 1, or 0 if the port is not a service port. */
-inline_always __u32 table_of(const struct config *config, const struct flow_key *key)
+inline_always const union cell *cell_at(__u32 index)
 {
-	__u32 index = port_index(key->published_port);
-
-	return key->protocol == IPPROTO_UDP ? config->udp[index] : config->tcp[index];
+	return bpf_map_lookup_elem(&cells, &index);
 }
+
+inline_always int is_remote(const struct table *table)
+{
+	return table->options & OPTION_IS_REMOTE;
+}
+
+/* Selection result: punt the packet, so that the worker chooses the backend node. */
+#define UNPLACED 0xfffe
 
 inline_always __u64 mac_of(const __u8 *bytes)
 {
@@ -102,34 +107,46 @@ static __attribute__((noinline)) __u32 sip_hash(__u64 low, __u64 high)
 	return a ^ b ^ c ^ d;
 }
 
-inline_always __u32 slot_at(const struct config *config, __u32 at, __u32 slots, __u32 number)
+/* Returns the node in slot `number` modulo the length of a list, which must not be empty. */
+inline_always __u32 slot_at(const struct list *slots, __u32 number)
 {
-	return config->slots[(at + number % slots) & (SLOTS - 1)];
+	__u32 index = number % slots->count;
+	const union cell *cell = cell_at(slots->at + index / CELL_SLOTS);
+
+	return cell ? cell->slots[index & (CELL_SLOTS - 1)] : UNPLACED;
 }
 
 /* Stateless selection: returns the node in the ring slot that the client's address and port hash to. */
-inline_always __u32 client_slot(const struct config *config, const struct table *table, const struct flow_key *key)
+inline_always __u32 client_slot(const struct table *table, const struct flow_key *key)
 {
 	__u64 words = bpf_ntohl(key->client) | (__u64)bpf_ntohs(key->client_port) << 32;
 
-	return slot_at(config, table->ring_at, table->ring_slots, sip_hash(words, 0));
+	return slot_at(&table->ring, sip_hash(words, 0));
 }
 
-/*
- * Looks up a flow in the Maglev table at offset `at`, which is the same on all nodes. With policy `hash`, the ring is
- * used instead.
- */
-inline_always __u32 maglev_slot(const struct config *config, const struct table *table, __u32 at,
-				const struct flow_key *key)
+inline_always __u32 maglev_hash(const struct flow_key *key)
 {
 	__u64 addresses = bpf_ntohl(key->client) | (__u64)bpf_ntohl(key->published) << 32;
 	__u32 ports = (__u32)bpf_ntohs(key->client_port) << 16 | bpf_ntohs(key->published_port);
 
-	if (table->stateless)
-		return table->ring_slots == 0 ? HERE : client_slot(config, table, key);
-	if (table->stable_slots == 0)
-		return HERE;
-	return slot_at(config, at, table->stable_slots, sip_hash(addresses, ports | (__u64)key->protocol << 32));
+	return sip_hash(addresses, ports | (__u64)key->protocol << 32);
+}
+
+inline_always __u32 mix(__u32 word)
+{
+	word = (word ^ word >> 16) * 0x85ebca6b;
+	word = (word ^ word >> 13) * 0xc2b2ae35;
+	return word ^ word >> 16;
+}
+
+/* Hashes the client's address, or its /64. Must match affinity-hash.ts. */
+inline_always __u32 affinity_hash(const struct packet *packet)
+{
+	const __be32 *words = packet->client.in6_u.u6_addr32;
+	__u32 first = bpf_ntohl(packet->is_ipv6 ? words[0] : packet->key.client);
+	__u32 second = packet->is_ipv6 ? bpf_ntohl(words[1]) : 0;
+
+	return mix(mix(first ^ shared.affinity_seeds[0]) + (second ^ shared.affinity_seeds[1]));
 }
 
 #endif

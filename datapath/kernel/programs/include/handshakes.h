@@ -9,10 +9,8 @@
 #ifndef DPR_HANDSHAKES_H
 #define DPR_HANDSHAKES_H
 
-#include "config.h"
 #include "known.h"
-
-#define verified_once __attribute__((noinline))
+#include "services.h"
 
 /*
  * Handshake records and counters. Each daemon starts with an empty map. A flow without a record is not counted and is
@@ -57,6 +55,11 @@ inline_always __u32 handshake_age(__u32 state, __u32 at)
 	return (__u16)((at >> HANDSHAKE_UNIT_SHIFT) + 1 - (state >> HANDSHAKE_TIME_SHIFT));
 }
 
+inline_always __u32 eviction_age(__u32 state, __u32 at)
+{
+	return state == 0 ? 0x1ffff : handshake_age(state, at) + (state & HANDSHAKE_HASHED) / HANDSHAKE_HASHED * HANDSHAKE_HASHED_AGE;
+}
+
 /* Finds a handshake record and stores a snapshot of its state in `*state`. Returns NULL if there is none. */
 inline_always struct handshake *find_handshake(struct handshake *bucket, __u64 id, __u32 at, __u32 *state)
 {
@@ -83,21 +86,33 @@ inline_always __u64 service_key(const struct flow_key *key)
 	return key->published | (__u64)key->protocol << 32;
 }
 
+/* Returns the row key of a flow's service, or 0 if the service no longer exists. */
+inline_always __u64 row_key(__u64 who, __u64 where, __u32 member)
+{
+	__u32 found = service_at(where, bpf_ntohs(who >> 48), where >> 32);
+	const union cell *cell = found ? cell_at(found) : NULL;
+
+	if (!cell)
+		return 0;
+	return (__u64)cell->service.address << 32 | (__u32)cell->service.port << ROW_PORT_SHIFT | ROW_USED |
+	       (member & HANDSHAKE_MEMBER) | (where >> 32 == IPPROTO_UDP ? ROW_UDP : 0) |
+	       (bpf_ntohl(where) >> 28 == 14 ? ROW_IPV6 : 0);
+}
+
 /* Counts a handshake event. `who` and `where` are the packed flow key from `client_key` and `service_key`. */
 verified_once int count_handshake(__u64 who, __u64 where, __u32 member, __u32 event)
 {
+	__u64 key = row_key(who, where, member);
+	__u32 first = ((__u32)key + (__u32)(key >> 32) * 0x85ebca6b) * 0x9e3779b1 >> (32 - ROW_BITS);
 	struct handshakes *tables = handshake_tables();
-	__u32 key = ROW_USED | (member & HANDSHAKE_MEMBER) | (__u32)bpf_ntohs(who >> 48) << ROW_PORT_SHIFT |
-		    (where >> 32 == IPPROTO_UDP ? ROW_UDP : 0) | (bpf_ntohl(where) >> 28 == 14 ? ROW_IPV6 : 0);
-	__u32 first = (key * 0x9e3779b1) >> (32 - ROW_BITS);
 	struct handshake_row *row = NULL;
 
-	if (!tables)
+	if (!tables || !key)
 		return 0;
 #pragma unroll
 	for (int i = 0; i < PROBES; i++) {
 		struct handshake_row *probed = &tables->rows[(first + i) & ((1 << ROW_BITS) - 1)];
-		__u32 found = *(volatile __u32 *)&probed->key;
+		__u64 found = *(volatile __u64 *)&probed->key;
 
 		if (found == 0)
 			found = __sync_val_compare_and_swap(&probed->key, 0, key);
@@ -113,7 +128,7 @@ verified_once int count_handshake(__u64 who, __u64 where, __u32 member, __u32 ev
 
 		sample->client = bpf_ntohl(who);
 		sample->published = bpf_ntohl(where);
-		sample->client_port = bpf_ntohs(who >> 32);
+		sample->ports = bpf_ntohl(who >> 32);
 	}
 	__sync_fetch_and_add(&row->counts[event & (ROW_COUNTS - 1)], 1);
 	return 0;
@@ -122,11 +137,12 @@ verified_once int count_handshake(__u64 who, __u64 where, __u32 member, __u32 ev
 /*
  * Records that a new flow was assigned to `member`. Returns true if the caller must count the flow. Counting it here
  * would need one more stack frame.
+ * @param flags HANDSHAKE_HASHED or 0
  */
-verified_once int start_handshake(__u64 id, __u32 member, __u32 at)
+verified_once int start_handshake(__u64 id, __u32 member, __u32 flags, __u32 at)
 {
 	struct handshake *bucket = handshake_bucket(id);
-	__u32 state, fresh = handshake_time(at) | HANDSHAKE_USED | member, oldest = 0;
+	__u32 state, fresh = handshake_time(at) | HANDSHAKE_USED | flags | member, oldest = 0;
 	struct handshake *record = find_handshake(bucket, id, at, &state);
 
 	if (!bucket || (record && (state & HANDSHAKE_MEMBER) == member))
@@ -136,7 +152,7 @@ verified_once int start_handshake(__u64 id, __u32 member, __u32 at)
 	} else {
 #pragma unroll
 		for (int i = 0; i < HANDSHAKE_WAYS; i++) {
-			__u32 rank = (bucket[i].state == 0 ? 0xffff : handshake_age(bucket[i].state, at)) * HANDSHAKE_WAYS + i;
+			__u32 rank = eviction_age(bucket[i].state, at) * HANDSHAKE_WAYS + i;
 
 			if (rank > oldest)
 				oldest = rank;

@@ -1,6 +1,6 @@
 /*
- * Layout of the memory that the eBPF programs share with the worker. layout.ts has the same constants, and a test
- * compares the two. Addresses and ports are in network byte order, and all other fields in host byte order.
+ * Layout of the memory that the eBPF programs share with the worker. compile.sh generates the worker's constants and
+ * offsets from this file. Addresses and ports are in network byte order, and all other fields in host byte order.
  *
  * Times are 32-bit ticks of 2^20 ns (1.05 ms) of CLOCK_BOOTTIME. They wrap after 52 days and are compared as
  * differences, which is safe because no timeout reaches 26 days.
@@ -11,7 +11,7 @@
 #include <linux/types.h>
 
 /* Layout version. Increment it for every change that another daemon version would misread. */
-#define LAYOUT 3
+#define LAYOUT 4
 
 #define TICK_SHIFT 20
 
@@ -19,14 +19,13 @@
 #define HERE 0xffff
 #define MEMBERS 1024
 /* Sizes of the open-addressing hash tables. They are powers of two and at most half full. */
-#define ADDRESSES 4096
+#define ADDRESS_BITS 13
+#define ADDRESSES (1 << ADDRESS_BITS)
 #define SENDERS 4096
 #define OWN_MAC (1ULL << 48)
 /* Maximum slots probed per address or MAC lookup. */
 #define PROBES 8
-#define TABLES 16
-/* Total slots for the rings and Maglev tables of all services. A power of two. */
-#define SLOTS 131072
+#define TABLES 512
 
 struct flow_key {
 	__be32 client;
@@ -127,6 +126,7 @@ struct bucket {
 #define HANDSHAKE_MOVED 0x1000
 #define HANDSHAKE_REPLIED 0x2000
 #define HANDSHAKE_REFUSED 0x4000
+#define HANDSHAKE_HASHED 0x8000
 #define HANDSHAKE_TIME_SHIFT 16
 /* Times are in units of 2^6 ticks (67 ms). */
 #define HANDSHAKE_UNIT_SHIFT 6
@@ -137,6 +137,8 @@ struct bucket {
 #define HANDSHAKE_REPEAT_GAP 8
 /* Record lifetime: 69 s, which is longer than the half-open timeout. */
 #define HANDSHAKE_LIFETIME 1024
+/* For eviction, a HASHED record counts as this much older: 3.2 s. */
+#define HANDSHAKE_HASHED_AGE 48
 
 struct handshake {
 	__u32 tag; /* flow hash XOR initial sequence number */
@@ -163,15 +165,14 @@ enum handshake_event {
 struct handshake_sample {
 	__u32 client;
 	__u32 published;
-	__u32 client_port;
+	__u32 ports; /* the client's port in the upper half */
 };
 
 /* Counters of one backend node, service and address family. */
 struct handshake_row {
-	__u32 key; /* 0 if the row is free */
+	__u64 key; /* 0 if the row is free. Has the service's first port, and its address in the upper half. */
 	__u32 counts[ROW_COUNTS]; /* indexed by `enum handshake_event` */
 	struct handshake_sample samples[2]; /* the latest started flow and the latest retransmitted one */
-	__u32 unused;
 };
 
 struct handshakes {
@@ -210,40 +211,91 @@ struct member {
 #define ADDRESS_HAS_ALIAS 128 /* this node's client-facing IP, which has an alias address */
 #define ADDRESS_TAKEN_OVER 256 /* the VIP has just failed over, and its flow sync is in progress */
 
+/* The services of one address, as a part of the sorted service list. */
+struct service_range {
+	__u16 first;
+	__u16 count;
+};
+
 struct address {
 	__be32 address; /* 0 if the slot is free */
 	__u16 flags;
-	__u16 successor; /* node that took over the VIP from this node, or HERE; for an alias address, its owner */
+	__u16 successor; /* node that took over the VIP from this node, or HERE; for other addresses, their owner */
 	union {
 		__u32 ours_since; /* when this node took over the VIP, in ticks; flows closed earlier are stale */
 		__be32 counterpart; /* maps this node's IP to its alias and back; for IPv6, the node IP's first word */
 	};
+	struct service_range services;
+};
+
+/*
+ * Large and rarely changing data is stored in the `cells` map, which both snapshot buffers refer to. Data is never
+ * modified while the active snapshot refers to it. Cell 0 is unused, so that index 0 means "absent".
+ */
+struct list {
+	__u32 at; /* index of the first cell */
+	__u32 count; /* number of elements */
+};
+
+/* Maximum length of a list that is searched. */
+#define LIST_CELLS_MAX 131071
+#define SERVICES_MAX 65535
+#define NO_ACCESS_LIST 0xffff
+
+/* A frontend. The first eight bytes are its sort key. */
+struct service {
+	__u16 port;
+	__u16 protocol;
+	__u32 address; /* in host byte order; 0 for all addresses */
+	__u16 last_port;
+	__u16 table;
+	__u16 ipv6_table;
+	__u16 access; /* filter number, or NO_ACCESS_LIST */
+};
+
+/* An address at which a filter's result changes. IPv4 addresses are in the first 32 bits. */
+struct boundary {
+	__u64 high;
+	__u64 low;
+};
+
+/* A client filter. Its lists of boundaries are relative to the first cell of its group. */
+struct filter {
+	struct list ipv4;
+	struct list ipv6;
+};
+
+#define CELL_SLOTS 8
+
+union cell {
+	__u16 slots[CELL_SLOTS]; /* node indices */
+	struct service service;
+	struct boundary boundary;
+	struct filter filter;
 };
 
 #define NO_LIMIT 0xffffffff
-/*
- * `settled` is 0 if there is no such table, and 1 if only the worker has it. Otherwise it is SETTLED_AT plus the
- * table's offset in `slots`, and the table has `stable_slots` slots.
- */
-#define SETTLED_AT 2
+
+/* The boolean fields of `SnapshotTable`. The worker sets each bit from the field of the same name. */
+enum table_option {
+	OPTION_STATELESS = 1,
+	OPTION_AFFINITY = 2,
+	OPTION_IS_REMOTE = 4,
+	OPTION_IGNORES_LOAD = 8,
+};
 
 struct table {
 	__u32 limit; /* local limit, in active flows */
 	__u32 opening_max; /* maximum half-open flows that count toward the limit */
-	__u32 stateless;
-	__u32 ring_at; /* offset in `slots` */
-	__u32 ring_slots;
-	__u32 stable_at;
-	__u32 stable_slots;
-	__u32 settled; /* the Maglev table from before a node joined or left; see SETTLED_AT */
+	__u32 options;
+	__u32 is_loaded; /* 0 if the slots did not fit in `cells` */
+	struct list ring;
+	struct list fixed;
+	struct list fallback; /* the Maglev table */
+	struct list settled; /* the Maglev table from before a node joined or left; `at` is 0 if it did not fit */
 	__u64 refusing[MEMBERS / 64]; /* one bit per node that is up but has no working server */
 };
 
-/*
- * Flag in the `tcp` and `udp` arrays of `struct config`: IPv6 flows to this port use a different service table, which
- * only the worker has. Flags must be multiples of TABLES, so that they do not affect the table index.
- */
-#define IPV6_APART 0x80
 /* QUIC timestamps are 8-bit values in units of 2^13 ticks (8.6 s). */
 #define QUIC_SHIFT 13
 /*
@@ -258,13 +310,18 @@ struct config {
 	__u32 self;
 	__u32 wg_ingress; /* index of the WireGuard ingress device; 0 without encryption */
 	__u32 offloads_tunnels; /* the interface for relayed replies has tx-ipxip4-segmentation on */
+	__u32 services; /* first cell of the service list; 0 if the services or filters did not fit */
+	struct service_range any_address; /* the services that have no address */
+	__u32 access; /* first cell of the services' filter group; 0 if there is none */
+	__u32 bans; /* first cell of the group whose only filter has the bans; 0 if there is none */
+	__u32 screens; /* punted packets must be screened (screen.h) */
+	__u32 cells_end; /* the snapshot refers to no cell from this index on */
 	struct member members[MEMBERS];
 	struct address addresses[ADDRESSES];
 	__u64 senders[SENDERS]; /* peer MACs, and own MACs with OWN_MAC; little-endian; 0 if free */
-	__u8 tcp[65536]; /* per TCP port: table index + 1, ORed with flags */
-	__u8 udp[65536]; /* per UDP port: table index + 1, ORed with flags */
+	__u64 tcp_ports[1024]; /* one bit per port that belongs to a service at some address */
+	__u64 udp_ports[1024];
 	struct table tables[TABLES];
-	__u16 slots[SLOTS]; /* node indices */
 };
 
 /* New flows are counted in eight time buckets of 2^7 ticks (134 ms) each. */
@@ -316,10 +373,12 @@ struct shared {
 	__u64 key[2]; /* SipHash key */
 	__u64 factors[3]; /* secret odd multipliers for the flow hash */
 	__u32 places_shift; /* flow hash >> places_shift is the bucket index in the `known` map */
-	__u32 cursors[TABLES];
+	__u32 heartbeat; /* when the worker last ran, in ticks */
+	__u32 affinity_seeds[2];
 	struct span spans[SPANS];
 	__u32 written; /* events written, modulo 2^32 */
 	__u32 read; /* events read by the worker */
+	__u32 cursors[2 * TABLES]; /* per table: the ring cursor, then the cursor of the fixed shares */
 	__u8 quic[65536]; /* per port: time of the last QUIC handshake or refresh by the worker; 0 if never */
 	struct event events[EVENTS];
 	struct config images[2];
@@ -355,13 +414,18 @@ enum counter {
 	COUNT_TUNNEL_BYTES, /* bytes tunneled to peers, including outer headers */
 	PASS_QUIC, /* a QUIC handshake, or a packet that may carry a known connection ID */
 	COUNT_LOOP, /* dropped because a peer sent a packet of another node's flow */
-	COUNTERS = 31,
+	COUNT_DENIED, /* dropped by the service's access list */
+	COUNT_BANNED,
+	COUNT_NO_BACKEND, /* dropped because this node does not run the service and cannot redirect the flow */
+	COUNT_NOT_BACKEND, /* dropped because a peer sent a new flow of a service that this node does not run */
 };
+
+#define COUNTERS 39
 
 /* Per-CPU counters and clock cache. Only the owning CPU writes them. */
 struct per_cpu {
-	__u64 counters[COUNTERS];
 	__u64 clock; /* the last clock reading, with its jiffy in the upper 32 bits */
+	__u64 counters[COUNTERS];
 };
 
 #endif

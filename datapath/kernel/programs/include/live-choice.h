@@ -8,8 +8,6 @@
 #include "config.h"
 #include "request-table.h"
 
-/* Selection result: punt the packet, so that the worker chooses the backend node. */
-#define UNPLACED 0xfffe
 #define SCORE_MAX 0x7fffffff
 
 enum standing {
@@ -52,16 +50,16 @@ __attribute__((noinline)) __u32 choose_live(__u32 number, __u32 is_udp)
 {
 	const struct config *config = active_config();
 	const struct table *table = &config->tables[number & (TABLES - 1)];
-	__u32 *cursor = &shared.cursors[number & (TABLES - 1)];
+	__u32 *cursor = &shared.cursors[2 * (number & (TABLES - 1))];
 	struct meter *m = active_meter();
 	__u32 best = config->self;
 	__s64 lowest;
 
-	if (!m || table->ring_slots == 0)
+	if (!m || table->ring.count == 0)
 		return HERE;
-	lowest = table->limit != 0 ? score_of(m, best) : SCORE_MAX + 1LL;
+	lowest = table->limit != 0 && !is_remote(table) ? score_of(m, best) : SCORE_MAX + 1LL;
 	for (int i = 0; i < METER_CANDIDATES; i++) {
-		__u32 member = slot_at(config, table->ring_at, table->ring_slots, *cursor + i);
+		__u32 member = slot_at(&table->ring, *cursor + i);
 		__s64 score = score_of(m, member);
 
 		if (score < lowest) {

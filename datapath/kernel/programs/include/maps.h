@@ -44,8 +44,15 @@
  * New flows are placed by Maglev hash for this long after half-open entries were evicted early: 1 s. See flow-table.ts.
  */
 #define CROWDED 953
+/* Client affinity still applies for this long after the lease has expired: 60 s. See destination-choice.ts. */
+#define AFFINITY_GRACE 57220
+/* The worker is considered gone after this time without a heartbeat: 1 s. An idle worker runs every 250 ms. */
+#define WORKER_TIMEOUT 953
 /* The worker's clock can be ahead of the programs' coarse clock by up to one jiffy. */
 #define CLOCK_LAG 20
+
+/* A global function, which the verifier checks once instead of once per call path. */
+#define verified_once __attribute__((noinline))
 
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
@@ -72,6 +79,14 @@ struct {
 	__type(value, struct bucket);
 } openings SEC(".maps");
 
+struct {
+	__uint(type, BPF_MAP_TYPE_ARRAY);
+	__uint(map_flags, BPF_F_MMAPABLE);
+	__uint(max_entries, 1);
+	__type(key, __u32);
+	__type(value, union cell);
+} cells SEC(".maps");
+
 /* Per-CPU counters, indexed by CPU number. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
@@ -96,12 +111,13 @@ struct {
 
 struct shared shared;
 
-/* Verdicts: punt to user space, deliver locally, forward to a peer, or drop. */
+/* Verdicts: punt to user space, deliver locally, forward to a peer, drop, or ask `decide_by_service`. */
 enum verdict {
 	TO_WORKER,
 	TO_STACK,
 	TO_MEMBER,
 	TO_DROP,
+	TO_SERVICE,
 };
 
 /* The QUIC header form that a datagram appears to have (RFC 8999). Long headers are used during the handshake. */
@@ -116,16 +132,26 @@ struct packet {
 	struct flow_key key;
 	__u32 sequence;
 	__u32 acknowledged;
-	__u32 payload;
+	__u32 now;
+	__u16 payload;
 	__u8 tcp_flags; /* 0 for UDP */
 	__u8 from_member;
-	__u16 destination;
 	__u8 quic;
 	__u8 is_early; /* set in XDP: `dpr_tc` sees the packet next unless it is forwarded */
-	__u32 now;
-	__u32 is_ipv6;
+	__u8 is_ipv6;
+	__u8 is_tunnelled;
+	__u16 address_flags; /* `flags` and `successor` of the destination address */
+	__u16 successor;
+	__u16 destination;
+	__u16 client_member; /* node-IP mode: the client's node index if it is a cluster node, otherwise HERE */
 	struct in6_addr client; /* the full IPv6 client address; the key holds only its number */
 };
+
+/* True for a SYN without ACK, the only TCP packet that opens a flow. */
+inline_always int is_syn(const struct packet *packet)
+{
+	return (packet->tcp_flags & (SYN | ACK)) == SYN;
+}
 
 /* A private copy of a flow's state, because other CPUs may change the map entry concurrently. */
 struct flow {
@@ -169,6 +195,17 @@ inline_always __u32 now(struct per_cpu *per_cpu)
 		per_cpu->clock = clock;
 	}
 	return (__u32)clock + shared.slept;
+}
+
+inline_always int is_lease_expired(__u32 at)
+{
+	return (__s32)(shared.lease - at) < 0;
+}
+
+/* True if no worker reads punted packets. An expired lease alone may mean that only the control plane has stalled. */
+inline_always int is_worker_gone(__u32 at)
+{
+	return (__s32)(at - shared.heartbeat) > WORKER_TIMEOUT;
 }
 
 #endif

@@ -228,6 +228,17 @@ inline_always int is_simple_tunnel(const struct config *config, const struct iph
 	return ecn == CONGESTED ? own != 0 : ecn == 0 || ecn == own;
 }
 
+/*
+ * True if a tunneled packet may have this source. Besides clients, that is a peer that has connected to another
+ * peer's node IP, for a service that the latter does not run.
+ * @param source the inner source's entry, or NULL
+ */
+inline_always int is_tunnel_source(const struct address *source, const struct address *published)
+{
+	return !source || (published && (published->flags & ADDRESS_ALIAS) && published->successor != HERE &&
+			   !(source->flags & (ADDRESS_PUBLISHED | ADDRESS_OWN | ADDRESS_HAS_ALIAS)));
+}
+
 inline_always struct per_cpu *this_cpu(void)
 {
 	__u32 processor = bpf_get_smp_processor_id();

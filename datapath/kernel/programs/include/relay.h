@@ -7,14 +7,6 @@
 #include "rules.h"
 #include "tunnel.h"
 
-/* Looks up an IPv6 alias address. Returns NULL for any other address. */
-inline_always const struct address *find_alias_ipv6(const struct config *config, const struct in6_addr *address)
-{
-	const struct address *found = is_reserved_ipv6(address) ? find_address(config, ipv6_number(address)) : NULL;
-
-	return found && (found->flags & ADDRESS_ALIAS) ? found : NULL;
-}
-
 /*
  * Authorizes a tunneled reply: it may be relayed only if its sender is the flow's backend node.
  * @param is_in_udp set to true if the backend node uses UDP encapsulation

@@ -14,13 +14,13 @@ inline_always int is_far(__u32 number, __u32 from)
  * packets of that connection to another entry node. Open local flows are not checked, because the worker compares them
  * with the kernel's sockets. See tcp-flows.ts.
  */
-inline_always int is_stray(const struct address *published, const struct packet *packet, const struct flow *flow)
+inline_always int is_stray(const struct packet *packet, const struct flow *flow)
 {
 	int is_open = flow->state == STATE_OPENED || flow->state == STATE_LASTED;
 
-	if (!(published->flags & ADDRESS_ANYCAST) || packet->from_member || (is_open && flow->destination == HERE))
+	if (!(packet->address_flags & ADDRESS_ANYCAST) || packet->from_member || (is_open && flow->destination == HERE))
 		return 0;
-	if ((packet->tcp_flags & (SYN | ACK)) == SYN)
+	if (is_syn(packet))
 		return is_open && packet->sequence != flow->initial;
 	/*
 	 * This RST belongs to the current handshake: the client is resetting an old socket on the backend node, with
@@ -34,14 +34,14 @@ inline_always int is_stray(const struct address *published, const struct packet 
 }
 
 /* True if a SYN that matches a flow opens a new connection, false if it is a retransmission. See tcp-flows.ts. */
-inline_always int opens_new_connection(const struct config *config, const struct address *published, const struct flow *flow,
+inline_always int opens_new_connection(const struct config *config, const struct flow *flow,
 			      const struct packet *packet)
 {
 	const struct member *member = &config->members[flow->destination & (MEMBERS - 1)];
 
 	if (packet->from_member && flow->destination != HERE)
 		return 1;
-	if (is_stray(published, packet, flow))
+	if (is_stray(packet, flow))
 		return 1;
 	if (is_over(flow->state))
 		return 1;
@@ -56,7 +56,7 @@ inline_always int opens_new_connection(const struct config *config, const struct
 	 * `move_handshake` can move such a flow safely.
 	 */
 	if (flow->state == STATE_HALF_OPEN)
-		return !(member->flags & (is_relayed(published) ? MEMBER_ELIGIBLE | MEMBER_FORWARD : MEMBER_ELIGIBLE));
+		return !(member->flags & (is_relayed(packet) ? MEMBER_ELIGIBLE | MEMBER_FORWARD : MEMBER_ELIGIBLE));
 	if (!(member->flags & MEMBER_FORWARD))
 		return 1;
 	/*
@@ -72,15 +72,17 @@ inline_always int opens_new_connection(const struct config *config, const struct
  * tcp-flows.ts.
  * @returns 1 if the flow was moved, 0 if not, or the negated reason for punting the SYN
  */
-inline_always int move_syn(const struct config *config, const struct table *table, const struct address *published,
-			   const struct packet *packet, const struct flow *flow, __u64 hash)
+inline_always int move_syn(const struct config *config, const struct table *table, const struct packet *packet, const struct flow *flow, __u64 hash)
 {
 	if (packet->from_member || !repeat_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), packet->now))
 		return 0;
 	if (!flow->what || flow->state != STATE_HALF_OPEN || flow->initial != packet->sequence)
 		return 0;
-	if (!(is_relayed(published) && flow->destination != HERE) && !is_refusing(config, table, flow->destination))
+	if (!(is_relayed(packet) && flow->destination != HERE && !(table->options & OPTION_AFFINITY)) &&
+	    !is_refusing(config, table, flow->destination))
 		return 0;
+	if (table->options & (OPTION_AFFINITY | OPTION_IS_REMOTE))
+		return is_worker_gone(packet->now) ? 0 : -PASS_DESTINATION;
 	if (!is_fallback(config, table, packet))
 		return -PASS_DESTINATION;
 	if (flow->destination == HERE)
@@ -94,7 +96,7 @@ inline_always void note_placed(const struct config *config, const struct packet 
 {
 	__u32 member = index_of(config, destination);
 
-	if (start_handshake(handshake_id(hash, packet->sequence), member, packet->now))
+	if (start_handshake(handshake_id(hash, packet->sequence), member, is_crowded(packet) ? HANDSHAKE_HASHED : 0, packet->now))
 		count_handshake(client_key(&packet->key), service_key(&packet->key), member, HANDSHAKES_STARTED);
 }
 
@@ -105,7 +107,7 @@ inline_always void note_acknowledged(const struct packet *packet, __u64 hash, __
 }
 
 inline_always int decide_syn(const struct config *config, struct per_cpu *per_cpu, const struct table *table, __u32 number,
-			     const struct address *published, struct packet *packet, struct flow *flow,
+			     struct packet *packet, struct flow *flow,
 			     struct bucket *bucket, __u64 hash)
 {
 	/* A retransmitted SYN was already counted, even if it now goes to another backend node. */
@@ -118,11 +120,11 @@ inline_always int decide_syn(const struct config *config, struct per_cpu *per_cp
 		.seen = packet->now,
 		.report = packet->now >> SPAN_SHIFT,
 	};
-	int moved = move_syn(config, table, published, packet, flow, hash);
+	int moved = move_syn(config, table, packet, flow, hash);
 
 	if (moved < 0)
 		return punt(per_cpu, moved == -PASS_NEWS ? PASS_NEWS : PASS_DESTINATION);
-	if (!moved && flow->what && !opens_new_connection(config, published, flow, packet)) {
+	if (!moved && flow->what && !opens_new_connection(config, flow, packet)) {
 		if (flow->half_open) {
 			flow->half_open->created = packet->now;
 		} else {
@@ -137,17 +139,19 @@ inline_always int decide_syn(const struct config *config, struct per_cpu *per_cp
 	if (!moved && flow->known && !has_event_space())
 		return punt(per_cpu, PASS_NEWS);
 	if (packet->from_member) {
+		if (is_remote(table))
+			return discard(per_cpu, COUNT_NOT_BACKEND);
 		if (is_new)
 			count(per_cpu, COUNT_FLOWS_RECEIVED);
 	} else if (!moved) {
 		__u32 destination = HERE;
 
-		if (!is_stateless(table, published)) {
-			destination = place(config, per_cpu, table, number, published, packet);
-		} else if (table->ring_slots != 0) {
-			__u32 slot = client_slot(config, table, &packet->key);
+		if (!is_stateless(table, packet)) {
+			destination = place(config, per_cpu, table, number, packet);
+		} else {
+			__u32 slot = table->ring.count == 0 ? UNPLACED : client_slot(table, &packet->key);
 
-			if (is_refusing(config, table, slot)) {
+			if (slot != UNPLACED && is_refusing(config, table, slot)) {
 				if (!is_fallback(config, table, packet))
 					destination = UNPLACED;
 			} else if (slot != config->self) {
@@ -157,8 +161,10 @@ inline_always int decide_syn(const struct config *config, struct per_cpu *per_cp
 				return punt(per_cpu, PASS_STALE);
 			}
 		}
+		if (destination == HERE && is_remote(table))
+			destination = UNPLACED;
 		if (destination != HERE) {
-			if (destination == UNPLACED || !takes_new(config, destination))
+			if (!is_placed(config, destination))
 				return punt(per_cpu, PASS_DESTINATION);
 			fresh.destination = destination;
 			fresh.generation = config->members[destination & (MEMBERS - 1)].generation;
@@ -214,9 +220,12 @@ inline_always int open_flow(const struct packet *packet, const struct flow *flow
 	opened.state = packet->tcp_flags & FIN ? STATE_ENDED : STATE_OPENED;
 	opened.seen = packet->now;
 	opened.report = (packet->now >> UNIT_SHIFT) + (packet->tcp_flags & FIN ? REPORT_ENDED : LASTED);
-	/* The event ring is full, so retry with the next packet. */
-	if (!has_event_space())
+	/* The event ring is full, so retry with the next packet. The flow must not time out before a worker is back. */
+	if (!has_event_space()) {
+		if (flow->half_open && is_worker_gone(packet->now))
+			flow->half_open->created = packet->now;
 		return 0;
+	}
 	note_opened(flow, packet->now, 0);
 	note_known(bucket, hash);
 	if (flow->known)
@@ -234,11 +243,11 @@ inline_always int open_flow(const struct packet *packet, const struct flow *flow
 }
 
 /* True if a periodic event is due for this flow, so that the worker refreshes its idle timer. */
-inline_always int is_report_due(const struct address *published, const struct packet *packet, const struct flow *flow)
+inline_always int is_report_due(const struct packet *packet, const struct flow *flow)
 {
 	__u16 due = flow->report, at = packet->now >> UNIT_SHIFT;
 
-	if ((published->flags & ADDRESS_LEFT) && flow->state == STATE_LASTED)
+	if ((packet->address_flags & ADDRESS_LEFT) && flow->state == STATE_LASTED)
 		due -= REPORT_LIVING - REPORT_PASSING;
 	/*
 	 * The event is also due if the due time seems more than one interval ahead. Such a time has wrapped around: it
@@ -248,7 +257,7 @@ inline_always int is_report_due(const struct address *published, const struct pa
 }
 
 /* Updates an established TCP flow's state for a packet. Returns true if the packet must be punted. */
-inline_always int follow(const struct address *published, const struct packet *packet, const struct flow *flow)
+inline_always int follow(const struct packet *packet, const struct flow *flow)
 {
 	int ends = packet->tcp_flags & (FIN | RST);
 	struct known *known = flow->known;
@@ -271,7 +280,7 @@ inline_always int follow(const struct address *published, const struct packet *p
 		 */
 		state = STATE_OPENED;
 		is_event = 1;
-	} else if (is_report_due(published, packet, flow) && has_event_space()) {
+	} else if (is_report_due(packet, flow) && has_event_space()) {
 		/*
 		 * A periodic event is skipped if the event ring is full. The packet is not punted, because it would be
 		 * lost if no daemon is running.
@@ -304,22 +313,18 @@ inline_always int follow(const struct address *published, const struct packet *p
 	return 0;
 }
 
-/* Returns the verdict for a mid-stream TCP packet. */
+/* Returns the verdict for a mid-stream packet of a known TCP flow. */
 inline_always int decide_known(const struct config *config, struct per_cpu *per_cpu, const struct address *published,
 			       struct packet *packet, const struct flow *flow, struct bucket *bucket, __u64 hash)
 {
-	if (!flow->what)
-		return punt(per_cpu, PASS_UNKNOWN);
 	if (flow->what & KNOWN_WATCHED)
 		return punt(per_cpu, PASS_WATCHED);
 	if (flow->destination != HERE) {
 		if (packet->from_member) {
-			if ((__s32)(shared.lease - packet->now) >= 0)
+			if (!is_lease_expired(packet->now))
 				return punt(per_cpu, PASS_ODD);
 			/* Without a daemon, a punted packet reaches the local stack, which would reset the connection. */
-			if (!packet->is_early)
-				count(per_cpu, COUNT_LOOP);
-			return TO_DROP;
+			return discard(per_cpu, COUNT_LOOP);
 		}
 		if (!forwards(config, flow))
 			return punt(per_cpu, PASS_DESTINATION);
@@ -329,15 +334,16 @@ inline_always int decide_known(const struct config *config, struct per_cpu *per_
 	 * be stale (see flow-misses.ts). Node IPs are exempt, because they never fail over.
 	 */
 	if ((is_over(flow->state) || flow->state == STATE_HALF_OPEN) && !packet->from_member &&
-	    !(published->flags & ADDRESS_HAS_ALIAS) && (__s32)(flow->seen - published->ours_since) < 0)
+	    !(packet->address_flags & ADDRESS_HAS_ALIAS) && (__s32)(flow->seen - published->ours_since) < 0)
 		return punt(per_cpu, PASS_STALE);
-	if (is_stray(published, packet, flow))
+	if (is_stray(packet, flow))
 		return punt(per_cpu, PASS_STALE);
 	/* The client may have retransmitted its SYN through another anycast entry node (see flow-misses.ts). */
-	if (flow->state == STATE_HALF_OPEN && (published->flags & ADDRESS_ANYCAST) && !packet->from_member &&
-	    (__s32)(packet->now - flow->seen) >= SYN_REPEATED && (__s32)(shared.lease - packet->now) >= 0)
+	if (flow->state == STATE_HALF_OPEN && (packet->address_flags & ADDRESS_ANYCAST) && !packet->from_member &&
+	    (__s32)(packet->now - flow->seen) >= SYN_REPEATED && !is_lease_expired(packet->now))
 		return punt(per_cpu, PASS_STALE);
-	if (flow->state == STATE_HALF_OPEN ? open_flow(packet, flow, bucket, hash) : follow(published, packet, flow))
+	if ((flow->state == STATE_HALF_OPEN ? open_flow(packet, flow, bucket, hash) : follow(packet, flow)) &&
+	    !is_worker_gone(packet->now))
 		return punt(per_cpu, PASS_NEWS);
 	return verdict_for(config, per_cpu, packet, flow->destination);
 }

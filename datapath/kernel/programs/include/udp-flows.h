@@ -5,27 +5,27 @@
 #include "backend-choice.h"
 
 /* True if a UDP flow keeps its current backend node. */
-inline_always int stays(const struct config *config, const struct table *table, const struct address *published,
-			const struct packet *packet, const struct flow *flow)
+inline_always int stays(const struct config *config, const struct table *table, const struct packet *packet, const struct flow *flow)
 {
 	const struct member *member = &config->members[flow->destination & (MEMBERS - 1)];
 
 	if (flow->destination == HERE) {
-		if (packet->from_member || table->ring_slots == 0)
+		if (packet->from_member || table->ring.count == 0)
 			return 1;
-		if (is_stateless(table, published))
-			return client_slot(config, table, &packet->key) == config->self;
+		if (is_stateless(table, packet))
+			return client_slot(table, &packet->key) == config->self;
 		return !is_refusing(config, table, HERE);
 	}
-	if (packet->from_member || is_stateless(table, published) || !forwards(config, flow))
+	if (packet->from_member || is_stateless(table, packet) || !forwards(config, flow))
 		return 0;
-	if (table->ring_slots != 0 && is_refusing(config, table, flow->destination))
+	if (table->ring.count != 0 && is_refusing(config, table, flow->destination))
 		return 0;
 	/*
 	 * Keep a confirmed session or a QUIC connection on its backend node, because QUIC cannot change servers after
 	 * the handshake. For UDP, `acknowledged` holds the QUIC connection ID length.
 	 */
-	return flow->state == STATE_LASTED || flow->acknowledged != 0 || (member->flags & MEMBER_ELIGIBLE);
+	return flow->state == STATE_LASTED || flow->acknowledged != 0 || (member->flags & MEMBER_ELIGIBLE) ||
+	       (table->options & (OPTION_AFFINITY | OPTION_IS_REMOTE));
 }
 
 inline_always __u8 quic_time(const struct packet *packet)
@@ -59,7 +59,7 @@ inline_always int follow_udp(struct packet *packet, const struct flow *flow, str
 		 * The event is also due if the due time seems more than one interval ahead. Such a time has wrapped
 		 * around: it passed hours ago, while no daemon was running.
 		 */
-		if ((__u16)(flow->report - at - 1) < LASTED || !has_event_space() || (__s32)(shared.lease - packet->now) < 0)
+		if ((__u16)(flow->report - at - 1) < LASTED || !has_event_space() || is_lease_expired(packet->now))
 			return 0;
 		/*
 		 * A flow is confirmed two seconds after its first packet. If that moment falls within the current time
@@ -98,7 +98,7 @@ inline_always int follow_udp(struct packet *packet, const struct flow *flow, str
  * request.
  */
 inline_always int decide_udp(const struct config *config, struct per_cpu *per_cpu, const struct table *table, __u32 number,
-			     const struct address *published, struct packet *packet, const struct flow *flow,
+			     struct packet *packet, const struct flow *flow,
 			     struct bucket *bucket, __u64 hash)
 {
 	struct flow fresh = {
@@ -111,7 +111,7 @@ inline_always int decide_udp(const struct config *config, struct per_cpu *per_cp
 	if (flow->what & KNOWN_WATCHED)
 		return punt(per_cpu, PASS_WATCHED);
 	if (flow->what) {
-		if (!stays(config, table, published, packet, flow))
+		if (!stays(config, table, packet, flow))
 			return punt(per_cpu, PASS_STALE);
 		if (follow_udp(packet, flow, bucket, hash))
 			return punt(per_cpu, flow->known ? PASS_QUIC : PASS_NEWS);
@@ -120,29 +120,33 @@ inline_always int decide_udp(const struct config *config, struct per_cpu *per_cp
 	if (!packet->is_ipv6 && is_no_client(packet->key.client))
 		return punt(per_cpu, PASS_ODD);
 	if (packet->from_member) {
+		if (is_remote(table))
+			return discard(per_cpu, COUNT_NOT_BACKEND);
 		count(per_cpu, COUNT_FLOWS_RECEIVED);
 	} else {
-		__u32 destination = HERE, maglev_at = table->stable_at;
-		if ((published->flags & ADDRESS_ANYCAST) && table->settled) {
-			if (table->settled < SETTLED_AT)
+		const struct list *maglev = &table->fallback;
+		__u32 destination = is_remote(table) ? UNPLACED : HERE;
+
+		if ((packet->address_flags & ADDRESS_ANYCAST) && table->settled.count != 0) {
+			if (table->settled.at == 0)
 				return punt(per_cpu, PASS_DESTINATION);
-			maglev_at = table->settled - SETTLED_AT;
+			maglev = &table->settled;
 		}
 		/*
 		 * Use the Maglev table, which is the same on all nodes, because another entry node may receive other
 		 * packets of this flow.
 		 */
-		if (!table->stateless && ((published->flags & (ADDRESS_ANYCAST | ADDRESS_TAKEN_OVER)) ||
-					  packet->now - shared.crowded + CLOCK_LAG < PRESSURE))
-			destination = maglev_slot(config, table, maglev_at, &packet->key);
-		else if (!is_stateless(table, published))
-			destination = place(config, per_cpu, table, number, published, packet);
-		if (destination != HERE && destination != config->self) {
-			if (destination == UNPLACED || !takes_new(config, destination))
+		if (!(table->options & OPTION_STATELESS) && ((packet->address_flags & (ADDRESS_ANYCAST | ADDRESS_TAKEN_OVER)) ||
+							     packet->now - shared.crowded + CLOCK_LAG < PRESSURE))
+			destination = assign(config, table, number, packet, maglev_slot(table, number, maglev, packet));
+		else if (!is_stateless(table, packet))
+			destination = place(config, per_cpu, table, number, packet);
+		if (destination != HERE) {
+			if (!is_placed(config, destination))
 				return punt(per_cpu, PASS_DESTINATION);
 			fresh.destination = destination;
 			fresh.generation = config->members[destination & (MEMBERS - 1)].generation;
-			if (is_relayed(published))
+			if (is_relayed(packet))
 				note_placed(config, packet, hash, destination);
 		}
 		count(per_cpu, fresh.destination == HERE ? COUNT_FLOWS_HERE : COUNT_FLOWS_SENT);
@@ -156,7 +160,7 @@ inline_always int decide_udp(const struct config *config, struct per_cpu *per_cp
  * True if a QUIC packet must be punted (quic-ids.ts). The worker learns connection IDs from handshakes, and matches
  * them against packets of unknown flows on QUIC ports.
  */
-inline_always int needs_quic_inspection(const struct address *published, const struct packet *packet, const struct flow *flow)
+inline_always int needs_quic_inspection(const struct packet *packet, const struct flow *flow)
 {
 	/*
 	 * Punt handshake packets on the backend node too. It must learn the connection ID, because a new entry node
@@ -172,7 +176,7 @@ inline_always int needs_quic_inspection(const struct address *published, const s
 	 * During a VIP failover, punt packets of flows without a connection ID, because the IDs are still being synced.
 	 * For UDP, `acknowledged` holds the connection ID length.
 	 */
-	if ((published->flags & ADDRESS_TAKEN_OVER) && flow->acknowledged == 0)
+	if ((packet->address_flags & ADDRESS_TAKEN_OVER) && flow->acknowledged == 0)
 		return 1;
 	return !flow->what && has_quic_connections(packet);
 }

@@ -1,0 +1,149 @@
+/**
+ * Serializes the services, client filters and tables of a snapshot. The eBPF programs punt the new flows of a service
+ * whose table does not fit. If the service list or the filters do not fit, they punt the new flows of all services.
+ */
+import { PROTOCOL_TCP } from '../../packet/ip-view.ts'
+import { ADDRESS_WORDS, type ClientFilter } from '../../rules/client-filters.ts'
+import type { Routing } from '../../rules/routing.ts'
+import { ANY_ADDRESS, type ServiceIndex, type ServiceRange } from '../../rules/service-index.ts'
+import type { SnapshotTable } from '../../snapshot.ts'
+import type { Mapping } from '../loader/bpf-maps.ts'
+import type { CellStore } from './cell-store.ts'
+import * as at from './layout.ts'
+
+/** Half-open flows count toward the local limit only up to this fraction of it. See active-flows.ts. */
+const HALF_OPEN_SHARE = 0.1
+const OPTIONS = Object.entries(at.ENUM_TABLE_OPTION) as [keyof typeof at.ENUM_TABLE_OPTION, number][]
+
+export class ServiceWriter {
+  readonly #shared: Mapping
+  readonly #cells: CellStore
+  /** The services whose ports each buffer's bitmaps show, by the buffer's offset. */
+  readonly #portsOf = new Map<number, ServiceIndex>()
+
+  constructor(shared: Mapping, cells: CellStore) {
+    this.#shared = shared
+    this.#cells = cells
+  }
+
+  /**
+   * Writes to the `struct config` at offset `base`, whose scalar fields must be zero.
+   * @returns the number of services whose new flows are punted
+   */
+  write(base: number, { services, filters, tables }: Routing): number {
+    const { view } = this.#shared
+    const { sorted } = services
+    if (this.#portsOf.get(base) !== services) this.#ports(base, services)
+    const first = sorted.length > at.SERVICES_MAX ? 0 : this.#cells.put(services, sorted.length, () => listOf(services))
+    const access = this.#filters(filters.access)
+    const bans = this.#filters(filters.bans)
+    if (first === 0 || access === undefined || bans === undefined) return sorted.length
+    view.setUint32(base + at.CONFIG.services, first, true)
+    writeRange(view, base + at.CONFIG.anyAddress, services.rangeOf(ANY_ADDRESS))
+    view.setUint32(base + at.CONFIG.access, access, true)
+    view.setUint32(base + at.CONFIG.bans, bans, true)
+    view.setUint32(base + at.CONFIG.screens, !filters.isEmpty || tables.some(({ isRemote }) => isRemote) ? 1 : 0, true)
+    const tableAt = (index: number): number => base + at.CONFIG.tables + index * at.TABLE.bytes
+    const isComplete = tables.map((table, index) => index < at.TABLES && this.#table(tableAt(index), table))
+    // Only anycast UDP flows need the `settled` tables, so they get the space that is left.
+    for (const [index, { settled }] of tables.entries()) {
+      isComplete[index] &&= this.#slots(tableAt(index) + at.TABLE.settled, settled)
+    }
+    if (!isComplete.includes(false)) return 0
+    return sorted.filter(({ table, ipv6Table = table }) => !isComplete[table] || !isComplete[ipv6Table]).length
+  }
+
+  #ports(base: number, services: ServiceIndex): void {
+    const { bytes } = this.#shared
+    bytes.fill(0, base + at.CONFIG.tcpPorts, base + at.CONFIG.tables)
+    for (const { protocol, port: firstPort, lastPort = firstPort } of services.sorted) {
+      const bitmap = base + (protocol === PROTOCOL_TCP ? at.CONFIG.tcpPorts : at.CONFIG.udpPorts)
+      const [first, last] = [bitmap + (firstPort >>> 3), bitmap + (lastPort >>> 3)]
+      const [fromFirst, upToLast] = [0xff << (firstPort & 7), 0xff >>> (7 - (lastPort & 7))]
+      bytes.fill(0xff, first + 1, last)
+      bytes[first]! |= first === last ? fromFirst & upToLast : fromFirst
+      if (first < last) bytes[last]! |= upToLast
+    }
+    this.#portsOf.set(base, services)
+  }
+
+  /** Returns the first cell of a filter group, 0 if the group is empty, or undefined if it does not fit. */
+  #filters(group: readonly ClientFilter[]): number | undefined {
+    if (group.length === 0) return 0
+    const lengths = group.flatMap(({ ipv4, ipv6 }) => [ipv4.length / ADDRESS_WORDS, ipv6.length / ADDRESS_WORDS])
+    if (group.length > at.NO_ACCESS_LIST || lengths.some((length) => length > at.LIST_CELLS_MAX)) return undefined
+    const cells = lengths.reduce((sum, length) => sum + length, group.length)
+    return this.#cells.put(group, cells, () => groupOf(group, cells)) || undefined
+  }
+
+  /** Returns false if the table's slots do not fit. */
+  #table(slot: number, table: SnapshotTable): boolean {
+    const { view, bytes } = this.#shared
+    const { localLimit, refusing = [] } = table
+    bytes.fill(0, slot, slot + at.TABLE.bytes)
+    const isLimited = localLimit < 2 ** 31
+    const halfOpenMax = isLimited ? Math.ceil(localLimit * HALF_OPEN_SHARE) : at.NO_LIMIT >>> 1
+    view.setUint32(slot + at.TABLE.limit, isLimited ? Math.ceil(localLimit) : at.NO_LIMIT, true)
+    view.setUint32(slot + at.TABLE.openingMax, halfOpenMax, true)
+    const options = OPTIONS.reduce((bits, [name, bit]) => (table[name] ? bits | bit : bits), 0)
+    view.setUint32(slot + at.TABLE.options, options, true)
+    for (const member of refusing) {
+      if (member < at.MEMBERS) bytes[slot + at.TABLE.refusing + (member >>> 3)]! |= 1 << (member & 7)
+    }
+    const isLoaded =
+      this.#slots(slot + at.TABLE.fallback, table.fallback) &&
+      this.#slots(slot + at.TABLE.ring, table.ring) &&
+      this.#slots(slot + at.TABLE.fixed, table.fixed)
+    view.setUint32(slot + at.TABLE.isLoaded, isLoaded ? 1 : 0, true)
+    return isLoaded
+  }
+
+  /** Stores a slot array and writes its `struct list`. Returns false if it does not fit. */
+  #slots(list: number, slots: Uint16Array | undefined): boolean {
+    if (slots === undefined || slots.length === 0) return true
+    const first = this.#cells.put(slots, Math.ceil(slots.length / at.CELL_SLOTS), () => slots)
+    this.#shared.view.setUint32(list + at.LIST.at, first, true)
+    this.#shared.view.setUint32(list + at.LIST.count, slots.length, true)
+    return first !== 0
+  }
+}
+
+/** Writes a `struct service_range`. */
+export function writeRange(view: DataView, offset: number, range: ServiceRange | undefined): void {
+  view.setUint16(offset + at.SERVICE_RANGE.first, range?.first ?? 0, true)
+  view.setUint16(offset + at.SERVICE_RANGE.count, range?.count ?? 0, true)
+}
+
+function listOf({ sorted }: ServiceIndex): DataView {
+  const view = new DataView(new ArrayBuffer(sorted.length * at.CELL.bytes))
+  for (const [i, service] of sorted.entries()) {
+    const { protocol, port, lastPort = port, address = ANY_ADDRESS, table, ipv6Table = table, access } = service
+    const cell = i * at.CELL.bytes
+    view.setUint16(cell + at.SERVICE.port, port, true)
+    view.setUint16(cell + at.SERVICE.protocol, protocol, true)
+    view.setUint32(cell + at.SERVICE.address, address, true)
+    view.setUint16(cell + at.SERVICE.lastPort, lastPort, true)
+    view.setUint16(cell + at.SERVICE.table, Math.min(table, at.TABLES), true)
+    view.setUint16(cell + at.SERVICE.ipv6Table, Math.min(ipv6Table, at.TABLES), true)
+    view.setUint16(cell + at.SERVICE.access, access ?? at.NO_ACCESS_LIST, true)
+  }
+  return view
+}
+
+/** Serializes a filter group: one `struct filter` per filter, and then all their boundaries. */
+function groupOf(group: readonly ClientFilter[], cells: number): DataView {
+  const view = new DataView(new ArrayBuffer(cells * at.CELL.bytes))
+  let next = group.length
+  for (const [i, filter] of group.entries()) {
+    for (const family of ['ipv4', 'ipv6'] as const) {
+      const words = filter[family]
+      const list = i * at.CELL.bytes + at.FILTER[family]
+      view.setUint32(list + at.LIST.at, next, true)
+      view.setUint32(list + at.LIST.count, words.length / ADDRESS_WORDS, true)
+      // Each 64-bit half is little-endian, so its two words change places.
+      for (const [word, value] of words.entries()) view.setUint32(next * at.CELL.bytes + (word ^ 1) * 4, value, true)
+      next += words.length / ADDRESS_WORDS
+    }
+  }
+  return view
+}

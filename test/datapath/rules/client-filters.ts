@@ -1,0 +1,115 @@
+/** Tests access lists and bans. */
+import { expect, it } from 'vitest'
+import { formatIpv6 } from '../../../datapath/packet/ip-text.ts'
+import type { SnapshotAccess } from '../../../datapath/snapshot.ts'
+import { type Harness, P1, vip } from '../../../lab/harness/core-harness.ts'
+import {
+  familyInUse,
+  ipipPacket,
+  ipPacket,
+  ipv6Of,
+  pattern,
+  tcpPacket,
+  udpPacket,
+} from '../../../lab/harness/packets.ts'
+
+/** Converts an IPv4 block to the address family in use. */
+export function block(text: string): string {
+  const [address, length] = text.split('/') as [string, string]
+  return familyInUse() === 4 ? text : `${formatIpv6(ipv6Of(address))}/${96 + Number(length)}`
+}
+
+/** Gives all services of a harness one access list. */
+export function restrict<Kind extends Harness>(h: Kind, access: SnapshotAccess, bans: string[] = []): Kind {
+  h.change({ services: h.snapshot.services.map((service) => ({ ...service, access: 0 })), access: [access], bans })
+  return h
+}
+
+export function clientFilterRules(Kind: typeof Harness): void {
+  const filtered = (access: SnapshotAccess, bans?: string[]) =>
+    restrict(new Kind({ localLimit: Infinity }), access, bans)
+  const everybody = () => (familyInUse() === 4 ? '0.0.0.0/0' : '::/0')
+  const otherFamily = () => (familyInUse() === 6 ? '0.0.0.0/0' : '::/0')
+
+  it('deny overrides allow, and a ban overrides both', () => {
+    const deny = [block('10.9.0.8/30'), block('10.9.0.9/32')]
+    const h = filtered({ allow: [block('10.9.0.0/24')], deny }, [block('10.9.0.11/32'), block('10.9.0.20/32')])
+    const verdicts = {
+      '10.8.255.255': 'drop denied',
+      '10.9.0.0': 'local',
+      '10.9.0.7': 'local',
+      '10.9.0.8': 'drop denied',
+      '10.9.0.10': 'drop denied',
+      '10.9.0.11': 'drop banned',
+      '10.9.0.12': 'local',
+      '10.9.0.20': 'drop banned',
+      '10.9.0.255': 'local',
+      '10.9.1.0': 'drop denied',
+    }
+    for (const [source, verdict] of Object.entries(verdicts)) {
+      const packets = [tcpPacket({ source }), udpPacket({ source, payload: new Uint8Array(20) })]
+      expect(
+        packets.map((packet) => h.send(packet)),
+        source,
+      ).toEqual([verdict, verdict])
+    }
+  })
+
+  it('a block of length 0 covers one address family', () => {
+    const verdicts = [
+      { allow: [everybody()] },
+      { deny: [otherFamily()] },
+      { deny: [everybody()] },
+      { allow: [otherFamily()] },
+      { allow: [] },
+    ].map((access) => filtered(access).send(tcpPacket()))
+    expect(verdicts).toEqual(['local', 'local', 'drop denied', 'drop denied', 'drop denied'])
+  })
+
+  it('an access list affects only its services, and a ban only service ports', () => {
+    const h = filtered({ allow: [] })
+    h.change({ services: [...h.snapshot.services, { protocol: 6, port: 443, table: 0 }] })
+    const at = () => [443, 22].map((destinationPort) => h.send(tcpPacket({ destinationPort })))
+    expect(at()).toEqual(['local', 'local'])
+    h.change({ bans: [everybody()] })
+    expect(at()).toEqual(['drop banned', 'local'])
+  })
+
+  it('only the entry node applies them', () => {
+    const h = filtered({ allow: [] }, [everybody()])
+    expect(h.send(tcpPacket({ sourcePort: 1 }), { fromMember: true })).toBe('local')
+    expect(h.send(ipipPacket({}, tcpPacket({ sourcePort: 2 })))).toBe('local')
+  })
+
+  it('a ban stops a UDP flow at once, and lets a connection continue', () => {
+    const h = new Kind({ localLimit: Infinity })
+    const packets = [tcpPacket({ flags: 'A', sequence: 1_001 }), udpPacket({ payload: new Uint8Array(20) })]
+    for (const packet of [tcpPacket(), ...packets, ...packets]) expect(h.send(packet)).toBe('local')
+    h.change({ bans: [block('10.9.0.9/32')] })
+    expect([...packets, tcpPacket()].map((packet) => h.send(packet))).toEqual(['local', 'drop banned', 'drop banned'])
+  })
+
+  it('IP options, fragments and short packets do not get past them', () => {
+    const h = filtered({ allow: [] })
+    const fragment = { dontFragment: false, id: 7 }
+    expect(h.send(tcpPacket({ options: new Uint8Array(4).fill(1) }))).toBe('drop denied')
+    expect(h.send(udpPacket({ payload: new Uint8Array(0) }))).toBe('drop denied')
+    expect(h.send(udpPacket({ ...fragment, moreFragments: true, payload: pattern(56) }))).toBe('drop denied')
+    expect(h.send(ipPacket({ ...fragment, protocol: 17, fragmentOffset: 64 }, pattern(8)))).toMatch(/^(drop|wait)/)
+  })
+
+  it.runIf(familyInUse() === 6)('a long chain of extension headers does not get past them', () => {
+    const chain = Array.from({ length: 9 }, (_, i) => [i < 8 ? 60 : 6, 0, 1, 4, 0, 0, 0, 0]).flat()
+    const packet = ipPacket({ protocol: 60 }, Uint8Array.from([...chain, ...tcpPacket().subarray(40)]))
+    expect(filtered({ allow: [] }).send(packet)).toBe('drop denied')
+  })
+
+  it('a trace names the list that drops a client', () => {
+    const h = filtered({ allow: [] }, [block('10.9.0.1/32')])
+    const reasons = ['10.9.0.1', '10.9.0.2'].map((client) => {
+      const flow = { clientAddress: h.clientNumber(client), clientPort: 1, vip: vip(P1).address, publishedPort: 80 }
+      return h.core.trace({ ...flow, protocol: 6 }, h.nowMs).opening
+    })
+    expect(reasons).toEqual(['banned', 'denied'].map((reason) => ({ verdict: 'drop', reason })))
+  })
+}
