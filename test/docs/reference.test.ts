@@ -6,6 +6,7 @@ import { z } from 'zod'
 import { COMMANDS } from '../../cli/commands.ts'
 import type { Routes } from '../../node/api/control-server.ts'
 import { actionRoutes, queryRoutes } from '../../node/api/routes.ts'
+import { banRoutes } from '../../node/bans/routes.ts'
 import { parseConfig } from '../../node/config/config.ts'
 import { DaemonConsole } from '../../node/daemon/console.ts'
 import { EVENT_TYPES } from '../../node/event-log.ts'
@@ -147,11 +148,12 @@ test('api.md lists exactly the routes and methods of the control socket', () => 
   const routes: Routes = {
     ...queryRoutes(stub),
     ...actionRoutes(stub),
+    ...banRoutes(stub),
     ...clusterQueryRoutes(stub, stub),
     ...new DaemonConsole(stub).routes,
   }
   const served = Object.entries(routes).flatMap(([path, methods]) =>
-    Object.keys(methods).map((method) => `${method.toUpperCase()} ${path}`),
+    ['get', 'post'].filter((method) => method in methods).map((method) => `${method.toUpperCase()} ${path}`),
   )
   const [socketPart] = topicText('api').split('\n## Console routes\n')
   const documented = [...socketPart!.matchAll(/^\| `([A-Z]+ \/[^`]*)` \|/gmu)].map(([, route]) => route!)
