@@ -13,6 +13,10 @@
     - name: Install the package without restarting the daemon
       ansible.builtin.apt: { deb: /var/cache/dpr.deb, policy_rc_d: 101 }
 
+    - name: Install WireGuard for the tunnels of node-IP mode
+      ansible.builtin.apt: { name: wireguard-tools }
+      when: published is not defined
+
     - name: Find a node that has the cluster key
       ansible.builtin.stat: { path: /etc/dpr/cluster.key }
       delegate_to: '{{ item }}'

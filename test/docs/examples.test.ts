@@ -13,18 +13,18 @@ const EXAMPLES = join(import.meta.dirname, '../../examples')
 const textOf = (name: string): string => readFileSync(join(EXAMPLES, name), 'utf8')
 
 interface Inventory {
-  dpr: { hosts: Record<string, { ansible_host: string; published: string[] }> }
+  dpr: { hosts: Record<string, { ansible_host: string; published?: string[] }> }
 }
 const { hosts } = (parse(textOf('ansible/hosts.yaml')) as Inventory).dpr
+const nodeIpHosts = (parse(textOf('ansible/hosts-node-ip.yaml')) as Inventory).dpr.hosts
 const seeds = Object.values(hosts).map((host) => `${host.ansible_host}:7600`)
 const ID = '12D3KooWHhZf133APDaXsjUW9zzcYizPNFj3CyboQfYKfqu95eW1'
 
 /**
- * Renders the Ansible template. Supports only plain variables, the allow-list condition and an empty list of additional
- * keys.
+ * Renders the Ansible template. Supports only plain variables, the conditions and an empty list of additional keys.
  */
-function configOf(name: string, allow?: string[]): string {
-  const { ansible_host: node_address, published } = hosts[name]!
+function configOf(name: string, allow?: string[], inventory = hosts): string {
+  const { ansible_host: node_address, published } = inventory[name]!
   const values: Record<string, unknown> = {
     ansible_managed: '',
     inventory_hostname: name,
@@ -35,6 +35,7 @@ function configOf(name: string, allow?: string[]): string {
   }
   const text = textOf('ansible/config.yaml.j2')
     .replace(/\{% if allow is defined %\}\n([^%]*)\{% endif %\}\n/u, allow === undefined ? '' : '$1')
+    .replace(/\{% if published is defined %\}\n([^%]*)\{% else %\}\n([^%]*)\{% endif %\}\n/u, published ? '$1' : '$2')
     .replace(/\{\{ other_keys\.files .*? \}\}/u, '[]')
   return text.replaceAll(/\{\{ (\w+)( \| to_json)? \}\}/gu, (_, variable: string, json) => {
     const value = values[variable]
@@ -50,8 +51,17 @@ test.each(Object.keys(hosts))('ansible: the configuration for %s is valid', (nam
   expect(parseConfig(configOf(name, [ID]), 'config.yaml.j2').gossip.allow).toEqual([ID])
 })
 
+test.each(Object.keys(nodeIpHosts))('ansible: the node-IP configuration for %s is valid', (name) => {
+  const config = parseConfig(configOf(name, undefined, nodeIpHosts), 'config.yaml.j2')
+  expect(config).toMatchObject({
+    nodeAddress: nodeIpHosts[name]!.ansible_host,
+    publishNodeAddress: true,
+    published: [],
+  })
+})
+
 test('ansible: all commands used by the playbooks exist', () => {
-  const playbooks = ['site', 'expel', 'list', 'configure', 'configuration'].map((name) =>
+  const playbooks = ['site', 'deploy', 'expel', 'list', 'configure', 'configuration'].map((name) =>
     textOf(`ansible/${name}.yaml`),
   )
   const named = [...playbooks.join('\n').matchAll(/\bdpr ((?:[a-z]+ ?)+)/gu)].map(([, words]) => words!.trim())
