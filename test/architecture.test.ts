@@ -62,8 +62,9 @@ const FOLDERS: Readonly<Record<string, readonly string[]>> = {
     'ejection',
     'requests',
     'dns',
+    'hosts',
   ],
-  'node/cluster-query': ['config', 'services', 'api', 'control'],
+  'node/cluster-query': ['config', 'services', 'api', 'control', 'hosts'],
   'node/daemon': [
     'config',
     'services',

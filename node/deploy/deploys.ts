@@ -145,9 +145,9 @@ function viewOf({ known }: ClusterState, id: string): PeerView {
 }
 
 function senderOf(membership: Pick<Membership, 'ask'>): Send {
-  return (to, request, done) =>
+  return (to, request, onResponse) =>
     void membership
       .ask(to, TOPIC_DEPLOY, encode(request), RPC_TIMEOUT_MS)
       .then(readResponse, () => undefined)
-      .then(done)
+      .then(onResponse)
 }

@@ -7,12 +7,14 @@
  *                            the service must stay healthy until the port probes would have found it closed
  */
 import type { Listeners } from '../../datapath/linux/listeners.ts'
+import type { CheckJson } from '../api/control-api.ts'
 import type { ClusterState } from '../control/cluster-state.ts'
 import { reachesServicePort } from '../health/check-basics.ts'
 import type { HealthWatch } from '../health/health-watch.ts'
 import { PROBES_MAX } from '../health/listener-states.ts'
+import { addressLookup } from '../health/service-addresses.ts'
 import { singlePorts, type Service } from '../services/service.ts'
-import { ServiceTable, servicesOf } from '../services/table.ts'
+import { ServiceTable, serviceTableOf, servicesOf } from '../services/table.ts'
 import { gapsOf, isRestored, requiredOf, type Gaps, type LocalService } from './readiness.ts'
 
 /** Time for which a service must stay healthy, which catches a server that exits right after its start. */
@@ -77,9 +79,7 @@ export class FreshHealth {
     return services.flatMap((local) => {
       const { name, check } = local.service
       const results = checks.get(name) ?? []
-      // A healthy check with a reason has failed, but not yet `fall` times.
-      const isUndecided = results.some(({ tested, health, why }) => !tested || (health === 'healthy' && why !== null))
-      const isHealthy = !isUndecided && (check === undefined || results.length > 0) && isRestored(local, gaps.get(name))
+      const isHealthy = (check === undefined || havePassed(results)) && isRestored(local, gaps.get(name))
       const healthyMs = isHealthy ? (this.#healthyMs.get(name) ?? 0) + stepMs : 0
       this.#healthyMs.set(name, healthyMs)
       if (healthyMs >= (probed.includes(local) ? probedMs : STABLE_MS)) return []
@@ -115,12 +115,20 @@ export class FreshHealth {
 
   #local(): LocalService[] {
     const { config, own, self } = this.#parts.clusterState()
+    const addressesOf = addressLookup(serviceTableOf(config), own.accepts)
     return servicesOf(config).flatMap((service, place) => {
       const state = self.services[place]
-      const addresses = service.vips?.filter((vip) => own.accepts.includes(vip)) ?? own.accepts
+      const addresses = addressesOf(service)
       return state?.runs === true && addresses.length > 0 ? { service, state, addresses } : []
     })
   }
+}
+
+/** Whether every check has a new result, and one has passed. `isRestored` judges the addresses that are unhealthy. */
+function havePassed(results: readonly CheckJson[]): boolean {
+  const healthy = results.filter(({ health }) => health === 'healthy')
+  // A healthy check with a reason has failed, but not yet `fall` times.
+  return results.every(({ tested }) => tested) && healthy.length > 0 && healthy.every(({ why }) => why === null)
 }
 
 function uncheckedPorts(service: Service): number[] {

@@ -28,14 +28,9 @@ export class Participant {
   /** @throws if a grant cannot be stored */
   respond(from: string, request: Request): Response {
     const { hasFailed, isActive } = this.deploy
-    switch (request.type) {
-      case 'vote':
-        return { ...this.#voter.vote(from, request), hasFailed, view: this.#viewOf(from) }
-      case 'release':
-        this.#voter.release(from, request.attempt, request.keepsPlace)
-        return {}
-      case 'check':
-        return hasFailed || isActive ? {} : { released: this.#turn.attempt }
-    }
+    if (request.type === 'vote') return { ...this.#voter.vote(from, request), hasFailed, view: this.#viewOf(from) }
+    if (request.type === 'check') return hasFailed || isActive ? {} : { released: this.#turn.attempt }
+    this.#voter.release(from, request.attempt, request.keepsPlace)
+    return {}
   }
 }

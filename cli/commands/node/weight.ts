@@ -31,7 +31,8 @@ export default class NodeWeight extends Command {
     const { args, flags } = await this.parse(NodeWeight)
     const { service } = args
     const isList = service === undefined && !flags.clear
-    if (!isList && (service === undefined || flags.clear === (args.percent !== undefined))) {
+    const isChange = service !== undefined && (args.percent === undefined ? flags.clear : !flags.clear)
+    if (!isList && !isChange) {
       throw new NodeError('E_USAGE', 'a change needs a service, and either a percentage or --clear', {
         remedy: 'use dpr node weight SERVICE PERCENT, or dpr node weight SERVICE --clear',
       })

@@ -1,5 +1,5 @@
 /** Rolling deploys in virtual time: taking turns, failures, killed clients, restarts and partitions. */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
 import { CLIENT_MS } from '../../../node/deploy/deploy.ts'
 import { GRANT_MS } from '../../../node/deploy/voter.ts'
@@ -184,7 +184,17 @@ describe.each([
 })
 
 describe('under random faults', () => {
-  const actions = ['deploy', 'deploy', 'bad deploy', 'kill client', 'crash', 'restart', 'undrain', 'cut', 'heal'] as const
+  const actions = [
+    'deploy',
+    'deploy',
+    'bad deploy',
+    'kill client',
+    'crash',
+    'restart',
+    'undrain',
+    'cut',
+    'heal',
+  ] as const
   const schedule = fc.record({
     size: fc.integer({ min: 2, max: 5 }),
     delays: fc.array(fc.oneof({ weight: 12, arbitrary: fc.nat(300) }, fc.nat(30_000), fc.constant(Infinity)), {
@@ -217,7 +227,10 @@ describe('under random faults', () => {
         if (action === 'undrain') node.daemon?.deploy.undrain()
         if (action === 'cut') cluster.cutOff = new Set([...cluster.cutOff, id])
         if (action === 'heal') cluster.cutOff = new Set()
-        expect(cluster.clock.run(waitMs, () => holders().length > 1), 'two holders').toBe(false)
+        expect(
+          cluster.clock.run(waitMs, () => holders().length > 1),
+          'two holders',
+        ).toBe(false)
       }
       commands += cluster.commands.length
 
