@@ -233,17 +233,25 @@ function reachJson(
 type ClusterWarnings = Record<'cluster' | 'paths' | 'ejections' | 'differences', string[]>
 
 function clusterWarnings(
-  { members, warnings, ejections }: ClusterState,
+  { members, warnings, ejections, engine: datapath }: ClusterState,
   paths: readonly PathJson[],
   encryption: EncryptionJson['scope'] | undefined,
   isPolicySet: boolean,
 ): ClusterWarnings {
   return {
-    cluster: [...warnings],
+    cluster: [...warnings, ...puntedWarnings(datapath)],
     paths: [...pathWarnings(paths), ...unencryptedWarnings(paths, encryption)],
     ejections: ejections.ejected.map(ejectedText),
     differences: differences(members, isPolicySet),
   }
+}
+
+function puntedWarnings({ puntedServices = 0 }: DatapathState): string[] {
+  if (puntedServices === 0) return []
+  return [
+    `the eBPF datapath has no space for ${puntedServices} of the services' ports, so their new connections pass through ` +
+      'user space, which is slower and needs a running daemon; use fewer ports, VIPs or distinct sets of nodes',
+  ]
 }
 
 /** Returns the anycast addresses that a node announces. */
