@@ -187,7 +187,7 @@ export class DeployClient {
     this.#state = state
     this.#respondedMs = nowMs()
     const { phase, waitingFor } = state
-    const detail = waitingFor === null || phase === 'draining' ? '' : `: ${waitingFor}`
+    const detail = waitingFor === null || phase === 'draining' || phase === 'rejoining' ? '' : `: ${waitingFor}`
     if (PROGRESS[phase] !== undefined) this.#say(`${PROGRESS[phase]}${detail}`)
     return phase
   }
