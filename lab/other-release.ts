@@ -7,6 +7,9 @@ import { hostConfig } from './files.ts'
 import type { Lab } from './lab.ts'
 import { SERVICE_PORT } from './spec.ts'
 
+/** Generous, because a busy machine needs long to load a release from its sources. */
+const INIT_TIMEOUT_MS = 240_000
+
 /**
  * Starts a host's daemon with the services, policy and load source that the release's `dpr init` writes.
  * @param dpr absolute path of the release's `dpr` command
@@ -15,7 +18,7 @@ export async function startOtherRelease(lab: Lab, name: string, dpr: string): Pr
   const host = lab.host(name)
   const { config, work } = lab.paths(name)
   const flags = ['--dir', work, '--name', name, '--node-address', host.address, '--services', `tcp/${SERVICE_PORT}`]
-  await runOk(inNamespace(host.namespace, [dpr, 'init', ...flags]))
+  await runOk(inNamespace(host.namespace, [dpr, 'init', ...flags]), { timeoutMs: INIT_TIMEOUT_MS })
   const written = parse(readFileSync(join(work, 'config.yaml'), 'utf8')) as Record<string, unknown>
   const { services, policy, capacity, load } = written
   writeFileSync(config, hostConfig({ ...lab.spec, overrides: { [name]: { services, policy, capacity, load } } }, host))
