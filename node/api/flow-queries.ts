@@ -157,6 +157,7 @@ function tupleOf({ protocol, client, published }: TraceRequest, directory: Membe
   return {
     protocol,
     clientAddress: client.address,
+    ...(client.ipv6 !== undefined && { clientIpv6: parseIpv6(client.ipv6)! }),
     clientPort: client.port,
     vip: directory.numberOf(published.address),
     publishedPort: published.port,
