@@ -11,7 +11,16 @@ import { someOf } from '../warnings.ts'
 
 /** Files that the daemon stores in its state and runtime directories. */
 const SECRETS = ['identity.key', 'wireguard.key', 'console.token', 'console-proxy.conf']
-const STATE_FILES = ['bans.json', 'incarnation.json', 'members.json', 'reached-at.json', 'settings.json']
+const STATE_FILES = [
+  'bans.json',
+  'deploy.json',
+  'deploy-grant.json',
+  'weights.json',
+  'incarnation.json',
+  'members.json',
+  'reached-at.json',
+  'settings.json',
+]
 const RUNTIME = [
   'control.sock',
   'datapath.bin',
