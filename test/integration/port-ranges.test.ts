@@ -27,7 +27,8 @@ beforeAll(async () => {
     { name: 'ftp', protocol: 'tcp', ports: [21, `${FIRST}-${LAST}`], nodes: ['h2', 'h3'], affinity: 'client' },
     ...Array.from({ length: 100 }, (_, i) => ({ protocol: 'tcp', port: 2_000 + 2 * i, nodes: ['h3'] })),
   ]
-  const overrides = { h1: { services }, h2: { services }, h3: { services } }
+  // With the TUN datapath, h1 depends on the steering filters for every packet.
+  const overrides = { h1: { services, datapath: { engine: 'tun' } }, h2: { services }, h3: { services } }
   lab = await labUp({ name: NAME, segments: 3, hostsPerSegment: 1, network: 'provider', policy: 'ring', overrides })
   const listen = (host: string, ...ports: number[]) =>
     servers.push(lab.spawn(host, [process.execPath, '-e', SERVER, host, ...ports.map(String)], 'ignore'))
