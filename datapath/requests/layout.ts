@@ -37,6 +37,7 @@ export const METER = {
   refuse_above: 20,
   has_redirected: 24,
   is_flooded: 28,
+  now: 68,
   terms: 128,
   services: 16_512,
   buckets: 190_592,

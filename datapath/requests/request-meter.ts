@@ -77,6 +77,8 @@ const IDLE_MS = 12_000
  * mistake a ticket for a response.
  */
 const TICKETS_ASSUMED = 4
+/** An empty table is scanned this often even without a sign of new entries, in case a scan just missed one. */
+const EMPTY_SCAN_MS = 5_000
 const BUCKETS = 2 ** METER_BUCKET_BITS
 const PORTS = 65_536
 
@@ -93,6 +95,10 @@ export class RequestMeter {
   /** Entries counted in the current pass. */
   #halfOpen = 0
   #redirected = 0
+  /** When the last scan began, if it found the table empty. */
+  #emptyMs = -Infinity
+  /** The eBPF programs' clock at the last scan. They advance it when they add an entry. */
+  #clock = 0
   /** True after `close`: the memory must not be touched any more. */
   isClosed = false
 
@@ -160,6 +166,9 @@ export class RequestMeter {
     const now = meterTime(monotonicMs)
     const services = Array.from({ length: this.#services }, (_, i) => this.#readTimes(i + 1, now))
     const reading = { services, opening: 0 }
+    if (monotonicMs - this.#emptyMs < EMPTY_SCAN_MS && !this.#hasActivity(services)) return reading
+    this.#emptyMs = monotonicMs
+    this.#clock = this.#words[METER.now / 4]!
     const before = this.#counted.map((_, member) => this.choice.live(member))
     const words = this.#words
     this.#counted.fill(0)
@@ -169,6 +178,7 @@ export class RequestMeter {
       const tags = (METER.buckets + bucket * METER_BUCKET.bytes) / 4
       for (let way = 0; way < METER_WAYS; way++) {
         if (words[tags + way] === 0) continue
+        this.#emptyMs = -Infinity
         const at = tags * 4 + METER_BUCKET.flows + way * METERED_BYTES
         const isKept = this.#visit(at, bucket * METER_WAYS + way, now, monotonicMs, longPollMs, reading)
         if (isKept) continue
@@ -182,6 +192,14 @@ export class RequestMeter {
       if (count !== this.#counted[member]) this.choice.addLive(member, this.#counted[member]! - count)
     })
     return reading
+  }
+
+  /** Whether the counters show a request. Reading them costs far less than a scan of the table. */
+  #hasActivity(services: readonly ServiceReading[]): boolean {
+    if (this.#words[METER.now / 4] !== this.#clock) return true
+    const hasRedirected = this.#words[METER.has_redirected / 4] !== 0
+    const hasLocal = this.choice.live(this.#words[METER.self / 4]!) !== 0
+    return hasRedirected || hasLocal || services.some(({ responses }) => responses > 0)
   }
 
   /** Counts one entry, or expires it if it is too old. @returns whether it stays in the table */
