@@ -476,6 +476,7 @@ export class KernelChannel {
 
   /** True if a tunnel's next hop or MTU, or the offload setting, has changed since the snapshot was last written. */
   #haveTunnelPathsChanged(nowMs: number): boolean {
+    this.#hopsMs = nowMs
     if (this.#tunnels().length === 0) return false
     return (
       this.#currentTunnelPaths(this.#nextHops(nowMs)) !== this.#tunnelPaths ||
@@ -490,7 +491,9 @@ export class KernelChannel {
 
   #tunnels(): number[] {
     const { mode } = this.#options.core.routing
-    return [...mode.keys()].filter((index) => mode[index] === MODE_IPIP)
+    const tunnels: number[] = []
+    for (let at = mode.indexOf(MODE_IPIP); at >= 0; at = mode.indexOf(MODE_IPIP, at + 1)) tunnels.push(at)
+    return tunnels
   }
 
   #currentTunnelPaths(nextHop: (address: number) => NextHop | undefined): string {
