@@ -78,6 +78,8 @@ export class DeliveryWatch {
   /** Number of sampled packets that a server replied to, by `answeredKey`. */
   readonly #answered = new Map<string, number>()
   #own: readonly string[] = []
+  /** The last list of accepted addresses that had no alias address. */
+  #withoutAlias: readonly string[] | undefined
   #isProbing = false
 
   constructor(options: DeliveryWatchOptions) {
@@ -114,7 +116,10 @@ export class DeliveryWatch {
     }
     // Enable address translation only if this host accepts an alias address. Once enabled, translation stays on,
     // because connections may outlive their alias address.
-    if (this.#own.length === 0 && !accepted.some(isAliasAddress)) return
+    if (this.#own.length === 0 && (accepted === this.#withoutAlias || !accepted.some(isAliasAddress))) {
+      this.#withoutAlias = accepted
+      return
+    }
     const own = [isPlaceholder(nodeAddress) ? [] : nodeAddress, nodeAddressIpv6 ?? []].flat()
     if (own.join() === this.#own.join()) return
     this.#own = own
