@@ -147,6 +147,11 @@ export interface DatapathLink {
 /** Maximum number of interfaces, the same limit as in a host plan. More are rejected. */
 export const LINKS_MAX = 64
 
+export interface DatapathActivity {
+  hasFlows: boolean
+  pathsVersion: number | undefined
+}
+
 export interface Datapath {
   readonly kind: 'tun' | 'bpf'
   /** Flow sync and flow handoff between nodes. */
@@ -174,6 +179,8 @@ export interface Datapath {
   reconcileLocal(sockets: LocalSockets): void
   /** Reads the state from shared memory: cheap, no round trip. */
   state(): DatapathState
+  /** Reads the few fields of `state` that show whether the node is idle, without copying the others. */
+  activity(): DatapathActivity
   /**
    * Returns one page of the flow entries that match a query. Producing a page delays forwarding no longer than ordinary
    * packet processing does.

@@ -10,6 +10,7 @@ import {
   LINKS_MAX,
   type Datapath,
   type DatapathLink,
+  type DatapathActivity,
   type DatapathState,
   type FlowEntry,
   type HandshakeCounts,
@@ -207,6 +208,10 @@ export class WorkerDatapath implements Datapath {
   state(): DatapathState {
     // Avoid object spread, which would evaluate the lazy counter getters.
     return Object.assign(this.#states.state(), { paths: readPaths(this.#paths) })
+  }
+
+  activity(): DatapathActivity {
+    return { hasFlows: this.#states.hasFlows(), pathsVersion: Atomics.load(this.#paths.version, 0) }
   }
 
   /** Returns one page of flows. Paging goes through the workers one after another. */

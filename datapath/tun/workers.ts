@@ -110,6 +110,10 @@ export class WorkerStates {
     return readDatapathState(this.#read())
   }
 
+  hasFlows(): boolean {
+    return this.workers.some(({ values }) => values[COUNTER.flowEntries]! + values[COUNTER.activeFlows]! !== 0)
+  }
+
   /**
    * Merges the workers' counters into arrays that each call overwrites. With one worker, it returns that worker's
    * arrays.

@@ -54,7 +54,11 @@ import { SnapshotPublisher } from './snapshot-publisher.ts'
  */
 const GUESSES_MS = 16_000
 /** Interval between control loop rounds while this node has no flows and the cluster is idle. */
-const QUIET_ROUND_MS = 5 * LOAD_SAMPLE_MS
+const QUIET_ROUND_MS = 10 * LOAD_SAMPLE_MS
+/** A node whose last gossip exchange is older than this may be isolated, so it skips no rounds. */
+const EXCHANGE_AGE_MS_MAX = 5 * LOAD_SAMPLE_MS
+/** Between those rounds, every second tick reports the load. Gossip probes are no more frequent. */
+const QUIET_REPORT_MS = 1.5 * LOAD_SAMPLE_MS
 /**
  * Maximum age of the cluster state used for an API response. Requests within this time share one control loop round.
  */
@@ -146,6 +150,9 @@ export class ControlPlane {
    * stall.
    */
   #tickedMs = Infinity
+  #reportedMs = -Infinity
+  /** When the datapath last reported handshakes. Half-open flows may have no entry, but outlier ejection needs a round. */
+  #handshakesMs = -Infinity
   #isInRound = false
   #isRoundRequested = false
   /** Publishes snapshots to the datapath and keeps the latest snapshot. */
@@ -183,6 +190,7 @@ export class ControlPlane {
     }
     this.#ejector = new Ejector(new Diagnosis({ membership, datapath, listSockets, now: boottimeMs }), emit)
     datapath.onHandshakes((counts) => {
+      this.#handshakesMs = boottimeMs()
       if (this.#ejector.observe(counts, boottimeMs())) this.#requestRound()
     })
     const [seed] = hashesOf(membership.id)
@@ -227,13 +235,12 @@ export class ControlPlane {
    */
   tick(): void {
     const nowMs = boottimeMs()
-    const datapath = this.#datapath.state()
-    if (this.#clusterState === undefined || !this.#isQuiet(this.#clusterState, datapath, nowMs)) {
+    if (this.#clusterState === undefined || !this.#isQuiet(this.#clusterState, nowMs)) {
       this.runRound()
       return
     }
     this.#tickedMs = nowMs
-    this.#reportLoad(datapath, nowMs)
+    if (nowMs - this.#reportedMs >= QUIET_REPORT_MS) this.#reportLoad({ activeFlows: 0 }, nowMs)
     this.published.renew(nowMs)
   }
 
@@ -241,16 +248,18 @@ export class ControlPlane {
    * Whether the control loop round can be skipped. That is the case if this node has no traffic and nothing but the
    * load reports can have changed.
    */
-  #isQuiet(last: ClusterState, datapath: RoundFacts['engine'], nowMs: number): boolean {
+  #isQuiet(last: ClusterState, nowMs: number): boolean {
+    const { hasFlows, pathsVersion } = this.#datapath.activity()
     return (
       nowMs - last.nowMs < QUIET_ROUND_MS &&
-      datapath.flowEntries + datapath.activeFlows === 0 &&
-      datapath.paths?.version === last.engine.paths?.version &&
+      !hasFlows &&
+      this.#handshakesMs < last.nowMs &&
+      pathsVersion === last.engine.paths?.version &&
       this.#membership.version() === last.version &&
       last.isCalm &&
       !last.unsure &&
       !this.#isStale(nowMs) &&
-      this.#membership.lastExchangeAgeMs() < QUIET_ROUND_MS &&
+      this.#membership.lastExchangeAgeMs() < EXCHANGE_AGE_MS_MAX &&
       this.#wanted === last.wanted &&
       this.#mesh?.snapshot === last.wireguard &&
       this.#handoff?.isWaiting !== true &&
@@ -288,7 +297,8 @@ export class ControlPlane {
     return this.#maker.make(facts)
   }
 
-  #reportLoad({ activeFlows }: RoundFacts['engine'], nowMs: number): void {
+  #reportLoad({ activeFlows }: { activeFlows: number }, nowMs: number): void {
+    this.#reportedMs = nowMs
     this.#load.tick(nowMs)
     const requests = this.requests.measure(this.#record.config)
     this.#membership.setLoad({ ...this.#load.report(activeFlows, nowMs), ...(requests && { requests }) })

@@ -85,6 +85,11 @@ export class FakeDatapath implements Datapath {
     while (this.#core?.reconciling === true) this.#core.reconcileStep(boottimeMs())
   }
 
+  activity() {
+    const { flowEntries, activeFlows, paths } = this.state()
+    return { hasFlows: flowEntries + activeFlows > 0, pathsVersion: paths?.version }
+  }
+
   state(): DatapathState {
     this.#core?.tick(boottimeMs())
     this.#shared.values[COUNTER.heartbeatMs] = boottimeMs()

@@ -33,6 +33,10 @@ class FakeDatapath implements Datapath {
   renewLease(untilMs: number): void {
     this.leases.push(untilMs)
   }
+  activity() {
+    const { flowEntries, activeFlows, paths } = this.state()
+    return { hasFlows: flowEntries + activeFlows > 0, pathsVersion: paths?.version }
+  }
   state() {
     return readDatapathState(this.shared)
   }
@@ -191,7 +195,7 @@ describe('rounds', () => {
     }
     const quiet = call(1_000)
     expect(quiet.leases).toBe(1_000)
-    expect(quiet.pictures, 'two a second').toBeLessThan(1_000)
+    expect(quiet.pictures, 'one a second').toBeLessThan(1_000)
     datapath.shared.values[COUNTER.flowEntries] = 1
     expect(call(20)).toEqual({ pictures: 20, leases: 20 })
     datapath.shared.values[COUNTER.flowEntries] = 0
