@@ -7,14 +7,20 @@
 export const COLLECT_EVERY_MS = 60_000
 /** Highest packet rate at which a collection is forced. It then delays only a few packets. */
 export const IDLE_FRAMES_PER_SECOND = 200
+/** Growth of the thread's memory since the last collection that justifies another. */
+export const GROWTH_BYTES_MIN = 4 * 2 ** 20
 /** The packet rate is measured over this time before a collection. */
 const WINDOW_MS = 1_000
 
 export class IdleCollection {
+  readonly #usedBytes: () => number
+  /** Smallest memory use since the last collection. */
+  #leastBytes = 0
   #dueMs: number
   #window: { sinceMs: number; frames: number } | undefined
 
-  constructor(nowMs: number) {
+  constructor(nowMs: number, usedBytes: () => number) {
+    this.#usedBytes = usedBytes
     this.#dueMs = nowMs + COLLECT_EVERY_MS
   }
 
@@ -29,6 +35,10 @@ export class IdleCollection {
     if (elapsedMs < WINDOW_MS) return false
     this.#window = undefined
     this.#dueMs = nowMs + COLLECT_EVERY_MS
-    return (frames - window.frames) * 1_000 <= IDLE_FRAMES_PER_SECOND * elapsedMs
+    if ((frames - window.frames) * 1_000 > IDLE_FRAMES_PER_SECOND * elapsedMs) return false
+    const usedBytes = this.#usedBytes()
+    const hasGrown = usedBytes - this.#leastBytes >= GROWTH_BYTES_MIN
+    if (hasGrown || usedBytes < this.#leastBytes) this.#leastBytes = usedBytes
+    return hasGrown
   }
 }

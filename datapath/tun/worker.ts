@@ -6,6 +6,7 @@
  * Each worker owns the flows of its share of the clients (kernel/queue.ts). Workers share only a few counters
  * (workers.ts).
  */
+import { getHeapStatistics } from 'node:v8'
 import { parentPort, receiveMessageOnPort, workerData } from 'node:worker_threads'
 import { ForwardingCore } from '../rules/core.ts'
 import { COUNTER, sharedCounters } from '../counters.ts'
@@ -222,7 +223,10 @@ function runUntilClosed(opened: Opened): void {
   const ready = (i: number): boolean => pollFds.view.getInt16(i * POLLFD_BYTES + 6, true) !== 0
   const leadReady = (i: number): boolean => ready(OWN_FDS + i)
 
-  const collection = new IdleCollection(libc.boottimeMs())
+  const collection = new IdleCollection(libc.boottimeMs(), () => {
+    const { used_heap_size: heap, external_memory: external } = getHeapStatistics()
+    return heap + external
+  })
   let tickedMs = 0
   let reportedMs = 0
   /**
