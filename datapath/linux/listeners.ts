@@ -89,19 +89,27 @@ export class ListenerTable {
 
   /**
    * Lists the listening sockets of the given protocols. Calls must not overlap.
+   * @param suffices whether the IPv4 sockets answer the caller's question, so that IPv6 sockets need not be listed
    * @throws DatapathError E_SOCKET_TABLE
    */
-  async read(protocols: readonly Protocol[]): Promise<Listeners> {
+  async read(
+    protocols: readonly Protocol[],
+    suffices?: (found: Listeners, protocol: Protocol) => boolean,
+  ): Promise<Listeners> {
     const listeners = new Listeners()
     for (const protocol of protocols) {
-      this.#hasDiag[protocol] &&= await this.#readDiag(protocol, listeners)
+      this.#hasDiag[protocol] &&= await this.#readDiag(
+        protocol,
+        listeners,
+        () => suffices?.(listeners, protocol) === true,
+      )
       if (!this.#hasDiag[protocol]) await readListeners(protocol, listeners)
     }
     return listeners
   }
 
   /** Adds the listeners that sock_diag reports. @returns false if the kernel does not support sock_diag */
-  async #readDiag(protocol: Protocol, listeners: Listeners): Promise<boolean> {
+  async #readDiag(protocol: Protocol, listeners: Listeners, suffices: () => boolean): Promise<boolean> {
     for (const family of [libc.AF_INET, libc.AF_INET6]) {
       const isOffered = await this.#dump.run({
         request: (sequence) => listenerRequest(family, protocol, sequence),
@@ -111,6 +119,7 @@ export class ListenerTable {
       })
       // A kernel without IPv6 is not an error; it just has no IPv6 sockets.
       if (!isOffered && family === libc.AF_INET) return false
+      if (suffices()) break
     }
     return true
   }

@@ -146,6 +146,18 @@ export class ListenerStates {
     return this.#due(uncertain, nowMs)
   }
 
+  /** Whether every port of a protocol has only IPv4 addresses, and a listener on the IPv4 wildcard address. */
+  isCoveredByIpv4(
+    scan: Pick<ListenerScan, 'services' | 'addressesOf'>,
+    found: ListenerScan['listeners'],
+    protocol: string,
+  ): boolean {
+    if (scan.services !== this.#last?.services || scan.addressesOf !== this.#last.addressesOf) return false
+    const isCovered = ({ service, isIpv6 }: Port): boolean =>
+      service.protocol !== protocol || (!isIpv6 && found.hasWildcard(service.protocol, service.port, false))
+    return this.#ports.values().every((families) => families.every(isCovered))
+  }
+
   /** Applies a change of the services or addresses. Remaining ports keep their state. */
   #adopt({ services, addressesOf }: ListenerScan): void {
     const known = this.#ports

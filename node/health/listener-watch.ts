@@ -63,7 +63,9 @@ export class ListenerWatch {
 
   async #scan(what: Omit<ListenerScan, 'listeners'>): Promise<void> {
     const protocols = [...new Set(what.services.map(({ protocol }) => protocol))]
-    const listeners = await this.#table.read(protocols)
+    const listeners = await this.#table.read(protocols, (found, protocol) =>
+      this.#states.isCoveredByIpv4(what, found, protocol),
+    )
     const targets = this.#states.scan({ ...what, listeners }, boottimeMs())
     const { outside } = this.#options
     const results = await probeAll(targets, {

@@ -258,3 +258,20 @@ it('a UDP probe on loopback reports a closed port only after ICMP port unreachab
     (result) => result === 'closed',
   )
 })
+
+it.each([
+  { name: 'a wildcard listener', address: undefined, accepted: [P1], isCovered: true },
+  { name: 'a listener on one address', address: P1, accepted: [P1, P2], isCovered: false },
+  { name: 'an IPv6 VIP', address: undefined, accepted: [P1, P6], isCovered: false },
+])('IPv4 listeners cover a service with $name: $isCovered', ({ address, accepted, isCovered }) => {
+  const listeners = new Listeners()
+  listeners.add('tcp', 80, address, 4)
+  const scan = { services: [WEB, DNS], addressesOf: () => accepted }
+  const states = new ListenerStates()
+  expect(states.isCoveredByIpv4(scan, listeners, 'tcp'), 'before the first scan').toBe(false)
+  states.scan(
+    { ...scan, listeners, isChecked: () => false, destinationsOf: (_, to) => [to], completedHandshakes: () => 0 },
+    0,
+  )
+  expect(states.isCoveredByIpv4(scan, listeners, 'tcp')).toBe(isCovered)
+})
