@@ -463,3 +463,9 @@ describe('in the core', () => {
     }
   })
 })
+
+it("a health check's socket gets no entry", () => {
+  const bench = new Bench()
+  bench.reconcile([{ port: 1, client: P1 }, { port: 2 }])
+  expect([bench.flows.entries, bench.stateOf(2)]).toEqual([1, flow.ESTABLISHED])
+})
