@@ -21,6 +21,7 @@ import { eachPort } from '../config/ports.ts'
 import { flowsFullAt } from '../health/own-load.ts'
 import { advertise, type Serving } from '../services/advertised.ts'
 import type { Health } from '../services/service.ts'
+import { tcpServiceTest } from '../services/node-ports.ts'
 import { serviceTableOf, servicesOf } from '../services/table.ts'
 import { clusterWideSettings } from './differences.ts'
 import type { HostAttachment } from './host-facts.ts'
@@ -251,8 +252,15 @@ export class RecordPublisher {
 
   /** Returns the socket filter for the TCP services on these addresses. */
   scopeOf(addresses: readonly string[]): SocketScope {
-    const ports = eachPort(serviceTableOf(this.#config).ports('tcp'))
-    return new SocketScope(addresses.map(ipNumber), ports, aliasNumbersByNodeIp(this.#config))
+    const table = serviceTableOf(this.#config)
+    const ports = eachPort(table.ports('tcp'))
+    return new SocketScope(
+      addresses.map(ipNumber),
+      ports,
+      aliasNumbersByNodeIp(this.#config),
+      undefined,
+      tcpServiceTest(table),
+    )
   }
 
   /**

@@ -207,6 +207,6 @@ export class SocketLists {
     if (!known.has(address)) this.#unknown = [address, ...this.#unknown].slice(0, UNKNOWN_MAX)
     return this.#unknown.length === 0
       ? scope
-      : new SocketScope([...known, ...this.#unknown], scope.servicePorts, scope.own)
+      : new SocketScope([...known, ...this.#unknown], scope.servicePorts, scope.own, undefined, scope.isService)
   }
 }

@@ -1,6 +1,6 @@
 /** Converts the ports of services to the form that the host's filters and eBPF tables use. Pure. */
 import type { NodePort } from '../../datapath/host/plan.ts'
-import { mergePorts, type PortRange } from '../config/ports.ts'
+import { eachPort, hasPort, mergePorts, type PortRange } from '../config/ports.ts'
 import type { ServiceTable } from './table.ts'
 
 export function toNodePort(protocol: NodePort['protocol'], { first, last }: PortRange): NodePort {
@@ -20,4 +20,16 @@ export function nodePortsOf(table: ServiceTable): readonly NodePort[] {
     )
   known.set(table, ports)
   return ports
+}
+
+/** Returns the test of a socket scope for the TCP services, or undefined if every port applies at every address. */
+export function tcpServiceTest(table: ServiceTable): ((address: number, port: number) => boolean) | undefined {
+  if (table.all.every(({ vips }) => vips === undefined)) return undefined
+  const everywhere = new Set(eachPort(table.listing('tcp').flatMap(({ ports }) => ports)))
+  return (address, port) => {
+    const vip = table.vipOf(address)
+    return (
+      everywhere.has(port) || (vip !== undefined && table.listing('tcp', vip).some(({ ports }) => hasPort(ports, port)))
+    )
+  }
 }
