@@ -25,6 +25,8 @@ const PROBLEMS_SHOWN_MAX = 50
 const VALUE_CHARACTERS_MAX = 60
 /** Maximum depth of nested YAML aliases. A hand-written file has one or two levels. */
 const ALIAS_DEPTH_MAX = 16
+/** Maximum expansions of one YAML anchor. Every service may use the same anchor, for example for its health check. */
+const ALIAS_USES_MAX = 4_096
 
 export type Environment = Readonly<Record<string, string | undefined>>
 /** Values of flags by long name; undefined = not given. */
@@ -208,7 +210,7 @@ function parseYaml(text: string, at: At): { value: unknown; place: Place } | { p
     decimal: (path) => decimalAt(text, offsetOf(document, path, 'key')),
   }
   try {
-    return { value: document.toJS() ?? {}, place }
+    return { value: document.toJS({ maxAliasCount: ALIAS_USES_MAX }) ?? {}, place }
   } catch (error) {
     // The conversion fails if a YAML alias has no anchor, or if aliases expand without limit.
     return { problems: [broken(danglingAlias(document), error instanceof Error ? error.message : 'aliases')] }

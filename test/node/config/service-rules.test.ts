@@ -107,3 +107,8 @@ it.each([
     expect.objectContaining({ problems: [expect.objectContaining({ message: expect.stringContaining(problem) })] }),
   )
 })
+
+it('all services can share one YAML anchor', () => {
+  const others = Array.from({ length: 1_023 }, (_, n) => tcp(`port: ${n + 2}, check: *check`))
+  expect(problems([tcp('port: 1, check: &check { type: tcp }'), ...others].join())).toEqual([])
+})
