@@ -19,7 +19,7 @@ const NAME = `services${process.pid}`
 const HOSTS = ['h1', 'h2', 'h3', 'h4', 'h5']
 const [SHOP, MAIL] = ['10.1.0.101', '10.1.0.105']
 const CLIENTS = Array.from({ length: 1_000 }, (_, n) => `198.18.${n >> 7}.${(n & 127) + 1}`)
-const SERVICES = [
+const SERVICES: object[] = [
   { protocol: 'tcp', port: 80 },
   { name: 'shop', protocol: 'tcp', port: 443, vips: [SHOP], nodes: ['h2', 'h3'] },
   { name: 'mail', protocol: 'tcp', port: 443, vips: [MAIL], nodes: ['role=mail'] },
@@ -192,7 +192,7 @@ it('an older version gets connections to plain ports only', async () => {
   writeConfig(lab, 'h3', lab.paths('h3').config, { services, load: { source: 'flows' } })
   await lab.startDaemon('h3', olderDaemon(join(directory, 'older'), '396f6c9a'))
   await agreed(lab, HOSTS.slice(0, 4))
-  await reload(SERVICES.with(0, { ...SERVICES[0]!, policy: 'ring' } as never), ['h1'])
+  await reload(SERVICES.with(0, { ...SERVICES[0]!, policy: 'ring' }), ['h1'])
   const isEligible = async () => (await lab.peers('h1')).find(({ name }) => name === 'h3')!.eligible
   await eventually('h3 is eligible', isEligible, Boolean)
   expect(await backends(SHOP, 80)).toEqual(['h1', 'h2', 'h3', 'h4'])
