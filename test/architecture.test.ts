@@ -260,6 +260,20 @@ describe('top-level folders', () => {
     expect(wrong).toEqual([])
   })
 
+  it('node imports only the entry files at the top of datapath', () => {
+    const imports = filesOf('node').flatMap(importsOf)
+    const used = [...new Set(imports.map(({ to }) => to).filter((to) => roomOf(to) === 'datapath'))]
+    expect(used.filter((file) => dirname(file) !== 'datapath')).toEqual([])
+    expect(used.length).toBeLessThanOrEqual(15)
+  })
+
+  it('only the service table and validation read the services of a configuration', () => {
+    const readers = filesOf('node').filter((file) =>
+      /\bconfig\.services\b/u.test(readFileSync(join(ROOT, file), 'utf8')),
+    )
+    expect(readers).toEqual([])
+  })
+
   it('no source file imports tests', () => {
     const wrong = ROOMS.flatMap(filesOf)
       .flatMap(importsOf)

@@ -5,8 +5,7 @@
  * (address, node id), so nodes with the same membership view agree without coordination (Thaler and Ravishankar 1998).
  * vip-owners.ts derives the VIP owner from the winning claim, and all other code must get the owner from there.
  */
-import { aliasAddressOf } from '../../datapath/packet/alias-address.ts'
-import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
+import { aliasAddressOf, ipNumber, isIpv6Text } from '../../datapath/addresses.ts'
 import { withoutReplaced } from '../../gossip/replaced.ts'
 import type { Anycast, Attachment, Member, OwnAddress } from '../../gossip/types.ts'
 import { isIn, parseIp, type Ip, type IpBlock } from '../config/ip.ts'

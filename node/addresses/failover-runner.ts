@@ -6,9 +6,8 @@
  * The next VIP owner sends a `release` request with `address` and `epoch` to the current owner. The current owner
  * responds with `stopped` and an optional `why` once its datapath has stopped announcing the VIP.
  */
-import { boottimeMs } from '../../datapath/linux/libc.ts'
-import { formatMac, parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
-import { parseIpv6 } from '../../datapath/packet/ip-text.ts'
+import { boottimeMs } from '../../datapath/system.ts'
+import { formatMac, parseIpv4, parseIpv6, parseMac } from '../../datapath/addresses.ts'
 import { isInteger, isRecord, VERSION_MAX } from '../../gossip/checks.ts'
 import { lanConfig, wanConfig } from '../../gossip/config.ts'
 import { packValue, unpackValue } from '../../gossip/members/bounded-msgpack.ts'
@@ -19,7 +18,7 @@ import type { Config } from '../config/keys.ts'
 import type { ClusterState } from '../control/cluster-state.ts'
 import type { EventLog, EventType } from '../event-log.ts'
 import type { Logger } from '../log.ts'
-import type { NeighbourQuery } from '../../datapath/paths/neighbours.ts'
+import type { NeighbourQuery } from '../../datapath/probes.ts'
 import type { FlowHandoff } from '../handoff/flow-handoff.ts'
 import { AddressHooks, type HookPaths, type HookRun } from './address-hooks.ts'
 import { floatingVips, withWithheld, type IgnoredClaims, type Rendezvous } from './claims.ts'

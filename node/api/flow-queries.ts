@@ -6,19 +6,15 @@
 import { Readable } from 'node:stream'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Datapath } from '../../datapath/datapath.ts'
-import { boottimeMs } from '../../datapath/linux/libc.ts'
-import { formatIpv4 } from '../../datapath/packet/bytes.ts'
-import { pagesOf, type FlowFilter, type FlowPage } from '../../datapath/rules/flow-query.ts'
-import type { FlowTuple } from '../../datapath/rules/flow-trace.ts'
-import { formatIpv6, parseIpv6 } from '../../datapath/packet/ip-text.ts'
-import { isIpv6Number } from '../../datapath/packet/ipv6-number.ts'
+import { boottimeMs } from '../../datapath/system.ts'
+import { formatIpv4, formatIpv6, isIpv6Number, parseIpv6 } from '../../datapath/addresses.ts'
+import { FLOW_STATES, pagesOf, type FlowFilter, type FlowPage, type FlowTuple } from '../../datapath/flows.ts'
 import type { MemberDirectory } from '../control/member-directory.ts'
 import { NodeError } from '../errors.ts'
 import type { TraceJson, FlowJson, FlowsJson } from './flow-api.ts'
 import type { FlowsRequest, TraceRequest, SortKey } from './flow-request.ts'
 import { type CpuAccount, NO_CPU_ACCOUNT } from '../../gossip/topic.ts'
 import { flowEndText, tracedPacketJson, traceJson, type TraceContext } from './trace-report.ts'
-import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
 
 /**
  * Maximum number of concurrent flow listings. Each listing interrupts packet processing repeatedly, for 0.2 ms at a

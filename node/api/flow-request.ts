@@ -3,7 +3,7 @@
  * immediately. Imports nothing from the datapath's native code.
  */
 import { NodeError } from '../errors.ts'
-import { ipNumber } from '../../datapath/packet/ip-text.ts'
+import { ipNumber } from '../../datapath/addresses.ts'
 import { formatIp, formatIpBlock, ipBlockOf, mappedIpv4, parseIp, specialIpv6, type Ip } from '../config/ip.ts'
 import { isUnicast, type Block } from '../config/ipv4.ts'
 import { nearest } from '../config/did-you-mean.ts'

@@ -17,7 +17,7 @@ import {
   HANDOFF_EVENT_MEANINGS,
   SOCKET_LIST_MEANINGS,
 } from './metric-values.ts'
-import type { NeighbourCounters } from '../../datapath/paths/neighbours.ts'
+import type { NeighbourCounters } from '../../datapath/probes.ts'
 import { type MemberCounts, countStatuses } from '../members/member-events.ts'
 import type { RequestMetrics } from '../control/request-status.ts'
 import type { ControlFigures } from '../control/status.ts'

@@ -2,9 +2,8 @@
  * Builds the response to `GET /v1/trace` from the datapath's trace, adding node names and peer details from the cluster
  * state. Does no I/O.
  */
-import { formatIpv4 } from '../../datapath/packet/bytes.ts'
-import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
-import type { FlowTrace, TracedPacket, TracedMember, TracedVerdict } from '../../datapath/rules/flow-trace.ts'
+import { formatIpv4, isIpv6Text } from '../../datapath/addresses.ts'
+import type { FlowTrace, TracedMember, TracedPacket, TracedVerdict } from '../../datapath/flows.ts'
 import type { PathJson } from './control-api.ts'
 import type { TracedPacketJson, TracedMemberJson, TraceJson, VerdictJson } from './flow-api.ts'
 import type { DirectoryEntry, MemberDirectory } from '../control/member-directory.ts'

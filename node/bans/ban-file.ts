@@ -4,7 +4,7 @@
  */
 import { join } from 'node:path'
 import { z } from 'zod'
-import { quarantineFile } from '../../datapath/linux/stored-file.ts'
+import { quarantineFile } from '../../datapath/files.ts'
 import { replaceFileAtomic } from '../files/atomic-file.ts'
 import { readJsonFile } from '../files/json-file.ts'
 import type { Ban } from './ban-list.ts'

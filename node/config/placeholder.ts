@@ -4,7 +4,7 @@
  * 0.241.173.63. The placeholder appears only in IP headers inside WireGuard, never on the physical network.
  */
 import { createHash } from 'node:crypto'
-import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
+import { isIpv6Text } from '../../datapath/addresses.ts'
 import type { MemberRecord } from '../../gossip/types.ts'
 import type { Config } from './keys.ts'
 

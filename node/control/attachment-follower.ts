@@ -14,7 +14,7 @@ import { hostAddress } from '../config/placeholder.ts'
 import { attachment, ownAddress, withSourceAddresses, type HostAttachment } from './host-facts.ts'
 import type { Logger } from '../log.ts'
 import type { Warnings } from '../warnings.ts'
-import type { KernelLink } from '../../datapath/linux/links.ts'
+import type { KernelLink } from '../../datapath/system.ts'
 
 /** Interval at which the interface table is re-read even without a netlink notification. */
 const READ_ANYWAY_MS = 10_000

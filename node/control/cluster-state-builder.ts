@@ -3,8 +3,8 @@
  * rounds: node indices, node histories, VIP owners, and a cache of the state that depends only on the membership.
  */
 import { MEMBERS_MAX } from '../../datapath/counters.ts'
-import type { HostPlan, RoutePlan } from '../../datapath/host/plan.ts'
-import { sipHashBytes, sipHashHigh, sipKey } from '../../datapath/packet/siphash.ts'
+import type { HostPlan, RoutePlan } from '../../datapath/host.ts'
+import { sipHashBytes, sipHashHigh, sipKey } from '../../datapath/packets.ts'
 import type { MemberRecord } from '../../gossip/types.ts'
 import { VipOwners, type VipOwnerChange } from '../addresses/vip-owners.ts'
 import { announcedByRoutes } from '../addresses/anycast.ts'

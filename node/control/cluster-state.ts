@@ -11,9 +11,8 @@
  */
 import { MEMBERS_MAX } from '../../datapath/counters.ts'
 import type { DatapathState } from '../../datapath/datapath.ts'
-import type { HostPlan } from '../../datapath/host/plan.ts'
-import type { WgIngress } from '../../datapath/host/wireguard.ts'
-import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
+import type { HostPlan, WgIngress } from '../../datapath/host.ts'
+import { isIpv6Text } from '../../datapath/addresses.ts'
 import type { AddressingMode, SnapshotMember, SnapshotWireguard } from '../../datapath/snapshot.ts'
 import type { Member, MemberRecord } from '../../gossip/types.ts'
 import type { PolicyMember, PolicyView } from '../../policy/types.ts'

@@ -15,11 +15,10 @@
  * first round.
  */
 import type { Datapath } from '../../datapath/datapath.ts'
-import { boottimeMs } from '../../datapath/linux/libc.ts'
-import { readIpv6Routes } from '../../datapath/linux/routes.ts'
-import type { SocketSource } from '../../datapath/linux/socket-reader.ts'
-import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
-import type { SocketScope } from '../../datapath/rules/local-sockets.ts'
+import { boottimeMs, readIpv6Routes } from '../../datapath/system.ts'
+import type { SocketSource } from '../../datapath/sockets.ts'
+import { isIpv6Text } from '../../datapath/addresses.ts'
+import type { SocketScope } from '../../datapath/flows.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
 import type { Membership } from '../../gossip/types.ts'
 import { EndpointVerifier } from '../addresses/endpoint-verifier.ts'

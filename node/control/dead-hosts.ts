@@ -4,11 +4,9 @@
  * separately, in node/addresses/failover.ts.
  */
 import { MEMBERS_MAX } from '../../datapath/counters.ts'
-import { boottimeMs } from '../../datapath/linux/libc.ts'
-import { gatewaysOf } from '../../datapath/linux/routes.ts'
-import { formatIpv4, parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
-import type { HostPing } from '../../datapath/paths/host-ping.ts'
-import type { Neighbours } from '../../datapath/paths/neighbours.ts'
+import { boottimeMs, gatewaysOf } from '../../datapath/system.ts'
+import { formatIpv4, parseIpv4, parseMac } from '../../datapath/addresses.ts'
+import type { HostPing, Neighbours } from '../../datapath/probes.ts'
 import type { SnapshotMember } from '../../datapath/snapshot.ts'
 import type { Member, Attachment } from '../../gossip/types.ts'
 import { commonSegment } from '../addresses/claims.ts'

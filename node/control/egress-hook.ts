@@ -1,5 +1,5 @@
 /** Describes the effect of a missing tc egress hook on this node, for both `dpr status` and `dpr doctor`. Pure. */
-import type { KernelLink } from '../../datapath/linux/links.ts'
+import type { KernelLink } from '../../datapath/system.ts'
 import type { Config } from '../config/keys.ts'
 
 /** Returns undefined if the interface has an egress hook, or if the configuration needs none. */

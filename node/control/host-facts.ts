@@ -5,16 +5,16 @@
 import { readFileSync } from 'node:fs'
 import { availableParallelism, networkInterfaces } from 'node:os'
 import type { DatapathLink } from '../../datapath/datapath.ts'
-import { ANYCAST_DEVICE } from '../../datapath/host/interfaces.ts'
+import { ANYCAST_DEVICE } from '../../datapath/host.ts'
 import {
   addIpv6Addresses,
+  boottimeMs,
   LinkTable,
   readIpv6Addresses,
   type KernelAddress,
   type KernelLink,
-} from '../../datapath/linux/links.ts'
-import { boottimeMs } from '../../datapath/linux/libc.ts'
-import { parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
+} from '../../datapath/system.ts'
+import { parseIpv4, parseMac } from '../../datapath/addresses.ts'
 import { canonicalIp, formatIpBlock, ipBlockOf, isIn, parseIp, parseIpBlock } from '../config/ip.ts'
 import type { Config } from '../config/keys.ts'
 import { hostAddress, isPlaceholder } from '../config/placeholder.ts'

@@ -12,10 +12,8 @@
  */
 import type { Datapath, DatapathLink } from '../../datapath/datapath.ts'
 import { DatapathError } from '../../datapath/errors.ts'
-import type { HostSetup } from '../../datapath/host/host-setup.ts'
-import type { HostPlan } from '../../datapath/host/plan.ts'
-import type { FallbackDecap } from '../../datapath/kernel/fallback.ts'
-import type { UdpTunnels } from '../../datapath/kernel/udp-tunnels.ts'
+import type { HostPlan, HostSetup } from '../../datapath/host.ts'
+import type { FallbackDecap, UdpTunnels } from '../../datapath/forwarding.ts'
 import type { MemberRecord, Membership } from '../../gossip/types.ts'
 import { shownBy } from '../addresses/claims.ts'
 import type { Logger } from '../log.ts'

@@ -1,9 +1,6 @@
 /** Derives the host plan, the desired network configuration of this host, from the cluster state. Pure. */
-import type { MssClamp } from '../../datapath/host/nft.ts'
-import type { HostPlan, RoutePlan } from '../../datapath/host/plan.ts'
-import { WIREGUARD_BYTES, type WgIngress } from '../../datapath/host/wireguard.ts'
-import { isAliasAddress } from '../../datapath/packet/alias-address.ts'
-import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
+import { WIREGUARD_BYTES, type HostPlan, type MssClamp, type RoutePlan, type WgIngress } from '../../datapath/host.ts'
+import { isAliasAddress, isIpv6Text } from '../../datapath/addresses.ts'
 import { UDP_HEADER_BYTES } from '../../datapath/snapshot.ts'
 import { commonSegment, PUBLISHED_MAX, type Vip } from '../addresses/claims.ts'
 import type { Config } from '../config/keys.ts'

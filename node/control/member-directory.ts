@@ -2,9 +2,7 @@
  * Maps the numbers in flow entries to node names and service addresses, and maps names from user input back to numbers.
  * Pure.
  */
-import { formatIpv4 } from '../../datapath/packet/bytes.ts'
-import { isIpv6Number } from '../../datapath/packet/ipv6-number.ts'
-import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
+import { formatIpv4, ipNumber, isIpv6Number, isIpv6Text } from '../../datapath/addresses.ts'
 import { nearest } from '../config/did-you-mean.ts'
 import { shownAddress } from '../addresses/claims.ts'
 import { NodeError } from '../errors.ts'

@@ -1,8 +1,8 @@
 /**
  * Derives the local link details needed by the cluster state, the snapshot and VIP claims. Reads the kernel's routes.
  */
-import { neighboursOf, gatewaysOf, macsOf, readIpv6Routes } from '../../datapath/linux/routes.ts'
-import { formatIpv4 } from '../../datapath/packet/bytes.ts'
+import { gatewaysOf, macsOf, neighboursOf, readIpv6Routes } from '../../datapath/system.ts'
+import { formatIpv4 } from '../../datapath/addresses.ts'
 import type { Attachment } from '../../gossip/types.ts'
 import type { ClaimLink } from '../addresses/failover-runner.ts'
 import type { HostAttachment } from './host-facts.ts'

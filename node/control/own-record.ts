@@ -9,9 +9,8 @@
  * A node that is starting or leaving advertises itself as draining, so that peers redirect no flows to it. A starting
  * node also advertises a restart lease, which delays failover of its VIPs, because most starts are restarts.
  */
-import { aliasAddressOf } from '../../datapath/packet/alias-address.ts'
-import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
-import { SocketScope } from '../../datapath/rules/local-sockets.ts'
+import { aliasAddressOf, ipNumber, isIpv6Text } from '../../datapath/addresses.ts'
+import { SocketScope } from '../../datapath/flows.ts'
 import type { Attachment, Claim, Member, Membership, OwnAddress, OwnRecord } from '../../gossip/types.ts'
 import { hostOf } from '../../gossip/endpoint.ts'
 import { isPrivateIpv4, isPublicIpv4 } from '../config/ipv4.ts'

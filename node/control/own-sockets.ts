@@ -3,9 +3,9 @@
  * reconcile the datapath's flow table and to find the connections that a drain must wait for.
  */
 import type { Datapath } from '../../datapath/datapath.ts'
-import { boottimeMs } from '../../datapath/linux/libc.ts'
-import type { SocketCounters, SocketSource } from '../../datapath/linux/socket-reader.ts'
-import type { LocalSockets, SocketScope } from '../../datapath/rules/local-sockets.ts'
+import { boottimeMs } from '../../datapath/system.ts'
+import type { SocketCounters, SocketSource } from '../../datapath/sockets.ts'
+import type { LocalSockets, SocketScope } from '../../datapath/flows.ts'
 import { SocketScanSchedule } from './socket-scan-schedule.ts'
 
 export interface OwnSocketsOptions {

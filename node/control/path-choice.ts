@@ -10,10 +10,9 @@
  * A path is not used until a probe over it has been answered. If a peer cannot be probed (an older protocol version, or
  * a datapath that sends no probes), the path is chosen from its member record alone.
  */
-import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
-import { OUTER_HEADER_BYTES } from '../../datapath/packet/ipip.ts'
-import { IPV6_MTU_MIN } from '../../datapath/packet/segment.ts'
-import type { DatapathPaths, MemberPaths, PathFigures } from '../../datapath/paths/path-states.ts'
+import { isIpv6Text } from '../../datapath/addresses.ts'
+import { IPV6_MTU_MIN, OUTER_HEADER_BYTES } from '../../datapath/packets.ts'
+import type { DatapathPaths, MemberPaths, PathFigures } from '../../datapath/probes.ts'
 import type { SnapshotProbe } from '../../datapath/snapshot.ts'
 import type { AdvertisedAddresses } from '../../gossip/endpoint.ts'
 import type { Attachment, MemberRecord, MemberStatus } from '../../gossip/types.ts'

@@ -1,5 +1,5 @@
 /** Reports the paths to peers for the control socket, metrics and the log. */
-import type { MemberPaths, PathFigures } from '../../datapath/paths/path-states.ts'
+import type { MemberPaths, PathFigures } from '../../datapath/probes.ts'
 import type { EncryptionJson, PathJson, PathModeJson } from '../api/control-api.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { Logger } from '../log.ts'

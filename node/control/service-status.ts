@@ -1,5 +1,5 @@
 /** Formats the settings of each service and its state on each node for the control API. Pure. */
-import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
+import { isIpv6Text } from '../../datapath/addresses.ts'
 import { shownAddress } from '../addresses/claims.ts'
 import type { ServiceJson, ServiceSettingsJson } from '../api/control-api.ts'
 import { formatPortRange } from '../config/ports.ts'

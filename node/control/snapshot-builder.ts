@@ -1,7 +1,6 @@
 /** Builds the datapath's snapshot from the cluster state and the policy's tables. Pure. */
 import { isDeepStrictEqual } from 'node:util'
-import { parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
-import { ipNumber, parseIpv6 } from '../../datapath/packet/ip-text.ts'
+import { ipNumber, parseIpv4, parseIpv6, parseMac } from '../../datapath/addresses.ts'
 import type { Snapshot, SnapshotAddress, SnapshotMember, SnapshotTable } from '../../datapath/snapshot.ts'
 import type { Attachment, Member } from '../../gossip/types.ts'
 import type { PolicyView, RoutingTable } from '../../policy/types.ts'

@@ -3,7 +3,7 @@
  * node must not redirect such a connection back to this host, because the client address is local to this host and the
  * reply would never leave it. Pure.
  */
-import type { KernelLink } from '../../datapath/linux/links.ts'
+import type { KernelLink } from '../../datapath/system.ts'
 import { SOURCE_ADDRESSES_MAX } from '../../gossip/types.ts'
 import { isIn, parseIp, parseIpBlock } from '../config/ip.ts'
 import type { Config } from '../config/keys.ts'

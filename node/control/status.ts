@@ -3,8 +3,8 @@
  * is derived in cluster-state.ts. Pure.
  */
 import type { DatapathState } from '../../datapath/datapath.ts'
-import type { SocketCounters } from '../../datapath/linux/socket-reader.ts'
-import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
+import type { SocketCounters } from '../../datapath/sockets.ts'
+import { isIpv6Text } from '../../datapath/addresses.ts'
 import type { MemberRecord } from '../../gossip/types.ts'
 import type { AnnouncedAddress } from '../addresses/vip-owners.ts'
 import { shownAddress } from '../addresses/claims.ts'

@@ -11,10 +11,10 @@
  * An entry node is confirmed down by the same evidence as a backend node (host-watch.ts).
  */
 import type { Datapath } from '../../datapath/datapath.ts'
-import type { ProbedConnection } from '../../datapath/linux/client-prober.ts'
-import { ipNumber, parseIpv6 } from '../../datapath/packet/ip-text.ts'
-import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
-import { connectionAt, pagesOf } from '../../datapath/rules/flow-query.ts'
+import type { ProbedConnection } from '../../datapath/sockets.ts'
+import { ipNumber, parseIpv6 } from '../../datapath/addresses.ts'
+import { PROTOCOL_TCP } from '../../datapath/packets.ts'
+import { connectionAt, pagesOf } from '../../datapath/flows.ts'
 import type { Member } from '../../gossip/types.ts'
 import { entryNodeOf, type Vip } from '../addresses/claims.ts'
 import type { ClusterState } from './cluster-state.ts'

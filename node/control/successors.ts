@@ -2,7 +2,7 @@
  * Finds the peers that can take over a draining or stopping node's connections and VIPs, based on the cluster state.
  * Pure.
  */
-import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
+import { ipNumber, isIpv6Text } from '../../datapath/addresses.ts'
 import { floatingVips, segmentsFor, sharedAddresses, successors, type Vip } from '../addresses/claims.ts'
 import { eachPort } from '../config/ports.ts'
 import { someOf } from '../format.ts'

@@ -9,11 +9,15 @@
  * If the datapath or the control plane fails later, the process exits immediately and the node fails open: the guard
  * process removes the steering filters, and the kernel serves connections locally.
  */
-import { createCommands } from '../../datapath/linux/command.ts'
-import { createHostSetup, DEVICE_ADDRESS } from '../../datapath/host/host-setup.ts'
-import { checkHost } from '../../datapath/linux/preflight.ts'
-import { boottimeMs } from '../../datapath/linux/libc.ts'
-import { releaseProgramPages } from '../../datapath/linux/program-pages.ts'
+import {
+  boottimeMs,
+  checkHost,
+  createCommands,
+  releaseProgramPages,
+  type KernelLink,
+  type LinkTable,
+} from '../../datapath/system.ts'
+import { createHostSetup, DEVICE_ADDRESS } from '../../datapath/host.ts'
 import { generateIdentity, parseIdentity } from '../../gossip/members/identity.ts'
 import { AttachmentFollower } from '../control/attachment-follower.ts'
 import { readClusterKeys, type ClusterKeys } from '../members/cluster-keys.ts'
@@ -51,12 +55,11 @@ import { VERSION } from '../version.ts'
 import { Warnings } from '../warnings.ts'
 import { makeMesh, type WireguardMesh } from '../wireguard/mesh.ts'
 import type { Config } from '../config/keys.ts'
-import type { LinkTable, KernelLink } from '../../datapath/linux/links.ts'
 import { probeSeeds } from '../../gossip/links/seeds.ts'
 import type { Metrics } from '../api/metrics.ts'
 import { HELLO_INTERVAL_MS, OtherClusters } from '../addresses/other-clusters.ts'
-import { AnycastBeacons } from '../../datapath/paths/anycast-beacons.ts'
-import { parseIpv4 } from '../../datapath/packet/bytes.ts'
+import { AnycastBeacons } from '../../datapath/probes.ts'
+import { parseIpv4 } from '../../datapath/addresses.ts'
 import { BringUp } from './bring-up.ts'
 import { hasRoutingDaemon, UNANNOUNCED } from '../control/routing-daemon.ts'
 import { chooseDatapath } from './datapath-choice.ts'

@@ -4,17 +4,14 @@
  * `datapath.engine: auto` selects eBPF unless the configuration needs a TUN-only feature or the host cannot load the
  * programs. The reason for a fallback appears in the log, `dpr status` and `dpr doctor`.
  */
-import { Delivery } from '../../datapath/delivery/delivery.ts'
+import { Delivery } from '../../datapath/delivery.ts'
 import { DatapathError } from '../../datapath/errors.ts'
-import { type BypassMaps, BypassProgram } from '../../datapath/kernel/bypass.ts'
-import { Programs } from '../../datapath/kernel/programs.ts'
+import { BypassProgram, Programs, WorkerDatapath, type BypassMaps, type KernelMaps } from '../../datapath/forwarding.ts'
 import type { Config } from '../config/keys.ts'
 import { sentenceOf } from '../errors.ts'
 import type { Logger } from '../log.ts'
-import type { KernelMaps } from '../../datapath/kernel/state/kernel-channel.ts'
 import { awaitsMembersMs } from '../members/members-file.ts'
 import { hkdfSync } from 'node:crypto'
-import { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
 import { datapathLink, workersOf, type HostAttachment } from '../control/host-facts.ts'
 import type { ClusterKeys } from '../members/cluster-keys.ts'
 import { GARP_SCHEDULE_MS, GARP_EVERY_MS } from '../constants.ts'

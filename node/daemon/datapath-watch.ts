@@ -3,7 +3,7 @@
  * fails, the daemon exits and the node fails open. The next daemon starts a new packet loop and re-creates the device.
  */
 import { DatapathError } from '../../datapath/errors.ts'
-import type { KernelLink } from '../../datapath/linux/links.ts'
+import type { KernelLink } from '../../datapath/system.ts'
 
 /** Time without a heartbeat after which the datapath counts as hung. Its longest regular sleep is 250 ms. */
 const HUNG_MS = 2_000

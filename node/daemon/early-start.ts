@@ -8,15 +8,12 @@
  *
  * If any precondition fails, the daemon does a normal start.
  */
-import { createCommands } from '../../datapath/linux/command.ts'
-import { createHostSetup, type HostSetup } from '../../datapath/host/host-setup.ts'
-import { checkHost } from '../../datapath/linux/preflight.ts'
-import { boottimeMs } from '../../datapath/linux/libc.ts'
-import { SocketReader } from '../../datapath/linux/socket-reader.ts'
-import { SocketScope, type LocalSockets } from '../../datapath/rules/local-sockets.ts'
-import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
-import { Programs } from '../../datapath/kernel/programs.ts'
-import type { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
+import { boottimeMs, checkHost, createCommands } from '../../datapath/system.ts'
+import { createHostSetup, type HostSetup } from '../../datapath/host.ts'
+import { SocketReader } from '../../datapath/sockets.ts'
+import { SocketScope, type LocalSockets } from '../../datapath/flows.ts'
+import { PROTOCOL_TCP } from '../../datapath/packets.ts'
+import { Programs, type WorkerDatapath } from '../../datapath/forwarding.ts'
 import { readClusterKeys } from '../members/cluster-keys.ts'
 import { readReach, withReach } from '../members/reached-at.ts'
 import type { Config } from '../config/keys.ts'

@@ -10,7 +10,7 @@
  * `dpr node stop` is run.
  */
 import { isatty } from 'node:tty'
-import { boottimeMs } from '../../datapath/linux/libc.ts'
+import { boottimeMs } from '../../datapath/system.ts'
 import type { Environment } from '../config/config.ts'
 
 const STOP_SIGNALS = ['SIGTERM', 'SIGINT'] as const

@@ -4,7 +4,7 @@
  * that lie below an allocated block, such as the working memory of the JIT compiler.
  */
 import { measureMemory } from 'node:vm'
-import { trimHeap } from '../../datapath/linux/libc.ts'
+import { trimHeap } from '../../datapath/system.ts'
 
 /** Minimum interval between collections. One collection takes about 0.1 s of CPU time, in small steps. */
 export const RELEASE_EVERY_MS = 60_000

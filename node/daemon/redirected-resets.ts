@@ -4,8 +4,8 @@
  * until that is done. The backend nodes close their own sockets (../control/stranded-connections.ts).
  */
 import type { Datapath } from '../../datapath/datapath.ts'
-import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
-import { pagesOf } from '../../datapath/rules/flow-query.ts'
+import { PROTOCOL_TCP } from '../../datapath/packets.ts'
+import { pagesOf } from '../../datapath/flows.ts'
 
 const POLL_MS = 100
 /** Minimum wait if there are connections. It covers the datapath's first repetition of each RST, after one second. */

@@ -4,7 +4,7 @@
  */
 import type { Datapath } from '../../datapath/datapath.ts'
 import { DatapathError } from '../../datapath/errors.ts'
-import { boottimeMs } from '../../datapath/linux/libc.ts'
+import { boottimeMs } from '../../datapath/system.ts'
 import type { Member } from '../../gossip/types.ts'
 import type { AttachmentFollower } from '../control/attachment-follower.ts'
 import type { Cluster } from '../members/cluster.ts'

@@ -1,6 +1,6 @@
 /** Starts the daemon's servers: the control socket and, if configured, the TCP metrics endpoint and the console. */
-import { Programs } from '../../datapath/kernel/programs.ts'
-import { boottimeMs } from '../../datapath/linux/libc.ts'
+import { Programs } from '../../datapath/forwarding.ts'
+import { boottimeMs } from '../../datapath/system.ts'
 import { CONTROL_SOCKET } from '../api/control-client.ts'
 import { createControlServer, type Routes } from '../api/control-server.ts'
 import { EventQueries } from '../api/event-queries.ts'

@@ -12,10 +12,10 @@ import {
   MSG_DONTWAIT,
   NativeMemory,
   send,
-  socket,
   SOCK_CLOEXEC,
   SOCK_DGRAM,
-} from '../../datapath/linux/libc.ts'
+  socket,
+} from '../../datapath/system.ts'
 import type { Environment } from '../config/config.ts'
 
 /** Layout of sockaddr_un: the address family and a 108-byte path (unix(7)). */

@@ -5,16 +5,20 @@
  * delivery variant (ingress interface and destination address) for the route (variant-choice.ts). No probes are sent
  * while the samples are accepted.
  */
-import type { Delivery } from '../../datapath/delivery/delivery.ts'
-import { DeliveryProber } from '../../datapath/delivery/prober.ts'
-import { isTransparent, type Route, type Sample, TRANSPARENT, type Variant } from '../../datapath/delivery/routes.ts'
+import {
+  DeliveryProber,
+  isTransparent,
+  TRANSPARENT,
+  type Delivery,
+  type Route,
+  type Sample,
+  type Variant,
+} from '../../datapath/delivery.ts'
 import type { Datapath } from '../../datapath/datapath.ts'
-import { boottimeMs } from '../../datapath/linux/libc.ts'
-import { nftGeneration } from '../../datapath/linux/nft-generation.ts'
-import { isAliasAddress } from '../../datapath/packet/alias-address.ts'
-import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
-import { PROTOCOL_UDP } from '../../datapath/packet/ip-view.ts'
-import { pagesOf } from '../../datapath/rules/flow-query.ts'
+import { boottimeMs, nftGeneration } from '../../datapath/system.ts'
+import { ipNumber, isAliasAddress, isIpv6Text } from '../../datapath/addresses.ts'
+import { PROTOCOL_UDP } from '../../datapath/packets.ts'
+import { pagesOf } from '../../datapath/flows.ts'
 import type { Config } from '../config/keys.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
 import type { RecordedEvent } from '../event-log.ts'

@@ -2,14 +2,17 @@
  * Builds probe packets from a sampled packet, to find the ingress interface and destination address (the delivery
  * variant) with which the network stack accepts a service's packets.
  */
-import type { Delivery } from '../../datapath/delivery/delivery.ts'
-import type { DeliveryProber, ProbeTarget } from '../../datapath/delivery/prober.ts'
-import { isTransparent, type Route, type Sample, type Variant } from '../../datapath/delivery/routes.ts'
-import { routeTo } from '../../datapath/linux/routes.ts'
-import { hasStrictReversePath } from '../../datapath/linux/reverse-path.ts'
-import { formatIpv4, u32 } from '../../datapath/packet/bytes.ts'
-import { isAliasAddress } from '../../datapath/packet/alias-address.ts'
-import { formatIpv6 } from '../../datapath/packet/ip-text.ts'
+import {
+  isTransparent,
+  type Delivery,
+  type DeliveryProber,
+  type ProbeTarget,
+  type Route,
+  type Sample,
+  type Variant,
+} from '../../datapath/delivery.ts'
+import { hasStrictReversePath, routeTo } from '../../datapath/system.ts'
+import { formatIpv4, formatIpv6, isAliasAddress, u32 } from '../../datapath/addresses.ts'
 import { chooseVariant, type VariantChoice } from './variant-choice.ts'
 
 export interface RouteProbeParts {

@@ -1,6 +1,6 @@
 /** Connects rolling deploys (participant.ts) to gossip, the control plane, the state directory and a timer. */
-import { boottimeMs } from '../../datapath/linux/libc.ts'
-import { ListenerTable } from '../../datapath/linux/listeners.ts'
+import { boottimeMs } from '../../datapath/system.ts'
+import { ListenerTable } from '../../datapath/sockets.ts'
 import type { Member, Membership } from '../../gossip/types.ts'
 import type { DeployJson } from '../api/deploy-api.ts'
 import type { ClusterState } from '../control/cluster-state.ts'

@@ -6,7 +6,7 @@
  *     otherwise              a listening socket now. A server in a container has none on the host, so without a socket
  *                            the service must stay healthy until the port probes would have found it closed
  */
-import type { Listeners } from '../../datapath/linux/listeners.ts'
+import type { Listeners } from '../../datapath/sockets.ts'
 import type { CheckJson } from '../api/control-api.ts'
 import type { ClusterState } from '../control/cluster-state.ts'
 import { reachesServicePort } from '../health/check-basics.ts'

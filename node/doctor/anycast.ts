@@ -2,8 +2,7 @@
  * Checks that the routers can learn routes to this host's anycast VIPs. DPR only configures the VIPs locally, so a
  * routing daemon must announce them.
  */
-import { ROUTE_PROTOCOL } from '../../datapath/linux/links.ts'
-import type { Commands } from '../../datapath/linux/command.ts'
+import { ROUTE_PROTOCOL, type Commands } from '../../datapath/system.ts'
 import { hasRoutingDaemon, UNANNOUNCED } from '../control/routing-daemon.ts'
 import { orOk, warning, type CheckResult } from './check.ts'
 

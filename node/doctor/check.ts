@@ -3,10 +3,8 @@
  * evaluates it. doctor.ts runs the checks and gives them their names.
  */
 import { clause, problemsOf } from '../errors.ts'
-import type { Commands } from '../../datapath/linux/command.ts'
+import { gatewaysOf, type Commands, type KernelLink } from '../../datapath/system.ts'
 import { attachment, resolveAttachments, type HostAttachment } from '../control/host-facts.ts'
-import { gatewaysOf } from '../../datapath/linux/routes.ts'
-import type { KernelLink } from '../../datapath/linux/links.ts'
 import type { Config } from '../config/keys.ts'
 
 /** The host being checked, and its configuration if it has one. */

@@ -1,5 +1,5 @@
 /** The addresses that clients connect to on this node, as seen by the host firewall and the local servers. */
-import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
+import { isIpv6Text } from '../../datapath/addresses.ts'
 import type { Config } from '../config/keys.ts'
 import { arrivingNodeIps } from '../control/own-record.ts'
 import type { Service } from '../services/service.ts'

@@ -3,10 +3,15 @@
  * check fails to run, the remaining checks still run.
  */
 import type { DatapathError } from '../../datapath/errors.ts'
-import { createCommands } from '../../datapath/linux/command.ts'
-import { isLroEnabled } from '../../datapath/linux/ethtool.ts'
-import { checkCapabilities, checkTunDevice } from '../../datapath/linux/preflight.ts'
-import { readSysctl } from '../../datapath/linux/sysctl.ts'
+import {
+  checkCapabilities,
+  checkTunDevice,
+  createCommands,
+  isLroEnabled,
+  LinkTable,
+  readSysctl,
+  type KernelLink,
+} from '../../datapath/system.ts'
 import type { Config } from '../config/keys.ts'
 import { isErrorCode } from '../error-codes.ts'
 import { errnoOf } from '../errors.ts'
@@ -53,7 +58,6 @@ import {
   attachmentsOf,
   type ExaminedHost,
 } from './check.ts'
-import { LinkTable, type KernelLink } from '../../datapath/linux/links.ts'
 
 const DEVICE_USUAL = 'dpr0'
 

@@ -1,14 +1,12 @@
 /** Checks the WireGuard prerequisites if encryption is enabled: private key, tools, kernel support and UDP port. */
 import { randomBytes } from 'node:crypto'
-import type { Commands } from '../../datapath/linux/command.ts'
-import { isNameTaken, nameTaken, openWireguard, setPeers } from '../../datapath/host/wireguard.ts'
+import { deleteDevices, readDevice, type Commands } from '../../datapath/system.ts'
+import { inTemporaryNamespace, isNameTaken, nameTaken, openWireguard, setPeers } from '../../datapath/host.ts'
 import { DatapathError } from '../../datapath/errors.ts'
 import type { Config } from '../config/keys.ts'
 import { isInstanceAlive } from '../daemon/single-instance.ts'
 import { readWireguardKey } from '../wireguard/key-file.ts'
 import { readListeningProcesses } from './listeners.ts'
-import { deleteDevices, readDevice } from '../../datapath/linux/ip.ts'
-import { inTemporaryNamespace } from '../../datapath/host/dry-run.ts'
 import { ask } from '../firewall/read-firewall.ts'
 import { resultsOfError, ok, problem, type CheckResult } from './check.ts'
 

@@ -9,7 +9,7 @@
  * Incoming IPIP packets never reach the netfilter input hook, but outgoing IPIP packets pass the output hook. See
  * docs/network.md.
  */
-import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
+import { isIpv6Text } from '../../datapath/addresses.ts'
 import type { Config } from '../config/keys.ts'
 import { formatPortRange, type PortRange } from '../config/ports.ts'
 import { hostAddress, isPlaceholder } from '../config/placeholder.ts'

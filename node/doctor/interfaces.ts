@@ -3,20 +3,27 @@
  * that manages `lo`, other IPIP tunnels, and address conflicts with VIPs.
  */
 import { readFile } from 'node:fs/promises'
-import { ANYCAST_DEVICE } from '../../datapath/host/interfaces.ts'
-import { hasEarlyProgram } from '../../datapath/kernel/loader/program-info.ts'
-import { FALLBACK_DECAP_PRIORITY } from '../../datapath/kernel/fallback.ts'
-import { listLinks, listRoutes, type ListedRoute } from '../../datapath/linux/ip.ts'
-import { checkIpv6, readSysctl } from '../../datapath/linux/sysctl.ts'
-import { BYPASS_PREFERENCE, isOurs, parseFilters, PREFERENCES } from '../../datapath/linux/tc.ts'
+import { ANYCAST_DEVICE } from '../../datapath/host.ts'
+import { FALLBACK_DECAP_PRIORITY, hasEarlyProgram } from '../../datapath/forwarding.ts'
+import {
+  BYPASS_PREFERENCE,
+  checkIpv6,
+  gatewaysOf,
+  isOurs,
+  listLinks,
+  listRoutes,
+  parseFilters,
+  PREFERENCES,
+  readIpv6Routes,
+  readSysctl,
+  type Commands,
+  type KernelLink,
+  type ListedRoute,
+} from '../../datapath/system.ts'
 import { ask } from '../firewall/read-firewall.ts'
 import { ok, orOk, problem, warning, type CheckResult, type ExaminedHost } from './check.ts'
-import type { Commands } from '../../datapath/linux/command.ts'
-import { formatIpv4 } from '../../datapath/packet/bytes.ts'
-import { ALIAS_RANGE } from '../../datapath/packet/alias-address.ts'
+import { ALIAS_RANGE, formatIpv4 } from '../../datapath/addresses.ts'
 import { isIn, parseIp, parseIpBlock } from '../config/ip.ts'
-import { gatewaysOf, readIpv6Routes } from '../../datapath/linux/routes.ts'
-import type { KernelLink } from '../../datapath/linux/links.ts'
 import type { Config } from '../config/keys.ts'
 import { egressHookProblem } from '../control/egress-hook.ts'
 import { withIpv6 } from '../control/host-facts.ts'

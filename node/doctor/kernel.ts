@@ -3,17 +3,12 @@ import { constants } from 'node:fs'
 import { access, readFile } from 'node:fs/promises'
 import { release } from 'node:os'
 import { DatapathError } from '../../datapath/errors.ts'
-import { dryRun, type DryRun } from '../../datapath/host/dry-run.ts'
+import { dryRun, type DryRun } from '../../datapath/host.ts'
 import { clause, errnoOf } from '../errors.ts'
 import { workersOf } from '../control/host-facts.ts'
 import { resultsOfError, ok, warning, type CheckResult, type ExaminedHost, problem } from './check.ts'
-import {
-  checkCapabilities,
-  missingCapabilities,
-  readOwnStatus,
-  type Capability,
-} from '../../datapath/linux/preflight.ts'
-import { Programs } from '../../datapath/kernel/programs.ts'
+import { checkCapabilities, missingCapabilities, readOwnStatus, type Capability } from '../../datapath/system.ts'
+import { Programs } from '../../datapath/forwarding.ts'
 import { tunRequirement } from '../daemon/datapath-choice.ts'
 import type { Config } from '../config/keys.ts'
 

@@ -7,8 +7,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Datapath } from '../../datapath/datapath.ts'
-import type { FlowTuple } from '../../datapath/rules/flow-trace.ts'
-import type { LocalSockets } from '../../datapath/rules/local-sockets.ts'
+import type { FlowTuple, LocalSockets } from '../../datapath/flows.ts'
 import { TokenBucket } from '../../gossip/rate-limit.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import type { Membership } from '../../gossip/types.ts'

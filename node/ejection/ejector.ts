@@ -3,7 +3,7 @@
  * and the cluster state, records their decisions as events, and provides the restrictions for the routing tables.
  */
 import type { HandshakeCounts } from '../../datapath/datapath.ts'
-import { isSameFlow, type FlowTuple } from '../../datapath/rules/flow-trace.ts'
+import { isSameFlow, type FlowTuple } from '../../datapath/flows.ts'
 import type { EjectionJson, EjectionStage } from '../api/control-api.ts'
 import type { ClusterState } from '../control/cluster-state.ts'
 import type { RecordedEvent } from '../event-log.ts'

@@ -5,7 +5,7 @@
  */
 import { lstatSync, readdirSync, readlinkSync, statSync, type Stats } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
-import { nameBefore, quarantineFile, trustedUsers } from '../../datapath/linux/stored-file.ts'
+import { nameBefore, quarantineFile, trustedUsers } from '../../datapath/files.ts'
 import type { Config } from '../config/keys.ts'
 import { someOf } from '../warnings.ts'
 

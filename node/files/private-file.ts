@@ -1,13 +1,7 @@
 /** Reads secret files. They must be accessible only to their owner, and are never replaced silently. */
 import { closeSync, constants, fstatSync, openSync, readFileSync } from 'node:fs'
 import { dirname } from 'node:path'
-import {
-  isOpenToOthers,
-  openStored,
-  quarantineFile,
-  trustedUsers,
-  UntrustedFile,
-} from '../../datapath/linux/stored-file.ts'
+import { isOpenToOthers, openStored, quarantineFile, trustedUsers, UntrustedFile } from '../../datapath/files.ts'
 import type { ErrorCode } from '../error-codes.ts'
 import { errnoOf, NodeError, remedyForUnreadable } from '../errors.ts'
 import { decodeText, escapeInvisible } from '../text.ts'

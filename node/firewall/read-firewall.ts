@@ -4,7 +4,7 @@
  */
 import { execFile } from 'node:child_process'
 import { readFileSync } from 'node:fs'
-import { type Commands, systemPath } from '../../datapath/linux/command.ts'
+import { systemPath, type Commands } from '../../datapath/system.ts'
 import { iptablesTables } from './iptables-rules.ts'
 import { nftTables } from './nft-rules.ts'
 import type { FirewallTable } from './rules.ts'

@@ -14,8 +14,7 @@
  * number, but still gets every connection that no other node claims. All disputes are counted. Each is logged as an
  * event that names both nodes, at most once a minute per pair of nodes.
  */
-import { STRAY_WINDOW } from '../../datapath/rules/tcp-flows.ts'
-import { type FlowSequences, type FlowTuples, publishedOf } from '../../datapath/rules/handoff-flows.ts'
+import { publishedOf, STRAY_WINDOW, type FlowSequences, type FlowTuples } from '../../datapath/flows.ts'
 
 /**
  * Maximum difference between the claimed and the observed TCP sequence number, in bytes, at which a claim is accepted

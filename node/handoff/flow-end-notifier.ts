@@ -10,8 +10,7 @@
  * support the message are skipped for a while. If a notification is dropped, the entry node finds the ended flow later
  * by polling (idle-flows.ts).
  */
-import { type EndedFlows, ENDED_WORDS } from '../../datapath/rules/ended-flows.ts'
-import { type FlowTransfer, type MemberNumber, tuplesAt } from '../../datapath/rules/handoff-flows.ts'
+import { ENDED_WORDS, tuplesAt, type EndedFlows, type FlowTransfer, type MemberNumber } from '../../datapath/flows.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import { CannotAnswer, ACK_BYTES } from './flow-messages.ts'
 import { PeerQuota } from './peer-quota.ts'

@@ -18,21 +18,17 @@
  * backend nodes about redirected flows that have been idle for a long time.
  */
 import type { Datapath } from '../../datapath/datapath.ts'
-import type { ProbedConnection } from '../../datapath/linux/client-prober.ts'
-import type { SocketSource } from '../../datapath/linux/socket-reader.ts'
-import type { SocketScope } from '../../datapath/rules/local-sockets.ts'
-import { formatIpv4 } from '../../datapath/packet/bytes.ts'
-import { formatIpv6, ipNumber } from '../../datapath/packet/ip-text.ts'
-import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
-import { sliceHandoffFlows } from '../../datapath/rules/handoff-flows.ts'
-import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
+import type { ProbedConnection, SocketSource } from '../../datapath/sockets.ts'
+import { FLOW_STATES, sliceHandoffFlows, type SocketScope } from '../../datapath/flows.ts'
+import { formatIpv4, formatIpv6, ipNumber } from '../../datapath/addresses.ts'
+import { PROTOCOL_TCP } from '../../datapath/packets.ts'
 import type { SnapshotAddress } from '../../datapath/snapshot.ts'
 import type { CpuAccount } from '../../gossip/topic.ts'
 import type { Member } from '../../gossip/types.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { Logger } from '../log.ts'
 import type { PreviousVipOwner } from '../addresses/claims.ts'
-import type { NeighbourQuery } from '../../datapath/paths/neighbours.ts'
+import type { NeighbourQuery } from '../../datapath/probes.ts'
 import {
   acceptedFlows,
   CannotAnswer,

@@ -15,7 +15,7 @@
  * decision waits briefly for the other peers.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
+import { PROTOCOL_TCP } from '../../datapath/packets.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import { UNDECIDED_MAX_MS } from '../constants.ts'
 import { type Dispute, FlowClaims, FlowDisputes } from './flow-disputes.ts'
@@ -23,23 +23,24 @@ import { CannotAnswer, type Asking } from './flow-messages.ts'
 import { PeerQuota } from './peer-quota.ts'
 import { ResponseBarrier } from './response-barrier.ts'
 import {
+  clientOf,
+  createHandoffFlows,
   FLOW_IS_HERE,
   FLOW_OPENS_HERE,
+  FLOW_STATES,
   FLOW_WAS_HERE,
-  type FlowSequences,
-  type FlowTransfer,
-  clientOf,
+  LOOKUP_TIMEOUT_MS,
+  lookupsPerSecond,
   portsOf,
   publishedOf,
   TUPLE_WORDS,
   tupleCount,
   tuplesAt,
+  type FlowSequences,
+  type FlowTransfer,
   type FlowTuples,
-  createHandoffFlows,
   type HandoffFlows,
-} from '../../datapath/rules/handoff-flows.ts'
-import { LOOKUP_TIMEOUT_MS, lookupsPerSecond } from '../../datapath/rules/flow-misses.ts'
-import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
+} from '../../datapath/flows.ts'
 
 const VERSION = 1
 const HEADER_BYTES = 4

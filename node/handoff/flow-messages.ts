@@ -14,11 +14,16 @@
  * local UDP sessions or QUIC connection ids, and get none.
  */
 
-import { mayBeClientOf, PROTOCOL_TCP, PROTOCOL_UDP } from '../../datapath/packet/ip-view.ts'
-import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
-import { SESSION_AGE_MS_MAX, TIME_WORDS } from '../../datapath/rules/udp-session-times.ts'
-import { createHandoffFlows, type HandoffFlows, sliceHandoffFlows } from '../../datapath/rules/handoff-flows.ts'
-import { ID_WORDS } from '../../datapath/rules/quic-ids.ts'
+import { mayBeClientOf, PROTOCOL_TCP, PROTOCOL_UDP } from '../../datapath/packets.ts'
+import {
+  createHandoffFlows,
+  FLOW_STATES,
+  ID_WORDS,
+  SESSION_AGE_MS_MAX,
+  sliceHandoffFlows,
+  TIME_WORDS,
+  type HandoffFlows,
+} from '../../datapath/flows.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import type { Membership } from '../../gossip/types.ts'
 

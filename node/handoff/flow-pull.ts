@@ -12,10 +12,16 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { type CpuAccount, NO_CPU_ACCOUNT } from '../../gossip/topic.ts'
 import type { Datapath } from '../../datapath/datapath.ts'
-import type { FlowFilter, FlowPage } from '../../datapath/rules/flow-query.ts'
-import { ID_WORDS } from '../../datapath/rules/quic-ids.ts'
-import { TIME_WORDS } from '../../datapath/rules/udp-session-times.ts'
-import type { LocalSockets } from '../../datapath/rules/local-sockets.ts'
+import {
+  FLOW_STATES,
+  ID_WORDS,
+  TIME_WORDS,
+  type FlowFilter,
+  type FlowPage,
+  type FlowTransfer,
+  type HandoffFlows,
+  type LocalSockets,
+} from '../../datapath/flows.ts'
 import {
   acceptedFlows,
   decodePage,
@@ -34,8 +40,6 @@ import {
 } from './flow-messages.ts'
 import type { HandoffView } from './handoff-view.ts'
 import { stateOfSocket } from './own-flows.ts'
-import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
-import type { FlowTransfer, HandoffFlows } from '../../datapath/rules/handoff-flows.ts'
 
 // -- client ----------------------------------------------------------------------------------------------------------
 

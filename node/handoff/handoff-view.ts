@@ -1,9 +1,8 @@
 /** The view of the cluster state that the flow handoff needs. Pure. */
-import { parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
-import { ipNumber, parseIpv6 } from '../../datapath/packet/ip-text.ts'
+import { ipNumber, parseIpv4, parseIpv6, parseMac } from '../../datapath/addresses.ts'
 import type { PreviousVipOwner } from '../addresses/claims.ts'
 import type { ClusterState } from '../control/cluster-state.ts'
-import type { NeighbourQuery } from '../../datapath/paths/neighbours.ts'
+import type { NeighbourQuery } from '../../datapath/probes.ts'
 
 export interface HandoffView {
   self: { id: string; index: number }

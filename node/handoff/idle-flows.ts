@@ -7,11 +7,17 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Datapath } from '../../datapath/datapath.ts'
-import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
-import { ENDED_WORDS } from '../../datapath/rules/ended-flows.ts'
-import { type FlowPage, pagesOf } from '../../datapath/rules/flow-query.ts'
-import { FLOW_IS_HERE, FLOW_OPENS_HERE, type MemberNumber, TUPLE_WORDS } from '../../datapath/rules/handoff-flows.ts'
-import { lookupsPerSecond } from '../../datapath/rules/flow-misses.ts'
+import { PROTOCOL_TCP } from '../../datapath/packets.ts'
+import {
+  ENDED_WORDS,
+  FLOW_IS_HERE,
+  FLOW_OPENS_HERE,
+  lookupsPerSecond,
+  pagesOf,
+  TUPLE_WORDS,
+  type FlowPage,
+  type MemberNumber,
+} from '../../datapath/flows.ts'
 import type { Asking } from './flow-messages.ts'
 import type { HandoffView } from './handoff-view.ts'
 import { decodeFlowsAnswer, encodeFlows, LOOKUP_FLOWS_MAX, TOPIC_WHO } from './flow-lookup.ts'

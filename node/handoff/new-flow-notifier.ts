@@ -4,8 +4,7 @@
  * second and outstanding messages are limited; a flow lookup finds any flows that were not reported.
  */
 import { encodePage, fitPage, LAST_PAGE, type HandedFlow } from './flow-messages.ts'
-import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
-import { clientOf, portsOf, publishedOf, tupleCount, type FlowTuples } from '../../datapath/rules/handoff-flows.ts'
+import { clientOf, FLOW_STATES, portsOf, publishedOf, tupleCount, type FlowTuples } from '../../datapath/flows.ts'
 
 /**
  * Duration of a subscription. Pulls take seconds, and packets reach the old VIP owner until the routers learn the new

@@ -4,19 +4,20 @@
  * connections on it before steering began.
  */
 import type { Datapath } from '../../datapath/datapath.ts'
-import type { SocketSource } from '../../datapath/linux/socket-reader.ts'
+import type { SocketSource } from '../../datapath/sockets.ts'
 import {
-  type LocalSockets,
+  createHandoffFlows,
+  FLOW_STATES,
+  SOCKET_STATE_NAMES,
   SocketScope,
   TCP_FIN_WAIT1,
   TCP_FIN_WAIT2,
-  SOCKET_STATE_NAMES,
-} from '../../datapath/rules/local-sockets.ts'
-import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
+  type HandoffFlows,
+  type LocalSockets,
+} from '../../datapath/flows.ts'
+import { PROTOCOL_TCP } from '../../datapath/packets.ts'
 import { NO_CPU_ACCOUNT } from '../../gossip/topic.ts'
 import type { HandoffView } from './handoff-view.ts'
-import { createHandoffFlows, type HandoffFlows } from '../../datapath/rules/handoff-flows.ts'
-import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
 
 export interface OwnFlowsOptions {
   datapath: Pick<Datapath, 'reconcileLocal' | 'transfer'>

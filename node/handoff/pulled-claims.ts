@@ -7,9 +7,8 @@
  *   two peers claim it ────────────▶ neither gets it; the next packet triggers a flow lookup (flow-lookup.ts)
  *   a second peer claims it later ─▶ the datapath removes it from the first peer (rules/handoff-flows.ts), once
  */
-import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
-import { FLOW_STATES } from '../../datapath/rules/flow-states.ts'
-import { type HandoffFlows, handoffFlowsAt } from '../../datapath/rules/handoff-flows.ts'
+import { PROTOCOL_TCP } from '../../datapath/packets.ts'
+import { FLOW_STATES, handoffFlowsAt, type HandoffFlows } from '../../datapath/flows.ts'
 import { ResponseBarrier } from './response-barrier.ts'
 
 const ESTABLISHED = FLOW_STATES.indexOf('established')

@@ -13,11 +13,10 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Datapath } from '../../datapath/datapath.ts'
-import type { ProbedConnection } from '../../datapath/linux/client-prober.ts'
-import { PROTOCOL_TCP } from '../../datapath/packet/ip-view.ts'
-import { isIpv6Number } from '../../datapath/packet/ipv6-number.ts'
-import { ABSENT_MS } from '../../datapath/rules/flow-misses.ts'
-import { connectionAt, pagesOf, type FlowFilter, type FlowPage } from '../../datapath/rules/flow-query.ts'
+import type { ProbedConnection } from '../../datapath/sockets.ts'
+import { PROTOCOL_TCP } from '../../datapath/packets.ts'
+import { isIpv6Number } from '../../datapath/addresses.ts'
+import { ABSENT_MS, connectionAt, pagesOf, type FlowFilter, type FlowPage } from '../../datapath/flows.ts'
 import type { Member } from '../../gossip/types.ts'
 import { SUSPICION_MIN_MS } from '../constants.ts'
 

@@ -2,7 +2,7 @@
  * Finds port ranges of services that overlap this host's ephemeral ports. In node-IP mode, replies to the host's own
  * connections from such a port are steered like client packets. Validation knows only the kernel's default range.
  */
-import { readTextOr } from '../../datapath/linux/optional-file.ts'
+import { readTextOr } from '../../datapath/system.ts'
 import type { Config } from '../config/keys.ts'
 import { formatPortRange, mergePorts, overlaps, parsePortRange, withoutPorts, type PortRange } from '../config/ports.ts'
 import { servicesOf, type ServiceConfig } from '../services/table.ts'

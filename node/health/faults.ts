@@ -6,7 +6,7 @@
  * A fault takes a node out of service, so it must be based on an observed refusal. Problems that are only predicted are
  * reported by `dpr doctor` instead.
  */
-import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
+import { isIpv6Text } from '../../datapath/addresses.ts'
 import { UNSERVED_MAX } from '../../gossip/members/unserved-fields.ts'
 import type { Serving } from '../services/advertised.ts'
 import { someOf } from '../warnings.ts'

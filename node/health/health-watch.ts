@@ -3,10 +3,9 @@
  * advertised in the member record, logged on every change, and shown in `dpr status` and metrics.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { boottimeMs } from '../../datapath/linux/libc.ts'
-import { isAliasAddress } from '../../datapath/packet/alias-address.ts'
-import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
-import { HairpinDevice } from '../../datapath/tun/hairpin-device.ts'
+import { boottimeMs } from '../../datapath/system.ts'
+import { isAliasAddress, isIpv6Text } from '../../datapath/addresses.ts'
+import { HairpinDevice } from '../../datapath/sockets.ts'
 import type { CheckJson } from '../api/control-api.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
 import type { ClusterState } from '../control/cluster-state.ts'

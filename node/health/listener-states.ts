@@ -11,9 +11,8 @@
  *                         └─ refused ─┬─────────────────▶ not served
  *                                     └─ but real clients complete handshakes ─▶ served
  */
-import type { Listeners } from '../../datapath/linux/listeners.ts'
-import { isAliasAddress } from '../../datapath/packet/alias-address.ts'
-import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
+import type { Listeners } from '../../datapath/sockets.ts'
+import { isAliasAddress, isIpv6Text } from '../../datapath/addresses.ts'
 import type { Fault } from './faults.ts'
 import { afterResult, untested, type CheckResult, type CheckState } from './health-checks.ts'
 import type { AddressesOf } from './service-addresses.ts'

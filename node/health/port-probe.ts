@@ -8,9 +8,8 @@
  */
 import { createSocket } from 'node:dgram'
 import { connect } from 'node:net'
-import type { Translations } from '../../datapath/linux/translations.ts'
-import { isIpv6Text } from '../../datapath/packet/ip-text.ts'
-import type { HairpinDevice } from '../../datapath/tun/hairpin-device.ts'
+import type { HairpinDevice, Translations } from '../../datapath/sockets.ts'
+import { isIpv6Text } from '../../datapath/addresses.ts'
 import type { ProbeResult, ProbeTarget } from './listener-states.ts'
 import type { OwnService } from '../services/service.ts'
 

@@ -5,7 +5,7 @@
  * resolves.
  */
 import { isIPv6 } from 'node:net'
-import type { HairpinDevice, HairpinAddresses } from '../../datapath/tun/hairpin-device.ts'
+import type { HairpinAddresses, HairpinDevice } from '../../datapath/sockets.ts'
 import { httpGet, hostHeader } from './http-get.ts'
 import { connectCheck, timedOut, verdictOn, type CheckSpec } from './check-basics.ts'
 import type { CheckResult } from './health-checks.ts'

@@ -3,7 +3,7 @@
  * configuration. A policy received by gossip is saved to disk and passed to the control plane. Peers can query whether
  * it is in effect. A policy from a newer version that cannot be parsed is relayed but not applied.
  */
-import { boottimeMs } from '../../datapath/linux/libc.ts'
+import { boottimeMs } from '../../datapath/system.ts'
 import { TokenBucket } from '../../gossip/rate-limit.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import type { Member, Membership, Setting } from '../../gossip/types.ts'

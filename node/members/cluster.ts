@@ -5,7 +5,7 @@
 import { wanConfig, type GossipConfig } from '../../gossip/config.ts'
 import { createMembership } from '../../gossip/shell.ts'
 import type { Membership, MembershipEvent, OwnRecord } from '../../gossip/types.ts'
-import { boottimeMs, threadCpuMs } from '../../datapath/linux/libc.ts'
+import { boottimeMs, threadCpuMs } from '../../datapath/system.ts'
 import type { HostStatus } from '../control/status.ts'
 import type { EventLog } from '../event-log.ts'
 import { Saver } from '../files/saver.ts'

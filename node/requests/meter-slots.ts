@@ -2,7 +2,7 @@
  * Assigns services to the slots of the request meter. The meter tells requests apart only by protocol and port, and has
  * fewer slots than there can be services. Pure.
  */
-import { METER_SLOTS, type MeterSlot } from '../../datapath/requests/request-meter.ts'
+import { METER_SLOTS, type MeterSlot } from '../../datapath/delivery.ts'
 import { toNodePort } from '../services/node-ports.ts'
 import { serviceName, type Service } from '../services/service.ts'
 

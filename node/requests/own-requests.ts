@@ -1,5 +1,5 @@
 /** Measures this node's requests for load source `requests`, and reports why if they cannot be measured. */
-import type { RequestMeter } from '../../datapath/requests/request-meter.ts'
+import type { RequestMeter } from '../../datapath/delivery.ts'
 import { type RequestLoad, RequestLoadEstimator, smooth } from '../../policy/requests/request-load.ts'
 import type { Config } from '../config/keys.ts'
 import { runsOn } from '../services/service.ts'

@@ -2,7 +2,7 @@
  * Balancing with load source `requests` (docs/design/requests.md). Every control loop round, it estimates each node's
  * capacity from the load reports and writes the score parameters that the datapath uses to place new connections.
  */
-import type { RequestMeter } from '../../datapath/requests/request-meter.ts'
+import type { RequestMeter } from '../../datapath/delivery.ts'
 import { Admission } from '../../policy/requests/admission.ts'
 import { CapacityLearner, type LearnedNode, type ReportingNode } from '../../policy/requests/learned-capacity.ts'
 import { DISTANT_MS, liveTerms } from '../../policy/requests/live-terms.ts'

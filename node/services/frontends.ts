@@ -1,6 +1,6 @@
 /** Converts services and their groups to the datapath's lookup entries: VIP, protocol and ports. Pure. */
 import { isDeepStrictEqual } from 'node:util'
-import { ipNumber, isIpv6Text } from '../../datapath/packet/ip-text.ts'
+import { ipNumber, isIpv6Text } from '../../datapath/addresses.ts'
 import type { SnapshotAccess, SnapshotService } from '../../datapath/snapshot.ts'
 import { withoutPorts, type PortRange } from '../config/ports.ts'
 import type { ServiceGroups } from './groups.ts'

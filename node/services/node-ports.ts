@@ -1,5 +1,5 @@
 /** Converts the ports of services to the form that the host's filters and eBPF tables use. Pure. */
-import type { NodePort } from '../../datapath/host/plan.ts'
+import type { NodePort } from '../../datapath/host.ts'
 import { eachPort, hasPort, mergePorts, type PortRange } from '../config/ports.ts'
 import type { ServiceTable } from './table.ts'
 

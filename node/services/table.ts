@@ -8,7 +8,7 @@
  * A connection belongs to the service that lists its VIP and port, or else to the service without `vips` that lists its
  * port.
  */
-import { ipNumber } from '../../datapath/packet/ip-text.ts'
+import { ipNumber } from '../../datapath/addresses.ts'
 import type { Config } from '../config/keys.ts'
 import { hasPort, mergePorts, nameOfEntry, portsOfEntry, type PortRange } from '../config/ports.ts'
 import type { Service } from './service.ts'

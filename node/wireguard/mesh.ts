@@ -5,21 +5,20 @@
  * back to plaintext.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { createCommands, type Commands } from '../../datapath/linux/command.ts'
+import { boottimeMs, createCommands, type Commands, type KernelLink } from '../../datapath/system.ts'
 import {
+  isWgIngressBroken,
+  openWgIngress,
   openWireguard,
   readWireguard,
   setPeers,
   setPrivateKey,
   WIREGUARD_BYTES,
+  type WgIngress,
   type WireguardKind,
   type WireguardPeer,
-  isWgIngressBroken,
-  openWgIngress,
-  type WgIngress,
-} from '../../datapath/host/wireguard.ts'
-import { boottimeMs } from '../../datapath/linux/libc.ts'
-import { parseMac } from '../../datapath/packet/bytes.ts'
+} from '../../datapath/host.ts'
+import { parseMac } from '../../datapath/addresses.ts'
 import type { SnapshotWireguard } from '../../datapath/snapshot.ts'
 import { hostOf } from '../../gossip/endpoint.ts'
 import type { Member } from '../../gossip/types.ts'
@@ -32,7 +31,6 @@ import type { Logger } from '../log.ts'
 import type { Warnings } from '../warnings.ts'
 import { createWireguardKey, loadOrCreateWireguardKey, type WireguardKey } from './key-file.ts'
 import { Handshakes, KeyOrigins, peersOf, type MemberPeer } from './peers.ts'
-import type { KernelLink } from '../../datapath/linux/links.ts'
 
 /** Initial retry delay for a device that cannot be created or keeps disappearing. Doubles with each failure. */
 const RETRY_MS = 1_000

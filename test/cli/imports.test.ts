@@ -25,7 +25,7 @@ function reach(entry: string): Set<string> {
 
 /** Folders that are slow to load, except for small files with constants and address parsers. */
 const HEAVY_ROOMS =
-  /^(?:gossip\/(?!(?:endpoint|checks|members\/ipv6-fields)\.ts)|datapath\/(?!packet\/)|lab\/|policy\/(?!types\.ts))/u
+  /^(?:gossip\/(?!(?:endpoint|checks|members\/ipv6-fields)\.ts)|datapath\/(?!packet\/|addresses\.ts)|lab\/|policy\/(?!types\.ts))/u
 
 test.each([
   'cli/main.ts',

@@ -5,8 +5,7 @@
  */
 import { createHmac, timingSafeEqual } from 'node:crypto'
 import { AUTHORITATIVE_ANSWER, decode, encode, type Answer, type DecodedPacket } from 'dns-packet'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
-import { parseIpv6 } from '../../../datapath/packet/ip-text.ts'
+import { parseIpv4, parseIpv6 } from '../../../datapath/addresses.ts'
 import { canonicalIp, parseIp } from '../../config/ip.ts'
 import type { AddressSet, AddressType } from '../provider.ts'
 
