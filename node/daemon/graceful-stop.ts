@@ -43,7 +43,7 @@ const QUIET_MAX_MS = 30_000
 const FILE = 'served.json'
 const JOURNAL = 'host.json'
 /** Maximum file size: several times the space that 1,024 VIPs need. */
-const BYTES_MAX = 262_144
+const BYTES_MAX = 524_288
 /** Timeout for `systemctl`. */
 const MANAGER_MS = 1_000
 

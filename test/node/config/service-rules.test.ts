@@ -33,14 +33,14 @@ describe('a service', () => {
     expect(service).toMatchObject({ allow: ['0.0.0.0/0', '2001:db8::1/128'], deny: ['203.0.113.7/32'] })
   })
 
-  it.each([
+  it.each<[name: string, services: string, more?: string]>([
     ['the same port on different VIPs', `${tcp(`port: 443, vips: [${A}]`)}, ${tcp(`port: 443, vips: [${B}]`)}`],
     ['a VIP that overrides all VIPs', `${tcp('port: 443')}, ${tcp(`port: 443, vips: [${A}]`)}`],
     ['adjacent ranges', `${tcp('ports: [100-199]')}, ${tcp('ports: [200-299]')}`],
     ['SSH as a single port of a VIP', tcp('ports: [22, 23-30]')],
     ['ephemeral ports of a VIP', tcp(`ports: [50000-51000], vips: [${A}]`), NODE_IP],
     ['a single ephemeral port of the node IP', tcp('port: 50000'), NODE_IP],
-  ])('may have %s', (_name, services, more = undefined) => {
+  ])('may have %s', (_name, services, more) => {
     expect(problems(services, more)).toEqual([])
   })
 })
