@@ -28,6 +28,9 @@ import { icmpError, ipipPacket, tcpPacket } from '../lab/harness/packets.ts'
 import { mulberry32 } from '../lab/load/load.ts'
 import { readReleased, TOPIC_RELEASE } from '../node/addresses/failover-runner.ts'
 import { FLOWS_PARAMS, followSeconds, flowsRequest, traceRequest } from '../node/api/flow-request.ts'
+import { BUCKETS } from '../node/bans/ban-list.ts'
+import * as bans from '../node/bans/ban-messages.ts'
+import * as deploy from '../node/deploy/messages.ts'
 import { TOPIC_HANDSHAKE } from '../node/ejection/diagnosis.ts'
 import { decodeEnded, encodeEnded, MESSAGE_FLOWS_MAX } from '../node/handoff/flow-end-notifier.ts'
 import {
@@ -38,6 +41,7 @@ import {
   encodePullRequest,
 } from '../node/handoff/flow-messages.ts'
 import { decodeFlowsAnswer, decodeFlows, encodeFlows, LOOKUP_FLOWS_MAX } from '../node/handoff/flow-lookup.ts'
+import { parseIpBlock } from '../node/config/ip.ts'
 import { readPolicyState } from '../node/members/cluster-policy.ts'
 import { readObservedAddress } from '../node/members/reached-at.ts'
 import { filterDatagrams } from '../node/members/mdns.ts'
@@ -389,6 +393,40 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return seen !== undefined
     },
   },
+  'a page of bans': {
+    valid: [bans.encodePage([['203.0.113.0/24', 'h1', 3, 'scan', 1_000, 2_000]], { bucket: 1, key: 'k' })],
+    parse: (bytes) => {
+      const rows = bans.TOPIC_BANS_PUSH.read(bytes)?.rows ?? []
+      for (const [block, , , , leftMs] of rows) expect(parseIpBlock(block) !== undefined && leftMs >= 0).toBe(true)
+      return rows.length > 0
+    },
+  },
+  'a request for bans': {
+    valid: [
+      bans.encodePull({ digest: Array.from({ length: BUCKETS }, (_, n) => n << 20), after: undefined, isMutual: true }),
+    ],
+    parse: (bytes) => {
+      const pull = bans.TOPIC_BANS_PULL.read(bytes)
+      if (pull !== undefined) expect(pull.digest).toHaveLength(BUCKETS)
+      return pull !== undefined
+    },
+  },
+  'a deploy request': {
+    valid: [deploy.encode({ type: 'vote', attempt: [7, 1], ticket: 3, isHolder: false, isStarted: true })],
+    parse: (bytes) => {
+      const request = deploy.TOPIC_DEPLOY.read(bytes)
+      if (request?.type === 'vote') expect(request.ticket).toBeGreaterThanOrEqual(0)
+      return request !== undefined
+    },
+  },
+  'a deploy response': {
+    valid: [deploy.encode({ vote: 'taken', other: 'id-h2', view: 'usable', released: [7, 1] })],
+    parse: (bytes) => {
+      const response = deploy.readResponse(bytes)
+      expect([undefined, 'granted', 'queued', 'taken', 'expired']).toContain(response?.vote)
+      return response !== undefined
+    },
+  },
   ...answersAboutAHost(),
   'a cluster-wide policy': {
     valid: [policyBytes(POLICY)],
@@ -409,6 +447,9 @@ const TOPICS: Readonly<Record<string, readonly string[]>> = {
   TOPIC_CLUSTER_QUERY: ['a cluster query', ...clusterQuery.SUBJECTS.map(answerAbout)],
   TOPIC_RELEASE: ['a VIP release request', 'a VIP release response'],
   TOPIC_HANDSHAKE: ['a request about a failed handshake'],
+  TOPIC_BANS_PUSH: ['a page of bans'],
+  TOPIC_BANS_PULL: ['a request for bans', 'a page of bans'],
+  TOPIC_DEPLOY: ['a deploy request', 'a deploy response'],
   TOPIC_POLICY: ['the active policy of a peer'],
   TOPIC_REACH: ['the address at which a peer sees this node'],
 }

@@ -90,5 +90,15 @@ function cursorOf(value: unknown): Cursor | undefined {
   return isInteger(bucket, 0, BUCKETS - 1) && isText(key, KEY_CHARACTERS_MAX) ? { bucket, key } : undefined
 }
 
-export const PUSH: Topic<Page> = { name: 'bans.push', questionBytes: PAGE_BYTES, answerBytes: 1_024, read: readPage }
-export const PULL: Topic<Pull> = { name: 'bans.pull', questionBytes: 4_096, answerBytes: PAGE_BYTES, read: readPull }
+export const TOPIC_BANS_PUSH: Topic<Page> = {
+  name: 'bans.push',
+  questionBytes: PAGE_BYTES,
+  answerBytes: 1_024,
+  read: readPage,
+}
+export const TOPIC_BANS_PULL: Topic<Pull> = {
+  name: 'bans.pull',
+  questionBytes: 4_096,
+  answerBytes: PAGE_BYTES,
+  read: readPull,
+}

@@ -10,7 +10,16 @@ import { ringNeighbours, ringPositionsOf } from '../../gossip/members/overlay.ts
 import { TokenBucket } from '../../gossip/rate-limit.ts'
 import type { Member, Membership } from '../../gossip/types.ts'
 import { BANS_MAX, keyOf, TOMBSTONES_MAX, type BanList, type Cursor } from './ban-list.ts'
-import { banOf, encodePage, encodePull, PAGE_ROWS, PULL, PUSH, readPage, rowOf } from './ban-messages.ts'
+import {
+  banOf,
+  encodePage,
+  encodePull,
+  PAGE_ROWS,
+  TOPIC_BANS_PULL,
+  TOPIC_BANS_PUSH,
+  readPage,
+  rowOf,
+} from './ban-messages.ts'
 import type { Pull, Row } from './ban-messages.ts'
 
 /** Number of rings. They are the first rings of the gossip overlay, so the connections normally exist already. */
@@ -69,11 +78,11 @@ export class BanSync {
     this.#options = options
     const { membership } = options
     this.#ends = [
-      membership.onAsk(PUSH, (from, { rows }) => {
+      membership.onAsk(TOPIC_BANS_PUSH, (from, { rows }) => {
         this.#receive(from, rows)
         return new Uint8Array()
       }),
-      membership.onAsk(PULL, (from, pull) => this.#respond(from, pull)),
+      membership.onAsk(TOPIC_BANS_PULL, (from, pull) => this.#respond(from, pull)),
     ]
   }
 
@@ -203,7 +212,7 @@ export class BanSync {
     const nowMs = now()
     const rows = keys.flatMap((key) => list.get(key) ?? []).map((ban) => rowOf(ban, nowMs))
     try {
-      await membership.ask(id, PUSH, encodePage(rows), TIMEOUT_MS)
+      await membership.ask(id, TOPIC_BANS_PUSH, encodePage(rows), TIMEOUT_MS)
     } catch (error) {
       for (const key of keys) pending.add(key)
       throw error
@@ -213,7 +222,7 @@ export class BanSync {
   async #pull(neighbour: Neighbour, pull: Omit<Pull, 'digest'>): Promise<void> {
     const { membership, list, now } = this.#options
     const request = encodePull({ ...pull, digest: list.digest(now()) })
-    const page = readPage(await membership.ask(neighbour.id, PULL, request, TIMEOUT_MS))
+    const page = readPage(await membership.ask(neighbour.id, TOPIC_BANS_PULL, request, TIMEOUT_MS))
     if (page === undefined) throw new Error('invalid response')
     if (!this.#isCurrent(neighbour)) return
     this.#receive(neighbour.id, page.rows)

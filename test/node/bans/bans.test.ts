@@ -3,7 +3,7 @@ import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { VERSION_MAX } from '../../../gossip/checks.ts'
 import { BAN_MS_MAX } from '../../../node/api/ban-api.ts'
 import { BANS_MAX } from '../../../node/bans/ban-list.ts'
-import { encodePage, PAGE_ROWS, PULL, PUSH, type Row } from '../../../node/bans/ban-messages.ts'
+import { encodePage, PAGE_ROWS, TOPIC_BANS_PULL, TOPIC_BANS_PUSH, type Row } from '../../../node/bans/ban-messages.ts'
 import { banRoutes } from '../../../node/bans/routes.ts'
 import { BanCluster } from './ban-cluster.ts'
 
@@ -29,7 +29,7 @@ async function started(size: number): Promise<void> {
 const at = (name: string) => cluster.node(name).bans
 const post = async (path: string, body: Record<string, unknown>) => await banRoutes(at('h1'))[path]!.post!(body)
 const push = (rows: unknown[], from = 'h2') => {
-  const asked = cluster.ask(from, 'h1', PUSH, encodePage(rows as Row[]))
+  const asked = cluster.ask(from, 'h1', TOPIC_BANS_PUSH, encodePage(rows as Row[]))
   return Promise.all([asked, vi.advanceTimersByTimeAsync(2)])
 }
 const addresses = (count: number, first = 100): string[] =>
@@ -60,7 +60,7 @@ describe('propagation', () => {
     await cluster.after(1_000)
     cluster.requests.length = 0
     await cluster.after(60_000)
-    expect(cluster.requests.map(({ topic }) => topic)).toEqual(Array.from({ length: 6 }, () => PULL.name))
+    expect(cluster.requests.map(({ topic }) => topic)).toEqual(Array.from({ length: 6 }, () => TOPIC_BANS_PULL.name))
     expect(cluster.node('h2').enforced).toEqual([[A]])
   })
 
@@ -223,8 +223,8 @@ describe('limits', () => {
     const row: Row = [block, 'n'.repeat(63), VERSION_MAX, 'r'.repeat(128), BAN_MS_MAX, BAN_MS_MAX]
     const rows = Array.from({ length: PAGE_ROWS }, () => row)
     const bytes = encodePage(rows, { bucket: 255, key: `${block} ${row[1]}` })
-    expect(bytes.length).toBeLessThan(PUSH.questionBytes)
-    expect(PUSH.read(bytes)?.rows).toEqual(rows)
+    expect(bytes.length).toBeLessThan(TOPIC_BANS_PUSH.questionBytes)
+    expect(TOPIC_BANS_PUSH.read(bytes)?.rows).toEqual(rows)
   })
 
   it('limits the rate of entries from one member', { tags: 'long' }, async () => {
