@@ -68,7 +68,7 @@ const OVERFLOW_SHARE = 0.25
 const PLACES_MEMORY_SHARE = 1 / 64
 /**
  * Size of the `cells` map: 256 Maglev tables and their rings take 8.5 MiB, and the largest service list and client
- * filters 1.1 MiB. A host with less than 1.5 GiB of memory gets a smaller map.
+ * filters 1.4 MiB. A host with less than 1.5 GiB of memory gets a smaller map.
  */
 const CELLS_MIB_MAX = 11
 const CELLS_MEMORY_SHARE = 1 / 128

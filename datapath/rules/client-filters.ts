@@ -9,17 +9,20 @@ import type { SnapshotAccess } from '../snapshot.ts'
 
 /** An address is four 32-bit words, the most significant first. An IPv4 address is followed by three zero words. */
 export const ADDRESS_WORDS = 4
-const ADDRESS_BITS = 128n
-const ADDRESSES_END = 1n << ADDRESS_BITS
+const GROUPS = 8
+/** While a filter is compiled, an address is a string of eight 16-bit code units, which compares like the number. */
+const FIRST_ADDRESS = '\0'.repeat(GROUPS)
+const ADDRESSES_END = '\uffff'.repeat(GROUPS + 1)
 
 export class ClientFilter {
   readonly ipv4: Uint32Array
   readonly ipv6: Uint32Array
 
-  constructor({ allow, deny = [] }: SnapshotAccess) {
+  /** @param parse returns the addresses of a block */
+  constructor({ allow, deny = [] }: SnapshotAccess, parse = spanOf) {
     const isIpv4Text = (block: string): boolean => !isIpv6Text(block)
-    this.ipv4 = boundariesOf(allow?.filter(isIpv4Text), deny.filter(isIpv4Text))
-    this.ipv6 = boundariesOf(allow?.filter(isIpv6Text), deny.filter(isIpv6Text))
+    this.ipv4 = boundariesOf(allow?.filter(isIpv4Text).map(parse), deny.filter(isIpv4Text).map(parse))
+    this.ipv6 = boundariesOf(allow?.filter(isIpv6Text).map(parse), deny.filter(isIpv6Text).map(parse))
   }
 
   blocks(address: Uint32Array, isIpv6: boolean): boolean {
@@ -38,46 +41,56 @@ export class ClientFilter {
 }
 
 /** The first address of a block, and the first address after it. */
-type Span = [start: bigint, end: bigint]
+interface Span {
+  start: string
+  end: string
+}
 
-function boundariesOf(allow: readonly string[] | undefined, deny: readonly string[]): Uint32Array {
-  const blocked = merged([...deny.map(spanOf), ...(allow === undefined ? [] : gapsOf(merged(allow.map(spanOf))))])
-  const boundaries = blocked.flat().filter((address) => address < ADDRESSES_END)
+function boundariesOf(allow: Span[] | undefined, deny: Span[]): Uint32Array {
+  const boundaries = merged(allow === undefined ? deny : deny.concat(gapsOf(merged(allow))))
+  if (boundaries.at(-1) === ADDRESSES_END) boundaries.pop()
   const words = new Uint32Array(boundaries.length * ADDRESS_WORDS)
-  for (const [i, address] of boundaries.entries()) {
-    for (let word = 0; word < ADDRESS_WORDS; word++) {
-      words[i * ADDRESS_WORDS + word] = Number(BigInt.asUintN(32, address >> BigInt(96 - 32 * word)))
-    }
+  for (let i = 0; i < words.length; i++) {
+    const address = boundaries[Math.floor(i / ADDRESS_WORDS)]!
+    const group = 2 * (i % ADDRESS_WORDS)
+    words[i] = (address.charCodeAt(group) << 16) | address.charCodeAt(group + 1)
   }
   return words
 }
 
 function spanOf(block: string): Span {
   const [text, length] = block.split('/') as [string, string?]
-  const isIpv6 = isIpv6Text(text)
-  const address = isIpv6
-    ? ipv6Groups(text).reduce((sum, group) => (sum << 16n) | BigInt(group), 0n)
-    : BigInt(parseIpv4(text)) << 96n
-  const hostBits = ADDRESS_BITS - BigInt(length ?? (isIpv6 ? 128 : 32))
-  const start = (address >> hostBits) << hostBits
-  return [start, start + (1n << hostBits)]
+  const ipv4 = isIpv6Text(text) ? undefined : parseIpv4(text)
+  const groups = ipv4 === undefined ? ipv6Groups(text) : [ipv4 >>> 16, ipv4 & 0xffff, 0, 0, 0, 0, 0, 0]
+  const bits = Number(length ?? (ipv4 === undefined ? 128 : 32))
+  if (bits === 0) return { start: FIRST_ADDRESS, end: ADDRESSES_END }
+  // The group that has the last bit of the prefix, and the value of that bit.
+  let last = (bits - 1) >>> 4
+  const step = 1 << (-bits & 15)
+  groups.fill(0, last + 1)[last]! &= -step
+  const start = String.fromCharCode(...groups)
+  for (groups[last]! += step; groups[last]! > 0xffff; groups[last]!++) {
+    groups[last] = 0
+    if (last-- === 0) return { start, end: ADDRESSES_END }
+  }
+  return { start, end: String.fromCharCode(...groups) }
 }
 
-/** Sorts spans and joins those that overlap or touch. */
-function merged(spans: Span[]): Span[] {
-  const result: Span[] = []
-  for (const [start, end] of spans.toSorted(([a], [b]) => (a < b ? -1 : 1))) {
-    const last = result.at(-1)
-    if (last === undefined || start > last[1]) result.push([start, end])
-    else if (end > last[1]) last[1] = end
+/** Joins spans that overlap or touch, and returns their starts and ends in ascending order. */
+function merged(spans: readonly Span[]): string[] {
+  const boundaries: string[] = []
+  for (const { start, end } of spans.toSorted((a, b) => (a.start < b.start ? -1 : 1))) {
+    const last = boundaries.length - 1
+    if (last < 0 || start > boundaries[last]!) boundaries.push(start, end)
+    else if (end > boundaries[last]!) boundaries[last] = end
   }
-  return result
+  return boundaries
 }
 
 /** Returns the addresses outside of merged spans. */
-function gapsOf(spans: readonly Span[]): Span[] {
-  const starts = [0n, ...spans.map(([, end]) => end)]
-  return starts.map((start, i): Span => [start, spans[i]?.[0] ?? ADDRESSES_END]).filter(([start, end]) => start < end)
+function gapsOf(boundaries: readonly string[]): Span[] {
+  const all = [FIRST_ADDRESS, ...boundaries, ADDRESSES_END]
+  return all.flatMap((start, i) => (i % 2 === 0 && start < all[i + 1]! ? { start, end: all[i + 1]! } : []))
 }
 
 /** The filters of the current snapshot. A list is compiled again only if the snapshot has another object for it. */
@@ -88,12 +101,24 @@ export class ClientFilters {
   bans: readonly ClientFilter[] = []
   #access: readonly SnapshotAccess[] | undefined
   #bans: readonly string[] | undefined
+  /** Bans change often and one at a time, and packets wait while they are compiled. Each is thus parsed only once. */
+  #banSpans = new Map<string, Span>()
 
   load(access: readonly SnapshotAccess[] | undefined, bans: readonly string[] | undefined): void {
     if (access !== this.#access) this.access = (access ?? []).map((list) => new ClientFilter(list))
-    if (bans !== this.#bans) this.bans = bans?.length ? [new ClientFilter({ deny: bans })] : []
+    if (bans !== this.#bans) this.#loadBans(bans ?? [])
     this.#access = access
     this.#bans = bans
+  }
+
+  #loadBans(deny: readonly string[]): void {
+    if (this.#banSpans.size > 2 * deny.length) this.#banSpans.clear()
+    const parse = (block: string): Span => {
+      let span = this.#banSpans.get(block)
+      if (span === undefined) this.#banSpans.set(block, (span = spanOf(block)))
+      return span
+    }
+    this.bans = deny.length === 0 ? [] : [new ClientFilter({ deny }, parse)]
   }
 
   get isEmpty(): boolean {

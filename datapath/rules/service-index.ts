@@ -11,6 +11,8 @@ export const ANY_ADDRESS = 0
 
 /** The services of one address in `ServiceIndex.sorted`. */
 export interface ServiceRange {
+  /** Position among the addresses, from 1 on. 0 for `ANY_ADDRESS`. */
+  number: number
   first: number
   count: number
 }
@@ -19,8 +21,8 @@ export class ServiceIndex {
   readonly source: readonly SnapshotService[]
   readonly sorted: readonly SnapshotService[]
   readonly #keys: Int32Array
-  readonly #ranges = new Map<number, ServiceRange>()
-  readonly #anyAddress: ServiceRange | undefined
+  readonly #anyAddress: ServiceRange = { number: 0, first: 0, count: 0 }
+  readonly #ranges = new Map([[ANY_ADDRESS, this.#anyAddress]])
 
   constructor(services: readonly SnapshotService[]) {
     this.source = services
@@ -32,10 +34,14 @@ export class ServiceIndex {
     this.#keys = Int32Array.from(this.sorted, ({ protocol, port }) => keyOf(protocol, port))
     for (const [first, { address = ANY_ADDRESS }] of this.sorted.entries()) {
       const range = this.#ranges.get(address)
-      if (range === undefined) this.#ranges.set(address, { first, count: 1 })
+      if (range === undefined) this.#ranges.set(address, { number: this.#ranges.size, first, count: 1 })
       else range.count++
     }
-    this.#anyAddress = this.#ranges.get(ANY_ADDRESS)
+  }
+
+  /** Returns the ranges in the order of their numbers. */
+  ranges(): Iterable<ServiceRange> {
+    return this.#ranges.values()
   }
 
   rangeOf(address: number): ServiceRange | undefined {
@@ -43,7 +49,7 @@ export class ServiceIndex {
   }
 
   find(protocol: number, port: number, address: number): SnapshotService | undefined {
-    const hasAddresses = this.#anyAddress?.count !== this.sorted.length
+    const hasAddresses = this.#ranges.size > 1
     const found = hasAddresses ? this.#search(this.#ranges.get(address), protocol, port) : undefined
     return found ?? this.#search(this.#anyAddress, protocol, port)
   }

@@ -28,18 +28,21 @@ export class CellStore {
 
   /**
    * Returns the first cell of a part, or 0 if there is no space for it.
-   * @param serialize called only if the part is not stored yet
+   * @param serialize called only if the part is not stored yet; returns undefined if it is too large
    */
-  put(source: object, cells: number, serialize: () => ArrayBufferView): number {
+  put(source: object, serialize: () => ArrayBufferView | undefined): number {
     let block = this.#next.get(source) ?? this.#active.get(source)
     if (block === undefined) {
+      const data = serialize()
+      if (data === undefined) return 0
+      const cells = Math.ceil(data.byteLength / CELL.bytes)
       this.#gaps ??= this.#findGaps()
       const gap = this.#gaps.find((one) => one.cells >= cells)
       if (gap === undefined) return 0
       block = { at: gap.at, cells }
       gap.at += cells
       gap.cells -= cells
-      const { buffer, byteOffset, byteLength } = serialize()
+      const { buffer, byteOffset, byteLength } = data
       this.#bytes.set(new Uint8Array(buffer, byteOffset, byteLength), block.at * CELL.bytes)
     }
     this.#next.set(source, block)

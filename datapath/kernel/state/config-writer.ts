@@ -24,7 +24,7 @@ import type { InheritedConfig } from './predecessor.ts'
 import { ticksOf } from './layout.ts'
 import type { NextHop } from '../../linux/routes.ts'
 import { CellStore } from './cell-store.ts'
-import { ServiceWriter, writeRange } from './service-writer.ts'
+import { listsOffsetOf, ServiceWriter } from './service-writer.ts'
 import * as at from './layout.ts'
 
 /**
@@ -183,7 +183,7 @@ export class ConfigWriter {
       const added = (known & at.ADDRESS_MEMBER) === 0 ? flags : flags & at.ADDRESS_PUBLISHED
       view.setUint16(slot + at.ADDRESS.flags, known | added, true)
       if ((known & at.ADDRESS_PUBLISHED) !== 0 || (flags & at.ADDRESS_PUBLISHED) === 0) continue
-      writeRange(view, slot + at.ADDRESS.services, source.routing.services.rangeOf(address))
+      view.setUint32(slot + at.ADDRESS.services, listsOffsetOf(source.routing.services, address), true)
       view.setUint16(slot + at.ADDRESS.successor, successor, true)
       view.setUint32(slot + at.ADDRESS.oursSince, oursSince, true)
     }
@@ -203,7 +203,7 @@ export class ConfigWriter {
         omitted.push(address)
         continue
       }
-      writeRange(view, slot + at.ADDRESS.services, routing.services.rangeOf(address))
+      view.setUint32(slot + at.ADDRESS.services, listsOffsetOf(routing.services, address), true)
       view.setUint16(slot + at.ADDRESS.successor, routing.successorOf(address) ?? at.HERE, true)
       view.setUint32(slot + at.ADDRESS.oursSince, ticksOf(routing.oursSince(address) - CLOCK_LAG_MS, nowMs), true)
       this.#alias(base, slot, published)

@@ -157,11 +157,6 @@ export const ADDRESS_LEFT = 32
 export const ADDRESS_ALIAS = 64
 export const ADDRESS_HAS_ALIAS = 128
 export const ADDRESS_TAKEN_OVER = 256
-export const SERVICE_RANGE = {
-  first: 0,
-  count: 2,
-  bytes: 4,
-} as const
 export const ADDRESS = {
   address: 0,
   flags: 4,
@@ -176,8 +171,19 @@ export const LIST = {
   count: 4,
   bytes: 8,
 } as const
-export const LIST_CELLS_MAX = 131071
-export const SERVICES_MAX = 65535
+export const SORTED_LIST = {
+  base: 0,
+  directory: 8,
+  lastBucket: 12,
+  shift: 14,
+  bytes: 16,
+} as const
+export const RANGE = {
+  first: 0,
+  count: 2,
+  bytes: 4,
+} as const
+export const LIST_CELLS_MAX = 65535
 export const NO_ACCESS_LIST = 65535
 export const SERVICE = {
   port: 0,
@@ -194,17 +200,14 @@ export const BOUNDARY = {
   low: 8,
   bytes: 16,
 } as const
-export const FILTER = {
-  ipv4: 0,
-  ipv6: 8,
-  bytes: 16,
-} as const
 export const CELL_SLOTS = 8
+export const CELL_RANGES = 4
 export const CELL = {
   slots: 0,
   service: 0,
   boundary: 0,
-  filter: 0,
+  list: 0,
+  ranges: 0,
   bytes: 16,
 } as const
 export const NO_LIMIT = 4294967295
@@ -238,11 +241,11 @@ export const CONFIG = {
   wgIngress: 8,
   offloadsTunnels: 12,
   services: 16,
-  anyAddress: 20,
-  access: 24,
-  bans: 28,
-  screens: 32,
-  cellsEnd: 36,
+  access: 20,
+  bans: 24,
+  screens: 28,
+  cellsEnd: 32,
+  unused: 36,
   members: 40,
   addresses: 32808,
   senders: 163880,

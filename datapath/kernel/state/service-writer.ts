@@ -2,14 +2,15 @@
  * Serializes the services, client filters and tables of a snapshot. The eBPF programs punt the new flows of a service
  * whose table does not fit. If the service list or the filters do not fit, they punt the new flows of all services.
  */
-import { PROTOCOL_TCP } from '../../packet/ip-view.ts'
-import { ADDRESS_WORDS, type ClientFilter } from '../../rules/client-filters.ts'
+import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../packet/ip-view.ts'
+import type { ClientFilter } from '../../rules/client-filters.ts'
 import type { Routing } from '../../rules/routing.ts'
-import { ANY_ADDRESS, type ServiceIndex, type ServiceRange } from '../../rules/service-index.ts'
-import type { SnapshotTable } from '../../snapshot.ts'
+import { ANY_ADDRESS, type ServiceIndex } from '../../rules/service-index.ts'
+import type { SnapshotService, SnapshotTable } from '../../snapshot.ts'
 import type { Mapping } from '../loader/bpf-maps.ts'
 import type { CellStore } from './cell-store.ts'
 import * as at from './layout.ts'
+import { groupOf } from './sorted-lists.ts'
 
 /** Half-open flows count toward the local limit only up to this fraction of it. See active-flows.ts. */
 const HALF_OPEN_SHARE = 0.1
@@ -34,12 +35,11 @@ export class ServiceWriter {
     const { view } = this.#shared
     const { sorted } = services
     if (this.#portsOf.get(base) !== services) this.#ports(base, services)
-    const first = sorted.length > at.SERVICES_MAX ? 0 : this.#cells.put(services, sorted.length, () => listOf(services))
+    const first = this.#cells.put(services, () => groupOf(serviceLists(services)))
     const access = this.#filters(filters.access)
     const bans = this.#filters(filters.bans)
     if (first === 0 || access === undefined || bans === undefined) return sorted.length
     view.setUint32(base + at.CONFIG.services, first, true)
-    writeRange(view, base + at.CONFIG.anyAddress, services.rangeOf(ANY_ADDRESS))
     view.setUint32(base + at.CONFIG.access, access, true)
     view.setUint32(base + at.CONFIG.bans, bans, true)
     view.setUint32(base + at.CONFIG.screens, !filters.isEmpty || tables.some(({ isRemote }) => isRemote) ? 1 : 0, true)
@@ -70,10 +70,9 @@ export class ServiceWriter {
   /** Returns the first cell of a filter group, 0 if the group is empty, or undefined if it does not fit. */
   #filters(group: readonly ClientFilter[]): number | undefined {
     if (group.length === 0) return 0
-    const lengths = group.flatMap(({ ipv4, ipv6 }) => [ipv4.length / ADDRESS_WORDS, ipv6.length / ADDRESS_WORDS])
-    if (group.length > at.NO_ACCESS_LIST || lengths.some((length) => length > at.LIST_CELLS_MAX)) return undefined
-    const cells = lengths.reduce((sum, length) => sum + length, group.length)
-    return this.#cells.put(group, cells, () => groupOf(group, cells)) || undefined
+    if (group.length > at.NO_ACCESS_LIST) return undefined
+    const lists = () => group.flatMap(({ ipv4, ipv6 }) => [boundaryList(ipv4), boundaryList(ipv6)])
+    return this.#cells.put(group, () => groupOf(lists())) || undefined
   }
 
   /** Returns false if the table's slots do not fit. */
@@ -101,22 +100,28 @@ export class ServiceWriter {
   /** Stores a slot array and writes its `struct list`. Returns false if it does not fit. */
   #slots(list: number, slots: Uint16Array | undefined): boolean {
     if (slots === undefined || slots.length === 0) return true
-    const first = this.#cells.put(slots, Math.ceil(slots.length / at.CELL_SLOTS), () => slots)
+    const first = this.#cells.put(slots, () => slots)
     this.#shared.view.setUint32(list + at.LIST.at, first, true)
     this.#shared.view.setUint32(list + at.LIST.count, slots.length, true)
     return first !== 0
   }
 }
 
-/** Writes a `struct service_range`. */
-export function writeRange(view: DataView, offset: number, range: ServiceRange | undefined): void {
-  view.setUint16(offset + at.SERVICE_RANGE.first, range?.first ?? 0, true)
-  view.setUint16(offset + at.SERVICE_RANGE.count, range?.count ?? 0, true)
+/** Returns `services` of an address's `struct address`. */
+export function listsOffsetOf(services: ServiceIndex, address: number): number {
+  return 2 * (services.rangeOf(address)?.number ?? 0)
 }
 
-function listOf({ sorted }: ServiceIndex): DataView {
-  const view = new DataView(new ArrayBuffer(sorted.length * at.CELL.bytes))
-  for (const [i, service] of sorted.entries()) {
+function serviceLists(services: ServiceIndex): DataView[] {
+  return [...services.ranges()].flatMap(({ first, count }) => {
+    const ofAddress = services.sorted.slice(first, first + count)
+    return [PROTOCOL_TCP, PROTOCOL_UDP].map((wanted) => listOf(ofAddress.filter(({ protocol }) => protocol === wanted)))
+  })
+}
+
+function listOf(services: readonly SnapshotService[]): DataView {
+  const view = new DataView(new ArrayBuffer(services.length * at.CELL.bytes))
+  for (const [i, service] of services.entries()) {
     const { protocol, port, lastPort = port, address = ANY_ADDRESS, table, ipv6Table = table, access } = service
     const cell = i * at.CELL.bytes
     view.setUint16(cell + at.SERVICE.port, port, true)
@@ -130,20 +135,7 @@ function listOf({ sorted }: ServiceIndex): DataView {
   return view
 }
 
-/** Serializes a filter group: one `struct filter` per filter, and then all their boundaries. */
-function groupOf(group: readonly ClientFilter[], cells: number): DataView {
-  const view = new DataView(new ArrayBuffer(cells * at.CELL.bytes))
-  let next = group.length
-  for (const [i, filter] of group.entries()) {
-    for (const family of ['ipv4', 'ipv6'] as const) {
-      const words = filter[family]
-      const list = i * at.CELL.bytes + at.FILTER[family]
-      view.setUint32(list + at.LIST.at, next, true)
-      view.setUint32(list + at.LIST.count, words.length / ADDRESS_WORDS, true)
-      // Each 64-bit half is little-endian, so its two words change places.
-      for (const [word, value] of words.entries()) view.setUint32(next * at.CELL.bytes + (word ^ 1) * 4, value, true)
-      next += words.length / ADDRESS_WORDS
-    }
-  }
-  return view
+/** Each 64-bit half of a `struct boundary` is little-endian, so its two words change places. */
+function boundaryList(words: Uint32Array): DataView {
+  return new DataView(words.map((_, i) => words[i ^ 1]!).buffer)
 }

@@ -279,6 +279,14 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
       expect(connect(placing([0, 5, 5.5], 9, Infinity, 0), 2)).toEqual(['mac b', 'ipip c'])
     })
 
+    it('a table that ignores load uses its ring in turn, and a remote table never selects this node', () => {
+      const harness = placing([0, 5, 0.5], 9)
+      harness.change({ tables: [tableOf({ ignoresLoad: true })] })
+      expect(connect(harness, 3)).toEqual(['mac b', 'ipip c', 'mac b'])
+      harness.change({ tables: [tableOf({ isRemote: true, localLimit: 1 })] })
+      expect([1, 2].map((sourcePort) => harness.send(tcpPacket({ sourcePort })))).toEqual(['ipip c', 'ipip c'])
+    })
+
     it('rejects a SYN, but not a datagram, if every candidate is above the admission limit', () => {
       const harness = placing([2, 1, 2], 9, 2)
       expect(connect(harness, 2)).toEqual(['mac b', 'refused'])

@@ -1,4 +1,5 @@
 /** Tests access lists and bans. */
+import { BlockList } from 'node:net'
 import { expect, it } from 'vitest'
 import { formatIpv6 } from '../../../datapath/packet/ip-text.ts'
 import type { SnapshotAccess } from '../../../datapath/snapshot.ts'
@@ -12,6 +13,7 @@ import {
   tcpPacket,
   udpPacket,
 } from '../../../lab/harness/packets.ts'
+import { mulberry32 } from '../../../lab/load/load.ts'
 
 /** Converts an IPv4 block to the address family in use. */
 export function block(text: string): string {
@@ -52,6 +54,31 @@ export function clientFilterRules(Kind: typeof Harness): void {
         packets.map((packet) => h.send(packet)),
         source,
       ).toEqual([verdict, verdict])
+    }
+  })
+
+  it('random blocks of every length match the same clients as in Node.js', () => {
+    const random = mulberry32(familyInUse())
+    const type = familyInUse() === 4 ? 'ipv4' : 'ipv6'
+    // Few distinct bytes make blocks nest, touch and end at a carry.
+    const byte = () => [0, 1, 127, 128, 254, 255][Math.floor(random() * 6)]!
+    const address = () => `${[9, 10, 255][Math.floor(random() * 3)]}.${byte()}.${byte()}.${byte() & 254}`
+    const h = new Kind({ localLimit: Infinity, fallback: new Uint16Array(0) })
+    for (let shortest = 1; shortest <= 32; shortest += 3) {
+      const length = () => shortest + Math.floor(random() * (33 - shortest))
+      const blocks = (count: number) => Array.from({ length: count }, () => block(`${address()}/${length()}`))
+      const access = { allow: blocks(5 * shortest), deny: blocks(shortest) }
+      const [allow, deny] = [access.allow, access.deny].map((texts) => {
+        const list = new BlockList()
+        for (const [first, bits] of texts.map((text) => text.split('/'))) list.addSubnet(first!, Number(bits), type)
+        return list
+      })
+      restrict(h, access)
+      for (const source of Array.from({ length: 40 }, address)) {
+        const client = block(`${source}/32`).split('/')[0]!
+        const isAllowed = allow!.check(client, type) && !deny!.check(client, type)
+        expect(h.send(tcpPacket({ source })), source).toBe(isAllowed ? 'local' : 'drop denied')
+      }
     }
   })
 

@@ -101,37 +101,42 @@ inline_always int is_reachable(const struct config *config, const struct table *
 #define BEST_RANK 4
 
 /* Ranks a node as a backend: 0 if it is unusable, at most BEST_RANK. See `#rank` in destination-choice.ts. */
-verified_once __u32 rank_of(__u32 number, __u32 member, __u32 client)
+inline_always __u32 rank_of(const struct config *config, const struct table *table, __u32 member, __u32 client)
 {
-	const struct config *config = active_config();
-	const struct table *table = &config->tables[number & (TABLES - 1)];
-
 	if (!is_reachable(config, table, member, client))
 		return 0;
 	return 1 + 2 * !is_refusing(config, table, member) +
 	       ((table->options & OPTION_AFFINITY) || (config->members[member & (MEMBERS - 1)].flags & MEMBER_ELIGIBLE));
 }
 
+/*
+ * Returns the rank of a slot's node in the upper half, and the node in the lower half. This is a function of its own to
+ * keep the loop in `best_from` simple. Linux 6.1 rejects a loop whose last instruction falls through to its first.
+ */
+verified_once __u32 ranked_slot(__u32 number, const struct list *slots, __u32 slot, __u32 client)
+{
+	const struct config *config = active_config();
+	__u32 member = slots ? slot_at(slots, slot) : UNPLACED;
+
+	return rank_of(config, &config->tables[number & (TABLES - 1)], member, client) << 16 | member;
+}
+
 /* Returns the first node of the highest rank in the slots from `start` on, or UNPLACED if none is usable. */
 verified_once __u32 best_from(__u32 number, const struct list *slots, __u32 start, __u32 client)
 {
-	__u32 best = UNPLACED, highest = 0;
+	__u32 best = UNPLACED;
 
 	if (!slots || slots->count == 0)
 		return UNPLACED;
 	start %= slots->count;
 #pragma nounroll
-	for (__u32 i = 0; i < ALTERNATIVE_SLOTS_MAX; i++) {
-		__u32 member = slot_at(slots, start + i), rank = rank_of(number, member, client);
+	for (__u32 i = 0; i < ALTERNATIVE_SLOTS_MAX && best >> 16 != BEST_RANK; i++) {
+		__u32 ranked = ranked_slot(number, slots, start + i, client);
 
-		if (rank == BEST_RANK)
-			return member;
-		if (rank > highest) {
-			best = member;
-			highest = rank;
-		}
+		if (ranked >> 16 > best >> 16)
+			best = ranked;
 	}
-	return best;
+	return best & 0xffff;
 }
 
 /* Selects a backend node for a service that this node does not run, if the policy's choice cannot be used. */
@@ -151,8 +156,8 @@ inline_always __u32 assign(const struct config *config, const struct table *tabl
 }
 
 /* Looks up a flow in a Maglev table, which is the same on all nodes. With policy `hash`, the ring is used instead. */
-inline_always __u32 maglev_slot(const struct table *table, __u32 number, const struct list *slots,
-				const struct packet *packet)
+inline_always __u32 maglev_slot(const struct config *config, const struct table *table, __u32 number,
+				const struct list *slots, const struct packet *packet)
 {
 	__u32 destination;
 
@@ -162,7 +167,9 @@ inline_always __u32 maglev_slot(const struct table *table, __u32 number, const s
 		return HERE;
 	if (!(table->options & OPTION_AFFINITY))
 		return slot_at(slots, maglev_hash(&packet->key));
-	destination = best_from(number, slots, affinity_hash(packet), packet->client_member);
+	destination = slot_at(slots, affinity_hash(packet));
+	if (rank_of(config, table, destination, packet->client_member) != BEST_RANK)
+		destination = best_from(number, slots, affinity_hash(packet), packet->client_member);
 	return destination == UNPLACED ? HERE : destination;
 }
 
@@ -226,7 +233,7 @@ inline_always __u32 place(const struct config *config, struct per_cpu *per_cpu, 
 		return HERE;
 	}
 	if (is_crowded(packet) || (table->options & (OPTION_STATELESS | OPTION_AFFINITY))) {
-		destination = maglev_slot(table, number, &table->fallback, packet);
+		destination = maglev_slot(config, table, number, &table->fallback, packet);
 		if (!(table->options & OPTION_AFFINITY) && is_refusing(config, table, destination)) {
 			if (!is_remote(table) && !is_fallback(config, table, packet))
 				return UNPLACED;

@@ -71,7 +71,7 @@ inline_always struct handshake *find_handshake(struct handshake *bucket, __u64 i
 			continue;
 		*state = *(volatile __u32 *)&bucket[i].state;
 		if (*state != 0 && handshake_age(*state, at) <= HANDSHAKE_LIFETIME)
-			return &bucket[i];
+			return &bucket[opaque(i, id) & (HANDSHAKE_WAYS - 1)];
 	}
 	return NULL;
 }
@@ -89,18 +89,17 @@ inline_always __u64 service_key(const struct flow_key *key)
 /* Returns the row key of a flow's service, or 0 if the service no longer exists. */
 inline_always __u64 row_key(__u64 who, __u64 where, __u32 member)
 {
-	__u32 found = service_at(where, bpf_ntohs(who >> 48), where >> 32);
-	const union cell *cell = found ? cell_at(found) : NULL;
+	const struct service *service = service_at(where, bpf_ntohs(who >> 48), where >> 32);
 
-	if (!cell)
+	if (!service)
 		return 0;
-	return (__u64)cell->service.address << 32 | (__u32)cell->service.port << ROW_PORT_SHIFT | ROW_USED |
+	return (__u64)service->address << 32 | (__u32)service->port << ROW_PORT_SHIFT | ROW_USED |
 	       (member & HANDSHAKE_MEMBER) | (where >> 32 == IPPROTO_UDP ? ROW_UDP : 0) |
 	       (bpf_ntohl(where) >> 28 == 14 ? ROW_IPV6 : 0);
 }
 
 /* Counts a handshake event. `who` and `where` are the packed flow key from `client_key` and `service_key`. */
-verified_once int count_handshake(__u64 who, __u64 where, __u32 member, __u32 event)
+inline_always int count_handshake(__u64 who, __u64 where, __u32 member, __u32 event)
 {
 	__u64 key = row_key(who, where, member);
 	__u32 first = ((__u32)key + (__u32)(key >> 32) * 0x85ebca6b) * 0x9e3779b1 >> (32 - ROW_BITS);
@@ -117,7 +116,7 @@ verified_once int count_handshake(__u64 who, __u64 where, __u32 member, __u32 ev
 		if (found == 0)
 			found = __sync_val_compare_and_swap(&probed->key, 0, key);
 		if (found == 0 || found == key) {
-			row = probed;
+			row = &tables->rows[opaque(first + i, who) & ((1 << ROW_BITS) - 1)];
 			break;
 		}
 	}
@@ -134,32 +133,53 @@ verified_once int count_handshake(__u64 who, __u64 where, __u32 member, __u32 ev
 	return 0;
 }
 
+/* Returns the way of the record to replace: a free one, or else the oldest. */
+inline_always __u32 way_to_reuse(const struct handshake *bucket, __u32 at)
+{
+	__u32 oldest = 0;
+
+	if (bucket[HANDSHAKE_WAYS - 1].state == 0)
+		return HANDSHAKE_WAYS - 1;
+#pragma unroll
+	for (int i = 0; i < HANDSHAKE_WAYS; i++) {
+		__u32 rank = eviction_age(bucket[i].state, at) * HANDSHAKE_WAYS + i;
+
+		if (rank > oldest)
+			oldest = rank;
+	}
+	return oldest;
+}
+
+/* False if the handshake has no record. Saves the call to `repeat_handshake` for most SYNs. */
+inline_always int may_have_record(__u64 id)
+{
+	const struct handshake *bucket = handshake_bucket(id);
+
+#pragma unroll
+	for (int i = 0; bucket && i < HANDSHAKE_WAYS; i++)
+		if (bucket[i].tag == (__u32)id)
+			return 1;
+	return 0;
+}
+
 /*
- * Records that a new flow was assigned to `member`. Returns true if the caller must count the flow. Counting it here
- * would need one more stack frame.
- * @param flags HANDSHAKE_HASHED or 0
+ * Records that a new flow was assigned to a node.
+ * @param member the node's index, ORed with HANDSHAKE_HASHED during a flood
  */
-verified_once int start_handshake(__u64 id, __u32 member, __u32 flags, __u32 at)
+verified_once int start_handshake(__u64 who, __u64 where, __u64 id, __u32 member, __u32 at)
 {
 	struct handshake *bucket = handshake_bucket(id);
-	__u32 state, fresh = handshake_time(at) | HANDSHAKE_USED | flags | member, oldest = 0;
+	__u32 state, fresh = handshake_time(at) | HANDSHAKE_USED | member;
 	struct handshake *record = find_handshake(bucket, id, at, &state);
 
-	if (!bucket || (record && (state & HANDSHAKE_MEMBER) == member))
+	if (!bucket || (record && !((state ^ member) & HANDSHAKE_MEMBER)))
 		return 0;
-	if (record) {
+	if (record)
 		record->state = fresh | HANDSHAKE_MOVED;
-	} else {
-#pragma unroll
-		for (int i = 0; i < HANDSHAKE_WAYS; i++) {
-			__u32 rank = eviction_age(bucket[i].state, at) * HANDSHAKE_WAYS + i;
-
-			if (rank > oldest)
-				oldest = rank;
-		}
-		*(volatile __u64 *)&bucket[opaque(oldest, id) & (HANDSHAKE_WAYS - 1)] = (__u64)fresh << 32 | (__u32)id;
-	}
-	return 1;
+	else
+		*(volatile __u64 *)&bucket[opaque(way_to_reuse(bucket, at), id) & (HANDSHAKE_WAYS - 1)] =
+			(__u64)fresh << 32 | (__u32)id;
+	return count_handshake(who, where, member, HANDSHAKES_STARTED);
 }
 
 /* Counts the SYN if it is a retransmission. Returns true if the client has retransmitted and no reply was relayed. */

@@ -211,12 +211,6 @@ struct member {
 #define ADDRESS_HAS_ALIAS 128 /* this node's client-facing IP, which has an alias address */
 #define ADDRESS_TAKEN_OVER 256 /* the VIP has just failed over, and its flow sync is in progress */
 
-/* The services of one address, as a part of the sorted service list. */
-struct service_range {
-	__u16 first;
-	__u16 count;
-};
-
 struct address {
 	__be32 address; /* 0 if the slot is free */
 	__u16 flags;
@@ -225,7 +219,7 @@ struct address {
 		__u32 ours_since; /* when this node took over the VIP, in ticks; flows closed earlier are stale */
 		__be32 counterpart; /* maps this node's IP to its alias and back; for IPv6, the node IP's first word */
 	};
-	struct service_range services;
+	__u32 services; /* offset of its two lists in the group of services; 0 if it has no services of its own */
 };
 
 /*
@@ -237,9 +231,24 @@ struct list {
 	__u32 count; /* number of elements */
 };
 
-/* Maximum length of a list that is searched. */
-#define LIST_CELLS_MAX 131071
-#define SERVICES_MAX 65535
+/*
+ * The header of a list of cells that are sorted by their two 64-bit words (sorted-lists.ts). A directory of equal key
+ * ranges precedes the elements. Headers come in pairs: TCP and UDP for services, IPv4 and IPv6 for client filters.
+ */
+struct sorted_list {
+	__u64 base; /* a key whose first word is `high` belongs to bucket (high - base) >> shift */
+	__u32 directory; /* offset from the header, in cells */
+	__u16 last_bucket;
+	__u16 shift;
+};
+
+/* The elements of one bucket. */
+struct range {
+	__u16 first;
+	__u16 count;
+};
+
+#define LIST_CELLS_MAX 65535
 #define NO_ACCESS_LIST 0xffff
 
 /* A frontend. The first eight bytes are its sort key. */
@@ -259,19 +268,15 @@ struct boundary {
 	__u64 low;
 };
 
-/* A client filter. Its lists of boundaries are relative to the first cell of its group. */
-struct filter {
-	struct list ipv4;
-	struct list ipv6;
-};
-
 #define CELL_SLOTS 8
+#define CELL_RANGES 4
 
 union cell {
 	__u16 slots[CELL_SLOTS]; /* node indices */
 	struct service service;
 	struct boundary boundary;
-	struct filter filter;
+	struct sorted_list list;
+	struct range ranges[CELL_RANGES];
 };
 
 #define NO_LIMIT 0xffffffff
@@ -310,12 +315,12 @@ struct config {
 	__u32 self;
 	__u32 wg_ingress; /* index of the WireGuard ingress device; 0 without encryption */
 	__u32 offloads_tunnels; /* the interface for relayed replies has tx-ipxip4-segmentation on */
-	__u32 services; /* first cell of the service list; 0 if the services or filters did not fit */
-	struct service_range any_address; /* the services that have no address */
+	__u32 services; /* first cell of the group of services; 0 if the services or filters did not fit */
 	__u32 access; /* first cell of the services' filter group; 0 if there is none */
 	__u32 bans; /* first cell of the group whose only filter has the bans; 0 if there is none */
 	__u32 screens; /* punted packets must be screened (screen.h) */
 	__u32 cells_end; /* the snapshot refers to no cell from this index on */
+	__u32 unused;
 	struct member members[MEMBERS];
 	struct address addresses[ADDRESSES];
 	__u64 senders[SENDERS]; /* peer MACs, and own MACs with OWN_MAC; little-endian; 0 if free */

@@ -58,6 +58,7 @@ __attribute__((noinline)) __u32 choose_live(__u32 number, __u32 is_udp)
 	if (!m || table->ring.count == 0)
 		return HERE;
 	lowest = table->limit != 0 && !is_remote(table) ? score_of(m, best) : SCORE_MAX + 1LL;
+#pragma unroll
 	for (int i = 0; i < METER_CANDIDATES; i++) {
 		__u32 member = slot_at(&table->ring, *cursor + i);
 		__s64 score = score_of(m, member);

@@ -74,7 +74,8 @@ inline_always int opens_new_connection(const struct config *config, const struct
  */
 inline_always int move_syn(const struct config *config, const struct table *table, const struct packet *packet, const struct flow *flow, __u64 hash)
 {
-	if (packet->from_member || !repeat_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), packet->now))
+	if (packet->from_member || !may_have_record(handshake_id(hash, packet->sequence)) ||
+	    !repeat_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), packet->now))
 		return 0;
 	if (!flow->what || flow->state != STATE_HALF_OPEN || flow->initial != packet->sequence)
 		return 0;
@@ -94,10 +95,9 @@ inline_always int move_syn(const struct config *config, const struct table *tabl
 
 inline_always void note_placed(const struct config *config, const struct packet *packet, __u64 hash, __u32 destination)
 {
-	__u32 member = index_of(config, destination);
+	__u32 member = index_of(config, destination) | (is_crowded(packet) ? HANDSHAKE_HASHED : 0);
 
-	if (start_handshake(handshake_id(hash, packet->sequence), member, is_crowded(packet) ? HANDSHAKE_HASHED : 0, packet->now))
-		count_handshake(client_key(&packet->key), service_key(&packet->key), member, HANDSHAKES_STARTED);
+	start_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), member, packet->now);
 }
 
 inline_always void note_acknowledged(const struct packet *packet, __u64 hash, __u32 initial)

@@ -138,7 +138,7 @@ inline_always int decide_udp(const struct config *config, struct per_cpu *per_cp
 		 */
 		if (!(table->options & OPTION_STATELESS) && ((packet->address_flags & (ADDRESS_ANYCAST | ADDRESS_TAKEN_OVER)) ||
 							     packet->now - shared.crowded + CLOCK_LAG < PRESSURE))
-			destination = assign(config, table, number, packet, maglev_slot(table, number, maglev, packet));
+			destination = assign(config, table, number, packet, maglev_slot(config, table, number, maglev, packet));
 		else if (!is_stateless(table, packet))
 			destination = place(config, per_cpu, table, number, packet);
 		if (destination != HERE) {
