@@ -78,6 +78,36 @@ inline_always int decide_stateless(const struct config *config, struct per_cpu *
 	return verdict_for(config, per_cpu, packet, destination);
 }
 
+/* eBPF has no prefetch instruction. A load whose result is unused does not delay the next few hundred instructions. */
+inline_always void prefetch(const void *address)
+{
+	(void)*(const volatile __u8 *)address;
+}
+
+/*
+ * Starts all the loads that a new connection needs and that usually miss the CPU cache, so that the misses overlap.
+ * That includes the flow's bucket, which its ACK will write, unless most SYNs are a flood's and get no ACK.
+ */
+inline_always void prefetch_connection(const struct table *table, const struct packet *packet, const struct bucket *bucket,
+				       __u64 hash)
+{
+	const struct flow_bucket *flow_bucket = is_crowded(packet) ? NULL : flow_bucket_of(hash);
+	const struct handshake *records = packet->from_member ? NULL : handshake_bucket(hash);
+	const union cell *slots = NULL;
+
+	if ((table->options & OPTION_AFFINITY) && table->fallback.count != 0 && !packet->from_member)
+		slots = cell_at(table->fallback.at + affinity_hash(packet) % table->fallback.count / CELL_SLOTS);
+	if (flow_bucket) {
+		prefetch(&flow_bucket->flows[0]);
+		prefetch(&flow_bucket->flows[PLACES / 2]);
+	}
+	prefetch(bucket);
+	if (records)
+		prefetch(records);
+	if (slots)
+		prefetch(slots);
+}
+
 /* Returns the verdict for a packet whose service matters: a SYN, a UDP packet or a flow miss. */
 verified_once int decide_by_service(struct packet *packet)
 {
@@ -100,10 +130,16 @@ verified_once int decide_by_service(struct packet *packet)
 		return punt(per_cpu, PASS_PROTOCOL);
 	is_udp = packet->key.protocol == IPPROTO_UDP;
 	may_open = is_udp || is_syn(packet);
-	if (may_open && (!packet->from_member || is_relayed(packet)) && is_denied(config, per_cpu, service, packet))
-		return TO_DROP;
 	number = table_number(service, packet);
 	table = &config->tables[number & (TABLES - 1)];
+	hash = flow_hash(&packet->key);
+	bucket = half_open_bucket(hash);
+	if (!bucket)
+		return punt(per_cpu, PASS_ODD);
+	if (is_syn(packet))
+		prefetch_connection(table, packet, bucket, hash);
+	if (may_open && (!packet->from_member || is_relayed(packet)) && is_denied(config, per_cpu, service, packet))
+		return TO_DROP;
 	if (number >= TABLES || !table->is_loaded)
 		return punt(per_cpu, PASS_DESTINATION);
 	packet->client_member = HERE;
@@ -117,10 +153,6 @@ verified_once int decide_by_service(struct packet *packet)
 		/* A cluster node is served locally if possible, like a flow that a peer has redirected. */
 		packet->from_member = (packet->from_member || node != NO_NODE) && !is_remote(table);
 	}
-	hash = flow_hash(&packet->key);
-	bucket = half_open_bucket(hash);
-	if (!bucket)
-		return punt(per_cpu, PASS_ODD);
 	if (may_open)
 		find_flow(&packet->key, hash, bucket, 1, packet->now, &flow);
 	if (is_stateless(table, packet) && !packet->from_member && !flow.what) {
