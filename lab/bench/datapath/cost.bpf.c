@@ -5,13 +5,15 @@
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
 #include <linux/pkt_cls.h>
+#include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
 
 /* Of the frames that are measured: Ethernet, IPv4, TCP. */
 #define FRAME_BYTES 54
 #define OUTER_BYTES 20
-/* Where the source address lies. */
+/* Offsets of the source address and the destination port. */
 #define CLIENT 26
+#define PORT 36
 
 struct {
 	__uint(type, BPF_MAP_TYPE_PROG_ARRAY);
@@ -31,23 +33,16 @@ struct {
 	__u8 frames[2][FRAME_BYTES + 2];
 	__u32 clients;
 	__u32 number; /* the next one, or how many */
+	__u32 ports; /* number of consecutive service ports that the clients use */
 } setup;
 
-SEC("xdp.frags")
-int again(struct xdp_md *context)
+static __always_inline void restore(__u16 *to, void *end)
 {
-	__u32 alternates = setup.clients == HANDSHAKES;
-	__u16 *to, *from = (__u16 *)setup.frames[setup.number & alternates];
-	void *data;
-	__u32 client;
+	__u32 alternates = setup.clients == HANDSHAKES, client;
+	__u16 *from = (__u16 *)setup.frames[setup.number & alternates];
 
-	/* What the program put in front. */
-	if (context->data_end - context->data > FRAME_BYTES && bpf_xdp_adjust_head(context, OUTER_BYTES) != 0)
-		return XDP_ABORTED;
-	data = (void *)(long)context->data;
-	if (data + FRAME_BYTES > (void *)(long)context->data_end)
-		return XDP_ABORTED;
-	to = data;
+	if ((void *)to + FRAME_BYTES > end)
+		return;
 #pragma unroll
 	for (int i = 0; i < FRAME_BYTES / 2; i++)
 		to[i] = from[i];
@@ -58,9 +53,27 @@ int again(struct xdp_md *context)
 		client ^= client >> 11;
 		client = client * 0x297a2d & 0xffffff;
 		client ^= client >> 12;
-		/* 10.x.x.x, the lowest byte first. */
-		*(__u32 *)(data + CLIENT) = 0x0a | client << 8;
+		/* The even addresses in 8.0.0.0/7. */
+		*(__u32 *)&to[CLIENT / 2] = bpf_htonl(0x08000000 | client << 1);
+		to[PORT / 2] = bpf_htons(80 + client % setup.ports);
 	}
+}
+
+SEC("tc")
+int again_tc(struct __sk_buff *skb)
+{
+	restore((void *)(long)skb->data, (void *)(long)skb->data_end);
+	bpf_tail_call(skb, &measured, 0);
+	return TC_ACT_SHOT;
+}
+
+SEC("xdp.frags")
+int again(struct xdp_md *context)
+{
+	/* Remove the outer header that the program has added. */
+	if (context->data_end - context->data > FRAME_BYTES && bpf_xdp_adjust_head(context, OUTER_BYTES) != 0)
+		return XDP_ABORTED;
+	restore((void *)(long)context->data, (void *)(long)context->data_end);
 	bpf_tail_call(context, &measured, 0);
 	return XDP_ABORTED;
 }

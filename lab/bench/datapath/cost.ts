@@ -4,7 +4,7 @@
  *
  * The targets are multiples of a reference that is measured in the same round: the XDP test run of the empty program.
  */
-import { type Clients, type PacketName, ProgramRuns, type XdpProgram } from './program-runs.ts'
+import { type Clients, type PacketName, ProgramRuns, type Program } from './program-runs.ts'
 import { interleave } from '../compare.ts'
 import { pauseRun, type RunContext } from '../context.ts'
 import { count, fixed } from '../format.ts'
@@ -26,7 +26,7 @@ interface PacketType {
   run: (runs: ProgramRuns, isBaseline: boolean) => number
 }
 
-function xdp(packet: PacketName, baseline: XdpProgram = 'nothing', clients?: Clients): PacketType['run'] {
+function xdp(packet: PacketName, baseline: Program = 'nothing', clients?: Clients): PacketType['run'] {
   return (runs, isBaseline) => runs.run(isBaseline ? baseline : 'dpr_xdp', packet, PACKETS, clients)
 }
 
@@ -73,7 +73,9 @@ export async function bench(context: RunContext): Promise<BenchResult> {
   context.defer(() => runs.close())
   const few = await measure(context, runs, FEW_FLOWS)
   context.say(`  opening ${count(MANY_FLOWS)} flows`)
-  const ackNs = await runs.fill(MANY_FLOWS)
+  const synNs = runs.runSyns('dpr_xdp') - runs.runSyns('nothing')
+  const ackNs = runs.connect(MANY_FLOWS) - synNs
+  await runs.confirm()
   const all = [...few, ...(await measure(context, runs, RANDOM_FLOWS))]
   const costs = costTable(all, ackNs)
   const ratioOf = (name: string, atMost: number, ...types: [PacketType, PacketType]) => {
@@ -139,9 +141,6 @@ export function costTable(all: readonly Measured[], ackNs: number) {
       subtracted: ({ samples }) => show(median(samples.map(({ subtractedNs }) => subtractedNs))),
       ratio: ({ ratios }) => SERIES_COLUMNS.median(ratios),
     },
-    remarks: [
-      'the cost of a new flow is that of its SYN; the following ACK inserts the flow into the eBPF map, in ' +
-        `${show(ackNs)} on average`,
-    ],
+    remarks: [`the cost of a new flow is that of its SYN; the following ACK takes ${show(ackNs)} on average`],
   })
 }

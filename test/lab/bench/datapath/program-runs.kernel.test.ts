@@ -23,7 +23,8 @@ describe('a test run', () => {
   )
 
   it('with many flows is rejected if some flows are missing from the eBPF map', async () => {
-    await runs.fill(PACKETS)
+    runs.connect(PACKETS)
+    await runs.confirm()
     expect(runs.run('dpr_xdp', 'ack', PACKETS, { random: PACKETS })).toBeGreaterThan(0)
     expect(() => runs.run('dpr_xdp', 'ack', PACKETS, { random: 1_000 * PACKETS })).toThrow(/^ack: /)
   })
