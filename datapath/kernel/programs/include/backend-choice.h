@@ -22,7 +22,7 @@ inline_always void find_flow(const struct flow_key *key, __u64 hash, struct buck
 	struct half_open *half_open;
 
 	if (!known && may_be_known(bucket, hash))
-		known = bpf_map_lookup_elem(&flows, key);
+		known = find_apart(key);
 	if (known)
 		read_known(known, at, flow);
 	if (flow->what)
@@ -92,7 +92,7 @@ inline_always int is_reachable(const struct config *config, const struct table *
 {
 	if (destination == HERE || destination == config->self)
 		return !is_remote(table);
-	return destination < MEMBERS && destination != client &&
+	return destination != UNPLACED && destination != client &&
 	       (config->members[destination & (MEMBERS - 1)].flags & MEMBER_FORWARD);
 }
 
@@ -205,7 +205,7 @@ inline_always __u32 place_by_load(const struct config *config, struct per_cpu *p
 			count(per_cpu, COUNT_TO_SUCCESSOR);
 		return destination;
 	}
-	cursor = &shared.cursors[2 * (number & (TABLES - 1))];
+	cursor = &shared.cursors[2 * table_index(number)];
 	if (standing != NOT_LIVE) {
 		destination = choose_live(number, packet->key.protocol == IPPROTO_UDP);
 		if (destination < UNPLACED)
@@ -226,7 +226,7 @@ inline_always __u32 place(const struct config *config, struct per_cpu *per_cpu, 
 			  const struct packet *packet)
 {
 	__u32 grace = table->options & OPTION_AFFINITY ? AFFINITY_GRACE : 0;
-	__u32 destination = HERE, *cursor = &shared.cursors[2 * (number & (TABLES - 1)) + 1];
+	__u32 destination = HERE, *cursor = &shared.cursors[2 * table_index(number) + 1];
 
 	if (is_lease_expired(packet->now - grace) && !is_remote(table)) {
 		count(per_cpu, COUNT_LEASE_EXPIRED);

@@ -38,6 +38,13 @@ inline_always __u32 port_index(__be16 port)
 	return index & 0xffff;
 }
 
+/* The barrier keeps the mask after a range check, whose result Linux 6.1 loses if the number is on the stack. */
+inline_always __u32 table_index(__u32 number)
+{
+	asm volatile("" : "+r"(number));
+	return number & (TABLES - 1);
+}
+
 inline_always const union cell *cell_at(__u32 index)
 {
 	return bpf_map_lookup_elem(&cells, &index);

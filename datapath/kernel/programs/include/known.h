@@ -96,6 +96,14 @@ inline_always struct known *reserve_slot(struct flow_bucket *flow_bucket, __u64 
 	return NULL;
 }
 
+/* Looks up a flow in the overflow map. Linux 6.1 needs the key in the caller's own stack frame. */
+inline_always struct known *find_apart(const struct flow_key *key)
+{
+	struct flow_key copy = *key;
+
+	return bpf_map_lookup_elem(&flows, &copy);
+}
+
 /* Adds a flow to its bucket or to the overflow map. Returns false if both are full. */
 inline_always int add_known(const struct flow_key *key, __u64 hash, struct flow *flow)
 {
@@ -106,9 +114,11 @@ inline_always int add_known(const struct flow_key *key, __u64 hash, struct flow 
 		return 0;
 	known = reserve_slot(flow_bucket, hash);
 	if (!known) {
+		struct flow_key copy = *key;
+
 		write_known(&apart, flow, protocol_flag(key));
 		flow->is_apart = 1;
-		return bpf_map_update_elem(&flows, key, &apart, BPF_ANY) == 0;
+		return bpf_map_update_elem(&flows, &copy, &apart, BPF_ANY) == 0;
 	}
 	known->client_port = key->client_port;
 	known->published_port = key->published_port;

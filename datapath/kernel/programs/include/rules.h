@@ -131,7 +131,7 @@ verified_once int decide_by_service(struct packet *packet)
 	is_udp = packet->key.protocol == IPPROTO_UDP;
 	may_open = is_udp || is_syn(packet);
 	number = table_number(service, packet);
-	table = &config->tables[number & (TABLES - 1)];
+	table = &config->tables[table_index(number)];
 	hash = flow_hash(&packet->key);
 	bucket = half_open_bucket(hash);
 	if (!bucket)

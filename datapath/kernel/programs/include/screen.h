@@ -113,7 +113,7 @@ verified_once int screen(struct __sk_buff *skb)
 	if (!packet.from_member && is_denied(config, per_cpu, service, &packet))
 		return TC_ACT_SHOT;
 	number = table_number(service, &packet);
-	if (number < TABLES && is_remote(&config->tables[number & (TABLES - 1)]) && is_worker_gone(now(per_cpu))) {
+	if (number < TABLES && is_remote(&config->tables[table_index(number)]) && is_worker_gone(now(per_cpu))) {
 		count(per_cpu, COUNT_NO_BACKEND);
 		return TC_ACT_SHOT;
 	}
