@@ -3,7 +3,7 @@
  * so offers stay packed in memory too, and are found by binary search.
  *
  *     offers:  entry size (1 byte), then the entries in order of id. Later versions may append fields to an entry.
- *     entry:   id (5 bytes), digest (2), state (1), share (2); big-endian
+ *     entry:   id (5 bytes), digest (3), state (1), share (2); big-endian
  *     state:   bits 0 and 1: health; bits 2 and 3: IPv6 health; bit 4: the member runs the service
  *
  * Every bit pattern of an entry is valid, so only the length needs validation.
@@ -16,7 +16,7 @@ type Health = ServiceRecord['health']
 export interface Offer {
   /** Hash of the service's name, at most `OFFER_ID_MAX`. */
   id: number
-  /** 16-bit hash of the service's definition, which detects members that disagree about it. */
+  /** 24-bit hash of the service's definition. It reveals disagreement, and finds a service that has been renamed. */
   digest: number
   /** False if the member knows the service but does not run it. */
   runs: boolean
@@ -28,11 +28,12 @@ export interface Offer {
 }
 
 export const OFFER_ID_BYTES = 5
+export const OFFER_DIGEST_BYTES = 3
 export const OFFER_ID_MAX = 2 ** (8 * OFFER_ID_BYTES) - 1
 /** Maximum offers per member: 1,024 services, and others that are being withdrawn after a reload. */
 export const OFFERS_MAX = 1_280
 export const SHARE_WHOLE = 1_000
-const [DIGEST, STATE, SHARE, ENTRY_BYTES] = [5, 7, 8, 10]
+const [DIGEST, STATE, SHARE, ENTRY_BYTES] = [5, 8, 9, 11]
 const ENTRY_BYTES_MAX = 32
 const HEALTH: readonly Health[] = ['healthy', 'failing', 'refused', 'refused']
 const RUNS = 16
@@ -44,7 +45,7 @@ export function packOffers(offers: readonly Offer[]): Uint8Array {
   for (const [i, offer] of offers.toSorted((a, b) => a.id - b.id).entries()) {
     const at = 1 + i * ENTRY_BYTES
     bytes.writeUIntBE(offer.id, at, OFFER_ID_BYTES)
-    bytes.writeUInt16BE(offer.digest, at + DIGEST)
+    bytes.writeUIntBE(offer.digest, at + DIGEST, OFFER_DIGEST_BYTES)
     bytes[at + STATE] = HEALTH.indexOf(offer.health) | (HEALTH.indexOf(offer.ipv6) << 2) | (offer.runs ? RUNS : 0)
     bytes.writeUInt16BE(offer.share ?? NO_SHARE, at + SHARE)
   }
@@ -73,12 +74,21 @@ export function findOffer(offers: Uint8Array, id: number): Offer | undefined {
   return undefined
 }
 
+/** Returns the first offer with this digest. The search is linear, so use it only if `findOffer` has failed. */
+export function findOfferByDigest(offers: Uint8Array, digest: number): Offer | undefined {
+  for (let at = 1; at < offers.length; at += offers[0]!) {
+    if (readNumber(offers, at + DIGEST, OFFER_DIGEST_BYTES) === digest)
+      return readOffer(offers, at, readNumber(offers, at, OFFER_ID_BYTES))
+  }
+  return undefined
+}
+
 function readOffer(offers: Uint8Array, at: number, id: number): Offer {
   const state = offers[at + STATE]!
   const share = readNumber(offers, at + SHARE, 2)
   return {
     id,
-    digest: readNumber(offers, at + DIGEST, 2),
+    digest: readNumber(offers, at + DIGEST, OFFER_DIGEST_BYTES),
     runs: (state & RUNS) !== 0,
     health: HEALTH[state & 3]!,
     ipv6: HEALTH[(state >> 2) & 3]!,

@@ -8,7 +8,15 @@
 import { createHash } from 'node:crypto'
 import { PORT_SERVICES_MAX } from '../../gossip/members/member-record.ts'
 import { UNSERVED_MAX } from '../../gossip/members/unserved-fields.ts'
-import { findOffer, OFFER_ID_BYTES, packOffers, SHARE_WHOLE, type Offer } from '../../gossip/offers.ts'
+import {
+  findOffer,
+  findOfferByDigest,
+  OFFER_DIGEST_BYTES,
+  OFFER_ID_BYTES,
+  packOffers,
+  SHARE_WHOLE,
+  type Offer,
+} from '../../gossip/offers.ts'
 import type { MemberRecord, ServiceRecord, UnservedRecord } from '../../gossip/types.ts'
 import { mergePorts } from '../config/ports.ts'
 import { isPlainPort, runsOn, serviceName, singlePorts, worstOf } from './service.ts'
@@ -90,7 +98,7 @@ export function hashesOf(service: Service): Pick<Offer, 'id' | 'digest'> {
     .toSorted(byText)
   const made = {
     id: sha256(name).readUIntBE(0, OFFER_ID_BYTES),
-    digest: sha256(JSON.stringify([mergePorts(ports), sorted])).readUInt16BE(0),
+    digest: sha256(JSON.stringify([mergePorts(ports), sorted])).readUIntBE(0, OFFER_DIGEST_BYTES),
   }
   hashes.set(service, made)
   return made
@@ -118,12 +126,16 @@ export interface MemberService {
 
 /** Returns the state of a service on a member, or undefined if the member does not have the service. */
 export function serviceOn(record: ServingRecord, service: Service): MemberService | undefined {
-  const { id } = hashesOf(service)
-  const offer = record.offers && findOffer(record.offers, id)
+  const offer = record.offers && (findOffer(record.offers, hashesOf(service).id) ?? renamedOffer(record, service))
   if (offer === undefined) return byPortNumbers(record, service)
-  const partly = record.unservedOffers?.find((one) => one.id === id)
+  const partly = record.unservedOffers?.find((one) => one.id === offer.id)
   const state = stateOf(offer.runs ? (partly ?? offer) : { health: 'refused' })
   return { ...state, runs: offer.runs, ...(offer.share !== undefined && { share: offer.share / SHARE_WHOLE }) }
+}
+
+/** Finds the same definition under another name, as during a rolling rename. A digest is short, so check `nodes` too. */
+function renamedOffer(record: ServingRecord, service: Service): Offer | undefined {
+  return runsOn(service, record) ? findOfferByDigest(record.offers!, hashesOf(service).digest) : undefined
 }
 
 /** Finds a service in a record that does not have its name. All of its ports must be listed as plain port numbers. */

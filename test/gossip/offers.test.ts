@@ -3,7 +3,7 @@ import { expect, it } from 'vitest'
 import { findOffer, isOffers, OFFER_ID_MAX, OFFERS_MAX, packOffers, type Offer } from '../../gossip/offers.ts'
 
 const OFFERS: Offer[] = [
-  { id: OFFER_ID_MAX, digest: 65_535, runs: true, health: 'failing', ipv6: 'refused', share: 1_000 },
+  { id: OFFER_ID_MAX, digest: 2 ** 24 - 1, runs: true, health: 'failing', ipv6: 'refused', share: 1_000 },
   { id: 0, digest: 0, runs: false, health: 'refused', ipv6: 'refused' },
   { id: 7, digest: 9, runs: true, health: 'healthy', ipv6: 'failing', share: 0 },
 ]
@@ -15,7 +15,7 @@ it('finds each offer by id, and no others', () => {
 })
 
 it('reads entries that a later version has extended', () => {
-  const longer = Uint8Array.from([12, ...packOffers([OFFERS[2]!]).subarray(1), 1, 2])
+  const longer = Uint8Array.from([13, ...packOffers([OFFERS[2]!]).subarray(1), 1, 2])
   expect([isOffers(longer), findOffer(longer, 7)]).toEqual([true, OFFERS[2]])
 })
 

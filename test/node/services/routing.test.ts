@@ -78,6 +78,12 @@ describe('backend nodes', () => {
     expect(backends(services, [memberWith('h1', services), memberOf('h2')], A, 80)).toBe(expected)
   })
 
+  it('include nodes that still have the same definition under its old name', () => {
+    const keys = `ports: [100-200], vips: [${A}], nodes: [h2]`
+    const [before, after] = [tcp(keys), tcp(`name: ftp, ${keys}`)]
+    expect(backends(after, [memberWith('h1', after), memberWith('h2', before)], A, 150)).toBe('h2')
+  })
+
   it('include selected nodes that still have the port without its new name', () => {
     const [before, after] = [tcp('port: 25'), tcp('name: mail, port: 25, nodes: [h2]')]
     const members = [memberWith('h1', after), memberWith('h2', before), memberWith('h3', before)]
