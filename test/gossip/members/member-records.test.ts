@@ -204,7 +204,7 @@ describe('member records', () => {
     { field: 'announces', value: [{ address: '10.0.0.1', epoch: 0 }] },
     { field: 'accepts', value: Array.from({ length: 1_025 }, () => '10.0.0.1') },
     { field: 'services', value: [{ protocol: 'sctp', port: 80, health: 'healthy' }] },
-    { field: 'services', value: [{ protocol: 'tcp', port: 80, health: 'healthy', ipv6: 'ill' }] },
+    { field: 'services', value: [{ protocol: 'tcp', port: 80, health: 'healthy', ipv6: 'unknown' }] },
     { field: 'draining', value: 0 },
     { field: 'capacity', value: 0 },
     { field: 'capacityFlows', value: Number.POSITIVE_INFINITY },

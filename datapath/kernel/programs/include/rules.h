@@ -197,7 +197,7 @@ inline_always int decide(const struct config *config, struct per_cpu *per_cpu, c
 
 		if (!bucket)
 			return punt(per_cpu, PASS_ODD);
-		/* Peers redirect to an alias address. A packet to the node IP is therefore a client's, whoever sent it. */
+		/* Peers redirect to an alias address. A packet to the node IP is therefore a client's, from any sender. */
 		packet->from_member = packet->from_member && !is_relayed(packet);
 		find_flow(&packet->key, hash, bucket, 0, packet->now, &flow);
 		if (flow.what)
