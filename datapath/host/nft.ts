@@ -31,8 +31,14 @@
  * (for example for policy routing). No rule uses conntrack, because that would enable conntrack for all connections.
  * Replies from a container with a published port are matched after SNAT (`postrouting` priority 100), because only SNAT
  * makes the VIP their source.
+ *
+ * Every packet of the host pays for each base chain (about 60 ns) and for each rule that it meets (20 to 30 ns).
+ * Ordinary packets therefore leave a chain at its first rule, before any set lookup. While a daemon follows the host's
+ * configuration, the chains for bridges and containers exist only if the host needs them (`HostTraits`).
  */
 import { JUDGED_MARK } from '../kernel/loader/classifier.ts'
+import { readDevices, type Device } from '../linux/ip.ts'
+import { isForwarding } from '../linux/sysctl.ts'
 import type { HostContext } from './host-context.ts'
 import type { JournalEntries } from './journal.ts'
 import type { HostPlan } from './plan.ts'
@@ -156,13 +162,39 @@ function clampRules(field: string, clamps: readonly MssClamp[]): string {
   for (const [address, mss] of lowest) byMss.set(mss, [...(byMss.get(mss) ?? []), address])
   const rules = [...byMss].map(
     ([mss, addresses]) =>
-      `    ${field} { ${addresses.join(', ')} } tcp flags & syn == syn ` +
+      `    tcp flags & syn == syn ${field} { ${addresses.join(', ')} } ` +
       `tcp option maxseg size > ${mss} tcp option maxseg size set ${mss}\n`,
   )
   return rules.join('')
 }
 
 export type OwnPorts = NonNullable<JournalEntries['own']>
+
+/** Host properties that decide which chains of `dpr_guard` are needed. */
+export interface HostTraits {
+  /** Whether a steered interface may receive packets that bridge netfilter has already passed through `prerouting`. */
+  isBridged: boolean
+  /** Whether the host forwards packets, such as a container's replies. */
+  isForwarding: boolean
+}
+
+/** Traits for periods without a daemon, when nothing would notice a change. */
+const ANY_HOST: HostTraits = { isBridged: true, isForwarding: true }
+
+/** Device types that receive their packets from a lower device, which may be a bridge. */
+const STACKED_KINDS: ReadonlySet<string | undefined> = new Set(['vlan', 'macvlan', 'macvtap', 'ipvlan', 'ipvtap'])
+
+/** Whether one of the interfaces may get its packets from a bridge. A deleted interface may return as a bridge. */
+export function mayBeBridged(
+  interfaces: readonly string[],
+  devices: readonly Pick<Device, 'name' | 'kind'>[],
+): boolean {
+  const hasBridge = devices.some(({ kind }) => kind === 'bridge')
+  return interfaces.some((name) => {
+    const device = devices.find((one) => one.name === name)
+    return device === undefined || device.kind === 'bridge' || (hasBridge && STACKED_KINDS.has(device.kind))
+  })
+}
 
 export interface ResetGuard {
   /** VIPs whose RSTs are suppressed. */
@@ -176,6 +208,8 @@ export interface ResetGuard {
    * legitimate RSTs are not dropped forever. If undefined, suppression lasts until the table is replaced.
    */
   seconds?: number | undefined
+  /** If absent, the table has the chains for every host. */
+  traits?: HostTraits
 }
 
 /**
@@ -200,13 +234,16 @@ function portElements({ ports, ranges = [] }: OwnPorts): string[] {
 
 function resetTable(
   { name, resets, addressType, portUnreachable }: Family,
-  { addresses, interfaces, seconds, own }: ResetGuard,
+  { addresses, interfaces, seconds, own, traits = ANY_HOST }: ResetGuard,
 ): string {
   const timeout = seconds === undefined ? '' : ` timeout ${Math.max(RESET_HOLD_SECONDS, Math.ceil(seconds))}s;`
   const verdictMark = `0x${JUDGED_MARK.toString(16)}`
   const others = `0x${(~JUDGED_MARK >>> 0).toString(16)}`
-  const acceptMarked = `meta mark & ${verdictMark} == ${verdictMark} meta mark set meta mark & ${others} accept;`
+  const marked = `meta mark & ${verdictMark} == ${verdictMark}`
+  const acceptMarked = `${marked} meta mark set meta mark & ${others} accept;`
   const steered = interfaces.map((name) => `"${name}"`).join(', ')
+  // Loopback traffic needs no check.
+  const fromElsewhere = steered === '' ? [] : [`iifname != { lo, ${steered} } jump returned;`]
   const remembers = (type: string) =>
     `{ type ${type}; flags dynamic,timeout; timeout ${ANSWER_SECONDS}s; size ${REMEMBERED_MAX}; };`
   return [
@@ -251,29 +288,40 @@ function resetTable(
     `${portUnreachable} jump held;`,
     '};',
     `chain arriving { type filter hook prerouting priority ${BEFORE_OTHERS}; policy accept;`,
-    // Loopback traffic needs no check.
-    ...(steered === '' ? [] : [`iifname != { lo, ${steered} } jump returned;`]),
-    // A marked packet on a bridge has passed the datapath: `dpr_from_tun` reinjects the TUN worker's packets there.
-    `meta iifkind "bridge" meta mark & ${verdictMark} == ${verdictMark} jump returned;`,
-    acceptMarked,
+    // Behind a bridge, a marked packet may have been tracked before it passed the datapath: `dpr_from_tun` reinjects the
+    // TUN worker's packets on the bridge.
+    ...(traits.isBridged
+      ? [...fromElsewhere, `${marked} meta iifkind "bridge" jump returned;`, acceptMarked]
+      : [acceptMarked, ...fromElsewhere]),
     ...(steered === '' ? [] : [`iifname { ${steered} } ${name} daddr @published jump unjudged;`]),
     ...(steered === '' || own === undefined
       ? []
-      : [`iifname { ${steered} } ${name} daddr @own tcp dport @own_ports jump unjudged;`]),
+      : [`meta l4proto tcp iifname { ${steered} } ${name} daddr @own tcp dport @own_ports jump unjudged;`]),
     '};',
-    `chain from_bridge { type filter hook input priority ${BEFORE_OTHERS}; policy accept;`,
-    `meta iifkind "bridge" meta mark & ${verdictMark} == ${verdictMark} jump judged;`,
-    `meta mark & ${verdictMark} == ${verdictMark} meta mark set meta mark & ${others};`,
-    '};',
+    ...(traits.isBridged
+      ? [
+          `chain from_bridge { type filter hook input priority ${BEFORE_OTHERS}; policy accept;`,
+          `${marked} meta mark set meta mark & ${others} meta iifkind "bridge" jump judged;`,
+          '};',
+        ]
+      : []),
     `chain answering { type filter hook output priority ${BEFORE_OTHERS}; policy accept;`,
+    `meta mark & ${verdictMark} == 0 tcp flags & rst == 0 accept;`,
     acceptMarked,
+    'meta l4proto udp accept;',
     `${name} saddr @published jump refusals;`,
     ...(own === undefined ? [] : [`${name} saddr @own tcp sport @own_ports jump refusals;`]),
     '};',
-    // This chain handles replies from containers. Locally generated packets have no input interface.
-    `chain translated { type filter hook postrouting priority ${AFTER_TRANSLATION}; policy accept;`,
-    `iif != 0 ${name} saddr @published jump refusals;`,
-    '};',
+    // This chain handles replies from containers. Locally generated packets have no input interface. Bridge netfilter
+    // translates packets even if the host does not forward.
+    ...(traits.isForwarding || traits.isBridged
+      ? [
+          `chain translated { type filter hook postrouting priority ${AFTER_TRANSLATION}; policy accept;`,
+          'tcp flags & rst == 0 accept;',
+          `iif != 0 ${name} saddr @published jump refusals;`,
+          '};',
+        ]
+      : []),
     '};\n',
   ].join('\n')
 }
@@ -304,7 +352,9 @@ export async function setTables(
     })
   }
   const stale = tables.filter((table) => !wanted.includes(table))
-  const text = clampTables(clamps) + resetTables({ addresses, interfaces, own })
+  const isBridged = mayBeBridged(interfaces, await readDevices(context.commands))
+  const traits = { isBridged, isForwarding: isForwarding() }
+  const text = clampTables(clamps) + resetTables({ addresses, interfaces, own, traits })
   const isStale = stale.length > 0
   if (text !== '' || isStale) {
     await context.tables.write('plan', text, { before: deleteTables(stale), recreate: isStale })

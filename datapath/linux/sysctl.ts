@@ -13,6 +13,7 @@
  * and the replies would go to the VIP owner. use_oif_addrs_only=1 restricts source selection to the outgoing interface.
  * The source is then link-local, or the connection fails immediately.
  */
+import { existsSync, readdirSync } from 'node:fs'
 import { readFile, writeFile } from 'node:fs/promises'
 import { DatapathError } from '../errors.ts'
 import { readTextOr } from './optional-file.ts'
@@ -116,7 +117,16 @@ const WATCHED = {
   ipv6: ['use_oif_addrs_only', 'disable_ipv6'],
 } as const
 
-/** Returns the watched sysctls of these interfaces and of `all` as one string, for change detection. */
+/** Whether any interface forwards IPv4 or IPv6 packets. */
+export function isForwarding(): boolean {
+  return Object.entries({ ipv4: ['forwarding'], ipv6: ['forwarding', 'force_forwarding'] }).some(([family, keys]) => {
+    const directory = `/proc/sys/net/${family}/conf`
+    const scopes = existsSync(directory) ? readdirSync(directory) : []
+    return scopes.some((scope) => keys.some((key) => Number(readTextOr(`${directory}/${scope}/${key}`)) !== 0))
+  })
+}
+
+/** Returns the watched sysctls of these interfaces and of `all`, and `isForwarding`, as one string for change detection. */
 export function readSettings(interfaces: readonly string[]): string {
   const read = (path: string): string => readTextOr(path, '-').trim()
   return ['all', ...interfaces]
@@ -125,6 +135,7 @@ export function readSettings(interfaces: readonly string[]): string {
         keys.map((key) => read(`/proc/sys/net/${family}/conf/${name}/${key}`)),
       ),
     )
+    .concat(String(isForwarding()))
     .join(' ')
 }
 

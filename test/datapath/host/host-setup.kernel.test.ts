@@ -254,6 +254,20 @@ describe('update', () => {
     expect(sysctl('all/arp_ignore')).toBe('0')
   })
 
+  it('hooks into input and postrouting only for bridges and forwarding, or while no daemon runs', async () => {
+    const hooks = () => host.run('nft list table ip dpr_guard').match(/(?<=hook )\w+/g)
+    host.run('sysctl -qw net.ipv4.ip_forward=0 net.ipv6.conf.all.forwarding=0')
+    const program = await steering()
+    expect(hooks()).toEqual(['prerouting', 'output'])
+    host.run('sysctl -qw net.ipv4.conf.eth0.forwarding=1')
+    await program.must({ do: 'update', plan })
+    expect(hooks()).toEqual(['prerouting', 'output', 'postrouting'])
+    host.run('sysctl -qw net.ipv4.conf.eth0.forwarding=0')
+    await program.must({ do: 'open', holdResets: true })
+    expect(hooks()).toEqual(['prerouting', 'input', 'output', 'postrouting'])
+    await undoAndEnd(program)
+  })
+
   it("raises the device's MTU to that of the interfaces", async () => {
     const program = await steering()
     host.run('ip link set eth0 mtu 9000')

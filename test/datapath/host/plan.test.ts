@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { clampTables, resetTables } from '../../../datapath/host/nft.ts'
+import { clampTables, mayBeBridged, resetTables } from '../../../datapath/host/nft.ts'
 import { isAddress, isInterfaceName, isMacText, checkPlan, type HostPlan } from '../../../datapath/host/plan.ts'
 import { missingCapabilities } from '../../../datapath/linux/preflight.ts'
 import { isSysctlKey } from '../../../datapath/linux/sysctl.ts'
@@ -92,9 +92,9 @@ it('the lower of two clamps applies, and equal clamps share a rule', () => {
     { address: '10.1.0.101', mss: 1_440 },
     { address: '10.1.0.102', mss: 1_400 },
     { address: '10.1.0.101', mss: 1_400 },
-  ]).match(/ip saddr .*/g)
+  ]).match(/tcp flags .*/g)
   expect(rules).toEqual([
-    'ip saddr { 10.1.0.101, 10.1.0.102 } tcp flags & syn == syn tcp option maxseg size > 1400 tcp option maxseg size set 1400',
+    'tcp flags & syn == syn ip saddr { 10.1.0.101, 10.1.0.102 } tcp option maxseg size > 1400 tcp option maxseg size set 1400',
   ])
 })
 
@@ -112,6 +112,17 @@ it('each address family has its own tables, and none without addresses', () => {
   expect(clampTables([{ address: '10.1.0.101', mss: 1_440 }])).not.toContain('ip6')
   expect(resetTables({ addresses: ['fd00::1'], interfaces: [] })).not.toMatch(/ip |icmp /)
   expect(resetTables({ addresses: [], interfaces: ['eth0'] })).toBe('')
+})
+
+it.each<[string, Record<string, string | undefined>, boolean]>([
+  ['a NIC beside a bridge for containers', { eth0: undefined, docker0: 'bridge' }, false],
+  ['a VLAN on a host without bridges', { eth0: 'vlan' }, false],
+  ['a VLAN on a host with a bridge', { eth0: 'vlan', br0: 'bridge' }, true],
+  ['a bridge', { eth0: 'bridge' }, true],
+  ['a deleted interface', {}, true],
+])('whether the rules for bridges are needed: %s', (_name, kinds, expected) => {
+  const devices = Object.entries(kinds).map(([name, kind]) => ({ name, kind }))
+  expect(mayBeBridged(['eth0'], devices)).toBe(expected)
 })
 
 describe('capabilities', () => {
