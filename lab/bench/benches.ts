@@ -37,11 +37,6 @@ export const TABLE_BENCHES: readonly TableBench[] = Object.entries<TableBenchSpe
     engines: BPF,
     load: () => import('./datapath/cost.ts'),
   },
-  services: {
-    measures: 'eBPF cost with all service features, against the last release without them',
-    engines: BPF,
-    load: () => import('./datapath/services.ts'),
-  },
   core: {
     measures: 'ns per packet and packets/s of the forwarding decision alone',
     engines: TUN,

@@ -10,6 +10,7 @@ import { pauseRun, type RunContext } from '../context.ts'
 import { count, fixed } from '../format.ts'
 import { median, pairedRatios } from '../statistics.ts'
 import { type BenchResult, RATIO_COLUMNS, ratioRow, SERIES_COLUMNS, tableOf } from '../tables.ts'
+import { withAllFeatures } from '../../harness/service-features.ts'
 import { DEFAULTS } from '../../../node/config/keys.ts'
 
 const PACKETS = 200_000
@@ -78,16 +79,18 @@ export async function bench(context: RunContext): Promise<BenchResult> {
   await runs.confirm()
   const all = [...few, ...(await measure(context, runs, RANDOM_FLOWS))]
   const costs = costTable(all, ackNs)
+  const onTc = await tcRatios(context)
   const ratioOf = (name: string, atMost: number, ...types: [PacketType, PacketType]) => {
     const [ours, reference] = types.map((type) => few[FEW_FLOWS.indexOf(type)]!.samples)
     return ratioRow({ name, target: { atMost } }, OWN_TIME, ours!, reference!)
   }
   const ratios = tableOf({
     title: 'Cost ratios between packet types',
-    how: 'Ratios of the results above, computed per round.',
+    how: 'Ratios of own times, computed per round. The services use client affinity, an access list and bans.',
     rows: [
       ratioOf('known local flow (tc), IPv6 ÷ IPv4', 1.3, IPV6, IPV4),
       ratioOf('known flow, mac, UDP ÷ TCP', 1.2, UDP, TCP),
+      ...onTc,
     ],
     columns: RATIO_COLUMNS,
   })
@@ -99,7 +102,34 @@ export async function bench(context: RunContext): Promise<BenchResult> {
     subtractedNs: samples.map(({ subtractedNs }) => subtractedNs),
     referenceNs,
   }))
-  return { sections: [costs, ratios], raw: { rows, ackNs } }
+  return { sections: [costs, ratios], raw: { rows, ackNs, onTc } }
+}
+
+/** Compares UDP with TCP, and many services with one, on the tc hook, which is the default. */
+async function tcRatios(context: RunContext) {
+  const rounds = context.options.pairs * ROUNDS
+  const open = (change = {}): ProgramRuns => {
+    const runs = new ProgramRuns(DEFAULTS.datapath.flowTableEntries, { hook: 'tc', change })
+    context.defer(() => runs.close())
+    return runs
+  }
+  const row = async (name: string, atMost: number, ours: () => number, reference: () => number) => {
+    const sample = (run: () => number) => () => pauseRun(context, 1).then(() => ({ ns: run(), problems: [] }))
+    const runners = { ours: sample(ours), reference: sample(reference) }
+    const runs = await interleave(context, runners, { name, rounds, show: ({ ns }) => OWN_TIME.show(ns) })
+    return ratioRow({ name, target: { atMost } }, { ...OWN_TIME, figure: ({ ns }) => ns }, runs.ours, runs.reference)
+  }
+  const plain = open()
+  const known = (packet: PacketName) => () =>
+    plain.run('dpr_tc', packet, PACKETS) - plain.run('nothing_tc', packet, PACKETS)
+  const connect = (services: number) => {
+    const runs = open(withAllFeatures(services))
+    return () => runs.connect(Math.floor(MANY_FLOWS / rounds))
+  }
+  return [
+    await row('known flow (tc), mac, UDP ÷ TCP', 1.2, known('known, of UDP'), known('known, by mac')),
+    await row('new connection (tc), 1,024 services ÷ one service', 1.1, connect(1_024), connect(1)),
+  ]
 }
 
 type Measured = Omit<PacketType, 'run'> & { samples: Sample[]; referenceNs: number[] }

@@ -10,7 +10,16 @@
  */
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import * as layout from '../../../datapath/kernel/state/layout.ts'
+import {
+  CONFIG,
+  KERNEL_COUNTERS,
+  type KernelCounter,
+  MEMBER,
+  PER_CPU,
+  SHARED,
+  SPAN,
+  SPANS,
+} from '../../../datapath/kernel/state/layout.ts'
 import { type KernelObject, loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { putInMap, runRepeatedly } from '../../harness/bpf-calls.ts'
 import { compileForKernel } from '../../harness/compile.ts'
@@ -50,7 +59,7 @@ const PACKETS = {
   'not ours': { fields: { destination: '10.3.3.3' }, counter: undefined },
   syn: { fields: { flags: 'S', sequence: 1_000 }, counter: 'mac' },
   ack: { fields: { flags: 'A', sequence: 1_001 }, counter: 'mac' },
-} as const satisfies Record<string, { fields: Fields; counter: layout.KernelCounter | undefined }>
+} as const satisfies Record<string, { fields: Fields; counter: KernelCounter | undefined }>
 export type PacketName = keyof typeof PACKETS
 type Family = 4 | 6
 /** Packet of a flow to a daemon of its own, which serves everything itself. */
@@ -60,14 +69,9 @@ const LOCAL_TABLE_ENTRIES = 1_024
 /** The senders of a run's packets: one client, a new one per packet or per handshake, or a random one of a number. */
 export type Clients = 'same' | 'next' | 'handshakes' | { random: number }
 export type Program = 'dpr_xdp' | 'dpr_tc' | Baseline
-/** The harness and memory layout of one version of DPR. */
-export type Build = typeof layout & { KernelHarness: typeof KernelHarness }
 
 interface RunsOptions {
   hook?: keyof typeof HOOKS
-  build?: Build
-  /** Whether the packets come from a peer and are delivered locally. */
-  isBackend?: boolean
   change?: Partial<Snapshot>
 }
 
@@ -77,8 +81,6 @@ export class ProgramRuns {
   readonly #perCpu: Mapping
   readonly #harness: KernelHarness
   readonly #hook: (typeof HOOKS)[keyof typeof HOOKS]
-  readonly #build: Build
-  readonly #isBackend: boolean
   readonly #local: Partial<Record<Family, { fd: number; frame: Uint8Array }>> = {}
   /** Numbers of the clients that have sent a SYN only, and of those that are connected. */
   #nextSyn = 2 ** 23
@@ -87,10 +89,8 @@ export class ProgramRuns {
   #program: Program | undefined
 
   /** @param flowTableEntries as a daemon's */
-  constructor(flowTableEntries: number, { hook = 'xdp', build, isBackend = false, change = {} }: RunsOptions = {}) {
+  constructor(flowTableEntries: number, { hook = 'xdp', change = {} }: RunsOptions = {}) {
     this.#hook = HOOKS[hook]
-    this.#build = build ?? { ...layout, KernelHarness }
-    this.#isBackend = isBackend
     const { path, remove } = compileForKernel(join(import.meta.dirname, 'cost.bpf.c'))
     try {
       this.#object = loadObject({ path, programs: [this.#hook.again, 'nothing', 'move', 'nothing_tc'], maps: MAPS })
@@ -99,9 +99,9 @@ export class ProgramRuns {
     }
     this.#setup = new Mapping(this.#object.maps['.bss'], SETUP.bytes)
     this.#setup.view.setUint32(SETUP.ports, change.services?.length ?? 1, true)
-    this.#harness = new this.#build.KernelHarness({ ring: Uint16Array.of(C) }, flowTableEntries, {}, hook)
+    this.#harness = new KernelHarness({ ring: Uint16Array.of(C) }, flowTableEntries, {}, hook)
     const { lanes, processors } = this.#harness.memory.maps
-    this.#perCpu = new Mapping(lanes, processors * this.#build.PER_CPU.bytes)
+    this.#perCpu = new Mapping(lanes, processors * PER_CPU.bytes)
     open(this.#harness, PACKETS['known, by ipip'].fields, 'ipip c')
     this.#harness.change({ tables: [tableOf({ ring: Uint16Array.of(B) })] })
     open(this.#harness, PACKETS['known, by mac'].fields, 'mac b')
@@ -115,7 +115,7 @@ export class ProgramRuns {
     this.#setup.close()
     this.#perCpu.close()
     this.#object.close()
-    this.#build.KernelHarness.closeAll()
+    KernelHarness.closeAll()
   }
 
   /**
@@ -125,8 +125,8 @@ export class ProgramRuns {
    */
   run(program: Program, name: PacketName, packets: number, clients: Clients = 'same', first = 0): number {
     const { again, ours, baselineVerdict, forwarded, passed } = this.#hook
-    const counter = this.#isBackend ? 'here' : PACKETS[name].counter
-    const frames = [name, 'ack' as const].map((one) => frameOf(packetOf(PACKETS[one].fields), this.#isBackend))
+    const { counter } = PACKETS[name]
+    const frames = [name, 'ack' as const].map((one) => frameOf(packetOf(PACKETS[one].fields)))
     const { view, bytes } = this.#setup
     for (const [i, frame] of frames.entries()) {
       if (ours === 'dpr_xdp') frame.set(OWN_MAC)
@@ -143,7 +143,7 @@ export class ProgramRuns {
     }
     this.#dropEvents()
     const before = counter && this.#counted(counter)
-    const verdict = !isOurs ? baselineVerdict : counter === undefined || this.#isBackend ? passed : forwarded
+    const verdict = !isOurs ? baselineVerdict : counter === undefined ? passed : forwarded
     const ns = checked(name, runRepeatedly(this.#object.programs[again], frames[0]!, packets), verdict)
     const counted = isOurs && counter !== undefined ? this.#counted(counter) - before! : packets
     // The kernel may abandon a run, which is then repeated.
@@ -154,12 +154,6 @@ export class ProgramRuns {
   /** Runs a program on SYNs of new clients. */
   runSyns(program: Program): number {
     return this.run(program, 'syn', BURST, 'next', (this.#nextSyn += BURST))
-  }
-
-  /** Returns the program's own ns per packet of a random one of the first `random` connections. */
-  runKnown(random: number, packets: number): number {
-    const { ours, nothing } = this.#hook
-    return this.run(ours, 'ack', packets, { random }) - this.run(nothing, 'ack', packets, { random })
   }
 
   /** Runs the tc program of a family, or a baseline, on a packet of a known local flow. */
@@ -197,8 +191,7 @@ export class ProgramRuns {
     return checked('leaving', result, isOurs ? TC_ACT_UNSPEC : TC_ACT_OK)
   }
 
-  #counted(name: layout.KernelCounter): number {
-    const { KERNEL_COUNTERS, PER_CPU } = this.#build
+  #counted(name: KernelCounter): number {
     const { processors } = this.#harness.memory.maps
     let sum = 0
     for (let cpu = 0; cpu < processors; cpu++) {
@@ -212,7 +205,6 @@ export class ProgramRuns {
 
   /** Makes the peers reachable through the interface on which packets arrive, so that XDP forwards to them. */
   #leaveWhereTheyCame(): void {
-    const { CONFIG, MEMBER, SHARED } = this.#build
     const { view } = this.#harness.memory.shared
     const image = SHARED.images + (view.getUint32(SHARED.current, true) & 1) * CONFIG.bytes
     for (const member of [B, C]) {
@@ -222,7 +214,6 @@ export class ProgramRuns {
 
   /** Discards the events as if the worker had read them, and resets the handshake counts, which would signal a flood. */
   #dropEvents(): void {
-    const { SHARED, SPAN, SPANS } = this.#build
     const { words, bytes } = this.#harness.memory.shared
     words[SHARED.read / 4] = words[SHARED.written / 4]!
     bytes.fill(0, SHARED.spans, SHARED.spans + SPANS * SPAN.bytes)
