@@ -37,6 +37,11 @@ export const TABLE_BENCHES: readonly TableBench[] = Object.entries<TableBenchSpe
     engines: BPF,
     load: () => import('./datapath/cost.ts'),
   },
+  path: {
+    measures: 'cost of all programs and filters on the packet path ÷ an earlier release; needs a git checkout',
+    engines: BPF,
+    load: () => import('./datapath/path.ts'),
+  },
   core: {
     measures: 'ns per packet and packets/s of the forwarding decision alone',
     engines: TUN,

@@ -53,7 +53,7 @@ export async function bench(context: RunContext): Promise<BenchResult> {
     cells.push(await measure(spec, false))
     context.say(`  ${nameOf(spec)}: ${showRate(cells.at(-1)!)}`)
   }
-  const { program, problems } = compileReference(context)
+  const { program, problems } = compileProgram(context, 'reference')
   const runners = {
     local: () => measure({ mode: 'local', flows: FLOWS }),
     mac: () => measure({ mode: 'mac', flows: FLOWS }),
@@ -64,10 +64,13 @@ export async function bench(context: RunContext): Promise<BenchResult> {
   return { sections: [ratesTable(cells), pairsTable(pairs, problems)], raw: { cells, pairs } }
 }
 
-/** Compiles reference.c into a directory that is removed when the scope ends. Without it, the other figures remain. */
-export function compileReference({ defer }: Pick<Scope, 'defer'>): { program?: string; problems?: string[] } {
+/** Compiles NAME.c of this folder into a directory that is removed when the scope ends, or returns the problem. */
+export function compileProgram(
+  { defer }: Pick<Scope, 'defer'>,
+  name: string,
+): { program?: string; problems?: string[] } {
   const directory = mkdtempSync(join(tmpdir(), 'dpr-bench-'))
-  const [program, source] = [join(directory, 'reference'), join(import.meta.dirname, 'reference.c')]
+  const [program, source] = [join(directory, name), join(import.meta.dirname, `${name}.c`)]
   defer(() => rmSync(directory, { recursive: true, force: true }))
   try {
     execFileSync(COMPILER, ['-O2', '-Wall', '-Wextra', '-Werror', '-o', program, source], { stdio: 'pipe' })

@@ -18,19 +18,42 @@ import { compileForKernel } from '../../harness/compile.ts'
 import type { Lab } from '../../lab.ts'
 
 const FILTER = ['dev', 'eth0', 'ingress', 'protocol', 'ip', 'pref', '48000', 'bpf']
+/** The MAC address that `installBareHop` gives the router. */
+const ROUTER_MAC = '02:64:70:72:01:fe'
 
-/** Compiles the bare hop, and returns a contender that attaches it for each of its runs. */
-export function bareHop(scope: Scope, lab: Lab, mode: 'mac' | 'ipip'): Contender {
+/** Compiles the bare hop, and returns the tc arguments that load one of its programs. */
+function compileHop(scope: Scope, lab: Lab, section: 'mac' | 'ipip' | 'relay'): string[] {
   const [h1, h2] = [lab.host('h1'), lab.host('h2')]
-  const macs = new Uint32Array(Uint8Array.from([...parseMac(h2.mac), ...parseMac(h1.mac)]).buffer)
+  const macsTo = (mac: string): string => {
+    const words = new Uint32Array(Uint8Array.from([...parseMac(mac), ...parseMac(h1.mac)]).buffer)
+    return [...words].map((word) => `${word}u`).join(',')
+  }
   const { path, remove } = compileForKernel(join(import.meta.dirname, 'hop.bpf.c'), {
     PUBLISHED: `${parseIpv4(h1.published[0]!)}u`,
     HERE: `${parseIpv4(h1.address)}u`,
     THERE: `${parseIpv4(h2.address)}u`,
-    MACS: [...macs].map((word) => `${word}u`).join(','),
+    MACS: macsTo(h2.mac),
+    REPLY_MACS: macsTo(ROUTER_MAC),
   })
   scope.defer(remove)
-  const program = ['direct-action', 'object-file', path, 'section', `tc/${mode}`]
+  return ['direct-action', 'object-file', path, 'section', `tc/${section}`]
+}
+
+/** Makes h2 serve h1's VIP through the bare hop in a lab without DPR. @param isRelayed whether replies also pass h1 */
+export async function installBareHop(scope: Scope, lab: Lab, isRelayed: boolean): Promise<void> {
+  const { address, segment, published } = lab.host('h1')
+  const vip = `${published[0]!}/32`
+  await runOn(lab, 'router', ['ip', 'link', 'set', segment, 'address', ROUTER_MAC])
+  await runOn(lab, 'router', ['ip', 'route', 'add', vip, 'via', address])
+  await runOn(lab, 'h2', ['ip', 'address', 'add', vip, 'dev', 'lo'])
+  if (isRelayed) await runOn(lab, 'h2', ['ip', 'route', 'replace', 'default', 'via', address])
+  await runOn(lab, 'h1', ['tc', 'qdisc', 'add', 'dev', 'eth0', 'clsact'])
+  await runOn(lab, 'h1', ['tc', 'filter', 'add', ...FILTER, ...compileHop(scope, lab, isRelayed ? 'relay' : 'mac')])
+}
+
+/** Returns a contender that attaches the bare hop for each of its runs. */
+export function bareHop(scope: Scope, lab: Lab, mode: 'mac' | 'ipip'): Contender {
+  const program = compileHop(scope, lab, mode)
   const during: Contender['during'] = (run) =>
     scoped(scope, async ({ defer }) => {
       await runOn(lab, 'h1', ['tc', 'filter', 'add', ...FILTER, ...program])

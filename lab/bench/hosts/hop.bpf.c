@@ -7,6 +7,7 @@
  *   PUBLISHED        the VIP
  *   HERE, THERE      node IPs of this node and of the backend node
  *   MACS             destination and source MAC addresses, as three words in memory order
+ *   REPLY_MACS       the same for replies, which `tc/relay` forwards to the router
  */
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
@@ -32,9 +33,10 @@ static __attribute__((always_inline)) inline struct iphdr *header_of(struct __sk
 	return ip->daddr == bpf_htonl(PUBLISHED) && ip->protocol == IPPROTO_TCP ? ip : NULL;
 }
 
-static __attribute__((always_inline)) inline void write_macs(void *data)
+static __attribute__((always_inline)) inline void write_macs(void *data, int is_reply)
 {
-	const __u32 macs[] = { MACS };
+	const __u32 requests[] = { MACS }, replies[] = { REPLY_MACS };
+	const __u32 *macs = is_reply ? replies : requests;
 	__u32 *to = data;
 
 	to[0] = macs[0];
@@ -47,7 +49,25 @@ int hop_mac(struct __sk_buff *skb)
 {
 	if (!header_of(skb))
 		return TC_ACT_UNSPEC;
-	write_macs((void *)(long)skb->data);
+	write_macs((void *)(long)skb->data, 0);
+	return bpf_redirect(skb->ifindex, 0);
+}
+
+/* Forwards both directions, like an entry node in node-IP mode, but without a tunnel. */
+SEC("tc/relay")
+int hop_relay(struct __sk_buff *skb)
+{
+	void *data = (void *)(long)skb->data;
+	const struct iphdr *ip = data + ETH_HLEN;
+
+	if (data + HEADER_BYTES > (void *)(long)skb->data_end)
+		return TC_ACT_UNSPEC;
+	if (ip->daddr == bpf_htonl(PUBLISHED))
+		write_macs(data, 0);
+	else if (ip->saddr == bpf_htonl(PUBLISHED))
+		write_macs(data, 1);
+	else
+		return TC_ACT_UNSPEC;
 	return bpf_redirect(skb->ifindex, 0);
 }
 
@@ -82,7 +102,7 @@ int hop_ipip(struct __sk_buff *skb)
 	data = (void *)(long)skb->data;
 	if (data + HEADER_BYTES > (void *)(long)skb->data_end)
 		return TC_ACT_SHOT;
-	write_macs(data);
+	write_macs(data, 0);
 	*(struct iphdr *)(data + ETH_HLEN) = outer;
 	return bpf_redirect(skb->ifindex, 0);
 }

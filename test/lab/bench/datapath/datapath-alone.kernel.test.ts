@@ -4,7 +4,7 @@
  */
 import { expect, it, onTestFinished } from 'vitest'
 import { aloneFigures, aloneProblems, type AloneSpec, runAlone } from '../../../../lab/bench/datapath/datapath-alone.ts'
-import { compileReference } from '../../../../lab/bench/datapath/packets.ts'
+import { compileProgram } from '../../../../lab/bench/datapath/packets.ts'
 
 it.each<AloneSpec>([
   { mode: 'mac', flows: 100, windowMs: 100 },
@@ -18,7 +18,7 @@ it.each<AloneSpec>([
 })
 
 it('runs the reference C program instead of the datapath', async () => {
-  const { program } = compileReference({ defer: (cleanUp) => onTestFinished(() => void cleanUp()) })
+  const { program } = compileProgram({ defer: (cleanUp) => onTestFinished(() => void cleanUp()) }, 'reference')
   const spec: AloneSpec = { mode: 'local', flows: 100, windowMs: 100, program: program! }
   const run = await runAlone(spec, new AbortController().signal)
   expect(aloneProblems(spec, run)).toEqual([])
