@@ -1,7 +1,7 @@
 #!/bin/sh
 # Compiles each programs/*.bpf.c to an object file beside it. An object is rebuilt only if the source checksums in
 # its .sum file have changed. The build is reproducible: the same sources and compiler give the same bytes anywhere.
-# Also generates state/layout.generated.ts from layout.h.
+# Also generates the TypeScript constants and offsets from the layout headers.
 #   compile.sh [DIRECTORY]    also copies the object files to DIRECTORY
 set -eu
 
@@ -10,6 +10,14 @@ cd "$(dirname "$0")/programs"
 # Debian keeps asm/types.h in a multiarch directory. Other distributions do not have or need that directory.
 set -- -target bpf -mcpu=v3 -O2 -g -fdebug-compilation-dir=. -Wall -Wextra -Werror \
   -idirafter "/usr/include/$(uname -m)-linux-gnu"
+
+# generate HEADER OUTPUT CLANG_OPTION...
+generate() (
+  header=$1 output=$2
+  shift 2
+  assembly=$(awk -v header="$header" -f ../layout.awk "include/$header" | clang "$@" -S -x c - -o -)
+  printf '%s\n' "$assembly" | sed -n 's/^[[:space:]]*# ts://p' >"$output"
+)
 
 for source in *.bpf.c; do
   object=${source%.c}.o
@@ -20,9 +28,10 @@ for source in *.bpf.c; do
     llvm-objcopy --strip-debug --remove-section .rel.BTF.ext "$object.new"
     mv "$object.new" "$object"
     if [ "$source" = dpr.bpf.c ]; then
-      awk -f ../layout.awk include/layout.h | clang "$@" -S -x c - -o layout.s
-      sed -n 's/^[[:space:]]*# ts://p' layout.s >../state/layout.generated.ts
-      rm layout.s
+      generate layout.h ../state/layout.generated.ts "$@"
+      generate filters-layout.h ../filters-layout.generated.ts "$@"
+      generate delivery-layout.h ../../delivery/layout.generated.ts "$@"
+      generate requests-layout.h ../../requests/layout.generated.ts "$@"
       files="$files ../layout.awk"
     fi
     # $files is unquoted on purpose, so that it splits into file names.

@@ -1,7 +1,7 @@
 /*
- * eBPF maps for transparent delivery (docs/design/delivery.md). The layout must match ../../../delivery/layout.ts. The
- * maps outlive the daemon, and open connections depend on the NAT table. A layout change therefore needs a new
- * DELIVERY_LAYOUT and a migration.
+ * eBPF maps for transparent delivery (docs/design/delivery.md). compile.sh generates the daemon's constants and offsets
+ * from this file. The maps outlive the daemon, and open connections depend on the NAT table. A layout change therefore
+ * needs a new DELIVERY_LAYOUT and a migration.
  *
  * Addresses and ports are in network byte order. An address "number" is an IPv4 address, or the `ipv6_number` of an
  * IPv6 address. Times are CLOCK_BOOTTIME in units of 2^30 ns (1.07 s), called seconds here.
@@ -10,9 +10,18 @@
 #define DPR_DELIVERY_LAYOUT_H
 
 #include "frame.h"
+#include "layout.h"
 
-#define DELIVERY_LAYOUT 1
+#define DELIVERY_LAYOUT 2
 #define SECOND_SHIFT 30
+
+/*
+ * Idle timeouts of NAT entries, in seconds. The timeouts for UDP and for open TCP connections are at least as long as
+ * those of the flow table.
+ */
+#define HALF_OPEN_SECONDS 128
+#define UDP_SECONDS 300
+#define OPEN_SECONDS 10800
 
 /* Flags of a NAT entry (`struct translation`). */
 #define NAT_UDP 0x01
@@ -69,8 +78,8 @@ enum entrance {
 #define SEEN_REFUSED 4 /* a RST or an ICMP error was sent */
 
 /*
- * For one service and address family: how packets are passed to the local stack, and the first packet of one sampled
- * flow.
+ * For one service slot and address family: how packets are passed to the local stack, and the first packet of one
+ * sampled flow.
  */
 struct route {
 	__u64 sample; /* the sampled flow's key as the stack sees it; the daemon sets 0 to request a new sample */
@@ -83,8 +92,7 @@ struct route {
 	__u8 keeps_alias;
 };
 
-/* Service numbers start at 1; 0 is no service. */
-#define DELIVERY_SERVICES 128
+#define SAMPLED_BITS 10
 #define DELIVERY_LINKS 64
 #define PROBE_PORTS 16
 
@@ -114,7 +122,7 @@ struct delivery {
 	__u32 seed;
 	__u32 bucket_shift;
 	__u32 now; /* cached time, so that packets of open connections need not read the clock */
-	__u32 has_fallback; /* nonzero if any route uses an entrance other than ENTRANCE_CLIENTS */
+	__u32 jiffy; /* when an eBPF program last set `now` */
 	__u32 displaced_at; /* last time a direct flow with a remapped client port was seen, or 0 */
 	__u32 outbound_at; /* last time a NAT_OUTBOUND flow was seen, or 0 */
 	__u64 device_until_ns; /* after this time, assume that the daemon and its TUN device are gone */
@@ -124,10 +132,13 @@ struct delivery {
 	struct link wg_ingress; /* the WireGuard ingress device */
 	struct probe probe;
 	__u32 link_count;
-	__u32 unused;
+	__u32 services; /* first cell of the TCP and UDP lists of services (own-services.h); 0 if there are none */
+	__u32 cells_end; /* those lists end before this cell */
+	__u16 has_strict; /* nonzero if an interface has strict rp_filter */
+	__u16 has_asymmetric; /* nonzero if the `asymmetric` map has entries */
 	struct link links[DELIVERY_LINKS];
-	struct route routes[DELIVERY_SERVICES][2][2]; /* indexed by [service][is IPv6][is tunneled] */
-	__u8 services[2][65536]; /* service numbers, indexed by [is UDP][port in network byte order] */
+	__u16 sampled[1 << SAMPLED_BITS]; /* the slots of sampled flows, by the hash of their keys */
+	struct route routes[SERVICE_SLOTS][2][2]; /* indexed by [slot][is IPv6][is tunneled] */
 };
 
 struct {
@@ -175,5 +186,22 @@ struct {
 	__type(key, struct datagram_key);
 	__type(value, struct datagram);
 } datagrams SEC(".maps");
+
+/* IPv4 clients of one interface and local address. `bits` is 64 plus the prefix length of `client`. */
+struct reverse_path {
+	__u32 bits;
+	__u32 ifindex;
+	__be32 destination; /* as the stack sees it; 0 for all addresses that have no matching entry of their own */
+	__be32 client;
+};
+
+/* The value is nonzero if strict rp_filter would drop the clients' packets. Each daemon creates its own map. */
+struct {
+	__uint(type, BPF_MAP_TYPE_LPM_TRIE);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__uint(max_entries, 16384);
+	__type(key, struct reverse_path);
+	__type(value, __u32);
+} asymmetric SEC(".maps");
 
 #endif

@@ -11,6 +11,7 @@
 #include <linux/tcp.h>
 #include <bpf/bpf_endian.h>
 #include <bpf/bpf_helpers.h>
+#include "filters-layout.h"
 
 #define inline_always static __attribute__((always_inline)) inline
 
@@ -190,12 +191,6 @@ inline_always int copy_inner(const struct __sk_buff *skb, void *to, __u32 bytes)
 {
 	return bpf_skb_load_bytes(skb, ETH_HLEN + sizeof(struct iphdr), to, bytes);
 }
-
-/*
- * Packet mark bit: the datapath has decided to deliver this packet locally, so the host may answer it with a RST or
- * ICMP error. ../../../host/nft.ts uses the same value and explains why.
- */
-#define JUDGED_MARK 0x2000
 
 /* True if the worker sent the packet through its raw socket: a relayed reply or a RST. */
 inline_always int is_from_raw_socket(struct __sk_buff *skb)

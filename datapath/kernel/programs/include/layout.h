@@ -11,7 +11,7 @@
 #include <linux/types.h>
 
 /* Layout version. Increment it for every change that another daemon version would misread. */
-#define LAYOUT 4
+#define LAYOUT 5
 
 #define TICK_SHIFT 20
 
@@ -25,7 +25,7 @@
 #define OWN_MAC (1ULL << 48)
 /* Maximum slots probed per address or MAC lookup. */
 #define PROBES 8
-#define TABLES 512
+#define TABLES 1024
 
 struct flow_key {
 	__be32 client;
@@ -92,32 +92,19 @@ struct flow_bucket {
 	struct known flows[PLACES];
 };
 
-/*
- * A half-open flow, identified by the 64-bit hash of its key. A bucket is one cache line, and a flood evicts its older
- * entry. (A kernel LRU map would be several times slower.)
- *
- * The rest of the cache line is a presence bitmap, similar to a Bloom filter. If a flow's bit is clear, a SYN skips the
- * lookup in the large flow maps, which would miss the CPU cache. Each bit covers all flows with the same hash prefix.
- * It is set when such a flow is added, and the worker rebuilds the bitmap after many removals.
- */
+/* A half-open flow, identified by the 64-bit hash of its key. */
 struct half_open {
 	__u64 hash; /* 0 if the slot is free */
 	__u32 generation;
 	__u32 initial;
 	__u32 created; /* time of the first or the latest retransmitted SYN */
 	__u16 destination;
-	__u16 unused;
+	__u16 counted; /* unrelated to this flow: the tag of a recent flow without an entry (see `count_sent`) */
 };
 
 #define BUCKET_HALF_OPEN_FLOWS 2
 
-struct bucket {
-	struct half_open openings[BUCKET_HALF_OPEN_FLOWS];
-	__u64 present[2];
-};
-
-/* Handshake tracking (see handshakes.h). This map is not inherited across restarts, so changes need no new LAYOUT. */
-#define HANDSHAKE_BUCKET_BITS 13
+/* Handshake tracking (see handshakes.h). */
 #define HANDSHAKE_WAYS 8
 /* Bits of `state`: the node index, flags, and the time of the last counted SYN. */
 #define HANDSHAKE_MEMBER 0x3ff
@@ -144,6 +131,22 @@ struct handshake {
 	__u32 tag; /* flow hash XOR initial sequence number */
 	__u32 state; /* 0 if the record is free */
 } __attribute__((aligned(8)));
+
+/*
+ * All state of the connections that are being opened, for one hash value. The bucket is an aligned pair of cache lines,
+ * which CPUs fetch together. A backend node needs only the first line.
+ *
+ * A flood evicts the older half-open flow. (A kernel LRU map would be several times slower.)
+ *
+ * `present` is a bitmap similar to a Bloom filter. If a flow's bit is clear, a SYN skips the lookup in the large flow
+ * maps. Each bit covers all flows with the same hash prefix. It is set when such a flow is added, and the worker
+ * rebuilds the bitmap after many removals.
+ */
+struct bucket {
+	struct half_open openings[BUCKET_HALF_OPEN_FLOWS];
+	__u64 present[2];
+	struct handshake records[HANDSHAKE_WAYS];
+};
 
 enum handshake_event {
 	HANDSHAKES_STARTED,
@@ -173,11 +176,6 @@ struct handshake_row {
 	__u64 key; /* 0 if the row is free. Has the service's first port, and its address in the upper half. */
 	__u32 counts[ROW_COUNTS]; /* indexed by `enum handshake_event` */
 	struct handshake_sample samples[2]; /* the latest started flow and the latest retransmitted one */
-};
-
-struct handshakes {
-	struct handshake records[1 << HANDSHAKE_BUCKET_BITS][HANDSHAKE_WAYS];
-	struct handshake_row rows[1 << ROW_BITS];
 };
 
 enum mode {
@@ -219,7 +217,7 @@ struct address {
 		__u32 ours_since; /* when this node took over the VIP, in ticks; flows closed earlier are stale */
 		__be32 counterpart; /* maps this node's IP to its alias and back; for IPv6, the node IP's first word */
 	};
-	__u32 services; /* offset of its two lists in the group of services; 0 if it has no services of its own */
+	__u32 services; /* offset of its two lists (for a node IP, its alias's) in the group of services, or 0 */
 };
 
 /*
@@ -251,10 +249,16 @@ struct range {
 #define LIST_CELLS_MAX 65535
 #define NO_ACCESS_LIST 0xffff
 
-/* A frontend. The first eight bytes are its sort key. */
+/*
+ * A slot stands for one port or port range of a service, at all of the service's addresses. It indexes the service's
+ * state in the stages after placement: its delivery methods and its number in the request meter. 0 is no slot.
+ */
+#define SERVICE_SLOTS 2048
+
+/* A frontend. The first eight bytes are its sort key, in which `slot` is insignificant. */
 struct service {
+	__u16 slot;
 	__u16 port;
-	__u16 protocol;
 	__u32 address; /* in host byte order; 0 for all addresses */
 	__u16 last_port;
 	__u16 table;
@@ -296,7 +300,7 @@ struct table {
 	__u32 is_loaded; /* 0 if the slots did not fit in `cells` */
 	struct list ring;
 	struct list fixed;
-	struct list fallback; /* the Maglev table */
+	struct list maglev; /* places flows with client affinity, and flows that get no entry */
 	struct list settled; /* the Maglev table from before a node joined or left; `at` is 0 if it did not fit */
 	__u64 refusing[MEMBERS / 64]; /* one bit per node that is up but has no working server */
 };
@@ -315,17 +319,15 @@ struct config {
 	__u32 self;
 	__u32 wg_ingress; /* index of the WireGuard ingress device; 0 without encryption */
 	__u32 offloads_tunnels; /* the interface for relayed replies has tx-ipxip4-segmentation on */
-	__u32 services; /* first cell of the group of services; 0 if the services or filters did not fit */
+	__u32 services; /* first cell of the group of services; 0 if the services did not fit */
 	__u32 access; /* first cell of the services' filter group; 0 if there is none */
 	__u32 bans; /* first cell of the group whose only filter has the bans; 0 if there is none */
 	__u32 screens; /* punted packets must be screened (screen.h) */
 	__u32 cells_end; /* the snapshot refers to no cell from this index on */
-	__u32 unused;
+	__u32 lacks_filters; /* the client filters did not fit, so packets that need them are punted */
 	struct member members[MEMBERS];
 	struct address addresses[ADDRESSES];
 	__u64 senders[SENDERS]; /* peer MACs, and own MACs with OWN_MAC; little-endian; 0 if free */
-	__u64 tcp_ports[1024]; /* one bit per port that belongs to a service at some address */
-	__u64 udp_ports[1024];
 	struct table tables[TABLES];
 };
 
@@ -401,16 +403,16 @@ enum counter {
 	COUNT_CROWDED,
 	COUNT_TO_SUCCESSOR,
 	/* Packets punted to user space, by reason. */
-	PASS_OPTIONS,
+	PASS_OPTIONS, /* these four are in the order of `enum oddity` */
 	PASS_FRAGMENT,
 	PASS_PROTOCOL, /* not TCP or UDP, or not a service port */
+	PASS_ODD,
 	PASS_UNKNOWN, /* flow miss: a mid-stream packet without a map entry */
 	PASS_DESTINATION, /* the backend node is unresponsive, gone or reachable only through the worker */
 	PASS_SIZE,
 	PASS_NEWS, /* the event ring or the flow map is full */
 	PASS_STALE,
 	PASS_TUNNEL, /* a tunnel packet that needs more than plain decapsulation */
-	PASS_ODD,
 	PASS_WATCHED,
 	COUNT_CHANGE_FAILED, /* dropped because a rewrite failed, such as adding the outer header */
 	COUNT_INNER_OUTSIDE, /* dropped because an alias address appeared outside a tunnel */

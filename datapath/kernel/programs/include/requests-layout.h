@@ -1,6 +1,6 @@
 /*
- * Memory layout of the request meter (docs/design/requests.md). It must match ../../../requests/layout.ts. Every daemon
- * creates its own map, so the layout may change freely.
+ * Memory layout of the request meter (docs/design/requests.md). compile.sh generates the daemon's constants
+ * and offsets from this file. Every daemon creates its own map, so the layout may change freely.
  *
  * Times are CLOCK_MONOTONIC in units of 2^10 ns, called microseconds here, and are compared as differences.
  */
@@ -8,10 +8,11 @@
 #define DPR_REQUESTS_LAYOUT_H
 
 #include "frame.h"
+#include "layout.h"
 
 #define METER_MEMBERS 1024
 /* Service numbers start at 1; 0 is no service. */
-#define METER_SERVICES 128
+#define METER_SERVICES 2048
 #define METER_BUCKET_BITS 12
 #define METER_WAYS 4
 #define METER_CANDIDATES 3
@@ -53,7 +54,7 @@ enum stage {
 /* A recently active flow. An idle flow needs no entry: its next request creates one. */
 struct metered {
 	__u32 since; /* time of the client's latest request data */
-	__u32 bytes; /* bytes sent by the server since then; for a redirected flow, the client's latest ACK number */
+	__u32 response_bytes; /* sent by the server since then; for a redirected flow, the client's latest ACK number */
 	__u32 earlier; /* client wait time during the handshake; for a redirected flow, the handshake RTT */
 	union {
 		__u32 sent; /* TCP: the end of the server's data, as a sequence number */
@@ -61,11 +62,11 @@ struct metered {
 	};
 	__u16 member; /* index of the node whose live count includes the flow */
 	__u16 size; /* size of the latest request data, without the TLS overhead */
-	__u8 service;
+	__u16 service;
+	__u16 ticket; /* length of the first TLS record after the handshake */
 	__u8 phase;
 	__u8 flags;
 	__u8 stage;
-	__u32 ticket; /* length of the first TLS record after the handshake */
 };
 
 struct meter_bucket {
@@ -105,9 +106,9 @@ struct meter {
 	__u32 timings; /* clock readings in this jiffy */
 	__u32 unused_too[13];
 	struct terms terms[METER_MEMBERS];
-	struct service_times services[METER_SERVICES];
 	struct meter_bucket buckets[1 << METER_BUCKET_BITS];
-	__u8 ports[2][65536]; /* service numbers, indexed by [is UDP][port in network byte order] */
+	__u16 numbers[SERVICE_SLOTS]; /* service numbers by slot; 0 if the slot is not metered */
+	struct service_times services[METER_SERVICES];
 };
 
 struct {

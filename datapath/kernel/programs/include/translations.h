@@ -13,13 +13,6 @@
 #include "rewrite.h"
 
 /*
- * Idle timeouts of NAT entries, in seconds. The timeouts for UDP and for open TCP connections are at least as long as
- * those of the flow table.
- */
-#define HALF_OPEN_SECONDS 128
-#define UDP_SECONDS 300
-#define OPEN_SECONDS 10800
-/*
  * Minimum idle time before the entry of an open connection can be evicted from a full bucket. The daemon refreshes the
  * entries of connections that still have a socket.
  */

@@ -1,0 +1,57 @@
+/*
+ * Maps and load-time constants of the small tc programs, and the packet mark. compile.sh generates the daemon's
+ * constants and offsets from this file. Addresses and ports are in network byte order.
+ */
+#ifndef DPR_FILTERS_LAYOUT_H
+#define DPR_FILTERS_LAYOUT_H
+
+#include <linux/types.h>
+
+/*
+ * Packet mark bit: the datapath has decided to deliver this packet locally, so the host may answer it with a RST or
+ * ICMP error (../../../host/nft.ts). kube-proxy, Calico, Tailscale and flannel do not use this bit. Cilium's IPsec
+ * encryption does, and the CNI portmap plugin sets it after DPR has cleared it (docs/host-changes.md).
+ */
+#define JUDGED_MARK 0x2000
+
+/* bypass.bpf.c: a flow key, with the fields in the same order as in the packet. */
+struct connection {
+	__be32 source;
+	__be32 destination;
+	__be16 source_port;
+	__be16 destination_port;
+};
+
+/* bypass.bpf.c: per-flow state. All zeros when the worker adds the flow. */
+struct bypassed {
+	__u32 shown_until; /* time of the next punt; 0 if no packet was punted yet */
+	__u32 sequence; /* sequence number of the last packet */
+	__u32 ended;
+};
+
+/* fallback.bpf.c */
+struct nat_service {
+	__be16 port;
+	__u16 protocol;
+};
+
+struct fallback_settings {
+	__be32 restored; /* the VIP that `dpr_restore` writes */
+	__u32 has_delivery; /* nonzero if the next filter delivers decapsulated packets (delivery.bpf.c) */
+};
+
+/* udp.bpf.c */
+struct udp_settings {
+	__be32 known_as; /* the address that peers use for this node */
+	__be32 own; /* this node's address on the local network */
+	__be16 port;
+	__u16 has_foreign_ipip;
+};
+
+/* wg-ingress.bpf.c: the WireGuard ingress device. */
+struct wg_ingress_settings {
+	__u32 ifindex;
+	__u8 mac[6];
+};
+
+#endif
