@@ -2,12 +2,7 @@
 export { Delivery } from './delivery/delivery.ts'
 export { DeliveryProber, type ProbeTarget } from './delivery/prober.ts'
 export { isTransparent, Route, TRANSPARENT, type Outcome, type Sample, type Variant } from './delivery/routes.ts'
+export { isSharedSlot, type ServiceSlots } from './delivery/service-slots.ts'
 export { atSocket, TranslationTable } from './delivery/translation-table.ts'
-export { METER_MEMBERS } from './requests/layout.ts'
-export {
-  METER_SLOTS,
-  RequestMeter,
-  WAIT_MS_MAX,
-  type MeterSlot,
-  type ServiceReading,
-} from './requests/request-meter.ts'
+export { METER_MEMBERS } from './requests/layout.generated.ts'
+export { RequestMeter, WAIT_MS_MAX, type ServiceReading } from './requests/request-meter.ts'

@@ -161,6 +161,8 @@ export interface SnapshotService {
   lastPort?: number
   /** The service address, as in `SnapshotAddress`. */
   address?: number
+  /** The slot of this port or range (delivery/service-slots.ts). Absent without transparent delivery. */
+  slot?: number
   /** Index into `tables`. */
   table: number
   /** Index into `tables` for IPv6 flows, which some nodes may be unable to serve. Defaults to `table`. */

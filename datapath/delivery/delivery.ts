@@ -8,16 +8,17 @@ import { networkInterfaces, totalmem } from 'node:os'
 import type { HostPlan } from '../host/plan.ts'
 import { Mapping } from '../kernel/loader/bpf-maps.ts'
 import { type KernelObject, loadObject } from '../kernel/loader/libbpf.ts'
-import { type AttachedMap, programId, programName } from '../kernel/loader/program-info.ts'
+import { programId, programName } from '../kernel/loader/program-info.ts'
+import { CELL } from '../kernel/state/layout.ts'
 import * as libc from '../linux/libc.ts'
-import { hasEgressHook, type InterfaceIdentity } from '../linux/links.ts'
+import type { InterfaceIdentity } from '../linux/links.ts'
 import { routeTo } from '../linux/routes.ts'
-import type { NodePort } from '../linux/node-ports.ts'
 import { parseIpv4, parseMac } from '../packet/bytes.ts'
 import { ipNumber, isIpv6Text, parseIpv6 } from '../packet/ip-text.ts'
-import { METER } from '../requests/layout.ts'
+import { METER } from '../requests/layout.generated.ts'
 import { RequestMeter } from '../requests/request-meter.ts'
-import { attachedMaps, attachFilter, DELIVERY_MAPS, type DeliveryMap, hasFilter } from './filters.ts'
+import { secondsOf } from './clock.ts'
+import { attachedMaps, attachFilter, attachFilters, isAttached } from './filters.ts'
 import {
   DELIVERY,
   DELIVERY_LAYOUT,
@@ -26,10 +27,10 @@ import {
   NAT_BUCKET,
   NAT_WAYS,
   OPEN_SECONDS,
-  secondsOf,
   UDP_SECONDS,
-} from './layout.ts'
-import { type Route, setServices, slotOf } from './routes.ts'
+} from './layout.generated.ts'
+import { catchUp, DELIVERY_1, layoutOf, migrate } from './migration.ts'
+import { CELLS, ServiceSlots } from './service-slots.ts'
 import { TranslationTable } from './translation-table.ts'
 
 const PROGRAMS = ['dpr_arrive', 'dpr_unjudged', 'dpr_from_tun', 'dpr_depart', 'dpr_observe', 'dpr_inject'] as const
@@ -53,8 +54,9 @@ const LINK_CREATE = 28
 const SK_LOOKUP = 36
 const LINK_ATTRIBUTES_BYTES = 16
 
-/** Each daemon creates a new map for the request meter; the other maps are reused. */
-type SharedMap = DeliveryMap | 'meter'
+/** Each daemon creates its own `meter` and `asymmetric` maps, and inherits the others. */
+const MAPS = ['delivery', 'translations', 'aliases', 'datagrams', 'cells', 'meter', 'asymmetric'] as const
+type MapName = (typeof MAPS)[number]
 
 export interface DeliveryLink extends InterfaceIdentity {
   mac: string
@@ -73,6 +75,7 @@ export interface DeliveryLinks {
 export class Delivery {
   readonly table: TranslationTable
   readonly meter: RequestMeter
+  readonly slots: ServiceSlots
   /** Whether the maps were inherited from the previous daemon. */
   readonly isContinued: boolean
   /**
@@ -80,8 +83,11 @@ export class Delivery {
    * not survive a daemon restart.
    */
   readonly isRecoverable: boolean
-  readonly #object: KernelObject<(typeof PROGRAMS)[number], SharedMap>
+  readonly #object: KernelObject<(typeof PROGRAMS)[number], MapName>
   readonly #meterMemory: Mapping
+  readonly #cells: Mapping
+  /** The `delivery` map of an older layout, while its programs may still be attached. */
+  #older: Mapping | undefined
   /** File descriptor of the BPF link for `dpr_observe`; negative if the kernel rejected it. */
   readonly #observer: number
   #links: DeliveryLinks = { own: [undefined, undefined], uplink: undefined, device: undefined, all: [] }
@@ -98,17 +104,20 @@ export class Delivery {
    */
   constructor(interfaces: readonly number[], flows: number) {
     const found = attachedMaps(interfaces)
-    const kept = found !== undefined && hasThisLayout(found.delivery) ? found : undefined
+    const layout = found && layoutOf(found.delivery)
+    const kept = layout === undefined ? undefined : found
+    const isOlder = kept !== undefined && layout !== DELIVERY_LAYOUT
+    const reused = Object.values(kept ?? {}).filter(({ name }) => !isOlder || (name !== 'delivery' && name !== 'cells'))
     const buckets = kept?.translations.entriesMax ?? bucketsFor(flows, totalmem())
     try {
       this.#object = loadObject({
         path: 'delivery.bpf.o',
         programs: PROGRAMS,
-        maps: [...DELIVERY_MAPS, 'meter'],
-        ...(kept === undefined
-          ? { entries: { translations: buckets, aliases: ALIASES_MAX, datagrams: DATAGRAMS_MAX } }
-          : { reused: Object.fromEntries(Object.values(kept).map(({ name, fd }) => [name, fd])) }),
+        maps: MAPS,
+        entries: { translations: buckets, aliases: ALIASES_MAX, datagrams: DATAGRAMS_MAX, cells: CELLS },
+        reused: Object.fromEntries(reused.map(({ name, fd }) => [name, fd])),
       })
+      if (isOlder) this.#older = new Mapping(kept.delivery.fd, DELIVERY_1.bytes)
     } finally {
       for (const { fd } of Object.values(found ?? {})) libc.close(fd)
     }
@@ -119,20 +128,27 @@ export class Delivery {
     this.isContinued = kept !== undefined
     this.isRecoverable = programName(programId(programs.dpr_depart)) !== undefined
     this.#observer = observeLookups(programs.dpr_observe)
-    const { view } = this.table.state
-    if (this.isContinued) {
-      this.#mayTranslate = this.translates(false) || this.translates(true)
-      return
-    }
-    view.setUint32(DELIVERY.seed, randomBytes(4).readUInt32LE(), true)
-    view.setUint32(DELIVERY.bucket_shift, 32 - Math.log2(buckets), true)
-    view.setUint32(DELIVERY.layout, DELIVERY_LAYOUT, true)
+    const { state } = this.table
+    this.#cells = new Mapping(maps.cells, CELLS * CELL.bytes)
+    this.slots = new ServiceSlots(state, this.#cells, this.#older && migrate(this.#older, state))
+    this.#mayTranslate = this.translates(false) || this.translates(true)
+    state.view.setUint32(DELIVERY.layout, DELIVERY_LAYOUT, true)
     this.table.setClock(libc.boottimeMs())
+    if (this.isContinued) return
+    state.view.setUint32(DELIVERY.seed, randomBytes(4).readUInt32LE(), true)
+    state.view.setUint32(DELIVERY.bucketShift, 32 - Math.log2(buckets), true)
   }
 
-  /** File descriptors of the maps, shared with the other eBPF programs that deliver packets. */
-  get maps(): Readonly<Record<SharedMap, number>> {
-    return this.#object.maps
+  /** File descriptors of the maps that the eBPF datapath reuses. It has its own `cells` map. */
+  get maps(): Readonly<Record<Exclude<MapName, 'cells'>, number>> {
+    const { cells: _cells, ...maps } = this.#object.maps
+    return maps
+  }
+
+  /** File descriptors of the maps that the bypass program reuses. */
+  get bypassMaps(): Readonly<Record<'meter' | 'delivery' | 'cells', number>> {
+    const { meter, delivery, cells } = this.#object.maps
+    return { meter, delivery, cells }
   }
 
   /** Returns the file descriptor of an eBPF program. */
@@ -180,32 +196,32 @@ export class Delivery {
    */
   suspendIfDetached({ interfaces }: HostPlan): void {
     const known = new Set(this.#plan?.interfaces.map(({ ifindex }) => ifindex))
-    if (interfaces.some((link) => known.has(link.ifindex) && !hasFilter(link, 'first'))) this.suspend()
+    if (interfaces.some((link) => known.has(link.ifindex) && !isAttached(link))) this.suspend()
   }
 
   /** Disables transparent delivery: packets enter the network stack unchanged from the datapath. */
   suspend(): void {
-    this.table.state.view.setUint32(DELIVERY.is_active, 0, true)
+    this.table.state.view.setUint32(DELIVERY.isActive, 0, true)
   }
 
   /**
    * Attaches the programs to the plan's interfaces, which must already have their qdiscs, and enables transparent
    * delivery.
+   * @param isAlone false if the eBPF datapath's programs deliver packets themselves wherever they are attached
    * @throws DatapathError E_NO_BPF
    */
-  attach(plan: HostPlan): void {
+  attach(plan: HostPlan, isAlone = true): void {
+    const { dpr_arrive: first, dpr_unjudged: last, dpr_depart: egress } = this.#object.programs
     let hasEgress = true
+    this.#catchUp()
     for (const link of plan.interfaces) {
-      attachFilter(link, 'first', this.program('dpr_arrive'))
-      attachFilter(link, 'last', this.program('dpr_unjudged'))
-      if (link.isWgIngress === true) continue
-      if (hasEgressHook(link)) attachFilter(link, 'egress', this.program('dpr_depart'))
-      else hasEgress = false
+      if (!attachFilters(link, { first, last, egress }, isAlone) && link.isWgIngress !== true) hasEgress = false
     }
+    this.#catchUp()
     this.#plan = plan
     this.#hasEgress = hasEgress
     this.#writeHost()
-    this.table.state.view.setUint32(DELIVERY.is_active, 1, true)
+    this.table.state.view.setUint32(DELIVERY.isActive, 1, true)
   }
 
   /** Sets this node's IPs, at most one per address family. */
@@ -217,24 +233,18 @@ export class Delivery {
       const at = familyAt(isIpv6)
       if (address !== undefined && isIpv6) bytes.set(parseIpv6(address)!, at + FAMILY.own)
       else if (address !== undefined) view.setUint32(at + FAMILY.own, parseIpv4(address))
-      view.setUint32(at + FAMILY.own_number, address === undefined ? 0 : ipNumber(address))
+      view.setUint32(at + FAMILY.ownNumber, address === undefined ? 0 : ipNumber(address))
     }
     this.#writeHost()
-  }
-
-  setServices(services: readonly NodePort[]): Route[] {
-    return setServices(this.table.state, services)
-  }
-
-  /** Returns the slot of a port's routes, or 0 if it is not a service port. */
-  slotOf(port: NodePort): number {
-    return this.#isClosed ? 0 : slotOf(this.table.state, port)
   }
 
   /**
    * Starts translating new redirected flows to this node's IP. Call `table.keepUdpFlow` for existing UDP flows first.
    */
   beginTranslating(): void {
+    this.#catchUp()
+    this.#older?.close()
+    this.#older = undefined
     this.#mayTranslate = this.isRecoverable
     this.#writeHost()
   }
@@ -247,10 +257,10 @@ export class Delivery {
     if (this.#isClosed) return
     const { view } = this.table.state
     this.table.setClock(nowMs)
-    view.setBigUint64(DELIVERY.device_until_ns, BigInt(Math.round(nowMs + DEVICE_LEASE_MS)) * 1_000_000n, true)
+    view.setBigUint64(DELIVERY.deviceUntilNs, BigInt(Math.round(nowMs + DEVICE_LEASE_MS)) * 1_000_000n, true)
     for (const [field, seconds] of [
-      [DELIVERY.displaced_at, OPEN_SECONDS],
-      [DELIVERY.outbound_at, UDP_SECONDS],
+      [DELIVERY.displacedAt, OPEN_SECONDS],
+      [DELIVERY.outboundAt, UDP_SECONDS],
     ] as const) {
       const at = view.getUint32(field, true)
       if (at !== 0 && secondsOf(nowMs) - at > seconds) view.setUint32(field, 0, true)
@@ -259,7 +269,7 @@ export class Delivery {
 
   /** Notifies the eBPF programs that the TUN device is about to be removed. */
   releaseDevice(): void {
-    if (!this.#isClosed) this.table.state.view.setBigUint64(DELIVERY.device_until_ns, 0n)
+    if (!this.#isClosed) this.table.state.view.setBigUint64(DELIVERY.deviceUntilNs, 0n)
   }
 
   /** Closes the program and map descriptors. Attached programs keep running. Idempotent. */
@@ -270,7 +280,13 @@ export class Delivery {
     this.table.close()
     this.meter.close()
     this.#meterMemory.close()
+    this.#cells.close()
+    this.#older?.close()
     this.#object.close()
+  }
+
+  #catchUp(): void {
+    if (this.#older !== undefined) catchUp(this.#older, this.table.state)
   }
 
   #writeHost(): void {
@@ -286,7 +302,7 @@ export class Delivery {
       const address = this.#own.find((one) => isIpv6Text(one) === isIpv6)
       const link = nics.find(({ name }) => listed[name]?.some((one) => one.address === address) === true) ?? uplink
       const limits = clamps.filter((clamp) => clamp.isBothWays === true && isIpv6Text(clamp.address) === isIpv6)
-      const hasOwn = view.getUint32(at + FAMILY.own_number) !== 0
+      const hasOwn = view.getUint32(at + FAMILY.ownNumber) !== 0
       this.#writeLink(at + FAMILY.link, link)
       view.setUint16(at + FAMILY.mss, limits.length === 0 ? 0 : Math.min(...limits.map(({ mss }) => mss)), true)
       view.setUint16(at + FAMILY.translates, Number(hasOwn && this.#mayTranslate && this.#hasEgress), true)
@@ -298,7 +314,7 @@ export class Delivery {
       interfaces.find(({ isWgIngress }) => isWgIngress === true),
     )
     for (const [i, link] of nics.entries()) this.#writeLink(DELIVERY.links + i * LINK.bytes, link)
-    view.setUint32(DELIVERY.link_count, nics.length, true)
+    view.setUint32(DELIVERY.linkCount, nics.length, true)
     this.#links = { own: [own[0], own[1]], uplink, device: this.#links.device, all: interfaces }
   }
 
@@ -311,13 +327,6 @@ export class Delivery {
 
 function familyAt(isIpv6: boolean): number {
   return DELIVERY.families + Number(isIpv6) * FAMILY.bytes
-}
-
-function hasThisLayout({ fd, valueBytes }: AttachedMap): boolean {
-  const state = new Mapping(fd, 4)
-  const layout = state.view.getUint32(DELIVERY.layout, true)
-  state.close()
-  return valueBytes === DELIVERY.bytes && layout === DELIVERY_LAYOUT
 }
 
 /** Number of buckets in the translation table, a power of two. */

@@ -16,7 +16,7 @@ import { formatIpv6, parseIpv6 } from '../packet/ip-text.ts'
 import { ipv6Number } from '../packet/ipv6-number.ts'
 import { openTun } from '../tun/tap.ts'
 import type { Delivery, DeliveryLink } from './delivery.ts'
-import { DELIVERY, PROBE, PROBE_PORTS } from './layout.ts'
+import { DELIVERY, PROBE, PROBE_PORTS } from './layout.generated.ts'
 import { type Outcome, outcomeOf } from './routes.ts'
 
 /** Reply timeout. The network stack replies within microseconds, but the reply may have to wait for ARP resolution. */
@@ -98,8 +98,8 @@ export class DeliveryProber {
     }
     const at = DELIVERY.probe
     bytes.fill(0, at, at + PROBE.bytes)
-    view.setUint16(at + PROBE.service_port, port)
-    view.setUint16(at + PROBE.first_port, firstPort, true)
+    view.setUint16(at + PROBE.servicePort, port)
+    view.setUint16(at + PROBE.firstPort, firstPort, true)
     view.setUint32(at + PROBE.client, client.length > 4 ? ipv6Number(client, 0) : u32(client, 0))
     sendAll(false)
     await sleep(ANSWER_MS)

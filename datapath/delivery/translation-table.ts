@@ -10,10 +10,10 @@ import type { ProbedConnection } from '../linux/client-prober.ts'
 import { swap32 } from '../packet/bytes.ts'
 import { ipNumber, parseIpv6 } from '../packet/ip-text.ts'
 import { type SocketTranslations, TCP_ESTABLISHED } from '../rules/local-sockets.ts'
+import { secondsOf } from './clock.ts'
 import { attachedMaps } from './filters.ts'
 import {
   DELIVERY,
-  DELIVERY_LAYOUT,
   FAMILY,
   NAT_ALIAS,
   NAT_BUCKET,
@@ -23,9 +23,9 @@ import {
   NAT_POINTER,
   NAT_UDP,
   NAT_WAYS,
-  secondsOf,
   TRANSLATION,
-} from './layout.ts'
+} from './layout.generated.ts'
+import { layoutOf } from './migration.ts'
 
 const KEY_BYTES = 8
 
@@ -36,9 +36,13 @@ export class TranslationTable implements SocketTranslations {
   readonly #found = { destination: 0, clientPort: 0 }
   #isClosed = false
 
-  /** Maps the tables into memory. The caller may close the descriptors afterwards. @throws DatapathError E_NO_BPF */
-  constructor(stateFd: number, translationsFd: number, buckets: number) {
-    this.state = new Mapping(stateFd, DELIVERY.bytes)
+  /**
+   * Maps the tables into memory. The caller may close the descriptors afterwards. This class uses only the fields of
+   * the `delivery` map that all layouts have.
+   * @throws DatapathError E_NO_BPF
+   */
+  constructor(stateFd: number, translationsFd: number, buckets: number, stateBytes: number = DELIVERY.bytes) {
+    this.state = new Mapping(stateFd, stateBytes)
     this.#buckets = new Mapping(translationsFd, buckets * NAT_BUCKET.bytes)
   }
 
@@ -48,11 +52,8 @@ export class TranslationTable implements SocketTranslations {
     if (maps === undefined) return undefined
     try {
       const { delivery, translations } = maps
-      if (delivery.valueBytes !== DELIVERY.bytes) return undefined
-      const table = new TranslationTable(delivery.fd, translations.fd, translations.entriesMax)
-      if (table.state.view.getUint32(DELIVERY.layout, true) === DELIVERY_LAYOUT) return table
-      table.close()
-      return undefined
+      if (layoutOf(delivery) === undefined) return undefined
+      return new TranslationTable(delivery.fd, translations.fd, translations.entriesMax, delivery.valueBytes)
     } finally {
       for (const { fd } of Object.values(maps)) close(fd)
     }
@@ -75,12 +76,12 @@ export class TranslationTable implements SocketTranslations {
     const { view } = this.#buckets
     const found = this.#found
     found.destination = view.getUint32(main + TRANSLATION.destination)
-    found.clientPort = view.getUint16(main + TRANSLATION.other_port)
+    found.clientPort = view.getUint16(main + TRANSLATION.otherPort)
     this.#refresh(main, state)
     if (found.clientPort === ports >>> 16) return found
     const pointer = this.#find(client, withClientPort(ports, found.clientPort), NAT_POINTER, found.destination)
     if (pointer >= 0) this.#refresh(pointer, state)
-    if ((this.#flags(main) & NAT_ALIAS) === 0) this.state.view.setUint32(DELIVERY.displaced_at, this.#now, true)
+    if ((this.#flags(main) & NAT_ALIAS) === 0) this.state.view.setUint32(DELIVERY.displacedAt, this.#now, true)
     return found
   }
 
@@ -93,7 +94,7 @@ export class TranslationTable implements SocketTranslations {
     if (this.#isClosed) return undefined
     const { view } = this.#buckets
     const pointer = this.#find(client, ports, NAT_POINTER, destination)
-    if (pointer >= 0) return view.getUint16(pointer + TRANSLATION.other_port)
+    if (pointer >= 0) return view.getUint16(pointer + TRANSLATION.otherPort)
     return this.#find(client, ports, 0, destination) < 0 ? undefined : ports >>> 16
   }
 
@@ -135,7 +136,7 @@ export class TranslationTable implements SocketTranslations {
   }
 
   #ownNumber(isIpv6: boolean): number {
-    return this.state.view.getUint32(DELIVERY.families + Number(isIpv6) * FAMILY.bytes + FAMILY.own_number)
+    return this.state.view.getUint32(DELIVERY.families + Number(isIpv6) * FAMILY.bytes + FAMILY.ownNumber)
   }
 
   #flags(entry: number): number {
@@ -174,7 +175,7 @@ export class TranslationTable implements SocketTranslations {
     let hash = Math.imul(swap32(client) ^ seed, 0xcc9e_2d51)
     hash = Math.imul((hash ^ (hash >>> 15)) + swap32(ports), 0x85eb_ca6b)
     hash = Math.imul((hash ^ (hash >>> 13)) + seed, 0xc2b2_ae35)
-    return (hash >>> view.getUint32(DELIVERY.bucket_shift, true)) * NAT_BUCKET.bytes
+    return (hash >>> view.getUint32(DELIVERY.bucketShift, true)) * NAT_BUCKET.bytes
   }
 }
 

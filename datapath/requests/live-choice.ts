@@ -3,7 +3,7 @@
  * ../kernel/programs/include/live-choice.h makes the same choice from the same shared memory.
  * policy/requests/live-terms.ts explains the score.
  */
-import { METER, METER_CANDIDATES, METER_MEMBERS, SCORE_ONE, TERMS } from './layout.ts'
+import { METER, METER_CANDIDATES, METER_MEMBERS, SCORE_ONE, TERMS } from './layout.generated.ts'
 
 /** The terms of a node's score; see `NodeTerms` in policy/requests/live-terms.ts. */
 export interface Terms {
@@ -19,21 +19,21 @@ const WORD_MAX = 2 ** 31 - 1
 export class LiveChoice {
   readonly #words: Int32Array
 
-  /** @param words the request meter's memory, at least up to `METER.services` */
+  /** @param words the request meter's memory, at least up to `METER.buckets` */
   constructor(words: Int32Array) {
     this.#words = words
   }
 
   get isPlacing(): boolean {
-    return this.#words[METER.is_placing / 4] !== 0
+    return this.#words[METER.isPlacing / 4] !== 0
   }
 
   get keepUpTo(): number {
-    return this.#words[METER.keep_up_to / 4]! / SCORE_ONE
+    return this.#words[METER.keepUpTo / 4]! / SCORE_ONE
   }
 
   setPlacing(isPlacing: boolean): void {
-    this.#words[METER.is_placing / 4] = Number(isPlacing)
+    this.#words[METER.isPlacing / 4] = Number(isPlacing)
   }
 
   /**
@@ -41,8 +41,8 @@ export class LiveChoice {
    * every connection.
    */
   setLimits(keepUpTo: number, refuseAbove: number): void {
-    this.#words[METER.keep_up_to / 4] = fixed(Math.min(keepUpTo, refuseAbove))
-    this.#words[METER.refuse_above / 4] = fixed(refuseAbove)
+    this.#words[METER.keepUpTo / 4] = fixed(Math.min(keepUpTo, refuseAbove))
+    this.#words[METER.refuseAbove / 4] = fixed(refuseAbove)
   }
 
   setTerms(member: number, { base, capacity, penalty }: Terms): void {
@@ -69,7 +69,7 @@ export class LiveChoice {
    * margin.
    */
   keeps(self: number): boolean {
-    return this.#score(self) <= this.#words[METER.keep_up_to / 4]!
+    return this.#score(self) <= this.#words[METER.keepUpTo / 4]!
   }
 
   /**
@@ -88,7 +88,7 @@ export class LiveChoice {
       best = member
       lowest = score
     }
-    return mayRefuse && lowest > this.#words[METER.refuse_above / 4]! ? REFUSED : best
+    return mayRefuse && lowest > this.#words[METER.refuseAbove / 4]! ? REFUSED : best
   }
 
   #score(member: number): number {

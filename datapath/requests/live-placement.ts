@@ -10,12 +10,11 @@ import {
   METER_BUCKET_BITS,
   METER_WAYS,
   METERED,
-  METERED_BYTES,
-  meterTime,
   PHASE_IDLE,
   PHASE_OPENING,
   PHASE_WAITING,
-} from './layout.ts'
+} from './layout.generated.ts'
+import { meterTime } from './clock.ts'
 import { LiveChoice } from './live-choice.ts'
 
 export class LivePlacement extends LiveChoice {
@@ -35,37 +34,38 @@ export class LivePlacement extends LiveChoice {
    * Adds a redirected flow to its backend node's count of requests in flight. `meter_redirected` in
    * ../kernel/programs/include/requests.h subtracts it again when it detects the first response.
    * @param ports client port in the upper 16 bits, service port in the lower 16 bits
+   * @param slot the slot of the flow's service
    */
-  redirected(member: number, client: number, ports: number, isUdp: boolean): void {
+  redirected(member: number, client: number, ports: number, slot: number, isUdp: boolean): void {
     const view = this.#view
-    const hash = this.#hashOf(client, ports, isUdp)
+    const hash = this.#hashOf(client, ports, slot)
     const bucket = METER.buckets + (hash >>> (32 - METER_BUCKET_BITS)) * METER_BUCKET.bytes
     const way = this.#wayFor(bucket, hash)
     if (way < 0) return
-    const at = bucket + METER_BUCKET.flows + way * METERED_BYTES
+    const at = bucket + METER_BUCKET.flows + way * METERED.bytes
     const isCounted = this.#words[bucket / 4 + way] !== 0 && view.getUint8(at + METERED.phase) === PHASE_OPENING
     if (isCounted) this.addLive(view.getUint16(at + METERED.member, true), -1)
-    this.#words.fill(0, at / 4, (at + METERED_BYTES) / 4)
+    this.#words.fill(0, at / 4, (at + METERED.bytes) / 4)
     view.setUint32(at + METERED.since, meterTime(this.#monotonicMs()), true)
     view.setUint16(at + METERED.member, member, true)
     view.setUint8(at + METERED.flags, FLOW_REDIRECTED | (isUdp ? FLOW_UDP : 0))
     this.#words[bucket / 4 + way] = hash
-    this.#words[METER.has_redirected / 4] = 1
-    if (!isUdp && this.#words[METER.is_flooded / 4] !== 0) return
+    this.#words[METER.hasRedirected / 4] = 1
+    if (!isUdp && this.#words[METER.isFlooded / 4] !== 0) return
     view.setUint8(at + METERED.phase, PHASE_OPENING)
     this.addLive(member, 1)
   }
 
   /**
-   * Picks a slot in a hash bucket. In order of preference: the slot that this flow already has, a free slot, the slot
-   * of an idle flow, or any slot whose flow is not waiting for a response. Returns -1 if there is none.
+   * Picks a way in a hash bucket. In order of preference: the way that this flow already has, a free way, the way
+   * of an idle flow, or any way whose flow is not waiting for a response. Returns -1 if there is none.
    */
   #wayFor(bucket: number, hash: number): number {
     let best = -1
     let highest = 0
     for (let way = 0; way < METER_WAYS; way++) {
       const tag = this.#words[bucket / 4 + way]!
-      const phase = this.#view.getUint8(bucket + METER_BUCKET.flows + way * METERED_BYTES + METERED.phase)
+      const phase = this.#view.getUint8(bucket + METER_BUCKET.flows + way * METERED.bytes + METERED.phase)
       const rank = tag === hash ? 4 : tag === 0 ? 3 : phase === PHASE_IDLE ? 2 : phase === PHASE_WAITING ? 0 : 1
       if (rank <= highest) continue
       best = way
@@ -78,10 +78,10 @@ export class LivePlacement extends LiveChoice {
    * Same hash as `meter_hash` in ../kernel/programs/include/request-table.h, which reads the address and ports in
    * network byte order.
    */
-  #hashOf(client: number, ports: number, isUdp: boolean): number {
+  #hashOf(client: number, ports: number, slot: number): number {
     let hash = Math.imul(swap(client) ^ this.#words[METER.seed / 4]!, 0xcc9e2d51)
     hash = Math.imul((hash ^ (hash >>> 15)) + swap(ports), 0x85ebca6b)
-    return Math.imul((hash ^ (hash >>> 13)) + Number(isUdp), 0xc2b2ae35) | 1
+    return Math.imul((hash ^ (hash >>> 13)) + slot, 0xc2b2ae35) | 1
   }
 }
 

@@ -12,12 +12,8 @@ import {
   METER_BUCKET,
   METER_BUCKET_BITS,
   METER_MEMBERS,
-  METER_SERVICES,
   METER_WAYS,
   METERED,
-  METERED_BYTES,
-  meterMs,
-  meterTime,
   PHASE_IDLE,
   PHASE_OPENING,
   PHASE_PARKED,
@@ -26,13 +22,23 @@ import {
   STAGE_NEW,
   TIME_BINS,
   TIME_STEPS,
-} from './layout.ts'
+} from './layout.generated.ts'
+import { meterMs, meterTime } from './clock.ts'
 import { LiveChoice } from './live-choice.ts'
 import { Transfers } from './transfers.ts'
 
-/** The ports whose requests are measured together. A port belongs to the first slot that lists it. */
-export type MeterSlot = readonly { protocol: 'tcp' | 'udp'; port: number; last?: number }[]
-export const METER_SLOTS = METER_SERVICES - 1
+/** The slots of each service, by name. Every service has at least one slot, and no two services share a slot. */
+export type MeteredServices = ReadonlyMap<string, readonly number[]>
+
+/** The counters of a service at the previous reading. */
+interface Counted {
+  readonly name: string
+  /** The service's number in the meter, which is its first slot. */
+  readonly number: number
+  responses: number
+  /** Allocated at the first response. */
+  bins: Int32Array | undefined
+}
 
 export interface ServiceReading {
   waiting: number
@@ -46,8 +52,8 @@ export interface ServiceReading {
 }
 
 export interface MeterReading {
-  /** In the order passed to `configure`. */
-  services: ServiceReading[]
+  /** By name. Idle services are left out. */
+  services: Map<string, ServiceReading>
   /** Local connections whose clients have not sent a request yet. */
   opening: number
 }
@@ -79,8 +85,9 @@ const IDLE_MS = 12_000
 const TICKETS_ASSUMED = 4
 /** An empty table is scanned this often even without a sign of new entries, in case a scan just missed one. */
 const EMPTY_SCAN_MS = 5_000
+/** A service's last response is treated as at most this old, in the meter's time unit. */
+const ANSWERED_AGE_MAX = meterTime(2 * WAIT_MS_MAX)
 const BUCKETS = 2 ** METER_BUCKET_BITS
-const PORTS = 65_536
 
 export class RequestMeter {
   readonly choice: LiveChoice
@@ -89,9 +96,8 @@ export class RequestMeter {
   readonly #view: DataView
   readonly #transfers = new Transfers(BUCKETS * METER_WAYS)
   readonly #counted = new Int32Array(METER_MEMBERS)
-  readonly #responses = new Int32Array(METER_SERVICES)
-  readonly #bins = new Int32Array(METER_SERVICES * TIME_BINS)
-  #services = 0
+  /** By service number. */
+  #services = new Map<number, Counted>()
   /** Entries counted in the current pass. */
   #halfOpen = 0
   #redirected = 0
@@ -114,41 +120,28 @@ export class RequestMeter {
     words[METER.seed / 4] = seed
   }
 
-  /** Starts measuring these slots, or stops if the list is empty. Requests in flight are discarded. */
-  configure(slots: readonly MeterSlot[]): void {
-    this.#words[METER.is_on / 4] = 0
-    this.choice.setPlacing(false)
-    this.#bytes.fill(0, METER.terms, METER.bytes)
-    this.update(slots, slots.keys())
-    this.#words[METER.is_on / 4] = Number(slots.length > 0)
-  }
-
-  /**
-   * Changes the ports of at most `METER_SLOTS` slots, and keeps the requests in flight.
-   * @param renewed indices of the slots that now measure another server
-   */
-  update(slots: readonly MeterSlot[], renewed: Iterable<number>): void {
-    for (const index of renewed) {
-      const number = index + 1
-      this.#words.fill(0, timesAt(number), timesAt(number + 1))
-      this.#words[timesAt(number) + SERVICE_TIMES.sends_tickets / 4] = TICKETS_ASSUMED
-      this.#responses[number] = 0
-      this.#bins.fill(0, number * TIME_BINS, (number + 1) * TIME_BINS)
+  /** Measures these services, or stops if there are none. A service that remains keeps its requests in flight. */
+  configure(services: MeteredServices): void {
+    const before = this.#services
+    if (services.size === 0) {
+      this.#words[METER.isOn / 4] = 0
+      this.choice.setPlacing(false)
+    } else if (before.size === 0) this.#bytes.fill(0, METER.terms, METER.numbers)
+    this.#services = new Map()
+    const numbers = new Uint16Array((METER.services - METER.numbers) / 2)
+    for (const [name, slots] of services) {
+      const number = slots[0]!
+      const known = before.get(number)
+      this.#services.set(number, known?.name === name ? known : this.#renew(name, number))
+      for (const slot of slots) numbers[slot] = number
     }
-    const table = new Uint8Array(2 * PORTS)
-    for (const [index, slot] of [...slots.entries()].toReversed()) {
-      for (const { protocol, port: first, last = first } of slot) {
-        const at = protocol === 'udp' ? PORTS : 0
-        for (let port = first; port <= last; port++) table[at + (((port & 0xff) << 8) | (port >> 8))] = index + 1
-      }
-    }
-    this.#bytes.set(table, METER.ports)
-    this.#services = slots.length
+    new Uint16Array(this.#words.buffer, METER.numbers).set(numbers)
+    this.#words[METER.isOn / 4] = Number(services.size > 0)
   }
 
   /** Turns the meter off, because the eBPF programs may outlive the daemon. */
   close(): void {
-    this.#words[METER.is_on / 4] = 0
+    this.#words[METER.isOn / 4] = 0
     this.isClosed = true
   }
 
@@ -162,11 +155,11 @@ export class RequestMeter {
    * @param longPollMs per-service threshold for detecting long polls. A waiting request is treated as a long poll if
    * the server has already answered another request that arrived this much later.
    */
-  read(monotonicMs: number, longPollMs: readonly number[]): MeterReading {
+  read(monotonicMs: number, longPollMs: (service: string) => number): MeterReading {
     const now = meterTime(monotonicMs)
-    const services = Array.from({ length: this.#services }, (_, i) => this.#readTimes(i + 1, now))
-    const reading = { services, opening: 0 }
-    if (monotonicMs - this.#emptyMs < EMPTY_SCAN_MS && !this.#hasActivity(services)) return reading
+    const reading: MeterReading = { services: new Map(), opening: 0 }
+    for (const service of this.#services.values()) this.#readTimes(service, now, reading)
+    if (monotonicMs - this.#emptyMs < EMPTY_SCAN_MS && !this.#hasActivity(reading)) return reading
     this.#emptyMs = monotonicMs
     this.#clock = this.#words[METER.now / 4]!
     const before = this.#counted.map((_, member) => this.choice.live(member))
@@ -179,36 +172,42 @@ export class RequestMeter {
       for (let way = 0; way < METER_WAYS; way++) {
         if (words[tags + way] === 0) continue
         this.#emptyMs = -Infinity
-        const at = tags * 4 + METER_BUCKET.flows + way * METERED_BYTES
+        const at = tags * 4 + METER_BUCKET.flows + way * METERED.bytes
         const isKept = this.#visit(at, bucket * METER_WAYS + way, now, monotonicMs, longPollMs, reading)
         if (isKept) continue
         words[tags + way] = 0
         this.#bytes[at + METERED.phase] = PHASE_IDLE
       }
     }
-    words[METER.has_redirected / 4] = Number(this.#redirected > 0)
-    words[METER.is_flooded / 4] = Number(this.#halfOpen > HALF_OPEN_MAX)
+    words[METER.hasRedirected / 4] = Number(this.#redirected > 0)
+    words[METER.isFlooded / 4] = Number(this.#halfOpen > HALF_OPEN_MAX)
     before.forEach((count, member) => {
       if (count !== this.#counted[member]) this.choice.addLive(member, this.#counted[member]! - count)
     })
     return reading
   }
 
+  #renew(name: string, number: number): Counted {
+    this.#words.fill(0, timesAt(number), timesAt(number + 1))
+    this.#words[timesAt(number) + SERVICE_TIMES.sendsTickets / 4] = TICKETS_ASSUMED
+    return { name, number, responses: 0, bins: undefined }
+  }
+
   /** Whether the counters show a request. Reading them costs far less than a scan of the table. */
-  #hasActivity(services: readonly ServiceReading[]): boolean {
+  #hasActivity({ services }: MeterReading): boolean {
     if (this.#words[METER.now / 4] !== this.#clock) return true
-    const hasRedirected = this.#words[METER.has_redirected / 4] !== 0
+    const hasRedirected = this.#words[METER.hasRedirected / 4] !== 0
     const hasLocal = this.choice.live(this.#words[METER.self / 4]!) !== 0
-    return hasRedirected || hasLocal || services.some(({ responses }) => responses > 0)
+    return hasRedirected || hasLocal || services.size > 0
   }
 
   /** Counts one entry, or expires it if it is too old. @returns whether it stays in the table */
   #visit(
     at: number,
-    slot: number,
+    entry: number,
     now: number,
     nowMs: number,
-    longPollMs: readonly number[],
+    longPollMs: (service: string) => number,
     reading: MeterReading,
   ): boolean {
     const bytes = this.#bytes
@@ -225,16 +224,16 @@ export class RequestMeter {
       this.#redirected++
       return true
     }
-    const number = bytes[at + METERED.service]!
-    const service = reading.services[number - 1]
+    const number = this.#view.getUint16(at + METERED.service, true)
+    const service = this.#services.get(number)
     if (service === undefined) return false
     if (phase === PHASE_WAITING) {
       const overtakenMs = meterMs((this.#words[timesAt(number) + SERVICE_TIMES.answered / 4]! - since) | 0)
-      if (ageMs > WAIT_MS_MAX || overtakenMs > longPollMs[number - 1]!) {
+      if (ageMs > WAIT_MS_MAX || overtakenMs > longPollMs(service.name)) {
         bytes[at + METERED.phase] = PHASE_PARKED
-        service.unanswered++
+        readingOf(service, reading).unanswered++
       } else {
-        service.waiting++
+        readingOf(service, reading).waiting++
         this.#counted[member]!++
       }
       return true
@@ -245,36 +244,45 @@ export class RequestMeter {
       return true
     }
     if (phase === PHASE_OPENING) bytes[at + METERED.phase] = PHASE_IDLE
-    const sent = this.#words[(at + METERED.bytes) / 4]! >>> 0
+    const sent = this.#words[(at + METERED.responseBytes) / 4]! >>> 0
     if (sent < LARGE_BYTES) return ageMs <= IDLE_MS
-    const state = this.#transfers.observe(slot, since, sent, nowMs)
-    if (state === 'running') service.transfers++
+    const state = this.#transfers.observe(entry, since, sent, nowMs)
+    if (state === 'running') readingOf(service, reading).transfers++
     // The eBPF byte counter saturates at 2 GiB, so reset it before it gets there.
     if (state === 'ended' || sent >= 2 ** 30)
-      this.#words[(at + METERED.bytes) / 4] = state === 'ended' ? 0 : LARGE_BYTES
+      this.#words[(at + METERED.responseBytes) / 4] = state === 'ended' ? 0 : LARGE_BYTES
     return true
   }
 
-  #readTimes(number: number, now: number): ServiceReading {
+  #readTimes(service: Counted, now: number, reading: MeterReading): void {
     const words = this.#words
-    const at = timesAt(number)
-    const total = words[at + SERVICE_TIMES.responses / 4]!
-    const responses = (total - this.#responses[number]!) | 0
-    const times: ServiceReading['times'] = []
-    this.#responses[number] = total
+    const at = timesAt(service.number)
     // Timestamps wrap around, so advance the last-response time of a long-idle service.
-    const oldest = (now - meterTime(2 * WAIT_MS_MAX)) | 0
+    const oldest = (now - ANSWERED_AGE_MAX) | 0
     const sinceOldest = (words[at + SERVICE_TIMES.answered / 4]! - oldest) >>> 0
-    if (sinceOldest > meterTime(4 * WAIT_MS_MAX)) words[at + SERVICE_TIMES.answered / 4] = oldest
-    const bins = responses > 0 ? TIME_BINS : 0
-    for (let bin = 0; bin < bins; bin++) {
+    if (sinceOldest > 2 * ANSWERED_AGE_MAX) words[at + SERVICE_TIMES.answered / 4] = oldest
+    const total = words[at + SERVICE_TIMES.responses / 4]!
+    if (total === service.responses) return
+    const read = readingOf(service, reading)
+    read.responses = (total - service.responses) | 0
+    service.responses = total
+    const bins = (service.bins ??= new Int32Array(TIME_BINS))
+    for (let bin = 0; bin < TIME_BINS; bin++) {
       const count = words[at + SERVICE_TIMES.bins / 4 + bin]!
-      const added = (count - this.#bins[number * TIME_BINS + bin]!) | 0
-      this.#bins[number * TIME_BINS + bin] = count
-      if (added > 0) times.push([middleOf(bin), added])
+      const added = (count - bins[bin]!) | 0
+      bins[bin] = count
+      if (added > 0) read.times.push([middleOf(bin), added])
     }
-    return { waiting: 0, transfers: 0, responses, unanswered: 0, times }
   }
+}
+
+function readingOf({ name }: Counted, { services }: MeterReading): ServiceReading {
+  let reading = services.get(name)
+  if (reading === undefined) {
+    reading = { waiting: 0, transfers: 0, responses: 0, unanswered: 0, times: [] }
+    services.set(name, reading)
+  }
+  return reading
 }
 
 function timesAt(number: number): number {

@@ -265,14 +265,15 @@ export class DestinationChoice {
 
   /** Advances the cursors whose slots `choose` has used. */
   commitRingSlot(tableIndex: number): void {
-    const { why, member, source, ports, protocol, hasFixedSlot } = this.#packet
+    const { why, member, source, destination, ports, protocol, hasFixedSlot } = this.#packet
     if (hasFixedSlot) this.#routing.moveFixedOn(tableIndex)
     const isLive = why === REASON['lowest-score']
     if (isLive || why === REASON.ring || why === REASON['ring-self'] || why === REASON['ring-absent']) {
       this.#routing.moveOn(tableIndex)
     }
-    if (isLive && member !== this.#routing.self)
-      this.#live!.redirected(member, source, ports, protocol === PROTOCOL_UDP)
+    if (!isLive || member === this.#routing.self) return
+    const slot = this.#routing.services.find(protocol, ports & 0xffff, destination)?.slot ?? 0
+    this.#live!.redirected(member, source, ports, slot, protocol === PROTOCOL_UDP)
   }
 
   /** Increments the event counter that belongs to the current verdict's reason. */

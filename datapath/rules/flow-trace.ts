@@ -25,7 +25,7 @@ import { type FlowState, STATE_NAMES, HALF_OPEN } from './flow-states.ts'
 import type { LocalBypass, KernelFlowTable } from './kernel-flow-table.ts'
 import type { DestinationChoice } from './destination-choice.ts'
 import type { UdpFlows } from './udp-flows.ts'
-import { METER_CANDIDATES } from '../requests/layout.ts'
+import { METER_CANDIDATES } from '../requests/layout.generated.ts'
 import { LOCAL } from './flow-table.ts'
 
 /** A flow's 5-tuple. Addresses are unsigned 32-bit numbers. */

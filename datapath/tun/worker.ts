@@ -32,7 +32,7 @@ import { commonMemory } from './workers.ts'
 import { importFlows } from '../rules/handoff-flows.ts'
 import type { FromWorker, HandoffAnswer, ToWorker, WorkerSetup } from './worker-link.ts'
 import { Mapping } from '../kernel/loader/bpf-maps.ts'
-import { METER } from '../requests/layout.ts'
+import { METER } from '../requests/layout.generated.ts'
 import { LivePlacement } from '../requests/live-placement.ts'
 import * as libc from '../linux/libc.ts'
 

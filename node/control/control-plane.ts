@@ -14,6 +14,7 @@
  * An urgent change triggers the next round immediately, but rounds never nest. The datapath gets no snapshot before the
  * first round.
  */
+import type { ServiceSlots } from '../../datapath/delivery.ts'
 import type { Datapath } from '../../datapath/datapath.ts'
 import { boottimeMs, readIpv6Routes } from '../../datapath/system.ts'
 import type { SocketSource } from '../../datapath/sockets.ts'
@@ -35,6 +36,7 @@ import type { OwnLoad } from '../health/own-load.ts'
 import { awaitsMembersMs } from '../members/members-file.ts'
 import type { MeterAccess } from '../requests/own-requests.ts'
 import { RequestBalancer } from '../requests/request-balancer.ts'
+import { SlotAssigner } from '../services/slots.ts'
 import type { Serving } from '../services/advertised.ts'
 import type { WireguardMesh } from '../wireguard/mesh.ts'
 import { DeadHosts, type HostProber } from './dead-hosts.ts'
@@ -90,6 +92,8 @@ export interface ControlPlaneOptions {
   load: OwnLoad
   /** The request meter, for load source `requests`. Absent if this host has no request meter. */
   meter?: MeterAccess
+  /** Assigns the services' slots. Absent without transparent delivery. */
+  slots?: ServiceSlots | undefined
   /** Restart leases of peers. The control loop updates them on every membership change. */
   leases: RestartLeases
   /** Whether the operator had drained this node before the daemon restarted. */
@@ -157,6 +161,7 @@ export class ControlPlane {
   /** Publishes snapshots to the datapath and keeps the latest snapshot. */
   readonly published: SnapshotPublisher
   readonly requests: RequestBalancer
+  readonly #slots: SlotAssigner
 
   constructor(options: ControlPlaneOptions) {
     const { config, attachments, membership, datapath, load, leases, emit = () => undefined } = options
@@ -193,6 +198,7 @@ export class ControlPlane {
       if (this.#ejector.observe(counts, boottimeMs())) this.#requestRound()
     })
     const [seed] = hashesOf(membership.id)
+    this.#slots = new SlotAssigner(options.slots)
     this.requests = new RequestBalancer(options.meter)
     this.published = new SnapshotPublisher(datapath, load, this.requests, seed, config.policy, options.before)
   }
@@ -299,7 +305,9 @@ export class ControlPlane {
   #reportLoad({ activeFlows }: { activeFlows: number }, nowMs: number): void {
     this.#reportedMs = nowMs
     this.#load.tick(nowMs)
-    const requests = this.requests.measure(this.#record.config)
+    const { config } = this.#record
+    this.published.slots = this.#slots.update(config)
+    const requests = this.requests.measure(config, this.published.slots)
     this.#membership.setLoad({ ...this.#load.report(activeFlows, nowMs), ...(requests && { requests }) })
   }
 

@@ -13,6 +13,7 @@ import { restrictViews, type Placement } from '../ejection/restricted-views.ts'
 import type { OwnLoad } from '../health/own-load.ts'
 import type { RequestBalancer } from '../requests/request-balancer.ts'
 import { FrontendCache } from '../services/frontends.ts'
+import type { Slots } from '../services/slots.ts'
 import { serviceTableOf, servicesOf } from '../services/table.ts'
 import { ServiceTables } from './service-tables.ts'
 import type { ClusterState } from './cluster-state.ts'
@@ -42,6 +43,8 @@ export class SnapshotPublisher {
   policy: Config['policy']
   /** Banned clients. */
   bans: readonly string[] = []
+  /** The slots of the services in the next cluster state. */
+  slots: Slots | undefined
 
   constructor(
     datapath: Pick<Datapath, 'publish' | 'renewLease'>,
@@ -74,13 +77,13 @@ export class SnapshotPublisher {
     const placement = restrictViews(clusterState, servicesOf(clusterState.config), restrictions)
     const tables = this.#tablesOf(clusterState, placement, version)
     const paths = datapath.paths?.version ?? 0
-    const versions = [paths, hostsVersion, flowMissesVersion, this.bans]
+    const versions = [paths, hostsVersion, flowMissesVersion, this.bans, this.slots]
     const madeOf = [lasting, tables, restrictions, stale, guessesUntilMs, isAwaiting, wireguard, isLeaving, ...versions]
     if (last !== undefined && madeOf.every((part, i) => part === last.madeOf[i])) {
       this.#datapath.renewLease(leaseUntilMs)
       return
     }
-    const frontends = this.#frontends.get(serviceTableOf(clusterState.config), placement.services)
+    const frontends = this.#frontends.get(serviceTableOf(clusterState.config), placement.services, this.slots)
     const built = buildSnapshot({
       version,
       clusterState,

@@ -108,7 +108,7 @@ function chooseClassifier(
 
 function withBypass({ datapath }: Config, delivery: Delivery | undefined, log: Logger): ClassifierChoice {
   const classifier = new BypassProgram(datapath.bypass, log)
-  return { classifier, maps: classifier.open(delivery?.maps.meter) }
+  return { classifier, maps: classifier.open(delivery?.bypassMaps) }
 }
 
 /**

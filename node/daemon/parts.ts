@@ -132,6 +132,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     datapath,
     load,
     meter: { meter: delivery?.meter, seesReplies: () => delivery?.hasEgress, monotonicMs },
+    slots: delivery?.slots,
     leases,
     drained: drainedSince !== undefined,
     indexFile,

@@ -1,9 +1,9 @@
 /**
  * Verifies that the host's network stack accepts the packets that DPR delivers to local servers. A delivery route is a
- * combination of port or port range, address family and arrival type (tunneled or not). Ten times a second, the eBPF programs
- * sample the first packet of one flow per route. If the stack does not accept the sample, probes select another
- * delivery variant (ingress interface and destination address) for the route (variant-choice.ts). No probes are sent
- * while the samples are accepted.
+ * combination of slot (a service's port or port range), address family and arrival type (tunneled or not). Ten times a
+ * second, the eBPF programs sample the first packet of one flow per route. If the stack does not accept the sample,
+ * probes select another delivery variant (ingress interface and destination address) for the route (variant-choice.ts).
+ * No probes are sent while the samples are accepted.
  */
 import {
   DeliveryProber,
@@ -23,8 +23,7 @@ import type { Config } from '../config/keys.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { Fault } from '../health/faults.ts'
-import { toNodePort } from '../services/node-ports.ts'
-import { type OwnService, runsOn, type Service, serviceName, singlePorts } from '../services/service.ts'
+import { type OwnService, type Service, serviceName, singlePorts } from '../services/service.ts'
 import { serviceTableOf, ServiceTable } from '../services/table.ts'
 import type { Logger } from '../log.ts'
 import { addressText, failsReversePath, probeRoute } from './route-probes.ts'
@@ -76,8 +75,8 @@ interface Watched {
 export class DeliveryWatch {
   readonly #options: DeliveryWatchOptions
   readonly #prober: DeliveryProber
-  #watched: Watched[] = []
-  #bySlot = new Map<number, Watched[]>()
+  /** Only the routes that have had traffic since the services last changed. */
+  readonly #watched = new Map<Route, Watched>()
   #table = new ServiceTable([])
   /** Number of sampled packets that a server replied to, by `answeredKey`. */
   readonly #answered = new Map<string, number>()
@@ -91,31 +90,17 @@ export class DeliveryWatch {
     this.#prober = new DeliveryProber(options.delivery)
   }
 
-  /** Passes the services and node IPs to the eBPF programs. Call it before steering starts. */
+  /** Follows the services, and passes the node IPs to the eBPF programs. Call it before steering starts. */
   configure(accepted: readonly string[]): void {
     const { delivery, subject } = this.#options
     const { config } = subject()
     const { nodeAddress, nodeAddressIpv6 } = config
     const table = serviceTableOf(config)
     if (table !== this.#table) {
-      const hadFaults = this.#watched.some(({ unreachable }) => unreachable !== undefined)
+      const hadFaults = this.#watched.values().some(({ unreachable }) => unreachable !== undefined)
       this.#table = table
       this.#answered.clear()
-      // Services of other nodes need slots only for connections that began while this node still ran them.
-      const ports = table.all
-        .toSorted((a, b) => Number(runsOn(b, config)) - Number(runsOn(a, config)))
-        .flatMap((service) => service.ports.map((range) => toNodePort(service.protocol, range)))
-      this.#watched = delivery.setServices(ports).map((route) => ({
-        route,
-        sampledMs: undefined,
-        served: undefined,
-        reason: undefined,
-        pauseMs: 0,
-        probedMs: -Infinity,
-        ruleset: undefined,
-        unreachable: undefined,
-      }))
-      this.#bySlot = Map.groupBy(this.#watched, ({ route }) => route.slot)
+      this.#watched.clear()
       if (hadFaults) this.#options.setFaults([])
     }
     // Enable address translation only if this host accepts an alias address. Once enabled, translation stays on,
@@ -162,8 +147,8 @@ export class DeliveryWatch {
     delivery.tick(nowMs)
     this.configure(subject().accepted)
     if (!delivery.canObserve) return
-    for (const watched of this.#watched) {
-      this.#readSample(watched, nowMs)
+    for (const route of delivery.slots.sampledRoutes()) this.#readSample(this.#watch(route), nowMs)
+    for (const watched of this.#watched.values()) {
       const { unreachable, probedMs } = watched
       if (unreachable === undefined) continue
       if (nowMs - unreachable.sinceMs >= UNREACHABLE_MS && watched.served === undefined) this.#setUnreachable(watched)
@@ -174,8 +159,10 @@ export class DeliveryWatch {
 
   /** Returns the node IP if redirected connections of this service and address family are translated to it. */
   ownAddressFor(service: OwnService, isIpv6: boolean): string | undefined {
-    if (!this.#options.delivery.translates(isIpv6)) return undefined
-    const keepsAlias = this.#of(service, isIpv6).some(({ route }) => route.isTunnelled && route.variant.keepsAlias)
+    const { delivery } = this.#options
+    if (!delivery.translates(isIpv6)) return undefined
+    const routes = this.#routesOf(delivery.slots.slotOf(service), isIpv6)
+    const keepsAlias = routes.some((route) => route.isTunnelled && route.variant.keepsAlias)
     return keepsAlias ? undefined : this.#own.find((address) => isIpv6Text(address) === isIpv6)
   }
 
@@ -184,15 +171,34 @@ export class DeliveryWatch {
     return this.#answered.get(answeredKey(service, isIpv6)) ?? 0
   }
 
-  #of({ protocol, port }: OwnService, isIpv6: boolean): Watched[] {
-    const slot = this.#options.delivery.slotOf({ protocol, port })
-    return this.#bySlot.get(slot)?.filter(({ route }) => route.isIpv6 === isIpv6) ?? []
+  #routesOf(slot: number, isIpv6: boolean): Route[] {
+    return this.#options.delivery.slots.routesOf(slot).filter((route) => route.isIpv6 === isIpv6)
+  }
+
+  #watch(route: Route): Watched {
+    const watched = this.#watched.get(route) ?? {
+      route,
+      sampledMs: undefined,
+      served: undefined,
+      reason: undefined,
+      pauseMs: 0,
+      probedMs: -Infinity,
+      ruleset: undefined,
+      unreachable: undefined,
+    }
+    this.#watched.set(route, watched)
+    return watched
   }
 
   /** Returns the service of a sample if its port needs a listener. Range ports may be closed or blocked until needed. */
   #serviceOf({ protocol }: Route, { port, destination }: Sample): Service | undefined {
     const service = this.#table.find(protocol, port, addressText(destination))
     return service !== undefined && singlePorts(service).includes(port) ? service : undefined
+  }
+
+  #nameOf(route: Route, sample: Sample): string {
+    const service = this.#table.find(route.protocol, sample.port, addressText(sample.destination))
+    return service?.name ?? portName(route, sample)
   }
 
   #count(route: Route, sample: Sample): void {
@@ -212,12 +218,11 @@ export class DeliveryWatch {
     const { route } = watched
     const { sample } = route
     if (sample === undefined) return
-    const service = { protocol: route.protocol, port: sample.port }
     watched.sampledMs ??= nowMs
-    const isUdp = service.protocol === 'udp'
+    const isUdp = route.protocol === 'udp'
     const timeoutMs = isUdp && sample.isReached && !sample.isRefused ? REPLY_MS : STACK_MS
     if (!sample.isAnswered && nowMs - watched.sampledMs < timeoutMs) return
-    const isGood = isAccepted(service.protocol, sample)
+    const isGood = isAccepted(route.protocol, sample)
     const isInFallback = !isTransparent(route.variant)
     const wantsProbe = !sample.isFixed && (!isGood || isInFallback) && this.#isProbeDue(watched, nowMs)
     // If another probe is running, keep this sample for later, because no further sample may arrive.
@@ -226,7 +231,7 @@ export class DeliveryWatch {
     watched.sampledMs = undefined
     this.#count(route, sample)
     if (isGood && (sample.isFixed || !isInFallback)) {
-      for (const sibling of this.#of(service, route.isIpv6)) sibling.served = sample.client
+      for (const sibling of this.#routesOf(route.slot, route.isIpv6)) this.#watch(sibling).served = sample.client
     }
     if (isGood && sample.port === watched.unreachable?.sample.port) this.#setUnreachable(watched)
     if (!wantsProbe) return
@@ -252,8 +257,8 @@ export class DeliveryWatch {
     this.#isProbing = true
     try {
       const choice = await probeRoute({ delivery, prober: this.#prober }, watched.route, sample, watched.served)
-      log.debug({ event: 'delivery', service: portName(watched.route, sample), choice }, 'probed delivery variants')
-      if (delivery.canObserve && this.#watched.includes(watched)) this.#follow(watched, sample, choice)
+      log.debug({ event: 'delivery', service: this.#nameOf(watched.route, sample), choice }, 'probed delivery variants')
+      if (delivery.canObserve && this.#watched.get(watched.route) === watched) this.#follow(watched, sample, choice)
     } catch (error) {
       log.warn({ event: 'delivery', error }, 'failed to probe delivery variants')
     } finally {
@@ -276,14 +281,15 @@ export class DeliveryWatch {
     watched.reason = isTransparent(variant) ? undefined : sample
     const why = this.#describe(route, variant, sample)
     this.#options.note({ type: 'health', member: this.#options.subject().config.name, why })
-    this.#options.log.info({ event: 'delivery', service: portName(route, sample), ...variant }, why)
+    this.#options.log.info({ event: 'delivery', service: this.#nameOf(route, sample), ...variant }, why)
   }
 
   #describe(route: Route, variant: Variant, sample: Sample): string {
     const { isIpv6, isTunnelled } = route
     const { device, uplink, all } = this.#options.delivery.links
     const kind = `${isTunnelled ? 'tunneled' : 'local'} ${isIpv6 ? 'IPv6' : 'IPv4'}`
-    const flows = `${kind} connections to ${portName(route, sample)}`
+    const [name, port] = [this.#nameOf(route, sample), portName(route, sample)]
+    const flows = `${kind} connections to ${name === port ? port : `${name} (${port})`}`
     if (isTransparent(variant)) return `${flows} use transparent delivery again`
     const link = { clients: undefined, arrival: all.find(({ ifindex }) => ifindex === sample.arrival), device, uplink }[
       variant.entrance
@@ -297,7 +303,7 @@ export class DeliveryWatch {
     watched.unreachable = sample && { sample, sinceMs: boottimeMs() }
     const { accepted } = this.#options.subject()
     this.#options.setFaults(
-      this.#watched.flatMap(({ route, unreachable }) => {
+      [...this.#watched.values()].flatMap(({ route, unreachable }) => {
         const service = unreachable && this.#serviceOf(route, unreachable.sample)
         if (unreachable === undefined || service === undefined) return []
         return this.#table

@@ -1,10 +1,9 @@
 /** Measures this node's requests for load source `requests`, and reports why if they cannot be measured. */
-import type { RequestMeter } from '../../datapath/delivery.ts'
+import { isSharedSlot, type RequestMeter } from '../../datapath/delivery.ts'
 import { type RequestLoad, RequestLoadEstimator, smooth } from '../../policy/requests/request-load.ts'
 import type { Config } from '../config/keys.ts'
 import { runsOn } from '../services/service.ts'
-import { servicesOf, type ServiceConfig } from '../services/table.ts'
-import { assignSlots, type NamedSlot } from './meter-slots.ts'
+import type { Slots } from '../services/slots.ts'
 import { type ServiceFigures, ServiceTimes } from './service-times.ts'
 
 export interface MeterAccess {
@@ -22,6 +21,8 @@ export interface MeterAccess {
 const READING_GAP_MS = 80
 /** If this many requests time out before any response is seen, responses are assumed to bypass the meter. */
 const UNANSWERED_MAX = 20
+/** The name under which the ports without a slot of their own are measured. */
+const OTHER_SERVICES = 'other services'
 
 export class OwnRequests {
   /**
@@ -32,9 +33,12 @@ export class OwnRequests {
   readonly #access: MeterAccess
   /** Inputs of the last `configure`. */
   #madeOf: readonly unknown[] = []
-  #slots: readonly NamedSlot[] = []
-  /** By slot. */
-  #services: ServiceTimes[] = []
+  #isOn = false
+  /** By name. The services of other nodes are included, because the meter also counts redirected connections. */
+  #services = new Map<string, ServiceTimes>()
+  #local: readonly ServiceTimes[] = []
+  /** The services with recent requests. The others need no updates. */
+  readonly #active = new Set<ServiceTimes>()
   #estimator = new RequestLoadEstimator()
   #load: RequestLoad | undefined
   #readMs = -Infinity
@@ -47,25 +51,26 @@ export class OwnRequests {
   }
 
   /** Starts or stops measuring. Services that a reload keeps also keep their measurements. */
-  configure(config: ServiceConfig & Pick<Config, 'load' | 'name' | 'labels'>): void {
-    const madeOf = [config.load.source, servicesOf(config), config.labels]
+  configure(config: Pick<Config, 'load' | 'name' | 'labels'>, slots: Slots): void {
+    const madeOf = [config.load.source, slots, config.labels]
     if (madeOf.every((part, i) => part === this.#madeOf[i])) return
     this.#madeOf = madeOf
-    const before = this.#slots
-    const measured = config.load.source === 'requests' ? servicesOf(config) : []
-    const slots = assignSlots(measured, (service) => runsOn(service, config), before)
-    if (slots.length === 0 && before.length === 0) return
-    const renewed = [...slots.keys()].filter((i) => before[i] === undefined || before[i].name !== slots[i]!.name)
-    const ports = slots.map((slot) => slot.ports)
-    this.#slots = slots
-    this.#services = slots.map(({ name = '' }, i) =>
-      renewed.includes(i) ? new ServiceTimes(name) : this.#services[i]!,
-    )
-    if (slots.length > 0 && before.length > 0) {
-      this.#access.meter?.update(ports, renewed)
-      return
+    const [wasOn, before] = [this.#isOn, this.#services]
+    this.#isOn = config.load.source === 'requests'
+    const metered = new Map<string, number[]>()
+    const local = new Set<string>()
+    for (const [service, assigned] of this.#isOn ? slots : []) {
+      for (const slot of assigned) {
+        const name = isSharedSlot(slot) ? OTHER_SERVICES : service.name
+        metered.set(name, [...new Set(metered.get(name)).add(slot)])
+        if (runsOn(service, config)) local.add(name)
+      }
     }
-    this.#access.meter?.configure(ports)
+    this.#services = new Map(metered.keys().map((name) => [name, before.get(name) ?? new ServiceTimes(name)]))
+    this.#local = [...local].map((name) => this.#services.get(name)!)
+    for (const times of this.#active) if (!metered.has(times.service)) this.#active.delete(times)
+    this.#access.meter?.configure(metered)
+    if (wasOn && this.#isOn) return
     this.#estimator = new RequestLoadEstimator()
     this.#load = undefined
     this.#responses = this.#unanswered = 0
@@ -77,7 +82,7 @@ export class OwnRequests {
    */
   measure(): RequestLoad | undefined {
     const { meter, monotonicMs } = this.#access
-    if (meter === undefined || this.#services.length === 0) return undefined
+    if (meter === undefined || !this.#isOn) return undefined
     const nowMs = monotonicMs()
     if (nowMs - this.#readMs >= READING_GAP_MS) this.#read(meter, nowMs)
     return this.problem === undefined ? this.#load : undefined
@@ -85,7 +90,7 @@ export class OwnRequests {
 
   /** Why requests cannot be measured although the configuration asks for it. */
   get problem(): string | undefined {
-    if (this.#services.length === 0) return undefined
+    if (!this.#isOn) return undefined
     if (this.#access.meter === undefined) return 'request metering needs eBPF and does not work with addressing: nat'
     if (this.#access.seesReplies() === false) return 'an interface has no tc egress hook, so responses cannot be seen'
     if (this.#responses === 0 && this.#unanswered >= UNANSWERED_MAX) return 'no response has been seen so far'
@@ -93,29 +98,33 @@ export class OwnRequests {
   }
 
   get services(): ServiceFigures[] {
-    return this.#services.filter((_, i) => this.#slots[i]!.name !== undefined).map(({ figures }) => figures)
+    return this.#local.map(({ figures }) => figures)
   }
 
   #read(meter: RequestMeter, nowMs: number): void {
     const elapsedMs = Number.isFinite(this.#readMs) ? nowMs - this.#readMs : 0
-    const longPollMs = this.#services.map((times) => times.longPollMs)
+    const longPollMs = (name: string): number => this.#services.get(name)!.longPollMs
     const { services, opening: awaitingFirstRequest } = meter.read(nowMs, longPollMs)
     const sample = { inFlight: 0, responses: 0, timed: 0, sumMs: 0, sumSquares: 0 }
     let transfers = 0
-    services.forEach((reading, i) => {
-      this.#services[i]!.add(reading, elapsedMs)
+    for (const [name, reading] of services) {
+      this.#active.add(this.#services.get(name)!)
       transfers += reading.transfers
       sample.inFlight += reading.waiting + reading.transfers
       sample.responses += reading.responses
       this.#unanswered += reading.unanswered
       for (const [timeMs, count] of reading.times) {
         // Cap the response time, so that one long poll does not outweigh a hundred ordinary responses in the average.
-        const limitedMs = Math.min(timeMs, longPollMs[i]!)
+        const limitedMs = Math.min(timeMs, longPollMs(name))
         sample.timed += count
         sample.sumMs += limitedMs * count
         sample.sumSquares += limitedMs ** 2 * count
       }
-    })
+    }
+    for (const times of this.#active) {
+      times.add(services.get(times.service), elapsedMs)
+      if (times.isIdle) this.#active.delete(times)
+    }
     this.#readMs = nowMs
     this.#responses += sample.responses
     this.#awaitingFirstRequest = smooth(this.#awaitingFirstRequest, awaitingFirstRequest, elapsedMs)

@@ -11,6 +11,7 @@ import type { PolicyView } from '../../policy/types.ts'
 import type { Config } from '../config/keys.ts'
 import { REPORT_STALE_MS } from '../constants.ts'
 import type { ClusterState, KnownMember } from '../control/cluster-state.ts'
+import type { Slots } from '../services/slots.ts'
 import { type MeterAccess, OwnRequests } from './own-requests.ts'
 import type { ServiceFigures } from './service-times.ts'
 import { ShareHistory } from './share-history.ts'
@@ -55,9 +56,9 @@ export class RequestBalancer {
   }
 
   /** @returns this node's request load; undefined while load is measured in flows */
-  measure(config: Parameters<OwnRequests['configure']>[0]): RequestLoad | undefined {
+  measure(config: Parameters<OwnRequests['configure']>[0], slots: Slots): RequestLoad | undefined {
     if (this.#meter?.isClosed === true) return undefined
-    this.#own.configure(config)
+    this.#own.configure(config, slots)
     return (this.#load = this.#own.measure())
   }
 

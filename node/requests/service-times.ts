@@ -35,25 +35,44 @@ const LONG_POLL_UPDATE_MS = 500
 export class ServiceTimes {
   /** Long-poll threshold. See `RequestMeter.read`. */
   longPollMs = LONG_POLL_MS_MIN
-  readonly #service: string
-  /** Two overlapping windows. Both record every value, and they are reset alternately. The first is the older one. */
-  readonly #recent = [histogram(), histogram()]
+  readonly service: string
+  /**
+   * Two overlapping windows. Both record every value, and they are reset alternately. The first is the older one. An
+   * idle service has none, because each takes 10 kB.
+   */
+  #recent: Histogram[] = []
   readonly #total = { buckets: RESPONSE_BUCKETS_MS.map(() => 0), count: 0, sumMs: 0 }
   #inFlight = 0
   #responses = 0
+  #idleMs = 0
   #windowMs = 0
   #longPollAgeMs = 0
 
   constructor(service: string) {
-    this.#service = service
+    this.service = service
   }
 
-  add({ waiting, transfers, responses, times }: ServiceReading, elapsedMs: number): void {
+  /** Whether the recent statistics are empty, so that `add` need not be called until there is a reading. */
+  get isIdle(): boolean {
+    return this.#idleMs >= 2 * WINDOW_MS
+  }
+
+  /** @param reading undefined if the service had no requests */
+  add(reading: ServiceReading | undefined, elapsedMs: number): void {
+    this.#idleMs = reading === undefined ? this.#idleMs + elapsedMs : 0
+    if (this.isIdle) {
+      this.#recent = []
+      this.#inFlight = 0
+      this.longPollMs = LONG_POLL_MS_MIN
+      return
+    }
+    const { waiting = 0, transfers = 0, responses = 0, times = [] } = reading ?? {}
+    if (times.length > 0 && this.#recent.length === 0) this.#recent = [histogram(), histogram()]
     this.#inFlight = smooth(this.#inFlight, waiting + transfers, elapsedMs)
     this.#responses += responses
     if ((this.#windowMs += elapsedMs) >= WINDOW_MS) {
       this.#windowMs = 0
-      this.#recent[0]!.reset()
+      this.#recent[0]?.reset()
       this.#recent.reverse()
     }
     const total = this.#total
@@ -73,7 +92,7 @@ export class ServiceTimes {
 
   get figures(): ServiceFigures {
     return {
-      service: this.#service,
+      service: this.service,
       inFlight: this.#inFlight,
       responses: this.#responses,
       p50Ms: this.#percentileMs(50),
@@ -83,8 +102,8 @@ export class ServiceTimes {
   }
 
   #percentileMs(percentile: number): number | undefined {
-    const older = this.#recent[0]!
-    return older.totalCount === 0 ? undefined : older.getValueAtPercentile(percentile) / 1_000
+    const [older] = this.#recent
+    return older === undefined || older.totalCount === 0 ? undefined : older.getValueAtPercentile(percentile) / 1_000
   }
 }
 

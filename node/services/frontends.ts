@@ -5,6 +5,7 @@ import type { SnapshotAccess, SnapshotService } from '../../datapath/snapshot.ts
 import { withoutPorts, type PortRange } from '../config/ports.ts'
 import type { ServiceGroups } from './groups.ts'
 import type { Service } from './service.ts'
+import type { Slots } from './slots.ts'
 import type { ServiceTable } from './table.ts'
 
 export interface Frontends {
@@ -13,15 +14,23 @@ export interface Frontends {
 }
 
 /** @returns entries whose ports do not overlap at the same address */
-export function frontendsOf(table: ServiceTable, { groupOf, ipv6GroupOf = groupOf, byVip }: ServiceGroups): Frontends {
+export function frontendsOf(
+  table: ServiceTable,
+  { groupOf, ipv6GroupOf = groupOf, byVip }: ServiceGroups,
+  slots?: Slots,
+): Frontends {
   const { lists, listOf } = accessOf(table)
   const vipGroups = Map.groupBy(byVip, ({ service }) => service)
   const services = table.all.flatMap((service, place) => {
+    const assigned = slots?.get(service)
+    const slotOf = (port: number) =>
+      assigned![service.ports.findIndex(({ first, last }) => first <= port && port <= last)]!
     const entries = (ports: readonly PortRange[], fields: Pick<SnapshotService, 'table' | 'ipv6Table' | 'address'>) =>
       ports.map(({ first, last }): SnapshotService => ({
         protocol: service.protocol === 'tcp' ? 6 : 17,
         port: first,
         ...(last > first && { lastPort: last }),
+        ...(assigned && { slot: slotOf(first) }),
         ...fields,
         ...(listOf[place] !== undefined && { access: listOf[place] }),
       }))
@@ -45,14 +54,14 @@ export function frontendsOf(table: ServiceTable, { groupOf, ipv6GroupOf = groupO
 
 /** Returns the same frontends as long as they are equal, because the datapath recompiles them when it gets new ones. */
 export class FrontendCache {
-  #last: { table: ServiceTable; groups: ServiceGroups; frontends: Frontends } | undefined
+  #last: { table: ServiceTable; groups: ServiceGroups; slots: Slots | undefined; frontends: Frontends } | undefined
 
-  get(table: ServiceTable, groups: ServiceGroups): Frontends {
+  get(table: ServiceTable, groups: ServiceGroups, slots?: Slots): Frontends {
     const last = this.#last
-    if (last?.table === table && last.groups === groups) return last.frontends
-    const made = frontendsOf(table, groups)
+    if (last?.table === table && last.groups === groups && last.slots === slots) return last.frontends
+    const made = frontendsOf(table, groups, slots)
     const frontends = isDeepStrictEqual(made, last?.frontends) ? last!.frontends : made
-    this.#last = { table, groups, frontends }
+    this.#last = { table, groups, slots, frontends }
     return frontends
   }
 }

@@ -2,7 +2,7 @@
  * Simulates placement with load source `requests`: hosts with worker pools, Poisson arrivals with one request per connection, and
  * reports that are as old as gossip makes them. Estimator, terms and choice are the daemon's own code.
  */
-import { METER } from '../../../datapath/requests/layout.ts'
+import { METER } from '../../../datapath/requests/layout.generated.ts'
 import { LiveChoice } from '../../../datapath/requests/live-choice.ts'
 import { DEFAULTS } from '../../../node/config/keys.ts'
 import { LOAD_SAMPLE_MS } from '../../../node/constants.ts'
@@ -103,7 +103,7 @@ class RequestSimulation {
     this.#hosts = spec.hosts.map((host, index) => ({
       ...host,
       index,
-      choice: new LiveChoice(new Int32Array(METER.services / 4)),
+      choice: new LiveChoice(new Int32Array(METER.buckets / 4)),
       estimator: new RequestLoadEstimator(),
       reports: [],
       shares: new Float32Array(spec.balancer === 'dpr' ? HISTORY * size : 0),

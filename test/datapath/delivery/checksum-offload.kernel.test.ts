@@ -31,7 +31,7 @@ it('a translated reply has a valid checksum after checksum offload', async () =>
   const [{ ifindex, address: mac }] = JSON.parse(sh('ip -j link show eth0'))
   const delivery = new Delivery([ifindex, 1], 0)
   onTestFinished(() => delivery.close())
-  delivery.setServices([{ protocol: 'tcp', port: 80 }])
+  delivery.slots.assign([{ protocol: 'tcp', port: 80 }])
   delivery.setOwnAddresses([OWN])
   const loopback = { name: 'lo', ifindex: 1, mac: '00:00:00:00:00:00', address: OWN }
   sh('tc qdisc add dev lo clsact')

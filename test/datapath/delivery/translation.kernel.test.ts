@@ -42,7 +42,7 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
 
   function open(): Delivery {
     const opened = new Delivery([LOOPBACK.ifindex], 0)
-    opened.setServices([
+    opened.slots.assign([
       { protocol: 'tcp', port: 80 },
       { protocol: 'udp', port: 53 },
     ])
@@ -97,27 +97,34 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
   })
 
   it("samples direct packets, but not another host's packets that a switch has flooded", () => {
-    const routes = delivery.setServices([{ protocol: 'udp', port: 53 }])
-    const samples = () => routes.filter(({ sample }) => sample !== undefined).length
+    const samples = () => delivery.slots.sampledRoutes().filter(({ sample }) => sample !== undefined).length
     run('dpr_unjudged', datagram('10.1.0.3'))
     expect(samples()).toBe(0)
     run('dpr_unjudged', datagram(OWN))
     expect(samples()).toBe(1)
   })
 
-  it('gives a range one slot, shares the last slots among further ports, and moves no port on a change', () => {
-    const dns = { protocol: 'udp', port: 53 } as const
-    const many = Array.from({ length: 300 }, (_, i) => ({ protocol: 'tcp' as const, port: 1_000 + i }))
-    delivery.setServices([dns])
-    const slot = delivery.slotOf(dns)
-    const routes = delivery.setServices([{ protocol: 'udp', port: 50, last: 60 }, ...many, dns])
-    const udp = (port: number) => delivery.slotOf({ protocol: 'udp', port })
-    expect([49, 53, 60, 61].map(udp)).toEqual([0, slot, udp(50), 0])
-    expect(new Set(many.map((port) => delivery.slotOf(port))).size).toBe(124)
-    expect(many.map((port) => delivery.slotOf(port))).not.toContain(0)
-    for (const route of routes) route.dropSample()
-    run('dpr_unjudged', datagram(OWN))
-    expect(routes.flatMap(({ sample }) => sample?.port ?? [])).toEqual([53])
+  it('finds the slot of a port in a range, and prefers the service that lists the address', () => {
+    const many = Array.from({ length: 300 }, (_, i) => ({ protocol: 'udp' as const, port: 1_000 + i }))
+    const [range, listed] = delivery.slots.assign([
+      { protocol: 'udp', port: 50, last: 60 },
+      { protocol: 'udp', port: 53, addresses: [number(OTHER_ALIAS)] },
+      ...many,
+    ])
+    const sampled = (destination: string, destinationPort: number) => {
+      redirected(datagram(destination, { destinationPort }))
+      const routes = delivery.slots.sampledRoutes()
+      for (const route of routes) route.dropSample()
+      return routes[0]?.slot
+    }
+    expect([49, 50, 53, 60, 61].map((port) => sampled(ALIAS, port))).toEqual([
+      undefined,
+      range,
+      range,
+      range,
+      undefined,
+    ])
+    expect([52, 53, 54].map((port) => sampled(OTHER_ALIAS, port))).toEqual([range, listed, range])
   })
 
   it.each([[[]], [[1]]])('clamps the MSS in both directions, after the options %j', (before) => {

@@ -4,7 +4,8 @@ import { afterAll, afterEach, beforeAll, beforeEach, describe, expect, it } from
 import { Delivery } from '../../../datapath/delivery/delivery.ts'
 import { Mapping } from '../../../datapath/kernel/loader/bpf-maps.ts'
 import { monotonicMs } from '../../../datapath/linux/libc.ts'
-import { METER, meterTime, SERVICE_TIMES } from '../../../datapath/requests/layout.ts'
+import { meterTime } from '../../../datapath/requests/clock.ts'
+import { METER, SERVICE_TIMES } from '../../../datapath/requests/layout.generated.ts'
 import { LivePlacement } from '../../../datapath/requests/live-placement.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { B, C, Harness, P1, SELF, tableOf } from '../../../lab/harness/core-harness.ts'
@@ -18,6 +19,7 @@ const SERVICES = [
   { protocol: 'tcp', port: 80 },
   { protocol: 'udp', port: 53 },
 ] as const
+const IDLE = { waiting: 0, transfers: 0, responses: 0, unanswered: 0, times: [] }
 
 let delivery: Delivery
 let memory: Mapping
@@ -29,13 +31,14 @@ beforeAll(() => {
   enterOwnNetworkNamespace()
   execFileSync('tc', ['qdisc', 'add', 'dev', 'lo', 'clsact'])
   delivery = new Delivery([], 0)
-  delivery.setServices(SERVICES)
+  expect(delivery.slots.assign(SERVICES)).toEqual([1, 2])
   delivery.attach({ device: 'dpr0', interfaces: [LOOPBACK], vips: [], clamps: [] })
   memory = new Mapping(delivery.maps.meter, METER.bytes)
   live = new LivePlacement(memory.words, monotonicMs)
 })
 beforeEach(() => {
-  delivery.meter.configure(SERVICES.map((service) => [service]))
+  delivery.meter.configure(new Map())
+  delivery.meter.configure(new Map(SERVICES.map(({ protocol }, i) => [protocol, [i + 1]])))
   startedMs = monotonicMs()
   read()
 })
@@ -47,7 +50,10 @@ afterAll(() => {
 })
 
 /** The daemon's clock stands still unless a test moves it, so that nothing expires on a slow machine. */
-const read = (laterMs = 0, patienceMs = 60_000) => delivery.meter.read(startedMs + laterMs, [patienceMs, patienceMs])
+function read(laterMs = 0, patienceMs = 60_000) {
+  const { services, opening } = delivery.meter.read(startedMs + laterMs, () => patienceMs)
+  return { services: SERVICES.map(({ protocol }) => services.get(protocol) ?? IDLE), opening }
+}
 const run = (program: 'dpr_from_tun' | 'dpr_depart' | 'dpr_arrive', packet: Uint8Array) =>
   void runBpfProgram(delivery.program(program), frameOf(packet))
 const BACK = { source: P1, destination: CLIENT, sourcePort: 80, destinationPort: 40_000 }
@@ -251,7 +257,13 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
       live.setPlacing(true)
       const options = { live, deliveryMaps: delivery.maps }
       const harness = datapath === 'TUN' ? new Harness({}, 1_024, options) : new KernelHarness({}, 1_024, options)
-      harness.change({ tables: [tableOf({ localLimit })] })
+      const services = SERVICES.map(({ protocol, port }, i) => ({
+        protocol: protocol === 'tcp' ? (6 as const) : (17 as const),
+        port,
+        slot: i + 1,
+        table: 0,
+      }))
+      harness.change({ services, tables: [tableOf({ localLimit })] })
       return harness
     }
     function connect(harness: Harness, count: number): string[] {

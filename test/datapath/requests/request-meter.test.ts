@@ -1,6 +1,7 @@
 /** The request meter skips scans while its table is empty. meter.kernel.test.ts covers the eBPF programs. */
 import { expect, it } from 'vitest'
-import * as layout from '../../../datapath/requests/layout.ts'
+import { meterTime } from '../../../datapath/requests/clock.ts'
+import * as layout from '../../../datapath/requests/layout.generated.ts'
 import { RequestMeter } from '../../../datapath/requests/request-meter.ts'
 
 const { METER, METER_BUCKET, METERED, SERVICE_TIMES } = layout
@@ -10,19 +11,21 @@ it.each<[name: string, sign: (meter: RequestMeter, words: Int32Array) => unknown
   ['is not scanned without a sign of activity', () => undefined, 100, 0],
   ['is scanned after a local request', (meter) => meter.choice.addLive(0, 1), 100, 1],
   ['is scanned after a new entry', (_, words) => (words[METER.now / 4] = 1), 100, 1],
-  ['is scanned after a redirect', (_, words) => (words[METER.has_redirected / 4] = 1), 100, 1],
+  ['is scanned after a redirect', (_, words) => (words[METER.hasRedirected / 4] = 1), 100, 1],
   ['is scanned after a response', (_, words) => (words[RESPONSES] = 1), 100, 1],
   ['is scanned every few seconds anyway', () => undefined, 5_000, 1],
 ])('an empty table %s', (_, sign, afterMs, waiting) => {
   const words = new Int32Array(METER.bytes / 4)
   const meter = new RequestMeter(words, 1)
-  meter.configure([[{ protocol: 'tcp', port: 80 }]])
-  const read = (nowMs: number): number => meter.read(nowMs, [Infinity]).services[0]!.waiting
+  meter.configure(new Map([['web', [1]]]))
+  const read = (nowMs: number): number => meter.read(nowMs, () => Infinity).services.get('web')?.waiting ?? 0
   expect(read(0)).toBe(0)
   const entry = METER.buckets + METER_BUCKET.flows
   words[METER.buckets / 4] = 1
-  words[(entry + METERED.since) / 4] = layout.meterTime(afterMs)
-  new Uint8Array(words.buffer).set([1, layout.PHASE_WAITING], entry + METERED.service)
+  words[(entry + METERED.since) / 4] = meterTime(afterMs)
+  const bytes = new Uint8Array(words.buffer)
+  bytes[entry + METERED.service] = 1
+  bytes[entry + METERED.phase] = layout.PHASE_WAITING
   sign(meter, words)
   expect([read(afterMs), read(afterMs + 100)]).toEqual([waiting, waiting])
 })
