@@ -5,8 +5,10 @@
 import { DatapathError } from '../errors.ts'
 import { type AttachedMap, mapsOf, programId } from '../kernel/loader/program-info.ts'
 import { type FilterPosition, filterName, filterProgram, putFilter, removeFilter } from '../kernel/loader/tc-filter.ts'
+import { programPosition } from '../kernel/loader/classifier.ts'
 import { close } from '../linux/libc.ts'
-import type { InterfaceIdentity } from '../linux/links.ts'
+import { hasEgressHook, type InterfaceIdentity } from '../linux/links.ts'
+import { PROGRAMS_NAME } from '../linux/tc.ts'
 
 const NAME = 'dpr-delivery'
 /** tc priorities for IPv4 and IPv6: `first` runs before all other DPR filters, `last` after them. */
@@ -27,13 +29,45 @@ function placesOf(ifindex: number, hook: Hook): [ipv4: FilterPosition, ipv6: Fil
   ]
 }
 
+/** Whether the eBPF datapath, which contains the `first` and `egress` programs, runs where such a filter would. */
+function hasDatapathAt({ ifindex, isIpv6, isEgress }: FilterPosition): boolean {
+  return filterName(programPosition(ifindex, isIpv6 === true, isEgress === true)) === PROGRAMS_NAME
+}
+
+/**
+ * Attaches the filters of a steered interface.
+ * @param isAlone false if the eBPF datapath on the interface is this daemon's. The filters that it replaces are removed.
+ * @returns whether the interface has an egress hook
+ * @throws DatapathError as `attachFilter` does
+ */
+export function attachFilters(
+  link: InterfaceIdentity & { isWgIngress?: true },
+  programs: Readonly<Record<Hook, number>>,
+  isAlone: boolean,
+): boolean {
+  const hasEgress = link.isWgIngress !== true && hasEgressHook(link)
+  attachFilter(link, 'first', programs.first, isAlone)
+  attachFilter(link, 'last', programs.last)
+  if (hasEgress) attachFilter(link, 'egress', programs.egress, isAlone)
+  return hasEgress
+}
+
 /**
  * Attaches a program for IPv4 and IPv6 to an interface that has a clsact qdisc. The previous daemon's program is
  * replaced atomically.
  * @throws DatapathError E_NO_BPF, also if another filter uses the priority
  */
-export function attachFilter({ name, ifindex }: InterfaceIdentity, hook: Hook, programFd: number): void {
+export function attachFilter(
+  { name, ifindex }: InterfaceIdentity,
+  hook: Hook,
+  programFd: number,
+  isAlone = true,
+): void {
   for (const place of placesOf(ifindex, hook)) {
+    if (!isAlone && hasDatapathAt(place)) {
+      if (filterName(place) === NAME) removeFilter(place)
+      continue
+    }
     // Replacing a program with itself would emit a netlink event, which would trigger another check of the host.
     if (filterProgram(place) === programId(programFd)) continue
     const holder = filterName(place)
@@ -55,6 +89,11 @@ export function hasFilter({ ifindex }: Pick<InterfaceIdentity, 'ifindex'>, hook:
   return placesOf(ifindex, hook).every((place) => filterName(place) === NAME)
 }
 
+/** Whether a packet that is delivered on this interface gets past the steering filters. */
+export function isAttached({ ifindex }: Pick<InterfaceIdentity, 'ifindex'>): boolean {
+  return placesOf(ifindex, 'first').every((place) => filterName(place) === NAME || hasDatapathAt(place))
+}
+
 /** Removes the delivery filters from an interface, whichever daemon attached them. */
 export function removeDeliveryFilters({ ifindex }: Pick<InterfaceIdentity, 'ifindex'>): void {
   for (const place of HOOKS.flatMap((hook) => placesOf(ifindex, hook))) {
@@ -67,17 +106,17 @@ export function removeDeliveryFilters({ ifindex }: Pick<InterfaceIdentity, 'ifin
  * descriptors.
  * @returns undefined if no programs are attached, or if CAP_SYS_ADMIN is missing
  */
-export function attachedMaps(interfaces: readonly number[]): Record<DeliveryMap, AttachedMap> | undefined {
+export function attachedMaps(
+  interfaces: readonly number[],
+): (Record<DeliveryMap, AttachedMap> & { cells?: AttachedMap }) | undefined {
   for (const ifindex of interfaces) {
-    const [place] = placesOf(ifindex, 'egress')
+    const [place] = placesOf(ifindex, 'last')
     const program = filterName(place) === NAME ? filterProgram(place) : undefined
     const found = program === undefined ? [] : mapsOf(program)
-    const named = DELIVERY_MAPS.map((name) => found.find((map) => map.name === name))
-    const isWhole = !named.includes(undefined)
+    const named = found.filter(({ name }) => [...DELIVERY_MAPS, 'cells'].includes(name))
+    const isWhole = DELIVERY_MAPS.every((name) => named.some((map) => map.name === name))
     for (const map of found) if (!isWhole || !named.includes(map)) close(map.fd)
-    if (isWhole) {
-      return Object.fromEntries(named.map((map) => [map!.name, map])) as Record<DeliveryMap, AttachedMap>
-    }
+    if (isWhole) return Object.fromEntries(named.map((map) => [map.name, map])) as Record<DeliveryMap, AttachedMap>
   }
   return undefined
 }

@@ -23,7 +23,7 @@ export interface HostContext {
   readonly tables: TableWriter
   readonly device: string
   readonly classifier:
-    | Pick<Classifier, 'name' | 'drivers' | 'attach' | 'attachIpv6' | 'attachReplies' | 'leaveOut' | 'isOn' | 'forget'>
+    | Pick<Classifier, 'name' | 'drivers' | 'attach' | 'attachIpv6' | 'attachEgress' | 'leaveOut' | 'isOn' | 'forget'>
     | undefined
   /** Returns the journal. The first call takes the lock and opens it. @throws DatapathError E_HOST_BUSY */
   journal(): Promise<Journal>

@@ -18,7 +18,7 @@
  * interfaces.ts, steering.ts, nft.ts and port-filter.ts.
  */
 import type { Delivery } from '../delivery/delivery.ts'
-import { hasFilter, removeDeliveryFilters } from '../delivery/filters.ts'
+import { hasFilter, isAttached, removeDeliveryFilters } from '../delivery/filters.ts'
 import { readDevice, readDevices, readInterfaces, type AddressedInterface } from '../linux/ip.ts'
 import { addAliasGuard } from './alias-guard.ts'
 import { acceptAnycast, releaseAnycast } from './anycast-device.ts'
@@ -273,7 +273,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   function attachDelivery(plan: HostPlan): void {
     try {
       if (delivery === undefined) for (const link of plan.interfaces) removeDeliveryFilters(link)
-      else delivery.attach(plan)
+      else delivery.attach(plan, classifier?.name !== PROGRAMS_NAME)
     } catch (error) {
       delivery?.suspend()
       log.warn(
@@ -310,6 +310,8 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     await applyArpSuppression(false)
     if (steering) await addAliasGuard(context, plan.interfaces)
     if (steering) delivery?.suspendIfDetached(plan)
+    // The delivery filters must be back before a previous daemon's eBPF datapath, which does their work, is removed.
+    if (steering && classifier?.name !== PROGRAMS_NAME && plan.interfaces.every(isAttached)) attachDelivery(plan)
     const stale = steering ? await addFilters(context, plan, armGuard) : []
     if (steering) attachDelivery(plan)
     // Anycast VIPs are added last, together with their routes.
@@ -324,7 +326,11 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
 
     // Remove the stale filters only if every interface still has the MAC in the plan. If an interface has changed back
     // to its previous MAC, the stale filters are the ones that match.
-    if (stale.length > 0 && (await haveTheirMacs(plan.interfaces))) await runBatch(commands, 'tc', stale)
+    if (stale.length > 0 && (await haveTheirMacs(plan.interfaces))) {
+      await runBatch(commands, 'tc', stale)
+      // If the IPv6 program is gone now, a delivery filter takes its place.
+      attachDelivery(plan)
+    }
     await releaseFilters(context, plan)
     if (steering) {
       const journal = await context.journal()

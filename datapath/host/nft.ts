@@ -36,9 +36,9 @@
  * Ordinary packets therefore leave a chain at its first rule, before any set lookup. While a daemon follows the host's
  * configuration, the chains for bridges and containers exist only if the host needs them (`HostTraits`).
  */
-import { JUDGED_MARK } from '../kernel/loader/classifier.ts'
 import { readDevices, type Device } from '../linux/ip.ts'
 import { isForwarding } from '../linux/sysctl.ts'
+import { JUDGED_MARK } from '../kernel/filters-layout.generated.ts'
 import type { HostContext } from './host-context.ts'
 import type { JournalEntries } from './journal.ts'
 import type { HostPlan } from './plan.ts'

@@ -36,7 +36,7 @@ import {
   type Steered,
   PROGRAMS_NAME,
 } from '../linux/tc.ts'
-import { removeReplies } from '../kernel/loader/classifier.ts'
+import { removeEgress } from '../kernel/loader/classifier.ts'
 import { removeUdpTunnels } from '../kernel/udp-tunnels.ts'
 import { isAliasAddress } from '../packet/alias-address.ts'
 import { isIpv6Text } from '../packet/ip-text.ts'
@@ -124,10 +124,10 @@ export async function addFilters(
     const hasIpv6Program = isThere && changes.ipv6Programs.get(own.name)!.length > 0
     if (!hasIpv6Program && plan.vips.some(isIpv6Text)) classifier?.attachIpv6(own)
     if (plan.hasUdpTunnels !== true || own.isWgIngress) removeUdpTunnels(own)
-    // Without an egress hook, attaching the reply programs would overwrite the ingress programs.
+    // Without an egress hook, attaching the egress programs would overwrite the ingress programs.
     if (withoutEgressHook.includes(own.name)) continue
-    if (aliases.length === 0 || own.isWgIngress || classifier?.name !== PROGRAMS_NAME) removeReplies(own)
-    else classifier.attachReplies(own, aliases.some(isIpv6Text))
+    if (own.isWgIngress || classifier?.name !== PROGRAMS_NAME) removeEgress(own)
+    else classifier.attachEgress(own)
   }
   if (withoutEgressHook.length === 0) await removeAliasGuard(context)
   return (rest ?? changes).remove
@@ -357,7 +357,7 @@ export async function removeFallback(
       ...(mentionsFallback(listing) ? [deleteFallbackLine(name)] : []),
     ]
     await runBatch(commands, 'tc', lines)
-    removeReplies(identity)
+    removeEgress(identity)
     removeUdpTunnels(identity)
     await removeXdpProgram(commands, name, drivers)
   })

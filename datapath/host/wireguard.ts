@@ -17,6 +17,7 @@ import { runBatch, type Commands } from '../linux/command.ts'
 import { WG_INGRESS_PRIORITY } from '../kernel/wg-ingress-drops.ts'
 import { filterProgram, putFilter } from '../kernel/loader/tc-filter.ts'
 import { formatMac, parseMac } from '../packet/bytes.ts'
+import { WG_INGRESS_SETTINGS } from '../kernel/filters-layout.generated.ts'
 import { loadObject } from '../kernel/loader/libbpf.ts'
 import { interfacesWithoutQdisc } from './steering.ts'
 import { QUIET_IPV6, writeSysctl } from '../linux/sysctl.ts'
@@ -272,9 +273,9 @@ export async function openWgIngress(
   await runBatch(commands, 'ip', lines)
   const wgIngress = { name, ifindex, mac }
   // Fill in the eBPF programs' constant `wg_ingress`: interface index, MAC and two bytes of padding.
-  const constants = Buffer.alloc(12)
-  constants.writeUInt32LE(ifindex)
-  constants.set(parseMac(mac), 4)
+  const constants = Buffer.alloc(WG_INGRESS_SETTINGS.bytes)
+  constants.writeUInt32LE(ifindex, WG_INGRESS_SETTINGS.ifindex)
+  constants.set(parseMac(mac), WG_INGRESS_SETTINGS.mac)
   const object = loadObject({ path: 'wg-ingress.bpf.o', programs: ['dpr_inlet', 'dpr_inlet_end'], maps: [], constants })
   try {
     await attach(commands, wgIngress, LAST, object.programs.dpr_inlet_end)

@@ -8,6 +8,7 @@
  * local stack anyway. Its map is stale, however, so the next daemon detaches the classifier before it steers traffic
  * (steering.ts).
  */
+import { BYPASSED, CONNECTION } from './filters-layout.generated.ts'
 import { errno } from '../linux/libc.ts'
 import { Classifier, type ClassifierLog } from './loader/classifier.ts'
 import { Entries, HashMap } from './loader/bpf-maps.ts'
@@ -39,13 +40,12 @@ export class BypassProgram extends Classifier {
 
   /**
    * Loads the program and its maps.
-   * @param meter file descriptor of the request meter's map
+   * @param reused file descriptors of the maps with which the program finds a packet's service and meters it
    * @returns the maps for the worker, or an empty object if loading fails (the error is logged)
    */
-  open(meter?: number): { bypass?: BypassMaps } {
+  open(reused: Readonly<Partial<Record<'meter' | 'delivery' | 'cells', number>>> = {}): { bypass?: BypassMaps } {
     if (!this.#isWanted) return {}
     try {
-      const reused = meter === undefined ? {} : { meter }
       this.#object = loadObject({ path: 'bypass.bpf.o', programs: ['dpr_bypass'], maps: ['flows', '.bss'], reused })
       const { flows, '.bss': counter } = this.#object.maps
       if (!new HashMap(flows).takesBatches()) {
@@ -72,21 +72,15 @@ export class BypassProgram extends Classifier {
   }
 }
 
-/** Size of `struct connection`: two addresses and two ports. */
-export const FLOW_KEY_BYTES = 12
-/** Size of `struct bypassed`. */
-export const FLOW_VALUE_BYTES = 12
-const SEQUENCE_AT = 4
-
 /** Layout of the `flows` map. New entries have all-zero values. */
 const SHAPE: MirrorShape = {
-  keyBytes: FLOW_KEY_BYTES,
-  valueBytes: FLOW_VALUE_BYTES,
+  keyBytes: CONNECTION.bytes,
+  valueBytes: BYPASSED.bytes,
   writeKey({ keys }, index, flows, entry) {
-    const at = index * FLOW_KEY_BYTES
-    put32(keys.bytes, at, flows.client[entry]!)
-    put32(keys.bytes, at + 4, flows.published[entry]!)
-    put32(keys.bytes, at + 8, flows.ports[entry]!)
+    const at = index * CONNECTION.bytes
+    put32(keys.bytes, at + CONNECTION.source, flows.client[entry]!)
+    put32(keys.bytes, at + CONNECTION.destination, flows.published[entry]!)
+    put32(keys.bytes, at + CONNECTION.sourcePort, flows.ports[entry]!)
   },
 }
 
@@ -100,7 +94,7 @@ export class BypassFlows extends FlowMirror {
   readonly #count = new Entries(1, 4, 8)
   readonly #flows: HashMap
   /** Buffer for single-flow lookups. */
-  readonly #one = new Entries(1, FLOW_KEY_BYTES, FLOW_VALUE_BYTES)
+  readonly #one = new Entries(1, CONNECTION.bytes, BYPASSED.bytes)
   #last = 0
 
   /** @param capacity flow table capacity */
@@ -112,7 +106,7 @@ export class BypassFlows extends FlowMirror {
 
   sequenceOf(flows: FlowTable, entry: number): number {
     SHAPE.writeKey(this.#one, 0, flows, entry)
-    return this.#flows.find(this.#one, 0) ? this.#one.values.view.getUint32(SEQUENCE_AT, true) : 0
+    return this.#flows.find(this.#one, 0) ? this.#one.values.view.getUint32(BYPASSED.sequence, true) : 0
   }
 
   /** Returns the number of packets that bypassed user space since the last call. */

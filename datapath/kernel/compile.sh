@@ -29,6 +29,7 @@ for source in *.bpf.c; do
     mv "$object.new" "$object"
     if [ "$source" = dpr.bpf.c ]; then
       generate layout.h ../state/layout.generated.ts "$@"
+      generate handshakes-layout.h ../../rules/handshakes-layout.generated.ts "$@"
       generate filters-layout.h ../filters-layout.generated.ts "$@"
       generate delivery-layout.h ../../delivery/layout.generated.ts "$@"
       generate requests-layout.h ../../requests/layout.generated.ts "$@"

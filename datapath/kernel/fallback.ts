@@ -7,6 +7,7 @@
  * After this process exits, the tc filter keeps the program and its maps loaded, with the last known peers and VIPs.
  * The filter stays until the next daemon replaces it or `tc filter del dev IF ingress prio 48120` removes it.
  */
+import { FALLBACK_SETTINGS, NAT_SERVICE } from './filters-layout.generated.ts'
 import { ADDRESS_MAP_ENTRIES_MAX, addressBytes, AddressMap } from './loader/address-map.ts'
 import { Entries, HashMap } from './loader/bpf-maps.ts'
 import { type KernelObject, loadObject } from './loader/libbpf.ts'
@@ -153,17 +154,20 @@ export function createFallbackDecap(restoring?: FallbackRestoring, hasDelivery =
 /** Loads the programs with new, empty maps. */
 function load(restoring: FallbackRestoring | undefined, hasDelivery: boolean): KernelObject<ProgramName, MapName> {
   const sizes = ADDRESS_MAPS.map((name) => [name, ADDRESS_MAP_ENTRIES_MAX] as const)
+  const constants = Buffer.alloc(FALLBACK_SETTINGS.bytes)
+  constants.set(addressBytes(restoring?.published ?? '0.0.0.0'), FALLBACK_SETTINGS.restored)
+  constants.writeUInt32LE(Number(hasDelivery), FALLBACK_SETTINGS.hasDelivery)
   return loadObject({
     path: 'fallback.bpf.o',
     programs: restoring === undefined ? ['dpr_decap', 'dpr_decap_inlet'] : ['dpr_restore'],
     maps: [...ADDRESS_MAPS, 'services'],
     entries: { ...Object.fromEntries(sizes), services: Math.max(1, restoring?.services.length ?? 0) },
-    constants: Uint8Array.of(...addressBytes(restoring?.published ?? '0.0.0.0'), Number(hasDelivery), 0, 0, 0),
+    constants,
   })
 }
 
 const serviceMap = new HashMap(-1)
-const service = new Entries(1, 4, 4)
+const service = new Entries(1, NAT_SERVICE.bytes, 4)
 
 /**
  * Adds services to an eBPF map.
@@ -172,9 +176,8 @@ const service = new Entries(1, 4, 4)
 export function putServices(fd: number, services: readonly NodePort[]): void {
   serviceMap.use(fd)
   for (const { protocol, port } of services) {
-    // `struct service` stores the port in network byte order.
-    service.keys.view.setUint16(0, port)
-    service.keys.view.setUint16(2, protocol === 'tcp' ? PROTOCOL_TCP : PROTOCOL_UDP, true)
+    service.keys.view.setUint16(NAT_SERVICE.port, port)
+    service.keys.view.setUint16(NAT_SERVICE.protocol, protocol === 'tcp' ? PROTOCOL_TCP : PROTOCOL_UDP, true)
     if (!serviceMap.addOne(service, 0))
       throw bpfError({ what: 'cannot add an entry to eBPF map services', errno: errno() })
   }

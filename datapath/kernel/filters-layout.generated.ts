@@ -23,6 +23,12 @@ export const FALLBACK_SETTINGS = {
   hasDelivery: 4,
   bytes: 8,
 } as const
+export const QUEUE_SETTINGS = {
+  seed: 0,
+  workers: 4,
+  packetAt: 8,
+  bytes: 12,
+} as const
 export const UDP_SETTINGS = {
   knownAs: 0,
   own: 4,

@@ -10,8 +10,8 @@ import { getSystemErrorMessage } from 'node:util'
 import { type AttachedMap, mapsOf, programId, programName } from './loader/program-info.ts'
 import { DatapathError } from '../errors.ts'
 import { UNPROVEN_SHARE } from '../rules/flow-table.ts'
-import { Classifier, type ClassifierLog, replyFilterPosition } from './loader/classifier.ts'
-import { BYPASS_PREFERENCE, IPV6_PROGRAM_PREFERENCE, PROGRAMS_NAME } from '../linux/tc.ts'
+import { Classifier, type ClassifierLog, programPosition } from './loader/classifier.ts'
+import { PROGRAMS_NAME } from '../linux/tc.ts'
 import * as libc from '../linux/libc.ts'
 import type { KernelMaps } from './state/kernel-channel.ts'
 import {
@@ -36,7 +36,7 @@ const OBJECT = 'dpr.bpf.o'
 
 /** Program names, one per hook. */
 export type ProgramName = (typeof ALWAYS)[number] | 'dpr_xdp'
-const ALWAYS = ['dpr_tc', 'dpr_tc_ipv6', 'dpr_reply', 'dpr_reply_ipv6'] as const
+const ALWAYS = ['dpr_tc', 'dpr_egress'] as const
 const MAPS = ['flows', 'known', 'openings', 'lanes', '.bss', 'cells'] as const
 type MapName = (typeof MAPS)[number]
 /** All loaded maps. Each daemon creates its own `handshakes` map, whereas the others can be inherited. */
@@ -52,7 +52,7 @@ const KERNEL_NAMES: Readonly<Record<MapName, string>> = {
 }
 
 /**
- * Maximum number of half-open flows (1 MB). A larger table would not fit in the CPU cache and would double the cost of
+ * Maximum number of half-open flows (2 MB with their handshake records). A larger table would not fit in the CPU cache and would double the cost of
  * a new flow. A SYN flood needs no larger table: within a second, the datapath switches to placing new flows by Maglev
  * hash, which needs no entry.
  */
@@ -175,10 +175,9 @@ export class Programs extends Classifier {
   }
 
   override attachIpv6({ name, ifindex }: InterfaceIdentity): void {
-    const program = this.#object?.programs.dpr_tc_ipv6
+    const program = this.#object?.programs.dpr_tc
     if (program === undefined || !this.isOn(ifindex)) return
-    const place = { ifindex, priority: IPV6_PROGRAM_PREFERENCE, isIpv6: true } as const
-    const { errno, reason } = putFilter(place, program, PROGRAMS_NAME)
+    const { errno, reason } = putFilter(programPosition(ifindex, true, false), program, PROGRAMS_NAME)
     if (errno === 0) return
     this.#options.log.warn(
       { event: 'hook', interface: name, reason },
@@ -186,12 +185,16 @@ export class Programs extends Classifier {
     )
   }
 
-  override attachReplies(link: InterfaceIdentity, hasIpv6 = false): void {
-    this.#attachReplies(link, replyFilterPosition(link), this.#object?.programs.dpr_reply)
-    if (hasIpv6) this.#attachReplies(link, replyFilterPosition(link, true), this.#object?.programs.dpr_reply_ipv6)
+  protected override get handlesStrictRpFilter(): boolean {
+    return this.#options.deliveryMaps !== undefined
   }
 
-  #attachReplies({ name }: InterfaceIdentity, place: FilterPosition, program: number | undefined): void {
+  override attachEgress(link: InterfaceIdentity): void {
+    for (const isIpv6 of [false, true]) this.#attachEgress(link, programPosition(link.ifindex, isIpv6, true))
+  }
+
+  #attachEgress({ name }: InterfaceIdentity, place: FilterPosition): void {
+    const program = this.#object?.programs.dpr_egress
     // Skip replacing the program with itself, which would send a needless netlink notification.
     if (program === undefined || filterProgram(place) === programId(program)) return
     const isForeign = ![undefined, PROGRAMS_NAME].includes(filterName(place))
@@ -201,7 +204,7 @@ export class Programs extends Classifier {
     if (errno === 0) return
     this.#options.log.warn(
       { event: 'hook', interface: name, reason },
-      'eBPF reply program not attached; replies to entry nodes pass through user space',
+      'eBPF egress program not attached; replies to entry nodes pass through user space',
     )
   }
 
@@ -264,7 +267,7 @@ function mapsBefore(interfaces: readonly number[], entries: Readonly<Record<MapN
     cells: CELL.bytes,
   }
   for (const ifindex of interfaces) {
-    const place = { ifindex, priority: BYPASS_PREFERENCE }
+    const place = programPosition(ifindex, false, false)
     const program = filterProgram(place)
     const found = program === undefined ? [] : mapsOf(program)
     const named = MAPS.map((name) => found.find((map) => map.name === KERNEL_NAMES[name]))

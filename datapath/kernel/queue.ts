@@ -8,6 +8,7 @@
  * This is the 32-bit MurmurHash3 finalizer (Appleby, 2011). The seed is random at each start and never leaves the host,
  * so an attacker cannot choose source addresses that all map to one worker.
  */
+import { QUEUE_SETTINGS } from './filters-layout.generated.ts'
 import { type KernelObject, loadObject } from './loader/libbpf.ts'
 
 /** Maximum number of workers, above the core count of typical hosts. The kernel allows 256 queues (MAX_TAP_QUEUES). */
@@ -38,6 +39,9 @@ export function loadQueueProgram(
   { seed, workers }: QueueChoice,
   headerBytes: number,
 ): KernelObject<'dpr_queue', never> {
-  const constants = Uint32Array.of(seed, workers, headerBytes)
+  const constants = Buffer.alloc(QUEUE_SETTINGS.bytes)
+  constants.writeUInt32LE(seed >>> 0, QUEUE_SETTINGS.seed)
+  constants.writeUInt32LE(workers, QUEUE_SETTINGS.workers)
+  constants.writeUInt32LE(headerBytes, QUEUE_SETTINGS.packetAt)
   return loadObject({ path: 'queue.bpf.o', programs: ['dpr_queue'], maps: [], constants })
 }

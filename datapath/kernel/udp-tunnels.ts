@@ -3,6 +3,7 @@
  * maintains their map of peers that use UDP. The tc filters keep the programs and maps alive, so UDP encapsulation
  * continues while no daemon runs. The next daemon replaces or removes the filters.
  */
+import { UDP_SETTINGS } from './filters-layout.generated.ts'
 import { AddressMap, addressBytes, ADDRESS_MAP_ENTRIES_MAX } from './loader/address-map.ts'
 import { type KernelObject, loadObject } from './loader/libbpf.ts'
 import { type FilterPosition, filterName, filterProgram, putFilter, removeFilter } from './loader/tc-filter.ts'
@@ -13,8 +14,6 @@ const NAME = 'dpr-udp'
 /** tc priorities: before IPIP decapsulation on ingress, after encapsulation on egress. */
 const ARRIVING_PREFERENCE = 48_099
 const LEAVING_PREFERENCE = 48_105
-/** Size of `here` in udp.bpf.c: two addresses, a port and a flag. */
-const CONSTANTS_BYTES = 12
 
 export interface UdpTunnelsOptions {
   /** This node's IP as it appears in packets on the local network. */
@@ -86,12 +85,11 @@ export class UdpTunnels {
 
   #load(knownAs: string, hasForeignIpip: boolean): KernelObject<'dpr_wrap' | 'dpr_unwrap', 'members'> {
     const { own, port } = this.#options
-    const constants = new DataView(new ArrayBuffer(CONSTANTS_BYTES))
-    for (const [at, address] of [knownAs, own].entries()) {
-      for (const [i, byte] of addressBytes(address).entries()) constants.setUint8(4 * at + i, byte)
-    }
-    constants.setUint16(8, port)
-    constants.setUint16(10, Number(hasForeignIpip), true)
+    const constants = Buffer.alloc(UDP_SETTINGS.bytes)
+    constants.set(addressBytes(knownAs), UDP_SETTINGS.knownAs)
+    constants.set(addressBytes(own), UDP_SETTINGS.own)
+    constants.writeUInt16BE(port, UDP_SETTINGS.port)
+    constants.writeUInt16LE(Number(hasForeignIpip), UDP_SETTINGS.hasForeignIpip)
     const object = loadObject({
       path: 'udp.bpf.o',
       programs: ['dpr_wrap', 'dpr_unwrap'],

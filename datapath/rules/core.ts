@@ -23,7 +23,7 @@ import { exportFlows, type FlowPage, type FlowQuery } from './flow-query.ts'
 import type { FlowTable } from './flow-table.ts'
 import { type FlowTrace, type FlowTuple, FlowTracer, FlowWatch } from './flow-trace.ts'
 import { Fragments } from './fragments.ts'
-import { type HandshakeMemory, Handshakes, HANDSHAKES_BYTES } from './handshakes.ts'
+import { type HandshakeMemory, Handshakes, privateHandshakeMemory } from './handshakes.ts'
 import { IcmpErrors } from './icmp-errors.ts'
 import { Ipv6Addresses } from './ipv6-addresses.ts'
 import type { LocalSockets } from './local-sockets.ts'
@@ -151,8 +151,7 @@ export class ForwardingCore {
     const dead = new DeadFlows(flows, routing, choice, values, packet, options.resetsPerSecond, kernel)
     const flowMisses = new FlowMisses(flows, routing, choice, values, packet)
     const handshakes = new Handshakes(
-      options.handshakes ??
-        kernel?.handshakes ?? { words: new Int32Array(HANDSHAKES_BYTES / 4), hashOf: flows.hashOf.bind(flows) },
+      options.handshakes ?? kernel?.handshakes ?? privateHandshakeMemory(flows.hashOf.bind(flows)),
       routing,
     )
     const parts = {

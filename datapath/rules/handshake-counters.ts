@@ -8,33 +8,28 @@ import { PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
 import { isIpv6Number } from '../packet/ipv6-number.ts'
 import type { SnapshotService } from '../snapshot.ts'
 import type { FlowTuple } from './flow-trace.ts'
+import {
+  ENUM_HANDSHAKE_EVENT,
+  HANDSHAKE_ROW,
+  HANDSHAKE_SAMPLE,
+  HANDSHAKES_RETRANSMITTED as RETRANSMITTED,
+  HANDSHAKES_STARTED as STARTED,
+  ROW_BITS,
+  ROW_IPV6,
+  ROW_PORT_SHIFT,
+  ROW_PROBES,
+  ROW_UDP,
+  ROW_USED,
+} from './handshakes-layout.generated.ts'
 
-/** Counter indices within a row. The first two counters also store a sample flow. */
-export const [STARTED, RETRANSMITTED, COMPLETED, REPLIED, REFUSED] = [0, 1, 2, 3, 4] as const
-const EVENTS = ['started', 'retransmitted', 'completed', 'replied', 'refused'] as const
-
-/** Row layout. A test checks these constants against `struct handshake_row` in ../kernel/programs/include/layout.h. */
-export const ROW_LAYOUT = {
-  ROW_BITS: 12,
-  ROW_USED: 0x400,
-  ROW_UDP: 0x800,
-  ROW_IPV6: 0x1000,
-  ROW_PORT_SHIFT: 16,
-  ROW_COUNTS: 8,
-  PROBES: 8,
-  HANDSHAKES_STARTED: STARTED,
-  HANDSHAKES_RETRANSMITTED: RETRANSMITTED,
-  HANDSHAKES_COMPLETED: COMPLETED,
-  HANDSHAKES_REPLIED: REPLIED,
-  HANDSHAKES_REFUSED: REFUSED,
-} as const
-const { ROW_BITS, ROW_USED, ROW_UDP, ROW_IPV6, ROW_PORT_SHIFT, ROW_COUNTS, PROBES } = ROW_LAYOUT
+/** The counters of a row, in order. The first two also store a sample flow. */
+const EVENTS = Object.keys(ENUM_HANDSHAKE_EVENT) as (keyof typeof ENUM_HANDSHAKE_EVENT)[]
 
 /** Word offsets within a row, after the two words of the key. A sample consists of client address, VIP and ports. */
-const COUNTS_AT = 2
-const SAMPLES_AT = COUNTS_AT + ROW_COUNTS
-const SAMPLE_WORDS = 3
-const ROW_WORDS = 16
+const COUNTS_AT = HANDSHAKE_ROW.counts / 4
+const SAMPLES_AT = HANDSHAKE_ROW.samples / 4
+const SAMPLE_WORDS = HANDSHAKE_SAMPLE.bytes / 4
+const ROW_WORDS = HANDSHAKE_ROW.bytes / 4
 const ROWS = 1 << ROW_BITS
 export const ROWS_BYTES = ROWS * ROW_WORDS * 4
 
@@ -58,7 +53,7 @@ export class HandshakeCounters {
     const key = ROW_USED | member | kind | (service.port << ROW_PORT_SHIFT)
     const address = (service.address ?? 0) | 0
     const first = Math.imul(key + Math.imul(address, 0x85eb_ca6b), 0x9e37_79b1) >>> (32 - ROW_BITS)
-    for (let i = 0; i < PROBES; i++) {
+    for (let i = 0; i < ROW_PROBES; i++) {
       const row = ((first + i) & (ROWS - 1)) * ROW_WORDS
       if (words[row] === 0) {
         Atomics.compareExchange(this.#keys, row / 2, 0n, (BigInt(address >>> 0) << 32n) | BigInt(key >>> 0))

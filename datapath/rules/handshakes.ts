@@ -18,66 +18,58 @@
  */
 import type { HandshakeCounts } from '../datapath.ts'
 import { PROTOCOL_TCP } from '../packet/ip-view.ts'
+import { HandshakeCounters, ROWS_BYTES } from './handshake-counters.ts'
 import {
-  COMPLETED,
-  HandshakeCounters,
-  REFUSED,
-  REPLIED,
-  RETRANSMITTED,
-  ROWS_BYTES,
-  STARTED,
-} from './handshake-counters.ts'
-import type { Routing } from './routing.ts'
-
-/** Record layout. A test checks these constants against `struct handshake` in ../kernel/programs/include/layout.h. */
-export const RECORD_LAYOUT = {
-  HANDSHAKE_BUCKET_BITS: 13,
-  HANDSHAKE_WAYS: 8,
-  HANDSHAKE_MEMBER: 0x3ff,
-  HANDSHAKE_USED: 0x400,
-  HANDSHAKE_REPEATED: 0x800,
-  HANDSHAKE_MOVED: 0x1000,
-  HANDSHAKE_REPLIED: 0x2000,
-  HANDSHAKE_REFUSED: 0x4000,
-  HANDSHAKE_HASHED: 0x8000,
-  HANDSHAKE_HASHED_AGE: 48,
-  HANDSHAKE_TIME_SHIFT: 16,
-  HANDSHAKE_UNIT_SHIFT: 6,
-  HANDSHAKE_REPEAT_GAP: 8,
-  HANDSHAKE_LIFETIME: 1_024,
-} as const
-const {
-  HANDSHAKE_BUCKET_BITS,
-  HANDSHAKE_WAYS,
-  HANDSHAKE_MEMBER,
-  HANDSHAKE_USED,
-  HANDSHAKE_REPEATED,
-  HANDSHAKE_MOVED,
-  HANDSHAKE_REPLIED,
-  HANDSHAKE_REFUSED,
+  HANDSHAKE,
   HANDSHAKE_HASHED,
   HANDSHAKE_HASHED_AGE,
+  HANDSHAKE_LIFETIME,
+  HANDSHAKE_MEMBER,
+  HANDSHAKE_MOVED,
+  HANDSHAKE_REFUSED,
+  HANDSHAKE_REPEAT_GAP,
+  HANDSHAKE_REPEATED,
+  HANDSHAKE_REPLIED,
   HANDSHAKE_TIME_SHIFT,
   HANDSHAKE_UNIT_SHIFT,
-  HANDSHAKE_REPEAT_GAP,
-  HANDSHAKE_LIFETIME,
-} = RECORD_LAYOUT
+  HANDSHAKE_USED,
+  HANDSHAKE_WAYS,
+  HANDSHAKES_COMPLETED as COMPLETED,
+  HANDSHAKES_REFUSED as REFUSED,
+  HANDSHAKES_REPLIED as REPLIED,
+  HANDSHAKES_RETRANSMITTED as RETRANSMITTED,
+  HANDSHAKES_STARTED as STARTED,
+} from './handshakes-layout.generated.ts'
+import type { Routing } from './routing.ts'
 
 /** A record is two words: the tag, then the state. */
-const BUCKET_WORDS = HANDSHAKE_WAYS * 2
-const RECORDS_WORDS = BUCKET_WORDS << HANDSHAKE_BUCKET_BITS
-/** Size of `struct handshakes`: the records, then the counters. */
-export const HANDSHAKES_BYTES = RECORDS_WORDS * 4 + ROWS_BYTES
+const BUCKET_WORDS = (HANDSHAKE_WAYS * HANDSHAKE.bytes) / 4
+/** Without eBPF, the table has 2^13 buckets. */
+const BUCKET_BITS = 13
 /** Time unit of the records, 67 ms: a multiple of the eBPF programs' tick of 2^20 ns. */
 const UNIT_MS = 2 ** (20 + HANDSHAKE_UNIT_SHIFT) / 1e6
 const AGE_MAX = 0xffff
 const NONE = -1
 
 export interface HandshakeMemory {
-  /** At least `HANDSHAKES_BYTES` long and initially zeroed. */
-  words: Int32Array
-  /** Keyed 32-bit hash of a flow. All users of `words` must use the same one. */
+  /** Contains the buckets of records. With the eBPF datapath, each follows the half-open flows of the same hash. */
+  records: Int32Array
+  /** The counters, `ROWS_BYTES` long. */
+  rows: Int32Array
+  /** Keyed 32-bit hash of a flow. All users of `records` must use the same one. */
   hashOf(client: number, published: number, ports: number, protocol: number): number
+  /** Returns the index in `records` of a hash's bucket. */
+  bucketOf(hash: number): number
+}
+
+/** Returns memory that no eBPF program shares. */
+export function privateHandshakeMemory(hashOf: HandshakeMemory['hashOf']): HandshakeMemory {
+  return {
+    records: new Int32Array(BUCKET_WORDS << BUCKET_BITS),
+    rows: new Int32Array(ROWS_BYTES / 4),
+    hashOf,
+    bucketOf: (hash) => (hash >>> (32 - BUCKET_BITS)) * BUCKET_WORDS,
+  }
 }
 
 /**
@@ -100,8 +92,8 @@ export class Handshakes {
   constructor(memory: HandshakeMemory, routing: Pick<Routing, 'services'>) {
     this.#routing = routing
     this.#memory = memory
-    this.#words = memory.words
-    this.#counters = new HandshakeCounters(memory.words.subarray(RECORDS_WORDS))
+    this.#words = memory.records
+    this.#counters = new HandshakeCounters(memory.rows)
   }
 
   /**
@@ -115,7 +107,7 @@ export class Handshakes {
     this.#flow.published = published
     this.#flow.ports = ports
     this.#flow.protocol = protocol
-    this.#bucket = (hash >>> (32 - HANDSHAKE_BUCKET_BITS)) * BUCKET_WORDS
+    this.#bucket = this.#memory.bucketOf(hash)
     this.#tag = hash ^ initial
     this.#now = Math.floor(nowMs / UNIT_MS) & AGE_MAX
     this.#at = NONE

@@ -154,7 +154,7 @@ export class KernelHarness extends Harness {
 
   /** Decision of the program alone on a packet, while there is no worker. */
   sendUnread(packet: Uint8Array, fromMember = false): string {
-    const program = this.programs.fd(isIpv6Packet(packet, 0) ? 'dpr_tc_ipv6' : 'dpr_tc')!
+    const program = this.programs.fd('dpr_tc')!
     const input = frameOf(packet, fromMember)
     // The program's clock runs in real time, so reset it to the test's virtual time as late as possible.
     while (!this.link.setClock());

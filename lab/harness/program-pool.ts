@@ -3,11 +3,9 @@
  * long as most tests take.
  */
 import { Entries, HashMap } from '../../datapath/kernel/loader/bpf-maps.ts'
-import { mapsOf, programId } from '../../datapath/kernel/loader/program-info.ts'
 import { Programs, type XdpHook } from '../../datapath/kernel/programs.ts'
 import type { KernelMaps, KernelMemory } from '../../datapath/kernel/state/kernel-channel.ts'
 import { KEY, KNOWN } from '../../datapath/kernel/state/layout.ts'
-import { close } from '../../datapath/linux/libc.ts'
 
 export interface LoadedPrograms {
   programs: Programs
@@ -41,7 +39,6 @@ export function loadPrograms({ flowTableEntries, hook, deliveryMaps, isAttached 
     release(memory) {
       if (pool === undefined) return programs.close()
       empty(memory)
-      emptyRecentSyns(programs)
       pool.push(loaded)
     },
   }
@@ -56,15 +53,4 @@ function empty({ maps, shared, perCpu, halfOpenFlows, known, handshakes }: Kerne
     more = overflow.walk(entries, true)
     overflow.remove(entries)
   }
-}
-
-/** Zeroes the `counted` map, which the daemon does not open. Otherwise the next test's SYNs would look retransmitted. */
-function emptyRecentSyns(programs: Programs): void {
-  const maps = mapsOf(programId(programs.fd('dpr_tc')!))
-  const { fd, entriesMax, valueBytes } = maps.find(({ name }) => name === 'counted')!
-  const zeroes = new Entries(entriesMax, 4, valueBytes)
-  for (; !zeroes.full; zeroes.count++) zeroes.keys.view.setUint32(zeroes.count * 4, zeroes.count, true)
-  const written = new HashMap(fd).add(zeroes)
-  for (const map of maps) close(map.fd)
-  if (written !== entriesMax) throw new Error('cannot zero the map of recent SYNs')
 }

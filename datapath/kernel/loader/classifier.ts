@@ -2,10 +2,6 @@
  * Attaches an eBPF classifier to the host's interfaces, before the steering filters. The classifier is either the
  * bypass (bypass.ts) or the eBPF datapath (programs.ts). Packets that it punts reach the worker through the steering
  * filters.
- *
- * The classifier is not attached to interfaces with strict rp_filter. It delivers packets on the interface where they
- * arrived, so with asymmetric routing, strict rp_filter would drop them. Packets that go through the worker are not
- * affected, because the worker delivers them on its own device, which uses loose rp_filter.
  */
 import { type FilterPosition, filterName, putFilter, removeFilter } from './tc-filter.ts'
 import { readSysctl } from '../../linux/sysctl.ts'
@@ -13,13 +9,6 @@ import { BYPASS_PREFERENCE, IPV6_PROGRAM_PREFERENCE, PROGRAMS_NAME } from '../..
 import type { InterfaceIdentity } from '../../linux/links.ts'
 
 const RP_FILTER_STRICT = 1
-
-/**
- * Packet mark bit that means "the datapath has decided to deliver this packet locally". It must match frame.h.
- * kube-proxy, Calico, Tailscale and flannel do not use this bit. Cilium's IPsec encryption does, and the CNI portmap
- * plugin sets it after DPR has cleared it (docs/host-changes.md).
- */
-export const JUDGED_MARK = 0x2000
 
 export interface ClassifierStatus {
   /** True if the program is attached to every steered interface. */
@@ -32,19 +21,23 @@ export interface ClassifierLog {
   warn(fields: object, message: string): void
 }
 
-/** Returns the tc filter position of `dpr_reply` (dpr.bpf.c), which tunnels replies back to the entry node. */
-export function replyFilterPosition({ ifindex }: Pick<InterfaceIdentity, 'ifindex'>, isIpv6 = false): FilterPosition {
-  const place = { ifindex, isEgress: true } as const
-  return isIpv6
-    ? { ...place, priority: IPV6_PROGRAM_PREFERENCE, isIpv6: true }
-    : { ...place, priority: BYPASS_PREFERENCE }
+/** Returns the position of an eBPF datapath program. */
+export function programPosition(ifindex: number, isIpv6: boolean, isEgress: boolean): FilterPosition {
+  return {
+    ifindex,
+    priority: isIpv6 ? IPV6_PROGRAM_PREFERENCE : BYPASS_PREFERENCE,
+    ...(isIpv6 && { isIpv6 }),
+    ...(isEgress && { isEgress }),
+  }
 }
 
 /**
- * Detaches the reply programs from an interface, even those of an earlier daemon. Third-party filters are not touched.
+ * Detaches the eBPF datapath's egress programs from an interface, even those of an earlier daemon. Third-party filters
+ * are not touched.
  */
-export function removeReplies(link: Pick<InterfaceIdentity, 'ifindex'>): void {
-  for (const place of [replyFilterPosition(link), replyFilterPosition(link, true)]) {
+export function removeEgress({ ifindex }: Pick<InterfaceIdentity, 'ifindex'>): void {
+  for (const isIpv6 of [false, true]) {
+    const place = programPosition(ifindex, isIpv6, true)
     if (filterName(place) === PROGRAMS_NAME) removeFilter(place)
   }
 }
@@ -79,7 +72,8 @@ export class Classifier {
    */
   async attach({ name, ifindex }: InterfaceIdentity): Promise<void> {
     if (this.#program === undefined) return
-    const reason = (await strictFilter(name)) ?? this.#attachErrorOf(ifindex, this.#program)
+    const obstacle = this.handlesStrictRpFilter ? undefined : await strictFilter(name)
+    const reason = obstacle ?? this.#attachErrorOf(ifindex, this.#program)
     if (reason !== undefined) return this.leaveOut({ name, ifindex }, reason)
     this.#on.add(ifindex)
     this.#leftOut.delete(ifindex)
@@ -94,13 +88,16 @@ export class Classifier {
   }
 
   /**
-   * Attaches the egress program that tunnels replies to the entry node, if there is one, and replaces an earlier
-   * daemon's program. Call this method in node-IP mode, where this node may serve traffic sent to a peer's IP. The
-   * interface must have a clsact qdisc.
-   * @param _hasIpv6 true if any peer publishes an IPv6 address
+   * Attaches the egress program, if there is one, to an interface that has an egress hook and already has the classifier.
+   * An earlier daemon's program is replaced.
    */
-  attachReplies(_link: InterfaceIdentity, _hasIpv6?: boolean): void {
-    // In the TUN datapath, the worker tunnels the replies.
+  attachEgress(_link: InterfaceIdentity): void {
+    // In the TUN datapath, the delivery programs and the worker handle the replies.
+  }
+
+  /** Whether the program keeps the clients that strict rp_filter would drop away from the interface. */
+  protected get handlesStrictRpFilter(): boolean {
+    return false
   }
 
   /** Skips an interface, and records and logs the reason. */
@@ -144,8 +141,9 @@ export class Classifier {
 }
 
 /**
- * Returns an explanation if the program cannot be attached because the interface has strict rp_filter. As in the
- * kernel, the effective setting is the larger of the `all` value and the per-interface value.
+ * Returns an explanation if the interface has strict rp_filter. With asymmetric routing, that check drops packets that a
+ * classifier delivers on the interface, but not those that the worker delivers on its own device. As in the kernel, the
+ * effective setting is the larger of the `all` value and the per-interface value.
  */
 async function strictFilter(name: string): Promise<string | undefined> {
   const values = await Promise.all(

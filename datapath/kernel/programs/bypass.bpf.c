@@ -15,6 +15,7 @@
  *
  * Nothing else is validated, because the network stack does that.
  */
+#include "include/own-services.h"
 #include "include/requests.h"
 
 /* Time is in units of 2^30 ns (1.07 s), so that it fits in 32 bits. */
@@ -30,21 +31,6 @@
  */
 #define SEQUENCE_BEHIND 65536
 #define SEQUENCE_AHEAD (2 * 65536)
-
-/* Flow key, with the fields in the same order as in the packet. */
-struct connection {
-	__be32 source;
-	__be32 destination;
-	__be16 source_port;
-	__be16 destination_port;
-};
-
-/* Per-flow state. All zeros when the worker adds the flow. */
-struct bypassed {
-	__u32 shown_until; /* time of the next punt; 0 if no packet was punted yet */
-	__u32 sequence; /* sequence number of the last packet */
-	__u32 ended;
-};
 
 /*
  * LRU map of bypassed flows. Evicted flows pass through user space. The map is preallocated: about 110 bytes per entry,
@@ -63,20 +49,21 @@ __u64 passed;
 SEC("tc")
 int dpr_bypass(struct __sk_buff *skb)
 {
-	struct tcp_packet packet;
+	struct packet *packet = this_packet();
 	struct bypassed *flow;
 	__u32 sequence, now;
 	__u8 flags;
 
-	if (!is_ipv4_for_us(skb) || copy_packet(skb, &packet, sizeof(packet)) != 0)
+	if (!packet || !is_ipv4_for_us(skb) || !parse_frame(skb, packet, REQUEST) || packet->content != WHOLE_HEADER)
 		return TC_ACT_UNSPEC;
-	flags = tcp_flags(&packet.tcp);
-	if (!is_plain(&packet.ip) || is_fragment(&packet.ip) || packet.ip.protocol != IPPROTO_TCP || flags & SYN)
+	flags = packet->tcp_flags;
+	if ((packet->oddity != USUAL && packet->oddity != MALFORMED) || is_udp(packet) || flags & SYN)
 		return TC_ACT_UNSPEC;
-	flow = bpf_map_lookup_elem(&flows, &packet.ip.saddr);
+	/* A flow key starts with the fields of `struct connection`. */
+	flow = bpf_map_lookup_elem(&flows, &packet->key);
 	if (!flow || flow->ended)
 		return TC_ACT_UNSPEC;
-	sequence = bpf_ntohl(packet.tcp.seq);
+	sequence = packet->sequence;
 	if (flags & (FIN | RST)) {
 		/* No packet of this flow has been seen yet, so there is no sequence number to compare with. */
 		if (flow->shown_until == 0)
@@ -94,8 +81,8 @@ int dpr_bypass(struct __sk_buff *skb)
 		}
 	}
 	__sync_fetch_and_add(&passed, 1);
-	if (active_meter() && pull_headers(skb))
-		meter_request(skb);
+	if (active_meter() && find_service(packet))
+		meter_request(skb, packet);
 	return to_stack(skb);
 }
 

@@ -1,6 +1,6 @@
 /*
- * Transparent delivery programs, used with both datapaths (docs/design/delivery.md). The tc filters keep them and their
- * maps alive while no daemon runs.
+ * Transparent delivery programs (docs/design/delivery.md). The tc filters keep them and their maps alive while no daemon
+ * runs. The eBPF datapath contains the same stages, so its interfaces have neither `dpr_arrive` nor `dpr_depart`.
  *
  *   NIC ingress, first  dpr_arrive    lets delivered packets and replies to outbound UDP requests skip the datapath
  *   NIC ingress, last   dpr_unjudged  delivers direct flows and decapsulated packets while no datapath runs
@@ -9,56 +9,103 @@
  *   socket lookup       dpr_observe   records that a sampled packet or a probe has passed the firewall
  *   run by the daemon   dpr_inject    injects a probe packet
  */
-#include "include/delivery.h"
+#include "include/departure.h"
+#include "include/own-services.h"
+#include "include/requests.h"
 
-/* Fast check whether the source or destination may be the node IP. It runs for all of the host's traffic. */
-inline_always int may_be_own(const struct __sk_buff *skb, const struct delivery *d, enum end end)
+/*
+ * Delivers a non-first fragment in the same way as the first fragment. The worker always delivers the first fragment
+ * before the others.
+ */
+inline_always int deliver_fragment(struct __sk_buff *skb, struct delivery *d, const struct packet *packet, __u32 came)
 {
-	const struct iphdr *ip = (void *)(long)skb->data + ETH_HLEN;
+	const struct datagram *datagram = find_datagram(d, packet);
 
-	if (skb->protocol != bpf_htons(ETH_P_IP))
-		return d->families[1].own_number != 0;
-	if ((void *)(ip + 1) > (void *)(long)skb->data_end)
-		return 1;
-	return (end == SOURCE ? ip->saddr : ip->daddr) == d->families[0].own_number;
+	if (!datagram)
+		return hand_over(skb, is_own(d, packet) ? clients_link(d, packet, came) : NULL, came);
+	if (datagram->alias != 0 && rewrite_server(skb, 0, 0) != 0)
+		return TC_ACT_SHOT;
+	return hand_over(skb, &datagram->link, came);
+}
+
+/*
+ * Applies NAT to an incoming ICMP error that quotes one of this node's replies. The error gets the reply's service.
+ * @returns nonzero if the packet must be dropped
+ */
+verified_once int translate_error(struct __sk_buff *skb)
+{
+	struct packet *error = this_packet(), *quoted;
+	struct delivery *d = delivery_state();
+	struct translation *entry;
+	int port;
+
+	if (!d || !error || !(quoted = parse_quoted(skb, error, REPLY)) || quoted->server != error->server || !find_service(quoted))
+		return 0;
+	error->service = quoted->service;
+	error->has_service = 1;
+	entry = find_on_wire(d, client_key(quoted, quoted->key.client_port), protocol_bit(quoted), quoted->server);
+	if (!entry || (port = follow_client(d, quoted, entry, 0)) < 0)
+		return 0;
+	error->alias = is_own(d, error) ? 0 : error->server;
+	return set_client_port(skb, error, quoted, port) != 0 ||
+	       (error->alias != 0 && (rewrite_server(skb, 1, 0) != 0 || rewrite_server(skb, 0, 0) != 0));
+}
+
+/* Delivers any frame to the local network stack, and returns the tc action. */
+verified_once int deliver_frame(struct __sk_buff *skb, __u32 came)
+{
+	struct delivery *d = active_delivery();
+	struct packet *packet = this_packet();
+	const struct link *link;
+
+	if (!d || !packet || !parse_frame(skb, packet, REQUEST))
+		return hand_over(skb, NULL, came);
+	/*
+	 * A switch floods the frames of a host that has gone down. As a sample, such a packet would make the firewall
+	 * seem to block the service.
+	 */
+	if ((came & CAME_UNJUDGED) && !is_own(d, packet))
+		return TC_ACT_UNSPEC;
+	if (packet->fragment == LATER_FRAGMENT)
+		return deliver_fragment(skb, d, packet, came);
+	if (packet->content == WHOLE_HEADER)
+		find_service(packet);
+	else if (packet->content == ICMP_ERROR && translate_error(skb))
+		return TC_ACT_SHOT;
+	/*
+	 * If a packet of no service is addressed to the node IP, deliver it on the interface where it originally arrived.
+	 * If it is addressed to a VIP, leave it on its current interface.
+	 */
+	if (!packet->has_service)
+		return hand_over(skb, is_own(d, packet) ? clients_link(d, packet, came) : NULL, came);
+	if (deliver(skb, BY_HELPER, d, packet, came, &link) != 0)
+		return TC_ACT_SHOT;
+	meter_request(skb, packet);
+	if (packet->fragment == FIRST_FRAGMENT) {
+		struct datagram datagram = { .alias = packet->alias };
+
+		if (link)
+			datagram.link = *link;
+		note_datagram(d, packet, &datagram);
+	}
+	return hand_over(skb, link, came);
 }
 
 SEC("tc")
 int dpr_arrive(struct __sk_buff *skb)
 {
-	struct delivery *d = delivery_state();
-	struct translation *entry;
-	const struct headers *h;
+	const struct delivery *d = delivery_state();
+	const struct meter *m = active_meter();
+	int has_redirected = m && m->has_redirected;
+	struct packet *packet;
 
-	if (skb->mark & JUDGED_MARK) {
-		/* After a MAC address change, the frame has the old address until the daemon has updated the maps. */
-		if (skb->pkt_type == 3 /* PACKET_OTHERHOST */)
-			bpf_skb_change_type(skb, 0 /* PACKET_HOST */);
-		return TC_ACT_OK;
-	}
-	meter_redirected(skb);
-	if (!d || d->outbound_at == 0 || !may_be_own(skb, d, DESTINATION) || !(h = parse_frame(skb)) ||
-	    h->protocol != IPPROTO_UDP || !is_own(&d->families[h->is_ipv6 & 1], h, DESTINATION))
+	if (skb->mark & JUDGED_MARK)
+		return accept_delivered(skb);
+	if (!d || (d->outbound_at == 0 && !has_redirected) || !(packet = this_packet()) || !parse_frame(skb, packet, REQUEST))
 		return TC_ACT_UNSPEC;
-	if (h->fragment == LATER_FRAGMENT) {
-		const struct datagram *datagram = find_datagram(d, h);
-		return datagram && datagram->is_outbound ? to_stack(skb) : TC_ACT_UNSPEC;
-	}
-	if (service_number(d, IPPROTO_UDP, h->ports[DESTINATION]) == 0)
-		return TC_ACT_UNSPEC;
-	entry = find_main(d, nat_key(h->numbers[SOURCE], h->ports[SOURCE], h->ports[DESTINATION]), NAT_UDP);
-	if (!entry || !(entry->flags & NAT_OUTBOUND))
-		return TC_ACT_UNSPEC;
-	read_clock(d);
-	if (!is_live(d, entry))
-		return TC_ACT_UNSPEC;
-	d->outbound_at = entry->seen = d->now;
-	if (h->fragment == FIRST_FRAGMENT) {
-		struct datagram datagram = {};
-		datagram.is_outbound = 1;
-		note_datagram(d, h, &datagram);
-	}
-	return to_stack(skb);
+	if (has_redirected && has_ports(packet) && find_service(packet))
+		meter_redirected(skb, packet);
+	return is_outbound_response(packet) ? to_stack(skb) : TC_ACT_UNSPEC;
 }
 
 SEC("tc")
@@ -68,8 +115,10 @@ int dpr_unjudged(struct __sk_buff *skb)
 
 	/* A marked packet comes from the fallback decapsulator, so it arrived through a tunnel. */
 	if (skb->mark & JUDGED_MARK)
-		return deliver(skb, CAME_TUNNELLED);
-	return d && may_be_own(skb, d, DESTINATION) ? deliver(skb, CAME_UNJUDGED) : TC_ACT_UNSPEC;
+		return deliver_frame(skb, CAME_TUNNELLED);
+	if (!d || d->families[skb->protocol != bpf_htons(ETH_P_IP)].own_number == 0)
+		return TC_ACT_UNSPEC;
+	return deliver_frame(skb, CAME_UNJUDGED);
 }
 
 inline_always int is_same_mac(const __u8 *a, const __u8 *b)
@@ -100,210 +149,56 @@ int dpr_from_tun(struct __sk_buff *skb)
 	if (!d || bpf_skb_load_bytes(skb, 0, &ethernet, sizeof(ethernet)) != 0)
 		return TC_ACT_UNSPEC;
 	if (is_same_mac(ethernet.h_source, ethernet.h_dest))
-		return deliver(skb, came | CAME_TUNNELLED);
+		return deliver_frame(skb, came | CAME_TUNNELLED);
 	for (__u32 i = 0; i < DELIVERY_LINKS && i < d->link_count; i++)
 		if (is_same_mac(ethernet.h_source, d->links[i].mac))
-			return deliver(skb, came | i << CAME_LINK_SHIFT);
-	return deliver(skb, came);
-}
-
-/*
- * Records what happened to a flow's first packet, if the flow is being sampled or is a probe. Returns true for a probe.
- */
-inline_always int observe(struct delivery *d, __u64 key, __u8 protocol, __u8 is_ipv6, __u8 seen)
-{
-	__u16 place = bpf_ntohs(port_of_key(key)) - d->probe.first_port;
-	struct route *routes = d->routes[service_number(d, protocol, key >> 48)][is_ipv6 & 1];
-
-	if (d->probe.client == (__be32)key && d->probe.service_port == key >> 48 && place < PROBE_PORTS) {
-		asm volatile("" : "+r"(place));
-		d->probe.seen[place & (PROBE_PORTS - 1)] |= seen;
-		return 1;
-	}
-	if (routes[0].sample == key)
-		routes[0].seen |= seen;
-	if (routes[1].sample == key)
-		routes[1].seen |= seen;
-	return 0;
-}
-
-/* Reverses the NAT in an outgoing ICMP error that quotes a client's packet. */
-__attribute__((noinline)) int depart_error(struct __sk_buff *skb)
-{
-	struct delivery *d = delivery_state();
-	const struct headers *h = parsed_headers(0), *quoted;
-	const struct translation *entry;
-	__u64 key;
-
-	if (!d || !h || !(quoted = parse_quoted(skb, h)) ||
-	    service_number(d, quoted->protocol, quoted->ports[DESTINATION]) == 0 || is_from_raw_socket(skb))
-		return TC_ACT_UNSPEC;
-	key = nat_key(quoted->numbers[SOURCE], quoted->ports[SOURCE], quoted->ports[DESTINATION]);
-	/* A UDP probe has TTL 1, so "time exceeded" means that it would have been forwarded to a container. */
-	if (observe(d, key, quoted->protocol, h->is_ipv6,
-		    *(const __u8 *)h->ports == (h->is_ipv6 ? ICMPV6_TIME_EXCEEDED : ICMP_TIME_EXCEEDED) ? SEEN_ANSWERED : SEEN_REFUSED))
-		return TC_ACT_SHOT;
-	entry = is_own(&d->families[h->is_ipv6 & 1], quoted, DESTINATION) ? find_main(d, key, protocol_bit(quoted)) : NULL;
-	if (!entry)
-		return TC_ACT_UNSPEC;
-	if (set_port(skb, quoted, SOURCE, entry->other_port) != 0 ||
-	    ((entry->flags & NAT_ALIAS) && (rewrite_address(skb, 1, DESTINATION, entry->destination) != 0 ||
-					    rewrite_address(skb, 0, SOURCE, entry->destination) != 0)))
-		return TC_ACT_SHOT;
-	return TC_ACT_UNSPEC;
-}
-
-/*
- * Updates and returns the NAT entry for a packet that the local server sends from the node IP. Returns NULL if the
- * packet needs no translation.
- */
-inline_always const struct translation *follow_server(struct delivery *d, const struct headers *h, __u64 key)
-{
-	int way = find_main_way(key, protocol_bit(h));
-	struct translation *entry = entry_at(d, key, way);
-
-	if (h->protocol == IPPROTO_UDP) {
-		read_clock(d);
-		if (!entry || !is_live(d, entry)) {
-			d->outbound_at = d->now;
-			add_translation(key, h->numbers[SOURCE], h->ports[DESTINATION], NAT_UDP | NAT_OUTBOUND);
-			return NULL;
-		}
-		if (entry->flags & NAT_OUTBOUND)
-			d->outbound_at = d->now;
-	}
-	if (!entry)
-		return NULL;
-	if (h->tcp_flags & SYN) {
-		read_clock(d);
-		/*
-		 * The entry is left from an earlier connection, so remove it. This happens if the client's SYN did not
-		 * pass through `deliver`, for example after a downgrade.
-		 */
-		if (is_closed(entry) || idle_seconds(d, entry) >= HALF_OPEN_SECONDS) {
-			free_way(d, key, way);
-			return NULL;
-		}
-	} else if (h->protocol == IPPROTO_TCP && !(entry->flags & NAT_OPEN)) {
-		entry->flags |= NAT_OPEN;
-	}
-	note_packet(d, entry, h->tcp_flags, NAT_SERVER_FIN);
-	return entry;
-}
-
-/* Fast check for packets that `depart` would not change: tunnels, other ports and TCP data from a VIP. */
-inline_always int leaves_as_is(const struct __sk_buff *skb, const struct delivery *d)
-{
-	void *network = (void *)(long)skb->data + ETH_HLEN, *end = (void *)(long)skb->data_end;
-	const struct tcphdr *tcp;
-	int may_translate;
-	__u8 protocol;
-
-	if (skb->protocol == bpf_htons(ETH_P_IP)) {
-		const struct tcp_packet *packet = network;
-		if ((void *)(packet + 1) > end || !is_plain(&packet->ip) || is_fragment(&packet->ip))
-			return 0;
-		protocol = packet->ip.protocol;
-		may_translate = packet->ip.saddr == d->families[0].own_number;
-		tcp = &packet->tcp;
-	} else {
-		const struct tcp_packet_ipv6 *packet = network;
-		if ((void *)(packet + 1) > end)
-			return 0;
-		protocol = packet->ip.nexthdr;
-		may_translate = d->families[1].own_number != 0;
-		tcp = &packet->tcp;
-	}
-	if (protocol != IPPROTO_TCP && protocol != IPPROTO_UDP)
-		return protocol == IPPROTO_IPIP || protocol == IPPROTO_IPV6;
-	return service_number(d, protocol, tcp->source) == 0 ||
-	       (protocol == IPPROTO_TCP && !may_translate && !(tcp_flags(tcp) & (SYN | RST)));
-}
-
-__attribute__((noinline)) int depart(struct __sk_buff *skb)
-{
-	struct delivery *d = delivery_state();
-	const struct translation *entry;
-	struct datagram datagram = {};
-	const struct family *family;
-	const struct headers *h;
-	__u64 key;
-
-	if (!d || !(h = parse_frame(skb)))
-		return TC_ACT_UNSPEC;
-	family = &d->families[h->is_ipv6 & 1];
-	if (h->fragment == LATER_FRAGMENT) {
-		const struct datagram *first = is_own(family, h, SOURCE) && !is_from_raw_socket(skb) ? find_datagram(d, h) : NULL;
-		return first && first->alias != 0 && rewrite_address(skb, 0, SOURCE, first->alias) != 0 ? TC_ACT_SHOT : TC_ACT_UNSPEC;
-	}
-	if (is_icmp_error(h))
-		return depart_error(skb);
-	if (!has_ports(h) || service_number(d, h->protocol, h->ports[SOURCE]) == 0 || is_from_raw_socket(skb))
-		return TC_ACT_UNSPEC;
-	key = nat_key(h->numbers[DESTINATION], h->ports[DESTINATION], h->ports[SOURCE]);
-	if ((h->protocol == IPPROTO_UDP || (h->tcp_flags & (SYN | RST))) &&
-	    observe(d, key, h->protocol, h->is_ipv6, h->tcp_flags & RST ? SEEN_REFUSED : SEEN_ANSWERED))
-		return TC_ACT_SHOT;
-	if (!is_own(family, h, SOURCE))
-		return TC_ACT_UNSPEC;
-	entry = follow_server(d, h, key);
-	if (entry && (entry->flags & NAT_ALIAS))
-		datagram.alias = entry->destination;
-	if (h->fragment == FIRST_FRAGMENT)
-		note_datagram(d, h, &datagram);
-	if (entry && set_port(skb, h, DESTINATION, entry->other_port) != 0)
-		return TC_ACT_SHOT;
-	if (datagram.alias != 0 && (rewrite_address(skb, 0, SOURCE, datagram.alias) != 0 ||
-				    ((h->tcp_flags & SYN) && clamp_mss(skb, family->mss) != 0)))
-		return TC_ACT_SHOT;
-	return TC_ACT_UNSPEC;
+			return deliver_frame(skb, came | i << CAME_LINK_SHIFT);
+	return deliver_frame(skb, came);
 }
 
 SEC("tc")
 int dpr_depart(struct __sk_buff *skb)
 {
-	const struct delivery *d = delivery_state();
+	struct delivery *d = active_delivery();
+	struct packet *packet = this_packet();
 
-	/* Skip marked packets, which are replies that the eBPF datapath relays for a backend node. */
-	if (!d || !d->is_active || (skb->mark & JUDGED_MARK))
+	/* A marked packet is a relayed reply, which belongs to no local socket. */
+	if (!d || !packet || (skb->mark & JUDGED_MARK) || !parse_frame(skb, packet, REPLY))
 		return TC_ACT_UNSPEC;
-	meter_response(skb);
-	return leaves_as_is(skb, d) ? TC_ACT_UNSPEC : depart(skb);
+	if (has_ports(packet))
+		find_service(packet);
+	meter_response(skb, packet);
+	return depart(skb, d, packet) ? TC_ACT_SHOT : TC_ACT_UNSPEC;
 }
 
 SEC("sk_lookup")
 int dpr_observe(struct bpf_sk_lookup *lookup)
 {
 	struct delivery *d = delivery_state();
-	__u8 protocol = lookup->protocol, is_ipv6 = lookup->family != 2 /* AF_INET */;
-	__be16 port = bpf_htons(lookup->local_port), client_port = lookup->remote_port;
-	int is_probe_port = 0;
-	struct in6_addr client;
-	__be32 number;
+	__u32 is_ipv6 = lookup->family != 2 /* AF_INET */, port = lookup->local_port;
+	__be16 client_port = lookup->remote_port;
+	__be32 client = lookup->remote_ip4;
+	struct in6_addr address;
+	__u64 key;
 
-	asm volatile("" : "+r"(port));
 	if (!d)
 		return SK_PASS;
-	/* Recognize a probe by its source port, because a DNAT rule may have changed its destination port. */
-	if (d->probe.client != 0 && (__u16)(bpf_ntohs(client_port) - d->probe.first_port) < PROBE_PORTS)
-		is_probe_port = 1;
-	else if (service_number(d, protocol, port) == 0)
-		return SK_PASS;
-	number = lookup->remote_ip4;
 	if (is_ipv6) {
 #pragma unroll
 		for (int i = 0; i < 4; i++)
-			client.in6_u.u6_addr32[i] = *(volatile __u32 *)&lookup->remote_ip6[i];
-		number = ipv6_number(&client);
+			address.in6_u.u6_addr32[i] = *(volatile __u32 *)&lookup->remote_ip6[i];
+		client = ipv6_number(&address);
 	}
-	if (is_probe_port && number == d->probe.client)
-		port = d->probe.service_port;
+	key = client | (__u64)client_port << 32;
 	/*
-	 * Drop UDP probes before the server sees them. TCP probes can pass, because they never complete the handshake.
+	 * Recognize a probe by its source alone, because a DNAT rule may have changed its destination port. Drop UDP
+	 * probes before the server sees them. TCP probes can pass, because they never complete the handshake.
 	 */
-	return observe(d, nat_key(number, client_port, port), protocol, is_ipv6, SEEN_REACHED) && protocol == IPPROTO_UDP ?
-		       SK_DROP :
-		       SK_PASS;
+	if (client != 0 && observe_probe(d, key | (__u64)d->probe.service_port << 48, SEEN_REACHED))
+		return lookup->protocol == IPPROTO_UDP ? SK_DROP : SK_PASS;
+	key |= (__u64)bpf_htons(port) << 48;
+	observe_sample(d, *sampled_slot(d, key), is_ipv6, key, SEEN_REACHED);
+	return SK_PASS;
 }
 
 SEC("tc")

@@ -40,23 +40,15 @@ struct addresses clear SEC(".maps");
 /* VIPs. IPv6 VIPs are stored as their `ipv6_number` (frame.h). */
 struct addresses published SEC(".maps");
 
-struct service {
-	__be16 port;
-	__u16 protocol;
-};
-
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
 	__uint(map_flags, BPF_F_NO_PREALLOC);
 	__uint(max_entries, 1);
-	__type(key, struct service);
+	__type(key, struct nat_service);
 	__type(value, __u32);
 } services SEC(".maps");
 
-const volatile struct {
-	__be32 restored; /* the VIP that `dpr_restore` writes */
-	__u32 has_delivery; /* nonzero if the next filter delivers decapsulated packets (delivery.bpf.c) */
-} settings;
+const volatile struct fallback_settings settings;
 
 inline_always int is_in(void *addresses, const __be32 *address)
 {
@@ -114,10 +106,13 @@ inline_always int decapsulate(struct __sk_buff *skb, void *senders)
 	is_congested = (outer.tos & 3) == 3;
 	if (is_congested && (tos & 3) == 0)
 		return TC_ACT_SHOT;
-	verdict = is_ipv6 ? ipv6_to_stack(skb) : ipv4_to_stack(skb);
-	if (is_congested && verdict == TC_ACT_OK)
+	verdict = remove_outer(skb, is_ipv6);
+	if (verdict != TC_ACT_OK)
+		return verdict;
+	if (is_congested)
 		bpf_skb_ecn_set_ce(skb);
-	return verdict == TC_ACT_OK && settings.has_delivery ? TC_ACT_UNSPEC : verdict;
+	to_stack(skb);
+	return settings.has_delivery ? TC_ACT_UNSPEC : TC_ACT_OK;
 }
 
 SEC("tc")
@@ -143,7 +138,7 @@ int dpr_restore(struct __sk_buff *skb)
 	} packet;
 	const struct iphdr *ip = &packet.ip;
 	__be32 address = settings.restored;
-	struct service service = {};
+	struct nat_service service = {};
 	__u64 flags = BPF_F_PSEUDO_HDR | sizeof(address);
 	__u32 checksum = ETH_HLEN + sizeof(*ip);
 

@@ -25,11 +25,7 @@
 /* Offset of the quoted packet's destination address from the ICMP header. */
 #define QUOTED_DESTINATION (8 + 16)
 
-const volatile struct {
-	__u32 seed;
-	__u32 workers;
-	__u32 packet_at; /* offset of the IP header; 0 under BPF_PROG_TEST_RUN, which strips the Ethernet header */
-} choice;
+const volatile struct queue_settings choice;
 
 /* Reads an IPv4 header at offset `at`. Returns 0 on success. */
 inline_always int read_header(const struct __sk_buff *skb, __u32 at, struct iphdr *ip)

@@ -22,12 +22,7 @@ struct {
 	__type(value, __u32);
 } members SEC(".maps");
 
-struct {
-	__be32 known_as; /* the address that peers use for this node */
-	__be32 own; /* this node's address on the local network */
-	__be16 port;
-	__u16 has_foreign_ipip;
-} const volatile here;
+const volatile struct udp_settings here;
 
 #define UDP_AT (ETH_HLEN + sizeof(struct iphdr))
 /* The reserved IPv4 flag, which is 0 on the wire (RFC 791, 3.1). Decapsulation removes it with the outer header. */
@@ -62,7 +57,7 @@ int dpr_wrap(struct __sk_buff *skb)
 		set_outer_protocol(&outer, IPPROTO_UDP, 0);
 		return store_outer(skb, &outer) == 0 ? TC_ACT_UNSPEC : TC_ACT_SHOT;
 	}
-	write_udp(&udp, skb, *port, bpf_ntohs(outer.tot_len) - sizeof(outer));
+	write_udp(&udp, bpf_get_hash_recalc(skb), *port, bpf_ntohs(outer.tot_len) - sizeof(outer));
 	set_outer_protocol(&outer, IPPROTO_UDP, sizeof(udp));
 	if (bpf_skb_adjust_room(skb, sizeof(udp), BPF_ADJ_ROOM_NET, 0) != 0 || store_outer(skb, &outer) != 0 ||
 	    bpf_skb_store_bytes(skb, UDP_AT, &udp, sizeof(udp), BPF_F_RECOMPUTE_CSUM) != 0)

@@ -5,10 +5,7 @@
  */
 #include "include/frame.h"
 
-const volatile struct {
-	__u32 ifindex;
-	__u8 mac[ETH_ALEN];
-} wg_ingress;
+const volatile struct wg_ingress_settings wg_ingress;
 
 /* Number of packets dropped because the kernel could not allocate space for the Ethernet header. */
 __u64 lost;

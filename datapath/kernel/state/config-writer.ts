@@ -84,7 +84,7 @@ export class ConfigWriter {
     const { view, words, bytes } = this.#shared
     const next = 1 - (view.getUint32(at.SHARED.current, true) & 1)
     const base = at.SHARED.images + next * at.CONFIG.bytes
-    bytes.fill(0, base, base + at.CONFIG.tcpPorts)
+    bytes.fill(0, base, base + at.CONFIG.tables)
     view.setUint32(base + at.CONFIG.version, source.snapshot.version, true)
     view.setUint32(base + at.CONFIG.self, source.snapshot.self, true)
     view.setUint32(base + at.CONFIG.wgIngress, source.snapshot.wireguard?.wgIngress.ifindex ?? 0, true)
@@ -236,6 +236,7 @@ export class ConfigWriter {
     if (own === undefined || ownSlot < 0) return
     view.setUint32(slot + at.ADDRESS.counterpart, own.ipv6 === undefined ? own.address : u32(own.ipv6, 0))
     view.setUint32(ownSlot + at.ADDRESS.counterpart, address)
+    view.setUint32(ownSlot + at.ADDRESS.services, view.getUint32(slot + at.ADDRESS.services))
   }
 
   /** Inserts an address by linear probing. Returns the entry's byte offset, or −1 if all probed slots are taken. */

@@ -1,6 +1,6 @@
 /**
- * User space access to the `openings` map (layout.h). It holds the eBPF programs' half-open flows, and the presence
- * bits that let a SYN skip the flow lookup.
+ * User space access to the `openings` map (layout.h). It holds the eBPF programs' half-open flows, the presence bits
+ * that let a SYN skip the flow lookup, and the handshake records.
  */
 import { swap32 } from '../../packet/bytes.ts'
 import { BUCKET, BUCKET_HALF_OPEN_FLOWS, HALF_OPEN, SHARED, ticksOf, timeOf } from './layout.ts'
@@ -14,7 +14,7 @@ export const CLOCK_LAG = 20
 const HALF_OPEN_MS = 60_000
 /** Tolerance for half-open flows with a future timestamp, which a clock correction can cause. */
 const AHEAD_MS = 1_000
-const PRESENT_WORDS = (BUCKET.bytes - BUCKET.present) / 4
+const PRESENT_WORDS = (BUCKET.records - BUCKET.present) / 4
 /**
  * Shift that selects the presence bit from the top bits of the hash. The low bits are unsuitable, because they do not
  * depend on the client port.
@@ -92,6 +92,11 @@ export class HalfOpenFlows {
       const bucket = Math.floor(word / PRESENT_WORDS)
       Atomics.and(words, (bucket * BUCKET.bytes + BUCKET.present) / 4 + (word % PRESENT_WORDS), kept)
     }
+  }
+
+  /** Returns the word index of the handshake records in a hash's bucket. */
+  recordsAt(high: number): number {
+    return (this.#bucket(high) + BUCKET.records) / 4
   }
 
   /** Returns the byte offset of a hash's bucket. */

@@ -48,7 +48,7 @@ import { affinitySeeds } from '../../packet/affinity-hash.ts'
 import type { SipKey } from '../../packet/siphash.ts'
 import { PROTOCOL_UDP } from '../../packet/ip-view.ts'
 import type { HostLoad } from '../../rules/active-flows.ts'
-import { HANDSHAKES_BYTES } from '../../rules/handshakes.ts'
+import { ROWS_BYTES } from '../../rules/handshake-counters.ts'
 import type { KernelFlowEvent } from '../../rules/kernel-flow-table.ts'
 import * as libc from '../../linux/libc.ts'
 
@@ -157,7 +157,7 @@ export class KernelMemory {
     this.perCpu = new Mapping(maps.lanes, PER_CPU.bytes * maps.processors)
     this.halfOpenFlows = new Mapping(maps.openings, BUCKET.bytes * maps.buckets)
     this.known = new Mapping(maps.known, PLACES * KNOWN.bytes * maps.knownBuckets)
-    this.handshakes = new Mapping(maps.handshakes, HANDSHAKES_BYTES)
+    this.handshakes = new Mapping(maps.handshakes, ROWS_BYTES)
     this.cells = new Mapping(maps.cells, CELL.bytes * maps.cellCount)
     const { view } = this.shared
     for (const [i, word] of key.entries()) view.setInt32(SHARED.key + i * 4, word, true)

@@ -117,7 +117,9 @@ export class KernelFlows implements KernelFlowTable {
     }
     const hash = new FlowHash(shared.view, SHARED.factors)
     this.handshakes = {
-      words: memory.handshakes.words,
+      records: halfOpenFlows.words,
+      rows: memory.handshakes.words,
+      bucketOf: (high) => this.#halfOpenFlows.recordsAt(high),
       hashOf(client, published, ports, protocol) {
         hash.of(client, published, ports, protocol)
         return hash.high

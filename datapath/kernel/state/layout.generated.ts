@@ -63,63 +63,15 @@ export const HALF_OPEN = {
   initial: 12,
   created: 16,
   destination: 20,
-  counted: 22,
+  unused: 22,
   bytes: 24,
 } as const
 export const BUCKET_HALF_OPEN_FLOWS = 2
-export const HANDSHAKE_WAYS = 8
-export const HANDSHAKE_MEMBER = 1023
-export const HANDSHAKE_USED = 1024
-export const HANDSHAKE_REPEATED = 2048
-export const HANDSHAKE_MOVED = 4096
-export const HANDSHAKE_REPLIED = 8192
-export const HANDSHAKE_REFUSED = 16384
-export const HANDSHAKE_HASHED = 32768
-export const HANDSHAKE_TIME_SHIFT = 16
-export const HANDSHAKE_UNIT_SHIFT = 6
-export const HANDSHAKE_REPEAT_GAP = 8
-export const HANDSHAKE_LIFETIME = 1024
-export const HANDSHAKE_HASHED_AGE = 48
-export const HANDSHAKE = {
-  tag: 0,
-  state: 4,
-  bytes: 8,
-} as const
 export const BUCKET = {
   openings: 0,
   present: 48,
   records: 64,
   bytes: 128,
-} as const
-export const HANDSHAKES_STARTED = 0
-export const HANDSHAKES_RETRANSMITTED = 1
-export const HANDSHAKES_COMPLETED = 2
-export const HANDSHAKES_REPLIED = 3
-export const HANDSHAKES_REFUSED = 4
-export const ENUM_HANDSHAKE_EVENT = {
-  started: 0,
-  retransmitted: 1,
-  completed: 2,
-  replied: 3,
-  refused: 4,
-} as const
-export const ROW_BITS = 12
-export const ROW_USED = 1024
-export const ROW_UDP = 2048
-export const ROW_IPV6 = 4096
-export const ROW_PORT_SHIFT = 16
-export const ROW_COUNTS = 8
-export const HANDSHAKE_SAMPLE = {
-  client: 0,
-  published: 4,
-  ports: 8,
-  bytes: 12,
-} as const
-export const HANDSHAKE_ROW = {
-  key: 0,
-  counts: 8,
-  samples: 40,
-  bytes: 64,
 } as const
 export const MODE_NONE = 0
 export const MODE_MAC = 1
@@ -283,6 +235,7 @@ export const EVENT = {
   bytes: 48,
 } as const
 export const EVENTS = 16384
+export const COUNTED = 1024
 export const SHARED = {
   layout: 0,
   current: 4,
@@ -302,9 +255,10 @@ export const SHARED = {
   read: 220,
   cursors: 224,
   quic: 8416,
-  events: 73952,
-  images: 860384,
-  bytes: 1614128,
+  counted: 73952,
+  events: 78048,
+  images: 864480,
+  bytes: 1618224,
 } as const
 export const COUNT_HERE = 0
 export const COUNT_MAC = 1

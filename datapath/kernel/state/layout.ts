@@ -135,6 +135,12 @@ const SINCE_3 = {
   places: 4,
 } as const
 
+const SINCE_4 = {
+  ...SINCE_3,
+  address: { ...SINCE_2.address, bytes: 16 },
+  counts: { ...SINCE_2.counts, addresses: 8_192 },
+} as const
+
 /**
  * Map layouts of all versions whose programs may still be attached during an upgrade. predecessor.ts uses them to
  * migrate flows, handshakes and peers. Never change an existing entry: add a new one for each new layout in layout.h.
@@ -153,10 +159,14 @@ export const LAYOUTS: Readonly<Record<number, Layout>> = {
     image: { ...SINCE_2.image, bytes: 510_480 },
   },
   4: {
-    ...SINCE_3,
+    ...SINCE_4,
     shared: { current: 4, buckets: 24, factors: 48, placesShift: 72, images: 856_288, bytes: 1_462_576 },
     image: { members: 40, addresses: 32_808, senders: 163_880, bytes: 303_144 },
-    address: { ...SINCE_2.address, bytes: 16 },
-    counts: { ...SINCE_2.counts, addresses: 8_192 },
+  },
+  5: {
+    ...SINCE_4,
+    bucket: { ...SINCE_2.bucket, bytes: 128 },
+    shared: { current: 4, buckets: 24, factors: 48, placesShift: 72, images: 864_480, bytes: 1_618_224 },
+    image: { members: 40, addresses: 32_808, senders: 163_880, bytes: 376_872 },
   },
 }

@@ -1,6 +1,7 @@
 /**
  * Serializes the services, client filters and tables of a snapshot. The eBPF programs punt the new flows of a service
- * whose table does not fit. If the service list or the filters do not fit, they punt the new flows of all services.
+ * whose table does not fit. If the filters do not fit, they punt the new flows of all services, and if the service
+ * list does not fit, all packets.
  */
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../packet/ip-view.ts'
 import type { ClientFilter } from '../../rules/client-filters.ts'
@@ -19,8 +20,6 @@ const OPTIONS = Object.entries(at.ENUM_TABLE_OPTION) as [keyof typeof at.ENUM_TA
 export class ServiceWriter {
   readonly #shared: Mapping
   readonly #cells: CellStore
-  /** The services whose ports each buffer's bitmaps show, by the buffer's offset. */
-  readonly #portsOf = new Map<number, ServiceIndex>()
 
   constructor(shared: Mapping, cells: CellStore) {
     this.#shared = shared
@@ -34,12 +33,13 @@ export class ServiceWriter {
   write(base: number, { services, filters, tables }: Routing): number {
     const { view } = this.#shared
     const { sorted } = services
-    if (this.#portsOf.get(base) !== services) this.#ports(base, services)
     const first = this.#cells.put(services, () => groupOf(serviceLists(services)))
     const access = this.#filters(filters.access)
     const bans = this.#filters(filters.bans)
-    if (first === 0 || access === undefined || bans === undefined) return sorted.length
+    const lacksFilters = access === undefined || bans === undefined
     view.setUint32(base + at.CONFIG.services, first, true)
+    view.setUint32(base + at.CONFIG.lacksFilters, Number(lacksFilters), true)
+    if (first === 0 || lacksFilters) return sorted.length
     view.setUint32(base + at.CONFIG.access, access, true)
     view.setUint32(base + at.CONFIG.bans, bans, true)
     view.setUint32(base + at.CONFIG.screens, !filters.isEmpty || tables.some(({ isRemote }) => isRemote) ? 1 : 0, true)
@@ -51,20 +51,6 @@ export class ServiceWriter {
     }
     if (!isComplete.includes(false)) return 0
     return sorted.filter(({ table, ipv6Table = table }) => !isComplete[table] || !isComplete[ipv6Table]).length
-  }
-
-  #ports(base: number, services: ServiceIndex): void {
-    const { bytes } = this.#shared
-    bytes.fill(0, base + at.CONFIG.tcpPorts, base + at.CONFIG.tables)
-    for (const { protocol, port: firstPort, lastPort = firstPort } of services.sorted) {
-      const bitmap = base + (protocol === PROTOCOL_TCP ? at.CONFIG.tcpPorts : at.CONFIG.udpPorts)
-      const [first, last] = [bitmap + (firstPort >>> 3), bitmap + (lastPort >>> 3)]
-      const [fromFirst, upToLast] = [0xff << (firstPort & 7), 0xff >>> (7 - (lastPort & 7))]
-      bytes.fill(0xff, first + 1, last)
-      bytes[first]! |= first === last ? fromFirst & upToLast : fromFirst
-      if (first < last) bytes[last]! |= upToLast
-    }
-    this.#portsOf.set(base, services)
   }
 
   /** Returns the first cell of a filter group, 0 if the group is empty, or undefined if it does not fit. */
@@ -90,7 +76,7 @@ export class ServiceWriter {
       if (member < at.MEMBERS) bytes[slot + at.TABLE.refusing + (member >>> 3)]! |= 1 << (member & 7)
     }
     const isLoaded =
-      this.#slots(slot + at.TABLE.fallback, table.fallback) &&
+      this.#slots(slot + at.TABLE.maglev, table.fallback) &&
       this.#slots(slot + at.TABLE.ring, table.ring) &&
       this.#slots(slot + at.TABLE.fixed, table.fixed)
     view.setUint32(slot + at.TABLE.isLoaded, isLoaded ? 1 : 0, true)
@@ -119,13 +105,14 @@ function serviceLists(services: ServiceIndex): DataView[] {
   })
 }
 
-function listOf(services: readonly SnapshotService[]): DataView {
+/** Serializes the services of one protocol, which must be sorted by address and port. */
+export function listOf(services: readonly SnapshotService[]): DataView {
   const view = new DataView(new ArrayBuffer(services.length * at.CELL.bytes))
   for (const [i, service] of services.entries()) {
-    const { protocol, port, lastPort = port, address = ANY_ADDRESS, table, ipv6Table = table, access } = service
+    const { slot = 0, port, lastPort = port, address = ANY_ADDRESS, table, ipv6Table = table, access } = service
     const cell = i * at.CELL.bytes
     view.setUint16(cell + at.SERVICE.port, port, true)
-    view.setUint16(cell + at.SERVICE.protocol, protocol, true)
+    view.setUint16(cell + at.SERVICE.slot, slot, true)
     view.setUint32(cell + at.SERVICE.address, address, true)
     view.setUint16(cell + at.SERVICE.lastPort, lastPort, true)
     view.setUint16(cell + at.SERVICE.table, Math.min(table, at.TABLES), true)

@@ -32,7 +32,7 @@ function xdp(packet: PacketName, baseline: Program = 'nothing', clients?: Client
 }
 
 const syns: PacketType['run'] = (runs, isBaseline) => runs.runSyns(isBaseline ? 'nothing' : 'dpr_xdp')
-const egress: PacketType['run'] = (runs, isBaseline) => runs.runLeaving(isBaseline ? 'nothing' : 'dpr_reply', PACKETS)
+const egress: PacketType['run'] = (runs, isBaseline) => runs.runLeaving(isBaseline ? 'nothing' : 'dpr_egress', PACKETS)
 
 function local(family: 4 | 6): PacketType {
   const name = `known local flow (tc), IPv${family}`

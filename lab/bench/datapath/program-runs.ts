@@ -184,8 +184,8 @@ export class ProgramRuns {
   }
 
   /** Runs the egress program, or a baseline, on a packet that is not from an alias address and leaves unchanged. */
-  runLeaving(program: 'dpr_reply' | 'nothing', packets: number): number {
-    const isOurs = program === 'dpr_reply'
+  runLeaving(program: 'dpr_egress' | 'nothing', packets: number): number {
+    const isOurs = program === 'dpr_egress'
     const fd = isOurs ? this.#harness.programs.fd(program)! : this.#object.programs.nothing_tc
     const result = runRepeatedly(fd, frameOf(tcpPacket({ source: '10.1.0.1', sourcePort: 80 })), packets)
     return checked('leaving', result, isOurs ? TC_ACT_UNSPEC : TC_ACT_OK)
@@ -232,7 +232,7 @@ function localFlow(family: Family): { fd: number; frame: Uint8Array } {
   try {
     const harness = new KernelHarness({ localLimit: Infinity }, LOCAL_TABLE_ENTRIES)
     open(harness, LOCAL, 'local')
-    return { fd: harness.programs.fd(family === 6 ? 'dpr_tc_ipv6' : 'dpr_tc')!, frame: frameOf(tcpPacket(LOCAL)) }
+    return { fd: harness.programs.fd('dpr_tc')!, frame: frameOf(tcpPacket(LOCAL)) }
   } finally {
     useFamily(4)
   }

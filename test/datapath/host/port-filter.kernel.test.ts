@@ -7,7 +7,7 @@ import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest'
 import type { HostPlan, OpenPort } from '../../../datapath/host/plan.ts'
-import { JUDGED_MARK } from '../../../datapath/kernel/loader/classifier.ts'
+import { JUDGED_MARK } from '../../../datapath/kernel/filters-layout.generated.ts'
 import { eventually } from '../../patience.ts'
 import {
   CLIENT_ADDRESS,

@@ -15,7 +15,7 @@ import {
   type TestHost,
 } from './namespaces.ts'
 import { eventually } from '../../patience.ts'
-import { JUDGED_MARK } from '../../../datapath/kernel/loader/classifier.ts'
+import { JUDGED_MARK } from '../../../datapath/kernel/filters-layout.generated.ts'
 
 const P1 = '10.77.0.101'
 const CONTAINER = '172.31.77.2'

@@ -45,7 +45,7 @@ import {
   UDP_UNCONFIRMED,
   UDP_YOUNG,
 } from '../../../datapath/rules/flow-table.ts'
-import { HANDSHAKES_BYTES, RECORD_LAYOUT } from '../../../datapath/rules/handshakes.ts'
+import { HANDSHAKE_WAYS } from '../../../datapath/rules/handshakes-layout.generated.ts'
 import { consumeHop } from '../../../datapath/rules/loop-guard.ts'
 import {
   NOT_FIXED,
@@ -158,7 +158,7 @@ export class BothDeciders {
   /** Load that the core sees: active flows of its host, and those that are being opened. */
   readonly #load = new Int32Array(HOST_LOAD_CELLS)
   /** Handshake records of the core that decides alone. */
-  readonly #handshakes = new Int32Array(HANDSHAKES_BYTES / 4)
+  readonly #handshakes: Int32Array
   readonly #alone: Harness
   readonly #behind: KernelHarness
 
@@ -167,7 +167,9 @@ export class BothDeciders {
     this.#random = new RandomPackets(mulberry32(seed))
     const host = { load: new HostLoad(this.#load), unanswered: new UnansweredSyns() }
     this.#behind = new KernelHarness({}, FLOWS)
-    const handshakes = { ...this.#behind.kernelFlows.handshakes, words: this.#handshakes }
+    const shared = this.#behind.kernelFlows.handshakes
+    this.#handshakes = new Int32Array(shared.records.length)
+    const handshakes = { ...shared, records: this.#handshakes, rows: new Int32Array(shared.rows.length) }
     this.#alone = new Harness({}, FLOWS, { host, handshakes })
     this.#change()
   }
@@ -357,7 +359,7 @@ export class BothDeciders {
     const { client, published, ports, protocol } = key
     const { flows } = this.#alone.core
     const hash = flows.hashOf(client, published, ports, protocol)
-    this.#bucketOf(key, this.#handshakes).set(this.#bucketOf(key, this.#behind.memory.handshakes.words))
+    this.#bucketOf(key, this.#handshakes).set(this.#bucketOf(key, this.#behind.kernelFlows.handshakes.records))
     const before = flows.find(hash, client, published, ports, protocol)
     if (before >= 0) flows.remove(before)
     const known = this.#inKernel(key)
@@ -382,9 +384,8 @@ export class BothDeciders {
 
   /** The handshake records among which the flow's would be. */
   #bucketOf({ client, published, ports, protocol }: FlowKey, words: Int32Array): Int32Array {
-    const { HANDSHAKE_BUCKET_BITS, HANDSHAKE_WAYS } = RECORD_LAYOUT
-    const hash = this.#behind.kernelFlows.handshakes.hashOf(client, published, ports, protocol)
-    const at = (hash >>> (32 - HANDSHAKE_BUCKET_BITS)) * HANDSHAKE_WAYS * 2
+    const { handshakes } = this.#behind.kernelFlows
+    const at = handshakes.bucketOf(handshakes.hashOf(client, published, ports, protocol))
     return words.subarray(at, at + HANDSHAKE_WAYS * 2)
   }
 
@@ -445,7 +446,7 @@ export class BothDeciders {
   /** Difference in what the packet has made of its flow. */
   #differenceOfFlows(keys: readonly FlowKey[]): string | undefined {
     for (const key of keys) {
-      const records = [this.#behind.memory.handshakes.words, this.#handshakes].map((words) =>
+      const records = [this.#behind.kernelFlows.handshakes.records, this.#handshakes].map((words) =>
         this.#recordsOf(key, words),
       )
       if (records[0] !== records[1]) return `handshake records ${records.join(' and ')}`
@@ -464,7 +465,7 @@ export class BothDeciders {
     const isOfIpv6 = isIpv6Packet(packet, 0)
     // The kernel's test run takes no shorter packets.
     if (packet.length < (isOfIpv6 ? IPV6_BYTES : IPV4_BYTES)) return undefined
-    const name = isLeaving ? (isOfIpv6 ? 'dpr_reply_ipv6' : 'dpr_reply') : isOfIpv6 ? 'dpr_tc_ipv6' : 'dpr_tc'
+    const name = isLeaving ? 'dpr_egress' : 'dpr_tc'
     const before = DROP_REASONS.map((reason) => behind.shared.values[DROP[reason]]!)
     const { verdict, frame } = runBpfProgram(behind.programs.fd(name)!, frameOf(packet, fromMember))
     behind.keepUp()

@@ -1,17 +1,18 @@
 /** Tests `BypassFlows` against a real eBPF map: the map contents after each kind of change. */
+import { BYPASSED, CONNECTION } from '../../../datapath/kernel/filters-layout.generated.ts'
 import { closeSync } from 'node:fs'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { ESTABLISHED, FlowTable, LOCAL } from '../../../datapath/rules/flow-table.ts'
 import { sipKey } from '../../../datapath/packet/siphash.ts'
 import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { makeHashMap, putInMap, readFromMap } from '../../../lab/harness/bpf-calls.ts'
-import { BypassFlows, FLOW_KEY_BYTES, FLOW_VALUE_BYTES } from '../../../datapath/kernel/bypass.ts'
+import { BypassFlows } from '../../../datapath/kernel/bypass.ts'
 
 const CAPACITY = 2_048
 const PUBLISHED = 0x0a010065
 const CLIENT = 0xc8000009
-const NEW = Buffer.alloc(FLOW_VALUE_BYTES)
-const USED = Buffer.alloc(FLOW_VALUE_BYTES, 7)
+const NEW = Buffer.alloc(BYPASSED.bytes)
+const USED = Buffer.alloc(BYPASSED.bytes, 7)
 
 let maps: { flows: number; counter: number }
 let table: FlowTable
@@ -47,7 +48,7 @@ function keyOf(port: number): Buffer {
   return Buffer.from([0xc8, 0, 0, 9, 10, 1, 0, 101, port >> 8, port & 255, 0, 80])
 }
 
-const inKernel = (port: number): Buffer | undefined => readFromMap(maps.flows, keyOf(port), FLOW_VALUE_BYTES)
+const inKernel = (port: number): Buffer | undefined => readFromMap(maps.flows, keyOf(port), BYPASSED.bytes)
 const ports = (count: number): number[] => Array.from({ length: count }, (_, i) => 40_000 + i)
 
 function admitAll(numbers: readonly number[]): number[] {
@@ -176,7 +177,7 @@ describe('bypassed flows', () => {
   })
 
   it('flows that cannot be inserted use user space and leave no stale entry', () => {
-    const flows = makeHashMap(FLOW_KEY_BYTES, FLOW_VALUE_BYTES, 100)
+    const flows = makeHashMap(CONNECTION.bytes, BYPASSED.bytes, 100)
     opened.push(() => closeSync(flows))
     use({ ...maps, flows })
     const numbers = ports(300)

@@ -7,7 +7,7 @@ import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest'
 import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { putInMap, readFromMap, runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { ipPacket, tcpPacket, type TcpFields } from '../../../lab/harness/packets.ts'
-import { FLOW_VALUE_BYTES } from '../../../datapath/kernel/bypass.ts'
+import { BYPASSED } from '../../../datapath/kernel/filters-layout.generated.ts'
 
 const ON = 0xffffffff // TC_ACT_UNSPEC: to the next filter
 const PASSED = 0 // TC_ACT_OK: to the local stack
@@ -40,7 +40,7 @@ function keyOf(sourcePort: number): Buffer {
 }
 
 function admit(value: Partial<Value> = {}, sourcePort = PORT): void {
-  const bytes = Buffer.alloc(FLOW_VALUE_BYTES)
+  const bytes = Buffer.alloc(BYPASSED.bytes)
   bytes.writeUInt32LE(value.shownUntil ?? 0, 0)
   bytes.writeUInt32LE(value.sequence ?? 0, 4)
   bytes.writeUInt32LE(value.ended ?? 0, 8)
@@ -48,7 +48,7 @@ function admit(value: Partial<Value> = {}, sourcePort = PORT): void {
 }
 
 function valueOf(sourcePort = PORT): Value | undefined {
-  const bytes = readFromMap(object.maps.flows, keyOf(sourcePort), FLOW_VALUE_BYTES)
+  const bytes = readFromMap(object.maps.flows, keyOf(sourcePort), BYPASSED.bytes)
   if (bytes === undefined) return undefined
   return { shownUntil: bytes.readUInt32LE(0), sequence: bytes.readUInt32LE(4), ended: bytes.readUInt32LE(8) }
 }

@@ -10,7 +10,7 @@ import { createServer, type Server } from 'node:net'
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import { readDatapathState } from '../../../datapath/counters.ts'
 import type { DatapathCounters } from '../../../datapath/datapath.ts'
-import { removeReplies, replyFilterPosition } from '../../../datapath/kernel/loader/classifier.ts'
+import { removeEgress, programPosition } from '../../../datapath/kernel/loader/classifier.ts'
 import { filterProgram, putFilter } from '../../../datapath/kernel/loader/tc-filter.ts'
 import { BYPASS_PREFERENCE, IPV6_PROGRAM_PREFERENCE, PROGRAMS_NAME } from '../../../datapath/linux/tc.ts'
 import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
@@ -79,8 +79,8 @@ function begin(name: 'h1' | 'h2', address: string, other: string, addresses: Sna
   const place = { ifindex: own.ifindex, priority: BYPASS_PREFERENCE }
   expect(putFilter(place, h.programs.fd('dpr_tc')!, PROGRAMS_NAME).reason).toBe('')
   const ipv6Place = { ifindex: own.ifindex, priority: IPV6_PROGRAM_PREFERENCE, isIpv6: true } as const
-  expect(putFilter(ipv6Place, h.programs.fd('dpr_tc_ipv6')!, PROGRAMS_NAME).reason).toBe('')
-  h.programs.attachReplies(own, true)
+  expect(putFilter(ipv6Place, h.programs.fd('dpr_tc')!, PROGRAMS_NAME).reason).toBe('')
+  h.programs.attachEgress(own)
   return h
 }
 
@@ -151,18 +151,18 @@ it.each([H1, H1_IPV6])('a client of h1 is served by h2, with GSO packets in both
 it('the reply program is attached once and does not replace a third-party filter', () => {
   enter(namespaceFile(namespaceOf('h2')))
   const link = linkOf('h2')
-  const place = replyFilterPosition(link)
+  const place = programPosition(link.ifindex, false, true)
   const there = () => run('h2', 'tc filter show dev eth0 egress')
   const id = filterProgram(place)
   expect(there()).toContain(`pref ${BYPASS_PREFERENCE} bpf chain 0 handle 0x1 ${PROGRAMS_NAME}`)
-  h2.programs.attachReplies(link, true)
+  h2.programs.attachEgress(link)
   expect(filterProgram(place)).toBe(id)
-  removeReplies(link)
+  removeEgress(link)
   expect(there()).toBe('')
-  removeReplies(link)
+  removeEgress(link)
 
-  expect(putFilter(place, h2.programs.fd('dpr_reply')!, 'theirs').errno).toBe(0)
-  h2.programs.attachReplies(link, true)
-  removeReplies(link)
+  expect(putFilter(place, h2.programs.fd('dpr_egress')!, 'theirs').errno).toBe(0)
+  h2.programs.attachEgress(link)
+  removeEgress(link)
   expect(there()).toContain('theirs')
 })

@@ -152,7 +152,7 @@ describe('on the backend node, an outgoing packet', () => {
     ['an ICMP error', icmpError(from, 3, 3, udpPacket({ destination: ALIAS_OF_B }))],
   ])("from a peer's alias address is tunneled to that peer: %s", (_name, packet) => {
     const before = counters(h).packetsIpip
-    const { verdict, packet: sent } = run(h, packet, 'dpr_reply')
+    const { verdict, packet: sent } = run(h, packet, 'dpr_egress')
     expect(verdict).toBe('sent')
     expect(sent).toEqual(Buffer.from(ipipPacket({ source: OWN, destination: '10.1.0.2' }, packet)))
     expect(counters(h).packetsIpip).toBe(before + 1)
@@ -166,7 +166,7 @@ describe('on the backend node, an outgoing packet', () => {
     ['too large for a tunnel', reply({ ...from, payload: pattern(1_441) })],
     ['with options', reply({ ...from, options: Uint8Array.of(1, 1, 1, 1) })],
   ])('is left unchanged or punted: %s', (_name, packet) => {
-    expect(run(h, packet, 'dpr_reply')).toEqual(unchanged(packet, 'punted'))
+    expect(run(h, packet, 'dpr_egress')).toEqual(unchanged(packet, 'punted'))
   })
 })
 
@@ -174,9 +174,9 @@ it('a reply is tunneled to an unresponsive entry node, and punted if that node i
   const h = host()
   const packet = reply({ source: ALIAS_OF_B })
   h.changeMember(B, { existing: 'hold' })
-  expect(run(h, packet, 'dpr_reply').verdict).toBe('sent')
+  expect(run(h, packet, 'dpr_egress').verdict).toBe('sent')
   h.changeMember(B, { existing: 'reset' })
-  expect(run(h, packet, 'dpr_reply')).toEqual(unchanged(packet, 'punted'))
+  expect(run(h, packet, 'dpr_egress')).toEqual(unchanged(packet, 'punted'))
   KernelHarness.closeAll()
 })
 
@@ -276,17 +276,17 @@ describe('an alias address', () => {
   it('keeps its node while a restarted daemon has not rediscovered that node', () => {
     const packet = reply({ source: ALIAS_OF_B })
     const after = new KernelHarness({ ring: Uint16Array.of(C) }, 1_024, { without: B }, 'tc', h)
-    expect(run(after, packet, 'dpr_reply').verdict).toBe('sent')
+    expect(run(after, packet, 'dpr_egress').verdict).toBe('sent')
     const another = member('e', '10.5.0.1', { ...BY_TUNNEL, generation: 2 })
     after.change({ members: [after.snapshot.members[0], another] })
-    expect(run(after, packet, 'dpr_reply').verdict, 'its index is another member’s').toBe('punted')
+    expect(run(after, packet, 'dpr_egress').verdict, 'its index is another member’s').toBe('punted')
   })
 })
 
 it('none of this applies outside node-IP mode', () => {
   const h = new KernelHarness({ ring: Uint16Array.of(B) })
   expect(run(h, request()).verdict).toBe('punted')
-  expect(run(h, reply({ source: ALIAS_OF_B }), 'dpr_reply').verdict).toBe('punted')
+  expect(run(h, reply({ source: ALIAS_OF_B }), 'dpr_egress').verdict).toBe('punted')
   KernelHarness.closeAll()
 })
 
@@ -329,7 +329,7 @@ describe('node-IP mode with IPv6', () => {
   it('a request gets the alias address, and its reply gets the node IP', () => {
     for (const fields of [{}, { flags: 'PA', sequence: 1_001, payload: pattern(999) }]) {
       const packet = request(fields)
-      const sent = run(h, packet, 'dpr_tc_ipv6')
+      const sent = run(h, packet)
       expect(sent.verdict).toBe('sent')
       expect(sent.packet.subarray(OUTER_BYTES)).toEqual(oneHopLess(withAddress(packet, DESTINATION, inner)))
     }
@@ -344,19 +344,19 @@ describe('node-IP mode with IPv6', () => {
 
   it('a reply is tunneled to the entry node, and other packets leave unchanged', () => {
     const packet = withAddress(reply({ payload: pattern(1_300) }), SOURCE, innerOfB)
-    const { verdict, packet: sent } = run(h, packet, 'dpr_reply_ipv6')
+    const { verdict, packet: sent } = run(h, packet, 'dpr_egress')
     expect(verdict).toBe('sent')
     expect(sent.subarray(OUTER_BYTES)).toEqual(packet)
     expect([...sent.subarray(9, 10), ...sent.subarray(12, OUTER_BYTES)]).toEqual([41, 10, 1, 0, 1, 10, 1, 0, 2])
-    expect(run(h, reply(), 'dpr_reply_ipv6')).toEqual(unchanged(reply(), 'punted'))
+    expect(run(h, reply(), 'dpr_egress')).toEqual(unchanged(reply(), 'punted'))
   })
 
   it('non-service and cluster traffic stays local, and alias addresses are dropped outside tunnels', () => {
     const ssh = request({ destinationPort: 22 })
-    expect(run(h, ssh, 'dpr_tc_ipv6')).toEqual(unchanged(ssh, 'punted'))
+    expect(run(h, ssh)).toEqual(unchanged(ssh, 'punted'))
     const ofHost = withAddress(request(), SOURCE, ownOfB)
-    expect(run(h, ofHost, 'dpr_tc_ipv6')).toEqual(unchanged(ofHost, 'to the stack'))
+    expect(run(h, ofHost)).toEqual(unchanged(ofHost, 'to the stack'))
     for (const packet of [withAddress(request(), DESTINATION, inner), withAddress(request(), SOURCE, innerOfB)])
-      expect(run(h, packet, 'dpr_tc_ipv6')).toEqual(unchanged(packet, 'dropped'))
+      expect(run(h, packet)).toEqual(unchanged(packet, 'dropped'))
   })
 })

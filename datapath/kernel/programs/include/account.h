@@ -15,25 +15,38 @@ inline_always void count(struct per_cpu *per_cpu, enum counter counter)
  */
 inline_always void count_sent(struct per_cpu *per_cpu, __u64 hash, __u32 sequence)
 {
-	__u32 slot = hash % COUNTED, mark = (__u32)(hash >> 32) ^ sequence;
-	__u32 *latest = bpf_map_lookup_elem(&counted, &slot);
+	__u32 mark = (__u32)(hash >> 32) ^ sequence, *latest = &shared.counted[hash % COUNTED];
 
-	if (!latest || *latest == mark)
+	if (*latest == mark)
 		return;
 	*latest = mark;
 	count(per_cpu, COUNT_FLOWS_SENT);
 }
 
-inline_always int punt(struct per_cpu *per_cpu, enum counter reason)
+inline_always enum verdict punt(struct per_cpu *per_cpu, enum counter reason)
 {
 	count(per_cpu, reason);
 	return TO_WORKER;
 }
 
-inline_always int discard(struct per_cpu *per_cpu, enum counter reason)
+inline_always enum verdict discard(struct per_cpu *per_cpu, enum counter reason)
 {
 	count(per_cpu, reason);
 	return TO_DROP;
+}
+
+/* Like `punt`, for a stage that returns a tc action. */
+inline_always int to_worker(struct per_cpu *per_cpu, enum counter reason)
+{
+	count(per_cpu, reason);
+	return TC_ACT_UNSPEC;
+}
+
+/* Drops a packet after a failed rewrite (out of memory), because it may be partly modified. The sender will retransmit. */
+inline_always int drop(struct per_cpu *per_cpu)
+{
+	count(per_cpu, COUNT_CHANGE_FAILED);
+	return TC_ACT_SHOT;
 }
 
 /* Returns the number of active local flows, including a capped number of half-open flows. See active-flows.ts. */
@@ -158,7 +171,7 @@ inline_always void emit_client_address(const struct packet *packet)
 	__u32 stamp;
 	struct event *event = next_event(packet, EVENT_CLIENT, &stamp);
 
-	*(struct in6_addr *)&event->sequence = packet->client;
+	*(struct in6_addr *)&event->sequence = packet->addresses[CLIENT];
 	publish(event, stamp);
 }
 

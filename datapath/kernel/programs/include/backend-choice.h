@@ -2,7 +2,6 @@
 #ifndef DPR_BACKEND_CHOICE_H
 #define DPR_BACKEND_CHOICE_H
 
-#include <stddef.h>
 #include "account.h"
 #include "handshakes.h"
 #include "config.h"
@@ -14,20 +13,20 @@
  * Looks up a flow in the maps of established and half-open flows. The maps of established flows are large and usually
  * miss the CPU cache. For a SYN, they are therefore searched only if the flow's bit in the presence bitmap is set.
  */
-inline_always void find_flow(const struct flow_key *key, __u64 hash, struct bucket *bucket, int is_opening, __u32 at,
-			     struct flow *flow)
+inline_always void find_flow(const struct packet *packet, struct bucket *bucket, int is_opening, struct flow *flow)
 {
+	__u64 hash = packet->hash;
 	struct flow_bucket *flow_bucket = is_opening && !may_be_known(bucket, hash) ? NULL : flow_bucket_of(hash);
-	struct known *known = flow_bucket ? find_known(flow_bucket, key, hash) : NULL;
+	struct known *known = flow_bucket ? find_known(flow_bucket, &packet->key, hash) : NULL;
 	struct half_open *half_open;
 
 	if (!known && may_be_known(bucket, hash))
-		known = find_apart(key);
+		known = bpf_map_lookup_elem(&flows, &packet->key);
 	if (known)
-		read_known(known, at, flow);
+		read_known(known, packet->now, flow);
 	if (flow->what)
 		return;
-	half_open = find_half_open(bucket, hash, at);
+	half_open = find_half_open(bucket, hash, packet->now);
 	if (half_open)
 		read_half_open(half_open, flow);
 }
@@ -35,16 +34,16 @@ inline_always void find_flow(const struct flow_key *key, __u64 hash, struct buck
 /* True if the flow's backend node accepts packets and has the same generation as when the flow was created. */
 inline_always int forwards(const struct config *config, const struct flow *flow)
 {
-	const struct member *member = &config->members[flow->destination & (MEMBERS - 1)];
+	const struct member *member = member_at(config, flow->destination);
 
 	return (member->flags & MEMBER_FORWARD) && is_member(member, flow);
 }
 
-inline_always int verdict_for(const struct config *config, struct per_cpu *per_cpu, struct packet *packet, __u32 destination)
+inline_always enum verdict verdict_for(const struct config *config, struct per_cpu *per_cpu, struct packet *packet, __u32 destination)
 {
 	if (destination == HERE || destination == config->self)
 		return TO_STACK;
-	if (config->members[destination & (MEMBERS - 1)].mode == MODE_NONE)
+	if (member_at(config, destination)->mode == MODE_NONE)
 		return punt(per_cpu, PASS_DESTINATION);
 	packet->destination = destination;
 	return TO_MEMBER;
@@ -63,12 +62,6 @@ inline_always int is_refusing(const struct config *config, const struct table *t
 	return table->refusing[index / 64] >> (index & 63) & 1;
 }
 
-/* Node-IP mode: true if replies are relayed through this node. */
-inline_always int is_relayed(const struct packet *packet)
-{
-	return packet->address_flags & ADDRESS_HAS_ALIAS;
-}
-
 /*
  * True if redirected flows get no flow entries. In node-IP mode they always get entries, because the entry node relays
  * a reply only if it matches a flow entry.
@@ -76,6 +69,11 @@ inline_always int is_relayed(const struct packet *packet)
 inline_always int is_stateless(const struct table *table, const struct packet *packet)
 {
 	return (table->options & OPTION_STATELESS) && !is_relayed(packet);
+}
+
+inline_always int is_placed_by_hash(const struct table *table, const struct packet *packet)
+{
+	return is_stateless(table, packet) && !packet->from_member;
 }
 
 /* True if this node can serve the flows of a failed backend node. If not, the worker picks another backend node. */
@@ -93,7 +91,7 @@ inline_always int is_reachable(const struct config *config, const struct table *
 	if (destination == HERE || destination == config->self)
 		return !is_remote(table);
 	return destination != UNPLACED && destination != client &&
-	       (config->members[destination & (MEMBERS - 1)].flags & MEMBER_FORWARD);
+	       (member_at(config, destination)->flags & MEMBER_FORWARD);
 }
 
 /* See ALTERNATIVE_SLOTS_MAX in destination-choice.ts. */
@@ -106,23 +104,27 @@ inline_always __u32 rank_of(const struct config *config, const struct table *tab
 	if (!is_reachable(config, table, member, client))
 		return 0;
 	return 1 + 2 * !is_refusing(config, table, member) +
-	       ((table->options & OPTION_AFFINITY) || (config->members[member & (MEMBERS - 1)].flags & MEMBER_ELIGIBLE));
+	       ((table->options & OPTION_AFFINITY) || (member_at(config, member)->flags & MEMBER_ELIGIBLE));
 }
 
 /*
  * Returns the rank of a slot's node in the upper half, and the node in the lower half. This is a function of its own to
  * keep the loop in `best_from` simple. Linux 6.1 rejects a loop whose last instruction falls through to its first.
  */
-verified_once __u32 ranked_slot(__u32 number, const struct list *slots, __u32 slot, __u32 client)
+verified_once __u32 ranked_slot(const struct list *slots, __u32 slot)
 {
-	const struct config *config = active_config();
+	const struct packet *packet = this_packet();
 	__u32 member = slots ? slot_at(slots, slot) : UNPLACED;
+	const struct config *config;
 
-	return rank_of(config, &config->tables[number & (TABLES - 1)], member, client) << 16 | member;
+	if (!packet)
+		return UNPLACED;
+	config = config_of(packet);
+	return rank_of(config, table_of(config, packet), member, packet->client_member) << 16 | member;
 }
 
 /* Returns the first node of the highest rank in the slots from `start` on, or UNPLACED if none is usable. */
-verified_once __u32 best_from(__u32 number, const struct list *slots, __u32 start, __u32 client)
+verified_once __u32 best_from(const struct list *slots, __u32 start)
 {
 	__u32 best = UNPLACED;
 
@@ -131,7 +133,7 @@ verified_once __u32 best_from(__u32 number, const struct list *slots, __u32 star
 	start %= slots->count;
 #pragma nounroll
 	for (__u32 i = 0; i < ALTERNATIVE_SLOTS_MAX && best >> 16 != BEST_RANK; i++) {
-		__u32 ranked = ranked_slot(number, slots, start + i, client);
+		__u32 ranked = ranked_slot(slots, start + i);
 
 		if (ranked >> 16 > best >> 16)
 			best = ranked;
@@ -140,27 +142,37 @@ verified_once __u32 best_from(__u32 number, const struct list *slots, __u32 star
 }
 
 /* Selects a backend node for a service that this node does not run, if the policy's choice cannot be used. */
-inline_always __u32 other_backend(const struct table *table, __u32 number, const struct packet *packet)
+inline_always __u32 other_backend(const struct table *table, const struct packet *packet)
 {
-	return best_from(number, table->ring.count ? &table->ring : &table->fallback, bpf_ntohs(packet->key.client_port),
-			 packet->client_member);
+	return best_from(table->ring.count ? &table->ring : &table->maglev, bpf_ntohs(packet->key.client_port));
 }
 
 /* Returns `destination`, or another backend node if the flow must be redirected and cannot go there. */
-inline_always __u32 assign(const struct config *config, const struct table *table, __u32 number,
+inline_always __u32 assign(const struct config *config, const struct table *table,
 			   const struct packet *packet, __u32 destination)
 {
 	if (is_remote(table) && !is_reachable(config, table, destination, packet->client_member))
-		return other_backend(table, number, packet);
+		return other_backend(table, packet);
 	return destination == config->self ? HERE : destination;
 }
 
-/* Looks up a flow in a Maglev table, which is the same on all nodes. With policy `hash`, the ring is used instead. */
-inline_always __u32 maglev_slot(const struct config *config, const struct table *table, __u32 number,
-				const struct list *slots, const struct packet *packet)
+/*
+ * Looks up the packet's flow in a Maglev table, which is the same on all nodes. With policy `hash`, the ring is used
+ * instead.
+ */
+verified_once __u32 maglev_slot(int is_settled)
 {
+	const struct packet *packet = this_packet();
+	const struct config *config;
+	const struct table *table;
+	const struct list *slots;
 	__u32 destination;
 
+	if (!packet)
+		return UNPLACED;
+	config = config_of(packet);
+	table = table_of(config, packet);
+	slots = is_settled ? &table->settled : &table->maglev;
 	if (table->options & OPTION_STATELESS)
 		return table->ring.count == 0 ? HERE : client_slot(table, &packet->key);
 	if (slots->count == 0)
@@ -169,13 +181,18 @@ inline_always __u32 maglev_slot(const struct config *config, const struct table 
 		return slot_at(slots, maglev_hash(&packet->key));
 	destination = slot_at(slots, affinity_hash(packet));
 	if (rank_of(config, table, destination, packet->client_member) != BEST_RANK)
-		destination = best_from(number, slots, affinity_hash(packet), packet->client_member);
+		destination = best_from(slots, affinity_hash(packet));
 	return destination == UNPLACED ? HERE : destination;
 }
 
 inline_always int is_crowded(const struct packet *packet)
 {
 	return packet->now - shared.crowded + CLOCK_LAG < CROWDED;
+}
+
+inline_always void note_placed(const struct config *config, const struct packet *packet, struct bucket *bucket, __u32 destination)
+{
+	start_handshake(bucket, packet, index_of(config, destination) | (is_crowded(packet) ? HANDSHAKE_HASHED : 0));
 }
 
 /* True if the packet of a new flow is not punted. Only then may counters and cursors change. */
@@ -185,34 +202,31 @@ inline_always int is_placed(const struct config *config, __u32 destination)
 }
 
 /* Selects the backend node by the local limit, the live request counts and the ring. */
-inline_always __u32 place_by_load(const struct config *config, struct per_cpu *per_cpu, const struct table *table,
-				  __u32 number, const struct packet *packet)
+inline_always __u32 place_by_load(const struct config *config, struct per_cpu *per_cpu, const struct table *table, const struct packet *packet)
 {
 	__u32 destination, *cursor;
 	int standing = NOT_LIVE;
 
 	if (table->ring.count == 0 || (table->limit == NO_LIMIT && !is_remote(table)))
-		return assign(config, table, number, packet, HERE);
+		return assign(config, table, packet, HERE);
 	if (!(table->options & OPTION_IGNORES_LOAD) && table->limit != NO_LIMIT && packet->client_member == HERE &&
 	    !is_lease_expired(packet->now))
-		standing = live_standing();
+		standing = live_standing(config);
 	if (table->limit != 0 && !is_remote(table) &&
 	    (standing == NOT_LIVE ? active_local_flows(table, packet->now) < (__s32)table->limit : standing == AT_AVERAGE))
 		return HERE;
 	if (packet->successor != HERE && !is_refusing(config, table, packet->successor)) {
-		destination = assign(config, table, number, packet, packet->successor);
+		destination = assign(config, table, packet, packet->successor);
 		if (is_placed(config, destination))
 			count(per_cpu, COUNT_TO_SUCCESSOR);
 		return destination;
 	}
-	cursor = &shared.cursors[2 * table_index(number)];
+	cursor = &shared.cursors[2 * table_index(table_number(packet))];
 	if (standing != NOT_LIVE) {
-		destination = choose_live(number, packet->key.protocol == IPPROTO_UDP);
-		if (destination < UNPLACED)
-			count_redirected(destination, client_key(&packet->key), packet->key.protocol == IPPROTO_UDP);
+		destination = choose_live();
 		return destination == HERE && is_remote(table) ? UNPLACED : destination;
 	}
-	destination = assign(config, table, number, packet, slot_at(&table->ring, __sync_fetch_and_add(cursor, 1)));
+	destination = assign(config, table, packet, slot_at(&table->ring, __sync_fetch_and_add(cursor, 1)));
 	if (!is_placed(config, destination))
 		__sync_fetch_and_add(cursor, -1);
 	return destination;
@@ -222,24 +236,24 @@ inline_always __u32 place_by_load(const struct config *config, struct per_cpu *p
  * Selects the backend node for a new flow (see destination-choice.ts). If the packet will be punted, the counters and
  * the cursors are left for the worker to update.
  */
-inline_always __u32 place(const struct config *config, struct per_cpu *per_cpu, const struct table *table, __u32 number,
+inline_always __u32 place(const struct config *config, struct per_cpu *per_cpu, const struct table *table,
 			  const struct packet *packet)
 {
 	__u32 grace = table->options & OPTION_AFFINITY ? AFFINITY_GRACE : 0;
-	__u32 destination = HERE, *cursor = &shared.cursors[2 * table_index(number) + 1];
+	__u32 destination = HERE, *cursor = &shared.cursors[2 * table_index(table_number(packet)) + 1];
 
 	if (is_lease_expired(packet->now - grace) && !is_remote(table)) {
 		count(per_cpu, COUNT_LEASE_EXPIRED);
 		return HERE;
 	}
 	if (is_crowded(packet) || (table->options & (OPTION_STATELESS | OPTION_AFFINITY))) {
-		destination = maglev_slot(config, table, number, &table->fallback, packet);
+		destination = maglev_slot(0);
 		if (!(table->options & OPTION_AFFINITY) && is_refusing(config, table, destination)) {
 			if (!is_remote(table) && !is_fallback(config, table, packet))
 				return UNPLACED;
 			destination = HERE;
 		}
-		destination = assign(config, table, number, packet, destination);
+		destination = assign(config, table, packet, destination);
 		if (is_crowded(packet) && !(table->options & OPTION_AFFINITY) && is_placed(config, destination))
 			count(per_cpu, COUNT_CROWDED);
 		return destination;
@@ -248,12 +262,30 @@ inline_always __u32 place(const struct config *config, struct per_cpu *per_cpu, 
 		destination = slot_at(&table->fixed, __sync_fetch_and_add(cursor, 1));
 	if (destination == HERE || !is_reachable(config, table, destination, packet->client_member) ||
 	    is_refusing(config, table, destination))
-		destination = place_by_load(config, per_cpu, table, number, packet);
+		destination = place_by_load(config, per_cpu, table, packet);
 	else if (destination == config->self)
 		destination = HERE;
 	if (table->fixed.count != 0 && !is_placed(config, destination))
 		__sync_fetch_and_add(cursor, -1);
 	return destination;
+}
+
+/* Like `place`, for any flow that gets an entry. */
+inline_always __u32 choose_backend(const struct config *config, struct per_cpu *per_cpu, const struct packet *packet)
+{
+	const struct table *table = table_of(config, packet);
+	int is_settled = is_udp(packet) && (packet->address_flags & ADDRESS_ANYCAST) && table->settled.count != 0;
+	__u32 destination = HERE;
+
+	if (is_settled && table->settled.at == 0)
+		return UNPLACED;
+	/* Use the Maglev table, which is the same on all nodes, if another entry node may receive packets of a UDP flow. */
+	if (is_udp(packet) && !(table->options & OPTION_STATELESS) &&
+	    ((packet->address_flags & (ADDRESS_ANYCAST | ADDRESS_TAKEN_OVER)) || packet->now - shared.crowded + CLOCK_LAG < PRESSURE))
+		destination = assign(config, table, packet, maglev_slot(is_settled));
+	else if (!is_stateless(table, packet))
+		destination = place(config, per_cpu, table, packet);
+	return destination == HERE && is_remote(table) ? UNPLACED : destination;
 }
 
 #endif

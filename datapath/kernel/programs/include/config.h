@@ -2,27 +2,38 @@
 #ifndef DPR_CONFIG_H
 #define DPR_CONFIG_H
 
-#include <stddef.h>
 #include "maps.h"
+#include "sorted-lists.h"
 
-inline_always const struct config *active_config(void)
+/* Returns the snapshot that applies to a packet. All stages use the same one, even if the worker publishes another. */
+inline_always const struct config *config_of(const struct packet *packet)
 {
-	return &shared.images[shared.current & 1];
+	return &shared.images[packet->image & 1];
+}
+
+inline_always const struct config *select_config(struct packet *packet)
+{
+	packet->image = shared.current;
+	return config_of(packet);
+}
+
+inline_always const struct member *member_at(const struct config *config, __u32 index)
+{
+	return &config->members[index & (MEMBERS - 1)];
 }
 
 inline_always const struct address *find_address(const struct config *config, __be32 address)
 {
-	__u32 slot = (address * 0x9e3779b1) >> (32 - ADDRESS_BITS);
+	__u32 first = (address * 0x9e3779b1) >> (32 - ADDRESS_BITS);
+	const struct address *found = &config->addresses[first];
 
-#pragma unroll
-	for (int i = 0; i < PROBES; i++) {
-		const struct address *found = &config->addresses[(slot + i) & (ADDRESSES - 1)];
-		if (found->address == address)
-			return found;
-		if (found->address == 0)
+#pragma nounroll
+	for (__u32 i = 1; __builtin_expect(found->address != address, 0); i++) {
+		if (__builtin_expect(found->address == 0, 1) || i == PROBES)
 			return NULL;
+		found = &config->addresses[(first + i) & (ADDRESSES - 1)];
 	}
-	return NULL;
+	return found;
 }
 
 /* Converts a port in network byte order to an array index. */
@@ -45,9 +56,20 @@ inline_always __u32 table_index(__u32 number)
 	return number & (TABLES - 1);
 }
 
-inline_always const union cell *cell_at(__u32 index)
+inline_always __u32 table_number(const struct packet *packet)
 {
-	return bpf_map_lookup_elem(&cells, &index);
+	return packet->is_ipv6 ? packet->service.ipv6_table : packet->service.table;
+}
+
+inline_always const struct table *table_of(const struct config *config, const struct packet *packet)
+{
+	return &config->tables[table_index(table_number(packet))];
+}
+
+/* Node-IP mode: true if replies are relayed through this node. */
+inline_always int is_relayed(const struct packet *packet)
+{
+	return packet->address_flags & ADDRESS_HAS_ALIAS;
 }
 
 inline_always int is_remote(const struct table *table)
@@ -139,17 +161,10 @@ inline_always __u32 maglev_hash(const struct flow_key *key)
 	return sip_hash(addresses, ports | (__u64)key->protocol << 32);
 }
 
-inline_always __u32 mix(__u32 word)
-{
-	word = (word ^ word >> 16) * 0x85ebca6b;
-	word = (word ^ word >> 13) * 0xc2b2ae35;
-	return word ^ word >> 16;
-}
-
 /* Hashes the client's address, or its /64. Must match affinity-hash.ts. */
 inline_always __u32 affinity_hash(const struct packet *packet)
 {
-	const __be32 *words = packet->client.in6_u.u6_addr32;
+	const __be32 *words = packet->addresses[CLIENT].in6_u.u6_addr32;
 	__u32 first = bpf_ntohl(packet->is_ipv6 ? words[0] : packet->key.client);
 	__u32 second = packet->is_ipv6 ? bpf_ntohl(words[1]) : 0;
 

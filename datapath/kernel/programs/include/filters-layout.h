@@ -40,6 +40,13 @@ struct fallback_settings {
 	__u32 has_delivery; /* nonzero if the next filter delivers decapsulated packets (delivery.bpf.c) */
 };
 
+/* queue.bpf.c */
+struct queue_settings {
+	__u32 seed;
+	__u32 workers;
+	__u32 packet_at; /* offset of the IP header; 0 under BPF_PROG_TEST_RUN, which strips the Ethernet header */
+};
+
 /* udp.bpf.c */
 struct udp_settings {
 	__be32 known_as; /* the address that peers use for this node */

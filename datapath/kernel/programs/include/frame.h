@@ -14,6 +14,26 @@
 #include "filters-layout.h"
 
 #define inline_always static __attribute__((always_inline)) inline
+/* A global function, which the verifier checks once instead of once per call path. */
+#define verified_once __attribute__((noinline))
+
+/*
+ * Returns `number` unchanged but hides its value from the verifier, which then checks the following code once instead
+ * of once per possible value. This makes loading several times faster.
+ * @param hash any value that is also unknown to the verifier
+ */
+inline_always __u64 opaque(__u64 number, __u64 hash)
+{
+	number += hash;
+	asm volatile("" : "+r"(number));
+	return number - hash;
+}
+
+/* eBPF has no prefetch instruction. A load whose result is unused does not delay the next few hundred instructions. */
+inline_always void prefetch(const void *address)
+{
+	(void)*(const volatile __u8 *)address;
+}
 
 /* TCP flags, in byte 13 of the header (RFC 9293, 3.1). */
 #define FIN 0x01
@@ -29,32 +49,6 @@
 #define ADJUST_FIXED_GSO (1ULL << 0)
 #define ADJUST_ENCAP_IPV4 (1ULL << 1)
 #define ADJUST_ENCAP_UDP (1ULL << 4)
-
-/* Header sequences without options. The kernel aligns the data that follows the Ethernet header. */
-struct tcp_packet {
-	struct iphdr ip;
-	struct tcphdr tcp;
-};
-
-struct tcp_packet_ipv6 {
-	struct ipv6hdr ip;
-	struct tcphdr tcp;
-};
-
-struct tunnelled {
-	struct iphdr outer;
-	struct tcp_packet inner;
-};
-
-struct tunnelled_ipv6 {
-	struct iphdr outer;
-	struct tcp_packet_ipv6 inner;
-};
-
-#define FRAME_BYTES (ETH_HLEN + sizeof(struct tcp_packet))
-#define FRAME_BYTES_IPV6 (ETH_HLEN + sizeof(struct tcp_packet_ipv6))
-#define TUNNELLED_BYTES (ETH_HLEN + sizeof(struct tunnelled))
-#define TUNNELLED_BYTES_IPV6 (ETH_HLEN + sizeof(struct tunnelled_ipv6))
 
 /* True for an IPv4 header without options. */
 inline_always int is_plain(const struct iphdr *ip)
@@ -117,6 +111,13 @@ inline_always int is_no_client_ipv6(const struct in6_addr *address)
 	__u32 first = bpf_ntohl(address->in6_u.u6_addr32[0]);
 
 	return first == 0 || first >> 24 == 0xff || first >> 22 == 0xfe80 >> 6;
+}
+
+inline_always __u32 mix(__u32 word)
+{
+	word = (word ^ word >> 16) * 0x85ebca6b;
+	word = (word ^ word >> 13) * 0xc2b2ae35;
+	return word ^ word >> 16;
 }
 
 /* Hashes eight bytes of an IPv6 address. */
@@ -197,7 +198,8 @@ inline_always int is_from_raw_socket(struct __sk_buff *skb)
 {
 	struct bpf_sock *socket = skb->sk;
 
-	socket = socket ? bpf_sk_fullsock(socket) : NULL;
+	/* The "port" of a raw socket is its protocol. Checking it first saves a helper call for all other sockets. */
+	socket = socket && socket->src_port == IPPROTO_RAW ? bpf_sk_fullsock(socket) : NULL;
 	return socket && socket->protocol == IPPROTO_RAW;
 }
 
@@ -208,26 +210,18 @@ inline_always int to_stack(struct __sk_buff *skb)
 	return TC_ACT_OK;
 }
 
-/* Decapsulates an IPIP packet and delivers it locally. */
-inline_always int ipv4_to_stack(struct __sk_buff *skb)
-{
-	/* The DECAP_L3 flag is not needed when the IP version stays the same, and it requires Linux 6.3. */
-	if (bpf_skb_adjust_room(skb, -(__s32)sizeof(struct iphdr), BPF_ADJ_ROOM_MAC, ADJUST_FIXED_GSO) != 0)
-		return TC_ACT_UNSPEC;
-	return to_stack(skb);
-}
-
 /*
- * Decapsulates a 6in4 packet and delivers it locally. The outer header is converted to IPv6 before it is removed,
- * because changing the IP version in one step would need the DECAP_L3 flag (Linux 6.3).
+ * Removes the outer header of an IPIP or 6in4 packet.
+ * @returns TC_ACT_OK, or after a failure TC_ACT_UNSPEC if the packet is unchanged and TC_ACT_SHOT if it is not
  */
-inline_always int ipv6_to_stack(struct __sk_buff *skb)
+inline_always int remove_outer(struct __sk_buff *skb, int is_ipv6)
 {
+	if (!is_ipv6)
+		return bpf_skb_adjust_room(skb, -(__s32)sizeof(struct iphdr), BPF_ADJ_ROOM_MAC, ADJUST_FIXED_GSO) == 0 ? TC_ACT_OK : TC_ACT_UNSPEC;
+	/* Convert the outer header to IPv6 first. Changing the IP version in one step needs Linux 6.3. */
 	if (bpf_skb_change_proto(skb, bpf_htons(ETH_P_IPV6), 0) != 0)
 		return TC_ACT_UNSPEC;
-	if (bpf_skb_adjust_room(skb, -(__s32)sizeof(struct ipv6hdr), BPF_ADJ_ROOM_MAC, ADJUST_FIXED_GSO) != 0)
-		return TC_ACT_SHOT;
-	return to_stack(skb);
+	return bpf_skb_adjust_room(skb, -(__s32)sizeof(struct ipv6hdr), BPF_ADJ_ROOM_MAC, ADJUST_FIXED_GSO) == 0 ? TC_ACT_OK : TC_ACT_SHOT;
 }
 
 #endif

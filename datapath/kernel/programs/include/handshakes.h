@@ -2,46 +2,25 @@
  * Handshake tracking on the entry node. Counts the outcome of new flows per backend node. It also resolves the race
  * between relaying a backend node's reply and moving a retransmitted SYN to another backend node.
  * ../../../rules/handshakes.ts explains the states and applies the same operations to the same memory.
- *
- * The operations are global functions with scalar arguments, so the verifier checks each once instead of once per call
- * path.
  */
 #ifndef DPR_HANDSHAKES_H
 #define DPR_HANDSHAKES_H
 
-#include "known.h"
-#include "services.h"
+#include "half-open.h"
 
-/*
- * Handshake records and counters. Each daemon starts with an empty map. A flow without a record is not counted and is
- * never moved to another backend node.
- */
+/* Handshake counters. Each daemon starts with an empty map. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(map_flags, BPF_F_MMAPABLE);
-	__uint(max_entries, 1);
+	__uint(max_entries, 1 << ROW_BITS);
 	__type(key, __u32);
-	__type(value, struct handshakes);
+	__type(value, struct handshake_row);
 } handshakes SEC(".maps");
 
-inline_always struct handshakes *handshake_tables(void)
+/* `initial` is the SYN's sequence number, or 0 for UDP. */
+inline_always __u32 handshake_tag(const struct packet *packet, __u32 initial)
 {
-	__u32 zero = 0;
-
-	return bpf_map_lookup_elem(&handshakes, &zero);
-}
-
-/* Identifies a handshake: the upper half selects the bucket, the lower half is the record's tag. */
-inline_always __u64 handshake_id(__u64 hash, __u32 initial)
-{
-	return hash >> 32 << 32 | ((__u32)(hash >> 32) ^ initial);
-}
-
-inline_always struct handshake *handshake_bucket(__u64 id)
-{
-	struct handshakes *tables = handshake_tables();
-
-	return tables ? tables->records[id >> (64 - HANDSHAKE_BUCKET_BITS)] : NULL;
+	return (__u32)(packet->hash >> 32) ^ initial;
 }
 
 inline_always __u32 handshake_time(__u32 at)
@@ -61,17 +40,17 @@ inline_always __u32 eviction_age(__u32 state, __u32 at)
 }
 
 /* Finds a handshake record and stores a snapshot of its state in `*state`. Returns NULL if there is none. */
-inline_always struct handshake *find_handshake(struct handshake *bucket, __u64 id, __u32 at, __u32 *state)
+inline_always struct handshake *find_handshake(struct bucket *bucket, const struct packet *packet, __u32 initial, __u32 *state)
 {
-	if (!bucket)
-		return NULL;
+	__u32 tag = handshake_tag(packet, initial);
+
 #pragma unroll
 	for (int i = 0; i < HANDSHAKE_WAYS; i++) {
-		if (bucket[i].tag != (__u32)id)
+		if (bucket->records[i].tag != tag)
 			continue;
-		*state = *(volatile __u32 *)&bucket[i].state;
-		if (*state != 0 && handshake_age(*state, at) <= HANDSHAKE_LIFETIME)
-			return &bucket[opaque(i, id) & (HANDSHAKE_WAYS - 1)];
+		*state = *(volatile __u32 *)&bucket->records[i].state;
+		if (*state != 0 && handshake_age(*state, packet->now) <= HANDSHAKE_LIFETIME)
+			return &bucket->records[opaque(i, packet->hash) & (HANDSHAKE_WAYS - 1)];
 	}
 	return NULL;
 }
@@ -81,56 +60,51 @@ inline_always int swap_state(struct handshake *record, __u32 from, __u32 to)
 	return __sync_val_compare_and_swap(&record->state, from, to) == from;
 }
 
-inline_always __u64 service_key(const struct flow_key *key)
+inline_always struct handshake_row *row_at(__u32 index)
 {
-	return key->published | (__u64)key->protocol << 32;
+	index &= (1 << ROW_BITS) - 1;
+	return bpf_map_lookup_elem(&handshakes, &index);
 }
 
-/* Returns the row key of a flow's service, or 0 if the service no longer exists. */
-inline_always __u64 row_key(__u64 who, __u64 where, __u32 member)
+/* Returns the index of a key's row, which is claimed if necessary, or -1 if there is no space. */
+verified_once int claim_row(__u64 key, __u32 first)
 {
-	const struct service *service = service_at(where, bpf_ntohs(who >> 48), where >> 32);
-
-	if (!service)
-		return 0;
-	return (__u64)service->address << 32 | (__u32)service->port << ROW_PORT_SHIFT | ROW_USED |
-	       (member & HANDSHAKE_MEMBER) | (where >> 32 == IPPROTO_UDP ? ROW_UDP : 0) |
-	       (bpf_ntohl(where) >> 28 == 14 ? ROW_IPV6 : 0);
-}
-
-/* Counts a handshake event. `who` and `where` are the packed flow key from `client_key` and `service_key`. */
-inline_always int count_handshake(__u64 who, __u64 where, __u32 member, __u32 event)
-{
-	__u64 key = row_key(who, where, member);
-	__u32 first = ((__u32)key + (__u32)(key >> 32) * 0x85ebca6b) * 0x9e3779b1 >> (32 - ROW_BITS);
-	struct handshakes *tables = handshake_tables();
-	struct handshake_row *row = NULL;
-
-	if (!tables || !key)
-		return 0;
 #pragma unroll
-	for (int i = 0; i < PROBES; i++) {
-		struct handshake_row *probed = &tables->rows[(first + i) & ((1 << ROW_BITS) - 1)];
-		__u64 found = *(volatile __u64 *)&probed->key;
+	for (int i = 0; i < ROW_PROBES; i++) {
+		struct handshake_row *row = row_at(first + i);
+		__u64 found;
 
-		if (found == 0)
-			found = __sync_val_compare_and_swap(&probed->key, 0, key);
-		if (found == 0 || found == key) {
-			row = &tables->rows[opaque(first + i, who) & ((1 << ROW_BITS) - 1)];
+		if (!row)
 			break;
-		}
+		found = *(volatile __u64 *)&row->key;
+		if (found == 0)
+			found = __sync_val_compare_and_swap(&row->key, 0, key);
+		if (found == 0 || found == key)
+			return first + i;
 	}
-	if (!row)
-		return 0;
-	if (event <= HANDSHAKES_RETRANSMITTED) {
-		struct handshake_sample *sample = &row->samples[opaque(event, who) & 1];
+	return -1;
+}
 
-		sample->client = bpf_ntohl(who);
-		sample->published = bpf_ntohl(where);
-		sample->ports = bpf_ntohl(who >> 32);
+inline_always void count_handshake(const struct packet *packet, __u32 member, enum handshake_event event)
+{
+	__u64 key = (__u64)packet->service.address << 32 | (__u32)packet->service.port << ROW_PORT_SHIFT | ROW_USED |
+		    (member & HANDSHAKE_MEMBER) | is_udp(packet) * ROW_UDP | (packet->is_ipv6 & 1) * ROW_IPV6;
+	int index = ((__u32)key + (__u32)(key >> 32) * 0x85ebca6b) * 0x9e3779b1 >> (32 - ROW_BITS);
+	struct handshake_row *row = row_at(index);
+
+	/* The service of a reply may have been removed. */
+	if (!row || !packet->has_service)
+		return;
+	if (row->key != key && ((index = claim_row(key, index)) < 0 || !(row = row_at(index))))
+		return;
+	if (event <= HANDSHAKES_RETRANSMITTED) {
+		struct handshake_sample *sample = &row->samples[event & 1];
+
+		sample->client = bpf_ntohl(packet->key.client);
+		sample->published = bpf_ntohl(packet->key.published);
+		sample->ports = (__u32)bpf_ntohs(packet->key.client_port) << 16 | bpf_ntohs(packet->key.published_port);
 	}
 	__sync_fetch_and_add(&row->counts[event & (ROW_COUNTS - 1)], 1);
-	return 0;
 }
 
 /* Returns the way of the record to replace: a free one, or else the oldest. */
@@ -142,7 +116,7 @@ inline_always __u32 way_to_reuse(const struct handshake *bucket, __u32 at)
 		return HANDSHAKE_WAYS - 1;
 #pragma unroll
 	for (int i = 0; i < HANDSHAKE_WAYS; i++) {
-		__u32 rank = eviction_age(bucket[i].state, at) * HANDSHAKE_WAYS + i;
+		__u32 rank = opaque(eviction_age(bucket[i].state, at) * HANDSHAKE_WAYS + i, at);
 
 		if (rank > oldest)
 			oldest = rank;
@@ -150,89 +124,91 @@ inline_always __u32 way_to_reuse(const struct handshake *bucket, __u32 at)
 	return oldest;
 }
 
-/* False if the handshake has no record. Saves the call to `repeat_handshake` for most SYNs. */
-inline_always int may_have_record(__u64 id)
-{
-	const struct handshake *bucket = handshake_bucket(id);
-
-#pragma unroll
-	for (int i = 0; bucket && i < HANDSHAKE_WAYS; i++)
-		if (bucket[i].tag == (__u32)id)
-			return 1;
-	return 0;
-}
-
 /*
- * Records that a new flow was assigned to a node.
+ * Records that the new flow of a SYN or UDP packet was assigned to a node.
  * @param member the node's index, ORed with HANDSHAKE_HASHED during a flood
  */
-verified_once int start_handshake(__u64 who, __u64 where, __u64 id, __u32 member, __u32 at)
+inline_always void start_handshake(struct bucket *bucket, const struct packet *packet, __u32 member)
 {
-	struct handshake *bucket = handshake_bucket(id);
-	__u32 state, fresh = handshake_time(at) | HANDSHAKE_USED | member;
-	struct handshake *record = find_handshake(bucket, id, at, &state);
+	__u32 state, fresh = handshake_time(packet->now) | HANDSHAKE_USED | member;
+	struct handshake *record = find_handshake(bucket, packet, packet->sequence, &state);
 
-	if (!bucket || (record && !((state ^ member) & HANDSHAKE_MEMBER)))
-		return 0;
-	if (record)
+	if (record && !((state ^ member) & HANDSHAKE_MEMBER))
+		return;
+	if (record) {
 		record->state = fresh | HANDSHAKE_MOVED;
-	else
-		*(volatile __u64 *)&bucket[opaque(way_to_reuse(bucket, at), id) & (HANDSHAKE_WAYS - 1)] =
-			(__u64)fresh << 32 | (__u32)id;
-	return count_handshake(who, where, member, HANDSHAKES_STARTED);
+	} else {
+		record = &bucket->records[opaque(way_to_reuse(bucket->records, packet->now), packet->hash) & (HANDSHAKE_WAYS - 1)];
+		*(volatile __u64 *)record = (__u64)fresh << 32 | handshake_tag(packet, packet->sequence);
+	}
+	count_handshake(packet, member, HANDSHAKES_STARTED);
 }
 
-/* Counts the SYN if it is a retransmission. Returns true if the client has retransmitted and no reply was relayed. */
-verified_once int repeat_handshake(__u64 who, __u64 where, __u64 id, __u32 at)
+/* Returns the record of the current SYN, for the functions that only retransmissions reach. */
+inline_always struct handshake *record_of_syn(const struct packet *packet, __u32 *state)
 {
+	struct bucket *bucket = packet ? half_open_bucket(packet->hash) : NULL;
+
+	return bucket ? find_handshake(bucket, packet, packet->sequence, state) : NULL;
+}
+
+verified_once int note_repeated_syn(void)
+{
+	const struct packet *packet = this_packet();
 	__u32 state;
-	struct handshake *record = find_handshake(handshake_bucket(id), id, at, &state);
+	struct handshake *record = record_of_syn(packet, &state);
 
 	if (!record)
 		return 0;
-	if (handshake_age(state, at) > HANDSHAKE_REPEAT_GAP &&
-	    swap_state(record, state, handshake_time(at) | (__u16)state | HANDSHAKE_REPEATED)) {
-		count_handshake(who, where, state, HANDSHAKES_RETRANSMITTED);
+	if (handshake_age(state, packet->now) > HANDSHAKE_REPEAT_GAP &&
+	    swap_state(record, state, handshake_time(packet->now) | (__u16)state | HANDSHAKE_REPEATED)) {
+		count_handshake(packet, state, HANDSHAKES_RETRANSMITTED);
 		state |= HANDSHAKE_REPEATED;
 	}
 	return (state & (HANDSHAKE_REPEATED | HANDSHAKE_REPLIED)) == HANDSHAKE_REPEATED;
 }
 
-/*
- * Reassigns the handshake to `member`. Returns 0 without reassigning it if a reply was already relayed to the client.
- */
-verified_once int move_handshake(__u64 who, __u64 where, __u64 id, __u32 member, __u32 at)
+/* Counts the SYN if it is a retransmission. Returns true if the client has retransmitted and no reply was relayed. */
+inline_always int repeat_handshake(const struct bucket *bucket, const struct packet *packet)
 {
+	__u32 tag = handshake_tag(packet, packet->sequence);
+
+#pragma unroll
+	for (int i = 0; i < HANDSHAKE_WAYS; i++)
+		if (bucket->records[i].tag == tag)
+			return note_repeated_syn();
+	return 0;
+}
+
+/* Reassigns the current SYN to `member`. Returns 0 without reassigning it if a reply was already relayed to the client. */
+verified_once int move_handshake(__u32 member)
+{
+	const struct packet *packet = this_packet();
 	__u32 state;
-	struct handshake *record = find_handshake(handshake_bucket(id), id, at, &state);
+	struct handshake *record = record_of_syn(packet, &state);
 
 	if (!record || (state & HANDSHAKE_REPLIED) ||
-	    !swap_state(record, state, handshake_time(at) | HANDSHAKE_USED | HANDSHAKE_MOVED | member))
+	    !swap_state(record, state, handshake_time(packet->now) | HANDSHAKE_USED | HANDSHAKE_MOVED | member))
 		return 0;
-	count_handshake(who, where, member, HANDSHAKES_STARTED);
+	count_handshake(packet, member, HANDSHAKES_STARTED);
 	return 1;
 }
 
 /* Records the final ACK of a TCP handshake, or the first reply of a UDP flow. */
-verified_once int complete_handshake(__u64 who, __u64 where, __u64 id, __u32 at)
+inline_always void complete_handshake(struct bucket *bucket, const struct packet *packet, __u32 initial)
 {
 	__u32 state;
-	struct handshake *record = find_handshake(handshake_bucket(id), id, at, &state);
+	struct handshake *record = find_handshake(bucket, packet, initial, &state);
 
 	if (record && swap_state(record, state, 0))
-		count_handshake(who, where, state, HANDSHAKES_COMPLETED);
-	return 0;
+		count_handshake(packet, state, HANDSHAKES_COMPLETED);
 }
 
-/*
- * Records a backend node's reply to a half-open TCP flow.
- * @param sender the backend node's index, ORed with HANDSHAKE_REFUSED for a RST
- * @returns true if the reply should be relayed
- */
-verified_once int answer_handshake(__u64 who, __u64 where, __u64 id, __u32 sender, __u32 at)
+/* Records the reply of node `sender` to a half-open TCP flow. Returns true if the reply should be relayed. */
+inline_always int answer_handshake(struct bucket *bucket, const struct packet *packet, __u32 initial, __u32 sender)
 {
-	__u32 state, is_refusal = sender & HANDSHAKE_REFUSED, flags = is_refusal;
-	struct handshake *record = find_handshake(handshake_bucket(id), id, at, &state);
+	__u32 state, is_refusal = packet->tcp_flags & RST ? HANDSHAKE_REFUSED : 0, flags = is_refusal;
+	struct handshake *record = find_handshake(bucket, packet, initial, &state);
 
 	if (!record)
 		return 1;
@@ -245,11 +221,8 @@ verified_once int answer_handshake(__u64 who, __u64 where, __u64 id, __u32 sende
 	if (!swap_state(record, state, state | flags))
 		return 0;
 	if (!(state & is_refusal))
-		count_handshake(who, where, sender, is_refusal ? HANDSHAKES_REFUSED : HANDSHAKES_REPLIED);
+		count_handshake(packet, sender, is_refusal ? HANDSHAKES_REFUSED : HANDSHAKES_REPLIED);
 	return (flags & HANDSHAKE_REPLIED) != 0;
 }
-
-/* Expands to the `who`, `where` and `id` arguments. `initial` is the SYN's sequence number, or 0 for UDP. */
-#define HANDSHAKE(key, hash, initial) client_key(key), service_key(key), handshake_id(hash, initial)
 
 #endif

@@ -5,7 +5,7 @@
 #include <stddef.h>
 #include "maps.h"
 
-inline_always __u64 client_key(const struct flow_key *key)
+inline_always __u64 who_of(const struct flow_key *key)
 {
 	return key->client | (__u64)((__u32)key->published_port << 16 | key->client_port) << 32;
 }
@@ -35,7 +35,7 @@ inline_always struct flow_bucket *flow_bucket_of(__u64 hash)
 
 inline_always struct known *find_known(struct flow_bucket *flow_bucket, const struct flow_key *key, __u64 hash)
 {
-	__u64 who = client_key(key);
+	__u64 who = who_of(key);
 	__u32 protocol = protocol_flag(key);
 
 #pragma unroll
@@ -96,29 +96,19 @@ inline_always struct known *reserve_slot(struct flow_bucket *flow_bucket, __u64 
 	return NULL;
 }
 
-/* Looks up a flow in the overflow map. Linux 6.1 needs the key in the caller's own stack frame. */
-inline_always struct known *find_apart(const struct flow_key *key)
-{
-	struct flow_key copy = *key;
-
-	return bpf_map_lookup_elem(&flows, &copy);
-}
-
 /* Adds a flow to its bucket or to the overflow map. Returns false if both are full. */
 inline_always int add_known(const struct flow_key *key, __u64 hash, struct flow *flow)
 {
 	struct flow_bucket *flow_bucket = flow_bucket_of(hash);
-	struct known apart = { .who = client_key(key), .published = key->published }, *known;
+	struct known apart = { .who = who_of(key), .published = key->published }, *known;
 
 	if (!flow_bucket)
 		return 0;
 	known = reserve_slot(flow_bucket, hash);
 	if (!known) {
-		struct flow_key copy = *key;
-
 		write_known(&apart, flow, protocol_flag(key));
 		flow->is_apart = 1;
-		return bpf_map_update_elem(&flows, &copy, &apart, BPF_ANY) == 0;
+		return bpf_map_update_elem(&flows, key, &apart, BPF_ANY) == 0;
 	}
 	known->client_port = key->client_port;
 	known->published_port = key->published_port;

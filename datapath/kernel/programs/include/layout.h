@@ -9,6 +9,7 @@
 #define DPR_LAYOUT_H
 
 #include <linux/types.h>
+#include "handshakes-layout.h"
 
 /* Layout version. Increment it for every change that another daemon version would misread. */
 #define LAYOUT 5
@@ -99,38 +100,10 @@ struct half_open {
 	__u32 initial;
 	__u32 created; /* time of the first or the latest retransmitted SYN */
 	__u16 destination;
-	__u16 counted; /* unrelated to this flow: the tag of a recent flow without an entry (see `count_sent`) */
+	__u16 unused;
 };
 
 #define BUCKET_HALF_OPEN_FLOWS 2
-
-/* Handshake tracking (see handshakes.h). */
-#define HANDSHAKE_WAYS 8
-/* Bits of `state`: the node index, flags, and the time of the last counted SYN. */
-#define HANDSHAKE_MEMBER 0x3ff
-#define HANDSHAKE_USED 0x400
-#define HANDSHAKE_REPEATED 0x800
-#define HANDSHAKE_MOVED 0x1000
-#define HANDSHAKE_REPLIED 0x2000
-#define HANDSHAKE_REFUSED 0x4000
-#define HANDSHAKE_HASHED 0x8000
-#define HANDSHAKE_TIME_SHIFT 16
-/* Times are in units of 2^6 ticks (67 ms). */
-#define HANDSHAKE_UNIT_SHIFT 6
-/*
- * Minimum gap before a repeated SYN is counted as a retransmission: 0.5 s. A SYN that repeats sooner is a duplicate, or
- * is the same packet seen by both XDP and tc.
- */
-#define HANDSHAKE_REPEAT_GAP 8
-/* Record lifetime: 69 s, which is longer than the half-open timeout. */
-#define HANDSHAKE_LIFETIME 1024
-/* For eviction, a HASHED record counts as this much older: 3.2 s. */
-#define HANDSHAKE_HASHED_AGE 48
-
-struct handshake {
-	__u32 tag; /* flow hash XOR initial sequence number */
-	__u32 state; /* 0 if the record is free */
-} __attribute__((aligned(8)));
 
 /*
  * All state of the connections that are being opened, for one hash value. The bucket is an aligned pair of cache lines,
@@ -146,36 +119,6 @@ struct bucket {
 	struct half_open openings[BUCKET_HALF_OPEN_FLOWS];
 	__u64 present[2];
 	struct handshake records[HANDSHAKE_WAYS];
-};
-
-enum handshake_event {
-	HANDSHAKES_STARTED,
-	HANDSHAKES_RETRANSMITTED,
-	HANDSHAKES_COMPLETED,
-	HANDSHAKES_REPLIED,
-	HANDSHAKES_REFUSED,
-};
-
-#define ROW_BITS 12
-/* Bits of `key`, above the node index. */
-#define ROW_USED 0x400
-#define ROW_UDP 0x800
-#define ROW_IPV6 0x1000
-#define ROW_PORT_SHIFT 16
-#define ROW_COUNTS 8
-
-/* A sample flow, in host byte order. */
-struct handshake_sample {
-	__u32 client;
-	__u32 published;
-	__u32 ports; /* the client's port in the upper half */
-};
-
-/* Counters of one backend node, service and address family. */
-struct handshake_row {
-	__u64 key; /* 0 if the row is free. Has the service's first port, and its address in the upper half. */
-	__u32 counts[ROW_COUNTS]; /* indexed by `enum handshake_event` */
-	struct handshake_sample samples[2]; /* the latest started flow and the latest retransmitted one */
 };
 
 enum mode {
@@ -368,6 +311,12 @@ struct event {
 /* Size of the event ring, a power of two. */
 #define EVENTS 16384
 
+/*
+ * Size of the cache of recent SYNs of flows that have no entry. It prevents a retransmitted SYN from being counted as
+ * another flow.
+ */
+#define COUNTED 1024
+
 struct shared {
 	__u32 layout;
 	__u32 current; /* index of the active snapshot in `images` */
@@ -387,6 +336,7 @@ struct shared {
 	__u32 read; /* events read by the worker */
 	__u32 cursors[2 * TABLES]; /* per table: the ring cursor, then the cursor of the fixed shares */
 	__u8 quic[65536]; /* per port: time of the last QUIC handshake or refresh by the worker; 0 if never */
+	__u32 counted[COUNTED];
 	struct event events[EVENTS];
 	struct config images[2];
 };

@@ -19,7 +19,7 @@ enum standing {
 /* True if the eBPF datapath can forward new flows to this node: it is still in the cluster and has a supported path. */
 inline_always int takes_new(const struct config *config, __u32 destination)
 {
-	const struct member *member = &config->members[destination & (MEMBERS - 1)];
+	const struct member *member = member_at(config, destination);
 
 	return (member->flags & MEMBER_FORWARD) && member->mode != MODE_NONE;
 }
@@ -33,30 +33,47 @@ inline_always __s64 score_of(const struct meter *m, __u32 member)
 	return score < SCORE_MAX ? score : SCORE_MAX;
 }
 
-__attribute__((noinline)) int live_standing(void)
+inline_always enum standing live_standing(const struct config *config)
 {
 	const struct meter *m = active_meter();
 
 	if (!m || !m->is_placing)
 		return NOT_LIVE;
-	return score_of(m, active_config()->self) <= m->keep_up_to ? AT_AVERAGE : ABOVE_AVERAGE;
+	return score_of(m, config->self) <= m->keep_up_to ? AT_AVERAGE : ABOVE_AVERAGE;
+}
+
+/* Adds the packet's flow to the live request count of the node that it is redirected to. */
+inline_always void count_redirected(struct meter *m, const struct packet *packet, __u32 member)
+{
+	struct metered *flow = add_metered(m, meter_hash(m, packet), member, 0, FLOW_REDIRECTED | is_udp(packet) * FLOW_UDP);
+
+	if (flow && (is_udp(packet) || !m->is_flooded))
+		set_phase(m, flow, PHASE_OPENING);
+	if (!m->has_redirected)
+		m->has_redirected = 1;
 }
 
 /*
  * Returns the node with the lowest score among this node and the nodes in the next ring slots. If the connection must
  * be rejected, returns UNPLACED, so that the packet is punted.
  */
-__attribute__((noinline)) __u32 choose_live(__u32 number, __u32 is_udp)
+verified_once __u32 choose_live(void)
 {
-	const struct config *config = active_config();
-	const struct table *table = &config->tables[number & (TABLES - 1)];
-	__u32 *cursor = &shared.cursors[2 * (number & (TABLES - 1))];
+	const struct packet *packet = this_packet();
 	struct meter *m = active_meter();
-	__u32 best = config->self;
+	const struct config *config;
+	const struct table *table;
+	__u32 best, *cursor;
 	__s64 lowest;
 
-	if (!m || table->ring.count == 0)
+	if (!m || !packet)
 		return HERE;
+	config = config_of(packet);
+	table = table_of(config, packet);
+	if (table->ring.count == 0)
+		return HERE;
+	cursor = &shared.cursors[2 * table_index(table_number(packet))];
+	best = config->self;
 	lowest = table->limit != 0 && !is_remote(table) ? score_of(m, best) : SCORE_MAX + 1LL;
 #pragma unroll
 	for (int i = 0; i < METER_CANDIDATES; i++) {
@@ -68,31 +85,13 @@ __attribute__((noinline)) __u32 choose_live(__u32 number, __u32 is_udp)
 			lowest = score;
 		}
 	}
-	if ((!is_udp && lowest > m->refuse_above) || (best != config->self && !takes_new(config, best)))
+	if ((!is_udp(packet) && lowest > m->refuse_above) || (best != config->self && !takes_new(config, best)))
 		return UNPLACED;
 	__sync_fetch_and_add(cursor, 1);
-	return best == config->self ? HERE : best;
-}
-
-/*
- * Adds a flow to the live request count of the node that `choose_live` chose. This is a separate function because an
- * eBPF call chain has only 512 bytes of stack.
- * @param who see `struct segment`
- */
-__attribute__((noinline)) int count_redirected(__u32 member, __u64 who, __u32 is_udp)
-{
-	struct meter *m = active_meter();
-	__u32 hash, way;
-
-	if (!m)
-		return 0;
-	hash = meter_hash(m, who, is_udp);
-	way = add_metered(hash, member, 0, FLOW_REDIRECTED | (is_udp ? FLOW_UDP : 0));
-	if (way < METER_WAYS && (is_udp || !m->is_flooded))
-		set_phase(m, &meter_bucket_of(m, hash)->flows[hide_from_verifier(way, hash) & (METER_WAYS - 1)], PHASE_OPENING);
-	if (!m->has_redirected)
-		m->has_redirected = 1;
-	return 0;
+	if (best == config->self)
+		return HERE;
+	count_redirected(m, packet, best);
+	return best;
 }
 
 #endif

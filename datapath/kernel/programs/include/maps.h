@@ -2,8 +2,7 @@
 #ifndef DPR_MAPS_H
 #define DPR_MAPS_H
 
-#include "frame.h"
-#include "layout.h"
+#include "packet.h"
 
 /* Maximum TTL after MAC forwarding, which limits forwarding loops. See loop-guard.ts. */
 #define FORWARDS_MAX 4
@@ -51,9 +50,6 @@
 /* The worker's clock can be ahead of the programs' coarse clock by up to one jiffy. */
 #define CLOCK_LAG 20
 
-/* A global function, which the verifier checks once instead of once per call path. */
-#define verified_once __attribute__((noinline))
-
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
 	__uint(map_flags, BPF_F_MMAPABLE);
@@ -79,14 +75,6 @@ struct {
 	__type(value, struct bucket);
 } openings SEC(".maps");
 
-struct {
-	__uint(type, BPF_MAP_TYPE_ARRAY);
-	__uint(map_flags, BPF_F_MMAPABLE);
-	__uint(max_entries, 1);
-	__type(key, __u32);
-	__type(value, union cell);
-} cells SEC(".maps");
-
 /* Per-CPU counters, indexed by CPU number. */
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);
@@ -96,28 +84,24 @@ struct {
 	__type(value, struct per_cpu);
 } lanes SEC(".maps");
 
-/*
- * Cache of recent SYNs of flows that have no entry, indexed by flow hash. It prevents a retransmitted SYN from being
- * counted as another flow.
- */
-#define COUNTED 1024
-
-struct {
-	__uint(type, BPF_MAP_TYPE_ARRAY);
-	__uint(max_entries, COUNTED);
-	__type(key, __u32);
-	__type(value, __u32);
-} counted SEC(".maps");
-
 struct shared shared;
 
-/* Verdicts: punt to user space, deliver locally, forward to a peer, drop, or ask `decide_by_service`. */
+/* The result of a stage of the pipeline. */
 enum verdict {
-	TO_WORKER,
+	UNDECIDED, /* the next stage decides */
 	TO_STACK,
 	TO_MEMBER,
+	TO_CLIENT, /* node-IP mode: relay a backend node's reply */
+	TO_WORKER, /* punt to user space */
+	TO_NEXT_FILTER, /* not service traffic */
 	TO_DROP,
-	TO_SERVICE,
+};
+
+/* Flags for what the flow stage has found out about a flow that needs a backend node. */
+enum opening {
+	OPENING_REPEATED = 1, /* the SYN is a retransmission, and was counted before */
+	OPENING_MOVED = 2, /* the flow has already been moved to this node */
+	OPENING_REPLACES = 4, /* an entry with the same key exists */
 };
 
 /* The QUIC header form that a datagram appears to have (RFC 8999). Long headers are used during the handshake. */
@@ -126,32 +110,6 @@ enum quic {
 	QUIC_LONG,
 	QUIC_SHORT,
 };
-
-/* A parsed packet and its processing state. */
-struct packet {
-	struct flow_key key;
-	__u32 sequence;
-	__u32 acknowledged;
-	__u32 now;
-	__u16 payload;
-	__u8 tcp_flags; /* 0 for UDP */
-	__u8 from_member;
-	__u8 quic;
-	__u8 is_early; /* set in XDP: `dpr_tc` sees the packet next unless it is forwarded */
-	__u8 is_ipv6;
-	__u8 is_tunnelled;
-	__u16 address_flags; /* `flags` and `successor` of the destination address */
-	__u16 successor;
-	__u16 destination;
-	__u16 client_member; /* node-IP mode: the client's node index if it is a cluster node, otherwise HERE */
-	struct in6_addr client; /* the full IPv6 client address; the key holds only its number */
-};
-
-/* True for a SYN without ACK, the only TCP packet that opens a flow. */
-inline_always int is_syn(const struct packet *packet)
-{
-	return (packet->tcp_flags & (SYN | ACK)) == SYN;
-}
 
 /* A private copy of a flow's state, because other CPUs may change the map entry concurrently. */
 struct flow {
@@ -170,18 +128,6 @@ struct flow {
 };
 
 /*
- * Returns `number` unchanged but hides its value from the verifier, which then checks the following code once instead
- * of once per possible value. This makes loading several times faster.
- * @param hash any value that is also unknown to the verifier
- */
-inline_always __u64 opaque(__u64 number, __u64 hash)
-{
-	number += hash;
-	asm volatile("" : "+r"(number));
-	return number - hash;
-}
-
-/*
  * Returns the current time in ticks. The coarse clock advances once per jiffy, so each CPU reads it only once per
  * jiffy. The verifier inlines `bpf_jiffies64`, whereas the clock helper adds a sixth to the per-packet cost on CPUs
  * with return thunks.
@@ -195,6 +141,13 @@ inline_always __u32 now(struct per_cpu *per_cpu)
 		per_cpu->clock = clock;
 	}
 	return (__u32)clock + shared.slept;
+}
+
+inline_always struct per_cpu *this_cpu(void)
+{
+	__u32 processor = bpf_get_smp_processor_id();
+
+	return bpf_map_lookup_elem(&lanes, &processor);
 }
 
 inline_always int is_lease_expired(__u32 at)

@@ -89,11 +89,11 @@ inline_always int is_full_datagram(__u32 bytes)
 }
 
 /* Whether the payload begins with a long header of QUIC version 1 or 2. */
-inline_always int is_quic_handshake(struct __sk_buff *skb, const struct segment *s)
+inline_always int is_quic_handshake(struct __sk_buff *skb, const struct packet *packet)
 {
 	__u8 head[8] = {};
 
-	if (bpf_skb_load_bytes(skb, s->at, head, 5) != 0 || !(head[0] & 0x80))
+	if (bpf_skb_load_bytes(skb, packet->payload_at, head, 5) != 0 || !(head[0] & 0x80))
 		return 0;
 	return (head[1] == 0 && head[2] == 0 && head[3] == 0 && head[4] == 1) || (head[1] == 0x6b && head[2] == 0x33);
 }
@@ -107,7 +107,7 @@ inline_always void begin_wait(struct meter *m, struct metered *flow, __s32 size)
 	flow->flags = (flow->flags & ~FLOW_TIMED) | tick_meter(m);
 	flow->since = m->now;
 	flow->size = size;
-	flow->bytes = 0;
+	flow->response_bytes = 0;
 	set_phase(m, flow, PHASE_WAITING);
 }
 
@@ -122,7 +122,7 @@ inline_always void note_client_data(struct meter *m, struct metered *flow, __s32
 		flow->flags &= ~FLOW_PINGED;
 		return;
 	}
-	if (flow->bytes >= 16384 && is_two_updates(size))
+	if (flow->response_bytes >= 16384 && is_two_updates(size))
 		return;
 	if (is_acknowledging(size) && is_waiting(flow) && (flow->flags & FLOW_ENCRYPTED)) {
 		/*
@@ -150,14 +150,14 @@ inline_always void note_client_data(struct meter *m, struct metered *flow, __s32
  * Handles a client segment during the TLS handshake (up to Finished), or the first segment of a new entry. Returns the
  * size of the request data in the segment.
  */
-inline_always __s32 follow_handshake(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct segment *s)
+inline_always __s32 follow_handshake(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct packet *packet)
 {
 	__u8 head[16] = {};
 	__u8 type, message;
 
 	if (flow->stage == STAGE_HELLO)
 		begin_wait(m, flow, 0);
-	if (flow->stage == STAGE_HELLO || bpf_skb_load_bytes(skb, s->at, head, 12) != 0)
+	if (flow->stage == STAGE_HELLO || bpf_skb_load_bytes(skb, packet->payload_at, head, 12) != 0)
 		return 0;
 	type = head[0] == TLS_CHANGE_CIPHER_SPEC ? head[TLS_CHANGE_BYTES] : head[0];
 	message = head[0] == TLS_CHANGE_CIPHER_SPEC ? head[TLS_CHANGE_BYTES + TLS_HEADER_BYTES] : head[TLS_HEADER_BYTES];
@@ -176,7 +176,7 @@ inline_always __s32 follow_handshake(struct __sk_buff *skb, struct meter *m, str
 	}
 	if (flow->stage == STAGE_NEW) {
 		flow->stage = STAGE_OPEN;
-		return plaintext_of(flow, s->bytes);
+		return plaintext_of(flow, packet->payload);
 	}
 	/*
 	 * Set the phase again, because the daemon may have marked the flow idle during a slow handshake. The session
@@ -184,20 +184,20 @@ inline_always __s32 follow_handshake(struct __sk_buff *skb, struct meter *m, str
 	 */
 	set_phase(m, flow, PHASE_OPENING);
 	flow->stage = STAGE_TICKETS;
-	flow->flags |= flow->bytes <= RESUMED_FLIGHT_BYTES_MAX ? FLOW_RESUMED : 0;
+	flow->flags |= flow->response_bytes <= RESUMED_FLIGHT_BYTES_MAX ? FLOW_RESUMED : 0;
 	tick_meter(m);
 	flow->since = m->now;
 	if (type != TLS_HANDSHAKE)
-		return plaintext_of(flow, s->bytes - TLS_FINISHED_BYTES);
+		return plaintext_of(flow, packet->payload - TLS_FINISHED_BYTES);
 	flow->flags |= FLOW_TLS12;
 	return 0;
 }
 
-inline_always void note_client_datagram(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct segment *s)
+inline_always void note_client_datagram(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct packet *packet)
 {
-	struct service_times *service = &m->services[s->service & (METER_SERVICES - 1)];
+	struct service_times *service = &m->services[metered_service(m, packet)];
 
-	if (flow->stage != STAGE_OPEN && is_quic_handshake(skb, s)) {
+	if (flow->stage != STAGE_OPEN && is_quic_handshake(skb, packet)) {
 		flow->flags |= FLOW_ENCRYPTED;
 		if (flow->stage == STAGE_NEW) {
 			set_phase(m, flow, PHASE_OPENING);
@@ -210,62 +210,56 @@ inline_always void note_client_datagram(struct __sk_buff *skb, struct meter *m, 
 		flow->flags |= service->is_quic ? FLOW_ENCRYPTED : 0;
 	}
 	flow->flags &= ~FLOW_PINGED;
-	if (!(flow->flags & FLOW_ENCRYPTED) || (s->bytes > QUIC_CONTROL_BYTES && !is_full_datagram(s->bytes)))
+	if (!(flow->flags & FLOW_ENCRYPTED) || (packet->payload > QUIC_CONTROL_BYTES && !is_full_datagram(packet->payload)))
 		begin_wait(m, flow, 0);
 }
 
-/*
- * Fast path of `meter_request` for data on an open flow that has an entry. It avoids the function call and the parsing.
- * @returns true if the packet was handled
- */
-inline_always int meter_open_flow(struct meter *m, __u64 who, __u32 is_udp, __u32 bytes)
+/* The part of `meter_request` for everything but data on an open flow. */
+verified_once int note_client_packet(struct __sk_buff *skb, __u32 hash)
 {
-	__u32 hash = meter_hash(m, who, is_udp);
-	struct meter_bucket *bucket = meter_bucket_of(m, hash);
-	__u32 way = find_metered(bucket, hash);
-	struct metered *flow = &bucket->flows[way & (METER_WAYS - 1)];
-
-	if (way >= METER_WAYS || flow->stage != STAGE_OPEN || (flow->flags & FLOW_REDIRECTED) ||
-	    bytes <= CLIENT_CONTROL_BYTES_MAX || (is_udp && (flow->flags & FLOW_ENCRYPTED)))
-		return 0;
-	begin_wait(m, flow, 0);
-	return 1;
-}
-
-__attribute__((noinline)) int meter_request(struct __sk_buff *skb)
-{
+	const struct packet *packet = this_packet();
 	struct meter *m = active_meter();
-	struct meter_bucket *bucket;
 	struct metered *flow;
-	struct segment s;
-	__u32 hash, way;
 	__s32 size;
 
-	if (!m || !read_segment(skb, m, 1, &s) || (s.bytes == 0 && !(s.tcp_flags & (SYN | FIN | RST))))
+	if (!m || !packet)
 		return 0;
-	hash = meter_hash(m, s.who, s.is_udp);
-	bucket = meter_bucket_of(m, hash);
-	way = find_metered(bucket, hash);
-	if (s.tcp_flags & (FIN | RST)) {
-		if (way < METER_WAYS)
-			free_metered(m, bucket, way);
+	flow = packet->tcp_flags & SYN ? NULL : find_metered(m, hash);
+	if (!flow || (flow->flags & FLOW_REDIRECTED))
+		flow = add_metered(m, hash, m->self, metered_service(m, packet), is_udp(packet) * FLOW_UDP);
+	if (!flow)
 		return 0;
-	}
-	if (way >= METER_WAYS || (s.tcp_flags & SYN) || (bucket->flows[way & (METER_WAYS - 1)].flags & FLOW_REDIRECTED))
-		way = add_metered(hash, m->self, s.service, s.is_udp ? FLOW_UDP : 0);
-	if (way >= METER_WAYS)
-		return 0;
-	flow = &bucket->flows[hide_from_verifier(way, hash) & (METER_WAYS - 1)];
-	if (s.tcp_flags & SYN) {
+	if (packet->tcp_flags & SYN) {
 		set_phase(m, flow, m->is_flooded ? PHASE_IDLE : PHASE_OPENING);
-	} else if (s.is_udp) {
-		note_client_datagram(skb, m, flow, &s);
+	} else if (is_udp(packet)) {
+		note_client_datagram(skb, m, flow, packet);
 	} else if (flow->stage >= STAGE_TICKETS) {
-		note_client_data(m, flow, plaintext_of(flow, s.bytes));
-	} else if ((size = follow_handshake(skb, m, flow, &s)) > 0) {
+		note_client_data(m, flow, plaintext_of(flow, packet->payload));
+	} else if ((size = follow_handshake(skb, m, flow, packet)) > 0) {
 		note_client_data(m, flow, size);
 	}
 	return 0;
+}
+
+inline_always void meter_request(struct __sk_buff *skb, const struct packet *packet)
+{
+	struct meter *m = packet->payload > 0 || (packet->tcp_flags & (SYN | FIN | RST)) ? meter_for(packet) : NULL;
+	struct metered *flow;
+	__u32 hash;
+
+	if (!m)
+		return;
+	hash = meter_hash(m, packet);
+	flow = find_metered(m, hash);
+	if (packet->tcp_flags & (FIN | RST)) {
+		if (flow)
+			free_metered(m, flow, hash);
+	} else if (flow && flow->stage == STAGE_OPEN && !(flow->flags & FLOW_REDIRECTED) && !(packet->tcp_flags & SYN) &&
+		   (is_udp(packet) ? !(flow->flags & (FLOW_ENCRYPTED | FLOW_PINGED)) : packet->payload > CLIENT_CONTROL_BYTES_MAX)) {
+		begin_wait(m, flow, 0);
+	} else {
+		note_client_packet(skb, hash);
+	}
 }
 
 /* A server's PING frame either acknowledges the client's PING or elicits an acknowledgment. Neither is a request. */
@@ -278,16 +272,15 @@ inline_always void note_ping(struct meter *m, struct metered *flow)
 }
 
 /* Whether a server's TLS record of this length is a session ticket or a control frame. */
-__attribute__((noinline)) int is_control_record(__u32 hash, __u32 way, __u32 length)
+verified_once int is_control_record(__u32 hash, __u32 length)
 {
 	struct meter *m = active_meter();
+	struct metered *flow = m ? find_metered(m, hash) : NULL;
 	struct service_times *service;
-	struct metered *flow;
 	__s32 size;
 
-	if (!m)
+	if (!flow)
 		return 0;
-	flow = &meter_bucket_of(m, hash)->flows[way & (METER_WAYS - 1)];
 	service = &m->services[flow->service & (METER_SERVICES - 1)];
 	size = plaintext_of(flow, length);
 	if (flow->stage == STAGE_TICKETS) {
@@ -316,12 +309,11 @@ __attribute__((noinline)) int is_control_record(__u32 hash, __u32 way, __u32 len
 	return size == PING_BYTES || is_acknowledging(size) || is_two_updates(size);
 }
 
-inline_always int is_tls_response(struct __sk_buff *skb, const struct metered *flow, const struct segment *s, __u32 hash,
-				  __u32 way)
+inline_always int is_tls_response(struct __sk_buff *skb, const struct metered *flow, const struct packet *packet, __u32 hash)
 {
-	__u32 at = s->at, end = s->at + s->bytes;
+	__u32 at = packet->payload_at, end = packet->payload_at + packet->payload;
 
-	if (s->bytes > (flow->stage == STAGE_OPEN ? CONTROL_BYTES_MAX : PREAMBLE_BYTES_MAX))
+	if (packet->payload > (flow->stage == STAGE_OPEN ? CONTROL_BYTES_MAX : PREAMBLE_BYTES_MAX))
 		return 1;
 	for (int i = 0; i < RECORDS_MAX && at < end; i++) {
 		__u8 head[8] = {};
@@ -330,34 +322,34 @@ inline_always int is_tls_response(struct __sk_buff *skb, const struct metered *f
 		if (bpf_skb_load_bytes(skb, at, head, TLS_HEADER_BYTES) != 0 || head[1] != 3)
 			return 1;
 		length = TLS_HEADER_BYTES + (head[3] << 8 | head[4]);
-		if (head[0] == TLS_DATA && !is_control_record(hash, way, length))
+		if (head[0] == TLS_DATA && !is_control_record(hash, length))
 			return 1;
 		at += length;
 	}
 	return 0;
 }
 
-inline_always int is_plain_response(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct segment *s)
+inline_always int is_plain_response(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct packet *packet)
 {
 	__u8 frame[8] = {};
 
 	/* HTTP/2 without TLS: a 24-bit length, the type, flags, and the upper bytes of the stream number. */
-	if (s->bytes > CONTROL_BYTES_MAX || bpf_skb_load_bytes(skb, s->at, frame, 8) != 0 || frame[0] != 0 || frame[1] != 0)
+	if (packet->payload > CONTROL_BYTES_MAX || bpf_skb_load_bytes(skb, packet->payload_at, frame, 8) != 0 || frame[0] != 0 || frame[1] != 0)
 		return 1;
 	if (frame[3] == FRAME_PING)
 		note_ping(m, flow);
 	return frame[3] != FRAME_SETTINGS && frame[3] != FRAME_PING && frame[3] != FRAME_WINDOW_UPDATE;
 }
 
-inline_always int is_udp_response(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct segment *s)
+inline_always int is_udp_response(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct packet *packet)
 {
 	if (!(flow->flags & FLOW_ENCRYPTED))
 		return 1;
-	if (s->bytes <= QUIC_CONTROL_BYTES)
+	if (packet->payload <= QUIC_CONTROL_BYTES)
 		return 0;
 	if (flow->stage != STAGE_OPEN) {
-		if (is_quic_handshake(skb, s)) {
-			m->services[s->service & (METER_SERVICES - 1)].is_quic = 1;
+		if (is_quic_handshake(skb, packet)) {
+			m->services[metered_service(m, packet)].is_quic = 1;
 			return 0;
 		}
 		/*
@@ -372,7 +364,7 @@ inline_always int is_udp_response(struct __sk_buff *skb, struct meter *m, struct
 		if (m->now - flow->greeted < TICKET_DELAY)
 			return 0;
 	}
-	if (!is_full_datagram(s->bytes) || (flow->flags & FLOW_PINGED))
+	if (!is_full_datagram(packet->payload) || (flow->flags & FLOW_PINGED))
 		return 1;
 	/*
 	 * Treat a single full-size packet as a path MTU probe. A second one without a client packet in between is a
@@ -382,7 +374,7 @@ inline_always int is_udp_response(struct __sk_buff *skb, struct meter *m, struct
 	return 0;
 }
 
-__attribute__((noinline)) int count_response(__u32 number, __u32 since, __u32 time)
+verified_once int count_time(__u32 number, __u32 time)
 {
 	struct meter *m = active_meter();
 	struct service_times *service;
@@ -391,11 +383,6 @@ __attribute__((noinline)) int count_response(__u32 number, __u32 since, __u32 ti
 	if (!m)
 		return 0;
 	service = &m->services[number & (METER_SERVICES - 1)];
-	__sync_fetch_and_add(&service->responses, 1);
-	if ((__s32)(since - service->answered) > 0)
-		service->answered = since;
-	if (time > RESPONSE_TIME_MAX || service->answered - since > OVERTAKEN_MAX)
-		return 0;
 #pragma unroll
 	for (int step = 16; step > 0; step >>= 1)
 		if (time >> (shift + step) >= TIME_STEPS)
@@ -409,25 +396,39 @@ __attribute__((noinline)) int count_response(__u32 number, __u32 since, __u32 ti
 
 inline_always void end_wait(struct meter *m, struct metered *flow)
 {
+	struct service_times *service = &m->services[flow->service & (METER_SERVICES - 1)];
+
 	set_phase(m, flow, PHASE_IDLE);
-	count_response(flow->service, flow->since,
-		       flow->flags & FLOW_TIMED ? (__u32)(bpf_ktime_get_ns() >> CLOCK_SHIFT) - flow->since + flow->earlier : ~0U);
+	__sync_fetch_and_add(&service->responses, 1);
+	if ((__s32)(flow->since - service->answered) > 0)
+		service->answered = flow->since;
+	if ((flow->flags & FLOW_TIMED) && service->answered - flow->since <= OVERTAKEN_MAX) {
+		__u32 time = (__u32)(bpf_ktime_get_ns() >> CLOCK_SHIFT) - flow->since + flow->earlier;
+
+		if (time <= RESPONSE_TIME_MAX)
+			count_time(flow->service, time);
+	}
 	flow->earlier = 0;
 }
 
-inline_always void note_server_data(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct segment *s,
-				    __u32 hash, __u32 way)
+/* Returns false for a retransmission, which is not a response. The kernel resends a session ticket if its ACK is delayed. */
+inline_always int count_sent_bytes(struct metered *flow, const struct packet *packet)
 {
-	if (!s->is_udp) {
-		/*
-		 * A retransmission is not a response. The kernel resends the last session ticket if its ACK is delayed.
-		 */
-		if (flow->sent != 0 && flow->sent - (s->sequence + s->bytes) < 1U << 24)
-			return;
-		flow->sent = s->sequence + s->bytes;
+	if (!is_udp(packet)) {
+		if (flow->sent != 0 && flow->sent - (packet->sequence + packet->payload) < 1U << 24)
+			return 0;
+		flow->sent = packet->sequence + packet->payload;
 	}
-	if (flow->bytes < 1U << 31)
-		flow->bytes += s->bytes;
+	if (flow->response_bytes < 1U << 31)
+		flow->response_bytes += packet->payload;
+	return 1;
+}
+
+inline_always void note_server_data(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct packet *packet,
+				    __u32 hash)
+{
+	if (!count_sent_bytes(flow, packet))
+		return;
 	if (flow->stage == STAGE_HELLO) {
 		tick_meter(m);
 		flow->earlier += m->now - flow->since;
@@ -437,45 +438,37 @@ inline_always void note_server_data(struct __sk_buff *skb, struct meter *m, stru
 	}
 	if (flow->stage < STAGE_TICKETS)
 		return;
-	if (s->is_udp ? !is_udp_response(skb, m, flow, s) :
-	    flow->flags & FLOW_ENCRYPTED ? !is_tls_response(skb, flow, s, hash, way) :
-					   !is_plain_response(skb, m, flow, s))
+	if (is_udp(packet) ? !is_udp_response(skb, m, flow, packet) :
+	    flow->flags & FLOW_ENCRYPTED ? !is_tls_response(skb, flow, packet, hash) :
+					   !is_plain_response(skb, m, flow, packet))
 		return;
 	/*
 	 * Do not enter STAGE_OPEN while this record could be the first of two session tickets. Only the second ticket
 	 * shows that the server sends them in pairs.
 	 */
-	if (flow->ticket == 0 || flow->bytes > PREAMBLE_BYTES_MAX)
+	if (flow->ticket == 0 || flow->response_bytes > PREAMBLE_BYTES_MAX)
 		flow->stage = STAGE_OPEN;
 	if (is_waiting(flow))
 		end_wait(m, flow);
 }
 
-inline_always int meter_response(struct __sk_buff *skb)
+/* The part of `meter_response` for everything but plain data on an open flow. */
+verified_once int note_server_packet(struct __sk_buff *skb, __u32 hash)
 {
+	const struct packet *packet = this_packet();
 	struct meter *m = active_meter();
-	struct meter_bucket *bucket;
 	struct metered *flow;
-	struct segment s;
-	__u32 hash, way;
 
-	if (!m || !read_segment(skb, m, 0, &s) || (s.bytes == 0 && !(s.tcp_flags & (FIN | RST))))
+	if (!m || !packet)
 		return 0;
-	hash = meter_hash(m, s.who, s.is_udp);
-	bucket = meter_bucket_of(m, hash);
-	way = find_metered(bucket, hash);
-	/* Create an entry for a large packet, which may belong to a large transfer whose entry was evicted. */
-	if (way >= METER_WAYS && s.bytes >= FULL_SEGMENT_BYTES && !is_from_raw_socket(skb))
-		way = add_metered(hash, m->self, s.service, s.is_udp ? FLOW_UDP : 0);
-	if (way >= METER_WAYS)
+	flow = find_metered(m, hash);
+	if (!flow && !is_from_raw_socket(skb))
+		flow = add_metered(m, hash, m->self, metered_service(m, packet), is_udp(packet) * FLOW_UDP);
+	if (!flow || (flow->flags & FLOW_REDIRECTED))
 		return 0;
-	way = hide_from_verifier(way, hash) & (METER_WAYS - 1);
-	flow = &bucket->flows[way];
-	if (flow->flags & FLOW_REDIRECTED)
-		return 0;
-	if (s.bytes > 0)
-		note_server_data(skb, m, flow, &s, hash, way);
-	if (!(s.tcp_flags & (FIN | RST)))
+	if (packet->payload > 0)
+		note_server_data(skb, m, flow, packet, hash);
+	if (!(packet->tcp_flags & (FIN | RST)))
 		return 0;
 	/*
 	 * If the server closes the connection without responding, record a response anyway. Otherwise a server that
@@ -483,18 +476,38 @@ inline_always int meter_response(struct __sk_buff *skb)
 	 */
 	if (is_counted(flow->phase))
 		end_wait(m, flow);
-	free_metered(m, bucket, way);
+	free_metered(m, flow, hash);
 	return 0;
 }
 
-/* Whether a client's segment acknowledges the first response of its redirected flow. */
-inline_always int is_answered(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct segment *s)
+inline_always void meter_response(struct __sk_buff *skb, const struct packet *packet)
 {
-	__s32 advance = s->sequence - flow->bytes;
+	struct meter *m = packet->payload > 0 || (packet->tcp_flags & (FIN | RST)) ? meter_for(packet) : NULL;
+	struct metered *flow;
+	__u32 hash;
+
+	if (!m)
+		return;
+	hash = meter_hash(m, packet);
+	flow = find_metered(m, hash);
+	if (flow && flow->stage == STAGE_OPEN && !(flow->flags & FLOW_REDIRECTED) && !(packet->tcp_flags & (FIN | RST)) &&
+	    (is_udp(packet) ? !(flow->flags & FLOW_ENCRYPTED) : packet->payload > CONTROL_BYTES_MAX)) {
+		if (count_sent_bytes(flow, packet) && is_waiting(flow))
+			end_wait(m, flow);
+	} else if (flow || packet->payload >= FULL_SEGMENT_BYTES) {
+		/* A large packet without an entry may belong to a large transfer whose entry was evicted. */
+		note_server_packet(skb, hash);
+	}
+}
+
+/* Whether a client's segment acknowledges the first response of its redirected flow. */
+inline_always int is_answered(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct packet *packet)
+{
+	__s32 advance = packet->acknowledged - flow->response_bytes;
 	__u8 type = 0;
 
 	tick_meter(m);
-	flow->bytes = s->sequence;
+	flow->response_bytes = packet->acknowledged;
 	if (flow->stage == STAGE_NEW) {
 		flow->earlier = m->now - flow->since;
 		flow->stage = STAGE_HELLO;
@@ -502,7 +515,7 @@ inline_always int is_answered(struct __sk_buff *skb, struct meter *m, struct met
 		advance = 0;
 	}
 	if (flow->stage == STAGE_HELLO) {
-		if (s->bytes > 0 && bpf_skb_load_bytes(skb, s->at, &type, 1) == 0)
+		if (packet->payload > 0 && bpf_skb_load_bytes(skb, packet->payload_at, &type, 1) == 0)
 			flow->stage = type == TLS_HANDSHAKE ? STAGE_FLIGHT : STAGE_OPEN;
 		return advance > 0;
 	}
@@ -510,7 +523,7 @@ inline_always int is_answered(struct __sk_buff *skb, struct meter *m, struct met
 		return advance > 0;
 	if (flow->stage == STAGE_FLIGHT) {
 		flow->ticket |= advance > 0;
-		if (flow->ticket && s->bytes > 0) {
+		if (flow->ticket && packet->payload > 0) {
 			flow->stage = STAGE_TICKETS;
 			flow->since = m->now;
 		}
@@ -521,24 +534,30 @@ inline_always int is_answered(struct __sk_buff *skb, struct meter *m, struct met
 	       (advance > SETTINGS_BYTES_MAX && m->now - flow->since > flow->earlier + flow->earlier / 4 + 2 * TICKET_DELAY);
 }
 
-inline_always void meter_redirected(struct __sk_buff *skb)
+verified_once int note_redirected_packet(struct __sk_buff *skb, __u32 hash)
 {
+	const struct packet *packet = this_packet();
 	struct meter *m = active_meter();
-	struct meter_bucket *bucket;
-	struct metered *flow;
-	struct segment s;
-	__u32 hash, way;
+	struct metered *flow = m ? find_metered(m, hash) : NULL;
 
-	if (!m || !m->has_redirected || !pull_headers(skb) || !read_segment(skb, m, 1, &s) || s.is_udp || (s.tcp_flags & SYN))
+	if (flow && packet && ((packet->tcp_flags & (FIN | RST)) || is_answered(skb, m, flow, packet)))
+		free_metered(m, flow, hash);
+	return 0;
+}
+
+inline_always void meter_redirected(struct __sk_buff *skb, const struct packet *packet)
+{
+	/* The daemon removes the entry of a redirected flow before the flow counts as established. */
+	struct meter *m = packet->has_lasted || is_udp(packet) || (packet->tcp_flags & SYN) ? NULL : meter_for(packet);
+	const struct metered *flow;
+	__u32 hash;
+
+	if (!m || !m->has_redirected)
 		return;
-	hash = meter_hash(m, s.who, 0);
-	bucket = meter_bucket_of(m, hash);
-	way = find_metered(bucket, hash);
-	if (way >= METER_WAYS)
-		return;
-	flow = &bucket->flows[hide_from_verifier(way, hash) & (METER_WAYS - 1)];
-	if ((flow->flags & FLOW_REDIRECTED) && ((s.tcp_flags & (FIN | RST)) || is_answered(skb, m, flow, &s)))
-		free_metered(m, bucket, way);
+	hash = meter_hash(m, packet);
+	flow = find_metered(m, hash);
+	if (flow && (flow->flags & FLOW_REDIRECTED))
+		note_redirected_packet(skb, hash);
 }
 
 #endif

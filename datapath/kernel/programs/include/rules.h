@@ -1,26 +1,10 @@
-/* The eBPF datapath's verdict for a packet to a VIP. See Bestavros et al. 1998, section 3. */
+/* The flow and placement stages: the verdict for a packet of a service. See Bestavros et al. 1998, section 3. */
 #ifndef DPR_RULES_H
 #define DPR_RULES_H
 
-#include "packets.h"
 #include "services.h"
 #include "tcp-flows.h"
 #include "udp-flows.h"
-
-/* Looks up an IPv4 alias address. Returns NULL for any other address. */
-inline_always const struct address *find_alias(const struct config *config, __be32 address)
-{
-	const struct address *found = is_reserved(address) ? find_address(config, address) : NULL;
-
-	return found && (found->flags & ADDRESS_ALIAS) ? found : NULL;
-}
-
-inline_always const struct address *find_alias_ipv6(const struct config *config, const struct in6_addr *address)
-{
-	const struct address *found = is_reserved_ipv6(address) ? find_address(config, ipv6_number(address)) : NULL;
-
-	return found && (found->flags & ADDRESS_ALIAS) ? found : NULL;
-}
 
 /* Result of `client_node` for a client that is not a cluster node. Other results are HERE, UNPLACED or a peer's index. */
 #define NO_NODE -1
@@ -29,17 +13,18 @@ inline_always const struct address *find_alias_ipv6(const struct config *config,
  * Node-IP mode: finds the cluster node that has the client's address. Returns UNPLACED if only the 32-bit number of an
  * IPv6 address matches, because the worker must then compare the full addresses.
  */
-verified_once int client_node(const struct packet *packet)
+inline_always int client_node(const struct config *config, const struct packet *packet)
 {
-	const struct config *config = active_config();
+	__be32 number = packet->key.client | bpf_htonl(RESERVED);
 	const struct address *found;
-	struct in6_addr alias;
 
-	if (!packet)
-		return NO_NODE;
-	alias = packet->client;
-	alias.in6_u.u6_addr32[0] = reserved_word(alias.in6_u.u6_addr32[0]);
-	found = packet->is_ipv6 ? find_alias_ipv6(config, &alias) : find_alias(config, packet->key.client | bpf_htonl(RESERVED));
+	if (packet->is_ipv6) {
+		struct in6_addr alias = packet->addresses[CLIENT];
+
+		alias.in6_u.u6_addr32[0] = reserved_word(alias.in6_u.u6_addr32[0]);
+		number = ipv6_number(&alias);
+	}
+	found = find_alias(config, number);
 	if (found)
 		return found->successor;
 	found = find_address(config, packet->key.client);
@@ -48,103 +33,20 @@ verified_once int client_node(const struct packet *packet)
 	return packet->is_ipv6 ? UNPLACED : found->flags & ADDRESS_PUBLISHED ? HERE : found->successor;
 }
 
-/* Result of `decide_stateless`: the flow needs an entry. */
-#define UNDECIDED -1
-
-/* Returns the verdict for a client's packet of a stateless service, if its flow has no entry. */
-inline_always int decide_stateless(const struct config *config, struct per_cpu *per_cpu, const struct table *table,
-				   struct packet *packet, __u64 hash)
+/* Applies the client filters and checks the placement table. Packets of known TCP flows need neither. */
+inline_always enum verdict admit(const struct config *config, struct per_cpu *per_cpu, struct packet *packet)
 {
-	int is_udp = packet->key.protocol == IPPROTO_UDP;
-	__u32 destination;
+	const struct table *table = table_of(config, packet);
 
-	if (!packet->is_ipv6 && is_no_client(packet->key.client))
-		return punt(per_cpu, PASS_ODD);
-	if (table->ring.count == 0)
-		return is_udp || (is_syn(packet) && is_remote(table)) ? UNDECIDED : TO_STACK;
-	if (!is_udp)
-		note_acknowledged(packet, hash, packet->sequence - 1);
-	destination = client_slot(table, &packet->key);
-	if (destination == config->self || (is_syn(packet) && is_refusing(config, table, destination)))
-		return is_syn(packet) || is_udp ? UNDECIDED : TO_STACK;
-	if (!(config->members[destination & (MEMBERS - 1)].flags & MEMBER_FORWARD))
+	if (config->lacks_filters)
 		return punt(per_cpu, PASS_DESTINATION);
-	if (is_syn(packet)) {
-		repeat_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), packet->now);
-		note_placed(config, packet, hash, destination);
-	}
-	if (is_syn(packet) || is_udp)
-		count_sent(per_cpu, hash, packet->sequence);
-	return verdict_for(config, per_cpu, packet, destination);
-}
-
-/* eBPF has no prefetch instruction. A load whose result is unused does not delay the next few hundred instructions. */
-inline_always void prefetch(const void *address)
-{
-	(void)*(const volatile __u8 *)address;
-}
-
-/*
- * Starts all the loads that a new connection needs and that usually miss the CPU cache, so that the misses overlap.
- * That includes the flow's bucket, which its ACK will write, unless most SYNs are a flood's and get no ACK.
- */
-inline_always void prefetch_connection(const struct table *table, const struct packet *packet, const struct bucket *bucket,
-				       __u64 hash)
-{
-	const struct flow_bucket *flow_bucket = is_crowded(packet) ? NULL : flow_bucket_of(hash);
-	const struct handshake *records = packet->from_member ? NULL : handshake_bucket(hash);
-	const union cell *slots = NULL;
-
-	if ((table->options & OPTION_AFFINITY) && table->fallback.count != 0 && !packet->from_member)
-		slots = cell_at(table->fallback.at + affinity_hash(packet) % table->fallback.count / CELL_SLOTS);
-	if (flow_bucket) {
-		prefetch(&flow_bucket->flows[0]);
-		prefetch(&flow_bucket->flows[PLACES / 2]);
-	}
-	prefetch(bucket);
-	if (records)
-		prefetch(records);
-	if (slots)
-		prefetch(slots);
-}
-
-/* Returns the verdict for a packet whose service matters: a SYN, a UDP packet or a flow miss. */
-verified_once int decide_by_service(struct packet *packet)
-{
-	const struct config *config = active_config();
-	struct per_cpu *per_cpu = this_cpu();
-	const struct service *service;
-	const struct table *table;
-	struct bucket *bucket;
-	struct flow flow = {};
-	int is_udp, may_open;
-	__u32 number;
-	__u64 hash;
-
-	if (!packet || !per_cpu)
-		return TO_WORKER;
-	if (!config->services)
-		return punt(per_cpu, PASS_DESTINATION);
-	service = service_of(&packet->key);
-	if (!service)
-		return punt(per_cpu, PASS_PROTOCOL);
-	is_udp = packet->key.protocol == IPPROTO_UDP;
-	may_open = is_udp || is_syn(packet);
-	number = table_number(service, packet);
-	table = &config->tables[table_index(number)];
-	hash = flow_hash(&packet->key);
-	bucket = half_open_bucket(hash);
-	if (!bucket)
-		return punt(per_cpu, PASS_ODD);
-	if (is_syn(packet))
-		prefetch_connection(table, packet, bucket, hash);
-	if (may_open && (!packet->from_member || is_relayed(packet)) && is_denied(config, per_cpu, service, packet))
+	if (may_open_flow(packet) && is_denied(config, packet))
 		return TO_DROP;
-	if (number >= TABLES || !table->is_loaded)
+	if (table_number(packet) >= TABLES || !table->is_loaded)
 		return punt(per_cpu, PASS_DESTINATION);
 	packet->client_member = HERE;
 	if (is_relayed(packet)) {
-		int node = client_node(packet);
+		int node = client_node(config, packet);
 
 		if (node == UNPLACED)
 			return punt(per_cpu, PASS_ODD);
@@ -153,57 +55,143 @@ verified_once int decide_by_service(struct packet *packet)
 		/* A cluster node is served locally if possible, like a flow that a peer has redirected. */
 		packet->from_member = (packet->from_member || node != NO_NODE) && !is_remote(table);
 	}
-	if (may_open)
-		find_flow(&packet->key, hash, bucket, 1, packet->now, &flow);
-	if (is_stateless(table, packet) && !packet->from_member && !flow.what) {
-		int verdict = decide_stateless(config, per_cpu, table, packet, hash);
-
-		if (verdict != UNDECIDED)
-			return verdict;
-	}
-	if (is_syn(packet))
-		return decide_syn(config, per_cpu, table, number, packet, &flow, bucket, hash);
-	if (!is_udp)
-		return punt(per_cpu, PASS_UNKNOWN);
-	/*
-	 * Leave a new UDP flow to the tc hook. If both XDP and tc processed the first packet, the flow would seem to have
-	 * two packets.
-	 */
-	if (packet->is_early && !flow.what)
-		return TO_WORKER;
-	/* Without a worker, a punted packet is served locally, which is wrong for these tables. */
-	if (!(table->options & OPTION_STATELESS) && needs_quic_inspection(packet, &flow) &&
-	    !((table->options & (OPTION_AFFINITY | OPTION_IS_REMOTE)) && is_worker_gone(packet->now)))
-		return punt(per_cpu, PASS_QUIC);
-	return decide_udp(config, per_cpu, table, number, packet, &flow, bucket, hash);
+	return UNDECIDED;
 }
 
-/*
- * Returns the verdict for a packet of a known TCP flow, which needs no service lookup, or TO_SERVICE. The caller must
- * then return to its entry point and call `decide_by_service`, because an eBPF call chain has only 512 bytes of stack.
- */
-inline_always int decide(const struct config *config, struct per_cpu *per_cpu, const struct address *published,
-			 struct packet *packet)
+/* Returns the verdict for a client's packet of a stateless service, or UNDECIDED if its flow needs an entry. */
+verified_once enum verdict place_stateless(void)
 {
-	if (!is_service_port(config, &packet->key))
-		return punt(per_cpu, PASS_PROTOCOL);
-	packet->now = now(per_cpu);
-	packet->address_flags = published->flags;
-	packet->successor = published->successor;
-	if (packet->key.protocol == IPPROTO_TCP && !is_syn(packet)) {
-		__u64 hash = flow_hash(&packet->key);
-		struct bucket *bucket = half_open_bucket(hash);
-		struct flow flow = {};
+	struct packet *packet = this_packet();
+	struct per_cpu *per_cpu = this_cpu();
+	const struct config *config;
+	const struct table *table;
+	struct bucket *bucket;
+	__u32 destination;
 
-		if (!bucket)
-			return punt(per_cpu, PASS_ODD);
-		/* Peers redirect to an alias address. A packet to the node IP is therefore a client's, from any sender. */
-		packet->from_member = packet->from_member && !is_relayed(packet);
-		find_flow(&packet->key, hash, bucket, 0, packet->now, &flow);
-		if (flow.what)
-			return decide_known(config, per_cpu, published, packet, &flow, bucket, hash);
+	if (!packet || !per_cpu || !(bucket = half_open_bucket(packet->hash)))
+		return TO_WORKER;
+	config = config_of(packet);
+	table = table_of(config, packet);
+	if (!packet->is_ipv6 && is_no_client(packet->key.client))
+		return punt(per_cpu, PASS_ODD);
+	if (table->ring.count == 0)
+		return is_udp(packet) || (is_syn(packet) && is_remote(table)) ? UNDECIDED : TO_STACK;
+	if (!is_udp(packet))
+		note_acknowledged(packet, bucket, packet->sequence - 1);
+	destination = client_slot(table, &packet->key);
+	if (destination == config->self || (is_syn(packet) && is_refusing(config, table, destination)))
+		return may_open_flow(packet) ? UNDECIDED : TO_STACK;
+	if (!(member_at(config, destination)->flags & MEMBER_FORWARD))
+		return punt(per_cpu, PASS_DESTINATION);
+	if (is_syn(packet)) {
+		repeat_handshake(bucket, packet);
+		note_placed(config, packet, bucket, destination);
 	}
-	return TO_SERVICE;
+	if (may_open_flow(packet))
+		count_sent(per_cpu, packet->hash, packet->sequence);
+	return verdict_for(config, per_cpu, packet, destination);
+}
+
+/* The flow stage for a SYN, or for a TCP packet whose flow has no entry. */
+verified_once enum verdict begin_tcp(void)
+{
+	struct packet *packet = this_packet();
+	struct per_cpu *per_cpu = this_cpu();
+	const struct config *config;
+	struct bucket *bucket;
+	struct flow flow = {};
+	enum verdict verdict;
+
+	if (!packet || !per_cpu || !(bucket = half_open_bucket(packet->hash)))
+		return TO_WORKER;
+	config = config_of(packet);
+	if ((verdict = admit(config, per_cpu, packet)) != UNDECIDED)
+		return verdict;
+	next_stage(packet);
+	if (is_syn(packet))
+		find_flow(packet, bucket, 1, &flow);
+	next_stage(packet);
+	if (!flow.what && is_placed_by_hash(table_of(config, packet), packet) && (verdict = place_stateless()) != UNDECIDED)
+		return verdict;
+	return is_syn(packet) ? follow_syn(config, per_cpu, table_of(config, packet), packet, &flow, bucket) : punt(per_cpu, PASS_UNKNOWN);
+}
+
+/* The flow stage. Returns UNDECIDED for the first packet of a flow that needs an entry. */
+inline_always enum verdict follow_flow(void *context, enum hook hook, const struct config *config, struct per_cpu *per_cpu,
+				       struct packet *packet)
+{
+	struct bucket *bucket = half_open_bucket(packet->hash);
+	struct flow flow = {};
+	enum verdict verdict;
+
+	if (!bucket)
+		return TO_WORKER;
+	if (!is_udp(packet)) {
+		if (is_syn(packet))
+			return begin_tcp();
+		packet->from_member = !is_from_client(packet);
+		find_flow(packet, bucket, 0, &flow);
+		next_stage(packet);
+		return flow.what ? follow_tcp(config, per_cpu, packet, &flow, bucket) : begin_tcp();
+	}
+	packet->quic = quic_form(context, hook, packet);
+	if ((verdict = admit(config, per_cpu, packet)) != UNDECIDED)
+		return verdict;
+	next_stage(packet);
+	find_flow(packet, bucket, 1, &flow);
+	next_stage(packet);
+	if (flow.what)
+		return follow_udp(config, per_cpu, packet, &flow, bucket);
+	if (is_placed_by_hash(table_of(config, packet), packet) && (verdict = place_stateless()) != UNDECIDED)
+		return verdict;
+	return begin_udp(config, per_cpu, packet);
+}
+
+/* Stores a new flow as half-open. That includes UDP flows, because most have only one request. */
+inline_always void add_flow(const struct config *config, const struct packet *packet, struct bucket *bucket, __u32 destination)
+{
+	struct flow fresh = {
+		.destination = destination,
+		.generation = destination == HERE ? 0 : member_at(config, destination)->generation,
+		.state = STATE_HALF_OPEN,
+		.initial = packet->sequence,
+		.next = packet->sequence + 1,
+		.seen = packet->now,
+		.report = packet->now >> SPAN_SHIFT,
+	};
+
+	if (!(packet->opening & OPENING_REPLACES) || !replace_flow(packet, &fresh, bucket))
+		put_half_open(bucket, packet->hash, &fresh);
+	note_half_open(packet->now, destination == HERE, is_udp(packet));
+}
+
+/* The placement stage: selects the backend node of a new flow. A flow from a peer is never forwarded again. */
+verified_once enum verdict place_flow(void)
+{
+	struct packet *packet = this_packet();
+	struct per_cpu *per_cpu = this_cpu();
+	const struct config *config;
+	__u32 destination = HERE;
+	struct bucket *bucket;
+
+	if (!packet || !per_cpu)
+		return TO_WORKER;
+	config = config_of(packet);
+	if (packet->from_member && is_remote(table_of(config, packet)))
+		return discard(per_cpu, COUNT_NOT_BACKEND);
+	if (!packet->from_member && !(packet->opening & OPENING_MOVED))
+		destination = opaque(choose_backend(config, per_cpu, packet), packet->hash);
+	next_stage(packet);
+	if (!is_placed(config, destination) || !(bucket = half_open_bucket(packet->hash)))
+		return punt(per_cpu, PASS_DESTINATION);
+	if (!(packet->opening & OPENING_REPEATED))
+		count(per_cpu, packet->from_member ? COUNT_FLOWS_RECEIVED : destination == HERE ? COUNT_FLOWS_HERE : COUNT_FLOWS_SENT);
+	/* The only answer to a UDP flow that this node can see is a relayed reply. */
+	if (!packet->from_member && !(packet->opening & OPENING_MOVED) && (!is_udp(packet) || (destination != HERE && is_relayed(packet))))
+		note_placed(config, packet, bucket, destination);
+	next_stage(packet);
+	add_flow(config, packet, bucket, destination);
+	return verdict_for(config, per_cpu, packet, destination);
 }
 
 #endif

@@ -1,114 +1,69 @@
-/* Service lookup and client filters. Mirrors service-index.ts and client-filters.ts, which describe the data. */
+/* The service stage of the eBPF datapath, and client filters. Mirrors service-index.ts and client-filters.ts. */
 #ifndef DPR_SERVICES_H
 #define DPR_SERVICES_H
 
 #include "account.h"
 #include "config.h"
 
-/* Maximum steps of a binary search, enough for LIST_CELLS_MAX cells. */
-#define SEARCH_STEPS 16
-
-inline_always int is_at_most(__u32 element, __u64 high, __u64 low)
+/* Finds the packet's service, first among those of the address. `address` is the server's entry, or NULL. */
+inline_always int find_service_at(const struct config *config, const struct address *address, struct packet *packet)
 {
-	const union cell *cell = cell_at(element);
-
-	return cell && (cell->boundary.high < high || (cell->boundary.high == high && cell->boundary.low <= low));
+	if (address && (address->flags & ADDRESS_HAS_ALIAS))
+		packet->key.published = address->counterpart;
+	if (!config->services)
+		return 0;
+	if (address && address->services && find_service_in(packet, config->services + address->services, packet->key.published))
+		return 1;
+	return find_service_in(packet, config->services, 0);
 }
 
-/* Returns the number of cells from `first` on that are not greater than the 128-bit key. */
-verified_once __u32 bisect(__u32 first, __u32 count, __u64 high, __u64 low)
+inline_always int find_service(struct packet *packet)
 {
-	__u32 at = first;
+	const struct config *config = select_config(packet);
 
-#pragma nounroll
-	for (int i = 0; i < SEARCH_STEPS && count > 0; i++) {
-		__u32 half = count / 2, is_below = is_at_most(at + half, high, low);
+	return find_service_at(config, find_address(config, packet->server), packet);
+}
 
-		at += is_below * (half + 1);
-		count = half - (is_below & ~count);
-	}
-	return at - first;
+/* Looks up an alias address. Returns NULL for any other address. */
+inline_always const struct address *find_alias(const struct config *config, __be32 number)
+{
+	const struct address *found = find_address(config, number);
+
+	return found && (found->flags & ADDRESS_ALIAS) ? found : NULL;
+}
+
+/* Copies what the later stages need to know about the service address to the context. */
+inline_always void note_address(const struct address *address, struct packet *packet)
+{
+	packet->address_flags = address->flags;
+	packet->successor = address->successor;
+	packet->ours_since = address->ours_since;
 }
 
 /*
- * Returns the number of elements of a sorted list that are not greater than the 128-bit key.
- * @param elements set to the cell of the first element
+ * Finds the service of a packet that is not tunneled.
+ * @param address the entry of its destination, or NULL
  */
-inline_always __u32 search(__u32 header, __u64 high, __u64 low, __u32 *elements)
+inline_always enum verdict classify(const struct config *config, struct per_cpu *per_cpu, const struct address *address,
+				    struct packet *packet)
 {
-	const union cell *cell = cell_at(header);
-	__u32 directory, at, count;
-	__u64 bucket;
-
-	if (!cell)
-		return 0;
-	bucket = high < cell->list.base ? 0 : (high - cell->list.base) >> cell->list.shift;
-	if (bucket > cell->list.last_bucket)
-		bucket = cell->list.last_bucket;
-	directory = header + cell->list.directory;
-	*elements = directory + cell->list.last_bucket / CELL_RANGES + 1;
-	cell = cell_at(directory + bucket / CELL_RANGES);
-	if (!cell)
-		return 0;
-	at = cell->ranges[bucket & (CELL_RANGES - 1)].first;
-	count = cell->ranges[bucket & (CELL_RANGES - 1)].count;
-	/* A bucket usually has at most one service, or the two boundaries of one block. */
-	if (count > 2)
-		return at + bisect(*elements + at, count, high, low);
-	if (count == 0 || !is_at_most(*elements + at, high, low))
-		return at;
-	return at + 1 + (count == 2 && is_at_most(*elements + at + 1, high, low));
-}
-
-/* False if no service has this port at any address. Much cheaper than `service_at`. */
-inline_always int is_service_port(const struct config *config, const struct flow_key *key)
-{
-	__u32 port = port_index(key->published_port);
-	const __u64 *ports = key->protocol == IPPROTO_UDP ? config->udp_ports : config->tcp_ports;
-
-	return ports[port / 64] >> (port & 63) & 1;
-}
-
-/* `lists` is the first cell of an address's two lists. */
-inline_always const struct service *service_in(__u32 lists, __u64 key)
-{
-	__u32 elements = 0, found = search(lists + ((__u16)(key >> 16) == IPPROTO_UDP), key, ~0ULL, &elements);
-	const union cell *cell = found ? cell_at(elements + found - 1) : NULL;
-
-	return cell && (__u16)key <= cell->service.last_port ? &cell->service : NULL;
-}
-
-/* Finds a service, first among those of the address. `port` is in host byte order. */
-inline_always const struct service *service_at(__be32 published, __u32 port, __u32 protocol)
-{
-	const struct config *config = active_config();
-	const struct address *address = find_address(config, published);
-	__u64 key = (__u64)bpf_ntohl(published) << 32 | protocol << 16 | port;
-	const struct service *found = NULL;
-
-	if (!config->services)
-		return NULL;
-	if (address && address->services)
-		found = service_in(config->services + address->services, key);
-	return found ? found : service_in(config->services, (__u32)key);
-}
-
-inline_always const struct service *service_of(const struct flow_key *key)
-{
-	return service_at(key->published, bpf_ntohs(key->published_port), key->protocol);
-}
-
-inline_always __u32 table_number(const struct service *service, const struct packet *packet)
-{
-	return packet->is_ipv6 ? service->ipv6_table : service->table;
-}
-
-/* True if the filter whose two lists start at cell `lists` blocks the address. */
-inline_always int is_blocked(__u32 lists, __u32 is_ipv6, __u64 high, __u64 low)
-{
-	__u32 elements;
-
-	return search(lists + is_ipv6, high, low, &elements) & 1;
+	if (!address || !(address->flags & (ADDRESS_PUBLISHED | ADDRESS_HAS_ALIAS)))
+		return TO_NEXT_FILTER;
+	if ((address->flags & ADDRESS_ALIAS) || (is_alias(packet, CLIENT) && find_alias(config, packet->key.client)))
+		return discard(per_cpu, COUNT_INNER_OUTSIDE);
+	note_address(address, packet);
+	if (has_ports(packet))
+		find_service_at(config, address, packet);
+	if (packet->is_ipv6 && is_no_client_ipv6(&packet->addresses[CLIENT]))
+		note_oddity(packet, MALFORMED);
+	if (__builtin_expect(packet->has_service && packet->oddity == USUAL, 1))
+		return UNDECIDED;
+	/* Other traffic of the node IP is not load balanced. The steering filters select what the worker must see. */
+	if (is_relayed(packet))
+		return packet->oddity == USUAL ? TO_NEXT_FILTER : TO_WORKER;
+	if (packet->oddity != USUAL)
+		return punt(per_cpu, PASS_OPTIONS + ((packet->oddity - HAS_OPTIONS) & 3));
+	return punt(per_cpu, config->services ? PASS_PROTOCOL : PASS_DESTINATION);
 }
 
 inline_always __u64 address_half(const __be32 *words)
@@ -116,24 +71,71 @@ inline_always __u64 address_half(const __be32 *words)
 	return (__u64)bpf_ntohl(words[0]) << 32 | bpf_ntohl(words[1]);
 }
 
-/* True if the client is banned or may not use the service. The packet is then counted as dropped. */
-inline_always int is_denied(const struct config *config, struct per_cpu *per_cpu, const struct service *service,
-			    const struct packet *packet)
+/* True if the filter whose two lists start at cell `lists` blocks the client. */
+inline_always int is_blocked(__u32 lists, const struct packet *packet)
 {
-	const __be32 *words = packet->client.in6_u.u6_addr32;
+	const __be32 *words = packet->addresses[CLIENT].in6_u.u6_addr32;
 	__u64 high = packet->is_ipv6 ? address_half(words) : (__u64)bpf_ntohl(packet->key.client) << 32;
-	__u64 low = packet->is_ipv6 ? address_half(words + 2) : 0;
+	__u32 elements;
 
-	if (config->bans && is_blocked(config->bans, packet->is_ipv6, high, low)) {
+	return search(lists + packet->is_ipv6, high, packet->is_ipv6 ? address_half(words + 2) : 0, &elements) & 1;
+}
+
+verified_once int apply_filters(void)
+{
+	const struct packet *packet = this_packet();
+	struct per_cpu *per_cpu = this_cpu();
+	const struct config *config;
+
+	if (!packet || !per_cpu)
+		return 0;
+	config = config_of(packet);
+	if (config->bans && is_blocked(config->bans, packet)) {
 		count(per_cpu, COUNT_BANNED);
 		return 1;
 	}
-	if (service->access != NO_ACCESS_LIST &&
-	    is_blocked(config->access + 2 * service->access, packet->is_ipv6, high, low)) {
+	if (packet->service.access != NO_ACCESS_LIST && is_blocked(config->access + 2 * packet->service.access, packet)) {
 		count(per_cpu, COUNT_DENIED);
 		return 1;
 	}
 	return 0;
+}
+
+/* True if the packet comes from a client, whom the filters apply to. Peers redirect to a VIP or an alias address. */
+inline_always int is_from_client(const struct packet *packet)
+{
+	return !packet->from_member || is_relayed(packet);
+}
+
+/* True if the client is banned or may not use the service. The packet is then counted as dropped. */
+inline_always int is_denied(const struct config *config, const struct packet *packet)
+{
+	return (config->bans || packet->service.access != NO_ACCESS_LIST) && is_from_client(packet) && apply_filters();
+}
+
+/*
+ * True if a punted packet must be dropped. Without a worker, a punted packet reaches the local stack. A client must not
+ * get past the client filters in that way, or reach a service that this node does not run.
+ */
+inline_always int fails_screening(const struct config *config, struct per_cpu *per_cpu, const struct packet *packet)
+{
+	if (!config->screens)
+		return 0;
+	/* Too many extension headers hide the port. */
+	if (packet->is_ipv6 && is_extension(packet->key.protocol) && packet->fragment != LATER_FRAGMENT &&
+	    is_from_client(packet) && (config->bans || config->access)) {
+		count(per_cpu, COUNT_DENIED);
+		return 1;
+	}
+	/* A first fragment that ends inside the TCP header is treated as a SYN (RFC 1858). */
+	if (!packet->has_service || (packet->content == WHOLE_HEADER && !may_open_flow(packet)))
+		return 0;
+	if (is_denied(config, packet))
+		return 1;
+	if (table_number(packet) >= TABLES || !is_remote(table_of(config, packet)) || !is_worker_gone(now(per_cpu)))
+		return 0;
+	count(per_cpu, COUNT_NO_BACKEND);
+	return 1;
 }
 
 #endif

@@ -37,7 +37,7 @@ inline_always int is_stray(const struct packet *packet, const struct flow *flow)
 inline_always int opens_new_connection(const struct config *config, const struct flow *flow,
 			      const struct packet *packet)
 {
-	const struct member *member = &config->members[flow->destination & (MEMBERS - 1)];
+	const struct member *member = member_at(config, flow->destination);
 
 	if (packet->from_member && flow->destination != HERE)
 		return 1;
@@ -72,10 +72,10 @@ inline_always int opens_new_connection(const struct config *config, const struct
  * tcp-flows.ts.
  * @returns 1 if the flow was moved, 0 if not, or the negated reason for punting the SYN
  */
-inline_always int move_syn(const struct config *config, const struct table *table, const struct packet *packet, const struct flow *flow, __u64 hash)
+inline_always int move_syn(const struct config *config, const struct table *table, const struct packet *packet,
+			   const struct flow *flow, const struct bucket *bucket)
 {
-	if (packet->from_member || !may_have_record(handshake_id(hash, packet->sequence)) ||
-	    !repeat_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), packet->now))
+	if (packet->from_member || !repeat_handshake(bucket, packet))
 		return 0;
 	if (!flow->what || flow->state != STATE_HALF_OPEN || flow->initial != packet->sequence)
 		return 0;
@@ -90,37 +90,23 @@ inline_always int move_syn(const struct config *config, const struct table *tabl
 		return 0;
 	if (flow->known && !has_event_space())
 		return -PASS_NEWS;
-	return move_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), index_of(config, HERE), packet->now) != 0;
+	return move_handshake(index_of(config, HERE)) != 0;
 }
 
-inline_always void note_placed(const struct config *config, const struct packet *packet, __u64 hash, __u32 destination)
-{
-	__u32 member = index_of(config, destination) | (is_crowded(packet) ? HANDSHAKE_HASHED : 0);
-
-	start_handshake(HANDSHAKE(&packet->key, hash, packet->sequence), member, packet->now);
-}
-
-inline_always void note_acknowledged(const struct packet *packet, __u64 hash, __u32 initial)
+inline_always void note_acknowledged(const struct packet *packet, struct bucket *bucket, __u32 initial)
 {
 	if (!packet->from_member && !(packet->tcp_flags & (SYN | RST)))
-		complete_handshake(HANDSHAKE(&packet->key, hash, initial), packet->now);
+		complete_handshake(bucket, packet, initial);
 }
 
-inline_always int decide_syn(const struct config *config, struct per_cpu *per_cpu, const struct table *table, __u32 number,
-			     struct packet *packet, struct flow *flow,
-			     struct bucket *bucket, __u64 hash)
+/*
+ * Returns the verdict for a retransmitted SYN, or UNDECIDED if the SYN needs a backend node.
+ * @param flow the entry with the same key, if there is one
+ */
+inline_always enum verdict follow_syn(const struct config *config, struct per_cpu *per_cpu, const struct table *table,
+				      struct packet *packet, const struct flow *flow, const struct bucket *bucket)
 {
-	/* A retransmitted SYN was already counted, even if it now goes to another backend node. */
-	int is_new = opaque(!flow->what || flow->state != STATE_HALF_OPEN || flow->initial != packet->sequence, hash);
-	struct flow fresh = {
-		.destination = HERE,
-		.state = STATE_HALF_OPEN,
-		.initial = packet->sequence,
-		.next = packet->sequence + 1,
-		.seen = packet->now,
-		.report = packet->now >> SPAN_SHIFT,
-	};
-	int moved = move_syn(config, table, packet, flow, hash);
+	int moved = move_syn(config, table, packet, flow, bucket);
 
 	if (moved < 0)
 		return punt(per_cpu, moved == -PASS_NEWS ? PASS_NEWS : PASS_DESTINATION);
@@ -138,53 +124,39 @@ inline_always int decide_syn(const struct config *config, struct per_cpu *per_cp
 		return punt(per_cpu, PASS_ODD);
 	if (!moved && flow->known && !has_event_space())
 		return punt(per_cpu, PASS_NEWS);
-	if (packet->from_member) {
-		if (is_remote(table))
-			return discard(per_cpu, COUNT_NOT_BACKEND);
-		if (is_new)
-			count(per_cpu, COUNT_FLOWS_RECEIVED);
-	} else if (!moved) {
-		__u32 destination = HERE;
+	packet->opening = (moved ? OPENING_MOVED : 0) | (flow->what ? OPENING_REPLACES : 0);
+	if (flow->what && flow->state == STATE_HALF_OPEN && flow->initial == packet->sequence)
+		packet->opening |= OPENING_REPEATED;
+	if (!moved && is_placed_by_hash(table, packet)) {
+		__u32 slot = table->ring.count == 0 ? UNPLACED : client_slot(table, &packet->key);
 
-		if (!is_stateless(table, packet)) {
-			destination = place(config, per_cpu, table, number, packet);
-		} else {
-			__u32 slot = table->ring.count == 0 ? UNPLACED : client_slot(table, &packet->key);
+		if (slot != UNPLACED && is_refusing(config, table, slot))
+			return is_fallback(config, table, packet) ? UNDECIDED : punt(per_cpu, PASS_DESTINATION);
+		if (slot != config->self) {
+			/* The new flow is routed by hash, so the previous flow's entry must be removed. */
+			if (flow->half_open)
+				flow->half_open->hash = 0;
+			return punt(per_cpu, PASS_STALE);
+		}
+	}
+	return UNDECIDED;
+}
 
-			if (slot != UNPLACED && is_refusing(config, table, slot)) {
-				if (!is_fallback(config, table, packet))
-					destination = UNPLACED;
-			} else if (slot != config->self) {
-				/* The new flow is routed by hash, so the previous flow's entry must be removed. */
-				if (flow->half_open)
-					flow->half_open->hash = 0;
-				return punt(per_cpu, PASS_STALE);
-			}
-		}
-		if (destination == HERE && is_remote(table))
-			destination = UNPLACED;
-		if (destination != HERE) {
-			if (!is_placed(config, destination))
-				return punt(per_cpu, PASS_DESTINATION);
-			fresh.destination = destination;
-			fresh.generation = config->members[destination & (MEMBERS - 1)].generation;
-		}
-		if (is_new)
-			count(per_cpu, destination == HERE ? COUNT_FLOWS_HERE : COUNT_FLOWS_SENT);
-		note_placed(config, packet, hash, destination);
-	}
-	if (flow->known) {
-		if (flow->state == STATE_OPENED || flow->state == STATE_LASTED)
-			add_active(flow, -1);
-		write_known(flow->known, &fresh, flow->what & KNOWN_UDP);
-		emit_event(packet, &fresh, EVENT_SYN);
-	} else {
-		if (flow->half_open)
-			flow->half_open->hash = 0;
-		put_half_open(bucket, hash, &fresh);
-	}
-	note_half_open(packet->now, fresh.destination == HERE, 0);
-	return verdict_for(config, per_cpu, packet, fresh.destination);
+/* Makes way for a new flow with the same key. Returns true if the old entry now holds the new flow. */
+inline_always int replace_flow(const struct packet *packet, const struct flow *fresh, struct bucket *bucket)
+{
+	struct flow flow = {};
+
+	find_flow(packet, bucket, 1, &flow);
+	if (flow.half_open)
+		flow.half_open->hash = 0;
+	if (!flow.known)
+		return 0;
+	if (flow.state == STATE_OPENED || flow.state == STATE_LASTED)
+		add_active(&flow, -1);
+	write_known(flow.known, fresh, 0);
+	emit_event(packet, fresh, EVENT_SYN);
+	return 1;
 }
 
 /* True if a FIN or RST has an out-of-window sequence number. The backend node ignores such a packet too. */
@@ -208,13 +180,13 @@ inline_always __u32 acknowledged_by(const struct packet *packet, const struct fl
  * Establishes a half-open flow on the first packet after its SYN. Returns true if the packet must be punted because the
  * maps are full.
  */
-inline_always int open_flow(const struct packet *packet, const struct flow *flow, struct bucket *bucket, __u64 hash)
+inline_always int open_flow(const struct packet *packet, const struct flow *flow, struct bucket *bucket)
 {
 	struct flow opened = *flow;
 
 	if ((packet->tcp_flags & RST) || ((packet->tcp_flags & FIN) && is_blind(packet, flow)))
 		return 0;
-	note_acknowledged(packet, hash, flow->initial);
+	note_acknowledged(packet, bucket, flow->initial);
 	opened.next = packet->sequence + packet->payload;
 	opened.acknowledged = acknowledged_by(packet, flow);
 	opened.state = packet->tcp_flags & FIN ? STATE_ENDED : STATE_OPENED;
@@ -227,10 +199,10 @@ inline_always int open_flow(const struct packet *packet, const struct flow *flow
 		return 0;
 	}
 	note_opened(flow, packet->now, 0);
-	note_known(bucket, hash);
+	note_known(bucket, packet->hash);
 	if (flow->known)
 		write_known(flow->known, &opened, flow->what & KNOWN_UDP);
-	else if (!add_known(&packet->key, hash, &opened))
+	else if (!add_known(&packet->key, packet->hash, &opened))
 		return 1;
 	if (opened.state == STATE_OPENED)
 		add_active(&opened, 1);
@@ -257,7 +229,7 @@ inline_always int is_report_due(const struct packet *packet, const struct flow *
 }
 
 /* Updates an established TCP flow's state for a packet. Returns true if the packet must be punted. */
-inline_always int follow(const struct packet *packet, const struct flow *flow)
+inline_always int update_tcp(const struct packet *packet, const struct flow *flow)
 {
 	int ends = packet->tcp_flags & (FIN | RST);
 	struct known *known = flow->known;
@@ -314,9 +286,10 @@ inline_always int follow(const struct packet *packet, const struct flow *flow)
 }
 
 /* Returns the verdict for a mid-stream packet of a known TCP flow. */
-inline_always int decide_known(const struct config *config, struct per_cpu *per_cpu, const struct address *published,
-			       struct packet *packet, const struct flow *flow, struct bucket *bucket, __u64 hash)
+inline_always enum verdict follow_tcp(const struct config *config, struct per_cpu *per_cpu, struct packet *packet,
+				      const struct flow *flow, struct bucket *bucket)
 {
+	packet->has_lasted = flow->state == STATE_LASTED;
 	if (flow->what & KNOWN_WATCHED)
 		return punt(per_cpu, PASS_WATCHED);
 	if (flow->destination != HERE) {
@@ -334,7 +307,7 @@ inline_always int decide_known(const struct config *config, struct per_cpu *per_
 	 * be stale (see flow-misses.ts). Node IPs are exempt, because they never fail over.
 	 */
 	if ((is_over(flow->state) || flow->state == STATE_HALF_OPEN) && !packet->from_member &&
-	    !(packet->address_flags & ADDRESS_HAS_ALIAS) && (__s32)(flow->seen - published->ours_since) < 0)
+	    !(packet->address_flags & ADDRESS_HAS_ALIAS) && (__s32)(flow->seen - packet->ours_since) < 0)
 		return punt(per_cpu, PASS_STALE);
 	if (is_stray(packet, flow))
 		return punt(per_cpu, PASS_STALE);
@@ -342,7 +315,7 @@ inline_always int decide_known(const struct config *config, struct per_cpu *per_
 	if (flow->state == STATE_HALF_OPEN && (packet->address_flags & ADDRESS_ANYCAST) && !packet->from_member &&
 	    (__s32)(packet->now - flow->seen) >= SYN_REPEATED && !is_lease_expired(packet->now))
 		return punt(per_cpu, PASS_STALE);
-	if ((flow->state == STATE_HALF_OPEN ? open_flow(packet, flow, bucket, hash) : follow(packet, flow)) &&
+	if ((flow->state == STATE_HALF_OPEN ? open_flow(packet, flow, bucket) : update_tcp(packet, flow)) &&
 	    !is_worker_gone(packet->now))
 		return punt(per_cpu, PASS_NEWS);
 	return verdict_for(config, per_cpu, packet, flow->destination);

@@ -28,18 +28,16 @@ inline_always struct delivery *delivery_state(void)
 	return bpf_map_lookup_elem(&delivery, &zero);
 }
 
+/* Updates and returns `d->now`. The clock is read at most once per jiffy. */
 inline_always __u32 read_clock(struct delivery *d)
 {
-	__u32 now = bpf_ktime_get_boot_ns() >> SECOND_SHIFT;
+	__u32 jiffy = bpf_jiffies64();
 
-	if (d->now != now)
-		d->now = now;
-	return now;
-}
-
-inline_always __u64 nat_key(__be32 client, __be16 client_port, __be16 service_port)
-{
-	return client | (__u64)((__u32)service_port << 16 | client_port) << 32;
+	if (d->jiffy != jiffy) {
+		d->now = bpf_ktime_get_boot_ns() >> SECOND_SHIFT;
+		d->jiffy = jiffy;
+	}
+	return d->now;
 }
 
 inline_always __be16 port_of_key(__u64 key)
@@ -49,7 +47,7 @@ inline_always __be16 port_of_key(__u64 key)
 
 inline_always __u64 with_port(__u64 key, __be16 client_port)
 {
-	return nat_key(key, client_port, key >> 48);
+	return (key & ~(0xffffULL << 32)) | (__u64)client_port << 32;
 }
 
 /* Must match the hash in ../../../delivery/translation-table.ts. */
@@ -68,65 +66,57 @@ inline_always struct nat_bucket *nat_bucket_of(const struct delivery *d, __u64 k
 	return bpf_map_lookup_elem(&translations, &index);
 }
 
-inline_always __u16 protocol_bit(const struct headers *h)
+inline_always __u16 protocol_bit(const struct packet *packet)
 {
-	return h->protocol == IPPROTO_UDP ? NAT_UDP : 0;
+	return is_udp(packet) * NAT_UDP;
 }
 
-/*
- * The lookups below are global functions that return a slot index instead of a pointer. The verifier then checks each
- * of them once, instead of checking all later code once per slot.
- */
-
-/* Returns the slot of the main entry for a key as the stack sees it, or -1. */
-__attribute__((noinline)) int find_main_way(__u64 key, __u32 protocol)
+/* Returns the main entry for a key as the stack sees it, or NULL. */
+inline_always struct translation *find_main(const struct delivery *d, __u64 key, __u32 protocol)
 {
-	const struct delivery *d = delivery_state();
-	const struct nat_bucket *bucket = d ? nat_bucket_of(d, key) : NULL;
-
-	for (int i = 0; bucket && i < NAT_WAYS; i++)
-		if (bucket->keys[i] == key && (bucket->entries[i].flags & (NAT_UDP | NAT_POINTER)) == protocol)
-			return i;
-	return -1;
-}
-
-/* Returns the slot of the main or pointer entry for an on-wire key and destination, or -1. */
-__attribute__((noinline)) int find_wire_way(__u64 key, __u32 protocol, __be32 destination)
-{
-	const struct delivery *d = delivery_state();
-	const struct nat_bucket *bucket = d ? nat_bucket_of(d, key) : NULL;
-
-	for (int i = 0; bucket && i < NAT_WAYS; i++) {
-		const struct translation *entry = &bucket->entries[i];
-		if (bucket->keys[i] == key && entry->destination == destination && (entry->flags & NAT_UDP) == protocol &&
-		    ((entry->flags & NAT_POINTER) || entry->other_port == port_of_key(key)))
-			return i;
-	}
-	return -1;
-}
-
-inline_always struct translation *entry_at(const struct delivery *d, __u64 key, int way)
-{
-	struct nat_bucket *bucket = way < 0 ? NULL : nat_bucket_of(d, key);
+	struct nat_bucket *bucket = nat_bucket_of(d, key);
 
 	if (!bucket)
 		return NULL;
-	/* Keeps the compiler from doing pointer arithmetic before the NULL check, which the verifier rejects. */
-	asm volatile("" : "+r"(bucket));
-	return &bucket->entries[way & (NAT_WAYS - 1)];
+#pragma unroll
+	for (int i = 0; i < NAT_WAYS; i++)
+		if (bucket->keys[i] == key && (bucket->entries[i].flags & (NAT_UDP | NAT_POINTER)) == protocol)
+			return &bucket->entries[opaque(i, key) & (NAT_WAYS - 1)];
+	return NULL;
 }
 
-inline_always void free_way(const struct delivery *d, __u64 key, int way)
+/* Returns the main or pointer entry for an on-wire key and destination, or NULL. */
+inline_always struct translation *find_on_wire(const struct delivery *d, __u64 key, __u32 protocol, __be32 destination)
 {
-	struct nat_bucket *bucket = way < 0 ? NULL : nat_bucket_of(d, key);
+	struct nat_bucket *bucket = nat_bucket_of(d, key);
+
+	if (!bucket)
+		return NULL;
+#pragma unroll
+	for (int i = 0; i < NAT_WAYS; i++) {
+		const struct translation *entry = &bucket->entries[i];
+
+		if (bucket->keys[i] == key && entry->destination == destination && (entry->flags & NAT_UDP) == protocol &&
+		    ((entry->flags & NAT_POINTER) || entry->other_port == port_of_key(key)))
+			return &bucket->entries[opaque(i, key) & (NAT_WAYS - 1)];
+	}
+	return NULL;
+}
+
+inline_always __u32 way_of(const struct nat_bucket *bucket, const struct translation *entry)
+{
+	__u64 offset = (long)entry - (long)bucket;
+
+	asm volatile("" : "+r"(offset));
+	return (offset - offsetof(struct nat_bucket, entries)) / sizeof(*entry) & (NAT_WAYS - 1);
+}
+
+inline_always void free_translation(const struct delivery *d, __u64 key, const struct translation *entry)
+{
+	struct nat_bucket *bucket = nat_bucket_of(d, key);
 
 	if (bucket)
-		bucket->keys[way & (NAT_WAYS - 1)] = 0;
-}
-
-inline_always struct translation *find_main(const struct delivery *d, __u64 key, __u16 protocol)
-{
-	return entry_at(d, key, find_main_way(key, protocol));
+		bucket->keys[way_of(bucket, entry)] = 0;
 }
 
 inline_always __u32 idle_seconds(const struct delivery *d, const struct translation *entry)
@@ -148,26 +138,21 @@ inline_always int is_live(const struct delivery *d, const struct translation *en
 	return !is_closed(entry) && idle_seconds(d, entry) < limit;
 }
 
-/* Returns a slot's eviction priority. Higher values are evicted first, and 0 is never evicted. */
-__attribute__((noinline)) __u32 eviction_rank(__u64 key, __u32 way)
-{
-	const struct delivery *d = delivery_state();
-	const struct nat_bucket *bucket = d ? nat_bucket_of(d, key) : NULL;
-	const struct translation *entry;
-	__u32 idle;
+#define FREE_RANK 0xffffffff
 
-	if (!bucket)
-		return 0;
-	if (bucket->keys[way & (NAT_WAYS - 1)] == 0)
-		return 0xffffffff;
-	entry = &bucket->entries[way & (NAT_WAYS - 1)];
-	idle = idle_seconds(d, entry) & 0x0fffffff;
+/* Returns a slot's eviction priority. Higher values are evicted first, and 0 is never evicted. */
+inline_always __u32 eviction_rank(const struct delivery *d, __u64 key, const struct translation *entry)
+{
+	__u32 idle = idle_seconds(d, entry) & 0x0fffffff;
+
+	if (key == 0)
+		return FREE_RANK;
 	if (!is_live(d, entry))
 		return 3 << 28 | idle;
 	/*
 	 * Evict a direct flow with its original client port early, because such a flow also works without a NAT entry.
 	 */
-	if (!(entry->flags & (NAT_ALIAS | NAT_POINTER)) && entry->other_port == port_of_key(bucket->keys[way & (NAT_WAYS - 1)]))
+	if (!(entry->flags & (NAT_ALIAS | NAT_POINTER)) && entry->other_port == port_of_key(key))
 		return 2 << 28 | idle;
 	if (!(entry->flags & NAT_OPEN))
 		return 1 << 28 | idle;
@@ -175,27 +160,34 @@ __attribute__((noinline)) __u32 eviction_rank(__u64 key, __u32 way)
 }
 
 /* Creates a NAT entry, replacing any existing entry with the same key. Returns 0, or -1 if the bucket is full. */
-__attribute__((noinline)) int add_translation(__u64 key, __be32 destination, __u32 other_port, __u32 flags)
+verified_once int add_translation(__u64 key, __be32 destination, __u32 other_port, __u32 flags)
 {
 	const struct delivery *d = delivery_state();
 	struct nat_bucket *bucket = d ? nat_bucket_of(d, key) : NULL;
-	int way = flags & NAT_POINTER ? find_wire_way(key, flags & NAT_UDP, destination) : find_main_way(key, flags & NAT_UDP);
 	struct translation *entry;
+	__u32 way;
 
 	if (!bucket)
 		return -1;
-	if (way < 0) {
+	entry = flags & NAT_POINTER ? find_on_wire(d, key, flags & NAT_UDP, destination) : find_main(d, key, flags & NAT_UDP);
+	if (entry) {
+		way = way_of(bucket, entry);
+	} else {
 		/* Holds the rank in the upper bits and the slot index in the low byte. */
 		__u64 best = 0;
-		for (__u32 i = 0; i < NAT_WAYS && best >> 8 != 0xffffffff; i++) {
-			__u64 rank = (__u64)eviction_rank(key, i) << 8 | i;
+
+#pragma unroll
+		for (__u32 i = 0; i < NAT_WAYS; i++) {
+			__u64 rank = opaque((__u64)eviction_rank(d, bucket->keys[i], &bucket->entries[i]) << 8 | i, key);
+
 			best = rank > best ? rank : best;
+			if (best >> 8 == FREE_RANK)
+				break;
 		}
 		if (best >> 8 == 0)
 			return -1;
-		way = best & 0xff;
+		way = best & (NAT_WAYS - 1);
 	}
-	way &= NAT_WAYS - 1;
 	entry = &bucket->entries[way];
 	*(volatile __u64 *)&bucket->keys[way] = 0;
 	*entry = (struct translation){ .destination = destination, .other_port = other_port, .flags = flags, .seen = d->now };
@@ -221,31 +213,33 @@ enum socket_state {
 };
 
 /* Returns the state of the local socket that would receive the packet with this destination and client port. */
-static __attribute__((noinline)) enum socket_state find_socket(struct __sk_buff *skb, const struct headers *h,
-							 const struct in6_addr *destination, __be16 client_port)
+inline_always enum socket_state find_socket(struct __sk_buff *skb, struct packet *packet, const struct in6_addr *destination,
+					    __be16 client_port)
 {
-	struct bpf_sock_tuple tuple = {};
+	struct bpf_sock_tuple *tuple = (void *)packet->scratch;
+	__u32 bytes = sizeof(tuple->ipv4);
 	struct bpf_sock *socket;
 	enum socket_state found;
 
-	if (h->is_ipv6) {
-		__builtin_memcpy(tuple.ipv6.saddr, &h->addresses[SOURCE], sizeof(tuple.ipv6.saddr));
-		__builtin_memcpy(tuple.ipv6.daddr, destination, sizeof(tuple.ipv6.daddr));
-		tuple.ipv6.sport = client_port;
-		tuple.ipv6.dport = h->ports[DESTINATION];
+	if (packet->is_ipv6) {
+		*(struct in6_addr *)tuple->ipv6.saddr = packet->addresses[CLIENT];
+		*(struct in6_addr *)tuple->ipv6.daddr = *destination;
+		tuple->ipv6.sport = client_port;
+		tuple->ipv6.dport = packet->key.published_port;
+		bytes = sizeof(tuple->ipv6);
 	} else {
-		tuple.ipv4.saddr = h->numbers[SOURCE];
-		tuple.ipv4.daddr = destination->in6_u.u6_addr32[0];
-		tuple.ipv4.sport = client_port;
-		tuple.ipv4.dport = h->ports[DESTINATION];
+		tuple->ipv4.saddr = packet->key.client;
+		tuple->ipv4.daddr = destination->in6_u.u6_addr32[0];
+		tuple->ipv4.sport = client_port;
+		tuple->ipv4.dport = packet->key.published_port;
 	}
-	if (h->protocol == IPPROTO_UDP) {
-		socket = bpf_sk_lookup_udp(skb, &tuple, h->is_ipv6 ? sizeof(tuple.ipv6) : sizeof(tuple.ipv4), BPF_F_CURRENT_NETNS, 0);
+	if (is_udp(packet)) {
+		socket = bpf_sk_lookup_udp(skb, tuple, bytes, BPF_F_CURRENT_NETNS, 0);
 		if (!socket)
 			return SOCKET_NONE;
 		found = socket->state == BPF_TCP_ESTABLISHED ? SOCKET_CONNECTED : SOCKET_LISTENING;
 	} else {
-		socket = bpf_skc_lookup_tcp(skb, &tuple, h->is_ipv6 ? sizeof(tuple.ipv6) : sizeof(tuple.ipv4), BPF_F_CURRENT_NETNS, 0);
+		socket = bpf_skc_lookup_tcp(skb, tuple, bytes, BPF_F_CURRENT_NETNS, 0);
 		if (!socket)
 			return SOCKET_NONE;
 		found = socket->state == BPF_TCP_LISTEN	   ? SOCKET_LISTENING :

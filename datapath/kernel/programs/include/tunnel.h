@@ -1,113 +1,245 @@
-/*
- * Packet rewriting at the tc hooks: address replacement and encapsulation.
- */
+/* IPIP (RFC 2003) and 6in4 (RFC 4213) tunnels, optionally in UDP (udp.h): validation, decapsulation and encapsulation. */
 #ifndef DPR_TUNNEL_H
 #define DPR_TUNNEL_H
 
-#include "account.h"
-#include "packets.h"
+#include "rewrite.h"
+#include "services.h"
 #include "udp.h"
 
-inline_always int to_worker(struct per_cpu *per_cpu, enum counter reason)
-{
-	count(per_cpu, reason);
-	return TC_ACT_UNSPEC;
-}
-
-/*
- * Drops a packet after a failed rewrite (out of memory), because the packet may be partly modified. The sender will
- * retransmit.
- */
-inline_always int drop(struct per_cpu *per_cpu)
-{
-	count(per_cpu, COUNT_CHANGE_FAILED);
-	return TC_ACT_SHOT;
-}
-
-/* Updates the L4 checksum incrementally after an address rewrite. `transport` is the offset of the L4 header. */
-inline_always int replace_in_sum(struct __sk_buff *skb, __u32 transport, __u8 protocol, __be32 from, __be32 to)
-{
-	/* The checksum helper handles partial checksums, as in GSO packets. */
-	__u64 flags = BPF_F_PSEUDO_HDR | sizeof(to);
-
-	if (protocol == IPPROTO_UDP)
-		/* A UDP checksum of 0 means "no checksum" and must stay 0. */
-		return bpf_l4_csum_replace(skb, transport + offsetof(struct udphdr, check), from, to, flags | BPF_F_MARK_MANGLED_0);
-	return bpf_l4_csum_replace(skb, transport + offsetof(struct tcphdr, check), from, to, flags);
-}
-
-/* Rewrites the IPv4 address at offset `field` in the IP header. Invalidates all packet pointers. */
-inline_always int replace_address(struct __sk_buff *skb, __u8 protocol, __u32 field, __be32 from, __be32 to)
-{
-	__u32 ip = ETH_HLEN, transport = ip + sizeof(struct iphdr);
-
-	return replace_in_sum(skb, transport, protocol, from, to) != 0 ||
-	       bpf_l3_csum_replace(skb, ip + offsetof(struct iphdr, check), from, to, sizeof(to)) != 0 ||
-	       bpf_skb_store_bytes(skb, ip + field, &to, sizeof(to), 0) != 0;
-}
-
-/* Like `replace_address`, for IPv6 addresses that differ only in their first word. */
-inline_always int replace_address_ipv6(struct __sk_buff *skb, __u8 protocol, __u32 field, __be32 from, __be32 to)
-{
-	__u32 ip = ETH_HLEN, transport = ip + sizeof(struct ipv6hdr);
-
-	/*
-	 * The checksum helper assumes an IPv4 header checksum. BPF_F_RECOMPUTE_CSUM corrects the NIC's checksum for
-	 * IPv6.
-	 */
-	return replace_in_sum(skb, transport, protocol, from, to) != 0 ||
-	       bpf_skb_store_bytes(skb, ip + field, &to, sizeof(to), BPF_F_RECOMPUTE_CSUM) != 0;
-}
-
-/*
- * True if a GSO packet must be segmented in user space before encapsulation. This applies to a UDP GSO packet (from
- * UDP_SEGMENT or GRO) that is sent through a UDP tunnel. A virtual link would deliver the packet unsegmented, and eBPF
- * decapsulation on the receiver leaves SKB_GSO_UDP_TUNNEL set. `udp4_ufo_fragment` and `udp6_ufo_fragment` would then
- * mistake the inner UDP header for the tunnel's header and drop the packet. Call this function before any rewrite.
- */
-inline_always int needs_segmentation(const struct __sk_buff *skb, __u8 protocol, const struct member *member)
-{
-	return skb->gso_size > 0 && protocol == IPPROTO_UDP && member->port;
-}
-
+#define ECN_MASK 3
+#define CONGESTED 3
+/* Inner packet size that fits every IPv4 path: 576 bytes (RFC 791, 3.1) minus the outer header. */
+#define ALWAYS_CARRIED 556
 /* Typical header bytes per tunneled segment: two IPv4 headers and a TCP header with timestamps. */
 #define SEGMENT_HEADERS 72
 
-/* Encapsulates a packet and sends it to a peer. Modifies `outer` if the peer uses UDP encapsulation. */
-inline_always int encapsulate_and_send(struct iphdr *outer, struct __sk_buff *skb, const struct member *member, struct per_cpu *per_cpu)
+/* True if a packet is tunneled to this node. */
+inline_always int is_tunnel(const struct config *config, const struct iphdr *outer)
 {
-	__u64 flags = ADJUST_FIXED_GSO | ADJUST_ENCAP_IPV4;
-	__u32 bytes = sizeof(*outer), size = bpf_ntohs(outer->tot_len);
-	struct udphdr udp = {};
-	struct ethhdr *ethernet;
-	void *data;
+	const struct address *address;
 
-	/* Each segment of a GSO packet gets its own headers. */
-	if (skb->gso_segs > 1)
-		size += (skb->gso_segs - 1) * SEGMENT_HEADERS;
-	per_cpu->counters[COUNT_TUNNEL_BYTES] += size;
-	if (member->port) {
-		write_udp(&udp, skb, member->port, bpf_ntohs(outer->tot_len) - sizeof(*outer));
-		set_outer_protocol(outer, IPPROTO_UDP, sizeof(udp));
-		flags |= ADJUST_ENCAP_UDP;
-		bytes += sizeof(udp);
+	if (outer->protocol != IPPROTO_IPIP && outer->protocol != IPPROTO_IPV6)
+		return 0;
+	address = find_address(config, outer->daddr);
+	return address && (address->flags & (ADDRESS_OWN | ADDRESS_PUBLISHED)) == ADDRESS_OWN;
+}
+
+/*
+ * Validates an outer header, because the network stack never sees it. The sender must be a peer, and must use WireGuard
+ * unless it may send unencrypted packets. See decapsulation.ts.
+ */
+inline_always int is_valid_tunnel(const struct config *config, const struct iphdr *outer, __u32 ifindex)
+{
+	const struct address *sender = find_address(config, outer->saddr);
+
+	return is_plain(outer) && !is_fragment(outer) && header_sum(outer) == 0xffff && sender &&
+	       (sender->flags & ADDRESS_MEMBER) && (ifindex == config->wg_ingress || (sender->flags & ADDRESS_CLEAR));
+}
+
+/* Returns the TOS byte or the traffic class of the IP header at `ip`. */
+inline_always __u8 tos_of(const struct packet *packet, const void *ip)
+{
+	return packet->is_ipv6 ? traffic_class(ip) : ((const struct iphdr *)ip)->tos;
+}
+
+/* True if the ECN fields need at most that a CE mark is copied. Punting the marked packets would reorder the flow. */
+inline_always int has_simple_ecn(struct __sk_buff *skb, struct packet *packet)
+{
+	const void *ip;
+	__u8 own;
+
+	if (packet->outer_ecn == 0)
+		return 1;
+	if (!(ip = header_at(skb, TC, packet, packet->network & OFFSET_MASK, sizeof(struct iphdr))))
+		return 0;
+	own = tos_of(packet, ip) & ECN_MASK;
+	return packet->outer_ecn == CONGESTED ? own != 0 : packet->outer_ecn == own;
+}
+
+/*
+ * True if a tunneled packet may have this source. Besides clients, that is a peer that has connected to another
+ * peer's node IP, for a service that the latter does not run.
+ * @param source the inner source's entry, or NULL
+ */
+inline_always int is_tunnel_source(const struct address *source, const struct address *published, const struct packet *packet)
+{
+	if (packet->is_ipv6 ? is_no_client_ipv6(&packet->addresses[CLIENT]) : is_no_client(packet->key.client))
+		return 0;
+	/* The number of an IPv6 client can also equal that of a VIP by chance. The worker compares the full addresses. */
+	return !source || ((published->flags & ADDRESS_ALIAS) && published->successor != HERE &&
+			   !(source->flags & (ADDRESS_PUBLISHED | ADDRESS_OWN | ADDRESS_HAS_ALIAS)));
+}
+
+/* Finds the service of a tunneled request, or of a reply from this node's alias address. Anything unusual is punted. */
+inline_always enum verdict classify_tunnelled(struct __sk_buff *skb, const struct config *config, struct per_cpu *per_cpu,
+					      struct packet *packet)
+{
+	const struct address *address = find_address(config, packet->key.client), *source = address;
+
+	if (packet->oddity != USUAL || !has_simple_ecn(skb, packet))
+		return punt(per_cpu, PASS_TUNNEL);
+	if (source && (source->flags & ADDRESS_ALIAS) && is_alias(packet, CLIENT)) {
+		if (source->successor != HERE)
+			return punt(per_cpu, PASS_TUNNEL);
+		turn_to_reply(packet);
+	} else {
+		address = find_address(config, packet->server);
+		if (!address || !is_tunnel_source(source, address, packet))
+			return punt(per_cpu, PASS_TUNNEL);
 	}
+	if (!(address->flags & ADDRESS_PUBLISHED))
+		return punt(per_cpu, PASS_TUNNEL);
+	packet->from_member = 1;
+	note_address(address, packet);
+	if (find_service_at(config, address, packet) || packet->direction == REPLY)
+		return UNDECIDED;
+	return punt(per_cpu, config->services ? PASS_PROTOCOL : PASS_DESTINATION);
+}
+
+/* BPF_F_ADJ_ROOM_DECAP_L3_IPV6 and BPF_F_ADJ_ROOM_DECAP_IPXIP4, which older headers lack. */
+#define ADJUST_DECAP_IPV6 (1ULL << 8)
+#define ADJUST_DECAP_IPXIP4 (1ULL << 11)
+
+/*
+ * Removes the outer header. Returns `verdict` on success.
+ *
+ * GRO sets the flag SKB_GSO_IPXIP4 on merged IP-in-IP packets, and drivers such as ice and i40e drop a packet that has
+ * this flag but no tunnel header. If the kernel cannot clear the flag, a relayed reply must therefore be segmented before
+ * it reaches the driver. On an interface without tunnel offload, the kernel segments the packet. On other interfaces,
+ * the packet is punted, which segments it as well. GRO does not merge the packets of UDP tunnels.
+ */
+inline_always enum verdict decapsulate(struct __sk_buff *skb, const struct config *config, struct per_cpu *per_cpu,
+				       struct packet *packet, enum verdict verdict)
+{
+	int action = TC_ACT_UNSPEC;
+
+	if (packet->direction == REPLY && skb->gso_size > 0 && !member_at(config, packet->destination)->port) {
+		if (bpf_skb_adjust_room(skb, -(__s32)sizeof(struct iphdr), BPF_ADJ_ROOM_MAC,
+					ADJUST_FIXED_GSO | ADJUST_DECAP_IPXIP4 | (packet->is_ipv6 ? ADJUST_DECAP_IPV6 : 0)) == 0)
+			action = TC_ACT_OK;
+		else if (config->offloads_tunnels)
+			return punt(per_cpu, PASS_TUNNEL);
+	}
+	if (action != TC_ACT_OK)
+		action = remove_outer(skb, packet->is_ipv6);
+	if (action != TC_ACT_OK)
+		return action == TC_ACT_UNSPEC ? punt(per_cpu, PASS_TUNNEL) : discard(per_cpu, COUNT_CHANGE_FAILED);
+	move_headers(packet, -(__s32)sizeof(struct iphdr));
+	count(per_cpu, COUNT_STRIPPED);
+	if (packet->outer_ecn == CONGESTED)
+		bpf_skb_ecn_set_ce(skb);
+	return verdict;
+}
+
+/*
+ * True if a packet may be tunneled with DF set. A larger packet without DF gets no path MTU discovery, so it is punted
+ * and the worker fragments it if necessary.
+ */
+inline_always int may_fit(const struct iphdr *ip)
+{
+	return (ip->frag_off & bpf_htons(DONT_FRAGMENT)) || bpf_ntohs(ip->tot_len) <= ALWAYS_CARRIED;
+}
+
+/*
+ * True if the packet, or each segment of a GSO packet, fits in the tunnel to a peer.
+ *
+ * A UDP GSO packet (from UDP_SEGMENT or GRO) must be segmented in user space before it enters a UDP tunnel. A virtual
+ * link would deliver the packet unsegmented, and eBPF decapsulation on the receiver leaves SKB_GSO_UDP_TUNNEL set.
+ * `udp4_ufo_fragment` and `udp6_ufo_fragment` would then mistake the inner UDP header for the tunnel's header and drop
+ * the packet.
+ */
+inline_always int fits_in_tunnel(const struct __sk_buff *skb, const struct packet *packet, const struct member *member)
+{
+	if (packet->bytes == 0 || packet->bytes > 65535 - sizeof(struct iphdr) - sizeof(struct udphdr))
+		return 0;
+	if (skb->gso_size == 0)
+		return packet->bytes <= member->size;
+	if (packet->content != WHOLE_HEADER || (is_udp(packet) && member->port))
+		return 0;
+	return packet->payload_at - packet->network + skb->gso_size <= member->size;
+}
+
+inline_always void write_macs(struct ethhdr *ethernet, const struct member *member)
+{
+	__u16 *to = (__u16 *)ethernet;
+	const __u16 *from = (const __u16 *)member->mac;
+
+	/* Copy both MACs at once. They are adjacent in both structures. */
+#pragma unroll
+	for (int i = 0; i < 6; i++)
+		to[i] = from[i];
+}
+
+inline_always int knows_next_hop(const struct member *member)
+{
+	return mac_of(member->mac) != 0;
+}
+
+/* What an outer header copies from the inner one (RFC 6040, normal mode). For IPv6, the ID is 0 (RFC 6864, 4.1). */
+struct inherited {
+	__be16 id;
+	__u8 tos;
+};
+
+inline_always struct inherited inherited_from(const struct packet *packet, const void *ip)
+{
+	return (struct inherited){ packet->is_ipv6 ? 0 : ((const struct iphdr *)ip)->id, tos_of(packet, ip) };
+}
+
+/*
+ * Writes the Ethernet header and the outer IP header. DF is always set, because fragmentation would require a unique IP
+ * ID (RFC 6864, 4.3).
+ */
+inline_always void write_outer(void *frame, const struct config *config, const struct packet *packet,
+			       const struct member *member, struct inherited inner)
+{
+	__u8 protocol = member->port ? IPPROTO_UDP : packet->is_ipv6 ? IPPROTO_IPV6 : IPPROTO_IPIP;
+	__u32 bytes = packet->bytes + sizeof(struct iphdr) + (member->port ? sizeof(struct udphdr) : 0);
+	__be32 source = member_at(config, config->self)->address, destination = member->address;
+	__be32 first = bpf_htonl(0x45 << 24 | inner.tos << 16 | bytes);
+	__be16 ttl_protocol = bpf_htons(64 << 8 | protocol);
+	struct iphdr *outer = frame + ETH_HLEN;
+
+	write_macs(frame, member);
+	((struct ethhdr *)frame)->h_proto = bpf_htons(ETH_P_IP);
+	*(__be32 *)outer = first;
+	outer->id = inner.id;
+	outer->frag_off = bpf_htons(DONT_FRAGMENT);
+	*(__be16 *)&outer->ttl = ttl_protocol;
+	outer->saddr = source;
+	outer->daddr = destination;
+	outer->check = ~fold(halves_of(first) + inner.id + bpf_htons(DONT_FRAGMENT) + ttl_protocol + halves_of(source) +
+			     halves_of(destination));
+}
+
+#define OUTER_END (ETH_HLEN + sizeof(struct iphdr))
+
+/*
+ * Adds the outer headers and returns the tc action that sends the packet to a peer. After a failure (out of memory) the
+ * packet may be partly modified, so it is dropped.
+ */
+inline_always int encapsulate(struct __sk_buff *skb, enum access access, const struct config *config, struct per_cpu *per_cpu,
+			      struct packet *packet, const struct member *member, struct inherited inner)
+{
+	__u32 is_in_udp = member->port != 0, added = sizeof(struct iphdr) + is_in_udp * sizeof(struct udphdr);
+	/* The offset aligns the IP header. */
+	void *frame = (void *)packet->scratch + 2;
+
 	/* ADJUST_ENCAP_IPV4 also sets the skb's protocol to IPv4, even if the inner packet is IPv6. */
-	if (bpf_skb_adjust_room(skb, bytes, BPF_ADJ_ROOM_MAC, flags) != 0)
+	if (bpf_skb_adjust_room(skb, added, BPF_ADJ_ROOM_MAC, ADJUST_FIXED_GSO | ADJUST_ENCAP_IPV4 | is_in_udp * ADJUST_ENCAP_UDP) != 0 ||
+	    (access == IN_PLACE && !(frame = linear_at(skb, TC, 0, OUTER_END + sizeof(struct udphdr)))))
 		return drop(per_cpu);
-	data = (void *)(long)skb->data;
-	if (data + ETH_HLEN + sizeof(*outer) + sizeof(udp) > (void *)(long)skb->data_end)
+	write_outer(frame, config, packet, member, inner);
+	if (is_in_udp)
+		write_udp(frame + OUTER_END, mix(packet->key.client + packet->key.client_port), member->port, packet->bytes);
+	if (access == BY_HELPER && bpf_skb_store_bytes(skb, 0, frame, is_in_udp ? OUTER_END + sizeof(struct udphdr) : OUTER_END, 0) != 0)
 		return drop(per_cpu);
-	ethernet = data;
-	ethernet->h_proto = bpf_htons(ETH_P_IP);
-	*(struct iphdr *)(data + ETH_HLEN) = *outer;
-	if (member->port)
-		*(struct udphdr *)(data + ETH_HLEN + sizeof(*outer)) = udp;
+	move_headers(packet, added);
 	count(per_cpu, COUNT_IPIP);
-	if (!knows_next_hop(member))
-		return bpf_redirect_neigh(member->ifindex, NULL, 0, 0);
-	write_macs(data, member);
-	return bpf_redirect(member->ifindex, 0);
+	/* Each segment of a GSO packet gets its own headers. */
+	per_cpu->counters[COUNT_TUNNEL_BYTES] +=
+		packet->bytes + sizeof(struct iphdr) + (skb->gso_segs > 1 ? (skb->gso_segs - 1) * SEGMENT_HEADERS : 0);
+	return knows_next_hop(member) ? bpf_redirect(member->ifindex, 0) : bpf_redirect_neigh(member->ifindex, NULL, 0, 0);
 }
 
 #endif

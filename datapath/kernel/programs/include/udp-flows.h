@@ -7,7 +7,7 @@
 /* True if a UDP flow keeps its current backend node. */
 inline_always int stays(const struct config *config, const struct table *table, const struct packet *packet, const struct flow *flow)
 {
-	const struct member *member = &config->members[flow->destination & (MEMBERS - 1)];
+	const struct member *member = member_at(config, flow->destination);
 
 	if (flow->destination == HERE) {
 		if (packet->from_member || table->ring.count == 0)
@@ -28,6 +28,25 @@ inline_always int stays(const struct config *config, const struct table *table, 
 	       (table->options & (OPTION_AFFINITY | OPTION_IS_REMOTE));
 }
 
+#define LONG_HEADER 0x80
+/* Length of a QUIC long header through the ID length byte, and the known versions (RFC 9000, 15; RFC 9369, 3.1). */
+#define QUIC_BYTES 6
+#define QUIC_VERSION_1 1
+#define QUIC_VERSION_2 0x6b3343cf
+
+inline_always enum quic quic_form(void *context, enum hook hook, struct packet *packet)
+{
+	const __u8 *payload;
+	__u32 version;
+
+	if (packet->payload < QUIC_BYTES || !(payload = header_at(context, hook, packet, packet->payload_at & OFFSET_MASK, QUIC_BYTES)))
+		return QUIC_NONE;
+	if (!(payload[0] & LONG_HEADER))
+		return QUIC_SHORT;
+	version = (__u32)payload[1] << 24 | payload[2] << 16 | payload[3] << 8 | payload[4];
+	return version == QUIC_VERSION_1 || version == QUIC_VERSION_2 ? QUIC_LONG : QUIC_NONE;
+}
+
 inline_always __u8 quic_time(const struct packet *packet)
 {
 	/* Set the low bit, because 0 means "never". */
@@ -46,7 +65,7 @@ inline_always int has_quic_connections(const struct packet *packet)
  * Updates a UDP flow for any packet after its first.
  * @returns true to punt, because the maps are full or the worker must learn the current QUIC connection ID
  */
-inline_always int follow_udp(struct packet *packet, const struct flow *flow, struct bucket *bucket, __u64 hash)
+inline_always int update_udp(struct packet *packet, const struct flow *flow, struct bucket *bucket)
 {
 	__u16 at = packet->now >> UNIT_SHIFT;
 	struct flow opened = { .destination = flow->destination, .generation = flow->generation, .initial = flow->seen };
@@ -83,8 +102,8 @@ inline_always int follow_udp(struct packet *packet, const struct flow *flow, str
 	opened.seen = packet->now;
 	opened.report = opened.state == STATE_LASTED ? at + LASTED : (flow->seen + CONFIRMED) >> UNIT_SHIFT;
 	note_opened(flow, packet->now, 1);
-	note_known(bucket, hash);
-	if (!add_known(&packet->key, hash, &opened))
+	note_known(bucket, packet->hash);
+	if (!add_known(&packet->key, packet->hash, &opened))
 		return 1;
 	if (packet->is_ipv6)
 		emit_client_address(packet);
@@ -94,73 +113,10 @@ inline_always int follow_udp(struct packet *packet, const struct flow *flow, str
 }
 
 /*
- * Returns the verdict for a UDP packet. A new flow is stored as half-open, because most UDP flows have only one
- * request.
- */
-inline_always int decide_udp(const struct config *config, struct per_cpu *per_cpu, const struct table *table, __u32 number,
-			     struct packet *packet, const struct flow *flow,
-			     struct bucket *bucket, __u64 hash)
-{
-	struct flow fresh = {
-		.destination = HERE,
-		.state = STATE_HALF_OPEN,
-		.seen = packet->now,
-		.report = packet->now >> SPAN_SHIFT,
-	};
-
-	if (flow->what & KNOWN_WATCHED)
-		return punt(per_cpu, PASS_WATCHED);
-	if (flow->what) {
-		if (!stays(config, table, packet, flow))
-			return punt(per_cpu, PASS_STALE);
-		if (follow_udp(packet, flow, bucket, hash))
-			return punt(per_cpu, flow->known ? PASS_QUIC : PASS_NEWS);
-		return verdict_for(config, per_cpu, packet, flow->destination);
-	}
-	if (!packet->is_ipv6 && is_no_client(packet->key.client))
-		return punt(per_cpu, PASS_ODD);
-	if (packet->from_member) {
-		if (is_remote(table))
-			return discard(per_cpu, COUNT_NOT_BACKEND);
-		count(per_cpu, COUNT_FLOWS_RECEIVED);
-	} else {
-		const struct list *maglev = &table->fallback;
-		__u32 destination = is_remote(table) ? UNPLACED : HERE;
-
-		if ((packet->address_flags & ADDRESS_ANYCAST) && table->settled.count != 0) {
-			if (table->settled.at == 0)
-				return punt(per_cpu, PASS_DESTINATION);
-			maglev = &table->settled;
-		}
-		/*
-		 * Use the Maglev table, which is the same on all nodes, because another entry node may receive other
-		 * packets of this flow.
-		 */
-		if (!(table->options & OPTION_STATELESS) && ((packet->address_flags & (ADDRESS_ANYCAST | ADDRESS_TAKEN_OVER)) ||
-							     packet->now - shared.crowded + CLOCK_LAG < PRESSURE))
-			destination = assign(config, table, number, packet, maglev_slot(config, table, number, maglev, packet));
-		else if (!is_stateless(table, packet))
-			destination = place(config, per_cpu, table, number, packet);
-		if (destination != HERE) {
-			if (!is_placed(config, destination))
-				return punt(per_cpu, PASS_DESTINATION);
-			fresh.destination = destination;
-			fresh.generation = config->members[destination & (MEMBERS - 1)].generation;
-			if (is_relayed(packet))
-				note_placed(config, packet, hash, destination);
-		}
-		count(per_cpu, fresh.destination == HERE ? COUNT_FLOWS_HERE : COUNT_FLOWS_SENT);
-	}
-	put_half_open(bucket, hash, &fresh);
-	note_half_open(packet->now, fresh.destination == HERE, 1);
-	return verdict_for(config, per_cpu, packet, fresh.destination);
-}
-
-/*
  * True if a QUIC packet must be punted (quic-ids.ts). The worker learns connection IDs from handshakes, and matches
  * them against packets of unknown flows on QUIC ports.
  */
-inline_always int needs_quic_inspection(const struct packet *packet, const struct flow *flow)
+inline_always int has_quic_news(const struct packet *packet, const struct flow *flow)
 {
 	/*
 	 * Punt handshake packets on the backend node too. It must learn the connection ID, because a new entry node
@@ -179,6 +135,49 @@ inline_always int needs_quic_inspection(const struct packet *packet, const struc
 	if ((packet->address_flags & ADDRESS_TAKEN_OVER) && flow->acknowledged == 0)
 		return 1;
 	return !flow->what && has_quic_connections(packet);
+}
+
+inline_always int needs_quic_inspection(const struct table *table, const struct packet *packet, const struct flow *flow)
+{
+	/* Without a worker, a punted packet is served locally, which is wrong for the last two kinds of table. */
+	return !(table->options & OPTION_STATELESS) && has_quic_news(packet, flow) &&
+	       !((table->options & (OPTION_AFFINITY | OPTION_IS_REMOTE)) && is_worker_gone(packet->now));
+}
+
+/* Returns the verdict for a packet of a known UDP flow. */
+inline_always enum verdict follow_udp(const struct config *config, struct per_cpu *per_cpu, struct packet *packet,
+				      const struct flow *flow, struct bucket *bucket)
+{
+	const struct table *table = table_of(config, packet);
+
+	if (needs_quic_inspection(table, packet, flow))
+		return punt(per_cpu, PASS_QUIC);
+	if (flow->what & KNOWN_WATCHED)
+		return punt(per_cpu, PASS_WATCHED);
+	if (!stays(config, table, packet, flow))
+		return punt(per_cpu, PASS_STALE);
+	if (update_udp(packet, flow, bucket))
+		return punt(per_cpu, flow->known ? PASS_QUIC : PASS_NEWS);
+	return verdict_for(config, per_cpu, packet, flow->destination);
+}
+
+/* Returns the verdict for the first packet of a UDP flow, or UNDECIDED if the flow needs a backend node. */
+inline_always enum verdict begin_udp(const struct config *config, struct per_cpu *per_cpu, struct packet *packet)
+{
+	const struct flow none = {};
+
+	/*
+	 * Leave a new UDP flow to the tc hook. If both XDP and tc processed the first packet, the flow would seem to have
+	 * two packets.
+	 */
+	if (packet->is_early)
+		return TO_WORKER;
+	if (needs_quic_inspection(table_of(config, packet), packet, &none))
+		return punt(per_cpu, PASS_QUIC);
+	if (!packet->is_ipv6 && is_no_client(packet->key.client))
+		return punt(per_cpu, PASS_ODD);
+	packet->opening = 0;
+	return UNDECIDED;
 }
 
 #endif

@@ -20,9 +20,9 @@
 #define SOURCE_PORTS 64
 
 /* Builds the UDP header. `bytes` is the inner packet's length. */
-inline_always void write_udp(struct udphdr *udp, struct __sk_buff *skb, __be16 port, __u32 bytes)
+inline_always void write_udp(struct udphdr *udp, __u32 flow_hash, __be16 port, __u32 bytes)
 {
-	udp->source = bpf_htons(SOURCE_PORT + (bpf_get_hash_recalc(skb) & (SOURCE_PORTS - 1)));
+	udp->source = bpf_htons(SOURCE_PORT + (flow_hash & (SOURCE_PORTS - 1)));
 	udp->dest = port;
 	udp->len = bpf_htons(bytes + sizeof(*udp));
 	udp->check = 0;

@@ -1,0 +1,124 @@
+/*
+ * Egress half of transparent delivery (docs/design/delivery.md): restores the alias address and the client port in
+ * replies, and observes the host's answers to sampled packets and probes.
+ */
+#ifndef DPR_DEPARTURE_H
+#define DPR_DEPARTURE_H
+
+#include "delivery.h"
+
+/* Reverses the NAT in an outgoing ICMP error that quotes a client's packet. Returns true if the error must be dropped. */
+inline_always int depart_error(struct __sk_buff *skb, struct delivery *d, struct packet *error)
+{
+	struct packet *quoted = parse_quoted(skb, error, REQUEST);
+	const struct translation *entry;
+	__u8 seen;
+	__u64 key;
+
+	if (!quoted)
+		return 0;
+	key = client_key(quoted, quoted->key.client_port);
+	/* A UDP probe has TTL 1, so "time exceeded" means that it would have been forwarded to a container. */
+	seen = error->icmp_type == (error->is_ipv6 ? ICMPV6_TIME_EXCEEDED : ICMP_TIME_EXCEEDED) ? SEEN_ANSWERED : SEEN_REFUSED;
+	if (observe_probe(d, key, seen))
+		return 1;
+	if (!find_service(quoted))
+		return 0;
+	observe_sample(d, quoted->service.slot, quoted->is_ipv6, key, seen);
+	entry = is_own(d, quoted) ? find_main(d, key, protocol_bit(quoted)) : NULL;
+	if (!entry)
+		return 0;
+	error->alias = entry->flags & NAT_ALIAS ? entry->destination : 0;
+	return set_client_port(skb, error, quoted, entry->other_port) != 0 ||
+	       (error->alias != 0 && (rewrite_server(skb, 1, error->alias) != 0 || rewrite_server(skb, 0, error->alias) != 0));
+}
+
+/* Like `depart`, for an ICMP error or a later fragment. */
+verified_once int depart_without_ports(struct __sk_buff *skb)
+{
+	struct delivery *d = delivery_state();
+	struct packet *packet = this_packet();
+	const struct datagram *first;
+
+	if (!d || !packet || is_from_raw_socket(skb))
+		return 0;
+	if (packet->content == ICMP_ERROR)
+		return depart_error(skb, d, packet);
+	first = is_own(d, packet) ? find_datagram(d, packet) : NULL;
+	if (!first || first->alias == 0)
+		return 0;
+	packet->alias = first->alias;
+	return rewrite_server(skb, 0, packet->alias) != 0;
+}
+
+/*
+ * Updates and returns the NAT entry for a packet that the local server sends from the node IP. Returns NULL if the
+ * packet needs no translation.
+ */
+inline_always const struct translation *follow_server(struct delivery *d, const struct packet *packet, __u64 key)
+{
+	struct translation *entry = find_main(d, key, protocol_bit(packet));
+
+	read_clock(d);
+	if (is_udp(packet)) {
+		if (!entry || !is_live(d, entry)) {
+			d->outbound_at = d->now;
+			add_translation(key, packet->server, packet->key.client_port, NAT_UDP | NAT_OUTBOUND);
+			return NULL;
+		}
+		if (entry->flags & NAT_OUTBOUND)
+			d->outbound_at = d->now;
+	}
+	if (!entry)
+		return NULL;
+	if (packet->tcp_flags & SYN) {
+		/*
+		 * The entry is left from an earlier connection, so remove it. This happens if the client's SYN did not
+		 * pass through `deliver`, for example after a downgrade.
+		 */
+		if (is_closed(entry) || idle_seconds(d, entry) >= HALF_OPEN_SECONDS) {
+			free_translation(d, key, entry);
+			return NULL;
+		}
+	} else if (!is_udp(packet) && !(entry->flags & NAT_OPEN)) {
+		entry->flags |= NAT_OPEN;
+	}
+	note_packet(d, entry, packet->tcp_flags, NAT_SERVER_FIN);
+	return entry;
+}
+
+/*
+ * Processes an outgoing packet that was parsed as a reply, after the service stage. If its source is rewritten, sets
+ * `alias` in the context. Returns true if the packet must be dropped.
+ */
+inline_always int depart(struct __sk_buff *skb, struct delivery *d, struct packet *packet)
+{
+	const struct translation *entry;
+	__u64 key;
+
+	if (packet->content != WHOLE_HEADER)
+		return (packet->content == ICMP_ERROR || packet->fragment == LATER_FRAGMENT) && depart_without_ports(skb);
+	key = client_key(packet, packet->key.client_port);
+	if (is_udp(packet) || (packet->tcp_flags & (SYN | RST))) {
+		__u8 seen = packet->tcp_flags & RST ? SEEN_REFUSED : SEEN_ANSWERED;
+
+		if (is_from_raw_socket(skb))
+			return 0;
+		if (observe_probe(d, key, seen))
+			return 1;
+		if (packet->has_service)
+			observe_sample(d, packet->service.slot, packet->is_ipv6, key, seen);
+	}
+	if (!packet->has_service || !is_own(d, packet) || is_from_raw_socket(skb))
+		return 0;
+	entry = follow_server(d, packet, key);
+	if (entry && (entry->flags & NAT_ALIAS))
+		packet->alias = entry->destination;
+	if (packet->fragment == FIRST_FRAGMENT)
+		note_datagram(d, packet, &(struct datagram){ .alias = packet->alias });
+	if (entry && set_client_port(skb, packet, packet, entry->other_port) != 0)
+		return 1;
+	return packet->alias != 0 && translate_server(skb, BY_HELPER, d, packet, packet->alias) != 0;
+}
+
+#endif
