@@ -174,8 +174,8 @@ export const BUGS: readonly SeededBug[] = [
   {
     name: 'rewrite-omits-pseudo-header',
     file: 'datapath/kernel/programs/include/rewrite.h',
-    correct: 'from[0], to[0], BPF_F_PSEUDO_HDR | 4)',
-    faulty: 'from[0], to[0], 4)',
+    correct: 'packet->server, to, BPF_F_PSEUDO_HDR | 4)',
+    faulty: 'packet->server, to, 4)',
     harm: 'With checksum offload, IPv4 packets get a wrong TCP or UDP checksum after an address rewrite and are dropped.',
     caughtBy: 'test/datapath/delivery/checksum-offload.kernel.test.ts',
   },

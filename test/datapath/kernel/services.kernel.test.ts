@@ -5,7 +5,7 @@ import { TABLES } from '../../../datapath/kernel/state/layout.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
 import { B, C, tableOf } from '../../../lab/harness/core-harness.ts'
 import { KernelHarness } from '../../../lab/harness/kernel-harness.ts'
-import { pattern, tcpPacket, udpPacket, useFamily } from '../../../lab/harness/packets.ts'
+import { ipipPacket, pattern, tcpPacket, udpPacket, useFamily } from '../../../lab/harness/packets.ts'
 import { block, restrict } from '../rules/client-filters.ts'
 
 afterEach(() => {
@@ -19,17 +19,27 @@ describe.each([4, 6] as const)('without a worker, IPv%i', (family) => {
     tcpPacket({ source, options }),
     tcpPacket({ source, dontFragment: false, moreFragments: true, payload: pattern(4) }),
     udpPacket({ source, dontFragment: false, moreFragments: true, payload: pattern(56) }),
-    udpPacket({ source, payload: new Uint8Array(1) }),
   ]
 
   it('the lists stay in force, also for packets that would be punted', () => {
     useFamily(family)
     const h = restrict(new KernelHarness(), { deny: [block('10.9.0.1/32')] }, [block('10.9.0.2/32')])
     h.stopWorker()
-    const verdicts = (source: string) => [tcpPacket({ source }), ...unusual(source)].map((one) => h.sendUnread(one))
+    const verdicts = (source: string) => [tcpPacket({ source }), udpPacket({ source }), ...unusual(source)].map((one) => h.sendUnread(one))
     expect(new Set([...verdicts('10.9.0.1'), ...verdicts('10.9.0.2')])).toEqual(new Set(['drop']))
-    expect(verdicts('10.9.0.3')).toEqual(['local', 'punted', 'punted', 'punted', 'punted'])
+    expect(verdicts('10.9.0.3')).toEqual(['local', 'local', 'punted', 'punted', 'punted'])
     expect(h.sendUnread(tcpPacket({ source: '10.9.0.2', options, destinationPort: 22 }))).toBe('punted')
+  })
+
+  it.each([0, 1, 5, 6, 11, 12])('a UDP payload of %i bytes is redirected, and delivered from a tunnel', (bytes) => {
+    useFamily(family)
+    const h = new KernelHarness({ isRemote: true, ring: Uint16Array.of(B, C) })
+    h.stopWorker()
+    const datagram = (sourcePort: number) => udpPacket({ sourcePort, payload: pattern(bytes) })
+    expect([1, 2, 1, 2].map((port) => h.sendUnread(datagram(port)))).toEqual(['mac b', 'ipip c', 'mac b', 'ipip c'])
+    const backend = new KernelHarness()
+    backend.stopWorker()
+    expect(backend.sendUnread(ipipPacket({ source: '10.2.0.1' }, datagram(3)))).toBe('local')
   })
 
   it.each([false, true])('a remote service is redirected or dropped, never punted (event ring full: %s)', (isFull) => {
@@ -104,7 +114,7 @@ describe('capacity', () => {
     expectInKernel(next, 256, 2)
   })
 
-  it('holds 512 tables, and punts and reports the services of further tables', () => {
+  it('holds 1,024 tables, and punts and reports the services of further tables', () => {
     const h = new KernelHarness({}, 16_384)
     h.change({ ...services(TABLES), tables: tablesOf(TABLES, 7), access })
     expectInKernel(h, TABLES, 0)
@@ -117,7 +127,7 @@ describe('capacity', () => {
     const h = new KernelHarness({}, 16_384)
     h.change({ ...services(TABLES), tables: tablesOf(TABLES, 16_381), access })
     h.change({ bans: hosts('10.20.0.0', 10_000) })
-    expect(h.count('puntedServices')).toSatisfy((count: number) => count > 0 && count < 8_192)
+    expect(h.count('puntedServices')).toSatisfy((count: number) => count > 0 && count < 12_288)
     expect([0, TABLES - 1].map((i) => h.sendUnread(synTo(i)))).toEqual(['mac b', 'punted'])
     expect(h.sendUnread(synTo(TABLES - 1, 1, '10.20.0.0'))).toBe('drop')
   })

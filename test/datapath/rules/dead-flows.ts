@@ -140,7 +140,9 @@ export function deadFlowRules(Kind: typeof Harness): void {
       const h = toB()
       h.send(tcpPacket({ sourcePort: 1 }))
       open(h, 2)
-      expect(h.send(udpPacket({ sourcePort: 3, destinationPort: 53 }))).toBe('mac b')
+      // The eBPF programs report a UDP flow with its second packet.
+      const datagram = udpPacket({ sourcePort: 3, destinationPort: 53 })
+      expect([h.send(datagram), h.send(datagram)]).toEqual(['mac b', 'mac b'])
       h.change({ tables: [{ ...h.snapshot.tables[0]!, ring: Uint16Array.of(C) }] })
       gone(h)
       // The packet comes before the sweep has reached its flow.

@@ -2,6 +2,7 @@
  * A datapath with several workers must behave like one with a single worker. The tests send real frames from many
  * clients into the real device and check the merged counters.
  */
+import { BYPASSED, CONNECTION } from '../../../datapath/kernel/filters-layout.generated.ts'
 import { execFileSync } from 'node:child_process'
 import { afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
 import type { DatapathCounters, FlowEntry } from '../../../datapath/datapath.ts'
@@ -15,7 +16,7 @@ import { untilPasses } from '../../patience.ts'
 import { readFromMap } from '../../../lab/harness/bpf-calls.ts'
 import { B, member, P1, SELF, tableOf } from '../../../lab/harness/core-harness.ts'
 import { icmpError, ipipPacket, ipPacket, pattern, tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
-import { BypassProgram, FLOW_KEY_BYTES, FLOW_VALUE_BYTES } from '../../../datapath/kernel/bypass.ts'
+import { BypassProgram } from '../../../datapath/kernel/bypass.ts'
 import * as libc from '../../../datapath/linux/libc.ts'
 
 const DEADLINE = { everyMs: 2 }
@@ -287,12 +288,12 @@ describe.each([1, 3])('%i workers', (workers) => {
       }))
     const inKernel = (): number =>
       flows(SELF).filter(({ clientAddress, clientPort, vip }) => {
-        const key = Buffer.alloc(FLOW_KEY_BYTES)
+        const key = Buffer.alloc(CONNECTION.bytes)
         key.writeUInt32BE(clientAddress, 0)
         key.writeUInt32BE(vip, 4)
         key.writeUInt16BE(clientPort, 8)
         key.writeUInt16BE(80, 10)
-        return readFromMap(flowsMap, key, FLOW_VALUE_BYTES) !== undefined
+        return readFromMap(flowsMap, key, BYPASSED.bytes) !== undefined
       }).length
     for (let round = 0; round < 3; round++) {
       expect(await datapath.importFlows(flows(SELF))).toBe(BYPASSING)

@@ -17,7 +17,7 @@ inline_always void find_flow(const struct packet *packet, struct bucket *bucket,
 {
 	__u64 hash = packet->hash;
 	struct flow_bucket *flow_bucket = is_opening && !may_be_known(bucket, hash) ? NULL : flow_bucket_of(hash);
-	struct known *known = flow_bucket ? find_known(flow_bucket, &packet->key, hash) : NULL;
+	struct known *known = flow_bucket ? find_known(flow_bucket, packet) : NULL;
 	struct half_open *half_open;
 
 	if (!known && may_be_known(bucket, hash))
@@ -29,6 +29,19 @@ inline_always void find_flow(const struct packet *packet, struct bucket *bucket,
 	half_open = find_half_open(bucket, hash, packet->now);
 	if (half_open)
 		read_half_open(half_open, flow);
+}
+
+inline_always struct flow new_flow(const struct config *config, const struct packet *packet, __u32 destination)
+{
+	return (struct flow){
+		.destination = destination,
+		.generation = destination == HERE ? 0 : member_at(config, destination)->generation,
+		.state = STATE_HALF_OPEN,
+		.initial = packet->sequence,
+		.next = packet->sequence + 1,
+		.seen = packet->now,
+		.report = packet->now >> SPAN_SHIFT,
+	};
 }
 
 /* True if the flow's backend node accepts packets and has the same generation as when the flow was created. */

@@ -113,7 +113,7 @@ inline_always int is_sender(const struct config *config, __u64 mac)
 	} while (0)
 
 /* Returns the low 32 bits of SipHash-2-4 over 16 bytes. Must match siphash.ts. */
-static __attribute__((noinline)) __u32 sip_hash(__u64 low, __u64 high)
+verified_once __u32 sip_hash(__u64 low, __u64 high)
 {
 	__u64 a = shared.key[0] ^ 0x736f6d6570736575ULL;
 	__u64 b = shared.key[1] ^ 0x646f72616e646f6dULL;

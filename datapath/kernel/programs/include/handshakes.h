@@ -138,9 +138,11 @@ inline_always void start_handshake(struct bucket *bucket, const struct packet *p
 	if (record) {
 		record->state = fresh | HANDSHAKE_MOVED;
 	} else {
+		next_stage(bucket);
 		record = &bucket->records[opaque(way_to_reuse(bucket->records, packet->now), packet->hash) & (HANDSHAKE_WAYS - 1)];
 		*(volatile __u64 *)record = (__u64)fresh << 32 | handshake_tag(packet, packet->sequence);
 	}
+	next_stage(packet);
 	count_handshake(packet, member, HANDSHAKES_STARTED);
 }
 

@@ -5,11 +5,6 @@
 #include <stddef.h>
 #include "maps.h"
 
-inline_always __u64 who_of(const struct flow_key *key)
-{
-	return key->client | (__u64)((__u32)key->published_port << 16 | key->client_port) << 32;
-}
-
 inline_always __u32 protocol_flag(const struct flow_key *key)
 {
 	return key->protocol == IPPROTO_UDP ? KNOWN_UDP : 0;
@@ -33,9 +28,10 @@ inline_always struct flow_bucket *flow_bucket_of(__u64 hash)
 	return bpf_map_lookup_elem(&known, &number);
 }
 
-inline_always struct known *find_known(struct flow_bucket *flow_bucket, const struct flow_key *key, __u64 hash)
+inline_always struct known *find_known(struct flow_bucket *flow_bucket, const struct packet *packet)
 {
-	__u64 who = who_of(key);
+	const struct flow_key *key = &packet->key;
+	__u64 who = client_key(packet, key->client_port), hash = packet->hash;
 	__u32 protocol = protocol_flag(key);
 
 #pragma unroll
@@ -97,23 +93,23 @@ inline_always struct known *reserve_slot(struct flow_bucket *flow_bucket, __u64 
 }
 
 /* Adds a flow to its bucket or to the overflow map. Returns false if both are full. */
-inline_always int add_known(const struct flow_key *key, __u64 hash, struct flow *flow)
+inline_always int add_known(struct packet *packet, struct flow *flow)
 {
-	struct flow_bucket *flow_bucket = flow_bucket_of(hash);
-	struct known apart = { .who = who_of(key), .published = key->published }, *known;
+	struct flow_bucket *flow_bucket = flow_bucket_of(packet->hash);
+	struct known *known = flow_bucket ? reserve_slot(flow_bucket, packet->hash) : NULL;
+	const struct flow_key *key = &packet->key;
 
-	if (!flow_bucket)
-		return 0;
-	known = reserve_slot(flow_bucket, hash);
-	if (!known) {
-		write_known(&apart, flow, protocol_flag(key));
-		flow->is_apart = 1;
-		return bpf_map_update_elem(&flows, key, &apart, BPF_ANY) == 0;
-	}
+	flow->is_apart = !known;
+	if (!known)
+		known = (struct known *)packet->scratch;
 	known->client_port = key->client_port;
 	known->published_port = key->published_port;
 	known->published = key->published;
 	write_known(known, flow, protocol_flag(key));
+	if (flow->is_apart) {
+		known->client = key->client;
+		return bpf_map_update_elem(&flows, key, packet->scratch, BPF_ANY) == 0;
+	}
 	/* Publish the entry. The atomic store is ordered after the other fields on all architectures. */
 	__sync_lock_test_and_set(&known->client, key->client);
 	return 1;

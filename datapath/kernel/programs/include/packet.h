@@ -136,10 +136,10 @@ inline_always struct packet *this_packet(void)
 }
 
 /*
- * Separates a stage from the previous ones. Otherwise the compiler keeps the addresses and values of context fields for
- * later stages, which only moves them to the stack.
+ * Separates a stage from the previous ones. Otherwise the compiler keeps the addresses and values of a structure's
+ * fields for later stages, which only moves them to the stack.
  */
-#define next_stage(packet) asm volatile("" : "+r"(packet))
+#define next_stage(pointer) asm volatile("" : "+r"(pointer))
 
 inline_always int is_udp(const struct packet *packet)
 {

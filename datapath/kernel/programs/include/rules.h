@@ -78,6 +78,8 @@ verified_once enum verdict place_stateless(void)
 		return is_udp(packet) || (is_syn(packet) && is_remote(table)) ? UNDECIDED : TO_STACK;
 	if (!is_udp(packet))
 		note_acknowledged(packet, bucket, packet->sequence - 1);
+	next_stage(packet);
+	next_stage(bucket);
 	destination = client_slot(table, &packet->key);
 	if (destination == config->self || (is_syn(packet) && is_refusing(config, table, destination)))
 		return may_open_flow(packet) ? UNDECIDED : TO_STACK;
@@ -85,6 +87,7 @@ verified_once enum verdict place_stateless(void)
 		return punt(per_cpu, PASS_DESTINATION);
 	if (is_syn(packet)) {
 		repeat_handshake(bucket, packet);
+		next_stage(bucket);
 		note_placed(config, packet, bucket, destination);
 	}
 	if (may_open_flow(packet))
@@ -150,18 +153,11 @@ inline_always enum verdict follow_flow(void *context, enum hook hook, const stru
 /* Stores a new flow as half-open. That includes UDP flows, because most have only one request. */
 inline_always void add_flow(const struct config *config, const struct packet *packet, struct bucket *bucket, __u32 destination)
 {
-	struct flow fresh = {
-		.destination = destination,
-		.generation = destination == HERE ? 0 : member_at(config, destination)->generation,
-		.state = STATE_HALF_OPEN,
-		.initial = packet->sequence,
-		.next = packet->sequence + 1,
-		.seen = packet->now,
-		.report = packet->now >> SPAN_SHIFT,
-	};
+	if (!(packet->opening & OPENING_REPLACES) || !replace_flow(destination)) {
+		struct flow fresh = new_flow(config, packet, destination);
 
-	if (!(packet->opening & OPENING_REPLACES) || !replace_flow(packet, &fresh, bucket))
 		put_half_open(bucket, packet->hash, &fresh);
+	}
 	note_half_open(packet->now, destination == HERE, is_udp(packet));
 }
 

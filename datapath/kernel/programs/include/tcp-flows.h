@@ -143,10 +143,14 @@ inline_always enum verdict follow_syn(const struct config *config, struct per_cp
 }
 
 /* Makes way for a new flow with the same key. Returns true if the old entry now holds the new flow. */
-inline_always int replace_flow(const struct packet *packet, const struct flow *fresh, struct bucket *bucket)
+verified_once int replace_flow(__u32 destination)
 {
-	struct flow flow = {};
+	const struct packet *packet = this_packet();
+	struct bucket *bucket = packet ? half_open_bucket(packet->hash) : NULL;
+	struct flow flow = {}, fresh;
 
+	if (!bucket)
+		return 0;
 	find_flow(packet, bucket, 1, &flow);
 	if (flow.half_open)
 		flow.half_open->hash = 0;
@@ -154,8 +158,9 @@ inline_always int replace_flow(const struct packet *packet, const struct flow *f
 		return 0;
 	if (flow.state == STATE_OPENED || flow.state == STATE_LASTED)
 		add_active(&flow, -1);
-	write_known(flow.known, fresh, 0);
-	emit_event(packet, fresh, EVENT_SYN);
+	fresh = new_flow(config_of(packet), packet, destination);
+	write_known(flow.known, &fresh, 0);
+	emit_event(packet, &fresh, EVENT_SYN);
 	return 1;
 }
 
@@ -180,7 +185,7 @@ inline_always __u32 acknowledged_by(const struct packet *packet, const struct fl
  * Establishes a half-open flow on the first packet after its SYN. Returns true if the packet must be punted because the
  * maps are full.
  */
-inline_always int open_flow(const struct packet *packet, const struct flow *flow, struct bucket *bucket)
+inline_always int open_flow(struct packet *packet, const struct flow *flow, struct bucket *bucket)
 {
 	struct flow opened = *flow;
 
@@ -202,7 +207,7 @@ inline_always int open_flow(const struct packet *packet, const struct flow *flow
 	note_known(bucket, packet->hash);
 	if (flow->known)
 		write_known(flow->known, &opened, flow->what & KNOWN_UDP);
-	else if (!add_known(&packet->key, packet->hash, &opened))
+	else if (!add_known(packet, &opened))
 		return 1;
 	if (opened.state == STATE_OPENED)
 		add_active(&opened, 1);

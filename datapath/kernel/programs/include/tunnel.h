@@ -123,7 +123,7 @@ inline_always enum verdict decapsulate(struct __sk_buff *skb, const struct confi
 	if (action != TC_ACT_OK)
 		action = remove_outer(skb, packet->is_ipv6);
 	if (action != TC_ACT_OK)
-		return action == TC_ACT_UNSPEC ? punt(per_cpu, PASS_TUNNEL) : discard(per_cpu, COUNT_CHANGE_FAILED);
+		return action == TC_ACT_UNSPEC && verdict == TO_STACK ? punt(per_cpu, PASS_TUNNEL) : discard(per_cpu, COUNT_CHANGE_FAILED);
 	move_headers(packet, -(__s32)sizeof(struct iphdr));
 	count(per_cpu, COUNT_STRIPPED);
 	if (packet->outer_ecn == CONGESTED)

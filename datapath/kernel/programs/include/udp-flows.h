@@ -103,7 +103,7 @@ inline_always int update_udp(struct packet *packet, const struct flow *flow, str
 	opened.report = opened.state == STATE_LASTED ? at + LASTED : (flow->seen + CONFIRMED) >> UNIT_SHIFT;
 	note_opened(flow, packet->now, 1);
 	note_known(bucket, packet->hash);
-	if (!add_known(&packet->key, packet->hash, &opened))
+	if (!add_known(packet, &opened))
 		return 1;
 	if (packet->is_ipv6)
 		emit_client_address(packet);
