@@ -24,7 +24,7 @@ packing='llvm-objcopy:llvm apt-ftparchive:apt-utils gpg:gpg gpg-agent:gpg-agent'
 slow='qemu-system-x86_64:qemu-system-x86 busybox:busybox-static mmdebstrap:mmdebstrap cpio:cpio xz:xz-utils chromium:chromium /usr/lib/frr/bgpd:frr'
 lab='ip:iproute2 nft:nftables tcpdump:tcpdump wrk:wrk nginx:nginx-light curl:curl ethtool:ethtool ps:procps
   dnsmasq:dnsmasq-base ab:apache2-utils faketime:faketime prlimit:util-linux
-  openssl:openssl wg:wireguard-tools wireguard-go:wireguard-go clang:clang llvm-objdump:llvm rsvg-convert:librsvg2-bin haproxy:haproxy
+  openssl:openssl wg:wireguard-tools wireguard-go:wireguard-go clang:clang rsvg-convert:librsvg2-bin haproxy:haproxy
   ipvsadm:ipvsadm bird:bird2 groff:groff-base promtool:prometheus'
 case $what in
   package) called=$packing ;;

@@ -166,7 +166,7 @@ int dpr_tc(struct __sk_buff *skb)
 	/* 4. Place a new flow. */
 	next_stage(packet);
 	if (verdict == UNDECIDED)
-		verdict = place_flow();
+		verdict = place_flow(packet);
 
 	/* 5. Forward, relay or deliver the packet, and 6. meter it. */
 	next_stage(packet);
@@ -279,7 +279,7 @@ int dpr_xdp(struct xdp_md *context)
 	next_stage(packet);
 	verdict = follow_flow(context, XDP, config, per_cpu, packet);
 	if (verdict == UNDECIDED)
-		verdict = place_flow();
+		verdict = place_flow(packet);
 
 	/* 5. Forward. */
 	next_stage(packet);

@@ -39,8 +39,12 @@ int dpr_wrap(struct __sk_buff *skb)
 	struct iphdr outer;
 	struct udphdr udp;
 	const __u32 *port;
+	const struct iphdr *ip = linear_at(skb, TC, ETH_HLEN, sizeof(*ip));
 	int is_bare;
 
+	/* This program sees all outgoing traffic, and most of it needs no helper call. */
+	if (ip && (ip->protocol == IPPROTO_TCP || (ip->protocol == IPPROTO_UDP && here.known_as == here.own)))
+		return TC_ACT_UNSPEC;
 	if (skb->protocol != bpf_htons(ETH_P_IP) || copy_packet(skb, &outer, sizeof(outer)) != 0 || !is_plain(&outer) ||
 	    is_fragment(&outer) || outer.saddr != here.known_as)
 		return TC_ACT_UNSPEC;
@@ -72,28 +76,33 @@ int dpr_unwrap(struct __sk_buff *skb)
 		struct iphdr outer;
 		struct udphdr udp;
 		__be32 inner;
-	} packet;
-	struct iphdr *outer = &packet.outer;
+	} *packet;
+	struct iphdr *outer;
 	__u8 version;
+	void *frame;
 
-	if (!is_ipv4_for_us(skb) || copy_packet(skb, &packet, sizeof(packet)) != 0 || !is_plain(outer) ||
-	    is_fragment(outer) || outer->protocol != IPPROTO_UDP || packet.udp.dest != here.port || outer->daddr != here.own ||
-	    !bpf_map_lookup_elem(&members, &outer->saddr))
+	if (!is_ipv4_for_us(skb) || !(frame = writable(skb, ETH_HLEN + sizeof(*packet))))
 		return TC_ACT_UNSPEC;
-	version = bpf_ntohl(packet.inner) >> 28;
+	packet = frame + ETH_HLEN;
+	outer = &packet->outer;
+	if (outer->protocol != IPPROTO_UDP || packet->udp.dest != here.port || !is_plain(outer) || is_fragment(outer) ||
+	    outer->daddr != here.own || !bpf_map_lookup_elem(&members, &outer->saddr))
+		return TC_ACT_UNSPEC;
+	version = bpf_ntohl(packet->inner) >> 28;
 	/*
 	 * Verify the outer checksum now, because recomputing it below would hide corruption. The decapsulator validates
 	 * the length later.
 	 */
-	if ((version != 4 && version != 6) || packet.udp.check != 0 ||
-	    bpf_ntohs(outer->tot_len) < sizeof(packet) || header_sum(outer) != 0xffff)
+	if ((version != 4 && version != 6) || packet->udp.check != 0 || bpf_ntohs(outer->tot_len) < sizeof(*packet) ||
+	    header_sum(outer) != 0xffff || bpf_skb_adjust_room(skb, -(__s32)sizeof(packet->udp), BPF_ADJ_ROOM_NET, ADJUST_FIXED_GSO) != 0)
 		return TC_ACT_UNSPEC;
+	if (!(outer = linear_at(skb, TC, ETH_HLEN, sizeof(*outer))))
+		return TC_ACT_SHOT;
+	/* A valid header always has the same sum, so the checksum that the NIC has reported stays right. */
 	if (here.has_foreign_ipip)
 		outer->frag_off |= bpf_htons(UNWRAPPED_FLAG);
-	set_outer_protocol(outer, version == 4 ? IPPROTO_IPIP : IPPROTO_IPV6, -(__s32)sizeof(packet.udp));
-	if (bpf_skb_adjust_room(skb, -(__s32)sizeof(packet.udp), BPF_ADJ_ROOM_NET, ADJUST_FIXED_GSO) != 0)
-		return TC_ACT_UNSPEC;
-	return store_outer(skb, outer) == 0 ? TC_ACT_UNSPEC : TC_ACT_SHOT;
+	set_outer_protocol(outer, version == 4 ? IPPROTO_IPIP : IPPROTO_IPV6, -(__s32)sizeof(struct udphdr));
+	return TC_ACT_UNSPEC;
 }
 
 char LICENSE[] SEC("license") = "Apache-2.0";

@@ -220,6 +220,9 @@ inline_always __u32 place_by_load(const struct config *config, struct per_cpu *p
 	__u32 destination, *cursor;
 	int standing = NOT_LIVE;
 
+	next_stage(packet);
+	next_stage(table);
+	next_stage(config);
 	if (table->ring.count == 0 || (table->limit == NO_LIMIT && !is_remote(table)))
 		return assign(config, table, packet, HERE);
 	if (!(table->options & OPTION_IGNORES_LOAD) && table->limit != NO_LIMIT && packet->client_member == HERE &&
@@ -228,6 +231,8 @@ inline_always __u32 place_by_load(const struct config *config, struct per_cpu *p
 	if (table->limit != 0 && !is_remote(table) &&
 	    (standing == NOT_LIVE ? active_local_flows(table, packet->now) < (__s32)table->limit : standing == AT_AVERAGE))
 		return HERE;
+	next_stage(packet);
+	next_stage(table);
 	if (packet->successor != HERE && !is_refusing(config, table, packet->successor)) {
 		destination = assign(config, table, packet, packet->successor);
 		if (is_placed(config, destination))
@@ -259,6 +264,7 @@ inline_always __u32 place(const struct config *config, struct per_cpu *per_cpu, 
 		count(per_cpu, COUNT_LEASE_EXPIRED);
 		return HERE;
 	}
+	next_stage(packet);
 	if (is_crowded(packet) || (table->options & (OPTION_STATELESS | OPTION_AFFINITY))) {
 		destination = maglev_slot(0);
 		if (!(table->options & OPTION_AFFINITY) && is_refusing(config, table, destination)) {
@@ -271,6 +277,7 @@ inline_always __u32 place(const struct config *config, struct per_cpu *per_cpu, 
 			count(per_cpu, COUNT_CROWDED);
 		return destination;
 	}
+	next_stage(table);
 	if (table->fixed.count != 0)
 		destination = slot_at(&table->fixed, __sync_fetch_and_add(cursor, 1));
 	if (destination == HERE || !is_reachable(config, table, destination, packet->client_member) ||

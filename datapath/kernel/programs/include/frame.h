@@ -2,6 +2,7 @@
 #ifndef DPR_FRAME_H
 #define DPR_FRAME_H
 
+#include <stddef.h>
 #include <linux/bpf.h>
 #include <linux/if_ether.h>
 #include <linux/in.h>
@@ -49,6 +50,44 @@ inline_always void prefetch(const void *address)
 #define ADJUST_FIXED_GSO (1ULL << 0)
 #define ADJUST_ENCAP_IPV4 (1ULL << 1)
 #define ADJUST_ENCAP_UDP (1ULL << 4)
+
+enum hook {
+	TC,
+	XDP,
+};
+
+/* Reads a packet pointer from the context. The compiler would treat it as a 32-bit number, which the verifier rejects. */
+#define POINTER_FROM(context, type, field) \
+	({ \
+		void *pointer; \
+		asm volatile("%0 = *(u32 *)(%1 + %2)" : "=r"(pointer) : "r"(context), "i"(offsetof(type, field))); \
+		pointer; \
+	})
+
+/* Returns a pointer to bytes in the frame's linear area, or NULL if they are not all there. */
+inline_always void *linear_at(void *context, enum hook hook, __u32 at, __u32 bytes)
+{
+	void *start = (hook == XDP ? POINTER_FROM(context, struct xdp_md, data) : POINTER_FROM(context, struct __sk_buff, data)) + at;
+	void *end = hook == XDP ? POINTER_FROM(context, struct xdp_md, data_end) : POINTER_FROM(context, struct __sk_buff, data_end);
+
+	/* The verifier must see the same pointer in the check and in the accesses. */
+	if (!__builtin_constant_p(at))
+		asm volatile("" : "+r"(start));
+	if (start + bytes > end)
+		return NULL;
+	__builtin_assume(start != NULL);
+	return start;
+}
+
+/* Returns the start of the frame for writing in place, or NULL. */
+inline_always void *writable(struct __sk_buff *skb, __u32 bytes)
+{
+	void *frame = linear_at(skb, TC, 0, bytes);
+
+	if (__builtin_expect(frame != NULL, 1))
+		return frame;
+	return bpf_skb_pull_data(skb, bytes) == 0 ? linear_at(skb, TC, 0, bytes) : NULL;
+}
 
 /* True for an IPv4 header without options. */
 inline_always int is_plain(const struct iphdr *ip)

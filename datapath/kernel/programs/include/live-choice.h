@@ -90,6 +90,8 @@ verified_once __u32 choose_live(void)
 	__sync_fetch_and_add(cursor, 1);
 	if (best == config->self)
 		return HERE;
+	next_stage(m);
+	next_stage(packet);
 	count_redirected(m, packet, best);
 	return best;
 }

@@ -23,11 +23,6 @@
 #define ICMP_TIME_EXCEEDED 11
 #define ICMPV6_TIME_EXCEEDED 3
 
-enum hook {
-	TC,
-	XDP,
-};
-
 enum direction {
 	REQUEST, /* from the client to the server */
 	REPLY,
@@ -174,29 +169,6 @@ inline_always int is_alias(const struct packet *packet, enum side side)
 inline_always __u64 client_key(const struct packet *packet, __be16 client_port)
 {
 	return packet->key.client | (__u64)((__u32)packet->key.published_port << 16 | client_port) << 32;
-}
-
-/* Reads a packet pointer from the context. The compiler would treat it as a 32-bit number, which the verifier rejects. */
-#define POINTER_FROM(context, type, field) \
-	({ \
-		void *pointer; \
-		asm volatile("%0 = *(u32 *)(%1 + %2)" : "=r"(pointer) : "r"(context), "i"(offsetof(type, field))); \
-		pointer; \
-	})
-
-/* Returns a pointer to bytes in the frame's linear area, or NULL if they are not all there. */
-inline_always void *linear_at(void *context, enum hook hook, __u32 at, __u32 bytes)
-{
-	void *start = (hook == XDP ? POINTER_FROM(context, struct xdp_md, data) : POINTER_FROM(context, struct __sk_buff, data)) + at;
-	void *end = hook == XDP ? POINTER_FROM(context, struct xdp_md, data_end) : POINTER_FROM(context, struct __sk_buff, data_end);
-
-	/* The verifier must see the same pointer in the check and in the accesses. */
-	if (!__builtin_constant_p(at))
-		asm volatile("" : "+r"(start));
-	if (start + bytes > end)
-		return NULL;
-	__builtin_assume(start != NULL);
-	return start;
 }
 
 /*

@@ -22,16 +22,6 @@ enum access {
 	IN_PLACE,
 };
 
-/* Returns the start of the frame for writing in place, or NULL. */
-inline_always void *writable(struct __sk_buff *skb, __u32 bytes)
-{
-	void *frame = linear_at(skb, TC, 0, bytes);
-
-	if (__builtin_expect(frame != NULL, 1))
-		return frame;
-	return bpf_skb_pull_data(skb, bytes) == 0 ? linear_at(skb, TC, 0, bytes) : NULL;
-}
-
 inline_always __u32 halves_of(__u32 word)
 {
 	return (word >> 16) + (word & 0xffff);

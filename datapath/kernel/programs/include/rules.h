@@ -150,44 +150,54 @@ inline_always enum verdict follow_flow(void *context, enum hook hook, const stru
 	return begin_udp(config, per_cpu, packet);
 }
 
-/* Stores a new flow as half-open. That includes UDP flows, because most have only one request. */
-inline_always void add_flow(const struct config *config, const struct packet *packet, struct bucket *bucket, __u32 destination)
+/* True if this node selects the flow's backend node. A flow from a peer is never forwarded again. */
+inline_always int needs_backend(const struct packet *packet)
 {
+	return !packet->from_member && !(packet->opening & OPENING_MOVED);
+}
+
+verified_once __u32 select_backend(void)
+{
+	const struct packet *packet = this_packet();
+	struct per_cpu *per_cpu = this_cpu();
+
+	return packet && per_cpu ? choose_backend(config_of(packet), per_cpu, packet) : UNPLACED;
+}
+
+/* Stores a new flow as half-open. That includes UDP flows, because most have only one request. */
+verified_once enum verdict add_flow(__u32 destination)
+{
+	struct packet *packet = this_packet();
+	struct per_cpu *per_cpu = this_cpu();
+	const struct config *config;
+	struct bucket *bucket;
+
+	if (!packet || !per_cpu || !(bucket = half_open_bucket(packet->hash)))
+		return TO_WORKER;
+	config = config_of(packet);
+	if (packet->from_member && is_remote(table_of(config, packet)))
+		return discard(per_cpu, COUNT_NOT_BACKEND);
+	if (!is_placed(config, destination))
+		return punt(per_cpu, PASS_DESTINATION);
+	if (!(packet->opening & OPENING_REPEATED))
+		count(per_cpu, packet->from_member ? COUNT_FLOWS_RECEIVED : destination == HERE ? COUNT_FLOWS_HERE : COUNT_FLOWS_SENT);
+	/* The only answer to a UDP flow that this node can see is a relayed reply. */
+	if (needs_backend(packet) && (!is_udp(packet) || (destination != HERE && is_relayed(packet))))
+		note_placed(config, packet, bucket, destination);
+	next_stage(packet);
 	if (!(packet->opening & OPENING_REPLACES) || !replace_flow(destination)) {
 		struct flow fresh = new_flow(config, packet, destination);
 
 		put_half_open(bucket, packet->hash, &fresh);
 	}
 	note_half_open(packet->now, destination == HERE, is_udp(packet));
+	return verdict_for(config, per_cpu, packet, destination);
 }
 
-/* The placement stage: selects the backend node of a new flow. A flow from a peer is never forwarded again. */
-verified_once enum verdict place_flow(void)
+/* The placement stage. */
+inline_always enum verdict place_flow(const struct packet *packet)
 {
-	struct packet *packet = this_packet();
-	struct per_cpu *per_cpu = this_cpu();
-	const struct config *config;
-	__u32 destination = HERE;
-	struct bucket *bucket;
-
-	if (!packet || !per_cpu)
-		return TO_WORKER;
-	config = config_of(packet);
-	if (packet->from_member && is_remote(table_of(config, packet)))
-		return discard(per_cpu, COUNT_NOT_BACKEND);
-	if (!packet->from_member && !(packet->opening & OPENING_MOVED))
-		destination = opaque(choose_backend(config, per_cpu, packet), packet->hash);
-	next_stage(packet);
-	if (!is_placed(config, destination) || !(bucket = half_open_bucket(packet->hash)))
-		return punt(per_cpu, PASS_DESTINATION);
-	if (!(packet->opening & OPENING_REPEATED))
-		count(per_cpu, packet->from_member ? COUNT_FLOWS_RECEIVED : destination == HERE ? COUNT_FLOWS_HERE : COUNT_FLOWS_SENT);
-	/* The only answer to a UDP flow that this node can see is a relayed reply. */
-	if (!packet->from_member && !(packet->opening & OPENING_MOVED) && (!is_udp(packet) || (destination != HERE && is_relayed(packet))))
-		note_placed(config, packet, bucket, destination);
-	next_stage(packet);
-	add_flow(config, packet, bucket, destination);
-	return verdict_for(config, per_cpu, packet, destination);
+	return add_flow(needs_backend(packet) ? select_backend() : HERE);
 }
 
 #endif
