@@ -19,6 +19,7 @@
  */
 import type { Delivery } from '../delivery/delivery.ts'
 import { hasFilter, isAttached, removeDeliveryFilters } from '../delivery/filters.ts'
+import { ReversePaths } from '../delivery/reverse-paths.ts'
 import { readDevice, readDevices, readInterfaces, type AddressedInterface } from '../linux/ip.ts'
 import { addAliasGuard } from './alias-guard.ts'
 import { acceptAnycast, releaseAnycast } from './anycast-device.ts'
@@ -75,7 +76,7 @@ export interface HostSetupOptions {
    * Controls the eBPF programs for transparent delivery. If absent, packets enter the network stack directly from the
    * datapath.
    */
-  delivery?: Pick<Delivery, 'attach' | 'attachDevice' | 'suspend' | 'suspendIfDetached'> | undefined
+  delivery?: Pick<Delivery, 'attach' | 'attachDevice' | 'suspend' | 'suspendIfDetached' | 'maps' | 'table'> | undefined
   /** Search path for external commands, in PATH format. Defaults to the process's PATH plus the system directories. */
   path?: string
 }
@@ -140,6 +141,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   const locked = new LockedJournal(runtimeDirectory, device, log)
   const tables = new TableWriter(commands)
   const context: HostContext = { commands, tables, device, classifier, journal: () => locked.open() }
+  const reversePaths = delivery && new ReversePaths(delivery, log)
   let steering = false
   /**
    * Names of the interfaces whose packets the datapath handles. A deleted interface stays in the set so that RST
@@ -312,6 +314,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     if (steering) delivery?.suspendIfDetached(plan)
     // The delivery filters must be back before a previous daemon's eBPF datapath, which does their work, is removed.
     if (steering && classifier?.name !== PROGRAMS_NAME && plan.interfaces.every(isAttached)) attachDelivery(plan)
+    if (steering) reversePaths?.follow(plan)
     const stale = steering ? await addFilters(context, plan, armGuard) : []
     if (steering) attachDelivery(plan)
     // Anycast VIPs are added last, together with their routes.
@@ -351,6 +354,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
   }
 
   async function openSteering(hold: { holdResets: boolean; holdSeconds?: number }): Promise<void> {
+    reversePaths?.stop()
     const journal = await context.journal()
     for (const { interface: name } of [...journal.entries.filters, ...journal.entries.fallbacks])
       handledInterfaces.add(name)

@@ -26,11 +26,11 @@ import {
 
 /** Kernel ABI constants. */
 const RTM_NEWROUTE = 24
-const RTM_GETROUTE = 26
-const ROUTE_BYTES = 12
+export const RTM_GETROUTE = 26
+export const ROUTE_BYTES = 12
 const NEXT_HOP_BYTES = 8
-const RTA_DST = 1
-const RTA_SRC = 2
+export const RTA_DST = 1
+export const RTA_SRC = 2
 const RTA_OIF = 4
 const RTA_GATEWAY = 5
 const RTA_MULTIPATH = 9
@@ -202,12 +202,12 @@ export function ipv6GatewaysOf(interfaceName: string): Uint8Array[] {
 }
 
 /** Calls `act` with an rtnetlink socket. Returns undefined if the socket cannot be opened. */
-function withRouteSocket<T>(act: (fd: number) => T): T | undefined {
+export function withRouteSocket<T>(act: (fd: number) => T): T | undefined {
   return withSocket(libc.NETLINK_ROUTE, [NETLINK_GET_STRICT_CHK], act)
 }
 
 /** Sends a request and returns the IPv4 routes of the response. After an error, returns the routes read so far. */
-function queryRoutes(fd: number, make: (sequence: number) => Uint8Array, datagramsMax: number): KernelRoute[] {
+export function queryRoutes(fd: number, make: (sequence: number) => Uint8Array, datagramsMax: number): KernelRoute[] {
   const routes: KernelRoute[] = []
   query(fd, make, datagramsMax, (datagram, bytes, dump) => readRoutes(datagram, bytes, dump, routes))
   return routes

@@ -147,7 +147,7 @@ async function examineNetwork(subject: ExaminedHost, check: Check): Promise<void
     listings = await readFilters(subject)
     return evaluateFilters(listings, device, readHooks(subject))
   })
-  await check('reverse paths', async () => evaluateRpFilter(await readReversePaths(subject)))
+  await check('reverse paths', async () => evaluateRpFilter(await readReversePaths(subject), subject.engine))
   await check('offloads', () => evaluateLro(attachments.map((own) => own.interface).filter(isLroEnabled)))
   await check('lo', async () => evaluateLoopback(await readLoopback(subject, listings)))
   await check('tunnels', async () => {

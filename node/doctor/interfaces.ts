@@ -160,12 +160,15 @@ export async function readReversePaths({ attachments }: ExaminedHost): Promise<R
   return { all: await read('all'), own }
 }
 
-export function evaluateRpFilter({ all, own }: ReversePaths): readonly CheckResult[] {
-  const strict = [...own].filter(([, value]) => Math.max(all, value) === RP_FILTER_STRICT)
-  const found = strict.map(([name]) =>
+export function evaluateRpFilter({ all, own }: ReversePaths, engine: ExaminedHost['engine']): readonly CheckResult[] {
+  const strict = [...own].filter(([, value]) => Math.max(all, value) === RP_FILTER_STRICT).map(([name]) => name)
+  if (engine === 'bpf' && strict.length > 0) {
+    return orOk([], `strict rp_filter on ${strict.join(', ')}: clients with an asymmetric route need a running daemon`)
+  }
+  const found = strict.map((name) =>
     warning(
-      `${name} has strict rp_filter (1): all packets are handled in user space, and while the daemon is not running ` +
-        'the kernel drops packets with an asymmetric return path',
+      `${name} has strict rp_filter (1): the TUN datapath handles all packets in user space, and while the daemon is ` +
+        'not running the kernel drops packets with an asymmetric return path',
       `run sysctl -w net.ipv4.conf.${name.replaceAll('.', '/')}.rp_filter=2 and persist it in /etc/sysctl.d`,
     ),
   )

@@ -3,15 +3,17 @@
  * or a delivery fallback in one row cannot affect another. Servers run for the whole life of a lab.
  */
 import { join } from 'node:path'
+import { text } from 'node:stream/consumers'
+import { expect } from 'vitest'
 import { isIpv6Text } from '../../../datapath/packet/ip-text.ts'
 import type { Lab } from '../../../lab/lab.ts'
 import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6, ROUTER_LINK_ADDRESS } from '../../../lab/spec.ts'
-import { untilPasses } from '../../patience.ts'
+import { eventually, untilPasses } from '../../patience.ts'
 import { clientAddress, http3Get, httpGet, httpGetFrom, transfer, udpEcho, udpRequest, type Client } from './clients.ts'
 import { CLUSTER_PORTS, enableUfw, startFirewalld } from './firewalls.ts'
 import { canRunCaddy, nginxCommand, nginxSite, onAllAddresses, onSiteAddresses, startCaddy } from './servers.ts'
 import { BACKEND, change, ENTRY, loadChains, runDuringTest, siteAddresses, startProcess } from './site.ts'
-import { sh } from '../hosts.ts'
+import { agreed, sh, untilStatus } from '../hosts.ts'
 
 export interface SetUp {
   name: string
@@ -83,6 +85,46 @@ async function banClient(lab: Lab): Promise<void> {
   const rules = Object.values(BANNED).map((address) => `iifname eth0 ${ip(address)} saddr ${address} drop`)
   const chain = `chain input { type filter hook input priority filter\n${rules.join('\n')}\n}`
   for (const host of [ENTRY, BACKEND]) await loadChains(lab, host, chain)
+}
+
+/** Turns on strict rp_filter on both hosts, and restarts their daemons so that they start with it. */
+async function filterStrictly(lab: Lab): Promise<void> {
+  const set = (value: number): string => `sysctl -qw net.ipv4.conf.all.rp_filter=${value}`
+  for (const host of [ENTRY, BACKEND]) {
+    await change(lab, host, set(1), set(0))
+    await lab.restartDaemon(host)
+  }
+  await agreed(lab, [ENTRY, BACKEND])
+  for (const host of [ENTRY, BACKEND]) {
+    await untilStatus(lab, host, ({ steering, paths }) => steering === 'on' && paths.some(({ open }) => open))
+  }
+}
+
+/** Wraps a client. With the eBPF datapath, its packets must not pass through dpr0, in either direction. */
+function inKernel(client: Client): Client {
+  return async (lab, address, port) => {
+    if (lab.spec.datapath !== 'bpf') return client(lab, address, port)
+    const hosts = [ENTRY, BACKEND]
+    const filter = `host ${clientAddress(address)} and port ${port}`
+    const sniffers = await Promise.all(hosts.map((host) => sniff(lab, host, filter)))
+    const answer = await client(lab, address, port)
+    expect(await Promise.all(sniffers.map((end) => end())), 'packets on dpr0').toEqual(['', ''])
+    for (const host of hosts) expect((await lab.status(host)).bypass, host).toEqual({ active: true })
+    return answer
+  }
+}
+
+/** Captures on dpr0. @returns a function that ends the capture and returns one line per packet */
+async function sniff(lab: Lab, host: string, filter: string): Promise<() => Promise<string>> {
+  const child = lab.spawn(host, ['tcpdump', '--immediate-mode', '-lnni', 'dpr0', filter])
+  const packets = text(child.stdout!)
+  let messages = ''
+  child.stderr!.on('data', (chunk: Buffer) => (messages += chunk.toString()))
+  await eventually('tcpdump listens', () => messages.includes('listening on'), Boolean)
+  return async () => {
+    child.kill()
+    return (await packets).trim()
+  }
 }
 
 export const SET_UPS: readonly SetUp[] = [
@@ -213,6 +255,25 @@ export const SET_UPS: readonly SetUp[] = [
         chain raw_out { type filter hook output priority raw; tcp sport ${port} notrack; }
         ${dropByDefault(['ct state untracked accept'])}`,
       ),
+  },
+  { ...WEB, name: 'rp_filter=1', port: 8_020, apply: filterStrictly, client: inKernel(httpGet) },
+  {
+    ...WEB,
+    name: 'rp_filter=1 with source-based policy routing',
+    port: 8_021,
+    apply: async (lab) => {
+      await routeBySource(lab)
+      await filterStrictly(lab)
+    },
+    client: inKernel(httpGet),
+  },
+  {
+    name: 'rp_filter=1 with a UDP server',
+    protocol: 'udp',
+    port: 5_020,
+    udp: siteAddresses,
+    apply: filterStrictly,
+    client: inKernel(udpEcho(100)),
   },
   {
     ...WEB,

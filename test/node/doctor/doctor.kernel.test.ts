@@ -29,12 +29,6 @@ const FAULTS: readonly { breaks: string; mends: string; check: string; says: str
     says: 'problem: eth0 has a third-party tc filter at priority 48101',
   },
   {
-    breaks: 'sysctl -qw net.ipv4.conf.eth0.rp_filter=1',
-    mends: 'sysctl -qw net.ipv4.conf.eth0.rp_filter=2',
-    check: 'reverse paths',
-    says: 'warning: eth0 has strict rp_filter',
-  },
-  {
     breaks:
       "nft add table inet t; nft 'add chain inet t out { type filter hook output priority 0; }'; " +
       'nft add rule inet t out ip protocol 4 counter drop',

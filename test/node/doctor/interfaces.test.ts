@@ -64,7 +64,9 @@ describe('reverse path filtering', () => {
     ['strict for all', 1, 0, 'warning: eth0 has strict rp_filter'],
     ['strict for all but loose on the interface: the larger value applies', 1, 2, 'ok'],
   ])('%s', (_name, all, own, found) => {
-    expect(said(evaluateRpFilter({ all, own: new Map([['eth0', own]]) }))).toEqual(like(found))
+    const paths = { all, own: new Map([['eth0', own]]) }
+    expect(said(evaluateRpFilter(paths, 'tun'))).toEqual(like(found))
+    expect(said(evaluateRpFilter(paths, 'bpf'))).toEqual(like('ok'))
   })
 })
 
