@@ -68,7 +68,7 @@ export const TABLE_BENCHES: readonly TableBench[] = Object.entries<TableBenchSpe
     load: () => import('./hosts/get.ts'),
   },
   proxies: {
-    measures: 'GET/s through DPR ÷ through HAProxy and nginx stream on the same hosts',
+    measures: 'GET/s through DPR ÷ no load balancer, HAProxy and nginx stream, and with rp_filter=1 ÷ rp_filter=2',
     load: () => import('./hosts/proxies.ts'),
   },
   http3: {
@@ -96,7 +96,7 @@ export const TABLE_BENCHES: readonly TableBench[] = Object.entries<TableBenchSpe
     load: () => import('./hosts/encryption.ts'),
   },
   local: {
-    measures: 'CPU overhead of the datapath on a node that redirects nothing, at 10,000 GET/s',
+    measures: 'CPU overhead on a node that redirects nothing, at 10,000 GET/s, and its GET/s ÷ a host without DPR',
     engines: BPF,
     load: () => import('./hosts/local.ts'),
   },

@@ -105,7 +105,8 @@ export function measureRun<Result>(
   { path, address, lab = usualLab, during = (run) => run() }: Contender,
   seconds: number,
 ): Promise<Run<Result>> {
-  const readCounts = async () => (lab.spec.daemons ? countsAtRest(context, lab) : { h1: NO_COUNTS, h2: NO_COUNTS })
+  const hasDaemons = lab.spec.daemons || lab.daemonRunning('h1')
+  const readCounts = async () => (hasDaemons ? countsAtRest(context, lab) : { h1: NO_COUNTS, h2: NO_COUNTS })
   return during(async () => {
     const before = await readCounts()
     const result = await workload.run(context, lab, address(lab), seconds)

@@ -133,6 +133,16 @@ static void run(char command) {
   }
 }
 
+/* All clients use the same CPU, and are not preempted. A failure only makes the times noisier. */
+static void reduce_noise(void) {
+  cpu_set_t cpus;
+
+  CHECK(sched_getaffinity(0, sizeof cpus, &cpus) == 0);
+  for (int cpu = 0; CPU_COUNT(&cpus) > 1; cpu++) CPU_CLR(cpu, &cpus);
+  sched_setaffinity(0, sizeof cpus, &cpus);
+  sched_setscheduler(0, SCHED_FIFO, &(struct sched_param){.sched_priority = 1});
+}
+
 int main(int argc, char **argv) {
   struct rlimit files;
   char command;
@@ -150,6 +160,7 @@ int main(int argc, char **argv) {
   service.sin_addr.s_addr = inet_addr(argv[2]);
   /* The listener and the sockets that it accepts stay in the backend node's namespace. */
   CHECK(setns(open(argv[1], O_RDONLY), CLONE_NEWNET) == 0);
+  reduce_noise();
   setlinebuf(stdout);
   puts("listening");
 

@@ -13,8 +13,8 @@ import type { Lab } from '../../lab.ts'
 import { CLIENT_ADDRESS, SERVICE_PORT } from '../../spec.ts'
 
 const ROOT = join(import.meta.dirname, '../../..')
-/** Connections per batch. A batch takes a few ms, and its events fill a small part of the event ring. */
-export const BATCH = 100
+/** Connections per batch. A batch takes about 1 ms, and its events fill a small part of the event ring. */
+export const BATCH = 40
 /** Four million client addresses. */
 const CLIENTS = { first: '10.64.0.0', bits: 22 }
 

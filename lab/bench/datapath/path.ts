@@ -21,13 +21,13 @@ const LABS = ['now', 'release', 'reference'] as const
 type Each<T> = Record<(typeof LABS)[number], T>
 
 /** Rounds per block. A block yields one ratio, and uses each of the six orders of the labs equally often. */
-const BLOCK_ROUNDS = 30
+const BLOCK_ROUNDS = 90
 /** Blocks for each of `--pairs`. The default gives 6, which a confidence interval needs. */
 const BLOCKS = 2
 /** Pause before each batch, in which the daemons process the events of the previous batch. */
-const PAUSE_MS = 3
+const PAUSE_MS = 1
 /** The known flows are this many batches. */
-const KEPT_BATCHES = 10
+const KEPT_BATCHES = 25
 /** Time after which a flow's next packet confirms it, and after which the daemons have finished starting. */
 const SETTLE_MS = 2_500
 

@@ -3,18 +3,31 @@
  * two parts. The daemon's CPU time above idle comes from the scheduler, in alternating runs with and without clients.
  * The eBPF program runs during packet reception, so the scheduler charges its time to arbitrary processes. That part is
  * therefore computed as the packet count times the per-packet time of a test run (datapath/program-runs.ts).
+ *
+ * A second table divides the GET/s of local traffic with the settings of `dpr init` by those of hosts without DPR.
  */
-import { type Gets, gets } from './workloads.ts'
-import { interleave, measureRun, TWO_NODES, viaVip, type Workload } from '../compare.ts'
-import { pauseRun, type RunContext } from '../context.ts'
+import { type AddressMode, initSettings } from './init-labs.ts'
+import { CONNECTION_PER_GET, describeGets, type Gets, gets, KEEP_ALIVE } from './workloads.ts'
+import {
+  compare,
+  type Contender,
+  interleave,
+  measureRun,
+  ratioResult,
+  TWO_NODES,
+  viaVip,
+  type Workload,
+} from '../compare.ts'
+import { pauseRun, type RunContext, scoped } from '../context.ts'
 import { ProgramRuns } from '../datapath/program-runs.ts'
 import { count, percentOfCore } from '../format.ts'
 import { cpuDuring } from '../kernel-counts.ts'
 import { benchLab, daemonPid } from '../labs.ts'
 import { median } from '../statistics.ts'
-import { type BenchResult, SERIES_COLUMNS, tableOf } from '../tables.ts'
+import { type BenchResult, ratioRow, SERIES_COLUMNS, tableOf } from '../tables.ts'
 import type { Lab } from '../../lab.ts'
 import { pacedArguments, type WrkResult } from '../../load/tools.ts'
+import { controlPost } from '../../../node/api/control-client.ts'
 
 /** The figures are scaled to this rate. The measured rate may differ from it by `RATE_TOLERANCE`. */
 const RATE = 10_000
@@ -41,7 +54,15 @@ interface LocalRaw {
   reference: number[]
 }
 
+const NODE_IP: Contender = { path: 'direct', address: (lab) => lab.host('h1').address }
+
 export async function bench(context: RunContext): Promise<BenchResult> {
+  const { table, raw } = await scoped(context, overhead)
+  const rates = await throughput(context)
+  return { sections: [table, ...rates.sections], raw: { ...raw, throughput: rates.raw } }
+}
+
+async function overhead(context: RunContext) {
   const packetNs = costOfPacket()
   const lab = await benchLab(context, { ...TWO_NODES, policy: 'local' })
   await pauseRun(context, SETTLE_MS)
@@ -66,7 +87,30 @@ export async function bench(context: RunContext): Promise<BenchResult> {
       'measured at': ({ ours }) => `${count(median(ours.map((run) => run.getsPerSecond)))} GET/s`,
     },
   })
-  return { sections: [table], raw: { packetNs, rows: raw } }
+  return { table, raw: { packetNs, rows: raw } }
+}
+
+/** h2 is drained, so that the default policy keeps all traffic on h1. */
+async function throughput(context: RunContext): Promise<BenchResult> {
+  const cases = async (plain: Lab, scope: RunContext) => {
+    const local = async (mode: AddressMode, name: string): Promise<Contender> => {
+      const lab = await benchLab(scope, { ...TWO_NODES, name: `${plain.name}-${name}`, overrides: initSettings(mode) })
+      await controlPost(lab.paths('h2').socket, '/v1/drain', {})
+      return { ...(mode === 'node-ip' ? NODE_IP : viaVip('local')), path: 'local', lab }
+    }
+    const contenders = { vip: await local('floating-vip', 'vip'), plain: NODE_IP, nodeIp: await local('node-ip', 'ip') }
+    return [CONNECTION_PER_GET, KEEP_ALIVE].map((workload) => ({ name: workload.name, workload, contenders }))
+  }
+  const measured = await compare(context, [{ spec: { daemons: false }, cases }])
+  const target = { atLeast: 0.95 }
+  return ratioResult(measured, {
+    title: 'GET/s of local traffic ÷ hosts without DPR',
+    how: `Settings of dpr init, with the other node drained; ${describeGets(context)}`,
+    rows: measured.flatMap(({ name, workload, runs }) => [
+      ratioRow({ name: `floating-VIP mode, ${name}`, target }, workload, runs.vip, runs.plain),
+      ratioRow({ name: `node-IP mode, ${name}`, target }, workload, runs.nodeIp, runs.plain),
+    ]),
+  })
 }
 
 /** Returns the ns per packet of a known local flow. */

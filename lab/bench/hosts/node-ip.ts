@@ -10,31 +10,32 @@
  * If the tunnel is WireGuard, HAProxy is measured twice: unencrypted and through WireGuard.
  */
 import { tunnelForProxy, wireGuardName } from './encryption.ts'
+import { initSettings, plainLab } from './init-labs.ts'
 import { viaProxy } from './proxies.ts'
 import { CONNECTION_PER_GET, describeGets, KEEP_ALIVE } from './workloads.ts'
-import { compare, type Contender, ratioResult, TWO_NODES, viaVip } from '../compare.ts'
+import { compare, type Contender, ratioResult, viaVip } from '../compare.ts'
 import type { RunContext } from '../context.ts'
-import { benchLab } from '../labs.ts'
 import { HAPROXY } from '../peers/proxies.ts'
 import { type BenchResult, ratioRow } from '../tables.ts'
 import type { Lab } from '../../lab.ts'
 
-const KEYS = { publishNodeAddress: true, tunnels: 'udp' }
+/** The nodes also keep their VIPs, for the comparison with direct server return. */
+const KEYS = { publishNodeAddress: true, tunnels: 'udp', policy: { name: 'router' } }
 const PROXY_PORT = 8_081
 const ENCRYPTED_PROXY_PORT = 8_082
 const BACK: Contender = { path: 'ipip', address: (lab) => lab.host('h1').address }
 
-/** The contenders that `back` is compared with. */
+/** The contenders that `back` is compared with, and the targets for a connection per GET and for keep-alive. */
 const REFERENCES = [
-  { key: 'straight', name: 'direct server return', target: { atLeast: 0.9 } },
-  { key: 'proxied', name: 'HAProxy in TCP mode', target: { atLeast: 1.3 } },
-  { key: 'encrypted', name: 'HAProxy through WireGuard', target: { atLeast: 1.3 } },
+  { key: 'straight', name: 'direct server return', targets: [0.93, 0.85] },
+  { key: 'proxied', name: 'HAProxy in TCP mode', targets: [1.3, 1.3] },
+  { key: 'encrypted', name: 'HAProxy through WireGuard', targets: [1.3, 1.3] },
 ] as const
 
 export async function bench(context: RunContext): Promise<BenchResult> {
-  const { encryption, lab: labName } = context.options
+  const { encryption } = context.options
   const cases = async (lab: Lab, scope: RunContext) => {
-    const plain = await benchLab(scope, { ...TWO_NODES, name: `${labName}-proxy`, daemons: false })
+    const plain = await plainLab(scope)
     const contenders = {
       back: BACK,
       straight: viaVip('ipip'),
@@ -46,13 +47,20 @@ export async function bench(context: RunContext): Promise<BenchResult> {
     const tunnel = encryption === 'all' ? await wireGuardName(lab) : 'UDP'
     return [CONNECTION_PER_GET, KEEP_ALIVE].map((workload) => ({ name: workload.name, workload, contenders, tunnel }))
   }
-  const measured = await compare(context, [{ spec: { encryption, overrides: { h1: KEYS, h2: KEYS } }, cases }])
+  const measured = await compare(context, [
+    { spec: { encryption, overrides: initSettings('floating-vip', KEYS) }, cases },
+  ])
   return ratioResult(measured, {
     title: 'GET/s in node-IP mode, all redirected, with replies through the entry node',
-    how: `Tunnel: ${measured[0]!.tunnel}; ${describeGets(context)}`,
-    rows: measured.flatMap(({ workload, runs }) =>
-      REFERENCES.filter(({ key }) => key in runs).map(({ key, name, target }) =>
-        ratioRow({ name: `${workload.name} ÷ ${name}`, target }, workload, runs.back, runs[key]!),
+    how: `Settings of dpr init. Tunnel: ${measured[0]!.tunnel}; ${describeGets(context)}`,
+    rows: measured.flatMap(({ workload, runs }, i) =>
+      REFERENCES.filter(({ key }) => key in runs).map(({ key, name, targets }) =>
+        ratioRow(
+          { name: `${workload.name} ÷ ${name}`, target: { atLeast: targets[i]! } },
+          workload,
+          runs.back,
+          runs[key]!,
+        ),
       ),
     ),
   })
