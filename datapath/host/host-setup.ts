@@ -331,7 +331,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     // to its previous MAC, the stale filters are the ones that match.
     if (stale.length > 0 && (await haveTheirMacs(plan.interfaces))) {
       await runBatch(commands, 'tc', stale)
-      // If the IPv6 program is gone now, a delivery filter takes its place.
+      // If the eBPF datapath's IPv6 filter is gone now, a delivery filter takes its place.
       attachDelivery(plan)
     }
     await releaseFilters(context, plan)

@@ -212,7 +212,7 @@ export interface SteeringChanges {
    * daemon.
    */
   classifiers: Map<string, 'bypass' | 'programs' | 'foreign'>
-  /** tc commands that remove the eBPF datapath's IPv6 program if it is attached, by interface. */
+  /** tc commands that remove the eBPF datapath's IPv6 filter if it is attached, by interface. */
   ipv6Programs: Map<string, readonly string[]>
 }
 

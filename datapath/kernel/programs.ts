@@ -39,7 +39,7 @@ export type ProgramName = (typeof ALWAYS)[number] | 'dpr_xdp'
 const ALWAYS = ['dpr_tc', 'dpr_egress'] as const
 const MAPS = ['flows', 'known', 'openings', 'lanes', '.bss', 'cells'] as const
 type MapName = (typeof MAPS)[number]
-/** All loaded maps. Each daemon creates its own `handshakes` map, whereas the others can be inherited. */
+/** All loaded maps. Each daemon creates its own `handshakes` map (the counters), and can inherit the others. */
 type LoadedMap = MapName | 'handshakes'
 /** Map names as the kernel reports them. libbpf prefixes `.bss` with the object name. */
 const KERNEL_NAMES: Readonly<Record<MapName, string>> = {
@@ -52,9 +52,9 @@ const KERNEL_NAMES: Readonly<Record<MapName, string>> = {
 }
 
 /**
- * Maximum number of half-open flows (2 MB with their handshake records). A larger table would not fit in the CPU cache and would double the cost of
- * a new flow. A SYN flood needs no larger table: within a second, the datapath switches to placing new flows by Maglev
- * hash, which needs no entry.
+ * Maximum number of half-open flows (2 MB with their handshake records). A larger table would not fit in the CPU cache
+ * and would double the cost of a new flow. A SYN flood needs no larger table: within a second, the datapath switches to
+ * placing new flows by Maglev hash, which needs no entry.
  */
 const HALF_OPEN_FLOWS_MAX = 32_768
 /**

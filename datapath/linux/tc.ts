@@ -13,13 +13,13 @@
  * With IPv6 VIPs (each priority handles only one protocol):
  *
  *     priority 48102   additionally protocol 41, IPv6 in IPv4                           → TUN device
- *     priority 48109   the eBPF datapath's IPv6 program                                 → local stack, or next filter
+ *     priority 48109   the eBPF datapath, for IPv6                                      → local stack, or next filter
  *     priority 48110   neighbor solicitations                                           → not redirected
  *     priority 48111   destination is a VIP, or a client-facing node IP with an extension header
  *                      before the ports                                                 → TUN device
  *     priority 48112   destination is a client-facing node IP; service ports or ICMP errors
  *
- * On egress, in node-IP mode (docs/design/node-ip.md):
+ * On egress, in node-IP mode (docs/design/node-ip.md), each after the eBPF datapath's filter at 48100 or 48109:
  *
  *     priority 48104   source is an IPv4 alias address                                  → TUN device
  *     priority 48114   source is an IPv6 alias address                                  → TUN device
@@ -363,10 +363,10 @@ export function deleteBypassLine(interfaceName: string): string {
   return `filter del dev ${interfaceName} ingress protocol ip pref ${BYPASS_PREFERENCE} bpf`
 }
 
-/** tc priority of the eBPF datapath's IPv6 program, which also keeps running without the daemon. */
+/** tc priority of the eBPF datapath's IPv6 filter, which also keeps running without the daemon. */
 export const IPV6_PROGRAM_PREFERENCE = 48_109
 
-/** tc command that deletes the IPv6 program, if it is attached. */
+/** tc command that deletes the eBPF datapath's IPv6 filter, if it is attached. */
 export function deleteIpv6ProgramLines(interfaceName: string, listing: string): string[] {
   const isThere = new RegExp(`^filter .*pref ${IPV6_PROGRAM_PREFERENCE} bpf .*\\b${PROGRAMS_NAME}\\b`, 'm').test(
     listing,

@@ -289,7 +289,7 @@ function timesAt(number: number): number {
   return (METER.services + number * SERVICE_TIMES.bytes) / 4
 }
 
-/** The middle of a histogram bin, in milliseconds; see `count_response` in ../kernel/programs/include/requests.h. */
+/** The middle of a histogram bin, in milliseconds; see `count_time` in ../kernel/programs/include/requests.h. */
 function middleOf(bin: number): number {
   const shift = Math.max(0, Math.floor(bin / TIME_STEPS) - 1)
   return meterMs((bin - shift * TIME_STEPS + 0.5) * 2 ** shift)

@@ -80,8 +80,8 @@ export class Classifier {
   }
 
   /**
-   * Attaches the IPv6 program, if there is one, to an interface that already has the classifier. Call this method if
-   * there are IPv6 VIPs.
+   * Attaches the program for IPv6 too, if it supports IPv6, to an interface that already has the classifier. Call this
+   * method if there are IPv6 VIPs.
    */
   attachIpv6(_link: InterfaceIdentity): void {
     // The bypass punts all IPv6 packets to user space.
