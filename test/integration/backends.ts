@@ -2,9 +2,10 @@
  * Checks which backend nodes serve a service address. Convergence is read from the entry node's datapath, as with
  * `dpr trace`, so no connection is opened before it is certain to succeed.
  */
+import { isIPv6 } from 'node:net'
 import { expect } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
-import { CLIENT_ADDRESS } from '../../lab/spec.ts'
+import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6 } from '../../lab/spec.ts'
 import type { EventJson } from '../../node/api/control-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
 import type { TraceJson } from '../../node/api/flow-api.ts'
@@ -26,12 +27,15 @@ export interface Target {
 }
 
 function entryNode(lab: Lab, target: Target): string {
-  return lab.hosts.find(({ address, published }) => [address, ...published].includes(target.address))!.name
+  return lab.hosts.find(({ address, published, published6 }) =>
+    [address, ...published, ...published6].includes(target.address),
+  )!.name
 }
 
 function trace(lab: Lab, target: Target, clientPort: number): Promise<TraceJson> {
   const { address, protocol = 'tcp', port = 80 } = target
-  const query = `client=${CLIENT_ADDRESS}:${clientPort}&published=${address}:${port}&protocol=${protocol}`
+  const [client, vip] = isIPv6(address) ? [`[${CLIENT_ADDRESS_IPV6}]`, `[${address}]`] : [CLIENT_ADDRESS, address]
+  const query = `client=${client}:${clientPort}&published=${vip}:${port}&protocol=${protocol}`
   return controlGet(lab.paths(entryNode(lab, target)).socket, `/v1/trace?${query}`, API_TIMEOUT_MS)
 }
 
