@@ -10,9 +10,10 @@ import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6 } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { controlPost } from '../../node/api/control-client.ts'
 import { olderDaemon } from '../older-version.ts'
-import { eventually } from '../patience.ts'
+import { eventually, untilPasses } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
-import { agreed, dprJson, sh, SUPERVISED, untilEligible, untilStatus, writeConfig } from './hosts.ts'
+import { followHealthEvents, untilBackends } from './backends.ts'
+import { agreed, dprJson, metric, sh, SUPERVISED, untilEligible, untilStatus, writeConfig } from './hosts.ts'
 import type { Call } from './services-client-main.ts'
 
 const NAME = `services${process.pid}`
@@ -167,6 +168,41 @@ it('a reload changes the nodes and ports of a service without touching open conn
   await untilStatus(lab, 'h1', ({ warnings }) => !warnings.some((warning) => warning.includes('shop')))
   expect(await backends(SHOP, 443)).toEqual(['h1'])
   expect(await Promise.all(held.map((request) => request()))).toEqual(before)
+  await reload(SERVICES)
+  for (const host of HOSTS) await untilStatus(lab, host, ({ warnings }) => warnings.length === 1)
+})
+
+it('two services on port 443 of one node have their own request statistics and delivery methods', async () => {
+  await reload(SERVICES.map((one) => ('vips' in one ? { ...one, nodes: ['h2'], policy: 'ring' } : one)))
+  for (const address of [SHOP, MAIL]) await untilBackends(lab, { address, port: 443 }, ['h2'])
+  const requestBoth = async (shop: number, mail: number): Promise<void> => {
+    const calls = [...repeated(SHOP, 443, shop), ...repeated(MAIL, 443, mail)]
+    expect(await answers(calls)).toEqual(calls.map(() => 'h2'))
+  }
+  /** The responses of shop and mail in `dpr status`, and then in the metrics. */
+  const responses = async (): Promise<number[]> => {
+    const { services } = (await lab.status('h2')).requests!
+    const timed = (name: string) => metric(lab, 'h2', `dpr_response_time_seconds_count{service="${name}"}`)
+    const counted = (name: string) => services.find(({ service }) => service === name)!.responses
+    return [counted('shop'), counted('mail'), await timed('shop'), await timed('mail')]
+  }
+  const before = await responses()
+  await requestBoth(7, 12)
+  await untilPasses(async () =>
+    expect((await responses()).map((count, i) => count - before[i]!)).toEqual([7, 12, 7, 12]),
+  )
+
+  // No single delivery method passes this firewall for both services.
+  const events = await followHealthEvents(lab, 'h2')
+  const accepted = `iifname dpr0 ip daddr ${SHOP} accept; iifname eth0 ip daddr ${MAIL} accept`
+  const chain = `type filter hook input priority filter; ${accepted}; tcp dport 443 drop`
+  await sh(lab, 'h2', `nft 'table inet site { chain in { ${chain}; }; }'`)
+  await requestBoth(1, 1)
+  await requestBoth(20, 20)
+  expect((await events()).split('\n').filter((why) => why.includes('deliver'))).toEqual([
+    expect.stringContaining('connections to shop (tcp/443) are now delivered on dpr0'),
+  ])
+  await sh(lab, 'h2', 'nft delete table inet site')
   await reload(SERVICES)
   for (const host of HOSTS) await untilStatus(lab, host, ({ warnings }) => warnings.length === 1)
 })
