@@ -55,7 +55,9 @@ const isNodeIpMode = (): boolean => lab.spec.network === 'provider'
 /** Builds the hosts and starts their servers. By default, they use floating VIPs and the eBPF datapath. */
 export async function startLab(options: LabUpOptions = {}): Promise<Lab> {
   const services = PROTOCOLS.map((protocol) => ({ protocol, port: PORT }))
-  const overrides = Object.fromEntries(HOSTS.map((host) => [host, { services }]))
+  // A slow restart must not become a failover.
+  const exits = { restartLeaseMs: 300_000 }
+  const overrides = Object.fromEntries(HOSTS.map((host) => [host, { services, exits }]))
   const shape = { family: 'both', segments: 1, hostsPerSegment: 2, encryption: 'none' } as const
   lab = await bareLab({
     ...shape,
