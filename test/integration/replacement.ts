@@ -219,7 +219,7 @@ export async function upgrade(commit: string): Promise<void> {
     expect((await filtersOf(host)).filter(({ id }) => before.includes(id))).toEqual([])
     if (lab.spec.family === 'both') await expectPrograms(host, datapath)
     // Without the migration, the flows would still be found by asking the other node.
-    const { continued } = logLines(lab, host).findLast(({ event }) => event === 'programs') ?? {}
+    const continued = logLines(lab, host).findLast(({ event }) => event === 'programs')?.['continued']
     expect(continued).toBe(datapath === 'bpf' ? true : undefined)
   }
 }
