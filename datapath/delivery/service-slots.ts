@@ -132,7 +132,8 @@ export class ServiceSlots {
   #reset(slot: number, methods: Uint8Array | undefined): void {
     const { bytes } = this.#state
     bytes.fill(0, routeAt(slot), routeAt(slot + 1))
-    for (let index = 0; methods !== undefined && index < SLOT_ROUTES; index++) {
+    if (methods === undefined) return
+    for (let index = 0; index < SLOT_ROUTES; index++) {
       for (const field of [ROUTE.entrance, ROUTE.keepsAlias]) {
         bytes[routeAt(slot, index) + field] = methods[index * ROUTE.bytes + field]!
       }
