@@ -54,12 +54,16 @@ export function pairedRatios(ours: readonly number[], reference: readonly number
   return ours.map((value, i) => value / reference[i]!)
 }
 
-/** Judges a target, which is met if the interval reaches it; without an interval nothing is claimed. */
+/**
+ * Judges a target: it is met if the median reaches it, and missed if the whole interval falls short. In between, and
+ * without an interval, nothing is claimed.
+ */
 export function judge(target: Target, values: readonly number[]): 'met' | 'missed' | 'open' {
   const interval = medianInterval(values)
   if (interval === undefined) return 'open'
-  const reaches = 'atLeast' in target ? interval.high >= target.atLeast : interval.low <= target.atMost
-  return reaches ? 'met' : 'missed'
+  const reaches = (value: number) => ('atLeast' in target ? value >= target.atLeast : value <= target.atMost)
+  if (reaches(median(values))) return 'met'
+  return reaches(interval.low) || reaches(interval.high) ? 'open' : 'missed'
 }
 
 export function sum<T>(items: readonly T[], of: (item: T) => number): number {

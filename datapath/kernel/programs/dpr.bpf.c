@@ -199,23 +199,28 @@ int dpr_tc(struct __sk_buff *skb)
 	}
 }
 
-/* Runs for all packets that leave the host. It never hides a packet from later tc filters unless it tunnels or drops it. */
+/*
+ * Runs for all packets that leave the host. It never hides a packet from later tc filters unless it tunnels or drops it.
+ * Marked packets have passed the pipeline already: they are forwarded, relayed or tunneled.
+ */
 SEC("tc")
 int dpr_egress(struct __sk_buff *skb)
 {
-	struct delivery *d = active_delivery();
-	struct packet *packet = this_packet();
 	const struct address *address;
 	const struct config *config;
+	struct packet *packet;
+	struct delivery *d;
+
+	if (skb->mark & JUDGED_MARK)
+		return TC_ACT_UNSPEC;
 
 	/* 1. Parse. */
-	if (!packet || !parse_frame(skb, packet, REPLY))
+	if (!(packet = this_packet()) || !parse_frame(skb, packet, REPLY))
 		return TC_ACT_UNSPEC;
 	config = select_config(packet);
 	address = find_address(config, packet->server);
 
-	/* A marked packet is a relayed reply, which belongs to no local socket. */
-	if (d && !(skb->mark & JUDGED_MARK)) {
+	if ((d = active_delivery())) {
 		/* 2. Find the service. Translated connections must also work while the snapshot has no services. */
 		next_stage(packet);
 		if (has_ports(packet) && (address || is_own(d, packet)) && !find_service_at(config, address, packet) &&

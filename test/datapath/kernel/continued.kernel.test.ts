@@ -86,7 +86,7 @@ it('a SYN finds the existing flow on its port while the presence bits are rebuil
   const bits = (): number => {
     let count = 0
     for (let at = BUCKET.present; at < h.memory.halfOpenFlows.bytes.length; at += BUCKET.bytes) {
-      for (let i = at; i < at - BUCKET.present + BUCKET.bytes; i++) if (h.memory.halfOpenFlows.bytes[i] !== 0) count++
+      for (let i = at; i < at - BUCKET.present + BUCKET.records; i++) if (h.memory.halfOpenFlows.bytes[i] !== 0) count++
     }
     return count
   }

@@ -20,13 +20,13 @@ function compiled(name: string, body: string): string {
   return path
 }
 
-const SOURCES = join(import.meta.dirname, '../../../datapath/kernel')
+const SOURCES = join(import.meta.dirname, '../../../datapath')
 
 /** Makes another checkout of the sources, not compiled yet. */
 function checkout(name: string): string {
   const folder = join(directory, name)
   cpSync(SOURCES, folder, { recursive: true, filter: (path) => !/\.o(\.sum)?$/u.test(path) })
-  return folder
+  return join(folder, 'kernel')
 }
 
 const compile = (folder: string) => execFileSync('sh', [join(folder, 'compile.sh')], { stdio: 'pipe' })

@@ -65,7 +65,7 @@ export function ipv6Rules(Kind: typeof Harness): void {
       ['a length of 0, as in a jumbogram', withByte(withByte(good, 5, 0), 4, 0), 'tcp-truncated'],
       ['an extension header beyond the packet', withByte(extended([60, 8]), 41, 200), 'ip-header-length'],
       ['a wrong TCP checksum on a SYN', withByte(good, 56, good[56]! ^ 1), 'tcp-checksum', true],
-      ['UDP without checksum (RFC 8200, 8.1)', udpPacket({ checksum: 0 }), 'udp-checksum'],
+      ['UDP without checksum (RFC 8200, 8.1)', udpPacket({ checksum: 0 }), 'udp-checksum', true],
       ['ICMP of 7 bytes', ipPacket({ protocol: 1 }, pattern(7)), 'icmp-truncated'],
       ['IPv6 in an IPIP tunnel', withProtocol(ipipPacket({}, good), 4), 'not-ipv4'],
       ['version 5 in a 6in4 tunnel', withProtocol(ipipPacket({}, withByte(good, 0, 0x50)), 41), 'not-ipv4'],

@@ -61,6 +61,8 @@ inline_always __s32 active_local_flows(const struct table *table, __u32 at)
 			half_open += shared.spans[i].here;
 			asked += shared.spans[i].asked;
 		}
+		/* Without the barrier, the compiler first loads all summands onto the stack. */
+		asm volatile("" : "+r"(half_open), "+r"(asked));
 	}
 	if (half_open < 0)
 		half_open = 0;

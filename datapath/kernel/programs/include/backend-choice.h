@@ -214,6 +214,22 @@ inline_always int is_placed(const struct config *config, __u32 destination)
 	return destination == HERE || (destination != UNPLACED && takes_new(config, destination));
 }
 
+/* Selects the backend node by a hash that is the same on all nodes. */
+inline_always __u32 place_by_hash(const struct config *config, struct per_cpu *per_cpu, const struct table *table, const struct packet *packet)
+{
+	__u32 destination = maglev_slot(0);
+
+	if (!(table->options & OPTION_AFFINITY) && is_refusing(config, table, destination)) {
+		if (!is_remote(table) && !is_fallback(config, table, packet))
+			return UNPLACED;
+		destination = HERE;
+	}
+	destination = assign(config, table, packet, destination);
+	if (is_crowded(packet) && !(table->options & OPTION_AFFINITY) && is_placed(config, destination))
+		count(per_cpu, COUNT_CROWDED);
+	return destination;
+}
+
 /* Selects the backend node by the local limit, the live request counts and the ring. */
 inline_always __u32 place_by_load(const struct config *config, struct per_cpu *per_cpu, const struct table *table, const struct packet *packet)
 {
@@ -239,7 +255,7 @@ inline_always __u32 place_by_load(const struct config *config, struct per_cpu *p
 			count(per_cpu, COUNT_TO_SUCCESSOR);
 		return destination;
 	}
-	cursor = &shared.cursors[2 * table_index(table_number(packet))];
+	cursor = cursor_of(packet, RING_CURSOR);
 	if (standing != NOT_LIVE) {
 		destination = choose_live();
 		return destination == HERE && is_remote(table) ? UNPLACED : destination;
@@ -258,35 +274,25 @@ inline_always __u32 place(const struct config *config, struct per_cpu *per_cpu, 
 			  const struct packet *packet)
 {
 	__u32 grace = table->options & OPTION_AFFINITY ? AFFINITY_GRACE : 0;
-	__u32 destination = HERE, *cursor = &shared.cursors[2 * table_index(table_number(packet)) + 1];
+	__u32 destination = HERE;
 
 	if (is_lease_expired(packet->now - grace) && !is_remote(table)) {
 		count(per_cpu, COUNT_LEASE_EXPIRED);
 		return HERE;
 	}
 	next_stage(packet);
-	if (is_crowded(packet) || (table->options & (OPTION_STATELESS | OPTION_AFFINITY))) {
-		destination = maglev_slot(0);
-		if (!(table->options & OPTION_AFFINITY) && is_refusing(config, table, destination)) {
-			if (!is_remote(table) && !is_fallback(config, table, packet))
-				return UNPLACED;
-			destination = HERE;
-		}
-		destination = assign(config, table, packet, destination);
-		if (is_crowded(packet) && !(table->options & OPTION_AFFINITY) && is_placed(config, destination))
-			count(per_cpu, COUNT_CROWDED);
-		return destination;
-	}
+	if (is_crowded(packet) || (table->options & (OPTION_STATELESS | OPTION_AFFINITY)))
+		return place_by_hash(config, per_cpu, table, packet);
 	next_stage(table);
 	if (table->fixed.count != 0)
-		destination = slot_at(&table->fixed, __sync_fetch_and_add(cursor, 1));
+		destination = slot_at(&table->fixed, __sync_fetch_and_add(cursor_of(packet, FIXED_CURSOR), 1));
 	if (destination == HERE || !is_reachable(config, table, destination, packet->client_member) ||
 	    is_refusing(config, table, destination))
 		destination = place_by_load(config, per_cpu, table, packet);
 	else if (destination == config->self)
 		destination = HERE;
 	if (table->fixed.count != 0 && !is_placed(config, destination))
-		__sync_fetch_and_add(cursor, -1);
+		__sync_fetch_and_add(cursor_of(packet, FIXED_CURSOR), -1);
 	return destination;
 }
 

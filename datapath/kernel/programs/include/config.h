@@ -66,6 +66,17 @@ inline_always const struct table *table_of(const struct config *config, const st
 	return &config->tables[table_index(table_number(packet))];
 }
 
+enum cursor {
+	RING_CURSOR,
+	FIXED_CURSOR,
+};
+
+/* Returns the position of the next slot in one of the placement table's lists. */
+inline_always __u32 *cursor_of(const struct packet *packet, enum cursor which)
+{
+	return &shared.cursors[2 * table_index(table_number(packet)) + which];
+}
+
 /* Node-IP mode: true if replies are relayed through this node. */
 inline_always int is_relayed(const struct packet *packet)
 {

@@ -58,7 +58,7 @@ inline_always int forward(struct __sk_buff *skb, const struct config *config, st
 		take_hop(packet, ip, FORWARDS_MAX);
 		write_macs(frame, member);
 		count(per_cpu, COUNT_MAC);
-		return bpf_redirect(member->ifindex, 0);
+		return send_to(skb, member);
 	}
 	if (!fits_in_tunnel(skb, packet, member) || (!packet->is_ipv6 && !may_fit(ip)))
 		return to_worker(per_cpu, PASS_SIZE);

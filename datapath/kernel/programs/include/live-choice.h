@@ -72,7 +72,7 @@ verified_once __u32 choose_live(void)
 	table = table_of(config, packet);
 	if (table->ring.count == 0)
 		return HERE;
-	cursor = &shared.cursors[2 * table_index(table_number(packet))];
+	cursor = cursor_of(packet, RING_CURSOR);
 	best = config->self;
 	lowest = table->limit != 0 && !is_remote(table) ? score_of(m, best) : SCORE_MAX + 1LL;
 #pragma unroll

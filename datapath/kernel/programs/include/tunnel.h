@@ -175,6 +175,13 @@ inline_always int knows_next_hop(const struct member *member)
 	return mac_of(member->mac) != 0;
 }
 
+/* Returns the tc action that sends a frame with a peer's MACs. The mark keeps `dpr_egress` from parsing it again. */
+inline_always int send_to(struct __sk_buff *skb, const struct member *member)
+{
+	skb->mark |= JUDGED_MARK;
+	return bpf_redirect(member->ifindex, 0);
+}
+
 /* What an outer header copies from the inner one (RFC 6040, normal mode). For IPv6, the ID is 0 (RFC 6864, 4.1). */
 struct inherited {
 	__be16 id;
@@ -239,7 +246,12 @@ inline_always int encapsulate(struct __sk_buff *skb, enum access access, const s
 	/* Each segment of a GSO packet gets its own headers. */
 	per_cpu->counters[COUNT_TUNNEL_BYTES] +=
 		packet->bytes + sizeof(struct iphdr) + (skb->gso_segs > 1 ? (skb->gso_segs - 1) * SEGMENT_HEADERS : 0);
-	return knows_next_hop(member) ? bpf_redirect(member->ifindex, 0) : bpf_redirect_neigh(member->ifindex, NULL, 0, 0);
+	if (!knows_next_hop(member))
+		return bpf_redirect_neigh(member->ifindex, NULL, 0, 0);
+	/* A reply that is leaving through the right interface just continues. For IPv6, `dpr_wrap` has been passed. */
+	if (packet->direction == REPLY && !packet->is_ipv6 && member->ifindex == skb->ifindex)
+		return TC_ACT_UNSPEC;
+	return send_to(skb, member);
 }
 
 #endif
