@@ -1,5 +1,5 @@
 /**
- * Checks that every name that commit 396f6c9a offered to users and scripts still exists. released-names.json lists them.
+ * Checks that every name that a release offered to users and scripts still exists. released-names.json lists them.
  * Only add to that file: removing a line there means breaking a released interface.
  */
 import { globSync, readFileSync } from 'node:fs'

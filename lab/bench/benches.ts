@@ -37,6 +37,11 @@ export const TABLE_BENCHES: readonly TableBench[] = Object.entries<TableBenchSpe
     engines: BPF,
     load: () => import('./datapath/cost.ts'),
   },
+  services: {
+    measures: 'cost of a new connection in the eBPF program with 1,024 services ÷ with one service',
+    engines: BPF,
+    load: () => import('./datapath/services.ts'),
+  },
   path: {
     measures: 'cost of all programs and filters on the packet path ÷ an earlier release; needs a git checkout',
     engines: BPF,

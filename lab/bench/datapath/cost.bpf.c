@@ -59,9 +59,19 @@ static __always_inline void restore(__u16 *to, void *end)
 	}
 }
 
+/* For a program that changes only the mark. */
+SEC("tc")
+int unmarked(struct __sk_buff *skb)
+{
+	skb->mark = 0;
+	bpf_tail_call(skb, &measured, 0);
+	return TC_ACT_SHOT;
+}
+
 SEC("tc")
 int again_tc(struct __sk_buff *skb)
 {
+	skb->mark = 0;
 	restore((void *)(long)skb->data, (void *)(long)skb->data_end);
 	bpf_tail_call(skb, &measured, 0);
 	return TC_ACT_SHOT;

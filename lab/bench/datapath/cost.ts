@@ -4,49 +4,56 @@
  *
  * The targets are multiples of a reference that is measured in the same round: the XDP test run of the empty program.
  */
-import { type Clients, type PacketName, ProgramRuns, type Program } from './program-runs.ts'
+import { type Clients, MANY_FLOWS, openRuns, type PacketName, type ProgramRuns, type Program } from './program-runs.ts'
 import { interleave } from '../compare.ts'
 import { pauseRun, type RunContext } from '../context.ts'
 import { count, fixed } from '../format.ts'
 import { median, pairedRatios } from '../statistics.ts'
 import { type BenchResult, RATIO_COLUMNS, ratioRow, SERIES_COLUMNS, tableOf } from '../tables.ts'
-import { withAllFeatures } from '../../harness/service-features.ts'
-import { DEFAULTS } from '../../../node/config/keys.ts'
 
 const PACKETS = 200_000
-/** The capacity of the default flow table. */
-const MANY_FLOWS = 1_000_000
 /** Rounds for each of `--pairs`. The default gives 9 rounds, and a confidence interval needs 6. */
 const ROUNDS = 3
+
+type Runs = Record<'xdp' | 'tc', ProgramRuns>
 
 interface PacketType {
   name: string
   /** Target for the program's own time ÷ the reference. */
   ratioMax?: number
   /** Returns the ns per packet of DPR's program, or of the baseline that is subtracted. */
-  run: (runs: ProgramRuns, isBaseline: boolean) => number
+  run: (runs: Runs, isBaseline: boolean) => number
 }
 
 function xdp(packet: PacketName, baseline: Program = 'nothing', clients?: Clients): PacketType['run'] {
-  return (runs, isBaseline) => runs.run(isBaseline ? baseline : 'dpr_xdp', packet, PACKETS, clients)
+  return (runs, isBaseline) => runs.xdp.run(isBaseline ? baseline : 'dpr_xdp', packet, PACKETS, clients)
 }
 
-const syns: PacketType['run'] = (runs, isBaseline) => runs.runSyns(isBaseline ? 'nothing' : 'dpr_xdp')
-const egress: PacketType['run'] = (runs, isBaseline) => runs.runLeaving(isBaseline ? 'nothing' : 'dpr_egress', PACKETS)
+const syns: PacketType['run'] = (runs, isBaseline) => runs.xdp.runSyns(isBaseline ? 'nothing' : 'dpr_xdp')
+const egress: PacketType['run'] = (runs, isBaseline) =>
+  runs.tc.runLeaving(isBaseline ? 'nothing' : 'dpr_egress', PACKETS)
 
 function local(family: 4 | 6): PacketType {
   const name = `known local flow (tc), IPv${family}`
-  return { name, run: (runs, isBaseline) => runs.runLocal(isBaseline ? 'nothing' : family, PACKETS) }
+  return { name, run: (runs, isBaseline) => runs.tc.runLocal(isBaseline ? 'nothing' : family, PACKETS) }
+}
+
+function onTc(name: string, packet: PacketName): PacketType {
+  return { name, run: ({ tc }, isBaseline) => tc.run(isBaseline ? 'nothing_tc' : 'dpr_tc', packet, PACKETS) }
 }
 
 // Each target is a budget in ns, divided by the 8 ns that the reference took on the AMD EPYC for which it was set.
 const TCP: PacketType = { name: 'known flow, mac', ratioMax: 25 / 8, run: xdp('known, by mac') }
 const UDP: PacketType = { name: 'known UDP flow, mac', run: xdp('known, of UDP') }
+const TC_TCP = onTc('known flow (tc), mac', 'known, by mac')
+const TC_UDP = onTc('known UDP flow (tc), mac', 'known, of UDP')
 const [IPV4, IPV6] = [local(4), local(6)]
 
 const FEW_FLOWS: readonly PacketType[] = [
   TCP,
   UDP,
+  TC_TCP,
+  TC_UDP,
   { name: 'known flow, ipip', ratioMax: 60 / 8, run: xdp('known, by ipip', 'move') },
   { name: 'new flow, mac', ratioMax: 120 / 8, run: syns },
   { name: 'not addressed to a VIP', ratioMax: 15 / 8, run: xdp('not ours') },
@@ -70,27 +77,25 @@ type Sample = { wholeNs: number; subtractedNs: number; problems: string[] }
 const OWN_TIME = { figure: ({ wholeNs, subtractedNs }: Sample) => wholeNs - subtractedNs, show: fixed(0, 'ns') }
 
 export async function bench(context: RunContext): Promise<BenchResult> {
-  const runs = new ProgramRuns(DEFAULTS.datapath.flowTableEntries)
-  context.defer(() => runs.close())
+  const runs = { xdp: openRuns(context), tc: openRuns(context, { hook: 'tc' }) }
   const few = await measure(context, runs, FEW_FLOWS)
   context.say(`  opening ${count(MANY_FLOWS)} flows`)
-  const synNs = runs.runSyns('dpr_xdp') - runs.runSyns('nothing')
-  const ackNs = runs.connect(MANY_FLOWS) - synNs
-  await runs.confirm()
+  const synNs = syns(runs, false) - syns(runs, true)
+  const ackNs = runs.xdp.connect(MANY_FLOWS) - synNs
+  await runs.xdp.confirm()
   const all = [...few, ...(await measure(context, runs, RANDOM_FLOWS))]
   const costs = costTable(all, ackNs)
-  const onTc = await tcRatios(context)
   const ratioOf = (name: string, atMost: number, ...types: [PacketType, PacketType]) => {
     const [ours, reference] = types.map((type) => few[FEW_FLOWS.indexOf(type)]!.samples)
     return ratioRow({ name, target: { atMost } }, OWN_TIME, ours!, reference!)
   }
   const ratios = tableOf({
     title: 'Cost ratios between packet types',
-    how: 'Ratios of own times, computed per round. The services use client affinity, an access list and bans.',
+    how: 'Ratios of own times, computed per round.',
     rows: [
       ratioOf('known local flow (tc), IPv6 ÷ IPv4', 1.3, IPV6, IPV4),
       ratioOf('known flow, mac, UDP ÷ TCP', 1.2, UDP, TCP),
-      ...onTc,
+      ratioOf('known flow (tc), mac, UDP ÷ TCP', 1.2, TC_UDP, TC_TCP),
     ],
     columns: RATIO_COLUMNS,
   })
@@ -102,39 +107,12 @@ export async function bench(context: RunContext): Promise<BenchResult> {
     subtractedNs: samples.map(({ subtractedNs }) => subtractedNs),
     referenceNs,
   }))
-  return { sections: [costs, ratios], raw: { rows, ackNs, onTc } }
-}
-
-/** Compares UDP with TCP, and many services with one, on the tc hook, which is the default. */
-async function tcRatios(context: RunContext) {
-  const rounds = context.options.pairs * ROUNDS
-  const open = (change = {}): ProgramRuns => {
-    const runs = new ProgramRuns(DEFAULTS.datapath.flowTableEntries, { hook: 'tc', change })
-    context.defer(() => runs.close())
-    return runs
-  }
-  const row = async (name: string, atMost: number, ours: () => number, reference: () => number) => {
-    const sample = (run: () => number) => () => pauseRun(context, 1).then(() => ({ ns: run(), problems: [] }))
-    const runners = { ours: sample(ours), reference: sample(reference) }
-    const runs = await interleave(context, runners, { name, rounds, show: ({ ns }) => OWN_TIME.show(ns) })
-    return ratioRow({ name, target: { atMost } }, { ...OWN_TIME, figure: ({ ns }) => ns }, runs.ours, runs.reference)
-  }
-  const plain = open()
-  const known = (packet: PacketName) => () =>
-    plain.run('dpr_tc', packet, PACKETS) - plain.run('nothing_tc', packet, PACKETS)
-  const connect = (services: number) => {
-    const runs = open(withAllFeatures(services))
-    return () => runs.connect(Math.floor(MANY_FLOWS / rounds))
-  }
-  return [
-    await row('known flow (tc), mac, UDP ÷ TCP', 1.2, known('known, of UDP'), known('known, by mac')),
-    await row('new connection (tc), 1,024 services ÷ one service', 1.1, connect(1_024), connect(1)),
-  ]
+  return { sections: [costs, ratios], raw: { rows, ackNs } }
 }
 
 type Measured = Omit<PacketType, 'run'> & { samples: Sample[]; referenceNs: number[] }
 
-async function measure(context: RunContext, runs: ProgramRuns, types: readonly PacketType[]): Promise<Measured[]> {
+async function measure(context: RunContext, runs: Runs, types: readonly PacketType[]): Promise<Measured[]> {
   const sample = async ({ run }: PacketType): Promise<Sample> => {
     // Test runs block the event loop. The pause lets signal handlers run.
     await pauseRun(context, 1)

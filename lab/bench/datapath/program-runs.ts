@@ -21,6 +21,8 @@ import {
   SPANS,
 } from '../../../datapath/kernel/state/layout.ts'
 import { type KernelObject, loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
+import { DEFAULTS } from '../../../node/config/keys.ts'
+import type { Scope } from '../context.ts'
 import { putInMap, runRepeatedly } from '../../harness/bpf-calls.ts'
 import { compileForKernel } from '../../harness/compile.ts'
 import { B, C, tableOf } from '../../harness/core-harness.ts'
@@ -40,6 +42,8 @@ const MAPS = ['measured', '.bss'] as const
 const SETUP = { frames: [0, 56], clients: 112, number: 116, ports: 120, bytes: 124 } as const
 const CLIENTS = { same: 0, next: 1, random: 2, handshakes: 3 } as const
 
+/** The capacity of the default flow table. */
+export const MANY_FLOWS = 1_000_000
 /** Interface on which packets of a test run arrive. */
 const LOOPBACK_IFINDEX = 1
 const TC_ACT_OK = 0
@@ -76,7 +80,7 @@ interface RunsOptions {
 }
 
 export class ProgramRuns {
-  readonly #object: KernelObject<'again' | 'again_tc' | Baseline, (typeof MAPS)[number]>
+  readonly #object: KernelObject<'again' | 'again_tc' | 'unmarked' | Baseline, (typeof MAPS)[number]>
   readonly #setup: Mapping
   readonly #perCpu: Mapping
   readonly #harness: KernelHarness
@@ -86,14 +90,15 @@ export class ProgramRuns {
   #nextSyn = 2 ** 23
   #connected = 0
   /** The program that `again` currently calls. */
-  #program: Program | undefined
+  #measuredFd: number | undefined
 
   /** @param flowTableEntries as a daemon's */
   constructor(flowTableEntries: number, { hook = 'xdp', change = {} }: RunsOptions = {}) {
     this.#hook = HOOKS[hook]
     const { path, remove } = compileForKernel(join(import.meta.dirname, 'cost.bpf.c'))
+    const others = hook === 'tc' ? (['unmarked', 'nothing_tc'] as const) : (['nothing', 'move', 'nothing_tc'] as const)
     try {
-      this.#object = loadObject({ path, programs: [this.#hook.again, 'nothing', 'move', 'nothing_tc'], maps: MAPS })
+      this.#object = loadObject({ path, programs: [this.#hook.again, ...others], maps: MAPS })
     } finally {
       remove()
     }
@@ -136,11 +141,7 @@ export class ProgramRuns {
     view.setUint32(SETUP.clients, CLIENTS[kind], true)
     view.setUint32(SETUP.number, kind === 'handshakes' ? 2 * number : number, true)
     const isOurs = program === ours
-    if (program !== this.#program) {
-      const fd = isOurs ? this.#harness.programs.fd(program)! : this.#object.programs[program as Baseline]
-      putInMap(this.#object.maps.measured, Buffer.alloc(4), Buffer.from(Uint32Array.of(fd).buffer))
-      this.#program = program
-    }
+    this.#measure(isOurs ? this.#harness.programs.fd(program)! : this.#object.programs[program as Baseline])
     this.#dropEvents()
     const before = counter && this.#counted(counter)
     const verdict = !isOurs ? baselineVerdict : counter === undefined ? passed : forwarded
@@ -156,12 +157,12 @@ export class ProgramRuns {
     return this.run(program, 'syn', BURST, 'next', (this.#nextSyn += BURST))
   }
 
-  /** Runs the tc program of a family, or a baseline, on a packet of a known local flow. */
+  /** Runs the tc program of a family, or a baseline, on a packet of a known local flow. Needs the hook `tc`. */
   runLocal(program: Family | 'nothing', packets: number): number {
     const family = program === 'nothing' ? 4 : program
     const { fd, frame } = (this.#local[family] ??= localFlow(family))
-    const result = runRepeatedly(program === 'nothing' ? this.#object.programs.nothing_tc : fd, frame, packets)
-    return checked('local', result, TC_ACT_OK)
+    this.#measure(program === 'nothing' ? this.#object.programs.nothing_tc : fd)
+    return checked('local', runRepeatedly(this.#object.programs.unmarked, frame, packets), TC_ACT_OK)
   }
 
   /** Connects more clients, and returns the program's own ns per connection. */
@@ -191,6 +192,12 @@ export class ProgramRuns {
     return checked('leaving', result, isOurs ? TC_ACT_UNSPEC : TC_ACT_OK)
   }
 
+  #measure(fd: number): void {
+    if (fd === this.#measuredFd) return
+    putInMap(this.#object.maps.measured, Buffer.alloc(4), Buffer.from(Uint32Array.of(fd).buffer))
+    this.#measuredFd = fd
+  }
+
   #counted(name: KernelCounter): number {
     const { processors } = this.#harness.memory.maps
     let sum = 0
@@ -218,6 +225,13 @@ export class ProgramRuns {
     words[SHARED.read / 4] = words[SHARED.written / 4]!
     bytes.fill(0, SHARED.spans, SHARED.spans + SPANS * SPAN.bytes)
   }
+}
+
+/** Returns test runs with the default flow table, which are closed at the end of the scope. */
+export function openRuns({ defer }: Scope, options?: RunsOptions): ProgramRuns {
+  const runs = new ProgramRuns(DEFAULTS.datapath.flowTableEntries, options)
+  defer(() => runs.close())
+  return runs
 }
 
 function open(harness: KernelHarness, known: TcpFields, way: string): void {

@@ -10,9 +10,10 @@
  * identically.
  */
 import { join } from 'node:path'
+import { plainLab } from './init-labs.ts'
 import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
 import { type Contender, viaVip } from '../compare.ts'
-import { type Scope, scoped } from '../context.ts'
+import { type RunContext, type Scope, scoped } from '../context.ts'
 import { runOn } from '../labs.ts'
 import { compileForKernel } from '../../harness/compile.ts'
 import type { Lab } from '../../lab.ts'
@@ -49,6 +50,13 @@ export async function installBareHop(scope: Scope, lab: Lab, isRelayed: boolean)
   if (isRelayed) await runOn(lab, 'h2', ['ip', 'route', 'replace', 'default', 'via', address])
   await runOn(lab, 'h1', ['tc', 'qdisc', 'add', 'dev', 'eth0', 'clsact'])
   await runOn(lab, 'h1', ['tc', 'filter', 'add', ...FILTER, ...compileHop(scope, lab, isRelayed ? 'relay' : 'mac')])
+}
+
+/** Returns a contender with a lab of its own, which has a bare hop and no DPR. No load balancer can beat it. */
+export async function bareHopAlone(context: RunContext, isRelayed: boolean): Promise<Contender> {
+  const lab = await plainLab(context, isRelayed ? 'relay' : 'hop')
+  await installBareHop(context, lab, isRelayed)
+  return { ...viaVip('direct'), lab }
 }
 
 /** Returns a contender that attaches the bare hop for each of its runs. */

@@ -21,8 +21,8 @@ export function initSettings(mode: AddressMode, changed: object = {}): LabSpec['
 }
 
 /** Creates a second lab, whose hosts run the web server but no DPR. */
-export function plainLab(context: RunContext): Promise<Lab> {
-  return benchLab(context, { ...TWO_NODES, name: `${context.options.lab}-plain`, daemons: false })
+export function plainLab(context: RunContext, name = 'plain'): Promise<Lab> {
+  return benchLab(context, { ...TWO_NODES, name: `${context.options.lab}-${name}`, daemons: false })
 }
 
 /**

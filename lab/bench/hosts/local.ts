@@ -6,7 +6,7 @@
  *
  * A second table divides the GET/s of local traffic with the settings of `dpr init` by those of hosts without DPR.
  */
-import { type AddressMode, initSettings } from './init-labs.ts'
+import { type AddressMode, initSettings, startDaemons } from './init-labs.ts'
 import { CONNECTION_PER_GET, describeGets, type Gets, gets, KEEP_ALIVE } from './workloads.ts'
 import {
   compare,
@@ -94,9 +94,12 @@ async function overhead(context: RunContext) {
 async function throughput(context: RunContext): Promise<BenchResult> {
   const cases = async (plain: Lab, scope: RunContext) => {
     const local = async (mode: AddressMode, name: string): Promise<Contender> => {
-      const lab = await benchLab(scope, { ...TWO_NODES, name: `${plain.name}-${name}`, overrides: initSettings(mode) })
+      const spec = { ...TWO_NODES, name: `${plain.name}-${name}`, overrides: initSettings(mode), daemons: false }
+      const lab = await benchLab(scope, spec)
+      const contender = mode === 'node-ip' ? NODE_IP : viaVip('local')
+      await startDaemons(scope, lab, contender.address(lab))
       await controlPost(lab.paths('h2').socket, '/v1/drain', {})
-      return { ...(mode === 'node-ip' ? NODE_IP : viaVip('local')), path: 'local', lab }
+      return { ...contender, path: 'local', lab }
     }
     const contenders = { vip: await local('floating-vip', 'vip'), plain: NODE_IP, nodeIp: await local('node-ip', 'ip') }
     return [CONNECTION_PER_GET, KEEP_ALIVE].map((workload) => ({ name: workload.name, workload, contenders }))
@@ -115,7 +118,7 @@ async function throughput(context: RunContext): Promise<BenchResult> {
 
 /** Returns the ns per packet of a known local flow. */
 function costOfPacket(): number {
-  const runs = new ProgramRuns(1_024)
+  const runs = new ProgramRuns(1_024, { hook: 'tc' })
   const measureOnce = (): number => runs.runLocal(4, TEST_RUN_PACKETS) - runs.runLocal('nothing', TEST_RUN_PACKETS)
   try {
     return median(Array.from({ length: TEST_RUNS }, measureOnce))

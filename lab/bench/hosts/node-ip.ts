@@ -9,6 +9,7 @@
  *
  * If the tunnel is WireGuard, HAProxy is measured twice: unencrypted and through WireGuard.
  */
+import { bareHopAlone } from './bare-hop.ts'
 import { tunnelForProxy, wireGuardName } from './encryption.ts'
 import { initSettings, plainLab } from './init-labs.ts'
 import { viaProxy } from './proxies.ts'
@@ -40,6 +41,10 @@ export async function bench(context: RunContext): Promise<BenchResult> {
       back: BACK,
       straight: viaVip('ipip'),
       proxied: await viaProxy(scope, plain, HAPROXY, PROXY_PORT),
+      ...(encryption === 'none' && {
+        relayingHop: await bareHopAlone(scope, true),
+        hop: await bareHopAlone(scope, false),
+      }),
       ...(encryption === 'all' && {
         encrypted: await viaProxy(scope, plain, HAPROXY, ENCRYPTED_PROXY_PORT, await tunnelForProxy(plain)),
       }),
@@ -53,8 +58,8 @@ export async function bench(context: RunContext): Promise<BenchResult> {
   return ratioResult(measured, {
     title: 'GET/s in node-IP mode, all redirected, with replies through the entry node',
     how: `Settings of dpr init. Tunnel: ${measured[0]!.tunnel}; ${describeGets(context)}`,
-    rows: measured.flatMap(({ workload, runs }, i) =>
-      REFERENCES.filter(({ key }) => key in runs).map(({ key, name, targets }) =>
+    rows: measured.flatMap(({ workload, runs }, i) => [
+      ...REFERENCES.filter(({ key }) => key in runs).map(({ key, name, targets }) =>
         ratioRow(
           { name: `${workload.name} ÷ ${name}`, target: { atLeast: targets[i]! } },
           workload,
@@ -62,6 +67,9 @@ export async function bench(context: RunContext): Promise<BenchResult> {
           runs[key]!,
         ),
       ),
-    ),
+      ...('hop' in runs
+        ? [ratioRow({ name: `${workload.name}, bare hop: relayed ÷ DSR` }, workload, runs.relayingHop!, runs.hop!)]
+        : []),
+    ]),
   })
 }

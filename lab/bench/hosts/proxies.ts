@@ -12,6 +12,7 @@
  */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { bareHopAlone } from './bare-hop.ts'
 import { initSettings, plainLab, startDaemons } from './init-labs.ts'
 import { CONNECTION_PER_GET, describeGets, gets, KEEP_ALIVE } from './workloads.ts'
 import { compare, type Contender, DIRECT, ratioResult, viaVip } from '../compare.ts'
@@ -51,12 +52,14 @@ export async function bench(context: RunContext): Promise<BenchResult> {
     }
     const proxied = await viaProxy(scope, plain, HAPROXY, 8_081)
     const nginx = await viaProxy(scope, plain, NGINX_STREAM, 8_082)
+    const hop = await bareHopAlone(scope, false)
     return RESPONSES.map((response) => {
       // The closest ratios are between neighbors, which run at nearly the same time.
       const contenders: Record<string, Contender> = {
         ...(response.workload === KEEP_ALIVE && { strict: { ...viaVip('mac'), lab: strictLab } }),
         through: viaVip('mac'),
         direct: { ...DIRECT, lab: plain },
+        ...(response.ofDirect !== undefined && { hop }),
         proxied,
         nginx,
       }
@@ -76,6 +79,7 @@ export async function bench(context: RunContext): Promise<BenchResult> {
       }
       return [
         row('DPR ÷ no load balancer', 'through', 'direct', isBpf ? ofDirect : undefined),
+        ...('hop' in runs ? [row('bare hop ÷ no load balancer', 'hop', 'direct')] : []),
         ...PROXIES.flatMap(({ key, name: proxy, tunTarget }) => [
           row(`DPR ÷ ${proxy}`, 'through', key, isBpf ? bpfTarget : tunTarget),
           row(`no load balancer ÷ ${proxy}`, 'direct', key),

@@ -25,7 +25,8 @@ describe.each([4, 6] as const)('without a worker, IPv%i', (family) => {
     useFamily(family)
     const h = restrict(new KernelHarness(), { deny: [block('10.9.0.1/32')] }, [block('10.9.0.2/32')])
     h.stopWorker()
-    const verdicts = (source: string) => [tcpPacket({ source }), udpPacket({ source }), ...unusual(source)].map((one) => h.sendUnread(one))
+    const verdicts = (source: string) =>
+      [tcpPacket({ source }), udpPacket({ source }), ...unusual(source)].map((one) => h.sendUnread(one))
     expect(new Set([...verdicts('10.9.0.1'), ...verdicts('10.9.0.2')])).toEqual(new Set(['drop']))
     expect(verdicts('10.9.0.3')).toEqual(['local', 'local', 'punted', 'punted', 'punted'])
     expect(h.sendUnread(tcpPacket({ source: '10.9.0.2', options, destinationPort: 22 }))).toBe('punted')

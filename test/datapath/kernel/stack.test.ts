@@ -19,7 +19,10 @@ function deepestChain(object: string): { bytes: number; chain: string[] } {
   })
   // Labels inside a function start with LBB.
   const [, ...parts] = listing.split(/^[0-9a-f]{16} <(?!LBB)(\w+)>:$/mu)
-  const functions = Array.from({ length: parts.length / 2 }, (_, i) => ({ name: parts[2 * i]!, code: parts[2 * i + 1]! }))
+  const functions = Array.from({ length: parts.length / 2 }, (_, i) => ({
+    name: parts[2 * i]!,
+    code: parts[2 * i + 1]!,
+  }))
   const deepest = ({ name, code }: (typeof functions)[number]): { bytes: number; chain: string[] } => {
     const offsets = [...code.matchAll(/r10 - (\d+)|= r10\n.*\+= -(\d+)/gu)].map(([, a, b]) => Number(a ?? b))
     const frame = Math.ceil(Math.max(1, ...offsets) / FRAME_STEP) * FRAME_STEP

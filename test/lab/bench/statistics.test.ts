@@ -24,6 +24,6 @@ test.each(oneTo(12))('the interval of %i values is the narrowest with enough cov
   expect(medianInterval(oneTo(n).toReversed())).toEqual(expected)
 })
 
-test('an upper limit is met if the interval reaches it', () => {
-  expect([1, 0.9].map((atMost) => judge({ atMost }, oneTo(6)))).toEqual(['met', 'missed'])
+test('an upper limit is met by the median, and missed by the whole interval', () => {
+  expect([3.5, 3.4, 1, 0.9].map((atMost) => judge({ atMost }, oneTo(6)))).toEqual(['met', 'open', 'open', 'missed'])
 })

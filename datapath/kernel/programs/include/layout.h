@@ -265,7 +265,7 @@ struct config {
 	__u32 services; /* first cell of the group of services; 0 if the services did not fit */
 	__u32 access; /* first cell of the services' filter group; 0 if there is none */
 	__u32 bans; /* first cell of the group whose only filter has the bans; 0 if there is none */
-	__u32 screens; /* punted packets must be screened (screen.h) */
+	__u32 screens; /* punted packets must be screened (`fails_screening`) */
 	__u32 cells_end; /* the snapshot refers to no cell from this index on */
 	__u32 lacks_filters; /* the client filters did not fit, so packets that need them are punted */
 	struct member members[MEMBERS];

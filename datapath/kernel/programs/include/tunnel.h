@@ -106,7 +106,7 @@ inline_always enum verdict classify_tunnelled(struct __sk_buff *skb, const struc
  * GRO sets the flag SKB_GSO_IPXIP4 on merged IP-in-IP packets, and drivers such as ice and i40e drop a packet that has
  * this flag but no tunnel header. If the kernel cannot clear the flag, a relayed reply must therefore be segmented before
  * it reaches the driver. On an interface without tunnel offload, the kernel segments the packet. On other interfaces,
- * the packet is punted, which segments it as well. GRO does not merge the packets of UDP tunnels.
+ * the packet is punted, which segments it as well. GRO does not merge UDP tunnel packets.
  */
 inline_always enum verdict decapsulate(struct __sk_buff *skb, const struct config *config, struct per_cpu *per_cpu,
 				       struct packet *packet, enum verdict verdict)
