@@ -68,7 +68,7 @@ export async function bench(context: RunContext): Promise<BenchResult> {
         ),
       ),
       ...('hop' in runs
-        ? [ratioRow({ name: `${workload.name}, bare hop: relayed ÷ DSR` }, workload, runs.relayingHop!, runs.hop!)]
+        ? [ratioRow({ name: `${workload.name}, bare hop: relayed ÷ DSR` }, workload, runs.relayingHop!, runs.hop)]
         : []),
     ]),
   })

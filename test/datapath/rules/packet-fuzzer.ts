@@ -340,7 +340,8 @@ export class PacketFuzzer {
       return
     }
     if (verdict !== core.VERDICT_MAC && verdict !== core.VERDICT_IPIP && verdict !== core.VERDICT_NAT) return
-    must(!fromMember && stripped === 0, 'what a member sent was redirected')
+    // A peer tunnels what it redirects in node-IP mode, so a plain packet from it to the node IP is a client's.
+    must((!fromMember || view.own !== undefined) && stripped === 0, 'what a member sent was redirected')
     const destination = this.#snapshot.members[this.#core.packet.member]
     must(destination !== undefined && this.#core.packet.member !== 0, 'a destination that is none')
     const isInner = INNER.map(parseIpv4).some((inner) => inner === view.destination || inner === view.source)

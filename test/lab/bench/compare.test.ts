@@ -55,7 +55,8 @@ function resultOf(rates: number[], problems: string[] = []) {
 
 test.each([
   [[80, 70, 90], '0.800', 'n too small', 'open'],
-  [[75, 70, 72, 72, 73, 60], '0.720', '0.600 to 0.750', 'met'],
+  [[75, 70, 72, 72, 73, 60], '0.720', '0.600 to 0.750', 'open'],
+  [[75, 76, 78, 78, 79, 60], '0.770', '0.600 to 0.790', 'met'],
   [[70, 70, 72, 72, 74, 60], '0.710', '0.600 to 0.740', 'missed'],
 ])('rates of %j against 100 have the median %s and the interval %s: %s', (rates, median, interval, verdict) => {
   const { sections, raw, runs } = resultOf(rates)

@@ -1,5 +1,5 @@
 /** Tests that BPF test runs are valid: the eBPF programs must process every packet as the measured case requires. */
-import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { ProgramRuns } from '../../../../lab/bench/datapath/program-runs.ts'
 
 const PACKETS = 1_000
@@ -18,9 +18,11 @@ describe('a test run', () => {
 
   it('measures new flows', () => expect(runs.runSyns('dpr_xdp')).toBeGreaterThan(0))
 
-  it.each([4, 6] as const)('measures local IPv%i packets', (family) =>
-    expect(runs.runLocal(family, PACKETS)).toBeGreaterThan(0),
-  )
+  it.each([4, 6] as const)('measures local IPv%i packets', (family) => {
+    const atTc = new ProgramRuns(1_024, { hook: 'tc' })
+    onTestFinished(() => atTc.close())
+    expect(atTc.runLocal(family, PACKETS)).toBeGreaterThan(0)
+  })
 
   it('with many flows is rejected if some flows are missing from the eBPF map', async () => {
     runs.connect(PACKETS)
