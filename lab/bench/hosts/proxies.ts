@@ -10,8 +10,8 @@
  * The proxies are Debian's packages. They run with one worker and otherwise use the configuration in
  * lab/bench/peers/proxies.ts.
  */
-import { writeFileSync } from 'node:fs'
-import { join } from 'node:path'
+import { mkdirSync, writeFileSync } from 'node:fs'
+import { dirname, join } from 'node:path'
 import { bareHopAlone } from './bare-hop.ts'
 import { initSettings, plainLab, startDaemons } from './init-labs.ts'
 import { CONNECTION_PER_GET, describeGets, gets, KEEP_ALIVE } from './workloads.ts'
@@ -48,7 +48,10 @@ export async function bench(context: RunContext): Promise<BenchResult> {
     await startWithRpFilter(scope, strictLab, 1)
     const plain = await plainLab(scope)
     for (const one of [lab, plain]) {
-      writeFileSync(join(one.paths('h2').work, LARGE_FILE), Buffer.alloc(LARGE_BYTES, 'x'), { mode: 0o644 })
+      const file = join(one.paths('h2').work, LARGE_FILE)
+      // In a lab without daemons, the server may not have created its directories yet.
+      mkdirSync(dirname(file), { recursive: true, mode: 0o755 })
+      writeFileSync(file, Buffer.alloc(LARGE_BYTES, 'x'), { mode: 0o644 })
     }
     const proxied = await viaProxy(scope, plain, HAPROXY, 8_081)
     const nginx = await viaProxy(scope, plain, NGINX_STREAM, 8_082)
