@@ -1,5 +1,5 @@
 /** Formats the responses of `dpr ban`, `dpr unban` and `dpr bans`. */
-import type { BanJson, BansJson, UnbanJson } from '../node/api/ban-api.ts'
+import type { BanJson, BansJson, UnbanJson } from '../node/schema/ban-api.ts'
 import { duration, someOf } from '../node/format.ts'
 import { textTable, type TextColumn } from './tables.ts'
 

@@ -1,5 +1,5 @@
 /** Renders `dpr status --cluster`: the health summary, current problems, the nodes and the services. */
-import type { ClusterJson, UnresponsiveNodeJson } from '../node/api/cluster-api.ts'
+import type { ClusterJson, UnresponsiveNodeJson } from '../node/schema/cluster-api.ts'
 import type { HostColumnName } from '../node/hosts/columns.ts'
 import { dnsFacts } from '../node/hosts/dns.ts'
 import { headline } from '../node/hosts/headline.ts'

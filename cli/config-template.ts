@@ -1,9 +1,9 @@
 /** Template of the configuration file that `dpr init` writes. It has the commonly used keys, each with a comment. */
 import { WEB_PORTS } from '../node/health/web-check.ts'
-import type { Config } from '../node/config/keys.ts'
+import type { ConfigFile } from '../node/config/keys.ts'
 import { isPlaceholder, withoutPlaceholder } from '../node/config/placeholder.ts'
 import type { OwnService } from '../node/services/service.ts'
-import { servicesOf } from '../node/services/table.ts'
+import { serviceTableOf } from '../node/services/table.ts'
 
 /**
  * Placeholders for `publishedRanges`: the documentation ranges of RFC 5737, which no real network uses. The cluster has
@@ -20,7 +20,7 @@ const WEB_TIMEOUT_MS = 2_000
 const PLACEHOLDER_NOTE = '\n# THIS IS A PLACEHOLDER (RFC 5737). Replace it with your VIP range.'
 
 /** @param hasPlaceholder whether the operator still has to fill in `publishedRanges` */
-export function renderConfig(settled: Config, hasPlaceholder = false): string {
+export function renderConfig(settled: ConfigFile, hasPlaceholder = false): string {
   const config = withoutPlaceholder(settled)
   const { gossip, policy, load, datapath, log } = config
   return `# Configuration of this DPR node. Reference: docs/reference/config.md
@@ -71,7 +71,7 @@ published: ${flow(config.published)}
 # nodes. Check type tcp only connects. Type web requests / and fails on a timeout or a 5xx status; add
 # host: www.example.org if the server needs a host name, or path: /healthz to request another page. A service can also have
 # a name, port ranges, its own vips, nodes and policy, affinity: client, and allow and deny lists (docs/services.md).
-services: ${flow(servicesOf(config).map(checked))}
+services: ${flow(serviceTableOf(config).all.map(checked))}
 
 # Interfaces that face clients and peers. Default: the interface of nodeAddress, with its subnet as the segment name.
 # Nodes on the same L2 segment forward packets to each other without a tunnel.

@@ -1,6 +1,6 @@
 /** `dpr node stop --wait-for-dns`: drains the node, and waits until resolvers no longer return its node IPs. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { DnsJson, StatusJson } from '../node/api/control-api.ts'
+import type { DnsJson, StatusJson } from '../node/schema/control-api.ts'
 import { controlGet, controlPost } from '../node/api/control-client.ts'
 import { NodeError } from '../node/errors.ts'
 import { duration } from '../node/format.ts'

@@ -1,5 +1,5 @@
 /** Renders the status of services in a terminal, and defines how each column adapts to a narrow one. */
-import type { ServiceNodeJson, ServiceStatusJson } from '../node/api/cluster-api.ts'
+import type { ServiceNodeJson, ServiceStatusJson } from '../node/schema/cluster-api.ts'
 import type { Paint } from '../node/format.ts'
 import {
   healthyCountText,

@@ -1,16 +1,12 @@
 /**
  * The interface between the control plane and a datapath implementation. The control plane publishes snapshots (the
- * datapath's configuration) and reads counters and flows. It also renews the snapshot's lease, a deadline after which
- * the datapath assumes that the control plane is dead. There is no other coupling. All implementations pass the same
+ * datapath's configuration) and reads counters. It also renews the snapshot's lease, a deadline after which
+ * the datapath assumes that the control plane is dead. Flows have their own interface (flows/access.ts). All implementations pass the same
  * compliance test suite.
  */
-import type { FlowPage, FlowQuery } from './rules/flow-query.ts'
-import type { FlowTrace, FlowTuple, TracedPackets } from './rules/flow-trace.ts'
-import type { LocalSockets } from './rules/local-sockets.ts'
+import type { FlowTuple } from './flows/flow.ts'
 import type { DatapathPaths } from './paths/path-states.ts'
 import type { Snapshot } from './snapshot.ts'
-import type { FlowTransfer } from './rules/handoff-flows.ts'
-import type { FlowState } from './rules/flow-states.ts'
 
 /** Counters since the datapath was opened. The names are stable because they are exported as metrics. */
 export interface DatapathCounters {
@@ -127,13 +123,6 @@ export interface HandshakeCounts {
   lastRetransmitted?: FlowTuple
 }
 
-/** A flow table entry in the format used for flow handoff. */
-export interface FlowEntry extends FlowTuple {
-  /** Member index of the backend node; this node's own index for a local flow. */
-  destination: number
-  state: FlowState
-}
-
 /** An interface on which the datapath sends packets and announces VIPs. */
 export interface DatapathLink {
   name: string
@@ -153,16 +142,6 @@ export interface DatapathActivity {
 }
 
 export interface Datapath {
-  readonly kind: 'tun' | 'bpf'
-  /** Flow sync and flow handoff between nodes. */
-  readonly transfer: FlowTransfer
-  /**
-   * Creates the devices, the sockets and the worker. No traffic is steered to the datapath yet.
-   * @throws DatapathError with a stable code, after removing everything that was created.
-   */
-  open(): Promise<void>
-  /** Stops the worker and removes the device. Idempotent. The caller must remove the steering filters first. */
-  close(): Promise<void>
   /** Activates a snapshot immediately. Snapshot versions must increase. */
   publish(snapshot: Snapshot): void
   /**
@@ -172,42 +151,13 @@ export interface Datapath {
   setLinks(links: readonly DatapathLink[]): void
   /** Extends the lease of the active snapshot to the given time (CLOCK_BOOTTIME, ms). */
   renewLease(untilMs: number): void
-  /**
-   * Reconciles the flow table with the kernel's socket list: corrects the local flow count, removes entries without a
-   * socket and adds missing entries. The list's arrays are transferred to the datapath; do not use them afterwards.
-   */
-  reconcileLocal(sockets: LocalSockets): void
   /** Reads the state from shared memory: cheap, no round trip. */
   state(): DatapathState
   /** Reads the few fields of `state` that show whether the node is idle, without copying the others. */
   activity(): DatapathActivity
   /**
-   * Returns one page of the flow entries that match a query. Producing a page delays forwarding no longer than ordinary
-   * packet processing does.
-   */
-  exportFlows(query: FlowQuery): Promise<FlowPage>
-  /**
-   * Refreshes the last-packet time of each flow for later `exportFlows` calls. Without this, the time can be nine
-   * minutes out of date for flows handled entirely in eBPF.
-   */
-  noteSeen(): Promise<void>
-  /** Returns the verdict that a packet of this flow would get now, with the reason. Has no side effects. */
-  traceFlow(flow: FlowTuple): Promise<FlowTrace>
-  /**
-   * Returns the flow's packets and their verdicts since the previous call. The first call starts the trace, which
-   * expires at `untilMs` (CLOCK_BOOTTIME). Only one flow is traced at a time; tracing another flow replaces it.
-   */
-  followFlow(flow: FlowTuple, untilMs: number): Promise<TracedPackets>
-  /** Adds or replaces flow entries in batches. Returns the number of entries accepted. */
-  importFlows(flows: FlowEntry[]): Promise<number>
-  /**
    * Registers a callback for handshake counts. It is called at most every 100 ms per worker, and receives only the
    * counts that have changed.
    */
   onHandshakes(listener: (counts: readonly HandshakeCounts[]) => void): void
-  /**
-   * Registers a callback that runs once if the worker exits unexpectedly. The caller must then remove the steering
-   * filters.
-   */
-  onFailure(listener: (error: Error) => void): void
 }

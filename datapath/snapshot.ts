@@ -220,6 +220,7 @@ export interface SnapshotTable {
   refusing?: Uint16Array
 }
 
+/** Fields, tables and slot arrays that are the same objects as in the previous snapshot are not written again. */
 export interface Snapshot {
   version: number
   /** Index of this node in `members`. */
@@ -229,15 +230,12 @@ export interface Snapshot {
   /** Nodes that have stopped and are no longer in `members`. Absent if there are none. */
   stopped?: readonly SnapshotStopped[]
   addresses: SnapshotAddress[]
-  /**
-   * This list, `access`, `bans` and the slot arrays of `tables` can be large and rarely change. They are the same
-   * objects as in the previous snapshot unless they have changed.
-   */
   services: SnapshotService[]
   access?: readonly SnapshotAccess[]
   /** Clients that may open no flow to any service, as IPv4 and IPv6 blocks in canonical CIDR form. */
   bans?: readonly string[]
-  tables: SnapshotTable[]
+  /** The first table's `localLimit` applies to the reported number of active flows. */
+  tables: readonly SnapshotTable[]
   /**
    * NAT mode: the VIP to restore as the destination of service packets that are addressed to this node's IP. Absent if
    * no address is restored.
@@ -258,4 +256,18 @@ export interface Snapshot {
   leaseUntilMs: number
   /** True if the datapath must only answer ARP and NDP requests for its VIPs, and send no announcements. */
   isPassive?: true
+}
+
+export const OUTER_HEADER_BYTES = 20
+
+const OUTSIDE_CLUSTER = ['version', 'leaseUntilMs', 'services', 'access', 'bans', 'tables'] as const
+
+/** The part of a snapshot that describes the nodes and addresses. */
+export type SnapshotCluster = Omit<Snapshot, (typeof OUTSIDE_CLUSTER)[number]>
+
+/** Whether two snapshots share the objects that describe the nodes and addresses. */
+export function isSameCluster(before: Snapshot | undefined, now: Snapshot): boolean {
+  if (before === undefined) return false
+  const fields = Object.keys({ ...before, ...now }) as (keyof Snapshot)[]
+  return fields.every((field) => before[field] === now[field] || OUTSIDE_CLUSTER.some((other) => other === field))
 }

@@ -59,7 +59,7 @@ export async function run(argv: readonly string[], options: CommandOptions = {})
   const file = located(program, env['PATH'])
   const limits = { env, input: options.input, timeoutMs, outputBytesMax: OUTPUT_BYTES_MAX }
   // The module is loaded late: most commands of `dpr` run nothing.
-  const { runProgram } = await import('../datapath/linux/program-run.ts')
+  const { runProgram } = await import('../system/linux/program-run.ts')
   const end = await runProgram(file ?? program, args, limits).catch((cause: Error) => {
     const remedy = `install the package that provides \`${program}\`; \`npm run setup\` installs everything a lab needs`
     throw new LabError('E_LAB_COMMAND', `cannot run ${program}: ${cause.message}`, remedy, cause)

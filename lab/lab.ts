@@ -6,7 +6,7 @@
 import { spawn, type ChildProcess, type SpawnOptions, type StdioOptions } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync } from 'node:fs'
-import type { PeerJson, StatusJson } from '../node/api/control-api.ts'
+import type { PeerJson, StatusJson } from '../node/schema/control-api.ts'
 import { controlGet } from '../node/api/control-client.ts'
 import { exitCode, inNamespace, run, runOk, type CommandOptions, type CommandResult } from './command.ts'
 import { LabError } from './errors.ts'

@@ -7,7 +7,7 @@
  *     eventLog.record({ type: 'claimed', address: '10.1.0.101', epoch: 4, why: 'previous owner h2 is dead' })
  */
 import { TokenBucket } from '../gossip/rate-limit.ts'
-import type { EventJson } from './api/control-api.ts'
+import type { EventJson } from './schema/control-api.ts'
 import type { Logger } from './log.ts'
 
 /**

@@ -6,14 +6,18 @@
  */
 import pino from 'pino'
 import type { Logger } from 'pino'
-import type { Config } from './config/keys.ts'
 import { createOutput, type LineSink } from './log-output.ts'
 import { escapeInvisible } from './text.ts'
 
 export type { Logger } from 'pino'
 
+interface LogSettings {
+  readonly level: string
+  readonly format: 'json' | 'pretty'
+}
+
 /** @param sink destination of the lines; defaults to a non-blocking writer on stdout */
-export function createLogger({ level, format }: Config['log'], sink: LineSink = standardOutput(format)): Logger {
+export function createLogger({ level, format }: LogSettings, sink: LineSink = standardOutput(format)): Logger {
   const render = format === 'json' ? (line: string) => escapeInvisible(line.trimEnd()) : prettyOf
   const target: LineSink = { write: (line) => sink.write(`${render(line)}\n`) }
   return pino(
@@ -56,7 +60,7 @@ function prettyValue(value: unknown): string {
   return isPlainWord ? value : JSON.stringify(value)
 }
 
-function standardOutput(format: Config['log']['format']): LineSink {
+function standardOutput(format: LogSettings['format']): LineSink {
   // Accessing `process.stdout` makes Node.js switch a pipe or socket to non-blocking mode.
   const output = createOutput(process.stdout.fd, (lines) => {
     const record = { level: 'warn', time: new Date().toISOString(), event: 'log-lines-dropped', lines }

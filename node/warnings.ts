@@ -2,7 +2,6 @@
 import { errorLines } from './errors.ts'
 
 // `someOf` is re-exported here because most warnings contain a list of nodes.
-export { someOf } from './format.ts'
 
 export class Warnings {
   readonly #texts = new Map<string, string>()

@@ -13,6 +13,7 @@
  */
 import { PolicyError } from './errors.ts'
 import { averageLoad, byId, totalCapacity, type Reading } from './readings.ts'
+import type { PolicyMember } from './types.ts'
 
 export interface Eligibility {
   readonly self: Reading
@@ -93,12 +94,17 @@ function withoutLoad(reading: Reading): Reading {
   return reading.member.health === 'failing' ? { ...reading, freshness: 0 } : reading
 }
 
+/** Whether suspect nodes get no flows. This is the only way in which a node affects a service that it refuses. */
+export function avoidsSuspects(members: readonly PolicyMember[]): boolean {
+  const live = members.filter(({ status }) => status === 'alive' || status === 'suspect')
+  return live.filter(({ status, self }) => status === 'suspect' && !self).length * 3 <= live.length
+}
+
 /** Ids of the suspect nodes to avoid. Never includes this node. */
 function suspects(liveMembers: readonly Reading[]): ReadonlySet<string> {
-  const ids = liveMembers
-    .filter(({ member }) => member.status === 'suspect' && !member.self)
-    .map(({ member }) => member.id)
-  return new Set(ids.length * 3 > liveMembers.length ? [] : ids)
+  const members = liveMembers.map(({ member }) => member)
+  const ids = members.filter(({ status, self }) => status === 'suspect' && !self).map(({ id }) => id)
+  return new Set(ids.length > 0 && avoidsSuspects(members) ? ids : [])
 }
 
 /**

@@ -11,7 +11,7 @@ import type { Policy } from './types.ts'
 import { weightedRing } from './weighted-ring.ts'
 
 /** Utilization above which queues start to grow. */
-const BUSY_LOAD = 0.7
+export const BUSY_LOAD = 0.7
 /** The load changes a weight in this many steps, so that noise does not change the ring. */
 const STEPS = 16
 /** Ring slots per node. A cluster may have a thousand such rings. */

@@ -5,6 +5,7 @@
 import type { Eligibility } from './eligibility.ts'
 import { maglevTable } from './maglev.ts'
 import type { Reading } from './readings.ts'
+import { rendezvousTable } from './rendezvous.ts'
 import type { PolicySettings, RoutingTable } from './types.ts'
 
 /** Builds a consistent hash table: the member index for each slot. */
@@ -34,21 +35,33 @@ export function fallbackTable(
 }
 
 /**
- * Returns the table for these nodes. Loads change ten times per second but the table rarely does, so the most recently
- * used tables are cached and the same array is returned.
+ * Returns the table for these nodes. Loads change ten times per second but the table rarely does, so the same array is
+ * returned if the service has it already, or if it has been used recently.
  */
-function tableOf(members: readonly Reading[], settings: PolicySettings, build: TableBuilder): readonly number[] {
-  const key = `${build === maglevTable} ${keyOf(members, settings.maglevSlots)}`
-  const table = latest.get(key) ?? Object.freeze(build(members, settings.maglevSlots))
+function tableOf(members: readonly Reading[], settings: PolicySettings, given: TableBuilder): readonly number[] {
+  const isSmall = settings.hasSmallFallback === true && given === maglevTable && settings.name !== 'hash'
+  const [build, slots] = isSmall ? [rendezvousTable, SMALL_SLOTS] : [given, settings.maglevSlots]
+  const key = `${build === maglevTable} ${keyOf(members, slots)}`
+  const { fallback, settled } = settings.previous ?? {}
+  const own = [fallback, settled].find((one) => one !== undefined && keys.get(one) === key)
+  if (own !== undefined) return own
+  const table = latest.get(key) ?? Object.freeze(build(members, slots))
+  keys.set(table, key)
   latest.delete(key)
   latest.set(key, table)
-  while (latest.size > SPARE_TABLES + (settings.tablesInUse ?? 0)) latest.delete(latest.keys().next().value!)
+  if (latest.size > RECENT_TABLES) latest.delete(latest.keys().next().value!)
   return table
 }
 
-/** Cache size beyond the tables in use: enough for the tables from before a membership change. */
-const SPARE_TABLES = 16
+/**
+ * Size of a small table, 1 KiB in the datapath. Rendezvous hashing moves only the slots of a node that leaves, however
+ * few there are.
+ */
+const SMALL_SLOTS = 509
+/** Enough for the tables that many services share, and for those from before a membership change. */
+const RECENT_TABLES = 16
 const latest = new Map<string, readonly number[]>()
+const keys = new WeakMap<readonly number[], string>()
 
 /** Cache key made of all inputs of a table. */
 function keyOf(members: readonly Reading[], slots: number): string {

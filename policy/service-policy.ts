@@ -8,7 +8,7 @@
  *     otherwise ───▶ the policy
  */
 import { eligibilityOf, type Eligibility } from './eligibility.ts'
-import { byEndpoints } from './endpoint-weights.ts'
+import { byEndpoints, BUSY_LOAD } from './endpoint-weights.ts'
 import { maglevTables } from './fallback.ts'
 import { policies } from './policies.ts'
 import { readView, totalCapacity, type Reading } from './readings.ts'
@@ -26,6 +26,18 @@ export const servicePolicy: Policy = (given, settings, seed) => {
   if (view.hasAffinity === true) return byClientAddress(view, settings, seed)
   if (view.members.some(({ endpoints }) => endpoints !== undefined)) return byEndpoints(view, settings, seed)
   return view.members.some(isFixed) ? withFixedShares(view, settings, seed) : byPolicy(view, settings, seed)
+}
+
+/**
+ * Returns the load that some node must reach before loads, flow counts, report ages and slow start can affect the
+ * result of `servicePolicy`: 0 if they always can, and Infinity if they never can.
+ */
+export function loadThreshold({ members, hasAffinity }: PolicyView, { name }: PolicySettings): number {
+  if (hasAffinity === true) return Infinity
+  // The loads decide whether panic mode starts.
+  if (members.some(({ health }) => health === 'failing')) return 0
+  if (members.some(({ endpoints }) => endpoints !== undefined)) return BUSY_LOAD
+  return name === 'above-average' && members.some(({ health }) => health === 'healthy') ? 0 : Infinity
 }
 
 /** Policy `local` needs a local server. Without one, the flows are spread by capacity. */

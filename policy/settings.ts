@@ -25,7 +25,10 @@ const RANGES = {
   maglevSlots: [2, MAGLEV_SLOTS_LIMIT],
   reportFreshMs: [0, 3_600_000],
   reportStaleMs: [0, 3_600_000],
-} as const satisfies Record<Exclude<keyof PolicySettings, 'name' | 'tablesInUse'>, readonly [number, number]>
+} as const satisfies Record<
+  Exclude<keyof PolicySettings, 'name' | 'hasSmallFallback' | 'previous'>,
+  readonly [number, number]
+>
 
 /**
  * Returns a frozen copy of the settings.

@@ -107,8 +107,13 @@ export interface PolicySettings {
   ringSlotsMax: number
   /** Maglev table size: a prime well above 100 × the number of nodes, at most 65,537. */
   maglevSlots: number
-  /** Number of Maglev tables that the caller uses at the same time. It sizes a cache, and never affects a result. */
-  tablesInUse?: number
+  /**
+   * Set for a service whose fallback table only places flows while the flow table is full. It then gets a small table
+   * instead of a Maglev table. The policy `hash` and client affinity ignore this.
+   */
+  hasSmallFallback?: boolean
+  /** The service's previous table. Its hash tables are reused if they still apply, which never affects a result. */
+  previous?: RoutingTable | undefined
   /** Age at which a load report starts to lose weight in favor of plain capacity weights, ms. */
   reportFreshMs: number
   /** Age at which a load report is ignored, ms. */

@@ -4,102 +4,42 @@ import { dirname, join, relative, resolve } from 'node:path'
 import { describe, expect, it } from 'vitest'
 
 const ROOT = resolve(import.meta.dirname, '..')
-const ROOMS = ['policy', 'gossip', 'datapath', 'node', 'cli', 'lab'] as const
+const ROOMS = ['policy', 'gossip', 'system', 'datapath', 'node', 'cli', 'lab'] as const
 type Room = (typeof ROOMS)[number]
 
 /** Rooms that each room may import, besides itself. */
 const MAY_IMPORT: Readonly<Record<Room, readonly Room[]>> = {
   policy: [],
   gossip: [],
-  datapath: [],
-  node: ['policy', 'gossip', 'datapath'],
-  lab: ['policy', 'gossip', 'datapath', 'node'],
+  system: [],
+  datapath: ['system'],
+  node: ['policy', 'gossip', 'system', 'datapath'],
+  lab: ['policy', 'gossip', 'system', 'datapath', 'node'],
   cli: ['node', 'lab'],
 }
 
 /**
- * The folders of a room, each with those of the same room that it may import; types cost nothing and may come from
+ * The folders of the other rooms, each with those of the same room that it may import; types cost nothing and may come from
  * anywhere in the room. Each folder may import the room's own files (its face), and those may import the folders.
  */
 const FOLDERS: Readonly<Record<string, readonly string[]>> = {
   'policy/requests': [],
   'gossip/members': [],
   'gossip/links': ['members'],
+  'system/ip': [],
+  'system/files': [],
+  'system/linux': ['ip', 'files'],
+  'system/sockets': ['ip', 'linux'],
   'datapath/packet': [],
+  'datapath/flows': [],
   'datapath/requests': [],
-  'datapath/rules': ['packet', 'requests'],
+  'datapath/rules': ['packet', 'flows', 'requests'],
+  'datapath/linux': ['packet'],
   'datapath/paths': ['packet', 'linux'],
-  'datapath/linux': ['packet', 'rules'],
-  'datapath/kernel': ['packet', 'rules', 'linux'],
-  'datapath/tun': ['packet', 'rules', 'paths', 'linux', 'kernel', 'requests'],
+  'datapath/kernel': ['packet', 'flows', 'rules', 'linux'],
+  'datapath/tun': ['packet', 'flows', 'rules', 'paths', 'linux', 'kernel', 'requests'],
   'datapath/delivery': ['packet', 'rules', 'linux', 'kernel', 'tun', 'requests'],
   'datapath/host': ['packet', 'paths', 'linux', 'kernel', 'tun', 'delivery'],
-  'node/config': [],
-  'node/files': [],
-  'node/handoff': [],
-  'node/hosts': [],
-  'node/services': ['config'],
-  'node/ejection': ['services'],
-  'node/addresses': ['config'],
-  'node/health': ['config', 'services'],
-  'node/firewall': ['config'],
-  'node/delivery': ['config', 'services', 'health'],
-  'node/deploy': ['config', 'services', 'files', 'health', 'api'],
-  'node/requests': ['config', 'services', 'health'],
-  'node/dns': ['config', 'services', 'files', 'addresses'],
-  'node/wireguard': ['config', 'files'],
-  'node/members': ['config', 'files'],
-  'node/api': ['config', 'services', 'files', 'members'],
-  'node/bans': ['config', 'files', 'api'],
-  'node/control': [
-    'config',
-    'services',
-    'files',
-    'members',
-    'addresses',
-    'handoff',
-    'health',
-    'ejection',
-    'requests',
-    'dns',
-    'hosts',
-  ],
-  'node/cluster-query': ['config', 'services', 'api', 'control', 'hosts'],
-  'node/daemon': [
-    'config',
-    'services',
-    'files',
-    'members',
-    'addresses',
-    'handoff',
-    'health',
-    'delivery',
-    'deploy',
-    'dns',
-    'wireguard',
-    'api',
-    'bans',
-    'control',
-    'cluster-query',
-    'console',
-    'kubernetes',
-  ],
-  'node/kubernetes': ['config', 'services', 'files', 'members', 'addresses', 'api', 'control'],
-  'node/console': ['config', 'files', 'api', 'cluster-query', 'hosts'],
-  'node/doctor': [
-    'config',
-    'services',
-    'files',
-    'members',
-    'dns',
-    'wireguard',
-    'control',
-    'daemon',
-    'firewall',
-    'health',
-    'api',
-    'hosts',
-  ],
   'lab/charts': [],
   'lab/server': [],
   'lab/harness': [],
@@ -107,6 +47,68 @@ const FOLDERS: Readonly<Record<string, readonly string[]>> = {
   'lab/simulate': ['charts'],
   'lab/load': ['server', 'simulate'],
   'lab/bench': ['charts', 'server', 'harness', 'simulate', 'load'],
+}
+
+/**
+ * The folders of node/ from the bottom up; `.` stands for the files at its top. A folder imports only those before it,
+ * and that includes types.
+ */
+const NODE_LAYERS = {
+  base: ['schema', '.', 'config', 'files', 'process', 'links', 'firewall', 'hosts'],
+  state: ['services', 'state'],
+  routing: ['routing'],
+  features: [
+    'members',
+    'wireguard',
+    'addresses',
+    'health',
+    'requests',
+    'ejection',
+    'dead-hosts',
+    'handoff',
+    'delivery',
+    'dns',
+    'bans',
+    'deploy',
+    'kubernetes',
+  ],
+  loop: ['control'],
+  interfaces: ['status', 'api', 'cluster-query', 'console', 'doctor'],
+  daemon: ['daemon'],
+}
+const NODE_ORDER = Object.values(NODE_LAYERS).flat()
+
+/** The files of datapath/ that every folder of node/ may import: interfaces, and the values that pass through them. */
+const DATAPATH_CONTRACT = /^datapath\/(?:(?:datapath|snapshot|counters|host\/plan|paths\/path-states)\.ts$|flows\/)/u
+/** The other files that node/ may import, each with the folders that use it. Only `daemon` knows an implementation. */
+const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
+  'delivery/delivery': ['daemon', 'delivery'],
+  'delivery/prober': ['delivery'],
+  'delivery/routes': ['delivery'],
+  'delivery/service-slots': ['control', 'requests', 'routing'],
+  'delivery/translation-table': ['daemon'],
+  'host/dry-run': ['doctor'],
+  'host/host-context': ['daemon', 'files'],
+  'host/host-setup': ['control', 'daemon'],
+  'host/interfaces': ['daemon', 'doctor', 'links'],
+  'host/nft': ['state'],
+  'host/wireguard': ['doctor', 'state', 'wireguard'],
+  'kernel/bypass': ['daemon'],
+  'kernel/fallback': ['control', 'daemon', 'doctor'],
+  'kernel/loader/program-info': ['doctor'],
+  'kernel/programs': ['daemon', 'doctor'],
+  'kernel/state/kernel-channel': ['daemon'],
+  'kernel/udp-tunnels': ['control', 'daemon'],
+  'linux/tc': ['doctor'],
+  'paths/anycast-beacons': ['addresses', 'daemon'],
+  'paths/client-prober': ['daemon'],
+  'paths/host-ping': ['daemon', 'dead-hosts'],
+  'paths/neighbours': ['addresses', 'api', 'daemon', 'dead-hosts', 'handoff'],
+  'paths/translated-servers': ['daemon'],
+  'requests/layout.generated': ['requests'],
+  'requests/request-meter': ['requests'],
+  'tun/hairpin-device': ['health'],
+  'tun/worker-datapath': ['daemon'],
 }
 
 /** Packages that the light commands must not load. */
@@ -151,6 +153,11 @@ function folderOf(path: string): string | undefined {
   return Object.keys(FOLDERS).find((folder) => path.startsWith(`${folder}/`))
 }
 
+function nodeFolderOf(path: string): string {
+  const [, folder, file] = path.split('/')
+  return file === undefined ? '.' : folder!
+}
+
 describe('folders', () => {
   it.each(Object.entries(FOLDERS))('%s imports only %j from its top-level folder', (folder, allowed) => {
     const files = filesOf(folder)
@@ -168,14 +175,16 @@ describe('folders', () => {
   })
 
   it('no unlisted folder exists', () => {
-    const found = (['policy', 'gossip', 'datapath', 'node', 'lab'] as const).flatMap((room) =>
+    const found = (['policy', 'gossip', 'system', 'datapath', 'node', 'lab'] as const).flatMap((room) =>
       readdirSync(join(ROOT, room), { withFileTypes: true })
         .filter((entry) => entry.isDirectory())
         .map(({ name }) => `${room}/${name}`)
         // One folder holds a script of earlier manuals.
         .filter((folder) => readdirSync(join(ROOT, folder)).some((name) => name.endsWith('.ts'))),
     )
-    expect(found.toSorted()).toEqual(Object.keys(FOLDERS).toSorted())
+    expect(found.toSorted()).toEqual(
+      [...Object.keys(FOLDERS), ...NODE_ORDER.flatMap((name) => (name === '.' ? [] : `node/${name}`))].toSorted(),
+    )
   })
 
   it('folders have no import cycles', () => {
@@ -215,18 +224,18 @@ describe('files', () => {
 /** Parts of working out who announces an address; only what makes claims may use them, and the one module. */
 const VIP_OWNER_PARTS = /^import \{[^}]*\b(outranks|ClaimIndex|Announcers)\b/m
 const WORKS_OUT_VIP_OWNERS = [
-  'node/addresses/vip-owners.ts',
-  'node/addresses/claims.ts',
+  'node/state/vip-owners.ts',
+  'node/state/claims.ts',
   'node/addresses/own-claims.ts',
   'node/addresses/failover.ts',
-  'node/control/cluster-state-builder.ts',
+  'node/state/cluster-state-builder.ts',
 ]
 /** Claims and routes as records have them; anybody else reads the rows of the picture. */
 const RECORDED_CLAIMS = /\brecord\.(announces|anycast)\b/
 const READS_RECORDED_CLAIMS = [
   ...WORKS_OUT_VIP_OWNERS,
   // Status shows what each member says of itself, as it is.
-  'node/control/status.ts',
+  'node/status/status.ts',
   // Pulls begin with the flows of whoever ever had the address.
   'node/handoff/pull-tracker.ts',
 ]
@@ -262,18 +271,32 @@ describe('top-level folders', () => {
     expect(wrong).toEqual([])
   })
 
-  it('node imports only the entry files at the top of datapath', () => {
-    const imports = filesOf('node').flatMap(importsOf)
-    const used = [...new Set(imports.map(({ to }) => to).filter((to) => roomOf(to) === 'datapath'))]
-    expect(used.filter((file) => dirname(file) !== 'datapath')).toEqual([])
-    expect(used.length).toBeLessThanOrEqual(15)
+  it('the folders of node/ import only lower layers, types included', () => {
+    const imports = filesOf('node')
+      .flatMap(importsOf)
+      .filter(({ to }) => roomOf(to) === 'node')
+    expect(imports.filter(({ typeOnly }) => typeOnly).length).toBeGreaterThan(100)
+    const upward = imports.filter(
+      ({ from, to }) => NODE_ORDER.indexOf(nodeFolderOf(to)) > NODE_ORDER.indexOf(nodeFolderOf(from)),
+    )
+    expect(upward.map(({ from, to }) => `${from} imports ${to}`)).toEqual([])
   })
 
-  it('only the service table and validation read the services of a configuration', () => {
-    const readers = filesOf('node').filter((file) =>
-      /\bconfig\.services\b/u.test(readFileSync(join(ROOT, file), 'utf8')),
+  it('node/ imports only the listed files of datapath/', () => {
+    const imports = filesOf('node')
+      .flatMap(importsOf)
+      .filter(({ to }) => roomOf(to) === 'datapath' && !DATAPATH_CONTRACT.test(to))
+    const users = [...Map.groupBy(imports, ({ to }) => to.slice('datapath/'.length, -'.ts'.length))].map(
+      ([file, some]) => [file, [...new Set(some.map(({ from }) => nodeFolderOf(from)))].toSorted()],
     )
-    expect(readers).toEqual([])
+    expect(Object.fromEntries(users)).toEqual(DATAPATH_USERS)
+  })
+
+  it('no file re-exports from another folder, which would hide a dependency', () => {
+    const wrong = ROOMS.flatMap(filesOf).filter((file) =>
+      /^export (?:type )?(?:\*|\{[^}]*\}) from '\.(?:\.|\/[^']*)\//mu.test(readFileSync(join(ROOT, file), 'utf8')),
+    )
+    expect(wrong).toEqual([])
   })
 
   it('no source file imports tests', () => {

@@ -8,7 +8,7 @@ import { parseSync, type ESTree } from 'rolldown/utils'
 import { expect, test } from 'vitest'
 
 const ROOT = join(import.meta.dirname, '..')
-const PRODUCT = '{node,gossip,datapath,policy,cli}'
+const PRODUCT = '{node,gossip,datapath,system,policy,cli}'
 
 /** Each retired word, as a regular expression, with its replacement. Words that also have an ordinary use are absent. */
 const RETIRED: Readonly<Record<string, string>> = {

@@ -1,6 +1,6 @@
 /** `dpr ban`: bans clients from all services on all nodes. */
 import { Args, Command, Flags } from '@oclif/core'
-import { BAN_MS_DEFAULT, type BansJson } from '../../node/api/ban-api.ts'
+import { BAN_MS_DEFAULT, type BansJson } from '../../node/schema/ban-api.ts'
 import { controlPost } from '../../node/api/control-client.ts'
 import { renderBanned } from '../ban-text.ts'
 import { responseText } from '../output.ts'

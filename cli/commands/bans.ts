@@ -1,6 +1,6 @@
 /** `dpr bans`: lists the cluster's bans as this node has them. */
 import { Args, Command } from '@oclif/core'
-import type { BansJson } from '../../node/api/ban-api.ts'
+import type { BansJson } from '../../node/schema/ban-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
 import { renderBans } from '../ban-text.ts'
 import { responseText } from '../output.ts'

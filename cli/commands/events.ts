@@ -1,7 +1,7 @@
 /** `dpr events`: lists the recent events of this node or the whole cluster. */
 import { Command, Flags } from '@oclif/core'
-import type { ClusterEventJson, ClusterEventsJson } from '../../node/api/cluster-api.ts'
-import type { EventJson } from '../../node/api/control-api.ts'
+import type { ClusterEventJson, ClusterEventsJson } from '../../node/schema/cluster-api.ts'
+import type { EventJson } from '../../node/schema/control-api.ts'
 import { controlGet, controlLines } from '../../node/api/control-client.ts'
 import { queryOf } from '../../node/api/flow-request.ts'
 import { responseText, paint, printLines, parseResponse } from '../output.ts'

@@ -1,8 +1,8 @@
 /** `dpr flows`: lists the flow table entries of this node or the whole cluster. */
 import { Command, Flags } from '@oclif/core'
-import type { ClusterFlowsJson } from '../../node/api/cluster-api.ts'
-import type { StatusJson } from '../../node/api/control-api.ts'
-import type { FlowJson, FlowsJson } from '../../node/api/flow-api.ts'
+import type { ClusterFlowsJson } from '../../node/schema/cluster-api.ts'
+import type { StatusJson } from '../../node/schema/control-api.ts'
+import type { FlowJson, FlowsJson } from '../../node/schema/flow-api.ts'
 import { controlGet, controlLines } from '../../node/api/control-client.ts'
 import { FLOWS_DEFAULT, flowsRequest, queryOf, SORT_KEYS, SORTED_MAX } from '../../node/api/flow-request.ts'
 import { NodeError } from '../../node/errors.ts'

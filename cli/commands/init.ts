@@ -25,7 +25,7 @@ import {
   startCommand,
 } from '../host-guesses.ts'
 import { overrideFlags, overrideValues } from '../override-flags.ts'
-import { KEYS, type Config } from '../../node/config/keys.ts'
+import { KEYS, type ConfigFile } from '../../node/config/keys.ts'
 import { published as isPublished } from '../../node/config/values.ts'
 import { generateClusterKey, readClusterKeyFile } from '../../node/members/cluster-keys.ts'
 
@@ -64,7 +64,7 @@ export default class Init extends Command {
     const encryption = isAsked ? given.encryption : encryptionFor(given, remote)
     const load = { ...given.load, source: 'requests' } as const
     const privateAddress = isInNatCloud() ? 'withhold' : 'auto'
-    const config: Config = { ...given, encryption, load, privateAddress, tunnelNetwork: 'auto' }
+    const config: ConfigFile = { ...given, encryption, load, privateAddress, tunnelNetwork: 'auto' }
     const text = renderConfig(config, hasPlaceholder)
     // Validate the text with the daemon's parser before writing it.
     parseConfig(text, configFile)
@@ -127,10 +127,10 @@ function ensureKey(dir: string, keyFile: string): boolean {
  * @returns the existing configuration, if it matches the flags and its cluster key exists
  * @throws NodeError E_FILE_EXISTS that lists the differences
  */
-function sameAnswers(file: string, answers: FlagValues, given: Config): Config {
+function sameAnswers(file: string, answers: FlagValues, given: ConfigFile): ConfigFile {
   const refuse = (why: string): NodeError =>
     new NodeError('E_FILE_EXISTS', `${file} already exists${why}; nothing was written`)
-  let present: Config
+  let present: ConfigFile
   try {
     present = loadConfig({ file, env: {}, flags: {} })
   } catch (error) {
@@ -152,7 +152,7 @@ function sameAnswers(file: string, answers: FlagValues, given: Config): Config {
  * Removes the health checks from a configuration before it is compared with the flags, because no flag sets health
  * checks and earlier versions did not write them.
  */
-function withoutChecks(config: Config): Config {
+function withoutChecks(config: ConfigFile): ConfigFile {
   return { ...config, services: config.services.map(({ protocol, port }) => ({ protocol, port })) }
 }
 
@@ -170,7 +170,7 @@ function byText(one: unknown, other: unknown): number {
  * @returns the configuration, and in `objections` the reasons why node-IP mode was not possible
  * @throws NodeError E_CONFIG_INVALID that names the invalid flag or detected value
  */
-function configFrom(clusterKeyFile: string, flags: FlagValues): { given: Config; objections: string[] } {
+function configFrom(clusterKeyFile: string, flags: FlagValues): { given: ConfigFile; objections: string[] } {
   const hasVips = flags['published'] !== undefined || flags['published-ranges'] !== undefined
   try {
     return { given: guessConfig(clusterKeyFile, flags, !hasVips), objections: [] }
@@ -183,7 +183,7 @@ function configFrom(clusterKeyFile: string, flags: FlagValues): { given: Config;
 }
 
 /** @param isOwn whether to use node-IP mode */
-function guessConfig(clusterKeyFile: string, flags: FlagValues, isOwn: boolean): Config {
+function guessConfig(clusterKeyFile: string, flags: FlagValues, isOwn: boolean): ConfigFile {
   // IPv4 VIPs need an IPv4 node IP, even if the host has a default route only for IPv6.
   const needsIpv4 =
     !isOwn && !(flags['published'] ?? flags['published-ranges'] ?? '').split(',').every((text) => text.includes(':'))
@@ -227,7 +227,7 @@ function rangesOf(published: string | undefined, nodeAddress: string): string[] 
  * Chooses the default for `encryption`. Node-IP mode encrypts all traffic between nodes, because its tunnels carry the
  * replies as well as the requests and often cross untrusted networks.
  */
-function encryptionFor(config: Config, remote: readonly string[]): Config['encryption'] {
+function encryptionFor(config: ConfigFile, remote: readonly string[]): ConfigFile['encryption'] {
   if (config.publishNodeAddress === true || config.reachedAt !== undefined || isPlaceholder(config.nodeAddress))
     return 'all'
   return remote.length > 0 ? 'cross-segment' : config.encryption

@@ -1,6 +1,6 @@
 /** `dpr peers`: lists the cluster's nodes as this node sees them. */
 import { Command, Flags } from '@oclif/core'
-import type { PeerJson } from '../../node/api/control-api.ts'
+import type { PeerJson } from '../../node/schema/control-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
 import type { HostColumnName } from '../../node/hosts/columns.ts'
 import type { Paint } from '../../node/format.ts'

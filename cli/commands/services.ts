@@ -1,7 +1,7 @@
 /** `dpr services`: lists the services with their settings, and their health on each node. */
 import { Args, Command } from '@oclif/core'
-import type { ClusterJson, ServiceStatusJson } from '../../node/api/cluster-api.ts'
-import type { PeerJson, StatusJson } from '../../node/api/control-api.ts'
+import type { ClusterJson, ServiceStatusJson } from '../../node/schema/cluster-api.ts'
+import type { PeerJson, StatusJson } from '../../node/schema/control-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
 import { nearest } from '../../node/config/did-you-mean.ts'
 import { NodeError } from '../../node/errors.ts'

@@ -1,6 +1,6 @@
 /** `dpr status`: shows the state of this node or the whole cluster. */
 import { Command } from '@oclif/core'
-import type { ClusterJson } from '../../node/api/cluster-api.ts'
+import type { ClusterJson } from '../../node/schema/cluster-api.ts'
 import type {
   StatusJson,
   AddressJson,
@@ -8,9 +8,9 @@ import type {
   EncryptionJson,
   KeyJson,
   PathJson,
-} from '../../node/api/control-api.ts'
+} from '../../node/schema/control-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
-import { pathText } from '../../node/control/path-report.ts'
+import { pathText } from '../../node/status/path-report.ts'
 import { announcing, announcingText } from '../../node/hosts/announcing.ts'
 import { serviceGroups } from '../../node/hosts/node-services.ts'
 import { requestFacts } from '../../node/hosts/requests.ts'

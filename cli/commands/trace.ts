@@ -1,9 +1,9 @@
 /** `dpr trace`: explains how the running datapath would handle a packet of a given flow. */
 import { Args, Command, Flags } from '@oclif/core'
-import type { TracedPacketJson, TraceJson } from '../../node/api/flow-api.ts'
+import type { TracedPacketJson, TraceJson } from '../../node/schema/flow-api.ts'
 import { controlGet, controlLines } from '../../node/api/control-client.ts'
 import { FOLLOW_SECONDS_DEFAULT, followSeconds, queryOf, traceRequest } from '../../node/api/flow-request.ts'
-import { verdictAction, traceFacts } from '../../node/control/trace-text.ts'
+import { verdictAction, traceFacts } from '../../node/status/trace-text.ts'
 import { escapeInvisible } from '../../node/text.ts'
 import type { Paint } from '../../node/format.ts'
 import { responseText, paint, printLines, parseResponse } from '../output.ts'

@@ -1,6 +1,6 @@
 /** `dpr unban`: lifts bans on all nodes. */
 import { Args, Command, Flags } from '@oclif/core'
-import type { UnbanJson } from '../../node/api/ban-api.ts'
+import type { UnbanJson } from '../../node/schema/ban-api.ts'
 import { controlPost } from '../../node/api/control-client.ts'
 import { NodeError } from '../../node/errors.ts'
 import { renderUnbanned } from '../ban-text.ts'

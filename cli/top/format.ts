@@ -1,6 +1,6 @@
 /** Compact formatting of VIP owners, times and events for `dpr top`. Does no I/O. */
-import type { MergedEventJson } from '../../node/api/cluster-api.ts'
-import type { AddressJson } from '../../node/api/control-api.ts'
+import type { MergedEventJson } from '../../node/schema/cluster-api.ts'
+import type { AddressJson } from '../../node/schema/control-api.ts'
 import { announcing } from '../../node/hosts/announcing.ts'
 import type { Span } from './lines.ts'
 

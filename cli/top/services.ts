@@ -1,5 +1,5 @@
 /** The services in `dpr top`: the panel on the main page, the service list and the details of a service. Does no I/O. */
-import type { ClusterJson } from '../../node/api/cluster-api.ts'
+import type { ClusterJson } from '../../node/schema/cluster-api.ts'
 import {
   healthyCountText,
   nodesWorstFirst,

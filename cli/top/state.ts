@@ -7,7 +7,7 @@ import type {
   MergedEventJson,
   HistoryJson,
   LiveJson,
-} from '../../node/api/cluster-api.ts'
+} from '../../node/schema/cluster-api.ts'
 import type { SortKey } from '../../node/api/flow-request.ts'
 import { MAIN_COLUMNS } from '../../node/hosts/columns.ts'
 import { unpackServices } from '../../node/hosts/packed-services.ts'

@@ -1,7 +1,7 @@
 /** Event loop of `dpr top`: redraws the screen after every update from the daemon and every key press. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { LiveJson } from '../../node/api/cluster-api.ts'
-import type { DrainJson } from '../../node/api/drain-api.ts'
+import type { LiveJson } from '../../node/schema/cluster-api.ts'
+import type { DrainJson } from '../../node/schema/drain-api.ts'
 import { controlGet, controlLines, controlPost } from '../../node/api/control-client.ts'
 import { queryOf } from '../../node/api/flow-request.ts'
 import { NodeError, sentenceOf } from '../../node/errors.ts'

@@ -10,11 +10,11 @@ import { Mapping } from '../kernel/loader/bpf-maps.ts'
 import { type KernelObject, loadObject } from '../kernel/loader/libbpf.ts'
 import { programId, programName } from '../kernel/loader/program-info.ts'
 import { CELL } from '../kernel/state/layout.ts'
-import * as libc from '../linux/libc.ts'
-import type { InterfaceIdentity } from '../linux/links.ts'
-import { routeTo } from '../linux/routes.ts'
-import { parseIpv4, parseMac } from '../packet/bytes.ts'
-import { ipNumber, isIpv6Text, parseIpv6 } from '../packet/ip-text.ts'
+import * as libc from '../../system/linux/libc.ts'
+import type { InterfaceIdentity } from '../../system/linux/links.ts'
+import { routeTo } from '../../system/linux/routes.ts'
+import { parseIpv4, parseMac } from '../../system/ip/bytes.ts'
+import { ipNumber, isIpv6Text, parseIpv6 } from '../../system/ip/ip-text.ts'
 import { METER } from '../requests/layout.generated.ts'
 import { RequestMeter } from '../requests/request-meter.ts'
 import { secondsOf } from './clock.ts'
@@ -100,7 +100,7 @@ export class Delivery {
   /**
    * @param interfaces indices of the interfaces to which the previous daemon's programs may still be attached
    * @param flows desired capacity of the translation table
-   * @throws DatapathError E_NO_BPF, E_NO_LIBBPF
+   * @throws HostError E_NO_BPF, E_NO_LIBBPF
    */
   constructor(interfaces: readonly number[], flows: number) {
     const found = attachedMaps(interfaces)
@@ -183,7 +183,7 @@ export class Delivery {
     return !this.#isClosed && this.table.state.view.getUint16(familyAt(isIpv6) + FAMILY.translates, true) === 1
   }
 
-  /** Attaches to the TUN datapath's device, which has a clsact qdisc. @throws DatapathError E_NO_BPF */
+  /** Attaches to the TUN datapath's device, which has a clsact qdisc. @throws HostError E_NO_BPF */
   attachDevice(device: DeliveryLink): void {
     attachFilter(device, 'first', this.program('dpr_from_tun'))
     this.#links = { ...this.#links, device }
@@ -208,7 +208,7 @@ export class Delivery {
    * Attaches the programs to the plan's interfaces, which must already have their qdiscs, and enables transparent
    * delivery.
    * @param isAlone false if the eBPF datapath's programs deliver packets themselves wherever they are attached
-   * @throws DatapathError E_NO_BPF
+   * @throws HostError E_NO_BPF
    */
   attach(plan: HostPlan, isAlone = true): void {
     const { dpr_arrive: first, dpr_unjudged: last, dpr_depart: egress } = this.#object.programs

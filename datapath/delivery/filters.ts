@@ -2,12 +2,12 @@
  * The tc filters for transparent delivery (../kernel/programs/delivery.bpf.c): their priorities, and how a restarted
  * daemon reopens their eBPF maps.
  */
-import { DatapathError } from '../errors.ts'
+import { HostError } from '../../system/errors.ts'
 import { type AttachedMap, mapsOf, programId } from '../kernel/loader/program-info.ts'
 import { type FilterPosition, filterName, filterProgram, putFilter, removeFilter } from '../kernel/loader/tc-filter.ts'
 import { programPosition } from '../kernel/loader/classifier.ts'
-import { close } from '../linux/libc.ts'
-import { hasEgressHook, type InterfaceIdentity } from '../linux/links.ts'
+import { close } from '../../system/linux/libc.ts'
+import { hasEgressHook, type InterfaceIdentity } from '../../system/linux/links.ts'
 import { PROGRAMS_NAME } from '../linux/tc.ts'
 
 const NAME = 'dpr-delivery'
@@ -38,7 +38,7 @@ function hasDatapathAt({ ifindex, isIpv6, isEgress }: FilterPosition): boolean {
  * Attaches the filters of a steered interface.
  * @param isAlone false if the eBPF datapath on the interface is this daemon's. The filters that it replaces are removed.
  * @returns whether the interface has an egress hook
- * @throws DatapathError as `attachFilter` does
+ * @throws HostError as `attachFilter` does
  */
 export function attachFilters(
   link: InterfaceIdentity & { isWgIngress?: true },
@@ -55,7 +55,7 @@ export function attachFilters(
 /**
  * Attaches a program for IPv4 and IPv6 to an interface that has a clsact qdisc. The previous daemon's program is
  * replaced atomically.
- * @throws DatapathError E_NO_BPF, also if another filter uses the priority
+ * @throws HostError E_NO_BPF, also if another filter uses the priority
  */
 export function attachFilter(
   { name, ifindex }: InterfaceIdentity,
@@ -76,7 +76,7 @@ export function attachFilter(
         ? putFilter(place, programFd, NAME)
         : { errno: -1, reason: `its tc priority is in use by the filter ${holder}` }
     if (errno === 0) continue
-    throw new DatapathError(
+    throw new HostError(
       'E_NO_BPF',
       `cannot attach the delivery filter to ${name}: ${reason}`,
       `The filter requires CAP_NET_ADMIN, a kernel with CONFIG_NET_CLS_BPF, and exclusive use of ` +

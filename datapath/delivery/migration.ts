@@ -3,12 +3,11 @@
  * have not changed, so the programs of both layouts share the translation table during an upgrade. The old map is never
  * written: if the daemon dies before it has replaced the programs, the next daemon migrates again.
  */
-import { Mapping } from '../kernel/loader/bpf-maps.ts'
+import { Mapping, type MapMemory } from '../kernel/loader/bpf-maps.ts'
 import type { AttachedMap } from '../kernel/loader/program-info.ts'
 import { ANY_ADDRESS } from '../rules/service-index.ts'
 import type { SnapshotService } from '../snapshot.ts'
 import { DELIVERY, DELIVERY_LAYOUT, DELIVERY_LINKS, LINK, ROUTE } from './layout.generated.ts'
-import type { MapMemory } from './routes.ts'
 import { entryOf } from './service-slots.ts'
 
 /** All fields before `links` that layout 1 has are at the same offsets as in `DELIVERY`. */

@@ -7,13 +7,13 @@ import { randomInt } from 'node:crypto'
 import { writeFile } from 'node:fs/promises'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { putAddress } from '../kernel/loader/bpf-maps.ts'
-import { createCommands } from '../linux/command.ts'
-import * as libc from '../linux/libc.ts'
+import { createCommands } from '../../system/linux/command.ts'
+import * as libc from '../../system/linux/libc.ts'
 import type { NodePort } from '../linux/node-ports.ts'
-import { formatIpv4, parseMac, put16, u32 } from '../packet/bytes.ts'
+import { formatIpv4, parseMac, put16, u32 } from '../../system/ip/bytes.ts'
 import { FIRST_PACKET_BYTES_MAX, writeFirstPacket } from '../packet/first-packet.ts'
-import { formatIpv6, parseIpv6 } from '../packet/ip-text.ts'
-import { ipv6Number } from '../packet/ipv6-number.ts'
+import { formatIpv6, parseIpv6 } from '../../system/ip/ip-text.ts'
+import { ipv6Number } from '../../system/ip/ipv6-number.ts'
 import { openTun } from '../tun/tap.ts'
 import type { Delivery, DeliveryLink } from './delivery.ts'
 import { DELIVERY, PROBE, PROBE_PORTS } from './layout.generated.ts'
@@ -62,7 +62,7 @@ export class DeliveryProber {
   /**
    * Sends a probe through a temporary interface to that interface's address. No firewall rule mentions the interface or
    * the address, so the outcome shows the firewall's default behavior.
-   * @throws DatapathError E_NO_TUN, E_HOST_COMMAND
+   * @throws HostError E_NO_TUN, E_HOST_COMMAND
    */
   async probeUnnamed(service: NodePort, client: Uint8Array): Promise<Outcome> {
     const isIpv6 = client.length > 4

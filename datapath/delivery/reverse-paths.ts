@@ -18,10 +18,10 @@ import {
   readRouting,
   ReversePathChanges,
   type Routing,
-} from '../linux/reverse-path.ts'
-import { withRouteSocket } from '../linux/routes.ts'
-import { parseIpv4 } from '../packet/bytes.ts'
-import { isIpv6Text } from '../packet/ip-text.ts'
+} from '../../system/linux/reverse-path.ts'
+import { withRouteSocket } from '../../system/linux/routes.ts'
+import { parseIpv4 } from '../../system/ip/bytes.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import type { Delivery } from './delivery.ts'
 import { DELIVERY, REVERSE_PATH } from './layout.generated.ts'
 

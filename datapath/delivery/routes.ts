@@ -4,7 +4,7 @@
  * selects the interface on which packets enter the host's network stack. It also holds a sample of a flow's first
  * packet, which shows whether such packets pass the firewall.
  */
-import type { Mapping } from '../kernel/loader/bpf-maps.ts'
+import type { MapMemory } from '../kernel/loader/bpf-maps.ts'
 import type { NodePort } from '../linux/node-ports.ts'
 import { DELIVERY, ENUM_ENTRANCE, ROUTE, SEEN_ANSWERED, SEEN_REACHED, SEEN_REFUSED } from './layout.generated.ts'
 
@@ -12,8 +12,6 @@ export const SLOT_ROUTES = 4
 const ENTRANCES = Object.keys(ENUM_ENTRANCE) as (keyof typeof ENUM_ENTRANCE)[]
 /** Offset of the service port in a sample's key. */
 const SAMPLE_PORT = 6
-
-export type MapMemory = Omit<Mapping, 'close'>
 
 export interface Variant {
   /** Interface on which packets enter the stack; see `enum entrance` in delivery-layout.h. */

@@ -4,15 +4,16 @@
  * methods and its number in the request meter. Attached programs and open connections use the slots, so a port keeps
  * its slot across reloads and daemon restarts.
  */
+import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
+import type { MapMemory } from '../kernel/loader/bpf-maps.ts'
 import { CELL, CELL_RANGES, RANGE, SERVICE, SERVICE_SLOTS, SORTED_LIST } from '../kernel/state/layout.ts'
 import { listOf } from '../kernel/state/service-writer.ts'
 import { groupOf } from '../kernel/state/sorted-lists.ts'
 import type { NodePort } from '../linux/node-ports.ts'
-import { PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
 import { ANY_ADDRESS, ServiceIndex } from '../rules/service-index.ts'
 import type { SnapshotService } from '../snapshot.ts'
 import { DELIVERY, ROUTE } from './layout.generated.ts'
-import { hasSample, type MapMemory, Route, routeAt, SLOT_ROUTES } from './routes.ts'
+import { hasSample, Route, routeAt, SLOT_ROUTES } from './routes.ts'
 
 type Protocol = NodePort['protocol']
 

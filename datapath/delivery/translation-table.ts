@@ -4,12 +4,12 @@
  * address, but the flow table and the peers identify the flow by its alias address.
  */
 import { networkInterfaces } from 'node:os'
+import type { ProbedConnection } from '../flows/flow.ts'
 import { Mapping } from '../kernel/loader/bpf-maps.ts'
-import { boottimeMs, close, interfaceIndex } from '../linux/libc.ts'
-import type { ProbedConnection } from '../linux/client-prober.ts'
-import { swap32 } from '../packet/bytes.ts'
-import { ipNumber, parseIpv6 } from '../packet/ip-text.ts'
-import { type SocketTranslations, TCP_ESTABLISHED } from '../rules/local-sockets.ts'
+import { boottimeMs, close, interfaceIndex } from '../../system/linux/libc.ts'
+import { swap32 } from '../../system/ip/bytes.ts'
+import { ipNumber, parseIpv6 } from '../../system/ip/ip-text.ts'
+import { type SocketTranslations, TCP_ESTABLISHED } from '../../system/sockets/local-sockets.ts'
 import { secondsOf } from './clock.ts'
 import { attachedMaps } from './filters.ts'
 import {
@@ -39,7 +39,7 @@ export class TranslationTable implements SocketTranslations {
   /**
    * Maps the tables into memory. The caller may close the descriptors afterwards. This class uses only the fields of
    * the `delivery` map that all layouts have.
-   * @throws DatapathError E_NO_BPF
+   * @throws HostError E_NO_BPF
    */
   constructor(stateFd: number, translationsFd: number, buckets: number, stateBytes: number = DELIVERY.bytes) {
     this.state = new Mapping(stateFd, stateBytes)

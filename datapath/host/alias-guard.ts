@@ -6,9 +6,9 @@
  * The tables are not recorded in the journal, which must stay readable by older releases. Instead, each process checks
  * once whether they exist.
  */
-import { hasEgressHook, type InterfaceIdentity } from '../linux/links.ts'
-import { ALIAS_RANGE, ALIAS_RANGE_IPV6, isAliasAddress } from '../packet/alias-address.ts'
-import { isIpv6Text } from '../packet/ip-text.ts'
+import { hasEgressHook, type InterfaceIdentity } from '../../system/linux/links.ts'
+import { ALIAS_RANGE, ALIAS_RANGE_IPV6, isAliasAddress } from '../../system/ip/alias-address.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import type { HostContext } from './host-context.ts'
 
 const TABLE = 'dpr_alias'
@@ -20,7 +20,7 @@ const exists = new WeakMap<HostContext, boolean>()
 
 /**
  * Installs rules that drop outgoing packets from or to alias addresses on interfaces that have no tc egress hook.
- * @throws DatapathError E_HOST_COMMAND
+ * @throws HostError E_HOST_COMMAND
  */
 export async function addAliasGuard(context: HostContext, interfaces: readonly InterfaceIdentity[]): Promise<void> {
   const aliases = await aliasesOf(context)
@@ -33,7 +33,7 @@ export async function addAliasGuard(context: HostContext, interfaces: readonly I
 
 /**
  * Removes the rules, including those left by a previous daemon. Call it after the egress filters are installed.
- * @throws DatapathError E_HOST_COMMAND
+ * @throws HostError E_HOST_COMMAND
  */
 export async function removeAliasGuard(context: HostContext): Promise<void> {
   if (!(exists.get(context) ?? (await aliasesOf(context)).length > 0)) return

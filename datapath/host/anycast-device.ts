@@ -7,10 +7,10 @@
  * FRR prefers a connected address to any kernel route. To announce an anycast VIP, DPR therefore adds it to `lo`, and
  * removes it from `lo` to withdraw it (routes.ts).
  */
-import { runBatch } from '../linux/command.ts'
-import type { AddressedInterface } from '../linux/ip.ts'
-import { writeSysctl } from '../linux/sysctl.ts'
-import { isIpv6Text } from '../packet/ip-text.ts'
+import { runBatch } from '../../system/linux/command.ts'
+import type { AddressedInterface } from '../../system/linux/ip.ts'
+import { writeSysctl } from '../../system/linux/sysctl.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import type { HostContext } from './host-context.ts'
 import { addressLine, ANYCAST_DEVICE, OUR_ALIAS } from './interfaces.ts'
 import type { HostPlan } from './plan.ts'

@@ -14,7 +14,7 @@
  */
 import type { HostContext } from './host-context.ts'
 import type { HostInterface } from './plan.ts'
-import { isIpv6Text } from '../packet/ip-text.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
 
 const TABLE = 'dpr_yield'
 /** Table names with their families, in nft syntax. */
@@ -71,7 +71,7 @@ export interface Announced {
  * table is kept, because the kernel may still be answering for the previous VIPs.
  * @param isChanged true if this node has just become the only owner of its VIPs: the `taken` set is cleared. If false,
  * the set is kept, and rules that another program removed are restored.
- * @throws DatapathError E_HOST_COMMAND if the kernel does not support these table families
+ * @throws HostError E_HOST_COMMAND if the kernel does not support these table families
  */
 export async function installArpSuppression(
   context: HostContext,

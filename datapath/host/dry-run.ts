@@ -5,11 +5,11 @@
  *
  * The test may cause the kernel to load the same modules as a running daemon would.
  */
-import { DatapathError, isBpfError } from '../errors.ts'
-import * as libc from '../linux/libc.ts'
+import { HostError, isBpfError } from '../../system/errors.ts'
+import * as libc from '../../system/linux/libc.ts'
 import { openTap } from '../tun/tap.ts'
 import { BypassProgram } from '../kernel/bypass.ts'
-import { runBatch, type Commands } from '../linux/command.ts'
+import { runBatch, type Commands } from '../../system/linux/command.ts'
 import { createFallbackDecap } from '../kernel/fallback.ts'
 import { clampTables, resetTables } from './nft.ts'
 import { addLine, wantedFilters } from '../linux/tc.ts'
@@ -23,7 +23,7 @@ const VIP = '192.0.2.101'
 
 export interface DryRun {
   /** Error that would prevent the daemon from starting. */
-  failure?: DatapathError
+  failure?: HostError
   /** Why the kernel rejected the eBPF classifiers. The daemon can run without them. */
   refusal?: string
 }
@@ -31,7 +31,7 @@ export interface DryRun {
 /**
  * Tests the kernel features that the daemon needs.
  * @param workers number of TUN workers
- * @throws DatapathError E_NOT_ROOT if a network namespace cannot be created
+ * @throws HostError E_NOT_ROOT if a network namespace cannot be created
  */
 export function dryRun(commands: Commands, workers: number): Promise<DryRun> {
   return inTemporaryNamespace(async () => {
@@ -50,7 +50,7 @@ export function dryRun(commands: Commands, workers: number): Promise<DryRun> {
       const refusal = classifierLoadError()
       return refusal === undefined ? {} : { refusal }
     } catch (error) {
-      if (error instanceof DatapathError) return { failure: error }
+      if (error instanceof HostError) return { failure: error }
       throw error
     } finally {
       for (const fd of devices) libc.close(fd)
@@ -94,14 +94,14 @@ function classifierLoadError(): string | undefined {
  * Only the calling thread enters the namespace. Its synchronous calls (system calls, reads of /proc) and its child
  * processes use the new namespace. Work on Node's thread pool, such as node:fs/promises, stays in the original
  * namespace. Nothing else may run on this thread until `act` has finished.
- * @throws DatapathError E_NOT_ROOT if the namespace cannot be created; any error thrown by `act`
+ * @throws HostError E_NOT_ROOT if the namespace cannot be created; any error thrown by `act`
  */
 export async function inTemporaryNamespace<T>(act: () => Promise<T>): Promise<T> {
   const originalNamespace = libc.open('/proc/thread-self/ns/net', libc.O_RDONLY | libc.O_CLOEXEC)
   if (originalNamespace < 0 || libc.unshare(libc.CLONE_NEWNET) < 0) {
     const why = libc.describeErrno(libc.errno())
     if (originalNamespace >= 0) libc.close(originalNamespace)
-    throw new DatapathError(
+    throw new HostError(
       'E_NOT_ROOT',
       `cannot create a network namespace for the kernel feature test: ${why}`,
       'Run the command with CAP_SYS_ADMIN.',

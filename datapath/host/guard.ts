@@ -28,8 +28,8 @@ import { spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
 import { readFile } from 'node:fs/promises'
 import { setTimeout as delay } from 'node:timers/promises'
-import { DatapathError } from '../errors.ts'
-import { findTool } from '../linux/command.ts'
+import { HostError } from '../../system/errors.ts'
+import { findTool } from '../../system/linux/command.ts'
 import { deletePreferenceLine, IPV6_PREFERENCES, PREFERENCES } from '../linux/tc.ts'
 
 /** Timeout for the guard to reply or to exit. It is far longer than a shell needs, even on an overloaded host. */
@@ -215,8 +215,8 @@ async function startTicksOf(pid: number): Promise<number | undefined> {
   return Number(fields[19])
 }
 
-function guardError(message: string, cause?: Error): DatapathError {
-  return new DatapathError(
+function guardError(message: string, cause?: Error): HostError {
+  return new HostError(
     'E_GUARD',
     cause === undefined ? message : `${message}: ${cause.message}`,
     'The guard is a /bin/sh child process that removes the steering filters if the daemon dies. DPR steers no ' +

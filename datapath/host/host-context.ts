@@ -5,10 +5,10 @@
 import { closeSync, constants, fstatSync, mkdirSync, openSync, rmSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import koffi from 'koffi'
-import { DatapathError } from '../errors.ts'
+import { HostError } from '../../system/errors.ts'
 import type { Classifier } from '../kernel/loader/classifier.ts'
-import type { Commands } from '../linux/command.ts'
-import { quarantineFile, trustedUsers } from '../linux/stored-file.ts'
+import type { Commands } from '../../system/linux/command.ts'
+import { quarantineFile, trustedUsers } from '../../system/files/stored-file.ts'
 import { openJournal, type Journal } from './journal.ts'
 import type { TableWriter } from './table-writer.ts'
 
@@ -25,7 +25,7 @@ export interface HostContext {
   readonly classifier:
     | Pick<Classifier, 'name' | 'drivers' | 'attach' | 'attachIpv6' | 'attachEgress' | 'leaveOut' | 'isOn' | 'forget'>
     | undefined
-  /** Returns the journal. The first call takes the lock and opens it. @throws DatapathError E_HOST_BUSY */
+  /** Returns the journal. The first call takes the lock and opens it. @throws HostError E_HOST_BUSY */
   journal(): Promise<Journal>
 }
 
@@ -77,8 +77,8 @@ export function matchesInterface({ interface: name, ifindex }: { interface: stri
   return (own: { name: string; ifindex: number }) => own.name === name && own.ifindex === ifindex
 }
 
-export function interfaceGone(what: string): DatapathError {
-  return new DatapathError(
+export function interfaceGone(what: string): HostError {
+  return new HostError(
     'E_INTERFACE_GONE',
     `${what} no longer exists`,
     'Restore the interface, or correct its name in the configuration. A re-created interface has a new index, which ' +
@@ -101,7 +101,7 @@ interface HostLock {
  * Takes the lock that allows only one daemon to change this host. It is a flock(2) on a file that only root can open.
  * The kernel releases it when the process dies, so a crash leaves no stale lock or PID file. An abstract Unix socket
  * would also be released, but any local user could bind its name first.
- * @throws DatapathError E_HOST_BUSY if another process holds the lock.
+ * @throws HostError E_HOST_BUSY if another process holds the lock.
  */
 export function takeHostLock(runtimeDirectory: string): HostLock {
   const file = join(runtimeDirectory, 'host.lock')
@@ -122,10 +122,10 @@ export function takeHostLock(runtimeDirectory: string): HostLock {
   }
 }
 
-function notLocked(descriptor: number, file: string): DatapathError {
+function notLocked(descriptor: number, file: string): HostError {
   const errno = koffi.errno()
   closeSync(descriptor)
-  return new DatapathError(
+  return new HostError(
     'E_HOST_BUSY',
     errno === EWOULDBLOCK ? `another process holds ${file}` : `cannot lock ${file} (errno ${errno})`,
     'Only one DPR daemon can run per host. Stop the other daemon, or give this one its own network namespace and ' +
@@ -146,7 +146,7 @@ function openLockFile(runtimeDirectory: string, file: string): number {
       quarantineFile(file)
     }
   } catch (error) {
-    throw new DatapathError(
+    throw new HostError(
       'E_JOURNAL',
       `cannot open ${file}: ${String(error)}`,
       'The runtimeDirectory must exist or be creatable, and be writable by the daemon.',

@@ -20,7 +20,7 @@
 import type { Delivery } from '../delivery/delivery.ts'
 import { hasFilter, isAttached, removeDeliveryFilters } from '../delivery/filters.ts'
 import { ReversePaths } from '../delivery/reverse-paths.ts'
-import { readDevice, readDevices, readInterfaces, type AddressedInterface } from '../linux/ip.ts'
+import { readDevice, readDevices, readInterfaces, type AddressedInterface } from '../../system/linux/ip.ts'
 import { addAliasGuard } from './alias-guard.ts'
 import { acceptAnycast, releaseAnycast } from './anycast-device.ts'
 import {
@@ -33,7 +33,7 @@ import {
   releaseInterfaces,
   releaseIpv6Settings,
 } from './interfaces.ts'
-import { createCommands, runBatch } from '../linux/command.ts'
+import { createCommands, runBatch } from '../../system/linux/command.ts'
 import { addFilters, releaseFilters } from './steering.ts'
 import { installArpSuppression, removeYieldTables, type Announced } from './arp-suppression.ts'
 import { createGuard, endForeignGuard } from './guard.ts'
@@ -44,10 +44,10 @@ import { checkPlan, type HostPlan, type RoutePlan } from './plan.ts'
 import { setPortFilter } from './port-filter.ts'
 import { addRoutes, leaseRoutes, releaseRoutes, renewLease, routeLines } from './routes.ts'
 import { PROGRAMS_NAME } from '../linux/tc.ts'
-import { QUIET_IPV6, readSettings, writeSysctl } from '../linux/sysctl.ts'
-import { nftGeneration } from '../linux/nft-generation.ts'
-import { readIpv6Addresses } from '../linux/links.ts'
-import { isIpv6Text } from '../packet/ip-text.ts'
+import { QUIET_IPV6, readSettings, writeSysctl } from '../../system/linux/sysctl.ts'
+import { nftGeneration } from '../../system/linux/nft-generation.ts'
+import { readIpv6Addresses } from '../../system/linux/links.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
 
 /**
  * Placeholder address for the TUN device. With rp_filter=2, the kernel drops all packets from a device that has no IPv4
@@ -239,7 +239,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     }
   }
 
-  /** @throws DatapathError E_INTERFACE_GONE */
+  /** @throws HostError E_INTERFACE_GONE */
   async function presentLinks(plan: HostPlan): Promise<ReadonlyMap<string, AddressedInterface>> {
     const links = await readInterfaces(commands)
     for (const { name, ifindex } of plan.interfaces) {

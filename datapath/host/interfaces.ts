@@ -13,8 +13,14 @@
  * as the source of outgoing connections as long as it has another address.
  */
 import { removeDeliveryFilters } from '../delivery/filters.ts'
-import { DatapathError } from '../errors.ts'
-import { deleteDevices, listAddresses, readDevice, readInterfaces, type AddressedInterface } from '../linux/ip.ts'
+import { HostError } from '../../system/errors.ts'
+import {
+  deleteDevices,
+  listAddresses,
+  readDevice,
+  readInterfaces,
+  type AddressedInterface,
+} from '../../system/linux/ip.ts'
 import { interfaceGone, matchesInterface, type HostContext } from './host-context.ts'
 import type { HostPlan } from './plan.ts'
 import { removeFallback, removeQdisc } from './steering.ts'
@@ -28,9 +34,9 @@ import {
   REDIRECTS,
   restore,
   writeSysctl,
-} from '../linux/sysctl.ts'
-import { runBatch, type Commands } from '../linux/command.ts'
-import { isIpv6Text } from '../packet/ip-text.ts'
+} from '../../system/linux/sysctl.ts'
+import { runBatch, type Commands } from '../../system/linux/command.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
 
 /** Device that holds the anycast VIPs. It is listed in the journal as long as it may exist. */
 export const ANYCAST_DEVICE = 'dpranycast0'
@@ -51,7 +57,7 @@ export type AddressPlan = Pick<HostPlan, 'vips' | 'anycast' | 'routes'>
 /**
  * Sets the sysctls that stop the kernel from answering ARP for the VIPs. Call it before adding VIPs to `lo`.
  * @returns VIPs that are now in the journal but still have to be added to `lo`
- * @throws DatapathError E_INTERFACE_GONE, E_NO_IPV6
+ * @throws HostError E_INTERFACE_GONE, E_NO_IPV6
  */
 export async function prepareInterfaces(
   context: HostContext,
@@ -173,7 +179,7 @@ export const OUR_ALIAS = 'dpr'
 /**
  * Records the devices in `names` as owned by DPR, even if they do not exist yet. Deletes previously recorded devices
  * that are not in `names`.
- * @throws DatapathError E_WIREGUARD if a device that is new in `names` already exists and was not created by DPR
+ * @throws HostError E_WIREGUARD if a device that is new in `names` already exists and was not created by DPR
  */
 export async function keepDevices(context: HostContext, names: readonly string[]): Promise<void> {
   const journal = await context.journal()
@@ -185,7 +191,7 @@ export async function keepDevices(context: HostContext, names: readonly string[]
     const device = await readDevice(context.commands, name)
     if (device === undefined || device.alias === OUR_ALIAS) continue
     const remedy = `Choose another wireguard.device, or delete the interface if it is unused: ip link delete ${name}`
-    throw new DatapathError('E_WIREGUARD', `interface ${name} already exists and was not created by dpr`, remedy)
+    throw new HostError('E_WIREGUARD', `interface ${name} already exists and was not created by dpr`, remedy)
   }
   if (added.length > 0) {
     const before = await readSysctl(REDIRECTS)
@@ -250,12 +256,12 @@ export function addressLine(verb: 'replace' | 'delete', address: string, device:
 export interface KernelArpFallback {
   /**
    * Makes the kernel answer ARP and NDP for the VIPs on these interfaces for `seconds` (an integer).
-   * @throws DatapathError E_HOST_COMMAND
+   * @throws HostError E_HOST_COMMAND
    */
   begin(interfaces: readonly string[], addresses: readonly string[], seconds: number): Promise<void>
   /**
    * Stops the kernel from answering ARP and NDP for the VIPs, even if a previous daemon called `begin`.
-   * @throws DatapathError E_HOST_COMMAND
+   * @throws HostError E_HOST_COMMAND
    */
   end(addresses: readonly string[]): Promise<void>
 }

@@ -8,11 +8,11 @@
 import { mkdir, readFile, readlink, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { z } from 'zod'
-import { DatapathError } from '../errors.ts'
-import { removeHalfWritten, replaceAtomically } from '../linux/atomic-file.ts'
-import { readStored, UntrustedFile } from '../linux/stored-file.ts'
-import { isIpv6Sysctl, isSysctlKey, REDIRECTS, REFLECTION } from '../linux/sysctl.ts'
-import { isIpv6Text } from '../packet/ip-text.ts'
+import { HostError } from '../../system/errors.ts'
+import { removeHalfWritten, replaceAtomically } from '../../system/files/atomic-file.ts'
+import { readStored, UntrustedFile } from '../../system/files/stored-file.ts'
+import { isIpv6Sysctl, isSysctlKey, REDIRECTS, REFLECTION } from '../../system/linux/sysctl.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { NFT_TABLES } from './nft.ts'
 import { YIELD_TABLES } from './arp-suppression.ts'
 import { isAddress, isInterfaceName, isPublishable } from './plan.ts'
@@ -143,7 +143,7 @@ export interface Journal {
 /**
  * Opens the journal in a runtime directory. The file is created by the first `record`.
  * @param onVoid called with the reason if a stale journal is ignored.
- * @throws DatapathError E_JOURNAL if the file exists but is not a valid journal.
+ * @throws HostError E_JOURNAL if the file exists but is not a valid journal.
  */
 export async function openJournal(
   runtimeDirectory: string,
@@ -201,7 +201,7 @@ async function readEntries(directory: string, file: string): Promise<JournalEntr
   } catch (error) {
     // Reject a journal written by another user, because the daemon undoes its entries as root.
     if (error instanceof UntrustedFile) {
-      throw new DatapathError(
+      throw new HostError(
         'E_JOURNAL',
         `${file} was not written by a daemon running as this user: ${error.message}`,
         `rm ${file}`,
@@ -226,8 +226,8 @@ async function writeDurably(directory: string, file: string, text: string): Prom
   }
 }
 
-function journalError(message: string, cause: unknown): DatapathError {
-  return new DatapathError(
+function journalError(message: string, cause: unknown): HostError {
+  return new HostError(
     'E_JOURNAL',
     `${message}: ${String(cause)}`,
     'The runtimeDirectory must be writable only by the daemon. You can delete a corrupt journal; afterwards, ' +

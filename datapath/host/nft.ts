@@ -36,13 +36,13 @@
  * Ordinary packets therefore leave a chain at its first rule, before any set lookup. While a daemon follows the host's
  * configuration, the chains for bridges and containers exist only if the host needs them (`HostTraits`).
  */
-import { readDevices, type Device } from '../linux/ip.ts'
-import { isForwarding } from '../linux/sysctl.ts'
+import { readDevices, type Device } from '../../system/linux/ip.ts'
+import { isForwarding } from '../../system/linux/sysctl.ts'
 import { JUDGED_MARK } from '../kernel/filters-layout.generated.ts'
 import type { HostContext } from './host-context.ts'
 import type { JournalEntries } from './journal.ts'
 import type { HostPlan } from './plan.ts'
-import { isIpv6Text } from '../packet/ip-text.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
 
 export const CLAMP_TABLE = 'dpr'
 export const RESET_TABLE = 'dpr_guard'

@@ -3,8 +3,8 @@
  * validated before it is passed to a command.
  */
 import { isIPv4 } from 'node:net'
-import { DatapathError } from '../errors.ts'
-import { formatIpv6, parseIpv6 } from '../packet/ip-text.ts'
+import { HostError } from '../../system/errors.ts'
+import { formatIpv6, parseIpv6 } from '../../system/ip/ip-text.ts'
 import type { MssClamp } from './nft.ts'
 import type { NodePort } from '../linux/node-ports.ts'
 
@@ -78,7 +78,7 @@ const INTERFACES_MAX = 64
 const MSS_MIN = 536
 const MSS_MAX = 65_495
 
-/** Validates a plan. @throws DatapathError E_HOST_PLAN with the reason. */
+/** Validates a plan. @throws HostError E_HOST_PLAN with the reason. */
 export function checkPlan(plan: HostPlan, device: string): void {
   const { interfaces, vips, anycast = [], clamps, routes, nodePorts = [], ownAddresses = [], openPorts = [] } = plan
   if (plan.device !== device) refuse(`the plan's device ${plan.device} is not ${device}`)
@@ -122,7 +122,7 @@ export function checkPlan(plan: HostPlan, device: string): void {
 }
 
 function refuse(what: string): never {
-  throw new DatapathError('E_HOST_PLAN', what, 'Correct the interface or address in the configuration of this node.')
+  throw new HostError('E_HOST_PLAN', what, 'Correct the interface or address in the configuration of this node.')
 }
 
 /**

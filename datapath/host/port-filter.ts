@@ -16,8 +16,8 @@
  * Established connections, the host's own connections and ICMP are not filtered. The rules use conntrack, which DNAT
  * needs anyway, and which reassembles fragments first. The table stays as long as the VIPs do, even without a daemon.
  */
-import { isAliasAddress } from '../packet/alias-address.ts'
-import { isIpv6Text } from '../packet/ip-text.ts'
+import { isAliasAddress } from '../../system/ip/alias-address.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import type { HostContext } from './host-context.ts'
 import type { HostPlan, OpenPort } from './plan.ts'
 
@@ -36,7 +36,7 @@ const FAMILIES = [
 /**
  * Installs, updates or removes the filter. It covers the plan's VIPs and those that are still on `lo`, so call it
  * before adding VIPs and again after removing VIPs.
- * @throws DatapathError E_HOST_COMMAND
+ * @throws HostError E_HOST_COMMAND
  */
 export async function setPortFilter(
   context: HostContext,

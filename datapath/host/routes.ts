@@ -11,10 +11,10 @@
  * then removes the signals on its own. Addresses and IPv6 routes are simply given a lifetime. IPv4 routes cannot have
  * one, so they use a preferred source address that expires, and the kernel removes them together with that address.
  */
-import { runBatch, type Commands } from '../linux/command.ts'
-import { listAddresses, listRoutes } from '../linux/ip.ts'
-import { ROUTE_PROTOCOL } from '../linux/links.ts'
-import { isIpv6Text } from '../packet/ip-text.ts'
+import { runBatch, type Commands } from '../../system/linux/command.ts'
+import { listAddresses, listRoutes } from '../../system/linux/ip.ts'
+import { ROUTE_PROTOCOL } from '../../system/linux/links.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import type { HostContext } from './host-context.ts'
 import { addressLine, loopbackAddresses, type AddressPlan } from './interfaces.ts'
 import type { JournalEntries } from './journal.ts'

@@ -4,9 +4,9 @@
  * a crash. The filters are recorded in the journal, and the guard process is armed, before the first filter is
  * installed.
  */
-import { DatapathError } from '../errors.ts'
-import { listLinks, readInterfaces } from '../linux/ip.ts'
-import { runBatch, type Commands } from '../linux/command.ts'
+import { HostError } from '../../system/errors.ts'
+import { listLinks, readInterfaces } from '../../system/linux/ip.ts'
+import { runBatch, type Commands } from '../../system/linux/command.ts'
 import type { HostPlan } from './plan.ts'
 import {
   addLine,
@@ -38,8 +38,8 @@ import {
 } from '../linux/tc.ts'
 import { removeEgress } from '../kernel/loader/classifier.ts'
 import { removeUdpTunnels } from '../kernel/udp-tunnels.ts'
-import { isAliasAddress } from '../packet/alias-address.ts'
-import { isIpv6Text } from '../packet/ip-text.ts'
+import { isAliasAddress } from '../../system/ip/alias-address.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { addAliasGuard, removeAliasGuard } from './alias-guard.ts'
 import type { JournalEntries } from './journal.ts'
 import { matchesInterface, type HostContext } from './host-context.ts'
@@ -218,7 +218,7 @@ export interface SteeringChanges {
 
 /**
  * Computes the difference between the installed filters and the desired filters.
- * @throws DatapathError E_FILTER_TAKEN if another program's filter uses one of DPR's priorities.
+ * @throws HostError E_FILTER_TAKEN if another program's filter uses one of DPR's priorities.
  */
 export async function steeringChanges(
   commands: Commands,
@@ -402,10 +402,10 @@ async function unlessGone(
   }
 }
 
-function filterTaken(name: string, { preference, kind, device }: ListedFilter): DatapathError {
+function filterTaken(name: string, { preference, kind, device }: ListedFilter): HostError {
   const target = device === undefined ? '' : ` (redirecting to ${device})`
   const preferences = IPV6_PREFERENCES.includes(preference) ? IPV6_PREFERENCES : PREFERENCES
-  return new DatapathError(
+  return new HostError(
     'E_FILTER_TAKEN',
     `${name} has a ${kind} filter at tc priority ${preference}${target} that does not belong to this daemon`,
     `Ingress priorities ${preferences.join(', ')} are reserved for this daemon. Move the other filter, or stop the ` +

@@ -5,8 +5,8 @@
  * The generation increases by one with every ruleset change. If another program has changed the ruleset, it may have
  * modified DPR's tables, so all of them are written again.
  */
-import type { Commands } from '../linux/command.ts'
-import { nftGeneration } from '../linux/nft-generation.ts'
+import type { Commands } from '../../system/linux/command.ts'
+import { nftGeneration } from '../../system/linux/nft-generation.ts'
 
 export interface TableWrite {
   /** Commands to run before the script. They are not compared with the previous write. */
@@ -31,7 +31,7 @@ export class TableWriter {
   /**
    * Applies a script, replacing the previous script with the same purpose.
    * @param text idempotent script for `nft -f -`
-   * @throws DatapathError E_HOST_COMMAND
+   * @throws HostError E_HOST_COMMAND
    */
   async write(purpose: string, text: string, { before = '', recreate = false }: TableWrite = {}): Promise<void> {
     const generation = this.#readGeneration()

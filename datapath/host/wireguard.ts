@@ -11,16 +11,16 @@
  */
 import { connect } from 'node:net'
 import { randomBytes } from 'node:crypto'
-import { DatapathError } from '../errors.ts'
-import { deleteDevices, readDevice, type Device } from '../linux/ip.ts'
-import { runBatch, type Commands } from '../linux/command.ts'
+import { HostError } from '../../system/errors.ts'
+import { deleteDevices, readDevice, type Device } from '../../system/linux/ip.ts'
+import { runBatch, type Commands } from '../../system/linux/command.ts'
 import { WG_INGRESS_PRIORITY } from '../kernel/wg-ingress-drops.ts'
 import { filterProgram, putFilter } from '../kernel/loader/tc-filter.ts'
-import { formatMac, parseMac } from '../packet/bytes.ts'
+import { formatMac, parseMac } from '../../system/ip/bytes.ts'
 import { WG_INGRESS_SETTINGS } from '../kernel/filters-layout.generated.ts'
 import { loadObject } from '../kernel/loader/libbpf.ts'
 import { interfacesWithoutQdisc } from './steering.ts'
-import { QUIET_IPV6, writeSysctl } from '../linux/sysctl.ts'
+import { QUIET_IPV6, writeSysctl } from '../../system/linux/sysctl.ts'
 import { OUR_ALIAS } from './interfaces.ts'
 
 /** WireGuard overhead per packet. The usual value for an IPv6 outer header is used for IPv4 too. */
@@ -78,7 +78,7 @@ export interface OpenWireguard {
 
 /**
  * Creates the WireGuard device, or reuses DPR's existing one, and configures it. Existing peers are kept.
- * @throws DatapathError E_WIREGUARD, E_TOOL_MISSING_WG, E_TOOL_MISSING_WIREGUARD_GO, E_HOST_COMMAND
+ * @throws HostError E_WIREGUARD, E_TOOL_MISSING_WG, E_TOOL_MISSING_WIREGUARD_GO, E_HOST_COMMAND
  */
 export async function openWireguard(
   commands: Commands,
@@ -93,9 +93,9 @@ export async function openWireguard(
     if (state.publicKey !== publicKey) await setPrivateKey(commands, name, privateKey)
     if (state.port !== port) await commands.run('wg', ['set', name, 'listen-port', `${port}`])
   } catch (error) {
-    if (!(error instanceof DatapathError) || !error.message.includes('Address already in use')) throw error
+    if (!(error instanceof HostError) || !error.message.includes('Address already in use')) throw error
     const what = `WireGuard cannot listen on UDP port ${port}: the port is already in use`
-    throw new DatapathError(
+    throw new HostError(
       'E_WIREGUARD',
       what,
       'Choose another wireguard.port, or find the process that uses the port: ss -lunp',
@@ -110,7 +110,7 @@ export async function openWireguard(
  * AppArmor (Ubuntu 25.04 and later) denies wg access to files outside /etc/wireguard, but allows descriptors that have
  * no path.
  * @param privateKey base64
- * @throws DatapathError E_HOST_COMMAND
+ * @throws HostError E_HOST_COMMAND
  */
 export async function setPrivateKey(commands: Commands, name: string, privateKey: string): Promise<void> {
   await commands.run('wg', ['set', name, 'private-key', '/proc/self/fd/0'], privateKey)
@@ -145,7 +145,7 @@ async function makeDevice(commands: Commands, name: string): Promise<Found> {
   }
   const device = await readDevice(commands, name)
   if (device !== undefined) return { device, state: await readWireguard(commands, name) }
-  throw new DatapathError('E_WIREGUARD', `${name} disappeared right after it was created`, howToSeeWhy(name))
+  throw new HostError('E_WIREGUARD', `${name} disappeared right after it was created`, howToSeeWhy(name))
 }
 
 /** Starts wireguard-go, which daemonizes once its device exists. On failure it prints only a banner, not the reason. */
@@ -155,7 +155,7 @@ async function startWireguardGo(commands: Commands, name: string): Promise<void>
   } catch (error) {
     if (!isFailure(error)) throw error
     if (await isNameTaken(name)) throw nameTaken(name)
-    throw new DatapathError('E_WIREGUARD', `wireguard-go could not create ${name}`, howToSeeWhy(name), error)
+    throw new HostError('E_WIREGUARD', `wireguard-go could not create ${name}`, howToSeeWhy(name), error)
   }
 }
 
@@ -174,9 +174,9 @@ export function isNameTaken(name: string): Promise<boolean> {
   })
 }
 
-export function nameTaken(name: string): DatapathError {
+export function nameTaken(name: string): HostError {
   const what = `wireguard-go already runs a device named ${name} in another network namespace`
-  return new DatapathError('E_WIREGUARD', what, 'Choose another wireguard.device.')
+  return new HostError('E_WIREGUARD', what, 'Choose another wireguard.device.')
 }
 
 function howToSeeWhy(name: string): string {
@@ -184,10 +184,10 @@ function howToSeeWhy(name: string): string {
 }
 
 function isFailure(error: unknown): boolean {
-  return error instanceof DatapathError && error.code === 'E_HOST_COMMAND'
+  return error instanceof HostError && error.code === 'E_HOST_COMMAND'
 }
 
-/** Adds, updates and removes WireGuard peers, identified by public key. @throws DatapathError E_HOST_COMMAND */
+/** Adds, updates and removes WireGuard peers, identified by public key. @throws HostError E_HOST_COMMAND */
 export async function setPeers(
   commands: Commands,
   name: string,
@@ -207,7 +207,7 @@ export async function setPeers(
   if (args.length > 0) await commands.run('wg', ['set', name, ...args])
 }
 
-/** @throws DatapathError E_HOST_COMMAND */
+/** @throws HostError E_HOST_COMMAND */
 export async function readWireguard(commands: Commands, name: string): Promise<WireguardState> {
   const [own = '', ...others] = (await commands.run('wg', ['show', name, 'dump'])).trimEnd().split('\n')
   // The first field is the private key.
@@ -251,7 +251,7 @@ export interface WgIngress {
 /**
  * Creates or reuses the ingress device, and redirects all packets received on the WireGuard device to it.
  * @param mtu MTU of the WireGuard device in bytes
- * @throws DatapathError E_HOST_COMMAND, E_SYSCTL, E_NO_BPF, E_NO_LIBBPF
+ * @throws HostError E_HOST_COMMAND, E_SYSCTL, E_NO_BPF, E_NO_LIBBPF
  */
 export async function openWgIngress(
   commands: Commands,
@@ -323,5 +323,5 @@ async function attach(
   const { errno, reason } = put()
   if (errno === 0) return
   const remedy = 'Encryption needs a kernel with CONFIG_NET_CLS_BPF, and CAP_NET_ADMIN.'
-  throw new DatapathError('E_NO_BPF', `cannot attach the WireGuard ingress program to ${to.name}: ${reason}`, remedy)
+  throw new HostError('E_NO_BPF', `cannot attach the WireGuard ingress program to ${to.name}: ${reason}`, remedy)
 }

@@ -9,13 +9,13 @@
  * (steering.ts).
  */
 import { BYPASSED, CONNECTION } from './filters-layout.generated.ts'
-import { errno } from '../linux/libc.ts'
+import { errno } from '../../system/linux/libc.ts'
 import { Classifier, type ClassifierLog } from './loader/classifier.ts'
 import { Entries, HashMap } from './loader/bpf-maps.ts'
 import { type KernelObject, loadObject } from './loader/libbpf.ts'
 import { bpfError } from './loader/bpf-errors.ts'
 import { BYPASS_NAME } from '../linux/tc.ts'
-import { put32 } from '../packet/bytes.ts'
+import { put32 } from '../../system/ip/bytes.ts'
 import { FlowMirror, type MirrorShape } from './state/flow-mirror.ts'
 import type { FlowTable } from '../rules/flow-table.ts'
 

@@ -7,18 +7,18 @@
  * After this process exits, the tc filter keeps the program and its maps loaded, with the last known peers and VIPs.
  * The filter stays until the next daemon replaces it or `tc filter del dev IF ingress prio 48120` removes it.
  */
+import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
 import { FALLBACK_SETTINGS, NAT_SERVICE } from './filters-layout.generated.ts'
 import { ADDRESS_MAP_ENTRIES_MAX, addressBytes, AddressMap } from './loader/address-map.ts'
 import { Entries, HashMap } from './loader/bpf-maps.ts'
 import { type KernelObject, loadObject } from './loader/libbpf.ts'
 import { bpfError } from './loader/bpf-errors.ts'
 import { filterProgram, putFilter, removeFilter } from './loader/tc-filter.ts'
-import { DatapathError } from '../errors.ts'
-import { errno } from '../linux/libc.ts'
-import { PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
+import { HostError } from '../../system/errors.ts'
+import { errno } from '../../system/linux/libc.ts'
 import type { NodePort } from '../linux/node-ports.ts'
-import { formatIpv4 } from '../packet/bytes.ts'
-import { ipNumber, isIpv6Text } from '../packet/ip-text.ts'
+import { formatIpv4 } from '../../system/ip/bytes.ts'
+import { ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
 
 /** tc priority that runs after all steering filters. */
 export const FALLBACK_DECAP_PRIORITY = 48_120
@@ -49,13 +49,13 @@ export interface FallbackDecap {
    * Loads the program, attaches it to these interfaces and detaches it from all others. The interfaces must have a
    * clsact qdisc. Set the peers and VIPs first, because the new filter takes over from an earlier daemon's filter at
    * once.
-   * @throws DatapathError E_NO_BPF, E_INTERFACE_GONE or E_HOST_PLAN, in which case nothing is attached
+   * @throws HostError E_NO_BPF, E_INTERFACE_GONE or E_HOST_PLAN, in which case nothing is attached
    */
   attach(interfaces: FallbackInterface[]): void
   /**
    * Sets the peer addresses that may send tunneled packets. They also apply to later `attach` calls.
    * @param clear the peers that may send unencrypted packets. Default: all peers.
-   * @throws DatapathError E_HOST_PLAN (invalid address, or more than ADDRESS_MAP_ENTRIES_MAX), E_NO_BPF
+   * @throws HostError E_HOST_PLAN (invalid address, or more than ADDRESS_MAP_ENTRIES_MAX), E_NO_BPF
    */
   setMembers(addresses: string[], clear?: string[]): void
   /** Sets the VIPs. Otherwise behaves like `setMembers`. */
@@ -64,7 +64,7 @@ export interface FallbackDecap {
   isMissing(interfaces: readonly Pick<FallbackInterface, 'ifindex'>[]): boolean
   /**
    * Removes the filters and closes the program. Idempotent. Ignores interfaces that no longer exist.
-   * @throws DatapathError E_NO_BPF if a filter cannot be removed
+   * @throws HostError E_NO_BPF if a filter cannot be removed
    */
   detach(): void
 }
@@ -102,7 +102,7 @@ export function createFallbackDecap(restoring?: FallbackRestoring, hasDelivery =
   function detach(): void {
     const left = release()
     if (left.size === 0) return
-    throw new DatapathError(
+    throw new HostError(
       'E_NO_BPF',
       `cannot remove the fallback decapsulator from the interface with index ${[...left].join(', ')}`,
       `Run: tc filter del dev IF ingress protocol ip prio ${FALLBACK_DECAP_PRIORITY}`,
@@ -171,7 +171,7 @@ const service = new Entries(1, NAT_SERVICE.bytes, 4)
 
 /**
  * Adds services to an eBPF map.
- * @throws DatapathError E_NO_BPF
+ * @throws HostError E_NO_BPF
  */
 export function putServices(fd: number, services: readonly NodePort[]): void {
   serviceMap.use(fd)
@@ -188,13 +188,13 @@ function putOn({ name, ifindex }: FallbackInterface, programFd: number): void {
   if (errno === 0) return
   const what = `cannot attach the fallback decapsulator to ${name}: ${reason}`
   if (errno === ENODEV) {
-    throw new DatapathError(
+    throw new HostError(
       'E_INTERFACE_GONE',
       what,
       `Interface index ${ifindex} does not exist. Configure an existing interface.`,
     )
   }
-  throw new DatapathError(
+  throw new HostError(
     'E_NO_BPF',
     what,
     `Check that the daemon has CAP_NET_ADMIN, the kernel has CONFIG_NET_CLS_BPF, ${name} has a clsact qdisc ` +

@@ -8,11 +8,11 @@ import { totalmem } from 'node:os'
 import { basename } from 'node:path'
 import { getSystemErrorMessage } from 'node:util'
 import { type AttachedMap, mapsOf, programId, programName } from './loader/program-info.ts'
-import { DatapathError } from '../errors.ts'
+import { HostError } from '../../system/errors.ts'
 import { UNPROVEN_SHARE } from '../rules/flow-table.ts'
 import { Classifier, type ClassifierLog, programPosition } from './loader/classifier.ts'
 import { PROGRAMS_NAME } from '../linux/tc.ts'
-import * as libc from '../linux/libc.ts'
+import * as libc from '../../system/linux/libc.ts'
 import type { KernelMaps } from './state/kernel-channel.ts'
 import {
   BUCKET,
@@ -30,7 +30,7 @@ import { Mapping } from './loader/bpf-maps.ts'
 import { descriptorsOf, type PredecessorMaps } from './state/predecessor.ts'
 import { sinceAtomics } from './loader/bpf-errors.ts'
 import { type FilterPosition, filterName, filterProgram, putFilter } from './loader/tc-filter.ts'
-import type { InterfaceIdentity } from '../linux/links.ts'
+import type { InterfaceIdentity } from '../../system/linux/links.ts'
 
 const OBJECT = 'dpr.bpf.o'
 
@@ -105,7 +105,7 @@ export class Programs extends Classifier {
 
   /**
    * Checks that this host can load the programs.
-   * @throws DatapathError as `open` does
+   * @throws HostError as `open` does
    */
   try(): void {
     const entries = { flows: 1, known: 1, openings: 1, lanes: 1 }
@@ -115,7 +115,7 @@ export class Programs extends Classifier {
   /**
    * Loads the programs.
    * @param interfaces indices of the interfaces that may still have the previous daemon's programs
-   * @throws DatapathError E_NO_LIBBPF, E_NO_BPF
+   * @throws HostError E_NO_LIBBPF, E_NO_BPF
    */
   open(interfaces: readonly number[] = []): { kernel: KernelMaps } {
     const { flowTableEntries, unprovenShare = UNPROVEN_SHARE, hook = 'tc', awaitsMembersMs = 10_000 } = this.#options
@@ -239,7 +239,7 @@ export function loadWithXdp<Loaded>(load: (programs: readonly ProgramName[]) => 
   try {
     return load([...ALWAYS, 'dpr_xdp'])
   } catch (error) {
-    if (!(error instanceof DatapathError) || error.code !== 'E_NO_BPF') throw error
+    if (!(error instanceof HostError) || error.code !== 'E_NO_BPF') throw error
     const withoutXdp = load(ALWAYS)
     log.warn(
       { event: 'hook', reason: error.message },
@@ -309,14 +309,14 @@ function layoutOf(sharedFd: number): number {
 
 /**
  * Reads the list of possible CPUs, which includes CPUs that a virtual machine may hot-plug later.
- * @throws DatapathError E_NO_BPF if /sys is not mounted
+ * @throws HostError E_NO_BPF if /sys is not mounted
  */
 function readPossible(): string {
   const path = '/sys/devices/system/cpu/possible'
   try {
     return readFileSync(path, 'latin1')
   } catch (error) {
-    throw new DatapathError('E_NO_BPF', `cannot read ${path}`, 'Mount /sys. A read-only mount is sufficient.', error)
+    throw new HostError('E_NO_BPF', `cannot read ${path}`, 'Mount /sys. A read-only mount is sufficient.', error)
   }
 }
 

@@ -33,7 +33,7 @@ export function workerOf(client: number, { seed, workers }: QueueChoice): number
 /**
  * Loads the eBPF program that selects the TUN/TAP queue with the same hash as `workerOf`.
  * @param headerBytes offset of the IP header in the frame
- * @throws DatapathError E_NO_BPF, E_NO_LIBBPF
+ * @throws HostError E_NO_BPF, E_NO_LIBBPF
  */
 export function loadQueueProgram(
   { seed, workers }: QueueChoice,

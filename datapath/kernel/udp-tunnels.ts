@@ -7,8 +7,8 @@ import { UDP_SETTINGS } from './filters-layout.generated.ts'
 import { AddressMap, addressBytes, ADDRESS_MAP_ENTRIES_MAX } from './loader/address-map.ts'
 import { type KernelObject, loadObject } from './loader/libbpf.ts'
 import { type FilterPosition, filterName, filterProgram, putFilter, removeFilter } from './loader/tc-filter.ts'
-import { DatapathError } from '../errors.ts'
-import { hasEgressHook, type InterfaceIdentity } from '../linux/links.ts'
+import { HostError } from '../../system/errors.ts'
+import { hasEgressHook, type InterfaceIdentity } from '../../system/linux/links.ts'
 
 const NAME = 'dpr-udp'
 /** tc priorities: before IPIP decapsulation on ingress, after encapsulation on egress. */
@@ -36,7 +36,7 @@ export class UdpTunnels {
    * Attaches the programs to interfaces, which must have a clsact qdisc. Existing DPR filters are replaced atomically.
    * An interface without an egress hook only decapsulates. For `hasForeignIpip`, see ../host/plan.ts.
    * @param knownAs the address that peers use for this node
-   * @throws DatapathError E_NO_BPF, also if a third-party filter has the same priority
+   * @throws HostError E_NO_BPF, also if a third-party filter has the same priority
    */
   attach(links: readonly (InterfaceIdentity & { hasForeignIpip?: true })[], knownAs: string): void {
     const before = this.#object
@@ -62,7 +62,7 @@ export class UdpTunnels {
   /**
    * Sets the peers that use UDP encapsulation.
    * @param ports maps each peer's address to its UDP port
-   * @throws DatapathError as `AddressMap` does
+   * @throws HostError as `AddressMap` does
    */
   setMembers(ports: ReadonlyMap<string, number>): void {
     this.#members.replace(ports)
@@ -124,7 +124,7 @@ function put({ name }: InterfaceIdentity, place: FilterPosition, programFd: numb
       ? putFilter(place, programFd, NAME)
       : { errno: -1, reason: `tc ${direction} priority ${place.priority} is used by the filter ${there}` }
   if (errno === 0) return
-  throw new DatapathError(
+  throw new HostError(
     'E_NO_BPF',
     `cannot enable UDP encapsulation on ${name}: ${reason}`,
     'Check that the daemon has CAP_NET_ADMIN, the kernel has CONFIG_NET_CLS_BPF, ' +

@@ -3,7 +3,7 @@
  * The program may have been loaded by an earlier daemon, so it is located by its tc filter position. If its maps are
  * inaccessible, the count stays 0.
  */
-import { close } from '../linux/libc.ts'
+import { close } from '../../system/linux/libc.ts'
 import { Entries, HashMap } from './loader/bpf-maps.ts'
 import { mapsOf } from './loader/program-info.ts'
 import { filterProgram } from './loader/tc-filter.ts'

@@ -2,9 +2,9 @@
  * Per-interface packet sockets for address resolution: ARP in this file, NDP in nd-socket.ts. The sockets are
  * non-blocking and survive a link flap.
  */
-import { DatapathError } from '../errors.ts'
-import * as libc from './libc.ts'
-import { attachFilter, wordFilter } from './socket-filter.ts'
+import { HostError } from '../../system/errors.ts'
+import * as libc from '../../system/linux/libc.ts'
+import { attachFilter, wordFilter } from '../../system/linux/socket-filter.ts'
 
 /** Frame offsets of the ARP sender and target IP addresses. */
 const ARP_SENDER = 28
@@ -52,7 +52,7 @@ export class NeighbourSocket {
   readonly #ifindex: number
   readonly #kinds: readonly number[]
 
-  /** @throws DatapathError E_NOT_ROOT or E_ENGINE */
+  /** @throws HostError E_NOT_ROOT or E_ENGINE */
   constructor(ifindex: number, { name, etherType, hasGroups, filter }: FrameSelection) {
     this.#kinds = hasGroups ? [PACKET_HOST, PACKET_BROADCAST, PACKET_MULTICAST] : [PACKET_HOST, PACKET_BROADCAST]
     this.#ifindex = ifindex
@@ -104,7 +104,7 @@ export class NeighbourSocket {
 }
 
 export class ArpSocket extends NeighbourSocket {
-  /** @throws DatapathError E_NOT_ROOT or E_ENGINE */
+  /** @throws HostError E_NOT_ROOT or E_ENGINE */
   constructor(ifindex: number) {
     super(ifindex, { name: 'ARP', etherType: ETH_P_ARP })
   }
@@ -120,9 +120,9 @@ export class ArpSocket extends NeighbourSocket {
   }
 }
 
-export function socketError(what: string, code: number): DatapathError {
+export function socketError(what: string, code: number): HostError {
   const why = libc.describeErrno(code)
   return code === 1 || code === 13
-    ? new DatapathError('E_NOT_ROOT', `opening ${what} is not permitted: ${why}`, 'Run as root, or with CAP_NET_RAW.')
-    : new DatapathError('E_ENGINE', `opening ${what} failed: ${why}`, 'Check that the interface still exists.')
+    ? new HostError('E_NOT_ROOT', `opening ${what} is not permitted: ${why}`, 'Run as root, or with CAP_NET_RAW.')
+    : new HostError('E_ENGINE', `opening ${what} failed: ${why}`, 'Check that the interface still exists.')
 }

@@ -5,11 +5,11 @@
  *
  * net.core.optmem_max limits the number of groups per socket: about 365 before Linux 6.8.
  */
-import { u32 } from '../packet/bytes.ts'
+import { u32 } from '../../system/ip/bytes.ts'
 import { ADVERTISEMENT, SOLICITATION } from '../packet/nd.ts'
 import { NeighbourSocket } from './arp-socket.ts'
-import * as libc from './libc.ts'
-import { attachFilter, wordFilter, type Instruction } from './socket-filter.ts'
+import * as libc from '../../system/linux/libc.ts'
+import { attachFilter, wordFilter, type Instruction } from '../../system/linux/socket-filter.ts'
 
 const ETH_P_IPV6 = 0x86dd
 const PACKET_ADD_MEMBERSHIP = 1
@@ -56,7 +56,7 @@ export class NdSocket extends NeighbourSocket {
   readonly #groups = new Map<string, JoinedGroup>()
   #groupFds: readonly number[] = []
 
-  /** @throws DatapathError E_NOT_ROOT or E_ENGINE */
+  /** @throws HostError E_NOT_ROOT or E_ENGINE */
   constructor(ifindex: number) {
     super(ifindex, { name: 'neighbor discovery', etherType: ETH_P_IPV6, hasGroups: true, filter })
     this.#ifindex = ifindex

@@ -5,8 +5,9 @@
  * The sockets are non-blocking. Each iteration reads a limited number of packets, so a flood cannot monopolize the
  * worker.
  */
-import * as libc from './libc.ts'
-import { IpView, PROTOCOL_ICMP, PROTOCOL_PROBE } from '../packet/ip-view.ts'
+import { PROTOCOL_ICMP, PROTOCOL_PROBE } from '../../system/ip/protocols.ts'
+import * as libc from '../../system/linux/libc.ts'
+import { IpView } from '../packet/ip-view.ts'
 import { socketError } from './arp-socket.ts'
 import { readTooBig, type TooBig } from '../packet/icmp.ts'
 
@@ -46,7 +47,7 @@ export class RawSocket {
   /**
    * @param what socket description for error messages
    * @param bytesMax maximum packet size; longer packets are truncated
-   * @throws DatapathError E_NOT_ROOT or E_ENGINE
+   * @throws HostError E_NOT_ROOT or E_ENGINE
    */
   constructor(protocol: number, what: string, bytesMax = PACKET_BYTES_MAX) {
     this.memory = new libc.NativeMemory(bytesMax)

@@ -46,8 +46,8 @@
  * to DPR's hash table, or redirects to DPR's device or to `*` (tc's name for a deleted device). The clsact qdisc is shared with other programs
  * and is never removed while it has filters.
  */
-import { ALIAS_RANGE, ALIAS_RANGE_IPV6 } from '../packet/alias-address.ts'
-import { formatIpv6, isIpv6Text } from '../packet/ip-text.ts'
+import { ALIAS_RANGE, ALIAS_RANGE_IPV6 } from '../../system/ip/alias-address.ts'
+import { formatIpv6, isIpv6Text } from '../../system/ip/ip-text.ts'
 import { portPrefixes, type NodePort } from './node-ports.ts'
 
 const ADDRESS_PREFERENCE = 48_101

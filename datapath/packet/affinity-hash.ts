@@ -3,7 +3,7 @@
  * same value, also across versions. It needs to be uniform but not secret, because a client can see which node serves
  * it. The MurmurHash3 finalizer is therefore used instead of SipHash, with seeds that do not reveal the cluster key.
  */
-import { sipHash4, sipHashHigh, type SipKey } from './siphash.ts'
+import { sipHash4, sipHashHigh, type SipKey } from '../../system/siphash.ts'
 
 /** Separates the seeds from other uses of the key: "affi". */
 const PURPOSE = 0x6166_6669

@@ -4,7 +4,7 @@
  *   0 dst MAC | 6 src MAC | 12 0x0806 | 14 htype 1 | 16 ptype 0x0800 | 18 hlen 6 | 19 plen 4 | 20 operation
  *   22 sender MAC | 28 sender IP | 32 target MAC | 38 target IP                                       (42 bytes)
  */
-import { put16, put32, u16, u32 } from './bytes.ts'
+import { put16, put32, u16, u32 } from '../../system/ip/bytes.ts'
 
 export const ARP_FRAME_BYTES = 42
 export const ARP_REQUEST = 1

@@ -1,5 +1,5 @@
 /** The Internet checksum (RFC 1071) and the pseudo-header sums of TCP (RFC 9293, 3.1). */
-import { put16, u16 } from './bytes.ts'
+import { put16, u16 } from '../../system/ip/bytes.ts'
 
 /**
  * Adds `length` bytes to a running sum of 16-bit words. The sum cannot overflow: 64 KB of data adds less than 2^31.

@@ -2,17 +2,10 @@
  * Builds the IPv4 and IPv6 probe packets that test the host firewall (delivery/prober.ts): a SYN, the RST that aborts
  * its handshake, or an empty UDP datagram.
  */
-import { put16, put32 } from './bytes.ts'
+import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
+import { put16, put32 } from '../../system/ip/bytes.ts'
 import { addWords, fold, pseudoHeaderSum, setIpv4Checksum } from './checksum.ts'
-import {
-  IPV6_DESTINATION,
-  IPV6_HEADER_BYTES,
-  IPV6_SOURCE,
-  PROTOCOL_TCP,
-  PROTOCOL_UDP,
-  TCP_RST,
-  TCP_SYN,
-} from './ip-view.ts'
+import { IPV6_DESTINATION, IPV6_HEADER_BYTES, IPV6_SOURCE, TCP_RST, TCP_SYN } from './ip-view.ts'
 
 const IPV4_HEADER_BYTES = 20
 /** TCP header size including the MSS option. The option is included because firewalls may drop SYNs that lack it. */

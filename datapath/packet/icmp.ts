@@ -3,20 +3,16 @@
  * tunnel packets (`readTooBig`), and host liveness checks (`writeEcho`, `readIcmpLiveness`). "Fragmentation needed"
  * errors for clients are built in segment.ts.
  */
-import { u16, u32, put16 } from './bytes.ts'
 import {
-  EXTENSIONS_MAX,
-  extensionBytes,
-  FRAGMENT,
-  IPV6_HEADER_BYTES,
-  type IpView,
   PROTOCOL_ICMP,
   PROTOCOL_IPIP,
   PROTOCOL_IPV6,
   PROTOCOL_PROBE,
   PROTOCOL_TCP,
   PROTOCOL_UDP,
-} from './ip-view.ts'
+} from '../../system/ip/protocols.ts'
+import { u16, u32, put16 } from '../../system/ip/bytes.ts'
+import { EXTENSIONS_MAX, extensionBytes, FRAGMENT, IPV6_HEADER_BYTES, type IpView } from './ip-view.ts'
 import { fold, addWords } from './checksum.ts'
 
 /** Message types, and codes of "destination unreachable". */

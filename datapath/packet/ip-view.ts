@@ -4,20 +4,10 @@
  *
  * The input is untrusted: every length is checked before use, and a malformed packet yields a drop reason.
  */
+import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
 import { DROP } from '../counters.ts'
-import { u16, u32 } from './bytes.ts'
+import { u16, u32 } from '../../system/ip/bytes.ts'
 import { ipv4HeaderValid } from './checksum.ts'
-import { isIpv6Number } from './ipv6-number.ts'
-
-export const PROTOCOL_ICMP = 1
-export const PROTOCOL_IPIP = 4
-export const PROTOCOL_TCP = 6
-export const PROTOCOL_UDP = 17
-/** IPv6 in IPv4 (RFC 4213). */
-export const PROTOCOL_IPV6 = 41
-export const PROTOCOL_ICMPV6 = 58
-/** Experimental IP protocol number (RFC 3692, 2.1), used for path probes between nodes; see path-probe.ts. */
-export const PROTOCOL_PROBE = 253
 
 export const TCP_FIN = 0x01
 export const TCP_SYN = 0x02
@@ -252,19 +242,4 @@ export class IpView {
   get tcpPayloadBytes(): number {
     return this.totalBytes - this.headerBytes - this.tcpHeaderBytes
   }
-}
-
-/**
- * Whether an IPv4 address is invalid as a client address: 0/8, loopback, multicast or broadcast (RFC 1122, 3.2.1.3).
- * The formerly reserved range 240/4 is allowed, because Linux treats it as unicast and large networks use it
- * internally.
- */
-export function isInvalidClient(address: number): boolean {
-  const first = address >>> 24
-  return first === 0 || first === 127 || first >>> 4 === 14 || address === 0xffff_ffff
-}
-
-/** Whether `client` is a valid client address for the service address `published`. Both are address numbers. */
-export function mayBeClientOf(client: number, published: number): boolean {
-  return isIpv6Number(published) ? isIpv6Number(client) : !isInvalidClient(client)
 }

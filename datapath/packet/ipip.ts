@@ -4,11 +4,11 @@
  *   before            [ inner IP header | payload ]
  *   after  [ outer IP | inner IP header | payload ]   outer: this node's IP → peer's node IP, protocol 4 or 41
  */
-import { put16, put32, u16 } from './bytes.ts'
+import { PROTOCOL_IPIP, PROTOCOL_IPV6 } from '../../system/ip/protocols.ts'
+import { OUTER_HEADER_BYTES } from '../snapshot.ts'
+import { put16, put32, u16 } from '../../system/ip/bytes.ts'
 import { adjustChecksum, isIpv6Packet, setIpv4Checksum } from './checksum.ts'
-import { PROTOCOL_IPIP, PROTOCOL_IPV6 } from './ip-view.ts'
 
-export const OUTER_HEADER_BYTES = 20
 /** TTL of the outer header. It is fixed, not copied from the inner header (RFC 2003, 3.1). */
 const OUTER_TTL = 64
 const ECN_MASK = 3

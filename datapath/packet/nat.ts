@@ -10,9 +10,10 @@
  *   ICMPv6                       like TCP with a full checksum
  *   ICMP, non-first fragments    no checksum covers the address: unchanged
  */
-import { put16, put32, u16 } from './bytes.ts'
+import { PROTOCOL_ICMPV6, PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
+import { put16, put32, u16 } from '../../system/ip/bytes.ts'
 import { addWords, fold } from './checksum.ts'
-import { IPV6_DESTINATION, IPV6_SOURCE, type IpView, PROTOCOL_ICMPV6, PROTOCOL_TCP, PROTOCOL_UDP } from './ip-view.ts'
+import { IPV6_DESTINATION, IPV6_SOURCE, type IpView } from './ip-view.ts'
 
 const IDENTIFICATION = 4
 const INSTEAD_OF_NONE = 0xffff

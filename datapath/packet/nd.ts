@@ -5,7 +5,7 @@
  *   0 dst MAC | 6 src MAC | 12 0x86dd | 14 IPv6: 18 length, 20 next header 58, 21 hop limit 255, 22 source, 38 destination
  *   54 type | 55 code 0 | 56 checksum | 58 flags | 62 target | 78 options: type, length in units of 8 bytes, MAC
  */
-import { put16, put32, u16 } from './bytes.ts'
+import { put16, put32, u16 } from '../../system/ip/bytes.ts'
 import { addWords, fold, pseudoHeaderSum } from './checksum.ts'
 
 export const SOLICITATION = 135

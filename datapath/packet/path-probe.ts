@@ -15,11 +15,12 @@
  * A reply repeats the probe with `PROBE_REPLY` set. The tag authenticates both ends: probes and replies cannot be
  * forged without the key, and a probe that is replayed to a third node is rejected.
  */
-import { sipHash4, sipHashHigh, type SipKey } from './siphash.ts'
-import { put16, put32, u16, u32 } from './bytes.ts'
+import { PROTOCOL_PROBE } from '../../system/ip/protocols.ts'
+import { OUTER_HEADER_BYTES } from '../snapshot.ts'
+import { sipHash4, sipHashHigh, type SipKey } from '../../system/siphash.ts'
+import { put16, put32, u16, u32 } from '../../system/ip/bytes.ts'
 import { setIpv4Checksum } from './checksum.ts'
-import { OUTER_HEADER_BYTES } from './ipip.ts'
-import { PROTOCOL_PROBE, type IpView } from './ip-view.ts'
+import type { IpView } from './ip-view.ts'
 
 export const PROBE_BYTES = 44
 export const PROBE_REPLY = 1

@@ -6,20 +6,10 @@
  *     tcp  SYN ─▶  SYN-ACK: open          RST: closed
  *     udp      ─▶  time exceeded: open    port unreachable: closed    no reply: a local socket, or a firewall drop
  */
-import { put16, put32, u16, u32 } from './bytes.ts'
+import { PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
+import { put16, put32, u16, u32 } from '../../system/ip/bytes.ts'
 import { addWords, fold, pseudoHeaderSum, setIpv4Checksum } from './checksum.ts'
-import {
-  IPV6_DESTINATION,
-  IPV6_HEADER_BYTES,
-  IPV6_SOURCE,
-  PROTOCOL_ICMP,
-  PROTOCOL_TCP,
-  PROTOCOL_UDP,
-  TCP_ACK,
-  TCP_RST,
-  TCP_SYN,
-  type IpView,
-} from './ip-view.ts'
+import { IPV6_DESTINATION, IPV6_HEADER_BYTES, IPV6_SOURCE, TCP_ACK, TCP_RST, TCP_SYN, type IpView } from './ip-view.ts'
 
 const IP_BYTES = 20
 const TCP_BYTES = 20

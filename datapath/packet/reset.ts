@@ -9,9 +9,10 @@
  *                the number (RFC 9293, 3.10.7.4).
  *   `refusal`    a RST that acknowledges a SYN, as from a closed port (RFC 9293, 3.10.7.1).
  */
-import { put16, put32 } from './bytes.ts'
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
+import { put16, put32 } from '../../system/ip/bytes.ts'
 import { addWords, fold, pseudoHeaderSum, setIpv4Checksum } from './checksum.ts'
-import { IPV6_HEADER_BYTES, PROTOCOL_TCP, TCP_ACK, TCP_RST } from './ip-view.ts'
+import { IPV6_HEADER_BYTES, TCP_ACK, TCP_RST } from './ip-view.ts'
 
 const IP_BYTES = 20
 const TCP_BYTES = 20

@@ -3,18 +3,10 @@
  * is fragmented (RFC 791, 3.2). For a packet with DF, or an IPv6 packet, the sender gets an ICMP error with the MTU
  * (RFC 1191, section 4; RFC 4443, 3.2).
  */
-import { put16, put32, u32 } from './bytes.ts'
+import { PROTOCOL_ICMP, PROTOCOL_ICMPV6, PROTOCOL_TCP, IPV6_MTU_MIN } from '../../system/ip/protocols.ts'
+import { put16, put32, u32 } from '../../system/ip/bytes.ts'
 import { addWords, fold, pseudoHeaderSum, setIpv4Checksum } from './checksum.ts'
-import {
-  IPV6_DESTINATION,
-  IPV6_HEADER_BYTES,
-  IPV6_SOURCE,
-  type IpView,
-  PROTOCOL_ICMP,
-  PROTOCOL_ICMPV6,
-  PROTOCOL_TCP,
-  TCP_FIN,
-} from './ip-view.ts'
+import { IPV6_DESTINATION, IPV6_HEADER_BYTES, IPV6_SOURCE, type IpView, TCP_FIN } from './ip-view.ts'
 
 const TCP_PSH = 0x08
 const TCP_CWR = 0x80
@@ -23,8 +15,6 @@ const IPV4_HEADER_BYTES = 20
 /** Maximum size of an ICMP error, including the quoted packet (RFC 1812, 4.3.2.3). */
 const ICMP_BYTES_MAX = 576
 const ICMP_TTL = 64
-/** Minimum IPv6 link MTU (RFC 8200, 5), and the maximum size of an ICMPv6 error. */
-export const IPV6_MTU_MIN = 1_280
 const PACKET_TOO_BIG = 2
 export const TOO_BIG_HEADER_BYTES = IPV6_HEADER_BYTES + ICMP_HEADER_BYTES
 

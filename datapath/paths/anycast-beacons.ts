@@ -10,11 +10,12 @@
  * Beacons from other clusters cannot be authenticated. They are therefore sent with TTL 255 and ignored if they come
  * from more than a few hops away (GTSM, RFC 5082).
  */
-import { formatIpv4, parseIpv4, put16, put32, u16, u32 } from '../packet/bytes.ts'
+import { PROTOCOL_ICMP } from '../../system/ip/protocols.ts'
+import { formatIpv4, parseIpv4, put16, put32, u16, u32 } from '../../system/ip/bytes.ts'
 import { addWords, fold, setIpv4Checksum } from '../packet/checksum.ts'
-import { IpView, PROTOCOL_ICMP } from '../packet/ip-view.ts'
-import { sipHash4, sipHashHigh, type SipKey } from '../packet/siphash.ts'
-import * as libc from '../linux/libc.ts'
+import { IpView } from '../packet/ip-view.ts'
+import { sipHash4, sipHashHigh, type SipKey } from '../../system/siphash.ts'
+import * as libc from '../../system/linux/libc.ts'
 import { filterIcmp, openRawSocket, routeAsFrom } from '../linux/raw-sockets.ts'
 
 const ICMP_EXPERIMENT = 253

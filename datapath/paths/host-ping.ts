@@ -6,11 +6,11 @@
  */
 import { randomInt } from 'node:crypto'
 import { connect, isIPv4 } from 'node:net'
+import { PROTOCOL_ICMP } from '../../system/ip/protocols.ts'
 import { filterIcmp, openRawSocket } from '../linux/raw-sockets.ts'
-import { parseIpv4, put16, put32 } from '../packet/bytes.ts'
-import { PROTOCOL_ICMP } from '../packet/ip-view.ts'
+import { parseIpv4, put16, put32 } from '../../system/ip/bytes.ts'
 import { ECHO_BYTES, readIcmpLiveness, writeEcho } from '../packet/icmp.ts'
-import * as libc from '../linux/libc.ts'
+import * as libc from '../../system/linux/libc.ts'
 
 /** Result of a ping. `refuses`: the host is up but its daemon is not. `failed`: the probe could not be sent. */
 export type PingResult = 'answers' | 'refuses' | 'silent' | 'failed'

@@ -16,7 +16,7 @@ import {
   solicitedNode,
   unsolicitedAdvertisement,
 } from '../packet/nd.ts'
-import { ipv6Number } from '../packet/ipv6-number.ts'
+import { ipv6Number } from '../../system/ip/ipv6-number.ts'
 import { AnnouncedAddresses, isOneOf, type AnnounceSchedule, type ArpOutcome } from './arp-responder.ts'
 
 /** An interface on which VIPs are announced. */

@@ -8,8 +8,8 @@
  * the query could not be sent or a reply could not have been received, `ask` therefore throws instead of reporting a
  * timeout.
  */
-import { DatapathError } from '../errors.ts'
-import { boottimeMs } from '../linux/libc.ts'
+import { HostError } from '../../system/errors.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
 import { whoHas, ARP_REPLY, ARP_REQUEST, type ArpMessage, parseArp } from '../packet/arp.ts'
 import { ArpSocket, type NeighbourSocket } from '../linux/arp-socket.ts'
 import { NdSocket } from '../linux/nd-socket.ts'
@@ -50,7 +50,7 @@ export class Neighbours {
    * Sends one ARP request, or a neighbor solicitation for an IPv6 address. Resolves to the MAC in the first reply, or
    * to undefined after `timeoutMs`. With sender 0, the request is an ARP probe (RFC 5227), and another host's probe for
    * the same address is treated as a reply.
-   * @throws DatapathError E_INTERFACE_GONE if the interface cannot send or went down during the query; E_NOT_ROOT;
+   * @throws HostError E_INTERFACE_GONE if the interface cannot send or went down during the query; E_NOT_ROOT;
    * E_ENGINE if too many queries are pending
    */
   async ask(query: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined> {
@@ -89,11 +89,7 @@ export class Neighbours {
       })
       if (!isOpen) {
         reject(
-          new DatapathError(
-            'E_ENGINE',
-            'too many ARP or NDP queries are pending',
-            'No action is needed; it is retried.',
-          ),
+          new HostError('E_ENGINE', 'too many ARP or NDP queries are pending', 'No action is needed; it is retried.'),
         )
       } else if (!socket.send(isIpv6 ? solicitation(mac, undefined, target) : whoHas(mac, sender, target))) {
         questions.failAll()
@@ -110,7 +106,7 @@ export class Neighbours {
     try {
       socket = family === 6 ? new NdSocket(ifindex) : new ArpSocket(ifindex)
     } catch (error) {
-      if (error instanceof DatapathError && error.code === 'E_NOT_ROOT') throw error
+      if (error instanceof HostError && error.code === 'E_NOT_ROOT') throw error
       throw linkGone(ifindex, 'cannot send ARP or NDP queries', error)
     }
     if (link !== undefined) {
@@ -147,8 +143,8 @@ export class Neighbours {
   }
 }
 
-function linkGone(ifindex: number, what: string, cause?: unknown): DatapathError {
-  return new DatapathError(
+function linkGone(ifindex: number, what: string, cause?: unknown): HostError {
+  return new HostError(
     'E_INTERFACE_GONE',
     `interface ${ifindex} ${what}`,
     'No action is needed if the interface comes back. Otherwise, check why it is down or missing.',

@@ -17,7 +17,6 @@
  * The control plane acts on the path states. Only the tunnel MTU takes effect directly in the datapath.
  */
 import { COUNTER, MEMBERS_MAX } from '../counters.ts'
-import { OUTER_HEADER_BYTES } from '../packet/ipip.ts'
 import type { IpView } from '../packet/ip-view.ts'
 import {
   PROBE_REPLY,
@@ -43,8 +42,8 @@ import {
   type SharedPaths,
   type PathType,
 } from './path-states.ts'
-import type { SipKey } from '../packet/siphash.ts'
-import { tunnelMtuTo, type Snapshot, type SnapshotMember, type SnapshotProbe } from '../snapshot.ts'
+import type { SipKey } from '../../system/siphash.ts'
+import { tunnelMtuTo, type Snapshot, type SnapshotMember, type SnapshotProbe, OUTER_HEADER_BYTES } from '../snapshot.ts'
 import { TunnelMtu } from './tunnel-mtu.ts'
 import type { UnansweredSyns } from '../rules/active-flows.ts'
 

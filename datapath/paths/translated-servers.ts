@@ -11,12 +11,12 @@
  * If the address answers again, the server is considered present, even if it is a new server. That is safe, because a
  * server resets connections that it does not know.
  */
-import { DatapathError } from '../errors.ts'
-import { boottimeMs } from '../linux/libc.ts'
-import { formatIpv4, parseMac } from '../packet/bytes.ts'
+import { HostError } from '../../system/errors.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
+import { formatIpv4, parseMac } from '../../system/ip/bytes.ts'
 import type { NeighbourQuery } from './neighbours.ts'
-import { LinkTable, type KernelLink } from '../linux/links.ts'
-import { routeTo, type KernelRoute } from '../linux/routes.ts'
+import { LinkTable, type KernelLink } from '../../system/linux/links.ts'
+import { routeTo, type KernelRoute } from '../../system/linux/routes.ts'
 
 /**
  * Probe interval for a responsive server, in ms. An unresponsive server is probed again on the next call to
@@ -97,7 +97,7 @@ export class TranslatedServers {
       tables = this.#tables()
     } catch (error) {
       // Keep the current states if the interfaces cannot be read.
-      if (error instanceof DatapathError) return
+      if (error instanceof HostError) return
       throw error
     }
     for (const [address, server] of due) void this.#find(address, server, tables)
@@ -137,7 +137,7 @@ function arpQueryFor(address: number, { links, routeTo }: HostTables): Neighbour
   return { ifindex: link.ifindex, mac: parseMac(link.mac), sender: 0, target: address, heedless: true }
 }
 
-/** Reads the host's links. @throws DatapathError E_LINK_TABLE */
+/** Reads the host's links. @throws HostError E_LINK_TABLE */
 function readTables(): HostTables {
   return { links: new LinkTable().read(), routeTo }
 }

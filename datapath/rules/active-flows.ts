@@ -12,6 +12,8 @@
  * `ActiveFlows` counts flows per backend node from flow table state changes, so there is no per-packet cost. The table
  * is scanned, incrementally, only after a VIP has moved.
  */
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
+import { ENDED_WORDS, TUPLE_WORDS } from '../flows/transfer.ts'
 import {
   ENDED,
   ESTABLISHED,
@@ -29,15 +31,13 @@ import {
   UDP_YOUNG,
   YOUNG,
 } from './flow-table.ts'
-import { ENDED_WORDS, FlowNotificationQueue } from './ended-flows.ts'
+import { FlowNotificationQueue } from './ended-flows.ts'
 import type { Ipv6Addresses } from './ipv6-addresses.ts'
 import { LocalFlows } from './local-flows.ts'
-import type { LocalSockets } from './local-sockets.ts'
-import { TUPLE_WORDS } from './handoff-flows.ts'
-import { PROTOCOL_TCP } from '../packet/ip-view.ts'
-import { isIpv6Number } from '../packet/ipv6-number.ts'
+import type { LocalSockets } from '../../system/sockets/local-sockets.ts'
+import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
 import type { Routing } from './routing.ts'
-import type { SipKey } from '../packet/siphash.ts'
+import type { SipKey } from '../../system/siphash.ts'
 import type { Snapshot } from '../snapshot.ts'
 import { MEMBERS_MAX, type SharedCounters } from '../counters.ts'
 import type { LocalBypass, KernelFlowTable } from './kernel-flow-table.ts'

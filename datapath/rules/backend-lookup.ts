@@ -7,11 +7,11 @@
  *   the table is or was full ─────▶ the Maglev table, because the flow may have been placed without an entry
  *   otherwise ────────────────────▶ unknown
  */
+import { PROTOCOL_UDP } from '../../system/ip/protocols.ts'
 import type { ActiveFlows } from './active-flows.ts'
 import type { DestinationChoice } from './destination-choice.ts'
 import { LOCAL } from './flow-table.ts'
 import { type Packet, REASON } from './packet.ts'
-import { PROTOCOL_UDP } from '../packet/ip-view.ts'
 import type { Routing } from './routing.ts'
 
 /** Result for an unknown flow. Other results are `LOCAL` or a node index, which may be this node's. */

@@ -14,31 +14,35 @@
  *
  * The details of a verdict and its reason are stored in `packet` and stay valid until the next packet.
  */
-import { ActiveFlows, type HostCounts, HostLoad, UnansweredSyns } from './active-flows.ts'
-import { COUNTER, DROP, type SharedCounters } from '../counters.ts'
-import { DeadFlows } from './dead-flows.ts'
-import { Decapsulation } from './decapsulation.ts'
-import type { FlowNotificationQueue } from './ended-flows.ts'
-import { exportFlows, type FlowPage, type FlowQuery } from './flow-query.ts'
-import type { FlowTable } from './flow-table.ts'
-import { type FlowTrace, type FlowTuple, FlowTracer, FlowWatch } from './flow-trace.ts'
-import { Fragments } from './fragments.ts'
-import { type HandshakeMemory, Handshakes, privateHandshakeMemory } from './handshakes.ts'
-import { IcmpErrors } from './icmp-errors.ts'
-import { Ipv6Addresses } from './ipv6-addresses.ts'
-import type { LocalSockets } from './local-sockets.ts'
-import { lookupsPerSecond, FlowMisses } from './flow-misses.ts'
 import {
-  extensionBytes,
   PROTOCOL_ICMP,
   PROTOCOL_ICMPV6,
   PROTOCOL_PROBE,
   PROTOCOL_TCP,
   PROTOCOL_UDP,
-} from '../packet/ip-view.ts'
+} from '../../system/ip/protocols.ts'
+import type { FlowTuple } from '../flows/flow.ts'
+import { lookupsPerSecond } from '../flows/limits.ts'
+import type { FlowPage, FlowQuery } from '../flows/pages.ts'
+import type { FlowTrace } from '../flows/trace.ts'
+import { ActiveFlows, type HostCounts, HostLoad, UnansweredSyns } from './active-flows.ts'
+import { COUNTER, DROP, type SharedCounters } from '../counters.ts'
+import { DeadFlows } from './dead-flows.ts'
+import { Decapsulation } from './decapsulation.ts'
+import type { FlowNotificationQueue } from './ended-flows.ts'
+import { exportFlows } from './flow-query.ts'
+import type { FlowTable } from './flow-table.ts'
+import { FlowTracer, FlowWatch } from './flow-trace.ts'
+import { Fragments } from './fragments.ts'
+import { type HandshakeMemory, Handshakes, privateHandshakeMemory } from './handshakes.ts'
+import { IcmpErrors } from './icmp-errors.ts'
+import { Ipv6Addresses } from './ipv6-addresses.ts'
+import type { LocalSockets } from '../../system/sockets/local-sockets.ts'
+import { FlowMisses } from './flow-misses.ts'
+import { extensionBytes } from '../packet/ip-view.ts'
 import { FLOW_MISSES_LOCAL, Routing } from './routing.ts'
 import { Shedding } from './shedding.ts'
-import type { SipKey } from '../packet/siphash.ts'
+import type { SipKey } from '../../system/siphash.ts'
 import type { Snapshot } from '../snapshot.ts'
 import { TcpFlows } from './tcp-flows.ts'
 import { UdpFlows } from './udp-flows.ts'
@@ -218,13 +222,18 @@ export class ForwardingCore {
   /** Switches to a newer snapshot; an older or equal one is ignored. */
   publish(snapshot: Snapshot, nowMs: number): void {
     if (snapshot.version <= this.routing.version) return
+    if (this.routing.hasCluster(snapshot)) this.routing.load(snapshot, nowMs)
+    else this.#switchCluster(snapshot, nowMs)
+    this.#values[COUNTER.snapshotVersion] = snapshot.version
+  }
+
+  #switchCluster(snapshot: Snapshot, nowMs: number): void {
     this.#active.forgetReplaced(snapshot.members)
     this.addresses.publish(snapshot.addresses)
     this.routing.load(snapshot, nowMs)
     if (this.routing.haveClientsMoved) this.#active.clientsMoved(nowMs)
     this.flowMisses.asked.setRate(lookupsPerSecond(snapshot.members.filter(Boolean).length) * this.#asksShare)
     this.dead.update(nowMs)
-    this.#values[COUNTER.snapshotVersion] = snapshot.version
   }
 
   /** Sets the node IPs, which receive IPIP packets and packets redirected in NAT mode. */

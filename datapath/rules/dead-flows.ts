@@ -15,20 +15,17 @@
  * A RST is never answered, and a SYN opens a new flow (tcp-flows.ts). No RSTs are sent while the control plane's lease
  * is expired.
  */
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import { COUNTER, DROP, MEMBERS_MAX } from '../counters.ts'
+import { RESETS_PER_SECOND } from '../flows/limits.ts'
 import { TokenBucket } from '../token-bucket.ts'
 import { ENDED, FIN, FREE, type FlowTable, HALF_OPEN, LOCAL, RST } from './flow-table.ts'
-import { PROTOCOL_TCP, TCP_RST } from '../packet/ip-view.ts'
+import { TCP_RST } from '../packet/ip-view.ts'
 import { EXISTING_RESET, type Routing } from './routing.ts'
 import { type Packet, VERDICT_RESET } from './packet.ts'
 import type { KernelFlowTable } from './kernel-flow-table.ts'
 import type { DestinationChoice } from './destination-choice.ts'
 
-/**
- * RST rate limit across all workers. At this rate, 100,000 flows are reset within ten seconds without flooding a
- * router.
- */
-export const RESETS_PER_SECOND = 10_000
 /** RST burst size, as a fraction of the per-second rate. */
 const BURST_SHARE = 0.05
 /** Entries scanned per step. One step blocks packet processing for about 20 µs. */

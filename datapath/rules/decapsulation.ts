@@ -14,11 +14,17 @@
  * The risk is limited: an attacker can only choose which node serves a connection to an already public service.
  * No other port is exposed.
  */
+import {
+  PROTOCOL_ICMP,
+  PROTOCOL_ICMPV6,
+  PROTOCOL_IPIP,
+  PROTOCOL_IPV6,
+  PROTOCOL_PROBE,
+} from '../../system/ip/protocols.ts'
 import { DROP } from '../counters.ts'
 import type { IcmpErrors } from './icmp-errors.ts'
 import type { Packet } from './packet.ts'
 import { propagateEcn } from '../packet/ipip.ts'
-import { PROTOCOL_ICMP, PROTOCOL_ICMPV6, PROTOCOL_IPIP, PROTOCOL_IPV6, PROTOCOL_PROBE } from '../packet/ip-view.ts'
 import { NO_TABLE, type Routing } from './routing.ts'
 
 export class Decapsulation {

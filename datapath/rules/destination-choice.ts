@@ -5,6 +5,7 @@
  * The selection methods have no side effects, so `dpr trace` can call them. `count` and `commitRingSlot` commit a
  * choice.
  */
+import { PROTOCOL_UDP } from '../../system/ip/protocols.ts'
 import type { ActiveFlows } from './active-flows.ts'
 import { COUNTER, DROP } from '../counters.ts'
 import { type FlowTable, LOCAL } from './flow-table.ts'
@@ -21,8 +22,7 @@ import {
 } from './packet.ts'
 import { EXISTING_FORWARD, MODE_IPIP, MODE_MAC, MODE_NAT, MODE_SELF, type Routing } from './routing.ts'
 import { affinityHash, type AffinitySeeds, affinitySeeds } from '../packet/affinity-hash.ts'
-import { PROTOCOL_UDP } from '../packet/ip-view.ts'
-import { sipHash4, type SipKey } from '../packet/siphash.ts'
+import { sipHash4, type SipKey } from '../../system/siphash.ts'
 import { REFUSED } from '../requests/live-choice.ts'
 import type { LivePlacement } from '../requests/live-placement.ts'
 import { NOT_FIXED, type SnapshotService, type SnapshotTable } from '../snapshot.ts'

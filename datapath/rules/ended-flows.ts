@@ -10,16 +10,9 @@
  * A peer can close only flows that were redirected to it. A wrong notification is harmless: the flow keeps its backend
  * node, and its next data packet makes it active again.
  */
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
+import { type EndedFlows, ENDED_WORDS, type MemberNumber } from '../flows/transfer.ts'
 import { ENDED, ESTABLISHED, FIN, type FlowTable, OPENED, STRAYED } from './flow-table.ts'
-import type { MemberNumber } from './handoff-flows.ts'
-import { PROTOCOL_TCP } from '../packet/ip-view.ts'
-
-/**
- * TCP flows packed into a flat array, four words each: client address, VIP, ports (client port in the upper half) and
- * the client's initial sequence number (0 if unknown). The last word distinguishes connections that reuse a port.
- */
-export type EndedFlows = Uint32Array<ArrayBuffer>
-export const ENDED_WORDS = 4
 
 /** Queue limit (1 MiB), sized for a server that crashes with this many open connections. */
 const WAITING_MAX = 65_536

@@ -15,34 +15,19 @@
  *
  * Stateless services route by hash and have no flow misses.
  */
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import { COUNTER } from '../counters.ts'
+import { LOOKUPS_PER_SECOND_MIN, ABSENT_MS, LOOKUP_TIMEOUT_MS } from '../flows/limits.ts'
+import { portsOf, publishedOf, clientOf, tupleCount, TUPLE_WORDS, type FlowTuples } from '../flows/transfer.ts'
 import { TokenBucket } from '../token-bucket.ts'
 import { ENDED, FIN, HALF_OPEN, LOCAL, RST, type FlowTable } from './flow-table.ts'
-import { PROTOCOL_TCP } from '../packet/ip-view.ts'
 import { FLOW_MISSES_ASK, FLOW_MISSES_HOLD, FLOW_MISSES_PREVIOUS, FLOW_MISSES_WAIT, type Routing } from './routing.ts'
 import { type Packet, REASON } from './packet.ts'
 import type { DestinationChoice } from './destination-choice.ts'
-import { portsOf, publishedOf, clientOf, tupleCount, TUPLE_WORDS, type FlowTuples } from './handoff-flows.ts'
 
-/**
- * Cluster-wide flow lookup rate limit. Every lookup goes to all peers and takes 0.3 µs to answer, so this rate costs
- * each node about 5 % of a core. A node's share of the limit shrinks as the cluster grows. That is acceptable, because
- * an ECMP rehash also moves fewer flows to each node in a larger cluster.
- */
-const CLUSTER_LOOKUPS_PER_SECOND_MAX = 200_000
-const LOOKUPS_PER_SECOND_MIN = 1_000
 /** Flow lookup burst size, as a fraction of the per-second rate. */
 const LOOKUP_BURST_SHARE = 0.25
 
-/** Returns one node's flow lookup rate limit. */
-export function lookupsPerSecond(members: number): number {
-  return Math.max(LOOKUPS_PER_SECOND_MIN, CLUSTER_LOOKUPS_PER_SECOND_MAX / Math.max(1, members))
-}
-
-/** How long a negative lookup result is cached. */
-export const ABSENT_MS = 10_000
-/** Timeout of one attempt of a flow lookup. After the last attempt, the flow is treated as not found. */
-export const LOOKUP_TIMEOUT_MS = 3_000
 /**
  * Retries of a flow miss's lookup. On an overloaded host, the control plane needs much longer than one attempt to notice
  * that a peer is slow and to make the lookups wait for it.

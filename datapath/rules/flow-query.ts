@@ -8,134 +8,14 @@
  * appears in at most one. No state is kept between pages, as with `BPF_MAP_LOOKUP_BATCH`. Pages use typed-array columns
  * instead of objects so that they can be transferred between threads without copying.
  */
-import type { Datapath, FlowEntry } from '../datapath.ts'
-import type { ProbedConnection } from '../linux/client-prober.ts'
-import { ipv6Number, isIpv6Number } from '../packet/ipv6-number.ts'
+import { FLOW_STATES } from '../flows/flow.ts'
+import { type FlowFilter, type FlowQuery, type FlowPage, IPV6_BYTES } from '../flows/pages.ts'
+import { ID_WORDS, TIME_WORDS } from '../flows/transfer.ts'
+import { ipv6Number, isIpv6Number } from '../../system/ip/ipv6-number.ts'
 import * as flow from './flow-table.ts'
-import { STATE_NAMES, type FlowState, FLOW_STATES } from './flow-states.ts'
+import { STATE_NAMES } from './flow-states.ts'
 import type { Ipv6Addresses } from './ipv6-addresses.ts'
-import { ID_WORDS } from './quic-ids.ts'
-import { hasLasted, type SessionTimes, TIME_WORDS } from './udp-session-times.ts'
-
-/** Filter for flow entries. Omitted fields match everything. */
-export interface FlowFilter {
-  protocol?: 6 | 17
-  /** IPv4 client prefix, with the host bits cleared. */
-  client?: { base: number; prefixLength: number }
-  /**
-   * IPv6 client prefix, 16 bytes. A flow from a handoff has only a hash of its client address until its next packet
-   * arrives. Until then, it matches only a /128 prefix.
-   */
-  clientIpv6?: { base: Uint8Array; prefixLength: number }
-  clientPort?: number
-  published?: number
-  publishedPort?: number
-  /**
-   * Backend node, by its index and generation in the snapshot. This node's own index selects the local flows, and the
-   * generation is then ignored.
-   */
-  destination?: { index: number; generation: number }
-  states?: readonly FlowState[]
-  /** Matches only active flows. See active-flows.ts. */
-  active?: true
-}
-
-export interface FlowQuery {
-  filter: FlowFilter
-  /** Cursor: 0, or `next` from the previous page. */
-  from: number
-  /** Maximum entries in the page. The datapath may return fewer. 0 returns only the counts. */
-  limit: number
-}
-
-/** A page of flow entries, stored as parallel arrays with one element per entry. */
-export interface FlowPage {
-  /** Matching entries in the scanned range. Equals the array length, except in a count-only query. */
-  matched: number
-  /** Number of matching active flows, and how many of them are local. */
-  active: number
-  activeHere: number
-  /** Cursor for the next page, or -1 after the last page. */
-  next: number
-  protocol: Uint8Array<ArrayBuffer>
-  client: Uint32Array<ArrayBuffer>
-  /** IPv6 client addresses, 16 bytes each, zeros if unknown. Omitted if the page has no IPv6 flows. */
-  ipv6?: Uint8Array<ArrayBuffer>
-  published: Uint32Array<ArrayBuffer>
-  /** Client port in the upper 16 bits, service port in the lower 16 bits. */
-  ports: Uint32Array<ArrayBuffer>
-  /** Indices into `FLOW_STATES`. */
-  state: Uint8Array<ArrayBuffer>
-  /** Index of the backend node. Local flows have this node's index. */
-  destination: Uint16Array<ArrayBuffer>
-  /**
-   * The backend node's generation when the entry was created. It distinguishes nodes that have used the same index. 0
-   * for local flows.
-   */
-  generation: Uint32Array<ArrayBuffer>
-  /** Last-seen time (see `Datapath.noteSeen`) and creation time, in CLOCK_BOOTTIME ms. */
-  seenMs: Float64Array<ArrayBuffer>
-  createdMs: Float64Array<ArrayBuffer>
-  /** 1 if the connection is open and its packets arrive at this node. */
-  isActive: Uint8Array<ArrayBuffer>
-  /**
-   * QUIC connection IDs in handoff format: `ID_WORDS` per flow, zeros for a flow without one. Omitted if no flow has
-   * one.
-   */
-  ids?: Uint32Array<ArrayBuffer>
-  /** `SessionTimes` of the UDP flows: `TIME_WORDS` per flow, zeros for a TCP flow. Omitted if there is no UDP flow. */
-  udpTimes?: Float64Array<ArrayBuffer>
-}
-
-/** Returns the page's buffers, as a transfer list for `postMessage`. */
-export function transferOfPage(page: FlowPage): ArrayBuffer[] {
-  return Object.values(page).flatMap((column: number | ArrayBufferView<ArrayBuffer>) =>
-    typeof column === 'number' ? [] : [column.buffer],
-  )
-}
-
-/** Converts one row of a page to a `FlowEntry`. */
-export function flowAt(page: FlowPage, i: number): FlowEntry {
-  const ports = page.ports[i]!
-  return {
-    protocol: page.protocol[i] === 17 ? 17 : 6,
-    clientAddress: page.client[i]!,
-    clientPort: ports >>> 16,
-    vip: page.published[i]!,
-    publishedPort: ports & 0xffff,
-    destination: page.destination[i]!,
-    state: FLOW_STATES[page.state[i]!]!,
-  }
-}
-
-/** Returns one flow of a page as a connection to probe. @param address the service address of an IPv6 flow */
-export function connectionAt(page: FlowPage, i: number, address: Uint8Array | undefined): ProbedConnection {
-  const ipv6 = address && { client: page.ipv6!.subarray(i * IPV6_BYTES, (i + 1) * IPV6_BYTES), published: address }
-  return { client: page.client[i]!, published: page.published[i]!, ports: page.ports[i]!, ...(ipv6 && { ipv6 }) }
-}
-
-/** A page limit larger than any datapath's maximum page size. */
-const AS_MANY_AS_FIT = 1_048_576
-
-/**
- * Yields all pages of a query. The caller may stop early, and no cleanup is needed.
- * @param limit returns the maximum number of entries for the next page
- */
-export async function* pagesOf(
-  datapath: Pick<Datapath, 'exportFlows'>,
-  filter: FlowFilter,
-  limit: () => number = () => AS_MANY_AS_FIT,
-): AsyncGenerator<FlowPage, void> {
-  for (let from = 0; from >= 0;) {
-    const page = await datapath.exportFlows({ filter, from, limit: limit() })
-    yield page
-    from = page.next
-  }
-}
-
-export function flowsOf(page: FlowPage): FlowEntry[] {
-  return Array.from(page.protocol, (_, i) => flowAt(page, i))
-}
+import { hasLasted, type SessionTimes } from './udp-session-times.ts'
 
 /**
  * Maximum entries scanned and returned per page. One page blocks packet processing for about 0.2 ms, and a table with a
@@ -153,7 +33,6 @@ const gathered = new Int32Array(QUERY_FLOWS_MAX)
 
 /** Resolves 32-bit client numbers to IPv6 addresses. */
 type Addresses = Pick<Ipv6Addresses, 'write'>
-const IPV6_BYTES = 16
 
 export interface QueriedFlows {
   table: flow.FlowTable

@@ -14,6 +14,7 @@
  *
  * The state also determines the eviction order when the table is full. See flow-table.ts.
  */
+import type { FlowState } from '../flows/flow.ts'
 
 export const FREE = 0
 /** Half-open for less than a second. Counts toward the local limit, so that a burst of SYNs cannot overshoot it. */
@@ -81,10 +82,6 @@ export const ESTABLISHED_AFTER_MS = 2_000
 export function isUnproven(state: number): boolean {
   return state <= HALF_OPEN || state === UDP_YOUNG || state === UDP_UNCONFIRMED
 }
-
-/** State names used in flow listings and flow handoff. */
-export const FLOW_STATES = ['half-open', 'established', 'fin', 'rst', 'unconfirmed', 'confirmed'] as const
-export type FlowState = (typeof FLOW_STATES)[number]
 
 export const STATE_NAMES: Readonly<Record<number, FlowState>> = {
   [YOUNG]: 'half-open',

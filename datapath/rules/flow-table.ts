@@ -27,7 +27,7 @@ import {
   YOUNG,
 } from './flow-states.ts'
 import { QuicIds } from './quic-ids.ts'
-import { halfSipHash4, halfSipKey, type HalfSipKey, type SipKey } from '../packet/siphash.ts'
+import { halfSipHash4, halfSipKey, type HalfSipKey, type SipKey } from '../../system/siphash.ts'
 
 export * from './flow-states.ts'
 

@@ -3,145 +3,40 @@
  * records the flow's real packets and their verdicts. Results are plain data that supports structured cloning. Nodes
  * are identified by their index in the current snapshot.
  */
+import { mayBeClientOf } from '../../system/ip/client-address.ts'
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
+import { type FlowTuple, isSameFlow } from '../flows/flow.ts'
+import type {
+  TracedVerdict,
+  TracedEntry,
+  TracedMember,
+  TracedTable,
+  FlowTrace,
+  TracedPacket,
+  TracedPackets,
+} from '../flows/trace.ts'
 import {
   type Packet,
-  type VerdictName,
   VERDICT_DROP,
   verdictName,
   VERDICT_LOCAL,
   VERDICT_IPIP,
   VERDICT_MAC,
   VERDICT_NAT,
-  type TraceReason,
   reasonName,
 } from './packet.ts'
 import type { ActiveFlows } from './active-flows.ts'
-import { mayBeClientOf, PROTOCOL_TCP, TCP_ACK, TCP_SYN } from '../packet/ip-view.ts'
-import { isIpv6Number } from '../packet/ipv6-number.ts'
+import { TCP_ACK, TCP_SYN } from '../packet/ip-view.ts'
+import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
 import { EXISTING_FORWARD, EXISTING_RESET, NO_TABLE, type Routing } from './routing.ts'
 import type { TcpFlows } from './tcp-flows.ts'
 import { DROP, DROP_REASONS } from '../counters.ts'
-import { type FlowState, STATE_NAMES, HALF_OPEN } from './flow-states.ts'
+import { STATE_NAMES, HALF_OPEN } from './flow-states.ts'
 import type { LocalBypass, KernelFlowTable } from './kernel-flow-table.ts'
 import type { DestinationChoice } from './destination-choice.ts'
 import type { UdpFlows } from './udp-flows.ts'
 import { METER_CANDIDATES } from '../requests/layout.generated.ts'
 import { LOCAL } from './flow-table.ts'
-
-/** A flow's 5-tuple. Addresses are unsigned 32-bit numbers. */
-export interface FlowTuple {
-  protocol: 6 | 17
-  clientAddress: number
-  /** For a trace: the 16 bytes of an IPv6 client that the datapath may not have seen. */
-  clientIpv6?: Uint8Array
-  clientPort: number
-  vip: number
-  publishedPort: number
-}
-
-export function isSameFlow(a: FlowTuple, b: FlowTuple): boolean {
-  return (
-    a.protocol === b.protocol &&
-    a.clientAddress === b.clientAddress &&
-    a.clientPort === b.clientPort &&
-    a.vip === b.vip &&
-    a.publishedPort === b.publishedPort
-  )
-}
-
-export interface TracedVerdict {
-  verdict: VerdictName
-  reason: TraceReason
-  /** Index of the node that the packet is, or would be, forwarded to. */
-  member?: number
-}
-
-export interface TracedEntry {
-  state: FlowState
-  /** Index of the backend node. Local flows have this node's index. */
-  destination: number
-  generation: number
-  /** Last-seen time and creation time of the entry, in CLOCK_BOOTTIME ms. */
-  seenMs: number
-  createdMs: number
-  /** True if most packets of the flow bypass user space. */
-  bypasses: boolean
-}
-
-/** The datapath's view of a node. */
-export interface TracedMember {
-  index: number
-  generation: number
-  eligible: boolean
-  existing: 'forward' | 'hold' | 'reset'
-  /** MTU of the link to the node, in bytes. */
-  mtu: number
-}
-
-export interface TracedTable {
-  stateless: boolean
-  /** New flows are served locally below this number of active flows. Infinity disables redirecting. */
-  localLimit: number
-  activeFlows: number
-  /** Ring size, slots per node, and the nodes in the next few slots. */
-  ringSlots: number
-  shares: { member: number; slots: number }[]
-  nextSlots: number[]
-  /** The nodes that this flow hashes to in the ring and in the Maglev table. Undefined if the table is empty. */
-  slot: number | undefined
-  stable: number | undefined
-  /**
-   * Set if flows are placed by live request counts. `keepUpTo` is the highest score at which this node serves new flows
-   * locally. `scores` has the scores of this node and of the candidate backend nodes.
-   */
-  live?: { keepUpTo: number; scores: { member: number; score: number }[] }
-}
-
-export interface FlowTrace {
-  /** Time of the trace, in CLOCK_BOOTTIME ms. */
-  atMs: number
-  snapshotVersion: number
-  self: number
-  leaseFresh: boolean
-  isPublished: boolean
-  isAnnounced: boolean
-  isService: boolean
-  /** The service's table. Undefined if this flow is not load balanced. */
-  table: TracedTable | undefined
-  entry: TracedEntry | undefined
-  /** Verdicts for a mid-stream TCP packet or any UDP packet, when sent by a client and when sent by a peer. */
-  packet: TracedVerdict
-  packetFromMember: TracedVerdict
-  /** Verdicts for the SYN of a new connection and, if the entry is half-open, for a retransmitted SYN. */
-  opening: TracedVerdict | undefined
-  repeated: TracedVerdict | undefined
-  flowEntries: number
-  flowCapacity: number
-  /** The nodes that the other fields refer to. */
-  members: TracedMember[]
-}
-
-/** One observed packet of the traced flow. */
-export interface TracedPacket {
-  /** Time of the verdict, in CLOCK_BOOTTIME ms. */
-  atMs: number
-  verdict: VerdictName
-  member: number | undefined
-  /** Drop reason, if the packet was dropped. */
-  reason: string | undefined
-  /** TCP flags. */
-  flags: number
-  /** IP packet length. For a GSO packet, the total length before segmentation. */
-  bytes: number
-  fromMember: boolean
-  tunnelled: boolean
-}
-
-export interface TracedPackets {
-  sightings: TracedPacket[]
-  /** Number of packets not recorded because the buffer was full. */
-  missed: number
-}
 
 /** Number of upcoming ring slots to report. */
 const NEXT_SLOTS = 8

@@ -13,7 +13,7 @@
 import { COUNTER, DROP } from '../counters.ts'
 import { LOCAL } from './flow-table.ts'
 import type { Routing } from './routing.ts'
-import { sipHash4, type SipKey } from '../packet/siphash.ts'
+import { sipHash4, type SipKey } from '../../system/siphash.ts'
 import {
   type Packet,
   VERDICT_DROP,
@@ -26,7 +26,7 @@ import {
 } from './packet.ts'
 import type { DestinationChoice } from './destination-choice.ts'
 import type { IpView } from '../packet/ip-view.ts'
-import { isIpv6Number } from '../packet/ipv6-number.ts'
+import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
 
 /** Size (a power of two) and entry lifetime of the first-fragment table. */
 const SLOTS = 1_024

@@ -3,11 +3,11 @@
  * the eBPF programs also write (`count_handshake` in ../kernel/programs/include/handshakes.h). `take` resets the
  * counters and frees idle rows, so the table only has to hold the rows of one report interval.
  */
+import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
 import type { HandshakeCounts } from '../datapath.ts'
-import { PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
-import { isIpv6Number } from '../packet/ipv6-number.ts'
+import type { FlowTuple } from '../flows/flow.ts'
+import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
 import type { SnapshotService } from '../snapshot.ts'
-import type { FlowTuple } from './flow-trace.ts'
 import {
   ENUM_HANDSHAKE_EVENT,
   HANDSHAKE_ROW,

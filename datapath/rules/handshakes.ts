@@ -16,8 +16,8 @@
  * handshakes that began before it time to complete. A flow without a record is not counted and is never moved to
  * another backend node.
  */
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import type { HandshakeCounts } from '../datapath.ts'
-import { PROTOCOL_TCP } from '../packet/ip-view.ts'
 import { HandshakeCounters, ROWS_BYTES } from './handshake-counters.ts'
 import {
   HANDSHAKE,

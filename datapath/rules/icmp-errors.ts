@@ -2,13 +2,14 @@
  * ICMP and ICMPv6 handling (RFC 792, RFC 4443). An ICMP error is forwarded to the backend node of the flow that it
  * quotes, even if that flow has no entry because the table was full. All other ICMP is delivered locally.
  */
+import { PROTOCOL_ICMP, PROTOCOL_ICMPV6 } from '../../system/ip/protocols.ts'
 import { DROP } from '../counters.ts'
 import type { FlowTable } from './flow-table.ts'
 import { NO_TABLE, type Routing } from './routing.ts'
 import { type Packet, REASON } from './packet.ts'
 import { IcmpQuote } from '../packet/icmp.ts'
-import { IPV6_DESTINATION, IPV6_SOURCE, PROTOCOL_ICMP, PROTOCOL_ICMPV6 } from '../packet/ip-view.ts'
-import { ipv6Number } from '../packet/ipv6-number.ts'
+import { IPV6_DESTINATION, IPV6_SOURCE } from '../packet/ip-view.ts'
+import { ipv6Number } from '../../system/ip/ipv6-number.ts'
 import type { Ipv6Addresses } from './ipv6-addresses.ts'
 import type { FlowMisses } from './flow-misses.ts'
 import type { DestinationChoice } from './destination-choice.ts'

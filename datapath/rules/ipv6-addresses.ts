@@ -5,8 +5,8 @@
  * A client address is kept while a flow refers to it. Addresses without a flow are evicted in FIFO order. This table is
  * larger than the flow table, so it always has a slot that can be evicted.
  */
-import { put32, u32 } from '../packet/bytes.ts'
-import { ipv6Number } from '../packet/ipv6-number.ts'
+import { put32, u32 } from '../../system/ip/bytes.ts'
+import { ipv6Number } from '../../system/ip/ipv6-number.ts'
 import type { SnapshotAddress } from '../snapshot.ts'
 
 /** Minimum number of cached client addresses that have no flow. */

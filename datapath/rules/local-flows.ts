@@ -12,10 +12,10 @@
  * points to another node is never changed. In that case the local socket is left from an earlier connection on the same
  * port, and making the entry local would break the new connection.
  */
+import { SOCKET_STATE_NAMES } from '../flows/flow.ts'
 import { STATE_CODES } from './flow-states.ts'
 import { ENDED, ESTABLISHED, FIN, LOCAL, OPENED, type FlowTable } from './flow-table.ts'
-import * as sockets from './local-sockets.ts'
-import { SOCKET_STATE_NAMES } from './local-sockets.ts'
+import * as sockets from '../../system/sockets/local-sockets.ts'
 
 const PROTOCOL_TCP = 6
 /**

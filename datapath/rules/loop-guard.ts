@@ -12,9 +12,10 @@
  * - The TTL, which gives a hard guarantee. Forwarding decrements it (RFC 1812, 5.3.1) and caps it at `FORWARDS_MAX`,
  *   since the backend node is one hop away. A packet is therefore MAC-forwarded at most `FORWARDS_MAX` times.
  */
-import { u16 } from '../packet/bytes.ts'
+import { PROTOCOL_UDP } from '../../system/ip/protocols.ts'
+import { u16 } from '../../system/ip/bytes.ts'
 import { setTtl } from '../packet/checksum.ts'
-import { type IpView, PROTOCOL_UDP } from '../packet/ip-view.ts'
+import type { IpView } from '../packet/ip-view.ts'
 
 /**
  * Loop detection window. It is longer than a loop through a few nodes, but not longer than the minimum TCP

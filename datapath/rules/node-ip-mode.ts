@@ -8,6 +8,8 @@
  *   backend node, outgoing         from the alias ─────▶ tunnel to the entry node; answer with a RST if that node is gone
  *   any node, from the network     to or from an alias ▶ drop
  */
+import { isInvalidClient } from '../../system/ip/client-address.ts'
+import { PROTOCOL_ICMP, PROTOCOL_ICMPV6, PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
 import { DROP } from '../counters.ts'
 import type { DestinationChoice } from './destination-choice.ts'
 import { type FlowTable, HALF_OPEN, LOCAL, RST, UDP_UNCONFIRMED, UDP_YOUNG } from './flow-table.ts'
@@ -15,18 +17,8 @@ import type { Fragments } from './fragments.ts'
 import type { Handshakes } from './handshakes.ts'
 import type { IcmpErrors } from './icmp-errors.ts'
 import { type Packet, REASON, VERDICT_REPLY, VERDICT_RESET } from './packet.ts'
-import {
-  extensionBytes,
-  IPV6_DESTINATION,
-  isInvalidClient,
-  PROTOCOL_ICMP,
-  PROTOCOL_ICMPV6,
-  PROTOCOL_TCP,
-  PROTOCOL_UDP,
-  TCP_ACK,
-  TCP_RST,
-} from '../packet/ip-view.ts'
-import { isInvalidIpv6Client } from '../packet/ipv6-number.ts'
+import { extensionBytes, IPV6_DESTINATION, TCP_ACK, TCP_RST } from '../packet/ip-view.ts'
+import { isInvalidIpv6Client } from '../../system/ip/ipv6-number.ts'
 import { type LocalAliasAddress, NO_TABLE, type Routing } from './routing.ts'
 import { type BackendLookup, UNKNOWN } from './backend-lookup.ts'
 

@@ -11,10 +11,10 @@
  * If several flows use the same ID, the ID maps to the first flow until that flow becomes idle. IDs are stored as keyed
  * 64-bit hashes, so an attacker cannot craft collisions.
  */
+import { PROTOCOL_UDP } from '../../system/ip/protocols.ts'
 import { isUnproven, UDP_IDLE } from './flow-states.ts'
-import { halfSipHash4, halfSipKey, type HalfSipKey, type SipKey } from '../packet/siphash.ts'
-import { PROTOCOL_UDP } from '../packet/ip-view.ts'
-import { u32 } from '../packet/bytes.ts'
+import { halfSipHash4, halfSipKey, type HalfSipKey, type SipKey } from '../../system/siphash.ts'
+import { u32 } from '../../system/ip/bytes.ts'
 
 const LONG = 0x80
 const VERSION_1 = 1
@@ -64,12 +64,6 @@ interface Flows {
   readonly destination: Uint16Array
   readonly generation: Uint32Array
 }
-
-/**
- * Words per connection ID in a flow handoff: two for the ID's hash and one for its length (0 if there is no ID). All
- * nodes use the same hash key.
- */
-export const ID_WORDS = 3
 
 export class QuicIds {
   readonly #flows: Flows

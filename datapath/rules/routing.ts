@@ -3,9 +3,9 @@
  * except the ring cursors, which a datapath must preserve across snapshots.
  */
 import { MEMBERS_MAX } from '../counters.ts'
-import { put16, put32 } from '../packet/bytes.ts'
-import { NodeIpSet } from '../packet/alias-address.ts'
-import { tunnelMtuTo, type Snapshot, type SnapshotAddress, type SnapshotTable } from '../snapshot.ts'
+import { put16, put32 } from '../../system/ip/bytes.ts'
+import { NodeIpSet } from '../../system/ip/alias-address.ts'
+import { tunnelMtuTo, type Snapshot, type SnapshotAddress, type SnapshotTable, isSameCluster } from '../snapshot.ts'
 import { ClientFilters } from './client-filters.ts'
 import { ServiceIndex, tableIndexOf } from './service-index.ts'
 
@@ -105,7 +105,11 @@ export class Routing {
   /** Two cursors per service table: the next ring slot, and the next slot of the fixed shares. */
   cursors: Uint32Array = new Uint32Array(0)
 
+  /** False if the latest snapshot changed only services and tables. */
+  hasClusterChanged = true
+
   readonly #share: number
+  #snapshot: Snapshot | undefined
   #published = new Map<number, number>()
   /** Per VIP: the time at which this node became the owner or started taking it over. */
   #oursSince: ReadonlyMap<number, number> = new Map()
@@ -187,9 +191,29 @@ export class Routing {
     return this.cursors[2 * tableIndex]! + Math.floor(this.#share * ring.length)
   }
 
+  /** Whether a snapshot differs from the loaded one only in its services and tables. */
+  hasCluster(snapshot: Snapshot): boolean {
+    return isSameCluster(this.#snapshot, snapshot)
+  }
+
   /** Loads a snapshot. The caller must check that its version is newer. */
   load(snapshot: Snapshot, nowMs: number): void {
     this.version = snapshot.version
+    this.hasClusterChanged = !this.hasCluster(snapshot)
+    this.#snapshot = snapshot
+    this.haveClientsMoved = false
+    if (this.hasClusterChanged) this.#loadCluster(snapshot, nowMs)
+    if (snapshot.services !== this.services.source) this.services = new ServiceIndex(snapshot.services)
+    this.filters.load(snapshot.access, snapshot.bans)
+    if (this.cursors.length < 2 * snapshot.tables.length) {
+      const cursors = new Uint32Array(2 * snapshot.tables.length)
+      cursors.set(this.cursors)
+      this.cursors = cursors
+    }
+    this.tables = snapshot.tables
+  }
+
+  #loadCluster(snapshot: Snapshot, nowMs: number): void {
     this.self = snapshot.self
     this.present.fill(0)
     this.stopped.fill(0)
@@ -283,14 +307,6 @@ export class Routing {
           : [],
       ),
     )
-    if (snapshot.services !== this.services.source) this.services = new ServiceIndex(snapshot.services)
-    this.filters.load(snapshot.access, snapshot.bans)
-    if (this.cursors.length < 2 * snapshot.tables.length) {
-      const cursors = new Uint32Array(2 * snapshot.tables.length)
-      cursors.set(this.cursors)
-      this.cursors = cursors
-    }
-    this.tables = snapshot.tables
   }
 
   #sentHere({ addresses }: Snapshot, nowMs: number): ReadonlyMap<number, number> {

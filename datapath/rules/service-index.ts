@@ -3,7 +3,7 @@
  * addresses. The services are sorted by address, protocol and first port, and each address's part is searched by
  * bisection. The eBPF programs search the same list (../kernel/programs/include/services.h).
  */
-import { isIpv6Number } from '../packet/ipv6-number.ts'
+import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
 import type { SnapshotService } from '../snapshot.ts'
 
 /** Stands for the address of services that have none. */
@@ -42,6 +42,14 @@ export class ServiceIndex {
   /** Returns the ranges in the order of their numbers. */
   ranges(): Iterable<ServiceRange> {
     return this.#ranges.values()
+  }
+
+  /** Whether the same addresses have services in another index, so that their ranges have the same numbers. */
+  hasAddressesOf(other: ServiceIndex | undefined): boolean {
+    if (other === this || other === undefined) return other === this
+    return (
+      other.#ranges.size === this.#ranges.size && this.#ranges.keys().every((address) => other.#ranges.has(address))
+    )
   }
 
   rangeOf(address: number): ServiceRange | undefined {

@@ -10,6 +10,8 @@
  *
  * `evaluate` holds the rules and does not modify the flow table. `decide` calls it and then updates the table.
  */
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
+import { STRAY_WINDOW } from '../flows/limits.ts'
 import type { ActiveFlows } from './active-flows.ts'
 import { COUNTER, DROP } from '../counters.ts'
 import type { DeadFlows } from './dead-flows.ts'
@@ -22,7 +24,7 @@ import type { FlowMisses } from './flow-misses.ts'
 import { type Packet, REASON, VERDICT_DROP, VERDICT_HOLD, VERDICT_LOCAL, VERDICT_RESET } from './packet.ts'
 import { transportValid } from '../packet/checksum.ts'
 import * as ip from '../packet/ip-view.ts'
-import { isIpv6Number } from '../packet/ipv6-number.ts'
+import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
 import { EXISTING_FORWARD, FLOW_MISSES_HOLD, FLOW_MISSES_WAIT, type Routing } from './routing.ts'
 import { tableIndexOf } from './service-index.ts'
 import type { Shedding } from './shedding.ts'
@@ -33,13 +35,6 @@ import type { SnapshotTable } from '../snapshot.ts'
  * node's kernel ignores it too (RFC 5961, 3). Lost client packets cause a gap of at most this size.
  */
 const SEQUENCE_WINDOW = 65_536
-/**
- * Anycast: if a packet's sequence or ACK number differs from the expected value by more than this, the packet belongs
- * to another connection on the same client port. The value exceeds any realistic reordering or retransmission. Both
- * numbers are checked, because a client that reuses a TIME_WAIT port may choose a nearby sequence number. The ACK
- * number then still differs, because a different backend node chose it.
- */
-export const STRAY_WINDOW = 8 * 1_024 * 1_024
 /**
  * After the flow table was full, flow misses are routed by Maglev hash for this long. Flows that were placed without an
  * entry then last as long as the idle timeout of an established flow.
@@ -126,7 +121,7 @@ export class TcpFlows {
    */
   decide(bytes: Uint8Array, isFromPeer: boolean, checksumKnown: boolean, missPolicy: number, nowMs: number): number {
     const packet = this.#packet
-    const service = this.#routing.services.find(ip.PROTOCOL_TCP, packet.destinationPort, packet.destination)
+    const service = this.#routing.services.find(PROTOCOL_TCP, packet.destinationPort, packet.destination)
     if (service === undefined) return packet.local(REASON['no-service'])
     const isToNodeIp = packet.own !== undefined
     if (packet.isSyn && (!isFromPeer || isToNodeIp) && this.#choice.isDenied(service)) return VERDICT_DROP
@@ -135,13 +130,13 @@ export class TcpFlows {
     const changesState = (packet.flags & (ip.TCP_SYN | ip.TCP_FIN | ip.TCP_RST)) !== 0
     if (changesState && !checksumKnown && !packet.moreFragments) {
       const segmentBytes = packet.totalBytes - packet.headerBytes
-      if (!transportValid(bytes, packet.offset, packet.headerBytes, ip.PROTOCOL_TCP, segmentBytes)) {
+      if (!transportValid(bytes, packet.offset, packet.headerBytes, PROTOCOL_TCP, segmentBytes)) {
         return packet.drop(DROP['tcp-checksum'])
       }
     }
     const { source, destination, ports } = packet
-    const hash = this.#flows.hashOf(source, destination, ports, ip.PROTOCOL_TCP)
-    const known = this.#active.find(hash, source, destination, ports, ip.PROTOCOL_TCP, nowMs)
+    const hash = this.#flows.hashOf(source, destination, ports, PROTOCOL_TCP)
+    const known = this.#active.find(hash, source, destination, ports, PROTOCOL_TCP, nowMs)
     // A peer that connects to the node IP is a client like any other if its flow must be redirected, or has an entry.
     const isClient = isToNodeIp && (this.#routing.tables[tableIndex]!.isRemote || (known >= 0 && !packet.isSyn))
     const sentByMember = isFromPeer && !isClient
@@ -167,7 +162,7 @@ export class TcpFlows {
   /** Selects the handshake record of the packet's flow. `initial` is the sequence number of the SYN. */
   #handshake(initial: number, nowMs: number): Handshakes {
     const { source, destination, ports } = this.#packet
-    return this.#handshakes.select(source, destination, ports, ip.PROTOCOL_TCP, initial, nowMs)
+    return this.#handshakes.select(source, destination, ports, PROTOCOL_TCP, initial, nowMs)
   }
 
   /**
@@ -539,9 +534,9 @@ export class TcpFlows {
     const flows = this.#flows
     const packet = this.#packet
     const { client, published, ports, destination } = event
-    const hash = flows.hashOf(client, published, ports, ip.PROTOCOL_TCP)
-    const entry = flows.find(hash, client, published, ports, ip.PROTOCOL_TCP)
-    packet.assume(isIpv6Number(published), ip.PROTOCOL_TCP, event)
+    const hash = flows.hashOf(client, published, ports, PROTOCOL_TCP)
+    const entry = flows.find(hash, client, published, ports, PROTOCOL_TCP)
+    packet.assume(isIpv6Number(published), PROTOCOL_TCP, event)
     if (event.kind === 'packet' && entry >= 0 && flows.destination[entry] === destination) {
       if (this.#isBlind(entry)) return
       if (destination !== flow.LOCAL) this.#noteAck(entry)
@@ -555,7 +550,7 @@ export class TcpFlows {
     const state = event.kind === 'syn' ? flow.YOUNG : ends ? flow.ENDED : flow.OPENED
     const made = this.#insert(hash, state, destination, nowMs, event.generation)
     if (made < 0) {
-      this.#kernel?.forget(client, published, ports, ip.PROTOCOL_TCP)
+      this.#kernel?.forget(client, published, ports, PROTOCOL_TCP)
       return
     }
     flows.initialSequence[made] = event.initialSequence
@@ -621,7 +616,7 @@ export class TcpFlows {
     const { source, destination: published, sequence, ports } = this.#packet
     const flows = this.#flows
     if (destination === flow.LOCAL && state === flow.YOUNG) this.#newFlows.add(source, published, ports)
-    const entry = flows.insert(hash, source, published, ports, ip.PROTOCOL_TCP, state, destination, generation, nowMs)
+    const entry = flows.insert(hash, source, published, ports, PROTOCOL_TCP, state, destination, generation, nowMs)
     if (entry < 0) return entry
     flows.initialSequence[entry] = sequence
     flows.nextSequence[entry] = sequence + 1

@@ -11,6 +11,8 @@
  *   or anycast VIP ───────────────────▶ Maglev table, so that all entry nodes choose the same backend node
  *   other new flow ───────────────────▶ local if below the local limit, otherwise the next ring slot
  */
+import { PROTOCOL_UDP } from '../../system/ip/protocols.ts'
+import { ID_WORDS } from '../flows/transfer.ts'
 import type { ActiveFlows } from './active-flows.ts'
 import { COUNTER, DROP } from '../counters.ts'
 import type { DestinationChoice } from './destination-choice.ts'
@@ -19,8 +21,6 @@ import type { Handshakes } from './handshakes.ts'
 import type { KernelFlowTable, KernelFlowEvent } from './kernel-flow-table.ts'
 import { type Packet, REASON, VERDICT_DROP, VERDICT_LOCAL } from './packet.ts'
 import { transportValid } from '../packet/checksum.ts'
-import { PROTOCOL_UDP } from '../packet/ip-view.ts'
-import { ID_WORDS } from './quic-ids.ts'
 import { EXISTING_FORWARD, EXISTING_RESET, FLOW_MISSES_HOLD, type Routing } from './routing.ts'
 import { tableIndexOf } from './service-index.ts'
 import type { Shedding } from './shedding.ts'

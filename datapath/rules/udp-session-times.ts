@@ -10,6 +10,7 @@
  *
  * The result does not depend on who asks or when, so all entry nodes of an anycast VIP agree.
  */
+import { SESSION_AGE_MS_MAX } from '../flows/transfer.ts'
 import { type FlowTable, UDP_CONFIRMED_AFTER_MS } from './flow-table.ts'
 
 /** Times of a flow's first and last packet on one backend node, in CLOCK_BOOTTIME ms. */
@@ -17,12 +18,6 @@ export interface SessionTimes {
   firstMs: number
   lastMs: number
 }
-
-/** Numbers per flow in an array of session times: `firstMs` and `lastMs`. */
-export const TIME_WORDS = 2
-
-/** The largest age that a flow sync can transfer: 109 minutes. Older sessions count as this old. */
-export const SESSION_AGE_MS_MAX = 0xffff * 100
 
 /**
  * A session returns to its older backend node until another node has served it for this long. By then the client has

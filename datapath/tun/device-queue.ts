@@ -6,7 +6,7 @@
 import { COUNTER, DROP, type SharedCounters } from '../counters.ts'
 import { SHEDDING_WINDOW_MS, type Shedding } from '../rules/shedding.ts'
 import { BATCH_FRAMES } from './packet-loop.ts'
-import { droppedByDevice } from '../linux/links.ts'
+import { droppedByDevice } from '../../system/linux/links.ts'
 
 /** Interval for reading the drop counter while there is traffic but no overload. */
 const DEVICE_DROPS_MS = 1_000

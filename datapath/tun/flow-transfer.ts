@@ -3,13 +3,10 @@
  * worker that owns each client, and merges the results. In each worker, `WorkerFlowTransfer` looks up or inserts the
  * flows in the flow table. See rules/handoff-flows.ts for the semantics.
  */
-import type { WorkerLink } from './worker-link.ts'
-import type { ForwardingCore } from '../rules/core.ts'
-import { COUNTER } from '../counters.ts'
-import { ESTABLISHED, FREE, HALF_OPEN, LOCAL, OPENED } from '../rules/flow-table.ts'
-import { PROTOCOL_TCP } from '../packet/ip-view.ts'
-import { ENDED_WORDS, endFlows, type EndedFlows } from '../rules/ended-flows.ts'
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import {
+  ENDED_WORDS,
+  type EndedFlows,
   type FlowTransfer,
   type FlowSequences,
   type FlowsListener,
@@ -30,8 +27,13 @@ import {
   FLOW_WAS_HERE,
   portsOf,
   publishedOf,
-  mergeHandoffFlows,
-} from '../rules/handoff-flows.ts'
+} from '../flows/transfer.ts'
+import type { WorkerLink } from './worker-link.ts'
+import type { ForwardingCore } from '../rules/core.ts'
+import { COUNTER } from '../counters.ts'
+import { ESTABLISHED, FREE, HALF_OPEN, LOCAL, OPENED } from '../rules/flow-table.ts'
+import { endFlows } from '../rules/ended-flows.ts'
+import { mergeHandoffFlows } from '../rules/handoff-flows.ts'
 import { partitionIndices } from './workers.ts'
 import type { QueueChoice } from '../kernel/queue.ts'
 

@@ -10,11 +10,12 @@
  * The device disappears when this process exits.
  */
 import { writeFile } from 'node:fs/promises'
-import { createCommands, runBatch } from '../linux/command.ts'
-import { isTracking } from '../linux/conntrack.ts'
-import * as libc from '../linux/libc.ts'
-import { formatIpv4, parseIpv4, put32 } from '../packet/bytes.ts'
-import { IpView, PROTOCOL_TCP, PROTOCOL_UDP } from '../packet/ip-view.ts'
+import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
+import { createCommands, runBatch } from '../../system/linux/command.ts'
+import { isTracking } from '../../system/sockets/conntrack.ts'
+import * as libc from '../../system/linux/libc.ts'
+import { formatIpv4, parseIpv4, put32 } from '../../system/ip/bytes.ts'
+import { IpView } from '../packet/ip-view.ts'
 import { readPortProbeReply, writePortProbe, writePortProbeReset } from '../packet/port-probe.ts'
 import { replaceDestination } from '../packet/nat.ts'
 import { openTun } from './tap.ts'
@@ -193,7 +194,7 @@ export class HairpinDevice {
   }
 }
 
-/** Creates the TUN device and brings it up. @throws DatapathError E_NO_TUN, E_NOT_ROOT, E_HOST_COMMAND */
+/** Creates the TUN device and brings it up. @throws HostError E_NO_TUN, E_NOT_ROOT, E_HOST_COMMAND */
 async function makeDevice(): Promise<number> {
   const { fd, name } = openTun('dprcheck%d')
   try {

@@ -6,19 +6,19 @@ import { randomBytes } from 'node:crypto'
 import type { ForwardingCore } from '../rules/core.ts'
 import { sharedCounters, type SharedCounters, COUNTER, DROP } from '../counters.ts'
 import type { DatapathLink } from '../datapath.ts'
-import { DatapathError } from '../errors.ts'
+import { HostError } from '../../system/errors.ts'
 import { WgIngressDrops } from '../kernel/wg-ingress-drops.ts'
-import { boottimeMs } from '../linux/libc.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
 import { PathProber, type OutgoingProbe } from '../paths/path-prober.ts'
 import { BY_IPIP, BY_MAC, BY_NAT, DIRECT, sharedPaths } from '../paths/path-states.ts'
-import { sipKey, type SipKey } from '../packet/siphash.ts'
-import type { Snapshot } from '../snapshot.ts'
+import { sipKey, type SipKey } from '../../system/siphash.ts'
+import { type Snapshot, OUTER_HEADER_BYTES } from '../snapshot.ts'
 import { ProbeReplySocket, IcmpSocket, type WireguardSocket } from '../linux/raw-sockets.ts'
 import { ResponderLinks } from './responder-links.ts'
-import * as libc from '../linux/libc.ts'
+import * as libc from '../../system/linux/libc.ts'
 import { VNET_HEADER_BYTES } from '../linux/vnet-header.ts'
-import { put16, put32 } from '../packet/bytes.ts'
-import { OUTER_HEADER_BYTES, writeOuterHeader } from '../packet/ipip.ts'
+import { put16, put32 } from '../../system/ip/bytes.ts'
+import { writeOuterHeader } from '../packet/ipip.ts'
 import type { Routing } from '../rules/routing.ts'
 import { SendBatch } from './send-batch.ts'
 import type { CommonMemory } from './workers.ts'
@@ -74,7 +74,7 @@ export class Lead {
    * Opens the lead worker's sockets.
    * @param keep called with each descriptor that stays open for the worker's lifetime. The caller must close these
    * descriptors; `close` closes the others.
-   * @throws DatapathError E_NOT_ROOT or E_ENGINE
+   * @throws HostError E_NOT_ROOT or E_ENGINE
    */
   constructor({ setup, core, common, ownAddresses, ...sending }: LeadOptions, keep: (fd: number) => void) {
     const { nodeAddress } = sending
@@ -121,7 +121,7 @@ export class Lead {
     try {
       this.#links.set(links, nowMs)
     } catch (error) {
-      if (!(error instanceof DatapathError)) throw error
+      if (!(error instanceof HostError)) throw error
     }
   }
 

@@ -9,7 +9,7 @@
  * A buffered packet (a fragment that arrived before the first fragment, or a flow miss during a flow lookup) repeats
  * stages 2 and 3 later.
  */
-import { u16, u32 } from '../packet/bytes.ts'
+import { u16, u32 } from '../../system/ip/bytes.ts'
 import {
   type ForwardingCore,
   VERDICT_HOLD,
@@ -23,7 +23,7 @@ import {
   VERDICT_WAIT,
 } from '../rules/core.ts'
 import { COUNTER, DROP } from '../counters.ts'
-import * as libc from '../linux/libc.ts'
+import * as libc from '../../system/linux/libc.ts'
 import * as vnet from '../linux/vnet-header.ts'
 import { EARLY_PACKETS_MAX, FragmentQueue } from '../rules/fragments.ts'
 import { HeldPackets, PER_FLOW } from '../rules/flow-misses.ts'

@@ -5,11 +5,11 @@
  */
 import { COUNTER } from '../counters.ts'
 import type { DatapathLink } from '../datapath.ts'
-import { DatapathError } from '../errors.ts'
+import { HostError } from '../../system/errors.ts'
 import { ArpSocket, type NeighbourSocket } from '../linux/arp-socket.ts'
 import { NdSocket } from '../linux/nd-socket.ts'
-import { gatewaysOf, ipv6GatewaysOf } from '../linux/routes.ts'
-import { isIpv6Number } from '../packet/ipv6-number.ts'
+import { gatewaysOf, ipv6GatewaysOf } from '../../system/linux/routes.ts'
+import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
 import { ArpResponder, type AnnounceSchedule, type ArpOutcome } from '../paths/arp-responder.ts'
 import { groupsOf, NdpResponder } from '../paths/ndp-responder.ts'
 import type { Ipv6Addresses } from '../rules/ipv6-addresses.ts'
@@ -73,7 +73,7 @@ export class ResponderLinks {
 
   /**
    * Sets the interfaces on which VIPs are announced.
-   * @throws DatapathError E_NOT_ROOT or E_ENGINE if a socket cannot be opened; the other sockets stay open, and `retry`
+   * @throws HostError E_NOT_ROOT or E_ENGINE if a socket cannot be opened; the other sockets stay open, and `retry`
    * tries again
    */
   set(links: readonly DatapathLink[], nowMs: number): void {
@@ -116,7 +116,7 @@ export class ResponderLinks {
     try {
       this.set(this.#wanted, nowMs)
     } catch (error) {
-      if (!(error instanceof DatapathError)) throw error
+      if (!(error instanceof HostError)) throw error
     }
     return true
   }
@@ -246,7 +246,7 @@ export class ResponderLinks {
       open.nd = { socket: new NdSocket(ifindex), responder: new NdpResponder(link, this.#schedule) }
       open.nd.socket.filterByAddress(this.#ipv6.values())
     } catch (error) {
-      if (!(error instanceof DatapathError)) throw error
+      if (!(error instanceof HostError)) throw error
       this.#ndRetryMs = nowMs + RETRY_MS
     }
   }

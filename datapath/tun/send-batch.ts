@@ -7,7 +7,7 @@
  *   struct cmsghdr (16 bytes): length | level | type, and struct in_pktinfo: interface | source | unused. Present
  *   only if each message has its own source address for the route lookup
  */
-import * as libc from '../linux/libc.ts'
+import * as libc from '../../system/linux/libc.ts'
 
 const MMSGHDR_BYTES = 64
 const IOVEC_BYTES = 16

@@ -3,9 +3,9 @@
  * IFF_VNET_HDR, so that GSO packets of up to 64 KB pass unsegmented (Linux, Documentation/networking/tuntap.rst).
  */
 import { writeFileSync } from 'node:fs'
-import { DatapathError } from '../errors.ts'
+import { HostError } from '../../system/errors.ts'
 import { loadQueueProgram, type QueueChoice } from '../kernel/queue.ts'
-import * as libc from '../linux/libc.ts'
+import * as libc from '../../system/linux/libc.ts'
 
 const TUNSETIFF = 0x400454ca
 const TUNSETOFFLOAD = 0x400454d0
@@ -50,7 +50,7 @@ export interface Tap {
 /**
  * Creates the device and brings it up with IPv6 disabled. With several workers it has one queue per worker, and an eBPF
  * program selects the queue with the same hash as `workerOf`.
- * @throws DatapathError E_NO_TUN, E_NOT_ROOT, E_ENGINE (name in use), E_NO_BPF or E_NO_LIBBPF (queue selection
+ * @throws HostError E_NO_TUN, E_NOT_ROOT, E_ENGINE (name in use), E_NO_BPF or E_NO_LIBBPF (queue selection
  * unavailable)
  */
 export function openTap(name: string, choice: QueueChoice, queueFrames = QUEUE_FRAMES): Tap {
@@ -72,7 +72,7 @@ export function openTap(name: string, choice: QueueChoice, queueFrames = QUEUE_F
 /**
  * Creates a non-blocking layer 3 TUN device. The device is left down.
  * @param pattern device name; the kernel replaces %d with a number
- * @throws DatapathError E_NO_TUN, E_NOT_ROOT
+ * @throws HostError E_NO_TUN, E_NOT_ROOT
  */
 export function openTun(pattern: string): { fd: number; name: string } {
   const fd = openDevice(pattern, IFF_TUN | IFF_NO_PI)
@@ -106,7 +106,7 @@ function openDevice(name: string, flags: number): number {
 function pickQueuesBy(program: number, fd: number): void {
   view.setInt32(0, program, true)
   if (libc.ioctl(fd, TUNSETSTEERINGEBPF, address) >= 0) return
-  throw new DatapathError(
+  throw new HostError(
     'E_NO_BPF',
     `the TUN/TAP driver rejected the eBPF queue selection program: ${libc.describeErrno(libc.errno())}`,
     'Use Linux 4.16 or later, or `datapath.workers: 1`.',
@@ -150,23 +150,23 @@ function disableIpv6(name: string): void {
   }
 }
 
-function tunError(name: string, code: number): DatapathError {
+function tunError(name: string, code: number): HostError {
   const what = libc.describeErrno(code)
   if (code === EPERM || code === EACCES) {
-    return new DatapathError(
+    return new HostError(
       'E_NOT_ROOT',
       `creating the device ${name} is not permitted: ${what}`,
       'Run as root, or with the capabilities CAP_NET_ADMIN and CAP_NET_RAW.',
     )
   }
   if (code === EBUSY) {
-    return new DatapathError(
+    return new HostError(
       'E_ENGINE',
       `a device named ${name} already exists on this host`,
       'Stop the program that created it, or set another name in datapath.device.',
     )
   }
-  return new DatapathError(
+  return new HostError(
     'E_NO_TUN',
     `cannot create the device ${name} through /dev/net/tun: ${what}`,
     'Load the driver (modprobe tun), or create the device node (mknod /dev/net/tun c 10 200).',

@@ -3,13 +3,14 @@
  * packet socket, or as IP packets through a raw socket. Packets are sent in batches (sendmmsg), and GSO packets stay
  * unsegmented where possible. A packet is counted once its send result is known.
  */
+import { PROTOCOL_ICMP, PROTOCOL_ICMPV6, IPV6_MTU_MIN } from '../../system/ip/protocols.ts'
 import { type Packet, type ForwardingCore } from '../rules/core.ts'
 import { COUNTER, DROP } from '../counters.ts'
 import type { SendReset } from '../rules/dead-flows.ts'
-import * as libc from '../linux/libc.ts'
+import * as libc from '../../system/linux/libc.ts'
 import * as vnet from '../linux/vnet-header.ts'
 import { decrementTtl, isIpv6Packet } from '../packet/checksum.ts'
-import { OUTER_HEADER_BYTES, writeOuterHeader } from '../packet/ipip.ts'
+import { writeOuterHeader } from '../packet/ipip.ts'
 import {
   keepIdentification,
   replaceAddress,
@@ -18,13 +19,13 @@ import {
   replaceQuoted,
 } from '../packet/nat.ts'
 import type { FlowMirror } from '../kernel/state/flow-mirror.ts'
+import { OUTER_HEADER_BYTES } from '../snapshot.ts'
 import { TokenBucket } from '../token-bucket.ts'
 import { SendBatch } from './send-batch.ts'
-import { put16, put32, u32 } from '../packet/bytes.ts'
+import { put16, put32, u32 } from '../../system/ip/bytes.ts'
 import { IPV6_RESET_BYTES, RESET_BYTES, type ResetKind, writeIpv6Reset, writeReset } from '../packet/reset.ts'
 import {
   completeChecksum,
-  IPV6_MTU_MIN,
   TOO_BIG_HEADER_BYTES,
   writePacketTooBig,
   fragmentPayloadBytes,
@@ -33,11 +34,11 @@ import {
   writeFragmentHeader,
   writeSegmentHeader,
 } from '../packet/segment.ts'
-import type { NativeMemory } from '../linux/libc.ts'
+import type { NativeMemory } from '../../system/linux/libc.ts'
 import { consumeHop } from '../rules/loop-guard.ts'
 import type { WireguardSocket } from '../linux/raw-sockets.ts'
-import { IPV6_DESTINATION, IPV6_SOURCE, PROTOCOL_ICMP, PROTOCOL_ICMPV6 } from '../packet/ip-view.ts'
-import { isIpv6Number } from '../packet/ipv6-number.ts'
+import { IPV6_DESTINATION, IPV6_SOURCE } from '../packet/ip-view.ts'
+import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
 
 /**
  * Layout of a slot: a reusable native buffer in which one frame is read, modified and sent without allocation or

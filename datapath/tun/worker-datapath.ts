@@ -4,6 +4,10 @@
  * class splits requests by worker and merges the results.
  */
 import { randomBytes } from 'node:crypto'
+import type { FlowAccess } from '../flows/access.ts'
+import type { FlowTuple, FlowEntry } from '../flows/flow.ts'
+import type { FlowPage, FlowQuery } from '../flows/pages.ts'
+import type { FlowTrace, TracedPackets } from '../flows/trace.ts'
 import type { AnnounceSchedule } from '../paths/arp-responder.ts'
 import { COUNTER, sharedCounters, sharedCountersBuffer } from '../counters.ts'
 import {
@@ -12,14 +16,11 @@ import {
   type DatapathLink,
   type DatapathActivity,
   type DatapathState,
-  type FlowEntry,
   type HandshakeCounts,
 } from '../datapath.ts'
-import { isBpfError } from '../errors.ts'
-import type { FlowPage, FlowQuery } from '../rules/flow-query.ts'
-import type { FlowTrace, FlowTuple, TracedPackets } from '../rules/flow-trace.ts'
-import { formatMac } from '../packet/bytes.ts'
-import { transferOf, type LocalSockets } from '../rules/local-sockets.ts'
+import { isBpfError } from '../../system/errors.ts'
+import { formatMac } from '../../system/ip/bytes.ts'
+import { transferOf, type LocalSockets } from '../../system/sockets/local-sockets.ts'
 import { readPaths, sharedPaths, sharedPathsBuffer } from '../paths/path-states.ts'
 import type { Snapshot } from '../snapshot.ts'
 import type { KernelMaps } from '../kernel/state/kernel-channel.ts'
@@ -30,7 +31,7 @@ import { openTap, type Tap } from './tap.ts'
 import { WorkerLink } from './worker-link.ts'
 import { commonBuffer, nextPlace, partitionFlows, partitionSockets, workerPlace, WorkerStates } from './workers.ts'
 import { TunFlowTransfer } from './flow-transfer.ts'
-import * as libc from '../linux/libc.ts'
+import * as libc from '../../system/linux/libc.ts'
 
 export interface WorkerDatapathOptions {
   /** Name of the TAP, at most 15 characters. */
@@ -78,8 +79,8 @@ const ENTRIES_MIN = 16
 const IMPORT_SLICE = 1_024
 const newCounters = (count: number): SharedArrayBuffer[] => Array.from({ length: count }, sharedCountersBuffer)
 
-export class WorkerDatapath implements Datapath {
-  readonly kind: Datapath['kind']
+export class WorkerDatapath implements Datapath, FlowAccess {
+  readonly kind: 'tun' | 'bpf'
   readonly transfer = new TunFlowTransfer(
     (index) => this.#worker(index),
     () => this.#choice,
@@ -113,6 +114,8 @@ export class WorkerDatapath implements Datapath {
 
   /**
    * Starts the configured number of workers, or a single worker if the kernel cannot distribute clients across queues.
+   * No traffic is steered to the datapath yet.
+   * @throws HostError after removing everything that was created
    */
   async open(): Promise<void> {
     if (this.#tap !== undefined) throw new Error('the datapath is already open')
@@ -156,6 +159,7 @@ export class WorkerDatapath implements Datapath {
     }
   }
 
+  /** Stops the workers and removes the device. Idempotent. The caller must remove the steering filters first. */
   async close(): Promise<void> {
     this.#ending ??= this.#end()
     await this.#ending
@@ -244,6 +248,7 @@ export class WorkerDatapath implements Datapath {
     this.#handshakeListeners.push(listener)
   }
 
+  /** The listener runs once if a worker exits unexpectedly. The caller must then remove the steering filters. */
   onFailure(listener: (error: Error) => void): void {
     this.#failureListeners.push(listener)
   }

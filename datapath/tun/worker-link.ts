@@ -3,16 +3,12 @@
  * It starts the thread, sends requests, matches responses and detects the thread's exit.
  */
 import { Worker } from 'node:worker_threads'
-import { DatapathError, type DatapathErrorCode } from '../errors.ts'
-import * as libc from '../linux/libc.ts'
-import type { AnnounceSchedule } from '../paths/arp-responder.ts'
-import type { DatapathLink, FlowEntry, HandshakeCounts } from '../datapath.ts'
-import type { FlowPage, FlowQuery } from '../rules/flow-query.ts'
-import type { FlowTrace, FlowTuple, TracedPackets } from '../rules/flow-trace.ts'
-import type { LocalSockets } from '../rules/local-sockets.ts'
-import type { SnapshotDelta } from './snapshot-delta.ts'
-import type { EndedFlows } from '../rules/ended-flows.ts'
+import { HostError, type HostErrorCode } from '../../system/errors.ts'
+import type { FlowTuple, FlowEntry } from '../flows/flow.ts'
+import type { FlowPage, FlowQuery } from '../flows/pages.ts'
+import type { FlowTrace, TracedPackets } from '../flows/trace.ts'
 import type {
+  EndedFlows,
   FlowsKind,
   FlowsListener,
   FlowSequences,
@@ -22,7 +18,12 @@ import type {
   MemberNumber,
   StaleFlows,
   MergeResult,
-} from '../rules/handoff-flows.ts'
+} from '../flows/transfer.ts'
+import * as libc from '../../system/linux/libc.ts'
+import type { AnnounceSchedule } from '../paths/arp-responder.ts'
+import type { DatapathLink, HandshakeCounts } from '../datapath.ts'
+import type { LocalSockets } from '../../system/sockets/local-sockets.ts'
+import type { SnapshotDelta } from './snapshot-delta.ts'
 import type { KernelMaps } from '../kernel/state/kernel-channel.ts'
 import type { BypassMaps } from '../kernel/bypass.ts'
 
@@ -136,11 +137,11 @@ export class WorkerLink {
     this.#onFlows = onFlows
   }
 
-  /** Starts the worker. @throws DatapathError if the worker cannot open a resource; call `close` in that case too */
+  /** Starts the worker. @throws HostError if the worker cannot open a resource; call `close` in that case too */
   async start(): Promise<void> {
     this.#wakeFd = libc.eventfd(0, libc.O_NONBLOCK | libc.O_CLOEXEC)
     if (this.#wakeFd < 0) {
-      throw new DatapathError(
+      throw new HostError(
         'E_ENGINE',
         `eventfd: ${libc.describeErrno(libc.errno())}`,
         'Raise the open file limit (ulimit -n, LimitNOFILE).',
@@ -234,6 +235,6 @@ export class WorkerLink {
   }
 }
 
-function startupErrorOf({ code, message, remedy }: Extract<FromWorker, { type: 'refused' }>): DatapathError {
-  return new DatapathError(code as DatapathErrorCode, message, remedy)
+function startupErrorOf({ code, message, remedy }: Extract<FromWorker, { type: 'refused' }>): HostError {
+  return new HostError(code as HostErrorCode, message, remedy)
 }

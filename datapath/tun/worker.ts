@@ -8,13 +8,13 @@
  */
 import { getHeapStatistics } from 'node:v8'
 import { parentPort, receiveMessageOnPort, workerData } from 'node:worker_threads'
+import { RESETS_PER_SECOND } from '../flows/limits.ts'
+import { transferOfPage } from '../flows/pages.ts'
 import { ForwardingCore } from '../rules/core.ts'
 import { COUNTER, sharedCounters } from '../counters.ts'
 import { LINKS_MAX, type DatapathLink } from '../datapath.ts'
-import { RESETS_PER_SECOND } from '../rules/dead-flows.ts'
-import { DatapathError } from '../errors.ts'
-import { transferOfPage } from '../rules/flow-query.ts'
-import { sipKey } from '../packet/siphash.ts'
+import { HostError } from '../../system/errors.ts'
+import { sipKey } from '../../system/siphash.ts'
 import { socketError } from '../linux/arp-socket.ts'
 import { KernelFlows } from '../kernel/state/kernel-flows.ts'
 import { KernelChannel, KernelMemory } from '../kernel/state/kernel-channel.ts'
@@ -34,7 +34,7 @@ import type { FromWorker, HandoffAnswer, ToWorker, WorkerSetup } from './worker-
 import { Mapping } from '../kernel/loader/bpf-maps.ts'
 import { METER } from '../requests/layout.generated.ts'
 import { LivePlacement } from '../requests/live-placement.ts'
-import * as libc from '../linux/libc.ts'
+import * as libc from '../../system/linux/libc.ts'
 
 /** Normal poll timeout. It is short so that the worker notices expired flows and a renewed snapshot lease promptly. */
 const POLL_MS = 50
@@ -355,7 +355,7 @@ function handleMessages(opened: Opened, nowMs: number): boolean {
         if (core.routing.version !== snapshot.version) break
         if (core.routing.ownAddress !== ownAddress) followAddresses(opened)
         opened.wireguard.follow(snapshot.wireguard?.ifindex ?? 0)
-        lead?.update(snapshot, nowMs)
+        if (core.routing.hasClusterChanged) lead?.update(snapshot, nowMs)
         kernel?.publish(snapshot, nowMs)
         break
       }
@@ -428,7 +428,7 @@ try {
   reply({ type: 'ready' })
   runUntilClosed(opened)
 } catch (error) {
-  if (!(error instanceof DatapathError)) throw error
+  if (!(error instanceof HostError)) throw error
   reply({ type: 'refused', code: error.code, message: error.message, remedy: error.remedy })
 } finally {
   opened?.lead?.close()

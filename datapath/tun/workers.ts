@@ -3,8 +3,9 @@
  * (kernel/queue.ts). This file partitions flows and socket lists by worker, merges the workers' counters, and defines
  * the few host-wide values that they share.
  */
-import type { FlowEntry, DatapathState } from '../datapath.ts'
-import { socketArrays, TCP_ESTABLISHED, type LocalSockets } from '../rules/local-sockets.ts'
+import type { DatapathState } from '../datapath.ts'
+import type { FlowEntry } from '../flows/flow.ts'
+import { socketArrays, TCP_ESTABLISHED, type LocalSockets } from '../../system/sockets/local-sockets.ts'
 import { COUNTER, MEMBERS_MAX, readDatapathState, type SharedCounters } from '../counters.ts'
 import { type HostCounts, HOST_LOAD_CELLS, HostLoad, UnansweredSyns } from '../rules/active-flows.ts'
 import { workerOf, type QueueChoice } from '../kernel/queue.ts'

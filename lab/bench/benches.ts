@@ -139,6 +139,16 @@ export const TABLE_BENCHES: readonly TableBench[] = Object.entries<TableBenchSpe
     engines: TUN,
     load: () => import('./hosts/checks.ts'),
   },
+  daemon: {
+    measures: 'CPU time of a daemon, idle and with light traffic, ÷ an earlier release; needs a git checkout',
+    engines: BPF,
+    load: () => import('./control/daemon.ts'),
+  },
+  scale: {
+    measures: 'CPU time of the control plane per change with 1,000 services ÷ with 10',
+    engines: BPF,
+    load: () => import('./control/scale.ts'),
+  },
   idle: {
     measures: 'resource usage of an idle daemon in clusters of 4, 16 and 100 nodes',
     load: () => import('./members/idle.ts'),

@@ -2,7 +2,7 @@
 import { readdirSync, readFileSync } from 'node:fs'
 import { cpuTime } from './machine.ts'
 import { total } from './statistics.ts'
-import { threadCpuMs } from '../../datapath/linux/libc.ts'
+import { threadCpuMs } from '../../system/linux/libc.ts'
 
 /** USER_HZ, fixed by the kernel's ABI on every architecture that runs this. */
 export const TICKS_PER_SECOND = 100

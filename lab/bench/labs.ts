@@ -14,7 +14,7 @@ import { waitForMembers } from '../ready.ts'
 import type { LabSpecOptions } from '../spec.ts'
 import { labDown, labUp, type LabUpOptions } from '../up.ts'
 import { unlessEnded, untilTrue } from '../waiting.ts'
-import type { PolicyJson } from '../../node/api/control-api.ts'
+import type { PolicyJson } from '../../node/schema/control-api.ts'
 import { controlGet, controlPost } from '../../node/api/control-client.ts'
 import type { PolicyName } from '../../policy/types.ts'
 

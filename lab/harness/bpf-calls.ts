@@ -1,5 +1,5 @@
 /** bpf(2) calls that only tests and benchmarks need: test-run a program on a frame, and access eBPF maps. */
-import * as libc from '../../datapath/linux/libc.ts'
+import * as libc from '../../system/linux/libc.ts'
 import { putAddress } from '../../datapath/kernel/loader/bpf-maps.ts'
 
 /** Commands of bpf(2), from enum bpf_cmd. */

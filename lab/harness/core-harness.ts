@@ -11,9 +11,9 @@ import {
   sharedCountersBuffer,
   type CounterName,
 } from '../../datapath/counters.ts'
-import { formatIpv4, parseIpv4, parseMac, u32 } from '../../datapath/packet/bytes.ts'
-import { ipv6Number } from '../../datapath/packet/ipv6-number.ts'
-import { sipKey } from '../../datapath/packet/siphash.ts'
+import { formatIpv4, parseIpv4, parseMac, u32 } from '../../system/ip/bytes.ts'
+import { ipv6Number } from '../../system/ip/ipv6-number.ts'
+import { sipKey } from '../../system/siphash.ts'
 import type { Snapshot, SnapshotAddress, SnapshotMember, SnapshotTable } from '../../datapath/snapshot.ts'
 import type { LivePlacement } from '../../datapath/requests/live-placement.ts'
 import type { HandshakeMemory } from '../../datapath/rules/handshakes.ts'

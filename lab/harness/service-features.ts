@@ -1,6 +1,6 @@
 /** A configuration that uses every service feature at its limit, for the clients and ports of cost.bpf.c. */
-import { formatIpv4, parseIpv4 } from '../../datapath/packet/bytes.ts'
-import { sipHash4 } from '../../datapath/packet/siphash.ts'
+import { formatIpv4, parseIpv4 } from '../../system/ip/bytes.ts'
+import { sipHash4 } from '../../system/siphash.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
 import { B, P1, tableOf } from './core-harness.ts'
 

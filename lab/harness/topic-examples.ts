@@ -1,5 +1,5 @@
 /** Valid encoded requests and responses for each RPC topic, as input for mutation. */
-import { parseIpv4 } from '../../datapath/packet/bytes.ts'
+import { parseIpv4 } from '../../system/ip/bytes.ts'
 import { packValue } from '../../gossip/members/bounded-msgpack.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import { TOPIC_RELEASE } from '../../node/addresses/failover-runner.ts'

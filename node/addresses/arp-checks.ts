@@ -6,7 +6,7 @@
  *             └─ per suspect VIP owner: HostProbes
  */
 import type { Member } from '../../gossip/types.ts'
-import { present } from './claims.ts'
+import { present } from '../state/claims.ts'
 import type { FailoverActions, FailoverInput } from './failover-actions.ts'
 
 /**

@@ -19,9 +19,9 @@
  * get the VIP back are refused until its claim is no longer ignored.
  */
 import type { Member } from '../../gossip/types.ts'
-import { someOf } from '../warnings.ts'
+import { someOf } from '../format.ts'
 import type { ArpChecks } from './arp-checks.ts'
-import type { IgnoredClaims, HeldClaim } from './claims.ts'
+import type { IgnoredClaims, HeldClaim } from '../state/claims.ts'
 import { ACTION_STEP_MS, type FailoverActions } from './failover-actions.ts'
 
 /** Interval between probes for one VIP, and the timeout of each probe. */

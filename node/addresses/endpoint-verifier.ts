@@ -7,7 +7,7 @@
 import { GossipError } from '../../gossip/errors.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import type { Member, Membership } from '../../gossip/types.ts'
-import { memberEndpoint } from './claims.ts'
+import { memberEndpoint } from '../state/claims.ts'
 
 /** A request type that has no handler. Its only purpose is to open a connection. */
 const TOPIC: Topic<never> = { name: 'meeting', questionBytes: 0, answerBytes: 0, read: () => undefined }

@@ -1,7 +1,8 @@
 /** Inputs and output actions of the VIP failover state machine in failover.ts. */
 import type { Member } from '../../gossip/types.ts'
+import type { SegmentLink } from '../links/own-links.ts'
 import type { ClaimProbe } from './claim-verifier.ts'
-import type { PreviousVipOwner, Vip } from './claims.ts'
+import type { PreviousVipOwner, Vip } from '../state/claims.ts'
 
 export interface FailoverInput {
   members: readonly Member[]
@@ -20,15 +21,6 @@ export interface FailoverInput {
   isPulled: (address: string) => boolean
   /** Like `isPulled`, but false for as long as any live peer's flows are still being pulled. */
   isPulledFromAll: (address: string) => boolean
-}
-
-export interface SegmentLink {
-  segment: string
-  up: boolean
-  /** On-link routers, IPv4. */
-  gateways: readonly string[]
-  /** Some addresses from this host's neighbor table on the segment, which may include clients. */
-  acquaintances: readonly string[]
 }
 
 export type FailoverAction =

@@ -6,8 +6,10 @@
  * The next VIP owner sends a `release` request with `address` and `epoch` to the current owner. The current owner
  * responds with `stopped` and an optional `why` once its datapath has stopped announcing the VIP.
  */
-import { boottimeMs } from '../../datapath/system.ts'
-import { formatMac, parseIpv4, parseIpv6, parseMac } from '../../datapath/addresses.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
+import { formatMac, parseIpv4, parseMac } from '../../system/ip/bytes.ts'
+import { parseIpv6 } from '../../system/ip/ip-text.ts'
+import type { NeighbourQuery } from '../../datapath/paths/neighbours.ts'
 import { isInteger, isRecord, VERSION_MAX } from '../../gossip/checks.ts'
 import { lanConfig, wanConfig } from '../../gossip/config.ts'
 import { packValue, unpackValue } from '../../gossip/members/bounded-msgpack.ts'
@@ -15,16 +17,16 @@ import { isIpAddress } from '../../gossip/members/member-record.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import type { Claim, Membership } from '../../gossip/types.ts'
 import type { Config } from '../config/keys.ts'
-import type { ClusterState } from '../control/cluster-state.ts'
+import type { ClusterState } from '../state/cluster-state.ts'
+import type { ClaimLink } from '../links/own-links.ts'
 import type { EventLog, EventType } from '../event-log.ts'
 import type { Logger } from '../log.ts'
-import type { NeighbourQuery } from '../../datapath/probes.ts'
-import type { FlowHandoff } from '../handoff/flow-handoff.ts'
+import type { ClaimState } from '../state/inputs.ts'
 import { AddressHooks, type HookPaths, type HookRun } from './address-hooks.ts'
-import { floatingVips, withWithheld, type IgnoredClaims, type Rendezvous } from './claims.ts'
+import { floatingVips, withWithheld, type Rendezvous, type PreviousVipOwner } from '../state/claims.ts'
 import { reasonText } from './own-claims.ts'
-import type { RestartLeases } from './restart-leases.ts'
-import type { SegmentLink, FailoverAction, FailoverEvent } from './failover-actions.ts'
+import type { RestartLeases } from '../state/restart-leases.ts'
+import type { FailoverAction, FailoverEvent } from './failover-actions.ts'
 import { Failover, type FailoverCounts } from './failover.ts'
 import { RELEASE_WAIT_MS } from './vip-transfer.ts'
 
@@ -56,33 +58,6 @@ const RECORDED_AS: Record<FailoverEvent['type'], EventType> = {
   resumed: 'resumed',
 }
 
-/** A link with the details needed to send ARP requests on it. */
-export interface ClaimLink extends SegmentLink {
-  ifindex: number
-  /** MAC address in lower case, with colons. */
-  mac: string
-  /** This host's IP address on the segment. */
-  address: string
-}
-
-/** The VIP claim state that is passed to the control plane. */
-export interface ClaimState {
-  claims: readonly Claim[]
-  /** Human-readable reason for each claim, by VIP. */
-  reasons: ReadonlyMap<string, string>
-  announced: ReadonlySet<string>
-  /** Whether the announced VIPs get only ARP replies and no gratuitous ARP. */
-  isPassive: boolean
-  /** Maps each VIP that this node used to own to the id of its current owner. */
-  formers: ReadonlyMap<string, string>
-  /** Number of claims that peers have outranked since the start. */
-  lost: number
-  /** This node's configured VIPs that no node may accept, because a host outside the cluster uses them. */
-  withheld: ReadonlySet<string>
-  /** Claims of peers that are ignored because they failed verification. */
-  ignoredClaims: IgnoredClaims
-}
-
 /** The parts of the cluster state that VIP failover needs. */
 export type ClaimClusterState = Pick<
   ClusterState,
@@ -103,6 +78,14 @@ export interface ClaimControl {
   isInForce(): boolean
 }
 
+/** The flow sync that accompanies a change of a VIP's owner (../handoff/flow-handoff.ts). */
+export interface FlowSync {
+  begin(address: string, epoch: number, previous?: PreviousVipOwner): void
+  isPulled(address: string): boolean
+  isPulledFromAll(address: string): boolean
+  end(address: string): void
+}
+
 export interface FailoverRunnerOptions {
   config: Pick<Config, 'gossip' | 'hooks' | 'name'>
   membership: Pick<Membership, 'addresses' | 'ask' | 'id' | 'onAsk' | 'onEvent'>
@@ -111,7 +94,7 @@ export interface FailoverRunnerOptions {
   rendezvous: Rendezvous
   leases: RestartLeases
   neighbours: { ask(arpProbe: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined> }
-  handoff: Pick<FlowHandoff, 'begin' | 'isPulled' | 'isPulledFromAll' | 'end'>
+  handoff: FlowSync
   book: Pick<EventLog, 'record'>
   log: Logger
 }

@@ -41,10 +41,10 @@ import {
   type PreviousVipOwner,
   type Vip,
   type Rendezvous,
-} from './claims.ts'
+} from '../state/claims.ts'
 import { Majority } from './majority.ts'
 import { OwnClaims, type ClaimReason, type OwnClaim } from './own-claims.ts'
-import type { RestartLeases } from './restart-leases.ts'
+import type { RestartLeases } from '../state/restart-leases.ts'
 import { FailoverActions, isSameInput, type FailoverAction, type FailoverInput } from './failover-actions.ts'
 import { PULL_MAX_MS, RELEASES_MAX, VipTransfer, type TransferKind } from './vip-transfer.ts'
 import { WithheldVips } from './withheld-vips.ts'

@@ -4,9 +4,9 @@
  * Detection uses hello packets sent to the anycast addresses. The clusters share no key, so a foreign hello is
  * unauthenticated and only a hint.
  */
-import type { AnycastBeacons, ForeignAnycastHost } from '../../datapath/probes.ts'
-import { parseIpv4 } from '../../datapath/addresses.ts'
-import { sipKey } from '../../datapath/packets.ts'
+import { parseIpv4 } from '../../system/ip/bytes.ts'
+import { sipKey } from '../../system/siphash.ts'
+import type { AnycastBeacons, ForeignAnycastHost } from '../../datapath/paths/anycast-beacons.ts'
 import type { Logger } from '../log.ts'
 import type { Warnings } from '../warnings.ts'
 

@@ -17,7 +17,7 @@ import {
   type PreviousVipOwner,
   type Vip,
   type Rendezvous,
-} from './claims.ts'
+} from '../state/claims.ts'
 import type { FailoverActions, FailoverEvent, FailoverInput } from './failover-actions.ts'
 
 /** Why this node claimed a VIP. See `reasonText`. */

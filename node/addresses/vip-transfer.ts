@@ -6,7 +6,7 @@
  *                                                     └──── refused ───────┘
  */
 import type { Member } from '../../gossip/types.ts'
-import { previousOf } from './claims.ts'
+import { previousOf } from '../state/claims.ts'
 import { ACTION_STEP_MS, type FailoverActions, type FailoverInput } from './failover-actions.ts'
 
 /** How long each candidate waits for the candidate ahead of it, which must sync the flows first. */

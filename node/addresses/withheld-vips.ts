@@ -3,7 +3,7 @@
  * VIP is withheld: it is omitted from the member record, so that no node accepts packets for it. Pure.
  */
 import type { Member } from '../../gossip/types.ts'
-import { present } from './claims.ts'
+import { present } from '../state/claims.ts'
 
 /** How long a host outside the cluster may use one of this node's VIPs before the VIP is treated as misconfigured. */
 const WITHHOLD_MS = 5_000

@@ -4,7 +4,7 @@
  */
 import { Readable } from 'node:stream'
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { EventJson } from './control-api.ts'
+import type { EventJson } from '../schema/control-api.ts'
 import { NodeError } from '../errors.ts'
 import type { EventLog } from '../event-log.ts'
 import type { QueryParams } from './flow-request.ts'

@@ -6,12 +6,16 @@
 import { Readable } from 'node:stream'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Datapath } from '../../datapath/datapath.ts'
-import { boottimeMs } from '../../datapath/system.ts'
-import { formatIpv4, formatIpv6, isIpv6Number, parseIpv6 } from '../../datapath/addresses.ts'
-import { FLOW_STATES, pagesOf, type FlowFilter, type FlowPage, type FlowTuple } from '../../datapath/flows.ts'
-import type { MemberDirectory } from '../control/member-directory.ts'
+import type { FlowAccess } from '../../datapath/flows/access.ts'
+import { FLOW_STATES, type FlowTuple } from '../../datapath/flows/flow.ts'
+import { pagesOf, type FlowFilter, type FlowPage } from '../../datapath/flows/pages.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
+import { formatIpv4 } from '../../system/ip/bytes.ts'
+import { formatIpv6, parseIpv6 } from '../../system/ip/ip-text.ts'
+import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
+import type { MemberDirectory } from '../state/member-directory.ts'
 import { NodeError } from '../errors.ts'
-import type { TraceJson, FlowJson, FlowsJson } from './flow-api.ts'
+import type { TraceJson, FlowJson, FlowsJson } from '../schema/flow-api.ts'
 import type { FlowsRequest, TraceRequest, SortKey } from './flow-request.ts'
 import { type CpuAccount, NO_CPU_ACCOUNT } from '../../gossip/topic.ts'
 import { flowEndText, tracedPacketJson, traceJson, type TraceContext } from './trace-report.ts'
@@ -37,7 +41,7 @@ const FOLLOW_POLL_MS = 200
 const FOLLOW_KEPT_MS = 2_000
 
 export interface FlowQuerySource {
-  datapath: Datapath
+  datapath: FlowAccess & Pick<Datapath, 'state'>
   /** Returns the current member directory, which maps the datapath's member indexes to nodes. */
   directory: () => MemberDirectory
   context: () => TraceContext
@@ -163,7 +167,7 @@ function tupleOf({ protocol, client, published }: TraceRequest, directory: Membe
 type Tail = Omit<FlowsJson, 'flows'>
 
 interface FlowList {
-  datapath: Datapath
+  datapath: FlowAccess & Pick<Datapath, 'state'>
   directory: MemberDirectory
   request: FlowsRequest
   nowMs: () => number

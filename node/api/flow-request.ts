@@ -2,8 +2,8 @@
  * Parses the parameters of `dpr flows` and `dpr trace`. Used by the control API, and by the CLI to report typos
  * immediately. Imports nothing from the datapath's native code.
  */
+import { ipNumber } from '../../system/ip/ip-text.ts'
 import { NodeError } from '../errors.ts'
-import { ipNumber } from '../../datapath/addresses.ts'
 import { formatIp, formatIpBlock, ipBlockOf, mappedIpv4, parseIp, specialIpv6, type Ip } from '../config/ip.ts'
 import { isUnicast, type Block } from '../config/ipv4.ts'
 import { nearest } from '../config/did-you-mean.ts'

@@ -3,7 +3,7 @@
  * run reference` generates the tables in docs/reference/metrics.md from these descriptions.
  */
 import type { DropReason } from '../../datapath/counters.ts'
-import type { SocketCounters } from '../../datapath/sockets.ts'
+import type { SocketCounters } from '../../system/sockets/socket-reader.ts'
 import type { PeerCounters } from '../../gossip/peer.ts'
 
 type Meanings = Readonly<Record<string, string>>

@@ -4,9 +4,10 @@
  * Prometheus conventions: base units (seconds, bytes, ratios) and `_total` for counters.
  */
 import type { DatapathState } from '../../datapath/datapath.ts'
-import type { Member } from '../../gossip/types.ts'
-import type { EncryptionJson } from './control-api.ts'
-import type { MdnsCounters } from '../members/mdns.ts'
+import type { NeighbourCounters } from '../../datapath/paths/neighbours.ts'
+import type { HealthFigures } from '../health/health-watch.ts'
+import type { ClusterFigures } from '../members/cluster.ts'
+import type { EncryptionJson } from '../schema/control-api.ts'
 import type { Health } from '../services/service.ts'
 import type { FailoverCounts } from '../addresses/failover.ts'
 import type { NamesFigures } from '../dns/dns-updates.ts'
@@ -17,16 +18,14 @@ import {
   HANDOFF_EVENT_MEANINGS,
   SOCKET_LIST_MEANINGS,
 } from './metric-values.ts'
-import type { NeighbourCounters } from '../../datapath/probes.ts'
-import { type MemberCounts, countStatuses } from '../members/member-events.ts'
-import type { RequestMetrics } from '../control/request-status.ts'
-import type { ControlFigures } from '../control/status.ts'
+import { countStatuses } from '../members/member-events.ts'
+import type { RequestMetrics } from '../status/request-status.ts'
+import type { ControlFigures } from '../status/status.ts'
 
 /** The daemon state that is read on each scrape. */
-export interface MetricSource {
+export interface MetricSource extends ClusterFigures {
   version: string
   name: string
-  id: string
   policy: string
   isSteering: boolean
   /** The warnings of `dpr status` about the host and about draining. The other warnings are in `control`. */
@@ -34,22 +33,11 @@ export interface MetricSource {
   control: ControlFigures
   /** Flow handoff counters by name. */
   handoff: Readonly<Record<string, number>>
-  members: readonly Member[]
-  counts: MemberCounts
-  /** Gossip counters and gauges by name. */
-  gossip: Readonly<Record<string, number>>
-  lastExchangeAgeMs: number
-  mdns: MdnsCounters | undefined
   neighbours: NeighbourCounters
   claims: FailoverCounts
   names: NamesFigures
   process: ProcessFigures
-  health: {
-    /** Health of each service that has a health check. */
-    services: ReadonlyMap<string, Health>
-    /** Number of check results by outcome. */
-    results: Readonly<Record<string, number>>
-  }
+  health: HealthFigures
   /** Encryption state; null if encryption is off. */
   encryption: EncryptionJson | null
 }

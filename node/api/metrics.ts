@@ -6,7 +6,7 @@
 import { createServer, type ServerResponse } from 'node:http'
 import { Counter, Gauge, Histogram, Registry } from 'prom-client'
 import { readEndpoint } from '../../gossip/endpoint.ts'
-import { limitConnections, listening } from './tcp-server.ts'
+import { limitConnections, listening } from '../tcp-server.ts'
 import {
   LOOP_LATE,
   METRICS,

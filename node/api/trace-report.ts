@@ -2,12 +2,14 @@
  * Builds the response to `GET /v1/trace` from the datapath's trace, adding node names and peer details from the cluster
  * state. Does no I/O.
  */
-import { formatIpv4, isIpv6Text } from '../../datapath/addresses.ts'
-import type { FlowTrace, TracedMember, TracedPacket, TracedVerdict } from '../../datapath/flows.ts'
-import type { PathJson } from './control-api.ts'
-import type { TracedPacketJson, TracedMemberJson, TraceJson, VerdictJson } from './flow-api.ts'
-import type { DirectoryEntry, MemberDirectory } from '../control/member-directory.ts'
-import type { ClusterState } from '../control/cluster-state.ts'
+import type { FlowTrace, TracedMember, TracedPacket, TracedVerdict } from '../../datapath/flows/trace.ts'
+import { formatIpv4 } from '../../system/ip/bytes.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
+import type { PathJson } from '../schema/control-api.ts'
+import type { TracedPacketJson, TracedMemberJson, TraceJson, VerdictJson } from '../schema/flow-api.ts'
+import type { DirectoryEntry, MemberDirectory } from '../state/member-directory.ts'
+import type { ClusterState, KnownMember } from '../state/cluster-state.ts'
+import { shownHealth, stateOn, type ServiceState } from '../state/service-state.ts'
 import type { FlowEnd, TraceRequest } from './flow-request.ts'
 
 const OUTER_HEADER_BYTES = 20
@@ -106,20 +108,20 @@ export function flowEndText(address: string, port: number): string {
 function memberJson(
   traced: TracedMember,
   found: DirectoryEntry,
-  { engine: { flowsByMember } }: ClusterState,
+  { engine: { flowsByMember }, services: { states } }: ClusterState,
   paths: readonly PathJson[],
   isIpv6: boolean,
 ): TracedMemberJson {
   const { member, index } = found.known
   const path = paths.find(({ name }) => name === found.name) ?? null
   const mtu = largest(traced, path)
-  const eligible = traced.eligible && (!isIpv6 || found.known.ipv6Health?.some((one) => one !== 'refused') === true)
+  const eligible = traced.eligible && (!isIpv6 || (found.known.hasIpv6 && !refusesIpv6(found.known, states)))
   return {
     name: found.name,
     status: member.status,
     ...(member.deadReason !== undefined && { deadReason: member.deadReason }),
     eligible,
-    why: eligible ? '' : whyNot(found, path, isIpv6),
+    why: eligible ? '' : whyNot(found, states, path, isIpv6),
     existing: traced.existing,
     path,
     mtu,
@@ -137,17 +139,27 @@ function largest({ mtu }: TracedMember, path: PathJson | null): number | null {
   return path.mode === 'ipip' ? Math.min(mtu, path.tunnelMtu ?? mtu) - OUTER_HEADER_BYTES : mtu
 }
 
-function whyNot({ known }: DirectoryEntry, path: PathJson | null, isIpv6: boolean): string {
-  const { member, policy, health, mode, acceptsOurs } = known
+function refusesIpv6(known: KnownMember, states: readonly ServiceState[]): boolean {
+  return states.every((state) => (stateOn(state, known)?.ipv6 ?? 'refused') === 'refused')
+}
+
+function whyNot(
+  { known }: DirectoryEntry,
+  states: readonly ServiceState[],
+  path: PathJson | null,
+  isIpv6: boolean,
+): string {
+  const { member, policy, mode, acceptsOurs } = known
   if (member.status !== 'alive') return `the node is ${member.status}`
   if (known.drains) return 'the node is draining'
   if (policy.draining) return 'the node is starting'
-  if (health.every((one) => one === 'refused')) return "the node's server refuses connections"
+  if (states.every((state) => shownHealth(state, known).health === 'refused'))
+    return "the node's server refuses connections"
   if (mode === undefined) return 'there is no forwarding path to the node'
   if (isIpv6 && member.record.routesIpv6 !== true) return 'the node has no route to IPv6 clients'
-  if (isIpv6 && known.ipv6Health?.every((one) => one === 'refused')) return "the node's server refuses IPv6 connections"
+  if (isIpv6 && known.hasIpv6 && refusesIpv6(known, states)) return "the node's server refuses IPv6 connections"
   if (isIpv6 && known.isNarrow) return 'the tunnel MTU to the node is too small for IPv6'
-  if (!acceptsOurs || (isIpv6 && known.ipv6Health === undefined))
+  if (!acceptsOurs || (isIpv6 && !known.hasIpv6))
     return 'the node does not accept all VIPs that the entry node announces'
   if (path !== null && !path.open) return path.why
   return "the node is not yet in the datapath's configuration"

@@ -10,7 +10,7 @@
 import { isArrayOf, isInteger, isText, isVersion, NODE_NAME } from '../../gossip/checks.ts'
 import { packValue, unpackValue } from '../../gossip/members/bounded-msgpack.ts'
 import type { Topic } from '../../gossip/topic.ts'
-import { BAN_MS_MAX, REASON_BYTES_MAX } from '../api/ban-api.ts'
+import { BAN_MS_MAX, REASON_BYTES_MAX } from '../schema/ban-api.ts'
 import { BUCKETS, GRACE_MS, type Ban, type Cursor } from './ban-list.ts'
 import { isBannable } from './blocks.ts'
 

@@ -5,7 +5,7 @@
  */
 import { ReportLimiter } from '../../gossip/rate-limit.ts'
 import type { Membership } from '../../gossip/types.ts'
-import type { BanJson, BansJson, UnbanJson } from '../api/ban-api.ts'
+import type { BanJson, BansJson, UnbanJson } from '../schema/ban-api.ts'
 import { NodeError } from '../errors.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import { Saver } from '../files/saver.ts'

@@ -2,7 +2,7 @@
  * Cluster queries: sends a request to all nodes in parallel and merges the responses within a second or two. A node
  * that is down, too slow or too old does not block the result, and is listed with the reason.
  */
-import { formatIpv4 } from '../../datapath/addresses.ts'
+import { formatIpv4 } from '../../system/ip/bytes.ts'
 import type { Membership } from '../../gossip/types.ts'
 import type {
   ClusterEventJson,
@@ -13,9 +13,9 @@ import type {
   ClusterTraceJson,
   HistoryJson,
   UnresponsiveNodeJson,
-} from '../api/cluster-api.ts'
-import type { PeerJson, StatusJson } from '../api/control-api.ts'
-import type { FlowJson } from '../api/flow-api.ts'
+} from '../schema/cluster-api.ts'
+import type { PeerJson, StatusJson } from '../schema/control-api.ts'
+import type { FlowJson } from '../schema/flow-api.ts'
 import { flowsRequest, traceRequest, type FlowsRequest, type SortKey, type QueryParams } from '../api/flow-request.ts'
 import { nearest } from '../config/did-you-mean.ts'
 import { NodeError, errnoOf } from '../errors.ts'

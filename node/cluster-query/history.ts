@@ -2,7 +2,8 @@
  * This node's statistics for the last 24 hours, at one point per minute. They let an operator look back in time even if
  * no monitoring system scrapes the metrics. The history is kept in memory and is lost on restart.
  */
-import type { HistoryJson, RatesJson } from '../api/cluster-api.ts'
+import type { HistoryJson, RatesJson } from '../schema/cluster-api.ts'
+import type { HistorySample } from '../status/status.ts'
 
 export const HISTORY_STEP_MS = 60_000
 const POINTS = 1_440
@@ -11,14 +12,6 @@ export const SAMPLE_MS = 10_000
 
 const GAUGES = ['load', 'clusterLoad', 'activeFlows'] as const
 const COUNTERS = ['local', 'redirected', 'received', 'packets', 'dropped'] as const
-
-export interface HistorySample {
-  load: number
-  clusterLoad: number
-  activeFlows: number
-  /** Counters since the daemon started. */
-  totals: RatesJson
-}
 
 export class HostHistory {
   /** Ring buffers with one value per point. NaN marks a missing value. */

@@ -1,5 +1,5 @@
 /** Deduplicates events across nodes: a node failure that nine peers report is shown once. Does no I/O. */
-import type { ClusterEventJson, MergedEventJson } from '../api/cluster-api.ts'
+import type { ClusterEventJson, MergedEventJson } from '../schema/cluster-api.ts'
 
 /**
  * Matching reports within this time window are merged into one event. Peers detect a failure within a second or two of

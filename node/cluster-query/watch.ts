@@ -2,7 +2,7 @@
  * Live cluster view for `dpr top` and the console. While any client is subscribed, all nodes are polled once per
  * second, and all clients share the result. Events are fetched only from nodes whose status report shows new events.
  */
-import type { ClusterEventJson, ClusterHostJson, HostJson, LiveJson, RatesJson } from '../api/cluster-api.ts'
+import type { ClusterEventJson, ClusterHostJson, HostJson, LiveJson, RatesJson } from '../schema/cluster-api.ts'
 import { NodeError } from '../errors.ts'
 import { packServices } from '../hosts/packed-services.ts'
 import { mergeEvents } from './merged-events.ts'

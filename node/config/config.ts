@@ -10,7 +10,7 @@ import { NodeError, errnoOf, remedyForUnreadable, type Problem } from '../errors
 import { decodeText, escapeInvisible } from '../text.ts'
 import { nearest } from './did-you-mean.ts'
 import type { KeyFlag } from './key-notes.ts'
-import { CONFIG_FILE_DEFAULT, KEYS, configSchema, knownKeys, kubernetesConfigSchema, type Config } from './keys.ts'
+import { CONFIG_FILE_DEFAULT, KEYS, configSchema, knownKeys, kubernetesConfigSchema, type ConfigFile } from './keys.ts'
 import type { KeyPath, RuleProblem, Sections } from './rule.ts'
 import { checkRules } from './rules.ts'
 import { formatService, remedyForService } from './service-syntax.ts'
@@ -43,7 +43,7 @@ export interface LoadConfigInput {
  * Reads and validates the configuration.
  * @throws NodeError E_CONFIG_MISSING if the file is missing or unreadable, E_CONFIG_INVALID with all errors
  */
-export function loadConfig({ file, env, flags }: LoadConfigInput): Config {
+export function loadConfig({ file, env, flags }: LoadConfigInput): ConfigFile {
   const path = file ?? configFileOf(env)
   return parseConfig(readText(path), path, env, flags)
 }
@@ -58,7 +58,7 @@ export function configFileOf(env: Environment): string {
  * @param name the file path to show in error messages
  * @throws NodeError E_CONFIG_INVALID with all errors
  */
-export function parseConfig(text: string, name: string, env: Environment = {}, flags: FlagValues = {}): Config {
+export function parseConfig(text: string, name: string, env: Environment = {}, flags: FlagValues = {}): ConfigFile {
   const at = (offset: number): string => {
     const before = text.slice(0, offset)
     return `${name}:${before.split('\n').length}:${offset - before.lastIndexOf('\n')}`
@@ -75,7 +75,7 @@ export function parseConfig(text: string, name: string, env: Environment = {}, f
 
 interface Examined extends Verdict {
   /** The complete configuration, if validation found no errors. */
-  config?: Config
+  config?: ConfigFile
 }
 
 type At = (offset: number) => string
@@ -102,7 +102,7 @@ function examine({ text, origin }: RepairedText, at: At, env: Environment, flags
  * If encryption is on and `wireguard.device` is not set, uses the device name that the host's firewall or routing rules
  * expect.
  */
-function withAdaptedDevice(config: Config, given: unknown): Config {
+function withAdaptedDevice(config: ConfigFile, given: unknown): ConfigFile {
   const isNamed = (given as { wireguard?: { device?: string } | null }).wireguard?.device !== undefined
   if (isNamed || config.encryption === 'none') return config
   return { ...config, wireguard: { ...config.wireguard, device: adaptedWireguardDevice() } }

@@ -2,7 +2,8 @@
  * IPv4 and IPv6 addresses and CIDR blocks, for VIPs and client addresses. IPv4 is a number as in ipv4.ts and IPv6 is a
  * bigint, so the type identifies the address family and `<` sorts IPv4 first. IPv6 text follows RFC 5952.
  */
-import { formatIpv4, formatIpv6, parseIpv6 } from '../../datapath/addresses.ts'
+import { formatIpv4 } from '../../system/ip/bytes.ts'
+import { formatIpv6, parseIpv6 } from '../../system/ip/ip-text.ts'
 import { blockOf as ipv4BlockOf, parseAddress, type Block } from './ipv4.ts'
 
 export type Ip = number | bigint

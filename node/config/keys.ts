@@ -6,7 +6,6 @@
  */
 import { z } from 'zod'
 import { POLICY_NAMES } from '../../policy/types.ts'
-import type { ServiceTable } from '../services/table.ts'
 import { namesSchema } from './dns-keys.ts'
 import { key, NOTES, type KeyNotes } from './key-notes.ts'
 import { kubernetesSchema } from './kubernetes-keys.ts'
@@ -554,11 +553,11 @@ export const kubernetesConfigSchema = configSchema.extend({
 
 type DeepReadonly<T> = T extends object ? { readonly [Key in keyof T]: DeepReadonly<T[Key]> } : T
 
-/** A validated, frozen configuration with all defaults applied. */
-export type Config = DeepReadonly<z.output<typeof configSchema>> & {
-  /** Not a key. The daemon sets it to replace `services`, for example while removed services still have connections. */
-  readonly serviceTable?: ServiceTable
-}
+/** A validated, frozen configuration file with all defaults applied. */
+export type ConfigFile = DeepReadonly<z.output<typeof configSchema>>
+
+/** The settings of a node. Its services are in the service store (../services/store.ts). */
+export type Config = Omit<ConfigFile, 'services'>
 
 export type Addressing = Config['addressing']
 
@@ -615,4 +614,9 @@ export function knownKeys(at: readonly PropertyKey[]): string[] {
 function bare(schema: unknown): unknown {
   const wrapped = schema instanceof z.ZodDefault || schema instanceof z.ZodPrefault || schema instanceof z.ZodOptional
   return wrapped ? bare(schema.unwrap()) : schema
+}
+
+/** Returns the number of flows that corresponds to 100 % load on this node, regardless of the load source. */
+export function flowsFullAt({ source, fullAt, fullAtFlows }: Config['load']): number {
+  return (source === 'flows' ? fullAt : fullAtFlows) ?? FLOWS_FULL_AT
 }

@@ -4,9 +4,9 @@
  * 0.241.173.63. The placeholder appears only in IP headers inside WireGuard, never on the physical network.
  */
 import { createHash } from 'node:crypto'
-import { isIpv6Text } from '../../datapath/addresses.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import type { MemberRecord } from '../../gossip/types.ts'
-import type { Config } from './keys.ts'
+import type { Config, ConfigFile } from './keys.ts'
 
 /** @param ipv6 address in canonical form (RFC 5952) */
 export function placeholderFor(ipv6: string): string {
@@ -20,7 +20,7 @@ export function isPlaceholder(address: string): boolean {
 }
 
 /** Converts a configuration to its internal form: an IPv6-only host gets a placeholder as `nodeAddress`. */
-export function withPlaceholder(config: Config): Config {
+export function withPlaceholder(config: ConfigFile): ConfigFile {
   const { nodeAddress } = config
   return isIpv6Text(nodeAddress)
     ? { ...config, nodeAddress: placeholderFor(nodeAddress), nodeAddressIpv6: nodeAddress }
@@ -28,7 +28,7 @@ export function withPlaceholder(config: Config): Config {
 }
 
 /** Converts a configuration back to the form that users write, without the placeholder address. */
-export function withoutPlaceholder(config: Config): Config {
+export function withoutPlaceholder(config: ConfigFile): ConfigFile {
   const { nodeAddress, nodeAddressIpv6, ...others } = config
   return isPlaceholder(nodeAddress) ? { ...others, nodeAddress: nodeAddressIpv6! } : config
 }

@@ -2,7 +2,7 @@
  * Validation rules that involve several values, such as duplicates and address ranges. Each rule sees only the sections
  * that passed schema validation, so one typo does not hide errors in other keys.
  */
-import { ALIAS_RANGE } from '../../datapath/addresses.ts'
+import { ALIAS_RANGE } from '../../system/ip/alias-address.ts'
 import { PUBLISHED_MAX } from './keys.ts'
 import { endpointText, hostOf, readEndpoint } from '../../gossip/endpoint.ts'
 import { parseBlock } from './ipv4.ts'

@@ -3,9 +3,9 @@
  * loads nothing from other sites. The console is read-only unless `console.control` is set.
  */
 import { readEndpoint } from '../../gossip/endpoint.ts'
-import type { ConsoleJson } from '../api/cluster-api.ts'
+import type { ConsoleJson } from '../schema/cluster-api.ts'
 import { createApp, type Routes } from '../api/control-server.ts'
-import { limitConnections, listening } from '../api/tcp-server.ts'
+import { limitConnections, listening } from '../tcp-server.ts'
 import type { Config } from '../config/keys.ts'
 import { lines } from '../cluster-query/routes.ts'
 import type { ClusterWatch } from '../cluster-query/watch.ts'

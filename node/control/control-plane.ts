@@ -2,29 +2,28 @@
  * The control loop. Each round gathers its inputs, derives an immutable cluster state from them and acts on that state.
  * Between rounds, all readers see the cluster state of the last round.
  *
- *     inputs: membership, datapath state, interfaces and routes, VIP claims, health checks, configuration, time
- *        │  pure function, once per round: cluster-state.ts
+ *     inputs: membership, datapath state, interfaces and routes, VIP claims, configuration, services, time
+ *        │  once per round: ../state
  *        ▼
- *     cluster state ──▶ status.ts, member-directory.ts, …: control socket responses, metrics, responses to peers
+ *     cluster state ──▶ ../status: control socket responses, metrics, responses to peers
  *        ├────────────▶ failover, flow handoff, drain: read the state and request changes
  *        ▼
- *     actions: datapath snapshot (snapshot-publisher.ts), probes of unresponsive hosts (dead-hosts.ts), outlier
- *              ejection (../ejection)
+ *     actions: datapath snapshot (../routing), probes of unresponsive hosts (../dead-hosts), outlier ejection
  *
  * An urgent change triggers the next round immediately, but rounds never nest. The datapath gets no snapshot before the
  * first round.
  */
-import type { ServiceSlots } from '../../datapath/delivery.ts'
 import type { Datapath } from '../../datapath/datapath.ts'
-import { boottimeMs, readIpv6Routes } from '../../datapath/system.ts'
-import type { SocketSource } from '../../datapath/sockets.ts'
-import { isIpv6Text } from '../../datapath/addresses.ts'
-import type { SocketScope } from '../../datapath/flows.ts'
+import type { ServiceSlots } from '../../datapath/delivery/service-slots.ts'
+import type { FlowAccess } from '../../datapath/flows/access.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
+import { readIpv6Routes } from '../../system/linux/routes.ts'
+import type { SocketSource } from '../../system/sockets/socket-reader.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
 import type { Membership } from '../../gossip/types.ts'
 import { EndpointVerifier } from '../addresses/endpoint-verifier.ts'
-import type { RestartLeases } from '../addresses/restart-leases.ts'
-import type { ClaimState } from '../addresses/failover-runner.ts'
+import type { ServiceStore } from '../services/store.ts'
+import type { RestartLeases } from '../state/restart-leases.ts'
 import { parseIpBlock, type IpBlock } from '../config/ip.ts'
 import type { Config } from '../config/keys.ts'
 import { LOAD_SAMPLE_MS, SUSPICION_MIN_MS } from '../constants.ts'
@@ -34,19 +33,20 @@ import type { RecordedEvent } from '../event-log.ts'
 import type { FlowHandoff } from '../handoff/flow-handoff.ts'
 import type { OwnLoad } from '../health/own-load.ts'
 import { awaitsMembersMs } from '../members/members-file.ts'
+import { RecordPublisher } from '../members/record-publisher.ts'
 import type { MeterAccess } from '../requests/own-requests.ts'
 import { RequestBalancer } from '../requests/request-balancer.ts'
-import { SlotAssigner } from '../services/slots.ts'
-import type { Serving } from '../services/advertised.ts'
+import { SlotAssigner } from '../routing/slots.ts'
+import type { ClaimState } from '../state/inputs.ts'
+import { hashesOf } from '../state/name-hashes.ts'
 import type { WireguardMesh } from '../wireguard/mesh.ts'
-import { DeadHosts, type HostProber } from './dead-hosts.ts'
-import type { HostAttachment, LeftoverAddresses } from './host-facts.ts'
-import type { MemberIndexFile } from './member-index.ts'
-import { ownLinks, RouterWatch, type OwnLinks } from './own-links.ts'
-import { RecordPublisher, type AdvertisedDns } from './own-record.ts'
-import type { RoundFacts, ClusterState } from './cluster-state.ts'
-import { hashesOf, ClusterStateBuilder } from './cluster-state-builder.ts'
-import { SnapshotPublisher } from './snapshot-publisher.ts'
+import { DeadHosts, type HostProber } from '../dead-hosts/dead-hosts.ts'
+import type { HostAttachment, LeftoverAddresses } from '../links/host-facts.ts'
+import type { MemberIndexFile } from '../state/member-index.ts'
+import { ownLinks, RouterWatch, type OwnLinks } from '../links/own-links.ts'
+import type { RoundFacts, ClusterState } from '../state/cluster-state.ts'
+import { ClusterStateBuilder } from '../state/cluster-state-builder.ts'
+import { SnapshotPublisher } from '../routing/snapshot-publisher.ts'
 
 /**
  * Peers may forward flow misses to this host in case its kernel has the socket. This is how long they may continue to
@@ -80,6 +80,7 @@ const NO_CLAIMS: ClaimState = {
 
 export interface ControlPlaneOptions {
   config: Config
+  services: Pick<ServiceStore, 'current'>
   attachments: readonly HostAttachment[]
   bootId: string
   /** Service addresses that the previous daemon left configured on this host. */
@@ -87,7 +88,7 @@ export interface ControlPlaneOptions {
   /** Snapshot of the previous daemon, which the datapath is still using. */
   before?: Snapshot | undefined
   membership: Membership
-  datapath: Datapath
+  datapath: Datapath & Pick<FlowAccess, 'traceFlow'>
   /** Measures this host's load. */
   load: OwnLoad
   /** The request meter, for load source `requests`. Absent if this host has no request meter. */
@@ -122,12 +123,9 @@ export class ControlPlane {
   readonly #datapath: Datapath
   readonly #load: OwnLoad
   readonly #mesh: ControlPlaneOptions['mesh']
-  readonly #routesIpv6: NonNullable<ControlPlaneOptions['routesIpv6']>
+  readonly #services: ControlPlaneOptions['services']
   readonly #leases: RestartLeases
-  readonly #record: RecordPublisher
   readonly #maker: ClusterStateBuilder
-  readonly #hosts: DeadHosts
-  readonly #ejector: Ejector
   readonly #meetings: EndpointVerifier
   readonly #routers = new RouterWatch()
   readonly #ranges: readonly IpBlock[]
@@ -160,8 +158,13 @@ export class ControlPlane {
   #isRoundRequested = false
   /** Publishes snapshots to the datapath and keeps the latest snapshot. */
   readonly published: SnapshotPublisher
+  /** What this node advertises about itself. */
+  readonly record: RecordPublisher
   readonly requests: RequestBalancer
+  readonly hosts: DeadHosts
+  readonly ejector: Ejector
   readonly #slots: SlotAssigner
+  #continuation: NodeJS.Immediate | undefined
 
   constructor(options: ControlPlaneOptions) {
     const { config, attachments, membership, datapath, load, leases, emit = () => undefined } = options
@@ -172,14 +175,16 @@ export class ControlPlane {
     this.#load = load
     this.#leases = leases
     this.#mesh = options.mesh
-    this.#routesIpv6 = options.routesIpv6 ?? ((interfaces) => readIpv6Routes(interfaces).toClients)
-    const { drained = false, mesh } = options
-    this.#record = new RecordPublisher({ ...options, drained, wireguardKey: mesh?.publicKeyBefore })
+    this.#services = options.services
+    const { drained = false, mesh, routesIpv6 = (interfaces) => readIpv6Routes(interfaces).toClients } = options
+    const changed = (): void => this.#requestRound()
+    const own = { services: options.services.current.table, drained, wireguardKey: mesh?.publicKeyBefore }
+    this.record = new RecordPublisher({ ...options, ...own, routesIpv6, changed })
     this.#wanted = attachments
     this.#links = ownLinks(attachments)
     this.#ranges = config.publishedRanges.map((text) => parseIpBlock(text)!)
     this.#meetings = new EndpointVerifier(membership.ask.bind(membership))
-    this.#hosts = new DeadHosts(options.asker, config.resetAfterMs, (event) => emit(event, 'warn'))
+    this.hosts = new DeadHosts(options.asker, config.resetAfterMs, (event) => emit(event, 'warn'))
     this.#maker = new ClusterStateBuilder({
       startedMs,
       slowStartMs: config.policy.slowStartMs,
@@ -189,18 +194,20 @@ export class ControlPlane {
       onOwnerChange: (change) => emit({ type: 'announcer', ...change }, 'info'),
     })
     const listSockets = async () => {
-      const { scope } = this.#record
+      const { scope } = this.record
       return scope === undefined ? undefined : await options.sockets?.list(scope)
     }
-    this.#ejector = new Ejector(new Diagnosis({ membership, datapath, listSockets, now: boottimeMs }), emit)
+    this.ejector = new Ejector(new Diagnosis({ membership, datapath, listSockets, now: boottimeMs }), emit)
     datapath.onHandshakes((counts) => {
       this.#handshakesMs = boottimeMs()
-      if (this.#ejector.observe(counts, boottimeMs())) this.#requestRound()
+      if (this.ejector.observe(counts, boottimeMs())) this.#requestRound()
     })
     const [seed] = hashesOf(membership.id)
     this.#slots = new SlotAssigner(options.slots)
     this.requests = new RequestBalancer(options.meter)
-    this.published = new SnapshotPublisher(datapath, load, this.requests, seed, config.policy, options.before)
+    const { requests } = this
+    const routing = { policy: config.policy, before: options.before, seed, nowMs: boottimeMs }
+    this.published = new SnapshotPublisher({ datapath, load, requests, changed, ...routing })
   }
 
   // ---- rounds
@@ -266,6 +273,7 @@ export class ControlPlane {
       !this.#isStale(nowMs) &&
       this.#membership.lastExchangeAgeMs() < EXCHANGE_AGE_MS_MAX &&
       this.#wanted === last.wanted &&
+      this.#services.current === last.stored &&
       this.#mesh?.snapshot === last.wireguard &&
       this.#handoff?.isWaiting !== true &&
       (this.#handoff?.version ?? 0) === this.published.flowMissVersion
@@ -305,9 +313,8 @@ export class ControlPlane {
   #reportLoad({ activeFlows }: { activeFlows: number }, nowMs: number): void {
     this.#reportedMs = nowMs
     this.#load.tick(nowMs)
-    const { config } = this.#record
-    this.published.slots = this.#slots.update(config)
-    const requests = this.requests.measure(config, this.published.slots)
+    const { config } = this.record
+    const requests = this.requests.measure(config, this.#slots.update(this.#services.current, config))
     this.#membership.setLoad({ ...this.#load.report(activeFlows, nowMs), ...(requests && { requests }) })
   }
 
@@ -324,16 +331,18 @@ export class ControlPlane {
       unsure: stale,
       lastExchangeAgeMs: this.#membership.lastExchangeAgeMs(),
       engine: datapath,
-      config: this.#record.config,
+      config: this.record.config,
+      stored: this.#services.current,
+      slowStartMs: this.published.policy.slowStartMs,
       ranges: this.#ranges,
-      own: this.#record.standing,
+      own: this.record.standing,
       wanted: this.#wanted,
       links: this.#links,
       routers: this.#routers.poll(this.#links.claimLinks, nowMs),
       claims: this.#claims,
       absent: this.#meetings.absent,
-      existing: this.#hosts.existing,
-      ejections: this.#ejector.state,
+      existing: this.hosts.existing,
+      ejections: this.ejector.state,
       requests: this.requests.state,
       isAwaiting: nowMs < this.#awaitedUntilMs,
       guessesUntilMs: this.#guessesUntilMs,
@@ -354,23 +363,33 @@ export class ControlPlane {
     const { nowMs } = clusterState
     const isRestarting = (id: string) => this.#leases.isRestarting(id, nowMs)
     const flowMissesWait = this.#handoff?.isWaiting ?? false
-    const linksUp = this.#record.attachments.filter(({ up }) => up)
-    if (this.#hosts.evaluate(clusterState, { flowMissesWait, isRestarting }, linksUp)) {
+    const linksUp = this.record.attachments.filter(({ up }) => up)
+    if (this.hosts.evaluate(clusterState, { flowMissesWait, isRestarting }, linksUp)) {
       // Flows to a dead node must now be handled differently. Run another control loop round immediately to apply the
       // change.
       this.#requestRound()
       return
     }
-    if (this.#ejector.evaluate(clusterState)) {
+    if (this.ejector.evaluate(clusterState)) {
       this.#requestRound()
       return
     }
     this.published.publish(clusterState, {
-      hostsVersion: this.#hosts.version,
+      hostsVersion: this.hosts.version,
       flowMissVersion: this.#handoff?.version ?? 0,
       flowMissesOf: (address) => this.#handoff?.flowMissesOf(address) ?? { do: 'local' as const },
+      slots: this.#slots.update(clusterState.stored, clusterState.config),
     })
+    if (this.published.routing.isBehind) this.#continueSoon()
     this.#meetings.verifyNext(clusterState.unmet, nowMs)
+  }
+
+  /** Runs another round once the event loop has handled its other work. */
+  #continueSoon(): void {
+    this.#continuation ??= setImmediate(() => {
+      this.#continuation = undefined
+      if (this.published.routing.isBehind) this.runRound()
+    })
   }
 
   // ---- inputs for the next control loop round
@@ -391,36 +410,14 @@ export class ControlPlane {
    */
   setAccepted(
     addresses: readonly string[],
-    attachments = this.#record.attachments,
+    attachments = this.record.attachments,
     routes: readonly string[] = [],
   ): void {
     // A link that is down stays in the member record, because it may be up again before peers would receive the update.
-    if (attachments !== this.#record.attachments) this.#links = ownLinks(attachments)
-    this.#record.serve(addresses, attachments, routes)
-    this.followRoutes()
+    if (attachments !== this.record.attachments) this.#links = ownLinks(attachments)
+    this.record.serve(addresses, attachments, routes)
+    this.record.followRoutes()
     if (this.#guessesUntilMs === Infinity) this.#guessesUntilMs = boottimeMs() + GUESSES_MS
-  }
-
-  /** Advertises whether this host has a route to IPv6 clients. Route changes are polled, so call it every second. */
-  followRoutes(): void {
-    // Peers need this only if the cluster has IPv6 service addresses.
-    const isPublished = this.#record.standing.accepts.some(isIpv6Text)
-    if (!isPublished && !this.#ranges.some(({ base }) => typeof base === 'bigint')) return
-    this.#record.setRoutesIpv6(this.#routesIpv6(this.#record.attachments.map(({ ifindex }) => ifindex)))
-  }
-
-  /** Advertises the health of the local servers to peers, and uses it when this node chooses backends for new flows. */
-  setHealth(serving: Serving): void {
-    this.#record.setHealth(serving)
-  }
-
-  /** Advertises the public key of this node's WireGuard device. */
-  setWireguardKey(publicKey: string): void {
-    this.#record.setWireguardKey(publicKey)
-  }
-
-  setDns(dns: AdvertisedDns): void {
-    this.#record.setDns(dns)
   }
 
   /**
@@ -436,82 +433,20 @@ export class ControlPlane {
     // The peer that took over the VIP considered this node dead, for example during a partition.
     if (state.lost > this.#claims.lost) this.#guessesUntilMs = Math.max(this.#guessesUntilMs, boottimeMs() + GUESSES_MS)
     this.#claims = state
-    this.#record.setClaims(state.claims, state.withheld)
-    this.#requestRound()
-  }
-
-  /** Sets the balancing policy for new flows. Existing flows are not affected. */
-  setPolicy(policy: Config['policy']): void {
-    this.published.policy = policy
-    this.#maker.setSlowStart(policy.slowStartMs)
+    this.record.setClaims(state.claims, state.withheld)
     this.#requestRound()
   }
 
   /**
-   * Advertises this node's fixed shares of new connections, by service name and from 0 to 1.
-   * @throws GossipError E_GOSSIP_FACTS, in which case nothing has changed
-   */
-  setShares(shares: ReadonlyMap<string, number>): void {
-    this.#record.setShares(shares)
-    this.#requestRound()
-  }
-
-  /** Sets the clients that may open no new flows, as CIDR blocks in canonical form. */
-  setBans(bans: readonly string[]): void {
-    this.published.bans = bans
-    this.#requestRound()
-  }
-
-  /**
-   * Applies a reloaded configuration, which may differ only in reloadable keys. New VIPs are announced once the host
-   * accepts them.
+   * Applies a reloaded configuration, which may differ only in reloadable keys, and the content of the service store.
+   * New VIPs are announced once the host accepts them.
    * @throws GossipError E_GOSSIP_FACTS, in which case nothing has changed
    */
   adopt(config: Config): void {
-    this.#record.adopt(config)
-    this.#load.update(config, boottimeMs())
+    const before = this.record.config
+    this.record.adopt(config, this.#services.current.table)
+    if (config !== before) this.#load.update(config, boottimeMs())
     this.#requestRound()
-  }
-
-  /** Drains or undrains this node. Existing flows are not affected. */
-  drain(drained: boolean): void {
-    if (drained === this.#record.drained) return
-    this.#record.setDrained(drained)
-    this.#requestRound()
-  }
-
-  /** Advertises that this node is leaving: it accepts no new flows and announces no addresses. */
-  withdraw(): void {
-    this.#record.leave()
-    this.#requestRound()
-  }
-
-  /** Advertises that this node is restarting: it keeps its VIPs for `restartLeaseMs`. */
-  restart(): void {
-    this.#record.restart()
-  }
-
-  // ---- state outside the cluster state
-
-  /**
-   * Records whether the local server answered a UDP flow. Outlier ejection compares the other backend nodes with these
-   * samples.
-   */
-  observeLocalUdp(port: number, isIpv6: boolean, isAnswered: boolean): void {
-    this.#ejector.observeLocalUdp(port, isIpv6, isAnswered, boottimeMs())
-  }
-
-  /** Whether a dead peer may still have flows that no other node knows about. */
-  isAnyUndecided(): boolean {
-    return this.#hosts.isAnyUndecided()
-  }
-
-  /**
-   * Returns the socket filter for the services on these addresses. Without an argument, uses the addresses that the
-   * host accepts, and returns undefined if it accepts none yet.
-   */
-  socketScope(addresses?: readonly string[]): SocketScope | undefined {
-    return addresses === undefined ? this.#record.scope : this.#record.scopeOf(addresses)
   }
 
   /** Whether the datapath has applied the latest snapshot. */

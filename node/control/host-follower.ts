@@ -11,17 +11,19 @@
  * "flush ruleset", or a network manager removes addresses from `lo`.
  */
 import type { Datapath, DatapathLink } from '../../datapath/datapath.ts'
-import { DatapathError } from '../../datapath/errors.ts'
-import type { HostPlan, HostSetup } from '../../datapath/host.ts'
-import type { FallbackDecap, UdpTunnels } from '../../datapath/forwarding.ts'
+import { HostError } from '../../system/errors.ts'
+import type { HostSetup } from '../../datapath/host/host-setup.ts'
+import type { HostPlan } from '../../datapath/host/plan.ts'
+import type { FallbackDecap } from '../../datapath/kernel/fallback.ts'
+import type { UdpTunnels } from '../../datapath/kernel/udp-tunnels.ts'
 import type { MemberRecord, Membership } from '../../gossip/types.ts'
-import { shownBy } from '../addresses/claims.ts'
+import { shownBy } from '../state/claims.ts'
 import type { Logger } from '../log.ts'
 import type { Warnings } from '../warnings.ts'
-import { sameAttachments } from './attachment-follower.ts'
+import { sameAttachments } from '../links/attachment-follower.ts'
 import type { ControlPlane } from './control-plane.ts'
-import type { ClusterState } from './cluster-state.ts'
-import { datapathLink, type HostAttachment } from './host-facts.ts'
+import type { ClusterState } from '../state/cluster-state.ts'
+import { datapathLink, type HostAttachment } from '../links/host-facts.ts'
 
 /** Retry delay after the host plan could not be applied. */
 const RETRY_MS = 1_000
@@ -87,6 +89,7 @@ export class HostFollower {
   #changeCount = 0
   /** Announced VIPs and their interfaces, as last reported to the guard process. */
   #announced: string | undefined
+  #noted: { addresses: readonly string[]; attachments: readonly HostAttachment[] } | undefined
   #checkedMs = -Infinity
   #comparedMs = -Infinity
   #stopping = false
@@ -156,6 +159,13 @@ export class HostFollower {
 
   #noteAnnounced(attachments: readonly HostAttachment[]): void {
     const addresses = this.#control.clusterState.announced
+    if (
+      this.#announced !== undefined &&
+      addresses === this.#noted?.addresses &&
+      attachments === this.#noted.attachments
+    )
+      return
+    this.#noted = { addresses, attachments }
     const interfaces = attachments.filter(({ up }) => up).map((link) => ({ name: link.interface, mac: link.mac }))
     const announced = `${addresses.join(' ')} on ${interfaces.map(({ name, mac }) => `${name} ${mac}`).join(' ')}`
     if (announced === this.#announced) return
@@ -260,7 +270,7 @@ export class HostFollower {
   /** Handles a failure to apply the host plan and schedules a retry. */
   #failed(error: unknown): void {
     // An interface was just deleted. The next read of the interface table will update the plan.
-    if (error instanceof DatapathError && error.code === 'E_INTERFACE_GONE') {
+    if (error instanceof HostError && error.code === 'E_INTERFACE_GONE') {
       this.#log.info(
         { event: 'interface-gone', error: error.message },
         'an interface was deleted during the host update; retrying',

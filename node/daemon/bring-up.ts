@@ -5,25 +5,28 @@
  *     repair ─▶ sysctls, VIPs ─▶ datapath ─▶ recover local flows ─▶ steering ─▶ fallback ─▶ accept flows from peers
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { boottimeMs, createCommands } from '../../datapath/system.ts'
-import { createKernelArpFallback, type HostPlan, type HostSetup } from '../../datapath/host.ts'
+import type { HostSetup } from '../../datapath/host/host-setup.ts'
+import { createKernelArpFallback } from '../../datapath/host/interfaces.ts'
+import type { HostPlan } from '../../datapath/host/plan.ts'
+import { createFallbackDecap } from '../../datapath/kernel/fallback.ts'
+import { UdpTunnels } from '../../datapath/kernel/udp-tunnels.ts'
+import { createCommands } from '../../system/linux/command.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
 import type { Membership } from '../../gossip/types.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
-import { servicesOf } from '../services/table.ts'
 import { exportAll, saveDatapath, type SavedDatapath } from './datapath-file.ts'
-import { readBootId, type HostAttachment, type LeftoverAddresses } from '../control/host-facts.ts'
+import { readBootId, type HostAttachment, type LeftoverAddresses } from '../links/host-facts.ts'
 import { HostFollower } from '../control/host-follower.ts'
-import { restoredAddress } from '../control/host-plan.ts'
-import { isAnnouncedElsewhere, servedOf } from '../control/successors.ts'
+import { restoredAddress } from '../state/host-plan.ts'
+import { isAnnouncedElsewhere } from '../state/successors.ts'
 import type { Logger } from '../log.ts'
-import { smallestMtu } from '../control/own-links.ts'
+import { smallestMtu } from '../links/own-links.ts'
 import type { UndoList } from './undo-list.ts'
 import type { Warnings } from '../warnings.ts'
 import { STARTUP_HOLD_MS } from '../constants.ts'
-import { createFallbackDecap, UdpTunnels } from '../../datapath/forwarding.ts'
-import { waitForPropagation, type ClientResets } from './graceful-stop.ts'
+import { waitForPropagation, type ClientResets, servedOf } from './graceful-stop.ts'
 import type { DaemonParts } from './parts.ts'
-import { aliasNumbersByNodeIp } from '../control/own-record.ts'
+import { aliasNumbersByNodeIp } from '../state/own-record.ts'
 import { resetRedirected } from './redirected-resets.ts'
 import type { Reloader } from './reload.ts'
 
@@ -35,7 +38,7 @@ export interface BringUpOptions {
   attachments: readonly HostAttachment[]
   host: HostSetup
   membership: Membership
-  reloader: Pick<Reloader, 'config'>
+  reloader: Pick<Reloader, 'config' | 'services'>
   left: LeftoverAddresses
   /** Whether an early start has already opened the datapath and enabled steering (early-start.ts). */
   isEarly: boolean
@@ -144,13 +147,13 @@ export class BringUp {
     deliveryWatch?.configure(plan.vips)
     control.runRound()
     // Recover local flows before steering starts, so that their packets are not treated as flow misses.
-    const scope = control.socketScope(plan.vips)!
+    const scope = control.record.scopeOf(plan.vips)
     const flows = await handoff.recover(scope)
     if (flows > 0) log.info({ event: 'recovered', flows }, 'recovered local flows')
     asked.throwIfAborted()
     if (mesh !== undefined) {
       await mesh.addPeers(membership.members())
-      control.setWireguardKey(mesh.publicKey)
+      control.record.setWireguardKey(mesh.publicKey)
     }
     await host.steer(plan)
     this.#steering = 'on'
@@ -165,7 +168,7 @@ export class BringUp {
     const udp = tunnels === 'udp' ? new UdpTunnels({ own, port: gossip.port }) : undefined
     const restored = restoredAddress(reloader.config)
     const decap = createFallbackDecap(
-      restored === undefined ? undefined : { published: restored, services: servicesOf(reloader.config) },
+      restored === undefined ? undefined : { published: restored, services: reloader.services.current.table.all },
       parts.delivery !== undefined,
     )
     const encrypts = mesh !== undefined
@@ -223,7 +226,7 @@ export class BringUp {
       const ended = await resetRedirected({
         datapath,
         aliases: [...aliasNumbersByNodeIp(reloader.config).values()],
-        leave: () => control.withdraw(),
+        leave: () => control.record.leave(),
         renewLease: () => control.published.renew(boottimeMs()),
         sleep,
         nowMs: boottimeMs,

@@ -2,7 +2,7 @@
  * Starts the web console if it is configured. Console failures are only warnings, because they must not stop load
  * balancing.
  */
-import type { ConsoleAddressJson } from '../api/cluster-api.ts'
+import type { ConsoleAddressJson } from '../schema/cluster-api.ts'
 import type { Routes } from '../api/control-server.ts'
 import type { Config } from '../config/keys.ts'
 import { loadOrCreateProxySecret, loadOrCreateToken, type Keep, type ProxySecret } from '../console/token.ts'

@@ -9,17 +9,18 @@
  * If the datapath or the control plane fails later, the process exits immediately and the node fails open: the guard
  * process removes the steering filters, and the kernel serves connections locally.
  */
-import {
-  boottimeMs,
-  checkHost,
-  createCommands,
-  releaseProgramPages,
-  type KernelLink,
-  type LinkTable,
-} from '../../datapath/system.ts'
-import { createHostSetup, DEVICE_ADDRESS } from '../../datapath/host.ts'
+import { createHostSetup, DEVICE_ADDRESS } from '../../datapath/host/host-setup.ts'
+import { removeHalfWritten } from '../../system/files/atomic-file.ts'
+import { createCommands } from '../../system/linux/command.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
+import type { KernelLink, LinkTable } from '../../system/linux/links.ts'
+import { checkHost } from '../../system/linux/preflight.ts'
+import { releaseProgramPages } from '../../system/linux/program-pages.ts'
+import { parseIpv4 } from '../../system/ip/bytes.ts'
+import { AnycastBeacons } from '../../datapath/paths/anycast-beacons.ts'
 import { generateIdentity, parseIdentity } from '../../gossip/members/identity.ts'
-import { AttachmentFollower } from '../control/attachment-follower.ts'
+import type { ServiceSource } from '../kubernetes/daemon-interface.ts'
+import { AttachmentFollower } from '../links/attachment-follower.ts'
 import { readClusterKeys, type ClusterKeys } from '../members/cluster-keys.ts'
 import { Cluster } from '../members/cluster.ts'
 import { serveObservedAddresses, isReachOpen, readReach } from '../members/reached-at.ts'
@@ -35,43 +36,47 @@ import {
   withIpv6,
   type HostAttachment,
   type LeftoverAddresses,
-} from '../control/host-facts.ts'
+} from '../links/host-facts.ts'
 import type { HostFollower } from '../control/host-follower.ts'
-import { removeHalfWritten } from '../files/atomic-file.ts'
 import { quarantineUntrustedFiles } from '../files/owners.ts'
 import { Saver } from '../files/saver.ts'
 import { loadOrCreateIdentity } from '../members/identity-file.ts'
 import { createLogger, type Logger } from '../log.ts'
 import { escapeInvisible } from '../text.ts'
-import { ownRecord, STARTING } from '../control/own-record.ts'
-import { redirectedFlows, servedOf } from '../control/successors.ts'
-import { raisePriority } from './priority.ts'
+import { ownRecord, STARTING } from '../state/own-record.ts'
+import { redirectedFlows } from '../state/successors.ts'
+import { raisePriority } from '../process/priority.ts'
 import { ResourceWatch } from './resources.ts'
 import { Rounds } from './rounds.ts'
-import { acquireSingleInstance } from './single-instance.ts'
-import { supervisorOf } from './supervisor.ts'
+import { acquireSingleInstance } from '../process/single-instance.ts'
+import { supervisorOf } from '../process/supervisor.ts'
 import { UndoList } from './undo-list.ts'
 import { VERSION } from '../version.ts'
 import { Warnings } from '../warnings.ts'
 import { makeMesh, type WireguardMesh } from '../wireguard/mesh.ts'
-import type { Config } from '../config/keys.ts'
+import type { Config, ConfigFile } from '../config/keys.ts'
 import { probeSeeds } from '../../gossip/links/seeds.ts'
 import type { Metrics } from '../api/metrics.ts'
 import { HELLO_INTERVAL_MS, OtherClusters } from '../addresses/other-clusters.ts'
-import { AnycastBeacons } from '../../datapath/probes.ts'
-import { parseIpv4 } from '../../datapath/addresses.ts'
 import { BringUp } from './bring-up.ts'
-import { hasRoutingDaemon, UNANNOUNCED } from '../control/routing-daemon.ts'
+import { hasRoutingDaemon, UNANNOUNCED } from '../links/routing-daemon.ts'
 import { chooseDatapath } from './datapath-choice.ts'
 import { DeviceWatch } from './datapath-watch.ts'
-import { STOPPED_EXIT_CODE, type Exit, type ExitRequests, aborted, catchStopSignals, onReload } from './exits.ts'
-import { waitUntilDrained, ClientResets, waitForPropagation, PROPAGATION_MS } from './graceful-stop.ts'
+import {
+  STOPPED_EXIT_CODE,
+  type Exit,
+  type ExitRequests,
+  aborted,
+  catchStopSignals,
+  onReload,
+} from '../process/exits.ts'
+import { waitUntilDrained, ClientResets, waitForPropagation, PROPAGATION_MS, servedOf } from './graceful-stop.ts'
 import { OwnersWatch } from './owners-watch.ts'
 import { makeParts, type DaemonParts } from './parts.ts'
 import { PublicIpWatch } from './public-ip-watch.ts'
 import { Reloader } from './reload.ts'
 import { startServers } from './servers.ts'
-import { createServiceSource, type ServiceSource } from './service-source.ts'
+import { createServiceSource } from './service-source.ts'
 import { LOAD_SAMPLE_MS } from '../constants.ts'
 
 /** Extra shutdown time requested from the supervisor for cleanup, on top of the time that the drain used. */
@@ -98,8 +103,8 @@ const NOTE_SERVED_MS = 1_000
  * @param early the early start, if the datapath is already forwarding packets
  */
 export async function runDaemon(
-  config: Config,
-  read: () => Config,
+  config: ConfigFile,
+  read: () => ConfigFile,
   supervised: boolean,
   early?: EarlyStart,
 ): Promise<number> {
@@ -208,8 +213,14 @@ class Daemon {
   }
 
   async #openSource(): Promise<void> {
-    const { config } = this.#reloader
-    const source = await createServiceSource({ config, env: process.env, log: this.#log, warnings: this.#warnings })
+    const { config, services } = this.#reloader
+    const source = await createServiceSource({
+      config,
+      services,
+      env: process.env,
+      log: this.#log,
+      warnings: this.#warnings,
+    })
     if (source === undefined) return
     this.#source = source
     this.#undo.add(
@@ -287,7 +298,10 @@ class Daemon {
     // address.
     const isReachAsked = identity.created && isAnybodyThere && isReachOpen(config) && !reloader.isReachLearned
     const recordBy = (by: Config) =>
-      ownRecord(by, attachments, readBootId(), { ...STARTING, wireguardKey: mesh?.publicKeyBefore })
+      ownRecord(by, reloader.services.current.table, attachments, readBootId(), {
+        ...STARTING,
+        wireguardKey: mesh?.publicKeyBefore,
+      })
     // Hosts at different providers may have the same private IP, so do not publish the node IP until the public IP is
     // known.
     const record = recordBy(isReachAsked ? { ...config, publishNodeAddress: false } : config)
@@ -447,7 +461,7 @@ class Daemon {
     this.#eventLog.note({ type: exit === 'restart' ? 'restarting' : 'stopping', why: `requested by ${by}` })
     if (exit === 'restart') {
       this.#log.info({ event: 'restarting', by }, 'restarting; the host keeps serving until the next daemon starts')
-      this.#parts?.control.restart()
+      this.#parts?.control.record.restart()
       await this.#source?.handOver()
       await Promise.all([
         this.#bringUp?.prepareForRestart(),

@@ -4,15 +4,19 @@
  * `datapath.engine: auto` selects eBPF unless the configuration needs a TUN-only feature or the host cannot load the
  * programs. The reason for a fallback appears in the log, `dpr status` and `dpr doctor`.
  */
-import { Delivery } from '../../datapath/delivery.ts'
-import { DatapathError } from '../../datapath/errors.ts'
-import { BypassProgram, Programs, WorkerDatapath, type BypassMaps, type KernelMaps } from '../../datapath/forwarding.ts'
+import { Delivery } from '../../datapath/delivery/delivery.ts'
+import { HostError } from '../../system/errors.ts'
+import { BypassProgram, type BypassMaps } from '../../datapath/kernel/bypass.ts'
+import { Programs } from '../../datapath/kernel/programs.ts'
+import type { KernelMaps } from '../../datapath/kernel/state/kernel-channel.ts'
+import { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
 import type { Config } from '../config/keys.ts'
+import { tunRequirement } from '../config/tun-requirement.ts'
 import { sentenceOf } from '../errors.ts'
 import type { Logger } from '../log.ts'
 import { awaitsMembersMs } from '../members/members-file.ts'
 import { hkdfSync } from 'node:crypto'
-import { datapathLink, workersOf, type HostAttachment } from '../control/host-facts.ts'
+import { datapathLink, workersOf, type HostAttachment } from '../links/host-facts.ts'
 import type { ClusterKeys } from '../members/cluster-keys.ts'
 import { GARP_SCHEDULE_MS, GARP_EVERY_MS } from '../constants.ts'
 
@@ -40,7 +44,7 @@ export interface DatapathChoice {
 /**
  * Selects the datapath from the configuration and the host's capabilities.
  * @param interfaces indices of the interfaces on which a previous daemon may have left eBPF programs attached
- * @throws DatapathError E_NO_BPF, E_NO_LIBBPF if `datapath.engine` is `bpf` and the programs cannot be loaded
+ * @throws HostError E_NO_BPF, E_NO_LIBBPF if `datapath.engine` is `bpf` and the programs cannot be loaded
  */
 export function chooseDatapath(config: Config, interfaces: readonly number[], log: Logger): DatapathChoice {
   const delivery = openDelivery(config, interfaces, log)
@@ -59,7 +63,7 @@ function openDelivery(config: Config, interfaces: readonly number[], log: Logger
   try {
     return new Delivery(interfaces, Math.min(datapath.flowTableEntries, isNodeIp ? Infinity : VIP_TRANSLATIONS))
   } catch (error) {
-    if (!(error instanceof DatapathError)) throw error
+    if (!(error instanceof HostError)) throw error
     log.info(
       { event: 'delivery', reason: error.message },
       'transparent delivery is disabled because its eBPF programs cannot be loaded',
@@ -96,7 +100,7 @@ function chooseClassifier(
   try {
     return { classifier: programs, maps: programs.open(interfaces) }
   } catch (error) {
-    if (datapath === 'bpf' || !(error instanceof DatapathError)) throw error
+    if (datapath === 'bpf' || !(error instanceof HostError)) throw error
     const { code, remedy } = error
     log.warn(
       { event: 'engine', code, reason: error.message, remedy },
@@ -109,21 +113,6 @@ function chooseClassifier(
 function withBypass({ datapath }: Config, delivery: Delivery | undefined, log: Logger): ClassifierChoice {
   const classifier = new BypassProgram(datapath.bypass, log)
   return { classifier, maps: classifier.open(delivery?.bypassMaps) }
-}
-
-/**
- * Describes the settings that require the TUN datapath. Returns undefined if there are none, or if `datapath.engine` is
- * not `auto`.
- */
-export function tunRequirement({ addressing, datapath }: Pick<Config, 'addressing' | 'datapath'>): string | undefined {
-  const { engine: activeDatapath, workers, bypass } = datapath
-  if (activeDatapath !== 'auto') return undefined
-  const requirements = [
-    addressing === 'nat' && 'addressing is nat',
-    workers !== 'auto' && workers !== 1 && `datapath.workers is ${workers}`,
-    !bypass && 'datapath.bypass is false',
-  ].filter((requirement) => requirement !== false)
-  return requirements.length === 0 ? undefined : `${requirements.join(' and ')}, which requires the TUN datapath`
 }
 
 /** Creates the datapath from the static configuration, without opening it. */

@@ -6,11 +6,11 @@
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { deserialize, serialize } from 'node:v8'
-import type { Datapath } from '../../datapath/datapath.ts'
-import type { HostPlan } from '../../datapath/host.ts'
+import type { FlowAccess } from '../../datapath/flows/access.ts'
+import type { HandoffFlows } from '../../datapath/flows/transfer.ts'
+import type { HostPlan } from '../../datapath/host/plan.ts'
+import { readStored, UntrustedFile } from '../../system/files/stored-file.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
-import { readStored, UntrustedFile } from '../../datapath/files.ts'
-import type { HandoffFlows } from '../../datapath/flows.ts'
 import { writeFileAtomic } from '../files/atomic-file.ts'
 
 const FILE = 'datapath.bin'
@@ -37,7 +37,7 @@ interface Stored extends SavedDatapath {
 }
 
 /** Exports all flows from the datapath in the flow handoff format. */
-export async function exportAll(datapath: Pick<Datapath, 'exportFlows'>, nowMs: number): Promise<HandoffFlows[]> {
+export async function exportAll(datapath: Pick<FlowAccess, 'exportFlows'>, nowMs: number): Promise<HandoffFlows[]> {
   const pages: HandoffFlows[] = []
   for (let from = 0; from >= 0;) {
     const page = await datapath.exportFlows({ filter: {}, from, limit: PAGE_FLOWS })

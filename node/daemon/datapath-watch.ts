@@ -2,8 +2,8 @@
  * Datapath watchdogs: check that the packet loop is running and that the TUN device is unchanged. If either check
  * fails, the daemon exits and the node fails open. The next daemon starts a new packet loop and re-creates the device.
  */
-import { DatapathError } from '../../datapath/errors.ts'
-import type { KernelLink } from '../../datapath/system.ts'
+import { HostError } from '../../system/errors.ts'
+import type { KernelLink } from '../../system/linux/links.ts'
 
 /** Time without a heartbeat after which the datapath counts as hung. Its longest regular sleep is 250 ms. */
 const HUNG_MS = 2_000
@@ -54,10 +54,10 @@ export interface WatchedDevice {
  */
 export class DeviceWatch {
   readonly #device: WatchedDevice
-  readonly #failed: (error: DatapathError) => void
+  readonly #failed: (error: HostError) => void
 
   /** @param failed called when the device has changed */
-  constructor(device: WatchedDevice, failed: (error: DatapathError) => void) {
+  constructor(device: WatchedDevice, failed: (error: HostError) => void) {
     this.#device = device
     this.#failed = failed
   }
@@ -80,6 +80,6 @@ export class DeviceWatch {
 
   #fail(what: string): void {
     const remedy = 'Configure network managers to ignore this device, then restart the daemon.'
-    this.#failed(new DatapathError('E_ENGINE', `TUN device ${this.#device.name} ${what}`, remedy))
+    this.#failed(new HostError('E_ENGINE', `TUN device ${this.#device.name} ${what}`, remedy))
   }
 }

@@ -8,23 +8,26 @@
  *
  * If any precondition fails, the daemon does a normal start.
  */
-import { boottimeMs, checkHost, createCommands } from '../../datapath/system.ts'
-import { createHostSetup, type HostSetup } from '../../datapath/host.ts'
-import { SocketReader } from '../../datapath/sockets.ts'
-import { SocketScope, type LocalSockets } from '../../datapath/flows.ts'
-import { PROTOCOL_TCP } from '../../datapath/packets.ts'
-import { Programs, type WorkerDatapath } from '../../datapath/forwarding.ts'
+import { createHostSetup, type HostSetup } from '../../datapath/host/host-setup.ts'
+import { Programs } from '../../datapath/kernel/programs.ts'
+import { createCommands } from '../../system/linux/command.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
+import { checkHost } from '../../system/linux/preflight.ts'
+import { SocketReader } from '../../system/sockets/socket-reader.ts'
+import { SocketScope, type LocalSockets } from '../../system/sockets/local-sockets.ts'
+import type { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import { readClusterKeys } from '../members/cluster-keys.ts'
 import { readReach, withReach } from '../members/reached-at.ts'
-import type { Config } from '../config/keys.ts'
+import type { ConfigFile } from '../config/keys.ts'
 import { quarantineUntrustedFiles } from '../files/owners.ts'
 import { takeDatapath, type SavedDatapath } from './datapath-file.ts'
 import { errorLines, exitCodeOf } from '../errors.ts'
-import { HostTable, readBootId, resolveAttachments } from '../control/host-facts.ts'
-import { aliasNumbersByNodeIp } from '../control/own-record.ts'
+import { HostTable, readBootId, resolveAttachments } from '../links/host-facts.ts'
+import { aliasNumbersByNodeIp } from '../state/own-record.ts'
 import { escapeInvisible } from '../text.ts'
 import { createLogger, type Logger } from '../log.ts'
-import { acquireSingleInstance, type SingleInstance } from './single-instance.ts'
+import { acquireSingleInstance, type SingleInstance } from '../process/single-instance.ts'
 import { flowsOfSockets } from '../handoff/own-flows.ts'
 import { chooseDatapath, type DatapathChoice, createDatapath } from './datapath-choice.ts'
 
@@ -59,7 +62,7 @@ async function listSockets(scope: SocketScope, { delivery }: DatapathChoice): Pr
 /**
  * Starts the datapath from the previous daemon's saved state. @returns undefined if that state is missing or unusable
  */
-export async function startEarly(configured: Config): Promise<EarlyStart | undefined> {
+export async function startEarly(configured: ConfigFile): Promise<EarlyStart | undefined> {
   const config = withReach(configured, readReach(configured)) ?? configured
   const left = takeDatapath(config.runtimeDirectory, readBootId(), boottimeMs())
   if (left === undefined || config.datapath.engine === 'bpf') return undefined

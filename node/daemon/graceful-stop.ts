@@ -15,24 +15,27 @@ import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { promisify } from 'node:util'
 import { z } from 'zod'
-import { TranslationTable } from '../../datapath/delivery.ts'
-import { ipNumber } from '../../datapath/addresses.ts'
-import { RESETS_PER_SECOND, SocketScope } from '../../datapath/flows.ts'
-import { SockDiag } from '../../datapath/sockets.ts'
+import { TranslationTable } from '../../datapath/delivery/translation-table.ts'
+import { RESETS_PER_SECOND } from '../../datapath/flows/limits.ts'
+import type { HostLog } from '../../datapath/host/host-context.ts'
+import { SockDiag } from '../../system/sockets/sock-diag.ts'
+import { ipNumber } from '../../system/ip/ip-text.ts'
+import { SocketScope } from '../../system/sockets/local-sockets.ts'
+import { eachPort } from '../config/ports.ts'
+import type { ClusterState } from '../state/cluster-state.ts'
 import { replaceFileAtomic } from '../files/atomic-file.ts'
 import { readJsonFile } from '../files/json-file.ts'
 import { Saver } from '../files/saver.ts'
-import type { PeerJson } from '../api/control-api.ts'
-import type { DrainJson } from '../api/drain-api.ts'
+import type { PeerJson } from '../schema/control-api.ts'
+import type { DrainJson } from '../schema/drain-api.ts'
 import { PROBE_INTERVAL_MS } from '../constants.ts'
-import { readBootId } from '../control/host-facts.ts'
+import { readBootId } from '../links/host-facts.ts'
 import { parseIp } from '../config/ip.ts'
-import type { HostLog } from '../../datapath/host.ts'
 import { HANDOVER_MAX_MS } from '../addresses/vip-transfer.ts'
 import type { Logger } from '../log.ts'
-import { isDrained, type Drain } from './drain.ts'
+import { isDrained, type Drain } from '../deploy/drain.ts'
 import type { Warnings } from '../warnings.ts'
-import type { Supervisor } from './supervisor.ts'
+import type { Supervisor } from '../process/supervisor.ts'
 
 const POLL_MS = 250
 const HANDOVER_POLL_MS = 50
@@ -349,4 +352,11 @@ async function systemctl(...args: string[]): Promise<string> {
   const asked = promisify(execFile)('systemctl', args, { timeout: MANAGER_MS })
   const { stdout } = await asked.catch((error: unknown) => error as { stdout?: string })
   return stdout ?? ''
+}
+
+/** Returns the data that is needed to stop this node later if its daemon is no longer running. */
+export function servedOf({ addresses, config, services, shared }: ClusterState): Served {
+  const ports = eachPort(services.table.ports('tcp'))
+  const anycast = addresses.filter(({ isAnycast }) => isAnycast).map(({ address }) => address)
+  return { ports, shared, anycast, drainMs: config.exits.drainTimeoutMs }
 }

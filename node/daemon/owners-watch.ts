@@ -1,5 +1,5 @@
 /** Raises a warning while other users can modify the daemon's files (see files/owners.ts). */
-import type { HostLog } from '../../datapath/host.ts'
+import type { HostLog } from '../../datapath/host/host-context.ts'
 import type { Config } from '../config/keys.ts'
 import { checkOwnership } from '../files/owners.ts'
 import type { Warnings } from '../warnings.ts'

@@ -3,53 +3,59 @@
  * are defined here. Components that need closing are registered in the undo list.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { atSocket, type Delivery, type TranslationTable } from '../../datapath/delivery.ts'
-import { Programs, type WorkerDatapath } from '../../datapath/forwarding.ts'
-import { ClientProber, Conntrack, SocketReader, type ProbedConnection } from '../../datapath/sockets.ts'
-import { boottimeMs, monotonicMs } from '../../datapath/system.ts'
-import { SocketScope } from '../../datapath/flows.ts'
+import type { Delivery } from '../../datapath/delivery/delivery.ts'
+import { atSocket, type TranslationTable } from '../../datapath/delivery/translation-table.ts'
+import type { ProbedConnection } from '../../datapath/flows/flow.ts'
+import { Programs } from '../../datapath/kernel/programs.ts'
+import { ClientProber } from '../../datapath/paths/client-prober.ts'
+import { Conntrack } from '../../system/sockets/conntrack.ts'
+import { boottimeMs, monotonicMs } from '../../system/linux/libc.ts'
+import { SocketReader } from '../../system/sockets/socket-reader.ts'
+import { HostPing } from '../../datapath/paths/host-ping.ts'
+import { Neighbours } from '../../datapath/paths/neighbours.ts'
+import { TranslatedServers } from '../../datapath/paths/translated-servers.ts'
+import { SocketScope } from '../../system/sockets/local-sockets.ts'
+import type { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
 import { BanFile } from '../bans/ban-file.ts'
 import { Bans } from '../bans/bans.ts'
 import type { ClusterKeys } from '../members/cluster-keys.ts'
 import type { Cluster } from '../members/cluster.ts'
 import { ControlPlane } from '../control/control-plane.ts'
-import { arrivingNodeIps } from '../control/own-record.ts'
-import { OwnSockets } from '../control/own-sockets.ts'
-import { drainedHost } from '../control/successors.ts'
+import { arrivingNodeIps } from '../state/own-record.ts'
+import { OwnSockets } from '../health/own-sockets.ts'
 import { DeliveryWatch } from '../delivery/delivery-watch.ts'
 import { mustStayDrained } from '../deploy/deploy.ts'
 import { Deploys, storedDeploy } from '../deploy/deploys.ts'
 import { Weights } from '../deploy/weights.ts'
-import { Drain, DrainedFile } from './drain.ts'
+import { rendezvous } from '../state/name-hashes.ts'
+import { Drain, DrainedFile } from '../deploy/drain.ts'
+import { drainedHost } from './drained-host.ts'
 import type { EarlyStart } from './early-start.ts'
 import type { EventLog } from '../event-log.ts'
 import { FlowHandoff } from '../handoff/flow-handoff.ts'
-import { StrandedConnections } from '../control/stranded-connections.ts'
+import { StrandedConnections } from '../dead-hosts/stranded-connections.ts'
 import { endSockets } from './graceful-stop.ts'
-import { whyServing } from '../control/still-serving.ts'
+import { whyServing } from '../dead-hosts/still-serving.ts'
 import { Forgetting } from '../members/forgetting.ts'
 import { handoffViews } from '../handoff/handoff-view.ts'
 import { HealthWatch } from '../health/health-watch.ts'
 import { sourceReader } from '../health/load-sources.ts'
 import { OwnLoad } from '../health/own-load.ts'
-import { readBootId, type HostAttachment, type LeftoverAddresses } from '../control/host-facts.ts'
+import { readBootId, type HostAttachment, type LeftoverAddresses } from '../links/host-facts.ts'
 import type { Logger } from '../log.ts'
 import { DnsUpdates } from '../dns/dns-updates.ts'
 import { hasPort } from '../config/ports.ts'
-import { serviceTableOf } from '../services/table.ts'
 import type { UndoList } from './undo-list.ts'
 import type { Warnings } from '../warnings.ts'
 import type { WireguardMesh } from '../wireguard/mesh.ts'
 import { PrivateNetwork } from '../wireguard/private-network.ts'
-import { shownBy } from '../addresses/claims.ts'
-import { RestartLeases } from '../addresses/restart-leases.ts'
+import { shownBy } from '../state/claims.ts'
+import { RestartLeases } from '../state/restart-leases.ts'
 import { FailoverRunner } from '../addresses/failover-runner.ts'
-import { HostPing, Neighbours, TranslatedServers } from '../../datapath/probes.ts'
 import { type DatapathChoice, createDatapath } from './datapath-choice.ts'
-import type { ExitRequests } from './exits.ts'
+import type { ExitRequests } from '../process/exits.ts'
 import type { Reloader } from './reload.ts'
-import { MemberIndexFile } from '../control/member-index.ts'
-import { rendezvous } from '../control/cluster-state-builder.ts'
+import { MemberIndexFile } from '../state/member-index.ts'
 
 export interface PartsSetup {
   reloader: Reloader
@@ -124,6 +130,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   const leases = new RestartLeases(left.served.length > 0 ? boottimeMs() : undefined, left.answered)
   const control = new ControlPlane({
     config,
+    services: reloader.services,
     attachments,
     bootId,
     left,
@@ -141,9 +148,10 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     sockets: socketReader,
     emit: (event, level) => book.record(event, level),
   })
-  const sockets = new OwnSockets({ sockets: socketReader, datapath, scope: () => control.socketScope() })
-  cluster.policy.follow(control)
-  const weights = new Weights({ ...stored, control, book })
+  const sockets = new OwnSockets({ sockets: socketReader, datapath, scope: () => control.record.scope })
+  const { record, published } = control
+  cluster.policy.follow({ setPolicy: (policy) => published.setPolicy(policy), isInForce: () => control.isInForce() })
+  const weights = new Weights({ ...stored, control, record, book })
   const keep = (since: number | undefined) => {
     const was = control.clusterState.own.drained
     drained.write(since)
@@ -158,9 +166,12 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     delivery &&
     new DeliveryWatch({
       delivery,
-      subject: () => ({ config: control.clusterState.config, accepted: control.clusterState.plan.vips }),
+      subject: () => {
+        const { clusterState } = control
+        return { config: clusterState.config, services: clusterState.services.table, accepted: clusterState.plan.vips }
+      },
       setFaults: (faults) => health.setFaults('delivery', faults),
-      observeUdp: (port, isIpv6, isAnswered) => control.observeLocalUdp(port, isIpv6, isAnswered),
+      observeUdp: (port, isIpv6, isAnswered) => control.ejector.observeLocalUdp(port, isIpv6, isAnswered, boottimeMs()),
       note: (event) => book.note(event),
       log,
     })
@@ -168,7 +179,9 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     deliversToOwnAddress: (service, isIpv6) => deliveryWatch?.ownAddressFor(service, isIpv6),
     completedHandshakes: (service, isIpv6) => deliveryWatch?.answered(service, isIpv6) ?? 0,
     config,
+    services: reloader.services.current.table,
     control,
+    record,
     id: membership.id,
     log,
     shownBy: () => shownBy(control.clusterState.addresses),
@@ -193,7 +206,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     probe: askClient,
     destroy: async (alias, isSelected) => {
       // A new scope, because the control plane's scope also covers the direct clients of the node IP.
-      const { addresses, servicePorts } = control.socketScope([alias])!
+      const { addresses, servicePorts } = control.record.scopeOf([alias])
       await endSockets(new SocketScope(addresses, servicePorts), isSelected)
     },
     sleep,
@@ -220,7 +233,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     book,
     log,
   })
-  const names = new DnsUpdates({ config, control, membership, warnings, book, now: boottimeMs })
+  const names = new DnsUpdates({ config, record, membership, warnings, book, now: boottimeMs })
   undo.add('names', () => names.close())
   reloader.connect({
     failover,
@@ -244,7 +257,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     membership,
     name: config.name,
     file: new BanFile(config.stateDirectory, bootId),
-    enforce: (blocks) => control.setBans(blocks),
+    enforce: (blocks) => control.published.setBans(blocks),
     emit: (event) => book.record(event),
     log,
     warnings,
@@ -301,12 +314,11 @@ function makeHandoff(
     askClient,
     known: knownBefore,
     resumed,
-    scope: () => control.socketScope(),
-    isService: (number, port) =>
-      hasPort(serviceTableOf(control.clusterState.config).ports(number === 6 ? 'tcp' : 'udp'), port),
-    speaksUdp: () => serviceTableOf(control.clusterState.config).ports('udp').length > 0,
+    scope: () => control.record.scope,
+    isService: (number, port) => hasPort(control.clusterState.services.table.ports(number === 6 ? 'tcp' : 'udp'), port),
+    speaksUdp: () => control.clusterState.services.table.ports('udp').length > 0,
     view: handoffViews(() => control.clusterState),
-    isAnyUndecided: () => control.isAnyUndecided(),
+    isAnyUndecided: () => control.hosts.isAnyUndecided(),
     log,
     record: (event) => book.record(event),
     now: boottimeMs,

@@ -1,11 +1,11 @@
 /**
  * Node-IP mode: a stop breaks the connections that this node has redirected, because no peer can take over its IP. Once
  * the node is leaving, its datapath resets their clients (rules/dead-flows.ts). This module keeps the datapath running
- * until that is done. The backend nodes close their own sockets (../control/stranded-connections.ts).
+ * until that is done. The backend nodes close their own sockets (../dead-hosts/stranded-connections.ts).
  */
-import type { Datapath } from '../../datapath/datapath.ts'
-import { PROTOCOL_TCP } from '../../datapath/packets.ts'
-import { pagesOf } from '../../datapath/flows.ts'
+import type { FlowAccess } from '../../datapath/flows/access.ts'
+import { pagesOf } from '../../datapath/flows/pages.ts'
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 
 const POLL_MS = 100
 /** Minimum wait if there are connections. It covers the datapath's first repetition of each RST, after one second. */
@@ -14,7 +14,7 @@ export const REPEAT_MS = 1_200
 export const RESETS_MS_MAX = 30_000
 
 export interface RedirectedResets {
-  datapath: Pick<Datapath, 'exportFlows'>
+  datapath: Pick<FlowAccess, 'exportFlows'>
   /** This node's alias addresses, as numbers. */
   aliases: readonly number[]
   /** Marks the node as leaving, which starts the resets. */

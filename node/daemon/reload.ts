@@ -5,29 +5,30 @@
  * needs a restart is reported and keeps its old value. A reloadable key also keeps its old value if its new value
  * depends on a key that needs a restart.
  */
+import { boottimeMs } from '../../system/linux/libc.ts'
+import type { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
+import type { ServiceSource } from '../kubernetes/daemon-interface.ts'
 import { reachOf, withReach } from '../members/reached-at.ts'
 import { readClusterKeys, type ClusterKeys } from '../members/cluster-keys.ts'
 import type { Sections } from '../config/rule.ts'
 import { checkRules } from '../config/rules.ts'
-import { KEYS, type Config } from '../config/keys.ts'
-import { boottimeMs } from '../../datapath/system.ts'
-import type { WorkerDatapath } from '../../datapath/forwarding.ts'
+import { KEYS, type ConfigFile, type Config } from '../config/keys.ts'
 import type { FailoverRunner } from '../addresses/failover-runner.ts'
-import type { ReloadJson } from '../api/control-api.ts'
+import { Memo } from '../memo.ts'
+import type { ReloadJson } from '../schema/control-api.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
-import { isAnnouncedElsewhere, isPublishedElsewhere } from '../control/successors.ts'
-import type { ClusterState } from '../control/cluster-state.ts'
+import { ServiceStore } from '../services/store.ts'
+import { serviceTableOf } from '../services/table.ts'
+import { isAnnouncedElsewhere, isPublishedElsewhere } from '../state/successors.ts'
+import type { ClusterState } from '../state/cluster-state.ts'
 import { errorLines } from '../errors.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { HealthWatch } from '../health/health-watch.ts'
 import type { Logger } from '../log.ts'
 import type { Cluster } from '../members/cluster.ts'
 import type { DnsUpdates } from '../dns/dns-updates.ts'
-import type { Drain } from './drain.ts'
-import type { ServiceSource } from './service-source.ts'
-import type { Service } from '../services/service.ts'
-import { serviceTableOf, servicesOf } from '../services/table.ts'
-import { uncovered, withWithdrawn } from '../services/withdrawn.ts'
+import type { Drain } from '../deploy/drain.ts'
+import { Withdrawals } from './withdrawals.ts'
 
 export interface ReloaderParts {
   failover: Pick<FailoverRunner, 'setHooks'>
@@ -42,11 +43,16 @@ export interface ReloaderParts {
 }
 
 export class Reloader {
-  readonly #read: () => Config
+  /** The services in force, including those that are being withdrawn. */
+  readonly services: ServiceStore
+  readonly #read: () => ConfigFile
   readonly #log: Logger
   readonly #withdrawals = new Withdrawals()
   #parts: ReloaderParts | undefined
-  #config: Config
+  #config: ConfigFile
+  /** `#config` with the VIPs that are being withdrawn. */
+  #effective: Config
+  readonly #checked = new Memo<void>()
   #source: Pick<ServiceSource, 'over'> | undefined
   /** Public IP learned from peers. It applies if the file does not set `reachedAt`. */
   #reachedAt: string | undefined
@@ -55,25 +61,27 @@ export class Reloader {
   #isFinishing = false
 
   /** @param read rereads the configuration */
-  constructor(config: Config, read: () => Config, log: Logger) {
+  constructor(config: ConfigFile, read: () => ConfigFile, log: Logger) {
     this.#config = config
+    this.#effective = this.#withdrawals.over(config)
+    this.services = new ServiceStore(serviceTableOf(config).all)
     this.#read = read
     this.#log = log
   }
 
-  /** The active configuration, excluding VIPs and services that are being withdrawn. */
+  /** The active configuration, excluding VIPs that are being withdrawn. */
   get config(): Config {
-    return this.#source?.over(this.#config) ?? this.#config
+    return this.#source?.over(this.#effective) ?? this.#config
   }
 
-  /** Takes the services and VIPs from this source. Call it before `connect`. */
+  /** Takes the VIPs from this source, and leaves `services` to it. Call it before `connect`. */
   useSource(source: Pick<ServiceSource, 'over'>): void {
     this.#source = source
   }
 
-  /** Applies a change of the source. @throws GossipError E_GOSSIP_FACTS, in which case nothing has changed */
+  /** Applies a change of the source. @throws GossipError E_GOSSIP_FACTS, in which case the VIPs have not changed */
   followSource(): void {
-    this.#adopt(this.#parts!, this.#config, this.#config)
+    this.#apply(this.#parts!, this.config)
   }
 
   /** Whether `reachedAt` was learned from peers. */
@@ -91,9 +99,8 @@ export class Reloader {
     const configured = this.isReachLearned ? { ...before, reachedAt: undefined } : before
     const config = withReach(configured, reachedAt)
     if (config === undefined) return false
-    if (this.#parts !== undefined && reachOf(config) !== reachOf(before)) {
-      this.#adopt(this.#parts, this.#withdrawals.over(config), this.#withdrawals.over(before))
-    }
+    if (this.#parts === undefined) this.#effective = this.#withdrawals.over(config)
+    else if (reachOf(config) !== reachOf(before)) this.#adopt(this.#parts, config, this.#withdrawals)
     this.#config = config
     this.#reachedAt = reachedAt
     return true
@@ -118,7 +125,7 @@ export class Reloader {
     })
     const withdrawals = this.#withdrawals.copy()
     withdrawals.note(this.#config, config, boottimeMs())
-    this.#adopt(parts, withdrawals.over(config), this.#withdrawals.over(this.#config))
+    this.#adopt(parts, config, withdrawals)
     parts.cluster.adopt(config, keys)
     parts.datapath.setProbeKeys(keys.probeKeys)
     parts.failover.setHooks(config.hooks)
@@ -166,7 +173,7 @@ export class Reloader {
         )
       )
         return
-      this.#adopt(parts, this.#withdrawals.over(this.#config), this.#config)
+      this.#adopt(parts, this.#config, this.#withdrawals)
       const still = new Set(this.#withdrawals.names())
       const gone = before.filter((name) => !still.has(name))
       this.#log.info(
@@ -181,21 +188,38 @@ export class Reloader {
   /**
    * Updates the components that may reject a configuration, and rolls back on failure. Runs before all other updates.
    */
-  #adopt({ health, control }: ReloaderParts, configured: Config, before: Config): void {
-    const config = this.#source?.over(configured) ?? configured
-    health.update(config)
+  #adopt(parts: ReloaderParts, file: ConfigFile, withdrawals: Withdrawals): void {
+    const before = {
+      config: this.#source?.over(this.#effective) ?? this.#effective,
+      table: this.services.current.table,
+    }
+    const effective = withdrawals.over(file)
+    if (this.#source === undefined) this.services.replace(withdrawals.servicesOver(file))
     try {
-      control.adopt(config)
+      this.#apply(parts, this.#source?.over(effective) ?? effective)
     } catch (error) {
-      health.update(this.#source?.over(before) ?? before)
+      if (this.#source === undefined) this.services.replace(before.table.all)
+      this.#checkHealth(parts, before.config)
       throw error
     }
+    this.#effective = effective
+  }
+
+  #apply(parts: ReloaderParts, config: Config): void {
+    this.#checkHealth(parts, config)
+    parts.control.adopt(config)
+  }
+
+  /** A change of backend nodes alone does not concern the health checks. */
+  #checkHealth({ health }: ReloaderParts, config: Config): void {
+    const { table } = this.services.current
+    this.#checked.get([config, table], () => health.update(config, table))
   }
 }
 
 export interface Reloaded {
   /** The configuration to apply: new values for reloadable keys, old values for all other keys. */
-  config: Config
+  config: ConfigFile
   keys: ClusterKeys
   /** Changed keys that take effect now, such as `services` or `log.level`. */
   changed: string[]
@@ -219,7 +243,7 @@ type Tree = Readonly<Record<string, unknown>>
  * @param read reads the new configuration
  * @throws NodeError if the configuration or a key file is invalid
  */
-export function reread(current: Config, read: () => Config): Reloaded {
+export function reread(current: ConfigFile, read: () => ConfigFile): Reloaded {
   const next = read()
   const keys = readClusterKeys(next)
   const waiting = new Set<string>()
@@ -238,7 +262,7 @@ export function reread(current: Config, read: () => Config): Reloaded {
 }
 
 /** Merges two configurations key by key. @param waiting reloadable keys that must keep their old value */
-function mergedOf(current: Config, next: Config, waiting: ReadonlySet<string>): Omit<Reloaded, 'keys'> {
+function mergedOf(current: ConfigFile, next: ConfigFile, waiting: ReadonlySet<string>): Omit<Reloaded, 'keys'> {
   const changed: string[] = []
   const needRestart: string[] = []
   const isLive = (key: string) => {
@@ -262,107 +286,10 @@ function mergedOf(current: Config, next: Config, waiting: ReadonlySet<string>): 
     return Object.fromEntries(chosen.filter(([, value]) => value !== undefined))
   }
   // The cast is safe, because every key comes from one of two configurations with the same shape.
-  const config = merge('', current, next) as Config
+  const config = merge('', current, next) as ConfigFile
   return { config, changed, needRestart }
 }
 
 function isSection(value: unknown): value is Tree {
   return typeof value === 'object' && value !== null && !Array.isArray(value)
-}
-
-/** Connection counts by VIP and by service, covering local and redirected flows. */
-export interface LiveFlows {
-  at(address: string): number
-  of(service: Service): number
-}
-
-interface Pending<T> {
-  item: T
-  untilMs: number
-}
-
-/**
- * Tracks VIPs and services that were removed from the configuration but still have connections. They stay announced and
- * served until those connections finish or the drain timeout expires, because the connections depend on the VIP owner's
- * ARP replies.
- *
- *     removed from the configuration ─▶ still announced and served ─┬─ no connections ─▶ removed from the member
- *                                                                   ╰─ timeout ────────▶ record, then from all hosts
- *
- * Remove a VIP from DNS first: it keeps accepting new connections while it is being withdrawn.
- */
-export class Withdrawals {
-  #addresses: Pending<string>[] = []
-  #anycast: Pending<string>[] = []
-  #services: Pending<Service>[] = []
-
-  get isEmpty(): boolean {
-    return this.#addresses.length + this.#anycast.length + this.#services.length === 0
-  }
-
-  /** Returns a copy, so that a failed reload leaves the original unchanged. */
-  copy(): Withdrawals {
-    const copy = new Withdrawals()
-    copy.become(this)
-    return copy
-  }
-
-  become(other: Withdrawals): void {
-    this.#addresses = [...other.#addresses]
-    this.#anycast = [...other.#anycast]
-    this.#services = [...other.#services]
-  }
-
-  /** Names of the VIPs and services that are being withdrawn. */
-  names(): string[] {
-    const addresses = [...this.#addresses, ...this.#anycast].map(({ item }) => item)
-    return [...addresses, ...this.#services.map(({ item }) => item.name)]
-  }
-
-  /**
-   * Starts withdrawing the VIPs, services and ports that were removed in the `next` configuration. Cancels the withdrawal of
-   * those that were added back.
-   */
-  note(before: Config, next: Config, nowMs: number): void {
-    const untilMs = nowMs + next.exits.drainTimeoutMs
-    const gone = <T>(pending: Pending<T>[], earlier: readonly T[], later: readonly T[], key: (item: T) => string) => {
-      const named = new Set(later.map(key))
-      const known = new Set(pending.map(({ item }) => key(item)))
-      const added = earlier.filter((item) => !named.has(key(item)) && !known.has(key(item)))
-      return [...pending.filter(({ item }) => !named.has(key(item))), ...added.map((item) => ({ item, untilMs }))]
-    }
-    this.#addresses = gone(this.#addresses, before.published, next.published, (address) => address)
-    this.#anycast = gone(this.#anycast, before.anycast, next.anycast, (address) => address)
-    const table = serviceTableOf(next)
-    this.#services = [...this.#services, ...servicesOf(before).map((item) => ({ item, untilMs }))].flatMap((pending) =>
-      uncovered(pending.item, table).map((item) => ({ ...pending, item })),
-    )
-  }
-
-  /**
-   * Finishes the withdrawal of VIPs and services that have no connections left or have timed out.
-   * @param elsewhere whether a peer also has the VIP configured, in which case the VIP has moved and needs no drain
-   * @returns whether anything was removed
-   */
-  finish(flows: LiveFlows, elsewhere: (address: string) => boolean, nowMs: number): boolean {
-    const before = this.names().length
-    const isPending = ({ item, untilMs }: Pending<string>): boolean =>
-      nowMs < untilMs && flows.at(item) > 0 && !elsewhere(item)
-    this.#addresses = this.#addresses.filter(isPending)
-    this.#anycast = this.#anycast.filter(isPending)
-    this.#services = this.#services.filter(({ item, untilMs }) => nowMs < untilMs && flows.of(item) > 0)
-    return this.names().length < before
-  }
-
-  /** Returns the effective configuration: `config` plus the VIPs and services that are still being withdrawn. */
-  over(config: Config): Config {
-    if (this.isEmpty) return config
-    const removed = this.#services.map(({ item }) => item)
-    return {
-      ...config,
-      published: [...config.published, ...this.#addresses.map(({ item }) => item)],
-      anycast: [...config.anycast, ...this.#anycast.map(({ item }) => item)],
-      ...(removed.length > 0 && { serviceTable: withWithdrawn(serviceTableOf(config), removed) }),
-    }
-  }
 }

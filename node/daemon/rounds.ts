@@ -3,25 +3,25 @@
  * a task terminates the daemon, because the state may be inconsistent.
  */
 import type { Datapath } from '../../datapath/datapath.ts'
-import { DatapathError } from '../../datapath/errors.ts'
-import { boottimeMs } from '../../datapath/system.ts'
+import { HostError } from '../../system/errors.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
 import type { Member } from '../../gossip/types.ts'
-import type { AttachmentFollower } from '../control/attachment-follower.ts'
+import type { AttachmentFollower } from '../links/attachment-follower.ts'
 import type { Cluster } from '../members/cluster.ts'
 import type { Forgetting } from '../members/forgetting.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
 import { DatapathWatch } from './datapath-watch.ts'
 import type { EventLog } from '../event-log.ts'
 import type { FlowHandoff } from '../handoff/flow-handoff.ts'
-import type { StrandedConnections } from '../control/stranded-connections.ts'
+import type { StrandedConnections } from '../dead-hosts/stranded-connections.ts'
 import type { HealthWatch } from '../health/health-watch.ts'
 import type { HostFollower } from '../control/host-follower.ts'
 import type { Logger } from '../log.ts'
 import type { Metrics } from '../api/metrics.ts'
-import { smallestMtu } from '../control/own-links.ts'
+import { smallestMtu } from '../links/own-links.ts'
 import type { DeliveryWatch } from '../delivery/delivery-watch.ts'
 import type { DnsUpdates } from '../dns/dns-updates.ts'
-import { RELEASE_EVERY_MS, releaseMemory, ReleaseSchedule } from './memory.ts'
+import { RELEASE_EVERY_MS, releaseMemory, ReleaseSchedule } from '../process/memory.ts'
 import type { ResourceWatch } from './resources.ts'
 import type { Warnings } from '../warnings.ts'
 import type { WireguardMesh } from '../wireguard/mesh.ts'
@@ -32,10 +32,10 @@ import { watchLoad, type OwnLoad } from '../health/own-load.ts'
 import type { FailoverRunner } from '../addresses/failover-runner.ts'
 import { LOAD_SAMPLE_MS } from '../constants.ts'
 import type { Reloader } from './reload.ts'
-import { MemberDirectory } from '../control/member-directory.ts'
-import type { ClusterState } from '../control/cluster-state.ts'
-import type { OwnSockets } from '../control/own-sockets.ts'
-import { PathLog, pathsJson } from '../control/path-report.ts'
+import { MemberDirectory } from '../state/member-directory.ts'
+import type { ClusterState } from '../state/cluster-state.ts'
+import type { OwnSockets } from '../health/own-sockets.ts'
+import { PathLog, pathsJson } from '../status/path-report.ts'
 
 const HOUSEKEEPING_MS = 1_000
 
@@ -140,7 +140,7 @@ export class Rounds {
       // Do not start a socket table scan while the previous one is running. A scan can take more than a second.
       if (isReconciling) return
       isReconciling = true
-      control.followRoutes()
+      control.record.followRoutes()
       sockets
         .correct(clusterState.requests === undefined)
         .catch((error: unknown) =>
@@ -193,8 +193,8 @@ function controlRound(parts: RoundsParts): () => void {
   }
 }
 
-function datapathHung(stalledMs: number): DatapathError {
-  return new DatapathError(
+function datapathHung(stalledMs: number): HostError {
+  return new HostError(
     'E_ENGINE',
     `the datapath has been unresponsive for ${Math.round(stalledMs)} ms`,
     'The daemon exits, and the host serves connections locally until a supervisor restarts it. ' +

@@ -1,18 +1,18 @@
 /** Starts the daemon's servers: the control socket and, if configured, the TCP metrics endpoint and the console. */
-import { Programs } from '../../datapath/forwarding.ts'
-import { boottimeMs } from '../../datapath/system.ts'
+import { Programs } from '../../datapath/kernel/programs.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
 import { CONTROL_SOCKET } from '../api/control-client.ts'
 import { createControlServer, type Routes } from '../api/control-server.ts'
 import { EventQueries } from '../api/event-queries.ts'
 import { FlowQueries } from '../api/flow-queries.ts'
 import { createMetricsServer, Metrics, processFigures } from '../api/metrics.ts'
 import { queryRoutes, actionRoutes } from '../api/routes.ts'
-import type { StatusJson } from '../api/control-api.ts'
-import { banRoutes } from '../bans/routes.ts'
-import { MemberDirectory } from '../control/member-directory.ts'
-import { pathsJson } from '../control/path-report.ts'
-import { isNodeOverloaded } from '../control/request-status.ts'
-import { controlFigures, peersJson, sample, statusJson } from '../control/status.ts'
+import type { StatusJson } from '../schema/control-api.ts'
+import { banRoutes } from '../api/ban-routes.ts'
+import { MemberDirectory } from '../state/member-directory.ts'
+import { pathsJson } from '../status/path-report.ts'
+import { isNodeOverloaded } from '../status/request-status.ts'
+import { controlFigures, peersJson, sample, statusJson } from '../status/status.ts'
 import { NodeError } from '../errors.ts'
 import type { EventLog } from '../event-log.ts'
 import type { Cluster } from '../members/cluster.ts'
@@ -26,7 +26,7 @@ import { WarningTimes } from '../warning-times.ts'
 import type { Warnings } from '../warnings.ts'
 import { DaemonConsole } from './console.ts'
 import type { DatapathChoice } from './datapath-choice.ts'
-import type { ExitRequests } from './exits.ts'
+import type { ExitRequests } from '../process/exits.ts'
 import type { DaemonParts } from './parts.ts'
 import type { Reloader } from './reload.ts'
 import type { UndoList } from './undo-list.ts'
@@ -120,7 +120,7 @@ function untimedStatus({ reloader, cluster, choice, warnings, steering, parts, s
       checks: health.status(),
       isPolicySet: cluster.policy.isSet,
       isReachLearned: reloader.isReachLearned,
-      requests: control.requests.services,
+      requests: control.requests.figuresOf(control.clusterState),
       warnings: [
         ...warnings.texts,
         ...health.warnings,
@@ -197,7 +197,7 @@ function actionsOf({ parts, reloader, cluster, exits }: ServerSources): Routes {
           'there is no WireGuard key to rotate; enable encryption in the configuration and restart the daemon'
         throw new NodeError('E_USAGE', 'encryption is off on this node', { remedy })
       }
-      return mesh.rotate((publicKey) => control.setWireguardKey(publicKey))
+      return mesh.rotate((publicKey) => control.record.setWireguardKey(publicKey))
     },
     forgetting,
   })
@@ -217,7 +217,11 @@ function makeMetrics({ parts, cluster, reloader, steering, warnings, startedMs }
     control: controlFigures(
       control.now(),
       control.published,
-      { encryption: mesh?.status() ?? null, isPolicySet: cluster.policy.isSet, requests: control.requests.services },
+      {
+        encryption: mesh?.status() ?? null,
+        isPolicySet: cluster.policy.isSet,
+        requests: control.requests.figuresOf(control.clusterState),
+      },
       sockets.counters(),
       startedMs,
     ),

@@ -6,18 +6,19 @@
 import { existsSync, readlinkSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { createHostSetup, type HostLog, type HostSetup } from '../../datapath/host.ts'
-import { TranslationTable } from '../../datapath/delivery.ts'
-import { readStored } from '../../datapath/files.ts'
-import { SocketReader } from '../../datapath/sockets.ts'
+import { TranslationTable } from '../../datapath/delivery/translation-table.ts'
+import type { HostLog } from '../../datapath/host/host-context.ts'
+import { createHostSetup, type HostSetup } from '../../datapath/host/host-setup.ts'
+import { removeHalfWritten } from '../../system/files/atomic-file.ts'
+import { SocketReader } from '../../system/sockets/socket-reader.ts'
+import { readStored } from '../../system/files/stored-file.ts'
 import { CONTROL_SOCKET } from '../api/control-client.ts'
 import { forgetDatapath } from './datapath-file.ts'
-import { openSockets, DrainedFile } from './drain.ts'
+import { openSockets, DrainedFile } from '../deploy/drain.ts'
 import { NodeError, errnoOf } from '../errors.ts'
-import { removeHalfWritten } from '../files/atomic-file.ts'
-import { acquireSingleInstance, isInstanceAlive } from './single-instance.ts'
+import { acquireSingleInstance, isInstanceAlive } from '../process/single-instance.ts'
 import { ClientResets } from './graceful-stop.ts'
-import { MemberIndexFile } from '../control/member-index.ts'
+import { MemberIndexFile } from '../state/member-index.ts'
 
 const JOURNAL = 'host.json'
 const JOURNAL_BYTES_MAX = 16_777_216
@@ -94,7 +95,7 @@ export async function waitForConnections(
  * there is nothing to revert. No daemon can start in the meantime.
  * @param busyMs how long to wait for a daemon that is shutting down
  * @returns whether there was anything to revert
- * @throws NodeError E_ALREADY_RUNNING or DatapathError E_HOST_BUSY while a daemon is running; any cleanup error
+ * @throws NodeError E_ALREADY_RUNNING or HostError E_HOST_BUSY while a daemon is running; any cleanup error
  */
 export async function undoStoppedHost(runtimeDirectory: string, log: HostLog, busyMs = 0): Promise<boolean> {
   const clients = new ClientResets({ runtimeDirectory, log })

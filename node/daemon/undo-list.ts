@@ -8,7 +8,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { errorLines, NodeError } from '../errors.ts'
 import type { Logger } from '../log.ts'
-import type { Exit } from './exits.ts'
+import type { Exit } from '../process/exits.ts'
 
 /**
  * Attempts per cleanup step. A failed step is retried because the signal that stops the daemon may also have killed a

@@ -5,26 +5,22 @@
  * probes select another delivery variant (ingress interface and destination address) for the route (variant-choice.ts).
  * No probes are sent while the samples are accepted.
  */
-import {
-  DeliveryProber,
-  isTransparent,
-  TRANSPARENT,
-  type Delivery,
-  type Route,
-  type Sample,
-  type Variant,
-} from '../../datapath/delivery.ts'
-import type { Datapath } from '../../datapath/datapath.ts'
-import { boottimeMs, nftGeneration } from '../../datapath/system.ts'
-import { ipNumber, isAliasAddress, isIpv6Text } from '../../datapath/addresses.ts'
-import { PROTOCOL_UDP } from '../../datapath/packets.ts'
-import { pagesOf } from '../../datapath/flows.ts'
+import type { Delivery } from '../../datapath/delivery/delivery.ts'
+import { DeliveryProber } from '../../datapath/delivery/prober.ts'
+import { isTransparent, TRANSPARENT, type Route, type Sample, type Variant } from '../../datapath/delivery/routes.ts'
+import type { FlowAccess } from '../../datapath/flows/access.ts'
+import { pagesOf } from '../../datapath/flows/pages.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
+import { nftGeneration } from '../../system/linux/nft-generation.ts'
+import { isAliasAddress } from '../../system/ip/alias-address.ts'
+import { ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
+import { PROTOCOL_UDP } from '../../system/ip/protocols.ts'
 import type { Config } from '../config/keys.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { Fault } from '../health/faults.ts'
 import { type OwnService, type Service, serviceName, singlePorts } from '../services/service.ts'
-import { serviceTableOf, ServiceTable } from '../services/table.ts'
+import { ServiceTable } from '../services/table.ts'
 import type { Logger } from '../log.ts'
 import { addressText, failsReversePath, probeRoute } from './route-probes.ts'
 import { isAccepted, type VariantChoice } from './variant-choice.ts'
@@ -44,8 +40,8 @@ const UNREACHABLE_MS = 60_000
 
 export interface DeliveryWatchOptions {
   delivery: Delivery
-  /** Returns the current configuration and the service addresses that this host accepts. */
-  subject: () => { config: Config; accepted: readonly string[] }
+  /** Returns the current configuration and services, and the service addresses that this host accepts. */
+  subject: () => { config: Config; services: ServiceTable; accepted: readonly string[] }
   /**
    * Reports UDP services whose packets the local firewall drops. The backend node must detect this itself, because the
    * entry node sees no replies with direct server return (DSR) or for a one-way service.
@@ -93,9 +89,8 @@ export class DeliveryWatch {
   /** Follows the services, and passes the node IPs to the eBPF programs. Call it before steering starts. */
   configure(accepted: readonly string[]): void {
     const { delivery, subject } = this.#options
-    const { config } = subject()
+    const { config, services: table } = subject()
     const { nodeAddress, nodeAddressIpv6 } = config
-    const table = serviceTableOf(config)
     if (table !== this.#table) {
       const hadFaults = this.#watched.values().some(({ unreachable }) => unreachable !== undefined)
       this.#table = table
@@ -119,7 +114,7 @@ export class DeliveryWatch {
    * Starts translating alias addresses to the node IP. Existing UDP flows that an earlier version delivered to an alias
    * address are exempt from translation.
    */
-  async begin(datapath: Pick<Datapath, 'exportFlows'>, self: number, accepted: readonly string[]): Promise<void> {
+  async begin(datapath: Pick<FlowAccess, 'exportFlows'>, self: number, accepted: readonly string[]): Promise<void> {
     const { delivery, log } = this.#options
     const aliases = new Set(accepted.filter(isAliasAddress).map(ipNumber))
     if (aliases.size > 0 && !delivery.translates(false) && !delivery.translates(true)) {

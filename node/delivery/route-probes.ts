@@ -2,17 +2,14 @@
  * Builds probe packets from a sampled packet, to find the ingress interface and destination address (the delivery
  * variant) with which the network stack accepts a service's packets.
  */
-import {
-  isTransparent,
-  type Delivery,
-  type DeliveryProber,
-  type ProbeTarget,
-  type Route,
-  type Sample,
-  type Variant,
-} from '../../datapath/delivery.ts'
-import { hasStrictReversePath, routeTo } from '../../datapath/system.ts'
-import { formatIpv4, formatIpv6, isAliasAddress, u32 } from '../../datapath/addresses.ts'
+import type { Delivery } from '../../datapath/delivery/delivery.ts'
+import type { DeliveryProber, ProbeTarget } from '../../datapath/delivery/prober.ts'
+import { isTransparent, type Route, type Sample, type Variant } from '../../datapath/delivery/routes.ts'
+import { hasStrictReversePath } from '../../system/linux/reverse-path.ts'
+import { routeTo } from '../../system/linux/routes.ts'
+import { isAliasAddress } from '../../system/ip/alias-address.ts'
+import { formatIpv4, u32 } from '../../system/ip/bytes.ts'
+import { formatIpv6 } from '../../system/ip/ip-text.ts'
 import { chooseVariant, type VariantChoice } from './variant-choice.ts'
 
 export interface RouteProbeParts {

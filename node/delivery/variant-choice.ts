@@ -4,7 +4,7 @@
  * It is chosen if it works for any client. A fallback variant is used only if the host's configuration accepts the
  * packets that way, and never to bypass a firewall rule.
  */
-import { TRANSPARENT, type Outcome, type Variant } from '../../datapath/delivery.ts'
+import { TRANSPARENT, type Outcome, type Variant } from '../../datapath/delivery/routes.ts'
 
 export interface VariantInput {
   protocol: 'tcp' | 'udp'

@@ -10,8 +10,8 @@
  * A failure lasts until the node is undrained, by the operator or by a later deploy that succeeds.
  */
 import { z } from 'zod'
-import { DEPLOY_PHASES, type DeployJson, type DeployPhase, type DeployStep } from '../api/deploy-api.ts'
-import type { Drain } from '../daemon/drain.ts'
+import { DEPLOY_PHASES, type DeployJson, type DeployPhase, type DeployStep } from '../schema/deploy-api.ts'
+import type { Drain } from './drain.ts'
 import { NodeError } from '../errors.ts'
 import { someOf } from '../format.ts'
 import type { PeerView } from './messages.ts'

@@ -1,10 +1,9 @@
 /** Connects rolling deploys (participant.ts) to gossip, the control plane, the state directory and a timer. */
-import { boottimeMs } from '../../datapath/system.ts'
-import { ListenerTable } from '../../datapath/sockets.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
+import { ListenerTable } from '../../system/sockets/listeners.ts'
 import type { Member, Membership } from '../../gossip/types.ts'
-import type { DeployJson } from '../api/deploy-api.ts'
-import type { ClusterState } from '../control/cluster-state.ts'
-import type { ControlPlane } from '../control/control-plane.ts'
+import type { DeployJson } from '../schema/deploy-api.ts'
+import type { ClusterState } from '../state/cluster-state.ts'
 import { NodeError } from '../errors.ts'
 import type { EventLog } from '../event-log.ts'
 import type { HealthWatch } from '../health/health-watch.ts'
@@ -21,7 +20,7 @@ const RPC_TIMEOUT_MS = 3_000
 export interface DeploysOptions extends StateOptions {
   record: StoredState<DeployRecord>
   membership: Pick<Membership, 'id' | 'members' | 'ask' | 'onAsk'>
-  control: Pick<ControlPlane, 'clusterState'>
+  control: { readonly clusterState: ClusterState }
   drain: DeployParts['drain']
   health: Pick<HealthWatch, 'update' | 'status'>
   isExiting: () => boolean

@@ -6,15 +6,16 @@
  *     otherwise              a listening socket now. A server in a container has none on the host, so without a socket
  *                            the service must stay healthy until the port probes would have found it closed
  */
-import type { Listeners } from '../../datapath/sockets.ts'
-import type { CheckJson } from '../api/control-api.ts'
-import type { ClusterState } from '../control/cluster-state.ts'
+import type { Listeners } from '../../system/sockets/listeners.ts'
+import type { CheckJson } from '../schema/control-api.ts'
+import type { ClusterState } from '../state/cluster-state.ts'
 import { reachesServicePort } from '../health/check-basics.ts'
 import type { HealthWatch } from '../health/health-watch.ts'
 import { PROBES_MAX } from '../health/listener-states.ts'
 import { addressLookup } from '../health/service-addresses.ts'
 import { singlePorts, type Service } from '../services/service.ts'
-import { ServiceTable, serviceTableOf, servicesOf } from '../services/table.ts'
+import { ServiceTable } from '../services/table.ts'
+import { stateOn } from '../state/service-state.ts'
 import { gapsOf, isRestored, requiredOf, type Gaps, type LocalService } from './readiness.ts'
 
 /** Time for which a service must stay healthy, which catches a server that exits right after its start. */
@@ -29,9 +30,7 @@ const PROBE_BATCH_MS = 3_000
 const STEP_MS_MAX = 500
 
 export interface FreshHealthParts {
-  clusterState: () => Pick<ClusterState, 'config' | 'own' | 'addresses'> & {
-    self: Pick<ClusterState['self'], 'services'>
-  }
+  clusterState: () => Pick<ClusterState, 'config' | 'own' | 'addresses' | 'services' | 'self'>
   watch: Pick<HealthWatch, 'update' | 'status'>
   readListeners: () => Promise<Pick<Listeners, 'has'>>
   nowMs: () => number
@@ -56,10 +55,10 @@ export class FreshHealth {
   /** @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read, in which case the checks continue */
   restart(): void {
     const { clusterState, watch, nowMs } = this.#parts
-    const { config } = clusterState()
-    const unchecked = new ServiceTable(servicesOf(config).map((service) => ({ ...service, check: undefined })))
+    const { config, services } = clusterState()
+    const unchecked = new ServiceTable(services.table.all.map((service) => ({ ...service, check: undefined })))
     // The first update fails before the second can remove the checks.
-    for (const each of [config, { ...config, serviceTable: unchecked }, config]) watch.update(each)
+    for (const each of [services.table, unchecked, services.table]) watch.update(config, each)
     this.#healthyMs = new Map()
     this.#observedMs = nowMs()
     this.#sockets = {}
@@ -114,10 +113,10 @@ export class FreshHealth {
   }
 
   #local(): LocalService[] {
-    const { config, own, self } = this.#parts.clusterState()
-    const addressesOf = addressLookup(serviceTableOf(config), own.accepts)
-    return servicesOf(config).flatMap((service, place) => {
-      const state = self.services[place]
+    const { services, own, self } = this.#parts.clusterState()
+    const addressesOf = addressLookup(services.table, own.accepts)
+    return services.states.flatMap((one) => {
+      const [{ service }, state] = [one, stateOn(one, self)]
       const addresses = addressesOf(service)
       return state?.runs === true && addresses.length > 0 ? { service, state, addresses } : []
     })

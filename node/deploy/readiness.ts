@@ -3,7 +3,7 @@
  * some VIPs, so a service must be healthy somewhere, and wherever it was healthy before. Pure.
  */
 import { z } from 'zod'
-import { isIpv6Text } from '../../datapath/addresses.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import type { MemberService } from '../services/advertised.ts'
 import type { Service } from '../services/service.ts'
 

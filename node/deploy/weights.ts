@@ -1,21 +1,22 @@
 /** Run-time weights: this node's fixed shares of the new connections of its services (`dpr node weight`). */
 import { z } from 'zod'
-import type { WeightJson, WeightsJson } from '../api/deploy-api.ts'
+import type { RecordPublisher } from '../members/record-publisher.ts'
+import type { WeightJson, WeightsJson } from '../schema/deploy-api.ts'
 import { nearest } from '../config/did-you-mean.ts'
-import type { ClusterState } from '../control/cluster-state.ts'
-import type { ControlPlane } from '../control/control-plane.ts'
+import type { ClusterState } from '../state/cluster-state.ts'
 import { NodeError } from '../errors.ts'
 import type { EventLog } from '../event-log.ts'
 import { someOf } from '../format.ts'
 import { isGossiped, runsOn } from '../services/service.ts'
-import { servicesOf } from '../services/table.ts'
+import { stateOn } from '../state/service-state.ts'
 import { StoredState, type StateOptions } from './stored-state.ts'
 
 /** Percentages by service name. */
 const weightsSchema = z.array(z.tuple([z.string(), z.number().min(0).max(100)]))
 
 export interface WeightsOptions extends StateOptions {
-  control: Pick<ControlPlane, 'setShares' | 'latest'>
+  control: { latest(): ClusterState }
+  record: Pick<RecordPublisher, 'setShares'>
   book: Pick<EventLog, 'record'>
 }
 
@@ -40,8 +41,8 @@ export class Weights {
    * @throws NodeError E_USAGE, E_FILE_UNWRITABLE; nothing has changed then
    */
   set(name: string, percent: number | null): WeightsJson {
-    const { config } = this.#options.control.latest()
-    const services = servicesOf(config)
+    const { config, stored } = this.#options.control.latest()
+    const services = stored.table.all
     const names = services.map((service) => service.name)
     const service = services[names.indexOf(name)]
     const weights = new Map(this.#stored.value)
@@ -70,17 +71,19 @@ export class Weights {
   }
 
   #apply(): void {
-    this.#options.control.setShares(new Map(this.#stored.value?.map(([name, percent]) => [name, percent / 100])))
+    this.#options.record.setShares(new Map(this.#stored.value?.map(([name, percent]) => [name, percent / 100])))
   }
 }
 
-function weightsOf({ config, known }: ClusterState): WeightsJson {
+function weightsOf({ services, known }: ClusterState): WeightsJson {
   const live = known.filter(({ status }) => status === 'alive' || status === 'suspect')
   const warnings: string[] = []
-  const weights = servicesOf(config).flatMap(({ name }, place) => {
-    const running = live.filter(({ services }) => services[place]?.runs)
-    const fixed = running.flatMap(({ member: { self, record }, services }): WeightJson[] => {
-      const { share } = services[place]!
+  const weights = services.states.flatMap((state) => {
+    const { name } = state.service
+    const running = live.filter((one) => stateOn(state, one)?.runs)
+    const fixed = running.flatMap((one): WeightJson[] => {
+      const { self, record } = one.member
+      const { share } = stateOn(state, one)!
       return share === undefined ? [] : [{ service: name, node: record.name, self, percent: toTenths(100 * share) }]
     })
     const sum = toTenths(fixed.reduce((total, { percent }) => total + percent, 0))

@@ -1,16 +1,15 @@
 /**
- * Derives the health of each service address from the cluster state (node/control/cluster-state.ts). Pure.
+ * Derives the health of each service address from the cluster state (node/state/cluster-state.ts). Pure.
  *
  * A node counts as lost as soon as several peers have suspected it for a while, which is before it is declared dead.
  * DNS can react sooner than failover, because a brief false positive is harmless in DNS but would move VIPs.
  */
 import { wanConfig } from '../../gossip/config.ts'
 import type { Member } from '../../gossip/types.ts'
-import type { AnnouncedAddress } from '../addresses/vip-owners.ts'
-import { isClaimed, segmentsFor, shownAddress, successors } from '../addresses/claims.ts'
+import type { AnnouncedAddress } from '../state/vip-owners.ts'
+import { isClaimed, segmentsFor, shownAddress, successors } from '../state/claims.ts'
 import type { Config } from '../config/keys.ts'
 import { SUSPICION_MIN_MS } from '../constants.ts'
-import type { Health } from '../services/service.ts'
 
 /** Fraction of the suspicion timeout after which a suspect node counts as lost. */
 const SUSPECT_SHARE = 2 / 3
@@ -24,8 +23,7 @@ export type DnsInputAddress = Pick<AnnouncedAddress, 'address' | 'own' | 'homes'
 /** The derived state of a node that DNS failover needs. */
 export interface DnsInputNode {
   readonly member: Member
-  /** Health of each service. */
-  readonly health: readonly Health[]
+  readonly hasHealthyService: () => boolean
   readonly isReturning: boolean
 }
 
@@ -72,7 +70,7 @@ export function addressHealth(clusterState: DnsInput): AddressHealth[] {
   const current = (member: Member): Member => hostOf(member)?.member ?? member
   const isThere = (member: Member): boolean => isAnswering(current(member), clusterState)
   const serves = (node: Member): boolean =>
-    isThere(node) && !node.record.draining && hostOf(node)?.health.includes('healthy') === true
+    isThere(node) && !node.record.draining && hostOf(node)?.hasHealthyService() === true
   const healthOf = (row: DnsInputAddress, nodes: readonly Member[]): AddressHealth['health'] => {
     if (row.own === undefined ? row.vipOwners.some(isThere) : row.homes.some(serves)) return 'up'
     const isMoving = (row.vipOwners.length > 0 || nowMs - row.sinceMs < MOVING_MS) && canMove(row, members)

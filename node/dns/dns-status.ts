@@ -1,6 +1,6 @@
 /** Describes DNS failover for `dpr status`, from the member records. Pure. */
 import type { Member } from '../../gossip/types.ts'
-import type { DnsJson } from '../api/control-api.ts'
+import type { DnsJson } from '../schema/control-api.ts'
 import { someOf } from '../format.ts'
 import type { TrackedAddress } from './address-states.ts'
 import type { DnsInput } from './dns-addresses.ts'

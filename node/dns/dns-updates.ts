@@ -10,12 +10,12 @@ import { createHash } from 'node:crypto'
 import { isDialableHost } from '../../gossip/endpoint.ts'
 import { HELD_ADDRESSES_MAX, type DnsUpdateTask, type Membership } from '../../gossip/types.ts'
 import type { Config } from '../config/keys.ts'
-import type { ClusterState } from '../control/cluster-state.ts'
-import type { AdvertisedDns } from '../control/own-record.ts'
+import type { ClusterState } from '../state/cluster-state.ts'
+import type { AdvertisedDns } from '../state/own-record.ts'
 import { sentenceOf } from '../errors.ts'
 import type { EventLog } from '../event-log.ts'
-import { someOf, type Warnings } from '../warnings.ts'
-import { serviceTableOf } from '../services/table.ts'
+import { someOf } from '../format.ts'
+import type { Warnings } from '../warnings.ts'
 import { AddressStates } from './address-states.ts'
 import type { DnsInput } from './dns-addresses.ts'
 import { addressWarnings } from './dns-status.ts'
@@ -40,8 +40,8 @@ const EDIT_WARNING_MS = 600_000
 const PROBED_PORTS_MAX = 3
 const TASK_DIGITS = 16
 
-type Settings = Pick<Config, 'name' | 'names' | 'hooks' | 'services'>
-export type DnsClusterState = DnsInput & Pick<ClusterState, 'unsure' | 'isAwaiting'>
+type Settings = Pick<Config, 'name' | 'names' | 'hooks'>
+export type DnsClusterState = DnsInput & Pick<ClusterState, 'unsure' | 'isAwaiting' | 'stored'>
 
 /** The I/O of DNS failover. */
 export interface DnsNetwork {
@@ -52,7 +52,7 @@ export interface DnsNetwork {
 
 export interface DnsUpdatesOptions {
   config: Settings
-  control: { setDns: (dns: AdvertisedDns) => void }
+  record: { setDns: (dns: AdvertisedDns) => void }
   membership: Pick<Membership, 'identify'>
   warnings: Pick<Warnings, 'raise' | 'clear'>
   book: Pick<EventLog, 'record'>
@@ -136,7 +136,7 @@ export class DnsUpdates {
     if (nowMs - this.#advertisedMs < ADVERTISE_MS) return
     this.#advertisedMs = nowMs
     const names = isReady ? this.#tasks.flatMap((task) => this.#advertisementOf(task) ?? []) : []
-    this.#options.control.setDns({ names, witnessed: this.#witness.results })
+    this.#options.record.setDns({ names, witnessed: this.#witness.results })
   }
 
   get figures(): NamesFigures {
@@ -194,9 +194,7 @@ export class DnsUpdates {
   }
 
   #probe(hosts: readonly string[]): Promise<boolean> {
-    const ports = serviceTableOf(this.#config)
-      .listing('tcp')
-      .map(({ port }) => port)
+    const ports = this.#seen!.stored.table.listing('tcp').map(({ port }) => port)
     return this.#network.isAnyPortOpen(hosts, ports.slice(0, PROBED_PORTS_MAX))
   }
 

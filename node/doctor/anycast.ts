@@ -2,8 +2,9 @@
  * Checks that the routers can learn routes to this host's anycast VIPs. DPR only configures the VIPs locally, so a
  * routing daemon must announce them.
  */
-import { ROUTE_PROTOCOL, type Commands } from '../../datapath/system.ts'
-import { hasRoutingDaemon, UNANNOUNCED } from '../control/routing-daemon.ts'
+import type { Commands } from '../../system/linux/command.ts'
+import { ROUTE_PROTOCOL } from '../../system/linux/links.ts'
+import { hasRoutingDaemon, UNANNOUNCED } from '../links/routing-daemon.ts'
 import { orOk, warning, type CheckResult } from './check.ts'
 
 export interface AnycastFacts {

@@ -3,10 +3,11 @@
  * status `ok` and a remedy instead of as warnings, so that adding a suggestion does not affect scripts that look for
  * warnings.
  */
-import type { Config } from '../config/keys.ts'
+import type { ConfigFile } from '../config/keys.ts'
 import { serviceName } from '../services/service.ts'
 import { WEB_PORTS } from '../health/web-check.ts'
 import { localServices } from '../health/service-addresses.ts'
+import { serviceTableOf } from '../services/table.ts'
 import { ok, warning, type CheckResult } from './check.ts'
 
 export interface MeterSupport {
@@ -16,7 +17,7 @@ export interface MeterSupport {
   withoutEgress: readonly string[]
 }
 
-type LoadConfig = Pick<Config, 'load' | 'addressing' | 'policy'>
+type LoadConfig = Pick<ConfigFile, 'load' | 'addressing' | 'policy'>
 
 export function evaluateLoadSource(config: LoadConfig, support: MeterSupport): CheckResult[] {
   const { source, fullAt } = config.load
@@ -53,8 +54,8 @@ function obstacleToRequests(
  * Suggests health check type `web` for web ports. With a TCP check or no check, a server that hangs or returns errors
  * stays in service.
  */
-export function evaluateHealthChecks(config: Pick<Config, 'services' | 'name' | 'labels'>): CheckResult[] {
-  return localServices(config)
+export function evaluateHealthChecks(config: Pick<ConfigFile, 'services' | 'name' | 'labels'>): CheckResult[] {
+  return localServices(config, serviceTableOf(config))
     .filter(
       ({ protocol, port, check }) => protocol === 'tcp' && WEB_PORTS.has(port) && (check?.type ?? 'tcp') === 'tcp',
     )

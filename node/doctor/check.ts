@@ -2,15 +2,17 @@
  * Input and result types of the `dpr doctor` checks. Each check reads host state and passes it to a pure function that
  * evaluates it. doctor.ts runs the checks and gives them their names.
  */
+import type { Commands } from '../../system/linux/command.ts'
+import type { KernelLink } from '../../system/linux/links.ts'
+import { gatewaysOf } from '../../system/linux/routes.ts'
 import { clause, problemsOf } from '../errors.ts'
-import { gatewaysOf, type Commands, type KernelLink } from '../../datapath/system.ts'
-import { attachment, resolveAttachments, type HostAttachment } from '../control/host-facts.ts'
-import type { Config } from '../config/keys.ts'
+import { attachment, resolveAttachments, type HostAttachment } from '../links/host-facts.ts'
+import type { ConfigFile } from '../config/keys.ts'
 
 /** The host being checked, and its configuration if it has one. */
 export interface ExaminedHost {
   readonly commands: Commands
-  readonly config: Config | undefined
+  readonly config: ConfigFile | undefined
   /** All interfaces, with their addresses. */
   readonly links: readonly KernelLink[]
   /** Interfaces that receive client traffic. */
@@ -31,7 +33,7 @@ export interface ExaminedHost {
  * gateway, because clients arrive through routers.
  * @throws NodeError E_ADDRESS_NOT_LOCAL, E_INTERFACE_UNKNOWN if the configuration does not match the host
  */
-export function attachmentsOf(config: Config | undefined, links: readonly KernelLink[]): HostAttachment[] {
+export function attachmentsOf(config: ConfigFile | undefined, links: readonly KernelLink[]): HostAttachment[] {
   if (config !== undefined) return resolveAttachments(config, links)
   return links.flatMap((link) => {
     const [address] = link.addresses

@@ -1,12 +1,12 @@
 /** The addresses that clients connect to on this node, as seen by the host firewall and the local servers. */
-import { isIpv6Text } from '../../datapath/addresses.ts'
-import type { Config } from '../config/keys.ts'
-import { arrivingNodeIps } from '../control/own-record.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
+import type { ConfigFile } from '../config/keys.ts'
+import { arrivingNodeIps } from '../state/own-record.ts'
 import type { Service } from '../services/service.ts'
 import type { ServiceTable } from '../services/table.ts'
 
 export type AddressConfig = Pick<
-  Config,
+  ConfigFile,
   'publishNodeAddress' | 'nodeAddress' | 'nodeAddressIpv6' | 'reachedAt' | 'published' | 'publishedRanges'
 >
 

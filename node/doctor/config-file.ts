@@ -5,13 +5,14 @@
 import { accessSync, constants } from 'node:fs'
 import { readCaFile } from '../config/ca-file.ts'
 import { configFileOf, loadConfig, type Environment } from '../config/config.ts'
-import { KEYS, type Config } from '../config/keys.ts'
+import { KEYS, type ConfigFile } from '../config/keys.ts'
 import { USABLE_INTERFACE_NAME } from '../config/rules.ts'
 import { NodeError, errnoOf, problemsOf, type Problem } from '../errors.ts'
 import { readClusterKeyFile } from '../members/cluster-keys.ts'
 import { checkKeyOwnership, ownersOf } from '../files/owners.ts'
 import { checkCredentials } from '../dns/providers/open.ts'
 import { localServices } from '../health/service-addresses.ts'
+import { serviceTableOf } from '../services/table.ts'
 import { escapeInvisible } from '../text.ts'
 
 export interface FileVerdict {
@@ -31,7 +32,7 @@ export function validateConfigFile(named: string | undefined, env: Environment):
   const notes = KEYS.flatMap(({ path, flag }) =>
     flag?.env !== undefined && env[flag.env] ? [`${path.join('.')} is taken from ${flag.env}, not from the file`] : [],
   )
-  let config: Config
+  let config: ConfigFile
   try {
     config = loadConfig({ file, env, flags: {} })
   } catch (error) {
@@ -39,7 +40,7 @@ export function validateConfigFile(named: string | undefined, env: Environment):
     return { file, valid: false, problems: error.problems, notes }
   }
   const keys = [config.clusterKeyFile, ...config.gossip.otherClusterKeyFiles]
-  const authorities = [...new Set(localServices(config).flatMap(({ check }) => check?.ca ?? []))]
+  const authorities = [...new Set(localServices(config, serviceTableOf(config)).flatMap(({ check }) => check?.ca ?? []))]
   const others = [
     ...keys.map((path) => validateReferencedFile(() => readClusterKeyFile(path))),
     ...authorities.map((path) => validateReferencedFile(() => readCaFile(path))),
@@ -50,7 +51,7 @@ export function validateConfigFile(named: string | undefined, env: Environment):
   notes.push(
     ...invisibleCharacterNotes(config, ''),
     ...others.flatMap((each) => each.notes),
-    ...[...new Set(localServices(config).flatMap(({ check }) => check?.command ?? []))].flatMap(programNotes),
+    ...[...new Set(localServices(config, serviceTableOf(config)).flatMap(({ check }) => check?.command ?? []))].flatMap(programNotes),
     ...config.attachments
       .filter((attachment) => !USABLE_INTERFACE_NAME.test(attachment.interface))
       .map(

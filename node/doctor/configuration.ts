@@ -4,20 +4,21 @@
  */
 import { readClusterKeys } from '../members/cluster-keys.ts'
 import { isReachOpen, readReach, withReach } from '../members/reached-at.ts'
-import { CONFIG_FILE_DEFAULT, type Config } from '../config/keys.ts'
+import { CONFIG_FILE_DEFAULT, type ConfigFile } from '../config/keys.ts'
 import { loadConfig } from '../config/config.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
 import { errnoOf } from '../errors.ts'
 import { checkOwnership, checkParentDirectories, othersCanWrite, ownersOf } from '../files/owners.ts'
-import type { HostAttachment } from '../control/host-facts.ts'
+import type { HostAttachment } from '../links/host-facts.ts'
 import { localServices } from '../health/service-addresses.ts'
+import { serviceTableOf } from '../services/table.ts'
 import { resultsOfError, ok, warning, type CheckResult } from './check.ts'
 
 /** @param file the path given on the command line, if any */
 export function readConfiguration(
   file: string | undefined,
   env: NodeJS.ProcessEnv,
-): { config?: Config; judgements: readonly CheckResult[] } {
+): { config?: ConfigFile; judgements: readonly CheckResult[] } {
   const path = file ?? (env['DPR_CONFIG'] || CONFIG_FILE_DEFAULT)
   try {
     const config = loadConfig({ file, env, flags: {} })
@@ -41,10 +42,10 @@ export function readConfiguration(
  * Warns if other users can modify the daemon's configuration, hooks, check programs, keys or directories. The check
  * works even if `dpr doctor` and the daemon run as different users.
  */
-function evaluateWriteAccess(path: string, config: Config): readonly CheckResult[] {
+function evaluateWriteAccess(path: string, config: ConfigFile): readonly CheckResult[] {
   const owners = ownersOf(config)
   const { announce, release, names: dnsHook } = config.hooks
-  const programs = new Set(localServices(config).map(({ check }) => check?.command))
+  const programs = new Set(localServices(config, serviceTableOf(config)).map(({ check }) => check?.command))
   // A ConfigMap's directory has mode 0777, but is mounted read-only.
   const own = config.kubernetes === undefined ? path : undefined
   const obeyed = [own, announce, release, dnsHook, ...programs].filter((file) => file !== undefined)
@@ -62,7 +63,7 @@ function evaluateWriteAccess(path: string, config: Config): readonly CheckResult
   ].map(({ found, remedy }) => warning(found, remedy))
 }
 
-export function evaluateClusterKey(config: Config): readonly CheckResult[] {
+export function evaluateClusterKey(config: ConfigFile): readonly CheckResult[] {
   try {
     const { fingerprints } = readClusterKeys(config)
     const { length } = config.gossip.allow ?? []
@@ -77,7 +78,7 @@ export function evaluateClusterKey(config: Config): readonly CheckResult[] {
 }
 
 /** If `reachedAt` is not configured, checks the public address that peers have reported for this host. */
-export function evaluatePublicIp(config: Config): readonly CheckResult[] {
+export function evaluatePublicIp(config: ConfigFile): readonly CheckResult[] {
   const reachedAt = isReachOpen(config) ? readReach(config) : undefined
   if (reachedAt === undefined || reachedAt === config.nodeAddress) return []
   if (withReach(config, reachedAt) !== undefined) return [ok(`peers reach this host at ${reachedAt}`)]

@@ -1,6 +1,6 @@
 /** Checks DNS failover: whether it is configured, whether the credentials may change the records, and their content. */
 import { join } from 'node:path'
-import type { StatusJson } from '../api/control-api.ts'
+import type { StatusJson } from '../schema/control-api.ts'
 import { CONTROL_SOCKET, controlGet } from '../api/control-client.ts'
 import type { Config } from '../config/keys.ts'
 import { openProvider, type NamesSettings } from '../dns/providers/open.ts'

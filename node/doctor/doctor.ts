@@ -2,22 +2,18 @@
  * Runs all `dpr doctor` checks in order. The checks do not modify the host and do not need a running daemon. If one
  * check fails to run, the remaining checks still run.
  */
-import type { DatapathError } from '../../datapath/errors.ts'
-import {
-  checkCapabilities,
-  checkTunDevice,
-  createCommands,
-  isLroEnabled,
-  LinkTable,
-  readSysctl,
-  type KernelLink,
-} from '../../datapath/system.ts'
-import type { Config } from '../config/keys.ts'
+import type { HostError } from '../../system/errors.ts'
+import { createCommands } from '../../system/linux/command.ts'
+import { isLroEnabled } from '../../system/linux/ethtool.ts'
+import { LinkTable, type KernelLink } from '../../system/linux/links.ts'
+import { checkCapabilities, checkTunDevice } from '../../system/linux/preflight.ts'
+import { readSysctl } from '../../system/linux/sysctl.ts'
+import type { ConfigFile } from '../config/keys.ts'
 import { isErrorCode } from '../error-codes.ts'
 import { errnoOf } from '../errors.ts'
-import { HostTable, type HostAttachment } from '../control/host-facts.ts'
+import { HostTable, type HostAttachment } from '../links/host-facts.ts'
 import { ephemeralPortConflicts } from '../health/ephemeral-ports.ts'
-import { servicesOf } from '../services/table.ts'
+import { serviceTableOf } from '../services/table.ts'
 import { evaluateAnycast, readAnycast } from './anycast.ts'
 import { evaluateHealthChecks, evaluateLoadSource } from './balancing.ts'
 import { evaluateClusterKey, evaluateInterfaces, evaluatePublicIp, readConfiguration } from './configuration.ts'
@@ -133,7 +129,7 @@ export async function examineHost(file: string | undefined, env: NodeJS.ProcessE
 }
 
 /** @param loadError the error from loading the eBPF programs, if they failed to load */
-async function examineKernel(subject: ExaminedHost, loadError: DatapathError | undefined, check: Check): Promise<void> {
+async function examineKernel(subject: ExaminedHost, loadError: HostError | undefined, check: Check): Promise<void> {
   const lack = await checkTunDevice()
   await check('kernel', () => (lack === undefined ? checkKernel(subject, loadError) : resultsOfError(lack)))
   await check('bpf engine', () => checkBpfDatapath(subject.config, loadError))
@@ -159,7 +155,7 @@ async function examineNetwork(subject: ExaminedHost, check: Check): Promise<void
 
 /** Runs the address and port checks, which need a configuration. */
 async function examineServices(
-  subject: ExaminedHost & { config: Config },
+  subject: ExaminedHost & { config: ConfigFile },
   kinds: readonly LinkKind[],
   listings: Listings,
   check: Check,
@@ -175,7 +171,7 @@ async function examineServices(
     await check('own address', async () => [
       ...evaluateAliasRoutes(await readAliasRoutes(commands)),
       ...evaluatePublicIp(config),
-      ...ephemeralPortConflicts(config).map((conflict): CheckResult => ({ status: 'warning', ...conflict })),
+      ...ephemeralPortConflicts(config, serviceTableOf(config)).map((conflict): CheckResult => ({ status: 'warning', ...conflict })),
     ])
   }
   await check('IPv6', () => checkIpv6Routing(subject.attachments, config))
@@ -189,7 +185,12 @@ async function examineServices(
   if (config.kubernetes === undefined) {
     const host = { tables: tables ?? [], attachments, device, isTransparent, config }
     await check('bridges', async () =>
-      evaluateBridges({ ...host, links: kinds, isFiltered: await readIsFiltered(), services: servicesOf(config) }),
+      evaluateBridges({
+        ...host,
+        links: kinds,
+        isFiltered: await readIsFiltered(),
+        services: serviceTableOf(config).all,
+      }),
     )
     await check('servers', async () => evaluateServers({ ...host, listeners: await readListeningProcesses() }))
   } else {

@@ -1,10 +1,12 @@
 /** Checks the WireGuard prerequisites if encryption is enabled: private key, tools, kernel support and UDP port. */
 import { randomBytes } from 'node:crypto'
-import { deleteDevices, readDevice, type Commands } from '../../datapath/system.ts'
-import { inTemporaryNamespace, isNameTaken, nameTaken, openWireguard, setPeers } from '../../datapath/host.ts'
-import { DatapathError } from '../../datapath/errors.ts'
+import { HostError } from '../../system/errors.ts'
+import { inTemporaryNamespace } from '../../datapath/host/dry-run.ts'
+import { isNameTaken, nameTaken, openWireguard, setPeers } from '../../datapath/host/wireguard.ts'
+import type { Commands } from '../../system/linux/command.ts'
+import { deleteDevices, readDevice } from '../../system/linux/ip.ts'
 import type { Config } from '../config/keys.ts'
-import { isInstanceAlive } from '../daemon/single-instance.ts'
+import { isInstanceAlive } from '../process/single-instance.ts'
 import { readWireguardKey } from '../wireguard/key-file.ts'
 import { readListeningProcesses } from './listeners.ts'
 import { ask } from '../firewall/read-firewall.ts'
@@ -55,7 +57,7 @@ function hasModule(commands: Commands): Promise<boolean> {
       await commands.run('ip', ['link', 'add', 'dev', 'wg', 'type', 'wireguard'])
       return true
     } catch (error) {
-      if (error instanceof DatapathError) return false
+      if (error instanceof HostError) return false
       throw error
     }
   })

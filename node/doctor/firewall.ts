@@ -9,13 +9,13 @@
  * Incoming IPIP packets never reach the netfilter input hook, but outgoing IPIP packets pass the output hook. See
  * docs/network.md.
  */
-import { isIpv6Text } from '../../datapath/addresses.ts'
-import type { Config } from '../config/keys.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
+import type { ConfigFile } from '../config/keys.ts'
 import { formatPortRange, type PortRange } from '../config/ports.ts'
 import { hostAddress, isPlaceholder } from '../config/placeholder.ts'
 import { droppedBy, mayBeTranslated, type Hook, type FirewallPacket, type FirewallTable } from '../firewall/rules.ts'
+import { someOf } from '../format.ts'
 import { localServices } from '../health/service-addresses.ts'
-import { someOf } from '../warnings.ts'
 import type { Service } from '../services/service.ts'
 import { serviceTableOf } from '../services/table.ts'
 import { orOk, problem, warning, type CheckResult } from './check.ts'
@@ -31,7 +31,7 @@ export interface FirewallFacts {
   /** Whether DPR's eBPF programs can make redirected connections look like direct connections to the firewall. */
   isTransparent: boolean
   config: AddressConfig &
-    Pick<Config, 'addressing' | 'encryption' | 'gossip' | 'services' | 'wireguard' | 'name' | 'labels'>
+    Pick<ConfigFile, 'addressing' | 'encryption' | 'gossip' | 'services' | 'wireguard' | 'name' | 'labels'>
 }
 
 /** First packet of an IPv4 connection. */
@@ -96,7 +96,7 @@ const COMBINATIONS_MAX = 2_048
 function evaluateServices(facts: FirewallFacts): CheckResult[] {
   const { config } = facts
   const served = servedFamilies(config)
-  const ports = localServices(config).flatMap((service) => service.ports.map((range) => ({ service, range })))
+  const ports = localServices(config, serviceTableOf(config)).flatMap((service) => service.ports.map((range) => ({ service, range })))
   const vipsMax = Math.ceil(COMBINATIONS_MAX / ports.length)
   return ports.flatMap(({ service, range }) => {
     const families = familiesOf(served, serviceTableOf(config), service, range.first)
@@ -206,7 +206,7 @@ function tunnelNeeds({ attachments, config }: Host): Need[] {
  * firewalld's default reverse path filter drops such connections.
  */
 function ipv6Needs({ device, isTransparent, config }: Host): Need[] {
-  const [service] = localServices(config)
+  const [service] = localServices(config, serviceTableOf(config))
   if (isTransparent || service === undefined || !servesIpv6(config)) return []
   const { protocol, port } = service
   const packet = {

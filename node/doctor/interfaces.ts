@@ -3,41 +3,34 @@
  * that manages `lo`, other IPIP tunnels, and address conflicts with VIPs.
  */
 import { readFile } from 'node:fs/promises'
-import { ANYCAST_DEVICE } from '../../datapath/host.ts'
-import { FALLBACK_DECAP_PRIORITY, hasEarlyProgram } from '../../datapath/forwarding.ts'
-import {
-  BYPASS_PREFERENCE,
-  checkIpv6,
-  gatewaysOf,
-  isOurs,
-  listLinks,
-  listRoutes,
-  parseFilters,
-  PREFERENCES,
-  readIpv6Routes,
-  readSysctl,
-  type Commands,
-  type KernelLink,
-  type ListedRoute,
-} from '../../datapath/system.ts'
+import { ANYCAST_DEVICE } from '../../datapath/host/interfaces.ts'
+import { FALLBACK_DECAP_PRIORITY } from '../../datapath/kernel/fallback.ts'
+import { hasEarlyProgram } from '../../datapath/kernel/loader/program-info.ts'
+import type { Commands } from '../../system/linux/command.ts'
+import { listLinks, listRoutes, type ListedRoute } from '../../system/linux/ip.ts'
+import type { KernelLink } from '../../system/linux/links.ts'
+import { gatewaysOf, readIpv6Routes } from '../../system/linux/routes.ts'
+import { checkIpv6, readSysctl } from '../../system/linux/sysctl.ts'
+import { BYPASS_PREFERENCE, isOurs, parseFilters, PREFERENCES } from '../../datapath/linux/tc.ts'
+import { ALIAS_RANGE } from '../../system/ip/alias-address.ts'
+import { formatIpv4 } from '../../system/ip/bytes.ts'
 import { ask } from '../firewall/read-firewall.ts'
+import { someOf } from '../format.ts'
 import { ok, orOk, problem, warning, type CheckResult, type ExaminedHost } from './check.ts'
-import { ALIAS_RANGE, formatIpv4 } from '../../datapath/addresses.ts'
 import { isIn, parseIp, parseIpBlock } from '../config/ip.ts'
-import type { Config } from '../config/keys.ts'
-import { egressHookProblem } from '../control/egress-hook.ts'
-import { withIpv6 } from '../control/host-facts.ts'
-import { leavesIpipToKernel } from '../control/host-plan.ts'
+import type { ConfigFile } from '../config/keys.ts'
+import { egressHookProblem } from '../links/egress-hook.ts'
+import { withIpv6 } from '../links/host-facts.ts'
+import { leavesIpipToKernel } from '../state/host-plan.ts'
 import { servesIpv6 } from './client-addresses.ts'
-import { someOf } from '../warnings.ts'
 
 /**
  * Checks that this host can serve IPv6 clients, if any service address is IPv6.
- * @throws DatapathError E_NO_IPV6
+ * @throws HostError E_NO_IPV6
  */
 export async function checkIpv6Routing(
   attachments: ExaminedHost['attachments'],
-  config: Config,
+  config: ConfigFile,
 ): Promise<readonly CheckResult[]> {
   if (!servesIpv6(config)) return []
   await checkIpv6()
@@ -299,7 +292,7 @@ export async function readLinkKinds(commands: Commands): Promise<LinkKind[]> {
 export function evaluateTunnels(
   links: readonly LinkKind[],
   attachments: ExaminedHost['attachments'],
-  config?: Pick<Config, 'kubernetes' | 'tunnels'>,
+  config?: Pick<ConfigFile, 'kubernetes' | 'tunnels'>,
 ): readonly CheckResult[] {
   if (config !== undefined && leavesIpipToKernel(config))
     return [ok("DPR uses UDP tunnels, and leaves IPIP to the kernel, as Calico's IPIP mode needs")]
@@ -336,7 +329,7 @@ export const IPVS_DEVICE = 'kube-ipvs0'
 /** Files that list DNS resolvers. The second file lists the upstream servers of systemd-resolved. */
 const RESOLVER_FILES = ['/etc/resolv.conf', '/run/systemd/resolve/resolv.conf']
 
-export async function readAddresses({ links, device }: ExaminedHost, config: Config): Promise<AddressFacts> {
+export async function readAddresses({ links, device }: ExaminedHost, config: ConfigFile): Promise<AddressFacts> {
   const texts = await Promise.all(RESOLVER_FILES.map((file) => readFile(file, 'utf8').catch(() => '')))
   const resolvers = texts.flatMap((text) => [...text.matchAll(/^nameserver\s+(\S+)/gmu)].map((match) => match[1]!))
   return {

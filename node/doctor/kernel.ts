@@ -2,14 +2,14 @@
 import { constants } from 'node:fs'
 import { access, readFile } from 'node:fs/promises'
 import { release } from 'node:os'
-import { DatapathError } from '../../datapath/errors.ts'
-import { dryRun, type DryRun } from '../../datapath/host.ts'
+import { HostError } from '../../system/errors.ts'
+import { dryRun, type DryRun } from '../../datapath/host/dry-run.ts'
+import { Programs } from '../../datapath/kernel/programs.ts'
+import { checkCapabilities, missingCapabilities, readOwnStatus, type Capability } from '../../system/linux/preflight.ts'
+import { tunRequirement } from '../config/tun-requirement.ts'
 import { clause, errnoOf } from '../errors.ts'
-import { workersOf } from '../control/host-facts.ts'
+import { workersOf } from '../links/host-facts.ts'
 import { resultsOfError, ok, warning, type CheckResult, type ExaminedHost, problem } from './check.ts'
-import { checkCapabilities, missingCapabilities, readOwnStatus, type Capability } from '../../datapath/system.ts'
-import { Programs } from '../../datapath/forwarding.ts'
-import { tunRequirement } from '../daemon/datapath-choice.ts'
 import type { Config } from '../config/keys.ts'
 
 // ── privileges ───────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -82,7 +82,7 @@ export function evaluatePrivileges({ missing, sysctlsWritable, engine: datapath 
  */
 export async function checkKernel(
   { commands, config, engine: datapath }: ExaminedHost,
-  cause: DatapathError | undefined,
+  cause: HostError | undefined,
 ): Promise<readonly CheckResult[]> {
   try {
     const workers = config === undefined || datapath === 'bpf' ? 1 : workersOf(config)
@@ -95,7 +95,7 @@ export async function checkKernel(
   }
 }
 
-export function evaluateKernel({ failure, refusal }: DryRun, cause?: DatapathError): readonly CheckResult[] {
+export function evaluateKernel({ failure, refusal }: DryRun, cause?: HostError): readonly CheckResult[] {
   if (failure !== undefined) return resultsOfError(failure)
   if (refusal === undefined) return [ok('TUN device, clsact, tc filters, nftables and eBPF classifiers work')]
   const without =
@@ -112,7 +112,7 @@ type Wanted = Pick<Config, 'addressing' | 'datapath'> | undefined
 export interface BpfFacts {
   config: Wanted
   /** The error from loading the eBPF programs, if they failed to load. */
-  refusal: DatapathError | undefined
+  refusal: HostError | undefined
   /** Kernel release, as printed by `uname -r`. */
   release: string
   /** net.core.bpf_jit_enable; undefined if the sysctl is hidden, as in containers. */
@@ -125,12 +125,12 @@ export interface BpfFacts {
  * Loads and unloads the eBPF programs, and returns the load error if there is one. Loading is the only way to learn
  * whether the kernel's verifier accepts them.
  */
-export function bpfLoadError(): DatapathError | undefined {
+export function bpfLoadError(): HostError | undefined {
   try {
     new Programs({ flowTableEntries: 1, log: { warn: () => undefined } }).try()
     return undefined
   } catch (error) {
-    if (error instanceof DatapathError) return error
+    if (error instanceof HostError) return error
     throw error
   }
 }
@@ -142,7 +142,7 @@ export function wantedDatapath(config: Wanted): Config['datapath']['engine'] {
 }
 
 /** Returns the datapath that the daemon would use on this host. */
-export function datapathHere(config: Wanted, refusal: DatapathError | undefined): 'tun' | 'bpf' {
+export function datapathHere(config: Wanted, refusal: HostError | undefined): 'tun' | 'bpf' {
   const wanted = wantedDatapath(config)
   if (wanted !== 'auto') return wanted
   return refusal === undefined ? 'bpf' : 'tun'
@@ -154,7 +154,7 @@ const tunRequirementOf = (config: Wanted): string | undefined =>
 /** Checks the eBPF datapath. If the TUN datapath is configured, the result is informational. */
 export async function checkBpfDatapath(
   config: Wanted,
-  refusal: DatapathError | undefined,
+  refusal: HostError | undefined,
 ): Promise<readonly CheckResult[]> {
   const jit = await readFile('/proc/sys/net/core/bpf_jit_enable', 'utf8').catch(() => undefined)
   const hasBtf = await access('/sys/kernel/btf/vmlinux').then(

@@ -3,16 +3,16 @@
  * destination address that its connections can have.
  */
 import { readFile } from 'node:fs/promises'
+import { formatIpv6, isIpv6Text } from '../../system/ip/ip-text.ts'
 import { isIn } from '../config/ip.ts'
-import type { Config } from '../config/keys.ts'
+import type { ConfigFile } from '../config/keys.ts'
 import { hostAddress } from '../config/placeholder.ts'
-import { isInstanceAlive } from '../daemon/single-instance.ts'
-import { formatIpv6, isIpv6Text } from '../../datapath/addresses.ts'
+import { isInstanceAlive } from '../process/single-instance.ts'
 import { parseAddress, parseBlock } from '../config/ipv4.ts'
+import { someOf } from '../format.ts'
 import { localServices } from '../health/service-addresses.ts'
 import { singlePorts } from '../services/service.ts'
 import { serviceTableOf } from '../services/table.ts'
-import { someOf } from '../warnings.ts'
 import { familiesOf, servedFamilies, type AddressConfig, type ServedFamily } from './client-addresses.ts'
 import { mayBeTranslated, type FirewallTable } from '../firewall/rules.ts'
 import { ok, orOk, problem, warning, type CheckResult } from './check.ts'
@@ -55,13 +55,13 @@ export function listenersIn(text: string, protocol: Listener['protocol']): Liste
   })
 }
 
-export async function checkGossipPort(config: Config): Promise<readonly CheckResult[]> {
+export async function checkGossipPort(config: ConfigFile): Promise<readonly CheckResult[]> {
   return evaluateGossipPort(await readListeningProcesses(), config, await isInstanceAlive())
 }
 
 export function evaluateGossipPort(
   listeners: readonly Listener[],
-  config: Pick<Config, 'nodeAddress' | 'nodeAddressIpv6' | 'gossip'>,
+  config: Pick<ConfigFile, 'nodeAddress' | 'nodeAddressIpv6' | 'gossip'>,
   isDaemonAlive: boolean,
 ): readonly CheckResult[] {
   const { port } = config.gossip
@@ -75,7 +75,7 @@ export function evaluateGossipPort(
 
 export interface ServerFacts {
   listeners: readonly Listener[]
-  config: AddressConfig & Pick<Config, 'services' | 'name' | 'labels'>
+  config: AddressConfig & Pick<ConfigFile, 'services' | 'name' | 'labels'>
   /** Firewall rules. A port with a DNAT rule, for example to a container, needs no listener on the host. */
   tables: readonly FirewallTable[]
   /**
@@ -93,7 +93,7 @@ export function evaluateServers(facts: ServerFacts): readonly CheckResult[] {
   const { listeners, config, tables } = facts
   const served = servedFamilies(config)
   const byPort = Map.groupBy(listeners, ({ protocol, port }) => `${protocol}/${port}`)
-  const ports = localServices(config).flatMap((service) => singlePorts(service).map((port) => ({ service, port })))
+  const ports = localServices(config, serviceTableOf(config)).flatMap((service) => singlePorts(service).map((port) => ({ service, port })))
   const found = ports.flatMap(({ service, port }): CheckResult[] => {
     const { protocol, vips } = service
     const name = `${protocol}/${port}`

@@ -4,13 +4,13 @@
  */
 import type { INode, IService } from 'kubernetes-models/v1'
 import { canonicalIp } from '../config/ip.ts'
-import type { Config } from '../config/keys.ts'
+import type { ConfigFile } from '../config/keys.ts'
 import type { KubernetesConfig } from '../config/kubernetes-keys.ts'
 import { blockContains } from '../config/rule.ts'
-import { someOf } from '../warnings.ts'
+import { someOf } from '../format.ts'
 import { ok, orOk, warning, type CheckResult } from './check.ts'
 
-type BalancerConfig = Pick<Config, 'publishedRanges'> & { readonly kubernetes: KubernetesConfig }
+type BalancerConfig = Pick<ConfigFile, 'publishedRanges'> & { readonly kubernetes: KubernetesConfig }
 
 export interface ClusterFacts {
   services: readonly IService[]

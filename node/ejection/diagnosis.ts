@@ -6,12 +6,13 @@
  *   response  | 1 index into STAGES |
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { Datapath } from '../../datapath/datapath.ts'
-import type { FlowTuple, LocalSockets } from '../../datapath/flows.ts'
+import type { FlowAccess } from '../../datapath/flows/access.ts'
+import type { FlowTuple } from '../../datapath/flows/flow.ts'
+import type { LocalSockets } from '../../system/sockets/local-sockets.ts'
 import { TokenBucket } from '../../gossip/rate-limit.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import type { Membership } from '../../gossip/types.ts'
-import type { EjectionStage } from '../api/control-api.ts'
+import type { EjectionStage } from '../schema/control-api.ts'
 import type { Counts } from './handshake-history.ts'
 
 /** The order is part of the wire format. */
@@ -54,7 +55,7 @@ function encodeRequest(flow: FlowTuple): Uint8Array {
 
 export interface DiagnosisOptions {
   membership: Pick<Membership, 'id' | 'ask' | 'onAsk'>
-  datapath: Pick<Datapath, 'traceFlow'>
+  datapath: Pick<FlowAccess, 'traceFlow'>
   /** Lists the TCP sockets of the local services. Returns undefined if the scan fails. */
   listSockets: () => Promise<LocalSockets | undefined>
   now: () => number

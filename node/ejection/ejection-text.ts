@@ -1,5 +1,5 @@
 /** Formats the warning and event texts for ejections. Does no I/O. */
-import type { EjectionJson, EjectionStage } from '../api/control-api.ts'
+import type { EjectionJson, EjectionStage } from '../schema/control-api.ts'
 
 type Subject = Pick<EjectionJson, 'node' | 'service' | 'family'>
 

@@ -3,36 +3,22 @@
  * and the cluster state, records their decisions as events, and provides the restrictions for the routing tables.
  */
 import type { HandshakeCounts } from '../../datapath/datapath.ts'
-import { isSameFlow, type FlowTuple } from '../../datapath/flows.ts'
-import type { EjectionJson, EjectionStage } from '../api/control-api.ts'
-import type { ClusterState } from '../control/cluster-state.ts'
+import { isSameFlow, type FlowTuple } from '../../datapath/flows/flow.ts'
+import type { EjectionStage } from '../schema/control-api.ts'
+import type { ClusterState } from '../state/cluster-state.ts'
 import type { RecordedEvent } from '../event-log.ts'
-import { serviceTableOf } from '../services/table.ts'
+import { poolKey, type Ejection, type EjectionState, NO_EJECTIONS } from '../state/inputs.ts'
+import type { ServiceGroup } from '../state/service-state.ts'
 import type { Diagnosis } from './diagnosis.ts'
 import { ejectedText, restoredText } from './ejection-text.ts'
-import { NO_COUNTS, type Counts } from './handshake-history.ts'
-import { OutlierDetector, type Candidate, type Change } from './outlier-detector.ts'
-import { poolKey, type Restrictions } from './restricted-views.ts'
+import { NO_COUNTS, type Counts, HISTORY_MS } from './handshake-history.ts'
+import { OutlierDetector, type Candidate, type Change, PEER_EVIDENCE_MS } from './outlier-detector.ts'
 
 /**
  * Number of flows with a retransmitted SYN that are remembered per service, so that repeated retransmissions of one
  * flow are counted as one failure.
  */
 const RETRANSMITTED_MAX = 32
-
-export interface Ejection extends Omit<EjectionJson, 'forMs'> {
-  readonly sinceMs: number
-}
-
-/** Immutable ejection state. The object is reused until something changes, so it can be compared by identity. */
-export interface EjectionState {
-  readonly restrictions: Restrictions
-  readonly ejected: readonly Ejection[]
-  /** Number of ejections since the daemon started. */
-  readonly total: number
-}
-
-export const NO_EJECTIONS: EjectionState = { restrictions: new Map(), ejected: [], total: 0 }
 
 /** The backend nodes of one service and address family. */
 interface Pool {
@@ -44,21 +30,26 @@ interface Pool {
   /** Sample flows for diagnosing failures, by node id. */
   readonly samples: Map<string, Record<'started' | 'retransmitted', FlowTuple | undefined>>
   readonly retransmitted: FlowTuple[]
+  /** The membership from which the detector's candidates were taken. */
+  lasting: ClusterState['lasting'] | undefined
+  /** Time of the last report in which not every handshake completed. */
+  doubtedMs: number
 }
 
 export class Ejector {
   readonly #diagnosis: Pick<Diagnosis, 'stageOf'>
   readonly #emit: (event: RecordedEvent, level: 'info' | 'warn') => void
   readonly #pools = new Map<string, Pool>()
+  /** The pools that may have something to decide. The others cost nothing. */
+  readonly #active = new Set<Pool>()
   #clusterState: ClusterState | undefined
   #state = NO_EJECTIONS
-  #stateText = ''
+  #stateText = '[[],[]]'
   #total = 0
 
   constructor(diagnosis: Pick<Diagnosis, 'stageOf'>, emit: (event: RecordedEvent, level: 'info' | 'warn') => void) {
     this.#diagnosis = diagnosis
     this.#emit = emit
-    this.#updateState()
   }
 
   get state(): EjectionState {
@@ -79,7 +70,7 @@ export class Ejector {
       const id = ids.get(row.member)
       const pool = this.#poolOf(clusterState, row)
       if (id === undefined || pool === undefined) continue
-      pool.detector.observe(id, withoutRepeats(pool, row), nowMs)
+      this.#observe(pool, id, withoutRepeats(pool, row), nowMs)
       keepSample(pool, id, row)
       isUrgent ||= row.started > 0 && pool.detector.isOnTrial(id)
     }
@@ -90,23 +81,44 @@ export class Ejector {
     const clusterState = this.#clusterState
     if (clusterState === undefined) return
     const counts = { ...NO_COUNTS, started: 1, completed: isAnswered ? 1 : 0 }
-    this.#poolOf(clusterState, { protocol: 17, port, isIpv6 })?.detector.observe(clusterState.self.id, counts, nowMs)
+    const pool = this.#poolOf(clusterState, { protocol: 17, port, isIpv6 })
+    if (pool !== undefined) this.#observe(pool, clusterState.self.id, counts, nowMs)
+  }
+
+  #observe(pool: Pool, id: string, counts: Counts, nowMs: number): void {
+    const clusterState = this.#clusterState!
+    // An inactive pool has no ejected nodes, so nothing is restored here.
+    if (!this.#active.has(pool) && pool.lasting !== clusterState.lasting) this.#setCandidates(pool, clusterState)
+    pool.detector.observe(id, counts, nowMs)
+    if (counts.started !== counts.completed || counts.retransmitted + counts.refused > 0) pool.doubtedMs = nowMs
+    // Successes matter too, because they can show that a node's earlier failures were its own.
+    if (nowMs - pool.doubtedMs < PEER_EVIDENCE_MS) this.#active.add(pool)
+  }
+
+  #setCandidates(pool: Pool, clusterState: ClusterState): Change[] {
+    const candidates = candidatesOf(clusterState, pool)
+    pool.lasting = clusterState.lasting
+    if (pool.samples.size > candidates.length) pool.samples.clear()
+    return pool.detector.setCandidates(candidates)
   }
 
   /** Runs the outlier detectors. @returns whether `state` differs from the ejections in the given cluster state */
   evaluate(clusterState: ClusterState): boolean {
+    const { services, lasting, unsure, nowMs } = clusterState
+    const before = this.#clusterState
     this.#clusterState = clusterState
-    for (const [key, pool] of this.#pools) {
-      const candidates = candidatesOf(clusterState, pool)
-      if (candidates === undefined) {
+    if (unsure || services.table !== before?.services.table || lasting !== before.lasting) {
+      for (const [key, pool] of this.#pools) {
+        if (unsure) pool.detector.discardEvidence()
+        if (groupOf(clusterState, pool) !== undefined) continue
         this.#pools.delete(key)
-        continue
+        this.#active.delete(pool)
       }
-      const { detector, samples } = pool
-      if (clusterState.unsure) detector.discardEvidence()
-      const changes = [...detector.setCandidates(candidates), ...detector.evaluate(clusterState.nowMs)]
+    }
+    for (const pool of this.#active) {
+      const changes = [...this.#setCandidates(pool, clusterState), ...pool.detector.evaluate(nowMs)]
       for (const change of changes) this.#apply(pool, change, clusterState)
-      if (samples.size > candidates.length) samples.clear()
+      if (nowMs - pool.doubtedMs > HISTORY_MS && !pool.detector.isExcluding) this.#active.delete(pool)
     }
     this.#updateState()
     return this.#state !== clusterState.ejections
@@ -119,7 +131,7 @@ export class Ejector {
     clusterState: ClusterState,
     { protocol, port, address, isIpv6 }: Pick<HandshakeCounts, 'protocol' | 'port' | 'address' | 'isIpv6'>,
   ): Pool | undefined {
-    const table = serviceTableOf(clusterState.config)
+    const table = clusterState.services.table
     const found = table.find(
       protocol === 6 ? 'tcp' : 'udp',
       port,
@@ -130,11 +142,10 @@ export class Ejector {
     const key = poolKey(service, isIpv6)
     const known = this.#pools.get(key)
     if (known !== undefined) return known
-    const candidates = candidatesOf(clusterState, { service, isIpv6 })
-    if (candidates === undefined) return undefined
+    if (groupOf(clusterState, { service, isIpv6 }) === undefined) return undefined
     const detector = new OutlierDetector(found.protocol)
-    detector.setCandidates(candidates)
-    const pool = { service, isIpv6, detector, ejected: new Map(), samples: new Map(), retransmitted: [] }
+    const evidence = { samples: new Map(), retransmitted: [], lasting: undefined, doubtedMs: -Infinity }
+    const pool = { service, isIpv6, detector, ejected: new Map(), ...evidence }
     this.#pools.set(key, pool)
     return pool
   }
@@ -174,11 +185,12 @@ export class Ejector {
   }
 
   #updateState(): void {
-    const pools = [...this.#pools]
+    if (this.#active.size === 0 && this.#state.ejected.length + this.#state.restrictions.size === 0) return
+    const pools = [...this.#active]
     const restrictions = pools
-      .map(([key, { detector }]) => [key, detector.restrictions()] as const)
+      .map(({ service, isIpv6, detector }) => [poolKey(service, isIpv6), detector.restrictions()] as const)
       .filter(([, byId]) => byId.size > 0)
-    const ejected = pools.flatMap(([, pool]) => [...pool.ejected.values()].map(({ ejection }) => ejection))
+    const ejected = pools.flatMap((pool) => [...pool.ejected.values()].map(({ ejection }) => ejection))
     const text = JSON.stringify([restrictions.map(([key, byId]) => [key, [...byId]]), ejected])
     if (text === this.#stateText) return
     this.#stateText = text
@@ -186,18 +198,26 @@ export class Ejector {
   }
 }
 
-/** Returns the live nodes, or undefined if the service is not configured. */
-function candidatesOf(
-  { config, services, policyViews, known, nowMs }: ClusterState,
-  { service, isIpv6 }: Pick<Pool, 'service' | 'isIpv6'>,
-): Candidate[] | undefined {
-  const group = (isIpv6 ? services.ipv6GroupOf : services.groupOf)?.[serviceTableOf(config).placeOf(service)]
-  if (group === undefined) return undefined
-  return policyViews[group]!.members.flatMap((member, place): Candidate[] => {
-    const { id, self, status, health, draining, reachable, reportAgeMs } = member
+type PoolName = Pick<Pool, 'service' | 'isIpv6'>
+
+/** Returns undefined if the service or its address family is not in use. */
+function groupOf(
+  { services: { table, states } }: ClusterState,
+  { service, isIpv6 }: PoolName,
+): ServiceGroup | undefined {
+  const state = states[table.placeOf(service)]
+  return isIpv6 ? state?.ipv6Group : state?.group
+}
+
+/** Returns the live nodes. */
+function candidatesOf(clusterState: ClusterState, pool: PoolName): Candidate[] {
+  const { backends } = groupOf(clusterState, pool)!
+  const { known, nowMs } = clusterState
+  return known.flatMap(({ policy, member }): Candidate[] => {
+    const { id, index, self, status, draining, reachable, reportAgeMs } = policy
     if (status === 'dead' || status === 'left') return []
-    const { bootId, incarnation } = known[place]!.member.record
-    const isAvailable = status === 'alive' && health !== 'refused' && !draining && reachable
+    const { bootId, incarnation } = member.record
+    const isAvailable = status === 'alive' && backends.has(index) && !draining && reachable
     return [{ id, life: `${bootId} ${incarnation}`, isSelf: self, isAvailable, heardMs: nowMs - reportAgeMs }]
   })
 }

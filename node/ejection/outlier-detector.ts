@@ -9,6 +9,7 @@
  * Suspect and ejected nodes alternate between a backoff without new flows and a trial with a few flows. The suspect
  * state is internal. It diverts new flows to the other nodes, whose results then serve as a baseline.
  */
+import type { Restriction } from '../state/inputs.ts'
 import {
   completesMost,
   CONFIRMED_MIN,
@@ -78,7 +79,7 @@ const LIVENESS_WAIT_MS = 5_000
  * Maximum age of the failures that can lead to a peer's ejection. For the local node the limit is shorter
  * (`HISTORY_MS`), so that rare failures on a quiet site do not make it redirect connections.
  */
-const PEER_EVIDENCE_MS = 3_600_000
+export const PEER_EVIDENCE_MS = 3_600_000
 
 /** A node that could act as backend for the service. */
 export interface Candidate {
@@ -90,14 +91,6 @@ export interface Candidate {
   readonly isAvailable: boolean
   /** Time at which the node was last known to be running. */
   readonly heardMs: number
-}
-
-/** A limit on the new flows that a backend node receives. */
-export interface Restriction {
-  /** Fraction of its normal share of new flows: 0, or up to 1 during a trial. */
-  readonly share: number
-  /** Whether the datapath moves the node's unanswered flows to another node. */
-  readonly isRefusing: boolean
 }
 
 export type Change =
@@ -158,6 +151,11 @@ export class OutlierDetector {
     if (counts.completed > 0 && backend.immunity !== undefined && !failsHalf(backend.history, nowMs)) {
       backend.immunity = undefined
     }
+  }
+
+  /** Whether some node is suspect or ejected. */
+  get isExcluding(): boolean {
+    return this.#backends.values().some(({ exclusion }) => exclusion !== undefined)
   }
 
   /** Whether a node is taking trial flows. If so, call `evaluate` immediately after each of its reports. */

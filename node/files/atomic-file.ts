@@ -1,8 +1,6 @@
-/** Wraps the atomic file writes of datapath/linux/atomic-file.ts with operator-facing error messages. */
-import { replaceAtomically, writeAtomically, type AtomicWriteOptions } from '../../datapath/files.ts'
+/** Wraps the atomic file writes of system/files/atomic-file.ts with operator-facing error messages. */
+import { replaceAtomically, writeAtomically, type AtomicWriteOptions } from '../../system/files/atomic-file.ts'
 import { NodeError, errnoOf } from '../errors.ts'
-
-export { removeHalfWritten } from '../../datapath/files.ts'
 
 /** @throws NodeError E_FILE_UNWRITABLE or E_FILE_EXISTS; the target is then unchanged and no temporary file remains */
 export function writeFileAtomic(path: string, data: string | Uint8Array, options: AtomicWriteOptions): void {

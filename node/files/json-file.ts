@@ -1,7 +1,7 @@
 /** Reads and writes the daemon's JSON state files. A missing, damaged or untrusted file never prevents startup. */
 import { dirname } from 'node:path'
 import type { z } from 'zod'
-import { readStored } from '../../datapath/files.ts'
+import { readStored } from '../../system/files/stored-file.ts'
 import { errnoOf } from '../errors.ts'
 import { writeFileAtomic } from './atomic-file.ts'
 import { makeDirectory } from './directory.ts'

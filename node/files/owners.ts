@@ -5,9 +5,9 @@
  */
 import { lstatSync, readdirSync, readlinkSync, statSync, type Stats } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
-import { nameBefore, quarantineFile, trustedUsers } from '../../datapath/files.ts'
+import { nameBefore, quarantineFile, trustedUsers } from '../../system/files/stored-file.ts'
 import type { Config } from '../config/keys.ts'
-import { someOf } from '../warnings.ts'
+import { someOf } from '../format.ts'
 
 /** Files that the daemon stores in its state and runtime directories. */
 const SECRETS = ['identity.key', 'wireguard.key', 'console.token', 'console-proxy.conf']

@@ -1,7 +1,13 @@
 /** Reads secret files. They must be accessible only to their owner, and are never replaced silently. */
 import { closeSync, constants, fstatSync, openSync, readFileSync } from 'node:fs'
 import { dirname } from 'node:path'
-import { isOpenToOthers, openStored, quarantineFile, trustedUsers, UntrustedFile } from '../../datapath/files.ts'
+import {
+  isOpenToOthers,
+  openStored,
+  quarantineFile,
+  trustedUsers,
+  UntrustedFile,
+} from '../../system/files/stored-file.ts'
 import type { ErrorCode } from '../error-codes.ts'
 import { errnoOf, NodeError, remedyForUnreadable } from '../errors.ts'
 import { decodeText, escapeInvisible } from '../text.ts'

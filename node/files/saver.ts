@@ -2,7 +2,7 @@
  * Writes a daemon state file and retries on failure, for example while the disk is full, so that the state survives the
  * next restart. `dpr status` shows a warning until the write succeeds.
  */
-import type { HostLog } from '../../datapath/host.ts'
+import type { HostLog } from '../../datapath/host/host-context.ts'
 import type { Warnings } from '../warnings.ts'
 
 const RETRY_MS = 5_000

@@ -4,7 +4,7 @@
  */
 import { execFile } from 'node:child_process'
 import { readFileSync } from 'node:fs'
-import { systemPath, type Commands } from '../../datapath/system.ts'
+import { systemPath, type Commands } from '../../system/linux/command.ts'
 import { iptablesTables } from './iptables-rules.ts'
 import { nftTables } from './nft-rules.ts'
 import type { FirewallTable } from './rules.ts'
@@ -13,7 +13,7 @@ const TIMEOUT_MS = 5_000
 /** Maximum output size, enough for the rules of a host with several thousand containers. */
 const OUTPUT_BYTES_MAX = 32 * 1_024 * 1_024
 
-/** @throws DatapathError E_HOST_COMMAND if nft cannot list the rules */
+/** @throws HostError E_HOST_COMMAND if nft cannot list the rules */
 export async function readFirewall(commands: Commands): Promise<FirewallTable[]> {
   const listed = nftTables(await commands.run('nft', ['-j', 'list', 'ruleset']))
   const written = [...(await readIptables('ip')), ...(await readIptables('ip6'))]

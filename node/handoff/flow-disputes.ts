@@ -14,7 +14,8 @@
  * number, but still gets every connection that no other node claims. All disputes are counted. Each is logged as an
  * event that names both nodes, at most once a minute per pair of nodes.
  */
-import { publishedOf, STRAY_WINDOW, type FlowSequences, type FlowTuples } from '../../datapath/flows.ts'
+import { STRAY_WINDOW } from '../../datapath/flows/limits.ts'
+import { publishedOf, type FlowSequences, type FlowTuples } from '../../datapath/flows/transfer.ts'
 
 /**
  * Maximum difference between the claimed and the observed TCP sequence number, in bytes, at which a claim is accepted

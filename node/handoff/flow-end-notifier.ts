@@ -10,7 +10,13 @@
  * support the message are skipped for a while. If a notification is dropped, the entry node finds the ended flow later
  * by polling (idle-flows.ts).
  */
-import { ENDED_WORDS, tuplesAt, type EndedFlows, type FlowTransfer, type MemberNumber } from '../../datapath/flows.ts'
+import {
+  ENDED_WORDS,
+  type EndedFlows,
+  tuplesAt,
+  type FlowTransfer,
+  type MemberNumber,
+} from '../../datapath/flows/transfer.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import { CannotAnswer, ACK_BYTES } from './flow-messages.ts'
 import { PeerQuota } from './peer-quota.ts'

@@ -18,17 +18,21 @@
  * backend nodes about redirected flows that have been idle for a long time.
  */
 import type { Datapath } from '../../datapath/datapath.ts'
-import type { ProbedConnection, SocketSource } from '../../datapath/sockets.ts'
-import { FLOW_STATES, sliceHandoffFlows, type SocketScope } from '../../datapath/flows.ts'
-import { formatIpv4, formatIpv6, ipNumber } from '../../datapath/addresses.ts'
-import { PROTOCOL_TCP } from '../../datapath/packets.ts'
+import type { FlowAccess } from '../../datapath/flows/access.ts'
+import { FLOW_STATES, type ProbedConnection } from '../../datapath/flows/flow.ts'
+import { sliceHandoffFlows } from '../../datapath/flows/transfer.ts'
+import type { SocketSource } from '../../system/sockets/socket-reader.ts'
+import { formatIpv4 } from '../../system/ip/bytes.ts'
+import { formatIpv6, ipNumber } from '../../system/ip/ip-text.ts'
+import type { NeighbourQuery } from '../../datapath/paths/neighbours.ts'
+import type { SocketScope } from '../../system/sockets/local-sockets.ts'
 import type { SnapshotAddress } from '../../datapath/snapshot.ts'
 import type { CpuAccount } from '../../gossip/topic.ts'
 import type { Member } from '../../gossip/types.ts'
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { Logger } from '../log.ts'
-import type { PreviousVipOwner } from '../addresses/claims.ts'
-import type { NeighbourQuery } from '../../datapath/probes.ts'
+import type { PreviousVipOwner } from '../state/claims.ts'
 import {
   acceptedFlows,
   CannotAnswer,
@@ -85,7 +89,7 @@ export interface FlowHandoffOptions {
   /** Membership as of the latest control loop round, which matches the datapath's snapshot. */
   membership: { readonly id: string; members(): readonly Member[]; version(): number }
   asking: Asking
-  datapath: Datapath
+  datapath: FlowAccess & Pick<Datapath, 'state'>
   /** Socket source reserved for the handoff, because a source runs only one scan at a time. */
   sockets: SocketSource
   neighbours: NeighborProber
@@ -333,7 +337,7 @@ export class FlowHandoff {
   /**
    * Creates flow entries for the local kernel's sockets. Call it after the first snapshot and before steering starts,
    * and again once steering is on, because the kernel may have accepted connections in between.
-   * @throws DatapathError E_SOCKET_TABLE
+   * @throws HostError E_SOCKET_TABLE
    */
   recover(scope: SocketScope, isSteered = false): Promise<number> {
     return this.#own.recover(scope, isSteered)

@@ -15,22 +15,14 @@
  * decision waits briefly for the other peers.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { PROTOCOL_TCP } from '../../datapath/packets.ts'
-import type { Topic } from '../../gossip/topic.ts'
-import { UNDECIDED_MAX_MS } from '../constants.ts'
-import { type Dispute, FlowClaims, FlowDisputes } from './flow-disputes.ts'
-import { CannotAnswer, type Asking } from './flow-messages.ts'
-import { PeerQuota } from './peer-quota.ts'
-import { ResponseBarrier } from './response-barrier.ts'
+import { FLOW_STATES } from '../../datapath/flows/flow.ts'
+import { LOOKUP_TIMEOUT_MS, lookupsPerSecond } from '../../datapath/flows/limits.ts'
 import {
   clientOf,
   createHandoffFlows,
   FLOW_IS_HERE,
   FLOW_OPENS_HERE,
-  FLOW_STATES,
   FLOW_WAS_HERE,
-  LOOKUP_TIMEOUT_MS,
-  lookupsPerSecond,
   portsOf,
   publishedOf,
   TUPLE_WORDS,
@@ -40,7 +32,14 @@ import {
   type FlowTransfer,
   type FlowTuples,
   type HandoffFlows,
-} from '../../datapath/flows.ts'
+} from '../../datapath/flows/transfer.ts'
+import type { Topic } from '../../gossip/topic.ts'
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
+import { UNDECIDED_MAX_MS } from '../constants.ts'
+import { type Dispute, FlowClaims, FlowDisputes } from './flow-disputes.ts'
+import { CannotAnswer, type Asking } from './flow-messages.ts'
+import { PeerQuota } from './peer-quota.ts'
+import { ResponseBarrier } from './response-barrier.ts'
 
 const VERSION = 1
 const HEADER_BYTES = 4

@@ -14,18 +14,19 @@
  * local UDP sessions or QUIC connection ids, and get none.
  */
 
-import { mayBeClientOf, PROTOCOL_TCP, PROTOCOL_UDP } from '../../datapath/packets.ts'
+import { FLOW_STATES } from '../../datapath/flows/flow.ts'
 import {
-  createHandoffFlows,
-  FLOW_STATES,
   ID_WORDS,
   SESSION_AGE_MS_MAX,
-  sliceHandoffFlows,
   TIME_WORDS,
+  createHandoffFlows,
+  sliceHandoffFlows,
   type HandoffFlows,
-} from '../../datapath/flows.ts'
+} from '../../datapath/flows/transfer.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import type { Membership } from '../../gossip/types.ts'
+import { mayBeClientOf } from '../../system/ip/client-address.ts'
+import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'
 
 /** The request/response part of the membership API, which is all that the handoff needs. */
 export type Asking = Pick<Membership, 'ask' | 'onAsk'>

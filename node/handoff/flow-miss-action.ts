@@ -8,7 +8,7 @@
  *   all peers can respond ────────────────────────────────▶ ask: look the flow up, for at most 30 s (flow-lookup.ts)
  *   there are no peers ───────────────────────────────────▶ local
  */
-import type { NeighbourQuery } from '../../datapath/probes.ts'
+import type { NeighbourQuery } from '../../datapath/paths/neighbours.ts'
 import type { SnapshotAddress } from '../../datapath/snapshot.ts'
 import type { HandoffView } from './handoff-view.ts'
 import type { PullTracker } from './pull-tracker.ts'

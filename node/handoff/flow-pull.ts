@@ -10,18 +10,12 @@
  * its lists, and a peer that opens too many lists evicts only its own.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
+import type { FlowAccess } from '../../datapath/flows/access.ts'
+import { FLOW_STATES } from '../../datapath/flows/flow.ts'
+import type { FlowFilter, FlowPage } from '../../datapath/flows/pages.ts'
+import { ID_WORDS, TIME_WORDS, type FlowTransfer, type HandoffFlows } from '../../datapath/flows/transfer.ts'
+import type { LocalSockets } from '../../system/sockets/local-sockets.ts'
 import { type CpuAccount, NO_CPU_ACCOUNT } from '../../gossip/topic.ts'
-import type { Datapath } from '../../datapath/datapath.ts'
-import {
-  FLOW_STATES,
-  ID_WORDS,
-  TIME_WORDS,
-  type FlowFilter,
-  type FlowPage,
-  type FlowTransfer,
-  type HandoffFlows,
-  type LocalSockets,
-} from '../../datapath/flows.ts'
 import {
   acceptedFlows,
   decodePage,
@@ -178,7 +172,7 @@ interface List {
 }
 
 export interface FlowListsOptions {
-  datapath: Pick<Datapath, 'exportFlows'>
+  datapath: Pick<FlowAccess, 'exportFlows'>
   /** Returns a fresh list of the service sockets on at least this address; undefined while the node is not serving. */
   listSockets: (address: number, cpuAccount: CpuAccount) => Promise<LocalSockets | undefined>
   /** Returns the current mapping from node indices to ids. */

@@ -1,8 +1,9 @@
 /** The view of the cluster state that the flow handoff needs. Pure. */
-import { ipNumber, parseIpv4, parseIpv6, parseMac } from '../../datapath/addresses.ts'
-import type { PreviousVipOwner } from '../addresses/claims.ts'
-import type { ClusterState } from '../control/cluster-state.ts'
-import type { NeighbourQuery } from '../../datapath/probes.ts'
+import { parseIpv4, parseMac } from '../../system/ip/bytes.ts'
+import { ipNumber, parseIpv6 } from '../../system/ip/ip-text.ts'
+import type { NeighbourQuery } from '../../datapath/paths/neighbours.ts'
+import type { PreviousVipOwner } from '../state/claims.ts'
+import type { ClusterState } from '../state/cluster-state.ts'
 
 export interface HandoffView {
   self: { id: string; index: number }

@@ -7,17 +7,17 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Datapath } from '../../datapath/datapath.ts'
-import { PROTOCOL_TCP } from '../../datapath/packets.ts'
+import type { FlowAccess } from '../../datapath/flows/access.ts'
+import { lookupsPerSecond } from '../../datapath/flows/limits.ts'
+import { pagesOf, type FlowPage } from '../../datapath/flows/pages.ts'
 import {
   ENDED_WORDS,
   FLOW_IS_HERE,
   FLOW_OPENS_HERE,
-  lookupsPerSecond,
-  pagesOf,
   TUPLE_WORDS,
-  type FlowPage,
   type MemberNumber,
-} from '../../datapath/flows.ts'
+} from '../../datapath/flows/transfer.ts'
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import type { Asking } from './flow-messages.ts'
 import type { HandoffView } from './handoff-view.ts'
 import { decodeFlowsAnswer, encodeFlows, LOOKUP_FLOWS_MAX, TOPIC_WHO } from './flow-lookup.ts'
@@ -30,7 +30,7 @@ const ANSWER_MS = 1_500
 const ASKED_SHARE = 0.1
 
 export interface IdleFlowsOptions {
-  datapath: Pick<Datapath, 'exportFlows' | 'state' | 'transfer'>
+  datapath: Pick<Datapath, 'state'> & Pick<FlowAccess, 'exportFlows' | 'transfer'>
   asking: Pick<Asking, 'ask'>
   view: () => Pick<HandoffView, 'idOf' | 'self'>
   /** Returns the ids of the live peers. */

@@ -3,8 +3,9 @@
  * owner may keep redirecting SYNs to this node until the routers have updated their ARP caches. Subscribers, flows per
  * second and outstanding messages are limited; a flow lookup finds any flows that were not reported.
  */
+import { FLOW_STATES } from '../../datapath/flows/flow.ts'
+import { clientOf, portsOf, publishedOf, tupleCount, type FlowTuples } from '../../datapath/flows/transfer.ts'
 import { encodePage, fitPage, LAST_PAGE, type HandedFlow } from './flow-messages.ts'
-import { clientOf, FLOW_STATES, portsOf, publishedOf, tupleCount, type FlowTuples } from '../../datapath/flows.ts'
 
 /**
  * Duration of a subscription. Pulls take seconds, and packets reach the old VIP owner until the routers learn the new

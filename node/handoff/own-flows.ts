@@ -3,24 +3,17 @@
  * peers that it does not have a flow. The same applies to a newly added address, because the kernel may have accepted
  * connections on it before steering began.
  */
-import type { Datapath } from '../../datapath/datapath.ts'
-import type { SocketSource } from '../../datapath/sockets.ts'
-import {
-  createHandoffFlows,
-  FLOW_STATES,
-  SOCKET_STATE_NAMES,
-  SocketScope,
-  TCP_FIN_WAIT1,
-  TCP_FIN_WAIT2,
-  type HandoffFlows,
-  type LocalSockets,
-} from '../../datapath/flows.ts'
-import { PROTOCOL_TCP } from '../../datapath/packets.ts'
+import type { FlowAccess } from '../../datapath/flows/access.ts'
+import { FLOW_STATES, SOCKET_STATE_NAMES } from '../../datapath/flows/flow.ts'
+import { createHandoffFlows, type HandoffFlows } from '../../datapath/flows/transfer.ts'
+import type { SocketSource } from '../../system/sockets/socket-reader.ts'
+import { SocketScope, TCP_FIN_WAIT1, TCP_FIN_WAIT2, type LocalSockets } from '../../system/sockets/local-sockets.ts'
 import { NO_CPU_ACCOUNT } from '../../gossip/topic.ts'
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import type { HandoffView } from './handoff-view.ts'
 
 export interface OwnFlowsOptions {
-  datapath: Pick<Datapath, 'reconcileLocal' | 'transfer'>
+  datapath: Pick<FlowAccess, 'reconcileLocal' | 'transfer'>
   sockets: SocketSource
   lists: SocketLists
   /** Socket filter for the local services; undefined while the node is not serving. */
@@ -51,7 +44,7 @@ export class OwnFlows {
   /**
    * Loads the flows of all sockets. Called before steering starts and again afterwards.
    * @returns the number of flows that the datapath imported
-   * @throws DatapathError E_SOCKET_TABLE
+   * @throws HostError E_SOCKET_TABLE
    */
   async recover(scope: SocketScope, isSteered: boolean): Promise<number> {
     const listed = await this.#options.sockets.list(scope)
@@ -179,7 +172,7 @@ export class SocketLists {
    * @param address the service address of interest
    * @param cpuAccount CPU account that is charged if this call starts a scan; callers that share a scan are not charged
    * @returns undefined while the node is not serving
-   * @throws DatapathError E_SOCKET_TABLE
+   * @throws HostError E_SOCKET_TABLE
    */
   async list(address: number, cpuAccount = NO_CPU_ACCOUNT): Promise<LocalSockets | undefined> {
     for (;;) {

@@ -12,7 +12,7 @@
  * that case this node soon learns that a peer has taken over the VIP, and the failback starts a full sync anyway.
  */
 import type { Member } from '../../gossip/types.ts'
-import type { PreviousVipOwner } from '../addresses/claims.ts'
+import type { PreviousVipOwner } from '../state/claims.ts'
 import { STARTUP_HOLD_MS } from '../constants.ts'
 
 /** Maximum time that flow misses are held during the flow sync of their address, ms. */

@@ -7,8 +7,9 @@
  *   two peers claim it ────────────▶ neither gets it; the next packet triggers a flow lookup (flow-lookup.ts)
  *   a second peer claims it later ─▶ the datapath removes it from the first peer (rules/handoff-flows.ts), once
  */
-import { PROTOCOL_TCP } from '../../datapath/packets.ts'
-import { FLOW_STATES, handoffFlowsAt, type HandoffFlows } from '../../datapath/flows.ts'
+import { FLOW_STATES } from '../../datapath/flows/flow.ts'
+import { handoffFlowsAt, type HandoffFlows } from '../../datapath/flows/transfer.ts'
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import { ResponseBarrier } from './response-barrier.ts'
 
 const ESTABLISHED = FLOW_STATES.indexOf('established')

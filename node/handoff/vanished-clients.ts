@@ -5,19 +5,20 @@
  * probes the client of every local connection three times (client-prober.ts). Live clients are not affected.
  *
  * In node-IP mode, backend nodes may also have closed the connections that this node redirected to them
- * (../control/stranded-connections.ts). Those connections are probed too, so that their idle clients get a RST.
+ * (../dead-hosts/stranded-connections.ts). Those connections are probed too, so that their idle clients get a RST.
  * That includes flows that a backend node has reported as ended, because the report can arrive before the first probe.
  *
  * The probes are also sent if the peers were only suspect for a while, because in that time they may already have
  * declared this node dead.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { Datapath } from '../../datapath/datapath.ts'
-import type { ProbedConnection } from '../../datapath/sockets.ts'
-import { PROTOCOL_TCP } from '../../datapath/packets.ts'
-import { isIpv6Number } from '../../datapath/addresses.ts'
-import { ABSENT_MS, connectionAt, pagesOf, type FlowFilter, type FlowPage } from '../../datapath/flows.ts'
+import type { FlowAccess } from '../../datapath/flows/access.ts'
+import type { ProbedConnection } from '../../datapath/flows/flow.ts'
+import { ABSENT_MS } from '../../datapath/flows/limits.ts'
+import { connectionAt, pagesOf, type FlowFilter, type FlowPage } from '../../datapath/flows/pages.ts'
+import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
 import type { Member } from '../../gossip/types.ts'
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import { SUSPICION_MIN_MS } from '../constants.ts'
 
 /**
@@ -46,7 +47,7 @@ interface Outage {
 }
 
 export interface VanishedClientsOptions {
-  datapath: Pick<Datapath, 'exportFlows'>
+  datapath: Pick<FlowAccess, 'exportFlows'>
   /** Returns this node's index. */
   self: () => number
   /** Returns the 16-byte IPv6 service address for an address number. */

@@ -1,6 +1,6 @@
 /** Code shared by all health check types: settings, the TCP connect check, and the classification of socket errors. */
 import { connect } from 'node:net'
-import type { HairpinAddresses } from '../../datapath/sockets.ts'
+import type { HairpinAddresses } from '../../datapath/tun/hairpin-device.ts'
 import { errnoOf } from '../errors.ts'
 import type { CheckResult } from './health-checks.ts'
 import type { OwnService } from '../services/service.ts'

@@ -2,22 +2,23 @@
  * Finds port ranges of services that overlap this host's ephemeral ports. In node-IP mode, replies to the host's own
  * connections from such a port are steered like client packets. Validation knows only the kernel's default range.
  */
-import { readTextOr } from '../../datapath/system.ts'
+import { readTextOr } from '../../system/files/optional-file.ts'
 import type { Config } from '../config/keys.ts'
 import { formatPortRange, mergePorts, overlaps, parsePortRange, withoutPorts, type PortRange } from '../config/ports.ts'
-import { servicesOf, type ServiceConfig } from '../services/table.ts'
-import { someOf } from '../warnings.ts'
+import { someOf } from '../format.ts'
+import type { ServiceTable } from '../services/table.ts'
 
 /** Maximum number of services named in the warning. */
 const NAMED_MAX = 3
 
 /** @param read returns the text of a sysctl below net.ipv4, which also applies to IPv6 */
 export function ephemeralPortConflicts(
-  config: ServiceConfig & Pick<Config, 'publishNodeAddress'>,
+  config: Pick<Config, 'publishNodeAddress'>,
+  services: ServiceTable,
   read = (name: string): string => readTextOr(`/proc/sys/net/ipv4/${name}`),
 ): { found: string; remedy: string }[] {
   if (config.publishNodeAddress !== true) return []
-  const ranges = servicesOf(config).flatMap(({ name, vips, ports }) =>
+  const ranges = services.all.flatMap(({ name, vips, ports }) =>
     vips === undefined ? ports.filter(({ first, last }) => first < last).map((range) => ({ name, range })) : [],
   )
   if (ranges.length === 0) return []

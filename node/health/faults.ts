@@ -6,10 +6,10 @@
  * A fault takes a node out of service, so it must be based on an observed refusal. Problems that are only predicted are
  * reported by `dpr doctor` instead.
  */
-import { isIpv6Text } from '../../datapath/addresses.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { UNSERVED_MAX } from '../../gossip/members/unserved-fields.ts'
+import { someOf } from '../format.ts'
 import type { Serving } from '../services/advertised.ts'
-import { someOf } from '../warnings.ts'
 import type { CheckStatus } from './health-checks.ts'
 import { serviceName, worstOf, type Health, type OwnService, type Service } from '../services/service.ts'
 

@@ -6,7 +6,7 @@
  *
  * Runs of the same check never overlap, however long one takes.
  */
-import { isIpv6Text } from '../../datapath/addresses.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { parseIp } from '../config/ip.ts'
 import { reachesServicePort, type CheckSpec } from './check-basics.ts'
 import type { AddressesOf } from './service-addresses.ts'

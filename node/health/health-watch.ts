@@ -2,16 +2,18 @@
  * Monitors this node's services by running health checks and listener probes from the control loop. The result is
  * advertised in the member record, logged on every change, and shown in `dpr status` and metrics.
  */
+import { isDeepStrictEqual } from 'node:util'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { boottimeMs } from '../../datapath/system.ts'
-import { isAliasAddress, isIpv6Text } from '../../datapath/addresses.ts'
-import { HairpinDevice } from '../../datapath/sockets.ts'
-import type { CheckJson } from '../api/control-api.ts'
-import type { ControlPlane } from '../control/control-plane.ts'
-import type { ClusterState } from '../control/cluster-state.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
+import { isAliasAddress } from '../../system/ip/alias-address.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
+import { HairpinDevice } from '../../datapath/tun/hairpin-device.ts'
+import type { RecordPublisher } from '../members/record-publisher.ts'
+import { Memo } from '../memo.ts'
+import type { CheckJson } from '../schema/control-api.ts'
+import type { ClusterState } from '../state/cluster-state.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { Logger } from '../log.ts'
-import type { MetricSource } from '../api/metrics-table.ts'
 import { ephemeralPortConflicts } from './ephemeral-ports.ts'
 import { changeTexts, faultChanges, faultWarnings, isServed, servingOf, type Fault } from './faults.ts'
 import { HealthChecks, type CheckedService, type HealthChange } from './health-checks.ts'
@@ -23,7 +25,7 @@ import { serviceCheckRunner } from './service-check.ts'
 import { serviceName, type Health, type OwnService, type Service } from '../services/service.ts'
 import { WebCheck } from './web-check.ts'
 import type { Serving } from '../services/advertised.ts'
-import { serviceTableOf, type ServiceConfig, type ServiceTable } from '../services/table.ts'
+import type { ServiceTable } from '../services/table.ts'
 import { readCaFile } from '../config/ca-file.ts'
 import type { Config } from '../config/keys.ts'
 
@@ -33,7 +35,9 @@ const FIRST_POLL_MS = 10
 
 export interface HealthWatchOptions {
   config: Config
-  control: Pick<ControlPlane, 'setHealth'> & { readonly clusterState: Pick<ClusterState, 'own' | 'announced'> }
+  services: ServiceTable
+  control: { readonly clusterState: Pick<ClusterState, 'own' | 'announced'> }
+  record: Pick<RecordPublisher, 'setHealth'>
   /** Id of this node. */
   id: string
   log: Pick<Logger, 'info' | 'warn'>
@@ -52,11 +56,19 @@ export interface HealthWatchOptions {
   note: (event: RecordedEvent) => void
 }
 
+export interface HealthFigures {
+  /** Health of each service that has a health check. */
+  services: ReadonlyMap<string, Health>
+  /** Number of check results by outcome. */
+  results: Readonly<Record<string, number>>
+}
+
 export class HealthWatch {
   readonly #checks: HealthChecks
   readonly #outside = new HairpinDevice()
   readonly #stopped = new AbortController()
   readonly #control: HealthWatchOptions['control']
+  readonly #record: HealthWatchOptions['record']
   readonly #log: HealthWatchOptions['log']
   readonly #note: HealthWatchOptions['note']
   readonly #shownBy: HealthWatchOptions['shownBy']
@@ -66,7 +78,7 @@ export class HealthWatch {
   /** Current node IPs by alias address. */
   #own: ReadonlyMap<string, string>
   /** Service addresses for which this node is the entry node. */
-  #arriving: { announced: readonly string[]; all: readonly string[] } | undefined
+  readonly #arriving = new Memo<readonly string[]>(isDeepStrictEqual)
   readonly #listeners: ListenerWatch
   #config: Config
   #table: ServiceTable
@@ -75,6 +87,7 @@ export class HealthWatch {
   #ports: readonly OwnService[]
   /** Service addresses that the host accepts or is about to accept. */
   #accepted: readonly string[] = []
+  #advertisedAccepts: readonly string[] | undefined
   /** Each service's addresses among `#accepted`, and the same with node IPs instead of this node's alias addresses. */
   #addressesOf: { accepted: AddressesOf; served: AddressesOf } = { accepted: () => [], served: () => [] }
   /** Faults by reporting source. */
@@ -85,18 +98,19 @@ export class HealthWatch {
 
   /** @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read */
   constructor(options: HealthWatchOptions) {
-    const { config, control, id, log, shownBy, ownOf, note } = options
+    const { config, services, control, id, log, shownBy, ownOf, note } = options
     this.#deliversToOwnAddress = options.deliversToOwnAddress ?? (() => undefined)
     this.#completedHandshakes = options.completedHandshakes ?? (() => 0)
     this.#control = control
+    this.#record = options.record
     this.#log = log
     this.#note = note
     this.#shownBy = shownBy
     this.#ownOf = ownOf
     this.#own = ownOf(config)
     this.#config = config
-    this.#table = serviceTableOf(config)
-    this.#services = localServices(config)
+    this.#table = services
+    this.#services = localServices(config, services)
     this.#ports = listeningPorts(this.#services)
     this.#listeners = new ListenerWatch({
       outside: this.#outside,
@@ -108,7 +122,7 @@ export class HealthWatch {
         ),
     })
     this.#checks = new HealthChecks({
-      services: checkedServices(config),
+      services: checkedServices(config, services),
       run: serviceCheckRunner({
         network: checkRunner(this.#outside, new WebCheck({ signal: this.#stopped.signal })),
         program: new ProgramCheck(config.name),
@@ -138,7 +152,9 @@ export class HealthWatch {
   /** Runs the checks that are due and advertises any change. Called every control loop round. */
   tick(): void {
     const { own, announced } = this.#control.clusterState
-    if (own.accepts !== this.#accepted && own.accepts.join() !== this.#accepted.join()) this.#accept(own.accepts)
+    if (own.accepts !== this.#advertisedAccepts && own.accepts.join() !== this.#accepted.join())
+      this.#accept(own.accepts)
+    this.#advertisedAccepts = own.accepts
     this.#checks.tick(boottimeMs(), this.#arrivingAt(announced), this.#addressesOf.accepted)
     this.#listen()
     this.#advertise()
@@ -154,13 +170,7 @@ export class HealthWatch {
 
   /** Returns the addresses for which this node is the entry node; the same array until `announced` changes. */
   #arrivingAt(announced: readonly string[]): readonly string[] {
-    if (
-      this.#arriving === undefined ||
-      (announced !== this.#arriving.announced && announced.join() !== this.#arriving.announced.join())
-    ) {
-      this.#arriving = { announced, all: [...announced, ...this.#own.keys()] }
-    }
-    return this.#arriving.all
+    return this.#arriving.get([announced, this.#own], () => [...announced, ...this.#own.keys()])
   }
 
   /**
@@ -220,13 +230,12 @@ export class HealthWatch {
    * Applies the services and checks of a reloaded configuration. Unchanged checks keep their state.
    * @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read, in which case nothing has changed
    */
-  update(config: Config): void {
-    const checked = checkedServices(config)
+  update(config: Config, services: ServiceTable): void {
+    const checked = checkedServices(config, services)
     this.#own = this.#ownOf(config)
-    this.#arriving = undefined
     this.#config = config
-    this.#table = serviceTableOf(config)
-    this.#services = localServices(config)
+    this.#table = services
+    this.#services = localServices(config, services)
     this.#ports = listeningPorts(this.#services)
     this.#accept(this.#accepted)
     this.#checks.update(checked, this.#addressesOf.accepted)
@@ -269,7 +278,7 @@ export class HealthWatch {
 
   /** Warnings about the current faults and port conflicts, for `dpr status`. */
   get warnings(): string[] {
-    const conflicts = ephemeralPortConflicts(this.#config).map(
+    const conflicts = ephemeralPortConflicts(this.#config, this.#table).map(
       ({ found, remedy }) => `${found}. To fix this, ${remedy}.`,
     )
     return [...faultWarnings(this.#shown(this.#allFaults())), ...conflicts]
@@ -293,7 +302,7 @@ export class HealthWatch {
   }
 
   /** Returns service health and check result counts for metrics. */
-  figures(): MetricSource['health'] {
+  figures(): HealthFigures {
     return { services: this.#serving.health, results: this.#checks.results() }
   }
 
@@ -308,7 +317,7 @@ export class HealthWatch {
     if (madeOf.length === this.#madeOf.length && madeOf.every((part, i) => part === this.#madeOf[i])) return
     this.#madeOf = madeOf
     this.#serving = servingOf(this.#services, this.#accepted, this.#checks.states(), this.#allFaults())
-    this.#control.setHealth(this.#serving)
+    this.#record.setHealth(this.#serving)
   }
 
   /** Replaces alias addresses with node IPs for display. */
@@ -335,9 +344,12 @@ export class HealthWatch {
  * Returns the services that this node runs, with their check defaults applied and CA certificates loaded.
  * @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read
  */
-export function checkedServices(config: ServiceConfig & Pick<Config, 'names' | 'name' | 'labels'>): CheckedService[] {
+export function checkedServices(
+  config: Pick<Config, 'names' | 'name' | 'labels'>,
+  services: ServiceTable,
+): CheckedService[] {
   const { names } = config
-  return localServices(config).map(({ name, protocol, port, check }) => {
+  return localServices(config, services).map(({ name, protocol, port, check }) => {
     if (check === undefined) return { name, protocol, port }
     const siteName = check.type === 'web' ? names?.records.find((name) => !name.startsWith('*')) : undefined
     const { type, path = '/', host = siteName, statuses, insecure = false, ca, send, expect, ...others } = check

@@ -11,8 +11,9 @@
  *                         └─ refused ─┬─────────────────▶ not served
  *                                     └─ but real clients complete handshakes ─▶ served
  */
-import type { Listeners } from '../../datapath/sockets.ts'
-import { isAliasAddress, isIpv6Text } from '../../datapath/addresses.ts'
+import type { Listeners } from '../../system/sockets/listeners.ts'
+import { isAliasAddress } from '../../system/ip/alias-address.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import type { Fault } from './faults.ts'
 import { afterResult, untested, type CheckResult, type CheckState } from './health-checks.ts'
 import type { AddressesOf } from './service-addresses.ts'

@@ -2,8 +2,11 @@
  * Scans the listening sockets once a second, and probes the service ports that have no listener (port-probe.ts). This
  * is the I/O shell around listener-states.ts, which turns the results into faults.
  */
-import { boottimeMs, createCommands } from '../../datapath/system.ts'
-import { ListenerTable, readTranslations, type HairpinDevice, type Translations } from '../../datapath/sockets.ts'
+import { createCommands } from '../../system/linux/command.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
+import { ListenerTable } from '../../system/sockets/listeners.ts'
+import { readTranslations, type Translations } from '../../system/sockets/translations.ts'
+import type { HairpinDevice } from '../../datapath/tun/hairpin-device.ts'
 import type { Fault } from './faults.ts'
 import { ListenerStates, type ListenerScan } from './listener-states.ts'
 import { probeAll, probeByLoopback } from './port-probe.ts'

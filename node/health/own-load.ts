@@ -8,7 +8,7 @@
  */
 import { nextLimit } from '../../policy/limit-integrator.ts'
 import type { LoadReport } from '../../gossip/types.ts'
-import { type Config, FLOWS_FULL_AT, REQUESTS_FULL_AT } from '../config/keys.ts'
+import { type Config, REQUESTS_FULL_AT, flowsFullAt } from '../config/keys.ts'
 import type { EventLog } from '../event-log.ts'
 import type { Warnings } from '../warnings.ts'
 import type { LoadReading, ReadSource } from './load-sources.ts'
@@ -21,11 +21,6 @@ export const SMOOTHING_MS = 2_000
 export const KEEP_MS = 5_000
 /** Maximum plausible load. A higher value indicates a wrong unit or a wrong file. */
 const LOAD_MAX = 1_000
-
-/** Returns the number of flows that corresponds to 100 % load on this node, regardless of the load source. */
-export function flowsFullAt({ source, fullAt, fullAtFlows }: Load): number {
-  return (source === 'flows' ? fullAt : fullAtFlows) ?? FLOWS_FULL_AT
-}
 
 /**
  * Returns the reading that corresponds to 100 % load, for sources other than `flows`. For CPU and PSI, which are

@@ -8,8 +8,9 @@
  */
 import { createSocket } from 'node:dgram'
 import { connect } from 'node:net'
-import type { HairpinDevice, Translations } from '../../datapath/sockets.ts'
-import { isIpv6Text } from '../../datapath/addresses.ts'
+import type { Translations } from '../../system/sockets/translations.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
+import type { HairpinDevice } from '../../datapath/tun/hairpin-device.ts'
 import type { ProbeResult, ProbeTarget } from './listener-states.ts'
 import type { OwnService } from '../services/service.ts'
 

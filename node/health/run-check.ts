@@ -5,7 +5,7 @@
  * resolves.
  */
 import { isIPv6 } from 'node:net'
-import type { HairpinAddresses, HairpinDevice } from '../../datapath/sockets.ts'
+import type { HairpinAddresses, HairpinDevice } from '../../datapath/tun/hairpin-device.ts'
 import { httpGet, hostHeader } from './http-get.ts'
 import { connectCheck, timedOut, verdictOn, type CheckSpec } from './check-basics.ts'
 import type { CheckResult } from './health-checks.ts'

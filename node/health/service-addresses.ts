@@ -1,14 +1,14 @@
 /** Selects the services that this node runs, and the addresses at which their health matters. Pure. */
 import type { Config } from '../config/keys.ts'
 import { isGossiped, runsOn, serviceName, singlePorts, type OwnService, type Service } from '../services/service.ts'
-import { servicesOf, type ServiceConfig, type ServiceTable } from '../services/table.ts'
+import type { ServiceTable } from '../services/table.ts'
 
 /** Returns the addresses at which a port belongs to the service; the same array on every call. */
 export type AddressesOf = (service: OwnService) => readonly string[]
 
 /** Returns the services whose health this node determines. */
-export function localServices(config: ServiceConfig & Pick<Config, 'name' | 'labels'>): Service[] {
-  return servicesOf(config).filter((service) => isGossiped(service) && runsOn(service, config))
+export function localServices(config: Pick<Config, 'name' | 'labels'>, table: ServiceTable): Service[] {
+  return table.all.filter((service) => isGossiped(service) && runsOn(service, config))
 }
 
 /** Returns one entry for each port of the services that needs a listener. Servers open range ports on demand. */

@@ -1,7 +1,7 @@
 /** The `udp` health check: sends one datagram, and evaluates the first response. */
 import { createSocket } from 'node:dgram'
 import { isIPv6 } from 'node:net'
-import type { HairpinAddresses } from '../../datapath/sockets.ts'
+import type { HairpinAddresses } from '../../datapath/tun/hairpin-device.ts'
 import { timedOut, verdictOn, type CheckSpec } from './check-basics.ts'
 import type { CheckResult } from './health-checks.ts'
 

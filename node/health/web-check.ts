@@ -5,7 +5,7 @@
 import type { IncomingMessage } from 'node:http'
 import { isIP } from 'node:net'
 import { checkServerIdentity, TLSSocket } from 'node:tls'
-import type { HairpinAddresses } from '../../datapath/sockets.ts'
+import type { HairpinAddresses } from '../../datapath/tun/hairpin-device.ts'
 import { httpGet, hostHeader, nameIn } from './http-get.ts'
 import { connectCheck, connectVerdict, timedOut, type CheckSpec } from './check-basics.ts'
 import type { CheckResult } from './health-checks.ts'

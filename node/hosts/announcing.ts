@@ -2,7 +2,7 @@
  * Describes who announces a VIP and flags unexpected states, for every view that lists addresses. This module does no
  * I/O and also runs in the browser.
  */
-import type { AddressJson } from '../api/control-api.ts'
+import type { AddressJson } from '../schema/control-api.ts'
 import { duration, someOf, type Severity } from '../format.ts'
 
 export interface Announcing {

@@ -2,7 +2,7 @@
  * Column definitions for the node tables in `dpr peers`, `dpr status --cluster`, `dpr top` and the console. Each view
  * selects its own columns and renders them itself. This module does no I/O and also runs in the browser.
  */
-import type { RatesJson } from '../api/cluster-api.ts'
+import type { RatesJson } from '../schema/cluster-api.ts'
 import { shortCount, duration, someOf, type Severity } from '../format.ts'
 import { newPerSecond, sentFlows, sentText } from './stats.ts'
 import { hasRequests, meanCount, requestsOf, responseTime, slowestMs } from './requests.ts'

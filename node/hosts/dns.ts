@@ -1,5 +1,5 @@
 /** Describes DNS failover for `dpr status`, `dpr doctor` and the console. Does no I/O and also runs in the browser. */
-import type { AddressJson, DnsJson } from '../api/control-api.ts'
+import type { AddressJson, DnsJson } from '../schema/control-api.ts'
 import { someOf, type Severity } from '../format.ts'
 
 export const NO_DNS_FAILOVER = 'no DNS failover is configured, so clients keep trying the address of a failed node'

@@ -2,7 +2,7 @@
  * Short description and severity of each event type. docs/reference/events.md has details. This module does no I/O and
  * also runs in the browser.
  */
-import type { MergedEventJson } from '../api/cluster-api.ts'
+import type { MergedEventJson } from '../schema/cluster-api.ts'
 import type { EventType } from '../event-log.ts'
 import type { Severity } from '../format.ts'
 

@@ -8,7 +8,7 @@
  *   released          10.1.0.101 h1 │
  *   `announcer`       10.1.0.101 h3 ┘
  */
-import type { MergedEventJson } from '../api/cluster-api.ts'
+import type { MergedEventJson } from '../schema/cluster-api.ts'
 import { someOf, type Severity } from '../format.ts'
 import { healthChangeOf, severityOfEvent } from './event-descriptions.ts'
 

@@ -2,7 +2,7 @@
  * Translates a service's name into the parameters of a flow search, which takes one address and one port. This module
  * does no I/O and also runs in the browser.
  */
-import type { ServiceSettingsJson } from '../api/control-api.ts'
+import type { ServiceSettingsJson } from '../schema/control-api.ts'
 import { someOf } from '../format.ts'
 
 export type FlowFilter = { service: string; protocol: string } | { remedy: string }

@@ -2,7 +2,7 @@
  * One-line summary of cluster health, with the most important facts first. It is the first line of `dpr status
  * --cluster`, `dpr top` and the console. This module does no I/O and also runs in the browser.
  */
-import type { ServiceStatusJson } from '../api/cluster-api.ts'
+import type { ServiceStatusJson } from '../schema/cluster-api.ts'
 import { someOf, type Severity } from '../format.ts'
 import { hasOutage, healthyCountText, SERVICE_TONES, stateText } from './service-texts.ts'
 import { serviceStatuses, type ServiceSources } from './services.ts'

@@ -2,8 +2,8 @@
  * Packs the service states in the live view of a cluster with many services. A node has only a few distinct states, so
  * an index per service is much smaller than an entry. This module does no I/O and also runs in the browser.
  */
-import type { ClusterHostJson, ClusterJson, PackedServicesJson } from '../api/cluster-api.ts'
-import type { ServiceJson } from '../api/control-api.ts'
+import type { ClusterHostJson, ClusterJson, PackedServicesJson } from '../schema/cluster-api.ts'
+import type { ServiceJson } from '../schema/control-api.ts'
 
 /** Clients from before this format exist only for clusters with at most this many services. */
 const UNPACKED_MAX = 64

@@ -3,7 +3,7 @@
  * console, `dpr top` and `dpr status --cluster` all show the same texts. This module does no I/O and also runs in the
  * browser.
  */
-import type { ClusterJson, ServiceStatusJson } from '../api/cluster-api.ts'
+import type { ClusterJson, ServiceStatusJson } from '../schema/cluster-api.ts'
 import { duration, firstWord, someOf, type Severity } from '../format.ts'
 import { announcing } from './announcing.ts'
 import { hasOutage, notesText, stateText } from './service-texts.ts'

@@ -2,7 +2,7 @@
  * Formats the request statistics of load source `requests` for the CLI and the console. This module does no I/O and
  * also runs in the browser.
  */
-import type { NodeRequestsJson, ServiceRequestsJson } from '../api/control-api.ts'
+import type { NodeRequestsJson, ServiceRequestsJson } from '../schema/control-api.ts'
 import { duration, shortCount, mostImportant, someOf } from '../format.ts'
 import { isGone, measuresRequests, type KnownHost, type HostWithStates } from './states.ts'
 

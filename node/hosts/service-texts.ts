@@ -2,7 +2,7 @@
  * Texts and table columns for the status of services (services.ts), shared by the CLI and the console. This module does
  * no I/O and also runs in the browser.
  */
-import type { ServiceNodeJson, ServiceStatusJson } from '../api/cluster-api.ts'
+import type { ServiceNodeJson, ServiceStatusJson } from '../schema/cluster-api.ts'
 import { duration, someOf, type Severity } from '../format.ts'
 
 /** Maximum number of VIPs, ports or nodes in a table cell. */

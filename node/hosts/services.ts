@@ -2,8 +2,8 @@
  * Derives each service's cluster-wide status from its state on the nodes, for `dpr services`, `dpr status --cluster`,
  * `dpr top`, the console and metrics. This module does no I/O and also runs in the browser.
  */
-import type { ServiceNodeJson, ServiceStatusJson } from '../api/cluster-api.ts'
-import type { AddressJson, ServiceHealth, ServiceJson, ServiceSettingsJson } from '../api/control-api.ts'
+import type { ServiceNodeJson, ServiceStatusJson } from '../schema/cluster-api.ts'
+import type { AddressJson, ServiceHealth, ServiceJson, ServiceSettingsJson } from '../schema/control-api.ts'
 import { servicesRunBy, withoutReplacedNodes, type KnownHost } from './states.ts'
 
 export interface ServiceSources {

@@ -3,8 +3,8 @@
  * the console. A node can be in several states at once; tables show the most severe one. This module does no I/O and
  * also runs in the browser.
  */
-import type { ClusterHostJson } from '../api/cluster-api.ts'
-import type { PeerJson, ServiceJson } from '../api/control-api.ts'
+import type { ClusterHostJson } from '../schema/cluster-api.ts'
+import type { PeerJson, ServiceJson } from '../schema/control-api.ts'
 import { duration, someOf, TOO_OLD, type Severity } from '../format.ts'
 
 /** A node as the queried node knows it from gossip, plus the node's own status report if one was requested. */

@@ -2,7 +2,7 @@
  * Per-node and cluster-wide statistics, computed the same way for every view. This module does no I/O and also runs in
  * the browser.
  */
-import type { ClusterHostJson, RatesJson } from '../api/cluster-api.ts'
+import type { ClusterHostJson, RatesJson } from '../schema/cluster-api.ts'
 import { shortCount } from '../format.ts'
 import { hasRequests, requestsOf } from './requests.ts'
 import type { KnownHost } from './states.ts'

@@ -3,13 +3,13 @@
  * reports address conflicts of its VIPs. The elected one also writes statuses, and forgets the members of deleted or
  * replaced Nodes.
  */
-import { boottimeMs } from '../../datapath/system.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
 import { endpointText } from '../../gossip/endpoint.ts'
 import type { Member } from '../../gossip/types.ts'
-import { present } from '../addresses/claims.ts'
-import type { SourceParts } from '../daemon/service-source.ts'
+import { present } from '../state/claims.ts'
 import type { Logger } from '../log.ts'
 import { failureText, type ApiClient } from './client.ts'
+import type { SourceParts } from './daemon-interface.ts'
 import { Election } from './election.ts'
 import { ServiceEvents } from './events.ts'
 import { readHostFacts } from './host-facts.ts'

@@ -4,7 +4,7 @@
  * therefore gets no address at all, or it would take over that port of every host. Pure.
  */
 import type { Member } from '../../gossip/types.ts'
-import { present } from '../addresses/claims.ts'
+import { present } from '../state/claims.ts'
 import type { Config } from '../config/keys.ts'
 import type { KubernetesConfig } from '../config/kubernetes-keys.ts'
 import { splitEndpoint } from '../config/values.ts'

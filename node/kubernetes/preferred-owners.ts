@@ -6,7 +6,7 @@
  * node stops being a candidate when it is cordoned, excluded or drained, and while its daemon restarts.
  */
 import type { Member } from '../../gossip/types.ts'
-import { present, type Rendezvous } from '../addresses/claims.ts'
+import { present, type Rendezvous } from '../state/claims.ts'
 import type { KubernetesConfig } from '../config/kubernetes-keys.ts'
 import { blockContains } from '../config/rule.ts'
 import type { KubeNode } from './objects.ts'

@@ -28,8 +28,8 @@ export interface ReflectorOptions<Raw, Item> {
   selectors?: { labelSelector: string } | { fieldSelector: string }
   /** Keeps the fields that DPR needs. Returns undefined for an object that does not matter. */
   reduce: (object: Raw) => Item | undefined
-  /** Called when `items` has changed, and after each complete list. */
-  changed: () => void
+  /** Called when one item has changed, and without it after each complete list. */
+  changed: (change?: { before: Item | undefined; now: Item | undefined }) => void
   /** Called with the reason after each failure, and with undefined when a watch works. */
   failed: (reason: string | undefined) => void
 }
@@ -125,10 +125,11 @@ export class Reflector<Raw extends ApiObject, Item> {
   #store(object: Raw, isDeleted: boolean): void {
     const key = keyOf(object)
     const item = isDeleted ? undefined : this.#options.reduce(object)
-    if (isDeepStrictEqual(item, this.#items.get(key))) return
+    const before = this.#items.get(key)
+    if (isDeepStrictEqual(item, before)) return
     if (item === undefined) this.#items.delete(key)
     else this.#items.set(key, item)
-    this.#options.changed()
+    this.#options.changed({ before, now: item })
   }
 
   #path(query: Record<string, string>): string {

@@ -1,6 +1,6 @@
 /** Decides which Services and Nodes DPR is responsible for, and at which addresses it uses a Node. Pure. */
 import type { Member } from '../../gossip/types.ts'
-import { present } from '../addresses/claims.ts'
+import { present } from '../state/claims.ts'
 import type { KubernetesConfig } from '../config/kubernetes-keys.ts'
 import { familyOf, type KubeNode, type KubeService } from './objects.ts'
 

@@ -1,30 +1,30 @@
 /**
  * Kubernetes as the source of this node's services and VIPs. Only daemons with a `kubernetes` section load this folder.
  *
- *     API server ─▶ watches.ts ─┬─▶ service-table.ts, preferred-owners.ts ─▶ configuration of the running daemon
+ *     API server ─▶ watches.ts ─┬─▶ store-feed.ts, preferred-owners.ts ────▶ service store and VIPs of the daemon
  *     state-file.ts ────────────╯                 ╰─▶ controller.ts ─▶ statuses and Events
  */
 import { existsSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { boottimeMs } from '../../datapath/system.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
 import { PUBLISHED_MAX, type Config } from '../config/keys.ts'
-import { rendezvous } from '../control/cluster-state-builder.ts'
-import { isUnmet } from '../control/cluster-state.ts'
-import type { ServiceSource, SourceOptions, SourceParts } from '../daemon/service-source.ts'
+import { Memo } from '../memo.ts'
+import { isUnmet } from '../state/cluster-state.ts'
 import { errorLines } from '../errors.ts'
 import { Saver } from '../files/saver.ts'
-import { ServiceTable } from '../services/table.ts'
+import { rendezvous } from '../state/name-hashes.ts'
 import { ApiClient, failureText } from './client.ts'
 import { Controller } from './controller.ts'
+import type { ServiceSource, SourceOptions, SourceParts } from './daemon-interface.ts'
 import { syncClusterKey } from './key-secret.ts'
 import { familyOf, type KubeObjects } from './objects.ts'
 import { PreferredOwners } from './preferred-owners.ts'
 import { serveProbes } from './probe-server.ts'
 import { nodeIpsOf } from './scope.ts'
-import { TableBuilder } from './service-table.ts'
+import { StoreFeed } from './store-feed.ts'
 import { emptyStateDirectory, readState, writeState } from './state-file.ts'
 import type { PlanInputs } from './status-plan.ts'
-import { Watches } from './watches.ts'
+import { Watches, type SliceChange } from './watches.ts'
 
 /** How long a start or exit waits for the API server if it can do without. */
 const API_WAIT_MS = 2_000
@@ -41,21 +41,21 @@ export class KubernetesSource implements ServiceSource {
   readonly #config: PlanInputs['config']
   readonly #client: ApiClient
   readonly #watches: Watches
-  readonly #tables: TableBuilder
+  readonly #feed: StoreFeed
   readonly #owners: PreferredOwners
   readonly #saver: Saver
-  /** The objects in force; undefined until the API server or the state file has provided them. */
+  /** The objects of the last full update; undefined until the API server or the state file has provided them. */
   #objects: KubeObjects | undefined
-  #table = new ServiceTable([])
   #nodeIps: Partial<Pick<Config, 'nodeAddress' | 'nodeAddressIpv6'>> = {}
-  #overlay: { madeOf: readonly unknown[]; config: Config } | undefined
+  readonly #overlay = new Memo<Config>()
+  readonly #ranking = new Memo<void>()
   #running: { parts: SourceParts; controller: Controller } | undefined
   #stopProbes: (() => void) | undefined
-  #haveObjectsChanged = false
+  /** The changes since the last tick. Any change other than that of an EndpointSlice takes a full update. */
+  #changes: SliceChange[] | 'all' = []
   /** Whether the key file has changed since the daemon read it. */
   #isKeyNew = false
   #isApplied = true
-  #membershipVersion = -1
   #saveDueMs = Infinity
 
   /** @throws NodeError E_CONFIG_INVALID if this is not a pod */
@@ -70,19 +70,20 @@ export class KubernetesSource implements ServiceSource {
       client: this.#client,
       node: name,
       resourceName: kubernetes.resourceName,
-      changed: (kind) => {
-        this.#haveObjectsChanged = true
+      changed: (kind, slice) => {
+        if (slice === undefined) this.#changes = 'all'
+        else if (this.#changes !== 'all') this.#changes.push(slice)
         if (kind !== 'endpointslices') this.#running?.controller.invalidate()
       },
       failed: (kind, reason) => this.#report(kind, reason && `cannot watch ${kind}; keeping the last state: ${reason}`),
     })
     const { value: saved, problem } = readState(stateDirectory)
     if (problem !== undefined) log.warn({ event: 'kubernetes', reason: problem }, 'cannot load the saved state')
-    this.#tables = new TableBuilder(this.#config)
+    this.#feed = new StoreFeed(this.#config, options.services)
     this.#owners = new PreferredOwners(kubernetes, rendezvous, saved?.published)
     if (saved !== undefined) this.#adopt(saved)
     this.#saver = new Saver({
-      write: () => writeState(stateDirectory, { ...this.#objects!, published: [...this.#owners.own] }),
+      write: () => writeState(stateDirectory, { ...this.#currentObjects(), published: [...this.#owners.own] }),
       about: 'kubernetes-file',
       harm: 'cannot save the Services for a start without the API server',
       log,
@@ -114,12 +115,8 @@ export class KubernetesSource implements ServiceSource {
   }
 
   over(configured: Config): Config {
-    const madeOf = [configured, this.#table, this.#owners.own]
-    if (this.#overlay?.madeOf.every((part, at) => part === madeOf[at]) !== true) {
-      const config = { ...configured, ...this.#nodeIps, serviceTable: this.#table, published: this.#owners.own }
-      this.#overlay = { madeOf, config }
-    }
-    return this.#overlay.config
+    const published = this.#owners.own
+    return this.#overlay.get([configured, published], () => ({ ...configured, ...this.#nodeIps, published }))
   }
 
   follow(parts: SourceParts): void {
@@ -134,13 +131,15 @@ export class KubernetesSource implements ServiceSource {
     const { parts, controller } = this.#running!
     if (this.#isKeyNew) parts.reload()
     this.#isKeyNew = false
-    const [table, published, version] = [this.#table, this.#owners.own, parts.membership.version()]
-    if (this.#readWatches() || version !== this.#membershipVersion) {
-      this.#membershipVersion = version
-      const vips = [...new Set(this.#table.all.flatMap(({ vips: own = [] }) => own))].slice(0, PUBLISHED_MAX)
-      this.#owners.update(vips, parts.membership.members(), this.#objects!.nodes)
-    }
-    if (table !== this.#table || published !== this.#owners.own) {
+    const { services } = this.#options
+    const [stored, published] = [services.current, this.#owners.own]
+    this.#readWatches()
+    const [{ table }, { nodes }] = [services.current, this.#objects!]
+    this.#ranking.get([table, nodes, parts.membership.version()], () => {
+      const vips = [...new Set(table.all.flatMap(({ vips: own = [] }) => own))].slice(0, PUBLISHED_MAX)
+      this.#owners.update(vips, parts.membership.members(), nodes)
+    })
+    if (stored !== services.current || published !== this.#owners.own) {
       this.#isApplied = false
       this.#saveSoon()
     }
@@ -174,18 +173,22 @@ export class KubernetesSource implements ServiceSource {
     if (isStop && this.isUninstalled) emptyStateDirectory(this.#config.stateDirectory)
   }
 
-  /** @returns whether the objects may have changed */
-  #readWatches(): boolean {
-    if (!this.#haveObjectsChanged || !this.#watches.isSynced) return false
-    this.#haveObjectsChanged = false
+  #readWatches(): void {
+    const changes = this.#changes
+    if (!this.#watches.isSynced || changes.length === 0) return
+    this.#changes = []
     if (this.#running === undefined) this.#saveSoon()
-    this.#adopt(this.#watches.objects())
-    return true
+    if (changes === 'all') this.#adopt(this.#watches.objects())
+    else for (const change of changes) this.#feed.changeSlice(change)
   }
 
   #adopt(objects: KubeObjects): void {
     this.#objects = objects
-    this.#table = this.#tables.build(objects)
+    this.#feed.replace(objects)
+  }
+
+  #currentObjects(): KubeObjects {
+    return this.#watches.isSynced ? this.#watches.objects() : this.#objects!
   }
 
   #saveSoon(): void {

@@ -10,13 +10,18 @@ import { Reflector } from './reflector.ts'
 
 type Labels = Readonly<Record<string, string>>
 
+export interface SliceChange {
+  before: KubeSlice | undefined
+  now: KubeSlice | undefined
+}
+
 export interface WatchesOptions {
   client: ApiClient
   /** Name of this node. */
   node: string
   resourceName: string
-  /** Called when `objects` may have changed. */
-  changed: (kind: 'services' | 'endpointslices' | 'nodes') => void
+  /** Called when `objects` may have changed, with the details if one EndpointSlice has. */
+  changed: (kind: 'services' | 'endpointslices' | 'nodes', slice?: SliceChange) => void
   /** Called with the reason when a watch fails, and with undefined when it works. */
   failed: (kind: string, reason: string | undefined) => void
 }
@@ -53,6 +58,7 @@ export class Watches {
       ...of('endpointslices', '/apis/discovery.k8s.io/v1'),
       selectors: { labelSelector: '!service.kubernetes.io/headless' },
       reduce: reduceSlice,
+      changed: (slice) => changed('endpointslices', slice),
     })
     this.#nodes = new Reflector({
       ...of('nodes', '/api/v1'),

@@ -3,11 +3,11 @@
  * configuration. A policy received by gossip is saved to disk and passed to the control plane. Peers can query whether
  * it is in effect. A policy from a newer version that cannot be parsed is relayed but not applied.
  */
-import { boottimeMs } from '../../datapath/system.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
 import { TokenBucket } from '../../gossip/rate-limit.ts'
 import type { Topic } from '../../gossip/topic.ts'
 import type { Member, Membership, Setting } from '../../gossip/types.ts'
-import type { PolicyJson } from '../api/control-api.ts'
+import type { PolicyJson } from '../schema/control-api.ts'
 import { parseJson } from '../bounded-json.ts'
 import { NodeError } from '../errors.ts'
 import type { EventLog } from '../event-log.ts'

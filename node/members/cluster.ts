@@ -2,25 +2,25 @@
  * Connects the daemon to gossip: cluster keys, the allow-list, saved members, mDNS discovery, and membership logs,
  * events and metrics. Failure detection itself is in gossip/.
  */
+import { boottimeMs, threadCpuMs } from '../../system/linux/libc.ts'
 import { wanConfig, type GossipConfig } from '../../gossip/config.ts'
 import { createMembership } from '../../gossip/shell.ts'
-import type { Membership, MembershipEvent, OwnRecord } from '../../gossip/types.ts'
-import { boottimeMs, threadCpuMs } from '../../datapath/system.ts'
-import type { HostStatus } from '../control/status.ts'
+import type { Membership, MembershipEvent, OwnRecord, Member } from '../../gossip/types.ts'
+import type { StatusJson } from '../schema/control-api.ts'
 import type { EventLog } from '../event-log.ts'
 import { Saver } from '../files/saver.ts'
-import type { HostAttachment } from '../control/host-facts.ts'
+import type { HostAttachment } from '../links/host-facts.ts'
+import { someOf } from '../format.ts'
 import type { Logger } from '../log.ts'
-import type { MetricSource } from '../api/metrics-table.ts'
 import { VERSION } from '../version.ts'
-import { someOf, type Warnings } from '../warnings.ts'
+import type { Warnings } from '../warnings.ts'
 import type { Config } from '../config/keys.ts'
 import { hostAddress, isPlaceholder } from '../config/placeholder.ts'
 import { PROBE_INTERVAL_MS, SUSPICION_MIN_MS } from '../constants.ts'
 import type { ClusterKeys } from './cluster-keys.ts'
 import { ClusterPolicy } from './cluster-policy.ts'
 import { keepIncarnation, nextIncarnation } from './incarnation-file.ts'
-import { Mdns } from './mdns.ts'
+import { Mdns, type MdnsCounters } from './mdns.ts'
 import { eventLogEntry, logMembershipEvent, MemberCounts } from './member-events.ts'
 import { MembersFile } from './members-file.ts'
 import { isNamedSeed, resolveSeeds } from './seed-names.ts'
@@ -49,6 +49,16 @@ export interface ClusterOptions {
   eventLog: EventLog
   /** The daemon's shared warning list. */
   warnings: Warnings
+}
+
+export interface ClusterFigures {
+  id: string
+  members: readonly Member[]
+  counts: MemberCounts
+  /** Gossip counters and gauges by name. */
+  gossip: Readonly<Record<string, number>>
+  lastExchangeAgeMs: number
+  mdns: MdnsCounters | undefined
 }
 
 export class Cluster {
@@ -200,7 +210,7 @@ export class Cluster {
   }
 
   /** Cluster keys and number of allowed nodes, for `dpr status`. */
-  status(): Pick<HostStatus, 'keys' | 'hashKey' | 'allowed'> {
+  status(): Pick<StatusJson, 'keys' | 'hashKey' | 'allowed'> {
     if (boottimeMs() - this.#duplicateIdSeenMs > DUPLICATE_ID_WARNING_MS) this.#warnings.clear('twin')
     const links = this.membership.linksByKey()
     return {
@@ -211,7 +221,7 @@ export class Cluster {
   }
 
   /** Values for metrics. */
-  figures(): Pick<MetricSource, 'id' | 'members' | 'counts' | 'gossip' | 'lastExchangeAgeMs' | 'mdns'> {
+  figures(): ClusterFigures {
     return {
       id: this.membership.id,
       members: this.membership.members(),

@@ -17,8 +17,8 @@ import { GossipError } from '../../gossip/errors.ts'
 import { packValue, unpackValue } from '../../gossip/members/bounded-msgpack.ts'
 import { confirmedSuccessorsOf, successorsOf } from '../../gossip/replaced.ts'
 import type { Member, Membership, Setting } from '../../gossip/types.ts'
-import type { ForgetJson, RecallJson } from '../api/control-api.ts'
-import type { ClusterState } from '../control/cluster-state.ts'
+import type { ForgetJson, RecallJson } from '../schema/control-api.ts'
+import type { ClusterState } from '../state/cluster-state.ts'
 import { NodeError } from '../errors.ts'
 import type { RecordedEvent } from '../event-log.ts'
 
@@ -57,7 +57,7 @@ export interface ForgettingParts {
    * configured.
    */
   retire: (preferredOwner: string) => void
-  /** Returns why a dead member's host may still serve connections, or undefined (../control/still-serving.ts). */
+  /** Returns why a dead member's host may still serve connections, or undefined (../dead-hosts/still-serving.ts). */
   whyServing: (id: string) => string | undefined
   emit: (event: RecordedEvent) => void
 }

@@ -12,8 +12,8 @@
  */
 import { join } from 'node:path'
 import { z } from 'zod'
-import { boottimeMs } from '../../datapath/system.ts'
-import { quarantineFile } from '../../datapath/files.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
+import { quarantineFile } from '../../system/files/stored-file.ts'
 import { endpointText, readEndpoint } from '../../gossip/endpoint.ts'
 import type { ForgottenMember, Member } from '../../gossip/types.ts'
 import { replaceFileAtomic } from '../files/atomic-file.ts'

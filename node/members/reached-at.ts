@@ -19,7 +19,7 @@ import type { Topic } from '../../gossip/topic.ts'
 import type { Membership, ObservedAddress } from '../../gossip/types.ts'
 import { parseJson } from '../bounded-json.ts'
 import { isPrivateIpv4, isPublicIpv4, isUnicast, parseAddress } from '../config/ipv4.ts'
-import type { Config } from '../config/keys.ts'
+import type { Config, ConfigFile } from '../config/keys.ts'
 import type { Sections } from '../config/rule.ts'
 import { checkRules } from '../config/rules.ts'
 import { isPlaceholder } from '../config/placeholder.ts'
@@ -191,7 +191,7 @@ export function reachOf({ nodeAddress, reachedAt = nodeAddress }: Keys): string 
  * needed.
  * @returns undefined if the discovered address conflicts with the rest of the configuration
  */
-export function withReach(config: Config, learned: string | undefined): Config | undefined {
+export function withReach(config: ConfigFile, learned: string | undefined): ConfigFile | undefined {
   if (learned === undefined || learned === config.nodeAddress || !isReachOpen(config)) return config
   const changed = { ...config, reachedAt: learned }
   return checkRules(changed as Sections).length === 0 ? changed : undefined

@@ -5,7 +5,7 @@
  */
 import { join } from 'node:path'
 import { z } from 'zod'
-import { quarantineFile } from '../../datapath/files.ts'
+import { quarantineFile } from '../../system/files/stored-file.ts'
 import type { Setting, SignedSetting } from '../../gossip/types.ts'
 import { replaceFileAtomic } from '../files/atomic-file.ts'
 import { readJsonFile } from '../files/json-file.ts'

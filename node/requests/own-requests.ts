@@ -1,9 +1,10 @@
 /** Measures this node's requests for load source `requests`, and reports why if they cannot be measured. */
-import { isSharedSlot, type RequestMeter } from '../../datapath/delivery.ts'
+import { isSharedSlot } from '../../datapath/delivery/service-slots.ts'
+import type { RequestMeter } from '../../datapath/requests/request-meter.ts'
 import { type RequestLoad, RequestLoadEstimator, smooth } from '../../policy/requests/request-load.ts'
 import type { Config } from '../config/keys.ts'
-import { runsOn } from '../services/service.ts'
-import type { Slots } from '../services/slots.ts'
+import type { Service } from '../services/service.ts'
+import type { Slots } from '../routing/slots.ts'
 import { type ServiceFigures, ServiceTimes } from './service-times.ts'
 
 export interface MeterAccess {
@@ -36,7 +37,7 @@ export class OwnRequests {
   #isOn = false
   /** By name. The services of other nodes are included, because the meter also counts redirected connections. */
   #services = new Map<string, ServiceTimes>()
-  #local: readonly ServiceTimes[] = []
+  #slots: Slots = new Map()
   /** The services with recent requests. The others need no updates. */
   readonly #active = new Set<ServiceTimes>()
   #estimator = new RequestLoadEstimator()
@@ -51,23 +52,21 @@ export class OwnRequests {
   }
 
   /** Starts or stops measuring. Services that a reload keeps also keep their measurements. */
-  configure(config: Pick<Config, 'load' | 'name' | 'labels'>, slots: Slots): void {
-    const madeOf = [config.load.source, slots, config.labels]
+  configure(config: Pick<Config, 'load'>, slots: Slots): void {
+    const madeOf = [config.load.source, slots]
     if (madeOf.every((part, i) => part === this.#madeOf[i])) return
     this.#madeOf = madeOf
+    this.#slots = slots
     const [wasOn, before] = [this.#isOn, this.#services]
     this.#isOn = config.load.source === 'requests'
     const metered = new Map<string, number[]>()
-    const local = new Set<string>()
     for (const [service, assigned] of this.#isOn ? slots : []) {
       for (const slot of assigned) {
-        const name = isSharedSlot(slot) ? OTHER_SERVICES : service.name
+        const name = meteredName(service, slot)
         metered.set(name, [...new Set(metered.get(name)).add(slot)])
-        if (runsOn(service, config)) local.add(name)
       }
     }
     this.#services = new Map(metered.keys().map((name) => [name, before.get(name) ?? new ServiceTimes(name)]))
-    this.#local = [...local].map((name) => this.#services.get(name)!)
     for (const times of this.#active) if (!metered.has(times.service)) this.#active.delete(times)
     this.#access.meter?.configure(metered)
     if (wasOn && this.#isOn) return
@@ -97,8 +96,10 @@ export class OwnRequests {
     return undefined
   }
 
-  get services(): ServiceFigures[] {
-    return this.#local.map(({ figures }) => figures)
+  /** Returns the figures of the services that this node runs. */
+  figuresOf(services: readonly Service[]): ServiceFigures[] {
+    const names = services.flatMap((one) => this.#slots.get(one)?.map((slot) => meteredName(one, slot)) ?? [])
+    return [...new Set(names)].flatMap((name) => this.#services.get(name)?.figures ?? [])
   }
 
   #read(meter: RequestMeter, nowMs: number): void {
@@ -131,4 +132,8 @@ export class OwnRequests {
     this.uncounted = transfers - this.#awaitingFirstRequest
     this.#load = this.#estimator.add(sample, elapsedMs)
   }
+}
+
+function meteredName({ name }: Service, slot: number): string {
+  return isSharedSlot(slot) ? OTHER_SERVICES : name
 }

@@ -3,7 +3,7 @@
  * totals for metrics.
  */
 import { build, type Histogram } from 'hdr-histogram-js'
-import { WAIT_MS_MAX, type ServiceReading } from '../../datapath/delivery.ts'
+import { WAIT_MS_MAX, type ServiceReading } from '../../datapath/requests/request-meter.ts'
 import { smooth } from '../../policy/requests/request-load.ts'
 
 /** Upper limits of the buckets of the response time metric. */

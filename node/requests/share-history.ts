@@ -2,7 +2,7 @@
  * Recent history of the smoothed number of requests that this node has in flight at each peer. A peer's load report
  * includes these requests, so their number at the time of the report is looked up here and subtracted.
  */
-import { METER_MEMBERS } from '../../datapath/delivery.ts'
+import { METER_MEMBERS } from '../../datapath/requests/layout.generated.ts'
 import { smooth } from '../../policy/requests/request-load.ts'
 import { LOAD_SAMPLE_MS, REPORT_STALE_MS } from '../constants.ts'
 

@@ -19,8 +19,9 @@ import {
 } from '../../gossip/offers.ts'
 import type { MemberRecord, ServiceRecord, UnservedRecord } from '../../gossip/types.ts'
 import { mergePorts } from '../config/ports.ts'
-import { isGossiped, isPlainPort, runsOn, serviceName, singlePorts, worstOf } from './service.ts'
+import { isGossiped, isPlainPort, runsOn, serviceName, singlePorts, worstOf, type Backends } from './service.ts'
 import type { Health, OwnService, Selectable, Service } from './service.ts'
+import type { StoredServices } from './store.ts'
 
 /** Health of this node's services by name. A service without an entry is healthy. */
 export interface Serving {
@@ -32,7 +33,7 @@ export interface Serving {
 }
 
 type ServiceFields = Pick<MemberRecord, 'services' | 'unserved' | 'offers' | 'unservedOffers'>
-type ServingRecord = ServiceFields & Selectable
+export type ServingRecord = ServiceFields & Selectable
 
 /**
  * Returns the service fields of this node's record.
@@ -91,7 +92,7 @@ const hashes = new WeakMap<Service, Pick<Offer, 'id' | 'digest'>>()
 export function hashesOf(service: Service): Pick<Offer, 'id' | 'digest'> {
   const known = hashes.get(service)
   if (known !== undefined) return known
-  const { name, port: _port, ports, check: _check, backends: _backends, ...keys } = service
+  const { name, port: _port, ports, check: _check, ...keys } = service
   const sorted = Object.entries(keys)
     .filter(([, value]) => value !== undefined)
     .map(([key, value]) => `${key} ${Array.isArray(value) ? value.toSorted(byText).join() : String(value)}`)
@@ -129,16 +130,17 @@ const BACKEND: MemberService = { runs: true, ...stateOf({ health: 'healthy' }) }
 const NO_BACKEND: MemberService = { runs: false, ...stateOf({ health: 'refused' }) }
 
 /** Returns the state of a service on a member, or undefined if the member does not have the service. */
-export function serviceOn(record: ServingRecord, service: Service): MemberService | undefined {
-  if (service.backends !== undefined) {
-    const backend = service.backends.get(record.name)
+export function serviceOn(record: ServingRecord, service: Service, backends?: Backends): MemberService | undefined {
+  if (backends !== undefined) {
+    const backend = backends.get(record.name)
     return backend === undefined ? NO_BACKEND : { ...BACKEND, ...backend }
   }
   const offer = record.offers && (findOffer(record.offers, hashesOf(service).id) ?? renamedOffer(record, service))
   if (offer === undefined) return byPortNumbers(record, service)
   const partly = record.unservedOffers?.find((one) => one.id === offer.id)
-  const state = stateOf(offer.runs ? (partly ?? offer) : { health: 'refused' })
-  return { ...state, runs: offer.runs, ...(offer.share !== undefined && { share: offer.share / SHARE_WHOLE }) }
+  const { health, ipv6, refusedAt } = offer.runs ? stateOf(partly ?? offer) : NO_BACKEND
+  const state = { runs: offer.runs, health, ipv6, refusedAt }
+  return offer.share === undefined ? state : { ...state, share: offer.share / SHARE_WHOLE }
 }
 
 /** Finds the same definition under another name, as during a rolling rename. A digest is short, so check `nodes` too. */
@@ -170,9 +172,9 @@ function stateOf(listed: { health: Health; ipv6?: Health; addresses?: readonly s
 }
 
 /** Whether any service accepts connections to the address on this member. */
-export function servesAny(record: ServingRecord, services: readonly Service[], address: string): boolean {
-  return services.some((service) => {
-    const state = service.vips?.includes(address) === false ? undefined : serviceOn(record, service)
+export function servesAny(record: ServingRecord, { table, backends }: StoredServices, address: string): boolean {
+  return table.all.some((service, place) => {
+    const state = service.vips?.includes(address) === false ? undefined : serviceOn(record, service, backends[place])
     if (state === undefined || state.refusedAt.includes(address)) return false
     return (address.includes(':') ? state.ipv6 : state.health) !== 'refused'
   })

@@ -1,5 +1,5 @@
 /** Converts the ports of services to the form that the host's filters and eBPF tables use. Pure. */
-import type { NodePort, OpenPort } from '../../datapath/host.ts'
+import type { NodePort, OpenPort } from '../../datapath/host/plan.ts'
 import { eachPort, hasPort, mergePorts, type PortRange } from '../config/ports.ts'
 import type { ServiceTable } from './table.ts'
 

@@ -1,9 +1,9 @@
 /** A service: the unit of configuration, routing, health and display (docs/services.md). */
 import type { ServiceRecord } from '../../gossip/types.ts'
-import type { Config } from '../config/keys.ts'
+import type { ConfigFile } from '../config/keys.ts'
 import type { PortRange } from '../config/ports.ts'
 
-type ServiceEntry = Config['services'][number]
+type ServiceEntry = ConfigFile['services'][number]
 
 /** An entry of `services` in the configuration, with its name and ports resolved. All other keys are passed through. */
 export interface Service extends Omit<ServiceEntry, 'name' | 'port' | 'ports'> {
@@ -12,8 +12,8 @@ export interface Service extends Omit<ServiceEntry, 'name' | 'port' | 'ports'> {
   /** The first port, which health checks use by default. */
   readonly port: number
   readonly ports: readonly PortRange[]
-  /** Set by a service source that knows the healthy nodes. It replaces `nodes`, health checks and gossip. */
-  readonly backends?: Backends
+  /** Set if a source reports the healthy backend nodes. They replace `nodes`, health checks and gossip. */
+  readonly hasBackends?: true
 }
 
 /** Backend nodes by name. With numbers of endpoints, connections are spread over those instead of by the policy. */
@@ -39,15 +39,18 @@ export interface Selectable {
   readonly labels?: Readonly<Record<string, string>> | undefined
 }
 
-/** Whether a node runs the service: the service has no `nodes`, or an entry matches the node's name or a label. */
-export function runsOn({ nodes, backends }: Pick<Service, 'nodes' | 'backends'>, node: Selectable): boolean {
+/**
+ * Whether a node runs the service: the service has no `nodes`, or an entry matches the node's name or a label.
+ * @param backends required for a service that has them
+ */
+export function runsOn({ nodes }: Pick<Service, 'nodes'>, node: Selectable, backends?: Backends): boolean {
   if (backends !== undefined) return backends.has(node.name)
   return nodes === undefined || nodes.some((selector) => matches(selector, node))
 }
 
 /** Whether each node checks the health of the service itself, and advertises it to its peers. */
-export function isGossiped({ backends }: Service): boolean {
-  return backends === undefined
+export function isGossiped({ hasBackends }: Service): boolean {
+  return hasBackends !== true
 }
 
 /** @param selector a node name, or a label as `KEY=VALUE` */

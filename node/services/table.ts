@@ -1,25 +1,20 @@
 /**
- * The service table: all services of this node as one immutable value. Apart from validation, only this file reads
- * `services` in the configuration.
- *
- *     source ─▶ service table ─▶ eligibility per service and VIP ─▶ policy ─▶ snapshot ─▶ datapath
- *               table.ts         groups.ts                          policy/   frontends.ts
+ * The service table: the definitions of all services as one immutable value, with lookups by name, VIP and port.
  *
  * A connection belongs to the service that lists its VIP and port, or else to the service without `vips` that lists its
  * port.
  */
-import { ipNumber } from '../../datapath/addresses.ts'
-import type { Config } from '../config/keys.ts'
+import { ipNumber } from '../../system/ip/ip-text.ts'
+import type { ConfigFile } from '../config/keys.ts'
 import { hasPort, mergePorts, nameOfEntry, portsOfEntry, type PortRange } from '../config/ports.ts'
 import type { Service } from './service.ts'
 
 type Protocol = Service['protocol']
 
-/** The configuration keys that the service table is made from. */
-export type ServiceConfig = Pick<Config, 'services' | 'serviceTable'>
-
 export class ServiceTable {
   readonly all: readonly Service[]
+  /** Whether every service lists its VIPs. */
+  readonly listsVips: boolean
   /** Services by protocol and VIP. */
   readonly #byScope = new Map<string, Service[]>()
   readonly #places: ReadonlyMap<string, number>
@@ -29,6 +24,7 @@ export class ServiceTable {
   /** @param all services with unique names, and without overlapping ports at the same VIP */
   constructor(all: readonly Service[]) {
     this.all = all
+    this.listsVips = all.every(({ vips }) => vips !== undefined)
     this.#places = new Map(all.map(({ name }, place) => [name, place]))
     for (const service of all) {
       for (const key of (service.vips ?? [undefined]).map((vip) => scopeKey(service.protocol, vip))) {
@@ -80,23 +76,12 @@ function scopeKey(protocol: Protocol, vip: string | undefined): string {
   return vip === undefined ? protocol : `${protocol} ${vip}`
 }
 
-const tables = new WeakMap<Config['services'], ServiceTable>()
-
-/** Returns the service table of a configuration; the same object as long as the services do not change. */
-export function serviceTableOf({ services, serviceTable }: ServiceConfig): ServiceTable {
-  const known = serviceTable ?? tables.get(services)
-  if (known !== undefined) return known
-  const table = new ServiceTable(
+/** Returns the services that a configuration file lists. */
+export function serviceTableOf({ services }: Pick<ConfigFile, 'services'>): ServiceTable {
+  return new ServiceTable(
     services.map((entry) => {
       const ports = portsOfEntry(entry)
       return { ...entry, name: nameOfEntry(entry), port: ports[0]!.first, ports }
     }),
   )
-  tables.set(services, table)
-  return table
-}
-
-/** Returns the services of a configuration; the same array as long as they do not change. */
-export function servicesOf(config: ServiceConfig): readonly Service[] {
-  return serviceTableOf(config).all
 }

@@ -5,7 +5,6 @@
  * back to plaintext.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { boottimeMs, createCommands, type Commands, type KernelLink } from '../../datapath/system.ts'
 import {
   isWgIngressBroken,
   openWgIngress,
@@ -17,13 +16,16 @@ import {
   type WgIngress,
   type WireguardKind,
   type WireguardPeer,
-} from '../../datapath/host.ts'
-import { parseMac } from '../../datapath/addresses.ts'
+} from '../../datapath/host/wireguard.ts'
+import { createCommands, type Commands } from '../../system/linux/command.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
+import type { KernelLink } from '../../system/linux/links.ts'
+import { parseMac } from '../../system/ip/bytes.ts'
 import type { SnapshotWireguard } from '../../datapath/snapshot.ts'
 import { hostOf } from '../../gossip/endpoint.ts'
 import type { Member } from '../../gossip/types.ts'
 import type { Config } from '../config/keys.ts'
-import type { EncryptionJson } from '../api/control-api.ts'
+import type { EncryptionJson } from '../schema/control-api.ts'
 import { STARTUP_HOLD_MS } from '../constants.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import { Saver } from '../files/saver.ts'
@@ -157,7 +159,7 @@ export class WireguardMesh {
   /**
    * Creates the devices, or adopts those left by the previous daemon.
    * @param mtu as in MeshInputs
-   * @throws DatapathError see openWireguard and openWgIngress
+   * @throws HostError see openWireguard and openWgIngress
    */
   async open(mtu: number): Promise<void> {
     const { commands, config, now } = this.#options
@@ -181,7 +183,7 @@ export class WireguardMesh {
     return peersOf(members, this.#origins.note(members), this.#privateAddresses)
   }
 
-  /** Adds these members as WireGuard peers without removing any. @throws DatapathError E_HOST_COMMAND */
+  /** Adds these members as WireGuard peers without removing any. @throws HostError E_HOST_COMMAND */
   async addPeers(members: readonly Member[]): Promise<void> {
     await this.#follow(this.#peersOf(members), false)
   }
@@ -234,7 +236,7 @@ export class WireguardMesh {
    * handshake.
    * @param publish advertises the new public key to the cluster
    * @returns the old and new public keys
-   * @throws NodeError E_FILE_UNWRITABLE, DatapathError E_HOST_COMMAND
+   * @throws NodeError E_FILE_UNWRITABLE, HostError E_HOST_COMMAND
    */
   async rotate(publish: (publicKey: string) => void): Promise<{ before: string; publicKey: string }> {
     const { config, commands, note } = this.#options

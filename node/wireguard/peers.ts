@@ -1,5 +1,5 @@
 /** Selects the members to configure as WireGuard peers, and detects peers without a recent handshake. No I/O. */
-import type { PeerState, WireguardPeer } from '../../datapath/host.ts'
+import type { PeerState, WireguardPeer } from '../../datapath/host/wireguard.ts'
 import type { Encryption, Member } from '../../gossip/types.ts'
 import { endpointOf, endpointText } from '../../gossip/endpoint.ts'
 import { isPreferred } from '../../gossip/preferred.ts'

@@ -9,7 +9,7 @@ import { endpointText } from '../../gossip/endpoint.ts'
 import type { Member, Membership } from '../../gossip/types.ts'
 import { isPrivateIpv4 } from '../config/ipv4.ts'
 import type { Config } from '../config/keys.ts'
-import type { KnownMember } from '../control/cluster-state.ts'
+import type { KnownMember } from '../state/cluster-state.ts'
 import type { RecordedEvent } from '../event-log.ts'
 
 const HANDSHAKE_MS = 5_000

@@ -1,7 +1,7 @@
 /** `dpr events`: output, requests and errors for invalid input. */
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import type { EventJson } from '../../node/api/control-api.ts'
+import type { EventJson } from '../../node/schema/control-api.ts'
 import { createControlServer, type ControlServer } from '../../node/api/control-server.ts'
 import { EventLog } from '../../node/event-log.ts'
 import { EventQueries } from '../../node/api/event-queries.ts'

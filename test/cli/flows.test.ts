@@ -2,7 +2,7 @@
 import { join } from 'node:path'
 import { Readable } from 'node:stream'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import type { FlowJson, FlowsJson, TracedPacketJson, TraceJson, VerdictJson } from '../../node/api/flow-api.ts'
+import type { FlowJson, FlowsJson, TracedPacketJson, TraceJson, VerdictJson } from '../../node/schema/flow-api.ts'
 import { createControlServer, type ControlServer } from '../../node/api/control-server.ts'
 import { NodeError } from '../../node/errors.ts'
 import type { FlowsRequest, TraceRequest } from '../../node/api/flow-request.ts'

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest'
-import type { PathJson, StatusJson } from '../../node/api/control-api.ts'
+import type { PathJson, StatusJson } from '../../node/schema/control-api.ts'
 import { path, peer, status, way } from '../node/api/control-fixtures.ts'
 import { renderAllowList, renderPeers } from '../../cli/commands/peers.ts'
 import { renderStatus } from '../../cli/commands/status.ts'

@@ -2,17 +2,19 @@
  * A fake datapath without packet I/O, using the real decision core and flow table. For testing the code that sends it
  * snapshots.
  */
+import type { FlowTuple, FlowEntry } from '../../datapath/flows/flow.ts'
+import type { FlowPage, FlowQuery } from '../../datapath/flows/pages.ts'
+import type { FlowTrace, TracedPackets } from '../../datapath/flows/trace.ts'
+import type { FlowTransfer, FlowsListener } from '../../datapath/flows/transfer.ts'
 import { ForwardingCore } from '../../datapath/rules/core.ts'
 import { COUNTER, readDatapathState, sharedCounters, sharedCountersBuffer } from '../../datapath/counters.ts'
-import type { Datapath, DatapathLink, DatapathState, FlowEntry } from '../../datapath/datapath.ts'
-import type { FlowPage, FlowQuery } from '../../datapath/rules/flow-query.ts'
-import type { FlowTrace, FlowTuple, TracedPackets } from '../../datapath/rules/flow-trace.ts'
-import { transferOf, type LocalSockets } from '../../datapath/rules/local-sockets.ts'
-import { boottimeMs } from '../../datapath/linux/libc.ts'
-import { sipKey } from '../../datapath/packet/siphash.ts'
+import type { Datapath, DatapathLink, DatapathState } from '../../datapath/datapath.ts'
+import { transferOf, type LocalSockets } from '../../system/sockets/local-sockets.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
+import { sipKey } from '../../system/siphash.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
 import { WorkerFlowTransfer } from '../../datapath/tun/flow-transfer.ts'
-import { type FlowTransfer, type FlowsListener, importFlows } from '../../datapath/rules/handoff-flows.ts'
+import { importFlows } from '../../datapath/rules/handoff-flows.ts'
 
 export class FakeDatapath implements Datapath {
   readonly kind = 'tun'

@@ -3,7 +3,7 @@
  * the resulting datapath state.
  */
 import { execFileSync } from 'node:child_process'
-import { parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
+import { parseIpv4, parseMac } from '../../system/ip/bytes.ts'
 import { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
 
 execFileSync('ip', ['link', 'set', 'lo', 'up'])

@@ -1,7 +1,7 @@
 import { execFileSync } from 'node:child_process'
 import { expect, it } from 'vitest'
 import { Programs } from '../../datapath/kernel/programs.ts'
-import { parseIpv4, parseMac } from '../../datapath/packet/bytes.ts'
+import { parseIpv4, parseMac } from '../../system/ip/bytes.ts'
 import { WorkerDatapath, type WorkerDatapathOptions } from '../../datapath/tun/worker-datapath.ts'
 import { SELF } from '../../lab/harness/core-harness.ts'
 import { untilPasses } from '../patience.ts'

@@ -5,7 +5,7 @@
 import type { SteadyClient } from '../../lab/load/clients.ts'
 import type { SteadyOpened } from '../../lab/load/steady.ts'
 import { describeError } from '../../lab/errors.ts'
-import type { EventJson } from '../../node/api/control-api.ts'
+import type { EventJson } from '../../node/schema/control-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
 import { eventually } from '../patience.ts'
 import { schedulerTimes } from '../stall-meter.ts'

@@ -5,7 +5,7 @@
  */
 import { join } from 'node:path'
 import { afterAll, afterEach, beforeAll, expect, it } from 'vitest'
-import { u16 } from '../../datapath/packet/bytes.ts'
+import { u16 } from '../../system/ip/bytes.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { powerOff, powerOn } from '../../lab/power.ts'
 import { labDown, labUp } from '../../lab/up.ts'

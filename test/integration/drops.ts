@@ -3,7 +3,7 @@
  * peers that it does not know yet.
  */
 import type { Lab } from '../../lab/lab.ts'
-import type { EventJson } from '../../node/api/control-api.ts'
+import type { EventJson } from '../../node/schema/control-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
 import { settledStatus } from './hosts.ts'
 

@@ -2,7 +2,7 @@
  * Serves the console for a fake cluster: a hundred nodes whose loads change every second, and one with HTML in its
  * name.
  */
-import type { ClusterHostJson, ClusterJson } from '../../node/api/cluster-api.ts'
+import type { ClusterHostJson, ClusterJson } from '../../node/schema/cluster-api.ts'
 import { createConsoleServer } from '../../node/console/console-server.ts'
 import { hostJson } from '../../node/cluster-query/responder.ts'
 import { ClusterWatch } from '../../node/cluster-query/watch.ts'

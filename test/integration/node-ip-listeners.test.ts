@@ -5,7 +5,7 @@
 import { readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, afterEach, beforeAll, expect, it } from 'vitest'
-import { aliasAddressOf } from '../../datapath/packet/alias-address.ts'
+import { aliasAddressOf } from '../../system/ip/alias-address.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { eventually } from '../patience.ts'

@@ -1,7 +1,7 @@
 /** Runs tcpdump inside a lab and parses the capture (libpcap format, microsecond timestamps, Ethernet). */
 import { readFileSync } from 'node:fs'
 import { once } from 'node:events'
-import { formatIpv4, u32 } from '../../datapath/packet/bytes.ts'
+import { formatIpv4, u32 } from '../../system/ip/bytes.ts'
 import type { Lab } from '../../lab/lab.ts'
 
 const FILE_HEADER_BYTES = 24

@@ -5,7 +5,7 @@
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import type { EventJson, PolicyJson } from '../../node/api/control-api.ts'
+import type { EventJson, PolicyJson } from '../../node/schema/control-api.ts'
 import { controlGet } from '../../node/api/control-client.ts'
 import { dprJson, settledStatus } from './hosts.ts'
 import { eventually } from '../patience.ts'

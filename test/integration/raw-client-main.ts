@@ -6,7 +6,7 @@
  */
 import { readFileSync } from 'node:fs'
 import koffi from 'koffi'
-import { parseIpv4, put16, put32 } from '../../datapath/packet/bytes.ts'
+import { parseIpv4, put16, put32 } from '../../system/ip/bytes.ts'
 
 /** Numbers from the kernel's ABI. */
 const AF_INET = 2

@@ -3,7 +3,7 @@
  * in a container.
  */
 import koffi from 'koffi'
-import { BPF_SYSCALL } from '../../datapath/linux/libc.ts'
+import { BPF_SYSCALL } from '../../system/linux/libc.ts'
 
 const F_SETFD = 2
 const PR_SET_SECCOMP = 22

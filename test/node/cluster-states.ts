@@ -2,22 +2,25 @@
 import { MEMBERS_MAX, readDatapathState, sharedCounters, sharedCountersBuffer } from '../../datapath/counters.ts'
 import type { DatapathPaths, PathState } from '../../datapath/paths/path-states.ts'
 import type { Attachment, Member } from '../../gossip/types.ts'
-import { VipOwners } from '../../node/addresses/vip-owners.ts'
-import type { IgnoredClaims } from '../../node/addresses/claims.ts'
+import { ServiceStore, type StoredServices } from '../../node/services/store.ts'
+import { serviceTableOf } from '../../node/services/table.ts'
+import { ServiceStateTracker } from '../../node/state/service-states.ts'
+import { VipOwners } from '../../node/state/vip-owners.ts'
+import type { IgnoredClaims } from '../../node/state/claims.ts'
 import { parseConfig } from '../../node/config/config.ts'
 import { parseIpBlock } from '../../node/config/ip.ts'
-import type { Config } from '../../node/config/keys.ts'
-import { hostPlan } from '../../node/control/host-plan.ts'
-import { MemberHistory } from '../../node/control/member-history.ts'
-import { MemberIndex } from '../../node/control/member-index.ts'
+import type { ConfigFile } from '../../node/config/keys.ts'
+import { hostPlan } from '../../node/state/host-plan.ts'
+import { MemberHistory } from '../../node/state/member-history.ts'
+import { MemberIndex } from '../../node/state/member-index.ts'
 import {
   concludeMembers,
   makeMembershipState,
   type RoundFacts,
   type Memory,
   type ClusterState,
-} from '../../node/control/cluster-state.ts'
-import { NO_EJECTIONS } from '../../node/ejection/ejector.ts'
+} from '../../node/state/cluster-state.ts'
+import { NO_EJECTIONS } from '../../node/state/inputs.ts'
 import { HOST_ATTACHMENT } from './members.ts'
 
 const CONFIG = parseConfig(
@@ -67,7 +70,9 @@ export interface Chosen
     Partial<
       Pick<RoundFacts, 'engine' | 'ranges' | 'routers' | 'absent' | 'existing' | 'ejections' | 'nowMs' | 'wireguard'>
     >,
-    Partial<Pick<Config, 'addressing' | 'encryption' | 'services' | 'serviceTable' | 'anycast'>> {
+    Partial<Pick<ConfigFile, 'addressing' | 'encryption' | 'services' | 'anycast'>> {
+  /** Replaces `services`. */
+  stored?: StoredServices
   members: readonly Member[]
   /** Attachments of this host that can be used. */
   attachments?: readonly Attachment[]
@@ -79,7 +84,6 @@ export interface Chosen
 /** Facts that there are to see in a round. */
 export function factsOf(chosen: Chosen): RoundFacts {
   const { addressing = 'auto', encryption = 'none', services = CONFIG.services, anycast = [], members } = chosen
-  const { serviceTable } = chosen
   return {
     nowMs: chosen.nowMs ?? 0,
     members,
@@ -87,7 +91,9 @@ export function factsOf(chosen: Chosen): RoundFacts {
     unsure: false,
     lastExchangeAgeMs: 0,
     engine: chosen.engine ?? readDatapathState(sharedCounters(sharedCountersBuffer())),
-    config: { ...CONFIG, addressing, encryption, services, anycast, ...(serviceTable && { serviceTable }) },
+    config: { ...CONFIG, addressing, encryption, anycast },
+    stored: chosen.stored ?? new ServiceStore(serviceTableOf({ services }).all).current,
+    slowStartMs: 10_000,
     ranges: chosen.ranges ?? RANGES,
     own: { accepts: [], drained: false, announces: true, serves: true, isHeldBack: false, withheld: new Set() },
     wanted: [HOST_ATTACHMENT],
@@ -118,9 +124,21 @@ export function factsOf(chosen: Chosen): RoundFacts {
   }
 }
 
+const trackers = new WeakMap<Memory, ServiceStateTracker>()
+
 export function clusterStateOf(chosen: Chosen, memory = memoryOf()): ClusterState {
   const facts = factsOf(chosen)
   const { lasting } = makeMembershipState(facts, memory)
-  const plan = hostPlan(lasting, facts.wanted, facts.config)
-  return { number: 1, ...facts, ...lasting, ...concludeMembers(facts, lasting, memory), plan, lasting }
+  const plan = hostPlan(lasting, facts.wanted, facts.config, facts.stored.table)
+  if (!trackers.has(memory)) trackers.set(memory, new ServiceStateTracker())
+  const services = trackers.get(memory)!.update(facts.stored, lasting.serviceContext, facts.nowMs)
+  return {
+    number: 1,
+    ...facts,
+    ...lasting,
+    ...concludeMembers(facts, lasting, services, memory),
+    services,
+    plan,
+    lasting,
+  }
 }

@@ -1,6 +1,6 @@
 import type { Readable } from 'node:stream'
 import { beforeEach, describe, expect, test } from 'vitest'
-import type { EventJson } from '../../node/api/control-api.ts'
+import type { EventJson } from '../../node/schema/control-api.ts'
 import { EventLog, EVENTS_MAX } from '../../node/event-log.ts'
 import { EventQueries } from '../../node/api/event-queries.ts'
 import { eventLogEntry } from '../../node/members/member-events.ts'

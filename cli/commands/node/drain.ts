@@ -1,7 +1,7 @@
 /** `dpr node drain`: stops new connections to this node and waits for the existing ones to finish. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Command, Flags } from '@oclif/core'
-import type { DrainJson } from '../../../node/api/drain-api.ts'
+import type { DrainJson } from '../../../node/schema/drain-api.ts'
 import { controlGet, controlPost } from '../../../node/api/control-client.ts'
 import { NodeError } from '../../../node/errors.ts'
 import { milliseconds } from '../../quantities.ts'

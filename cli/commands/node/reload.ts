@@ -1,6 +1,6 @@
 /** `dpr node reload`: reloads the daemon's configuration and reports the result. */
 import { Command } from '@oclif/core'
-import type { ReloadJson } from '../../../node/api/control-api.ts'
+import type { ReloadJson } from '../../../node/schema/control-api.ts'
 import { controlPost } from '../../../node/api/control-client.ts'
 import { NodeError } from '../../../node/errors.ts'
 import { socketFlags } from '../../socket-flags.ts'

@@ -1,6 +1,6 @@
 /** `dpr node rotate-key`: replaces this node's WireGuard key pair. */
 import { Command } from '@oclif/core'
-import type { RotateKeyJson } from '../../../node/api/control-api.ts'
+import type { RotateKeyJson } from '../../../node/schema/control-api.ts'
 import { controlPost } from '../../../node/api/control-client.ts'
 import { socketFlags } from '../../socket-flags.ts'
 import { jsonText } from '../../output.ts'

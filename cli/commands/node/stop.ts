@@ -2,8 +2,8 @@
 import { dirname } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Command, Flags } from '@oclif/core'
-import type { StopJson } from '../../../node/api/control-api.ts'
-import type { DrainJson } from '../../../node/api/drain-api.ts'
+import type { StopJson } from '../../../node/schema/control-api.ts'
+import type { DrainJson } from '../../../node/schema/drain-api.ts'
 import { controlGet, controlPost } from '../../../node/api/control-client.ts'
 import { NodeError, errnoOf } from '../../../node/errors.ts'
 import { dnsWaitOn, waitForDns } from '../../dns-wait.ts'
@@ -50,7 +50,7 @@ export default class NodeStop extends Command {
     const { socket } = flags
     const params = drainParameters(flags['no-drain'], flags.timeout)
     const { answerUnlessGone } = await import('../../../node/daemon/stopped-host.ts')
-    const { isInstanceAlive } = await import('../../../node/daemon/single-instance.ts')
+    const { isInstanceAlive } = await import('../../../node/process/single-instance.ts')
     if (flags['wait-for-dns']) {
       const ttlMs = flags['dns-ttl'] === undefined ? undefined : milliseconds('dns-ttl', flags['dns-ttl'])
       const say = flags.json ? () => undefined : (text: string) => this.log(text)

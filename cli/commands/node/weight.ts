@@ -1,7 +1,7 @@
 /** `dpr node weight`: sets, clears and lists the fixed shares of services. */
 import { Args, Command, Flags } from '@oclif/core'
 import { controlGet, controlPost } from '../../../node/api/control-client.ts'
-import type { WeightsJson } from '../../../node/api/deploy-api.ts'
+import type { WeightsJson } from '../../../node/schema/deploy-api.ts'
 import { NodeError } from '../../../node/errors.ts'
 import { escapeInvisible } from '../../../node/text.ts'
 import { responseText } from '../../output.ts'

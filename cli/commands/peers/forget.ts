@@ -1,6 +1,6 @@
 /** `dpr peers forget`: removes a decommissioned node, and the VIPs that only it listed. */
 import { Args, Command, Flags } from '@oclif/core'
-import type { ForgetJson, RecallJson } from '../../../node/api/control-api.ts'
+import type { ForgetJson, RecallJson } from '../../../node/schema/control-api.ts'
 import { controlPost } from '../../../node/api/control-client.ts'
 import { socketFlags } from '../../socket-flags.ts'
 import { jsonText } from '../../output.ts'

@@ -4,7 +4,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Args, Command, Flags } from '@oclif/core'
 import { POLICY_NAMES } from '../../../node/config/keys.ts'
-import type { PolicyJson } from '../../../node/api/control-api.ts'
+import type { PolicyJson } from '../../../node/schema/control-api.ts'
 import { controlGet, controlPost } from '../../../node/api/control-client.ts'
 import { numberOrText } from '../../../node/members/policy-setting.ts'
 import { responseText } from '../../output.ts'

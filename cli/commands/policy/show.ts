@@ -1,6 +1,6 @@
 /** `dpr policy show`: shows the cluster's balancing policy, who set it, and which nodes have applied it. */
 import { Command } from '@oclif/core'
-import type { PolicyJson } from '../../../node/api/control-api.ts'
+import type { PolicyJson } from '../../../node/schema/control-api.ts'
 import { controlGet } from '../../../node/api/control-client.ts'
 import { POLICY_ASKED_MAX } from '../../../node/members/policy-setting.ts'
 import { duration } from '../../../node/format.ts'

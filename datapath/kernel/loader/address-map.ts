@@ -2,8 +2,8 @@
 import { isIPv4 } from 'node:net'
 import { Entries, HashMap } from './bpf-maps.ts'
 import { bpfError } from './bpf-errors.ts'
-import { DatapathError } from '../../errors.ts'
-import { errno } from '../../linux/libc.ts'
+import { HostError } from '../../../system/errors.ts'
+import { errno } from '../../../system/linux/libc.ts'
 
 /** Maximum addresses per map. The kernel allocates memory only for entries in use. */
 export const ADDRESS_MAP_ENTRIES_MAX = 4_096
@@ -25,7 +25,7 @@ export class AddressMap {
 
   /**
    * Switches to a new eBPF map and fills it with the current addresses. The previous map is left unchanged.
-   * @throws DatapathError E_NO_BPF
+   * @throws HostError E_NO_BPF
    */
   fill(fd: number): void {
     this.#map.use(fd)
@@ -36,14 +36,14 @@ export class AddressMap {
   /**
    * Replaces the set of addresses.
    * @param addresses a list of addresses, or a map from address to port
-   * @throws DatapathError E_HOST_PLAN for an invalid address or too many addresses, in which case nothing has changed.
+   * @throws HostError E_HOST_PLAN for an invalid address or too many addresses, in which case nothing has changed.
    * E_NO_BPF if a map update fails, in which case the next call retries it.
    */
   replace(addresses: readonly string[] | ReadonlyMap<string, number>): void {
     const wanted =
       addresses instanceof Map ? addresses : new Map((addresses as readonly string[]).map((one) => [one, 0]))
     if (wanted.size > ADDRESS_MAP_ENTRIES_MAX) {
-      throw new DatapathError(
+      throw new HostError(
         'E_HOST_PLAN',
         `too many addresses for eBPF map ${this.#name}: ${wanted.size} (limit ${ADDRESS_MAP_ENTRIES_MAX})`,
         'Split the cluster, or configure fewer VIPs.',
@@ -80,18 +80,18 @@ export class AddressMap {
     if (this.#isOpen && !this.#map.removeOne(this.#entry, 0)) throw this.#refused('remove an entry from')
   }
 
-  #refused(what: string): DatapathError {
+  #refused(what: string): HostError {
     return bpfError({ what: `cannot ${what} eBPF map ${this.#name}`, errno: errno() })
   }
 }
 
 /**
  * Parses an IPv4 address into bytes in network order.
- * @throws DatapathError E_HOST_PLAN if the text is not an IPv4 address
+ * @throws HostError E_HOST_PLAN if the text is not an IPv4 address
  */
 export function addressBytes(address: string): Uint8Array<ArrayBuffer> {
   if (!isIPv4(address)) {
-    throw new DatapathError(
+    throw new HostError(
       'E_HOST_PLAN',
       `${address} is not an IPv4 address`,
       'Use dotted-decimal notation, such as 192.0.2.1.',

@@ -8,9 +8,9 @@
  */
 import { constants, arch as ownArch, release as ownRelease } from 'node:os'
 import { getSystemErrorMessage } from 'node:util'
-import { DatapathError } from '../../errors.ts'
-import { missingCapabilities, type Capability } from '../../linux/preflight.ts'
-import { readTextOr } from '../../linux/optional-file.ts'
+import { HostError } from '../../../system/errors.ts'
+import { missingCapabilities, type Capability } from '../../../system/linux/preflight.ts'
+import { readTextOr } from '../../../system/files/optional-file.ts'
 
 /** Major and minor Linux version. */
 export type LinuxVersion = readonly [number, number]
@@ -59,12 +59,12 @@ export function sinceAtomics(arch: string = ownArch()): LinuxVersion {
 }
 
 /** Builds an E_NO_BPF error with the cause on the first line, the verifier log after it, and a remedy. */
-export function bpfError(failure: BpfFailure, host: BpfEnvironment = circumstances()): DatapathError {
+export function bpfError(failure: BpfFailure, host: BpfEnvironment = circumstances()): HostError {
   const { what, errno, words = '' } = failure
   const errnoText = getSystemErrorMessage(-errno)
   const { reason, remedy } = explained(failure, host)
   const message = `${what}: ${reason ?? errnoText}${words === '' ? '' : `\n${words}`}`
-  return new DatapathError('E_NO_BPF', message, remedy, new Error(`${what}: ${errnoText}`))
+  return new HostError('E_NO_BPF', message, remedy, new Error(`${what}: ${errnoText}`))
 }
 
 function explained(

@@ -3,8 +3,8 @@
  * array map. libbpf creates the maps (libbpf.ts), and this file only uses their file descriptors.
  */
 import koffi from 'koffi'
-import * as libc from '../../linux/libc.ts'
-import { DatapathError } from '../../errors.ts'
+import * as libc from '../../../system/linux/libc.ts'
+import { HostError } from '../../../system/errors.ts'
 
 /** bpf(2) commands, from `enum bpf_cmd`. */
 const MAP_LOOKUP_ELEM = 1
@@ -177,12 +177,12 @@ export class Mapping {
   readonly #address: number
   readonly #length: number
 
-  /** @throws DatapathError E_NO_BPF */
+  /** @throws HostError E_NO_BPF */
   constructor(fd: number, bytes: number) {
     this.#length = Math.ceil(bytes / PAGE_BYTES) * PAGE_BYTES
     const address = mmap(0, this.#length, PROT_READ_WRITE, MAP_SHARED, fd, 0)
     if (BigInt(address) === FAILED) {
-      throw new DatapathError(
+      throw new HostError(
         'E_NO_BPF',
         `cannot mmap an eBPF map: ${libc.describeErrno(koffi.errno())}`,
         'Use Linux 5.5 or later, and make sure that several megabytes of memory are free.',
@@ -200,3 +200,5 @@ export class Mapping {
     munmap(this.#address, this.#length)
   }
 }
+
+export type MapMemory = Omit<Mapping, 'close'>

@@ -4,9 +4,9 @@
  * filters.
  */
 import { type FilterPosition, filterName, putFilter, removeFilter } from './tc-filter.ts'
-import { readSysctl } from '../../linux/sysctl.ts'
+import { readSysctl } from '../../../system/linux/sysctl.ts'
 import { BYPASS_PREFERENCE, IPV6_PROGRAM_PREFERENCE, PROGRAMS_NAME } from '../../linux/tc.ts'
-import type { InterfaceIdentity } from '../../linux/links.ts'
+import type { InterfaceIdentity } from '../../../system/linux/links.ts'
 
 const RP_FILTER_STRICT = 1
 

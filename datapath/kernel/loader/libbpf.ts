@@ -8,7 +8,7 @@ import { arch } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import koffi from 'koffi'
-import { DatapathError } from '../../errors.ts'
+import { HostError } from '../../../system/errors.ts'
 import { bpfError, type LinuxVersion } from './bpf-errors.ts'
 
 /**
@@ -112,7 +112,7 @@ export function xdpProgram(ifindex: number): number {
   return libbpf().xdpProgram(ifindex, 0, Number(koffi.address(id.buffer))) < 0 ? 0 : id[0]!
 }
 
-/** @throws DatapathError E_NO_LIBBPF */
+/** @throws HostError E_NO_LIBBPF */
 function libbpf(): Library {
   if (library !== undefined) return library
   let loadError = ''
@@ -125,7 +125,7 @@ function libbpf(): Library {
         error instanceof Error ? error.message.replace(/^Failed to load shared library: /u, '') : String(error)
     }
   }
-  throw new DatapathError(
+  throw new HostError(
     'E_NO_LIBBPF',
     `libbpf cannot be loaded: ${loadError}`,
     'Install libelf and zlib (Debian and Ubuntu: apt install libelf1 zlib1g), or install libbpf 1.0 or later.',
@@ -134,7 +134,7 @@ function libbpf(): Library {
 
 /**
  * Loads programs and creates their maps.
- * @throws DatapathError E_NO_LIBBPF or E_NO_BPF. If the verifier rejects a program, the message ends with its log.
+ * @throws HostError E_NO_LIBBPF or E_NO_BPF. If the verifier rejects a program, the message ends with its log.
  */
 export function loadObject<Program extends string, Map extends string>({
   path: name,
@@ -147,8 +147,8 @@ export function loadObject<Program extends string, Map extends string>({
 }: ObjectOptions<Program, Map>): KernelObject<Program, Map> {
   const lib = libbpf()
   const path = resolve(import.meta.dirname, '../programs', name)
-  if (!existsSync(path)) throw new DatapathError('E_NO_BPF', `${path} is missing`, COMPILE)
-  if (isStale(path)) throw new DatapathError('E_NO_BPF', `${path} is out of date with its C sources`, COMPILE)
+  if (!existsSync(path)) throw new HostError('E_NO_BPF', `${path} is missing`, COMPILE)
+  if (isStale(path)) throw new HostError('E_NO_BPF', `${path} is out of date with its C sources`, COMPILE)
   const object = lib.open(path, null)
   if (object === 0) throw bpfError({ what: `libbpf cannot read ${path}`, errno: koffi.errno() })
   let isOpen = true

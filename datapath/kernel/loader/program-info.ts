@@ -2,7 +2,7 @@
  * Finds the maps of an attached eBPF program. Maps live as long as their program, so the next daemon can reuse them
  * without pinning them in bpffs, which may not be mounted.
  */
-import * as libc from '../../linux/libc.ts'
+import * as libc from '../../../system/linux/libc.ts'
 import { putAddress } from './bpf-maps.ts'
 
 /** bpf(2) commands, from `enum bpf_cmd`. */

@@ -8,7 +8,7 @@
  *     attributes:  length u16 (with its header of 4), type u16, value, padded to 4
  */
 import { getSystemErrorMessage } from 'node:util'
-import * as libc from '../../linux/libc.ts'
+import * as libc from '../../../system/linux/libc.ts'
 import {
   eachAttribute,
   encodeAttribute,
@@ -19,7 +19,7 @@ import {
   query,
   u32Attribute,
   withSocket,
-} from '../../linux/netlink.ts'
+} from '../../../system/linux/netlink.ts'
 
 /** Constants from the kernel ABI. */
 const NETLINK_CAP_ACK = 10

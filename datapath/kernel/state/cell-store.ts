@@ -1,7 +1,7 @@
 /**
  * Allocates the `cells` map, which holds the large parts of a snapshot (layout.h). A part is identified by its source
- * object. It is written once, and stays in place for as long as consecutive snapshots use it. The cells of the active
- * snapshot are never overwritten, because the eBPF programs are reading them.
+ * object. It is written once, and stays in place for as long as it has users. The cells of the active snapshot are never
+ * overwritten, because the eBPF programs are reading them.
  */
 import { CELL } from './layout.ts'
 
@@ -13,69 +13,83 @@ interface Block {
 export class CellStore {
   readonly #bytes: Uint8Array
   readonly #capacity: number
-  /** The parts of the active snapshot, and of the one that is being written. */
-  #active = new Map<object, Block>()
-  #next = new Map<object, Block>()
-  /** Free space in ascending order. Computed when the first new part of a snapshot needs it. */
-  #gaps: Block[] | undefined
+  readonly #parts = new Map<object, Block & { users: number }>()
+  /** The parts that the active snapshot uses, but the one that is being written does not. */
+  readonly #unused = new Set<object>()
+  /** Free space in ascending order. No two gaps touch. */
+  readonly #gaps: Block[]
 
   /** @param inheritedEnd the end of the cells that the previous daemon's snapshot uses */
   constructor(bytes: Uint8Array, capacity: number, inheritedEnd: number) {
     this.#bytes = bytes
     this.#capacity = capacity
-    if (inheritedEnd > 1) this.#active.set({}, { at: 1, cells: inheritedEnd - 1 })
+    const end = Math.min(capacity, Math.max(1, inheritedEnd))
+    this.#gaps = end < capacity ? [{ at: end, cells: capacity - end }] : []
+    if (end === 1) return
+    const inherited = {}
+    this.#parts.set(inherited, { at: 1, cells: end - 1, users: 0 })
+    this.#unused.add(inherited)
   }
 
   /**
-   * Returns the first cell of a part, or 0 if there is no space for it.
+   * Adds a user to a part, and returns its first cell. Returns 0, and adds no user, if there is no space for it.
    * @param serialize called only if the part is not stored yet; returns undefined if it is too large
    */
-  put(source: object, serialize: () => ArrayBufferView | undefined): number {
-    let block = this.#next.get(source) ?? this.#active.get(source)
-    if (block === undefined) {
+  retain(source: object, serialize: () => ArrayBufferView | undefined): number {
+    let part = this.#parts.get(source)
+    if (part === undefined) {
       const data = serialize()
       if (data === undefined) return 0
       const cells = Math.ceil(data.byteLength / CELL.bytes)
-      this.#gaps ??= this.#findGaps()
-      const gap = this.#gaps.find((one) => one.cells >= cells)
+      const place = this.#gaps.findIndex((one) => one.cells >= cells)
+      const gap = this.#gaps[place]
       if (gap === undefined) return 0
-      block = { at: gap.at, cells }
+      part = { at: gap.at, cells, users: 0 }
+      this.#parts.set(source, part)
       gap.at += cells
       gap.cells -= cells
+      if (gap.cells === 0) this.#gaps.splice(place, 1)
       const { buffer, byteOffset, byteLength } = data
-      this.#bytes.set(new Uint8Array(buffer, byteOffset, byteLength), block.at * CELL.bytes)
+      this.#bytes.set(new Uint8Array(buffer, byteOffset, byteLength), part.at * CELL.bytes)
     }
-    this.#next.set(source, block)
-    return block.at
+    part.users++
+    this.#unused.delete(source)
+    return part.at
+  }
+
+  release(source: object): void {
+    if (--this.#parts.get(source)!.users === 0) this.#unused.add(source)
   }
 
   /** The end of the cells that the snapshot being written uses. */
   get end(): number {
-    let end = 0
-    for (const { at, cells } of this.#next.values()) end = Math.max(end, at + cells)
+    const free = [...this.#gaps.slice(-1 - this.#unused.size), ...[...this.#unused].map((one) => this.#parts.get(one)!)]
+    let end = this.#capacity
+    for (const { at, cells } of free.toSorted((a, b) => b.at - a.at)) if (at + cells === end) end = at
     return end
   }
 
   /**
-   * Frees the parts that the new snapshot does not use. Call it when that snapshot has been activated.
+   * Frees the parts without users. Call it when the new snapshot has been activated.
    * @returns true if any space was freed
    */
   commit(): boolean {
-    const isFreed = this.#active.keys().some((source) => !this.#next.has(source))
-    this.#active = this.#next
-    this.#next = new Map()
-    this.#gaps = undefined
+    const isFreed = this.#unused.size > 0
+    for (const source of this.#unused) {
+      this.#free(this.#parts.get(source)!)
+      this.#parts.delete(source)
+    }
+    this.#unused.clear()
     return isFreed
   }
 
-  #findGaps(): Block[] {
-    const gaps: Block[] = []
-    let at = 1
-    const end = { at: this.#capacity, cells: 0 }
-    for (const block of [...this.#active.values(), end].toSorted((a, b) => a.at - b.at || a.cells - b.cells)) {
-      if (block.at > at) gaps.push({ at, cells: block.at - at })
-      at = block.at + block.cells
-    }
-    return gaps
+  #free({ at, cells }: Block): void {
+    const gaps = this.#gaps
+    const place = gaps.findLastIndex((gap) => gap.at < at) + 1
+    const [left, right] = [gaps[place - 1], gaps[place]]
+    const joinsLeft = left !== undefined && left.at + left.cells === at
+    const joinsRight = right?.at === at + cells
+    const [start, end] = [joinsLeft ? left.at : at, joinsRight ? right.at + right.cells : at + cells]
+    gaps.splice(place - Number(joinsLeft), Number(joinsLeft) + Number(joinsRight), { at: start, cells: end - start })
   }
 }

@@ -1,7 +1,7 @@
 /**
  * Serializes snapshots for the eBPF programs. There are two buffers (`struct config`): the inactive buffer is written,
- * and a single store then activates it. If an eBPF program is still processing one packet two snapshots later (about
- * 100 ms), it could read a mix of two snapshots. The programs mask every array index, so the worst result is a wrong
+ * and a single store then activates it. If an eBPF program is still processing one packet two snapshots later,
+ * it could read a mix of two snapshots. The programs mask every array index, so the worst result is a wrong
  * backend node.
  *
  * Nodes and addresses that exceed the limits in layout.h are omitted, and their packets are punted to user space.
@@ -15,14 +15,14 @@ import {
   FLOW_MISSES_HOLD,
   type Routing,
 } from '../../rules/routing.ts'
-import { OUTER_HEADER_BYTES } from '../../packet/ipip.ts'
-import { swap32, u32 } from '../../packet/bytes.ts'
+import { swap32, u32 } from '../../../system/ip/bytes.ts'
 import type { DatapathLink } from '../../datapath.ts'
-import type { Snapshot, SnapshotAddress } from '../../snapshot.ts'
-import type { Mapping } from '../loader/bpf-maps.ts'
+import type { ServiceIndex } from '../../rules/service-index.ts'
+import { type Snapshot, type SnapshotAddress, OUTER_HEADER_BYTES } from '../../snapshot.ts'
+import type { MapMemory } from '../loader/bpf-maps.ts'
 import type { InheritedConfig } from './predecessor.ts'
 import { ticksOf } from './layout.ts'
-import type { NextHop } from '../../linux/routes.ts'
+import type { NextHop } from '../../../system/linux/routes.ts'
 import { CellStore } from './cell-store.ts'
 import { listsOffsetOf, ServiceWriter } from './service-writer.ts'
 import * as at from './layout.ts'
@@ -54,12 +54,17 @@ export interface ConfigSource {
 }
 
 export class ConfigWriter {
-  readonly #shared: Mapping
+  readonly #shared: MapMemory
   readonly #cells: CellStore
   readonly #services: ServiceWriter
+  /** How the nodes and addresses in the inactive buffer compare with those in the active one. */
+  #inactiveCluster: 'older' | 'same' | 'newer' = 'same'
+  #written: ServiceIndex | undefined
+  /** The service addresses that did not fit. */
+  #omitted: readonly number[] = []
 
   /** @param cellCount the size of the `cells` map */
-  constructor(shared: Mapping, cells: Mapping, cellCount: number) {
+  constructor(shared: MapMemory, cells: MapMemory, cellCount: number) {
     const { view } = shared
     const active = at.SHARED.images + (view.getUint32(at.SHARED.current, true) & 1) * at.CONFIG.bytes
     this.#shared = shared
@@ -73,24 +78,53 @@ export class ConfigWriter {
    * @returns the number of services whose new flows are punted because they did not fit
    */
   publish(source: ConfigSource, nowMs: number, kept?: InheritedConfig): number {
+    this.#writeCluster(this.#base(1), source, nowMs, kept)
+    this.#inactiveCluster = 'newer'
+    return this.publishServices(source.routing)
+  }
+
+  /** Whether the loaded snapshot needs `publish`. The entry of an address holds the position of its services. */
+  needsCluster({ hasClusterChanged, services }: Routing): boolean {
+    return hasClusterChanged || !services.hasAddressesOf(this.#written)
+  }
+
+  /** Like `publish`, but keeps the nodes and addresses, and writes only the services and tables that have changed. */
+  publishServices(routing: Routing): number {
     for (let attempt = 1; ; attempt++) {
-      const punted = this.#write(source, nowMs, kept)
+      const punted = this.#activate(routing)
       // The parts that did not fit beside those of the previous snapshot may fit now.
       if (!this.#cells.commit() || punted === 0 || attempt === 2) return punted
     }
   }
 
-  #write(source: ConfigSource, nowMs: number, kept: InheritedConfig | undefined): number {
+  /** Returns the offset of the active buffer (0) or the inactive one (1). */
+  #base(which: 0 | 1): number {
+    return at.SHARED.images + ((this.#shared.view.getUint32(at.SHARED.current, true) & 1) ^ which) * at.CONFIG.bytes
+  }
+
+  #activate(routing: Routing): number {
     const { view, words, bytes } = this.#shared
-    const next = 1 - (view.getUint32(at.SHARED.current, true) & 1)
-    const base = at.SHARED.images + next * at.CONFIG.bytes
+    const [active, base] = [this.#base(0), this.#base(1)]
+    const { services } = routing
+    this.#written = services
+    if (this.#inactiveCluster === 'older') bytes.copyWithin(base, active, active + at.CONFIG.tables)
+    this.#inactiveCluster = this.#inactiveCluster === 'newer' ? 'older' : 'same'
+    view.setUint32(base + at.CONFIG.version, routing.version, true)
+    const punted = this.#services.write(base, active, routing)
+    view.setUint32(base + at.CONFIG.cellsEnd, this.#cells.end, true)
+    Atomics.store(words, at.SHARED.current / 4, base === at.SHARED.images ? 0 : 1)
+    const atOmitted = this.#omitted.reduce((sum, address) => sum + (services.rangeOf(address)?.count ?? 1), 0)
+    return Math.min(services.sorted.length, punted + atOmitted)
+  }
+
+  #writeCluster(base: number, source: ConfigSource, nowMs: number, kept: InheritedConfig | undefined): void {
+    const { view, bytes } = this.#shared
     bytes.fill(0, base, base + at.CONFIG.tables)
-    view.setUint32(base + at.CONFIG.version, source.snapshot.version, true)
     view.setUint32(base + at.CONFIG.self, source.snapshot.self, true)
     view.setUint32(base + at.CONFIG.wgIngress, source.snapshot.wireguard?.wgIngress.ifindex ?? 0, true)
     view.setUint32(base + at.CONFIG.offloadsTunnels, source.offloadsTunnels ? 1 : 0, true)
     this.#members(base + at.CONFIG.members, source)
-    const omitted = this.#addresses(base + at.CONFIG.addresses, source, nowMs)
+    this.#omitted = this.#addresses(base + at.CONFIG.addresses, source, nowMs)
     for (const mac of source.routing.memberMacs(nowMs)) this.#sender(base + at.CONFIG.senders, mac, 0)
     for (const mac of source.macOfInterface.values()) this.#sender(base + at.CONFIG.senders, mac, 1)
     if (kept !== undefined) {
@@ -99,12 +133,6 @@ export class ConfigWriter {
       for (const mac of kept.senders) this.#sender(base + at.CONFIG.senders, mac, 0)
     }
     this.#sourceAddresses(base + at.CONFIG.addresses, source.routing)
-    const punted = this.#services.write(base, source.routing)
-    view.setUint32(base + at.CONFIG.cellsEnd, this.#cells.end, true)
-    Atomics.store(words, at.SHARED.current / 4, next)
-    const { services } = source.routing
-    const atOmitted = omitted.reduce((sum, address) => sum + (services.rangeOf(address)?.count ?? 1), 0)
-    return Math.min(services.sorted.length, punted + atOmitted)
   }
 
   #members(base: number, source: ConfigSource): void {

@@ -9,9 +9,9 @@
  * only happen if the kernel ran out of memory.
  */
 import { Entries, HashMap } from '../loader/bpf-maps.ts'
-import { DatapathError } from '../../errors.ts'
+import { HostError } from '../../../system/errors.ts'
 import type { FlowTable } from '../../rules/flow-table.ts'
-import * as libc from '../../linux/libc.ts'
+import * as libc from '../../../system/linux/libc.ts'
 
 const BATCH = 256
 
@@ -122,8 +122,8 @@ export class FlowMirror {
   }
 }
 
-function notForgotten(): DatapathError {
-  return new DatapathError(
+function notForgotten(): HostError {
+  return new HostError(
     'E_ENGINE',
     `cannot delete a flow from the eBPF map: ${libc.describeErrno(libc.errno())}`,
     'Check whether the host is out of memory. To run without this map, use the TUN datapath with ' +

@@ -2,10 +2,10 @@
  * User space access to the `openings` map (layout.h). It holds the eBPF programs' half-open flows, the presence bits
  * that let a SYN skip the flow lookup, and the handshake records.
  */
-import { swap32 } from '../../packet/bytes.ts'
+import { PROTOCOL_UDP } from '../../../system/ip/protocols.ts'
+import { swap32 } from '../../../system/ip/bytes.ts'
 import { BUCKET, BUCKET_HALF_OPEN_FLOWS, HALF_OPEN, SHARED, ticksOf, timeOf } from './layout.ts'
 import type { Mapping } from '../loader/bpf-maps.ts'
-import { PROTOCOL_UDP } from '../../packet/ip-view.ts'
 import type { KernelHalfOpenFlow } from '../../rules/kernel-flow-table.ts'
 
 /** Maximum lag of the eBPF programs' clock, in ticks. See maps.h. */

@@ -8,6 +8,7 @@
  * it.
  */
 import { randomBytes } from 'node:crypto'
+import { PROTOCOL_UDP } from '../../../system/ip/protocols.ts'
 import type { ForwardingCore } from '../../rules/core.ts'
 import { COUNTER, type CounterName, DROP, type DropReason } from '../../counters.ts'
 import type { DatapathLink } from '../../datapath.ts'
@@ -42,15 +43,14 @@ import {
 } from './layout.ts'
 import { Mapping } from '../loader/bpf-maps.ts'
 import { type InheritedConfig, readActiveConfig, Predecessor, type PredecessorMaps } from './predecessor.ts'
-import { NextHops, type NextHop } from '../../linux/routes.ts'
-import { offloadsTunnels } from '../../linux/ethtool.ts'
+import { NextHops, type NextHop } from '../../../system/linux/routes.ts'
+import { offloadsTunnels } from '../../../system/linux/ethtool.ts'
 import { affinitySeeds } from '../../packet/affinity-hash.ts'
-import type { SipKey } from '../../packet/siphash.ts'
-import { PROTOCOL_UDP } from '../../packet/ip-view.ts'
+import type { SipKey } from '../../../system/siphash.ts'
 import type { HostLoad } from '../../rules/active-flows.ts'
 import { ROWS_BYTES } from '../../rules/handshake-counters.ts'
 import type { KernelFlowEvent } from '../../rules/kernel-flow-table.ts'
-import * as libc from '../../linux/libc.ts'
+import * as libc from '../../../system/linux/libc.ts'
 
 /** Next hop refresh interval. Routes and neighbor entries change without notification. */
 const HOPS_EVERY_MS = 1_000
@@ -150,7 +150,7 @@ export class KernelMemory {
   /** The previous daemon's maps, until their flows have been migrated. */
   predecessor: Predecessor | undefined
 
-  /** @throws DatapathError E_NO_BPF */
+  /** @throws HostError E_NO_BPF */
   constructor(maps: KernelMaps, key: SipKey, nowMs: number) {
     this.maps = maps
     this.shared = new Mapping(maps.shared, SHARED.bytes)
@@ -281,7 +281,8 @@ export class KernelChannel {
       flows.inherit(core, nowMs)
     }
     if (isFirst) this.#renew(nowMs)
-    this.#write(nowMs)
+    if (this.#configWriter.needsCluster(core.routing)) this.#write(nowMs)
+    else this.#options.values[COUNTER.puntedServices] = this.#configWriter.publishServices(core.routing)
   }
 
   /**

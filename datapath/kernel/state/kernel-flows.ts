@@ -5,6 +5,7 @@
  *
  *   entry ──flush──▶ its bucket in the `known` map (known.ts) ──bucket full──▶ overflow map `flows` (flow-mirror.ts)
  */
+import { PROTOCOL_TCP } from '../../../system/ip/protocols.ts'
 import { Entries, HashMap } from '../loader/bpf-maps.ts'
 import {
   ESTABLISHED,
@@ -21,8 +22,7 @@ import {
   UDP_YOUNG,
   type FlowTable,
 } from '../../rules/flow-table.ts'
-import { put32 } from '../../packet/bytes.ts'
-import { PROTOCOL_TCP } from '../../packet/ip-view.ts'
+import { put32 } from '../../../system/ip/bytes.ts'
 import type { ForwardingCore } from '../../rules/core.ts'
 import { hasLasted } from '../../rules/udp-session-times.ts'
 import { FlowMirror } from './flow-mirror.ts'

@@ -3,8 +3,9 @@
  * system calls are needed. Flows whose bucket is full go to the overflow map `flows`, in the same format
  * (kernel-flows.ts).
  */
-import { swap32 } from '../../packet/bytes.ts'
-import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../packet/ip-view.ts'
+import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../../system/ip/protocols.ts'
+import { ID_WORDS } from '../../flows/transfer.ts'
+import { swap32 } from '../../../system/ip/bytes.ts'
 import {
   ENDED,
   ESTABLISHED,
@@ -17,7 +18,6 @@ import {
   UDP_YOUNG,
   type FlowTable,
 } from '../../rules/flow-table.ts'
-import { ID_WORDS } from '../../rules/quic-ids.ts'
 import { ASSUMED_DURATION_MS, firstPacketMs } from '../../rules/udp-session-times.ts'
 import type { KernelHalfOpenFlow } from '../../rules/kernel-flow-table.ts'
 import type { Mapping } from '../loader/bpf-maps.ts'

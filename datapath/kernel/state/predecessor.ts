@@ -9,9 +9,9 @@
  *
  * The previous daemon's peer list is used until gossip rediscovers the peers, whether the maps are migrated or reused.
  */
-import { close } from '../../linux/libc.ts'
-import { put32 } from '../../packet/bytes.ts'
-import { PROTOCOL_TCP } from '../../packet/ip-view.ts'
+import { PROTOCOL_TCP } from '../../../system/ip/protocols.ts'
+import { close } from '../../../system/linux/libc.ts'
+import { put32 } from '../../../system/ip/bytes.ts'
 import { Entries, HashMap, Mapping } from '../loader/bpf-maps.ts'
 import { type Layout, ticksOf } from './layout.ts'
 import { type FoundFlow, KnownFlows, readKnown } from './known.ts'
@@ -134,7 +134,7 @@ export class Predecessor {
   #checkedMs = -Infinity
   #isGone = false
 
-  /** @throws DatapathError E_NO_BPF */
+  /** @throws HostError E_NO_BPF */
   constructor(maps: PredecessorMaps) {
     const { layout } = maps
     this.layout = layout

@@ -3,13 +3,13 @@
  * table with the lists. Started by sockets.ts.
  */
 import { execFileSync } from 'node:child_process'
-import { threadCpuMs } from '../../../datapath/linux/libc.ts'
-import { SocketReader } from '../../../datapath/linux/socket-reader.ts'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
-import { sipKey } from '../../../datapath/packet/siphash.ts'
+import { threadCpuMs } from '../../../system/linux/libc.ts'
+import { SocketReader } from '../../../system/sockets/socket-reader.ts'
+import { parseIpv4 } from '../../../system/ip/bytes.ts'
+import { sipKey } from '../../../system/siphash.ts'
 import { ESTABLISHED, FlowTable, LOCAL } from '../../../datapath/rules/flow-table.ts'
 import { LocalFlows } from '../../../datapath/rules/local-flows.ts'
-import { SocketScope } from '../../../datapath/rules/local-sockets.ts'
+import { SocketScope } from '../../../system/sockets/local-sockets.ts'
 import { SOCKETS } from './sockets.ts'
 import { serve } from '../child.ts'
 import { timeSlices } from '../kernel-counts.ts'

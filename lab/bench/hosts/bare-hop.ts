@@ -11,7 +11,7 @@
  */
 import { join } from 'node:path'
 import { plainLab } from './init-labs.ts'
-import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
+import { parseIpv4, parseMac } from '../../../system/ip/bytes.ts'
 import { type Contender, viaVip } from '../compare.ts'
 import { type RunContext, type Scope, scoped } from '../context.ts'
 import { runOn } from '../labs.ts'

@@ -1,5 +1,5 @@
 /** Opens a large number of connections from one address, and verifies on request that they work. Started by crowd.ts. */
-import * as libc from '../../../datapath/linux/libc.ts'
+import * as libc from '../../../system/linux/libc.ts'
 import { Epoll, tcpSocket, withEndpoint } from './epoll.ts'
 import { serve } from '../child.ts'
 import { SERVICE_PORT } from '../../spec.ts'

@@ -2,7 +2,7 @@
  * Echo server on port 80 for a large number of connections. Several processes share the port (SO_REUSEPORT) because of
  * the per-process limit on open files.
  */
-import * as libc from '../../../datapath/linux/libc.ts'
+import * as libc from '../../../system/linux/libc.ts'
 import { accept4, Epoll, listen, must, tcpSocket, withEndpoint } from './epoll.ts'
 
 const SO_REUSEADDR = 2

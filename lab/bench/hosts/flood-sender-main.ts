@@ -1,7 +1,7 @@
 /** Sends a flood through eth0, at no more than the requested frame rate. Started by flood.ts. */
 import { setPriority } from 'node:os'
-import * as libc from '../../../datapath/linux/libc.ts'
-import { parseMac } from '../../../datapath/packet/bytes.ts'
+import * as libc from '../../../system/linux/libc.ts'
+import { parseMac } from '../../../system/ip/bytes.ts'
 import { serve } from '../child.ts'
 import { BATCH_FRAMES, type FloodKind, floodTemplate, FRAME_BYTES_MIN, FrameSender, writeSender } from '../frames.ts'
 

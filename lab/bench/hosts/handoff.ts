@@ -7,9 +7,9 @@
  */
 import { readFileSync } from 'node:fs'
 import { COUNTER } from '../../../datapath/counters.ts'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
+import { createHandoffFlows } from '../../../datapath/flows/transfer.ts'
+import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { B, Harness, P1 } from '../../harness/core-harness.ts'
-import { createHandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
 import { WorkerFlowTransfer } from '../../../datapath/tun/flow-transfer.ts'
 import { DEFAULTS } from '../../../node/config/keys.ts'
 import { Crowd, CROWD_LAB, type Proof } from './crowd.ts'

@@ -13,7 +13,7 @@ export const ADDRESS_MODES = ['floating-vip', 'node-ip'] as const
 export type AddressMode = (typeof ADDRESS_MODES)[number]
 
 /** Node-IP mode as in `dpr init`, except that the lab's `encryption` applies. */
-const NODE_IP = { publishNodeAddress: true, tunnels: 'udp', published: [], publishedRanges: [] }
+export const NODE_IP = { publishNodeAddress: true, tunnels: 'udp', published: [], publishedRanges: [] }
 
 /** Returns a lab's overrides. @param changed sections that differ from those of `dpr init` */
 export function initSettings(mode: AddressMode, changed: object = {}): LabSpec['overrides'] {

@@ -1,7 +1,7 @@
 /** The console's VIP table, and the detail page of a VIP. */
 import { h } from 'preact'
-import type { ClusterJson, MergedEventJson } from '../../api/cluster-api.ts'
-import type { AddressJson } from '../../api/control-api.ts'
+import type { ClusterJson, MergedEventJson } from '../../schema/cluster-api.ts'
+import type { AddressJson } from '../../schema/control-api.ts'
 import { announcing } from '../../hosts/announcing.ts'
 import { dnsFacts } from '../../hosts/dns.ts'
 import { duration } from '../../format.ts'

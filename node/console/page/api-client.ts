@@ -1,5 +1,5 @@
 /** HTTP client for the daemon that serves the console. Used by browser tabs and by their shared worker. */
-import type { LiveJson } from '../../api/cluster-api.ts'
+import type { LiveJson } from '../../schema/cluster-api.ts'
 
 /** Request timeout. The daemon itself waits up to four seconds for its peers. */
 const ANSWER_MS = 10_000

@@ -2,7 +2,7 @@
  * The page's connection to its daemon, which streams the cluster state. A stream that stops delivering updates is
  * reopened, since the daemon may have restarted or the laptop may have been suspended.
  */
-import type { ClusterJson, ConsoleJson, MergedEventJson } from '../../api/cluster-api.ts'
+import type { ClusterJson, ConsoleJson, MergedEventJson } from '../../schema/cluster-api.ts'
 import { unpackServices } from '../../hosts/packed-services.ts'
 import { withoutReplacedNodes } from '../../hosts/states.ts'
 import { fetchFromDaemon, Refused, type FetchOptions } from './api-client.ts'

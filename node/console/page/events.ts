@@ -3,7 +3,7 @@
  */
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
-import type { MergedEventJson } from '../../api/cluster-api.ts'
+import type { MergedEventJson } from '../../schema/cluster-api.ts'
 import { EVENT_DESCRIPTIONS, severityOfEvent, describeEventType } from '../../hosts/event-descriptions.ts'
 import { eventSummariesOf, type EventSummary } from '../../hosts/event-summaries.ts'
 import { SEVERITY_LABELS } from '../../format.ts'

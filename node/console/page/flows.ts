@@ -1,7 +1,7 @@
 /** Searches the flow tables of all nodes by client, service or node. */
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
-import type { ClusterFlowsJson, ClusterJson } from '../../api/cluster-api.ts'
+import type { ClusterFlowsJson, ClusterJson } from '../../schema/cluster-api.ts'
 import { flowFilterOf } from '../../hosts/flow-filter.ts'
 import type { Connection } from './connection.ts'
 import { FLOW_STATES, activeConnectionsText } from '../../format.ts'

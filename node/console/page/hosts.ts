@@ -1,7 +1,7 @@
 /** The console's sortable, searchable node table, and the detail page of a node. */
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
-import type { ClusterJson, ConsoleJson, MergedEventJson, HistoryJson } from '../../api/cluster-api.ts'
+import type { ClusterJson, ConsoleJson, MergedEventJson, HistoryJson } from '../../schema/cluster-api.ts'
 import {
   columnsFor,
   HOST_COLUMNS,

@@ -2,7 +2,7 @@
  * Shared worker that reads one update stream and forwards it to all console tabs. The tabs share a stream because a
  * browser allows only six connections per host. live.ts has the code that runs in each tab.
  */
-import type { LiveJson } from '../../api/cluster-api.ts'
+import type { LiveJson } from '../../schema/cluster-api.ts'
 import { clusterStates, Refused } from './api-client.ts'
 
 /**

@@ -1,5 +1,5 @@
 /** Provides cluster state updates to one tab, from the shared worker (live-worker.ts) or from a direct stream. */
-import type { LiveJson } from '../../api/cluster-api.ts'
+import type { LiveJson } from '../../schema/cluster-api.ts'
 import { clusterStates, Refused } from './api-client.ts'
 import type { FromLiveWorker, ToLiveWorker } from './live-worker.ts'
 

@@ -1,7 +1,7 @@
 /** Entry point of the web console: routing, page frame and the cluster overview. */
 import { h, render } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
-import type { ClusterJson } from '../../api/cluster-api.ts'
+import type { ClusterJson } from '../../schema/cluster-api.ts'
 import { clusterStats } from '../../hosts/stats.ts'
 import { headline } from '../../hosts/headline.ts'
 import { meanCount } from '../../hosts/requests.ts'

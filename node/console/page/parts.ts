@@ -3,7 +3,7 @@
  */
 import { h, type ComponentChildren, type JSX } from 'preact'
 import { useState } from 'preact/hooks'
-import type { ClusterJson } from '../../api/cluster-api.ts'
+import type { ClusterJson } from '../../schema/cluster-api.ts'
 import { isAboveFull, isGone, type HostWithStates } from '../../hosts/states.ts'
 import { duration, type Severity } from '../../format.ts'
 import { csvOf } from './csv.ts'

@@ -2,7 +2,7 @@
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
 import { problems, type Problem } from '../../hosts/problems.ts'
-import type { ClusterJson } from '../../api/cluster-api.ts'
+import type { ClusterJson } from '../../schema/cluster-api.ts'
 import { duration, SEVERITY_LABELS } from '../../format.ts'
 import { AddressLink, Advice, Badge, HostLink, ServiceLink, withCommas, type View } from './parts.ts'
 

@@ -7,7 +7,7 @@ import type {
   MergedEventJson,
   ServiceNodeJson,
   ServiceStatusJson,
-} from '../../api/cluster-api.ts'
+} from '../../schema/cluster-api.ts'
 import { healthChangeOf } from '../../hosts/event-descriptions.ts'
 import { hasRequests, SERVICE_COLUMNS } from '../../hosts/requests.ts'
 import {

@@ -1,7 +1,7 @@
 /** The topology diagram: nodes grouped by L2 segment, their load, and arrows for redirected flows. */
 import { h } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
-import type { ClusterJson } from '../../api/cluster-api.ts'
+import type { ClusterJson } from '../../schema/cluster-api.ts'
 import { meanCount, requestsOf } from '../../hosts/requests.ts'
 import { isGone, statesText, withStates, type HostWithStates } from '../../hosts/states.ts'
 import { worstFirst } from '../../hosts/problems.ts'

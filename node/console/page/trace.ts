@@ -1,7 +1,7 @@
 /** The trace page: explains which node would serve a given connection and why. Queries the VIP owner by default. */
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
-import type { ClusterJson, ClusterTraceJson } from '../../api/cluster-api.ts'
+import type { ClusterJson, ClusterTraceJson } from '../../schema/cluster-api.ts'
 import { serviceStatuses } from '../../hosts/services.ts'
 import type { Connection } from './connection.ts'
 import { endpoint, formValues, Facts, HostLink, type View } from './parts.ts'

@@ -7,8 +7,8 @@ import type {
   MergedEventJson,
   HistoryJson,
   LiveJson,
-} from '../../../node/api/cluster-api.ts'
-import type { RequestsJson } from '../../../node/api/control-api.ts'
+} from '../../../node/schema/cluster-api.ts'
+import type { RequestsJson } from '../../../node/schema/control-api.ts'
 import { hostJson } from '../../../node/cluster-query/responder.ts'
 import { peer, requests, status } from '../../node/api/control-fixtures.ts'
 

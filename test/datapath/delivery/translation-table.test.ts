@@ -1,7 +1,7 @@
 /** The address and port at which a client probe must arrive to reach the connection's socket. */
 import { expect, it } from 'vitest'
 import { atSocket } from '../../../datapath/delivery/translation-table.ts'
-import { ipNumber, parseIpv6 } from '../../../datapath/packet/ip-text.ts'
+import { ipNumber, parseIpv6 } from '../../../system/ip/ip-text.ts'
 
 const NODE_IPS = [
   { address: '10.1.0.1', inner: '250.1.0.1' },

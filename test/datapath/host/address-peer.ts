@@ -19,7 +19,7 @@ if (mode === 'serve') {
   }
   console.log('listening')
 } else if (mode === 'icmp') {
-  const libc = await import('../../../datapath/linux/libc.ts')
+  const libc = await import('../../../system/linux/libc.ts')
   const [type, domain, protocol, echoRequest] = isIPv6(rest[0]!)
     ? (['udp6', libc.AF_INET6, 58, 128] as const)
     : (['udp4', libc.AF_INET, 1, 8] as const)

@@ -2,7 +2,7 @@
 import { chmodSync, readlinkSync, writeFileSync } from 'node:fs'
 import { delimiter, join } from 'node:path'
 import { afterEach, beforeEach, expect, it } from 'vitest'
-import { createCommands, systemPath } from '../../../datapath/linux/command.ts'
+import { createCommands, systemPath } from '../../../system/linux/command.ts'
 import { dryRun } from '../../../datapath/host/dry-run.ts'
 import { scratchDirectory } from '../../scratch.ts'
 

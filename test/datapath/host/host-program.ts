@@ -11,13 +11,13 @@ import { ESTABLISHED, FlowTable, LOCAL } from '../../../datapath/rules/flow-tabl
 import { BypassProgram, BypassFlows } from '../../../datapath/kernel/bypass.ts'
 import { createFallbackDecap } from '../../../datapath/kernel/fallback.ts'
 import { UdpTunnels } from '../../../datapath/kernel/udp-tunnels.ts'
-import { createCommands } from '../../../datapath/linux/command.ts'
+import { createCommands } from '../../../system/linux/command.ts'
 import { createHostSetup } from '../../../datapath/host/host-setup.ts'
 import type { Announced } from '../../../datapath/host/arp-suppression.ts'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
-import { checkHost } from '../../../datapath/linux/preflight.ts'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
-import { sipKey } from '../../../datapath/packet/siphash.ts'
+import { checkHost } from '../../../system/linux/preflight.ts'
+import { parseIpv4 } from '../../../system/ip/bytes.ts'
+import { sipKey } from '../../../system/siphash.ts'
 import { openTap, type Tap } from './tap.ts'
 
 export type HostRequest =

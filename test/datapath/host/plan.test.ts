@@ -1,8 +1,8 @@
 import { describe, expect, it } from 'vitest'
 import { clampTables, mayBeBridged, resetTables } from '../../../datapath/host/nft.ts'
 import { isAddress, isInterfaceName, isMacText, checkPlan, type HostPlan } from '../../../datapath/host/plan.ts'
-import { missingCapabilities } from '../../../datapath/linux/preflight.ts'
-import { isSysctlKey } from '../../../datapath/linux/sysctl.ts'
+import { missingCapabilities } from '../../../system/linux/preflight.ts'
+import { isSysctlKey } from '../../../system/linux/sysctl.ts'
 
 const PLAN: HostPlan = {
   device: 'dpr0',

@@ -74,8 +74,8 @@ describe('anycast routes', () => {
     const script = `
       import { once } from 'node:events'
       import { createServer } from 'node:net'
-      import { ClientProber } from '${import.meta.resolve('../../../datapath/linux/client-prober.ts')}'
-      import { parseIpv6 } from '${import.meta.resolve('../../../datapath/packet/ip-text.ts')}'
+      import { ClientProber } from '${import.meta.resolve('../../../datapath/paths/client-prober.ts')}'
+      import { parseIpv6 } from '${import.meta.resolve('../../../system/ip/ip-text.ts')}'
       const server = createServer().listen(80, '::')
       console.log('listening')
       const [{ remotePort }] = await once(server, 'connection')

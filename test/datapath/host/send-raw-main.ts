@@ -3,7 +3,7 @@
  * (IPPROTO_RAW), HEX includes the IP header. With any other protocol, the kernel builds the header.
  */
 import { addressBytes } from '../../../datapath/kernel/loader/address-map.ts'
-import * as libc from '../../../datapath/linux/libc.ts'
+import * as libc from '../../../system/linux/libc.ts'
 
 const SOCKADDR_IN_BYTES = 16
 

@@ -25,10 +25,10 @@ import {
 } from '../../../datapath/kernel/state/layout.ts'
 import type { KernelMemory } from '../../../datapath/kernel/state/kernel-channel.ts'
 import { KnownFlows, readKnown } from '../../../datapath/kernel/state/known.ts'
-import * as libc from '../../../datapath/linux/libc.ts'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
+import * as libc from '../../../system/linux/libc.ts'
+import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { decrementTtl, ipv4HeaderValid, isIpv6Packet, setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
-import { OUTER_HEADER_BYTES, writeOuterHeader } from '../../../datapath/packet/ipip.ts'
+import { writeOuterHeader } from '../../../datapath/packet/ipip.ts'
 import { replaceAddress } from '../../../datapath/packet/nat.ts'
 import * as core from '../../../datapath/rules/core.ts'
 import { HOST_LOAD_CELLS, HostLoad, UnansweredSyns } from '../../../datapath/rules/active-flows.ts'
@@ -54,6 +54,7 @@ import {
   type SnapshotMember,
   type SnapshotService,
   type SnapshotTable,
+  OUTER_HEADER_BYTES,
 } from '../../../datapath/snapshot.ts'
 import { readFromMap, runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { B, C, Harness, member, P1, P2, vip, SELF } from '../../../lab/harness/core-harness.ts'

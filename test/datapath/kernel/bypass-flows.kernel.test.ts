@@ -3,7 +3,7 @@ import { BYPASSED, CONNECTION } from '../../../datapath/kernel/filters-layout.ge
 import { closeSync } from 'node:fs'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { ESTABLISHED, FlowTable, LOCAL } from '../../../datapath/rules/flow-table.ts'
-import { sipKey } from '../../../datapath/packet/siphash.ts'
+import { sipKey } from '../../../system/siphash.ts'
 import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { makeHashMap, putInMap, readFromMap } from '../../../lab/harness/bpf-calls.ts'
 import { BypassFlows } from '../../../datapath/kernel/bypass.ts'

@@ -3,9 +3,9 @@ import { afterEach, describe, expect, it } from 'vitest'
 import { BUCKET } from '../../../datapath/kernel/state/layout.ts'
 import { HalfOpenFlows } from '../../../datapath/kernel/state/half-open.ts'
 import { loadWithXdp, type ProgramName } from '../../../datapath/kernel/programs.ts'
-import { DatapathError } from '../../../datapath/errors.ts'
+import { HostError } from '../../../system/errors.ts'
 import { FIN } from '../../../datapath/rules/flow-table.ts'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
+import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { B, C, member, P1, tableOf } from '../../../lab/harness/core-harness.ts'
 import { pattern, tcpPacket } from '../../../lab/harness/packets.ts'
 import { KernelHarness } from '../../../lab/harness/kernel-harness.ts'
@@ -106,7 +106,7 @@ describe('the XDP program', () => {
   const refusing =
     (refused: readonly ProgramName[]) =>
     (programs: readonly ProgramName[]): readonly ProgramName[] => {
-      if (programs.some((name) => refused.includes(name))) throw new DatapathError('E_NO_BPF', 'too old', 'Update.')
+      if (programs.some((name) => refused.includes(name))) throw new HostError('E_NO_BPF', 'too old', 'Update.')
       return programs
     }
 

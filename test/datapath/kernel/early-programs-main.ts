@@ -1,7 +1,7 @@
 /** Runs in its own network namespace and prints, as JSON, whether a tcx program on `lo` is detected. */
 import { hasEarlyProgram } from '../../../datapath/kernel/loader/program-info.ts'
 import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
-import * as libc from '../../../datapath/linux/libc.ts'
+import * as libc from '../../../system/linux/libc.ts'
 
 const LOOPBACK = 1
 const PROG_ATTACH = 8

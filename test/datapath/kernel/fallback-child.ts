@@ -10,8 +10,8 @@ import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { putFilter } from '../../../datapath/kernel/loader/tc-filter.ts'
-import { DatapathError } from '../../../datapath/errors.ts'
-import { parseMac } from '../../../datapath/packet/bytes.ts'
+import { HostError } from '../../../system/errors.ts'
+import { parseMac } from '../../../system/ip/bytes.ts'
 import { compileForKernel } from '../../../lab/harness/compile.ts'
 import { addressBytes } from '../../../datapath/kernel/loader/address-map.ts'
 import { createFallbackDecap } from '../../../datapath/kernel/fallback.ts'
@@ -37,7 +37,7 @@ function decap(): void {
       }
       say('done')
     } catch (error) {
-      if (!(error instanceof DatapathError)) throw error
+      if (!(error instanceof HostError)) throw error
       say({ code: error.code, message: error.message, remedy: error.remedy })
     }
   })

@@ -1,5 +1,5 @@
 /** Builds IPIP frames with valid checksums for the fallback decapsulator tests. */
-import { parseIpv6 } from '../../../datapath/packet/ip-text.ts'
+import { parseIpv6 } from '../../../system/ip/ip-text.ts'
 import { checksum } from '../../integration/pcap.ts'
 
 export interface FrameFields {

@@ -2,11 +2,11 @@
 import { afterEach, describe, expect, it } from 'vitest'
 import { SHARED } from '../../../datapath/kernel/state/layout.ts'
 import { FlowHash } from '../../../datapath/kernel/state/half-open.ts'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
-import { PROTOCOL_TCP } from '../../../datapath/packet/ip-view.ts'
+import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { B, P1 } from '../../../lab/harness/core-harness.ts'
 import { KernelHarness } from '../../../lab/harness/kernel-harness.ts'
 import { tcpPacket } from '../../../lab/harness/packets.ts'
+import { PROTOCOL_TCP } from '../../../system/ip/protocols.ts'
 
 const DAY_MS = 86_400_000
 const CLIENT = '192.0.2.9'

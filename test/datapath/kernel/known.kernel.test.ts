@@ -1,14 +1,14 @@
 /** Tests the eBPF flow map with concurrent writers, full buckets and daemon restarts. */
 import { afterEach, describe, expect, it, vi } from 'vitest'
+import { FLOW_STATES } from '../../../datapath/flows/flow.ts'
 import { KnownFlows, wholeGeneration } from '../../../datapath/kernel/state/known.ts'
 import { KNOWN, LAYOUT, LAYOUTS, SHARED, TAKEN } from '../../../datapath/kernel/state/layout.ts'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
-import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../../datapath/packet/ip-view.ts'
-import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
+import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { OPENED } from '../../../datapath/rules/flow-table.ts'
 import { B, C, P1 } from '../../../lab/harness/core-harness.ts'
 import { KernelHarness } from '../../../lab/harness/kernel-harness.ts'
 import { tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
+import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../../system/ip/protocols.ts'
 
 const CLIENT = parseIpv4('10.9.0.9')
 const PUBLISHED = parseIpv4(P1)

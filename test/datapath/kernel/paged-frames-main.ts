@@ -8,7 +8,7 @@ import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { createFallbackDecap } from '../../../datapath/kernel/fallback.ts'
 import { UdpTunnels } from '../../../datapath/kernel/udp-tunnels.ts'
-import * as libc from '../../../datapath/linux/libc.ts'
+import * as libc from '../../../system/linux/libc.ts'
 import { openTap } from '../../../datapath/tun/tap.ts'
 import { ipipPacket, ipPacket, udpPacket } from '../../../lab/harness/packets.ts'
 

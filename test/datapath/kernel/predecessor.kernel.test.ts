@@ -4,8 +4,7 @@
  */
 import { afterEach, describe, expect, it } from 'vitest'
 import type { PredecessorMaps } from '../../../datapath/kernel/state/predecessor.ts'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
-import { PROTOCOL_TCP } from '../../../datapath/packet/ip-view.ts'
+import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { makeArray, makeHashMap, putInMap } from '../../../lab/harness/bpf-calls.ts'
 import { B, C, P1, tableOf } from '../../../lab/harness/core-harness.ts'
 import { pattern, tcpPacket } from '../../../lab/harness/packets.ts'
@@ -14,8 +13,9 @@ import { Mapping } from '../../../datapath/kernel/loader/bpf-maps.ts'
 import { KnownFlows } from '../../../datapath/kernel/state/known.ts'
 import { type FlowLayout, LAYOUTS, type Layout } from '../../../datapath/kernel/state/layout.ts'
 import { mapsOf, programId } from '../../../datapath/kernel/loader/program-info.ts'
-import * as libc from '../../../datapath/linux/libc.ts'
+import * as libc from '../../../system/linux/libc.ts'
 import * as now from '../../../datapath/kernel/state/layout.ts'
+import { PROTOCOL_TCP } from '../../../system/ip/protocols.ts'
 
 /** A layout with all flows in one map, as until layout 2. */
 type FlatLayout = Layout & { flow: FlowLayout }

@@ -6,7 +6,7 @@ import { execFileSync } from 'node:child_process'
 import { afterAll, beforeAll, describe, expect, it, test } from 'vitest'
 import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
 import { VNET_HEADER_BYTES } from '../../../datapath/linux/vnet-header.ts'
-import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
+import { parseIpv4, parseMac } from '../../../system/ip/bytes.ts'
 import { openTap, type Tap } from '../../../datapath/tun/tap.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
@@ -20,10 +20,10 @@ import {
   udpPacket,
   useFamily,
 } from '../../../lab/harness/packets.ts'
-import { ipv6Number } from '../../../datapath/packet/ipv6-number.ts'
+import { ipv6Number } from '../../../system/ip/ipv6-number.ts'
 import { workerOf } from '../../../datapath/kernel/queue.ts'
 import * as fc from 'fast-check'
-import * as libc from '../../../datapath/linux/libc.ts'
+import * as libc from '../../../system/linux/libc.ts'
 
 const CHOICE = { seed: 0xdead_beef, workers: 61 }
 /** Number of different frames of noise that are compared. */

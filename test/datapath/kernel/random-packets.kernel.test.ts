@@ -5,7 +5,7 @@
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { AddressMap } from '../../../datapath/kernel/loader/address-map.ts'
 import { loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
-import { parseIpv4, put16, put32, u16, u32 } from '../../../datapath/packet/bytes.ts'
+import { parseIpv4, put16, put32, u16, u32 } from '../../../system/ip/bytes.ts'
 import { ipv4HeaderValid, setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { Harness, P1, P2 } from '../../../lab/harness/core-harness.ts'

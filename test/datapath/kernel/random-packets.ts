@@ -3,7 +3,7 @@
  * fields, lengths and truncation. They use few clients and ports, so most match a flow. The same seed gives the same
  * packets.
  */
-import { put16, u16 } from '../../../datapath/packet/bytes.ts'
+import { put16, u16 } from '../../../system/ip/bytes.ts'
 import { setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
 import { P1, P2 } from '../../../lab/harness/core-harness.ts'
 import {

@@ -1,6 +1,6 @@
 /** Runs the IPv6 forwarding rule tests on the eBPF programs, with the core handling punted packets. */
 import { afterAll, afterEach, describe, expect, it } from 'vitest'
-import { ipv6Number } from '../../../datapath/packet/ipv6-number.ts'
+import { ipv6Number } from '../../../system/ip/ipv6-number.ts'
 import { B, C, tableOf } from '../../../lab/harness/core-harness.ts'
 import { KernelHarness } from '../../../lab/harness/kernel-harness.ts'
 import { ipipPacket, ipv6Of, pattern, tcpPacket, udpPacket, useFamily } from '../../../lab/harness/packets.ts'

@@ -1,10 +1,10 @@
 /** Runs the forwarding rule tests on the eBPF programs, with the core handling punted packets. */
 import { afterAll, afterEach, describe, expect, it } from 'vitest'
 import { readDatapathState } from '../../../datapath/counters.ts'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
-import { isInvalidClient } from '../../../datapath/packet/ip-view.ts'
+import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { ipipPacket, tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
+import { isInvalidClient } from '../../../system/ip/client-address.ts'
 import { RULES } from '../rules/all.ts'
 import { B, C, P1 } from '../../../lab/harness/core-harness.ts'
 import { frameOf, KernelHarness, OWN_MAC } from '../../../lab/harness/kernel-harness.ts'

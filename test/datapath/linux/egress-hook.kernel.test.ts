@@ -1,6 +1,6 @@
 import { execFileSync } from 'node:child_process'
 import { expect, it } from 'vitest'
-import { hasEgressHook, LinkTable } from '../../../datapath/linux/links.ts'
+import { hasEgressHook, LinkTable } from '../../../system/linux/links.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 
 it('finds an egress hook on every interface except one with the ingress qdisc', () => {

@@ -1,7 +1,7 @@
 /** Which network changes trigger an rtnetlink notification to the daemon, and which are filtered out. */
 import { execFileSync } from 'node:child_process'
 import { afterAll, beforeAll, expect, it } from 'vitest'
-import { LinkTable } from '../../../datapath/linux/links.ts'
+import { LinkTable } from '../../../system/linux/links.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 
 const table = new LinkTable()

@@ -10,7 +10,7 @@ import {
   requestLinks,
   type KernelLink,
   parseDeviceDrops,
-} from '../../../datapath/linux/links.ts'
+} from '../../../system/linux/links.ts'
 import {
   readIpv6Gateways,
   readRoutes,
@@ -18,8 +18,8 @@ import {
   type KernelRoute,
   parseNeighbours,
   neighboursOf,
-} from '../../../datapath/linux/routes.ts'
-import { dumpProgress } from '../../../datapath/linux/netlink.ts'
+} from '../../../system/linux/routes.ts'
+import { dumpProgress } from '../../../system/linux/netlink.ts'
 
 const SEQUENCE = 7
 const NEWLINK = 16

@@ -7,9 +7,9 @@ import {
   TCP_FIN_WAIT2,
   TCP_SYN_RECV,
   type LocalSockets,
-} from '../../../datapath/rules/local-sockets.ts'
-import { formatIpv4, parseIpv4 } from '../../../datapath/packet/bytes.ts'
-import { ipv6Number } from '../../../datapath/packet/ipv6-number.ts'
+} from '../../../system/sockets/local-sockets.ts'
+import { formatIpv4, parseIpv4 } from '../../../system/ip/bytes.ts'
+import { ipv6Number } from '../../../system/ip/ipv6-number.ts'
 import { familyInUse, ipv6Of } from '../../../lab/harness/packets.ts'
 
 export const SOCKET_STATES = {

@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
+import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { addWords, fold } from '../../../datapath/packet/checksum.ts'
 import { ipPacket, tcpPacket } from '../../../lab/harness/packets.ts'
 import { ECHO_BYTES, readIcmpLiveness, writeEcho } from '../../../datapath/packet/icmp.ts'

@@ -4,7 +4,7 @@
  */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { parseIpv4, put16, u16, u32 } from '../../../datapath/packet/bytes.ts'
+import { parseIpv4, put16, u16, u32 } from '../../../system/ip/bytes.ts'
 import { decrementTtl } from '../../../datapath/packet/checksum.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
 import { keepIdentification, replaceDestination, replaceIcmpSource } from '../../../datapath/packet/nat.ts'

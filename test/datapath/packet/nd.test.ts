@@ -1,7 +1,7 @@
 /** Neighbor discovery frames from Linux 6.18, captured between two network namespaces. */
 import { describe, expect, it } from 'vitest'
-import { formatMac, parseMac, put16, u16 } from '../../../datapath/packet/bytes.ts'
-import { formatIpv6, parseIpv6 } from '../../../datapath/packet/ip-text.ts'
+import { formatMac, parseMac, put16, u16 } from '../../../system/ip/bytes.ts'
+import { formatIpv6, parseIpv6 } from '../../../system/ip/ip-text.ts'
 import { addWords, fold, pseudoHeaderSum } from '../../../datapath/packet/checksum.ts'
 import {
   advertisementTo,

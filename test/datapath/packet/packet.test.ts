@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { formatIpv4, parseIpv4, parseMac, put16, u16 } from '../../../datapath/packet/bytes.ts'
+import { formatIpv4, parseIpv4, parseMac, put16, u16 } from '../../../system/ip/bytes.ts'
 import * as checksum from '../../../datapath/packet/checksum.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
 import * as segment from '../../../datapath/packet/segment.ts'

@@ -1,6 +1,6 @@
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { parseIpv4, put16, put32, u16 } from '../../../datapath/packet/bytes.ts'
+import { parseIpv4, put16, put32, u16 } from '../../../system/ip/bytes.ts'
 import { addWords, fold } from '../../../datapath/packet/checksum.ts'
 import { readTooBig } from '../../../datapath/packet/icmp.ts'
 

@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import { ArpResponder } from '../../../datapath/paths/arp-responder.ts'
 import { ARP_REPLY, ARP_REQUEST, parseArp } from '../../../datapath/packet/arp.ts'
-import { parseIpv4, parseMac, put16, put32 } from '../../../datapath/packet/bytes.ts'
+import { parseIpv4, parseMac, put16, put32 } from '../../../system/ip/bytes.ts'
 
 const MAC = parseMac('02:00:00:00:00:01')
 const CLIENT = parseMac('02:00:00:00:00:09')

@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
-import { formatMac, parseMac } from '../../../datapath/packet/bytes.ts'
-import { formatIpv6, parseIpv6 } from '../../../datapath/packet/ip-text.ts'
-import { ipv6Number } from '../../../datapath/packet/ipv6-number.ts'
+import { formatMac, parseMac } from '../../../system/ip/bytes.ts'
+import { formatIpv6, parseIpv6 } from '../../../system/ip/ip-text.ts'
+import { ipv6Number } from '../../../system/ip/ipv6-number.ts'
 import {
   ADVERTISEMENT,
   advertisementTo,

@@ -1,11 +1,11 @@
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { put16, put32, u32 } from '../../../datapath/packet/bytes.ts'
+import { put16, put32, u32 } from '../../../system/ip/bytes.ts'
 import { setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
 import { PROBE_REPLY, PROBE_BYTES, PROBE_SIZE } from '../../../datapath/packet/path-probe.ts'
 import { BY_IPIP, BY_MAC, BY_NAT, DIRECT } from '../../../datapath/paths/path-states.ts'
-import { sipKey } from '../../../datapath/packet/siphash.ts'
+import { sipKey } from '../../../system/siphash.ts'
 import { addressOf, cut, Host, Net, net, type Flight } from './prober-pair.ts'
 
 const A = 0

@@ -6,8 +6,7 @@ import {
   MEMBERS_MAX,
   type CounterName,
 } from '../../../datapath/counters.ts'
-import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
-import { OUTER_HEADER_BYTES } from '../../../datapath/packet/ipip.ts'
+import { parseIpv4, parseMac } from '../../../system/ip/bytes.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
 import { PathProber, type OutgoingProbe } from '../../../datapath/paths/path-prober.ts'
 import {
@@ -17,8 +16,13 @@ import {
   sharedPathsBuffer,
   type PathType,
 } from '../../../datapath/paths/path-states.ts'
-import { sipKey } from '../../../datapath/packet/siphash.ts'
-import type { Snapshot, SnapshotMember, SnapshotProbe } from '../../../datapath/snapshot.ts'
+import { sipKey } from '../../../system/siphash.ts'
+import {
+  type Snapshot,
+  type SnapshotMember,
+  type SnapshotProbe,
+  OUTER_HEADER_BYTES,
+} from '../../../datapath/snapshot.ts'
 import { member, P1, tableOf } from '../../../lab/harness/core-harness.ts'
 import { UnansweredSyns } from '../../../datapath/rules/active-flows.ts'
 

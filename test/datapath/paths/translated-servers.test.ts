@@ -2,9 +2,9 @@
 import { describe, expect, it } from 'vitest'
 import type { NeighbourQuery } from '../../../datapath/paths/neighbours.ts'
 import { TranslatedServers, type HostTables } from '../../../datapath/paths/translated-servers.ts'
-import { DatapathError } from '../../../datapath/errors.ts'
-import { formatIpv4, parseIpv4 } from '../../../datapath/packet/bytes.ts'
-import type { KernelLink } from '../../../datapath/linux/links.ts'
+import { HostError } from '../../../system/errors.ts'
+import { formatIpv4, parseIpv4 } from '../../../system/ip/bytes.ts'
+import type { KernelLink } from '../../../system/linux/links.ts'
 
 const CONTAINER = parseIpv4('172.17.0.2')
 
@@ -27,7 +27,7 @@ class Bench {
   readonly servers = new TranslatedServers({
     ask: async (question) => {
       this.asked.push(question)
-      if (this.answer === 'deaf') throw new DatapathError('E_INTERFACE_GONE', 'down', '')
+      if (this.answer === 'deaf') throw new HostError('E_INTERFACE_GONE', 'down', '')
       return this.answer === 'answers' ? new Uint8Array(6) : undefined
     },
     tables: () => this.tables,

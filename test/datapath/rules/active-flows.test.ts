@@ -1,9 +1,10 @@
 /** Tests which flows count as active on which node, and the unanswered SYN counts that trigger path probes. */
 import { describe, expect, it } from 'vitest'
+import { FLOW_STATES } from '../../../datapath/flows/flow.ts'
+import { createHandoffFlows, TUPLE_WORDS } from '../../../datapath/flows/transfer.ts'
 import { B, C, Harness } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket } from '../../../lab/harness/packets.ts'
-import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
-import { createHandoffFlows, mergeHandoffFlows, TUPLE_WORDS } from '../../../datapath/rules/handoff-flows.ts'
+import { mergeHandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
 import type { SnapshotAddress } from '../../../datapath/snapshot.ts'
 
 describe('SYNs without a following ACK', () => {

@@ -1,7 +1,7 @@
 /** Tests access lists and bans. */
 import { BlockList } from 'node:net'
 import { expect, it } from 'vitest'
-import { formatIpv6 } from '../../../datapath/packet/ip-text.ts'
+import { formatIpv6 } from '../../../system/ip/ip-text.ts'
 import type { SnapshotAccess } from '../../../datapath/snapshot.ts'
 import { type Harness, P1, vip } from '../../../lab/harness/core-harness.ts'
 import {

@@ -4,7 +4,7 @@
  */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
+import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { B, C, Harness, P1, P2, SELF, tableOf } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket, type TcpFields, udpPacket } from '../../../lab/harness/packets.ts'
 import { socketsOn, type SocketSpec } from '../linux/socket-lists.ts'

@@ -1,9 +1,9 @@
 /** Test suites for the forwarding core: flows, stateless services, IPIP, ICMP and malformed packets. */
 import { describe, expect, it } from 'vitest'
 import { DROP, DROP_REASONS } from '../../../datapath/counters.ts'
-import { put16 } from '../../../datapath/packet/bytes.ts'
+import { LOOKUP_TIMEOUT_MS } from '../../../datapath/flows/limits.ts'
+import { put16 } from '../../../system/ip/bytes.ts'
 import { setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
-import { LOOKUP_TIMEOUT_MS } from '../../../datapath/rules/flow-misses.ts'
 import { importFlows } from '../../../datapath/rules/handoff-flows.ts'
 import { type Harness, B, C, member, P1, P2, vip, SELF } from '../../../lab/harness/core-harness.ts'
 import {

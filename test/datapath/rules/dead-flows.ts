@@ -1,15 +1,16 @@
 /** Tests the TCP RSTs for flows whose backend node is dead, stopped or rebooted. */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { RESETS_PER_SECOND } from '../../../datapath/rules/dead-flows.ts'
+import { RESETS_PER_SECOND } from '../../../datapath/flows/limits.ts'
 import { HALF_OPEN, RST } from '../../../datapath/rules/flow-table.ts'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
+import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { ipv4HeaderValid, transportValid } from '../../../datapath/packet/checksum.ts'
-import { IpView, PROTOCOL_TCP, TCP_ACK, TCP_RST } from '../../../datapath/packet/ip-view.ts'
+import { IpView, TCP_ACK, TCP_RST } from '../../../datapath/packet/ip-view.ts'
 import { RESET_BYTES, writeReset } from '../../../datapath/packet/reset.ts'
 import { type Harness, B, C, member, P1, vip, SELF } from '../../../lab/harness/core-harness.ts'
 import { pattern, tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
 import { importFlows } from '../../../datapath/rules/handoff-flows.ts'
+import { PROTOCOL_TCP } from '../../../system/ip/protocols.ts'
 
 /** @param Kind what decides about packets: the core alone, or behind the programs in the kernel */
 export function deadFlowRules(Kind: typeof Harness): void {

@@ -1,9 +1,10 @@
 /** Tests close notifications from the backend node to the entry node, for connections that end without a client FIN. */
 import { describe, expect, it } from 'vitest'
-import { ENDED_WORDS, FlowNotificationQueue, endFlows } from '../../../datapath/rules/ended-flows.ts'
+import { ENDED_WORDS } from '../../../datapath/flows/transfer.ts'
+import { FlowNotificationQueue, endFlows } from '../../../datapath/rules/ended-flows.ts'
 import { B, C, Harness, P1, SELF } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket } from '../../../lab/harness/packets.ts'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
+import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { socketsOn } from '../linux/socket-lists.ts'
 
 const CLIENT = parseIpv4('10.9.0.9')

@@ -1,7 +1,7 @@
 /** Tests the flow table: lookups, expiry and eviction. */
 import { describe, expect, it } from 'vitest'
 import * as flow from '../../../datapath/rules/flow-table.ts'
-import { sipKey } from '../../../datapath/packet/siphash.ts'
+import { sipKey } from '../../../system/siphash.ts'
 import { mulberry32 } from '../../../lab/load/load.ts'
 
 const KEY = sipKey(new Uint8Array(16).fill(3))

@@ -1,13 +1,14 @@
 /** Compares trace predictions with the core's actual verdicts, packet by packet, in randomly generated states. */
 import * as fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import type { FlowTuple, TracedVerdict } from '../../../datapath/rules/flow-trace.ts'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
+import type { FlowTuple } from '../../../datapath/flows/flow.ts'
+import type { TraceReason } from '../../../datapath/flows/reasons.ts'
+import type { TracedVerdict } from '../../../datapath/flows/trace.ts'
+import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import type { SnapshotAddress, SnapshotTable } from '../../../datapath/snapshot.ts'
 import { B, C, Harness, member, P1, P2, SELF } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
 import { importFlows } from '../../../datapath/rules/handoff-flows.ts'
-import type { TraceReason } from '../../../datapath/rules/packet.ts'
 
 const CLIENT = '10.9.0.9'
 

@@ -1,23 +1,23 @@
 /** Tests flow handoff, flow lookups, and the packets that are held meanwhile. */
 import { describe, expect, it, test } from 'vitest'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
+import { FLOW_STATES, type FlowState } from '../../../datapath/flows/flow.ts'
+import { ABSENT_MS, LOOKUP_TIMEOUT_MS } from '../../../datapath/flows/limits.ts'
+import { createHandoffFlows, type HandoffFlows } from '../../../datapath/flows/transfer.ts'
+import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import type { SnapshotAddress, SnapshotMember } from '../../../datapath/snapshot.ts'
 import { B, C, Harness, P1, SELF } from '../../../lab/harness/core-harness.ts'
 import { pattern, tcpPacket } from '../../../lab/harness/packets.ts'
 import { socketsOn } from '../linux/socket-lists.ts'
 import {
   FlowLookups,
-  ABSENT_MS,
   LOOKUP_RETRIES,
-  LOOKUP_TIMEOUT_MS,
   LOOKUP_NOT_FOUND,
   LOOKUP_TIMED_OUT,
   LOOKUP_RATE_LIMITED,
   LOOKUP_PENDING,
   HeldPackets,
 } from '../../../datapath/rules/flow-misses.ts'
-import { FLOW_STATES, type FlowState } from '../../../datapath/rules/flow-states.ts'
-import { createHandoffFlows, mergeHandoffFlows, type HandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
+import { mergeHandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
 
 const CLIENT = '10.9.0.9'
 const PORTS = ((40_000 << 16) | 80) >>> 0

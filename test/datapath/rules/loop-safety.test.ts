@@ -4,11 +4,16 @@
  */
 import { describe, expect, it } from 'vitest'
 import { sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
-import { formatIpv4, parseIpv4 } from '../../../datapath/packet/bytes.ts'
+import { formatIpv4, parseIpv4 } from '../../../system/ip/bytes.ts'
 import { decrementTtl } from '../../../datapath/packet/checksum.ts'
-import { OUTER_HEADER_BYTES, writeOuterHeader } from '../../../datapath/packet/ipip.ts'
-import { sipKey } from '../../../datapath/packet/siphash.ts'
-import type { Snapshot, SnapshotMember, SnapshotTable } from '../../../datapath/snapshot.ts'
+import { writeOuterHeader } from '../../../datapath/packet/ipip.ts'
+import { sipKey } from '../../../system/siphash.ts'
+import {
+  type Snapshot,
+  type SnapshotMember,
+  type SnapshotTable,
+  OUTER_HEADER_BYTES,
+} from '../../../datapath/snapshot.ts'
 import { mulberry32 } from '../../../lab/load/load.ts'
 import { member, P1, P2, B, Harness } from '../../../lab/harness/core-harness.ts'
 import { icmpError, ipPacket, pattern, tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'

@@ -1,6 +1,6 @@
 /** Tests node-IP mode against each rule in docs/design/node-ip.md. */
 import { beforeEach, describe, expect, it } from 'vitest'
-import { put16 } from '../../../datapath/packet/bytes.ts'
+import { put16 } from '../../../system/ip/bytes.ts'
 import { setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
 import type { SnapshotTable } from '../../../datapath/snapshot.ts'
 import { B, C, type Harness, P1, vip, SELF } from '../../../lab/harness/core-harness.ts'

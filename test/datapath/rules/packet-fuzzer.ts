@@ -5,11 +5,11 @@
  */
 import * as core from '../../../datapath/rules/core.ts'
 import { COUNTER, DROP_REASONS, DROP, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
-import { parseIpv4, put16 } from '../../../datapath/packet/bytes.ts'
+import { parseIpv4, put16 } from '../../../system/ip/bytes.ts'
 import { decrementTtl, setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
 import { replaceAddress, replaceDestination, replaceQuoted } from '../../../datapath/packet/nat.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
-import { sipKey } from '../../../datapath/packet/siphash.ts'
+import { sipKey } from '../../../system/siphash.ts'
 import type { Snapshot, SnapshotMember } from '../../../datapath/snapshot.ts'
 import { mulberry32 } from '../../../lab/load/load.ts'
 import { member, P1, P2 } from '../../../lab/harness/core-harness.ts'

@@ -1,8 +1,9 @@
 /** Tests QUIC connection ID tracking across port changes, spoofed packets and flow handoff. */
 import { describe, expect, it } from 'vitest'
+import { FLOW_STATES } from '../../../datapath/flows/flow.ts'
+import { handoffFlowsAt } from '../../../datapath/flows/transfer.ts'
 import { type Harness, B, C, SELF, tableOf } from '../../../lab/harness/core-harness.ts'
-import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
-import { handoffFlowsAt, mergeHandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
+import { mergeHandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
 import { pattern, type UdpFields, udpPacket } from '../../../lab/harness/packets.ts'
 import {
   idOf,

@@ -1,7 +1,7 @@
 /** A client retransmits its SYN through another entry node, and its later packets reach the first entry node again. */
 import { describe, expect, it } from 'vitest'
-import { FLOW_STATES, type FlowState } from '../../../datapath/rules/flow-states.ts'
-import { createHandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
+import { FLOW_STATES, type FlowState } from '../../../datapath/flows/flow.ts'
+import { createHandoffFlows } from '../../../datapath/flows/transfer.ts'
 import { WorkerFlowTransfer } from '../../../datapath/tun/flow-transfer.ts'
 import { B, C, type Harness } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket } from '../../../lab/harness/packets.ts'

@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import { SocketList, SocketScope, TCP_ESTABLISHED } from '../../../datapath/rules/local-sockets.ts'
+import { SocketList, SocketScope, TCP_ESTABLISHED } from '../../../system/sockets/local-sockets.ts'
 
 it('a socket list leaves out a port at the addresses where it is not a service port', () => {
   const [VIP, NODE_IP, ALIAS] = [1, 2, 3]

@@ -1,8 +1,8 @@
 /** Tests UDP flow tracking: backend selection, timeouts, validation and ICMP errors. */
 import { describe, expect, it } from 'vitest'
 import { DROP } from '../../../datapath/counters.ts'
-import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
-import { flowsOf } from '../../../datapath/rules/flow-query.ts'
+import { FLOW_STATES } from '../../../datapath/flows/flow.ts'
+import { flowsOf } from '../../../datapath/flows/pages.ts'
 import { Harness, B, C, P1, P2, SELF, tableOf } from '../../../lab/harness/core-harness.ts'
 import {
   familyInUse,

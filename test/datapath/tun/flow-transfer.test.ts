@@ -1,10 +1,10 @@
 /** A worker's flow handoff tasks run in order, in time slices, and respond when they finish. */
 import { describe, expect, it } from 'vitest'
+import { FLOW_STATES } from '../../../datapath/flows/flow.ts'
+import { createHandoffFlows, type HandoffFlows, type MergeResult } from '../../../datapath/flows/transfer.ts'
 import { ENDED, ESTABLISHED, FIN, HALF_OPEN, LOCAL, OPENED, STRAYED } from '../../../datapath/rules/flow-table.ts'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
+import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { B, C, Harness, P1, P2 } from '../../../lab/harness/core-harness.ts'
-import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
-import { createHandoffFlows, type HandoffFlows, type MergeResult } from '../../../datapath/rules/handoff-flows.ts'
 import { workerOf } from '../../../datapath/kernel/queue.ts'
 import { TunFlowTransfer, WorkerFlowTransfer, SLICE_MS } from '../../../datapath/tun/flow-transfer.ts'
 

@@ -1,6 +1,6 @@
 /** Socket pairs that replace devices and networks, so that tests can read what a packet loop sends. */
 import koffi from 'koffi'
-import * as libc from '../../../datapath/linux/libc.ts'
+import * as libc from '../../../system/linux/libc.ts'
 
 const AF_UNIX = 1
 const SOCK_SEQPACKET = 5

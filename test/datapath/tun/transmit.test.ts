@@ -1,8 +1,8 @@
 /** The TUN datapath's transmit paths, and the steps required before a packet is sent. */
 import { expect, it } from 'vitest'
 import { DROP } from '../../../datapath/counters.ts'
-import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
-import * as libc from '../../../datapath/linux/libc.ts'
+import { parseIpv4, parseMac } from '../../../system/ip/bytes.ts'
+import * as libc from '../../../system/linux/libc.ts'
 import { IP_AT, SLOT_BYTES, slotsOf, Transmitter } from '../../../datapath/tun/transmit.ts'
 import { Harness } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket } from '../../../lab/harness/packets.ts'

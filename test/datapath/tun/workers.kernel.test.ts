@@ -2,13 +2,13 @@
  * A datapath with several workers must behave like one with a single worker. The tests send real frames from many
  * clients into the real device and check the merged counters.
  */
+import type { FlowTuple, FlowEntry } from '../../../datapath/flows/flow.ts'
+import { flowsOf, pagesOf } from '../../../datapath/flows/pages.ts'
 import { BYPASSED, CONNECTION } from '../../../datapath/kernel/filters-layout.generated.ts'
 import { execFileSync } from 'node:child_process'
 import { afterEach, beforeAll, beforeEach, describe, expect, it } from 'vitest'
-import type { DatapathCounters, FlowEntry } from '../../../datapath/datapath.ts'
-import { flowsOf, pagesOf } from '../../../datapath/rules/flow-query.ts'
-import type { FlowTuple } from '../../../datapath/rules/flow-trace.ts'
-import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
+import type { DatapathCounters } from '../../../datapath/datapath.ts'
+import { parseIpv4, parseMac } from '../../../system/ip/bytes.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
 import { WorkerDatapath } from '../../../datapath/tun/worker-datapath.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
@@ -17,7 +17,7 @@ import { readFromMap } from '../../../lab/harness/bpf-calls.ts'
 import { B, member, P1, SELF, tableOf } from '../../../lab/harness/core-harness.ts'
 import { icmpError, ipipPacket, ipPacket, pattern, tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
 import { BypassProgram } from '../../../datapath/kernel/bypass.ts'
-import * as libc from '../../../datapath/linux/libc.ts'
+import * as libc from '../../../system/linux/libc.ts'
 
 const DEADLINE = { everyMs: 2 }
 const CLIENTS = 60

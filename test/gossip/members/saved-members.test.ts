@@ -1,6 +1,6 @@
 /** A restarted node lists the members that its previous run saved, until peers confirm or replace them. */
 import { expect, test } from 'vitest'
-import { aliasAddressOf } from '../../../datapath/packet/alias-address.ts'
+import { aliasAddressOf } from '../../../system/ip/alias-address.ts'
 import type { OwnRecord } from '../../../gossip/types.ts'
 import { VirtualCluster } from './virtual-cluster.ts'
 

@@ -2,7 +2,7 @@
 import { randomUUID } from 'node:crypto'
 import { existsSync, mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
-import { isIpv6Text } from '../../../datapath/packet/ip-text.ts'
+import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import type { Lab } from '../../../lab/lab.ts'
 import { http3Client } from '../../../lab/server/http3.ts'
 import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6 } from '../../../lab/spec.ts'

@@ -6,8 +6,8 @@
  * udp-server-main.ts.
  */
 import koffi from 'koffi'
-import { NativeMemory } from '../../../datapath/linux/libc.ts'
-import { formatIpv6 } from '../../../datapath/packet/ip-text.ts'
+import { NativeMemory } from '../../../system/linux/libc.ts'
+import { formatIpv6 } from '../../../system/ip/ip-text.ts'
 
 const [AF_INET6, SOCK_DGRAM, IPPROTO_IPV6, IPV6_RECVPKTINFO] = [10, 2, 41, 49]
 const SOCKADDR_BYTES = 28

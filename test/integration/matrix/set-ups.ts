@@ -5,7 +5,7 @@
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { expect } from 'vitest'
-import { isIpv6Text } from '../../../datapath/packet/ip-text.ts'
+import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import type { Lab } from '../../../lab/lab.ts'
 import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6, ROUTER_LINK_ADDRESS } from '../../../lab/spec.ts'
 import { eventually, untilPasses } from '../../patience.ts'

@@ -4,7 +4,7 @@ import { once } from 'node:events'
 import { onTestFinished } from 'vitest'
 import type { Lab } from '../../../lab/lab.ts'
 import { publishedBy } from '../../../lab/spec.ts'
-import { isIpv6Text } from '../../../datapath/packet/ip-text.ts'
+import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import { sh } from '../hosts.ts'
 
 export const ENTRY = 'h1'

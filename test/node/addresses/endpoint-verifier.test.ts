@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import { GossipError } from '../../../gossip/errors.ts'
 import type { GossipErrorCode } from '../../../gossip/errors.ts'
-import { memberEndpoint } from '../../../node/addresses/claims.ts'
+import { memberEndpoint } from '../../../node/state/claims.ts'
 import { EndpointVerifier } from '../../../node/addresses/endpoint-verifier.ts'
 import { memberOf } from '../members.ts'
 

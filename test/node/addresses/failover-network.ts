@@ -7,8 +7,8 @@
  */
 import type { Delta } from '../../../gossip/members/messages.ts'
 import type { Claim, Member, OwnRecord } from '../../../gossip/types.ts'
-import { RestartLeases } from '../../../node/addresses/restart-leases.ts'
-import { publishedView, withWithheld } from '../../../node/addresses/claims.ts'
+import { RestartLeases } from '../../../node/state/restart-leases.ts'
+import { publishedView, withWithheld } from '../../../node/state/claims.ts'
 import { parseIpBlock } from '../../../node/config/ip.ts'
 import { hash32 } from '../../../lab/simulate/random.ts'
 import { seededRandom } from '../../gossip/members/fixtures.ts'

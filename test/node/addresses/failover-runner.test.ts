@@ -1,14 +1,14 @@
 /** Release requests and ARP probes on a node that owns VIPs. */
 import { onTestFinished, expect, it } from 'vitest'
-import { boottimeMs } from '../../../datapath/linux/libc.ts'
-import { parseIpv4, parseMac } from '../../../datapath/packet/bytes.ts'
+import type { ClaimLink } from '../../../node/links/own-links.ts'
+import { boottimeMs } from '../../../system/linux/libc.ts'
+import { parseIpv4, parseMac } from '../../../system/ip/bytes.ts'
 import type { NeighbourQuery } from '../../../datapath/paths/neighbours.ts'
 import { packValue, unpackValue } from '../../../gossip/members/bounded-msgpack.ts'
 import type { Member } from '../../../gossip/types.ts'
-import { RestartLeases } from '../../../node/addresses/restart-leases.ts'
+import { RestartLeases } from '../../../node/state/restart-leases.ts'
 import {
   FailoverRunner,
-  type ClaimLink,
   type ClaimClusterState,
   type FailoverRunnerOptions,
 } from '../../../node/addresses/failover-runner.ts'

@@ -1,5 +1,5 @@
 import { VERSION } from '../../../node/version.ts'
-import type { PathJson, PeerJson, RequestsJson, StatusJson, PathModeJson } from '../../../node/api/control-api.ts'
+import type { PathJson, PeerJson, RequestsJson, StatusJson, PathModeJson } from '../../../node/schema/control-api.ts'
 
 export function peer(name: string, changes: Partial<PeerJson> = {}): PeerJson {
   return {

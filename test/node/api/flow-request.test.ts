@@ -1,6 +1,6 @@
 /** Address parsing for `dpr flows` and `dpr trace`. test/cli/flows.test.ts covers the other parameters. */
 import { describe, expect, it } from 'vitest'
-import { ipNumber } from '../../../datapath/packet/ip-text.ts'
+import { ipNumber } from '../../../system/ip/ip-text.ts'
 import { flowsRequest, traceRequest, type FlowsRequest } from '../../../node/api/flow-request.ts'
 import { errorLines } from '../../../node/errors.ts'
 

@@ -1,10 +1,10 @@
 /** Bans in a simulated cluster whose clocks disagree: propagation, expiry, partitions, limits and invalid input. */
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { VERSION_MAX } from '../../../gossip/checks.ts'
-import { BAN_MS_MAX } from '../../../node/api/ban-api.ts'
+import { BAN_MS_MAX } from '../../../node/schema/ban-api.ts'
 import { BANS_MAX } from '../../../node/bans/ban-list.ts'
 import { encodePage, PAGE_ROWS, TOPIC_BANS_PULL, TOPIC_BANS_PUSH, type Row } from '../../../node/bans/ban-messages.ts'
-import { banRoutes } from '../../../node/bans/routes.ts'
+import { banRoutes } from '../../../node/api/ban-routes.ts'
 import { BanCluster } from './ban-cluster.ts'
 
 const [A, B, WIDE] = ['203.0.113.7/32', '2001:db8:bad::/48', '203.0.113.0/24']

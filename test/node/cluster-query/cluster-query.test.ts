@@ -2,8 +2,8 @@
 import { Readable } from 'node:stream'
 import { afterEach, describe, expect, it, vi } from 'vitest'
 import { GossipError, type RpcErrorCode } from '../../../gossip/errors.ts'
-import type { EventJson, PeerJson } from '../../../node/api/control-api.ts'
-import type { FlowJson, FlowsJson } from '../../../node/api/flow-api.ts'
+import type { EventJson, PeerJson } from '../../../node/schema/control-api.ts'
+import type { FlowJson, FlowsJson } from '../../../node/schema/flow-api.ts'
 import { ClusterQueryResponder } from '../../../node/cluster-query/responder.ts'
 import {
   decodeResponse,

@@ -1,6 +1,6 @@
 /** A node's status report must fit the limits of all released versions, however many services the node has. */
 import { expect, test } from 'vitest'
-import type { OwnServiceJson } from '../../../node/api/control-api.ts'
+import type { OwnServiceJson } from '../../../node/schema/control-api.ts'
 import { decodeResponse, encodeResponse, TOPIC_CLUSTER_QUERY } from '../../../node/cluster-query/messages.ts'
 import { hostJson } from '../../../node/cluster-query/responder.ts'
 import { problems } from '../../../node/hosts/problems.ts'

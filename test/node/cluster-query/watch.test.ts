@@ -1,7 +1,7 @@
 /** The live cluster view, polled once per second in virtual time. */
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
-import type { ClusterEventJson, LiveJson } from '../../../node/api/cluster-api.ts'
-import type { PeerJson } from '../../../node/api/control-api.ts'
+import type { ClusterEventJson, LiveJson } from '../../../node/schema/cluster-api.ts'
+import type { PeerJson } from '../../../node/schema/control-api.ts'
 import { hostJson } from '../../../node/cluster-query/responder.ts'
 import { mergeEvents } from '../../../node/cluster-query/merged-events.ts'
 import { ClusterWatch } from '../../../node/cluster-query/watch.ts'

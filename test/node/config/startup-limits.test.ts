@@ -4,7 +4,7 @@ import { isInterfaceName } from '../../../datapath/host/plan.ts'
 import { OwnMember } from '../../../gossip/members/own-member.ts'
 import { parseConfig } from '../../../node/config/config.ts'
 import type { Config } from '../../../node/config/keys.ts'
-import { ownRecord, publishedNodeIps } from '../../../node/control/own-record.ts'
+import { ownRecord, publishedNodeIps } from '../../../node/state/own-record.ts'
 import { HOST_ATTACHMENT } from '../members.ts'
 import { refusals, withLine } from './config-fixtures.ts'
 

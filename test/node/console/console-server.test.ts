@@ -2,7 +2,7 @@
 import { request } from 'node:http'
 import { createServer } from 'node:net'
 import { afterEach, describe, expect, it } from 'vitest'
-import type { LiveJson } from '../../../node/api/cluster-api.ts'
+import type { LiveJson } from '../../../node/schema/cluster-api.ts'
 import { createConsoleServer, type ConsoleServer } from '../../../node/console/console-server.ts'
 import type { ClusterWatch } from '../../../node/cluster-query/watch.ts'
 import { freePort } from '../../../lab/harness/free-port.ts'

@@ -1,7 +1,7 @@
 /** Host reconciliation: which changes are applied, in which order, and what happens when an update fails. */
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
-import type { HostAttachment } from '../../../node/control/host-facts.ts'
+import type { HostAttachment } from '../../../node/links/host-facts.ts'
 import { HostFollower } from '../../../node/control/host-follower.ts'
 import { createLogger } from '../../../node/log.ts'
 import { Warnings } from '../../../node/warnings.ts'

@@ -1,4 +1,4 @@
-import type { KernelLink } from '../../../datapath/linux/links.ts'
+import type { KernelLink } from '../../../system/linux/links.ts'
 
 /** Builds an interface as rtnetlink reports it. @param addresses in the form `10.1.0.1/24` */
 export function link(

@@ -2,11 +2,11 @@
 import { readFileSync, readdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
+import { createHandoffFlows } from '../../../datapath/flows/transfer.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
 import { saveDatapath, takeDatapath, type SavedDatapath } from '../../../node/daemon/datapath-file.ts'
-import { withBefore } from '../../../node/control/snapshot-builder.ts'
+import { withBefore } from '../../../node/routing/snapshot-builder.ts'
 import { B, C, Harness, member, P1 } from '../../../lab/harness/core-harness.ts'
-import { createHandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
 import { temporaryDirectory } from '../../temporary.ts'
 
 const directory = temporaryDirectory('datapath')

@@ -2,9 +2,9 @@
 import { readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
-import { formatIpv4 } from '../../../datapath/packet/bytes.ts'
-import type { SocketScope } from '../../../datapath/rules/local-sockets.ts'
-import { readBootId } from '../../../node/control/host-facts.ts'
+import { formatIpv4 } from '../../../system/ip/bytes.ts'
+import type { SocketScope } from '../../../system/sockets/local-sockets.ts'
+import { readBootId } from '../../../node/links/host-facts.ts'
 import { isHostShuttingDown, ClientResets } from '../../../node/daemon/graceful-stop.ts'
 import { scratchDirectory } from '../../scratch.ts'
 

@@ -1,6 +1,6 @@
 /** How long a stop keeps the datapath running for the RSTs of redirected connections. */
 import { expect, it } from 'vitest'
-import type { FlowPage } from '../../../datapath/rules/flow-query.ts'
+import type { FlowPage } from '../../../datapath/flows/pages.ts'
 import { REPEAT_MS, resetRedirected, RESETS_MS_MAX } from '../../../node/daemon/redirected-resets.ts'
 
 it.each([

@@ -2,7 +2,7 @@
 import { chownSync, existsSync, mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
-import { DrainedFile } from '../../../node/daemon/drain.ts'
+import { DrainedFile } from '../../../node/deploy/drain.ts'
 import {
   answerUnlessGone,
   openStoppedHost,

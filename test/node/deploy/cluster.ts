@@ -3,7 +3,7 @@
  * daemon that restarts keeps only its stored state. Each client repeats its step as `dpr node deploy` does.
  */
 import { VirtualClock } from '../../../lab/simulate/virtual-clock.ts'
-import type { DeployStep } from '../../../node/api/deploy-api.ts'
+import type { DeployStep } from '../../../node/schema/deploy-api.ts'
 import { mustStayDrained, type DeployRecord } from '../../../node/deploy/deploy.ts'
 import type { Send } from '../../../node/deploy/messages.ts'
 import { Participant } from '../../../node/deploy/participant.ts'

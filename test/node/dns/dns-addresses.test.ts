@@ -6,7 +6,7 @@ import { addressHealth, type DnsInputAddress } from '../../../node/dns/dns-addre
 import { dnsUpdaterOf } from '../../../node/dns/dns-updater.ts'
 import { memberOf } from '../members.ts'
 import { memoryOf, clusterStateOf } from '../cluster-states.ts'
-import type { Memory } from '../../../node/control/cluster-state.ts'
+import type { Memory } from '../../../node/state/cluster-state.ts'
 
 const P1 = '10.1.0.101'
 const P2 = '10.1.0.102'

@@ -1,6 +1,6 @@
 /** Doctor findings about interfaces, tc filters, routes, tunnels and addresses. */
 import { describe, expect, it } from 'vitest'
-import { isLroEnabled } from '../../../datapath/linux/ethtool.ts'
+import { isLroEnabled } from '../../../system/linux/ethtool.ts'
 import { configSchema } from '../../../node/config/keys.ts'
 import {
   evaluateAddresses,

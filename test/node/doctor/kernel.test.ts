@@ -1,6 +1,6 @@
 /** Doctor findings about privileges, kernel features and the choice of the datapath. */
 import { describe, expect, it } from 'vitest'
-import { DatapathError } from '../../../datapath/errors.ts'
+import { HostError } from '../../../system/errors.ts'
 import {
   datapathHere,
   evaluateBpfDatapath,
@@ -45,7 +45,7 @@ describe('rights', () => {
 })
 
 describe('kernel', () => {
-  const failure = new DatapathError('E_HOST_COMMAND', 'tc qdisc add dev lo clsact: Unknown qdisc', 'Load it.')
+  const failure = new HostError('E_HOST_COMMAND', 'tc qdisc add dev lo clsact: Unknown qdisc', 'Load it.')
   it.each<[string, Parameters<typeof evaluateKernel>[0], string]>([
     ['supports everything', {}, 'ok: TUN device, clsact'],
     ['lacks a module', { failure }, 'problem: tc qdisc add dev lo clsact: Unknown qdisc'],
@@ -68,7 +68,7 @@ describe('the eBPF datapath', () => {
     'R1 pointer comparison prohibited',
     'processed 915 insns (limit 1000000) max_states_per_insn 3',
   ]
-  const refusal = new DatapathError('E_NO_BPF', `cannot load: Invalid argument\n${words.join('\n')}`, 'Do.')
+  const refusal = new HostError('E_NO_BPF', `cannot load: Invalid argument\n${words.join('\n')}`, 'Do.')
   it.each<[string, string, Partial<BpfFacts>, string]>([
     ['selected by default, and the programs load', '', {}, 'ok: the eBPF programs load (Linux 6.1.0-13)'],
     ['configured, and loads', 'engine: bpf', {}, 'ok: the eBPF programs load (Linux 6.1.0-13)'],
@@ -112,8 +112,8 @@ describe('the eBPF datapath', () => {
 })
 
 describe('datapath selection', () => {
-  const refusal = new DatapathError('E_NO_LIBBPF', 'missing', 'Install it.')
-  it.each<[string, string, DatapathError | undefined, 'tun' | 'bpf']>([
+  const refusal = new HostError('E_NO_LIBBPF', 'missing', 'Install it.')
+  it.each<[string, string, HostError | undefined, 'tun' | 'bpf']>([
     ['eBPF by default if it works', '', undefined, 'bpf'],
     ['TUN by default if eBPF fails', '', refusal, 'tun'],
     ['as configured, even if it cannot start', 'datapath: { engine: bpf }', refusal, 'bpf'],

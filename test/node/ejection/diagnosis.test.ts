@@ -1,7 +1,8 @@
 /** Diagnosis of failed handshakes: the entry node asks the backend node where a flow's packets were last seen. */
 import { expect, it } from 'vitest'
-import type { FlowTrace, FlowTuple } from '../../../datapath/rules/flow-trace.ts'
-import { SocketList, SocketScope, TCP_SYN_RECV } from '../../../datapath/rules/local-sockets.ts'
+import type { FlowTuple } from '../../../datapath/flows/flow.ts'
+import type { FlowTrace } from '../../../datapath/flows/trace.ts'
+import { SocketList, SocketScope, TCP_SYN_RECV } from '../../../system/sockets/local-sockets.ts'
 import { Diagnosis, TOPIC_HANDSHAKE } from '../../../node/ejection/diagnosis.ts'
 import { NO_COUNTS, type Counts } from '../../../node/ejection/handshake-history.ts'
 import { FakeMembership } from '../fake-membership.ts'

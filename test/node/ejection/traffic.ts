@@ -1,7 +1,8 @@
 /** Simulates clients, an entry node and backend nodes around an outlier detector, in virtual time. */
 import { exponential, indexByShare, randomStream } from '../../../lab/simulate/random.ts'
 import { addCounts, NO_COUNTS, type Counts } from '../../../node/ejection/handshake-history.ts'
-import { OutlierDetector, type Change, type Restriction } from '../../../node/ejection/outlier-detector.ts'
+import { OutlierDetector, type Change } from '../../../node/ejection/outlier-detector.ts'
+import type { Restriction } from '../../../node/state/inputs.ts'
 
 const STEP_MS = 10
 const REPORT_MS = 100

@@ -3,7 +3,7 @@
  * handled.
  */
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
-import { type EndedFlows, ENDED_WORDS } from '../../../datapath/rules/ended-flows.ts'
+import { type EndedFlows, ENDED_WORDS } from '../../../datapath/flows/transfer.ts'
 import {
   decodeEnded,
   FlowEndReceiver,

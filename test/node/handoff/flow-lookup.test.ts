@@ -1,13 +1,8 @@
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
-import { lookupsPerSecond } from '../../../datapath/rules/flow-misses.ts'
+import { lookupsPerSecond } from '../../../datapath/flows/limits.ts'
+import { type FlowTransfer, tupleCount, type FlowTuples, type HandoffFlows } from '../../../datapath/flows/transfer.ts'
 import type { Dispute } from '../../../node/handoff/flow-disputes.ts'
 import { type AskedFlows, decodeFlows, FlowLookup, LOOKUP_FLOWS_MAX } from '../../../node/handoff/flow-lookup.ts'
-import {
-  type FlowTransfer,
-  tupleCount,
-  type FlowTuples,
-  type HandoffFlows,
-} from '../../../datapath/rules/handoff-flows.ts'
 
 type Answer =
   | 'cannot tell yet'

@@ -1,7 +1,8 @@
 /** Flow sync pages survive a round trip, and damaged pages are rejected without an exception. */
 import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
+import { FLOW_STATES } from '../../../datapath/flows/flow.ts'
+import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import {
   acceptedFlows,
   type ValidationContext,
@@ -16,7 +17,6 @@ import {
   type PulledFlows,
   type HandedFlow,
 } from '../../../node/handoff/flow-messages.ts'
-import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
 
 const P = parseIpv4('10.1.0.101')
 const CLIENT = parseIpv4('10.9.0.9')

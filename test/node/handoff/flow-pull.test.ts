@@ -1,8 +1,9 @@
 /** The server side of a flow pull: page size limits, and peers that request too much. */
 import { describe, expect, it } from 'vitest'
-import type { FlowPage } from '../../../datapath/rules/flow-query.ts'
-import { SOCKETS_MAX, type LocalSockets } from '../../../datapath/rules/local-sockets.ts'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
+import { FLOW_STATES } from '../../../datapath/flows/flow.ts'
+import type { FlowPage } from '../../../datapath/flows/pages.ts'
+import { SOCKETS_MAX, type LocalSockets } from '../../../system/sockets/local-sockets.ts'
+import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { socketsOn } from '../../datapath/linux/socket-lists.ts'
 import { FlowLists, LISTED_BYTES_MAX } from '../../../node/handoff/flow-pull.ts'
 import {
@@ -13,7 +14,6 @@ import {
   type HandedFlow,
   type PullRequest,
 } from '../../../node/handoff/flow-messages.ts'
-import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
 
 const P = parseIpv4('10.1.0.101')
 const MEMBERS = 1_024

@@ -1,13 +1,13 @@
 /** Idle redirected flows: which peers are polled, and what happens to flows that no longer exist. */
 import { beforeEach, describe, expect, it } from 'vitest'
-import { PROTOCOL_TCP } from '../../../datapath/packet/ip-view.ts'
-import { parseIpv4 } from '../../../datapath/packet/bytes.ts'
-import { boottimeMs } from '../../../datapath/linux/libc.ts'
-import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
-import { createHandoffFlows, portsOf, tupleCount } from '../../../datapath/rules/handoff-flows.ts'
+import { FLOW_STATES } from '../../../datapath/flows/flow.ts'
+import { createHandoffFlows, portsOf, tupleCount } from '../../../datapath/flows/transfer.ts'
+import { parseIpv4 } from '../../../system/ip/bytes.ts'
+import { boottimeMs } from '../../../system/linux/libc.ts'
 import { member, P1, SELF, tableOf } from '../../../lab/harness/core-harness.ts'
 import { decodeFlows } from '../../../node/handoff/flow-lookup.ts'
 import { IdleFlows } from '../../../node/handoff/idle-flows.ts'
+import { PROTOCOL_TCP } from '../../../system/ip/protocols.ts'
 import { FakeDatapath } from '../../compliance/fake-datapath.ts'
 
 const IDS = ['a', 'b', 'c']

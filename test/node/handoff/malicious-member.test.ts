@@ -3,12 +3,12 @@
  * socket, and must get the flows and packets after the VIP has moved.
  */
 import { afterEach, expect, it } from 'vitest'
-import { boottimeMs } from '../../../datapath/linux/libc.ts'
-import { ipNumber } from '../../../datapath/packet/ip-text.ts'
-import { flowsOf, pagesOf } from '../../../datapath/rules/flow-query.ts'
-import { FLOW_STATES } from '../../../datapath/rules/flow-states.ts'
-import { clientOf, portsOf, publishedOf } from '../../../datapath/rules/handoff-flows.ts'
-import { SocketScope } from '../../../datapath/rules/local-sockets.ts'
+import { FLOW_STATES } from '../../../datapath/flows/flow.ts'
+import { flowsOf, pagesOf } from '../../../datapath/flows/pages.ts'
+import { clientOf, portsOf, publishedOf } from '../../../datapath/flows/transfer.ts'
+import { boottimeMs } from '../../../system/linux/libc.ts'
+import { ipNumber } from '../../../system/ip/ip-text.ts'
+import { SocketScope } from '../../../system/sockets/local-sockets.ts'
 import type { Membership } from '../../../gossip/types.ts'
 import { member, tableOf } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket, type TcpFields } from '../../../lab/harness/packets.ts'

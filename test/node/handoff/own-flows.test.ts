@@ -3,10 +3,10 @@
  * how socket scans are shared and which addresses they include.
  */
 import { expect, it } from 'vitest'
-import { socketArrays, SocketScope, type LocalSockets } from '../../../datapath/rules/local-sockets.ts'
+import type { HandoffFlows } from '../../../datapath/flows/transfer.ts'
+import { socketArrays, SocketScope, type LocalSockets } from '../../../system/sockets/local-sockets.ts'
 import { NO_CPU_ACCOUNT } from '../../../gossip/topic.ts'
 import { OwnFlows, SocketLists } from '../../../node/handoff/own-flows.ts'
-import type { HandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
 
 const [P, Q] = [0x0a01_0065, 0x0a01_0066]
 

@@ -1,6 +1,6 @@
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
-import { FLOW_STATES, type FlowState } from '../../../datapath/rules/flow-states.ts'
-import { createHandoffFlows, type HandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
+import { FLOW_STATES, type FlowState } from '../../../datapath/flows/flow.ts'
+import { createHandoffFlows, type HandoffFlows } from '../../../datapath/flows/transfer.ts'
 import { PulledClaims } from '../../../node/handoff/pulled-claims.ts'
 
 const [A, B] = [1, 2]

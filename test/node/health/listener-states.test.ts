@@ -2,9 +2,9 @@
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { describe, expect, it } from 'vitest'
-import { Listeners } from '../../../datapath/linux/listeners.ts'
-import type { Translations } from '../../../datapath/linux/translations.ts'
-import { isAliasAddress } from '../../../datapath/packet/alias-address.ts'
+import { Listeners } from '../../../system/sockets/listeners.ts'
+import type { Translations } from '../../../system/sockets/translations.ts'
+import { isAliasAddress } from '../../../system/ip/alias-address.ts'
 import {
   ListenerStates,
   PROBES_MAX,

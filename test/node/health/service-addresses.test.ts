@@ -1,6 +1,6 @@
 /** Health by service: which services, ports and addresses count on this node. */
 import { expect, it } from 'vitest'
-import { Listeners } from '../../../datapath/linux/listeners.ts'
+import { Listeners } from '../../../system/sockets/listeners.ts'
 import { servingOf } from '../../../node/health/faults.ts'
 import { ListenerStates } from '../../../node/health/listener-states.ts'
 import { addressLookup, listeningPorts, localServices } from '../../../node/health/service-addresses.ts'

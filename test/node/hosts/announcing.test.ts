@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest'
-import type { AddressJson } from '../../../node/api/control-api.ts'
+import type { AddressJson } from '../../../node/schema/control-api.ts'
 import { announcing } from '../../../node/hosts/announcing.ts'
 
 const ADDRESS = { address: '10.1.0.101', homes: ['h1'], announcer: 'h1', here: false, epoch: 1, forMs: 0, why: '' }

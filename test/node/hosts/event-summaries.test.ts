@@ -1,6 +1,6 @@
 /** Event summaries. The input events were recorded on a real three-node cluster. */
 import { expect, test } from 'vitest'
-import type { MergedEventJson } from '../../../node/api/cluster-api.ts'
+import type { MergedEventJson } from '../../../node/schema/cluster-api.ts'
 import { EVENT_TYPES } from '../../../node/event-log.ts'
 import { severityOfEvent, describeEventType } from '../../../node/hosts/event-descriptions.ts'
 import { eventSummariesOf } from '../../../node/hosts/event-summaries.ts'

@@ -1,6 +1,6 @@
 /** The one-line summary of cluster health. */
 import { expect, test } from 'vitest'
-import type { ClusterHostJson, HostJson } from '../../../node/api/cluster-api.ts'
+import type { ClusterHostJson, HostJson } from '../../../node/schema/cluster-api.ts'
 import { headline } from '../../../node/hosts/headline.ts'
 import { hostJson } from '../../../node/cluster-query/responder.ts'
 import { peer, status } from '../api/control-fixtures.ts'

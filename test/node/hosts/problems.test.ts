@@ -1,7 +1,7 @@
 /** The cluster's problem list: texts and order. */
 import { expect, test } from 'vitest'
-import type { ClusterHostJson, HostJson } from '../../../node/api/cluster-api.ts'
-import type { AddressJson } from '../../../node/api/control-api.ts'
+import type { ClusterHostJson, HostJson } from '../../../node/schema/cluster-api.ts'
+import type { AddressJson } from '../../../node/schema/control-api.ts'
 import { problems, problemText } from '../../../node/hosts/problems.ts'
 import { VERSION } from '../../../node/version.ts'
 import { hostJson } from '../../../node/cluster-query/responder.ts'

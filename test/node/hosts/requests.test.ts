@@ -1,6 +1,6 @@
 /** Overload and load sources in clusters in which all or some nodes measure requests. */
 import { expect, test } from 'vitest'
-import type { ClusterHostJson } from '../../../node/api/cluster-api.ts'
+import type { ClusterHostJson } from '../../../node/schema/cluster-api.ts'
 import { HOST_COLUMNS } from '../../../node/hosts/columns.ts'
 import { headline } from '../../../node/hosts/headline.ts'
 import { loadSourceText, mixedSourcesText, responseTime } from '../../../node/hosts/requests.ts'

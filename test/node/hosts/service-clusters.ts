@@ -1,8 +1,8 @@
 /** Builds the response to a cluster query from a real cluster state with services. */
 import type { Member } from '../../../gossip/types.ts'
-import type { ClusterHostJson, ClusterJson } from '../../../node/api/cluster-api.ts'
-import { serviceSettingsJson } from '../../../node/control/service-status.ts'
-import { peersJson } from '../../../node/control/status.ts'
+import type { ClusterHostJson, ClusterJson } from '../../../node/schema/cluster-api.ts'
+import { serviceSettingsJson } from '../../../node/status/service-status.ts'
+import { peersJson } from '../../../node/status/status.ts'
 import { servicesOf, type ServiceTable } from '../../../node/services/table.ts'
 import { status } from '../api/control-fixtures.ts'
 import { clusterStateOf } from '../cluster-states.ts'

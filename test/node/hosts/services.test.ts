@@ -1,6 +1,6 @@
 /** The status of services in the headline, the problem list and the node states, from real cluster states. */
 import { describe, expect, test } from 'vitest'
-import type { ClusterJson } from '../../../node/api/cluster-api.ts'
+import type { ClusterJson } from '../../../node/schema/cluster-api.ts'
 import { hostJson } from '../../../node/cluster-query/responder.ts'
 import { faultWarnings } from '../../../node/health/faults.ts'
 import { headline } from '../../../node/hosts/headline.ts'

@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, test } from 'vitest'
-import type { ClusterHostJson } from '../../../node/api/cluster-api.ts'
+import type { ClusterHostJson } from '../../../node/schema/cluster-api.ts'
 import { isOverloaded, HOST_STATES, statesText, withStates, type KnownHost } from '../../../node/hosts/states.ts'
 import { hostJson } from '../../../node/cluster-query/responder.ts'
 import { TOO_OLD } from '../../../node/format.ts'

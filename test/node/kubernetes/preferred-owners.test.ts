@@ -1,9 +1,9 @@
 /** The choice of each VIP's preferred owner, and its transfer between nodes. */
 import { describe, expect, it } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
-import { rendezvous } from '../../../node/control/cluster-state-builder.ts'
 import type { KubeNode } from '../../../node/kubernetes/objects.ts'
 import { PreferredOwners } from '../../../node/kubernetes/preferred-owners.ts'
+import { rendezvous } from '../../../node/state/name-hashes.ts'
 import { memberOf } from '../members.ts'
 import { configOf, nodeOf } from './fixtures.ts'
 

@@ -1,8 +1,8 @@
 /** A node that does not accept a new VIP yet must keep getting the connections of the other services. */
 import { expect, it } from 'vitest'
-import { concludeMembers, makeMembershipState } from '../../../node/control/cluster-state.ts'
-import { TableBuilder } from '../../../node/kubernetes/service-table.ts'
-import { frontendsOf } from '../../../node/services/frontends.ts'
+import { concludeMembers, makeMembershipState } from '../../../node/state/cluster-state.ts'
+import { TableBuilder } from '../../../node/kubernetes/store-feed.ts'
+import { frontendsOf } from '../../../node/routing/frontends.ts'
 import { ServiceTable } from '../../../node/services/table.ts'
 import { servicePolicy } from '../../../policy/service-policy.ts'
 import { settingsWith } from '../../policy/views.ts'

@@ -1,10 +1,10 @@
 /** From the configured services and the member records to the datapath's frontends and backend nodes. */
 import { describe, expect, it } from 'vitest'
-import { ipNumber } from '../../../datapath/packet/ip-text.ts'
+import { ipNumber } from '../../../system/ip/ip-text.ts'
 import type { Member } from '../../../gossip/types.ts'
-import { MemberHistory } from '../../../node/control/member-history.ts'
+import { MemberHistory } from '../../../node/state/member-history.ts'
 import { serviceOn } from '../../../node/services/advertised.ts'
-import { frontendsOf } from '../../../node/services/frontends.ts'
+import { frontendsOf } from '../../../node/routing/frontends.ts'
 import { groupServices, type ServiceGroups } from '../../../node/services/groups.ts'
 import type { Service } from '../../../node/services/service.ts'
 import { ServiceTable } from '../../../node/services/table.ts'

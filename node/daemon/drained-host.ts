@@ -1,0 +1,29 @@
+/** Connects the drain logic to the control plane. */
+import { ipNumber } from '../../system/ip/ip-text.ts'
+import { ControlPlane } from '../control/control-plane.ts'
+import type { DrainParts } from '../deploy/drain.ts'
+import { OwnSockets } from '../health/own-sockets.ts'
+import { lastServicesOf, returningOf, takersOf, untakenOf } from '../state/successors.ts'
+
+/** Adapts the control plane to the interface that the drain logic needs. */
+export function drainedHost(control: ControlPlane, sockets: Pick<OwnSockets, 'list'>): DrainParts['control'] {
+  return {
+    drain: (drained) => control.record.setDrained(drained),
+    isDrained: () => control.clusterState.own.drained,
+    sockets: () => sockets.list(),
+    announced() {
+      const { self, announced, addresses } = control.clusterState
+      // A node IP cannot fail over, so flows redirected from it break when this node stops.
+      const own = addresses.filter(
+        (one) => one.own !== undefined && one.homes.some((preferredOwner) => preferredOwner.self),
+      )
+      const numbers = new Set([...announced, ...own.map(({ address }) => address)].map(ipNumber))
+      return { self: self.index, addresses: numbers, texts: announced }
+    },
+    takers: () => takersOf(control.clusterState),
+    lastServices: () => lastServicesOf(control.latest()),
+    returning: () => returningOf(control.clusterState),
+    untaken: () => untakenOf(control.clusterState),
+    anycast: () => new Set(control.clusterState.config.anycast.map(ipNumber)),
+  }
+}

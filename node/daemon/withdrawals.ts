@@ -1,0 +1,102 @@
+/** Keeps what a reload has removed in service until its connections have finished. */
+import type { Config, ConfigFile } from '../config/keys.ts'
+import type { Service } from '../services/service.ts'
+import { serviceTableOf } from '../services/table.ts'
+import { uncovered, withWithdrawn } from '../services/withdrawn.ts'
+import type { LiveFlows } from '../deploy/drain.ts'
+
+interface Pending<T> {
+  item: T
+  untilMs: number
+}
+
+/**
+ * Tracks VIPs and services that were removed from the configuration but still have connections. They stay announced and
+ * served until those connections finish or the drain timeout expires, because the connections depend on the VIP owner's
+ * ARP replies.
+ *
+ *     removed from the configuration ─▶ still announced and served ─┬─ no connections ─▶ removed from the member
+ *                                                                   ╰─ timeout ────────▶ record, then from all hosts
+ *
+ * Remove a VIP from DNS first: it keeps accepting new connections while it is being withdrawn.
+ */
+export class Withdrawals {
+  #addresses: Pending<string>[] = []
+  #anycast: Pending<string>[] = []
+  #services: Pending<Service>[] = []
+
+  get isEmpty(): boolean {
+    return this.#addresses.length + this.#anycast.length + this.#services.length === 0
+  }
+
+  /** Returns a copy, so that a failed reload leaves the original unchanged. */
+  copy(): Withdrawals {
+    const copy = new Withdrawals()
+    copy.become(this)
+    return copy
+  }
+
+  become(other: Withdrawals): void {
+    this.#addresses = [...other.#addresses]
+    this.#anycast = [...other.#anycast]
+    this.#services = [...other.#services]
+  }
+
+  /** Names of the VIPs and services that are being withdrawn. */
+  names(): string[] {
+    const addresses = [...this.#addresses, ...this.#anycast].map(({ item }) => item)
+    return [...addresses, ...this.#services.map(({ item }) => item.name)]
+  }
+
+  /**
+   * Starts withdrawing the VIPs, services and ports that were removed in the `next` configuration. Cancels the withdrawal of
+   * those that were added back.
+   */
+  note(before: ConfigFile, next: ConfigFile, nowMs: number): void {
+    const untilMs = nowMs + next.exits.drainTimeoutMs
+    const gone = <T>(pending: Pending<T>[], earlier: readonly T[], later: readonly T[], key: (item: T) => string) => {
+      const named = new Set(later.map(key))
+      const known = new Set(pending.map(({ item }) => key(item)))
+      const added = earlier.filter((item) => !named.has(key(item)) && !known.has(key(item)))
+      return [...pending.filter(({ item }) => !named.has(key(item))), ...added.map((item) => ({ item, untilMs }))]
+    }
+    this.#addresses = gone(this.#addresses, before.published, next.published, (address) => address)
+    this.#anycast = gone(this.#anycast, before.anycast, next.anycast, (address) => address)
+    const table = serviceTableOf(next)
+    this.#services = [...this.#services, ...serviceTableOf(before).all.map((item) => ({ item, untilMs }))].flatMap(
+      (pending) => uncovered(pending.item, table).map((item) => ({ ...pending, item })),
+    )
+  }
+
+  /**
+   * Finishes the withdrawal of VIPs and services that have no connections left or have timed out.
+   * @param elsewhere whether a peer also has the VIP configured, in which case the VIP has moved and needs no drain
+   * @returns whether anything was removed
+   */
+  finish(flows: LiveFlows, elsewhere: (address: string) => boolean, nowMs: number): boolean {
+    const before = this.names().length
+    const isPending = ({ item, untilMs }: Pending<string>): boolean =>
+      nowMs < untilMs && flows.at(item) > 0 && !elsewhere(item)
+    this.#addresses = this.#addresses.filter(isPending)
+    this.#anycast = this.#anycast.filter(isPending)
+    this.#services = this.#services.filter(({ item, untilMs }) => nowMs < untilMs && flows.of(item) > 0)
+    return this.names().length < before
+  }
+
+  /** Returns a configuration plus the VIPs that are still being withdrawn. */
+  over({ services: _services, ...config }: ConfigFile): Config {
+    return {
+      ...config,
+      published: [...config.published, ...this.#addresses.map(({ item }) => item)],
+      anycast: [...config.anycast, ...this.#anycast.map(({ item }) => item)],
+    }
+  }
+
+  /** Returns the services of a configuration plus those that are still being withdrawn. */
+  servicesOver(config: ConfigFile): readonly Service[] {
+    return withWithdrawn(
+      serviceTableOf(config),
+      this.#services.map(({ item }) => item),
+    ).all
+  }
+}

@@ -1,0 +1,205 @@
+/**
+ * Fills the service store from Services, EndpointSlices and Nodes. Every daemon does so for itself, so a node knows
+ * where the pods are even while the daemons there are down. Does no I/O.
+ *
+ * Only the addresses and ports in a Service's status count, because the allocator has checked those for conflicts.
+ */
+import { isDeepStrictEqual } from 'node:util'
+import { OFFERS_MAX } from '../../gossip/offers.ts'
+import { formatIpBlock, ipBlockOf, parseIpPrefix } from '../config/ip.ts'
+import type { Config } from '../config/keys.ts'
+import type { KubernetesConfig } from '../config/kubernetes-keys.ts'
+import { blockContains } from '../config/rule.ts'
+import { PREFIXES_MAX } from '../config/service-rules.ts'
+import type { Backends } from '../services/service.ts'
+import { definitionOf, type ServiceStore, type SourcedService } from '../services/store.ts'
+import {
+  oldestFirst,
+  parsePortId,
+  type KubeNode,
+  type KubeObjects,
+  type KubeService,
+  type KubeSlice,
+} from './objects.ts'
+import { isIncluded, isOurs, nodeIpsOf } from './scope.ts'
+import type { SliceChange } from './watches.ts'
+
+type TableConfig = Pick<Config, 'publishedRanges'> & { readonly kubernetes: KubernetesConfig }
+
+/** The services of one Service, and the objects that they were derived from. */
+interface Derived {
+  readonly service: KubeService
+  readonly slices: readonly KubeSlice[]
+  readonly candidates: Candidates
+  readonly parts: readonly SourcedService[]
+}
+
+/** The nodes that may serve a Service. Most Services share one such object. */
+interface Candidates {
+  readonly names: ReadonlySet<string>
+  /**
+   * `externalTrafficPolicy: Cluster`: kube-proxy on any node reaches every pod. A connection depends on that node's
+   * conntrack entry, so cordoned nodes are avoided.
+   */
+  readonly proxies: Backends
+}
+
+export class StoreFeed {
+  readonly #config: TableConfig
+  readonly #store: ServiceStore
+  #nodes: readonly KubeNode[] = []
+  /** By the addresses in the status; with a pool, there is only one entry. */
+  #candidates = new Map<string, Candidates>()
+  #derived = new Map<string, Derived>()
+
+  constructor(config: TableConfig, store: ServiceStore) {
+    this.#config = config
+    this.#store = store
+  }
+
+  /** Applies a complete set of objects. Only Services whose objects have changed are derived again. */
+  replace({ services, slices, nodes }: KubeObjects): void {
+    const { kubernetes } = this.#config
+    const included = nodes.filter((node) => isIncluded(node, kubernetes))
+    const known = isSameList(included, this.#nodes) ? this.#candidates : undefined
+    this.#nodes = included
+    this.#candidates = new Map()
+    const slicesOf = Map.groupBy(slices, ({ service }) => service)
+    const derive = (service: KubeService): Derived => {
+      const [own, before] = [slicesOf.get(service.key) ?? [], this.#derived.get(service.key)]
+      const candidates = this.#candidatesOf(service, known)
+      if (before?.service === service && before.candidates === candidates && isSameList(own, before.slices))
+        return before
+      return { service, slices: own, candidates, parts: this.#partsOf(service, own, candidates) }
+    }
+    const ours = oldestFirst(services.filter((service) => isOurs(service, kubernetes)))
+    this.#derived = new Map(ours.map((service) => [service.key, derive(service)]))
+    this.#storeAll()
+  }
+
+  /** Applies the change of one EndpointSlice. */
+  changeSlice({ before, now }: SliceChange): void {
+    const keys = new Set(
+      [before, now].flatMap((slice) => (slice && this.#derived.has(slice.service) ? slice.service : [])),
+    )
+    for (const key of keys) {
+      const known = this.#derived.get(key)!
+      const slices = [...known.slices.filter((slice) => slice !== before), ...(now?.service === key ? [now] : [])]
+      const parts = this.#partsOf(known.service, slices, known.candidates)
+      this.#derived.set(key, { ...known, slices, parts })
+      const { table } = this.#store.current
+      const isStored = (part: SourcedService): boolean =>
+        isDeepStrictEqual(definitionOf(part), table.all[table.placeOf(part.name)])
+      // If the definitions change, so may the services that fit within the limits.
+      if (parts.length === known.parts.length && parts.every(isStored))
+        for (const part of parts) this.#store.upsert(part)
+      else this.#storeAll()
+    }
+  }
+
+  #storeAll(): void {
+    this.#store.replace(withinLimits([...this.#derived.values()].flatMap(({ parts }) => parts)))
+  }
+
+  #candidatesOf({ assigned }: KubeService, known: ReadonlyMap<string, Candidates> | undefined): Candidates {
+    const { publishedRanges: pool, kubernetes } = this.#config
+    const key = pool.length > 0 ? '' : assigned.addresses.join()
+    let candidates = this.#candidates.get(key) ?? known?.get(key)
+    if (candidates === undefined) {
+      // Without a pool, kube-proxy translates packets to a node IP only if the status lists that IP.
+      const listed = new Set(assigned.addresses)
+      const nodes = this.#nodes.filter(
+        (node) => pool.length > 0 || nodeIpsOf(node, kubernetes).some((ip) => listed.has(ip)),
+      )
+      const schedulable = nodes.filter(({ isCordoned }) => !isCordoned)
+      const proxies = new Map((schedulable.length > 0 ? schedulable : nodes).map(({ name }) => [name, {}]))
+      candidates = { names: new Set(nodes.map(({ name }) => name)), proxies }
+    }
+    this.#candidates.set(key, candidates)
+    return candidates
+  }
+
+  /** Returns one service for each protocol and set of backend nodes. Named target ports may exist on only some pods. */
+  #partsOf(service: KubeService, slices: readonly KubeSlice[], { names, proxies }: Candidates): SourcedService[] {
+    const { publishedRanges: pool } = this.#config
+    const { addresses, ports: admitted } = service.assigned
+    const vips = addresses.filter((address) => pool.some((range) => blockContains(range, address)))
+    if ((pool.length > 0 ? vips.length : names.size) === 0) return []
+    const ports = service.ports.flatMap(({ id, name }) => {
+      const { protocol, port } = parsePortId(id)
+      if (!admitted.includes(id) || (protocol !== 'tcp' && protocol !== 'udp')) return []
+      const own = slices.filter(({ family, portNames }) => family === service.families[0] && portNames.includes(name))
+      return {
+        id,
+        protocol,
+        port,
+        backends: service.isLocal ? nodesWithPods(own, names) : hasPods(own) ? proxies : NO_BACKENDS,
+      } as const
+    })
+    const groups = Map.groupBy(ports, ({ protocol, backends }) =>
+      backends === proxies ? protocol : JSON.stringify([protocol, ...backends]),
+    )
+    const allow = service.sourceRanges.flatMap(canonicalBlock)
+    return [...groups.values()].map((same, at) => {
+      const { id, protocol, port, backends } = same[0]!
+      return {
+        name: at === 0 ? service.key : `${service.key}:${id}`,
+        protocol,
+        port,
+        ports: same.map((one) => ({ first: one.port, last: one.port })),
+        backends,
+        ...(pool.length > 0 && { vips }),
+        // kube-proxy remembers a client's pod only on one node, so the client must always reach that node.
+        ...(service.hasAffinity && { affinity: 'client' as const }),
+        ...(allow.length > 0 && { allow }),
+      }
+    })
+  }
+}
+
+/** `externalTrafficPolicy: Local`: the nodes with ready pods, or else those whose terminating pods still serve. */
+function nodesWithPods(slices: readonly KubeSlice[], nodes: ReadonlySet<string>): Backends {
+  const count = (state: 'ready' | 'terminating'): Backends => {
+    const pods = new Map<string, number>()
+    for (const [name, number] of slices.flatMap((slice) => Object.entries(slice[state])))
+      pods.set(name, (pods.get(name) ?? 0) + number)
+    const names = [...pods.keys()].filter((name) => nodes.has(name)).toSorted()
+    return new Map(names.map((name) => [name, { endpoints: pods.get(name)! }]))
+  }
+  const ready = count('ready')
+  return ready.size > 0 ? ready : count('terminating')
+}
+
+const NO_BACKENDS: Backends = new Map()
+
+function hasPods(slices: readonly KubeSlice[]): boolean {
+  return slices.some(({ ready, terminating }) => Object.keys({ ...ready, ...terminating }).length > 0)
+}
+
+/** Kubernetes accepts host bits in a source range. */
+function canonicalBlock(text: string): string[] {
+  const prefix = parseIpPrefix(text)
+  return prefix === undefined ? [] : [formatIpBlock(ipBlockOf(prefix.address, prefix.prefixLength))]
+}
+
+/**
+ * Drops services that overlap an older one, which happens only if someone else writes a status, and everything that the
+ * datapath has no space for. kube-proxy still enforces a dropped list of source ranges.
+ */
+function withinLimits(services: readonly SourcedService[]): SourcedService[] {
+  const taken = new Set<string>()
+  let prefixes = 0
+  return services.slice(0, OFFERS_MAX).flatMap((service) => {
+    const { protocol, ports, vips = [''], allow = [] } = service
+    const frontends = vips.flatMap((vip) => ports.map(({ first }) => `${vip} ${protocol} ${first}`))
+    if (frontends.some((frontend) => taken.has(frontend))) return []
+    for (const frontend of frontends) taken.add(frontend)
+    if (prefixes + allow.length > PREFIXES_MAX) return { ...service, allow: undefined }
+    prefixes += allow.length
+    return service
+  })
+}
+
+function isSameList(a: readonly unknown[], b: readonly unknown[]): boolean {
+  return a.length === b.length && a.every((item, at) => item === b[at])
+}

@@ -1,0 +1,108 @@
+/** Computes the routing table of one service group, in the datapath's format. Pure. */
+import { isDeepStrictEqual } from 'node:util'
+import type { SnapshotTable } from '../../datapath/snapshot.ts'
+import { loadThreshold, servicePolicy } from '../../policy/service-policy.ts'
+import type { PolicyMember, PolicySettings, PolicyView, RoutingTable } from '../../policy/types.ts'
+import { RING_SLOTS_MAX } from '../constants.ts'
+import type { Restriction } from '../state/inputs.ts'
+import type { ServiceGroup } from '../state/service-state.ts'
+
+/** A service group, with the restrictions that outlier ejection has put on its nodes, by node id. */
+export interface RestrictedGroup {
+  readonly group: ServiceGroup
+  readonly restrictions: ReadonlyMap<string, Restriction> | undefined
+}
+
+/** The inputs that all groups have in common. */
+export interface TableInputs {
+  /** The health of the members is ignored. */
+  readonly view: PolicyView
+  readonly settings: PolicySettings
+  /** Whether routers may move flows between entry nodes, which then find their backend nodes by the Maglev table. */
+  readonly hasAnycast: boolean
+  readonly seed: number
+  readonly nowMs: number
+}
+
+export interface GroupTable {
+  readonly table: SnapshotTable
+  readonly result: RoutingTable
+  /** See `loadThreshold`. */
+  readonly loadThreshold: number
+}
+
+/** Returns the policy's input for a group. */
+export function viewOf({ group, restrictions }: RestrictedGroup, view: PolicyView, nowMs: number): PolicyView {
+  const members = view.members.map((member): PolicyMember => {
+    const backend = group.backends.get(member.index)
+    const own: PolicyMember = { ...member, health: backend?.health ?? 'refused' }
+    if (backend !== undefined) own.eligibleForMs = Math.min(member.eligibleForMs, nowMs - backend.sinceMs)
+    if (backend?.share !== undefined) own.fixedShare = backend.share
+    if (backend?.endpoints !== undefined) own.endpoints = backend.endpoints
+    if (restrictions?.has(member.id)) own.share = restrictions.get(member.id)!.share
+    return own
+  })
+  return { ...view, members, ...(group.isRemote && { isRemote: true }), ...(group.affinity && { hasAffinity: true }) }
+}
+
+/** @param before the group's previous table. Whatever is unchanged keeps its identity, and is not written again. */
+export function groupTable(restricted: RestrictedGroup, inputs: TableInputs, before?: GroupTable): GroupTable {
+  const { group, restrictions } = restricted
+  const view = viewOf(restricted, inputs.view, inputs.nowMs)
+  const settings = {
+    ...inputs.settings,
+    name: group.policy ?? inputs.settings.name,
+    hasSmallFallback: group.isSelective && !inputs.hasAnycast,
+    previous: before?.result,
+  }
+  const result = servicePolicy(view, settings, inputs.seed)
+  const { ring, fallback, settled, fixed, ...options } = result
+  const refusing = view.members
+    .filter(({ id, health }) => health === 'refused' || restrictions?.get(id)?.isRefusing)
+    .map(({ index }) => index)
+  const known = before?.table
+  const table: SnapshotTable = {
+    ...options,
+    ...(group.isRemote && { isRemote: true }),
+    ...(view.isLive && settings.name !== 'above-average' && { ignoresLoad: true }),
+    ring: slotsOf(ring, known?.ring),
+    fallback: slotsOf(fallback, known?.fallback),
+    ...(settled !== undefined && { settled: slotsOf(settled, known?.settled) }),
+    ...(fixed !== undefined && { fixed: slotsOf(fixed, known?.fixed) }),
+    ...(refusing.length > 0 && { refusing: slotsOf(refusing, known?.refusing) }),
+  }
+  return {
+    table: isDeepStrictEqual(table, known) ? known! : table,
+    result,
+    loadThreshold: loadThreshold(view, settings),
+  }
+}
+
+const hashTables = new WeakMap<readonly number[], Uint16Array>()
+
+function slotsOf(list: readonly number[], known: Uint16Array | undefined): Uint16Array {
+  if (list.length <= RING_SLOTS_MAX) {
+    const isSame = known?.length === list.length && list.every((member, slot) => member === known[slot])
+    return isSame ? known : Uint16Array.from(list)
+  }
+  // Groups share a hash table, because the eBPF datapath has limited space. It is in shared memory, because the packet
+  // thread rarely collects garbage and would accumulate megabytes of copies.
+  let slots = hashTables.get(list)
+  if (slots === undefined) {
+    slots = new Uint16Array(new SharedArrayBuffer(list.length * Uint16Array.BYTES_PER_ELEMENT))
+    slots.set(list)
+    hashTables.set(list, slots)
+  }
+  return slots
+}
+
+/**
+ * Returns a routing table that keeps all new flows local. A stateless table is returned unchanged, because it also
+ * routes the packets of existing flows. So is a table whose flows must not be served by just any node.
+ */
+export function keepingLocal(table: SnapshotTable): SnapshotTable {
+  const { fixed: _fixed, ...shared } = table
+  return table.stateless || table.affinity || table.isRemote
+    ? table
+    : { ...shared, localLimit: Infinity, ring: new Uint16Array(0) }
+}

@@ -1,0 +1,37 @@
+/** Gives each port and port range of each service a slot (datapath/delivery/service-slots.ts). */
+import type { ServiceSlots } from '../../datapath/delivery/service-slots.ts'
+import { ipNumber } from '../../system/ip/ip-text.ts'
+import { toNodePort } from '../services/node-ports.ts'
+import { runsOn, type Selectable, type Service } from '../services/service.ts'
+import type { StoredServices } from '../services/store.ts'
+import type { ServiceTable } from '../services/table.ts'
+
+/** The slots of each service, in the order of its `ports`. */
+export type Slots = ReadonlyMap<Service, readonly number[]>
+
+export class SlotAssigner {
+  readonly #slots: Pick<ServiceSlots, 'assign'> | undefined
+  #table: ServiceTable | undefined
+  #assigned: Slots = new Map()
+
+  /** @param slots undefined without transparent delivery; no service then has slots */
+  constructor(slots?: Pick<ServiceSlots, 'assign'>) {
+    this.#slots = slots
+  }
+
+  /** Returns the same object until the services change. */
+  update({ table, backends }: StoredServices, self: Selectable): Slots {
+    if (table === this.#table || this.#slots === undefined) return this.#assigned
+    this.#table = table
+    // This node's own services come first, in case the slots run out.
+    const own = table.all.filter((service, place) => runsOn(service, self, backends[place]))
+    const services = [...new Set([...own, ...table.all])]
+    const slots = this.#slots.assign(
+      services.flatMap(({ protocol, ports, vips }) => {
+        const addresses = vips?.map(ipNumber)
+        return ports.map((range) => ({ ...toNodePort(protocol, range), ...(addresses && { addresses }) }))
+      }),
+    )
+    return (this.#assigned = new Map(services.map((service) => [service, slots.splice(0, service.ports.length)])))
+  }
+}

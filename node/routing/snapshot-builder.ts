@@ -1,0 +1,166 @@
+/** Builds the part of the datapath's snapshot that describes the nodes and addresses of the cluster. Pure. */
+import { parseIpv4, parseMac } from '../../system/ip/bytes.ts'
+import { ipNumber, parseIpv6 } from '../../system/ip/ip-text.ts'
+import type { SnapshotAddress, SnapshotMember, SnapshotCluster } from '../../datapath/snapshot.ts'
+import type { Attachment, Member } from '../../gossip/types.ts'
+import { entryNodeOf, isClaimed, present, type Vip } from '../state/claims.ts'
+import { hasAddressMismatch, isPreferred } from '../../gossip/preferred.ts'
+import { restoredAddress } from '../state/host-plan.ts'
+import { hasStopped } from '../state/own-record.ts'
+import { snapshotProbe, tunnelPortOf } from '../state/path-choice.ts'
+import { mayServe, type KnownMember, type ClusterState } from '../state/cluster-state.ts'
+
+const NO_MAC = new Uint8Array(6)
+
+/** Returns how to handle flow misses (mid-stream packets without a flow entry) for an address. */
+export type FlowMissesOf = (address: string) => SnapshotAddress['flowMisses']
+
+export function buildCluster(clusterState: ClusterState, flowMissesOf: FlowMissesOf): SnapshotCluster {
+  const { known, addresses, config, claims, unsure: stale, wireguard } = clusterState
+  const size = known.reduce((max, { index }) => Math.max(max, index + 1), 0)
+  const members: (SnapshotMember | undefined)[] = Array.from({ length: size }, () => undefined)
+  const probed = new Set(probedAt(known).values())
+  for (const one of known) members[one.index] = snapshotMember(one, probed.has(one), clusterState)
+  const stopped = known
+    .filter(({ member }) => hasStopped(member))
+    .map(({ index, generation, firstGeneration }) => ({ index, generation, firstGeneration }))
+  const announced = new Set(stale ? [] : clusterState.announced)
+  const indices = new Map(known.map(({ id, index }) => [id, index]))
+  const restores = restoredAddress(config)
+  return {
+    self: clusterState.self.index,
+    members,
+    ...(stopped.length > 0 && { stopped }),
+    addresses: addresses.map((published): SnapshotAddress => ({
+      ...numberOf(published),
+      ...roleOf(announced.has(published.address), indices.get(claims.formers.get(published.address) ?? '')),
+      ...(published.isAnycast && { isAnycast: true as const }),
+      ...(!isClaimed(published) && published.vipOwners.some(({ self }) => self) && { isRouted: true as const }),
+      ...aliasFieldsOf(published, clusterState, indices),
+      flowMisses: flowMissesOf(published.address),
+    })),
+    ...(claims.isPassive && { isPassive: true as const }),
+    ...(wireguard !== undefined && { wireguard }),
+    ...(restores !== undefined && { restores: parseIpv4(restores) }),
+    guessesUntilMs: clusterState.guessesUntilMs,
+  }
+}
+
+/**
+ * Returns the details of an alias address: for this node's alias, the node IP to translate it to; for a peer's alias,
+ * the peer to which replies are tunneled.
+ */
+function aliasFieldsOf(
+  vip: Vip,
+  { config, own: { isLeaving } }: ClusterState,
+  indices: ReadonlyMap<string, number>,
+): Pick<SnapshotAddress, 'own' | 'home' | 'isClosing'> {
+  const { own } = vip
+  const home = entryNodeOf(vip)
+  if (own === undefined || home === undefined) return {}
+  if (!home.self) {
+    const index = indices.get(home.record.id)
+    return index === undefined ? {} : { home: index }
+  }
+  const ipv6 = parseIpv6(own)
+  // Behind 1:1 NAT, arriving packets carry the local node IP instead of the address that peers use.
+  const address = ipv6 === undefined ? config.nodeAddress : own
+  return {
+    own: { address: ipNumber(address), ...(ipv6 !== undefined && { ipv6 }) },
+    ...(isLeaving && { isClosing: true }),
+  }
+}
+
+/** Cache of parsed service addresses, which rarely change between snapshots. */
+const numbers = new WeakMap<Vip, Pick<SnapshotAddress, 'address' | 'ipv6'>>()
+
+function numberOf(published: Vip): Pick<SnapshotAddress, 'address' | 'ipv6'> {
+  const known = numbers.get(published)
+  if (known !== undefined) return known
+  const ipv6 = parseIpv6(published.address)
+  const made = { address: ipNumber(published.address), ...(ipv6 !== undefined && { ipv6 }) }
+  numbers.set(published, made)
+  return made
+}
+
+function roleOf(announced: boolean, newVipOwner: number | undefined): Pick<SnapshotAddress, 'role' | 'newVipOwner'> {
+  if (announced) return { role: 'announcer' }
+  return newVipOwner === undefined ? { role: 'other' } : { role: 'former', newVipOwner }
+}
+
+/**
+ * Returns the peers to probe, by node IP. The datapath identifies probe replies by node IP, so if two peers advertise
+ * the same IP, only the more plausible owner is probed.
+ */
+function probedAt(members: readonly KnownMember[]): Map<string, KnownMember> {
+  const found = new Map<string, KnownMember>()
+  for (const known of members) {
+    const { gossipAddress } = known.member.record
+    const other = found.get(gossipAddress)
+    if (known.probe === undefined || (other !== undefined && isProbedFirst(other.member, known.member))) continue
+    found.set(gossipAddress, known)
+  }
+  return found
+}
+
+function isProbedFirst(a: Member, b: Member): boolean {
+  return present(a) === present(b) ? isPreferred(a, b) : present(a)
+}
+
+function snapshotMember(
+  known: KnownMember,
+  isProbed: boolean,
+  { config, routers, links, wireguard }: ClusterState,
+): SnapshotMember | undefined {
+  const { member, ways, mode, probe } = known
+  if (mode === undefined) return undefined
+  const { record } = member
+  const { link } = ways
+  const isRouter = member.metAt !== undefined && routers.addresses.has(member.metAt)
+  const isOwn = ({ mac }: Attachment): boolean => isRouter || !routers.macs.has(mac)
+  return {
+    id: record.id,
+    generation: known.generation,
+    ...(known.firstGeneration < known.generation && { firstGeneration: known.firstGeneration }),
+    eligible: mayServe(known),
+    existing: known.existing,
+    mode,
+    ifindex: link === undefined ? 0 : (links.ifindexOf.get(link.ours.address) ?? 0),
+    mac: link === undefined ? NO_MAC : parseMac(link.theirs.mac),
+    macs: record.attachments.filter(isOwn).map(({ mac }) => parseMac(mac)),
+    address: parseIpv4(record.gossipAddress),
+    ...(record.sourceAddresses !== undefined && { sourceAddresses: record.sourceAddresses.map(ipNumber) }),
+    ...(hasAddressMismatch(member) && { isElsewhere: true as const }),
+    mtu: link === undefined ? links.mtu : Math.min(link.ours.mtu, link.theirs.mtu),
+    ...(wireguard !== undefined && record.encryption !== undefined
+      ? { encrypted: true as const }
+      : tunnelPortOf(config, record)),
+    ...(probe === undefined || !isProbed ? {} : { probe: snapshotProbe(ways, parseIpv4(probe), member.status) }),
+  }
+}
+
+/**
+ * Adds the nodes and addresses that were in the previous daemon's snapshot but have not been rediscovered by gossip
+ * yet, so that their flows survive the restart. This requires unchanged node indices (member-index.ts). If this node's
+ * own index has changed, no index can be trusted, and nothing is added.
+ */
+export function withBefore(snapshot: SnapshotCluster, before: SnapshotCluster): SnapshotCluster {
+  if (snapshot.self !== before.self) return snapshot
+  const size = Math.max(snapshot.members.length, before.members.length)
+  const members = Array.from({ length: size }, (_, index) => {
+    const { [index]: known } = snapshot.members
+    const { [index]: kept } = before.members
+    if (known !== undefined || kept === undefined) return known
+    const { probe: _probe, ...member } = kept
+    return { ...member, eligible: false }
+  })
+  const knownAddresses = new Set(snapshot.addresses.map(({ address }) => address))
+  const others = before.addresses.filter(({ address }) => !knownAddresses.has(address))
+  const addresses = others.map(({ address, ipv6 }): SnapshotAddress => ({
+    address,
+    ...(ipv6 !== undefined && { ipv6 }),
+    role: 'other',
+    flowMisses: { do: 'hold', elsewhere: true },
+  }))
+  return { ...snapshot, members, addresses: [...snapshot.addresses, ...addresses] }
+}

@@ -1,0 +1,171 @@
+/** Derives the host plan, the desired network configuration of this host, from the cluster state. Pure. */
+import type { MssClamp } from '../../datapath/host/nft.ts'
+import type { HostPlan, RoutePlan } from '../../datapath/host/plan.ts'
+import { WIREGUARD_BYTES, type WgIngress } from '../../datapath/host/wireguard.ts'
+import { isAliasAddress } from '../../system/ip/alias-address.ts'
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
+import { UDP_HEADER_BYTES } from '../../datapath/snapshot.ts'
+import { commonSegment, PUBLISHED_MAX, type Vip } from './claims.ts'
+import type { Config } from '../config/keys.ts'
+import { isPlaceholder } from '../config/placeholder.ts'
+import { nodePortsOf, openPortsOf } from '../services/node-ports.ts'
+import type { ServiceTable } from '../services/table.ts'
+import type { HostAttachment } from '../links/host-facts.ts'
+import { encryptionBetween } from './path-choice.ts'
+import { arrivingNodeIps } from './own-record.ts'
+import { arrivingMtu } from './segment-mtus.ts'
+import type { MembershipState } from './cluster-state.ts'
+
+const IPV4_TCP_HEADERS_BYTES = 40
+const IPV6_TCP_HEADERS_BYTES = 60
+/**
+ * Minimum MSS that every host must accept (RFC 9293, 3.7.1; RFC 8200, 5). Smaller values derived from a peer's MTU are
+ * ignored.
+ */
+const IPV4_MSS_MIN = 536
+const IPV6_MSS_MIN = 1_220
+const OUTER_HEADER_BYTES = 20
+/**
+ * Internet path MTU. In node-IP mode, tunnels may cross the internet even if the NICs at both ends have a larger MTU.
+ */
+const INTERNET_MTU = 1_500
+
+/** Returns the VIP in NAT mode. Configuration validation ensures that there is exactly one. */
+export function restoredAddress({ addressing, publishedRanges }: Pick<Config, 'addressing' | 'publishedRanges'>) {
+  return addressing === 'nat' ? publishedRanges[0]!.split('/', 1)[0]! : undefined
+}
+
+/**
+ * Builds the host plan. The host accepts and steers every service address in the cluster, whichever node announces it.
+ *
+ * Flows for a VIP whose preferred owner is on another L2 segment arrive through a tunnel, so the MSS for that VIP is
+ * clamped to leave space for the outer header. The MSS is also clamped to the smallest MTU of any possible VIP owner.
+ * NAT mode adds no header, and also steers the service ports of the node IPs.
+ * @param wgIngress WireGuard ingress device, if this node encrypts
+ * @param kept service addresses left by the previous daemon that no peer has advertised yet
+ * @param keptApart service addresses that were anycast under the previous daemon
+ * @param routes routes for the anycast addresses that this node announces
+ */
+export function hostPlan(
+  view: Pick<MembershipState, 'addresses' | 'mtus'>,
+  attachments: readonly HostAttachment[],
+  config: Pick<
+    Config,
+    | 'addressing'
+    | 'anycast'
+    | 'encryption'
+    | 'kubernetes'
+    | 'nodeAddress'
+    | 'nodeAddressIpv6'
+    | 'reachedAt'
+    | 'publishNodeAddress'
+    | 'datapath'
+    | 'tunnels'
+  >,
+  services: ServiceTable,
+  wgIngress?: WgIngress,
+  kept: readonly string[] = [],
+  keptApart: readonly string[] = [],
+  routes?: RoutePlan,
+): HostPlan {
+  const { addressing, datapath } = config
+  // Keep only as many leftover addresses as fit within the cluster's address limit. Other addresses may have been added
+  // while this daemon was down.
+  const stillKept = kept.slice(0, Math.max(0, PUBLISHED_MAX - view.addresses.length))
+  const isNat = addressing === 'nat'
+  const own = arrivingNodeIps(config).map(({ address }) => address)
+  const all = [...view.addresses.map(({ address }) => address), ...stillKept]
+  // An IPv6-only host cannot reply from an IPv4 address.
+  const answerable = isPlaceholder(config.nodeAddress) ? all.filter(isIpv6Text) : all
+  // Serving another node's alias address needs the tc egress hook, which tunnels the replies back to that node. A host
+  // without the hook therefore accepts only its own alias addresses. This is safe, because entry nodes of all versions
+  // redirect only to nodes that accept their alias address.
+  const ownAliases = arrivingNodeIps(config).map(({ inner }) => inner)
+  const vips = attachments.some(({ hasIngressQdisc }) => hasIngressQdisc === true)
+    ? answerable.filter((address) => !isAliasAddress(address) || ownAliases.includes(address))
+    : answerable
+  const spread = new Set([
+    ...view.addresses.flatMap(({ address, isAnycast }) => (isAnycast === true ? address : [])),
+    ...config.anycast,
+    ...keptApart,
+  ])
+  const anycast = vips.filter((address) => spread.has(address))
+  const foreignIpip = leavesIpipToKernel(config) && { hasForeignIpip: true as const }
+  return {
+    device: datapath.device,
+    interfaces: [
+      ...attachments.map(({ interface: name, ifindex, mac, address }) => ({
+        name,
+        ifindex,
+        mac,
+        address,
+        ...foreignIpip,
+      })),
+      ...(wgIngress === undefined
+        ? []
+        : [{ ...wgIngress, address: config.reachedAt ?? config.nodeAddress, isWgIngress: true as const }]),
+    ],
+    vips,
+    ...(anycast.length > 0 && { anycast }),
+    clamps: clamps(view, attachments, config, stillKept).filter(({ address }) => vips.includes(address)),
+    ...(routes !== undefined && { routes }),
+    ...(own.length > 0 && { ownAddresses: own }),
+    ...(config.tunnels === 'udp' && { hasUdpTunnels: true as const }),
+    ...((isNat || own.length > 0) && {
+      nodePorts: nodePortsOf(services),
+    }),
+    ...(config.kubernetes !== undefined && { openPorts: openPortsOf(services, vips) }),
+  }
+}
+
+/** Whether IPIP is left to the kernel. A Kubernetes network plugin, such as Calico, may carry pod traffic in it. */
+export function leavesIpipToKernel({ kubernetes, tunnels }: Pick<Config, 'kubernetes' | 'tunnels'>): boolean {
+  return kubernetes !== undefined && tunnels === 'udp'
+}
+
+function clamps(
+  { addresses, mtus }: Pick<MembershipState, 'addresses' | 'mtus'>,
+  attachments: readonly HostAttachment[],
+  { addressing, encryption, tunnels }: Pick<Config, 'addressing' | 'encryption' | 'tunnels'>,
+  kept: readonly string[],
+): MssClamp[] {
+  // A host without interfaces has no connections to clamp.
+  if (attachments.length === 0) return []
+  const own = attachments.map(({ mtu }) => mtu)
+  const [smallest, largest] = [Math.min(...own), Math.max(...own)]
+  const carrierBytes = encryption === 'none' ? (tunnels === 'udp' ? UDP_HEADER_BYTES : 0) : WIREGUARD_BYTES
+  const addedBytes = addressing === 'nat' ? 0 : OUTER_HEADER_BYTES + carrierBytes
+  const aliasSize = (arriving: number): number => Math.min(arriving, INTERNET_MTU) - addedBytes
+  const isTunnelled = ({ homes }: Vip): boolean =>
+    addressing !== 'nat' &&
+    homes.some(
+      ({ self, record }) =>
+        !self &&
+        (addressing === 'ipip' ||
+          encryptionBetween(encryption, record) === 'all' ||
+          commonSegment(attachments, record.attachments) === undefined),
+    )
+  const sizes = [
+    ...addresses.map((one) => {
+      const arriving = Math.min(smallest, arrivingMtu(one, mtus))
+      const isAlias = one.own !== undefined
+      const size = isAlias ? aliasSize(arriving) : isTunnelled(one) ? arriving - addedBytes : arriving
+      return { address: one.address, size, isBothWays: isAlias }
+    }),
+    // The preferred owners and segments of the addresses left by the previous daemon are not known yet.
+    ...kept.map((address) => {
+      const arriving = Math.min(smallest, ...mtus.values())
+      const isAlias = isAliasAddress(address)
+      return { address, size: isAlias ? aliasSize(arriving) : arriving - addedBytes, isBothWays: isAlias }
+    }),
+  ]
+  return sizes
+    .filter(({ size }) => size < largest)
+    .map(({ address, size, isBothWays }) => ({
+      address,
+      ...(isBothWays && { isBothWays }),
+      mss: isIpv6Text(address)
+        ? Math.max(IPV6_MSS_MIN, size - IPV6_TCP_HEADERS_BYTES)
+        : Math.max(IPV4_MSS_MIN, size - IPV4_TCP_HEADERS_BYTES),
+    }))
+}

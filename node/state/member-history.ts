@@ -1,0 +1,194 @@
+/**
+ * Keeps per-node state between control loop rounds: how many flows this node had redirected to a peer at the time of
+ * the peer's latest load report, and since when the peer has been eligible. Pure: the time is an argument.
+ *
+ * The flow count is taken at the time the peer measured its load, not when the report arrived, because flows redirected
+ * in between are not included in the reported load.
+ */
+import type { Member, MemberRecord } from '../../gossip/types.ts'
+import type { ProbedMode } from './path-choice.ts'
+
+/** Retention time for flow count samples. No policy uses older load reports. */
+const SAMPLES_MS = 6_000
+/**
+ * Minimum interval between samples. The control loop calls every 100 ms, and control socket requests add further calls.
+ */
+const SAMPLE_GAP_MS = 50
+/**
+ * Time for which a node is treated as a new member of the anycast (ECMP) group. Routers rehash flows within about a
+ * second of a change. The period is longer so that every active client has sent at least one packet, such as a
+ * keepalive, before it ends.
+ */
+const JOINING_MS = 30_000
+/**
+ * Time for which a draining node is still treated as a possible backend of rehashed anycast flows. Shorter than
+ * `JOINING_MS`, because flows that start on the node in this time are lost when it stops.
+ */
+const LEAVING_MS = 5_000
+/** Time after startup by which gossip has discovered all peers. */
+const DISCOVERY_MS = 10_000
+
+interface Remembered {
+  reportVersion: number
+  flowsAtReport: number
+  ableSinceMs: number | undefined
+  /** Eligibility changes, oldest first. The first entry is the state `JOINING_MS` ago. */
+  changes: { sinceMs: number; able: boolean }[]
+  /** Samples of the number of flows that this node redirects to the peer, oldest first. */
+  samples: { atMs: number; flows: number }[]
+  wayOpenLast: ProbedMode | undefined
+  /**
+   * Whether the node advertises that it is draining, and since when; -Infinity if unchanged since it was first seen.
+   */
+  draining: { is: boolean; sinceMs: number } | undefined
+  wasDrained?: boolean
+}
+
+export class MemberHistory {
+  readonly #startedMs: number
+  readonly #isNew: boolean
+  /** Whether this node joined a cluster that was already running. */
+  #isLate = false
+  #slowStartMs: number
+  readonly #byId = new Map<string, Remembered>()
+
+  /**
+   * Nodes that are eligible when this daemon starts skip slow start. Slow start applies only to nodes that join or
+   * recover later.
+   * @param isNew true if this node is joining the cluster; false if its daemon has only restarted
+   */
+  constructor(startedMs: number, slowStartMs: number, isNew = false) {
+    this.#startedMs = startedMs
+    this.#isNew = isNew
+    this.#slowStartMs = slowStartMs
+  }
+
+  setSlowStart(slowStartMs: number): void {
+    this.#slowStartMs = slowStartMs
+  }
+
+  /**
+   * Records the current state of a node.
+   * @param able whether the node is eligible for new flows
+   * @param flows number of flows redirected to the node, excluding flows learned through handoff
+   * @returns that flow count at the time of the node's latest load report, and how long the node has been eligible
+   */
+  observe(member: Member, able: boolean, flows: number, nowMs: number): { flowsAtReport: number; ableForMs: number } {
+    const known = this.#remembered(member.record.id)
+    record(known.samples, flows, nowMs)
+    if (member.reportVersion !== known.reportVersion) {
+      known.reportVersion = member.reportVersion
+      known.flowsAtReport = flowsAt(known.samples, nowMs - member.report.ageMs)
+    }
+    if (!able) known.ableSinceMs = undefined
+    else known.ableSinceMs ??= this.#justStarted(nowMs) ? -Infinity : nowMs
+    this.#noteAble(known, able, nowMs)
+    return {
+      flowsAtReport: known.flowsAtReport,
+      ableForMs: known.ableSinceMs === undefined ? 0 : nowMs - known.ableSinceMs,
+    }
+  }
+
+  /** Records whether a node is draining. Call it on every member record change. */
+  noteDraining({ id, draining: is, accepts }: Pick<MemberRecord, 'id' | 'draining' | 'accepts'>, nowMs: number): void {
+    const known = this.#remembered(id)
+    if (accepts.length > 0) known.wasDrained = is
+    if (known.draining?.is === is) return
+    known.draining = { is, sinceMs: known.draining === undefined ? -Infinity : nowMs }
+  }
+
+  /** Whether a node was draining when it last accepted addresses. The record of a starting node does not show this. */
+  wasDrained(id: string): boolean {
+    return this.#byId.get(id)?.wasDrained === true
+  }
+
+  /**
+   * Returns when this node saw the peer start draining; undefined if it is not draining or was draining when first
+   * seen.
+   */
+  drainingSinceMs(id: string): number | undefined {
+    const { is, sinceMs } = this.#byId.get(id)?.draining ?? { is: false, sinceMs: 0 }
+    return is && sinceMs !== -Infinity ? sinceMs : undefined
+  }
+
+  #noteAble(known: Remembered, able: boolean, nowMs: number): void {
+    // A peer discovered right after startup was already in the cluster.
+    const wasThere = able && nowMs - this.#startedMs < DISCOVERY_MS
+    if (known.changes.length === 0 || wasThere) known.changes = [{ sinceMs: -Infinity, able: wasThere }]
+    if (known.changes.at(-1)!.able !== able) known.changes.push({ sinceMs: nowMs, able })
+    while (known.changes.length > 1 && known.changes[1]!.sinceMs <= nowMs - JOINING_MS) known.changes.shift()
+  }
+
+  /**
+   * Detects whether this node joined a cluster that was already running, so that its peers treat it as new. Compares
+   * incarnation numbers, which are initialized to each daemon's start time in seconds.
+   */
+  noteLives(members: readonly Member[]): void {
+    const own = members.find(({ self }) => self)?.record.incarnation ?? 0
+    const isOlder = ({ status, record }: Member) =>
+      status === 'alive' && (own - record.incarnation) * 1_000 > DISCOVERY_MS
+    this.#isLate ||= this.#isNew && members.some(isOlder)
+  }
+
+  /**
+   * Whether a node was serving before the latest membership change. The policy needs this to find the backend node of
+   * an anycast flow that routers have rehashed to another entry node.
+   */
+  served({ self, record: { id, draining } }: Member, nowMs: number): boolean {
+    if (self && this.#isLate && nowMs - this.#startedMs < JOINING_MS) return false
+    const wasAble = this.#byId.get(id)?.changes[0]?.able === true
+    return wasAble && (!draining || nowMs - (this.drainingSinceMs(id) ?? -Infinity) < LEAVING_MS)
+  }
+
+  /** Returns the last forwarding mode that probes confirmed as working for a peer. */
+  lastWorkingMode(id: string): ProbedMode | undefined {
+    return this.#byId.get(id)?.wayOpenLast
+  }
+
+  setWorkingMode(id: string, mode: ProbedMode): void {
+    this.#remembered(id).wayOpenLast = mode
+  }
+
+  keepOnly(ids: ReadonlySet<string>): void {
+    for (const id of this.#byId.keys()) if (!ids.has(id)) this.#byId.delete(id)
+  }
+
+  #remembered(id: string): Remembered {
+    let known = this.#byId.get(id)
+    if (known === undefined) {
+      known = {
+        reportVersion: -1,
+        flowsAtReport: 0,
+        ableSinceMs: undefined,
+        changes: [],
+        samples: [],
+        wayOpenLast: undefined,
+        draining: undefined,
+      }
+      this.#byId.set(id, known)
+    }
+    return known
+  }
+
+  /**
+   * Whether this node has just started. During that time it discovers all its peers, so a newly discovered peer must
+   * not be mistaken for a peer that has just joined.
+   */
+  #justStarted(nowMs: number): boolean {
+    return nowMs - this.#startedMs < this.#slowStartMs
+  }
+}
+
+function record(samples: Remembered['samples'], flows: number, nowMs: number): void {
+  const last = samples.at(-1)
+  if (last !== undefined && nowMs - last.atMs < SAMPLE_GAP_MS) last.flows = flows
+  else samples.push({ atMs: nowMs, flows })
+  while (samples.length > 1 && samples[1]!.atMs < nowMs - SAMPLES_MS) samples.shift()
+}
+
+/**
+ * Returns the flow count of the latest sample at or before the given time, or of the oldest sample if all are later.
+ */
+function flowsAt(samples: Remembered['samples'], atMs: number): number {
+  return (samples.findLast((sample) => sample.atMs <= atMs) ?? samples[0]!).flows
+}

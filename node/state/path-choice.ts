@@ -1,0 +1,212 @@
+/**
+ * Chooses the forwarding mode to a peer from its member record and the datapath's path probes. Pure.
+ *
+ *   mac up ──▶ mac      else ipip up ──▶ ipip      else closed: no new flows; existing flows keep the last mode that
+ *                                                  worked
+ *
+ * In NAT mode the only forwarding mode is `nat`. It is used only if the peer advertises that it restores the original
+ * destination address of forwarded packets.
+ *
+ * A path is not used until a probe over it has been answered. If a peer cannot be probed (an older protocol version, or
+ * a datapath that sends no probes), the path is chosen from its member record alone.
+ */
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
+import type { DatapathPaths, MemberPaths, PathFigures } from '../../datapath/paths/path-states.ts'
+import { type SnapshotProbe, OUTER_HEADER_BYTES } from '../../datapath/snapshot.ts'
+import type { AdvertisedAddresses } from '../../gossip/endpoint.ts'
+import type { Attachment, MemberRecord, MemberStatus } from '../../gossip/types.ts'
+import { IPV6_MTU_MIN } from '../../system/ip/protocols.ts'
+import type { Addressing, Config } from '../config/keys.ts'
+import { isPlaceholder } from '../config/placeholder.ts'
+
+/** First gossip protocol version in which nodes answer path probes. */
+const PROBED_SINCE_PROTOCOL = 2
+
+/**
+ * How long the tunnel must answer probes while the MAC path does not, before flows move to the tunnel. When a peer's
+ * daemon restarts, its two paths fail and recover up to one probe interval apart, and a needless switch to the tunnel
+ * drops full-size packets.
+ */
+const FALLBACK_EVIDENCE_MS = 1_200
+
+/** Forwarding modes that are probed: all addressing modes of the datapath except `self`. */
+export type ProbedMode = 'mac' | 'ipip' | 'nat'
+
+/** The forwarding modes to a peer that both member records and the local configuration allow. */
+export interface AllowedPaths {
+  /** The shared L2 segment, if packets may be forwarded on it by MAC rewriting. */
+  readonly link: { ours: Attachment; theirs: Attachment } | undefined
+  /** Allowed forwarding modes, in order of preference. */
+  readonly modes: readonly ProbedMode[]
+  /** Value of the `addressing` configuration key. */
+  readonly addressing: Addressing
+  /** Encryption scope in effect between this node and the peer. */
+  readonly encryption: Config['encryption']
+  /** Destination UDP port for unencrypted tunnels; absent for IPIP. */
+  readonly tunnelPort?: number
+  /** Set if there is no path because one node is IPv6-only and WireGuard over IPv6 is not available. */
+  readonly isApart?: true
+  /** Set if node-IP mode rules out a shared L2 segment. */
+  readonly isNodeIpMode?: true
+}
+
+/** Configuration keys that determine the forwarding modes. */
+export interface PathConfig extends Partial<Pick<Config, 'nodeAddress' | 'nodeAddressIpv6'>> {
+  addressing: Addressing
+  encryption: Config['encryption']
+  publishNodeAddress?: boolean | undefined
+  tunnels?: Config['tunnels']
+}
+
+export interface PathChoice {
+  /** Forwarding mode in use; undefined if there is no path. */
+  readonly mode: ProbedMode | undefined
+  /** Whether new flows may use the path. */
+  readonly open: boolean
+  /** Path probe results; undefined if the peer is not probed. */
+  readonly probed: MemberPaths | undefined
+}
+
+/**
+ * Returns the encryption scope between this node and a peer. Traffic is encrypted only if both nodes enable encryption,
+ * so that encryption can be enabled one node at a time. The stricter of the two scopes applies.
+ * @param own this node's `encryption` setting
+ */
+export function encryptionBetween(
+  own: Config['encryption'],
+  { encryption: theirs }: Pick<MemberRecord, 'encryption'>,
+): Config['encryption'] {
+  if (own === 'none' || theirs === undefined) return 'none'
+  return own === 'all' || theirs.scope === 'all' ? 'all' : 'cross-segment'
+}
+
+/**
+ * Returns the peer's UDP tunnel port if both nodes use UDP tunnels. Otherwise they use IPIP, so that the tunnel type
+ * can be changed one node at a time.
+ */
+export function tunnelPortOf(
+  { tunnels }: Pick<PathConfig, 'tunnels'>,
+  { tunnelPort }: Pick<MemberRecord, 'tunnelPort'>,
+): { tunnelPort?: number } {
+  return tunnels === 'udp' && tunnelPort !== undefined ? { tunnelPort } : {}
+}
+
+/**
+ * Returns the forwarding modes that are allowed to a peer.
+ * @param terms this node's configuration
+ */
+export function allowedPathsTo(
+  common: AllowedPaths['link'],
+  terms: PathConfig,
+  record: Pick<MemberRecord, 'restores' | 'encryption' | 'own' | 'tunnelPort'> & Partial<AdvertisedAddresses>,
+): AllowedPaths {
+  const { addressing, encryption: own } = terms
+  const encryption = encryptionBetween(own, record)
+  if (addressing === 'nat') {
+    return { link: common, modes: record.restores === true ? ['nat'] : [], addressing, encryption }
+  }
+  if (lacksIpv6Tunnel(terms, record)) return { link: undefined, modes: [], addressing, encryption, isApart: true }
+  // MAC forwarding is unencrypted, so `encryption: all` rules it out.
+  const isNodeIpMode = common !== undefined && usesNodeIpMode(terms, record)
+  const link = addressing === 'ipip' || encryption === 'all' || isNodeIpMode ? undefined : common
+  const modes: ProbedMode[] = []
+  if (link !== undefined) modes.push('mac')
+  if (addressing !== 'mac') modes.push('ipip')
+  const udp = encryption === 'none' && tunnelPortOf(terms, record)
+  return { link, modes, addressing, encryption, ...udp, ...(isNodeIpMode && { isNodeIpMode }) }
+}
+
+/**
+ * Whether this node or the peer runs in node-IP mode. If so, they use only tunnels, for two reasons. Replies from an
+ * alias address must return through a tunnel. And two nodes with the same segment name may be on different networks,
+ * because providers reuse private address blocks.
+ */
+export function usesNodeIpMode(
+  { publishNodeAddress = false }: Pick<PathConfig, 'publishNodeAddress'>,
+  { own = [] }: Pick<MemberRecord, 'own'>,
+): boolean {
+  return publishNodeAddress || own.length > 0
+}
+
+/**
+ * Whether a tunnel to the peer is impossible because one of the two nodes is IPv6-only. Only WireGuard carries tunnels
+ * over IPv6, so both nodes need an IPv6 address and encryption.
+ */
+export function lacksIpv6Tunnel(
+  { nodeAddress = '', nodeAddressIpv6, encryption }: Omit<PathConfig, 'addressing'>,
+  {
+    gossipAddress = '',
+    gossipIpv6,
+    encryption: theirs,
+  }: Partial<AdvertisedAddresses> & Pick<MemberRecord, 'encryption'>,
+): boolean {
+  if (!isPlaceholder(nodeAddress) && !isPlaceholder(gossipAddress)) return false
+  return nodeAddressIpv6 === undefined || gossipIpv6 === undefined || encryption === 'none' || theirs === undefined
+}
+
+/**
+ * Returns the destination address for path probes to a peer; undefined if there is no path or the peer would not reply.
+ * @param candidates service addresses steered on this host, in order of preference; probes are IPv4 only
+ */
+export function probeOf(
+  record: MemberRecord,
+  allowedPaths: AllowedPaths,
+  candidates: readonly string[],
+): string | undefined {
+  if (record.protocol.max < PROBED_SINCE_PROTOCOL || allowedPaths.modes.length === 0) return undefined
+  const published = candidates.find((address) => !isIpv6Text(address) && record.accepts.includes(address))
+  // An IPv6-only host accepts no IPv4 service address. Send the tunneled probe to its placeholder IPv4 address instead.
+  return published ?? (isPlaceholder(record.gossipAddress) ? record.gossipAddress : undefined)
+}
+
+export function snapshotProbe({ modes }: AllowedPaths, address: number, status: MemberStatus): SnapshotProbe {
+  return {
+    mac: modes.includes('mac'),
+    ipip: modes.includes('ipip'),
+    ...(modes.includes('nat') && { nat: true }),
+    address,
+    ...((status === 'suspect' || status === 'dead') && { status }),
+  }
+}
+
+/** Returns the time of the latest probe reply on any path; 0 if there has been none. */
+export function lastPathReplyMs(path: PathChoice | undefined): number {
+  const { mac, ipip, nat } = path?.probed ?? NOTHING_YET
+  return Math.max(mac.lastAnswerMs, ipip.lastAnswerMs, nat.lastAnswerMs)
+}
+
+/**
+ * Chooses the forwarding mode to a peer.
+ * @param paths probe results; undefined if the datapath sends no probes
+ * @param isProbed whether the datapath is configured to probe this peer
+ * @param last the last mode that worked
+ */
+export function choosePath(
+  allowedPaths: AllowedPaths,
+  paths: DatapathPaths | undefined,
+  isProbed: boolean,
+  { index, generation }: { index: number; generation: number },
+  last: ProbedMode | undefined,
+): PathChoice {
+  const { modes } = allowedPaths
+  const kept = last !== undefined && modes.includes(last) ? last : modes[0]
+  if (kept === undefined) return { mode: undefined, open: false, probed: undefined }
+  if (paths === undefined || !isProbed) return { mode: kept, open: true, probed: undefined }
+  const probed = paths.member(index, generation) ?? NOTHING_YET
+  const mayUse = (mode: ProbedMode): boolean => {
+    if (last !== 'mac' || kept !== 'mac' || mode === 'mac') return true
+    const { lastAnswerMs, answeringSinceMs } = probed[mode]
+    return lastAnswerMs - Math.max(answeringSinceMs, probed.mac.lastAnswerMs) >= FALLBACK_EVIDENCE_MS
+  }
+  const up = modes.find((mode) => probed[mode].state === 'up' && mayUse(mode))
+  return { mode: up ?? kept, open: up !== undefined, probed }
+}
+
+/** Whether the path supports the minimum IPv6 MTU. Assumed true until probes have measured the tunnel MTU. */
+export function carriesIpv6({ mode, probed }: PathChoice): boolean {
+  const outerMtu = probed?.tunnelMtu ?? 0
+  return mode !== 'ipip' || outerMtu === 0 || outerMtu >= IPV6_MTU_MIN + OUTER_HEADER_BYTES
+}
+
+const UNKNOWN: PathFigures = { state: 'unknown', lastAnswerMs: 0, answeringSinceMs: 0, rttMicros: 0, leastRttMicros: 0 }
+const NOTHING_YET: MemberPaths = { mac: UNKNOWN, ipip: UNKNOWN, nat: UNKNOWN, tunnelMtu: 0 }

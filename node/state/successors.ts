@@ -1,0 +1,84 @@
+/**
+ * Finds the peers that can take over a draining or stopping node's connections and VIPs, based on the cluster state.
+ * Pure.
+ */
+import { isIpv6Text } from '../../system/ip/ip-text.ts'
+import { floatingVips, segmentsFor, sharedAddresses, successors, type Vip } from './claims.ts'
+import { someOf } from '../format.ts'
+import { rendezvous } from './name-hashes.ts'
+import { mayServe, type ClusterState } from './cluster-state.ts'
+import { groupAt, type ServiceGroup } from './service-state.ts'
+
+/** Returns the names of the peers to which this node may redirect new flows. */
+export function takersOf({ known }: ClusterState): string[] {
+  return known.filter((one) => !one.member.self && mayServe(one)).map(({ member }) => member.record.name)
+}
+
+/**
+ * Returns the services of which this node is the last healthy backend node, for display. If that is true only for some
+ * of a service's addresses, the text names them: `web over IPv6`, `web at 10.1.0.101`.
+ */
+export function lastServicesOf({ addresses, known, services }: ClusterState): string[] {
+  const takers = known.filter((one) => one.member.self || mayServe(one))
+  const isLast = ({ backends }: ServiceGroup): boolean => {
+    const healthy = takers.filter(({ index }) => backends.get(index)?.health === 'healthy')
+    return healthy.length === 1 && healthy[0]!.member.self
+  }
+  // Clients cannot reach this node at a peer's alias address.
+  const shown = new Map(
+    addresses
+      .filter(({ own, homes }) => own === undefined || homes.some(({ self }) => self))
+      .map(({ address, own }) => [address, own ?? address]),
+  )
+  return services.states.flatMap((state) => {
+    const { name, vips } = state.service
+    if (state.group.isRemote) return []
+    const all = vips?.filter((vip) => shown.has(vip)) ?? [...shown.keys()]
+    // A cluster without addresses yet has only the default group.
+    if (all.length === 0) return isLast(state.group) ? name : []
+    const groups = new Set([...new Set(all.map((address) => groupAt(state, address)))].filter(isLast))
+    const last = all.filter((address) => groups.has(groupAt(state, address)))
+    if (last.length === 0) return []
+    if (last.length === all.length) return name
+    const isIpv6 = isIpv6Text(last[0]!)
+    const isFamily = all.filter((address) => isIpv6Text(address) === isIpv6).join() === last.join()
+    if (isFamily) return `${name} over ${isIpv6 ? 'IPv6' : 'IPv4'}`
+    return `${name} at ${someOf(last.map((address) => shown.get(address)!))}`
+  })
+}
+
+/** Returns the names of the peers in a planned restart, which can accept new flows once they are back. */
+export function returningOf({ known }: ClusterState): string[] {
+  return known.filter(({ isReturning }) => isReturning).map(({ member }) => member.record.name)
+}
+
+/**
+ * Returns the VIPs that this node still claims although a peer on the same L2 segment could take them over, now or
+ * once that peer has restarted.
+ */
+export function untakenOf({ addresses, claims, known, members, self }: ClusterState): string[] {
+  const ours = new Set(claims.claims.map(({ address }) => address))
+  const back = known.filter(({ isReturning }) => isReturning).map(({ member }) => member)
+  const returning = new Set(sharedAddresses(addresses, [self.member, ...back]))
+  const hasHeir = (one: Vip): boolean =>
+    successors(one, segmentsFor(one, self.member), members, rendezvous).some((member) => !member.self)
+  return floatingVips(addresses)
+    .filter((one) => ours.has(one.address) && (returning.has(one.address) || hasHeir(one)))
+    .map(({ address }) => address)
+}
+
+/** Returns the number of flows that this node redirects to peers. */
+export function redirectedFlows({ known, engine: datapath }: ClusterState): number {
+  return known.reduce((sum, { member, index }) => sum + (member.self ? 0 : (datapath.flowsByMember[index] ?? 0)), 0)
+}
+
+/** Whether a peer owns this address, in which case this node does not track its connections. */
+export function isAnnouncedElsewhere({ addresses }: Pick<ClusterState, 'addresses'>, address: string): boolean {
+  const row = addresses.find((one) => one.address === address)
+  return row?.isAnycast !== true && row?.vipOwners[0]?.self === false
+}
+
+/** Whether a live peer also has this address configured. */
+export function isPublishedElsewhere({ members }: Pick<ClusterState, 'members'>, address: string): boolean {
+  return members.some(({ self, status, record }) => !self && status === 'alive' && record.homes.includes(address))
+}

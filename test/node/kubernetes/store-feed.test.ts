@@ -1,0 +1,154 @@
+/** The service table that every daemon derives from Services, EndpointSlices and Nodes. */
+import { describe, expect, it } from 'vitest'
+import { OFFERS_MAX } from '../../../gossip/offers.ts'
+import { PREFIXES_MAX } from '../../../node/config/service-rules.ts'
+import type { KubeNode, KubeService, KubeSlice } from '../../../node/kubernetes/objects.ts'
+import { TableBuilder } from '../../../node/kubernetes/store-feed.ts'
+import type { Service } from '../../../node/services/service.ts'
+import { configOf, NODE_IPS, nodeOf, POOL, serviceOf, servicesOf, sliceOf, type ServiceFields } from './fixtures.ts'
+
+const [VIP, VIP2] = ['10.1.0.97', '10.1.0.98']
+const [N1, N2, N3] = [nodeOf('n1'), nodeOf('n2'), nodeOf('n3')]
+const NODES = [N1, N2, N3]
+const CONFIG = configOf()
+
+function tableOf(services: KubeService[], slices: KubeSlice[] = [], nodes = NODES, config = CONFIG) {
+  return new TableBuilder(config).build({ services, slices, nodes }).all
+}
+
+const backendsOf = ({ backends }: Service): string =>
+  [...backends!].map(([name, { endpoints }]) => (endpoints === undefined ? name : `${name}:${endpoints}`)).join(' ')
+
+describe('backend nodes', () => {
+  type Row = [name: string, slices: KubeSlice[], backends: string, nodes?: KubeNode[]]
+  const terminating = { terminating: { n3: 2 } }
+  const cordoned = (node: KubeNode): KubeNode => ({ ...node, isCordoned: true })
+  const excluded = [N1, { ...N2, isExcluded: true }, N3]
+
+  it.each<Row>([
+    ['ready pods of all slices', [sliceOf('a', { n1: 1, n2: 2 }), sliceOf('a', { n2: 1 })], 'n1:1 n2:3'],
+    ['no slice', [sliceOf('other', { n1: 1 })], ''],
+    ['a dual-stack pod counts once', [sliceOf('a', { n1: 1 }), sliceOf('a', { n1: 1 }, { family: 'IPv6' })], 'n1:1'],
+    ['terminating pods get nothing while a pod is ready', [sliceOf('a', { n1: 1 }, terminating)], 'n1:1'],
+    ['terminating pods are the last resort', [sliceOf('a', {}, terminating)], 'n3:2'],
+    ['pods on excluded or unknown nodes', [sliceOf('a', { n1: 1, n2: 1, n9: 1, '': 1 })], 'n1:1', excluded],
+    ['pods on a cordoned node still serve', [sliceOf('a', { n1: 1 })], 'n1:1', [cordoned(N1), N2]],
+  ])('Local: %s', (_name, slices, backends, nodes = NODES) => {
+    expect(tableOf(servicesOf({ at: [VIP], isLocal: true }), slices, nodes).map(backendsOf)).toEqual([backends])
+  })
+
+  it.each<Row>([
+    ['all nodes reach a pod', [sliceOf('a', { n1: 5 })], 'n1 n2 n3'],
+    ['only terminating pods', [sliceOf('a', {}, terminating)], 'n1 n2 n3'],
+    ['an endpoint outside the cluster', [sliceOf('a', { '': 1 })], 'n1 n2 n3'],
+    ['no pods', [sliceOf('a', {})], ''],
+    ['an excluded node', [sliceOf('a', { n2: 1 })], 'n1 n3', excluded],
+    ['a cordoned node', [sliceOf('a', { n1: 1 })], 'n2', [cordoned(N1), N2]],
+    ['all nodes are cordoned', [sliceOf('a', { n1: 1 })], 'n1 n2 n3', NODES.map(cordoned)],
+  ])('Cluster: %s', (_name, slices, backends, nodes = NODES) => {
+    expect(tableOf(servicesOf({ at: [VIP] }), slices, nodes).map(backendsOf)).toEqual([backends])
+  })
+
+  it('includeExcludedNodes uses excluded nodes', () => {
+    const config = configOf(POOL, 'includeExcludedNodes: true')
+    const [service] = tableOf(servicesOf({ at: [VIP] }), [sliceOf('a', { n1: 1 })], excluded, config)
+    expect(backendsOf(service!)).toBe('n1 n2 n3')
+  })
+
+  it('node-IP mode uses only the nodes in the status, and no VIPs', () => {
+    const services = servicesOf({ at: ['10.1.0.1', '10.1.0.3'] }, { ports: ['tcp/81'] })
+    const table = tableOf(services, [sliceOf('a', { n2: 1 })], NODES, configOf(NODE_IPS))
+    expect(table.map((service) => [backendsOf(service), service.vips])).toEqual([['n1 n3', undefined]])
+  })
+})
+
+describe('services', () => {
+  it('splits a Service by protocol and by the pods that have a named port', () => {
+    const ports = ['tcp/80 http', 'udp/53 dns', 'tcp/443 https', 'tcp/9000 admin', 'sctp/7 other']
+    const slices = [
+      sliceOf('a', { n1: 1 }, { portNames: ['http', 'https', 'dns'] }),
+      sliceOf('a', { n2: 1 }, { portNames: ['http', 'https', 'dns', 'admin'] }),
+    ]
+    const table = tableOf(servicesOf({ at: [VIP], isLocal: true, ports }), slices)
+    expect(table.map((one) => [one.name, one.protocol, one.ports.map(({ first }) => first), backendsOf(one)])).toEqual([
+      ['shop/a', 'tcp', [80, 443], 'n1:1 n2:1'],
+      ['shop/a:udp/53', 'udp', [53], 'n1:1 n2:1'],
+      ['shop/a:tcp/9000', 'tcp', [9_000], 'n2:1'],
+    ])
+  })
+
+  it.each<[string, ServiceFields, Partial<Service>]>([
+    ['only VIPs in the pool', { at: [VIP, '192.0.2.1', '2001:db8::1'] }, { vips: [VIP, '2001:db8::1'] }],
+    ['affinity', { hasAffinity: true }, { affinity: 'client' }],
+    [
+      'source ranges lose their host bits',
+      { sourceRanges: ['192.0.2.7/24', '2001:DB8:1::1/48', 'nonsense'] },
+      { allow: ['192.0.2.0/24', '2001:db8:1::/48'] },
+    ],
+    [
+      'a new port waits for the status',
+      { ports: ['tcp/80', 'tcp/22'], assigned: { addresses: [VIP], ports: ['tcp/80', 'tcp/81'] } },
+      {},
+    ],
+  ])('%s', (_name, fields, expected) => {
+    const plain = { name: 'shop/a', protocol: 'tcp', port: 80, ports: [{ first: 80, last: 80 }], vips: [VIP] }
+    expect(tableOf(servicesOf({ at: [VIP], ...fields }))).toEqual([{ ...plain, backends: new Map(), ...expected }])
+  })
+
+  it.each<[string, ServiceFields, section: string, count: number]>([
+    ['no address', { at: [] }, '', 0],
+    ['an address outside the pool', { at: ['192.0.2.1'] }, '', 0],
+    ['another class', { loadBalancerClass: 'other' }, 'includeUnclassed: true', 0],
+    ['the configured class', { loadBalancerClass: 'other' }, 'loadBalancerClass: other', 1],
+    ['no class', { loadBalancerClass: undefined }, '', 0],
+    ['no class, with includeUnclassed', { loadBalancerClass: undefined }, 'includeUnclassed: true', 1],
+  ])('selects Services: %s', (_name, fields, section, count) => {
+    expect(tableOf(servicesOf({ at: [VIP], ...fields }), [], NODES, configOf(POOL, section))).toHaveLength(count)
+  })
+})
+
+describe('limits', () => {
+  it('the older Service wins if two statuses overlap', () => {
+    const older = { at: [VIP], createdAt: '2026-01-01T00:00:00Z' }
+    const services = servicesOf({ at: [VIP2, VIP] }, older, { at: [VIP], ports: ['udp/80'] }, { at: [VIP2] })
+    expect(tableOf(services).map(({ name }) => name)).toEqual(['shop/b', 'shop/c', 'shop/d'])
+  })
+
+  it('drops services that the datapath has no space for', () => {
+    const services = Array.from({ length: OFFERS_MAX + 1 }, (_, at) =>
+      serviceOf(`s${at}`, { at: [VIP], ports: [`tcp/${at + 1}`] }),
+    )
+    expect(tableOf(services)).toHaveLength(OFFERS_MAX)
+  })
+
+  it('leaves a list of source ranges that is too long to kube-proxy', () => {
+    const sourceRanges = Array.from({ length: PREFIXES_MAX + 1 }, (_, at) => `10.0.${at >> 8}.${at & 255}/32`)
+    const services = servicesOf({ at: [VIP], sourceRanges }, { at: [VIP2], sourceRanges: ['10.0.0.0/8'] })
+    expect(tableOf(services).map(({ allow }) => allow)).toEqual([undefined, ['10.0.0.0/8']])
+  })
+})
+
+describe('identity', () => {
+  const services = servicesOf({ at: [VIP], isLocal: true }, { at: [VIP2], isLocal: true })
+  const objects = { services, slices: [sliceOf('a', { n1: 1 }), sliceOf('b', { n1: 1 })], nodes: NODES }
+
+  it.each([
+    ['the same objects', objects],
+    ['equal objects', structuredClone(objects)],
+    ['another order', { ...objects, services: services.toReversed() }],
+    ['a new node without pods', { ...objects, nodes: [...NODES, nodeOf('n4')] }],
+  ])('keeps the table for %s', (_name, next) => {
+    const builder = new TableBuilder(CONFIG)
+    const before = builder.build(objects)
+    expect(builder.build(next)).toBe(before)
+  })
+
+  it('replaces only the service that has changed', () => {
+    const builder = new TableBuilder(CONFIG)
+    const before = builder.build(objects).all
+    const after = builder.build({ ...objects, slices: [objects.slices[0]!, sliceOf('b', { n2: 2 })] }).all
+    expect(after[0]).toBe(before[0])
+    expect(after.map(backendsOf)).toEqual(['n1:1', 'n2:2'])
+    expect(builder.build({ ...objects, nodes: [N2] }).all.map(backendsOf)).toEqual(['', ''])
+  })
+})

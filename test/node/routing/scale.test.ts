@@ -1,0 +1,82 @@
+/** The work that a change causes with 1,000 services on 100 nodes, as counts. `dpr bench scale` measures the times. */
+import { setFlagsFromString } from 'node:v8'
+import { runInNewContext } from 'node:vm'
+import { describe, expect, it } from 'vitest'
+import { ScaleCluster } from '../../../lab/bench/control/scale-cluster.ts'
+import { MAGLEV_SLOTS } from '../../../node/constants.ts'
+
+const SIZE = { services: 1_000, nodes: 100 }
+
+function workOf(cluster: ScaleCluster, change: () => void) {
+  const { control, datapath } = cluster
+  const counts = () => [control.published.routing.policyRuns, datapath.writtenBytes]
+  const [[runs, bytes], { states }] = [counts(), control.clusterState.services]
+  change()
+  cluster.settle((round) => round())
+  const derived = control.clusterState.services.states.filter((state, place) => state !== states[place]).length
+  return { derived, runs: counts()[0]! - runs!, bytes: counts()[1]! - bytes! }
+}
+
+describe.each(['Local', 'Cluster', 'file'] as const)('with services of kind %s', (source) => {
+  const cluster = new ScaleCluster({ ...SIZE, source })
+  const { control, datapath } = cluster
+  const tables = () => control.published.snapshot!.tables
+  const tablesWith = (node: number) => tables().filter(({ refusing }) => !refusing?.includes(node)).length
+
+  it('a round without changes computes and writes nothing', () => {
+    expect(workOf(cluster, () => control.runRound())).toEqual({ derived: 0, runs: 0, bytes: 0 })
+  })
+
+  it('no service is punted, and none has a Maglev table', () => {
+    expect(control.published.snapshot!.services).toHaveLength(SIZE.services)
+    expect(tables()).toHaveLength(source === 'Cluster' ? 1 : SIZE.services)
+    expect(datapath.puntedServices).toBe(0)
+    expect(tables().filter(({ fallback }) => fallback.length === MAGLEV_SLOTS)).toEqual([])
+  })
+
+  it.runIf(source === 'Local')('a changed endpoint takes one policy run, and under 64 KiB', () => {
+    // The first change also brings the second buffer of the datapath up to date.
+    cluster.addEndpoint()
+    for (let change = 0; change < 200; change++) {
+      const { derived, runs, bytes } = workOf(cluster, () => cluster.addEndpoint())
+      expect([derived, runs]).toEqual([1, 1])
+      expect(bytes).toBeGreaterThan(0)
+      expect(bytes).toBeLessThan(64 * 1_024)
+    }
+  })
+
+  it.each([
+    ['dies', 7, () => ({ status: 'dead' as const })],
+    ['drains', 8, ({ record }) => ({ record: { ...record, draining: true } })],
+  ])('a node that %s changes only the tables that contain it', (_, node, change) => {
+    const { index } = control.clusterState.known[node]!
+    const affected = tablesWith(index)
+    const { derived, runs } = workOf(cluster, () => cluster.changeMember(node, change))
+    expect([derived, runs]).toEqual([0, affected])
+    expect(tables().filter(({ ring, fallback }) => ring.includes(index) || fallback.includes(index))).toEqual([])
+    expect(datapath.puntedServices).toBe(0)
+  })
+
+  it('a new load report recomputes at most 16 tables a round, and none that ignore it', () => {
+    const change = () => cluster.changeMember(9, ({ report }) => ({ report: { ...report, load: 0.5 } }))
+    expect(workOf(cluster, change).runs).toBe({ Local: 0, Cluster: 1, file: 16 }[source])
+  })
+})
+
+it('10,000 services that are created and deleted leave less than 1 MiB behind', () => {
+  setFlagsFromString('--expose-gc')
+  const gc = runInNewContext('gc') as () => void
+  const usedBytes = () => {
+    gc()
+    gc()
+    const { heapUsed, arrayBuffers } = process.memoryUsage()
+    return heapUsed + arrayBuffers
+  }
+  const cluster = new ScaleCluster({ ...SIZE, source: 'Local' })
+  // Compiled code and hash tables reach their final size first.
+  for (let round = 0; round < 4; round++) cluster.replaceServices()
+  const before = usedBytes()
+  for (let round = 0; round < 10; round++) cluster.replaceServices()
+  expect(usedBytes() - before).toBeLessThan(2 ** 20)
+  expect(cluster.datapath.puntedServices).toBe(0)
+})

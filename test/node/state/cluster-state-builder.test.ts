@@ -1,0 +1,55 @@
+/** When a joining node starts announcing its anycast routes. */
+import { expect, it } from 'vitest'
+import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
+import type { PathState } from '../../../datapath/paths/path-states.ts'
+import { ClusterStateBuilder } from '../../../node/state/cluster-state-builder.ts'
+import { memberOf } from '../members.ts'
+import { factsOf, found } from '../cluster-states.ts'
+
+const SPREAD = '10.1.0.102'
+const STARTED_MS = 50_000
+
+function joining(left: string[] = []) {
+  const maker = new ClusterStateBuilder({
+    startedMs: STARTED_MS,
+    slowStartMs: 0,
+    leases: { isReturning: () => false, note: () => undefined } as never,
+    left: { served: left, anycast: left },
+    onOwnerChange: () => undefined,
+  })
+  const record = {
+    homes: [SPREAD],
+    accepts: [SPREAD],
+    anycast: [{ address: SPREAD, announced: true }],
+    protocol: { min: 2, max: 2 },
+  }
+  const members = [memberOf('h1', record, { self: true }), memberOf('h2', record)]
+  return (state: PathState, afterMs: number): readonly string[] | undefined => {
+    const datapath = { ...readDatapathState(sharedCounters(sharedCountersBuffer())), paths: found(state, 'unknown') }
+    const facts = factsOf({
+      members,
+      engine: datapath,
+      nowMs: STARTED_MS + afterMs,
+      announced: new Set(),
+      anycast: [SPREAD],
+    })
+    return maker.make(facts).plan.routes?.addresses
+  }
+}
+
+it.each<[state: PathState]>([['up'], ['down']])(
+  'routes are announced, and stay announced, once the paths to the peers are probed: %s',
+  (state) => {
+    const routes = joining()
+    expect(routes('unknown', 0)).toBeUndefined()
+    expect(routes('unknown', 1_000)).toBeUndefined()
+    expect(routes(state, 1_100)).toEqual([SPREAD])
+    expect(routes('unknown', 1_200), 'another one joins').toEqual([SPREAD])
+  },
+)
+
+it('routes are announced after ten seconds regardless of probe results', () => {
+  const routes = joining()
+  expect(routes('unknown', 100)).toBeUndefined()
+  expect(routes('unknown', 10_100)).toEqual([SPREAD])
+})
