@@ -80,11 +80,13 @@ export class MemberDirectory {
    * @throws NodeError E_USAGE
    */
   find(text: string): { index: number; generation: number } {
-    if (text === OWN_DESTINATION) return this.self.known
+    // The result is sent to the packet thread, so it must hold nothing that cannot be cloned.
+    const destinationOf = ({ known: { index, generation } }: DirectoryEntry) => ({ index, generation })
+    if (text === OWN_DESTINATION) return destinationOf(this.self)
     const members = [...this.#byIndex.values()]
     const byId = members.find(({ known }) => known.member.record.id === text)
     const found = byId === undefined ? members.filter(({ name }) => name === text) : [byId]
-    if (found.length === 1) return { index: found[0]!.known.index, generation: found[0]!.known.generation }
+    if (found.length === 1) return destinationOf(found[0]!)
     if (found.length > 1) {
       throw new NodeError('E_USAGE', `${found.length} nodes are named ${text}`, {
         remedy: 'specify the node by its id; dpr peers --json shows the ids',
