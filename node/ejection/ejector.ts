@@ -33,7 +33,7 @@ interface Pool {
   /** The membership from which the detector's candidates were taken. */
   lasting: ClusterState['lasting'] | undefined
   /** Time of the last report in which not every handshake completed. */
-  doubtedMs: number
+  incompleteMs: number
 }
 
 export class Ejector {
@@ -90,9 +90,9 @@ export class Ejector {
     // An inactive pool has no ejected nodes, so nothing is restored here.
     if (!this.#active.has(pool) && pool.lasting !== clusterState.lasting) this.#setCandidates(pool, clusterState)
     pool.detector.observe(id, counts, nowMs)
-    if (counts.started !== counts.completed || counts.retransmitted + counts.refused > 0) pool.doubtedMs = nowMs
+    if (counts.started !== counts.completed || counts.retransmitted + counts.refused > 0) pool.incompleteMs = nowMs
     // Successes matter too, because they can show that a node's earlier failures were its own.
-    if (nowMs - pool.doubtedMs < PEER_EVIDENCE_MS) this.#active.add(pool)
+    if (nowMs - pool.incompleteMs < PEER_EVIDENCE_MS) this.#active.add(pool)
   }
 
   #setCandidates(pool: Pool, clusterState: ClusterState): Change[] {
@@ -118,7 +118,7 @@ export class Ejector {
     for (const pool of this.#active) {
       const changes = [...this.#setCandidates(pool, clusterState), ...pool.detector.evaluate(nowMs)]
       for (const change of changes) this.#apply(pool, change, clusterState)
-      if (nowMs - pool.doubtedMs > HISTORY_MS && !pool.detector.isExcluding) this.#active.delete(pool)
+      if (nowMs - pool.incompleteMs > HISTORY_MS && !pool.detector.isExcluding) this.#active.delete(pool)
     }
     this.#updateState()
     return this.#state !== clusterState.ejections
@@ -144,7 +144,7 @@ export class Ejector {
     if (known !== undefined) return known
     if (groupOf(clusterState, { service, isIpv6 }) === undefined) return undefined
     const detector = new OutlierDetector(found.protocol)
-    const evidence = { samples: new Map(), retransmitted: [], lasting: undefined, doubtedMs: -Infinity }
+    const evidence = { samples: new Map(), retransmitted: [], lasting: undefined, incompleteMs: -Infinity }
     const pool = { service, isIpv6, detector, ejected: new Map(), ...evidence }
     this.#pools.set(key, pool)
     return pool
