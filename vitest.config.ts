@@ -48,7 +48,7 @@ const SLOW_UNIT = [
   'test/node/dns/providers/cloudflare.test.ts',
   'test/cli/{bench,called-as,debugger,dpr,init,top/terminal}.test.ts',
   // These wait for real timers or child processes.
-  'test/node/{daemon/exits,log-output}.test.ts',
+  'test/node/{process/exits,log-output}.test.ts',
   'test/datapath/host/guard.test.ts',
   'test/patience.test.ts',
 ]
@@ -62,7 +62,7 @@ const IS_CI = process.env['TEST_TIER'] === 'ci'
 
 /** Kernel test files for `npm run test:ci`, which covers each major feature once. `npm run test:all` runs all files. */
 const CI_KERNEL = [
-  'test/{datapath,node}/**/*.kernel.test.ts',
+  'test/{datapath,node,system}/**/*.kernel.test.ts',
   'test/lab/package/image.kernel.test.ts',
   'test/integration/{anycast-udp,bans,deploy,dns,dns-failover,dns-route53,dns-updates,encryption,exits,flows,handoff,node-ip,older-version,policy-setting,port-ranges,replacement-node-ip,restart,services,strict-rp-filter}.test.ts',
 ]

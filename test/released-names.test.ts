@@ -41,7 +41,7 @@ const CURRENT: Record<string, () => readonly string[] | Promise<string[]>> = {
   exitCodes: () => Object.entries(ERROR_CODES).map(([code, { exitCode }]) => `${code} ${exitCode}`),
   routes: () => matchesIn('node/**/*.ts', /'(\/v1\/[\w/-]+|\/metrics)'/gu),
   variables: () => matchesIn('{node,cli}/**/*.ts', /\b(DPR_[A-Z_]+)\b/gu),
-  jsonFields: () => matchesIn('node/api/*-api.ts', /(?<=^[^*\n]*)\b(\w+)\??: /gmu),
+  jsonFields: () => matchesIn('node/schema/*-api.ts', /(?<=^[^*\n]*)\b(\w+)\??: /gmu),
 }
 
 test.each(Object.keys(CURRENT))('all released %s still exist', async (kind) => {

@@ -15,20 +15,24 @@ import { flowFilterOf } from '../../node/hosts/flow-filter.ts'
 import { packServices, unpackServices } from '../../node/hosts/packed-services.ts'
 import { problems, problemText } from '../../node/hosts/problems.ts'
 import { serviceStatuses } from '../../node/hosts/services.ts'
-import type { Service } from '../../node/services/service.ts'
-import { ServiceTable } from '../../node/services/table.ts'
+import type { SourcedService } from '../../node/services/store.ts'
 import { requests, status } from '../node/api/control-fixtures.ts'
 import { clusterWith, IPV6, type TestNode } from '../node/hosts/service-clusters.ts'
 import { A, B } from '../node/services/fixtures.ts'
 
 /** @param pods by node name; 0 for a node of a Service with `externalTrafficPolicy: Cluster` */
-function serviceOf(name: string, port: number, pods: Record<string, number>, more: Partial<Service> = {}): Service {
+function serviceOf(
+  name: string,
+  port: number,
+  pods: Record<string, number>,
+  more: Partial<SourcedService> = {},
+): SourcedService {
   const backends = new Map(Object.entries(pods).map(([node, endpoints]) => [node, endpoints > 0 ? { endpoints } : {}]))
   return { name, protocol: 'tcp', port, ports: [{ first: port, last: port }], vips: [A], backends, ...more }
 }
 
-const clusterOf = (services: Service[], nodes: TestNode[] = [{}, {}, {}]): ClusterJson =>
-  clusterWith(new ServiceTable(services), nodes)
+const clusterOf = (services: SourcedService[], nodes: TestNode[] = [{}, {}, {}]): ClusterJson =>
+  clusterWith(services, nodes)
 const cells = (text: string): string[] => text.split('\n').map((line) => line.trim().replaceAll(/ {2,}/gu, '|'))
 const longName = (i: number): string => `${'n'.repeat(63)}/${`s${i}-`.padEnd(63, 'x')}:tcp/65535`
 
@@ -123,7 +127,7 @@ test('the live view keeps the numbers of pods', () => {
 const TWO_PORTS = { ports: [443, 444].map((port) => ({ first: port, last: port })) }
 const remedy = (frontends: string) => ({ remedy: `use one of its addresses and ports: ${frontends}` })
 
-test.each<[name: string, keys: Partial<Service>, filter: object]>([
+test.each<[name: string, keys: Partial<SourcedService>, filter: object]>([
   ['one VIP and port', {}, { service: `${A}:443`, protocol: 'tcp' }],
   ['an IPv6 VIP', { vips: [IPV6] }, { service: `[${IPV6}]:443`, protocol: 'tcp' }],
   ['node IPs', { vips: undefined }, { service: ':443', protocol: 'tcp' }],

@@ -2,16 +2,20 @@
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import { DROP_REASONS } from '../../datapath/counters.ts'
 import type { Datapath } from '../../datapath/datapath.ts'
+import type { FlowAccess } from '../../datapath/flows/access.ts'
 import type { FlowEntry } from '../../datapath/flows/flow.ts'
 import { flowsOf, pagesOf, type FlowFilter, type FlowPage } from '../../datapath/flows/pages.ts'
 import { boottimeMs } from '../../system/linux/libc.ts'
 import { parseIpv4 } from '../../system/ip/bytes.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
+import type { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
 import { B, C, member, P1, SELF, tableOf } from '../../lab/harness/core-harness.ts'
-import { socketsOn, type SocketSpec } from '../datapath/linux/socket-lists.ts'
+import { socketsOn, type SocketSpec } from '../system/sockets/socket-lists.ts'
 import { untilPasses } from '../patience.ts'
 
 const DEADLINE = { everyMs: 5 }
+
+export type TestedDatapath = Datapath & FlowAccess & Pick<WorkerDatapath, 'open' | 'close' | 'importFlows'>
 
 export function complianceSnapshot(version: number, changes: Partial<Snapshot> = {}): Snapshot {
   return {
@@ -56,14 +60,14 @@ async function pages(source: AsyncIterable<FlowPage>): Promise<FlowPage[]> {
   return all
 }
 
-async function exported(datapath: Datapath, filter: FlowFilter = {}): Promise<FlowEntry[]> {
+async function exported(datapath: TestedDatapath, filter: FlowFilter = {}): Promise<FlowEntry[]> {
   const flows = (await pages(pagesOf(datapath, filter))).flatMap(flowsOf)
   return flows.sort((a, b) => a.clientPort - b.clientPort)
 }
 
-export function datapathCompliance(name: string, make: () => Datapath): void {
+export function datapathCompliance(name: string, make: () => TestedDatapath): void {
   describe(`datapath compliance: ${name}`, () => {
-    let datapath: Datapath
+    let datapath: TestedDatapath
     const version = (wanted: number): Promise<void> =>
       untilPasses(() => expect(datapath.state().snapshotVersion).toBe(wanted), DEADLINE)
 

@@ -2,6 +2,7 @@
  * A fake datapath without packet I/O, using the real decision core and flow table. For testing the code that sends it
  * snapshots.
  */
+import type { FlowAccess } from '../../datapath/flows/access.ts'
 import type { FlowTuple, FlowEntry } from '../../datapath/flows/flow.ts'
 import type { FlowPage, FlowQuery } from '../../datapath/flows/pages.ts'
 import type { FlowTrace, TracedPackets } from '../../datapath/flows/trace.ts'
@@ -16,7 +17,7 @@ import type { Snapshot } from '../../datapath/snapshot.ts'
 import { WorkerFlowTransfer } from '../../datapath/tun/flow-transfer.ts'
 import { importFlows } from '../../datapath/rules/handoff-flows.ts'
 
-export class FakeDatapath implements Datapath {
+export class FakeDatapath implements Datapath, FlowAccess {
   readonly kind = 'tun'
   #shared = sharedCounters(sharedCountersBuffer())
   #core: ForwardingCore | undefined

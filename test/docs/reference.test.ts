@@ -14,6 +14,7 @@ import { checkedServices } from '../../node/health/health-watch.ts'
 import { valueFullAt } from '../../node/health/own-load.ts'
 import { configSchema, LOAD_SOURCES, flowsFullAt } from '../../node/config/keys.ts'
 import { clusterQueryRoutes } from '../../node/cluster-query/routes.ts'
+import { serviceTableOf } from '../../node/services/table.ts'
 import { PAGES, TABLES, filled, tablesIn, topicText } from './reference.ts'
 
 const configDoc = topicText('config')
@@ -90,7 +91,8 @@ describe('configuration reference', () => {
   })
 
   test('gives the actual health check defaults', () => {
-    const [given] = checkedServices(minimal('', ', check: { type: https }'))
+    const config = minimal('', ', check: { type: https }')
+    const [given] = checkedServices(config, serviceTableOf(config))
     const prefix = 'services[].check.'
     const stated = rows.filter(([, key, , text]) => key!.startsWith(prefix) && isLiteral(text!))
     expect(stated.length).toBeGreaterThan(5)

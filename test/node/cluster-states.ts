@@ -70,7 +70,7 @@ export interface Chosen
     Partial<
       Pick<RoundFacts, 'engine' | 'ranges' | 'routers' | 'absent' | 'existing' | 'ejections' | 'nowMs' | 'wireguard'>
     >,
-    Partial<Pick<ConfigFile, 'addressing' | 'encryption' | 'services' | 'anycast'>> {
+    Partial<Pick<ConfigFile, 'addressing' | 'encryption' | 'services' | 'anycast' | 'labels'>> {
   /** Replaces `services`. */
   stored?: StoredServices
   members: readonly Member[]
@@ -91,7 +91,7 @@ export function factsOf(chosen: Chosen): RoundFacts {
     unsure: false,
     lastExchangeAgeMs: 0,
     engine: chosen.engine ?? readDatapathState(sharedCounters(sharedCountersBuffer())),
-    config: { ...CONFIG, addressing, encryption, anycast },
+    config: { ...CONFIG, addressing, encryption, anycast, labels: chosen.labels },
     stored: chosen.stored ?? new ServiceStore(serviceTableOf({ services }).all).current,
     slowStartMs: 10_000,
     ranges: chosen.ranges ?? RANGES,

@@ -10,6 +10,8 @@ import { dnsJson } from '../../node/dns/dns-status.ts'
 import { DnsUpdates, type DnsClusterState, type DnsNetwork } from '../../node/dns/dns-updates.ts'
 import { RecordConflict, sameAddresses, type DnsProvider, type RecordChange } from '../../node/dns/provider.ts'
 import { Warnings } from '../../node/warnings.ts'
+import { ServiceStore } from '../../node/services/store.ts'
+import { serviceTableOf } from '../../node/services/table.ts'
 import { memberOf } from '../node/members.ts'
 
 const TICK_MS = 250
@@ -22,6 +24,7 @@ const CONFIGS = {
   api: parseConfig(`{ ${BASE}, names: { provider: route53, records: [${NAME}], keyFile: /key } }`, 'c.yaml'),
   hook: parseConfig(`{ ${BASE}, hooks: { names: /hook } }`, 'c.yaml'),
 }
+const STORED = new ServiceStore(serviceTableOf(CONFIGS.api).all).current
 
 interface PeerView {
   member: Member
@@ -111,7 +114,7 @@ export class DnsCluster {
     node.warnings = new Warnings()
     node.daemon = new DnsUpdates({
       config: CONFIGS[this.#kind],
-      control: {
+      record: {
         setDns({ names, witnessed }) {
           const fields = { ...(names.length > 0 && { names }), witnessed }
           const { names: before, witnessed: witnessedBefore } = node.record
@@ -181,12 +184,17 @@ export class DnsCluster {
     node.state = {
       nowMs,
       config: CONFIGS.api,
+      stored: STORED,
       members,
       addresses: members.map((member) => {
         const { gossipAddress: address } = member.record
         return { address, own: address, homes: [member], vipOwners: [member], gone: undefined, sinceMs: 0 }
       }),
-      known: members.map((member) => ({ member, health: ['healthy'], isReturning: member.record.restartLeaseMs > 0 })),
+      known: members.map((member) => ({
+        member,
+        hasHealthyService: () => true,
+        isReturning: member.record.restartLeaseMs > 0,
+      })),
       lasting: isSame ? before!.lasting : {},
       unsure: false,
       isAwaiting: false,

@@ -9,7 +9,7 @@ import type { FlowEntry } from '../../../datapath/flows/flow.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { Routing } from '../../../datapath/rules/routing.ts'
 import { P1, tableOf } from '../../../lab/harness/core-harness.ts'
-import { socketsOn, socketTexts, type SocketSpec } from '../linux/socket-lists.ts'
+import { socketsOn, socketTexts, type SocketSpec } from '../../system/sockets/socket-lists.ts'
 import { workerOf } from '../../../datapath/kernel/queue.ts'
 import { HostLoad } from '../../../datapath/rules/active-flows.ts'
 import {

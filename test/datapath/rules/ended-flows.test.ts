@@ -5,7 +5,7 @@ import { FlowNotificationQueue, endFlows } from '../../../datapath/rules/ended-f
 import { B, C, Harness, P1, SELF } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket } from '../../../lab/harness/packets.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
-import { socketsOn } from '../linux/socket-lists.ts'
+import { socketsOn } from '../../system/sockets/socket-lists.ts'
 
 const CLIENT = parseIpv4('10.9.0.9')
 const PUBLISHED = parseIpv4(P1)

@@ -7,7 +7,7 @@ import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import type { SnapshotAddress, SnapshotMember } from '../../../datapath/snapshot.ts'
 import { B, C, Harness, P1, SELF } from '../../../lab/harness/core-harness.ts'
 import { pattern, tcpPacket } from '../../../lab/harness/packets.ts'
-import { socketsOn } from '../linux/socket-lists.ts'
+import { socketsOn } from '../../system/sockets/socket-lists.ts'
 import {
   FlowLookups,
   LOOKUP_RETRIES,

@@ -7,7 +7,7 @@ import { formatIpv4, parseIpv4 } from '../../../system/ip/bytes.ts'
 import { sipKey } from '../../../system/siphash.ts'
 import { type Harness, B, C, P1, vip, SELF } from '../../../lab/harness/core-harness.ts'
 import { icmpError, pattern, tcpPacket, type TcpFields } from '../../../lab/harness/packets.ts'
-import { socketsOn } from '../linux/socket-lists.ts'
+import { socketsOn } from '../../system/sockets/socket-lists.ts'
 import { importFlows } from '../../../datapath/rules/handoff-flows.ts'
 import * as flow from '../../../datapath/rules/flow-table.ts'
 

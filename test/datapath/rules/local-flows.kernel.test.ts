@@ -13,7 +13,7 @@ import type { WorkerDatapath } from '../../../datapath/tun/worker-datapath.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 import { untilPasses } from '../../patience.ts'
 import { command, connectClient, P, startWorker } from './steered-worker.ts'
-import { TcpClient } from '../linux/tcp-client.ts'
+import { TcpClient } from '../../system/sockets/tcp-client.ts'
 
 const DEADLINE = { everyMs: 200 }
 

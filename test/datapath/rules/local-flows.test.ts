@@ -7,7 +7,7 @@ import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { sipKey } from '../../../system/siphash.ts'
 import { B, Harness, P1, P2, SELF } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket } from '../../../lab/harness/packets.ts'
-import { socketsOn, type SocketSpec } from '../linux/socket-lists.ts'
+import { socketsOn, type SocketSpec } from '../../system/sockets/socket-lists.ts'
 
 const PUBLISHED = parseIpv4(P1)
 const CLIENT = parseIpv4('10.9.0.9')

@@ -15,7 +15,7 @@ import {
   udpPacket,
   withByte,
 } from '../../../lab/harness/packets.ts'
-import { socketsOn } from '../linux/socket-lists.ts'
+import { socketsOn } from '../../system/sockets/socket-lists.ts'
 import { importFlows, mergeHandoffFlows } from '../../../datapath/rules/handoff-flows.ts'
 
 /** @param Kind what decides about packets: the core alone, or behind the programs in the kernel */

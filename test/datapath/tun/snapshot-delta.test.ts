@@ -21,9 +21,9 @@ it('unchanged parts are not sent, and keep their identity in the worker', () => 
   const tables = [tableOf({ fallback: other, settled: large, localLimit: 3 })]
   const second: Snapshot = { ...first, version: 2, access: [{ allow: [] }], tables }
   const deltas = [first, second].map((snapshot) => structuredClone(encoder.encode(snapshot)))
+  expect(serialize(deltas[1]).length).toBeLessThan(500)
   const [one, two] = deltas.map((delta) => decoder.decode(delta)) as [Snapshot, Snapshot]
   expect([one, two]).toEqual([first, second])
-  expect(serialize(deltas[1]).length).toBeLessThan(500)
   expect(two.services).toBe(one.services)
   expect(two.bans).toBe(one.bans)
   expect(two.tables[0]!.settled).toBe(one.tables[0]!.fallback)

@@ -231,7 +231,7 @@ describe('traces', () => {
     expect((await ask()).members[0]).toMatchObject({ name: 'h2', eligible: false, why, mss: 1_440 })
     clusterState = {
       ...clusterState,
-      known: clusterState.known.with(1, { ...clusterState.known[1]!, ipv6Health: ['healthy'] }),
+      known: clusterState.known.with(1, { ...clusterState.known[1]!, hasIpv6: true }),
     }
     expect((await ask()).members[0]).toMatchObject({ name: 'h2', eligible: true, why: '' })
   })

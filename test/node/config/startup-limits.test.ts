@@ -3,8 +3,9 @@ import { describe, expect, test } from 'vitest'
 import { isInterfaceName } from '../../../datapath/host/plan.ts'
 import { OwnMember } from '../../../gossip/members/own-member.ts'
 import { parseConfig } from '../../../node/config/config.ts'
-import type { Config } from '../../../node/config/keys.ts'
+import type { ConfigFile } from '../../../node/config/keys.ts'
 import { ownRecord, publishedNodeIps } from '../../../node/state/own-record.ts'
+import { serviceTableOf } from '../../../node/services/table.ts'
 import { HOST_ATTACHMENT } from '../members.ts'
 import { refusals, withLine } from './config-fixtures.ts'
 
@@ -14,12 +15,12 @@ const PREFIX = '2001:1db8:1111:1111:1111:1111:1111:'
 const vips = (first: number, length: number) => Array.from({ length }, (_, i) => `${PREFIX}${first + i}`)
 
 /** Builds and validates the member record of a node that serves all its addresses, in a cluster of 1,024 VIPs. */
-function advertise(config: Config): OwnMember {
+function advertise(config: ConfigFile): OwnMember {
   const claimed = [...config.published, ...publishedNodeIps(config).map(({ inner }) => inner)]
   const claims = claimed.map((address) => ({ address, epoch: 2 ** 40 }))
   const accepts = [...claimed, ...config.anycast, ...vips(3_000, 1_024)].slice(0, 1_024)
   const own = { stage: 'serving', drained: false, accepts, claims } as const
-  return new OwnMember(SIGNER, '0.2.0', ownRecord(config, [HOST_ATTACHMENT], 'boot', own), 1, 0)
+  return new OwnMember(SIGNER, '0.2.0', ownRecord(config, serviceTableOf(config), [HOST_ATTACHMENT], 'boot', own), 1, 0)
 }
 
 describe('the address limit of a node', () => {

@@ -16,6 +16,8 @@ import { controlFigures, statusJson, type HostStatus } from '../../../node/statu
 import { returningOf, untakenOf } from '../../../node/state/successors.ts'
 import { RestartLeases } from '../../../node/state/restart-leases.ts'
 import { OwnLoad } from '../../../node/health/own-load.ts'
+import { ServiceStore } from '../../../node/services/store.ts'
+import { serviceTableOf } from '../../../node/services/table.ts'
 import { FakeMembership } from '../fake-membership.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
 
@@ -45,29 +47,12 @@ class FakeDatapath implements Datapath {
     return this.snapshots.at(-1)!
   }
 
-  async open(): Promise<void> {}
-  async close(): Promise<void> {}
   lists: LocalSockets[] = []
   reconcileLocal(sockets: LocalSockets): void {
     this.lists.push(sockets)
   }
-  exportFlows = async () => assert.fail('nobody asks for flows here')
-  noteSeen = async () => assert.fail('nobody asks for flows here')
   traceFlow = async () => assert.fail('nobody traces here')
-  followFlow = async () => assert.fail('nobody follows here')
-  importFlows = async () => 0
-  readonly transfer = {
-    take: async () => assert.fail('nobody hands flows over here'),
-    forget: async () => 0,
-    endHere: async () => new Uint8Array(),
-    nextSequences: async () => new Uint32Array(),
-    deny: () => undefined,
-    watch: async () => undefined,
-    end: async () => 0,
-    onFlows: () => undefined,
-  }
   onHandshakes(): void {}
-  onFailure(): void {}
 }
 
 /** A kernel with one established socket on each service that it is asked about. */
@@ -119,6 +104,7 @@ load: { fullAt: 100 }
   const fakeSockets = new FakeSockets()
   const control = new ControlPlane({
     config,
+    services: new ServiceStore(serviceTableOf(config).all),
     attachments: [{ ...HOST_ATTACHMENT, interface: 'none0' }],
     bootId: 'b',
     membership,
@@ -128,7 +114,7 @@ load: { fullAt: 100 }
     asker: { neighbours: { ask: async () => undefined }, ping: { ask: async () => 'failed' } },
     ...(routesIpv6 && { routesIpv6 }),
   })
-  const sockets = new OwnSockets({ sockets: fakeSockets, datapath, scope: () => control.socketScope() })
+  const sockets = new OwnSockets({ sockets: fakeSockets, datapath, scope: () => control.record.scope })
   if (accepting) control.setAccepted([P])
   control.setClaims({
     claims: [{ address: P, epoch: 1 }],
@@ -221,7 +207,7 @@ describe('rounds', () => {
       version: 1,
       isWaiting: false,
       flowMissesOf() {
-        if (told++ === 0) control.setPolicy({ ...control.published.policy, name: 'local' })
+        if (told++ === 0) control.published.setPolicy({ ...control.published.policy, name: 'local' })
         expect(() => control.runRound()).toThrow('must not nest')
         return { do: 'local' }
       },
@@ -241,13 +227,13 @@ describe('a route to IPv6 clients', () => {
     expect(membership.record.at(-1)?.routesIpv6).toBe(true)
     expect(asked).toEqual([[HOST_ATTACHMENT.ifindex]])
     isThere = false
-    control.followRoutes()
+    control.record.followRoutes()
     expect(membership.record.at(-1)?.routesIpv6).toBeUndefined()
   })
 
   it('is not advertised without IPv6 service addresses', () => {
     const { control } = node('ring', true, { routesIpv6: () => assert.fail('nobody asks') })
-    control.followRoutes()
+    control.record.followRoutes()
   })
 })
 
@@ -409,7 +395,7 @@ describe('the local sockets', () => {
     ])
     expect(datapath.lists).toMatchObject([{ established: 2, complete: true }])
     // A list without these addresses would say that their flows are gone.
-    control.withdraw()
+    control.record.leave()
     await sockets.correct()
     expect(datapath.lists).toHaveLength(1)
     expect(sockets.counters().lists).toBe(1)
@@ -449,7 +435,7 @@ it('a starting node accepts no new flows, but shows as draining only if it was d
   const starting = { draining: true, restartLeaseMs: 10_000, accepts: [] }
   membership.change(membership.list.map((m) => (m.self ? { ...m, record: { ...m.record, ...starting } } : m)))
   expect(figuresOf(control).draining).toBe(false)
-  control.drain(true)
+  control.record.setDrained(true)
   expect(membership.list[0]!.record).toMatchObject(starting)
   control.runRound()
   expect(figuresOf(control).draining).toBe(true)

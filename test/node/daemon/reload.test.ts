@@ -3,14 +3,14 @@ import { join } from 'node:path'
 import { beforeEach, describe, expect, test, it } from 'vitest'
 import type { LiveFlows } from '../../../node/deploy/drain.ts'
 import { Withdrawals } from '../../../node/daemon/withdrawals.ts'
-import { servicesOf } from '../../../node/services/table.ts'
+import { serviceTableOf } from '../../../node/services/table.ts'
 import { readClusterKeys } from '../../../node/members/cluster-keys.ts'
 import { parseConfig } from '../../../node/config/config.ts'
 import { NodeError } from '../../../node/errors.ts'
 import { createLogger } from '../../../node/log.ts'
 import { reread, Reloader, type ReloaderParts } from '../../../node/daemon/reload.ts'
 import { generateClusterKey } from '../../../gossip/links/cluster-key.ts'
-import type { Config } from '../../../node/config/keys.ts'
+import type { ConfigFile } from '../../../node/config/keys.ts'
 import { scratchDirectory } from '../../scratch.ts'
 import { memberOf } from '../members.ts'
 import { clusterStateOf } from '../cluster-states.ts'
@@ -279,7 +279,7 @@ const P2 = '10.1.0.102'
 const TIMEOUT_MS = 30_000
 
 /** Makes a configuration with these published addresses and ports of services. */
-function serving(published: string[], ports: number[], anycast: string[] = []): Config {
+function serving(published: string[], ports: number[], anycast: string[] = []): ConfigFile {
   const services = ports.map((port) => ({ protocol: 'tcp', port }))
   const tree = { name: 'h1', nodeAddress: '10.1.0.1', publishedRanges: ['10.1.0.96/28'], published, services }
   return parseConfig(JSON.stringify({ ...tree, anycast, exits: { drainTimeoutMs: TIMEOUT_MS } }), 'c.yaml')
@@ -291,6 +291,10 @@ function flows(counts: Record<string, number>): LiveFlows {
 }
 const nowhere = () => false
 
+/** Returns the settings and the services of a configuration file. */
+const partsOf = ({ services, ...settings }: ConfigFile) => [settings, serviceTableOf({ services }).all]
+const inForce = (withdrawals: Withdrawals, file: ConfigFile) => [withdrawals.over(file), withdrawals.servicesOver(file)]
+
 describe('a VIP or service removed from the configuration', () => {
   it('stays active while it has connections', () => {
     const withdrawals = new Withdrawals()
@@ -298,22 +302,22 @@ describe('a VIP or service removed from the configuration', () => {
     withdrawals.note(serving([P1, P2], [80, 443]), next, 0)
     expect(withdrawals.names()).toEqual([P2, 'tcp/443'])
     expect(withdrawals.over(next).published).toEqual([P1, P2])
-    expect(servicesOf(withdrawals.over(next))).toEqual(servicesOf(serving([P1], [80, 443])))
+    expect(withdrawals.servicesOver(next)).toEqual(serviceTableOf(serving([P1], [80, 443])).all)
     expect(withdrawals.finish(flows({ [P2]: 3, 443: 1 }), nowhere, 1_000)).toBe(false)
     expect(withdrawals.finish(flows({ [P2]: 3 }), nowhere, 2_000)).toBe(true)
     expect(withdrawals.names()).toEqual([P2])
     expect(withdrawals.finish(flows({}), nowhere, 3_000)).toBe(true)
-    expect([withdrawals.isEmpty, withdrawals.over(next)]).toEqual([true, next])
+    expect([withdrawals.isEmpty, inForce(withdrawals, next)]).toEqual([true, partsOf(next)])
   })
 
   it('stays anycast while it is withdrawn', () => {
     const withdrawals = new Withdrawals()
     const next = serving([P1], [80])
     withdrawals.note(serving([P1], [80], [P2]), next, 0)
-    expect([withdrawals.names(), withdrawals.over(next)]).toEqual([[P2], serving([P1], [80], [P2])])
+    expect([withdrawals.names(), inForce(withdrawals, next)]).toEqual([[P2], partsOf(serving([P1], [80], [P2]))])
     expect(withdrawals.finish(flows({ [P2]: 3 }), nowhere, 1_000)).toBe(false)
     expect(withdrawals.finish(flows({}), nowhere, 2_000)).toBe(true)
-    expect([withdrawals.isEmpty, withdrawals.over(next)]).toEqual([true, next])
+    expect([withdrawals.isEmpty, inForce(withdrawals, next)]).toEqual([true, partsOf(next)])
   })
 
   it('is removed after the drain timeout', () => {
@@ -331,7 +335,7 @@ describe('a VIP or service removed from the configuration', () => {
     expect(withdrawals.copy().finish(flows({ [P2]: 3 }), nowhere, TIMEOUT_MS)).toBe(true)
     withdrawals.note(one, both, TIMEOUT_MS - 1)
     expect(withdrawals.isEmpty).toBe(true)
-    expect(withdrawals.over(both)).toBe(both)
+    expect(inForce(withdrawals, both)).toEqual(partsOf(both))
   })
 
   it('is released immediately if a peer lists it', () => {

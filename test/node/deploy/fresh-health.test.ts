@@ -5,29 +5,40 @@ import { FreshHealth } from '../../../node/deploy/fresh-health.ts'
 import type { Gaps } from '../../../node/deploy/readiness.ts'
 import { HealthChecks, type CheckResult } from '../../../node/health/health-checks.ts'
 import { checkedServices } from '../../../node/health/health-watch.ts'
-import type { MemberService } from '../../../node/services/advertised.ts'
+import type { Health } from '../../../node/services/service.ts'
 import { clusterStateOf } from '../cluster-states.ts'
-import { memberOf } from '../members.ts'
-import { A, B, configWith } from '../services/fixtures.ts'
+import { A, B, configWith, memberWith, servicesFrom, type NodeState } from '../services/fixtures.ts'
 
 const ADDRESSES = [A, B, '2001:db8::1']
 const CHECKED = '{ name: web, protocol: tcp, port: 80, check: { type: http, intervalMs: 60000, fall: 100 } }'
 const UNCHECKED = '{ name: web, protocol: tcp, port: 80 }'
-const HEALTHY: MemberService = { runs: true, health: 'healthy', ipv6: 'healthy', refusedAt: [] }
+const ELSEWHERE = '{ name: web, protocol: tcp, port: 80, nodes: [h2] }'
+const web = (health: Health) => new Map([['web', health]])
+const IPV4_ONLY: NodeState = { ipv6Health: web('refused') }
+const down = (health: Health): NodeState => ({ health: web(health), ipv6Health: web(health) })
+const refusing = (vip: string): NodeState => ({
+  health: web('refused'),
+  unserved: [{ name: 'web', protocol: 'tcp', port: 80, health: 'healthy', addresses: [vip] }],
+})
 
 /** A node with real health checks. Its advertised health is `state`, however stale that is. */
-async function afterCommand(service: string, state = HEALTHY) {
+async function afterCommand(service: string, state: NodeState = {}) {
   const config = configWith(service)
-  const base = clusterStateOf({ members: [memberOf('h1', {}, { self: true })] })
+  const base = clusterStateOf({ members: [memberWith('h1', servicesFrom(service), state)], services: config.services })
   const server = { result: { outcome: 'passed' } as CheckResult, listens: true }
   const run = async () => server.result
-  const checks = new HealthChecks({ services: checkedServices(config), run, seed: 'h1', onChange: () => undefined })
+  const checks = new HealthChecks({
+    services: checkedServices(config, base.services.table),
+    run,
+    seed: 'h1',
+    onChange: () => undefined,
+  })
   const [announced, addressesOf] = [[A], () => ADDRESSES]
   let nowMs = 0
   const health = new FreshHealth({
-    clusterState: () => ({ ...base, config, own: { ...base.own, accepts: ADDRESSES }, self: { services: [state] } }),
+    clusterState: () => ({ ...base, config, own: { ...base.own, accepts: ADDRESSES } }),
     watch: {
-      update: (changed) => checks.update(checkedServices(changed), addressesOf),
+      update: (changed, table) => checks.update(checkedServices(changed, table), addressesOf),
       status: () => checks.states().map(({ why, answer: _answer, ...check }) => ({ ...check, why: why ?? null })),
     },
     readListeners: async () => ({ has: () => server.listens }),
@@ -69,16 +80,16 @@ test('without a check or a socket, the port probes get time to find the port clo
   expect(await unprovenAfter(1_500)).toEqual([])
 })
 
-test.each<[string, Partial<MemberService>, Partial<MemberService>, boolean]>([
-  ['an IPv4-only server stays so', { ipv6: 'refused' }, { ipv6: 'refused' }, true],
-  ['the server no longer listens on IPv6', {}, { ipv6: 'refused' }, false],
-  ['the server refuses the same VIP as before', { refusedAt: [B] }, { refusedAt: [B] }, true],
-  ['the server refuses another VIP', { refusedAt: [B] }, { refusedAt: [A] }, false],
-  ['a server that was down is back on IPv4', { health: 'refused', ipv6: 'refused' }, { ipv6: 'refused' }, true],
-  ['a server stays down', { health: 'failing', ipv6: 'failing' }, { health: 'failing', ipv6: 'failing' }, false],
-  ['the node does not run the service', {}, { runs: false, health: 'refused', ipv6: 'refused' }, true],
-])('%s', async (_what, before, after, isHealthy) => {
-  const gaps = (await afterCommand(UNCHECKED, { ...HEALTHY, ...before })).health.gaps()
-  const { unprovenAfter } = await afterCommand(UNCHECKED, { ...HEALTHY, ...after })
+test.each<[string, NodeState, NodeState, boolean, service?: string]>([
+  ['an IPv4-only server stays so', IPV4_ONLY, IPV4_ONLY, true],
+  ['the server no longer listens on IPv6', {}, IPV4_ONLY, false],
+  ['the server refuses the same VIP as before', refusing(B), refusing(B), true],
+  ['the server refuses another VIP', refusing(B), refusing(A), false],
+  ['a server that was down is back on IPv4', down('refused'), IPV4_ONLY, true],
+  ['a server stays down', down('failing'), down('failing'), false],
+  ['the node does not run the service', {}, {}, true, ELSEWHERE],
+])('%s', async (_what, before, after, isHealthy, service = UNCHECKED) => {
+  const gaps = (await afterCommand(UNCHECKED, before)).health.gaps()
+  const { unprovenAfter } = await afterCommand(service, after)
   expect(await unprovenAfter(2_000, gaps)).toHaveLength(isHealthy ? 0 : 1)
 })

@@ -5,7 +5,7 @@ import { expect, test } from 'vitest'
 import type { Member } from '../../../gossip/types.ts'
 import { actionRoutes, type RouteActions } from '../../../node/api/routes.ts'
 import { Weights } from '../../../node/deploy/weights.ts'
-import { servicesOf } from '../../../node/services/table.ts'
+import { serviceTableOf } from '../../../node/services/table.ts'
 import { Warnings } from '../../../node/warnings.ts'
 import { scratchDirectory } from '../../scratch.ts'
 import { clusterStateOf } from '../cluster-states.ts'
@@ -15,7 +15,7 @@ import { configWith, memberWith } from '../services/fixtures.ts'
 const config = configWith(
   '{ name: web, protocol: tcp, port: 80 }, { name: mail, protocol: tcp, port: 25, nodes: [h2] }',
 )
-const services = servicesOf(config)
+const services = serviceTableOf(config).all
 const peer = (web?: number) => memberWith('h2', services, web === undefined ? {} : { shares: { web } })
 
 function start(peers: Member[] = [peer()], stateDirectory = scratchDirectory('weights')) {
@@ -25,8 +25,8 @@ function start(peers: Member[] = [peer()], stateDirectory = scratchDirectory('we
     log: { info: () => undefined, warn: () => undefined },
     warnings: new Warnings(),
     book: { record: () => undefined },
+    record: { setShares: (shares) => void (node.shares = Object.fromEntries(shares)) },
     control: {
-      setShares: (shares) => void (node.shares = Object.fromEntries(shares)),
       latest: () =>
         clusterStateOf({ members: [memberWith('h1', services, node), ...peers], services: config.services }),
     },

@@ -1,6 +1,6 @@
 /** Doctor findings about firewall rules and bridges. */
 import { describe, expect, it } from 'vitest'
-import { servicesOf } from '../../../node/services/table.ts'
+import { serviceTableOf } from '../../../node/services/table.ts'
 import { nftTables } from '../../../node/firewall/nft-rules.ts'
 import { evaluateBridges, evaluateFirewall, type BridgeFacts } from '../../../node/doctor/firewall.ts'
 import { iptablesTables } from '../../../node/firewall/iptables-rules.ts'
@@ -180,7 +180,7 @@ describe('bridges', () => {
     ['no bridge', { isFiltered: true, tables: closed, links: [link('br0')] }, []],
     ['a bridge that DPR does not use', { isFiltered: true, tables: closed, attachments: ['eth0'] }, []],
   ])('%s', (_name, facts, found) => {
-    const services = servicesOf(config())
+    const services = serviceTableOf(config()).all
     const host = {
       attachments: ['br0'],
       device: 'dpr0',

@@ -1,22 +1,23 @@
 /** Tests how handshake counts affect routing tables, status and events, in virtual time. */
-import { describe, expect, it } from 'vitest'
-import { servicesOf } from '../../../node/services/table.ts'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { serviceTableOf } from '../../../node/services/table.ts'
 import type { HandshakeCounts } from '../../../datapath/datapath.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
 import type { Member } from '../../../gossip/types.ts'
 import { parseConfig } from '../../../node/config/config.ts'
-import { DEFAULTS, type Config } from '../../../node/config/keys.ts'
+import type { Config } from '../../../node/config/keys.ts'
 import type { ClusterState } from '../../../node/state/cluster-state.ts'
-import { SnapshotPublisher } from '../../../node/routing/snapshot-publisher.ts'
 import { peersJson } from '../../../node/status/status.ts'
 import { Ejector } from '../../../node/ejection/ejector.ts'
-import { NO_COUNTS } from '../../../node/ejection/handshake-history.ts'
+import { HISTORY_MS, NO_COUNTS } from '../../../node/ejection/handshake-history.ts'
+import { OutlierDetector, PEER_EVIDENCE_MS } from '../../../node/ejection/outlier-detector.ts'
 import type { RecordedEvent } from '../../../node/event-log.ts'
 import { OwnLoad } from '../../../node/health/own-load.ts'
-import { RequestBalancer } from '../../../node/requests/request-balancer.ts'
 import { statesText, withStates } from '../../../node/hosts/states.ts'
+import { ServiceStore } from '../../../node/services/store.ts'
 import { memberOf } from '../members.ts'
 import { memoryOf, clusterStateOf } from '../cluster-states.ts'
+import { snapshotMaker } from '../snapshots.ts'
 
 const VIP = '10.1.0.101'
 const CONFIG = parseConfig(
@@ -24,6 +25,7 @@ const CONFIG = parseConfig(
      services: [{ protocol: tcp, port: 80 }, { protocol: udp, port: 53 }] }`,
   'c.yaml',
 )
+const STORED = new ServiceStore(serviceTableOf(CONFIG).all).current
 const [H1, H2, H3] = [0, 1, 2]
 type Row = Partial<HandshakeCounts> & { member: number }
 
@@ -32,14 +34,15 @@ class Cluster {
   readonly events: RecordedEvent[] = []
   readonly ejector = new Ejector({ stageOf: async () => 'no-reply' }, (event) => this.events.push(event))
   readonly #memory = memoryOf()
-  readonly #publisher: SnapshotPublisher
+  readonly #publish: (clusterState: ClusterState) => Snapshot
+  #snapshot!: Snapshot
   members: Member[]
   unsure = false
   nowMs = 0
   clusterState!: ClusterState
 
   constructor(policy: Config['policy']['name'] = 'above-average') {
-    const services = servicesOf(CONFIG).map(({ protocol, port }) => ({ protocol, port, health: 'healthy' as const }))
+    const services = STORED.table.all.map(({ protocol, port }) => ({ protocol, port, health: 'healthy' as const }))
     const common = { services, accepts: [VIP] }
     const home = { homes: [VIP], announces: [{ address: VIP, epoch: 1 }] }
     this.members = [
@@ -47,13 +50,8 @@ class Cluster {
       memberOf('h2', common),
       memberOf('h3', common, { report: { load: 0.3 } }),
     ]
-    const datapath = { publish: () => undefined, renewLease: () => undefined }
     const load = new OwnLoad({ config: CONFIG, reader: () => undefined, nowMs: 0 })
-    this.#publisher = new SnapshotPublisher(datapath, load, new RequestBalancer(), 1, {
-      ...DEFAULTS.policy,
-      name: policy,
-      slowStartMs: 0,
-    })
+    this.#publish = snapshotMaker(policy, load)
     this.#round()
   }
 
@@ -71,18 +69,14 @@ class Cluster {
   #round(): void {
     do {
       const { members, nowMs, unsure: stale } = this
-      const chosen = { members, nowMs, services: CONFIG.services, ejections: this.ejector.state }
+      const chosen = { members, nowMs, stored: STORED, ejections: this.ejector.state }
       this.clusterState = { ...clusterStateOf(chosen, this.#memory), unsure: stale }
     } while (this.ejector.evaluate(this.clusterState))
-    this.#publisher.publish(this.clusterState, {
-      hostsVersion: 0,
-      flowMissVersion: 0,
-      flowMissesOf: () => ({ do: 'local' }),
-    })
+    this.#snapshot = this.#publish(this.clusterState)
   }
 
   table(port: number): Snapshot['tables'][number] {
-    const { services, tables } = this.#publisher.snapshot!
+    const { services, tables } = this.#snapshot
     return tables[services.find((service) => service.port === port)!.table]!
   }
 
@@ -188,4 +182,22 @@ describe('UDP flows without replies', () => {
     await cluster.run(5_000, rows, () => cluster.ejector.observeLocalUdp(53, false, isAnswered, cluster.nowMs))
     expect(cluster.ejected).toEqual(ejected)
   })
+})
+
+it('a pool is evaluated only for a while after an incomplete handshake', async () => {
+  const evaluate = vi.spyOn(OutlierDetector.prototype, 'evaluate')
+  onTestFinished(() => evaluate.mockRestore())
+  const cluster = new Cluster()
+  const completing = [working(H1), working(H2), { ...working(H2), protocol: 17 as const, port: 53 }]
+  const evaluationsIn = async (ms: number, rows: readonly Row[]): Promise<number> => {
+    evaluate.mockClear()
+    await cluster.run(ms, rows)
+    return evaluate.mock.calls.length
+  }
+  expect(await evaluationsIn(2_000, completing)).toBe(0)
+  expect(await evaluationsIn(100, [...completing, { member: H2, started: 1 }]), 'only the TCP pool').toBe(1)
+  await cluster.run(HISTORY_MS + 100, [])
+  expect(await evaluationsIn(2_000, []), 'no reports').toBe(0)
+  cluster.nowMs += PEER_EVIDENCE_MS
+  expect(await evaluationsIn(2_000, completing)).toBe(0)
 })

@@ -4,7 +4,7 @@ import { FLOW_STATES } from '../../../datapath/flows/flow.ts'
 import type { FlowPage } from '../../../datapath/flows/pages.ts'
 import { SOCKETS_MAX, type LocalSockets } from '../../../system/sockets/local-sockets.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
-import { socketsOn } from '../../datapath/linux/socket-lists.ts'
+import { socketsOn } from '../../system/sockets/socket-lists.ts'
 import { FlowLists, LISTED_BYTES_MAX } from '../../../node/handoff/flow-pull.ts'
 import {
   decodePage,

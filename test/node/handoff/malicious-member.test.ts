@@ -18,7 +18,7 @@ import { encodePage, LAST_PAGE, TOPIC_PULL } from '../../../node/handoff/flow-me
 import { encodeFlows, TOPIC_WHO } from '../../../node/handoff/flow-lookup.ts'
 import { createLogger } from '../../../node/log.ts'
 import { FakeDatapath } from '../../compliance/fake-datapath.ts'
-import { socketsOn } from '../../datapath/linux/socket-lists.ts'
+import { socketsOn } from '../../system/sockets/socket-lists.ts'
 import { Cleanups } from '../../gossip/links/loopback-cluster.ts'
 import { untilPasses } from '../../patience.ts'
 

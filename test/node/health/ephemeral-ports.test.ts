@@ -1,5 +1,6 @@
 import { expect, it } from 'vitest'
 import { ephemeralPortConflicts } from '../../../node/health/ephemeral-ports.ts'
+import { serviceTableOf } from '../../../node/services/table.ts'
 
 it.each<[string, string, string, string[] | undefined, string[]]>([
   ['the default ports', '32768\t60999\n', '\n', undefined, []],
@@ -17,6 +18,6 @@ it.each<[string, string, string, string[] | undefined, string[]]>([
 ])('ephemeral ports: %s', (_name, range, reserved, vips, remedies) => {
   const services = [{ name: 'ftp', protocol: 'tcp' as const, ports: [21, '30000-30100'], ...(vips && { vips }) }]
   const read = (name: string) => (name === 'ip_local_port_range' ? range : reserved)
-  const found = ephemeralPortConflicts({ services, publishNodeAddress: true }, read)
+  const found = ephemeralPortConflicts({ publishNodeAddress: true }, serviceTableOf({ services }), read)
   expect(found.map(({ remedy }) => /reserved_ports=(\S+)/u.exec(remedy)?.[1])).toEqual(remedies)
 })

@@ -4,16 +4,18 @@ import { Listeners } from '../../../system/sockets/listeners.ts'
 import { servingOf } from '../../../node/health/faults.ts'
 import { ListenerStates } from '../../../node/health/listener-states.ts'
 import { addressLookup, listeningPorts, localServices } from '../../../node/health/service-addresses.ts'
-import { serviceTableOf, type ServiceConfig } from '../../../node/services/table.ts'
+import { serviceTableOf } from '../../../node/services/table.ts'
 
 const [A, B, C, V6] = ['10.1.0.101', '10.1.0.102', '10.1.0.103', '2001:db8::1'] as const
-const services: ServiceConfig['services'] = [
-  { name: 'shop', protocol: 'tcp', port: 443, vips: [A] },
-  { name: 'blog', protocol: 'tcp', port: 443, vips: [B] },
-  { name: 'web', protocol: 'tcp', ports: [80, 443] },
-  { name: 'ftp', protocol: 'tcp', ports: [21, '30000-30100'] },
-  { name: 'mail', protocol: 'tcp', port: 25, nodes: ['role=mail'] },
-]
+const table = serviceTableOf({
+  services: [
+    { name: 'shop', protocol: 'tcp', port: 443, vips: [A] },
+    { name: 'blog', protocol: 'tcp', port: 443, vips: [B] },
+    { name: 'web', protocol: 'tcp', ports: [80, 443] },
+    { name: 'ftp', protocol: 'tcp', ports: [21, '30000-30100'] },
+    { name: 'mail', protocol: 'tcp', port: 25, nodes: ['role=mail'] },
+  ],
+})
 
 /** Returns the faults on a host that listens on `sockets` and refuses every probe. */
 function faultsWith(sockets: [port: number, address?: string][], labels: Record<string, string> = {}): string[] {
@@ -21,8 +23,8 @@ function faultsWith(sockets: [port: number, address?: string][], labels: Record<
   for (const [port, address] of sockets) listeners.add('tcp', port, address, 4)
   const states = new ListenerStates()
   const scan = {
-    services: listeningPorts(localServices({ services, name: 'h1', labels })),
-    addressesOf: addressLookup(serviceTableOf({ services }), [A, B, C]),
+    services: listeningPorts(localServices({ name: 'h1', labels }, table)),
+    addressesOf: addressLookup(table, [A, B, C]),
     listeners,
     destinationsOf: (_: unknown, address: string) => [address],
     completedHandshakes: () => 0,

@@ -10,6 +10,7 @@ import { ProgramCheck } from '../../../node/health/program-check.ts'
 import { checkRunner } from '../../../node/health/run-check.ts'
 import { serviceCheckRunner } from '../../../node/health/service-check.ts'
 import { WebCheck } from '../../../node/health/web-check.ts'
+import { serviceTableOf } from '../../../node/services/table.ts'
 import { withLine } from '../config/config-fixtures.ts'
 
 const HERE = '127.0.0.1'
@@ -26,7 +27,8 @@ function checker({ timeoutMs = PATIENT_MS, signal = new AbortController().signal
   })
   return (protocol: string, port: number, check: string) => {
     const line = `services: [{ protocol: ${protocol}, port: ${port}, check: { ${check} } }]`
-    const [service] = checkedServices(parseConfig(withLine(line), 'c.yaml'))
+    const config = parseConfig(withLine(line), 'c.yaml')
+    const [service] = checkedServices(config, serviceTableOf(config))
     return run({ ...service!.check!, timeoutMs }, HERE, service!, signal)
   }
 }

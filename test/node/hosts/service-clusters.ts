@@ -3,11 +3,11 @@ import type { Member } from '../../../gossip/types.ts'
 import type { ClusterHostJson, ClusterJson } from '../../../node/schema/cluster-api.ts'
 import { serviceSettingsJson } from '../../../node/status/service-status.ts'
 import { peersJson } from '../../../node/status/status.ts'
-import { servicesOf, type ServiceTable } from '../../../node/services/table.ts'
+import { ServiceStore, type SourcedService } from '../../../node/services/store.ts'
 import { status } from '../api/control-fixtures.ts'
 import { clusterStateOf } from '../cluster-states.ts'
 import { memberOf } from '../members.ts'
-import { A, B, configWith, memberWith, type NodeState } from '../services/fixtures.ts'
+import { A, B, memberWith, servicesFrom, type NodeState } from '../services/fixtures.ts'
 
 export const IPV6 = '2001:db8::101'
 
@@ -21,28 +21,37 @@ export interface TestNode extends NodeState {
 }
 
 /**
- * @param services the items of `services`, in YAML flow style, or the table of a service source
+ * @param services the items of `services`, in YAML flow style, or the services of a service source
  * @param nodes h1, h2 and so on; h1 is the queried node and owns all VIPs
  */
-export function clusterWith(services: string | ServiceTable, nodes: readonly TestNode[], vips = [A, B]): ClusterJson {
-  const config =
-    typeof services === 'string'
-      ? { services: configWith(services).services }
-      : { services: [], serviceTable: services }
+export function clusterWith(
+  services: string | readonly SourcedService[],
+  nodes: readonly TestNode[],
+  vips = [A, B],
+): ClusterJson {
+  const stored = new ServiceStore(typeof services === 'string' ? servicesFrom(services) : services).current
   const members = nodes.map((node, at): Member => {
     const name = `h${at + 1}`
-    const member = node.isOlder === true ? memberOf(name) : memberWith(name, servicesOf(config), node)
+    const member = node.isOlder === true ? memberOf(name) : memberWith(name, stored.table.all, node)
     const record = { ...member.record, draining: node.draining ?? false, accepts: vips, homes: at === 0 ? vips : [] }
     return { ...member, record, status: node.status ?? 'alive' }
   })
-  const state = clusterStateOf({ members, ...config, announced: new Set(vips) })
+  const state = clusterStateOf({ members, stored, announced: new Set(vips) })
   const hosts = peersJson(state).map((peer, at): ClusterHostJson => {
     // The fixture has no path probes, so assume that all paths work.
     const eligible = state.known[at]!.hasServer && peer.status === 'alive' && !peer.draining
     return { ...peer, eligible, own: null, silent: null, ...nodes[at]!.seen }
   })
   const addresses = vips.map((address) => ({ ...status().addresses[0]!, address }))
-  return { by: 'h1', at: 0, policy: 'ring', clusterLoad: 0, addresses, services: serviceSettingsJson(config), hosts }
+  return {
+    by: 'h1',
+    at: 0,
+    policy: 'ring',
+    clusterLoad: 0,
+    addresses,
+    services: serviceSettingsJson(stored.table),
+    hosts,
+  }
 }
 
 /** A node on which these services fail their health checks. */

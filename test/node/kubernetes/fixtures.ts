@@ -1,5 +1,6 @@
 /** Test fixtures: reduced Kubernetes objects and a configuration, with overridable fields. */
 import { parseConfig } from '../../../node/config/config.ts'
+import type { ConfigFile } from '../../../node/config/keys.ts'
 import type { Decision } from '../../../node/kubernetes/decision.ts'
 import type { KubeNode, KubeService, KubeSlice } from '../../../node/kubernetes/objects.ts'
 import type { PlanInputs } from '../../../node/kubernetes/status-plan.ts'
@@ -8,7 +9,7 @@ export const POOL = 'publishedRanges: [10.1.0.96/28, "2001:db8::/64"]'
 export const NODE_IPS = 'publishedRanges: []\npublishNodeAddress: true'
 
 /** @param section the keys of the `kubernetes` section, separated by commas */
-export function configOf(mode = POOL, section = ''): PlanInputs['config'] {
+export function configOf(mode = POOL, section = ''): ConfigFile & PlanInputs['config'] {
   const config = parseConfig(`name: n1\nnodeAddress: 10.1.0.1\n${mode}\nkubernetes: { ${section} }`, 'c.yaml', {})
   return { ...config, kubernetes: config.kubernetes! }
 }

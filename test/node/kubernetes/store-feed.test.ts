@@ -1,10 +1,11 @@
-/** The service table that every daemon derives from Services, EndpointSlices and Nodes. */
+/** The services that every daemon derives from Services, EndpointSlices and Nodes. */
+import * as fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
 import { OFFERS_MAX } from '../../../gossip/offers.ts'
 import { PREFIXES_MAX } from '../../../node/config/service-rules.ts'
-import type { KubeNode, KubeService, KubeSlice } from '../../../node/kubernetes/objects.ts'
-import { TableBuilder } from '../../../node/kubernetes/store-feed.ts'
-import type { Service } from '../../../node/services/service.ts'
+import type { KubeNode, KubeObjects, KubeService, KubeSlice } from '../../../node/kubernetes/objects.ts'
+import { StoreFeed } from '../../../node/kubernetes/store-feed.ts'
+import { ServiceStore, type SourcedService } from '../../../node/services/store.ts'
 import { configOf, NODE_IPS, nodeOf, POOL, serviceOf, servicesOf, sliceOf, type ServiceFields } from './fixtures.ts'
 
 const [VIP, VIP2] = ['10.1.0.97', '10.1.0.98']
@@ -12,11 +13,22 @@ const [N1, N2, N3] = [nodeOf('n1'), nodeOf('n2'), nodeOf('n3')]
 const NODES = [N1, N2, N3]
 const CONFIG = configOf()
 
-function tableOf(services: KubeService[], slices: KubeSlice[] = [], nodes = NODES, config = CONFIG) {
-  return new TableBuilder(config).build({ services, slices, nodes }).all
+function fed(objects: KubeObjects, config = CONFIG) {
+  const store = new ServiceStore()
+  const feed = new StoreFeed(config, store)
+  feed.replace(objects)
+  return { store, feed }
 }
 
-const backendsOf = ({ backends }: Service): string =>
+function contentOf({ current: { table, backends } }: ServiceStore): SourcedService[] {
+  return table.all.map((service, place) => ({ ...service, backends: backends[place]! }))
+}
+
+function tableOf(services: KubeService[], slices: KubeSlice[] = [], nodes = NODES, config = CONFIG) {
+  return contentOf(fed({ services, slices, nodes }, config).store)
+}
+
+const backendsOf = ({ backends }: SourcedService): string =>
   [...backends!].map(([name, { endpoints }]) => (endpoints === undefined ? name : `${name}:${endpoints}`)).join(' ')
 
 describe('backend nodes', () => {
@@ -77,7 +89,7 @@ describe('services', () => {
     ])
   })
 
-  it.each<[string, ServiceFields, Partial<Service>]>([
+  it.each<[string, ServiceFields, Partial<SourcedService>]>([
     ['only VIPs in the pool', { at: [VIP, '192.0.2.1', '2001:db8::1'] }, { vips: [VIP, '2001:db8::1'] }],
     ['affinity', { hasAffinity: true }, { affinity: 'client' }],
     [
@@ -92,7 +104,9 @@ describe('services', () => {
     ],
   ])('%s', (_name, fields, expected) => {
     const plain = { name: 'shop/a', protocol: 'tcp', port: 80, ports: [{ first: 80, last: 80 }], vips: [VIP] }
-    expect(tableOf(servicesOf({ at: [VIP], ...fields }))).toEqual([{ ...plain, backends: new Map(), ...expected }])
+    expect(tableOf(servicesOf({ at: [VIP], ...fields }))).toEqual([
+      { ...plain, hasBackends: true, backends: new Map(), ...expected },
+    ])
   })
 
   it.each<[string, ServiceFields, section: string, count: number]>([
@@ -138,17 +152,52 @@ describe('identity', () => {
     ['another order', { ...objects, services: services.toReversed() }],
     ['a new node without pods', { ...objects, nodes: [...NODES, nodeOf('n4')] }],
   ])('keeps the table for %s', (_name, next) => {
-    const builder = new TableBuilder(CONFIG)
-    const before = builder.build(objects)
-    expect(builder.build(next)).toBe(before)
+    const { store, feed } = fed(objects)
+    const before = store.current
+    feed.replace(next)
+    expect(store.current).toBe(before)
   })
 
   it('replaces only the service that has changed', () => {
-    const builder = new TableBuilder(CONFIG)
-    const before = builder.build(objects).all
-    const after = builder.build({ ...objects, slices: [objects.slices[0]!, sliceOf('b', { n2: 2 })] }).all
-    expect(after[0]).toBe(before[0])
-    expect(after.map(backendsOf)).toEqual(['n1:1', 'n2:2'])
-    expect(builder.build({ ...objects, nodes: [N2] }).all.map(backendsOf)).toEqual(['', ''])
+    const { store, feed } = fed(objects)
+    const before = store.current
+    feed.replace({ ...objects, slices: [objects.slices[0]!, sliceOf('b', { n2: 2 })] })
+    expect(store.current.table).toBe(before.table)
+    expect(store.current.backends[0]).toBe(before.backends[0])
+    expect(contentOf(store).map(backendsOf)).toEqual(['n1:1', 'n2:2'])
+    feed.replace({ ...objects, nodes: [N2] })
+    expect(contentOf(store).map(backendsOf)).toEqual(['', ''])
   })
+})
+
+it('changing one slice at a time equals replacing all objects', () => {
+  const ports = ['tcp/80 http', 'tcp/443 https', 'udp/53 dns']
+  const services = servicesOf(
+    { at: [VIP], isLocal: true, ports },
+    { at: [VIP2], ports },
+    // Overlaps the first Service, so the parts that are stored depend on how both are split.
+    { at: [VIP], isLocal: true, ports: ['tcp/443 https', 'tcp/9000 http'] },
+    { at: ['10.1.0.99'], loadBalancerClass: 'other' },
+  )
+  const pods = fc.dictionary(fc.constantFrom('n1', 'n2', 'n3', 'n9'), fc.integer({ min: 1, max: 2 }), { maxKeys: 2 })
+  const slice = fc.record({
+    service: fc.constantFrom(...services.map(({ key }) => key), 'shop/unknown'),
+    family: fc.constantFrom<KubeSlice['family']>('IPv4', 'IPv4', 'IPv4', 'IPv6'),
+    portNames: fc.subarray(['http', 'https', 'dns']),
+    ready: pods,
+    terminating: pods,
+  })
+  /** Creates, replaces or deletes one of five slices. A replacement may belong to another Service. */
+  const change = fc.tuple(fc.nat(4), fc.option(slice, { nil: undefined }))
+  const property = fc.property(fc.array(change, { minLength: 20, maxLength: 40 }), (changes) => {
+    const { store, feed } = fed({ services, slices: [], nodes: NODES })
+    const slices = new Map<number, KubeSlice>()
+    for (const [id, now] of changes) {
+      feed.changeSlice({ before: slices.get(id), now })
+      if (now === undefined) slices.delete(id)
+      else slices.set(id, now)
+      expect(contentOf(store)).toEqual(tableOf(services, [...slices.values()]))
+    }
+  })
+  fc.assert(property, { seed: 1, numRuns: 40 })
 })

@@ -5,7 +5,7 @@ import { resolveAttachments } from '../../../node/links/host-facts.ts'
 import { createLogger } from '../../../node/log.ts'
 import { Warnings } from '../../../node/warnings.ts'
 import type { KernelLink } from '../../../system/linux/links.ts'
-import { link } from '../control/kernel-links.ts'
+import { link } from './kernel-links.ts'
 
 const ETH0 = link('eth0', 2, ['10.1.0.1/24'])
 const ETH1 = link('eth1', 3, ['10.2.0.1/24'])

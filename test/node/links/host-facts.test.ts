@@ -8,7 +8,7 @@ import {
   withIpv6,
 } from '../../../node/links/host-facts.ts'
 import { LinkTable, type KernelLink } from '../../../system/linux/links.ts'
-import { link } from '../control/kernel-links.ts'
+import { link } from './kernel-links.ts'
 
 const LO = link('lo', 1, ['127.0.0.1/8', '10.1.0.101/32'])
 const ETH0 = link('eth0', 2, ['10.1.0.7/24', '10.1.0.1/24'])

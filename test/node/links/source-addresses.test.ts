@@ -5,6 +5,7 @@ import { SOURCE_ADDRESSES_MAX, type OwnRecord } from '../../../gossip/types.ts'
 import { parseConfig } from '../../../node/config/config.ts'
 import { attachmentsAtStart } from '../../../node/links/host-facts.ts'
 import { ownRecord, STARTING } from '../../../node/state/own-record.ts'
+import { serviceTableOf } from '../../../node/services/table.ts'
 
 const TEXT = `name: h1
 nodeAddress: 10.1.0.1
@@ -35,7 +36,13 @@ function host(text: string, secondary: readonly string[] = ['10.1.0.22']) {
     link('eth0', 26, ['10.1.0.1', ...secondary]),
   ]
   const attachments = attachmentsAtStart(config, addIpv6Addresses(links, IF_INET6))
-  return { config, attachments, sources: ownRecord(config, attachments, 'b', STARTING).sourceAddresses }
+  const services = serviceTableOf(config)
+  return {
+    config,
+    services,
+    attachments,
+    sources: ownRecord(config, services, attachments, 'b', STARTING).sourceAddresses,
+  }
 }
 
 it('lists the other global addresses, the likeliest sources first, in node-IP mode only', () => {
@@ -62,6 +69,7 @@ it('omits the source addresses if the member record would be too large', () => {
     if (record.sourceAddresses !== undefined) throw new Error('too large')
     said.push(record)
   }
-  new RecordPublisher({ ...host(NODE_IP), bootId: 'b', membership: { setRecord }, drained: false }).setDrained(true)
+  const options = { bootId: 'b', drained: false, routesIpv6: () => false, changed: () => undefined }
+  new RecordPublisher({ ...host(NODE_IP), ...options, membership: { setRecord } }).setDrained(true)
   expect(said).toMatchObject([{ draining: true }])
 })

@@ -8,21 +8,21 @@ import {
   SERVICE_TIMES,
 } from '../../../datapath/requests/layout.generated.ts'
 import { RequestMeter } from '../../../datapath/requests/request-meter.ts'
+import type { ConfigFile } from '../../../node/config/keys.ts'
 import { RequestBalancer } from '../../../node/requests/request-balancer.ts'
 import type { Service } from '../../../node/services/service.ts'
-import { servicesOf } from '../../../node/services/table.ts'
+import { clusterStateOf } from '../cluster-states.ts'
+import { memberOf } from '../members.ts'
 
-const [WEB, SHOP, MAIL] = servicesOf({
-  services: [
-    { name: 'web', protocol: 'tcp', ports: [80, 443] },
-    { name: 'shop', protocol: 'tcp', port: 443, vips: ['10.1.0.101'] },
-    { name: 'mail', protocol: 'tcp', port: 25, nodes: ['h9'] },
-  ],
-}) as [Service, Service, Service]
+const SERVICES: ConfigFile['services'] = [
+  { name: 'web', protocol: 'tcp', ports: [80, 443] },
+  { name: 'shop', protocol: 'tcp', port: 443, vips: ['10.1.0.101'] },
+  { name: 'mail', protocol: 'tcp', port: 25, nodes: ['h9'] },
+]
+const CLUSTER = clusterStateOf({ members: [memberOf('h1', {}, { self: true })], services: SERVICES })
+const [WEB, SHOP, MAIL] = CLUSTER.services.table.all as [Service, Service, Service]
 const SLOTS = new Map([[WEB, [1, 2]]])
 const REQUESTS = {
-  name: 'h1',
-  labels: {},
   load: { source: 'requests' as const, intervalMs: 500, timeoutMs: 400 },
 }
 
@@ -76,7 +76,8 @@ function respond(words: Int32Array, slot: number): void {
   words[(at + SERVICE_TIMES.responses) / 4]!++
   words[(at + SERVICE_TIMES.bins) / 4 + 100]!++
 }
-const responses = ({ services }: RequestBalancer) => services.map((one) => `${one.service} ${one.responses}`)
+const responses = (balancer: RequestBalancer) =>
+  balancer.figuresOf(CLUSTER).map((one) => `${one.service} ${one.responses}`)
 
 it('reports each local service under its name, and keeps its totals when its slots change', () => {
   const { words, balancer } = nodeWith()
@@ -92,7 +93,7 @@ it('reports each local service under its name, and keeps its totals when its slo
   balancer.measure(REQUESTS, moved)
   respond(words, 2)
   balancer.measure(REQUESTS, moved)
-  expect(responses(balancer)).toEqual(['shop 1', 'web 3'])
+  expect(responses(balancer)).toEqual(['web 3', 'shop 1'])
 })
 
 it('measures the ports in a shared slot together', () => {
@@ -111,7 +112,7 @@ it('an idle service loses its percentiles, keeps its totals, and is measured aga
   const { words, balancer } = nodeWith()
   const after = (readings: number) => {
     for (let i = 0; i < readings; i++) balancer.measure(REQUESTS, SLOTS)
-    const { p50Ms, histogram } = balancer.services[0]!
+    const { p50Ms, histogram } = balancer.figuresOf(CLUSTER)[0]!
     return [p50Ms !== undefined, histogram.count]
   }
   expect(after(1)).toEqual([false, 0])

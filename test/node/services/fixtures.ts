@@ -1,16 +1,16 @@
 /** Builds services and the member records that advertise them. */
 import type { Member } from '../../../gossip/types.ts'
 import { parseConfig } from '../../../node/config/config.ts'
-import type { Config } from '../../../node/config/keys.ts'
+import type { ConfigFile } from '../../../node/config/keys.ts'
 import { advertise, type Serving } from '../../../node/services/advertised.ts'
 import type { Service } from '../../../node/services/service.ts'
-import { servicesOf } from '../../../node/services/table.ts'
+import { serviceTableOf } from '../../../node/services/table.ts'
 import { memberOf } from '../members.ts'
 
 export const [A, B, C] = ['10.1.0.101', '10.1.0.102', '10.1.0.103']
 
 /** @param services the items of `services`, in YAML flow style */
-export function configWith(services: string, more = ''): Config {
+export function configWith(services: string, more = ''): ConfigFile {
   const ranges = '["10.1.0.96/28", "2001:db8::/64"]'
   return parseConfig(
     `name: h1\nnodeAddress: 10.1.0.1\npublishedRanges: ${ranges}\nservices: [${services}]\n${more}`,
@@ -19,7 +19,7 @@ export function configWith(services: string, more = ''): Config {
 }
 
 export function servicesFrom(services: string): readonly Service[] {
-  return servicesOf(configWith(services))
+  return serviceTableOf(configWith(services)).all
 }
 
 export interface NodeState extends Partial<Serving> {

@@ -2,14 +2,14 @@
 import { describe, expect, it } from 'vitest'
 import { ipNumber } from '../../../system/ip/ip-text.ts'
 import type { Member } from '../../../gossip/types.ts'
-import { MemberHistory } from '../../../node/state/member-history.ts'
-import { serviceOn } from '../../../node/services/advertised.ts'
-import { frontendsOf } from '../../../node/routing/frontends.ts'
-import { groupServices, type ServiceGroups } from '../../../node/services/groups.ts'
+import { frontendsOf, type ServiceTables } from '../../../node/routing/frontends.ts'
 import type { Service } from '../../../node/services/service.ts'
+import { ServiceStore } from '../../../node/services/store.ts'
 import { ServiceTable } from '../../../node/services/table.ts'
 import { serviceWarnings } from '../../../node/services/warnings.ts'
 import { withWithdrawn } from '../../../node/services/withdrawn.ts'
+import type { ServiceGroup } from '../../../node/state/service-state.ts'
+import { ServiceStateTracker, type ServiceStates } from '../../../node/state/service-states.ts'
 import { memberOf } from '../members.ts'
 import { A, B, C, memberWith, servicesFrom, type NodeState } from './fixtures.ts'
 
@@ -17,33 +17,41 @@ const tcp = (...entries: string[]): readonly Service[] =>
   servicesFrom(entries.map((keys) => `{ protocol: tcp, ${keys} }`).join())
 const cluster = (services: readonly Service[], ...states: NodeState[]): Member[] =>
   states.map((state, i) => memberWith(`h${i + 1}`, services, state))
-const newHistory = () => new MemberHistory(-1_000_000, 10_000)
 const refuses = (name: string): NodeState => ({ health: new Map([[name, 'refused']]) })
 
-function groupsOf(services: readonly Service[], members: Member[], history = newHistory(), nowMs = 0): ServiceGroups {
-  const nodes = members.map(({ record, status }) => ({
-    id: record.id,
-    status,
-    services: services.map((service) => serviceOn(record, service)),
-    hasIpv4: true,
-    hasIpv6: record.name !== 'h3',
-  }))
-  const families = { isIpv4: true, isIpv6: false }
-  return groupServices({ services, self: members[0]!.record, nodes, addresses: [A, B, C], families, history, nowMs })
+function statesOf(services: readonly Service[], members: Member[], tracker = new ServiceStateTracker(), nowMs = 0) {
+  const nodes = members.map(({ record }, index) => {
+    return { id: record.id, index, record, hasIpv4: true, hasIpv6: record.name !== 'h3', missingVips: [] }
+  })
+  const addresses = { isIpv4: true, isIpv6: false, reachable: new Set([A, B, C]), arriving: new Set([A, B, C]) }
+  const context = { nodes, self: members[0]!.record, ...addresses, slowStartMs: 10_000 }
+  return tracker.update(new ServiceStore(services).current, context, nowMs)
+}
+
+/** Returns the number of each service's group. Equal groups have the same number, and the primary group has 0. */
+function groupNumbers({ primary, states }: ServiceStates): number[] {
+  const keys = [...new Set([primary.key, ...states.map(({ group }) => group.key)])]
+  return states.map(({ group }) => keys.indexOf(group.key))
 }
 
 /** Returns the names of the nodes that may serve a connection, looked up as the datapath does. */
 function backends(services: readonly Service[], members: Member[], vip: string, port: number): string {
-  const groups = groupsOf(services, members)
-  const entries = frontendsOf(new ServiceTable(services), groups).services.filter(
+  const { table, states } = statesOf(services, members)
+  const groups: ServiceGroup[] = []
+  const tableOf = (group: ServiceGroup) => ({ index: groups.push(group) - 1 })
+  const tablesOf = (name: string): ServiceTables => {
+    const { group, byVip } = states[table.placeOf(name)]!
+    const own = tableOf(group)
+    return { table: own, ipv6Table: own, byVip: new Map([...byVip].map(([at, one]) => [at, tableOf(one)])) }
+  }
+  const entries = frontendsOf(table, tablesOf).services.filter(
     (entry) => entry.port <= port && port <= (entry.lastPort ?? entry.port),
   )
   const own = entries.filter(({ address }) => address === ipNumber(vip))
   expect(own.length).toBeLessThan(2)
   const entry = own[0] ?? entries.find(({ address }) => address === undefined)
   if (entry === undefined) return 'no service'
-  const { health } = groups.groups[entry.table]!
-  return members.flatMap(({ record }, i) => (health[i] === 'refused' ? [] : record.name)).join(' ')
+  return members.flatMap(({ record }, i) => (groups[entry.table]!.backends.has(i) ? record.name : [])).join(' ')
 }
 
 describe('backend nodes', () => {
@@ -120,19 +128,18 @@ describe('services share a routing table', () => {
       [1, 1, 0],
     ],
   ])('%s', (_name, services, states, groupOf) => {
-    expect(groupsOf(services, cluster(services, ...states)).groupOf).toEqual(groupOf)
+    expect(groupNumbers(statesOf(services, cluster(services, ...states)))).toEqual(groupOf)
   })
 
   it('but a recovered service has its own until slow start ends', () => {
-    const history = newHistory()
-    groupsOf(three, cluster(three, {}, refuses('tcp/8443')), history, 1_000)
-    const recovered = groupsOf(three, cluster(three, {}, {}), history, 5_000)
-    expect(recovered).toMatchObject({ groupOf: [0, 0, 1], staleMs: 15_000 })
-    expect(recovered.groups[1]!.sinceMs).toEqual([-Infinity, 5_000])
-    expect(groupsOf(three, cluster(three, {}, {}), history, 15_000)).toMatchObject({
-      groupOf: [0, 0, 0],
-      staleMs: Infinity,
-    })
+    const tracker = new ServiceStateTracker()
+    statesOf(three, cluster(three, {}, refuses('tcp/8443')), tracker, 1_000)
+    const recovered = statesOf(three, cluster(three, {}, {}), tracker, 5_000)
+    const { group, staleMs } = recovered.states[2]!
+    expect([groupNumbers(recovered), staleMs]).toEqual([[0, 0, 1], 15_000])
+    expect([...group.backends.values()].map(({ sinceMs }) => sinceMs)).toEqual([-Infinity, 5_000])
+    const ramped = statesOf(three, cluster(three, {}, {}), tracker, 15_000)
+    expect([groupNumbers(ramped), ramped.states[2]!.staleMs]).toEqual([[0, 0, 0], Infinity])
   })
 })
 

@@ -5,6 +5,7 @@ import { announcedByRoutes, type AnnouncingHost } from '../../../node/state/anyc
 import { floatingVips, publishedView, sharedAddresses } from '../../../node/state/claims.ts'
 import { parseIpBlock } from '../../../node/config/ip.ts'
 import { servesAny } from '../../../node/services/advertised.ts'
+import { ServiceStore } from '../../../node/services/store.ts'
 import { servicesFrom } from '../services/fixtures.ts'
 import { memberOf } from '../members.ts'
 import { clusterStateOf } from '../cluster-states.ts'
@@ -31,7 +32,7 @@ describe('an anycast address', () => {
   })
 
   const serves: AnnouncingHost['serves'] = (record, address) =>
-    servesAny(record, servicesFrom('{ protocol: tcp, port: 80 }'), address)
+    servesAny(record, new ServiceStore(servicesFrom('{ protocol: tcp, port: 80 }')).current, address)
   const serving: AnnouncingHost = { isLeaving: false, canTake: true, serves }
   const leaving: AnnouncingHost = { isLeaving: true, canTake: true, serves }
   const broken: AnnouncingHost = { isLeaving: false, canTake: false, serves }

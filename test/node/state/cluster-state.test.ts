@@ -1,16 +1,15 @@
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished } from 'vitest'
 import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
 import { ipNumber } from '../../../system/ip/ip-text.ts'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { hostPlan } from '../../../node/state/host-plan.ts'
-import { ServiceTable } from '../../../node/services/table.ts'
+import { ServiceTable, serviceTableOf } from '../../../node/services/table.ts'
 import { MemberHistory } from '../../../node/state/member-history.ts'
 import { MemberIndex } from '../../../node/state/member-index.ts'
-import { buildSnapshot, sameRouting } from '../../../node/routing/snapshot-builder.ts'
 import { peersJson } from '../../../node/status/status.ts'
-import { policies } from '../../../policy/policies.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
 import { memoryOf, clusterStateOf, type Chosen } from '../cluster-states.ts'
+import { snapshotMaker } from '../snapshots.ts'
 import { configSchema, type Addressing, type Config } from '../../../node/config/keys.ts'
 
 const P = '10.1.0.101'
@@ -34,26 +33,8 @@ class Cluster {
     )
   }
 
-  snapshot(changes: Partial<Chosen> = {}, version = 1) {
-    const clusterState = this.look(changes)
-    const settings = {
-      name: 'ring',
-      tolerance: 0,
-      z: 0,
-      minLoad: 0,
-      slowStartMs: 0,
-      ringSlotsMax: 16,
-      maglevSlots: 31,
-      reportFreshMs: 2_000,
-      reportStaleMs: 5_000,
-    } as const
-    return buildSnapshot({
-      version,
-      clusterState,
-      tables: clusterState.policyViews.map((policyView) => policies.ring(policyView, settings, 1)),
-      leaseUntilMs: 99,
-      flowMissesOf: () => ({ do: 'local' }),
-    })
+  snapshot(changes: Partial<Chosen> = {}) {
+    return snapshotMaker()(this.look(changes))
   }
 
   replace(index: number, changes: Partial<Member>): void {
@@ -65,7 +46,11 @@ describe('the cluster state', () => {
   it('shares the Maglev table with the packet thread instead of copying it', () => {
     const { tables } = new Cluster().snapshot()
     const received = structuredClone(tables)
-    tables[0]!.fallback[0] = 999
+    const { fallback } = tables[0]!
+    const [first] = fallback
+    // Other tests get the same table from the cache.
+    onTestFinished(() => void (fallback[0] = first!))
+    fallback[0] = 999
     expect(received[0]!.fallback[0]).toBe(999)
   })
 
@@ -173,13 +158,19 @@ describe('the cluster state', () => {
       expect(ipv6Table === undefined ? undefined : ringOf(ipv6Table)).toEqual(ipv6)
     })
 
-    it.each(['left', 'dead'] as const)('a node that is %s and cannot serve IPv6 needs no extra table', (status) => {
-      const cluster = new Cluster()
-      for (const i of [0, 1]) cluster.replace(i, { record: { ...cluster.members[i]!.record, ...both, homes: [P, P6] } })
-      expect(cluster.snapshot().services).toEqual([{ protocol: 6, port: 80, table: 0, ipv6Table: 1 }])
-      cluster.replace(2, { status })
-      expect(cluster.snapshot().services).toEqual([{ protocol: 6, port: 80, table: 0 }])
-    })
+    it.each(['left', 'dead'] as const)(
+      'a node that is %s and cannot serve IPv6 does not change the routing',
+      (status) => {
+        const cluster = new Cluster()
+        for (const i of [0, 1])
+          cluster.replace(i, { record: { ...cluster.members[i]!.record, ...both, homes: [P, P6] } })
+        expect(cluster.snapshot().services).toEqual([{ protocol: 6, port: 80, table: 0, ipv6Table: 1 }])
+        cluster.replace(2, { status })
+        const { services, tables } = cluster.snapshot()
+        expect(services).toEqual([{ protocol: 6, port: 80, table: 0, ipv6Table: 1 }])
+        expect(tables[1]).toEqual({ ...tables[0], refusing: Uint16Array.of(2) })
+      },
+    )
 
     it('status names the nodes that get no IPv6 flows', () => {
       const cluster = new Cluster()
@@ -419,31 +410,34 @@ describe('snapshot', () => {
     const cluster = new Cluster()
     const before = cluster.snapshot().members[1]!
     cluster.replace(1, { record: { ...cluster.members[1]!.record, id: 'id-new' } })
-    const after = cluster.snapshot({}, 2)
+    const after = cluster.snapshot()
     const moved = after.members.find((m) => m?.id === 'id-new')!
     expect(after.members.indexOf(moved)).toBe(1)
     expect(moved.generation).toBeGreaterThan(before.generation)
   })
 
-  it('compares equal if only version and lease differ', () => {
+  it('is not replaced if only the lease would differ', () => {
     const cluster = new Cluster()
-    const first = cluster.snapshot({}, 1)
-    expect(sameRouting(first, { ...cluster.snapshot({}, 2), leaseUntilMs: 5 })).toBe(true)
+    let localLimit = 10
+    const publish = snapshotMaker('above-average', { limit: () => localLimit })
+    const first = publish(cluster.look())
+    cluster.nowMs = 100
+    expect(publish(cluster.look())).toBe(first)
     cluster.replace(1, { status: 'suspect' })
-    expect(sameRouting(first, cluster.snapshot({}, 3))).toBe(false)
-    const unlimited = { ...first, tables: [{ ...first.tables[0]!, localLimit: Infinity }] }
-    expect(sameRouting(first, unlimited)).toBe(false)
+    expect(publish(cluster.look()).version).toBe(first.version + 1)
+    localLimit = Infinity
+    expect(publish(cluster.look())).toMatchObject({ version: first.version + 2, tables: [{ localLimit: Infinity }] })
   })
 })
 
 describe('host plan', () => {
-  const planned = (addressing: Addressing, services: Config['services'] = []) => ({
+  const NO_SERVICES = new ServiceTable([])
+  const planned = (addressing: Addressing) => ({
     addressing,
     encryption: 'none' as Config['encryption'],
     tunnels: 'ip' as const,
     anycast: [] as string[],
     nodeAddress: '10.1.0.1',
-    services,
     datapath: configSchema.shape.datapath.parse({}),
   })
 
@@ -451,12 +445,12 @@ describe('host plan', () => {
     const cluster = new Cluster()
     const p3 = { ...cluster.members[2]!.record, homes: ['10.1.0.103'] }
     cluster.replace(2, { record: p3 })
-    const services = [{ protocol: 'tcp', port: 80 }] as const
-    expect(hostPlan(cluster.look(), [HOST_ATTACHMENT], planned('nat', services))).toMatchObject({
+    const services = serviceTableOf({ services: [{ protocol: 'tcp', port: 80 }] })
+    expect(hostPlan(cluster.look(), [HOST_ATTACHMENT], planned('nat'), services)).toMatchObject({
       clamps: [],
       nodePorts: [{ protocol: 'tcp', port: 80 }],
     })
-    expect(hostPlan(cluster.look(), [HOST_ATTACHMENT], planned('auto', services)).nodePorts).toBeUndefined()
+    expect(hostPlan(cluster.look(), [HOST_ATTACHMENT], planned('auto'), services).nodePorts).toBeUndefined()
   })
 
   it('with Kubernetes, opens only the service ports of each accepted VIP, in a stable order', () => {
@@ -464,9 +458,8 @@ describe('host plan', () => {
       return { name: `${vip} ${protocol}/${port}`, protocol, port, ports: [{ first: port, last: port }], vips: [vip] }
     }
     const services = [at(P, 'udp', 53), at(P, 'tcp', 443), at('10.1.0.200', 'tcp', 22), at(P, 'tcp', 80)]
-    const config = { ...planned('auto'), serviceTable: new ServiceTable(services) }
     const planOf = (more: Pick<Config, 'kubernetes'>) =>
-      hostPlan(new Cluster().look(), [HOST_ATTACHMENT], { ...config, ...more })
+      hostPlan(new Cluster().look(), [HOST_ATTACHMENT], { ...planned('auto'), ...more }, new ServiceTable(services))
     expect(planOf({ kubernetes: configSchema.shape.kubernetes.parse({}) }).openPorts).toEqual([
       { address: P, protocol: 'tcp', port: 80 },
       { address: P, protocol: 'tcp', port: 443 },
@@ -479,7 +472,7 @@ describe('host plan', () => {
     const kubernetes = configSchema.shape.kubernetes.parse({})
     const configs: Partial<Config>[] = [{ kubernetes, tunnels: 'udp' }, { kubernetes }, { tunnels: 'udp' }]
     const plans = configs.map((more) =>
-      hostPlan(new Cluster().look(), [HOST_ATTACHMENT], { ...planned('auto'), ...more }),
+      hostPlan(new Cluster().look(), [HOST_ATTACHMENT], { ...planned('auto'), ...more }, NO_SERVICES),
     )
     expect(plans.map(({ interfaces }) => interfaces[0]!.hasForeignIpip)).toEqual([true, undefined, undefined])
   })
@@ -488,7 +481,7 @@ describe('host plan', () => {
     const cluster = new Cluster()
     const homes = ['10.1.0.103', '2001:db8::103']
     cluster.replace(2, { record: { ...cluster.members[2]!.record, homes } })
-    const plan = hostPlan(cluster.look(), [HOST_ATTACHMENT], planned('auto'))
+    const plan = hostPlan(cluster.look(), [HOST_ATTACHMENT], planned('auto'), NO_SERVICES)
     expect(plan.vips).toEqual([P, ...homes])
     expect(plan.clamps).toEqual([
       { address: '10.1.0.103', mss: 1_440 },
@@ -504,7 +497,7 @@ describe('host plan', () => {
     const anycast = [{ address: spread, announced: true }]
     cluster.replace(2, { record: { ...record, homes: [spread, ordinary, ours], anycast } })
     const config = { ...planned('auto'), anycast: [ours] }
-    const plan = hostPlan(cluster.look(), [HOST_ATTACHMENT], config, undefined, [before], [before])
+    const plan = hostPlan(cluster.look(), [HOST_ATTACHMENT], config, NO_SERVICES, undefined, [before], [before])
     expect(plan.vips).toEqual([P, spread, ordinary, ours, before])
     expect(plan.anycast).toEqual([spread, ours, before])
   })
@@ -516,11 +509,15 @@ describe('host plan', () => {
       memberOf(`h${i + 1}`, { homes: homes.slice(i * 256, (i + 1) * 256) }, { self: i === 0 }),
     )
     const kept = ['2001:db8::ffff']
-    expect(hostPlan(cluster.look(), [HOST_ATTACHMENT], planned('auto'), undefined, kept).vips).toHaveLength(1_024)
+    expect(
+      hostPlan(cluster.look(), [HOST_ATTACHMENT], planned('auto'), NO_SERVICES, undefined, kept).vips,
+    ).toHaveLength(1_024)
   })
 
   it('clamps an IPv6 address by 20 more bytes for the longer header', () => {
-    const plan = hostPlan(new Cluster().look(), [HOST_ATTACHMENT], planned('auto'), undefined, ['2001:db8::65'])
+    const plan = hostPlan(new Cluster().look(), [HOST_ATTACHMENT], planned('auto'), NO_SERVICES, undefined, [
+      '2001:db8::65',
+    ])
     expect(plan.clamps).toEqual([{ address: '2001:db8::65', mss: 1_420 }])
   })
 
@@ -530,7 +527,7 @@ describe('host plan', () => {
     cluster.replace(1, { record: { ...cluster.members[1]!.record, homes: ['10.1.0.102'], encryption } })
     const wgIngress = { name: 'dprwg0-in', ifindex: 9, mac: '02:00:00:00:00:99' }
     const config = { ...planned('auto'), encryption: 'cross-segment' as const }
-    const plan = hostPlan(cluster.look(), [HOST_ATTACHMENT], config, wgIngress)
+    const plan = hostPlan(cluster.look(), [HOST_ATTACHMENT], config, NO_SERVICES, wgIngress)
     expect(plan.clamps).toEqual([{ address: '10.1.0.102', mss: 1_360 }])
     expect(plan.interfaces[1]).toEqual({ ...wgIngress, address: '10.1.0.1', isWgIngress: true })
     const apart = cluster.snapshot({ encryption: 'cross-segment' })

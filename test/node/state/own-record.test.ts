@@ -3,6 +3,7 @@ import type { OwnRecord } from '../../../gossip/types.ts'
 import { parseConfig } from '../../../node/config/config.ts'
 import { ownRecord, type OwnState } from '../../../node/state/own-record.ts'
 import { RecordPublisher } from '../../../node/members/record-publisher.ts'
+import { serviceTableOf } from '../../../node/services/table.ts'
 import { HOST_ATTACHMENT } from '../members.ts'
 
 const P = '10.1.0.101'
@@ -16,8 +17,16 @@ exits: { restartLeaseMs: 7000 }
 `,
   'c.yaml',
 )
-
+const SERVICES = serviceTableOf(CONFIG)
 const CLAIMS = [{ address: P, epoch: 3 }]
+const OPTIONS = {
+  config: CONFIG,
+  services: SERVICES,
+  bootId: 'b',
+  drained: false,
+  routesIpv6: () => false,
+  changed: () => undefined,
+}
 
 describe('the member record', () => {
   const rows: {
@@ -52,7 +61,7 @@ describe('the member record', () => {
     },
   ]
   it.each(rows)('$own.stage, drained: $own.drained: $because', ({ own, says }) => {
-    const record = ownRecord(CONFIG, [HOST_ATTACHMENT], 'b', own)
+    const record = ownRecord(CONFIG, SERVICES, [HOST_ATTACHMENT], 'b', own)
     expect({
       draining: record.draining,
       restartLeaseMs: record.restartLeaseMs,
@@ -67,7 +76,7 @@ it('lists IPv6 service health only if it differs from IPv4', () => {
   const own = { stage: 'serving', drained: false, accepts: [P] } as const
   const [well, unhealthy] = [new Map([['tcp/80', 'healthy'] as const]), new Map([['tcp/80', 'refused'] as const])]
   const said = (health: typeof well, ipv6Health: typeof well | typeof unhealthy) =>
-    ownRecord(CONFIG, [HOST_ATTACHMENT], 'b', { ...own, health, ipv6Health }).services
+    ownRecord(CONFIG, SERVICES, [HOST_ATTACHMENT], 'b', { ...own, health, ipv6Health }).services
   expect(said(well, well)).toEqual([{ protocol: 'tcp', port: 80, health: 'healthy' }])
   expect(said(well, unhealthy)).toEqual([{ protocol: 'tcp', port: 80, health: 'healthy', ipv6: 'refused' }])
 })
@@ -81,7 +90,7 @@ it('a rejected change is discarded and does not break the next change', () => {
     },
   }
   const attachments = [HOST_ATTACHMENT]
-  const record = new RecordPublisher({ config: CONFIG, attachments, bootId: 'b', membership, drained: false })
+  const record = new RecordPublisher({ ...OPTIONS, attachments, membership })
   record.serve([P], attachments, [])
   record.setClaims(CLAIMS, new Set())
   expect(() => record.setClaims([{ address: P, epoch: 0 }], new Set())).toThrow('out of range')
@@ -93,9 +102,9 @@ it('a new configuration is gossiped only if it changes the record', () => {
   const said: OwnRecord[] = []
   const membership = { setRecord: (record: OwnRecord) => void said.push(record) }
   const attachments = [HOST_ATTACHMENT]
-  const record = new RecordPublisher({ config: CONFIG, attachments, bootId: 'b', membership, drained: false })
+  const record = new RecordPublisher({ ...OPTIONS, attachments, membership })
   record.serve([P], attachments, [])
-  record.adopt({ ...CONFIG })
-  record.adopt({ ...CONFIG, published: [] })
+  record.adopt({ ...CONFIG }, SERVICES)
+  record.adopt({ ...CONFIG, published: [] }, SERVICES)
   expect(said.map(({ homes }) => homes)).toEqual([[P], []])
 })

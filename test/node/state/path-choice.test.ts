@@ -5,7 +5,7 @@ import type { DatapathPaths, PathState } from '../../../datapath/paths/path-stat
 import type { Attachment, Encryption, Member } from '../../../gossip/types.ts'
 import { choosePath, allowedPathsTo } from '../../../node/state/path-choice.ts'
 import { unencryptedWarnings, countPaths, pathsJson, pathWarnings } from '../../../node/status/path-report.ts'
-import { buildSnapshot } from '../../../node/routing/snapshot-builder.ts'
+import { buildCluster } from '../../../node/routing/snapshot-builder.ts'
 import { path, way } from '../api/control-fixtures.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
 import { found, memoryOf, clusterStateOf, type Chosen } from '../cluster-states.ts'
@@ -133,13 +133,7 @@ class Cluster {
   }
 
   member(changes: Partial<Chosen> = {}) {
-    return buildSnapshot({
-      version: 1,
-      clusterState: this.look(changes),
-      tables: [{ localLimit: 0, ring: [1], stateless: false, fallback: [] }],
-      leaseUntilMs: 0,
-      flowMissesOf: () => ({ do: 'local' }),
-    }).members[1]!
+    return buildCluster(this.look(changes), () => ({ do: 'local' })).members[1]!
   }
 
   become(changes: Partial<Member>, record: Partial<Member['record']> = {}): void {
@@ -169,7 +163,7 @@ describe('the snapshot', () => {
     cluster.look()
     cluster.paths = found('down', 'down')
     expect(cluster.member()).toMatchObject({ eligible: false, existing: 'forward', mode: 'ipip' })
-    expect(cluster.look().policyViews[0].members[1]!.reachable).toBe(false)
+    expect(cluster.look().known[1]!.policy.reachable).toBe(false)
     cluster.become({ status: 'dead', deadReason: 'daemon-only' })
     expect(cluster.member(), 'nobody answers there any more').toMatchObject({ mode: 'ipip', existing: 'forward' })
   })
@@ -401,9 +395,12 @@ describe('a tunnel with an MTU below 1,280 bytes', () => {
     ['matters only if it is in use', found('up', 'up', 1, 'unknown', 1_299), false],
     ['is assumed large enough until it is measured', found('down', 'up', 1, 'unknown', 0), false],
   ])('%s', (_name, paths, isClosed) => {
-    const { known, warnings } = look(paths)
-    expect(known[1]).toMatchObject({ policy: { reachable: true }, health: ['healthy'] })
-    expect(known[1]!.ipv6Health).toEqual(isClosed ? undefined : ['healthy'])
+    const { known, services, warnings } = look(paths)
+    const { group, ipv6Group } = services.states[0]!
+    expect([known[1]!.policy.reachable, group.backends.get(1)?.health]).toEqual([true, 'healthy'])
+    expect([known[1]!.hasIpv6, ipv6Group!.backends.get(1)?.health]).toEqual(
+      isClosed ? [false, undefined] : [true, 'healthy'],
+    )
     expect(warnings.includes(NARROW)).toBe(isClosed)
   })
 })

@@ -4,6 +4,7 @@ import type { Member } from '../../../gossip/types.ts'
 import { configSchema, type Config } from '../../../node/config/keys.ts'
 import { hostPlan } from '../../../node/state/host-plan.ts'
 import { mtuWarnings, segmentMtus } from '../../../node/state/segment-mtus.ts'
+import { ServiceTable } from '../../../node/services/table.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
 
 const P = '10.1.0.101'
@@ -19,9 +20,9 @@ const PLAIN = {
   tunnels: 'ip',
   anycast: [],
   nodeAddress: '10.1.0.1',
-  services: [],
   datapath: configSchema.shape.datapath.parse({}),
 } as const
+const NO_SERVICES = new ServiceTable([])
 const NOBODY = { vipOwners: [], gone: undefined, epoch: 0, sinceMs: 0, why: '' }
 
 /** MSS that this host, h1, offers from addresses of h2, or nothing where its kernel's own is right. */
@@ -33,7 +34,7 @@ function offered(
   const homes = members.filter(({ record }) => record.name === 'h2')
   const addresses = [P, P6].map((address) => ({ address, homes, ...(isAnycast && { isAnycast }), ...NOBODY }))
   const view = { addresses, mtus: segmentMtus(members) }
-  const { clamps } = hostPlan(view, mtus.map(own), { ...PLAIN, ...changes })
+  const { clamps } = hostPlan(view, mtus.map(own), { ...PLAIN, ...changes }, NO_SERVICES)
   return [P, P6].map((address) => clamps.find((clamp) => clamp.address === address)?.mss)
 }
 
@@ -84,7 +85,7 @@ describe('the MSS of a host with an MTU of 9,000 bytes', () => {
       mtus: segmentMtus(homes),
     }
     const clampsOf = (addresses: typeof view.addresses, kept: string[]) =>
-      hostPlan({ ...view, addresses }, [own(9_001)], { ...PLAIN, encryption }, undefined, kept).clamps
+      hostPlan({ ...view, addresses }, [own(9_001)], { ...PLAIN, encryption }, NO_SERVICES, undefined, kept).clamps
     const expected = [inner, inner6].map((address, i) => ({ address, isBothWays: true, mss: mss[i] }))
     expect(clampsOf(view.addresses, [])).toEqual(expected)
     expect(clampsOf([], [inner, inner6])).toEqual(expected)

@@ -3,7 +3,7 @@ import { expect, test } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { lastServicesOf } from '../../../node/state/successors.ts'
 import type { Health } from '../../../node/services/service.ts'
-import { servicesOf } from '../../../node/services/table.ts'
+import { serviceTableOf } from '../../../node/services/table.ts'
 import { clusterStateOf, found } from '../cluster-states.ts'
 import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
 import { A, B, configWith, memberWith, type NodeState } from '../services/fixtures.ts'
@@ -15,7 +15,7 @@ const labels = { role: 'mail' }
 const web = (health: Health) => new Map([['web', health]])
 
 function member(name: string, state: NodeState, record: Partial<MemberRecord> = {}): Member {
-  const one = memberWith(name, servicesOf(config), { labels, ...state })
+  const one = memberWith(name, serviceTableOf(config).all, { labels, ...state })
   const addresses = { homes: one.self ? [A, B, V6] : [], accepts: [A, B, V6], routesIpv6: true }
   return { ...one, record: { ...one.record, ...addresses, ...record } }
 }
@@ -37,5 +37,5 @@ test.each<[string, NodeState, Member[], string[]]>([
 ])('with %s', (_what, own, peers, last) => {
   const engine = { ...readDatapathState(sharedCounters(sharedCountersBuffer())), paths: found('up', 'up') }
   const members = [member('h1', own), ...peers]
-  expect(lastServicesOf(clusterStateOf({ members, services: config.services, engine }))).toEqual(last)
+  expect(lastServicesOf(clusterStateOf({ members, services: config.services, labels, engine }))).toEqual(last)
 })

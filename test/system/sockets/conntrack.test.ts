@@ -5,7 +5,7 @@ import { connectionsRequest, CT_NEW, takeConnections } from '../../../system/soc
 import { SocketList, SocketScope } from '../../../system/sockets/local-sockets.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../../system/ip/ip-text.ts'
-import { socketTexts } from '../../datapath/linux/socket-lists.ts'
+import { socketTexts } from './socket-lists.ts'
 
 const P = '10.1.0.101'
 const P6 = '2001:db8::101'

@@ -23,7 +23,7 @@ import {
 import { AF_INET, AF_INET6 } from '../../../system/linux/libc.ts'
 import { SocketList, SocketScope, type LocalSockets } from '../../../system/sockets/local-sockets.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
-import { socketTexts } from '../../datapath/linux/socket-lists.ts'
+import { socketTexts } from './socket-lists.ts'
 
 const P = parseIpv4('10.1.0.101')
 const SCOPE = new SocketScope([P], [80])

@@ -2,7 +2,7 @@ import { describe, expect, it } from 'vitest'
 import { readLine } from '../../../system/sockets/socket-reader.ts'
 import { SocketList, SocketScope } from '../../../system/sockets/local-sockets.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
-import { socketTexts } from '../../datapath/linux/socket-lists.ts'
+import { socketTexts } from './socket-lists.ts'
 
 const SCOPE = new SocketScope([parseIpv4('10.1.0.101')], [80])
 const REST = '00000000:00000000 00:00000000 00000000     0        0 1 1 0000000000000000 20 4 30 10 -1'

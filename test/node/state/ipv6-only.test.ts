@@ -11,6 +11,7 @@ import { pathsJson } from '../../../node/status/path-report.ts'
 import type { KnownMember } from '../../../node/state/cluster-state.ts'
 import { memberWarnings } from '../../../node/state/cluster-state-warnings.ts'
 import { peersOf } from '../../../node/wireguard/peers.ts'
+import { serviceTableOf } from '../../../node/services/table.ts'
 import { memberOf } from '../members.ts'
 
 const config = parseConfig(
@@ -46,7 +47,7 @@ describe('an IPv6-only host', () => {
   })
 
   it('advertises its IPv6 address and publishes only IPv6', () => {
-    const record = ownRecord(config, [], 'boot', STARTING)
+    const record = ownRecord(config, serviceTableOf(config), [], 'boot', STARTING)
     expect(record).toMatchObject({ gossipAddress: PLACEHOLDER, gossipIpv6: '2001:db8::7', homes: ['a001:db8::7'] })
     expect(record.own).toEqual([{ address: '2001:db8::7', inner: 'a001:db8::7' }])
     expect(memberAddress(record)).toBe('2001:db8::7')

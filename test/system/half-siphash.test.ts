@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import { halfSipHash4, halfSipKey, sipKey } from '../../../system/siphash.ts'
+import { halfSipHash4, halfSipKey, sipKey } from '../../system/siphash.ts'
 
 /** Reference HalfSipHash for any input length: 32-bit words, c rounds per block and d finalization rounds. */
 function slowHalfSipHash(key: readonly [number, number], message: Uint8Array, c: number, d: number): number {
