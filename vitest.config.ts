@@ -38,6 +38,8 @@ const SLOW_UNIT = [
   'test/policy/{closed-loop,limit-integrator}.test.ts',
   'test/parsers.test.ts',
   'test/datapath/rules/fuzz.test.ts',
+  'test/node/routing/random-changes.test.ts',
+  'test/node/routing/scale.test.ts',
   'test/policy/three-hundred.test.ts',
   'test/datapath/paths/path-prober.test.ts',
   'test/node/{addresses/claim-verifier,handoff/flow-lookup}.test.ts',

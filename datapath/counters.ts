@@ -316,3 +316,8 @@ function readDatapathCounters(values: Float64Array): DatapathCounters {
     },
   }
 }
+
+/** The counters whose sum is the number of flows that have started at or through this node. */
+export const FLOW_STARTS = [COUNTER.flowsLocal, COUNTER.flowsRedirected, COUNTER.flowsReceived] as const
+/** Up to this rate of new flows, a few wake-ups a second are enough to keep up with them. */
+export const LIGHT_FLOWS_PER_SECOND = 200

@@ -137,7 +137,10 @@ export interface DatapathLink {
 export const LINKS_MAX = 64
 
 export interface DatapathActivity {
-  hasFlows: boolean
+  /** As in `DatapathState`. */
+  activeFlows: number
+  /** Number of flows that were served, redirected or received since the datapath was opened. */
+  flowsStarted: number
   pathsVersion: number | undefined
 }
 
@@ -153,7 +156,7 @@ export interface Datapath {
   renewLease(untilMs: number): void
   /** Reads the state from shared memory: cheap, no round trip. */
   state(): DatapathState
-  /** Reads the few fields of `state` that show whether the node is idle, without copying the others. */
+  /** Reads the few fields of `state` that show how busy the node is, without copying the others. */
   activity(): DatapathActivity
   /**
    * Registers a callback for handshake counts. It is called at most every 100 ms per worker, and receives only the

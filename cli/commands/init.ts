@@ -27,7 +27,7 @@ import {
 import { overrideFlags, overrideValues } from '../override-flags.ts'
 import { KEYS, type ConfigFile } from '../../node/config/keys.ts'
 import { published as isPublished } from '../../node/config/values.ts'
-import { generateClusterKey, readClusterKeyFile } from '../../node/members/cluster-keys.ts'
+import { createClusterKeyFile, readClusterKeyFile } from '../../node/members/cluster-keys.ts'
 
 export default class Init extends Command {
   static override summary = 'Create a commented configuration file and a cluster key.'
@@ -117,7 +117,7 @@ function ensureKey(dir: string, keyFile: string): boolean {
   const isNew = !existsSync(keyFile)
   if (!isNew) readClusterKeyFile(keyFile)
   makeDirectory(dir, 0o755)
-  if (isNew) writeFileAtomic(keyFile, generateClusterKey(), { mode: 0o600, exclusive: true })
+  if (isNew) createClusterKeyFile(keyFile)
   return isNew
 }
 

@@ -363,6 +363,10 @@ export class Routing {
     return this.#anycast.has(address)
   }
 
+  get hasAnycast(): boolean {
+    return this.#anycast.size > 0
+  }
+
   announces(address: number): boolean {
     return this.#announced.has(address)
   }

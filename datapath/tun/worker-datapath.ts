@@ -9,7 +9,7 @@ import type { FlowTuple, FlowEntry } from '../flows/flow.ts'
 import type { FlowPage, FlowQuery } from '../flows/pages.ts'
 import type { FlowTrace, TracedPackets } from '../flows/trace.ts'
 import type { AnnounceSchedule } from '../paths/arp-responder.ts'
-import { COUNTER, sharedCounters, sharedCountersBuffer } from '../counters.ts'
+import { COUNTER, sharedCounters, sharedCountersBuffer, FLOW_STARTS } from '../counters.ts'
 import {
   LINKS_MAX,
   type Datapath,
@@ -215,7 +215,13 @@ export class WorkerDatapath implements Datapath, FlowAccess {
   }
 
   activity(): DatapathActivity {
-    return { hasFlows: this.#states.hasFlows(), pathsVersion: Atomics.load(this.#paths.version, 0) }
+    const states = this.#states
+    const flowsStarted = FLOW_STARTS.reduce((sum, counter) => sum + states.total(counter), 0)
+    return {
+      activeFlows: states.total(COUNTER.activeFlows),
+      flowsStarted,
+      pathsVersion: Atomics.load(this.#paths.version, 0),
+    }
   }
 
   /** Returns one page of flows. Paging goes through the workers one after another. */

@@ -11,7 +11,7 @@ import { parentPort, receiveMessageOnPort, workerData } from 'node:worker_thread
 import { RESETS_PER_SECOND } from '../flows/limits.ts'
 import { transferOfPage } from '../flows/pages.ts'
 import { ForwardingCore } from '../rules/core.ts'
-import { COUNTER, sharedCounters } from '../counters.ts'
+import { COUNTER, sharedCounters, FLOW_STARTS, LIGHT_FLOWS_PER_SECOND } from '../counters.ts'
 import { LINKS_MAX, type DatapathLink } from '../datapath.ts'
 import { HostError } from '../../system/errors.ts'
 import { sipKey } from '../../system/siphash.ts'
@@ -39,10 +39,12 @@ import * as libc from '../../system/linux/libc.ts'
 /** Normal poll timeout. It is short so that the worker notices expired flows and a renewed snapshot lease promptly. */
 const POLL_MS = 50
 /**
- * Poll timeout while idle, when only scheduled announcements and path probes can become due. Even an idle worker must
+ * Poll timeout with light traffic or none, when only announcements and path probes cannot wait. Even an idle worker must
  * wake up to pass lease renewals from the control plane to the eBPF programs, so the timeout is a quarter of the lease.
  */
 const IDLE_POLL_MS = 250
+/** With more active flows, the load report depends on their current number. */
+const LIGHT_ACTIVE_FLOWS = 8
 /** Maximum interval between housekeeping runs (expiry, counters) under load. */
 const TICK_MS = 5
 /** Interval between two reports of handshake counts. */
@@ -234,6 +236,9 @@ function runUntilClosed(opened: Opened): void {
    * flow table. Half-open flows exist only in the eBPF maps, and their counts must be reported promptly.
    */
   let hasHandshakes = false
+  /** Whether the eBPF programs handle so few new flows, and those so well, that their events can wait. */
+  let isLight = false
+  let flowsStarted = 0
   /** Whether a received message takes effect only in the next housekeeping run, which must therefore come soon. */
   let isTickDue = false
   let sleepMs = 0
@@ -289,8 +294,16 @@ function runUntilClosed(opened: Opened): void {
     loop.tick(nowMs)
     transfer.drainEvents((kind, flows) => reply({ type: 'flows', kind, flows, nowMs }, [flows.buffer]), nowMs)
     if (nowMs - reportedMs >= HANDSHAKES_EVERY_MS) {
-      reportedMs = nowMs
       const counts = core.handshakes.takeCounts()
+      const started = FLOW_STARTS.reduce((sum, counter) => sum + values[counter]!, 0)
+      isLight =
+        kernel !== undefined &&
+        !core.routing.hasAnycast &&
+        (started - flowsStarted) * 1_000 <= LIGHT_FLOWS_PER_SECOND * (nowMs - reportedMs) &&
+        values[COUNTER.activeFlows]! <= LIGHT_ACTIVE_FLOWS &&
+        counts.every((row) => row.completed >= row.started && row.retransmitted + row.refused === 0)
+      flowsStarted = started
+      reportedMs = nowMs
       hasHandshakes = counts.length > 0
       if (hasHandshakes) reply({ type: 'handshakes', counts })
     }
@@ -298,7 +311,7 @@ function runUntilClosed(opened: Opened): void {
     // cli/dpr exposes `gc` in the daemon.
     if (collection.isDue(values[COUNTER.framesRead]!, nowMs)) globalThis.gc?.()
     if (lead?.tick(nowMs) === true) watch()
-    const mayIdle = core.flows.entries === 0 && !hasHandshakes && (lead?.mayAnnounce ?? true)
+    const mayIdle = ((core.flows.entries === 0 && !hasHandshakes) || isLight) && (lead?.mayAnnounce ?? true)
     sleepMs = loop.isKeeping ? TICK_MS : mayIdle ? idleMs(lead, nowMs) : POLL_MS
   }
 }

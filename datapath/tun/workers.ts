@@ -111,8 +111,10 @@ export class WorkerStates {
     return readDatapathState(this.#read())
   }
 
-  hasFlows(): boolean {
-    return this.workers.some(({ values }) => values[COUNTER.flowEntries]! + values[COUNTER.activeFlows]! !== 0)
+  /** Returns one counter of the whole host, without merging the others. */
+  total(counter: number): number {
+    if (OF_ALL.some((one) => one === counter)) return this.workers[0]!.values[counter]!
+    return this.workers.reduce((sum, { values }) => sum + values[counter]!, 0)
   }
 
   /**

@@ -47,6 +47,7 @@ import { ownLinks, RouterWatch, type OwnLinks } from '../links/own-links.ts'
 import type { RoundFacts, ClusterState } from '../state/cluster-state.ts'
 import { ClusterStateBuilder } from '../state/cluster-state-builder.ts'
 import { SnapshotPublisher } from '../routing/snapshot-publisher.ts'
+import { RoundPace } from './round-pace.ts'
 
 /**
  * Peers may forward flow misses to this host in case its kernel has the socket. This is how long they may continue to
@@ -54,12 +55,8 @@ import { SnapshotPublisher } from '../routing/snapshot-publisher.ts'
  * timed out (handoff/flow-pull.ts).
  */
 const GUESSES_MS = 16_000
-/** Interval between control loop rounds while this node has no flows and the cluster is idle. */
-const QUIET_ROUND_MS = 10 * LOAD_SAMPLE_MS
 /** A node whose last gossip exchange is older than this may be isolated, so it skips no rounds. */
 const EXCHANGE_AGE_MS_MAX = 5 * LOAD_SAMPLE_MS
-/** Between those rounds, every second tick reports the load. Gossip probes are no more frequent. */
-const QUIET_REPORT_MS = 1.5 * LOAD_SAMPLE_MS
 /**
  * Maximum age of the cluster state used for an API response. Requests within this time share one control loop round.
  */
@@ -116,12 +113,15 @@ export interface ControlPlaneOptions {
   emit?: (event: RecordedEvent, level: 'info' | 'warn') => void
   /** Whether IPv6 clients are reachable through these interfaces or through a default route. */
   routesIpv6?: (interfaces: readonly number[]) => boolean
+  /** Defaults to CLOCK_BOOTTIME, which the datapath's lease requires. */
+  nowMs?: () => number
 }
 
 export class ControlPlane {
   readonly #membership: Membership
   readonly #datapath: Datapath
   readonly #load: OwnLoad
+  readonly #nowMs: () => number
   readonly #mesh: ControlPlaneOptions['mesh']
   readonly #services: ControlPlaneOptions['services']
   readonly #leases: RestartLeases
@@ -151,9 +151,7 @@ export class ControlPlane {
    * stall.
    */
   #tickedMs = Infinity
-  #reportedMs = -Infinity
-  /** When the datapath last reported handshakes. Half-open flows may have no entry, but outlier ejection needs a round. */
-  #handshakesMs = -Infinity
+  readonly #pace = new RoundPace()
   #isInRound = false
   #isRoundRequested = false
   /** Publishes snapshots to the datapath and keeps the latest snapshot. */
@@ -168,7 +166,8 @@ export class ControlPlane {
 
   constructor(options: ControlPlaneOptions) {
     const { config, attachments, membership, datapath, load, leases, emit = () => undefined } = options
-    const startedMs = boottimeMs()
+    this.#nowMs = options.nowMs ?? boottimeMs
+    const startedMs = this.#nowMs()
     this.#awaitedUntilMs = startedMs + awaitsMembersMs(config)
     this.#membership = membership
     this.#datapath = datapath
@@ -197,16 +196,20 @@ export class ControlPlane {
       const { scope } = this.record
       return scope === undefined ? undefined : await options.sockets?.list(scope)
     }
-    this.ejector = new Ejector(new Diagnosis({ membership, datapath, listSockets, now: boottimeMs }), emit)
+    this.ejector = new Ejector(new Diagnosis({ membership, datapath, listSockets, now: this.#nowMs }), emit)
     datapath.onHandshakes((counts) => {
-      this.#handshakesMs = boottimeMs()
-      if (this.ejector.observe(counts, boottimeMs())) this.#requestRound()
+      if (this.ejector.observe(counts, this.#nowMs())) this.#requestRound()
     })
     const [seed] = hashesOf(membership.id)
     this.#slots = new SlotAssigner(options.slots)
     this.requests = new RequestBalancer(options.meter)
     const { requests } = this
-    const routing = { policy: config.policy, before: options.before, seed, nowMs: boottimeMs }
+    const routing = {
+      policy: config.policy,
+      before: options.before,
+      seedOf: (version: number) => seed ^ version,
+      nowMs: this.#nowMs,
+    }
     this.published = new SnapshotPublisher({ datapath, load, requests, changed, ...routing })
   }
 
@@ -218,7 +221,7 @@ export class ControlPlane {
    */
   get clusterState(): ClusterState {
     if (this.#clusterState !== undefined) return this.#clusterState
-    const isOld = boottimeMs() - (this.#early?.nowMs ?? -Infinity) >= LOAD_SAMPLE_MS
+    const isOld = this.#nowMs() - (this.#early?.nowMs ?? -Infinity) >= LOAD_SAMPLE_MS
     return isOld ? this.latest() : this.#early!
   }
 
@@ -227,7 +230,7 @@ export class ControlPlane {
    * response reflects all earlier changes. Must not be called during a round.
    */
   now(): ClusterState {
-    if (this.#clusterState !== undefined && boottimeMs() - this.#clusterState.nowMs >= ANSWER_MS) this.runRound()
+    if (this.#clusterState !== undefined && this.#nowMs() - this.#clusterState.nowMs >= ANSWER_MS) this.runRound()
     return this.clusterState
   }
 
@@ -242,31 +245,28 @@ export class ControlPlane {
   }
 
   /**
-   * Runs a control loop round. While this node has no flows and the cluster is idle, most calls skip the round and only
-   * report the load and renew the datapath's lease. Call it every `LOAD_SAMPLE_MS`; otherwise the lease expires.
+   * Runs a control loop round if something has changed or the loads need one (round-pace.ts). Otherwise it at most
+   * reports the load. Call it every `LOAD_SAMPLE_MS`, or the datapath's lease expires.
+   * @returns whether there was anything to do
    */
-  tick(): void {
-    const nowMs = boottimeMs()
-    if (this.#clusterState === undefined || !this.#isQuiet(this.#clusterState, nowMs)) {
-      this.runRound()
-      return
+  tick(): boolean {
+    const nowMs = this.#nowMs()
+    const isSettled = this.#clusterState !== undefined && this.#isSettled(this.#clusterState, nowMs)
+    const due = isSettled ? this.#pace.due(nowMs) : 'round'
+    if (due === 'report') {
+      this.#reportLoad(nowMs)
+      this.published.renew(nowMs)
     }
-    this.#tickedMs = nowMs
-    if (nowMs - this.#reportedMs >= QUIET_REPORT_MS) this.#reportLoad({ activeFlows: 0 }, nowMs)
-    this.published.renew(nowMs)
+    if (due === 'round' || (due === 'report' && this.#pace.due(nowMs) === 'round')) this.runRound()
+    else this.#tickedMs = nowMs
+    return due !== undefined
   }
 
-  /**
-   * Whether the control loop round can be skipped. That is the case if this node has no traffic and nothing but the
-   * load reports can have changed.
-   */
-  #isQuiet(last: ClusterState, nowMs: number): boolean {
-    const { hasFlows, pathsVersion } = this.#datapath.activity()
+  /** Whether nothing but the loads can have changed since a round. */
+  #isSettled(last: ClusterState, nowMs: number): boolean {
     return (
-      nowMs - last.nowMs < QUIET_ROUND_MS &&
-      !hasFlows &&
-      this.#handshakesMs < last.nowMs &&
-      pathsVersion === last.engine.paths?.version &&
+      this.ejector.isIdle &&
+      this.#datapath.activity().pathsVersion === last.engine.paths?.version &&
       this.#membership.version() === last.version &&
       last.isCalm &&
       !last.unsure &&
@@ -288,6 +288,7 @@ export class ControlPlane {
       do {
         this.#isRoundRequested = false
         this.#clusterState = this.#computeState()
+        this.#pace.noteRound(this.#clusterState)
         this.#act(this.#clusterState)
       } while (this.#isRoundRequested)
     } finally {
@@ -302,20 +303,22 @@ export class ControlPlane {
   }
 
   #computeState(): ClusterState {
-    const nowMs = boottimeMs()
+    const nowMs = this.#nowMs()
     const datapath = this.#datapath.state()
-    this.#reportLoad(datapath, nowMs)
+    this.#reportLoad(nowMs)
     const facts = this.#facts(datapath, nowMs)
     this.#tickedMs = nowMs
     return this.#maker.make(facts)
   }
 
-  #reportLoad({ activeFlows }: { activeFlows: number }, nowMs: number): void {
-    this.#reportedMs = nowMs
+  #reportLoad(nowMs: number): void {
+    const activity = this.#datapath.activity()
     this.#load.tick(nowMs)
     const { config } = this.record
     const requests = this.requests.measure(config, this.#slots.update(this.#services.current, config))
-    this.#membership.setLoad({ ...this.#load.report(activeFlows, nowMs), ...(requests && { requests }) })
+    const report = { ...this.#load.report(activity.activeFlows, nowMs), ...(requests && { requests }) }
+    this.#membership.setLoad(report)
+    this.#pace.noteReport(report, activity, nowMs)
   }
 
   #facts(datapath: RoundFacts['engine'], nowMs: number): RoundFacts {
@@ -417,7 +420,7 @@ export class ControlPlane {
     if (attachments !== this.record.attachments) this.#links = ownLinks(attachments)
     this.record.serve(addresses, attachments, routes)
     this.record.followRoutes()
-    if (this.#guessesUntilMs === Infinity) this.#guessesUntilMs = boottimeMs() + GUESSES_MS
+    if (this.#guessesUntilMs === Infinity) this.#guessesUntilMs = this.#nowMs() + GUESSES_MS
   }
 
   /**
@@ -431,7 +434,8 @@ export class ControlPlane {
   /** Applies this node's VIP claims to the member record and the datapath immediately. */
   setClaims(state: ClaimState): void {
     // The peer that took over the VIP considered this node dead, for example during a partition.
-    if (state.lost > this.#claims.lost) this.#guessesUntilMs = Math.max(this.#guessesUntilMs, boottimeMs() + GUESSES_MS)
+    if (state.lost > this.#claims.lost)
+      this.#guessesUntilMs = Math.max(this.#guessesUntilMs, this.#nowMs() + GUESSES_MS)
     this.#claims = state
     this.record.setClaims(state.claims, state.withheld)
     this.#requestRound()
@@ -445,7 +449,7 @@ export class ControlPlane {
   adopt(config: Config): void {
     const before = this.record.config
     this.record.adopt(config, this.#services.current.table)
-    if (config !== before) this.#load.update(config, boottimeMs())
+    if (config !== before) this.#load.update(config, this.#nowMs())
     this.#requestRound()
   }
 

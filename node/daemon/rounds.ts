@@ -1,6 +1,7 @@
 /**
- * The daemon's periodic tasks: the control loop ten times per second, and housekeeping once per second. An exception in
- * a task terminates the daemon, because the state may be inconsistent.
+ * Runs the daemon's tasks: the fast loop ten times per second, the followers of the cluster state whenever there is a new
+ * one, and housekeeping once per second. An exception in a task terminates the daemon, because the state may be
+ * inconsistent.
  */
 import type { Datapath } from '../../datapath/datapath.ts'
 import { HostError } from '../../system/errors.ts'
@@ -66,6 +67,8 @@ export interface RoundsParts {
 
 export class Rounds {
   readonly #timers: NodeJS.Timeout[] = []
+  #soon: NodeJS.Immediate | undefined
+  #stopListening: (() => void) | undefined
   readonly #die: (event: string, error: unknown) => void
 
   constructor(die: (event: string, error: unknown) => void) {
@@ -73,7 +76,14 @@ export class Rounds {
   }
 
   start(parts: RoundsParts): void {
-    this.every(LOAD_SAMPLE_MS, controlRound(parts))
+    const follow = stateFollower(parts)
+    this.every(LOAD_SAMPLE_MS, fastLoop(parts, follow))
+    const onChange = this.#guarded(() => {
+      this.#soon = undefined
+      parts.control.latest()
+      follow()
+    })
+    this.#stopListening = parts.cluster.membership.onEvent(() => void (this.#soon ??= setImmediate(onChange)))
     this.every(HOUSEKEEPING_MS, this.#housekeeping(parts))
     const releases = new ReleaseSchedule()
     this.every(RELEASE_EVERY_MS, () => {
@@ -81,19 +91,23 @@ export class Rounds {
     })
   }
 
-  every(ms: number, round: () => void): void {
-    this.#timers.push(
-      setInterval(() => {
-        try {
-          round()
-        } catch (error) {
-          this.#die('control-plane-failed', error)
-        }
-      }, ms),
-    )
+  every(ms: number, task: () => void): void {
+    this.#timers.push(setInterval(this.#guarded(task), ms))
+  }
+
+  #guarded(task: () => void): () => void {
+    return () => {
+      try {
+        task()
+      } catch (error) {
+        this.#die('control-plane-failed', error)
+      }
+    }
   }
 
   stop(): void {
+    this.#stopListening?.()
+    clearImmediate(this.#soon)
     for (const timer of this.#timers.splice(0)) clearInterval(timer)
   }
 
@@ -151,13 +165,10 @@ export class Rounds {
   }
 }
 
-function controlRound(parts: RoundsParts): () => void {
-  const { control, failover, cluster, mesh, metrics, health, handoff, names, follower, interfaces, book } = parts
-  const { membership } = cluster
-  const members = (): Member[] => membership.members()
+/** Returns the task that watches deadlines, interfaces and loads. Most calls find nothing to do. */
+function fastLoop(parts: RoundsParts, follow: () => void): () => void {
+  const { control, failover, cluster, metrics, health, interfaces, deliveryWatch } = parts
   let dueMs = Infinity
-  let { unsure: stale } = control.clusterState
-  let followed: ClusterState | undefined
   return () => {
     const nowMs = boottimeMs()
     metrics.observeLate((nowMs - dueMs) / 1_000)
@@ -167,28 +178,36 @@ function controlRound(parts: RoundsParts): () => void {
       control.want(attachments)
       cluster.setAttachments(attachments)
     }
-    const privateAddresses = parts.privateNetwork.addresses
-    mesh?.tick({ members, version: membership.version(), mtu: smallestMtu(attachments), privateAddresses })
-    parts.deliveryWatch?.tick(nowMs)
     health.tick()
-    control.tick()
-    const { clusterState } = control
-    names.tick(clusterState)
-    if (clusterState.unsure !== stale) {
-      stale = clusterState.unsure
-      book.note({
-        type: 'unsure',
-        why: stale
-          ? 'process stalled; cluster state may be stale'
-          : 'recovered from the stall; cluster state is current again',
-      })
-    }
-    // On an idle node, most ticks leave the cluster state unchanged. Only failover has deadlines to check then.
-    if (clusterState === followed) return failover.tick()
-    followed = clusterState
-    handoff.tick()
-    void parts.stranded.follow(clusterState)
+    if (control.tick()) deliveryWatch?.tick(nowMs)
+    follow()
     failover.tick()
+  }
+}
+
+/** Returns the task that passes a new cluster state to the components that act on it. */
+function stateFollower(parts: RoundsParts): () => void {
+  const { control, cluster, mesh, privateNetwork, handoff, names, stranded, follower, interfaces, book } = parts
+  const members = (): Member[] => cluster.membership.members()
+  let followed: ClusterState | undefined
+  let { unsure: wasStale } = control.clusterState
+  return () => {
+    const { clusterState } = control
+    // DNS updates have deadlines of their own.
+    names.tick(clusterState)
+    if (clusterState === followed) return
+    followed = clusterState
+    const { version, wanted, unsure: isStale, nowMs } = clusterState
+    if (isStale !== wasStale) {
+      const why = isStale
+        ? 'process stalled; cluster state may be stale'
+        : 'recovered from the stall; cluster state is current again'
+      book.note({ type: 'unsure', why })
+    }
+    wasStale = isStale
+    mesh?.tick({ members, version, mtu: smallestMtu(wanted), privateAddresses: privateNetwork.addresses })
+    handoff.tick()
+    void stranded.follow(clusterState)
     follower.follow(interfaces.changeCount, nowMs)
   }
 }

@@ -12,7 +12,7 @@ import type { ServiceGroup } from '../state/service-state.ts'
 import type { Diagnosis } from './diagnosis.ts'
 import { ejectedText, restoredText } from './ejection-text.ts'
 import { NO_COUNTS, type Counts, HISTORY_MS } from './handshake-history.ts'
-import { OutlierDetector, type Candidate, type Change, PEER_EVIDENCE_MS } from './outlier-detector.ts'
+import { OutlierDetector, type Candidate, type Change } from './outlier-detector.ts'
 
 /**
  * Number of flows with a retransmitted SYN that are remembered per service, so that repeated retransmissions of one
@@ -32,8 +32,11 @@ interface Pool {
   readonly retransmitted: FlowTuple[]
   /** The membership from which the detector's candidates were taken. */
   lasting: ClusterState['lasting'] | undefined
-  /** Time of the last report in which not every handshake completed. */
-  incompleteMs: number
+  /** The nodes that have started a handshake since their last completed one, with the number still open. */
+  readonly unfinished: Map<string, number>
+  /** Times of the last report, and of the last one with a retransmitted or refused SYN. */
+  reportedMs: number
+  failedMs: number
 }
 
 export class Ejector {
@@ -54,6 +57,11 @@ export class Ejector {
 
   get state(): EjectionState {
     return this.#state
+  }
+
+  /** Whether all recent handshakes have completed, so that `evaluate` has nothing to decide. */
+  get isIdle(): boolean {
+    return this.#active.size === 0
   }
 
   /**
@@ -90,15 +98,22 @@ export class Ejector {
     // An inactive pool has no ejected nodes, so nothing is restored here.
     if (!this.#active.has(pool) && pool.lasting !== clusterState.lasting) this.#setCandidates(pool, clusterState)
     pool.detector.observe(id, counts, nowMs)
-    if (counts.started !== counts.completed || counts.retransmitted + counts.refused > 0) pool.incompleteMs = nowMs
-    // Successes matter too, because they can show that a node's earlier failures were its own.
-    if (nowMs - pool.incompleteMs < PEER_EVIDENCE_MS) this.#active.add(pool)
+    const { started, completed, retransmitted, refused } = counts
+    // A report in which everything completed shows that the node works, whatever became of earlier handshakes.
+    const open = (completed > 0 && completed >= started ? 0 : (pool.unfinished.get(id) ?? 0)) + started - completed
+    if (open > 0) pool.unfinished.set(id, open)
+    else pool.unfinished.delete(id)
+    pool.reportedMs = nowMs
+    if (retransmitted + refused > 0) pool.failedMs = nowMs
+    // A success matters too, because it can show that another node's failures were its own.
+    if (mayDecide(pool, nowMs)) this.#active.add(pool)
   }
 
   #setCandidates(pool: Pool, clusterState: ClusterState): Change[] {
     const candidates = candidatesOf(clusterState, pool)
     pool.lasting = clusterState.lasting
     if (pool.samples.size > candidates.length) pool.samples.clear()
+    for (const id of pool.unfinished.keys()) if (!candidates.some((one) => one.id === id)) pool.unfinished.delete(id)
     return pool.detector.setCandidates(candidates)
   }
 
@@ -118,7 +133,7 @@ export class Ejector {
     for (const pool of this.#active) {
       const changes = [...this.#setCandidates(pool, clusterState), ...pool.detector.evaluate(nowMs)]
       for (const change of changes) this.#apply(pool, change, clusterState)
-      if (nowMs - pool.incompleteMs > HISTORY_MS && !pool.detector.isExcluding) this.#active.delete(pool)
+      if (!mayDecide(pool, nowMs)) this.#active.delete(pool)
     }
     this.#updateState()
     return this.#state !== clusterState.ejections
@@ -144,8 +159,14 @@ export class Ejector {
     if (known !== undefined) return known
     if (groupOf(clusterState, { service, isIpv6 }) === undefined) return undefined
     const detector = new OutlierDetector(found.protocol)
-    const evidence = { samples: new Map(), retransmitted: [], lasting: undefined, incompleteMs: -Infinity }
-    const pool = { service, isIpv6, detector, ejected: new Map(), ...evidence }
+    const evidence = {
+      samples: new Map(),
+      retransmitted: [],
+      lasting: undefined,
+      reportedMs: -Infinity,
+      failedMs: -Infinity,
+    }
+    const pool = { service, isIpv6, detector, ejected: new Map(), unfinished: new Map(), ...evidence }
     this.#pools.set(key, pool)
     return pool
   }
@@ -196,6 +217,10 @@ export class Ejector {
     this.#stateText = text
     this.#state = { restrictions: new Map(restrictions), ejected, total: this.#total }
   }
+}
+
+function mayDecide({ detector, unfinished, reportedMs, failedMs }: Pool, nowMs: number): boolean {
+  return detector.isExcluding || nowMs - (unfinished.size > 0 ? reportedMs : failedMs) < HISTORY_MS
 }
 
 type PoolName = Pick<Pool, 'service' | 'isIpv6'>

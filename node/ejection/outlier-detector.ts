@@ -79,7 +79,7 @@ const LIVENESS_WAIT_MS = 5_000
  * Maximum age of the failures that can lead to a peer's ejection. For the local node the limit is shorter
  * (`HISTORY_MS`), so that rare failures on a quiet site do not make it redirect connections.
  */
-export const PEER_EVIDENCE_MS = 3_600_000
+const PEER_EVIDENCE_MS = 3_600_000
 
 /** A node that could act as backend for the service. */
 export interface Candidate {

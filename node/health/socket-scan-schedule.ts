@@ -24,9 +24,10 @@ const SCANS_AFTER = 3
 const SLOW_SCAN_MS = 200
 const SKIPPED_ROUNDS_MAX = 10
 /**
- * If the load source is not `flows`, the next scan is delayed by one second for every 4,000 sockets. This limits
- * scanning to about 0.3 % of a core.
+ * If the load source is not `flows`, the next scan is delayed by four seconds, and by one more for every 4,000
+ * sockets. This limits scanning to about 0.3 % of a core.
  */
+const REST_ROUNDS = 4
 const SOCKETS_PER_ROUND = 4_000
 
 export class SocketScanSchedule {
@@ -62,7 +63,9 @@ export class SocketScanSchedule {
    * @param areFlowsLoad whether placement depends on the flow count
    */
   scanned(established: number, tookMs: number, areFlowsLoad = true): void {
-    const idleRounds = areFlowsLoad ? 0 : Math.min(UNCHANGED_ROUNDS, Math.floor(established / SOCKETS_PER_ROUND))
+    const idleRounds = areFlowsLoad
+      ? 0
+      : Math.min(UNCHANGED_ROUNDS, REST_ROUNDS + Math.floor(established / SOCKETS_PER_ROUND))
     this.#restRounds = Math.max(idleRounds, Math.min(SKIPPED_ROUNDS_MAX, Math.floor(tookMs / SLOW_SCAN_MS)))
     this.#scansLeft = established > 0 ? SCANS_AFTER : Math.max(0, this.#scansLeft - 1)
     this.#rounds = 0

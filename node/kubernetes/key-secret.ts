@@ -5,10 +5,9 @@
 import { existsSync, readFileSync } from 'node:fs'
 import { dirname } from 'node:path'
 import type { ISecret } from 'kubernetes-models/v1'
-import { parseClusterKey } from '../../gossip/links/cluster-key.ts'
+import { parseClusterKey, generateClusterKey } from '../../gossip/links/cluster-key.ts'
 import { writeFileAtomic } from '../files/atomic-file.ts'
 import { makeDirectory } from '../files/directory.ts'
-import { generateClusterKey } from '../members/cluster-keys.ts'
 import { hasStatus, type ApiClient } from './client.ts'
 
 const DATA_KEY = 'cluster.key'

@@ -7,12 +7,11 @@
  */
 import { createHash, hkdfSync } from 'node:crypto'
 import type { Config } from '../config/keys.ts'
+import { writeFileAtomic } from '../files/atomic-file.ts'
 import { readKeyFile, type KeyFile } from '../files/private-file.ts'
 import { mdnsTag } from './mdns-records.ts'
-import { parseClusterKey } from '../../gossip/links/cluster-key.ts'
+import { parseClusterKey, generateClusterKey } from '../../gossip/links/cluster-key.ts'
 import { NodeError } from '../errors.ts'
-
-export { generateClusterKey } from '../../gossip/links/cluster-key.ts'
 
 /** Fingerprint length. 32 bits distinguish a few keys without revealing anything useful about them. */
 const FINGERPRINT_DIGITS = 8
@@ -90,4 +89,9 @@ export function readClusterKeyFile(path: string): ClusterKey {
     const what = error instanceof Error ? error.message : 'cannot be read'
     throw new NodeError('E_CLUSTER_KEY_INVALID', `${path}: ${what}`, { cause: error })
   }
+}
+
+/** Writes a new cluster key. @throws NodeError E_FILE_EXISTS, E_FILE_UNWRITABLE */
+export function createClusterKeyFile(path: string): void {
+  writeFileAtomic(path, generateClusterKey(), { mode: 0o600, exclusive: true })
 }

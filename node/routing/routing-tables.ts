@@ -102,7 +102,7 @@ export class RoutingTables {
       if (!hasTime()) break
       this.#compute(entry, inputs)
     }
-    if (this.#mayBeDue) this.#followLoads(inputs)
+    if (this.#mayBeDue && !this.isBehind) this.#followLoads(inputs)
     this.#collect()
   }
 

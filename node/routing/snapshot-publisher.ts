@@ -40,8 +40,8 @@ export interface SnapshotPublisherOptions {
     balance(clusterState: ClusterState, view: PolicyView, policy: Config['policy']): PolicyView
     readonly state: ClusterState['requests']
   }
-  /** Per-node random seed, so that the nodes do not all put the backends in the same round-robin order. */
-  seed: number
+  /** Returns the seed for a snapshot version, so that the nodes do not all put the backends in the same order. */
+  seedOf: (version: number) => number
   /** Snapshot of the previous daemon, which the datapath is still using. */
   before?: Snapshot | undefined
   /** Called when the policy or the bans have changed. */
@@ -161,7 +161,7 @@ export class SnapshotPublisher {
 
   #inputsOf(clusterState: ClusterState): TableInputs {
     const { known, config, services, addresses, engine, nowMs } = clusterState
-    const { load, requests, seed } = this.#options
+    const { load, requests, seedOf } = this.#options
     const settings = this.#settings.get([this.#policy, config.load], () => policySettings(this.#policy, config.load))
     const view = requests.balance(clusterState, { members: known.map(({ policy }) => policy) }, this.#policy)
     const primary = { group: services.primary, restrictions: undefined }
@@ -172,7 +172,7 @@ export class SnapshotPublisher {
       hasAnycast: this.#hasAnycast.get([addresses], () => addresses.some(({ isAnycast }) => isAnycast)),
       // With request-based balancing, use a fixed seed. Otherwise the order of backends in the ring would change, and
       // each change would require a new snapshot.
-      seed: view.isLive ? seed : seed ^ (this.version + 1),
+      seed: seedOf(view.isLive ? 0 : this.version + 1),
       nowMs,
     }
   }

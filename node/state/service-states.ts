@@ -34,6 +34,9 @@ export class ServiceStateTracker {
     const isAffected = last === undefined || last.context === context ? undefined : changeTest(last.context, context)
     const states = this.#aligned(stored)
     const groups = new Map<string, ServiceGroup>()
+    // Hundreds of Kubernetes Services may share one set of backend nodes, and then differ only in their VIPs.
+    const mayShare = context.nodes.every(({ missingVips }) => missingVips.length === 0)
+    let previous: { before: ServiceState | undefined; now: ServiceState } | undefined
     if (isDue) this.#staleMs = Infinity
     const isSameTable = last?.stored.table === table
     for (let place = 0; place < states.length; place++) {
@@ -42,7 +45,14 @@ export class ServiceStateTracker {
       const [before, own] = [states[place], { service: table.all[place]!, backends: backends[place] }]
       const isCurrent = before?.service === own.service && before.backends === own.backends && nowMs < before.staleMs
       if (!isCurrent || isAffected?.(before) === true) {
-        states[place] = deriveService(own, before, context, nowMs, groups)
+        const isAlike =
+          mayShare &&
+          previous !== undefined &&
+          hasSameBackends(own, previous.now) &&
+          haveSamePast(before, previous.before)
+        const now = isAlike ? { ...previous!.now, ...own } : deriveService(own, before, context, nowMs, groups)
+        previous = { before, now }
+        states[place] = now
         this.#count(states[place], 1)
         this.#count(before, -1)
       }
@@ -78,6 +88,20 @@ export class ServiceStateTracker {
     this.#haveServersChanged = false
     return known ?? new Set(this.#uses.keys())
   }
+}
+
+function hasSameBackends(
+  { service, backends }: Pick<ServiceState, 'service' | 'backends'>,
+  other: ServiceState,
+): boolean {
+  const { policy, affinity } = other.service
+  return (
+    backends !== undefined && backends === other.backends && service.policy === policy && service.affinity === affinity
+  )
+}
+
+function haveSamePast(a: ServiceState | undefined, b: ServiceState | undefined): boolean {
+  return a?.backends === b?.backends && a?.changes === b?.changes
 }
 
 /** Returns a test for the states that a change of the context affects. */

@@ -89,8 +89,12 @@ export class FakeDatapath implements Datapath, FlowAccess {
   }
 
   activity() {
-    const { flowEntries, activeFlows, paths } = this.state()
-    return { hasFlows: flowEntries + activeFlows > 0, pathsVersion: paths?.version }
+    const { activeFlows, counters, paths } = this.state()
+    return {
+      activeFlows,
+      flowsStarted: counters.flowsLocal + counters.flowsRedirected + counters.flowsReceived,
+      pathsVersion: paths?.version,
+    }
   }
 
   state(): DatapathState {

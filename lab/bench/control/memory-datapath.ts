@@ -43,7 +43,7 @@ export class MemoryDatapath implements Datapath {
   }
 
   activity(): DatapathActivity {
-    return { hasFlows: true, pathsVersion: undefined }
+    return { activeFlows: 0, flowsStarted: 0, pathsVersion: undefined }
   }
 
   traceFlow(): Promise<never> {

@@ -12,7 +12,6 @@ import { StoreFeed } from '../../../node/kubernetes/store-feed.ts'
 import { ServiceStore } from '../../../node/services/store.ts'
 import { ownRecord } from '../../../node/state/own-record.ts'
 import { RestartLeases } from '../../../node/state/restart-leases.ts'
-import { boottimeMs } from '../../../system/linux/libc.ts'
 import { MemoryDatapath } from './memory-datapath.ts'
 
 export interface ScaleSpec {
@@ -45,7 +44,8 @@ export class ScaleCluster {
   #created = 0
   #seed = 505
 
-  constructor(spec: ScaleSpec) {
+  /** @param nowMs the control plane's clock. If it stands still, every round finishes its work. */
+  constructor(spec: ScaleSpec, nowMs = () => 0) {
     const text = 'name: n1\nnodeAddress: 10.1.0.1\npublishedRanges: [10.1.1.0/24]\nkubernetes: {}'
     const file = parseConfig(text, 'config.yaml', {})
     this.#spec = spec
@@ -73,7 +73,8 @@ export class ScaleCluster {
       bootId: 'boot',
       membership: membership as unknown as Membership,
       datapath: this.datapath,
-      load: new OwnLoad({ config: this.#config, reader: () => undefined, nowMs: boottimeMs() }),
+      load: new OwnLoad({ config: this.#config, reader: () => undefined, nowMs: nowMs() }),
+      nowMs,
       leases: new RestartLeases(),
       asker: { neighbours: { ask: () => Promise.resolve(undefined) }, ping: { ask: () => Promise.resolve('failed') } },
     })

@@ -37,8 +37,12 @@ class FakeDatapath implements Datapath {
     this.leases.push(untilMs)
   }
   activity() {
-    const { flowEntries, activeFlows, paths } = this.state()
-    return { hasFlows: flowEntries + activeFlows > 0, pathsVersion: paths?.version }
+    const { activeFlows, counters, paths } = this.state()
+    return {
+      activeFlows,
+      flowsStarted: counters.flowsLocal + counters.flowsRedirected + counters.flowsReceived,
+      pathsVersion: paths?.version,
+    }
   }
   state() {
     return readDatapathState(this.shared)

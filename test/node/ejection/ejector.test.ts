@@ -10,7 +10,7 @@ import type { ClusterState } from '../../../node/state/cluster-state.ts'
 import { peersJson } from '../../../node/status/status.ts'
 import { Ejector } from '../../../node/ejection/ejector.ts'
 import { HISTORY_MS, NO_COUNTS } from '../../../node/ejection/handshake-history.ts'
-import { OutlierDetector, PEER_EVIDENCE_MS } from '../../../node/ejection/outlier-detector.ts'
+import { OutlierDetector } from '../../../node/ejection/outlier-detector.ts'
 import type { RecordedEvent } from '../../../node/event-log.ts'
 import { OwnLoad } from '../../../node/health/own-load.ts'
 import { statesText, withStates } from '../../../node/hosts/states.ts'
@@ -198,6 +198,7 @@ it('a pool is evaluated only for a while after an incomplete handshake', async (
   expect(await evaluationsIn(100, [...completing, { member: H2, started: 1 }]), 'only the TCP pool').toBe(1)
   await cluster.run(HISTORY_MS + 100, [])
   expect(await evaluationsIn(2_000, []), 'no reports').toBe(0)
-  cluster.nowMs += PEER_EVIDENCE_MS
-  expect(await evaluationsIn(2_000, completing)).toBe(0)
+  expect(await evaluationsIn(100, [working(H1)]), "another node's success").toBe(1)
+  await cluster.run(100, completing)
+  expect(await evaluationsIn(2_000, completing), 'the node works again').toBe(0)
 })

@@ -16,6 +16,7 @@ import {
 } from 'node:fs'
 import { join } from 'node:path'
 import { beforeEach, describe, expect, test } from 'vitest'
+import { generateClusterKey } from '../../../gossip/links/cluster-key.ts'
 import type { Config } from '../../../node/config/keys.ts'
 import {
   checkOwnership,
@@ -23,7 +24,7 @@ import {
   ownersOf,
   quarantineUntrustedFiles,
 } from '../../../node/files/owners.ts'
-import { generateClusterKey, readClusterKeys } from '../../../node/members/cluster-keys.ts'
+import { readClusterKeys } from '../../../node/members/cluster-keys.ts'
 import { loadOrCreateIdentity } from '../../../node/members/identity-file.ts'
 import { scratchDirectory } from '../../scratch.ts'
 

@@ -7,17 +7,27 @@ import { runsOn, type Health, type Service } from '../../../node/services/servic
 import type { ClusterState } from '../../../node/state/cluster-state.ts'
 import { poolKey } from '../../../node/state/inputs.ts'
 import { servicePolicy } from '../../../policy/service-policy.ts'
+import type { PolicyView } from '../../../policy/types.ts'
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 
 /** The last change of health by service, scope and node. */
 export type HealthChanges = ReadonlyMap<string, { health: Health; sinceMs: number }>
+
+export interface Table extends Pick<SnapshotTable, 'localLimit' | 'stateless'> {
+  affinity?: boolean
+  isRemote?: boolean | undefined
+  ring: ArrayLike<number>
+  fixed?: ArrayLike<number> | undefined
+  fallback: ArrayLike<number>
+  refusing: ArrayLike<number>
+}
 
 export interface Expected {
   protocol: 'tcp' | 'udp'
   port: number
   address: string
   /** Computed on demand, because it is expensive. */
-  table: () => SnapshotTable
+  table: () => Table
 }
 
 /** Returns the table for each service at each of its addresses, and the health changes to pass to the next call. */
@@ -52,7 +62,7 @@ export function fullRouting(
     return stored.table.addressesOf(service, all).map((address): Expected => {
       const isIpv6 = isIpv6Text(address)
       const health = refusedAt.flat().includes(address) ? healthIn(address, isIpv6) : byFamily[Number(isIpv6)]!
-      const table = (): SnapshotTable => {
+      const table = (): Table => {
         const restrictions = ejections.restrictions.get(poolKey(service.name, isIpv6))
         const members = known.map(({ policy: member, id }, node) => ({
           ...member,
@@ -70,7 +80,7 @@ export function fullRouting(
           name: service.policy ?? policy.name,
           hasSmallFallback: backends !== undefined || service.nodes !== undefined,
         }
-        const view = { members, isRemote, hasAffinity: service.affinity && true }
+        const view = { members, isRemote, hasAffinity: service.affinity && true } as PolicyView
         const { ring, fallback, fixed, ...options } = servicePolicy(view, settings, 0)
         const refusing = members.filter(({ id, health: one }) => one === 'refused' || restrictions?.get(id)?.isRefusing)
         return { ...options, isRemote, ring, fallback, fixed, refusing: refusing.map(({ index }) => index) }

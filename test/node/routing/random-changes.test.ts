@@ -2,41 +2,57 @@
  * After any sequence of changes, the tables in the datapath's memory equal those of the full computation (oracle.ts).
  * Set ROUTING_SEED to try other sequences.
  */
+import { isDeepStrictEqual } from 'node:util'
 import { expect, it } from 'vitest'
 import * as at from '../../../datapath/kernel/state/layout.ts'
-import type { SnapshotTable } from '../../../datapath/snapshot.ts'
-import type { Member } from '../../../gossip/types.ts'
+import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { MemoryDatapath } from '../../../lab/bench/control/memory-datapath.ts'
 import { SnapshotPublisher } from '../../../node/routing/snapshot-publisher.ts'
-import { advertise } from '../../../node/services/advertised.ts'
-import { ServiceStore } from '../../../node/services/store.ts'
+import { advertise, type Serving } from '../../../node/services/advertised.ts'
+import type { Health, Service } from '../../../node/services/service.ts'
+import { ServiceStore, type SourcedService } from '../../../node/services/store.ts'
 import { ClusterStateBuilder } from '../../../node/state/cluster-state-builder.ts'
+import type { ClusterState } from '../../../node/state/cluster-state.ts'
 import { NO_EJECTIONS, poolKey } from '../../../node/state/inputs.ts'
 import { RestartLeases } from '../../../node/state/restart-leases.ts'
 import { ipNumber } from '../../../system/ip/ip-text.ts'
 import { factsOf } from '../cluster-states.ts'
 import { memberOf } from '../members.ts'
-import { fullRouting, type HealthChanges } from './oracle.ts'
+import { fullRouting, type HealthChanges, type Table } from './oracle.ts'
 
 const VIPS = ['10.1.0.101', '10.1.0.102', '2001:db8::1']
 const HEALTH = ['healthy', 'healthy', 'failing', 'refused'] as const
 const CHANGES = 10_000
 
+interface Size {
+  services: number
+  nodes: number
+  /** The first services are from the file, and the others have backends. */
+  gossiped: number
+}
+
+interface Own {
+  health: Map<string, Health>
+  ipv6Health: Map<string, Health>
+  unserved: Serving['unserved']
+  shares: Map<string, number>
+}
+
 /** A cluster that changes at random, and the routing of its first node. */
 class Simulation {
   readonly datapath = new MemoryDatapath()
   readonly #store = new ServiceStore()
-  readonly #size: { services: number; nodes: number; gossiped: number }
+  readonly #size: Size
   readonly #builder
   readonly #publisher
   readonly #members = new Map<number, Member>()
-  readonly #serving = new Map<number, { health: Map; ipv6Health: Map; unserved: object[]; shares: Map }>()
+  readonly #serving = new Map<number, Own>()
   #facts = factsOf({ members: [], announced: new Set(VIPS) })
   #changes: HealthChanges = new Map()
   #seed = Number(process.env['ROUTING_SEED'] ?? 1)
   #clockMs = 0
 
-  constructor(size) {
+  constructor(size: Size) {
     this.#size = size
     const [leases, left] = [new RestartLeases(), { served: [], anycast: [] }]
     this.#builder = new ClusterStateBuilder({ startedMs: 0, slowStartMs: 0, leases, left, onOwnerChange: () => {} })
@@ -45,7 +61,7 @@ class Simulation {
       policy: this.#facts.config.policy,
       load: { limit: () => undefined },
       requests: { balance: (_, view) => view, state: undefined },
-      seed: 0,
+      seedOf: () => 0,
       changed: () => {},
       // A round has time for about five tables.
       nowMs: () => (this.#clockMs += 4),
@@ -59,8 +75,10 @@ class Simulation {
     const [node, peer] = [this.#below(this.#size.nodes), 1 + this.#below(this.#size.nodes - 1)]
     const place = this.#below(this.#size.services)
     const name = `s${place}`
-    const record = (fields) => this.#edit(node, (member) => ({ record: { ...member.record, ...fields } }))
-    const serving = (edit) => this.#members.has(node) && (edit(this.#serving.get(node)), this.#advertise(node))
+    const record = (fields: Partial<MemberRecord>) =>
+      this.#edit(node, (member) => ({ record: { ...member.record, ...fields } }))
+    const serving = (edit: (own: Own) => unknown) =>
+      this.#members.has(node) && (edit(this.#serving.get(node)!), this.#advertise(node))
     const gossiped = `s${this.#below(this.#size.gossiped)}`
     const changes = [
       () => this.#define(place),
@@ -92,13 +110,13 @@ class Simulation {
     const members = [...this.#members.values()]
     const { slowStartMs } = this.#publisher.policy
     const state = this.#builder.make({ ...this.#facts, members, stored: this.#store.current, slowStartMs })
-    const flowMissesOf = () => ({ do: 'local' })
+    const flowMissesOf = () => ({ do: 'local' as const })
     this.#publisher.publish(state, { hostsVersion: 0, flowMissVersion: 0, flowMissesOf, slots: undefined })
     return state
   }
 
   /** The oracle must see every state in which health has changed. */
-  observe(state, isSelected) {
+  observe(state: ClusterState, isSelected: (service: Service) => boolean) {
     const { expected, changes } = fullRouting(state, this.#publisher.policy, this.#changes, isSelected)
     this.#changes = changes
     return expected
@@ -110,14 +128,21 @@ class Simulation {
     for (let turns = routing.tables.length / 16 + 1; turns > 0 || routing.isBehind; turns--) this.round()
   }
 
-  #stored() {
+  #stored(): SourcedService[] {
     const { table, backends } = this.#store.current
-    return table.all.map((service, place) => ({ ...service, backends: backends[place] }))
+    return table.all.map((service, place) => ({ ...service, ...(backends[place] && { backends: backends[place] }) }))
   }
 
   #define(place: number): void {
     if (place >= this.#size.gossiped) return this.#store.upsert(this.#withBackends(place))
-    const options = [{}, {}, { policy: 'hash' }, { policy: 'router' }, { affinity: 'client' }, { nodes: this.#names() }]
+    const options: Partial<Service>[] = [
+      {},
+      {},
+      { policy: 'hash' },
+      { policy: 'router' },
+      { affinity: 'client' },
+      { nodes: this.#names() },
+    ]
     this.#store.upsert({
       ...this.#definition(place),
       ...(this.#below(8) === 0 && { vips: undefined }),
@@ -126,9 +151,9 @@ class Simulation {
     for (const node of this.#members.keys()) if (node === 0 || this.#below(5) > 0) this.#advertise(node)
   }
 
-  #definition(place: number) {
+  #definition(place: number): Service {
     const port = 1_000 + place
-    const vips = place < this.#size.gossiped ? VIPS : [VIPS[place % VIPS.length]]
+    const vips = place < this.#size.gossiped ? VIPS : [VIPS[place % VIPS.length]!]
     return { name: `s${place}`, protocol: 'tcp', port, ports: [{ first: port, last: port }], vips }
   }
 
@@ -157,7 +182,7 @@ class Simulation {
     this.#advertise(node)
   }
 
-  #unserved(name: string) {
+  #unserved(name: string): Own['unserved'][number] {
     return {
       name,
       protocol: 'tcp',
@@ -172,7 +197,7 @@ class Simulation {
     this.#edit(node, ({ record }) => ({
       record: {
         ...record,
-        unservedOffers: undefined,
+        unservedOffers: [],
         ...advertise(this.#store.current.table.all, record, own, own.shares),
       },
     }))
@@ -200,7 +225,7 @@ class Simulation {
     const restriction = { share: this.#one([0, 0.5]), isRefusing: this.#below(2) === 0 }
     restrictions.set(
       poolKey(service, this.#below(3) === 0),
-      new Map([[this.#members.get(node)?.record.id, restriction]]),
+      new Map([[this.#members.get(node)?.record.id ?? '', restriction]]),
     )
     this.#facts = { ...this.#facts, ejections: { ...NO_EJECTIONS, restrictions } }
   }
@@ -237,32 +262,30 @@ function writtenTable({ shared, cells }: MemoryDatapath, index: number) {
     ring: list(at.TABLE.ring),
     fixed: list(at.TABLE.fixed),
     fallback: list(at.TABLE.maglev),
-    refusing: Array.from({ length: 256 }, (_, member) => member).filter(isRefusing),
-  } as SnapshotTable
+    refusing: Array.from({ length: 128 }, (_, member) => member).filter(isRefusing),
+  } as unknown as Table
 }
 
-/** The seed decides where a ring starts, so rings are compared by their slots in any order. */
+const converted = new WeakMap<object, Uint16Array>()
+
+function slotsOf(list: ArrayLike<number> = []): Uint16Array {
+  if (list instanceof Uint16Array) return list
+  if (!converted.has(list)) converted.set(list, new Uint16Array(list))
+  return converted.get(list)!
+}
+
 function comparable({
   localLimit,
   stateless,
-  affinity,
-  isRemote,
+  affinity = false,
+  isRemote = false,
   ring,
-  fixed = [],
+  fixed,
   fallback,
   refusing,
-}: SnapshotTable) {
-  const text = (slots: ArrayLike<number>) => Buffer.from(new Uint16Array(slots).buffer).toString('latin1')
-  const sorted = (slots: ArrayLike<number>) => new Uint16Array(slots).toSorted().join()
-  const flags = [stateless, affinity, isRemote].map(Boolean)
-  return [
-    localLimit,
-    flags,
-    stateless ? text(ring) : sorted(ring),
-    text(fixed),
-    text(fallback),
-    sorted(refusing!),
-  ].join('\n')
+}: Table) {
+  const lists = { ring: slotsOf(ring), fixed: slotsOf(fixed), fallback: slotsOf(fallback) }
+  return { localLimit, stateless, affinity, isRemote, ...lists, refusing: slotsOf(refusing).toSorted() }
 }
 
 it.each([
@@ -271,12 +294,13 @@ it.each([
 ])('$services services on $nodes nodes follow 10,000 random changes', ({ rare, every, ...size }) => {
   const simulation = new Simulation(size)
   const { datapath } = simulation
-  let [compared, lasting] = [0, undefined]
+  let compared = 0
+  let lasting: object[] = []
   for (let step = 1; step <= CHANGES; step++) {
     simulation.change(rare)
     const state = simulation.round()
     const isChecked = step % every === 0
-    if (!isChecked && state.lasting === lasting?.[0] && state.stored.table === lasting[1]) continue
+    if (!isChecked && state.lasting === lasting[0] && state.stored.table === lasting[1]) continue
     lasting = [state.lasting, state.stored.table]
     // Only gossiped services have a history, so the others need not be observed between the checks.
     const expected = simulation.observe(state, (service) => isChecked || !service.hasBackends)
@@ -285,13 +309,8 @@ it.each([
     expect(datapath.puntedServices).toBe(0)
     for (const { port, address, table } of expected) {
       const [written, full] = [writtenTable(datapath, datapath.routing.tableOf(6, port, ipNumber(address))), table()]
-      if (comparable(written) !== comparable(full)) {
-        const shown = (one: SnapshotTable) =>
-          comparable(one)
-            .split('\n')
-            .map((line) => line.slice(0, 200))
-        expect.fail(`step ${step}, ${address} port ${port}:\n${JSON.stringify([shown(written), shown(full)], null, 1)}`)
-      }
+      if (!isDeepStrictEqual(comparable(written), comparable(full)))
+        expect(comparable(written), `step ${step}, ${address} port ${port}`).toEqual(comparable(full))
       compared++
     }
   }

@@ -2,6 +2,7 @@
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import { describe, expect, it } from 'vitest'
+import type { Member } from '../../../gossip/types.ts'
 import { ScaleCluster } from '../../../lab/bench/control/scale-cluster.ts'
 import { MAGLEV_SLOTS } from '../../../node/constants.ts'
 
@@ -34,25 +35,17 @@ describe.each(['Local', 'Cluster', 'file'] as const)('with services of kind %s',
     expect(tables().filter(({ fallback }) => fallback.length === MAGLEV_SLOTS)).toEqual([])
   })
 
-  it.runIf(source === 'Local')('a changed endpoint takes one policy run, and under 64 KiB', () => {
-    // The first change also brings the second buffer of the datapath up to date.
-    cluster.addEndpoint()
-    for (let change = 0; change < 200; change++) {
-      const { derived, runs, bytes } = workOf(cluster, () => cluster.addEndpoint())
-      expect([derived, runs]).toEqual([1, 1])
-      expect(bytes).toBeGreaterThan(0)
-      expect(bytes).toBeLessThan(64 * 1_024)
-    }
-  })
-
   it.each([
     ['dies', 7, () => ({ status: 'dead' as const })],
-    ['drains', 8, ({ record }) => ({ record: { ...record, draining: true } })],
+    ['drains', 8, ({ record }: Member) => ({ record: { ...record, draining: true } })],
   ])('a node that %s changes only the tables that contain it', (_, node, change) => {
     const { index } = control.clusterState.known[node]!
     const affected = tablesWith(index)
     const { derived, runs } = workOf(cluster, () => cluster.changeMember(node, change))
-    expect([derived, runs]).toEqual([0, affected])
+    expect(derived).toBe(0)
+    // With the policy `above-average`, 16 more tables have their turn to follow the loads.
+    expect(runs).toBeGreaterThanOrEqual(affected)
+    expect(runs).toBeLessThanOrEqual(affected + (source === 'file' ? 16 : 0))
     expect(tables().filter(({ ring, fallback }) => ring.includes(index) || fallback.includes(index))).toEqual([])
     expect(datapath.puntedServices).toBe(0)
   })
@@ -61,6 +54,18 @@ describe.each(['Local', 'Cluster', 'file'] as const)('with services of kind %s',
     const change = () => cluster.changeMember(9, ({ report }) => ({ report: { ...report, load: 0.5 } }))
     expect(workOf(cluster, change).runs).toBe({ Local: 0, Cluster: 1, file: 16 }[source])
   })
+})
+
+it('a changed endpoint takes one policy run, and under 64 KiB', () => {
+  const cluster = new ScaleCluster({ ...SIZE, source: 'Local' })
+  // The first change also brings the second buffer of the datapath up to date.
+  cluster.addEndpoint()
+  for (let change = 0; change < 200; change++) {
+    const { derived, runs, bytes } = workOf(cluster, () => cluster.addEndpoint())
+    expect([derived, runs]).toEqual([1, 1])
+    expect(bytes).toBeGreaterThan(0)
+    expect(bytes).toBeLessThan(64 * 1_024)
+  }
 })
 
 it('10,000 services that are created and deleted leave less than 1 MiB behind', () => {

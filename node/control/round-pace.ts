@@ -1,0 +1,59 @@
+/**
+ * Decides how often the control loop must follow the loads. Traffic is *light* while every node has about one request or
+ * flow in progress at most. No node is then above its threshold, and the datapath's own counts cover a sudden burst until
+ * the next load report. Pure.
+ */
+import { LIGHT_FLOWS_PER_SECOND } from '../../datapath/counters.ts'
+import type { DatapathActivity } from '../../datapath/datapath.ts'
+import type { LoadReport } from '../../gossip/types.ts'
+import { LOAD_SAMPLE_MS } from '../constants.ts'
+import type { ClusterState } from '../state/cluster-state.ts'
+
+const LIGHT_IN_PROGRESS = 1.5
+/** Intervals between rounds and between load reports while traffic is light. Gossip probes are no more frequent. */
+const LIGHT_ROUND_MS = 10 * LOAD_SAMPLE_MS
+const LIGHT_REPORT_MS = 1.5 * LOAD_SAMPLE_MS
+/** After a membership change, flow syncs and slow starts have steps that should not wait for a second. */
+const AFTERMATH_MS = 15_000
+
+export class RoundPace {
+  #roundMs = -Infinity
+  #reportMs = -Infinity
+  #lasting: object | undefined
+  #changedMs = -Infinity
+  #flowsStarted = 0
+  #isNodeLight = false
+  #isNodeIdle = false
+  #isClusterLight = false
+
+  /** Notes a round, and the load reports that it used. */
+  noteRound({ members, lasting, nowMs }: Pick<ClusterState, 'members' | 'lasting' | 'nowMs'>): void {
+    if (lasting !== this.#lasting) this.#changedMs = nowMs
+    this.#lasting = lasting
+    this.#roundMs = nowMs
+    this.#isClusterLight = members.every(
+      ({ self, status, report, record }) =>
+        self ||
+        status !== 'alive' ||
+        (report.requests?.inFlight ?? report.load * record.capacityFlows) < LIGHT_IN_PROGRESS,
+    )
+  }
+
+  /** Notes this node's latest load report. */
+  noteReport({ requests }: Pick<LoadReport, 'requests'>, activity: DatapathActivity, nowMs: number): void {
+    const started = activity.flowsStarted - this.#flowsStarted
+    const startsMax = (LIGHT_FLOWS_PER_SECOND * Math.max(LOAD_SAMPLE_MS, nowMs - this.#reportMs)) / 1_000
+    this.#isNodeLight = started <= startsMax && (requests?.inFlight ?? activity.activeFlows) < LIGHT_IN_PROGRESS
+    this.#isNodeIdle = started === 0 && activity.activeFlows === 0
+    this.#flowsStarted = activity.flowsStarted
+    this.#reportMs = nowMs
+  }
+
+  /** Returns the work that the loads need now. The loads of peers do not matter to a node that has no flows to place. */
+  due(nowMs: number): 'round' | 'report' | undefined {
+    const isLight =
+      this.#isNodeIdle || (this.#isNodeLight && this.#isClusterLight && nowMs - this.#changedMs >= AFTERMATH_MS)
+    if (!isLight || nowMs - this.#roundMs >= LIGHT_ROUND_MS) return 'round'
+    return nowMs - this.#reportMs >= LIGHT_REPORT_MS ? 'report' : undefined
+  }
+}
