@@ -1,5 +1,5 @@
 /**
- * Maps the 32-bit numbers that represent IPv6 addresses (packet/ipv6-number.ts) back to full addresses, for sending
+ * Maps the 32-bit numbers that represent IPv6 addresses (system/ip/ipv6-number.ts) back to full addresses, for sending
  * packets and listing flows. Covers the VIPs and the clients that this worker has seen.
  *
  * A client address is kept while a flow refers to it. Addresses without a flow are evicted in FIFO order. This table is

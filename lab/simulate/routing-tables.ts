@@ -165,7 +165,7 @@ interface Memory {
 
 /**
  * How each host sees the members when it makes a table: what has reached it of them, how old that is, and which flows it has
- * sent there. The same as in the daemon (node/control/view.ts), for a policy's eyes only.
+ * sent there. The same as in the daemon (node/state/cluster-state.ts), for a policy's eyes only.
  */
 export class PolicyViews {
   readonly #cluster: KnownCluster

@@ -20,8 +20,8 @@
  * With `hooks.failover: majority`, contact with most nodes replaces the ARP checks (majority.ts).
  *
  * Candidates take turns: the preferred owners first, then the other nodes on the segment by rendezvous hash
- * (`successors` in claims.ts). A turn lasts longer than gossip needs to converge. If two nodes still claim the same
- * VIP, the claim ranking decides.
+ * (`successors` in ../state/claims.ts). A turn lasts longer than gossip needs to converge. If two nodes still claim the
+ * same VIP, the claim ranking decides.
  */
 import { VERSION_MAX } from '../../gossip/checks.ts'
 import type { GossipConfig } from '../../gossip/config.ts'

@@ -1,4 +1,7 @@
-/** The control API routes for bans, and the validation of their requests. The response types are in ban-api.ts. */
+/**
+ * The control API routes for bans, and the validation of their requests. The response types are in
+ * ../schema/ban-api.ts.
+ */
 import { z } from 'zod'
 import { BAN_MS_DEFAULT, BAN_MS_MAX, BAN_MS_MIN, REASON_BYTES_MAX } from '../schema/ban-api.ts'
 import type { Routes } from './control-server.ts'

@@ -1,6 +1,6 @@
 /**
  * Routes of the control API. GET routes read state, and POST routes perform operator actions. The response types are in
- * control-api.ts, flow-api.ts and cluster-api.ts.
+ * ../schema/control-api.ts, ../schema/flow-api.ts and ../schema/cluster-api.ts.
  */
 import { z } from 'zod'
 import type { Drain } from '../deploy/drain.ts'

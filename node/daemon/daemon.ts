@@ -1,7 +1,7 @@
 /**
  * The daemon's lifecycle: starts the components in an order that preserves client connections, runs, and exits by
- * restart or stop (exits.ts). If a startup step fails, the earlier steps are rolled back. Under a supervisor, the host
- * keeps serving until the next start attempt.
+ * restart or stop (../process/exits.ts). If a startup step fails, the earlier steps are rolled back. Under a
+ * supervisor, the host keeps serving until the next start attempt.
  *
  *   lock ─▶ keys ─▶ probe seeds ─▶ gossip (state: starting) ─▶ repair, sysctls, VIPs ─▶ datapath ─▶ recover local
  *        flows ─▶ steering ─▶ allow RSTs ─▶ accept flows from peers, announce preferred VIPs ─▶ …

@@ -236,7 +236,7 @@ function versionProblems(hosts: readonly HostWithStates[]): Problem[] {
   }))
 }
 
-/** Prefix of the drain warning (daemon/drain.ts), which duplicates the `draining` state. */
+/** Prefix of the drain warning (../deploy/drain.ts), which duplicates the `draining` state. */
 const OF_DRAIN = 'draining since '
 /** Prefix of the warning about services without a node (services/warnings.ts), which duplicates their outage. */
 const OF_NO_NODE = 'no node runs '

@@ -38,7 +38,7 @@ export function outranks(
   return mine > theirs || (mine === theirs && id > other.id)
 }
 
-/** Ids of the peers whose claims this node ignores, by VIP (claim-verifier.ts). */
+/** Ids of the peers whose claims this node ignores, by VIP (../addresses/claim-verifier.ts). */
 export type IgnoredClaims = ReadonlyMap<string, ReadonlySet<string>>
 
 const NO_IGNORED_CLAIMS: IgnoredClaims = new Map()
@@ -239,8 +239,8 @@ export interface PublishedView {
   /** Warnings about configured addresses that are rejected. */
   refused: string[]
   /**
-   * Peers that advertise a node IP that is also configured as a VIP. endpoint-verifier.ts must check that the peer
-   * really has that IP.
+   * Peers that advertise a node IP that is also configured as a VIP. ../addresses/endpoint-verifier.ts must check that
+   * the peer really has that IP.
    */
   unmet: Member[]
 }

@@ -38,7 +38,8 @@ import { segmentMtus, type SegmentMtus } from './segment-mtus.ts'
 import { carriesIpv6, choosePath, probeOf, allowedPathsTo, type PathChoice, type AllowedPaths } from './path-choice.ts'
 
 /**
- * Inputs of a control loop round, gathered by control-plane.ts. The cluster state is computed from these inputs alone.
+ * Inputs of a control loop round, gathered by ../control/control-plane.ts. The cluster state is computed from these
+ * inputs alone.
  */
 export interface RoundFacts {
   readonly nowMs: number
@@ -69,7 +70,7 @@ export interface RoundFacts {
   readonly claims: ClaimState
   /** Advertised gossip endpoints at which the advertising peer could not be reached. */
   readonly absent: ReadonlySet<string>
-  /** Returns whether existing flows to a peer are forwarded, held or reset (host-watch.ts). */
+  /** Returns whether existing flows to a peer are forwarded, held or reset (../dead-hosts/host-watch.ts). */
   readonly existing: (id: string) => SnapshotMember['existing']
   /** Backend nodes that are ejected because client handshakes with them fail. Only routing applies them. */
   readonly ejections: EjectionState
@@ -153,8 +154,8 @@ export interface MembershipState {
   /** All service addresses in the cluster, with their owners. */
   readonly addresses: readonly AnnouncedAddress[]
   /**
-   * Peers that advertise a node IP that is also configured as a VIP. endpoint-verifier.ts must check that the peer
-   * really has that IP.
+   * Peers that advertise a node IP that is also configured as a VIP. ../addresses/endpoint-verifier.ts must check that
+   * the peer really has that IP.
    */
   readonly unmet: readonly Member[]
   /** VIPs that this node announces by ARP or NDP. */
@@ -295,7 +296,7 @@ function basisOf(
   const refused = isPerVip ? [] : missing
   const hasIpv4 = !isPlaceholder(record.gossipAddress)
   const acceptsOurs = !hasIpv4 || refused.every(isIpv6Text)
-  // Dead peers are probed too, because their paths may work although gossip does not (host-watch.ts).
+  // Dead peers are probed too, because their paths may work although gossip does not (../dead-hosts/host-watch.ts).
   const probe = isPeer ? probeOf(record, ways, probeTargets) : undefined
   const given = { index, generation }
   const path = isPeer ? choosePath(ways, datapath.paths, probe !== undefined, given, undefined) : undefined

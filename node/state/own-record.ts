@@ -36,7 +36,7 @@ export interface OwnState {
   accepts: readonly string[]
   /** Anycast addresses that this node currently announces. */
   routes?: readonly string[]
-  /** This node's VIP claims, decided in failover.ts. */
+  /** This node's VIP claims, decided in ../addresses/failover.ts. */
   claims?: readonly Claim[]
   /** This node's configured VIPs that are in use by a host outside the cluster. */
   withheld?: ReadonlySet<string>

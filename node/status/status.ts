@@ -1,6 +1,6 @@
 /**
  * Formats the cluster state for `dpr status`, `dpr peers`, metrics and the load history. Only formats; all node state
- * is derived in cluster-state.ts. Pure.
+ * is derived in ../state/cluster-state.ts. Pure.
  */
 import type { DatapathState } from '../../datapath/datapath.ts'
 import type { SocketCounters } from '../../system/sockets/socket-reader.ts'

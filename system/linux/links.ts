@@ -68,7 +68,7 @@ const NO_MAC = '00:00:00:00:00:00'
 const CHANGE_GROUPS = 0x1 | 0x8 | 0x10 | 0x80_0000
 /** Multicast groups for IPv4 and IPv6 route changes. */
 const ROUTE_GROUPS = 0x40 | 0x400
-/** Route protocol number that identifies DPR's routes (host/routes.ts). */
+/** Route protocol number that identifies DPR's routes (datapath/host/routes.ts). */
 export const ROUTE_PROTOCOL = 205
 /**
  * Socket filter that drops route notifications except those for DPR's routes. A router with a full BGP table gets

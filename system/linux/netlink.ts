@@ -363,8 +363,8 @@ export class NetlinkDump {
   }
 
   /**
-   * Writes one struct mmsghdr per datagram, as in tun/send-batch.ts. The fields are: name, namelen, iov, iovlen,
-   * control, controllen, flags, received length.
+   * Writes one struct mmsghdr per datagram, as in datapath/tun/send-batch.ts. The fields are: name, namelen, iov,
+   * iovlen, control, controllen, flags, received length.
    */
   #writeHeaders(): void {
     const { view, address } = this.#headers

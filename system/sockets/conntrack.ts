@@ -3,8 +3,8 @@
  * in another network namespace, so only conntrack shows them. Conntrack also keeps dead connections: an entry stays for
  * five days after its container has lost its network. The caller must therefore report which servers are gone.
  *
- * The table is dumped over netlink (netlink.ts, <linux/netfilter/nfnetlink_conntrack.h>). Attributes are in network
- * byte order.
+ * The table is dumped over netlink (../linux/netlink.ts, <linux/netfilter/nfnetlink_conntrack.h>). Attributes are in
+ * network byte order.
  *
  *   request    nlmsghdr 16 | nfgenmsg 4: family, version, resource | CTA_STATUS, CTA_STATUS_MASK: a filter (Linux 5.17)
  *   response   nlmsghdr 16 | nfgenmsg 4 | attributes, of which these are used:

@@ -1,7 +1,7 @@
 /**
- * Lists the kernel's TCP sockets with sock_diag(7) (netlink.ts, <linux/inet_diag.h>). An in-kernel filter selects the
- * sockets of DPR's services, and the binary response is parsed into typed arrays. This costs an eighth as much as
- * parsing /proc/net/tcp. Addresses and ports are in network byte order.
+ * Lists the kernel's TCP sockets with sock_diag(7) (../linux/netlink.ts, <linux/inet_diag.h>). An in-kernel filter
+ * selects the sockets of DPR's services, and the binary response is parsed into typed arrays. This costs an eighth as
+ * much as parsing /proc/net/tcp. Addresses and ports are in network byte order.
  *
  *   request    nlmsghdr 16 | inet_diag_req_v2 56 | attribute INET_DIAG_REQ_BYTECODE: a filter that the kernel runs
  *   response   nlmsghdr 16 | inet_diag_msg 72 | attributes

@@ -1,8 +1,8 @@
 /**
  * Detects whether this host may have DNAT rules that hide a running server from DPR. Such a server has no local socket
- * on the service port, and the local port probe (hairpin-device.ts) may miss it. Examples are third-party eBPF programs
- * and a rule for a specific interface, such as `iifname "eth0" tcp dport 80 redirect to :8080`. The check inspects
- * /proc and `nft list ruleset`, which includes iptables-nft rules.
+ * on the service port, and the local port probe (datapath/tun/hairpin-device.ts) may miss it. Examples are third-party
+ * eBPF programs and a rule for a specific interface, such as `iifname "eth0" tcp dport 80 redirect to :8080`. The check
+ * inspects /proc and `nft list ruleset`, which includes iptables-nft rules.
  */
 import { readFile } from 'node:fs/promises'
 import type { Commands } from '../linux/command.ts'

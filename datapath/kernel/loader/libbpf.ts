@@ -26,7 +26,7 @@ const COMPILE = 'Run `sh datapath/kernel/compile.sh`, which needs clang, llvm an
 const XDP_FLAGS_DRV_MODE = 4
 /**
  * Length of a typed array that is large enough that V8 never moves its buffer, so its address can be passed to C (see
- * linux/libc.ts).
+ * system/linux/libc.ts).
  */
 const UNMOVED_WORDS = 32
 
