@@ -1,8 +1,8 @@
 /**
  * The interface between the control plane and a datapath implementation. The control plane publishes snapshots (the
  * datapath's configuration) and reads counters. It also renews the snapshot's lease, a deadline after which
- * the datapath assumes that the control plane is dead. Flows have their own interface (flows/access.ts). All implementations pass the same
- * compliance test suite.
+ * the datapath assumes that the control plane is dead. Flows have their own interface (flows/access.ts). All
+ * implementations pass the same compliance test suite.
  */
 import type { FlowTuple } from './flows/flow.ts'
 import type { DatapathPaths } from './paths/path-states.ts'

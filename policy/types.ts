@@ -108,8 +108,8 @@ export interface PolicySettings {
   /** Maglev table size: a prime well above 100 × the number of nodes, at most 65,537. */
   maglevSlots: number
   /**
-   * Set for a service whose fallback table only places flows while the flow table is full. It then gets a small table
-   * instead of a Maglev table. The policy `hash` and client affinity ignore this.
+   * Set for a service whose fallback table only places flows during a flood or while the flow table is full. It then
+   * gets a small table instead of a Maglev table. The policy `hash` and client affinity ignore this.
    */
   hasSmallFallback?: boolean
   /** The service's previous table. Its hash tables are reused if they still apply, which never affects a result. */

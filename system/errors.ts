@@ -1,6 +1,7 @@
 /**
- * The error class of system/ and datapath/. It reports operational failures of the host or kernel, with a stable error code, the
- * cause and a remedy. Bugs trigger assertions instead. Malformed packets never throw; they are dropped and counted.
+ * The error class of system/ and datapath/. It reports operational failures of the host or kernel, with a stable error
+ * code, the cause and a remedy. Bugs trigger assertions instead. Malformed packets never throw; they are dropped and
+ * counted.
  */
 
 /** The error codes are stable because scripts and the error reference rely on them. */

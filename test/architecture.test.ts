@@ -19,8 +19,8 @@ const MAY_IMPORT: Readonly<Record<Room, readonly Room[]>> = {
 }
 
 /**
- * The folders of the other rooms, each with those of the same room that it may import; types cost nothing and may come from
- * anywhere in the room. Each folder may import the room's own files (its face), and those may import the folders.
+ * The folders of the other rooms, each with those of the same room that it may import; types cost nothing and may come
+ * from anywhere in the room. Each folder may import the room's own files (its face), and those may import the folders.
  */
 const FOLDERS: Readonly<Record<string, readonly string[]>> = {
   'policy/requests': [],

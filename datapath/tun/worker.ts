@@ -39,8 +39,9 @@ import * as libc from '../../system/linux/libc.ts'
 /** Normal poll timeout. It is short so that the worker notices expired flows and a renewed snapshot lease promptly. */
 const POLL_MS = 50
 /**
- * Poll timeout with light traffic or none, when only announcements and path probes cannot wait. Even an idle worker must
- * wake up to pass lease renewals from the control plane to the eBPF programs, so the timeout is a quarter of the lease.
+ * Poll timeout with light traffic or none, when only announcements and path probes cannot wait. Even an idle worker
+ * must wake up to pass lease renewals from the control plane to the eBPF programs, so the timeout is a quarter of the
+ * lease.
  */
 const IDLE_POLL_MS = 250
 /** With more active flows, the load report depends on their current number. */

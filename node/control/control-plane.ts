@@ -162,7 +162,7 @@ export class ControlPlane {
   readonly hosts: DeadHosts
   readonly ejector: Ejector
   readonly #slots: SlotAssigner
-  #continuation: NodeJS.Immediate | undefined
+  #isContinuing = false
 
   constructor(options: ControlPlaneOptions) {
     const { config, attachments, membership, datapath, load, leases, emit = () => undefined } = options
@@ -389,8 +389,10 @@ export class ControlPlane {
 
   /** Runs another round once the event loop has handled its other work. */
   #continueSoon(): void {
-    this.#continuation ??= setImmediate(() => {
-      this.#continuation = undefined
+    if (this.#isContinuing) return
+    this.#isContinuing = true
+    setImmediate(() => {
+      this.#isContinuing = false
       if (this.published.routing.isBehind) this.runRound()
     })
   }

@@ -1,7 +1,7 @@
 /**
- * Decides how often the control loop must follow the loads. Traffic is *light* while every node has about one request or
- * flow in progress at most. No node is then above its threshold, and the datapath's own counts cover a sudden burst until
- * the next load report. Pure.
+ * Decides how often the control loop must follow the loads. Traffic is *light* while every node has about one request
+ * or flow in progress at most. No node is then above its threshold, and the datapath's own counts cover a sudden burst
+ * until the next load report. Pure.
  */
 import { LIGHT_FLOWS_PER_SECOND } from '../../datapath/counters.ts'
 import type { DatapathActivity } from '../../datapath/datapath.ts'

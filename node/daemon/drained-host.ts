@@ -1,8 +1,8 @@
 /** Connects the drain logic to the control plane. */
 import { ipNumber } from '../../system/ip/ip-text.ts'
-import { ControlPlane } from '../control/control-plane.ts'
+import type { ControlPlane } from '../control/control-plane.ts'
 import type { DrainParts } from '../deploy/drain.ts'
-import { OwnSockets } from '../health/own-sockets.ts'
+import type { OwnSockets } from '../health/own-sockets.ts'
 import { lastServicesOf, returningOf, takersOf, untakenOf } from '../state/successors.ts'
 
 /** Adapts the control plane to the interface that the drain logic needs. */

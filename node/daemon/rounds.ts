@@ -1,6 +1,6 @@
 /**
- * Runs the daemon's tasks: the fast loop ten times per second, the followers of the cluster state whenever there is a new
- * one, and housekeeping once per second. An exception in a task terminates the daemon, because the state may be
+ * Runs the daemon's tasks: the fast loop ten times per second, the followers of the cluster state whenever there is a
+ * new one, and housekeeping once per second. An exception in a task terminates the daemon, because the state may be
  * inconsistent.
  */
 import type { Datapath } from '../../datapath/datapath.ts'

@@ -49,8 +49,8 @@ export class Withdrawals {
   }
 
   /**
-   * Starts withdrawing the VIPs, services and ports that were removed in the `next` configuration. Cancels the withdrawal of
-   * those that were added back.
+   * Starts withdrawing the VIPs, services and ports that were removed in the `next` configuration. Cancels the
+   * withdrawal of those that were added back.
    */
   note(before: ConfigFile, next: ConfigFile, nowMs: number): void {
     const untilMs = nowMs + next.exits.drainTimeoutMs

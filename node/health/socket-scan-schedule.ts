@@ -24,7 +24,7 @@ const SCANS_AFTER = 3
 const SLOW_SCAN_MS = 200
 const SKIPPED_ROUNDS_MAX = 10
 /**
- * If the load source is not `flows`, the next scan is delayed by four seconds, and by one more for every 4,000
+ * With the load source `requests`, the next scan is delayed by four seconds, and by one more for every 4,000
  * sockets. This limits scanning to about 0.3 % of a core.
  */
 const REST_ROUNDS = 4

@@ -116,7 +116,7 @@ export class RoutingTables {
         this.#staleServices.delete(name)
       }
     }
-    for (let place = 0; before?.states !== states && place < states.length; place++) {
+    for (let place = before?.states === states ? states.length : 0; place < states.length; place++) {
       const state = states[place]!
       if (state === before?.states[place]) continue
       const { name } = state.service
@@ -132,13 +132,16 @@ export class RoutingTables {
     this.#restrictions = restrictions
   }
 
-  #bind({ service: { name }, group, ipv6Group, byVip }: ServiceState, inputs: TableInputs): void {
+  #bind({ service: { name, vips }, group, ipv6Group, byVip }: ServiceState, inputs: TableInputs): void {
     const before = this.#bindings.get(name)
     const acquire = (one: ServiceGroup, isIpv6: boolean): Entry =>
       this.#acquire({ group: one, restrictions: this.#restrictions.get(poolKey(name, isIpv6)) }, inputs, before?.table)
+    // The datapath has space for one table per service, so an address family that the service lacks gets none.
+    const hasIpv6 = ipv6Group !== undefined && (vips?.some(isIpv6Text) ?? true)
+    const isIpv6Only = hasIpv6 && vips?.every(isIpv6Text) === true
     const binding = {
-      table: acquire(group, false),
-      ipv6Table: acquire(ipv6Group ?? group, ipv6Group !== undefined),
+      table: isIpv6Only ? acquire(ipv6Group, true) : acquire(group, false),
+      ipv6Table: hasIpv6 ? acquire(ipv6Group, true) : acquire(group, false),
       byVip: new Map(byVip.entries().map(([vip, one]) => [vip, acquire(one, isIpv6Text(vip))])),
     }
     const released = before === undefined ? [] : entriesOf(before)

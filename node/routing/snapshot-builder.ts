@@ -141,8 +141,8 @@ function snapshotMember(
 
 /**
  * Adds the nodes and addresses that were in the previous daemon's snapshot but have not been rediscovered by gossip
- * yet, so that their flows survive the restart. This requires unchanged node indices (member-index.ts). If this node's
- * own index has changed, no index can be trusted, and nothing is added.
+ * yet, so that their flows survive the restart. This requires unchanged node indices (../state/member-index.ts). If
+ * this node's own index has changed, no index can be trusted, and nothing is added.
  */
 export function withBefore(snapshot: SnapshotCluster, before: SnapshotCluster): SnapshotCluster {
   if (snapshot.self !== before.self) return snapshot

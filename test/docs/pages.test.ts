@@ -6,7 +6,7 @@ import { REPORTS, TABLE_BENCHES } from '../../lab/bench/benches.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
 const PAGE_LINES_MAX = 220
-const SOURCES = ['policy', 'gossip', 'datapath', 'node', 'cli', 'lab', 'test']
+const SOURCES = ['policy', 'gossip', 'datapath', 'system', 'node', 'cli', 'lab', 'test']
 
 const filesIn = (directory: string, ending: RegExp, recursive = true): string[] =>
   readdirSync(join(ROOT, directory), { recursive, encoding: 'utf8' })

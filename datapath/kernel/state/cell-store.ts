@@ -1,7 +1,7 @@
 /**
  * Allocates the `cells` map, which holds the large parts of a snapshot (layout.h). A part is identified by its source
- * object. It is written once, and stays in place for as long as it has users. The cells of the active snapshot are never
- * overwritten, because the eBPF programs are reading them.
+ * object. It is written once, and stays in place for as long as it has users. The cells of the active snapshot are
+ * never overwritten, because the eBPF programs are reading them.
  */
 import { CELL } from './layout.ts'
 

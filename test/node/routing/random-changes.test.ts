@@ -125,7 +125,8 @@ class Simulation {
   /** Runs rounds until all tables have had their turn. */
   settle(): void {
     const { routing } = this.#publisher
-    for (let turns = routing.tables.length / 16 + 1; turns > 0 || routing.isBehind; turns--) this.round()
+    while (routing.isBehind) this.round()
+    for (let turns = routing.tables.length / 16; turns > 0; turns--) this.round()
   }
 
   #stored(): SourcedService[] {

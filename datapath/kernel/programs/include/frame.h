@@ -194,7 +194,7 @@ inline_always __be32 reserved_word(__be32 word)
 	return (word & ~bpf_htonl(RESERVED_IPV6_MASK)) | bpf_htonl(RESERVED_IPV6);
 }
 
-/* Hashes an IPv6 address to the 32-bit number that represents it in flow keys. See ../../../packet/ipv6-number.ts. */
+/* Hashes an IPv6 address to the 32-bit number that represents it in flow keys. See system/ip/ipv6-number.ts. */
 inline_always __be32 ipv6_number(const struct in6_addr *address)
 {
 	const __be32 *words = address->in6_u.u6_addr32;
