@@ -104,7 +104,7 @@ it('compiles reproducibly in any directory and rebuilds only what has changed', 
   }
   loadBoth()
   // The changed file is read by the engine's programs only.
-  appendFileSync(join(here, 'programs/include/layout.h'), '/* changed */\n')
+  appendFileSync(join(here, 'programs/include/rules.h'), '/* changed */\n')
   expect(loadBoth).toThrow(/dpr\.bpf\.o is out of date with its C sources/)
   const madeMs = statSync(bypass!).mtimeMs
   compile(here)
