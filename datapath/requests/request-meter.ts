@@ -105,7 +105,7 @@ export class RequestMeter {
   #redirected = 0
   /** When the last scan began, if it found the table empty. */
   #emptyMs = -Infinity
-  /** When the last scan began, if it found neither a large transfer nor a flood. */
+  /** When the last scan began, if it found entries, but neither a large transfer nor a flood. */
   #calmMs = -Infinity
   /** The eBPF programs' clock at the last scan. They advance it when they add an entry. */
   #clock = 0
@@ -188,7 +188,7 @@ export class RequestMeter {
     words[METER.isFlooded / 4] = Number(this.#halfOpen > HALF_OPEN_MAX)
     const isCalm =
       this.#halfOpen <= HALF_OPEN_MAX && reading.services.values().every(({ transfers }) => transfers === 0)
-    this.#calmMs = isCalm ? monotonicMs : -Infinity
+    this.#calmMs = isCalm && this.#emptyMs === -Infinity ? monotonicMs : -Infinity
     before.forEach((count, member) => {
       if (count !== this.#counted[member]) this.choice.addLive(member, this.#counted[member]! - count)
     })

@@ -253,12 +253,12 @@ export class ControlPlane {
     const nowMs = this.#nowMs()
     const isSettled = this.#clusterState !== undefined && this.#isSettled(this.#clusterState, nowMs)
     const due = isSettled ? this.#pace.due(nowMs) : 'round'
-    if (due === 'report') {
-      this.#reportLoad(nowMs)
+    if (due === 'report') this.#reportLoad(nowMs)
+    if (due === 'round' || (due === 'report' && this.#pace.due(nowMs) === 'round')) this.runRound()
+    else {
+      this.#tickedMs = nowMs
       this.published.renew(nowMs)
     }
-    if (due === 'round' || (due === 'report' && this.#pace.due(nowMs) === 'round')) this.runRound()
-    else this.#tickedMs = nowMs
     return due !== undefined
   }
 

@@ -21,7 +21,7 @@ export class RoundPace {
   #reportMs = -Infinity
   #lasting: object | undefined
   #changedMs = -Infinity
-  #flowsStarted = 0
+  #counted = { flowsStarted: 0, perSecond: 0, atMs: -Infinity }
   #isNodeLight = false
   #isNodeIdle = false
   #isClusterLight = false
@@ -41,11 +41,15 @@ export class RoundPace {
 
   /** Notes this node's latest load report. */
   noteReport({ requests }: Pick<LoadReport, 'requests'>, activity: DatapathActivity, nowMs: number): void {
-    const started = activity.flowsStarted - this.#flowsStarted
-    const startsMax = (LIGHT_FLOWS_PER_SECOND * Math.max(LOAD_SAMPLE_MS, nowMs - this.#reportMs)) / 1_000
-    this.#isNodeLight = started <= startsMax && (requests?.inFlight ?? activity.activeFlows) < LIGHT_IN_PROGRESS
-    this.#isNodeIdle = started === 0 && activity.activeFlows === 0
-    this.#flowsStarted = activity.flowsStarted
+    const { flowsStarted, activeFlows } = activity
+    // A round may follow a report at once, which leaves no time to count flows.
+    if (nowMs - this.#counted.atMs >= LOAD_SAMPLE_MS / 2) {
+      const perSecond = (1_000 * (flowsStarted - this.#counted.flowsStarted)) / (nowMs - this.#counted.atMs)
+      this.#counted = { flowsStarted, perSecond, atMs: nowMs }
+    }
+    const { perSecond } = this.#counted
+    this.#isNodeLight = perSecond <= LIGHT_FLOWS_PER_SECOND && (requests?.inFlight ?? activeFlows) < LIGHT_IN_PROGRESS
+    this.#isNodeIdle = perSecond === 0 && activeFlows === 0
     this.#reportMs = nowMs
   }
 

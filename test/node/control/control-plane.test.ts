@@ -8,7 +8,7 @@ import type { SocketSource } from '../../../system/sockets/socket-reader.ts'
 import { SocketList, type LocalSockets, type SocketScope } from '../../../system/sockets/local-sockets.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import type { Snapshot, SnapshotTable } from '../../../datapath/snapshot.ts'
-import type { MemberRecord } from '../../../gossip/types.ts'
+import type { MemberRecord, Member } from '../../../gossip/types.ts'
 import { parseConfig } from '../../../node/config/config.ts'
 import { ControlPlane } from '../../../node/control/control-plane.ts'
 import { OwnSockets } from '../../../node/health/own-sockets.ts'
@@ -80,13 +80,14 @@ interface NodeOptions {
   /** Whether rounds have not begun yet. */
   isStarting?: boolean
   ranges?: string
+  nowMs?: () => number
   routesIpv6?: (interfaces: readonly number[]) => boolean
 }
 
 function node(
   policy = 'above-average',
   accepting = true,
-  { ranges = '10.1.0.96/28', routesIpv6, isStarting = false }: NodeOptions = {},
+  { ranges = '10.1.0.96/28', routesIpv6, isStarting = false, nowMs }: NodeOptions = {},
 ) {
   const membership = new FakeMembership([
     memberOf('h1', { homes: [P], announces: [{ address: P, epoch: 1 }], accepts: [P] }, { self: true }),
@@ -117,6 +118,7 @@ load: { fullAt: 100 }
     leases: new RestartLeases(),
     asker: { neighbours: { ask: async () => undefined }, ping: { ask: async () => 'failed' } },
     ...(routesIpv6 && { routesIpv6 }),
+    ...(nowMs && { nowMs }),
   })
   const sockets = new OwnSockets({ sockets: fakeSockets, datapath, scope: () => control.record.scope })
   if (accepting) control.setAccepted([P])
@@ -176,22 +178,37 @@ describe('rounds', () => {
     expect(control.now().engine.counters.packetsMac).toBe(7)
   })
 
-  it('are rare on an idle node, but the datapath lease is still renewed', () => {
-    const { control, datapath, membership } = node()
-    /** Counts the pictures and leases that some calls of `tick` make. */
-    const call = (times: number) => {
-      const before = [control.clusterState.number, datapath.leases.length] as const
-      for (let i = 0; i < times; i++) control.tick()
-      return { pictures: control.clusterState.number - before[0], leases: datapath.leases.length - before[1] }
+  it('are rare while traffic is light, but the datapath lease is still renewed', () => {
+    let nowMs = boottimeMs()
+    const { control, datapath, membership } = node('above-average', true, { nowMs: () => nowMs })
+    const { values } = datapath.shared
+    /** Counts the rounds in some seconds, with this many new flows per second. */
+    const roundsIn = (seconds: number, flowsPerSecond: number): number => {
+      const before = [control.clusterState.number, datapath.leases.length + datapath.snapshots.length] as const
+      for (let tick = 0; tick < 10 * seconds; tick++) {
+        nowMs += 100.001
+        values[COUNTER.flowsLocal]! += flowsPerSecond / 10
+        control.tick()
+      }
+      expect(datapath.leases.length + datapath.snapshots.length - before[1]).toBeGreaterThanOrEqual(10 * seconds)
+      return control.clusterState.number - before[0]
     }
-    const quiet = call(1_000)
-    expect(quiet.leases).toBe(1_000)
-    expect(quiet.pictures, 'one a second').toBeLessThan(1_000)
-    datapath.shared.values[COUNTER.flowEntries] = 1
-    expect(call(20)).toEqual({ pictures: 20, leases: 20 })
-    datapath.shared.values[COUNTER.flowEntries] = 0
-    membership.change(membership.list.map((m, i) => (i === 1 ? { ...m, status: 'suspect' } : m)))
-    expect(call(20).pictures, 'somebody may be dead').toBe(20)
+    const setPeer = (change: Partial<Member>) =>
+      membership.change(membership.list.with(1, { ...membership.list[1]!, ...change }))
+    membership.change(membership.list.map((one) => ({ ...one, report: { ...one.report, load: 0 } })))
+    expect(roundsIn(2, 0), 'idle').toBe(2)
+    expect(roundsIn(2, 50), 'soon after a membership change').toBeGreaterThanOrEqual(19)
+    roundsIn(15, 50)
+    expect(roundsIn(2, 50), 'light traffic').toBe(2)
+    expect(roundsIn(2, 500), 'many new flows').toBeGreaterThanOrEqual(19)
+    values[COUNTER.activeFlows] = 2
+    expect(roundsIn(2, 50), 'flows in progress').toBe(20)
+    values[COUNTER.activeFlows] = 0
+    setPeer({ report: { load: 0.5, source: 'flows', ageMs: 0 } })
+    roundsIn(15, 50)
+    expect(roundsIn(2, 50), 'a busy peer').toBe(20)
+    setPeer({ status: 'suspect' })
+    expect(roundsIn(2, 0), 'somebody may be dead').toBe(20)
   })
 
   it('run immediately when a caller needs a changed membership', () => {

@@ -77,7 +77,7 @@ describe('the socket table', () => {
 
 test.each([
   [true, 1],
-  [false, 26],
+  [false, 30],
 ])('with 100,000 sockets, load measured in flows: %s; is scanned every %i s', async (areFlowsLoad, seconds) => {
   const table = new SocketScanSchedule()
   table.scanned(100_000, 60, areFlowsLoad)
