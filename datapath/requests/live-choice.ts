@@ -18,8 +18,6 @@ const WORD_MAX = 2 ** 31 - 1
 
 export class LiveChoice {
   readonly #words: Int32Array
-  /** One more than the highest member index that has had terms. */
-  #members: number | undefined
 
   /** @param words the request meter's memory, at least up to `METER.buckets` */
   constructor(words: Int32Array) {
@@ -49,7 +47,6 @@ export class LiveChoice {
 
   setTerms(member: number, { base, capacity, penalty }: Terms): void {
     const at = termsAt(member)
-    this.#members = Math.max(this.#members ?? 0, member + 1)
     this.#words[at + TERMS.base / 4] = fixed(base)
     this.#words[at + TERMS.cost / 4] = fixed(1 / capacity)
     this.#words[at + TERMS.penalty / 4] = fixed(penalty)
@@ -57,12 +54,6 @@ export class LiveChoice {
 
   live(member: number): number {
     return this.#words[termsAt(member) + TERMS.live / 4]!
-  }
-
-  /** Whether a request is in flight at any node. */
-  isAnyLive(): boolean {
-    for (let member = 0; member < (this.#members ?? METER_MEMBERS); member++) if (this.live(member) !== 0) return true
-    return false
   }
 
   addLive(member: number, change: number): void {

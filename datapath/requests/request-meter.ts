@@ -85,8 +85,6 @@ const IDLE_MS = 12_000
 const TICKETS_ASSUMED = 4
 /** An empty table is scanned this often even without a sign of new entries, in case a scan just missed one. */
 const EMPTY_SCAN_MS = 5_000
-/** While the counters show no request in flight, a scan can only find new large transfers and expired entries. */
-const CALM_SCAN_MS = 1_000
 /** A service's last response is treated as at most this old, in the meter's time unit. */
 const ANSWERED_AGE_MAX = meterTime(2 * WAIT_MS_MAX)
 const BUCKETS = 2 ** METER_BUCKET_BITS
@@ -105,8 +103,6 @@ export class RequestMeter {
   #redirected = 0
   /** When the last scan began, if it found the table empty. */
   #emptyMs = -Infinity
-  /** When the last scan began, if it found entries, but neither a large transfer nor a flood. */
-  #calmMs = -Infinity
   /** The eBPF programs' clock at the last scan. They advance it when they add an entry. */
   #clock = 0
   /** True after `close`: the memory must not be touched any more. */
@@ -164,7 +160,6 @@ export class RequestMeter {
     const reading: MeterReading = { services: new Map(), opening: 0 }
     for (const service of this.#services.values()) this.#readTimes(service, now, reading)
     if (monotonicMs - this.#emptyMs < EMPTY_SCAN_MS && !this.#hasActivity(reading)) return reading
-    if (monotonicMs - this.#calmMs < CALM_SCAN_MS && !this.choice.isAnyLive()) return reading
     this.#emptyMs = monotonicMs
     this.#clock = this.#words[METER.now / 4]!
     const before = this.#counted.map((_, member) => this.choice.live(member))
@@ -186,9 +181,6 @@ export class RequestMeter {
     }
     words[METER.hasRedirected / 4] = Number(this.#redirected > 0)
     words[METER.isFlooded / 4] = Number(this.#halfOpen > HALF_OPEN_MAX)
-    const isCalm =
-      this.#halfOpen <= HALF_OPEN_MAX && reading.services.values().every(({ transfers }) => transfers === 0)
-    this.#calmMs = isCalm && this.#emptyMs === -Infinity ? monotonicMs : -Infinity
     before.forEach((count, member) => {
       if (count !== this.#counted[member]) this.choice.addLive(member, this.#counted[member]! - count)
     })

@@ -52,7 +52,8 @@ export function hasPort(ranges: readonly PortRange[], port: number): boolean {
 
 /** Returns the parts of `ranges` that are not in `removed`. */
 export function withoutPorts(ranges: readonly PortRange[], removed: readonly PortRange[]): readonly PortRange[] {
-  return removed.reduce(
+  const gaps = removed.filter((gap) => ranges.some((range) => overlaps(range, gap)))
+  return gaps.reduce(
     (left, gap) =>
       left.flatMap((range) => {
         if (!overlaps(range, gap)) return [range]

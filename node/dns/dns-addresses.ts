@@ -23,7 +23,6 @@ export type DnsInputAddress = Pick<AnnouncedAddress, 'address' | 'own' | 'homes'
 /** The derived state of a node that DNS failover needs. */
 export interface DnsInputNode {
   readonly member: Member
-  readonly hasHealthyService: () => boolean
   readonly isReturning: boolean
 }
 
@@ -33,6 +32,7 @@ export interface DnsInput {
   readonly members: readonly Member[]
   readonly addresses: readonly DnsInputAddress[]
   readonly known: readonly DnsInputNode[]
+  readonly hasHealthyService: (id: string) => boolean
   /** The same object as long as no member record or status changes. */
   readonly lasting: object
 }
@@ -70,7 +70,7 @@ export function addressHealth(clusterState: DnsInput): AddressHealth[] {
   const current = (member: Member): Member => hostOf(member)?.member ?? member
   const isThere = (member: Member): boolean => isAnswering(current(member), clusterState)
   const serves = (node: Member): boolean =>
-    isThere(node) && !node.record.draining && hostOf(node)?.hasHealthyService() === true
+    isThere(node) && !node.record.draining && clusterState.hasHealthyService(node.record.id)
   const healthOf = (row: DnsInputAddress, nodes: readonly Member[]): AddressHealth['health'] => {
     if (row.own === undefined ? row.vipOwners.some(isThere) : row.homes.some(serves)) return 'up'
     const isMoving = (row.vipOwners.length > 0 || nowMs - row.sinceMs < MOVING_MS) && canMove(row, members)

@@ -74,7 +74,11 @@ function handoffView({ known, addresses, self, links }: ClusterState): HandoffVi
   return {
     entryNodes,
     self: { id: self.id, index: self.index },
-    indexOf: (id) => byId.get(id),
+    indexOf(id) {
+      // The result is copied to the packet thread.
+      const one = byId.get(id)
+      return one && { index: one.index, generation: one.generation }
+    },
     idOf(index, generation) {
       const one = byIndex.get(index)
       return one?.generation === generation ? one.id : undefined

@@ -5,7 +5,7 @@ import type { Service } from './service.ts'
 import { ServiceTable } from './table.ts'
 
 /** Returns the parts of a service that no service in the table covers, as one service for each distinct set of ports. */
-export function uncovered(service: Service, table: ServiceTable): Service[] {
+export function uncovered(service: Service, table: Pick<ServiceTable, 'listing'>): Service[] {
   const without = (ports: readonly PortRange[], vip?: string) =>
     withoutPorts(
       ports,
@@ -25,18 +25,24 @@ export function uncovered(service: Service, table: ServiceTable): Service[] {
 
 /** Returns the table with the uncovered parts of removed services added, as far as they fit in the member record. */
 export function withWithdrawn(table: ServiceTable, removed: readonly Service[]): ServiceTable {
-  let extended = table
+  const added: Service[] = []
+  const names = new Set(table.all.map(({ name }) => name))
+  const listing: ServiceTable['listing'] = (protocol, vip) => [
+    ...table.listing(protocol, vip),
+    ...added.filter((one) => one.protocol === protocol && (one.vips?.some((own) => own === vip) ?? vip === undefined)),
+  ]
   for (const service of removed) {
-    for (const part of uncovered(service, extended)) {
-      if (extended.all.length >= OFFERS_MAX) return extended
-      extended = new ServiceTable([...extended.all, { ...part, name: unusedName(part.name, extended) }])
+    for (const part of uncovered(service, { listing })) {
+      if (names.size >= OFFERS_MAX) break
+      const name = unusedName(part.name, names)
+      names.add(name)
+      added.push({ ...part, name })
     }
   }
-  return extended
+  return added.length === 0 ? table : new ServiceTable([...table.all, ...added])
 }
 
-function unusedName(name: string, { all }: ServiceTable): string {
-  const used = new Set(all.map((service) => service.name))
+function unusedName(name: string, used: ReadonlySet<string>): string {
   let unused = name
   for (let count = 1; used.has(unused); count++) unused = `${name} (removed${count === 1 ? '' : ` ${count}`})`
   return unused

@@ -123,7 +123,6 @@ export interface KnownMember extends MemberBasis {
   readonly drains: boolean
   /** Whether the node accepts connections of at least one service. */
   readonly hasServer: boolean
-  readonly hasHealthyService: () => boolean
   /** The balancing policy's input for this member, with its health in the primary service group. */
   readonly policy: PolicyMember
 }
@@ -134,6 +133,7 @@ export interface ClusterState extends RoundFacts, MembershipState {
   readonly self: KnownMember
   readonly known: readonly KnownMember[]
   readonly services: ServiceStates
+  readonly hasHealthyService: (id: string) => boolean
   /** Desired network configuration of this host; the same object as long as it does not change. */
   readonly plan: HostPlan
   /** The membership-dependent part of the cluster state; the same object as long as the membership does not change. */
@@ -327,7 +327,7 @@ export function concludeMembers(
   lasting: MembershipState,
   services: ServiceStates,
   memory: Memory,
-): Pick<ClusterState, 'self' | 'known'> {
+): Pick<ClusterState, 'self' | 'known' | 'hasHealthyService'> {
   // `bases` omits the nodes that were not assigned an index, so its positions can differ from those in `members`.
   let next = 0
   const known: KnownMember[] = []
@@ -339,13 +339,17 @@ export function concludeMembers(
   }
   const self = known.find(({ member }) => member.self)
   if (self === undefined) throw new Error('this node is missing from the membership list')
-  return { self, known }
+  const hasHealthyService = (id: string): boolean => {
+    const node = known.find((one) => one.id === id)
+    return node !== undefined && services.states.some((state) => shownHealth(state, node).health === 'healthy')
+  }
+  return { self, known, hasHealthyService }
 }
 
 function conclude(
   member: Member,
   basis: MemberBasis,
-  { primary, servers, states }: ServiceStates,
+  { primary, servers }: ServiceStates,
   { isAnycast }: MembershipState,
   { engine: datapath, existing, own, nowMs }: RoundFacts,
   { history, leases }: Memory,
@@ -378,7 +382,6 @@ function conclude(
     path,
     ableForMs,
     hasServer: servers.has(index),
-    hasHealthyService: () => states.some((state) => shownHealth(state, basis).health === 'healthy'),
     isReturning,
     // The member record of a starting node does not show whether the operator has drained it, so use the local flag.
     drains: isDraining(record) || (self && own.drained),

@@ -80,7 +80,7 @@ export class MemberDirectory {
    * @throws NodeError E_USAGE
    */
   find(text: string): { index: number; generation: number } {
-    // The result is sent to the packet thread, so it must hold nothing that cannot be cloned.
+    // The result is copied to the packet thread.
     const destinationOf = ({ known: { index, generation } }: DirectoryEntry) => ({ index, generation })
     if (text === OWN_DESTINATION) return destinationOf(this.self)
     const members = [...this.#byIndex.values()]

@@ -190,9 +190,9 @@ export class DnsCluster {
         const { gossipAddress: address } = member.record
         return { address, own: address, homes: [member], vipOwners: [member], gone: undefined, sinceMs: 0 }
       }),
+      hasHealthyService: () => true,
       known: members.map((member) => ({
         member,
-        hasHealthyService: () => true,
         isReturning: member.record.restartLeaseMs > 0,
       })),
       lasting: isSame ? before!.lasting : {},

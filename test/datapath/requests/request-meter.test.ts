@@ -1,4 +1,4 @@
-/** The request meter skips scans while nothing is in flight. meter.kernel.test.ts covers the eBPF programs. */
+/** The request meter skips scans while its table is empty. meter.kernel.test.ts covers the eBPF programs. */
 import { expect, it } from 'vitest'
 import { meterTime } from '../../../datapath/requests/clock.ts'
 import * as layout from '../../../datapath/requests/layout.generated.ts'
@@ -28,25 +28,4 @@ it.each<[name: string, sign: (meter: RequestMeter, words: Int32Array) => unknown
   bytes[entry + METERED.phase] = layout.PHASE_WAITING
   sign(meter, words)
   expect([read(afterMs), read(afterMs + 100)]).toEqual([waiting, waiting])
-})
-
-it.each([
-  ['are not scanned while no request is in flight', 0, 200, 0],
-  ['are scanned when a request is in flight', 1, 200, 1],
-  ['are scanned once a second anyway', 0, 1_000, 1],
-])('idle connections %s', (_, live, afterMs, waiting) => {
-  const words = new Int32Array(METER.bytes / 4)
-  const [meter, bytes, entry] = [
-    new RequestMeter(words, 1),
-    new Uint8Array(words.buffer),
-    METER.buckets + METER_BUCKET.flows,
-  ]
-  meter.configure(new Map([['web', [1]]]))
-  const read = (nowMs: number): number => meter.read(nowMs, () => Infinity).services.get('web')?.waiting ?? 0
-  words[METER.buckets / 4] = 1
-  bytes[entry + METERED.service] = 1
-  expect(read(0)).toBe(0)
-  bytes[entry + METERED.phase] = layout.PHASE_WAITING
-  meter.choice.addLive(0, live)
-  expect(read(afterMs)).toBe(waiting)
 })
