@@ -40,7 +40,9 @@ export function validateConfigFile(named: string | undefined, env: Environment):
     return { file, valid: false, problems: error.problems, notes }
   }
   const keys = [config.clusterKeyFile, ...config.gossip.otherClusterKeyFiles]
-  const authorities = [...new Set(localServices(config, serviceTableOf(config)).flatMap(({ check }) => check?.ca ?? []))]
+  const authorities = [
+    ...new Set(localServices(config, serviceTableOf(config)).flatMap(({ check }) => check?.ca ?? [])),
+  ]
   const others = [
     ...keys.map((path) => validateReferencedFile(() => readClusterKeyFile(path))),
     ...authorities.map((path) => validateReferencedFile(() => readCaFile(path))),
@@ -51,7 +53,9 @@ export function validateConfigFile(named: string | undefined, env: Environment):
   notes.push(
     ...invisibleCharacterNotes(config, ''),
     ...others.flatMap((each) => each.notes),
-    ...[...new Set(localServices(config, serviceTableOf(config)).flatMap(({ check }) => check?.command ?? []))].flatMap(programNotes),
+    ...[...new Set(localServices(config, serviceTableOf(config)).flatMap(({ check }) => check?.command ?? []))].flatMap(
+      programNotes,
+    ),
     ...config.attachments
       .filter((attachment) => !USABLE_INTERFACE_NAME.test(attachment.interface))
       .map(

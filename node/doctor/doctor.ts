@@ -171,7 +171,10 @@ async function examineServices(
     await check('own address', async () => [
       ...evaluateAliasRoutes(await readAliasRoutes(commands)),
       ...evaluatePublicIp(config),
-      ...ephemeralPortConflicts(config, serviceTableOf(config)).map((conflict): CheckResult => ({ status: 'warning', ...conflict })),
+      ...ephemeralPortConflicts(config, serviceTableOf(config)).map((conflict): CheckResult => ({
+        status: 'warning',
+        ...conflict,
+      })),
     ])
   }
   await check('IPv6', () => checkIpv6Routing(subject.attachments, config))

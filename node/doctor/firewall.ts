@@ -96,7 +96,9 @@ const COMBINATIONS_MAX = 2_048
 function evaluateServices(facts: FirewallFacts): CheckResult[] {
   const { config } = facts
   const served = servedFamilies(config)
-  const ports = localServices(config, serviceTableOf(config)).flatMap((service) => service.ports.map((range) => ({ service, range })))
+  const ports = localServices(config, serviceTableOf(config)).flatMap((service) =>
+    service.ports.map((range) => ({ service, range })),
+  )
   const vipsMax = Math.ceil(COMBINATIONS_MAX / ports.length)
   return ports.flatMap(({ service, range }) => {
     const families = familiesOf(served, serviceTableOf(config), service, range.first)

@@ -93,7 +93,9 @@ export function evaluateServers(facts: ServerFacts): readonly CheckResult[] {
   const { listeners, config, tables } = facts
   const served = servedFamilies(config)
   const byPort = Map.groupBy(listeners, ({ protocol, port }) => `${protocol}/${port}`)
-  const ports = localServices(config, serviceTableOf(config)).flatMap((service) => singlePorts(service).map((port) => ({ service, port })))
+  const ports = localServices(config, serviceTableOf(config)).flatMap((service) =>
+    singlePorts(service).map((port) => ({ service, port })),
+  )
   const found = ports.flatMap(({ service, port }): CheckResult[] => {
     const { protocol, vips } = service
     const name = `${protocol}/${port}`

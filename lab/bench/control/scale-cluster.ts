@@ -89,11 +89,14 @@ export class ScaleCluster {
     return results
   }
 
-  /** Adds a pod to a random Service. */
-  addEndpoint(): void {
-    const [place, node] = [this.#random(this.#spec.services), this.#randomNode()]
+  /** Moves a pod of a random Service to another node, so that every Service keeps its size. */
+  moveEndpoint(): void {
+    const place = this.#random(this.#spec.services)
     const before = this.#slices[place]!
-    const now = { ...before, ready: { ...before.ready, [node]: (before.ready[node] ?? 0) + 1 } }
+    const pods = Object.entries(before.ready).flatMap(([node, count]) => Array.from({ length: count }, () => node))
+    const [from] = pods.splice(this.#random(PODS), 1)
+    while (pods.length < PODS) pods.push(...[this.#randomNode()].filter((node) => node !== from))
+    const now = { ...before, ready: countsOf(pods) }
     this.#slices[place] = now
     this.#feed.changeSlice({ before, now })
     this.control.adopt(this.#config)
@@ -125,8 +128,7 @@ export class ScaleCluster {
       kubeService(`shop/s${this.#created++}`, this.#vips[i % this.#vips.length]!, FIRST_PORT + i, source === 'Local'),
     )
     this.#slices = this.#services.map(({ key }) => {
-      const ready: Record<string, number> = {}
-      for (const node of Array.from({ length: PODS }, () => this.#randomNode())) ready[node] = (ready[node] ?? 0) + 1
+      const ready = countsOf(Array.from({ length: PODS }, () => this.#randomNode()))
       return { service: key, family: 'IPv4', portNames: [''], ready, terminating: {} }
     })
     if (source !== 'file')
@@ -167,6 +169,10 @@ export class ScaleCluster {
     this.#seed = (Math.imul(this.#seed, 1_664_525) + 1_013_904_223) >>> 0
     return (this.#seed >>> 8) % below
   }
+}
+
+function countsOf(nodes: readonly string[]): Record<string, number> {
+  return Object.fromEntries([...Map.groupBy(nodes, (node) => node)].map(([node, some]) => [node, some.length]))
 }
 
 function attachmentOf(place: number) {

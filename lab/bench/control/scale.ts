@@ -14,7 +14,7 @@ const CPU_TIME = { figure: ({ ms }: { ms: number }) => ms, show: fixed(3, 'ms') 
 
 type Event = (cluster: ScaleCluster) => void
 const FREQUENT: readonly (readonly [string, ScaleSpec['source'], Event])[] = [
-  ['one endpoint changes', 'Local', (cluster) => cluster.addEndpoint()],
+  ['one endpoint changes', 'Local', (cluster) => cluster.moveEndpoint()],
   ['nothing changes, Kubernetes', 'Local', ({ control }) => control.runRound()],
   ['nothing changes, file', 'file', ({ control }) => control.runRound()],
 ]

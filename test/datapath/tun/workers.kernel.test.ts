@@ -83,7 +83,7 @@ function snapshot(): Snapshot {
       member('a', NODE, { mode: 'self', macs: [] }),
       member('b', '10.1.0.2', { ifindex: eth0.ifindex, mac: parseMac(PEER_MAC), macs: [parseMac(PEER_MAC)] }),
     ],
-    addresses: [{ address: parseIpv4(P1), role: 'other', flowMisses: { do: 'local' } }],
+    addresses: [{ address: parseIpv4(P1), role: 'other', isRouted: true, flowMisses: { do: 'local' } }],
     services: [
       { protocol: 6, port: 80, table: 0 },
       { protocol: 17, port: 53, table: 1 },

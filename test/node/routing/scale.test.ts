@@ -59,9 +59,9 @@ describe.each(['Local', 'Cluster', 'file'] as const)('with services of kind %s',
 it('a changed endpoint takes one policy run, and under 64 KiB', () => {
   const cluster = new ScaleCluster({ ...SIZE, source: 'Local' })
   // The first change also brings the second buffer of the datapath up to date.
-  cluster.addEndpoint()
+  cluster.moveEndpoint()
   for (let change = 0; change < 200; change++) {
-    const { derived, runs, bytes } = workOf(cluster, () => cluster.addEndpoint())
+    const { derived, runs, bytes } = workOf(cluster, () => cluster.moveEndpoint())
     expect([derived, runs]).toEqual([1, 1])
     expect(bytes).toBeGreaterThan(0)
     expect(bytes).toBeLessThan(64 * 1_024)
