@@ -312,7 +312,7 @@ function basisOf(
     hasIpv4,
     acceptsOurs,
     isNarrow,
-    hasIpv6: record.routesIpv6 === true && !isNarrow && !refused.some(isIpv6Text),
+    hasIpv6: history.followIpv6(member, record.routesIpv6 === true && !isNarrow && !refused.some(isIpv6Text)),
     record,
     missingVips: isPerVip ? missing : [],
     drainingSinceMs: history.drainingSinceMs(record.id),
