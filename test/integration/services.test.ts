@@ -22,7 +22,8 @@ const [SHOP, MAIL] = ['10.1.0.101', '10.1.0.105']
 const CLIENTS = Array.from({ length: 1_000 }, (_, n) => `198.18.${n >> 7}.${(n & 127) + 1}`)
 const SERVICES: object[] = [
   { protocol: 'tcp', port: 80 },
-  { name: 'shop', protocol: 'tcp', port: 443, vips: [SHOP], nodes: ['h2', 'h3'] },
+  // By default, sequential requests may all go to the node that answers probes faster.
+  { name: 'shop', protocol: 'tcp', port: 443, vips: [SHOP], nodes: ['h2', 'h3'], policy: 'ring' },
   { name: 'mail', protocol: 'tcp', port: 443, vips: [MAIL], nodes: ['role=mail'] },
   { name: 'sticky', protocol: 'tcp', ports: [7000, '7001-7003'], affinity: 'client' },
   { name: 'nowhere', protocol: 'tcp', port: 7004, nodes: ['role=none'] },
