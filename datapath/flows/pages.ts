@@ -20,7 +20,7 @@ export interface FlowFilter {
    */
   destination?: { index: number; generation: number }
   states?: readonly FlowState[]
-  /** Matches only active flows. See active-flows.ts. */
+  /** Matches only active flows. See ../rules/active-flows.ts. */
   active?: true
 }
 

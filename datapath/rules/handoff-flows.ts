@@ -1,7 +1,7 @@
 /**
  * The datapath's side of flow handoff. node/handoff/ exchanges flows with peers, and the datapath reports flow misses
- * and imports the results. This file defines that interface, the transfer formats and the rules for merging flows into
- * the flow table. Flows come from three sources:
+ * and imports the results. This file has the rules for merging flows into the flow table; the interface and the
+ * transfer formats are in ../flows/transfer.ts. Flows come from three sources:
  *
  *   a backend node's sockets        authoritative
  *   an entry node's flow table      correct unless the flow has ended or moved since

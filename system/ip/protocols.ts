@@ -7,7 +7,7 @@ export const PROTOCOL_UDP = 17
 /** IPv6 in IPv4 (RFC 4213). */
 export const PROTOCOL_IPV6 = 41
 export const PROTOCOL_ICMPV6 = 58
-/** Experimental IP protocol number (RFC 3692, 2.1), used for path probes between nodes; see path-probe.ts. */
+/** Experimental IP protocol number (RFC 3692, 2.1), used for path probes; see datapath/packet/path-probe.ts. */
 export const PROTOCOL_PROBE = 253
 
 /** Minimum IPv6 link MTU (RFC 8200, 5), and the maximum size of an ICMPv6 error. */
