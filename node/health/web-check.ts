@@ -26,7 +26,10 @@ const BODY_BYTES_MAX = 65_536
 const TIMEOUT_FACTOR = 4
 const RESPONSE_TIMES_KEPT = 5
 const TIMEOUT_MS_MAX = 30_000
-/** The next request is delayed by this multiple of the fastest recent response time, capped at `REST_MS_MAX`. */
+/**
+ * The next request is delayed by this multiple of the faster of the last two response times, capped at `REST_MS_MAX`.
+ * One slow response therefore delays nothing, but the checks soon stop adding to the queue of an overloaded server.
+ */
 const REST_FACTOR = 20
 const REST_MS_MAX = 10_000
 /**
@@ -103,7 +106,7 @@ export class WebCheck {
     const startedMs = now()
     const result = await this.#withinTimeout(spec, target)
     const { responseTimesMs: times } = target
-    const restMs = result.outcome === 'passed' && times.length > 0 ? REST_FACTOR * Math.min(...times) : 0
+    const restMs = result.outcome === 'passed' && times.length > 0 ? REST_FACTOR * Math.min(...times.slice(-2)) : 0
     const untilMs = startedMs + Math.max(SHARED_PART * spec.intervalMs, Math.min(restMs, REST_MS_MAX))
     target.last = result.outcome === 'passed' || result.outcome === 'failed' ? { result, untilMs } : undefined
     return result
