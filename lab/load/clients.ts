@@ -91,6 +91,7 @@ export async function measurePoisson(lab: Lab, plan: PoissonPlan, signal: AbortS
     'duration-s': plan.durationMs / 1_000,
     'timeout-ms': plan.timeoutMs,
     seed: plan.seed,
+    ...(plan.pool && { pool: plan.pool.protocol, connections: plan.pool.connections }),
   }
   const args = [
     'poisson',

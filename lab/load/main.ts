@@ -10,7 +10,7 @@
  *                  [--timeout-ms 60000] [--seed 1]
  *   main.ts surge  --url U … --users 300 --work-ms 20 [--time-scale 1] [as get, without --rate, --bytes, --in-flight-max]
  *   main.ts poisson --url U … --rate 200 --work-ms 75 [--requests-per-connection 1] [--weights 4,1] [--warm-up-s 0]
- *                  [--duration-s 30] [--timeout-ms 5000] [--seed 1]
+ *                  [--duration-s 30] [--timeout-ms 5000] [--seed 1] [--pool http1|http2 --connections 16]
  *   main.ts steady --url U … --echo 100 --idle 10 --receive 10 --upload 2 --download 2 [--interval-ms 200]
  *                  [--message-bytes 64] [--bulk-bytes 16384] [--open-per-s 500] [--replace] [--life-ms 0]
  *                  [--udp 0] [--finish-ms 25000] …
@@ -25,6 +25,7 @@ import { LabError } from '../errors.ts'
 import { checkLoadPlan, runLoad } from './load.ts'
 import { checkGetPlan, runGet } from './get.ts'
 import { checkPoissonPlan, type PoissonSummary, runPoisson } from './poisson.ts'
+import type { PoolProtocol } from './pools.ts'
 import type { LoadLine } from './report.ts'
 import { checkSurgePlan, runSurge } from './surge.ts'
 import { type SteadyLine, checkSteadyPlan, runSteady } from './steady.ts'
@@ -46,6 +47,8 @@ const { values, positionals } = parseArgs({
     'in-flight-max': text('256'),
     weights: text(''),
     'requests-per-connection': text('1'),
+    pool: { type: 'string' },
+    connections: text('16'),
     users: text('100'),
     'time-scale': text('1'),
     'warm-up-s': text('0'),
@@ -128,7 +131,11 @@ async function main(mode: string): Promise<number> {
     }
     case 'poisson': {
       const requestsPerConnection = Number(values['requests-per-connection'])
-      const plan = { ...work, ...common, rate: Number(values.rate), requestsPerConnection }
+      const pool =
+        values.pool === undefined
+          ? undefined
+          : { protocol: values.pool as PoolProtocol, connections: Number(values.connections) }
+      const plan = { ...work, ...common, rate: Number(values.rate), requestsPerConnection, pool }
       emit(await runPoisson(checkPoissonPlan(plan), signals))
       return 0
     }

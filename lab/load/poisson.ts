@@ -7,6 +7,7 @@ import { Agent } from 'node:http'
 import { exponential, indexByShare, type Random, randomStream } from '../simulate/random.ts'
 import { pause } from '../waiting.ts'
 import { checkRange, invalidLoad, type LoadSignals } from './load.ts'
+import { Pool, POOL_PROTOCOLS, pooledConnection, type PooledConnection, type PoolProtocol } from './pools.ts'
 import { add } from './report.ts'
 import { addressOf, getOnce, type Outcome, requestOnce } from './request.ts'
 import { checkWorkPlan, type WorkPlan } from './work.ts'
@@ -15,12 +16,16 @@ import { checkWorkPlan, type WorkPlan } from './work.ts'
 export const THINK_MS = 300
 export const IDLE_MS = 8_000
 const RESPONSE_BYTES = 1_000
+/** Pause between opening two connections of a pool. */
+export const POOL_GAP_MS = 20
 
 export interface PoissonPlan extends Omit<WorkPlan, 'workMsPerKb' | 'workSpread'> {
   /** Requests per second. */
   readonly rate: number
   /** Above 1, clients use keep-alive connections. */
   readonly requestsPerConnection: number
+  /** If set, all requests use these connections, which are spread over the URLs by `weights` and never replaced. */
+  readonly pool?: { readonly protocol: PoolProtocol; readonly connections: number } | undefined
   /** Time after which a client gives up, including the service time. */
   readonly timeoutMs: number
 }
@@ -58,6 +63,9 @@ export function checkPoissonPlan(plan: PoissonPlan): PoissonPlan {
   checkRange('rate', plan.rate, 0.1, 50_000)
   checkRange('requests-per-connection', plan.requestsPerConnection, 1, 1_000)
   if (!Number.isInteger(plan.requestsPerConnection)) throw invalidLoad('requests-per-connection must be an integer')
+  if (plan.pool === undefined) return plan
+  checkRange('connections', plan.pool.connections, 1, 10_000)
+  if (!POOL_PROTOCOLS.includes(plan.pool.protocol)) throw invalidLoad(`pool must be ${POOL_PROTOCOLS.join(' or ')}`)
   return plan
 }
 
@@ -69,9 +77,7 @@ export function uniformServiceMs(random: Random, meanMs: number): number {
 /** The clients of the warm-up and the measured time, in order of arrival. */
 export function* clientsOf(plan: PoissonPlan): Generator<Client> {
   const random = randomStream(plan.seed, 'poisson')
-  const weights = plan.weights.length > 0 ? plan.weights : plan.urls.map(() => 1)
-  const total = weights.reduce((sum, weight) => sum + weight, 0)
-  const shares = weights.map((weight) => weight / total)
+  const shares = sharesOf(plan)
   const gapMs = (): number => exponential(random, (1_000 * plan.requestsPerConnection) / plan.rate)
   for (let arrivalMs = gapMs(); arrivalMs < plan.warmUpMs + plan.durationMs; arrivalMs += gapMs()) {
     const requests = Array.from({ length: plan.requestsPerConnection }, () => ({
@@ -82,8 +88,30 @@ export function* clientsOf(plan: PoissonPlan): Generator<Client> {
   }
 }
 
+function sharesOf(plan: PoissonPlan): number[] {
+  const weights = plan.weights.length > 0 ? plan.weights : plan.urls.map(() => 1)
+  const total = weights.reduce((sum, weight) => sum + weight, 0)
+  return weights.map((weight) => weight / total)
+}
+
+/** Opens the pool's connections one after the other, and tests each with a request. */
+async function openConnections(plan: PoissonPlan, { stop, abort }: LoadSignals): Promise<PooledConnection[]> {
+  const [random, shares] = [randomStream(plan.seed, 'pool'), sharesOf(plan)]
+  const connections: PooledConnection[] = []
+  while (plan.pool !== undefined && connections.length < plan.pool.connections && !stop.aborted) {
+    const url = plan.urls[indexByShare(random, shares)]!
+    connections.push(pooledConnection(plan.pool.protocol, url, plan.timeoutMs, abort))
+    await connections.at(-1)!.get('/')
+    await pause(POOL_GAP_MS, stop)
+  }
+  return connections
+}
+
 /** Runs the plan, and waits until every request has been answered or has failed. */
-export async function runPoisson(plan: PoissonPlan, { stop, abort }: LoadSignals): Promise<PoissonSummary> {
+export async function runPoisson(plan: PoissonPlan, signals: LoadSignals): Promise<PoissonSummary> {
+  const { stop, abort } = signals
+  const connections = await openConnections(plan, signals)
+  const pool = plan.pool && new Pool(plan.pool.protocol, connections)
   const startMs = performance.now()
   const elapsedMs = (): number => performance.now() - startMs
   const endMs = plan.warmUpMs + plan.durationMs
@@ -91,6 +119,8 @@ export async function runPoisson(plan: PoissonPlan, { stop, abort }: LoadSignals
 
   const send = (base: string, serviceMs: number, agent: Agent | undefined): Promise<Outcome> => {
     const path = `/work?ms=${serviceMs.toFixed(3)}&bytes=${RESPONSE_BYTES}`
+    const deadlineMs = elapsedMs() + plan.timeoutMs
+    if (pool !== undefined) return pool.get(path, () => elapsedMs() > deadlineMs)
     const url = new URL(path, base)
     if (agent !== undefined) return requestOnce(url, plan.timeoutMs, abort, agent)
     return getOnce({ address: addressOf(url), port: Number(url.port || '80'), path, timeoutMs: plan.timeoutMs }, abort)
@@ -123,6 +153,7 @@ export async function runPoisson(plan: PoissonPlan, { stop, abort }: LoadSignals
     running.add(finished)
   }
   await Promise.all(running)
+  for (const connection of connections) connection.close()
   return summarizeSamples(samples, plan.timeoutMs)
 }
 

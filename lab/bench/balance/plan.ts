@@ -1,6 +1,6 @@
 /** Scenarios and targets of `dpr bench balance`. */
 import type { RequestSpec } from './request-simulation.ts'
-import { uniformServiceMs } from '../../load/poisson.ts'
+import { type PoissonPlan, uniformServiceMs } from '../../load/poisson.ts'
 import type { Capacity } from '../../server/work.ts'
 
 /** A normal host has 8 workers and requests of 50 to 100 ms, so it can serve 107 requests per second. */
@@ -21,15 +21,18 @@ export interface Scenario {
   /** Capacity of the first host. The other hosts are normal. */
   readonly firstHost: Capacity
   readonly requestsPerConnection: number
+  /** Connections that open while the cluster is idle and then carry all requests. */
+  readonly pool?: PoissonPlan['pool']
   /** Target: the highest p99 of DPR ÷ p99 of HAProxy. */
   readonly ratioMax: number
 }
 
 const EVEN = { rate: 340, weights: [1, 1, 1, 1], firstHost: NORMAL_HOST, requestsPerConnection: 1, ratioMax: 1.25 }
+const SKEWED = { ...EVEN, weights: [9, 2, 2, 2] }
 
 export const SCENARIOS: readonly Scenario[] = [
   { ...EVEN, name: 'Even arrivals' },
-  { ...EVEN, name: '60 % at one address', weights: [9, 2, 2, 2] },
+  { ...SKEWED, name: '60 % at one address' },
   { ...EVEN, name: 'All at one address', weights: [1, 0, 0, 0] },
   { ...EVEN, name: `One host ${SLOWDOWN} × slower`, rate: 270, firstHost: SLOW_HOST, ratioMax: 1 },
   {
@@ -47,6 +50,8 @@ export const SCENARIOS: readonly Scenario[] = [
     requestsPerConnection: 5,
     ratioMax: 0.3,
   },
+  { ...SKEWED, name: 'Connection pool, 60 % at one address', pool: { protocol: 'http1', connections: 60 } },
+  { ...SKEWED, name: 'gRPC-style HTTP/2, 60 % at one address', pool: { protocol: 'http2', connections: 16 } },
 ]
 
 export interface Extent {

@@ -30,7 +30,13 @@ const READY_TIMEOUT_MS = 60_000
 const LAB_SECONDS = 25
 
 const SHAPE = { segments: 1, hostsPerSegment: 4 }
-export const BALANCE_LAB = { ...SHAPE, capacity: NORMAL_HOST, overrides: onEveryHost(SHAPE, INIT_SECTIONS) }
+const SERVER = [...serverCommand(undefined), '--http2']
+export const BALANCE_LAB = {
+  ...SHAPE,
+  server: `exec ${SERVER.map((word) => `'${word.replaceAll("'", `'\\''`)}'`).join(' ')}`,
+  capacity: NORMAL_HOST,
+  overrides: onEveryHost(SHAPE, INIT_SECTIONS),
+}
 
 export interface RealRun {
   readonly scenario: Scenario
@@ -91,7 +97,7 @@ async function startRivals(lab: Lab, rivals: readonly Balancer[], signal: AbortS
   for (const rival of rivals) {
     for (const { name } of lab.hosts) {
       const settings = [`DPR_HOST=${name}`, `DPR_PORT=${PORTS[rival]}`, `DPR_WORKERS=${NORMAL_HOST.workers}`]
-      outputs.push(startService(lab, name, ['env', ...settings, ...serverCommand(undefined)]))
+      outputs.push(startService(lab, name, ['env', ...settings, ...SERVER]))
     }
   }
   await waitFor(rivals.flatMap((rival) => lab.hosts.map(({ address }) => `http://${address}:${PORTS[rival]}/`)))
@@ -113,9 +119,9 @@ async function measure(
   extent: Extent,
   { seed, signal }: BenchContext,
 ): Promise<RealRun> {
-  const { rate, weights, requestsPerConnection } = scenario
+  const { rate, weights, requestsPerConnection, pool } = scenario
   const times = { warmUpMs: warmUpMsOf(scenario, extent), durationMs: extent.measuredMs, timeoutMs: TIMEOUT_MS }
-  const plan = { rate, weights, requestsPerConnection, workMs: WORK_MS, seed, ...times }
+  const plan = { rate, weights, requestsPerConnection, pool, workMs: WORK_MS, seed, ...times }
   await setFirstHost(lab, scenario, balancers)
   const before = await clusterCounts(lab)
   const run = async (balancer: Balancer) => {

@@ -4,7 +4,7 @@ import type { RealRun } from './real.ts'
 import type { BenchTable, Figure, Report, Section } from '../report.ts'
 import { fixed, percent } from '../format.ts'
 import { failedChecks, LIMIT_COLUMNS, reportTable, verdictOf } from '../tables.ts'
-import { IDLE_MS, percentileText, type PoissonSummary, THINK_MS } from '../../load/poisson.ts'
+import { IDLE_MS, percentileText, POOL_GAP_MS, type PoissonSummary, THINK_MS } from '../../load/poisson.ts'
 
 interface SimulatedRun {
   readonly scenario: string
@@ -111,7 +111,9 @@ function realSection(real: readonly RealRun[], { measuredMs }: Extent): Section 
       `All balancers get the same Poisson arrivals at the same time, for ${measuredMs / 1_000} s after a warm-up, and each has ` +
         `its own servers. A server has ${WORKERS} workers, which wait for ${WORK_MS} ms ± 33 % per request instead of ` +
         `computing. Health checks need no worker. Keep-alive clients pause for ${THINK_MS} ms on average after each response, ` +
-        `and close ${IDLE_MS / 1_000} s after the last one. Other clients send one request per connection.`,
+        `and close ${IDLE_MS / 1_000} s after the last one. A pool opens its connections ${POOL_GAP_MS} ms apart ` +
+        'before the first request, and uses them in turn. With HTTP/2, requests overlap on each connection. Other clients send ' +
+        'one request per connection.',
       `Clients give up after ${TIMEOUT_MS / 1_000} s, and every failed request counts as that long in the percentiles. ` +
         `DPR also misses a target if more than ${FAILED_SHARE_MAX * 100} % of its requests fail.`,
     ],

@@ -8,6 +8,8 @@ import {
   runPoisson,
   summarizeSamples,
 } from '../../../lab/load/poisson.ts'
+import { POOL_PROTOCOLS } from '../../../lab/load/pools.ts'
+import { withHttp2 } from '../../../lab/server/h2c.ts'
 import { labServer } from '../../../lab/server/server.ts'
 
 const plan: PoissonPlan = {
@@ -67,4 +69,25 @@ test.each([1, 5])('with %i requests per connection, each client opens one connec
   expect(connections).toBe([...clientsOf(short)].length)
   expect(summary.requests).toBeGreaterThanOrEqual(connections)
   expect(summary.byHost).toEqual({ h1: summary.requests })
+})
+
+test.each(POOL_PROTOCOLS)('a pool sends all requests over its %s connections', async (protocol) => {
+  const server = withHttp2(labServer('h1', { workers: 8, speed: 1 }))
+  let connections = 0
+  server.on('connection', () => connections++)
+  await once(server.listen(0, '127.0.0.1'), 'listening')
+  onTestFinished(() => void server.close())
+  const urls = [`http://127.0.0.1:${(server.address() as AddressInfo).port}`]
+  const short = {
+    ...plan,
+    urls,
+    weights: [],
+    rate: 200,
+    workMs: 20,
+    durationMs: 200,
+    pool: { protocol, connections: 3 },
+  }
+  const { signal } = new AbortController()
+  const { byHost } = await runPoisson(short, { stop: signal, abort: signal })
+  expect([connections, byHost]).toEqual([3, { h1: [...clientsOf(short)].length }])
 })

@@ -42,6 +42,7 @@ describe('real hosts', () => {
       '≤ 1.00 missed',
       '≤ 0.80 missed',
       '≤ 0.30 missed',
+      ...Array.from({ length: 2 }, () => '≤ 1.25 met'),
     ])
   })
 
