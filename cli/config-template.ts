@@ -102,9 +102,11 @@ policy:
 capacity: ${config.capacity}
 
 load:
-  # requests: balance by requests in flight and response time; needs no tuning. flows: balance by open connections,
-  # if idle connections are your main cost (also set fullAt). See the reference for cpu, psi, http and file.
+  # requests: balance by requests in flight and response time; needs no tuning. flows: balance by open
+  # connections alone (also set fullAt). See the reference for cpu, psi, http and file.
   source: ${load.source}${load.fullAt === undefined ? '' : `\n  fullAt: ${load.fullAt}`}
+  # With requests: also spread idle connections, such as pools and subscribers, because they are future load.
+  ${load.countConnections === undefined ? '# countConnections: true' : `countConnections: ${load.countConnections}`}
   # Admission control: refuse excess new connections while every node takes longer than this to respond.
   # refuseAboveMs: 1000
 

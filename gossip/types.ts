@@ -223,11 +223,34 @@ export interface LoadReport {
 }
 
 /** See `RequestLoad` in policy/requests/request-load.ts. */
-export interface RequestFigures {
+export interface RequestCounts {
   inFlight: number
   rate: number
   responseMs: number
   precision: number
+}
+
+export interface RequestFigures extends RequestCounts {
+  /** Absent in the reports of older versions. */
+  detail?: RequestDetail
+}
+
+export interface RequestDetail {
+  /** The member's busiest services. */
+  services: readonly ServiceCounts[]
+  /** Whether all other services are idle. */
+  isComplete: boolean
+  /** Whether `responseMs` omits multiplexed requests, and so must not be shown. */
+  isMultiplexed: boolean
+}
+
+/** See `ServiceLoad` in policy/requests/service-load.ts. */
+export interface ServiceCounts extends RequestCounts {
+  /** A 16-bit hash of the service's name. */
+  key: number
+  connections: number
+  stalled: number
+  persistence: number
 }
 
 /** A member in this node's view. */

@@ -106,6 +106,8 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'paths/neighbours': ['addresses', 'api', 'daemon', 'dead-hosts', 'handoff'],
   'paths/translated-servers': ['daemon'],
   'requests/layout.generated': ['requests'],
+  'requests/live-choice': ['requests'],
+  'requests/service-counters': ['requests'],
   'requests/request-meter': ['requests'],
   'tun/hairpin-device': ['health'],
   'tun/worker-datapath': ['daemon'],

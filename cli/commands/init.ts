@@ -62,7 +62,7 @@ export default class Init extends Command {
     const remote = remoteSeeds(given.gossip.seeds)
     const isAsked = flags['encryption'] !== undefined
     const encryption = isAsked ? given.encryption : encryptionFor(given, remote)
-    const load = { ...given.load, source: 'requests' } as const
+    const load = { ...given.load, source: 'requests', countConnections: true } as const
     const privateAddress = isInNatCloud() ? 'withhold' : 'auto'
     const config: ConfigFile = { ...given, encryption, load, privateAddress, tunnelNetwork: 'auto' }
     const text = renderConfig(config, hasPlaceholder)

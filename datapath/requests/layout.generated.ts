@@ -4,20 +4,26 @@ export const METER_SERVICES = 2048
 export const METER_BUCKET_BITS = 12
 export const METER_WAYS = 4
 export const METER_CANDIDATES = 3
+export const SCORE_SETS = 8
+export const METER_TERMS = 8192
 export const SCORE_ONE = 256
+export const OPEN_COST_SHIFT = 24
 export const CLOCK_SHIFT = 10
 export const TIME_STEPS = 16
 export const TIME_BINS = 336
+export const OVERTAKEN_BINS = 48
 export const LARGE_BYTES = 131072
 export const PHASE_IDLE = 0
 export const PHASE_OPENING = 1
-export const PHASE_WAITING = 2
-export const PHASE_PARKED = 3
+export const PHASE_BUSY = 2
+export const PHASE_WAITING = 3
+export const PHASE_PARKED = 4
 export const ENUM_PHASE = {
   idle: 0,
   opening: 1,
-  waiting: 2,
-  parked: 3,
+  busy: 2,
+  waiting: 3,
+  parked: 4,
 } as const
 export const STAGE_NEW = 0
 export const STAGE_HELLO = 1
@@ -40,58 +46,89 @@ export const FLOW_TLS12 = 8
 export const FLOW_TIMED = 16
 export const FLOW_PINGED = 32
 export const FLOW_RESUMED = 64
+export const FLOW_SILENT = 128
+export const FLOW_ANSWERED = 256
+export const FLOW_HTTP2 = 512
+export const FLOW_RESTARTED = 1024
+export const OPENED_LASTING = 2
 export const METERED = {
   since: 0,
   responseBytes: 4,
   earlier: 8,
   sent: 12,
   greeted: 12,
-  member: 16,
-  size: 18,
-  service: 20,
-  ticket: 22,
-  phase: 24,
-  flags: 25,
-  stage: 26,
-  bytes: 28,
+  received: 16,
+  answered: 20,
+  opened: 24,
+  terms: 28,
+  size: 30,
+  service: 32,
+  ticket: 34,
+  flags: 36,
+  phase: 38,
+  stage: 39,
+  multiplexed: 40,
+  bytes: 44,
 } as const
 export const METER_BUCKET = {
   tags: 0,
   flows: 16,
-  bytes: 128,
+  bytes: 192,
 } as const
 export const TERMS = {
   live: 0,
   base: 4,
   cost: 8,
   penalty: 12,
+  open: 16,
+  openMark: 20,
+  openExcess: 24,
+  openCost: 28,
+  bytes: 32,
+} as const
+export const SCORE_SET = {
+  keepUpTo: 0,
+  openTolerance: 4,
+  fullKeepUpTo: 8,
+  openMax: 12,
   bytes: 16,
 } as const
 export const SERVICE_TIMES = {
   responses: 0,
   answered: 4,
-  isQuic: 8,
-  sendsTickets: 12,
-  bins: 16,
-  bytes: 1360,
+  opened: 8,
+  closed: 12,
+  brief: 16,
+  framed: 20,
+  overlapped: 24,
+  late: 28,
+  lateTime: 32,
+  greets: 36,
+  isHttp2: 40,
+  isQuic: 44,
+  sendsTickets: 48,
+  bins: 52,
+  bytes: 1588,
 } as const
 export const METER = {
   isOn: 0,
   isPlacing: 4,
   self: 8,
   seed: 12,
-  keepUpTo: 16,
-  refuseAbove: 20,
-  hasRedirected: 24,
-  isFlooded: 28,
-  unused: 32,
+  refuseAbove: 16,
+  hasRedirected: 20,
+  isFlooded: 24,
+  unused: 28,
   jiffy: 64,
   now: 68,
   timings: 72,
   unusedToo: 76,
-  terms: 128,
-  buckets: 16512,
-  numbers: 540800,
-  services: 544896,
-  bytes: 3330176,
+  sets: 128,
+  slotSets: 256,
+  terms: 2304,
+  buckets: 264448,
+  numbers: 1050880,
+  services: 1054976,
+  connections: 4307200,
+  bytes: 4315392,
 } as const

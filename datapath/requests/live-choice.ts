@@ -1,15 +1,33 @@
 /**
- * Least-requests backend selection in user space, based on live counts of requests in flight.
+ * Least-requests backend selection in user space, based on the live counts of one score set.
  * ../kernel/programs/include/live-choice.h makes the same choice from the same shared memory.
  * policy/requests/live-terms.ts explains the score.
  */
-import { METER, METER_CANDIDATES, METER_MEMBERS, SCORE_ONE, TERMS } from './layout.generated.ts'
+import {
+  METER,
+  METER_CANDIDATES,
+  METER_MEMBERS,
+  OPEN_COST_SHIFT,
+  SCORE_ONE,
+  SCORE_SET,
+  TERMS,
+} from './layout.generated.ts'
 
 /** The terms of a node's score; see `NodeTerms` in policy/requests/live-terms.ts. */
 export interface Terms {
   base: number
   capacity: number
   penalty: number
+  openExcess?: number
+  openCost?: number
+}
+
+/** See `ScoreLimits` in policy/requests/live-terms.ts. */
+export interface Limits {
+  keepUpTo: number
+  fullKeepUpTo?: number
+  openTolerance?: number
+  openMax?: number
 }
 
 /** Result of `choose`: every candidate is above the admission limit. */
@@ -18,58 +36,82 @@ const WORD_MAX = 2 ** 31 - 1
 
 export class LiveChoice {
   readonly #words: Int32Array
+  readonly #set: number
+  readonly #limitsAt: number
 
-  /** @param words the request meter's memory, at least up to `METER.buckets` */
-  constructor(words: Int32Array) {
+  /** @param words the request meter's memory, at least up to the terms of this score set */
+  constructor(words: Int32Array, set = 0) {
     this.#words = words
+    this.#set = set
+    this.#limitsAt = (METER.sets + set * SCORE_SET.bytes) / 4
   }
 
   get isPlacing(): boolean {
     return this.#words[METER.isPlacing / 4] !== 0
   }
 
+  /** The highest score at which this node serves new flows locally: the cluster average plus a margin. */
   get keepUpTo(): number {
-    return this.#words[METER.keepUpTo / 4]! / SCORE_ONE
+    return this.#keepUpTo() / SCORE_ONE
   }
 
   setPlacing(isPlacing: boolean): void {
     this.#words[METER.isPlacing / 4] = Number(isPlacing)
   }
 
-  /**
-   * Sets the score thresholds for serving a connection locally and for refusing it. A `refuseAbove` of Infinity admits
-   * every connection.
-   */
-  setLimits(keepUpTo: number, refuseAbove: number): void {
-    this.#words[METER.keepUpTo / 4] = fixed(Math.min(keepUpTo, refuseAbove))
-    this.#words[METER.refuseAbove / 4] = fixed(refuseAbove)
+  /** Sets this node's member index, under which its own requests are counted. */
+  setSelf(member: number): void {
+    this.#words[METER.self / 4] = member
   }
 
-  setTerms(member: number, { base, capacity, penalty }: Terms): void {
-    const at = termsAt(member)
-    this.#words[at + TERMS.base / 4] = fixed(base)
-    this.#words[at + TERMS.cost / 4] = fixed(1 / capacity)
-    this.#words[at + TERMS.penalty / 4] = fixed(penalty)
+  /** @param refuseAbove the score above which a connection is refused, in every set. Infinity admits all. */
+  setLimits(
+    { keepUpTo, fullKeepUpTo = keepUpTo, openTolerance = 0, openMax = 0 }: Limits,
+    refuseAbove = Infinity,
+  ): void {
+    const [words, at] = [this.#words, this.#limitsAt]
+    words[at + SCORE_SET.keepUpTo / 4] = fixed(Math.min(keepUpTo, refuseAbove))
+    words[at + SCORE_SET.fullKeepUpTo / 4] = fixed(Math.min(fullKeepUpTo, refuseAbove))
+    words[at + SCORE_SET.openTolerance / 4] = fixed(openTolerance)
+    words[at + SCORE_SET.openMax / 4] = fixed(openMax)
+    words[METER.refuseAbove / 4] = fixed(refuseAbove)
+  }
+
+  /** @param openMark the value of `opened` to which `openExcess` refers */
+  setTerms(member: number, terms: Terms, openMark = this.opened(member)): void {
+    const [words, at] = [this.#words, this.#termsAt(member)]
+    words[at + TERMS.base / 4] = fixed(terms.base)
+    words[at + TERMS.cost / 4] = fixed(1 / terms.capacity)
+    words[at + TERMS.penalty / 4] = fixed(terms.penalty)
+    words[at + TERMS.openMark / 4] = openMark
+    words[at + TERMS.openExcess / 4] = fixed(terms.openExcess ?? 0)
+    words[at + TERMS.openCost / 4] = Math.min(WORD_MAX, Math.round((terms.openCost ?? 0) * 2 ** OPEN_COST_SHIFT))
   }
 
   live(member: number): number {
-    return this.#words[termsAt(member) + TERMS.live / 4]!
+    return this.#words[this.#termsAt(member) + TERMS.live / 4]!
   }
 
   addLive(member: number, change: number): void {
-    Atomics.add(this.#words, termsAt(member) + TERMS.live / 4, change)
+    Atomics.add(this.#words, this.#termsAt(member) + TERMS.live / 4, change)
+  }
+
+  /** Connections given to a node, minus those seen to close. The count drifts and wraps, so only differences matter. */
+  opened(member: number): number {
+    return this.#words[this.#termsAt(member) + TERMS.open / 4]!
+  }
+
+  addOpened(member: number, change: number): void {
+    Atomics.add(this.#words, this.#termsAt(member) + TERMS.open / 4, change)
   }
 
   score(member: number): number {
     return this.#score(member) / SCORE_ONE
   }
 
-  /**
-   * Whether this node should serve a new flow locally: its score is at most `keepUpTo`, the cluster average plus a
-   * margin.
-   */
+  /** Whether this node should serve a new flow locally. */
   keeps(self: number): boolean {
-    return this.#score(self) <= this.#words[METER.keepUpTo / 4]!
+    return this.#score(self) <= this.#keepUpTo()
   }
 
   /**
@@ -91,19 +133,40 @@ export class LiveChoice {
     return mayRefuse && lowest > this.#words[METER.refuseAbove / 4]! ? REFUSED : best
   }
 
+  #keepUpTo(): number {
+    const words = this.#words
+    const isFull = this.#openTerm(words[METER.self / 4]!) > words[this.#limitsAt + SCORE_SET.openTolerance / 4]!
+    return words[this.#limitsAt + (isFull ? SCORE_SET.fullKeepUpTo : SCORE_SET.keepUpTo) / 4]!
+  }
+
   #score(member: number): number {
     const words = this.#words
-    const at = termsAt(member)
+    const at = this.#termsAt(member)
     const load = Math.max(0, words[at + TERMS.base / 4]! + words[at + TERMS.live / 4]! * SCORE_ONE) + SCORE_ONE
+    const own = this.#openTerm(words[METER.self / 4]!)
+    const limit = words[this.#limitsAt + SCORE_SET.openMax / 4]!
+    const open = within(own, limit) + within(this.#openTerm(member) - own, limit)
     return Math.min(
       WORD_MAX,
-      Math.floor((load * words[at + TERMS.cost / 4]!) / SCORE_ONE) + words[at + TERMS.penalty / 4]!,
+      Math.floor((load * words[at + TERMS.cost / 4]!) / SCORE_ONE) + words[at + TERMS.penalty / 4]! + open,
     )
+  }
+
+  #openTerm(member: number): number {
+    const words = this.#words
+    const at = this.#termsAt(member)
+    const opened = (words[at + TERMS.open / 4]! - words[at + TERMS.openMark / 4]!) | 0
+    const excess = words[at + TERMS.openExcess / 4]! + opened * SCORE_ONE
+    return Math.floor((excess * words[at + TERMS.openCost / 4]!) / 2 ** OPEN_COST_SHIFT)
+  }
+
+  #termsAt(member: number): number {
+    return (METER.terms + (this.#set * METER_MEMBERS + (member & (METER_MEMBERS - 1))) * TERMS.bytes) / 4
   }
 }
 
-function termsAt(member: number): number {
-  return (METER.terms + (member & (METER_MEMBERS - 1)) * TERMS.bytes) / 4
+function within(value: number, limit: number): number {
+  return Math.max(-limit, Math.min(limit, value))
 }
 
 function fixed(value: number): number {

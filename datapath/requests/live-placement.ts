@@ -8,31 +8,46 @@ import {
   METER,
   METER_BUCKET,
   METER_BUCKET_BITS,
+  METER_MEMBERS,
   METER_WAYS,
   METERED,
   PHASE_IDLE,
   PHASE_OPENING,
   PHASE_WAITING,
+  SCORE_SETS,
 } from './layout.generated.ts'
 import { meterTime } from './clock.ts'
+import { ConnectionCounts } from './connection-counts.ts'
 import { LiveChoice } from './live-choice.ts'
 
-export class LivePlacement extends LiveChoice {
+export class LivePlacement {
+  readonly connections: ConnectionCounts
+  readonly #sets: readonly LiveChoice[]
   readonly #words: Int32Array
   readonly #view: DataView
   readonly #monotonicMs: () => number
 
   /** @param words the request meter's memory */
   constructor(words: Int32Array, monotonicMs: () => number) {
-    super(words)
+    this.connections = new ConnectionCounts(words.subarray(METER.connections / 4))
+    this.#sets = Array.from({ length: SCORE_SETS }, (_, set) => new LiveChoice(words, set))
     this.#words = words
     this.#view = new DataView(words.buffer)
     this.#monotonicMs = monotonicMs
   }
 
+  get isPlacing(): boolean {
+    return this.#sets[0]!.isPlacing
+  }
+
+  /** Returns the score set of the service that has this slot. */
+  choiceFor(slot: number): LiveChoice {
+    return this.#sets[this.#view.getUint8(METER.slotSets + slot)]!
+  }
+
   /**
-   * Adds a redirected flow to its backend node's count of requests in flight. `meter_redirected` in
-   * ../kernel/programs/include/requests.h subtracts it again when it detects the first response.
+   * Adds a redirected flow to its backend node's live counts. `meter_redirected` in
+   * ../kernel/programs/include/requests.h subtracts it again when it detects the first response, and an early close.
    * @param ports client port in the upper 16 bits, service port in the lower 16 bits
    * @param slot the slot of the flow's service
    */
@@ -43,17 +58,31 @@ export class LivePlacement extends LiveChoice {
     const way = this.#wayFor(bucket, hash)
     if (way < 0) return
     const at = bucket + METER_BUCKET.flows + way * METERED.bytes
-    const isCounted = this.#words[bucket / 4 + way] !== 0 && view.getUint8(at + METERED.phase) === PHASE_OPENING
-    if (isCounted) this.addLive(view.getUint16(at + METERED.member, true), -1)
+    if (this.#words[bucket / 4 + way] !== 0) this.#uncount(at, this.#words[bucket / 4 + way] === hash)
+    const set = view.getUint8(METER.slotSets + slot)
+    const now = meterTime(this.#monotonicMs())
     this.#words.fill(0, at / 4, (at + METERED.bytes) / 4)
-    view.setUint32(at + METERED.since, meterTime(this.#monotonicMs()), true)
-    view.setUint16(at + METERED.member, member, true)
-    view.setUint8(at + METERED.flags, FLOW_REDIRECTED | (isUdp ? FLOW_UDP : 0))
+    view.setUint32(at + METERED.since, now, true)
+    view.setUint16(at + METERED.terms, set * METER_MEMBERS + member, true)
+    view.setUint16(at + METERED.service, view.getUint16(METER.numbers + 2 * slot, true), true)
+    view.setUint16(at + METERED.flags, FLOW_REDIRECTED | (isUdp ? FLOW_UDP : 0), true)
     this.#words[bucket / 4 + way] = hash
     this.#words[METER.hasRedirected / 4] = 1
     if (!isUdp && this.#words[METER.isFlooded / 4] !== 0) return
     view.setUint8(at + METERED.phase, PHASE_OPENING)
-    this.addLive(member, 1)
+    this.#sets[set]!.addLive(member, 1)
+    if (isUdp) return
+    view.setInt32(at + METERED.opened, now | 1, true)
+    this.#sets[set]!.addOpened(member, 1)
+  }
+
+  /** Removes an entry from the live counts. @param isClosed whether a new connection has the same addresses */
+  #uncount(at: number, isClosed: boolean): void {
+    const terms = this.#view.getUint16(at + METERED.terms, true)
+    const phase = this.#view.getUint8(at + METERED.phase)
+    const choice = this.#sets[Math.floor(terms / METER_MEMBERS)]!
+    if (phase >= PHASE_OPENING && phase <= PHASE_WAITING) choice.addLive(terms, -1)
+    if (isClosed && this.#words[(at + METERED.opened) / 4] !== 0) choice.addOpened(terms, -1)
   }
 
   /**

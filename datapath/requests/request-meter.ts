@@ -6,60 +6,43 @@
  */
 import {
   FLOW_REDIRECTED,
+  FLOW_SILENT,
   FLOW_UDP,
   LARGE_BYTES,
   METER,
   METER_BUCKET,
   METER_BUCKET_BITS,
   METER_MEMBERS,
+  METER_TERMS,
   METER_WAYS,
   METERED,
+  OPENED_LASTING,
+  PHASE_BUSY,
   PHASE_IDLE,
   PHASE_OPENING,
   PHASE_PARKED,
   PHASE_WAITING,
-  SERVICE_TIMES,
-  STAGE_NEW,
-  TIME_BINS,
-  TIME_STEPS,
+  SCORE_SETS,
 } from './layout.generated.ts'
 import { meterMs, meterTime } from './clock.ts'
 import { LiveChoice } from './live-choice.ts'
+import { emptyReading, ServiceCounters, type ServiceReading, WAIT_MS_MAX } from './service-counters.ts'
 import { Transfers } from './transfers.ts'
 
 /** The slots of each service, by name. Every service has at least one slot, and no two services share a slot. */
 export type MeteredServices = ReadonlyMap<string, readonly number[]>
 
-/** The counters of a service at the previous reading. */
-interface Counted {
-  readonly name: string
-  /** The service's number in the meter, which is its first slot. */
-  readonly number: number
-  responses: number
-  /** Allocated at the first response. */
-  bins: Int32Array | undefined
+/** By name. Services without flows are left out. */
+export type MeterReading = Map<string, ServiceReading>
+
+/** The arguments and the result of one scan. */
+interface Scan {
+  readonly now: number
+  readonly nowMs: number
+  readonly longPollMs: (service: string) => number
+  readonly reading: MeterReading
 }
 
-export interface ServiceReading {
-  waiting: number
-  transfers: number
-  /**
-   * Since the previous reading: the number of responses, requests that expired without a response, and response times.
-   */
-  responses: number
-  unanswered: number
-  times: [timeMs: number, count: number][]
-}
-
-export interface MeterReading {
-  /** By name. Idle services are left out. */
-  services: Map<string, ServiceReading>
-  /** Local connections whose clients have not sent a request yet. */
-  opening: number
-}
-
-/** A request that has waited this long for a response is no longer included in the node's load. */
-export const WAIT_MS_MAX = 5_000
 /**
  * How long a new connection is included in the node's load while it has not sent a request. The time is limited because
  * browsers open connections that they may never use.
@@ -76,28 +59,29 @@ const REDIRECTED_UDP_MS = 100
  * in-flight counts, which the flood would otherwise distort.
  */
 const HALF_OPEN_MAX = 256
-/** Time after which the entry of an idle flow is removed. */
+/** Times after which the entries of an idle flow and of a stalled request are removed. */
 const IDLE_MS = 12_000
-/**
- * A new server is assumed to send TLS session tickets, as OpenSSL does, for this many handshakes. The meter must not
- * mistake a ticket for a response.
- */
-const TICKETS_ASSUMED = 4
+const STALLED_MS = 30_000
+/** A multiplexed flow counts as one request in flight for this long after its latest request. */
+const BUSY_MS = 1_000
+const LASTING_MS = 1_000
 /** An empty table is scanned this often even without a sign of new entries, in case a scan just missed one. */
 const EMPTY_SCAN_MS = 5_000
-/** A service's last response is treated as at most this old, in the meter's time unit. */
-const ANSWERED_AGE_MAX = meterTime(2 * WAIT_MS_MAX)
 const BUCKETS = 2 ** METER_BUCKET_BITS
 
 export class RequestMeter {
-  readonly choice: LiveChoice
+  /** The score sets. Set 0 is for the services that `assignSets` does not list. */
+  readonly sets: readonly LiveChoice[]
   readonly #words: Int32Array
   readonly #bytes: Uint8Array
   readonly #view: DataView
   readonly #transfers = new Transfers(BUCKETS * METER_WAYS)
-  readonly #counted = new Int32Array(METER_MEMBERS)
+  /** By index of the terms: the live count that the scan has found, minus the count before the scan. */
+  readonly #correction = new Int32Array(METER_TERMS)
   /** By service number. */
-  #services = new Map<number, Counted>()
+  #services = new Map<number, ServiceCounters>()
+  /** One more than the highest member index that has had a live count. */
+  #members = 1
   /** Entries counted in the current pass. */
   #halfOpen = 0
   #redirected = 0
@@ -116,7 +100,7 @@ export class RequestMeter {
     this.#words = words
     this.#bytes = new Uint8Array(words.buffer)
     this.#view = new DataView(words.buffer)
-    this.choice = new LiveChoice(words)
+    this.sets = Array.from({ length: SCORE_SETS }, (_, set) => new LiveChoice(words, set))
     words[METER.seed / 4] = seed
   }
 
@@ -125,18 +109,27 @@ export class RequestMeter {
     const before = this.#services
     if (services.size === 0) {
       this.#words[METER.isOn / 4] = 0
-      this.choice.setPlacing(false)
-    } else if (before.size === 0) this.#bytes.fill(0, METER.terms, METER.numbers)
+      this.sets[0]!.setPlacing(false)
+    } else if (before.size === 0) this.#bytes.fill(0, METER.sets, METER.numbers)
     this.#services = new Map()
     const numbers = new Uint16Array((METER.services - METER.numbers) / 2)
     for (const [name, slots] of services) {
       const number = slots[0]!
       const known = before.get(number)
-      this.#services.set(number, known?.name === name ? known : this.#renew(name, number))
+      const counters = known?.name === name ? known : new ServiceCounters(this.#words, name, slots)
+      counters.slots = slots
+      this.#services.set(number, counters)
       for (const slot of slots) numbers[slot] = number
     }
     new Uint16Array(this.#words.buffer, METER.numbers).set(numbers)
     this.#words[METER.isOn / 4] = Number(services.size > 0)
+  }
+
+  /** Gives each service the score set at which its name stands, or set 0. Call it again after `configure`. */
+  assignSets(names: readonly (string | undefined)[]): void {
+    for (const { name, slots } of this.#services.values()) {
+      for (const slot of slots) this.#bytes[METER.slotSets + slot] = Math.max(0, names.indexOf(name))
+    }
   }
 
   /** Turns the meter off, because the eBPF programs may outlive the daemon. */
@@ -145,152 +138,130 @@ export class RequestMeter {
     this.isClosed = true
   }
 
-  /** Sets this node's member index, under which its own requests are counted. */
-  setSelf(member: number): void {
-    this.#words[METER.self / 4] = member
+  /** Sets this node's member index, and the highest index of any node. */
+  setMembers(self: number, highest: number): void {
+    this.sets[0]!.setSelf(self)
+    this.#members = Math.max(this.#members, highest + 1)
   }
 
   /**
    * Recounts the requests in flight and returns the measurements of each service.
-   * @param longPollMs per-service threshold for detecting long polls. A waiting request is treated as a long poll if
-   * the server has already answered another request that arrived this much later.
+   * @param longPollMs per-service threshold for detecting long polls. A waiting request is stalled if the server has
+   * already answered another request that arrived this much later.
    */
-  read(monotonicMs: number, longPollMs: (service: string) => number): MeterReading {
-    const now = meterTime(monotonicMs)
-    const reading: MeterReading = { services: new Map(), opening: 0 }
-    for (const service of this.#services.values()) this.#readTimes(service, now, reading)
-    if (monotonicMs - this.#emptyMs < EMPTY_SCAN_MS && !this.#hasActivity(reading)) return reading
-    this.#emptyMs = monotonicMs
-    this.#clock = this.#words[METER.now / 4]!
-    const before = this.#counted.map((_, member) => this.choice.live(member))
+  read(nowMs: number, longPollMs: (service: string) => number): MeterReading {
+    const scan: Scan = { now: meterTime(nowMs), nowMs, longPollMs, reading: new Map() }
+    let hasResponses = false
+    for (const service of this.#services.values()) {
+      const read = service.read(scan.now)
+      if (read === undefined) continue
+      scan.reading.set(service.name, read)
+      hasResponses ||= read.responses > 0
+    }
+    if (hasResponses || nowMs - this.#emptyMs >= EMPTY_SCAN_MS || this.#hasActivity()) this.#scan(scan)
+    return scan.reading
+  }
+
+  /** Whether the counters show a request. Reading them costs far less than a scan of the table. */
+  #hasActivity(): boolean {
+    if (this.#words[METER.now / 4] !== this.#clock || this.#words[METER.hasRedirected / 4] !== 0) return true
+    return this.sets.some((set) => set.live(this.#words[METER.self / 4]!) !== 0)
+  }
+
+  #scan(scan: Scan): void {
     const words = this.#words
-    this.#counted.fill(0)
+    const correction = this.#correction
+    this.#emptyMs = scan.nowMs
+    this.#clock = words[METER.now / 4]!
     this.#halfOpen = 0
     this.#redirected = 0
+    for (let set = 0; set < SCORE_SETS; set++) {
+      for (let member = 0; member < this.#members; member++)
+        correction[set * METER_MEMBERS + member] = -this.sets[set]!.live(member)
+    }
     for (let bucket = 0; bucket < BUCKETS; bucket++) {
       const tags = (METER.buckets + bucket * METER_BUCKET.bytes) / 4
       for (let way = 0; way < METER_WAYS; way++) {
         if (words[tags + way] === 0) continue
         this.#emptyMs = -Infinity
         const at = tags * 4 + METER_BUCKET.flows + way * METERED.bytes
-        const isKept = this.#visit(at, bucket * METER_WAYS + way, now, monotonicMs, longPollMs, reading)
-        if (isKept) continue
+        if (this.#visit(at, bucket * METER_WAYS + way, scan)) continue
         words[tags + way] = 0
         this.#bytes[at + METERED.phase] = PHASE_IDLE
       }
     }
     words[METER.hasRedirected / 4] = Number(this.#redirected > 0)
     words[METER.isFlooded / 4] = Number(this.#halfOpen > HALF_OPEN_MAX)
-    before.forEach((count, member) => {
-      if (count !== this.#counted[member]) this.choice.addLive(member, this.#counted[member]! - count)
-    })
-    return reading
-  }
-
-  #renew(name: string, number: number): Counted {
-    this.#words.fill(0, timesAt(number), timesAt(number + 1))
-    this.#words[timesAt(number) + SERVICE_TIMES.sendsTickets / 4] = TICKETS_ASSUMED
-    return { name, number, responses: 0, bins: undefined }
-  }
-
-  /** Whether the counters show a request. Reading them costs far less than a scan of the table. */
-  #hasActivity({ services }: MeterReading): boolean {
-    if (this.#words[METER.now / 4] !== this.#clock) return true
-    const hasRedirected = this.#words[METER.hasRedirected / 4] !== 0
-    const hasLocal = this.choice.live(this.#words[METER.self / 4]!) !== 0
-    return hasRedirected || hasLocal || services.size > 0
+    for (let set = 0; set < SCORE_SETS; set++) {
+      for (let member = 0; member < this.#members; member++) {
+        const change = correction[set * METER_MEMBERS + member]!
+        if (change !== 0) this.sets[set]!.addLive(member, change)
+      }
+    }
   }
 
   /** Counts one entry, or expires it if it is too old. @returns whether it stays in the table */
-  #visit(
-    at: number,
-    entry: number,
-    now: number,
-    nowMs: number,
-    longPollMs: (service: string) => number,
-    reading: MeterReading,
-  ): boolean {
-    const bytes = this.#bytes
-    const since = this.#words[(at + METERED.since) / 4]!
-    const ageMs = meterMs((now - since) | 0)
-    const flags = bytes[at + METERED.flags]!
-    const member = this.#view.getUint16(at + METERED.member, true) & (METER_MEMBERS - 1)
-    const phase = bytes[at + METERED.phase]
-    const isNew = (flags & (FLOW_UDP | FLOW_REDIRECTED)) === 0 && bytes[at + METERED.stage] === STAGE_NEW
-    if (isNew && ageMs <= REDIRECTED_MS) this.#halfOpen++
-    if ((flags & FLOW_REDIRECTED) !== 0) {
-      if (ageMs > ((flags & FLOW_UDP) === 0 ? REDIRECTED_MS : REDIRECTED_UDP_MS)) return false
-      if (phase === PHASE_OPENING) this.#counted[member]!++
-      this.#redirected++
-      return true
-    }
-    const number = this.#view.getUint16(at + METERED.service, true)
+  #visit(at: number, entry: number, scan: Scan): boolean {
+    const view = this.#view
+    const ageMs = meterMs((scan.now - view.getInt32(at + METERED.since, true)) | 0)
+    const flags = view.getUint16(at + METERED.flags, true)
+    const phase = view.getUint8(at + METERED.phase)
+    const number = view.getUint16(at + METERED.service, true)
     const service = this.#services.get(number)
     if (service === undefined) return false
-    if (phase === PHASE_WAITING) {
-      const overtakenMs = meterMs((this.#words[timesAt(number) + SERVICE_TIMES.answered / 4]! - since) | 0)
-      if (ageMs > WAIT_MS_MAX || overtakenMs > longPollMs(service.name)) {
-        bytes[at + METERED.phase] = PHASE_PARKED
-        readingOf(service, reading).unanswered++
-      } else {
-        readingOf(service, reading).waiting++
-        this.#counted[member]!++
-      }
+    let read = scan.reading.get(service.name)
+    if (read === undefined) scan.reading.set(service.name, (read = emptyReading()))
+    if ((flags & FLOW_REDIRECTED) !== 0) {
+      if (ageMs > ((flags & FLOW_UDP) === 0 ? REDIRECTED_MS : REDIRECTED_UDP_MS)) return false
+      if (phase === PHASE_OPENING) this.#correction[view.getUint16(at + METERED.terms, true)]!++
+      this.#redirected++
+      read.redirected++
       return true
     }
-    if (phase === PHASE_OPENING && ageMs <= FIRST_REQUEST_GRACE_MS) {
-      reading.opening++
-      this.#counted[member]!++
+    if ((flags & FLOW_SILENT) !== 0 && phase < PHASE_WAITING && ageMs <= REDIRECTED_MS) this.#halfOpen++
+    // The service may have been given another score set since the entry was created.
+    const terms = this.#bytes[METER.slotSets + number]! * METER_MEMBERS + this.#words[METER.self / 4]!
+    if (view.getUint16(at + METERED.terms, true) !== terms) view.setUint16(at + METERED.terms, terms, true)
+    const opened = view.getInt32(at + METERED.opened, true)
+    if ((opened & 1) !== 0 && phase < PHASE_WAITING && meterMs((scan.now - opened) | 0) > LASTING_MS) {
+      view.setInt32(at + METERED.opened, OPENED_LASTING, true)
+      read.lasting++
+    }
+    if (phase === PHASE_IDLE) return this.#visitIdle(at, entry, scan.nowMs, read) || ageMs <= IDLE_MS
+    const overtakenMs = meterMs((service.answered - view.getInt32(at + METERED.since, true)) | 0)
+    const next = phaseAfter(phase, ageMs, phase === PHASE_WAITING && overtakenMs > scan.longPollMs(service.name))
+    if (next !== phase) view.setUint8(at + METERED.phase, next)
+    if (next === PHASE_PARKED) {
+      read.stalled++
+      if (phase !== next) read.unanswered++
+      return phase !== next || ageMs <= STALLED_MS
+    }
+    if (next === PHASE_IDLE) {
+      view.setUint8(at + METERED.multiplexed, 0)
       return true
     }
-    if (phase === PHASE_OPENING) bytes[at + METERED.phase] = PHASE_IDLE
+    if (next === PHASE_OPENING) read.opening++
+    else read.waiting++
+    this.#correction[terms]!++
+    return true
+  }
+
+  /** Counts a running large transfer. @returns whether the entry is needed to follow one */
+  #visitIdle(at: number, entry: number, nowMs: number, read: ServiceReading): boolean {
     const sent = this.#words[(at + METERED.responseBytes) / 4]! >>> 0
-    if (sent < LARGE_BYTES) return ageMs <= IDLE_MS
-    const state = this.#transfers.observe(entry, since, sent, nowMs)
-    if (state === 'running') readingOf(service, reading).transfers++
+    if (sent < LARGE_BYTES) return false
+    const state = this.#transfers.observe(entry, this.#words[(at + METERED.since) / 4]!, sent, nowMs)
+    if (state === 'running') read.transfers++
     // The eBPF byte counter saturates at 2 GiB, so reset it before it gets there.
     if (state === 'ended' || sent >= 2 ** 30)
       this.#words[(at + METERED.responseBytes) / 4] = state === 'ended' ? 0 : LARGE_BYTES
     return true
   }
-
-  #readTimes(service: Counted, now: number, reading: MeterReading): void {
-    const words = this.#words
-    const at = timesAt(service.number)
-    // Timestamps wrap around, so advance the last-response time of a long-idle service.
-    const oldest = (now - ANSWERED_AGE_MAX) | 0
-    const sinceOldest = (words[at + SERVICE_TIMES.answered / 4]! - oldest) >>> 0
-    if (sinceOldest > 2 * ANSWERED_AGE_MAX) words[at + SERVICE_TIMES.answered / 4] = oldest
-    const total = words[at + SERVICE_TIMES.responses / 4]!
-    if (total === service.responses) return
-    const read = readingOf(service, reading)
-    read.responses = (total - service.responses) | 0
-    service.responses = total
-    const bins = (service.bins ??= new Int32Array(TIME_BINS))
-    for (let bin = 0; bin < TIME_BINS; bin++) {
-      const count = words[at + SERVICE_TIMES.bins / 4 + bin]!
-      const added = (count - bins[bin]!) | 0
-      bins[bin] = count
-      if (added > 0) read.times.push([middleOf(bin), added])
-    }
-  }
 }
 
-function readingOf({ name }: Counted, { services }: MeterReading): ServiceReading {
-  let reading = services.get(name)
-  if (reading === undefined) {
-    reading = { waiting: 0, transfers: 0, responses: 0, unanswered: 0, times: [] }
-    services.set(name, reading)
-  }
-  return reading
-}
-
-function timesAt(number: number): number {
-  return (METER.services + number * SERVICE_TIMES.bytes) / 4
-}
-
-/** The middle of a histogram bin, in milliseconds; see `count_time` in ../kernel/programs/include/requests.h. */
-function middleOf(bin: number): number {
-  const shift = Math.max(0, Math.floor(bin / TIME_STEPS) - 1)
-  return meterMs((bin - shift * TIME_STEPS + 0.5) * 2 ** shift)
+/** Returns the phase of a local flow once the time since its latest request is taken into account. */
+function phaseAfter(phase: number, ageMs: number, isOvertaken: boolean): number {
+  if (phase === PHASE_WAITING && (isOvertaken || ageMs > WAIT_MS_MAX)) return PHASE_PARKED
+  if (phase === PHASE_OPENING && ageMs > FIRST_REQUEST_GRACE_MS) return PHASE_IDLE
+  return phase === PHASE_BUSY && ageMs > BUSY_MS ? PHASE_IDLE : phase
 }

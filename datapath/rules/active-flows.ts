@@ -36,6 +36,7 @@ import type { Ipv6Addresses } from './ipv6-addresses.ts'
 import { LocalFlows } from './local-flows.ts'
 import type { LocalSockets } from '../../system/sockets/local-sockets.ts'
 import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
+import type { ConnectionCounts } from '../requests/connection-counts.ts'
 import type { Routing } from './routing.ts'
 import type { SipKey } from '../../system/siphash.ts'
 import type { Snapshot } from '../snapshot.ts'
@@ -86,6 +87,8 @@ export const HOST_LOAD_CELLS = 2
 export interface HostCounts {
   load: HostLoad
   unanswered: UnansweredSyns
+  /** For load source `requests`. */
+  connections?: ConnectionCounts | undefined
 }
 
 export class ActiveFlows implements FlowListener {
@@ -106,6 +109,9 @@ export class ActiveFlows implements FlowListener {
   readonly #movedByMember: Int32Array
   /** Per entry: 1 if the flow is included in its backend node's count. */
   readonly #isCounted: Uint8Array
+  readonly #connections: ConnectionCounts | undefined
+  /** Per entry: 1 if the flow is included in `#connections`. */
+  readonly #isConnection: Uint8Array
   /** True while a flow handoff is changing the table. */
   isHandingOver = false
   /** True if redirected flows remain for a VIP whose traffic now goes to another entry node. */
@@ -135,7 +141,7 @@ export class ActiveFlows implements FlowListener {
     { flowsByMember, movedByMember }: Pick<SharedCounters, 'flowsByMember' | 'movedByMember'>,
     bypass: LocalBypass | undefined,
     unprovenShare: number | undefined,
-    { load, unanswered }: HostCounts,
+    { load, unanswered, connections }: HostCounts,
     addresses: Ipv6Addresses,
     kernel?: KernelFlowTable,
   ) {
@@ -146,6 +152,8 @@ export class ActiveFlows implements FlowListener {
     this.#flowsByMember = flowsByMember
     this.#movedByMember = movedByMember
     this.#isCounted = new Uint8Array(flowTableEntries)
+    this.#connections = connections
+    this.#isConnection = new Uint8Array(connections ? flowTableEntries : 0)
     this.#bypass = bypass
     this.#kernel = kernel
     this.#load = load
@@ -158,6 +166,7 @@ export class ActiveFlows implements FlowListener {
     this.#kernel?.moved(this.flows, entry, from, to)
     const destination = this.flows.destination[entry]!
     const active = IS_ACTIVE[to]! - IS_ACTIVE[from]!
+    this.#countConnection(entry, destination === LOCAL && to !== UDP_YOUNG ? IS_ACTIVE[to]! : 0)
     if (destination !== LOCAL) {
       const generation = this.#routing.generation[destination]
       if (generation !== this.flows.generation[entry]) {
@@ -177,6 +186,13 @@ export class ActiveFlows implements FlowListener {
       this.#setEstablished(this.#localEstablished + active)
       if (this.#bypass !== undefined && !isIpv6Number(client)) this.#syncBypass(this.#bypass, entry, from, to)
     }
+  }
+
+  #countConnection(entry: number, isOpen: number): void {
+    if (this.#connections === undefined || this.#isConnection[entry] === isOpen) return
+    this.#isConnection[entry] = isOpen
+    const { published, protocol, ports } = this.flows
+    this.#connections.add(published[entry]!, protocol[entry]!, ports[entry]! & 0xffff, isOpen === 1 ? 1 : -1)
   }
 
   /** True if the connection is open and its packets arrive at this node. */

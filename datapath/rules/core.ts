@@ -126,6 +126,7 @@ export class ForwardingCore {
   readonly #loopGuard = new LoopGuard()
   readonly #tracer: FlowTracer
   readonly #asksShare: number
+  readonly #live: LivePlacement | undefined
   readonly #kernel: KernelFlowTable | undefined
   readonly #bypass: LocalBypass | undefined
 
@@ -134,6 +135,7 @@ export class ForwardingCore {
     const { newFlows, shedding } = this
     const addresses = new Ipv6Addresses(flowTableEntries)
     const packet = new Packet(addresses)
+    this.#live = options.live
     this.addresses = addresses
     this.packet = packet
     const { values } = shared
@@ -146,7 +148,7 @@ export class ForwardingCore {
       shared,
       bypass,
       unprovenShare,
-      host,
+      { ...host, connections: options.live?.connections },
       addresses,
       kernel,
     )
@@ -224,6 +226,7 @@ export class ForwardingCore {
     if (snapshot.version <= this.routing.version) return
     if (this.routing.hasCluster(snapshot)) this.routing.load(snapshot, nowMs)
     else this.#switchCluster(snapshot, nowMs)
+    this.#live?.connections.setServices(this.routing.services)
     this.#values[COUNTER.snapshotVersion] = snapshot.version
   }
 

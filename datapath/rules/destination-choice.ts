@@ -23,7 +23,7 @@ import {
 import { EXISTING_FORWARD, MODE_IPIP, MODE_MAC, MODE_NAT, MODE_SELF, type Routing } from './routing.ts'
 import { affinityHash, type AffinitySeeds, affinitySeeds } from '../packet/affinity-hash.ts'
 import { sipHash4, type SipKey } from '../../system/siphash.ts'
-import { REFUSED } from '../requests/live-choice.ts'
+import { type LiveChoice, REFUSED } from '../requests/live-choice.ts'
 import type { LivePlacement } from '../requests/live-placement.ts'
 import { NOT_FIXED, type SnapshotService, type SnapshotTable } from '../snapshot.ts'
 
@@ -152,15 +152,20 @@ export class DestinationChoice {
     return this.#routing.present[next] === 0 ? packet.local(REASON['ring-absent']) : this.verdictFor(next, REASON.ring)
   }
 
-  /** Returns the selector that uses live request counts, if it applies to this service table. */
-  liveFor({ localLimit, stateless, affinity, ignoresLoad }: SnapshotTable): LivePlacement | undefined {
+  /** Returns the score set of the current packet's service, if live request counts apply to its table. */
+  liveFor({ localLimit, stateless, affinity, ignoresLoad }: SnapshotTable): LiveChoice | undefined {
     if (this.#live?.isPlacing !== true || localLimit === Infinity || stateless || affinity || ignoresLoad)
       return undefined
     // The scores need the control plane, and the best candidate could be the client.
-    return this.leaseFresh && this.#packet.clientMember < 0 ? this.#live : undefined
+    return this.leaseFresh && this.#packet.clientMember < 0 ? this.#live.choiceFor(this.#slot()) : undefined
   }
 
-  #chooseLive(live: LivePlacement, table: SnapshotTable, tableIndex: number): number {
+  #slot(): number {
+    const { protocol, ports, destination } = this.#packet
+    return this.#routing.services.find(protocol, ports & 0xffff, destination)?.slot ?? 0
+  }
+
+  #chooseLive(live: LiveChoice, table: SnapshotTable, tableIndex: number): number {
     const { localLimit, ring, isRemote } = table
     const packet = this.#packet
     const { self, present } = this.#routing
@@ -265,15 +270,14 @@ export class DestinationChoice {
 
   /** Advances the cursors whose slots `choose` has used. */
   commitRingSlot(tableIndex: number): void {
-    const { why, member, source, destination, ports, protocol, hasFixedSlot } = this.#packet
+    const { why, member, source, ports, protocol, hasFixedSlot } = this.#packet
     if (hasFixedSlot) this.#routing.moveFixedOn(tableIndex)
     const isLive = why === REASON['lowest-score']
     if (isLive || why === REASON.ring || why === REASON['ring-self'] || why === REASON['ring-absent']) {
       this.#routing.moveOn(tableIndex)
     }
     if (!isLive || member === this.#routing.self) return
-    const slot = this.#routing.services.find(protocol, ports & 0xffff, destination)?.slot ?? 0
-    this.#live!.redirected(member, source, ports, slot, protocol === PROTOCOL_UDP)
+    this.#live!.redirected(member, source, ports, this.#slot(), protocol === PROTOCOL_UDP)
   }
 
   /** Increments the event counter that belongs to the current verdict's reason. */

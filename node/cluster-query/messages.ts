@@ -228,7 +228,14 @@ const requests = z.object({
   capacity: count,
   refusing: z.boolean(),
   services: list(
-    z.object({ service: serviceName, inFlight: count, responses: count, p50Ms: age.nullable(), p99Ms: age.nullable() }),
+    z.object({
+      service: serviceName,
+      inFlight: count,
+      responses: count,
+      balancedBy: z.enum(['requests', 'wait-time', 'busy-connections']).optional().catch(undefined),
+      p50Ms: age.nullable(),
+      p99Ms: age.nullable(),
+    }),
     REPORTED_SERVICES_MAX,
   ),
 })

@@ -303,6 +303,13 @@ export const configSchema = a.section({
           'fallback before the first sample and while the load source fails',
         reload: true,
       }),
+      countConnections: key(a.flag.optional(), {
+        otherwise: '`false`; `dpr init` writes `true`',
+        is:
+          'with source `requests`, open connections count as future load. Connection pools and subscribers are then ' +
+          'spread over the nodes even while the cluster is idle',
+        reload: true,
+      }),
       refuseAboveMs: key(a.integer(1, 4_000).optional(), {
         otherwise: 'off',
         is:

@@ -246,15 +246,14 @@ export class ControlPlane {
 
   /**
    * Runs a control loop round if something has changed or the loads need one (round-pace.ts). Otherwise it at most
-   * reports the load. Call it every `LOAD_SAMPLE_MS`, or the datapath's lease expires.
+   * follows the loads. Call it every `LOAD_SAMPLE_MS`, or the datapath's lease expires.
    * @returns whether there was anything to do
    */
   tick(): boolean {
     const nowMs = this.#nowMs()
     const isSettled = this.#clusterState !== undefined && this.#isSettled(this.#clusterState, nowMs)
     const due = isSettled ? this.#pace.due(nowMs) : 'round'
-    if (due === 'report') this.#reportLoad(nowMs)
-    if (due === 'round' || (due === 'report' && this.#pace.due(nowMs) === 'round')) this.runRound()
+    if (due === 'round' || (due === 'report' && !this.#followLoads(nowMs))) this.runRound()
     else {
       this.#tickedMs = nowMs
       this.published.renew(nowMs)
@@ -262,10 +261,19 @@ export class ControlPlane {
     return due !== undefined
   }
 
+  /** Reports this node's load and follows those of its peers. @returns false if that takes a round */
+  #followLoads(nowMs: number): boolean {
+    this.#reportLoad(nowMs)
+    if (this.#pace.due(nowMs) === 'round') return false
+    if (this.requests.state === undefined || this.#pace.isNodeIdle) return true
+    return this.requests.follow(this.#membership.members(), nowMs)
+  }
+
   /** Whether nothing but the loads can have changed since a round. */
   #isSettled(last: ClusterState, nowMs: number): boolean {
     return (
       this.ejector.isIdle &&
+      this.requests.state?.isRefusing !== true &&
       this.#datapath.activity().pathsVersion === last.engine.paths?.version &&
       this.#membership.version() === last.version &&
       last.isCalm &&

@@ -1,7 +1,8 @@
 /**
  * Decides how often the control loop must follow the loads. Traffic is *light* while every node has about one request
  * or flow in progress at most. No node is then above its threshold, and the datapath's own counts cover a sudden burst
- * until the next load report. Pure.
+ * until the next load report. With load source `requests`, heavy traffic needs frequent load reports but no more rounds,
+ * because the routing tables do not depend on the loads. Pure.
  */
 import { LIGHT_FLOWS_PER_SECOND } from '../../datapath/counters.ts'
 import type { DatapathActivity } from '../../datapath/datapath.ts'
@@ -25,6 +26,7 @@ export class RoundPace {
   #isNodeLight = false
   #isNodeIdle = false
   #isClusterLight = false
+  #hasRequests = false
 
   /** Notes a round, and the load reports that it used. */
   noteRound({ members, lasting, nowMs }: Pick<ClusterState, 'members' | 'lasting' | 'nowMs'>): void {
@@ -50,14 +52,21 @@ export class RoundPace {
     const { perSecond } = this.#counted
     this.#isNodeLight = perSecond <= LIGHT_FLOWS_PER_SECOND && (requests?.inFlight ?? activeFlows) < LIGHT_IN_PROGRESS
     this.#isNodeIdle = perSecond === 0 && activeFlows === 0
+    this.#hasRequests = requests !== undefined
     this.#reportMs = nowMs
   }
 
-  /** Returns the work that the loads need now. The loads of peers do not matter to a node that has no flows to place. */
+  /** The loads of peers do not matter to a node that has no flows to place. */
+  get isNodeIdle(): boolean {
+    return this.#isNodeIdle
+  }
+
+  /** Returns the work that the loads need now. */
   due(nowMs: number): 'round' | 'report' | undefined {
-    const isLight =
-      this.#isNodeIdle || (this.#isNodeLight && this.#isClusterLight && nowMs - this.#changedMs >= AFTERMATH_MS)
-    if (!isLight || nowMs - this.#roundMs >= LIGHT_ROUND_MS) return 'round'
+    const isCalm = nowMs - this.#changedMs >= AFTERMATH_MS
+    const isLight = this.#isNodeIdle || (this.#isNodeLight && this.#isClusterLight && isCalm)
+    if (nowMs - this.#roundMs >= LIGHT_ROUND_MS) return 'round'
+    if (!isLight) return this.#hasRequests && isCalm ? 'report' : 'round'
     return nowMs - this.#reportMs >= LIGHT_REPORT_MS ? 'report' : undefined
   }
 }

@@ -20,18 +20,27 @@ export interface MeterSupport {
 type LoadConfig = Pick<ConfigFile, 'load' | 'addressing' | 'policy'>
 
 export function evaluateLoadSource(config: LoadConfig, support: MeterSupport): CheckResult[] {
-  const { source, fullAt } = config.load
+  const { source, fullAt, countConnections } = config.load
   const obstacle = obstacleToRequests(config, support)
   if (source === 'requests' && obstacle !== undefined) {
     const found = `requests cannot be measured ${obstacle.reason}; flows are counted instead, without policy.minLoad`
     return [warning(found, `${obstacle.remedy}, or set load.source: flows`)]
+  }
+  if (source === 'requests' && countConnections === undefined && config.policy.name === 'above-average') {
+    return [
+      suggestion(
+        'requests: connection pools that open while the cluster is idle all stay on their entry node',
+        'consider load.countConnections: true. It redirects on an idle cluster too, so first check whether the site ' +
+          'keeps sessions on one node',
+      ),
+    ]
   }
   if (source !== 'flows' || obstacle !== undefined || config.policy.name !== 'above-average') return [ok(source)]
   const rename = fullAt === undefined ? '' : ', and rename load.fullAt to load.fullAtFlows'
   return [
     suggestion(
       'flows: idle connections count as load, and response times are ignored',
-      `consider load.source: requests${rename}. It ignores policy.minLoad and redirects at low load too, so ` +
+      `consider load.source: requests with load.countConnections: true${rename}. It ignores policy.minLoad and redirects at low load too, so ` +
         'first check whether the site keeps sessions on one node',
     ),
   ]

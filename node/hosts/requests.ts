@@ -7,6 +7,8 @@ import { duration, shortCount, mostImportant, someOf } from '../format.ts'
 import { isGone, measuresRequests, type KnownHost, type HostWithStates } from './states.ts'
 
 const NONE = '-'
+const MULTIPLEXED = 'multiplexed'
+const SIGNALS = { 'wait-time': 'the time that clients wait', 'busy-connections': 'busy connections' } as const
 
 /**
  * Returns a node's request statistics. The values from gossip are preferred over the node's status report, because they
@@ -56,7 +58,7 @@ export const SERVICE_COLUMNS: readonly ServiceColumn[] = [
 
 function serviceColumn(
   title: string,
-  field: Exclude<keyof ServiceRequestsJson, 'service'>,
+  field: Exclude<keyof ServiceRequestsJson, 'service' | 'balancedBy'>,
   format: (value: number) => string,
 ): ServiceColumn {
   return {
@@ -64,7 +66,8 @@ function serviceColumn(
     value: (service) => service?.[field] ?? -1,
     text(service) {
       const value = service?.[field] ?? null
-      return value === null ? NONE : format(value)
+      if (value !== null) return format(value)
+      return (service?.balancedBy ?? 'requests') === 'requests' ? NONE : MULTIPLEXED
     },
   }
 }
@@ -100,10 +103,13 @@ export function hostRequestFacts(host: KnownHost): Fact[] {
   return figures && own?.requests ? requestFacts(figures, own.requests.services, own.localLimit) : []
 }
 
-function serviceText({ inFlight, responses, p50Ms, p99Ms }: ServiceRequestsJson): string {
+function serviceText({ inFlight, responses, balancedBy = 'requests', p50Ms, p99Ms }: ServiceRequestsJson): string {
+  const total = `${shortCount(responses)} responses in total`
+  if (balancedBy !== 'requests')
+    return `${MULTIPLEXED}, so no response times; balanced by ${SIGNALS[balancedBy]}; ${total}`
   const times =
     p50Ms === null || p99Ms === null ? 'no recent responses' : `p50 ${responseTime(p50Ms)}, p99 ${responseTime(p99Ms)}`
-  return `${meanCount(inFlight)} in flight; ${times}; ${shortCount(responses)} responses in total`
+  return `${meanCount(inFlight)} in flight; ${times}; ${total}`
 }
 
 /**

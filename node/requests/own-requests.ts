@@ -1,11 +1,15 @@
 /** Measures this node's requests for load source `requests`, and reports why if they cannot be measured. */
 import { isSharedSlot } from '../../datapath/delivery/service-slots.ts'
 import type { RequestMeter } from '../../datapath/requests/request-meter.ts'
-import { type RequestLoad, RequestLoadEstimator, smooth } from '../../policy/requests/request-load.ts'
+import { LISTED_SERVICES_MAX } from '../../gossip/members/request-fields.ts'
+import type { RequestFigures } from '../../gossip/types.ts'
+import { RequestLoadEstimator } from '../../policy/requests/request-load.ts'
 import type { Config } from '../config/keys.ts'
+import { Memo } from '../memo.ts'
 import type { Service } from '../services/service.ts'
 import type { Slots } from '../routing/slots.ts'
-import { type ServiceFigures, ServiceTimes } from './service-times.ts'
+import { OwnService } from './own-service.ts'
+import type { ServiceFigures } from './service-times.ts'
 
 export interface MeterAccess {
   /** Undefined in NAT mode, and if the host cannot run the eBPF programs that deliver connections to local sockets. */
@@ -24,26 +28,28 @@ const READING_GAP_MS = 80
 const UNANSWERED_MAX = 20
 /** The name under which the ports without a slot of their own are measured. */
 const OTHER_SERVICES = 'other services'
+/**
+ * A report lists this many services, divided by the number of nodes, and at least one. A gossip message has a fixed
+ * size, so longer reports would spread more slowly in a large cluster.
+ */
+const LISTED_IN_CLUSTER = 128
 
 export class OwnRequests {
-  /**
-   * Correction to add to the datapath's count of requests in flight: the number of large transfers in progress, minus
-   * the average number of half-open connections.
-   */
-  uncounted = 0
-  readonly #access: MeterAccess
-  /** Inputs of the last `configure`. */
-  #madeOf: readonly unknown[] = []
-  #isOn = false
   /** By name. The services of other nodes are included, because the meter also counts redirected connections. */
-  #services = new Map<string, ServiceTimes>()
+  services: ReadonlyMap<string, OwnService> = new Map()
+  /** The services with recent flows, busiest first. The others need no updates. */
+  active: OwnService[] = []
+  /** Number of times that the meter was read. */
+  readings = 0
+  /** Number of nodes in the cluster. */
+  nodes = 1
+  readonly #access: MeterAccess
+  readonly #configured = new Memo<void>()
+  #isOn = false
   #slots: Slots = new Map()
-  /** The services with recent requests. The others need no updates. */
-  readonly #active = new Set<ServiceTimes>()
   #estimator = new RequestLoadEstimator()
-  #load: RequestLoad | undefined
+  #load: RequestFigures | undefined
   #readMs = -Infinity
-  #awaitingFirstRequest = 0
   #responses = 0
   #unanswered = 0
 
@@ -52,24 +58,25 @@ export class OwnRequests {
   }
 
   /** Starts or stops measuring. Services that a reload keeps also keep their measurements. */
-  configure(config: Pick<Config, 'load'>, slots: Slots): void {
-    const madeOf = [config.load.source, slots]
-    if (madeOf.every((part, i) => part === this.#madeOf[i])) return
-    this.#madeOf = madeOf
+  configure({ load }: Pick<Config, 'load'>, slots: Slots): void {
+    this.#configured.get([load.source, slots], () => this.#configure(load.source === 'requests', slots))
+  }
+
+  #configure(isOn: boolean, slots: Slots): void {
+    const [wasOn, before] = [this.#isOn, this.services]
     this.#slots = slots
-    const [wasOn, before] = [this.#isOn, this.#services]
-    this.#isOn = config.load.source === 'requests'
+    this.#isOn = isOn
     const metered = new Map<string, number[]>()
-    for (const [service, assigned] of this.#isOn ? slots : []) {
+    for (const [service, assigned] of isOn ? slots : []) {
       for (const slot of assigned) {
         const name = meteredName(service, slot)
         metered.set(name, [...new Set(metered.get(name)).add(slot)])
       }
     }
-    this.#services = new Map(metered.keys().map((name) => [name, before.get(name) ?? new ServiceTimes(name)]))
-    for (const times of this.#active) if (!metered.has(times.service)) this.#active.delete(times)
+    this.services = new Map(metered.keys().map((name) => [name, before.get(name) ?? new OwnService(name)]))
+    this.active = this.active.filter(({ name }) => metered.has(name))
     this.#access.meter?.configure(metered)
-    if (wasOn && this.#isOn) return
+    if (wasOn && isOn) return
     this.#estimator = new RequestLoadEstimator()
     this.#load = undefined
     this.#responses = this.#unanswered = 0
@@ -79,7 +86,7 @@ export class OwnRequests {
    * Reads the meter if a read is due.
    * @returns this node's request load; undefined while load is measured in flows
    */
-  measure(): RequestLoad | undefined {
+  measure(): RequestFigures | undefined {
     const { meter, monotonicMs } = this.#access
     if (meter === undefined || !this.#isOn) return undefined
     const nowMs = monotonicMs()
@@ -99,38 +106,46 @@ export class OwnRequests {
   /** Returns the figures of the services that this node runs. */
   figuresOf(services: readonly Service[]): ServiceFigures[] {
     const names = services.flatMap((one) => this.#slots.get(one)?.map((slot) => meteredName(one, slot)) ?? [])
-    return [...new Set(names)].flatMap((name) => this.#services.get(name)?.figures ?? [])
+    return [...new Set(names)].flatMap((name) => this.services.get(name)?.times.figures ?? [])
   }
 
   #read(meter: RequestMeter, nowMs: number): void {
     const elapsedMs = Number.isFinite(this.#readMs) ? nowMs - this.#readMs : 0
-    const longPollMs = (name: string): number => this.#services.get(name)!.longPollMs
-    const { services, opening: awaitingFirstRequest } = meter.read(nowMs, longPollMs)
-    const sample = { inFlight: 0, responses: 0, timed: 0, sumMs: 0, sumSquares: 0 }
-    let transfers = 0
-    for (const [name, reading] of services) {
-      this.#active.add(this.#services.get(name)!)
-      transfers += reading.transfers
-      sample.inFlight += reading.waiting + reading.transfers
-      sample.responses += reading.responses
+    const readings = meter.read(nowMs, (name) => this.services.get(name)!.times.longPollMs)
+    const services = new Set(this.active)
+    for (const [name, reading] of readings) {
+      services.add(this.services.get(name)!)
       this.#unanswered += reading.unanswered
-      for (const [timeMs, count] of reading.times) {
-        // Cap the response time, so that one long poll does not outweigh a hundred ordinary responses in the average.
-        const limitedMs = Math.min(timeMs, longPollMs(name))
-        sample.timed += count
-        sample.sumMs += limitedMs * count
-        sample.sumSquares += limitedMs ** 2 * count
-      }
     }
-    for (const times of this.#active) {
-      times.add(services.get(times.service), elapsedMs)
-      if (times.isIdle) this.#active.delete(times)
+    const sample = { inFlight: 0, responses: 0, overlapped: 0, timed: 0, sumMs: 0, sumSquares: 0 }
+    this.active = []
+    for (const service of services) {
+      const reading = readings.get(service.name)
+      const part = service.add(reading, elapsedMs)
+      sample.inFlight += part.inFlight
+      sample.responses += part.responses
+      sample.overlapped += part.overlapped
+      sample.timed += part.timed
+      sample.sumMs += part.sumMs
+      sample.sumSquares += part.sumSquares
+      if (reading !== undefined || service.hasLoad) this.active.push(service)
+      else service.reset()
     }
+    this.active.sort((a, b) => b.activity - a.activity)
+    this.readings++
     this.#readMs = nowMs
     this.#responses += sample.responses
-    this.#awaitingFirstRequest = smooth(this.#awaitingFirstRequest, awaitingFirstRequest, elapsedMs)
-    this.uncounted = transfers - this.#awaitingFirstRequest
-    this.#load = this.#estimator.add(sample, elapsedMs)
+    this.#load = { ...this.#estimator.add(sample, elapsedMs), detail: this.#detail() }
+  }
+
+  #detail(): NonNullable<RequestFigures['detail']> {
+    const loaded = this.active.filter(({ hasLoad }) => hasLoad)
+    const count = Math.max(1, Math.min(LISTED_SERVICES_MAX, Math.floor(LISTED_IN_CLUSTER / this.nodes)))
+    return {
+      services: loaded.slice(0, count).map(({ key, load }) => ({ key, ...load })),
+      isComplete: loaded.length <= count,
+      isMultiplexed: loaded.some(({ times }) => times.balancedBy !== 'requests'),
+    }
   }
 }
 

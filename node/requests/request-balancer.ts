@@ -1,45 +1,56 @@
 /**
- * Balancing with load source `requests` (docs/design/requests.md). Every control loop round, it estimates each node's
- * capacity from the load reports and writes the score parameters that the datapath uses to place new connections.
+ * Balancing with load source `requests` (docs/design/requests.md). Up to ten times a second, it estimates each node's
+ * capacity from the load reports and writes the score sets that the datapath uses to place new connections. A control
+ * loop round supplies everything but the loads, so following the loads alone needs no round.
  */
 import type { RequestMeter } from '../../datapath/requests/request-meter.ts'
+import type { LoadReport, Member, RequestFigures } from '../../gossip/types.ts'
 import { Admission } from '../../policy/requests/admission.ts'
-import { CapacityLearner, type ReportingNode } from '../../policy/requests/learned-capacity.ts'
-import { DISTANT_MS, liveTerms } from '../../policy/requests/live-terms.ts'
-import type { RequestLoad } from '../../policy/requests/request-load.ts'
+import { CapacityLearner, type LearnedCluster } from '../../policy/requests/learned-capacity.ts'
+import { DISTANT_MS } from '../../policy/requests/live-terms.ts'
+import { ServiceMix } from '../../policy/requests/service-mix.ts'
 import type { PolicyView } from '../../policy/types.ts'
 import type { Config } from '../config/keys.ts'
 import { REPORT_STALE_MS } from '../constants.ts'
 import { Memo } from '../memo.ts'
 import type { ClusterState, KnownMember } from '../state/cluster-state.ts'
 import type { Slots } from '../routing/slots.ts'
-import { type RequestState, poolKey } from '../state/inputs.ts'
-import type { ServiceGroup, ServiceState } from '../state/service-state.ts'
+import type { RequestState } from '../state/inputs.ts'
 import { type MeterAccess, OwnRequests } from './own-requests.ts'
+import type { OwnService } from './own-service.ts'
 import type { ServiceFigures } from './service-times.ts'
-import { ShareHistory } from './share-history.ts'
-
-/**
- * Queueing delay that is treated as 100 % load. policy/eligibility.ts uses that load to decide whether the healthy
- * nodes can absorb the traffic of the failing nodes. Health checks start to time out at about twice this delay.
- */
-const FULL_QUEUE_MS = 1_000
+import { FULL_QUEUE_MS, ServingNodes } from './serving-nodes.ts'
+import { nextHolders, type SetHolders } from './set-holders.ts'
+import { type ClusterLoads, SetWriter } from './set-writer.ts'
 
 const NO_METER: MeterAccess = { meter: undefined, seesReplies: () => false, monotonicMs: () => 0 }
+
+/** What the latest control loop round has decided. The arrays are in the order of `clusterState.known`. */
+interface Round extends Pick<ClusterLoads, 'self' | 'indices' | 'rttsMs'> {
+  readonly clusterState: ClusterState
+  readonly policy: Config['policy']
+  readonly isPlacing: boolean
+  readonly inService: readonly boolean[]
+  /** Filled on demand. */
+  readonly byService: Map<OwnService, readonly boolean[] | undefined>
+}
 
 export class RequestBalancer {
   /** Undefined while load is measured in flows. */
   state: RequestState | undefined
   readonly #meter: RequestMeter | undefined
   readonly #own: OwnRequests
-  readonly #shares = new ShareHistory()
   readonly #admission = new Admission()
+  readonly #serving = new ServingNodes()
   readonly #isPlacing = new Memo<boolean>()
-  /** By member index, the place of a service that the node served last time, which saves a search; −1 if none. */
-  readonly #servedAt: number[] = []
+  readonly #assigned = new Memo<void>()
   #learner = new CapacityLearner()
-  #load: RequestLoad | undefined
+  #holders: SetHolders<OwnService> = []
+  #writers: SetWriter[] = []
+  #load: RequestFigures | undefined
+  #round: Round | undefined
   #learnedMs = -Infinity
+  #readings = 0
 
   constructor(access = NO_METER) {
     this.#meter = access.meter
@@ -47,7 +58,7 @@ export class RequestBalancer {
   }
 
   /** @returns this node's request load; undefined while load is measured in flows */
-  measure(config: Parameters<OwnRequests['configure']>[0], slots: Slots): RequestLoad | undefined {
+  measure(config: Parameters<OwnRequests['configure']>[0], slots: Slots): RequestFigures | undefined {
     if (this.#meter?.isClosed === true) return undefined
     this.#own.configure(config, slots)
     return (this.#load = this.#own.measure())
@@ -70,83 +81,142 @@ export class RequestBalancer {
    * @returns the policy's input, adapted to balancing by the number of requests in flight
    */
   balance(clusterState: ClusterState, view: PolicyView, policy: Config['policy']): PolicyView {
-    const { known, self, config, engine: datapath, nowMs } = clusterState
-    if (this.#meter?.isClosed === true) return view
-    this.#meter?.setSelf(self.index)
-    if (this.#meter === undefined || this.#load === undefined) {
-      this.#meter?.choice.setPlacing(false)
+    const { known, self, services, nowMs } = clusterState
+    const meter = this.#meter
+    this.#round = undefined
+    if (meter?.isClosed === true) return view
+    const indices = known.map(({ index }) => index)
+    meter?.setMembers(self.index, Math.max(...indices))
+    if (meter === undefined || this.#load === undefined) {
+      meter?.sets[0]!.setPlacing(false)
       this.#learner = new CapacityLearner()
+      this.#holders = []
+      this.#writers = []
       this.state = undefined
       return view
     }
-    const { choice } = this.#meter
-    const reporting = known.map((member) => this.#reportOf(member, clusterState))
-    const cluster = this.#learner.learn(reporting, Math.min(REPORT_STALE_MS, nowMs - this.#learnedMs))
-    const own = cluster.nodes[known.indexOf(self)]!
-    const indices = known.map(({ index }) => index)
-    this.#learnedMs = nowMs
-    this.#shares.record(nowMs, indices, (member) => choice.live(member))
-    const facts = {
-      self: known.indexOf(self),
-      uncounted: this.#own.uncounted,
-      shareAtReport: (i: number) => this.#shares.at(indices[i]!, nowMs - known[i]!.member.report.ageMs),
-      rttMs: (i: number) => rttOf(known[i]!),
-    }
-    const { terms, keepUpTo } = liveTerms(cluster, facts, policy)
-    terms.forEach((one, i) => choice.setTerms(indices[i]!, one))
-    const { all } = clusterState.services.table
+    const { all } = services.table
     const isPlacing = this.#isPlacing.get([all, policy.name], () =>
-      (all.length === 0 ? [policy.name] : all.map((service) => service.policy ?? policy.name)).includes(
-        'above-average',
-      ),
+      (all.length === 0 ? [policy.name] : all.map((one) => one.policy ?? policy.name)).includes('above-average'),
     )
-    const limitMs = isPlacing ? config.load.refuseAboveMs : undefined
-    const refused = limitMs === undefined ? 0 : (datapath.counters.drops['admission'] ?? 0)
-    const refuseAbove = this.#admission.limit(reporting, cluster, limitMs, refused, nowMs)
-    choice.setLimits(keepUpTo, refuseAbove)
-    choice.setPlacing(isPlacing)
-    const nodes = new Map(known.map(({ id }, i) => [id, cluster.nodes[i]!]))
-    const localLimit = isPlacing ? Math.max(0, Math.floor(choice.keepUpTo * own.capacity - own.padding)) : undefined
-    this.state = { nodes, localLimit, average: cluster.average, isRefusing: Number.isFinite(refuseAbove) }
+    const rttsMs = known.map(rttOf)
+    const inService = this.#serving.ofCluster(clusterState)
+    const byService = new Map<OwnService, readonly boolean[] | undefined>()
+    this.#own.nodes = known.length
+    this.#round = { clusterState, policy, isPlacing, self: known.indexOf(self), indices, rttsMs, inService, byService }
+    const reports = known.map(({ member }) => member.report)
+    const learned = this.#place(meter, this.#round, reports, nowMs)
+    meter.sets[0]!.setPlacing(isPlacing)
     return {
       ...view,
       isLive: true,
-      ...(Number.isFinite(refuseAbove) && { isRefusing: true as const }),
+      ...(this.state!.isRefusing && { isRefusing: true as const }),
       members: view.members.map((member, i) => ({
         ...member,
         // Round down to steps of 0.1, so that the routing table is not recomputed every control loop round.
-        load: Math.floor((10 * Math.max(0, cluster.nodes[i]!.responseMs - cluster.usualMs)) / FULL_QUEUE_MS) / 10,
+        load: Math.floor((10 * Math.max(0, learned.nodes[i]!.responseMs - learned.usualMs)) / FULL_QUEUE_MS) / 10,
         myFlows: 0,
         myFlowsAtReport: 0,
-        isDistant: rttOf(known[i]!) >= DISTANT_MS,
+        isDistant: rttsMs[i]! >= DISTANT_MS,
       })),
     }
   }
 
-  #reportOf({ member, policy, hasServer }: KnownMember, { services, ejections }: ClusterState): ReportingNode {
-    const { report, status, self } = member
-    const isFresh = report.ageMs < REPORT_STALE_MS
-    // Include a node that fails its health checks because requests are queueing, since it still serves traffic (panic
-    // mode). Exclude a node that fails quickly, because it would lower the cluster average.
-    const isQueueing = (report.requests?.responseMs ?? 0) >= FULL_QUEUE_MS / 2
-    const servesIn = (group: ServiceGroup | undefined, service: string, isIpv6: boolean): boolean => {
-      const health = group?.backends.get(policy.index)?.health
-      if (health === undefined || (health === 'failing' && !isQueueing)) return false
-      return ejections.restrictions.get(poolKey(service, isIpv6))?.get(policy.id)?.share !== 0
+  /**
+   * Updates the score parameters from new load reports, between control loop rounds. Call it after `measure`.
+   * @param members the same members as in the latest round
+   * @returns false if a round is needed instead
+   */
+  follow(members: readonly Member[], nowMs: number): boolean {
+    const [meter, round] = [this.#meter, this.#round]
+    if (meter?.isClosed !== false || round === undefined || this.#load === undefined) return false
+    const byId = new Map(members.map(({ record, report }) => [record.id, report]))
+    const reports = round.clusterState.known.map(({ id, member }) => byId.get(id) ?? member.report)
+    this.#place(meter, round, reports, nowMs)
+    // Admission control needs the datapath's count of refusals, and its own ring.
+    return !this.state!.isRefusing
+  }
+
+  #place(meter: RequestMeter, round: Round, reports: readonly LoadReport[], nowMs: number): LearnedCluster {
+    const { clusterState, self, isPlacing } = round
+    const { known, config, engine: datapath } = clusterState
+    const reporting = reports.map((report, i) => {
+      const { capacity, capacityFlows } = known[i]!.policy
+      const isFresh = report.ageMs < REPORT_STALE_MS
+      return {
+        inService: round.inService[i]!,
+        capacity,
+        flows: isFresh && report.source === 'flows' ? report.load * capacityFlows : undefined,
+        requests: i === self ? this.#load : isFresh ? report.requests : undefined,
+      }
+    })
+    const elapsedMs = Math.min(REPORT_STALE_MS, nowMs - this.#learnedMs)
+    const mix = new ServiceMix(
+      reporting.map(({ inService, requests }) => (inService && requests?.detail?.services) || []),
+    )
+    const comparable = reporting.map((node) => {
+      const { requests } = node
+      const heaviness = mix.heaviness(requests?.detail?.services ?? [])
+      if (requests === undefined || heaviness === 1) return node
+      return {
+        ...node,
+        requests: { ...requests, rate: requests.rate * heaviness, responseMs: requests.responseMs / heaviness },
+      }
+    })
+    const learned = this.#learner.learn(comparable, elapsedMs)
+    const limitMs = isPlacing ? config.load.refuseAboveMs : undefined
+    const refused = limitMs === undefined ? 0 : (datapath.counters.drops['admission'] ?? 0)
+    const refuseAbove = this.#admission.limit(reporting, learned, limitMs, refused, nowMs)
+    const keepUpTo = this.#writeSets(meter, round, {
+      nowMs,
+      elapsedMs,
+      isNewReading: this.#readings !== this.#own.readings,
+      self,
+      indices: round.indices,
+      rttsMs: round.rttsMs,
+      agesMs: reports.map(({ ageMs }, i) => (i === self ? 0 : ageMs)),
+      reporting,
+      learned,
+      mix,
+      margin: round.policy,
+      countsConnections: config.load.countConnections === true,
+      refuseAbove,
+    })
+    this.#learnedMs = nowMs
+    this.#readings = this.#own.readings
+    const { capacity, padding } = learned.nodes[self]!
+    this.state = {
+      nodes: new Map(known.map(({ id }, i) => [id, learned.nodes[i]!])),
+      localLimit: isPlacing ? Math.max(0, Math.floor(keepUpTo * capacity - padding)) : undefined,
+      average: learned.average,
+      isRefusing: Number.isFinite(refuseAbove),
     }
-    const servesOne = (state: ServiceState | undefined): boolean =>
-      state !== undefined &&
-      (servesIn(state.group, state.service.name, false) || servesIn(state.ipv6Group, state.service.name, true))
-    const { states } = services
-    if (hasServer && !servesOne(states[this.#servedAt[policy.index] ?? 0]))
-      this.#servedAt[policy.index] = states.findIndex(servesOne)
-    const serves = states.length === 0 || (hasServer && this.#servedAt[policy.index] !== -1)
-    return {
-      inService: (status === 'alive' || status === 'suspect') && !policy.draining && serves,
-      capacity: policy.capacity,
-      flows: isFresh && report.source === 'flows' ? report.load * policy.capacityFlows : undefined,
-      requests: self ? this.#load : isFresh ? report.requests : undefined,
-    }
+    return learned
+  }
+
+  /** @returns the score up to which the shared set keeps new connections on this node */
+  #writeSets(meter: RequestMeter, { clusterState, byService }: Round, loads: ClusterLoads): number {
+    const { services, active } = this.#own
+    const before = this.#holders
+    // Admission control limits the load of whole nodes, so it puts all services into the shared set.
+    const holders = Number.isFinite(loads.refuseAbove)
+      ? []
+      : nextHolders(before, active, services.values(), (service) => services.get(service.name) === service)
+    this.#holders = holders
+    holders.forEach((service, set) => {
+      if (service === undefined) return
+      if (service !== before[set]) this.#writers[set] = new SetWriter(meter.sets[set]!)
+      const isNew = !byService.has(service) || service !== before[set]
+      if (isNew) byService.set(service, this.#serving.ofService(service.name, clusterState))
+      const inService = byService.get(service) ?? loads.reporting.map((node) => node.inService)
+      this.#writers[set]!.writeService(loads, service, inService, isNew)
+    })
+    let uncounted = 0
+    for (const service of active)
+      uncounted += holders.includes(service) ? service.load.inFlight : service.uncountedInNode
+    const keepUpTo = (this.#writers[0] ??= new SetWriter(meter.sets[0]!)).writeShared(loads, uncounted)
+    this.#assigned.get([services, ...holders], () => meter.assignSets(holders.map((service) => service?.name)))
+    return keepUpTo
   }
 }
 

@@ -1,28 +1,39 @@
 /**
- * Recent history of the smoothed number of requests that this node has in flight at each peer. A peer's load report
- * includes these requests, so their number at the time of the report is looked up here and subtracted.
+ * Recent history of this node's live counts in one score set. A peer's load report includes the requests and the
+ * connections that this node had given it by then, so their numbers at the time of the report are looked up here.
  */
-import { METER_MEMBERS } from '../../datapath/requests/layout.generated.ts'
+import type { LiveChoice } from '../../datapath/requests/live-choice.ts'
 import { smooth } from '../../policy/requests/request-load.ts'
-import { LOAD_SAMPLE_MS, REPORT_STALE_MS } from '../constants.ts'
+import { REPORT_STALE_MS } from '../constants.ts'
+
+/** The arrays are by member index. */
+export interface ShareSample {
+  atMs: number
+  /** Smoothed requests in flight. */
+  readonly shares: number[]
+  /** See `LiveChoice.opened`. */
+  readonly opened: number[]
+}
 
 export class ShareHistory {
-  /** Samples, oldest first. */
-  readonly #samples: { atMs: number; shares: Float32Array }[] = []
+  /** Oldest first. */
+  readonly #samples: ShareSample[] = []
 
-  record(nowMs: number, members: readonly number[], liveOf: (member: number) => number): void {
+  record(nowMs: number, members: readonly number[], choice: Pick<LiveChoice, 'live' | 'opened'>): void {
     const samples = this.#samples
     const last = samples.at(-1)
-    if (last !== undefined && nowMs - last.atMs < LOAD_SAMPLE_MS / 2) return
     const isOld = samples.length > 1 && samples[1]!.atMs < nowMs - REPORT_STALE_MS
-    const shares = isOld ? samples.shift()!.shares.fill(0) : new Float32Array(METER_MEMBERS)
+    const sample = isOld ? samples.shift()! : { atMs: nowMs, shares: [], opened: [] }
+    sample.atMs = nowMs
     for (const member of members) {
-      shares[member] = last === undefined ? 0 : smooth(last.shares[member]!, liveOf(member), nowMs - last.atMs)
+      sample.shares[member] = last ? smooth(last.shares[member] ?? 0, choice.live(member), nowMs - last.atMs) : 0
+      sample.opened[member] = choice.opened(member)
     }
-    samples.push({ atMs: nowMs, shares })
+    samples.push(sample)
   }
 
-  at(member: number, atMs: number): number {
-    return (this.#samples.findLast((sample) => sample.atMs <= atMs) ?? this.#samples[0])?.shares[member] ?? 0
+  /** Returns the last sample that is not newer than this time, or else the oldest one. */
+  at(atMs: number): ShareSample | undefined {
+    return this.#samples.findLast((sample) => sample.atMs <= atMs) ?? this.#samples[0]
   }
 }

@@ -230,7 +230,7 @@ export interface NodeRequestsJson {
   inFlight: number
   /** Responses per second. */
   perSecond: number
-  /** Recent mean time to the first response byte; null without responses. */
+  /** Recent mean time to the first response byte; null without responses, or if a service is multiplexed. */
   meanMs: number | null
   /**
    * Relative capacity of the node: the capacity learned from its response times, multiplied by the configured
@@ -245,12 +245,21 @@ export interface RequestsJson extends NodeRequestsJson {
   services: ServiceRequestsJson[]
 }
 
+/**
+ * The signal by which a service is balanced. Response times are known only for `requests`. The other two mean that
+ * connections carry several requests at once. `wait-time`: the time until a client has its responses, as for a web page
+ * over HTTP/2. `busy-connections`: the number of connections with recent requests, as for gRPC.
+ */
+export type BalancedBy = 'requests' | 'wait-time' | 'busy-connections'
+
 export interface ServiceRequestsJson {
   service: string
   inFlight: number
   /** Responses since the daemon started or the services changed. */
   responses: number
-  /** Time to the first response byte during the last 10 to 20 s; null without responses. */
+  /** Absent if the node runs an older version. */
+  balancedBy?: BalancedBy | undefined
+  /** Time to the first response byte during the last 10 to 20 s; null without responses, or if multiplexed. */
   p50Ms: number | null
   p99Ms: number | null
 }

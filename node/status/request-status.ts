@@ -44,7 +44,7 @@ export function nodeRequestsJson(
   return {
     inFlight: round(reported.inFlight),
     perSecond: round(reported.rate),
-    meanMs: reported.responseMs > 0 ? round(reported.responseMs) : null,
+    meanMs: reported.responseMs > 0 && reported.detail?.isMultiplexed !== true ? round(reported.responseMs) : null,
     capacity: round(node.capacity),
   }
 }
@@ -58,10 +58,11 @@ export function requestsJson(
     own && {
       ...own,
       refusing: clusterState.requests!.isRefusing,
-      services: services.map(({ service, inFlight, responses, p50Ms, p99Ms }) => ({
+      services: services.map(({ service, inFlight, responses, balancedBy, p50Ms, p99Ms }) => ({
         service,
         inFlight: round(inFlight),
         responses,
+        balancedBy,
         p50Ms: p50Ms === undefined ? null : round(p50Ms),
         p99Ms: p99Ms === undefined ? null : round(p99Ms),
       })),

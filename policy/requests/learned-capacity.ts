@@ -16,12 +16,16 @@ export interface ReportingNode {
   /** Configured relative weight. */
   capacity: number
   /**
-   * Number of open flows, used only to estimate the load of a node without `requests`. If undefined, the node is
+   * Number of open flows, from which the load of a node without `requests` is estimated. If undefined, the node is
    * assumed to have the mean load.
    */
   flows: number | undefined
   /** Absent for a node that cannot measure requests, or whose report is stale. */
   requests?: RequestLoad | undefined
+  /** At most 1: the factor on the capacity while the node has few samples, from its other services. */
+  priorSpeed?: number
+  /** Stalled requests that cannot be explained as long polls. */
+  stalled?: number
 }
 
 export interface LearnedNode {
@@ -29,8 +33,8 @@ export interface LearnedNode {
   /** Requests in flight. */
   load: number
   /**
-   * Amount added to `load` for a node that responds faster than the baseline, so that a node that fails fast does not
-   * look idle.
+   * The part of `load` that is not in flight: stalled requests, and an amount for a node that responds faster than the
+   * baseline, so that a node that fails fast does not look idle.
    */
   padding: number
   /** Relative capacity; the median node has 1. */
@@ -68,7 +72,8 @@ const CAPACITY_MAX = 64
 export class CapacityLearner {
   #longTermMs = 0
 
-  learn(reporting: readonly ReportingNode[], elapsedMs: number): LearnedCluster {
+  /** @param slackMs added to all response times when they are compared, so that small differences do not count */
+  learn(reporting: readonly ReportingNode[], elapsedMs: number, slackMs = 0): LearnedCluster {
     const measured = reporting.filter(({ inService, requests }) => inService && requests !== undefined)
     const timed = measured.map(({ requests }) => requests!).filter(({ responseMs }) => responseMs > 0)
     const medianMs = medianOf(timed.map(({ responseMs }) => responseMs))
@@ -82,16 +87,20 @@ export class CapacityLearner {
     const flows = sum(measured, (node) => node.flows ?? 0)
     const inFlight = sum(measured, (node) => node.requests!.inFlight)
     const requestsPerFlow = flows > inFlight ? inFlight / flows : 1
-    const nodes = reporting.map(({ inService, capacity, flows: own, requests }): LearnedNode => {
+    const nodes = reporting.map((node): LearnedNode => {
+      const { inService, capacity, flows: own, requests, priorSpeed = 1, stalled = 0 } = node
       const responseMs = expectedMs(requests, medianMs)
-      const padding = requests ? (requests.rate * Math.max(0, usualMs - requests.responseMs)) / 1_000 : 0
+      const padding = stalled + (requests ? (requests.rate * Math.max(0, usualMs - requests.responseMs)) / 1_000 : 0)
       const estimate = own === undefined ? inFlight / Math.max(1, measured.length) : own * requestsPerFlow
+      const speed = responseMs > usualMs ? (usualMs + slackMs) / (responseMs + slackMs) : 1
+      // By Little's law, stalled requests lengthen the mean wait in proportion to their number.
+      const stalling = 1 + stalled / Math.max(1, requests?.inFlight ?? 0)
       return {
         inService,
         load: (requests?.inFlight ?? estimate) + padding,
         padding,
         configured: capacity / configuredUnit,
-        capacity: responseMs > usualMs ? (capacity * usualMs) / responseMs : capacity,
+        capacity: (capacity * speed * priorSpeed ** (1 - trustIn(requests))) / stalling,
         responseMs,
       }
     })
@@ -129,7 +138,12 @@ function fastestOf(timesMs: readonly number[], medianMs: number, longTermMs: num
 function expectedMs(requests: RequestLoad | undefined, medianMs: number): number {
   if (requests === undefined || requests.responseMs <= 0) return medianMs
   if (medianMs <= 0) return requests.responseMs
-  return medianMs * (requests.responseMs / medianMs) ** (requests.precision / (requests.precision + PRIOR_PRECISION))
+  return medianMs * (requests.responseMs / medianMs) ** trustIn(requests)
+}
+
+/** The weight of a node's own response time, from 0 to 1. */
+function trustIn(requests: RequestLoad | undefined): number {
+  return requests === undefined ? 0 : requests.precision / (requests.precision + PRIOR_PRECISION)
 }
 
 /**

@@ -2,7 +2,7 @@
  * Computes the score parameters that the datapath uses to place each new connection with load source `requests`
  * (docs/design/requests.md).
  *
- *     score of a node = (base + live count + 1) ÷ capacity + penalty
+ *     score of a node = (base + live count + 1) ÷ capacity + penalty + connection term (open-connections.ts)
  *
  * The datapath maintains the live counts: requests in flight on this node, and requests redirected to each peer. A
  * connection stays local while this node's score is at most `keepUpTo`. Otherwise it goes to the lowest-scoring of a
@@ -19,6 +19,23 @@ export interface NodeTerms {
   capacity: number
   /** Score penalty for the round-trip time to the node. */
   penalty: number
+  /** Open connections above the node's fair share, and the weight of one in the score. */
+  openExcess?: number
+  openCost?: number
+}
+
+export interface ScoreLimits {
+  keepUpTo: number
+  /** Replaces `keepUpTo` while this node's connection term exceeds `openTolerance`. It has no margin for noise. */
+  fullKeepUpTo?: number
+  openTolerance?: number
+  /** Limit of this node's connection term, and of its difference from a peer's. */
+  openMax?: number
+}
+
+export interface LiveTerms {
+  terms: NodeTerms[]
+  limits: ScoreLimits
 }
 
 /**
@@ -27,8 +44,8 @@ export interface NodeTerms {
 export interface OwnFacts {
   self: number
   /**
-   * Correction to this node's live count: running large transfers, which the count omits, minus the average number of
-   * half-open connections, which it includes.
+   * Correction to this node's live count: the load that the count omits, such as large transfers, minus the average
+   * number of half-open connections, which it includes.
    */
   uncounted: number
   /** Smoothed number of requests that this node had in flight on a peer when that peer sent its load report. */
@@ -42,6 +59,12 @@ type Margin = Pick<PolicySettings, 'tolerance' | 'z'>
 export const DISTANT_MS = 10
 /** Each unit of the setting `z` raises the redirect threshold by this many standard deviations of the average load. */
 const DEVIATIONS = 0.8
+/**
+ * That margin is phased in between these averages. Below them it would make a second request share a one-core server
+ * with the first while a peer is idle, which doubles both response times.
+ */
+const MARGIN_FROM = 1
+const MARGIN_FULL = 3
 /**
  * Fraction of a peer's reported spare capacity that this node assumes it can use. It is below 1 because other entry
  * nodes see the same delayed report and send connections to the same peer. With a value of 1, ten entry nodes would
@@ -66,11 +89,7 @@ const ROUND_TRIPS = 2
  */
 const DISTANT_SHARE = 1 / 8
 
-export function liveTerms(
-  cluster: LearnedCluster,
-  facts: OwnFacts,
-  margin: Margin,
-): { terms: NodeTerms[]; keepUpTo: number } {
+export function liveTerms(cluster: LearnedCluster, facts: OwnFacts, margin: Margin): LiveTerms {
   const { nodes, average } = cluster
   const self = nodes[facts.self]!
   const region = { load: 0, capacity: 0, lowestDistant: Infinity }
@@ -92,11 +111,13 @@ export function liveTerms(
   // which would otherwise cause needless redirects between the nodes of this region.
   const inRegion = region.capacity > 0 ? withMargin(region.load / region.capacity, margin) : 0
   const whileIdle = IDLE_SLOWNESS / self.configured
-  return { terms, keepUpTo: Math.max(whileIdle, withMargin(average, margin), Math.min(inRegion, region.lowestDistant)) }
+  const keepUpTo = Math.max(whileIdle, withMargin(average, margin), Math.min(inRegion, region.lowestDistant))
+  return { terms, limits: { keepUpTo } }
 }
 
 function withMargin(average: number, { tolerance, z }: Margin): number {
-  return average * (1 + tolerance) + 1 + z * DEVIATIONS * Math.sqrt(average)
+  const share = Math.min(1, Math.max(0, (average - MARGIN_FROM) / (MARGIN_FULL - MARGIN_FROM)))
+  return average * (1 + tolerance) + 1 + share * z * DEVIATIONS * Math.sqrt(average)
 }
 
 /**

@@ -8,7 +8,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { http3Client } from '../../lab/server/http3.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { uniqueName } from '../lab/labs.ts'
-import { eventually } from '../patience.ts'
+import { eventually, FailedConnection } from '../patience.ts'
 import { canRunCaddy, makeCertificate, nginxCommand, startCaddySite } from './matrix/servers.ts'
 import { startProcess } from './matrix/site.ts'
 import type { Clients } from './requests/clients-main.ts'
@@ -27,6 +27,7 @@ const CADDY_ROWS: Row[] = [
 const WAITING: Row[] = [
   ['a container', 'http', 80, 'h1'],
   ['UDP', 'udp', 53, 'h1'],
+  ['a server that speaks first', 'greeted', 25, 'h1'],
   ['nginx, TLS 1.3', 'tls13', 441, 'h1', 6],
   ['nginx, TLS 1.2', 'tls12', 442, 'h2'],
   ['nginx, resumed TLS sessions', 'resumed', 443, 'h1'],
@@ -42,11 +43,14 @@ const IDLE: Row[] = [
 ]
 const DOWNLOAD: Row = ['downloads', 'download', 454, 'h1']
 const UPLOAD: Row = ['slow uploads', 'slowUpload', 455, 'h2']
-const ROWS = [...WAITING, ...IDLE, DOWNLOAD, UPLOAD]
+const GRPC: Row = ['overlapping HTTP/2 requests', 'grpc', 456, 'h1']
+const ROWS = [...WAITING, ...IDLE, DOWNLOAD, UPLOAD, GRPC]
 
 const protocolOf = ([, kind]: Row) => (kind === 'udp' || kind === 'h3' ? 'udp' : 'tcp')
 const name = uniqueName()
 let lab: Lab
+/** The clients exit at their first error. */
+let clientErrors = ''
 
 beforeAll(async () => {
   const services = ROWS.map((row) => ({ protocol: protocolOf(row), port: row[2] }))
@@ -87,7 +91,7 @@ async function startServers(): Promise<void> {
     ssl_protocols TLSv1.2 TLSv1.3; keepalive_requests 1000000;
     location / { proxy_pass http://127.0.0.1:9000; proxy_http_version 1.1; proxy_buffering off; proxy_read_timeout 1h;
       proxy_set_header Upgrade $http_upgrade; proxy_set_header Connection $http_connection; } }`
-  startProcess(lab, 'h2', [...APPLICATION, '9000', '53'])
+  startProcess(lab, 'h2', [...APPLICATION, '9000', '53', '25'])
   startProcess(lab, 'h2', ['sh', join(import.meta.dirname, 'container.sh'), ...APPLICATION, '80'])
   startProcess(lab, 'h2', nginxCommand(lab.paths('h2').work, 'nginx', [site]))
   const ports = CADDY_ROWS.map(([, , port]) => `:${port}`).join(', ')
@@ -112,10 +116,12 @@ function startClients(): void {
       startProcess(lab, 'client', ['sh', '-c', 'while "$@"; do :; done', 'loop', ...argv])
   }
   const main = join(import.meta.dirname, 'requests/clients-main.ts')
-  startProcess(lab, 'client', [process.execPath, '--no-warnings', main, JSON.stringify(scripted)])
+  const clients = lab.spawn('client', [process.execPath, '--no-warnings', main, JSON.stringify(scripted)], 'pipe')
+  clients.stderr!.on('data', (chunk: Buffer) => (clientErrors += chunk.toString()))
 }
 
 async function figuresOf(row: Row) {
+  if (clientErrors !== '') throw new FailedConnection(clientErrors)
   const { requests } = await lab.status('h2')
   return requests!.services.find(({ service }) => service === `${protocolOf(row)}/${row[2]}`)!
 }
@@ -149,4 +155,13 @@ it('a download counts as load until it ends', async () => {
 it('a slow client does not increase the response time', async () => {
   const { p50Ms } = await until(UPLOAD, ({ responses }) => responses >= 6)
   expect(p50Ms).toBeLessThan(1_200)
+})
+
+it('a multiplexed service shows what it is balanced by, instead of response times', async () => {
+  const figures = await until(GRPC, ({ responses, inFlight }) => responses > 200 && inFlight > CLIENTS - 0.1)
+  expect(figures).toMatchObject({ balancedBy: 'busy-connections', p50Ms: null, p99Ms: null })
+  const meanOnPeer = async () => (await lab.peers('h1')).find((peer) => !peer.self)!.requests!.meanMs
+  await eventually('the mean that h1 shows', meanOnPeer, (meanMs) => meanMs === null)
+  const { stdout } = await lab.exec('h2', ['dpr', 'status'])
+  expect(stdout).toMatch(/tcp\/456 +multiplexed, so no response times; balanced by busy connections/u)
 })

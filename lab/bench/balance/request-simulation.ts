@@ -2,7 +2,7 @@
  * Simulates placement with load source `requests`: hosts with worker pools, Poisson arrivals with one request per connection, and
  * reports that are as old as gossip makes them. Estimator, terms and choice are the daemon's own code.
  */
-import { METER } from '../../../datapath/requests/layout.generated.ts'
+import { METER, TERMS } from '../../../datapath/requests/layout.generated.ts'
 import { LiveChoice } from '../../../datapath/requests/live-choice.ts'
 import { DEFAULTS } from '../../../node/config/keys.ts'
 import { LOAD_SAMPLE_MS } from '../../../node/constants.ts'
@@ -103,7 +103,7 @@ class RequestSimulation {
     this.#hosts = spec.hosts.map((host, index) => ({
       ...host,
       index,
-      choice: new LiveChoice(new Int32Array(METER.buckets / 4)),
+      choice: new LiveChoice(new Int32Array((METER.terms + size * TERMS.bytes) / 4)),
       estimator: new RequestLoadEstimator(),
       reports: [],
       shares: new Float32Array(spec.balancer === 'dpr' ? HISTORY * size : 0),
@@ -253,9 +253,9 @@ class RequestSimulation {
       shareAtReport: (peer: number) => shares[(ticks[peer]! % HISTORY) * hosts.length + peer]!,
       rttMs: (peer: number) => rttMs(host, hosts[peer]!),
     }
-    const { terms, keepUpTo } = liveTerms(cluster, facts, DEFAULTS.policy)
+    const { terms, limits } = liveTerms(cluster, facts, DEFAULTS.policy)
     terms.forEach((one, member) => choice.setTerms(member, one))
-    choice.setLimits(keepUpTo, Infinity)
+    choice.setLimits(limits)
   }
 }
 

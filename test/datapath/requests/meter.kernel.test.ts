@@ -5,8 +5,10 @@ import { Delivery } from '../../../datapath/delivery/delivery.ts'
 import { Mapping } from '../../../datapath/kernel/loader/bpf-maps.ts'
 import { monotonicMs } from '../../../system/linux/libc.ts'
 import { meterTime } from '../../../datapath/requests/clock.ts'
-import { METER, SERVICE_TIMES } from '../../../datapath/requests/layout.generated.ts'
+import { METER, METER_BUCKET, METERED, SERVICE_TIMES } from '../../../datapath/requests/layout.generated.ts'
+import type { LiveChoice } from '../../../datapath/requests/live-choice.ts'
 import { LivePlacement } from '../../../datapath/requests/live-placement.ts'
+import { emptyReading } from '../../../datapath/requests/service-counters.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { B, C, Harness, P1, SELF, tableOf } from '../../../lab/harness/core-harness.ts'
 import { frameOf, KernelHarness } from '../../../lab/harness/kernel-harness.ts'
@@ -19,13 +21,13 @@ const SERVICES = [
   { protocol: 'tcp', port: 80 },
   { protocol: 'udp', port: 53 },
 ] as const
-const IDLE = { waiting: 0, transfers: 0, responses: 0, unanswered: 0, times: [] }
 
 let delivery: Delivery
 let memory: Mapping
-let live: LivePlacement
+let live: LiveChoice
 let startedMs: number
-let sequence = 0
+/** The next sequence number of each side. */
+const sequences = { client: 1, server: 1 }
 
 beforeAll(() => {
   enterOwnNetworkNamespace()
@@ -34,7 +36,8 @@ beforeAll(() => {
   expect(delivery.slots.assign(SERVICES)).toEqual([1, 2])
   delivery.attach({ device: 'dpr0', interfaces: [LOOPBACK], vips: [], clamps: [] })
   memory = new Mapping(delivery.maps.meter, METER.bytes)
-  live = new LivePlacement(memory.words, monotonicMs)
+  live = delivery.meter.sets[0]!
+  delivery.meter.setMembers(SELF, C)
 })
 beforeEach(() => {
   delivery.meter.configure(new Map())
@@ -51,8 +54,13 @@ afterAll(() => {
 
 /** The daemon's clock stands still unless a test moves it, so that nothing expires on a slow machine. */
 function read(laterMs = 0, patienceMs = 60_000) {
-  const { services, opening } = delivery.meter.read(startedMs + laterMs, () => patienceMs)
-  return { services: SERVICES.map(({ protocol }) => services.get(protocol) ?? IDLE), opening }
+  const readings = delivery.meter.read(startedMs + laterMs, () => patienceMs)
+  const services = SERVICES.map(({ protocol }) => readings.get(protocol) ?? emptyReading())
+  return { services, opening: services[0]!.opening + services[1]!.opening }
+}
+function pause(ms: number): void {
+  const endMs = monotonicMs() + ms
+  while (monotonicMs() < endMs);
 }
 const run = (program: 'dpr_from_tun' | 'dpr_depart' | 'dpr_arrive', packet: Uint8Array) =>
   void runBpfProgram(delivery.program(program), frameOf(packet))
@@ -96,7 +104,14 @@ const TCP: [title: string, responses: number, steps: Step[]][] = [
   ['a server that closes before the request', 1, [['client', 'S', 0], ['server', 'FA', 0]]],
   ['a TLS alert after the server has closed', 0, [['client', record(0x15, 26), 0], ['server', 'R', 0]]],
   ['a server that resets', 1, [['client', text(80), 1], ['server', 'R', 0]]],
-  ['a server that speaks first', 1, [['client', 'S', 0], ['server', text(40), 0], ['client', text(20), 1], ['server', text(8), 0]]],
+  ['a server that speaks first', 2, [
+    ['client', 'S', 0], ['client', 'A', 0], ['server', text(40), 0], ['client', text(20), 1], ['server', text(8), 0],
+    ['client', 'S', 0], ['client', 'A', 1], ['server', text(40), 0], ['client', 'A', 0]]],
+  ['a server that spoke first only once', 1, [
+    ['client', 'S', 0], ['server', text(40), 0], ['client', 'S', 0], ['client', 'A', 1], ['client', text(80), 1],
+    ['server', text(40), 0], ['client', 'S', 0], ['client', 'A', 0]]],
+  ["an HTTP/2 server's early SETTINGS are no greeting", 0, [
+    ['client', 'S', 0], ['server', h2(4, 18), 0], ['client', 'S', 0], ['client', 'A', 0]]],
   ['a TLS connection without a request', 0, [...HELLO, ['client', FINISHED, 0], ['server', joined(tls13(250), tls13(250)), 0]]],
   ['a request between the tickets', 0, [
     ...HELLO, ['client', FINISHED, 0], ['server', tls13(250), 0], ['client', tls13(80), 1], ['server', tls13(250), 1]]],
@@ -113,6 +128,11 @@ const TCP: [title: string, responses: number, steps: Step[]][] = [
   ["an HTTP/2 PING from the client", 1, [...OPEN_H2, ['client', tls13(17), 1], ['server', tls13(17), 0]]],
   ["an HTTP/2 PING from the server", 1, [...OPEN_H2, ['server', tls13(17), 0], ['client', tls13(17), 0]]],
   ['an HTTP/2 request of the size of a PING', 2, [...OPEN_H2, ['client', tls13(17), 1], ['server', tls13(13), 1], ['server', tls13(30), 0]]],
+  ["an HTTP/2 client's GOAWAY before the server closes", 1, [...OPEN_H2, ['client', tls13(17), 1], ['server', 'FA', 0]]],
+  ['the same with a TLS alert', 1, [...OPEN_H2, ['client', tls13(17), 1], ['server', tls13(2), 0], ['server', 'FA', 0]]],
+  ['an HTTP/2 preface and request on either side of a ticket', 1, [
+    ...OPEN_H2, ...HELLO, ['client', joined(FINISHED, tls13(64)), 1], ['server', tls13(250), 1], ['client', tls13(43), 1],
+    ['server', tls13(250), 1]]],
   ['HTTP/2 without TLS', 1, [['client', 'S', 0], ['client', text(90), 1], ['server', h2(4, 18), 1], ['server', h2(8, 4), 1], ['server', h2(1, 30), 0]]],
   ['WebSocket pings', 1, [['client', text(200), 1], ['server', text(130), 0], ['server', text(6), 0], ['client', text(10), 0]]],
 ]
@@ -127,8 +147,10 @@ const UDP: [title: string, responses: number, steps: Step[]][] = [
 
 function send(from: Step[0], sent: Step[1], fields: TcpFields = {}): void {
   const content = typeof sent === 'string' ? { flags: sent } : { flags: 'PA', payload: sent }
-  if (from === 'client') run('dpr_from_tun', tcpPacket({ ...content, ...fields }))
-  else run('dpr_depart', tcpPacket({ ...BACK, sequence: (sequence += 10_000), ...content, ...fields }))
+  const numbers = { sequence: sequences[from], acknowledgement: sequences[from === 'client' ? 'server' : 'client'] }
+  if (typeof sent !== 'string' && fields.sequence === undefined) sequences[from] += sent.length
+  if (from === 'client') run('dpr_from_tun', tcpPacket({ ...numbers, ...content, ...fields }))
+  else run('dpr_depart', tcpPacket({ ...BACK, ...numbers, ...content, ...fields }))
 }
 
 function sendDatagram(from: Step[0], sent: Step[1]): void {
@@ -219,9 +241,9 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
 
   it('a server retransmission is not a response', () => {
     send('client', text(80))
-    send('server', text(80), { sequence: 500 })
+    send('server', text(80))
     send('client', text(80))
-    send('server', text(80), { sequence: 500 })
+    send('server', text(80), { sequence: sequences.server - 80 })
     expect(read().services[0]).toMatchObject({ waiting: 1, responses: 1 })
   })
 
@@ -239,6 +261,125 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     expect([read().services[0]!.responses, live.live(SELF)]).toEqual([1, 0])
   })
 
+  it('a TLS client that gives up does not make its request look fast', () => {
+    send('client', tls13(80))
+    pause(20)
+    send('client', tls13(2))
+    send('server', tls13(2))
+    expect(read().services[0]!.times[0]![0]).toBeGreaterThan(19)
+  })
+
+  it('counts connections that open, last and close, each once', () => {
+    for (const sourcePort of [1, 1, 2, 3]) send('client', 'S', { sourcePort })
+    send('client', 'FA', { sourcePort: 2 })
+    send('server', 'FA', { destinationPort: 2 })
+    send('client', 'R', { sourcePort: 4 })
+    expect([read().services[0], live.opened(SELF)]).toMatchObject([{ opened: 4, closed: 2, brief: 2 }, 2])
+    expect(read(monotonicMs() - startedMs + 1_100).services[0]).toMatchObject({ lasting: 2 })
+    send('server', 'FA', { destinationPort: 3 })
+    expect([read().services[0], live.opened(SELF)]).toMatchObject([{ closed: 1, brief: 0 }, 1])
+  })
+
+  describe('multiplexing', () => {
+    type Sent = readonly [from: Step[0], sent: Uint8Array, fields?: () => TcpFields]
+    const [REQUEST, RESPONSE] = [
+      ['client', tls13(80)],
+      ['server', tls13(300)],
+    ] as const
+    const early = () => ({ acknowledgement: sequences.server - 1 })
+    const HTTP1 = joined(Buffer.from('HTTP/1.1 200 OK'), text(200))
+
+    /** The pauses are long enough for the meter to read its clock. */
+    function play(opening: readonly Step[], steps: readonly Sent[]) {
+      for (const [from, sent] of opening) send(from, sent)
+      read()
+      for (const [from, sent, fields] of steps) {
+        pause(11)
+        send(from, sent, fields?.())
+      }
+      read()
+      pause(11)
+      for (const [from, sent] of [REQUEST, RESPONSE]) send(from, sent)
+      const { overlapped, times, waiting } = read().services[0]!
+      expect([waiting, times.length], 'a multiplexed flow stays busy, and is not timed').toEqual([
+        overlapped,
+        1 - overlapped,
+      ])
+      return overlapped > 0 ? 'multiplexed' : 'serial'
+    }
+
+    it.each<[title: string, opening: Step[], steps: Sent[], expected: string]>([
+      ['one request after the other', OPEN_H2, [REQUEST, RESPONSE, REQUEST, RESPONSE], 'serial'],
+      ['overlapping requests', OPEN_H2, [REQUEST, REQUEST, RESPONSE, RESPONSE], 'multiplexed'],
+      [
+        'large overlapping requests',
+        OPEN_H2,
+        [['client', tls13(1_200)], ['client', tls13(1_200)], RESPONSE, RESPONSE],
+        'multiplexed',
+      ],
+      ['a request that crosses a response', OPEN_H2, [['client', tls13(80), early], RESPONSE], 'multiplexed'],
+      [
+        'a retransmitted request',
+        OPEN_H2,
+        [REQUEST, RESPONSE, ['client', tls13(80), () => ({ ...early(), sequence: sequences.client - 102 })], RESPONSE],
+        'serial',
+      ],
+      ['a slow upload', OPEN_H2, [REQUEST, REQUEST, REQUEST, RESPONSE], 'serial'],
+      [
+        'a response that waits for the congestion window',
+        OPEN_H2,
+        [REQUEST, REQUEST, RESPONSE, ['server', text(900)]],
+        'serial',
+      ],
+      ['a streamed response that is not HTTP/2', [], [REQUEST, RESPONSE, RESPONSE], 'serial'],
+      [
+        'HTTP/1 with headers and bodies apart',
+        [],
+        [
+          ['client', text(80)],
+          ['client', text(80)],
+          ['server', HTTP1],
+          ['server', text(200)],
+        ],
+        'serial',
+      ],
+      [
+        'pipelined commands',
+        [],
+        [
+          ['client', text(30)],
+          ['client', text(30)],
+          ['server', text(9)],
+          ['server', text(9)],
+        ],
+        'multiplexed',
+      ],
+    ])('%s', (_title, opening, steps, expected) => {
+      expect(play(opening, steps)).toBe(expected)
+    })
+
+    it('the wait for a second HTTP/2 response is measured once', () => {
+      for (const [from, sent] of OPEN_H2) send(from, sent)
+      read()
+      pause(11)
+      const askedMs = monotonicMs()
+      for (const [from, sent] of [REQUEST, RESPONSE]) send(from, sent)
+      for (let i = 0; i < 2; i++) {
+        pause(monotonicMs() - askedMs + 20)
+        send(...RESPONSE)
+      }
+      const { late, lateMs, framed } = read().services[0]!
+      expect([late, framed, lateMs > 19]).toEqual([1, 1, true])
+    })
+
+    it('a flow that has been quiet for a second is idle, and is timed again', () => {
+      play(OPEN_H2, [REQUEST, REQUEST, RESPONSE, RESPONSE])
+      expect(read(monotonicMs() - startedMs + 1_100).services[0]).toMatchObject({ waiting: 0 })
+      for (const [from, sent] of [REQUEST, RESPONSE]) send(from, sent)
+      expect(read().services[0]).toMatchObject({ responses: 1, overlapped: 0 })
+    })
+  })
+
   it('a large response counts while it makes progress', () => {
     const sendKb = (kb: number) => Array.from({ length: kb }, () => send('server', text(1_000)))
     const transfersAt = (ms: number) => read(ms).services[0]!.transfers
@@ -253,9 +394,9 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
   describe.each(['eBPF', 'TUN'])('backend selection in the %s datapath', (datapath) => {
     function placing(bases: readonly number[], keepUpTo: number, refuseAbove = Infinity, localLimit = 1): Harness {
       bases.forEach((base, member) => live.setTerms(member, { base, capacity: 1, penalty: 0 }))
-      live.setLimits(keepUpTo, refuseAbove)
+      live.setLimits({ keepUpTo }, refuseAbove)
       live.setPlacing(true)
-      const options = { live, deliveryMaps: delivery.maps }
+      const options = { live: new LivePlacement(memory.words, monotonicMs), deliveryMaps: delivery.maps }
       const harness = datapath === 'TUN' ? new Harness({}, 1_024, options) : new KernelHarness({}, 1_024, options)
       const services = SERVICES.map(({ protocol, port }, i) => ({
         protocol: protocol === 'tcp' ? (6 as const) : (17 as const),
@@ -278,6 +419,37 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
     it('serves connections locally up to the average, then picks the lowest score', () => {
       expect(connect(placing([0, 1.5, 0.2], 2), 6)).toEqual(['local', 'local', 'ipip c', 'ipip c', 'mac b', 'local'])
       expect([SELF, B, C].map((member) => live.live(member))).toEqual([3, 1, 2])
+    })
+
+    it('spreads a burst of idle connections evenly, long before the next update', () => {
+      const harness = placing([0, 0, 0], 1.5)
+      for (const member of [SELF, B, C]) live.setTerms(member, { base: -99, capacity: 1, penalty: 0, openCost: 0.3 })
+      live.setLimits({ keepUpTo: 2, fullKeepUpTo: 1, openMax: 0.9 })
+      const verdicts = connect(harness, 30)
+      expect(['local', 'mac b', 'ipip c'].map((one) => verdicts.filter((verdict) => verdict === one).length)).toEqual([
+        10, 10, 10,
+      ])
+    })
+
+    it('a waiting client outweighs any number of idle connections', () => {
+      const harness = placing([0, 0, 0], 1.5)
+      live.setTerms(SELF, { base: 0, capacity: 1, penalty: 0, openExcess: 500, openCost: 0.3 })
+      live.setTerms(B, { base: 0, capacity: 1, penalty: 0, openExcess: -1_000, openCost: 0.3 })
+      live.setTerms(C, { base: 9, capacity: 1, penalty: 0 })
+      live.setLimits({ keepUpTo: 2, fullKeepUpTo: 1, openMax: 0.9 })
+      expect(connect(harness, 4)).toEqual(['mac b', 'local', 'mac b', 'local'])
+    })
+
+    it('a service with its own score set is placed by that set alone', () => {
+      const harness = placing([0, 9, 9], 9)
+      const own = delivery.meter.sets[3]!
+      for (const [member, base] of [5, 9, 0].entries()) own.setTerms(member, { base, capacity: 1, penalty: 0 })
+      delivery.meter.assignSets([undefined, undefined, undefined, 'tcp'])
+      expect([...connect(harness, 1), harness.send(udpPacket({ payload: text(30) }))]).toEqual(['ipip c', 'local'])
+      read()
+      expect([own.live(C), own.opened(C), live.live(C)]).toEqual([1, 1, 0])
+      run('dpr_arrive', tcpPacket({ flags: 'FA' }))
+      expect([own.live(C), own.opened(C)]).toEqual([0, 0])
     })
 
     it('weighs capacity and distance', () => {
@@ -351,13 +523,17 @@ describe.each([4, 6] as const)('IPv%i', (family) => {
   })
 })
 
-it('a long poll that later requests have overtaken by 3 s is not timed', () => {
+it('the time of a request that later ones have overtaken by 3 s is kept apart', () => {
   useFamily(4)
   send('client', text(80))
-  const answered = (METER.services + SERVICE_TIMES.bytes + SERVICE_TIMES.answered) / 4
-  memory.words[answered] = meterTime(monotonicMs() + 3_100)
+  const tag = 4 * memory.words.subarray(METER.buckets / 4).findIndex((word) => word !== 0)
+  const inBucket = tag % METER_BUCKET.bytes
+  const entry = METER.buckets + tag - inBucket + METER_BUCKET.flows + (inBucket / 4) * METERED.bytes
+  memory.words[(entry + METERED.since) / 4] = meterTime(monotonicMs() - 4_000)
+  memory.words[(METER.services + SERVICE_TIMES.bytes + SERVICE_TIMES.answered) / 4] = meterTime(monotonicMs())
   send('server', text(80))
-  expect(read().services[0]).toMatchObject({ responses: 1, times: [] })
+  const { responses, times, overtakenTimes } = read().services[0]!
+  expect([responses, times, overtakenTimes.map(([timeMs]) => timeMs > 3_800)]).toEqual([1, [], [true]])
 })
 
 it('a SYN flood evicts no waiting request', () => {

@@ -9,7 +9,7 @@ const RESPONSES = (METER.services + SERVICE_TIMES.bytes + SERVICE_TIMES.response
 
 it.each<[name: string, sign: (meter: RequestMeter, words: Int32Array) => unknown, afterMs: number, waiting: number]>([
   ['is not scanned without a sign of activity', () => undefined, 100, 0],
-  ['is scanned after a local request', (meter) => meter.choice.addLive(0, 1), 100, 1],
+  ['is scanned after a local request', (meter) => meter.sets[0]!.addLive(0, 1), 100, 1],
   ['is scanned after a new entry', (_, words) => (words[METER.now / 4] = 1), 100, 1],
   ['is scanned after a redirect', (_, words) => (words[METER.hasRedirected / 4] = 1), 100, 1],
   ['is scanned after a response', (_, words) => (words[RESPONSES] = 1), 100, 1],
@@ -18,7 +18,7 @@ it.each<[name: string, sign: (meter: RequestMeter, words: Int32Array) => unknown
   const words = new Int32Array(METER.bytes / 4)
   const meter = new RequestMeter(words, 1)
   meter.configure(new Map([['web', [1]]]))
-  const read = (nowMs: number): number => meter.read(nowMs, () => Infinity).services.get('web')?.waiting ?? 0
+  const read = (nowMs: number): number => meter.read(nowMs, () => Infinity).get('web')?.waiting ?? 0
   expect(read(0)).toBe(0)
   const entry = METER.buckets + METER_BUCKET.flows
   words[METER.buckets / 4] = 1

@@ -1,15 +1,18 @@
 /**
- * The application behind the web servers. Usage: application-main.ts TCP_PORT [UDP_PORT]
+ * The application behind the web servers. Usage: application-main.ts TCP_PORT [UDP_PORT GREETING_PORT]
  *
  *     /slow  answered after 200 ms, as is every datagram      /poll      never answered
  *     /ws    a WebSocket that pings                           /download  endless, 400 kB/s
+ *
+ * At the third port, the server speaks first, after 200 ms.
  */
 import { createHash } from 'node:crypto'
 import { createSocket } from 'node:dgram'
 import { createServer } from 'node:http'
+import { createServer as createTcpServer } from 'node:net'
 
 const SLOW_MS = 200
-const [tcpPort, udpPort] = process.argv.slice(2).map(Number)
+const [tcpPort, udpPort, greetingPort] = process.argv.slice(2).map(Number)
 
 createServer({ requestTimeout: 0 }, (request, response) => {
   request.resume().on('end', () => {
@@ -34,4 +37,8 @@ if (udpPort !== undefined) {
     setTimeout(() => socket.send(datagram, port, address), SLOW_MS)
   })
   socket.bind(udpPort)
+  createTcpServer((client) => {
+    client.resume().on('error', () => undefined)
+    setTimeout(() => client.write('220 mail.example.org ESMTP\r\n'), SLOW_MS)
+  }).listen(greetingPort)
 }

@@ -4,7 +4,7 @@ import { once } from 'node:events'
 import * as http from 'node:http'
 import * as http2 from 'node:http2'
 import * as https from 'node:https'
-import { isIPv6 } from 'node:net'
+import { connect, isIPv6 } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
 
 export interface Clients {
@@ -41,6 +41,20 @@ const KINDS = {
       session.close()
     }),
   keptH2: (at: string, session = http2.connect(`https://${at}`)) => forever(() => getByH2(session, '/slow')),
+  async grpc(at: string) {
+    const session = http2.connect(`https://${at}`)
+    await forever(() => {
+      void getByH2(session, '/slow')
+      return sleep(Math.random() * 60)
+    })
+  },
+  greeted: (at: string) =>
+    forever(async () => {
+      const { hostname, port } = new URL(`tcp://${at}`)
+      const socket = connect(Number(port), hostname)
+      await once(socket, 'data')
+      socket.end()
+    }),
   async udp(at: string) {
     const { hostname, port } = new URL(`udp://${at}`)
     const socket = createSocket(hostname.startsWith('[') ? 'udp6' : 'udp4')

@@ -200,7 +200,17 @@ describe('the metrics text', () => {
 
   test('has request metrics only while requests are measured', async () => {
     const histogram = { buckets: [2, 5], count: 6, sumMs: 1_500 }
-    const services = [{ service: 'tcp/80', inFlight: 1.5, responses: 9, p50Ms: 2, p99Ms: 9, histogram }]
+    const services = [
+      {
+        service: 'tcp/80',
+        inFlight: 1.5,
+        responses: 9,
+        balancedBy: 'requests' as const,
+        p50Ms: 2,
+        p99Ms: 9,
+        histogram,
+      },
+    ]
     const requests = { capacity: 0.5, isRefusing: true, bucketsMs: [1, 2.5], services }
     const ofRequests = (text: string[]) =>
       text.filter((line) => /^dpr_(requests|response|learned|admission)/u.test(line))

@@ -147,6 +147,7 @@ test('only the expected keys are reloadable', () => {
     'load.source',
     'load.fullAt',
     'load.fullAtFlows',
+    'load.countConnections',
     'load.refuseAboveMs',
     'load.url',
     'load.path',

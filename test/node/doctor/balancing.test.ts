@@ -11,7 +11,12 @@ const configOf = (more: string, services = '{ protocol: tcp, port: 80 }') =>
 const REQUESTS = 'load: { source: requests }'
 
 test.each<[name: string, config: string, support: Partial<MeterSupport>, expected: RegExp]>([
-  ['flows gets a suggestion', '', {}, /^ok flows: .* consider load.source: requests\. .*policy.minLoad.*sessions/u],
+  [
+    'flows gets a suggestion',
+    '',
+    {},
+    /^ok flows: .* consider load.source: requests with load.countConnections: true\. .*policy.minLoad.*sessions/u,
+  ],
   [
     'the suggestion renames fullAt, whose meaning changes',
     'load: { fullAt: 500 }',
@@ -21,7 +26,9 @@ test.each<[name: string, config: string, support: Partial<MeterSupport>, expecte
   ['no suggestion without eBPF', '', { hasBpf: false }, /^ok flows $/u],
   ['no suggestion with another policy', 'policy: { name: hash }', {}, /^ok flows $/u],
   ['no suggestion with another source', 'load: { source: cpu }', {}, /^ok cpu $/u],
-  ['requests works', REQUESTS, {}, /^ok requests $/u],
+  ['requests gets a suggestion', REQUESTS, {}, /^ok requests: connection pools .* load.countConnections: true/u],
+  ['the defaults need none', 'load: { source: requests, countConnections: true }', {}, /^ok requests $/u],
+  ['nor does a deliberate choice', 'load: { source: requests, countConnections: false }', {}, /^ok requests $/u],
   ['requests without eBPF', REQUESTS, { hasBpf: false }, /^warning .*without eBPF/u],
   ['requests without an egress hook', REQUESTS, { withoutEgress: ['eth1'] }, /^warning .*egress hook on eth1/u],
 ])('load source: %s', (_name, config, support, expected) => {

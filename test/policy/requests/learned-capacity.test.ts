@@ -64,8 +64,8 @@ describe('learned capacity', () => {
         requests: { ...one.requests!, inFlight: 0, rate: 0 },
       }))
       const facts = { self: 0, uncounted: 0, shareAtReport: () => 0, rttMs: () => 0 }
-      const { terms, keepUpTo } = liveTerms(learn(idle), facts, { tolerance: 0.05, z: 1 })
-      return 1 / terms[0]!.capacity <= keepUpTo
+      const { terms, limits } = liveTerms(learn(idle), facts, { tolerance: 0.05, z: 1 })
+      return 1 / terms[0]!.capacity <= limits.keepUpTo
     }
     expect([node(100, { capacity: 0.25 }), node(120), node(300)].map(keeps)).toEqual([true, true, false])
   })

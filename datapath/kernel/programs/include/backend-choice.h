@@ -243,7 +243,7 @@ inline_always __u32 place_by_load(const struct config *config, struct per_cpu *p
 		return assign(config, table, packet, HERE);
 	if (!(table->options & OPTION_IGNORES_LOAD) && table->limit != NO_LIMIT && packet->client_member == HERE &&
 	    !is_lease_expired(packet->now))
-		standing = live_standing(config);
+		standing = live_standing(config->self);
 	if (table->limit != 0 && !is_remote(table) &&
 	    (standing == NOT_LIVE ? active_local_flows(table, packet->now) < (__s32)table->limit : standing == AT_AVERAGE))
 		return HERE;

@@ -24,31 +24,61 @@ inline_always int takes_new(const struct config *config, __u32 destination)
 	return (member->flags & MEMBER_FORWARD) && member->mode != MODE_NONE;
 }
 
-inline_always __s64 score_of(const struct meter *m, __u32 member)
+/* The weight of a node's open connections above or below its fair share. */
+inline_always __s64 open_term(const struct terms *terms)
 {
-	const struct terms *terms = &m->terms[member & (METER_MEMBERS - 1)];
-	__s64 load = terms->base + (__s64)terms->live * SCORE_ONE;
-	__s64 score = (__s64)((__u64)((load > 0 ? load : 0) + SCORE_ONE) * (__u32)terms->cost / SCORE_ONE) + terms->penalty;
+	__s64 excess = terms->open_excess + (__s64)(__s32)(terms->open - terms->open_mark) * SCORE_ONE;
 
+	return excess * terms->open_cost >> OPEN_COST_SHIFT;
+}
+
+inline_always __s64 within(__s64 value, __s64 limit)
+{
+	return value > limit ? limit : value < -limit ? -limit : value;
+}
+
+/* Returns a node's score for the service of the current packet. */
+verified_once __s32 score_of(__u32 member)
+{
+	const struct packet *packet = this_packet();
+	const struct meter *m = active_meter();
+	const struct terms *terms;
+	__s64 load, score, own, limit;
+
+	if (!m || !packet)
+		return SCORE_MAX;
+	terms = &m->terms[terms_of(m, packet, member)];
+	load = terms->base + (__s64)terms->live * SCORE_ONE;
+	score = (__s64)((__u64)((load > 0 ? load : 0) + SCORE_ONE) * (__u32)terms->cost / SCORE_ONE) + terms->penalty;
+	own = open_term(&m->terms[terms_of(m, packet, m->self)]);
+	limit = m->sets[score_set_of(m, packet)].open_max;
+	score += within(own, limit) + within(open_term(terms) - own, limit);
 	return score < SCORE_MAX ? score : SCORE_MAX;
 }
 
-inline_always enum standing live_standing(const struct config *config)
+verified_once int live_standing(__u32 self)
 {
+	const struct packet *packet = this_packet();
 	const struct meter *m = active_meter();
+	const struct score_set *set;
+	__s32 limit;
 
-	if (!m || !m->is_placing)
+	if (!m || !packet || !m->is_placing)
 		return NOT_LIVE;
-	return score_of(m, config->self) <= m->keep_up_to ? AT_AVERAGE : ABOVE_AVERAGE;
+	set = &m->sets[score_set_of(m, packet)];
+	limit = open_term(&m->terms[terms_of(m, packet, self)]) > set->open_tolerance ? set->full_keep_up_to : set->keep_up_to;
+	return score_of(self) <= limit ? AT_AVERAGE : ABOVE_AVERAGE;
 }
 
-/* Adds the packet's flow to the live request count of the node that it is redirected to. */
+/* Adds the packet's flow to the live counts of the node that it is redirected to. */
 inline_always void count_redirected(struct meter *m, const struct packet *packet, __u32 member)
 {
-	struct metered *flow = add_metered(m, meter_hash(m, packet), member, 0, FLOW_REDIRECTED | is_udp(packet) * FLOW_UDP);
+	struct metered *flow = add_metered(m, packet, meter_hash(m, packet), member, FLOW_REDIRECTED);
 
 	if (flow && (is_udp(packet) || !m->is_flooded))
 		set_phase(m, flow, PHASE_OPENING);
+	if (flow && !is_udp(packet) && !m->is_flooded)
+		count_opened(m, flow);
 	if (!m->has_redirected)
 		m->has_redirected = 1;
 }
@@ -74,11 +104,11 @@ verified_once __u32 choose_live(void)
 		return HERE;
 	cursor = cursor_of(packet, RING_CURSOR);
 	best = config->self;
-	lowest = table->limit != 0 && !is_remote(table) ? score_of(m, best) : SCORE_MAX + 1LL;
+	lowest = table->limit != 0 && !is_remote(table) ? score_of(best) : SCORE_MAX + 1LL;
 #pragma unroll
 	for (int i = 0; i < METER_CANDIDATES; i++) {
 		__u32 member = slot_at(&table->ring, *cursor + i);
-		__s64 score = score_of(m, member);
+		__s64 score = score_of(member);
 
 		if (score < lowest) {
 			best = member;

@@ -31,6 +31,22 @@ inline_always __u32 metered_service(const struct meter *m, const struct packet *
 	return m->numbers[packet->service.slot & (SERVICE_SLOTS - 1)] & (METER_SERVICES - 1);
 }
 
+inline_always struct service_times *service_of(struct meter *m, const struct metered *flow)
+{
+	return &m->services[flow->service & (METER_SERVICES - 1)];
+}
+
+inline_always __u32 score_set_of(const struct meter *m, const struct packet *packet)
+{
+	return m->slot_sets[packet->service.slot & (SERVICE_SLOTS - 1)] & (SCORE_SETS - 1);
+}
+
+/* Returns the index of a node's terms for the packet's service. */
+inline_always __u32 terms_of(const struct meter *m, const struct packet *packet, __u32 member)
+{
+	return score_set_of(m, packet) * METER_MEMBERS + (member & (METER_MEMBERS - 1));
+}
+
 /* Returns the meter if it measures this packet. It ignores fragments, IP options and extension headers. */
 inline_always struct meter *meter_for(const struct packet *packet)
 {
@@ -73,7 +89,7 @@ inline_always struct metered *find_metered(struct meter *m, __u32 hash)
 
 inline_always int is_counted(__u32 phase)
 {
-	return phase == PHASE_OPENING || phase == PHASE_WAITING;
+	return phase - PHASE_OPENING <= PHASE_WAITING - PHASE_OPENING;
 }
 
 inline_always void set_phase(struct meter *m, struct metered *flow, enum phase phase)
@@ -82,7 +98,29 @@ inline_always void set_phase(struct meter *m, struct metered *flow, enum phase p
 
 	flow->phase = phase;
 	if (change != 0)
-		__sync_fetch_and_add(&m->terms[flow->member & (METER_MEMBERS - 1)].live, change);
+		__sync_fetch_and_add(&m->terms[flow->terms & (METER_TERMS - 1)].live, change);
+}
+
+/* Counts a new connection, which must have a new entry. */
+inline_always void count_opened(struct meter *m, struct metered *flow)
+{
+	flow->opened = m->now | 1;
+	__sync_fetch_and_add(&m->terms[flow->terms & (METER_TERMS - 1)].open, 1);
+	if (!(flow->flags & FLOW_REDIRECTED))
+		__sync_fetch_and_add(&service_of(m, flow)->opened, 1);
+}
+
+inline_always void count_closed(struct meter *m, struct metered *flow)
+{
+	if (flow->opened == 0)
+		return;
+	__sync_fetch_and_add(&m->terms[flow->terms & (METER_TERMS - 1)].open, -1);
+	if (!(flow->flags & FLOW_REDIRECTED)) {
+		__sync_fetch_and_add(&service_of(m, flow)->closed, 1);
+		if (flow->opened != OPENED_LASTING)
+			__sync_fetch_and_add(&service_of(m, flow)->brief, 1);
+	}
+	flow->opened = 0;
 }
 
 inline_always void free_metered(struct meter *m, struct metered *flow, __u32 hash)
@@ -90,6 +128,7 @@ inline_always void free_metered(struct meter *m, struct metered *flow, __u32 has
 	struct meter_bucket *bucket = meter_bucket_of(m, hash);
 
 	set_phase(m, flow, PHASE_IDLE);
+	count_closed(m, flow);
 #pragma unroll
 	for (int i = 0; i < METER_WAYS; i++)
 		if (bucket->tags[i] == hash)
@@ -97,7 +136,7 @@ inline_always void free_metered(struct meter *m, struct metered *flow, __u32 has
 }
 
 /* Updates `m->now`. Returns FLOW_TIMED if the time is precise, or 0 if it may be up to a jiffy old. */
-inline_always __u8 tick_meter(struct meter *m)
+inline_always __u16 tick_meter(struct meter *m)
 {
 	__u32 jiffy = bpf_jiffies64();
 
@@ -118,7 +157,7 @@ inline_always __u8 tick_meter(struct meter *m)
  * awaits a response is never evicted.
  * @returns NULL if no slot can be freed
  */
-inline_always struct metered *add_metered(struct meter *m, __u32 hash, __u32 member, __u32 service, __u32 flags)
+inline_always struct metered *add_metered(struct meter *m, const struct packet *packet, __u32 hash, __u32 member, __u32 flags)
 {
 	struct meter_bucket *bucket = meter_bucket_of(m, hash);
 	__u32 best = 0, way;
@@ -145,9 +184,21 @@ inline_always struct metered *add_metered(struct meter *m, __u32 hash, __u32 mem
 	way = best & (METER_WAYS - 1);
 	if (bucket->tags[way] != 0)
 		set_phase(m, &bucket->flows[way], PHASE_IDLE);
-	bucket->flows[way] = (struct metered){ .since = m->now, .member = member, .service = service, .flags = flags };
+	if (bucket->tags[way] == hash)
+		count_closed(m, &bucket->flows[way]);
+	bucket->flows[way] = (struct metered){
+		.since = m->now,
+		.terms = terms_of(m, packet, member),
+		.service = metered_service(m, packet),
+		.flags = flags | is_udp(packet) * FLOW_UDP,
+	};
 	bucket->tags[way] = hash;
 	return &bucket->flows[way];
+}
+
+inline_always int is_waiting(const struct metered *flow)
+{
+	return flow->phase >= PHASE_WAITING;
 }
 
 #endif

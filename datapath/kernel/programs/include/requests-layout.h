@@ -16,19 +16,27 @@
 #define METER_BUCKET_BITS 12
 #define METER_WAYS 4
 #define METER_CANDIDATES 3
+/* A score set holds the terms of every node for one service. Set 0 is shared by all services without their own. */
+#define SCORE_SETS 8
+#define METER_TERMS (SCORE_SETS * METER_MEMBERS)
 /* Fixed-point unit of scores and their terms. */
 #define SCORE_ONE 256
+/* Fraction bits of `open_cost`. One of many thousand connections adds very little to a score. */
+#define OPEN_COST_SHIFT 24
 #define CLOCK_SHIFT 10
 /* A log-linear histogram as in HdrHistogram: 16 bins per power of two, up to 17 s. */
 #define TIME_STEPS 16
 #define TIME_BINS 336
+/* Overtaken requests take over 2 s. They have their own copy of the last bins, after the others. */
+#define OVERTAKEN_BINS 48
 /* A response of at least this many bytes is classified as a large transfer. */
 #define LARGE_BYTES 131072
 
-/* Request phases. Flows in PHASE_OPENING or PHASE_WAITING are included in the number of requests in flight. */
+/* Request phases. Flows from PHASE_OPENING to PHASE_WAITING are included in the number of requests in flight. */
 enum phase {
 	PHASE_IDLE,
 	PHASE_OPENING, /* the client has yet to send its request; a redirected flow stays in this phase */
+	PHASE_BUSY, /* a multiplexed flow has had a response, but further requests may be outstanding */
 	PHASE_WAITING,
 	PHASE_PARKED, /* the daemon has classified the request as a long poll */
 };
@@ -50,6 +58,13 @@ enum stage {
 #define FLOW_TIMED 0x10 /* `since` is precise */
 #define FLOW_PINGED 0x20 /* the server has sent an HTTP/2 PING, or what may be a QUIC path MTU probe */
 #define FLOW_RESUMED 0x40
+#define FLOW_SILENT 0x80 /* neither side has sent data since the SYN */
+#define FLOW_ANSWERED 0x100
+#define FLOW_HTTP2 0x200
+#define FLOW_RESTARTED 0x400 /* after a pause, the client has sent more data without waiting for a response */
+
+/* Value of `opened` once the daemon has seen the connection last for a second. Times in that field are odd. */
+#define OPENED_LASTING 2
 
 /* A recently active flow. An idle flow needs no entry: its next request creates one. */
 struct metered {
@@ -60,13 +75,17 @@ struct metered {
 		__u32 sent; /* TCP: the end of the server's data, as a sequence number */
 		__u32 greeted; /* QUIC: time of the server's first packet after the handshake */
 	};
-	__u16 member; /* index of the node whose live count includes the flow */
+	__u32 received; /* TCP: the end of the client's data */
+	__u32 answered; /* time of the latest response while a second one is watched for; otherwise 0 */
+	__u32 opened; /* time of the SYN, or OPENED_LASTING; 0 if the flow is not in the `open` count of its terms */
+	__u16 terms; /* index of the terms whose live counts include the flow */
 	__u16 size; /* size of the latest request data, without the TLS overhead */
 	__u16 service;
 	__u16 ticket; /* length of the first TLS record after the handshake */
+	__u16 flags;
 	__u8 phase;
-	__u8 flags;
 	__u8 stage;
+	__u8 multiplexed; /* number of further responses for which the flow counts as multiplexed */
 };
 
 struct meter_bucket {
@@ -76,18 +95,38 @@ struct meter_bucket {
 
 /* Terms of a node's score. See ../../../../policy/requests/live-terms.ts. */
 struct terms {
-	__s32 live;
+	__s32 live; /* requests in flight */
 	__s32 base;
 	__s32 cost; /* 1 / capacity */
 	__s32 penalty;
+	__u32 open; /* connections opened, minus those seen to close. It drifts and wraps, so only differences matter */
+	__u32 open_mark; /* a recent value of `open` */
+	__s32 open_excess; /* connections above the node's fair share when `open` was at the mark */
+	__u32 open_cost;
+};
+
+struct score_set {
+	__s32 keep_up_to;
+	__s32 open_tolerance;
+	__s32 full_keep_up_to; /* replaces `keep_up_to` while this node's connection term exceeds `open_tolerance` */
+	__s32 open_max; /* limit of this node's connection term, and of its difference from a peer's */
 };
 
 struct service_times {
 	__u32 responses;
 	__u32 answered; /* `since` of the latest answered request */
+	__u32 opened; /* local connections */
+	__u32 closed; /* of those, the ones seen to close */
+	__u32 brief; /* of those, the ones that had not lasted */
+	__u32 framed; /* responses over HTTP/2 or QUIC, where one packet may carry several requests */
+	__u32 overlapped; /* responses on multiplexed flows, which are not timed */
+	__u32 late; /* HTTP/2 responses that followed another response to the same client packet */
+	__u32 late_time; /* the sum of their times */
+	__u32 greets; /* positive if the server recently spoke first */
+	__u32 is_http2;
 	__u32 is_quic;
 	__u32 sends_tickets; /* positive if the server recently sent a pair of session tickets */
-	__u32 bins[TIME_BINS];
+	__u32 bins[TIME_BINS + OVERTAKEN_BINS];
 };
 
 struct meter {
@@ -95,20 +134,22 @@ struct meter {
 	__u32 is_placing;
 	__u32 self;
 	__u32 seed;
-	__s32 keep_up_to;
 	__s32 refuse_above;
 	__u32 has_redirected; /* the table may hold redirected flows */
 	__u32 is_flooded; /* nonzero during a SYN flood, when a SYN alone is not counted as a request */
-	__u32 unused[8];
+	__u32 unused[9];
 	/* The clock fields have their own cache line. */
 	__u32 jiffy;
 	__u32 now;
 	__u32 timings; /* clock readings in this jiffy */
 	__u32 unused_too[13];
-	struct terms terms[METER_MEMBERS];
+	struct score_set sets[SCORE_SETS];
+	__u8 slot_sets[SERVICE_SLOTS]; /* score sets by slot */
+	struct terms terms[METER_TERMS];
 	struct meter_bucket buckets[1 << METER_BUCKET_BITS];
 	__u16 numbers[SERVICE_SLOTS]; /* service numbers by slot; 0 if the slot is not metered */
 	struct service_times services[METER_SERVICES];
+	__s32 connections[SERVICE_SLOTS]; /* open local connections by slot; written by the packet threads */
 };
 
 struct {

@@ -10,7 +10,7 @@
 #ifndef DPR_REQUESTS_H
 #define DPR_REQUESTS_H
 
-#include "request-table.h"
+#include "multiplexing.h"
 
 #define TLS_CHANGE_CIPHER_SPEC 0x14
 #define TLS_ALERT 0x15
@@ -24,6 +24,8 @@
 #define TLS12_OVERHEAD 29
 /* Size of ChangeCipherSpec plus the longest TLS 1.3 Finished message. */
 #define TLS_FINISHED_BYTES 80
+/* A TLS 1.3 alert, such as close_notify, is a data record with this much plaintext. */
+#define TLS_ALERT_BYTES 2
 #define TICKET_BYTES_MAX 600
 /* A server that uses session tickets sends the first within this many microseconds of the client's Finished. */
 #define TICKET_DELAY 5000
@@ -55,18 +57,15 @@
 #define FRAME_PING 6
 #define FRAME_WINDOW_UPDATE 8
 
-#define FULL_SEGMENT_BYTES 1000
 /* A QUIC packet up to this size carries only acknowledgements and flow control. */
 #define QUIC_CONTROL_BYTES 56
 /* A single QUIC packet in this size range is treated as a path MTU probe. */
 #define QUIC_FULL_BYTES 1200
 #define QUIC_FULL_BYTES_MAX 1472
-/*
- * Limits that exclude long polls from the response time histogram. A request is a long poll if it takes over 10 s, or
- * if a request sent at least 3 s later is answered first.
- */
-#define RESPONSE_TIME_MAX 9765625
+/* A request is overtaken, and may be a long poll, if a request sent at least 3 s later is answered first. */
 #define OVERTAKEN_MAX 2929688
+/* A server that has spoken first is expected to do so until at most this many clients have spoken first. */
+#define GREETING_MEMORY 8
 
 inline_always __s32 plaintext_of(const struct metered *flow, __u32 bytes)
 {
@@ -104,20 +103,21 @@ inline_always int is_quic_handshake(struct __sk_buff *skb, const struct packet *
  */
 inline_always void begin_wait(struct meter *m, struct metered *flow, __s32 size)
 {
-	flow->flags = (flow->flags & ~FLOW_TIMED) | tick_meter(m);
+	flow->flags = (flow->flags & ~(is_waiting(flow) ? FLOW_TIMED : FLOW_TIMED | FLOW_RESTARTED)) | tick_meter(m);
+	flow->answered = 0;
 	flow->since = m->now;
-	flow->size = size;
+	flow->size = size < 0xffff ? size : 0xffff;
 	flow->response_bytes = 0;
 	set_phase(m, flow, PHASE_WAITING);
 }
 
-inline_always int is_waiting(const struct metered *flow)
+inline_always void note_client_data(struct meter *m, struct metered *flow, const struct packet *packet, __s32 size)
 {
-	return flow->phase >= PHASE_WAITING;
-}
-
-inline_always void note_client_data(struct meter *m, struct metered *flow, __s32 size)
-{
+	/* A client that gives up must not restart the timer, or the server's close would look like a fast response. */
+	if (size == TLS_ALERT_BYTES && (flow->flags & FLOW_ENCRYPTED))
+		return;
+	if (size == SETTINGS_ACK_BYTES && (flow->flags & FLOW_ENCRYPTED))
+		note_http2(m, flow);
 	if (size == PING_BYTES && (flow->flags & FLOW_PINGED)) {
 		flow->flags &= ~FLOW_PINGED;
 		return;
@@ -135,13 +135,14 @@ inline_always void note_client_data(struct meter *m, struct metered *flow, __s32
 	}
 	if (size <= WINDOW_UPDATE_BYTES && !is_waiting(flow))
 		return;
+	note_overlap(m, flow, packet);
 	if (flow->phase == PHASE_IDLE)
 		flow->stage = STAGE_OPEN;
 	/*
 	 * Forget the first record's length. Otherwise two responses of equal length could be mistaken for a pair of
-	 * session tickets.
+	 * session tickets. An HTTP/2 client, however, may send its preface before a ticket and its request after it.
 	 */
-	if (flow->phase != PHASE_OPENING)
+	if (flow->phase != PHASE_OPENING && !(is_waiting(flow) && service_of(m, flow)->is_http2))
 		flow->ticket = 0;
 	begin_wait(m, flow, size);
 }
@@ -175,6 +176,9 @@ inline_always __s32 follow_handshake(struct __sk_buff *skb, struct meter *m, str
 		return 0;
 	}
 	if (flow->stage == STAGE_NEW) {
+		/* The HTTP/2 preface. A TLS connection whose handshake the meter has missed may be HTTP/2 too. */
+		if (flow->flags & FLOW_ENCRYPTED ? service_of(m, flow)->is_http2 : head[0] == 'P' && head[1] == 'R' && head[2] == 'I')
+			note_http2(m, flow);
 		flow->stage = STAGE_OPEN;
 		return plaintext_of(flow, packet->payload);
 	}
@@ -195,8 +199,6 @@ inline_always __s32 follow_handshake(struct __sk_buff *skb, struct meter *m, str
 
 inline_always void note_client_datagram(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct packet *packet)
 {
-	struct service_times *service = &m->services[metered_service(m, packet)];
-
 	if (flow->stage != STAGE_OPEN && is_quic_handshake(skb, packet)) {
 		flow->flags |= FLOW_ENCRYPTED;
 		if (flow->stage == STAGE_NEW) {
@@ -207,11 +209,13 @@ inline_always void note_client_datagram(struct __sk_buff *skb, struct meter *m, 
 	}
 	if (flow->stage == STAGE_NEW) {
 		flow->stage = STAGE_OPEN;
-		flow->flags |= service->is_quic ? FLOW_ENCRYPTED : 0;
+		flow->flags |= service_of(m, flow)->is_quic ? FLOW_ENCRYPTED : 0;
 	}
 	flow->flags &= ~FLOW_PINGED;
-	if (!(flow->flags & FLOW_ENCRYPTED) || (packet->payload > QUIC_CONTROL_BYTES && !is_full_datagram(packet->payload)))
-		begin_wait(m, flow, 0);
+	if ((flow->flags & FLOW_ENCRYPTED) && (packet->payload <= QUIC_CONTROL_BYTES || is_full_datagram(packet->payload)))
+		return;
+	note_overlap(m, flow, packet);
+	begin_wait(m, flow, 0);
 }
 
 /* The part of `meter_request` for everything but data on an open flow. */
@@ -226,40 +230,64 @@ verified_once int note_client_packet(struct __sk_buff *skb, __u32 hash)
 		return 0;
 	flow = packet->tcp_flags & SYN ? NULL : find_metered(m, hash);
 	if (!flow || (flow->flags & FLOW_REDIRECTED))
-		flow = add_metered(m, hash, m->self, metered_service(m, packet), is_udp(packet) * FLOW_UDP);
+		flow = add_metered(m, packet, hash, m->self, packet->tcp_flags & SYN ? FLOW_SILENT : 0);
 	if (!flow)
 		return 0;
 	if (packet->tcp_flags & SYN) {
-		set_phase(m, flow, m->is_flooded ? PHASE_IDLE : PHASE_OPENING);
-	} else if (is_udp(packet)) {
-		note_client_datagram(skb, m, flow, packet);
-	} else if (flow->stage >= STAGE_TICKETS) {
-		note_client_data(m, flow, plaintext_of(flow, packet->payload));
-	} else if ((size = follow_handshake(skb, m, flow, packet)) > 0) {
-		note_client_data(m, flow, size);
+		if (!m->is_flooded) {
+			set_phase(m, flow, PHASE_OPENING);
+			count_opened(m, flow);
+		}
+		return 0;
 	}
+	if (flow->flags & FLOW_SILENT) {
+		flow->flags &= ~FLOW_SILENT;
+		if (service_of(m, flow)->greets > 0) {
+			service_of(m, flow)->greets--;
+			set_phase(m, flow, PHASE_OPENING);
+		}
+	}
+	if (is_udp(packet))
+		note_client_datagram(skb, m, flow, packet);
+	else if (flow->stage >= STAGE_TICKETS)
+		note_client_data(m, flow, packet, plaintext_of(flow, packet->payload));
+	else if ((size = follow_handshake(skb, m, flow, packet)) > 0)
+		note_client_data(m, flow, packet, size);
+	flow->received = packet->sequence + packet->payload;
 	return 0;
 }
 
 inline_always void meter_request(struct __sk_buff *skb, const struct packet *packet)
 {
-	struct meter *m = packet->payload > 0 || (packet->tcp_flags & (SYN | FIN | RST)) ? meter_for(packet) : NULL;
+	int is_ack = packet->payload == 0 && !(packet->tcp_flags & (SYN | FIN | RST));
+	struct meter *m = is_ack && packet->has_lasted ? NULL : meter_for(packet);
 	struct metered *flow;
 	__u32 hash;
 
-	if (!m)
+	if (!m || (is_ack && m->services[metered_service(m, packet)].greets == 0))
 		return;
 	hash = meter_hash(m, packet);
 	flow = find_metered(m, hash);
-	if (packet->tcp_flags & (FIN | RST)) {
+	if (is_ack) {
+		/* If the server speaks first, the client waits from the end of the handshake. */
+		if (flow && (flow->flags & FLOW_SILENT) && !is_waiting(flow))
+			begin_wait(m, flow, 0);
+	} else if (packet->tcp_flags & (FIN | RST)) {
 		if (flow)
 			free_metered(m, flow, hash);
 	} else if (flow && flow->stage == STAGE_OPEN && !(flow->flags & FLOW_REDIRECTED) && !(packet->tcp_flags & SYN) &&
-		   (is_udp(packet) ? !(flow->flags & (FLOW_ENCRYPTED | FLOW_PINGED)) : packet->payload > CLIENT_CONTROL_BYTES_MAX)) {
-		begin_wait(m, flow, 0);
+		   (is_udp(packet) ? !(flow->flags & (FLOW_ENCRYPTED | FLOW_PINGED)) : packet->payload > CLIENT_CONTROL_BYTES_MAX) &&
+		   !may_overlap(flow, packet)) {
+		begin_wait(m, flow, is_udp(packet) ? 0 : packet->payload);
+		flow->received = packet->sequence + packet->payload;
 	} else {
 		note_client_packet(skb, hash);
 	}
+}
+
+inline_always int is_going_away(const struct metered *flow)
+{
+	return (flow->flags & FLOW_HTTP2) && flow->size == PING_BYTES;
 }
 
 /* A server's PING frame either acknowledges the client's PING or elicits an acknowledgment. Neither is a request. */
@@ -281,7 +309,7 @@ verified_once int is_control_record(__u32 hash, __u32 length)
 
 	if (!flow)
 		return 0;
-	service = &m->services[flow->service & (METER_SERVICES - 1)];
+	service = service_of(m, flow);
 	size = plaintext_of(flow, length);
 	if (flow->stage == STAGE_TICKETS) {
 		flow->stage = STAGE_SETTINGS;
@@ -302,11 +330,14 @@ verified_once int is_control_record(__u32 hash, __u32 length)
 	}
 	if (flow->stage == STAGE_SETTINGS && size <= SETTINGS_BYTES_MAX) {
 		flow->stage = STAGE_OPEN;
+		note_http2(m, flow);
 		return 1;
 	}
-	if (size == PING_BYTES)
+	if (size == PING_BYTES || (size == TLS_ALERT_BYTES && is_going_away(flow))) {
 		note_ping(m, flow);
-	return size == PING_BYTES || is_acknowledging(size) || is_two_updates(size);
+		return 1;
+	}
+	return is_acknowledging(size) || is_two_updates(size);
 }
 
 inline_always int is_tls_response(struct __sk_buff *skb, const struct metered *flow, const struct packet *packet, __u32 hash)
@@ -349,7 +380,7 @@ inline_always int is_udp_response(struct __sk_buff *skb, struct meter *m, struct
 		return 0;
 	if (flow->stage != STAGE_OPEN) {
 		if (is_quic_handshake(skb, packet)) {
-			m->services[metered_service(m, packet)].is_quic = 1;
+			service_of(m, flow)->is_quic = 1;
 			return 0;
 		}
 		/*
@@ -374,7 +405,7 @@ inline_always int is_udp_response(struct __sk_buff *skb, struct meter *m, struct
 	return 0;
 }
 
-verified_once int count_time(__u32 number, __u32 time)
+verified_once int count_time(__u32 number, __u32 time, __u32 offset)
 {
 	struct meter *m = active_meter();
 	struct service_times *service;
@@ -387,28 +418,55 @@ verified_once int count_time(__u32 number, __u32 time)
 	for (int step = 16; step > 0; step >>= 1)
 		if (time >> (shift + step) >= TIME_STEPS)
 			shift += step;
-	shift = shift * TIME_STEPS + (time >> shift);
+	shift = shift * TIME_STEPS + (time >> shift) + offset;
 	asm volatile("" : "+r"(shift));
-	if (shift < TIME_BINS)
+	if (shift < TIME_BINS + OVERTAKEN_BINS)
 		__sync_fetch_and_add(&service->bins[shift], 1);
 	return 0;
 }
 
 inline_always void end_wait(struct meter *m, struct metered *flow)
 {
-	struct service_times *service = &m->services[flow->service & (METER_SERVICES - 1)];
+	struct service_times *service = service_of(m, flow);
+	int is_multiplexed = flow->multiplexed > 0;
 
-	set_phase(m, flow, PHASE_IDLE);
+	set_phase(m, flow, is_multiplexed ? PHASE_BUSY : PHASE_IDLE);
+	flow->flags |= FLOW_ANSWERED;
 	__sync_fetch_and_add(&service->responses, 1);
-	if ((__s32)(flow->since - service->answered) > 0)
+	if ((flow->flags & FLOW_HTTP2) || (flow->flags & (FLOW_UDP | FLOW_ENCRYPTED)) == (FLOW_UDP | FLOW_ENCRYPTED))
+		__sync_fetch_and_add(&service->framed, 1);
+	if (is_multiplexed) {
+		flow->multiplexed--;
+		__sync_fetch_and_add(&service->overlapped, 1);
+	} else if ((__s32)(flow->since - service->answered) > 0) {
 		service->answered = flow->since;
-	if ((flow->flags & FLOW_TIMED) && service->answered - flow->since <= OVERTAKEN_MAX) {
-		__u32 time = (__u32)(bpf_ktime_get_ns() >> CLOCK_SHIFT) - flow->since + flow->earlier;
+	}
+	if (flow->flags & FLOW_TIMED) {
+		__u32 now = bpf_ktime_get_ns() >> CLOCK_SHIFT, time = now - flow->since + flow->earlier;
 
-		if (time <= RESPONSE_TIME_MAX)
-			count_time(flow->service, time);
+		if (flow->flags & (FLOW_HTTP2 | FLOW_RESTARTED))
+			flow->answered = now | 1;
+		if (!is_multiplexed && time <= RESPONSE_TIME_MAX)
+			count_time(flow->service, time, time > OVERTAKEN_MAX && service->answered - flow->since > OVERTAKEN_MAX ? OVERTAKEN_BINS : 0);
 	}
 	flow->earlier = 0;
+}
+
+/* Handles the server's first data on a connection whose client has sent none. */
+inline_always void note_greeting(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct packet *packet)
+{
+	flow->flags &= ~FLOW_SILENT;
+	if (!is_plain_response(skb, m, flow, packet)) {
+		set_phase(m, flow, PHASE_OPENING);
+		return;
+	}
+	if (service_of(m, flow)->greets < GREETING_MEMORY)
+		service_of(m, flow)->greets++;
+	flow->stage = STAGE_OPEN;
+	if (is_waiting(flow))
+		end_wait(m, flow);
+	else
+		set_phase(m, flow, PHASE_IDLE);
 }
 
 /* Returns false for a retransmission, which is not a response. The kernel resends a session ticket if its ACK is delayed. */
@@ -429,6 +487,10 @@ inline_always void note_server_data(struct __sk_buff *skb, struct meter *m, stru
 {
 	if (!count_sent_bytes(flow, packet))
 		return;
+	if (flow->flags & FLOW_SILENT) {
+		note_greeting(skb, m, flow, packet);
+		return;
+	}
 	if (flow->stage == STAGE_HELLO) {
 		tick_meter(m);
 		flow->earlier += m->now - flow->since;
@@ -448,8 +510,13 @@ inline_always void note_server_data(struct __sk_buff *skb, struct meter *m, stru
 	 */
 	if (flow->ticket == 0 || flow->response_bytes > PREAMBLE_BYTES_MAX)
 		flow->stage = STAGE_OPEN;
-	if (is_waiting(flow))
-		end_wait(m, flow);
+	if (!is_waiting(flow)) {
+		note_further_response(skb, m, flow, packet);
+		return;
+	}
+	if ((flow->flags & FLOW_RESTARTED) && is_http1_response(skb, packet))
+		flow->flags &= ~FLOW_RESTARTED;
+	end_wait(m, flow);
 }
 
 /* The part of `meter_response` for everything but plain data on an open flow. */
@@ -463,7 +530,7 @@ verified_once int note_server_packet(struct __sk_buff *skb, __u32 hash)
 		return 0;
 	flow = find_metered(m, hash);
 	if (!flow && !is_from_raw_socket(skb))
-		flow = add_metered(m, hash, m->self, metered_service(m, packet), is_udp(packet) * FLOW_UDP);
+		flow = add_metered(m, packet, hash, m->self, 0);
 	if (!flow || (flow->flags & FLOW_REDIRECTED))
 		return 0;
 	if (packet->payload > 0)
@@ -472,9 +539,9 @@ verified_once int note_server_packet(struct __sk_buff *skb, __u32 hash)
 		return 0;
 	/*
 	 * If the server closes the connection without responding, record a response anyway. Otherwise a server that
-	 * fails fast would look idle.
+	 * fails fast would look idle. A client's GOAWAY frame, which is as long as a PING, expects no response.
 	 */
-	if (is_counted(flow->phase))
+	if (flow->phase == PHASE_OPENING || (flow->phase == PHASE_WAITING && !is_going_away(flow)))
 		end_wait(m, flow);
 	free_metered(m, flow, hash);
 	return 0;
@@ -491,6 +558,7 @@ inline_always void meter_response(struct __sk_buff *skb, const struct packet *pa
 	hash = meter_hash(m, packet);
 	flow = find_metered(m, hash);
 	if (flow && flow->stage == STAGE_OPEN && !(flow->flags & FLOW_REDIRECTED) && !(packet->tcp_flags & (FIN | RST)) &&
+	    (is_waiting(flow) ? !(flow->flags & FLOW_RESTARTED) : flow->answered == 0) &&
 	    (is_udp(packet) ? !(flow->flags & FLOW_ENCRYPTED) : packet->payload > CONTROL_BYTES_MAX)) {
 		if (count_sent_bytes(flow, packet) && is_waiting(flow))
 			end_wait(m, flow);
@@ -540,8 +608,15 @@ verified_once int note_redirected_packet(struct __sk_buff *skb, __u32 hash)
 	struct meter *m = active_meter();
 	struct metered *flow = m ? find_metered(m, hash) : NULL;
 
-	if (flow && packet && ((packet->tcp_flags & (FIN | RST)) || is_answered(skb, m, flow, packet)))
+	if (!flow || !packet)
+		return 0;
+	if (packet->tcp_flags & (FIN | RST)) {
 		free_metered(m, flow, hash);
+	} else if (is_answered(skb, m, flow, packet)) {
+		/* The entry stays, so that an early close is subtracted from the backend node's connections. */
+		set_phase(m, flow, PHASE_IDLE);
+		flow->flags |= FLOW_ANSWERED;
+	}
 	return 0;
 }
 
@@ -556,7 +631,7 @@ inline_always void meter_redirected(struct __sk_buff *skb, const struct packet *
 		return;
 	hash = meter_hash(m, packet);
 	flow = find_metered(m, hash);
-	if (flow && (flow->flags & FLOW_REDIRECTED))
+	if (flow && (flow->flags & FLOW_REDIRECTED) && (!(flow->flags & FLOW_ANSWERED) || (packet->tcp_flags & (FIN | RST))))
 		note_redirected_packet(skb, hash);
 }
 

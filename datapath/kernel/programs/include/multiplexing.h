@@ -1,0 +1,104 @@
+/*
+ * Recognizes flows that carry several requests at once (docs/design/requests.md#multiplexed-connections). On such a
+ * flow the meter cannot tell which request a response belongs to. Either of two patterns marks a flow:
+ *
+ *   crossing   the client sends new data before it has received all of the previous response
+ *   overlap    client, pause, client, server, pause, server
+ */
+#ifndef DPR_MULTIPLEXING_H
+#define DPR_MULTIPLEXING_H
+
+#include "request-table.h"
+
+#define FULL_SEGMENT_BYTES 1000
+/* Two writes that are at least this many microseconds apart are separate messages. */
+#define MESSAGE_GAP 500
+/* A mark lasts for this many responses, so that a rare coincidence on a serial flow costs few samples. */
+#define MULTIPLEXED_RESPONSES 64
+/* An HTTP/2 response is late if it follows the first one by this many microseconds, and by a quarter of its time. */
+#define LATE_GAP 2000
+/* A request that takes longer than this, 10 s, is a long poll. */
+#define RESPONSE_TIME_MAX 9765625
+
+inline_always void note_http2(struct meter *m, struct metered *flow)
+{
+	flow->flags |= FLOW_HTTP2;
+	service_of(m, flow)->is_http2 = 1;
+}
+
+/* False if the client's packet is plainly a new request on an idle flow, or the next segment of an upload. */
+inline_always int may_overlap(const struct metered *flow, const struct packet *packet)
+{
+	if (is_waiting(flow))
+		return (flow->flags & (FLOW_TIMED | FLOW_RESTARTED)) == FLOW_TIMED &&
+		       (flow->size < FULL_SEGMENT_BYTES || (flow->flags & FLOW_HTTP2));
+	return !is_udp(packet) && packet->acknowledged != flow->sent;
+}
+
+/* Call it with request data, before the timer restarts. */
+inline_always void note_overlap(struct meter *m, struct metered *flow, const struct packet *packet)
+{
+	int is_retransmitted = !is_udp(packet) && packet->sequence != flow->received;
+
+	if (flow->stage != STAGE_OPEN || is_retransmitted || !may_overlap(flow, packet))
+		return;
+	if (is_waiting(flow)) {
+		if (tick_meter(m) && m->now - flow->since >= MESSAGE_GAP)
+			flow->flags |= FLOW_RESTARTED;
+	} else if ((flow->flags & FLOW_ANSWERED) && flow->sent - packet->acknowledged < 1U << 24) {
+		flow->multiplexed = MULTIPLEXED_RESPONSES;
+	}
+}
+
+/*
+ * Whether the server's packet begins a message. The next segment of a response that had to wait for the congestion
+ * window does not, because it starts in the middle of a TLS record or an HTTP/2 frame.
+ */
+inline_always int begins_message(struct __sk_buff *skb, const struct metered *flow, const struct packet *packet)
+{
+	__u8 head[8] = {};
+
+	if (is_udp(packet) || !(flow->flags & (FLOW_ENCRYPTED | FLOW_HTTP2)))
+		return 1;
+	if (bpf_skb_load_bytes(skb, packet->payload_at, head, 6) != 0)
+		return 0;
+	if (flow->flags & FLOW_ENCRYPTED)
+		return head[0] == 0x17 && head[1] == 3 && head[2] == 3;
+	/* A HEADERS frame. */
+	return head[0] == 0 && head[3] == 1 && head[5] == 0;
+}
+
+/* HTTP/1 is serial, however its client and its server split their writes. */
+inline_always int is_http1_response(struct __sk_buff *skb, const struct packet *packet)
+{
+	__be32 head = 0;
+
+	return bpf_skb_load_bytes(skb, packet->payload_at, &head, sizeof(head)) == 0 && head == bpf_htonl(0x48545450);
+}
+
+/* Handles response data that no request seems to wait for, while `answered` is set. */
+inline_always void note_further_response(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct packet *packet)
+{
+	__u32 now, gap;
+
+	if (flow->response_bytes - packet->payload >= LARGE_BYTES)
+		flow->answered = 0;
+	if (flow->answered == 0 || !begins_message(skb, flow, packet))
+		return;
+	now = bpf_ktime_get_ns() >> CLOCK_SHIFT | 1;
+	gap = now - flow->answered;
+	if (flow->flags & FLOW_RESTARTED) {
+		if (gap < MESSAGE_GAP)
+			return;
+		flow->multiplexed = MULTIPLEXED_RESPONSES;
+		set_phase(m, flow, PHASE_BUSY);
+	} else if (gap < LATE_GAP || gap < (flow->answered - flow->since) / 4) {
+		return;
+	} else if (flow->multiplexed == 0 && now - flow->since <= RESPONSE_TIME_MAX) {
+		__sync_fetch_and_add(&service_of(m, flow)->late_time, now - flow->since);
+		__sync_fetch_and_add(&service_of(m, flow)->late, 1);
+	}
+	flow->answered = 0;
+}
+
+#endif

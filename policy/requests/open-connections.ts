@@ -1,0 +1,90 @@
+/**
+ * Adds open connections to the score as future load (`load.countConnections`; see
+ * docs/design/requests.md#open-connections).
+ *
+ *     connection term = weight × (connections ÷ capacity − the region's average)
+ *
+ * The datapath limits the difference between two nodes' terms to `openMax`, so waiting clients outweigh idle ones.
+ */
+import type { PolicySettings } from '../types.ts'
+import type { LearnedCluster, ReportingNode } from './learned-capacity.ts'
+import { DISTANT_MS, type LiveTerms, type OwnFacts } from './live-terms.ts'
+
+/** How much the open connections of a service say about its future load. Both values are from 0 to 1. */
+export interface ConnectionOutlook {
+  /** See `ServiceLoad.persistence`. */
+  persistence: number
+  /** Near 1 if connections stay open and almost nothing is in flight, as when a pool connects. */
+  quiet: number
+}
+
+/** From this many requests in flight per node on, a service is not quiet. */
+const BUSY_IN_FLIGHT = 0.25
+/** The few requests of a quiet service are handshakes and pings. Their times differ by this much between equal nodes. */
+const QUIET_SLACK_MS = 50
+/** From this value of `quiet` on, distances within a region are ignored. Beside a ping's time, any looks long. */
+const QUIET_IGNORES_DISTANCE = 0.25
+/** `openMax` of an idle cluster. It is below 1, the weight of one waiting client. */
+const IDLE_TERM_MAX = 0.9
+/** A node's term reaches `openMax` at the latest with this many more connections, plus a share of the average. */
+const SPAN = 3
+const SPAN_SHARE = 0.1
+
+export function connectionOutlook(reporting: readonly ReportingNode[], persistence: number): ConnectionOutlook {
+  let [inFlight, count] = [0, 0]
+  for (const { inService, requests } of reporting) {
+    if (!inService || requests === undefined) continue
+    inFlight += requests.inFlight
+    count++
+  }
+  return { persistence, quiet: persistence * Math.max(0, 1 - inFlight / Math.max(1, count) / BUSY_IN_FLIGHT) }
+}
+
+/** The argument `slackMs` of `CapacityLearner.learn`. */
+export function slackMsOf({ quiet }: ConnectionOutlook): number {
+  return QUIET_SLACK_MS * quiet ** 2
+}
+
+/** @param connections of each node, now; undefined if unknown */
+export function withConnections(
+  { terms, limits }: LiveTerms,
+  { nodes, average }: LearnedCluster,
+  connections: readonly (number | undefined)[],
+  { persistence, quiet }: ConnectionOutlook,
+  facts: Pick<OwnFacts, 'self' | 'rttMs'>,
+  { tolerance }: Pick<PolicySettings, 'tolerance'>,
+): LiveTerms {
+  const isNear = (i: number): boolean => i === facts.self || facts.rttMs(i) < DISTANT_MS
+  const region = { connections: 0, capacity: 0 }
+  nodes.forEach(({ inService, capacity }, i) => {
+    if (!inService || !isNear(i) || connections[i] === undefined) return
+    region.connections += connections[i]
+    region.capacity += capacity
+  })
+  const fair = region.capacity > 0 ? region.connections / region.capacity : 0
+  const openMax = persistence * (IDLE_TERM_MAX + Math.sqrt(average))
+  // A connection weighs as much as it has in flight on average.
+  const weight = Math.max((persistence * average) / Math.max(1, average, fair), openMax / (SPAN + SPAN_SHARE * fair))
+  // The score's own request, 1 ÷ capacity, would put all connections of a quiet service on the largest node.
+  const levelling = (i: number): number => quiet * (1 - 1 / nodes[i]!.configured)
+  const own = nodes[facts.self]!
+  return {
+    terms: terms.map(({ base, capacity, penalty }, i) => {
+      const excess = (connections[i] ?? fair * capacity) - fair * capacity
+      return {
+        base,
+        capacity,
+        penalty: (isNear(i) ? Math.max(0, 1 - quiet / QUIET_IGNORES_DISTANCE) * penalty : penalty) + levelling(i),
+        openExcess: excess,
+        // Another region gets only overflow traffic, however few connections it has.
+        openCost: nodes[i]!.inService && isNear(i) ? weight / capacity : 0,
+      }
+    }),
+    limits: {
+      keepUpTo: Math.max(limits.keepUpTo, limits.keepUpTo + levelling(facts.self)),
+      fullKeepUpTo: Math.min(limits.keepUpTo, (1 - quiet) * average + 1 / Math.max(1, own.configured) ** (1 - quiet)),
+      openTolerance: weight * tolerance * fair,
+      openMax,
+    },
+  }
+}

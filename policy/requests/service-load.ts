@@ -1,0 +1,95 @@
+/** Converts the measurements of one service into its part of the node's load report (docs/design/requests.md). */
+import {
+  type RequestLoad,
+  RequestLoadEstimator,
+  type RequestSample,
+  RESPONSE_SMOOTHING_MS,
+  smooth,
+} from './request-load.ts'
+
+/** Unlike the node's figures, `inFlight` and `responseMs` include the waits for late HTTP/2 responses. */
+export interface ServiceLoad extends RequestLoad {
+  connections: number
+  /**
+   * Requests that are long polls or wait for a very slow application. They are not in `inFlight`. Those that
+   * have ended lately are included, so that a node is not given new requests as soon as its clients give up.
+   */
+  stalled: number
+  /** From 0 to 1: how likely a new connection is to stay open after its first response. */
+  persistence: number
+}
+
+/** See `ServiceReading` in datapath/requests/service-counters.ts. */
+export interface FlowSample {
+  connections: number
+  opened: number
+  closed: number
+  brief: number
+  lasting: number
+  stalled: number
+  unanswered: number
+  late: number
+  lateMs: number
+}
+
+/** The flow table's count is exact but late, so it corrects the meter's count with this time constant. */
+const CORRECTION_MS = 700
+/** Stalled requests are forgotten with this time constant, or sooner over this many responses. */
+const STALL_MEMORY_MS = 20_000
+const STALL_MEMORY_RESPONSES = 200
+const PERSISTENCE_MS = 5_000
+/**
+ * This many lasting connections per second are assumed on top of the observed ones. The first pool of a quiet service
+ * is therefore balanced, even if a monitor connects every second.
+ */
+const LASTING_ASSUMED = 3
+
+export class ServiceLoadEstimator {
+  readonly #requests = new RequestLoadEstimator()
+  #connections = 0
+  #lateInFlight = 0
+  #recentStalls = 0
+  #lastingRate = 0
+  #briefRate = 0
+
+  add(requests: RequestSample, flows: FlowSample, elapsedMs: number): ServiceLoad {
+    const { late, lateMs } = flows
+    const load = this.#requests.add(
+      late === 0
+        ? requests
+        : {
+            ...requests,
+            responses: requests.responses + late,
+            timed: requests.timed + late,
+            sumMs: requests.sumMs + lateMs,
+            sumSquares: requests.sumSquares + lateMs ** 2 / late,
+          },
+      elapsedMs,
+    )
+    const counted = this.#connections + flows.opened - flows.closed
+    this.#connections = smooth(counted, flows.connections, elapsedMs || Infinity, CORRECTION_MS)
+    if (elapsedMs > 0) {
+      // A wait for a late response is seen only when it ends, so Little's law gives the number of such waits.
+      this.#lateInFlight = smooth(this.#lateInFlight, lateMs / elapsedMs, elapsedMs, RESPONSE_SMOOTHING_MS)
+      this.#lastingRate = smooth(this.#lastingRate, (1_000 * flows.lasting) / elapsedMs, elapsedMs, PERSISTENCE_MS)
+      this.#briefRate = smooth(this.#briefRate, (1_000 * flows.brief) / elapsedMs, elapsedMs, PERSISTENCE_MS)
+    }
+    const forgotten = elapsedMs / STALL_MEMORY_MS + requests.responses / STALL_MEMORY_RESPONSES
+    this.#recentStalls = this.#recentStalls * Math.exp(-forgotten) + flows.unanswered
+    const lasting = this.#lastingRate + LASTING_ASSUMED
+    return {
+      inFlight: load.inFlight + this.#lateInFlight,
+      rate: load.rate,
+      responseMs: load.responseMs,
+      precision: load.precision,
+      connections: Math.max(0, this.#connections),
+      stalled: Math.max(flows.stalled, this.#recentStalls),
+      persistence: lasting / (lasting + this.#briefRate),
+    }
+  }
+
+  /** The part of `inFlight` that the datapath's live count omits. */
+  get lateInFlight(): number {
+    return this.#lateInFlight
+  }
+}

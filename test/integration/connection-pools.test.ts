@@ -1,0 +1,82 @@
+/** Idle connections in a real cluster in node-IP mode, with the balancing settings of `dpr init`. */
+import { once } from 'node:events'
+import { createInterface } from 'node:readline'
+import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
+import { INIT_SECTIONS, onEveryHost } from '../../lab/bench/balance/init-config.ts'
+import type { Lab } from '../../lab/lab.ts'
+import { labDown, labUp } from '../../lab/up.ts'
+import { DISTANT_MS } from '../../policy/requests/live-terms.ts'
+import { uniqueName } from '../lab/labs.ts'
+import { olderDaemon } from '../older-version.ts'
+import { eventually } from '../patience.ts'
+import { temporaryDirectory } from '../temporary.ts'
+import { agreed, writeConfig } from './hosts.ts'
+
+const HOSTS = ['h1', 'h2', 'h3']
+const SECTIONS = { ...INIT_SECTIONS, policy: { slowStartMs: 0 } }
+const RELEASED = { ...SECTIONS, load: { source: 'requests' } }
+const name = uniqueName()
+const directory = temporaryDirectory('pools')
+let lab: Lab
+
+beforeAll(async () => {
+  const shape = { network: 'provider', segments: 1, hostsPerSegment: 3 } as const
+  lab = await labUp({
+    name,
+    ...shape,
+    loadSource: 'requests',
+    overrides: { ...onEveryHost(shape, SECTIONS), h2: RELEASED },
+  })
+})
+afterAll(() => labDown(name))
+
+/** Waits until h1 would redirect to both peers. The first path probes of a busy machine can make a peer look distant. */
+async function untilPeersAreNear(): Promise<void> {
+  await eventually(
+    'the peers of h1',
+    () => lab.peers('h1'),
+    (peers) => peers.every(({ eligible, requests }) => eligible && requests !== undefined),
+  )
+  await eventually(
+    'the paths of h1',
+    async () => (await lab.status('h1')).paths,
+    (paths) => paths.every((path) => ((path.mode && path[path.mode]?.rttMicros) ?? Infinity) < 1_000 * DISTANT_MS),
+  )
+}
+
+/** Opens connections one after the other and keeps them until the test ends. Returns how many each host has got. */
+async function openPool(entry: string, count: number): Promise<number[]> {
+  const script = `const http = require('node:http'), hosts = []
+    const next = () => http.get('http://${lab.host(entry).address}/', { agent: new http.Agent({ keepAlive: true }) }, (response) => {
+      hosts.push(response.headers['x-dpr-host'])
+      response.resume().on('end', () => (hosts.length < ${count} ? setTimeout(next, 10) : console.log(hosts.join())))
+    })
+    next()
+    setInterval(() => undefined, 1000)`
+  const child = lab.spawn('client', [process.execPath, '-e', script], 'pipe')
+  onTestFinished(async () => {
+    child.kill()
+    const flows = () => Promise.all(HOSTS.map(async (host) => (await lab.status(host)).activeFlows))
+    await eventually('the end of the pool', flows, (counts) => counts.every((open) => open === 0))
+  })
+  const [line] = (await once(createInterface(child.stdout!), 'line')) as [string]
+  return HOSTS.map((host) => line.split(',').filter((one) => one === host).length)
+}
+
+it('an entry node without load.countConnections keeps a whole pool', async () => {
+  expect(await openPool('h2', 30)).toEqual([0, 30, 0])
+})
+
+it('a pool is spread over all nodes', async () => {
+  await untilPeersAreNear()
+  expect(Math.min(...(await openPool('h1', 240)))).toBeGreaterThan(50)
+})
+
+it('a node of release 0.2.0 gets its part of a pool', async () => {
+  await lab.killDaemon('h3', 'SIGTERM')
+  writeConfig(lab, 'h3', lab.paths('h3').config, RELEASED)
+  await lab.startDaemon('h3', olderDaemon(directory, 'e8f4c2e5'))
+  await agreed(lab, HOSTS)
+  await untilPeersAreNear()
+  expect(Math.min(...(await openPool('h1', 240)))).toBeGreaterThan(50)
+})
