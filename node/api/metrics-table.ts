@@ -548,7 +548,7 @@ export const RESPONSE_TIME = {
   name: 'dpr_response_time_seconds',
   type: 'histogram',
   labels: ['service'],
-  help: 'Time from the last byte of a request to the first byte of its response, without network time.',
+  help: 'Time from the last byte of a request to the first byte of its response, without network time. Not updated while the service is multiplexed.',
 } as const
 
 /**
