@@ -240,8 +240,11 @@ export interface RequestDetail {
   services: readonly ServiceCounts[]
   /** Whether all other services are idle. */
   isComplete: boolean
-  /** Whether `responseMs` omits multiplexed requests, and so must not be shown. */
-  isMultiplexed: boolean
+  /**
+   * The mean response time for display; 0 if there is none, or a service is multiplexed. Unlike `responseMs`, it counts
+   * the slowest requests in full.
+   */
+  meanMs: number
 }
 
 /** See `ServiceLoad` in policy/requests/service-load.ts. */

@@ -2,10 +2,9 @@
  * Request metrics in the tail of a load report (load-report-codec.ts). Older releases relay the tail unchanged. They
  * read only the node's counts, or only the report's flow count. Numbers are on logarithmic scales.
  *
- *     tail      counts of the node │ flags 1 byte │ services
+ *     tail      counts of the node │ flags 1 byte │ meanMs 2 bytes │ services
  *     counts    inFlight 2 bytes │ responseMs 2 bytes │ rate 2 bytes │ precision 1 byte
- *     flags     bits 0…3: number of services; bit 4: complete; bit 5: multiplexed;
- *               bit 6: the first service has the counts of the node, and omits them
+ *     flags     bits 0…3: number of services; bit 4: complete; bit 5: the first service has the counts of the node, and omits them
  *     service   key 2 bytes │ connections 2 bytes │ stalled 1 byte │ persistence 1 byte, linear │ counts
  */
 import type { RequestCounts, RequestFigures, ServiceCounts } from '../types.ts'
@@ -16,8 +15,7 @@ export const LISTED_SERVICES_MAX = 7
 const SERVICE_BYTES = 6
 const COUNT_MASK = 0x0f
 const COMPLETE = 0x10
-const MULTIPLEXED = 0x20
-const SAME_COUNTS = 0x40
+const SAME_COUNTS = 0x20
 /** Two bytes cover 0.001 to 4 million in steps of 0.03 %, and one byte covers 0 to 65,000 in steps of 4 %. */
 const FINE = { unit: 0.001, steps: 2_048, max: 0xffff }
 const COARSE = { unit: 1, steps: 16, max: 0xff }
@@ -29,7 +27,8 @@ export function encodeRequests(figures: RequestFigures): Uint8Array {
   if (detail === undefined) return Uint8Array.from(own)
   const services = detail.services.slice(0, LISTED_SERVICES_MAX)
   const isComplete = detail.isComplete && services.length === detail.services.length
-  const bytes = [...own, services.length | (isComplete ? COMPLETE : 0) | (detail.isMultiplexed ? MULTIPLEXED : 0)]
+  const mean = encode(detail.meanMs, FINE)
+  const bytes = [...own, services.length | (isComplete ? COMPLETE : 0), mean >> 8, mean]
   services.forEach((service, i) => {
     const { key, stalled, persistence } = service
     const connections = encode(service.connections, FINE)
@@ -44,10 +43,10 @@ export function encodeRequests(figures: RequestFigures): Uint8Array {
 /** Any byte values decode to finite, non-negative numbers. A truncated list of services is ignored. */
 export function decodeRequests(bytes: Uint8Array): RequestFigures {
   const figures: RequestFigures = countsAt(bytes, 0)
-  const flags = bytes[REQUEST_BYTES]
-  if (flags === undefined) return figures
+  let at = REQUEST_BYTES + 3
+  if (bytes.length < at) return figures
+  const flags = bytes[REQUEST_BYTES]!
   const services: ServiceCounts[] = []
-  let at = REQUEST_BYTES + 1
   for (let i = 0; i < (flags & COUNT_MASK); i++) {
     const isSame = i === 0 && (flags & SAME_COUNTS) !== 0
     const end = at + SERVICE_BYTES + (isSame ? 0 : REQUEST_BYTES)
@@ -58,7 +57,11 @@ export function decodeRequests(bytes: Uint8Array): RequestFigures {
     services.push({ key, inFlight, responseMs, rate, precision, connections, stalled, persistence })
     at = end
   }
-  figures.detail = { services, isComplete: (flags & COMPLETE) !== 0, isMultiplexed: (flags & MULTIPLEXED) !== 0 }
+  figures.detail = {
+    services,
+    isComplete: (flags & COMPLETE) !== 0,
+    meanMs: decode(wordAt(bytes, REQUEST_BYTES + 1), FINE),
+  }
   return figures
 }
 

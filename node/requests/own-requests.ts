@@ -9,7 +9,7 @@ import { Memo } from '../memo.ts'
 import type { Service } from '../services/service.ts'
 import type { Slots } from '../routing/slots.ts'
 import { OwnService } from './own-service.ts'
-import type { ServiceFigures } from './service-times.ts'
+import { meanMsOf, type ServiceFigures } from './service-times.ts'
 
 export interface MeterAccess {
   /** Undefined in NAT mode, and if the host cannot run the eBPF programs that deliver connections to local sockets. */
@@ -144,7 +144,7 @@ export class OwnRequests {
     return {
       services: loaded.slice(0, count).map(({ key, load }) => ({ key, ...load })),
       isComplete: loaded.length <= count,
-      isMultiplexed: loaded.some(({ times }) => times.balancedBy !== 'requests'),
+      meanMs: meanMsOf(loaded.map(({ times }) => times)),
     }
   }
 }

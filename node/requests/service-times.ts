@@ -4,7 +4,7 @@
  */
 import { build, type Histogram } from 'hdr-histogram-js'
 import { WAIT_MS_MAX, type ServiceReading } from '../../datapath/requests/service-counters.ts'
-import { smooth } from '../../policy/requests/request-load.ts'
+import { RESPONSE_SMOOTHING_MS, smooth } from '../../policy/requests/request-load.ts'
 import type { BalancedBy } from '../schema/control-api.ts'
 
 /** Upper limits of the buckets of the response time metric. */
@@ -47,6 +47,8 @@ export class ServiceTimes {
   /** Long-poll threshold. See `RequestMeter.read`. */
   longPollMs = LONG_POLL_MS_MIN
   balancedBy: BalancedBy = 'requests'
+  /** The number and the sum of the latest response times, which decay with `RESPONSE_SMOOTHING_MS`. */
+  readonly latest = { count: 0, sumMs: 0 }
   readonly service: string
   /**
    * Two overlapping windows. Both record every value, and they are reset alternately. The first is the older one. An
@@ -76,6 +78,9 @@ export class ServiceTimes {
     const hasRequests =
       reading !== undefined && reading.responses + reading.waiting + reading.transfers + reading.late > 0
     this.#idleMs = hasRequests ? 0 : this.#idleMs + elapsedMs
+    const kept = this.isIdle ? 0 : Math.exp(-elapsedMs / RESPONSE_SMOOTHING_MS)
+    this.latest.count *= kept
+    this.latest.sumMs *= kept
     if (this.isIdle) {
       if (this.#counts.responses > 0) this.#counts = noCounts()
       this.#recent.length = 0
@@ -104,6 +109,8 @@ export class ServiceTimes {
       if (this.#recent.length === 0) this.#recent = [histogram(), histogram()]
       for (const recent of this.#recent) recent.recordValueWithCount(Math.round(timeMs * 1_000), count)
       counts.timed += count
+      this.latest.count += count
+      this.latest.sumMs += timeMs * count
       if (this.balancedBy !== 'requests') continue
       for (const [i, limitMs] of RESPONSE_BUCKETS_MS.entries()) if (timeMs <= limitMs) total.buckets[i]! += count
       total.count += count
@@ -145,6 +152,17 @@ export class ServiceTimes {
     const [older] = this.#recent
     return older === undefined || older.totalCount === 0 ? undefined : older.getValueAtPercentile(percentile) / 1_000
   }
+}
+
+/** Returns the recent mean response time of these services together, or 0 if it is not known. */
+export function meanMsOf(services: readonly ServiceTimes[]): number {
+  let [count, sumMs] = [0, 0]
+  for (const { balancedBy, latest } of services) {
+    if (balancedBy !== 'requests') return 0
+    count += latest.count
+    sumMs += latest.sumMs
+  }
+  return count > 0.01 ? sumMs / count : 0
 }
 
 function noCounts(): Record<'responses' | 'framed' | 'overlapped' | 'late' | 'timed' | 'overtaken', number> {

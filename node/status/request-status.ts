@@ -41,10 +41,11 @@ export function nodeRequestsJson(
   const reported = member.report.requests
   if (node === undefined || reported === undefined || member.status === 'dead' || member.status === 'left')
     return undefined
+  const meanMs = reported.detail?.meanMs ?? reported.responseMs
   return {
     inFlight: round(reported.inFlight),
     perSecond: round(reported.rate),
-    meanMs: reported.responseMs > 0 && reported.detail?.isMultiplexed !== true ? round(reported.responseMs) : null,
+    meanMs: meanMs > 0 ? round(meanMs) : null,
     capacity: round(node.capacity),
   }
 }

@@ -31,7 +31,7 @@ const serviceOf = (key: number, counts = FIGURES) => ({
   persistence: 0.2,
 })
 const tailOf = (services: ReturnType<typeof serviceOf>[]) =>
-  sourceCode('flows', { ...FIGURES, detail: { services, isComplete: true, isMultiplexed: true } }).tail!
+  sourceCode('flows', { ...FIGURES, detail: { services, isComplete: true, meanMs: 40 } }).tail!
 const read = (tail: Uint8Array) => requestsOf(sourceCode('flows', FIGURES).kind, tail)!
 
 it('services follow the bytes that older versions read', () => {
@@ -45,13 +45,13 @@ it('services follow the bytes that older versions read', () => {
         expect.toSatisfy((got: number) => Math.abs(got / value - 1) < (name === 'precision' ? 0.03 : 0.001)),
       ]),
     )
-  expect(read(tail).detail).toEqual({ services: services.map(near), isComplete: true, isMultiplexed: true })
+  expect(read(tail).detail).toEqual({ services: services.map(near), isComplete: true, meanMs: expect.closeTo(40, 1) })
 })
 
-it('a report takes 14 bytes with one service, and fits the tail with 1,024', () => {
-  expect(tailOf([serviceOf(1)])).toHaveLength(14)
+it('a report takes 16 bytes with one service, and fits the tail with 1,024', () => {
+  expect(tailOf([serviceOf(1)])).toHaveLength(16)
   const tail = tailOf(Array.from({ length: 1_024 }, (_, key) => serviceOf(key, { ...FIGURES, rate: key })))
-  expect([tail.length, read(tail).detail!.services.length, read(tail).detail!.isComplete]).toEqual([99, 7, false])
+  expect([tail.length, read(tail).detail!.services.length, read(tail).detail!.isComplete]).toEqual([101, 7, false])
 })
 
 it('any tail decodes to finite, non-negative numbers', () => {
@@ -60,5 +60,5 @@ it('any tail decodes to finite, non-negative numbers', () => {
     return [counts, ...(detail?.services ?? [])].flatMap(Object.values).every((one) => Number.isFinite(one) && one >= 0)
   }
   assert(property(uint8Array({ minLength: 7, maxLength: 127, size: 'max' }), isValid), { seed: 1 })
-  expect(read(tailOf([serviceOf(1)]).subarray(0, 13)).detail).toBeUndefined()
+  expect(read(tailOf([serviceOf(1)]).subarray(0, 15)).detail).toBeUndefined()
 })

@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
 import { emptyReading, type ServiceReading } from '../../../datapath/requests/service-counters.ts'
-import { ServiceTimes } from '../../../node/requests/service-times.ts'
+import { meanMsOf, ServiceTimes } from '../../../node/requests/service-times.ts'
 
 function after(reading: Partial<ServiceReading>, times = new ServiceTimes('web'), seconds = 5): ServiceTimes {
   for (let i = 0; i < seconds; i++) times.add({ ...emptyReading(), responses: 100, ...reading }, 1_000)
@@ -38,4 +38,15 @@ it('percentiles return after multiplexed traffic has ended', () => {
 it('overtaken requests are in the percentiles, but do not raise the long-poll threshold', () => {
   const times = after({ times: [[200, 70]], overtakenTimes: [[6_000, 30]] })
   expect([times.figures.p99Ms, times.longPollMs]).toEqual([expect.closeTo(6_000, -2), expect.closeTo(600, -1)])
+})
+
+it('the mean counts rare slow requests in full, and is unknown beside a multiplexed service', () => {
+  const pages = after({
+    times: [
+      [0, 95],
+      [2_000, 4],
+    ],
+    overtakenTimes: [[4_000, 1]],
+  })
+  expect([meanMsOf([pages]), meanMsOf([pages, after({ overlapped: 100 })])]).toEqual([expect.closeTo(120), 0])
 })

@@ -28,7 +28,7 @@ function placed(nodes: Node[], count: number, { countsConnections = true, isWait
     const second = { ...NO_SERVICE_LOAD, ...other, key: service.key ^ 1 }
     const rate = own.rate + second.rate
     const responseMs = rate > 0 ? (own.rate * own.responseMs + second.rate * second.responseMs) / rate : 0
-    const detail = { services: [own, second], isComplete: true, isMultiplexed: false }
+    const detail = { services: [own, second], isComplete: true, meanMs: 0 }
     const counts = {
       inFlight: own.inFlight + second.inFlight,
       rate,
