@@ -108,6 +108,8 @@ export class DestinationChoice {
       const isInGrace = affinity && nowMs <= this.#values[COUNTER.leaseUntilMs]! + AFFINITY_GRACE_MS
       if (!isInGrace) return packet.local(REASON['lease-expired'])
     }
+    // A stopping entry node resets the flows that it redirects from its node IP. The local server outlasts the stop.
+    if (!isRemote && this.#routing.closing.has(packet.destination)) return packet.local(REASON['ring-empty'])
     if (affinity) return this.byMaglev(table, REASON.affinity)
     const isCrowded = this.isCrowded(nowMs)
     if (isCrowded || stateless) {

@@ -81,6 +81,14 @@ export function ownAddressRules(Kind: typeof Harness): void {
       expect(sent).toEqual(new Set(['1 5000', '2 5000']))
     })
 
+    it('stay local if they begin while the node stops, unlike the flows of a VIP', () => {
+      const h = cluster({ ring: Uint16Array.of(C), localLimit: 0 })
+      h.change({ addresses: h.snapshot.addresses.map((one) => (one.own ? { ...one, isClosing: true } : one)) })
+      const ack = { flags: 'A', sequence: 1_001, acknowledgement: 5_000 }
+      const packets = [tcpPacket(to), tcpPacket({ ...to, ...ack }), udpPacket(to), tcpPacket({ sourcePort: 3 })]
+      expect(packets.map((packet) => h.send(packet))).toEqual(['local', 'local', 'local', 'ipip c'])
+    })
+
     it('are delivered locally and unchanged below the local limit', () => {
       const h = cluster({ localLimit: Infinity })
       for (const packet of [tcpPacket(to), tcpPacket({ ...to, flags: 'A', sequence: 1_001 }), udpPacket(to)]) {
