@@ -71,7 +71,7 @@ export class FreshHealth {
     this.#observedMs = nowMs()
     this.#readSockets()
     const [gaps, checks] = [new Map(gapsBefore), Map.groupBy(watch.status(), ({ service }) => service)]
-    const services = this.#local()
+    const services = this.#local().filter((local) => requiredOf(local, gaps.get(local.service.name)).length > 0)
     const probed = services.filter((local) => !this.#isObserved(local, gaps.get(local.service.name)))
     const probes = probed.reduce((sum, { addresses }) => sum + addresses.length, 0)
     const probedMs = FIRST_PROBE_MS + PROBE_BATCH_MS * Math.ceil(probes / PROBES_MAX)
@@ -91,14 +91,14 @@ export class FreshHealth {
   /** Whether a health check or a socket shows that the service's ports are open. */
   #isObserved(local: LocalService, gaps: readonly string[] | undefined): boolean {
     const { listeners } = this.#sockets
-    const { service, addresses } = local
+    const { service } = local
     const nodeIps = this.#parts.clusterState().addresses.filter(({ homes }) => homes.some(({ self }) => self))
     return uncheckedPorts(service).every((port) => {
       const has = (address: string | undefined) =>
         address !== undefined && listeners?.has(service.protocol, port, address)
       // Connections to an alias address may be delivered to the node IP.
       const isOpen = (address: string) => has(address) || nodeIps.some(({ own }) => has(own))
-      return addresses.some(isOpen) && requiredOf(local, gaps).every(isOpen)
+      return requiredOf(local, gaps).every(isOpen)
     })
   }
 

@@ -1,6 +1,7 @@
 /**
  * Decides which services are healthy enough after a deploy. A server may listen on only one address family or on only
- * some VIPs, so a service must be healthy somewhere, and wherever it was healthy before. Pure.
+ * some VIPs, or be down by design, as a database replica is. A service must therefore be healthy wherever it was healthy
+ * before, and nowhere else. Pure.
  */
 import { z } from 'zod'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
@@ -36,5 +37,5 @@ export function isRestored(local: LocalService, gaps?: readonly string[]): boole
   const { health, ipv6, refusedAt } = local.state
   const isHealthyAt = (address: string): boolean =>
     (isIpv6Text(address) ? ipv6 : health) === 'healthy' && !refusedAt.includes(address)
-  return local.addresses.some(isHealthyAt) && requiredOf(local, gaps).every(isHealthyAt)
+  return requiredOf(local, gaps).every(isHealthyAt)
 }

@@ -86,7 +86,8 @@ test.each<[string, NodeState, NodeState, boolean, service?: string]>([
   ['the server refuses the same VIP as before', refusing(B), refusing(B), true],
   ['the server refuses another VIP', refusing(B), refusing(A), false],
   ['a server that was down is back on IPv4', down('refused'), IPV4_ONLY, true],
-  ['a server stays down', down('failing'), down('failing'), false],
+  ['a replica stays down', down('failing'), down('failing'), true],
+  ['a server goes down', {}, down('failing'), false],
   ['the node does not run the service', {}, {}, true, ELSEWHERE],
 ])('%s', async (_what, before, after, isHealthy, service = UNCHECKED) => {
   const gaps = (await afterCommand(UNCHECKED, before)).health.gaps()
