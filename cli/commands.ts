@@ -29,6 +29,7 @@ export const COMMANDS: Readonly<Record<string, () => Promise<{ default: Command.
   console: () => import('./commands/console.ts'),
   'policy:show': () => import('./commands/policy/show.ts'),
   'policy:set': () => import('./commands/policy/set.ts'),
+  'policy:reset': () => import('./commands/policy/reset.ts'),
   ban: () => import('./commands/ban.ts'),
   unban: () => import('./commands/unban.ts'),
   bans: () => import('./commands/bans.ts'),

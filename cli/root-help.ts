@@ -21,6 +21,7 @@ const GROUPS: readonly (readonly [heading: string, ids: readonly string[]])[] = 
       'peers:forget',
       'policy:show',
       'policy:set',
+      'policy:reset',
     ],
   ],
   ['ACCESS CONTROL', ['ban', 'unban', 'bans']],

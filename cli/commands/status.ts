@@ -48,7 +48,10 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
   const facts: [string, string][] = [
     ['node', `${status.name} (${status.id})`],
     ['version', versionText(status, paint)],
-    ['policy', status.policy],
+    [
+      'policy',
+      status.policy + (status.isPolicySet ? ' (overrides the configuration files until dpr policy reset)' : ''),
+    ],
     [
       'datapath',
       `${status.datapath}${status.hook === null ? '' : ` at the ${status.hook} hook`}, snapshot ${status.snapshotVersion}`,

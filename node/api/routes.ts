@@ -95,7 +95,7 @@ export interface RouteActions {
   drainTimeoutMs: () => number
   /** Reloads the configuration. @throws NodeError, GossipError if the configuration is invalid */
   reload: () => ReloadJson
-  policy: Pick<ClusterPolicy, 'show' | 'write'>
+  policy: Pick<ClusterPolicy, 'show' | 'write' | 'reset'>
   /** Rotates the WireGuard key. @throws NodeError E_USAGE if encryption is off */
   rotateKey: () => Promise<RotateKeyJson>
   forgetting: Pick<Forgetting, 'forget' | 'recall'>
@@ -163,6 +163,7 @@ export function actionRoutes({
         return policy.write(change, force)
       },
     },
+    '/v1/policy/reset': { post: (body) => policy.reset(parseBody(policyBody.pick({ force: true }), body).force) },
     '/v1/wireguard/rotate-key': { post: () => rotateKey() },
     '/v1/peers/forget': {
       post: (body) => {

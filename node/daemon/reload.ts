@@ -33,7 +33,7 @@ import { Withdrawals } from './withdrawals.ts'
 export interface ReloaderParts {
   failover: Pick<FailoverRunner, 'setHooks'>
   names: Pick<DnsUpdates, 'update'>
-  cluster: Pick<Cluster, 'adopt'>
+  cluster: Pick<Cluster, 'adopt'> & { policy: Pick<Cluster['policy'], 'isSet'> }
   control: Pick<ControlPlane, 'adopt'> & { readonly clusterState: Pick<ClusterState, 'addresses' | 'members'> }
   drain: Pick<Drain, 'live'>
   datapath: Pick<WorkerDatapath, 'setProbeKeys'>
@@ -118,7 +118,12 @@ export class Reloader {
     this.#isPending = parts === undefined
     if (parts === undefined) return { changed: [], needRestart: [] }
     let isReachConfigured = false
-    const { config, keys, changed, needRestart } = reread(this.#config, () => {
+    const {
+      config,
+      keys,
+      changed: reloaded,
+      needRestart,
+    } = reread(this.#config, () => {
       const next = this.#read()
       isReachConfigured = next.reachedAt !== undefined
       return withReach(next, this.#reachedAt) ?? next
@@ -134,14 +139,17 @@ export class Reloader {
     this.#config = config
     if (isReachConfigured) this.#reachedAt = undefined
     this.#withdrawals.become(withdrawals)
+    const overridden = parts.cluster.policy.isSet ? reloaded.filter((key) => key.startsWith('policy.')) : []
+    const changed = reloaded.filter((key) => !overridden.includes(key))
+    const result = { changed, needRestart, ...(overridden.length > 0 && { overridden }) }
     const withdrawn = this.#withdrawals.names()
     const allowed = config.gossip.allow?.length ?? null
-    const facts = { keys: keys.fingerprints, allowed, changed, needRestart, ...(withdrawn.length > 0 && { withdrawn }) }
+    const facts = { keys: keys.fingerprints, allowed, ...result, ...(withdrawn.length > 0 && { withdrawn }) }
     const message =
       needRestart.length === 0 ? 'configuration reloaded' : 'configuration reloaded, but some keys need a restart'
     this.#log.info({ event: 'reloaded', ...facts }, message)
     parts.note({ type: 'reloaded', why: changed.length === 0 ? message : `${message}: ${changed.join(', ')}` })
-    return { changed, needRestart }
+    return result
   }
 
   /** Reloads in response to a signal. Errors are logged, because there is no caller to return them to. */

@@ -1,6 +1,8 @@
 /**
- * The cluster's active balancing policy: the one most recently set on any node, or else the one in this node's
- * configuration. A policy received by gossip is saved to disk and passed to the control plane. Peers can query whether
+ * The cluster's active balancing policy: the one most recently set on any node, or the one in this node's
+ * configuration if none was set since the last reset.
+ *
+ * A policy received by gossip is saved to disk and passed to the control plane. Peers can query whether
  * it is in effect. A policy from a newer version that cannot be parsed is relayed but not applied.
  */
 import { boottimeMs } from '../../system/linux/libc.ts'
@@ -18,6 +20,7 @@ import {
   POLICY_JSON,
   POLICY_SETTING,
   changedPolicy,
+  isPolicyReset,
   policyBytes,
   policyDifference,
   policyFrom,
@@ -69,8 +72,10 @@ type PolicyState = { version: number; writer: string | null; inForce: boolean }
 export class ClusterPolicy {
   readonly #options: ClusterPolicyOptions
   #policy: PolicyValue
-  /** The active cluster setting. Undefined while the configured policy applies. */
+  #configured: PolicyValue
+  /** The latest cluster setting, which may be a reset. */
   #setting: Setting | undefined
+  #isSet = false
   #user: PolicyUser | undefined
   readonly #saver: Saver
   readonly #eventLimit = new TokenBucket(EVENTS_PER_SECOND_MAX, EVENTS_BURST, boottimeMs())
@@ -81,7 +86,7 @@ export class ClusterPolicy {
 
   constructor(options: ClusterPolicyOptions) {
     this.#options = options
-    this.#policy = options.initial
+    this.#policy = this.#configured = options.initial
     const { membership, file, log, warnings } = options
     this.#saver = new Saver({
       write: () => file.save(membership.settings()),
@@ -95,9 +100,10 @@ export class ClusterPolicy {
     membership.onAsk(TOPIC_POLICY, () => new TextEncoder().encode(JSON.stringify(this.#stand())))
   }
 
-  /** Sets the policy from the configuration file. It applies only until a cluster-wide policy is set. */
+  /** Sets the policy from the configuration file. It applies only while no cluster-wide policy is set. */
   setInitial(policy: PolicyValue): void {
-    if (this.#setting !== undefined) return
+    this.#configured = policy
+    if (this.#isSet) return
     this.#policy = policy
     this.#user?.setPolicy(policy)
   }
@@ -108,7 +114,7 @@ export class ClusterPolicy {
 
   /** Whether a cluster-wide policy is set. It overrides all configuration files. */
   get isSet(): boolean {
-    return this.#setting !== undefined
+    return this.#isSet
   }
 
   /** Called at shutdown. Makes a last attempt to save unsaved settings. */
@@ -129,14 +135,22 @@ export class ClusterPolicy {
    * @throws NodeError E_USAGE, E_POLICY_DISTURBS, or E_FILE_UNWRITABLE if the policy was set but not saved
    */
   async write(change: Readonly<Record<string, unknown>>, force: boolean): Promise<PolicyJson> {
-    const policy = changedPolicy(this.#policy, change)
+    return this.#publish(changedPolicy(this.#policy, change), false, force)
+  }
+
+  /** Returns every node to the policy in its configuration file. Resolves and throws like `write`. */
+  async reset(force: boolean): Promise<PolicyJson> {
+    return this.#publish(this.#configured, true, force)
+  }
+
+  async #publish(policy: PolicyValue, isReset: boolean, force: boolean): Promise<PolicyJson> {
     if (this.#policy.name === 'hash' && policy.name !== 'hash' && !force) {
       throw new NodeError(
         'E_POLICY_DISTURBS',
         `switching the policy from hash to ${policy.name} would break redirected connections`,
       )
     }
-    this.#options.membership.writeSetting(POLICY_SETTING, policyBytes(policy))
+    this.#options.membership.writeSetting(POLICY_SETTING, policyBytes(policy, isReset))
     try {
       await this.#saving
     } catch (error) {
@@ -154,7 +168,7 @@ export class ClusterPolicy {
     const members = membership.members().filter(({ status }) => status === 'alive' || status === 'suspect')
     const asked = members.length <= POLICY_ASKED_MAX ? members : members.filter(({ self }) => self)
     const stands = await Promise.all(asked.map((member) => this.#standOf(member)))
-    const setting = this.#setting
+    const setting = this.#isSet ? this.#setting : undefined
     const writer = setting === undefined ? undefined : membership.members().find((m) => m.record.id === setting.writer)
     return {
       policy: { ...this.#policy },
@@ -210,8 +224,9 @@ export class ClusterPolicy {
     warnings.clear('policy')
     this.#setting = setting
     const before = this.#policy
-    this.#policy = policy
-    this.#user?.setPolicy(policy)
+    this.#isSet = !isPolicyReset(setting.value)
+    this.#policy = this.#isSet ? policy : this.#configured
+    this.#user?.setPolicy(this.#policy)
     this.#reportLater(before, setting)
   }
 
@@ -238,7 +253,7 @@ export class ClusterPolicy {
   #report(before: PolicyValue, setting: Setting, count: number): void {
     const member = this.#nameOf(setting)
     const others = count === 1 ? '' : `; ${count - 1} intermediate changes not logged`
-    const why = `${policyDifference(before, this.#policy)}, version ${setting.version}, set by ${member ?? setting.writer}${others}`
+    const why = `${policyDifference(before, this.#policy)}, version ${setting.version}, ${this.#isSet ? 'set' : 'reset'} by ${member ?? setting.writer}${others}`
     this.#options.book.record({ type: 'policy', ...(member === undefined ? {} : { member }), why })
   }
 }

@@ -32,8 +32,17 @@ const FLAGS: Readonly<Record<string, string>> = {
   slowStartMs: '--slow-start-ms',
 }
 
-export function policyBytes(policy: PolicyValue): Uint8Array {
-  return new TextEncoder().encode(JSON.stringify(Object.fromEntries(KEYS.map((key) => [key, policy[key]]))))
+/**
+ * @param isReset whether every node shall return to its configuration file. Older versions ignore that mark, and apply
+ * `policy`, which is then the one in the writer's file.
+ */
+export function policyBytes(policy: PolicyValue, isReset = false): Uint8Array {
+  const values = Object.fromEntries(KEYS.map((key) => [key, policy[key]]))
+  return new TextEncoder().encode(JSON.stringify({ ...values, ...(isReset && { reset: true }) }))
+}
+
+export function isPolicyReset(bytes: Uint8Array): boolean {
+  return z.object({ reset: z.literal(true) }).safeParse(parseJson(bytes, POLICY_JSON)).success
 }
 
 /**

@@ -117,6 +117,8 @@ export interface ReloadJson {
   changed: string[]
   /** Changed keys that take effect only after a restart. */
   needRestart: string[]
+  /** Changed keys that take effect only after `dpr policy reset`. Absent if there are none. */
+  overridden?: string[]
 }
 
 export type ServiceHealth = 'healthy' | 'failing' | 'refused'
@@ -267,7 +269,7 @@ export interface ServiceRequestsJson {
 /** Response to `GET /v1/policy` and `POST /v1/policy {change, force}`: the cluster-wide load balancing policy. */
 export interface PolicyJson {
   policy: { name: string; tolerance: number; z: number; minLoad: number; slowStartMs: number }
-  /** Version of the setting. 0 means that no policy was set at run time, so the configuration file applies. */
+  /** Version of the setting. 0 means that no policy is set at run time, so the configuration file applies. */
   version: number
   /** The node that set the policy. `name` is null if the node is no longer known. */
   setBy: { id: string; name: string | null } | null
@@ -379,6 +381,8 @@ export interface StatusJson {
   name: string
   id: string
   policy: string
+  /** Present while `dpr policy set` overrides the policy in the configuration file. */
+  isPolicySet?: true
   /** The datapath in use. */
   datapath: 'tun' | 'bpf'
   /** Why `datapath.engine: auto` selected the TUN datapath, and what to do about it; otherwise null. */

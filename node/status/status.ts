@@ -162,6 +162,7 @@ export function statusJson(
     name: record.name,
     id: record.id,
     policy: policy.name,
+    ...(host.isPolicySet && { isPolicySet: true as const }),
     datapath: host.datapath,
     datapathReason: host.datapathReason,
     hook: host.hook,

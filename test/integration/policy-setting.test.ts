@@ -2,7 +2,9 @@
  * `dpr policy set` on a three-node cluster. All nodes apply the policy within 2 s, existing connections survive every
  * change, and new connections follow the new policy.
  */
+import { readFileSync, writeFileSync } from 'node:fs'
 import { afterAll, beforeAll, expect, it } from 'vitest'
+import { parse, stringify } from 'yaml'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { EventJson, PolicyJson } from '../../node/schema/control-api.ts'
@@ -80,4 +82,16 @@ it('persists when all daemons are killed right after the change: first on the no
   await eventually('policy of h3', known(['h3']), isKnown)
   for (const host of ['h1', 'h2']) await lab.startDaemon(host)
   await eventually('policies', known(HOSTS), isKnown)
+})
+
+it('a reload and the status name the override, and a reset applies the file', async () => {
+  const file = lab.paths('h2').config
+  const config = parse(readFileSync(file, 'utf8'))
+  writeFileSync(file, stringify({ ...config, policy: { ...config.policy, name: 'local' } }))
+  expect(await dpr('h2', 'node', 'reload')).toEqual({ changed: [], needRestart: [], overridden: ['policy.name'] })
+  expect((await lab.exec('h2', ['dpr', 'status'])).stdout).toMatch(/router \(overrides .* dpr policy reset\)/u)
+  await dpr('h1', 'policy', 'reset')
+  const policies = () => Promise.all(HOSTS.map(async (host) => (await lab.status(host)).policy))
+  await eventually('the configured policies', policies, (names) => names.join() === 'ring,local,ring')
+  expect((await lab.status('h2')).isPolicySet).toBeUndefined()
 })

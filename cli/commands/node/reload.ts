@@ -16,9 +16,13 @@ export default class NodeReload extends Command {
 
   override async run(): Promise<void> {
     const { flags } = await this.parse(NodeReload)
-    const { changed, needRestart } = await controlPost<ReloadJson>(flags.socket, '/v1/reload')
-    if (flags.json) this.log(jsonText({ changed, needRestart }))
-    else this.log(changed.length === 0 ? 'no changes applied' : `applied: ${changed.join(', ')}`)
+    const result = await controlPost<ReloadJson>(flags.socket, '/v1/reload')
+    const { changed, needRestart, overridden } = result
+    if (flags.json) this.log(jsonText(result))
+    else {
+      this.log(changed.length === 0 ? 'no changes applied' : `applied: ${changed.join(', ')}`)
+      if (overridden) this.log(`overridden by dpr policy set: ${overridden.join(', ')}; run dpr policy reset to apply`)
+    }
     if (needRestart.length > 0)
       throw new NodeError('E_RELOAD_PARTIAL', `restart required for: ${needRestart.join(', ')}`)
   }

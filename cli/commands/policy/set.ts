@@ -1,20 +1,13 @@
 /**
  * `dpr policy set`: changes the balancing policy of the running cluster. Existing connections keep their backend node.
  */
-import { setTimeout as sleep } from 'node:timers/promises'
 import { Args, Command, Flags } from '@oclif/core'
 import { POLICY_NAMES } from '../../../node/config/keys.ts'
-import type { PolicyJson } from '../../../node/schema/control-api.ts'
-import { controlGet, controlPost } from '../../../node/api/control-client.ts'
 import { numberOrText } from '../../../node/members/policy-setting.ts'
 import { responseText } from '../../output.ts'
 import { terminalWidth } from '../../tables.ts'
 import { socketFlags } from '../../socket-flags.ts'
-import { isEverywhere, renderPolicy } from './show.ts'
-
-/** How long to wait for all nodes to apply the policy. If all nodes are reachable, they apply it within 2 s. */
-const WAIT_MS = 2_000
-const POLL_MS = 100
+import { changePolicy, renderPolicy } from './show.ts'
 
 export default class PolicySet extends Command {
   static override summary = 'Set the cluster-wide balancing policy. Omitted settings keep their values.'
@@ -52,11 +45,7 @@ export default class PolicySet extends Command {
       text === undefined ? [] : [[key, numberOrText(text)] as const],
     )
     const change = { name: args.name, ...Object.fromEntries(numbers) }
-    let policy = await controlPost<PolicyJson>(socket, '/v1/policy', { change, force })
-    for (let waitedMs = 0; waitedMs < WAIT_MS && !isEverywhere(policy); waitedMs += POLL_MS) {
-      await sleep(POLL_MS)
-      policy = await controlGet<PolicyJson>(socket, '/v1/policy')
-    }
+    const policy = await changePolicy(socket, '/v1/policy', { change, force })
     this.log(responseText(policy, json, (answer) => renderPolicy(answer, terminalWidth())))
   }
 }

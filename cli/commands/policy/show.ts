@@ -1,12 +1,17 @@
 /** `dpr policy show`: shows the cluster's balancing policy, who set it, and which nodes have applied it. */
+import { setTimeout as sleep } from 'node:timers/promises'
 import { Command } from '@oclif/core'
 import type { PolicyJson } from '../../../node/schema/control-api.ts'
-import { controlGet } from '../../../node/api/control-client.ts'
+import { controlGet, controlPost } from '../../../node/api/control-client.ts'
 import { POLICY_ASKED_MAX } from '../../../node/members/policy-setting.ts'
 import { duration } from '../../../node/format.ts'
 import { responseText } from '../../output.ts'
 import { socketFlags } from '../../socket-flags.ts'
 import { factTable, terminalWidth } from '../../tables.ts'
+
+/** How long to wait for all nodes to apply a change. If all nodes are reachable, they apply it within 2 s. */
+const WAIT_MS = 2_000
+const POLL_MS = 100
 
 export default class PolicyShow extends Command {
   static override summary = 'Show the balancing policy, who set it, and which nodes have applied it.'
@@ -19,7 +24,17 @@ export default class PolicyShow extends Command {
   }
 }
 
-export function isEverywhere({ members }: PolicyJson): boolean {
+/** Posts a change, and returns the policy once all nodes have applied it or the wait is over. */
+export async function changePolicy(socket: string, route: string, body: Record<string, unknown>): Promise<PolicyJson> {
+  let policy = await controlPost<PolicyJson>(socket, route, body)
+  for (let waitedMs = 0; waitedMs < WAIT_MS && !isEverywhere(policy); waitedMs += POLL_MS) {
+    await sleep(POLL_MS)
+    policy = await controlGet<PolicyJson>(socket, '/v1/policy')
+  }
+  return policy
+}
+
+function isEverywhere({ members }: PolicyJson): boolean {
   return members.every(({ inStep }) => inStep === true || (inStep === null && members.length > POLICY_ASKED_MAX))
 }
 

@@ -50,7 +50,7 @@ function reloader(before = config({}), next = config({}, { capacity: 2 })) {
   const parts: ReloaderParts = {
     failover: { setHooks: () => undefined },
     names: { update: () => undefined },
-    cluster: { adopt: () => heard.push('cluster') },
+    cluster: { policy: { isSet: false }, adopt: () => heard.push('cluster') },
     control: {
       adopt: ({ capacity, published }) =>
         heard.push(`control ${capacity}${published.map((one) => ` ${one}`).join('')}`),

@@ -217,3 +217,27 @@ describe('the settings file', () => {
     expect((await new SettingsFile(dir).load())[0]).toEqual(membership.written.map(({ signed }) => signed))
   })
 })
+
+describe('a reset', () => {
+  test("returns to this node's latest file, also after a restart", async () => {
+    const policy = policyOf()
+    await policy.write({ name: 'ring' }, false)
+    policy.setInitial({ ...INITIAL, z: 3 })
+    expect(await policy.reset(false)).toMatchObject({ policy: { ...INITIAL, z: 3 }, version: 0, setBy: null })
+    policy.setInitial({ ...INITIAL, z: 4 })
+    expect([policy.isSet, used.at(-1)!.z]).toEqual([false, 4])
+    expect(policyOf()).toMatchObject({ isSet: false, policy: INITIAL })
+  })
+
+  test("gives older versions the writer's configured policy", async () => {
+    await policyOf().reset(false)
+    expect(policyFrom(membership.settings()[0]!.value)).toEqual(INITIAL)
+  })
+
+  test('leaves the hash policy only by force', async () => {
+    const policy = policyOf()
+    await policy.write({ name: 'hash' }, false)
+    await expect(policy.reset(false)).rejects.toMatchObject({ code: 'E_POLICY_DISTURBS' })
+    expect((await policy.reset(true)).policy).toEqual(INITIAL)
+  })
+})
