@@ -10,8 +10,8 @@ export const SCORE_ONE = 256
 export const OPEN_COST_SHIFT = 24
 export const CLOCK_SHIFT = 10
 export const TIME_STEPS = 16
-export const TIME_BINS = 336
-export const OVERTAKEN_BINS = 48
+export const TIME_BINS = 323
+export const OVERTAKEN_BINS = 29
 export const LARGE_BYTES = 131072
 export const PHASE_IDLE = 0
 export const PHASE_OPENING = 1
@@ -108,7 +108,7 @@ export const SERVICE_TIMES = {
   isQuic: 44,
   sendsTickets: 48,
   bins: 52,
-  bytes: 1588,
+  bytes: 1460,
 } as const
 export const METER = {
   isOn: 0,
@@ -129,6 +129,6 @@ export const METER = {
   buckets: 264448,
   numbers: 1050880,
   services: 1054976,
-  connections: 4307200,
-  bytes: 4315392,
+  connections: 4045056,
+  bytes: 4053248,
 } as const

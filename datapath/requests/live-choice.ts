@@ -145,7 +145,8 @@ export class LiveChoice {
     const load = Math.max(0, words[at + TERMS.base / 4]! + words[at + TERMS.live / 4]! * SCORE_ONE) + SCORE_ONE
     const own = this.#openTerm(words[METER.self / 4]!)
     const limit = words[this.#limitsAt + SCORE_SET.openMax / 4]!
-    const open = within(own, limit) + within(this.#openTerm(member) - own, limit)
+    const difference = words[at + TERMS.openCost / 4] === 0 ? 0 : this.#openTerm(member) - own
+    const open = within(own, limit) + within(difference, limit)
     return Math.min(
       WORD_MAX,
       Math.floor((load * words[at + TERMS.cost / 4]!) / SCORE_ONE) + words[at + TERMS.penalty / 4]! + open,

@@ -64,6 +64,7 @@ const IDLE_MS = 12_000
 const STALLED_MS = 30_000
 /** A multiplexed flow counts as one request in flight for this long after its latest request. */
 const BUSY_MS = 1_000
+const POSTPONED_MAX = 2
 const LASTING_MS = 1_000
 /** An empty table is scanned this often even without a sign of new entries, in case a scan just missed one. */
 const EMPTY_SCAN_MS = 5_000
@@ -76,8 +77,10 @@ export class RequestMeter {
   readonly #bytes: Uint8Array
   readonly #view: DataView
   readonly #transfers = new Transfers(BUCKETS * METER_WAYS)
-  /** By index of the terms: the live count that the scan has found, minus the count before the scan. */
-  readonly #correction = new Int32Array(METER_TERMS)
+  /** By index of the terms: the live counts before the scan, those that it has found, and the corrections put off. */
+  readonly #before = new Int32Array(METER_TERMS)
+  readonly #counted = new Int32Array(METER_TERMS)
+  readonly #postponed = new Uint8Array(METER_TERMS)
   /** By service number. */
   #services = new Map<number, ServiceCounters>()
   /** One more than the highest member index that has had a live count. */
@@ -170,14 +173,15 @@ export class RequestMeter {
 
   #scan(scan: Scan): void {
     const words = this.#words
-    const correction = this.#correction
     this.#emptyMs = scan.nowMs
     this.#clock = words[METER.now / 4]!
     this.#halfOpen = 0
     this.#redirected = 0
     for (let set = 0; set < SCORE_SETS; set++) {
-      for (let member = 0; member < this.#members; member++)
-        correction[set * METER_MEMBERS + member] = -this.sets[set]!.live(member)
+      for (let member = 0; member < this.#members; member++) {
+        this.#before[set * METER_MEMBERS + member] = this.sets[set]!.live(member)
+        this.#counted[set * METER_MEMBERS + member] = 0
+      }
     }
     for (let bucket = 0; bucket < BUCKETS; bucket++) {
       const tags = (METER.buckets + bucket * METER_BUCKET.bytes) / 4
@@ -193,11 +197,21 @@ export class RequestMeter {
     words[METER.hasRedirected / 4] = Number(this.#redirected > 0)
     words[METER.isFlooded / 4] = Number(this.#halfOpen > HALF_OPEN_MAX)
     for (let set = 0; set < SCORE_SETS; set++) {
-      for (let member = 0; member < this.#members; member++) {
-        const change = correction[set * METER_MEMBERS + member]!
-        if (change !== 0) this.sets[set]!.addLive(member, change)
-      }
+      for (let member = 0; member < this.#members; member++) this.#correct(set, member)
     }
+  }
+
+  /**
+   * Corrects a live count. If it has changed during the scan, the scan may be wrong by one, which would turn a node away
+   * from an idle pool until the next scan. The correction then waits for a quieter scan, but not for long.
+   */
+  #correct(set: number, member: number): void {
+    const terms = set * METER_MEMBERS + member
+    const change = this.#counted[terms]! - this.#before[terms]!
+    const hasRaced = change !== 0 && this.sets[set]!.live(member) !== this.#before[terms]
+    if (hasRaced && this.#postponed[terms]!++ < POSTPONED_MAX) return
+    this.#postponed[terms] = 0
+    if (change !== 0) this.sets[set]!.addLive(member, change)
   }
 
   /** Counts one entry, or expires it if it is too old. @returns whether it stays in the table */
@@ -213,7 +227,7 @@ export class RequestMeter {
     if (read === undefined) scan.reading.set(service.name, (read = emptyReading()))
     if ((flags & FLOW_REDIRECTED) !== 0) {
       if (ageMs > ((flags & FLOW_UDP) === 0 ? REDIRECTED_MS : REDIRECTED_UDP_MS)) return false
-      if (phase === PHASE_OPENING) this.#correction[view.getUint16(at + METERED.terms, true)]!++
+      if (phase === PHASE_OPENING) this.#counted[view.getUint16(at + METERED.terms, true)]!++
       this.#redirected++
       read.redirected++
       return true
@@ -242,7 +256,7 @@ export class RequestMeter {
     }
     if (next === PHASE_OPENING) read.opening++
     else read.waiting++
-    this.#correction[terms]!++
+    this.#counted[terms]!++
     return true
   }
 

@@ -29,7 +29,7 @@ export function evaluateLoadSource(config: LoadConfig, support: MeterSupport): C
   if (source === 'requests' && countConnections === undefined && config.policy.name === 'above-average') {
     return [
       suggestion(
-        'requests: connection pools that open while the cluster is idle all stay on their entry node',
+        'requests: connection pools that open while the cluster is idle can stay on their entry node',
         'consider load.countConnections: true. It redirects on an idle cluster too, so first check whether the site ' +
           'keeps sessions on one node',
       ),

@@ -29,3 +29,19 @@ it.each<[name: string, sign: (meter: RequestMeter, words: Int32Array) => unknown
   sign(meter, words)
   expect([read(afterMs), read(afterMs + 100)]).toEqual([waiting, waiting])
 })
+
+it('a count that changes during a scan is corrected only by a later scan', () => {
+  const words = new Int32Array(METER.bytes / 4)
+  const meter = new RequestMeter(words, 1)
+  meter.configure(new Map([['web', [1]]]))
+  const [choice, bytes] = [meter.sets[0]!, new Uint8Array(words.buffer)]
+  words[METER.buckets / 4] = 1
+  bytes[METER.buckets + METER_BUCKET.flows + METERED.service] = 1
+  bytes[METER.buckets + METER_BUCKET.flows + METERED.phase] = layout.PHASE_WAITING
+  // The callback runs during the scan, and counts the request as the eBPF program would.
+  meter.read(0, () => (choice.addLive(0, 1), Infinity))
+  expect(choice.live(0)).toBe(1)
+  choice.addLive(0, 3)
+  meter.read(100, () => Infinity)
+  expect(choice.live(0)).toBe(1)
+})

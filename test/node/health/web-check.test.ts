@@ -176,6 +176,20 @@ it('requests an expensive page rarely, but notices a closed port at once', async
   await vi.waitFor(() => expect(getEventListeners(stopped.signal, 'abort')).toEqual([]), PATIENT)
 })
 
+it('backs off after two slow responses, so that it does not add to an overload', async () => {
+  const seconds: number[] = []
+  const port = await http((_, response) => {
+    seconds.push(nowMs / 1_000)
+    nowMs += nowMs < 5_000 ? 10 : 300
+    response.end()
+  })
+  for (let second = 0; second < 15; second++) {
+    nowMs = second * 1_000
+    await checkNow(port)
+  }
+  expect(seconds).toEqual([0, 1, 2, 3, 4, 5, 6, 12])
+})
+
 it('checks that reach one server by several addresses share a request', async () => {
   let requests = 0
   const port = await http((_, response) => response.writeHead(++requests === 1 ? 200 : 503).end())

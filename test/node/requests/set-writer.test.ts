@@ -95,6 +95,7 @@ describe('a pool that connects to an idle cluster', () => {
       [{ ...ping(0.1), persistence: 0.3 }, { rttMs: 2 }, { rttMs: 2 }],
       [10, 10, 10],
     ],
+    ['stays in its region if requests are slow', [ping(900), ping(900), { rttMs: 12 }], [15, 15, 0]],
     ['stays in its region', [{}, {}, { rttMs: 40 }], [15, 15, 0]],
     [
       'counts the connections of an older version',
@@ -143,4 +144,8 @@ describe('a fast service beside a slow one', () => {
     expect(waiting({ other: normal.other })).toBeGreaterThan(1))
   it('avoids an untried node on which the other service is slow', () =>
     expect(waiting({ other: busy(9_000, 2) })).toBeLessThanOrEqual(1))
+})
+
+it('a second request does not share a lightly loaded node with the first', () => {
+  expect(placed([busy(40, 25), busy(40, 15), busy(40, 15)], 1, { countsConnections: false })[0]).toBe(0)
 })

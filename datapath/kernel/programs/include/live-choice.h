@@ -52,7 +52,7 @@ verified_once __s32 score_of(__u32 member)
 	score = (__s64)((__u64)((load > 0 ? load : 0) + SCORE_ONE) * (__u32)terms->cost / SCORE_ONE) + terms->penalty;
 	own = open_term(&m->terms[terms_of(m, packet, m->self)]);
 	limit = m->sets[score_set_of(m, packet)].open_max;
-	score += within(own, limit) + within(open_term(terms) - own, limit);
+	score += within(own, limit) + (terms->open_cost != 0 ? within(open_term(terms) - own, limit) : 0);
 	return score < SCORE_MAX ? score : SCORE_MAX;
 }
 

@@ -15,8 +15,8 @@
 #define MESSAGE_GAP 500
 /* A mark lasts for this many responses, so that a rare coincidence on a serial flow costs few samples. */
 #define MULTIPLEXED_RESPONSES 64
-/* An HTTP/2 response is late if it follows the first one by this many microseconds, and by a quarter of its time. */
-#define LATE_GAP 2000
+/* An HTTP/2 response is late if it follows the first one by this many microseconds, and takes twice as long. */
+#define LATE_GAP 10000
 /* A request that takes longer than this, 10 s, is a long poll. */
 #define RESPONSE_TIME_MAX 9765625
 
@@ -35,19 +35,32 @@ inline_always int may_overlap(const struct metered *flow, const struct packet *p
 	return !is_udp(packet) && packet->acknowledged != flow->sent;
 }
 
-/* Call it with request data, before the timer restarts. */
-inline_always void note_overlap(struct meter *m, struct metered *flow, const struct packet *packet)
+/* Whether a flow is probably HTTP/1 over TLS: it is not HTTP/2, but its service is a web server. */
+inline_always int is_https1(struct meter *m, const struct metered *flow, const struct packet *packet)
 {
-	int is_retransmitted = !is_udp(packet) && packet->sequence != flow->received;
+	return (flow->flags & (FLOW_ENCRYPTED | FLOW_HTTP2 | FLOW_UDP)) == FLOW_ENCRYPTED &&
+	       (service_of(m, flow)->is_http2 || packet->service.port == 443 || packet->service.port == 8443);
+}
 
-	if (flow->stage != STAGE_OPEN || is_retransmitted || !may_overlap(flow, packet))
-		return;
+/* Call it with request data, before the timer restarts. */
+verified_once int note_overlap(__u32 hash)
+{
+	const struct packet *packet = this_packet();
+	struct meter *m = active_meter();
+	struct metered *flow = m ? find_metered(m, hash) : NULL;
+
+	if (!flow || !packet || flow->stage != STAGE_OPEN || !may_overlap(flow, packet))
+		return 0;
+	/* A retransmission. */
+	if (!is_udp(packet) && packet->sequence != flow->received)
+		return 0;
 	if (is_waiting(flow)) {
-		if (tick_meter(m) && m->now - flow->since >= MESSAGE_GAP)
+		if (!is_https1(m, flow, packet) && tick_meter(m) && m->now - flow->since >= MESSAGE_GAP)
 			flow->flags |= FLOW_RESTARTED;
 	} else if ((flow->flags & FLOW_ANSWERED) && flow->sent - packet->acknowledged < 1U << 24) {
 		flow->multiplexed = MULTIPLEXED_RESPONSES;
 	}
+	return 0;
 }
 
 /*
@@ -77,28 +90,34 @@ inline_always int is_http1_response(struct __sk_buff *skb, const struct packet *
 }
 
 /* Handles response data that no request seems to wait for, while `answered` is set. */
-inline_always void note_further_response(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct packet *packet)
+verified_once int note_further_response(struct __sk_buff *skb, __u32 hash)
 {
+	const struct packet *packet = this_packet();
+	struct meter *m = active_meter();
+	struct metered *flow = m ? find_metered(m, hash) : NULL;
 	__u32 now, gap;
 
+	if (!flow || !packet)
+		return 0;
 	if (flow->response_bytes - packet->payload >= LARGE_BYTES)
 		flow->answered = 0;
 	if (flow->answered == 0 || !begins_message(skb, flow, packet))
-		return;
+		return 0;
 	now = bpf_ktime_get_ns() >> CLOCK_SHIFT | 1;
 	gap = now - flow->answered;
 	if (flow->flags & FLOW_RESTARTED) {
 		if (gap < MESSAGE_GAP)
-			return;
+			return 0;
 		flow->multiplexed = MULTIPLEXED_RESPONSES;
 		set_phase(m, flow, PHASE_BUSY);
-	} else if (gap < LATE_GAP || gap < (flow->answered - flow->since) / 4) {
-		return;
+	} else if (gap < LATE_GAP || gap < flow->answered - flow->since) {
+		return 0;
 	} else if (flow->multiplexed == 0 && now - flow->since <= RESPONSE_TIME_MAX) {
 		__sync_fetch_and_add(&service_of(m, flow)->late_time, now - flow->since);
 		__sync_fetch_and_add(&service_of(m, flow)->late, 1);
 	}
 	flow->answered = 0;
+	return 0;
 }
 
 #endif

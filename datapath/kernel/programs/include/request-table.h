@@ -44,7 +44,8 @@ inline_always __u32 score_set_of(const struct meter *m, const struct packet *pac
 /* Returns the index of a node's terms for the packet's service. */
 inline_always __u32 terms_of(const struct meter *m, const struct packet *packet, __u32 member)
 {
-	return score_set_of(m, packet) * METER_MEMBERS + (member & (METER_MEMBERS - 1));
+	/* Older verifiers lose the bounds of the two parts when the compiler combines them, so mask the result. */
+	return opaque(score_set_of(m, packet) * METER_MEMBERS + (member & (METER_MEMBERS - 1)), member) & (METER_TERMS - 1);
 }
 
 /* Returns the meter if it measures this packet. It ignores fragments, IP options and extension headers. */

@@ -24,11 +24,11 @@
 /* Fraction bits of `open_cost`. One of many thousand connections adds very little to a score. */
 #define OPEN_COST_SHIFT 24
 #define CLOCK_SHIFT 10
-/* A log-linear histogram as in HdrHistogram: 16 bins per power of two, up to 17 s. */
+/* A log-linear histogram as in HdrHistogram: 16 bins per power of two, up to 10 s. */
 #define TIME_STEPS 16
-#define TIME_BINS 336
-/* Overtaken requests take over 2 s. They have their own copy of the last bins, after the others. */
-#define OVERTAKEN_BINS 48
+#define TIME_BINS 323
+/* Overtaken requests take over 3 s. They have their own copy of the last bins, after the others. */
+#define OVERTAKEN_BINS 29
 /* A response of at least this many bytes is classified as a large transfer. */
 #define LARGE_BYTES 131072
 
@@ -102,7 +102,7 @@ struct terms {
 	__u32 open; /* connections opened, minus those seen to close. It drifts and wraps, so only differences matter */
 	__u32 open_mark; /* a recent value of `open` */
 	__s32 open_excess; /* connections above the node's fair share when `open` was at the mark */
-	__u32 open_cost;
+	__u32 open_cost; /* 0 gives a peer the same connection term as this node */
 };
 
 struct score_set {
@@ -151,6 +151,8 @@ struct meter {
 	struct service_times services[METER_SERVICES];
 	__s32 connections[SERVICE_SLOTS]; /* open local connections by slot; written by the packet threads */
 };
+
+_Static_assert(sizeof(struct meter) <= 4 << 20, "Linux 5.10 limits a map value to 4 MiB");
 
 struct {
 	__uint(type, BPF_MAP_TYPE_ARRAY);

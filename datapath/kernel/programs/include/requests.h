@@ -111,19 +111,24 @@ inline_always void begin_wait(struct meter *m, struct metered *flow, __s32 size)
 	set_phase(m, flow, PHASE_WAITING);
 }
 
-inline_always void note_client_data(struct meter *m, struct metered *flow, const struct packet *packet, __s32 size)
+verified_once int note_client_data(__u32 hash, __s32 size)
 {
+	struct meter *m = active_meter();
+	struct metered *flow = m ? find_metered(m, hash) : NULL;
+
+	if (!flow)
+		return 0;
 	/* A client that gives up must not restart the timer, or the server's close would look like a fast response. */
 	if (size == TLS_ALERT_BYTES && (flow->flags & FLOW_ENCRYPTED))
-		return;
+		return 0;
 	if (size == SETTINGS_ACK_BYTES && (flow->flags & FLOW_ENCRYPTED))
 		note_http2(m, flow);
 	if (size == PING_BYTES && (flow->flags & FLOW_PINGED)) {
 		flow->flags &= ~FLOW_PINGED;
-		return;
+		return 0;
 	}
 	if (flow->response_bytes >= 16384 && is_two_updates(size))
-		return;
+		return 0;
 	if (is_acknowledging(size) && is_waiting(flow) && (flow->flags & FLOW_ENCRYPTED)) {
 		/*
 		 * Treat a small record as an HTTP/2 acknowledgment only if it arrives soon. A later one may be the end
@@ -131,11 +136,11 @@ inline_always void note_client_data(struct meter *m, struct metered *flow, const
 		 */
 		tick_meter(m);
 		if (m->now - flow->since < ACKNOWLEDGEMENT_DELAY)
-			return;
+			return 0;
 	}
 	if (size <= WINDOW_UPDATE_BYTES && !is_waiting(flow))
-		return;
-	note_overlap(m, flow, packet);
+		return 0;
+	note_overlap(hash);
 	if (flow->phase == PHASE_IDLE)
 		flow->stage = STAGE_OPEN;
 	/*
@@ -145,6 +150,7 @@ inline_always void note_client_data(struct meter *m, struct metered *flow, const
 	if (flow->phase != PHASE_OPENING && !(is_waiting(flow) && service_of(m, flow)->is_http2))
 		flow->ticket = 0;
 	begin_wait(m, flow, size);
+	return 0;
 }
 
 /*
@@ -197,7 +203,8 @@ inline_always __s32 follow_handshake(struct __sk_buff *skb, struct meter *m, str
 	return 0;
 }
 
-inline_always void note_client_datagram(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct packet *packet)
+inline_always void note_client_datagram(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct packet *packet,
+					__u32 hash)
 {
 	if (flow->stage != STAGE_OPEN && is_quic_handshake(skb, packet)) {
 		flow->flags |= FLOW_ENCRYPTED;
@@ -214,8 +221,51 @@ inline_always void note_client_datagram(struct __sk_buff *skb, struct meter *m, 
 	flow->flags &= ~FLOW_PINGED;
 	if ((flow->flags & FLOW_ENCRYPTED) && (packet->payload <= QUIC_CONTROL_BYTES || is_full_datagram(packet->payload)))
 		return;
-	note_overlap(m, flow, packet);
+	note_overlap(hash);
 	begin_wait(m, flow, 0);
+}
+
+/* Handles a client's first data after the SYN. Returns true if the data needs no further handling. */
+inline_always int note_first_data(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct packet *packet)
+{
+	__u8 type = 0;
+
+	flow->flags &= ~FLOW_SILENT;
+	if (service_of(m, flow)->greets > 0) {
+		service_of(m, flow)->greets--;
+		set_phase(m, flow, PHASE_OPENING);
+	}
+	/* However short it is, a first message is no control frame. */
+	if (packet->payload > WINDOW_UPDATE_BYTES || bpf_skb_load_bytes(skb, packet->payload_at, &type, 1) != 0 || type == TLS_HANDSHAKE)
+		return 0;
+	flow->stage = STAGE_OPEN;
+	begin_wait(m, flow, 0);
+	return 1;
+}
+
+/* Handles a client's data on a flow that has an entry. */
+verified_once int note_client_payload(struct __sk_buff *skb, __u32 hash)
+{
+	const struct packet *packet = this_packet();
+	struct meter *m = active_meter();
+	struct metered *flow = m ? find_metered(m, hash) : NULL;
+	__s32 size;
+
+	if (!flow || !packet)
+		return 0;
+	if (is_udp(packet)) {
+		note_client_datagram(skb, m, flow, packet, hash);
+		return 0;
+	}
+	if (!(flow->flags & FLOW_SILENT) || !note_first_data(skb, m, flow, packet)) {
+		int is_past_handshake = flow->stage >= STAGE_TICKETS;
+
+		size = is_past_handshake ? plaintext_of(flow, packet->payload) : follow_handshake(skb, m, flow, packet);
+		if (is_past_handshake || size > 0)
+			note_client_data(hash, size);
+	}
+	flow->received = packet->sequence + packet->payload;
+	return 0;
 }
 
 /* The part of `meter_request` for everything but data on an open flow. */
@@ -224,7 +274,6 @@ verified_once int note_client_packet(struct __sk_buff *skb, __u32 hash)
 	const struct packet *packet = this_packet();
 	struct meter *m = active_meter();
 	struct metered *flow;
-	__s32 size;
 
 	if (!m || !packet)
 		return 0;
@@ -233,27 +282,12 @@ verified_once int note_client_packet(struct __sk_buff *skb, __u32 hash)
 		flow = add_metered(m, packet, hash, m->self, packet->tcp_flags & SYN ? FLOW_SILENT : 0);
 	if (!flow)
 		return 0;
-	if (packet->tcp_flags & SYN) {
-		if (!m->is_flooded) {
-			set_phase(m, flow, PHASE_OPENING);
-			count_opened(m, flow);
-		}
-		return 0;
+	if (!(packet->tcp_flags & SYN))
+		return note_client_payload(skb, hash);
+	if (!m->is_flooded) {
+		set_phase(m, flow, PHASE_OPENING);
+		count_opened(m, flow);
 	}
-	if (flow->flags & FLOW_SILENT) {
-		flow->flags &= ~FLOW_SILENT;
-		if (service_of(m, flow)->greets > 0) {
-			service_of(m, flow)->greets--;
-			set_phase(m, flow, PHASE_OPENING);
-		}
-	}
-	if (is_udp(packet))
-		note_client_datagram(skb, m, flow, packet);
-	else if (flow->stage >= STAGE_TICKETS)
-		note_client_data(m, flow, packet, plaintext_of(flow, packet->payload));
-	else if ((size = follow_handshake(skb, m, flow, packet)) > 0)
-		note_client_data(m, flow, packet, size);
-	flow->received = packet->sequence + packet->payload;
 	return 0;
 }
 
@@ -452,8 +486,20 @@ inline_always void end_wait(struct meter *m, struct metered *flow)
 	flow->earlier = 0;
 }
 
+/* The same for the rare paths, where an inlined copy would take the verifier too long. */
+verified_once int end_wait_of(__u32 hash)
+{
+	struct meter *m = active_meter();
+	struct metered *flow = m ? find_metered(m, hash) : NULL;
+
+	if (flow)
+		end_wait(m, flow);
+	return 0;
+}
+
 /* Handles the server's first data on a connection whose client has sent none. */
-inline_always void note_greeting(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct packet *packet)
+inline_always void note_greeting(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct packet *packet,
+				 __u32 hash)
 {
 	flow->flags &= ~FLOW_SILENT;
 	if (!is_plain_response(skb, m, flow, packet)) {
@@ -464,7 +510,7 @@ inline_always void note_greeting(struct __sk_buff *skb, struct meter *m, struct 
 		service_of(m, flow)->greets++;
 	flow->stage = STAGE_OPEN;
 	if (is_waiting(flow))
-		end_wait(m, flow);
+		end_wait_of(hash);
 	else
 		set_phase(m, flow, PHASE_IDLE);
 }
@@ -488,7 +534,7 @@ inline_always void note_server_data(struct __sk_buff *skb, struct meter *m, stru
 	if (!count_sent_bytes(flow, packet))
 		return;
 	if (flow->flags & FLOW_SILENT) {
-		note_greeting(skb, m, flow, packet);
+		note_greeting(skb, m, flow, packet, hash);
 		return;
 	}
 	if (flow->stage == STAGE_HELLO) {
@@ -511,12 +557,13 @@ inline_always void note_server_data(struct __sk_buff *skb, struct meter *m, stru
 	if (flow->ticket == 0 || flow->response_bytes > PREAMBLE_BYTES_MAX)
 		flow->stage = STAGE_OPEN;
 	if (!is_waiting(flow)) {
-		note_further_response(skb, m, flow, packet);
+		if (flow->answered != 0)
+			note_further_response(skb, hash);
 		return;
 	}
 	if ((flow->flags & FLOW_RESTARTED) && is_http1_response(skb, packet))
 		flow->flags &= ~FLOW_RESTARTED;
-	end_wait(m, flow);
+	end_wait_of(hash);
 }
 
 /* The part of `meter_response` for everything but plain data on an open flow. */
@@ -542,7 +589,7 @@ verified_once int note_server_packet(struct __sk_buff *skb, __u32 hash)
 	 * fails fast would look idle. A client's GOAWAY frame, which is as long as a PING, expects no response.
 	 */
 	if (flow->phase == PHASE_OPENING || (flow->phase == PHASE_WAITING && !is_going_away(flow)))
-		end_wait(m, flow);
+		end_wait_of(hash);
 	free_metered(m, flow, hash);
 	return 0;
 }
