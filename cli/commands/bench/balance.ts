@@ -7,8 +7,8 @@ export default class BenchBalance extends Command {
   static override summary = REPORTS.balance
   static override description =
     'Sends the same requests to DPR as dpr init configures it, to HAProxy (if installed) and to DNS round robin, on four ' +
-    'hosts in network namespaces: with even and skewed arrivals, a slow host, a small host and keep-alive connections. ' +
-    'Also simulates 4 to 1,000 hosts. Takes about five minutes. Needs root, except with --simulated.'
+    'hosts in network namespaces: with even and skewed arrivals, a slow host, a small host, keep-alive connections, ' +
+    'a connection pool and HTTP/2. Also simulates 4 to 1,000 hosts. Takes about six minutes. Needs root, except with --simulated.'
   static override examples = ['<%= config.bin %> bench balance', '<%= config.bin %> bench balance --quick --simulated']
   static override flags = {
     ...benchFlags('balance'),
