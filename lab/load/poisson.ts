@@ -96,10 +96,11 @@ function sharesOf(plan: PoissonPlan): number[] {
 
 /** Opens the pool's connections one after the other, and tests each with a request. */
 async function openConnections(plan: PoissonPlan, { stop, abort }: LoadSignals): Promise<PooledConnection[]> {
-  const [random, shares] = [randomStream(plan.seed, 'pool'), sharesOf(plan)]
+  const shares = sharesOf(plan)
   const connections: PooledConnection[] = []
   while (plan.pool !== undefined && connections.length < plan.pool.connections && !stop.aborted) {
-    const url = plan.urls[indexByShare(random, shares)]!
+    // Multiples of the golden ratio keep even a small pool close to the weights.
+    const url = plan.urls[indexByShare(() => (connections.length * 0.618_034) % 1, shares)]!
     connections.push(pooledConnection(plan.pool.protocol, url, plan.timeoutMs, abort))
     await connections.at(-1)!.get('/')
     await pause(POOL_GAP_MS, stop)
