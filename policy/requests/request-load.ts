@@ -40,6 +40,12 @@ export class RequestLoadEstimator {
   #sumMs = 0
   #sumSquares = 0
 
+  /** Forgets this share of the recent load at once, because its clients have left. */
+  discount(share: number): void {
+    this.#inFlight *= 1 - share
+    this.#rate *= 1 - share
+  }
+
   add(sample: RequestSample, elapsedMs: number): RequestLoad {
     const kept = Math.exp(-elapsedMs / RESPONSE_SMOOTHING_MS)
     this.#inFlight = smooth(this.#inFlight, sample.inFlight, elapsedMs)

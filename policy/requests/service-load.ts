@@ -54,6 +54,9 @@ export class ServiceLoadEstimator {
 
   add(requests: RequestSample, flows: FlowSample, elapsedMs: number): ServiceLoad {
     const { late, lateMs } = flows
+    // When an application restarts, the load of its old pool must not decide where the new pool goes.
+    if (this.#connections > 0)
+      this.#requests.discount(Math.min(1, Math.max(0, flows.closed - flows.brief - flows.opened) / this.#connections))
     const load = this.#requests.add(
       late === 0
         ? requests

@@ -49,3 +49,12 @@ it.each([
   const nodes = [{ inService: true, capacity: 1, flows: 9, requests: new RequestLoadEstimator().add(sample, 100) }]
   expect(Number.isFinite(new Admission().limit(nodes, new CapacityLearner().learn(nodes, 100), 500, 0, 0))).toBe(isOn)
 })
+
+it('the load of a pool ends when the pool closes', () => {
+  const after = estimating()
+  expect(after(100, { connections: 15 }, { inFlight: 6, responses: 8 }).inFlight).toBeCloseTo(6)
+  expect(after(1, { connections: 15, closed: 15 })).toMatchObject({
+    inFlight: expect.closeTo(0),
+    rate: expect.closeTo(0),
+  })
+})
