@@ -205,7 +205,10 @@ export function hostConfig(spec: LabSpec, host: LabHostPlan): string {
     services: [{ protocol: 'tcp', port: SERVICE_PORT }],
     attachments: [{ interface: 'eth0', ...(!isRented && { segment: host.segment }) }],
     policy: { name: spec.policy },
-    load: spec.loadSource === 'flows' ? { source: 'flows', fullAt: spec.fullAt } : { source: spec.loadSource, countConnections: true },
+    load:
+      spec.loadSource === 'flows'
+        ? { source: 'flows', fullAt: spec.fullAt }
+        : { source: spec.loadSource, countConnections: true },
     datapath: { engine: spec.datapath },
     addressing: spec.addressing,
     // Daemons of older versions know neither of these keys.
