@@ -1,6 +1,7 @@
 /** Compares load source `requests` with a central least-connections balancer, in virtual time. */
 import { describe, expect, test } from 'vitest'
 import { type RequestSpec, type SimulatedHost, simulateRequests } from '../../lab/bench/balance/request-simulation.ts'
+import { median } from '../../lab/bench/statistics.ts'
 import { longIf } from '../long.ts'
 
 interface Shape {
@@ -28,8 +29,8 @@ function specOf(shape: Shape): Omit<RequestSpec, 'balancer'> {
   return { seed: 1, hosts, rate, serviceMs: (random) => (meanMs * (2 + 2 * random())) / 3, warmUpMs: 5_000, measuredMs }
 }
 
-function compared(shape: Shape) {
-  const spec = specOf(shape)
+function compared(shape: Shape, seed = 1) {
+  const spec = { ...specOf(shape), seed }
   const dpr = simulateRequests({ ...spec, balancer: 'dpr' })
   return { ...dpr, ratio: dpr.p99Ms / simulateRequests({ ...spec, balancer: 'leastconn' }).p99Ms }
 }
@@ -104,9 +105,11 @@ function manyHosts(size: number): void {
     ['half of the arrivals at a tenth of the hosts', { hot: { hosts: size / 10, share: 0.5 } }],
     ['a quarter of the hosts three times slower', { odd: { slower: 3 }, utilisation: 0.75 }],
   ])('%s: within 1.4 × a central balancer, and without oscillation', (_name, shape) => {
-    const { ratio, spread } = compared({ size, ...shape })
-    expect(ratio).toBeLessThanOrEqual(1.4)
-    expect(Math.max(...spread) / Math.min(...spread)).toBeLessThan(1.6)
+    // The extremes of a few seconds are noisy in a small cluster, so the median of several runs counts.
+    const runs = (size < 100 ? [1, 2, 3, 4, 5] : [1]).map((seed) => compared({ size, ...shape }, seed))
+    const swings = runs.map(({ spread }) => Math.max(...spread) / Math.min(...spread))
+    expect(Math.max(...runs.map(({ ratio }) => ratio))).toBeLessThanOrEqual(1.4)
+    expect(median(swings)).toBeLessThan(1.6)
   })
 }
 
