@@ -17,6 +17,8 @@
 #define OVERTAKEN_MAX 2929688
 /* A server that has spoken first is expected to do so until at most this many clients have spoken first. */
 #define GREETING_MEMORY 8
+/* Not a size. A part of a TLS record can have a slightly negative one. */
+#define NO_DATA (-0x10000)
 
 /*
  * Starts timing a request. Each data packet from the client restarts the timer, so that a slow client does not look
@@ -39,6 +41,11 @@ verified_once int note_client_data(__u32 hash, __s32 size)
 
 	if (!flow)
 		return 0;
+	if (flow->flags & FLOW_UDP) {
+		note_overlap(hash);
+		begin_wait(m, flow, 0);
+		return 0;
+	}
 	/* A client that gives up must not restart the timer, or the server's close would look like a fast response. */
 	if (size == TLS_ALERT_BYTES && (flow->flags & FLOW_ENCRYPTED))
 		return 0;
@@ -124,8 +131,8 @@ inline_always __s32 follow_handshake(struct __sk_buff *skb, struct meter *m, str
 	return 0;
 }
 
-inline_always void note_client_datagram(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct packet *packet,
-					__u32 hash)
+/* Returns true if the datagram is a request. */
+inline_always int note_client_datagram(struct __sk_buff *skb, struct meter *m, struct metered *flow, const struct packet *packet)
 {
 	if (flow->stage != STAGE_OPEN && is_quic_handshake(skb, packet)) {
 		flow->flags |= FLOW_ENCRYPTED;
@@ -133,17 +140,14 @@ inline_always void note_client_datagram(struct __sk_buff *skb, struct meter *m, 
 			set_phase(m, flow, PHASE_OPENING);
 			flow->stage = STAGE_TICKETS;
 		}
-		return;
+		return 0;
 	}
 	if (flow->stage == STAGE_NEW) {
 		flow->stage = STAGE_OPEN;
 		flow->flags |= service_of(m, flow)->is_quic ? FLOW_ENCRYPTED : 0;
 	}
 	flow->flags &= ~FLOW_PINGED;
-	if ((flow->flags & FLOW_ENCRYPTED) && (packet->payload <= QUIC_CONTROL_BYTES || is_full_datagram(packet->payload)))
-		return;
-	note_overlap(hash);
-	begin_wait(m, flow, 0);
+	return !(flow->flags & FLOW_ENCRYPTED) || (packet->payload > QUIC_CONTROL_BYTES && !is_full_datagram(packet->payload));
 }
 
 /* Handles a client's first data after the SYN. Returns true if the data needs no further handling. */
@@ -164,7 +168,7 @@ inline_always int note_first_data(struct __sk_buff *skb, struct meter *m, struct
 	return 1;
 }
 
-/* Handles a client's data on a flow that has an entry. */
+/* Follows a flow's handshake. Returns the size of the data that the client has sent beyond it, or NO_DATA. */
 verified_once int note_client_payload(struct __sk_buff *skb, __u32 hash)
 {
 	const struct packet *packet = this_packet();
@@ -173,20 +177,15 @@ verified_once int note_client_payload(struct __sk_buff *skb, __u32 hash)
 	__s32 size;
 
 	if (!flow || !packet)
-		return 0;
-	if (is_udp(packet)) {
-		note_client_datagram(skb, m, flow, packet, hash);
-		return 0;
-	}
-	if (!(flow->flags & FLOW_SILENT) || !note_first_data(skb, m, flow, packet)) {
-		int is_past_handshake = flow->stage >= STAGE_TICKETS;
-
-		size = is_past_handshake ? plaintext_of(flow, packet->payload) : follow_handshake(skb, m, flow, packet);
-		if (is_past_handshake || size > 0)
-			note_client_data(hash, size);
-	}
-	flow->received = packet->sequence + packet->payload;
-	return 0;
+		return NO_DATA;
+	if (is_udp(packet))
+		return note_client_datagram(skb, m, flow, packet) ? 0 : NO_DATA;
+	if ((flow->flags & FLOW_SILENT) && note_first_data(skb, m, flow, packet))
+		return NO_DATA;
+	if (flow->stage >= STAGE_TICKETS)
+		return plaintext_of(flow, packet->payload);
+	size = follow_handshake(skb, m, flow, packet);
+	return size > 0 ? size : NO_DATA;
 }
 
 /* The part of `meter_request` for everything but data on an open flow. */
@@ -203,9 +202,14 @@ verified_once int note_client_packet(struct __sk_buff *skb, __u32 hash)
 		flow = add_metered(m, packet, hash, m->self, packet->tcp_flags & SYN ? FLOW_SILENT : 0);
 	if (!flow)
 		return 0;
-	if (!(packet->tcp_flags & SYN))
-		return note_client_payload(skb, hash);
-	if (!m->is_flooded) {
+	if (!(packet->tcp_flags & SYN)) {
+		/* Two calls in a row need less stack than nested ones. */
+		__s32 size = note_client_payload(skb, hash);
+
+		if (size != NO_DATA)
+			note_client_data(hash, size);
+		flow->received = packet->sequence + packet->payload;
+	} else if (!m->is_flooded) {
 		set_phase(m, flow, PHASE_OPENING);
 		count_opened(m, flow);
 	}
