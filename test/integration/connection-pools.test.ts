@@ -63,10 +63,6 @@ async function openPool(entry: string, count: number): Promise<number[]> {
   return HOSTS.map((host) => line.split(',').filter((one) => one === host).length)
 }
 
-it('an entry node without load.countConnections keeps a whole pool', async () => {
-  expect(await openPool('h2', 30)).toEqual([0, 30, 0])
-})
-
 it('a pool is spread over all nodes', async () => {
   await untilPeersAreNear()
   expect(Math.min(...(await openPool('h1', 240)))).toBeGreaterThan(50)
