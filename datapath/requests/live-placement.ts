@@ -47,7 +47,8 @@ export class LivePlacement {
 
   /**
    * Adds a redirected flow to its backend node's live counts. `meter_redirected` in
-   * ../kernel/programs/include/redirected-requests.h subtracts it again when it detects the first response, and an early close.
+   * ../kernel/programs/include/redirected-requests.h subtracts it again when it detects the first response, or an
+   * early close.
    * @param ports client port in the upper 16 bits, service port in the lower 16 bits
    * @param slot the slot of the flow's service
    */

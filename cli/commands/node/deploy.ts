@@ -12,8 +12,8 @@ export default class NodeDeploy extends Command {
   static override summary = 'Drain this node, run a command, and undrain the node when it is healthy.'
   static override description =
     'Nodes take turns, so you can start the command on all nodes at once. It waits for the turn, drains the node, ' +
-    "waits for the local servers' connections, runs COMMAND without a shell, waits until the healthy services " +
-    'have returned, and undrains the node. If COMMAND fails (exit code 100) or a service stays unhealthy (101), the ' +
+    "waits for the local servers' connections, runs COMMAND without a shell, waits until the services are " +
+    'as healthy as before, and undrains the node. If COMMAND fails (exit code 100) or a service stays unhealthy (101), the ' +
     'node stays drained and blocks deploys on all other nodes (102) until it is undrained or deployed successfully.'
   static override usage = 'node deploy [FLAGS] -- COMMAND…'
   static override examples = [
