@@ -77,9 +77,9 @@ export class ClusterStateBuilder {
     history.setSlowStart(facts.slowStartMs)
     if (!facts.isAwaiting) index.giveUp()
     const lasting = this.#lastingOf(facts)
-    void this.#options.indexFile?.follow(index)
     const services = this.#services.update(facts.stored, lasting.serviceContext, facts.nowMs)
     const members = concludeMembers(facts, lasting, services, this.#memory)
+    void this.#options.indexFile?.follow(index)
     const plan = this.#planOf(facts, lasting, members)
     return Object.freeze({ number: ++this.#number, ...facts, ...lasting, ...members, services, plan, lasting })
   }

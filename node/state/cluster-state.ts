@@ -352,14 +352,14 @@ function conclude(
   { primary, servers }: ServiceStates,
   { isAnycast }: MembershipState,
   { engine: datapath, existing, own, nowMs }: RoundFacts,
-  { history, leases }: Memory,
+  { index: indices, history, leases }: Memory,
 ): KnownMember {
   const { record, report, status, self } = member
   const { index, acceptsOurs, hash, ways, probe } = basis
   const isPeer = !self && status !== 'left'
-  const last = history.lastWorkingMode(record.id)
+  const last = indices.workingMode(record.id)
   const path = isPeer ? choosePath(ways, datapath.paths, probe !== undefined, basis, last) : undefined
-  if (path?.probed !== undefined && path.open && path.mode !== undefined) history.setWorkingMode(record.id, path.mode)
+  if (path?.probed !== undefined && path.open && path.mode !== undefined) indices.setWorkingMode(record.id, path.mode)
   const mode = self ? 'self' : path?.mode
   const isOpen = self || path?.open === true
   const flows = datapath.flowsByMember[index] ?? 0

@@ -6,7 +6,6 @@
  * in between are not included in the reported load.
  */
 import type { Member, MemberRecord } from '../../gossip/types.ts'
-import type { ProbedMode } from './path-choice.ts'
 
 /** Retention time for flow count samples. No policy uses older load reports. */
 const SAMPLES_MS = 6_000
@@ -36,7 +35,6 @@ interface Remembered {
   changes: { sinceMs: number; able: boolean }[]
   /** Samples of the number of flows that this node redirects to the peer, oldest first. */
   samples: { atMs: number; flows: number }[]
-  wayOpenLast: ProbedMode | undefined
   /**
    * Whether the node advertises that it is draining, and since when; -Infinity if unchanged since it was first seen.
    */
@@ -151,15 +149,6 @@ export class MemberHistory {
     return wasAble && (!draining || nowMs - (this.drainingSinceMs(id) ?? -Infinity) < LEAVING_MS)
   }
 
-  /** Returns the last forwarding mode that probes confirmed as working for a peer. */
-  lastWorkingMode(id: string): ProbedMode | undefined {
-    return this.#byId.get(id)?.wayOpenLast
-  }
-
-  setWorkingMode(id: string, mode: ProbedMode): void {
-    this.#remembered(id).wayOpenLast = mode
-  }
-
   keepOnly(ids: ReadonlySet<string>): void {
     for (const id of this.#byId.keys()) if (!ids.has(id)) this.#byId.delete(id)
   }
@@ -173,7 +162,6 @@ export class MemberHistory {
         ableSinceMs: undefined,
         changes: [],
         samples: [],
-        wayOpenLast: undefined,
         draining: undefined,
       }
       this.#byId.set(id, known)

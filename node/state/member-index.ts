@@ -11,6 +11,7 @@ import { MEMBERS_MAX } from '../../datapath/counters.ts'
 import { replaceFileAtomic } from '../files/atomic-file.ts'
 import { readJsonFile } from '../files/json-file.ts'
 import { Saver, type SaverOptions } from '../files/saver.ts'
+import type { ProbedMode } from './path-choice.ts'
 
 export interface IndexedMember {
   index: number
@@ -25,6 +26,11 @@ export interface KeptIndex extends IndexedMember {
   bootId: string
   /** Incarnation of the first member record seen with this boot id. */
   incarnation: number
+  /**
+   * The last forwarding mode that probes confirmed as working. The next daemon continues with it. Otherwise the first
+   * probe reply would decide, and a brief switch to the tunnel drops full-size packets.
+   */
+  workingMode?: ProbedMode | undefined
 }
 
 export class MemberIndex {
@@ -88,6 +94,15 @@ export class MemberIndex {
     return this.#byId.get(id)
   }
 
+  workingMode(id: string): ProbedMode | undefined {
+    return this.#byId.get(id)?.workingMode
+  }
+
+  setWorkingMode(id: string, workingMode: ProbedMode): void {
+    const known = this.#byId.get(id)
+    if (known !== undefined && known.workingMode !== workingMode) this.#give(id, { ...known, workingMode })
+  }
+
   /** Frees the indices of all nodes not in `ids`. The index that was freed first is reused first. */
   keepOnly(ids: ReadonlySet<string>): void {
     for (const [id, { index }] of this.#byId) {
@@ -125,6 +140,7 @@ const schema = z.object({
         generation: index,
         firstGeneration: index,
         incarnation: index.default(0),
+        workingMode: z.enum(['mac', 'ipip', 'nat']).optional().catch(undefined),
       }),
     )
     .max(MEMBERS_MAX),

@@ -1,8 +1,10 @@
-/** When a joining node starts announcing its anycast routes. */
+/** When a joining node starts announcing its anycast routes, and what a restarted daemon remembers. */
 import { expect, it } from 'vitest'
 import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
 import type { PathState } from '../../../datapath/paths/path-states.ts'
 import { ClusterStateBuilder } from '../../../node/state/cluster-state-builder.ts'
+import { MemberIndexFile } from '../../../node/state/member-index.ts'
+import { scratchDirectory } from '../../scratch.ts'
 import { memberOf } from '../members.ts'
 import { factsOf, found } from '../cluster-states.ts'
 
@@ -52,4 +54,31 @@ it('routes are announced after ten seconds regardless of probe results', () => {
   const routes = joining()
   expect(routes('unknown', 100)).toBeUndefined()
   expect(routes('unknown', 10_100)).toEqual([SPREAD])
+})
+
+it.each<[what: string, before: [PathState, PathState], after: [PathState, PathState], mode: string]>([
+  ['the tunnel replies first', ['up', 'up'], ['unknown', 'up'], 'mac'],
+  ['only the tunnel worked, and no probe is answered yet', ['down', 'up'], ['unknown', 'unknown'], 'ipip'],
+])('a restarted daemon keeps the forwarding mode to a peer: %s', async (_what, before, after, mode) => {
+  const directory = scratchDirectory()
+  const record = { homes: [SPREAD], accepts: [SPREAD], protocol: { min: 2, max: 2 } }
+  const members = [memberOf('h1', record, { self: true }), memberOf('h2', record)]
+  const daemon = async (states: [PathState, PathState]) => {
+    const indexFile = new MemberIndexFile(directory, 'boot')
+    const builder = new ClusterStateBuilder({
+      startedMs: STARTED_MS,
+      slowStartMs: 0,
+      leases: { isReturning: () => false, note: () => undefined } as never,
+      left: { served: [], anycast: [] },
+      indexFile,
+      onOwnerChange: () => undefined,
+    })
+    const probed = found(...states).member(1, 1)!
+    const member = () => ({ ...probed, ipip: { ...probed.ipip, answeringSinceMs: probed.ipip.lastAnswerMs } })
+    const engine = { ...readDatapathState(sharedCounters(sharedCountersBuffer())), paths: { version: 1, member } }
+    const { known } = builder.make(factsOf({ members, engine, nowMs: STARTED_MS }))
+    await indexFile.leave()
+    return known[1]!.mode
+  }
+  expect([await daemon(before), await daemon(after)]).toEqual([mode, mode])
 })
