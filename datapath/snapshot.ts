@@ -180,6 +180,9 @@ export interface SnapshotAccess {
 /** A slot of `SnapshotTable.fixed` that belongs to no node. */
 export const NOT_FIXED = 0xffff
 
+/** Maximum number of pinned clients in a table, which the eBPF datapath's binary search can handle. */
+export const PINNED_MAX = 65_535
+
 export interface SnapshotTable {
   /**
    * Number of active flows up to which new flows are served locally. 0 redirects all new flows; Infinity redirects
@@ -194,6 +197,11 @@ export interface SnapshotTable {
    * regardless of the VIP, the ports and the load. Flows still get entries.
    */
   affinity?: true
+  /**
+   * With `affinity`: the clients that stay on a node other than that of their slot, as long as it is reachable and not
+   * refusing. Pairs of affinity hash and member index, sorted by hash; at most `PINNED_MAX`.
+   */
+  pinned?: Uint32Array
   /**
    * True if this node does not run the table's services. A new flow is then never served locally, not even after the
    * lease has expired. If no backend node is available, the flow is refused.

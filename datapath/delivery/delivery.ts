@@ -32,6 +32,7 @@ import {
 import { catchUp, DELIVERY_1, layoutOf, migrate } from './migration.ts'
 import { CELLS, ServiceSlots } from './service-slots.ts'
 import { TranslationTable } from './translation-table.ts'
+import { wasAnswered } from './udp-answers.ts'
 
 const PROGRAMS = ['dpr_arrive', 'dpr_unjudged', 'dpr_from_tun', 'dpr_depart', 'dpr_observe', 'dpr_inject'] as const
 /** Maximum fraction of the host's memory used for the translation table: 24 MiB on a 4 GiB host. */
@@ -94,6 +95,8 @@ export class Delivery {
   #plan: HostPlan | undefined
   #own: readonly string[] = []
   #hasEgress = false
+  /** False if the default route uses an interface without the programs. */
+  #hasUplink = false
   #mayTranslate = false
   #isClosed = false
 
@@ -176,6 +179,13 @@ export class Delivery {
   /** Same as `seesReplies`, but undefined until the filters are attached. */
   get hasEgress(): boolean | undefined {
     return this.#plan && this.#hasEgress
+  }
+
+  /** Whether a local UDP server has answered a client since this time, or its replies cannot be observed. */
+  mayHaveAnswered(client: number, servicePort: number, sinceMs: number): boolean {
+    if (this.#isClosed || !this.#hasEgress || !this.#hasUplink) return true
+    const { state } = this.table
+    return state.view.getUint32(DELIVERY.isActive, true) === 0 || wasAnswered(state, client, servicePort, sinceMs)
   }
 
   /** Whether new redirected flows of this address family may be translated (DNAT) to this node's IP. */
@@ -296,6 +306,7 @@ export class Delivery {
     const nics = interfaces.filter(({ isWgIngress }) => isWgIngress !== true)
     const routed = routeTo(ANY_CLIENT)?.ifindex
     const uplink = nics.find(({ ifindex }) => ifindex === routed) ?? nics[0]
+    this.#hasUplink = routed === undefined || uplink?.ifindex === routed
     const listed = networkInterfaces()
     const own = [false, true].map((isIpv6) => {
       const at = familyAt(isIpv6)

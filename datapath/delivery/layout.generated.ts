@@ -59,6 +59,8 @@ export const ROUTE = {
   bytes: 48,
 } as const
 export const SAMPLED_BITS = 10
+export const ANSWERED_PORTS = 1024
+export const ANSWERED_CLIENTS = 16384
 export const DELIVERY_LINKS = 64
 export const PROBE_PORTS = 16
 export const FAMILY = {
@@ -100,7 +102,9 @@ export const DELIVERY = {
   links: 192,
   sampled: 960,
   routes: 3008,
-  bytes: 396224,
+  answeredPorts: 396224,
+  answeredClients: 400320,
+  bytes: 465856,
 } as const
 export const DATAGRAM_KEY = {
   source: 0,

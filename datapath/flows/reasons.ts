@@ -49,6 +49,8 @@ export const REASONS = {
   'lease-expired': 'leaseExpired',
   'ring-empty': undefined,
   'below-limit': undefined,
+  /** New flow to the node IP served locally, because the node is stopping and would reset a redirected flow. */
+  stopping: undefined,
   /** New flow assigned to the next ring slot, which may hold this node (`self`) or a removed node (`absent`). */
   ring: undefined,
   'ring-self': undefined,

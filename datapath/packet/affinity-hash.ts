@@ -19,7 +19,8 @@ export function affinityHash(seeds: AffinitySeeds, first: number, second: number
   return mix((mix(first ^ seeds[0]) + (second ^ seeds[1])) | 0) >>> 0
 }
 
-function mix(word: number): number {
+/** The MurmurHash3 finalizer, `mix` in frame.h. */
+export function mix(word: number): number {
   const once = Math.imul(word ^ (word >>> 16), 0x85eb_ca6b)
   const twice = Math.imul(once ^ (once >>> 13), 0xc2b2_ae35)
   return twice ^ (twice >>> 16)

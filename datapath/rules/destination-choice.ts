@@ -109,7 +109,7 @@ export class DestinationChoice {
       if (!isInGrace) return packet.local(REASON['lease-expired'])
     }
     // A stopping entry node resets the flows that it redirects from its node IP. The local server outlasts the stop.
-    if (!isRemote && this.#routing.closing.has(packet.destination)) return packet.local(REASON['ring-empty'])
+    if (!isRemote && this.#routing.closing.has(packet.destination)) return packet.local(REASON.stopping)
     if (affinity) return this.byMaglev(table, REASON.affinity)
     const isCrowded = this.isCrowded(nowMs)
     if (isCrowded || stateless) {
@@ -327,7 +327,10 @@ export class DestinationChoice {
     if (slots.length === 0) return LOCAL
     if (!table.affinity) return slots[(sipHash4(this.#key, client, published, ports, protocol) >>> 0) % slots.length]!
     const address = this.#packet.addressOf(client)
-    const member = this.#bestFrom(table, slots, affinityHash(this.#seeds, address[0]!, address[1]!) % slots.length)
+    const hash = affinityHash(this.#seeds, address[0]!, address[1]!)
+    const pinned = table.pinned === undefined ? NO_MEMBER : pinnedNode(table.pinned, hash)
+    if (pinned !== NO_MEMBER && this.#rank(table, pinned) === BEST_RANK) return pinned
+    const member = this.#bestFrom(table, slots, hash % slots.length)
     return member === NO_MEMBER ? LOCAL : member
   }
 
@@ -387,4 +390,15 @@ export class DestinationChoice {
     }
     return mode === MODE_SELF ? VERDICT_LOCAL : packet.drop(DROP['destination-gone'], why)
   }
+}
+
+/** Returns the node to which a client is pinned, or `NO_MEMBER`. See `SnapshotTable.pinned`. */
+function pinnedNode(pinned: Uint32Array, hash: number): number {
+  let low = 0
+  for (let high = pinned.length / 2; low < high;) {
+    const middle = (low + high) >>> 1
+    if (pinned[2 * middle]! <= hash) low = middle + 1
+    else high = middle
+  }
+  return low > 0 && pinned[2 * low - 2] === hash ? pinned[2 * low - 1]! : NO_MEMBER
 }

@@ -178,8 +178,9 @@ export const TABLE = {
   fixed: 24,
   maglev: 32,
   settled: 40,
-  refusing: 48,
-  bytes: 176,
+  pinned: 48,
+  refusing: 56,
+  bytes: 184,
 } as const
 export const QUIC_SHIFT = 13
 export const QUIC_PORT_LIFETIME = 10
@@ -198,7 +199,7 @@ export const CONFIG = {
   addresses: 32808,
   senders: 163880,
   tables: 196648,
-  bytes: 376872,
+  bytes: 385064,
 } as const
 export const SPAN_SHIFT = 7
 export const SPANS = 8
@@ -258,7 +259,7 @@ export const SHARED = {
   counted: 73952,
   events: 78048,
   images: 864480,
-  bytes: 1618224,
+  bytes: 1634608,
 } as const
 export const COUNT_HERE = 0
 export const COUNT_MAC = 1

@@ -119,17 +119,27 @@ export class ServiceWriter {
     const isLoaded =
       this.#slots(slot + at.TABLE.maglev, table.fallback, parts) &&
       this.#slots(slot + at.TABLE.ring, table.ring, parts) &&
-      this.#slots(slot + at.TABLE.fixed, table.fixed, parts)
+      this.#slots(slot + at.TABLE.fixed, table.fixed, parts) &&
+      this.#pinned(slot + at.TABLE.pinned, table.pinned, parts)
     view.setUint32(slot + at.TABLE.isLoaded, isLoaded ? 1 : 0, true)
     return isLoaded
   }
 
-  /** Stores a slot array and writes its `struct list`. Returns false if it does not fit. */
   #slots(list: number, slots: Uint16Array | undefined, parts: object[]): boolean {
-    if (slots === undefined || slots.length === 0) return true
-    const first = this.#retain(parts, slots, () => slots)
+    return slots === undefined || this.#list(list, slots.length, slots, () => slots, parts)
+  }
+
+  #pinned(list: number, pinned: Uint32Array | undefined, parts: object[]): boolean {
+    const cells = () => BigUint64Array.from(pinned!, BigInt)
+    return pinned === undefined || this.#list(list, pinned.length / 2, pinned, cells, parts)
+  }
+
+  /** Stores a part and writes its `struct list`. Returns false if it does not fit. */
+  #list(list: number, count: number, part: object, serialize: () => ArrayBufferView, parts: object[]): boolean {
+    if (count === 0) return true
+    const first = this.#retain(parts, part, serialize)
     this.#shared.view.setUint32(list + at.LIST.at, first, true)
-    this.#shared.view.setUint32(list + at.LIST.count, slots.length, true)
+    this.#shared.view.setUint32(list + at.LIST.count, count, true)
     return first !== 0
   }
 }

@@ -169,6 +169,15 @@ inline_always __u32 assign(const struct config *config, const struct table *tabl
 	return destination == config->self ? HERE : destination;
 }
 
+/* Returns the node to which a client is pinned, or UNPLACED. See `SnapshotTable.pinned`. */
+inline_always __u32 pinned_node(const struct list *pinned, __u32 hash)
+{
+	__u32 found = pinned->count ? bisect(pinned->at, pinned->count, hash, ~0ULL) : 0;
+	const union cell *cell = found ? cell_at(pinned->at + found - 1) : NULL;
+
+	return cell && cell->boundary.high == hash ? (__u16)cell->boundary.low : UNPLACED;
+}
+
 /*
  * Looks up the packet's flow in a Maglev table, which is the same on all nodes. With policy `hash`, the ring is used
  * instead.
@@ -192,7 +201,9 @@ verified_once __u32 maglev_slot(int is_settled)
 		return HERE;
 	if (!(table->options & OPTION_AFFINITY))
 		return slot_at(slots, maglev_hash(&packet->key));
-	destination = slot_at(slots, affinity_hash(packet));
+	destination = pinned_node(&table->pinned, affinity_hash(packet));
+	if (destination == UNPLACED || rank_of(config, table, destination, packet->client_member) != BEST_RANK)
+		destination = slot_at(slots, affinity_hash(packet));
 	if (rank_of(config, table, destination, packet->client_member) != BEST_RANK)
 		destination = best_from(slots, affinity_hash(packet));
 	return destination == UNPLACED ? HERE : destination;

@@ -93,6 +93,8 @@ struct route {
 };
 
 #define SAMPLED_BITS 10
+#define ANSWERED_PORTS 1024
+#define ANSWERED_CLIENTS 16384
 #define DELIVERY_LINKS 64
 #define PROBE_PORTS 16
 
@@ -139,6 +141,9 @@ struct delivery {
 	struct link links[DELIVERY_LINKS];
 	__u16 sampled[1 << SAMPLED_BITS]; /* the slots of sampled flows, by the hash of their keys */
 	struct route routes[SERVICE_SLOTS][2][2]; /* indexed by [slot][is IPv6][is tunneled] */
+	/* When a UDP server last sent a datagram: by the hash of its port, and by the hash of the port and the client. */
+	__u32 answered_ports[ANSWERED_PORTS];
+	__u32 answered_clients[ANSWERED_CLIENTS];
 };
 
 struct {

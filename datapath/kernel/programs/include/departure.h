@@ -87,6 +87,20 @@ inline_always const struct translation *follow_server(struct delivery *d, const 
 	return entry;
 }
 
+/* Records that a UDP server answers this client. A drain waits only for such sessions (udp-answers.ts). */
+inline_always void note_answer(struct delivery *d, const struct packet *packet)
+{
+	__u32 now = read_clock(d), hash = mix(packet->key.published_port);
+	__u32 *port = &d->answered_ports[hash % ANSWERED_PORTS];
+	__u32 *client = &d->answered_clients[mix(hash ^ packet->key.client) % ANSWERED_CLIENTS];
+
+	/* All CPUs share these words, so write each at most once per second. */
+	if (*port != now)
+		*port = now;
+	if (*client != now)
+		*client = now;
+}
+
 /*
  * Processes an outgoing packet that was parsed as a reply, after the service stage. If its source is rewritten, sets
  * `alias` in the context. Returns true if the packet must be dropped.
@@ -108,6 +122,8 @@ inline_always int depart(struct __sk_buff *skb, struct delivery *d, struct packe
 			return 1;
 		if (packet->has_service)
 			observe_sample(d, packet->service.slot, packet->is_ipv6, key, seen);
+		if (packet->has_service && is_udp(packet))
+			note_answer(d, packet);
 	}
 	if (!packet->has_service || !is_own(d, packet) || is_from_raw_socket(skb))
 		return 0;

@@ -245,6 +245,7 @@ struct table {
 	struct list fixed;
 	struct list maglev; /* places flows with client affinity, and flows that get no entry */
 	struct list settled; /* the Maglev table from before a node joined or left; `at` is 0 if it did not fit */
+	struct list pinned; /* one `struct boundary` per pinned client: its affinity hash and its node, sorted */
 	__u64 refusing[MEMBERS / 64]; /* one bit per node that is up but has no working server */
 };
 
