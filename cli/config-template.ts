@@ -87,6 +87,9 @@ ${config.tunnels === 'udp' ? '' : '# '}tunnels: udp
 # public | auto: with auto, WireGuard tunnels between nodes behind NAT use their private network if they share one.
 tunnelNetwork: ${config.tunnelNetwork}
 
+# With affinity: client, a client stays on its node while it has open connections there, also during a drain.
+${config.keepStickyClients === undefined ? '# keepStickyClients: true' : `keepStickyClients: ${config.keepStickyClients}`}
+
 datapath:
   # auto | bpf | tun. auto uses the eBPF datapath if the host supports it, and otherwise the slower user-space TUN
   # datapath. dpr status and dpr doctor show which one is used and why.

@@ -64,7 +64,14 @@ export default class Init extends Command {
     const encryption = isAsked ? given.encryption : encryptionFor(given, remote)
     const load = { ...given.load, source: 'requests', countConnections: true } as const
     const privateAddress = isInNatCloud() ? 'withhold' : 'auto'
-    const config: ConfigFile = { ...given, encryption, load, privateAddress, tunnelNetwork: 'auto' }
+    const config: ConfigFile = {
+      ...given,
+      encryption,
+      load,
+      privateAddress,
+      tunnelNetwork: 'auto',
+      keepStickyClients: true,
+    }
     const text = renderConfig(config, hasPlaceholder)
     // Validate the text with the daemon's parser before writing it.
     parseConfig(text, configFile)

@@ -44,11 +44,13 @@ export class PinnedClients {
 
   constructor({ membership, runtimeDirectory, ...parts }: PinnedClientsParts) {
     const ask: PinnedTableParts['ask'] = (id, request) =>
-      membership.ask(id, TOPIC_HELD, Buffer.from(JSON.stringify(request)), TIMEOUT_MS).then(readClients, () => undefined)
+      membership
+        .ask(id, TOPIC_HELD, Buffer.from(JSON.stringify(request)), TIMEOUT_MS)
+        .then(readClients, () => undefined)
     this.#parts = { ...parts, ask }
     this.#path = join(runtimeDirectory, FILE)
     this.#inherited = new Map(readJsonFile(this.#path, FILE_BYTES_MAX, fileSchema).value?.tables)
-    rmSync(this.#path, { force: true })
+    removePinnedClients(runtimeDirectory)
   }
 
   /** Returns the routing tables with the pinned clients. The array keeps its identity while nothing changes. */
@@ -64,7 +66,11 @@ export class PinnedClients {
     const serving = known.filter(({ status, existing }) => status !== 'left' && existing === 'forward')
     const pinned = [...uses].map(([index, { key, group, services: ids }]) => {
       const healthy = serving.filter((node) => group.backends.get(node.index)?.health === 'healthy')
-      return this.#tableOf(key).apply(routing.tables[index]!, ids, new Map(healthy.map((node) => [node.id, node.index])))
+      return this.#tableOf(key).apply(
+        routing.tables[index]!,
+        ids,
+        new Map(healthy.map((node) => [node.id, node.index])),
+      )
     })
     return this.#result.get([routing.tables, ...pinned], () => {
       const tables = [...routing.tables]
@@ -91,6 +97,11 @@ export class PinnedClients {
     }
     return this.#tables.get(key)!
   }
+}
+
+/** Removes the pins that a restarting daemon has left. */
+export function removePinnedClients(runtimeDirectory: string): void {
+  rmSync(join(runtimeDirectory, FILE), { force: true, recursive: true })
 }
 
 /** Returns the affinity tables by index. */

@@ -137,7 +137,9 @@ export class PinnedTable {
       slots: holder.slots.toString('base64'),
       pinned: holder.clients.length,
     })
-    void this.#parts.ask(holder.id, request).then((clients) => holder.pending === request && this.#receive(holder, clients))
+    void this.#parts
+      .ask(holder.id, request)
+      .then((clients) => holder.pending === request && this.#receive(holder, clients))
   }
 
   #receive(holder: Holder, response: readonly number[] | undefined): void {
@@ -184,5 +186,7 @@ function pinsOf(holders: readonly Holder[]): Uint32Array | undefined {
   }
   if (nodes.size === 0) return undefined
   const hashes = Uint32Array.from(nodes.keys()).toSorted()
-  return Uint32Array.from({ length: 2 * hashes.length }, (_, i) => (i % 2 ? nodes.get(hashes[i >>> 1]!)! : hashes[i >>> 1]!))
+  return Uint32Array.from({ length: 2 * hashes.length }, (_, i) =>
+    i % 2 ? nodes.get(hashes[i >>> 1]!)! : hashes[i >>> 1]!,
+  )
 }

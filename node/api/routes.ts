@@ -25,6 +25,7 @@ const drainBody = z.strictObject({ force: z.boolean().default(false) })
 const deployBody = drainBody.extend({
   id: z.string().min(1).max(64),
   step: z.enum(DEPLOY_STEPS),
+  services: z.array(z.string()).min(1).optional(),
   why: z.string().default('aborted by the client'),
 })
 const weightBody = z.strictObject({

@@ -452,6 +452,13 @@ export const configSchema = a.section({
       'a TCP RST. A shorter time lets clients reconnect sooner; a longer time lets connections survive a ' +
       'longer network outage',
   }),
+  keepStickyClients: key(a.flag.optional(), {
+    otherwise: '`false`; `dpr init` writes `true`',
+    is:
+      'with `affinity: client`, a client [stays on its node](../services.md#client-affinity) while it has open ' +
+      'connections there, also when the node drains or another node joins or returns. Set it on every node',
+    reload: true,
+  }),
   hooks: a
     .section({
       announce: key(a.path.optional(), {

@@ -46,7 +46,7 @@ import type { MemberIndexFile } from '../state/member-index.ts'
 import { ownLinks, RouterWatch, type OwnLinks } from '../links/own-links.ts'
 import type { RoundFacts, ClusterState } from '../state/cluster-state.ts'
 import { ClusterStateBuilder } from '../state/cluster-state-builder.ts'
-import { SnapshotPublisher } from '../routing/snapshot-publisher.ts'
+import { SnapshotPublisher, type SnapshotPublisherOptions } from '../routing/snapshot-publisher.ts'
 import { RoundPace } from './round-pace.ts'
 
 /**
@@ -92,6 +92,7 @@ export interface ControlPlaneOptions {
   meter?: MeterAccess
   /** Assigns the services' slots. Absent without transparent delivery. */
   slots?: ServiceSlots | undefined
+  pins?: SnapshotPublisherOptions['pins']
   /** Restart leases of peers. The control loop updates them on every membership change. */
   leases: RestartLeases
   /** Whether the operator had drained this node before the daemon restarted. */
@@ -176,7 +177,7 @@ export class ControlPlane {
     this.#mesh = options.mesh
     this.#services = options.services
     const { drained = false, mesh, routesIpv6 = (interfaces) => readIpv6Routes(interfaces).toClients } = options
-    const changed = (): void => this.#requestRound()
+    const changed = (): void => this.requestRound()
     const own = { services: options.services.current.table, drained, wireguardKey: mesh?.publicKeyBefore }
     this.record = new RecordPublisher({ ...options, ...own, routesIpv6, changed })
     this.#wanted = attachments
@@ -198,7 +199,7 @@ export class ControlPlane {
     }
     this.ejector = new Ejector(new Diagnosis({ membership, datapath, listSockets, now: this.#nowMs }), emit)
     datapath.onHandshakes((counts) => {
-      if (this.ejector.observe(counts, this.#nowMs())) this.#requestRound()
+      if (this.ejector.observe(counts, this.#nowMs())) this.requestRound()
     })
     const [seed] = hashesOf(membership.id)
     this.#slots = new SlotAssigner(options.slots)
@@ -207,6 +208,7 @@ export class ControlPlane {
     const routing = {
       policy: config.policy,
       before: options.before,
+      pins: options.pins,
       seedOf: (version: number) => seed ^ version,
       nowMs: this.#nowMs,
     }
@@ -305,7 +307,7 @@ export class ControlPlane {
   }
 
   /** Triggers an immediate control loop round to push a change to the datapath. Does nothing before the first round. */
-  #requestRound(): void {
+  requestRound(): void {
     if (this.#isInRound) this.#isRoundRequested = true
     else if (this.#clusterState !== undefined) this.runRound()
   }
@@ -378,11 +380,11 @@ export class ControlPlane {
     if (this.hosts.evaluate(clusterState, { flowMissesWait, isRestarting }, linksUp)) {
       // Flows to a dead node must now be handled differently. Run another control loop round immediately to apply the
       // change.
-      this.#requestRound()
+      this.requestRound()
       return
     }
     if (this.ejector.evaluate(clusterState)) {
-      this.#requestRound()
+      this.requestRound()
       return
     }
     this.published.publish(clusterState, {
@@ -448,7 +450,7 @@ export class ControlPlane {
       this.#guessesUntilMs = Math.max(this.#guessesUntilMs, this.#nowMs() + GUESSES_MS)
     this.#claims = state
     this.record.setClaims(state.claims, state.withheld)
-    this.#requestRound()
+    this.requestRound()
   }
 
   /**
@@ -460,7 +462,7 @@ export class ControlPlane {
     const before = this.record.config
     this.record.adopt(config, this.#services.current.table)
     if (config !== before) this.#load.update(config, this.#nowMs())
-    this.#requestRound()
+    this.requestRound()
   }
 
   /** Whether the datapath has applied the latest snapshot. */

@@ -122,8 +122,6 @@ export function createDatapath(
   keys: ClusterKeys,
   { classifier, maps, delivery }: DatapathChoice,
 ): WorkerDatapath {
-  // Derive the flow hash key once at startup, so that rotating the cluster key does not move flows.
-  const hashKey = new Uint8Array(hkdfSync('sha256', keys.secret, '', 'dpr flow hash', HASH_KEY_BYTES))
   return new WorkerDatapath({
     device: config.datapath.device,
     links: attachments.map(datapathLink),
@@ -131,10 +129,15 @@ export function createDatapath(
     unprovenShare: config.datapath.unprovenShare,
     queueFrames: config.datapath.queueFrames,
     announce: { scheduleMs: GARP_SCHEDULE_MS, everyMs: GARP_EVERY_MS },
-    hashKey,
+    hashKey: hashKeyOf(keys),
     probeKeys: keys.probeKeys,
     ...maps,
     meter: delivery?.maps.meter,
     workers: classifier instanceof Programs ? 1 : workersOf(config),
   })
+}
+
+/** Derives the flow hash key. A daemon uses the keys that it started with, so that a key rotation moves no flows. */
+export function hashKeyOf({ secret }: ClusterKeys): Uint8Array {
+  return new Uint8Array(hkdfSync('sha256', secret, '', 'dpr flow hash', HASH_KEY_BYTES))
 }

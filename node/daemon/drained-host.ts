@@ -21,9 +21,10 @@ export function drainedHost(control: ControlPlane, sockets: Pick<OwnSockets, 'li
       return { self: self.index, addresses: numbers, texts: announced }
     },
     takers: () => takersOf(control.clusterState),
-    lastServices: () => lastServicesOf(control.latest()),
+    lastServices: (among) => lastServicesOf(control.latest(), among),
     returning: () => returningOf(control.clusterState),
     untaken: () => untakenOf(control.clusterState),
+    services: () => control.clusterState.services.table,
     anycast: () => new Set(control.clusterState.config.anycast.map(ipNumber)),
   }
 }

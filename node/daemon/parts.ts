@@ -28,8 +28,10 @@ import { mustStayDrained } from '../deploy/deploy.ts'
 import { Deploys, storedDeploy } from '../deploy/deploys.ts'
 import { Weights } from '../deploy/weights.ts'
 import { rendezvous } from '../state/name-hashes.ts'
-import { Drain, DrainedFile } from '../deploy/drain.ts'
-import { drainedHost } from './drained-host.ts'
+import { type Drain, DrainedFile } from '../deploy/drain.ts'
+import type { ServiceDrain } from '../deploy/service-drain.ts'
+import { PinnedClients } from '../affinity/pinned-clients.ts'
+import { makeDrain } from './maintenance.ts'
 import type { EarlyStart } from './early-start.ts'
 import type { EventLog } from '../event-log.ts'
 import { FlowHandoff } from '../handoff/flow-handoff.ts'
@@ -84,6 +86,7 @@ export interface DaemonParts {
   load: OwnLoad
   sockets: OwnSockets
   drain: Drain
+  serviceDrain: ServiceDrain
   deploys: Deploys
   weights: Weights
   health: HealthWatch
@@ -128,7 +131,19 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   undo.add('socket reader', () => socketReader.close())
   const load = new OwnLoad({ config, reader: sourceReader, nowMs: boottimeMs() })
   const leases = new RestartLeases(left.served.length > 0 ? boottimeMs() : undefined, left.answered)
-  const control = new ControlPlane({
+  const { runtimeDirectory } = config
+  const pins = new PinnedClients({
+    membership,
+    runtimeDirectory,
+    changed: () => control.requestRound(),
+    nowMs: boottimeMs,
+  })
+  undo.add(
+    'pinned clients',
+    () => pins.close(),
+    () => pins.leave(),
+  )
+  const control: ControlPlane = new ControlPlane({
     config,
     services: reloader.services,
     attachments,
@@ -140,6 +155,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     load,
     meter: { meter: delivery?.meter, seesReplies: () => delivery?.hasEgress, monotonicMs },
     slots: delivery?.slots,
+    pins,
     leases,
     drained: drainedSince !== undefined,
     indexFile,
@@ -158,10 +174,8 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     if (since !== undefined) book.note({ type: 'draining', why: 'drain requested; accepting no new connections' })
     else if (was) book.note({ type: 'undrained', why: 'undrain requested; accepting new connections again' })
   }
-  const drain = new Drain(
-    { datapath, control: drainedHost(control, sockets), keep, wallMs: Date.now, nowMs: boottimeMs },
-    drainedSince,
-  )
+  const maintenance = { datapath, keep, control, membership, sockets, delivery, keys, drainedSince, undo, book }
+  const { drain, serviceDrain } = makeDrain(maintenance)
   const deliveryWatch =
     delivery &&
     new DeliveryWatch({
@@ -190,7 +204,18 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   })
   undo.add('health checks', () => health.stop())
   const isExiting = () => exits.request !== undefined
-  const deploys = new Deploys({ ...stored, record: lastDeploy, membership, control, drain, health, isExiting, book })
+  const deploys = new Deploys({
+    ...stored,
+    record: lastDeploy,
+    membership,
+    control,
+    drain,
+    services: serviceDrain,
+    self: () => record.undrained(control.clusterState.self),
+    health,
+    isExiting,
+    book,
+  })
   undo.add('deploys', () => deploys.close())
   if (classifier instanceof Programs) {
     const { isContinued, isRecreated } = classifier
@@ -272,6 +297,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     load,
     sockets,
     drain,
+    serviceDrain,
     deploys,
     weights,
     health,

@@ -21,6 +21,7 @@ import type { Logger } from '../log.ts'
 import type { Metrics } from '../api/metrics.ts'
 import { smallestMtu } from '../links/own-links.ts'
 import type { DeliveryWatch } from '../delivery/delivery-watch.ts'
+import type { ServiceDrain } from '../deploy/service-drain.ts'
 import type { DnsUpdates } from '../dns/dns-updates.ts'
 import { RELEASE_EVERY_MS, releaseMemory, ReleaseSchedule } from '../process/memory.ts'
 import type { ResourceWatch } from './resources.ts'
@@ -45,6 +46,7 @@ export interface RoundsParts {
   control: ControlPlane
   load: OwnLoad
   sockets: Pick<OwnSockets, 'correct'>
+  serviceDrain: Pick<ServiceDrain, 'check'>
   failover: Pick<FailoverRunner, 'tick'>
   forgetting: Pick<Forgetting, 'removeReplaced'>
   cluster: Pick<Cluster, 'membership' | 'setAttachments'>
@@ -116,6 +118,7 @@ export class Rounds {
     control,
     load,
     sockets,
+    serviceDrain,
     cluster,
     forgetting,
     privateNetwork,
@@ -151,6 +154,9 @@ export class Rounds {
         .catch((error: unknown) =>
           log.warn({ event: 'withdrawn', error }, 'failed to count the connections of withdrawn VIPs and services'),
         )
+      serviceDrain
+        .check()
+        .catch((error: unknown) => log.warn({ event: 'draining', error }, 'failed to drain UDP services'))
       // Do not start a socket table scan while the previous one is running. A scan can take more than a second.
       if (isReconciling) return
       isReconciling = true

@@ -14,6 +14,7 @@ import { SocketReader } from '../../system/sockets/socket-reader.ts'
 import { readStored } from '../../system/files/stored-file.ts'
 import { CONTROL_SOCKET } from '../api/control-client.ts'
 import { forgetDatapath } from './datapath-file.ts'
+import { removePinnedClients } from '../affinity/pinned-clients.ts'
 import { openSockets, DrainedFile } from '../deploy/drain.ts'
 import { NodeError, errnoOf } from '../errors.ts'
 import { acquireSingleInstance, isInstanceAlive } from '../process/single-instance.ts'
@@ -111,6 +112,7 @@ export async function undoStoppedHost(runtimeDirectory: string, log: HostLog, bu
   })
   await clients.forget()
   new DrainedFile(runtimeDirectory, '').write(undefined)
+  removePinnedClients(runtimeDirectory)
   await new MemberIndexFile(runtimeDirectory, '').remove()
   forgetDatapath(runtimeDirectory)
   await removeHalfWritten(runtimeDirectory).catch(() => undefined)

@@ -14,7 +14,7 @@ import { DEPLOY_PHASES, type DeployJson, type DeployPhase, type DeployStep } fro
 import type { Drain } from './drain.ts'
 import { NodeError } from '../errors.ts'
 import { someOf } from '../format.ts'
-import type { PeerView } from './messages.ts'
+import type { PeerView, Sighting } from './messages.ts'
 import { gapsSchema, type Gaps } from './readiness.ts'
 import type { Obstacle, Turn } from './turn.ts'
 
@@ -32,6 +32,7 @@ const ALL_PEERS_MS = 15_000
 const REJOIN_MS = 60_000
 
 const BEFORE_COMMAND: readonly DeployPhase[] = ['waiting', 'draining', 'drained', 'starting']
+const DRAINED: readonly DeployPhase[] = ['draining', 'drained', 'starting', 'running', 'checking']
 const ENDED: readonly DeployPhase[] = ['done', 'failed', 'canceled']
 
 export const deployRecordSchema = z.object({
@@ -42,8 +43,20 @@ export const deployRecordSchema = z.object({
   failure: z.string().nullable(),
   /** What was unhealthy before the first deploy that has not succeeded yet. */
   gapsBefore: gapsSchema,
+  /** The services to drain instead of the whole node. They include those of a failed deploy. */
+  services: z.array(z.string()).optional(),
+  /** With `failure`: the `services` of the deploy that has failed. */
+  failedServices: z.array(z.string()).optional(),
 })
 export type DeployRecord = z.infer<typeof deployRecordSchema>
+
+/** What a deploy requires of single services, by name. */
+export interface DeployScope {
+  /** The services that get no new flows, even if the node is not drained. */
+  readonly paused: readonly string[]
+  /** The services whose UDP flows and sticky clients must leave now; undefined for all. */
+  readonly released: readonly string[] | undefined
+}
 
 export interface DeployParts {
   /** Id of this node. */
@@ -51,6 +64,9 @@ export interface DeployParts {
   turn: Turn
   nextTicket: () => number
   drain: Pick<Drain, 'begin' | 'end' | 'refuseIfLast' | 'sinceWallMs'>
+  services: { setScope(scope: DeployScope): void; readonly hasReleased: boolean }
+  /** Digest of the services in this node's member record. */
+  offersDigest: () => number
   /** False while the daemon is starting or exiting. */
   isServing: () => boolean
   health: {
@@ -58,7 +74,7 @@ export interface DeployParts {
     /** Discards all results so far. */
     restart(): void
     /** Returns the services that are not yet proven healthy by results since `restart`. */
-    unproven(gapsBefore: Gaps): string[]
+    unproven(gapsBefore: Gaps, among?: readonly string[]): string[]
   }
   nameOf: (id: string) => string
   /**
@@ -74,13 +90,30 @@ export interface StepRequest {
   id: string
   step: DeployStep
   force: boolean
+  /** The services to drain and wait for, instead of the whole node. */
+  services?: string[] | undefined
   /** The reason for `abort`. */
   why: string
 }
 
 /** Whether the node must start drained, even after a reboot, because it may have a bad release. */
 export function mustStayDrained(record: DeployRecord | undefined): boolean {
-  return record !== undefined && (record.failure !== null || record.phase === 'running' || record.phase === 'checking')
+  if (record === undefined) return false
+  return (record.failure !== null && !record.failedServices) || (hasCommandRun(record) && !record.services)
+}
+
+function hasCommandRun({ phase }: DeployRecord): boolean {
+  return phase === 'running' || phase === 'checking'
+}
+
+function scopeOf(record: DeployRecord): DeployScope {
+  const { phase, failure, services, failedServices } = record
+  const failed = failure === null ? [] : failedServices
+  const own = DRAINED.includes(phase) ? services : []
+  return {
+    paused: [...new Set([...(failed ?? []), ...(own ?? [])])],
+    released: phase === 'starting' || hasCommandRun(record) ? own : failed,
+  }
 }
 
 export class Deploy {
@@ -98,6 +131,7 @@ export class Deploy {
     this.#parts = parts
     this.#record = stored
     this.#phaseSinceMs = this.#tickedMs = parts.nowMs()
+    if (stored !== undefined) parts.services.setScope(scopeOf(stored))
     // A deploy that was draining has lost its turn, and returns to the queue with the client's next step.
     const continues = this.isActive && (stored!.phase === 'waiting' || !BEFORE_COMMAND.includes(stored!.phase))
     if (continues) parts.turn.request(parts.nextTicket(), this.#isStarted)
@@ -114,13 +148,14 @@ export class Deploy {
 
   /** Whether a command has run, and the node has not been back in service since. */
   get #isStarted(): boolean {
-    return mustStayDrained(this.#record) || this.#record?.phase === 'rejoining'
+    const record = this.#record
+    return record !== undefined && (record.failure !== null || hasCommandRun(record) || record.phase === 'rejoining')
   }
 
   get json(): DeployJson | null {
     if (this.#record === undefined) return null
-    const { id, phase, failure, staysDrained } = this.#record
-    return { id, phase, waitingFor: this.#waitingFor, failure, staysDrained }
+    const { id, phase, failure, staysDrained, services } = this.#record
+    return { id, phase, waitingFor: this.#waitingFor, failure, staysDrained, ...(services && { services }) }
   }
 
   /** Warnings for `dpr status`. */
@@ -137,10 +172,10 @@ export class Deploy {
    * @throws NodeError E_DEPLOY_BUSY, E_DEPLOY_BLOCKED, E_DEPLOY_NO_MAJORITY, E_DEPLOY_CANCELED, E_DRAIN_LAST,
    * E_FILE_UNWRITABLE
    */
-  step({ id, step, force, why }: StepRequest): DeployJson {
+  step({ id, step, force, services, why }: StepRequest): DeployJson {
     if (id !== this.#record?.id) {
       if (step !== 'drain') throw new NodeError('E_DEPLOY_CANCELED', 'the daemon no longer knows this deploy')
-      this.#begin(id, force)
+      this.#begin(id, force, services)
     }
     this.#clientSilentMs = 0
     if (step === 'abort') this.#abort(why)
@@ -177,34 +212,38 @@ export class Deploy {
     else if (this.#clientSilentMs >= CLIENT_MS) this.#abort('dpr node deploy was killed or stopped responding')
   }
 
-  #begin(id: string, force: boolean): void {
+  #begin(id: string, force: boolean, selected: string[] | undefined): void {
     const before = this.#record
     if (this.isActive) throw new NodeError('E_DEPLOY_BUSY', `another deploy is in phase ${before!.phase} on this node`)
     const fresh = { staysDrained: false, failure: null, gapsBefore: [] }
-    this.#enter('waiting', { ...(this.hasFailed ? before : fresh), id, force }, true)
+    // A repair must prove that all services of the failed deploy are healthy.
+    const failed = this.hasFailed ? before!.failedServices : []
+    const services = selected && failed && [...new Set([...failed, ...selected])]
+    this.#enter('waiting', { ...(this.hasFailed ? before : fresh), id, force, services }, true)
     this.#parts.turn.request(this.#parts.nextTicket(), this.#isStarted)
   }
 
   #advance(step: DeployStep): void {
     const { turn, health, drain, report } = this.#parts
-    const { phase, force, failure, staysDrained, gapsBefore } = this.#record!
+    const { phase, force, failure, staysDrained, services } = this.#record!
     if (phase === 'waiting') this.#awaitTurn()
     else if (BEFORE_COMMAND.includes(phase) && !turn.isHeld) this.#requeue()
     else if (phase === 'draining') {
-      if (this.#isSeenAs('drained') || this.#phaseMs >= ALL_PEERS_MS) this.#enter('drained')
+      const isSeen = this.#isSeenAs(services ? undefined : 'drained') && this.#phaseMs >= PROPAGATION_MS
+      if (isSeen || this.#phaseMs >= ALL_PEERS_MS) this.#enter('drained')
     } else if (phase === 'drained' && step === 'run') {
       // Peers may have failed while the connections were finishing.
-      if (!force && !staysDrained && failure === null) drain.refuseIfLast()
+      if (!force && !staysDrained && failure === null) drain.refuseIfLast(services)
       turn.start()
       this.#enter('starting')
-    } else if (phase === 'starting' && step === 'run' && turn.isStartConfirmed) {
+    } else if (phase === 'starting' && step === 'run' && turn.isStartConfirmed && this.#hasReleased()) {
       this.#enter('running', {}, true)
       report('deploy: running the command', 'info')
     } else if (phase === 'running' && step === 'finish') {
       health.restart()
       this.#enter('checking')
-    } else if (phase === 'checking' && this.#isHealthy(gapsBefore)) {
-      if (!staysDrained) drain.end()
+    } else if (phase === 'checking' && this.#isHealthy()) {
+      if (!staysDrained && !services) drain.end()
       this.#enter('rejoining', { failure: null })
       this.#rejoin()
     }
@@ -212,12 +251,13 @@ export class Deploy {
 
   #awaitTurn(): void {
     const { id, turn, drain, health, nowMs, nameOf, report } = this.#parts
-    const { force, failure } = this.#record!
+    const { force, failure, services } = this.#record!
     if (turn.isHeld) {
+      if (services && !force && failure === null && drain.sinceWallMs === undefined) drain.refuseIfLast(services)
       const before = failure === null && { staysDrained: drain.sinceWallMs !== undefined, gapsBefore: health.gaps() }
       // Store the phase first, so that the next daemon undoes the drain after a crash.
       this.#enter('draining', { ...before }, true)
-      drain.begin(force)
+      if (!services) drain.begin(force)
       report('deploy: this node has the turn', 'info')
       return
     }
@@ -238,8 +278,9 @@ export class Deploy {
 
   /** Undoes a deploy whose command has not run. An earlier failure stays. */
   #stepBack(next: DeployPhase): void {
-    const { phase, failure, staysDrained } = this.#record!
-    if (failure === null && phase !== 'waiting' && !staysDrained) this.#parts.drain.end()
+    const { phase, failure, staysDrained, services, failedServices } = this.#record!
+    const hasDrainedNode = phase !== 'waiting' && !staysDrained && !services
+    if (hasDrainedNode && (failure === null || failedServices)) this.#parts.drain.end()
     this.#enter(next)
     if (failure === null) this.#parts.turn.release()
     else this.#parts.turn.abandon()
@@ -254,44 +295,56 @@ export class Deploy {
   }
 
   #fail(why: string): void {
-    this.#enter('failed', { failure: why })
+    const { services } = this.#record!
+    this.#enter('failed', { failure: why, failedServices: services })
     this.#parts.turn.abandon()
-    this.#parts.report(`deploy failed: ${why}; this node stays drained and blocks other deploys`, 'warn')
+    this.#parts.report(
+      `deploy failed: ${why}; ${services ? someOf(services) + ' on ' : ''}this node stays drained and blocks other deploys`,
+      'warn',
+    )
   }
 
   /** Releases the turn once the peers can use the node, or if the operator wants it drained. Needs no client. */
   #rejoin(): void {
     const { turn, drain, report } = this.#parts
     const staysDrained = drain.sinceWallMs !== undefined
-    if (staysDrained || (this.#isHealthy(this.#record!.gapsBefore) && this.#isBack())) {
+    if (staysDrained || (this.#isHealthy() && this.#isBack())) {
       this.#enter('done', { staysDrained })
       turn.release()
       report('deploy complete', 'info')
     } else if (this.#phaseMs >= REJOIN_MS) {
       this.#fail(`the node did not return to service: still waiting for ${this.#waitingFor ?? 'a majority'}`)
-      drain.begin(true)
+      if (!this.#record!.services) drain.begin(true)
     }
   }
 
   #isBack(): boolean {
     const { turn, id } = this.#parts
-    if (this.#isSeenAs('usable') && turn.isHeld && turn.obstacle === undefined) return true
-    const isUsed = [...turn.views].some(([voter, view]) => voter !== id && view === 'usable')
+    const isSeen = this.#isSeenAs('usable') && this.#phaseMs >= PROPAGATION_MS
+    if (isSeen && turn.isHeld && turn.obstacle === undefined) return true
+    const isUsed = [...turn.views].some(([voter, view]) => voter !== id && view?.view === 'usable')
     return this.#phaseMs >= ALL_PEERS_MS && turn.isHeld && (isUsed || this.#record!.force)
   }
 
-  #isHealthy(gapsBefore: Gaps): boolean {
-    const unproven = this.#parts.health.unproven(gapsBefore)
+  /** Whether the entry nodes send no more UDP flows and sticky clients to the servers that the command will stop. */
+  #hasReleased(): boolean {
+    return (this.#isSeenAs(undefined) && this.#parts.services.hasReleased) || this.#phaseMs >= ALL_PEERS_MS
+  }
+
+  #isHealthy(): boolean {
+    const unproven = this.#parts.health.unproven(this.#record!.gapsBefore, this.#record!.services)
     this.#waitingFor = unproven.length === 0 ? null : someOf(unproven)
     return unproven.length === 0
   }
 
-  /** Whether all live voters have confirmed this view of the node. */
-  #isSeenAs(wanted: PeerView): boolean {
-    const { turn, nameOf } = this.#parts
-    const others = [...turn.views].flatMap(([id, view]) => (view === wanted ? [] : nameOf(id)))
+  /** Whether all live voters know the current state of this node's services, and have this view of the node. */
+  #isSeenAs(wanted: PeerView | undefined): boolean {
+    const { turn, offersDigest, nameOf } = this.#parts
+    const own = offersDigest()
+    const isCurrent = ({ view, offers = own }: Sighting): boolean => view === (wanted ?? view) && offers === own
+    const others = [...turn.views].flatMap(([id, seen]) => (seen && isCurrent(seen) ? [] : nameOf(id)))
     this.#waitingFor = others.length === 0 ? null : someOf(others)
-    return others.length === 0 && this.#phaseMs >= PROPAGATION_MS
+    return others.length === 0
   }
 
   get #phaseMs(): number {
@@ -306,6 +359,7 @@ export class Deploy {
     this.#phaseSinceMs = this.#parts.nowMs()
     this.#stuckSinceMs = undefined
     this.#waitingFor = null
+    this.#parts.services.setScope(scopeOf(record))
   }
 }
 

@@ -1,4 +1,5 @@
 /** Connects rolling deploys (participant.ts) to gossip, the control plane, the state directory and a timer. */
+import { crc32 } from 'node:zlib'
 import { boottimeMs } from '../../system/linux/libc.ts'
 import { ListenerTable } from '../../system/sockets/listeners.ts'
 import type { Member, Membership } from '../../gossip/types.ts'
@@ -8,8 +9,9 @@ import { NodeError } from '../errors.ts'
 import type { EventLog } from '../event-log.ts'
 import type { HealthWatch } from '../health/health-watch.ts'
 import { deployRecordSchema, type DeployParts, type DeployRecord, type StepRequest } from './deploy.ts'
-import { FreshHealth } from './fresh-health.ts'
-import { encode, readResponse, TOPIC_DEPLOY, type PeerView, type Send } from './messages.ts'
+import { FreshHealth, type FreshHealthParts } from './fresh-health.ts'
+import { requireLocalService } from './local-service.ts'
+import { encode, readResponse, TOPIC_DEPLOY, type Send, type Sighting } from './messages.ts'
 import { Participant } from './participant.ts'
 import { StoredState, type StateOptions } from './stored-state.ts'
 import { grantSchema, type Grant } from './voter.ts'
@@ -22,6 +24,9 @@ export interface DeploysOptions extends StateOptions {
   membership: Pick<Membership, 'id' | 'members' | 'ask' | 'onAsk'>
   control: { readonly clusterState: ClusterState }
   drain: DeployParts['drain']
+  services: DeployParts['services']
+  /** This node, with the real health of its withdrawn services. */
+  self: FreshHealthParts['self']
   health: Pick<HealthWatch, 'update' | 'status'>
   isExiting: () => boolean
   book: Pick<EventLog, 'record'>
@@ -43,7 +48,7 @@ export class Deploys {
   #timer: NodeJS.Timeout | undefined
 
   constructor(options: DeploysOptions) {
-    const { record, membership, control, drain, health, isExiting, book, log } = options
+    const { record, membership, control, drain, services, self, health, isExiting, book, log } = options
     const member = (id: string) => membership.members().find((one) => one.record.id === id)
     this.#options = options
     this.#grant = new StoredState('deploy-grant.json', grantSchema, options)
@@ -52,6 +57,8 @@ export class Deploys {
       grant: this.#grant,
       record,
       drain,
+      services,
+      offersDigest: () => digestOf(member(membership.id)!),
       send: senderOf(membership),
       voters: () =>
         membership
@@ -65,6 +72,7 @@ export class Deploys {
       isServing: () => control.clusterState.own.announces && !isExiting(),
       health: new FreshHealth({
         clusterState: () => control.clusterState,
+        self,
         watch: health,
         readListeners: () => (this.#reading = this.#listeners.read(['tcp', 'udp'])),
         nowMs: boottimeMs,
@@ -87,8 +95,10 @@ export class Deploys {
     return this.#participant.deploy.warnings
   }
 
-  /** See `Deploy.step`. */
+  /** See `Deploy.step`. @throws NodeError E_USAGE if this node does not run one of the services */
   step(request: StepRequest): DeployJson {
+    const { clusterState } = this.#options.control
+    if (request.id !== this.json?.id) for (const name of request.services ?? []) requireLocalService(clusterState, name)
     try {
       return this.#participant.deploy.step(request)
     } finally {
@@ -137,10 +147,15 @@ function canVote(member: Member | undefined): boolean {
   return member?.record.offers !== undefined
 }
 
-function viewOf({ known }: ClusterState, id: string): PeerView {
+function viewOf({ known }: ClusterState, id: string): Sighting {
   const node = known.find((one) => one.id === id)
-  if (node?.policy.draining === true) return 'drained'
-  return node?.member.status === 'alive' && node.policy.reachable ? 'usable' : 'unreachable'
+  if (node === undefined) return { view: 'unreachable' }
+  const isUsable = node.member.status === 'alive' && node.policy.reachable
+  return { view: node.policy.draining ? 'drained' : isUsable ? 'usable' : 'unreachable', offers: digestOf(node.member) }
+}
+
+function digestOf({ record }: Member): number {
+  return crc32(record.offers ?? '')
 }
 
 function senderOf(membership: Pick<Membership, 'ask'>): Send {

@@ -20,7 +20,10 @@ import { NodeError, errnoOf } from '../errors.ts'
 import { readJsonFile, writeJsonFile } from '../files/json-file.ts'
 import { someOf } from '../format.ts'
 import type { Service } from '../services/service.ts'
+import type { ServiceTable } from '../services/table.ts'
 import type { ExitRequest } from '../process/exits.ts'
+import { serviceLookup, type ServedFlows } from './served-flows.ts'
+import type { ServiceDrain } from './service-drain.ts'
 
 /** Routers are assumed to have converged once no packet has arrived for a withdrawn anycast VIP for this long. */
 const QUIET_MS = 2_000
@@ -45,14 +48,19 @@ export interface DrainParts {
     /** Names of the peers that can accept new flows from this node. */
     takers(): string[]
     /** Services of which this node is the last healthy backend node. */
-    lastServices(): string[]
+    lastServices(among?: readonly string[]): string[]
     /** Names of restarting peers that can accept new flows once they are back. */
     returning(): string[]
     /** VIPs that this node still claims although a peer could take them over. */
     untaken(): string[]
     /** Anycast VIPs. Routers may keep sending their traffic to this node briefly after the routes are withdrawn. */
     anycast(): ReadonlySet<number>
+    services(): ServiceTable
   }
+  flows: ServedFlows
+  services: Pick<ServiceDrain, 'selection' | 'isArriving' | 'update'>
+  /** See `HeldClients.pinnedCount`. */
+  pinnedCount: (services: readonly Service[]) => number
   /**
    * Persists the drain's start time for the next daemon; undefined clears it.
    * @throws NodeError E_FILE_UNWRITABLE
@@ -104,9 +112,9 @@ export class Drain {
     this.#parts.control.drain(true)
   }
 
-  /** @throws NodeError E_DRAIN_LAST if this node is the last healthy backend node of a service */
-  refuseIfLast(): void {
-    const services = this.#parts.control.lastServices()
+  /** @throws NodeError E_DRAIN_LAST if this node is the last healthy backend node of a service, or of one of these */
+  refuseIfLast(among?: readonly string[]): void {
+    const services = this.#parts.control.lastServices(among)
     if (services.length === 0) return
     const names = someOf(services, SERVICES_NAMED_MAX)
     throw new NodeError('E_DRAIN_LAST', `cannot drain: this is the last healthy node of ${names}`)
@@ -118,6 +126,7 @@ export class Drain {
     this.#parts.keep(undefined)
     this.#sinceWallMs = undefined
     this.#parts.control.drain(false)
+    this.#parts.services.update()
   }
 
   /** Starts the drain that precedes a stop. It cannot be canceled and is not persisted. */
@@ -207,15 +216,14 @@ export class Drain {
 
   async #count(isLast: boolean): Promise<DrainJson> {
     const { control, wallMs } = this.#parts
-    const sockets = await control.sockets()
-    const udpHere = await this.#udpHere()
+    const local = await this.#local()
     const since = this.#sinceWallMs
     return {
       draining: control.isDrained(),
       forMs: since === undefined ? null : Math.max(0, wallMs() - since),
       stopping: this.#stopping,
       ended: false,
-      local: openSockets(sockets) + udpHere,
+      local,
       redirected: isLast ? await this.#redirectedAtOwn() : this.#redirected(),
       announces: [...control.announced().texts],
       untaken: control.untaken(),
@@ -223,11 +231,16 @@ export class Drain {
     }
   }
 
-  async #udpHere(): Promise<number> {
-    let count = 0
-    const filter = { protocol: PROTOCOL_UDP, active: true } as const
-    for await (const { activeHere } of pagesOf(this.#parts.datapath, filter, () => 0)) count += activeHere
-    return count
+  /** Counts the local connections. A client that an entry node still pins to this node may open one at any time. */
+  async #local(): Promise<number> {
+    const { control, flows, services, pinnedCount } = this.#parts
+    const [table, { selection }] = [control.services(), services]
+    const isAwaited = (service: Service | undefined): boolean => selection?.includes(service?.name ?? '') ?? true
+    const pinned = control.isDrained() || selection !== undefined ? pinnedCount(table.all.filter(isAwaited)) : 0
+    const serviceAt = serviceLookup(table)
+    let open = openSockets(await control.sockets(), selection && ((...at) => isAwaited(serviceAt('tcp', ...at))))
+    await flows((flow) => (open += Number(isAwaited(flow.service) && services.isArriving(flow))), 'udp')
+    return Math.max(open, pinned)
   }
 
   #redirected(): number {
@@ -249,8 +262,13 @@ export class Drain {
 }
 
 /** Counts open sockets. FIN_WAIT2 is excluded: the server has closed and the client has acknowledged all data. */
-export function openSockets(sockets: LocalSockets | undefined): number {
-  return sockets?.state.reduce((open, state) => open + (state === TCP_FIN_WAIT2 ? 0 : 1), 0) ?? 0
+export function openSockets(
+  sockets: LocalSockets | undefined,
+  isSelected = (_address: number, _port: number) => true,
+): number {
+  const isOpen = (state: number, i: number): boolean =>
+    state !== TCP_FIN_WAIT2 && isSelected(sockets!.published[i]!, sockets!.ports[i]! & 0xffff)
+  return sockets?.state.reduce((open, state, i) => open + Number(isOpen(state, i)), 0) ?? 0
 }
 
 /** Whether no connections remain. */

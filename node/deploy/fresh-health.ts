@@ -15,7 +15,7 @@ import { PROBES_MAX } from '../health/listener-states.ts'
 import { addressLookup } from '../health/service-addresses.ts'
 import { singlePorts, type Service } from '../services/service.ts'
 import { ServiceTable } from '../services/table.ts'
-import { stateOn } from '../state/service-state.ts'
+import { stateOn, type ServingNode } from '../state/service-state.ts'
 import { gapsOf, isRestored, requiredOf, type Gaps, type LocalService } from './readiness.ts'
 
 /** Time for which a service must stay healthy, which catches a server that exits right after its start. */
@@ -30,7 +30,8 @@ const PROBE_BATCH_MS = 3_000
 const STEP_MS_MAX = 500
 
 export interface FreshHealthParts {
-  clusterState: () => Pick<ClusterState, 'config' | 'own' | 'addresses' | 'services' | 'self'>
+  clusterState: () => Pick<ClusterState, 'config' | 'own' | 'addresses' | 'services'>
+  self: () => ServingNode
   watch: Pick<HealthWatch, 'update' | 'status'>
   readListeners: () => Promise<Pick<Listeners, 'has'>>
   nowMs: () => number
@@ -65,13 +66,15 @@ export class FreshHealth {
   }
 
   /** Observes the services and describes those that are not proven healthy. Call it several times a second. */
-  unproven(gapsBefore: Gaps): string[] {
+  unproven(gapsBefore: Gaps, among?: readonly string[]): string[] {
     const { watch, nowMs } = this.#parts
     const stepMs = Math.min(STEP_MS_MAX, nowMs() - this.#observedMs)
     this.#observedMs = nowMs()
     this.#readSockets()
     const [gaps, checks] = [new Map(gapsBefore), Map.groupBy(watch.status(), ({ service }) => service)]
-    const services = this.#local().filter((local) => requiredOf(local, gaps.get(local.service.name)).length > 0)
+    const services = this.#local()
+      .filter(({ service }) => among?.includes(service.name) ?? true)
+      .filter((local) => requiredOf(local, gaps.get(local.service.name)).length > 0)
     const probed = services.filter((local) => !this.#isObserved(local, gaps.get(local.service.name)))
     const probes = probed.reduce((sum, { addresses }) => sum + addresses.length, 0)
     const probedMs = FIRST_PROBE_MS + PROBE_BATCH_MS * Math.ceil(probes / PROBES_MAX)
@@ -113,7 +116,8 @@ export class FreshHealth {
   }
 
   #local(): LocalService[] {
-    const { services, own, self } = this.#parts.clusterState()
+    const { services, own } = this.#parts.clusterState()
+    const self = this.#parts.self()
     const addressesOf = addressLookup(services.table, own.accepts)
     return services.states.flatMap((one) => {
       const [{ service }, state] = [one, stateOn(one, self)]

@@ -48,11 +48,14 @@ const responseSchema = z.object({
   hasFailed: z.boolean().optional(),
   /** How the responding node sees the caller. `unreachable`: not drained, but it cannot redirect flows to the caller. */
   view: z.enum(['drained', 'unreachable', 'usable']).optional(),
+  /** Digest of the caller's services as the responding node knows them. Absent in older versions. */
+  offers: z.number().optional(),
   /** Response to `check`: the latest attempt that has ended. Absent while the deploy continues or has failed. */
   released: attemptSchema.optional(),
 })
 export type Response = z.infer<typeof responseSchema>
 export type PeerView = NonNullable<Response['view']>
+export type Sighting = Pick<Response, 'view' | 'offers'>
 
 /** Sends a request to a node, which may be this node. Calls `done` once, later; with undefined if there is no response. */
 export type Send = (to: string, request: Request, done?: (response: Response | undefined) => void) => void

@@ -85,14 +85,14 @@ export class ServiceDrain {
   /** Withdraws the services whose sessions have ended. Call it regularly. */
   async check(): Promise<void> {
     const { flows, pinnedCount } = this.#parts
-    const waiting = new Set(this.update())
+    const waiting = new Map(this.update().map((service) => [service.name, service]))
     if (waiting.size === 0 || this.#isScanning) return
     this.#isScanning = true
-    await flows(({ service, isSession }) => isSession && waiting.delete(service), 'udp').finally(
+    await flows(({ service, isSession }) => isSession && waiting.delete(service.name), 'udp').finally(
       () => (this.#isScanning = false),
     )
     // A one-way stream may belong to a sticky client's session on another port.
-    for (const service of waiting) if (pinnedCount([service]) === 0) this.#quiet.add(service.name)
+    for (const service of waiting.values()) if (pinnedCount([service]) === 0) this.#quiet.add(service.name)
     this.update()
   }
 

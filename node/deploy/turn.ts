@@ -8,7 +8,7 @@
  * Before its command runs, the holder has a majority mark their grants as started. Those grants do not lapse, so two
  * commands never run at once, whatever the clocks and the network do.
  */
-import type { Attempt, PeerView, Response, Send } from './messages.ts'
+import type { Attempt, Response, Send, Sighting } from './messages.ts'
 import { GRANT_MS } from './voter.ts'
 
 /** Interval between rounds. It grows with the cluster, because every waiting node asks every voter. */
@@ -48,7 +48,7 @@ interface Bid {
   /** Start of the next round; Infinity during a round. */
   dueMs: number
   obstacle: Obstacle | undefined
-  views: ReadonlyMap<string, PeerView | undefined>
+  views: ReadonlyMap<string, Sighting | undefined>
 }
 
 export class Turn {
@@ -74,7 +74,7 @@ export class Turn {
   }
 
   /** How each voter that was asked in the last round sees this node; undefined if it did not respond. */
-  get views(): ReadonlyMap<string, PeerView | undefined> {
+  get views(): ReadonlyMap<string, Sighting | undefined> {
     return this.#bid?.views ?? new Map()
   }
 
@@ -130,7 +130,7 @@ export class Turn {
         responses.set(id, response)
         if (responses.size < asked.length || bid !== this.#bid) return
         bid.dueMs = startMs + Math.min(ROUND_MS_MAX, Math.max(ROUND_MS_MIN, ROUND_MS_PER_VOTER * voters.length))
-        bid.views = new Map([...responses].map(([voter, one]) => [voter, one?.view]))
+        bid.views = responses
         bid.obstacle = obstacleOf(responses, voters.length, this.isHeld)
         if (bid.obstacle === undefined) {
           bid.heldUntilMs = startMs + HELD_MS

@@ -2,13 +2,11 @@
 import { z } from 'zod'
 import type { RecordPublisher } from '../members/record-publisher.ts'
 import type { WeightJson, WeightsJson } from '../schema/deploy-api.ts'
-import { nearest } from '../config/did-you-mean.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
-import { NodeError } from '../errors.ts'
 import type { EventLog } from '../event-log.ts'
 import { someOf } from '../format.ts'
-import { isGossiped, runsOn } from '../services/service.ts'
 import { stateOn } from '../state/service-state.ts'
+import { requireLocalService } from './local-service.ts'
 import { StoredState, type StateOptions } from './stored-state.ts'
 
 /** Percentages by service name. */
@@ -41,24 +39,12 @@ export class Weights {
    * @throws NodeError E_USAGE, E_FILE_UNWRITABLE; nothing has changed then
    */
   set(name: string, percent: number | null): WeightsJson {
-    const { config, stored } = this.#options.control.latest()
-    const services = stored.table.all
-    const names = services.map((service) => service.name)
-    const service = services[names.indexOf(name)]
+    const clusterState = this.#options.control.latest()
+    const names = clusterState.stored.table.all.map((service) => service.name)
     const weights = new Map(this.#stored.value)
-    if (service === undefined && !(percent === null && weights.has(name))) {
-      const meant = nearest(name, names)
-      const remedy = meant === undefined ? `use one of ${someOf(names)}` : `did you mean ${meant}?`
-      throw new NodeError('E_USAGE', `no service is named ${JSON.stringify(name)}`, { remedy })
-    }
+    if (percent !== null || !(names.includes(name) || weights.has(name))) requireLocalService(clusterState, name)
     if (percent === null) weights.delete(name)
-    else if (!isGossiped(service!)) {
-      throw new NodeError('E_USAGE', `${name} is a Kubernetes Service`, { remedy: 'move or scale its pods instead' })
-    } else if (runsOn(service!, config)) weights.set(name, percent)
-    else {
-      const remedy = `run the command on one of its nodes: ${someOf(service!.nodes!)}`
-      throw new NodeError('E_USAGE', `${config.name} does not run ${name}`, { remedy })
-    }
+    else weights.set(name, percent)
     // Drop the weights of removed services, which limits the size of the file.
     this.#stored.save(
       [...weights].filter(([each]) => names.includes(each)),

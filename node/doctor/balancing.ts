@@ -77,6 +77,13 @@ export function evaluateHealthChecks(config: Pick<ConfigFile, 'services' | 'name
     )
 }
 
+/** Suggests `keepStickyClients` if a service has client affinity. */
+export function evaluateAffinity(config: Pick<ConfigFile, 'services' | 'keepStickyClients'>): CheckResult[] {
+  if (config.keepStickyClients !== undefined || config.services.every(({ affinity }) => !affinity)) return []
+  const found = 'sticky clients change nodes at once when a node drains or returns, even if they have open connections'
+  return [suggestion(found, 'consider keepStickyClients: true on every node')]
+}
+
 function suggestion(found: string, remedy: string): CheckResult {
   return { ...ok(found), remedy }
 }

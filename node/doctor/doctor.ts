@@ -15,7 +15,7 @@ import { HostTable, type HostAttachment } from '../links/host-facts.ts'
 import { ephemeralPortConflicts } from '../health/ephemeral-ports.ts'
 import { serviceTableOf } from '../services/table.ts'
 import { evaluateAnycast, readAnycast } from './anycast.ts'
-import { evaluateHealthChecks, evaluateLoadSource } from './balancing.ts'
+import { evaluateAffinity, evaluateHealthChecks, evaluateLoadSource } from './balancing.ts'
 import { evaluateClusterKey, evaluateInterfaces, evaluatePublicIp, readConfiguration } from './configuration.ts'
 import { checkEncryption } from './encryption.ts'
 import { readFirewall } from '../firewall/read-firewall.ts'
@@ -213,6 +213,7 @@ async function examineServices(
   const withoutEgress = subject.attachments.filter((own) => own.hasIngressQdisc === true).map((own) => own.interface)
   await check('load source', () => evaluateLoadSource(config, { hasBpf: isTransparent, withoutEgress }))
   await check('health checks', () => evaluateHealthChecks(config))
+  await check('affinity', () => evaluateAffinity(config))
   // On Kubernetes, DNS records usually follow the Service status, for example through ExternalDNS.
   if (config.kubernetes === undefined || config.names !== undefined)
     await check('names', () => checkDnsFailover(config))

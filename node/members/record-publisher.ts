@@ -7,7 +7,7 @@ import type { Config } from '../config/keys.ts'
 import { eachPort } from '../config/ports.ts'
 import type { HostAttachment } from '../links/host-facts.ts'
 import { Memo } from '../memo.ts'
-import type { Serving } from '../services/advertised.ts'
+import { advertise, type Serving } from '../services/advertised.ts'
 import { tcpServiceTest } from '../services/node-ports.ts'
 import type { Health } from '../services/service.ts'
 import type { ServiceTable } from '../services/table.ts'
@@ -17,8 +17,10 @@ import {
   STARTING,
   type AdvertisedDns,
   type AdvertisedState,
+  type DrainedServices,
   type OwnState,
 } from '../state/own-record.ts'
+import type { ServingNode } from '../state/service-state.ts'
 
 export interface RecordPublisherOptions {
   config: Config
@@ -152,6 +154,20 @@ export class RecordPublisher {
   setShares(shares: ReadonlyMap<string, number>): void {
     this.#publishChange({ shares })
     this.#options.changed()
+  }
+
+  /** @throws GossipError E_GOSSIP_FACTS, in which case nothing has changed */
+  setDrainedServices(drainedServices: DrainedServices): void {
+    if (isDeepStrictEqual(drainedServices, this.#own.drainedServices ?? { paused: [], withdrawn: [] })) return
+    this.#publishChange({ drainedServices })
+    this.#options.changed()
+  }
+
+  /** Returns this node with the real health of the services that it has withdrawn. */
+  undrained(self: ServingNode): ServingNode {
+    if (!this.#own.drainedServices?.withdrawn.length) return self
+    const { unservedOffers: _unserved, ...record } = self.record
+    return { ...self, record: { ...record, ...advertise(this.#services.all, this.#config, this.#own) } }
   }
 
   /** Drains or undrains this node. Existing flows are not affected. */

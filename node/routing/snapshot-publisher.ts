@@ -42,6 +42,8 @@ export interface SnapshotPublisherOptions {
   }
   /** Returns the seed for a snapshot version, so that the nodes do not all put the backends in the same order. */
   seedOf: (version: number) => number
+  /** Adds the pinned clients to the affinity tables. */
+  pins?: { apply(clusterState: ClusterState, routing: RoutingTables): Snapshot['tables'] } | undefined
   /** Snapshot of the previous daemon, which the datapath is still using. */
   before?: Snapshot | undefined
   /** Called when the policy or the bans have changed. */
@@ -99,9 +101,8 @@ export class SnapshotPublisher {
     const frontends = this.#frontends.get([services.table, routing.bindingsVersion, slots], () =>
       frontendsOf(services.table, (name) => routing.tablesOf(name), slots),
     )
-    const tables = unsure
-      ? this.#staleTables.get([routing.tables], () => routing.tables.map(keepingLocal))
-      : routing.tables
+    const pinned = this.#options.pins?.apply(clusterState, routing) ?? routing.tables
+    const tables = unsure ? this.#staleTables.get([pinned], () => pinned.map(keepingLocal)) : pinned
     const bans = this.#bans
     const snapshot = this.#snapshot.get([cluster, frontends, tables, bans], () => ({
       version: this.version + 1,

@@ -45,6 +45,8 @@ export interface DeployJson {
   failure: string | null
   /** Whether the operator had drained the node before. A successful deploy then leaves it drained. */
   staysDrained: boolean
+  /** The services that the deploy drains and waits for. Absent if it drains the whole node. */
+  services?: string[]
 }
 
 /** Response to `GET /v1/deploy`. */

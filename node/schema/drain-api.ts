@@ -10,7 +10,10 @@ export interface DrainJson {
   stopping: boolean
   /** Whether the daemon has stopped waiting for connections to finish. If true, the flow counts are final. */
   ended: boolean
-  /** Number of local flows: open TCP sockets plus active UDP sessions. */
+  /**
+   * Number of local flows: open TCP sockets plus active UDP sessions, or the sticky clients that entry nodes still send
+   * here, if those are more. While `dpr node deploy --service` drains only some services, only those count.
+   */
   local: number
   /** Number of redirected flows that this node still forwards to peers. */
   redirected: number

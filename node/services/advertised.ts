@@ -38,15 +38,17 @@ export type ServingRecord = ServiceFields & Selectable
 /**
  * Returns the service fields of this node's record.
  * @param shares this node's fixed shares by service name, 0 to 1
+ * @param withdrawn services that the node advertises as not running, so that entry nodes move their UDP flows
  */
 export function advertise(
   services: readonly Service[],
   node: Selectable,
   serving: Partial<Serving>,
   shares: ReadonlyMap<string, number> = new Map(),
+  withdrawn: readonly string[] = [],
 ): ServiceFields {
   const stated = services.filter(isGossiped).map((service) => {
-    const runs = runsOn(service, node)
+    const runs = runsOn(service, node) && !withdrawn.includes(service.name)
     const health = runs ? (serving.health?.get(service.name) ?? 'healthy') : 'refused'
     const ipv6 = runs ? (serving.ipv6Health?.get(service.name) ?? health) : 'refused'
     const partly = runs ? serving.unserved?.find((one) => serviceName(one) === service.name) : undefined

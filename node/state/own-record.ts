@@ -53,6 +53,13 @@ export interface OwnState {
   unserved?: Serving['unserved']
   /** This node's fixed shares of new connections by service name, 0 to 1. */
   shares?: ReadonlyMap<string, number>
+  drainedServices?: DrainedServices
+}
+
+/** Service names; see ../deploy/service-drain.ts. */
+export interface DrainedServices {
+  readonly paused: readonly string[]
+  readonly withdrawn: readonly string[]
 }
 
 export const STARTING: OwnState = { stage: 'starting', drained: false, accepts: [] }
@@ -84,6 +91,8 @@ export function ownRecord(
   own: OwnState,
 ): OwnRecord {
   const { stage, drained, accepts, routes, claims, withheld, routesIpv6, wireguardKey, dns } = own
+  const { paused = [], withdrawn } = own.drainedServices ?? {}
+  const shares = new Map([...(own.shares ?? []), ...paused.map((name) => [name, 0] as const)])
   const isServing = stage === 'serving' || stage === 'restarting'
   const sourceAddresses = (attachments[0]?.sourceAddresses ?? []).filter(
     (address) => !publishedNodeIps(config).some((advertised) => advertised.address === address),
@@ -113,7 +122,7 @@ export function ownRecord(
       : [],
     accepts: [...accepts],
     ...(config.labels !== undefined && { labels: config.labels }),
-    ...advertise(services.all, config, own, own.shares),
+    ...advertise(services.all, config, own, shares, withdrawn),
     ...(routesIpv6 === true && { routesIpv6 }),
     ...(config.addressing === 'nat' && { restores: true }),
     ...(config.encryption !== 'none' &&

@@ -18,7 +18,7 @@ export function takersOf({ known }: ClusterState): string[] {
  * Returns the services of which this node is the last healthy backend node, for display. If that is true only for some
  * of a service's addresses, the text names them: `web over IPv6`, `web at 10.1.0.101`.
  */
-export function lastServicesOf({ addresses, known, services }: ClusterState): string[] {
+export function lastServicesOf({ addresses, known, services }: ClusterState, among?: readonly string[]): string[] {
   const takers = known.filter((one) => one.member.self || mayServe(one))
   const isLast = ({ backends }: ServiceGroup): boolean => {
     const healthy = takers.filter(({ index }) => backends.get(index)?.health === 'healthy')
@@ -32,7 +32,7 @@ export function lastServicesOf({ addresses, known, services }: ClusterState): st
   )
   return services.states.flatMap((state) => {
     const { name, vips } = state.service
-    if (state.group.isRemote) return []
+    if (state.group.isRemote || among?.includes(name) === false) return []
     const all = vips?.filter((vip) => shown.has(vip)) ?? [...shown.keys()]
     // A cluster without addresses yet has only the default group.
     if (all.length === 0) return isLast(state.group) ? name : []

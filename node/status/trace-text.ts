@@ -118,6 +118,8 @@ function reason({ reason: why, to }: VerdictJson, { published, table, protocol }
       return 'the control plane is unresponsive, so new flows stay local'
     case 'ring-empty':
       return 'no peer accepts new flows'
+    case 'stopping':
+      return 'this node is stopping, so new flows to its node IP stay local'
     case 'below-limit':
       return active
     case 'ring':
@@ -133,7 +135,7 @@ function reason({ reason: why, to }: VerdictJson, { published, table, protocol }
     case 'admission':
       return 'admission control: every node is slower than load.refuseAboveMs, and no candidate has spare capacity'
     case 'affinity':
-      return "client affinity: the hash of the client's address selects the node"
+      return "client affinity: the hash of the client's address selects the node, unless the client is pinned to another"
     case 'fixed':
       return `${to ?? 'this node'} has a fixed share of the service, and it is that node's turn`
     case 'denied':

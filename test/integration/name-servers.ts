@@ -4,16 +4,15 @@
  */
 import { execFileSync, spawn, type ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
-import { closeSync, mkdirSync, openSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
-import { homedir } from 'node:os'
+import { closeSync, mkdirSync, openSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { ZONE_RECORDS } from '../compliance/dns-provider-suite.ts'
 import { eventually } from '../patience.ts'
+import { DebianPrograms } from '../debian-programs.ts'
 
 const HERE = import.meta.dirname
-const ROOT = join(homedir(), '.cache/dpr/debian/name-servers-trixie')
-const PACKAGES = 'bind9,knot,pdns-server,pdns-backend-sqlite3'
+const DEBIAN = new DebianPrograms('name-servers', ['bind9', 'knot', 'pdns-server', 'pdns-backend-sqlite3'])
 const PAGE = readFileSync(join(HERE, '../../docs/dns-providers.md'), 'utf8')
 const ZONE = `$ORIGIN example.org.
 $TTL 3600
@@ -46,21 +45,7 @@ function sectionOf(kind: Kind): { commands: string; config: string } {
   return { commands, config }
 }
 
-/** Directory of the libraries; PowerDNS' modules are below it. */
-function libraries(): string {
-  const parent = join(ROOT, 'usr/lib')
-  return join(
-    parent,
-    readdirSync(parent).find((name) => name.endsWith('-linux-gnu'))!,
-  )
-}
-
-/** Command line that runs a program with the libraries that came with it. */
-function program(path: string, args: readonly string[] = []): string[] {
-  const directory = libraries()
-  const loader = readdirSync(directory).find((name) => name.startsWith('ld-linux'))!
-  return [join(directory, loader), '--library-path', `${directory}:${directory}/pdns`, join(ROOT, path), ...args]
-}
+const program = (path: string, args: readonly string[] = []): string[] => DEBIAN.command(path, args, ['pdns'])
 
 interface Place {
   /** Directory for the server's files. */
@@ -100,7 +85,7 @@ log:
   PowerDNS: ({ directory, address }) => ({
     daemon: program('usr/sbin/pdns_server', [`--config-dir=${directory}`, '--guardian=no', '--daemon=no']),
     file: 'pdns.conf',
-    text: `module-dir=${libraries()}/pdns
+    text: `module-dir=${DEBIAN.libraries}/pdns
 launch=gsqlite3
 gsqlite3-database=${directory}/pdns.sqlite3
 socket-dir=${directory}
@@ -110,7 +95,7 @@ local-address=${address}
 }
 
 export function fetchNameServers(): void {
-  execFileSync('sh', [join(HERE, '..', 'fetch-debian.sh'), ROOT, PACKAGES], { stdio: 'inherit' })
+  DEBIAN.fetch()
 }
 
 /** Starts a name server with the zone `example.org`. @param edit changes the manual's configuration */
@@ -132,7 +117,7 @@ export async function startNameServer(
   const pdnsutil = program('usr/bin/pdnsutil', [`--config-dir=${directory}`])
   if (kind === 'PowerDNS') {
     const database = new DatabaseSync(path('pdns.sqlite3'))
-    database.exec(readFileSync(join(ROOT, 'usr/share/doc/pdns-backend-sqlite3/schema.sqlite3.sql'), 'utf8'))
+    database.exec(readFileSync(join(DEBIAN.root, 'usr/share/doc/pdns-backend-sqlite3/schema.sqlite3.sql'), 'utf8'))
     database.close()
     execFileSync(pdnsutil[0]!, [...pdnsutil.slice(1), 'load-zone', 'example.org', path('example.org')], {
       stdio: 'ignore',

@@ -9,7 +9,7 @@ import type { DeployJson, DeployPhase, DeployStep } from '../../../node/schema/d
 import type { DrainJson } from '../../../node/schema/drain-api.ts'
 import type { ErrorCode } from '../../../node/error-codes.ts'
 import { NodeError, errnoOf } from '../../../node/errors.ts'
-import { duration } from '../../../node/format.ts'
+import { duration, someOf } from '../../../node/format.ts'
 import type { CommandResult, DeployCommand } from './deploy-command.ts'
 
 const POLL_MS = 250
@@ -27,7 +27,13 @@ const PROGRESS: Partial<Record<DeployPhase, string>> = {
 }
 
 export interface DeployDaemon {
-  post: (body: { id: string; step: DeployStep; force: boolean; why?: string }) => Promise<DeployJson>
+  post: (body: {
+    id: string
+    step: DeployStep
+    force: boolean
+    services?: string[]
+    why?: string
+  }) => Promise<DeployJson>
   countLocal: () => Promise<number>
   pause: () => Promise<unknown>
   nowMs: () => number
@@ -45,6 +51,7 @@ export function daemonAt(socket: string): DeployDaemon {
 export interface DeployClientOptions extends DeployDaemon {
   command: Pick<DeployCommand, 'run' | 'interruptedBy'>
   force: boolean
+  services?: string[] | undefined
   /** Maximum wait for local connections. */
   drainMs: number
   healthMs: number
@@ -88,7 +95,12 @@ export class DeployClient {
     } catch (error) {
       // If the daemon misses this, it notices that the steps have stopped.
       if (this.#state !== undefined) await this.#send('abort', error as Error).catch(() => undefined)
-      throw error
+      const { services, phase } = this.#state ?? {}
+      if (services === undefined || phase !== 'failed' || !(error instanceof NodeError)) throw error
+      const remedy =
+        `${someOf(services)} stays drained on this node and blocks other deploys: ` +
+        'repair it with dpr node deploy, or run dpr node undrain'
+      throw new NodeError(error.code, error.message, { remedy, cause: error })
     }
     const { staysDrained } = this.#state!
     this.#say(staysDrained ? 'deploy complete; this node stays drained, as it was before' : 'deploy complete')
@@ -179,9 +191,9 @@ export class DeployClient {
 
   /** @returns the phase, or undefined if the daemon has become unreachable since the first step */
   async #send(step: DeployStep, reason?: Error): Promise<DeployPhase | undefined> {
-    const { post, force, nowMs } = this.#options
+    const { post, force, services, nowMs } = this.#options
     const why = reason && { why: reason.message.slice(0, WHY_CHARACTERS_MAX) }
-    const sent = post({ id: this.#id, step, force, ...why })
+    const sent = post({ id: this.#id, step, force, ...(services && step === 'drain' && { services }), ...why })
     const state = await (this.#state === undefined ? sent : unlessUnreachable(sent))
     if (state === undefined) return undefined
     this.#state = state

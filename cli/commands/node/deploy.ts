@@ -18,6 +18,7 @@ export default class NodeDeploy extends Command {
   static override usage = 'node deploy [FLAGS] -- COMMAND…'
   static override examples = [
     '<%= config.bin %> node deploy -- systemctl restart nginx',
+    '<%= config.bin %> node deploy --service tcp/25 -- systemctl restart postfix',
     "<%= config.bin %> node deploy --timeout 30s -- sh -c 'docker compose pull && docker compose up -d'",
   ]
   static override strict = false
@@ -30,6 +31,12 @@ export default class NodeDeploy extends Command {
       summary: 'how long to wait for healthy services after the command',
       helpValue: 'TIME',
       default: '2min',
+    }),
+    service: Flags.string({
+      summary: 'drain and wait for only this service, while the node keeps serving the others; can be repeated',
+      helpValue: 'NAME',
+      multiple: true,
+      multipleNonGreedy: true,
     }),
     force: Flags.boolean({ summary: 'deploy even if this is the last healthy node of a service' }),
     ...socketFlags,
@@ -53,6 +60,7 @@ export default class NodeDeploy extends Command {
       ...daemonAt(flags.socket),
       command,
       force: flags.force,
+      services: flags.service,
       drainMs,
       healthMs,
       // Standard output belongs to the command.

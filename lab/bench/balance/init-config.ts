@@ -15,6 +15,7 @@ export const INIT_SECTIONS: Sections = {
   policy: { name: 'above-average', tolerance: 0.05 },
   capacity: 1,
   load: { source: 'requests', countConnections: true },
+  keepStickyClients: true,
 }
 
 /** Overrides that give every host of a lab these sections. */

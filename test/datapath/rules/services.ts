@@ -1,5 +1,7 @@
 /** Tests the service lookup and the table options: affinity, remote services and fixed shares. */
 import { describe, expect, it } from 'vitest'
+import { affinityHash, affinitySeeds } from '../../../datapath/packet/affinity-hash.ts'
+import { sipKey } from '../../../system/siphash.ts'
 import { NOT_FIXED, type SnapshotTable } from '../../../datapath/snapshot.ts'
 import { B, C, type Harness, P1, P2, SELF, tableOf, vip } from '../../../lab/harness/core-harness.ts'
 import { familyInUse, ipipPacket, pattern, type TcpFields, tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
@@ -104,6 +106,23 @@ export function serviceRules(Kind: typeof Harness): void {
       expect(nodesOf(h, {}, datagram)).toEqual(nodes)
       withSuccessor(h, C)
       expect(nodesOf(h, { sourcePort: 3 }), 'after the VIP has moved').toEqual(nodes)
+    })
+
+    it('sends pinned clients to their node, unless that node refuses connections', () => {
+      const seeds = affinitySeeds(sipKey(new Uint8Array(16).fill(7)))
+      const hashOf = (client: number): number => {
+        const view = new DataView(from(client, tcpPacket, {}).slice().buffer)
+        if (familyInUse() === 4) return affinityHash(seeds, view.getUint32(12), 0)
+        return affinityHash(seeds, view.getUint32(8), view.getUint32(12))
+      }
+      const nodes = [SELF, C, undefined]
+      const pins = CLIENTS.flatMap((client, i) => (i % 3 === 2 ? [] : [[hashOf(client), nodes[i % 3]!]]))
+      const pinned = Uint32Array.from(pins.toSorted((a, b) => a[0]! - b[0]!).flat())
+      const h = new Kind({ ...table, fallback: slots(B), pinned })
+      const expected = CLIENTS.map((_, i) => ['local', 'c', 'b'][i % 3])
+      expect([nodesOf(h, { sourcePort: 1 }), nodesOf(h, {}, datagram)]).toEqual([expected, expected])
+      h.change({ tables: [tableOf({ ...table, fallback: slots(B), pinned, refusing: slots(C) })] })
+      expect(nodesOf(h, { sourcePort: 2 })).toEqual(expected.map((node) => (node === 'c' ? 'b' : node)))
     })
 
     it('holds during a flood and with a full flow table', () => {

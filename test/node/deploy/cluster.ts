@@ -4,7 +4,7 @@
  */
 import { VirtualClock } from '../../../lab/simulate/virtual-clock.ts'
 import type { DeployStep } from '../../../node/schema/deploy-api.ts'
-import { mustStayDrained, type DeployRecord } from '../../../node/deploy/deploy.ts'
+import { mustStayDrained, type DeployRecord, type DeployScope } from '../../../node/deploy/deploy.ts'
 import type { Send } from '../../../node/deploy/messages.ts'
 import { Participant } from '../../../node/deploy/participant.ts'
 import type { Grant } from '../../../node/deploy/voter.ts'
@@ -39,6 +39,12 @@ export class Node {
   /** Whether peers can redirect flows to the node. */
   isReachable = true
   connections = 0
+  scope: DeployScope = { paused: [], released: [] }
+  hasReleased = true
+  /** Whether peers have the node's current member record. */
+  isKnown = true
+  /** The services whose health the deploy has last asked for; undefined for all. */
+  checked: readonly string[] | undefined
   readonly grant = new Stored<Grant>()
   readonly record = new Stored<DeployRecord>()
 
@@ -93,8 +99,16 @@ export class Cluster {
       nameOf: (other) => other,
       incarnation: () => incarnation,
       viewOf: (other) => {
-        const { isDrained, isReachable } = this.nodes.get(other) ?? node
-        return isDrained ? 'drained' : isReachable || other === id ? 'usable' : 'unreachable'
+        const { isDrained, isReachable, isKnown } = this.nodes.get(other) ?? node
+        const view = isDrained ? 'drained' : isReachable || other === id ? 'usable' : 'unreachable'
+        return { view, offers: isKnown ? 1 : 0 }
+      },
+      offersDigest: () => 1,
+      services: {
+        setScope: (scope) => void (node.scope = scope),
+        get hasReleased() {
+          return node.hasReleased
+        },
       },
       isServing: () => true,
       drain: {
@@ -108,17 +122,27 @@ export class Cluster {
           return node.isDrained ? 0 : undefined
         },
       },
-      health: { gaps: () => [], restart: () => undefined, unproven: () => (node.isHealthy ? [] : ['web']) },
+      health: {
+        gaps: () => [],
+        restart: () => undefined,
+        unproven: (_gaps, among) => {
+          node.checked = among
+          return node.isHealthy ? [] : ['web']
+        },
+      },
       report: () => undefined,
       nowMs: () => this.clock.now(),
     })
   }
 
   /** Starts a client. */
-  deploy(id: string, { commandMs = 2_000, fails = false, force = false } = {}): Client {
+  deploy(
+    id: string,
+    { commandMs = 2_000, fails = false, force = false, services = undefined as string[] | undefined } = {},
+  ): Client {
     const client: Client = {}
     const node = this.node(id)
-    const request = { id: `deploy-${++this.#clients}`, force, why: 'the command exited with 1' }
+    const request = { id: `deploy-${++this.#clients}`, force, services, why: 'the command exited with 1' }
     let step: DeployStep = 'drain'
     let endMs: number | undefined
     const poll = (): void => {

@@ -250,3 +250,86 @@ describe('under random faults', () => {
   test('there are never two holders, and all nodes can deploy afterwards', () => check(4))
   test('the same holds for many schedules', { tags: 'long' }, () => check(200))
 })
+
+describe('UDP flows and sticky clients', () => {
+  test.each(['hasReleased', 'isKnown'] as const)('the command waits for %s, but not forever', (condition) => {
+    const cluster = new Cluster(3)
+    const node = cluster.node('h1')
+    const client = cluster.deploy('h1')
+    cluster.runUntil('h1', 'drained')
+    expect(node.scope.released).toEqual([])
+    node[condition] = false
+    node.connections = 1
+    cluster.clock.run(2_000, () => false)
+    node.connections = 0
+    cluster.clock.run(10_000, () => false)
+    expect([node.phase, node.scope.released]).toEqual(['starting', undefined])
+    expect(cluster.finish(client)).toEqual(['done'])
+    expect(node.scope).toEqual({ paused: [], released: [] })
+  })
+})
+
+describe('a deploy of single services', () => {
+  const [MAIL, WEB] = [['mail'], ['web']]
+  const failed = (services?: string[]): Cluster => {
+    const cluster = new Cluster(3)
+    expect(cluster.finish(cluster.deploy('h1', { services, fails: true }))).toEqual(['failed'])
+    return cluster
+  }
+
+  test('drains and checks only those', () => {
+    const cluster = new Cluster(3)
+    const client = cluster.deploy('h1', { services: MAIL })
+    cluster.runUntil('h1', 'running')
+    expect([drainedIn(cluster), cluster.node('h1').scope]).toEqual([[], { paused: MAIL, released: MAIL }])
+    expect(cluster.finish(client)).toEqual(['done'])
+    expect(cluster.node('h1')).toMatchObject({ checked: MAIL, scope: { paused: [] } })
+  })
+
+  test('is refused on their last node', () => {
+    const cluster = new Cluster(3)
+    cluster.node('h1').isLast = true
+    expect(cluster.finish(cluster.deploy('h1', { services: MAIL }))).toEqual(['E_DRAIN_LAST'])
+    expect(cluster.node('h1').scope.paused).toEqual([])
+  })
+
+  test('leaves a drain of the operator in place', () => {
+    const cluster = new Cluster(3)
+    const client = cluster.deploy('h1', { services: MAIL })
+    cluster.runUntil('h1', 'running')
+    cluster.node('h1').isDrained = true
+    expect([cluster.finish(client), drainedIn(cluster)]).toEqual([['done'], ['h1']])
+  })
+
+  test('that has failed keeps only those drained, also after a restart, and blocks the other nodes', () => {
+    const cluster = failed(MAIL)
+    const node = cluster.node('h1')
+    node.scope = { paused: [], released: [] }
+    cluster.restart('h1')
+    expect([drainedIn(cluster), node.scope]).toEqual([[], { paused: MAIL, released: MAIL }])
+    expect(cluster.finish(cluster.deploy('h2'))).toEqual(['E_DEPLOY_BLOCKED'])
+    node.daemon!.deploy.undrain()
+    expect(node.scope).toEqual({ paused: [], released: [] })
+  })
+
+  test.each([
+    [MAIL, WEB, ['mail', 'web']],
+    [MAIL, undefined, undefined],
+    [undefined, WEB, undefined],
+  ])('after a failure of %j, a deploy of %j checks %j', (before, services, checked) => {
+    const cluster = failed(before)
+    expect([cluster.finish(cluster.deploy('h1', { services })), drainedIn(cluster)]).toEqual([['done'], []])
+    expect([cluster.node('h1').checked, cluster.node('h1').scope.paused]).toEqual([checked, []])
+  })
+
+  test('a canceled repair of the whole node returns to the failed services', () => {
+    const cluster = failed(MAIL)
+    cluster.node('h1').connections = 1
+    const client = cluster.deploy('h1')
+    cluster.runUntil('h1', 'drained')
+    expect([drainedIn(cluster), cluster.node('h1').scope.released]).toEqual([['h1'], MAIL])
+    client.isKilled = true
+    cluster.runUntil('h1', 'failed')
+    expect([drainedIn(cluster), cluster.node('h1').scope.paused]).toEqual([[], MAIL])
+  })
+})

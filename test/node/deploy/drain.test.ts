@@ -7,11 +7,18 @@ import type { FlowPage } from '../../../datapath/flows/pages.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { SocketList, SocketScope, type LocalSockets } from '../../../system/sockets/local-sockets.ts'
 import { Drain, DrainedFile } from '../../../node/deploy/drain.ts'
+import { serviceTableOf } from '../../../node/services/table.ts'
 import { scratchDirectory } from '../../scratch.ts'
 
 const HERE = 0
 const P1 = parseIpv4('10.1.0.101')
 const P2 = parseIpv4('10.1.0.102')
+const SERVICES = serviceTableOf({
+  services: [
+    { protocol: 'tcp', port: 80 },
+    { protocol: 'udp', port: 53 },
+  ],
+})
 const NOW_MS = 1_000_000
 
 /** An active flow; the engine says which flows are active. */
@@ -50,7 +57,14 @@ function socketsIn(states: readonly number[]): LocalSockets {
 
 function node(
   entries: readonly Entry[],
-  options: { sockets?: number[]; announced?: number[]; anycast?: number[]; takers?: string[] } = {},
+  options: {
+    sockets?: number[]
+    announced?: number[]
+    anycast?: number[]
+    takers?: string[]
+    pinned?: number
+    selection?: string[]
+  } = {},
 ) {
   const told: boolean[] = []
   const kept: (number | undefined)[] = []
@@ -77,7 +91,14 @@ function node(
       returning: () => [],
       untaken: () => [],
       anycast: () => new Set(options.anycast),
+      services: () => SERVICES,
     },
+    async flows(each) {
+      const flow = { service: SERVICES.all[1]!, client: [1, 0], isActive: true, isSession: true, lastMs: 0 } as const
+      for (const { protocol, destination } of entries) if (protocol === 17 && destination === HERE) each(flow)
+    },
+    services: { selection: options.selection, isArriving: ({ isActive }) => isActive, update: () => [] },
+    pinnedCount: () => options.pinned ?? 0,
     keep: (since) => void kept.push(since),
     wallMs: () => 5_000,
     nowMs: () => NOW_MS,
@@ -99,6 +120,17 @@ describe('routers count as still sending anycast traffic', () => {
 })
 
 describe('remaining connections', () => {
+  it.each([
+    ['all services', {}, 3],
+    ['only a TCP service', { selection: ['tcp/80'] }, 2],
+    ['only a UDP service', { selection: ['udp/53'] }, 1],
+    ['clients that entry nodes still send here', { pinned: 5 }, 5],
+  ])('%s', async (_what, options, local) => {
+    const { drain } = node([{ published: P1, destination: HERE, protocol: 17 }], { sockets: [1, 1], ...options })
+    drain.begin(false)
+    expect((await drain.left()).local).toBe(local)
+  })
+
   const rows: { name: string; entries?: Entry[]; sockets?: number[]; announced?: number[]; left: [number, number] }[] =
     [
       { name: 'nothing', left: [0, 0] },

@@ -37,6 +37,7 @@ async function afterCommand(service: string, state: NodeState = {}) {
   let nowMs = 0
   const health = new FreshHealth({
     clusterState: () => ({ ...base, config, own: { ...base.own, accepts: ADDRESSES } }),
+    self: () => base.self,
     watch: {
       update: (changed, table) => checks.update(checkedServices(changed, table), addressesOf),
       status: () => checks.states().map(({ why, answer: _answer, ...check }) => ({ ...check, why: why ?? null })),

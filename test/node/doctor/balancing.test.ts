@@ -1,7 +1,12 @@
 /** The doctor's findings about the load source and the health check types. */
 import { expect, test } from 'vitest'
 import { parseConfig } from '../../../node/config/config.ts'
-import { evaluateHealthChecks, evaluateLoadSource, type MeterSupport } from '../../../node/doctor/balancing.ts'
+import {
+  evaluateAffinity,
+  evaluateHealthChecks,
+  evaluateLoadSource,
+  type MeterSupport,
+} from '../../../node/doctor/balancing.ts'
 
 const configOf = (more: string, services = '{ protocol: tcp, port: 80 }') =>
   parseConfig(
@@ -60,4 +65,12 @@ test('check type web is suggested only for TCP web ports without an HTTP check',
     'ok tcp/80 has no check',
     'ok tcp/443 has a tcp check',
   ])
+})
+
+test.each([
+  ['', ', affinity: client', 1],
+  ['keepStickyClients: false', ', affinity: client', 0],
+  ['', '', 0],
+])('keepStickyClients is suggested only for affinity without the key: %j %j', (more, affinity, count) => {
+  expect(evaluateAffinity(configOf(more, `{ protocol: tcp, port: 21${affinity} }`))).toHaveLength(count)
 })

@@ -60,7 +60,7 @@ it.each<[what: string, before: [PathState, PathState], after: [PathState, PathSt
   ['the tunnel replies first', ['up', 'up'], ['unknown', 'up'], 'mac'],
   ['only the tunnel worked, and no probe is answered yet', ['down', 'up'], ['unknown', 'unknown'], 'ipip'],
 ])('a restarted daemon keeps the forwarding mode to a peer: %s', async (_what, before, after, mode) => {
-  const directory = scratchDirectory()
+  const directory = scratchDirectory('indices')
   const record = { homes: [SPREAD], accepts: [SPREAD], protocol: { min: 2, max: 2 } }
   const members = [memberOf('h1', record, { self: true }), memberOf('h2', record)]
   const daemon = async (states: [PathState, PathState]) => {
