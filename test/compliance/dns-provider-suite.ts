@@ -64,6 +64,13 @@ export function dnsProviderSuite(zone: () => TestZone, detectsConflicts = true):
     ])
   })
 
+  it('replaces all addresses of a name', async () => {
+    const provider = await zone().open([named('moved')])
+    await setAddresses(provider, ['10.1.0.1', '10.1.0.2', '2001:db8::1'])
+    await setAddresses(provider, ['10.1.0.3', '10.1.0.4', '2001:db8::3'])
+    expect([await lookUp('moved'), await lookUp('moved', 'AAAA')]).toEqual([['10.1.0.3', '10.1.0.4'], ['2001:db8::3']])
+  })
+
   it('corrects the TTL', async () => {
     await setAddresses(await zone().open([named('ttl')], 600), ['10.1.0.1', '10.1.0.2'])
     const provider = await zone().open([named('ttl')])

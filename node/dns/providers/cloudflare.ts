@@ -4,9 +4,18 @@
  *
  * A batch fails if it names an id that no longer exists. Every batch that deletes records also patches a record that
  * stays, so two concurrent updaters cannot delete each other's remaining records.
+ *
+ * Cloudflare executes a batch's deletions before its additions, and its name servers receive these changes one by one.
+ * A batch therefore deletes records only if an earlier batch or read has shown a record that stays.
  */
 import { APIError } from 'cloudflare/core/error'
-import { BaseRecords, type ARecord, type AAAARecord, type RecordBatchParams } from 'cloudflare/resources/dns/records'
+import {
+  BaseRecords,
+  type ARecord,
+  type AAAARecord,
+  type RecordBatchParams,
+  type RecordBatchResponse,
+} from 'cloudflare/resources/dns/records'
 import { BaseZones } from 'cloudflare/resources/zones/zones'
 import { createClient } from 'cloudflare/tree-shakable'
 import { canonicalIp } from '../../config/ip.ts'
@@ -55,6 +64,7 @@ type StoredRecord = Pick<ARecord | AAAARecord, 'name' | 'type' | 'ttl'> & {
   address: string
   proxied: boolean
 }
+type PatchedRecord = Pick<StoredRecord, 'id' | 'name' | 'type' | 'proxied'>
 type Batch = Omit<RecordBatchParams, 'zone_id'>
 type Client = ReturnType<typeof clientOf>
 
@@ -109,16 +119,19 @@ export class CloudflareProvider implements ReadableProvider {
       const ttl = proxied ? TTL_PROXIED : this.ttlSeconds
       const kept = records.filter(({ address }) => addresses.includes(address))
       const added = addresses.filter((address) => !records.some((record) => record.address === address))
-      // Deletions come last, so that the name keeps an address if only some batches are applied.
+      const postOf = (content: string): Batch => ({ posts: [{ name, type, content, ttl, proxied }] })
+      const anchor =
+        kept[0] ?? (records.length === 0 ? undefined : await this.#create(name, postOf(added.shift()!), signal))
+      // Deletions come last, so that the name keeps its addresses if only some batches are applied.
       const steps: Batch[] = [
-        ...added.map((content) => ({ posts: [{ name, type, content, ttl, proxied }] })),
+        ...added.map(postOf),
         ...kept.filter((record) => this.#hasWrongTtl(record)).map((record) => ({ patches: [this.#patchOf(record)] })),
         ...records.filter((record) => !kept.includes(record)).map(({ id }) => ({ deletes: [{ id }] })),
       ]
       for (let at = 0; at < steps.length; at += BATCH_CHANGES_MAX - 1) {
         const some = steps.slice(at, at + BATCH_CHANGES_MAX - 1)
         const patches = some.flatMap((step) => step.patches ?? [])
-        if (patches.length === 0 && kept[0] !== undefined) patches.push(this.#patchOf(kept[0]))
+        if (patches.length === 0 && anchor !== undefined) patches.push(this.#patchOf(anchor))
         const posts = some.flatMap((step) => step.posts ?? [])
         await this.#send(name, { posts, patches, deletes: some.flatMap((step) => step.deletes ?? []) }, signal)
       }
@@ -142,7 +155,7 @@ export class CloudflareProvider implements ReadableProvider {
     return !proxied && ttl !== this.ttlSeconds
   }
 
-  #patchOf({ id, name, type, proxied }: StoredRecord) {
+  #patchOf({ id, name, type, proxied }: PatchedRecord) {
     return { id, name, type, ttl: proxied ? TTL_PROXIED : this.ttlSeconds }
   }
 
@@ -165,9 +178,16 @@ export class CloudflareProvider implements ReadableProvider {
     })
   }
 
-  async #send(name: string, batch: Batch, signal: AbortSignal): Promise<void> {
+  /** Sends a batch that adds one record, and returns that record. */
+  async #create(name: string, batch: Batch, signal: AbortSignal): Promise<PatchedRecord> {
+    const [record] = (await this.#send(name, batch, signal)).posts ?? []
+    if (record?.type !== 'A' && record?.type !== 'AAAA') throw unreachable(PROVIDER, new Error('no record'))
+    return { id: record.id, name, type: record.type, proxied: record.proxied ?? false }
+  }
+
+  async #send(name: string, batch: Batch, signal: AbortSignal): Promise<RecordBatchResponse> {
     const zone_id = await this.#findZone(signal)
-    await this.#call(name, signal, (api) => api.dns.records.batch({ zone_id, ...batch }))
+    return await this.#call(name, signal, (api) => api.dns.records.batch({ zone_id, ...batch }))
   }
 
   async #findZone(signal: AbortSignal): Promise<string> {

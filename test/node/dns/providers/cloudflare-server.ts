@@ -64,6 +64,10 @@ function fail(status: number, code: number, message: string): never {
 export class CloudflareServer {
   records: StoredRecord[] = []
   requests = 0
+  /** RRsets that a batch has left without a record, if only between its deletions and its additions. */
+  emptied: string[] = []
+  /** Called after each applied batch. */
+  afterBatch: () => void = () => undefined
   /** Response to every request, if set. */
   failure: Failure | undefined
   url = ''
@@ -115,7 +119,7 @@ export class CloudflareServer {
     }
   }
 
-  /** Applies deletes, patches and posts in this order, in one transaction. */
+  /** Applies deletes, patches and posts in this order, in one transaction. Name servers see each step. */
   #batch({ deletes, patches, posts }: z.output<typeof batchBody>): object {
     if (deletes.length + patches.length + posts.length > BATCH_MAX) fail(400, 81_045, 'Batch is too large')
     const before = this.records
@@ -124,8 +128,12 @@ export class CloudflareServer {
       return index < 0 ? fail(404, 81_044, 'Record does not exist.') : index
     }
     this.records = [...before]
+    const emptied: string[] = []
     try {
-      for (const one of deletes) this.records.splice(indexOf(one.id), 1)
+      for (const one of deletes) {
+        const { name, type } = this.records.splice(indexOf(one.id), 1)[0]!
+        if (!this.records.some((other) => other.name === name && other.type === type)) emptied.push(`${name} ${type}`)
+      }
       for (const patch of patches)
         Object.assign(this.records, { [indexOf(patch.id)]: { ...this.records[indexOf(patch.id)], ...patch } })
       for (const { name, type, content, ttl, proxied = false } of posts) {
@@ -138,6 +146,9 @@ export class CloudflareServer {
       this.records = before
       throw error
     }
-    return { result: {} }
+    this.emptied.push(...emptied)
+    const result = { posts: this.records.slice(this.records.length - posts.length) }
+    this.afterBatch()
+    return { result }
   }
 }

@@ -2,6 +2,7 @@
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest'
+import { RecordConflict } from '../../../../node/dns/provider.ts'
 import { openProvider, type NamesSettings } from '../../../../node/dns/providers/open.ts'
 import { errorLines } from '../../../../node/errors.ts'
 import { dnsProviderSuite, named, NEVER, setAddresses, ZONE_RECORDS } from '../../../compliance/dns-provider-suite.ts'
@@ -17,7 +18,11 @@ beforeAll(async () => {
   for (const [label, type, content] of ZONE_RECORDS) server.add(named(label), type, content)
   for (let i = 0; i < 10_000; i++) server.add(named(`host${i}`), 'A', '10.9.0.1')
 })
-afterEach(() => void (server.failure = undefined))
+afterEach(() => {
+  server.failure = undefined
+  server.afterBatch = () => undefined
+  expect(server.emptied.splice(0), 'emptied RRsets').toEqual([])
+})
 afterAll(() => server.stop())
 
 function open(records: string[], changes: Partial<NamesSettings> = {}, token = TOKEN) {
@@ -40,6 +45,13 @@ it('a check of a zone with 10,000 records takes one request per name', async () 
   server.requests = 0
   await provider.read(NEVER)
   expect(server.requests).toBe(2)
+})
+
+it('keeps the old address if another updater deletes the new one during a replacement', async () => {
+  server.add(named('raced'), 'A', '10.1.0.1')
+  server.afterBatch = () => void server.records.pop()
+  await expect(setAddresses(await open([named('raced')]), ['10.1.0.2'])).rejects.toThrow(RecordConflict)
+  expect(recordsOf(named('raced'))).toMatchObject([{ content: '10.1.0.1' }])
 })
 
 it('raises the TTL to the minimum of 60 s', async () => {
