@@ -31,6 +31,7 @@ export const SHARED_MODULES = [
   'hosts/states.ts',
   'hosts/event-summaries.ts',
   'hosts/problems.ts',
+  'hosts/versions.ts',
 ] as const
 export const PAGE = 'console/page'
 /** Libraries, by import name. */

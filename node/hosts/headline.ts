@@ -7,6 +7,7 @@ import { someOf, type Severity } from '../format.ts'
 import { hasOutage, healthyCountText, SERVICE_TONES, stateText } from './service-texts.ts'
 import { serviceStatuses, type ServiceSources } from './services.ts'
 import { isGone, rankOf, withStates, withoutReplacedNodes, type HostWithStates } from './states.ts'
+import { groupByVersion } from './versions.ts'
 
 /** Maximum number of services named in one phrase, and of phrases about services that are down. */
 const SERVICES_MAX = 3
@@ -87,6 +88,7 @@ function namesOf(hosts: readonly HostWithStates[]): string {
 /** Reports that the nodes run different versions. Skipped if some node already has the state `older version`. */
 function builds(hosts: readonly HostWithStates[]): Phrase[] {
   const isOrdered = hosts.some(({ states }) => states.some(({ word }) => word === 'older version'))
-  const versions = [...new Set(hosts.flatMap(({ own }) => (own ? [own.version] : [])))]
+  const reported = hosts.flatMap(({ own }) => own?.version ?? [])
+  const versions = [...groupByVersion(reported, (version) => version).keys()]
   return isOrdered || versions.length < 2 ? [] : [{ text: `mixed versions: ${someOf(versions)}`, tone: 'warning' }]
 }

@@ -9,6 +9,7 @@ import { announcing } from './announcing.ts'
 import { hasOutage, notesText, stateText } from './service-texts.ts'
 import { serviceStatuses } from './services.ts'
 import { rankOf, withStates, withoutReplacedNodes, type StateLabel, type HostWithStates } from './states.ts'
+import { groupByVersion } from './versions.ts'
 
 export interface Problem {
   tone: Exclude<Severity, 'good'>
@@ -220,7 +221,7 @@ const OF_VERSIONS = /^.* (?:has|have) (?:version|commit) .*; this node has /u
 function versionProblems(hosts: readonly HostWithStates[]): Problem[] {
   const versionOf = ({ version, own }: HostWithStates): string | undefined => version ?? own?.version
   const liveHosts = hosts.filter((host) => host.status !== 'dead' && versionOf(host) !== undefined)
-  const groups = [...Map.groupBy(liveHosts, (host) => versionOf(host)!)]
+  const groups = [...groupByVersion(liveHosts, (host) => versionOf(host)!)]
   if (groups.length < 2) return []
   const [[usual], ...others] = groups.toSorted(([, a], [, b]) => b.length - a.length) as [
     (typeof groups)[0],

@@ -6,6 +6,7 @@
 import type { ClusterHostJson } from '../schema/cluster-api.ts'
 import type { PeerJson, ServiceJson } from '../schema/control-api.ts'
 import { duration, someOf, TOO_OLD, type Severity } from '../format.ts'
+import { isOlder } from './versions.ts'
 
 /** A node as the queried node knows it from gossip, plus the node's own status report if one was requested. */
 export type KnownHost = PeerJson & Partial<Pick<ClusterHostJson, 'own' | 'silent' | 'perSecond'>>
@@ -273,17 +274,4 @@ export interface ServiceFacts {
   /** Whether the service has a health check. Without one, the service is healthy as long as a socket is listening. */
   checked?: boolean
   excluded?: true
-}
-
-/**
- * Whether `version` is older than `than`. Compares version numbers, then the build dates of packaged builds
- * (`0.1.0+20261220.2d37f33`). Commit hashes alone cannot be ordered.
- */
-function isOlder(version: string, than: string): boolean {
-  const [one, other] = [version, than].map((text) => {
-    const parts = /^(\d+)\.(\d+)\.(\d+)(?:[^+]*\+(\d{8})\.)?/u.exec(text) ?? []
-    return [1, 2, 3, 4].map((place) => Number(parts[place] ?? NaN))
-  }) as [number[], number[]]
-  const place = one.findIndex((part, at) => part !== other[at])
-  return place !== -1 && one[place]! < other[place]!
 }

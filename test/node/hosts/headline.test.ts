@@ -67,6 +67,16 @@ test.each<[name: string, hosts: Changes[], text: string]>([
     [version('0.1.0+aaaaaaa'), version('0.1.0+bbbbbbb')],
     'good: all 2 nodes serving; warning: mixed versions: 0.1.0+aaaaaaa, 0.1.0+bbbbbbb',
   ],
+  [
+    'one commit from npm, a package and a checkout',
+    [version('0.1.0'), version('0.1.0+202612201405.2d37f33a'), version('0.1.0+2d37f33')],
+    'good: all 3 nodes serving',
+  ],
+  [
+    'two commits beside an npm installation',
+    [version('0.1.0'), version('0.1.0+aaaaaaa'), version('0.1.0+bbbbbbb')],
+    'good: all 3 nodes serving; warning: mixed versions: 0.1.0+aaaaaaa, 0.1.0+bbbbbbb',
+  ],
   ['a node that left is not counted', [{}, { status: 'left' }], 'good: 1 node serving'],
   ['the old id of a reinstalled node is not counted', [{}, { name: 'h1', ...DEAD }], 'good: 1 node serving'],
   [

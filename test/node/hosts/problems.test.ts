@@ -100,6 +100,11 @@ test.each<[name: string, hosts: Changes[], said: string[]]>([
     ],
   ],
   [
+    'one commit from npm, a package and a checkout is no mismatch',
+    ['0.1.0', '0.1.0+202612201405.2d37f33a', '0.1.0+2d37f33'].map((version) => ({ own: { version } })),
+    [],
+  ],
+  [
     'a version mismatch is listed once, not once per node',
     [
       { own: { version: '2.0.0', warnings: ['h3 has version 1.0.0; this node has 2.0.0'] } },

@@ -94,6 +94,12 @@ test.each([
     ['older version (0.1.0+20261220.2d37f33)', 'alive'],
   ],
   ['commits, which have no order', '0.1.0+2d37f33', ['0.1.0+0a91c51'], ['alive']],
+  [
+    'build times',
+    '0.1.0+202612201405.2d37f33a',
+    ['0.1.0+202612200900.aaaaaaaa', '0.1.0+20261220.2d37f33', '0.1.0'],
+    ['older version (0.1.0+202612200900.aaaaaaaa)', 'alive', 'alive'],
+  ],
   ['an invalid version', '0.1.0', ['?'], ['alive']],
 ])("detects a version older than the queried node's: by %s", (_name, asked, versions, texts) => {
   const hosts = versions.map((version, at) => peer(`h${at}`, own({ version })))
