@@ -10,6 +10,7 @@
  *     lost         no         until record-plan.ts has enough evidence
  *     down         no         no     draining or unhealthy
  *     failed       no         no     node IP at which the witnesses no longer reach the node
+ *     offline      no         no     node IP that its node has lost, or that has lost its default route
  */
 import { WITNESSED_MAX, type Member, type MemberRecord } from '../../gossip/types.ts'
 import { isPublicIpv4 } from '../config/ipv4.ts'
@@ -23,7 +24,7 @@ const RECENT_MS = 600_000
 /** Time that the witnesses need to verify all addresses after DNS failover is enabled or the cluster has started. */
 const VERIFICATION_MS = 10_000
 
-export type AddressState = 'serving' | 'waiting' | 'changing' | 'unverified' | 'lost' | 'down' | 'failed'
+export type AddressState = 'serving' | 'waiting' | 'changing' | 'unverified' | 'lost' | 'down' | 'failed' | 'offline'
 
 export interface TrackedAddress extends Omit<AddressHealth, 'health'> {
   state: AddressState
@@ -31,6 +32,8 @@ export interface TrackedAddress extends Omit<AddressHealth, 'health'> {
   /** Time since which one of the address's nodes has been suspect or dead; undefined if all are alive. */
   missingMs: number | undefined
   isVerified: boolean
+  /** Whether the address has been verified at any time since this node learned of it. */
+  wasVerified: boolean
   /** Set for a private node IP. With `auto`, nothing in the cluster state suggests that its node has a public IP. */
   privacy: MemberRecord['privateAddress']
   /** Times of the recent failures. */
@@ -80,6 +83,7 @@ export class AddressStates {
       isNodeIp && node !== undefined ? this.#evidence.get(witnessKey(node.record.id, address)) : 'verified'
     let state: AddressState
     if (health === 'lost') state = 'lost'
+    else if (isNodeIp && node !== undefined && isReportedOffline(address, node)) state = 'offline'
     else if (evidence === 'failed') state = 'failed'
     else if (health === 'down') state = 'down'
     else if (evidence === undefined) state = 'unverified'
@@ -94,6 +98,7 @@ export class AddressStates {
       sinceMs: state === last?.state ? last.sinceMs : nowMs,
       missingMs: nodes.every(({ status }) => status === 'alive') ? undefined : (last?.missingMs ?? nowMs),
       isVerified: evidence === 'verified',
+      wasVerified: evidence === 'verified' || last?.wasVerified === true,
       privacy: setting !== undefined && this.#seesPublicNetwork ? 'withhold' : setting,
       failuresMs: hasFailed ? [...recent, nowMs].slice(-RECOVERY_MS.length) : recent,
     }
@@ -145,6 +150,11 @@ function stateInChange(last: TrackedAddress | undefined, isNodeIp: boolean): Add
 function hasRecovered(last: TrackedAddress | undefined, nowMs: number): boolean {
   if (last?.state !== 'waiting') return last !== undefined && WORKING.has(last.state)
   return nowMs - last.sinceMs >= RECOVERY_MS[Math.min(last.failuresMs.length, RECOVERY_MS.length - 1)]!
+}
+
+/** Whether a node reports its own node IP as offline. Older versions ignore a witness's entry about itself. */
+export function isReportedOffline(address: string, { record }: Member): boolean {
+  return record.witnessed?.some((one) => one.id === record.id && one.address === address && !one.ok) === true
 }
 
 export function witnessKey(id: string, address: string): string {

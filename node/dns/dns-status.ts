@@ -2,7 +2,7 @@
 import type { Member } from '../../gossip/types.ts'
 import type { DnsJson } from '../schema/control-api.ts'
 import { someOf } from '../format.ts'
-import type { TrackedAddress } from './address-states.ts'
+import type { AddressState, TrackedAddress } from './address-states.ts'
 import type { DnsInput } from './dns-addresses.ts'
 import { dnsUpdaterOf } from './dns-updater.ts'
 
@@ -30,13 +30,25 @@ export function dnsJson(clusterState: Pick<DnsInput, 'members' | 'nowMs' | 'conf
   })
 }
 
+/** Returns the addresses that the DNS updaters report in their records; undefined if none reports any. */
+export function heldAddresses(clusterState: Parameters<typeof dnsJson>[0]): ReadonlySet<string> | undefined {
+  const held = dnsJson(clusterState).flatMap(({ addresses }) => addresses ?? [])
+  return held.length === 0 ? undefined : new Set(held)
+}
+
 /**
  * Returns warnings about healthy nodes whose addresses are not added to DNS.
+ * @param held from `heldAddresses`
  * @param isUpdater whether to include the addresses of peers
  */
-export function addressWarnings(addresses: Iterable<TrackedAddress>, isUpdater: boolean, nowMs: number): string[] {
-  const lasting = [...addresses].filter(({ sinceMs, nodes }) => {
-    return nowMs - sinceMs >= REPORT_AFTER_MS && nodes.some(({ self }) => self || isUpdater)
+export function addressWarnings(
+  addresses: Iterable<TrackedAddress>,
+  held: ReadonlySet<string> | undefined,
+  isUpdater: boolean,
+  nowMs: number,
+): string[] {
+  const lasting = [...addresses].filter(({ state, sinceMs, nodes }) => {
+    return (state === 'offline' || nowMs - sinceMs >= REPORT_AFTER_MS) && nodes.some(({ self }) => self || isUpdater)
   })
   const warning = (isAffected: (one: TrackedAddress) => boolean, text: (list: string, node: Member) => string) => {
     const affected = lasting.filter(isAffected)
@@ -45,15 +57,26 @@ export function addressWarnings(addresses: Iterable<TrackedAddress>, isUpdater: 
   }
   const check = ({ record }: Member): string =>
     `check the node's address and reachedAt, and that peers may connect to TCP port ${record.gossipPort} there`
+  // A record keeps a faulty address while it has no better one, and while updates fail.
+  const faultWarnings = (state: AddressState, fault: string, remedy: (node: Member) => string) =>
+    [true, false].flatMap((isRemoved) =>
+      warning(
+        (one) => one.state === state && (held?.has(one.address) === false) === isRemoved,
+        (list, node) =>
+          `${isRemoved ? 'removed from DNS, because' : 'not removed from DNS, although'} ${fault}: ${list}; ${remedy(node)}`,
+      ),
+    )
   const choose = 'set reachedAt to the public IP, or privateAddress: publish if clients use the private address'
   return [
     ...warning(
       ({ state, privacy }) => state === 'unverified' && privacy !== 'withhold',
       (list, node) => `not added to DNS, because no peer has reached the node at this address: ${list}; ${check(node)}`,
     ),
-    ...warning(
-      ({ state }) => state === 'failed',
-      (list, node) => `removed from DNS, because peers do not reach the node at this address: ${list}; ${check(node)}`,
+    ...faultWarnings('failed', 'peers do not reach the node at this address', check),
+    ...faultWarnings(
+      'offline',
+      'the node has lost this address or its default route',
+      ({ record }) => `check ip address and ip route on ${record.name}`,
     ),
     ...warning(
       ({ state, privacy }) => state !== 'lost' && privacy === 'withhold',

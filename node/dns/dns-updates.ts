@@ -4,7 +4,7 @@
  *
  *     cluster state ─▶ address states ─▶ plan ─▶ reconciler ─▶ provider in `names`, or the `hooks.names` program
  *          ▲           address-states.ts  record-plan.ts       providers/
- *          ╰── witness.ts
+ *          ╰── witness.ts ◀── offline-addresses.ts
  */
 import { createHash } from 'node:crypto'
 import { isDialableHost } from '../../gossip/endpoint.ts'
@@ -15,11 +15,13 @@ import type { AdvertisedDns } from '../state/own-record.ts'
 import { sentenceOf } from '../errors.ts'
 import type { EventLog } from '../event-log.ts'
 import { someOf } from '../format.ts'
+import { readAddressReach } from '../links/address-reach.ts'
 import type { Warnings } from '../warnings.ts'
 import { AddressStates } from './address-states.ts'
 import type { DnsInput } from './dns-addresses.ts'
-import { addressWarnings } from './dns-status.ts'
+import { addressWarnings, heldAddresses } from './dns-status.ts'
 import { dnsUpdaterOf } from './dns-updater.ts'
+import { OfflineAddresses } from './offline-addresses.ts'
 import { isAnyPortOpen, PortProbes } from './port-probes.ts'
 import type { DnsProvider, RecordChange } from './provider.ts'
 import { hookProvider } from './providers/hook.ts'
@@ -40,7 +42,7 @@ const EDIT_WARNING_MS = 600_000
 const PROBED_PORTS_MAX = 3
 const TASK_DIGITS = 16
 
-type Settings = Pick<Config, 'name' | 'names' | 'hooks'>
+type Settings = Pick<Config, 'name' | 'nodeAddress' | 'names' | 'hooks'>
 export type DnsClusterState = DnsInput & Pick<ClusterState, 'unsure' | 'isAwaiting' | 'stored'>
 
 /** The I/O of DNS failover. */
@@ -48,6 +50,7 @@ export interface DnsNetwork {
   openProvider: (names: NamesSettings) => Promise<DnsProvider>
   hookProvider: typeof hookProvider
   isAnyPortOpen: typeof isAnyPortOpen
+  readAddressReach: typeof readAddressReach
 }
 
 export interface DnsUpdatesOptions {
@@ -86,6 +89,7 @@ export class DnsUpdates {
   readonly #network: DnsNetwork
   readonly #states = new AddressStates()
   readonly #witness: Witness
+  readonly #offline: OfflineAddresses
   readonly #ports: PortProbes
   #config: Settings
   #tasks: readonly Task[]
@@ -98,7 +102,8 @@ export class DnsUpdates {
   constructor(options: DnsUpdatesOptions) {
     const { membership, now } = options
     this.#options = options
-    this.#network = options.network ?? { openProvider, hookProvider, isAnyPortOpen }
+    this.#network = options.network ?? { openProvider, hookProvider, isAnyPortOpen, readAddressReach }
+    this.#offline = new OfflineAddresses(this.#network.readAddressReach)
     this.#witness = new Witness((endpoint, timeoutMs) => membership.identify(endpoint, timeoutMs), now)
     this.#ports = new PortProbes({
       canReach: (host) => this.#canReach(host),
@@ -127,7 +132,7 @@ export class DnsUpdates {
     if (clusterState.unsure) return
     if (clusterState !== this.#seen) this.#see(clusterState)
     if (!this.#isUsed) return
-    if (this.#tasks.length > 0 || hasTasks(clusterState)) this.#witness.tick()
+    if (this.#tasks.length > 0 || hasTasks(clusterState)) this.#verify(clusterState, nowMs)
     const isReady = nowMs - this.#firstMs >= LEARNT_MS && !clusterState.isAwaiting
     for (const task of isReady ? this.#tasks : []) {
       task.isUpdater = dnsUpdaterOf(task.advertised.task, clusterState)?.self === true
@@ -166,7 +171,7 @@ export class DnsUpdates {
     const restored = own.flatMap(({ running }) => running?.reconciler.restored ?? [])
     const disputed = `${someOf(restored)} was restored in DNS by another writer, although this node cannot reach its node`
     return [
-      ...addressWarnings(this.#states.addresses.values(), own.length > 0, nowMs),
+      ...addressWarnings(this.#states.addresses.values(), heldAddresses(this.#seen), own.length > 0, nowMs),
       ...own.flatMap(({ edit }) => (edit !== undefined && nowMs - edit.atMs < EDIT_WARNING_MS ? [edit.text] : [])),
       ...(restored.length === 0 ? [] : [`${disputed}; check the network between the nodes`]),
     ]
@@ -186,6 +191,14 @@ export class DnsUpdates {
     if (!this.#isUsed) return
     this.#states.update(clusterState)
     if (isChanged || !wasUsed) this.#witness.assign(clusterState.members)
+  }
+
+  #verify({ members }: DnsClusterState, nowMs: number): void {
+    const { id, own = [] } = members.find(({ self }) => self)!.record
+    const nodeIps = own.map(({ address }) => address)
+    this.#offline.poll(nodeIps, this.#config.nodeAddress, nowMs)
+    this.#witness.setOffline(id, this.#offline.addresses)
+    this.#witness.tick()
   }
 
   #canReach(host: string): boolean {

@@ -184,9 +184,11 @@ export class Reconciler {
   #assumed(): AddressSet[] {
     const written = this.#sets && addressesIn(this.#sets)
     const addresses = [...this.#options.states.addresses.values()]
-      .filter(
-        ({ state, isVerified }) => isVerified && (state === 'lost' || state === 'changing' || state === 'waiting'),
-      )
+      .filter(({ address, state, isVerified, wasVerified }) => {
+        if (state === 'failed') return written?.has(address) === true
+        if (state === 'offline') return wasVerified
+        return isVerified && (state === 'lost' || state === 'changing' || state === 'waiting')
+      })
       .map(({ address }) => address)
       .filter((address) => written?.has(address) ?? true)
     return ADDRESS_TYPES.map((type) => {

@@ -115,7 +115,7 @@ export class RecordPlan {
     const rescue = own !== undefined && this.#isNoneReachable(current, own.address) ? own : undefined
     const isWanted = ({ address, state }: TrackedAddress): boolean => {
       if (state === best || address === rescue?.address) return true
-      if (!present.has(address) || state === 'down' || state === 'failed') return false
+      if (!present.has(address) || state === 'down' || state === 'failed' || state === 'offline') return false
       return state !== 'lost' || !this.#mayRemove(address)
     }
     const wanted = [
@@ -126,10 +126,19 @@ export class RecordPlan {
     if (wanted.length > 0) return wanted
     // No address is known to work. An unhealthy node is better than none, and the health checks may be wrong.
     const unhealthy = allowed.filter(({ state, isVerified }) => state === 'down' && isVerified)
-    return [...new Set([...current, ...unhealthy.map(({ address }) => address)])]
+    // Nodes that fail to reach each other cannot tell which of them is cut off.
+    const stateOf = (address: string) => addresses.get(address)?.state
+    const isDisputed =
+      current.length > 0 && current.every((address) => stateOf(address) === 'failed' || stateOf(address) === 'offline')
+    const disputed = allowed.filter(({ state, wasVerified }) => isDisputed && state === 'failed' && wasVerified)
+    const possible = [
+      ...current.filter((address) => stateOf(address) !== 'offline'),
+      ...[...unhealthy, ...disputed].map(({ address }) => address),
+    ]
+    return possible.length > 0 ? [...new Set(possible)] : current
   }
 
-  /** Whether no other address in the record has a responsive node or an open service port. */
+  /** Whether no other address in the record can work: each is offline, or has no responsive node and no open port. */
   #isNoneReachable(current: readonly string[], own: string): boolean {
     const { states, silentMs } = this.#inputs
     const others = [...states.addresses.values()].filter(
@@ -138,7 +147,8 @@ export class RecordPlan {
     if (others.some(({ state }) => state === 'serving' || (state === 'unverified' && states.isVerifying))) return false
     return current.every((address) => {
       const tracked = states.addresses.get(address)
-      return address === own || (tracked?.state === 'lost' && silentMs(hostsOf(address, tracked)) !== undefined)
+      if (address === own || tracked?.state === 'offline') return true
+      return tracked?.state === 'lost' && silentMs(hostsOf(address, tracked)) !== undefined
     })
   }
 

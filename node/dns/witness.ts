@@ -6,11 +6,13 @@
  * neither reaches the address, up to eight nodes try. The cost per node is therefore independent of the cluster's size.
  *
  * A witness reports a failure only if it has reached the address before, or if another node answers there. Otherwise it
- * may just be unable to probe, for example behind a NAT without hairpinning.
+ * may just be unable to probe, for example behind a NAT without hairpinning. For the same reason, a node whose own node
+ * IP is offline (offline-addresses.ts) reports only that, and nothing about its peers in that address family.
  */
 import { endpointText, isDialableHost } from '../../gossip/endpoint.ts'
 import { WITNESSED_MAX, type Member, type Membership, type WitnessedAddress } from '../../gossip/types.ts'
-import { witnessKey } from './address-states.ts'
+import { isReportedOffline, witnessKey } from './address-states.ts'
+import { typeOf } from './provider.ts'
 
 const WITNESSES_USUAL = 2
 const WITNESSES_MAX = 8
@@ -38,6 +40,8 @@ export class Witness {
   readonly #now: () => number
   #targets: ReadonlyMap<string, Target> = new Map()
   #running = 0
+  /** This node's reports about its own offline addresses. */
+  #offline: readonly WitnessedAddress[] = []
 
   constructor(identify: Membership['identify'], now: () => number) {
     this.#identify = identify
@@ -46,9 +50,16 @@ export class Witness {
 
   /** The results for this node's member record. */
   get results(): WitnessedAddress[] {
-    return [...this.#targets.values()].flatMap(({ member, address, ok }) =>
-      ok === undefined ? [] : [{ id: member.record.id, address, ok }],
+    const ofPeers = [...this.#targets.values()].flatMap(({ member, address, ok }) =>
+      ok === undefined || !this.#canTest(address) ? [] : [{ id: member.record.id, address, ok }],
     )
+    return [...this.#offline, ...ofPeers].slice(0, WITNESSED_MAX)
+  }
+
+  /** Sets this node's offline node IPs. @param id of this node */
+  setOffline(id: string, addresses: readonly string[]): void {
+    this.#offline = addresses.map((address) => ({ id, address, ok: false }))
+    for (const target of this.#targets.values()) if (!this.#canTest(target.address)) target.failures = 0
   }
 
   /** Selects the addresses that this node verifies. Call it when the membership changes. */
@@ -71,7 +82,9 @@ export class Witness {
         const target = before.get(key) ?? { member, address, endpoint, ok: undefined, failures: 0, nextMs: 0 }
         // A node that returns may have a different address now.
         const hasReturned = member.status === 'alive' && !isVerifiable(target.member)
-        if (hasReturned && target.nextMs < Infinity) target.nextMs = 0
+        const isOnlineAgain = isReportedOffline(address, target.member) && !isReportedOffline(address, member)
+        if (isOnlineAgain) target.failures = 0
+        if ((hasReturned || isOnlineAgain) && target.nextMs < Infinity) target.nextMs = 0
         targets.set(key, Object.assign(target, { member, endpoint }))
       }
       if (member.status === 'alive' && member.record.witnessed !== undefined) closer.push(member)
@@ -84,8 +97,13 @@ export class Witness {
     const nowMs = this.#now()
     for (const target of this.#targets.values()) {
       if (this.#running === CONCURRENT_MAX) return
-      if (nowMs >= target.nextMs && isVerifiable(target.member)) void this.#verify(target)
+      if (nowMs >= target.nextMs && isVerifiable(target.member) && this.#canTest(target.address))
+        void this.#verify(target)
     }
+  }
+
+  #canTest(address: string): boolean {
+    return this.#offline.every((own) => typeOf(own.address) !== typeOf(address))
   }
 
   async #verify(target: Target): Promise<void> {

@@ -58,14 +58,22 @@ export function attachedNow(
       attachments.push(attachment(found, last, last.segment))
     } else problems.push(`interface ${name} has no IPv4 address`)
   }
-  if (!interfaces.some((link) => link.addresses.some(({ address }) => address === config.nodeAddress))) {
-    problems.push(
-      `node IP ${hostAddress(config)} is not assigned to any interface: peers cannot reach this node at that address`,
-    )
-  }
+  for (const address of unassignedNodeIps(config, interfaces))
+    problems.push(`node IP ${address} is not assigned to any interface: peers cannot reach this node at that address`)
   const isFirst = ({ address }: HostAttachment): boolean => address === config.nodeAddress
   const ordered = [...attachments.filter(isFirst), ...attachments.filter((own) => !isFirst(own))]
   return { attachments: withSourceAddresses(config, interfaces, ordered), problems }
+}
+
+/** The interface table lists IPv6 addresses only in node-IP mode. */
+function unassignedNodeIps(config: Wanted, interfaces: readonly KernelLink[]): Set<string> {
+  const { nodeAddress, nodeAddressIpv6, publishNodeAddress } = config
+  const assigned = interfaces.flatMap(({ addresses, ipv6Addresses = [] }) => [...addresses, ...ipv6Addresses])
+  const isMissing = (wanted: string): boolean => assigned.every(({ address }) => address !== wanted)
+  const missing = new Set(isMissing(nodeAddress) ? [hostAddress(config)] : [])
+  if (publishNodeAddress === true && nodeAddressIpv6 !== undefined && isMissing(nodeAddressIpv6))
+    missing.add(nodeAddressIpv6)
+  return missing
 }
 
 /**

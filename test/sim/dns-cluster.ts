@@ -9,6 +9,7 @@ import { parseConfig } from '../../node/config/config.ts'
 import { dnsJson } from '../../node/dns/dns-status.ts'
 import { DnsUpdates, type DnsClusterState, type DnsNetwork } from '../../node/dns/dns-updates.ts'
 import { RecordConflict, sameAddresses, type DnsProvider, type RecordChange } from '../../node/dns/provider.ts'
+import type { AddressReach } from '../../node/links/address-reach.ts'
 import { Warnings } from '../../node/warnings.ts'
 import { ServiceStore } from '../../node/services/store.ts'
 import { serviceTableOf } from '../../node/services/table.ts'
@@ -42,6 +43,10 @@ export class SimulatedNode {
   blocksPorts = true
   /** Whether the node runs a release that is no witness. It does not update DNS either. */
   isOlder = false
+  /** What the host's kernel says about its address. Gossip continues, as over another address family. */
+  reach: AddressReach = 'routed'
+  /** Whether packets to and from the node's address are lost. Gossip continues. */
+  isCutOff = false
   reachesClients = true
   reachesProvider = true
   daemon: DnsUpdates | undefined
@@ -166,7 +171,8 @@ export class DnsCluster {
   }
 
   #identify(node: SimulatedNode, endpoint: string, timeoutMs: number): Promise<string | undefined> {
-    const peer = this.nodes.find((one) => endpoint === `${one.address}:7600` && this.#isLinked(node, one))
+    const isReached = (one: SimulatedNode) => this.#isLinked(node, one) && !node.isCutOff && !one.isCutOff
+    const peer = this.nodes.find((one) => endpoint === `${one.address}:7600` && isReached(one))
     return this.#later(peer === undefined ? timeoutMs : 0, () => peer?.record.id)
   }
 
@@ -242,6 +248,7 @@ export class DnsCluster {
     return {
       openProvider: async () => ({ ttlSeconds: 30, read, write: write(false) }),
       hookProvider: () => ({ ttlSeconds: 0, write: write(true) }),
+      readAddressReach: () => node.reach,
       isAnyPortOpen: (hosts) => {
         const isOpen = this.nodes.some((peer) => {
           const isBlocked = peer.side !== node.side && (peer.blocksPorts || node.blocksPorts)

@@ -38,6 +38,57 @@ describe.each(['api', 'hook'] as const)('with a provider of kind %s', (kind) => 
     expect(await contents(cluster, 10_000)).toEqual([rest, all])
   })
 
+  test.each([
+    ['its address', 2, 0, 'missing', true, '2'],
+    ['its address', 2, 1, 'missing', true, '1'],
+    ['its address', 3, 0, 'missing', true, '2 3'],
+    ['its default route', 2, 1, 'unrouted', true, '1'],
+    ['its default route, but not its peers', 3, 2, 'unrouted', false, '1 2'],
+  ] as const)('a node that loses %s leaves the record, and returns (%i nodes, node %i)', async (...row) => {
+    const [, size, at, reach, isCutOff, rest] = row
+    const { cluster, nodes } = await started(size, kind)
+    const [all, node] = [cluster.listed, nodes[at]]
+    Object.assign(node, { reach, isCutOff })
+    expect(await contents(cluster, 5_000)).toEqual([all, rest])
+    expect(await contents(cluster, 120_000)).toEqual([rest])
+    const warning = `removed from DNS, because the node has lost this address or its default route: ${node.address} (h${at + 1}); check ip address and ip route on h${at + 1}`
+    expect([nodes[0].allWarnings, node.allWarnings]).toEqual([[warning], [warning]])
+    Object.assign(node, { reach: 'routed', isCutOff: false })
+    expect(await contents(cluster, 10_000)).toEqual([rest, all])
+    expect(nodes.flatMap(({ allWarnings }) => allWarnings)).toEqual([])
+  })
+
+  test('nodes that never had a default route are published', async () => {
+    const { cluster } = await started(2, kind, (nodes) => nodes.forEach((node) => (node.reach = 'unrouted')))
+    expect(cluster.listed).toBe('1 2')
+  })
+
+  test.each([0, 1])('the last offline address stays, until node %i is online again', async (first) => {
+    const { cluster, nodes } = await started(2, kind)
+    const [early, late] = [nodes[first]!, nodes[1 - first]!]
+    for (const node of [early, late]) {
+      Object.assign(node, { reach: 'missing', isCutOff: true })
+      await cluster.run(60_000)
+    }
+    expect(cluster.record).toEqual([late.address])
+    expect(cluster.requests.filter(({ addresses }) => addresses?.length === 0)).toEqual([])
+    expect(late.allWarnings).toContainEqual(expect.stringMatching(/^not removed from DNS, although the node has lost/u))
+    Object.assign(early, { reach: 'routed', isCutOff: false })
+    await cluster.run(5_000)
+    expect(cluster.record).toEqual([early.address])
+  })
+
+  test.each([0, 1])('two nodes that cannot tell that node %i is cut off both stay in the record', async (at) => {
+    const { cluster, nodes } = await started(2, kind)
+    // The two witnesses then fail at different times.
+    cluster.crash(nodes[1])
+    cluster.start(nodes[1])
+    await cluster.run(30_000)
+    nodes[at]!.isCutOff = true
+    await cluster.run(60_000)
+    expect(await contents(cluster, 120_000)).toEqual(['1 2'])
+  })
+
   test('an isolated node removes nothing for 30 s, although it reaches the provider', async () => {
     const { cluster, nodes } = await started(5, kind)
     for (const node of nodes.slice(1)) node.reachesProvider = false

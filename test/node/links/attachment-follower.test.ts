@@ -73,6 +73,18 @@ describe('interfaces after a change', () => {
     expect(attachedNow(CONFIG, interfaces, BEFORE)).toEqual({ attachments, problems })
   })
 
+  test('an IPv6 node IP that is gone is a problem', () => {
+    const config = { ...CONFIG, publishNodeAddress: true, nodeAddressIpv6: '2001:db8::1' }
+    const problemsWith = (address: string) => {
+      const ipv6Addresses = [{ address, isTemporary: false, isDeprecated: false }]
+      return attachedNow(config, [{ ...ETH0, ipv6Addresses }, ETH1], BEFORE).problems
+    }
+    expect([problemsWith('2001:db8::1'), problemsWith('2001:db8:1::1')]).toEqual([
+      [],
+      ['node IP 2001:db8::1 is not assigned to any interface: peers cannot reach this node at that address'],
+    ])
+  })
+
   test('default to the interface that has the node IP, or had it last', () => {
     const config = { ...CONFIG, attachments: [] }
     const before = resolveAttachments(config, [ETH0, ETH1])
