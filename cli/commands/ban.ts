@@ -23,13 +23,15 @@ export default class Ban extends Command {
   static override flags = {
     for: Flags.string({ summary: 'duration of the ban, from 1s to 30d (default: 1h)', helpValue: 'DURATION' }),
     reason: Flags.string({ summary: 'note to show in `dpr bans`', helpValue: 'TEXT' }),
+    'ipv6-subnet': Flags.boolean({ summary: 'also ban the /64 of each IPv6 address, unless it contains a node' }),
     ...socketFlags,
   }
 
   override async run(): Promise<void> {
     const { argv: blocks, flags } = await this.parse(Ban)
     const forMs = flags.for === undefined ? BAN_MS_DEFAULT : milliseconds('for', flags.for)
-    const response = await controlPost<BansJson>(flags.socket, '/v1/ban', { blocks, forMs, reason: flags.reason })
+    const body = { blocks, forMs, reason: flags.reason, ...(flags['ipv6-subnet'] && { ipv6Subnet: true }) }
+    const response = await controlPost<BansJson>(flags.socket, '/v1/ban', body)
     this.log(responseText(response, flags.json, (banned) => renderBanned(banned, forMs)))
   }
 }

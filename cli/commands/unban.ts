@@ -23,6 +23,7 @@ export default class Unban extends Command {
       summary: 'lift only the bans that this node set with this reason',
       helpValue: 'TEXT',
     }),
+    'ipv6-subnet': Flags.boolean({ summary: 'also lift the ban of the /64, unless another banned address needs it' }),
     ...socketFlags,
   }
 
@@ -31,7 +32,11 @@ export default class Unban extends Command {
     if (flags.all ? argv.length > 0 : argv.length === 0) {
       throw new NodeError('E_USAGE', 'dpr unban needs either addresses or --all', { remedy: 'see dpr unban --help' })
     }
-    const body = { blocks: flags.all ? 'all' : argv, ownReason: flags['own-reason'] }
+    const body = {
+      blocks: flags.all ? 'all' : argv,
+      ownReason: flags['own-reason'],
+      ...(flags['ipv6-subnet'] && { ipv6Subnet: true }),
+    }
     this.log(responseText(await controlPost<UnbanJson>(flags.socket, '/v1/unban', body), flags.json, renderUnbanned))
   }
 }

@@ -23,8 +23,13 @@ const banBody = z.strictObject({
   blocks: texts,
   forMs: z.number().default(BAN_MS_DEFAULT),
   reason: z.string().default(''),
+  ipv6Subnet: z.boolean().optional(),
 })
-const unbanBody = z.strictObject({ blocks: texts.or(z.literal('all')), ownReason: z.string().optional() })
+const unbanBody = z.strictObject({
+  blocks: texts.or(z.literal('all')),
+  ownReason: z.string().optional(),
+  ipv6Subnet: z.boolean().optional(),
+})
 const listQuery = z.strictObject({ covering: z.string().optional() })
 
 export function banRoutes(bans: Pick<Bans, 'list' | 'ban' | 'unban'>): Routes {
@@ -38,15 +43,15 @@ export function banRoutes(bans: Pick<Bans, 'list' | 'ban' | 'unban'>): Routes {
     '/v1/ban': {
       bodyBytesMax,
       post(body) {
-        const { blocks, forMs, reason } = parseBody(banBody, body)
-        return bans.ban(blocksOf(blocks).map(narrow), checkedDuration(forMs), checkedReason(reason))
+        const { blocks, forMs, reason, ipv6Subnet } = parseBody(banBody, body)
+        return bans.ban(blocksOf(blocks).map(narrow), checkedDuration(forMs), checkedReason(reason), ipv6Subnet)
       },
     },
     '/v1/unban': {
       bodyBytesMax,
       post(body) {
-        const { blocks, ownReason } = parseBody(unbanBody, body)
-        return bans.unban(blocks === 'all' ? blocks : blocksOf(blocks), ownReason)
+        const { blocks, ownReason, ipv6Subnet } = parseBody(unbanBody, body)
+        return bans.unban(blocks === 'all' ? blocks : blocksOf(blocks), ownReason, ipv6Subnet)
       },
     },
   }

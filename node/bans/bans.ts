@@ -15,7 +15,7 @@ import type { Warnings } from '../warnings.ts'
 import type { BanFile } from './ban-file.ts'
 import { BanList, BANS_MAX, keyOf, type Ban } from './ban-list.ts'
 import { BanSync, hasBans, isLive } from './ban-sync.ts'
-import { addressesOf, enclosingBlocks, MemberAddresses, type MemberAddress } from './blocks.ts'
+import { addressesOf, enclosingBlocks, MemberAddresses, subnetOf, type MemberAddress } from './blocks.ts'
 import { Throttle } from './throttle.ts'
 
 /** Minimum interval between two updates of the datapath's list, and between two scans of the member list. */
@@ -108,11 +108,14 @@ export class Bans {
 
   /**
    * Bans all blocks, or none if one is refused. Never shortens a ban. Does not wait for peers.
+   * @param withSubnets also ban the /64 of each IPv6 address, unless it covers a member
    * @throws NodeError E_BAN_REFUSED, E_BANS_FULL
    */
-  async ban(blocks: readonly string[], forMs: number, reason: string): Promise<BansJson> {
+  async ban(given: readonly string[], forMs: number, reason: string, withSubnets = false): Promise<BansJson> {
     const { name: writer, now, wall } = this.#options
     this.#follow()
+    const subnets = withSubnets ? given.flatMap((block) => subnetOf(block) ?? []) : []
+    const blocks = [...new Set([...given, ...subnets.filter((subnet) => this.#members.within(subnet) === undefined)])]
     for (const block of blocks) {
       const found = this.#members.within(block)
       if (found === undefined) continue
@@ -142,14 +145,16 @@ export class Bans {
   /**
    * Lifts the bans of exactly these blocks, regardless of their writer.
    * @param ownReason lift only the bans that this node set with this reason
+   * @param withSubnets also lift the ban of each IPv6 address's /64, unless its writer still bans another address in it for the same reason
    */
-  async unban(blocks: readonly string[] | 'all', ownReason?: string): Promise<UnbanJson> {
+  async unban(blocks: readonly string[] | 'all', ownReason?: string, withSubnets = false): Promise<UnbanJson> {
     const nowMs = Math.floor(this.#options.now())
     const requested = new Set(blocks === 'all' ? [] : blocks)
-    const isMeant = ({ block, writer, reason }: Ban): boolean =>
-      (blocks === 'all' || requested.has(block)) &&
-      (ownReason === undefined || (writer === this.#options.name && reason === ownReason))
     const active = this.#list.active(nowMs)
+    const subnets = withSubnets ? releasedSubnets(active, requested) : new Set()
+    const isMeant = (ban: Ban): boolean =>
+      (blocks === 'all' || requested.has(ban.block) || subnets.has(ban)) &&
+      (ownReason === undefined || (ban.writer === this.#options.name && ban.reason === ownReason))
     const lifted = active.filter(isMeant)
     const liftedBlocks = new Set(lifted.map(({ block }) => block))
     const remaining = active.filter((ban) => !isMeant(ban) && this.#coveredBy(ban.block) === null)
@@ -230,4 +235,14 @@ export class Bans {
     const delayMs = Math.min(dueMs - nowMs, EXPIRY_TIMER_MS_MAX)
     if (dueMs < Infinity) this.#expiry = setTimeout(() => this.#enforcing.request(), delayMs)
   }
+}
+
+/** Returns the bans of the addresses' /64s that no ban of another address, by the same writer and reason, still needs. */
+function releasedSubnets(active: readonly Ban[], addresses: ReadonlySet<string>): Set<Ban> {
+  const subnets = new Set([...addresses].map(subnetOf))
+  const candidates = active.filter(({ block }) => subnets.has(block))
+  if (candidates.length === 0) return new Set()
+  const others = active.filter(({ block }) => !addresses.has(block))
+  const needed = new Set(others.map(({ block, writer, reason }) => JSON.stringify([subnetOf(block), writer, reason])))
+  return new Set(candidates.filter(({ block, writer, reason }) => !needed.has(JSON.stringify([block, writer, reason]))))
 }

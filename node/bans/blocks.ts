@@ -21,6 +21,16 @@ export function isBannable(value: unknown): value is string {
   return block !== undefined && isNarrow(block) && formatIpBlock(block) === value
 }
 
+/** Global unicast and unique local addresses. Others, such as NAT64's 64:ff9b::/96, have unrelated clients in one /64. */
+const SUBNETTED = ['2000::/3', 'fc00::/7'].map((text) => parseIpBlock(text)!)
+
+/** Returns the /64 of a single IPv6 address, in which a client can choose any address; undefined for other blocks. */
+export function subnetOf(block: string): string | undefined {
+  if (!block.endsWith('/128')) return undefined
+  const { base } = parseIpBlock(block)!
+  return SUBNETTED.some((range) => isIn(range, base)) ? formatIpBlock(ipBlockOf(base, 64)) : undefined
+}
+
 const ALL_LENGTHS = Array.from({ length: 129 }, (_, length) => length)
 
 /** Lists the blocks that contain `inner`, including `inner` itself. @param lengths the prefix lengths to consider */

@@ -12,7 +12,14 @@ it.each([
   [-1, BAN_MS_MAX / 1_000],
   [BAN_MS_MAX / 1_000 + 1, BAN_MS_MAX / 1_000],
 ])('a bantime of %d becomes a ban of %d s', (bantime, seconds) => {
-  const tags: Record<string, string> = { bantime: String(bantime), dpr: 'echo', ip: '203.0.113.7', reason: 'web' }
+  const tags: Record<string, string> = {
+    bantime: String(bantime),
+    dpr: 'echo',
+    ip: '203.0.113.7',
+    reason: 'web',
+    restored: '0',
+    subnet: '',
+  }
   const script = /^actionban = (.*?)\n\n/msu.exec(ACTION)![1]!.replaceAll(/<(\w+)>/gu, (_, tag: string) => tags[tag]!)
   const printed = execFileSync('sh', ['-c', script], { encoding: 'utf8' })
   expect(printed).toBe(`ban 203.0.113.7 --for ${seconds}s --reason web\n`)

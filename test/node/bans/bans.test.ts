@@ -152,6 +152,46 @@ describe('unban', () => {
   })
 })
 
+describe('IPv6 subnets', () => {
+  const [ONE, TWO, SUBNET] = ['2001:db8:5::1/128', '2001:db8:5::2/128', '2001:db8:5::/64']
+  const ban = (block: string, forMs = HOUR_MS) =>
+    post('/v1/ban', { blocks: [block], forMs, reason: 'jail', ipv6Subnet: true })
+  const unban = (block: string) => post('/v1/unban', { blocks: [block], ownReason: 'jail', ipv6Subnet: true })
+
+  it.each([
+    [ONE, TWO],
+    [TWO, ONE],
+  ])('a /64 stays banned after the unban of %s, until the unban of %s', async (first, last) => {
+    await started(2)
+    await ban(ONE)
+    await ban(TWO, 2 * HOUR_MS)
+    expect(await unban(first)).toMatchObject({ stillBanned: [{ block: first, by: { block: SUBNET } }] })
+    expect(await cluster.after(500)).toEqual([[SUBNET, last]])
+    await unban(last)
+    expect(await cluster.after(500)).toEqual([[]])
+  })
+
+  it("an unban leaves the operator's ban of the /64", async () => {
+    await started(1)
+    await at('h1').ban([SUBNET], 2 * HOUR_MS, 'manual')
+    await ban(ONE)
+    await unban(ONE)
+    expect(await cluster.after(500)).toEqual([[SUBNET]])
+  })
+
+  it.each([
+    ['an address in the /64 of a node', '2001:db8:7::1/128'],
+    ['a NAT64 address', '64:ff9b::cb00:7107/128'],
+    ['an IPv4 address', A],
+    ['a block', '2001:db8:5::/80'],
+  ])('%s is banned alone', async (_name, block) => {
+    await started(2)
+    cluster.setMember('h2', { gossipIpv6: '2001:db8:7::2' })
+    await ban(block)
+    expect(await cluster.after(500)).toEqual([[block]])
+  })
+})
+
 describe('limits', () => {
   it.each([
     [{ blocks: ['0.0.0.0/0'] }, 'E_BAN_REFUSED', 'too wide'],
