@@ -383,6 +383,7 @@ class Daemon {
       book: eventLog,
       log,
       warnings,
+      supervisor: this.#supervisor,
     })
     this.#parts = parts
     const datapathFailed = (error: unknown) => this.die('engine-failed', error)

@@ -56,6 +56,7 @@ import { RestartLeases } from '../state/restart-leases.ts'
 import { FailoverRunner } from '../addresses/failover-runner.ts'
 import { type DatapathChoice, createDatapath } from './datapath-choice.ts'
 import type { ExitRequests } from '../process/exits.ts'
+import type { Supervisor } from '../process/supervisor.ts'
 import type { Reloader } from './reload.ts'
 import { MemberIndexFile } from '../state/member-index.ts'
 
@@ -77,6 +78,7 @@ export interface PartsSetup {
   book: EventLog
   log: Logger
   warnings: Warnings
+  supervisor: Supervisor
 }
 
 export interface DaemonParts {
@@ -270,6 +272,8 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     health,
     log,
     note: (event) => book.note(event),
+    warnings,
+    supervisor: setup.supervisor,
   })
   const forgetting = new Forgetting({
     membership,

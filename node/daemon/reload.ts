@@ -21,13 +21,15 @@ import { ServiceStore } from '../services/store.ts'
 import { serviceTableOf } from '../services/table.ts'
 import { isAnnouncedElsewhere, isPublishedElsewhere } from '../state/successors.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
-import { errorLines } from '../errors.ts'
+import { errorLines, sentenceOf } from '../errors.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { HealthWatch } from '../health/health-watch.ts'
 import type { Logger } from '../log.ts'
 import type { Cluster } from '../members/cluster.ts'
 import type { DnsUpdates } from '../dns/dns-updates.ts'
 import type { Drain } from '../deploy/drain.ts'
+import type { Supervisor } from '../process/supervisor.ts'
+import type { Warnings } from '../warnings.ts'
 import { Withdrawals } from './withdrawals.ts'
 
 export interface ReloaderParts {
@@ -40,6 +42,9 @@ export interface ReloaderParts {
   health: Pick<HealthWatch, 'update'>
   log: Logger
   note: (event: RecordedEvent) => void
+  warnings: Pick<Warnings, 'raise' | 'clear'>
+  /** Its status line explains a reload that failed, because `systemctl reload` prints no details. */
+  supervisor: Pick<Supervisor, 'status'>
 }
 
 export class Reloader {
@@ -117,6 +122,20 @@ export class Reloader {
     const parts = this.#parts
     this.#isPending = parts === undefined
     if (parts === undefined) return { changed: [], needRestart: [] }
+    try {
+      const result = this.#reload(parts)
+      const partial = result.needRestart.length === 0 ? undefined : partialText(result)
+      if (partial === undefined) parts.warnings.clear('reload')
+      else parts.warnings.raise('reload', partial)
+      parts.supervisor.status(partial ?? '')
+      return result
+    } catch (error) {
+      parts.supervisor.status(`reload failed, and nothing was applied: ${sentenceOf(error)}`)
+      throw error
+    }
+  }
+
+  #reload(parts: ReloaderParts): ReloadJson {
     let isReachConfigured = false
     const {
       config,
@@ -148,7 +167,8 @@ export class Reloader {
     const message =
       needRestart.length === 0 ? 'configuration reloaded' : 'configuration reloaded, but some keys need a restart'
     this.#log.info({ event: 'reloaded', ...facts }, message)
-    parts.note({ type: 'reloaded', why: changed.length === 0 ? message : `${message}: ${changed.join(', ')}` })
+    const whole = changed.length === 0 ? message : `${message}: ${changed.join(', ')}`
+    parts.note({ type: 'reloaded', why: needRestart.length === 0 ? whole : partialText(result) })
     return result
   }
 
@@ -223,6 +243,11 @@ export class Reloader {
     const { table } = this.services.current
     this.#checked.get([config, table], () => health.update(config, table))
   }
+}
+
+function partialText({ changed, needRestart }: ReloadJson): string {
+  const applied = changed.length === 0 ? '' : ` (applied: ${changed.join(', ')})`
+  return `configuration only partly reloaded${applied}; restart the daemon to apply ${needRestart.join(', ')}`
 }
 
 export interface Reloaded {

@@ -9,6 +9,8 @@ import { parseConfig } from '../../../node/config/config.ts'
 import { NodeError } from '../../../node/errors.ts'
 import { createLogger } from '../../../node/log.ts'
 import { reread, Reloader, type ReloaderParts } from '../../../node/daemon/reload.ts'
+import { supervisorOf } from '../../../node/process/supervisor.ts'
+import { Warnings } from '../../../node/warnings.ts'
 import { generateClusterKey } from '../../../gossip/links/cluster-key.ts'
 import type { ConfigFile } from '../../../node/config/keys.ts'
 import { scratchDirectory } from '../../scratch.ts'
@@ -46,6 +48,8 @@ function reloader(before = config({}), next = config({}, { capacity: 2 })) {
   const announcedElsewhere: string[] = []
   const heard: string[] = []
   const told: string[] = []
+  const warnings = new Warnings()
+  const notified: string[] = []
   const log = createLogger({ level: 'silent', format: 'json' }, { write: () => undefined })
   const parts: ReloaderParts = {
     failover: { setHooks: () => undefined },
@@ -64,8 +68,10 @@ function reloader(before = config({}), next = config({}, { capacity: 2 })) {
     health: { update: () => undefined },
     log,
     note: ({ type, why }) => told.push(`${type}: ${why}`),
+    warnings,
+    supervisor: supervisorOf({}, (message) => notified.push(message)),
   }
-  return { reloader: new Reloader(before, () => next, log), parts, heard, told, announcedElsewhere }
+  return { reloader: new Reloader(before, () => next, log), parts, heard, told, announcedElsewhere, warnings, notified }
 }
 
 describe('the learned public IP', () => {
@@ -96,6 +102,27 @@ describe('the learned public IP', () => {
     const { reloader: one } = reloader(config({}, { ...own, encryption: 'none' }))
     expect([one.learnReach(LEARNED), one.config.reachedAt, one.isReachLearned]).toEqual([false, undefined, false])
   })
+})
+
+test('a partly applied reload is explained in the status, the events and systemd, until the file matches', () => {
+  key('one')
+  const { parts, told, warnings, notified } = reloader()
+  let next = config({ port: 7_601 }, { capacity: 2 })
+  const one = new Reloader(config({}), () => next, parts.log)
+  one.connect(parts)
+  one.reload()
+  const text = 'configuration only partly reloaded (applied: capacity); restart the daemon to apply gossip.port'
+  expect([warnings.texts, told, notified]).toEqual([[text], [`reloaded: ${text}`], [`STATUS=${text}`]])
+  next = config({}, { capacity: 2 })
+  one.reload()
+  expect([warnings.texts, notified.at(-1)]).toEqual([[], 'STATUS='])
+})
+
+test("a failed reload is explained in systemd's status line", () => {
+  const { reloader: one, parts, notified } = reloader()
+  one.connect(parts)
+  expect(() => one.reload()).toThrow(NodeError)
+  expect(notified).toEqual([expect.stringMatching(/^STATUS=reload failed, and nothing was applied: .*\/one/u)])
 })
 
 describe('a reload requested during startup', () => {
