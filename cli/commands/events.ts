@@ -6,6 +6,7 @@ import { controlGet, controlLines } from '../../node/api/control-client.ts'
 import { queryOf } from '../../node/api/flow-request.ts'
 import { responseText, paint, printLines, parseResponse } from '../output.ts'
 import { mergeEvents } from '../../node/cluster-query/merged-events.ts'
+import { listedEvent } from '../../node/hosts/event-descriptions.ts'
 import { escapeInvisible } from '../../node/text.ts'
 import { milliseconds } from '../quantities.ts'
 import { unresponsiveText } from '../cluster-table.ts'
@@ -110,7 +111,8 @@ export function renderEvent(event: ReportedEvent, width = Infinity): string {
   return textTable(untitled, [row], width)
 }
 
-function cells({ at, host, type, member, address, epoch, why }: ReportedEvent): string[] {
+function cells(event: ReportedEvent): string[] {
+  const { at, host, type, member, address, epoch, why } = listedEvent(event)
   const reporter = host === undefined ? [] : [host]
   const epochText = epoch === null ? '-' : String(epoch)
   return [timeText(new Date(at)), ...reporter, type, member ?? '-', address ?? '-', epochText, why]

@@ -64,6 +64,20 @@ export function healthChangeOf({ type, why }: EventFields): { service: string; c
   return parts === null ? undefined : { service: parts[1]!, change: parts[2]! }
 }
 
+/**
+ * Returns an event as it is listed. The address of a health event moves into the text, because a node also checks its own
+ * server for the addresses of other nodes, and those nodes are not the event's subject.
+ */
+export function listedEvent<Event extends EventFields & { address: string | null }>(event: Event): Event {
+  const { type, address, why } = event
+  return type === 'health' && address !== null ? { ...event, address: null, why: checkedText(why, address) } : event
+}
+
+/** Adds the checked addresses to the text of a health event. */
+export function checkedText(why: string, addresses: string): string {
+  return `${why} (local server, for connections to ${addresses})`
+}
+
 /** Returns an event's severity, or undefined for an informational event. */
 export function severityOfEvent({ type, why }: EventFields): Exclude<Severity, 'good'> | undefined {
   // Skip the service's name, which may contain any word.

@@ -10,7 +10,7 @@
  */
 import type { MergedEventJson } from '../schema/cluster-api.ts'
 import { someOf, type Severity } from '../format.ts'
-import { healthChangeOf, severityOfEvent } from './event-descriptions.ts'
+import { checkedText, healthChangeOf, severityOfEvent } from './event-descriptions.ts'
 
 export interface EventSummary {
   /** Time of the first event, in Unix milliseconds. */
@@ -44,6 +44,7 @@ const TRANSITIONS: Readonly<Record<string, Transition>> = {
 }
 /** For each transition, the other transitions that may follow it within the same summary. */
 const FOLLOW_UPS: Partial<Record<Transition, readonly Transition[]>> = { restart: ['down', 'up'], stop: ['down'] }
+const DEPARTURES: ReadonlySet<Transition> = new Set(['down', 'stop', 'drain'])
 /**
  * Types of VIP events. Such an event is added to the summary of a node's transition (a drain, for example) only if the
  * event mentions that node.
@@ -103,6 +104,8 @@ function belongsTo({ host, turn, addresses, events }: Draft, event: MergedEventJ
     )
   }
   if (OF_ADDRESSES.has(event.type)) {
+    // A node that is going away gains no VIP by that, so it has returned.
+    if (turn !== undefined && DEPARTURES.has(turn) && newOwnerOf(event) === host) return false
     if (event.address !== null && addresses.has(event.address))
       return OF_ADDRESSES.has(first!.type) || turn !== undefined
     return host !== undefined && isNamed(host, event)
@@ -123,13 +126,14 @@ function isSameHealthChange(events: readonly MergedEventJson[], event: MergedEve
   return change !== undefined && change === healthChangeOf(events[0]!)?.change && events.every(isSameNode)
 }
 
-/** Formats `h1, h2: tcp/443 is failing: status 502 (on 10.1.0.101)`. */
+/** Formats `h1, h2: tcp/443 is failing: status 502`. Addresses are listed only for one node, because they differ by node. */
 function healthText({ events, addresses }: Draft): string {
   const nodes = new Set(events.flatMap((event) => (event.member === null ? [event.host, ...event.also] : event.member)))
   const services = [...new Set(events.flatMap((event) => healthChangeOf(event)?.service ?? []))]
   const first = events[0]!
   const what = services.length > 1 ? `${someOf(services)} are ${healthChangeOf(first)!.change}` : first.why
-  return `${someOf([...nodes])}: ${what}${addresses.size === 0 ? '' : ` (on ${someOf([...addresses], 2)})`}`
+  const hasAddresses = nodes.size === 1 && addresses.size > 0
+  return `${someOf([...nodes])}: ${hasAddresses ? checkedText(what, someOf([...addresses], 2)) : what}`
 }
 
 /** Whether a VIP event mentions a node, either as the old or new owner or in the event text. */
@@ -187,22 +191,29 @@ function transitionText(host: string, turn: Transition, events: readonly MergedE
   return `${host} accepts new connections again`
 }
 
+function newOwnerOf({ type, host, member }: MergedEventJson): string | undefined {
+  if (type === 'claimed') return host
+  return type === 'announcer' ? (member ?? undefined) : undefined
+}
+
 /**
  * Returns a clause such as `h2 now owns 10.1.0.101` for each node that gained VIPs.
- * @param named the node that the summary has already named. Its clause says "it" instead of repeating the name
+ * @param named the node that the summary has already named. Its clause comes first, and says "it" instead of repeating the name
  */
 function movesOf(events: readonly MergedEventJson[], named: string | undefined): string[] {
   const holders = new Map<string, string>()
-  for (const { type, address, host, member } of events) {
-    if (address === null) continue
-    if (type === 'claimed') holders.set(address, host)
-    else if (type === 'announcer' && member !== null) holders.set(address, member)
+  for (const event of events) {
+    const holder = newOwnerOf(event)
+    if (event.address !== null && holder !== undefined) holders.set(event.address, holder)
   }
-  return [...Map.groupBy(holders, ([, holder]) => holder)].map(
-    ([holder, some]) =>
-      `${holder === named ? 'it' : holder} now owns ${someOf(
-        some.map(([address]) => address),
-        2,
-      )}`,
-  )
+  const groups = [...Map.groupBy(holders, ([, holder]) => holder)]
+  return groups
+    .toSorted(([a], [b]) => Number(b === named) - Number(a === named))
+    .map(
+      ([holder, some]) =>
+        `${holder === named ? 'it' : holder} now owns ${someOf(
+          some.map(([address]) => address),
+          2,
+        )}`,
+    )
 }

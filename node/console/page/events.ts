@@ -4,7 +4,7 @@
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
 import type { MergedEventJson } from '../../schema/cluster-api.ts'
-import { EVENT_DESCRIPTIONS, severityOfEvent, describeEventType } from '../../hosts/event-descriptions.ts'
+import { EVENT_DESCRIPTIONS, severityOfEvent, describeEventType, listedEvent } from '../../hosts/event-descriptions.ts'
 import { eventSummariesOf, type EventSummary } from '../../hosts/event-summaries.ts'
 import { SEVERITY_LABELS } from '../../format.ts'
 import { AddressLink, Badge, compareNames, HostLink, matches, Search, type View } from './parts.ts'
@@ -62,7 +62,7 @@ function SummaryItem({ eventSummary: { at, tone, text, events } }: { eventSummar
 }
 
 function Line({ event }: { event: MergedEventJson }): View {
-  const { at, type, member, address, why, host, also } = event
+  const { at, type, member, address, why, host, also } = listedEvent(event)
   const tone = severityOfEvent(event)
   const title = describeEventType(type)?.says
   return h(

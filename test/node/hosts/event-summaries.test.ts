@@ -1,5 +1,6 @@
 /** Event summaries. The input events were recorded on a real three-node cluster. */
 import { expect, test } from 'vitest'
+import { renderEvents } from '../../../cli/commands/events.ts'
 import type { MergedEventJson } from '../../../node/schema/cluster-api.ts'
 import { EVENT_TYPES } from '../../../node/event-log.ts'
 import { severityOfEvent, describeEventType } from '../../../node/hosts/event-descriptions.ts'
@@ -58,6 +59,24 @@ test.each<[name: string, lines: string, said: string[]]>([
   9.0 h1 member-alive h3 -: it answers
   9.4 h1 path h3 -: packets reach it`,
     ['bad h3 is dead; h2 now owns 10.1.0.103', '- h3 is back up'],
+  ],
+  [
+    'a node that claims its VIP again before its peers see it return',
+    `
+  2.0 h1 member-dead h2 -: silent
+  2.2 h1 claimed h2 10.1.0.102: h2, who announced it, is dead
+  8.0 h2 claimed - 10.1.0.102: its home
+  8.1 h3 announcer h2 10.1.0.102: its home
+  8.2 h1 member-alive h2 -: it answers`,
+    ['bad h2 is dead; h1 now owns 10.1.0.102', '- h2 now owns 10.1.0.102', '- h2 is back up'],
+  ],
+  [
+    '"it" follows the node that it stands for',
+    `
+  1.0 h1 member-joined h2 -: new
+  1.1 h3 claimed h2 10.1.0.103: got it from h2
+  1.2 h2 claimed - 10.1.0.102: its home`,
+    ['- h2 joined; it now owns 10.1.0.102; h3 now owns 10.1.0.103'],
   ],
   [
     'a restart, and a briefly unresponsive node',
@@ -123,7 +142,13 @@ test.each<[name: string, lines: string, said: string[]]>([
     'one service on several nodes, one of which is too old to name itself',
     `1.0 h1 health h1 10.1.0.101: web is failing: status 502
      1.1 h2 health - 10.1.0.102: web is failing: status 502`,
-    ['h1, h2: web is failing: status 502 (on 10.1.0.101, 10.1.0.102)'],
+    ['h1, h2: web is failing: status 502'],
+  ],
+  [
+    "a node's server, checked for its own address and for that of a peer",
+    `1.0 h2 health h2 10.1.0.2: web is failing
+     1.1 h2 health h2 10.1.0.1: web is failing`,
+    ['h2: web is failing (local server, for connections to 10.1.0.2, 10.1.0.1)'],
   ],
   [
     'several services on one node, and another service on another node',
@@ -147,6 +172,11 @@ test.each<[name: string, lines: string, said: string[]]>([
   ],
 ])('health events name the node and the service: %s', (_name, lines, said) => {
   expect(eventSummariesOf(events(lines)).map(({ text }) => text)).toEqual(said)
+})
+
+test("dpr events does not list a node's failure under the address of a peer", () => {
+  const [, row] = renderEvents(events('1.0 h2 health h2 10.1.0.1: web is failing')).split('\n')
+  expect(row).toMatch(/health +h2 +- +- +web is failing \(local server, for connections to 10\.1\.0\.1\)$/u)
 })
 
 test('the name of a service does not determine the severity of its health event', () => {
