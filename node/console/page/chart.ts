@@ -2,6 +2,7 @@
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
 import { duration } from '../../format.ts'
+import { HEIGHT, layOutChart } from './chart-layout.ts'
 import type { View } from './parts.ts'
 
 export interface Series {
@@ -17,11 +18,11 @@ interface ChartProps {
   /** Time of the latest value, in Unix milliseconds. */
   endMs: number
   text: (value: number) => string
+  /** Lowest top of the y axis. It is at least ten times the smallest value that `text` shows. */
+  topMin: number
 }
 
-const HEIGHT = 100
-
-export function Chart({ title, series, stepMs, endMs, text }: ChartProps): View {
+export function Chart({ title, series, stepMs, endMs, text, topMin }: ChartProps): View {
   const [at, setAt] = useState<number | undefined>(undefined)
   const count = Math.max(...series.map(({ values }) => values.length))
   const known = series.flatMap(({ values }) => values.filter((value) => value !== null))
@@ -33,7 +34,10 @@ export function Chart({ title, series, stepMs, endMs, text }: ChartProps): View 
       h('p', { class: 'quiet' }, 'Not enough data yet. One point is recorded per minute.'),
     )
   }
-  const top = Math.max(...known) || 1
+  const { peak, paths } = layOutChart(
+    series.map(({ values }) => values),
+    topMin,
+  )
   const shown = Math.min(count - 1, at ?? count - 1)
   const time = new Date(endMs - (count - 1 - shown) * stepMs).toLocaleTimeString('en-GB', {
     hour: '2-digit',
@@ -81,33 +85,18 @@ export function Chart({ title, series, stepMs, endMs, text }: ChartProps): View 
         onPointerLeave: () => setAt(undefined),
         onKeyDown: step,
       },
-      series.map(({ name, values }, index) => h('path', { key: name, class: `line${index}`, d: lineOf(values, top) })),
+      series.map(({ name }, index) => h('path', { key: name, class: `line${index}`, d: paths[index] })),
       at !== undefined && h('path', { class: 'cursor', d: `M${shown} 0V${HEIGHT}` }),
     ),
     h(
       'div',
       { class: 'axis' },
       h('span', null, `${duration(count * stepMs)} ago`),
-      h('span', null, `max ${text(top)}`),
+      h('span', null, `max ${text(peak)}`),
     ),
   )
 }
 
 function valueText(value: number | null | undefined, text: (value: number) => string): string {
   return value === null || value === undefined ? '–' : text(value)
-}
-
-/** Builds the SVG path of a series, with gaps where data is missing. */
-function lineOf(values: readonly (number | null)[], top: number): string {
-  let isDown = false
-  let path = ''
-  for (const [x, value] of values.entries()) {
-    if (value === null) {
-      isDown = false
-      continue
-    }
-    path += `${isDown ? 'L' : 'M'}${x} ${(HEIGHT - (value / top) * (HEIGHT - 4) - 2).toFixed(1)}`
-    isDown = true
-  }
-  return path
 }

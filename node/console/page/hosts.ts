@@ -201,6 +201,7 @@ export function History({ name, connection }: { name?: string; connection: Conne
     h(Chart, {
       ...time,
       title: 'Load',
+      topMin: 0.1,
       text: (value) => value.toFixed(2),
       series: isWhole
         ? [{ name: 'average', values: clusterLoad }]
@@ -212,12 +213,14 @@ export function History({ name, connection }: { name?: string; connection: Conne
     h(Chart, {
       ...time,
       title: 'Flows',
+      topMin: 10,
       text: number,
       series: [{ name: isWhole ? 'total' : 'this node', values: activeFlows }],
     }),
     h(Chart, {
       ...time,
       title: 'New flows per second',
+      topMin: 1,
       text: (value) => value.toFixed(1),
       series: [
         { name: 'local', values: rates.local },
@@ -228,6 +231,7 @@ export function History({ name, connection }: { name?: string; connection: Conne
     h(Chart, {
       ...time,
       title: 'Packets per second',
+      topMin: 10,
       text: number,
       series: [
         { name: 'total', values: rates.packets },

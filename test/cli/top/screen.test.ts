@@ -136,6 +136,11 @@ test('a chart averages adjacent values to fit, with a complete last bucket', () 
   expect(squeezed([], 5)).toEqual([])
 })
 
+test("a nearly idle node's chart stays at the bottom", () => {
+  const lines = loadChart({ ...history, load: [0.001, 0.002] }, AT, 60, 2).map(textOf)
+  expect(lines.slice(0, 2)).toEqual([' 0.1', '   0  ▁▁'])
+})
+
 test('a chart leaves gaps for missing data and shows small values', () => {
   const lines = loadChart({ ...history, load: [0, null, 0.5, 1] }, AT, 60, 2).map(textOf)
   expect(lines).toEqual([' 1.0     █', '   0  ▁ ██', '      since 03:08  (4 min)'])
