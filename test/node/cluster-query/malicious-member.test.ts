@@ -54,6 +54,8 @@ async function checkCpuTime(answers: typeof LONGEST, isBelieved: boolean): Promi
   const stop = new AbortController()
   cleanups.add(() => stop.abort())
   const rounds = new ClusterWatch({ clusterQuery, now }).follow(stop.signal)
+  // A suspended generator ignores the signal, and would keep the watch polling during later test files.
+  cleanups.add(() => rounds.return())
   const first = await rounds.next()
   expect(first.value!.cluster.hosts[0]!.own !== null).toBe(isBelieved)
   expect(first.value!.events!.length > 0).toBe(isBelieved)

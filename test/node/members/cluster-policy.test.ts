@@ -1,7 +1,7 @@
 /** The cluster-wide policy: validation, precedence over the configuration file, and persistence. */
 import { mkdirSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { beforeEach, describe, expect, test, vi } from 'vitest'
+import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest'
 import type { Setting } from '../../../gossip/types.ts'
 import { ClusterPolicy } from '../../../node/members/cluster-policy.ts'
 import { EventLog } from '../../../node/event-log.ts'
@@ -42,6 +42,8 @@ function policyOf(): ClusterPolicy {
   const file = new SettingsFile(dir)
   const policy = new ClusterPolicy({ initial: INITIAL, membership, file, book, log: SILENT, warnings })
   policy.follow({ setPolicy: (value) => used.push(value), isInForce: () => true })
+  // Otherwise a write that outlasts the directory is retried forever, on the fake clocks of later test files too.
+  onTestFinished(() => policy.stop())
   return policy
 }
 
