@@ -123,14 +123,15 @@ export class RecordPlan {
       ...current.filter((address) => !addresses.has(address) && !this.#mayRemove(address)),
     ]
     if (quorum.share === 'alone') wanted.push(...current.filter((address) => !wanted.includes(address)))
-    if (wanted.length > 0) return wanted
-    // No address is known to work. An unhealthy node is better than none, and the health checks may be wrong.
-    const unhealthy = allowed.filter(({ state, isVerified }) => state === 'down' && isVerified)
     // Nodes that fail to reach each other cannot tell which of them is cut off.
     const stateOf = (address: string) => addresses.get(address)?.state
     const isDisputed =
       current.length > 0 && current.every((address) => stateOf(address) === 'failed' || stateOf(address) === 'offline')
     const disputed = allowed.filter(({ state, wasVerified }) => isDisputed && state === 'failed' && wasVerified)
+    if (rescue !== undefined) return [...new Set([...wanted, ...disputed.map(({ address }) => address)])]
+    if (wanted.length > 0) return wanted
+    // No address is known to work. An unhealthy node is better than none, and the health checks may be wrong.
+    const unhealthy = allowed.filter(({ state, isVerified }) => state === 'down' && isVerified)
     const possible = [
       ...current.filter((address) => stateOf(address) !== 'offline'),
       ...[...unhealthy, ...disputed].map(({ address }) => address),

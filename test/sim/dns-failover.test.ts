@@ -78,15 +78,14 @@ describe.each(['api', 'hook'] as const)('with a provider of kind %s', (kind) => 
     expect(cluster.record).toEqual([early.address])
   })
 
-  test.each([0, 1])('two nodes that cannot tell that node %i is cut off both stay in the record', async (at) => {
+  test('two nodes that report each other as failed both stay in the record, whichever fails first', async () => {
     const { cluster, nodes } = await started(2, kind)
-    // The two witnesses then fail at different times.
-    cluster.crash(nodes[1])
-    cluster.start(nodes[1])
-    await cluster.run(30_000)
-    nodes[at]!.isCutOff = true
-    await cluster.run(60_000)
-    expect(await contents(cluster, 120_000)).toEqual(['1 2'])
+    const { address } = nodes[1]
+    nodes[1].address = '203.0.113.99'
+    expect(await contents(cluster, 60_000)).toEqual(['1 2', '1'])
+    nodes[1].address = address
+    nodes[0].isCutOff = true
+    expect(await contents(cluster, 180_000)).toEqual(['1', '1 2'])
   })
 
   test('an isolated node removes nothing for 30 s, although it reaches the provider', async () => {
