@@ -145,7 +145,8 @@ export class Bans {
   /**
    * Lifts the bans of exactly these blocks, regardless of their writer.
    * @param ownReason lift only the bans that this node set with this reason
-   * @param withSubnets also lift the ban of each IPv6 address's /64, unless its writer still bans another address in it for the same reason
+   * @param withSubnets also lift the ban of each IPv6 address's /64, unless its writer still bans another
+   * address in it for the same reason
    */
   async unban(blocks: readonly string[] | 'all', ownReason?: string, withSubnets = false): Promise<UnbanJson> {
     const nowMs = Math.floor(this.#options.now())
@@ -237,7 +238,7 @@ export class Bans {
   }
 }
 
-/** Returns the bans of the addresses' /64s that no ban of another address, by the same writer and reason, still needs. */
+/** Returns the bans of the addresses' /64s in which the same writer bans no other address for the same reason. */
 function releasedSubnets(active: readonly Ban[], addresses: ReadonlySet<string>): Set<Ban> {
   const subnets = new Set([...addresses].map(subnetOf))
   const candidates = active.filter(({ block }) => subnets.has(block))

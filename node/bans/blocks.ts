@@ -21,7 +21,7 @@ export function isBannable(value: unknown): value is string {
   return block !== undefined && isNarrow(block) && formatIpBlock(block) === value
 }
 
-/** Global unicast and unique local addresses. Others, such as NAT64's 64:ff9b::/96, have unrelated clients in one /64. */
+/** Global unicast and unique local addresses. Elsewhere, as with NAT64, one /64 holds unrelated clients. */
 const SUBNETTED = ['2000::/3', 'fc00::/7'].map((text) => parseIpBlock(text)!)
 
 /** Returns the /64 of a single IPv6 address, in which a client can choose any address; undefined for other blocks. */

@@ -65,8 +65,8 @@ export function healthChangeOf({ type, why }: EventFields): { service: string; c
 }
 
 /**
- * Returns an event as it is listed. The address of a health event moves into the text, because a node also checks its own
- * server for the addresses of other nodes, and those nodes are not the event's subject.
+ * Returns an event as it is listed. The address of a health event moves into the text, because a node also checks its
+ * own server for the addresses of other nodes, and those nodes are not the event's subject.
  */
 export function listedEvent<Event extends EventFields & { address: string | null }>(event: Event): Event {
   const { type, address, why } = event

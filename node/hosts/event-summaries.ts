@@ -126,7 +126,7 @@ function isSameHealthChange(events: readonly MergedEventJson[], event: MergedEve
   return change !== undefined && change === healthChangeOf(events[0]!)?.change && events.every(isSameNode)
 }
 
-/** Formats `h1, h2: tcp/443 is failing: status 502`. Addresses are listed only for one node, because they differ by node. */
+/** Formats `h1, h2: tcp/443 is failing: status 502`. Addresses differ by node, so several nodes get none. */
 function healthText({ events, addresses }: Draft): string {
   const nodes = new Set(events.flatMap((event) => (event.member === null ? [event.host, ...event.also] : event.member)))
   const services = [...new Set(events.flatMap((event) => healthChangeOf(event)?.service ?? []))]
@@ -198,7 +198,7 @@ function newOwnerOf({ type, host, member }: MergedEventJson): string | undefined
 
 /**
  * Returns a clause such as `h2 now owns 10.1.0.101` for each node that gained VIPs.
- * @param named the node that the summary has already named. Its clause comes first, and says "it" instead of repeating the name
+ * @param named the node that the summary has already named. Its clause comes first, and says "it"
  */
 function movesOf(events: readonly MergedEventJson[], named: string | undefined): string[] {
   const holders = new Map<string, string>()

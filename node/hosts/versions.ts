@@ -1,7 +1,7 @@
 /**
  * Compares the versions that nodes report. The same code has three forms: `0.1.0+2d37f33` in a git checkout,
- * `0.1.0+202612201405.2d37f33` in a package, and `0.1.0` in a release or an npm installation. This module does no I/O and
- * also runs in the browser.
+ * `0.1.0+202612201405.2d37f33` in a package, and `0.1.0` in a release or an npm installation. This module does no I/O
+ * and also runs in the browser.
  */
 const COMMIT_DIGITS = 7
 
