@@ -68,9 +68,10 @@ publishedRanges: ${flow(config.publishedRanges)}
 published: ${flow(config.published)}
 
 # Ports to load balance. Must be the same on every node. While a health check fails, new connections go to other
-# nodes. Check type tcp only connects. Type web requests / and fails on a timeout or a 5xx status; add
-# host: www.example.org if the server needs a host name, or path: /healthz to request another page. A service can also have
-# a name, port ranges, its own vips, nodes and policy, affinity: client, and allow and deny lists (docs/services.md).
+# nodes. Check type tcp only connects; with halfOpen, the server does not see or log that. Type web requests / and
+# fails on a timeout or a 5xx status; add host: www.example.org if the server needs a host name, or path: /healthz to
+# request another page. A service can also have a name, port ranges, its own vips, nodes and policy, affinity: client,
+# and allow and deny lists (docs/services.md).
 services: ${flow(serviceTableOf(config).all.map(checked))}
 
 # Interfaces that face clients and peers. Default: the interface of nodeAddress, with its subnet as the segment name.
@@ -138,7 +139,7 @@ log:
 
 /** Adds a health check to a TCP service. UDP services get none, because their request depends on the application. */
 function checked({ protocol, port }: OwnService): object {
-  const check = WEB_PORTS.has(port) ? { type: 'web', timeoutMs: WEB_TIMEOUT_MS } : { type: 'tcp' }
+  const check = WEB_PORTS.has(port) ? { type: 'web', timeoutMs: WEB_TIMEOUT_MS } : { type: 'tcp', halfOpen: true }
   return { protocol, port, ...(protocol === 'tcp' && { check }) }
 }
 

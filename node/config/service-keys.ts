@@ -26,6 +26,10 @@ const check = a.section({
     otherwise: "the service's first port",
     is: 'port to check. Required for a TCP check of a UDP service, and for a UDP check of a TCP service',
   }),
+  halfOpen: key(a.flag.optional(), {
+    otherwise: '`false`; `dpr init` writes `true`',
+    is: '`tcp`: reset the connection before the handshake is complete, so that the server does not see or log the check',
+  }),
   path: key(a.httpPath.optional(), { otherwise: '`/`', is: '`web`, `http`, `https`: request path' }),
   host: key(a.hostName.optional(), {
     otherwise: "the IP address; `web` first tries the names in `names.records` and in the server's certificate",

@@ -203,6 +203,7 @@ const ownPortsStay: Rule = (sections) => {
  * because the user would expect the key to have an effect.
  */
 const CHECK_KEYS = [
+  { key: 'halfOpen', types: ['tcp'] },
   { key: 'path', types: ['web', 'http', 'https'] },
   { key: 'host', types: ['web', 'http', 'https'] },
   { key: 'statuses', types: ['http', 'https'] },

@@ -9,6 +9,8 @@ export interface CheckSpec {
   readonly type: 'tcp' | 'web' | 'http' | 'https' | 'udp' | 'program'
   /** Port to check. Defaults to the service port. */
   readonly port?: number | undefined
+  /** Whether a `tcp` check resets the connection before the handshake is complete. */
+  readonly halfOpen?: boolean | undefined
   readonly path: string
   /** Name for the Host header and, with HTTPS, for certificate verification. Defaults to the address. */
   readonly host?: string | undefined

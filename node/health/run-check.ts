@@ -8,6 +8,7 @@ import { isIPv6 } from 'node:net'
 import type { HairpinAddresses, HairpinDevice } from '../../datapath/tun/hairpin-device.ts'
 import { httpGet, hostHeader } from './http-get.ts'
 import { connectCheck, timedOut, verdictOn, type CheckSpec } from './check-basics.ts'
+import { halfOpenCheck } from './half-open-check.ts'
 import type { CheckResult } from './health-checks.ts'
 import { udpCheck } from './udp-check.ts'
 import { schemeOf, type WebCheck } from './web-check.ts'
@@ -30,6 +31,7 @@ export function checkRunner(outside: Pick<HairpinDevice, 'use'>, web: WebCheck):
   ): Promise<CheckResult> => {
     try {
       if (spec.type === 'web') return await web.run(spec, hairpin, port, signal)
+      if (spec.halfOpen === true) return await halfOpenCheck(spec, hairpin, port, signal)
       if (spec.type === 'tcp') return await connectCheck(spec, hairpin, port, signal)
       if (spec.type === 'udp') return await udpCheck(spec, hairpin, port, signal)
       return await checkHttp(spec, schemeOf(spec, port), hairpin, port, signal)

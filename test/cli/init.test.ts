@@ -125,11 +125,11 @@ describe('dpr init', () => {
     })
   })
 
-  test('web ports get a web check, other TCP ports a connect check', async () => {
+  test('web ports get a web check, other TCP ports a half-open check', async () => {
     await init(...ADDRESS, '--services', 'tcp/443,udp/443,tcp/25')
     expect(readFileSync(config, 'utf8')).toContain(
       '\nservices: [{ protocol: "tcp", port: 443, check: { type: "web", timeoutMs: 2000 } }, ' +
-        '{ protocol: "udp", port: 443 }, { protocol: "tcp", port: 25, check: { type: "tcp" } }]\n',
+        '{ protocol: "udp", port: 443 }, { protocol: "tcp", port: 25, check: { type: "tcp", halfOpen: true } }]\n',
     )
   })
 
@@ -277,7 +277,7 @@ test('the rendered file parses to the same configuration', () => {
 nodeAddress: 10.1.0.1
 publishedRanges: [10.1.0.96/28, 10.2.0.96/28]
 published: [10.2.0.97]
-services: [{ protocol: tcp, port: 53, check: { type: tcp } }, { protocol: udp, port: 53 }]
+services: [{ protocol: tcp, port: 53, check: { type: tcp, halfOpen: true } }, { protocol: udp, port: 53 }]
 clusterKeyFile: "/etc/with space/#key: x"
 gossip: { seeds: ["10.1.0.9:1"] }
 capacity: 0.5

@@ -1,15 +1,17 @@
 /** Health checks against real servers on loopback: healthy, failing, unresponsive, endless and missing. */
 import { createServer as createHttp } from 'node:http'
 import { createServer as createHttps } from 'node:https'
-import { createServer, type AddressInfo, type Server, type Socket } from 'node:net'
-import { execFileSync } from 'node:child_process'
+import { connect, createServer, type AddressInfo, type Server, type Socket } from 'node:net'
+import { execFileSync, spawn } from 'node:child_process'
+import { once } from 'node:events'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest'
+import { afterAll, afterEach, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import type { HairpinAddresses } from '../../../datapath/tun/hairpin-device.ts'
 import type { CheckSpec } from '../../../node/health/check-basics.ts'
 import { checkRunner } from '../../../node/health/run-check.ts'
 import { WebCheck } from '../../../node/health/web-check.ts'
+import { untilPasses } from '../../patience.ts'
 import { temporaryDirectory } from '../../temporary.ts'
 import { freePort } from '../../../lab/harness/free-port.ts'
 
@@ -75,6 +77,8 @@ function check(port: number, spec: Partial<CheckSpec> = {}, address = HERE) {
   return runCheck({ ...whole, ...spec } as CheckSpec, address, port, new AbortController().signal)
 }
 
+const HALF_OPEN = { type: 'tcp', halfOpen: true } as const
+
 const passed = { outcome: 'passed', answer: expect.stringMatching(/^(?:connection accepted|status 200)$/u) as string }
 
 describe('a check', () => {
@@ -87,6 +91,43 @@ describe('a check', () => {
 
   it('of type tcp passes if the connection is accepted', async () => {
     expect(await check(await raw(() => undefined), { type: 'tcp' })).toEqual(passed)
+  })
+
+  it.each([HERE, '::1'])('with halfOpen passes at %s, and leaves the server nothing to accept', async (address) => {
+    const accepted: (number | undefined)[] = []
+    const server = createServer((socket) => accepted.push(socket.remotePort))
+    const port = await listening(server, address)
+    const CHECKS = 20
+    for (let i = 0; i < CHECKS; i++) {
+      expect(await check(port, HALF_OPEN, address)).toEqual({ outcome: 'passed', answer: 'SYN-ACK received' })
+    }
+    // The accept queue is in order, so this connection is accepted after any that the checks have left.
+    const client = connect(port, address)
+    sockets.add(client)
+    await untilPasses(() => expect(accepted).toContain(client.localPort))
+    // The kernel completes a handshake if this process stalls for 200 ms in the middle of a check.
+    expect(accepted.length).toBeLessThan(CHECKS / 2)
+  })
+
+  it('with halfOpen is refused by a closed port, and fails for an address that is not local', async () => {
+    expect(await check(await freePort(), HALF_OPEN)).toEqual({ outcome: 'refused', why: 'connection refused' })
+    expect(await check(80, HALF_OPEN, '192.0.2.1')).toMatchObject({ why: 'the address is not configured on this host' })
+  })
+
+  it('with halfOpen fails once clients have filled the accept queue of a hung server', async () => {
+    const script = `require('node:net').createServer().listen({ host: '${HERE}', port: 0, backlog: 1 }, function () {
+      require('node:fs').writeSync(1, String(this.address().port))
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0)
+    })`
+    const server = spawn(process.execPath, ['-e', script], { stdio: ['ignore', 'pipe', 'inherit'] })
+    onTestFinished(() => void server.kill('SIGKILL'))
+    const port = Number(String((await once(server.stdout, 'data'))[0]))
+    // A backlog of 1 holds two connections.
+    const clients = [1, 2].map(() => connect(port, HERE).on('error', () => undefined))
+    for (const client of clients) sockets.add(client)
+    await Promise.all(clients.map((client) => once(client, 'connect')))
+    const why = `timed out after ${TIMEOUT_MS} ms`
+    expect(await check(port, { ...HALF_OPEN, timeoutMs: TIMEOUT_MS })).toEqual({ outcome: 'failed', why })
   })
 
   it('never leaves the host, and fails for an address that is not local', async () => {
