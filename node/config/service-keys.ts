@@ -15,12 +15,12 @@ const ARGUMENTS_MAX = 32
 
 /** Health check of a service. service-rules.ts validates which keys apply to which check type. */
 const check = a.section({
-  type: key(a.oneOf(['tcp', 'web', 'http', 'https', 'udp', 'program']), {
+  type: key(a.oneOf(['tcp', 'web', 'http', 'https', 'udp', 'program', 'missing']), {
     is:
       'health check type. `tcp`: the server accepts a connection. `web`: a GET request (with TLS on ports 443 and ' +
       '8443) neither times out nor returns a 5xx status. `http`, `https`: the server returns one of `statuses` and ' +
       'the complete response body, or its first 64 KiB. `udp`: the server responds to a datagram. `program`: ' +
-      '`command` exits with 0',
+      '`command` exits with 0. `missing`: never passes; `dpr join` writes it for a check that it cannot copy',
   }),
   port: key(a.integer(1, 65_535).optional(), {
     otherwise: "the service's first port",

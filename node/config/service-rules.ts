@@ -237,7 +237,7 @@ const checksFit: Rule = ({ services }) =>
 const checksAreComplete: Rule = ({ services }) =>
   (services ?? []).flatMap((service, index): RuleProblem[] => {
     const { protocol, check } = service
-    if (check === undefined) return []
+    if (check === undefined || check.type === 'missing') return []
     const problems: RuleProblem[] = []
     const report = (key: string, because: string, remedy: string): void => {
       problems.push({ path: ['services', index, 'check', key], because, remedy })

@@ -3,8 +3,8 @@
  * Peers then stop redirecting that service to this node, this node redirects its own new connections, and `dpr status`
  * warns. Failed health checks (health-checks.ts) have the same effect.
  *
- * A fault takes a node out of service, so it must be based on an observed refusal. Problems that are only predicted are
- * reported by `dpr doctor` instead.
+ * A fault takes a node out of service, so it must be based on an observed refusal or on the configuration. Problems
+ * that are only predicted are reported by `dpr doctor` instead.
  */
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { UNSERVED_MAX } from '../../gossip/members/unserved-fields.ts'
@@ -22,6 +22,14 @@ export interface Fault {
   why: string
   /** Advice for the operator, in complete sentences. */
   remedy: string
+}
+
+/** A service whose check is missing counts as refused, not as failing, so that panic mode does not use it either. */
+export function missingCheckFaults(services: readonly Pick<Service, 'name' | 'check'>[]): Fault[] {
+  const remedy = 'Replace check: { type: missing } in the configuration with the check of the other nodes, and reload.'
+  return services.flatMap(({ name, check }) =>
+    check?.type === 'missing' ? [{ service: name, why: 'its health check is missing', remedy }] : [],
+  )
 }
 
 /**

@@ -15,7 +15,15 @@ import type { ClusterState } from '../state/cluster-state.ts'
 import type { RecordedEvent } from '../event-log.ts'
 import type { Logger } from '../log.ts'
 import { ephemeralPortConflicts } from './ephemeral-ports.ts'
-import { changeTexts, faultChanges, faultWarnings, isServed, servingOf, type Fault } from './faults.ts'
+import {
+  changeTexts,
+  faultChanges,
+  faultWarnings,
+  isServed,
+  missingCheckFaults,
+  servingOf,
+  type Fault,
+} from './faults.ts'
 import { HealthChecks, type CheckedService, type HealthChange } from './health-checks.ts'
 import { ListenerWatch } from './listener-watch.ts'
 import { ProgramCheck } from './program-check.ts'
@@ -309,7 +317,8 @@ export class HealthWatch {
   /** Returns the faults of the services that this node runs. */
   #allFaults(): Fault[] {
     const names = new Set(this.#services.map(serviceName))
-    return [...this.#faults.values()].flat().filter(({ service }) => names.has(service))
+    const reported = [...this.#faults.values()].flat().filter(({ service }) => names.has(service))
+    return [...missingCheckFaults(this.#services), ...reported]
   }
 
   #advertise(): void {
@@ -350,7 +359,7 @@ export function checkedServices(
 ): CheckedService[] {
   const { names } = config
   return localServices(config, services).map(({ name, protocol, port, check }) => {
-    if (check === undefined) return { name, protocol, port }
+    if (check === undefined || check.type === 'missing') return { name, protocol, port }
     const siteName = check.type === 'web' ? names?.records.find((name) => !name.startsWith('*')) : undefined
     const { type, path = '/', host = siteName, statuses, insecure = false, ca, send, expect, ...others } = check
     const payloads = { sendHex: hexOf(send, check.sendHex), expectHex: hexOf(expect, check.expectHex) }
