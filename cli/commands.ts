@@ -7,6 +7,8 @@ import type { Command } from '@oclif/core'
 /** Command modules by id. An id is the command's words joined with colons. */
 export const COMMANDS: Readonly<Record<string, () => Promise<{ default: Command.Class }>>> = {
   init: () => import('./commands/init.ts'),
+  token: () => import('./commands/token.ts'),
+  join: () => import('./commands/join.ts'),
   'config:check': () => import('./commands/config/check.ts'),
   doctor: () => import('./commands/doctor.ts'),
   'node:start': () => import('./commands/node/start.ts'),
@@ -15,6 +17,7 @@ export const COMMANDS: Readonly<Record<string, () => Promise<{ default: Command.
   'node:deploy': () => import('./commands/node/deploy.ts'),
   'node:weight': () => import('./commands/node/weight.ts'),
   'node:stop': () => import('./commands/node/stop.ts'),
+  'node:remove': () => import('./commands/node/remove.ts'),
   'node:reload': () => import('./commands/node/reload.ts'),
   'node:rotate-key': () => import('./commands/node/rotate-key.ts'),
   'node:open': () => import('./commands/node/open.ts'),
@@ -47,7 +50,7 @@ export const COMMANDS: Readonly<Record<string, () => Promise<{ default: Command.
 
 export const TOPICS = {
   config: { description: 'Validate the configuration file.' },
-  node: { description: 'Start, drain, deploy, reload and stop this node.' },
+  node: { description: 'Start, drain, deploy, reload, stop and remove this node.' },
   policy: { description: 'Show or change the balancing policy of the running cluster.' },
   bench: { description: 'Run benchmarks and write reports with charts.' },
   lab: { description: 'Run a test cluster in network namespaces on this machine.' },

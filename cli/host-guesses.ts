@@ -1,21 +1,19 @@
 /**
- * Auto-detection for `dpr init`: the node name, node IPs, which seeds are on other subnets, and how to start the
- * daemon.
+ * Auto-detection for `dpr init` and `dpr join`: the node name, node IPs, which seeds are on other subnets, and how to
+ * start the daemon.
  */
 import { existsSync, readFileSync } from 'node:fs'
 import { hostname, networkInterfaces } from 'node:os'
 import { canonicalIp, ipBlockOf, isIn, parseIpPrefix } from '../node/config/ip.ts'
 import { CONFIG_FILE_DEFAULT } from '../node/config/keys.ts'
 import { splitEndpoint } from '../node/config/values.ts'
+import { isUnitUsed } from './systemd-unit.ts'
 
 /** Returns the hostname without its domain and without characters that are invalid in a node name. */
 export function guessName(host: string = hostname()): string {
   const label = host.split('.', 1)[0]!.replaceAll(/[^A-Za-z0-9_-]/gu, '')
   return label.slice(0, 63).replaceAll(/^[-_]+|[-_]+$/gu, '') || 'node'
 }
-
-/** Unit directories from systemd.unit(5). Distributions use either /usr/lib or /lib for packaged units. */
-const UNIT_DIRECTORIES = ['/etc/systemd/system', '/usr/lib/systemd/system', '/lib/systemd/system']
 
 /**
  * Returns the command that starts the daemon with this configuration. If the systemd unit is installed, the command
@@ -24,9 +22,7 @@ const UNIT_DIRECTORIES = ['/etc/systemd/system', '/usr/lib/systemd/system', '/li
  */
 export function startCommand(configFile: string, exists: (path: string) => boolean = existsSync): string {
   if (configFile !== CONFIG_FILE_DEFAULT) return `dpr node start --config ${configFile}`
-  // sd_booted(3) uses this directory to detect systemd.
-  const hasUnit = exists('/run/systemd/system') && UNIT_DIRECTORIES.some((path) => exists(`${path}/dpr.service`))
-  return hasUnit ? 'systemctl start dpr' : 'dpr node start'
+  return isUnitUsed(configFile, exists) ? 'systemctl start dpr' : 'dpr node start'
 }
 
 /** Addresses by interface name. */
@@ -113,6 +109,14 @@ export function remoteSeeds(seeds: readonly string[], interfaces = networkInterf
   })
 }
 
+/** Returns this host's IPv4 address on the subnet of a seed, if there is one. */
+export function guessLocalAddress(seeds: readonly string[], interfaces = networkInterfaces()): string | undefined {
+  return Object.values(interfaces)
+    .flatMap((entries = []) => entries)
+    .filter(({ family, internal, cidr }) => family === 'IPv4' && !internal && cidr?.endsWith('/32') === false)
+    .find((entry) => remoteSeeds(seeds, { '': [entry] }).length < seeds.length)?.address
+}
+
 /**
  * Returns the interface of the IPv4 default route.
  * @param routes contents of /proc/net/route: a header, then `Iface Destination Gateway Flags … Mask` in little-endian
@@ -143,6 +147,10 @@ function networkTable(name: string): string {
 
 /** Firmware texts of the clouds that put servers behind 1:1 NAT. The number is Azure's asset tag. */
 const NAT_CLOUDS = /Amazon EC2|^Google$|7783-7084-3265-9085-8269-3286-77|OracleCloud|Alibaba Cloud|Tencent Cloud/u
+
+export function guessPrivateAddress(): 'withhold' | 'auto' {
+  return isInNatCloud() ? 'withhold' : 'auto'
+}
 
 /** Whether this host runs in a cloud where a private node IP usually has a public counterpart. */
 export function isInNatCloud(directory = '/sys/class/dmi/id'): boolean {

@@ -4,6 +4,7 @@
  * printed as a line of JSON.
  */
 import { extname } from 'node:path'
+import { inspect } from 'node:util'
 import { Config, Errors, run, settings } from '@oclif/core'
 import { NodeError, errorJson, errorLines, exitCodeOf } from '../node/errors.ts'
 import { escapeInvisible } from '../node/text.ts'
@@ -89,9 +90,14 @@ function fail(error: unknown): never {
 }
 
 function printError(error: unknown): void {
-  for (const line of errorLines(error)) console.error(escapeInvisible(typeable(line, process.env)))
-  if (process.env['DPR_DEBUG'] === '1') console.error(error)
-  if (wantsJson(process.argv.slice(2))) console.error(escapeInvisible(errorJson(error)))
+  for (const line of errorLines(error)) console.error(escapeInvisible(withoutToken(typeable(line, process.env))))
+  if (process.env['DPR_DEBUG'] === '1') console.error(withoutToken(inspect(error)))
+  if (wantsJson(process.argv.slice(2))) console.error(escapeInvisible(withoutToken(errorJson(error))))
+}
+
+/** Hides a join token. Usage errors quote the command line, and may end up in a log such as that of cloud-init. */
+function withoutToken(text: string): string {
+  return text.replaceAll(/dpr\d+\.[\w-]{16,}(?:\.\w+)?/gu, 'TOKEN')
 }
 
 // Keep SIGUSR1 from opening the Node.js debugger, even if this file is run without the cli/dpr wrapper.

@@ -23,6 +23,7 @@ const MEANT: ReadonlyMap<string, string> = new Map([
   ['info', 'status'],
   ['check', 'doctor'],
   ['setup', 'init'],
+  ['leave', 'node remove'],
 ])
 
 /** @param ids ids of all commands, with words separated by colons */

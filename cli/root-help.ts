@@ -4,7 +4,7 @@ import { TOPICS } from './commands.ts'
 
 /** Command ids and topic names under each heading, in display order. */
 const GROUPS: readonly (readonly [heading: string, ids: readonly string[]])[] = [
-  ['GETTING STARTED', ['init', 'doctor', 'node:start', 'status', 'peers']],
+  ['GETTING STARTED', ['init', 'doctor', 'node:start', 'token', 'join', 'status', 'peers']],
   ['MONITORING AND TROUBLESHOOTING', ['services', 'top', 'console', 'events', 'flows', 'trace']],
   [
     'MAINTENANCE',
@@ -16,6 +16,7 @@ const GROUPS: readonly (readonly [heading: string, ids: readonly string[]])[] = 
       'node:deploy',
       'node:weight',
       'node:stop',
+      'node:remove',
       'node:open',
       'node:rotate-key',
       'peers:forget',

@@ -16,3 +16,13 @@ export const socketFlags = {
     default: CONTROL_SOCKET_DEFAULT,
   }),
 }
+
+/** Flags of the commands that read the daemon's configuration, which also names its control socket. */
+export const configFlags = {
+  config: Flags.string({ summary: 'configuration file [env: DPR_CONFIG]', helpValue: 'PATH' }),
+  socket: Flags.string({
+    summary: 'control socket of the daemon; default: the one in runtimeDirectory',
+    helpValue: 'PATH',
+    env: 'DPR_SOCKET',
+  }),
+}

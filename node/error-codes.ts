@@ -387,6 +387,31 @@ export const ERROR_GROUPS = {
     },
   },
   members: {
+    E_TOKEN_INVALID: {
+      exitCode: 115,
+      meaning: 'The join token is truncated, damaged or from a newer version.',
+      remedy: 'copy the whole output of dpr token again',
+    },
+    E_JOIN_UNREACHABLE: {
+      exitCode: 116,
+      meaning: 'No seed in the join token responded in time. Nothing was written.',
+      remedy: 'check that the daemon runs there and that the gossip port is open, or name another address with --seeds',
+    },
+    E_JOIN_OTHER_CLUSTER: {
+      exitCode: 117,
+      meaning: 'This host already has another cluster key than the join token, or runs another daemon.',
+      remedy: 'to leave that cluster, run dpr node remove, then dpr join again',
+    },
+    E_JOIN_START: {
+      exitCode: 118,
+      meaning: 'The configuration exists, but dpr join could not start the daemon.',
+      remedy: 'fix the reported cause, and run dpr join again',
+    },
+    E_JOIN_INCOMPLETE: {
+      exitCode: 119,
+      meaning: 'The daemon was started, but the node does not yet serve all its services in the cluster.',
+      remedy: 'fix the reported causes; the daemon keeps running',
+    },
     E_PEER_UNKNOWN: {
       exitCode: 77,
       meaning: 'No node has this name or id.',

@@ -22,11 +22,16 @@ export default class Doctor extends Command {
     const { examineHost } = await import('../../node/doctor/doctor.ts')
     const findings = await examineHost(flags.config, process.env)
     this.log(flags.json ? jsonText(findings) : renderFindings(findings, paint))
-    const problems = findings.filter(({ status }) => status === 'problem')
-    if (problems.length === 0) return
-    const names = [...new Set(problems.map(({ check }) => labelOf(check)))].join(', ')
-    throw new NodeError('E_HOST_UNFIT', `these checks failed: ${names}`)
+    failIfUnfit(findings)
   }
+}
+
+/** @throws NodeError E_HOST_UNFIT if a finding is a problem */
+export function failIfUnfit(findings: readonly Finding[], remedy?: string): void {
+  const problems = findings.filter(({ status }) => status === 'problem')
+  if (problems.length === 0) return
+  const names = [...new Set(problems.map(({ check }) => labelOf(check)))].join(', ')
+  throw new NodeError('E_HOST_UNFIT', `these checks failed: ${names}`, { remedy })
 }
 
 const TONES = { ok: 'good', warning: 'warning', problem: 'bad' } as const

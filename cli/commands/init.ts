@@ -8,33 +8,26 @@
 import { existsSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { Command, Flags } from '@oclif/core'
-import { items, loadConfig, parseConfig, valueAt, type FlagValues } from '../../node/config/config.ts'
+import { items, parseConfig, type FlagValues } from '../../node/config/config.ts'
 import { makeDirectory } from '../../node/files/directory.ts'
-import { NodeError, errnoOf, problemsOf } from '../../node/errors.ts'
+import { problemsOf } from '../../node/errors.ts'
 import { coveringBlocks, formatIpBlock, isIn, parseIp, parseIpBlock } from '../../node/config/ip.ts'
-import { hostAddress, isPlaceholder, withoutPlaceholder } from '../../node/config/placeholder.ts'
+import { hostAddress, isPlaceholder } from '../../node/config/placeholder.ts'
 import { writeFileAtomic } from '../../node/files/atomic-file.ts'
 import { PLACEHOLDER_RANGES, renderConfig } from '../config-template.ts'
-import {
-  remoteSeeds,
-  guessIpv4Address,
-  guessIpv6Address,
-  guessName,
-  guessNodeAddress,
-  isInNatCloud,
-  startCommand,
-} from '../host-guesses.ts'
+import { guessPrivateAddress, remoteSeeds, startCommand } from '../host-guesses.ts'
+import { hostKeys, sameAnswers } from '../node-config.ts'
 import { overrideFlags, overrideValues } from '../override-flags.ts'
-import { KEYS, type ConfigFile } from '../../node/config/keys.ts'
+import type { ConfigFile } from '../../node/config/keys.ts'
 import { published as isPublished } from '../../node/config/values.ts'
 import { createClusterKeyFile, readClusterKeyFile } from '../../node/members/cluster-keys.ts'
 
 export default class Init extends Command {
   static override summary = 'Create a commented configuration file and a cluster key.'
   static override description =
-    'On the first node, this generates the cluster key. On every other node, copy cluster.key into the directory ' +
-    'first. An existing key is validated and kept, even with --force. If an existing configuration matches the ' +
-    'flags, nothing changes.'
+    'On the first node, this generates the cluster key. On every other node, use dpr join instead, or copy ' +
+    'cluster.key into the directory first. An existing key is validated and kept, even with --force. If an existing ' +
+    'configuration matches the flags, nothing changes.'
   static override examples = [
     '<%= config.bin %> init --services tcp/80,tcp/443 --seeds 203.0.113.7',
     '<%= config.bin %> init --published 10.1.0.101 --published-ranges 10.1.0.96/28 --seeds 10.1.0.2:7600',
@@ -63,15 +56,9 @@ export default class Init extends Command {
     const isAsked = flags['encryption'] !== undefined
     const encryption = isAsked ? given.encryption : encryptionFor(given, remote)
     const load = { ...given.load, source: 'requests', countConnections: true } as const
-    const privateAddress = isInNatCloud() ? 'withhold' : 'auto'
-    const config: ConfigFile = {
-      ...given,
-      encryption,
-      load,
-      privateAddress,
-      tunnelNetwork: 'auto',
-      keepStickyClients: true,
-    }
+    const privateAddress = guessPrivateAddress()
+    const newKeys = { load, privateAddress, tunnelNetwork: 'auto', keepStickyClients: true } as const
+    const config: ConfigFile = { ...given, encryption, ...newKeys }
     const text = renderConfig(config, hasPlaceholder)
     // Validate the text with the daemon's parser before writing it.
     parseConfig(text, configFile)
@@ -111,7 +98,7 @@ export default class Init extends Command {
   }
 
   #reportKey(keyFile: string, isNew: boolean, hasSeeds = false): void {
-    const written = `${keyFile} written: copy it to every other node with mode 0600`
+    const written = `${keyFile} written: add other nodes with dpr token and dpr join, or copy it to them with mode 0600`
     const remark = hasSeeds
       ? '. If the seed nodes are already running, copy their key here instead, or they will reject this node'
       : ''
@@ -126,49 +113,6 @@ function ensureKey(dir: string, keyFile: string): boolean {
   makeDirectory(dir, 0o755)
   if (isNew) createClusterKeyFile(keyFile)
   return isNew
-}
-
-/**
- * Compares an existing configuration with the flags. Only keys that a flag sets are compared, because the operator may
- * have edited the auto-detected values in the file.
- * @returns the existing configuration, if it matches the flags and its cluster key exists
- * @throws NodeError E_FILE_EXISTS that lists the differences
- */
-function sameAnswers(file: string, answers: FlagValues, given: ConfigFile): ConfigFile {
-  const refuse = (why: string): NodeError =>
-    new NodeError('E_FILE_EXISTS', `${file} already exists${why}; nothing was written`)
-  let present: ConfigFile
-  try {
-    present = loadConfig({ file, env: {}, flags: {} })
-  } catch (error) {
-    throw errnoOf(error) === 'E_CONFIG_INVALID' ? refuse(' and is invalid (see dpr config check)') : error
-  }
-  const differences = KEYS.flatMap(({ path, flag }) => {
-    if (flag === undefined || answers[flag.name] === undefined) return []
-    const [there, said] = [present, given].map((config) =>
-      inAnyOrder(valueAt(withoutPlaceholder(withoutChecks(config)), path)),
-    )
-    return there === said ? [] : [`${path.join('.')} is ${there} instead of ${said}`]
-  })
-  if (differences.length > 0) throw refuse(`, and ${differences.join(', ')}`)
-  readClusterKeyFile(present.clusterKeyFile)
-  return present
-}
-
-/**
- * Removes the health checks from a configuration before it is compared with the flags, because no flag sets health
- * checks and earlier versions did not write them.
- */
-function withoutChecks(config: ConfigFile): ConfigFile {
-  return { ...config, services: config.services.map(({ protocol, port }) => ({ protocol, port })) }
-}
-
-function inAnyOrder(value: unknown): string {
-  return JSON.stringify(Array.isArray(value) ? value.toSorted(byText) : value)
-}
-
-function byText(one: unknown, other: unknown): number {
-  return JSON.stringify(one) < JSON.stringify(other) ? -1 : 1
 }
 
 /**
@@ -194,26 +138,19 @@ function guessConfig(clusterKeyFile: string, flags: FlagValues, isOwn: boolean):
   // IPv4 VIPs need an IPv4 node IP, even if the host has a default route only for IPv6.
   const needsIpv4 =
     !isOwn && !(flags['published'] ?? flags['published-ranges'] ?? '').split(',').every((text) => text.includes(':'))
-  const nodeAddress =
-    flags['node-address'] ?? (needsIpv4 ? guessIpv4Address() : undefined) ?? guessNodeAddress() ?? guessIpv4Address()
-  if (nodeAddress === undefined) {
-    throw new NodeError('E_USAGE', 'this host has only loopback addresses', {
-      remedy: 'specify the node IP with --node-address',
-    })
-  }
+  const host = hostKeys(flags['node-address'], { isNodeIpMode: isOwn, needsIpv4 })
+  const { nodeAddress } = host
   // Use a UDP-based tunnel (WireGuard or plain UDP) in node-IP mode, because most networks block IP protocols 4 and 41,
   // and for a node behind NAT, where IPIP does not work.
   const needsUdp = isOwn || flags['reached-at'] !== undefined
   const isIpv6Alone = nodeAddress.includes(':')
   const { encryption = 'all' } = flags
   const guesses = {
-    name: guessName(),
-    nodeAddress,
+    ...host,
     clusterKeyFile,
     publishedRanges: isOwn ? [] : rangesOf(flags['published'], nodeAddress),
     services: [{ protocol: 'tcp', port: 80 }],
     ...(isOwn && { publishNodeAddress: true }),
-    ...(isOwn && !isIpv6Alone && { nodeAddressIpv6: guessIpv6Address() }),
     ...((needsUdp || isIpv6Alone) && (encryption === 'all' ? { encryption } : { tunnels: 'udp' })),
   }
   return parseConfig(JSON.stringify(guesses), 'guess', {}, flags)

@@ -126,13 +126,12 @@ case ${1:-} in
     ;;
   # Runs before the files are removed, because they are needed to revert the daemon's changes to the host.
   retire | remove)
+    # Disable the units first, or the stop would report that the node rejoins at the next boot.
+    # shellcheck disable=SC2086
+    ! command -v systemctl >/dev/null || systemctl --quiet disable $services || true
     "$library/current/cli/dpr" node stop || true
-    if command -v systemctl >/dev/null; then
-      # shellcheck disable=SC2086
-      ! has_systemd || systemctl stop $services || true
-      # shellcheck disable=SC2086
-      systemctl --quiet disable $services || true
-    fi
+    # shellcheck disable=SC2086
+    ! has_systemd || systemctl stop $services || true
     [ "$(readlink "$link" || true)" != /usr/bin/dpr ] || rm "$link"
     [ "$1" = remove ] || exit 0
     rm -rf "$library" /usr/bin/dpr /usr/lib/systemd/system/dpr.service /usr/lib/systemd/system/dpr-shutdown.service \

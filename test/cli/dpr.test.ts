@@ -78,7 +78,7 @@ describe('an error produces one stderr line and an exit code', () => {
       'node --name h1',
       2,
       [
-        'dpr: E_USAGE: dpr node needs a command; use dpr node start or dpr node drain or dpr node undrain or dpr node deploy or dpr node weight or dpr node stop or dpr node reload or dpr node rotate-key or dpr node open',
+        'dpr: E_USAGE: dpr node needs a command; use dpr node start or dpr node drain or dpr node undrain or dpr node deploy or dpr node weight or dpr node stop or dpr node remove or dpr node reload or dpr node rotate-key or dpr node open',
       ],
     ],
     [
@@ -207,7 +207,7 @@ describe('help and version', () => {
     expect(exitCode).toBe(0)
     const listed = [...stdout.matchAll(/^ {2}([a-z][a-z -]*?) {2,}[A-Z]/gmu)].map(([, name]) => name!)
     expect(stdout).toMatch(/^GETTING STARTED\n {2}init /mu)
-    expect(listed.slice(0, 5)).toEqual(['init', 'doctor', 'node start', 'status', 'peers'])
+    expect(listed.slice(0, 7)).toEqual(['init', 'doctor', 'node start', 'token', 'join', 'status', 'peers'])
     expect(listed.at(-1)).toBe('bench')
     // The subcommands of lab and bench are listed in the help of their topic.
     const all = Object.keys(COMMANDS).map((id) => id.replace(/^(lab|bench):.*/u, '$1').replace(':', ' '))

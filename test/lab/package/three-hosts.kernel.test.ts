@@ -7,7 +7,7 @@
  *                                    └─ 203.0.113.9: web-9
  */
 import type { ChildProcess } from 'node:child_process'
-import { mkdtempSync, readFileSync, renameSync, rmSync } from 'node:fs'
+import { mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterAll, beforeAll, expect, it } from 'vitest'
@@ -21,9 +21,9 @@ const HOSTS = [FIRST, ...OTHERS]
 const README = readFileSync(join(import.meta.dirname, '../../../README.md'), 'utf8')
 const SECTION = /^## Quick start\n([^]*?)^## /mu.exec(README)![1]!
 /** The section's indented code blocks, one script each. The fenced block that sets up Caddy is skipped. */
-const [INSTALL, INIT_FIRST, INIT_OTHERS, START] = SECTION.split(/\n{2,}/u)
+const [INSTALL, ON_FIRST, ON_OTHERS] = SECTION.split(/\n{2,}/u)
   .filter((part) => part.startsWith('    '))
-  .map((part) => part.replaceAll(/^ {4}/gmu, '')) as [string, string, string, string]
+  .map((part) => part.replaceAll(/^ {4}/gmu, '')) as [string, string, string]
 /** Responds with its own name and the client's address. */
 const SERVER = `for (const port of [80, 443]) require('node:http').createServer((request, response) =>
   response.end(process.argv[1] + ' ' + request.socket.remoteAddress)).listen(port, '0.0.0.0', () => console.log('up'))`
@@ -32,6 +32,7 @@ const prefix = `three${process.pid}`
 const files = mkdtempSync(join(tmpdir(), 'dpr-three-'))
 const hosts = new Map<number, DebianHost>()
 const servers: ChildProcess[] = []
+let token: string
 
 const network = `
 for node in gw client ${HOSTS.map((i) => `web${i}`).join(' ')}; do ip netns add $p-$node; ip -n $p-$node link set lo up; done
@@ -61,8 +62,6 @@ beforeAll(async () => {
     const options = { name: `web-${i}`, network: `${prefix}-web${i}` }
     const host = await DebianHost.start(['tools', 'bookworm'], files, options)
     hosts.set(i, host)
-    // The hosts have no SSH, so the key goes by a directory that all of them see.
-    host.run(`printf '#!/bin/sh\\ncp /mnt/cluster.key "$2"\\n' >/usr/local/bin/scp; chmod 755 /usr/local/bin/scp`)
     servers.push(host.beside('host', [process.execPath, '-e', SERVER, `web-${i}`]))
   }
 })
@@ -78,14 +77,23 @@ async function typed(host: number, lines: string): Promise<string> {
   return hosts.get(host)!.runAside(`cd /mnt; ${lines}`)
 }
 
-it('the quick start creates a cluster that balances the connections to one node IP', async () => {
+it('the five commands of the quick start create a cluster that balances the connections to one node IP', async () => {
   for (const host of HOSTS) await typed(host, INSTALL.replace('apt install', 'apt-get install -y'))
-  expect(await typed(FIRST, INIT_FIRST)).toContain(`203.0.113.${FIRST}`)
+  const commands = [ON_FIRST, ...OTHERS.map(() => ON_OTHERS)].flatMap((script) => script.trim().split(/\n|&&|;|\|/u))
+  expect(commands.length).toBeLessThanOrEqual(5)
+  const printed = await typed(FIRST, ON_FIRST)
+  expect(printed).toContain(`203.0.113.${FIRST}`)
   expect(await typed(FIRST, 'cat /etc/dpr/config.yaml')).toMatch(/^publishNodeAddress: true$/mu)
-  await typed(FIRST, 'cp /etc/dpr/cluster.key /mnt/cluster.key')
-  for (const host of OTHERS) await typed(host, INIT_OTHERS)
-  for (const host of HOSTS)
-    expect(await typed(host, START.split('\n').slice(0, 2).join('\n')), `${host}`).not.toMatch(/^✗|problem/mu)
+  token = /^dpr1\..*$/mu.exec(printed)![0]
+  writeFileSync(join(files, 'token'), `${token}\n`)
+  const joining = `${ON_OTHERS.replace(/ *#.*/su, '')} --timeout 5min`
+  // One host gets the token on stdin. The other runs the command as cloud-init does: in a unit, without a terminal.
+  expect(await typed(OTHERS[0], `exec <token; ${joining}`)).toContain('and serves tcp/80, tcp/443')
+  const unit = 'systemd-run --quiet --service-type=oneshot --unit=user-data -p StandardInput=file:/mnt/token'
+  await typed(OTHERS[1], `${unit} ${joining}`)
+  const journal = await typed(OTHERS[1], 'journalctl --sync; journalctl')
+  expect(journal).toContain('and serves tcp/80, tcp/443')
+  expect(journal).not.toContain(token.slice(0, 40))
   const ask = async (): Promise<string> => {
     const get = ['ip', 'netns', 'exec', `${prefix}-client`, 'curl', '-s', '-m', '5', `http://203.0.113.${FIRST}/`]
     return (await run(get)).stdout
@@ -103,4 +111,33 @@ it('the quick start creates a cluster that balances the connections to one node 
     async () => answers.add(await ask()).size,
     () => HOSTS.every((host) => answers.has(`web-${host} 192.0.2.10`)),
   )
+})
+
+it('a stopped node returns at the next boot, and a removed node only by dpr join', async () => {
+  const [host] = OTHERS
+  // Starting the target again starts the same units as a boot.
+  const afterBoot = () => typed(host, 'systemctl start multi-user.target; systemctl is-active dpr || true')
+  const stopped = () =>
+    eventually(
+      'the unit',
+      () => typed(host, 'systemctl is-active dpr || true'),
+      (state) => state === 'inactive\n',
+    )
+  expect(await typed(host, 'dpr node stop')).toContain('this node rejoins the cluster at the next boot')
+  await stopped()
+  expect(await afterBoot()).toBe('active\n')
+  expect(await typed(host, 'dpr node remove')).toContain('does not rejoin at boot')
+  await stopped()
+  expect(await afterBoot()).toBe('inactive\n')
+  expect(await typed(host, 'dpr node stop')).toBe('no daemon is running\n')
+  await typed(host, 'systemctl --quiet disable dpr')
+  expect(await typed(host, 'dpr join --token-file token --timeout 5min')).toContain('and serves tcp/80, tcp/443')
+  expect(await typed(host, 'systemctl is-enabled dpr')).toBe('enabled\n')
+})
+
+it('dpr join reports why the unit does not start', async () => {
+  const [host] = OTHERS
+  await typed(host, 'dpr node stop; echo invalid >/var/lib/dpr/identity.key')
+  const printed = await typed(host, 'dpr join --token-file token --timeout 5min || echo "exit code $?"')
+  expect(printed).toMatch(/the daemon has exited: E_GOSSIP_IDENTITY[^]*exit code 118/u)
 })

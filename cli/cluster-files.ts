@@ -1,0 +1,20 @@
+/** Deletes the state that belongs to a cluster, which a node would otherwise carry into the next cluster that it joins. */
+import { existsSync, rmSync } from 'node:fs'
+import { join } from 'node:path'
+import { NodeError, errnoOf } from '../node/errors.ts'
+
+/** Members, the cluster-wide policy, bans, weights and deploys. The node's identity is not among them. */
+const FILES = ['members.json', 'settings.json', 'bans.json', 'weights.json', 'deploy.json', 'deploy-grant.json']
+
+/** Call it only while no daemon runs. @returns whether there was any state @throws NodeError E_FILE_UNWRITABLE */
+export function deleteClusterFiles(stateDirectory: string): boolean {
+  const paths = FILES.map((name) => join(stateDirectory, name)).filter((path) => existsSync(path))
+  for (const path of paths) {
+    try {
+      rmSync(path)
+    } catch (error) {
+      throw new NodeError('E_FILE_UNWRITABLE', `cannot delete ${path} (${errnoOf(error) ?? 'error'})`, { cause: error })
+    }
+  }
+  return paths.length > 0
+}

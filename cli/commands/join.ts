@@ -1,0 +1,269 @@
+/**
+ * `dpr join`: adds this host to a cluster, with the token that `dpr token` printed there.
+ *
+ *     token ─▶ lock ─▶ seeds accept the key ─▶ key, configuration ─▶ doctor ─▶ start ─▶ wait until the node serves
+ *
+ * Each file is written atomically and never replaced, and a step that is done is skipped. So the command can be
+ * repeated after a failure or a kill at any point.
+ */
+import { existsSync, rmSync } from 'node:fs'
+import { dirname, join, resolve } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { Args, Command, Flags } from '@oclif/core'
+import { CONTROL_SOCKET, controlGet } from '../../node/api/control-client.ts'
+import { configFileOf, parseConfig, type FlagValues } from '../../node/config/config.ts'
+import type { ConfigFile } from '../../node/config/keys.ts'
+import { NodeError, errnoOf } from '../../node/errors.ts'
+import { duration, someOf } from '../../node/format.ts'
+import { readClusterKeyFile } from '../../node/members/cluster-keys.ts'
+import { acquireSingleInstance, isInstanceAlive, type SingleInstance } from '../../node/process/single-instance.ts'
+import type { PeerJson, StatusJson } from '../../node/schema/control-api.ts'
+import { serviceTableOf } from '../../node/services/table.ts'
+import { escapeInvisible } from '../../node/text.ts'
+import { deleteClusterFiles } from '../cluster-files.ts'
+import { startDaemon, type StartedDaemon } from '../join/daemon-start.ts'
+import { additionsFor, joinedConfig, renderJoinedConfig } from '../join/joined-config.ts'
+import { obstaclesOf, STARTING, type Obstacle } from '../join/serving.ts'
+import { takeToken } from '../join/token-input.ts'
+import { decodeToken } from '../join/token.ts'
+import { sameAnswers } from '../node-config.ts'
+import { paint } from '../output.ts'
+import { overrideFlags, overrideValues } from '../override-flags.ts'
+import { milliseconds } from '../quantities.ts'
+import { failIfUnfit, renderFindings } from './doctor.ts'
+
+const POLL_MS = 500
+/** How long an obstacle lasts before it is printed. Most pass within this time in a normal start. */
+const QUIET_MS = 4_000
+const LOCK = 'dpr-join'
+/** Maximum wait for another `dpr join`, which has its own timeouts. */
+const LOCK_WAIT_MS = 600_000
+/** The flags of `dpr init` that describe one host. The token has the rest. */
+const HOST_FLAGS = new Set(['name', 'node-address', 'reached-at', 'node-address-ipv6', 'seeds', 'published'])
+const LEAVE = 'nothing was changed; to leave that cluster, run dpr node remove, then dpr join again'
+
+const joining = () => import('../../node/members/joining.ts')
+
+export default class Join extends Command {
+  static override summary = 'Add this host to a cluster, with a token from dpr token.'
+  static override description =
+    'Writes the cluster key and a configuration that matches the cluster, runs the checks of dpr doctor, starts the ' +
+    'daemon, and waits until the node serves. Reads the token from the argument, --token-file, DPR_TOKEN or standard ' +
+    'input. Never overwrites a file, and can be repeated. Exits with 0 if the node serves all its services.'
+  static override examples = [
+    '<%= config.bin %> join',
+    'ssh root@203.0.113.7 dpr token | <%= config.bin %> join',
+    '<%= config.bin %> join --token-file /run/dpr-token --timeout 10min',
+  ]
+  // oclif quotes surplus arguments in its errors, and they may be parts of the token.
+  static override strict = false
+  static override args = {
+    token: Args.string({ description: 'the token; other users can see an argument in ps', ignoreStdin: true }),
+  }
+  static override flags = {
+    'token-file': Flags.string({ summary: 'file that contains the token', helpValue: 'PATH' }),
+    dir: Flags.string({
+      summary: 'directory for config.yaml and cluster.key; default: that of DPR_CONFIG, or /etc/dpr',
+      helpValue: 'PATH',
+    }),
+    timeout: Flags.string({
+      summary: 'how long to wait for a seed, and then for the node to serve',
+      helpValue: 'TIME',
+      default: '60s',
+    }),
+    'no-start': Flags.boolean({ summary: 'only write the files, to edit them before the first start' }),
+    ...Object.fromEntries(Object.entries(overrideFlags('init')).filter(([name]) => HOST_FLAGS.has(name))),
+  }
+
+  override async run(): Promise<void> {
+    const { argv, flags } = await this.parse(Join)
+    const timeoutMs = milliseconds('timeout', flags.timeout)
+    const token = decodeToken(await takeToken(argv as string[], flags['token-file']))
+    const configFile = resolve(flags.dir === undefined ? configFileOf(process.env) : join(flags.dir, 'config.yaml'))
+    const answers = overrideValues('init', flags)
+    const secret = Buffer.from(token.key, 'hex')
+    const lock = await this.#lock()
+    try {
+      const wanted = joinedConfig(token, join(dirname(configFile), 'cluster.key'), answers, process.env)
+      const { config, written } = existsSync(configFile)
+        ? this.#keep(configFile, wanted, answers, secret)
+        : await this.#write(configFile, wanted, answers, secret, timeoutMs)
+      const isRunning = await isInstanceAlive()
+      if (!flags['no-start'] && !isRunning) await this.#examine(configFile, written)
+      if (written.length > 0) this.log(`${written.join(' and ')} written, with the settings of ${token.from}`)
+      await this.#listAdditions(config, additionsFor(config, token), configFile)
+      if (flags['no-start']) return this.log('no daemon was started; run dpr join again without --no-start')
+      const daemon = isRunning ? undefined : await startDaemon(configFile, config.stateDirectory)
+      this.log(daemon?.text ?? 'the daemon is already running')
+      await this.#waitUntilServing(config, daemon, timeoutMs)
+    } finally {
+      await lock.release()
+    }
+  }
+
+  /** Waits for another `dpr join` on this host. The kernel releases the lock of a killed process. */
+  async #lock(): Promise<SingleInstance> {
+    for (let waitedMs = 0; waitedMs < LOCK_WAIT_MS; waitedMs += POLL_MS) {
+      try {
+        return await acquireSingleInstance(LOCK)
+      } catch (error) {
+        if (errnoOf(error) !== 'E_ALREADY_RUNNING') throw error
+      }
+      if (waitedMs === 0) this.log('waiting for another dpr join on this host')
+      await sleep(POLL_MS)
+    }
+    const remedy = `wait for it, or stop it; ss -xlp src unix:@${LOCK} shows its process`
+    throw new NodeError('E_ALREADY_RUNNING', 'another dpr join is still running on this host', { remedy })
+  }
+
+  /** Accepts an existing configuration if it has the token's key and agrees with the flags. */
+  #keep(configFile: string, wanted: ConfigFile, answers: FlagValues, secret: Buffer): Files {
+    const remedy = 'edit the file, or run dpr node remove and then dpr join again'
+    const config = sameAnswers(configFile, answers, wanted, { env: process.env, remedy })
+    const keyFiles = [config.clusterKeyFile, ...config.gossip.otherClusterKeyFiles]
+    if (!keyFiles.some((file) => secret.equals(readClusterKeyFile(file).secret))) {
+      const why = 'this node belongs to another cluster, or the key was rotated after the token was created'
+      throw new NodeError('E_JOIN_OTHER_CLUSTER', `${configFile} uses another key than the token: ${why}`, {
+        remedy: LEAVE,
+      })
+    }
+    this.log(`${configFile} kept: it already has the key of this cluster`)
+    return { config, written: [] }
+  }
+
+  async #write(
+    file: string,
+    wanted: ConfigFile,
+    answers: FlagValues,
+    secret: Buffer,
+    timeoutMs: number,
+  ): Promise<Files> {
+    const keyFile = wanted.clusterKeyFile
+    const hasKey = existsSync(keyFile)
+    if (hasKey && !secret.equals(readClusterKeyFile(keyFile).secret)) {
+      throw new NodeError('E_JOIN_OTHER_CLUSTER', `${keyFile} has another key than the token`, {
+        remedy: 'nothing was changed; if that key is no longer needed, move the file away and run dpr join again',
+      })
+    }
+    if (await isInstanceAlive()) {
+      const message = `a daemon already runs on this host, with another configuration than ${file}`
+      throw new NodeError('E_JOIN_OTHER_CLUSTER', message, { remedy: LEAVE })
+    }
+    const reached = await this.#reachSeeds(wanted.gossip.seeds, secret, timeoutMs)
+    const { ensureNodeId, writeNodeFiles } = await joining()
+    // A token may name nodes that are gone, and addresses that this host cannot reach.
+    const seeds = answers['seeds'] === undefined ? reached : wanted.gossip.seeds
+    const allow = wanted.gossip.allow && [...new Set([...wanted.gossip.allow, await ensureNodeId(wanted)])]
+    const text = renderJoinedConfig({ ...wanted, gossip: { ...wanted.gossip, seeds, allow } })
+    const config = parseConfig(text, file)
+    if (!hasKey && deleteClusterFiles(config.stateDirectory)) {
+      this.log(`deleted the members, policy and bans of an earlier installation from ${config.stateDirectory}`)
+    }
+    await writeNodeFiles({ path: keyFile, secret }, { path: file, text })
+    return { config, written: hasKey ? [file] : [file, keyFile] }
+  }
+
+  /** Retries, because the seeds may be booting at the same time. @returns the seeds that accept the key */
+  async #reachSeeds(seeds: readonly string[], secret: Buffer, timeoutMs: number): Promise<string[]> {
+    const { offerKey } = await joining()
+    const endMs = performance.now() + timeoutMs
+    for (let isFirst = true; ; isFirst = false) {
+      const found = Map.groupBy(await offerKey(secret, seeds), ({ outcome }) => outcome)
+      const [reached, refusing] = [found.get('joined'), found.get('refused-key')].map((some) =>
+        some?.map(({ seed }) => seed),
+      )
+      if (reached !== undefined) return reached
+      if (refusing !== undefined) {
+        const why = 'the key was rotated, or the address now belongs to another cluster'
+        throw new NodeError('E_CLUSTER_KEY_REFUSED', `${someOf(refusing)} rejected the key in the token: ${why}`, {
+          remedy: 'nothing was written; create a new token with dpr token',
+        })
+      }
+      const message = `no seed responds (${seeds.join(', ')})`
+      if (performance.now() >= endMs) throw new NodeError('E_JOIN_UNREACHABLE', `${message}, so nothing was written`)
+      if (isFirst) this.log(`${message}; trying for ${duration(timeoutMs)}`)
+      await sleep(POLL_MS)
+    }
+  }
+
+  /** Runs the doctor's checks. After a problem, removes the files of this run, so that other flags can be tried. */
+  async #examine(configFile: string, written: readonly string[]): Promise<void> {
+    const { examineHost } = await import('../../node/doctor/doctor.ts')
+    const findings = await examineHost(configFile, process.env)
+    const notable = findings.filter(({ status }) => status !== 'ok')
+    this.log(notable.length === 0 ? 'dpr doctor: all checks passed' : renderFindings(notable, paint))
+    if (notable.some(({ status }) => status === 'problem')) for (const path of written) rmSync(path)
+    const edit = written.length === 0 ? '' : '; nothing was written (--no-start writes the files for editing)'
+    failIfUnfit(findings, `apply the fixes above, and run dpr join again${edit}`)
+  }
+
+  async #listAdditions(config: ConfigFile, additions: readonly string[], configFile: string): Promise<void> {
+    if (additions.length > 0) {
+      this.log(`A token has no programs, credentials or settings of one host. Add these to ${configFile}:`)
+      for (const text of additions) this.log(`  - ${text}`)
+    }
+    if (config.gossip.allow === undefined) return
+    const id = await (await joining()).ensureNodeId(config)
+    this.log(`The cluster has an allow list. On every other node, add this id to gossip.allow and reload:\n  ${id}`)
+    this.log("If nodes were added after the token was created, add their ids to this node's list.")
+  }
+
+  async #waitUntilServing(config: ConfigFile, daemon: StartedDaemon | undefined, timeoutMs: number): Promise<void> {
+    const socket = join(config.runtimeDirectory, CONTROL_SOCKET)
+    const unchecked = serviceTableOf(config).all.flatMap(({ name, check }) => (check?.type === 'missing' ? name : []))
+    const expected = { hasSeeds: config.gossip.seeds.length > 0, unchecked }
+    const endMs = performance.now() + timeoutMs
+    const printAtMs = new Map<string, number>()
+    for (;;) {
+      const view = await viewOf(socket)
+      const obstacles: Obstacle[] = view === undefined ? [STARTING] : obstaclesOf(view, expected)
+      if (view === undefined) await daemon?.checkAlive()
+      const nowMs = performance.now()
+      if (obstacles.every(({ isFinal }) => isFinal) || nowMs >= endMs) return this.#conclude(view, obstacles)
+      for (const { message, isFinal } of obstacles) {
+        const atMs = printAtMs.get(message) ?? nowMs + QUIET_MS
+        if (nowMs >= atMs && isFinal !== true) this.log(escapeInvisible(`waiting: ${message}`))
+        printAtMs.set(message, nowMs >= atMs ? Infinity : atMs)
+      }
+      await sleep(POLL_MS)
+    }
+  }
+
+  #conclude(view: View | undefined, obstacles: readonly Obstacle[]): void {
+    if (view !== undefined && !obstacles.includes(STARTING)) {
+      const { status, peers } = view
+      // These include settings that have changed in the cluster since the token was created.
+      for (const warning of status.warnings) this.logToStderr(escapeInvisible(`warning: ${warning}`))
+      const others = peers.flatMap(({ self, status, name }) => (!self && status === 'alive' ? name : []))
+      const healthy = (status.services ?? []).flatMap(({ service, health }) => (health === 'healthy' ? service : []))
+      const place = others.length === 0 ? 'has no peers' : `is in the cluster with ${someOf(others)}`
+      const serves = obstacles.every(({ isFinal }) => isFinal) && !peers.some(({ self, draining }) => self && draining)
+      this.log(
+        escapeInvisible(`${status.name} ${place}${serves ? `, and serves ${someOf(healthy) || 'no service'}` : ''}`),
+      )
+    }
+    if (obstacles.length > 0)
+      throw new NodeError('E_JOIN_INCOMPLETE', 'the node does not serve', { problems: obstacles })
+  }
+}
+
+interface Files {
+  config: ConfigFile
+  /** The files that this run has created, the configuration first. */
+  written: string[]
+}
+
+interface View {
+  status: StatusJson
+  peers: PeerJson[]
+}
+
+/** @returns undefined while the daemon does not respond */
+async function viewOf(socket: string): Promise<View | undefined> {
+  try {
+    return { status: await controlGet(socket, '/v1/status'), peers: await controlGet(socket, '/v1/peers') }
+  } catch (error) {
+    if (errnoOf(error) === 'E_SOCKET_DENIED') throw error
+    return undefined
+  }
+}

@@ -1,0 +1,78 @@
+/**
+ * `dpr node remove`: stops the node for good. No supervisor can start a daemon without a configuration, so the command
+ * renames the configuration instead of disabling a unit, and the host can join again without further steps.
+ */
+import { existsSync, renameSync } from 'node:fs'
+import { join, resolve } from 'node:path'
+import { Command } from '@oclif/core'
+import { CONTROL_SOCKET, controlGet } from '../../../node/api/control-client.ts'
+import { configFileOf, loadConfig } from '../../../node/config/config.ts'
+import type { ConfigFile } from '../../../node/config/keys.ts'
+import { NodeError, errnoOf } from '../../../node/errors.ts'
+import type { StatusJson } from '../../../node/schema/control-api.ts'
+import { deleteClusterFiles } from '../../cluster-files.ts'
+import { configFlags } from '../../socket-flags.ts'
+import { failIfCut, resultText, stopFlags, stopNode } from './stop.ts'
+
+const SUFFIX = '.removed'
+
+export default class NodeRemove extends Command {
+  static override summary = 'Remove this node from the cluster permanently.'
+  static override description =
+    `Stops the node like dpr node stop, then appends ${SUFFIX} to the names of the configuration and the cluster ` +
+    'keys, so that the node does not rejoin at the next boot. Deletes the saved members, policy, bans, weights and deploys of the ' +
+    'cluster, and keeps the node id.'
+  static override examples = ['<%= config.bin %> node remove', '<%= config.bin %> node remove --wait-for-dns']
+  static override flags = { ...stopFlags, ...configFlags }
+
+  override async run(): Promise<void> {
+    const { flags } = await this.parse(NodeRemove)
+    const file = resolve(flags.config ?? configFileOf(process.env))
+    const isRemoved = !existsSync(file) && existsSync(file + SUFFIX)
+    const config = loadConfig({ file: isRemoved ? file + SUFFIX : file, env: process.env, flags: {} })
+    const socket = flags.socket ?? join(config.runtimeDirectory, CONTROL_SOCKET)
+    await refuseOtherDaemon(socket, config, file, isRemoved)
+    const stopped = await stopNode(this, { ...flags, socket, json: false })
+    this.log(resultText(stopped))
+    // The configuration comes first: once it is gone, the node cannot return, and a second run finishes the rest.
+    const renamed = [file, config.clusterKeyFile, ...config.gossip.otherClusterKeyFiles].filter((path) =>
+      existsSync(path),
+    )
+    for (const path of renamed) {
+      rename(path)
+      this.log(`${path} renamed to ${path}${SUFFIX}`)
+    }
+    deleteClusterFiles(config.stateDirectory)
+    this.log(
+      `${config.name} is removed, and does not rejoin at boot. The renamed key is still valid: delete it if this host is given away.`,
+    )
+    const vips =
+      config.published.length === 0 ? 'drop it from the member list now' : `retire ${config.published.join(', ')}`
+    this.log(`To ${vips}, run on a peer: dpr peers forget ${config.name}`)
+    failIfCut(this, stopped)
+  }
+}
+
+/** Renaming a file that the running daemon does not use would not keep that daemon from returning. */
+async function refuseOtherDaemon(socket: string, config: ConfigFile, file: string, isRemoved: boolean): Promise<void> {
+  if (config.kubernetes !== undefined) {
+    throw new NodeError('E_USAGE', 'on Kubernetes, the DaemonSet selects the nodes', {
+      remedy: 'see docs/kubernetes.md',
+    })
+  }
+  const { answerUnlessGone } = await import('../../../node/daemon/stopped-host.ts')
+  const status = await answerUnlessGone(() => controlGet<StatusJson>(socket, '/v1/status'))
+  if (status === undefined || (status.name === config.name && !isRemoved)) return
+  throw new NodeError('E_USAGE', `the running daemon is node ${status.name}, which ${file} does not describe`, {
+    remedy: "name the daemon's configuration with --config",
+  })
+}
+
+function rename(path: string): void {
+  try {
+    renameSync(path, path + SUFFIX)
+  } catch (error) {
+    const message = `the daemon has stopped, but ${path} cannot be renamed (${errnoOf(error) ?? 'error'})`
+    throw new NodeError('E_FILE_UNWRITABLE', message, { cause: error })
+  }
+}

@@ -1,0 +1,81 @@
+/** Builds the configuration of a joining node from a token, the flags and what `dpr init` detects on this host. */
+import { existsSync } from 'node:fs'
+import { isScalar, parseDocument } from 'yaml'
+import { parseConfig, type Environment, type FlagValues } from '../../node/config/config.ts'
+import { KEYS, type ConfigFile } from '../../node/config/keys.ts'
+import { NodeError, problemsOf } from '../../node/errors.ts'
+import { runsOn } from '../../node/services/service.ts'
+import { serviceTableOf } from '../../node/services/table.ts'
+import { renderConfig } from '../config-template.ts'
+import { guessLocalAddress, guessPrivateAddress } from '../host-guesses.ts'
+import { hostKeys } from '../node-config.ts'
+import { additionText, sharedSettings } from './shared-settings.ts'
+import type { TokenContent } from './token.ts'
+
+const COMMENT = /^ *#.*$/gmu
+
+/** @throws NodeError E_CONFIG_INVALID if the cluster's settings do not fit this host, its flags or this version */
+export function joinedConfig(token: TokenContent, keyFile: string, flags: FlagValues, env: Environment): ConfigFile {
+  const { publishNodeAddress, publishedRanges } = token.settings
+  const isNodeIpMode = publishNodeAddress === true
+  const needsIpv4 = !isNodeIpMode && [publishedRanges].flat().some((range) => !String(range).includes(':'))
+  // VIPs move within the subnet of the seeds, which need not be that of the default route.
+  const nodeAddress =
+    flags['node-address'] ?? (env['DPR_NODE_ADDRESS'] || (isNodeIpMode ? undefined : guessLocalAddress(token.seeds)))
+  const own = {
+    ...hostKeys(nodeAddress, { isNodeIpMode, needsIpv4 }),
+    clusterKeyFile: keyFile,
+    privateAddress: guessPrivateAddress(),
+  }
+  const parse = (settings: Record<string, unknown>): ConfigFile => {
+    const gossip = { ...(settings['gossip'] as object | undefined), seeds: token.seeds }
+    return parseConfig(JSON.stringify({ ...settings, ...own, gossip }), 'token', env, flags)
+  }
+  try {
+    return parse(sharedSettings(parse(token.settings), existsSync).settings)
+  } catch (error) {
+    const problems = problemsOf(error).map(({ message, remedy }) => ({
+      message: message.replace(/^token:\S+ /u, `with the settings of ${token.from}, `),
+      remedy: message.endsWith('is not a known key') ? `install the DPR version of ${token.from}` : remedy,
+    }))
+    throw new NodeError('E_CONFIG_INVALID', 'the settings in the token do not fit this host', { problems })
+  }
+}
+
+/** Renders the commented file of `dpr init`, with the cluster's services and the keys that the template lacks. */
+export function renderJoinedConfig(config: ConfigFile): string {
+  const template = renderConfig(config)
+  const document = parseDocument(template)
+  const { services, ...settings } = sharedSettings(config).settings
+  const set = (path: readonly string[], value: unknown): void => {
+    const present: unknown = document.getIn(path, true)
+    if (isScalar(present)) present.value = value
+    else document.setIn(path, document.createNode(value, { flow: true }))
+  }
+  for (const [key, value] of Object.entries(settings)) {
+    if (KEYS.some(({ path }) => path.join() === key)) set([key], value)
+    else for (const [inner, child] of Object.entries(value as object)) set([key, inner], child)
+  }
+  const entries = (services as object[]).map((service) => document.createNode(service, { flow: true }))
+  document.set('services', document.createNode(entries, { flow: entries.length === 1 }))
+  // The YAML library indents a comment like the comment before it, which breaks the lines that are meant to be enabled.
+  const comments = new Map(template.match(COMMENT)!.map((line) => [line.trim(), line]))
+  return document.toString({ lineWidth: 0 }).replaceAll(COMMENT, (line) => comments.get(line.trim()) ?? line)
+}
+
+/** Lists what the user must still add to a node's configuration. */
+export function additionsFor(config: ConfigFile, { from, omitted }: TokenContent): string[] {
+  const present = sharedSettings(config).omitted
+  const isPresent = (key: string): boolean =>
+    present.includes(key) || (key === 'load.url' && config.load.url !== undefined)
+  const services = serviceTableOf(config).all.flatMap((service) => {
+    const { name, nodes = [], check } = service
+    return [
+      ...(check?.type === 'missing'
+        ? [`the check of ${name}: copy it from ${from}, with its program or CA file; until then, it is not served here`]
+        : []),
+      ...(runsOn(service, config) ? [] : [`labels, if this node should run ${name} (nodes: ${nodes.join(', ')})`]),
+    ]
+  })
+  return [...services, ...omitted.filter((key) => !isPresent(key)).map(additionText)]
+}

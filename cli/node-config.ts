@@ -1,0 +1,74 @@
+/** What `dpr init` and `dpr join` share: the keys that describe this host, and the comparison with an existing file. */
+import { loadConfig, valueAt, type Environment, type FlagValues } from '../node/config/config.ts'
+import { KEYS, type ConfigFile } from '../node/config/keys.ts'
+import { withoutPlaceholder } from '../node/config/placeholder.ts'
+import { NodeError, errnoOf } from '../node/errors.ts'
+import { readClusterKeyFile } from '../node/members/cluster-keys.ts'
+import { guessIpv4Address, guessIpv6Address, guessName, guessNodeAddress } from './host-guesses.ts'
+
+/**
+ * Detects the name and the node IPs of this host.
+ * @param given the node IP, if it is known
+ * @throws NodeError E_USAGE if the host has no address
+ */
+export function hostKeys(
+  given: string | undefined,
+  { isNodeIpMode, needsIpv4 }: { isNodeIpMode: boolean; needsIpv4: boolean },
+): Pick<ConfigFile, 'name' | 'nodeAddress' | 'nodeAddressIpv6'> {
+  const nodeAddress = given ?? (needsIpv4 ? guessIpv4Address() : undefined) ?? guessNodeAddress() ?? guessIpv4Address()
+  if (nodeAddress === undefined) {
+    throw new NodeError('E_USAGE', 'this host has only loopback addresses', {
+      remedy: 'specify the node IP with --node-address',
+    })
+  }
+  const isDualStack = isNodeIpMode && !nodeAddress.includes(':')
+  return { name: guessName(), nodeAddress, ...(isDualStack && { nodeAddressIpv6: guessIpv6Address() }) }
+}
+
+/**
+ * Compares an existing configuration with the flags. Only keys that a flag sets are compared, because the operator may
+ * have edited the auto-detected values in the file.
+ * @returns the existing configuration, if it matches the flags and its cluster key exists
+ * @throws NodeError E_FILE_EXISTS that lists the differences
+ */
+export function sameAnswers(
+  file: string,
+  answers: FlagValues,
+  given: ConfigFile,
+  { env = {}, remedy }: { env?: Environment; remedy?: string } = {},
+): ConfigFile {
+  const refuse = (why: string): NodeError =>
+    new NodeError('E_FILE_EXISTS', `${file} already exists${why}; nothing was written`, { remedy })
+  let present: ConfigFile
+  try {
+    present = loadConfig({ file, env, flags: {} })
+  } catch (error) {
+    throw errnoOf(error) === 'E_CONFIG_INVALID' ? refuse(' and is invalid (see dpr config check)') : error
+  }
+  const differences = KEYS.flatMap(({ path, flag }) => {
+    if (flag === undefined || answers[flag.name] === undefined) return []
+    const [there, said] = [present, given].map((config) =>
+      inAnyOrder(valueAt(withoutPlaceholder(withoutChecks(config)), path)),
+    )
+    return there === said ? [] : [`${path.join('.')} is ${there} instead of ${said}`]
+  })
+  if (differences.length > 0) throw refuse(`, and ${differences.join(', ')}`)
+  readClusterKeyFile(present.clusterKeyFile)
+  return present
+}
+
+/**
+ * Removes the health checks from a configuration before it is compared with the flags, because no flag sets health
+ * checks and earlier versions did not write them.
+ */
+function withoutChecks(config: ConfigFile): ConfigFile {
+  return { ...config, services: config.services.map(({ protocol, port }) => ({ protocol, port })) }
+}
+
+function inAnyOrder(value: unknown): string {
+  return JSON.stringify(Array.isArray(value) ? value.toSorted(byText) : value)
+}
+
+function byText(one: unknown, other: unknown): number {
+  return JSON.stringify(one) < JSON.stringify(other) ? -1 : 1
+}

@@ -1,0 +1,224 @@
+/** The token, the configuration that `dpr join` derives from it, and its verdicts. Daemons: test/integration. */
+import { existsSync, readFileSync, writeFileSync } from 'node:fs'
+import type { NetworkInterfaceInfo } from 'node:os'
+import { join } from 'node:path'
+import { describe, expect, test } from 'vitest'
+import { renderConfig } from '../../cli/config-template.ts'
+import { guessLocalAddress } from '../../cli/host-guesses.ts'
+import { additionsFor, joinedConfig, renderJoinedConfig } from '../../cli/join/joined-config.ts'
+import { obstaclesOf, type NodeView } from '../../cli/join/serving.ts'
+import { sharedSettings } from '../../cli/join/shared-settings.ts'
+import { decodeToken, encodeToken, type TokenContent } from '../../cli/join/token.ts'
+import { parseConfig } from '../../node/config/config.ts'
+import type { ConfigFile } from '../../node/config/keys.ts'
+import { problemsOf } from '../../node/errors.ts'
+import { scratchDirectory } from '../scratch.ts'
+import { runDpr, runScript } from './run-dpr.ts'
+
+const HOST = 'name: h1\nnodeAddress: 10.1.0.1\n'
+const RANGES = 'publishedRanges: [10.1.0.96/28]\n'
+const WEB = 'services: [{ protocol: tcp, port: 80, check: { type: web } }]\n'
+const FLAGS = { name: 'h2', 'node-address': '10.1.0.2' }
+const ID = '12D3KooWHhZf133APDaXsjUW9zzcYizPNFj3CyboQfYKfqu95eW1'
+
+function contentOf(text: string): TokenContent {
+  const shared = sharedSettings(parseConfig(HOST + text, 'h1'))
+  return { from: 'h1', key: 'ab'.repeat(32), seeds: ['10.1.0.1:7600'], ...shared }
+}
+
+/** Passes the content through a token and a configuration file. */
+function configFrom(content: TokenContent): ConfigFile {
+  const wanted = joinedConfig(decodeToken(encodeToken(content)), '/etc/dpr/cluster.key', FLAGS, {})
+  return parseConfig(renderJoinedConfig(wanted), 'h2')
+}
+
+const TOKEN = encodeToken(contentOf(RANGES + WEB))
+
+describe('a token', () => {
+  test.each([
+    ['line breaks', TOKEN.replaceAll(/.{40}/gu, '$&\r\n  ')],
+    ['text around it', `Welcome to Debian\n${TOKEN}\na token is as secret as the key\n`],
+  ])('survives %s', (_name, text) => {
+    expect(decodeToken(text)).toEqual(contentOf(RANGES + WEB))
+  })
+
+  test('is rejected if it is truncated anywhere, or if any character is changed', () => {
+    for (let at = 'dpr1.'.length; at < TOKEN.length; at++) {
+      expect(() => decodeToken(TOKEN.slice(0, at))).toThrow('the token is truncated')
+      const changed = TOKEN.slice(0, at) + (TOKEN[at] === 'a' ? 'b' : 'a') + TOKEN.slice(at + 1)
+      expect(() => decodeToken(changed)).toThrow('damaged')
+    }
+  })
+
+  test.each([
+    ['a key file', '/key/swarm/psk/1.0.0/', 'this is no token'],
+    ['a later format', TOKEN.replace('dpr1', 'dpr2'), 'from a newer version'],
+    ['a short key', encodeToken({ ...contentOf(RANGES + WEB), key: 'ab' }), 'the content of the token is invalid'],
+  ])('is not %s', (_name, text, message) => {
+    expect(() => decodeToken(text)).toThrow(message)
+  })
+})
+
+describe('the joined configuration', () => {
+  test.each([
+    [
+      'floating VIPs and tuned settings',
+      `${RANGES}gossip: { port: 7700, preset: wan, mdns: true, allow: [${ID}] }
+policy: { name: ring, tolerance: 0.2, z: 0, minLoad: 0.5, slowStartMs: 0 }
+load: { source: requests, countConnections: true, refuseAboveMs: 900, fullAtFlows: 7 }
+addressing: ipip
+encryption: cross-segment
+tunnels: udp
+wireguard: { port: 51821 }
+resetAfterMs: 9000
+exits: { drainTimeoutMs: 0 }
+services:
+  - { name: ftp, protocol: tcp, ports: [21, 30000-30100], affinity: client, check: { type: tcp, rise: 5 } }
+  - { protocol: tcp, port: 443, vips: [10.1.0.101], policy: hash, allow: ["2001:db8::/32"], deny: [203.0.113.7] }
+  - { protocol: tcp, port: 443, nodes: [role=web], check: { type: https, host: example.org, statuses: [204] } }
+  - { protocol: udp, port: 7000, check: { type: udp, send: "PING: #\\n", expectHex: "1000" } }`,
+    ],
+    ['node-IP mode', `${WEB}publishedRanges: []\npublishNodeAddress: true\nencryption: all\ntunnelNetwork: auto`],
+    ['anycast', `${RANGES + WEB}anycast: [10.1.0.100]`],
+    ['NAT forwarding', `${WEB}publishedRanges: [10.1.0.101/32]\naddressing: nat`],
+    ['a load URL on loopback', `${RANGES + WEB}load: { source: http, url: "http://127.0.0.1:81/load", fullAt: 9 }`],
+  ])('differs only in the keys of the host: %s', (_name, text) => {
+    const [peer, own] = [parseConfig(HOST + text, 'h1'), configFrom(contentOf(text))]
+    const { privateAddress, nodeAddressIpv6 } = own
+    const gossip = { ...peer.gossip, seeds: ['10.1.0.1:7600'] }
+    expect(own).toEqual({ ...peer, name: 'h2', nodeAddress: '10.1.0.2', privateAddress, nodeAddressIpv6, gossip })
+  })
+
+  test('has the comments of dpr init', () => {
+    const config = configFrom(contentOf(RANGES + WEB))
+    const [joined, initial] = [renderJoinedConfig(config), renderConfig(config)].map((text) => text.match(/^ *#.*/gmu))
+    expect(joined).toEqual(initial)
+  })
+
+  const PRIVATE = `${RANGES}published: [10.1.0.101]
+labels: { role: secret }
+gossip: { otherClusterKeyFiles: [/secret] }
+hooks: { announce: /secret, release: /secret, names: /secret, failover: majority }
+names: { provider: cloudflare, records: ["*.example.org", www.example.org], keyFile: /secret }
+load: { source: http, url: "http://127.0.0.1/?token=secret", fullAt: 9, fullAtFlows: 500 }
+services:
+  - { protocol: tcp, port: 443, check: { type: web } }
+  - { protocol: tcp, port: 5432, check: { type: program, command: /secret, args: [secret] } }
+  - { protocol: tcp, port: 8443, check: { type: https, ca: /nowhere/ca.pem } }
+  - { protocol: tcp, port: 25, nodes: [h1] }`
+
+  test('has no hooks, check programs or credentials, and the user is told what to add', () => {
+    const content = contentOf(PRIVATE)
+    expect(JSON.stringify(content)).not.toContain('secret')
+    const own = configFrom(content)
+    expect(own).toMatchObject({ published: [], load: { source: 'flows', fullAt: 500 } })
+    expect(own.services.map(({ check }) => check?.host ?? check?.type)).toEqual([
+      'www.example.org',
+      'missing',
+      'missing',
+      undefined,
+    ])
+    expect(additionsFor(own, content).map((text) => text.split(/:|,/u)[0])).toEqual([
+      'the check of tcp/5432',
+      'the check of tcp/8443',
+      'labels',
+      ...['announce', 'release', 'failover', 'names'].map((name) => `hooks.${name}`),
+      'names',
+      'gossip.otherClusterKeyFiles',
+      'load.url',
+    ])
+  })
+
+  test('has none of them even if a token contains them', () => {
+    const settings = { ...parseConfig(HOST + PRIVATE, 'h1'), stateDirectory: '/secret' }
+    expect(JSON.stringify(configFrom({ ...contentOf(PRIVATE), settings }))).not.toContain('secret')
+  })
+
+  test('is refused if the token has a key of a newer version', async () => {
+    const content = contentOf(RANGES + WEB)
+    const newer = { ...content, settings: { ...content.settings, later: true } }
+    expect(await Promise.resolve(newer).then(configFrom).catch(problemsOf)).toEqual([
+      { message: 'with the settings of h1, later is not a known key', remedy: 'install the DPR version of h1' },
+    ])
+  })
+
+  test("with VIPs, has the node IP on the seeds' subnet", () => {
+    const at = (cidr: string) => [
+      { address: cidr.split('/')[0], cidr, family: 'IPv4', internal: false } as NetworkInterfaceInfo,
+    ]
+    const interfaces = { eth0: at('203.0.113.8/24'), eth1: at('10.1.0.2/24') }
+    expect(guessLocalAddress(['10.1.0.1:7600'], interfaces)).toBe('10.1.0.2')
+    expect(guessLocalAddress(['10.2.0.1:7600'], interfaces)).toBeUndefined()
+  })
+})
+
+describe('dpr join', () => {
+  /** A directory with the key of another cluster. The command reads the token, and ends before it contacts a seed. */
+  async function occupied(): Promise<Record<string, string>> {
+    const DIR = scratchDirectory('join')
+    await runDpr(['init', '--dir', DIR, '--key-only'])
+    writeFileSync(join(DIR, 'token'), `${TOKEN}\n`)
+    return { DIR, T: TOKEN, DPR_CONFIG: join(DIR, 'config.yaml'), DPR_NODE_ADDRESS: '10.1.0.2', DPR_DEBUG: '1' }
+  }
+
+  test.each([
+    ['stdin', 'echo $T | $DPR join', 117],
+    ['a file', '$DPR join --token-file $DIR/token </dev/null', 117],
+    ['the environment', 'DPR_TOKEN=$T $DPR join </dev/null', 117],
+    ['an argument', '$DPR join $T </dev/null', 117],
+    ['arguments after a line break', '$DPR join $(echo $T | fold -w 70) </dev/null', 117],
+    [
+      'a terminal',
+      ': >$DIR/out; (until grep -q Paste $DIR/out; do sleep 0.1; done; echo $T) | script -qefc "$DPR join" $DIR/out',
+      117,
+    ],
+    ['nowhere', '$DPR join </dev/null', 2],
+    ['a truncated line', 'echo $T | cut -c 1-99 | $DPR join', 115],
+    ['the name of a file', '$DPR join --token-file $T', 2],
+    ['another flag', '$DPR join --timeout $T', 2],
+    ['an unknown flag', '$DPR join --token=$T </dev/null', 2],
+    ['a misspelled command', '$DPR jion $T --json', 2],
+  ])('with the token in %s, never prints it or replaces a key', async (_name, script, exitCode) => {
+    const env = await occupied()
+    const key = readFileSync(join(env['DIR']!, 'cluster.key'), 'utf8')
+    const result = await runScript(script, env)
+    expect(result).toMatchObject({ exitCode })
+    expect(JSON.stringify(result)).not.toContain(TOKEN.slice(10, 30))
+    expect(readFileSync(join(env['DIR']!, 'cluster.key'), 'utf8')).toBe(key)
+    expect(existsSync(env['DPR_CONFIG']!)).toBe(false)
+  })
+})
+
+describe('a node does not serve', () => {
+  const own = {
+    self: true,
+    status: 'alive',
+    draining: false,
+    services: [{ service: 'tcp/80', health: 'healthy', sinceMs: 0 }],
+  } as const
+  const check = { service: 'tcp/80', address: '', health: 'healthy', tested: true, sinceMs: 0, why: null } as const
+  const messages = (status: Partial<NodeView['status']>, self: Partial<NodeView['peers'][number]> = {}): string[] => {
+    const paths = [{ name: 'h1', open: true, why: '' }]
+    const peers = [{ self: false }, self].map((changes) => ({ ...own, services: [...own.services], ...changes }))
+    const view: NodeView = {
+      status: { id: ID, steering: 'on', allowed: null, checks: [check], paths, ...status },
+      peers,
+    }
+    return obstaclesOf(view, { hasSeeds: true, unchecked: [] }).map(({ message }) => message)
+  }
+
+  test.each([
+    ['while it starts', messages({}, { restarting: true }), 'the daemon is not ready'],
+    ['while it is drained', messages({}, { draining: true }), 'this node is drained'],
+    ['before the first check', messages({ checks: [{ ...check, tested: false }] }), 'no result yet'],
+    ['with a blocked tunnel', messages({ paths: [{ name: 'h1', open: false, why: 'no reply' }] }), '(h1: no reply)'],
+  ])('%s', (_name, found, message) => {
+    expect(found).toEqual([expect.stringContaining(message)])
+  })
+
+  test('a service that selects other nodes, which is no obstacle', () => {
+    expect(messages({}, { services: [{ service: 'tcp/80', health: 'refused', excluded: true, sinceMs: 0 }] })).toEqual(
+      [],
+    )
+  })
+})
