@@ -48,7 +48,7 @@ const SLOW_UNIT = [
   'test/gossip/links/{key-rotation,loopback}.test.ts',
   // These load a cloud SDK, or start processes that load the whole program.
   'test/node/dns/providers/cloudflare.test.ts',
-  'test/cli/{bench,called-as,debugger,dpr,init,top/terminal}.test.ts',
+  'test/cli/{bench,called-as,debugger,dpr,init,join,top/terminal}.test.ts',
   // These wait for real timers or child processes.
   'test/node/{process/exits,log-output}.test.ts',
   'test/datapath/host/guard.test.ts',
@@ -65,8 +65,8 @@ const IS_CI = process.env['TEST_TIER'] === 'ci'
 /** Kernel test files for `npm run test:ci`, which covers each major feature once. `npm run test:all` runs all files. */
 const CI_KERNEL = [
   'test/{datapath,node,system}/**/*.kernel.test.ts',
-  'test/lab/package/image.kernel.test.ts',
-  'test/integration/{anycast-udp,bans,connection-pools,deploy,dns,dns-failover,dns-offline-address,dns-route53,dns-updates,encryption,exits,fail2ban,flows,handoff,maintenance,node-ip,older-version,policy-setting,port-ranges,replacement-node-ip,restart,services,strict-rp-filter}.test.ts',
+  'test/lab/package/{image,three-hosts}.kernel.test.ts',
+  'test/integration/{anycast-udp,bans,connection-pools,deploy,dns,dns-failover,dns-offline-address,dns-route53,dns-updates,encryption,exits,fail2ban,flows,handoff,join,maintenance,node-ip,older-version,policy-setting,port-ranges,replacement-node-ip,restart,services,strict-rp-filter}.test.ts',
 ]
 const NOT_IN_CI = ['test/datapath/kernel/{libbpf,rules-ipv6}.kernel.test.ts', 'test/datapath/host/crash.kernel.test.ts']
 

@@ -23,6 +23,7 @@ const SHARED: Readonly<Record<keyof ConfigFile, boolean | readonly string[]>> = 
   tunnelNetwork: true,
   wireguard: ['port'],
   resetAfterMs: true,
+  keepStickyClients: true,
   exits: true,
   name: false,
   labels: false,
@@ -101,10 +102,15 @@ function isLocalUrl(url: string | undefined): boolean {
   return LOOPBACK.test(hostname) && username + password + search === ''
 }
 
+/** Whether a check has a query string, or logs in. */
+function mayHaveCredentials({ path = '', send = '' }: NonNullable<ServiceEntry['check']>): boolean {
+  return path.includes('?') || /auth|login|pass/iu.test(send)
+}
+
 function withSharedCheck(service: ServiceEntry, { names }: ConfigFile, hasCaFile: (path: string) => boolean): object {
   const { check } = service
   if (check === undefined) return service
-  if (check.type === 'program' || (check.ca !== undefined && !hasCaFile(check.ca))) {
+  if (check.type === 'program' || mayHaveCredentials(check) || (check.ca !== undefined && !hasCaFile(check.ca))) {
     return { ...service, check: { type: 'missing' } }
   }
   // A web check takes its default host name from `names`, which is not shared.

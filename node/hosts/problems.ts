@@ -313,7 +313,7 @@ function uncheckedProblems({ name, own }: HostWithStates, udp: ReadonlySet<strin
       what: `${subject} no health check, so a hung server would keep receiving connections`,
       forMs: null,
       remedy:
-        'add `check: { type: tcp }` to the service in the configuration, or `check: { type: web }` for a web server',
+        'add `check: { type: tcp, halfOpen: true }` to the service in the configuration, or `check: { type: web }` for a web server',
       about: 'host',
     },
   ]

@@ -132,7 +132,7 @@ export function deriveService(
   }
 
   const { policy, affinity } = service
-  const isRemote = !runsOn(service, context.self, backends)
+  const isRemote = !runsOn(service, context.self, backends) || service.check?.type === 'missing'
   const isSelective = backends !== undefined || service.nodes !== undefined
   const groupOf = (isIpv6: boolean, vip?: string): ServiceGroup => {
     const health = nodes.map((node, place): Health => {

@@ -129,6 +129,17 @@ services:
     ])
   })
 
+  test.each([
+    'tcp, port: 80, check: { type: http, path: "/health?key=secret" }',
+    'udp, port: 53, check: { type: udp, send: "AUTH secret" }',
+  ])('has no check with credentials: %s', (service) => {
+    const content = contentOf(`${RANGES}services: [{ protocol: ${service} }]\n`)
+    expect([JSON.stringify(content).includes('secret'), configFrom(content).services[0]!.check?.type]).toEqual([
+      false,
+      'missing',
+    ])
+  })
+
   test('has none of them even if a token contains them', () => {
     const settings = { ...parseConfig(HOST + PRIVATE, 'h1'), stateDirectory: '/secret' }
     expect(JSON.stringify(configFrom({ ...contentOf(PRIVATE), settings }))).not.toContain('secret')
