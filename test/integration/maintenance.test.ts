@@ -8,6 +8,7 @@ import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { INIT_SECTIONS, onEveryHost } from '../../lab/bench/balance/init-config.ts'
+import { DebianPrograms } from '../../lab/debian-programs.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6 } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
@@ -15,7 +16,6 @@ import { controlGet, controlPost } from '../../node/api/control-client.ts'
 import type { LastDeployJson } from '../../node/schema/deploy-api.ts'
 import type { DrainJson } from '../../node/schema/drain-api.ts'
 import { DPR } from '../cli/run-dpr.ts'
-import { DebianPrograms } from '../debian-programs.ts'
 import { uniqueName } from '../lab/labs.ts'
 import { eventually, untilPasses } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
@@ -23,7 +23,7 @@ import { sh, SUPERVISED, untilEligible } from './hosts.ts'
 import type { Calls } from './maintenance-client-main.ts'
 
 const HOSTS = ['h1', 'h2', 'h3']
-const DEBIAN = new DebianPrograms('maintenance', ['vsftpd', 'rsyslog'])
+const DEBIAN = new DebianPrograms('maintenance-trixie', 'vsftpd,rsyslog')
 const SERVICES = [
   { name: 'ftp', protocol: 'tcp', ports: [21, '30000-30100'], affinity: 'client' },
   { name: 'syslog', protocol: 'udp', port: 514, policy: 'ring' },

@@ -9,10 +9,10 @@ import { join } from 'node:path'
 import { DatabaseSync } from 'node:sqlite'
 import { ZONE_RECORDS } from '../compliance/dns-provider-suite.ts'
 import { eventually } from '../patience.ts'
-import { DebianPrograms } from '../debian-programs.ts'
+import { DebianPrograms } from '../../lab/debian-programs.ts'
 
 const HERE = import.meta.dirname
-const DEBIAN = new DebianPrograms('name-servers', ['bind9', 'knot', 'pdns-server', 'pdns-backend-sqlite3'])
+const DEBIAN = new DebianPrograms('name-servers-trixie', 'bind9,knot,pdns-server,pdns-backend-sqlite3')
 const PAGE = readFileSync(join(HERE, '../../docs/dns-providers.md'), 'utf8')
 const ZONE = `$ORIGIN example.org.
 $TTL 3600
@@ -45,7 +45,8 @@ function sectionOf(kind: Kind): { commands: string; config: string } {
   return { commands, config }
 }
 
-const program = (path: string, args: readonly string[] = []): string[] => DEBIAN.command(path, args, ['pdns'])
+const program = (path: string, args: readonly string[] = []): string[] =>
+  DEBIAN.command(path, args, [join(DEBIAN.libraries, 'pdns')])
 
 interface Place {
   /** Directory for the server's files. */
