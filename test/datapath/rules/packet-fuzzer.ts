@@ -131,6 +131,7 @@ export class PacketFuzzer {
       ring: slots(),
       stateless: this.#chance(0.3),
       fallback: slots(),
+      ...(this.#chance(0.15) && { isRemote: true }),
     })
     const byNat = this.#chance(0.25)
     const peer = (index: number, mode: 'mac' | 'ipip'): Snapshot['members'][number] =>
@@ -164,9 +165,11 @@ export class PacketFuzzer {
         ...(!byNat && this.#chance(0.7) ? inner : []),
       ],
       services: [
-        { protocol: 6, port: 80, table: 0 },
-        { protocol: 17, port: 53, table: this.#below(2) },
+        { protocol: 6, port: 80, table: 0, ...(this.#chance(0.2) && { access: 0 }) },
+        { protocol: 17, port: 53, table: this.#below(2), ...(this.#chance(0.2) && { access: 0 }) },
       ],
+      access: [{ allow: ['10.9.0.0/24'], deny: ['10.9.0.4/31'] }],
+      ...(this.#chance(0.2) && { bans: ['10.9.1.0/30'] }),
       tables: [table(), table()],
       leaseUntilMs: Infinity,
     }
@@ -317,8 +320,11 @@ export class PacketFuzzer {
     const counted = total(values) - all
     must(counted === (verdict === core.VERDICT_WAIT ? 0 : 1), `${counted} verdicts were counted`)
     this.#note(verdict)
+    const isRefused = verdict === core.VERDICT_RESET && this.#core.packet.isRefused
     const index =
-      verdict === core.VERDICT_DROP ? this.#core.packet.dropReason : VERDICTS.find(([code]) => code === verdict)?.[1]
+      verdict === core.VERDICT_DROP || isRefused
+        ? this.#core.packet.dropReason
+        : VERDICTS.find(([code]) => code === verdict)?.[1]
     if (index !== undefined) {
       const count = (this.#counts.get(index) ?? 0) + 1
       this.#counts.set(index, count)
