@@ -87,6 +87,17 @@ export interface DatapathState {
 }
 
 /**
+ * The clients of the counted handshakes, as bitmaps. A client is an IPv4 address or an IPv6 /64, and always has the same
+ * one of 31 bits.
+ */
+export interface HandshakeClients {
+  started: number
+  /** Clients that retransmitted a SYN or were refused. */
+  failed: number
+  completed: number
+}
+
+/**
  * Handshake outcomes since the last report, for one backend node, service and address family. Only flows for which this
  * node chose the backend node are included; flows that peers redirected to this node are not.
  */
@@ -115,6 +126,7 @@ export interface HandshakeCounts {
   replied: number
   /** Flows whose first packet the backend node refused with a RST or an ICMP error; in node-IP mode only. */
   refused: number
+  clients: HandshakeClients
   /**
    * Two sample flows that the backend node can be queried about: a recently started flow, and the latest flow with a
    * retransmitted SYN.

@@ -159,6 +159,7 @@ export class ForwardingCore {
     const handshakes = new Handshakes(
       options.handshakes ?? kernel?.handshakes ?? privateHandshakeMemory(flows.hashOf.bind(flows)),
       routing,
+      packet,
     )
     const parts = {
       active,

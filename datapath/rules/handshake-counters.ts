@@ -9,12 +9,18 @@ import type { FlowTuple } from '../flows/flow.ts'
 import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
 import type { SnapshotService } from '../snapshot.ts'
 import {
+  CLIENTS_COMPLETED,
+  CLIENTS_FAILED,
+  CLIENTS_STARTED,
   ENUM_HANDSHAKE_EVENT,
   HANDSHAKE_ROW,
   HANDSHAKE_SAMPLE,
+  HANDSHAKES_COMPLETED as COMPLETED,
+  HANDSHAKES_REPLIED as REPLIED,
   HANDSHAKES_RETRANSMITTED as RETRANSMITTED,
   HANDSHAKES_STARTED as STARTED,
   ROW_BITS,
+  ROW_CLIENT_BITS,
   ROW_IPV6,
   ROW_PORT_SHIFT,
   ROW_PROBES,
@@ -27,11 +33,28 @@ const EVENTS = Object.keys(ENUM_HANDSHAKE_EVENT) as (keyof typeof ENUM_HANDSHAKE
 
 /** Word offsets within a row, after the two words of the key. A sample consists of client address, VIP and ports. */
 const COUNTS_AT = HANDSHAKE_ROW.counts / 4
+const CLIENTS_AT = HANDSHAKE_ROW.clients / 4
 const SAMPLES_AT = HANDSHAKE_ROW.samples / 4
 const SAMPLE_WORDS = HANDSHAKE_SAMPLE.bytes / 4
 const ROW_WORDS = HANDSHAKE_ROW.bytes / 4
 const ROWS = 1 << ROW_BITS
 export const ROWS_BYTES = ROWS * ROW_WORDS * 4
+
+/** The flow of a handshake event. */
+interface CountedFlow {
+  client: number
+  published: number
+  /** Packed as in the flow table. */
+  ports: number
+}
+
+/**
+ * Returns the bit of a client's IPv4 address or IPv6 /64 in the client bitmaps.
+ * @param address see `ADDRESS_WORDS`
+ */
+export function clientBit(address: Uint32Array): number {
+  return 1 << (((address[0]! + address[1]!) >>> 0) % ROW_CLIENT_BITS)
+}
 
 export class HandshakeCounters {
   readonly #words: Int32Array
@@ -44,10 +67,11 @@ export class HandshakeCounters {
   }
 
   /**
-   * Counts a handshake event. The event is ignored if the table has no space for its row. `ports` is packed as in the
-   * flow table.
+   * Counts a handshake event. The event is ignored if the table has no space for its row.
+   * @param bit see `clientBit`
    */
-  add(member: number, event: number, service: SnapshotService, client: number, published: number, ports: number): void {
+  add(member: number, event: number, service: SnapshotService, flow: CountedFlow, bit: number): void {
+    const { client, published, ports } = flow
     const words = this.#words
     const kind = (service.protocol === PROTOCOL_UDP ? ROW_UDP : 0) | (isIpv6Number(published) ? ROW_IPV6 : 0)
     const key = ROW_USED | member | kind | (service.port << ROW_PORT_SHIFT)
@@ -65,6 +89,8 @@ export class HandshakeCounters {
         words[sample + 1] = published
         words[sample + 2] = ports
       }
+      const clients = event === STARTED ? CLIENTS_STARTED : event === COMPLETED ? CLIENTS_COMPLETED : CLIENTS_FAILED
+      if (event !== REPLIED) Atomics.or(words, row + CLIENTS_AT + clients, bit)
       Atomics.add(words, row + COUNTS_AT + event, 1)
       return
     }
@@ -86,6 +112,9 @@ export class HandshakeCounters {
       const counts = taken.get(key) ?? emptyCounts(words[row]!, words[row + 1]! >>> 0)
       taken.set(key, counts)
       for (const [event, name] of EVENTS.entries()) counts[name] += added[event]!
+      counts.clients.started |= Atomics.exchange(words, row + CLIENTS_AT + CLIENTS_STARTED, 0)
+      counts.clients.failed |= Atomics.exchange(words, row + CLIENTS_AT + CLIENTS_FAILED, 0)
+      counts.clients.completed |= Atomics.exchange(words, row + CLIENTS_AT + CLIENTS_COMPLETED, 0)
       if (added[STARTED]! > 0) counts.lastStarted = this.#sample(row, STARTED, counts)
       if (added[RETRANSMITTED]! > 0) counts.lastRetransmitted = this.#sample(row, RETRANSMITTED, counts)
     }
@@ -117,5 +146,6 @@ function emptyCounts(key: number, address: number): HandshakeCounts {
     retransmitted: 0,
     replied: 0,
     refused: 0,
+    clients: { started: 0, failed: 0, completed: 0 },
   }
 }

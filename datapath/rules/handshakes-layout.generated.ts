@@ -35,7 +35,16 @@ export const ROW_USED = 1024
 export const ROW_UDP = 2048
 export const ROW_IPV6 = 4096
 export const ROW_PORT_SHIFT = 16
-export const ROW_COUNTS = 8
+export const ROW_COUNTS = 5
+export const ROW_CLIENT_BITS = 31
+export const CLIENTS_STARTED = 0
+export const CLIENTS_FAILED = 1
+export const CLIENTS_COMPLETED = 2
+export const ENUM_HANDSHAKE_CLIENTS = {
+  started: 0,
+  failed: 1,
+  completed: 2,
+} as const
 export const HANDSHAKE_SAMPLE = {
   client: 0,
   published: 4,
@@ -45,6 +54,7 @@ export const HANDSHAKE_SAMPLE = {
 export const HANDSHAKE_ROW = {
   key: 0,
   counts: 8,
+  clients: 28,
   samples: 40,
   bytes: 64,
 } as const

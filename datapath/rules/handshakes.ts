@@ -18,7 +18,7 @@
  */
 import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import type { HandshakeCounts } from '../datapath.ts'
-import { HandshakeCounters, ROWS_BYTES } from './handshake-counters.ts'
+import { clientBit, HandshakeCounters, ROWS_BYTES } from './handshake-counters.ts'
 import {
   HANDSHAKE,
   HANDSHAKE_HASHED,
@@ -40,6 +40,7 @@ import {
   HANDSHAKES_RETRANSMITTED as RETRANSMITTED,
   HANDSHAKES_STARTED as STARTED,
 } from './handshakes-layout.generated.ts'
+import type { Packet } from './packet.ts'
 import type { Routing } from './routing.ts'
 
 /** A record is two words: the tag, then the state. */
@@ -79,6 +80,7 @@ export function privateHandshakeMemory(hashOf: HandshakeMemory['hashOf']): Hands
 export class Handshakes {
   readonly #memory: HandshakeMemory
   readonly #routing: Pick<Routing, 'services'>
+  readonly #packet: Pick<Packet, 'addressOf'>
   readonly #words: Int32Array
   readonly #counters: HandshakeCounters
   readonly #flow = { client: 0, published: 0, ports: 0, protocol: 0 }
@@ -89,7 +91,8 @@ export class Handshakes {
   #at = NONE
   #state = 0
 
-  constructor(memory: HandshakeMemory, routing: Pick<Routing, 'services'>) {
+  constructor(memory: HandshakeMemory, routing: Pick<Routing, 'services'>, packet: Pick<Packet, 'addressOf'>) {
+    this.#packet = packet
     this.#routing = routing
     this.#memory = memory
     this.#words = memory.records
@@ -196,7 +199,8 @@ export class Handshakes {
   #count(member: number, event: number): void {
     const { client, published, ports, protocol } = this.#flow
     const service = this.#routing.services.find(protocol, ports & 0xffff, published)
-    if (service !== undefined) this.#counters.add(member & HANDSHAKE_MEMBER, event, service, client, published, ports)
+    if (service === undefined) return
+    this.#counters.add(member & HANDSHAKE_MEMBER, event, service, this.#flow, clientBit(this.#packet.addressOf(client)))
   }
 
   /**

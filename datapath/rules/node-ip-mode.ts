@@ -183,11 +183,13 @@ export class NodeIpRules {
     if (entry < 0) return true
     const state = flows.state[entry]!
     if (state > HALF_OPEN && state !== UDP_YOUNG && state !== UDP_UNCONFIRMED) return true
-    const { protocol, flags, member } = this.#packet
+    const { protocol, flags, member, isIpv6, offset } = this.#packet
     const isIcmp = protocol !== PROTOCOL_TCP && protocol !== PROTOCOL_UDP
     if (isIcmp && !this.#icmp.isRefusal(bytes)) return true
     const isRefusal = isIcmp || (protocol === PROTOCOL_TCP && (flags & TCP_RST) !== 0)
     const initial = state <= HALF_OPEN ? flows.initialSequence[entry]! : 0
+    // The client's address is not cached if the eBPF programs placed the flow.
+    if (isIpv6) this.#packet.setIpv6Source(flows.client[entry]!, bytes, offset + IPV6_DESTINATION)
     return this.#handshakes
       .select(
         flows.client[entry]!,

@@ -2,7 +2,7 @@
  * Connects the outlier detectors, one per service and address family, to the control plane: feeds them handshake counts
  * and the cluster state, records their decisions as events, and provides the restrictions for the routing tables.
  */
-import type { HandshakeCounts } from '../../datapath/datapath.ts'
+import type { HandshakeClients, HandshakeCounts } from '../../datapath/datapath.ts'
 import { isSameFlow, type FlowTuple } from '../../datapath/flows/flow.ts'
 import type { EjectionStage } from '../schema/control-api.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
@@ -19,6 +19,7 @@ import { OutlierDetector, type Candidate, type Change } from './outlier-detector
  * flow are counted as one failure.
  */
 const RETRANSMITTED_MAX = 32
+const UNKNOWN_CLIENTS: HandshakeClients = { started: 0, failed: 0, completed: 0 }
 
 /** The backend nodes of one service and address family. */
 interface Pool {
@@ -78,7 +79,7 @@ export class Ejector {
       const id = ids.get(row.member)
       const pool = this.#poolOf(clusterState, row)
       if (id === undefined || pool === undefined) continue
-      this.#observe(pool, id, withoutRepeats(pool, row), nowMs)
+      this.#observe(pool, id, withoutRepeats(pool, row), row.clients, nowMs)
       keepSample(pool, id, row)
       isUrgent ||= row.started > 0 && pool.detector.isOnTrial(id)
     }
@@ -90,14 +91,14 @@ export class Ejector {
     if (clusterState === undefined) return
     const counts = { ...NO_COUNTS, started: 1, completed: isAnswered ? 1 : 0 }
     const pool = this.#poolOf(clusterState, { protocol: 17, port, isIpv6 })
-    if (pool !== undefined) this.#observe(pool, clusterState.self.id, counts, nowMs)
+    if (pool !== undefined) this.#observe(pool, clusterState.self.id, counts, UNKNOWN_CLIENTS, nowMs)
   }
 
-  #observe(pool: Pool, id: string, counts: Counts, nowMs: number): void {
+  #observe(pool: Pool, id: string, counts: Counts, clients: HandshakeClients, nowMs: number): void {
     const clusterState = this.#clusterState!
     // An inactive pool has no ejected nodes, so nothing is restored here.
     if (!this.#active.has(pool) && pool.lasting !== clusterState.lasting) this.#setCandidates(pool, clusterState)
-    pool.detector.observe(id, counts, nowMs)
+    pool.detector.observe(id, counts, clients, nowMs)
     const { started, completed, retransmitted, refused } = counts
     // A report in which everything completed shows that the node works, whatever became of earlier handshakes.
     const open = (completed > 0 && completed >= started ? 0 : (pool.unfinished.get(id) ?? 0)) + started - completed
@@ -112,6 +113,7 @@ export class Ejector {
   #setCandidates(pool: Pool, clusterState: ClusterState): Change[] {
     const candidates = candidatesOf(clusterState, pool)
     pool.lasting = clusterState.lasting
+    pool.detector.hasAffinity = groupOf(clusterState, pool)!.affinity !== undefined
     if (pool.samples.size > candidates.length) pool.samples.clear()
     for (const id of pool.unfinished.keys()) if (!candidates.some((one) => one.id === id)) pool.unfinished.delete(id)
     return pool.detector.setCandidates(candidates)

@@ -29,14 +29,14 @@ const DROP_SPAN_MS = 600
  */
 const REFUSAL_SPAN_MS = 2_500
 /** Minimum fraction of completed handshakes for `completesMost`. */
-const MOST = 0.75
+export const MOST = 0.75
 /** Required significance: chance explains the difference with a probability below e^-9, about 1 in 8,000. */
 const SIGNIFICANCE = 9
 /**
  * A node that fails only some of its flows is ejected after this many consecutive bad periods, so that a short burst of
  * faulty clients does not cause an ejection.
  */
-const PARTIAL_PERIODS = 3
+export const PARTIAL_PERIODS = 3
 export const PARTIAL_PERIOD_MS = 2_000
 
 /** A backend node's failed flows since its last completed handshake. */

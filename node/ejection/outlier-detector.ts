@@ -7,9 +7,12 @@
  *        └───────────────────────┴────────────────────────────────────────────┘
  *
  * Suspect and ejected nodes alternate between a backoff without new flows and a trial with a few flows. The suspect
- * state is internal. It diverts new flows to the other nodes, whose results then serve as a baseline.
+ * state is internal. It diverts new flows to the other nodes, whose results then serve as a baseline. Both states need
+ * failures of enough distinct clients (client-log.ts).
  */
+import type { HandshakeClients } from '../../datapath/datapath.ts'
 import type { Restriction } from '../state/inputs.ts'
+import { ClientLog } from './client-log.ts'
 import {
   completesMost,
   CONFIRMED_MIN,
@@ -19,6 +22,7 @@ import {
   isOutlier,
   isPartialOutlier,
   PARTIAL_PERIOD_MS,
+  PARTIAL_PERIODS,
   referenceOf,
   RETRANSMIT_MS,
   ROUND_TRIP_MS,
@@ -80,6 +84,8 @@ const LIVENESS_WAIT_MS = 5_000
  * (`HISTORY_MS`), so that rare failures on a quiet site do not make it redirect connections.
  */
 const PEER_EVIDENCE_MS = 3_600_000
+/** Time that the rule for partial failures looks back. */
+const PARTIAL_MS = PARTIAL_PERIODS * PARTIAL_PERIOD_MS
 
 /** A node that could act as backend for the service. */
 export interface Candidate {
@@ -106,6 +112,8 @@ type Phase =
 interface Exclusion {
   readonly state: 'suspect' | 'ejected'
   readonly sinceMs: number
+  /** Start of the failures that caused the exclusion. */
+  readonly failingSinceMs: number
   phase: Phase
   /** Number of the current backoff, starting at 0. */
   attempt: number
@@ -115,6 +123,7 @@ interface Exclusion {
 interface Backend {
   candidate: Candidate
   readonly history: HandshakeHistory
+  readonly clients: ClientLog
   exclusion: Exclusion | undefined
   /**
    * Keeps the node from becoming suspect again after the other nodes failed in the same way. The immunity ends when the
@@ -126,6 +135,9 @@ interface Backend {
 }
 
 export class OutlierDetector {
+  /** Whether the service has client affinity. */
+  hasAffinity = false
+
   readonly #isUdp: boolean
   readonly #backends = new Map<string, Backend>()
   /**
@@ -143,10 +155,10 @@ export class OutlierDetector {
   }
 
   /** Records handshake counts. Ignores nodes that were not passed to `setCandidates`. */
-  observe(id: string, counts: Counts, nowMs: number): void {
+  observe(id: string, counts: Counts, clients: HandshakeClients, nowMs: number): void {
     const backend = this.#backends.get(id)
     if (backend === undefined) return
-    backend.history.add(counts, nowMs)
+    backend.history.add(backend.clients.add(counts, clients, nowMs), nowMs)
     this.#comparableAfterMs = Math.max(this.#comparableAfterMs, backend.history.completeAfterMs)
     if (counts.completed > 0 && backend.immunity !== undefined && !failsHalf(backend.history, nowMs)) {
       backend.immunity = undefined
@@ -163,18 +175,19 @@ export class OutlierDetector {
     return this.#backends.get(id)?.exclusion?.phase.name === 'trial'
   }
 
-  /** Sets the live nodes. Discards all state about a node that has restarted or is no longer listed. */
+  /** Sets the live nodes. Forgets a node that is no longer listed, and all but the clients of a restarted node. */
   setCandidates(candidates: readonly Candidate[]): Change[] {
     const changes: Change[] = []
     const lives = new Map(candidates.map(({ id, life }) => [id, life]))
-    for (const [id, { candidate, exclusion }] of this.#backends) {
+    for (const [id, { candidate, exclusion, clients }] of this.#backends) {
       if (lives.get(id) === candidate.life) continue
-      this.#backends.delete(id)
+      if (lives.has(id)) this.#backends.set(id, newBackend(candidate, clients))
+      else this.#backends.delete(id)
       const reason = lives.has(id) ? 'restarted' : 'removed'
       if (exclusion?.state === 'ejected') changes.push({ type: 'restored', id, reason })
     }
     for (const candidate of candidates) {
-      const backend = this.#backends.get(candidate.id) ?? newBackend(candidate)
+      const backend = this.#backends.get(candidate.id) ?? newBackend(candidate, new ClientLog())
       backend.candidate = candidate
       this.#backends.set(candidate.id, backend)
       if (!candidate.isAvailable) discardEvidence(backend)
@@ -232,15 +245,38 @@ export class OutlierDetector {
     return failureStreak(history, afterMs, nowMs)
   }
 
+  #isWidespread(backend: Backend, sinceMs: number, isConfirmed: boolean, nowMs: number): boolean {
+    const peers = [...this.#backends.values()].filter((one) => one !== backend).map(({ clients }) => clients)
+    return backend.clients.isWidespread({ sinceMs, isConfirmed }, peers, this.hasAffinity, nowMs)
+  }
+
+  /** Returns the failure streak without each kind of failure that affects too few clients. */
+  #widespreadStreak(backend: Backend, nowMs: number): FailureStreak | undefined {
+    const streak = this.#streak(backend, nowMs)
+    if (streak === undefined) return undefined
+    const { sinceMs, dropped, refused, silent } = streak
+    return {
+      ...streak,
+      ...(dropped + refused > 0 && !this.#isWidespread(backend, sinceMs, true, nowMs) && { dropped: 0, refused: 0 }),
+      ...(silent >= SUSPECT_TIMEOUTS && !this.#isWidespread(backend, sinceMs, false, nowMs) && { silent: 0 }),
+    }
+  }
+
+  /** Whether at least half of the node's real flows fail, and the failures affect enough clients. */
+  #failsHalf(backend: Backend, nowMs: number): boolean {
+    return failsHalf(backend.history, nowMs) && this.#isWidespread(backend, nowMs - PARTIAL_MS, true, nowMs)
+  }
+
   /** Ejects a serving or suspect node, or makes a serving one suspect. */
   #evaluateServing(backend: Backend, nowMs: number): Change[] {
     const { candidate, history } = backend
     if (!candidate.isAvailable || (this.#isUdp && candidate.isSelf)) return []
-    if (isPartialOutlier(history, () => this.#others(backend), nowMs)) {
+    const isFailingHalf = this.#failsHalf(backend, nowMs)
+    if (isFailingHalf && isPartialOutlier(history, () => this.#others(backend), nowMs)) {
       return [this.#eject(backend, nowMs - PARTIAL_PERIOD_MS, nowMs)]
     }
-    const streak = this.#streak(backend, nowMs)
-    const symptom = symptomOf(history, streak, nowMs)
+    const streak = this.#widespreadStreak(backend, nowMs)
+    const symptom = symptomOf(streak, isFailingHalf, nowMs)
     if (symptom === undefined) return []
     const others = this.#others(backend)
     if (
@@ -252,7 +288,14 @@ export class OutlierDetector {
     }
     if (backend.exclusion === undefined && maySuspect(backend, symptom, others, nowMs)) {
       const phase = backoff(SUSPECT_BACKOFF_MS, 0, nowMs)
-      backend.exclusion = { state: 'suspect', sinceMs: nowMs, phase, attempt: 0, failedMs: nowMs }
+      backend.exclusion = {
+        state: 'suspect',
+        sinceMs: nowMs,
+        failingSinceMs: symptom.sinceMs,
+        phase,
+        attempt: 0,
+        failedMs: nowMs,
+      }
     }
     return []
   }
@@ -261,7 +304,7 @@ export class OutlierDetector {
     const { lastEjection: last } = backend
     const attempt = last !== undefined && nowMs - last.endedMs < RELAPSE_MS ? last.attempt + 1 : 0
     const phase = backoff(EJECTED_BACKOFF_MS, attempt, nowMs)
-    backend.exclusion = { state: 'ejected', sinceMs: nowMs, phase, attempt, failedMs: nowMs }
+    backend.exclusion = { state: 'ejected', sinceMs: nowMs, failingSinceMs, phase, attempt, failedMs: nowMs }
     return { type: 'ejected', id: backend.candidate.id, counts: backend.history.sum(failingSinceMs, nowMs) }
   }
 
@@ -269,9 +312,10 @@ export class OutlierDetector {
     const streak = this.#streak(backend, nowMs)
     const others = this.#others(backend)
     const isUnbroken = streak !== undefined && streak.sinceMs <= exclusion.sinceMs
-    const isConfirmed = !isUnbroken || symptomOf(backend.history, streak, nowMs)?.isConfirmed === true
+    const isFailingHalf = this.#failsHalf(backend, nowMs)
+    const isConfirmed = !isUnbroken || symptomOf(streak, isFailingHalf, nowMs)?.isConfirmed === true
     const isOverdue = nowMs - exclusion.sinceMs >= evidenceMs(backend.candidate) / 2
-    if (!isUnbroken && !failsHalf(backend.history, nowMs)) {
+    if (!isUnbroken && !isFailingHalf) {
       backend.exclusion = undefined
     } else if (others.length === 0 || isOverdue || haveFailedToo(others, isConfirmed, exclusion.sinceMs, nowMs)) {
       backend.exclusion = undefined
@@ -304,6 +348,8 @@ export class OutlierDetector {
     const isFlooded = isFlood(referenceOf(this.#others(backend), phase.sinceMs, nowMs))
     // A trial that may have received only spoofed SYNs is inconclusive.
     if (failed === 0 && (!hasUnanswered || isFlooded)) return []
+    // So is a trial in which only a few clients failed, if the node has turned out to have more.
+    if (!this.#isWidespread(backend, exclusion.failingSinceMs, false, nowMs)) return []
     exclusion.failedMs = nowMs
     return [{ type: 'trial-failed', id, counts }]
   }
@@ -332,9 +378,9 @@ export class OutlierDetector {
   }
 }
 
-function newBackend(candidate: Candidate): Backend {
+function newBackend(candidate: Candidate, clients: ClientLog): Backend {
   const history = new HandshakeHistory()
-  return { candidate, history, exclusion: undefined, immunity: undefined, lastEjection: undefined }
+  return { candidate, history, clients, exclusion: undefined, immunity: undefined, lastEjection: undefined }
 }
 
 function evidenceMs({ isSelf }: Candidate): number {
@@ -371,11 +417,11 @@ interface Symptom {
   readonly isConfirmed: boolean
 }
 
-function symptomOf(history: HandshakeHistory, streak: FailureStreak | undefined, nowMs: number): Symptom | undefined {
+function symptomOf(streak: FailureStreak | undefined, isFailingHalf: boolean, nowMs: number): Symptom | undefined {
   if (streak !== undefined && streak.dropped + streak.refused >= SUSPECT_CONFIRMED) {
     return { sinceMs: streak.sinceMs, isConfirmed: true }
   }
-  if (failsHalf(history, nowMs)) return { sinceMs: nowMs - PARTIAL_PERIOD_MS, isConfirmed: true }
+  if (isFailingHalf) return { sinceMs: nowMs - PARTIAL_PERIOD_MS, isConfirmed: true }
   return streak !== undefined && streak.silent >= SUSPECT_TIMEOUTS
     ? { sinceMs: streak.sinceMs, isConfirmed: false }
     : undefined

@@ -123,6 +123,41 @@ export function handshakeRules(Kind: typeof Harness): void {
     ])
   })
 
+  it('a row has a bitmap of the clients that started, failed and completed', () => {
+    const h = nodeIpCluster()
+    const bit = familyInUse() === 4 ? 1 << (0x0a09_0009 % 31) : 1 << (0x2001_0db8 % 31)
+    const clients = () => h.core.handshakes.takeCounts().find(({ member }) => member === B)?.clients
+    const none = { started: 0, failed: 0, completed: 0 }
+    const [served, refused, rejected, waiting] = [1, 2, 3, 4].map((port) => client(h, NODE_IP, port))
+    for (const one of [served, refused, rejected, waiting]) one!.syn()
+    served!.replyFrom(B)
+    expect(clients()).toEqual({ ...none, started: bit })
+    served!.ack()
+    expect(clients()).toEqual({ ...none, completed: bit })
+    refused!.replyFrom(B, 'RA')
+    expect(clients(), 'a RST').toEqual({ ...none, failed: bit })
+    tunnelFrom(h, B, portUnreachable(tcpPacket({ destination: ALIAS, sourcePort: 3 })))
+    expect(clients(), 'an ICMP error').toEqual({ ...none, failed: bit })
+    waiting!.retransmit()
+    expect(clients(), 'a retransmission').toEqual({ ...none, failed: bit })
+  })
+
+  it.each([
+    ['TCP', tcpPacket],
+    ['UDP', udpPacket],
+  ])('a %s client is an IPv4 address or an IPv6 /64', (_name, packetOf) => {
+    const h = nodeIpCluster()
+    const distinct = (packets: readonly Uint8Array[]): number => {
+      for (const packet of packets) h.send(packet)
+      return h.core.handshakes.takeCounts()[0]!.clients.started.toString(2).replaceAll('0', '').length
+    }
+    const packets = [1, 2, 3].map((host) => packetOf({ source: `10.9.0.${host}`, destination: NODE_IP }))
+    expect(distinct(packets)).toBe(familyInUse() === 4 ? 3 : 1)
+    if (familyInUse() === 4) return
+    // Moving the last word of the source address into the prefix keeps the checksum.
+    expect(distinct(packets.map((packet) => packet.copyWithin(12, 20, 24).fill(0, 20, 24)))).toBe(3)
+  })
+
   describe('with DSR', () => {
     it('a retransmitted SYN moves only after its backend node is ejected', () => {
       const h = new Kind({ ring: Uint16Array.of(B) })

@@ -27,6 +27,7 @@ const CONFIG = parseConfig(
 )
 const STORED = new ServiceStore(serviceTableOf(CONFIG).all).current
 const [H1, H2, H3] = [0, 1, 2]
+const ONE_CLIENT = { started: 1, failed: 1, completed: 1 }
 type Row = Partial<HandshakeCounts> & { member: number }
 
 /** A busy entry node h1, an idle h2, and h3. */
@@ -59,7 +60,14 @@ class Cluster {
   async run(ms: number, rows: readonly Row[], each = () => undefined as void): Promise<void> {
     for (const endMs = this.nowMs + ms; this.nowMs < endMs; await Promise.resolve()) {
       this.nowMs += 100
-      const full = rows.map((row) => ({ ...NO_COUNTS, protocol: 6 as const, port: 80, isIpv6: false, ...row }))
+      const full = rows.map((row) => ({
+        ...NO_COUNTS,
+        protocol: 6 as const,
+        port: 80,
+        isIpv6: false,
+        clients: ONE_CLIENT,
+        ...row,
+      }))
       this.ejector.observe(full, this.nowMs)
       each()
       this.#round()
@@ -180,6 +188,18 @@ describe('UDP flows without replies', () => {
     const cluster = new Cluster()
     const rows = [{ member: H2, protocol: 17 as const, port: 53, started: 5 }]
     await cluster.run(5_000, rows, () => cluster.ejector.observeLocalUdp(53, false, isAnswered, cluster.nowMs))
+    expect(cluster.ejected).toEqual(ejected)
+  })
+
+  it.each([
+    { name: 'eject no node if one of its clients fails', failing: 0b0001, ejected: [] },
+    { name: 'eject a node if three of its clients fail', failing: 0b0111, ejected: ['h2 udp/53'] },
+  ])('$name', async ({ failing, ejected }) => {
+    const cluster = new Cluster()
+    const row = { member: H2, protocol: 17 as const, port: 53, started: 5 }
+    await cluster.run(100, [{ ...row, completed: 5, clients: { started: 0b11111, failed: 0, completed: 0b11111 } }])
+    const rows = [{ ...row, clients: { started: failing, failed: 0, completed: 0 } }]
+    await cluster.run(5_000, rows, () => cluster.ejector.observeLocalUdp(53, false, true, cluster.nowMs))
     expect(cluster.ejected).toEqual(ejected)
   })
 })

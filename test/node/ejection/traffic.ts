@@ -1,4 +1,6 @@
 /** Simulates clients, an entry node and backend nodes around an outlier detector, in virtual time. */
+import type { HandshakeClients } from '../../../datapath/datapath.ts'
+import { ROW_CLIENT_BITS } from '../../../datapath/rules/handshakes-layout.generated.ts'
 import { exponential, indexByShare, randomStream } from '../../../lab/simulate/random.ts'
 import { addCounts, NO_COUNTS, type Counts } from '../../../node/ejection/handshake-history.ts'
 import { OutlierDetector, type Change } from '../../../node/ejection/outlier-detector.ts'
@@ -16,10 +18,14 @@ export interface Traffic {
   rate: number
   mode: 'dsr' | 'node-ip'
   /** `spread`: evenly. `idle`: everything to h2 while it is unrestricted. `local`: the same for this node. `hash`: fixed slots. */
-  placement: 'spread' | 'idle' | 'local' | 'hash'
+  placement: 'spread' | 'idle' | 'local' | 'hash' | 'affinity'
+  /** The client of a new connection. With `affinity`, client 0 belongs to h1, 1 to h2 and so on. Default: any client. */
+  client?: (nowMs: number, random: number) => number
+  /** Connections in addition to `rate`, as pairs of start time and client. */
+  scheduled?: readonly (readonly [number, number])[]
   nodes?: number
   /** What a backend node does with a SYN; undefined: it answers. */
-  fault?: (node: string, nowMs: number, random: number) => 'drop' | 'reject' | undefined
+  fault?: (node: string, nowMs: number, random: number, client: number) => 'drop' | 'reject' | undefined
   /** Probability that a packet between a client and the cluster is lost. */
   loss?: (nowMs: number) => number
   /** Fraction of clients that never receive a reply. */
@@ -46,15 +52,27 @@ export function simulate(traffic: Traffic, seed: number): Outcome {
   const random = randomStream(seed, 'traffic')
   const ids = Array.from({ length: nodes }, (_, i) => `h${i + 1}`)
   const detector = new OutlierDetector('tcp')
+  detector.hasAffinity = placement === 'affinity'
+  const clientRandom = randomStream(seed, 'clients')
+  const anyClient = () => Math.floor(clientRandom() * 1_000_000)
   const outcome: Outcome = { changes: [], lost: 0, exposedMs: [], restricted: 0 }
   const timers = new Map<number, (() => void)[]>()
-  const report = new Map<string, Counts>()
+  const report = new Map<string, { counts: Counts; clients: HandshakeClients }>()
   let restrictions = new Map<string, Restriction>()
   let nowMs = 0
 
   const after = (ms: number, act: () => void) => timers.set(nowMs + ms, [...(timers.get(nowMs + ms) ?? []), act])
-  const count = (id: string, some: Partial<Counts>) =>
-    report.set(id, addCounts(report.get(id) ?? NO_COUNTS, { ...NO_COUNTS, ...some }))
+  const count = (id: string, client: number, some: Partial<Counts>): void => {
+    const { counts, clients } = report.get(id) ?? {
+      counts: NO_COUNTS,
+      clients: { started: 0, failed: 0, completed: 0 },
+    }
+    const bit = 1 << (client % ROW_CLIENT_BITS)
+    if (some.started) clients.started |= bit
+    if (some.retransmitted || some.refused) clients.failed |= bit
+    if (some.completed) clients.completed |= bit
+    report.set(id, { counts: addCounts(counts, { ...NO_COUNTS, ...some }), clients })
+  }
   const isLost = () => random() < (traffic.loss?.(nowMs) ?? 0)
   const isRelayed = (id: string) => mode === 'node-ip' && id !== SELF
   const shareOf = (id: string) => restrictions.get(id)?.share ?? 1
@@ -65,7 +83,10 @@ export function simulate(traffic: Traffic, seed: number): Outcome {
     const shares = among.map((id) => shareOf(id) / total)
     return among[indexByShare(random, shares)]!
   }
-  const place = (): string => {
+  const place = (client: number): string => {
+    if (placement === 'affinity') {
+      return ids.map((_, i) => ids[(client + i) % nodes]!).find((id) => shareOf(id) > 0) ?? SELF
+    }
     if (placement === 'spread') return spread(ids)
     if (placement === 'hash') {
       const slot = ids[Math.floor(random() * nodes)]!
@@ -75,7 +96,7 @@ export function simulate(traffic: Traffic, seed: number): Outcome {
     return random() < shareOf(preferred) ? preferred : spread(ids.filter((id) => id !== preferred))
   }
 
-  const connect = (): void => {
+  const connect = (client: number): void => {
     const isDeaf = random() < deaf
     let backend: string | undefined
     let isReplied = false
@@ -83,22 +104,23 @@ export function simulate(traffic: Traffic, seed: number): Outcome {
     const arrive = (attempt: number): boolean => {
       const previous = backend
       if (previous !== undefined) {
-        count(previous, { retransmitted: 1 })
+        count(previous, client, { retransmitted: 1 })
         const moves = isRelayed(previous) ? !isReplied : isRefusing(previous)
-        if (moves) backend = placement === 'hash' ? SELF : spread(ids.filter((id) => id !== previous))
+        if (placement === 'affinity') backend = isRefusing(previous) && !isReplied ? place(client) : previous
+        else if (moves) backend = placement === 'hash' ? SELF : spread(ids.filter((id) => id !== previous))
       }
-      const id = (backend ??= place())
-      if (id !== previous) count(id, { started: 1 })
-      const fault = traffic.fault?.(id, nowMs, random())
+      const id = (backend ??= place(client))
+      if (id !== previous) count(id, client, { started: 1 })
+      const fault = traffic.fault?.(id, nowMs, random(), client)
       if (fault !== undefined && attempt === 0) outcome.exposedMs.push(nowMs)
-      if (fault === 'reject' && isRelayed(id)) count(id, { refused: 1 })
+      if (fault === 'reject' && isRelayed(id)) count(id, client, { refused: 1 })
       else if (fault === 'reject') return ++outcome.lost > 0
       if (fault !== undefined) return false
-      if (isRelayed(id) && !isReplied) count(id, { replied: 1 })
+      if (isRelayed(id) && !isReplied) count(id, client, { replied: 1 })
       isReplied = true
       if (isDeaf || isLost()) return false
       // After a lost ACK, the client's retransmitted request completes the handshake.
-      after(roundTripMs + (isLost() ? 300 : 0), () => count(id, { completed: 1 }))
+      after(roundTripMs + (isLost() ? 300 : 0), () => count(id, client, { completed: 1 }))
       return true
     }
     const send = (attempt: number): void => {
@@ -109,21 +131,24 @@ export function simulate(traffic: Traffic, seed: number): Outcome {
     send(0)
   }
 
+  for (const [atMs, client] of traffic.scheduled ?? []) after(atMs, () => connect(client))
   let nextMs = exponential(random, 1_000 / rate)
   for (; nowMs < seconds * 1_000; nowMs += STEP_MS) {
     for (const act of timers.get(nowMs) ?? []) act()
     timers.delete(nowMs)
-    for (; nextMs <= nowMs; nextMs += exponential(random, 1_000 / rate)) connect()
+    for (; nextMs <= nowMs; nextMs += exponential(random, 1_000 / rate))
+      connect(traffic.client?.(nowMs, clientRandom()) ?? anyClient())
     // Forged SYNs are placed in up to five batches a step.
     const forged = Math.floor(((traffic.forged?.(nowMs) ?? 0) * STEP_MS) / 1_000 + random())
     const batch = Math.ceil(forged / 5)
     for (let sent = 0; sent < forged; sent += batch) {
-      const id = place()
-      const isAnswered = isRelayed(id) && traffic.fault?.(id, nowMs, random()) === undefined
-      count(id, { started: batch, replied: isAnswered ? batch : 0 })
+      const client = anyClient()
+      const id = place(client)
+      const isAnswered = isRelayed(id) && traffic.fault?.(id, nowMs, random(), client) === undefined
+      count(id, client, { started: batch, replied: isAnswered ? batch : 0 })
     }
     if (nowMs % REPORT_MS !== 0) continue
-    for (const [id, counts] of report) detector.observe(id, counts, nowMs)
+    for (const [id, { counts, clients }] of report) detector.observe(id, counts, clients, nowMs)
     report.clear()
     const heardMs = (id: string) => Math.min(nowMs - 200, id === 'h2' ? deadMs : Infinity)
     detector.setCandidates(

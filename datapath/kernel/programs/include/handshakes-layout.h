@@ -50,7 +50,15 @@ enum handshake_event {
 #define ROW_UDP 0x800
 #define ROW_IPV6 0x1000
 #define ROW_PORT_SHIFT 16
-#define ROW_COUNTS 8
+#define ROW_COUNTS 5
+/* Bits in a client bitmap. The number is prime, so that consecutive addresses and subnets get different bits. */
+#define ROW_CLIENT_BITS 31
+
+enum handshake_clients {
+	CLIENTS_STARTED,
+	CLIENTS_FAILED, /* retransmitted or refused */
+	CLIENTS_COMPLETED,
+};
 
 /* A sample flow, in host byte order. */
 struct handshake_sample {
@@ -63,6 +71,7 @@ struct handshake_sample {
 struct handshake_row {
 	__u64 key; /* 0 if the row is free. Has the service's first port, and its address in the upper half. */
 	__u32 counts[ROW_COUNTS]; /* indexed by `enum handshake_event` */
+	__u32 clients[3]; /* bitmaps of the counted flows' clients, indexed by `enum handshake_clients` */
 	struct handshake_sample samples[2]; /* the latest started flow and the latest retransmitted one */
 };
 

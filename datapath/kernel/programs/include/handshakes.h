@@ -85,6 +85,20 @@ verified_once int claim_row(__u64 key, __u32 first)
 	return -1;
 }
 
+/* Returns the bit of the client's IPv4 address or IPv6 /64. Must match `clientBit` in handshake-counters.ts. */
+inline_always __u32 client_bit(const struct packet *packet)
+{
+	const __be32 *words = packet->addresses[CLIENT].in6_u.u6_addr32;
+	__u32 sum = packet->is_ipv6 ? bpf_ntohl(words[0]) + bpf_ntohl(words[1]) : bpf_ntohl(packet->key.client);
+
+	return 1U << sum % ROW_CLIENT_BITS;
+}
+
+inline_always enum handshake_clients clients_of(enum handshake_event event)
+{
+	return event == HANDSHAKES_STARTED ? CLIENTS_STARTED : event == HANDSHAKES_COMPLETED ? CLIENTS_COMPLETED : CLIENTS_FAILED;
+}
+
 inline_always void count_handshake(const struct packet *packet, __u32 member, enum handshake_event event)
 {
 	__u64 key = (__u64)packet->service.address << 32 | (__u32)packet->service.port << ROW_PORT_SHIFT | ROW_USED |
@@ -104,7 +118,9 @@ inline_always void count_handshake(const struct packet *packet, __u32 member, en
 		sample->published = bpf_ntohl(packet->key.published);
 		sample->ports = (__u32)bpf_ntohs(packet->key.client_port) << 16 | bpf_ntohs(packet->key.published_port);
 	}
-	__sync_fetch_and_add(&row->counts[event & (ROW_COUNTS - 1)], 1);
+	if (event != HANDSHAKES_REPLIED)
+		__sync_fetch_and_or(&row->clients[clients_of(event)], client_bit(packet));
+	__sync_fetch_and_add(&row->counts[event], 1);
 }
 
 /* Returns the way of the record to replace: a free one, or else the oldest. */
