@@ -26,6 +26,8 @@ const PREFIX_LENGTH = 28
 const NEIGHBOURS = 12
 /** Source address of port probes: the last address in the subnet. */
 const PROBE_SOURCE = OWN + NEIGHBOURS + 1
+/** How a port probe appears to the firewall. */
+export const PROBE_ORIGIN = { saddr: formatIpv4(PROBE_SOURCE), iifname: 'dprcheck0' }
 /** Port probe timeout in ms. The host and its containers normally reply immediately. */
 const PORT_PROBE_MS = 300
 /** Source ports of port probes. They are used in rotation, so that a late reply does not match the next probe. */

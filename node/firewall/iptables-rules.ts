@@ -3,6 +3,7 @@
  * iptables-nft, `nft` lists these rules too, but omits some details.
  */
 import {
+  natAction,
   protocolName,
   type RuleAction,
   type BaseChain,
@@ -71,6 +72,7 @@ function ruleOf(text: string): Rule {
     const value = tokens[at + 1] ?? ''
     if (token === '-j' && (value === 'NOTRACK' || tokens.includes('--notrack')))
       return { tests, act: { kind: 'notrack' } }
+    if (token === '-j' && (value === 'DNAT' || value === 'REDIRECT')) return { tests, act: natOf(value, tokens) }
     if (token === '-j' || token === '-g') return { tests, act: actOf(token, value) }
     if (token === '!') {
       negated = true
@@ -96,11 +98,19 @@ const FATES: Readonly<Record<string, FirewallVerdict>> = {
   ACCEPT: 'accept',
   DROP: 'drop',
   REJECT: 'drop',
-  DNAT: 'translate',
-  REDIRECT: 'translate',
 }
 /** Non-terminating targets: evaluation continues with the next rule. */
 const PASSING = ['LOG', 'NFLOG', 'MARK', 'CONNMARK', 'TCPMSS', 'CHECKSUM', 'CT', 'SET', 'CLASSIFY', 'DSCP', 'TRACE']
+
+/** Reads `--to-ports 8080`, or `--to-destination` with `10.0.0.1`, `10.0.0.1:8080`, `[2001:db8::1]:8080` or `:8080`. */
+function natOf(target: 'DNAT' | 'REDIRECT', tokens: readonly string[]): RuleAction {
+  const at = tokens.findIndex((token) => token === '--to-ports' || token === '--to-destination')
+  const text = at < 0 ? undefined : tokens[at + 1]
+  if (target === 'REDIRECT') return natAction('local', text)
+  const [, address = text, port] =
+    /^\[(.*)\](?::(.*))?$/u.exec(text ?? '') ?? /^([^:]*):([^:]*)$/u.exec(text ?? '') ?? []
+  return natAction(address === '' ? undefined : address, port)
+}
 
 function actOf(option: string, target: string): RuleAction {
   const fate = FATES[target]

@@ -3,6 +3,7 @@
  * constructs become `unclear` instead of raising an error, because new nft versions extend the format.
  */
 import {
+  natAction,
   protocolName,
   type FirewallTable,
   type RuleAction,
@@ -90,6 +91,8 @@ function rulesOf(statements: readonly unknown[], elements: Elements): Rule[] {
   for (const [index, statement] of statements.entries()) {
     const [kind, body] = only(statement)
     if (kind === 'notrack') return [{ tests, act: { kind } }, ...rulesOf(statements.toSpliced(index, 1), elements)]
+    // In an `inet` table, DNAT to an address applies only to packets of that address's family.
+    if (kind === 'dnat' && typeof body['family'] === 'string') tests.push(...impliedBy(body['family']))
     if (kind === 'match') tests.push(...testsOf(body, elements))
     else if (kind === 'vmap') return verdictMap(tests, body, elements)
     else if (kind === 'limit' || (kind === 'xt' && body['type'] === 'match')) tests.push('unclear')
@@ -102,14 +105,13 @@ const FATES: Readonly<Record<string, FirewallVerdict>> = {
   accept: 'accept',
   drop: 'drop',
   reject: 'drop',
-  dnat: 'translate',
-  redirect: 'translate',
 }
 
 function actOf(statement: unknown): RuleAction {
   const [kind, body] = only(statement)
   const fate = FATES[kind]
   if (fate !== undefined) return { kind: 'fate', fate }
+  if (kind === 'dnat' || kind === 'redirect') return natAction(kind === 'dnat' ? body['addr'] : 'local', body['port'])
   if (kind === 'jump' || kind === 'goto') return { kind, chain: String(body['target']) }
   if (kind === 'return') return { kind }
   return { kind: kind === 'continue' ? 'none' : 'unclear' }

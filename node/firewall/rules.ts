@@ -3,7 +3,8 @@
  * (rate limits, marks, sets), both possibilities are followed: that it matches and that it does not. A packet is
  * reported as dropped only if it is dropped in every case, so unsupported rules cause no false alarms.
  *
- * Only `dpr doctor` uses these verdicts. They are predictions, so the daemon never acts on them.
+ * These verdicts are predictions, so they only advise: `dpr doctor` reports them, and the daemon learns from them where
+ * else to look for a server.
  *
  * nft-rules.ts and iptables-rules.ts convert both rule formats to the model in this file.
  */
@@ -42,8 +43,17 @@ export interface Test {
 /** Final verdict for a packet. `translate` means DNAT or REDIRECT. */
 export type FirewallVerdict = 'accept' | 'drop' | 'translate'
 
+/** Where DNAT or REDIRECT sends a packet. */
+export interface NatTarget {
+  /** `local` for REDIRECT, which picks an address of this host. Undefined if the address is unchanged. */
+  readonly address: string | undefined
+  /** Undefined if the port is unchanged. */
+  readonly port: number | undefined
+}
+
 export type RuleAction =
-  | { kind: 'fate'; fate: FirewallVerdict }
+  /** `to` is absent for DNAT to a target that cannot be read, such as a map or a range. */
+  | { kind: 'fate'; fate: FirewallVerdict; to?: NatTarget }
   | { kind: 'jump' | 'goto'; chain: string }
   | { kind: 'return' }
   /** Only counts, logs or marks. Evaluation continues with the next rule. */
@@ -92,11 +102,43 @@ export function droppedBy(tables: readonly FirewallTable[], hook: Hook, packet: 
 
 /** Whether an incoming packet may be DNATed, for example to a container, and so never reach the input hook. */
 export function mayBeTranslated(tables: readonly FirewallTable[], packet: FirewallPacket): boolean {
-  return tablesSeeing(tables, packet).some((table) =>
-    table.base.some(
-      (base) => base.isNat && base.hook === 'prerouting' && fatesIn(table, base, packet).has('translate'),
-    ),
+  return natOutcomes(tables, packet).some((fates) => [...fates].some(isTranslation))
+}
+
+/**
+ * Returns the DNAT targets that a client's packet may reach, but that a probe may miss because it has another source
+ * address or input interface. `unknown` is a target that cannot be read.
+ */
+export function targetsMissedBy(
+  tables: readonly FirewallTable[],
+  client: FirewallPacket,
+  probe: FirewallPacket | undefined,
+): (NatTarget | 'unknown')[] {
+  const probed = probe === undefined ? [] : natOutcomes(tables, probe).map((fates) => Array.from(fates))
+  const reached = new Set(probed.filter((fates) => fates.every(isTranslation)).flat())
+  return natOutcomes(tables, client)
+    .flatMap((fates) => [...fates].filter(isTranslation))
+    .filter((target) => !reached.has(target))
+    .map((target) => (target === 'translate' ? 'unknown' : target))
+}
+
+/** Returns the action of a DNAT or REDIRECT rule. `address` and `port` are as in the rule, or undefined if it has none. */
+export function natAction(address: unknown, port: unknown): RuleAction {
+  const isAddress = address === undefined || address === 'local' || (typeof address === 'string' && isIP(address) !== 0)
+  const isPort = port === undefined || Number.isInteger(Number(port))
+  const to = isAddress && isPort && { address, port: port === undefined ? undefined : Number(port) }
+  return { kind: 'fate', fate: 'translate', ...(to && { to }) }
+}
+
+/** Returns the possible outcomes of each NAT chain in prerouting. */
+function natOutcomes(tables: readonly FirewallTable[], packet: FirewallPacket): Set<Outcome>[] {
+  return tablesSeeing(tables, packet).flatMap((table) =>
+    table.base.filter(({ isNat, hook }) => isNat && hook === 'prerouting').map((base) => fatesIn(table, base, packet)),
   )
+}
+
+function isTranslation(outcome: Outcome): outcome is NatTarget | 'translate' {
+  return outcome === 'translate' || typeof outcome === 'object'
 }
 
 function tablesSeeing(tables: readonly FirewallTable[], { nfproto }: FirewallPacket): FirewallTable[] {
@@ -117,7 +159,7 @@ export function protocolName(name: string): string {
   return names[name] ?? name
 }
 
-type Outcome = FirewallVerdict | 'return'
+type Outcome = FirewallVerdict | NatTarget | 'return'
 
 function fatesIn(table: FirewallTable, { chain, policy }: BaseChain, packet: FirewallPacket): Set<Outcome> {
   const fates = outcomes(table, chain, packet, new Map())
@@ -140,6 +182,8 @@ function outcomes(
   const found = new Set<Outcome>()
   known.set(name, found)
   for (const { tests, act } of rules) {
+    // Most rules of a large ruleset are for other ports, and ports are much cheaper to compare than addresses.
+    if (tests.some((test) => test !== 'unclear' && test.field === 'dport' && holds(test, packet) === false)) continue
     const verdicts = tests.map((test) => (test === 'unclear' ? undefined : holds(test, packet)))
     if (verdicts.includes(false)) continue
     const inside = outcomesOf(act, (chain) => outcomes(table, chain, packet, known))
@@ -156,7 +200,7 @@ function outcomesOf(
 ): { ends: Iterable<Outcome>; goesOn: boolean } {
   switch (act.kind) {
     case 'fate':
-      return { ends: [act.fate], goesOn: false }
+      return { ends: [act.to ?? act.fate], goesOn: false }
     case 'return':
       return { ends: ['return'], goesOn: false }
     case 'none':

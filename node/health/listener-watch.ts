@@ -2,19 +2,15 @@
  * Scans the listening sockets once a second, and probes the service ports that have no listener (port-probe.ts). This
  * is the I/O shell around listener-states.ts, which turns the results into faults.
  */
-import { createCommands } from '../../system/linux/command.ts'
 import { boottimeMs } from '../../system/linux/libc.ts'
 import { ListenerTable } from '../../system/sockets/listeners.ts'
-import { readTranslations, type Translations } from '../../system/sockets/translations.ts'
 import type { HairpinDevice } from '../../datapath/tun/hairpin-device.ts'
 import type { Fault } from './faults.ts'
 import { ListenerStates, type ListenerScan } from './listener-states.ts'
+import { NatRules } from './nat-rules.ts'
 import { probeAll, probeByLoopback } from './port-probe.ts'
 
 const SCAN_MS = 1_000
-/** Minimum interval between reads of the host's DNAT rules. The interval grows if reading is slow. */
-const TRANSLATIONS_MS = 10_000
-const TRANSLATIONS_SHARE = 0.005
 
 export interface ListenerWatchOptions {
   outside: Pick<HairpinDevice, 'portProbe'>
@@ -26,9 +22,8 @@ export interface ListenerWatchOptions {
 export class ListenerWatch {
   readonly #options: ListenerWatchOptions
   readonly #table = new ListenerTable()
-  readonly #commands = createCommands()
+  readonly #rules = new NatRules()
   readonly #states = new ListenerStates()
-  #translations: { found: Promise<Translations>; untilMs: number } | undefined
   #dueMs = -Infinity
   #running: Promise<void> | undefined
   #isClosed = false
@@ -71,25 +66,11 @@ export class ListenerWatch {
     const results = await probeAll(targets, {
       outside,
       loopback: probeByLoopback,
-      translations: () => this.#translates(),
+      translations: () => this.#rules.translations(),
+      missedTargets: (endpoint) => this.#rules.missedTargets(endpoint),
+      listeners,
     })
     for (const [index, target] of targets.entries()) this.#states.probed(target, results[index], boottimeMs())
     if (!this.#isClosed) this.#options.report(this.#states.faults())
-  }
-
-  #translates(): Promise<Translations> {
-    if (this.#translations === undefined || boottimeMs() >= this.#translations.untilMs) {
-      this.#translations = { found: this.#readTranslations(), untilMs: Infinity }
-    }
-    return this.#translations.found
-  }
-
-  async #readTranslations(): Promise<Translations> {
-    const begunMs = boottimeMs()
-    const found = await readTranslations(this.#commands)
-    const tookMs = boottimeMs() - begunMs
-    const untilMs = begunMs + Math.max(TRANSLATIONS_MS, tookMs / TRANSLATIONS_SHARE)
-    this.#translations = { found: Promise.resolve(found), untilMs }
-    return found
   }
 }

@@ -2,7 +2,13 @@
 import { describe, expect, it } from 'vitest'
 import { iptablesTables } from '../../../node/firewall/iptables-rules.ts'
 import { nftTables } from '../../../node/firewall/nft-rules.ts'
-import { droppedBy, mayBeTranslated, type Hook, type FirewallPacket } from '../../../node/firewall/rules.ts'
+import {
+  droppedBy,
+  mayBeTranslated,
+  targetsMissedBy,
+  type Hook,
+  type FirewallPacket,
+} from '../../../node/firewall/rules.ts'
 
 const web: FirewallPacket = {
   iifname: 'eth0',
@@ -290,5 +296,53 @@ describe('iptables rules', () => {
   it('detects ports that are DNATed to a container', () => {
     const tables = iptablesTables(DOCKER, 'table ip')
     expect([web, fromDevice, gossip].map((packet) => mayBeTranslated(tables, packet))).toEqual([true, true, false])
+  })
+})
+
+describe('DNAT targets that a probe misses', () => {
+  const { iifname: _iifname, ...client } = web
+  const probe = { ...client, saddr: '169.254.77.94', iifname: 'dprcheck0' }
+  const [local, container] = ['local', '172.17.0.2'].map((address) => [{ address, port: 8080 }])
+
+  it.each<[string, unknown]>([
+    ['-s 10.9.0.0/24 -p tcp --dport 80 -j REDIRECT --to-ports 8080', local],
+    ['-i eth0 -p tcp --dport 80 -j REDIRECT --to-ports 8080', local],
+    ['-m set --match-set cdn src -j REDIRECT --to-ports 8080', local],
+    ['-s 10.9.0.0/24 -j REDIRECT', [{ address: 'local', port: undefined }]],
+    ['-s 10.9.0.0/24 -j DNAT --to-destination 172.17.0.2:8080', container],
+    ['-s 10.9.0.0/24 -j DNAT --to-destination 172.17.0.2', [{ address: '172.17.0.2', port: undefined }]],
+    ['-s 10.9.0.0/24 -j DNAT --to-destination :8080', [{ address: undefined, port: 8080 }]],
+    ['-i eth0 -j DNAT --to-destination [2001:db8::2]:8080', [{ address: '2001:db8::2', port: 8080 }]],
+    ['-i eth0 -j DNAT --to-destination 2001:db8::2', [{ address: '2001:db8::2', port: undefined }]],
+    ['-s 10.9.0.0/24 -j REDIRECT --to-ports 8080-8089', ['unknown']],
+    ['-s 10.9.0.0/24 -j DNAT --to-destination 172.17.0.2-172.17.0.9', ['unknown']],
+    ['-s 10.9.0.0/24 -p tcp --dport 443 -j REDIRECT --to-ports 8080', []],
+    ['! -i docker0 -p tcp --dport 80 -j DNAT --to-destination 172.17.0.2:8080', []],
+  ])('iptables %s', (text, targets) => {
+    const tables = iptablesTables(`*nat\n:PREROUTING ACCEPT [0:0]\n-A PREROUTING ${text}\nCOMMIT\n`, 'table ip')
+    expect(targetsMissedBy(tables, client, probe)).toEqual(targets)
+  })
+
+  const source = payload('ip', 'saddr')
+  const fromSite = match(source, { prefix: { addr: '10.9.0.0', len: 24 } })
+  const redirect = { redirect: { port: 8080 } }
+  it.each<[string, unknown[][], unknown]>([
+    ['a redirect for a source network', [[fromSite, redirect]], local],
+    ['a redirect for a dynamic set', [[match(source, '@cdn'), redirect]], local],
+    [
+      'a redirect after other sources have returned',
+      [[match(source, '10.9.0.9', '!='), { return: null }], [redirect]],
+      local,
+    ],
+    ['DNAT to a container', [[fromSite, { dnat: { addr: '172.17.0.2', port: 8080 } }]], container],
+    [
+      'DNAT of the other address family',
+      [[match(meta('iifname'), 'eth0'), { dnat: { family: 'ip6', addr: '2001:db8::2' } }]],
+      [],
+    ],
+    ['DNAT by a map', [[fromSite, { dnat: { addr: { map: {} } } }]], ['unknown']],
+    ['a redirect for all', [[redirect]], []],
+  ])('nftables: %s', (_name, rules, targets) => {
+    expect(targetsMissedBy(nft('prerouting', 'accept', rules), client, probe)).toEqual(targets)
   })
 })

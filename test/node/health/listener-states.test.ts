@@ -5,6 +5,7 @@ import { describe, expect, it } from 'vitest'
 import { Listeners } from '../../../system/sockets/listeners.ts'
 import type { Translations } from '../../../system/sockets/translations.ts'
 import { isAliasAddress } from '../../../system/ip/alias-address.ts'
+import type { NatTarget } from '../../../node/firewall/rules.ts'
 import {
   ListenerStates,
   PROBES_MAX,
@@ -30,6 +31,9 @@ class Host {
   found: (address: string) => ProbeResult = () => 'closed'
   loopback: ProbeResult = 'closed'
   translations: Translations = 'any'
+  missedTargets: readonly (NatTarget | 'unknown')[] = []
+  /** Addresses with a socket on port 8080. */
+  targetSockets: readonly string[] = []
   checked: readonly string[] = []
   /** Address that alias addresses are translated to. */
   own: string | undefined
@@ -44,6 +48,7 @@ class Host {
       const listeners = new Listeners()
       for (const { protocol, port } of this.services)
         for (const address of this.sockets) listeners.add(protocol, port, address, 4)
+      for (const address of this.targetSockets) listeners.add('tcp', 8080, address, 4)
       const { services, accepted, own } = this
       this.handshakes += this.handshakesPerScan
       const scan: ListenerScan = {
@@ -64,6 +69,8 @@ class Host {
         },
         loopback: () => Promise.resolve(this.loopback),
         translations: () => Promise.resolve(this.translations),
+        missedTargets: () => Promise.resolve(this.missedTargets),
+        listeners,
       })
       for (const [index, target] of targets.entries()) this.states.probed(target, results[index], this.nowMs)
     }
@@ -226,6 +233,45 @@ describe('without a listening socket', () => {
     await host.look()
     expect(host.knocks).toBe(PROBES_MAX)
     expect(await host.look(Math.ceil(1_000 / PROBES_MAX))).toHaveLength(999)
+  })
+})
+
+describe('with a DNAT rule that the probe misses', () => {
+  const [CONTAINER, OWN, OWN6] = ['172.17.0.2', '10.1.0.1', '2001:db8::1']
+  const to = (address: string) => [{ address, port: 8080 }]
+
+  describe.each(['any', 'by-interface'] as const)('DNAT: %s', (translations) => {
+    it.each<[string, Partial<Host>, boolean]>([
+      ['REDIRECT to a socket', { missedTargets: to('local'), targetSockets: [OWN] }, true],
+      ['REDIRECT to no socket', { missedTargets: to('local') }, false],
+      ['REDIRECT to a socket on loopback', { missedTargets: to('local'), targetSockets: ['127.0.0.1'] }, false],
+      ['IPv6 REDIRECT to a socket', { accepted: [P6], missedTargets: to('local'), targetSockets: [OWN6] }, true],
+      ['IPv6 REDIRECT to an IPv4 socket', { accepted: [P6], missedTargets: to('local'), targetSockets: [OWN] }, false],
+      ['IPv6 DNAT to a socket', { accepted: [P6], missedTargets: to(OWN6), targetSockets: [OWN6] }, true],
+      ['IPv6 DNAT to a closed port', { accepted: [P6], missedTargets: to(OWN6) }, false],
+      ['DNAT to a container', { missedTargets: to(CONTAINER), found: (at) => (at === P1 ? 'closed' : 'open') }, true],
+      ['DNAT to a closed port', { missedTargets: to(CONTAINER) }, false],
+      ['DNAT to an unknown target', { missedTargets: ['unknown', ...to('local')] }, true],
+    ])('%s', async (_name, setup, isServed) => {
+      const host = Object.assign(new Host(), { accepted: [P1], sockets: [], translations }, setup)
+      expect(await host.look(5)).toEqual(isServed ? [] : ['tcp/80'])
+    })
+  })
+
+  it('a server that stops or starts at the target is detected within seconds', async () => {
+    const host = Object.assign(new Host(), { sockets: [], missedTargets: to('local'), targetSockets: [OWN] })
+    expect(await host.look(5)).toEqual([])
+    host.targetSockets = []
+    expect(await host.look(6)).toEqual(['tcp/80'])
+    host.targetSockets = [OWN]
+    expect(await host.look(5)).toEqual([])
+  })
+
+  it('a server at the target does not hide that the server on the service port has stopped', async () => {
+    const host = Object.assign(new Host(), { missedTargets: to('local'), targetSockets: [OWN] })
+    await host.look()
+    host.sockets = []
+    expect(await host.look(3)).toEqual(['tcp/80'])
   })
 })
 
