@@ -27,6 +27,7 @@ import {
 import { HealthChecks, type CheckedService, type HealthChange } from './health-checks.ts'
 import { ListenerWatch } from './listener-watch.ts'
 import { ProgramCheck } from './program-check.ts'
+import { followingRedirects } from './redirected-check.ts'
 import { checkRunner } from './run-check.ts'
 import { addressLookup, listeningPorts, localServices, type AddressesOf } from './service-addresses.ts'
 import { serviceCheckRunner } from './service-check.ts'
@@ -132,7 +133,10 @@ export class HealthWatch {
     this.#checks = new HealthChecks({
       services: checkedServices(config, services),
       run: serviceCheckRunner({
-        network: checkRunner(this.#outside, new WebCheck({ signal: this.#stopped.signal })),
+        network: followingRedirects(
+          checkRunner(this.#outside, new WebCheck({ signal: this.#stopped.signal })),
+          this.#listeners,
+        ),
         program: new ProgramCheck(config.name),
         shown: (address) => shownBy()(address),
         destinationsOf: this.#destinationsOf,

@@ -158,6 +158,11 @@ export class ListenerStates {
     return this.#ports.values().every((families) => families.every(isCovered))
   }
 
+  /** Whether the server of a port has ever had a socket on that port. */
+  hadSocket({ protocol, port }: OwnService): boolean {
+    return this.#seenBy.entries().some(([key, by]) => by === 'socket' && key.endsWith(` ${protocol}/${port}`))
+  }
+
   /** Applies a change of the services or addresses. Remaining ports keep their state. */
   #adopt({ services, addressesOf }: ListenerScan): void {
     const known = this.#ports

@@ -8,7 +8,7 @@ import type { HairpinDevice } from '../../datapath/tun/hairpin-device.ts'
 import type { Fault } from './faults.ts'
 import { ListenerStates, type ListenerScan } from './listener-states.ts'
 import { NatRules } from './nat-rules.ts'
-import { probeAll, probeByLoopback } from './port-probe.ts'
+import { probeAll, probeByLoopback, type Endpoint } from './port-probe.ts'
 
 const SCAN_MS = 1_000
 
@@ -48,6 +48,18 @@ export class ListenerWatch {
   /** Resolves when the current scan has ended. */
   async scanned(): Promise<void> {
     await this.#running
+  }
+
+  /** Returns where DNAT rules that probes miss may send the clients of a port. Empty if the port has had a socket. */
+  async redirectsOf(endpoint: Endpoint): Promise<Endpoint[]> {
+    if (this.#states.hadSocket(endpoint) || (await this.#rules.translations()) === 'none') return []
+    return (await this.#rules.missedTargets(endpoint))
+      .filter((target) => target !== 'unknown')
+      .map(({ address = 'local', port = endpoint.port }) => ({
+        protocol: endpoint.protocol,
+        address: address === 'local' ? endpoint.address : address,
+        port,
+      }))
   }
 
   async close(): Promise<void> {

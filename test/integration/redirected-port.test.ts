@@ -12,24 +12,26 @@ import { countNames } from './nginx.ts'
 const SERVER = `require('node:http').createServer((_, response) => response.end(process.env.DPR_HOST + '\\\\n')).listen(8080)`
 const [VIP, VIP6] = ['10.1.0.101', '2001:db8:0:1::101']
 
+const BY_SOURCE =
+  'ip saddr 10.9.0.0/24 tcp dport 80 redirect to :8080; ip6 saddr 2001:db8:0:9::/64 tcp dport 80 redirect to :8080'
+
 describe.each([
-  {
-    name: 'REDIRECT for some source networks',
-    rules:
-      'ip saddr 10.9.0.0/24 tcp dport 80 redirect to :8080; ip6 saddr 2001:db8:0:9::/64 tcp dport 80 redirect to :8080',
-  },
+  { name: 'REDIRECT for some source networks', rules: BY_SOURCE },
+  { name: 'REDIRECT for some source networks, with a health check', rules: BY_SOURCE, check: { type: 'web' } },
   {
     name: 'DNAT for one interface',
     rules: `iifname eth0 tcp dport 80 dnat ip to ${VIP}:8080; iifname eth0 tcp dport 80 dnat ip6 to [${VIP6}]:8080`,
   },
-])('$name', ({ rules }) => {
+])('$name', ({ rules, check }) => {
   const name = `redirect${process.pid}`
   let lab: Lab
 
   beforeAll(async () => {
     const table = `table inet site { chain pre { type nat hook prerouting priority -100; ${rules}; }; }`
     const server = `nft '${table}' && exec ${process.execPath} -e "${SERVER}"`
-    lab = await labUp({ name, segments: 1, hostsPerSegment: 3, family: 'both', policy: 'ring', server })
+    const services = [{ protocol: 'tcp', port: 80, ...(check && { check }) }]
+    const overrides = { h1: { services }, h2: { services }, h3: { services } }
+    lab = await labUp({ name, segments: 1, hostsPerSegment: 3, family: 'both', policy: 'ring', server, overrides })
   })
   afterAll(() => labDown(name))
 
@@ -42,8 +44,8 @@ describe.each([
     const warnings = async () => (await lab.status('h2')).warnings.join('\n')
     await expectServedBy(['h1', 'h2', 'h3'])
     await lab.killServer('h2')
-    await eventually('a warning', warnings, (text) => text.includes('nothing is listening on this port'))
     await expectServedBy(['h1', 'h3'])
+    if (!check) await eventually('a warning', warnings, (text) => text.includes('nothing is listening on this port'))
     await lab.startServer('h2')
     await expectServedBy(['h1', 'h2', 'h3'])
     await eventually('no warning', warnings, (text) => !text.includes('tcp/80'))

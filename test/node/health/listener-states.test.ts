@@ -269,7 +269,9 @@ describe('with a DNAT rule that the probe misses', () => {
 
   it('a server at the target does not hide that the server on the service port has stopped', async () => {
     const host = Object.assign(new Host(), { missedTargets: to('local'), targetSockets: [OWN] })
+    expect(host.states.hadSocket(WEB)).toBe(false)
     await host.look()
+    expect([WEB, DNS].map((service) => host.states.hadSocket(service))).toEqual([true, false])
     host.sockets = []
     expect(await host.look(3)).toEqual(['tcp/80'])
   })
