@@ -155,6 +155,7 @@ test('only the expected keys are reloadable', () => {
     'load.intervalMs',
     'load.timeoutMs',
     'tunnelNetwork',
+    'keepStickyClients',
     'hooks.announce',
     'hooks.release',
     'hooks.failover',
