@@ -12,6 +12,8 @@ export const NAT_OUTBOUND = 16
 export const NAT_OPEN = 32
 export const NAT_CLIENT_FIN = 64
 export const NAT_SERVER_FIN = 128
+export const NAT_LOCAL_CLIENT = 256
+export const NAT_FROM_VIP = 512
 export const NAT_CLOSED = 192
 export const NAT_STATE = 224
 export const TRANSLATION = {
@@ -19,7 +21,9 @@ export const TRANSLATION = {
   otherPort: 4,
   flags: 6,
   seen: 8,
-  unused: 12,
+  otherService: 12,
+  slot: 14,
+  extra: 12,
   bytes: 16,
 } as const
 export const NAT_WAYS = 8
@@ -79,6 +83,14 @@ export const PROBE = {
   seen: 12,
   bytes: 28,
 } as const
+export const GATE_FAILS_CLOSED = 1
+export const GATE_LOCAL_CLIENTS = 2
+export const GATE = {
+  until: 0,
+  target: 8,
+  flags: 10,
+  bytes: 12,
+} as const
 export const DELIVERY = {
   layout: 0,
   isActive: 4,
@@ -104,7 +116,12 @@ export const DELIVERY = {
   routes: 3008,
   answeredPorts: 396224,
   answeredClients: 400320,
-  bytes: 465856,
+  hasGates: 465856,
+  servesOwn: 465858,
+  loopback: 465860,
+  gates: 465872,
+  targets: 490448,
+  bytes: 498640,
 } as const
 export const DATAGRAM_KEY = {
   source: 0,

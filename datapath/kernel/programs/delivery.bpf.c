@@ -48,6 +48,7 @@ verified_once int translate_error(struct __sk_buff *skb)
 		return 0;
 	error->alias = is_own(d, error) ? 0 : error->server;
 	return set_client_port(skb, error, quoted, port) != 0 ||
+	       set_server_port(skb, error, quoted, quoted->key.published_port, quoted->target) != 0 ||
 	       (error->alias != 0 && (rewrite_server(skb, 1, 0) != 0 || rewrite_server(skb, 0, 0) != 0));
 }
 
@@ -167,6 +168,7 @@ int dpr_depart(struct __sk_buff *skb)
 		return TC_ACT_UNSPEC;
 	if (has_ports(packet))
 		find_service(packet);
+	find_target_service(d, packet);
 	meter_response(skb, packet);
 	return depart(skb, d, packet) ? TC_ACT_SHOT : TC_ACT_UNSPEC;
 }

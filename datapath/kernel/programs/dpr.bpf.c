@@ -7,6 +7,7 @@
  *
  *   dpr_tc       parse ─▶ service ─▶ flow ─▶ place (new flows only) ─▶ forward | relay | deliver ─▶ meter
  *   dpr_egress   parse ─▶ service ─▶ meter ─▶ undo the delivery's NAT ─▶ tunnel to the entry node
+ *   dpr_loopback parse ─▶ service ─▶ place ─▶ forward | deliver, for this host's own connections to some services
  *   dpr_xdp      parse ─▶ service ─▶ flow ─▶ place (new flows only) ─▶ forward
  *
  * Half-open flows are kept in the `openings` map, where a flood evicts the oldest. When the client's ACK arrives, the
@@ -21,8 +22,7 @@
  *
  * Only outer headers and the fields needed for parsing are validated. The backend node's stack validates the rest.
  */
-#include "include/departure.h"
-#include "include/relay.h"
+#include "include/local-clients.h"
 #include "include/requests.h"
 
 /* Parses an incoming frame. For a tunnel to this node, the context describes the inner packet. */
@@ -118,15 +118,43 @@ inline_always void prepare_lookup(const struct config *config, struct per_cpu *p
 		prefetch_connection(config, packet);
 }
 
+/* Refuses a new flow. A peer's packet is only dropped: the entry node answers the retransmission. */
+inline_always int refuse(struct __sk_buff *skb, struct per_cpu *per_cpu, struct packet *packet)
+{
+	count(per_cpu, COUNT_NO_BACKEND);
+	/* Keep the packet from the meter. */
+	packet->has_service = 0;
+	return packet->is_tunnelled || packet->from_member ? TC_ACT_SHOT : refuse_client(skb);
+}
+
 inline_always int deliver_locally(struct __sk_buff *skb, struct per_cpu *per_cpu, struct packet *packet)
 {
 	__u32 came = packet->is_tunnelled & CAME_TUNNELLED;
 	struct delivery *d = active_delivery();
 	const struct link *link = NULL;
-	int action = d && deliver(skb, IN_PLACE, d, packet, came, &link) != 0 ? TC_ACT_SHOT : hand_over(skb, link, came);
+	int result = d ? deliver(skb, IN_PLACE, d, packet, came, &link) : 0, action;
 
+	if (result == REFUSED)
+		return refuse(skb, per_cpu, packet);
+	action = result != 0 ? TC_ACT_SHOT : hand_over(skb, link, came);
 	count(per_cpu, action == TC_ACT_SHOT ? COUNT_CHANGE_FAILED : COUNT_HERE);
 	return action;
+}
+
+/* True if a punted packet would open a flow of a fail-closed service while no worker can decide about it. */
+inline_always int would_pass_gate(struct per_cpu *per_cpu, const struct packet *packet)
+{
+	const struct delivery *d = packet->has_service && may_open_flow(packet) ? delivery_state() : NULL;
+	const struct gate *gate = d ? gate_of(d, packet) : NULL;
+
+	return gate && (gate->flags & GATE_FAILS_CLOSED) && is_worker_gone(now(per_cpu));
+}
+
+inline_always int is_for_node_ip(const struct packet *packet)
+{
+	const struct delivery *d = delivery_state();
+
+	return d && d->has_gates && !packet->is_tunnelled && packet->content == WHOLE_HEADER && !is_udp(packet) && is_own(d, packet);
 }
 
 SEC("tc")
@@ -151,8 +179,8 @@ int dpr_tc(struct __sk_buff *skb)
 
 	/* 2. Find the service. */
 	next_stage(packet);
-	if (verdict == UNDECIDED)
-		verdict = find_service_of(skb, config, per_cpu, packet);
+	if (verdict == UNDECIDED && (verdict = find_service_of(skb, config, per_cpu, packet)) == TO_NEXT_FILTER)
+		return is_for_node_ip(packet) ? receive_at_node_ip(skb) : TC_ACT_UNSPEC;
 
 	/* 3. Find the flow. */
 	next_stage(packet);
@@ -177,7 +205,7 @@ int dpr_tc(struct __sk_buff *skb)
 	case TO_STACK:
 		action = deliver_locally(skb, per_cpu, packet);
 		next_stage(packet);
-		if (action != TC_ACT_SHOT)
+		if (action != TC_ACT_SHOT && packet->has_service)
 			meter_request(skb, packet);
 		return action;
 	case TO_CLIENT:
@@ -186,9 +214,11 @@ int dpr_tc(struct __sk_buff *skb)
 	case TO_WORKER:
 		/* A packet from a tunnel is never forwarded again. */
 		if (packet->is_tunnelled)
-			return TC_ACT_UNSPEC;
+			return would_pass_gate(per_cpu, packet) ? TC_ACT_SHOT : TC_ACT_UNSPEC;
 		if (verdict == TO_MEMBER)
 			action = forward(skb, config, per_cpu, packet);
+		else if (would_pass_gate(per_cpu, packet))
+			return refuse(skb, per_cpu, packet);
 		next_stage(packet);
 		meter_redirected(skb, packet);
 		return action == TC_ACT_UNSPEC && fails_screening(config, per_cpu, packet) ? TC_ACT_SHOT : action;
@@ -228,6 +258,7 @@ int dpr_egress(struct __sk_buff *skb)
 			packet->service.slot = 0;
 			packet->has_service = 1;
 		}
+		find_target_service(d, packet);
 
 		/* 3. Meter the response. */
 		next_stage(packet);
@@ -246,6 +277,40 @@ int dpr_egress(struct __sk_buff *skb)
 	else if (!is_alias(packet, SERVER))
 		return TC_ACT_UNSPEC;
 	return tunnel_reply(skb, config, packet, address);
+}
+
+/* Runs on `lo` while a service places the connections of local clients. */
+SEC("tc")
+int dpr_loopback(struct __sk_buff *skb)
+{
+	struct delivery *d = active_delivery();
+	struct packet *packet = this_packet();
+	const struct address *address;
+	const struct config *config;
+	const struct gate *gate;
+	__u32 destination;
+
+	if ((skb->mark & JUDGED_MARK) || !d || !packet || !parse_frame(skb, packet, REQUEST) || packet->content != WHOLE_HEADER ||
+	    is_udp(packet))
+		return TC_ACT_UNSPEC;
+	config = select_config(packet);
+	address = find_address(config, packet->server);
+	next_stage(packet);
+	if (address && (address->flags & (ADDRESS_PUBLISHED | ADDRESS_ALIAS)) == ADDRESS_PUBLISHED &&
+	    (packet->key.client == packet->server || packet->key.client == family_of(d, packet)->own_number) &&
+	    find_service_at(config, address, packet) && (gate = gate_of(d, packet)) && (gate->flags & GATE_LOCAL_CLIENTS)) {
+		destination = place_local_client();
+		if (destination == UNPLACED)
+			return reset_local_client(skb);
+		return destination == HERE ? deliver_local_client(skb) : forward_local_client(skb, destination);
+	}
+
+	/* The local server's reply from a target port. */
+	next_stage(packet);
+	if (packet->key.client != family_of(d, packet)->own_number || !parse_frame(skb, packet, REPLY))
+		return TC_ACT_UNSPEC;
+	find_target_service(d, packet);
+	return has_target(packet) && depart(skb, d, packet) ? TC_ACT_SHOT : TC_ACT_UNSPEC;
 }
 
 SEC("xdp.frags")

@@ -83,6 +83,7 @@ export const ENUM_MODE = {
 } as const
 export const MEMBER_ELIGIBLE = 1
 export const MEMBER_FORWARD = 2
+export const MEMBER_DOWN = 4
 export const MEMBER = {
   generation: 0,
   address: 4,

@@ -32,19 +32,28 @@
 #define NAT_OPEN 0x20 /* TCP: the server has accepted the connection */
 #define NAT_CLIENT_FIN 0x40
 #define NAT_SERVER_FIN 0x80
+#define NAT_LOCAL_CLIENT 0x100 /* a program on this host has connected to a VIP, and a peer serves it */
+#define NAT_FROM_VIP 0x200 /* with NAT_LOCAL_CLIENT: the socket's own address is the VIP */
 #define NAT_CLOSED (NAT_CLIENT_FIN | NAT_SERVER_FIN)
 #define NAT_STATE (NAT_OPEN | NAT_CLOSED)
 
 /*
  * NAT entry for a flow to a service on the node IP. The main entry is keyed by the tuple that the host's stack sees. If
- * the client port had to be remapped, an additional pointer entry is keyed by the on-wire tuple.
+ * the client port had to be remapped, or the service has a target port, an additional
+ * pointer entry is keyed by the on-wire tuple.
  */
 struct translation {
 	__be32 destination; /* destination address on the wire */
 	__be16 other_port; /* main entry: client port on the wire; pointer: client port that the stack sees */
 	__u16 flags;
 	__u32 seen;
-	__u32 unused;
+	union {
+		struct { /* only with a target port */
+			__be16 other_service; /* main entry: service port on the wire; pointer: the target port */
+			__u16 slot;
+		};
+		__u32 extra; /* with NAT_LOCAL_CLIENT: the generation of the peer, whose index is in `other_port` */
+	};
 };
 
 #define NAT_WAYS 8
@@ -118,6 +127,16 @@ struct probe {
 	__u8 seen[PROBE_PORTS];
 };
 
+#define GATE_FAILS_CLOSED 1
+#define GATE_LOCAL_CLIENTS 2 /* connections from this host to a VIP are placed too */
+
+/* The settings of a service slot that the backend node enforces, also while no daemon runs. */
+struct gate {
+	__u32 until[2]; /* with GATE_FAILS_CLOSED, by address family: new flows are refused from this time on */
+	__be16 target; /* the server's port at the node IP; 0 if it is the service port */
+	__u16 flags;
+};
+
 struct delivery {
 	__u32 layout;
 	__u32 is_active;
@@ -144,6 +163,11 @@ struct delivery {
 	/* When a UDP server last sent a datagram: by the hash of its port, and by the hash of the port and the client. */
 	__u32 answered_ports[ANSWERED_PORTS];
 	__u32 answered_clients[ANSWERED_CLIENTS];
+	__u16 has_gates; /* nonzero once a slot has had a gate; connections may outlive it */
+	__u16 serves_own; /* nonzero in node-IP mode; otherwise no gate applies at the node IP */
+	struct link loopback;
+	struct gate gates[SERVICE_SLOTS];
+	__u8 targets[65536 / 8]; /* one bit for each port that is or was a target port, by its value in network byte order */
 };
 
 struct {

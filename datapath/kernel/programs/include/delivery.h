@@ -6,7 +6,7 @@
 #ifndef DPR_DELIVERY_H
 #define DPR_DELIVERY_H
 
-#include "nat.h"
+#include "gates.h"
 
 /* Flags for how a packet arrived. */
 #define CAME_TUNNELLED 1
@@ -16,6 +16,8 @@
 #define CAME_LINK_SHIFT 8
 
 #define DATAGRAM_SECONDS 30
+/* Result of `deliver` for an unchanged packet that the gate refuses. */
+#define REFUSED 2
 
 /* Returns the state, or NULL while packets enter the stack unchanged. */
 inline_always struct delivery *active_delivery(void)
@@ -245,10 +247,13 @@ inline_always int deliver(struct __sk_buff *skb, enum access access, struct deli
 			  const struct link **link)
 {
 	const struct route *route = route_at(d, packet->service.slot, packet->is_ipv6, came & CAME_TUNNELLED);
+	const struct gate *gate = gate_of(d, packet);
 	int is_fixed;
 
-	if (packet->content == WHOLE_HEADER && needs_translation(d, packet, came) &&
-	    translate(skb, access, d, packet, route->keeps_alias) != 0)
+	if (is_shut(d, gate, packet))
+		return REFUSED;
+	if (packet->content == WHOLE_HEADER && ((gate && gate->target) || needs_translation(d, packet, came)) &&
+	    translate(skb, access, d, packet, route->keeps_alias, gate ? gate->target : 0) != 0)
 		return -1;
 	/*
 	 * A direct flow that did not pass through the worker stays on its ingress interface. Hosts with strict rp_filter
@@ -259,7 +264,7 @@ inline_always int deliver(struct __sk_buff *skb, enum access access, struct deli
 								   fallback_link(d, packet, came, route->entrance);
 	if (is_asymmetric(skb, d, packet, *link))
 		*link = fallback_link(d, packet, came, ENTRANCE_DEVICE);
-	else if (route->sample == 0 && packet->content == WHOLE_HEADER && may_open_flow(packet))
+	else if (route->sample == 0 && packet->content == WHOLE_HEADER && may_open_flow(packet) && !has_target(packet))
 		take_sample(skb, came, is_fixed);
 	return 0;
 }

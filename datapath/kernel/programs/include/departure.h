@@ -22,7 +22,9 @@ inline_always int depart_error(struct __sk_buff *skb, struct delivery *d, struct
 	seen = error->icmp_type == (error->is_ipv6 ? ICMPV6_TIME_EXCEEDED : ICMP_TIME_EXCEEDED) ? SEEN_ANSWERED : SEEN_REFUSED;
 	if (observe_probe(d, key, seen))
 		return 1;
-	if (!find_service(quoted))
+	find_service(quoted);
+	find_target_service(d, quoted);
+	if (!quoted->has_service)
 		return 0;
 	observe_sample(d, quoted->service.slot, quoted->is_ipv6, key, seen);
 	entry = is_own(d, quoted) ? find_main(d, key, protocol_bit(quoted)) : NULL;
@@ -30,6 +32,7 @@ inline_always int depart_error(struct __sk_buff *skb, struct delivery *d, struct
 		return 0;
 	error->alias = entry->flags & NAT_ALIAS ? entry->destination : 0;
 	return set_client_port(skb, error, quoted, entry->other_port) != 0 ||
+	       set_server_port(skb, error, quoted, quoted->target, quoted->key.published_port) != 0 ||
 	       (error->alias != 0 && (rewrite_server(skb, 1, error->alias) != 0 || rewrite_server(skb, 0, error->alias) != 0));
 }
 
@@ -63,7 +66,7 @@ inline_always const struct translation *follow_server(struct delivery *d, const 
 	if (is_udp(packet)) {
 		if (!entry || !is_live(d, entry)) {
 			d->outbound_at = d->now;
-			add_translation(key, packet->server, packet->key.client_port, NAT_UDP | NAT_OUTBOUND);
+			add_translation(key, packet->server, packet->key.client_port, NAT_UDP | NAT_OUTBOUND, 0);
 			return NULL;
 		}
 		if (entry->flags & NAT_OUTBOUND)
@@ -112,7 +115,7 @@ inline_always int depart(struct __sk_buff *skb, struct delivery *d, struct packe
 
 	if (packet->content != WHOLE_HEADER)
 		return (packet->content == ICMP_ERROR || packet->fragment == LATER_FRAGMENT) && depart_without_ports(skb);
-	key = client_key(packet, packet->key.client_port);
+	key = stack_key(packet, packet->key.client_port);
 	if (is_udp(packet) || (packet->tcp_flags & (SYN | RST))) {
 		__u8 seen = packet->tcp_flags & RST ? SEEN_REFUSED : SEEN_ANSWERED;
 
@@ -132,7 +135,8 @@ inline_always int depart(struct __sk_buff *skb, struct delivery *d, struct packe
 		packet->alias = entry->destination;
 	if (packet->fragment == FIRST_FRAGMENT)
 		note_datagram(d, packet, &(struct datagram){ .alias = packet->alias });
-	if (entry && set_client_port(skb, packet, packet, entry->other_port) != 0)
+	if (entry && (set_client_port(skb, packet, packet, entry->other_port) != 0 ||
+		      set_server_port(skb, packet, packet, packet->target, packet->key.published_port) != 0))
 		return 1;
 	return packet->alias != 0 && translate_server(skb, BY_HELPER, d, packet, packet->alias) != 0;
 }

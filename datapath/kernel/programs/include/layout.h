@@ -129,6 +129,7 @@ enum mode {
 
 #define MEMBER_ELIGIBLE 1
 #define MEMBER_FORWARD 2
+#define MEMBER_DOWN 4 /* the host is confirmed to be down */
 
 struct member {
 	__u32 generation;

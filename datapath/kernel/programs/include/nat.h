@@ -47,21 +47,23 @@ inline_always int translate_server(struct __sk_buff *skb, enum access access, co
 }
 
 /*
- * Updates a flow's NAT entry for a client packet. Returns NO_TUPLE if the entry is stale.
+ * Updates a flow's NAT entry for a client packet, and sets `target`. Returns NO_TUPLE if the entry is stale.
  * @param entry the result of `find_on_wire`
  */
-inline_always int follow_client(struct delivery *d, const struct packet *packet, struct translation *entry, __u8 tcp_flags)
+inline_always int follow_client(struct delivery *d, struct packet *packet, struct translation *entry, __u8 tcp_flags)
 {
 	__u64 key = client_key(packet, packet->key.client_port);
 	struct translation *main = entry;
-	__be16 port = packet->key.client_port;
+	__be16 port = packet->key.client_port, service = entry->other_service ? packet->key.published_port : 0;
 
+	packet->target = entry->other_service ? entry->other_service : packet->key.published_port;
 	if ((entry->flags & (NAT_POINTER | NAT_KEPT)) == NAT_POINTER) {
 		port = entry->other_port;
-		main = find_main(d, with_port(key, port), protocol_bit(packet));
-		if (main && (main->destination != packet->server || main->other_port != packet->key.client_port))
+		main = find_main(d, stack_key(packet, port), protocol_bit(packet));
+		if (main && (main->destination != packet->server || main->other_port != packet->key.client_port ||
+			     main->other_service != service))
 			main = NULL;
-		if (main && !(main->flags & NAT_ALIAS) && d->displaced_at != d->now)
+		if (main && !(main->flags & NAT_ALIAS) && !service && d->displaced_at != d->now)
 			d->displaced_at = d->now;
 	}
 	if (!main || (is_udp(packet) && !is_live(d, main))) {
@@ -95,14 +97,14 @@ verified_once enum occupancy occupancy_of(struct __sk_buff *skb, __u32 port)
 
 	if (!d || !packet)
 		return TUPLE_TAKEN;
-	entry = find_main(d, client_key(packet, port), protocol_bit(packet));
+	entry = find_main(d, stack_key(packet, port), protocol_bit(packet));
 	if (entry && is_live(d, entry))
 		return TUPLE_TAKEN;
 	/*
 	 * A socket without a NAT entry belongs to a direct flow. If this packet is also direct and has the same tuple,
 	 * it belongs to that flow, so there is no conflict.
 	 */
-	if (!entry && port == packet->key.client_port && is_own(d, packet))
+	if (!entry && port == packet->key.client_port && is_own(d, packet) && !has_target(packet))
 		return TUPLE_FREE;
 	socket = find_socket(skb, packet, &family_of(d, packet)->own, port);
 	return socket == SOCKET_CONNECTED ? TUPLE_TAKEN : socket == SOCKET_TIME_WAIT ? TUPLE_TIME_WAIT : TUPLE_FREE;
@@ -151,13 +153,15 @@ verified_once int open_translation(struct __sk_buff *skb)
 	struct delivery *d = delivery_state();
 	struct packet *packet = this_packet();
 	int port, is_vacant = 1;
-	__u32 flags;
+	__u32 flags, slot;
 	__u64 key;
 
 	if (!d || !packet)
 		return NO_TUPLE;
 	flags = protocol_bit(packet) | (is_own(d, packet) ? 0 : NAT_ALIAS);
-	if ((flags & NAT_ALIAS) && is_served_at_alias(skb, d, packet, &is_vacant))
+	if (has_target(packet))
+		is_vacant = 0;
+	else if ((flags & NAT_ALIAS) && is_served_at_alias(skb, d, packet, &is_vacant))
 		return UNTRANSLATED;
 	if ((flags & NAT_ALIAS) && packet->is_ipv6 && !bpf_map_lookup_elem(&aliases, &packet->server) &&
 	    bpf_map_update_elem(&aliases, &packet->server, &packet->addresses[SERVER], BPF_ANY) != 0)
@@ -166,23 +170,27 @@ verified_once int open_translation(struct __sk_buff *skb)
 	port = is_vacant && !find_main(d, key, protocol_bit(packet)) ? packet->key.client_port : choose_port(skb, d, packet, key);
 	if (port == NO_TUPLE)
 		return NO_TUPLE;
-	if (port == packet->key.client_port)
-		return add_translation(key, packet->server, port, flags) == 0 || !(flags & NAT_ALIAS) ? port : NO_TUPLE;
-	if (!(flags & NAT_ALIAS))
+	if (port == packet->key.client_port && !has_target(packet))
+		return add_translation(key, packet->server, port, flags, 0) == 0 || !(flags & NAT_ALIAS) ? port : NO_TUPLE;
+	if (!(flags & NAT_ALIAS) && !has_target(packet))
 		d->displaced_at = d->now;
-	if (add_translation(with_port(key, port), packet->server, packet->key.client_port, flags) != 0 ||
-	    add_translation(key, packet->server, port, flags | NAT_POINTER) != 0)
+	slot = (__u32)packet->service.slot << 16;
+	if (add_translation(stack_key(packet, port), packet->server, packet->key.client_port, flags,
+			    has_target(packet) ? slot | packet->key.published_port : 0) != 0 ||
+	    add_translation(key, packet->server, port, flags | NAT_POINTER, has_target(packet) ? packet->target : 0) != 0)
 		return NO_TUPLE;
 	return port;
 }
 
 /*
- * Applies NAT to a TCP or UDP packet that is addressed to the node IP or an alias address, and sets `stack_port` and
- * `alias`. A mid-stream packet without a NAT entry is left unchanged, because its connection was opened before the NAT
+ * Applies NAT to a TCP or UDP packet that is addressed to the node IP, to an alias address or to a service with a target
+ * port, and sets `stack_port`, `target` and `alias`. A mid-stream packet without a NAT entry is left unchanged, because its connection was opened before the NAT
  * table existed.
+ * @param target the target port for a new flow, or 0
  * @returns nonzero if the packet must be dropped
  */
-inline_always int translate(struct __sk_buff *skb, enum access access, struct delivery *d, struct packet *packet, int keeps_alias)
+inline_always int translate(struct __sk_buff *skb, enum access access, struct delivery *d, struct packet *packet, int keeps_alias,
+			    __be16 target)
 {
 	__u64 key = client_key(packet, packet->key.client_port);
 	struct translation *entry = find_on_wire(d, key, protocol_bit(packet), packet->server);
@@ -190,19 +198,27 @@ inline_always int translate(struct __sk_buff *skb, enum access access, struct de
 
 	read_clock(d);
 	/* This flow needs no NAT, but an earlier connection attempt may have left a NAT entry. */
-	if (may_open_flow(packet) && !is_own(d, packet) && (keeps_alias || !family_of(d, packet)->translates) &&
+	if (!target && may_open_flow(packet) && !is_own(d, packet) && (keeps_alias || !family_of(d, packet)->translates) &&
 	    (!entry || !is_live(d, entry) || (keeps_alias && !(entry->flags & NAT_OPEN)))) {
 		if (entry)
 			free_translation(d, key, entry);
 		return 0;
 	}
+	/* The service's target port has changed since an earlier connection from this client port. */
+	if (entry && is_syn(packet) && entry->other_service != target && !is_live(d, entry)) {
+		free_translation(d, key, entry);
+		entry = NULL;
+	}
 	port = entry ? follow_client(d, packet, entry, packet->tcp_flags) : NO_TUPLE;
-	if (port == NO_TUPLE)
+	if (port == NO_TUPLE) {
+		packet->target = target ? target : packet->key.published_port;
 		port = may_open_flow(packet) ? open_translation(skb) : UNTRANSLATED;
+	}
 	if (port < 0)
 		return port == NO_TUPLE;
 	packet->stack_port = port;
-	if (set_client_port(skb, packet, packet, port) != 0)
+	if (set_client_port(skb, packet, packet, port) != 0 ||
+	    set_server_port(skb, packet, packet, packet->key.published_port, packet->target) != 0)
 		return -1;
 	if (is_own(d, packet))
 		return 0;

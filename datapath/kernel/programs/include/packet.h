@@ -106,6 +106,7 @@ struct packet {
 	__u16 client_member; /* node-IP mode: the client's node index if it is a cluster node, otherwise HERE */
 	__u8 opening; /* `enum opening`, for a flow that is being placed */
 	__be16 stack_port; /* the client port as the local stack sees it */
+	__be16 target; /* the service port as the local stack sees it */
 	__be32 alias; /* the number of the alias address that delivery has translated from or to; 0 if none */
 
 	struct in6_addr addresses[2] __attribute__((aligned(8))); /* only for IPv6; indexed by `enum side` */
@@ -169,6 +170,17 @@ inline_always int is_alias(const struct packet *packet, enum side side)
 inline_always __u64 client_key(const struct packet *packet, __be16 client_port)
 {
 	return packet->key.client | (__u64)((__u32)packet->key.published_port << 16 | client_port) << 32;
+}
+
+/* Like `client_key`, with the service port that the local stack sees. */
+inline_always __u64 stack_key(const struct packet *packet, __be16 client_port)
+{
+	return packet->key.client | (__u64)((__u32)packet->target << 16 | client_port) << 32;
+}
+
+inline_always int has_target(const struct packet *packet)
+{
+	return packet->target != packet->key.published_port;
 }
 
 /*
@@ -289,6 +301,7 @@ inline_always int parse_network(void *context, enum hook hook, struct packet *pa
 inline_always void set_ports(struct packet *packet, enum direction direction, const __be16 *ports)
 {
 	packet->key.client_port = packet->stack_port = ports[direction == REQUEST ? 0 : 1];
+	packet->target = ports[direction == REQUEST ? 1 : 0];
 	packet->key.published_port = ports[direction == REQUEST ? 1 : 0];
 }
 

@@ -120,6 +120,16 @@ inline_always long set_client_port(struct __sk_buff *skb, const struct packet *f
 	       bpf_skb_store_bytes(skb, packet->transport + (packet->direction == REQUEST ? 0 : sizeof(port)), &port, sizeof(port), 0);
 }
 
+/* Rewrites the server's port from `from` to `to` if they differ. The parameters are as for `set_server_ipv6`. */
+inline_always long set_server_port(struct __sk_buff *skb, const struct packet *frame, const struct packet *packet, __be16 from,
+				   __be16 to)
+{
+	if (__builtin_expect(from == to, 1))
+		return 0;
+	return update_checksum(skb, frame, from, to, sizeof(to)) |
+	       bpf_skb_store_bytes(skb, packet->transport + (packet->direction == REQUEST ? sizeof(to) : 0), &to, sizeof(to), 0);
+}
+
 /* Lowers the MSS option of a SYN or SYN-ACK. 0 is no limit. */
 verified_once int clamp_mss(struct __sk_buff *skb, __u32 mss)
 {

@@ -97,7 +97,7 @@ inline_always struct translation *find_on_wire(const struct delivery *d, __u64 k
 		const struct translation *entry = &bucket->entries[i];
 
 		if (bucket->keys[i] == key && entry->destination == destination && (entry->flags & NAT_UDP) == protocol &&
-		    ((entry->flags & NAT_POINTER) || entry->other_port == port_of_key(key)))
+		    ((entry->flags & NAT_POINTER) || (entry->other_port == port_of_key(key) && entry->other_service == 0)))
 			return &bucket->entries[opaque(i, key) & (NAT_WAYS - 1)];
 	}
 	return NULL;
@@ -152,7 +152,7 @@ inline_always __u32 eviction_rank(const struct delivery *d, __u64 key, const str
 	/*
 	 * Evict a direct flow with its original client port early, because such a flow also works without a NAT entry.
 	 */
-	if (!(entry->flags & (NAT_ALIAS | NAT_POINTER)) && entry->other_port == port_of_key(key))
+	if (!(entry->flags & (NAT_ALIAS | NAT_POINTER)) && entry->other_port == port_of_key(key) && entry->other_service == 0)
 		return 2 << 28 | idle;
 	if (!(entry->flags & NAT_OPEN))
 		return 1 << 28 | idle;
@@ -160,7 +160,7 @@ inline_always __u32 eviction_rank(const struct delivery *d, __u64 key, const str
 }
 
 /* Creates a NAT entry, replacing any existing entry with the same key. Returns 0, or -1 if the bucket is full. */
-verified_once int add_translation(__u64 key, __be32 destination, __u32 other_port, __u32 flags)
+verified_once int add_translation(__u64 key, __be32 destination, __u32 other_port, __u32 flags, __u32 extra)
 {
 	const struct delivery *d = delivery_state();
 	struct nat_bucket *bucket = d ? nat_bucket_of(d, key) : NULL;
@@ -190,7 +190,7 @@ verified_once int add_translation(__u64 key, __be32 destination, __u32 other_por
 	}
 	entry = &bucket->entries[way];
 	*(volatile __u64 *)&bucket->keys[way] = 0;
-	*entry = (struct translation){ .destination = destination, .other_port = other_port, .flags = flags, .seen = d->now };
+	*entry = (struct translation){ .destination = destination, .other_port = other_port, .flags = flags, .seen = d->now, .extra = extra };
 	asm volatile("" ::: "memory");
 	*(volatile __u64 *)&bucket->keys[way] = key;
 	return 0;
@@ -225,13 +225,13 @@ inline_always enum socket_state find_socket(struct __sk_buff *skb, struct packet
 		*(struct in6_addr *)tuple->ipv6.saddr = packet->addresses[CLIENT];
 		*(struct in6_addr *)tuple->ipv6.daddr = *destination;
 		tuple->ipv6.sport = client_port;
-		tuple->ipv6.dport = packet->key.published_port;
+		tuple->ipv6.dport = packet->target;
 		bytes = sizeof(tuple->ipv6);
 	} else {
 		tuple->ipv4.saddr = packet->key.client;
 		tuple->ipv4.daddr = destination->in6_u.u6_addr32[0];
 		tuple->ipv4.sport = client_port;
-		tuple->ipv4.dport = packet->key.published_port;
+		tuple->ipv4.dport = packet->target;
 	}
 	if (is_udp(packet)) {
 		socket = bpf_sk_lookup_udp(skb, tuple, bytes, BPF_F_CURRENT_NETNS, 0);
