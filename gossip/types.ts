@@ -156,6 +156,11 @@ export interface MemberRecord {
   offers?: Uint8Array
   /** Offers that refuse connections on only some VIPs. Absent if there are none. */
   unservedOffers?: UnservedOffer[]
+  /**
+   * The services whose primary, backup and target port settings the member applies, as [offer id, term]. The term is 0
+   * unless the member claims to be the service's active node; the highest term wins. Absent if there are none.
+   */
+  roles?: (readonly [id: number, term: number])[]
   /** The single ports that the member's services have on all VIPs, each with its worst health across the VIPs. */
   services: ServiceRecord[]
   /** Ports that refuse connections on only some VIPs. Absent in older versions, which means unknown. */

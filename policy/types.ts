@@ -65,8 +65,30 @@ export interface PolicyMember {
    * `starting`: its daemon or this node's daemon is starting, and the member will probably be eligible in a moment.
    */
   forwarding?: 'yes' | 'starting'
+  /** Set if the member is dead, but its daemon has been gone for less than the restart lease. */
+  isLeased?: true
+  /** Set if the service has a `Selection`. */
+  role?: Role
   /** Whether the member is in another region. Set only with least-requests balancing (`PolicyView.isLive`). */
   isDistant?: boolean
+}
+
+/** Which of a service's nodes get new flows (selection.ts). */
+export interface Selection {
+  /** Whether only healthy nodes may be selected. */
+  readonly failsClosed: boolean
+  /** Whether one node is selected, instead of all regular nodes or all backups. */
+  readonly isSingle: boolean
+  /** Whether the node with the highest term stays selected when a node of a lower rank recovers. */
+  readonly isSticky: boolean
+}
+
+export interface Role {
+  /** Position in the order of preference. Backups come after regular nodes. */
+  readonly rank: number
+  readonly isBackup: boolean
+  /** Above 0 if the node claims to be selected. */
+  readonly term: number
 }
 
 /** The input of a policy. Exactly one member has `self` set. */

@@ -12,6 +12,7 @@ import { programId, programName } from '../kernel/loader/program-info.ts'
 import { CELL } from '../kernel/state/layout.ts'
 import * as libc from '../../system/linux/libc.ts'
 import type { InterfaceIdentity } from '../../system/linux/links.ts'
+import { LOOPBACK_IFINDEX } from '../host/loopback-hook.ts'
 import { routeTo } from '../../system/linux/routes.ts'
 import { parseIpv4, parseMac } from '../../system/ip/bytes.ts'
 import { ipNumber, isIpv6Text, parseIpv6 } from '../../system/ip/ip-text.ts'
@@ -234,10 +235,14 @@ export class Delivery {
     this.table.state.view.setUint32(DELIVERY.isActive, 1, true)
   }
 
-  /** Sets this node's IPs, at most one per address family. */
-  setOwnAddresses(addresses: readonly string[]): void {
+  /**
+   * Sets this node's IPs, at most one per address family.
+   * @param areServed whether clients connect to the services at these IPs (node-IP mode)
+   */
+  setOwnAddresses(addresses: readonly string[], areServed = true): void {
     this.#own = addresses
     const { bytes, view } = this.table.state
+    view.setUint16(DELIVERY.servesOwn, Number(areServed), true)
     for (const isIpv6 of [false, true]) {
       const address = addresses.find((one) => isIpv6Text(one) === isIpv6)
       const at = familyAt(isIpv6)
@@ -325,6 +330,7 @@ export class Delivery {
       interfaces.find(({ isWgIngress }) => isWgIngress === true),
     )
     for (const [i, link] of nics.entries()) this.#writeLink(DELIVERY.links + i * LINK.bytes, link)
+    view.setUint32(DELIVERY.loopback + LINK.ifindex, LOOPBACK_IFINDEX, true)
     view.setUint32(DELIVERY.linkCount, nics.length, true)
     this.#links = { own: [own[0], own[1]], uplink, device: this.#links.device, all: interfaces }
   }

@@ -12,6 +12,7 @@ import { groupOf } from '../kernel/state/sorted-lists.ts'
 import type { NodePort } from '../linux/node-ports.ts'
 import { ANY_ADDRESS, ServiceIndex } from '../rules/service-index.ts'
 import type { SnapshotService } from '../snapshot.ts'
+import { Gate, type GateSettings } from './gates.ts'
 import { DELIVERY, ROUTE } from './layout.generated.ts'
 import { hasSample, Route, routeAt, SLOT_ROUTES } from './routes.ts'
 
@@ -34,6 +35,7 @@ export function isSharedSlot(slot: number): boolean {
 export interface ServicePort extends NodePort {
   /** The service's addresses, as in `SnapshotService`. Absent for all addresses. */
   addresses?: readonly number[]
+  gate?: GateSettings
 }
 
 export class ServiceSlots {
@@ -87,12 +89,17 @@ export class ServiceSlots {
       slots[i] = slot
       if (this.#free.delete(slot)) this.#reset(slot, methods[i])
     }
+    for (const [i, slot] of slots.entries()) if (!isSharedSlot(slot)) this.gateOf(slot).configure(ports[i]!.gate)
     this.#write(
       ports.flatMap(({ protocol, port, last = port, addresses = [ANY_ADDRESS] }, i) =>
         addresses.map((address) => entryOf(protocol, port, last, address, slots[i]!)),
       ),
     )
     return slots
+  }
+
+  gateOf(slot: number): Gate {
+    return new Gate(this.#state, slot)
   }
 
   /** Returns the slot of a port at an address, or 0 if it is not a service port. */
@@ -133,6 +140,7 @@ export class ServiceSlots {
   #reset(slot: number, methods: Uint8Array | undefined): void {
     const { bytes } = this.#state
     bytes.fill(0, routeAt(slot), routeAt(slot + 1))
+    this.gateOf(slot).configure(undefined)
     if (methods === undefined) return
     for (let index = 0; index < SLOT_ROUTES; index++) {
       for (const field of [ROUTE.entrance, ROUTE.keepsAlias]) {

@@ -9,8 +9,9 @@ import { Mapping } from '../kernel/loader/bpf-maps.ts'
 import { boottimeMs, close, interfaceIndex } from '../../system/linux/libc.ts'
 import { swap32 } from '../../system/ip/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../system/ip/ip-text.ts'
-import { type SocketTranslations, TCP_ESTABLISHED } from '../../system/sockets/local-sockets.ts'
+import { type SocketTranslations, TCP_ESTABLISHED, type WireTuple } from '../../system/sockets/local-sockets.ts'
 import { secondsOf } from './clock.ts'
+import { targetPortsOf } from './gates.ts'
 import { attachedMaps } from './filters.ts'
 import {
   DELIVERY,
@@ -33,7 +34,7 @@ export class TranslationTable implements SocketTranslations {
   /** The `delivery` eBPF map. */
   readonly state: Mapping
   readonly #buckets: Mapping
-  readonly #found = { destination: 0, clientPort: 0 }
+  readonly #found = { destination: 0, clientPort: 0, servicePort: 0 }
   #isClosed = false
 
   /**
@@ -65,37 +66,45 @@ export class TranslationTable implements SocketTranslations {
     return [this.#ownNumber(false), this.#ownNumber(true)].filter((number) => number !== 0)
   }
 
+  get targetPorts(): number[] {
+    return this.#isClosed ? [] : targetPortsOf(this.state)
+  }
+
   setClock(nowMs: number): void {
     this.state.view.setUint32(DELIVERY.now, secondsOf(nowMs), true)
   }
 
-  /** Returns a socket's original destination and client port. Also refreshes the entry to protect it from eviction. */
-  onWire(client: number, ports: number, state: number): { destination: number; clientPort: number } | undefined {
+  /** Returns a socket's original destination and ports. Also refreshes the entry to protect it from eviction. */
+  onWire(client: number, ports: number, state: number): WireTuple | undefined {
     const main = this.#isClosed ? -1 : this.#find(client, ports, 0)
     if (main < 0) return undefined
     const { view } = this.#buckets
     const found = this.#found
     found.destination = view.getUint32(main + TRANSLATION.destination)
     found.clientPort = view.getUint16(main + TRANSLATION.otherPort)
+    found.servicePort = view.getUint16(main + TRANSLATION.otherService) || ports & 0xffff
     this.#refresh(main, state)
-    if (found.clientPort === ports >>> 16) return found
-    const pointer = this.#find(client, withClientPort(ports, found.clientPort), NAT_POINTER, found.destination)
+    const wirePorts = ((found.clientPort << 16) | found.servicePort) >>> 0
+    if (wirePorts === ports >>> 0) return found
+    const pointer = this.#find(client, wirePorts, NAT_POINTER, found.destination)
     if (pointer >= 0) this.#refresh(pointer, state)
-    if ((this.#flags(main) & NAT_ALIAS) === 0) this.state.view.setUint32(DELIVERY.displacedAt, this.#now, true)
+    const isDisplaced = (this.#flags(main) & NAT_ALIAS) === 0 && found.servicePort === (ports & 0xffff)
+    if (isDisplaced) this.state.view.setUint32(DELIVERY.displacedAt, this.#now, true)
     return found
   }
 
   /**
-   * Returns the translated client port of a TCP flow, as the local socket sees it.
+   * Returns the translated ports of a TCP flow, as the local socket sees them.
    * @param ports in the flow table's format
    * @returns undefined if the flow has no entry
    */
-  localPortOf(client: number, destination: number, ports: number): number | undefined {
+  localPortsOf(client: number, destination: number, ports: number): number | undefined {
     if (this.#isClosed) return undefined
     const { view } = this.#buckets
     const pointer = this.#find(client, ports, NAT_POINTER, destination)
-    if (pointer >= 0) return view.getUint16(pointer + TRANSLATION.otherPort)
-    return this.#find(client, ports, 0, destination) < 0 ? undefined : ports >>> 16
+    if (pointer < 0) return this.#find(client, ports, 0, destination) < 0 ? undefined : ports
+    const servicePort = view.getUint16(pointer + TRANSLATION.otherService) || ports & 0xffff
+    return ((view.getUint16(pointer + TRANSLATION.otherPort) << 16) | servicePort) >>> 0
   }
 
   /** This node's IP for an address family, as a number and as 16 bytes. The number is 0 if there is no such address. */
@@ -186,23 +195,21 @@ export class TranslationTable implements SocketTranslations {
  */
 export function atSocket(
   connection: ProbedConnection,
-  table: Pick<TranslationTable, 'localPortOf' | 'ownAddress'> | undefined,
+  table: Pick<TranslationTable, 'localPortsOf' | 'ownAddress'> | undefined,
   nodeIps: readonly { address: string; inner: string }[],
 ): ProbedConnection {
   const { client, published, ports, ipv6 } = connection
   const nodeIp = nodeIps.find(({ inner }) => ipNumber(inner) === published)?.address
   const direct = nodeIp === undefined ? undefined : { number: ipNumber(nodeIp), bytes: parseIpv6(nodeIp) }
-  const localPort = connection.isRedirected ? undefined : table?.localPortOf(client, direct?.number ?? published, ports)
-  const own = direct ?? (localPort === undefined ? undefined : table?.ownAddress(ipv6 !== undefined))
+  const localPorts = connection.isRedirected
+    ? undefined
+    : table?.localPortsOf(client, direct?.number ?? published, ports)
+  const own = direct ?? (localPorts === undefined ? undefined : table?.ownAddress(ipv6 !== undefined))
   if (own === undefined) return connection
   return {
     ...connection,
     published: own.number,
-    ports: withClientPort(ports, localPort ?? ports >>> 16),
+    ports: localPorts ?? ports,
     ...(ipv6 && { ipv6: { client: ipv6.client, published: own.bytes! } }),
   }
-}
-
-function withClientPort(ports: number, clientPort: number): number {
-  return ((clientPort << 16) | (ports & 0xffff)) >>> 0
 }

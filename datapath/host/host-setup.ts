@@ -38,6 +38,7 @@ import { addFilters, releaseFilters } from './steering.ts'
 import { installArpSuppression, removeYieldTables, type Announced } from './arp-suppression.ts'
 import { createGuard, endForeignGuard } from './guard.ts'
 import { interfaceGone, LockedJournal, type HostContext, type HostLog } from './host-context.ts'
+import { removeLoopbackHook, setLoopbackHook } from './loopback-hook.ts'
 import { CLAMP_TABLE, RESET_TABLE, resetTables, suppressResets, removeTables, setTables } from './nft.ts'
 import { TableWriter } from './table-writer.ts'
 import { checkPlan, type HostPlan, type RoutePlan } from './plan.ts'
@@ -77,6 +78,8 @@ export interface HostSetupOptions {
    * datapath.
    */
   delivery?: Pick<Delivery, 'attach' | 'attachDevice' | 'suspend' | 'suspendIfDetached' | 'maps' | 'table'> | undefined
+  /** File descriptor of the eBPF datapath's program for `lo`. Absent with the TUN datapath. */
+  loopbackProgram?: number | undefined
   /** Search path for external commands, in PATH format. Defaults to the process's PATH plus the system directories. */
   path?: string
 }
@@ -317,6 +320,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
     if (steering) reversePaths?.follow(plan)
     const stale = steering ? await addFilters(context, plan, armGuard) : []
     if (steering) attachDelivery(plan)
+    if (steering) await setLoopbackHook(context, plan.hasLocalClients === true, options.loopbackProgram)
     // Anycast VIPs are added last, together with their routes.
     await addLoopbackAddresses(
       commands,
@@ -476,6 +480,7 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
             const { addresses, steered } = (await context.journal()).entries
             await createKernelArpFallback(commands).end([...addresses, ...steered])
           },
+          () => removeLoopbackHook(context),
           () => removeYieldTables(context),
           () => releaseAddresses(context, NOTHING),
           async () => releaseAnycast(context, NOTHING, await readInterfaces(commands)),

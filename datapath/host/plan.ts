@@ -69,6 +69,8 @@ export interface HostPlan {
    * (port-filter.ts). Alias addresses are not filtered. At `ownAddresses`, the filter covers only `nodePorts`.
    */
   openPorts?: readonly OpenPort[]
+  /** Whether some service places the connections that this host's own programs open to a VIP. */
+  hasLocalClients?: true
 }
 
 /** Maximum number of VIPs. Each VIP adds one comparison for every ingress frame; see tc.ts. */

@@ -191,7 +191,7 @@ export async function interfacesWithoutQdisc<T extends { name: string }>(
 }
 
 /** Reads the type of filter qdisc (`clsact` or `ingress`) of each interface. */
-async function readQdiscs(commands: Commands): Promise<Map<string, string>> {
+export async function readQdiscs(commands: Commands): Promise<Map<string, string>> {
   // Parse the text output: some tc versions print invalid JSON if an interface has an hfsc qdisc.
   const listing = await commands.run('tc', ['qdisc', 'show'])
   const found = listing.matchAll(/^qdisc (clsact|ingress) \S+ dev (\S+)/gmu)

@@ -86,6 +86,8 @@ const ATTACHMENTS_MAX = 16
 const OWN_MAX = 2 * ATTACHMENTS_MAX
 /** Maximum entries in `services`. Older versions reject a longer list. */
 export const PORT_SERVICES_MAX = 64
+/** Maximum entries in `roles`, which then take 1 KiB. */
+export const ROLES_MAX = 64
 const NAME_MAX = 63
 /** Limits for `configured`: number of keys, key length and value length. */
 const CONFIGURED_MAX = 16
@@ -198,6 +200,7 @@ export function wrongField(
     labels: (v) => v === undefined || isLabels(v),
     offers: (v) => v === undefined || isOffers(v),
     unservedOffers: (v) => v === undefined || (isArrayOf(v, UNSERVED_MAX, isUnserved) && v.every(isOfferedService)),
+    roles: (v) => v === undefined || isArrayOf(v, ROLES_MAX, isRole),
     unserved: (v) => v === undefined || isArrayOf(v, UNSERVED_MAX, isUnserved),
     routesIpv6: (v) => v === undefined || typeof v === 'boolean',
     restores: (v) => v === undefined || typeof v === 'boolean',
@@ -321,6 +324,7 @@ function freezeRecord(map: MemberRecord): MemberRecord {
     ...(map.unservedOffers !== undefined && {
       unservedOffers: frozenList(map.unservedOffers, (one) => ({ ...freezeUnserved(one), id: one.id })),
     }),
+    ...(map.roles !== undefined && { roles: frozenList(map.roles, ([id, term]) => [id, term] as const) }),
     ...(map.routesIpv6 === true && { routesIpv6: true }),
     ...(map.restores === true && { restores: true }),
     ...(map.encryption !== undefined && { encryption: freezeEncryption(map.encryption) }),
@@ -359,4 +363,8 @@ function flat(text: string): string {
 
 function frozenList<T>(list: T[], copy: (item: T) => T): T[] {
   return Object.freeze(list.map((item) => Object.freeze(copy(item)))) as T[]
+}
+
+function isRole(value: unknown): value is [number, number] {
+  return Array.isArray(value) && value.length === 2 && value.every((one) => isInteger(one, 0, Number.MAX_SAFE_INTEGER))
 }

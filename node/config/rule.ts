@@ -52,3 +52,13 @@ export function repeated<Item>(
   }
   return problems
 }
+
+/** Builds a rule that checks each service separately. Paths are relative to the service. */
+export function eachService(
+  rule: (service: NonNullable<Sections['services']>[number], sections: Sections) => RuleProblem[],
+): Rule {
+  return (sections) =>
+    (sections.services ?? []).flatMap((service, index) =>
+      rule(service, sections).map((problem) => ({ ...problem, path: ['services', index, ...problem.path] })),
+    )
+}

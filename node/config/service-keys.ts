@@ -23,7 +23,7 @@ const check = a.section({
       '`command` exits with 0. `missing`: never passes; `dpr join` writes it for a check that it cannot copy',
   }),
   port: key(a.integer(1, 65_535).optional(), {
-    otherwise: "the service's first port",
+    otherwise: "`targetPort`, or the service's first port",
     is: 'port to check. Required for a TCP check of a UDP service, and for a UDP check of a TCP service',
   }),
   halfOpen: key(a.flag.optional(), {
@@ -118,6 +118,32 @@ const service = a.service({
   nodes: key(some('node names or `KEY=VALUE` labels', NODES_MAX, a.selector, '[web1, role=mail]'), {
     otherwise: 'all nodes',
     is: 'the nodes that run the service. All other nodes redirect its connections, and never serve them',
+  }),
+  backups: key(some('node names or `KEY=VALUE` labels', NODES_MAX, a.selector, '[web3]'), {
+    otherwise: 'none',
+    is: 'nodes that serve only while no other node of the service is healthy. Without `nodes`, all others are regular nodes',
+  }),
+  mode: key(a.oneOf(['single-primary', 'active-passive']).optional(), {
+    otherwise: 'connections are balanced',
+    is:
+      '[one node gets all connections](../primary.md). `single-primary`: the node whose check passes. ' +
+      '`active-passive`: the first healthy node in the order of `nodes`, and then of `backups`',
+  }),
+  failback: key(a.flag.optional(), {
+    otherwise: '`true`',
+    is: 'with `backups` or `active-passive`: whether a recovered node takes the new connections back',
+  }),
+  failClosed: key(a.flag.optional(), {
+    otherwise: '`true` with `single-primary`, otherwise `false`',
+    is: 'only nodes whose `check` passes get connections. If there is none, clients are refused. Needs the eBPF datapath',
+  }),
+  onMarkedDown: key(a.oneOf(['shutdown-sessions', 'keep-sessions']).optional(), {
+    otherwise: '`shutdown-sessions` with `single-primary`, otherwise `keep-sessions`',
+    is: "`shutdown-sessions`: reset a node's open TCP connections when its `check` fails",
+  }),
+  targetPort: key(a.integer(1, 65_535).optional(), {
+    otherwise: 'the service port',
+    is: "the server's TCP port at the node IP, to which the backend node translates `port`. Needs the eBPF datapath",
   }),
   policy: key(a.oneOf(POLICY_NAMES).optional(), {
     otherwise: "the cluster's policy",

@@ -1,8 +1,10 @@
 /** Validation rules for `services`: ports, VIPs, limits and health checks. */
 import { readEndpoint } from '../../gossip/endpoint.ts'
 import { formatPortRange, hasPort, nameOfEntry, overlaps, portsOfEntry, type PortRange } from './ports.ts'
+import { PRIMARY_RULES } from './primary-rules.ts'
 import {
   blockContains,
+  eachService,
   EVERYWHERE,
   repeated,
   type KeyPath,
@@ -20,7 +22,19 @@ export const FRONTENDS_MAX = 8_192
 export const PREFIXES_MAX = 16_384
 /** NAT mode is frozen at the features and limits of the version that introduced it. */
 const NAT_SERVICES_MAX = 64
-const NOT_WITH_NAT = ['ports', 'vips', 'nodes', 'affinity', 'allow', 'deny'] as const
+const NOT_WITH_NAT = [
+  'ports',
+  'vips',
+  'nodes',
+  'affinity',
+  'allow',
+  'deny',
+  'backups',
+  'mode',
+  'failClosed',
+  'onMarkedDown',
+  'targetPort',
+] as const
 
 type ServiceEntry = NonNullable<Sections['services']>[number]
 
@@ -39,14 +53,6 @@ function frontendsOf(services: Sections['services'] = []): Frontend[] {
       return { service, index, range, path }
     }),
   )
-}
-
-/** Builds a rule that checks each service separately. Paths are relative to the service. */
-function eachService(rule: (service: ServiceEntry, sections: Sections) => RuleProblem[]): Rule {
-  return (sections) =>
-    (sections.services ?? []).flatMap((service, index) =>
-      rule(service, sections).map((problem) => ({ ...problem, path: ['services', index, ...problem.path] })),
-    )
 }
 
 const portOrPorts = eachService(({ port, ports }) => {
@@ -280,4 +286,5 @@ export const SERVICE_RULES: readonly Rule[] = [
   natHasPlainPorts,
   checksFit,
   checksAreComplete,
+  ...PRIMARY_RULES,
 ]

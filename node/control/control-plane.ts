@@ -33,7 +33,7 @@ import type { RecordedEvent } from '../event-log.ts'
 import type { FlowHandoff } from '../handoff/flow-handoff.ts'
 import type { OwnLoad } from '../health/own-load.ts'
 import { awaitsMembersMs } from '../members/members-file.ts'
-import { RecordPublisher } from '../members/record-publisher.ts'
+import { RecordPublisher, type RecordPublisherOptions } from '../members/record-publisher.ts'
 import type { MeterAccess } from '../requests/own-requests.ts'
 import { RequestBalancer } from '../requests/request-balancer.ts'
 import { SlotAssigner } from '../routing/slots.ts'
@@ -97,6 +97,7 @@ export interface ControlPlaneOptions {
   leases: RestartLeases
   /** Whether the operator had drained this node before the daemon restarted. */
   drained?: boolean
+  verdicts?: RecordPublisherOptions['verdicts']
   /**
    * File that stores the node indices. Flow entries refer to nodes by index and stay in the datapath during a daemon
    * restart, so the next daemon must use the same indices.

@@ -43,6 +43,8 @@ import { Saver } from '../files/saver.ts'
 import { loadOrCreateIdentity } from '../members/identity-file.ts'
 import { createLogger, type Logger } from '../log.ts'
 import { escapeInvisible } from '../text.ts'
+import { Programs } from '../../datapath/kernel/programs.ts'
+import { advertisedOf, readVerdicts } from '../primary/verdict-file.ts'
 import { ownRecord, STARTING } from '../state/own-record.ts'
 import { redirectedFlows } from '../state/successors.ts'
 import { raisePriority } from '../process/priority.ts'
@@ -300,6 +302,7 @@ class Daemon {
     const recordBy = (by: Config) =>
       ownRecord(by, reloader.services.current.table, attachments, readBootId(), {
         ...STARTING,
+        ...advertisedOf(readVerdicts(config.runtimeDirectory, readBootId())),
         wireguardKey: mesh?.publicKeyBefore,
       })
     // Hosts at different providers may have the same private IP, so do not publish the node IP until the public IP is
@@ -367,8 +370,10 @@ class Daemon {
       delivery?.close()
     }
     undo.add('classifier', closeClassifier, closeClassifier, true)
+    const loopbackProgram = classifier instanceof Programs && delivery ? classifier.fd('dpr_loopback') : undefined
+    const { device } = config.datapath
     const host =
-      early?.host ?? createHostSetup({ runtimeDirectory, device: config.datapath.device, log, classifier, delivery })
+      early?.host ?? createHostSetup({ runtimeDirectory, device, log, classifier, delivery, loopbackProgram })
     const parts = makeParts({
       reloader,
       attachments,

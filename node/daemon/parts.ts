@@ -31,6 +31,9 @@ import { rendezvous } from '../state/name-hashes.ts'
 import { type Drain, DrainedFile } from '../deploy/drain.ts'
 import type { ServiceDrain } from '../deploy/service-drain.ts'
 import { PinnedClients } from '../affinity/pinned-clients.ts'
+import type { ServiceGates } from '../primary/service-gates.ts'
+import { advertisedOf, readVerdicts } from '../primary/verdict-file.ts'
+import { makeGates } from './gates.ts'
 import { makeDrain } from './maintenance.ts'
 import type { EarlyStart } from './early-start.ts'
 import type { EventLog } from '../event-log.ts'
@@ -92,6 +95,7 @@ export interface DaemonParts {
   deploys: Deploys
   weights: Weights
   health: HealthWatch
+  gates: ServiceGates
   handoff: FlowHandoff
   stranded: StrandedConnections
   failover: FailoverRunner
@@ -145,6 +149,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     () => pins.close(),
     () => pins.leave(),
   )
+  const inherited = readVerdicts(runtimeDirectory, bootId)
   const control: ControlPlane = new ControlPlane({
     config,
     services: reloader.services,
@@ -160,6 +165,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     pins,
     leases,
     drained: drainedSince !== undefined,
+    verdicts: advertisedOf(inherited),
     indexFile,
     mesh,
     asker: { neighbours, ping: new HostPing() },
@@ -194,6 +200,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   const health: HealthWatch = new HealthWatch({
     deliversToOwnAddress: (service, isIpv6) => deliveryWatch?.ownAddressFor(service, isIpv6),
     completedHandshakes: (service, isIpv6) => deliveryWatch?.answered(service, isIpv6) ?? 0,
+    lastVerdict: (service, isIpv6) => gates.lastVerdict(service, isIpv6),
     config,
     services: reloader.services.current.table,
     control,
@@ -205,6 +212,19 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     note: (event) => book.note(event),
   })
   undo.add('health checks', () => health.stop())
+  const isStopping = () => exits.request?.exit === 'stop'
+  const gates: ServiceGates = makeGates({
+    control,
+    choice,
+    health,
+    inherited,
+    bootId,
+    isStopping,
+    undo,
+    book,
+    log,
+    warnings,
+  })
   const isExiting = () => exits.request !== undefined
   const deploys = new Deploys({
     ...stored,
@@ -305,6 +325,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     deploys,
     weights,
     health,
+    gates,
     handoff,
     stranded,
     failover,

@@ -22,6 +22,7 @@ import type { Metrics } from '../api/metrics.ts'
 import { smallestMtu } from '../links/own-links.ts'
 import type { DeliveryWatch } from '../delivery/delivery-watch.ts'
 import type { ServiceDrain } from '../deploy/service-drain.ts'
+import type { ServiceGates } from '../primary/service-gates.ts'
 import type { DnsUpdates } from '../dns/dns-updates.ts'
 import { RELEASE_EVERY_MS, releaseMemory, ReleaseSchedule } from '../process/memory.ts'
 import type { ResourceWatch } from './resources.ts'
@@ -54,6 +55,7 @@ export interface RoundsParts {
   privateNetwork: PrivateNetwork
   metrics: Pick<Metrics, 'observeLate'>
   health: Pick<HealthWatch, 'tick'>
+  gates: Pick<ServiceGates, 'tick'>
   handoff: Pick<FlowHandoff, 'tick'>
   stranded: Pick<StrandedConnections, 'follow'>
   deliveryWatch: Pick<DeliveryWatch, 'tick'> | undefined
@@ -173,7 +175,7 @@ export class Rounds {
 
 /** Returns the task that watches deadlines, interfaces and loads. Most calls find nothing to do. */
 function fastLoop(parts: RoundsParts, follow: () => void): () => void {
-  const { control, failover, cluster, metrics, health, interfaces, deliveryWatch } = parts
+  const { control, failover, cluster, metrics, health, gates, interfaces, deliveryWatch } = parts
   let dueMs = Infinity
   return () => {
     const nowMs = boottimeMs()
@@ -185,6 +187,7 @@ function fastLoop(parts: RoundsParts, follow: () => void): () => void {
       cluster.setAttachments(attachments)
     }
     health.tick()
+    gates.tick()
     if (control.tick()) deliveryWatch?.tick(nowMs)
     follow()
     failover.tick()

@@ -15,6 +15,7 @@ import { readStored } from '../../system/files/stored-file.ts'
 import { CONTROL_SOCKET } from '../api/control-client.ts'
 import { forgetDatapath } from './datapath-file.ts'
 import { removePinnedClients } from '../affinity/pinned-clients.ts'
+import { writeVerdicts } from '../primary/verdict-file.ts'
 import { openSockets, DrainedFile } from '../deploy/drain.ts'
 import { NodeError, errnoOf } from '../errors.ts'
 import { acquireSingleInstance, isInstanceAlive } from '../process/single-instance.ts'
@@ -113,6 +114,7 @@ export async function undoStoppedHost(runtimeDirectory: string, log: HostLog, bu
   await clients.forget()
   new DrainedFile(runtimeDirectory, '').write(undefined)
   removePinnedClients(runtimeDirectory)
+  writeVerdicts(runtimeDirectory, '', [])
   await new MemberIndexFile(runtimeDirectory, '').remove()
   forgetDatapath(runtimeDirectory)
   await removeHalfWritten(runtimeDirectory).catch(() => undefined)

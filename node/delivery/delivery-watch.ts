@@ -98,16 +98,20 @@ export class DeliveryWatch {
       this.#watched.clear()
       if (hadFaults) this.#options.setFaults([])
     }
-    // Enable address translation only if this host accepts an alias address. Once enabled, translation stays on,
-    // because connections may outlive their alias address.
-    if (this.#own.length === 0 && (accepted === this.#withoutAlias || !accepted.some(isAliasAddress))) {
+    // Enable address translation only if this host accepts an alias address, or a service has a gate. Once enabled,
+    // translation stays on, because connections may outlive both.
+    if (
+      this.#own.length === 0 &&
+      !table.hasGates &&
+      (accepted === this.#withoutAlias || !accepted.some(isAliasAddress))
+    ) {
       this.#withoutAlias = accepted
       return
     }
     const own = [isPlaceholder(nodeAddress) ? [] : nodeAddress, nodeAddressIpv6 ?? []].flat()
     if (own.join() === this.#own.join()) return
     this.#own = own
-    delivery.setOwnAddresses(own)
+    delivery.setOwnAddresses(own, config.publishNodeAddress === true)
   }
 
   /**

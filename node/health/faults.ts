@@ -8,6 +8,7 @@
  */
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { UNSERVED_MAX } from '../../gossip/members/unserved-fields.ts'
+import { hasGate } from '../config/gates.ts'
 import { someOf } from '../format.ts'
 import type { Serving } from '../services/advertised.ts'
 import type { CheckStatus } from './health-checks.ts'
@@ -37,7 +38,7 @@ export function missingCheckFaults(services: readonly Pick<Service, 'name' | 'ch
  * @param accepted service addresses that this host accepts
  */
 export function servingOf(
-  services: readonly (OwnService & Pick<Service, 'vips'>)[],
+  services: readonly (OwnService & Pick<Service, 'vips' | 'mode' | 'failClosed'>)[],
   accepted: readonly string[],
   checks: readonly Pick<CheckStatus, 'service' | 'address' | 'health'>[],
   faults: readonly Fault[],
@@ -58,7 +59,10 @@ export function servingOf(
       vips === undefined ? everywhere : byFamily(vips.filter((vip) => everywhere.some((some) => some.has(vip))))
     const to6 = ipv6.size === 0 ? undefined : familyOf(ipv6, found, wrong)
     // A service with only IPv6 VIPs must not appear healthy for lack of IPv4 results.
-    const to4 = vips !== undefined && ipv4.size === 0 && to6 ? { ...to6, refused: [] } : familyOf(ipv4, found, wrong)
+    const to4 =
+      (vips !== undefined || hasGate(one)) && ipv4.size === 0 && to6
+        ? { ...to6, refused: [] }
+        : familyOf(ipv4, found, wrong)
     health.set(service, to4.worst)
     if (to6 !== undefined) ipv6Health.set(service, to6.worst)
     const addresses = [...to4.refused, ...(to6?.refused ?? [])]

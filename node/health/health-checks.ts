@@ -15,6 +15,8 @@ import { serviceName, worstOf, type Health, type OwnService } from '../services/
 export interface CheckedService extends OwnService {
   /** Health check settings. A service without a check is considered healthy. */
   readonly check?: CheckSpec | undefined
+  /** Set if the check connects to the node IP, whichever service address it stands for. */
+  readonly isAtNodeIp?: true
 }
 
 export interface HealthChange {
@@ -57,6 +59,8 @@ export interface HealthChecksOptions {
   /** Per-node seed for the jitter, such as the node id, so that nodes do not check in lockstep. */
   seed: string
   onChange: (change: HealthChange) => void
+  /** Returns the state of a new check before its first result, if it is not the usual one. */
+  initial?: (service: string, isIpv6: boolean) => Pick<CheckState, 'health' | 'isInherited'> | undefined
 }
 
 interface Check {
@@ -83,6 +87,7 @@ export class HealthChecks {
   readonly #run: RunServiceCheck
   readonly #seed: string
   readonly #onChange: (change: HealthChange) => void
+  readonly #initial: HealthChecksOptions['initial']
   #services: readonly CheckedService[]
   /** Checks by service and address. */
   #checks = new Map<string, Check>()
@@ -94,7 +99,8 @@ export class HealthChecks {
   #health: [ReadonlyMap<string, Health>, ReadonlyMap<string, Health>] | undefined
   #results = { passed: 0, failed: 0, refused: 0, unknown: 0 }
 
-  constructor({ services, run, seed, onChange }: HealthChecksOptions) {
+  constructor({ services, run, seed, onChange, initial }: HealthChecksOptions) {
+    this.#initial = initial
     this.#services = services
     this.#run = run
     this.#seed = seed
@@ -167,6 +173,11 @@ export class HealthChecks {
       .map(({ service, address, state: { health } }) => ({ service, address, health }))
   }
 
+  /** Whether every check of a service has a result. */
+  isTested(name: string): boolean {
+    return this.#checks.values().every(({ service, state }) => service !== name || state.tested)
+  }
+
   /** Returns the number of results by outcome, for metrics. */
   results(): Readonly<Record<CheckResult['outcome'], number>> {
     return { ...this.#results }
@@ -188,7 +199,9 @@ export class HealthChecks {
       const spec = service.check!
       const all = this.#addressesOf(service)
       if (!chosen.has(all)) chosen.set(all, addressesToCheck(this.#announced, all, announcedMax))
-      for (const address of spec.type === 'program' ? firstOfEachFamily(chosen.get(all)!) : chosen.get(all)!) {
+      for (const address of spec.type === 'program' || service.isAtNodeIp
+        ? firstOfEachFamily(chosen.get(all)!)
+        : chosen.get(all)!) {
         const key = `${serviceName(service)} ${service.protocol}/${service.port} ${address}`
         const old = known.get(key)
         if (old !== undefined && (old.spec === spec || JSON.stringify(old.spec) === JSON.stringify(spec))) {
@@ -198,7 +211,8 @@ export class HealthChecks {
         }
         // A new check, for example on another address, inherits the service's known health until its first result.
         const health = before[isIpv6Text(address) ? 1 : 0].get(serviceName(service)) ?? 'healthy'
-        this.#checks.set(key, this.#newCheck(service, spec, address, { ...untested(nowMs), health }))
+        const initial = this.#initial?.(serviceName(service), isIpv6Text(address))
+        this.#checks.set(key, this.#newCheck(service, spec, address, { ...untested(nowMs), health, ...initial }))
       }
     }
     for (const { running } of known.values()) running?.abort()
@@ -331,6 +345,8 @@ export type CheckResult =
 export interface CheckState {
   readonly health: Health
   readonly tested: boolean
+  /** Whether `health` is the verdict of an earlier check, so that `rise` and `fall` apply to the first result too. */
+  readonly isInherited?: boolean
   /**
    * Time of the last health change, on the caller's clock. Before the first result, the time at which the state was
    * created.
@@ -379,7 +395,8 @@ export function afterResult(
   const found = FOUND[result.outcome]
   const why = result.outcome === 'passed' ? undefined : result.why
   const settled = { health: found, tested: true, sinceMs: nowMs, why, leaning: undefined, streak: 0 }
-  if (!state.tested) return settled
+  if (!state.tested)
+    return state.isInherited ? afterResult({ ...state, tested: true }, result, { rise, fall }, nowMs) : settled
   if (found === state.health) return { ...state, why, leaning: undefined, streak: 0 }
   // For a healthy server, both timeouts and refusals count toward `fall`. For an unhealthy server, the count restarts
   // whenever the type of result changes.

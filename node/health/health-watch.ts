@@ -31,7 +31,8 @@ import { followingRedirects } from './redirected-check.ts'
 import { checkRunner } from './run-check.ts'
 import { addressLookup, listeningPorts, localServices, type AddressesOf } from './service-addresses.ts'
 import { serviceCheckRunner } from './service-check.ts'
-import { serviceName, type Health, type OwnService, type Service } from '../services/service.ts'
+import { failsClosed, hasGate } from '../config/gates.ts'
+import { runsOn, serviceName, type Health, type OwnService, type Service } from '../services/service.ts'
 import { WebCheck } from './web-check.ts'
 import type { Serving } from '../services/advertised.ts'
 import type { ServiceTable } from '../services/table.ts'
@@ -61,6 +62,8 @@ export interface HealthWatchOptions {
   deliversToOwnAddress?: (service: OwnService, isIpv6: boolean) => string | undefined
   /** Returns the number of handshakes that real clients have completed with the local server. Only increases matter. */
   completedHandshakes?: (service: OwnService, isIpv6: boolean) => number
+  /** Returns the verdict from which a new check of a service with a gate continues. */
+  lastVerdict?: (service: Service, isIpv6: boolean) => Health | undefined
   /** Records an event in the event log without writing a log line. */
   note: (event: RecordedEvent) => void
 }
@@ -143,6 +146,12 @@ export class HealthWatch {
       }),
       seed: id,
       onChange: (change) => this.#reportChange(change),
+      initial: (name, isIpv6) => {
+        const service = this.#gated(name)
+        const health = service && options.lastVerdict?.(service, isIpv6)
+        if (health !== undefined) return { health, isInherited: true }
+        return service && failsClosed(service) ? { health: 'failing' } : undefined
+      },
     })
   }
 
@@ -202,9 +211,26 @@ export class HealthWatch {
    * unless the server listens only on the alias address.
    */
   readonly #destinationsOf = (service: OwnService, address: string): [string] | [string, string] => {
+    // At a VIP, a connection from this host could reach another node.
+    if (this.#gated(serviceName(service)))
+      return [isIpv6Text(address) ? (this.#config.nodeAddressIpv6 ?? '::1') : this.#config.nodeAddress]
     const served = this.#served(address)
     const own = isAliasAddress(served) ? this.#deliversToOwnAddress(service, isIpv6Text(served)) : undefined
     return own === undefined ? [served] : [own, served]
+  }
+
+  #gated(name: string): Service | undefined {
+    const service = this.#table.hasGates ? this.#table.all[this.#table.placeOf(name)] : undefined
+    return service && hasGate(service) ? service : undefined
+  }
+
+  /** Returns the health that this node advertises for a service, and whether this daemon has checked it. */
+  verdictOf(service: Service, isIpv6: boolean): { health: Health; isTested: boolean } {
+    const { name } = service
+    const ipv4 =
+      this.#serving.health.get(name) ?? (failsClosed(service) || !runsOn(service, this.#config) ? 'failing' : 'healthy')
+    const health = isIpv6 ? (this.#serving.ipv6Health.get(name) ?? ipv4) : ipv4
+    return { health, isTested: this.#checks.isTested(name) }
   }
 
   /** Scans for listeners on the addresses that no health check covers. */
@@ -362,13 +388,20 @@ export function checkedServices(
   services: ServiceTable,
 ): CheckedService[] {
   const { names } = config
-  return localServices(config, services).map(({ name, protocol, port, check }) => {
+  return localServices(config, services).map((service) => {
+    const { name, protocol, port, check } = service
     if (check === undefined || check.type === 'missing') return { name, protocol, port }
     const siteName = check.type === 'web' ? names?.records.find((name) => !name.startsWith('*')) : undefined
     const { type, path = '/', host = siteName, statuses, insecure = false, ca, send, expect, ...others } = check
     const payloads = { sendHex: hexOf(send, check.sendHex), expectHex: hexOf(expect, check.expectHex) }
     const authority = ca === undefined ? undefined : readCaFile(ca)
-    return { name, protocol, port, check: { type, path, host, statuses, insecure, authority, ...others, ...payloads } }
+    return {
+      name,
+      protocol,
+      port,
+      ...(hasGate(service) && { isAtNodeIp: true }),
+      check: { type, path, host, statuses, insecure, authority, ...others, ...payloads },
+    }
   })
 }
 

@@ -30,6 +30,8 @@ export interface RecordPublisherOptions {
   membership: Pick<Membership, 'setRecord'>
   /** Whether the operator had drained this node before the daemon restarted. */
   drained: boolean
+  /** What the previous daemon advertised for the services that have a gate. */
+  verdicts?: Pick<OwnState, 'health' | 'ipv6Health' | 'terms'> | undefined
   /** Public key of the WireGuard device, if there is one. */
   wireguardKey?: string | undefined
   /** Whether IPv6 clients are reachable through these interfaces or through a default route. */
@@ -62,7 +64,7 @@ export class RecordPublisher {
     this.#services = services
     this.#config = config
     this.#attachments = attachments
-    this.#own = { ...STARTING, drained, wireguardKey }
+    this.#own = { ...STARTING, ...options.verdicts, drained, wireguardKey }
   }
 
   get config(): Config {
@@ -160,6 +162,11 @@ export class RecordPublisher {
   setDrainedServices(drainedServices: DrainedServices): void {
     if (isDeepStrictEqual(drainedServices, this.#own.drainedServices ?? { paused: [], withdrawn: [] })) return
     this.#publishChange({ drainedServices })
+    this.#options.changed()
+  }
+
+  setTerms(terms: ReadonlyMap<string, number>): void {
+    this.#publishChange({ terms })
     this.#options.changed()
   }
 

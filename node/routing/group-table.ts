@@ -1,9 +1,11 @@
 /** Computes the routing table of one service group, in the datapath's format. Pure. */
 import { isDeepStrictEqual } from 'node:util'
 import type { SnapshotTable } from '../../datapath/snapshot.ts'
+import { selectedNodes, withSelection } from '../../policy/selection.ts'
 import { loadThreshold, servicePolicy } from '../../policy/service-policy.ts'
 import type { PolicyMember, PolicySettings, PolicyView, RoutingTable } from '../../policy/types.ts'
 import { RING_SLOTS_MAX } from '../constants.ts'
+import type { ClusterState, KnownMember } from '../state/cluster-state.ts'
 import type { Restriction } from '../state/inputs.ts'
 import type { ServiceGroup } from '../state/service-state.ts'
 
@@ -32,13 +34,34 @@ export interface GroupTable {
 }
 
 /** Returns the policy's input for a group. */
-export function viewOf({ group, restrictions }: RestrictedGroup, view: PolicyView, nowMs: number): PolicyView {
+export function viewOf(restricted: RestrictedGroup, view: PolicyView, nowMs: number): PolicyView {
+  const whole = wholeView(restricted, view, nowMs)
+  return restricted.group.selection ? withSelection(whole, restricted.group.selection) : whole
+}
+
+/** Returns the nodes that get the new flows of a group with a selection: its primary, active or regular nodes. */
+export function selectedOf(
+  { known, nowMs }: Pick<ClusterState, 'known' | 'nowMs'>,
+  group: ServiceGroup,
+): KnownMember[] {
+  if (group.selection === undefined) return []
+  const { members } = wholeView(
+    { group, restrictions: undefined },
+    { members: known.map(({ policy }) => policy) },
+    nowMs,
+  )
+  const indices = new Set(selectedNodes(members, group.selection).map(({ index }) => index))
+  return known.filter(({ index }) => indices.has(index))
+}
+
+function wholeView({ group, restrictions }: RestrictedGroup, view: PolicyView, nowMs: number): PolicyView {
   const members = view.members.map((member): PolicyMember => {
     const backend = group.backends.get(member.index)
     const own: PolicyMember = { ...member, health: backend?.health ?? 'refused' }
     if (backend !== undefined) own.eligibleForMs = Math.min(member.eligibleForMs, nowMs - backend.sinceMs)
     if (backend?.share !== undefined) own.fixedShare = backend.share
     if (backend?.endpoints !== undefined) own.endpoints = backend.endpoints
+    if (backend?.role !== undefined) own.role = backend.role
     if (restrictions?.has(member.id)) own.share = restrictions.get(member.id)!.share
     return own
   })
@@ -63,7 +86,7 @@ export function groupTable(restricted: RestrictedGroup, inputs: TableInputs, bef
   const known = before?.table
   const table: SnapshotTable = {
     ...options,
-    ...(group.isRemote && { isRemote: true }),
+    ...(view.isRemote && { isRemote: true }),
     ...(view.isLive && settings.name !== 'above-average' && { ignoresLoad: true }),
     ring: slotsOf(ring, known?.ring),
     fallback: slotsOf(fallback, known?.fallback),

@@ -48,6 +48,7 @@ function hasSameState(a: PolicyMember, b: PolicyMember): boolean {
     a.capacityFlows === b.capacityFlows &&
     a.served === b.served &&
     a.forwarding === b.forwarding &&
+    a.isLeased === b.isLeased &&
     a.isDistant === b.isDistant
   )
 }

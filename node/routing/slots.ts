@@ -1,6 +1,7 @@
 /** Gives each port and port range of each service a slot (datapath/delivery/service-slots.ts). */
 import type { ServiceSlots } from '../../datapath/delivery/service-slots.ts'
 import { ipNumber } from '../../system/ip/ip-text.ts'
+import { failsClosed, hasGate } from '../config/gates.ts'
 import { toNodePort } from '../services/node-ports.ts'
 import { runsOn, type Selectable, type Service } from '../services/service.ts'
 import type { StoredServices } from '../services/store.ts'
@@ -23,13 +24,15 @@ export class SlotAssigner {
   update({ table, backends }: StoredServices, self: Selectable): Slots {
     if (table === this.#table || this.#slots === undefined) return this.#assigned
     this.#table = table
-    // This node's own services come first, in case the slots run out.
+    // Services with a gate and then this node's own services come first, in case the slots run out.
     const own = table.all.filter((service, place) => runsOn(service, self, backends[place]))
-    const services = [...new Set([...own, ...table.all])]
+    const services = [...new Set([...table.all.filter(hasGate), ...own, ...table.all])]
     const slots = this.#slots.assign(
-      services.flatMap(({ protocol, ports, vips }) => {
-        const addresses = vips?.map(ipNumber)
-        return ports.map((range) => ({ ...toNodePort(protocol, range), ...(addresses && { addresses }) }))
+      services.flatMap((service) => {
+        const { protocol, ports, vips, targetPort } = service
+        const addresses = vips && { addresses: vips.map(ipNumber) }
+        const gate = hasGate(service) && { gate: { failsClosed: failsClosed(service), targetPort } }
+        return ports.map((range) => ({ ...toNodePort(protocol, range), ...addresses, ...gate }))
       }),
     )
     return (this.#assigned = new Map(services.map((service) => [service, slots.splice(0, service.ports.length)])))

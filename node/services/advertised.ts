@@ -18,21 +18,24 @@ import {
   type Offer,
 } from '../../gossip/offers.ts'
 import type { MemberRecord, ServiceRecord, UnservedRecord } from '../../gossip/types.ts'
+import { failsClosed, hasGate, needsEnforcement } from '../config/gates.ts'
 import { mergePorts } from '../config/ports.ts'
 import { isGossiped, isPlainPort, runsOn, serviceName, singlePorts, worstOf, type Backends } from './service.ts'
 import type { Health, OwnService, Selectable, Service } from './service.ts'
 import type { StoredServices } from './store.ts'
 
-/** Health of this node's services by name. A service without an entry is healthy. */
+/** Health of this node's services by name. A service without an entry is healthy, unless it fails closed. */
 export interface Serving {
   /** Worst health across the IPv4 addresses. */
   health: ReadonlyMap<string, Health>
   ipv6Health: ReadonlyMap<string, Health>
   /** Services that refuse connections on only some addresses. */
   unserved: readonly (UnservedRecord & OwnService)[]
+  /** This node's claims to be the active node of a service (../primary/roles.ts). */
+  terms?: ReadonlyMap<string, number>
 }
 
-type ServiceFields = Pick<MemberRecord, 'services' | 'unserved' | 'offers' | 'unservedOffers'>
+type ServiceFields = Pick<MemberRecord, 'services' | 'unserved' | 'offers' | 'unservedOffers' | 'roles'>
 export type ServingRecord = ServiceFields & Selectable
 
 /**
@@ -49,7 +52,9 @@ export function advertise(
 ): ServiceFields {
   const stated = services.filter(isGossiped).map((service) => {
     const runs = runsOn(service, node) && !withdrawn.includes(service.name)
-    const health = runs ? (serving.health?.get(service.name) ?? 'healthy') : 'refused'
+    const health = runs
+      ? (serving.health?.get(service.name) ?? (failsClosed(service) ? 'failing' : 'healthy'))
+      : 'refused'
     const ipv6 = runs ? (serving.ipv6Health?.get(service.name) ?? health) : 'refused'
     const partly = runs ? serving.unserved?.find((one) => serviceName(one) === service.name) : undefined
     return { service, runs, health, ipv6, partly }
@@ -59,13 +64,17 @@ export function advertise(
     return { ...hashesOf(service), runs, health, ipv6, ...(share !== undefined && { share: toThousandths(share) }) }
   })
   const ports = stated
-    .filter(({ service }) => service.vips === undefined)
+    .filter(({ service }) => service.vips === undefined && service.targetPort === undefined)
     .flatMap((one) => singlePorts(one.service).map((port) => ({ ...one, protocol: one.service.protocol, port })))
     .slice(0, PORT_SERVICES_MAX)
   const unservedOffers = stated.flatMap(({ service, partly }) =>
     partly === undefined ? [] : [{ id: hashesOf(service).id, ...withoutName(partly) }],
   )
+  const roles = stated
+    .filter(({ service }) => hasGate(service))
+    .map(({ service }) => [hashesOf(service).id, serving.terms?.get(service.name) ?? 0] as const)
   return {
+    ...(roles.length > 0 && { roles }),
     services: ports.map(({ protocol, port, health, ipv6 }) => ({
       protocol,
       port,
@@ -95,9 +104,13 @@ export function hashesOf(service: Service): Pick<Offer, 'id' | 'digest'> {
   const known = hashes.get(service)
   if (known !== undefined) return known
   const { name, port: _port, ports, check: _check, ...keys } = service
+  const isOrdered = (key: string): boolean => service.mode !== undefined && (key === 'nodes' || key === 'backups')
   const sorted = Object.entries(keys)
     .filter(([, value]) => value !== undefined)
-    .map(([key, value]) => `${key} ${Array.isArray(value) ? value.toSorted(byText).join() : String(value)}`)
+    .map(
+      ([key, value]) =>
+        `${key} ${Array.isArray(value) && !isOrdered(key) ? value.toSorted(byText).join() : String(value)}`,
+    )
     .toSorted(byText)
   const made = {
     id: sha256(name).readUIntBE(0, OFFER_ID_BYTES),
@@ -126,6 +139,8 @@ export interface MemberService {
   /** Fixed share of new connections, 0 to 1. */
   readonly share?: number
   readonly endpoints?: number
+  /** See `MemberRecord.roles`. Absent if the member does not apply the service's settings. */
+  readonly term?: number
 }
 
 const BACKEND: MemberService = { runs: true, ...stateOf({ health: 'healthy' }) }
@@ -138,10 +153,13 @@ export function serviceOn(record: ServingRecord, service: Service, backends?: Ba
     return backend === undefined ? NO_BACKEND : { ...BACKEND, ...backend }
   }
   const offer = record.offers && (findOffer(record.offers, hashesOf(service).id) ?? renamedOffer(record, service))
+  const term = record.roles?.find(([id]) => id === offer?.id)?.[1]
+  // A node that lacks the settings may advertise health without a check, or has no server at the service port.
+  if (term === undefined && needsEnforcement(service)) return offer && NO_BACKEND
   if (offer === undefined) return byPortNumbers(record, service)
   const partly = record.unservedOffers?.find((one) => one.id === offer.id)
   const { health, ipv6, refusedAt } = offer.runs ? stateOf(partly ?? offer) : NO_BACKEND
-  const state = { runs: offer.runs, health, ipv6, refusedAt }
+  const state = { runs: offer.runs, health, ipv6, refusedAt, ...(term !== undefined && { term }) }
   return offer.share === undefined ? state : { ...state, share: offer.share / SHARE_WHOLE }
 }
 

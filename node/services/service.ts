@@ -1,5 +1,6 @@
 /** A service: the unit of configuration, routing, health and display (docs/services.md). */
 import type { ServiceRecord } from '../../gossip/types.ts'
+import { hasGate } from '../config/gates.ts'
 import type { ConfigFile } from '../config/keys.ts'
 import type { PortRange } from '../config/ports.ts'
 
@@ -40,12 +41,24 @@ export interface Selectable {
 }
 
 /**
- * Whether a node runs the service: the service has no `nodes`, or an entry matches the node's name or a label.
+ * Whether a node runs the service: the service has no `nodes`, or an entry of `nodes` or `backups` matches the node's
+ * name or a label.
  * @param backends required for a service that has them
  */
-export function runsOn({ nodes }: Pick<Service, 'nodes'>, node: Selectable, backends?: Backends): boolean {
+export function runsOn(
+  { nodes, backups = [] }: Pick<Service, 'nodes' | 'backups'>,
+  node: Selectable,
+  backends?: Backends,
+): boolean {
   if (backends !== undefined) return backends.has(node.name)
-  return nodes === undefined || nodes.some((selector) => matches(selector, node))
+  return nodes === undefined || [nodes, backups].some((some) => some.some((selector) => matches(selector, node)))
+}
+
+/** Returns a node's position in the order of `nodes` and then `backups`. A node that matches both is a regular node. */
+export function rankOf({ nodes, backups = [] }: Pick<Service, 'nodes' | 'backups'>, node: Selectable) {
+  const [regular, backup] = [nodes ?? [], backups].map((some) => some.findIndex((selector) => matches(selector, node)))
+  const isBackup = regular! < 0 && backup! >= 0
+  return { isBackup, rank: isBackup ? (nodes?.length ?? 1) + backup! : Math.max(0, regular!) }
 }
 
 /** Whether each node checks the health of the service itself, and advertises it to its peers. */
@@ -60,8 +73,15 @@ export function matches(selector: string, { name, labels = {} }: Selectable): bo
 }
 
 /** Whether a version that knows services only as port numbers can be a backend node of this service. */
-export function isPlainPort({ ports, vips, nodes }: Service): boolean {
-  return ports.length === 1 && ports[0]!.first === ports[0]!.last && vips === undefined && nodes === undefined
+export function isPlainPort(service: Service): boolean {
+  const { ports, vips, nodes } = service
+  return (
+    !hasGate(service) &&
+    ports.length === 1 &&
+    ports[0]!.first === ports[0]!.last &&
+    vips === undefined &&
+    nodes === undefined
+  )
 }
 
 /** Returns the ports that are not part of a range. A server must listen on them, whereas it opens range ports on demand. */

@@ -5,6 +5,7 @@
  * port.
  */
 import { ipNumber } from '../../system/ip/ip-text.ts'
+import { hasGate } from '../config/gates.ts'
 import type { ConfigFile } from '../config/keys.ts'
 import { hasPort, mergePorts, nameOfEntry, portsOfEntry, type PortRange } from '../config/ports.ts'
 import type { Service } from './service.ts'
@@ -15,6 +16,8 @@ export class ServiceTable {
   readonly all: readonly Service[]
   /** Whether every service lists its VIPs. */
   readonly listsVips: boolean
+  /** Whether any service `hasGate`. */
+  readonly hasGates: boolean
   /** Services by protocol and VIP. */
   readonly #byScope = new Map<string, Service[]>()
   readonly #places: ReadonlyMap<string, number>
@@ -25,6 +28,7 @@ export class ServiceTable {
   constructor(all: readonly Service[]) {
     this.all = all
     this.listsVips = all.every(({ vips }) => vips !== undefined)
+    this.hasGates = all.some(hasGate)
     this.#places = new Map(all.map(({ name }, place) => [name, place]))
     for (const service of all) {
       for (const key of (service.vips ?? [undefined]).map((vip) => scopeKey(service.protocol, vip))) {

@@ -351,7 +351,7 @@ function conclude(
   basis: MemberBasis,
   { primary, servers }: ServiceStates,
   { isAnycast }: MembershipState,
-  { engine: datapath, existing, own, nowMs }: RoundFacts,
+  { engine: datapath, config, existing, own, nowMs }: RoundFacts,
   { index: indices, history, leases }: Memory,
 ): KnownMember {
   const { record, report, status, self } = member
@@ -374,6 +374,7 @@ function conclude(
   // Only a daemon answers path probes, so after a crash the path that worked last is assumed to work still.
   const isUsable = isOpen || (member.deadReason === 'daemon-only' && last !== undefined)
   const isForwarding = mode !== undefined && existingFlows === 'forward' && (isStarting || (isUsable && acceptsOurs))
+  const isLeased = status === 'dead' && (isReturning || nowMs - member.statusSinceMs < config.exits.restartLeaseMs)
   return {
     ...basis,
     member,
@@ -402,6 +403,7 @@ function conclude(
       myFlowsAtReport: self ? 0 : flowsAtReport + moved,
       eligibleForMs: ableForMs,
       ...(isForwarding && { forwarding: isStarting ? ('starting' as const) : ('yes' as const) }),
+      ...(isLeased && { isLeased }),
       ...(isAnycast && { served: history.served(member, nowMs) }),
     },
   }

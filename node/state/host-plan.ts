@@ -114,6 +114,7 @@ export function hostPlan(
     ...((isNat || own.length > 0) && {
       nodePorts: nodePortsOf(services),
     }),
+    ...(services.hasGates && { hasLocalClients: true as const }),
     ...(config.kubernetes !== undefined && { openPorts: openPortsOf(services, vips) }),
   }
 }

@@ -54,6 +54,7 @@ export interface OwnState {
   /** This node's fixed shares of new connections by service name, 0 to 1. */
   shares?: ReadonlyMap<string, number>
   drainedServices?: DrainedServices
+  terms?: NonNullable<Serving['terms']>
 }
 
 /** Service names; see ../deploy/service-drain.ts. */

@@ -6,9 +6,19 @@
  * A node is `refused`, and so in no group, if it does not run the service, cannot serve the address family, or has no
  * server at the VIP. Whether a node is alive or draining does not matter here.
  */
+import type { Role, Selection } from '../../policy/types.ts'
+import { failsClosed } from '../config/gates.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { serviceOn, type MemberService, type ServingRecord } from '../services/advertised.ts'
-import { runsOn, worstOf, type Backends, type Health, type Selectable, type Service } from '../services/service.ts'
+import {
+  rankOf,
+  runsOn,
+  worstOf,
+  type Backends,
+  type Health,
+  type Selectable,
+  type Service,
+} from '../services/service.ts'
 
 /** The facts about a node that the states of services depend on. */
 export interface ServingNode {
@@ -45,6 +55,7 @@ export interface Backend {
   readonly sinceMs: number
   readonly share: number | undefined
   readonly endpoints: number | undefined
+  readonly role?: Role
 }
 
 export interface ServiceGroup extends Pick<Service, 'policy' | 'affinity'> {
@@ -54,6 +65,8 @@ export interface ServiceGroup extends Pick<Service, 'policy' | 'affinity'> {
   readonly isRemote: boolean
   /** Whether the service has its own selection of nodes. A cluster may have a thousand different selections. */
   readonly isSelective: boolean
+  /** Set if only some of the backend nodes get new flows. */
+  readonly selection?: Selection
   /** By member index. */
   readonly backends: ReadonlyMap<number, Backend>
 }
@@ -131,7 +144,9 @@ export function deriveService(
     return next
   }
 
-  const { policy, affinity } = service
+  const { affinity } = service
+  const selection = selectionOf(service)
+  const policy = selection?.isSingle ? 'ring' : service.policy
   const isRemote = !runsOn(service, context.self, backends) || service.check?.type === 'missing'
   const isSelective = backends !== undefined || service.nodes !== undefined
   const groupOf = (isIpv6: boolean, vip?: string): ServiceGroup => {
@@ -145,7 +160,8 @@ export function deriveService(
     const changed = backends ? undefined : follow(vip ?? (isIpv6 ? 'IPv6' : 'IPv4'), health, () => 'healthy')
     const members = new Map<number, Backend>()
     const key: unknown[] = [policy, affinity, isRemote, isSelective]
-    nodes.forEach(({ id, index }, place) => {
+    if (selection !== undefined) key.push(JSON.stringify(selection))
+    nodes.forEach(({ id, index, record }, place) => {
       const own = health[place]!
       if (own === 'refused') return
       const recoveredMs = (own === 'healthy' ? changed?.get(id)?.sinceMs : undefined) ?? -Infinity
@@ -156,11 +172,23 @@ export function deriveService(
       const endpoints = affinity === undefined ? states[place]!.endpoints : undefined
       const isPlain = own === 'healthy' && !isRamping && share === undefined && endpoints === undefined
       const sinceMs = isRamping ? recoveredMs : -Infinity
-      members.set(index, isPlain ? HEALTHY : { health: own, sinceMs, share, endpoints })
+      const backend = isPlain ? HEALTHY : { health: own, sinceMs, share, endpoints }
+      const role = selection && { ...rankOf(service, record), term: states[place]!.term ?? 0 }
+      members.set(index, role ? { ...backend, role } : backend)
       key.push(isPlain ? index : `${index} ${own} ${sinceMs} ${share} ${endpoints}`)
+      if (role !== undefined) key.push(JSON.stringify(role))
     })
     const text = key.join()
-    if (!groups.has(text)) groups.set(text, { key: text, policy, affinity, isRemote, isSelective, backends: members })
+    if (!groups.has(text))
+      groups.set(text, {
+        key: text,
+        policy,
+        affinity,
+        isRemote,
+        isSelective,
+        ...(selection && { selection }),
+        backends: members,
+      })
     return groups.get(text)!
   }
 
@@ -187,6 +215,13 @@ export function deriveService(
   const earlier = before?.backends ?? backends
   follow(SHOWN, shown, (place) => (earlier?.has(nodes[place]!.record.name) === false ? 'refused' : 'healthy'))
   return { service, backends, group, ipv6Group, byVip, isPartial: refusedAt.size > 0, changes, staleMs }
+}
+
+function selectionOf(service: Service): Selection | undefined {
+  const { mode, backups, failback, targetPort } = service
+  if (!failsClosed(service) && mode === undefined && backups === undefined && targetPort === undefined) return undefined
+  const isSticky = mode === 'single-primary' || failback === false
+  return { failsClosed: failsClosed(service), isSingle: mode !== undefined, isSticky }
 }
 
 const HEALTHY: Backend = { health: 'healthy', sinceMs: -Infinity, share: undefined, endpoints: undefined }

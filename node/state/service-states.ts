@@ -124,8 +124,8 @@ function isSameNode(a: ServingNode, b: ServingNode): boolean {
 }
 
 function factsOf({ id, hasIpv4, hasIpv6, missingVips, record }: ServingNode): unknown[] {
-  const { name, labels, services, unserved, offers, unservedOffers } = record
-  return [id, hasIpv4, hasIpv6, missingVips, name, labels, services, unserved, offers, unservedOffers]
+  const { name, labels, services, unserved, offers, unservedOffers, roles } = record
+  return [id, hasIpv4, hasIpv6, missingVips, name, labels, services, unserved, offers, unservedOffers, roles]
 }
 
 /** Whether the change of a node matters to a service. An undefined node has not joined yet, or has been removed. */

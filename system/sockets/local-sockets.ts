@@ -35,6 +35,12 @@ export const SOCKETS_MAX = 2 ** 20
 const SOCKETS_MIN = 256
 const BYTES_PER_SOCKET = 13
 
+export interface WireTuple {
+  destination: number
+  clientPort: number
+  servicePort: number
+}
+
 /**
  * Access to the NAT table of transparent delivery. After that NAT, the socket of a redirected connection has the node
  * IP as its local address instead of the alias address.
@@ -42,12 +48,14 @@ const BYTES_PER_SOCKET = 13
 export interface SocketTranslations {
   /** Node IPs whose sockets may be translated. Read once per list. */
   readonly addresses: readonly number[]
+  /** The servers' ports to which service ports are translated. Read once per list. */
+  readonly targetPorts?: readonly number[]
   /**
-   * Returns the on-wire destination address and client port of a translated socket. Valid until the next call.
+   * Returns the on-wire destination address and ports of a translated socket. Valid until the next call.
    * @param ports packed as in the flow table
    * @returns undefined if the connection is not translated
    */
-  onWire(client: number, ports: number, state: number): { destination: number; clientPort: number } | undefined
+  onWire(client: number, ports: number, state: number): WireTuple | undefined
 }
 
 /**
@@ -62,6 +70,8 @@ export class SocketScope {
   readonly own: ReadonlyMap<number, number>
   /** All local addresses that a matching socket can have. */
   readonly shown: Uint32Array
+  /** All local ports that a matching socket can have. */
+  readonly shownPorts: Uint16Array
   readonly translations: SocketTranslations | undefined
   /** Local addresses whose sockets may be translated. */
   readonly translated: readonly number[]
@@ -71,6 +81,7 @@ export class SocketScope {
   readonly #onWire: ReadonlySet<number>
   /** One bit per port, because a range may have thousands of ports. */
   readonly #ports = new Uint8Array(65_536 / 8)
+  readonly #targetPorts: readonly number[]
 
   constructor(
     addresses: Iterable<number>,
@@ -87,13 +98,20 @@ export class SocketScope {
     this.translated = translations?.addresses ?? []
     this.#onWire = new Set([...this.addresses, ...own.keys()])
     this.#shown = new Set([...this.#onWire, ...this.translated])
+    this.#targetPorts = translations?.targetPorts ?? []
+    const hasTargets = this.#targetPorts.length > 0
+    this.shownPorts = hasTargets ? Uint16Array.from([...this.servicePorts, ...this.#targetPorts]) : this.servicePorts
     this.shown = Uint32Array.from(this.#shown)
     for (const port of this.servicePorts) this.#ports[port >> 3]! |= 1 << (port & 7)
   }
 
   /** True if a socket's local address and port are in scope. */
   has(address: number, port: number): boolean {
-    return (this.#ports[port >> 3]! & (1 << (port & 7))) !== 0 && this.#shown.has(address)
+    return (this.hasServicePort(port) || this.#targetPorts.includes(port)) && this.#shown.has(address)
+  }
+
+  hasServicePort(port: number): boolean {
+    return (this.#ports[port >> 3]! & (1 << (port & 7))) !== 0
   }
 
   /** Maps an on-wire destination to the service address used in flow keys. Undefined if it is out of scope. */
@@ -158,7 +176,13 @@ export class SocketList {
       ? this.scope.translations!.onWire(client, (clientPort << 16) | publishedPort, shown)
       : undefined
     const published = this.scope.publishedAt(wire?.destination ?? address)
-    if (published === undefined || this.scope.isService?.(published, publishedPort) === false) return
+    const port = wire?.servicePort ?? publishedPort
+    if (
+      published === undefined ||
+      !this.scope.hasServicePort(port) ||
+      this.scope.isService?.(published, port) === false
+    )
+      return
     if (this.#count === this.#arrays.state.length && !this.#grow()) {
       this.#complete = false
       return
@@ -166,7 +190,7 @@ export class SocketList {
     const at = this.#count++
     this.#arrays.client[at] = client
     this.#arrays.published[at] = published
-    this.#arrays.ports[at] = ((wire?.clientPort ?? clientPort) << 16) | publishedPort
+    this.#arrays.ports[at] = ((wire?.clientPort ?? clientPort) << 16) | port
     this.#arrays.state[at] = shown
   }
 

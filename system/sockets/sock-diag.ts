@@ -185,7 +185,7 @@ export function diagHeader(family: number, protocol: number, states: number): Bu
  *
  * The port or address test is omitted if it has too many values.
  */
-export function scopeFilter({ shown: addresses, servicePorts }: SocketScope): Uint8Array<ArrayBuffer> {
+export function scopeFilter({ shown: addresses, shownPorts: servicePorts }: SocketScope): Uint8Array<ArrayBuffer> {
   const ports = servicePorts.length <= FILTER_PORTS_MAX ? servicePorts.length : 0
   // Skip the address test if there are IPv6 addresses: the scope has only their hashes (`ipv6Number`), which the kernel
   // cannot match.

@@ -147,7 +147,8 @@ export class ConfigWriter {
       const forward = routing.existing[index] === EXISTING_FORWARD && !isPunted ? at.MEMBER_FORWARD : 0
       view.setUint32(slot + at.MEMBER.generation, member.generation, true)
       view.setUint32(slot + at.MEMBER.address, member.address)
-      view.setUint8(slot + at.MEMBER.flags, forward | (member.eligible ? at.MEMBER_ELIGIBLE : 0))
+      const down = routing.existing[index] === EXISTING_RESET ? at.MEMBER_DOWN : 0
+      view.setUint8(slot + at.MEMBER.flags, forward | down | (member.eligible ? at.MEMBER_ELIGIBLE : 0))
       if (isSelf) {
         view.setUint32(slot + at.MEMBER.ifindex, uplinkOf(snapshot, source.links)?.ifindex ?? 0, true)
         continue

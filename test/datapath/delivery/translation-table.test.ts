@@ -8,7 +8,7 @@ const NODE_IPS = [
   { address: '2001:db8::1', inner: 'a001:db8::1' },
 ]
 const TRANSLATING = {
-  localPortOf: () => 2,
+  localPortsOf: () => (2 << 16) | 80,
   ownAddress: () => ({ number: ipNumber('10.1.0.1'), bytes: new Uint8Array(16) }),
 }
 

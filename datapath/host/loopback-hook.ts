@@ -1,0 +1,63 @@
+/**
+ * Attaches the eBPF datapath to `lo`, for the connections of local clients (../kernel/programs/include/local-clients.h).
+ * Open connections depend on the hook, so it stays until the node stops.
+ */
+import { HostError } from '../../system/errors.ts'
+import { readSysctl, restore, writeSysctl } from '../../system/linux/sysctl.ts'
+import { programId } from '../kernel/loader/program-info.ts'
+import { filterName, filterProgram, putFilter, removeFilter, type FilterPosition } from '../kernel/loader/tc-filter.ts'
+import { programPosition } from '../kernel/loader/classifier.ts'
+import { PROGRAMS_NAME } from '../linux/tc.ts'
+import type { HostContext } from './host-context.ts'
+import { readQdiscs, removeQdisc } from './steering.ts'
+
+export const LOOPBACK_IFINDEX = 1
+/** A peer's reply enters `lo` with the VIP, a local address, as its source. */
+const ACCEPT_LOCAL = 'net/ipv4/conf/lo/accept_local'
+const POSITIONS: readonly FilterPosition[] = [false, true].map((isIpv6) =>
+  programPosition(LOOPBACK_IFINDEX, isIpv6, false),
+)
+
+/**
+ * Attaches the program if it is wanted, or replaces that of the previous daemon.
+ * @param program undefined with the TUN datapath
+ * @throws HostError E_NO_BPF
+ */
+export async function setLoopbackHook(
+  context: HostContext,
+  isWanted: boolean,
+  program: number | undefined,
+): Promise<void> {
+  const journal = await context.journal()
+  const { loopback } = journal.entries
+  if (!isWanted && loopback === undefined) return
+  if (program === undefined) return await removeLoopbackHook(context)
+  if (POSITIONS.some((place) => filterProgram(place) !== programId(program))) {
+    const hasQdisc = (await readQdiscs(context.commands)).has('lo')
+    const acceptLocal = loopback?.acceptLocal ?? (await readSysctl(ACCEPT_LOCAL)) ?? 0
+    await journal.record((draft) => {
+      draft.loopback = { ownsQdisc: loopback?.ownsQdisc === true || !hasQdisc, acceptLocal }
+    })
+    if (!hasQdisc) await context.commands.run('tc', ['qdisc', 'add', 'dev', 'lo', 'clsact'])
+    for (const place of POSITIONS) attach(place, program)
+  }
+  if ((await readSysctl(ACCEPT_LOCAL)) === 0) await writeSysctl(ACCEPT_LOCAL, 1)
+}
+
+export async function removeLoopbackHook(context: HostContext): Promise<void> {
+  const journal = await context.journal()
+  const { loopback } = journal.entries
+  if (loopback === undefined) return
+  for (const place of POSITIONS) if (filterName(place) === PROGRAMS_NAME) removeFilter(place)
+  if (loopback.ownsQdisc) await removeQdisc(context.commands, { interface: 'lo', ifindex: LOOPBACK_IFINDEX })
+  await restore({ key: ACCEPT_LOCAL, before: loopback.acceptLocal, ours: 1 })
+  await journal.record((draft) => void delete draft.loopback)
+}
+
+function attach(place: FilterPosition, program: number): void {
+  const isForeign = ![undefined, PROGRAMS_NAME].includes(filterName(place))
+  const { errno, reason } = isForeign ? { errno: -1, reason: 'it is in use' } : putFilter(place, program, PROGRAMS_NAME)
+  if (errno === 0) return
+  const message = `cannot attach to lo at tc priority ${place.priority}: ${reason}`
+  throw new HostError('E_NO_BPF', message, 'Move the other tc filter on lo to another priority.')
+}

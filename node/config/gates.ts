@@ -1,0 +1,35 @@
+/** The defaults of the service keys that restrict which nodes serve (docs/primary.md). */
+
+interface GateKeys {
+  readonly protocol: 'tcp' | 'udp'
+  readonly mode?: 'single-primary' | 'active-passive' | undefined
+  readonly backups?: readonly string[] | undefined
+  readonly failClosed?: boolean | undefined
+  readonly onMarkedDown?: 'shutdown-sessions' | 'keep-sessions' | undefined
+  readonly targetPort?: number | undefined
+}
+
+export function failsClosed({ failClosed, mode }: GateKeys): boolean {
+  return failClosed ?? mode === 'single-primary'
+}
+
+export function shutsDownSessions({ onMarkedDown, mode, protocol }: GateKeys): boolean {
+  return onMarkedDown === undefined
+    ? mode === 'single-primary' && protocol === 'tcp'
+    : onMarkedDown === 'shutdown-sessions'
+}
+
+/** Whether a node may serve only if its kernel enforces the service's settings. */
+export function needsEnforcement(service: GateKeys): boolean {
+  return failsClosed(service) || service.targetPort !== undefined
+}
+
+/** Whether a service uses any of these keys. It is then checked at the node IP, and local clients are placed too. */
+export function hasGate(service: GateKeys): boolean {
+  return (
+    needsEnforcement(service) ||
+    shutsDownSessions(service) ||
+    service.mode !== undefined ||
+    service.backups !== undefined
+  )
+}

@@ -1,0 +1,77 @@
+/** Connects the gates of services (../primary) to the datapath, the member record and the runtime directory. */
+import { Programs } from '../../datapath/kernel/programs.ts'
+import { ipNumber } from '../../system/ip/ip-text.ts'
+import { boottimeMs } from '../../system/linux/libc.ts'
+import { SocketScope } from '../../system/sockets/local-sockets.ts'
+import { eachPort } from '../config/ports.ts'
+import type { ControlPlane } from '../control/control-plane.ts'
+import type { EventLog } from '../event-log.ts'
+import { Saver } from '../files/saver.ts'
+import type { Logger } from '../log.ts'
+import { ServiceGates, type ServiceGatesParts } from '../primary/service-gates.ts'
+import { advertisedOf, writeVerdicts } from '../primary/verdict-file.ts'
+import type { Service } from '../services/service.ts'
+import { aliasNumbersByNodeIp } from '../state/own-record.ts'
+import type { Warnings } from '../warnings.ts'
+import type { DatapathChoice } from './datapath-choice.ts'
+import { endSockets } from './graceful-stop.ts'
+import type { UndoList } from './undo-list.ts'
+
+export interface GatesSetup extends Pick<ServiceGatesParts, 'health' | 'inherited'> {
+  control: ControlPlane
+  choice: DatapathChoice
+  bootId: string
+  /** Whether the node stops for good, instead of restarting. */
+  isStopping: () => boolean
+  undo: UndoList
+  book: EventLog
+  log: Logger
+  warnings: Warnings
+}
+
+export function makeGates(setup: GatesSetup): ServiceGates {
+  const { control, choice, health, inherited, bootId, isStopping, undo, book, log, warnings } = setup
+  const { record } = control
+  let latest = inherited
+  const write = () => writeVerdicts(record.config.runtimeDirectory, bootId, latest)
+  const harm = 'peers may see a failed check while the daemon restarts'
+  const saver = new Saver({ write, about: 'verdicts-file', harm, log, warnings })
+  const close = async (): Promise<void> => {
+    await saver.stop({ once: true })
+    if (isStopping()) writeVerdicts(record.config.runtimeDirectory, bootId, [])
+  }
+  undo.add('verdicts', close)
+
+  async function endSessions(service: Service, addresses: readonly string[]): Promise<void> {
+    const scope = new SocketScope(addresses.map(ipNumber), eachPort(service.ports), aliasNumbersByNodeIp(record.config))
+    try {
+      const { ended, left } = await endSockets(scope)
+      const failed = left > 0 ? `; ${left} had closed already or could not be reset` : ''
+      const why = `${service.name}: the check has failed, so ${ended} connections were reset${failed}`
+      if (ended + left > 0) book.record({ type: 'health', member: record.config.name, why }, 'warn')
+    } catch (error) {
+      log.warn({ event: 'health', service: service.name, error }, 'failed to reset the connections of a service')
+    }
+  }
+
+  return new ServiceGates({
+    clusterState: () => control.clusterState,
+    health,
+    slots: choice.delivery?.slots,
+    obstacle: () => obstacleOf(choice),
+    endSessions,
+    publish(verdicts) {
+      latest = verdicts
+      void saver.save()
+      record.setTerms(advertisedOf(verdicts).terms)
+    },
+    inherited,
+    nowMs: boottimeMs,
+  })
+}
+
+function obstacleOf({ classifier, delivery }: DatapathChoice): string | undefined {
+  if (!(classifier instanceof Programs) || delivery === undefined) return 'this node does not use the eBPF datapath'
+  if (!delivery.isRecoverable) return 'the daemon lacks CAP_SYS_ADMIN'
+  return delivery.hasEgress === false ? 'an interface has no tc egress hook' : undefined
+}

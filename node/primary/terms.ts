@@ -1,0 +1,33 @@
+/**
+ * Decides when this node claims to be the active node of a service (`MemberRecord.roles`). A claim outranks all that
+ * the node knows. It lets entry nodes agree on a choice that depends on the past. Pure.
+ *
+ *     single-primary     claimed while the check passes, so a new primary wins against a stale verdict of the old one
+ *     failback: false    claimed while this node is selected, so a recovered node does not displace it
+ */
+import { selectedOf } from '../routing/group-table.ts'
+import { hashesOf } from '../services/advertised.ts'
+import type { ClusterState } from '../state/cluster-state.ts'
+import type { ServiceState } from '../state/service-state.ts'
+
+type TermInputs = Pick<ClusterState, 'known' | 'members' | 'nowMs' | 'own' | 'unsure' | 'isAwaiting'>
+
+/** @param term this node's current term, or 0 without a claim */
+export function nextTerm(
+  state: TermInputs,
+  { service, group, ipv6Group }: ServiceState,
+  term: number,
+  isHealthy: boolean,
+): number {
+  if (group.selection?.isSticky !== true) return 0
+  const { id } = hashesOf(service)
+  const claim = (): number =>
+    term || 1 + Math.max(0, ...state.members.map(({ record }) => record.roles?.find(([one]) => one === id)?.[1] ?? 0))
+  if (service.mode === 'single-primary') return isHealthy ? claim() : 0
+  if (!state.own.announces || state.unsure) return term
+  const isSelected = selectedOf(state, group.backends.size > 0 ? group : (ipv6Group ?? group)).some(
+    ({ member }) => member.self,
+  )
+  // A node that has just started may not know the active node yet.
+  return !isSelected ? 0 : state.isAwaiting ? term : claim()
+}
