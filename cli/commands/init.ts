@@ -5,6 +5,7 @@
  * Without VIP flags, the command configures node-IP mode, which works on any network. If another flag conflicts with
  * node-IP mode, the command configures floating-VIP mode with a placeholder VIP range.
  */
+import { hostOf } from '../../gossip/endpoint.ts'
 import { existsSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { Command, Flags } from '@oclif/core'
@@ -148,7 +149,7 @@ function guessConfig(clusterKeyFile: string, flags: FlagValues, isOwn: boolean):
   const guesses = {
     ...host,
     clusterKeyFile,
-    publishedRanges: isOwn ? [] : rangesOf(flags['published'], nodeAddress),
+    publishedRanges: isOwn ? [] : rangesOf(flags['published'], nodeAddress, items(flags['seeds'] ?? '').map(hostOf)),
     services: [{ protocol: 'tcp', port: 80 }],
     ...(isOwn && { publishNodeAddress: true }),
     ...((needsUdp || isIpv6Alone) && (encryption === 'all' ? { encryption } : { tunnels: 'udp' })),
@@ -158,11 +159,18 @@ function guessConfig(clusterKeyFile: string, flags: FlagValues, isOwn: boolean):
 
 /**
  * Returns the smallest prefix per address family that covers this node's VIPs. The operator may have to widen the
- * prefix to cover the other nodes' VIPs.
+ * prefix to cover the other nodes' VIPs. VIPs that are scattered around a node's address get one prefix each.
  */
-function rangesOf(published: string | undefined, nodeAddress: string): string[] {
+function rangesOf(published: string | undefined, nodeAddress: string, seeds: readonly string[]): string[] {
   const right = items(published ?? '').filter((text) => isPublished.safeParse(text).success)
-  if (right.length > 0) return coveringBlocks(right.map((text) => parseIp(text)!)).map(formatIpBlock)
+  const vips = right.map((text) => parseIp(text)!)
+  const nodes = [nodeAddress, ...seeds].flatMap((text) => parseIp(text) ?? [])
+  const blocks = coveringBlocks(vips).flatMap((block) =>
+    nodes.some((node) => isIn(block, node))
+      ? [...new Set(vips)].filter((vip) => isIn(block, vip)).flatMap((vip) => coveringBlocks([vip]))
+      : block,
+  )
+  if (blocks.length > 0) return blocks.map(formatIpBlock)
   const own = parseIp(nodeAddress)
   return [PLACEHOLDER_RANGES.find((range) => own === undefined || !isIn(parseIpBlock(range)!, own))!]
 }

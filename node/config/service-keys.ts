@@ -61,19 +61,19 @@ const check = a.section({
   }),
   send: key(a.payloadText.optional(), {
     otherwise: 'none',
-    is: '`udp`: request payload, sent as UTF-8. Either `send` or `sendHex` is required',
+    is: '`tcp`, `udp`: request payload, sent as UTF-8. `udp` requires either `send` or `sendHex`',
   }),
   sendHex: key(a.payloadHex.optional(), {
     otherwise: 'none',
-    is: '`udp`: binary request payload. Spaces between bytes are allowed',
+    is: '`tcp`, `udp`: binary request payload. Spaces between bytes are allowed',
   }),
   expect: key(a.payloadText.optional(), {
     otherwise: 'any response',
-    is: '`udp`: text that the response must contain',
+    is: '`tcp`, `udp`: text that the response must contain',
   }),
   expectHex: key(a.payloadHex.optional(), {
     otherwise: 'any response',
-    is: '`udp`: bytes that the response must contain',
+    is: '`tcp`, `udp`: bytes that the response must contain',
   }),
   command: key(a.command.optional(), {
     otherwise: 'none',

@@ -215,10 +215,10 @@ const CHECK_KEYS = [
   { key: 'statuses', types: ['http', 'https'] },
   { key: 'insecure', types: ['https'] },
   { key: 'ca', types: ['https'] },
-  { key: 'send', types: ['udp'] },
-  { key: 'sendHex', types: ['udp'] },
-  { key: 'expect', types: ['udp'] },
-  { key: 'expectHex', types: ['udp'] },
+  { key: 'send', types: ['tcp', 'udp'] },
+  { key: 'sendHex', types: ['tcp', 'udp'] },
+  { key: 'expect', types: ['tcp', 'udp'] },
+  { key: 'expectHex', types: ['tcp', 'udp'] },
   { key: 'command', types: ['program'] },
   { key: 'args', types: ['program'] },
 ] as const
@@ -262,8 +262,11 @@ const checksAreComplete: Rule = ({ services }) =>
     if (check.port === undefined && first !== undefined && first.first < first.last) {
       report('port', '', "set the port to check, or list a single port before the service's port ranges")
     }
-    if (check.type !== 'udp') return problems
-    if (check.send === undefined && check.sendHex === undefined) {
+    if (check.halfOpen === true && (check.send ?? check.sendHex ?? check.expect ?? check.expectHex) !== undefined) {
+      report('halfOpen', 'but a half-open check exchanges no data', 'remove halfOpen')
+    }
+    if (check.type !== 'udp' && check.type !== 'tcp') return problems
+    if (check.type === 'udp' && check.send === undefined && check.sendHex === undefined) {
       report('send', '', 'set send or sendHex to a request that the server responds to')
     }
     for (const key of ['send', 'expect'] as const) {

@@ -2,11 +2,14 @@
 import { Programs } from '../../datapath/kernel/programs.ts'
 import { ipNumber } from '../../system/ip/ip-text.ts'
 import { boottimeMs } from '../../system/linux/libc.ts'
+import { readIpv6Addresses } from '../../system/linux/links.ts'
 import { SocketScope } from '../../system/sockets/local-sockets.ts'
 import { eachPort } from '../config/ports.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
 import type { EventLog } from '../event-log.ts'
 import { Saver } from '../files/saver.ts'
+import { stableIpv6Of } from '../links/node-ipv6.ts'
+import { Memo } from '../memo.ts'
 import type { Logger } from '../log.ts'
 import { ServiceGates, type ServiceGatesParts } from '../primary/service-gates.ts'
 import { advertisedOf, writeVerdicts } from '../primary/verdict-file.ts'
@@ -17,7 +20,9 @@ import type { DatapathChoice } from './datapath-choice.ts'
 import { endSockets } from './graceful-stop.ts'
 import type { UndoList } from './undo-list.ts'
 
-export interface GatesSetup extends Pick<ServiceGatesParts, 'health' | 'inherited'> {
+const IPV6_READ_MS = 5_000
+
+export interface GatesSetup extends Pick<ServiceGatesParts, 'health' | 'inherited' | 'nodeIpv6'> {
   control: ControlPlane
   choice: DatapathChoice
   bootId: string
@@ -30,7 +35,7 @@ export interface GatesSetup extends Pick<ServiceGatesParts, 'health' | 'inherite
 }
 
 export function makeGates(setup: GatesSetup): ServiceGates {
-  const { control, choice, health, inherited, bootId, isStopping, undo, book, log, warnings } = setup
+  const { control, choice, health, inherited, nodeIpv6, bootId, isStopping, undo, book, log, warnings } = setup
   const { record } = control
   let latest = inherited
   const write = () => writeVerdicts(record.config.runtimeDirectory, bootId, latest)
@@ -59,6 +64,7 @@ export function makeGates(setup: GatesSetup): ServiceGates {
     health,
     slots: choice.delivery?.slots,
     obstacle: () => obstacleOf(choice),
+    nodeIpv6,
     endSessions,
     publish(verdicts) {
       latest = verdicts
@@ -68,6 +74,21 @@ export function makeGates(setup: GatesSetup): ServiceGates {
     inherited,
     nowMs: boottimeMs,
   })
+}
+
+/** Returns a lookup of the IPv6 address at which the servers of services with a gate are reached. */
+export function nodeIpv6Lookup(control: ControlPlane): () => string | undefined {
+  const found = new Memo<string | undefined>()
+  return () => {
+    const { config, services, wanted, plan } = control.clusterState
+    if (config.nodeAddressIpv6 !== undefined || !services.table.hasGates) return config.nodeAddressIpv6
+    const interfaces = wanted.map((one) => one.interface)
+    // Open connections use the address, so keep it if it disappears for a moment.
+    return found.get(
+      [Math.floor(boottimeMs() / IPV6_READ_MS)],
+      () => stableIpv6Of(readIpv6Addresses(), interfaces, plan.vips) ?? found.value,
+    )
+  }
 }
 
 function obstacleOf({ classifier, delivery }: DatapathChoice): string | undefined {

@@ -33,7 +33,7 @@ import type { ServiceDrain } from '../deploy/service-drain.ts'
 import { PinnedClients } from '../affinity/pinned-clients.ts'
 import type { ServiceGates } from '../primary/service-gates.ts'
 import { advertisedOf, readVerdicts } from '../primary/verdict-file.ts'
-import { makeGates } from './gates.ts'
+import { makeGates, nodeIpv6Lookup } from './gates.ts'
 import { makeDrain } from './maintenance.ts'
 import type { EarlyStart } from './early-start.ts'
 import type { EventLog } from '../event-log.ts'
@@ -184,6 +184,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   }
   const maintenance = { datapath, keep, control, membership, sockets, delivery, keys, drainedSince, undo, book }
   const { drain, serviceDrain } = makeDrain(maintenance)
+  const nodeIpv6 = nodeIpv6Lookup(control)
   const deliveryWatch =
     delivery &&
     new DeliveryWatch({
@@ -192,6 +193,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
         const { clusterState } = control
         return { config: clusterState.config, services: clusterState.services.table, accepted: clusterState.plan.vips }
       },
+      nodeIpv6,
       setFaults: (faults) => health.setFaults('delivery', faults),
       observeUdp: (port, isIpv6, isAnswered) => control.ejector.observeLocalUdp(port, isIpv6, isAnswered, boottimeMs()),
       note: (event) => book.note(event),
@@ -200,6 +202,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
   const health: HealthWatch = new HealthWatch({
     deliversToOwnAddress: (service, isIpv6) => deliveryWatch?.ownAddressFor(service, isIpv6),
     completedHandshakes: (service, isIpv6) => deliveryWatch?.answered(service, isIpv6) ?? 0,
+    nodeIpv6,
     lastVerdict: (service, isIpv6) => gates.lastVerdict(service, isIpv6),
     config,
     services: reloader.services.current.table,
@@ -218,6 +221,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     choice,
     health,
     inherited,
+    nodeIpv6,
     bootId,
     isStopping,
     undo,

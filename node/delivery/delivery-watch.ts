@@ -42,6 +42,8 @@ export interface DeliveryWatchOptions {
   delivery: Delivery
   /** Returns the current configuration and services, and the service addresses that this host accepts. */
   subject: () => { config: Config; services: ServiceTable; accepted: readonly string[] }
+  /** Returns the IPv6 node IP, if it may differ from `nodeAddressIpv6`. */
+  nodeIpv6?: () => string | undefined
   /**
    * Reports UDP services whose packets the local firewall drops. The backend node must detect this itself, because the
    * entry node sees no replies with direct server return (DSR) or for a one-way service.
@@ -108,7 +110,10 @@ export class DeliveryWatch {
       this.#withoutAlias = accepted
       return
     }
-    const own = [isPlaceholder(nodeAddress) ? [] : nodeAddress, nodeAddressIpv6 ?? []].flat()
+    const own = [
+      isPlaceholder(nodeAddress) ? [] : nodeAddress,
+      nodeAddressIpv6 ?? this.#options.nodeIpv6?.() ?? this.#own.find(isIpv6Text) ?? [],
+    ].flat()
     if (own.join() === this.#own.join()) return
     this.#own = own
     delivery.setOwnAddresses(own, config.publishNodeAddress === true)

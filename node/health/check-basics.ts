@@ -23,9 +23,9 @@ export interface CheckSpec {
   readonly insecure: boolean
   /** CA certificate that signed the server's certificate, in PEM format. */
   readonly authority?: string | undefined
-  /** UDP request payload, in hex without spaces. */
+  /** Request payload, in hex without spaces. */
   readonly sendHex?: string | undefined
-  /** Bytes that the UDP response must contain, in hex without spaces. By default any response passes. */
+  /** Bytes that the response must contain, in hex without spaces. By default any response passes. */
   readonly expectHex?: string | undefined
   /** Absolute path of the check program. */
   readonly command?: string | undefined

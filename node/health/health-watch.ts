@@ -62,6 +62,8 @@ export interface HealthWatchOptions {
   deliversToOwnAddress?: (service: OwnService, isIpv6: boolean) => string | undefined
   /** Returns the number of handshakes that real clients have completed with the local server. Only increases matter. */
   completedHandshakes?: (service: OwnService, isIpv6: boolean) => number
+  /** Returns the IPv6 address at which a service with a gate is checked. */
+  nodeIpv6?: () => string | undefined
   /** Returns the verdict from which a new check of a service with a gate continues. */
   lastVerdict?: (service: Service, isIpv6: boolean) => Health | undefined
   /** Records an event in the event log without writing a log line. */
@@ -84,6 +86,7 @@ export class HealthWatch {
   readonly #log: HealthWatchOptions['log']
   readonly #note: HealthWatchOptions['note']
   readonly #shownBy: HealthWatchOptions['shownBy']
+  readonly #nodeIpv6: HealthWatchOptions['nodeIpv6']
   readonly #ownOf: HealthWatchOptions['ownOf']
   readonly #deliversToOwnAddress: NonNullable<HealthWatchOptions['deliversToOwnAddress']>
   readonly #completedHandshakes: NonNullable<HealthWatchOptions['completedHandshakes']>
@@ -119,6 +122,7 @@ export class HealthWatch {
     this.#note = note
     this.#shownBy = shownBy
     this.#ownOf = ownOf
+    this.#nodeIpv6 = options.nodeIpv6
     this.#own = ownOf(config)
     this.#config = config
     this.#table = services
@@ -213,7 +217,7 @@ export class HealthWatch {
   readonly #destinationsOf = (service: OwnService, address: string): [string] | [string, string] => {
     // At a VIP, a connection from this host could reach another node.
     if (this.#gated(serviceName(service)))
-      return [isIpv6Text(address) ? (this.#config.nodeAddressIpv6 ?? '::1') : this.#config.nodeAddress]
+      return [isIpv6Text(address) ? (this.#nodeIpv6?.() ?? '::1') : this.#config.nodeAddress]
     const served = this.#served(address)
     const own = isAliasAddress(served) ? this.#deliversToOwnAddress(service, isIpv6Text(served)) : undefined
     return own === undefined ? [served] : [own, served]

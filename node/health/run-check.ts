@@ -10,6 +10,7 @@ import { httpGet, hostHeader } from './http-get.ts'
 import { connectCheck, timedOut, verdictOn, type CheckSpec } from './check-basics.ts'
 import { halfOpenCheck } from './half-open-check.ts'
 import type { CheckResult } from './health-checks.ts'
+import { tcpExchangeCheck } from './tcp-exchange-check.ts'
 import { udpCheck } from './udp-check.ts'
 import { schemeOf, type WebCheck } from './web-check.ts'
 
@@ -32,6 +33,8 @@ export function checkRunner(outside: Pick<HairpinDevice, 'use'>, web: WebCheck):
     try {
       if (spec.type === 'web') return await web.run(spec, hairpin, port, signal)
       if (spec.halfOpen === true) return await halfOpenCheck(spec, hairpin, port, signal)
+      if (spec.type === 'tcp' && (spec.sendHex ?? spec.expectHex) !== undefined)
+        return await tcpExchangeCheck(spec, hairpin, port, signal)
       if (spec.type === 'tcp') return await connectCheck(spec, hairpin, port, signal)
       if (spec.type === 'udp') return await udpCheck(spec, hairpin, port, signal)
       return await checkHttp(spec, schemeOf(spec, port), hairpin, port, signal)

@@ -49,7 +49,7 @@ function udpVerdictOn(error: Error): CheckResult {
   return result.outcome === 'refused' ? PORT_UNREACHABLE : result
 }
 
-function verdictOnResponse(response: Buffer, { expectHex = '' }: CheckSpec): CheckResult {
+export function verdictOnResponse(response: Buffer, { expectHex = '' }: CheckSpec): CheckResult {
   if (response.includes(Buffer.from(expectHex, 'hex'))) {
     return { outcome: 'passed', answer: `${response.length}-byte response` }
   }

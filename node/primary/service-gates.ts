@@ -25,6 +25,7 @@ export interface ServiceGatesParts {
   slots: Pick<ServiceSlots, 'slotOf' | 'gateOf'> | undefined
   /** Returns why the kernel cannot enforce a gate on this host, if it cannot. */
   obstacle: () => string | undefined
+  nodeIpv6: () => string | undefined
   /** Resets the connections of a service at these addresses. Never rejects. */
   endSessions: (service: Service, addresses: readonly string[]) => Promise<void>
   /** Saves the verdicts and advertises the terms. */
@@ -109,8 +110,11 @@ export class ServiceGates {
       const remedy = 'failClosed and targetPort need the eBPF datapath. Run dpr doctor.'
       return [{ service: service.name, why: obstacle, remedy }]
     }
-    if (service.targetPort === undefined || cluster.config.nodeAddressIpv6 !== undefined) return []
-    const [why, remedy] = ['targetPort needs an IPv6 node IP to translate to', 'Set nodeAddressIpv6.']
+    if (service.targetPort === undefined || this.#parts.nodeIpv6() !== undefined) return []
+    const [why, remedy] = [
+      'targetPort needs an IPv6 node IP to translate to',
+      'Give the interface a global IPv6 address.',
+    ]
     return addressesOf(service, cluster)
       .filter(isIpv6Text)
       .map((address) => ({ service: service.name, address, why, remedy }))

@@ -1,0 +1,57 @@
+/**
+ * Clients of a line protocol, for line-clients.ts. Reads calls as JSON lines from standard input, and prints each result
+ * as a line.
+ */
+import { once } from 'node:events'
+import { connect, type Socket } from 'node:net'
+import { createInterface } from 'node:readline'
+
+export interface Target {
+  host: string
+  port: number
+  localAddress?: string
+  localPort?: number
+}
+
+const connections = new Map<string, { socket: Socket; lines: AsyncIterator<string>; closed: Promise<string> }>()
+const codeOf = (error: unknown): string => String((error as NodeJS.ErrnoException).code)
+
+const calls = {
+  /** @returns `open`, or an error code */
+  async open(id: string, target: Target): Promise<string> {
+    const socket = connect(target)
+    const closed = new Promise<string>((resolve) =>
+      socket.on('error', (error) => resolve(codeOf(error))).on('end', () => resolve('end')),
+    )
+    const reader = createInterface({ input: socket }).on('error', () => undefined)
+    connections.set(id, { socket, lines: reader[Symbol.asyncIterator](), closed })
+    return await once(socket, 'connect').then(() => 'open', codeOf)
+  },
+  /** Sends a line. @returns the response, or how the connection has ended */
+  async ask(id: string, line: string): Promise<string> {
+    const { socket, lines, closed } = connections.get(id)!
+    socket.write(`${line}\r\n`, () => undefined)
+    const next = lines.next().then(
+      ({ done, value }) => (done ? closed : value),
+      () => closed,
+    )
+    return await Promise.race([next, closed])
+  },
+  /** Waits without sending anything. @returns how the connection has ended */
+  untilClosed: (id: string): Promise<string> => connections.get(id)!.closed,
+  close(id: string): Promise<string> {
+    const { socket } = connections.get(id)!
+    if (!socket.destroyed) socket.resetAndDestroy()
+    connections.delete(id)
+    return Promise.resolve('closed')
+  },
+}
+export type Calls = typeof calls
+
+for await (const line of createInterface({ input: process.stdin })) {
+  const [number, name, ...args] = JSON.parse(line) as [number, keyof Calls, ...never[]]
+  void (calls[name] as (...args: never[]) => Promise<string>)(...args).then((result) =>
+    console.log(JSON.stringify([number, result])),
+  )
+}
+process.exit()
