@@ -16,6 +16,7 @@ import { factTable, paragraph, textTable, type TextColumn } from './tables.ts'
 const COLUMNS: readonly HostColumnName[] = [
   'host',
   'states',
+  'role',
   'load',
   'requests',
   'p50',

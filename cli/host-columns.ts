@@ -10,6 +10,7 @@ const COLUMN_LAYOUT: Readonly<Record<HostColumnName, Omit<TextColumn, 'title' | 
   member: { least: 17 },
   status: {},
   states: { least: 8 },
+  role: { least: 7, leave: 18 },
   load: {},
   flows: {},
   requests: { leave: 17 },

@@ -58,6 +58,8 @@ export const EVENT_TYPES = [
   'resources',
   // Backend servers.
   'health',
+  'primary',
+  'split-brain',
   'ejected',
   'restored',
   'load-source',

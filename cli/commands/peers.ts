@@ -31,6 +31,7 @@ export default class Peers extends Command {
 const COLUMNS: readonly HostColumnName[] = [
   'member',
   'states',
+  'role',
   'address',
   'load',
   'requests',

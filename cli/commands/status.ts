@@ -14,6 +14,8 @@ import { pathText } from '../../node/status/path-report.ts'
 import { announcing, announcingText } from '../../node/hosts/announcing.ts'
 import { serviceGroups } from '../../node/hosts/node-services.ts'
 import { requestFacts } from '../../node/hosts/requests.ts'
+import { activeText, isPassive } from '../../node/hosts/roles.ts'
+import { selectionText } from '../../node/hosts/service-texts.ts'
 import { kubernetesNames } from '../../node/hosts/services.ts'
 import { VERSION } from '../../node/version.ts'
 import { duration, someOf, volume, type Paint } from '../../node/format.ts'
@@ -67,13 +69,14 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
     ['preferred owner of', someOf(status.homes, ADDRESSES_MAX) || 'none'],
     ...(status.reachedAt === undefined ? [] : [['public address', reached(status.reachedAt)] as [string, string]]),
     ...(status.services ? [['services', servicesText(status, paint)] as [string, string]] : []),
+    ...selectionRows(status, paint),
     ...addressRows(status.addresses, paint),
     ...dnsRows(status, paint),
     ['load', `${status.load.toFixed(2)} by ${status.loadSource} (cluster ${status.clusterLoad.toFixed(2)})`],
     ...activityRows(status, paint),
     ['new flows', `${counters.local} local, ${counters.redirected} redirected, ${counters.received} received`],
     ['packets', packetCounts(status)],
-    ...checkRows(status.checks, paint),
+    ...checkRows(status, paint),
     ...pathRows(status.paths, paint),
     ...counted('dropped', status.drops),
     ...counted('counter', status.events),
@@ -149,15 +152,29 @@ function servicesText({ services = [], serviceSettings }: StatusJson, paint: Pai
     .join('; ')
 }
 
+/** Returns a row for each service that selects among its nodes: `primary: db2 (single-primary, fail closed)`. */
+function selectionRows({ services = [], serviceSettings = [] }: StatusJson, paint: Paint): [string, string][] {
+  return services.flatMap(({ service, activeNodes }, place): [string, string][] => {
+    const settings = serviceSettings[place]
+    if (activeNodes === undefined || settings === undefined) return []
+    const names = someOf(activeNodes.map(({ name }) => name))
+    const active = activeText(settings, activeNodes) ?? `served by ${names || 'no node'}`
+    const options = selectionText(settings)
+    const text = activeNodes.length === 0 ? paint('bad', active) : active
+    return [[`service ${service}`, options === '' ? text : `${text} (${options})`]]
+  })
+}
+
 /** Maximum number of health check rows. With more checks, only those that fail are listed. */
 const CHECKS_MAX = 32
 
-function checkRows(checks: readonly CheckJson[], paint: Paint): [string, string][] {
+function checkRows({ checks, services = [] }: StatusJson, paint: Paint): [string, string][] {
+  const passive = new Set(services.filter(isPassive).map(({ service }) => service))
   const odd =
     checks.length <= CHECKS_MAX ? checks : checks.filter(({ health, why }) => health !== 'healthy' || why !== null)
   const rows = odd
     .slice(0, CHECKS_MAX)
-    .map((check): [string, string] => [`check ${check.service}`, checkText(check, paint)])
+    .map((check): [string, string] => [`check ${check.service}`, checkText(check, passive.has(check.service), paint)])
   return [...rows, ...others('other checks', odd.length - rows.length, checks.length - odd.length, 'healthy')]
 }
 
@@ -187,11 +204,16 @@ function encryption({ scope, by, device, port, peers }: EncryptionJson, paint: P
 }
 
 /** Formats `10.1.0.101: healthy for 3 min (status 200)` or `10.1.0.101: refused for 12 s (connection refused)` */
-function checkText({ address, health, tested, sinceMs, why, answer }: CheckJson, paint: Paint): string {
+function checkText(
+  { address, health, tested, sinceMs, why, answer }: CheckJson,
+  isOnStandby: boolean,
+  paint: Paint,
+): string {
+  const isExpected = isOnStandby && health === 'failing'
   const detail = why ?? answer
-  const found = tested ? `${health} for ${duration(sinceMs)}` : 'not checked yet'
+  const found = tested ? `${isExpected ? 'not selected' : health} for ${duration(sinceMs)}` : 'not checked yet'
   const text = `${address}: ${found}${detail === undefined ? '' : ` (${detail})`}`
-  return health === 'healthy' ? text : paint('bad', text)
+  return health === 'healthy' || isExpected ? text : paint('bad', text)
 }
 
 /** Maximum number of path rows. With more peers, only degraded or failed paths are listed. */

@@ -21,7 +21,9 @@ import type { TopData, Sort, TopState } from './state.ts'
 import { vipOwnerSpan, timeText } from './format.ts'
 
 const COLUMNS: readonly (HostColumnName | 'balance')[] = [
-  ...MAIN_COLUMNS.flatMap((name): (HostColumnName | 'balance')[] => (name === 'load' ? [name, 'balance'] : [name])),
+  ...MAIN_COLUMNS.flatMap((name): (HostColumnName | 'balance')[] =>
+    name === 'load' ? ['role', name, 'balance'] : [name],
+  ),
   'announces',
   'drops',
   'up',

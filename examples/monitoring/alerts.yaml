@@ -1,6 +1,6 @@
 # Prometheus alert rules for DPR. Use one scrape job per cluster, and put only DPR targets in that job.
 #
-# No alert fires for a rolling restart, a drained node, or a node that is stopped for less than five minutes.
+# No alert fires for a rolling restart, a switchover, a drained node, or a node that is stopped for less than five minutes.
 #
 #   critical   client connections are failing or are about to fail
 #   warning    the cluster is still serving; investigate today
@@ -153,13 +153,29 @@ groups:
           summary: '{{ $labels.job }}: no node has a healthy server for {{ $labels.service }}'
           description: >-
             Run `dpr services {{ $labels.service }}` on any node of {{ $labels.job }} to see the affected VIPs and the
-            health check results. If the servers are working, correct the health check. On Kubernetes, the Service has
-            no ready pod on an eligible node; silence this alert for a Service that is scaled to zero. See
-            docs/troubleshooting.md#reading-dpr-status.
+            health check results. If the servers are working, correct the health check. A single-primary service has no
+            primary and refuses its clients. On Kubernetes, the Service has no ready pod on an eligible node; silence
+            this alert for a Service that is scaled to zero. See docs/troubleshooting.md#reading-dpr-status.
+
+      - alert: DprSplitBrain
+        # In a partition each side sees only its own primary, so the nodes' own roles are counted too.
+        expr: >-
+          max by (job, service) (dpr_service_primaries) > 1
+          or sum by (job, service) (dpr_service_role{role="primary"}) > 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          runbook_url: '{{ $externalLabels.manual }}/monitoring.md#primaries-and-standbys'
+          summary: '{{ $labels.job }}: {{ $value }} nodes pass the check of the single-primary service {{ $labels.service }}'
+          description: >-
+            DPR follows the check and does no fencing, so several servers may accept writes. Run
+            `dpr services {{ $labels.service }}` to see the nodes. Demote all servers but one, or correct the check. See
+            docs/monitoring.md#primaries-and-standbys.
 
       - alert: DprServerIll
         expr: >-
-          (dpr_service_health{health="healthy"} == 0 unless on (job, instance) dpr_draining == 1)
+          (dpr_service_health{health="healthy"} == 0 unless on (job, instance) dpr_draining == 1
+          unless on (job, instance, service) dpr_service_role{role=~"standby|backup|idle"})
           + on (job, instance) group_left (name) dpr_build_info
         for: 2m
         labels: { severity: warning }
@@ -196,9 +212,11 @@ groups:
 
       - alert: DprLoadUneven
         # Skips policy local, which does not balance, and load source requests, whose load is only a display scale.
+        # A primary or active node is meant to be busier than its standbys.
         expr: >-
           ((dpr_load_ratio > 0.7) - on (job, instance) dpr_cluster_load_ratio > 0.3 unless on (job, instance) dpr_draining == 1
-          unless on (job, instance) dpr_learned_capacity_ratio)
+          unless on (job, instance) dpr_learned_capacity_ratio
+          unless on (job, instance) dpr_service_role{role=~"primary|active"})
           * on (job, instance) group_left (name) dpr_build_info{policy!="local"}
         for: 30m
         labels: { severity: warning }

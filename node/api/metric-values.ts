@@ -72,7 +72,8 @@ export const DROP_REASON_MEANINGS: Readonly<Record<DropReason, string>> = {
   denied: "SYN or UDP datagram from a client that the service's `allow` or `deny` list excludes",
   banned: 'SYN or UDP datagram from a banned client',
   'no-backend':
-    'new flow of a service that this node does not run, while no backend node is available. A SYN gets a TCP RST',
+    'new flow of a service that this node does not run or may not serve, while no backend node is available, as ' +
+    'without a primary. A SYN gets a TCP RST',
   'not-backend': 'a peer redirected a new flow to this node, which does not run the service',
   overload:
     'SYN, UDP datagram or mid-stream packet without a flow entry, shed during overload or a stall to protect ' +

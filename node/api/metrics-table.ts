@@ -244,6 +244,30 @@ export const METRIC_GROUPS = {
       (s) => s.control.services.map(({ healthy, service }) => [healthy, service]),
     ),
     gauge(
+      'service_role',
+      "1 for this node's role in the service: `primary`, `active`, `standby`, `backup` or `idle`. Absent without a role.",
+      ['service', 'role'],
+      (s) => s.control.ownServices.flatMap(({ role, service }): Sample[] => (role ? [[1, service, role]] : [])),
+    ),
+    gauge(
+      'service_primaries',
+      'Number of live nodes that pass the check of a single-primary service. Above 1 during a switchover or split brain.',
+      ['service'],
+      (s) =>
+        s.control.services.flatMap(({ primaries, service }): Sample[] =>
+          primaries ? [[primaries.length, service]] : [],
+        ),
+    ),
+    gauge(
+      'service_on_backups',
+      '1 while backups get the new connections. Absent without `backups`.',
+      ['service'],
+      (s) =>
+        s.control.services.flatMap(({ backups, nodes, service }): Sample[] =>
+          backups ? [[Number(nodes.some((node) => node.selected && node.backup)), service]] : [],
+        ),
+    ),
+    gauge(
       'service_fixed_share_ratio',
       "This node's fixed share of the service's new connections, 0 to 1. Absent if the policy determines the share.",
       ['service'],

@@ -7,6 +7,8 @@ import { formatIpv4 } from '../../system/ip/bytes.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import type { PathJson } from '../schema/control-api.ts'
 import type { TracedPacketJson, TracedMemberJson, TraceJson, VerdictJson } from '../schema/flow-api.ts'
+import { activeNodesJson } from '../primary/roles.ts'
+import { serviceSettingsJson } from '../status/service-status.ts'
 import type { DirectoryEntry, MemberDirectory } from '../state/member-directory.ts'
 import type { ClusterState, KnownMember } from '../state/cluster-state.ts'
 import { shownHealth, stateOn, type ServiceState } from '../state/service-state.ts'
@@ -38,8 +40,10 @@ export function traceJson(request: TraceRequest, trace: FlowTrace, context: Trac
     to: member === undefined ? null : nameAt(member),
   })
   const destination = entry === undefined ? undefined : directory.at(entry.destination, entry.generation)
+  const protocol = request.protocol === 17 ? 'udp' : 'tcp'
+  const selection = trace.isService ? selectionAt(clusterState, protocol, request.published.port, address) : undefined
   return {
-    protocol: request.protocol === 17 ? 'udp' : 'tcp',
+    protocol,
     client: endpointOf(request.client),
     published: endpointOf(request.published),
     steering,
@@ -49,6 +53,7 @@ export function traceJson(request: TraceRequest, trace: FlowTrace, context: Trac
     ...(row?.isAnycast && { anycast: vipOwners }),
     ...(row?.own !== undefined && { inner: row.address }),
     isService: trace.isService,
+    ...(selection && { selection }),
     leaseFresh: trace.leaseFresh,
     snapshotVersion: trace.snapshotVersion,
     mssClamp: clusterState.plan.clamps.find((clamp) => clamp.address === row?.address)?.mss ?? null,
@@ -89,11 +94,26 @@ export function traceJson(request: TraceRequest, trace: FlowTrace, context: Trac
     entries: { used: trace.flowEntries, max: trace.flowCapacity },
     members: trace.members.flatMap((traced) => {
       const found = directory.at(traced.index, traced.generation)
-      return found === undefined || found.self
-        ? []
-        : [memberJson(traced, found, clusterState, paths, request.published.ipv6 !== undefined)]
+      if (found === undefined || found.self) return []
+      const member = memberJson(traced, found, clusterState, paths, request.published.ipv6 !== undefined)
+      if (!member.eligible || selection?.activeNodes.some(({ name }) => name === found.name) !== false) return member
+      return { ...member, eligible: false, why: `the node is not selected for ${selection.service}` }
     }),
   }
+}
+
+function selectionAt(
+  cluster: ClusterState,
+  protocol: TraceJson['protocol'],
+  port: number,
+  address: string,
+): TraceJson['selection'] {
+  const { table, states } = cluster.services
+  const service = table.find(protocol, port, address)
+  if (service === undefined) return undefined
+  const place = table.placeOf(service.name)
+  const activeNodes = activeNodesJson(cluster, states[place]!)
+  return activeNodes && { ...serviceSettingsJson(table)[place]!, activeNodes }
 }
 
 function endpointOf({ address, port, ipv6 }: FlowEnd): string {

@@ -26,6 +26,7 @@ export const SHARED_MODULES = [
   'hosts/node-services.ts',
   'hosts/packed-services.ts',
   'hosts/requests.ts',
+  'hosts/roles.ts',
   'hosts/services.ts',
   'hosts/service-texts.ts',
   'hosts/states.ts',

@@ -32,6 +32,7 @@ import { checkRunner } from './run-check.ts'
 import { addressLookup, listeningPorts, localServices, type AddressesOf } from './service-addresses.ts'
 import { serviceCheckRunner } from './service-check.ts'
 import { failsClosed, hasGate } from '../config/gates.ts'
+import { checksRole } from '../services/role-checks.ts'
 import { runsOn, serviceName, type Health, type OwnService, type Service } from '../services/service.ts'
 import { WebCheck } from './web-check.ts'
 import type { Serving } from '../services/advertised.ts'
@@ -371,14 +372,17 @@ export class HealthWatch {
 
   #reportChange(change: HealthChange): void {
     const [{ service, address, from, to, why, afterMs }] = this.#shown([change]) as [HealthChange]
+    // Such a check fails in every switchover. ../primary/role-watch.ts warns if the result is not explained by a role.
+    const isRole = to === 'failing' && checksRole(this.#table, service)
     this.#note({
       type: 'health',
       member: this.#config.name,
       address,
-      why: `${service} is ${to}${why === undefined ? '' : `: ${why}`}`,
+      why: `${service} is ${isRole ? 'not selected' : to}${why === undefined ? '' : `: ${why}`}`,
     })
     const facts = { event: 'health', service, address, from, to, ...(why !== undefined && { why }), afterMs }
     if (to === 'healthy') this.#log.info(facts, 'the local server is healthy again')
+    else if (isRole) this.#log.info(facts, 'the check does not select the local server; it gets no new flows')
     else this.#log.warn(facts, 'the local server is unhealthy; new flows are redirected to peers')
   }
 }

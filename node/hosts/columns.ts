@@ -5,6 +5,7 @@
 import type { RatesJson } from '../schema/cluster-api.ts'
 import { shortCount, duration, someOf, type Severity } from '../format.ts'
 import { newPerSecond, sentFlows, sentText } from './stats.ts'
+import { nodeRolesText } from './roles.ts'
 import { hasRequests, meanCount, requestsOf, responseTime, slowestMs } from './requests.ts'
 import {
   isAboveFull,
@@ -54,6 +55,11 @@ export const HOST_COLUMNS = {
   status: { ...STATUS, text: ({ states }) => states[0].word },
   /** All states, with details. */
   states: { ...STATUS, text: statesText },
+  role: {
+    title: 'Role',
+    value: ({ services }) => nodeRolesText(services),
+    text: ({ services }) => nodeRolesText(services) || NONE,
+  },
   load: {
     title: 'Load',
     isNumber: true,
@@ -148,10 +154,13 @@ export const MAIN_COLUMNS = [
 
 const REQUEST_COLUMNS: ReadonlySet<string> = new Set<HostColumnName>(['requests', 'mean', 'p50', 'p99', 'capacity'])
 
-/** Omits the columns for request statistics and labels if no node has any. */
+/** Omits the columns for request statistics, labels and roles if no node has any. */
 export function columnsFor<Name extends string>(names: readonly Name[], hosts: readonly KnownHost[]): readonly Name[] {
-  const hasLabels = hosts.some(({ labels }) => labels !== undefined)
-  return names.filter((name) => (REQUEST_COLUMNS.has(name) ? hasRequests(hosts) : name !== 'labels' || hasLabels))
+  return names.filter((name) => {
+    if (name === 'labels') return hosts.some(({ labels }) => labels !== undefined)
+    if (name === 'role') return hosts.some(({ services }) => nodeRolesText(services) !== '')
+    return !REQUEST_COLUMNS.has(name) || hasRequests(hosts)
+  })
 }
 
 /** Formats a node's labels: `role=mail, zone=a` */

@@ -4,7 +4,7 @@
  */
 import type { MergedEventJson } from '../schema/cluster-api.ts'
 import type { EventType } from '../event-log.ts'
-import type { Severity } from '../format.ts'
+import { firstWord, type Severity } from '../format.ts'
 
 type EventFields = Pick<MergedEventJson, 'type' | 'why'>
 
@@ -50,6 +50,8 @@ export const EVENT_DESCRIPTIONS: Readonly<Record<EventType, { says: string; tone
   unsure: { says: 'the daemon stalled, so its cluster state may be stale', tone: 'warning' },
   resources: { says: 'the host is running out of a resource', tone: 'warning' },
   health: { says: 'the health of a backend server changed' },
+  primary: { says: "a service's primary, active node or backups changed" },
+  'split-brain': { says: 'several nodes pass the check of a single-primary service; DPR does no fencing', tone: 'bad' },
   ejected: { says: 'connections to a backend node fail, so new connections go to other nodes', tone: 'bad' },
   restored: { says: 'an ejected node was restored' },
   'load-source': { says: 'the load source changed, failed or recovered' },
@@ -60,8 +62,17 @@ export const EVENT_DESCRIPTIONS: Readonly<Record<EventType, { says: string; tone
 /** Splits a health event such as `mail is failing: timed out` into the service and the text after "is". */
 export function healthChangeOf({ type, why }: EventFields): { service: string; change: string } | undefined {
   const parts =
-    type === 'health' ? /^(\S+(?: \(removed[ \d]*\))?) is ((?:healthy|failing|refused)\b.*)$/su.exec(why) : null
+    type === 'health'
+      ? /^(\S+(?: \(removed[ \d]*\))?) is ((?:healthy|failing|refused|not selected)\b.*)$/su.exec(why)
+      : null
   return parts === null ? undefined : { service: parts[1]!, change: parts[2]! }
+}
+
+/** Returns the service whose health or roles an event is about. */
+export function serviceOfEvent(event: EventFields): string | undefined {
+  const { type, why } = event
+  if (type !== 'primary' && type !== 'split-brain') return healthChangeOf(event)?.service
+  return / single-primary service (\S+), /u.exec(why)?.[1] ?? firstWord(why)
 }
 
 /**
@@ -82,6 +93,7 @@ export function checkedText(why: string, addresses: string): string {
 export function severityOfEvent({ type, why }: EventFields): Exclude<Severity, 'good'> | undefined {
   // Skip the service's name, which may contain any word.
   if (type === 'health' && /failing|refused/u.test(healthChangeOf({ type, why })?.change ?? why)) return 'bad'
+  if (type === 'primary') return / has no /u.test(why) ? 'bad' : / backup/u.test(why) ? 'warning' : undefined
   // A recovery has the same event type as the failure, but is only informational. It is recognized by its text, which
   // ends in "again".
   return why.endsWith('again') ? undefined : describeEventType(type)?.tone

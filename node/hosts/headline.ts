@@ -4,7 +4,8 @@
  */
 import type { ServiceStatusJson } from '../schema/cluster-api.ts'
 import { someOf, type Severity } from '../format.ts'
-import { hasOutage, healthyCountText, SERVICE_TONES, stateText } from './service-texts.ts'
+import { activeTextOf } from './roles.ts'
+import { hasOutage, healthyCountText, rivalsText, SERVICE_TONES, stateText } from './service-texts.ts'
 import { serviceStatuses, type ServiceSources } from './services.ts'
 import { isGone, rankOf, withStates, withoutReplacedNodes, type HostWithStates } from './states.ts'
 import { groupByVersion } from './versions.ts'
@@ -33,12 +34,21 @@ export function headline(cluster: ServiceSources): Phrase[] {
   const problems = [...groups]
     .toSorted(([, [a]], [, [b]]) => rankOf(a!.states[0]) - rankOf(b!.states[0]))
     .map(([what, some]): Phrase => ({ text: `${what}: ${namesOf(some)}`, tone: some[0]!.states[0].tone }))
-  const down = outages(serviceStatuses(cluster).filter(hasOutage))
+  const services = serviceStatuses(cluster)
+  const down = outages(services.filter(hasOutage))
   // "All nodes serving" would be false reassurance next to a service that is down.
   const count = [serving(hosts)].filter(({ tone }) => down.length === 0 || tone !== 'good')
   const more = problems.slice(NODE_PHRASES_MAX)
   const omitted = more.slice(0, 1).map(({ tone }): Phrase => ({ text: `${more.length} more`, tone }))
-  return [...isolation(hosts), ...down, ...count, ...problems.slice(0, NODE_PHRASES_MAX), ...omitted, ...builds(hosts)]
+  return [
+    ...isolation(hosts),
+    ...down,
+    ...count,
+    ...activeNodes(services),
+    ...problems.slice(0, NODE_PHRASES_MAX),
+    ...omitted,
+    ...builds(hosts),
+  ]
 }
 
 /** Names the services that are down: each in its own phrase, or all in one if there are many. */
@@ -52,6 +62,22 @@ function outages(services: readonly ServiceStatusJson[]): Phrase[] {
     text: `${one.service} is ${stateText(one)} (${healthyCountText(one)})`,
     tone: SERVICE_TONES[one.state],
   }))
+}
+
+/**
+ * Names the primaries, active nodes and serving backups: `primary: db2`, or `primary: db2 for pg` if there are several
+ * such services.
+ */
+function activeNodes(all: readonly ServiceStatusJson[]): Phrase[] {
+  const isOnBackups = ({ nodes }: ServiceStatusJson): boolean => nodes.some((node) => node.selected && node.backup)
+  const services = all.filter((one) => one.state !== 'down' && (one.mode !== undefined || isOnBackups(one)))
+  const isNamed = all.filter(({ mode, backups }) => mode ?? backups).length > 1
+  const groups = Map.groupBy(services, (one) => [activeTextOf(one), rivalsText(one)].filter(Boolean).join(', but the '))
+  return [...groups].slice(0, SERVICES_MAX).map(([text, some]) => {
+    const names = some.map(({ service }) => service)
+    const isOdd = some.some((one) => rivalsText(one) !== undefined || (isOnBackups(one) && one.state !== 'up'))
+    return { text: isNamed ? `${text} for ${someOf(names, SERVICES_MAX)}` : text, tone: isOdd ? 'warning' : 'good' }
+  })
 }
 
 /**

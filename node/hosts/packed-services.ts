@@ -20,9 +20,9 @@ function pack(services: readonly ServiceJson[]): PackedServicesJson {
   const states: PackedServicesJson['states'] = []
   const known = new Map<string, number>()
   const indices = services.map((one) => {
-    const { health, missing, excluded, share, endpoints, byVip } = one
+    const { health, missing, excluded, share, endpoints, role, selected, backup, byVip } = one
     const sinceMs = one.sinceMs === null ? null : one.sinceMs - (one.sinceMs % STEP_MS)
-    const key = `${health} ${sinceMs} ${missing} ${excluded} ${share} ${endpoints} ${byVip && JSON.stringify(byVip)}`
+    const key = `${health} ${sinceMs} ${missing} ${excluded} ${share} ${endpoints} ${role} ${selected} ${backup} ${byVip && JSON.stringify(byVip)}`
     if (!known.has(key)) {
       const { service: _service, ...state } = one
       known.set(key, states.push({ ...state, sinceMs }) - 1)

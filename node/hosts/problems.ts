@@ -6,6 +6,7 @@
 import type { ClusterJson, ServiceStatusJson } from '../schema/cluster-api.ts'
 import { duration, firstWord, someOf, type Severity } from '../format.ts'
 import { announcing } from './announcing.ts'
+import { SPLIT_BRAIN } from './roles.ts'
 import { hasOutage, notesText, stateText } from './service-texts.ts'
 import { serviceStatuses } from './services.ts'
 import { rankOf, withStates, withoutReplacedNodes, type StateLabel, type HostWithStates } from './states.ts'
@@ -72,10 +73,12 @@ function outageProblem(service: ServiceStatusJson, isDetailed: boolean): Problem
   const { state, nodes } = service
   // The outage began when the last node failed.
   const since = nodes.map(({ status, health, sinceMs }) => (status === 'dead' || health === 'healthy' ? null : sinceMs))
+  const refusal = service.mode === 'single-primary' ? 'there is no primary, so ' : 'it fails closed, so '
+  const effect = service.failClosed && state === 'down' ? `; ${refusal}clients are refused` : ''
   return {
     tone: state === 'down' ? 'bad' : 'warning',
     who: [service.service],
-    what: `the service is ${stateText(service)}: ${isDetailed || nodes.length === 0 ? notesText(service) : 'no node is healthy'}`,
+    what: `the service is ${stateText(service)}${effect}: ${isDetailed || nodes.length === 0 ? notesText(service) : 'no node is healthy'}`,
     forMs: since.length === 0 || since.includes(null) ? null : Math.min(...(since as number[])),
     remedy: outageRemedy(service, isDetailed),
     about: 'service',
@@ -83,7 +86,7 @@ function outageProblem(service: ServiceStatusJson, isDetailed: boolean): Problem
 }
 
 function outageRemedy(
-  { service, state, nodes, selectors, kubernetes }: ServiceStatusJson,
+  { service, state, nodes, selectors, kubernetes, mode }: ServiceStatusJson,
   isDetailed: boolean,
 ): string {
   if (kubernetes) {
@@ -91,6 +94,8 @@ function outageRemedy(
     return `check its pods and their nodes; \`kubectl -n ${namespace} describe service ${name}\` shows its endpoints and Events`
   }
   if (nodes.length === 0) return `start or label a node that matches ${someOf(selectors ?? ['the service'])}`
+  if (mode === 'single-primary' && state === 'down')
+    return 'DPR follows the check and elects no primary, so promote a server; `dpr services` shows each node'
   const unneeded =
     state === 'down' ? '' : '; if it is not meant to be offered there, list its vips in the configuration'
   return `check its backend servers; \`dpr services\` shows each node${unneeded}`
@@ -257,7 +262,10 @@ function warningProblems(host: HostWithStates): Problem[] {
     const forMs = own.warningsForMs?.[i] ?? null
     return [
       {
-        tone: (isUnhealthy && ofServices.includes(what)) || OF_EJECTION.test(what) ? 'bad' : 'warning',
+        tone:
+          (isUnhealthy && ofServices.includes(what)) || OF_EJECTION.test(what) || what.startsWith(SPLIT_BRAIN)
+            ? 'bad'
+            : 'warning',
         who: [host.name],
         what,
         forMs,

@@ -3,7 +3,9 @@
  * no I/O and also runs in the browser.
  */
 import type { ServiceNodeJson, ServiceStatusJson } from '../schema/cluster-api.ts'
+import type { ServiceSettingsJson } from '../schema/control-api.ts'
 import { duration, someOf, type Severity } from '../format.ts'
+import { activeTextOf, isPassive } from './roles.ts'
 
 /** Maximum number of VIPs, ports or nodes in a table cell. */
 const CELL_ITEMS_MAX = 3
@@ -27,12 +29,19 @@ export const SERVICE_STATUS_COLUMNS = {
   vips: { title: 'VIPs', text: (one) => vipsText(one, CELL_ITEMS_MAX) },
   policy: { title: 'Policy', text: policyText },
   access: { title: 'Access', text: (one) => accessText(one) || NONE },
-  notes: { title: 'Notes', text: (one) => [podCountText(one), notesText(one)].filter(Boolean).join('; ') || NONE },
+  notes: {
+    title: 'Notes',
+    text: (one) => [podCountText(one), rolesText(one), notesText(one)].filter(Boolean).join('; ') || NONE,
+  },
 } as const satisfies Readonly<Record<string, StatusColumn<ServiceStatusJson>>>
 
 /** Columns of a table with one row per node of a service. */
 export const SERVICE_NODE_COLUMNS = {
   node: { title: 'Node', text: ({ name }) => name },
+  role: {
+    title: 'Role',
+    text: ({ role, backup }) => (backup && role !== 'backup' ? [role, '(backup)'].join(' ').trim() : (role ?? NONE)),
+  },
   health: { title: 'Health', text: (node) => conditionsOf(node).join(', ') || healthyText(node), tone: toneOfNode },
   pods: { title: 'Pods', text: ({ endpoints }) => String(endpoints ?? NONE) },
   since: { title: 'Duration', text: (node) => (node.sinceMs === null || isDead(node) ? NONE : duration(node.sinceMs)) },
@@ -42,6 +51,7 @@ export const SERVICE_NODE_COLUMNS = {
 
 /** Returns the node columns that apply to a service. */
 export function nodeColumnsOf(service: ServiceStatusJson): (keyof typeof SERVICE_NODE_COLUMNS)[] {
+  if (service.nodes.some(({ role }) => role)) return ['node', 'role', 'health', 'since', 'share', 'reason']
   if (service.kubernetes !== true) return ['node', 'health', 'since', 'share', 'reason']
   return isByPods(service) ? ['node', 'health', 'pods'] : ['node', 'health']
 }
@@ -51,9 +61,13 @@ export function stateText({ state, downAt }: ServiceStatusJson): string {
   return downAt === undefined ? state : `down at ${someOf(downAt, CELL_ITEMS_MAX)}`
 }
 
-/** Formats `2 of 3 healthy`, `no node runs it` or `no node has a ready pod`. */
-export function healthyCountText({ healthy, nodes, kubernetes }: ServiceStatusJson): string {
-  if (nodes.length > 0) return `${healthy} of ${nodes.length} healthy`
+/** Formats `2 of 3 healthy`, `primary: db2`, `no node runs it` or `no node has a ready pod`. */
+export function healthyCountText(service: ServiceStatusJson): string {
+  const { healthy, nodes, kubernetes } = service
+  // In panic mode, an unhealthy node is active.
+  const isInPanic = service.state === 'down' && nodes.some(({ selected }) => selected)
+  if (nodes.length > 0)
+    return (isInPanic ? undefined : activeTextOf(service)) ?? `${healthy} of ${nodes.length} healthy`
   return kubernetes ? 'no node has a ready pod' : 'no node runs it'
 }
 
@@ -75,9 +89,21 @@ export function serviceFacts(service: ServiceStatusJson, policy: string): [name:
     ['ports', portsText(service, Infinity)],
     ['VIPs', vipsText(service, Infinity)],
     ['nodes', nodesText(service)],
+    ...(service.backups ? [['backups', service.backups.join(', ')] as [string, string]] : []),
     ['policy', policyText(service, policy)],
+    ...(optionsText(service) ? [['options', optionsText(service)] as [string, string]] : []),
     ['access', accessText(service) || 'all clients'],
   ]
+}
+
+/** Formats `single-primary, target port 5432, fail closed`. Empty for a service without these settings. */
+export function selectionText(settings: ServiceSettingsJson): string {
+  const { mode, targetPort } = settings
+  return [mode, targetPort && `target port ${targetPort}`, optionsText(settings)].filter(Boolean).join(', ')
+}
+
+function optionsText({ failClosed, onMarkedDown, failback }: ServiceSettingsJson): string {
+  return [failClosed && 'fail closed', onMarkedDown, failback === false && 'no failback'].filter(Boolean).join(', ')
 }
 
 /** Returns the text that a search for a service looks in. */
@@ -120,8 +146,8 @@ function nodesText(service: ServiceStatusJson): string {
     : 'those that are not cordoned or excluded (externalTrafficPolicy: Cluster)'
 }
 
-function portsText({ protocol, ports }: ServiceStatusJson, most: number): string {
-  return `${protocol}/${someOf(ports, most)}`
+function portsText({ protocol, ports, targetPort }: ServiceStatusJson, most: number): string {
+  return `${protocol}/${someOf(ports, most)}${targetPort === undefined ? '' : ` to ${targetPort}`}`
 }
 
 function vipsText({ vips, exceptVips }: ServiceStatusJson, most: number): string {
@@ -130,7 +156,8 @@ function vipsText({ vips, exceptVips }: ServiceStatusJson, most: number): string
 }
 
 function policyText(service: ServiceStatusJson, clusterPolicy: string): string {
-  const { policy, affinity, kubernetes, nodes } = service
+  const { policy, affinity, kubernetes, nodes, mode } = service
+  if (mode !== undefined) return mode
   if (affinity !== undefined) return `${affinity} affinity`
   if (kubernetes && nodes.length === 0) return NONE
   return isByPods(service) ? 'by pods' : (policy ?? clusterPolicy)
@@ -140,14 +167,35 @@ function accessText({ allowEntries, denyEntries }: ServiceStatusJson): string {
   return [allowEntries && `${allowEntries} allow`, denyEntries && `${denyEntries} deny`].filter(Boolean).join(', ')
 }
 
+/** Lists the nodes by role: `primary: db2; standby: db1, db3`. */
+function rolesText(service: ServiceStatusJson): string {
+  if (service.nodes.length === 0) return ''
+  const { primaries = [] } = service
+  const others = service.nodes.filter((node) => isPassive(node) && !primaries.includes(node.name))
+  const groups = [...Map.groupBy(others, ({ role }) => (role === 'idle' ? 'idle on the primary' : role))]
+  const passive = service.state === 'down' ? [] : groups.map(([role, some]) => `${role}: ${namesOf(some)}`)
+  return [activeTextOf(service), rivalsText(service), ...passive].filter(Boolean).join('; ')
+}
+
+/** Formats `check passes on db1, db2` for a single-primary service with several primaries. */
+export function rivalsText({ primaries = [] }: ServiceStatusJson): string | undefined {
+  return primaries.length > 1 ? `check passes on ${someOf(primaries, CELL_ITEMS_MAX)}` : undefined
+}
+
 /** Lists the nodes that are not plainly healthy: `h2, h3 failing (status 502); h4 draining; h5 share 5%`. */
 export function notesText(service: ServiceStatusJson): string {
   if (service.nodes.length === 0) return healthyCountText(service)
-  const noted = service.nodes.filter((node) => noteOf(node) !== '')
+  // While no node serves, the check results of the standbys explain why.
+  const nodes = service.state === 'down' ? service.nodes.map(withoutStandby) : service.nodes
+  const noted = nodes.filter((node) => noteOf(node) !== '')
   const groups = Map.groupBy(nodesWorstFirst({ ...service, nodes: noted }), noteOf)
   const notes = [...groups].map(([note, some]) => `${namesOf(some)} ${note}`)
   const more = notes.length > CELL_ITEMS_MAX ? [`${notes.length - CELL_ITEMS_MAX} more`] : []
   return [...notes.slice(0, CELL_ITEMS_MAX), ...more].join('; ')
+}
+
+function withoutStandby({ role: _role, ...node }: ServiceNodeJson): ServiceNodeJson {
+  return node
 }
 
 function namesOf(nodes: readonly ServiceNodeJson[]): string {
@@ -158,7 +206,7 @@ function namesOf(nodes: readonly ServiceNodeJson[]): string {
 function noteOf(node: ServiceNodeJson): string {
   const { health, reason, share } = node
   const note = [...conditionsOf(node), ...(share === undefined ? [] : [`share ${shareText(share)}`])].join(', ')
-  return health === 'healthy' || reason === undefined ? note : `${note} (${reason})`
+  return health === 'healthy' || isPassive(node) || reason === undefined ? note : `${note} (${reason})`
 }
 
 function isDead({ status }: ServiceNodeJson): boolean {
@@ -171,14 +219,15 @@ function conditionsOf(node: ServiceNodeJson): string[] {
   if (isDead(node)) return [status]
   const at = unhealthyAt === undefined ? '' : ` at ${someOf(unhealthyAt, CELL_ITEMS_MAX)}`
   return [
-    health !== 'healthy' && (missing === true ? 'not configured' : `${health}${at}`),
+    health !== 'healthy' && !isPassive(node) && (missing === true ? 'not configured' : `${health}${at}`),
     ejected && 'ejected',
     draining && 'draining',
     status !== 'alive' && status,
   ].filter((condition) => condition !== false)
 }
 
-function healthyText({ checked }: ServiceNodeJson): string {
+function healthyText({ checked, health }: ServiceNodeJson): string {
+  if (health !== 'healthy') return 'not selected'
   return checked === false ? 'not checked' : 'healthy'
 }
 
@@ -186,5 +235,5 @@ function toneOfNode(node: ServiceNodeJson): Severity {
   if (isDead(node)) return 'bad'
   // Stopping the server during a drain is normal.
   if (node.draining || node.status !== 'alive') return 'warning'
-  return node.health !== 'healthy' || node.ejected ? 'bad' : 'good'
+  return (node.health !== 'healthy' && !isPassive(node)) || node.ejected ? 'bad' : 'good'
 }

@@ -4,6 +4,7 @@
  */
 import type { ServiceNodeJson, ServiceStatusJson } from '../schema/cluster-api.ts'
 import type { AddressJson, ServiceHealth, ServiceJson, ServiceSettingsJson } from '../schema/control-api.ts'
+import { isPassive } from './roles.ts'
 import { servicesRunBy, withoutReplacedNodes, type KnownHost } from './states.ts'
 
 export interface ServiceSources {
@@ -67,26 +68,49 @@ function statusOf(
   const differs = runners.some((runner) => runner.state.byVip !== undefined || hasEjection(runner))
   const listed = differs ? (settings.vips ?? addresses.filter((one) => !settings.exceptVips?.includes(one))) : []
   const vips = listed.length > 0 ? listed : [undefined]
-  const downAt = vips.filter((vip) => !runners.some((runner) => canServe(runner, vip)))
+  const downAt = vips.filter((vip) => !runners.some((runner) => canServe(runner, vip) && isUp(runner, settings)))
   const inService = runners.filter(({ host }) => host.status === 'alive' && !host.draining && host.restarting !== true)
-  const healthy = Math.min(...vips.map((vip) => inService.filter((runner) => canServe(runner, vip)).length))
+  const fewest = (isCounted: typeof canServe): number =>
+    Math.min(...vips.map((vip) => inService.filter((runner) => isCounted(runner, vip)).length))
+  const healthy = fewest(canServe)
+  const primaries = settings.mode === 'single-primary' ? passingNames(runners) : undefined
+  const isDegraded = fewest(isAsDesigned) < runners.length || (primaries?.length ?? 0) > 1
   const isPartlyDown = downAt.length > 0 && downAt.length < vips.length
   // Without `vips`, a service may be absent from a VIP on purpose: mail and web servers may each listen on their own.
   const isDown = downAt.length > 0 && (!isPartlyDown || settings.vips !== undefined)
   return {
     ...settings,
-    state: isDown ? 'down' : healthy < runners.length ? 'degraded' : 'up',
+    state: isDown ? 'down' : isDegraded ? 'degraded' : 'up',
     ...(isPartlyDown && { downAt: downAt as string[] }),
     healthy,
+    ...(primaries && { primaries }),
     nodes: runners.map((runner) => nodeOf(runner, vips)),
   }
 }
 
-/** Whether the node can serve a connection, at least as a last resort while it is draining, restarting or suspect. */
+/**
+ * Whether the node gets connections, at least as a last resort while it is draining, restarting or suspect. Without a
+ * daemon, a fail-closed service is served only until the restart lease ends.
+ */
+function isUp({ host, state }: Runner, { failClosed }: ServiceSettingsJson): boolean {
+  return host.status !== 'dead' || state.selected === true || (host.restarting === true && failClosed !== true)
+}
+
 function canServe(runner: Runner, vip: string | undefined): boolean {
-  const { host, state } = runner
-  if (host.status === 'dead' && host.restarting !== true) return false
-  return !hasEjection(runner, familyOf(vip)) && healthAt(state, vip) === 'healthy'
+  return !hasEjection(runner, familyOf(vip)) && healthAt(runner.state, vip) === 'healthy'
+}
+
+/** Whether the node can serve a connection, or fails its check only because of its role. */
+function isAsDesigned(runner: Runner, vip: string | undefined): boolean {
+  const { state } = runner
+  return canServe(runner, vip) || (isPassive(state) && state.health === 'failing' && healthAt(state, vip) === 'failing')
+}
+
+/** The verdict of a node that is not alive or is restarting may be stale. */
+function passingNames(runners: readonly Runner[]): string[] {
+  return runners
+    .filter(({ host, state }) => host.status === 'alive' && host.restarting !== true && state.health === 'healthy')
+    .map(({ host }) => host.name)
 }
 
 /** @param family undefined for any address family */
@@ -119,6 +143,9 @@ function nodeOf(runner: Runner, vips: readonly (string | undefined)[]): ServiceN
   if (state.missing === true) node.missing = true
   if (state.share !== undefined) node.share = state.share
   if (state.endpoints !== undefined) node.endpoints = state.endpoints
+  if (state.role !== undefined) node.role = state.role
+  if (state.selected === true) node.selected = true
+  if (state.backup === true) node.backup = true
   if (report !== undefined) node.checked = report.checked
   const reason = report?.answer ?? (health === 'healthy' ? undefined : faultOf(host, state.service))
   if (reason !== undefined) node.reason = reason

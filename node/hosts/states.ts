@@ -4,8 +4,9 @@
  * also runs in the browser.
  */
 import type { ClusterHostJson } from '../schema/cluster-api.ts'
-import type { PeerJson, ServiceJson } from '../schema/control-api.ts'
+import type { PeerJson, ServiceJson, ServiceRole } from '../schema/control-api.ts'
 import { duration, someOf, TOO_OLD, type Severity } from '../format.ts'
+import { isPassive } from './roles.ts'
 import { isOlder } from './versions.ts'
 
 /** A node as the queried node knows it from gossip, plus the node's own status report if one was requested. */
@@ -241,14 +242,14 @@ function overload(host: ScaledHost): HostState[] {
 
 function serviceHealthState(host: KnownHost): HostState | undefined {
   const services = servicesRunBy(host)
-  const unhealthy = services.filter(({ health }) => health !== 'healthy')
+  const unhealthy = services.filter((one) => one.health !== 'healthy' && !isPassive(one))
   if (unhealthy.length === 0) return undefined
   const word = unhealthy.every(({ health }) => health === 'refused') ? 'refusing' : 'failing'
   const details = unhealthy
     .slice(0, DETAILS_MAX)
     .map((one) => (one.missing === true ? `${one.service} not configured` : `${one.service} ${serviceState(one).text}`))
   return stateOf(
-    unhealthy.length === services.length ? word : `partly ${word}`,
+    services.some(({ health }) => health === 'healthy') ? `partly ${word}` : word,
     someOf(details, DETAILS_MAX, unhealthy.length),
     unhealthy.map(({ service }) => service),
   )
@@ -258,12 +259,14 @@ export function servicesRunBy({ services }: Pick<PeerJson, 'services'>): Service
   return services.filter(({ excluded }) => excluded !== true)
 }
 
-/** Formats a service's health: `healthy`, `not checked`, `refused for 12.0 s` */
-export function serviceState({ health, sinceMs, checked = true, excluded }: ServiceFacts): {
+/** Formats a service's health: `healthy`, `not checked`, `on standby`, `refused for 12.0 s` */
+export function serviceState({ health, sinceMs, checked = true, excluded, role }: ServiceFacts): {
   text: string
   tone: Severity
 } {
   if (excluded === true) return { text: 'not run on this node', tone: 'good' }
+  if (role !== undefined && (health === 'healthy' || isPassive({ role, health })))
+    return { text: ROLE_STATES[role], tone: 'good' }
   if (health === 'healthy') return { text: checked ? health : 'not checked', tone: 'good' }
   return { text: `${health}${sinceMs === null ? '' : ` for ${duration(sinceMs)}`}`, tone: 'bad' }
 }
@@ -274,4 +277,13 @@ export interface ServiceFacts {
   /** Whether the service has a health check. Without one, the service is healthy as long as a socket is listening. */
   checked?: boolean
   excluded?: true
+  role?: ServiceRole
+}
+
+const ROLE_STATES: Readonly<Record<ServiceRole, string>> = {
+  primary: 'healthy (primary)',
+  active: 'healthy (active)',
+  standby: 'on standby',
+  backup: 'on standby (backup)',
+  idle: 'idle on the primary',
 }

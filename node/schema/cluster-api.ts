@@ -7,6 +7,7 @@ import type {
   RequestsJson,
   ServiceHealth,
   ServiceJson,
+  ServiceRole,
   ServiceSettingsJson,
   StatusJson,
 } from './control-api.ts'
@@ -110,13 +111,16 @@ export interface ClusterJson {
 /** A service's status in the whole cluster, as printed by `dpr services --json`. Derived from `ClusterJson`. */
 export interface ServiceStatusJson extends ServiceSettingsJson {
   /**
-   * `down`: no node can serve the service, or one of its `vips`. `degraded`: some of its nodes get no new connections.
+   * `down`: no node can serve the service, or one of its `vips`. `degraded`: some of its nodes get no new connections,
+   * other than by their role, or it has several `primaries`.
    */
   state: 'up' | 'degraded' | 'down'
   /** The VIPs without a healthy node, if other VIPs have one. */
   downAt?: string[]
   /** Number of nodes that are alive, healthy, not draining and not ejected, at the VIP that has the fewest. */
   healthy: number
+  /** For a single-primary service: the nodes whose daemon runs and whose check passes. */
+  primaries?: string[]
   /** The nodes that run the service, including dead ones. */
   nodes: ServiceNodeJson[]
 }
@@ -129,11 +133,14 @@ export interface ServiceNodeJson {
   health: ServiceHealth
   /** The affected VIPs, if the service is healthy at others. */
   unhealthyAt?: string[]
-  /** See `ServiceJson` for the next four fields. */
+  /** See `ServiceJson` for the next seven fields. */
   sinceMs: number | null
   missing?: true
   share?: number
   endpoints?: number
+  role?: ServiceRole
+  selected?: true
+  backup?: true
   draining: boolean
   /** Whether the queried node has ejected the node for this service. */
   ejected: boolean

@@ -34,7 +34,10 @@ export interface PeerJson {
    * Set while the node's daemon is starting or restarting. Peers wait for the daemon instead of taking over its VIPs.
    */
   restarting?: true
-  /** Whether the peer reports as healthy every service that is configured on both the peer and this node. */
+  /**
+   * Whether the peer reports as healthy every service that is configured on both the peer and this node. A check that
+   * fails by design, as on a standby, does not count.
+   */
   healthy: boolean
   services: ServiceJson[]
   self: boolean
@@ -144,7 +147,21 @@ export interface ServiceSettingsJson {
   /** Sizes of the access lists; absent without such a list. */
   allowEntries?: number
   denyEntries?: number
+  mode?: 'single-primary' | 'active-passive'
+  /** The node names and labels in the `backups` key. */
+  backups?: string[]
+  failback?: boolean
+  /** The next two fields are also set if `mode` implies them. */
+  failClosed?: true
+  onMarkedDown?: 'shutdown-sessions'
+  targetPort?: number
 }
+
+/**
+ * A node's role in a service. `primary` and `active` nodes get the new connections. A `standby` or `backup` could take
+ * over. `idle`: the check fails by design because the node is the primary, as in a service for a database's replicas.
+ */
+export type ServiceRole = 'primary' | 'active' | 'standby' | 'backup' | 'idle'
 
 /** Service health as reported by the node that runs the service. */
 export interface ServiceJson {
@@ -162,6 +179,15 @@ export interface ServiceJson {
   share?: number
   /** Number of pods on the node, for a Kubernetes Service with `externalTrafficPolicy: Local`. */
   endpoints?: number
+  /**
+   * Absent without `mode` and `backups`, except for `idle`. Also absent on a node that is down or has a fault, unless
+   * the node is `selected`.
+   */
+  role?: ServiceRole
+  /** Set if the node gets the new connections of a service with `mode`, `backups`, `failClosed` or `targetPort`. */
+  selected?: true
+  /** Set if the node is one of the service's `backups`. */
+  backup?: true
   /** Time since this node saw the health change, in ms; null if it has not changed since the peer was discovered. */
   sinceMs: number | null
 }
@@ -170,6 +196,13 @@ export interface ServiceJson {
 export interface OwnServiceJson extends ServiceJson {
   /** Whether the service has a health check. A service without a health check is reported as healthy. */
   checked: boolean
+  /** The `selected` nodes of the cluster. Absent if the service does not select among its nodes. */
+  activeNodes?: ActiveNodeJson[]
+}
+
+export interface ActiveNodeJson {
+  name: string
+  backup?: true
 }
 
 /** A health check on this node, for one service on one service address. */

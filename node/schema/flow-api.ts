@@ -1,6 +1,6 @@
 /** Response types of the control API for one node's flows and traces. Field names are stable. */
 import type { DeadReason, MemberStatus } from '../../gossip/types.ts'
-import type { PathJson } from './control-api.ts'
+import type { ActiveNodeJson, PathJson, ServiceSettingsJson } from './control-api.ts'
 
 /** A flow table entry. */
 export interface FlowJson {
@@ -72,6 +72,8 @@ export interface TraceJson {
    */
   inner?: string
   isService: boolean
+  /** Present if the service selects among its nodes: its settings, and the nodes that get its new connections. */
+  selection?: ServiceSettingsJson & { activeNodes: ActiveNodeJson[] }
   /**
    * Whether the control plane has renewed its lease with the datapath in time. If the lease expires, the datapath stops
    * redirecting new flows.

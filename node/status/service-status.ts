@@ -2,7 +2,9 @@
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { shownAddress } from '../state/claims.ts'
 import type { ServiceJson, ServiceSettingsJson } from '../schema/control-api.ts'
+import { failsClosed, shutsDownSessions } from '../config/gates.ts'
 import { formatPortRange } from '../config/ports.ts'
+import { roleOn } from '../primary/roles.ts'
 import { isGossiped, runsOn } from '../services/service.ts'
 import type { ServiceTable } from '../services/table.ts'
 import type { ClusterState, KnownMember } from '../state/cluster-state.ts'
@@ -16,7 +18,8 @@ export function serviceSettingsJson(table: ServiceTable): ServiceSettingsJson[] 
   if (known !== undefined) return known
   const listed = [...new Set(table.all.flatMap(({ vips = [] }) => vips))]
   const made = table.all.map((service): ServiceSettingsJson => {
-    const { name, protocol, ports, vips, nodes, policy, affinity, allow, deny } = service
+    const { name, protocol, ports, vips, nodes, policy, affinity, allow, deny, mode, backups, failback, targetPort } =
+      service
     const own = new Set(vips === undefined ? table.addressesOf(service, listed) : listed)
     return {
       service: name,
@@ -30,6 +33,12 @@ export function serviceSettingsJson(table: ServiceTable): ServiceSettingsJson[] 
       ...(affinity && { affinity }),
       ...(allow && { allowEntries: allow.length }),
       ...(deny && { denyEntries: deny.length }),
+      ...(mode && { mode }),
+      ...(backups && { backups: [...backups] }),
+      ...(failback !== undefined && { failback }),
+      ...(failsClosed(service) && { failClosed: true as const }),
+      ...(shutsDownSessions(service) && { onMarkedDown: 'shutdown-sessions' as const }),
+      ...(targetPort !== undefined && { targetPort }),
     }
   })
   settings.set(table, made)
@@ -37,7 +46,8 @@ export function serviceSettingsJson(table: ServiceTable): ServiceSettingsJson[] 
 }
 
 /** Returns the state of every service on one node, in configuration order. */
-export function servicesJson(known: KnownMember, { services, addresses, nowMs }: ClusterState): ServiceJson[] {
+export function servicesJson(known: KnownMember, cluster: ClusterState): ServiceJson[] {
+  const { services, addresses, nowMs } = cluster
   const hasIpv6 = addresses.some(({ address }) => isIpv6Text(address))
   const shown = (address: string): string =>
     shownAddress(addresses.find((one) => one.address === address) ?? { address })
@@ -53,6 +63,7 @@ export function servicesJson(known: KnownMember, { services, addresses, nowMs }:
     if (state?.share !== undefined) json.share = state.share
     if (state?.endpoints !== undefined) json.endpoints = state.endpoints
     if (state?.runs !== true) return json
+    Object.assign(json, roleOn(cluster, one, known))
     // An IPv6-only node has no IPv4 health check results.
     const ipv4 = known.hasIpv4 ? state.health : state.ipv6
     const ipv6 = hasIpv6 ? state.ipv6 : ipv4

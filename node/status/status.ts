@@ -24,8 +24,10 @@ import type { ServiceStatusJson, RatesJson } from '../schema/cluster-api.ts'
 import { memberAddress } from '../config/placeholder.ts'
 import { dnsJson } from '../dns/dns-status.ts'
 import { ejectedText } from '../ejection/ejection-text.ts'
+import { isPassive } from '../hosts/roles.ts'
 import { serviceStatuses } from '../hosts/services.ts'
 import { countStatuses } from '../members/member-events.ts'
+import { activeNodesJson } from '../primary/roles.ts'
 import type { ServiceFigures } from '../requests/service-times.ts'
 import type { EjectionState } from '../state/inputs.ts'
 import { VERSION } from '../version.ts'
@@ -93,7 +95,7 @@ function peerJson(known: KnownMember, clusterState: ClusterState): PeerJson {
     draining: drains,
     ...(drains && { drainingForMs: age(drainingSinceMs, nowMs) }),
     ...(record.restartLeaseMs > 0 && status !== 'left' && { restarting: true as const }),
-    healthy: services.every(({ health, excluded }) => health === 'healthy' || excluded),
+    healthy: services.every((one) => one.health === 'healthy' || one.excluded === true || isPassive(one)),
     services,
     self,
     segments: record.attachments.map(({ segment }) => segment),
@@ -190,10 +192,11 @@ export function statusJson(
     keys: host.keys,
     hashKey: host.hashKey,
     allowed: host.allowed,
-    services: servicesJson(self, clusterState).map((service, place) => ({
-      ...service,
-      checked: clusterState.services.table.all[place]!.check !== undefined,
-    })),
+    services: servicesJson(self, clusterState).map((service, place) => {
+      const state = clusterState.services.states[place]!
+      const activeNodes = activeNodesJson(clusterState, state)
+      return { ...service, checked: state.service.check !== undefined, ...(activeNodes && { activeNodes }) }
+    }),
     serviceSettings: serviceSettingsJson(clusterState.services.table),
     ejections: ejectionsJson(clusterState),
     checks: host.checks,

@@ -1,6 +1,8 @@
 /** Formats the result of `dpr trace`: how the datapath handles one client's packets, and why. Pure. */
 import type { TraceJson, TracedMemberJson, VerdictJson } from '../schema/flow-api.ts'
 import { duration, plain, type Paint, someOf } from '../format.ts'
+import { activeText } from '../hosts/roles.ts'
+import { selectionText } from '../hosts/service-texts.ts'
 import { pathText } from './path-report.ts'
 
 /** Returns the trace as labeled lines, ordered so that each line builds on the previous ones. */
@@ -54,8 +56,12 @@ function repliesText({ announcer: vipOwner }: TraceJson): string {
   return `sent by ${sender}; other backend nodes tunnel their replies back through ${sender}`
 }
 
-function serviceText({ protocol, published, isPublished, isService }: TraceJson): string {
+function serviceText({ protocol, published, isPublished, isService, selection }: TraceJson): string {
   if (!isPublished) return 'none'
+  if (selection !== undefined) {
+    const facts = [selectionText(selection), activeText(selection, selection.activeNodes)]
+    return [`${protocol}/${portOf(published)}`, ...facts].filter(Boolean).join('; ')
+  }
   return isService ? `${protocol}/${portOf(published)}` : `not a service: ${protocol}/${portOf(published)}`
 }
 
@@ -92,10 +98,13 @@ export function verdictAction({ verdict, to }: Pick<VerdictJson, 'verdict' | 'to
   return FATES[verdict]
 }
 
-function reason({ reason: why, to }: VerdictJson, { published, table, protocol }: TraceJson): string {
+function reason({ reason: why, to }: VerdictJson, { published, table, protocol, selection }: TraceJson): string {
+  const notHere = selection ? 'this node is not selected for the service' : 'this node does not run the service'
   const limit = table?.localLimit ?? null
   const stays = limit === null ? 'no local limit' : `local limit ${limit}`
   const active = table?.live ? ownScore(table) : `${flowsText(table?.activeFlows ?? 0, 'active ')}, ${stays}`
+  if (why === 'ring' && selection?.mode !== undefined && selection.activeNodes[0]?.name === to)
+    return `${to} is the ${selection.mode === 'single-primary' ? 'primary' : 'active node'}`
   switch (why) {
     case 'no-client':
       return 'the source is not a valid client address'
@@ -143,11 +152,11 @@ function reason({ reason: why, to }: VerdictJson, { published, table, protocol }
     case 'banned':
       return 'the client is banned'
     case 'other-backend':
-      return 'this node does not run the service and the ring is empty, so the Maglev table selects the node'
+      return `${notHere} and the ring is empty, so the Maglev table selects the node`
     case 'no-backend':
-      return 'this node does not run the service, and no backend node is available'
+      return `${notHere}, and no backend node is available`
     case 'not-backend':
-      return 'this node does not run the service, and packets from a peer are never redirected again'
+      return `${notHere}, and packets from a peer are never redirected again`
     case 'former':
       return `${active}, and ${to ?? 'another node'} now owns the VIP`
     case 'slot':

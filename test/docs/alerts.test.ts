@@ -265,6 +265,41 @@ const CASES: readonly Case[] = [
     ],
   },
   {
+    is: 'a busy primary, whose standbys fail its check, and which fails the check of the replicas',
+    when: {
+      'all dpr_service_up{service="pg"}': 1,
+      'all dpr_service_primaries{service="pg"}': `1+0x${MINUTES - 1} 2`,
+      'all dpr_service_health{health="healthy",service="pg"}': 0,
+      'h1 dpr_service_health{health="healthy",service="pg"}': 1,
+      'h1 dpr_service_role{role="primary",service="pg"}': 1,
+      'h2 dpr_service_role{role="standby",service="pg"}': 1,
+      'h3 dpr_service_role{role="backup",service="pg"}': 1,
+      'all dpr_service_health{health="healthy",service="replicas"}': 1,
+      'h1 dpr_service_health{health="healthy",service="replicas"}': 0,
+      'h1 dpr_service_role{role="idle",service="replicas"}': 1,
+      'h1 dpr_load_ratio': 0.95,
+    },
+    fires: [],
+  },
+  {
+    is: 'two nodes pass the check of a single-primary service',
+    when: { 'all dpr_service_primaries{service="pg"}': 2 },
+    fires: [
+      ['DprSplitBrain', { ...cluster, service: 'pg' }, 'web: 2 nodes pass the check of the single-primary service pg'],
+    ],
+  },
+  {
+    is: 'each side of a partition has a primary',
+    when: {
+      'all dpr_service_primaries{service="pg"}': 1,
+      'h1 dpr_service_role{role="primary",service="pg"}': 1,
+      'h2 dpr_service_role{role="primary",service="pg"}': 1,
+    },
+    fires: [
+      ['DprSplitBrain', { ...cluster, service: 'pg' }, 'web: 2 nodes pass the check of the single-primary service pg'],
+    ],
+  },
+  {
     is: 'no node runs a service',
     when: { 'all dpr_service_up{service="mail"}': 0 },
     fires: [['DprServiceDown', { job: 'web', service: 'mail' }, 'web: no node has a healthy server for mail']],

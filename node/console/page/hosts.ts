@@ -40,7 +40,7 @@ import { useQuery, errorMessage } from './use-query.ts'
 /** Refresh interval of the history, which has one point per minute. */
 const HISTORY_MS = 60_000
 
-const COLUMNS: readonly HostColumnName[] = [...MAIN_COLUMNS, 'warnings', 'version', 'labels']
+const COLUMNS: readonly HostColumnName[] = [...MAIN_COLUMNS, 'role', 'warnings', 'version', 'labels']
 
 export function HostsPage({ cluster }: { cluster: ClusterJson }): View {
   const [text, setText] = useState('')

@@ -8,7 +8,7 @@ import type {
   ServiceNodeJson,
   ServiceStatusJson,
 } from '../../schema/cluster-api.ts'
-import { healthChangeOf } from '../../hosts/event-descriptions.ts'
+import { serviceOfEvent } from '../../hosts/event-descriptions.ts'
 import { hasRequests, SERVICE_COLUMNS } from '../../hosts/requests.ts'
 import {
   healthyCountText,
@@ -129,7 +129,7 @@ export function ServicePage({ service, cluster, events, connection }: ServicePag
       'section',
       { class: 'card' },
       h('h2', null, 'Events'),
-      h(Timeline, { events: events.filter((event) => healthChangeOf(event)?.service === service), most: 30 }),
+      h(Timeline, { events: events.filter((event) => serviceOfEvent(event) === service), most: 30 }),
     ),
     h(
       'section',

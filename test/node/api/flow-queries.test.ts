@@ -10,12 +10,14 @@ import { FlowQueries } from '../../../node/api/flow-queries.ts'
 import { flowsRequest, traceRequest, type QueryParams } from '../../../node/api/flow-request.ts'
 import { MemberDirectory } from '../../../node/state/member-directory.ts'
 import { pathsJson } from '../../../node/status/path-report.ts'
+import { traceFacts } from '../../../node/status/trace-text.ts'
 import type { ClusterState } from '../../../node/state/cluster-state.ts'
 import { complianceSnapshot } from '../../compliance/datapath-suite.ts'
 import { FakeDatapath } from '../../compliance/fake-datapath.ts'
 import { untilPasses } from '../../patience.ts'
 import { memberOf } from '../members.ts'
 import { clusterStateOf } from '../cluster-states.ts'
+import { PG, PRIMARY, REPLICA, stateWith } from '../primary/role-clusters.ts'
 
 const P = '10.1.0.101'
 let datapath: FakeDatapath
@@ -217,6 +219,15 @@ describe('lists', () => {
 })
 
 describe('traces', () => {
+  it('name the primary, and say that a standby gets no new flows', async () => {
+    clusterState = stateWith(PG.replace('5000', '80'), [REPLICA, REPLICA, PRIMARY])
+    const trace = await inquiry.trace(traceRequest({ client: '10.9.0.9:2', published: `${P}:80` }))
+    expect(new Map(traceFacts(trace)).get('service')).toBe(
+      'tcp/80; single-primary, target port 5432, fail closed, shutdown-sessions; primary: h3',
+    )
+    expect(trace.members[0]).toMatchObject({ name: 'h2', eligible: false, why: 'the node is not selected for pg' })
+  })
+
   const words = { client: '10.9.0.9:2', published: `${P}:80` }
 
   it('report which nodes cannot serve IPv6 clients', async () => {
