@@ -18,7 +18,7 @@ import type { DrainJson } from '../schema/drain-api.ts'
 import { hasPort } from '../config/ports.ts'
 import { NodeError, errnoOf } from '../errors.ts'
 import { readJsonFile, writeJsonFile } from '../files/json-file.ts'
-import { someOf } from '../format.ts'
+import { firstWord, someOf } from '../format.ts'
 import type { Service } from '../services/service.ts'
 import type { ServiceTable } from '../services/table.ts'
 import type { ExitRequest } from '../process/exits.ts'
@@ -117,6 +117,18 @@ export class Drain {
     const services = this.#parts.control.lastServices(among)
     if (services.length === 0) return
     const names = someOf(services, SERVICES_NAMED_MAX)
+    const { all } = this.#parts.control.services()
+    const isPrimary = (text: string): boolean =>
+      all.some(({ name, mode }) => mode === 'single-primary' && name === firstWord(text))
+    if (services.some(isPrimary)) {
+      const others = services.filter((text) => !isPrimary(text))
+      const last = others.length === 0 ? '' : ` and the last healthy node of ${someOf(others, SERVICES_NAMED_MAX)}`
+      const primary = someOf(services.filter(isPrimary), SERVICES_NAMED_MAX)
+      const remedy =
+        'switch over to another node first, for example with patronictl switchover; DPR follows the check and does ' +
+        'not move the primary. With --force, this node keeps getting the connections while its check passes'
+      throw new NodeError('E_DRAIN_LAST', `cannot drain: this node is the primary of ${primary}${last}`, { remedy })
+    }
     throw new NodeError('E_DRAIN_LAST', `cannot drain: this is the last healthy node of ${names}`)
   }
 

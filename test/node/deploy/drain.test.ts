@@ -64,6 +64,7 @@ function node(
     takers?: string[]
     pinned?: number
     selection?: string[]
+    services?: typeof SERVICES
   } = {},
 ) {
   const told: boolean[] = []
@@ -91,7 +92,7 @@ function node(
       returning: () => [],
       untaken: () => [],
       anycast: () => new Set(options.anycast),
-      services: () => SERVICES,
+      services: () => options.services ?? SERVICES,
     },
     async flows(each) {
       const flow = { service: SERVICES.all[1]!, client: [1, 0], isActive: true, isSession: true, lastMs: 0 } as const
@@ -210,6 +211,17 @@ describe('a drain request', () => {
     expect(told).toEqual([])
     drain.begin(true)
     expect(told).toEqual([true])
+  })
+
+  it('is rejected on a primary, with the advice to switch over', () => {
+    const services = serviceTableOf({ services: [{ name: 'web', protocol: 'tcp', port: 80, mode: 'single-primary' }] })
+    expect(() => node([], { takers: [], services }).drain.begin(false)).toThrow(
+      expect.objectContaining({
+        code: 'E_DRAIN_LAST',
+        message: 'cannot drain: this node is the primary of web and the last healthy node of mail over IPv6',
+        remedy: expect.stringContaining('switch over'),
+      }),
+    )
   })
 
   it('is shown with its start time, and with a warning if no peer is available', () => {
