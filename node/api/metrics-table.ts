@@ -28,8 +28,8 @@ export interface MetricSource extends ClusterFigures {
   name: string
   policy: string
   isSteering: boolean
-  /** The warnings of `dpr status` about the host and about draining. The other warnings are in `control`. */
-  warnings: Record<'host' | 'drain', string[]>
+  /** The warnings of `dpr status` about the host, draining and several primaries. The other warnings are in `control`. */
+  warnings: Record<'host' | 'drain' | 'primaries', string[]>
   control: ControlFigures
   /** Flow handoff counters by name. */
   handoff: Readonly<Record<string, number>>

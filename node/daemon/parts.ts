@@ -48,6 +48,7 @@ import { sourceReader } from '../health/load-sources.ts'
 import { OwnLoad } from '../health/own-load.ts'
 import { readBootId, type HostAttachment, type LeftoverAddresses } from '../links/host-facts.ts'
 import type { Logger } from '../log.ts'
+import { RoleWatch } from '../primary/role-watch.ts'
 import { DnsUpdates } from '../dns/dns-updates.ts'
 import { hasPort } from '../config/ports.ts'
 import type { UndoList } from './undo-list.ts'
@@ -102,6 +103,7 @@ export interface DaemonParts {
   forgetting: Forgetting
   bans: Bans
   names: DnsUpdates
+  roles: RoleWatch
   /**
    * The eBPF programs that deliver packets to the local network stack, and their monitor. Undefined if the programs are
    * not loaded.
@@ -336,6 +338,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     forgetting,
     bans,
     names,
+    roles: new RoleWatch(book),
     delivery,
     deliveryWatch,
     mesh,

@@ -23,6 +23,7 @@ import { smallestMtu } from '../links/own-links.ts'
 import type { DeliveryWatch } from '../delivery/delivery-watch.ts'
 import type { ServiceDrain } from '../deploy/service-drain.ts'
 import type { ServiceGates } from '../primary/service-gates.ts'
+import type { RoleWatch } from '../primary/role-watch.ts'
 import type { DnsUpdates } from '../dns/dns-updates.ts'
 import { RELEASE_EVERY_MS, releaseMemory, ReleaseSchedule } from '../process/memory.ts'
 import type { ResourceWatch } from './resources.ts'
@@ -60,6 +61,7 @@ export interface RoundsParts {
   stranded: Pick<StrandedConnections, 'follow'>
   deliveryWatch: Pick<DeliveryWatch, 'tick'> | undefined
   names: Pick<DnsUpdates, 'tick'>
+  roles: Pick<RoleWatch, 'follow'>
   follower: Pick<HostFollower, 'follow'>
   interfaces: Pick<AttachmentFollower, 'poll' | 'changeCount'>
   reloader: Pick<Reloader, 'finishWithdrawals'>
@@ -216,6 +218,7 @@ function stateFollower(parts: RoundsParts): () => void {
     wasStale = isStale
     mesh?.tick({ members, version, mtu: smallestMtu(wanted), privateAddresses: privateNetwork.addresses })
     handoff.tick()
+    parts.roles.follow(clusterState)
     void stranded.follow(clusterState)
     follower.follow(interfaces.changeCount, nowMs)
   }

@@ -104,7 +104,7 @@ function statusOf(sources: Sources): StatusJson {
 
 function untimedStatus({ reloader, cluster, choice, warnings, steering, parts, startedMs }: ServerSources): StatusJson {
   const { classifier, reason } = choice
-  const { datapath, control, drain, deploys, health, failover, names, mesh } = parts
+  const { datapath, control, drain, deploys, health, failover, names, roles, mesh } = parts
   return statusJson(
     control.now(),
     control.published,
@@ -122,6 +122,7 @@ function untimedStatus({ reloader, cluster, choice, warnings, steering, parts, s
       isReachLearned: reloader.isReachLearned,
       requests: control.requests.figuresOf(control.clusterState),
       warnings: [
+        ...roles.warnings,
         ...warnings.texts,
         ...health.warnings,
         ...drain.warnings(),
@@ -204,7 +205,7 @@ function actionsOf({ parts, reloader, cluster, exits }: ServerSources): Routes {
 }
 
 function makeMetrics({ parts, cluster, reloader, steering, warnings, startedMs }: ServerSources): Metrics {
-  const { neighbours, control, sockets, drain, deploys, health, handoff, failover, names, mesh } = parts
+  const { neighbours, control, sockets, drain, deploys, health, handoff, failover, names, roles, mesh } = parts
   return new Metrics(() => ({
     version: VERSION,
     name: reloader.config.name,
@@ -213,6 +214,7 @@ function makeMetrics({ parts, cluster, reloader, steering, warnings, startedMs }
     warnings: {
       host: [...warnings.texts, ...health.warnings, ...deploys.warnings, ...failover.warnings, ...names.warnings],
       drain: drain.warnings(),
+      primaries: roles.warnings,
     },
     control: controlFigures(
       control.now(),

@@ -32,7 +32,7 @@ function source(changes: Partial<MetricSource> = {}): MetricSource {
     id: 'id-h1',
     policy: 'above-average',
     isSteering: true,
-    warnings: { host: ['no room in /run/dpr', 'eth1 is down'], drain: [] },
+    warnings: { host: ['no room in /run/dpr', 'eth1 is down'], drain: [], primaries: [] },
     handoff: { pulls: 4 },
     names: {
       addresses: 3,
