@@ -207,6 +207,8 @@ export interface SnapshotTable {
    * lease has expired. If no backend node is available, the flow is refused.
    */
   isRemote?: true
+  /** True if peers also forward the connections of their own programs, which have the peer's IP as their source. */
+  hasLocalClients?: true
   /** True if the ring is used in turn even while other tables select backend nodes by live request counts. */
   ignoresLoad?: true
   /**

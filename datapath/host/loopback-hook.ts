@@ -3,6 +3,7 @@
  * Open connections depend on the hook, so it stays until the node stops.
  */
 import { HostError } from '../../system/errors.ts'
+import { LOOPBACK_IFINDEX } from '../../system/linux/links.ts'
 import { readSysctl, restore, writeSysctl } from '../../system/linux/sysctl.ts'
 import { programId } from '../kernel/loader/program-info.ts'
 import { filterName, filterProgram, putFilter, removeFilter, type FilterPosition } from '../kernel/loader/tc-filter.ts'
@@ -11,7 +12,6 @@ import { PROGRAMS_NAME } from '../linux/tc.ts'
 import type { HostContext } from './host-context.ts'
 import { readQdiscs, removeQdisc } from './steering.ts'
 
-export const LOOPBACK_IFINDEX = 1
 /** A peer's reply enters `lo` with the VIP, a local address, as its source. */
 const ACCEPT_LOCAL = 'net/ipv4/conf/lo/accept_local'
 const POSITIONS: readonly FilterPosition[] = [false, true].map((isIpv6) =>

@@ -85,7 +85,7 @@ export class Decapsulation {
     if (packet.protocol === PROTOCOL_PROBE && packet.fragmentOffset === 0) return 0
     if (routing.flowMissPolicyOf(packet.destination) === undefined) return DROP['ipip-inner-destination']
     // A peer can be the client of another peer's node IP, which redirects the flow if it does not run the service.
-    const mayBePeer = routing.aliasOwnerOf(packet.destination) !== undefined
+    const mayBePeer = routing.aliasOwnerOf(packet.destination) !== undefined || this.#isFromLocalClient()
     if (!packet.isOfClient || (mayBePeer ? this.#isFromHere() : this.isFromHost(nowMs)))
       return DROP['ipip-inner-source']
     const carried =
@@ -102,6 +102,13 @@ export class Decapsulation {
    */
   isFromHost(nowMs: number): boolean {
     return this.#isFromHere() || this.#routing.isNoClient(this.#packet.source, nowMs)
+  }
+
+  /** True if a program on the sending peer has connected to a service that places such connections. */
+  #isFromLocalClient(): boolean {
+    const { source, sender, protocol, destinationPort, destination, fragmentOffset } = this.#packet
+    if (source !== sender || fragmentOffset > 0) return false
+    return this.#routing.tables[this.#routing.tableOf(protocol, destinationPort, destination)]?.hasLocalClients === true
   }
 
   /** True if the source address is a service address or this node's IP. */

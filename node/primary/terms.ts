@@ -5,12 +5,14 @@
  *     single-primary     claimed while the check passes, so a new primary wins against a stale verdict of the old one
  *     failback: false    claimed while this node is selected, so a recovered node does not displace it
  */
+import type { Member } from '../../gossip/types.ts'
 import { selectedOf } from '../routing/group-table.ts'
 import { hashesOf } from '../services/advertised.ts'
+import { rankOf, runsOn } from '../services/service.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
 import type { ServiceState } from '../state/service-state.ts'
 
-type TermInputs = Pick<ClusterState, 'known' | 'members' | 'nowMs' | 'own' | 'unsure' | 'isAwaiting'>
+type TermInputs = Pick<ClusterState, 'config' | 'known' | 'members' | 'nowMs' | 'own' | 'unsure' | 'isAwaiting'>
 
 /** @param term this node's current term, or 0 without a claim */
 export function nextTerm(
@@ -28,6 +30,10 @@ export function nextTerm(
   const isSelected = selectedOf(state, group.backends.size > 0 ? group : (ipv6Group ?? group)).some(
     ({ member }) => member.self,
   )
-  // A node that has just started may not know the active node yet.
-  return !isSelected ? 0 : state.isAwaiting ? term : claim()
+  if (!isSelected) return 0
+  // A node that has just started may not know the active node yet, unless it has met a preferred one.
+  const { rank } = rankOf(service, state.config)
+  const isPreferred = ({ status, record }: Member): boolean =>
+    status === 'alive' && runsOn(service, record) && rankOf(service, record).rank < rank
+  return state.isAwaiting && !state.members.some(isPreferred) ? term : claim()
 }

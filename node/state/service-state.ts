@@ -7,7 +7,7 @@
  * server at the VIP. Whether a node is alive or draining does not matter here.
  */
 import type { Role, Selection } from '../../policy/types.ts'
-import { failsClosed } from '../config/gates.ts'
+import { failsClosed, hasGate } from '../config/gates.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { serviceOn, type MemberService, type ServingRecord } from '../services/advertised.ts'
 import {
@@ -218,8 +218,8 @@ export function deriveService(
 }
 
 function selectionOf(service: Service): Selection | undefined {
-  const { mode, backups, failback, targetPort } = service
-  if (!failsClosed(service) && mode === undefined && backups === undefined && targetPort === undefined) return undefined
+  const { mode, failback } = service
+  if (!hasGate(service)) return undefined
   const isSticky = mode === 'single-primary' || failback === false
   return { failsClosed: failsClosed(service), isSingle: mode !== undefined, isSticky }
 }

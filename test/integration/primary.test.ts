@@ -143,6 +143,10 @@ describe.each([
     clients = new LineClients(lab)
     setRole('primary', 'h2')
     setRole('app', ...hosts)
+    // The hosts of floating-VIP labs have no IPv6 address of their own.
+    for (const { name: host, published6 } of hasVips ? lab.hosts : []) {
+      await sh(lab, host, `ip address add ${published6[0]!.replace('::', '::aa:')}/64 dev eth0 nodad`)
+    }
     for (const host of hosts) {
       lab.spawn(host, ['env', `DPR_HOST=${host}`, 'sh', '-c', serverOf(directory)], ['ignore', 'ignore', 'inherit'])
       await lab.startDaemon(host, SUPERVISED)
@@ -232,9 +236,11 @@ describe.each([
     for (const port of ports) await untilReached(port, ['h3'])
   })
 
-  test('if two checks pass, the newer primary gets the connections', async () => {
+  test('if two checks pass, the newer primary gets the connections, and every node warns', async () => {
     setRole('primary', 'h1', 'h3')
     await untilReached(PRIMARY, ['h1'])
+    for (const host of hosts)
+      await untilStatus(lab, host, ({ warnings }) => warnings.some((text) => text.includes('fencing')))
     setRole('primary', 'h1')
   })
 
@@ -249,7 +255,10 @@ describe.each([
       await untilPasses(async () => expect(await reached(STICKY)).not.toContain(host))
       await controlPost(lab.paths(host).socket, '/v1/undrain', {}, 60_000)
     }
+    setRole('app', 'h3')
     await expectNodes('h3', 'h3', ['h3'])
+    setRole('app', 'h1')
+    await expectNodes('h1', 'h1', ['h1'])
     setRole('app', 'h1', 'h2')
     await expectNodes('h1', 'h1', ['h1', 'h2'])
     setRole('app', ...hosts)

@@ -164,11 +164,13 @@ export const OPTION_STATELESS = 1
 export const OPTION_AFFINITY = 2
 export const OPTION_IS_REMOTE = 4
 export const OPTION_IGNORES_LOAD = 8
+export const OPTION_HAS_LOCAL_CLIENTS = 16
 export const ENUM_TABLE_OPTION = {
   stateless: 1,
   affinity: 2,
   isRemote: 4,
   ignoresLoad: 8,
+  hasLocalClients: 16,
 } as const
 export const TABLE = {
   limit: 0,

@@ -235,6 +235,7 @@ enum table_option {
 	OPTION_AFFINITY = 2,
 	OPTION_IS_REMOTE = 4,
 	OPTION_IGNORES_LOAD = 8,
+	OPTION_HAS_LOCAL_CLIENTS = 16,
 };
 
 struct table {

@@ -70,6 +70,13 @@ inline_always int is_tunnel_source(const struct address *source, const struct ad
 			   !(source->flags & (ADDRESS_PUBLISHED | ADDRESS_OWN | ADDRESS_HAS_ALIAS)));
 }
 
+/* True if a program on the sending peer has connected to a service that places such connections (local-clients.h). */
+inline_always int is_from_local_client(const struct config *config, const struct address *address, struct packet *packet)
+{
+	return !packet->is_ipv6 && packet->key.client == packet->sender && !(address->flags & ADDRESS_HAS_ALIAS) &&
+	       find_service_at(config, address, packet) && (table_of(config, packet)->options & OPTION_HAS_LOCAL_CLIENTS);
+}
+
 /* Finds the service of a tunneled request, or of a reply from this node's alias address. Anything unusual is punted. */
 inline_always enum verdict classify_tunnelled(struct __sk_buff *skb, const struct config *config, struct per_cpu *per_cpu,
 					      struct packet *packet)
@@ -84,7 +91,9 @@ inline_always enum verdict classify_tunnelled(struct __sk_buff *skb, const struc
 		turn_to_reply(packet);
 	} else {
 		address = find_address(config, packet->server);
-		if (!address || !is_tunnel_source(source, address, packet))
+		if (!address)
+			return punt(per_cpu, PASS_TUNNEL);
+		if (!is_tunnel_source(source, address, packet) && !is_from_local_client(config, address, packet))
 			return punt(per_cpu, PASS_TUNNEL);
 	}
 	if (!(address->flags & ADDRESS_PUBLISHED))
