@@ -282,7 +282,7 @@ function basisOf(
   { index, generation, firstGeneration }: IndexedMember,
   { arriving, probeTargets }: Reached,
   { engine: datapath, links, config, stored }: RoundFacts,
-  { history, hashes }: Memory,
+  { index: indices, history, hashes }: Memory,
 ): MemberBasis {
   const { record, status, self } = member
   const isPeer = !self && status !== 'left'
@@ -312,7 +312,7 @@ function basisOf(
     hasIpv4,
     acceptsOurs,
     isNarrow,
-    hasIpv6: history.followIpv6(member, record.routesIpv6 === true && !isNarrow && !refused.some(isIpv6Text)),
+    hasIpv6: indices.followIpv6(member, record.routesIpv6 === true && !isNarrow && !refused.some(isIpv6Text)),
     record,
     missingVips: isPerVip ? missing : [],
     drainingSinceMs: history.drainingSinceMs(record.id),
@@ -351,7 +351,7 @@ function conclude(
   basis: MemberBasis,
   { primary, servers }: ServiceStates,
   { isAnycast }: MembershipState,
-  { engine: datapath, config, existing, own, nowMs }: RoundFacts,
+  { engine: datapath, config, existing, own, isAwaiting, nowMs }: RoundFacts,
   { index: indices, history, leases }: Memory,
 ): KnownMember {
   const { record, report, status, self } = member
@@ -372,9 +372,12 @@ function conclude(
     ? !own.announces && !own.drained && own.isLeaving !== true
     : (isReturning && !history.wasDrained(record.id)) || (basis.able && isUnmet(status, path))
   // Only a daemon answers path probes, so after a crash the path that worked last is assumed to work still.
-  const isUsable = isOpen || (member.deadReason === 'daemon-only' && last !== undefined)
+  // After this daemon's own restart, its saved peers are dead until it has met them.
+  const isUnmetPeer = isAwaiting && status === 'dead'
+  const isUsable = isOpen || ((member.deadReason === 'daemon-only' || isUnmetPeer) && last !== undefined)
   const isForwarding = mode !== undefined && existingFlows === 'forward' && (isStarting || (isUsable && acceptsOurs))
-  const isLeased = status === 'dead' && (isReturning || nowMs - member.statusSinceMs < config.exits.restartLeaseMs)
+  const isLeased =
+    status === 'dead' && (isReturning || isUnmetPeer || nowMs - member.statusSinceMs < config.exits.restartLeaseMs)
   return {
     ...basis,
     member,

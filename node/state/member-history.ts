@@ -40,7 +40,6 @@ interface Remembered {
    */
   draining: { is: boolean; sinceMs: number } | undefined
   wasDrained?: boolean
-  hadIpv6?: boolean
 }
 
 export class MemberHistory {
@@ -99,16 +98,6 @@ export class MemberHistory {
   /** Whether a node was draining when it last accepted addresses. The record of a starting node does not show this. */
   wasDrained(id: string): boolean {
     return this.#byId.get(id)?.wasDrained === true
-  }
-
-  /**
-   * Returns whether a node serves IPv6. The record of a starting node shows no addresses and routes yet, so its earlier
-   * value applies. Otherwise the node would count as refusing, and its IPv6 UDP sessions would move.
-   */
-  followIpv6({ self, record }: Member, isAdvertised: boolean): boolean {
-    const known = this.#remembered(record.id)
-    const isStarting = record.draining && record.accepts.length === 0 && record.restartLeaseMs > 0
-    return isStarting ? (known.hadIpv6 ?? self) : (known.hadIpv6 = isAdvertised)
   }
 
   /**

@@ -8,6 +8,7 @@ import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
 import { MEMBERS_MAX } from '../../datapath/counters.ts'
+import type { Member } from '../../gossip/types.ts'
 import { replaceFileAtomic } from '../files/atomic-file.ts'
 import { readJsonFile } from '../files/json-file.ts'
 import { Saver, type SaverOptions } from '../files/saver.ts'
@@ -31,6 +32,8 @@ export interface KeptIndex extends IndexedMember {
    * probe reply would decide, and a brief switch to the tunnel drops full-size packets.
    */
   workingMode?: ProbedMode | undefined
+  /** Whether the node could serve IPv6 before its daemon began to start. */
+  hadIpv6?: boolean | undefined
 }
 
 export class MemberIndex {
@@ -103,6 +106,18 @@ export class MemberIndex {
     if (known !== undefined && known.workingMode !== workingMode) this.#give(id, { ...known, workingMode })
   }
 
+  /**
+   * Returns whether a node can serve IPv6. A starting daemon advertises no addresses yet, so its host is assumed to be
+   * as it was before.
+   */
+  followIpv6({ self, record }: Member, isAdvertised: boolean): boolean {
+    const known = this.#byId.get(record.id)
+    if (record.draining && record.accepts.length === 0 && record.restartLeaseMs > 0) return known?.hadIpv6 ?? self
+    if (known !== undefined && known.hadIpv6 !== isAdvertised)
+      this.#give(record.id, { ...known, hadIpv6: isAdvertised })
+    return isAdvertised
+  }
+
   /** Frees the indices of all nodes not in `ids`. The index that was freed first is reused first. */
   keepOnly(ids: ReadonlySet<string>): void {
     for (const [id, { index }] of this.#byId) {
@@ -141,6 +156,7 @@ const schema = z.object({
         firstGeneration: index,
         incarnation: index.default(0),
         workingMode: z.enum(['mac', 'ipip', 'nat']).optional().catch(undefined),
+        hadIpv6: z.boolean().optional(),
       }),
     )
     .max(MEMBERS_MAX),

@@ -11,6 +11,17 @@ import { factsOf, found } from '../cluster-states.ts'
 const SPREAD = '10.1.0.102'
 const STARTED_MS = 50_000
 
+function builderWith(indexFile: MemberIndexFile): ClusterStateBuilder {
+  return new ClusterStateBuilder({
+    startedMs: STARTED_MS,
+    slowStartMs: 0,
+    leases: { isReturning: () => false, note: () => undefined } as never,
+    left: { served: [], anycast: [] },
+    indexFile,
+    onOwnerChange: () => undefined,
+  })
+}
+
 function joining(left: string[] = []) {
   const maker = new ClusterStateBuilder({
     startedMs: STARTED_MS,
@@ -65,14 +76,7 @@ it.each<[what: string, before: [PathState, PathState], after: [PathState, PathSt
   const members = [memberOf('h1', record, { self: true }), memberOf('h2', record)]
   const daemon = async (states: [PathState, PathState]) => {
     const indexFile = new MemberIndexFile(directory, 'boot')
-    const builder = new ClusterStateBuilder({
-      startedMs: STARTED_MS,
-      slowStartMs: 0,
-      leases: { isReturning: () => false, note: () => undefined } as never,
-      left: { served: [], anycast: [] },
-      indexFile,
-      onOwnerChange: () => undefined,
-    })
+    const builder = builderWith(indexFile)
     const probed = found(...states).member(1, 1)!
     const member = () => ({ ...probed, ipip: { ...probed.ipip, answeringSinceMs: probed.ipip.lastAnswerMs } })
     const engine = { ...readDatapathState(sharedCounters(sharedCountersBuffer())), paths: { version: 1, member } }
@@ -81,4 +85,21 @@ it.each<[what: string, before: [PathState, PathState], after: [PathState, PathSt
     return known[1]!.mode
   }
   expect([await daemon(before), await daemon(after)]).toEqual([mode, mode])
+})
+
+it('a restarted daemon knows that a peer that is still starting can serve IPv6', async () => {
+  const directory = scratchDirectory('indices')
+  const daemon = async (record: Parameters<typeof memberOf>[1]) => {
+    const indexFile = new MemberIndexFile(directory, 'boot')
+    const builder = builderWith(indexFile)
+    const { known } = builder.make(factsOf({ members: [memberOf('h1', {}, { self: true }), memberOf('h2', record)] }))
+    await indexFile.leave()
+    return known[1]!.hasIpv6
+  }
+  const starting = { draining: true, accepts: [], restartLeaseMs: 10_000 }
+  expect([await daemon(starting), await daemon({ routesIpv6: true }), await daemon(starting)]).toEqual([
+    false,
+    true,
+    true,
+  ])
 })
