@@ -170,6 +170,13 @@ it.each<[string, string[], string[], string[]]>([
 
 describe('warnings', () => {
   const web = 'name: web, port: 80'
+  const primary = `${web}, mode: single-primary, check: { type: tcp }`
+
+  it('name a node that is both a regular node and a backup by its label', () => {
+    const services = tcp(`${web}, nodes: [h1, role=db], backups: [h2]`)
+    const members = [memberWith('h1', services), memberWith('h2', services, { labels: { role: 'db' } })]
+    expect(serviceWarnings(services, members)).toEqual([expect.stringContaining('nodes and backups of web select h2')])
+  })
 
   it.each<[own: string[], peer: string[] | 'older', warning: string | undefined]>([
     [[`${web}, nodes: [h1, h2]`], [`${web}, nodes: [h2, h1], check: { type: tcp }`], undefined],
@@ -180,6 +187,13 @@ describe('warnings', () => {
     [[web, `port: 443, vips: [${A}]`], [web], `h2: no service tcp/443@${A}`],
     [[web], [web, `port: 443, vips: [${A}]`], 'h2: a service that this node lacks'],
     [[`${web}, deny: [10.0.0.0/8]`], 'older', 'h2: an older version of DPR, which ignores the settings of web'],
+    [[primary], [primary], undefined],
+    [[primary], 'older', 'h2: does not enforce failClosed, single-primary or targetPort of web'],
+    [[primary], [web], 'h2: does not enforce failClosed, single-primary or targetPort of web'],
+    [[`${web}, targetPort: 81`], [web], 'connections that arrive there may fail'],
+    [[`${web}, backups: [h2]`], [web], 'h2: ignores mode, backups and onMarkedDown of web'],
+    [[`${web}, backups: [h2]`], [`${web}, backups: [h1]`], 'entry nodes may choose different backend nodes'],
+    [[`${web}, backups: [h9]`], [`${web}, backups: [h9]`], 'no node matches h9 in the backups of web'],
   ])('%j beside %j: %s', (own, peer, warning) => {
     const members = [memberWith('h1', tcp(...own)), peer === 'older' ? memberOf('h2') : memberWith('h2', tcp(...peer))]
     expect(serviceWarnings(tcp(...own), members)).toEqual(
