@@ -18,8 +18,8 @@ const RELEASE_TRIES = 3
  */
 export const HOOKS_AT_ONCE_MAX = 16
 
-export interface HookRun {
-  hook: 'announce' | 'release'
+export interface HookRun<Hook extends string = 'announce' | 'release'> {
+  hook: Hook
   address: string
   epoch: number
   reason: string
@@ -33,11 +33,7 @@ export interface HookPaths {
 export class AddressHooks {
   #paths: HookPaths
   readonly #name: string
-  /** Latest hook run for each VIP. The next run waits for it. */
-  readonly #running = new Map<string, Promise<unknown>>()
-  #free = HOOKS_AT_ONCE_MAX
-  /** FIFO queue of runs that wait for a free process slot. */
-  readonly #waiting: (() => void)[] = []
+  readonly #queue = new HookQueue()
 
   /** @param name node name, passed to hooks as `DPR_NODE` */
   constructor(paths: HookPaths, name: string) {
@@ -61,50 +57,64 @@ export class AddressHooks {
    */
   async run(run: HookRun): Promise<string | undefined> {
     const path = this.#paths[run.hook]
-    if (path === undefined) return undefined
-    const before = this.#running.get(run.address)
-    const mine = (before ?? Promise.resolve()).then(() => this.#tries(path, run))
-    this.#running.set(run.address, mine)
-    try {
-      return await mine
-    } finally {
-      if (this.#running.get(run.address) === mine) this.#running.delete(run.address)
-    }
+    return path === undefined ? undefined : await this.#queue.add(run.address, () => this.#tries(path, run))
   }
 
   async #tries(path: string, run: HookRun): Promise<string | undefined> {
     let failure: string | undefined
     for (let left = run.hook === 'release' ? RELEASE_TRIES : 1; left > 0; left--) {
-      await this.#place()
-      try {
-        failure = await this.#once(path, run)
-      } finally {
-        this.#leavePlace()
-      }
+      failure = await this.#queue.inSlot(() => runVipHook(path, run, this.#name, HOOK_TIMEOUT_MS))
       if (failure === undefined) return undefined
     }
     return failure
   }
+}
 
-  async #place(): Promise<void> {
+/** Orders the hook runs of each VIP, and limits the number of concurrent processes. */
+export class HookQueue {
+  /** Latest task for each VIP. The next task waits for it. */
+  readonly #running = new Map<string, Promise<unknown>>()
+  #free = HOOKS_AT_ONCE_MAX
+  /** FIFO queue of runs that wait for a free process slot. */
+  readonly #waiting: (() => void)[] = []
+
+  /** Runs a task after the VIP's earlier tasks. A task must not reject. */
+  async add<T>(address: string, task: () => Promise<T>): Promise<T> {
+    const mine = (this.#running.get(address) ?? Promise.resolve()).then(task)
+    this.#running.set(address, mine)
+    try {
+      return await mine
+    } finally {
+      if (this.#running.get(address) === mine) this.#running.delete(address)
+    }
+  }
+
+  /** Resolves once the tasks that were added so far have ended. */
+  async finished(): Promise<void> {
+    await Promise.all(this.#running.values())
+  }
+
+  /** Runs a process once a slot is free. */
+  async inSlot<T>(run: () => Promise<T>): Promise<T> {
     if (this.#free > 0) this.#free--
     else await new Promise<void>((resolve) => this.#waiting.push(resolve))
-  }
-
-  #leavePlace(): void {
-    const next = this.#waiting.shift()
-    if (next === undefined) this.#free++
-    else next()
-  }
-
-  #once(path: string, { hook, address, epoch, reason }: HookRun): Promise<string | undefined> {
-    const env = {
-      DPR_HOOK: hook,
-      DPR_ADDRESS: address,
-      DPR_EPOCH: String(epoch),
-      DPR_REASON: reason,
-      DPR_NODE: this.#name,
+    try {
+      return await run()
+    } finally {
+      const next = this.#waiting.shift()
+      if (next === undefined) this.#free++
+      else next()
     }
-    return runHookProgram({ path, args: [address, String(epoch), reason], env, timeoutMs: HOOK_TIMEOUT_MS })
   }
+}
+
+/** @returns the failure reason; undefined if the hook succeeded */
+export function runVipHook(
+  path: string,
+  { hook, address, epoch, reason }: HookRun<string>,
+  node: string,
+  timeoutMs: number,
+): Promise<string | undefined> {
+  const env = { DPR_HOOK: hook, DPR_ADDRESS: address, DPR_EPOCH: String(epoch), DPR_REASON: reason, DPR_NODE: node }
+  return runHookProgram({ path, args: [address, String(epoch), reason], env, timeoutMs })
 }

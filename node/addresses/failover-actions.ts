@@ -1,6 +1,7 @@
 /** Inputs and output actions of the VIP failover state machine in failover.ts. */
 import type { Member } from '../../gossip/types.ts'
 import type { SegmentLink } from '../links/own-links.ts'
+import type { Service } from '../services/service.ts'
 import type { ClaimProbe } from './claim-verifier.ts'
 import type { PreviousVipOwner, Vip } from '../state/claims.ts'
 
@@ -8,6 +9,10 @@ export interface FailoverInput {
   members: readonly Member[]
   published: readonly Vip[]
   links: readonly SegmentLink[]
+  /** The services that a VIP's owner must enforce (../state/enforcement.ts). */
+  enforced: readonly Service[]
+  /** Whether this node's datapath can enforce them. */
+  canEnforce: boolean
   /** Whether this node may claim VIPs: its host is set up and it is not draining. */
   serving: boolean
   /** Whether this node is ready but drained by the operator. It then claims only VIPs that no other node can take. */
@@ -94,6 +99,8 @@ export function isSameInput(before: FailoverInput, now: FailoverInput): boolean 
     before.drained === now.drained &&
     before.isHooked === now.isHooked &&
     before.links === now.links &&
+    before.enforced === now.enforced &&
+    before.canEnforce === now.canEnforce &&
     before.members.length === now.members.length &&
     before.published.length === now.published.length &&
     before.published.every((vip, i) => vip === now.published[i] || isSameVip(vip, now.published[i]!)) &&

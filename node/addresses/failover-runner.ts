@@ -6,6 +6,7 @@
  * The next VIP owner sends a `release` request with `address` and `epoch` to the current owner. The current owner
  * responds with `stopped` and an optional `why` once its datapath has stopped announcing the VIP.
  */
+import { setTimeout as sleep } from 'node:timers/promises'
 import { boottimeMs } from '../../system/linux/libc.ts'
 import { formatMac, parseIpv4, parseMac } from '../../system/ip/bytes.ts'
 import { parseIpv6 } from '../../system/ip/ip-text.ts'
@@ -23,7 +24,12 @@ import type { EventLog, EventType } from '../event-log.ts'
 import type { Logger } from '../log.ts'
 import type { ClaimState } from '../state/inputs.ts'
 import { AddressHooks, type HookPaths, type HookRun } from './address-hooks.ts'
-import { floatingVips, withWithheld, type Rendezvous, type PreviousVipOwner } from '../state/claims.ts'
+import { floatingVips, isClaimed, withWithheld, type Rendezvous, type PreviousVipOwner } from '../state/claims.ts'
+import { enforcedServices } from '../state/enforcement.ts'
+import { Memo } from '../memo.ts'
+import type { Service } from '../services/service.ts'
+import type { ServiceTable } from '../services/table.ts'
+import { NotifyHooks, type Notification, type NotifyPaths } from './notify-hooks.ts'
 import { reasonText } from './own-claims.ts'
 import type { RestartLeases } from '../state/restart-leases.ts'
 import type { FailoverAction, FailoverEvent } from './failover-actions.ts'
@@ -42,6 +48,8 @@ const DATAPATH_WAIT_MS = 200
  */
 const REQUEST_EVALUATION_GAP_MS = 100
 const DATAPATH_POLL_MS = 2
+/** Maximum time that a stop waits for `hooks.notifyBackup`, well below the limit of a cleanup step. */
+const NOTIFY_STOP_WAIT_MS = 10_000
 
 /** Number of gossip probe intervals without a response from any peer after which this host may be isolated. */
 const ISOLATION_PROBES = 5
@@ -65,6 +73,7 @@ export type ClaimClusterState = Pick<
 > & {
   links: { claimLinks: readonly ClaimLink[] }
   own: Pick<ClusterState['own'], 'serves' | 'isHeldBack' | 'withheld'>
+  stored: { table: Pick<ServiceTable, 'all'> }
 }
 
 /** The part of the control plane that VIP failover needs. */
@@ -95,6 +104,8 @@ export interface FailoverRunnerOptions {
   leases: RestartLeases
   neighbours: { ask(arpProbe: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined> }
   handoff: FlowSync
+  /** Whether this node's datapath can enforce `failClosed` and `targetPort`. Assumed if absent. */
+  canEnforce?: () => boolean
   book: Pick<EventLog, 'record'>
   log: Logger
 }
@@ -103,6 +114,11 @@ export class FailoverRunner {
   readonly #options: FailoverRunnerOptions
   readonly #failover: Failover
   readonly #hooks: AddressHooks
+  readonly #notifyHooks: NotifyHooks
+  /** Warnings about the notification hooks whose latest run failed, by hook. */
+  readonly #notifyFailures = new Map<string, string>()
+  readonly #enforced = new Memo<readonly Service[]>()
+  #addresses: ClaimClusterState['addresses'] = []
   /** Time without any gossip response after which this host may be isolated. */
   readonly #isolationMs: number
   readonly #ends: (() => void)[] = []
@@ -127,6 +143,7 @@ export class FailoverRunner {
       nowMs: boottimeMs(),
     })
     this.#hooks = new AddressHooks(config.hooks, config.name)
+    this.#notifyHooks = new NotifyHooks(config.hooks, config.name, (run, failure) => this.#notified(run, failure))
   }
 
   start(): void {
@@ -153,12 +170,17 @@ export class FailoverRunner {
       handoff.end(address)
       return this.#hook({ hook: 'release', address, epoch, reason: 'stopped' })
     })
-    await Promise.all(released)
+    for (const claim of this.#failover.claims)
+      void this.#notifyHooks.notify({ hook: 'notifyBackup', ...claim, reason: 'stopped' })
+    const deadline = sleep(NOTIFY_STOP_WAIT_MS, undefined, { ref: false })
+    await Promise.all([...released, Promise.race([this.#notifyHooks.finished(), deadline])])
   }
 
   /** Applies the hook paths of a reloaded configuration. They take effect for the next VIP change. */
-  setHooks(paths: HookPaths): void {
+  setHooks(paths: HookPaths & NotifyPaths): void {
     this.#hooks.update(paths)
+    this.#notifyHooks.update(paths)
+    this.#notifyFailures.clear()
     this.#failover.forgetFailures()
     this.#evaluateSoon()
   }
@@ -174,7 +196,7 @@ export class FailoverRunner {
   }
 
   get warnings(): string[] {
-    return this.#failover.warnings
+    return [...this.#failover.warnings, ...this.#notifyFailures.values()]
   }
 
   /** Runs an evaluation if anything may have changed. Call it every control loop round. */
@@ -194,12 +216,14 @@ export class FailoverRunner {
     const { control, handoff } = this.#options
     const clusterState = control.latest()
     const nowMs = boottimeMs()
-    const { members, addresses, own, links, version, unsure: stale, lastExchangeAgeMs } = clusterState
+    const { members, addresses, own, links, stored, version, unsure: stale, lastExchangeAgeMs } = clusterState
     this.#links = links.claimLinks
     const input = {
       members,
       published: withWithheld(floatingVips(addresses), own.withheld, members),
       links: links.claimLinks,
+      enforced: this.#enforced.get([stored.table], () => enforcedServices(stored.table)),
+      canEnforce: this.#options.canEnforce?.() ?? true,
       serving: own.serves,
       drained: own.isHeldBack,
       unsure: stale,
@@ -227,7 +251,30 @@ export class FailoverRunner {
       })
     }
     for (const action of actions) if (action.do !== 'pull' && action.do !== 'end-pull') this.#do(action)
+    this.#followOwners(addresses)
     this.#appoint(nowMs)
+  }
+
+  /** Runs `notifyBackup` for a VIP that is first seen on a peer. The VIP may have moved while no daemon ran here. */
+  #followOwners(addresses: ClaimClusterState['addresses']): void {
+    if (addresses === this.#addresses) return
+    this.#addresses = addresses
+    const floating = addresses.filter(isClaimed)
+    const known = new Set(floating.map(({ address }) => address))
+    this.#notifyHooks.keepOnly((address) => known.has(address) || this.#failover.ownClaim(address) !== undefined)
+    for (const { address, epoch, vipOwners } of floating) {
+      if (vipOwners[0]?.self === false && !this.#notifyHooks.knows(address))
+        void this.#notifyHooks.notify({ hook: 'notifyBackup', address, epoch, reason: 'started' })
+    }
+  }
+
+  #notified({ hook, address, epoch }: Notification, failure: string | undefined): void {
+    if (failure === undefined) {
+      this.#notifyFailures.delete(hook)
+      return
+    }
+    this.#options.log.warn({ event: 'hook-failed', hook, address, epoch, error: failure }, `the ${hook} hook failed`)
+    this.#notifyFailures.set(hook, `hooks.${hook} failed for VIP ${address}, which is not affected: ${failure}`)
   }
 
   #reasonOf(address: string): string {
@@ -273,6 +320,7 @@ export class FailoverRunner {
         return
       case 'hook':
         void this.#hook(action)
+        void this.#notifyHooks.notify({ ...action, hook: action.hook === 'announce' ? 'notifyMaster' : 'notifyBackup' })
         return
       case 'tell':
         this.#report(action.event)

@@ -16,6 +16,7 @@
  *   VIP has no owner ───────────▶ wait for this node's turn ─▶ checks ─▶ claim (`#takeVacant`)
  *   owner does not answer ARP ──▶ same as no owner (claim-verifier.ts)
  *   owner drains, or failback ──▶ sync flows ─▶ request release ─▶ claim (vip-transfer.ts)
+ *   owner is excluded ──────────▶ the same, but a refusal is overridden (../state/enforcement.ts)
  *
  * With `hooks.failover: majority`, contact with most nodes replaces the ARP checks (majority.ts).
  *
@@ -36,12 +37,14 @@ import {
   previousOf,
   segmentsFor,
   successors,
+  waivesFailback,
   type Claimants,
   type IgnoredClaims,
   type PreviousVipOwner,
   type Vip,
   type Rendezvous,
 } from '../state/claims.ts'
+import { Enforcement } from '../state/enforcement.ts'
 import { Majority } from './majority.ts'
 import { OwnClaims, type ClaimReason, type OwnClaim } from './own-claims.ts'
 import type { RestartLeases } from '../state/restart-leases.ts'
@@ -53,7 +56,7 @@ export interface FailoverOptions {
   self: string
   rendezvous: Rendezvous
   /** Restart leases of peers. The caller keeps them in step with the membership that it passes in. */
-  leases: Pick<RestartLeases, 'leftMs'>
+  leases: Pick<RestartLeases, 'leftMs' | 'wasAnnounced'>
   /** See `Isolation` for `silentMs` and `expectsPeers`. */
   silentMs: number
   expectsPeers: boolean
@@ -84,6 +87,8 @@ export const TURN_MS = 1_000
 const SILENT_HOST_MS = 1_100
 /** Time without a majority after which an event reports it. Load reports arrive within seconds with every preset. */
 const NO_MAJORITY_MS = 3_000
+/** Delay that lets the next candidate go first, and does not coincide with the turn of the candidate after that. */
+const YIELDED_TURNS = 1.5
 /** Number of failover candidates that verify the current owner's claim by ARP. */
 const WATCHERS = 2
 /** A failover candidate starts its ARP checks this long before it may claim the VIP. */
@@ -130,7 +135,8 @@ interface Ground {
 
 export class Failover {
   readonly #rendezvous: Rendezvous
-  readonly #leases: Pick<RestartLeases, 'leftMs'>
+  readonly #leases: FailoverOptions['leases']
+  readonly #self: string
   readonly #actions = new FailoverActions()
   readonly #fastFailover: FailoverOptions['fastFailover']
   readonly #arp: ArpChecks
@@ -140,6 +146,12 @@ export class Failover {
   readonly #attempts = new Map<string, Attempt>()
   /** Highest epoch ever seen for each VIP. */
   readonly #epochs = new Map<string, number>()
+  /** Id of each VIP's latest owner. A restarting daemon advertises no claims, so member records do not show it. */
+  readonly #lastOwners = new Map<string, string>()
+  /** Id of each VIP's latest owner that enforced its services. */
+  readonly #lastEnforcers = new Map<string, string>()
+  #members: readonly Member[] = []
+  #enforcement = new Enforcement([], [])
   readonly #withheld = new WithheldVips()
   #probesAnswered = 0
   /**
@@ -158,6 +170,7 @@ export class Failover {
     this.#fastFailover = fastFailover
     this.#rendezvous = rendezvous
     this.#leases = leases
+    this.#self = self
     this.#arp = new ArpChecks(this.#actions, silentMs, expectsPeers, nowMs)
     this.#claims = new OwnClaims(self, rendezvous, this.#actions, {
       isFree: (address, segment, probes, isForeign, atMs) =>
@@ -187,6 +200,8 @@ export class Failover {
     this.#settled = undefined
     this.#ignoredClaims.begin(input.members)
     this.#majority.update(input.members)
+    this.#members = input.members
+    this.#enforcement = new Enforcement(input.enforced, input.members)
     this.#accepts = new Set(input.members.find(({ self }) => self)?.record.accepts)
     if (isStill) {
       for (const address of this.#attempts.keys()) this.#forget(address)
@@ -203,6 +218,7 @@ export class Failover {
         const claimants = board.of(published.address)
         this.#noteEpoch(published.address, claimants)
         this.#claims.keep(published, claimants, isStill, input, nowMs)
+        this.#noteOwner(published.address, claimants)
         if (isStill) continue
         if (!input.isHooked) this.#watch(published, claimants, input, nowMs)
         if (!this.#claims.has(published.address)) this.#consider(published, claimants, input, nowMs)
@@ -230,7 +246,11 @@ export class Failover {
     const segment = this.#segment(published, claimants, input)
     const waitMs = this.#claims.givenUpUntilMs(address)
     const isTop = this.#epochs.get(address)! >= VERSION_MAX
-    const epoch = isTop ? VERSION_MAX : this.#epochs.get(address)! + 1
+    // An excluded peer does not know that it is excluded, and may claim the next epoch at the same time.
+    const isContested =
+      this.#enforcement.appliesTo(address) &&
+      input.members.some((member) => present(member) && this.#enforcement.excludes(address, member))
+    const epoch = Math.min(VERSION_MAX, this.#epochs.get(address)! + (isContested ? 2 : 1))
     const isWithheld = this.#withheld.addresses.has(address)
     const isHome = homes.some(({ self }) => self)
     const isOurs = this.#accepts.has(address) || isWithheld
@@ -240,7 +260,8 @@ export class Failover {
     // If the announce hook has failed for this VIP before, it would probably fail again, so do not take the VIP from a
     // working owner.
     const isLeft = this.#claims.hasGivenUp(address) && !isVacant && !holder.record.draining
-    if (!mayClaim || isLeft || segment === undefined || nowMs < waitMs || !isOurs) {
+    const isBackingOff = nowMs < waitMs && !isVacant
+    if (!mayClaim || isLeft || segment === undefined || isBackingOff || !isOurs) {
       this.#forget(address)
       if (nowMs < waitMs) this.#actions.wake(waitMs)
       return
@@ -276,15 +297,48 @@ export class Failover {
     // Once the owner has released the VIP or timed out, do not wait for its claim to disappear from gossip.
     const release = transfer?.releaseState(now.isTop, nowMs)
     if (release === 'waiting') return undefined
-    if (release === 'released') return { reason: transfer!.kind, previous: previousOf(transfer!.from, transfer!.kind) }
+    if (release === 'released') {
+      const { from, kind } = transfer!
+      const reason = kind !== 'excluded' ? kind : isHome ? 'home' : 'took-over'
+      return { reason, previous: previousOf(from, kind) }
+    }
     const { first } = claimants
     if (first === undefined) return this.#takeVacant(now, input, nowMs)
     if (first.member.status === 'suspect') return this.#takeFromSuspect(now, first.member, input, nowMs)
     if (first.member.record.draining) this.#transfer(now, first.member, 'drained', input, nowMs)
-    else if (isHome && !homes.some(({ record }) => record.id === first.member.record.id)) {
+    else if (
+      homes.some((home) => home.self && !waivesFailback(home)) &&
+      !this.#isUnable(address, input) &&
+      !homes.some(({ record }) => record.id === first.member.record.id)
+    ) {
       this.#transfer(now, first.member, 'returned', input, nowMs)
-    } else this.#forget(address)
+    } else if (this.#mustDisplace(address, first.member)) this.#transfer(now, first.member, 'excluded', input, nowMs)
+    else this.#forget(address)
     return undefined
+  }
+
+  /**
+   * Whether to take a VIP from a live owner that is excluded. A VIP that has failed over to such a node is always
+   * taken. While the settings are being added or removed, the owner keeps the VIP unless the enforcing nodes can serve it,
+   * because they would refuse all clients.
+   */
+  #mustDisplace(address: string, owner: Member): boolean {
+    if (!this.#enforcement.excludes(address, owner)) return false
+    const enforcer = this.#lastEnforcers.get(address)
+    return (enforcer !== undefined && enforcer !== owner.record.id) || this.#enforcement.isServable(address)
+  }
+
+  /** Whether this node's datapath cannot enforce a service at the VIP. Its peers do not know that. */
+  #isUnable(address: string, { canEnforce }: FailoverInput): boolean {
+    return !canEnforce && this.#enforcement.appliesTo(address)
+  }
+
+  /** Returns the VIP's latest owner if no preferred owner will take the VIP back. That node keeps it across a restart. */
+  #lastingOwner({ address, homes }: Vip): Member | undefined {
+    const mayReturn = (home: Member): boolean => !waivesFailback(home) && !this.#enforcement.excludes(address, home)
+    if (homes.length === 0 || homes.some(mayReturn)) return undefined
+    const id = this.#lastOwners.get(address) ?? (this.#leases.wasAnnounced(address) ? this.#self : undefined)
+    return this.#members.find(({ record }) => record.id === id)
   }
 
   /**
@@ -295,7 +349,7 @@ export class Failover {
   #takeFromSuspect(now: Situation, owner: Member, input: FailoverInput, nowMs: number): Ground | undefined {
     const { published, segment, isHome, isTop } = now
     const { address } = published
-    const place = this.#placeInLine(now, input, true)
+    const place = this.#placeInLine(now, input, true, nowMs)
     if (place === undefined || place > 1 || this.#majority.applies) {
       this.#forget(address)
       return undefined
@@ -322,12 +376,14 @@ export class Failover {
     const { published, claimants, segment, isHome } = now
     const { address, homes } = published
     const gone = claimants.gone?.member
-    const place = this.#placeInLine(now, input, true)
+    const place = this.#placeInLine(now, input, true, nowMs)
     // Wait for the restart lease of the last owner. Use the preferred owners' leases only if there was no last owner,
     // because any peer can advertise itself as a preferred owner.
-    const awaited = gone === undefined ? homes : [gone]
+    const lasting = this.#lastingOwner(published)
+    const last = lasting ?? gone
+    const awaited = last === undefined ? homes : [last]
     const believed = awaited.filter(({ record }) => !this.#ignoredClaims.isIgnored(address, record.id))
-    const waitMs = isHome ? 0 : this.#leaseMs(believed, nowMs)
+    const waitMs = isHome && lasting === undefined ? 0 : this.#leaseMs(believed, nowMs)
     if (place === undefined || waitMs > 0) {
       this.#forget(address)
       if (place !== undefined) this.#actions.wake(nowMs + waitMs)
@@ -385,7 +441,7 @@ export class Failover {
   #transfer(now: Situation, from: Member, kind: TransferKind, input: FailoverInput, nowMs: number): void {
     const { published, segment, isHome, epoch } = now
     const { address } = published
-    const place = kind === 'returned' ? 0 : this.#placeInLine(now, input, false)
+    const place = kind === 'returned' ? 0 : this.#placeInLine(now, input, false, nowMs)
     if (place === undefined) {
       this.#forget(address)
       return
@@ -408,15 +464,24 @@ export class Failover {
    */
   #placeInLine(
     { published, segment, isWithheld }: Situation,
-    { members }: FailoverInput,
+    input: FailoverInput,
     isVacant: boolean,
+    nowMs: number,
   ): number | undefined {
     if (isWithheld) return 0
-    const unverified = this.#ignoredClaims.ignoredClaims.get(published.address)
-    const candidates = unverified === undefined ? members : members.filter(({ record }) => !unverified.has(record.id))
+    const { address } = published
+    const unverified = this.#ignoredClaims.ignoredClaims.get(address)
+    const candidates = input.members.filter(
+      (member) => unverified?.has(member.record.id) !== true && !this.#enforcement.excludes(address, member),
+    )
     const line = successors(published, new Set([segment]), candidates, this.#rendezvous, isVacant)
-    const place = line.findIndex(({ self }) => self)
-    return place < 0 ? undefined : place
+    const lasting = this.#lastingOwner(published)
+    const isFirst = (member: Member): number => Number(member === lasting && !member.record.draining)
+    const place = line.toSorted((a, b) => isFirst(b) - isFirst(a)).findIndex(({ self }) => self)
+    if (place < 0) return undefined
+    // After its announce hook has failed, this node is the last resort.
+    if (nowMs < this.#claims.givenUpUntilMs(address)) return line.length + place
+    return this.#isUnable(address, input) && place < line.length - 1 ? place + YIELDED_TURNS : place
   }
 
   /** Returns the L2 segment on which this node would announce a VIP; undefined if it has no working link there. */
@@ -521,7 +586,9 @@ export class Failover {
     this.#ignoredClaims.keepOnly(addresses)
     for (const address of this.#attempts.keys()) if (!addresses.has(address)) this.#forget(address)
     this.#withheld.keepOnly(addresses)
-    for (const address of this.#epochs.keys()) if (!addresses.has(address)) this.#epochs.delete(address)
+    for (const known of [this.#epochs, this.#lastOwners, this.#lastEnforcers]) {
+      for (const address of known.keys()) if (!addresses.has(address)) known.delete(address)
+    }
   }
 
   /**
@@ -534,6 +601,15 @@ export class Failover {
     this.#freeClaims = Math.max(0, CLAIMS_MAX - own)
     this.#freeClaims -= this.#claims.keepOthers(this.#freeClaims)
     this.#crowdedOut = 0
+  }
+
+  #noteOwner(address: string, { first }: Claimants): void {
+    const isOwner = this.#claims.has(address)
+    const id = isOwner ? this.#self : first?.member.record.id
+    if (id === undefined) return
+    this.#lastOwners.set(address, id)
+    if (!this.#enforcement.appliesTo(address)) this.#lastEnforcers.delete(address)
+    else if (isOwner || !this.#enforcement.excludes(address, first!.member)) this.#lastEnforcers.set(address, id)
   }
 
   #noteEpoch(address: string, { epochMax }: Claimants): void {
@@ -584,6 +660,9 @@ export class Failover {
   release(address: string, epoch: number, from: string): string | undefined {
     if (this.#claims.has(address) && this.#ignoredClaims.isIgnored(address, from))
       return 'the requesting node claimed the VIP earlier but did not answer ARP for it'
+    const peer = this.#members.find(({ record }) => record.id === from)
+    if (this.#claims.has(address) && peer !== undefined && this.#enforcement.excludes(address, peer))
+      return 'the requesting node does not enforce failClosed or targetPort of a service at the VIP'
     return this.#claims.release(address, epoch, from)
   }
 
@@ -678,6 +757,12 @@ export class Failover {
       texts.push(
         `VIP ${address} is left to other nodes because the announce hook failed on this node; ` +
           'run dpr node reload to retry',
+      )
+    }
+    for (const address of this.#claims.keptAsLastResort) {
+      texts.push(
+        `the announce hook fails for VIP ${address}, which this node keeps because no other node takes it; ` +
+          'if the hook only notifies, use hooks.notifyMaster instead',
       )
     }
     // Do not warn about the hold-down period that follows every startup.

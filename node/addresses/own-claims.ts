@@ -40,6 +40,8 @@ const UNWANTED_MS = 10_000
 const RAISE_EVERY_MS = 1_000
 const HOOK_TRIES = 3
 const HOOK_RETRY_MS = 1_000
+/** Interval between further runs of an announce hook that has failed `HOOK_TRIES` times. */
+const HOOK_RETRY_LATER_MS = 10_000
 /** Initial back-off before this node claims a VIP again after its announce hook failed. Doubles each time. */
 const GIVEN_UP_MS = 60_000
 const GIVEN_UP_MAX_MS = 960_000
@@ -126,6 +128,11 @@ export class OwnClaims {
   /** VIPs left to other nodes because the announce hook failed. */
   get givenUp(): string[] {
     return [...this.#givenUp.keys()].filter((address) => !this.#held.has(address))
+  }
+
+  /** VIPs that this node keeps although the announce hook fails, because no other node has taken them. */
+  get keptAsLastResort(): string[] {
+    return [...this.#held].filter(([, claim]) => claim.hookFailures >= HOOK_TRIES).map(([address]) => address)
   }
 
   retire(preferredOwner: string): void {
@@ -370,6 +377,19 @@ export class OwnClaims {
     claim.hookFailures++
     claim.hookDueMs = nowMs + HOOK_RETRY_MS
     if (claim.hookFailures < HOOK_TRIES) return
+    // ARP alone may be enough on this network, so an owner whose hook fails is better than no owner. A claim that was
+    // made as a last resort is offered to the peers again only after the back-off.
+    const hasPeer = this.#members.some(
+      ({ self, status, record }) =>
+        !self &&
+        status === 'alive' &&
+        record.accepts.includes(address) &&
+        record.attachments.some(({ segment }) => segment === claim.segment),
+    )
+    if (!hasPeer || nowMs < this.givenUpUntilMs(address)) {
+      claim.hookDueMs = nowMs + HOOK_RETRY_LATER_MS
+      return
+    }
     const forMs = Math.min(GIVEN_UP_MAX_MS, 2 * (this.#givenUp.get(address)?.forMs ?? GIVEN_UP_MS / 2))
     this.#givenUp.set(address, { untilMs: nowMs + forMs, forMs })
     this.ends.givenUp++
@@ -392,6 +412,7 @@ export class OwnClaims {
 export function reasonText(reason: ClaimReason, previous: PreviousVipOwner | undefined): string {
   if (previous === undefined) return reason === 'home' ? 'preferred owner' : 'no other host answered ARP for the VIP'
   const { name, why } = previous
+  if (why === 'excluded') return `taken over from ${name}, which does not enforce failClosed or targetPort`
   const texts: Record<ClaimReason, string> = {
     home: 'preferred owner',
     returned: `failback from ${name} to the preferred owner`,

@@ -1,5 +1,6 @@
 /**
- * One planned VIP move from a live owner to this node: a drain or a failback. Pure.
+ * One planned VIP move from a live owner to this node: a drain, a failback, or a move away from an excluded owner
+ * (../state/enforcement.ts). An excluded owner sees no reason to release the VIP, so it is outranked instead. Pure.
  *
  *   wait for this node's turn ─▶ sync flows ─▶ request release ─▶ owner confirms or times out ─▶ claim (failover.ts)
  *                                                     ▲                    │
@@ -37,7 +38,7 @@ export const HANDOVER_MAX_MS = TRANSFER_TURN_MS + PULL_MAX_MS + RELEASE_WAIT_MS
 export const RELEASES_MAX = 12
 const REFUSED_RETRY_MS = 1_000
 
-export type TransferKind = 'returned' | 'drained'
+export type TransferKind = 'returned' | 'drained' | 'excluded'
 
 export class VipTransfer {
   readonly from: Member
@@ -71,7 +72,8 @@ export class VipTransfer {
    */
   releaseState(isTop: boolean, nowMs: number): 'waiting' | 'released' | undefined {
     const request = this.#request
-    if (request === undefined || request.outcome === 'refused') return undefined
+    if (request === undefined) return undefined
+    if (request.outcome === 'refused' && (this.kind !== 'excluded' || isTop)) return undefined
     this.#actions.wakeSoon(nowMs)
     if (request.outcome !== undefined) return 'released'
     if (nowMs - request.sentMs < RELEASE_WAIT_MS) return 'waiting'
@@ -110,7 +112,7 @@ export class VipTransfer {
   }
 
   #isSynced({ members, isPulled, isPulledFromAll }: FailoverInput, forMs: number): boolean {
-    if (this.kind === 'drained') return isPulled(this.#address) || forMs >= PULL_MAX_MS
+    if (this.kind !== 'returned') return isPulled(this.#address) || forMs >= PULL_MAX_MS
     if (forMs < RECONNECT_MS && members.some(({ status }) => status === 'dead')) return false
     return isPulledFromAll(this.#address) || forMs >= FAILBACK_PULL_MAX_MS
   }

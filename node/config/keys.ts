@@ -459,16 +459,35 @@ export const configSchema = a.section({
       'connections there, also when the node drains or another node joins or returns. Set it on every node',
     reload: true,
   }),
+  nopreempt: key(a.flag.optional(), {
+    otherwise: '`false`',
+    is:
+      '[no failback](../vip-failover.md#no-failback): when this node returns, its `published` VIPs stay with their ' +
+      'current owners. Set it on every node',
+    reload: true,
+  }),
   hooks: a
     .section({
       announce: key(a.path.optional(), {
         otherwise: 'none',
-        is: 'program to run when this node starts announcing a VIP',
+        is: 'program that moves a VIP to this node, run when this node starts announcing it. It must succeed within 2 s',
         reload: true,
       }),
       release: key(a.path.optional(), {
         otherwise: 'none',
         is: 'program to run when this node stops announcing a VIP',
+        reload: true,
+      }),
+      notifyMaster: key(a.path.optional(), {
+        otherwise: 'none',
+        is:
+          '[notification program](../vip-failover.md#notification-hooks) to run when this node becomes the owner of a ' +
+          'VIP. It may take 60 s, and its failure never moves the VIP',
+        reload: true,
+      }),
+      notifyBackup: key(a.path.optional(), {
+        otherwise: 'none',
+        is: 'like `notifyMaster`, when this node stops being the owner of a VIP, or starts while a peer owns it',
         reload: true,
       }),
       failover: key(a.oneOf(['arp', 'majority']).default('arp'), {

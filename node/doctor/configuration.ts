@@ -44,11 +44,13 @@ export function readConfiguration(
  */
 function evaluateWriteAccess(path: string, config: ConfigFile): readonly CheckResult[] {
   const owners = ownersOf(config)
-  const { announce, release, names: dnsHook } = config.hooks
+  const { announce, release, notifyMaster, notifyBackup, names: dnsHook } = config.hooks
   const programs = new Set(localServices(config, serviceTableOf(config)).map(({ check }) => check?.command))
   // A ConfigMap's directory has mode 0777, but is mounted read-only.
   const own = config.kubernetes === undefined ? path : undefined
-  const obeyed = [own, announce, release, dnsHook, ...programs].filter((file) => file !== undefined)
+  const obeyed = [own, announce, release, notifyMaster, notifyBackup, dnsHook, ...programs].filter(
+    (file) => file !== undefined,
+  )
   const { clusterKeyFile, gossip, names, stateDirectory, runtimeDirectory } = config
   const keys = [clusterKeyFile, ...gossip.otherClusterKeyFiles, ...(names === undefined ? [] : [names.keyFile])]
   return [

@@ -83,7 +83,13 @@ const WAITING_MS = 10_000
 /** Maximum number of new flows per second accepted from one peer's notifications. */
 const LATE_PER_SECOND_MAX = 4_000
 const HALF_OPEN = FLOW_STATES.indexOf('half-open')
-const PREVIOUS_OWNER_TEXTS = { dead: 'dead', left: 'left', returned: 'failback', drained: 'draining' } as const
+const PREVIOUS_OWNER_TEXTS = {
+  dead: 'dead',
+  left: 'left',
+  returned: 'failback',
+  drained: 'draining',
+  excluded: 'lacks service settings',
+} as const
 
 export interface FlowHandoffOptions {
   /** Membership as of the latest control loop round, which matches the datapath's snapshot. */

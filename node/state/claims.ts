@@ -47,7 +47,7 @@ const NO_IGNORED_CLAIMS: IgnoredClaims = new Map()
 export interface PreviousVipOwner {
   id: string
   name: string
-  why: 'dead' | 'left' | 'returned' | 'drained'
+  why: 'dead' | 'left' | 'returned' | 'drained' | 'excluded'
 }
 
 export function previousOf(
@@ -132,6 +132,13 @@ export function segmentOf(address: string, attachments: readonly Pick<Attachment
     if (best === undefined || bits > best.bits) best = { segment: own.segment, bits }
   }
   return best?.segment
+}
+
+/** Configuration key by which a preferred owner waives failback. Member records carry it in `configured`. */
+export const NOPREEMPT_KEY = 'nopreempt'
+
+export function waivesFailback({ record }: Member): boolean {
+  return record.configured?.[NOPREEMPT_KEY] === 'true'
 }
 
 /**

@@ -2,7 +2,7 @@
 import { withoutReplaced } from '../../gossip/replaced.ts'
 import type { Member } from '../../gossip/types.ts'
 import type { AnnouncedAddress } from './vip-owners.ts'
-import { shownAddress } from './claims.ts'
+import { isClaimed, present, shownAddress, waivesFailback } from './claims.ts'
 import { isPrivateIpv4, isPublicIpv4 } from '../config/ipv4.ts'
 import type { Addressing, Config } from '../config/keys.ts'
 import { someOf } from '../format.ts'
@@ -24,6 +24,7 @@ interface Warned {
 export function memberWarnings({ members, addresses, config, narrow, isIpv6 }: Warned): string[] {
   return [
     ...addresses.flatMap(preferredOwnersWarning),
+    ...nopreemptWarnings(members, addresses),
     ...nameWarnings(withoutReplaced(members)),
     ...addressingWarnings(members, config.addressing),
     ...mtuWarnings(members),
@@ -57,6 +58,19 @@ function preferredOwnersWarning(row: AnnouncedAddress): string[] {
   const earlier = `a previous node named ${name} that ${former.status === 'left' ? 'has left' : 'is dead'}`
   const remedy = `if ${name} was reinstalled, run dpr peers forget ${name} to remove the old entry`
   return [`${address} is configured on ${names} and on ${earlier}; ${announced}; ${remedy}`]
+}
+
+/** Warns if `nopreempt` is set in the cluster, but not on a preferred owner, where alone it has an effect. */
+function nopreemptWarnings(members: readonly Member[], addresses: readonly AnnouncedAddress[]): string[] {
+  const set = members.filter((member) => present(member) && waivesFailback(member))
+  if (set.length === 0) return []
+  const homes = new Set(addresses.filter(isClaimed).flatMap(({ homes: some }) => some))
+  const lacking = [...homes].filter((home) => present(home) && !waivesFailback(home))
+  if (lacking.length === 0) return []
+  const namesOf = (some: readonly Member[]): string => someOf(some.map(({ record }) => record.name))
+  return [
+    `nopreempt is set on ${namesOf(set)}, but the VIPs of ${namesOf(lacking)} still fail back; set it on every node`,
+  ]
 }
 
 /**

@@ -9,6 +9,7 @@ import { FAILOVER_KEY } from '../../gossip/voters.ts'
 import type { Config } from '../config/keys.ts'
 import { someOf } from '../format.ts'
 import { serviceName } from '../services/service.ts'
+import { NOPREEMPT_KEY } from './claims.ts'
 
 /** Maximum number of differing values shown per key, most common first. */
 const VALUES_SHOWN_MAX = 4
@@ -26,12 +27,14 @@ export function clusterWideSettings({
   tunnels,
   policy,
   hooks,
+  nopreempt,
 }: Config): Record<string, string> {
   return {
     publishedRanges: listText([...new Set(publishedRanges)].toSorted()),
     'gossip.preset': gossip.preset,
     tunnels,
     ...(hooks.announce !== undefined && { [FAILOVER_KEY]: hooks.failover }),
+    ...(nopreempt === true && { [NOPREEMPT_KEY]: 'true' }),
     ...Object.fromEntries(Object.entries(policy).map(([key, value]) => [`${POLICY}${key}`, String(value)])),
   }
 }

@@ -66,6 +66,11 @@ export class RestartLeases {
     for (const [id, untilMs] of restarting) this.#untilMs.set(id, untilMs)
   }
 
+  /** Whether the previous daemon on this host owned the VIP. */
+  wasAnnounced(address: string): boolean {
+    return this.#announced.includes(address)
+  }
+
   /** Whether the peer has an active restart lease, which delays failover and connection resets. */
   isRestarting(id: string, nowMs: number): boolean {
     return nowMs < (this.#untilMs.get(id) ?? -Infinity)

@@ -2,8 +2,10 @@
  * Finds the peers that can take over a draining or stopping node's connections and VIPs, based on the cluster state.
  * Pure.
  */
+import type { Member } from '../../gossip/types.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import { floatingVips, segmentsFor, sharedAddresses, successors, type Vip } from './claims.ts'
+import { enforcedServices, Enforcement } from './enforcement.ts'
 import { someOf } from '../format.ts'
 import { rendezvous } from './name-hashes.ts'
 import { mayServe, type ClusterState } from './cluster-state.ts'
@@ -56,14 +58,19 @@ export function returningOf({ known }: ClusterState): string[] {
  * Returns the VIPs that this node still claims although a peer on the same L2 segment could take them over, now or
  * once that peer has restarted.
  */
-export function untakenOf({ addresses, claims, known, members, self }: ClusterState): string[] {
+export function untakenOf({ addresses, claims, known, members, self, stored }: ClusterState): string[] {
   const ours = new Set(claims.claims.map(({ address }) => address))
   const back = known.filter(({ isReturning }) => isReturning).map(({ member }) => member)
-  const returning = new Set(sharedAddresses(addresses, [self.member, ...back]))
-  const hasHeir = (one: Vip): boolean =>
-    successors(one, segmentsFor(one, self.member), members, rendezvous).some((member) => !member.self)
+  const enforcement = new Enforcement(enforcedServices(stored.table), members)
+  const hasHeir = (one: Vip): boolean => {
+    const mayOwn = (member: Member): boolean => !member.self && !enforcement.excludes(one.address, member)
+    return (
+      sharedAddresses([one], [self.member, ...back.filter(mayOwn)]).length > 0 ||
+      successors(one, segmentsFor(one, self.member), members, rendezvous).some(mayOwn)
+    )
+  }
   return floatingVips(addresses)
-    .filter((one) => ours.has(one.address) && (returning.has(one.address) || hasHeir(one)))
+    .filter((one) => ours.has(one.address) && hasHeir(one))
     .map(({ address }) => address)
 }
 

@@ -15,6 +15,8 @@ import { seededRandom } from '../../gossip/members/fixtures.ts'
 import { VirtualCluster } from '../../gossip/members/virtual-cluster.ts'
 import { Failover } from '../../../node/addresses/failover.ts'
 import type { FailoverEvent, FailoverInput, FailoverAction } from '../../../node/addresses/failover-actions.ts'
+import { advertise } from '../../../node/services/advertised.ts'
+import type { Health, Service } from '../../../node/services/service.ts'
 import { PullTracker } from '../../../node/handoff/pull-tracker.ts'
 
 export const SEGMENT = '10.1.0.0/16'
@@ -25,6 +27,7 @@ const ARP_MS = 0.5
 const PULL_MS = 150
 const HOOK_MS = 50
 const ASK_MS = 2
+const NO_SERVICES: readonly Service[] = []
 
 /** Address that a host is the home of. */
 export const addressOf = (index: number): string => `10.1.9.${index + 1}`
@@ -101,6 +104,11 @@ export class FailoverNetwork {
   readonly deaf = new Set<number>()
   /** Additional time that pulls from a host take, ms. */
   readonly slowPulls = new Map<number, number>()
+  /** Hosts that set `nopreempt`, from their next record change on. */
+  readonly nopreempt = new Set<number>()
+  /** Hosts whose datapaths cannot enforce services. */
+  readonly withoutBpf = new Set<number>()
+  readonly #enforced = new Map<number, { services: readonly Service[]; health: Health }>()
   readonly isFast: boolean
   #incarnation = 1
   /** Results that a host has worked out; while nothing changes they are the same objects, as in the daemon. */
@@ -159,12 +167,12 @@ export class FailoverNetwork {
     this.host(index).life++
   }
 
-  /** Restarts a daemon; it knows only the `saved` member records. */
-  restart(index: number, homes = this.host(index).homes, saved: readonly Delta[] = []): void {
+  /** Restarts a daemon; it knows only the `saved` member records, and the VIPs that the previous daemon `owned`. */
+  restart(index: number, homes = this.host(index).homes, saved: readonly Delta[] = [], owned: string[] = []): void {
     this.host(index).life++
     const { core } = this.cluster.start(index, ++this.#incarnation + (saved.length > 0 ? 1_000 : 0))
     for (const page of saved) core.restore(this.nowMs, page, 60_000)
-    this.#boot(index, homes, true)
+    this.#boot(index, homes, true, owned)
     for (const other of this.hosts) {
       if (other.index !== index) this.cluster.at(this.nowMs + 50, () => this.cluster.connect(index, other.index))
     }
@@ -245,6 +253,12 @@ export class FailoverNetwork {
     this.#say(host)
   }
 
+  /** Configures services that need enforcement on a host. */
+  enforce(index: number, services: readonly Service[], health: Health = 'healthy'): void {
+    this.#enforced.set(index, { services, health })
+    this.#say(this.host(index))
+  }
+
   /** Makes a host's record claim further addresses, for which it does not answer. */
   lie(index: number, claims: readonly Claim[], guise: Partial<OwnRecord> = {}): void {
     const host = this.host(index)
@@ -265,9 +279,9 @@ export class FailoverNetwork {
 
   // -- the shell ------------------------------------------------------------------------------------------------
 
-  #boot(index: number, homes: string[], expectsPeers: boolean): void {
+  #boot(index: number, homes: string[], expectsPeers: boolean, owned: string[] = []): void {
     const life = this.hosts[index]?.life ?? 0
-    const leases = new RestartLeases()
+    const leases = new RestartLeases(undefined, owned)
     const host: FailoverHost = {
       index,
       leases,
@@ -302,13 +316,23 @@ export class FailoverNetwork {
 
   #say(host: FailoverHost): void {
     const { index, failover, draining, homes, lies, guise } = host
+    const enforced = this.#enforced.get(index)
     this.cluster.setRecord(index, {
       homes: homes.filter((address) => !failover.withheld.has(address)),
       announces: [...failover.claims.filter(({ address }) => !lies.some((lie) => lie.address === address)), ...lies],
       accepts: [...this.accepted],
       draining,
       attachments: [{ segment: SEGMENT, address: `10.1.0.${index + 1}`, mac: macOf(index), mtu: 1_500 }],
-      ...(this.isByMajority && { configured: { 'hooks.failover': 'majority' } }),
+      configured: {
+        ...(this.isByMajority && { 'hooks.failover': 'majority' }),
+        ...(this.nopreempt.has(index) && { nopreempt: 'true' }),
+      },
+      ...(enforced &&
+        advertise(
+          enforced.services,
+          { name: '' },
+          { health: new Map(enforced.services.map(({ name }) => [name, enforced.health])) },
+        )),
       ...guise,
     })
   }
@@ -352,6 +376,8 @@ export class FailoverNetwork {
     return {
       members,
       ...this.#lastingOf(host, members),
+      enforced: this.#enforced.get(host.index)?.services ?? NO_SERVICES,
+      canEnforce: !this.withoutBpf.has(host.index),
       serving: !host.draining,
       drained: host.draining,
       unsure: core.isStale(this.nowMs),

@@ -67,6 +67,7 @@ it('a flood of release requests does not trigger an evaluation per request', asy
     lastExchangeAgeMs: 1,
     // A node without a link is isolated, and evaluates on a timer.
     links: { claimLinks: [LINK] },
+    stored: { table: { all: [] } },
     own: { serves: true, isHeldBack: false, withheld: new Set() },
   }
   run(
@@ -95,6 +96,7 @@ function queriesAbout(owner: Member, unsure = false): NeighbourQuery[] {
     unsure,
     lastExchangeAgeMs: 1,
     links: { claimLinks: [LINK] },
+    stored: { table: { all: [] } },
     own: { serves: true, isHeldBack: false, withheld: new Set() },
   }
   const queries: NeighbourQuery[] = []

@@ -43,6 +43,16 @@ class Cluster {
 }
 
 describe('the cluster state', () => {
+  it.each([
+    [[1], ['nopreempt is set on h2, but the VIPs of h1 still fail back; set it on every node']],
+    [[0], []],
+  ])('warns if nopreempt is set, but not on a preferred owner: nodes %j', (places, warnings) => {
+    const cluster = new Cluster()
+    for (const place of places)
+      cluster.replace(place, { record: { ...cluster.members[place]!.record, configured: { nopreempt: 'true' } } })
+    expect(cluster.look().warnings.filter((text) => text.includes('nopreempt'))).toEqual(warnings)
+  })
+
   it('shares the Maglev table with the packet thread instead of copying it', () => {
     const { tables } = new Cluster().snapshot()
     const received = structuredClone(tables)

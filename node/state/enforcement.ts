@@ -1,0 +1,58 @@
+/**
+ * Finds the peers that must not own a VIP, because they would ignore `failClosed` or `targetPort` of a service at that
+ * VIP: they run an older version, or their configuration lacks the setting. Pure.
+ */
+import type { Member, MemberRecord } from '../../gossip/types.ts'
+import { needsEnforcement } from '../config/gates.ts'
+import { hashesOf, serviceOn } from '../services/advertised.ts'
+import { isGossiped, type Service } from '../services/service.ts'
+import type { ServiceTable } from '../services/table.ts'
+
+export function enforcedServices({ all }: Pick<ServiceTable, 'all'>): readonly Service[] {
+  return all.filter((service) => isGossiped(service) && needsEnforcement(service))
+}
+
+export class Enforcement {
+  readonly #services: readonly Service[]
+  readonly #members: readonly Member[]
+  readonly #ownIds: ReadonlySet<number>
+
+  /** @param services the result of `enforcedServices` */
+  constructor(services: readonly Service[], members: readonly Member[]) {
+    this.#services = services
+    this.#members = members
+    this.#ownIds = new Set(members.find(({ self }) => self)?.record.roles?.map(([id]) => id))
+  }
+
+  /** Whether the VIP carries a service that needs enforcement. */
+  appliesTo(address: string): boolean {
+    return this.#at(address).length > 0
+  }
+
+  /**
+   * Whether to keep the VIP away from a peer. A peer that has settings which this node lacks is never excluded, because
+   * each of the two nodes would take the VIP from the other.
+   */
+  excludes(address: string, { self, record }: Member): boolean {
+    if (self || this.#at(address).every((service) => applies(record, service))) return false
+    return (record.roles ?? []).every(([id]) => this.#ownIds.has(id))
+  }
+
+  /** Whether each of the VIP's enforced services is healthy on a node that enforces it. */
+  isServable(address: string): boolean {
+    return this.#at(address).every((service) =>
+      this.#members.some(({ status, record }) => {
+        const state = status === 'alive' ? serviceOn(record, service) : undefined
+        return state?.health === 'healthy' || state?.ipv6 === 'healthy'
+      }),
+    )
+  }
+
+  #at(address: string): Service[] {
+    return this.#services.filter(({ vips }) => vips?.includes(address) !== false)
+  }
+}
+
+function applies({ roles = [] }: MemberRecord, service: Service): boolean {
+  return roles.some(([id]) => id === hashesOf(service).id)
+}
