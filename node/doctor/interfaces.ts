@@ -23,6 +23,7 @@ import { egressHookProblem } from '../links/egress-hook.ts'
 import { withIpv6 } from '../links/host-facts.ts'
 import { leavesIpipToKernel } from '../state/host-plan.ts'
 import { servesIpv6 } from './client-addresses.ts'
+import { isKeepalivedRunning } from './keepalived.ts'
 
 /**
  * Checks that this host can serve IPv6 clients, if any service address is IPv6.
@@ -321,6 +322,7 @@ export interface AddressFacts {
   links: readonly Pick<KernelLink, 'name' | 'addresses'>[]
   gateways: readonly string[]
   resolvers: readonly string[]
+  hasKeepalived?: boolean
 }
 
 /** The device to which kube-proxy in IPVS mode adds all Service addresses. */
@@ -339,6 +341,7 @@ export async function readAddresses({ links, device }: ExaminedHost, config: Con
     links: withIpv6(links),
     gateways: [...links.flatMap(({ name }) => gatewaysOf(name)).map(formatIpv4), ...readIpv6Routes([]).gateways],
     resolvers: [...new Set(resolvers)],
+    hasKeepalived: await isKeepalivedRunning(),
   }
 }
 
@@ -359,8 +362,13 @@ export function evaluateAddresses(facts: AddressFacts): readonly CheckResult[] {
       const what =
         `${address} is configured on ${name} and is inside publishedRanges (${range}): the kernel answers ` +
         'ARP for it'
-      const remedy = `run ip address del ${address}/${prefixLength} dev ${name}; the daemon adds VIPs to lo itself`
-      found.push(problem(what, remedy))
+      const cutOver =
+        'if keepalived holds this VIP, leave the address in place: start DPR on every node, then stop keepalived, ' +
+        'the master last (docs/migrating.md)'
+      const remedy =
+        'if clients use the address, start DPR on every node first (docs/migrating.md). Then stop the program that ' +
+        `manages it, or run ip address del ${address}/${prefixLength} dev ${name}; the daemon adds VIPs to lo itself`
+      found.push(facts.hasKeepalived ? warning(`${what}, and keepalived is running`, cutOver) : problem(what, remedy))
     }
   }
   const needed = [

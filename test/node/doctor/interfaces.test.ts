@@ -165,6 +165,7 @@ describe('addresses', () => {
       on('eth0', '10.1.0.102'),
       'problem: 10.1.0.102 is configured on eth0 and is inside publishedRanges',
     ],
+    ['held by keepalived', { ...on('eth0', '10.1.0.101'), hasKeepalived: true }, 'warning: 10.1.0.101 is configured'],
     ['a gateway is a VIP', { gateways: ['10.1.0.101'] }, 'problem: 10.1.0.101 is both a VIP and a gateway'],
     [
       'a gateway is inside the VIP ranges',
