@@ -91,7 +91,7 @@ export function nodeIpv6Lookup(control: ControlPlane): () => string | undefined 
   }
 }
 
-function obstacleOf({ classifier, delivery }: DatapathChoice): string | undefined {
+export function obstacleOf({ classifier, delivery }: DatapathChoice): string | undefined {
   if (!(classifier instanceof Programs) || delivery === undefined) return 'this node does not use the eBPF datapath'
   if (!delivery.isRecoverable) return 'the daemon lacks CAP_SYS_ADMIN'
   return delivery.hasEgress === false ? 'an interface has no tc egress hook' : undefined

@@ -33,7 +33,7 @@ import type { ServiceDrain } from '../deploy/service-drain.ts'
 import { PinnedClients } from '../affinity/pinned-clients.ts'
 import type { ServiceGates } from '../primary/service-gates.ts'
 import { advertisedOf, readVerdicts } from '../primary/verdict-file.ts'
-import { makeGates, nodeIpv6Lookup } from './gates.ts'
+import { makeGates, nodeIpv6Lookup, obstacleOf } from './gates.ts'
 import { makeDrain } from './maintenance.ts'
 import type { EarlyStart } from './early-start.ts'
 import type { EventLog } from '../event-log.ts'
@@ -283,6 +283,7 @@ export function makeParts(setup: PartsSetup): DaemonParts {
     leases,
     neighbours,
     handoff,
+    canEnforce: () => obstacleOf(choice) === undefined,
     book,
     log,
   })
