@@ -460,7 +460,7 @@ export const configSchema = a.section({
     reload: true,
   }),
   nopreempt: key(a.flag.optional(), {
-    otherwise: '`false`',
+    otherwise: 'off',
     is:
       '[no failback](../vip-failover.md#no-failback): when this node returns, its `published` VIPs stay with their ' +
       'current owners. Set it on every node',
