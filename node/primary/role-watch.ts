@@ -43,11 +43,13 @@ export class RoleWatch {
   follow(cluster: ClusterState): void {
     const { services, own, isAwaiting, unsure } = cluster
     // A node that is starting or has stalled does not know its peers' verdicts.
-    if (isAwaiting || unsure || !own.announces) return
+    if (unsure || !own.announces) return
     const states = services.table.hasGates ? services.states : []
-    this.#followServing(cluster, states)
+    if (!isAwaiting) this.#followServing(cluster, states)
+    const conditions = states.flatMap((state) => conditionsOf(cluster, state))
+    // Peers that are still awaited can add a primary, but cannot end a split brain.
     this.#followConditions(
-      states.flatMap((state) => conditionsOf(cluster, state)),
+      conditions.filter(({ event }) => !isAwaiting || event.type === 'split-brain'),
       cluster.nowMs,
     )
   }

@@ -373,7 +373,7 @@ function conclude(
     : (isReturning && !history.wasDrained(record.id)) || (basis.able && isUnmet(status, path))
   // Only a daemon answers path probes, so after a crash the path that worked last is assumed to work still.
   // After this daemon's own restart, its saved peers are dead until it has met them.
-  const isUnmetPeer = isAwaiting && status === 'dead'
+  const isUnmetPeer = isAwaiting && status === 'dead' && member.metAt === undefined
   const isUsable = isOpen || ((member.deadReason === 'daemon-only' || isUnmetPeer) && last !== undefined)
   const isForwarding = mode !== undefined && existingFlows === 'forward' && (isStarting || (isUsable && acceptsOurs))
   const isLeased =

@@ -7,7 +7,7 @@ import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { Finding } from '../../node/doctor/check.ts'
-import { DebianPrograms } from '../debian-programs.ts'
+import { DebianPrograms } from '../../lab/debian-programs.ts'
 import { recordLoad } from '../fault/load.ts'
 import { eventually } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
@@ -17,7 +17,7 @@ import { untilOwner } from './vip-owner.ts'
 const NAME = `migrate${process.pid}`
 const HOSTS = ['h1', 'h2']
 const VIP = '10.1.0.101'
-const KEEPALIVED = new DebianPrograms('keepalived', ['keepalived'])
+const KEEPALIVED = new DebianPrograms('keepalived-trixie', 'keepalived')
 const directory = temporaryDirectory('migration')
 let lab: Lab
 

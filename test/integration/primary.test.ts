@@ -243,7 +243,8 @@ describe.each([
     await untilReached(PRIMARY, ['h1'])
     for (const host of hosts)
       await untilStatus(lab, host, ({ warnings }) => warnings.some((text) => text.includes('fencing')))
-    setRole('primary', 'h1')
+    setRole('primary', 'h2')
+    await untilReached(PRIMARY, ['h2'])
   })
 
   test.runIf(hasVips)('active/passive and backup services follow their order, with and without failback', async () => {
@@ -275,7 +276,8 @@ describe.each([
       await controlPost(lab.paths(host).socket, '/v1/reload', {}, 60_000)
     }
     await untilWhole()
-    await untilReached(PRIMARY, ['h1'])
+    setRole('primary', 'h1')
+    for (const port of ports) await untilReached(port, ['h1'])
     const [vip] = lab.host('h2').published
     const open = await clients.open('client', { host: vip!, port: PRIMARY })
     await open.ask()
