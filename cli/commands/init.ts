@@ -5,10 +5,10 @@
  * Without VIP flags, the command configures node-IP mode, which works on any network. If another flag conflicts with
  * node-IP mode, the command configures floating-VIP mode with a placeholder VIP range.
  */
-import { hostOf } from '../../gossip/endpoint.ts'
 import { existsSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { Command, Flags } from '@oclif/core'
+import { hostOf } from '../../gossip/endpoint.ts'
 import { items, parseConfig, type FlagValues } from '../../node/config/config.ts'
 import { makeDirectory } from '../../node/files/directory.ts'
 import { problemsOf } from '../../node/errors.ts'

@@ -24,6 +24,7 @@ const SHARED: Readonly<Record<keyof ConfigFile, boolean | readonly string[]>> = 
   wireguard: ['port'],
   resetAfterMs: true,
   keepStickyClients: true,
+  nopreempt: true,
   exits: true,
   name: false,
   labels: false,

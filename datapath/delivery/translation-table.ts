@@ -20,6 +20,7 @@ import {
   NAT_BUCKET,
   NAT_CLOSED,
   NAT_KEPT,
+  NAT_LOCAL_CLIENT,
   NAT_OPEN,
   NAT_POINTER,
   NAT_UDP,
@@ -105,6 +106,23 @@ export class TranslationTable implements SocketTranslations {
     if (pointer < 0) return this.#find(client, ports, 0, destination) < 0 ? undefined : ports
     const servicePort = view.getUint16(pointer + TRANSLATION.otherService) || ports & 0xffff
     return ((view.getUint16(pointer + TRANSLATION.otherPort) << 16) | servicePort) >>> 0
+  }
+
+  /** Lists the connections from programs on this host that a peer serves. Reads the whole table. */
+  localClientsOf(peerIndex: number): { nodeIp: number; vip: number; clientPort: number; servicePort: number }[] {
+    const found = []
+    const { view } = this.#buckets
+    for (let bucket = 0; !this.#isClosed && bucket < view.byteLength; bucket += NAT_BUCKET.bytes) {
+      for (let way = 0; way < NAT_WAYS; way++) {
+        const key = bucket + NAT_BUCKET.keys + way * KEY_BYTES
+        const entry = bucket + NAT_BUCKET.entries + way * TRANSLATION.bytes
+        if (view.getUint32(key) === 0 || (this.#flags(entry) & NAT_LOCAL_CLIENT) === 0) continue
+        if (view.getUint16(entry + TRANSLATION.otherPort, true) !== peerIndex) continue
+        const [nodeIp, vip] = [view.getUint32(key), view.getUint32(entry + TRANSLATION.destination)]
+        found.push({ nodeIp, vip, clientPort: view.getUint16(key + 4), servicePort: view.getUint16(key + 6) })
+      }
+    }
+    return found
   }
 
   /** This node's IP for an address family, as a number and as 16 bytes. The number is 0 if there is no such address. */

@@ -378,7 +378,8 @@ export class ControlPlane {
     const isRestarting = (id: string) => this.#leases.isRestarting(id, nowMs)
     const flowMissesWait = this.#handoff?.isWaiting ?? false
     const linksUp = this.record.attachments.filter(({ up }) => up)
-    if (this.hosts.evaluate(clusterState, { flowMissesWait, isRestarting }, linksUp)) {
+    const hasLocalClients = clusterState.services.table.hasGates
+    if (this.hosts.evaluate(clusterState, { flowMissesWait, hasLocalClients, isRestarting }, linksUp)) {
       // Flows to a dead node must now be handled differently. Run another control loop round immediately to apply the
       // change.
       this.requestRound()

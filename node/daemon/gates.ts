@@ -59,6 +59,20 @@ export function makeGates(setup: GatesSetup): ServiceGates {
     }
   }
 
+  async function endLocalClients(peerIndex: number): Promise<void> {
+    const found = choice.delivery?.table.localClientsOf(peerIndex) ?? []
+    if (found.length === 0) return
+    // These are the clients' sockets, so the VIP and the service port are their remote end.
+    const wanted = new Set(found.map(({ vip, servicePort, clientPort }) => [vip, servicePort, clientPort].join()))
+    const sources = new Set(found.flatMap(({ nodeIp, vip }) => [nodeIp, vip]))
+    const scope = new SocketScope(sources, new Set(found.map(({ clientPort }) => clientPort)))
+    try {
+      await endSockets(scope, (vip, ports) => wanted.has([vip, ports >>> 16, ports & 0xffff].join()))
+    } catch (error) {
+      log.warn({ event: 'flows-reset', error }, 'failed to reset the connections of local clients')
+    }
+  }
+
   return new ServiceGates({
     clusterState: () => control.clusterState,
     health,
@@ -66,6 +80,7 @@ export function makeGates(setup: GatesSetup): ServiceGates {
     obstacle: () => obstacleOf(choice),
     nodeIpv6,
     endSessions,
+    endLocalClients,
     publish(verdicts) {
       latest = verdicts
       void saver.save()

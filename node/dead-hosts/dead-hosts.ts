@@ -62,7 +62,7 @@ export class DeadHosts {
    */
   evaluate(
     clusterState: Pick<ClusterState, 'known' | 'engine' | 'unsure' | 'nowMs' | 'config'>,
-    waiting: Pick<HostWatchInput, 'flowMissesWait' | 'isRestarting'>,
+    waiting: Pick<HostWatchInput, 'flowMissesWait' | 'hasLocalClients' | 'isRestarting'>,
     attachments: readonly HostAttachment[],
   ): boolean {
     const { known, engine: datapath, unsure: stale, nowMs, config } = clusterState

@@ -116,6 +116,8 @@ export interface HostWatchInput {
   pathReplyMs: (id: string) => number
   /** Whether flow misses are pending that may belong to any dead peer. */
   flowMissesWait: boolean
+  /** Whether programs on this host may have connections to any peer. `flowsAt` does not count those. */
+  hasLocalClients?: boolean
   isRestarting: (id: string) => boolean
   unsure: boolean
   nowMs: number
@@ -167,7 +169,8 @@ export class HostWatch {
     for (const [id, watched] of this.#byId) {
       this.#conclude(id, watched, input, replaced.has(id))
       free -= watched.asked
-      const isWanted = () => input.flowMissesWait || (watched.hasNodeIp && !watched.isGone) || input.flowsAt(id) > 0
+      const needsVerdict = (watched.hasNodeIp || input.hasLocalClients === true) && !watched.isGone
+      const isWanted = () => input.flowMissesWait || needsVerdict || input.flowsAt(id) > 0
       if (isDue(watched, isWanted, input.nowMs)) due.push([id, watched])
     }
     // Probe the least recently probed hosts first, so that none starves.

@@ -28,6 +28,8 @@ export interface ServiceGatesParts {
   nodeIpv6: () => string | undefined
   /** Resets the connections of a service at these addresses. Never rejects. */
   endSessions: (service: Service, addresses: readonly string[]) => Promise<void>
+  /** Resets the connections from programs on this host to a peer. Never rejects. */
+  endLocalClients: (peerIndex: number) => Promise<void>
   /** Saves the verdicts and advertises the terms. */
   publish: (verdicts: readonly Verdict[]) => void
   inherited: readonly Verdict[]
@@ -38,6 +40,8 @@ export class ServiceGates {
   readonly #parts: ServiceGatesParts
   readonly #states = new Memo<ServiceState[]>()
   #verdicts: ReadonlyMap<string, Verdict>
+  /** Indices of the peers whose hosts are confirmed down. */
+  #down: readonly number[] = []
 
   constructor(parts: ServiceGatesParts) {
     this.#parts = parts
@@ -61,6 +65,7 @@ export class ServiceGates {
       services.table.hasGates ? services.states.filter(({ service }) => hasGate(service)) : [],
     )
     if (states.length === 0 && this.#verdicts.size === 0) return
+    this.#followDownHosts(state)
     const own = states.filter(({ service }) => runsOn(service, config))
     health.setFaults(
       'gates',
@@ -72,6 +77,13 @@ export class ServiceGates {
     if (JSON.stringify(verdicts) === JSON.stringify([...before.values()])) return
     this.#verdicts = new Map(verdicts.map((verdict) => [verdict.service, verdict]))
     publish(verdicts)
+  }
+
+  /** Local clients have no flow entries, so the datapath cannot reset those that wait or are idle. */
+  #followDownHosts({ known }: ClusterState): void {
+    const down = known.filter(({ existing }) => existing === 'reset').map(({ index }) => index)
+    for (const index of down) if (!this.#down.includes(index)) void this.#parts.endLocalClients(index)
+    this.#down = down
   }
 
   #enforce(service: Service, { config }: ClusterState): void {

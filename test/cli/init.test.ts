@@ -37,6 +37,12 @@ function init(...flags: string[]) {
 }
 
 describe('dpr init', () => {
+  test("gives each VIP its own range if one range would cover a node's address", async () => {
+    const { exitCode } = await init('--node-address', '10.1.0.20', '--published', '10.1.0.10,10.1.0.200')
+    expect(exitCode).toBe(0)
+    expect(loadConfig({ file: config, env: {}, flags: {} }).publishedRanges).toEqual(['10.1.0.10/32', '10.1.0.200/32'])
+  })
+
   test('writes a valid configuration and a key with mode 0600', async () => {
     const { exitCode, stdout, stderr } = await init(...ADDRESS)
     expect({ exitCode, stderr }).toEqual({ exitCode: 0, stderr: [] })

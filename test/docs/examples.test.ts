@@ -43,6 +43,12 @@ function configOf(name: string, allow?: string[], inventory = hosts): string {
   })
 }
 
+test.each(['patroni', 'redis'])('%s: the configuration is valid', (name) => {
+  expect(parseConfig(textOf(`${name}/config.yaml`), 'config.yaml').services[0]).toMatchObject({
+    mode: 'single-primary',
+  })
+})
+
 test.each(Object.keys(hosts))('ansible: the configuration for %s is valid', (name) => {
   const config = parseConfig(configOf(name), 'config.yaml.j2')
   expect(config).toMatchObject({ name, nodeAddress: hosts[name]!.ansible_host, published: hosts[name]!.published })

@@ -89,6 +89,8 @@ function startWriter(via: string, machine: string, host: string, port: number, s
     host,
     String(port),
     statement,
+    // HAProxy can leave a connection without a server forever if it arrives during a switchover.
+    via === 'haproxy' ? '1000' : '0',
   ])
   createInterface({ input: child.stdout! }).on('line', (line) => writes.push({ ...(JSON.parse(line) as Write), via }))
   children.push(child)
@@ -123,7 +125,8 @@ async function untilWriting(sinceMs: number, nodes: readonly string[], vias: rea
         const first = writes.find(
           (one) => one.via === via && one.kind === kind && one.endedMs >= sinceMs && nodes.includes(one.outcome),
         )
-        expect(first, `${kind} connections of ${via}`).toBeDefined()
+        const last = writes.findLast((one) => one.via === via && one.kind === kind)
+        expect(first, `${kind} connections of ${via}; the last was ${JSON.stringify(last)}`).toBeDefined()
         return [`${via} ${kind}`, first!.endedMs - sinceMs] as const
       }),
     )

@@ -1,6 +1,7 @@
 /**
  * Writes to PostgreSQL on new connections and on one pooled connection, and prints each outcome as
- * a JSON line. Arguments: host, port and the SQL statement, whose first column must be the server's name.
+ * a JSON line. Arguments: host, port, the SQL statement, whose first column must be the server's name, and the login
+ * timeout in ms, or 0.
  */
 import { once } from 'node:events'
 import { connect, type Socket } from 'node:net'
@@ -15,7 +16,7 @@ export interface Write {
 }
 
 const PAUSE_MS = 100
-const [host, port, statement] = process.argv.slice(2) as [string, string, string]
+const [host, port, statement, timeoutMs] = process.argv.slice(2) as [string, string, string, string]
 
 /** Frames a message of protocol 3.0. The startup message has no type. */
 function message(type: string, body: string): Buffer {
@@ -44,10 +45,11 @@ async function exchange(socket: Socket, request: Buffer): Promise<string> {
 }
 
 async function open(): Promise<Socket> {
-  const socket = connect({ host, port: Number(port) }).on('error', () => undefined)
+  const socket = connect({ host, port: Number(port), timeout: Number(timeoutMs) }).on('error', () => undefined)
+  socket.on('timeout', () => socket.destroy(new Error('timeout')))
   await once(socket, 'connect')
   await exchange(socket, message('', '\0\x03\0\0user\0postgres\0\0'))
-  return socket
+  return socket.setTimeout(0)
 }
 
 /** @returns the connection if it can be used again */

@@ -106,9 +106,10 @@ describe.each([
     }
   }
 
+  const addressesOf = (host: string) => [...lab.host(host).published, ...lab.host(host).published6]
+
   /** Every pair of a machine and a service address. Programs on the nodes use the VIPs of h1. */
   function routes(except = ''): [machine: string, host: string][] {
-    const addressesOf = (host: string) => [...lab.host(host).published, ...lab.host(host).published6]
     const up = hosts.filter((host) => host !== except)
     const outside = (hasVips ? up : hosts).flatMap(addressesOf).map((address): [string, string] => ['client', address])
     const inside = hosts.flatMap((host) => addressesOf('h1').map((address): [string, string] => [host, address]))
@@ -264,8 +265,14 @@ describe.each([
     await expectNodes('h1', 'h1', ['h1'])
     setRole('app', 'h1', 'h2')
     await expectNodes('h1', 'h1', ['h1', 'h2'])
-    setRole('app', ...hosts)
+    setRole('app', 'h1', 'h3')
     await expectNodes('h3', 'h1', ['h3'])
+    // Each service has a check of its own, so this one may lag.
+    for (const [host, wanted] of Object.entries({ h2: 'failing', h3: 'healthy' }))
+      await untilStatus(lab, host, ({ services: own }) =>
+        own!.some(({ service, health }) => service === 'sticky' && health === wanted),
+      )
+    await untilReached(STICKY, ['h1'])
     await move('h1')
     await expectNodes('h3', 'h3', ['h3'])
   })
@@ -287,6 +294,17 @@ describe.each([
     setRole('primary', 'h3')
     await lab.startDaemon('h1', SUPERVISED)
     expect(await open.untilClosed()).toBe('ECONNRESET')
+  })
+
+  test("idle connections are reset when the primary's host loses power", async () => {
+    await untilWhole()
+    await untilReached(PRIMARY, ['h3'])
+    const others = routes('h3').filter(([machine, host]) => machine !== 'h3' && !addressesOf('h3').includes(host))
+    const open = await Promise.all(others.map(([machine, host]) => clients.open(machine, { host, port: PRIMARY })))
+    await Promise.all(open.map((one) => one.ask()))
+    await lab.killHost('h3')
+    const errors = await Promise.all(open.map((one) => one.untilClosed()))
+    expect(errors).toEqual(others.map(([machine]) => (machine === 'client' ? 'ECONNRESET' : 'ECONNABORTED')))
   })
 
   test('a stop leaves nothing on lo', async () => {

@@ -1,8 +1,8 @@
-/** UDP checks and checks of another port, from the configuration to the result, against real servers on loopback. */
+/** Checks with a request or of another port, from the configuration to the result, against real servers on loopback. */
 import { createSocket, type Socket } from 'node:dgram'
 import { once } from 'node:events'
 import { createServer } from 'node:http'
-import type { AddressInfo } from 'node:net'
+import { createServer as createTcpServer, type AddressInfo, type Socket as TcpSocket } from 'node:net'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { parseConfig } from '../../../node/config/config.ts'
 import { checkedServices } from '../../../node/health/health-watch.ts'
@@ -120,5 +120,32 @@ describe('a check of another port', () => {
       ['up', 'down'].map((name) => check('udp', port, `type: web, port: ${port}, host: ${name}.example`)),
     )
     expect(results.map(({ outcome }) => outcome)).toEqual(['passed', 'failed'])
+  })
+})
+
+describe('TCP checks with send and expect', () => {
+  const failed = (why: string) => ({ outcome: 'failed', why: expect.stringContaining(why) as string })
+
+  it.each<[string, (socket: TcpSocket) => unknown, object, number?]>([
+    [
+      'a response in two segments',
+      (socket) => socket.write('role:', () => setTimeout(() => socket.write('master'), 20)),
+      { outcome: 'passed' },
+    ],
+    ['another response', (socket) => socket.write('role:slave'), failed('unexpected response: "role:slave"')],
+    ['an endless response', (socket) => socket.write('x'.repeat(70_000)), failed('unexpected response')],
+    ['no response', (socket) => socket.end(), failed('closed without a response')],
+    ['a hung server', () => undefined, failed(''), 50],
+  ])('%s', async (_, respond, result, timeoutMs = PATIENT_MS) => {
+    const server = createTcpServer({ allowHalfOpen: true }, (socket) => {
+      socket.on('error', () => undefined).once('data', (request) => String(request) === 'INFO' && respond(socket))
+      socket.on('end', () => setTimeout(() => socket.end(), 200))
+    })
+    onTestFinished(() => void server.close())
+    await once(server.listen(0, HERE), 'listening')
+    const { port } = server.address() as AddressInfo
+    expect(await checker({ timeoutMs })('tcp', port, 'type: tcp, send: INFO, expect: "role:master"')).toMatchObject(
+      result,
+    )
   })
 })
