@@ -26,6 +26,7 @@ import { packValue } from '../gossip/members/bounded-msgpack.ts'
 import { icmpError, ipipPacket, tcpPacket } from '../lab/harness/packets.ts'
 import { mulberry32 } from '../lab/load/load.ts'
 import { readReleased, TOPIC_RELEASE } from '../node/addresses/failover-runner.ts'
+import { encodeClients, HELD_CLIENTS_MAX, readClients, TOPIC_HELD } from '../node/affinity/messages.ts'
 import { FLOWS_PARAMS, followSeconds, flowsRequest, traceRequest } from '../node/api/flow-request.ts'
 import { BUCKETS } from '../node/bans/ban-list.ts'
 import * as bans from '../node/bans/ban-messages.ts'
@@ -426,6 +427,19 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return response !== undefined
     },
   },
+  'a request for sticky clients': {
+    valid: [Buffer.from(JSON.stringify({ services: [7], slotCount: 8, slots: 'AQ==', pinned: 2 }))],
+    parse: (bytes) => {
+      const request = TOPIC_HELD.read(bytes)
+      if (request !== undefined)
+        expect([request.slotCount > 0, request.pinned <= HELD_CLIENTS_MAX]).toEqual([true, true])
+      return request !== undefined
+    },
+  },
+  'a list of sticky clients': {
+    valid: [encodeClients(Uint32Array.of(1, 0xffff_ffff))],
+    parse: (bytes) => Buffer.from(bytes).equals(encodeClients(Uint32Array.from(readClients(bytes)))),
+  },
   ...answersAboutAHost(),
   'a cluster-wide policy': {
     valid: [policyBytes(POLICY)],
@@ -449,6 +463,7 @@ const TOPICS: Readonly<Record<string, readonly string[]>> = {
   TOPIC_BANS_PUSH: ['a page of bans'],
   TOPIC_BANS_PULL: ['a request for bans', 'a page of bans'],
   TOPIC_DEPLOY: ['a deploy request', 'a deploy response'],
+  TOPIC_HELD: ['a request for sticky clients', 'a list of sticky clients'],
   TOPIC_POLICY: ['the active policy of a peer'],
   TOPIC_REACH: ['the address at which a peer sees this node'],
 }

@@ -8,7 +8,6 @@
 import { existsSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { Command, Flags } from '@oclif/core'
-import { hostOf } from '../../gossip/endpoint.ts'
 import { items, parseConfig, type FlagValues } from '../../node/config/config.ts'
 import { makeDirectory } from '../../node/files/directory.ts'
 import { problemsOf } from '../../node/errors.ts'
@@ -20,7 +19,7 @@ import { guessPrivateAddress, remoteSeeds, startCommand } from '../host-guesses.
 import { hostKeys, sameAnswers } from '../node-config.ts'
 import { overrideFlags, overrideValues } from '../override-flags.ts'
 import type { ConfigFile } from '../../node/config/keys.ts'
-import { published as isPublished } from '../../node/config/values.ts'
+import { published as isPublished, splitEndpoint } from '../../node/config/values.ts'
 import { createClusterKeyFile, readClusterKeyFile } from '../../node/members/cluster-keys.ts'
 
 export default class Init extends Command {
@@ -149,7 +148,7 @@ function guessConfig(clusterKeyFile: string, flags: FlagValues, isOwn: boolean):
   const guesses = {
     ...host,
     clusterKeyFile,
-    publishedRanges: isOwn ? [] : rangesOf(flags['published'], nodeAddress, items(flags['seeds'] ?? '').map(hostOf)),
+    publishedRanges: isOwn ? [] : rangesOf(flags['published'], nodeAddress, items(flags['seeds'] ?? '')),
     services: [{ protocol: 'tcp', port: 80 }],
     ...(isOwn && { publishNodeAddress: true }),
     ...((needsUdp || isIpv6Alone) && (encryption === 'all' ? { encryption } : { tunnels: 'udp' })),
@@ -164,9 +163,9 @@ function guessConfig(clusterKeyFile: string, flags: FlagValues, isOwn: boolean):
 function rangesOf(published: string | undefined, nodeAddress: string, seeds: readonly string[]): string[] {
   const right = items(published ?? '').filter((text) => isPublished.safeParse(text).success)
   const vips = right.map((text) => parseIp(text)!)
-  const nodes = [nodeAddress, ...seeds].flatMap((text) => parseIp(text) ?? [])
+  const nodes = [parseIp(nodeAddress), ...seeds.map((seed) => parseIp(seed) ?? splitEndpoint(seed)?.ip)]
   const blocks = coveringBlocks(vips).flatMap((block) =>
-    nodes.some((node) => isIn(block, node))
+    nodes.some((node) => node !== undefined && isIn(block, node))
       ? [...new Set(vips)].filter((vip) => isIn(block, vip)).flatMap((vip) => coveringBlocks([vip]))
       : block,
   )

@@ -2,6 +2,7 @@
 name: h1
 nodeAddress: 10.1.0.1
 publishNodeAddress: true
+publishedRanges: []
 gossip: { seeds: ['10.1.0.1:7600', '10.1.0.2:7600', '10.1.0.3:7600'] }
 services:
   # Port 6380 of every node reaches the primary. Replication and Sentinel keep using port 6379.

@@ -50,8 +50,7 @@ export type Calls = typeof calls
 
 for await (const line of createInterface({ input: process.stdin })) {
   const [number, name, ...args] = JSON.parse(line) as [number, keyof Calls, ...never[]]
-  void (calls[name] as (...args: never[]) => Promise<string>)(...args).then((result) =>
-    console.log(JSON.stringify([number, result])),
-  )
+  const run: (...args: never[]) => Promise<string> = calls[name]
+  void run(...args).then((result) => console.log(JSON.stringify([number, result])))
 }
 process.exit()

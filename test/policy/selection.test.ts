@@ -1,5 +1,5 @@
 /** Which nodes a primary, active/passive, backup or fail-closed service selects. */
-import fc from 'fast-check'
+import * as fc from 'fast-check'
 import { expect, test } from 'vitest'
 import { selectedNodes, withSelection } from '../../policy/selection.ts'
 import type { PolicyMember, Selection } from '../../policy/types.ts'

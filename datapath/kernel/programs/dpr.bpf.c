@@ -134,6 +134,7 @@ inline_always int deliver_locally(struct __sk_buff *skb, struct per_cpu *per_cpu
 	const struct link *link = NULL;
 	int result = d ? deliver(skb, IN_PLACE, d, packet, came, &link) : 0, action;
 
+	next_stage(packet);
 	if (result == REFUSED)
 		return refuse(skb, per_cpu, packet);
 	action = result != 0 ? TC_ACT_SHOT : hand_over(skb, link, came);
@@ -180,7 +181,7 @@ int dpr_tc(struct __sk_buff *skb)
 	/* 2. Find the service. */
 	next_stage(packet);
 	if (verdict == UNDECIDED && (verdict = find_service_of(skb, config, per_cpu, packet)) == TO_NEXT_FILTER)
-		return is_for_node_ip(packet) ? receive_at_node_ip(skb) : TC_ACT_UNSPEC;
+		return is_for_node_ip(packet) ? receive_at_node_ip(skb, packet) : TC_ACT_UNSPEC;
 
 	/* 3. Find the flow. */
 	next_stage(packet);

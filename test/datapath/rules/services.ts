@@ -266,9 +266,9 @@ export function serviceRules(Kind: typeof Harness): void {
     const send = (table: Partial<SnapshotTable>, source: string) =>
       new Kind(table).send(ipipPacket({}, tcpPacket({ source })))
     const verdicts = [
-      send({ hasLocalClients: true }, '10.2.0.1'),
       send({ hasLocalClients: true }, '10.1.0.2'),
-      send({}, '10.2.0.1'),
+      send({ hasLocalClients: true }, '10.2.0.1'),
+      send({}, '10.1.0.2'),
     ]
     expect(verdicts).toEqual(['local', 'drop ipip-inner-source', 'drop ipip-inner-source'])
   })

@@ -13,7 +13,7 @@ test.each<[name: string, protocol: string, keys: string, error: RegExp]>([
   ['hex that YAML reads as a number', 'udp', 'type: udp, sendHex: 0010', /sendHex is 10; .* in quotes/u],
   ['two requests', 'udp', 'type: udp, send: a, sendHex: ff', /but send is set too/u],
   ['two responses', 'udp', 'type: udp, send: a, expect: a, expectHex: ff', /but expect is set too/u],
-  ['a UDP key in a TCP check', 'tcp', 'type: tcp, expect: a', /does not use this key; remove it, or use type udp$/u],
+  ['expect in a web check', 'tcp', 'type: web, expect: a', /does not use this key; remove it, or use type .*udp/u],
   ['no command', 'udp', 'type: program', /command is missing; set command/u],
   ['a relative command', 'tcp', 'type: program, command: check', /use the absolute path/u],
   ['a command line', 'tcp', 'type: program, command: /bin/check -v', /list its arguments in args$/u],

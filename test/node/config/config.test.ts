@@ -159,6 +159,8 @@ test('only the expected keys are reloadable', () => {
     'nopreempt',
     'hooks.announce',
     'hooks.release',
+    'hooks.notifyMaster',
+    'hooks.notifyBackup',
     'hooks.failover',
     'hooks.names',
     'names.provider',

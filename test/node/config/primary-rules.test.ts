@@ -1,19 +1,18 @@
 /** Invalid combinations of the keys for primaries, backups and target ports. */
 import { expect, test } from 'vitest'
-import { parseConfig } from '../../../node/config/config.ts'
+import { refusals } from './config-fixtures.ts'
 
 const VIPS = { publishedRanges: ['10.1.0.96/28'], published: ['10.1.0.101'] }
-const NODE_IP = { publishNodeAddress: true }
+const NODE_IP = { publishNodeAddress: true, publishedRanges: [] }
 const check = { type: 'tcp' }
-const parse = (services: object[], others: object = VIPS) =>
-  parseConfig(
+const problemsOf = (services: object[], others: object = VIPS) =>
+  refusals(
     JSON.stringify({
       name: 'h1',
       nodeAddress: '10.1.0.1',
       ...others,
       services: services.map((service) => ({ protocol: 'tcp', port: 5000, ...service })),
     }),
-    'config.yaml',
   )
 const many = (length: number) => Array.from({ length }, (_, n) => ({ port: 5000 + n, failClosed: true, check }))
 
@@ -33,9 +32,9 @@ test.each<[RegExp, object[], object?]>([
   [/datapath.engine is tun/su, [{ targetPort: 5432 }], { ...VIPS, datapath: { engine: 'tun' } }],
   [/65 services.*limit is 64/su, many(65)],
 ])('refuses with %s', (text, services, others) => {
-  expect(() => parse(services, others)).toThrow(text)
+  expect(problemsOf(services, others)).toEqual([expect.stringMatching(text)])
 })
 
 test('accepts 64 such services', () => {
-  expect(parse(many(64)).services).toHaveLength(64)
+  expect(problemsOf(many(64))).toEqual([])
 })

@@ -107,11 +107,8 @@ verified_once int deliver_local_client(struct __sk_buff *skb)
 	return gate->target && translate(skb, BY_HELPER, d, packet, 0, gate->target) != 0 ? TC_ACT_SHOT : TC_ACT_UNSPEC;
 }
 
-/*
- * Handles a TCP packet to the node IP that belongs to no service. Returns the tc action, or TC_ACT_UNSPEC if the packet
- * is neither a peer's reply to a local client nor a direct client's packet that needs the translation table.
- */
-verified_once int receive_at_node_ip(struct __sk_buff *skb)
+/* Hands a peer's reply to a local client. Returns the tc action, or TC_ACT_UNSPEC if the packet is no such reply. */
+verified_once int receive_for_local_client(struct __sk_buff *skb)
 {
 	struct delivery *d = delivery_state();
 	struct packet *packet = this_packet();
@@ -120,9 +117,6 @@ verified_once int receive_at_node_ip(struct __sk_buff *skb)
 
 	if (!d || !packet)
 		return TC_ACT_UNSPEC;
-	/* A direct flow to a target port may have the same client address and port as a translated one. */
-	if (is_at_target(d, packet) && needs_translation(d, packet, 0))
-		return translate(skb, BY_HELPER, d, packet, 0, 0) != 0 ? TC_ACT_SHOT : to_stack(skb);
 	entry = find_local_client(d, local_client_key(packet->server, packet->key.published_port, packet->key.client_port), packet->key.client);
 	if (!entry)
 		return TC_ACT_UNSPEC;
@@ -137,6 +131,19 @@ verified_once int receive_at_node_ip(struct __sk_buff *skb)
 								set_server_ipv4(skb, BY_HELPER, packet, 0, packet->key.client)) != 0)
 		return TC_ACT_SHOT;
 	return hand_over(skb, &d->loopback, 0);
+}
+
+/* Handles a TCP packet to the node IP that belongs to no service. Inlined, because `translate` needs much stack. */
+inline_always int receive_at_node_ip(struct __sk_buff *skb, struct packet *packet)
+{
+	struct delivery *d = delivery_state();
+
+	if (!d)
+		return TC_ACT_UNSPEC;
+	/* A direct flow to a target port may have the same client address and port as a translated one. */
+	if (is_at_target(d, packet) && needs_translation(d, packet, 0))
+		return translate(skb, BY_HELPER, d, packet, 0, 0) != 0 ? TC_ACT_SHOT : to_stack(skb);
+	return receive_for_local_client(skb);
 }
 
 #endif
