@@ -247,7 +247,7 @@ test('without a primary for 10 s, every client is refused', async () => {
       () => patroni(host, 'GET', 'patroni'),
       (text) => text.includes('"pause": true'),
     )
-  const postmaster = `for pid in $(ip netns pids ${lab.namespace(primary)}); do grep -q '^/usr/lib/postgresql/.*/postgres.-D' /proc/$pid/cmdline 2>/dev/null && kill -INT $pid; done; true`
+  const postmaster = `for pid in $(ip netns pids ${lab.namespace(primary)}); do grep -aqs '^/usr/lib/postgresql/.*/postgres.-D' /proc/$pid/cmdline && kill -INT $pid; done; true`
   execFileSync('sh', ['-c', postmaster])
   await untilCheckFails(primary)
   for (const via of throughDpr()) await untilPasses(() => expect(since(0, [via]).at(-1)?.outcome).toBe('refused'))
