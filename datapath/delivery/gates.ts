@@ -1,7 +1,7 @@
 /** Writes the gates of service slots (`struct gate` in delivery-layout.h), which the eBPF programs enforce. */
 import type { MapMemory } from '../kernel/loader/bpf-maps.ts'
 import { secondsOf } from './clock.ts'
-import { DELIVERY, GATE, GATE_FAILS_CLOSED, GATE_LOCAL_CLIENTS } from './layout.generated.ts'
+import { DELIVERY, GATE, GATE_FAILS_CLOSED, GATE_LOCAL_CLIENTS, GATE_REDUCED } from './layout.generated.ts'
 
 export interface GateSettings {
   /** Whether new flows need a passing verdict. */
@@ -23,16 +23,27 @@ export class Gate {
   configure(settings: GateSettings | undefined): void {
     const view = this.#view
     const { failsClosed = false, targetPort = 0 } = settings ?? {}
-    const flags = (failsClosed ? GATE_FAILS_CLOSED : 0) | (settings ? GATE_LOCAL_CLIENTS : 0)
+    const before = view.getUint16(this.#at + GATE.flags, true)
+    const isReduced =
+      (before !== 0 && settings === undefined) || (view.getUint16(this.#at + GATE.target) !== 0 && targetPort === 0)
+    const flags =
+      (failsClosed ? GATE_FAILS_CLOSED : 0) |
+      (settings ? GATE_LOCAL_CLIENTS : 0) |
+      (isReduced ? GATE_REDUCED : before & GATE_REDUCED)
     if (settings !== undefined) view.setUint16(DELIVERY.hasGates, 1, true)
     if (targetPort !== 0) {
       const bit = ((targetPort & 0xff) << 8) | (targetPort >>> 8)
       const at = DELIVERY.targets + (bit >>> 3)
       view.setUint8(at, view.getUint8(at) | (1 << (bit & 7)))
     }
-    view.setUint16(this.#at + GATE.target, targetPort)
     view.setUint16(this.#at + GATE.flags, flags, true)
+    view.setUint16(this.#at + GATE.target, targetPort)
     if (!failsClosed) for (const isIpv6 of [false, true]) this.shut(isIpv6)
+  }
+
+  /** Prepares the slot for another service. */
+  clear(): void {
+    new Uint8Array(this.#view.buffer, this.#view.byteOffset + this.#at, GATE.bytes).fill(0)
   }
 
   /** Lets new flows pass until a time (CLOCK_BOOTTIME), rounded up to the programs' time unit. */

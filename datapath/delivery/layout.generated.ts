@@ -85,6 +85,7 @@ export const PROBE = {
 } as const
 export const GATE_FAILS_CLOSED = 1
 export const GATE_LOCAL_CLIENTS = 2
+export const GATE_REDUCED = 4
 export const GATE = {
   until: 0,
   target: 8,

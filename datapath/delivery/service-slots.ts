@@ -140,7 +140,7 @@ export class ServiceSlots {
   #reset(slot: number, methods: Uint8Array | undefined): void {
     const { bytes } = this.#state
     bytes.fill(0, routeAt(slot), routeAt(slot + 1))
-    this.gateOf(slot).configure(undefined)
+    this.gateOf(slot).clear()
     if (methods === undefined) return
     for (let index = 0; index < SLOT_ROUTES; index++) {
       for (const field of [ROUTE.entrance, ROUTE.keepsAlias]) {

@@ -480,10 +480,11 @@ export function createHostSetup(options: HostSetupOptions): HostSetup {
             const { addresses, steered } = (await context.journal()).entries
             await createKernelArpFallback(commands).end([...addresses, ...steered])
           },
-          () => removeLoopbackHook(context),
           () => removeYieldTables(context),
           () => releaseAddresses(context, NOTHING),
           async () => releaseAnycast(context, NOTHING, await readInterfaces(commands)),
+          // As long as a VIP is local, only this hook keeps local clients from a standby's server.
+          () => removeLoopbackHook(context),
           () => setPortFilter(context, NOTHING),
           () => removeTables(context, RESET_TABLE),
           () => releaseInterfaces(context, NOTHING),

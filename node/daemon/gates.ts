@@ -52,7 +52,7 @@ export function makeGates(setup: GatesSetup): ServiceGates {
     try {
       const { ended, left } = await endSockets(scope)
       const failed = left > 0 ? `; ${left} had closed already or could not be reset` : ''
-      const why = `${service.name}: the check has failed, so ${ended} connections were reset${failed}`
+      const why = `${service.name}: this node is marked down, so ${ended} connections were reset${failed}`
       if (ended + left > 0) book.record({ type: 'health', member: record.config.name, why })
     } catch (error) {
       log.warn({ event: 'health', service: service.name, error }, 'failed to reset the connections of a service')

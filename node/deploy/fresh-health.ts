@@ -95,6 +95,8 @@ export class FreshHealth {
   #isObserved(local: LocalService, gaps: readonly string[] | undefined): boolean {
     const { listeners } = this.#sockets
     const { service } = local
+    const { nodeAddress } = this.#parts.clusterState().config
+    if (service.targetPort !== undefined) return listeners?.has('tcp', service.targetPort, nodeAddress) === true
     const nodeIps = this.#parts.clusterState().addresses.filter(({ homes }) => homes.some(({ self }) => self))
     return uncheckedPorts(service).every((port) => {
       const has = (address: string | undefined) =>

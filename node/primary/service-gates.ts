@@ -73,6 +73,11 @@ export class ServiceGates {
     )
     for (const { service } of states) this.#enforce(service, state)
     const before = this.#verdicts
+    for (const { service } of states) {
+      // Without a check, this node would not notice when its server is demoted.
+      if (before.has(service.name) && !runsOn(service, config) && shutsDownSessions(service))
+        void this.#parts.endSessions(service, addressesOf(service, state))
+    }
     const verdicts = own.map((one) => this.#follow(one, before.get(one.service.name), state))
     if (JSON.stringify(verdicts) === JSON.stringify([...before.values()])) return
     this.#verdicts = new Map(verdicts.map((verdict) => [verdict.service, verdict]))

@@ -4,6 +4,7 @@
  */
 import { existsSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { INIT_SECTIONS, onEveryHost } from '../../lab/bench/balance/init-config.ts'
 import type { Lab } from '../../lab/lab.ts'
@@ -277,6 +278,26 @@ describe.each([
     await expectNodes('h3', 'h3', ['h3'])
   })
 
+  test.runIf(hasVips)('a reload that removes the settings keeps open connections', async () => {
+    const reload = async (changed: readonly object[]) => {
+      for (const host of hosts) {
+        writeConfig(lab, host, lab.paths(host).config, { services: changed })
+        await controlPost(lab.paths(host).socket, '/v1/reload', {}, 60_000)
+      }
+    }
+    // Without the settings, the tunnel does not accept programs on the other segment's nodes.
+    const some = routes().filter(([machine]) => !['h3', 'h4'].includes(machine))
+    const open = await Promise.all(
+      ports.flatMap((port) => some.map(([machine, host]) => clients.open(machine, { host, port }))),
+    )
+    await Promise.all(open.map((one) => one.ask()))
+    await reload(
+      services.map((one) => (ports.includes(one.port) ? { ...one, mode: undefined, targetPort: undefined } : one)),
+    )
+    expect(new Set((await Promise.all(open.map((one) => one.ask()))).map(nodeOf))).toEqual(new Set(['h2']))
+    await reload(services)
+  })
+
   test('without its daemon, a primary keeps its open connections and refuses new ones after the lease', async () => {
     for (const host of hosts) {
       writeConfig(lab, host, lab.paths(host).config, { exits: { restartLeaseMs: 3_000 } })
@@ -307,11 +328,16 @@ describe.each([
     expect(errors).toEqual(others.map(([machine]) => (machine === 'client' ? 'ECONNRESET' : 'ECONNABORTED')))
   })
 
-  test('a stop leaves nothing on lo', async () => {
+  test('a stop lets no local client reach the standby, and leaves nothing on lo', async () => {
     const state = () =>
       sh(lab, 'h2', 'tc qdisc show dev lo | grep -c clsact || true; sysctl -n net.ipv4.conf.lo.accept_local')
     expect((await state()).split(/\s+/u).slice(0, 2)).toEqual(['1', '1'])
-    await lab.exec('h2', [DPR, 'node', 'stop', '--no-drain'], { timeoutMs: 300_000 })
+    const stopped = lab.exec('h2', [DPR, 'node', 'stop', '--no-drain'], { timeoutMs: 300_000 })
+    const answers = new Set<string>()
+    const target = { host: lab.host('h1').published[0]!, port: SAME_PORT }
+    while ((await Promise.race([stopped, sleep(2)])) === undefined)
+      if (hasVips) void clients.ask('h2', target).then((answer) => answers.add(nodeOf(answer)))
+    expect(answers).not.toContain('h2')
     expect((await state()).split(/\s+/u).slice(0, 2)).toEqual(['0', '0'])
   })
 })

@@ -2,7 +2,7 @@
 import { dirname } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Command, Flags } from '@oclif/core'
-import type { StopJson } from '../../../node/schema/control-api.ts'
+import type { StatusJson, StopJson } from '../../../node/schema/control-api.ts'
 import type { DrainJson } from '../../../node/schema/drain-api.ts'
 import { CONTROL_SOCKET_DEFAULT, controlGet, controlPost } from '../../../node/api/control-client.ts'
 import { NodeError, errnoOf } from '../../../node/errors.ts'
@@ -13,6 +13,7 @@ import { drainText, progressOn } from './drain.ts'
 import { jsonText } from '../../output.ts'
 
 const POLL_MS = 200
+const STATUS_MS = 1_000
 /** Time allowed after the drain for the daemon to hand over its VIPs and revert its host changes. */
 const UNDO_MS = 45_000
 
@@ -89,6 +90,7 @@ export async function stopNode(command: Pick<Command, 'log' | 'warn'>, flags: St
   const params = drainParameters(flags['no-drain'], flags.timeout)
   const { answerUnlessGone, undoStoppedHost } = await import('../../../node/daemon/stopped-host.ts')
   const { isInstanceAlive } = await import('../../../node/process/single-instance.ts')
+  await warnIfPrimary(command, socket)
   if (flags['wait-for-dns']) {
     const ttlMs = flags['dns-ttl'] === undefined ? undefined : milliseconds('dns-ttl', flags['dns-ttl'])
     const say = flags.json ? () => undefined : (text: string) => command.log(text)
@@ -102,6 +104,15 @@ export async function stopNode(command: Pick<Command, 'log' | 'warn'>, flags: St
   if (asked === undefined && (await isInstanceAlive())) asked = await ask()
   if (asked !== undefined) left = await follow(socket, asked, flags.json)
   return { daemonRan: asked !== undefined, wasLeft: await undoStoppedHost(dirname(socket), log, UNDO_MS), left }
+}
+
+async function warnIfPrimary(command: Pick<Command, 'warn'>, socket: string): Promise<void> {
+  // A hung or absent daemon must not delay the stop.
+  const status = await controlGet<StatusJson>(socket, '/v1/status', STATUS_MS).catch(() => undefined)
+  for (const { service, role } of status?.services ?? []) {
+    if (role === 'primary')
+      command.warn(`this node is the primary of ${service}, whose clients will be refused until a switchover`)
+  }
 }
 
 /** Warns about VIPs without an owner. @throws NodeError E_STOP_CUT if connections were dropped */

@@ -284,7 +284,7 @@ int dpr_egress(struct __sk_buff *skb)
 SEC("tc")
 int dpr_loopback(struct __sk_buff *skb)
 {
-	struct delivery *d = active_delivery();
+	struct delivery *d = delivery_state();
 	struct packet *packet = this_packet();
 	const struct address *address;
 	const struct config *config;
@@ -299,8 +299,9 @@ int dpr_loopback(struct __sk_buff *skb)
 	next_stage(packet);
 	if (address && (address->flags & (ADDRESS_PUBLISHED | ADDRESS_ALIAS)) == ADDRESS_PUBLISHED &&
 	    (packet->key.client == packet->server || packet->key.client == family_of(d, packet)->own_number) &&
-	    find_service_at(config, address, packet) && (gate = gate_of(d, packet)) && (gate->flags & GATE_LOCAL_CLIENTS)) {
-		destination = place_local_client();
+	    find_service_at(config, address, packet) && (gate = gate_of(d, packet)) && gate->flags) {
+		/* Without the NICs' filters no peer can reply, but the gate holds until the VIPs have left `lo`. */
+		destination = d->is_active ? place_local_client(gate->flags & GATE_LOCAL_CLIENTS) : HERE;
 		if (destination == UNPLACED)
 			return reset_local_client(skb);
 		return destination == HERE ? deliver_local_client(skb) : forward_local_client(skb, destination);

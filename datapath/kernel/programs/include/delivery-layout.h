@@ -129,6 +129,7 @@ struct probe {
 
 #define GATE_FAILS_CLOSED 1
 #define GATE_LOCAL_CLIENTS 2 /* connections from this host to a VIP are placed too */
+#define GATE_REDUCED 4 /* a reload has removed the gate or its target port, which open connections may still need */
 
 /* The settings of a service slot that the backend node enforces, also while no daemon runs. */
 struct gate {

@@ -252,9 +252,13 @@ inline_always int deliver(struct __sk_buff *skb, enum access access, struct deli
 
 	if (is_shut(d, gate, packet))
 		return REFUSED;
-	if (packet->content == WHOLE_HEADER && ((gate && gate->target) || needs_translation(d, packet, came)) &&
-	    translate(skb, access, d, packet, route->keeps_alias, gate ? gate->target : 0) != 0)
-		return -1;
+	if (packet->content == WHOLE_HEADER) {
+		int is_needed = needs_translation(d, packet, came);
+
+		if ((is_needed || may_translate(gate)) &&
+		    translate(skb, access, d, packet, route->keeps_alias || !is_needed, gate ? gate->target : 0) != 0)
+			return -1;
+	}
 	/*
 	 * A direct flow that did not pass through the worker stays on its ingress interface. Hosts with strict rp_filter
 	 * are exempt, because their firewalls may expect all clients on the TUN device.

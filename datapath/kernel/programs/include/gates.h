@@ -12,6 +12,12 @@ inline_always const struct gate *gate_of(const struct delivery *d, const struct 
 	return &d->gates[packet->service.slot & (SERVICE_SLOTS - 1)];
 }
 
+/* True if the service's flows may have NAT entries for a target port. */
+inline_always int may_translate(const struct gate *gate)
+{
+	return gate && (gate->target || (gate->flags & GATE_REDUCED));
+}
+
 /* True if the packet would open a flow although this node has no passing health check for the service. */
 inline_always int is_shut(struct delivery *d, const struct gate *gate, const struct packet *packet)
 {

@@ -30,7 +30,7 @@ inline_always int reset_local_client(struct __sk_buff *skb)
 }
 
 /* Selects the node for a local client's packet. Returns HERE, a peer's index, or UNPLACED to reset the connection. */
-verified_once __u32 place_local_client(void)
+verified_once __u32 place_local_client(int may_forward)
 {
 	struct delivery *d = delivery_state();
 	struct packet *packet = this_packet();
@@ -56,7 +56,7 @@ verified_once __u32 place_local_client(void)
 	}
 	if (entry)
 		free_translation(d, key, entry);
-	if (!is_remote(table_of(config, packet)))
+	if (!may_forward || !is_remote(table_of(config, packet)))
 		return HERE;
 	packet->client_member = HERE;
 	destination = other_backend(table_of(config, packet), packet);
@@ -104,7 +104,7 @@ verified_once int deliver_local_client(struct __sk_buff *skb)
 		return TC_ACT_UNSPEC;
 	if (is_shut(d, gate, packet))
 		return reset_local_client(skb);
-	return gate->target && translate(skb, BY_HELPER, d, packet, 0, gate->target) != 0 ? TC_ACT_SHOT : TC_ACT_UNSPEC;
+	return may_translate(gate) && translate(skb, BY_HELPER, d, packet, 1, gate->target) != 0 ? TC_ACT_SHOT : TC_ACT_UNSPEC;
 }
 
 /* Hands a peer's reply to a local client. Returns the tc action, or TC_ACT_UNSPEC if the packet is no such reply. */
