@@ -166,7 +166,7 @@ export const LAYOUTS: Readonly<Record<number, Layout>> = {
   5: {
     ...SINCE_4,
     bucket: { ...SINCE_2.bucket, bytes: 128 },
-    shared: { current: 4, buckets: 24, factors: 48, placesShift: 72, images: 864_480, bytes: 1_618_224 },
-    image: { members: 40, addresses: 32_808, senders: 163_880, bytes: 376_872 },
+    shared: { current: 4, buckets: 24, factors: 48, placesShift: 72, images: 864_480, bytes: 1_634_608 },
+    image: { members: 40, addresses: 32_808, senders: 163_880, bytes: 385_064 },
   },
 }
