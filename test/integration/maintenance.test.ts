@@ -213,17 +213,14 @@ describe.each([
     const senders = await start(3, 514, 18)
     const sessions = await start(4, 7, 18)
     const answers = () => Promise.all(sessions.map((session) => call('answers', session)))
-    await eventually(
-      'messages',
-      async () => messagesOf('h2'),
-      (all) => all.some((one) => one.endsWith(' 25')),
-    )
-    const homes = await answers()
+    // A flow becomes a session after 2 s, or 20 datagrams.
+    const homes = await eventually('answers', answers, (all) => all.every(({ length }) => length > 30))
+    expect(messagesOf('h2').length).toBeGreaterThan(0)
     const held = sessions.filter((_, n) => homes[n]!.at(-1) === 'h2')
     expect(held.length).toBeGreaterThan(0)
     const running = deploy([], restart('rsyslog'))
     const waitsFor = async () => (await get<DrainJson>('h2', '/v1/drain')).local
-    await eventually('connections of h2', waitsFor, (count) => count === held.length)
+    await eventually(`the wait for ${held.length} sessions`, waitsFor, (count) => count === held.length)
     expect((await get<LastDeployJson>('h2', '/v1/deploy')).deploy?.phase).toMatch(/^drain/u)
     expect((await answers()).map((all) => all.at(-1))).toEqual(homes.map((all) => all.at(-1)))
     for (const session of sessions) await call('stop', session)
