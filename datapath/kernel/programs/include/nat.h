@@ -183,9 +183,9 @@ verified_once int open_translation(struct __sk_buff *skb)
 }
 
 /*
- * Applies NAT to a TCP or UDP packet that is addressed to the node IP, to an alias address or to a service with a target
- * port, and sets `stack_port`, `target` and `alias`. A mid-stream packet without a NAT entry is left unchanged, because its connection was opened before the NAT
- * table existed.
+ * Applies NAT to a TCP or UDP packet that is addressed to the node IP, to an alias address or to a service with a
+ * target port, and sets `stack_port`, `target` and `alias`. A mid-stream packet without a NAT entry is left unchanged,
+ * because its connection was opened before the NAT table existed.
  * @param target the target port for a new flow, or 0
  * @returns nonzero if the packet must be dropped
  */
