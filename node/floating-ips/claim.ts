@@ -26,6 +26,8 @@ import type { ClusterView, Takeovers, Verdict } from './takeover.ts'
 const FRESH_MS = 1_000
 /** Time for a claim to spread before the move, if another candidate may have claimed too. */
 const SPREAD_MS = 500
+/** When a partition heals, a peer's claim can arrive before it has refuted its death. This is the time for that. */
+const REFUTATION_MS = 5_000
 /** Failed moves after which the address is left to a peer, and for how long. */
 const ATTEMPTS_MAX = 3
 const GIVEN_UP_MS = 60_000
@@ -86,6 +88,8 @@ export class FloatingIpClaim {
   #givenUpUntilMs = -Infinity
   /** The last time at which no candidate was allowed to take the address. The turns start afterwards. */
   #blockedMs = -Infinity
+  /** The last time at which the address was left to a node beyond a partition. */
+  #partitionedMs = -Infinity
   /** Why the address needs a new owner, and since when. */
   #need: { key: string; sinceMs: number } | undefined
   /** Since when a draining owner has been waiting for the address to arrive. */
@@ -127,6 +131,7 @@ export class FloatingIpClaim {
     const owner = claimants.first?.member
     if (owner !== undefined && (self.record.draining || !isDraining(owner.record))) {
       this.#need = this.#arrivingMs = undefined
+      this.#partitionedMs = -Infinity
       if (!this.hasGivenUp(nowMs)) this.problem = undefined
       this.#adoptIfAssigned(owner, input, nowMs)
       return
@@ -149,11 +154,13 @@ export class FloatingIpClaim {
     if (verdict.do === 'wait' || verdict.do === 'leave') {
       this.#blockedMs = nowMs
       this.#setProblem(verdict.why)
+      if (verdict.do === 'leave' && verdict.holder?.status === 'dead') this.#partitionedMs = nowMs
       if (verdict.do === 'leave' && owner === undefined && isFresh)
         receiver.report(verdict.holder?.record.id, false, nowMs)
       return
     }
-    const isDue = nowMs >= Math.max(this.#need.sinceMs, this.#blockedMs) + waitMs
+    const refutedMs = claimants.gone === undefined ? -Infinity : this.#partitionedMs + REFUTATION_MS
+    const isDue = nowMs >= Math.max(this.#need.sinceMs, this.#blockedMs, refutedMs) + waitMs
     if (verdict.do === 'take' && !(isDue && input.hasFreeAnchor && !this.hasGivenUp(nowMs))) return
     if (!isFresh) this.readDueMs = nowMs
     else {

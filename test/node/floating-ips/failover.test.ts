@@ -110,6 +110,19 @@ describe('a loss of contact', () => {
     expectAgreement(cloud)
   })
 
+  it("causes no second move if the new owner's claim arrives before the node counts as alive again", async () => {
+    const cloud = await SimulatedCloud.settled()
+    const first = cloud.receiver()
+    const second = otherThan(cloud, first)
+    first.side = 1
+    await cloud.run(MINUTE_MS)
+    first.peers.get(second.name)!.record = second.record
+    await cloud.run(2_000)
+    first.side = 0
+    await cloud.run(MINUTE_MS)
+    expect([cloud.moves.length, cloud.owners()]).toEqual([1, [second.name]])
+  })
+
   it('that leaves the address on a dead node ends when that node is forgotten', async () => {
     const cloud = await SimulatedCloud.settled()
     const survivor = cloud.receiver()
