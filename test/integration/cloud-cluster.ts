@@ -41,6 +41,8 @@ export interface CloudClusterOptions extends Partial<MoveBehavior> {
   hairpin?: boolean
   /** Whether clients may also connect to the node IPs. Default: what `dpr init` writes. */
   nodeIpMode?: boolean
+  /** Default: what `dpr init` writes. */
+  restartLeaseMs?: number
   /** Further flags of `dpr init`. */
   initFlags?: readonly string[]
   /** Default: `ring`, because the policy of `dpr init` redirects little at a test's load. */
@@ -126,6 +128,7 @@ export class CloudCluster {
       'wireguard.device': wireguard.device,
       'datapath.engine': this.#options.datapath,
       publishNodeAddress: this.#options.nodeIpMode,
+      'exits.restartLeaseMs': this.#options.restartLeaseMs,
     }
     const config = parseDocument(readFileSync(paths.config, 'utf8'))
     for (const [key, value] of Object.entries(changes)) if (value !== undefined) config.setIn(key.split('.'), value)

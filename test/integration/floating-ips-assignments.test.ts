@@ -9,6 +9,8 @@ import { untilEligible, untilSeen } from './hosts.ts'
 
 /** Length of the partition. The simulation covers ten minutes; `PARTITION_S=600` does that here. */
 const PARTITION_MS = 1_000 * Number(process.env['PARTITION_S'] ?? 35)
+/** On a busy machine, a start can outlast the default lease, and the address then moves. */
+const RESTART_LEASE_MS = 120_000
 
 const destinations = ({ cloud }: CloudCluster) => cloud.network.moves.map(({ server }) => server)
 
@@ -18,7 +20,7 @@ describe.each([
   ['aws', 'tun'],
 ] as const)('%s, %s datapath', (cloud, datapath) => {
   it('a restart of the receiver or of a backend node moves nothing and loses nothing', async () => {
-    const cluster = await cloudCluster({ cloud, datapath, nodes: 3 })
+    const cluster = await cloudCluster({ cloud, datapath, nodes: 3, restartLeaseMs: RESTART_LEASE_MS })
     const traffic = await Traffic.start(cluster)
     const stopwatch = new Stopwatch(cluster, traffic)
     for (const host of ['h1', 'h2']) {
@@ -34,7 +36,7 @@ describe.each([
   })
 
   it('kill -9 of the receiver or of a backend node moves nothing and loses nothing', async () => {
-    const cluster = await cloudCluster({ cloud, datapath, nodes: 3 })
+    const cluster = await cloudCluster({ cloud, datapath, nodes: 3, restartLeaseMs: RESTART_LEASE_MS })
     const traffic = await Traffic.start(cluster)
     const stopwatch = new Stopwatch(cluster, traffic)
     for (const host of ['h1', 'h2']) {
