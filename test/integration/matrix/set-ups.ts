@@ -7,13 +7,16 @@ import { text } from 'node:stream/consumers'
 import { expect } from 'vitest'
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import type { Lab } from '../../../lab/lab.ts'
-import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6, ROUTER_LINK_ADDRESS } from '../../../lab/spec.ts'
+import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6, publishedBy, ROUTER_LINK_ADDRESS } from '../../../lab/spec.ts'
 import { eventually, untilPasses } from '../../patience.ts'
 import { clientAddress, http3Get, httpGet, httpGetFrom, transfer, udpEcho, udpRequest, type Client } from './clients.ts'
 import { CLUSTER_PORTS, enableUfw, startFirewalld } from './firewalls.ts'
 import { canRunCaddy, nginxCommand, nginxSite, onAllAddresses, onSiteAddresses, startCaddy } from './servers.ts'
 import { BACKEND, change, ENTRY, loadChains, runDuringTest, siteAddresses, startProcess } from './site.ts'
 import { agreed, sh, untilStatus } from '../hosts.ts'
+
+/** The port of the row that changes nothing. */
+const PLAIN_PORT = 8_000
 
 export interface SetUp {
   name: string
@@ -98,6 +101,10 @@ async function filterStrictly(lab: Lab): Promise<void> {
   for (const host of [ENTRY, BACKEND]) {
     await untilStatus(lab, host, ({ steering, paths }) => steering === 'on' && paths.some(({ open }) => open))
   }
+  // A node that has just started is eligible before it has accepted its peer's IPv6 address.
+  const isRedirected = (answer: string): boolean => answer.startsWith(`${BACKEND} `)
+  for (const address of publishedBy(lab.host(ENTRY)))
+    await eventually(`the answers at ${address}`, () => httpGet(lab, address, PLAIN_PORT), isRedirected)
 }
 
 /** Wraps a client. With the eBPF datapath, its packets must not pass through dpr0, in either direction. */
@@ -128,7 +135,7 @@ async function sniff(lab: Lab, host: string, filter: string): Promise<() => Prom
 }
 
 export const SET_UPS: readonly SetUp[] = [
-  { ...WEB, name: 'a host without any rules', port: 8_000 },
+  { ...WEB, name: 'a host without any rules', port: PLAIN_PORT },
   { ...WEB, name: 'a large download and upload', port: 8_001, client: transfer },
   {
     ...WEB,

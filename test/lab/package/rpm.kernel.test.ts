@@ -128,7 +128,7 @@ describe('on a host with a small disk, installed from the tarball', () => {
   afterAll(() => host.stop())
 
   it('without space for the package, the previous version stays', async () => {
-    await expect(install(NEW)).rejects.toMatchObject({ stdout: expect.stringContaining('more space') as string })
+    await expect(install(NEW)).rejects.toThrow('more space')
     expect(host.run('dpr --version')).toContain(`dpr ${OLD} `)
   })
 
