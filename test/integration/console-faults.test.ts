@@ -96,7 +96,7 @@ function replaced(host: string, wrapper: () => readonly string[]): Fault['begin'
 /** Wrapper that runs this program under another version. */
 function otherVersion(): string[] {
   const copy = join(lab.paths('h1').directory, 'other')
-  for (const part of ['node', 'gossip', 'datapath', 'policy', 'cli', 'docs']) {
+  for (const part of ['node', 'gossip', 'datapath', 'policy', 'system', 'cli', 'docs']) {
     cpSync(join(ROOT, part), join(copy, part), { recursive: true })
   }
   symlinkSync(join(ROOT, 'node_modules'), join(copy, 'node_modules'))
