@@ -121,11 +121,13 @@ export class KernelHarness extends Harness {
 
   /** Releases the programs and memory of all harnesses, after each test. */
   static closeAll(): void {
-    for (const harness of KernelHarness.#open) {
-      harness.#loaded?.release(harness.memory)
-      harness.memory.close()
-    }
-    KernelHarness.#open.clear()
+    for (const harness of KernelHarness.#open) harness.close()
+  }
+
+  close(): void {
+    if (!KernelHarness.#open.delete(this)) return
+    this.#loaded?.release(this.memory)
+    this.memory.close()
   }
 
   override begin(): void {

@@ -74,6 +74,12 @@ const LOCAL_TABLE_ENTRIES = 1_024
 export type Clients = 'same' | 'next' | 'handshakes' | { random: number }
 export type Program = 'dpr_xdp' | 'dpr_tc' | Baseline
 
+interface LocalFlow {
+  harness: KernelHarness
+  fd: number
+  frame: Uint8Array
+}
+
 interface RunsOptions {
   hook?: keyof typeof HOOKS
   change?: Partial<Snapshot>
@@ -85,7 +91,7 @@ export class ProgramRuns {
   readonly #perCpu: Mapping
   readonly #harness: KernelHarness
   readonly #hook: (typeof HOOKS)[keyof typeof HOOKS]
-  readonly #local: Partial<Record<Family, { fd: number; frame: Uint8Array }>> = {}
+  readonly #local: Partial<Record<Family, LocalFlow>> = {}
   /** Numbers of the clients that have sent a SYN only, and of those that are connected. */
   #nextSyn = 2 ** 23
   #connected = 0
@@ -120,7 +126,8 @@ export class ProgramRuns {
     this.#setup.close()
     this.#perCpu.close()
     this.#object.close()
-    KernelHarness.closeAll()
+    for (const { harness } of Object.values(this.#local)) harness.close()
+    this.#harness.close()
   }
 
   /**
@@ -241,12 +248,12 @@ function open(harness: KernelHarness, known: TcpFields, way: string): void {
   }
 }
 
-function localFlow(family: Family): { fd: number; frame: Uint8Array } {
+function localFlow(family: Family): LocalFlow {
   useFamily(family)
   try {
     const harness = new KernelHarness({ localLimit: Infinity }, LOCAL_TABLE_ENTRIES)
     open(harness, LOCAL, 'local')
-    return { fd: harness.programs.fd('dpr_tc')!, frame: frameOf(tcpPacket(LOCAL)) }
+    return { harness, fd: harness.programs.fd('dpr_tc')!, frame: frameOf(tcpPacket(LOCAL)) }
   } finally {
     useFamily(4)
   }
