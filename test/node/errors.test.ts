@@ -5,7 +5,7 @@ import { ERROR_CODES } from '../../node/error-codes.ts'
 import { NodeError, errorLines, exitCodeOf, remedyForUnreadable } from '../../node/errors.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
-const ROOMS = ['cli', 'datapath', 'gossip', 'lab', 'node', 'policy']
+const ROOMS = ['cli', 'datapath', 'gossip', 'lab', 'node', 'policy', 'system']
 
 describe('the error table', () => {
   const entries = Object.entries(ERROR_CODES)

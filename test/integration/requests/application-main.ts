@@ -27,8 +27,10 @@ createServer({ requestTimeout: 0 }, (request, response) => {
     const accept = createHash('sha1').update(`${headers['sec-websocket-key']}258EAFA5-E914-47DA-95CA-C5AB0DC85B11`)
     socket.write('HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: upgrade\r\n')
     socket.write(`Sec-WebSocket-Accept: ${accept.digest('base64')}\r\n\r\n`)
-    const timer = setInterval(() => socket.write(Uint8Array.of(0x89, 4, 1, 2, 3, 4)), 300)
-    socket.resume().on('error', () => clearInterval(timer))
+    // One ping at a time: after a stall, two pongs would share a TLS record, which looks like a request.
+    const ping = () => void setTimeout(() => socket.write(Uint8Array.of(0x89, 4, 1, 2, 3, 4)), 300)
+    socket.on('data', ping).on('error', () => socket.destroy())
+    ping()
   })
   .listen(tcpPort)
 

@@ -66,7 +66,8 @@ const KINDS = {
   async idleH2(at: string) {
     const session = http2.connect(`https://${at}`)
     await getByH2(session, '/')
-    setInterval(() => session.ping(() => undefined), 300)
+    // One ping at a time: after a stall, two would share a TLS record, which looks like a request.
+    await forever(() => sleep(300).then(() => new Promise((resolve) => session.ping(resolve))))
   },
   webSocket: (at: string) => once(new WebSocket(`wss://${at}/ws`), 'open'),
   poll: (at: string) => get(`https://${at}/poll`),
