@@ -31,6 +31,8 @@ beforeAll(async () => {
 })
 afterAll(() => labDown(NAME))
 
+const refusals = (): number => logLines(lab, 'h1').filter(({ event }) => event === 'release-refused').length
+
 it('the VIP leaves an older node, and returns to it neither by failback nor by a drain or a failover', async () => {
   const command = join(directory, 'is-primary')
   writeFileSync(command, '#!/bin/sh\n[ "$DPR_NODE" = h3 ]\n', { mode: 0o755 })
@@ -39,6 +41,9 @@ it('the VIP leaves an older node, and returns to it neither by failback nor by a
   for (const host of ['h2', 'h3']) writeConfig(lab, host, lab.paths(host).config, { services, published: [] })
   const ownedBy = async (owner: string, views = HOSTS): Promise<void> => {
     await untilOwner(lab, VIP, owner, views)
+    // After a failure, h1 may hold the VIP briefly. It has let go once it asks for the VIP again.
+    const earlier = refusals()
+    await eventually('refused failbacks', refusals, (count) => count > earlier)
     await untilAnswerFrom(lab, VIP, 'h3')
     for (let left = 10; left > 0; left--) expect(await answerFrom(lab, VIP, 30)).toBe('h3')
   }
@@ -48,11 +53,6 @@ it('the VIP leaves an older node, and returns to it neither by failback nor by a
   await lab.startDaemon('h3', SUPERVISED)
   await ownedBy('h3', ['h1', 'h3'])
   await untilStatus(lab, 'h3', ({ warnings }) => warnings.some((text) => text.startsWith('h1: does not enforce')))
-  await eventually(
-    'a refused failback',
-    () => logLines(lab, 'h1'),
-    (lines) => lines.some(({ event }) => event === 'release-refused'),
-  )
 
   await lab.startDaemon('h2', SUPERVISED)
   await agreed(lab, HOSTS)
