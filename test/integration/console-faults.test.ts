@@ -179,7 +179,7 @@ const FAULTS: readonly Fault[] = [
   },
   {
     name: 'a service has no health check',
-    said: /h3.*tcp\/80 has no health check.*check: \{ type: tcp \}/su,
+    said: /h3.*tcp\/80 has no health check.*check: \{ type: tcp, halfOpen: true \}/su,
     async begin() {
       await configured('h3', { services: [{ protocol: 'tcp', port: 80 }] })
       return () => configured('h3', { services: CHECKED })
