@@ -61,7 +61,7 @@ describe('a flood', () => {
     if (kind === 'syn') expect(counted['tablePressure'], 'the stable table took over').toBeGreaterThan(0)
     // Soon after the SYN flood, the stable table places unknown packets, so only a fast sender causes an overload.
     const unknown = counted['orphansLocal']! + counted['overload']! + counted['tablePressure']!
-    if (kind === 'ack') expect(unknown).toBeGreaterThan(0)
+    if (kind === 'ack') expect(unknown).toBeGreaterThan(counted['deviceRead']! / 2)
   })
 
   it('has no permanent effect: new flows are soon admitted again', async () => {
