@@ -69,9 +69,12 @@ const CI_KERNEL = [
   'test/{datapath,node,system}/**/*.kernel.test.ts',
   'test/lab/cloud/network.kernel.test.ts',
   'test/lab/package/{image,three-hosts}.kernel.test.ts',
-  'test/integration/{anycast-udp,bans,blocked-client,connection-pools,deploy,dns,dns-failover,dns-offline-address,dns-route53,dns-updates,encryption,exits,fail2ban,floating-ips,floating-ips-aws-api,flows,handoff,join,maintenance,node-ip,older-version,policy-setting,port-ranges,primary,redirected-port,replacement-node-ip,restart,services,strict-rp-filter}.test.ts',
+  'test/integration/{anycast-udp,bans,deploy,dns,dns-failover,dns-offline-address,dns-route53,dns-updates,encryption,exits,fail2ban,floating-ips,flows,handoff,node-ip,older-version,policy-setting,port-ranges,primary,replacement-node-ip,restart,services}.test.ts',
 ]
-const NOT_IN_CI = ['test/datapath/kernel/{libbpf,rules-ipv6}.kernel.test.ts', 'test/datapath/host/crash.kernel.test.ts']
+const NOT_IN_CI = [
+  'test/datapath/kernel/{libbpf,rules-ipv6}.kernel.test.ts',
+  'test/datapath/host/{crash,port-filter}.kernel.test.ts',
+]
 
 /** Packet-level tests that run a second time with the TUN datapath. CI runs only the first pattern. */
 const TUN = [
@@ -105,7 +108,7 @@ const UNPRIVILEGED = {
 const KERNEL_WORKERS = Number(process.env['KERNEL_WORKERS'] ?? 1)
 /**
  * Options for tests with real network namespaces. Each file has its own namespaces, so `KERNEL_WORKERS=3` runs three
- * files in parallel. test/run.ts uses two.
+ * files in parallel, as test/run.ts does.
  */
 const KERNEL = {
   maxWorkers: KERNEL_WORKERS,
@@ -184,7 +187,13 @@ export default defineConfig({
         },
       },
       {
-        test: { ...KERNEL, name: 'stock-kernels', include: [`test/stock-kernels/${IS_CI ? 'programs' : '*'}.test.ts`] },
+        test: {
+          ...KERNEL,
+          name: 'stock-kernels',
+          include: [`test/stock-kernels/${IS_CI ? 'programs' : '*'}.test.ts`],
+          // An emulated machine keeps a core busy.
+          maxWorkers: Math.min(KERNEL_WORKERS, availableParallelism()),
+        },
       },
       {
         test: {

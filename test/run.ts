@@ -44,7 +44,7 @@ const QUICK: readonly Part[] = [
   { name: 'cluster', projects: ['cluster'], long: false },
 ]
 /** vitest.config.ts selects the files of these projects for CI. */
-const CI: readonly Part[] = [
+const SHARED: readonly Part[] = [
   ...QUICK,
   {
     name: 'format',
@@ -61,11 +61,13 @@ const CI: readonly Part[] = [
   // The emulated machines use all cores, so they run alone.
   { name: 'stock-kernels', projects: ['stock-kernels'], isBundled: true },
   { name: 'kernel', projects: ['kernel', 'kernel-tun'], isBundled: true },
-  { name: 'fault', projects: ['fault'], isBundled: true },
   { name: 'kubernetes', projects: ['kubernetes'] },
 ]
+/** CI runs only some scenarios of each fault test file, so its results must not count for the part `fault`. */
+const CI: readonly Part[] = [...SHARED, { name: 'main-faults', projects: ['fault'], isBundled: true }]
 const ALL: readonly Part[] = [
-  ...CI,
+  ...SHARED,
+  { name: 'fault', projects: ['fault'], isBundled: true },
   { name: 'long-cluster', projects: ['cluster'], isBundled: true, long: true },
   { name: 'long-unit', projects: ['unit', 'slow-unit', 'simulation'], long: true },
 ]
@@ -212,7 +214,7 @@ async function main(directory: string): Promise<number> {
   process.env['PROCESSOR_TIMES'] = join(directory, 'processor')
   process.env['REPEATS'] = join(directory, 'repeats')
   // Kernel test files spend much of their time waiting.
-  process.env['KERNEL_WORKERS'] ??= '2'
+  process.env['KERNEL_WORKERS'] ??= '3'
   const files = JSON.parse(outputOf('vitest', 'list', '--filesOnly', '--json')) as TestFile[]
   const remaining = (part: Part): string[] => remainingOf(part, files, readResults(resultFile))
   for (const part of parts) {
@@ -222,7 +224,10 @@ async function main(directory: string): Promise<number> {
   }
   const incomplete = parts.filter((part) => remaining(part).length > 0)
   const notRun = incomplete.map((part) => `  ${part.name}${'command' in part ? '' : `: ${shortList(remaining(part))}`}`)
-  const hasPassed = printSummary(readResults(resultFile), notRun)
+  const hasPassed = printSummary(
+    readResults(resultFile).filter(({ part }) => names.includes(part)),
+    notRun,
+  )
   return hasPassed && !incomplete.some(({ name }) => chosen.includes(name)) ? 0 : 1
 }
 
