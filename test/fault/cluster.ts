@@ -117,6 +117,11 @@ export class FaultCluster {
       `link set ${side} address 02:64:70:72:ff:0${i + 1} up`,
     ])
     await runOk(['ip', '-n', lab.namespace('switch'), '-batch', '-'], { input: `${bridges.join('\n')}\n` })
+    // Namespaces inherit the machine's congestion control. BBR takes injected packet loss for a rate limit, and can then
+    // send a few kbit/s for minutes. Reno is the one algorithm that every kernel allows in a namespace.
+    for (const node of ['client', ...lab.hosts.map(({ name }) => name)]) {
+      await runOk(inNamespace(lab.namespace(node), ['sysctl', '-qw', 'net.ipv4.tcp_congestion_control=reno']))
+    }
     for (const { name } of lab.hosts) this.#configs.set(name, readFileSync(lab.paths(name).config, 'utf8'))
     if (setup.cloud !== undefined) await this.#startCloud(setup.cloud)
     await setup.prepare?.(lab)

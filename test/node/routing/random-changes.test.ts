@@ -16,7 +16,6 @@ import type { ClusterState } from '../../../node/state/cluster-state.ts'
 import { NO_EJECTIONS, poolKey } from '../../../node/state/inputs.ts'
 import { RestartLeases } from '../../../node/state/restart-leases.ts'
 import { ipNumber } from '../../../system/ip/ip-text.ts'
-import { longIf } from '../../long.ts'
 import { factsOf } from '../cluster-states.ts'
 import { memberOf } from '../members.ts'
 import { fullRouting, type HealthChanges, type Table } from './oracle.ts'
@@ -290,33 +289,32 @@ function comparable({
   return { localLimit, stateless, affinity, isRemote, ...lists, refusing: slotsOf(refusing).toSorted() }
 }
 
-for (const { rare, every, ...size } of [
+it.each([
   { services: 10, gossiped: 4, nodes: 6, rare: 0.85, every: 1 },
   { services: 1_000, gossiped: 8, nodes: 100, rare: 0.05, every: 1_000 },
-])
-  it(`${size.services} services on ${size.nodes} nodes follow 10,000 random changes`, longIf(size.nodes > 10), () => {
-    const simulation = new Simulation(size)
-    const { datapath } = simulation
-    let compared = 0
-    let membershipState: object[] = []
-    for (let step = 1; step <= CHANGES; step++) {
-      simulation.change(rare)
-      const state = simulation.round()
-      const isChecked = step % every === 0
-      if (!isChecked && state.membershipState === membershipState[0] && state.stored.table === membershipState[1])
-        continue
-      membershipState = [state.membershipState, state.stored.table]
-      // Only gossiped services have a history, so the others need not be observed between the checks.
-      const expected = simulation.observe(state, (service) => isChecked || !service.hasBackends)
-      if (!isChecked) continue
-      simulation.settle()
-      expect(datapath.puntedServices).toBe(0)
-      for (const { port, address, table } of expected) {
-        const [written, full] = [writtenTable(datapath, datapath.routing.tableOf(6, port, ipNumber(address))), table()]
-        if (!isDeepStrictEqual(comparable(written), comparable(full)))
-          expect(comparable(written), `step ${step}, ${address} port ${port}`).toEqual(comparable(full))
-        compared++
-      }
+])('$services services on $nodes nodes follow 10,000 random changes', ({ rare, every, ...size }) => {
+  const simulation = new Simulation(size)
+  const { datapath } = simulation
+  let compared = 0
+  let membershipState: object[] = []
+  for (let step = 1; step <= CHANGES; step++) {
+    simulation.change(rare)
+    const state = simulation.round()
+    const isChecked = step % every === 0
+    if (!isChecked && state.membershipState === membershipState[0] && state.stored.table === membershipState[1])
+      continue
+    membershipState = [state.membershipState, state.stored.table]
+    // Only gossiped services have a history, so the others need not be observed between the checks.
+    const expected = simulation.observe(state, (service) => isChecked || !service.hasBackends)
+    if (!isChecked) continue
+    simulation.settle()
+    expect(datapath.puntedServices).toBe(0)
+    for (const { port, address, table } of expected) {
+      const [written, full] = [writtenTable(datapath, datapath.routing.tableOf(6, port, ipNumber(address))), table()]
+      if (!isDeepStrictEqual(comparable(written), comparable(full)))
+        expect(comparable(written), `step ${step}, ${address} port ${port}`).toEqual(comparable(full))
+      compared++
     }
-    expect(compared).toBeGreaterThan(CHANGES / 2)
-  })
+  }
+  expect(compared).toBeGreaterThan(CHANGES / 2)
+})
