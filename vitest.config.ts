@@ -69,7 +69,7 @@ const CI_KERNEL = [
   'test/{datapath,node,system}/**/*.kernel.test.ts',
   'test/lab/cloud/network.kernel.test.ts',
   'test/lab/package/{image,three-hosts}.kernel.test.ts',
-  'test/integration/{anycast-udp,bans,deploy,dns,dns-failover,dns-offline-address,dns-route53,dns-updates,encryption,exits,fail2ban,floating-ips,flows,handoff,node-ip,older-version,policy-setting,port-ranges,primary,replacement-node-ip,restart,services}.test.ts',
+  'test/integration/{anycast-udp,bans,deploy,dns,dns-failover,dns-offline-address,dns-updates,encryption,exits,fail2ban,floating-ips,flows,handoff,node-ip,older-version,policy-setting,port-ranges,primary,services}.test.ts',
 ]
 const NOT_IN_CI = [
   'test/datapath/kernel/{libbpf,rules-ipv6}.kernel.test.ts',

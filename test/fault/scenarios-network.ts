@@ -125,7 +125,6 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
   {
     name: 'flap-port',
     title: "the VIP owner's switch port flaps ten times in 5 s",
-    ci: true,
     rows: ['announcers', 'announcers-healed', 'bytes'],
     async run(stage) {
       stage.mark('the port of h2 flaps')

@@ -292,7 +292,7 @@ function comparable({
 it.each([
   { services: 10, gossiped: 4, nodes: 6, rare: 0.85, every: 1 },
   { services: 1_000, gossiped: 8, nodes: 100, rare: 0.05, every: 1_000 },
-])('$services services on $nodes nodes follow 10,000 random changes', ({ rare, every, ...size }) => {
+])('$services services on $nodes nodes follow 10,000 random changes', { tags: 'long' }, ({ rare, every, ...size }) => {
   const simulation = new Simulation(size)
   const { datapath } = simulation
   let compared = 0
