@@ -189,7 +189,16 @@ export class DestinationChoice {
   assign(table: SnapshotTable, destination: number, why: number): number {
     if (!table.isRemote || this.#isReachable(table, destination)) return this.verdictFor(destination, why)
     const other = this.#otherBackend(table)
-    if (other !== NO_MEMBER) return this.verdictFor(other, why)
+    return other === NO_MEMBER ? this.refuse() : this.verdictFor(other, why)
+  }
+
+  /** True if this node does not run the service, and no other node can be given a new flow. */
+  hasNoBackend(table: SnapshotTable): boolean {
+    return table.isRemote === true && this.#otherBackend(table) === NO_MEMBER
+  }
+
+  /** Returns the verdict for a new flow that no node can serve. */
+  refuse(): number {
     const packet = this.#packet
     packet.drop(DROP['no-backend'], REASON['no-backend'])
     return packet.isSyn && this.leaseFresh ? VERDICT_RESET : VERDICT_DROP

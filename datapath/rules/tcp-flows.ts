@@ -3,7 +3,7 @@
  *
  *   SYN of a denied client ─────────────────▶ drop
  *   known flow ─────────────────────────────▶ same backend node
- *   retransmitted SYN, backend node failed ─▶ another backend node (handshakes.ts)
+ *   retransmitted SYN, backend node failed ─▶ another backend node (handshakes.ts), or RST if there is none
  *   SYN ────────────────────────────────────▶ local if below the local limit, otherwise the next ring slot
  *   known flow, backend node dead ──────────▶ RST (dead-flows.ts)
  *   flow miss ──────────────────────────────▶ flow-misses.ts
@@ -144,8 +144,9 @@ export class TcpFlows {
     const entry = !packet.isSyn && this.#isStray(known, sentByMember) ? NO_ENTRY : known
     if (entry !== known) this.#flows.remove(known)
     if (!sentByMember && !packet.isSyn) this.#acknowledged(entry, nowMs)
-    else if (!sentByMember && this.#handshake(packet.sequence, nowMs).repeat() && this.#move(tableIndex, entry)) {
-      return this.#moved(hash, entry, nowMs)
+    else if (!sentByMember && this.#handshake(packet.sequence, nowMs).repeat()) {
+      if (this.#move(tableIndex, entry)) return this.#moved(hash, entry, nowMs)
+      if (this.#hasLostLastBackend(tableIndex, entry)) return this.#choice.refuse()
     }
     const verdict = this.evaluate(tableIndex, hash, entry, sentByMember, missPolicy, false, nowMs)
     if (packet.why === REASON.entry) {
@@ -192,6 +193,16 @@ export class TcpFlows {
     const to = choice.alternativeTo(table, from)
     this.#packet.member = to
     return to !== from && this.#handshakes.move(choice.indexOf(to))
+  }
+
+  /**
+   * True if the backend node of a half-open flow has left the service, and no node is left to take the flow. That node
+   * drops the SYN, so the client would wait for its connect timeout.
+   */
+  #hasLostLastBackend(tableIndex: number, entry: number): boolean {
+    if (entry < 0 || !this.#isRetransmittedSyn(entry)) return false
+    const table = this.#routing.tables[tableIndex]!
+    return this.#choice.isRefusing(table, this.#flows.destination[entry]!) && this.#choice.hasNoBackend(table)
   }
 
   /** Replaces the entry of a flow that `#move` has moved, and returns the verdict for its SYN. */

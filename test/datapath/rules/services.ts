@@ -242,6 +242,18 @@ export function serviceRules(Kind: typeof Harness): void {
       expect(h.send(syn)).toBe('ipip c')
     })
 
+    it.each([P1, OWN])('refuses a retransmitted SYN to %s once the last backend has left', (destination) => {
+      const h = withNodeIps(new Kind(remote))
+      const syn = tcpPacket({ destination })
+      expect(h.send(syn)).toMatch(/ b$/u)
+      h.change({ tables: [tableOf({ ...remote, refusing: slots(SELF, B) })] })
+      h.nowMs += 1_000
+      expect(h.send(syn), 'a backend that is still in the ring answers by itself').toMatch(/ b$/u)
+      h.change({ tables: [tableOf({ ...remote, ring: slots(), fallback: slots(), refusing: slots(SELF, B, C) })] })
+      h.nowMs += 1_000
+      expect(h.send(syn)).toBe('refused')
+    })
+
     it.each([false, true])("redirects a peer's own flow to a third node (same L2 segment: %s)", (fromMember) => {
       const h = withNodeIps(new Kind({ ...remote, ring: slots(B, C) }))
       const verdicts = [1, 2].flatMap((sourcePort) =>
