@@ -4,11 +4,12 @@
 # When PID 1 exits, the kernel kills all other processes of the container. If the daemon were PID 1, its guard
 # (datapath/host/guard.ts) could not remove the steering filters after a crash. This script waits for the guard.
 
+# The traps come first, because the kernel discards a signal for which PID 1 has no handler.
+for signal in HUP INT TERM; do
+  trap "interrupted=1; kill -s $signal \$! 2>/dev/null" "$signal"
+done
 "$@" &
 child=$!
-for signal in HUP INT TERM; do
-  trap "interrupted=1; kill -s $signal $child 2>/dev/null" "$signal"
-done
 
 # A trapped signal interrupts `wait`.
 interrupted=1
