@@ -46,12 +46,15 @@ it('redirects nothing below the minimum load, even if peers are idle', async () 
 })
 
 it('redirects almost nothing while all nodes have the average load', async () => {
-  const before = await Promise.all(hosts().map((host) => lab.status(host)))
   const args = ['--rate', '160', '--hold-ms', '2500', '--duration-s', '60', '--timeout-ms', '30000']
   const load = recordLoad(lab, ['open', ...urls(hosts()), ...args])
-  await eventually('15 s of load', async () => load.seconds.length >= 15, Boolean)
+  // While the load still rises, every node is above the loads that its peers have last reported.
+  await eventually('10 s of warm-up', async () => load.seconds.length >= 10, Boolean)
+  const before = await Promise.all(hosts().map((host) => lab.status(host)))
+  const first = load.seconds.length
+  await eventually('15 s of steady load', async () => load.seconds.length >= first + 15, Boolean)
   expect(load.failures).toEqual([])
-  const started = load.seconds.reduce((sum, second) => sum + second.started, 0)
+  const started = load.seconds.slice(first).reduce((sum, second) => sum + second.started, 0)
   const after = await Promise.all(hosts().map((host) => lab.status(host)))
   const redirected = after.reduce(
     (sum, { counters }, i) => sum + counters.redirected - before[i]!.counters.redirected,
