@@ -4,7 +4,7 @@
  *
  *   entry node, from the network   to the node IP ─────▶ treat as to the alias; local packets stay unmodified
  *   entry node, from a tunnel      from the alias ─────▶ relay to the client if the sender is the flow's backend node,
- *                                                        or if it is an empty ACK of an unknown flow
+ *                                                        or without its payload if the TCP flow is unknown
  *   backend node, outgoing         from the alias ─────▶ tunnel to the entry node; answer with a RST if that node is gone
  *   any node, from the network     to or from an alias ▶ drop
  *
@@ -19,7 +19,7 @@ import type { Fragments } from './fragments.ts'
 import type { Handshakes } from './handshakes.ts'
 import type { IcmpErrors } from './icmp-errors.ts'
 import { type Packet, REASON, VERDICT_REPLY, VERDICT_RESET } from './packet.ts'
-import { extensionBytes, IPV6_DESTINATION, TCP_ACK, TCP_RST } from '../packet/ip-view.ts'
+import { extensionBytes, IPV6_DESTINATION, TCP_ACK, TCP_RST, TCP_SYN } from '../packet/ip-view.ts'
 import { isInvalidIpv6Client } from '../../system/ip/ipv6-number.ts'
 import { type LocalAliasAddress, NO_TABLE, type Routing } from './routing.ts'
 import { type BackendLookup, UNKNOWN } from './backend-lookup.ts'
@@ -138,7 +138,7 @@ export class NodeIpRules {
     if (packet.fragmentOffset > 0) return this.#fragments.later(false, nowMs)
     const backend = this.#backendOf(bytes, own.address, nowMs)
     const isAllowed =
-      backend === UNKNOWN ? this.#isClientProbe(bytes, nowMs) : this.#isSender(backend) && this.#answer(bytes, nowMs)
+      backend === UNKNOWN ? this.#probesClient(bytes, nowMs) : this.#isSender(backend) && this.#answer(bytes, nowMs)
     const verdict = isAllowed ? VERDICT_REPLY : packet.drop(DROP['inner-reply'])
     if (packet.moreFragments) {
       this.#fragments.first(verdict, nowMs)
@@ -158,16 +158,17 @@ export class NodeIpRules {
   }
 
   /**
-   * True if the reply is an empty ACK from a service to a valid client address: a challenge ACK or a keepalive probe.
-   * This node may have removed the flow while the backend node was unreachable. The client's response is a flow miss,
-   * so a flow lookup takes it to the backend node. If the client is gone, that response is the RST that closes the socket.
+   * True if the reply of an unknown flow may be relayed as a probe: an empty ACK from a service to a valid client
+   * address. Other mid-stream segments are cut down to one. This node may have lost its flow table, or removed the flow
+   * while the backend node was unreachable. The client's response is a flow miss, so a flow lookup takes it to the
+   * backend node. If the client is gone, that response is the RST that closes the socket.
    */
-  #isClientProbe(bytes: Uint8Array, nowMs: number): boolean {
+  #probesClient(bytes: Uint8Array, nowMs: number): boolean {
     const packet = this.#packet
     const routing = this.#routing
     const { protocol, flags, source, sourcePort, destination } = packet
-    if (protocol !== PROTOCOL_TCP || flags !== TCP_ACK || packet.tcpPayloadBytes > 0 || packet.moreFragments)
-      return false
+    if (protocol !== PROTOCOL_TCP || (flags & TCP_SYN) !== 0 || packet.moreFragments) return false
+    packet.isCutToProbe = flags !== TCP_ACK || packet.tcpPayloadBytes > 0
     if (routing.tableOf(protocol, sourcePort, source) === NO_TABLE) return false
     if (packet.isIpv6 ? isInvalidIpv6Client(bytes, packet.offset + IPV6_DESTINATION) : isInvalidClient(destination))
       return false

@@ -107,6 +107,8 @@ export class Packet extends IpView {
   hasFixedSlot = false
   /** NAT mode, verdict `local`: true if the destination must be rewritten from the node IP to `routing.restores`. */
   isRestored = false
+  /** For the verdict `reply`: true if only a keepalive probe may be relayed in place of the segment. */
+  isCutToProbe = false
   /** True if the packet is a first fragment, so that queued fragments of its datagram can now be processed. */
   isFirstFragment = false
   /** For the verdict `hold`: whether to buffer the packet until its flow is found, and the key of that flow. */
@@ -187,6 +189,7 @@ export class Packet extends IpView {
     this.clientMember = -1
     this.hasFixedSlot = false
     this.isRestored = false
+    this.isCutToProbe = false
     this.isFirstFragment = false
     this.isKept = false
   }

@@ -11,6 +11,7 @@ import * as libc from '../../system/linux/libc.ts'
 import * as vnet from '../linux/vnet-header.ts'
 import { decrementTtl, isIpv6Packet } from '../packet/checksum.ts'
 import { writeOuterHeader } from '../packet/ipip.ts'
+import { cutToKeepalive } from '../packet/keepalive.ts'
 import {
   keepIdentification,
   replaceAddress,
@@ -210,6 +211,11 @@ export class Transmitter {
   reply(slot: Uint8Array, slotAddress: number, nowMs: number): void {
     const { packet, routing } = this.#core
     const mtu = routing.mtu[routing.self]!
+    if (packet.isCutToProbe) {
+      cutToKeepalive(slot, packet)
+      // The probe needs no segmentation, and its checksum is complete.
+      slot.fill(0, VNET_AT, VNET_AT + vnet.VNET_HEADER_BYTES)
+    }
     const largest = this.#largest(slot)
     if (largest === 0) return
     if (largest > mtu && packet.dontFragment) {

@@ -6,6 +6,7 @@ import { hostState, logLines, sh, writeConfig } from './hosts.ts'
 import {
   expectOpen,
   expectPrograms,
+  expectPushed,
   HOSTS,
   NODE_IP,
   openEveryKind,
@@ -71,4 +72,20 @@ it('translated flows survive changes of the datapath, and a stop restores the ho
   await lab.exec('h2', ['dpr', 'node', 'stop', '--no-drain'])
   await eventually('the end of the daemon', () => !lab.daemonRunning('h2'), Boolean)
   expect(await hostState(lab, 'h2')).toEqual(pristine)
+})
+
+it('clients that only wait get their data after the entry node has lost its flow table', async () => {
+  const lab = await startLab(NODE_IP)
+  await run(HOSTS)
+  const flows = await openEveryKind()
+  for (const [engine, signal] of [
+    ['tun', 'SIGTERM'],
+    ['tun', 'SIGKILL'],
+    ['bpf', 'SIGTERM'],
+  ] as const) {
+    writeConfig(lab, 'h2', lab.paths('h2').config, { datapath: { engine } })
+    await lab.killDaemon('h2', signal)
+    await run(['h2'])
+    await expectPushed(flows)
+  }
 })

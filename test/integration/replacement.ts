@@ -5,7 +5,7 @@
 import { execFileSync } from 'node:child_process'
 import { createSocket } from 'node:dgram'
 import { type EventEmitter, once } from 'node:events'
-import { connect, createServer, isIPv6 } from 'node:net'
+import { connect, createServer, isIPv6, type Socket } from 'node:net'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, onTestFinished } from 'vitest'
@@ -30,6 +30,8 @@ interface Flow {
   /** The first reply: the backend node, and the address and client port that its server sees. */
   reply: string
   ask: () => Promise<string>
+  /** TCP: resolves when the client has received this many more bytes, without sending any. */
+  receive: ((bytes: number) => Promise<void>) | undefined
 }
 
 export const HOSTS = ['h1', 'h2']
@@ -48,6 +50,7 @@ const directory = temporaryDirectory('replacement')
 
 let lab: Lab
 let nextPort = 20_000
+const serverSockets = new Set<Socket>()
 
 const addressesOf = (host: string): string[] => [...lab.host(host).published, ...lab.host(host).published6]
 const isNodeIpMode = (): boolean => lab.spec.network === 'provider'
@@ -80,7 +83,8 @@ export async function startLab(options: LabUpOptions = {}): Promise<Lab> {
 
 async function serve(host: string, address: string): Promise<void> {
   const tcp = createServer((socket) => {
-    socket.on('error', () => undefined)
+    serverSockets.add(socket)
+    socket.on('error', () => undefined).on('close', () => serverSockets.delete(socket))
     socket.on('data', () => socket.write(`${host} ${address} ${socket.remotePort}`))
   })
   const udp = createSocket(isIPv6(address) ? 'udp6' : 'udp4')
@@ -109,6 +113,7 @@ async function open(protocol: Protocol, address: string, localPort = nextPort++)
       throw new FailedConnection(`no reply: ${title}`, { cause })
     })
   let ask: Flow['ask']
+  let receive: Flow['receive']
   if (protocol === 'tcp') {
     const localAddress = isIPv6(address) ? '::' : '0.0.0.0'
     const socket = connect({ host: address, port: PORT, localAddress, localPort }).on('error', () => undefined)
@@ -116,6 +121,10 @@ async function open(protocol: Protocol, address: string, localPort = nextPort++)
     ask = () => {
       socket.write('?')
       return next(socket, 'data')
+    }
+    receive = async (bytes) => {
+      const total = socket.bytesRead + bytes
+      while (socket.bytesRead < total) await next(socket, 'data')
     }
   } else {
     // A connected socket accepts replies only from the address to which it sends.
@@ -129,7 +138,7 @@ async function open(protocol: Protocol, address: string, localPort = nextPort++)
       return (await next(socket, 'message')).split(',')[0]!
     }
   }
-  return { title, protocol, address, localPort, reply: await ask(), ask }
+  return { title, protocol, address, localPort, reply: await ask(), ask, receive }
 }
 
 const isServedBy = (host: string, { reply }: Flow): boolean => reply.startsWith(`${host} `)
@@ -177,6 +186,13 @@ export async function expectOpen(flows: readonly Flow[]): Promise<void> {
   const sorted = flows.toSorted((a, b) => a.reply.localeCompare(b.reply))
   const replies = await Promise.all(sorted.map(async ({ title, ask }) => `${title}: ${await ask()}`))
   expect(replies).toEqual(sorted.map(({ title, reply }) => `${title}: ${reply}`))
+}
+
+/** Sends data from the servers on every TCP connection. The clients only wait for it. */
+export async function expectPushed(flows: readonly Flow[]): Promise<void> {
+  const data = Buffer.alloc(20_000)
+  for (const socket of serverSockets) socket.write(data)
+  await Promise.all(flows.map(async ({ receive }) => await receive?.(data.length)))
 }
 
 /**

@@ -238,10 +238,13 @@ export function ownAddressRules(Kind: typeof Harness): void {
       expect(fromB(packet())).toBe('drop inner-reply')
     })
 
-    it('is relayed without a flow entry only if it is an empty ACK from a service to a client', () => {
+    it('is relayed without a flow entry only as an empty ACK from a service to a client', () => {
       const ack = { destinationPort: 3, flags: 'A' }
-      expect(fromC(answer(ack))).toBe('reply')
-      const changes = [{ payload: pattern(1) }, { flags: 'RA' }, { flags: 'FA' }, { sourcePort: 22 }]
+      for (const change of [{ payload: pattern(1) }, { flags: 'RA' }, { flags: 'R' }, { flags: 'FA' }]) {
+        expect([fromC(answer({ ...ack, ...change })), h.core.packet.isCutToProbe]).toEqual(['reply', true])
+      }
+      expect([fromC(answer(ack)), h.core.packet.isCutToProbe]).toEqual(['reply', false])
+      const changes = [{ flags: 'SA' }, { sourcePort: 22 }, { sourcePort: 22, payload: pattern(1) }]
       const reserved = familyInUse() === 4 ? ['127.0.0.1', '224.0.0.1'] : []
       const destinations = [...reserved, P1, OWN, THEIRS].map((destination) => ({ destination }))
       for (const change of [...changes, ...destinations]) {

@@ -7,6 +7,7 @@ import * as core from '../../../datapath/rules/core.ts'
 import { COUNTER, DROP_REASONS, DROP, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
 import { parseIpv4, put16 } from '../../../system/ip/bytes.ts'
 import { decrementTtl, setIpv4Checksum } from '../../../datapath/packet/checksum.ts'
+import { cutToKeepalive } from '../../../datapath/packet/keepalive.ts'
 import { replaceAddress, replaceDestination, replaceQuoted } from '../../../datapath/packet/nat.ts'
 import { IpView } from '../../../datapath/packet/ip-view.ts'
 import { sipKey } from '../../../system/siphash.ts'
@@ -381,6 +382,7 @@ export class PacketFuzzer {
    */
   #sendReply(buffer: Uint8Array): void {
     const { packet: view } = this.#core
+    if (view.isCutToProbe) cutToKeepalive(buffer, view)
     const packet = buffer.subarray(view.offset, view.offset + view.totalBytes)
     const isWhole = !view.moreFragments && view.fragmentOffset === 0
     const rightBefore = slowTransportValid(packet)
