@@ -3,7 +3,7 @@
  * switch port, either at ingress (from the host) or at egress (to the host), outside the host's own filters.
  */
 import { inNamespace, runOk } from '../../lab/command.ts'
-import { GOSSIP_PORT } from '../../lab/spec.ts'
+import { GOSSIP_PORT, ROUTER_LINK_ADDRESS } from '../../lab/spec.ts'
 import { type FaultCluster, pause } from './cluster.ts'
 import { DEFAULTS } from '../../node/config/keys.ts'
 
@@ -147,10 +147,12 @@ export async function flap(cluster: FaultCluster, host: string, times: number, e
 /** Takes the host's own interface down and up again, some times: its routes go with it and come back. */
 export async function flapInside(cluster: FaultCluster, host: string, times: number, everyMs: number): Promise<void> {
   const { gateway } = cluster.lab.host(host)
+  const gateways = cluster.lab.spec.family === '4' ? [gateway] : [gateway, ROUTER_LINK_ADDRESS]
+  const routes = gateways.map((address) => `ip route replace default via ${address} dev eth0`)
   for (let i = 0; i < times; i++) {
     await cluster.sh(host, 'ip link set eth0 down')
     await pause(everyMs / 2)
-    await cluster.sh(host, `ip link set eth0 up; ip route replace default via ${gateway}`)
+    await cluster.sh(host, ['ip link set eth0 up', ...routes].join('; '))
     cluster.healed()
     await pause(everyMs / 2)
   }
