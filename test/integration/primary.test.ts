@@ -78,7 +78,10 @@ const AT_VIPS = [
   },
 ]
 
-/** Answers each line with the node, the client's address and the line's length. Port 8008 says whether a role's file exists. */
+/**
+ * Answers each line with the node, the client's address and the line. Port 8008 says whether a role's file exists.
+ * A connection that was reset before its line is read has no client address.
+ */
 const serverOf = (directory: string) => `exec ${process.execPath} -e '
   const [net, fs, readline] = ["net", "fs", "readline"].map(require)
   const serve = (port, answer) => net.createServer((socket) => {
@@ -87,7 +90,7 @@ const serverOf = (directory: string) => `exec ${process.execPath} -e '
   }).listen(port)
   serve(8008, (_, role) => fs.existsSync("${directory}/" + role + "-" + process.env.DPR_HOST) ? "yes" : "no")
   for (const port of [${[DIRECT, SAME_PORT, ACTIVE, STICKY, BACKED].join()}])
-    serve(port, (socket, line) => [process.env.DPR_HOST, socket.remoteAddress.replace("::ffff:", ""), line].join(" "))'`
+    serve(port, (socket, line) => [process.env.DPR_HOST, socket.remoteAddress?.replace("::ffff:", ""), line].join(" "))'`
 
 describe.each([
   ['floating-VIP mode', { segments: 2, hostsPerSegment: 2 }, [...AT_TARGET, ...AT_VIPS]],

@@ -9,7 +9,7 @@ const SCRIPT = `
   require('node:http').createServer((request, response) => {
     if (request.url === '/large') return response.end(Buffer.alloc(${LARGE_BYTES}, 'x'))
     const hash = createHash('sha256')
-    const from = request.socket.remoteAddress.replace('::ffff:', '')
+    const from = request.socket.remoteAddress?.replace('::ffff:', '')
     request.on('data', (part) => hash.update(part)).on('end', () =>
       response.end(request.method === 'POST' ? hash.digest('hex') : process.argv[1] + ' ' + from + '\\n'))
   }).listen(80)`
