@@ -53,6 +53,11 @@ export default class ResultReporter implements Reporter {
       tests.filter((test) => states.includes(test.result().state)).map(({ fullName }) => fullName)
     const failed = titlesOf('failed')
     if (module.state() === 'failed' && failed.length === 0) failed.push('an import or a hook')
+    // vitest prints errors only after the last file, which an interrupted run never reaches.
+    for (const test of tests) {
+      const { errors = [] } = test.result()
+      for (const { stack, message } of errors) console.error(`${test.fullName}\n${stack ?? message}`)
+    }
     addResult(resultFile, {
       part,
       file: fileKey(module.project.name, module.moduleId),
