@@ -3,11 +3,12 @@
  * active flows even out across nodes, although all clients connect to one VIP.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { afterAll, beforeAll, expect, it } from 'vitest'
+import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { recordLoad } from '../fault/load.ts'
-import { settledStatus } from './hosts.ts'
+import { settledStatus, untilStatus } from './hosts.ts'
+import { LineClients } from './line-clients.ts'
 import { eventually } from '../patience.ts'
 
 const name = `bal${process.pid}`
@@ -45,25 +46,26 @@ it('redirects nothing below the minimum load, even if peers are idle', async () 
   expect([counters.redirected, counters.local >= load.summary!.answered]).toEqual([0, true])
 })
 
-it('redirects almost nothing while all nodes have the average load', async () => {
-  const args = ['--rate', '160', '--hold-ms', '2500', '--duration-s', '60', '--timeout-ms', '30000']
-  const load = recordLoad(lab, ['open', ...urls(hosts()), ...args])
-  // While the load still rises, every node is above the loads that its peers have last reported.
-  await eventually('10 s of warm-up', async () => load.seconds.length >= 10, Boolean)
-  const before = await Promise.all(hosts().map((host) => lab.status(host)))
-  const first = load.seconds.length
-  await eventually('15 s of steady load', async () => load.seconds.length >= first + 15, Boolean)
-  expect(load.failures).toEqual([])
-  const started = load.seconds.slice(first).reduce((sum, second) => sum + second.started, 0)
-  const after = await Promise.all(hosts().map((host) => lab.status(host)))
-  const redirected = after.reduce(
-    (sum, { counters }, i) => sum + counters.redirected - before[i]!.counters.redirected,
-    0,
-  )
-  // Each host has 100 flows: chance alone moves a few; one in ten would mean that the tolerance does not work.
-  expect(redirected / started).toBeLessThan(0.1)
-  // The longest holding times are eight means: requests that still run are cut.
-  await load.end(1)
+// A load generator that stalls catches up in a burst, which is rightly redirected, so this test opens its own flows.
+// policy/closed-loop.test.ts covers random arrivals.
+it('redirects nothing while each node in turn rises slightly above the average load', async () => {
+  const clients = new LineClients(lab)
+  onTestFinished(() => clients.close())
+  await untilStatus(lab, 'h1', ({ activeFlows }) => activeFlows === 0)
+  let flows = 0
+  // The minimum load is 50 flows. Above it, the default tolerance is at least 10 flows.
+  for (const wanted of [48, 56, 64, 72, 80, 88, 96]) {
+    for (const host of hosts()) {
+      await untilStatus(lab, host, ({ localLimit }) => localLimit! > wanted)
+      const target = { host: lab.host(host).published[0]!, port: 80 }
+      for (let count = flows; count < wanted; count++) expect((await clients.open('client', target)).state).toBe('open')
+    }
+    flows = wanted
+  }
+  for (const host of hosts()) {
+    const { activeFlows, counters } = await settledStatus(lab, host)
+    expect([activeFlows, counters.redirected], host).toEqual([flows, 0])
+  }
 })
 
 it('balances traffic that arrives at one node: max/mean ≤ 1.2 over 30 s', async () => {
