@@ -8,8 +8,9 @@ import { closeSync, openSync } from 'node:fs'
 import { connect, type Socket } from 'node:net'
 import { setTimeout as sleep } from 'node:timers/promises'
 import koffi from 'koffi'
+import { expect } from 'vitest'
 import { namespaceFile } from '../../../lab/processes.ts'
-import { eventually, FailedConnection } from '../../patience.ts'
+import { eventually, FailedConnection, untilPasses } from '../../patience.ts'
 import type { Cluster } from './cluster.ts'
 import type { Host } from './network.ts'
 
@@ -82,7 +83,7 @@ function responseOn(socket: Socket, { address, port }: Target, withinMs: number)
   return new Promise((resolve, reject) => {
     const fail = (why: string): void => {
       clearTimeout(timer)
-      reject(new FailedConnection(`${startedAt} to ${address} port ${port}: ${why}`))
+      reject(new FailedConnection(`${startedAt} from port ${socket.localPort} to ${address} port ${port}: ${why}`))
       socket.destroy()
     }
     const timer = setTimeout(() => fail(socket.connecting ? 'no SYN-ACK' : 'no response'), withinMs)
@@ -111,6 +112,27 @@ export async function requests(target: Target, count: number): Promise<Response[
     while (left-- > 0) responses.push(await request(target))
   }
   await Promise.all(Array.from({ length: 8 }, work)).finally(() => (left = 0))
+  return responses
+}
+
+/**
+ * Sends batches of requests until one batch reaches all of these nodes, and expects that no request reaches another node.
+ * An entry node serves everything itself after a stall, or until a new path has been probed.
+ * @returns the responses of all batches
+ * @throws FailedConnection
+ */
+export async function expectNodes(
+  target: Target,
+  nodes: readonly string[],
+  send = () => requests(target, 40),
+): Promise<Response[]> {
+  const responses: Response[] = []
+  await untilPasses(async () => {
+    const batch = await send()
+    responses.push(...batch)
+    expect(distinct(batch, 'node'), target.address).toEqual(nodes)
+  })
+  expect(distinct(responses, 'node'), target.address).toEqual(nodes)
   return responses
 }
 

@@ -11,7 +11,7 @@ import { hostState } from './host-state.ts'
 import { Installation, type Mode } from './installation.ts'
 import { apiOf, type Api } from './json-request.ts'
 import { untilProxiesSynced } from './kube-proxy.ts'
-import { NODES } from './network.ts'
+import { CLIENT, NODES } from './network.ts'
 import { createDeployment, untilDeployed } from './pods.ts'
 import { Services } from './services.ts'
 
@@ -76,7 +76,7 @@ function useSite(setUp: SetUp, artifacts: KubernetesArtifacts): Site {
     await site.services.deleteAll()
   })
   afterEach(async ({ task }) => {
-    if (task.result?.state === 'fail') await printEvidence(site, since)
+    if (task.result?.state === 'fail') await printEvidence(site, since, JSON.stringify(task.result.errors))
   })
   afterAll(async () => {
     clearInterval(logKeeper)
@@ -86,7 +86,14 @@ function useSite(setUp: SetUp, artifacts: KubernetesArtifacts): Site {
   return site
 }
 
-async function printEvidence({ cluster, daemons }: Site, since: Date): Promise<void> {
+/** @param errors the test's errors, which name the client ports of failed connections */
+async function printEvidence({ cluster, daemons }: Site, since: Date, errors = ''): Promise<void> {
+  const ports = [...new Set(errors.match(/(?<=from port )\d+/gu))].slice(0, 5)
+  const traceOf = async (node: (typeof NODES)[number], port: string): Promise<string> => {
+    const flows = await daemons.get(node, `flows?client=${CLIENT.ipv4}:${port}`)
+    const tracked = await cluster.exec(node, ['sed', '-n', `/sport=${port} /p`, '/proc/net/nf_conntrack'])
+    return `${node}, client port ${port}: ${JSON.stringify(flows)}\n${tracked}`
+  }
   const statusOf = async (node: (typeof NODES)[number]): Promise<string> => {
     const { warnings, addresses, drops, ejections } = await daemons.status(node)
     const peers = (await daemons.peers(node)).map(({ name, status, mode, load, services }) => [
@@ -104,6 +111,7 @@ async function printEvidence({ cluster, daemons }: Site, since: Date): Promise<v
   const parts = [
     Promise.resolve(daemons.log(since).slice(-150).join('\n')),
     ...daemons.nodes.map(statusOf),
+    ...daemons.nodes.flatMap((node) => ports.map((port) => traceOf(node, port))),
     cluster.kubectl('get', 'nodes,pods,services', '-A', '-o', 'wide').then(firstLines),
     cluster.kubectl('get', 'endpointslices').then(firstLines),
     cluster.kubectl('events', '-A').then(lastLines),

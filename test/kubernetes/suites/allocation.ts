@@ -1,6 +1,6 @@
 /** Which Services get which addresses. */
 import { expect, test } from 'vitest'
-import { accepts, distinct, requests } from '../harness/client.ts'
+import { accepts, distinct, expectNodes, requests } from '../harness/client.ts'
 import { untilProxiesSynced } from '../harness/kube-proxy.ts'
 import { ipv4Of, NODES } from '../harness/network.ts'
 import type { ServiceOptions } from '../harness/services.ts'
@@ -24,7 +24,7 @@ export function allocationTests(site: Site): void {
 
   test('a deleted Service stops answering', async () => {
     const entry = await site.services.serveVia('n3')
-    expect(await nodesAt(entry.requests.address, entry.http)).toEqual(['n1', 'n2'])
+    await expectNodes(entry.requests, ['n1', 'n2'])
     await site.services.delete(entry)
     await untilProxiesSynced(site.api, NODES)
     expect(await accepts(entry.requests)).toBe(false)
@@ -41,7 +41,7 @@ export function allocationTests(site: Site): void {
     test('a Service has the IPs of all nodes, and each one reaches all pods', async () => {
       const { addresses, http } = await site.services.serve()
       expect(addresses.toSorted()).toEqual(NODES.map(ipv4Of))
-      for (const address of addresses) expect(await nodesAt(address, http)).toEqual(['n1', 'n2'])
+      for (const address of addresses) await expectNodes({ address, port: http }, ['n1', 'n2'])
     })
     return
   }
@@ -52,13 +52,13 @@ export function allocationTests(site: Site): void {
   ])('a Service gets the addresses that it requests with %s', async (_how, options, expected) => {
     const { addresses, http } = await site.services.serve(options)
     expect(addresses).toEqual(expected)
-    for (const address of addresses) expect(await nodesAt(address, http)).toEqual(['n1', 'n2'])
+    for (const address of addresses) await expectNodes({ address, port: http }, ['n1', 'n2'])
   })
 
   test('a Service gets several addresses', async () => {
     const { addresses, http } = await site.services.serve({ annotations: { 'dpr/address-count': '4' } })
     expect(new Set(addresses).size).toBe(4)
-    for (const address of addresses) expect(await nodesAt(address, http)).toEqual(['n1', 'n2'])
+    for (const address of addresses) await expectNodes({ address, port: http }, ['n1', 'n2'])
   })
 
   test('Local Services with pods on different nodes share an address', async () => {

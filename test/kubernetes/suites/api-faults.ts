@@ -2,7 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test } from 'vitest'
 import { eventually } from '../../patience.ts'
-import { distinct, requests, underLoad } from '../harness/client.ts'
+import { expectNodes, underLoad } from '../harness/client.ts'
 import { NAMESPACE } from '../harness/installation.ts'
 import { ipv4Of, NODES } from '../harness/network.ts'
 import type { Entry, Service } from '../harness/services.ts'
@@ -27,7 +27,7 @@ async function withoutLoss(
 
 async function expectServed(site: Site, service: Service): Promise<void> {
   const { addresses, http } = await site.services.untilInForce(service)
-  expect(distinct(await requests({ address: addresses.at(-1)!, port: http }, 40), 'node')).toEqual(['n1', 'n2'])
+  await expectNodes({ address: addresses.at(-1)!, port: http }, ['n1', 'n2'])
 }
 
 async function restartApiServer(site: Site): Promise<void> {

@@ -1,6 +1,6 @@
 /** A Service that DPR cannot serve gets an Event, and does not affect other Services. */
 import { expect, test } from 'vitest'
-import { accepts, distinct, requests, underLoad } from '../harness/client.ts'
+import { accepts, expectNodes, underLoad } from '../harness/client.ts'
 import { ipv4Of } from '../harness/network.ts'
 import type { Served, ServiceOptions } from '../harness/services.ts'
 import type { Site } from '../harness/site.ts'
@@ -61,7 +61,7 @@ export function badServiceTests(site: Site): void {
     }))
     const entry = await site.services.serveVia('n3', { spec: { ports } })
     expect(await site.services.untilEvent(entry, 'UnsupportedProtocol')).toMatch(/sctp\/80/u)
-    expect(distinct(await requests({ ...entry.requests, port: 80 }, 20), 'node')).toEqual(['n1', 'n2'])
+    await expectNodes({ ...entry.requests, port: 80 }, ['n1', 'n2'])
   })
 
   if (site.mode === 'node-ip') return
@@ -78,6 +78,6 @@ export function badServiceTests(site: Site): void {
       await services.delete(first)
       const { addresses, http } = await services.untilInForce(waiting)
       expect(first.addresses).toContain(addresses[0])
-      expect(distinct(await requests({ address: addresses[0]!, port: http }, 20), 'node')).toEqual(['n1', 'n2'])
+      await expectNodes({ address: addresses[0]!, port: http }, ['n1', 'n2'])
     }))
 }

@@ -1,7 +1,7 @@
 /** Rolling updates, node maintenance and power loss, with traffic. */
 import { expect, onTestFinished, test } from 'vitest'
 import { eventually } from '../../patience.ts'
-import { distinct, msUntilServed, requests, underLoad } from '../harness/client.ts'
+import { distinct, expectNodes, msUntilServed, requests, underLoad } from '../harness/client.ts'
 import { CLIENT, ipv4Of, NODES } from '../harness/network.ts'
 import { createDeployment, podNames, untilDeployed } from '../harness/pods.ts'
 import { expectNoFailures, hold, report, type Site } from '../harness/site.ts'
@@ -57,7 +57,7 @@ export function disruptionTests(site: Site): void {
     expect(NODES.filter((node) => pidsBefore.includes(daemons.pid(node)))).toEqual([])
     expect([keyBefore.length > 0, (await key()) === keyBefore]).toEqual([true, true])
     const { addresses, http } = await services.untilInForce(unclassed)
-    expect(distinct(await requests({ address: addresses[0]!, port: http }, 40), 'node')).toEqual(['n1', 'n2'])
+    await expectNodes({ address: addresses[0]!, port: http }, ['n1', 'n2'])
   })
 
   if (site.mode === 'floating-vip') {
@@ -85,8 +85,7 @@ export function restartTests(site: Site): void {
   test('a node without a pod redirects connections while its DPR pod is replaced', async () => {
     const { services, installation, daemons } = site
     const entry = await services.serveVia('n3')
-    const responses = await requests(entry.requests, 100)
-    expect(distinct(responses, 'node')).toEqual(['n1', 'n2'])
+    const responses = await expectNodes(entry.requests, ['n1', 'n2'])
     expect(distinct(responses, 'client')).toEqual([CLIENT.ipv4])
 
     const held = await hold(entry.held, 20)
@@ -133,8 +132,8 @@ export function rebootTests(site: Site): void {
     const { alive, lost } = await held.check(({ node }) => node === 'n1')
     expect([alive > 0, lost]).toEqual([true, 0])
     if (site.mode === 'floating-vip') expect(await services.untilOwned(address)).toBe('n2')
-    const responses = await requests(entry.requests, 100)
-    expect([distinct(responses, 'node'), distinct(responses, 'client')]).toEqual([['n1', 'n2'], [CLIENT.ipv4]])
+    const responses = await expectNodes(entry.requests, ['n1', 'n2'])
+    expect(distinct(responses, 'client')).toEqual([CLIENT.ipv4])
   })
 }
 
@@ -168,6 +167,6 @@ export function powerLossTests(site: Site): void {
       await untilDeployed(api)
     }
     await services.untilInForce(entry)
-    expect(distinct(await requests(entry.requests, 100), 'node')).toEqual(['n1', 'n2'])
+    await expectNodes(entry.requests, ['n1', 'n2'])
   })
 }

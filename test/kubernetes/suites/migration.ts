@@ -3,7 +3,7 @@
  * the addresses on n1's interface stand for their speaker.
  */
 import { expect, test } from 'vitest'
-import { distinct, requests, underLoad } from '../harness/client.ts'
+import { expectNodes, underLoad } from '../harness/client.ts'
 import { untilProxiesSynced } from '../harness/kube-proxy.ts'
 import { NODES } from '../harness/network.ts'
 import { SERVICES, type Service } from '../harness/services.ts'
@@ -70,7 +70,7 @@ export function migrationTests(site: Site): void {
     })
     expect(await list()).toBe(before)
     for (const { address, http } of existing) {
-      expect(distinct(await requests({ address, port: http }, 60), 'node'), address).toEqual(['n1', 'n2'])
+      await expectNodes({ address, port: http }, ['n1', 'n2'])
     }
 
     const addressesWith = async (annotations: Record<string, string>) =>

@@ -1,7 +1,7 @@
 /** Nodes that Kubernetes reports as unusable get neither VIPs nor connections, unless no other node is left. */
 import { expect, onTestFinished, test } from 'vitest'
 import { eventually } from '../../patience.ts'
-import { distinct, requests, underLoad } from '../harness/client.ts'
+import { expectNodes, underLoad } from '../harness/client.ts'
 import { untilProxiesSynced } from '../harness/kube-proxy.ts'
 import { ipv4Of, NODES, type NodeName } from '../harness/network.ts'
 import type { Entry } from '../harness/services.ts'
@@ -60,7 +60,7 @@ export function nodeStateTests(site: Site): void {
       }
       await cluster.exec('n3', ['nft', `table ip broken { ${chain}; }`])
       for (const address of await services.addresses(entry)) {
-        expect(distinct(await requests({ address, port: entry.http }, 60), 'node')).toEqual(['n1', 'n2'])
+        await expectNodes({ address, port: entry.http }, ['n1', 'n2'])
       }
     } finally {
       await cluster.exec('n3', ['nft', 'delete table ip broken'])
@@ -69,7 +69,7 @@ export function nodeStateTests(site: Site): void {
     }
     await untilEntersAt(entry, 'n3', true)
     await services.untilInForce(entry)
-    expect(distinct(await requests(entry.requests, 60), 'node')).toEqual(['n1', 'n2'])
+    await expectNodes(entry.requests, ['n1', 'n2'])
   })
 
   test('a Service keeps working while no node is usable', async () => {
@@ -81,7 +81,7 @@ export function nodeStateTests(site: Site): void {
         await services.untilAddresses(await services.create())
         await untilProxiesSynced(site.api, NODES)
         expect(await services.addresses(entry)).not.toEqual([])
-        expect(distinct(await requests(entry.requests, 60), 'node')).toEqual(['n1', 'n2'])
+        await expectNodes(entry.requests, ['n1', 'n2'])
       } finally {
         for (const node of NODES.toReversed()) await setCondition(node, 'NetworkUnavailable', 'False')
       }

@@ -5,7 +5,7 @@ import { createServer, request } from 'node:https'
 import { pipeline } from 'node:stream'
 import { expect, test } from 'vitest'
 import { eventually } from '../../patience.ts'
-import { distinct, requests, underLoad } from '../harness/client.ts'
+import { expectNodes, underLoad } from '../harness/client.ts'
 import { listenOn } from '../harness/host-servers.ts'
 import { ipv4Of, NODES } from '../harness/network.ts'
 import { expectNoFailures, type Site } from '../harness/site.ts'
@@ -70,7 +70,7 @@ export function overloadTests(site: Site): void {
       const missed = await services.create()
       proxy.isOverloaded = false
       const { addresses, http } = await services.untilInForce(missed)
-      expect(distinct(await requests({ address: addresses.at(-1)!, port: http }, 40), 'node')).toEqual(['n1', 'n2'])
+      await expectNodes({ address: addresses.at(-1)!, port: http }, ['n1', 'n2'])
     })
     expectNoFailures(site, 'overloaded API server', load)
     expect(proxy.lists).toEqual(lists)

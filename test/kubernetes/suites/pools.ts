@@ -1,7 +1,7 @@
 /** Named pools, ranges, and addresses that cannot work. */
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
 import { eventually } from '../../patience.ts'
-import { distinct, requests } from '../harness/client.ts'
+import { distinct, expectNodes } from '../harness/client.ts'
 import type { ServiceOptions } from '../harness/services.ts'
 import type { Site } from '../harness/site.ts'
 
@@ -18,8 +18,6 @@ const inPool = (name: string): ServiceOptions => ({ annotations: { 'dpr/pool': n
 const requesting = (address: string): ServiceOptions => ({ annotations: { 'dpr/addresses': address } })
 
 export function poolTests(site: Site): void {
-  const nodesAt = async (address: string, port: number) => distinct(await requests({ address, port }, 60), 'node')
-
   beforeAll(async () => {
     await site.cluster.network.addSecondLan()
     await site.installation.install(site.mode, { pool: [], pools: POOLS })
@@ -37,8 +35,8 @@ export function poolTests(site: Site): void {
     })
     expect(addresses.filter((address) => address.startsWith('10.88.0.'))).toHaveLength(6)
     for (const address of addresses) {
-      const responses = await requests({ address, port: http }, 60)
-      expect([distinct(responses, 'node'), distinct(responses, 'client')]).toEqual([['n1', 'n2'], ['10.88.0.200']])
+      const responses = await expectNodes({ address, port: http }, ['n1', 'n2'])
+      expect(distinct(responses, 'client')).toEqual(['10.88.0.200'])
     }
   })
 
@@ -54,7 +52,7 @@ export function poolTests(site: Site): void {
     ] as const
     const { addresses, http } = await services.serve(inPool('on-request'))
     expect(addresses.join()).toMatch(/^10\.77\.1\.5[012]$/u)
-    expect(await nodesAt(addresses[0]!, http)).toEqual(['n1', 'n2'])
+    await expectNodes({ address: addresses[0]!, port: http }, ['n1', 'n2'])
     for (const [service, reason] of refused) {
       expect(await services.untilEvent(service, reason)).toMatch(/^Warning/u)
       expect(await services.addresses(service)).toEqual([])

@@ -1,6 +1,6 @@
 /** Uninstalling and installing again. These tests leave the cluster without DPR. */
 import { expect, onTestFinished, test } from 'vitest'
-import { distinct, requests } from '../harness/client.ts'
+import { expectNodes } from '../harness/client.ts'
 import type { Values } from '../harness/installation.ts'
 import { ipv4Of, NODES } from '../harness/network.ts'
 import { expectCleanHosts, type Site } from '../harness/site.ts'
@@ -25,7 +25,7 @@ export function removalTests(site: Site): void {
     await installation.install(site.mode)
     await daemons.untilConnected()
     expect((await services.untilInForce(entry)).addresses.toSorted()).toEqual(before.toSorted())
-    expect(distinct(await requests(entry.requests, 40), 'node')).toEqual(['n1', 'n2'])
+    await expectNodes(entry.requests, ['n1', 'n2'])
     await installation.uninstall()
     await expectCleanHosts(site)
   })
@@ -51,7 +51,7 @@ export function renderedChartTests(site: Site): void {
       await installation.untilRolledOut()
       await services.serve()
       expect([before[0]!.length > 0, await state()]).toEqual([true, before])
-      expect(distinct(await requests(entry.requests, 40), 'node')).toEqual(['n1', 'n2'])
+      await expectNodes(entry.requests, ['n1', 'n2'])
     } finally {
       await run('delete')
     }
@@ -66,7 +66,7 @@ export function manifestTests(site: Site): void {
     await installation.applyManifest()
     await daemons.untilConnected()
     const { http } = await services.serve()
-    expect(distinct(await requests({ address: ipv4Of('n3'), port: http }, 40), 'node')).toEqual(['n1', 'n2'])
+    await expectNodes({ address: ipv4Of('n3'), port: http }, ['n1', 'n2'])
     await installation.deleteManifest()
     await expectCleanHosts(site)
   })

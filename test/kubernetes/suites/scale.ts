@@ -3,7 +3,7 @@ import { statSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { expect, test } from 'vitest'
 import { untilPasses } from '../../patience.ts'
-import { distinct, msUntilServed, requests, underLoad } from '../harness/client.ts'
+import { expectNodes, msUntilServed, underLoad } from '../harness/client.ts'
 import { NODES, numberOf } from '../harness/network.ts'
 import { podsOf } from '../harness/pods.ts'
 import { addressesOf, SERVICES as SERVICES_PATH, SLICES } from '../harness/services.ts'
@@ -149,6 +149,6 @@ export function scaleTests(site: Site): void {
     expectNoFailures(site, `rolling update of DPR with ${SERVICES} Services`, update)
     await untilComplete(endpoints - MEASURED_SECONDS)
     expect(await statuses(), 'no status was written again').toEqual(assigned)
-    expect(distinct(await requests(target, 100), 'node')).toEqual(['n1', 'n2'])
+    await expectNodes(target, ['n1', 'n2'])
   })
 }

@@ -5,13 +5,14 @@ import { eventually } from '../../patience.ts'
 import {
   accepts,
   distinct,
+  expectNodes,
   msUntilServed,
   onHost,
   request,
   requests,
-  type Response,
   udpSession,
   underLoad,
+  type Response,
 } from '../harness/client.ts'
 import { CLIENT, ipv4Of, ipv6Of, OTHER_CLIENTS } from '../harness/network.ts'
 import { createDeployment, DEPLOYMENTS, podNames, podsOf, untilDeployed } from '../harness/pods.ts'
@@ -58,12 +59,15 @@ export function trafficTests(site: Site): void {
     expect([addresses.length, addresses.filter((one) => one.includes(':')).length]).toEqual([2 * perFamily, perFamily])
     for (const address of addresses) {
       const target = { address, port: 53 }
-      const sessions = await Promise.all(Array.from({ length: 40 }, () => udpSession(target, 3)))
+      const sessions: Response[][] = []
+      await expectNodes(target, ['n1', 'n2'], async () => {
+        const batch = await Promise.all(Array.from({ length: 40 }, () => udpSession(target, 3)))
+        sessions.push(...batch)
+        return batch.flat()
+      })
       expect(sessions.filter((session) => distinct(session, 'pod').length > 1)).toEqual([])
-      for (const responses of [sessions.flat(), await requests(target, 40)]) {
-        expect(distinct(responses, 'node'), address).toEqual(['n1', 'n2'])
-        expect(distinct(responses, 'client')).toEqual([address.includes(':') ? CLIENT.ipv6 : CLIENT.ipv4])
-      }
+      const responses = [...sessions.flat(), ...(await expectNodes(target, ['n1', 'n2']))]
+      expect(distinct(responses, 'client')).toEqual([address.includes(':') ? CLIENT.ipv6 : CLIENT.ipv4])
     }
   })
 
@@ -170,7 +174,7 @@ export function balancingTests(site: Site): void {
     await cluster.machines.stop('n3', 'kubelet')
     try {
       await daemons.terminate('n3')
-      expect(distinct(await requests(entry.requests, 100), 'node')).toEqual(['n1', 'n2'])
+      await expectNodes(entry.requests, ['n1', 'n2'])
       expect(daemons.pid('n3')).toBeUndefined()
     } finally {
       await cluster.restartKubelet('n3')
