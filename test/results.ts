@@ -56,7 +56,7 @@ export default class ResultReporter implements Reporter {
     // vitest prints errors only after the last file, which an interrupted run never reaches.
     for (const test of tests) {
       const { errors = [] } = test.result()
-      for (const { stack, message } of errors) console.error(`${test.fullName}\n${stack ?? message}`)
+      for (const { stack, message, diff } of errors) console.error(test.fullName, stack ?? message, diff ?? '')
     }
     addResult(resultFile, {
       part,
