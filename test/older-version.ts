@@ -11,9 +11,8 @@ export const OLDER = '501e46e'
 function olderCheckout(directory: string, commit: string): void {
   if (existsSync(join(directory, 'node_modules'))) return
   mkdirSync(directory, { recursive: true })
-  const archive = `${directory}.tar`
-  execFileSync('git', ['archive', '-o', archive, commit], { cwd: ROOT })
-  execFileSync('tar', ['-xf', archive, '-C', directory])
+  const archive = execFileSync('git', ['archive', commit], { cwd: ROOT, maxBuffer: Infinity })
+  execFileSync('tar', ['-xf', '-', '-C', directory], { input: archive })
   symlinkSync(join(ROOT, 'node_modules'), join(directory, 'node_modules'))
 }
 
