@@ -47,7 +47,7 @@ export interface FlowTransfer {
   /**
    * Returns each client's next sequence number as seen by this node. Only a node that receives the connection's packets
    * can know this number.
-   * @param where `here` for local flows, `elsewhere` for redirected flows and flow misses
+   * @param where `here` for local flows, `elsewhere` for redirected flows, flow misses and stale entries
    * @returns one number per flow; 0 if it is unknown or the flow does not match `where`
    */
   nextSequences(flows: FlowTuples, where: FlowsPlace): Promise<FlowSequences>

@@ -342,10 +342,11 @@ export class WorkerFlowTransfer {
       const [client, published, ports] = [clientOf(asked, i), publishedOf(asked, i), portsOf(asked, i)]
       const entry = this.#core.find(client, published, ports, nowMs)
       const isHere = entry >= 0 && flows.destination[entry] === LOCAL
-      if (isHere !== (where === 'here')) return 0
-      const next = entry >= 0 ? this.#core.nextSequenceOf(entry) : 0
-      if (next !== 0 || isHere) return next
-      return flowMisses.asked.sequenceOf(this.#hashOf(client, published, ports), client, published, ports)
+      if (where === 'here') return isHere ? this.#core.nextSequenceOf(entry) : 0
+      const held = flowMisses.asked.sequenceOf(this.#hashOf(client, published, ports), client, published, ports)
+      // A stale entry may have the sequence number of an earlier connection.
+      if (entry < 0 || flowMisses.isStale(entry)) return held
+      return isHere ? 0 : this.#core.nextSequenceOf(entry) || held
     })
   }
 

@@ -210,6 +210,31 @@ export class FlowClaims {
   }
 }
 
+/** A peer that has a flow as half-open or closed, and the client's next sequence number there; 0 if not reported. */
+export interface WeakClaim {
+  id: string
+  next: number
+}
+
+/**
+ * Chooses among peers that have a flow but no established connection. Peers remember a closed connection for minutes,
+ * so a claim whose sequence number does not fit belongs to an earlier connection on the same port.
+ * @param seen sequence number of a packet from the client; 0 if unknown
+ * @returns the peer's id; undefined if the packet belongs to none of them
+ */
+export function likeliestPeer(claims: readonly WeakClaim[], seen: number): string | undefined {
+  if (seen === 0) return claims.at(-1)?.id
+  // A retransmission can be far behind. A Linux client that reuses its TIME_WAIT port starts just over 64 KiB ahead.
+  const [nearest] = claims
+    .filter(({ next }) => distance(next, seen) <= (((seen - next) | 0) > 0 ? SURE_WINDOW : STRAY_WINDOW))
+    .toSorted((a, b) => distance(a.next, seen) - distance(b.next, seen))
+  return (nearest ?? claims.findLast(({ next }) => next === 0))?.id
+}
+
+function distance(next: number, seen: number): number {
+  return next === 0 ? Infinity : Math.abs((next - seen) | 0)
+}
+
 /**
  * Compares the claimants' sequence numbers with that of a packet from the client.
  * @param seen sequence number of the packet; 0 if unknown
@@ -223,7 +248,7 @@ function compareSequences(
 ): { left: number[]; isProven: boolean; isSure: boolean } {
   const all = Array.from(claimedSequences.keys())
   if (seen === 0) return { left: all, isProven: false, isSure: false }
-  const apart = claimedSequences.map((next) => (next === 0 ? Infinity : Math.abs((next - seen) | 0)))
+  const apart = claimedSequences.map((next) => distance(next, seen))
   const nearest = Math.min(...apart)
   if (nearest <= STRAY_WINDOW) {
     const left = all.filter((i) => apart[i] === nearest)

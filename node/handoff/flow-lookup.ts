@@ -11,8 +11,8 @@
  * Status 1 means established. Status 2 means closing, closed or unconfirmed. It is used only if no peer reports status
  * 1, because the client may have reused its port for a new connection on another node. Status 3 means half-open on an
  * anycast address, and takes precedence over status 2. Flag 1 requests each client's next TCP sequence number (0 if
- * unknown), which flow-disputes.ts uses to verify status 1. If an older version responds without sequence numbers, the
- * decision waits briefly for the other peers.
+ * unknown), which flow-disputes.ts uses to verify status 1 and 2. If an older version responds without sequence
+ * numbers, the decision waits briefly for the other peers.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { FLOW_STATES } from '../../datapath/flows/flow.ts'
@@ -36,7 +36,7 @@ import {
 import type { Topic } from '../../gossip/topic.ts'
 import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import { UNDECIDED_MAX_MS } from '../constants.ts'
-import { type Dispute, FlowClaims, FlowDisputes } from './flow-disputes.ts'
+import { type Dispute, FlowClaims, FlowDisputes, likeliestPeer, type WeakClaim } from './flow-disputes.ts'
 import { CannotAnswer, type Asking } from './flow-messages.ts'
 import { PeerQuota } from './peer-quota.ts'
 import { ResponseBarrier } from './response-barrier.ts'
@@ -280,9 +280,9 @@ export class FlowLookup {
       await Promise.all(given.map(([id, theirs]) => this.#take(id, tuplesAt(flows, theirs), sinceMs, ESTABLISHED)))
     }
     const others = new ResponseBarrier()
-    /** Tentative backend node by flow index. A peer with a half-open flow takes precedence. */
-    const perhaps = new Map<number, string>()
-    const opens = new Set<number>()
+    /** By flow index: the peer with status 3, and the peers with status 2. */
+    const opening = new Map<number, string>()
+    const weakClaims = new Map<number, WeakClaim[]>()
     let timeouts = 0
     const unversed: string[] = []
     await Promise.all([
@@ -295,9 +295,10 @@ export class FlowLookup {
         else if (response === 'unversed') unversed.push(id)
         else {
           for (const [place, word] of response.words.entries()) {
-            if (word === FLOW_OPENS_HERE) opens.add(place)
-            if (word === FLOW_OPENS_HERE || (word === FLOW_WAS_HERE && !opens.has(place))) perhaps.set(place, id)
-            if (word === FLOW_IS_HERE) claims.add(place, id, response.sequences[place]!)
+            const next = response.sequences[place]!
+            if (word === FLOW_OPENS_HERE) opening.set(place, id)
+            if (word === FLOW_WAS_HERE) weakClaims.set(place, [...(weakClaims.get(place) ?? []), { id, next }])
+            if (word === FLOW_IS_HERE) claims.add(place, id, next)
           }
           if (claims.areOpen) await give(false)
           if (!claims.areOpen) return
@@ -306,16 +307,20 @@ export class FlowLookup {
         }
       }),
     ])
-    claims.close(await seen)
+    const sequences = await seen
+    claims.close(sequences)
     let nobodys = Array.from({ length: count }, (_, place) => place).filter((place) => !claims.has(place))
     // A peer that did not respond may have the real connection: a newer one on the same port, or the one that a
     // retransmitted SYN has opened.
     if (timeouts === 0 && isEverybodyAsked()) {
-      for (const id of new Set(perhaps.values())) {
-        const theirs = nobodys.filter((place) => perhaps.get(place) === id)
-        if (theirs.length > 0) await this.#take(id, tuplesAt(flows, theirs), sinceMs, HALF_OPEN)
+      const byPeer = Map.groupBy(
+        nobodys,
+        (place) => opening.get(place) ?? likeliestPeer(weakClaims.get(place) ?? [], sequences[place]!),
+      )
+      for (const [id, theirs] of byPeer) {
+        if (id !== undefined) await this.#take(id, tuplesAt(flows, theirs), sinceMs, HALF_OPEN)
       }
-      nobodys = nobodys.filter((place) => !perhaps.has(place))
+      nobodys = byPeer.get(undefined) ?? []
     }
     this.counters.found += count - nobodys.length
     const [last] = unversed

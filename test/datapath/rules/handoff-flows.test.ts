@@ -157,6 +157,18 @@ describe('a handed-off flow', () => {
       { state: 'fin', destination: SELF },
       'mac b',
     ],
+    [
+      'with a closing socket, while an older handshake is under way: a lookup decides',
+      (h) => {
+        h.send(syn)
+        for (const role of ['other', 'announcer'] as const) {
+          h.nowMs += 1_000
+          h.change({ addresses: h.snapshot.addresses.map((one) => ({ ...one, role, flowMisses: { do: 'ask' } })) })
+        }
+      },
+      { state: 'fin' },
+      'hold',
+    ],
     ['known only from a closing socket', (h) => void hand(h, { destination: B, state: 'fin' }), {}, 'ipip c'],
     ['with a local socket, but claimed by a peer', (h) => void hand(h, { destination: SELF }), {}, 'local'],
     [

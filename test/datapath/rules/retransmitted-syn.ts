@@ -85,6 +85,18 @@ export function retransmittedSynRules(Kind: typeof Harness): void {
     expect(h.core.flowMisses.asked.drain()).toHaveLength(3)
   })
 
+  it('a lookup for a local half-open flow from before a failback knows the sequence number of the held packet', () => {
+    const h = new Kind({ localLimit: Infinity })
+    expect(h.send(tcpPacket({ sourcePort: 1, sequence: 7 }))).toBe('local')
+    for (const role of ['other', 'announcer'] as const) {
+      pass(h, 1_000)
+      h.change({ addresses: h.snapshot.addresses.map((one) => ({ ...one, role, flowMisses: { do: 'ask' } })) })
+    }
+    expect(h.send(data())).toBe('hold')
+    const transfer = new WorkerFlowTransfer(h.core, h.shared.values, () => h.nowMs)
+    expect([...transfer.nextSequences(h.core.flowMisses.asked.drain()!, 'elsewhere')]).toEqual([8])
+  })
+
   it.each<[number, FlowState, string]>([
     [C, 'established', 'ipip c'],
     [B, 'half-open', 'mac b'],
