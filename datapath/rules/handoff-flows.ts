@@ -216,7 +216,7 @@ function existingTcpEntryWins(
   const isOpen = state === flow.OPENED || state === flow.ESTABLISHED
   const isOurs = isOpenedHere && table.seenAtMs(entry) >= routing.oursSince(table.published[entry]!)
   if (handed !== flow.ESTABLISHED && (isOpen || isOurs)) return true
-  // An older half-open entry stays too. It is stale, so its next packet starts a lookup, which compares sequence numbers.
+  // An older half-open entry stays too. Its next packet starts a lookup, which compares sequence numbers.
   if (isOpenedHere && handed === flow.FIN) return true
   // Keep a local entry, because this node has the socket or completed the handshake itself.
   if (destination === flow.LOCAL && !flow.isUnproven(state)) return true

@@ -197,7 +197,7 @@ export class TcpFlows {
 
   /**
    * True if the backend node of a half-open flow has left the service, and no node is left to take the flow. That node
-   * drops the SYN, so the client would wait for its connect timeout.
+   * drops the SYN unless it has received an earlier one, so the client could wait for its connect timeout.
    */
   #hasLostLastBackend(tableIndex: number, entry: number): boolean {
     if (entry < 0 || !this.#isRetransmittedSyn(entry)) return false
