@@ -31,7 +31,7 @@ import { DeadFlows } from './dead-flows.ts'
 import { Decapsulation } from './decapsulation.ts'
 import type { FlowNotificationQueue } from './ended-flows.ts'
 import { exportFlows } from './flow-query.ts'
-import type { FlowTable } from './flow-table.ts'
+import { ENDED, FIN, type FlowTable } from './flow-table.ts'
 import { FlowTracer, FlowWatch } from './flow-trace.ts'
 import { Fragments } from './fragments.ts'
 import { type HandshakeMemory, Handshakes, privateHandshakeMemory } from './handshakes.ts'
@@ -313,6 +313,8 @@ export class ForwardingCore {
     if (kernel?.has(entry) === true) {
       return kernel.next(flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!)
     }
+    // The bypass stops recording at the FIN, and user space sees that packet and all later ones.
+    if (flows.state[entry] === FIN || flows.state[entry] === ENDED) return flows.nextSequence[entry]!
     const passed = this.#bypass?.has(entry) === true ? this.#bypass.sequenceOf(flows, entry) : 0
     return passed === 0 ? flows.nextSequence[entry]! : passed
   }

@@ -24,6 +24,12 @@ import { publishedOf, type FlowSequences, type FlowTuples } from '../../datapath
  */
 const SURE_WINDOW = 65_536
 /**
+ * A Linux client that reuses its TIME_WAIT port skips 65,537 sequence numbers (`tcp_twsk_unique`). Its SYN adds one,
+ * and so does its old FIN unless the peer has seen a later packet. A narrower window would not do, because a peer of an
+ * older version can report a number that is two large packets old.
+ */
+const TIME_WAIT_JUMPS: ReadonlySet<number> = new Set([65_538, 65_539])
+/**
  * After a peer has lost this many disputes (at most one is counted per lookup), other peers are preferred whenever the
  * sequence numbers do not decide. `LOSSES_MS` is how long losses are remembered.
  */
@@ -224,9 +230,8 @@ export interface WeakClaim {
  */
 export function likeliestPeer(claims: readonly WeakClaim[], seen: number): string | undefined {
   if (seen === 0) return claims.at(-1)?.id
-  // A retransmission can be far behind. A Linux client that reuses its TIME_WAIT port starts just over 64 KiB ahead.
   const [nearest] = claims
-    .filter(({ next }) => distance(next, seen) <= (((seen - next) | 0) > 0 ? SURE_WINDOW : STRAY_WINDOW))
+    .filter(({ next }) => distance(next, seen) <= STRAY_WINDOW && !TIME_WAIT_JUMPS.has((seen - next) | 0))
     .toSorted((a, b) => distance(a.next, seen) - distance(b.next, seen))
   return (nearest ?? claims.findLast(({ next }) => next === 0))?.id
 }

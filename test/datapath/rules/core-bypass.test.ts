@@ -16,6 +16,7 @@ import * as flow from '../../../datapath/rules/flow-table.ts'
 class FakeBypass implements LocalBypass {
   readonly flows = new Set<string>()
   readonly log: string[] = []
+  sequence = 0
   readonly #entries = new Set<number>()
 
   has(entry: number): boolean {
@@ -36,7 +37,7 @@ class FakeBypass implements LocalBypass {
   }
 
   sequenceOf(): number {
-    return 0
+    return this.sequence
   }
 }
 
@@ -350,4 +351,14 @@ describe('random histories', () => {
     )
     expect(tried).toBeGreaterThan(3_000)
   })
+})
+
+it("the next sequence number of a bypassed flow is the bypass's until the FIN, and then the flow table's", () => {
+  const { h, bypass, send, open } = harness()
+  open(1)
+  const [entry] = h.core.flows.used()
+  bypass.sequence = 500_000
+  expect(h.core.nextSequenceOf(entry!)).toBe(500_000)
+  send({ sourcePort: 1, flags: 'FA', sequence: 565_000, payload: new Uint8Array(1_000) })
+  expect(h.core.nextSequenceOf(entry!)).toBe(566_000)
 })

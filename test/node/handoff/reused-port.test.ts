@@ -107,10 +107,22 @@ it('a handshake whose SYN was retransmitted through another entry node follows t
   expect(await nodes[SELF]!.afterResuming(EARLIER + 1)).toBe('mac b')
 })
 
-it('the last ACK of a closed connection still reaches its backend node', async () => {
+it.each([
+  ['an ACK', 2],
+  ['a retransmission', -900_000],
+  ['an ACK beyond an outdated sequence number', 130_000],
+])('%s of a half-closed connection still reaches its backend node', async (_name, offset) => {
   const nodes = cluster(SELF)
   nodes[B]!.openAndClose(EARLIER)
-  expect(await nodes[SELF]!.afterResuming(EARLIER + 2)).toBe('mac b')
+  expect(await nodes[SELF]!.afterResuming(EARLIER + offset)).toBe('mac b')
+})
+
+it("a handshake from the client's TIME_WAIT port is not sent to the node that saw the last ACK", async () => {
+  const nodes = cluster(SELF)
+  nodes[B]!.openAndClose(EARLIER)
+  nodes[B]!.send(segment('A', EARLIER + 2))
+  nodes[SELF]!.open(SEQUENCES.near)
+  expect(await nodes[SELF]!.afterResuming(SEQUENCES.near + 1)).toBe('local')
 })
 
 it('a packet of an unknown connection is not sent to a node that has closed an earlier one', async () => {
