@@ -78,10 +78,17 @@ it('10,000 services that are created and deleted leave less than 1 MiB behind', 
     return heapUsed + arrayBuffers
   }
   const cluster = new ScaleCluster({ ...SIZE, source: 'Local' })
+  const replace = (rounds: number) => {
+    for (let round = 0; round < rounds; round++) {
+      cluster.replaceServices()
+      // A WeakMap's table grows until the next full collection and stays that large, which is no leak.
+      gc()
+    }
+  }
   // Compiled code and hash tables reach their final size first.
-  for (let round = 0; round < 4; round++) cluster.replaceServices()
+  replace(4)
   const before = usedBytes()
-  for (let round = 0; round < 10; round++) cluster.replaceServices()
+  replace(10)
   expect(usedBytes() - before).toBeLessThan(2 ** 20)
   expect(cluster.datapath.puntedServices).toBe(0)
 })
