@@ -76,8 +76,14 @@ async function captureResets(): Promise<() => Promise<Map<number, number[]>>> {
 }
 
 /** Waits until all these clients were told, and checks that it was by RST. */
-async function untilTold({ ended }: SteadyClient, ids: readonly number[]): Promise<void> {
-  await eventually(`${ids.length} clients are told`, async () => ids.every((id) => ended.has(id)), Boolean)
+async function untilTold({ opened, ended }: SteadyClient, ids: readonly number[]): Promise<void> {
+  const waiting = () => ids.filter((id) => !ended.has(id)).map((id) => opened.get(id))
+  try {
+    await eventually(`clients without a RST, of ${ids.length}`, waiting, ({ length }) => length === 0)
+  } catch (error) {
+    console.error(JSON.stringify({ waiting: waiting(), peers: await lab.peers('h1'), status: await lab.status('h1') }))
+    throw error
+  }
   expect([...new Set(ids.map((id) => ended.get(id)!.how))]).toEqual(['rst'])
 }
 
