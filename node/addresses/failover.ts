@@ -47,6 +47,7 @@ import {
 import { Enforcement } from '../state/enforcement.ts'
 import { Majority } from './majority.ts'
 import { OwnClaims, type ClaimReason, type OwnClaim } from './own-claims.ts'
+import { OwnerHistory } from './owner-history.ts'
 import type { RestartLeases } from '../state/restart-leases.ts'
 import { FailoverActions, isSameInput, type FailoverAction, type FailoverInput } from './failover-actions.ts'
 import { FAILBACK_SYNCS_MAX, PULL_MAX_MS, RELEASES_MAX, VipTransfer, type TransferKind } from './vip-transfer.ts'
@@ -144,12 +145,7 @@ export class Failover {
   readonly #claims: OwnClaims
   readonly #ignoredClaims: ClaimVerifier
   readonly #attempts = new Map<string, Attempt>()
-  /** Highest epoch ever seen for each VIP. */
-  readonly #epochs = new Map<string, number>()
-  /** Id of each VIP's latest owner. A restarting daemon advertises no claims, so member records do not show it. */
-  readonly #lastOwners = new Map<string, string>()
-  /** Id of each VIP's latest owner that enforced its services. */
-  readonly #lastEnforcers = new Map<string, string>()
+  readonly #history: OwnerHistory
   #members: readonly Member[] = []
   #enforcement = new Enforcement([], [])
   readonly #withheld = new WithheldVips()
@@ -172,6 +168,7 @@ export class Failover {
     this.#rendezvous = rendezvous
     this.#leases = leases
     this.#self = self
+    this.#history = new OwnerHistory(self)
     this.#arp = new ArpChecks(this.#actions, silentMs, expectsPeers, nowMs)
     this.#claims = new OwnClaims(self, rendezvous, this.#actions, {
       isFree: (address, segment, probes, isForeign, atMs) =>
@@ -219,9 +216,9 @@ export class Failover {
       this.#failbackSyncs = transfers.filter((transfer) => transfer?.isSyncingFailback).length
       for (const published of input.published) {
         const claimants = board.of(published.address)
-        this.#noteEpoch(published.address, claimants)
+        this.#history.noteClaims(published.address, claimants)
         this.#claims.keep(published, claimants, isStill, input, nowMs)
-        this.#noteOwner(published.address, claimants)
+        this.#history.noteOwner(published.address, claimants, this.#claims.has(published.address), this.#enforcement)
         if (isStill) continue
         if (!input.isHooked) this.#watch(published, claimants, input, nowMs)
         if (!this.#claims.has(published.address)) this.#consider(published, claimants, input, nowMs)
@@ -248,12 +245,12 @@ export class Failover {
     const { address, homes } = published
     const segment = this.#segment(published, claimants, input)
     const waitMs = this.#claims.givenUpUntilMs(address)
-    const isTop = this.#epochs.get(address)! >= VERSION_MAX
+    const isTop = this.#history.epoch(address) >= VERSION_MAX
     // An excluded peer does not know that it is excluded, and may claim the next epoch at the same time.
     const isContested =
       this.#enforcement.appliesTo(address) &&
       input.members.some((member) => present(member) && this.#enforcement.excludes(address, member))
-    const epoch = Math.min(VERSION_MAX, this.#epochs.get(address)! + (isContested ? 2 : 1))
+    const epoch = Math.min(VERSION_MAX, this.#history.epoch(address) + (isContested ? 2 : 1))
     const isWithheld = this.#withheld.addresses.has(address)
     const isHome = homes.some(({ self }) => self)
     const isOurs = this.#accepts.has(address) || isWithheld
@@ -284,7 +281,7 @@ export class Failover {
     this.#withheld.free(address)
     // A VIP that was withheld is claimed once this host accepts packets for it again.
     if (isWithheld) return
-    this.#epochs.set(address, epoch)
+    this.#history.noteOwnClaim(address, epoch)
     if (!isHome) this.#freeClaims--
     this.#claims.make(published, segment, epoch, ground.reason, ground.previous, nowMs)
   }
@@ -327,7 +324,7 @@ export class Failover {
    */
   #mustDisplace(address: string, owner: Member): boolean {
     if (!this.#enforcement.excludes(address, owner)) return false
-    const enforcer = this.#lastEnforcers.get(address)
+    const enforcer = this.#history.lastEnforcer(address)
     return (enforcer !== undefined && enforcer !== owner.record.id) || this.#enforcement.isServable(address)
   }
 
@@ -340,7 +337,7 @@ export class Failover {
   #retainedOwner({ address, homes }: Vip): Member | undefined {
     const mayReturn = (home: Member): boolean => !waivesFailback(home) && !this.#enforcement.excludes(address, home)
     if (homes.length === 0 || homes.some(mayReturn)) return undefined
-    const id = this.#lastOwners.get(address) ?? (this.#leases.wasAnnounced(address) ? this.#self : undefined)
+    const id = this.#history.lastOwner(address) ?? (this.#leases.wasAnnounced(address) ? this.#self : undefined)
     return this.#members.find(({ record }) => record.id === id)
   }
 
@@ -593,9 +590,7 @@ export class Failover {
     this.#ignoredClaims.keepOnly(addresses)
     for (const address of this.#attempts.keys()) if (!addresses.has(address)) this.#forget(address)
     this.#withheld.keepOnly(addresses)
-    for (const known of [this.#epochs, this.#lastOwners, this.#lastEnforcers]) {
-      for (const address of known.keys()) if (!addresses.has(address)) known.delete(address)
-    }
+    this.#history.keepOnly(addresses)
   }
 
   /**
@@ -608,22 +603,6 @@ export class Failover {
     this.#freeClaims = Math.max(0, CLAIMS_MAX - own)
     this.#freeClaims -= this.#claims.keepOthers(this.#freeClaims)
     this.#crowdedOut = 0
-  }
-
-  #noteOwner(address: string, { first }: Claimants): void {
-    const isOwner = this.#claims.has(address)
-    const id = isOwner ? this.#self : first?.member.record.id
-    if (id === undefined) return
-    this.#lastOwners.set(address, id)
-    if (!this.#enforcement.appliesTo(address)) this.#lastEnforcers.delete(address)
-    else if (isOwner || !this.#enforcement.excludes(address, first!.member)) this.#lastEnforcers.set(address, id)
-  }
-
-  #noteEpoch(address: string, { epochMax }: Claimants): void {
-    const before = this.#epochs.get(address) ?? 0
-    // Normally the highest epoch ever seen is remembered. `VERSION_MAX` is forgotten once no known node claims it,
-    // because no new claim could outrank it.
-    this.#epochs.set(address, before >= VERSION_MAX ? epochMax : Math.max(before, epochMax))
   }
 
   // -- action results and peer requests -------------------------------------------------------------------------------
@@ -754,7 +733,7 @@ export class Failover {
   get warnings(): string[] {
     const texts = this.#withheld.warnings
     for (const [address, { transfer }] of this.#attempts) {
-      if (transfer !== undefined && this.#epochs.get(address)! >= VERSION_MAX)
+      if (transfer !== undefined && this.#history.epoch(address) >= VERSION_MAX)
         texts.push(`VIP ${address} cannot be claimed: another node claims it with the maximum epoch`)
     }
     texts.push(...this.#ignoredClaims.warnings, ...this.#majority.warnings)
