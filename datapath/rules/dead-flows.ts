@@ -6,6 +6,7 @@
  *   proactive   An incremental table scan sends a RST with the client's last ACK number as its sequence number. The
  *               scan is repeated twice, because a receive-only client has no other way to detect the failure. If the
  *               ACK number is unknown (a flow idle since a handoff), a probe segment elicits an ACK from the client.
+ *               The last scan probes every client, because its last ACK may have been lost or reached another node.
  *   reactive    A packet of such a flow is answered with a RST that carries its ACK number (RFC 9293, 3.10.7.4).
  *   silent      Half-open and UDP entries are removed, so their next packet is balanced as a new flow.
  *
@@ -191,6 +192,9 @@ export class DeadFlows {
       this.#probed(entry, nowMs)
       return true
     }
+    // A client ignores a RST with an outdated number. If it has accepted the RST, it answers the probe with its own.
+    if (this.#pass === PASSES_AT_MS.length - 1)
+      send(flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!, (sequence - 1) >>> 0, true)
     // Store the ACK number first. It may come from the eBPF map entry, which the following state change overwrites.
     flows.lastAck[entry] = sequence
     this.#ended(entry, nowMs)

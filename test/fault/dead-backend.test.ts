@@ -133,6 +133,22 @@ it("a host loses power after the entry node's daemon has restarted: idle clients
   await untilEligible(lab)
 }) // prettier-ignore
 
+it("a host loses power after its clients' last ACKs were lost: clients that only receive still get a RST", async () => {
+  const flows = await connect('h1')
+  const theirs = servedBy(flows, 'h2')
+  const nft = async (rules: string) => expect(await lab.exec('router', ['nft', rules])).toMatchObject({ stderr: '' })
+  await nft('table inet lossy { chain forward { type filter hook forward priority 0; tcp dport 80 drop; }; }')
+  const reports = flows.seconds.length
+  await eventually('more data has arrived', () => flows.seconds.length > reports + 1, Boolean)
+  await powerOff(lab, 'h2')
+  await nft('delete table inet lossy')
+  await untilTold(flows, theirs)
+  expect(others(flows, 'h2')).toEqual([])
+  await flows.end()
+  await powerOn(lab, 'h2')
+  await untilEligible(lab)
+}) // prettier-ignore
+
 it('only the daemon is killed: its clients never get a RST, even while another host is confirmed down', async () => {
   const flows = await connect('h1')
   const resets = await captureResets()

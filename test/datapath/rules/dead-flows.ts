@@ -73,7 +73,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
   })
 
   describe('flows of a dead backend node', () => {
-    it("are reset proactively with the client's last ACK number, three times in case of loss", () => {
+    it("are reset proactively with the client's last ACK number, three times in case of loss, and then probed", () => {
       const h = toB()
       open(h, 1)
       open(h, 2, 7_000)
@@ -86,7 +86,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       expect(figures(h)).toEqual([2, 0, 0, 2])
       expect(sweep(h, 999)).toEqual([])
       expect(sweep(h, 1)).toEqual(['1 5000', '2 9000'])
-      expect(sweep(h, 2_000)).toHaveLength(2)
+      expect(sweep(h, 2_000)).toEqual(['1 5000', '1 ?', '2 9000', '2 ?'])
       expect(h.core.dead.waitMs(h.nowMs)).toBe(Infinity)
       expect(figures(h)).toEqual([6, 0, 0, 2])
       h.nowMs += 10_000
@@ -181,7 +181,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       expect([h.count('clientsAsked'), ...figures(h)]).toEqual([2, 0, 0, 0, 0])
       expect(h.send(tcpPacket({ sourcePort: 1, acknowledgement: 4_000, flags: 'A' }))).toBe('reset 4000')
       // The reset is sent again, since it may have been lost.
-      expect(sweep(h, 2_000)).toEqual(['1 4000'])
+      expect(sweep(h, 2_000)).toEqual(['1 4000', '1 ?'])
       expect([h.count('clientsAsked'), ...figures(h)]).toEqual([2, 2, 1, 0, 1])
     })
 
@@ -226,7 +226,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       for (const sourcePort of [1, 2])
         h.send(tcpPacket({ sourcePort, sequence: 1_001, acknowledgement: 1, flags: 'A' }))
       gone(h)
-      expect(sweep(h, 5_000)).toEqual(['1 1', '1 1', '1 1'])
+      expect(sweep(h, 5_000)).toEqual(['1 1', '1 1', '1 1', '1 ?'])
       expect(h.send(tcpPacket({ sourcePort: 2, sequence: 1_001, flags: 'A' }))).toBe('ipip c')
     })
 
