@@ -21,7 +21,7 @@ export const LOOKUP_TIMEOUT_MS = 3_000
 
 /**
  * RST rate limit across all workers. At this rate, 100,000 flows are reset within ten seconds without flooding a
- * router.
+ * router. In one scan, each RST comes with a probe (../rules/dead-flows.ts).
  */
 export const RESETS_PER_SECOND = 10_000
 

@@ -4,9 +4,9 @@
  *   `reset`      a RST without ACK, with exactly the sequence number that the client expects (RFC 9293, 3.5.2 and
  *                3.10.7.4). If the number is only within the window, the client sends a challenge ACK (RFC 5961, 3.2),
  *                which gives the exact number for the next RST.
- *   `question`   an ACK probe: an empty segment with an arbitrary sequence number, used if the expected number is
- *                unknown. It is almost always outside the window, so the client just replies with an ACK that reveals
- *                the number (RFC 9293, 3.10.7.4).
+ *   `question`   an ACK probe: an empty segment, used if the expected number is unknown or may be outdated. Its sequence
+ *                number is almost always outside the window, so the client just replies with an ACK that reveals the
+ *                expected number (RFC 9293, 3.10.7.4).
  *   `refusal`    a RST that acknowledges a SYN, as from a closed port (RFC 9293, 3.10.7.1).
  */
 import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
@@ -26,6 +26,7 @@ export type ResetKind = keyof typeof FLAGS
  * Writes an IPv4 segment of the given kind.
  * @param ports client port in the upper 16 bits, service port in the lower 16 bits
  * @param sequence sequence number; for a `refusal`, the acknowledgment number
+ * @param ack acknowledgment number of a `question`
  */
 export function writeReset(
   bytes: Uint8Array,
@@ -35,6 +36,7 @@ export function writeReset(
   ports: number,
   sequence: number,
   kind: ResetKind = 'reset',
+  ack = 0,
 ): void {
   bytes.fill(0, at, at + RESET_BYTES)
   bytes[at] = 0x45
@@ -46,18 +48,25 @@ export function writeReset(
   put32(bytes, at + 12, published)
   put32(bytes, at + 16, client)
   setIpv4Checksum(bytes, at, IP_BYTES)
-  writeSegment(bytes, at, IP_BYTES, ports, sequence, kind)
+  writeSegment(bytes, at, IP_BYTES, ports, sequence, kind, ack)
 }
 
 /** Writes an IPv6 segment of the given kind. The caller must already have written both addresses. */
-export function writeIpv6Reset(bytes: Uint8Array, at: number, ports: number, sequence: number, kind: ResetKind): void {
+export function writeIpv6Reset(
+  bytes: Uint8Array,
+  at: number,
+  ports: number,
+  sequence: number,
+  kind: ResetKind,
+  ack = 0,
+): void {
   bytes.fill(0, at, at + 8)
   bytes[at] = 0x60
   put16(bytes, at + 4, TCP_BYTES)
   bytes[at + 6] = PROTOCOL_TCP
   bytes[at + 7] = TTL
   bytes.fill(0, at + IPV6_HEADER_BYTES, at + IPV6_RESET_BYTES)
-  writeSegment(bytes, at, IPV6_HEADER_BYTES, ports, sequence, kind)
+  writeSegment(bytes, at, IPV6_HEADER_BYTES, ports, sequence, kind, ack)
 }
 
 function writeSegment(
@@ -67,10 +76,12 @@ function writeSegment(
   ports: number,
   sequence: number,
   kind: ResetKind,
+  ack: number,
 ): void {
   const tcpAt = at + ipBytes
   put16(bytes, tcpAt, ports & 0xffff)
   put16(bytes, tcpAt + 2, ports >>> 16)
+  put32(bytes, tcpAt + 8, ack)
   put32(bytes, tcpAt + (kind === 'refusal' ? 8 : 4), sequence)
   bytes[tcpAt + 12] = (TCP_BYTES / 4) << 4
   // An ACK probe (`question`) needs the ACK flag, or the client would drop it silently.

@@ -6,7 +6,7 @@
  *   proactive   An incremental table scan sends a RST with the client's last ACK number as its sequence number. The
  *               scan is repeated twice, because a receive-only client has no other way to detect the failure. If the
  *               ACK number is unknown (a flow idle since a handoff), a probe segment elicits an ACK from the client.
- *               The last scan probes every client, because its last ACK may have been lost or reached another node.
+ *               The second scan also probes clients whose number is known, because a later ACK may have been lost.
  *   reactive    A packet of such a flow is answered with a RST that carries its ACK number (RFC 9293, 3.10.7.4).
  *   silent      Half-open and UDP entries are removed, so their next packet is balanced as a new flow.
  *
@@ -46,7 +46,14 @@ const PASSES_AT_MS = [0, 1_000, 3_000] as const
 const PROBE_SEQUENCES = [0, 0x5555_5555, 0xaaaa_aaaa] as const
 
 /** Sends the client a RST, or a probe segment that elicits an ACK. `ports` is packed as in the flow table. */
-export type SendReset = (client: number, published: number, ports: number, sequence: number, isProbe: boolean) => void
+export type SendReset = (
+  client: number,
+  published: number,
+  ports: number,
+  sequence: number,
+  isProbe: boolean,
+  acknowledgement?: number,
+) => void
 
 export class DeadFlows {
   readonly #flows: FlowTable
@@ -149,10 +156,11 @@ export class DeadFlows {
       flows.remove(entry)
       return dropped
     }
+    // If the rate limit is reached, a later scan uses this number.
+    flows.lastAck[entry] = acknowledgement
     if (!this.#take(nowMs)) return dropped
     this.#values[COUNTER.resetsAnswered]!++
     this.#ended(entry, nowMs)
-    flows.lastAck[entry] = acknowledgement
     packet.resetSequence = acknowledgement
     return VERDICT_RESET
   }
@@ -186,19 +194,29 @@ export class DeadFlows {
     }
     if (!this.#take(nowMs)) return false
     const isProbe = sequence === 0
+    if (!isProbe && this.#pass === 1) this.#verify(entry, sequence, send)
     const first = isProbe ? PROBE_SEQUENCES[this.#pass]! : sequence
     send(flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!, first, isProbe)
     if (isProbe) {
       this.#probed(entry, nowMs)
       return true
     }
-    // A client ignores a RST with an outdated number. If it has accepted the RST, it answers the probe with its own.
-    if (this.#pass === PASSES_AT_MS.length - 1)
-      send(flows.client[entry]!, flows.published[entry]!, flows.ports[entry]!, (sequence - 1) >>> 0, true)
     // Store the ACK number first. It may come from the eBPF map entry, which the following state change overwrites.
     flows.lastAck[entry] = sequence
     this.#ended(entry, nowMs)
     return true
+  }
+
+  /**
+   * Probes a client that may have ignored the first RST because its sequence number was outdated. A RST must follow,
+   * which removes the conntrack entry that the probe creates on this host. Anycast clients are not probed, because their
+   * responses may reach other nodes and start flow lookups there.
+   */
+  #verify(entry: number, lastAck: number, send: SendReset): void {
+    const { client, published, ports, nextSequence } = this.#flows
+    if (this.#routing.isAnycast(published[entry]!)) return
+    // A stateful firewall in front of the client passes the probe only with a plausible ACK number.
+    send(client[entry]!, published[entry]!, ports[entry]!, (lastAck - 1) >>> 0, true, nextSequence[entry])
   }
 
   /**
@@ -235,6 +253,10 @@ export class DeadFlows {
     this.#values[COUNTER.resetsSent]!++
     if (this.#flows.state[entry] === RST) return
     this.#values[COUNTER.flowsGivenUp]!++
+    // `#verify` needs the number in the eBPF map entry, which the state change overwrites.
+    const { client, published, ports, nextSequence } = this.#flows
+    if (this.#kernel?.has(entry) === true)
+      nextSequence[entry] = this.#kernel.next(client[entry]!, published[entry]!, ports[entry]!) || nextSequence[entry]!
     this.#flows.setState(entry, RST, nowMs)
   }
 

@@ -262,8 +262,8 @@ export class Transmitter {
    * Sends a client an unsolicited RST or an ACK probe. It is a bound function because it is passed as a callback for
    * many flows.
    */
-  readonly reset: SendReset = (client, published, ports, sequence, isProbe) => {
-    this.#raw.reset(client, published, ports, sequence, isProbe ? 'question' : 'reset')
+  readonly reset: SendReset = (client, published, ports, sequence, isProbe, acknowledgement) => {
+    this.#raw.reset(client, published, ports, sequence, isProbe ? 'question' : 'reset', acknowledgement)
   }
 
   /** Answers the packet with a RST. */
@@ -559,7 +559,7 @@ class RawTransmitter {
   }
 
   /** Queues a RST or an ACK probe from a service address to a client. `ports` is in the flow table's format. */
-  reset(client: number, published: number, ports: number, sequence: number, kind: ResetKind): void {
+  reset(client: number, published: number, ports: number, sequence: number, kind: ResetKind, ack = 0): void {
     const { addresses, routing } = this.#core
     const from = routing.localAliasByAlias(published)?.own.address ?? published
     const at = this.#nextCut()
@@ -569,8 +569,8 @@ class RawTransmitter {
         addresses.write(from, this.#cuts, at + IPV6_SOURCE) &&
         addresses.write(client, this.#cuts, at + IPV6_DESTINATION)
       if (!isKnown) return
-      writeIpv6Reset(this.#cuts, at, ports, sequence, kind)
-    } else writeReset(this.#cuts, at, client, from, ports, sequence, kind)
+      writeIpv6Reset(this.#cuts, at, ports, sequence, kind, ack)
+    } else writeReset(this.#cuts, at, client, from, ports, sequence, kind, ack)
     const bytes = isIpv6 ? IPV6_RESET_BYTES : RESET_BYTES
     this.#toClient(this.#cuts, at, from).add(this.#cutMemory.address + at, bytes, 0, 0, 0)
   }

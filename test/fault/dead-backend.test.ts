@@ -12,7 +12,7 @@ import { labDown, labUp } from '../../lab/up.ts'
 import { capture } from '../integration/pcap.ts'
 import { SteadyClient } from '../../lab/load/clients.ts'
 import { eventually } from '../patience.ts'
-import { untilEligible } from '../integration/hosts.ts'
+import { sh, untilEligible } from '../integration/hosts.ts'
 
 const name = `gone${process.pid}`
 const RESET_AFTER_MS = 2_000
@@ -136,13 +136,19 @@ it("a host loses power after the entry node's daemon has restarted: idle clients
 it("a host loses power after its clients' last ACKs were lost: clients that only receive still get a RST", async () => {
   const flows = await connect('h1')
   const theirs = servedBy(flows, 'h2')
-  const nft = async (rules: string) => expect(await lab.exec('router', ['nft', rules])).toMatchObject({ stderr: '' })
+  const nft = (rules: string) => sh(lab, 'router', `nft '${rules}'`)
+  const track = 'table inet tracking { chain output { type filter hook output priority 0; ct state new accept; }; }'
+  await sh(lab, 'h1', `nft '${track}'`)
   await nft('table inet lossy { chain forward { type filter hook forward priority 0; tcp dport 80 drop; }; }')
   const reports = flows.seconds.length
   await eventually('more data has arrived', () => flows.seconds.length > reports + 1, Boolean)
   await powerOff(lab, 'h2')
   await nft('delete table inet lossy')
   await untilTold(flows, theirs)
+  // A conntrack entry from a probe would make the next connection from that port miss DNAT.
+  const tracked = await sh(lab, 'h1', 'cat /proc/net/nf_conntrack')
+  expect(portsOf(flows, theirs).filter((port) => tracked.includes(`sport=80 dport=${port} [UNREPLIED]`))).toEqual([])
+  await sh(lab, 'h1', 'nft delete table inet tracking')
   expect(others(flows, 'h2')).toEqual([])
   await flows.end()
   await powerOn(lab, 'h2')

@@ -65,15 +65,20 @@ export function deadFlowRules(Kind: typeof Harness): void {
 
   it('the probe is an empty ACK segment, which every stack answers', () => {
     const bytes = new Uint8Array(RESET_BYTES)
-    writeReset(bytes, 0, parseIpv4(CLIENT), parseIpv4(P1), ((40_000 << 16) | 80) >>> 0, 0x5555_5555, 'question')
+    writeReset(bytes, 0, parseIpv4(CLIENT), parseIpv4(P1), ((40_000 << 16) | 80) >>> 0, 0x5555_5555, 'question', 77)
     const view = new IpView()
     expect(view.parse(bytes, 0, RESET_BYTES)).toBe(0)
     expect(transportValid(bytes, 0, 20, PROTOCOL_TCP, 20)).toBe(true)
-    expect([view.flags, view.sequence, view.tcpPayloadBytes]).toEqual([TCP_ACK, 0x5555_5555, 0])
+    expect([view.flags, view.sequence, view.acknowledgement, view.tcpPayloadBytes]).toEqual([
+      TCP_ACK,
+      0x5555_5555,
+      77,
+      0,
+    ])
   })
 
   describe('flows of a dead backend node', () => {
-    it("are reset proactively with the client's last ACK number, three times in case of loss, and then probed", () => {
+    it("are reset proactively with the client's last ACK number, three times in case of loss, and probed once", () => {
       const h = toB()
       open(h, 1)
       open(h, 2, 7_000)
@@ -85,8 +90,8 @@ export function deadFlowRules(Kind: typeof Harness): void {
       expect(sweep(h)).toEqual(['1 5000', '2 9000'])
       expect(figures(h)).toEqual([2, 0, 0, 2])
       expect(sweep(h, 999)).toEqual([])
-      expect(sweep(h, 1)).toEqual(['1 5000', '2 9000'])
-      expect(sweep(h, 2_000)).toEqual(['1 5000', '1 ?', '2 9000', '2 ?'])
+      expect(sweep(h, 1)).toEqual(['1 ?', '1 5000', '2 ?', '2 9000'])
+      expect(sweep(h, 2_000)).toEqual(['1 5000', '2 9000'])
       expect(h.core.dead.waitMs(h.nowMs)).toBe(Infinity)
       expect(figures(h)).toEqual([6, 0, 0, 2])
       h.nowMs += 10_000
@@ -117,6 +122,41 @@ export function deadFlowRules(Kind: typeof Harness): void {
       expect(h.send(tcpPacket({ sourcePort: 1, sequence: 1_001, flags: 'R' }))).toBe('drop destination-dead')
       expect(h.core.flows.entries).toBe(0)
       expect(figures(h)).toEqual([4, 3, 0, 1])
+    })
+
+    it('are probed with the numbers of a TCP keepalive', () => {
+      const h = toB()
+      open(h, 1)
+      h.send(tcpPacket({ sourcePort: 1, sequence: 1_001, acknowledgement: 6_000, flags: 'AP', payload: pattern(9) }))
+      gone(h)
+      sweep(h, 999)
+      const sent: unknown[] = []
+      h.core.dead.step(++h.nowMs, (_client, _published, _ports, ...segment) => sent.push(segment))
+      expect(sent).toEqual([
+        [5_999, true, 1_010],
+        [6_000, false],
+      ])
+    })
+
+    it('are not probed at an anycast VIP', () => {
+      const h = toB()
+      h.change({ addresses: h.snapshot.addresses.map((one) => ({ ...one, isAnycast: true })) })
+      open(h, 1)
+      gone(h)
+      expect(sweep(h, 5_000)).toEqual(['1 5000', '1 5000', '1 5000'])
+    })
+
+    it("are reset with the probe's response by the last scan, if the rate limit dropped that response", () => {
+      const ports = Array.from({ length: 400 }, (_, i) => i + 1)
+      const h = new Kind({ ring: Uint16Array.of(B) }, 1_024)
+      for (const port of ports) open(h, port)
+      gone(h)
+      sweep(h, 1_000)
+      const verdicts = ports.map((sourcePort) =>
+        h.send(tcpPacket({ sourcePort, sequence: 1_001, acknowledgement: 6_000, flags: 'A' })),
+      )
+      expect(new Set(verdicts)).toEqual(new Set(['reset 6000', 'drop destination-dead']))
+      expect(sweep(h, 2_000).toSorted()).toEqual(ports.map((port) => `${port} 6000`).toSorted())
     })
 
     it('get no RST if the client has already sent one', () => {
@@ -181,7 +221,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       expect([h.count('clientsAsked'), ...figures(h)]).toEqual([2, 0, 0, 0, 0])
       expect(h.send(tcpPacket({ sourcePort: 1, acknowledgement: 4_000, flags: 'A' }))).toBe('reset 4000')
       // The reset is sent again, since it may have been lost.
-      expect(sweep(h, 2_000)).toEqual(['1 4000', '1 ?'])
+      expect(sweep(h, 2_000)).toEqual(['1 4000'])
       expect([h.count('clientsAsked'), ...figures(h)]).toEqual([2, 2, 1, 0, 1])
     })
 
@@ -226,7 +266,7 @@ export function deadFlowRules(Kind: typeof Harness): void {
       for (const sourcePort of [1, 2])
         h.send(tcpPacket({ sourcePort, sequence: 1_001, acknowledgement: 1, flags: 'A' }))
       gone(h)
-      expect(sweep(h, 5_000)).toEqual(['1 1', '1 1', '1 1', '1 ?'])
+      expect(sweep(h, 5_000)).toEqual(['1 1', '1 ?', '1 1', '1 1'])
       expect(h.send(tcpPacket({ sourcePort: 2, sequence: 1_001, flags: 'A' }))).toBe('ipip c')
     })
 
@@ -237,7 +277,8 @@ export function deadFlowRules(Kind: typeof Harness): void {
       gone(h)
       const heard = new Set<string>()
       const startMs = h.nowMs
-      while (heard.size < flows && h.nowMs < startMs + 10_000) for (const one of sweep(h, 100)) heard.add(one)
+      while (heard.size < flows && h.nowMs < startMs + 10_000)
+        for (const one of sweep(h, 100)) if (!one.endsWith('?')) heard.add(one)
       expect(heard.size).toBe(flows)
       const seconds = (h.nowMs - startMs) / 1_000
       expect(h.count('resetsSent')).toBeLessThanOrEqual(RESETS_PER_SECOND * (seconds + 0.06))
@@ -363,7 +404,9 @@ export function deadFlowRules(Kind: typeof Harness): void {
             const isNews = h.core.dead.waitMs(h.nowMs) === 0
             const told = sweep(h)
             // A client that was told and then heard of more is told again; nobody else ever is.
-            if (isNews) expect(told.toSorted()).toEqual(wanted.toSorted())
+            // The second scan adds a probe to each RST.
+            const withProbes = [...new Set([...wanted, ...wanted.map((text) => `${text.split(' ')[0]} ?`)])]
+            if (isNews) expect([wanted.toSorted(), withProbes.toSorted()]).toContainEqual(told.toSorted())
             else expect(told).toEqual([])
           }
         }),
