@@ -8,7 +8,7 @@ import { uniqueName } from '../lab/labs.ts'
 import { olderDaemon } from '../older-version.ts'
 import { eventually } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
-import { agreed, writeConfig } from './hosts.ts'
+import { untilEligible, writeConfig } from './hosts.ts'
 
 const HOSTS = ['h1', 'h2', 'h3']
 const WORKERS = 4
@@ -93,7 +93,7 @@ it('a node of release 396f6c9a gets connections, and redirects its own', async (
   await lab.killDaemon('h3', 'SIGTERM')
   writeConfig(lab, 'h3', lab.paths('h3').config, { load: { source: 'flows', fullAt: 20 }, policy: { slowStartMs: 0 } })
   await lab.startDaemon('h3', olderDaemon(directory, '396f6c9a'))
-  await agreed(lab, HOSTS)
+  await untilEligible(lab)
   for (const [entry, other] of [
     ['h1', 2],
     ['h3', 0],
