@@ -5,7 +5,7 @@ import { canRunMoto } from '../../lab/cloud/api/moto.ts'
 import type { Move } from '../../lab/cloud/network.ts'
 import { PUBLIC_CLIENT_ADDRESS } from '../../lab/cloud/rules.ts'
 import { ProbeClient, SteadyClient } from '../../lab/load/clients.ts'
-import { STEADY_KINDS } from '../../lab/load/steady.ts'
+import { STEADY_KINDS, type SteadyKind } from '../../lab/load/steady.ts'
 import { CLIENT_ADDRESS_IPV6 } from '../../lab/spec.ts'
 import { uniqueName } from '../lab/labs.ts'
 import { eventually } from '../patience.ts'
@@ -57,24 +57,24 @@ export async function untilMoveRequested(cluster: CloudCluster, index = 0): Prom
 /** Connections of every kind and UDP sessions, from the client through every floating IP to every node. */
 export class Traffic {
   readonly #cluster: CloudCluster
-  readonly #clients: SteadyClient[]
+  readonly #clients: SteadyClient[] = []
   /** Hosts whose connections may be lost. */
   readonly #excused = new Set<string>()
 
-  private constructor(cluster: CloudCluster, nodeIpHosts: readonly string[]) {
-    const { lab, addresses, hosts } = cluster
-    const load = { intervalMs: INTERVAL_MS, bulkBytes: 8_192, openPerSecond: 50, finishMs: PATIENCE_MS }
-    // The ring is a round robin, so twice the number of nodes leaves a margin.
-    const each = 2 * hosts.length * addresses.length
-    const counts = Object.fromEntries(STEADY_KINDS.map((kind) => [kind, each]))
-    const nodeIps = nodeIpHosts.map((host) => lab.host(host).address)
-    const echo = 2 * hosts.length * nodeIps.length
+  private constructor(cluster: CloudCluster) {
     this.#cluster = cluster
-    this.#clients = [
-      new SteadyClient(lab, addresses, { ...load, counts }, 1),
-      ...(echo === 0 ? [] : [new SteadyClient(lab, nodeIps, { ...load, counts: { echo } }, 10_000)]),
-    ]
-    for (const client of this.#clients) onTestFinished(() => client.kill())
+  }
+
+  /** Opens connections of these kinds to every node through every address, and waits until they transfer data. */
+  async #open(addresses: readonly string[], kinds: readonly SteadyKind[], firstId: number): Promise<void> {
+    const { lab, hosts } = this.#cluster
+    // The ring is a round robin, so twice the number of nodes leaves a margin.
+    const counts = Object.fromEntries(kinds.map((kind) => [kind, 2 * hosts.length * addresses.length]))
+    const load = { counts, intervalMs: INTERVAL_MS, bulkBytes: 8_192, openPerSecond: 50, finishMs: PATIENCE_MS }
+    const client = new SteadyClient(lab, addresses, load, firstId)
+    onTestFinished(() => client.kill())
+    this.#clients.push(client)
+    await this.expectFlowing()
   }
 
   /**
@@ -87,9 +87,12 @@ export class Traffic {
       const look = () => countNames(cluster.lab, cluster.lab.host(host).address, 2 * cluster.hosts.length)
       await eventually(`the backend nodes of ${host}`, look, (names) => cluster.hosts.every((name) => name in names))
     }
-    const traffic = new Traffic(cluster, nodeIpHosts)
-    await traffic.expectFlowing()
-    for (const address of [...cluster.addresses, ...nodeIpHosts.map((host) => cluster.lab.host(host).address)]) {
+    const traffic = new Traffic(cluster)
+    const nodeIps = nodeIpHosts.map((host) => cluster.lab.host(host).address)
+    // A node has one ring for all its addresses, so connections to different addresses could take each other's turns.
+    for (const [i, address] of cluster.addresses.entries()) await traffic.#open([address], STEADY_KINDS, 1 + i * 1_000)
+    if (nodeIps.length > 0) await traffic.#open(nodeIps, ['echo'], 10_000)
+    for (const address of [...cluster.addresses, ...nodeIps]) {
       const flows = traffic.#clients.flatMap(({ opened }) => [...opened.values()])
       const backends = new Set(flows.filter((flow) => flow.address === address).map(({ host }) => host))
       expect([...backends].toSorted(), `the nodes that serve ${address}`).toEqual(cluster.hosts)
@@ -104,8 +107,9 @@ export class Traffic {
       .replaceAll(/::ffff:|[[\]]/gu, '')
       .split('\n')
       .map((line) => line.trim().split(/\s+/u).slice(2).join(' '))
-    const expected = [...this.#clients[0]!.opened.values()]
-      .filter((flow) => flow.host === host && flow.kind !== 'udp')
+    const expected = this.#clients
+      .flatMap(({ opened }) => [...opened.values()])
+      .filter((flow) => flow.host === host && flow.kind !== 'udp' && this.#cluster.addresses.includes(flow.address))
       .map(
         ({ address, port }) =>
           `${address}:80 ${address.includes(':') ? CLIENT_ADDRESS_IPV6 : PUBLIC_CLIENT_ADDRESS}:${port}`,
@@ -158,7 +162,7 @@ export class Traffic {
 
   /** Number of datagrams that reached another backend than their session's. Valid after `finish`. */
   strayDatagrams(): number {
-    const ends = [...this.#clients[0]!.ended.values()].filter(({ host }) => !this.#isExcused(host))
+    const ends = this.#clients.flatMap(({ ended }) => [...ended.values()]).filter(({ host }) => !this.#isExcused(host))
     return ends.reduce((sum, { strays = 0 }) => sum + strays, 0)
   }
 
