@@ -194,6 +194,12 @@ export class Lab {
     await this.#signal('daemon', name, this.#state.daemons[this.host(name).name], signalName)
   }
 
+  /** Sends a daemon SIGTERM and waits for its exit. The daemon may be exiting or gone already. */
+  async terminateDaemon(name: string): Promise<void> {
+    const ref = this.#state.daemons[this.host(name).name]
+    if (ref !== undefined && signal(ref, 'SIGTERM')) await this.#waitForExit('daemon', name, ref, 'SIGTERM')
+  }
+
   async killServer(name: string, signalName: NodeJS.Signals = 'SIGKILL'): Promise<void> {
     await this.#signal('server', name, this.#state.servers[this.host(name).name], signalName)
   }
@@ -202,7 +208,10 @@ export class Lab {
     if (ref === undefined || !signal(ref, signalName)) {
       throw new LabError('E_LAB_NODE', `the ${what} on ${name} is not running`, 'see `dpr lab status`')
     }
-    if (signalName !== 'SIGKILL' && signalName !== 'SIGTERM') return
+    if (signalName === 'SIGKILL' || signalName === 'SIGTERM') await this.#waitForExit(what, name, ref, signalName)
+  }
+
+  async #waitForExit(what: string, name: string, ref: ProcessRef, signalName: NodeJS.Signals): Promise<void> {
     const left = await waitForEnd([ref], END_TIMEOUT_MS)
     if (left.length === 0) return
     const remedy = `check ${what === 'daemon' ? this.paths(name).daemonLog : this.paths(name).serverLog}`
@@ -226,7 +235,7 @@ export class Lab {
 
   /** Ends a daemon with TERM, as a supervisor would, unless it is gone already; then starts a new one. */
   async restartDaemon(name: string, wrapper: readonly string[] = []): Promise<void> {
-    if (this.daemonRunning(name)) await this.killDaemon(name, 'SIGTERM')
+    await this.terminateDaemon(name)
     await this.startDaemon(name, wrapper)
   }
 

@@ -226,7 +226,7 @@ export class FaultCluster {
 
   /** Restarts a daemon: SIGTERM, as a supervisor would, unless it is gone already; then a new one. */
   async restartDaemon(host: string): Promise<void> {
-    if (this.lab.daemonRunning(host)) await this.lab.killDaemon(host, 'SIGTERM')
+    await this.lab.terminateDaemon(host)
     await this.startDaemon(host)
   }
 

@@ -19,7 +19,7 @@ async function restartWith(
   start: () => Promise<void> = () => stage.cluster.startDaemon(host),
 ): Promise<void> {
   const { cluster } = stage
-  if (cluster.lab.daemonRunning(host)) await cluster.lab.killDaemon(host, 'SIGTERM')
+  await cluster.lab.terminateDaemon(host)
   cluster.configure(host, changes)
   stage.afterwards(async () => {
     cluster.configure(host, undefined)
@@ -128,7 +128,7 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
       await cluster.lab.killDaemon('h3', 'SIGTERM')
       const disk = await startOnSmallDisk(cluster, 'h3')
       stage.afterwards(async () => {
-        if (cluster.lab.daemonRunning('h3')) await cluster.lab.killDaemon('h3', 'SIGTERM')
+        await cluster.lab.terminateDaemon('h3')
         await disk.remove()
         await cluster.startDaemon('h3')
       })

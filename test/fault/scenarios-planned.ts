@@ -99,7 +99,7 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
       // The spare publishes no address: it only serves.
       cluster.configure(SPARE, { published: [] })
       stage.afterwards(async () => {
-        if (cluster.lab.daemonRunning(SPARE)) await cluster.lab.killDaemon(SPARE, 'SIGTERM')
+        await cluster.lab.terminateDaemon(SPARE)
         cluster.configure(SPARE, undefined)
       })
       // The spare has no supervisor that would start it again: SIGTERM is its end.

@@ -34,7 +34,7 @@ it('nodes of an older release ignore anycast VIPs during a rolling upgrade', asy
   const configs = new Map(HOSTS.map((host) => [host, readFileSync(lab.paths(host).config, 'utf8')]))
   const older = olderDaemon(join(directory, 'older'))
   const upgrade = async (host: string): Promise<void> => {
-    if (lab.daemonRunning(host)) await lab.killDaemon(host, 'SIGTERM')
+    await lab.terminateDaemon(host)
     writeFileSync(lab.paths(host).config, configs.get(host)!)
     await lab.startDaemon(host, SUPERVISED)
   }
