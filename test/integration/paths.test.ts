@@ -13,7 +13,7 @@ import { expectBackends } from './backends.ts'
 import { DropWatch } from './drops.ts'
 import { logLines, sh, untilPath } from './hosts.ts'
 import { NGINX_SERVER, serverFile, sha256, upload } from './nginx.ts'
-import { eventually } from '../patience.ts'
+import { eventually, untilPasses } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
 const directory = temporaryDirectory('paths')
@@ -104,8 +104,9 @@ describe('on one segment', () => {
 
   it('all paths from h1 to h2 fail in one direction: h1 serves locally, and h2 still redirects', async () => {
     const repair = await dropAtSwitch(lab, 'h1', `${toH2} ip daddr 10.1.0.96/27`, `${toH2} ip protocol 4`)
-    const path = await untilPath(lab, 'h1', 'h2', { open: false })
-    expect(path).toMatchObject({ mac: { state: 'down' }, ipip: { state: 'down' } })
+    // The path already closes when mac is down, if ipip has not replied since. Its probes can time out later.
+    const closed = { open: false, mac: { state: 'down' }, ipip: { state: 'down' } }
+    await untilPasses(async () => expect(await pathFrom(lab, 'h1', 'h2')).toMatchObject(closed))
     await served(lab, p1, 'h1')
     await served(lab, p2, 'h1')
     expect(await pathFrom(lab, 'h2', 'h1')).toMatchObject({ mode: 'mac', open: true })
