@@ -34,26 +34,26 @@ const SLOW_UNIT = [
   'test/datapath/rules/rules-ipv6.test.ts',
   // These simulate many members or clients, or generate many random inputs.
   'test/gossip/members/{overlay,virtual-cluster}.test.ts',
-  'test/node/addresses/failover-faults.test.ts',
+  'test/node/features/ownership/vips/failover-faults.test.ts',
   'test/policy/{closed-loop,limit-integrator}.test.ts',
   'test/parsers.test.ts',
   'test/datapath/rules/fuzz.test.ts',
   'test/node/routing/random-changes.test.ts',
   'test/node/routing/scale.test.ts',
-  'test/node/ejection/distinct-clients.test.ts',
+  'test/node/features/health/ejection/distinct-clients.test.ts',
   'test/policy/three-hundred.test.ts',
   'test/datapath/paths/path-prober.test.ts',
-  'test/node/{addresses/claim-verifier,handoff/flow-lookup}.test.ts',
+  'test/node/features/{ownership/vips/claim-verifier,flows/sync/flow-lookup}.test.ts',
   // These open real libp2p connections.
   'test/compliance/libp2p-network.test.ts',
   'test/gossip/links/{key-rotation,loopback}.test.ts',
   // These load a cloud SDK, or start processes that load the whole program.
-  'test/node/dns/providers/cloudflare.test.ts',
+  'test/node/features/ownership/dns/providers/cloudflare.test.ts',
   'test/cli/{bench,called-as,debugger,dpr,init,join,top/terminal}.test.ts',
   // These wait for real timers or child processes.
-  'test/node/{process/exits,log-output}.test.ts',
+  'test/node/{host/process/exits,base/log-output}.test.ts',
   'test/datapath/host/guard.test.ts',
-  'test/node/floating-ips/providers/*.test.ts',
+  'test/node/features/ownership/floating-ips/providers/*.test.ts',
   'test/patience.test.ts',
 ]
 /** Only test/run.ts moves the slow files to the project `slow-unit`, so `vitest --project unit FILE` finds every file. */

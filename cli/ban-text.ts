@@ -1,6 +1,6 @@
 /** Formats the responses of `dpr ban`, `dpr unban` and `dpr bans`. */
-import type { BanJson, BansJson, UnbanJson } from '../node/schema/ban-api.ts'
-import { duration, someOf } from '../node/format.ts'
+import type { BanJson, BansJson, UnbanJson } from '../node/base/schema/ban-api.ts'
+import { duration, someOf } from '../node/base/format.ts'
 import { textTable, type TextColumn } from './tables.ts'
 
 const COLUMNS: readonly TextColumn[] = [

@@ -1,7 +1,7 @@
 /** Deletes the state that belongs to a cluster, which a node would otherwise carry into the next cluster that it joins. */
 import { existsSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
-import { NodeError, errnoOf } from '../node/errors.ts'
+import { NodeError, errnoOf } from '../node/base/errors.ts'
 
 /** Members, the cluster-wide policy, bans, weights and deploys. The node's identity is not among them. */
 const FILES = ['members.json', 'settings.json', 'bans.json', 'weights.json', 'deploy.json', 'deploy-grant.json']

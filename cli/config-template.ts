@@ -1,9 +1,9 @@
 /** Template of the configuration file that `dpr init` writes. It has the commonly used keys, each with a comment. */
-import { WEB_PORTS } from '../node/health/web-check.ts'
-import type { ConfigFile } from '../node/config/keys.ts'
-import { isPlaceholder, withoutPlaceholder } from '../node/config/placeholder.ts'
-import type { OwnService } from '../node/services/service.ts'
-import { serviceTableOf } from '../node/services/table.ts'
+import { WEB_PORTS } from '../node/features/health/checks/web-check.ts'
+import type { ConfigFile } from '../node/base/config/keys.ts'
+import { isPlaceholder, withoutPlaceholder } from '../node/base/config/placeholder.ts'
+import type { OwnService } from '../node/state/services/service.ts'
+import { serviceTableOf } from '../node/state/services/table.ts'
 
 /**
  * Placeholders for `publishedRanges`: the documentation ranges of RFC 5737, which no real network uses. The cluster has

@@ -1,9 +1,9 @@
 /** `dpr node stop --wait-for-dns`: drains the node, and waits until resolvers no longer return its node IPs. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { DnsJson, StatusJson } from '../node/schema/control-api.ts'
-import { controlGet, controlPost } from '../node/api/control-client.ts'
-import { NodeError } from '../node/errors.ts'
-import { duration } from '../node/format.ts'
+import type { DnsJson, StatusJson } from '../node/base/schema/control-api.ts'
+import { controlGet, controlPost } from '../node/interfaces/api/control-client.ts'
+import { NodeError } from '../node/base/errors.ts'
+import { duration } from '../node/base/format.ts'
 
 const POLL_MS = 500
 /** Time allowed for the change, including its distribution to the provider's name servers. */

@@ -4,13 +4,13 @@
  */
 import { existsSync } from 'node:fs'
 import { dirname, join } from 'node:path'
-import { items, type FlagValues } from '../node/config/config.ts'
-import { needsAnchor } from '../node/config/floating-ip-keys.ts'
-import { canonicalIp } from '../node/config/ip.ts'
-import { isPrivateIpv4, parseAddress } from '../node/config/ipv4.ts'
-import type { ConfigFile, FloatingIpSettings } from '../node/config/keys.ts'
-import { configuredFloatingIps, missingKeyFileRemedy } from '../node/doctor/floating-ip-advice.ts'
-import { NodeError } from '../node/errors.ts'
+import { items, type FlagValues } from '../node/base/config/config.ts'
+import { needsAnchor } from '../node/base/config/floating-ip-keys.ts'
+import { canonicalIp } from '../node/base/config/ip.ts'
+import { isPrivateIpv4, parseAddress } from '../node/base/config/ipv4.ts'
+import type { ConfigFile, FloatingIpSettings } from '../node/base/config/keys.ts'
+import { configuredFloatingIps, missingKeyFileRemedy } from '../node/interfaces/doctor/floating-ip-advice.ts'
+import { NodeError } from '../node/base/errors.ts'
 import { readHostNetwork, type HostNetwork } from './host-guesses.ts'
 
 /** The cluster-wide keys, before validation. */

@@ -1,7 +1,7 @@
 /** Renders node tables in a terminal, and defines how each column adapts to a narrow one. */
-import { columnsFor, HOST_COLUMNS, type HostColumn, type HostColumnName } from '../node/hosts/columns.ts'
-import { withStates, type KnownHost } from '../node/hosts/states.ts'
-import type { Paint } from '../node/format.ts'
+import { columnsFor, HOST_COLUMNS, type HostColumn, type HostColumnName } from '../node/interfaces/display/columns.ts'
+import { withStates, type KnownHost } from '../node/interfaces/display/states.ts'
+import type { Paint } from '../node/base/format.ts'
 import { textTable, type TextColumn } from './tables.ts'
 
 /** Minimum width and hiding order of each column. Node, status and load are never hidden. */

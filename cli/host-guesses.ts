@@ -4,9 +4,9 @@
  */
 import { existsSync, readFileSync } from 'node:fs'
 import { hostname, networkInterfaces } from 'node:os'
-import { canonicalIp, ipBlockOf, isIn, parseIpPrefix } from '../node/config/ip.ts'
-import { CONFIG_FILE_DEFAULT } from '../node/config/keys.ts'
-import { splitEndpoint } from '../node/config/values.ts'
+import { canonicalIp, ipBlockOf, isIn, parseIpPrefix } from '../node/base/config/ip.ts'
+import { CONFIG_FILE_DEFAULT } from '../node/base/config/keys.ts'
+import { splitEndpoint } from '../node/base/config/values.ts'
 import { isUnitUsed } from './systemd-unit.ts'
 
 /** Returns the hostname without its domain and without characters that are invalid in a node name. */

@@ -1,14 +1,14 @@
 /**
  * Entry point of `dpr`. Finds the command, and lets oclif parse its flags and run it. An error is printed to stderr as
- * `dpr: E_CODE: problem; remedy`, and its exit code comes from node/error-codes.ts. With `--json`, the error is also
+ * `dpr: E_CODE: problem; remedy`, and its exit code comes from node/base/error-codes.ts. With `--json`, the error is also
  * printed as a line of JSON.
  */
 import { extname } from 'node:path'
 import { inspect } from 'node:util'
 import { Config, Errors, run, settings } from '@oclif/core'
-import { NodeError, errorJson, errorLines, exitCodeOf } from '../node/errors.ts'
-import { escapeInvisible } from '../node/text.ts'
-import { VERSION } from '../node/version.ts'
+import { NodeError, errorJson, errorLines, exitCodeOf } from '../node/base/errors.ts'
+import { escapeInvisible } from '../node/base/text.ts'
+import { VERSION } from '../node/base/version.ts'
 import { typeable } from './called-as.ts'
 import { COMMANDS, TOPICS } from './commands.ts'
 import { resolveRequest, wantsJson } from './request.ts'

@@ -1,9 +1,9 @@
 /** What `dpr init` and `dpr join` share: the keys that describe this host, and the comparison with an existing file. */
-import { loadConfig, valueAt, type Environment, type FlagValues } from '../node/config/config.ts'
-import { KEYS, type ConfigFile } from '../node/config/keys.ts'
-import { withoutPlaceholder } from '../node/config/placeholder.ts'
-import { NodeError, errnoOf } from '../node/errors.ts'
-import { readClusterKeyFile } from '../node/members/cluster-keys.ts'
+import { loadConfig, valueAt, type Environment, type FlagValues } from '../node/base/config/config.ts'
+import { KEYS, type ConfigFile } from '../node/base/config/keys.ts'
+import { withoutPlaceholder } from '../node/base/config/placeholder.ts'
+import { NodeError, errnoOf } from '../node/base/errors.ts'
+import { readClusterKeyFile } from '../node/features/members/cluster-keys.ts'
 import { guessIpv4Address, guessIpv6Address, guessName, guessNodeAddress, type HostNetwork } from './host-guesses.ts'
 
 /**

@@ -1,7 +1,7 @@
 /** Output helpers for all commands: JSON or human-readable responses, colors and streamed lines. */
 import { styleText } from 'node:util'
-import { escapeInvisible } from '../node/text.ts'
-import type { Paint } from '../node/format.ts'
+import { escapeInvisible } from '../node/base/text.ts'
+import type { Paint } from '../node/base/format.ts'
 
 /** Formats a value as indented JSON, with invisible characters escaped. */
 export function jsonText(value: unknown): string {

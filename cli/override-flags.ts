@@ -1,11 +1,11 @@
 /**
- * Flags that override configuration keys, generated from the key definitions in node/config/keys.ts. Flag values stay
+ * Flags that override configuration keys, generated from the key definitions in node/base/config/keys.ts. Flag values stay
  * strings here. The configuration schema validates them, and its errors name the flag.
  */
 import { Flags, type Interfaces } from '@oclif/core'
-import type { FlagValues } from '../node/config/config.ts'
-import type { KeyFlag } from '../node/config/key-notes.ts'
-import { KEYS } from '../node/config/keys.ts'
+import type { FlagValues } from '../node/base/config/config.ts'
+import type { KeyFlag } from '../node/base/config/key-notes.ts'
+import { KEYS } from '../node/base/config/keys.ts'
 
 const HELP_VALUES: Readonly<Record<KeyFlag['kind'], string>> = {
   text: 'VALUE',

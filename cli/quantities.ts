@@ -1,5 +1,5 @@
 /** Parsers for flag values: durations (`500ms`, `1.5min`), fractions (`2%`, `0.02`) and integers (`1000`, `1_000`). */
-import { NodeError } from '../node/errors.ts'
+import { NodeError } from '../node/base/errors.ts'
 
 const UNITS_MS: Readonly<Record<string, number>> = {
   us: 0.001,

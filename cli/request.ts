@@ -2,7 +2,7 @@
  * Classifies a command line before any command is loaded: a command, help, the version, or an unknown command. oclif
  * could find the command itself, but only by loading all of them.
  */
-import { nearest } from '../node/config/did-you-mean.ts'
+import { nearest } from '../node/base/config/did-you-mean.ts'
 
 export type Request =
   | { kind: 'command'; id: string; argv: string[] }

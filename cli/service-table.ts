@@ -1,6 +1,6 @@
 /** Renders the status of services in a terminal, and defines how each column adapts to a narrow one. */
-import type { ServiceNodeJson, ServiceStatusJson } from '../node/schema/cluster-api.ts'
-import type { Paint } from '../node/format.ts'
+import type { ServiceNodeJson, ServiceStatusJson } from '../node/base/schema/cluster-api.ts'
+import type { Paint } from '../node/base/format.ts'
 import {
   healthyCountText,
   nodeColumnsOf,
@@ -11,7 +11,7 @@ import {
   serviceFacts,
   stateText,
   type StatusColumn,
-} from '../node/hosts/service-texts.ts'
+} from '../node/interfaces/display/service-texts.ts'
 import { factTable, textTable, type TextColumn } from './tables.ts'
 
 export type TerminalColumn<Row> = StatusColumn<Row> & TextColumn

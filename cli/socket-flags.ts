@@ -1,6 +1,6 @@
 /** Flags shared by the commands that query the daemon: the control socket path and JSON output. */
 import { Flags } from '@oclif/core'
-import { CONTROL_SOCKET_DEFAULT } from '../node/api/control-client.ts'
+import { CONTROL_SOCKET_DEFAULT } from '../node/interfaces/api/control-client.ts'
 
 /** Flag of the commands that can query either this node or the whole cluster. */
 export const clusterFlag = {

@@ -3,7 +3,7 @@
  * file, so a script would otherwise continue with truncated output.
  */
 import { fstatSync, writeFileSync } from 'node:fs'
-import { NodeError, errnoOf } from '../node/errors.ts'
+import { NodeError, errnoOf } from '../node/base/errors.ts'
 
 /** @param report called at exit if the command succeeded but its output was incomplete */
 export function watchStandardOutput(report: (error: NodeError) => void): void {

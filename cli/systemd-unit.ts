@@ -1,6 +1,6 @@
 /** Finds out from files whether systemd runs the daemon. */
 import { existsSync } from 'node:fs'
-import { CONFIG_FILE_DEFAULT } from '../node/config/keys.ts'
+import { CONFIG_FILE_DEFAULT } from '../node/base/config/keys.ts'
 
 /** Unit directories from systemd.unit(5). Distributions use either /usr/lib or /lib for packaged units. */
 const UNIT_DIRECTORIES = ['/etc/systemd/system', '/usr/lib/systemd/system', '/lib/systemd/system']

@@ -4,8 +4,8 @@
  */
 import { stripVTControlCharacters } from 'node:util'
 import { Errors } from '@oclif/core'
-import { NodeError } from '../node/errors.ts'
-import { nearest } from '../node/config/did-you-mean.ts'
+import { NodeError } from '../node/base/errors.ts'
+import { nearest } from '../node/base/config/did-you-mean.ts'
 
 /** Matches a typographic dash at the start of a flag. Word processors and wikis substitute it for `--`. */
 const TYPOGRAPHIC_FLAG = /^-?[‐‑‒–—―−]+-?/u

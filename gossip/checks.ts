@@ -38,7 +38,7 @@ export function isText(value: unknown, max: number): value is string {
   return typeof value === 'string' && value.length <= max && !/\p{Cc}/u.test(value)
 }
 
-/** Valid node names, as in the configuration (node/config/values.ts). */
+/** Valid node names, as in the configuration (node/base/config/values.ts). */
 export const NODE_NAME = /^[A-Za-z0-9](?:[A-Za-z0-9._-]{0,61}[A-Za-z0-9])?$/u
 
 /**

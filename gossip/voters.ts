@@ -1,4 +1,4 @@
-/** Identifies the members that count toward the majority for VIP failover (node/addresses/majority.ts). */
+/** Identifies the members that count toward the majority for VIP failover (node/features/ownership/vips/majority.ts). */
 import type { MemberRecord } from './types.ts'
 
 /** Configuration key by which a member opts in. Member records carry it in `configured`. */

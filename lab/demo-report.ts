@@ -2,7 +2,7 @@
  * Formats the demo output: the topology diagram, one frame per second, and the final list of claims with their check
  * results. All functions are pure. The caller writes to the terminal.
  */
-import type { PeerJson } from '../node/schema/control-api.ts'
+import type { PeerJson } from '../node/base/schema/control-api.ts'
 import { percentileText, type PoissonSummary } from './load/poisson.ts'
 import type { SteadyClient } from './load/clients.ts'
 import { add, type LoadFailure, type LoadSecond } from './load/report.ts'

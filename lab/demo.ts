@@ -4,7 +4,7 @@
  * Everything shown is measured here, and every claim is checked.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { PeerJson } from '../node/schema/control-api.ts'
+import type { PeerJson } from '../node/base/schema/control-api.ts'
 import { INIT_SECTIONS, onEveryHost, reconfigure } from './bench/balance/init-config.ts'
 import { SLOWDOWN, WORK_MS, WORKERS } from './bench/balance/plan.ts'
 import {

@@ -1,6 +1,6 @@
 /** Checks the list of source folders and what each may import. See "Folders" in docs/architecture.md. */
 import { readdirSync, readFileSync } from 'node:fs'
-import { dirname, join, relative, resolve } from 'node:path'
+import { basename, dirname, join, relative, resolve } from 'node:path'
 import { describe, expect, it } from 'vitest'
 
 const ROOT = resolve(import.meta.dirname, '..')
@@ -50,37 +50,8 @@ const FOLDERS: Readonly<Record<string, readonly string[]>> = {
   'lab/bench': ['charts', 'server', 'harness', 'simulate', 'load'],
 }
 
-/**
- * The folders of node/ from the bottom up; `.` stands for the files at its top. A folder imports only those before it,
- * and that includes types.
- */
-const NODE_LAYERS = {
-  base: ['schema', '.', 'config', 'files', 'process', 'links', 'firewall', 'hosts', 'provider-api'],
-  state: ['services', 'state'],
-  routing: ['routing'],
-  features: [
-    'members',
-    'wireguard',
-    'addresses',
-    'health',
-    'requests',
-    'ejection',
-    'dead-hosts',
-    'handoff',
-    'delivery',
-    'dns',
-    'floating-ips',
-    'bans',
-    'deploy',
-    'affinity',
-    'primary',
-    'kubernetes',
-  ],
-  loop: ['control'],
-  interfaces: ['status', 'api', 'cluster-query', 'console', 'doctor'],
-  daemon: ['daemon'],
-}
-const NODE_ORDER = Object.values(NODE_LAYERS).flat()
+/** The layers of node/ from the bottom up. A file's layer is its first folder. */
+const NODE_LAYERS = ['base', 'host', 'state', 'routing', 'features', 'control', 'interfaces', 'daemon']
 
 /** The files of datapath/ that every folder of node/ may import: interfaces, and the values that pass through them. */
 const DATAPATH_CONTRACT = /^datapath\/(?:(?:datapath|snapshot|counters|host\/plan|paths\/path-states)\.ts$|flows\/)/u
@@ -89,7 +60,7 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'delivery/delivery': ['daemon', 'delivery'],
   'delivery/prober': ['delivery'],
   'delivery/routes': ['delivery'],
-  'delivery/service-slots': ['control', 'primary', 'requests', 'routing'],
+  'delivery/service-slots': ['control', 'requests', 'roles', 'routing'],
   'delivery/translation-table': ['daemon'],
   'host/dry-run': ['doctor'],
   'host/host-context': ['daemon', 'files'],
@@ -107,16 +78,16 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'kernel/udp-tunnels': ['control', 'daemon'],
   'linux/tc': ['doctor'],
   'packet/affinity-hash': ['daemon'],
-  'paths/anycast-beacons': ['addresses', 'daemon'],
+  'paths/anycast-beacons': ['daemon', 'vips'],
   'paths/client-prober': ['daemon'],
-  'paths/host-ping': ['daemon', 'dead-hosts'],
-  'paths/neighbours': ['addresses', 'api', 'daemon', 'dead-hosts', 'handoff'],
+  'paths/host-ping': ['daemon', 'resets'],
+  'paths/neighbours': ['api', 'daemon', 'resets', 'sync', 'vips'],
   'paths/translated-servers': ['daemon'],
   'requests/layout.generated': ['requests'],
   'requests/live-choice': ['requests'],
   'requests/service-counters': ['requests'],
   'requests/request-meter': ['requests'],
-  'tun/hairpin-device': ['health'],
+  'tun/hairpin-device': ['checks'],
   'tun/worker-datapath': ['daemon'],
 }
 
@@ -162,9 +133,8 @@ function folderOf(path: string): string | undefined {
   return Object.keys(FOLDERS).find((folder) => path.startsWith(`${folder}/`))
 }
 
-function nodeFolderOf(path: string): string {
-  const [, folder, file] = path.split('/')
-  return file === undefined ? '.' : folder!
+function layerOf(path: string): number {
+  return NODE_LAYERS.indexOf(path.split('/')[1]!)
 }
 
 describe('folders', () => {
@@ -189,11 +159,9 @@ describe('folders', () => {
         .filter((entry) => entry.isDirectory())
         .map(({ name }) => `${room}/${name}`)
         // One folder holds a script of earlier manuals.
-        .filter((folder) => readdirSync(join(ROOT, folder)).some((name) => name.endsWith('.ts'))),
+        .filter((folder) => filesOf(folder).length > 0),
     )
-    expect(found.toSorted()).toEqual(
-      [...Object.keys(FOLDERS), ...NODE_ORDER.flatMap((name) => (name === '.' ? [] : `node/${name}`))].toSorted(),
-    )
+    expect(found.toSorted()).toEqual([...Object.keys(FOLDERS), ...NODE_LAYERS.map((name) => `node/${name}`)].toSorted())
   })
 
   it('folders have no import cycles', () => {
@@ -235,10 +203,10 @@ const VIP_OWNER_PARTS = /^import \{[^}]*\b(outranks|ClaimIndex|Announcers)\b/m
 const WORKS_OUT_VIP_OWNERS = [
   'node/state/vip-owners.ts',
   'node/state/claims.ts',
-  'node/addresses/own-claims.ts',
-  'node/addresses/failover.ts',
-  'node/floating-ips/claim.ts',
-  'node/floating-ips/floating-ips.ts',
+  'node/features/ownership/vips/own-claims.ts',
+  'node/features/ownership/vips/failover.ts',
+  'node/features/ownership/floating-ips/claim.ts',
+  'node/features/ownership/floating-ips/floating-ips.ts',
   'node/state/cluster-state-builder.ts',
 ]
 /** Claims and routes as records have them; anybody else reads the rows of the picture. */
@@ -246,9 +214,9 @@ const RECORDED_CLAIMS = /\brecord\.(announces|anycast)\b/
 const READS_RECORDED_CLAIMS = [
   ...WORKS_OUT_VIP_OWNERS,
   // Status shows what each member says of itself, as it is.
-  'node/status/status.ts',
+  'node/interfaces/status/status.ts',
   // Pulls begin with the flows of whoever ever had the address.
-  'node/handoff/pull-tracker.ts',
+  'node/features/flows/sync/pull-tracker.ts',
 ]
 
 describe('VIP ownership', () => {
@@ -287,10 +255,26 @@ describe('top-level folders', () => {
       .flatMap(importsOf)
       .filter(({ to }) => roomOf(to) === 'node')
     expect(imports.filter(({ typeOnly }) => typeOnly).length).toBeGreaterThan(100)
-    const upward = imports.filter(
-      ({ from, to }) => NODE_ORDER.indexOf(nodeFolderOf(to)) > NODE_ORDER.indexOf(nodeFolderOf(from)),
-    )
+    const upward = imports.filter(({ from, to }) => layerOf(to) > layerOf(from))
     expect(upward.map(({ from, to }) => `${from} imports ${to}`)).toEqual([])
+  })
+
+  it('every file of node/ is in a layer', () => {
+    expect(filesOf('node').filter((file) => layerOf(file) < 0)).toEqual([])
+  })
+
+  it('sibling folders of node/ have no import cycles, types included', () => {
+    const between = filesOf('node')
+      .flatMap(importsOf)
+      .filter(({ to }) => roomOf(to) === 'node')
+      .flatMap(({ from, to }) => {
+        const [a, b] = [dirname(from).split('/'), dirname(to).split('/')]
+        const depth = a.findIndex((name, i) => name !== b[i]) + 1
+        if (depth === 0 || depth > b.length) return []
+        return { from: join(...a.slice(0, depth)), to: join(...b.slice(0, depth)), typeOnly: false, dynamic: false }
+      })
+    expect(between.length).toBeGreaterThan(100)
+    expect(circles(between)).toEqual({})
   })
 
   it('node/ imports only the listed files of datapath/', () => {
@@ -298,7 +282,7 @@ describe('top-level folders', () => {
       .flatMap(importsOf)
       .filter(({ to }) => roomOf(to) === 'datapath' && !DATAPATH_CONTRACT.test(to))
     const users = [...Map.groupBy(imports, ({ to }) => to.slice('datapath/'.length, -'.ts'.length))].map(
-      ([file, some]) => [file, [...new Set(some.map(({ from }) => nodeFolderOf(from)))].toSorted()],
+      ([file, some]) => [file, [...new Set(some.map(({ from }) => basename(dirname(from))))].toSorted()],
     )
     expect(Object.fromEntries(users)).toEqual(DATAPATH_USERS)
   })

@@ -25,36 +25,41 @@ import { sipKey } from '../system/siphash.ts'
 import { packValue } from '../gossip/members/bounded-msgpack.ts'
 import { icmpError, ipipPacket, tcpPacket } from '../lab/harness/packets.ts'
 import { mulberry32 } from '../lab/load/load.ts'
-import { readReleased, TOPIC_RELEASE } from '../node/addresses/failover-runner.ts'
-import { encodeClients, HELD_CLIENTS_MAX, readClients, TOPIC_HELD } from '../node/affinity/messages.ts'
-import { FLOWS_PARAMS, followSeconds, flowsRequest, traceRequest } from '../node/api/flow-request.ts'
-import { BUCKETS } from '../node/bans/ban-list.ts'
-import * as bans from '../node/bans/ban-messages.ts'
-import * as deploy from '../node/deploy/messages.ts'
-import { PEERS_MAX, readPathTestResponse, TOPIC_PATH_TEST } from '../node/doctor/path-test-messages.ts'
-import { TOPIC_HANDSHAKE } from '../node/ejection/diagnosis.ts'
-import { decodePorts, encodePorts } from '../node/kubernetes/port-reports.ts'
-import { decodeEnded, encodeEnded, MESSAGE_FLOWS_MAX } from '../node/handoff/flow-end-notifier.ts'
+import { readReleased, TOPIC_RELEASE } from '../node/features/ownership/vips/failover-runner.ts'
+import { encodeClients, HELD_CLIENTS_MAX, readClients, TOPIC_HELD } from '../node/features/flows/affinity/messages.ts'
+import { FLOWS_PARAMS, followSeconds, flowsRequest, traceRequest } from '../node/interfaces/api/flow-request.ts'
+import { BUCKETS } from '../node/features/access/ban-list.ts'
+import * as bans from '../node/features/access/ban-messages.ts'
+import * as deploy from '../node/features/maintenance/deploy/messages.ts'
+import { PEERS_MAX, readPathTestResponse, TOPIC_PATH_TEST } from '../node/interfaces/doctor/path-test-messages.ts'
+import { TOPIC_HANDSHAKE } from '../node/features/health/ejection/diagnosis.ts'
+import { decodePorts, encodePorts } from '../node/features/kubernetes/port-reports.ts'
+import { decodeEnded, encodeEnded, MESSAGE_FLOWS_MAX } from '../node/features/flows/sync/flow-end-notifier.ts'
 import {
   acceptedFlows,
   decodePage,
   decodePullRequest,
   encodePage,
   encodePullRequest,
-} from '../node/handoff/flow-messages.ts'
-import { decodeFlowsAnswer, decodeFlows, encodeFlows, LOOKUP_FLOWS_MAX } from '../node/handoff/flow-lookup.ts'
-import { parseIpBlock } from '../node/config/ip.ts'
-import { readPolicyState } from '../node/members/cluster-policy.ts'
-import { readObservedAddress } from '../node/members/reached-at.ts'
-import { filterDatagrams } from '../node/members/mdns.ts'
-import { MdnsRecords } from '../node/members/mdns-records.ts'
-import { changedPolicy, policyBytes, policyFrom, type PolicyValue } from '../node/members/policy-setting.ts'
+} from '../node/features/flows/sync/flow-messages.ts'
+import {
+  decodeFlowsAnswer,
+  decodeFlows,
+  encodeFlows,
+  LOOKUP_FLOWS_MAX,
+} from '../node/features/flows/sync/flow-lookup.ts'
+import { parseIpBlock } from '../node/base/config/ip.ts'
+import { readPolicyState } from '../node/features/members/cluster-policy.ts'
+import { readObservedAddress } from '../node/features/members/reached-at.ts'
+import { filterDatagrams } from '../node/features/members/mdns.ts'
+import { MdnsRecords } from '../node/features/members/mdns-records.ts'
+import { changedPolicy, policyBytes, policyFrom, type PolicyValue } from '../node/features/members/policy-setting.ts'
 
-import { addressesIn, queryFor, readReply, sign } from '../node/dns/providers/dns-messages.ts'
-import { KEY as NAMES_KEY, plainReply, signedReply } from './node/dns/providers/replies.ts'
-import { hostJson } from '../node/cluster-query/responder.ts'
-import * as clusterQuery from '../node/cluster-query/messages.ts'
-import { status } from './node/api/control-fixtures.ts'
+import { addressesIn, queryFor, readReply, sign } from '../node/features/ownership/dns/providers/dns-messages.ts'
+import { KEY as NAMES_KEY, plainReply, signedReply } from './node/features/ownership/dns/providers/replies.ts'
+import { hostJson } from '../node/interfaces/cluster-query/responder.ts'
+import * as clusterQuery from '../node/interfaces/cluster-query/messages.ts'
+import { status } from './node/interfaces/api/control-fixtures.ts'
 
 const SEED = Number(process.env['FUZZ_SEED'] ?? 20_261)
 const COUNT = Number(process.env['FUZZ_COUNT'] ?? 5_000)

@@ -7,11 +7,11 @@ import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { COMMANDS } from '../cli/commands.ts'
 import { TABLE_BENCHES } from '../lab/bench/benches.ts'
-import * as LABEL_TABLES from '../node/api/metric-values.ts'
-import { METRICS } from '../node/api/metrics-table.ts'
-import { KEYS } from '../node/config/keys.ts'
-import { ERROR_CODES } from '../node/error-codes.ts'
-import { EVENT_TYPES } from '../node/event-log.ts'
+import * as LABEL_TABLES from '../node/interfaces/api/metric-values.ts'
+import { METRICS } from '../node/interfaces/api/metrics-table.ts'
+import { KEYS } from '../node/base/config/keys.ts'
+import { ERROR_CODES } from '../node/base/error-codes.ts'
+import { EVENT_TYPES } from '../node/base/event-log.ts'
 
 const ROOT = join(import.meta.dirname, '..')
 const textOf = (file: string): string => readFileSync(join(ROOT, file), 'utf8')
@@ -41,7 +41,7 @@ const CURRENT: Record<string, () => readonly string[] | Promise<string[]>> = {
   exitCodes: () => Object.entries(ERROR_CODES).map(([code, { exitCode }]) => `${code} ${exitCode}`),
   routes: () => matchesIn('node/**/*.ts', /'(\/v1\/[\w/-]+|\/metrics)'/gu),
   variables: () => matchesIn('{node,cli}/**/*.ts', /\b(DPR_[A-Z_]+)\b/gu),
-  jsonFields: () => matchesIn('node/schema/*-api.ts', /(?<=^[^*\n]*)\b(\w+)\??: /gmu),
+  jsonFields: () => matchesIn('node/base/schema/*-api.ts', /(?<=^[^*\n]*)\b(\w+)\??: /gmu),
 }
 
 test.each(Object.keys(CURRENT))('all released %s still exist', async (kind) => {

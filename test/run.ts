@@ -38,7 +38,7 @@ interface TestFile {
 
 const QUICK: readonly Part[] = [
   { name: 'types', command: ['tsc', '--noEmit'] },
-  { name: 'console-types', command: ['tsc', '--noEmit', '-p', 'node/console/page'] },
+  { name: 'console-types', command: ['tsc', '--noEmit', '-p', 'node/interfaces/console/page'] },
   { name: 'lint', command: ['oxlint', '--type-aware'] },
   { name: 'unit', projects: ['unit'], long: false },
   { name: 'cluster', projects: ['cluster'], long: false },

@@ -1,7 +1,7 @@
 /** `dpr ban`: bans clients from all services on all nodes. */
 import { Args, Command, Flags } from '@oclif/core'
-import { BAN_MS_DEFAULT, type BansJson } from '../../node/schema/ban-api.ts'
-import { controlPost } from '../../node/api/control-client.ts'
+import { BAN_MS_DEFAULT, type BansJson } from '../../node/base/schema/ban-api.ts'
+import { controlPost } from '../../node/interfaces/api/control-client.ts'
 import { renderBanned } from '../ban-text.ts'
 import { responseText } from '../output.ts'
 import { milliseconds } from '../quantities.ts'

@@ -1,7 +1,7 @@
 /** `dpr bans`: lists the cluster's bans as this node has them. */
 import { Args, Command } from '@oclif/core'
-import type { BansJson } from '../../node/schema/ban-api.ts'
-import { controlGet } from '../../node/api/control-client.ts'
+import type { BansJson } from '../../node/base/schema/ban-api.ts'
+import { controlGet } from '../../node/interfaces/api/control-client.ts'
 import { renderBans } from '../ban-text.ts'
 import { responseText } from '../output.ts'
 import { socketFlags } from '../socket-flags.ts'

@@ -1,7 +1,7 @@
 /** `dpr console`: prints the URL of this node's web console. */
 import { Command } from '@oclif/core'
-import type { ConsoleAddressJson } from '../../node/schema/cluster-api.ts'
-import { controlGet } from '../../node/api/control-client.ts'
+import type { ConsoleAddressJson } from '../../node/base/schema/cluster-api.ts'
+import { controlGet } from '../../node/interfaces/api/control-client.ts'
 import { responseText } from '../output.ts'
 import { socketFlags } from '../socket-flags.ts'
 

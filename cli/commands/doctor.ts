@@ -1,11 +1,11 @@
 /** `dpr doctor`: checks the host for missing requirements and conflicts, or the paths between nodes, and suggests fixes. */
 import { Command, Flags } from '@oclif/core'
-import { CONTROL_SOCKET_DEFAULT, controlPost } from '../../node/api/control-client.ts'
-import { PATH_TEST_MS_MAX } from '../../node/schema/cluster-api.ts'
-import { NodeError } from '../../node/errors.ts'
-import type { Paint } from '../../node/format.ts'
+import { CONTROL_SOCKET_DEFAULT, controlPost } from '../../node/interfaces/api/control-client.ts'
+import { PATH_TEST_MS_MAX } from '../../node/base/schema/cluster-api.ts'
+import { NodeError } from '../../node/base/errors.ts'
+import type { Paint } from '../../node/base/format.ts'
 import { jsonText, paint, responseText } from '../output.ts'
-import type { Finding } from '../../node/doctor/check.ts'
+import type { Finding } from '../../node/interfaces/doctor/check.ts'
 
 export default class Doctor extends Command {
   static override summary = 'Check this host for missing requirements and conflicts, and suggest fixes.'
@@ -34,7 +34,7 @@ export default class Doctor extends Command {
   override async run(): Promise<void> {
     const { flags } = await this.parse(Doctor)
     if (flags.cluster) return this.#testPaths(flags.socket, flags.json)
-    const { examineHost } = await import('../../node/doctor/doctor.ts')
+    const { examineHost } = await import('../../node/interfaces/doctor/doctor.ts')
     const findings = await examineHost(flags.config, process.env)
     this.log(flags.json ? jsonText(findings) : renderFindings(findings, paint))
     failIfUnfit(findings)

@@ -10,16 +10,16 @@ import { existsSync, rmSync } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Args, Command, Flags } from '@oclif/core'
-import { CONTROL_SOCKET, controlGet } from '../../node/api/control-client.ts'
-import { configFileOf, parseConfig, type FlagValues } from '../../node/config/config.ts'
-import type { ConfigFile } from '../../node/config/keys.ts'
-import { NodeError, errnoOf } from '../../node/errors.ts'
-import { duration, someOf } from '../../node/format.ts'
-import { readClusterKeyFile } from '../../node/members/cluster-keys.ts'
-import { acquireSingleInstance, isInstanceAlive, type SingleInstance } from '../../node/process/single-instance.ts'
-import type { PeerJson, StatusJson } from '../../node/schema/control-api.ts'
-import { serviceTableOf } from '../../node/services/table.ts'
-import { escapeInvisible } from '../../node/text.ts'
+import { CONTROL_SOCKET, controlGet } from '../../node/interfaces/api/control-client.ts'
+import { configFileOf, parseConfig, type FlagValues } from '../../node/base/config/config.ts'
+import type { ConfigFile } from '../../node/base/config/keys.ts'
+import { NodeError, errnoOf } from '../../node/base/errors.ts'
+import { duration, someOf } from '../../node/base/format.ts'
+import { readClusterKeyFile } from '../../node/features/members/cluster-keys.ts'
+import { acquireSingleInstance, isInstanceAlive, type SingleInstance } from '../../node/host/process/single-instance.ts'
+import type { PeerJson, StatusJson } from '../../node/base/schema/control-api.ts'
+import { serviceTableOf } from '../../node/state/services/table.ts'
+import { escapeInvisible } from '../../node/base/text.ts'
 import { deleteClusterFiles } from '../cluster-files.ts'
 import { floatingIpNotes, PROVIDER_HOST_FLAGS } from '../floating-ip-setup.ts'
 import { startDaemon, type StartedDaemon } from '../join/daemon-start.ts'
@@ -51,7 +51,7 @@ const HOST_FLAGS = new Set([
 ])
 const LEAVE = 'nothing was changed; to leave that cluster, run dpr node remove, then dpr join again'
 
-const joining = () => import('../../node/members/joining.ts')
+const joining = () => import('../../node/features/members/joining.ts')
 
 export default class Join extends Command {
   static override summary = 'Add this host to a cluster, with a token from dpr token.'
@@ -198,7 +198,7 @@ export default class Join extends Command {
 
   /** Runs the doctor's checks. After a problem, removes the files of this run, so that other flags can be tried. */
   async #examine(configFile: string, written: readonly string[]): Promise<void> {
-    const { examineHost } = await import('../../node/doctor/doctor.ts')
+    const { examineHost } = await import('../../node/interfaces/doctor/doctor.ts')
     const findings = await examineHost(configFile, process.env)
     const notable = findings.filter(({ status }) => status !== 'ok')
     this.log(notable.length === 0 ? 'dpr doctor: all checks passed' : renderFindings(notable, paint))

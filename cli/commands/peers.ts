@@ -1,9 +1,9 @@
 /** `dpr peers`: lists the cluster's nodes as this node sees them. */
 import { Command, Flags } from '@oclif/core'
-import type { PeerJson } from '../../node/schema/control-api.ts'
-import { controlGet } from '../../node/api/control-client.ts'
-import type { HostColumnName } from '../../node/hosts/columns.ts'
-import type { Paint } from '../../node/format.ts'
+import type { PeerJson } from '../../node/base/schema/control-api.ts'
+import { controlGet } from '../../node/interfaces/api/control-client.ts'
+import type { HostColumnName } from '../../node/interfaces/display/columns.ts'
+import type { Paint } from '../../node/base/format.ts'
 import { hostTable } from '../host-columns.ts'
 import { responseText, paint } from '../output.ts'
 import { socketFlags } from '../socket-flags.ts'

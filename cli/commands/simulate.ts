@@ -3,8 +3,8 @@ import { accessSync, constants, statSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { Command, Flags } from '@oclif/core'
 import type { SimulationSpec } from '../../lab/simulate/spec.ts'
-import { POLICY_NAMES } from '../../node/config/keys.ts'
-import { NodeError } from '../../node/errors.ts'
+import { POLICY_NAMES } from '../../node/base/config/keys.ts'
+import { NodeError } from '../../node/base/errors.ts'
 import { milliseconds, namesOf, share, wholeNumber } from '../quantities.ts'
 
 const NETWORKS = ['streams', 'datagrams'] as const satisfies readonly SimulationSpec['network'][]
@@ -82,7 +82,7 @@ export default class Simulate extends Command {
     // Load the charting package first. If the package is not installed, the command then fails before the simulation
     // instead of after it.
     const clusterStates = flags.plot === undefined ? undefined : await import('../../lab/simulate/plot.ts')
-    const { writeFileAtomic } = await import('../../node/files/atomic-file.ts')
+    const { writeFileAtomic } = await import('../../node/host/files/atomic-file.ts')
     const { simulate } = await import('../../lab/simulate/simulate.ts')
     const { renderSimulation } = await import('../render-simulation.ts')
 

@@ -1,6 +1,6 @@
 /** `dpr status`: shows the state of this node or the whole cluster. */
 import { Command } from '@oclif/core'
-import type { ClusterJson } from '../../node/schema/cluster-api.ts'
+import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import type {
   StatusJson,
   AddressJson,
@@ -8,17 +8,17 @@ import type {
   EncryptionJson,
   KeyJson,
   PathJson,
-} from '../../node/schema/control-api.ts'
-import { controlGet } from '../../node/api/control-client.ts'
-import { pathText } from '../../node/status/path-report.ts'
-import { announcing, announcingText } from '../../node/hosts/announcing.ts'
-import { serviceGroups } from '../../node/hosts/node-services.ts'
-import { requestFacts } from '../../node/hosts/requests.ts'
-import { activeText, isPassive } from '../../node/hosts/roles.ts'
-import { selectionText } from '../../node/hosts/service-texts.ts'
-import { kubernetesNames } from '../../node/hosts/services.ts'
-import { VERSION } from '../../node/version.ts'
-import { duration, someOf, volume, type Paint } from '../../node/format.ts'
+} from '../../node/base/schema/control-api.ts'
+import { controlGet } from '../../node/interfaces/api/control-client.ts'
+import { pathText } from '../../node/interfaces/status/path-report.ts'
+import { announcing, announcingText } from '../../node/interfaces/display/announcing.ts'
+import { serviceGroups } from '../../node/interfaces/display/node-services.ts'
+import { requestFacts } from '../../node/interfaces/display/requests.ts'
+import { activeText, isPassive } from '../../node/base/role-texts.ts'
+import { selectionText } from '../../node/interfaces/display/service-texts.ts'
+import { kubernetesNames } from '../../node/interfaces/display/services.ts'
+import { VERSION } from '../../node/base/version.ts'
+import { duration, someOf, volume, type Paint } from '../../node/base/format.ts'
 import { responseText, paint } from '../output.ts'
 import { clusterTable, dnsRows } from '../cluster-table.ts'
 import { clusterFlag, socketFlags } from '../socket-flags.ts'

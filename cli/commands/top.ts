@@ -1,6 +1,6 @@
 /** `dpr top`: a live terminal view of the cluster, updated every second. */
 import { Command, Flags } from '@oclif/core'
-import { NodeError } from '../../node/errors.ts'
+import { NodeError } from '../../node/base/errors.ts'
 import { jsonText } from '../output.ts'
 import { socketFlags } from '../socket-flags.ts'
 import { terminalWidth } from '../tables.ts'

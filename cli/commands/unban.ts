@@ -1,8 +1,8 @@
 /** `dpr unban`: lifts bans on all nodes. */
 import { Args, Command, Flags } from '@oclif/core'
-import type { UnbanJson } from '../../node/schema/ban-api.ts'
-import { controlPost } from '../../node/api/control-client.ts'
-import { NodeError } from '../../node/errors.ts'
+import type { UnbanJson } from '../../node/base/schema/ban-api.ts'
+import { controlPost } from '../../node/interfaces/api/control-client.ts'
+import { NodeError } from '../../node/base/errors.ts'
 import { renderUnbanned } from '../ban-text.ts'
 import { responseText } from '../output.ts'
 import { socketFlags } from '../socket-flags.ts'

@@ -3,9 +3,9 @@ import { execFile, spawn } from 'node:child_process'
 import { closeSync, constants, fstatSync, openSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
-import { NodeError } from '../../node/errors.ts'
-import { makeDirectory } from '../../node/files/directory.ts'
-import { isInstanceAlive } from '../../node/process/single-instance.ts'
+import { NodeError } from '../../node/base/errors.ts'
+import { makeDirectory } from '../../node/host/files/directory.ts'
+import { isInstanceAlive } from '../../node/host/process/single-instance.ts'
 import { isUnitEnabled, isUnitUsed } from '../systemd-unit.ts'
 
 export interface StartedDaemon {

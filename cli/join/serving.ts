@@ -1,6 +1,6 @@
 /** Decides from a daemon's status whether a joining node serves. Pure. */
-import type { Problem } from '../../node/errors.ts'
-import type { PathJson, PeerJson, StatusJson } from '../../node/schema/control-api.ts'
+import type { Problem } from '../../node/base/errors.ts'
+import type { PathJson, PeerJson, StatusJson } from '../../node/base/schema/control-api.ts'
 
 export interface NodeView {
   status: Pick<StatusJson, 'id' | 'steering' | 'allowed' | 'checks'> & {

@@ -2,8 +2,8 @@
  * Selects the settings that a joining node takes from the cluster. Programs, credentials and everything that describes
  * one host stay behind. Both `dpr token` and `dpr join` apply this selection, so no token can install a program. Pure.
  */
-import { valueAt } from '../../node/config/config.ts'
-import { KEYS, type ConfigFile } from '../../node/config/keys.ts'
+import { valueAt } from '../../node/base/config/config.ts'
+import { KEYS, type ConfigFile } from '../../node/base/config/keys.ts'
 
 type Tree = Record<string, unknown>
 type ServiceEntry = ConfigFile['services'][number]

@@ -2,8 +2,8 @@
 import { createReadStream } from 'node:fs'
 import { createInterface } from 'node:readline'
 import { Writable, type Readable } from 'node:stream'
-import { NodeError, errnoOf } from '../../node/errors.ts'
-import { decodeText } from '../../node/text.ts'
+import { NodeError, errnoOf } from '../../node/base/errors.ts'
+import { decodeText } from '../../node/base/text.ts'
 import { hasWholeToken, TOKEN_BYTES_MAX } from './token.ts'
 
 const VARIABLE = 'DPR_TOKEN'

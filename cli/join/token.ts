@@ -8,7 +8,7 @@
 import { createHash } from 'node:crypto'
 import { deflateRawSync, inflateRawSync } from 'node:zlib'
 import { z } from 'zod'
-import { NodeError } from '../../node/errors.ts'
+import { NodeError } from '../../node/base/errors.ts'
 
 const VERSION = 1
 const CHECKSUM_DIGITS = 8

@@ -1,5 +1,5 @@
 /** Draws a node's load history as a small text chart. Does no I/O. */
-import type { HistoryJson } from '../../node/schema/cluster-api.ts'
+import type { HistoryJson } from '../../node/base/schema/cluster-api.ts'
 import { padded, type ScreenLine } from './lines.ts'
 
 const EIGHTHS = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█']

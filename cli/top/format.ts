@@ -1,7 +1,7 @@
 /** Compact formatting of VIP owners, times and events for `dpr top`. Does no I/O. */
-import type { MergedEventJson } from '../../node/schema/cluster-api.ts'
-import type { AddressJson } from '../../node/schema/control-api.ts'
-import { announcing } from '../../node/hosts/announcing.ts'
+import type { MergedEventJson } from '../../node/base/schema/cluster-api.ts'
+import type { AddressJson } from '../../node/base/schema/control-api.ts'
+import { announcing } from '../../node/interfaces/display/announcing.ts'
 import type { Span } from './lines.ts'
 
 export function vipOwnerSpan(address: AddressJson): Span {

@@ -9,10 +9,10 @@ import {
   MAIN_COLUMNS,
   type HostColumn,
   type HostColumnName,
-} from '../../node/hosts/columns.ts'
-import { eventSummariesOf } from '../../node/hosts/event-summaries.ts'
-import { isGone, statesText, withStates, type HostWithStates } from '../../node/hosts/states.ts'
-import { problems, problemText } from '../../node/hosts/problems.ts'
+} from '../../node/interfaces/display/columns.ts'
+import { eventSummariesOf } from '../../node/interfaces/display/event-summaries.ts'
+import { isGone, statesText, withStates, type HostWithStates } from '../../node/interfaces/display/states.ts'
+import { problems, problemText } from '../../node/interfaces/display/problems.ts'
 import { terminalColumn } from '../host-columns.ts'
 import { cutLine, flowing, padded, table, type ScreenLine, type LineColumn, type Span } from './lines.ts'
 import { servicePanelLines } from './services.ts'

@@ -1,6 +1,6 @@
 /** Key handling of `dpr top`: maps a key press to the next state and an optional side effect. Does no I/O. */
-import { SORT_KEYS } from '../../node/api/flow-request.ts'
-import { columnsFor } from '../../node/hosts/columns.ts'
+import { SORT_KEYS } from '../../node/interfaces/api/flow-request.ts'
+import { columnsFor } from '../../node/interfaces/display/columns.ts'
 import { lettersOf } from './lines.ts'
 import { flowOfRow } from './pages.ts'
 import { viewOf } from './screen.ts'

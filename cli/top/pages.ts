@@ -2,14 +2,14 @@
  * Renders the secondary pages of `dpr top`: node details, services, flow list, flow trace, events, VIPs, warnings and help. Does
  * no I/O.
  */
-import { announcing, announcingText } from '../../node/hosts/announcing.ts'
-import { labelsText } from '../../node/hosts/columns.ts'
-import { hostServiceGroups } from '../../node/hosts/node-services.ts'
-import { newPerSecond, sentText } from '../../node/hosts/stats.ts'
-import { hostRequestFacts, loadSourceText } from '../../node/hosts/requests.ts'
-import { withStates, type HostWithStates } from '../../node/hosts/states.ts'
-import { problems, problemText } from '../../node/hosts/problems.ts'
-import { shortCount, duration, activeConnectionsText } from '../../node/format.ts'
+import { announcing, announcingText } from '../../node/interfaces/display/announcing.ts'
+import { labelsText } from '../../node/interfaces/display/columns.ts'
+import { hostServiceGroups } from '../../node/interfaces/display/node-services.ts'
+import { newPerSecond, sentText } from '../../node/interfaces/display/stats.ts'
+import { hostRequestFacts, loadSourceText } from '../../node/interfaces/display/requests.ts'
+import { withStates, type HostWithStates } from '../../node/interfaces/display/states.ts'
+import { problems, problemText } from '../../node/interfaces/display/problems.ts'
+import { shortCount, duration, activeConnectionsText } from '../../node/base/format.ts'
 import { loadChart } from './chart.ts'
 import { factLines, table, wrapped, type Fact, type ScreenLine, type LineColumn } from './lines.ts'
 import { hostsSheet } from './hosts.ts'

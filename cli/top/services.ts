@@ -1,5 +1,5 @@
 /** The services in `dpr top`: the panel on the main page, the service list and the details of a service. Does no I/O. */
-import type { ClusterJson } from '../../node/schema/cluster-api.ts'
+import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import {
   healthyCountText,
   nodesWorstFirst,
@@ -8,8 +8,8 @@ import {
   serviceFacts,
   serviceSearchText,
   stateText,
-} from '../../node/hosts/service-texts.ts'
-import { serviceStatuses } from '../../node/hosts/services.ts'
+} from '../../node/interfaces/display/service-texts.ts'
+import { serviceStatuses } from '../../node/interfaces/display/services.ts'
 import { SERVICE_TABLE, serviceNodeTable, type TerminalColumn } from '../service-table.ts'
 import { factLines, flowing, table, type ScreenLine, type ScreenTable } from './lines.ts'
 import { MARK_WIDTH, type Sheet } from './sheet.ts'

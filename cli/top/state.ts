@@ -7,10 +7,10 @@ import type {
   MergedEventJson,
   HistoryJson,
   LiveJson,
-} from '../../node/schema/cluster-api.ts'
-import type { SortKey } from '../../node/api/flow-request.ts'
-import { MAIN_COLUMNS } from '../../node/hosts/columns.ts'
-import { unpackServices } from '../../node/hosts/packed-services.ts'
+} from '../../node/base/schema/cluster-api.ts'
+import type { SortKey } from '../../node/interfaces/api/flow-request.ts'
+import { MAIN_COLUMNS } from '../../node/interfaces/display/columns.ts'
+import { unpackServices } from '../../node/interfaces/display/packed-services.ts'
 
 export interface TopData {
   cluster: ClusterJson

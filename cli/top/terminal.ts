@@ -6,7 +6,7 @@ import { constants } from 'node:os'
 import { styleText } from 'node:util'
 import { render, Text, useApp, useInput, type Key as InkKey } from 'ink'
 import { createElement, useEffect, type ReactNode } from 'react'
-import { escapeInvisible } from '../../node/text.ts'
+import { escapeInvisible } from '../../node/base/text.ts'
 import type { PressedKey } from './keys.ts'
 import { lettersOf, type ScreenLine, type Span, type Style } from './lines.ts'
 

@@ -1,4 +1,4 @@
-/** The formats in which flows pass between the datapath and flow handoff (node/handoff). */
+/** The formats in which flows pass between the datapath and flow handoff (node/features/flows/sync). */
 
 /**
  * Words per connection ID in a flow handoff: two for the ID's hash and one for its length (0 if there is no ID). All

@@ -1,6 +1,6 @@
 /**
  * Writes DPR's nftables tables and skips writes that would change nothing. Each write spawns nft and increments the
- * host's ruleset generation, which triggers the firewall watchers (node/firewall).
+ * host's ruleset generation, which triggers the firewall watchers (node/host/firewall).
  *
  * The generation increases by one with every ruleset change. If another program has changed the ruleset, it may have
  * modified DPR's tables, so all of them are written again.

@@ -3,12 +3,12 @@
  * the wrong node would kill the connection. Such a packet is therefore delivered locally only if no peer has the flow.
  *
  *   1  tcp-flows.ts finds no entry and calls `FlowMisses.evaluate`, which applies the VIP's flow miss policy from the
- *      snapshot (node/handoff/flow-miss-action.ts):
+ *      snapshot (node/features/flows/sync/flow-miss-action.ts):
  *        flow sync in progress ────────────▶ hold, and buffer the last two packets per flow (`HeldPackets`)
  *        previous VIP owner's host is up ──▶ MAC-forward to it: its daemon is dead, but it may have the socket
  *        steady state ─────────────────────▶ hold, and start a flow lookup
  *   2  `FlowLookups` collects the flows to look up, and ../tun/flow-transfer.ts sends them to the main thread.
- *   3  node/handoff/flow-lookup.ts asks all peers whether they have the socket.
+ *   3  node/features/flows/sync/flow-lookup.ts asks all peers whether they have the socket.
  *   4  A positive response creates an entry (`mergeHandoffFlows` in handoff-flows.ts). Otherwise `FlowLookups.deny`
  *      caches the negative result.
  *   5  `replay` in ../tun/packet-loop.ts reprocesses the held packets, which are now forwarded or delivered locally.

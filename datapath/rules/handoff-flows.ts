@@ -1,5 +1,5 @@
 /**
- * The datapath's side of flow handoff. node/handoff/ exchanges flows with peers, and the datapath reports flow misses
+ * The datapath's side of flow handoff. node/features/flows/sync/ exchanges flows with peers, and the datapath reports flow misses
  * and imports the results. This file has the rules for merging flows into the flow table; the interface and the
  * transfer formats are in ../flows/transfer.ts. Flows come from three sources:
  *
@@ -9,7 +9,7 @@
  *
  * If a SYN created an entry after the flow sync began, the entry is newer than all three sources and is kept. If two
  * peers both claim a connection, the entry is removed, and the next packet triggers a flow lookup
- * (node/handoff/flow-lookup.ts).
+ * (node/features/flows/sync/flow-lookup.ts).
  */
 import { mayBeClientOf } from '../../system/ip/client-address.ts'
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'

@@ -5,8 +5,8 @@
 import type { RunContext } from './context.ts'
 import type { BenchResult } from './tables.ts'
 import type { DatapathName } from '../spec.ts'
-import { nearest } from '../../node/config/did-you-mean.ts'
-import { NodeError } from '../../node/errors.ts'
+import { nearest } from '../../node/base/config/did-you-mean.ts'
+import { NodeError } from '../../node/base/errors.ts'
 
 /** Benches that write a report with figures, each a command of its own. */
 export const REPORTS = {

@@ -14,8 +14,8 @@ import { waitForMembers } from '../ready.ts'
 import type { LabSpecOptions } from '../spec.ts'
 import { labDown, labUp, type LabUpOptions } from '../up.ts'
 import { unlessEnded, untilTrue } from '../waiting.ts'
-import type { PolicyJson } from '../../node/schema/control-api.ts'
-import { controlGet, controlPost } from '../../node/api/control-client.ts'
+import type { PolicyJson } from '../../node/base/schema/control-api.ts'
+import { controlGet, controlPost } from '../../node/interfaces/api/control-client.ts'
 import type { PolicyName } from '../../policy/types.ts'
 
 /** Time for a daemon to respond, for a policy to spread, for counters to settle, and for a proxy to start. */

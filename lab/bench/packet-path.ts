@@ -1,6 +1,6 @@
 /** Pure checks that use the datapath counters to prove which path the traffic of a run took. */
 import { failedChecks } from './tables.ts'
-import type { StatusJson } from '../../node/schema/control-api.ts'
+import type { StatusJson } from '../../node/base/schema/control-api.ts'
 
 /**
  * `mac` and `ipip`: h1 redirects to h2. `local`: h1 serves through its datapath. `direct`: the client uses a node IP, which

@@ -5,7 +5,7 @@
 import { cpuTime, warningsAfter, warningsBefore, machineFacts, type MachineFacts, stealShare } from './machine.ts'
 import type { BarChart } from '../charts/bars.ts'
 import type { Panel } from '../charts/draw.ts'
-import { VERSION } from '../../node/version.ts'
+import { VERSION } from '../../node/base/version.ts'
 
 export type Figure = {
   /** File name without the extension: `figure-2`. */

@@ -11,7 +11,7 @@ import { type BenchResult, refusals, renderTable, type ResultTable, sectionOf } 
 import { claimDirectory, writeReport } from './write-report.ts'
 import { describeError } from '../errors.ts'
 import { requireRoot } from '../up.ts'
-import { errnoOf, NodeError } from '../../node/errors.ts'
+import { errnoOf, NodeError } from '../../node/base/errors.ts'
 
 interface TablesRun {
   readonly benches: readonly TableBench[]

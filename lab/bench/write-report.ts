@@ -14,8 +14,8 @@ import { warningsOf, type Report, type RunFacts, versionsOf } from './report.ts'
 import { drawBars } from '../charts/bars.ts'
 import { drawPanels } from '../charts/draw.ts'
 import { pngOf } from '../charts/png.ts'
-import { errnoOf, NodeError } from '../../node/errors.ts'
-import { writeFileAtomic } from '../../node/files/atomic-file.ts'
+import { errnoOf, NodeError } from '../../node/base/errors.ts'
+import { writeFileAtomic } from '../../node/host/files/atomic-file.ts'
 
 const MODE = { mode: 0o644 } as const
 

@@ -3,7 +3,7 @@
  * Liberation Sans if that font is installed.
  */
 import { execFile, execFileSync } from 'node:child_process'
-import { errnoOf } from '../../node/errors.ts'
+import { errnoOf } from '../../node/base/errors.ts'
 import { LabError } from '../errors.ts'
 
 const CONVERTER = 'rsvg-convert'

@@ -2,19 +2,19 @@
 import { parseIpv4 } from '../../system/ip/bytes.ts'
 import { packValue } from '../../gossip/members/bounded-msgpack.ts'
 import type { Topic } from '../../gossip/topic.ts'
-import { TOPIC_RELEASE } from '../../node/addresses/failover-runner.ts'
-import { encodeEnded, TOPIC_OVER } from '../../node/handoff/flow-end-notifier.ts'
+import { TOPIC_RELEASE } from '../../node/features/ownership/vips/failover-runner.ts'
+import { encodeEnded, TOPIC_OVER } from '../../node/features/flows/sync/flow-end-notifier.ts'
 import {
   encodePage,
   encodePullRequest,
   type HandedFlow,
   TOPIC_LATE,
   TOPIC_PULL,
-} from '../../node/handoff/flow-messages.ts'
-import { encodeFlows, TOPIC_WHO } from '../../node/handoff/flow-lookup.ts'
-import { TOPIC_POLICY } from '../../node/members/cluster-policy.ts'
-import { TOPIC_REACH } from '../../node/members/reached-at.ts'
-import * as clusterQuery from '../../node/cluster-query/messages.ts'
+} from '../../node/features/flows/sync/flow-messages.ts'
+import { encodeFlows, TOPIC_WHO } from '../../node/features/flows/sync/flow-lookup.ts'
+import { TOPIC_POLICY } from '../../node/features/members/cluster-policy.ts'
+import { TOPIC_REACH } from '../../node/features/members/reached-at.ts'
+import * as clusterQuery from '../../node/interfaces/cluster-query/messages.ts'
 
 export interface TopicExamples {
   readonly topic: Topic<unknown>

@@ -8,7 +8,7 @@ import nodeHttp from 'node:http'
 import { stripTypeScriptTypes } from 'node:module'
 import { dirname, join, posix, relative, resolve } from 'node:path'
 import { build, type Plugin } from 'rolldown'
-import { LIBRARIES, libraryFile, PAGE, SHARED_MODULES, stripped } from '../../node/console/assets.ts'
+import { LIBRARIES, libraryFile, PAGE, SHARED_MODULES, stripped } from '../../node/interfaces/console/assets.ts'
 
 export const PROJECT = resolve(import.meta.dirname, '../..')
 

@@ -3,8 +3,8 @@
  * lazily, so nodes without arrivals cost nothing, and rebuilds are rate-limited.
  */
 import type { Member } from '../../gossip/types.ts'
-import { DEFAULTS } from '../../node/config/keys.ts'
-import { RING_SLOTS_MAX, MAGLEV_SLOTS, REPORT_FRESH_MS, REPORT_STALE_MS } from '../../node/constants.ts'
+import { DEFAULTS } from '../../node/base/config/keys.ts'
+import { RING_SLOTS_MAX, MAGLEV_SLOTS, REPORT_FRESH_MS, REPORT_STALE_MS } from '../../node/base/constants.ts'
 import { MemberHistory } from '../../node/state/member-history.ts'
 import { policies } from '../../policy/policies.ts'
 import type { PolicyMember, PolicyName, PolicySettings, RoutingTable } from '../../policy/types.ts'

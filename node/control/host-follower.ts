@@ -19,12 +19,12 @@ import type { FloatingFilter } from '../../datapath/kernel/floating-filter.ts'
 import type { UdpTunnels } from '../../datapath/kernel/udp-tunnels.ts'
 import type { MemberRecord, Membership } from '../../gossip/types.ts'
 import { shownBy } from '../state/claims.ts'
-import type { Logger } from '../log.ts'
-import type { Warnings } from '../warnings.ts'
-import { sameAttachments } from '../links/attachment-follower.ts'
+import type { Logger } from '../base/log.ts'
+import type { Warnings } from '../base/warnings.ts'
+import { sameAttachments } from '../host/links/attachment-follower.ts'
 import type { ControlPlane } from './control-plane.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
-import { datapathLink, type HostAttachment } from '../links/host-facts.ts'
+import { datapathLink, type HostAttachment } from '../host/links/host-facts.ts'
 
 /** Retry delay after the host plan could not be applied. */
 const RETRY_MS = 1_000

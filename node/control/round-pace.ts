@@ -7,7 +7,7 @@
 import { LIGHT_FLOWS_PER_SECOND } from '../../datapath/counters.ts'
 import type { DatapathActivity } from '../../datapath/datapath.ts'
 import type { LoadReport } from '../../gossip/types.ts'
-import { LOAD_SAMPLE_MS } from '../constants.ts'
+import { LOAD_SAMPLE_MS } from '../base/constants.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
 
 const LIGHT_IN_PROGRESS = 1.5

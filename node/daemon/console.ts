@@ -2,15 +2,15 @@
  * Starts the web console if it is configured. Console failures are only warnings, because they must not stop load
  * balancing.
  */
-import type { ConsoleAddressJson } from '../schema/cluster-api.ts'
-import type { Routes } from '../api/control-server.ts'
-import type { Config } from '../config/keys.ts'
-import { loadOrCreateProxySecret, loadOrCreateToken, type Keep, type ProxySecret } from '../console/token.ts'
-import { NodeError } from '../errors.ts'
-import { Saver } from '../files/saver.ts'
-import type { ClusterWatch } from '../cluster-query/watch.ts'
-import { VERSION } from '../version.ts'
-import type { Warnings } from '../warnings.ts'
+import type { ConsoleAddressJson } from '../base/schema/cluster-api.ts'
+import type { Routes } from '../interfaces/api/control-server.ts'
+import type { Config } from '../base/config/keys.ts'
+import { loadOrCreateProxySecret, loadOrCreateToken, type Keep, type ProxySecret } from '../interfaces/console/token.ts'
+import { NodeError } from '../base/errors.ts'
+import { Saver } from '../host/files/saver.ts'
+import type { ClusterWatch } from '../interfaces/cluster-query/watch.ts'
+import { VERSION } from '../base/version.ts'
+import type { Warnings } from '../base/warnings.ts'
 import type { UndoList } from './undo-list.ts'
 
 export interface ConsoleParts {
@@ -69,7 +69,7 @@ export class DaemonConsole {
       }
       if (this.#proxy?.isNew === true) onProxy(false)
       // Load the server code only if the console is enabled.
-      const { createConsoleServer } = await import('../console/console-server.ts')
+      const { createConsoleServer } = await import('../interfaces/console/console-server.ts')
       const about = { name, version: VERSION }
       const server = createConsoleServer({
         config: { ...config, listen },

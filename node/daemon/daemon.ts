@@ -1,6 +1,6 @@
 /**
  * The daemon's lifecycle: starts the components in an order that preserves client connections, runs, and exits by
- * restart or stop (../process/exits.ts). If a startup step fails, the earlier steps are rolled back. Under a
+ * restart or stop (../host/process/exits.ts). If a startup step fails, the earlier steps are rolled back. Under a
  * supervisor, the host keeps serving until the next start attempt.
  *
  *   lock ─▶ keys ─▶ probe seeds ─▶ gossip (state: starting) ─▶ repair, sysctls, VIPs ─▶ datapath ─▶ recover local
@@ -19,15 +19,15 @@ import { releaseProgramPages } from '../../system/linux/program-pages.ts'
 import { parseIpv4 } from '../../system/ip/bytes.ts'
 import { AnycastBeacons } from '../../datapath/paths/anycast-beacons.ts'
 import { generateIdentity, parseIdentity } from '../../gossip/members/identity.ts'
-import type { ServiceSource } from '../kubernetes/daemon-interface.ts'
-import { AttachmentFollower } from '../links/attachment-follower.ts'
-import { readClusterKeys, type ClusterKeys } from '../members/cluster-keys.ts'
-import { Cluster } from '../members/cluster.ts'
-import { serveObservedAddresses, isReachOpen, readReach } from '../members/reached-at.ts'
-import { resolveSeeds } from '../members/seed-names.ts'
+import type { ServiceSource } from '../features/kubernetes/daemon-interface.ts'
+import { AttachmentFollower } from '../host/links/attachment-follower.ts'
+import { readClusterKeys, type ClusterKeys } from '../features/members/cluster-keys.ts'
+import { Cluster } from '../features/members/cluster.ts'
+import { serveObservedAddresses, isReachOpen, readReach } from '../features/members/reached-at.ts'
+import { resolveSeeds } from '../features/members/seed-names.ts'
 import type { EarlyStart } from './early-start.ts'
-import { errorLines, exitCodeOf, NodeError } from '../errors.ts'
-import { EventLog } from '../event-log.ts'
+import { errorLines, exitCodeOf, NodeError } from '../base/errors.ts'
+import { EventLog } from '../base/event-log.ts'
 import {
   attachmentsAtStart,
   HostTable,
@@ -36,33 +36,33 @@ import {
   withIpv6,
   type HostAttachment,
   type LeftoverAddresses,
-} from '../links/host-facts.ts'
+} from '../host/links/host-facts.ts'
 import type { HostFollower } from '../control/host-follower.ts'
-import { quarantineUntrustedFiles } from '../files/owners.ts'
-import { Saver } from '../files/saver.ts'
-import { loadOrCreateIdentity } from '../members/identity-file.ts'
-import { createLogger, type Logger } from '../log.ts'
-import { escapeInvisible } from '../text.ts'
+import { quarantineUntrustedFiles } from '../host/files/owners.ts'
+import { Saver } from '../host/files/saver.ts'
+import { loadOrCreateIdentity } from '../features/members/identity-file.ts'
+import { createLogger, type Logger } from '../base/log.ts'
+import { escapeInvisible } from '../base/text.ts'
 import { Programs } from '../../datapath/kernel/programs.ts'
-import { initialState } from '../floating-ips/saved-state.ts'
-import { advertisedOf, readVerdicts } from '../primary/verdict-file.ts'
+import { initialState } from '../features/ownership/floating-ips/saved-state.ts'
+import { advertisedOf, readVerdicts } from '../features/ownership/roles/verdict-file.ts'
 import { ownRecord, STARTING } from '../state/own-record.ts'
 import { redirectedFlows } from '../state/successors.ts'
-import { raisePriority } from '../process/priority.ts'
+import { raisePriority } from '../host/process/priority.ts'
 import { ResourceWatch } from './resources.ts'
 import { Rounds } from './rounds.ts'
-import { acquireSingleInstance } from '../process/single-instance.ts'
-import { supervisorOf } from '../process/supervisor.ts'
+import { acquireSingleInstance } from '../host/process/single-instance.ts'
+import { supervisorOf } from '../host/process/supervisor.ts'
 import { UndoList } from './undo-list.ts'
-import { VERSION } from '../version.ts'
-import { Warnings } from '../warnings.ts'
-import { makeMesh, type WireguardMesh } from '../wireguard/mesh.ts'
-import type { Config, ConfigFile } from '../config/keys.ts'
+import { VERSION } from '../base/version.ts'
+import { Warnings } from '../base/warnings.ts'
+import { makeMesh, type WireguardMesh } from '../features/tunnels/wireguard/mesh.ts'
+import type { Config, ConfigFile } from '../base/config/keys.ts'
 import { probeSeeds } from '../../gossip/links/seeds.ts'
-import type { Metrics } from '../api/metrics.ts'
-import { HELLO_INTERVAL_MS, OtherClusters } from '../addresses/other-clusters.ts'
+import type { Metrics } from '../interfaces/api/metrics.ts'
+import { HELLO_INTERVAL_MS, OtherClusters } from '../features/ownership/vips/other-clusters.ts'
 import { BringUp } from './bring-up.ts'
-import { hasRoutingDaemon, UNANNOUNCED } from '../links/routing-daemon.ts'
+import { hasRoutingDaemon, UNANNOUNCED } from '../host/links/routing-daemon.ts'
 import { chooseDatapath } from './datapath-choice.ts'
 import { DeviceWatch } from './datapath-watch.ts'
 import {
@@ -72,7 +72,7 @@ import {
   aborted,
   catchStopSignals,
   onReload,
-} from '../process/exits.ts'
+} from '../host/process/exits.ts'
 import { waitUntilDrained, ClientResets, waitForPropagation, PROPAGATION_MS, servedOf } from './graceful-stop.ts'
 import { OwnersWatch } from './owners-watch.ts'
 import { makeParts, type DaemonParts } from './parts.ts'
@@ -80,7 +80,7 @@ import { PublicIpWatch } from './public-ip-watch.ts'
 import { Reloader } from './reload.ts'
 import { startServers } from './servers.ts'
 import { createServiceSource } from './service-source.ts'
-import { LOAD_SAMPLE_MS } from '../constants.ts'
+import { LOAD_SAMPLE_MS } from '../base/constants.ts'
 
 /** Extra shutdown time requested from the supervisor for cleanup, on top of the time that the drain used. */
 const UNDO_MS = 30_000

@@ -11,7 +11,7 @@ import type { HandoffFlows } from '../../datapath/flows/transfer.ts'
 import type { HostPlan } from '../../datapath/host/plan.ts'
 import { readStored, UntrustedFile } from '../../system/files/stored-file.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
-import { writeFileAtomic } from '../files/atomic-file.ts'
+import { writeFileAtomic } from '../host/files/atomic-file.ts'
 
 const FILE = 'datapath.bin'
 /** File format version. Increment it on every incompatible change. */

@@ -1,11 +1,11 @@
 /** Connects the drain logic to the control plane. */
 import { ipNumber } from '../../system/ip/ip-text.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
-import type { DrainParts } from '../deploy/drain.ts'
-import type { OwnSockets } from '../health/own-sockets.ts'
+import type { DrainParts } from '../features/maintenance/drain/drain.ts'
+import type { OwnSockets } from '../features/health/load/own-sockets.ts'
 import { lastServicesOf, returningOf, takersOf, untakenOf } from '../state/successors.ts'
 import { isFloatingIpHere } from '../state/vip-owners.ts'
-import { isCheckSocket } from '../health/run-check.ts'
+import { isCheckSocket } from '../features/health/checks/run-check.ts'
 
 /** Adapts the control plane to the interface that the drain logic needs. */
 export function drainedHost(

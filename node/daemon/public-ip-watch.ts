@@ -5,10 +5,10 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { Membership, ObservedAddress } from '../../gossip/types.ts'
-import { isPrivateIpv4, isPublicIpv4 } from '../config/ipv4.ts'
-import type { EventLog } from '../event-log.ts'
-import { Saver } from '../files/saver.ts'
-import type { Logger } from '../log.ts'
+import { isPrivateIpv4, isPublicIpv4 } from '../base/config/ipv4.ts'
+import type { EventLog } from '../base/event-log.ts'
+import { Saver } from '../host/files/saver.ts'
+import type { Logger } from '../base/log.ts'
 import {
   agreedPublicAddress,
   dialPublicAddresses,
@@ -17,8 +17,8 @@ import {
   keepReach,
   membersToAsk,
   reachOf,
-} from '../members/reached-at.ts'
-import type { Warnings } from '../warnings.ts'
+} from '../features/members/reached-at.ts'
+import type { Warnings } from '../base/warnings.ts'
 import type { Reloader } from './reload.ts'
 
 /** Maximum time that startup waits for peers and their responses. */

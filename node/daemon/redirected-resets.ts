@@ -1,7 +1,7 @@
 /**
  * Node-IP mode: a stop breaks the connections that this node has redirected, because no peer can take over its IP. Once
  * the node is leaving, its datapath resets their clients (rules/dead-flows.ts). This module keeps the datapath running
- * until that is done. The backend nodes close their own sockets (../dead-hosts/stranded-connections.ts).
+ * until that is done. The backend nodes close their own sockets (../features/flows/resets/stranded-connections.ts).
  */
 import type { FlowAccess } from '../../datapath/flows/access.ts'
 import { pagesOf } from '../../datapath/flows/pages.ts'

@@ -6,9 +6,9 @@
  *     every second: read usage ─▶ shortage? ─▶ warning ──30 s without a shortage──▶ warning cleared
  */
 import { readdirSync, readFileSync, statfsSync, statSync } from 'node:fs'
-import { errnoOf } from '../errors.ts'
-import type { EventLog } from '../event-log.ts'
-import type { Warnings } from '../warnings.ts'
+import { errnoOf } from '../base/errors.ts'
+import type { EventLog } from '../base/event-log.ts'
+import type { Warnings } from '../base/warnings.ts'
 
 /**
  * Fraction of the file descriptor limit that triggers a warning. The remainder is headroom for new gossip connections

@@ -6,9 +6,9 @@
  * behave differently on a restart register a second action.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { errorLines, NodeError } from '../errors.ts'
-import type { Logger } from '../log.ts'
-import type { Exit } from '../process/exits.ts'
+import { errorLines, NodeError } from '../base/errors.ts'
+import type { Logger } from '../base/log.ts'
+import type { Exit } from '../host/process/exits.ts'
 
 /**
  * Attempts per cleanup step. A failed step is retried because the signal that stops the daemon may also have killed a

@@ -1,9 +1,9 @@
 /** Keeps what a reload has removed in service until its connections have finished. */
-import type { Config, ConfigFile } from '../config/keys.ts'
-import type { Service } from '../services/service.ts'
-import { serviceTableOf } from '../services/table.ts'
-import { uncovered, withWithdrawn } from '../services/withdrawn.ts'
-import type { LiveFlows } from '../deploy/drain.ts'
+import type { Config, ConfigFile } from '../base/config/keys.ts'
+import type { Service } from '../state/services/service.ts'
+import { serviceTableOf } from '../state/services/table.ts'
+import { uncovered, withWithdrawn } from '../state/services/withdrawn.ts'
+import type { LiveFlows } from '../features/maintenance/drain/drain.ts'
 
 interface Pending<T> {
   item: T

@@ -1,10 +1,10 @@
 /** Converts services to the datapath's lookup entries: VIP, protocol and ports. Pure. */
 import { ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
 import type { SnapshotAccess, SnapshotService } from '../../datapath/snapshot.ts'
-import { withoutPorts, type PortRange } from '../config/ports.ts'
-import type { Service } from '../services/service.ts'
+import { withoutPorts, type PortRange } from '../base/config/ports.ts'
+import type { Service } from '../state/services/service.ts'
 import type { Slots } from './slots.ts'
-import type { ServiceTable } from '../services/table.ts'
+import type { ServiceTable } from '../state/services/table.ts'
 
 export interface Frontends {
   services: SnapshotService[]

@@ -1,11 +1,11 @@
 /** Gives each port and port range of each service a slot (datapath/delivery/service-slots.ts). */
 import type { ServiceSlots } from '../../datapath/delivery/service-slots.ts'
 import { ipNumber } from '../../system/ip/ip-text.ts'
-import { failsClosed, hasGate } from '../config/gates.ts'
-import { toNodePort } from '../services/node-ports.ts'
-import { runsOn, type Selectable, type Service } from '../services/service.ts'
-import type { StoredServices } from '../services/store.ts'
-import type { ServiceTable } from '../services/table.ts'
+import { failsClosed, hasGate } from '../base/config/gates.ts'
+import { toNodePort } from '../state/services/node-ports.ts'
+import { runsOn, type Selectable, type Service } from '../state/services/service.ts'
+import type { StoredServices } from '../state/services/store.ts'
+import type { ServiceTable } from '../state/services/table.ts'
 
 /** The slots of each service, in the order of its `ports`. */
 export type Slots = ReadonlyMap<Service, readonly number[]>

@@ -9,10 +9,10 @@ import { aliasAddressOf } from '../../system/ip/alias-address.ts'
 import { ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
 import { withoutReplaced } from '../../gossip/replaced.ts'
 import type { Anycast, Attachment, Member, OwnAddress } from '../../gossip/types.ts'
-import { isIn, parseIp, type Ip, type IpBlock } from '../config/ip.ts'
-import { parseAddress } from '../config/ipv4.ts'
-import { someOf } from '../format.ts'
-import { segmentFinder } from '../links/pool-subnets.ts'
+import { isIn, parseIp, type Ip, type IpBlock } from '../base/config/ip.ts'
+import { parseAddress } from '../base/config/ipv4.ts'
+import { someOf } from '../base/format.ts'
+import { segmentFinder } from '../host/links/pool-subnets.ts'
 import { claimsOf, floatingIpOf } from './floating-ips.ts'
 
 /**
@@ -40,7 +40,7 @@ export function outranks(
   return mine > theirs || (mine === theirs && id > other.id)
 }
 
-/** Ids of the peers whose claims this node ignores, by VIP (../addresses/claim-verifier.ts). */
+/** Ids of the peers whose claims this node ignores, by VIP (../features/ownership/vips/claim-verifier.ts). */
 export type IgnoredClaims = ReadonlyMap<string, ReadonlySet<string>>
 
 const NO_IGNORED_CLAIMS: IgnoredClaims = new Map()
@@ -256,7 +256,7 @@ export interface PublishedView {
   /** Warnings about configured addresses that are rejected. */
   refused: string[]
   /**
-   * Peers that advertise a node IP that is also configured as a VIP. ../addresses/endpoint-verifier.ts must check that
+   * Peers that advertise a node IP that is also configured as a VIP. ../features/ownership/vips/endpoint-verifier.ts must check that
    * the peer really has that IP.
    */
   unmet: Member[]

@@ -18,20 +18,20 @@ import { isIpv6Text } from '../../system/ip/ip-text.ts'
 import type { AddressingMode, SnapshotMember, SnapshotWireguard } from '../../datapath/snapshot.ts'
 import type { Member, MemberRecord } from '../../gossip/types.ts'
 import type { PolicyMember } from '../../policy/types.ts'
-import type { StoredServices } from '../services/store.ts'
+import type { StoredServices } from './services/store.ts'
 import { type ServiceContext, type ServingNode, shownHealth } from './service-state.ts'
 import type { ServiceStates } from './service-states.ts'
 import type { AnnouncedAddress, VipOwnerChange, VipOwners } from './vip-owners.ts'
 import { commonSegment, isClaimed, publishedView, sharedAddresses, type Rendezvous } from './claims.ts'
 import type { RestartLeases } from './restart-leases.ts'
-import type { IpBlock } from '../config/ip.ts'
-import type { Config } from '../config/keys.ts'
-import { isPlaceholder } from '../config/placeholder.ts'
+import type { IpBlock } from '../base/config/ip.ts'
+import type { Config } from '../base/config/keys.ts'
+import { isPlaceholder } from '../base/config/placeholder.ts'
 import type { ClaimState, EjectionState, RequestState } from './inputs.ts'
-import type { HostAttachment } from '../links/host-facts.ts'
+import type { HostAttachment } from '../host/links/host-facts.ts'
 import type { MemberHistory } from './member-history.ts'
 import type { IndexedMember, MemberIndex } from './member-index.ts'
-import type { OwnLinks, Routers } from '../links/own-links.ts'
+import type { OwnLinks, Routers } from '../host/links/own-links.ts'
 import type { AdvertisedState } from './own-record.ts'
 import { memberWarnings } from './cluster-state-warnings.ts'
 import { segmentMtus, type SegmentMtus } from './segment-mtus.ts'
@@ -78,7 +78,7 @@ export interface RoundFacts {
   readonly claims: ClaimState
   /** Advertised gossip endpoints at which the advertising peer could not be reached. */
   readonly absent: ReadonlySet<string>
-  /** Returns whether existing flows to a peer are forwarded, held or reset (../dead-hosts/host-watch.ts). */
+  /** Returns whether existing flows to a peer are forwarded, held or reset (../features/flows/resets/host-watch.ts). */
   readonly existing: (id: string) => SnapshotMember['existing']
   /** Backend nodes that are ejected because client handshakes with them fail. Only routing applies them. */
   readonly ejections: EjectionState
@@ -162,7 +162,7 @@ export interface MembershipState {
   /** All service addresses in the cluster, with their owners. */
   readonly addresses: readonly AnnouncedAddress[]
   /**
-   * Peers that advertise a node IP that is also configured as a VIP. ../addresses/endpoint-verifier.ts must check that
+   * Peers that advertise a node IP that is also configured as a VIP. ../features/ownership/vips/endpoint-verifier.ts must check that
    * the peer really has that IP.
    */
   readonly unmet: readonly Member[]
@@ -304,7 +304,7 @@ function basisOf(
   const refused = isPerVip ? [] : missing
   const hasIpv4 = !isPlaceholder(record.gossipAddress)
   const acceptsOurs = !hasIpv4 || refused.every(isIpv6Text)
-  // Dead peers are probed too, because their paths may work although gossip does not (../dead-hosts/host-watch.ts).
+  // Dead peers are probed too, because their paths may work although gossip does not (../features/flows/resets/host-watch.ts).
   const probe = isPeer ? probeOf(record, ways, probeTargets) : undefined
   const given = { index, generation }
   const path = isPeer ? choosePath(ways, datapath.paths, probe !== undefined, given, undefined) : undefined

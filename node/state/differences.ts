@@ -6,9 +6,9 @@
 import { createHash } from 'node:crypto'
 import type { Member, MemberRecord } from '../../gossip/types.ts'
 import { FAILOVER_KEY } from '../../gossip/voters.ts'
-import type { Config } from '../config/keys.ts'
-import { someOf } from '../format.ts'
-import { serviceName } from '../services/service.ts'
+import type { Config } from '../base/config/keys.ts'
+import { someOf } from '../base/format.ts'
+import { serviceName } from './services/service.ts'
 import { NOPREEMPT_KEY } from './claims.ts'
 
 /** Maximum number of differing values shown per key, most common first. */

@@ -3,10 +3,10 @@
  * VIP: they run an older version, or their configuration lacks the setting. Pure.
  */
 import type { Member, MemberRecord } from '../../gossip/types.ts'
-import { needsEnforcement } from '../config/gates.ts'
-import { hashesOf, serviceOn } from '../services/advertised.ts'
-import { isGossiped, type Service } from '../services/service.ts'
-import type { ServiceTable } from '../services/table.ts'
+import { needsEnforcement } from '../base/config/gates.ts'
+import { hashesOf, serviceOn } from './services/advertised.ts'
+import { isGossiped, type Service } from './services/service.ts'
+import type { ServiceTable } from './services/table.ts'
 
 export function enforcedServices({ all }: Pick<ServiceTable, 'all'>): readonly Service[] {
   return all.filter((service) => isGossiped(service) && needsEnforcement(service))

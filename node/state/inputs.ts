@@ -2,7 +2,7 @@
 import type { Claim } from '../../gossip/types.ts'
 import type { LearnedNode } from '../../policy/requests/learned-capacity.ts'
 import type { IgnoredClaims } from './claims.ts'
-import type { EjectionJson } from '../schema/control-api.ts'
+import type { EjectionJson } from '../base/schema/control-api.ts'
 
 /** The VIP claim state that is passed to the control plane. */
 export interface ClaimState {

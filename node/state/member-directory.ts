@@ -5,9 +5,9 @@
 import { formatIpv4 } from '../../system/ip/bytes.ts'
 import { ipNumber, isIpv6Text } from '../../system/ip/ip-text.ts'
 import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
-import { nearest } from '../config/did-you-mean.ts'
+import { nearest } from '../base/config/did-you-mean.ts'
 import { shownAddress } from './claims.ts'
-import { NodeError } from '../errors.ts'
+import { NodeError } from '../base/errors.ts'
 import type { KnownMember, ClusterState } from './cluster-state.ts'
 
 /** Name shown for this node as the destination of a flow. */

@@ -9,9 +9,9 @@ import { join } from 'node:path'
 import { z } from 'zod'
 import { MEMBERS_MAX } from '../../datapath/counters.ts'
 import type { Member } from '../../gossip/types.ts'
-import { replaceFileAtomic } from '../files/atomic-file.ts'
-import { readJsonFile } from '../files/json-file.ts'
-import { Saver, type SaverOptions } from '../files/saver.ts'
+import { replaceFileAtomic } from '../host/files/atomic-file.ts'
+import { readJsonFile } from '../host/files/json-file.ts'
+import { Saver, type SaverOptions } from '../host/files/saver.ts'
 import type { ProbedMode } from './path-choice.ts'
 
 export interface IndexedMember {

@@ -16,8 +16,8 @@ import { type SnapshotProbe, OUTER_HEADER_BYTES } from '../../datapath/snapshot.
 import type { AdvertisedAddresses } from '../../gossip/endpoint.ts'
 import type { Attachment, MemberRecord, MemberStatus } from '../../gossip/types.ts'
 import { IPV6_MTU_MIN } from '../../system/ip/protocols.ts'
-import type { Addressing, Config } from '../config/keys.ts'
-import { isPlaceholder } from '../config/placeholder.ts'
+import type { Addressing, Config } from '../base/config/keys.ts'
+import { isPlaceholder } from '../base/config/placeholder.ts'
 
 /** First gossip protocol version in which nodes answer path probes. */
 const PROBED_SINCE_PROTOCOL = 2

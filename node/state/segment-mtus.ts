@@ -6,7 +6,7 @@
  */
 import type { Member } from '../../gossip/types.ts'
 import { isClaimed, present, segmentsFor, type Vip } from './claims.ts'
-import { someOf } from '../format.ts'
+import { someOf } from '../base/format.ts'
 
 /** Smallest MTU on each L2 segment, in bytes, including nodes that are dead or have left. */
 export type SegmentMtus = ReadonlyMap<string, number>

@@ -7,9 +7,9 @@
  * server at the VIP. Whether a node is alive or draining does not matter here.
  */
 import type { Role, Selection } from '../../policy/types.ts'
-import { failsClosed, hasGate } from '../config/gates.ts'
+import { failsClosed, hasGate } from '../base/config/gates.ts'
 import { isIpv6Text } from '../../system/ip/ip-text.ts'
-import { serviceOn, type MemberService, type ServingRecord } from '../services/advertised.ts'
+import { serviceOn, type MemberService, type ServingRecord } from './services/advertised.ts'
 import {
   rankOf,
   runsOn,
@@ -18,7 +18,7 @@ import {
   type Health,
   type Selectable,
   type Service,
-} from '../services/service.ts'
+} from './services/service.ts'
 
 /** The facts about a node that the states of services depend on. */
 export interface ServingNode {

@@ -3,8 +3,8 @@
  * changed in the store, a node has changed for that service, or one of its slow starts has ended.
  */
 import { isDeepStrictEqual } from 'node:util'
-import { isGossiped } from '../services/service.ts'
-import type { StoredServices } from '../services/store.ts'
+import { isGossiped } from './services/service.ts'
+import type { StoredServices } from './services/store.ts'
 import { deriveService, idleGroup, stateOn } from './service-state.ts'
 import type { ServiceContext, ServiceGroup, ServiceState, ServingNode } from './service-state.ts'
 

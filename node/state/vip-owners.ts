@@ -3,7 +3,7 @@
  * cluster state (node/state/cluster-state.ts), where all other code reads it. Pure.
  *
  *   floating VIP    one owner: the alive or suspect node with the highest-ranking claim (`outranks` in claims.ts).
- *                   Claims that failed ARP verification are ignored (../addresses/claim-verifier.ts).
+ *                   Claims that failed ARP verification are ignored (../features/ownership/vips/claim-verifier.ts).
  *   floating IP     the same, but another node may still be its receiver (floating-ips.ts)
  *   anycast         every node that announces a route to the address
  *   alias address   the node whose node IP the alias address represents
@@ -12,7 +12,7 @@
  * changed.
  */
 import type { Member } from '../../gossip/types.ts'
-import { someOf } from '../format.ts'
+import { someOf } from '../base/format.ts'
 import {
   ClaimIndex,
   isClaimed,
@@ -146,7 +146,7 @@ function sameMembers(before: Found, now: Found): boolean {
   )
 }
 
-/** Whether an owner change involves this node's own claim. ../addresses/failover.ts reports those changes. */
+/** Whether an owner change involves this node's own claim. ../features/ownership/vips/failover.ts reports those changes. */
 function isOwnDoing(row: AnnouncedAddress, before: AnnouncedAddress | undefined): boolean {
   const isOurs = (one: AnnouncedAddress | undefined): boolean => one?.vipOwners.some(({ self }) => self) === true
   return (isClaimed(row) || row.isFloatingIp === true) && (isOurs(row) || isOurs(before))

@@ -1,7 +1,7 @@
 /** The text output of `dpr ban`, `dpr unban` and `dpr bans`. */
 import { expect, it } from 'vitest'
 import { renderBanned, renderBans, renderUnbanned } from '../../cli/ban-text.ts'
-import type { BanJson } from '../../node/schema/ban-api.ts'
+import type { BanJson } from '../../node/base/schema/ban-api.ts'
 
 const ONE: BanJson = { block: '203.0.113.7/32', leftMs: 600_000, writer: 'h1', reason: 'spam', coversMember: null }
 const WIDE: BanJson = { ...ONE, block: '203.0.113.0/24', leftMs: 7_200_000, writer: 'h2', reason: '' }

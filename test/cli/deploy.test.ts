@@ -2,9 +2,9 @@
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import { DeployClient, type DeployClientOptions } from '../../cli/commands/node/deploy-client.ts'
-import { createControlServer } from '../../node/api/control-server.ts'
-import { NodeError, errnoOf } from '../../node/errors.ts'
-import { Cluster } from '../node/deploy/cluster.ts'
+import { createControlServer } from '../../node/interfaces/api/control-server.ts'
+import { NodeError, errnoOf } from '../../node/base/errors.ts'
+import { Cluster } from '../node/features/maintenance/deploy/cluster.ts'
 import { scratchDirectory } from '../scratch.ts'
 import { runDpr } from './run-dpr.ts'
 

@@ -1,7 +1,7 @@
 /** `dpr node stop --wait-for-dns`, in virtual time. */
 import { expect, it } from 'vitest'
 import { waitForDns } from '../../cli/dns-wait.ts'
-import type { AddressJson, DnsJson } from '../../node/schema/control-api.ts'
+import type { AddressJson, DnsJson } from '../../node/base/schema/control-api.ts'
 
 const OWN = '203.0.113.1'
 const RECORD: DnsJson = {

@@ -1,8 +1,8 @@
-/** `dpr doctor` on the command line; its findings on a host are tested in test/node/doctor. */
+/** `dpr doctor` on the command line; its findings on a host are tested in test/node/interfaces/doctor. */
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
-import type { Finding } from '../../node/doctor/check.ts'
+import type { Finding } from '../../node/interfaces/doctor/check.ts'
 import { temporaryDirectory } from '../temporary.ts'
 import { runDpr } from './run-dpr.ts'
 import { renderFindings } from '../../cli/commands/doctor.ts'

@@ -3,13 +3,13 @@ import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { COMMANDS } from '../../cli/commands.ts'
 import { asMissingPackage } from '../../cli/usage-errors.ts'
-import { createControlServer, type ControlServer } from '../../node/api/control-server.ts'
-import { ERROR_CODES } from '../../node/error-codes.ts'
-import { VERSION } from '../../node/version.ts'
-import { peer, status } from '../node/api/control-fixtures.ts'
+import { createControlServer, type ControlServer } from '../../node/interfaces/api/control-server.ts'
+import { ERROR_CODES } from '../../node/base/error-codes.ts'
+import { VERSION } from '../../node/base/version.ts'
+import { peer, status } from '../node/interfaces/api/control-fixtures.ts'
 import { temporaryDirectory } from '../temporary.ts'
 import { runDpr, runScript, startDpr } from './run-dpr.ts'
-import { queryRoutes } from '../../node/api/routes.ts'
+import { queryRoutes } from '../../node/interfaces/api/routes.ts'
 
 const ROOT = join(import.meta.dirname, '../..')
 

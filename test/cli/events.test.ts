@@ -1,14 +1,14 @@
 /** `dpr events`: output, requests and errors for invalid input. */
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import type { EventJson } from '../../node/schema/control-api.ts'
-import { createControlServer, type ControlServer } from '../../node/api/control-server.ts'
-import { EventLog } from '../../node/event-log.ts'
-import { EventQueries } from '../../node/api/event-queries.ts'
-import { status } from '../node/api/control-fixtures.ts'
+import type { EventJson } from '../../node/base/schema/control-api.ts'
+import { createControlServer, type ControlServer } from '../../node/interfaces/api/control-server.ts'
+import { EventLog } from '../../node/base/event-log.ts'
+import { EventQueries } from '../../node/interfaces/api/event-queries.ts'
+import { status } from '../node/interfaces/api/control-fixtures.ts'
 import { temporaryDirectory } from '../temporary.ts'
 import { runDpr } from './run-dpr.ts'
-import { queryRoutes } from '../../node/api/routes.ts'
+import { queryRoutes } from '../../node/interfaces/api/routes.ts'
 import { renderEvent, renderEvents } from '../../cli/commands/events.ts'
 
 const AT = new Date(2026, 10, 23, 4, 2, 24, 123).getTime()

@@ -2,14 +2,14 @@
 import { join } from 'node:path'
 import { Readable } from 'node:stream'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import type { FlowJson, FlowsJson, TracedPacketJson, TraceJson, VerdictJson } from '../../node/schema/flow-api.ts'
-import { createControlServer, type ControlServer } from '../../node/api/control-server.ts'
-import { NodeError } from '../../node/errors.ts'
-import type { FlowsRequest, TraceRequest } from '../../node/api/flow-request.ts'
-import { path, status } from '../node/api/control-fixtures.ts'
+import type { FlowJson, FlowsJson, TracedPacketJson, TraceJson, VerdictJson } from '../../node/base/schema/flow-api.ts'
+import { createControlServer, type ControlServer } from '../../node/interfaces/api/control-server.ts'
+import { NodeError } from '../../node/base/errors.ts'
+import type { FlowsRequest, TraceRequest } from '../../node/interfaces/api/flow-request.ts'
+import { path, status } from '../node/interfaces/api/control-fixtures.ts'
 import { temporaryDirectory } from '../temporary.ts'
 import { runDpr } from './run-dpr.ts'
-import { queryRoutes } from '../../node/api/routes.ts'
+import { queryRoutes } from '../../node/interfaces/api/routes.ts'
 import { renderClusterFlows, renderCount, renderFlows } from '../../cli/commands/flows.ts'
 import { renderSighting, renderTrace } from '../../cli/commands/trace.ts'
 
@@ -411,7 +411,7 @@ describe('querying a daemon', () => {
   })
 
   test('the API returns the same errors as 400 and 503, with code and remedy', async () => {
-    const { controlGet } = await import('../../node/api/control-client.ts')
+    const { controlGet } = await import('../../node/interfaces/api/control-client.ts')
     await expect(controlGet(socketPath, '/v1/flows?client=x')).rejects.toMatchObject({
       code: 'E_USAGE',
       message: 'client is "x"',

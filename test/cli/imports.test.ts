@@ -45,12 +45,12 @@ test.each([
 })
 
 test('dpr doctor imports the datapath but not libp2p', () => {
-  const loaded = [...reach('node/doctor/doctor.ts')]
+  const loaded = [...reach('node/interfaces/doctor/doctor.ts')]
   expect(loaded).toContain('datapath/host/dry-run.ts')
   expect(loaded.filter((name) => /libp2p|multiformats/u.test(name))).toEqual([])
 })
 
 test('the import scanner finds known imports', () => {
-  expect(reach('cli/main.ts')).toContain('node/errors.ts')
-  expect(reach('node/log.ts')).toContain('pino')
+  expect(reach('cli/main.ts')).toContain('node/base/errors.ts')
+  expect(reach('node/base/log.ts')).toContain('pino')
 })

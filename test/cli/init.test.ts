@@ -3,11 +3,11 @@ import { type NetworkInterfaceInfo } from 'node:os'
 import { join } from 'node:path'
 import { beforeEach, describe, expect, test } from 'vitest'
 import { renderConfig } from '../../cli/config-template.ts'
-import { loadConfig, parseConfig } from '../../node/config/config.ts'
+import { loadConfig, parseConfig } from '../../node/base/config/config.ts'
 import { scratchDirectory } from '../scratch.ts'
 import { runDpr } from './run-dpr.ts'
 import { generateClusterKey } from '../../gossip/links/cluster-key.ts'
-import { readClusterKeyFile } from '../../node/members/cluster-keys.ts'
+import { readClusterKeyFile } from '../../node/features/members/cluster-keys.ts'
 import {
   isInNatCloud,
   defaultIpv6Interface,

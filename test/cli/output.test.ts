@@ -1,7 +1,7 @@
 /** Text from peers must be safe to print in a terminal. */
 import { describe, expect, test } from 'vitest'
 import { responseText } from '../../cli/output.ts'
-import { escapeInvisible } from '../../node/text.ts'
+import { escapeInvisible } from '../../node/base/text.ts'
 
 const NAMES: [name: string, text: string, seen: string][] = [
   ['an ordinary name', 'web-1 ↔ Zürich', 'web-1 ↔ Zürich'],

@@ -1,11 +1,11 @@
 import { describe, expect, test } from 'vitest'
-import type { PathJson, StatusJson } from '../../node/schema/control-api.ts'
-import { path, peer, status, way } from '../node/api/control-fixtures.ts'
+import type { PathJson, StatusJson } from '../../node/base/schema/control-api.ts'
+import { path, peer, status, way } from '../node/interfaces/api/control-fixtures.ts'
 import { renderAllowList, renderPeers } from '../../cli/commands/peers.ts'
 import { renderStatus } from '../../cli/commands/status.ts'
-import { parseConfig } from '../../node/config/config.ts'
-import { duration, volume } from '../../node/format.ts'
-import { VERSION } from '../../node/version.ts'
+import { parseConfig } from '../../node/base/config/config.ts'
+import { duration, volume } from '../../node/base/format.ts'
+import { VERSION } from '../../node/base/version.ts'
 
 const plain = (_tone: string, text: string): string => text
 const toned = (tone: string, text: string): string => `<${tone}>${text}`

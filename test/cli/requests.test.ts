@@ -6,8 +6,8 @@ import { renderStatus } from '../../cli/commands/status.ts'
 import { textOf } from '../../cli/top/lines.ts'
 import { viewOf } from '../../cli/top/screen.ts'
 import { beginning, updatePage, withLive, type TopState } from '../../cli/top/state.ts'
-import { plain } from '../../node/format.ts'
-import { requests, status } from '../node/api/control-fixtures.ts'
+import { plain } from '../../node/base/format.ts'
+import { requests, status } from '../node/interfaces/api/control-fixtures.ts'
 import { host, live, requestHost } from './top/fake-cluster.ts'
 
 const MIXED = [requestHost(1), host(2), requestHost(3, {}, { status: 'dead', own: null })]

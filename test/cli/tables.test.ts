@@ -2,15 +2,15 @@
 import { stripVTControlCharacters } from 'node:util'
 import * as fc from 'fast-check'
 import { describe, expect, test } from 'vitest'
-import type { EventJson } from '../../node/schema/control-api.ts'
-import type { FlowJson } from '../../node/schema/flow-api.ts'
+import type { EventJson } from '../../node/base/schema/control-api.ts'
+import type { FlowJson } from '../../node/base/schema/flow-api.ts'
 import { renderEvent, renderEvents } from '../../cli/commands/events.ts'
 import { renderFlows } from '../../cli/commands/flows.ts'
 import { renderPeers } from '../../cli/commands/peers.ts'
 import { renderStatus } from '../../cli/commands/status.ts'
 import { factTable, terminalWidth, textTable } from '../../cli/tables.ts'
-import { VERSION } from '../../node/version.ts'
-import { path, peer, status } from '../node/api/control-fixtures.ts'
+import { VERSION } from '../../node/base/version.ts'
+import { path, peer, status } from '../node/interfaces/api/control-fixtures.ts'
 
 const plain = (_tone: string, text: string): string => text
 const red = (_tone: string, text: string): string => `\u001B[31m${text}\u001B[39m`

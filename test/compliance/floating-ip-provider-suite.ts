@@ -1,4 +1,4 @@
-/** What every floating IP provider must do (node/floating-ips/provider.ts), and the cases for those with an HTTP API. */
+/** What every floating IP provider must do (node/features/ownership/floating-ips/provider.ts), and the cases for those with an HTTP API. */
 import { once } from 'node:events'
 import { chmodSync, writeFileSync } from 'node:fs'
 import { createServer, type RequestListener } from 'node:http'
@@ -7,11 +7,11 @@ import { join } from 'node:path'
 import { afterAll, beforeAll, beforeEach, expect, it, onTestFinished } from 'vitest'
 import type { CloudServer, Fault } from '../../lab/cloud/api/account.ts'
 import { startCloudApi, type CloudApi, type CloudApiOptions } from '../../lab/cloud/api/start.ts'
-import type { FloatingIpSettings } from '../../node/config/keys.ts'
-import { errorLines, NodeError } from '../../node/errors.ts'
-import type { FloatingIpProvider } from '../../node/floating-ips/provider.ts'
-import { checkCredentials, openProvider } from '../../node/floating-ips/providers/open.ts'
-import { AddressLocked, RateLimited } from '../../node/provider-api/errors.ts'
+import type { FloatingIpSettings } from '../../node/base/config/keys.ts'
+import { errorLines, NodeError } from '../../node/base/errors.ts'
+import type { FloatingIpProvider } from '../../node/features/ownership/floating-ips/provider.ts'
+import { checkCredentials, openProvider } from '../../node/features/ownership/floating-ips/providers/open.ts'
+import { AddressLocked, RateLimited } from '../../node/host/provider-api/errors.ts'
 import { untilPasses } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
 

@@ -11,7 +11,7 @@ import {
   sharedCounters,
   sharedCountersBuffer,
 } from '../../datapath/counters.ts'
-import { METRICS, type MetricSource } from '../../node/api/metrics-table.ts'
+import { METRICS, type MetricSource } from '../../node/interfaces/api/metrics-table.ts'
 
 const DOCS = join(import.meta.dirname, '../../docs')
 const reference = readFileSync(join(DOCS, 'reference/metrics.md'), 'utf8')

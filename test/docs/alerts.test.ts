@@ -10,7 +10,7 @@ import { expect, onTestFinished, test } from 'vitest'
 import { parse } from 'yaml'
 import { COMMANDS } from '../../cli/commands.ts'
 import { isInstalled, run } from '../../lab/command.ts'
-import { METRICS } from '../../node/api/metrics-table.ts'
+import { METRICS } from '../../node/interfaces/api/metrics-table.ts'
 
 const RULES = join(import.meta.dirname, '../../examples/monitoring/alerts.yaml')
 

@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import { parse } from 'yaml'
 import { COMMANDS } from '../../cli/commands.ts'
-import { parseConfig } from '../../node/config/config.ts'
+import { parseConfig } from '../../node/base/config/config.ts'
 import { Page } from './page.ts'
 
 const EXAMPLES = join(import.meta.dirname, '../../examples')

@@ -3,7 +3,7 @@ import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
-import { BAN_MS_MAX } from '../../node/schema/ban-api.ts'
+import { BAN_MS_MAX } from '../../node/base/schema/ban-api.ts'
 
 const ACTION = readFileSync(join(import.meta.dirname, '../../examples/fail2ban/dpr.conf'), 'utf8')
 

@@ -10,9 +10,9 @@
 import { readdirSync, readFileSync } from 'node:fs'
 import { basename, join } from 'node:path'
 import { overrideFlags } from '../../cli/override-flags.ts'
-import { LOOP_LATE, METRIC_GROUPS, METRICS, RESPONSE_TIME } from '../../node/api/metrics-table.ts'
-import { KEYS, type Key } from '../../node/config/keys.ts'
-import { ERROR_GROUPS } from '../../node/error-codes.ts'
+import { LOOP_LATE, METRIC_GROUPS, METRICS, RESPONSE_TIME } from '../../node/interfaces/api/metrics-table.ts'
+import { KEYS, type Key } from '../../node/base/config/keys.ts'
+import { ERROR_GROUPS } from '../../node/base/error-codes.ts'
 import { LIMITS } from './limits.ts'
 
 const DIRECTORY = join(import.meta.dirname, '../../docs/reference')

@@ -2,7 +2,7 @@
 import { copyFileSync, mkdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describeError } from '../../lab/errors.ts'
-import { controlGet } from '../../node/api/control-client.ts'
+import { controlGet } from '../../node/interfaces/api/control-client.ts'
 import { eventsOf } from './chaos-checks.ts'
 import { ALL } from './chaos-plan.ts'
 import type { FaultCluster } from './cluster.ts'

@@ -4,7 +4,7 @@ import { availableParallelism } from 'node:os'
 import { join } from 'node:path'
 import { describeError } from '../../lab/errors.ts'
 import { SteadyClient } from '../../lab/load/clients.ts'
-import { controlPost } from '../../node/api/control-client.ts'
+import { controlPost } from '../../node/interfaces/api/control-client.ts'
 import { eventually } from '../patience.ts'
 import {
   expectFailover,

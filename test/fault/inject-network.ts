@@ -5,7 +5,7 @@
 import { inNamespace, runOk } from '../../lab/command.ts'
 import { GOSSIP_PORT, ROUTER_LINK_ADDRESS } from '../../lab/spec.ts'
 import { type FaultCluster, pause } from './cluster.ts'
-import { DEFAULTS } from '../../node/config/keys.ts'
+import { DEFAULTS } from '../../node/base/config/keys.ts'
 
 const TABLE = 'dpr_fault'
 /** Matches of tunnels on the wire, in clear and encrypted. */

@@ -13,8 +13,8 @@ import { generateIdentity } from '../../gossip/members/identity.ts'
 import { newClusterKey } from '../../lab/files.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { ERROR_CODES, type ErrorCode } from '../../node/error-codes.ts'
-import { loadOrCreateIdentity } from '../../node/members/identity-file.ts'
+import { ERROR_CODES, type ErrorCode } from '../../node/base/error-codes.ts'
+import { loadOrCreateIdentity } from '../../node/features/members/identity-file.ts'
 import {
   filesIn,
   hostState,

@@ -10,7 +10,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { waitForMembers } from '../../lab/ready.ts'
 import type { DatapathName } from '../../lab/spec.ts'
 import { labUp } from '../../lab/up.ts'
-import type { AddressJson } from '../../node/schema/control-api.ts'
+import type { AddressJson } from '../../node/base/schema/control-api.ts'
 import { eventually } from '../patience.ts'
 import { SUPERVISED, untilEligible } from './hosts.ts'
 

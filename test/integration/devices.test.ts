@@ -9,7 +9,7 @@ import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import type { PathJson } from '../../node/schema/control-api.ts'
+import type { PathJson } from '../../node/base/schema/control-api.ts'
 import { untilPasses, eventually } from '../patience.ts'
 import {
   agreed,

@@ -3,8 +3,8 @@
  * peers that it does not know yet.
  */
 import type { Lab } from '../../lab/lab.ts'
-import type { EventJson } from '../../node/schema/control-api.ts'
-import { controlGet } from '../../node/api/control-client.ts'
+import type { EventJson } from '../../node/base/schema/control-api.ts'
+import { controlGet } from '../../node/interfaces/api/control-client.ts'
 import { settledStatus } from './hosts.ts'
 
 type Counts = Readonly<Record<string, number>>

@@ -10,8 +10,8 @@ import type { Lab } from '../../lab/lab.ts'
 import { ProbeClient } from '../../lab/load/clients.ts'
 import { CLIENT_ADDRESS, type LabSpecOptions } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import type { EventJson } from '../../node/schema/control-api.ts'
-import { controlGet } from '../../node/api/control-client.ts'
+import type { EventJson } from '../../node/base/schema/control-api.ts'
+import { controlGet } from '../../node/interfaces/api/control-client.ts'
 import { eventually } from '../patience.ts'
 
 const MODES: Record<string, { address: string; spec: LabSpecOptions }> = {

@@ -9,7 +9,7 @@ import { parseMac } from '../../system/ip/bytes.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import type { RotateKeyJson } from '../../node/schema/control-api.ts'
+import type { RotateKeyJson } from '../../node/base/schema/control-api.ts'
 import { ipipPacket, tcpPacket } from '../../lab/harness/packets.ts'
 import { expectSurvival, openFlows } from './long-lived-flows.ts'
 import {

@@ -9,9 +9,9 @@ import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vites
 import { parse, stringify } from 'yaml'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import type { ReloadJson } from '../../node/schema/control-api.ts'
-import type { DrainJson } from '../../node/schema/drain-api.ts'
-import { controlGet, controlPost } from '../../node/api/control-client.ts'
+import type { ReloadJson } from '../../node/base/schema/control-api.ts'
+import type { DrainJson } from '../../node/base/schema/drain-api.ts'
+import { controlGet, controlPost } from '../../node/interfaces/api/control-client.ts'
 import { startDpr } from '../cli/run-dpr.ts'
 import { expectSurvival, openFlows } from './long-lived-flows.ts'
 import {

@@ -10,7 +10,7 @@ import { parse, stringify } from 'yaml'
 import type { Lab } from '../../lab/lab.ts'
 import { inNamespace } from '../../lab/command.ts'
 import { processesInNamespaces } from '../../lab/processes.ts'
-import type { PathJson, PeerJson, StatusJson } from '../../node/schema/control-api.ts'
+import type { PathJson, PeerJson, StatusJson } from '../../node/base/schema/control-api.ts'
 import { cleanEnvironment, daemonCommand } from '../../lab/programs.ts'
 import { eventually } from '../patience.ts'
 

@@ -2,11 +2,11 @@
  * Serves the console for a fake cluster: a hundred nodes whose loads change every second, and one with HTML in its
  * name.
  */
-import type { ClusterHostJson, ClusterJson } from '../../node/schema/cluster-api.ts'
-import { createConsoleServer } from '../../node/console/console-server.ts'
-import { hostJson } from '../../node/cluster-query/responder.ts'
-import { ClusterWatch } from '../../node/cluster-query/watch.ts'
-import { peer, status } from '../node/api/control-fixtures.ts'
+import type { ClusterHostJson, ClusterJson } from '../../node/base/schema/cluster-api.ts'
+import { createConsoleServer } from '../../node/interfaces/console/console-server.ts'
+import { hostJson } from '../../node/interfaces/cluster-query/responder.ts'
+import { ClusterWatch } from '../../node/interfaces/cluster-query/watch.ts'
+import { peer, status } from '../node/interfaces/api/control-fixtures.ts'
 
 const [, , listen = '127.0.0.1:9701', hosts = '100'] = process.argv
 const HOSTILE = '<img src=x onerror=document.title="owned">'

@@ -10,7 +10,7 @@ import { INIT_SECTIONS, onEveryHost } from '../../lab/bench/balance/init-config.
 import type { Lab } from '../../lab/lab.ts'
 import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6 } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { controlPost } from '../../node/api/control-client.ts'
+import { controlPost } from '../../node/interfaces/api/control-client.ts'
 import { DPR } from '../cli/run-dpr.ts'
 import { uniqueName } from '../lab/labs.ts'
 import { untilPasses } from '../patience.ts'

@@ -18,7 +18,7 @@ import { join } from 'node:path'
 import { afterEach, expect, it } from 'vitest'
 import { inNamespace, run, runOk } from '../../lab/command.ts'
 import { cleanEnvironment, daemonCommand } from '../../lab/programs.ts'
-import type { PeerJson, StatusJson } from '../../node/schema/control-api.ts'
+import type { PeerJson, StatusJson } from '../../node/base/schema/control-api.ts'
 import { eventually } from '../patience.ts'
 import { LARGE_BYTES, telling } from './whoami-server.ts'
 

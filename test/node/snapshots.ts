@@ -1,7 +1,7 @@
 /** Test fixture: turns cluster states into datapath snapshots, as the control loop does. */
 import type { Snapshot } from '../../datapath/snapshot.ts'
-import { DEFAULTS, type Config } from '../../node/config/keys.ts'
-import { RequestBalancer } from '../../node/requests/request-balancer.ts'
+import { DEFAULTS, type Config } from '../../node/base/config/keys.ts'
+import { RequestBalancer } from '../../node/features/health/requests/request-balancer.ts'
 import { SnapshotPublisher, type SnapshotPublisherOptions } from '../../node/routing/snapshot-publisher.ts'
 import type { ClusterState } from '../../node/state/cluster-state.ts'
 

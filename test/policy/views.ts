@@ -1,9 +1,9 @@
 /** Test views and settings for policies. The defaults are a healthy member and default settings. */
-import { RING_SLOTS_MAX, REPORT_FRESH_MS, REPORT_STALE_MS } from '../../node/constants.ts'
+import { RING_SLOTS_MAX, REPORT_FRESH_MS, REPORT_STALE_MS } from '../../node/base/constants.ts'
 import { mulberry32 } from '../../lab/load/load.ts'
 import type { Random } from '../../lab/simulate/random.ts'
 import type { PolicyMember, PolicySettings, PolicyView } from '../../policy/types.ts'
-import { DEFAULTS } from '../../node/config/keys.ts'
+import { DEFAULTS } from '../../node/base/config/keys.ts'
 
 export function settingsWith(overrides: Partial<PolicySettings> = {}): PolicySettings {
   return {

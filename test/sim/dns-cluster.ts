@@ -5,14 +5,19 @@
  */
 import { setImmediate as settle } from 'node:timers/promises'
 import type { Member, MemberRecord } from '../../gossip/types.ts'
-import { parseConfig } from '../../node/config/config.ts'
-import { dnsJson } from '../../node/dns/dns-status.ts'
-import { DnsUpdates, type DnsClusterState, type DnsNetwork } from '../../node/dns/dns-updates.ts'
-import { RecordConflict, sameAddresses, type DnsProvider, type RecordChange } from '../../node/dns/provider.ts'
-import type { AddressReach } from '../../node/links/address-reach.ts'
-import { Warnings } from '../../node/warnings.ts'
-import { ServiceStore } from '../../node/services/store.ts'
-import { serviceTableOf } from '../../node/services/table.ts'
+import { parseConfig } from '../../node/base/config/config.ts'
+import { dnsJson } from '../../node/features/ownership/dns/dns-status.ts'
+import { DnsUpdates, type DnsClusterState, type DnsNetwork } from '../../node/features/ownership/dns/dns-updates.ts'
+import {
+  RecordConflict,
+  sameAddresses,
+  type DnsProvider,
+  type RecordChange,
+} from '../../node/features/ownership/dns/provider.ts'
+import type { AddressReach } from '../../node/host/links/address-reach.ts'
+import { Warnings } from '../../node/base/warnings.ts'
+import { ServiceStore } from '../../node/state/services/store.ts'
+import { serviceTableOf } from '../../node/state/services/table.ts'
 import { memberOf } from '../node/members.ts'
 
 const TICK_MS = 250

@@ -1,7 +1,7 @@
 /** DNS failover in scripted faults, in virtual time. */
 import { describe, expect, test } from 'vitest'
-import { NodeError } from '../../node/errors.ts'
-import { RateLimited } from '../../node/provider-api/errors.ts'
+import { NodeError } from '../../node/base/errors.ts'
+import { RateLimited } from '../../node/host/provider-api/errors.ts'
 import { DnsCluster, type SimulatedNode } from './dns-cluster.ts'
 
 type Nodes = [SimulatedNode, SimulatedNode, SimulatedNode, SimulatedNode, SimulatedNode]

@@ -6,7 +6,7 @@ import { endSignal } from '../lab/end-signal.ts'
 import { wholeNumber } from '../../quantities.ts'
 import type { Report } from '../../../lab/bench/report.ts'
 import type { BenchContext } from '../../../lab/bench/run-bench.ts'
-import { NodeError } from '../../../node/errors.ts'
+import { NodeError } from '../../../node/base/errors.ts'
 
 const SEED_MAX = 2 ** 32 - 1
 

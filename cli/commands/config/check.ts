@@ -1,8 +1,8 @@
 /** `dpr config check`: validates a configuration file before it is deployed. */
 import { Args, Command, Flags } from '@oclif/core'
-import { validateConfigFile } from '../../../node/doctor/config-file.ts'
-import { NodeError } from '../../../node/errors.ts'
-import { escapeInvisible } from '../../../node/text.ts'
+import { validateConfigFile } from '../../../node/interfaces/doctor/config-file.ts'
+import { NodeError } from '../../../node/base/errors.ts'
+import { escapeInvisible } from '../../../node/base/text.ts'
 import { jsonText } from '../../output.ts'
 
 export default class ConfigCheck extends Command {

@@ -1,7 +1,7 @@
 /** `dpr lab up`: starts a test cluster in network namespaces, which runs until `dpr lab down`. */
 import { Command, Flags } from '@oclif/core'
 import type { LabSpec } from '../../../lab/spec.ts'
-import { POLICY_NAMES } from '../../../node/config/keys.ts'
+import { POLICY_NAMES } from '../../../node/base/config/keys.ts'
 import { calledAs } from '../../called-as.ts'
 import { endSignal } from './end-signal.ts'
 import { renderLab } from './render-lab.ts'

@@ -1,15 +1,15 @@
 /**
- * The client's side of a deploy (node/deploy/deploy.ts). It repeats its current step until the daemon reaches the next
+ * The client's side of a deploy (node/features/maintenance/deploy/deploy.ts). It repeats its current step until the daemon reaches the next
  * phase. The repetition also shows the daemon that the client is alive, and lets the deploy survive a daemon restart.
  */
 import { randomUUID } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { controlGet, controlPost } from '../../../node/api/control-client.ts'
-import type { DeployJson, DeployPhase, DeployStep } from '../../../node/schema/deploy-api.ts'
-import type { DrainJson } from '../../../node/schema/drain-api.ts'
-import type { ErrorCode } from '../../../node/error-codes.ts'
-import { NodeError, errnoOf } from '../../../node/errors.ts'
-import { duration, someOf } from '../../../node/format.ts'
+import { controlGet, controlPost } from '../../../node/interfaces/api/control-client.ts'
+import type { DeployJson, DeployPhase, DeployStep } from '../../../node/base/schema/deploy-api.ts'
+import type { DrainJson } from '../../../node/base/schema/drain-api.ts'
+import type { ErrorCode } from '../../../node/base/error-codes.ts'
+import { NodeError, errnoOf } from '../../../node/base/errors.ts'
+import { duration, someOf } from '../../../node/base/format.ts'
 import type { CommandResult, DeployCommand } from './deploy-command.ts'
 
 const POLL_MS = 250

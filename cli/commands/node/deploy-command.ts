@@ -3,7 +3,7 @@ import { spawn, type ChildProcess } from 'node:child_process'
 import { accessSync, constants, statSync } from 'node:fs'
 import { constants as system } from 'node:os'
 import { delimiter, resolve } from 'node:path'
-import { NodeError, errnoOf } from '../../../node/errors.ts'
+import { NodeError, errnoOf } from '../../../node/base/errors.ts'
 
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const
 /** The search path of execvp(3) if PATH is not set. */

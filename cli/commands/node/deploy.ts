@@ -1,7 +1,7 @@
 /** `dpr node deploy`: runs a command while this node is drained, on one node of the cluster at a time. */
 import { Command, Flags } from '@oclif/core'
-import { NodeError } from '../../../node/errors.ts'
-import { escapeInvisible } from '../../../node/text.ts'
+import { NodeError } from '../../../node/base/errors.ts'
+import { escapeInvisible } from '../../../node/base/text.ts'
 import { jsonText } from '../../output.ts'
 import { milliseconds } from '../../quantities.ts'
 import { socketFlags } from '../../socket-flags.ts'

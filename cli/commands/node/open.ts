@@ -4,7 +4,7 @@
  */
 import { dirname } from 'node:path'
 import { Command } from '@oclif/core'
-import { errnoOf } from '../../../node/errors.ts'
+import { errnoOf } from '../../../node/base/errors.ts'
 import { socketFlags } from '../../socket-flags.ts'
 
 export default class NodeOpen extends Command {

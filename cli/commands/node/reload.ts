@@ -1,8 +1,8 @@
 /** `dpr node reload`: reloads the daemon's configuration and reports the result. */
 import { Command } from '@oclif/core'
-import type { ReloadJson } from '../../../node/schema/control-api.ts'
-import { controlPost } from '../../../node/api/control-client.ts'
-import { NodeError } from '../../../node/errors.ts'
+import type { ReloadJson } from '../../../node/base/schema/control-api.ts'
+import { controlPost } from '../../../node/interfaces/api/control-client.ts'
+import { NodeError } from '../../../node/base/errors.ts'
 import { socketFlags } from '../../socket-flags.ts'
 import { jsonText } from '../../output.ts'
 

@@ -1,7 +1,7 @@
 /** `dpr node rotate-key`: replaces this node's WireGuard key pair. */
 import { Command } from '@oclif/core'
-import type { RotateKeyJson } from '../../../node/schema/control-api.ts'
-import { controlPost } from '../../../node/api/control-client.ts'
+import type { RotateKeyJson } from '../../../node/base/schema/control-api.ts'
+import { controlPost } from '../../../node/interfaces/api/control-client.ts'
 import { socketFlags } from '../../socket-flags.ts'
 import { jsonText } from '../../output.ts'
 

@@ -23,12 +23,12 @@ export default class NodeStart extends Command {
   override async run(): Promise<void> {
     const { flags } = await this.parse(NodeStart)
     // Raise the scheduling priority first, because loading the other modules takes seconds on a busy host.
-    const { raisePriority } = await import('../../../node/process/priority.ts')
+    const { raisePriority } = await import('../../../node/host/process/priority.ts')
     raisePriority()
-    const { loadConfig } = await import('../../../node/config/config.ts')
+    const { loadConfig } = await import('../../../node/base/config/config.ts')
     const read = () => loadConfig({ file: flags.config, env: process.env, flags: overrideValues('start', flags) })
     const config = read()
-    const { isSupervised } = await import('../../../node/process/exits.ts')
+    const { isSupervised } = await import('../../../node/host/process/exits.ts')
     // Start forwarding packets before the rest of the daemon is loaded.
     const { startEarly } = await import('../../../node/daemon/early-start.ts')
     const early = await startEarly(config)

@@ -2,10 +2,10 @@
 import { dirname } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Command, Flags } from '@oclif/core'
-import type { StatusJson, StopJson } from '../../../node/schema/control-api.ts'
-import type { DrainJson } from '../../../node/schema/drain-api.ts'
-import { CONTROL_SOCKET_DEFAULT, controlGet, controlPost } from '../../../node/api/control-client.ts'
-import { NodeError, errnoOf } from '../../../node/errors.ts'
+import type { StatusJson, StopJson } from '../../../node/base/schema/control-api.ts'
+import type { DrainJson } from '../../../node/base/schema/drain-api.ts'
+import { CONTROL_SOCKET_DEFAULT, controlGet, controlPost } from '../../../node/interfaces/api/control-client.ts'
+import { NodeError, errnoOf } from '../../../node/base/errors.ts'
 import { dnsWaitOn, waitForDns } from '../../dns-wait.ts'
 import { milliseconds } from '../../quantities.ts'
 import { socketFlags } from '../../socket-flags.ts'
@@ -89,7 +89,7 @@ export async function stopNode(command: Pick<Command, 'log' | 'warn'>, flags: St
   const log: StopLog = { info: () => undefined, warn: (_fields, message) => command.warn(message) }
   const params = drainParameters(flags['no-drain'], flags.timeout)
   const { answerUnlessGone, undoStoppedHost } = await import('../../../node/daemon/stopped-host.ts')
-  const { isInstanceAlive } = await import('../../../node/process/single-instance.ts')
+  const { isInstanceAlive } = await import('../../../node/host/process/single-instance.ts')
   await warnBeforeStop(command, socket)
   if (flags['wait-for-dns']) {
     const ttlMs = flags['dns-ttl'] === undefined ? undefined : milliseconds('dns-ttl', flags['dns-ttl'])

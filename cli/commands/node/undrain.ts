@@ -1,7 +1,7 @@
 /** `dpr node undrain`: returns a drained node to service. */
 import { Command } from '@oclif/core'
-import type { DrainJson } from '../../../node/schema/drain-api.ts'
-import { controlPost } from '../../../node/api/control-client.ts'
+import type { DrainJson } from '../../../node/base/schema/drain-api.ts'
+import { controlPost } from '../../../node/interfaces/api/control-client.ts'
 import { socketFlags } from '../../socket-flags.ts'
 import { jsonText } from '../../output.ts'
 

@@ -1,9 +1,9 @@
 /** `dpr node weight`: sets, clears and lists the fixed shares of services. */
 import { Args, Command, Flags } from '@oclif/core'
-import { controlGet, controlPost } from '../../../node/api/control-client.ts'
-import type { WeightsJson } from '../../../node/schema/deploy-api.ts'
-import { NodeError } from '../../../node/errors.ts'
-import { escapeInvisible } from '../../../node/text.ts'
+import { controlGet, controlPost } from '../../../node/interfaces/api/control-client.ts'
+import type { WeightsJson } from '../../../node/base/schema/deploy-api.ts'
+import { NodeError } from '../../../node/base/errors.ts'
+import { escapeInvisible } from '../../../node/base/text.ts'
 import { responseText } from '../../output.ts'
 import { socketFlags } from '../../socket-flags.ts'
 import { terminalWidth, textTable } from '../../tables.ts'

@@ -1,7 +1,7 @@
 /** `dpr peers forget`: removes a decommissioned node, and the VIPs that only it listed. */
 import { Args, Command, Flags } from '@oclif/core'
-import type { ForgetJson, RecallJson } from '../../../node/schema/control-api.ts'
-import { controlPost } from '../../../node/api/control-client.ts'
+import type { ForgetJson, RecallJson } from '../../../node/base/schema/control-api.ts'
+import { controlPost } from '../../../node/interfaces/api/control-client.ts'
 import { socketFlags } from '../../socket-flags.ts'
 import { jsonText } from '../../output.ts'
 

@@ -2,8 +2,8 @@
  * `dpr policy set`: changes the balancing policy of the running cluster. Existing connections keep their backend node.
  */
 import { Args, Command, Flags } from '@oclif/core'
-import { POLICY_NAMES } from '../../../node/config/keys.ts'
-import { numberOrText } from '../../../node/members/policy-setting.ts'
+import { POLICY_NAMES } from '../../../node/base/config/keys.ts'
+import { numberOrText } from '../../../node/features/members/policy-setting.ts'
 import { responseText } from '../../output.ts'
 import { terminalWidth } from '../../tables.ts'
 import { socketFlags } from '../../socket-flags.ts'

@@ -10,7 +10,7 @@ import { type KnownCluster, RoutingTables, settingsFor } from '../../simulate/ro
 import type { VirtualClock } from '../../simulate/virtual-clock.ts'
 import { DrawnReports, type HostFacts } from './sampled-reports.ts'
 import { mean } from '../statistics.ts'
-import { LOAD_SAMPLE_MS } from '../../../node/constants.ts'
+import { LOAD_SAMPLE_MS } from '../../../node/base/constants.ts'
 import { MinHeap } from '../../../policy/min-heap.ts'
 
 const HOSTS = 5

@@ -5,7 +5,7 @@
 import { SimulatedCluster } from '../../simulate/cluster.ts'
 import { ascending, rank } from '../../simulate/quantiles.ts'
 import { LARGE_MEMBERS } from '../../simulate/spec.ts'
-import { LOAD_SAMPLE_MS } from '../../../node/constants.ts'
+import { LOAD_SAMPLE_MS } from '../../../node/base/constants.ts'
 import { SHARES } from './sampled-reports.ts'
 
 const FORMING_MS = 10_000

@@ -16,7 +16,7 @@ import { IDLE_MS, type PoissonSummary } from '../../load/poisson.ts'
 import { serverCommand } from '../../programs.ts'
 import { waitForAddresses } from '../../ready.ts'
 import { type LabHostPlan, SERVICE_PORT } from '../../spec.ts'
-import { DEFAULTS } from '../../../node/config/keys.ts'
+import { DEFAULTS } from '../../../node/base/config/keys.ts'
 
 /** Port of each balancer's servers. HAProxy listens on the same port in the client's namespace. */
 const PORTS = { dpr: SERVICE_PORT, dns: 8_081, haproxy: 8_082 } as const

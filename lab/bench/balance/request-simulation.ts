@@ -4,8 +4,8 @@
  */
 import { METER, TERMS } from '../../../datapath/requests/layout.generated.ts'
 import { LiveChoice } from '../../../datapath/requests/live-choice.ts'
-import { DEFAULTS } from '../../../node/config/keys.ts'
-import { LOAD_SAMPLE_MS } from '../../../node/constants.ts'
+import { DEFAULTS } from '../../../node/base/config/keys.ts'
+import { LOAD_SAMPLE_MS } from '../../../node/base/constants.ts'
 import { CapacityLearner, type LearnedCluster } from '../../../policy/requests/learned-capacity.ts'
 import { liveTerms } from '../../../policy/requests/live-terms.ts'
 import { type RequestLoad, RequestLoadEstimator, smooth } from '../../../policy/requests/request-load.ts'

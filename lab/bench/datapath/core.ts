@@ -14,7 +14,7 @@ import { median } from '../statistics.ts'
 import { type BenchResult, failedChecks, SERIES_COLUMNS, tableOf } from '../tables.ts'
 import { B, C, Harness, P1 } from '../../harness/core-harness.ts'
 import { tcpPacket } from '../../harness/packets.ts'
-import { DEFAULTS } from '../../../node/config/keys.ts'
+import { DEFAULTS } from '../../../node/base/config/keys.ts'
 
 const ROUNDS = 9
 /** Rounds before those that count, for the compiler. */

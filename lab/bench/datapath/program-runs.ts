@@ -21,7 +21,7 @@ import {
   SPANS,
 } from '../../../datapath/kernel/state/layout.ts'
 import { type KernelObject, loadObject } from '../../../datapath/kernel/loader/libbpf.ts'
-import { DEFAULTS } from '../../../node/config/keys.ts'
+import { DEFAULTS } from '../../../node/base/config/keys.ts'
 import type { Scope } from '../context.ts'
 import { putInMap, runRepeatedly } from '../../harness/bpf-calls.ts'
 import { compileForKernel } from '../../harness/compile.ts'

@@ -15,7 +15,7 @@ import { serve } from '../child.ts'
 import { timeSlices } from '../kernel-counts.ts'
 import { HELD_PORT, holdSockets } from '../../harness/many-sockets.ts'
 import { enterOwnNetworkNamespace } from '../../harness/own-namespace.ts'
-import { DEFAULTS } from '../../../node/config/keys.ts'
+import { DEFAULTS } from '../../../node/base/config/keys.ts'
 
 enterOwnNetworkNamespace()
 execFileSync('ip', ['link', 'set', 'lo', 'up'])

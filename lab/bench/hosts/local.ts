@@ -27,7 +27,7 @@ import { median } from '../statistics.ts'
 import { type BenchResult, ratioRow, SERIES_COLUMNS, tableOf } from '../tables.ts'
 import type { Lab } from '../../lab.ts'
 import { pacedArguments, type WrkResult } from '../../load/tools.ts'
-import { controlPost } from '../../../node/api/control-client.ts'
+import { controlPost } from '../../../node/interfaces/api/control-client.ts'
 
 /** The figures are scaled to this rate. The measured rate may differ from it by `RATE_TOLERANCE`. */
 const RATE = 10_000

@@ -6,7 +6,7 @@
  */
 import { Agent } from 'node:http'
 import type { DeadReason } from '../../../gossip/types.ts'
-import type { PeerJson } from '../../../node/schema/control-api.ts'
+import type { PeerJson } from '../../../node/base/schema/control-api.ts'
 import { type LossCount, lossProblems, MEMBERS, openFiveMembers, startLoss, untilAllAlive } from './five-members.ts'
 import { pauseRun, type RunContext, scoped } from '../context.ts'
 import { fixed } from '../format.ts'

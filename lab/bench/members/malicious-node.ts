@@ -19,8 +19,8 @@ import type { Lab } from '../../lab.ts'
 import { GOSSIP_PORT } from '../../spec.ts'
 import { pause } from '../../waiting.ts'
 import { CPU_SHARE } from '../../../gossip/links/rpc.ts'
-import type { ClusterEventsJson } from '../../../node/schema/cluster-api.ts'
-import { controlGet, controlPost } from '../../../node/api/control-client.ts'
+import type { ClusterEventsJson } from '../../../node/base/schema/cluster-api.ts'
+import { controlGet, controlPost } from '../../../node/interfaces/api/control-client.ts'
 
 const HISTORIES = 1_000
 const CONNECTIONS = 20_000

@@ -7,7 +7,7 @@
  * - moto assigns an address without checking, or removing it from, the network interface that has it
  */
 import { EC2 } from '@aws-sdk/client-ec2'
-import { formatIpBlock, ipBlockOf, parseIp } from '../../../node/config/ip.ts'
+import { formatIpBlock, ipBlockOf, parseIp } from '../../../node/base/config/ip.ts'
 import type { Account, ApiRequest, ApiResponse, Emulator, FloatingIp } from './account.ts'
 import { startMoto } from './moto.ts'
 

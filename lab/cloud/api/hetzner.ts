@@ -4,7 +4,7 @@
  * also reject unknown fields. A server has only the fields that identify it.
  */
 import { z } from 'zod'
-import { formatIpBlock, ipBlockOf, parseIp } from '../../../node/config/ip.ts'
+import { formatIpBlock, ipBlockOf, parseIp } from '../../../node/base/config/ip.ts'
 import type { Account, Action, Emulator, FloatingIp } from './account.ts'
 import { notFound, operation, pageOf, pageQuery, Refusal, respond, type JsonApi } from './operations.ts'
 

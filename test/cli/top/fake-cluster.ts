@@ -7,10 +7,10 @@ import type {
   MergedEventJson,
   HistoryJson,
   LiveJson,
-} from '../../../node/schema/cluster-api.ts'
-import type { RequestsJson } from '../../../node/schema/control-api.ts'
-import { hostJson } from '../../../node/cluster-query/responder.ts'
-import { peer, requests, status } from '../../node/api/control-fixtures.ts'
+} from '../../../node/base/schema/cluster-api.ts'
+import type { RequestsJson } from '../../../node/base/schema/control-api.ts'
+import { hostJson } from '../../../node/interfaces/cluster-query/responder.ts'
+import { peer, requests, status } from '../../node/interfaces/api/control-fixtures.ts'
 
 export const AT = new Date(2026, 10, 23, 3, 12, 7).getTime()
 

@@ -5,7 +5,7 @@ import { balance } from '../../../cli/top/hosts.ts'
 import { lineWidth, textOf } from '../../../cli/top/lines.ts'
 import { printed, viewOf } from '../../../cli/top/screen.ts'
 import { beginning, updatePage, withLive, withResponse, type Page, type TopState } from '../../../cli/top/state.ts'
-import { shortCount } from '../../../node/format.ts'
+import { shortCount } from '../../../node/base/format.ts'
 import { AT, flows, happening, history, host, live } from './fake-cluster.ts'
 
 const text = (state: TopState): string => viewOf(state).lines.map(textOf).join('\n')

@@ -1,7 +1,7 @@
 /** Observes the DPR daemons of a test cluster: their control API, processes and logs. */
 import { existsSync, globSync, linkSync, readFileSync } from 'node:fs'
 import { basename, dirname } from 'node:path'
-import type { PeerJson, StatusJson } from '../../../node/schema/control-api.ts'
+import type { PeerJson, StatusJson } from '../../../node/base/schema/control-api.ts'
 import { eventually } from '../../patience.ts'
 import type { Cluster } from './cluster.ts'
 import { NAMESPACE } from './installation.ts'

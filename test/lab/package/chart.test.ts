@@ -5,9 +5,9 @@ import { beforeAll, describe, expect, test } from 'vitest'
 import { parseAllDocuments } from 'yaml'
 import { MANIFEST_NAMESPACE, packChart, writeManifest } from '../../../lab/package/chart.ts'
 import { findHelm, HELM_MISSING } from '../../../lab/package/helm.ts'
-import { parseConfig } from '../../../node/config/config.ts'
-import type { Config } from '../../../node/config/keys.ts'
-import { block } from '../../../node/config/values.ts'
+import { parseConfig } from '../../../node/base/config/config.ts'
+import type { Config } from '../../../node/base/config/keys.ts'
+import { block } from '../../../node/base/config/values.ts'
 import { temporaryDirectory } from '../../temporary.ts'
 
 interface Resource {

@@ -1,10 +1,10 @@
 /** Host reconciliation: which changes are applied, in which order, and what happens when an update fails. */
 import { afterEach, beforeEach, expect, test, vi } from 'vitest'
 import type { HostPlan } from '../../../datapath/host/plan.ts'
-import type { HostAttachment } from '../../../node/links/host-facts.ts'
+import type { HostAttachment } from '../../../node/host/links/host-facts.ts'
 import { HostFollower } from '../../../node/control/host-follower.ts'
-import { createLogger } from '../../../node/log.ts'
-import { Warnings } from '../../../node/warnings.ts'
+import { createLogger } from '../../../node/base/log.ts'
+import { Warnings } from '../../../node/base/warnings.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
 
 const planOf = (...vips: string[]): HostPlan => ({

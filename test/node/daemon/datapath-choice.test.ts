@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
-import { parseConfig } from '../../../node/config/config.ts'
-import { tunRequirement } from '../../../node/config/tun-requirement.ts'
+import { parseConfig } from '../../../node/base/config/config.ts'
+import { tunRequirement } from '../../../node/base/config/tun-requirement.ts'
 
 const HOST =
   'name: h1\nnodeAddress: 10.1.0.1\npublished: [10.1.0.101]\npublishedRanges: [10.1.0.101/32]\nservices: [{ protocol: tcp, port: 80 }]\n'

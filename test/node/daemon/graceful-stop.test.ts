@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
 import { formatIpv4 } from '../../../system/ip/bytes.ts'
 import type { SocketScope } from '../../../system/sockets/local-sockets.ts'
-import { readBootId } from '../../../node/links/host-facts.ts'
+import { readBootId } from '../../../node/host/links/host-facts.ts'
 import { isHostShuttingDown, ClientResets } from '../../../node/daemon/graceful-stop.ts'
 import { scratchDirectory } from '../../scratch.ts'
 

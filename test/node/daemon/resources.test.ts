@@ -7,8 +7,8 @@ import {
   CLEAR_AFTER_MS,
   type ResourceReading,
 } from '../../../node/daemon/resources.ts'
-import type { RecordedEvent } from '../../../node/event-log.ts'
-import { Warnings } from '../../../node/warnings.ts'
+import type { RecordedEvent } from '../../../node/base/event-log.ts'
+import { Warnings } from '../../../node/base/warnings.ts'
 import { scratchDirectory } from '../../scratch.ts'
 
 const CHECK_EVERY_MS = 1_000

@@ -2,14 +2,14 @@
 import { chownSync, existsSync, mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
-import { DrainedFile } from '../../../node/deploy/drain.ts'
+import { DrainedFile } from '../../../node/features/maintenance/drain/drain.ts'
 import {
   answerUnlessGone,
   openStoppedHost,
   undoStoppedHost,
   waitForConnections,
 } from '../../../node/daemon/stopped-host.ts'
-import { NodeError } from '../../../node/errors.ts'
+import { NodeError } from '../../../node/base/errors.ts'
 import { scratchDirectory } from '../../scratch.ts'
 
 /** A daemon; `looks` say whether its lock is held, and whether its control socket answers. */

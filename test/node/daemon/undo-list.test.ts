@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest'
 import { UndoList } from '../../../node/daemon/undo-list.ts'
-import { createLogger } from '../../../node/log.ts'
+import { createLogger } from '../../../node/base/log.ts'
 
 function listWithLog(stepMsMax?: number): { list: UndoList; lines: string[] } {
   const lines: string[] = []

@@ -1,9 +1,9 @@
 /** The full computation of routing: every table of every service from the member records, with nothing reused. */
 import type { SnapshotTable } from '../../../datapath/snapshot.ts'
-import type { Config } from '../../../node/config/keys.ts'
+import type { Config } from '../../../node/base/config/keys.ts'
 import { policySettings } from '../../../node/routing/snapshot-publisher.ts'
-import { serviceOn } from '../../../node/services/advertised.ts'
-import { runsOn, type Health, type Service } from '../../../node/services/service.ts'
+import { serviceOn } from '../../../node/state/services/advertised.ts'
+import { runsOn, type Health, type Service } from '../../../node/state/services/service.ts'
 import type { ClusterState } from '../../../node/state/cluster-state.ts'
 import { poolKey } from '../../../node/state/inputs.ts'
 import { servicePolicy } from '../../../policy/service-policy.ts'

@@ -4,7 +4,7 @@ import { runInNewContext } from 'node:vm'
 import { describe, expect, it } from 'vitest'
 import type { Member } from '../../../gossip/types.ts'
 import { ScaleCluster } from '../../../lab/bench/control/scale-cluster.ts'
-import { MAGLEV_SLOTS } from '../../../node/constants.ts'
+import { MAGLEV_SLOTS } from '../../../node/base/constants.ts'
 
 const SIZE = { services: 1_000, nodes: 100 }
 

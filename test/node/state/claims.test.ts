@@ -8,8 +8,8 @@ import {
   segmentOf,
   successors,
 } from '../../../node/state/claims.ts'
-import { parseIpBlock } from '../../../node/config/ip.ts'
-import { parseBlock } from '../../../node/config/ipv4.ts'
+import { parseIpBlock } from '../../../node/base/config/ip.ts'
+import { parseBlock } from '../../../node/base/config/ipv4.ts'
 import { memberOf } from '../members.ts'
 
 const P = '10.1.0.101'

@@ -3,14 +3,14 @@ import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../.
 import { ipNumber } from '../../../system/ip/ip-text.ts'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { hostPlan } from '../../../node/state/host-plan.ts'
-import { ServiceTable, serviceTableOf } from '../../../node/services/table.ts'
+import { ServiceTable, serviceTableOf } from '../../../node/state/services/table.ts'
 import { MemberHistory } from '../../../node/state/member-history.ts'
 import { MemberIndex } from '../../../node/state/member-index.ts'
-import { peersJson } from '../../../node/status/status.ts'
+import { peersJson } from '../../../node/interfaces/status/status.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
 import { memoryOf, clusterStateOf, type Chosen } from '../cluster-states.ts'
 import { snapshotMaker } from '../snapshots.ts'
-import { configSchema, type Addressing, type Config } from '../../../node/config/keys.ts'
+import { configSchema, type Addressing, type Config } from '../../../node/base/config/keys.ts'
 
 const P = '10.1.0.101'
 const LAN_B = [{ segment: 'lan-b', address: '10.2.0.3', mac: '02:00:00:00:00:33', mtu: 1_500 }]

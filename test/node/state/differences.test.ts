@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
-import { parseConfig } from '../../../node/config/config.ts'
+import { parseConfig } from '../../../node/base/config/config.ts'
 import { clusterWideSettings, differences } from '../../../node/state/differences.ts'
 import { memberOf } from '../members.ts'
 

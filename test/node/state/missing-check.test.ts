@@ -1,6 +1,6 @@
 /** A joined node whose check program is missing must not fall back to its local server. */
 import { expect, test } from 'vitest'
-import { parseConfig } from '../../../node/config/config.ts'
+import { parseConfig } from '../../../node/base/config/config.ts'
 import { clusterStateOf } from '../cluster-states.ts'
 import { memberOf } from '../members.ts'
 

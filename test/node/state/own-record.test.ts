@@ -1,9 +1,9 @@
 import { describe, expect, it } from 'vitest'
 import type { OwnRecord } from '../../../gossip/types.ts'
-import { parseConfig } from '../../../node/config/config.ts'
+import { parseConfig } from '../../../node/base/config/config.ts'
 import { ownRecord, type OwnState } from '../../../node/state/own-record.ts'
-import { RecordPublisher } from '../../../node/members/record-publisher.ts'
-import { serviceTableOf } from '../../../node/services/table.ts'
+import { RecordPublisher } from '../../../node/features/members/record-publisher.ts'
+import { serviceTableOf } from '../../../node/state/services/table.ts'
 import { HOST_ATTACHMENT } from '../members.ts'
 
 const P = '10.1.0.101'

@@ -4,12 +4,17 @@ import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../.
 import type { DatapathPaths, PathState } from '../../../datapath/paths/path-states.ts'
 import type { Attachment, Encryption, Member } from '../../../gossip/types.ts'
 import { choosePath, allowedPathsTo } from '../../../node/state/path-choice.ts'
-import { unencryptedWarnings, countPaths, pathsJson, pathWarnings } from '../../../node/status/path-report.ts'
+import {
+  unencryptedWarnings,
+  countPaths,
+  pathsJson,
+  pathWarnings,
+} from '../../../node/interfaces/status/path-report.ts'
 import { buildCluster } from '../../../node/routing/snapshot-builder.ts'
-import { path, way } from '../api/control-fixtures.ts'
+import { path, way } from '../interfaces/api/control-fixtures.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
 import { found, memoryOf, clusterStateOf, type Chosen } from '../cluster-states.ts'
-import type { Addressing, Config } from '../../../node/config/keys.ts'
+import type { Addressing, Config } from '../../../node/base/config/keys.ts'
 
 const P = '10.1.0.101'
 const theirs: Attachment = { segment: 'lan-a', address: '10.1.0.2', mac: '02:00:00:00:00:02', mtu: 1_500 }

@@ -1,10 +1,10 @@
 import { describe, expect, it } from 'vitest'
 import { aliasAddressOf } from '../../../system/ip/alias-address.ts'
 import type { Member } from '../../../gossip/types.ts'
-import { configSchema, type Config } from '../../../node/config/keys.ts'
+import { configSchema, type Config } from '../../../node/base/config/keys.ts'
 import { hostPlan } from '../../../node/state/host-plan.ts'
 import { mtuWarnings, segmentMtus } from '../../../node/state/segment-mtus.ts'
-import { ServiceTable } from '../../../node/services/table.ts'
+import { ServiceTable } from '../../../node/state/services/table.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
 
 const P = '10.1.0.101'

@@ -2,11 +2,11 @@
 import { expect, test } from 'vitest'
 import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { lastServicesOf } from '../../../node/state/successors.ts'
-import type { Health } from '../../../node/services/service.ts'
-import { serviceTableOf } from '../../../node/services/table.ts'
+import type { Health } from '../../../node/state/services/service.ts'
+import { serviceTableOf } from '../../../node/state/services/table.ts'
 import { clusterStateOf, found } from '../cluster-states.ts'
 import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
-import { A, B, configWith, memberWith, type NodeState } from '../services/fixtures.ts'
+import { A, B, configWith, memberWith, type NodeState } from './services/fixtures.ts'
 
 const V6 = '2001:db8::1'
 const config = configWith(`{ name: web, protocol: tcp, port: 443 },

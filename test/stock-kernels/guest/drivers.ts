@@ -4,7 +4,7 @@
  * node of an upload and a download, for both address families, with offloads on and off.
  */
 import assert from 'node:assert/strict'
-import type { PathJson } from '../../../node/schema/control-api.ts'
+import type { PathJson } from '../../../node/base/schema/control-api.ts'
 import { untilPasses } from '../../patience.ts'
 import { exchange, type Check, type Machine } from './checks.ts'
 import { nicsOf, portOf } from './nics.ts'

@@ -1,0 +1,102 @@
+/** Validation rules for the service keys that select a primary, backups or a target port (docs/primary.md). */
+import { ROLES_MAX } from '../../../gossip/members/member-record.ts'
+import { failsClosed, hasGate, shutsDownSessions } from './gates.ts'
+import { hasPort, portsOfEntry } from './ports.ts'
+import { eachService, type Rule, type RuleProblem } from './rule.ts'
+
+const problem = (key: string, because: string, remedy: string): RuleProblem[] => [{ path: [key], because, remedy }]
+
+const needsCheck = eachService((service) => {
+  if (service.check !== undefined || !(failsClosed(service) || shutsDownSessions(service))) return []
+  const key = service.failClosed === true ? 'failClosed' : service.mode === 'single-primary' ? 'mode' : 'onMarkedDown'
+  return problem(key, 'but the service has no check', 'add a check that passes only on the nodes that may serve')
+})
+
+const needsTcp = eachService((service) => {
+  if (service.protocol === 'tcp') return []
+  const keys = [
+    service.targetPort === undefined ? [] : 'targetPort',
+    service.onMarkedDown === 'shutdown-sessions' ? 'onMarkedDown' : [],
+  ]
+  return keys.flat().flatMap((key) => problem(key, 'but the service uses UDP', 'remove it'))
+})
+
+const targetPortFits = eachService((service, { services = [], publishNodeAddress }) => {
+  const { targetPort } = service
+  if (targetPort === undefined) return []
+  const ports = portsOfEntry(service)
+  if (ports.length > 1 || ports.some(({ first, last }) => first < last))
+    return problem('targetPort', 'but the service has several ports or a range', 'use one service for each port')
+  if (hasPort(ports, targetPort)) return problem('targetPort', 'which is the service port', 'remove it')
+  const isAtNodeIps = (other: typeof service) => other.protocol === 'tcp' && other.vips === undefined
+  if (
+    publishNodeAddress !== true ||
+    !services.some((other) => isAtNodeIps(other) && hasPort(portsOfEntry(other), targetPort))
+  )
+    return []
+  const because = 'which is a service port at the node IPs, where direct connections to the server must stay untouched'
+  return problem('targetPort', because, 'move the other service to another port')
+})
+
+/** Replication connects to the server's port at a node IP, so in node-IP mode clients need another port. */
+const sparesReplication = eachService((service, { publishNodeAddress }) => {
+  if (publishNodeAddress !== true || service.vips !== undefined || service.targetPort !== undefined) return []
+  if (service.protocol !== 'tcp' || !hasGate(service)) return []
+  const remedy =
+    "in node-IP mode, this service would also redirect or refuse direct connections such as replication. Set targetPort to the server's port, and port to another"
+  return problem('targetPort', '', remedy)
+})
+
+const nodesFit = eachService(({ nodes, backups = [], mode, failback }) => [
+  ...backups.flatMap((backup, place) =>
+    nodes?.includes(backup)
+      ? { path: ['backups', place], because: 'which nodes lists too', remedy: 'list a node in only one of the two' }
+      : [],
+  ),
+  ...(mode === 'active-passive' && nodes === undefined
+    ? problem('nodes', '', 'list the nodes in the order in which they become active')
+    : []),
+  ...(failback !== undefined && (mode === 'single-primary' || (mode === undefined && backups.length === 0))
+    ? problem(
+        'failback',
+        'but it applies only with backups or mode active-passive, and not with single-primary',
+        'remove it',
+      )
+    : []),
+])
+
+const modeReplacesPolicy = eachService((service) =>
+  (['policy', 'affinity'] as const).flatMap((key) =>
+    service.mode !== undefined && service[key] !== undefined
+      ? problem(key, 'but with mode, one node gets all connections', 'remove it')
+      : [],
+  ),
+)
+
+const needsBpf = eachService((service, { datapath }) =>
+  datapath?.engine === 'tun' && (failsClosed(service) || service.targetPort !== undefined)
+    ? problem(
+        service.targetPort !== undefined ? 'targetPort' : service.failClosed ? 'failClosed' : 'mode',
+        'but datapath.engine is tun',
+        'use datapath.engine auto or bpf',
+      )
+    : [],
+)
+
+const gatesFit: Rule = ({ services = [] }) => {
+  const { length } = services.filter(hasGate)
+  if (length <= ROLES_MAX) return []
+  const because = `with ${length} services that have mode, backups, failClosed, onMarkedDown or targetPort, but the limit is ${ROLES_MAX}`
+  return [{ path: ['services'], because, remedy: 'split the cluster' }]
+}
+
+export const PRIMARY_RULES: readonly Rule[] = [
+  needsCheck,
+  needsTcp,
+  targetPortFits,
+  sparesReplication,
+  nodesFit,
+  modeReplacesPolicy,
+  needsBpf,
+  gatesFit,
+]

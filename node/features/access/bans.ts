@@ -1,0 +1,249 @@
+/**
+ * Cluster-wide bans: implements `dpr ban`, `dpr unban` and `dpr bans`, and keeps the datapath, the peers and the state
+ * file up to date with the ban list. A ban that covers a member is replicated like any other, so that all lists
+ * converge, but it is not enforced.
+ */
+import { ReportLimiter } from '../../../gossip/rate-limit.ts'
+import type { Membership } from '../../../gossip/types.ts'
+import type { BanJson, BansJson, UnbanJson } from '../../base/schema/ban-api.ts'
+import { NodeError } from '../../base/errors.ts'
+import type { RecordedEvent } from '../../base/event-log.ts'
+import { Saver } from '../../host/files/saver.ts'
+import { duration, someOf } from '../../base/format.ts'
+import type { Logger } from '../../base/log.ts'
+import type { Warnings } from '../../base/warnings.ts'
+import type { BanFile } from './ban-file.ts'
+import { BanList, BANS_MAX, keyOf, type Ban } from './ban-list.ts'
+import { BanSync, hasBans, isLive } from './ban-sync.ts'
+import { addressesOf, enclosingBlocks, MemberAddresses, subnetOf, type MemberAddress } from './blocks.ts'
+import { Throttle } from './throttle.ts'
+
+/** Minimum interval between two updates of the datapath's list, and between two scans of the member list. */
+const UPDATE_MS = 200
+/** Minimum interval between two writes of the state file for changes from peers. */
+const SAVE_MS = 1_000
+/** Interval between anti-entropy exchanges, which are the only work of an idle node. */
+const REPAIR_MS = 30_000
+/** Longest delay of the expiry timer. A timer cannot run for 30 days, and it pauses while the host is suspended. */
+const EXPIRY_TIMER_MS_MAX = 60_000
+
+export interface BansOptions {
+  membership: Pick<Membership, 'id' | 'ask' | 'onAsk' | 'onEvent' | 'members'>
+  /** This node's name. */
+  name: string
+  file: Pick<BanFile, 'load' | 'save'>
+  /** Sets the blocks that the datapath drops. Called from the constructor if there are saved bans. */
+  enforce: (blocks: readonly string[]) => void
+  emit: (event: RecordedEvent) => void
+  log: Pick<Logger, 'warn'>
+  warnings: Warnings
+  /** Monotonic clock, ms. */
+  now: () => number
+  /** Wall clock, in Unix milliseconds. */
+  wall: () => number
+}
+
+export class Bans {
+  readonly #options: BansOptions
+  readonly #list = new BanList()
+  readonly #sync: BanSync
+  readonly #saver: Saver
+  readonly #following = new Throttle(UPDATE_MS, () => this.#follow())
+  readonly #enforcing = new Throttle(UPDATE_MS, () => this.#enforce())
+  readonly #saving = new Throttle(SAVE_MS, () => void this.#saver.save())
+  readonly #repairing: NodeJS.Timeout
+  readonly #unsubscribe: () => void
+  #expiry: NodeJS.Timeout | undefined
+  #members = new MemberAddresses([])
+  /** The input of `#members`, as text. */
+  #membersText = ''
+  #olderNodes: string[] = []
+  /** For each banned block, the member that it covers. Caches the lookups until the member addresses change. */
+  #covered = new Map<string, MemberAddress | null>()
+  #enforced: ReadonlySet<string> = new Set()
+  #evicted = 0
+  readonly #overflowReports = new ReportLimiter(REPAIR_MS)
+
+  constructor(options: BansOptions) {
+    this.#options = options
+    const { membership, file, log, warnings, now, wall } = options
+    const [saved, problem] = file.load(now(), wall())
+    if (problem !== undefined) log.warn({ event: 'bans-file', reason: problem }, 'cannot load the saved bans')
+    this.#list.merge(saved, now())
+    const write = () => file.save(this.#list.entries(now()), now(), wall())
+    this.#saver = new Saver({ write, about: 'bans-file', harm: 'the ban list is not saved', log, warnings })
+    const onChange = (): void => {
+      this.#enforcing.request()
+      this.#saving.request()
+    }
+    this.#sync = new BanSync({ membership, list: this.#list, onChange, now })
+    this.#unsubscribe = membership.onEvent(() => this.#following.request())
+    this.#repairing = setInterval(() => {
+      this.#follow()
+      this.#sync.repair()
+    }, REPAIR_MS)
+    this.#follow()
+    this.#enforce()
+  }
+
+  async close(): Promise<void> {
+    this.#unsubscribe()
+    this.#sync.close()
+    clearInterval(this.#repairing)
+    clearTimeout(this.#expiry)
+    this.#following.cancel()
+    this.#enforcing.cancel()
+    if (this.#saving.cancel()) void this.#saver.save()
+    await this.#saver.stop({ once: true })
+  }
+
+  /** Lists the bans, longest first. @param covering list only the bans that contain this block */
+  list(covering?: string): BansJson {
+    const nowMs = this.#options.now()
+    const wanted = covering === undefined ? undefined : new Set(enclosingBlocks(covering))
+    const bans = this.#list.active(nowMs).filter(({ block }) => wanted?.has(block) ?? true)
+    bans.sort((a, b) => b.untilMs - a.untilMs)
+    return { bans: bans.map((ban) => this.#json(ban, nowMs)), olderNodes: this.#olderNodes }
+  }
+
+  /**
+   * Bans all blocks, or none if one is refused. Never shortens a ban. Does not wait for peers.
+   * @param withSubnets also ban the /64 of each IPv6 address, unless it covers a member
+   * @throws NodeError E_BAN_REFUSED, E_BANS_FULL
+   */
+  async ban(given: readonly string[], forMs: number, reason: string, withSubnets = false): Promise<BansJson> {
+    const { name: writer, now, wall } = this.#options
+    this.#follow()
+    const subnets = withSubnets ? given.flatMap((block) => subnetOf(block) ?? []) : []
+    const blocks = [...new Set([...given, ...subnets.filter((subnet) => this.#members.within(subnet) === undefined)])]
+    for (const block of blocks) {
+      const found = this.#members.within(block)
+      if (found === undefined) continue
+      throw new NodeError('E_BAN_REFUSED', `${block} covers ${found.address}, an address of the node ${found.member}`)
+    }
+    const nowMs = Math.floor(now())
+    const count = this.#list.active(nowMs).length
+    const isNew = (block: string): boolean => (this.#list.get(keyOf({ block, writer }))?.untilMs ?? -Infinity) <= nowMs
+    const added = blocks.filter(isNew).length
+    if (count + added > BANS_MAX) {
+      throw new NodeError('E_BANS_FULL', `cannot add ${added} to the ${count} bans: the limit is ${BANS_MAX}`)
+    }
+    const drafts = blocks.map((block) => this.#list.draft({ block, writer, reason, untilMs: nowMs + forMs }, wall()))
+    const stuck = drafts.find((ban) => {
+      const held = this.#list.get(keyOf(ban))
+      return held !== ban && held?.version === ban.version
+    })
+    if (stuck !== undefined) {
+      const message = `a peer has forged the maximum version for this node's ban of ${stuck.block}`
+      throw new NodeError('E_BAN_REFUSED', message, { remedy: 'ban it on another node; see docs/cluster-key.md' })
+    }
+    const because = reason === '' ? '' : `: ${reason}`
+    await this.#apply(drafts, nowMs, (what) => `banned ${what} for ${duration(forMs)}${because}`)
+    return { bans: drafts.map((ban) => this.#json(ban, nowMs)), olderNodes: this.#olderNodes }
+  }
+
+  /**
+   * Lifts the bans of exactly these blocks, regardless of their writer.
+   * @param ownReason lift only the bans that this node set with this reason
+   * @param withSubnets also lift the ban of each IPv6 address's /64, unless its writer still bans another
+   * address in it for the same reason
+   */
+  async unban(blocks: readonly string[] | 'all', ownReason?: string, withSubnets = false): Promise<UnbanJson> {
+    const nowMs = Math.floor(this.#options.now())
+    const requested = new Set(blocks === 'all' ? [] : blocks)
+    const active = this.#list.active(nowMs)
+    const subnets = withSubnets ? releasedSubnets(active, requested) : new Set()
+    const isMeant = (ban: Ban): boolean =>
+      (blocks === 'all' || requested.has(ban.block) || subnets.has(ban)) &&
+      (ownReason === undefined || (ban.writer === this.#options.name && ban.reason === ownReason))
+    const lifted = active.filter(isMeant)
+    const liftedBlocks = new Set(lifted.map(({ block }) => block))
+    const remaining = active.filter((ban) => !isMeant(ban) && this.#coveredBy(ban.block) === null)
+    const longest = new Map(remaining.toSorted((a, b) => a.untilMs - b.untilMs).map((ban) => [ban.block, ban]))
+    const lengths = new Set(remaining.map(({ block }) => Number(block.split('/')[1])))
+    const stillBanned = [...requested].flatMap((block) => {
+      const covering = enclosingBlocks(block, lengths).flatMap((wider) => longest.get(wider) ?? [])
+      const [by] = covering.toSorted((a, b) => b.untilMs - a.untilMs)
+      return by === undefined ? [] : [{ block, by: this.#json(by, nowMs) }]
+    })
+    const response = {
+      lifted: lifted.map((ban) => this.#json(ban, nowMs)),
+      unmatched: [...requested].filter((block) => !liftedBlocks.has(block)),
+      stillBanned,
+    }
+    const tombstones = lifted.map((ban) => ({ ...ban, untilMs: nowMs }))
+    await this.#apply(tombstones, nowMs, (what) => `unbanned ${what}`)
+    return response
+  }
+
+  /** Applies a local change, and resolves when it is on disk. If the write fails, the saver warns and retries. */
+  async #apply(entries: readonly Ban[], nowMs: number, describe: (blocks: string) => string): Promise<void> {
+    const changed = this.#list.merge(entries, nowMs)
+    if (changed.length === 0) return
+    this.#sync.spread(changed)
+    this.#enforcing.request()
+    const blocks = new Set(changed.map((key) => this.#list.get(key)!.block))
+    this.#options.emit({ type: 'ban', why: describe(someOf([...blocks])) })
+    await this.#saver.save().catch(() => undefined)
+  }
+
+  #json({ block, untilMs, writer, reason }: Ban, nowMs: number): BanJson {
+    const coversMember = this.#coveredBy(block)?.member ?? null
+    return { block, leftMs: Math.ceil(untilMs - nowMs), writer, reason, coversMember }
+  }
+
+  #coveredBy(block: string): MemberAddress | null {
+    const cached = this.#covered.get(block)
+    return cached === undefined ? (this.#members.within(block) ?? null) : cached
+  }
+
+  #follow(): void {
+    const members = this.#options.membership.members()
+    this.#sync.follow(members)
+    const older = members.filter((member) => isLive(member) && !member.self && !hasBans(member))
+    this.#olderNodes = older.map(({ record }) => record.name)
+    const addresses = addressesOf(members)
+    const text = JSON.stringify(addresses)
+    if (text === this.#membersText) return
+    this.#membersText = text
+    this.#members = new MemberAddresses(addresses)
+    this.#covered = new Map()
+    this.#enforcing.request()
+  }
+
+  #enforce(): void {
+    const { enforce, log, warnings, now } = this.#options
+    const nowMs = now()
+    this.#covered = new Map(this.#list.active(nowMs).map(({ block }) => [block, this.#coveredBy(block)]))
+    const blocks: string[] = []
+    const suspended: string[] = []
+    for (const [block, covered] of this.#covered) {
+      if (covered === null) blocks.push(block)
+      else suspended.push(`${block} (${covered.member})`)
+    }
+    if (blocks.length !== this.#enforced.size || blocks.some((block) => !this.#enforced.has(block))) {
+      this.#enforced = new Set(blocks)
+      enforce(blocks)
+    }
+    if (suspended.length === 0) warnings.clear('bans')
+    else warnings.raise('bans', `bans that cover a node are not enforced: ${someOf(suspended)}. Run dpr unban.`)
+    const { evicted, dueMs } = this.#list
+    if (evicted > this.#evicted && this.#overflowReports.shouldReport('', nowMs)) {
+      log.warn({ event: 'bans-full', count: evicted - this.#evicted }, 'the ban list is full; dropped the oldest bans')
+      this.#evicted = evicted
+    }
+    clearTimeout(this.#expiry)
+    const delayMs = Math.min(dueMs - nowMs, EXPIRY_TIMER_MS_MAX)
+    if (dueMs < Infinity) this.#expiry = setTimeout(() => this.#enforcing.request(), delayMs)
+  }
+}
+
+/** Returns the bans of the addresses' /64s in which the same writer bans no other address for the same reason. */
+function releasedSubnets(active: readonly Ban[], addresses: ReadonlySet<string>): Set<Ban> {
+  const subnets = new Set([...addresses].map(subnetOf))
+  const candidates = active.filter(({ block }) => subnets.has(block))
+  if (candidates.length === 0) return new Set()
+  const others = active.filter(({ block }) => !addresses.has(block))
+  const needed = new Set(others.map(({ block, writer, reason }) => JSON.stringify([subnetOf(block), writer, reason])))
+  return new Set(candidates.filter(({ block, writer, reason }) => !needed.has(JSON.stringify([block, writer, reason]))))
+}

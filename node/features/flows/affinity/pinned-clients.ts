@@ -1,0 +1,120 @@
+/** Applies `keepStickyClients` to all affinity tables of this node (pinned-table.ts), also across a daemon restart. */
+import { rmSync } from 'node:fs'
+import { join } from 'node:path'
+import { z } from 'zod'
+import type { SnapshotTable } from '../../../../datapath/snapshot.ts'
+import type { Membership } from '../../../../gossip/types.ts'
+import { readJsonFile, writeJsonFile } from '../../../host/files/json-file.ts'
+import { Memo } from '../../../base/memo.ts'
+import type { RoutingTables } from '../../../routing/routing-tables.ts'
+import { hashesOf } from '../../../state/services/advertised.ts'
+import { isGossiped } from '../../../state/services/service.ts'
+import type { ClusterState } from '../../../state/cluster-state.ts'
+import type { ServiceGroup } from '../../../state/service-state.ts'
+import { HELD_CLIENTS_MAX, readClients, TOPIC_HELD } from './messages.ts'
+import { PinnedTable, type PinnedTableParts } from './pinned-table.ts'
+
+const FILE = 'pinned-clients.json'
+const FILE_BYTES_MAX = 4 * 1_048_576
+const clientsSchema = z.array(z.tuple([z.string(), z.array(z.uint32()).max(HELD_CLIENTS_MAX)]))
+const fileSchema = z.object({ version: z.literal(1), tables: z.array(z.tuple([z.string(), clientsSchema])) })
+
+export interface PinnedClientsParts extends Omit<PinnedTableParts, 'ask'> {
+  membership: Pick<Membership, 'ask'>
+  runtimeDirectory: string
+}
+
+/** An affinity table and the services that share it. */
+interface Use {
+  /** Stays the same when the table changes: its first service, and the address family or VIP. */
+  key: string
+  group: ServiceGroup
+  services: number[]
+}
+
+export class PinnedClients {
+  readonly #parts: PinnedTableParts
+  readonly #path: string
+  readonly #tables = new Map<string, PinnedTable>()
+  readonly #uses = new Memo<ReadonlyMap<number, Use>>()
+  readonly #result = new Memo<readonly SnapshotTable[]>()
+  readonly #inherited: Map<string, z.infer<typeof clientsSchema>>
+
+  constructor({ membership, runtimeDirectory, ...parts }: PinnedClientsParts) {
+    const ask: PinnedTableParts['ask'] = (id, request, timeoutMs) =>
+      membership.ask(id, TOPIC_HELD, Buffer.from(JSON.stringify(request)), timeoutMs).then(readClients, () => undefined)
+    this.#parts = { ...parts, ask }
+    this.#path = join(runtimeDirectory, FILE)
+    this.#inherited = new Map(readJsonFile(this.#path, FILE_BYTES_MAX, fileSchema).value?.tables)
+    removePinnedClients(runtimeDirectory)
+  }
+
+  /** Returns the routing tables with the pinned clients. The array keeps its identity while nothing changes. */
+  apply({ config, services, known }: ClusterState, routing: RoutingTables): readonly SnapshotTable[] {
+    const isOn = config.keepStickyClients === true
+    const uses = this.#uses.get([isOn && services, routing.bindingsVersion], () => {
+      const found = isOn ? usesOf(services, routing) : new Map<number, Use>()
+      const keys = new Set(found.values().map(({ key }) => key))
+      for (const [key, table] of this.#tables) if (!keys.has(key) && this.#tables.delete(key)) table.close()
+      return found
+    })
+    if (uses.size === 0) return routing.tables
+    const serving = known.filter(({ status, existing }) => status !== 'left' && existing === 'forward')
+    const pinned = [...uses].map(([index, { key, group, services: ids }]) => {
+      const healthy = serving.filter((node) => group.backends.get(node.index)?.health === 'healthy')
+      return this.#tableOf(key).apply(
+        routing.tables[index]!,
+        ids,
+        new Map(healthy.map((node) => [node.id, node.index])),
+      )
+    })
+    return this.#result.get([routing.tables, ...pinned], () => {
+      const tables = [...routing.tables]
+      for (const [place, index] of [...uses.keys()].entries()) tables[index] = pinned[place]!
+      return tables
+    })
+  }
+
+  /** Saves the pins for the next daemon, and closes. @throws NodeError E_FILE_UNWRITABLE */
+  leave(): void {
+    const tables = [...this.#tables].flatMap(([key, { clients }]) => (clients.length > 0 ? [[key, clients]] : []))
+    this.close()
+    if (tables.length > 0) writeJsonFile(this.#path, { version: 1, tables }, 0o755)
+  }
+
+  close(): void {
+    for (const table of this.#tables.values()) table.close()
+  }
+
+  #tableOf(key: string): PinnedTable {
+    if (!this.#tables.has(key)) {
+      this.#tables.set(key, new PinnedTable(this.#parts, new Map(this.#inherited.get(key))))
+      this.#inherited.delete(key)
+    }
+    return this.#tables.get(key)!
+  }
+}
+
+/** Removes the pins that a restarting daemon has left. */
+export function removePinnedClients(runtimeDirectory: string): void {
+  rmSync(join(runtimeDirectory, FILE), { force: true, recursive: true })
+}
+
+/** Returns the affinity tables by index. */
+function usesOf({ states }: ClusterState['services'], routing: RoutingTables): Map<number, Use> {
+  const uses = new Map<number, Use>()
+  for (const { service, group, ipv6Group = group, byVip } of states) {
+    if (service.affinity === undefined || !isGossiped(service)) continue
+    const tables = routing.tablesOf(service.name)
+    const scopes = [
+      ['IPv6', tables.ipv6Table, ipv6Group] as const,
+      ...[...tables.byVip].map(([vip, table]) => [vip, table, byVip.get(vip) ?? group] as const),
+    ]
+    for (const [scope, { index }, own] of [['IPv4', tables.table, group] as const, ...scopes]) {
+      const use = uses.get(index) ?? { key: `${service.name} ${scope}`, group: own, services: [] }
+      if (!use.services.includes(hashesOf(service).id)) use.services.push(hashesOf(service).id)
+      uses.set(index, use)
+    }
+  }
+  return uses
+}

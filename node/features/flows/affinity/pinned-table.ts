@@ -1,0 +1,195 @@
+/**
+ * The entry node's side of `keepStickyClients`, for one affinity table. When a healthy node loses slots, for example
+ * because it drains or a peer returns, the clients that still have connections there are pinned to it.
+ *
+ *     a node loses slots ─▶ keep the old table and ask the node ─▶ apply the new table with the pins
+ *                        ─▶ ask again soon, for clients that connected in between ─▶ ask every second until none is left
+ */
+import { PINNED_MAX, type SnapshotTable } from '../../../../datapath/snapshot.ts'
+import { Memo } from '../../../base/memo.ts'
+import type { HeldRequest } from './messages.ts'
+
+/** Pauses between the requests after a table change. */
+const FOLLOW_UP_MS = [20, 80, 200, 400]
+const POLL_MS = 1_000
+/** The longest delay of a table change. A busy node, or one that has just restarted, may need over a second. */
+const TIMEOUT_MS = 5_000
+/** The pins of a node are removed if it has not responded for this long. That covers a restart of its daemon. */
+const UNRESPONSIVE_MS = 60_000
+
+export interface PinnedTableParts {
+  /** Resolves with the node's clients, or with undefined if it does not respond in time. */
+  ask: (id: string, request: HeldRequest, timeoutMs: number) => Promise<readonly number[] | undefined>
+  /** Requests a call of `apply`. */
+  changed: () => void
+  nowMs: () => number
+}
+
+interface Holder {
+  readonly id: string
+  index: number
+  /** The node's slots in the new table, one bit each. */
+  slots: Buffer
+  clients: readonly number[]
+  /** Whether the old table stays until the node has responded. */
+  isAwaited: boolean
+  /** Number of follow-up requests so far. */
+  step: number
+  respondedMs: number
+  /** Identifies the pending request or pause, so that a superseded response is ignored. */
+  pending: object | undefined
+  timer: NodeJS.Timeout | undefined
+}
+
+export class PinnedTable {
+  readonly #parts: PinnedTableParts
+  readonly #holders = new Map<string, Holder>()
+  readonly #pins = new Memo<Uint32Array | undefined>()
+  readonly #result = new Memo<SnapshotTable>()
+  #inherited: ReadonlyMap<string, readonly number[]>
+  #services: readonly number[] = []
+  #target: Uint16Array | undefined
+  #inForce: Pick<SnapshotTable, 'fallback' | 'settled'> | undefined
+  #isChanging = false
+  #version = 0
+
+  /** @param inherited the previous daemon's `clients` */
+  constructor(parts: PinnedTableParts, inherited: ReadonlyMap<string, readonly number[]> = new Map()) {
+    this.#parts = parts
+    this.#inherited = inherited
+  }
+
+  /** The pinned clients, by node id. */
+  get clients(): [string, readonly number[]][] {
+    return [...this.#holders.values()].flatMap(({ id, clients }) => (clients.length > 0 ? [[id, clients]] : []))
+  }
+
+  /**
+   * Returns the table to publish.
+   * @param services ids of the services that use the table
+   * @param nodes the member indices of the nodes that may keep clients, by id
+   */
+  apply(table: SnapshotTable, services: readonly number[], nodes: ReadonlyMap<string, number>): SnapshotTable {
+    this.#services = services
+    this.#follow(table.fallback, nodes)
+    const holders = [...this.#holders.values()]
+    const isAwaiting = holders.some(({ isAwaited }) => isAwaited)
+    if (this.#isChanging && !isAwaiting) {
+      for (const holder of holders.filter(({ step }) => step < FOLLOW_UP_MS.length)) this.#pause(holder, 0)
+    }
+    this.#isChanging = isAwaiting
+    if (!isAwaiting || this.#inForce === undefined) this.#inForce = table
+    const { fallback } = this.#inForce
+    const pinned = this.#pins.get([this.#version], () => pinsOf(holders))
+    return this.#result.get([table, fallback, pinned], () =>
+      pinned === undefined && fallback === table.fallback ? table : { ...table, fallback, ...(pinned && { pinned }) },
+    )
+  }
+
+  close(): void {
+    for (const holder of this.#holders.values()) this.#remove(holder)
+  }
+
+  #follow(target: Uint16Array, nodes: ReadonlyMap<string, number>): void {
+    for (const holder of this.#holders.values()) if (nodes.get(holder.id) !== holder.index) this.#remove(holder)
+    if (target === this.#target && nodes.size === this.#holders.size) return
+    const isResized = target.length !== this.#target?.length
+    this.#target = target
+    const slotsOf = slotsByMember(target)
+    for (const [id, index] of nodes) {
+      const slots = slotsOf(index)
+      const known = this.#holders.get(id)
+      const hasLost = known !== undefined && (isResized || known.slots.some((bits, i) => bits & ~slots[i]!))
+      const holder = known ?? this.#add(id, index, slots)
+      holder.slots = slots
+      if (known !== undefined && !hasLost) continue
+      holder.isAwaited = hasLost
+      holder.step = hasLost ? 0 : FOLLOW_UP_MS.length
+      holder.respondedMs = this.#parts.nowMs()
+      this.#ask(holder)
+    }
+  }
+
+  #add(id: string, index: number, slots: Buffer): Holder {
+    const clients = this.#inherited.get(id) ?? []
+    const idle = { isAwaited: false, step: 0, respondedMs: 0, pending: undefined, timer: undefined }
+    const holder = { id, index, slots, clients, ...idle }
+    this.#inherited = new Map([...this.#inherited].filter(([other]) => other !== id))
+    this.#holders.set(id, holder)
+    this.#version++
+    return holder
+  }
+
+  #remove(holder: Holder): void {
+    this.#cancel(holder)
+    this.#holders.delete(holder.id)
+    this.#version++
+  }
+
+  #cancel(holder: Holder): void {
+    clearTimeout(holder.timer)
+    holder.pending = undefined
+  }
+
+  #ask(holder: Holder): void {
+    this.#cancel(holder)
+    const request = (holder.pending = {
+      services: [...this.#services],
+      slotCount: this.#target!.length,
+      slots: holder.slots.toString('base64'),
+      // While the old table applies, any of its clients may still arrive, so a drain must not end.
+      pinned: Math.max(holder.clients.length, Number(holder.isAwaited || this.#isChanging)),
+    })
+    void this.#parts
+      .ask(holder.id, request, TIMEOUT_MS)
+      .then((clients) => holder.pending === request && this.#receive(holder, clients))
+  }
+
+  #receive(holder: Holder, response: readonly number[] | undefined): void {
+    const nowMs = this.#parts.nowMs()
+    const { clients: before, isAwaited } = holder
+    if (response !== undefined) holder.respondedMs = nowMs
+    const isGone = nowMs - holder.respondedMs >= UNRESPONSIVE_MS
+    const clients = response ?? (isGone ? [] : before)
+    const hasChanged = clients.length !== before.length || clients.some((hash, i) => hash !== before[i])
+    holder.clients = clients
+    holder.isAwaited = false
+    if (hasChanged) this.#version++
+    // A client may connect just before its pin is removed, so a change is followed up too.
+    if (hasChanged) holder.step = Math.min(holder.step, FOLLOW_UP_MS.length - 1)
+    const isDone = holder.step >= FOLLOW_UP_MS.length && clients.length === 0 && (response !== undefined || isGone)
+    if (isDone) this.#cancel(holder)
+    else this.#pause(holder, this.#isChanging ? Math.min(holder.step, FOLLOW_UP_MS.length - 2) : holder.step)
+    if (hasChanged || isAwaited) this.#parts.changed()
+  }
+
+  #pause(holder: Holder, step: number): void {
+    this.#cancel(holder)
+    holder.step = step + 1
+    holder.timer = setTimeout(() => this.#ask(holder), FOLLOW_UP_MS[step] ?? POLL_MS)
+  }
+}
+
+/** Returns a lookup of a member's slots, one bit each. */
+function slotsByMember(table: Uint16Array): (index: number) => Buffer {
+  const bitmaps = new Map<number, Buffer>()
+  const of = (index: number): Buffer => {
+    if (!bitmaps.has(index)) bitmaps.set(index, Buffer.alloc(Math.ceil(table.length / 8)))
+    return bitmaps.get(index)!
+  }
+  for (const [slot, index] of table.entries()) of(index)[slot >>> 3]! |= 1 << (slot & 7)
+  return of
+}
+
+/** Returns `SnapshotTable.pinned`. If two nodes hold a client, all entry nodes choose the one with the lower id. */
+function pinsOf(holders: readonly Holder[]): Uint32Array | undefined {
+  const nodes = new Map<number, number>()
+  for (const { index, clients } of holders.toSorted((a, b) => (a.id < b.id ? -1 : 1))) {
+    for (const hash of clients) if (nodes.size < PINNED_MAX && !nodes.has(hash)) nodes.set(hash, index)
+  }
+  if (nodes.size === 0) return undefined
+  const hashes = Uint32Array.from(nodes.keys()).toSorted()
+  return Uint32Array.from({ length: 2 * hashes.length }, (_, i) =>
+    i % 2 ? nodes.get(hashes[i >>> 1]!)! : hashes[i >>> 1]!,
+  )
+}

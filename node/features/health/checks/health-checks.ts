@@ -1,0 +1,448 @@
+/**
+ * Schedules the health checks of this node's services, chooses the addresses to check, and derives each server's health
+ * from the results. Time and I/O are injected (`tick`, `run`), so tests can use a fake clock.
+ *
+ *   tick ─▶ due? ─▶ run ─▶ result ─▶ state (`afterResult`) ─▶ service health: the worst of its addresses
+ *
+ * Runs of the same check never overlap, however long one takes.
+ */
+import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
+import { parseIp } from '../../../base/config/ip.ts'
+import { reachesServicePort, type CheckSpec } from './check-basics.ts'
+import type { AddressesOf } from './service-addresses.ts'
+import { serviceName, worstOf, type Health, type OwnService } from '../../../state/services/service.ts'
+
+export interface CheckedService extends OwnService {
+  /** Health check settings. A service without a check is considered healthy. */
+  readonly check?: CheckSpec | undefined
+  /** Set if the check connects to the node IP, whichever service address it stands for. */
+  readonly isAtNodeIp?: true
+}
+
+export interface HealthChange {
+  service: string
+  address: string
+  from: Health
+  to: Health
+  /** Why the server is unhealthy. */
+  why: string | undefined
+  /** Time spent in the previous state, ms. */
+  afterMs: number
+}
+
+/** Health check state of one service on one address, for `dpr status` and metrics. */
+export interface CheckStatus {
+  /** Service name, such as `tcp/80`. */
+  service: string
+  address: string
+  health: Health
+  /** Whether the check has produced a result yet. */
+  tested: boolean
+  /** Time of the last health change, on the clock passed to `tick`. */
+  sinceMs: number
+  why: string | undefined
+  /** Summary of the latest check result. */
+  answer: string | undefined
+}
+
+/** Runs one health check of a service on an address. Never rejects. */
+export type RunServiceCheck = (
+  spec: CheckSpec,
+  address: string,
+  service: OwnService,
+  signal: AbortSignal,
+) => Promise<CheckResult>
+
+export interface HealthChecksOptions {
+  services: readonly CheckedService[]
+  run: RunServiceCheck
+  /** Per-node seed for the jitter, such as the node id, so that nodes do not check in lockstep. */
+  seed: string
+  onChange: (change: HealthChange) => void
+  /** Returns the state of a new check before its first result, if it is not the usual one. */
+  initial?: (service: string, isIpv6: boolean) => Pick<CheckState, 'health' | 'isInherited'> | undefined
+}
+
+interface Check {
+  readonly service: string
+  readonly target: OwnService
+  readonly address: string
+  readonly spec: CheckSpec
+  readonly jitter: Jitter
+  state: CheckState
+  /** Summary of the latest check result. */
+  answer: string | undefined
+  dueMs: number
+  running: AbortController | undefined
+}
+
+/**
+ * Limits the checks that one tick starts, so that a thousand checks cannot stall the control loop. Further checks wait
+ * for the next tick. Starting a program takes about as long as `PROGRAM_COST` network checks.
+ */
+export const STARTS_MAX = 384
+const PROGRAM_COST = 24
+
+export class HealthChecks {
+  readonly #run: RunServiceCheck
+  readonly #seed: string
+  readonly #onChange: (change: HealthChange) => void
+  readonly #initial: HealthChecksOptions['initial']
+  #services: readonly CheckedService[]
+  /** Checks by service and address. */
+  #checks = new Map<string, Check>()
+  #announced: readonly string[] = []
+  #addressesOf: AddressesOf = () => []
+  #dueMs = Infinity
+  #nowMs = 0
+  /** Service health for IPv4 and IPv6; undefined if a change has outdated it. */
+  #health: [ReadonlyMap<string, Health>, ReadonlyMap<string, Health>] | undefined
+  #results = { passed: 0, failed: 0, refused: 0, unknown: 0 }
+
+  constructor({ services, run, seed, onChange, initial }: HealthChecksOptions) {
+    this.#initial = initial
+    this.#services = services
+    this.#run = run
+    this.#seed = seed
+    this.#onChange = onChange
+  }
+
+  /** Applies a new list of services and checks. Unchanged checks keep their state. */
+  update(services: readonly CheckedService[], addressesOf = this.#addressesOf): void {
+    this.#services = services
+    this.#addressesOf = addressesOf
+    this.#adopt(this.#nowMs)
+  }
+
+  /**
+   * Starts the checks that are due. Cheap enough to call often.
+   * @param announced service addresses that this node announces
+   * @param addressesOf each service's addresses that are configured on `lo`; the same function until they change
+   */
+  tick(nowMs: number, announced: readonly string[], addressesOf: AddressesOf): void {
+    this.#nowMs = nowMs
+    if (announced !== this.#announced || addressesOf !== this.#addressesOf) {
+      this.#announced = announced
+      this.#addressesOf = addressesOf
+      this.#adopt(nowMs)
+    }
+    if (nowMs < this.#dueMs) return
+    const due = [...this.#checks.values()].filter(({ dueMs, running }) => dueMs <= nowMs && running === undefined)
+    let cost = 0
+    for (const check of due.toSorted((a, b) => a.dueMs - b.dueMs)) {
+      if (cost >= STARTS_MAX) break
+      cost += check.spec.type === 'program' ? PROGRAM_COST : 1
+      this.#start(check, nowMs)
+    }
+    this.#planNext()
+  }
+
+  /** Returns the IPv4 health of each checked service; the same map as long as nothing changes. */
+  health(): ReadonlyMap<string, Health> {
+    return this.#conclude()[0]
+  }
+
+  /**
+   * Returns the IPv6 health of each checked service. This map and the map from `health()` are always replaced together.
+   */
+  ipv6Health(): ReadonlyMap<string, Health> {
+    return this.#conclude()[1]
+  }
+
+  /** Whether every check has produced a result. */
+  allTested(): boolean {
+    return [...this.#checks.values()].every(({ state }) => state.tested)
+  }
+
+  states(): CheckStatus[] {
+    return [...this.#checks.values()].map(({ service, address, answer, state: { health, tested, sinceMs, why } }) => ({
+      service,
+      address,
+      health,
+      tested,
+      sinceMs,
+      why,
+      answer,
+    }))
+  }
+
+  /** Returns the states of the checks that connect to the service port. Other services still need a listener scan. */
+  servicePortStates(): Pick<CheckStatus, 'service' | 'address' | 'health'>[] {
+    return [...this.#checks.values()]
+      .filter(({ spec, target }) => reachesServicePort(spec, target))
+      .map(({ service, address, state: { health } }) => ({ service, address, health }))
+  }
+
+  /** Whether every check of a service has a result. */
+  isTested(name: string): boolean {
+    return this.#checks.values().every(({ service, state }) => service !== name || state.tested)
+  }
+
+  /** Returns the number of results by outcome, for metrics. */
+  results(): Readonly<Record<CheckResult['outcome'], number>> {
+    return { ...this.#results }
+  }
+
+  stop(): void {
+    this.#services = []
+    this.#adopt(this.#nowMs)
+  }
+
+  #adopt(nowMs: number): void {
+    const known = this.#checks
+    const before = this.#conclude()
+    const checked = this.#services.filter(({ check }) => check !== undefined)
+    const announcedMax = announcedPerService(checked.length)
+    const chosen = new Map<readonly string[], string[]>()
+    this.#checks = new Map()
+    for (const service of checked) {
+      const spec = service.check!
+      const all = this.#addressesOf(service)
+      if (!chosen.has(all)) chosen.set(all, addressesToCheck(this.#announced, all, announcedMax))
+      for (const address of spec.type === 'program' || service.isAtNodeIp
+        ? firstOfEachFamily(chosen.get(all)!)
+        : chosen.get(all)!) {
+        const key = `${serviceName(service)} ${service.protocol}/${service.port} ${address}`
+        const old = known.get(key)
+        if (old !== undefined && (old.spec === spec || JSON.stringify(old.spec) === JSON.stringify(spec))) {
+          this.#checks.set(key, old)
+          known.delete(key)
+          continue
+        }
+        // A new check, for example on another address, inherits the service's known health until its first result.
+        const health = before[isIpv6Text(address) ? 1 : 0].get(serviceName(service)) ?? 'healthy'
+        const initial = this.#initial?.(serviceName(service), isIpv6Text(address))
+        this.#checks.set(key, this.#newCheck(service, spec, address, { ...untested(nowMs), health, ...initial }))
+      }
+    }
+    for (const { running } of known.values()) running?.abort()
+    this.#health = undefined
+    this.#planNext()
+  }
+
+  #newCheck(service: OwnService, spec: CheckSpec, address: string, state: CheckState): Check {
+    const name = serviceName(service)
+    return {
+      service: name,
+      target: { name, protocol: service.protocol, port: service.port },
+      address,
+      spec,
+      jitter: new Jitter(hash32(`${this.#seed} ${name} ${address}`)),
+      state,
+      answer: undefined,
+      dueMs: state.sinceMs,
+      running: undefined,
+    }
+  }
+
+  #start(check: Check, nowMs: number): void {
+    const running = new AbortController()
+    check.running = running
+    check.dueMs = nowMs + check.jitter.waitMs(check.spec.intervalMs)
+    void this.#finish(check, running.signal)
+  }
+
+  async #finish(check: Check, signal: AbortSignal): Promise<void> {
+    const result = await this.#run(check.spec, check.address, check.target, signal)
+    check.running = undefined
+    if (signal.aborted) return
+    this.#applyResult(check, result)
+    this.#dueMs = Math.min(this.#dueMs, check.dueMs)
+  }
+
+  #applyResult(check: Check, result: CheckResult): void {
+    this.#results[result.outcome]++
+    check.answer = result.outcome === 'passed' ? result.answer : result.why
+    const before = check.state
+    check.state = afterResult(before, result, check.spec, this.#nowMs)
+    const { health, why } = check.state
+    if (health === before.health) return
+    const { service, address } = check
+    this.#health = undefined
+    this.#onChange({ service, address, from: before.health, to: health, why, afterMs: this.#nowMs - before.sinceMs })
+  }
+
+  /**
+   * Computes service health per address family, because a server that listens only on IPv4 is healthy for IPv4 clients.
+   */
+  #conclude(): [ReadonlyMap<string, Health>, ReadonlyMap<string, Health>] {
+    const of = (isIpv6: boolean) =>
+      worstByService([...this.#checks.values()].filter(({ address }) => isIpv6Text(address) === isIpv6))
+    return (this.#health ??= [of(false), of(true)])
+  }
+
+  #planNext(): void {
+    this.#dueMs = Infinity
+    for (const { dueMs, running } of this.#checks.values()) {
+      if (running === undefined) this.#dueMs = Math.min(this.#dueMs, dueMs)
+    }
+  }
+}
+
+function worstByService(checks: readonly Check[]): Map<string, Health> {
+  const health = new Map<string, Health>()
+  for (const { service, state } of checks)
+    health.set(service, worstOf([state.health, health.get(service) ?? 'healthy']))
+  return health
+}
+
+// -- address selection -----------------------------------------------------------------------------------------------
+
+/**
+ * Maximum number of announced addresses on which a service is checked. Ten services then need fifty checks per second
+ * and address family, which costs 1.3 % of a core for TCP and 3 % for HTTP (`dpr bench checks`: 260 and 590 µs of
+ * daemon CPU per check).
+ */
+export const ANNOUNCED_CHECKED_MAX = 4
+/** With more checked services than this, each is checked on fewer addresses. */
+const FULLY_CHECKED_SERVICES = 64
+
+function announcedPerService(services: number): number {
+  const fair = Math.floor((ANNOUNCED_CHECKED_MAX * FULLY_CHECKED_SERVICES) / services)
+  return Math.max(1, Math.min(ANNOUNCED_CHECKED_MAX, fair))
+}
+
+/**
+ * Chooses the service addresses to check. A host accepts all addresses of the cluster, possibly a thousand. A wildcard
+ * listener serves them all, but a server that binds specific addresses can be healthy on only some.
+ *
+ * The checks cover the addresses that this node announces, up to a limit, and one address that it does not announce.
+ * The extra address detects a server that is bound only to this node's own VIP and would refuse the flows that peers
+ * redirect to it. The lowest such address is used, to keep the choice stable. IPv4 and IPv6 are chosen separately,
+ * because a server may listen on only one family.
+ * @param accepted addresses already configured on `lo`; a check of any other address would reach another host
+ */
+export function addressesToCheck(
+  announced: readonly string[],
+  accepted: readonly string[],
+  announcedMax = ANNOUNCED_CHECKED_MAX,
+): string[] {
+  const sorted = accepted
+    .map((address) => ({ address, number: parseIp(address)! }))
+    .toSorted((a, b) => (a.number < b.number ? -1 : 1))
+    .map(({ address }) => address)
+  const own = new Set(announced)
+  return [false, true].flatMap((isIpv6) => {
+    const family = sorted.filter((address) => isIpv6Text(address) === isIpv6)
+    const here = family.filter((address) => own.has(address))
+    return [...here.slice(0, announcedMax), ...family.filter((address) => !own.has(address)).slice(0, 1)]
+  })
+}
+
+/** A program runs for only one address per family, because starting a process costs far more than a connection. */
+function firstOfEachFamily(addresses: readonly string[]): string[] {
+  return [addresses.find((address) => !isIpv6Text(address)) ?? [], addresses.find(isIpv6Text) ?? []].flat()
+}
+
+// -- health state ----------------------------------------------------------------------------------------------------
+
+export type CheckResult =
+  | { outcome: 'passed'; answer?: string }
+  | { outcome: 'failed' | 'refused'; why: string }
+  /** The check could not run, for example for lack of file descriptors, and says nothing about the server. */
+  | { outcome: 'unknown'; why: string }
+
+export interface CheckState {
+  readonly health: Health
+  readonly tested: boolean
+  /** Whether `health` is the verdict of an earlier check, so that `rise` and `fall` apply to the first result too. */
+  readonly isInherited?: boolean
+  /**
+   * Time of the last health change, on the caller's clock. Before the first result, the time at which the state was
+   * created.
+   */
+  readonly sinceMs: number
+  /** Reason for the latest failed check; undefined while checks pass. */
+  readonly why: string | undefined
+  /**
+   * The state that the server is moving toward, according to the latest results; undefined if they agree with `health`.
+   * `streak` is the number of these consecutive results.
+   */
+  readonly leaning: Health | undefined
+  readonly streak: number
+}
+
+export interface Thresholds {
+  readonly rise: number
+  readonly fall: number
+}
+
+const FOUND = { passed: 'healthy', failed: 'failing', refused: 'refused' } as const
+
+export function untested(nowMs: number): CheckState {
+  return { health: 'healthy', tested: false, sinceMs: nowMs, why: undefined, leaning: undefined, streak: 0 }
+}
+
+/**
+ * Applies a check result to a server's state. A server becomes unhealthy after `fall` consecutive failed checks, and
+ * healthy again after `rise` consecutive passed checks. A single failure may be just a reload or a lost race.
+ *
+ *     untested  ── first result ──▶ applied immediately, so a starting daemon sends no clients to a dead server
+ *     healthy   ── fall × failed or refused ──▶ failing or refused, as the last result indicates
+ *     unhealthy ── rise × passed ──▶ healthy
+ *     failing  ◀── fall × the other result ──▶ refused
+ *
+ * `refused` is certain: the kernel reported that nothing is listening. `failing` (a timeout or an unexpected response)
+ * may be caused by overload or by the check itself. Panic mode treats the two differently (policy/eligibility.ts).
+ */
+export function afterResult(
+  state: CheckState,
+  result: CheckResult,
+  { rise, fall }: Thresholds,
+  nowMs: number,
+): CheckState {
+  if (result.outcome === 'unknown') return state.why === result.why ? state : { ...state, why: result.why }
+  const found = FOUND[result.outcome]
+  const why = result.outcome === 'passed' ? undefined : result.why
+  const settled = { health: found, tested: true, sinceMs: nowMs, why, leaning: undefined, streak: 0 }
+  if (!state.tested)
+    return state.isInherited ? afterResult({ ...state, tested: true }, result, { rise, fall }, nowMs) : settled
+  if (found === state.health) return { ...state, why, leaning: undefined, streak: 0 }
+  // For a healthy server, both timeouts and refusals count toward `fall`. For an unhealthy server, the count restarts
+  // whenever the type of result changes.
+  const goesOn = state.leaning === found || (state.health === 'healthy' && state.leaning !== undefined)
+  const streak = goesOn ? state.streak + 1 : 1
+  if (streak >= (found === 'healthy' ? rise : fall)) return settled
+  return { ...state, why: why ?? state.why, leaning: found, streak }
+}
+
+// -- scheduling ------------------------------------------------------------------------------------------------------
+
+/** Maximum jitter in either direction, as a fraction of the interval. */
+const SPREAD = 0.1
+
+/**
+ * Adds jitter to the check interval, with a separate seed per check. Otherwise all checks started by the same restart
+ * would stay synchronized across services and nodes.
+ */
+class Jitter {
+  #state: number
+
+  /** @param seed different for each check and node */
+  constructor(seed: number) {
+    // Avoid a seed of zero, because the xorshift generator would then return only zeros.
+    this.#state = seed >>> 0 || 1
+  }
+
+  /** Returns the next delay, between (1 − `SPREAD`) and (1 + `SPREAD`) times the interval. */
+  waitMs(intervalMs: number): number {
+    return intervalMs * (1 - SPREAD + 2 * SPREAD * this.#next())
+  }
+
+  /** Returns a random number in [0, 1). Xorshift with shifts 13, 17, 5 (G. Marsaglia, "Xorshift RNGs", 2003). */
+  #next(): number {
+    let x = this.#state
+    x ^= x << 13
+    x ^= x >>> 17
+    x ^= x << 5
+    this.#state = x >>> 0
+    return this.#state / 2 ** 32
+  }
+}
+
+/** FNV-1a hash, so that similar check names get very different seeds. */
+function hash32(text: string): number {
+  let hash = 0x811c9dc5
+  for (let i = 0; i < text.length; i++) hash = Math.imul(hash ^ text.charCodeAt(i), 0x01000193)
+  return hash >>> 0
+}

@@ -1,0 +1,418 @@
+/**
+ * Monitors this node's services by running health checks and listener probes from the control loop. The result is
+ * advertised in the member record, logged on every change, and shown in `dpr status` and metrics.
+ */
+import { isDeepStrictEqual } from 'node:util'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { boottimeMs } from '../../../../system/linux/libc.ts'
+import { isAliasAddress } from '../../../../system/ip/alias-address.ts'
+import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
+import { HairpinDevice } from '../../../../datapath/tun/hairpin-device.ts'
+import type { RecordPublisher } from '../../members/record-publisher.ts'
+import { Memo } from '../../../base/memo.ts'
+import type { CheckJson } from '../../../base/schema/control-api.ts'
+import type { ClusterState } from '../../../state/cluster-state.ts'
+import type { RecordedEvent } from '../../../base/event-log.ts'
+import type { Logger } from '../../../base/log.ts'
+import { ephemeralPortConflicts } from './ephemeral-ports.ts'
+import {
+  changeTexts,
+  faultChanges,
+  faultWarnings,
+  isServed,
+  missingCheckFaults,
+  servingOf,
+  type Fault,
+} from './faults.ts'
+import { HealthChecks, type CheckedService, type HealthChange } from './health-checks.ts'
+import { ListenerWatch } from './listener-watch.ts'
+import { ProgramCheck } from './program-check.ts'
+import { followingRedirects } from './redirected-check.ts'
+import { checkRunner } from './run-check.ts'
+import { addressLookup, listeningPorts, localServices, type AddressesOf } from './service-addresses.ts'
+import { serviceCheckRunner } from './service-check.ts'
+import { failsClosed, hasGate } from '../../../base/config/gates.ts'
+import { checksRole } from '../../../state/services/role-checks.ts'
+import { runsOn, serviceName, type Health, type OwnService, type Service } from '../../../state/services/service.ts'
+import { WebCheck } from './web-check.ts'
+import type { Serving } from '../../../state/services/advertised.ts'
+import type { ServiceTable } from '../../../state/services/table.ts'
+import { readCaFile } from '../../../base/config/ca-file.ts'
+import type { Config } from '../../../base/config/keys.ts'
+
+/** Maximum time that startup waits for the first check results. A hung server is detected later. */
+const FIRST_MS = 1_000
+const FIRST_POLL_MS = 10
+
+export interface HealthWatchOptions {
+  config: Config
+  services: ServiceTable
+  control: { readonly clusterState: Pick<ClusterState, 'own' | 'announced'> }
+  record: Pick<RecordPublisher, 'setHealth'>
+  /** Id of this node. */
+  id: string
+  log: Pick<Logger, 'info' | 'warn'>
+  /** Returns a function that maps an alias address to its node IP for display. */
+  shownBy: () => (address: string) => string
+  /** Returns a map from each of this node's alias addresses to its node IP, as seen in arriving packets. */
+  ownOf: (config: Config) => ReadonlyMap<string, string>
+  /**
+   * Returns the node IP if the datapath delivers redirected connections of this service and address family to that IP.
+   * Undefined if the connections keep the alias address as their destination.
+   */
+  deliversToOwnAddress?: (service: OwnService, isIpv6: boolean) => string | undefined
+  /** Returns the number of handshakes that real clients have completed with the local server. Only increases matter. */
+  completedHandshakes?: (service: OwnService, isIpv6: boolean) => number
+  /** Returns the IPv6 address at which a service with a gate is checked. */
+  nodeIpv6?: () => string | undefined
+  /** Returns the verdict from which a new check of a service with a gate continues. */
+  lastVerdict?: (service: Service, isIpv6: boolean) => Health | undefined
+  /** Records an event in the event log without writing a log line. */
+  note: (event: RecordedEvent) => void
+}
+
+export interface HealthFigures {
+  /** Health of each service that has a health check. */
+  services: ReadonlyMap<string, Health>
+  /** Number of check results by outcome. */
+  results: Readonly<Record<string, number>>
+}
+
+export class HealthWatch {
+  readonly #checks: HealthChecks
+  readonly #outside = new HairpinDevice()
+  readonly #stopped = new AbortController()
+  readonly #control: HealthWatchOptions['control']
+  readonly #record: HealthWatchOptions['record']
+  readonly #log: HealthWatchOptions['log']
+  readonly #note: HealthWatchOptions['note']
+  readonly #shownBy: HealthWatchOptions['shownBy']
+  readonly #nodeIpv6: HealthWatchOptions['nodeIpv6']
+  readonly #ownOf: HealthWatchOptions['ownOf']
+  readonly #deliversToOwnAddress: NonNullable<HealthWatchOptions['deliversToOwnAddress']>
+  readonly #completedHandshakes: NonNullable<HealthWatchOptions['completedHandshakes']>
+  /** Current node IPs by alias address. */
+  #own: ReadonlyMap<string, string>
+  /** Service addresses for which this node is the entry node. */
+  readonly #arriving = new Memo<readonly string[]>(isDeepStrictEqual)
+  readonly #listeners: ListenerWatch
+  #config: Config
+  #table: ServiceTable
+  /** The services that this node runs, and their ports that need a listener. */
+  #services: readonly Service[]
+  #ports: readonly OwnService[]
+  /** Service addresses that the host accepts or is about to accept. */
+  #accepted: readonly string[] = []
+  #advertisedAccepts: readonly string[] | undefined
+  /** Each service's addresses among `#accepted`, and the same with node IPs instead of this node's alias addresses. */
+  #addressesOf: { accepted: AddressesOf; served: AddressesOf } = { accepted: () => [], served: () => [] }
+  /** Faults by reporting source. */
+  readonly #faults = new Map<string, readonly Fault[]>()
+  #serving: Serving = { health: new Map(), ipv6Health: new Map(), unserved: [] }
+  /** Inputs from which `#serving` was last derived. */
+  #madeOf: readonly unknown[] = []
+
+  /** @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read */
+  constructor(options: HealthWatchOptions) {
+    const { config, services, control, id, log, shownBy, ownOf, note } = options
+    this.#deliversToOwnAddress = options.deliversToOwnAddress ?? (() => undefined)
+    this.#completedHandshakes = options.completedHandshakes ?? (() => 0)
+    this.#control = control
+    this.#record = options.record
+    this.#log = log
+    this.#note = note
+    this.#shownBy = shownBy
+    this.#ownOf = ownOf
+    this.#nodeIpv6 = options.nodeIpv6
+    this.#own = ownOf(config)
+    this.#config = config
+    this.#table = services
+    this.#services = localServices(config, services)
+    this.#ports = listeningPorts(this.#services)
+    this.#listeners = new ListenerWatch({
+      outside: this.#outside,
+      report: (faults) => this.setFaults('listeners', faults.map(this.#known)),
+      failed: (error) =>
+        log.warn(
+          { event: 'listeners', error },
+          'cannot scan listening sockets; only health checks will detect a stopped server',
+        ),
+    })
+    this.#checks = new HealthChecks({
+      services: checkedServices(config, services),
+      run: serviceCheckRunner({
+        network: followingRedirects(
+          checkRunner(this.#outside, new WebCheck({ signal: this.#stopped.signal })),
+          this.#listeners,
+        ),
+        program: new ProgramCheck(config.name),
+        shown: (address) => shownBy()(address),
+        destinationsOf: this.#destinationsOf,
+      }),
+      seed: id,
+      onChange: (change) => this.#reportChange(change),
+      initial: (name, isIpv6) => {
+        const service = this.#gated(name)
+        const health = service && options.lastVerdict?.(service, isIpv6)
+        if (health !== undefined) return { health, isInherited: true }
+        return service && failsClosed(service) ? { health: 'failing' } : undefined
+      },
+    })
+  }
+
+  /** Checks every local server once before the node advertises its services. Waits at most `FIRST_MS`. */
+  async first(announced: readonly string[], accepted: readonly string[]): Promise<void> {
+    const endMs = boottimeMs() + FIRST_MS
+    this.#accept(accepted)
+    const check = (): void => this.#checks.tick(boottimeMs(), this.#arrivingAt(announced), this.#addressesOf.accepted)
+    check()
+    this.#listen()
+    await Promise.race([this.#listeners.scanned(), sleep(FIRST_MS)])
+    while (!this.#checks.allTested() && boottimeMs() < endMs) {
+      await sleep(FIRST_POLL_MS)
+      check()
+    }
+    this.#advertise()
+  }
+
+  /** Runs the checks that are due and advertises any change. Called every control loop round. */
+  tick(): void {
+    const { own, announced } = this.#control.clusterState
+    if (own.accepts !== this.#advertisedAccepts && own.accepts.join() !== this.#accepted.join())
+      this.#accept(own.accepts)
+    this.#advertisedAccepts = own.accepts
+    this.#checks.tick(boottimeMs(), this.#arrivingAt(announced), this.#addressesOf.accepted)
+    this.#listen()
+    this.#advertise()
+  }
+
+  #accept(accepted: readonly string[]): void {
+    this.#accepted = accepted
+    this.#addressesOf = {
+      accepted: addressLookup(this.#table, accepted),
+      served: addressLookup(this.#table, accepted.map(this.#served)),
+    }
+  }
+
+  /** Returns the addresses for which this node is the entry node; the same array until `announced` changes. */
+  #arrivingAt(announced: readonly string[]): readonly string[] {
+    return this.#arriving.get([announced, this.#own], () => [...announced, ...this.#own.keys()])
+  }
+
+  /**
+   * Returns the address on which the local server sees a connection. Local flows to a node IP keep that IP as their
+   * destination.
+   */
+  readonly #served = (address: string): string => this.#own.get(address) ?? address
+
+  readonly #known = (fault: Fault): Fault => {
+    const alias = [...this.#own].find(([, own]) => own === fault.address)?.[0]
+    return alias === undefined ? fault : { ...fault, address: alias }
+  }
+
+  /**
+   * Returns the local addresses on which the server may receive connections to an address, in order of preference.
+   * Where the eBPF programs can do so, they deliver connections for another node's alias address to this node's IP,
+   * unless the server listens only on the alias address.
+   */
+  readonly #destinationsOf = (service: OwnService, address: string): [string] | [string, string] => {
+    // At a VIP, a connection from this host could reach another node.
+    if (this.#gated(serviceName(service)))
+      return [isIpv6Text(address) ? (this.#nodeIpv6?.() ?? '::1') : this.#config.nodeAddress]
+    const served = this.#served(address)
+    const own = isAliasAddress(served) ? this.#deliversToOwnAddress(service, isIpv6Text(served)) : undefined
+    return own === undefined ? [served] : [own, served]
+  }
+
+  #gated(name: string): Service | undefined {
+    const service = this.#table.hasGates ? this.#table.all[this.#table.placeOf(name)] : undefined
+    return service && hasGate(service) ? service : undefined
+  }
+
+  /** Returns the health that this node advertises for a service, and whether this daemon has checked it. */
+  verdictOf(service: Service, isIpv6: boolean): { health: Health; isTested: boolean } {
+    const { name } = service
+    const ipv4 =
+      this.#serving.health.get(name) ?? (failsClosed(service) || !runsOn(service, this.#config) ? 'failing' : 'healthy')
+    const health = isIpv6 ? (this.#serving.ipv6Health.get(name) ?? ipv4) : ipv4
+    return { health, isTested: this.#checks.isTested(name) }
+  }
+
+  /** Scans for listeners on the addresses that no health check covers. */
+  #listen(): void {
+    const nowMs = boottimeMs()
+    if (!this.#listeners.isDue(nowMs)) return
+    const checks = Map.groupBy(this.#checks.servicePortStates(), ({ service }) => service)
+    const table = this.#table
+    const isChecked = (service: OwnService, address: string): boolean => {
+      const ofIt = checks.get(serviceName(service)) ?? []
+      // If all checks are refused, the server is down, and per-address faults would add nothing.
+      const isDead = ofIt.length > 0 && ofIt.every(({ health }) => health === 'refused')
+      // If a health check on an alias address is refused, report the listener fault too, because its remedy explains
+      // how to accept redirected connections.
+      const prefersListenerFault = (health: Health): boolean => health === 'refused' && isAliasAddress(address)
+      if (isDead) return true
+      return (
+        table.all[table.placeOf(serviceName(service))]?.port === service.port &&
+        ofIt.some((check) => this.#served(check.address) === address && !prefersListenerFault(check.health))
+      )
+    }
+    this.#listeners.scan(
+      {
+        services: this.#ports,
+        addressesOf: this.#addressesOf.served,
+        isChecked,
+        destinationsOf: this.#destinationsOf,
+        completedHandshakes: this.#completedHandshakes,
+      },
+      nowMs,
+    )
+  }
+
+  /**
+   * Applies the services and checks of a reloaded configuration. Unchanged checks keep their state.
+   * @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read, in which case nothing has changed
+   */
+  update(config: Config, services: ServiceTable): void {
+    const checked = checkedServices(config, services)
+    this.#own = this.#ownOf(config)
+    this.#config = config
+    this.#table = services
+    this.#services = localServices(config, services)
+    this.#ports = listeningPorts(this.#services)
+    this.#accept(this.#accepted)
+    this.#checks.update(checked, this.#addressesOf.accepted)
+    this.#advertise()
+  }
+
+  /**
+   * Replaces the faults from one source (faults.ts), and reports those that began or ended.
+   * @param by name of the source, such as `listeners`
+   */
+  setFaults(by: string, faults: readonly Fault[]): void {
+    const before = this.#faults.get(by) ?? []
+    if (JSON.stringify(faults) === JSON.stringify(before)) return
+    this.#faults.set(by, [...faults])
+    this.#advertise()
+    const changes = faultChanges(before, faults)
+    const { begun, ended } = changeTexts({
+      begun: this.#shown(changes.begun),
+      ended: this.#shown(this.#recovered(changes.ended)),
+    })
+    for (const why of begun) {
+      this.#note({ type: 'health', member: this.#config.name, why })
+      this.#log.warn({ event: 'health', why }, 'a local service refuses connections; new flows are redirected to peers')
+    }
+    for (const why of ended) {
+      this.#note({ type: 'health', member: this.#config.name, why })
+      this.#log.info({ event: 'health', why }, 'a local service accepts connections again')
+    }
+  }
+
+  /**
+   * Selects the ended faults to report. If a health check has found the same problem or has no result yet, that check
+   * will report the recovery. A service that this node no longer runs has not recovered.
+   */
+  #recovered(ended: readonly Fault[]): Fault[] {
+    const settled = new Set(this.#services.map(serviceName))
+    for (const { service, tested } of this.#checks.states()) if (!tested) settled.delete(service)
+    return ended.filter(({ service, address }) => settled.has(service) && isServed(this.#serving, service, address))
+  }
+
+  /** Warnings about the current faults and port conflicts, for `dpr status`. */
+  get warnings(): string[] {
+    const conflicts = ephemeralPortConflicts(this.#config, this.#table).map(
+      ({ found, remedy }) => `${found}. To fix this, ${remedy}.`,
+    )
+    return [...faultWarnings(this.#shown(this.#allFaults())), ...conflicts]
+  }
+
+  async stop(): Promise<void> {
+    this.#checks.stop()
+    this.#stopped.abort()
+    await this.#listeners.close()
+    await this.#outside.close()
+  }
+
+  status(): CheckJson[] {
+    const nowMs = boottimeMs()
+    return this.#shown(this.#checks.states()).map(({ sinceMs, why, answer, ...state }) => ({
+      ...state,
+      sinceMs: Math.max(0, Math.round(nowMs - sinceMs)),
+      why: why ?? null,
+      ...(answer !== undefined && { answer }),
+    }))
+  }
+
+  /** Returns service health and check result counts for metrics. */
+  figures(): HealthFigures {
+    return { services: this.#serving.health, results: this.#checks.results() }
+  }
+
+  /** Returns the faults of the services that this node runs. */
+  #allFaults(): Fault[] {
+    const names = new Set(this.#services.map(serviceName))
+    const reported = [...this.#faults.values()].flat().filter(({ service }) => names.has(service))
+    return [...missingCheckFaults(this.#services), ...reported]
+  }
+
+  #advertise(): void {
+    const madeOf = [this.#checks.health(), this.#services, this.#accepted, ...this.#faults.values()]
+    if (madeOf.length === this.#madeOf.length && madeOf.every((part, i) => part === this.#madeOf[i])) return
+    this.#madeOf = madeOf
+    this.#serving = servingOf(this.#services, this.#accepted, this.#checks.states(), this.#allFaults())
+    this.#record.setHealth(this.#serving)
+  }
+
+  /** Replaces alias addresses with node IPs for display. */
+  #shown<About extends { address?: string }>(some: readonly About[]): About[] {
+    const shown = this.#shownBy()
+    return some.map((one) => (one.address === undefined ? one : { ...one, address: shown(one.address) }))
+  }
+
+  #reportChange(change: HealthChange): void {
+    const [{ service, address, from, to, why, afterMs }] = this.#shown([change]) as [HealthChange]
+    // Such a check fails in every switchover. ../../ownership/roles/role-watch.ts warns if the result is not explained by a role.
+    const isRole = to === 'failing' && checksRole(this.#table, service)
+    this.#note({
+      type: 'health',
+      member: this.#config.name,
+      address,
+      why: `${service} is ${isRole ? 'not selected' : to}${why === undefined ? '' : `: ${why}`}`,
+    })
+    const facts = { event: 'health', service, address, from, to, ...(why !== undefined && { why }), afterMs }
+    if (to === 'healthy') this.#log.info(facts, 'the local server is healthy again')
+    else if (isRole) this.#log.info(facts, 'the check does not select the local server; it gets no new flows')
+    else this.#log.warn(facts, 'the local server is unhealthy; new flows are redirected to peers')
+  }
+}
+
+/**
+ * Returns the services that this node runs, with their check defaults applied and CA certificates loaded.
+ * @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read
+ */
+export function checkedServices(
+  config: Pick<Config, 'names' | 'name' | 'labels'>,
+  services: ServiceTable,
+): CheckedService[] {
+  const { names } = config
+  return localServices(config, services).map((service) => {
+    const { name, protocol, port, check } = service
+    if (check === undefined || check.type === 'missing') return { name, protocol, port }
+    const siteName = check.type === 'web' ? names?.records.find((name) => !name.startsWith('*')) : undefined
+    const { type, path = '/', host = siteName, statuses, insecure = false, ca, send, expect, ...others } = check
+    const payloads = { sendHex: hexOf(send, check.sendHex), expectHex: hexOf(expect, check.expectHex) }
+    const authority = ca === undefined ? undefined : readCaFile(ca)
+    return {
+      name,
+      protocol,
+      port,
+      ...(hasGate(service) && { isAtNodeIp: true }),
+      check: { type, path, host, statuses, insecure, authority, ...others, ...payloads },
+    }
+  })
+}
+
+function hexOf(text: string | undefined, hex: string | undefined): string | undefined {
+  return text === undefined ? hex?.replaceAll(/\s/gu, '') : Buffer.from(text).toString('hex')
+}

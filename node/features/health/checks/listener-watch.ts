@@ -1,0 +1,88 @@
+/**
+ * Scans the listening sockets once a second, and probes the service ports that have no listener (port-probe.ts). This
+ * is the I/O shell around listener-states.ts, which turns the results into faults.
+ */
+import { boottimeMs } from '../../../../system/linux/libc.ts'
+import { ListenerTable } from '../../../../system/sockets/listeners.ts'
+import type { HairpinDevice } from '../../../../datapath/tun/hairpin-device.ts'
+import type { Fault } from './faults.ts'
+import { ListenerStates, type ListenerScan } from './listener-states.ts'
+import { NatRules } from './nat-rules.ts'
+import { probeAll, probeByLoopback, type Endpoint } from './port-probe.ts'
+
+const SCAN_MS = 1_000
+
+export interface ListenerWatchOptions {
+  outside: Pick<HairpinDevice, 'portProbe'>
+  report: (faults: readonly Fault[]) => void
+  /** Called when the kernel's socket table cannot be read. */
+  failed: (error: unknown) => void
+}
+
+export class ListenerWatch {
+  readonly #options: ListenerWatchOptions
+  readonly #table = new ListenerTable()
+  readonly #rules = new NatRules()
+  readonly #states = new ListenerStates()
+  #dueMs = -Infinity
+  #running: Promise<void> | undefined
+  #isClosed = false
+
+  constructor(options: ListenerWatchOptions) {
+    this.#options = options
+  }
+
+  /** Whether the last scan has ended, and a second has passed since it began. */
+  isDue(nowMs: number): boolean {
+    return this.#running === undefined && nowMs >= this.#dueMs && !this.#isClosed
+  }
+
+  /** Starts a scan. Call it only if `isDue` is true. */
+  scan(what: Omit<ListenerScan, 'listeners'>, nowMs: number): void {
+    this.#dueMs = nowMs + SCAN_MS
+    this.#running = this.#scan(what)
+      .catch(this.#options.failed)
+      .finally(() => (this.#running = undefined))
+  }
+
+  /** Resolves when the current scan has ended. */
+  async scanned(): Promise<void> {
+    await this.#running
+  }
+
+  /** Returns where DNAT rules that probes miss may send the clients of a port. Empty if the port has had a socket. */
+  async redirectsOf(endpoint: Endpoint): Promise<Endpoint[]> {
+    if (this.#states.hadSocket(endpoint) || (await this.#rules.translations()) === 'none') return []
+    return (await this.#rules.missedTargets(endpoint))
+      .filter((target) => target !== 'unknown')
+      .map(({ address = 'local', port = endpoint.port }) => ({
+        protocol: endpoint.protocol,
+        address: address === 'local' ? endpoint.address : address,
+        port,
+      }))
+  }
+
+  async close(): Promise<void> {
+    this.#isClosed = true
+    await this.#running
+    this.#table.close()
+  }
+
+  async #scan(what: Omit<ListenerScan, 'listeners'>): Promise<void> {
+    const protocols = [...new Set(what.services.map(({ protocol }) => protocol))]
+    const listeners = await this.#table.read(protocols, (found, protocol) =>
+      this.#states.isCoveredByIpv4(what, found, protocol),
+    )
+    const targets = this.#states.scan({ ...what, listeners }, boottimeMs())
+    const { outside } = this.#options
+    const results = await probeAll(targets, {
+      outside,
+      loopback: probeByLoopback,
+      translations: () => this.#rules.translations(),
+      missedTargets: (endpoint) => this.#rules.missedTargets(endpoint),
+      listeners,
+    })
+    for (const [index, target] of targets.entries()) this.#states.probed(target, results[index], boottimeMs())
+    if (!this.#isClosed) this.#options.report(this.#states.faults())
+  }
+}

@@ -1,0 +1,48 @@
+/** Reads and caches the host's DNAT rules, which tell port-probe.ts whether clients may reach a server that it misses. */
+import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
+import { createCommands } from '../../../../system/linux/command.ts'
+import { boottimeMs } from '../../../../system/linux/libc.ts'
+import { readTranslations } from '../../../../system/sockets/translations.ts'
+import { PROBE_ORIGIN } from '../../../../datapath/tun/hairpin-device.ts'
+import { readFirewall } from '../../../host/firewall/read-firewall.ts'
+import { targetsMissedBy, type FirewallPacket, type NatTarget } from '../../../host/firewall/rules.ts'
+import type { Endpoint } from './port-probe.ts'
+
+/** Minimum interval between reads. The interval grows if reading takes more than `READ_SHARE` of the time. */
+const READ_MS = 10_000
+const READ_SHARE = 0.005
+
+export class NatRules {
+  readonly #commands = createCommands()
+  readonly translations = cached(() => readTranslations(this.#commands))
+  /** If the rules cannot be read, `translations` reports that they may hide a server. */
+  readonly #tables = cached(() => readFirewall(this.#commands).catch(() => []))
+
+  async missedTargets({ protocol, address, port }: Endpoint): Promise<(NatTarget | 'unknown')[]> {
+    const isIpv6 = isIpv6Text(address)
+    const client: FirewallPacket = {
+      protocol,
+      daddr: address,
+      dport: String(port),
+      daddrtype: 'local',
+      ctstate: 'new',
+      ctstatus: 'none',
+      nfproto: isIpv6 ? 'ipv6' : 'ipv4',
+    }
+    // An IPv6 probe uses loopback, so it misses all rules in prerouting.
+    return targetsMissedBy(await this.#tables(), client, isIpv6 ? undefined : { ...client, ...PROBE_ORIGIN })
+  }
+}
+
+/** @param read must not reject */
+function cached<T>(read: () => Promise<T>): () => Promise<T> {
+  let found: Promise<T>
+  let untilMs = -Infinity
+  return () => {
+    const begunMs = boottimeMs()
+    if (begunMs < untilMs) return found
+    untilMs = Infinity
+    found = read().finally(() => (untilMs = begunMs + Math.max(READ_MS, (boottimeMs() - begunMs) / READ_SHARE)))
+    return found
+  }
+}

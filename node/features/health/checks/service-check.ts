@@ -1,0 +1,40 @@
+/**
+ * Runs a service's health check with the same destination address and Host header as real client connections, and
+ * interprets the result for the service.
+ */
+import { checkedPort, reachesServicePort } from './check-basics.ts'
+import type { CheckResult, RunServiceCheck } from './health-checks.ts'
+import { hostHeader } from './http-get.ts'
+import type { RunCheck } from './run-check.ts'
+import { serviceName, type OwnService } from '../../../state/services/service.ts'
+import { schemeOf } from './web-check.ts'
+
+export interface ServiceCheckOptions {
+  network: RunCheck
+  program: { run: RunServiceCheck }
+  /** Returns the address that clients connect to: the node IP for an alias address. */
+  shown: (address: string) => string
+  /** Returns the local addresses on which the server may receive connections to an address, in order of preference. */
+  destinationsOf: (service: OwnService, address: string) => [string] | [string, string]
+}
+
+export function serviceCheckRunner({ network, program, shown, destinationsOf }: ServiceCheckOptions): RunServiceCheck {
+  return async (spec, address, service, signal) => {
+    const [preferred, fallback] = destinationsOf(service, address)
+    if (spec.type === 'program') return program.run(spec, preferred, service, signal)
+    const target = checkedPort(spec, service)
+    const { port } = target
+    const { host = hostHeader(shown(address), port, schemeOf(spec, port)) } = spec
+    let result = await network({ ...spec, host }, preferred, port, signal)
+    if (result.outcome === 'refused' && fallback !== undefined && !signal.aborted) {
+      result = await network({ ...spec, host }, fallback, port, signal)
+    }
+    return reachesServicePort(spec, service) ? result : fromOtherPort(result, serviceName(target))
+  }
+}
+
+/** Names the check port in the result. A refusal there is only a failure, because the service port may be open. */
+function fromOtherPort(result: CheckResult, port: string): CheckResult {
+  if (result.outcome === 'passed') return { outcome: 'passed', answer: `${port}: ${result.answer ?? 'passed'}` }
+  return { outcome: result.outcome === 'refused' ? 'failed' : result.outcome, why: `${port}: ${result.why}` }
+}

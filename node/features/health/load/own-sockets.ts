@@ -1,0 +1,54 @@
+/**
+ * Lists the kernel's sockets for local flows on the service addresses that this host accepts. The list is used to
+ * reconcile the datapath's flow table and to find the connections that a drain must wait for.
+ */
+import type { Datapath } from '../../../../datapath/datapath.ts'
+import type { FlowAccess } from '../../../../datapath/flows/access.ts'
+import { boottimeMs } from '../../../../system/linux/libc.ts'
+import type { SocketCounters, SocketSource } from '../../../../system/sockets/socket-reader.ts'
+import type { LocalSockets, SocketScope } from '../../../../system/sockets/local-sockets.ts'
+import { SocketScanSchedule } from './socket-scan-schedule.ts'
+
+export interface OwnSocketsOptions {
+  sockets: SocketSource
+  datapath: Pick<Datapath, 'state'> & Pick<FlowAccess, 'reconcileLocal'>
+  /** Socket filter; undefined while the node is not serving. */
+  scope: () => SocketScope | undefined
+}
+
+export class OwnSockets {
+  readonly #options: OwnSocketsOptions
+  readonly #quiet = new SocketScanSchedule()
+
+  constructor(options: OwnSocketsOptions) {
+    this.#options = options
+  }
+
+  /** Lists the sockets; undefined while the node is not serving. */
+  async list(): Promise<LocalSockets | undefined> {
+    const { sockets, scope } = this.#options
+    const served = scope()
+    return served === undefined ? undefined : await sockets.list(served)
+  }
+
+  /**
+   * Reconciles the flow table with the socket list. Call it every second, never concurrently. Most calls are skipped on
+   * a host without flows.
+   */
+  async correct(areFlowsLoad = true): Promise<void> {
+    const { sockets, datapath } = this.#options
+    const scope = this.#options.scope()
+    if (scope === undefined) return
+    // Use the active flow count, because entries of closed flows stay in the table for minutes.
+    const { activeFlows } = datapath.state()
+    if (!(await this.#quiet.shouldScan(activeFlows === 0))) return
+    const begunMs = boottimeMs()
+    const found = await sockets.list(scope, activeFlows)
+    this.#quiet.scanned(found.established, boottimeMs() - begunMs, areFlowsLoad)
+    datapath.reconcileLocal(found)
+  }
+
+  counters(): SocketCounters {
+    return this.#options.sockets.counters()
+  }
+}

@@ -1,0 +1,118 @@
+/** Computes the terms of one score set from the load reports, and writes them to the datapath. */
+import type { LiveChoice } from '../../../../datapath/requests/live-choice.ts'
+import type { RequestFigures } from '../../../../gossip/types.ts'
+import {
+  CapacityLearner,
+  type LearnedCluster,
+  type ReportingNode,
+} from '../../../../policy/requests/learned-capacity.ts'
+import { type LiveTerms, liveTerms, type OwnFacts } from '../../../../policy/requests/live-terms.ts'
+import { connectionOutlook, slackMsOf, withConnections } from '../../../../policy/requests/open-connections.ts'
+import type { ServiceLoad } from '../../../../policy/requests/service-load.ts'
+import type { ServiceMix } from '../../../../policy/requests/service-mix.ts'
+import { NO_SERVICE_LOAD, serviceReports } from '../../../../policy/requests/service-reports.ts'
+import type { PolicySettings } from '../../../../policy/types.ts'
+import type { OwnService } from './own-service.ts'
+import { ShareHistory } from './share-history.ts'
+
+/** The cluster as a whole, at one time. The arrays are in the same order. */
+export interface ClusterLoads {
+  readonly nowMs: number
+  readonly elapsedMs: number
+  /** Whether the meter was read since the previous update. */
+  readonly isNewReading: boolean
+  readonly self: number
+  readonly indices: readonly number[]
+  readonly rttsMs: readonly number[]
+  /** Ages of the load reports. */
+  readonly agesMs: readonly number[]
+  readonly reporting: readonly (ReportingNode & { requests?: RequestFigures | undefined })[]
+  readonly learned: LearnedCluster
+  readonly mix: ServiceMix
+  readonly margin: Pick<PolicySettings, 'tolerance' | 'z'>
+  readonly countsConnections: boolean
+  readonly refuseAbove: number
+}
+
+/** The shared set spreads the connections of this period, which is ample for a new service to get its own set. */
+const RECENT_MS = 2_000
+
+export class SetWriter {
+  readonly #choice: LiveChoice
+  readonly #history = new ShareHistory()
+  readonly #learner = new CapacityLearner()
+  #wasIdle = false
+
+  constructor(choice: LiveChoice) {
+    this.#choice = choice
+  }
+
+  /**
+   * Writes the shared set, which follows the load of the whole nodes.
+   * @returns the score up to which this node keeps new connections
+   */
+  writeShared(loads: ClusterLoads, uncounted: number): number {
+    const { nowMs, indices, reporting, learned, margin } = loads
+    const facts = this.#facts(loads, uncounted)
+    const live = liveTerms(learned, facts, margin)
+    const marks = indices.map((member) => this.#choice.opened(member))
+    if (loads.countsConnections && loads.refuseAbove === Infinity) {
+      const before = this.#history.at(nowMs - RECENT_MS)?.opened
+      const connections = indices.map((member, i) => Math.max(0, (marks[i]! - (before?.[member] ?? marks[i]!)) | 0))
+      const { quiet } = connectionOutlook(reporting, 1)
+      this.#write(
+        withConnections(live, learned, connections, { persistence: quiet, quiet }, facts, margin),
+        loads,
+        marks,
+      )
+    } else this.#write(live, loads, marks)
+    return Math.min(live.limits.keepUpTo, loads.refuseAbove)
+  }
+
+  /** @param isForced whether anything but the load reports may have changed */
+  writeService(loads: ClusterLoads, service: OwnService, inService: readonly boolean[], isForced: boolean): void {
+    const { nowMs, self, indices, agesMs, margin } = loads
+    const listings = loads.reporting.map(({ requests }, i) => ({
+      inService: inService[i]!,
+      load: i === self ? service.load : listedLoad(requests, service.key),
+      priorSpeed: loads.mix.speedWithout(requests?.detail?.services ?? [], service.key),
+    }))
+    const isIdle = service.activity === 0 && listings.every(({ load }) => load === NO_SERVICE_LOAD)
+    if (isIdle && this.#wasIdle && !isForced) return
+    this.#wasIdle = isIdle
+    const reporting = serviceReports(listings, loads.reporting)
+    const persistence = listings.reduce((least, { load }) => Math.min(least, load?.persistence ?? 1), 1)
+    const outlook = loads.countsConnections ? connectionOutlook(reporting, persistence) : undefined
+    const learned = this.#learner.learn(reporting, loads.elapsedMs, outlook && slackMsOf(outlook))
+    const facts = this.#facts(loads, service.uncounted)
+    const live = liveTerms(learned, facts, margin)
+    const marks = indices.map((member) => this.#choice.opened(member))
+    const connections = reporting.map(({ flows }, i) => {
+      const atReport = this.#history.at(nowMs - agesMs[i]!)?.opened[indices[i]!] ?? marks[i]!
+      return flows === undefined ? undefined : Math.max(0, flows + ((marks[i]! - atReport) | 0))
+    })
+    this.#write(outlook ? withConnections(live, learned, connections, outlook, facts, margin) : live, loads, marks)
+  }
+
+  #facts({ nowMs, isNewReading, self, indices, agesMs, rttsMs }: ClusterLoads, uncounted: number): OwnFacts {
+    if (isNewReading) this.#history.record(nowMs, indices, this.#choice)
+    return {
+      self,
+      uncounted,
+      shareAtReport: (i) => this.#history.at(nowMs - agesMs[i]!)?.shares[indices[i]!] ?? 0,
+      rttMs: (i) => rttsMs[i]!,
+    }
+  }
+
+  #write({ terms, limits }: LiveTerms, { indices, refuseAbove }: ClusterLoads, marks: readonly number[]): void {
+    terms.forEach((one, i) => this.#choice.setTerms(indices[i]!, one, marks[i]))
+    this.#choice.setLimits(limits, refuseAbove)
+  }
+}
+
+function listedLoad(requests: RequestFigures | undefined, wanted: number): ServiceLoad | undefined {
+  const detail = requests?.detail
+  return (
+    detail?.services.find(({ key }) => key === wanted) ?? (detail?.isComplete === true ? NO_SERVICE_LOAD : undefined)
+  )
+}

@@ -1,0 +1,38 @@
+/** The parts of a Node that DPR uses, and how they are read from the API object. Pure. */
+import type { INode } from 'kubernetes-models/v1'
+import { z } from 'zod'
+import { canonicalIp } from '../../base/config/ip.ts'
+
+export const EXCLUDED_LABEL = 'node.kubernetes.io/exclude-from-external-load-balancers'
+/** The values that Go's `strconv.ParseBool` reads as false. Kubernetes excludes a Node with any other value. */
+const FALSE = new Set(['0', 'f', 'F', 'false', 'False', 'FALSE'])
+
+export const nodeSchema = z.object({
+  name: z.string(),
+  internalIps: z.array(z.string()),
+  externalIps: z.array(z.string()),
+  kubeletPort: z.number(),
+  isReady: z.boolean(),
+  isNetworkUnavailable: z.literal(true).optional(),
+  isCordoned: z.boolean(),
+  isExcluded: z.boolean(),
+})
+
+export type KubeNode = z.infer<typeof nodeSchema>
+
+export function reduceNode({ metadata, spec, status }: INode): KubeNode {
+  const ips = (type: string): string[] =>
+    (status?.addresses ?? []).flatMap((one) => (one.type === type ? canonicalIp(one.address) : []))
+  const has = (condition: string): boolean =>
+    status?.conditions?.some((one) => one.type === condition && one.status === 'True') ?? false
+  return {
+    name: metadata!.name!,
+    internalIps: ips('InternalIP'),
+    externalIps: ips('ExternalIP'),
+    kubeletPort: status?.daemonEndpoints?.kubeletEndpoint?.Port ?? 0,
+    isReady: has('Ready'),
+    ...(has('NetworkUnavailable') && { isNetworkUnavailable: true }),
+    isCordoned: spec?.unschedulable === true,
+    isExcluded: !FALSE.has(metadata!.labels?.[EXCLUDED_LABEL] ?? 'false'),
+  }
+}

@@ -1,0 +1,53 @@
+/** Stores the last known Kubernetes objects and this node's VIPs, so that a daemon can start without the API server. */
+import { readdirSync, rmSync } from 'node:fs'
+import { z } from 'zod'
+import { replaceFileAtomic } from '../../host/files/atomic-file.ts'
+import { makeDirectory } from '../../host/files/directory.ts'
+import { readJsonFile } from '../../host/files/json-file.ts'
+import { objectsSchema } from './objects.ts'
+import { inTimeSlices, type Steps } from './time-slices.ts'
+
+const FILE = 'kubernetes.json'
+/** Enough for 1,024 Services that each list the IPs of several hundred nodes. */
+const BYTES_MAX = 32 * 2 ** 20
+const schema = objectsSchema.extend({ published: z.array(z.string()) })
+
+export type SavedState = z.infer<typeof schema>
+
+export function readState(directory: string): { value?: SavedState; problem?: string } {
+  return readJsonFile(`${directory}/${FILE}`, BYTES_MAX, schema)
+}
+
+export async function writeState(directory: string, state: SavedState): Promise<void> {
+  makeDirectory(directory, 0o700)
+  await replaceFileAtomic(`${directory}/${FILE}`, await inTimeSlices(textOf(state)), 0o600)
+}
+
+/** Omits the Services that have no effect on the host, and their slices, so that refused Services cannot fill the file. */
+function* textOf({ services, slices, ...rest }: SavedState): Steps<string> {
+  const kept = services.filter(
+    ({ assigned, nodePorts, externalIps }) => assigned.addresses[0] ?? nodePorts ?? externalIps,
+  )
+  const served = new Set(kept.flatMap(({ key, assigned }) => (assigned.addresses.length > 0 ? key : [])))
+  const used = slices.filter(({ service, apiServers }) => served.has(service) || apiServers !== undefined)
+  const lists: string[] = []
+  let characters = 0
+  for (const items of [kept, used]) {
+    const texts: string[] = []
+    for (const item of items) {
+      texts.push(JSON.stringify(item))
+      characters += texts.at(-1)!.length
+      if (characters > BYTES_MAX) throw new Error(`the Services take more than ${BYTES_MAX / 2 ** 20} MiB`)
+      yield
+    }
+    lists.push(texts.join())
+  }
+  return `{"services":[${lists[0]}],"slices":[${lists[1]}],${JSON.stringify(rest).slice(1)}\n`
+}
+
+/** Deletes the files in the state directory, including the keys, after an uninstall. */
+export function emptyStateDirectory(directory: string): void {
+  for (const entry of readdirSync(directory, { withFileTypes: true })) {
+    if (entry.isFile()) rmSync(`${directory}/${entry.name}`, { force: true })
+  }
+}

@@ -1,0 +1,169 @@
+/** Connects rolling deploys (participant.ts) to gossip, the control plane, the state directory and a timer. */
+import { crc32 } from 'node:zlib'
+import { boottimeMs } from '../../../../system/linux/libc.ts'
+import { ListenerTable } from '../../../../system/sockets/listeners.ts'
+import type { Member, Membership } from '../../../../gossip/types.ts'
+import type { DeployJson } from '../../../base/schema/deploy-api.ts'
+import type { ClusterState } from '../../../state/cluster-state.ts'
+import { NodeError } from '../../../base/errors.ts'
+import type { EventLog } from '../../../base/event-log.ts'
+import type { HealthWatch } from '../../health/checks/health-watch.ts'
+import { deployRecordSchema, type DeployParts, type DeployRecord, type StepRequest } from './deploy.ts'
+import { FreshHealth, type FreshHealthParts } from './fresh-health.ts'
+import { requireLocalService } from './local-service.ts'
+import { encode, readResponse, TOPIC_DEPLOY, type Send, type Sighting } from './messages.ts'
+import { Participant } from './participant.ts'
+import { StoredState, type StateOptions } from './stored-state.ts'
+import { grantSchema, type Grant } from './voter.ts'
+
+const TICK_MS = 200
+const RPC_TIMEOUT_MS = 3_000
+
+export interface DeploysOptions extends StateOptions {
+  record: StoredState<DeployRecord>
+  membership: Pick<Membership, 'id' | 'members' | 'ask' | 'onAsk'>
+  control: { readonly clusterState: ClusterState }
+  drain: DeployParts['drain']
+  services: DeployParts['services']
+  isMoving: DeployParts['isMoving']
+  /** This node, with the real health of its withdrawn services. */
+  self: FreshHealthParts['self']
+  health: Pick<HealthWatch, 'update' | 'status'>
+  isExiting: () => boolean
+  eventLog: Pick<EventLog, 'record'>
+}
+
+/** Reads the previous daemon's deploy, which is needed before the control plane exists. */
+export function storedDeploy(options: StateOptions): StoredState<DeployRecord> {
+  return new StoredState('deploy.json', deployRecordSchema, options)
+}
+
+export class Deploys {
+  readonly #options: DeploysOptions
+  readonly #grant: StoredState<Grant>
+  readonly #participant: Participant
+  readonly #listeners = new ListenerTable()
+  readonly #stopResponding: () => void
+  #reading: Promise<unknown> | undefined
+  /** Runs only during a deploy. */
+  #timer: NodeJS.Timeout | undefined
+
+  constructor(options: DeploysOptions) {
+    const { record, membership, control, drain, services, self, health, isExiting, eventLog, log } = options
+    const member = (id: string) => membership.members().find((one) => one.record.id === id)
+    this.#options = options
+    this.#grant = new StoredState('deploy-grant.json', grantSchema, options)
+    this.#participant = new Participant({
+      id: membership.id,
+      grant: this.#grant,
+      record,
+      drain,
+      services,
+      isMoving: options.isMoving,
+      offersDigest: () => digestOf(member(membership.id)!),
+      send: senderOf(membership),
+      voters: () =>
+        membership
+          .members()
+          .filter((one) => one.status !== 'left' && canVote(one))
+          .map(({ record: { id }, status }) => ({ id, isLive: status !== 'dead' })),
+      isMember: (id) => canVote(member(id)),
+      nameOf: (id) => member(id)?.record.name ?? id,
+      incarnation: () => member(membership.id)!.record.incarnation,
+      viewOf: (id) => viewOf(control.clusterState, id),
+      isServing: () => control.clusterState.own.announces && !isExiting(),
+      health: new FreshHealth({
+        clusterState: () => control.clusterState,
+        self,
+        watch: health,
+        readListeners: () => (this.#reading = this.#listeners.read(['tcp', 'udp'])),
+        nowMs: boottimeMs,
+      }),
+      report: (why, level) =>
+        level === 'warn' ? eventLog.record({ type: 'draining', why }, level) : log.info({ event: 'deploy' }, why),
+      nowMs: boottimeMs,
+    })
+    this.#stopResponding = membership.onAsk(TOPIC_DEPLOY, (from, request) =>
+      encode(this.#participant.respond(from, request)),
+    )
+    this.#wake()
+  }
+
+  get json(): DeployJson | null {
+    return this.#participant.deploy.json
+  }
+
+  get warnings(): string[] {
+    return this.#participant.deploy.warnings
+  }
+
+  /** See `Deploy.step`. @throws NodeError E_USAGE if this node does not run one of the services */
+  step(request: StepRequest): DeployJson {
+    const { clusterState } = this.#options.control
+    if (request.id !== this.json?.id) for (const name of request.services ?? []) requireLocalService(clusterState, name)
+    try {
+      return this.#participant.deploy.step(request)
+    } finally {
+      this.#wake()
+    }
+  }
+
+  /** See `Deploy.undrain`. */
+  undrain(): void {
+    this.#participant.deploy.undrain()
+  }
+
+  async close(): Promise<void> {
+    clearTimeout(this.#timer)
+    this.#stopResponding()
+    await Promise.allSettled([this.#reading, this.#grant.close(), this.#options.record.close()])
+    this.#listeners.close()
+  }
+
+  #wake(): void {
+    if (!this.#participant.deploy.isActive) return
+    this.#timer ??= setTimeout(() => {
+      this.#timer = undefined
+      this.#tick()
+      this.#wake()
+    }, TICK_MS)
+  }
+
+  #tick(): void {
+    const { warnings, log } = this.#options
+    try {
+      this.#participant.deploy.tick()
+      warnings.clear('deploy')
+    } catch (error) {
+      if (!(error instanceof NodeError)) throw error
+      if (warnings.raise('deploy', error)) log.warn({ event: 'deploy', error }, 'failed to change the drain state')
+    }
+  }
+}
+
+/**
+ * Versions without service offers have no handler for the topic, and cannot deploy either. The member record shows this
+ * on both sides of a partition, whereas `E_ASK_NO_HANDLER` also comes from a daemon that is starting.
+ */
+function canVote(member: Member | undefined): boolean {
+  return member?.record.offers !== undefined
+}
+
+function viewOf({ known }: ClusterState, id: string): Sighting {
+  const node = known.find((one) => one.id === id)
+  if (node === undefined) return { view: 'unreachable' }
+  const isUsable = node.member.status === 'alive' && node.policy.reachable
+  return { view: node.policy.draining ? 'drained' : isUsable ? 'usable' : 'unreachable', offers: digestOf(node.member) }
+}
+
+function digestOf({ record }: Member): number {
+  return crc32(record.offers ?? '')
+}
+
+function senderOf(membership: Pick<Membership, 'ask'>): Send {
+  return (to, request, onResponse) =>
+    void membership
+      .ask(to, TOPIC_DEPLOY, encode(request), RPC_TIMEOUT_MS)
+      .then(readResponse, () => undefined)
+      .then(onResponse)
+}

@@ -1,0 +1,60 @@
+/** A value in a JSON file in the state directory, which survives restarts and reboots. */
+import { join } from 'node:path'
+import { z } from 'zod'
+import { readJsonFile, writeJsonFile } from '../../../host/files/json-file.ts'
+import { Saver } from '../../../host/files/saver.ts'
+import type { Logger } from '../../../base/log.ts'
+import type { Warnings } from '../../../base/warnings.ts'
+
+/** Maximum file size: enough for an entry with several addresses for each of 1,024 services. */
+const BYTES_MAX = 4 * 1_048_576
+
+export interface StateOptions {
+  stateDirectory: string
+  log: Pick<Logger, 'info' | 'warn'>
+  warnings: Warnings
+}
+
+export class StoredState<Value> {
+  readonly #path: string
+  readonly #saver: Saver
+  #value: Value | undefined
+
+  /** Reads the file. A damaged file is logged and ignored. */
+  constructor(file: string, schema: z.ZodType<Value>, { stateDirectory, log, warnings }: StateOptions) {
+    this.#path = join(stateDirectory, file)
+    const fileSchema = z.object({ version: z.literal(1), value: schema.optional() })
+    const { value, problem } = readJsonFile(this.#path, BYTES_MAX, fileSchema)
+    if (problem !== undefined) log.warn({ event: 'state-file' }, problem)
+    this.#value = value?.value
+    const harm = `${file} is out of date`
+    this.#saver = new Saver({ write: () => this.#write(this.#value), about: file, harm, log, warnings })
+  }
+
+  get value(): Value | undefined {
+    return this.#value
+  }
+
+  /**
+   * @param isRequired if false, a failed write is retried in the background
+   * @throws NodeError E_FILE_UNWRITABLE, in which case nothing has changed
+   */
+  readonly save = (value: Value | undefined, isRequired: boolean): void => {
+    try {
+      this.#write(value)
+      this.#value = value
+    } catch (error) {
+      if (isRequired) throw error
+      this.#value = value
+      void this.#saver.save()
+    }
+  }
+
+  close(): Promise<void> {
+    return this.#saver.stop({ once: true })
+  }
+
+  #write(value: Value | undefined): void {
+    writeJsonFile(this.#path, { version: 1, value }, 0o700)
+  }
+}

@@ -1,0 +1,58 @@
+/** The parts of `dpr join` that need gossip's formats: the key file, a probe of the seeds, and the node id. */
+import { existsSync } from 'node:fs'
+import { basename, dirname } from 'node:path'
+import { generateClusterKey, parseClusterKey } from '../../../gossip/links/cluster-key.ts'
+import { probeSeeds, type SeedOutcome } from '../../../gossip/links/seeds.ts'
+import { generateIdentity, parseIdentity } from '../../../gossip/members/identity.ts'
+import { removeHalfWritten } from '../../../system/files/atomic-file.ts'
+import type { Config } from '../../base/config/keys.ts'
+import { writeFileAtomic } from '../../host/files/atomic-file.ts'
+import { makeDirectory } from '../../host/files/directory.ts'
+import { loadOrCreateIdentity } from './identity-file.ts'
+import { resolveSeeds } from './seed-names.ts'
+
+/** Returns the contents of the key file for a secret. Only the last line of a key file depends on the secret. */
+function clusterKeyText(secret: Uint8Array): string {
+  return generateClusterKey().replace(/\w+\n$/u, `${Buffer.from(secret).toString('hex')}\n`)
+}
+
+/**
+ * Writes the key, unless it exists, and then the configuration: once that exists, the next boot starts the daemon.
+ * @throws NodeError E_FILE_EXISTS, E_FILE_UNWRITABLE
+ */
+export async function writeNodeFiles(
+  key: { path: string; secret: Uint8Array },
+  config: { path: string; text: string },
+): Promise<void> {
+  for (const { path } of [key, config]) {
+    makeDirectory(dirname(path), 0o755)
+    await removeHalfWritten(dirname(path), basename(path)).catch(() => undefined)
+  }
+  if (!existsSync(key.path)) writeFileAtomic(key.path, clusterKeyText(key.secret), { mode: 0o600, exclusive: true })
+  writeFileAtomic(config.path, config.text, { mode: 0o644, exclusive: true })
+}
+
+/** Offers a cluster key to seeds, without joining. A host name gets the best outcome of its addresses. */
+export async function offerKey(secret: Uint8Array, seeds: readonly string[]): Promise<SeedOutcome[]> {
+  const endpoints = await Promise.all(seeds.map(async (seed) => (await resolveSeeds([seed])).endpoints))
+  const clusterKey = parseClusterKey(clusterKeyText(secret))
+  const outcomes = await probeSeeds({ clusterKey, seeds: [...new Set(endpoints.flat())] })
+  return seeds.map((seed, index) => {
+    const found = outcomes.filter((one) => endpoints[index]!.includes(one.seed)).map(({ outcome }) => outcome)
+    return { seed, outcome: (['joined', 'refused-key'] as const).find((one) => found.includes(one)) ?? 'unreachable' }
+  })
+}
+
+/** Returns this node's id, and creates its identity if it has none. @throws NodeError as `loadOrCreateIdentity` */
+export async function ensureNodeId({ stateDirectory, gossip }: Config): Promise<string> {
+  const isAllowed = (key: Uint8Array): boolean => {
+    try {
+      return gossip.allow?.includes(parseIdentity(key).id) ?? false
+    } catch {
+      return false
+    }
+  }
+  const identity = await loadOrCreateIdentity(stateDirectory, generateIdentity, isAllowed)
+  identity.save?.()
+  return parseIdentity(identity.key).id
+}

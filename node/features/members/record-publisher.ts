@@ -1,0 +1,267 @@
+/** Publishes this node's member record (../../state/own-record.ts) whenever one of its inputs changes. */
+import { isDeepStrictEqual } from 'node:util'
+import type { Claim, FloatingIpsRecord, Membership, OwnRecord } from '../../../gossip/types.ts'
+import { ipNumber, isIpv6Text } from '../../../system/ip/ip-text.ts'
+import { SocketScope } from '../../../system/sockets/local-sockets.ts'
+import type { Config } from '../../base/config/keys.ts'
+import { eachPort } from '../../base/config/ports.ts'
+import type { HostAttachment } from '../../host/links/host-facts.ts'
+import { Memo } from '../../base/memo.ts'
+import { advertise, type Serving } from '../../state/services/advertised.ts'
+import { tcpServiceTest } from '../../state/services/node-ports.ts'
+import type { Health } from '../../state/services/service.ts'
+import type { ServiceTable } from '../../state/services/table.ts'
+import {
+  aliasNumbersByNodeIp,
+  ownRecord,
+  STARTING,
+  type AdvertisedDns,
+  type AdvertisedState,
+  type DrainedServices,
+  type OwnState,
+} from '../../state/own-record.ts'
+import type { ServingNode } from '../../state/service-state.ts'
+
+export interface RecordPublisherOptions {
+  config: Config
+  services: ServiceTable
+  attachments: readonly HostAttachment[]
+  bootId: string
+  membership: Pick<Membership, 'setRecord'>
+  /** Whether the operator had drained this node before the daemon restarted. */
+  drained: boolean
+  /** What the previous daemon advertised for the services that have a gate. */
+  verdicts?: Pick<OwnState, 'health' | 'ipv6Health' | 'terms'> | undefined
+  floatingIps?: FloatingIpsRecord | undefined
+  /** Public key of the WireGuard device, if there is one. */
+  wireguardKey?: string | undefined
+  /** Whether IPv6 clients are reachable through these interfaces or through a default route. */
+  routesIpv6: (interfaces: readonly number[]) => boolean
+  /** Called after a change that must reach the datapath at once. */
+  changed: () => void
+}
+
+/**
+ * Holds the inputs of the member record: lifecycle stage, drain flag, health check results, VIP claims and
+ * configuration. Publishes every change to the gossip layer immediately.
+ */
+export class RecordPublisher {
+  readonly #options: RecordPublisherOptions
+  readonly #standing = new Memo<AdvertisedState>()
+  #config: Config
+  #services: ServiceTable
+  #attachments: readonly HostAttachment[]
+  /**
+   * State from which the member record is built. The record must contain only addresses that the host already accepts.
+   */
+  #own: OwnState
+  /** Socket filter for the accepted addresses. */
+  #scope: SocketScope | undefined
+  #published: OwnRecord | undefined
+
+  constructor(options: RecordPublisherOptions) {
+    const { config, services, attachments, drained, wireguardKey, floatingIps } = options
+    this.#options = options
+    this.#services = services
+    this.#config = config
+    this.#attachments = attachments
+    this.#own = { ...STARTING, ...options.verdicts, drained, wireguardKey, floatingIps }
+  }
+
+  get config(): Config {
+    return this.#config
+  }
+
+  get attachments(): readonly HostAttachment[] {
+    return this.#attachments
+  }
+
+  get standing(): AdvertisedState {
+    const { stage, drained, accepts, withheld } = this.#own
+    return this.#standing.get([this.#own, this.#config], () => ({
+      accepts,
+      drained,
+      announces: stage === 'serving' || stage === 'restarting',
+      serves: stage === 'serving' && !drained,
+      isHeldBack: stage === 'serving' && drained,
+      ...(stage === 'leaving' && { isLeaving: true }),
+      withheld: new Set(this.#config.published.filter((address) => withheld?.has(address))),
+    }))
+  }
+
+  /** Socket filter for the accepted addresses; undefined while the node is not serving. */
+  get scope(): SocketScope | undefined {
+    return this.#scope
+  }
+
+  /** Returns the socket filter for the TCP services on these addresses. */
+  scopeOf(addresses: readonly string[]): SocketScope {
+    const table = this.#services
+    const ports = eachPort(table.ports('tcp'))
+    return new SocketScope(
+      addresses.map(ipNumber),
+      ports,
+      aliasNumbersByNodeIp(this.#config),
+      undefined,
+      tcpServiceTest(table),
+    )
+  }
+
+  /**
+   * Advertises that the host now accepts and steers these addresses on these interfaces, and announces these anycast
+   * routes.
+   */
+  serve(addresses: readonly string[], attachments: readonly HostAttachment[], routes: readonly string[]): void {
+    const { stage, accepts, routes: routesBefore = [] } = this.#own
+    const isAttached = attachments === this.#attachments
+    this.#attachments = attachments
+    const isSame = sameTexts(addresses, accepts) && sameTexts(routes, routesBefore)
+    if (stage === 'serving' && isAttached && isSame) return
+
+    this.#publishChange({ stage: 'serving', accepts: [...addresses], routes: [...routes] })
+    this.#scope = this.scopeOf(addresses)
+  }
+
+  /** Advertises that this node is leaving: it accepts no new flows and announces no addresses. */
+  leave(): void {
+    this.#scope = undefined
+    this.#publishChange({ stage: 'leaving', accepts: [], routes: [] })
+    this.#options.changed()
+  }
+
+  /** Advertises that this node is restarting: it keeps its VIPs for `restartLeaseMs`. */
+  restart(): void {
+    this.#publishChange({ stage: 'restarting' })
+  }
+
+  setWireguardKey(wireguardKey: string): void {
+    if (wireguardKey !== this.#own.wireguardKey) this.#publishChange({ wireguardKey })
+  }
+
+  setDns(dns: AdvertisedDns): void {
+    if (JSON.stringify(dns) !== JSON.stringify(this.#own.dns)) this.#publishChange({ dns })
+  }
+
+  /** Advertises whether this host has a route to IPv6 clients. Route changes are polled, so call it regularly. */
+  followRoutes(): void {
+    // Peers need this only if the cluster has IPv6 service addresses.
+    if (!this.#own.accepts.some(isIpv6Text) && !this.#config.publishedRanges.some(isIpv6Text)) return
+    const routesIpv6 = this.#options.routesIpv6(this.#attachments.map(({ ifindex }) => ifindex))
+    if (routesIpv6 !== (this.#own.routesIpv6 ?? false)) this.#publishChange({ routesIpv6 })
+  }
+
+  /**
+   * Advertises this node's fixed shares of new connections, by service name and from 0 to 1.
+   * @throws GossipError E_GOSSIP_FACTS, in which case nothing has changed
+   */
+  setShares(shares: ReadonlyMap<string, number>): void {
+    this.#publishChange({ shares })
+    this.#options.changed()
+  }
+
+  /** @throws GossipError E_GOSSIP_FACTS, in which case nothing has changed */
+  setDrainedServices(drainedServices: DrainedServices): void {
+    if (isDeepStrictEqual(drainedServices, this.#own.drainedServices ?? { paused: [], withdrawn: [] })) return
+    this.#publishChange({ drainedServices })
+    this.#options.changed()
+  }
+
+  setTerms(terms: ReadonlyMap<string, number>): void {
+    this.#publishChange({ terms })
+    this.#options.changed()
+  }
+
+  setFloatingIps(floatingIps: FloatingIpsRecord): void {
+    this.#publishChange({ floatingIps })
+    this.#options.changed()
+  }
+
+  /** Returns this node with the real health of the services that it has withdrawn. */
+  undrained(self: ServingNode): ServingNode {
+    if (!this.#own.drainedServices?.withdrawn.length) return self
+    const { unservedOffers: _unserved, ...record } = self.record
+    return { ...self, record: { ...record, ...advertise(this.#services.all, this.#config, this.#own) } }
+  }
+
+  /** Drains or undrains this node. Existing flows are not affected. */
+  setDrained(drained: boolean): void {
+    if (drained === this.#own.drained) return
+    this.#publishChange({ drained })
+    this.#options.changed()
+  }
+
+  /**
+   * Advertises this node's VIP claims.
+   * @param withheld configured VIPs to omit from the record for now
+   */
+  setClaims(claims: readonly Claim[], withheld: ReadonlySet<string>): void {
+    const { claims: claimsBefore = [], withheld: withheldBefore = [] } = this.#own
+    const texts = (some: readonly Claim[], others: Iterable<string>) => JSON.stringify([some, [...others]])
+    if (texts(claims, withheld) !== texts(claimsBefore, withheldBefore)) this.#publishChange({ claims, withheld })
+  }
+
+  setHealth({ health, ipv6Health, unserved }: Serving): void {
+    const before = this.#own
+    const isSame = JSON.stringify(unserved) === JSON.stringify(before.unserved ?? [])
+    if (isSame && sameHealth(health, before.health) && sameHealth(ipv6Health, before.ipv6Health)) return
+    const found = { health: new Map(health), ipv6Health: new Map(ipv6Health) }
+    try {
+      this.#publishChange({ ...found, unserved })
+    } catch (error) {
+      if (unserved.length === 0) throw error
+      // The member record is at its size limit, so omit the per-address details. Peers then treat the affected services
+      // as refusing connections on all addresses.
+      this.#publishChange({ ...found, unserved: [] })
+    }
+  }
+
+  /**
+   * Rebuilds the record from a new configuration or new services.
+   * @throws GossipError E_GOSSIP_FACTS, in which case nothing has changed
+   */
+  adopt(config: Config, services: ServiceTable): void {
+    if (config === this.#config && services === this.#services) return
+    this.#publish(config, services, this.#own)
+    this.#config = config
+    this.#services = services
+    if (this.#scope !== undefined) this.#scope = this.scopeOf(this.#own.accepts)
+  }
+
+  /**
+   * Applies a change to the record and publishes it.
+   * @throws GossipError E_GOSSIP_FACTS, in which case nothing has changed
+   */
+  #publishChange(change: Partial<OwnState>): void {
+    const own = { ...this.#own, ...change }
+    this.#publish(this.#config, this.#services, own)
+    this.#own = own
+  }
+
+  #publish(config: Config, services: ServiceTable, own: OwnState): void {
+    const record = ownRecord(config, services, this.#attachments, this.#options.bootId, own)
+    // Every new record is sent to all nodes, and a service source can change the services many times per second.
+    if (isDeepStrictEqual(record, this.#published)) return
+    try {
+      this.#options.membership.setRecord(record)
+    } catch (error) {
+      // If the record exceeds its size limit, omit the least important fields.
+      const { sourceAddresses, witnessed, names, ...smaller } = record
+      if (sourceAddresses === undefined && own.dns === undefined) throw error
+      const tasks = names?.map(({ task, works }) => ({ task, works }))
+      this.#options.membership.setRecord({
+        ...smaller,
+        ...(witnessed && { witnessed: [] }),
+        ...(tasks && { names: tasks }),
+      })
+    }
+    this.#published = record
+  }
+}
+
+function sameHealth(a: ReadonlyMap<string, Health>, b: ReadonlyMap<string, Health> = new Map()): boolean {
+  return a.size === b.size && [...a].every(([name, health]) => b.get(name) === health)
+}
+
+function sameTexts(a: readonly string[], b: readonly string[]): boolean {
+  return a.length === b.length && a.every((text, i) => text === b[i])
+}

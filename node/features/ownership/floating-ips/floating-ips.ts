@@ -1,0 +1,241 @@
+/**
+ * Failover of the floating IPs (docs/design/floating-ips.md). Connects each address's decisions (claim.ts, receiver.ts)
+ * to the provider's API, the tc filter, the flow sync and the member record. It has no timers of its own.
+ */
+import { isDeepStrictEqual } from 'node:util'
+import type { FloatingFilter } from '../../../../datapath/kernel/floating-filter.ts'
+import type { FloatingIpRecord } from '../../../../gossip/types.ts'
+import type { FlowSync } from '../vips/failover-runner.ts'
+import type { FloatingIpSettings } from '../../../base/config/keys.ts'
+import { NodeError, sentenceOf } from '../../../base/errors.ts'
+import type { RecordedEvent } from '../../../base/event-log.ts'
+import { duration, someOf } from '../../../base/format.ts'
+import { ClaimIndex, present } from '../../../state/claims.ts'
+import { isDraining } from '../../../state/cluster-state.ts'
+import { floatingIpOf } from '../../../state/floating-ips.ts'
+import { rendezvous } from '../../../state/name-hashes.ts'
+import { FloatingIpClaim } from './claim.ts'
+import { MoveTimer } from './move-timer.ts'
+import { ProviderCalls, type ProviderCallsOptions } from './provider-calls.ts'
+import { Receiver } from './receiver.ts'
+import type { SavedState } from './saved-state.ts'
+import { Takeovers, type ClusterView } from './takeover.ts'
+
+/**
+ * Intervals between the reads of an owner and of another node: the minimum, and the time per such node. A cluster of
+ * any size thus makes at most 540 requests per hour, 15 % of Hetzner's limit.
+ */
+const OWNER_READS = { minMs: 15_000, eachMs: 10_000 }
+const STANDBY_READS = { minMs: 60_000, eachMs: 20_000 }
+/** Longest pause after a failed read, for each place among the candidates, while an address needs a new owner. */
+const URGENT_RETRY_MS = 5_000
+/** Interval of the flow syncs during a move, because the receiver keeps placing new flows. */
+const SYNC_MS = 5_000
+
+export interface FloatingIpsOptions extends Pick<ProviderCallsOptions, 'open' | 'identity' | 'nowMs'> {
+  settings: FloatingIpSettings
+  nodeAddress: string
+  self: string
+  initial: SavedState
+  view: () => ClusterView
+  filter: Pick<FloatingFilter, 'set' | 'takeArrivals'>
+  probe: (address: string) => void
+  handoff: Pick<FlowSync, 'begin' | 'end' | 'isPulledFromAll'> & { repeat(address: string): void }
+  /** Advertises and saves the state. */
+  publish: (state: SavedState) => void
+  record: (event: RecordedEvent, level?: 'warn') => void
+}
+
+interface Tracked {
+  address: string
+  anchor: string | undefined
+  claim: FloatingIpClaim
+  receiver: Receiver
+  takeovers: Takeovers
+  timer: MoveTimer
+  /** Time of the latest flow sync, while this node needs the flows. -Infinity if another is due. */
+  syncedMs: number | undefined
+}
+
+export class FloatingIps {
+  readonly #options: FloatingIpsOptions
+  readonly #calls: ProviderCalls
+  readonly #tracked: Tracked[]
+  #published: SavedState | undefined
+  #isClosed = false
+
+  constructor(options: FloatingIpsOptions) {
+    const { settings, self, initial, record, nowMs } = options
+    const { moveTimeoutMs } = settings
+    const changed = (): void => this.tick()
+    this.#options = options
+    this.#calls = new ProviderCalls({ ...options, server: initial.record.server, moveTimeoutMs, changed })
+    this.#tracked = initial.record.addresses.map(({ address, epoch, sighting, lastMoveMs }) => {
+      const receiver = new Receiver(address, self, moveTimeoutMs, sighting, nowMs())
+      const takeovers = new Takeovers(address, initial.takeovers[address])
+      const timer = new MoveTimer(moveTimeoutMs, lastMoveMs)
+      const assign = (signal: AbortSignal) => this.#calls.assign(address, signal)
+      const claim = new FloatingIpClaim({ address, receiver, takeovers, timer, assign, record, changed, nowMs }, epoch)
+      return { address, anchor: settings.anchors?.[address], claim, receiver, takeovers, timer, syncedMs: undefined }
+    })
+  }
+
+  /** Call it ten times per second, and whenever the membership has changed. */
+  tick(): void {
+    if (this.#isClosed) return
+    const { filter, probe, publish, nodeAddress, self } = this.#options
+    const view = this.#options.view()
+    const nowMs = this.#options.nowMs()
+    const index = new ClaimIndex(view.members, rendezvous)
+    for (const [position, one] of this.#tracked.entries()) this.#update(one, position, view, index, nowMs)
+    filter.set(
+      this.#tracked.map((one) => {
+        const { address, anchor, receiver } = one
+        const id = receiver.sighting?.receiver
+        const isRemote = id !== self && view.members.some(({ record, status }) => record.id === id && status !== 'left')
+        const isAnchorNodeIp = anchor === nodeAddress
+        return { address, anchor: this.#rewrites(one, nowMs) ? anchor : undefined, isAnchorNodeIp, isRemote }
+      }),
+    )
+    for (const { address, claim, timer } of this.#tracked) if (claim.held && timer.takeProbe(nowMs)) probe(address)
+    const state = this.#state(nowMs)
+    if (!isDeepStrictEqual(state, this.#published)) publish((this.#published = state))
+    this.#read(view)
+  }
+
+  #update(one: Tracked, position: number, view: ClusterView, index: ClaimIndex, nowMs: number): void {
+    const { filter, handoff, record, self } = this.#options
+    const { address, claim, receiver, timer } = one
+    const claimants = index.of(address)
+    const { hasArrived, hasProbeArrived } = filter.takeArrivals(position)
+    const wasHere = receiver.isHere
+    const peer = claimants.first?.member.record
+    const isAssigned = claim.held?.isAssigned ?? (peer && floatingIpOf(peer, address)?.isAssigned)
+    const assignee = isAssigned !== true ? undefined : claim.held === undefined ? peer!.id : self
+    receiver.update({ members: view.members, assignee, isClaimant: claim.held !== undefined, hasArrived }, nowMs)
+    const hasFreeAnchor = this.#rivals(one, nowMs).length === 0
+    claim.update({ ...view, claimants, reading: this.#calls.reading, hasFreeAnchor }, nowMs)
+    const { held } = claim
+    if (timer.update(receiver.isHere ? receiver.sighting : undefined, hasProbeArrived, nowMs)) {
+      const how = receiver.sighting!.isProven ? 'packets arrive at this node' : 'the provider has confirmed the move'
+      record({ type: 'moved', address, why: `${how} after ${duration(timer.lastMs!)}` })
+    }
+    if (held === undefined && !receiver.mayReceive(nowMs)) {
+      if (one.syncedMs !== undefined) handoff.end(address)
+      one.syncedMs = undefined
+    } else if (one.syncedMs === undefined) {
+      if (!view.isActive) return
+      handoff.begin(address, held?.epoch ?? 0, held?.previous)
+      one.syncedMs = nowMs
+    } else {
+      if (receiver.isHere && !wasHere) one.syncedMs = -Infinity
+      const isDue = one.syncedMs === -Infinity || (timer.isMoving && nowMs - one.syncedMs >= SYNC_MS)
+      if (!isDue || !handoff.isPulledFromAll(address)) return
+      handoff.repeat(address)
+      one.syncedMs = nowMs
+    }
+  }
+
+  /** Returns the other addresses that occupy this address's anchor. */
+  #rivals(one: Tracked, nowMs: number): Tracked[] {
+    return this.#sharing(one).filter((other) => isInUse(other, nowMs))
+  }
+
+  #sharing(one: Tracked): Tracked[] {
+    return this.#tracked.filter((other) => other !== one && one.anchor !== undefined && other.anchor === one.anchor)
+  }
+
+  /** An anchor that has another use is rewritten only while the address is, or is about to be, on this node. */
+  #rewrites(one: Tracked, nowMs: number): boolean {
+    if (one.anchor !== this.#options.nodeAddress && this.#sharing(one).length === 0) return true
+    const isDisplaced = this.#rivals(one, nowMs).some(({ claim }) => claim.held?.isAssigned)
+    return isInUse(one, nowMs) && (one.claim.held?.isAssigned === true || !isDisplaced)
+  }
+
+  #state(nowMs: number): SavedState {
+    const { server, reading, readFailure } = this.#calls
+    const addresses = this.#tracked.map((one): FloatingIpRecord => {
+      const { address, claim, receiver, timer } = one
+      const { held } = claim
+      const isRead = reading !== undefined && readFailure === undefined && this.#readError(address) === undefined
+      return {
+        address,
+        epoch: held?.epoch ?? 0,
+        isReady: isRead && !claim.hasGivenUp(nowMs) && this.#rivals(one, nowMs).length === 0,
+        isAssigned: held?.isAssigned ?? false,
+        ...((held !== undefined || receiver.isReporter) && receiver.sighting && { sighting: receiver.sighting }),
+        ...(held !== undefined && timer.lastMs !== undefined && { lastMoveMs: timer.lastMs }),
+      }
+    })
+    const takeovers = Object.fromEntries(this.#tracked.map((one) => [one.address, one.takeovers.saved]))
+    return { record: { ...(server !== undefined && { server }), addresses }, takeovers }
+  }
+
+  #read({ members }: ClusterView): void {
+    const { reading } = this.#calls
+    const claims = this.#tracked.map(({ claim }) => claim)
+    const nodes = members.filter(present).flatMap(({ record }) => record.floatingIps ?? [])
+    const isOwner = claims.some(({ held, place }) => held !== undefined || place === 0)
+    const { minMs, eachMs } = isOwner ? OWNER_READS : STANDBY_READS
+    const readers = isOwner ? nodes.filter(({ addresses }) => addresses.some(({ epoch }) => epoch > 0)) : nodes
+    const intervalMs = Math.max(minMs, eachMs * readers.length) * Math.max(1, reading?.requests ?? 1)
+    for (const { readDueMs, place = 0 } of claims) this.#calls.readIfDue(readDueMs, URGENT_RETRY_MS * (place + 1))
+    this.#calls.readIfDue(reading === undefined ? 0 : reading.startedMs + intervalMs, intervalMs)
+  }
+
+  #readError(address: string): NodeError | undefined {
+    const assignment = this.#calls.reading?.byAddress.get(address)
+    return assignment instanceof NodeError ? assignment : undefined
+  }
+
+  /** The addresses that a stop would cut off, although a peer could take them, now or after its restart. */
+  untaken(): string[] {
+    const { members, isRestarting } = this.#options.view()
+    const heirs = members.filter((one) => !one.self && (present(one) ? !isDraining(one.record) : isRestarting(one)))
+    const nowMs = this.#options.nowMs()
+    return this.#tracked
+      .filter((one) => isInUse(one, nowMs) && heirs.some(({ record }) => floatingIpOf(record, one.address)))
+      .map(({ address }) => address)
+  }
+
+  get counts(): ProviderCalls['counts'] {
+    return this.#calls.counts
+  }
+
+  get warnings(): string[] {
+    const { readFailure } = this.#calls
+    const { members } = this.#options.view()
+    const nowMs = this.#options.nowMs()
+    const texts = readFailure === undefined ? [] : [`this node cannot move floating IPs: ${readFailure}`]
+    for (const { address, anchor, claim, receiver, timer } of this.#tracked) {
+      const error = this.#readError(address)
+      const lacking = members.filter((one) => present(one) && floatingIpOf(one.record, address) === undefined)
+      const isUnseen =
+        receiver.isHere && !receiver.sighting!.isProven && nowMs - (claim.held?.sinceMs ?? nowMs) >= timer.timeoutMs
+      const problems = [
+        anchor !== undefined &&
+          isUnseen &&
+          `no packet has arrived at ${anchor}; check that this is the provider's anchor`,
+        error && sentenceOf(error),
+        claim.problem,
+        claim.held?.isAssigned === true &&
+          timer.isOverdue(nowMs) &&
+          'the provider has assigned it to this node, but its packets still arrive at another node',
+        lacking.length > 0 &&
+          `it is not configured on ${someOf(lacking.map(({ record }) => record.name))}; list it on every node`,
+      ]
+      texts.push(...problems.flatMap((why) => (typeof why === 'string' ? `floating IP ${address}: ${why}` : [])))
+    }
+    return texts
+  }
+
+  /** Aborts the running API calls. Idempotent. */
+  close(): void {
+    this.#isClosed = true
+    this.#calls.close()
+  }
+}
+
+function isInUse({ claim, receiver }: Tracked, nowMs: number): boolean {
+  return claim.held !== undefined || receiver.mayReceive(nowMs)
+}

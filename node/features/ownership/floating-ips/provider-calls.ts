@@ -1,0 +1,111 @@
+/** Calls the provider's API: spaces the reads, backs off after failures, and keeps the latest results. */
+import type { Assignments, FloatingIpProvider, HostIdentity } from './provider.ts'
+import { NodeError, sentenceOf } from '../../../base/errors.ts'
+import { RateLimited, AddressLocked } from '../../../host/provider-api/errors.ts'
+import { backOffMs, demandedPauseMs } from '../../../host/provider-api/retry.ts'
+
+/** Deadline of a read, including the lookup of this host's server and all pages. */
+const READ_TIMEOUT_MS = 30_000
+
+export interface Reading extends Assignments {
+  startedMs: number
+  endedMs: number
+}
+
+export interface Failure {
+  why: string
+  /** Whether any other node would get the same answer. */
+  isShared: boolean
+}
+
+export interface ProviderCallsOptions {
+  open: () => Promise<FloatingIpProvider>
+  identity: () => HostIdentity
+  /** This host's server as the previous daemon knew it, to be advertised until the provider has been asked. */
+  server: string | undefined
+  moveTimeoutMs: number
+  /** Called when a read has ended. */
+  changed: () => void
+  nowMs: () => number
+}
+
+export class ProviderCalls {
+  readonly #options: ProviderCallsOptions
+  readonly #closing = new AbortController()
+  #provider: FloatingIpProvider | undefined
+  #isReading = false
+  #failures = 0
+  #failedMs = -Infinity
+  #limitedUntilMs = -Infinity
+  server: string | undefined
+  /** The latest successful read. */
+  reading: Reading | undefined
+  /** Why the latest read failed. */
+  readFailure: string | undefined
+  readonly counts = { read: { ok: 0, failed: 0 }, assign: { ok: 0, failed: 0 } }
+
+  constructor(options: ProviderCallsOptions) {
+    this.#options = options
+    this.server = options.server
+  }
+
+  /**
+   * Starts a read unless one has succeeded that started at or after `dueMs`.
+   * @param retryMaxMs the longest pause after failures
+   */
+  readIfDue(dueMs: number, retryMaxMs: number): void {
+    const nowMs = this.#options.nowMs()
+    if (this.#isReading || nowMs < dueMs || (this.reading?.startedMs ?? -Infinity) >= dueMs) return
+    if (nowMs < Math.max(this.#limitedUntilMs, this.#failedMs + backOffMs(this.#failures, retryMaxMs))) return
+    void this.#read(nowMs)
+  }
+
+  /** Moves an address to this host. Call it only after a successful read. Never rejects. */
+  async assign(address: string, signal: AbortSignal): Promise<Failure | undefined> {
+    const { moveTimeoutMs } = this.#options
+    const deadline = AbortSignal.timeout(moveTimeoutMs)
+    try {
+      await this.#provider!.assign(address, this.server!, AbortSignal.any([this.#closing.signal, deadline, signal]))
+      this.counts.assign.ok++
+      return undefined
+    } catch (error) {
+      if (!signal.aborted) this.counts.assign.failed++
+      const why = deadline.aborted ? `the move did not finish within ${moveTimeoutMs} ms` : this.#explain(error)
+      return { why, isShared: error instanceof RateLimited || error instanceof AddressLocked }
+    }
+  }
+
+  close(): void {
+    this.#closing.abort()
+  }
+
+  async #read(startedMs: number): Promise<void> {
+    const { open, identity, changed, nowMs } = this.#options
+    const signal = AbortSignal.any([this.#closing.signal, AbortSignal.timeout(READ_TIMEOUT_MS)])
+    this.#isReading = true
+    try {
+      if (this.#provider === undefined) {
+        const provider = await open()
+        this.server = await provider.identify(identity(), signal)
+        this.#provider = provider
+      }
+      this.reading = { ...(await this.#provider.current(signal)), startedMs, endedMs: nowMs() }
+      this.readFailure = undefined
+      this.#failures = 0
+      this.#failedMs = -Infinity
+      this.counts.read.ok++
+    } catch (error) {
+      this.readFailure = this.#explain(error)
+      this.#failures++
+      this.#failedMs = nowMs()
+      this.counts.read.failed++
+    }
+    this.#isReading = false
+    if (!this.#closing.signal.aborted) changed()
+  }
+
+  #explain(error: unknown): string {
+    this.#limitedUntilMs = Math.max(this.#limitedUntilMs, this.#options.nowMs() + demandedPauseMs(error))
+    return error instanceof NodeError ? sentenceOf(error) : `the provider's API failed: ${String(error)}`
+  }
+}

@@ -1,0 +1,125 @@
+/**
+ * Decides which node receives one floating IP, as this node's contribution to the sightings in the member records.
+ * Pure. Arriving packets outweigh the API, which may confirm a move seconds before it takes effect.
+ *
+ *   packets arrive here, and the address is expected ──────────────────▶ this node, proven
+ *   this node receives, no packets, the API has confirmed a peer ──────▶ that peer, unproven
+ *   the API has confirmed this node, and no live node receives ────────▶ this node, unproven
+ */
+import { VERSION_MAX } from '../../../../gossip/checks.ts'
+import type { Member, Sighting } from '../../../../gossip/types.ts'
+import { present } from '../../../state/claims.ts'
+import { floatingIpOf, later, latestSighting } from '../../../state/floating-ips.ts'
+
+/** Packets that arrive this soon after the address has left were already on their way. */
+const IN_FLIGHT_MS = 300
+/** Time without packets after which the API is believed: three lost probes. It doubles when the API was wrong. */
+const QUIET_MS = 600
+const QUIET_MAX_MS = 10_000
+/** How long packets may still arrive after a move that only the API has confirmed. AWS takes 5 to 6 s. */
+const UNPROVEN_MS = 15_000
+
+export interface ReceiverInput {
+  members: readonly Member[]
+  /** Id of the node whose claim the provider has confirmed, if there is one. */
+  assignee: string | undefined
+  isClaimant: boolean
+  /** Whether packets for the address have arrived since the last call. */
+  hasArrived: boolean
+}
+
+export class Receiver {
+  readonly #address: string
+  readonly #self: string
+  readonly #moveTimeoutMs: number
+  #sighting: Sighting | undefined
+  #isOwnSighting = false
+  #changedMs: number
+  #arrivedMs: number
+  /** The last time at which this node claimed or received the address. */
+  #involvedMs = -Infinity
+  #quietMs = QUIET_MS
+  /** Whether this node has handed the address on by the API's word, and no packet has proven the move yet. */
+  #hasHandedOn = false
+  /** The last time at which packets arrived although nothing was moving the address here. */
+  surprisedMs = -Infinity
+
+  constructor(address: string, self: string, moveTimeoutMs: number, saved: Sighting | undefined, nowMs: number) {
+    this.#address = address
+    this.#self = self
+    this.#moveTimeoutMs = moveTimeoutMs
+    this.#sighting = saved
+    this.#changedMs = nowMs
+    this.#arrivedMs = nowMs
+  }
+
+  get sighting(): Sighting | undefined {
+    return this.#sighting
+  }
+
+  get isHere(): boolean {
+    return this.#sighting?.receiver === this.#self
+  }
+
+  /** Whether this node's record must carry the sighting, even if it has no claim. */
+  get isReporter(): boolean {
+    return this.#isOwnSighting || this.isHere
+  }
+
+  /** Whether packets arrive here, or may still do so. */
+  mayReceive(nowMs: number): boolean {
+    return this.isHere || (this.#hasHandedOn && nowMs - this.#changedMs < UNPROVEN_MS)
+  }
+
+  update({ members, assignee, isClaimant, hasArrived }: ReceiverInput, nowMs: number): void {
+    const latest = later(this.#sighting, latestSighting(this.#address, members))
+    if (latest !== this.#sighting) {
+      this.#adopt(latest!, false, nowMs)
+      if (latest!.isProven) this.#quietMs = QUIET_MS
+    }
+    if (isClaimant || this.isHere) this.#involvedMs = nowMs
+    if (hasArrived) this.#arrived(isClaimant, nowMs)
+    if (assignee === undefined || assignee === this.#sighting?.receiver) return
+    if (this.isHere) {
+      if (nowMs - this.#arrivedMs >= this.#quietMs) this.report(assignee, false, nowMs)
+    } else if (assignee === this.#self && !members.some((member) => this.#isLiveReceiver(member))) {
+      this.report(assignee, false, nowMs)
+    }
+  }
+
+  /** Reports a new receiver, or that no node receives the address. */
+  report(receiver: string | undefined, isProven: boolean, nowMs: number): void {
+    const known = this.#sighting
+    if (known !== undefined && known.receiver === receiver && (known.isProven || !isProven)) return
+    const sequence = Math.min(VERSION_MAX, (known?.sequence ?? 0) + 1)
+    const isHandedOn = !isProven && receiver !== this.#self && this.mayReceive(nowMs)
+    this.#adopt({ ...(receiver !== undefined && { receiver }), sequence, isProven }, true, nowMs)
+    this.#hasHandedOn = isHandedOn
+  }
+
+  #arrived(isClaimant: boolean, nowMs: number): void {
+    this.#arrivedMs = nowMs
+    if (!this.isHere && !isClaimant && nowMs - this.#changedMs < IN_FLIGHT_MS) return
+    // Any neighbor can send packets to this host, so unexpected ones are only a reason to ask the API.
+    if (nowMs - this.#involvedMs >= this.#moveTimeoutMs) {
+      this.surprisedMs = nowMs
+      return
+    }
+    if (this.#hasHandedOn) this.#quietMs = Math.min(QUIET_MAX_MS, 2 * this.#quietMs)
+    this.report(this.#self, true, nowMs)
+  }
+
+  #adopt(sighting: Sighting, isOwn: boolean, nowMs: number): void {
+    if (sighting.receiver !== this.#sighting?.receiver) this.#changedMs = nowMs
+    this.#sighting = sighting
+    this.#isOwnSighting = isOwn
+    this.#hasHandedOn = false
+  }
+
+  #isLiveReceiver(member: Member): boolean {
+    const { record } = member
+    return (
+      record.id === this.#sighting?.receiver && present(member) && floatingIpOf(record, this.#address) !== undefined
+    )
+  }
+}

@@ -1,0 +1,92 @@
+/** Derives the role that each node has in a service, for display. The routing decides; this file only names it. Pure. */
+import { selectedOf } from '../../../routing/group-table.ts'
+import type { ActiveNodeJson, ServiceJson, ServiceRole } from '../../../base/schema/control-api.ts'
+import { sharesServer } from '../../../state/services/role-checks.ts'
+import { rankOf } from '../../../state/services/service.ts'
+import type { ClusterState, KnownMember } from '../../../state/cluster-state.ts'
+import { shownHealth, stateOn, type ServiceState } from '../../../state/service-state.ts'
+
+interface Selections {
+  readonly selected: ReadonlyMap<ServiceState, readonly KnownMember[]>
+  readonly singlePrimaries: readonly ServiceState[]
+}
+
+const known = new WeakMap<ClusterState, Selections>()
+
+function selectionsOf(cluster: ClusterState): Selections {
+  const cached = known.get(cluster)
+  if (cached !== undefined) return cached
+  const states = cluster.services.states.filter(({ group }) => group.selection !== undefined)
+  const nodesOf = ({ group, ipv6Group = group }: ServiceState) =>
+    selectedOf(cluster, group.backends.size > 0 ? group : ipv6Group)
+  const made = {
+    selected: new Map(states.map((state) => [state, nodesOf(state)])),
+    singlePrimaries: states.filter(({ service }) => service.mode === 'single-primary'),
+  }
+  known.set(cluster, made)
+  return made
+}
+
+/** Returns the nodes that get a service's new connections; undefined if the service does not select among its nodes. */
+export function activeNodesOf(cluster: ClusterState, state: ServiceState): readonly KnownMember[] | undefined {
+  return selectionsOf(cluster).selected.get(state)
+}
+
+export function activeNodesJson(cluster: ClusterState, state: ServiceState): ActiveNodeJson[] | undefined {
+  return activeNodesOf(cluster, state)?.map(({ record }) => ({
+    name: record.name,
+    ...(rankOf(state.service, record).isBackup && { backup: true }),
+  }))
+}
+
+/** Returns the role fields of a node that runs the service. */
+export function roleOn(
+  cluster: ClusterState,
+  state: ServiceState,
+  node: KnownMember,
+): Pick<ServiceJson, 'role' | 'selected' | 'backup'> {
+  if (!cluster.services.table.hasGates) return {}
+  const isSelected = activeNodesOf(cluster, state)?.includes(node) === true
+  const { isBackup } = rankOf(state.service, node.record)
+  const role = isSelected ? activeRole(state) : passiveRole(cluster, state, node, isBackup)
+  return { ...(role && { role }), ...(isSelected && { selected: true }), ...(isBackup && { backup: true }) }
+}
+
+function hasRoles({ service }: ServiceState): boolean {
+  return service.mode !== undefined || service.backups !== undefined
+}
+
+function activeRole(state: ServiceState): ServiceRole | undefined {
+  if (state.service.mode === 'single-primary') return 'primary'
+  return hasRoles(state) ? 'active' : undefined
+}
+
+/** Returns undefined for a node that is down or has a fault, because it cannot take over. */
+function passiveRole(
+  cluster: ClusterState,
+  state: ServiceState,
+  node: KnownMember,
+  isBackup: boolean,
+): ServiceRole | undefined {
+  const { health } = shownHealth(state, node)
+  if (health === 'refused' || node.status === 'dead' || node.status === 'left') return undefined
+  if (health === 'healthy' ? hasRoles(state) : state.service.mode === 'single-primary')
+    return isBackup ? 'backup' : 'standby'
+  const isPrimaryOf = (other: ServiceState): boolean =>
+    sharesServer(other.service, state.service) && shownHealth(other, node).health === 'healthy'
+  return health === 'failing' && selectionsOf(cluster).singlePrimaries.some(isPrimaryOf) ? 'idle' : undefined
+}
+
+/**
+ * Returns the nodes that pass a service's check now. A node without a running daemon is left out, because its verdict
+ * may be stale, and so is a restarting node, which repeats the verdict of its previous daemon.
+ */
+export function passingNodesOf({ known: nodes }: ClusterState, state: ServiceState): KnownMember[] {
+  return nodes.filter(
+    (node) =>
+      node.status === 'alive' &&
+      node.member.record.restartLeaseMs === 0 &&
+      stateOn(state, node)?.runs === true &&
+      shownHealth(state, node).health === 'healthy',
+  )
+}

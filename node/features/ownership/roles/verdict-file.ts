@@ -1,0 +1,40 @@
+/**
+ * Keeps this node's health verdicts and terms for the next daemon. Its first member record precedes its first health
+ * check, and peers would otherwise see a primary fail whenever its daemon restarts.
+ */
+import { rmSync } from 'node:fs'
+import { join } from 'node:path'
+import { z } from 'zod'
+import { readJsonFile, writeJsonFile } from '../../../host/files/json-file.ts'
+import type { Health } from '../../../state/services/service.ts'
+import type { OwnState } from '../../../state/own-record.ts'
+
+const FILE = 'verdicts.json'
+const BYTES_MAX = 65_536
+const health = z.enum(['healthy', 'failing', 'refused'])
+const verdictSchema = z.object({ service: z.string(), ipv4: health, ipv6: health, term: z.int().min(0) })
+const fileSchema = z.object({ version: z.literal(1), bootId: z.string(), verdicts: z.array(verdictSchema) })
+
+export type Verdict = z.infer<typeof verdictSchema>
+
+/** Returns the previous daemon's verdicts, unless the host has rebooted or the node was stopped. */
+export function readVerdicts(runtimeDirectory: string, bootId: string): Verdict[] {
+  const saved = readJsonFile(join(runtimeDirectory, FILE), BYTES_MAX, fileSchema).value
+  return saved?.bootId === bootId ? saved.verdicts : []
+}
+
+/** Saves the verdicts, or removes the file if there are none. @throws NodeError E_FILE_UNWRITABLE */
+export function writeVerdicts(runtimeDirectory: string, bootId: string, verdicts: readonly Verdict[]): void {
+  const path = join(runtimeDirectory, FILE)
+  if (verdicts.length === 0) rmSync(path, { force: true, recursive: true })
+  else writeJsonFile(path, { version: 1, bootId, verdicts }, 0o755)
+}
+
+/** Returns the inputs of the member record of a starting daemon. */
+export function advertisedOf(
+  verdicts: readonly Verdict[],
+): Required<Pick<OwnState, 'health' | 'ipv6Health' | 'terms'>> {
+  const mapOf = <Value extends Health | number>(valueOf: (verdict: Verdict) => Value) =>
+    new Map(verdicts.map((verdict) => [verdict.service, valueOf(verdict)]))
+  return { health: mapOf(({ ipv4 }) => ipv4), ipv6Health: mapOf(({ ipv6 }) => ipv6), terms: mapOf(({ term }) => term) }
+}

@@ -1,0 +1,119 @@
+/** Inputs and output actions of the VIP failover state machine in failover.ts. */
+import type { Member } from '../../../../gossip/types.ts'
+import type { SegmentLink } from '../../../host/links/own-links.ts'
+import type { Service } from '../../../state/services/service.ts'
+import type { ClaimProbe } from './claim-verifier.ts'
+import type { PreviousVipOwner, Vip } from '../../../state/claims.ts'
+
+export interface FailoverInput {
+  members: readonly Member[]
+  published: readonly Vip[]
+  links: readonly SegmentLink[]
+  /** The services that a VIP's owner must enforce (../../../state/enforcement.ts). */
+  enforced: readonly Service[]
+  /** Whether this node's datapath can enforce them. */
+  canEnforce: boolean
+  /** Whether this node may claim VIPs: its host is set up and it is not draining. */
+  serving: boolean
+  /** Whether this node is ready but drained by the operator. It then claims only VIPs that no other node can take. */
+  drained: boolean
+  unsure: boolean
+  /** Whether an announce hook moves the VIPs. If so, ARP may not show which node has a VIP. */
+  isHooked: boolean
+  /** Time since the last gossip exchange with any peer; Infinity if there was none. */
+  lastExchangeAgeMs: number
+  /** Whether the flow sync requested for a VIP has finished or timed out. */
+  isPulled: (address: string) => boolean
+  /** Like `isPulled`, but false for as long as any live peer's flows are still being pulled. */
+  isPulledFromAll: (address: string) => boolean
+}
+
+export type FailoverAction =
+  /** Sends an ARP probe for a VIP, with sender address 0.0.0.0. */
+  | { do: 'probe'; address: string; segment: string; waitMs: number }
+  /** Sends an ARP probe to verify a peer's claim, for the VIP or for the claimant's own address. */
+  | ({ do: 'question'; segment: string; waitMs: number } & ClaimProbe)
+  /** Sends an ARP request to a neighbor to test connectivity. */
+  | { do: 'ask'; target: string; segment: string }
+  | { do: 'pull'; address: string; epoch: number; previous: PreviousVipOwner | undefined }
+  | { do: 'end-pull'; address: string }
+  | { do: 'release'; address: string; epoch: number; from: string }
+  | { do: 'hook'; hook: 'announce' | 'release'; address: string; epoch: number; reason: string }
+  | { do: 'tell'; event: FailoverEvent }
+
+export interface FailoverEvent {
+  type: 'claimed' | 'lost' | 'released' | 'given-up' | 'not-claimed' | 'unverified' | 'lapsed' | 'resumed'
+  address?: string
+  /** Name of the peer involved. */
+  member?: string
+  epoch?: number
+  why: string
+}
+
+/** Interval between evaluations while an operation is in progress, ms. */
+export const ACTION_STEP_MS = 20
+
+/** Collects the actions of an evaluation and the time at which the next evaluation is due. */
+export class FailoverActions {
+  /** Deadline for the next evaluation; Infinity if none is needed until the input changes. */
+  wakeMs = Infinity
+  /**
+   * Due time for routine work. Such work gets no timer of its own and waits for the next control loop round, because
+   * extra wakeups are expensive in a large cluster.
+   */
+  routineMs = Infinity
+  #list: FailoverAction[] = []
+
+  add(action: FailoverAction): void {
+    this.#list.push(action)
+  }
+
+  report(event: FailoverEvent): void {
+    this.#list.push({ do: 'tell', event })
+  }
+
+  wake(atMs: number): void {
+    this.wakeMs = Math.min(this.wakeMs, atMs)
+  }
+
+  wakeByRound(atMs: number): void {
+    this.routineMs = Math.min(this.routineMs, atMs)
+  }
+
+  /** Schedules the next evaluation shortly, because an operation is in progress. */
+  wakeSoon(nowMs: number): void {
+    this.wake(nowMs + ACTION_STEP_MS)
+  }
+
+  take(): FailoverAction[] {
+    const list = this.#list
+    this.#list = []
+    return list
+  }
+}
+
+/** Whether two inputs are equal, ignoring time and loads. */
+export function isSameInput(before: FailoverInput, now: FailoverInput): boolean {
+  return (
+    before.serving === now.serving &&
+    before.drained === now.drained &&
+    before.isHooked === now.isHooked &&
+    before.links === now.links &&
+    before.enforced === now.enforced &&
+    before.canEnforce === now.canEnforce &&
+    before.members.length === now.members.length &&
+    before.published.length === now.published.length &&
+    before.published.every((vip, i) => vip === now.published[i] || isSameVip(vip, now.published[i]!)) &&
+    before.members.every((member, i) => isSameMember(member, now.members[i]!))
+  )
+}
+
+/** The list of VIPs is rebuilt whenever any service changes. */
+function isSameVip({ address, homes }: Vip, now: Vip): boolean {
+  const isSameHome = (home: Member, i: number): boolean => isSameMember(home, now.homes[i]!)
+  return address === now.address && homes.length === now.homes.length && homes.every(isSameHome)
+}
+
+function isSameMember(before: Member, now: Member): boolean {
+  return before.record === now.record && before.status === now.status && before.metAt === now.metAt
+}

@@ -1,0 +1,89 @@
+/**
+ * Builds probe packets from a sampled packet, to find the ingress interface and destination address (the delivery
+ * variant) with which the network stack accepts a service's packets.
+ */
+import type { Delivery } from '../../../../datapath/delivery/delivery.ts'
+import type { DeliveryProber, ProbeTarget } from '../../../../datapath/delivery/prober.ts'
+import { isTransparent, type Route, type Sample, type Variant } from '../../../../datapath/delivery/routes.ts'
+import { hasStrictReversePath } from '../../../../system/linux/reverse-path.ts'
+import { routeTo } from '../../../../system/linux/routes.ts'
+import { isAliasAddress } from '../../../../system/ip/alias-address.ts'
+import { formatIpv4, u32 } from '../../../../system/ip/bytes.ts'
+import { formatIpv6 } from '../../../../system/ip/ip-text.ts'
+import { chooseVariant, type VariantChoice } from './variant-choice.ts'
+
+export interface RouteProbeParts {
+  delivery: Delivery
+  prober: Pick<DeliveryProber, 'probe' | 'probeUnnamed'>
+}
+
+/** Whether strict rp_filter drops the sampled client's packets on the client-facing interface. */
+export function failsReversePath(delivery: Delivery, route: Route, sample: Sample): boolean {
+  const link = linksOf(delivery, route, sample).clients
+  if (route.isIpv6 || link === undefined || !hasStrictReversePath(link.name)) return false
+  return routeTo(u32(sample.client, 0))?.ifindex !== link.ifindex
+}
+
+/**
+ * Tests which ways of handing a sampled packet to the local stack the host firewall accepts, and chooses one.
+ * @param served address of a client whose packets the host accepted with the default delivery
+ */
+export function probeRoute(
+  { delivery, prober }: RouteProbeParts,
+  route: Route,
+  sample: Sample,
+  served: Uint8Array | undefined,
+): Promise<VariantChoice> {
+  const links = linksOf(delivery, route, sample)
+  if (links.clients === undefined) return Promise.resolve({ is: 'failed', isReached: true })
+  const isTranslated = isAlias(sample.destination) && delivery.translates(route.isIpv6)
+  const own = delivery.table.ownAddress(route.isIpv6).bytes.subarray(0, sample.destination.length)
+  const entrances = (['clients', 'arrival', 'device', 'uplink'] as const).filter(
+    (entrance) => entrance === 'clients' || (links[entrance] ?? links.clients)!.ifindex !== links.clients!.ifindex,
+  )
+  const fallbacks = (isTranslated ? [false, true] : [false])
+    .flatMap((keepsAlias) => entrances.map((entrance) => ({ entrance, keepsAlias })))
+    .filter((variant) => !isTransparent(variant))
+  const targetOf = ({ entrance, keepsAlias }: Variant): ProbeTarget => ({
+    link: links[entrance]!,
+    destination: isTranslated && !keepsAlias ? own : sample.destination,
+  })
+  const service = { protocol: route.protocol, port: sample.port }
+  return chooseVariant(
+    {
+      protocol: service.protocol,
+      client: sample.client,
+      served,
+      fallbacks,
+      failsReversePath: failsReversePath(delivery, route, sample),
+    },
+    {
+      probe: (client, variants) => prober.probe(service, client, variants.map(targetOf)),
+      probeUnnamed: (client) => prober.probeUnnamed(service, client),
+    },
+  )
+}
+
+/**
+ * Maps each `entrance` of a delivery variant to its ingress interface, as delivery.h does; undefined if not applicable.
+ */
+function linksOf(delivery: Delivery, { isIpv6, isTunnelled }: Route, { arrival, destination }: Sample) {
+  const { own, uplink, device, all } = delivery.links
+  const arrived = all.find(({ ifindex }) => ifindex === arrival)
+  if (isTunnelled) {
+    const clients = isAlias(destination) ? own[Number(isIpv6)] : uplink
+    return { clients, arrival: arrived, device, uplink }
+  }
+  // A packet to the node IP arrives on the interface that the client used. A packet to a VIP may be forwarded by a peer
+  // over any L2 segment.
+  const isDirect = destination.every((byte, i) => byte === delivery.table.ownAddress(isIpv6).bytes[i])
+  return { clients: arrived, arrival: undefined, device, uplink: isDirect ? undefined : uplink }
+}
+
+function isAlias(address: Uint8Array): boolean {
+  return isAliasAddress(addressText(address))
+}
+
+export function addressText(address: Uint8Array): string {
+  return address.length > 4 ? formatIpv6(address) : formatIpv4(u32(address, 0))
+}

@@ -1,0 +1,376 @@
+/**
+ * This node's end of the WireGuard mesh: the WireGuard device, one peer per member with encryption, and the ingress
+ * device for decrypted packets. The mesh tracks the member list and re-creates missing devices. If re-creating a device
+ * fails, no packets are sent to members that need encryption, and `dpr status` shows the reason. The mesh never falls
+ * back to plaintext.
+ */
+import { setTimeout as sleep } from 'node:timers/promises'
+import {
+  isWgIngressBroken,
+  openWgIngress,
+  openWireguard,
+  readWireguard,
+  setPeers,
+  setPrivateKey,
+  WIREGUARD_BYTES,
+  type WgIngress,
+  type WireguardKind,
+  type WireguardPeer,
+} from '../../../../datapath/host/wireguard.ts'
+import { createCommands, type Commands } from '../../../../system/linux/command.ts'
+import { boottimeMs } from '../../../../system/linux/libc.ts'
+import type { KernelLink } from '../../../../system/linux/links.ts'
+import { parseMac } from '../../../../system/ip/bytes.ts'
+import type { SnapshotWireguard } from '../../../../datapath/snapshot.ts'
+import { hostOf } from '../../../../gossip/endpoint.ts'
+import type { Member } from '../../../../gossip/types.ts'
+import type { Config } from '../../../base/config/keys.ts'
+import type { EncryptionJson } from '../../../base/schema/control-api.ts'
+import { STARTUP_HOLD_MS } from '../../../base/constants.ts'
+import type { RecordedEvent } from '../../../base/event-log.ts'
+import { Saver } from '../../../host/files/saver.ts'
+import type { Logger } from '../../../base/log.ts'
+import type { Warnings } from '../../../base/warnings.ts'
+import { createWireguardKey, loadOrCreateWireguardKey, type WireguardKey } from './key-file.ts'
+import { Handshakes, KeyOrigins, peersOf, type MemberPeer } from './peers.ts'
+
+/** Initial retry delay for a device that cannot be created or keeps disappearing. Doubles with each failure. */
+const RETRY_MS = 1_000
+const RETRY_MS_MAX = 30_000
+/** The failure count resets after a device has been up for this long. */
+const STABLE_AFTER_MS = 60_000
+const HANDSHAKES_EVERY_MS = 15_000
+/** Time allowed for a newly alive member to add this node as a WireGuard peer. */
+const ACQUAINTANCE_MS = 30_000
+/** Time allowed for a new public key to reach all members. */
+const KEY_PROPAGATION_MS = 500
+/** Name suffix of the WireGuard ingress device. */
+const WG_INGRESS = '-in'
+
+export interface MeshSetup {
+  config: Pick<Config, 'encryption' | 'stateDirectory' | 'wireguard'>
+  /** Whether the node has a new identity. It then also gets a new WireGuard key. */
+  isNewNode: boolean
+  log: Logger
+  warnings: Warnings
+  note: (event: RecordedEvent) => void
+}
+
+export interface MeshOptions extends MeshSetup {
+  scope: EncryptionJson['scope']
+  key: WireguardKey
+  commands: Commands
+  /** Monotonic clock, as for `statusSinceMs` of members, ms. */
+  now: () => number
+}
+
+/** Current inputs for `tick`. */
+export interface MeshInputs {
+  members: () => readonly Member[]
+  /** Version of the member list. */
+  version: number
+  /** Smallest MTU of this host's interfaces, bytes. */
+  mtu: number
+  /** Addresses to use instead of the peers' public ones, by peer id. The same object until one changes. */
+  privateAddresses?: ReadonlyMap<string, string>
+}
+
+/**
+ * Creates the mesh. Returns undefined if encryption is off.
+ * @throws NodeError E_WIREGUARD_KEY
+ */
+export function makeMesh(setup: MeshSetup): WireguardMesh | undefined {
+  const { log, warnings } = setup
+  const { encryption, stateDirectory } = setup.config
+  if (encryption === 'none') return undefined
+  const saverOptions = {
+    about: 'wireguard-key',
+    harm: 'cannot save the WireGuard key, so it would change at the next start',
+    log,
+    warnings,
+  }
+  const keep = (write: () => void): void => void new Saver({ write, ...saverOptions }).save()
+  const key = (setup.isNewNode ? createWireguardKey : loadOrCreateWireguardKey)(stateDirectory, keep)
+  return new WireguardMesh({ ...setup, scope: encryption, key, commands: createCommands(), now: boottimeMs })
+}
+
+export class WireguardMesh {
+  /** Names of the interfaces that the mesh creates. */
+  readonly devices: readonly string[]
+  readonly #options: MeshOptions
+  readonly #startedMs: number
+  readonly #origins = new KeyOrigins()
+  #key: WireguardKey
+  #kind: WireguardKind | undefined
+  #wgIngress: WgIngress | undefined
+  #snapshot: SnapshotWireguard | undefined
+  #mtu = 0
+  /** The peers configured on the device: endpoint and allowed IP by public key. */
+  #has = new Map<string, string>()
+  /** Number of live members with encryption. */
+  #liveCount = 0
+  /** The member list version last applied to the device. */
+  #followed = ''
+  #privateAddresses: MeshInputs['privateAddresses']
+  /** The operation in progress. Only one runs at a time. */
+  #doing: Promise<void> | undefined
+  /** Whether the devices may be out of sync and must be reopened. */
+  #needsReopen = false
+  #isStopped = false
+  #openedMs = -Infinity
+  /** Number of consecutive failures. */
+  #failures = 0
+  #retryMs = -Infinity
+  #handshakesMs: number
+  readonly #handshakes = new Handshakes(HANDSHAKES_EVERY_MS)
+
+  constructor(options: MeshOptions) {
+    const { device } = options.config.wireguard
+    this.devices = [device, `${device}${WG_INGRESS}`]
+    this.#options = options
+    this.#key = options.key
+    this.#startedMs = options.now()
+    this.#handshakesMs = this.#startedMs
+  }
+
+  get publicKey(): string {
+    return this.#key.publicKey
+  }
+
+  /**
+   * The public key to advertise at startup. Undefined for a node's first key, which is advertised only once the node
+   * can receive encrypted packets. Peers send plaintext until then. Any later key is advertised immediately, because
+   * peers that already encrypt must never fall back to plaintext.
+   */
+  get publicKeyBefore(): string | undefined {
+    return this.#options.key.isFirst ? undefined : this.publicKey
+  }
+
+  /** The WireGuard ingress device, or undefined while it does not exist. */
+  get wgIngress(): WgIngress | undefined {
+    return this.#wgIngress
+  }
+
+  /** Mesh state for the datapath. Returns the same object until something changes. */
+  get snapshot(): SnapshotWireguard | undefined {
+    return this.#snapshot
+  }
+
+  /**
+   * Creates the devices, or adopts those left by the previous daemon.
+   * @param mtu as in MeshInputs
+   * @throws HostError see openWireguard and openWgIngress
+   */
+  async open(mtu: number): Promise<void> {
+    const { commands, config, now } = this.#options
+    const [device, wgIngressName] = this.devices as [string, string]
+    this.#mtu = mtu
+    const size = mtu - WIREGUARD_BYTES
+    const { privateKey, publicKey } = this.#key
+    const settings = { privateKey, publicKey, port: config.wireguard.port, mtu: size }
+    const { kind, ifindex, peers } = await openWireguard(commands, device, settings)
+    const wgIngress = await openWgIngress(commands, wgIngressName, { name: device, ifindex }, size)
+    this.#has = new Map([...peers].map(([key, peer]) => [key, `${peer.endpoint} ${peer.allowedIps}`]))
+    this.#followed = ''
+    this.#needsReopen = false
+    this.#kind = kind
+    this.#wgIngress = wgIngress
+    this.#openedMs = now()
+    this.#snapshot = { ifindex, mtu: size, wgIngress: { ifindex: wgIngress.ifindex, mac: parseMac(wgIngress.mac) } }
+  }
+
+  #peersOf(members: readonly Member[]): ReadonlyMap<string, MemberPeer> {
+    return peersOf(members, this.#origins.note(members), this.#privateAddresses)
+  }
+
+  /** Adds these members as WireGuard peers without removing any. @throws HostError E_HOST_COMMAND */
+  async addPeers(members: readonly Member[]): Promise<void> {
+    await this.#follow(this.#peersOf(members), false)
+  }
+
+  /** Detects a missing device. @param interfaces the host's interfaces as listed by the kernel; returned unchanged */
+  checkDevices(interfaces: KernelLink[]): KernelLink[] {
+    const snapshot = this.#snapshot
+    const wgIngress = this.#wgIngress
+    if (snapshot === undefined || wgIngress === undefined || snapshot.ifindex === 0) return interfaces
+    const isThere = interfaces.some(({ ifindex, up }) => ifindex === snapshot.ifindex && up)
+    const isWgIngressThere = interfaces.some(
+      ({ ifindex, mac }) => ifindex === wgIngress.ifindex && mac === wgIngress.mac,
+    )
+    if (isThere && isWgIngressThere) return interfaces
+    // If an operation is in progress, only mark the devices, so that a later `tick` call reopens them.
+    if (this.#doing === undefined) this.#lost(isThere ? wgIngress.name : this.devices[0]!)
+    else this.#needsReopen = true
+    return interfaces
+  }
+
+  /** Syncs the device with the member list. Cheap if nothing has changed, so it can be called often. */
+  tick({ members, version, mtu, privateAddresses }: MeshInputs): void {
+    const nowMs = this.#options.now()
+    if (this.#doing !== undefined || this.#isStopped || this.#snapshot === undefined || nowMs < this.#retryMs) return
+    if (this.#needsReopen || this.#snapshot.ifindex === 0 || mtu !== this.#mtu) {
+      this.#do(async () => {
+        await this.open(mtu)
+        this.#options.warnings.clear('wireguard')
+      })
+      return
+    }
+    if (privateAddresses !== this.#privateAddresses) this.#followed = ''
+    this.#privateAddresses = privateAddresses
+    // Do not remove peers right after startup, because the member list may still be incomplete.
+    const isComplete = nowMs - this.#startedMs > STARTUP_HOLD_MS
+    const membership = `${version} ${isComplete}`
+    if (membership !== this.#followed) {
+      this.#do(async () => {
+        await this.#follow(this.#peersOf(members()), isComplete)
+        this.#followed = membership
+      })
+    } else if (nowMs - this.#handshakesMs > HANDSHAKES_EVERY_MS) {
+      this.#handshakesMs = nowMs
+      this.#do(() => this.#checkHandshakes(members(), nowMs))
+    }
+  }
+
+  /**
+   * Rotates this node's key pair. Tunnels pause briefly until all members have the new key and have completed a
+   * handshake.
+   * @param publish advertises the new public key to the cluster
+   * @returns the old and new public keys
+   * @throws NodeError E_FILE_UNWRITABLE, HostError E_HOST_COMMAND
+   */
+  async rotate(publish: (publicKey: string) => void): Promise<{ before: string; publicKey: string }> {
+    const { config, commands, note } = this.#options
+    const [device] = this.devices as [string]
+    while (this.#doing !== undefined) await this.#doing
+    const before = this.#key.publicKey
+    const key = createWireguardKey(config.stateDirectory)
+    this.#key = key
+    const change = async (): Promise<void> => {
+      publish(key.publicKey)
+      await sleep(KEY_PROPAGATION_MS)
+      await setPrivateKey(commands, device, key.privateKey)
+      // Remove and re-add all peers. A new peer gets a handshake immediately, but an existing one would wait for its
+      // timer.
+      await setPeers(commands, device, { gone: [...this.#has.keys()], wanted: [] })
+      this.#has.clear()
+      this.#followed = ''
+    }
+    const changing = change()
+    this.#doing = changing.catch(() => void (this.#needsReopen = true)).finally(() => (this.#doing = undefined))
+    await changing
+    note({ type: 'wireguard', why: 'key pair rotated on request' })
+    return { before, publicKey: key.publicKey }
+  }
+
+  /** Stops syncing. The devices stay in place. */
+  async stop(): Promise<void> {
+    this.#isStopped = true
+    await this.#doing
+  }
+
+  status(): EncryptionJson {
+    const { config, scope } = this.#options
+    const { wireguard } = config
+    return {
+      scope,
+      by: this.#snapshot?.ifindex === 0 ? null : (this.#kind ?? null),
+      device: wireguard.device,
+      port: wireguard.port,
+      publicKey: this.publicKey,
+      peers: this.#liveCount,
+    }
+  }
+
+  #lost(name: string): void {
+    const { note, warnings } = this.#options
+    this.#retryLater()
+    this.#snapshot = { ...this.#snapshot!, ifindex: 0 }
+    // Remove the ingress device from the host plan, which cannot be applied with a missing interface.
+    if (name === this.devices[1]) this.#wgIngress = undefined
+    this.#has.clear()
+    const isEnded = name === this.devices[0] && this.#kind === 'wireguard-go'
+    const why = `${name} is missing or down${isEnded ? ': wireguard-go may have exited' : ''}`
+    warnings.raise('wireguard', `${why}: peers that require encryption are unreachable`)
+    note({ type: 'wireguard', why })
+  }
+
+  /** Schedules the next attempt with exponential backoff. The first retry is immediate. */
+  #retryLater(): void {
+    const nowMs = this.#options.now()
+    if (nowMs - Math.max(this.#openedMs, this.#retryMs) > STABLE_AFTER_MS) this.#failures = 0
+    const pauseMs = this.#failures === 0 ? 0 : Math.min(RETRY_MS_MAX, RETRY_MS * 2 ** (this.#failures - 1))
+    this.#failures++
+    this.#retryMs = nowMs + pauseMs
+  }
+
+  /** Runs one operation. A failure raises a warning and schedules a retry. */
+  #do(step: () => Promise<void>): void {
+    const { log, warnings } = this.#options
+    this.#doing = step()
+      .catch((error: unknown) => {
+        this.#needsReopen = true
+        this.#retryLater()
+        if (warnings.raise('wireguard', error))
+          log.warn({ event: 'wireguard', error }, 'cannot update the WireGuard tunnels')
+      })
+      .finally(() => (this.#doing = undefined))
+  }
+
+  async #follow(peers: ReadonlyMap<string, MemberPeer>, isComplete: boolean): Promise<void> {
+    const { commands, warnings } = this.#options
+    this.#liveCount = [...peers.values()].filter(({ isLiving }) => isLiving).length
+    const gone = isComplete ? [...this.#has.keys()].filter((key) => !peers.has(key)) : []
+    const wanted = [...peers.values()].filter((peer) => this.#has.get(peer.publicKey) !== textOf(peer))
+    if (gone.length + wanted.length === 0) return
+    await setPeers(commands, this.devices[0]!, { gone, wanted })
+    for (const key of gone) this.#has.delete(key)
+    // WireGuard assigns an allowed IP to the peer that was configured with it last, so the previous peer loses it.
+    const taken = new Set(wanted.map(textOf))
+    for (const [key, text] of this.#has) if (taken.has(text)) this.#has.set(key, '')
+    for (const peer of wanted) this.#has.set(peer.publicKey, textOf(peer))
+    warnings.clear('wireguard')
+  }
+
+  /**
+   * Finds alive members without a recent WireGuard handshake, then removes and re-adds them as peers. There are three
+   * possible causes:
+   * - The member's UDP port is blocked.
+   * - A clock was set back. WireGuard rejects handshakes with an older timestamp than the last one (section 5.1) until
+   *   the peer is re-added.
+   * - Two members advertise the same public key, and this one lacks the private key. The other member is tried next.
+   */
+  async #checkHandshakes(members: readonly Member[], nowMs: number): Promise<void> {
+    const { commands, log, warnings } = this.#options
+    const peers = this.#peersOf(members)
+    const [device] = this.devices as [string]
+    this.#needsReopen ||= isWgIngressBroken(this.#wgIngress!, this.#snapshot!.ifindex)
+    const { peers: seen } = await readWireguard(commands, device)
+    // WireGuard replies to the source of the latest packet, so one packet in flight can undo the move to a private address.
+    const privateHosts = new Set(this.#privateAddresses?.values())
+    const strayed = [...peers.values()].filter(
+      ({ publicKey, endpoint }) => privateHosts.has(hostOf(endpoint)) && seen.get(publicKey)?.endpoint !== endpoint,
+    )
+    if (strayed.length > 0) await setPeers(commands, device, { gone: [], wanted: strayed })
+    const missing = this.#handshakes.check(seen)
+    const unresponsive = [...peers.values()].filter(
+      ({ publicKey, aliveSinceMs }) =>
+        aliveSinceMs !== undefined && nowMs - aliveSinceMs > ACQUAINTANCE_MS && missing.has(publicKey),
+    )
+    if (unresponsive.length === 0) {
+      warnings.clear('wireguard-peers')
+      return
+    }
+    const names = unresponsive.map(({ name }) => name).join(', ')
+    const why = `no WireGuard handshake with ${names}: check for a blocked UDP port or a clock that was set back`
+    if (warnings.raise('wireguard-peers', why)) log.warn({ event: 'wireguard-silent', members: names }, why)
+    await setPeers(commands, device, { gone: unresponsive.map(({ publicKey }) => publicKey), wanted: [] })
+    await setPeers(commands, device, { gone: [], wanted: unresponsive })
+    const passedOver = unresponsive.filter(({ publicKey }) => this.#origins.passOver(publicKey, members))
+    if (passedOver.length > 0) this.#followed = ''
+  }
+}
+
+/** Formats a peer's endpoint and allowed IP as the device reports them. */
+function textOf({ address, endpoint }: WireguardPeer): string {
+  return `${endpoint} ${address}/32`
+}

@@ -1,0 +1,231 @@
+/**
+ * Serves cluster queries from peers (messages.ts), which let an operator inspect the whole cluster through one daemon.
+ * Queries are read-only. They are rate-limited per peer, because a response costs more than a request.
+ */
+import { addAbortSignal } from 'node:stream'
+import { text } from 'node:stream/consumers'
+import { TokenBucket } from '../../../gossip/rate-limit.ts'
+import type { CpuAccount } from '../../../gossip/topic.ts'
+import type { Membership } from '../../../gossip/types.ts'
+import type { HistoryJson, HostJson } from '../../base/schema/cluster-api.ts'
+import type { CheckJson, EventJson, PeerJson, StatusJson } from '../../base/schema/control-api.ts'
+import type { FlowQueries } from '../api/flow-queries.ts'
+import type { FlowsRequest } from '../api/flow-request.ts'
+import { traceFacts } from '../status/trace-text.ts'
+import { firstWord, mostImportant } from '../../base/format.ts'
+import { kubernetesNames } from '../display/services.ts'
+import {
+  encodeResponse,
+  REPORTED_SERVICES_MAX,
+  TEXT_CHARACTERS_MAX,
+  TOPIC_CLUSTER_QUERY,
+  type EventsRequest,
+  type ClusterQueryRequest,
+} from './messages.ts'
+
+/**
+ * Rate limit per peer. A peer that serves `dpr top` or the console sends one request per second, plus a few for each
+ * page that the user opens.
+ */
+const REQUESTS_PER_SECOND_MAX = 10
+const REQUESTS_BURST = 40
+/** Maximum number of peers with a rate limiter. The oldest limiter is evicted first. */
+const RATES_MAX = 1_024
+/** How long this node's status report is cached, since several peers may request it at once. */
+const REPORT_CACHE_MS = 400
+const SENT_MAX = 256
+const WARNINGS_MAX = 16
+
+export interface ResponderSources {
+  membership: Pick<Membership, 'onAsk'>
+  status: () => StatusJson
+  /** Number of packets that the datapath has processed. */
+  packets: () => number
+  peers: () => PeerJson[]
+  /** The latest event's sequence number, and a function that lists events by sequence number and age. */
+  events: { last: number; list: (afterSeq?: number, withinMs?: number) => EventJson[] }
+  /**
+   * Flow queries for peers. The local control API has its own instance, so that requests from peers do not delay the
+   * local operator.
+   */
+  flows: Pick<FlowQueries, 'flows' | 'trace'>
+  history: () => Omit<HistoryJson, 'host'>
+  /** Monotonic clock, ms. */
+  now: () => number
+}
+
+export class ClusterQueryResponder {
+  readonly #of: ResponderSources
+  readonly #rates = new Map<string, TokenBucket>()
+  readonly close: () => void
+  #cachedReport: { json: string; atMs: number } | undefined
+
+  constructor(sources: ResponderSources) {
+    this.#of = sources
+    this.close = sources.membership.onAsk(TOPIC_CLUSTER_QUERY, (from, query, signal, cpuAccount) =>
+      this.#answer(from, query, signal, cpuAccount),
+    )
+  }
+
+  async #answer(
+    from: string,
+    query: ClusterQueryRequest,
+    signal: AbortSignal,
+    cpuAccount: CpuAccount,
+  ): Promise<Uint8Array> {
+    if (!this.#rateOf(from).take(this.#of.now())) throw new Error('rate limit exceeded')
+    return this.#buildResponse(query, signal, cpuAccount)
+  }
+
+  #rateOf(from: string): TokenBucket {
+    const known = this.#rates.get(from)
+    if (known !== undefined) return known
+    const oldest = this.#rates.size >= RATES_MAX ? this.#rates.keys().next().value : undefined
+    if (oldest !== undefined) this.#rates.delete(oldest)
+    const rate = new TokenBucket(REQUESTS_PER_SECOND_MAX, REQUESTS_BURST, this.#of.now())
+    this.#rates.set(from, rate)
+    return rate
+  }
+
+  async #buildResponse(
+    { about, asked }: ClusterQueryRequest,
+    signal: AbortSignal,
+    cpuAccount: CpuAccount,
+  ): Promise<Uint8Array> {
+    switch (about) {
+      case 'host':
+        return encodeResponse(this.#hostText(), cpuAccount)
+      case 'events':
+        return this.#events(asked, signal, cpuAccount)
+      case 'flows':
+        return encodeResponse(await this.#flows(asked, signal, cpuAccount), cpuAccount)
+      case 'history':
+        return encodeResponse(JSON.stringify(this.#of.history()), cpuAccount)
+      case 'trace':
+    }
+    return encodeResponse(JSON.stringify(traceFacts(await this.#of.flows.trace(asked))), cpuAccount)
+  }
+
+  #hostText(): string {
+    const atMs = this.#of.now()
+    if (this.#cachedReport === undefined || atMs - this.#cachedReport.atMs >= REPORT_CACHE_MS) {
+      const account = hostJson(this.#of.status(), this.#of.peers(), {
+        packets: this.#of.packets(),
+        lastEvent: this.#of.events.last,
+      })
+      this.#cachedReport = { json: JSON.stringify(account), atMs }
+    }
+    return this.#cachedReport.json
+  }
+
+  /** Returns as many of the latest events as fit in a response. */
+  async #events(
+    { after, within, latest }: EventsRequest,
+    signal: AbortSignal,
+    cpuAccount: CpuAccount,
+  ): Promise<Uint8Array> {
+    const all = this.#of.events.list(after, within)
+    for (let count = Math.min(all.length, latest); ; count = Math.floor(count / 2)) {
+      signal.throwIfAborted()
+      const answer = await encodeResponse(
+        cpuAccount.work(() => JSON.stringify(all.slice(all.length - count))),
+        cpuAccount,
+      )
+      if (answer.length <= TOPIC_CLUSTER_QUERY.answerBytes || count === 0) return answer
+    }
+  }
+
+  async #flows(request: FlowsRequest, signal: AbortSignal, cpuAccount: CpuAccount): Promise<string> {
+    return text(addAbortSignal(signal, await this.#of.flows.flows(request, cpuAccount)))
+  }
+}
+
+/** Builds the short status report that a node sends to its peers. */
+export function hostJson(
+  status: StatusJson,
+  peers: readonly PeerJson[],
+  rest: Pick<HostJson, 'packets' | 'lastEvent'>,
+): HostJson {
+  // There can be a warning for each service, and those must not displace the other warnings.
+  const names = new Set(status.services?.map(({ service }) => service))
+  const warnings = mostImportant([...status.warnings.entries()], WARNINGS_MAX, ([, warning]) =>
+    Number(!names.has(firstWord(warning))),
+  )
+  const { warningsForMs } = status
+  return {
+    version: status.version,
+    uptimeMs: status.uptimeMs,
+    policy: status.policy,
+    datapath: status.datapath,
+    datapathReason: status.datapathReason?.slice(0, TEXT_CHARACTERS_MAX) ?? null,
+    steering: status.steering,
+    unsure: status.unsure,
+    announces: status.announces,
+    loadSource: status.loadSource,
+    ...(status.requests && {
+      requests: {
+        ...status.requests,
+        services: mostImportant(
+          status.requests.services,
+          REPORTED_SERVICES_MAX,
+          ({ inFlight, p99Ms }) => p99Ms ?? inFlight,
+        ),
+      },
+    }),
+    activeFlows: status.activeFlows,
+    localLimit: status.localLimit,
+    sent: peers
+      .filter(({ self, flows }) => !self && flows > 0)
+      .map(({ name, flows }) => ({ to: name, flows }))
+      .toSorted((a, b) => b.flows - a.flows)
+      .slice(0, SENT_MAX),
+    ...reportedServices(status),
+    counters: status.counters,
+    warnings: warnings.map(([, warning]) => warning.slice(0, TEXT_CHARACTERS_MAX)),
+    ...(warningsForMs && { warningsForMs: warnings.map(([at]) => warningsForMs[at]!) }),
+    ...(status.overloadedForMs !== undefined && { overloadedForMs: status.overloadedForMs }),
+    ...rest,
+  }
+}
+
+const ANSWER_CHARACTERS_MAX = 120
+
+/**
+ * Lists only the services that the node runs, because older versions would show the others as refusing connections.
+ * Omits Kubernetes Services, whose state every node derives for itself.
+ */
+function reportedServices(status: StatusJson): Pick<HostJson, 'services' | 'uncheckedServices'> {
+  const checks = Map.groupBy(status.checks, ({ service }) => service)
+  const udp = new Set(status.serviceSettings?.flatMap(({ service, protocol }) => (protocol === 'udp' ? service : [])))
+  const derived = kubernetesNames(status.serviceSettings)
+  const all = (status.services ?? [])
+    .filter(({ service, excluded }) => excluded !== true && !derived.has(service))
+    .map(({ service, health, sinceMs, checked }) => {
+      const results = checks.get(service) ?? []
+      const { why, answer = why } = worstOf(results)
+      const isUnverified = health === 'healthy' && results.some((one) => one.health === 'healthy' && one.why !== null)
+      return {
+        service,
+        health,
+        sinceMs,
+        checked,
+        ...(answer !== undefined && { answer: answer.slice(0, ANSWER_CHARACTERS_MAX) }),
+        ...(isUnverified && { isDoubted: isUnverified }),
+      }
+    })
+  const unchecked = new Set(all.filter(({ service, checked }) => !checked && !udp.has(service)))
+  const services = mostImportant(all, REPORTED_SERVICES_MAX, (one) =>
+    one.health !== 'healthy' ? 3 : one.isDoubted === true ? 2 : Number(unchecked.has(one)),
+  )
+  return { services, ...(services.length < all.length && { uncheckedServices: unchecked.size }) }
+}
+
+/**
+ * Returns a service's last health check result. If the service is checked on several addresses, a failed result takes
+ * precedence. `why` is set only on failure.
+ */
+function worstOf(checks: readonly CheckJson[]): { why?: string; answer?: string } {
+  const wrong = checks.find(({ why }) => why !== null)
+  const { answer } = wrong ?? checks[0] ?? {}
+  return { ...(wrong && { why: wrong.why! }), ...(answer !== undefined && { answer }) }
+}

@@ -1,0 +1,120 @@
+/**
+ * One-line summary of cluster health, with the most important facts first. It is the first line of `dpr status
+ * --cluster`, `dpr top` and the console. This module does no I/O and also runs in the browser.
+ */
+import type { ServiceStatusJson } from '../../base/schema/cluster-api.ts'
+import { someOf, type Severity } from '../../base/format.ts'
+import { activeTextOf } from '../../base/role-texts.ts'
+import { hasOutage, healthyCountText, rivalsText, SERVICE_TONES, stateText } from './service-texts.ts'
+import { serviceStatuses, type ServiceSources } from './services.ts'
+import { isGone, rankOf, withStates, withoutReplacedNodes, type HostWithStates } from './states.ts'
+import { groupByVersion } from './versions.ts'
+
+/** Maximum number of services named in one phrase, and of phrases about services that are down. */
+const SERVICES_MAX = 3
+/** Maximum number of phrases about nodes. */
+const NODE_PHRASES_MAX = 6
+
+/** One part of the summary. Parts are joined with `; `. */
+export interface Phrase {
+  text: string
+  tone: Severity
+}
+
+/**
+ * Builds the summary: `mail is down (0 of 2 healthy)`, `3 of 5 nodes serving`, `refusing mail: h1, h2`, `overloaded: h5
+ * (load 2.27)`. Each node is listed once, under its most severe state.
+ */
+export function headline(cluster: ServiceSources): Phrase[] {
+  const hosts = withStates(withoutReplacedNodes(cluster.hosts)).filter(({ status }) => status !== 'left')
+  const groups = Map.groupBy(
+    hosts.filter(({ states: [{ word }] }) => word !== 'alive'),
+    ({ states: [{ word, services }] }) => [word, someOf(services, SERVICES_MAX)].filter(Boolean).join(' '),
+  )
+  const problems = [...groups]
+    .toSorted(([, [a]], [, [b]]) => rankOf(a!.states[0]) - rankOf(b!.states[0]))
+    .map(([what, some]): Phrase => ({ text: `${what}: ${namesOf(some)}`, tone: some[0]!.states[0].tone }))
+  const services = serviceStatuses(cluster)
+  const down = outages(services.filter(hasOutage))
+  // "All nodes serving" would be false reassurance next to a service that is down.
+  const count = [serving(hosts)].filter(({ tone }) => down.length === 0 || tone !== 'good')
+  const more = problems.slice(NODE_PHRASES_MAX)
+  const omitted = more.slice(0, 1).map(({ tone }): Phrase => ({ text: `${more.length} more`, tone }))
+  return [
+    ...isolation(hosts),
+    ...down,
+    ...count,
+    ...activeNodes(services),
+    ...problems.slice(0, NODE_PHRASES_MAX),
+    ...omitted,
+    ...builds(hosts),
+  ]
+}
+
+/** Names the services that are down: each in its own phrase, or all in one if there are many. */
+function outages(services: readonly ServiceStatusJson[]): Phrase[] {
+  if (services.length > SERVICES_MAX) {
+    const names = services.map(({ service }) => service)
+    const text = `${names.length} services are down: ${someOf(names, SERVICES_MAX)}`
+    return [{ text, tone: SERVICE_TONES[services[0]!.state] }]
+  }
+  return services.map((one) => ({
+    text: `${one.service} is ${stateText(one)} (${healthyCountText(one)})`,
+    tone: SERVICE_TONES[one.state],
+  }))
+}
+
+/**
+ * Names the primaries, active nodes and serving backups: `primary: db2`, or `primary: db2 for pg` if there are several
+ * such services.
+ */
+function activeNodes(all: readonly ServiceStatusJson[]): Phrase[] {
+  const isOnBackups = ({ nodes }: ServiceStatusJson): boolean => nodes.some((node) => node.selected && node.backup)
+  const services = all.filter((one) => one.state !== 'down' && (one.mode !== undefined || isOnBackups(one)))
+  const isNamed = all.filter(({ mode, backups }) => mode ?? backups).length > 1
+  const groups = Map.groupBy(services, (one) => [activeTextOf(one), rivalsText(one)].filter(Boolean).join(', but the '))
+  return [...groups].slice(0, SERVICES_MAX).map(([text, some]) => {
+    const names = some.map(({ service }) => service)
+    const isOdd = some.some((one) => rivalsText(one) !== undefined || (isOnBackups(one) && one.state !== 'up'))
+    return { text: isNamed ? `${text} for ${someOf(names, SERVICES_MAX)}` : text, tone: isOdd ? 'warning' : 'good' }
+  })
+}
+
+/**
+ * Reports that the queried node cannot reach any peer. In that case, it is more likely that the queried node is
+ * isolated than that all peers are down.
+ */
+function isolation(hosts: readonly HostWithStates[]): Phrase[] {
+  const self = hosts.find((host) => host.self)
+  const others = hosts.filter((host) => !host.self)
+  if (self === undefined || others.length < 2) return []
+  if (!others.every((host) => isGone(host) || host.status === 'suspect')) return []
+  return [{ text: `${self.name} cannot reach any of its ${others.length} peers`, tone: 'bad' }]
+}
+
+function serving(hosts: readonly HostWithStates[]): Phrase {
+  const count = hosts.filter(({ states }) => states.every(({ serves }) => serves)).length
+  const nodes = hosts.length === 1 ? 'node' : 'nodes'
+  if (count === hosts.length) return { text: `${count > 1 ? 'all ' : ''}${count} ${nodes} serving`, tone: 'good' }
+  return {
+    text: `${count} of ${hosts.length} ${nodes} serving`,
+    tone: count === 0 ? 'bad' : 'warning',
+  }
+}
+
+function namesOf(hosts: readonly HostWithStates[]): string {
+  if (hosts[0]!.states[0].word !== 'overloaded') return someOf(hosts.map(({ name }) => name))
+  if (hosts.every(({ own }) => own?.requests?.refusing)) {
+    return `${someOf(hosts.map(({ name }) => name))} (${hosts[0]!.states[0].details})`
+  }
+  const busiest = hosts.toSorted((a, b) => b.load - a.load)
+  return someOf(busiest.map(({ name, states: [{ details }] }) => `${name} (${details})`))
+}
+
+/** Reports that the nodes run different versions. Skipped if some node already has the state `older version`. */
+function builds(hosts: readonly HostWithStates[]): Phrase[] {
+  const isOrdered = hosts.some(({ states }) => states.some(({ word }) => word === 'older version'))
+  const reported = hosts.flatMap(({ own }) => own?.version ?? [])
+  const versions = [...groupByVersion(reported, (version) => version).keys()]
+  return isOrdered || versions.length < 2 ? [] : [{ text: `mixed versions: ${someOf(versions)}`, tone: 'warning' }]
+}

@@ -1,0 +1,171 @@
+/**
+ * Derives each service's cluster-wide status from its state on the nodes, for `dpr services`, `dpr status --cluster`,
+ * `dpr top`, the console and metrics. This module does no I/O and also runs in the browser.
+ */
+import type { ServiceNodeJson, ServiceStatusJson } from '../../base/schema/cluster-api.ts'
+import type { AddressJson, ServiceHealth, ServiceJson, ServiceSettingsJson } from '../../base/schema/control-api.ts'
+import { isPassive } from '../../base/role-texts.ts'
+import { servicesRunBy, withoutReplacedNodes, type KnownHost } from './states.ts'
+
+export interface ServiceSources {
+  readonly hosts: readonly KnownHost[]
+  readonly addresses: readonly Pick<AddressJson, 'address' | 'announcer'>[]
+  /** Older daemons do not report the settings. */
+  readonly services?: readonly ServiceSettingsJson[]
+}
+
+const STATES: readonly ServiceStatusJson['state'][] = ['down', 'degraded', 'up']
+const HEALTH: readonly ServiceHealth[] = ['refused', 'failing', 'healthy']
+
+/** Several parts of a view need the statuses of the same cluster state. */
+const known = new WeakMap<ServiceSources, readonly ServiceStatusJson[]>()
+
+/** Returns the status of all services: those that are down, then degraded, then up, each in configuration order. */
+export function serviceStatuses(cluster: ServiceSources): readonly ServiceStatusJson[] {
+  const cached = known.get(cluster)
+  if (cached !== undefined) return cached
+  const hosts = withoutReplacedNodes(cluster.hosts).filter(({ status }) => status !== 'left')
+  const runners = Map.groupBy(hosts.flatMap(runnersOn), ({ state }) => state.service)
+  const addresses = cluster.addresses.map(({ address }) => address)
+  const owned = new Set(cluster.addresses.flatMap(({ address, announcer }) => (announcer === null ? [] : address)))
+  const statuses = (cluster.services ?? settingsFromNames(cluster.hosts))
+    .map((settings) => statusOf(settings, runners.get(settings.service) ?? [], addresses))
+    .map((status) => withOwners(status, owned))
+    .toSorted((a, b) => STATES.indexOf(a.state) - STATES.indexOf(b.state))
+  known.set(cluster, statuses)
+  return statuses
+}
+
+/** A Kubernetes Service is down at a VIP that no node announces, however healthy its pods are. */
+function withOwners(status: ServiceStatusJson, owned: ReadonlySet<string>): ServiceStatusJson {
+  const { kubernetes, vips = [], state } = status
+  const { downAt: before = state === 'down' ? vips : [], ...rest } = status
+  const unannounced = kubernetes ? vips.filter((vip) => !owned.has(vip)) : []
+  if (unannounced.length === 0) return status
+  const downAt = vips.filter((vip) => unannounced.includes(vip) || before.includes(vip))
+  return { ...rest, state: 'down', ...(downAt.length < vips.length && { downAt }), unannounced }
+}
+
+export function kubernetesNames(settings: readonly ServiceSettingsJson[] = []): Set<string> {
+  return new Set(settings.flatMap(({ service, kubernetes }) => (kubernetes ? service : [])))
+}
+
+/** Older daemons have only services with one port, which are named like `tcp/80`. */
+function settingsFromNames(hosts: readonly KnownHost[]): ServiceSettingsJson[] {
+  return (hosts.find(({ self }) => self)?.services ?? []).map(({ service }) => {
+    const [protocol, ...ports] = service.split('/')
+    return { service, protocol: protocol === 'udp' ? 'udp' : 'tcp', ports }
+  })
+}
+
+/** A node that runs a service. */
+interface Runner {
+  host: KnownHost
+  state: ServiceJson
+  /** The service's entry in the node's status report. */
+  report: NonNullable<KnownHost['own']>['services'][number] | undefined
+}
+
+function runnersOn(host: KnownHost): Runner[] {
+  const reports = new Map(host.own?.services.map((one) => [one.service, one]))
+  return servicesRunBy(host).map((state) => ({ host, state, report: reports.get(state.service) }))
+}
+
+function statusOf(
+  settings: ServiceSettingsJson,
+  runners: readonly Runner[],
+  addresses: readonly string[],
+): ServiceStatusJson {
+  // Normally a node has the same health at all VIPs, so `undefined` can represent them all.
+  const differs = runners.some((runner) => runner.state.byVip !== undefined || hasEjection(runner))
+  const listed = differs ? (settings.vips ?? addresses.filter((one) => !settings.exceptVips?.includes(one))) : []
+  const vips = listed.length > 0 ? listed : [undefined]
+  const downAt = vips.filter((vip) => !runners.some((runner) => canServe(runner, vip) && isUp(runner, settings)))
+  const inService = runners.filter(({ host }) => host.status === 'alive' && !host.draining && host.restarting !== true)
+  const fewest = (isCounted: typeof canServe): number =>
+    Math.min(...vips.map((vip) => inService.filter((runner) => isCounted(runner, vip)).length))
+  const healthy = fewest(canServe)
+  const primaries = settings.mode === 'single-primary' ? passingNames(runners) : undefined
+  const isDegraded = fewest(isAsDesigned) < runners.length || (primaries?.length ?? 0) > 1
+  const isPartlyDown = downAt.length > 0 && downAt.length < vips.length
+  // Without `vips`, a service may be absent from a VIP on purpose: mail and web servers may each listen on their own.
+  const isDown = downAt.length > 0 && (!isPartlyDown || settings.vips !== undefined)
+  return {
+    ...settings,
+    state: isDown ? 'down' : isDegraded ? 'degraded' : 'up',
+    ...(isPartlyDown && { downAt: downAt as string[] }),
+    healthy,
+    ...(primaries && { primaries }),
+    nodes: runners.map((runner) => nodeOf(runner, vips)),
+  }
+}
+
+/**
+ * Whether the node gets connections, at least as a last resort while it is draining, restarting or suspect. Without a
+ * daemon, a fail-closed service is served only until the restart lease ends.
+ */
+function isUp({ host, state }: Runner, { failClosed }: ServiceSettingsJson): boolean {
+  return host.status !== 'dead' || state.selected === true || (host.restarting === true && failClosed !== true)
+}
+
+function canServe(runner: Runner, vip: string | undefined): boolean {
+  return !hasEjection(runner, familyOf(vip)) && healthAt(runner.state, vip) === 'healthy'
+}
+
+/** Whether the node can serve a connection, or fails its check only because of its role. */
+function isAsDesigned(runner: Runner, vip: string | undefined): boolean {
+  const { state } = runner
+  return canServe(runner, vip) || (isPassive(state) && state.health === 'failing' && healthAt(state, vip) === 'failing')
+}
+
+/** The verdict of a node that is not alive or is restarting may be stale. */
+function passingNames(runners: readonly Runner[]): string[] {
+  return runners
+    .filter(({ host, state }) => host.status === 'alive' && host.restarting !== true && state.health === 'healthy')
+    .map(({ host }) => host.name)
+}
+
+/** @param family undefined for any address family */
+function hasEjection({ host, state }: Runner, family?: string): boolean {
+  return host.ejections?.some((one) => one.service === state.service && (family ?? one.family) === one.family) ?? false
+}
+
+function familyOf(vip: string | undefined): 'ipv4' | 'ipv6' {
+  return vip?.includes(':') === true ? 'ipv6' : 'ipv4'
+}
+
+function healthAt({ health, byVip }: ServiceJson, vip: string | undefined): ServiceHealth {
+  if (byVip === undefined || vip === undefined) return health
+  return byVip.refusedAt.includes(vip) ? 'refused' : byVip[familyOf(vip)]
+}
+
+function nodeOf(runner: Runner, vips: readonly (string | undefined)[]): ServiceNodeJson {
+  const { host, state, report } = runner
+  const unhealthyAt = vips.filter((vip) => healthAt(state, vip) !== 'healthy')
+  const health = HEALTH.find((one) => unhealthyAt.some((vip) => healthAt(state, vip) === one)) ?? 'healthy'
+  const node: ServiceNodeJson = {
+    name: host.name,
+    status: host.restarting === true ? 'restarting' : host.status,
+    health,
+    sinceMs: health === state.health ? state.sinceMs : null,
+    draining: host.draining,
+    ejected: hasEjection(runner),
+  }
+  if (unhealthyAt.length > 0 && unhealthyAt.length < vips.length) node.unhealthyAt = unhealthyAt as string[]
+  if (state.missing === true) node.missing = true
+  if (state.share !== undefined) node.share = state.share
+  if (state.endpoints !== undefined) node.endpoints = state.endpoints
+  if (state.role !== undefined) node.role = state.role
+  if (state.selected === true) node.selected = true
+  if (state.backup === true) node.backup = true
+  if (report !== undefined) node.checked = report.checked
+  const reason = report?.answer ?? (health === 'healthy' ? undefined : faultOf(host, state.service))
+  if (reason !== undefined) node.reason = reason
+  return node
+}
+
+/** Finds the reason in a node's warning about a service (health/faults.ts), which needs no health check. */
+function faultOf({ own }: KnownHost, service: string): string | undefined {
+  const warning = own?.warnings.find((text) => text.startsWith(`${service} `))
+  return warning && / on this node because (.+?)\.(?: |$)/u.exec(warning)?.[1]
+}

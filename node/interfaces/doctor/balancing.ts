@@ -1,0 +1,89 @@
+/**
+ * Checks the load source and the health check types, without doing any I/O. Optional improvements are reported with
+ * status `ok` and a remedy instead of as warnings, so that adding a suggestion does not affect scripts that look for
+ * warnings.
+ */
+import type { ConfigFile } from '../../base/config/keys.ts'
+import { serviceName } from '../../state/services/service.ts'
+import { WEB_PORTS } from '../../features/health/checks/web-check.ts'
+import { localServices } from '../../features/health/checks/service-addresses.ts'
+import { serviceTableOf } from '../../state/services/table.ts'
+import { ok, warning, type CheckResult } from './check.ts'
+
+export interface MeterSupport {
+  /** Whether the eBPF programs load. */
+  hasBpf: boolean
+  /** Interfaces without a tc egress hook. The request meter cannot see responses on these interfaces. */
+  withoutEgress: readonly string[]
+}
+
+type LoadConfig = Pick<ConfigFile, 'load' | 'addressing' | 'policy'>
+
+export function evaluateLoadSource(config: LoadConfig, support: MeterSupport): CheckResult[] {
+  const { source, fullAt, countConnections } = config.load
+  const obstacle = obstacleToRequests(config, support)
+  if (source === 'requests' && obstacle !== undefined) {
+    const found = `requests cannot be measured ${obstacle.reason}; flows are counted instead, without policy.minLoad`
+    return [warning(found, `${obstacle.remedy}, or set load.source: flows`)]
+  }
+  if (source === 'requests' && countConnections === undefined && config.policy.name === 'above-average') {
+    return [
+      suggestion(
+        'requests: connection pools that open while the cluster is idle can stay on their entry node',
+        'consider load.countConnections: true. It redirects on an idle cluster too, so first check whether the site ' +
+          'keeps sessions on one node',
+      ),
+    ]
+  }
+  if (source !== 'flows' || obstacle !== undefined || config.policy.name !== 'above-average') return [ok(source)]
+  const rename = fullAt === undefined ? '' : ', and rename load.fullAt to load.fullAtFlows'
+  return [
+    suggestion(
+      'flows: idle connections count as load, and response times are ignored',
+      `consider load.source: requests with load.countConnections: true${rename}. It ignores policy.minLoad and redirects at low load too, so ` +
+        'first check whether the site keeps sessions on one node',
+    ),
+  ]
+}
+
+function obstacleToRequests(
+  { addressing }: LoadConfig,
+  { hasBpf, withoutEgress }: MeterSupport,
+): { reason: string; remedy: string } | undefined {
+  if (addressing === 'nat') return { reason: 'with addressing nat', remedy: 'use another `addressing` mode' }
+  if (!hasBpf) return { reason: 'without eBPF', remedy: 'fix the problem that the "eBPF datapath" check reports' }
+  if (withoutEgress.length === 0) return undefined
+  return {
+    reason: `without a tc egress hook on ${withoutEgress.join(', ')}`,
+    remedy: 'replace the ingress qdisc with clsact',
+  }
+}
+
+/**
+ * Suggests health check type `web` for web ports. With a TCP check or no check, a server that hangs or returns errors
+ * stays in service.
+ */
+export function evaluateHealthChecks(config: Pick<ConfigFile, 'services' | 'name' | 'labels'>): CheckResult[] {
+  return localServices(config, serviceTableOf(config))
+    .filter(
+      ({ protocol, port, check }) => protocol === 'tcp' && WEB_PORTS.has(port) && (check?.type ?? 'tcp') === 'tcp',
+    )
+    .map((service) =>
+      suggestion(
+        `${serviceName(service)} has ${service.check ? 'a tcp check' : 'no check'}: a web server that hangs or ` +
+          'responds with status 5xx counts as healthy',
+        'consider check: { type: web } for this service',
+      ),
+    )
+}
+
+/** Suggests `keepStickyClients` if a service has client affinity. */
+export function evaluateAffinity(config: Pick<ConfigFile, 'services' | 'keepStickyClients'>): CheckResult[] {
+  if (config.keepStickyClients !== undefined || config.services.every(({ affinity }) => !affinity)) return []
+  const found = 'sticky clients change nodes at once when a node drains or returns, even if they have open connections'
+  return [suggestion(found, 'consider keepStickyClients: true on every node')]
+}
+
+function suggestion(found: string, remedy: string): CheckResult {
+  return { ...ok(found), remedy }
+}

@@ -1,0 +1,112 @@
+/**
+ * Validates a configuration file offline, as any user and on any host. This is the daemon's own validation without the
+ * checks that depend on the target host.
+ */
+import { accessSync, constants } from 'node:fs'
+import { readCaFile } from '../../base/config/ca-file.ts'
+import { configFileOf, loadConfig, type Environment } from '../../base/config/config.ts'
+import { KEYS, type ConfigFile } from '../../base/config/keys.ts'
+import { USABLE_INTERFACE_NAME } from '../../base/config/rules.ts'
+import { NodeError, errnoOf, problemsOf, type Problem } from '../../base/errors.ts'
+import { readClusterKeyFile } from '../../features/members/cluster-keys.ts'
+import { checkKeyOwnership, ownersOf } from '../../host/files/owners.ts'
+import { checkCredentials } from '../../features/ownership/dns/providers/open.ts'
+import { checkCredentials as checkProviderKey } from '../../features/ownership/floating-ips/providers/open.ts'
+import { localServices } from '../../features/health/checks/service-addresses.ts'
+import { serviceTableOf } from '../../state/services/table.ts'
+import { escapeInvisible } from '../../base/text.ts'
+
+export interface FileVerdict {
+  file: string
+  valid: boolean
+  problems: readonly Problem[]
+  /**
+   * Notes for the operator about skipped checks, and about results that may differ on another host or with other
+   * environment variables.
+   */
+  notes: readonly string[]
+}
+
+/** @param named the path given on the command line, if any */
+export function validateConfigFile(named: string | undefined, env: Environment): FileVerdict {
+  const file = named ?? configFileOf(env)
+  const notes = KEYS.flatMap(({ path, flag }) =>
+    flag?.env !== undefined && env[flag.env] ? [`${path.join('.')} is taken from ${flag.env}, not from the file`] : [],
+  )
+  let config: ConfigFile
+  try {
+    config = loadConfig({ file, env, flags: {} })
+  } catch (error) {
+    if (!(error instanceof NodeError)) throw error
+    return { file, valid: false, problems: error.problems, notes }
+  }
+  const keys = [config.clusterKeyFile, ...config.gossip.otherClusterKeyFiles]
+  const authorities = [
+    ...new Set(localServices(config, serviceTableOf(config)).flatMap(({ check }) => check?.ca ?? [])),
+  ]
+  const others = [
+    ...keys.map((path) => validateReferencedFile(() => readClusterKeyFile(path))),
+    ...authorities.map((path) => validateReferencedFile(() => readCaFile(path))),
+    ...(config.names === undefined ? [] : [validateReferencedFile(() => checkCredentials(config.names!))]),
+    ...(config.floatingIps === undefined ? [] : [validateReferencedFile(() => checkProviderKey(config.floatingIps!))]),
+  ]
+  const problems = others.flatMap((each) => each.problems)
+  const foreign = checkKeyOwnership(config, ownersOf(config))
+  notes.push(
+    ...invisibleCharacterNotes(config, ''),
+    ...others.flatMap((each) => each.notes),
+    ...[...new Set(localServices(config, serviceTableOf(config)).flatMap(({ check }) => check?.command ?? []))].flatMap(
+      programNotes,
+    ),
+    ...config.attachments
+      .filter((attachment) => !USABLE_INTERFACE_NAME.test(attachment.interface))
+      .map(
+        ({ interface: name }) =>
+          `DPR does not support the interface name ${name}; the daemon cannot start if the interface has an address`,
+      ),
+    ...foreign.map(({ found }) => found),
+  )
+  return { file, valid: problems.length === 0, problems, notes }
+}
+
+/** Reports a check program that the current user cannot run. The program may exist only on the target host. */
+function programNotes(path: string): string[] {
+  try {
+    accessSync(path, constants.X_OK)
+    return []
+  } catch (error) {
+    return [`health check program ${path} cannot be run here (${errnoOf(error)}), so the check would fail`]
+  }
+}
+
+/**
+ * Reports values that contain invisible characters. A path may contain such characters by accident, or because the file
+ * was not saved as UTF-8.
+ */
+function invisibleCharacterNotes(value: unknown, key: string): string[] {
+  // UDP payloads often contain line endings on purpose.
+  if (/\.check\.(?:send|expect)(?:Hex)?$/u.test(key)) return []
+  if (typeof value === 'string') {
+    const shown = escapeInvisible(value)
+    return shown === value ? [] : [`${key} is "${shown}", which contains invisible characters`]
+  }
+  if (typeof value !== 'object' || value === null) return []
+  return Object.entries(value).flatMap(([name, child]) =>
+    invisibleCharacterNotes(child, key === '' ? name : `${key}.${name}`),
+  )
+}
+
+/**
+ * Validates a file that the configuration refers to. A missing or unreadable file yields only a note, because it does
+ * not make the configuration invalid.
+ */
+function validateReferencedFile(read: () => unknown): Pick<FileVerdict, 'problems' | 'notes'> {
+  try {
+    read()
+    return { problems: [], notes: [] }
+  } catch (error) {
+    const isUnread = error instanceof Error && error.cause instanceof Error && 'syscall' in error.cause
+    if (!isUnread) return { problems: problemsOf(error), notes: [] }
+    return { problems: [], notes: problemsOf(error).map(({ message }) => `${message}, so the file was not checked`) }
+  }
+}

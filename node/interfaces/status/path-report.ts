@@ -1,0 +1,226 @@
+/** Reports the paths to peers for the control socket, metrics and the log. */
+import type { MemberPaths, PathFigures } from '../../../datapath/paths/path-states.ts'
+import type { EncryptionJson, PathJson, PathModeJson } from '../../base/schema/control-api.ts'
+import type { RecordedEvent } from '../../base/event-log.ts'
+import type { Logger } from '../../base/log.ts'
+import { type Paint, someOf } from '../../base/format.ts'
+import type { ProbedMode, AllowedPaths } from '../../state/path-choice.ts'
+import type { KnownMember, ClusterState } from '../../state/cluster-state.ts'
+
+/** Path counts and round-trip times for the live peers. */
+export interface PathCounts {
+  /** Number of paths by forwarding mode and state. */
+  ways: Record<ProbedMode, Record<PathFigures['state'], number>>
+  /** Number of peers by the forwarding mode for new flows; `closed` counts peers without a working path. */
+  peers: Record<ProbedMode | 'closed', number>
+  /** Round-trip times of the paths in use, µs. */
+  rttMicros: number[]
+}
+
+type ProbeResults = Pick<PathJson, ProbedMode>
+const PROBED_MODES: readonly ProbedMode[] = ['mac', 'ipip', 'nat']
+
+/** Formats a forwarding mode: `ipip in WireGuard`, `ipip in UDP` */
+export function modeText(mode: string, encrypted: boolean, tunnelPort?: number): string {
+  if (encrypted) return `${mode} in WireGuard`
+  return mode === 'ipip' && tunnelPort !== undefined ? `${mode} in UDP` : mode
+}
+
+/** Describes a path: `mac, 0.12 ms (same L2 segment)`, `ipip in WireGuard, 0.41 ms, MTU 1420 (encryption: all)` */
+export function pathText(path: PathJson, paint: Paint): string {
+  const { mode, encrypted, open, why, tunnelMtu, tunnelPort, ...ways } = path
+  if (mode === null || !open) return paint('bad', `closed (${why})`)
+  const rttMicros = ways[mode]?.rttMicros ?? null
+  const facts = [
+    modeText(mode, encrypted, tunnelPort),
+    rttMicros !== null && `${(rttMicros / 1_000).toFixed(2)} ms`,
+    mode !== 'mac' && tunnelMtu !== null && `MTU ${tunnelMtu}`,
+  ]
+  const text = `${facts.filter(Boolean).join(', ')} (${why})`
+  return mode === 'ipip' && ways.mac !== null ? paint('warning', text) : text
+}
+
+/** Returns the paths to the live peers. */
+export function pathsJson(clusterState: Pick<ClusterState, 'known' | 'nowMs'>): PathJson[] {
+  return liveMembers(clusterState).map((known) => pathJson(known, clusterState.nowMs))
+}
+
+function pathJson({ member, path, ways }: KnownMember, nowMs: number): PathJson {
+  const probed = path?.probed
+  const pathMode = (name: ProbedMode): PathModeJson | null =>
+    probed === undefined || !ways.modes.includes(name) ? null : modeJson(probed[name], nowMs)
+  const found = { mac: pathMode('mac'), ipip: pathMode('ipip'), nat: pathMode('nat') }
+  const open = path?.open ?? false
+  const mode = path?.mode ?? null
+  return {
+    name: member.record.name,
+    mode,
+    encrypted: mode === 'ipip' && ways.encryption !== 'none',
+    ...(mode === 'ipip' && ways.tunnelPort !== undefined && { tunnelPort: ways.tunnelPort }),
+    open,
+    why: why(mode, open, found, ways),
+    ...found,
+    tunnelMtu: mtuJson(found, ways, probed),
+  }
+}
+
+function modeJson({ state, lastAnswerMs, rttMicros }: PathFigures, nowMs: number): PathModeJson {
+  return {
+    state,
+    answerAgeMs: lastAnswerMs === 0 ? null : Math.max(0, Math.round(nowMs - lastAnswerMs)),
+    rttMicros: rttMicros === 0 ? null : Math.round(rttMicros),
+  }
+}
+
+/**
+ * Returns the probed tunnel MTU. Null if packets are forwarded only on a shared L2 segment, where they keep their size
+ * and no MTU is probed.
+ */
+function mtuJson({ ipip, nat }: ProbeResults, { link }: AllowedPaths, probed: MemberPaths | undefined): number | null {
+  const isRouted = ipip !== null || (nat !== null && link === undefined)
+  return isRouted && probed !== undefined && probed.tunnelMtu !== 0 ? probed.tunnelMtu : null
+}
+
+function why(
+  mode: PathJson['mode'],
+  open: boolean,
+  ways: ProbeResults,
+  { addressing, encryption, tunnelPort, isApart, isRelaying }: AllowedPaths,
+): string {
+  const { mac, ipip, nat } = ways
+  if (mode === null) {
+    if (isApart) return 'an IPv6-only host needs WireGuard over IPv6 on both nodes'
+    return addressing === 'nat'
+      ? 'the peer does not use addressing: nat'
+      : 'no shared L2 segment, which addressing: mac requires'
+  }
+  if (mac === null && ipip === null && nat === null) return 'not probed'
+  if (open && mode === 'mac') return 'same L2 segment'
+  if (open && mac !== null) return noAnswer('mac', mac)
+  if (open && encryption === 'all') return 'encryption: all'
+  if (open && isRelaying) return 'node-IP mode or floating IPs'
+  if (open) return addressing === 'auto' ? 'no shared L2 segment' : `addressing: ${addressing}`
+  const isEncrypted = (name: ProbedMode) => name === 'ipip' && encryption !== 'none'
+  return PROBED_MODES.map(
+    (name) => ways[name] !== null && noAnswer(modeText(name, isEncrypted(name), tunnelPort), ways[name]),
+  )
+    .filter(Boolean)
+    .join(', ')
+}
+
+function noAnswer(pathMode: string, { answerAgeMs }: PathModeJson): string {
+  return answerAgeMs === null
+    ? `no probe reply over ${pathMode} yet`
+    : `no probe reply over ${pathMode} for ${Math.round(answerAgeMs / 1_000)} s`
+}
+
+/** Maximum number of unreachable peers that get individual warnings. More are combined into one warning. */
+const CLOSED_MAX = 4
+
+/**
+ * Warns about live peers to which every path has failed its probes. node/interfaces/display/problems.ts recognizes these warnings
+ * by the prefix "packets do not reach ".
+ */
+export function pathWarnings(paths: readonly PathJson[]): string[] {
+  const closed = paths.filter(
+    ({ mode, open, mac, ipip, nat }) => mode !== null && !open && ![mac, ipip, nat].some(isUnknown),
+  )
+  if (closed.length > CLOSED_MAX) {
+    return [
+      `packets do not reach ${someOf(closed.map(({ name }) => name))} from this node: ` +
+        'no new flows are redirected to them',
+    ]
+  }
+  return closed.map(({ name, why: reason, encrypted, tunnelPort }) => {
+    const port = encrypted ? 'The WireGuard UDP port' : tunnelPort !== undefined && `UDP port ${tunnelPort}`
+    const remedy = port === false ? '' : `. ${port} must be open in both directions`
+    return `packets do not reach ${name} from this node (${reason}): no new flows are redirected to it${remedy}`
+  })
+}
+
+/**
+ * Warns about traffic that should be encrypted but is not, because the peer has encryption off.
+ * @param scope this node's encryption scope
+ */
+export function unencryptedWarnings(paths: readonly PathJson[], scope: EncryptionJson['scope'] | undefined): string[] {
+  if (scope === undefined) return []
+  const names = paths
+    .filter(({ open, mode, encrypted }) => open && !encrypted && (scope === 'all' || mode === 'ipip'))
+    .map(({ name }) => name)
+  return names.length === 0 ? [] : [`traffic to ${someOf(names)} is unencrypted: encryption is not enabled on the peer`]
+}
+
+function isUnknown(pathMode: PathModeJson | null): boolean {
+  return pathMode?.state === 'unknown'
+}
+
+export function countPaths(clusterState: Pick<ClusterState, 'known'>): PathCounts {
+  const none = () => ({ up: 0, down: 0, unknown: 0 })
+  const counts: PathCounts = {
+    ways: { mac: none(), ipip: none(), nat: none() },
+    peers: { mac: 0, ipip: 0, nat: 0, closed: 0 },
+    rttMicros: [],
+  }
+  for (const { path, ways } of liveMembers(clusterState)) {
+    if (path?.mode === undefined || !path.open) counts.peers.closed++
+    else counts.peers[path.mode]++
+    if (path?.probed === undefined) continue
+    for (const mode of ways.modes) counts.ways[mode][path.probed[mode].state]++
+    const rttMicros = path.open && path.mode !== undefined ? path.probed[path.mode].rttMicros : 0
+    if (rttMicros > 0) counts.rttMicros.push(rttMicros)
+  }
+  return counts
+}
+
+function liveMembers({ known }: Pick<ClusterState, 'known'>): KnownMember[] {
+  return known.filter(({ member }) => !member.self && (member.status === 'alive' || member.status === 'suspect'))
+}
+
+/** Last forwarding mode by peer name; `closed` if no path worked. */
+type Known = ReadonlyMap<string, string>
+
+/** Logs every path that comes up, changes its forwarding mode or goes down. */
+export class PathLog {
+  readonly #log: Pick<Logger, 'info' | 'warn'>
+  readonly #note: (event: RecordedEvent) => void
+  #known: Known = new Map()
+
+  /** @param note also records each change in the event log */
+  constructor(log: Pick<Logger, 'info' | 'warn'>, note: (event: RecordedEvent) => void = () => undefined) {
+    this.#log = log
+    this.#note = note
+  }
+
+  /** Logs the path changes since the last call. Call it whenever a path may have changed. */
+  update(paths: readonly PathJson[]): void {
+    const before = this.#known
+    this.#known = new Map(paths.map((path) => [path.name, modeOf(path)]))
+    for (const path of paths) {
+      const [from, pathMode] = [before.get(path.name), modeOf(path)]
+      if (from === pathMode) continue
+      // A path that has never been up is not reported as down.
+      if (from === undefined && pathMode === CLOSED) continue
+      this.#note({ type: 'path', member: path.name, why: whyText(from, pathMode, path.why) })
+      const fields = {
+        event: 'path',
+        member: path.name,
+        ...(from !== undefined && { from }),
+        way: pathMode,
+        why: path.why,
+      }
+      if (pathMode === CLOSED) this.#log.warn(fields, 'no working path to peer')
+      else this.#log.info(fields, 'path to peer is up')
+    }
+  }
+}
+
+const CLOSED = 'closed'
+
+/** Describes a path change and its reason: `mac → closed: no probe reply over mac for 1 s` */
+function whyText(from: string | undefined, pathMode: string, why: string): string {
+  return `${from === undefined ? pathMode : `${from} → ${pathMode}`}: ${why}`
+}
+
+function modeOf({ mode, encrypted, open, tunnelPort }: PathJson): string {
+  return open && mode !== null ? modeText(mode, encrypted, tunnelPort) : CLOSED
+}

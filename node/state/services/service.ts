@@ -1,0 +1,90 @@
+/** A service: the unit of configuration, routing, health and display (docs/services.md). */
+import type { ServiceRecord } from '../../../gossip/types.ts'
+import { hasGate } from '../../base/config/gates.ts'
+import type { ConfigFile } from '../../base/config/keys.ts'
+import type { PortRange } from '../../base/config/ports.ts'
+
+type ServiceEntry = ConfigFile['services'][number]
+
+/** An entry of `services` in the configuration, with its name and ports resolved. All other keys are passed through. */
+export interface Service extends Omit<ServiceEntry, 'name' | 'port' | 'ports'> {
+  /** Identifies the service on all nodes: the configured name, or a default such as `tcp/80`. */
+  readonly name: string
+  /** The first port, which health checks use by default. */
+  readonly port: number
+  readonly ports: readonly PortRange[]
+  /** Set if a source reports the healthy backend nodes. They replace `nodes`, health checks and gossip. */
+  readonly hasBackends?: true
+}
+
+/** Backend nodes by name. With numbers of endpoints, connections are spread over those instead of by the policy. */
+export type Backends = ReadonlyMap<string, { readonly endpoints?: number }>
+
+/** One port of a service, or a port that is not tied to a service. */
+export type OwnService = Pick<Service, 'protocol' | 'port'> & { readonly name?: string }
+
+export type Health = ServiceRecord['health']
+const WORST: readonly Health[] = ['refused', 'failing', 'healthy']
+
+export function worstOf(some: readonly Health[]): Health {
+  return WORST.find((one) => some.includes(one)) ?? 'healthy'
+}
+
+export function serviceName({ name, protocol, port }: OwnService): string {
+  return name ?? `${protocol}/${port}`
+}
+
+/** The properties of a node that `nodes` selects by. */
+export interface Selectable {
+  readonly name: string
+  readonly labels?: Readonly<Record<string, string>> | undefined
+}
+
+/**
+ * Whether a node runs the service: the service has no `nodes`, or an entry of `nodes` or `backups` matches the node's
+ * name or a label.
+ * @param backends required for a service that has them
+ */
+export function runsOn(
+  { nodes, backups = [] }: Pick<Service, 'nodes' | 'backups'>,
+  node: Selectable,
+  backends?: Backends,
+): boolean {
+  if (backends !== undefined) return backends.has(node.name)
+  return nodes === undefined || [nodes, backups].some((some) => some.some((selector) => matches(selector, node)))
+}
+
+/** Returns a node's position in the order of `nodes` and then `backups`. A node that matches both is a regular node. */
+export function rankOf({ nodes, backups = [] }: Pick<Service, 'nodes' | 'backups'>, node: Selectable) {
+  const [regular, backup] = [nodes ?? [], backups].map((some) => some.findIndex((selector) => matches(selector, node)))
+  const isBackup = regular! < 0 && backup! >= 0
+  return { isBackup, rank: isBackup ? (nodes?.length ?? 1) + backup! : Math.max(0, regular!) }
+}
+
+/** Whether each node checks the health of the service itself, and advertises it to its peers. */
+export function isGossiped({ hasBackends }: Service): boolean {
+  return hasBackends !== true
+}
+
+/** @param selector a node name, or a label as `KEY=VALUE` */
+export function matches(selector: string, { name, labels = {} }: Selectable): boolean {
+  const [key, value] = selector.split('=') as [string, string?]
+  return value === undefined ? key === name : Object.hasOwn(labels, key) && labels[key] === value
+}
+
+/** Whether a version that knows services only as port numbers can be a backend node of this service. */
+export function isPlainPort(service: Service): boolean {
+  const { ports, vips, nodes } = service
+  return (
+    !hasGate(service) &&
+    ports.length === 1 &&
+    ports[0]!.first === ports[0]!.last &&
+    vips === undefined &&
+    nodes === undefined
+  )
+}
+
+/** Returns the ports that are not part of a range. A server must listen on them, whereas it opens range ports on demand. */
+export function singlePorts({ ports }: Pick<Service, 'ports'>): number[] {
+  return ports.flatMap(({ first, last }) => (first === last ? first : []))
+}

@@ -1,0 +1,23 @@
+/** The exclusion label and the conditions of a Node. */
+import type { INode } from 'kubernetes-models/v1'
+import { expect, it } from 'vitest'
+import { EXCLUDED_LABEL, reduceNode } from '../../../../node/features/kubernetes/nodes.ts'
+import { isAvailable } from '../../../../node/features/kubernetes/scope.ts'
+
+it('the exclusion label counts unless Go parses its value as false', () => {
+  const isExcluded = (value: string): boolean =>
+    reduceNode({ metadata: { name: 'n1', labels: { [EXCLUDED_LABEL]: value } } } as unknown as INode).isExcluded
+  const values = ['', 'true', '1', 'karpenter', 'no', 'fALSE', 'false', 'False', 'FALSE', 'f', 'F', '0']
+  expect(values.filter(isExcluded)).toEqual(values.slice(0, 6))
+})
+
+it.each([
+  [{ Ready: 'True' }, true],
+  [{ Ready: 'True', NetworkUnavailable: 'False' }, true],
+  [{ Ready: 'True', NetworkUnavailable: 'True' }, false],
+  [{ Ready: 'Unknown' }, false],
+  [{}, false],
+])('a Node with the conditions %j is available: %s', (statuses, expected) => {
+  const conditions = Object.entries(statuses).map(([type, status]) => ({ type, status }))
+  expect(isAvailable(reduceNode({ metadata: { name: 'n1' }, status: { conditions } } as INode))).toBe(expected)
+})

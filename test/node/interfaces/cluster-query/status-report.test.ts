@@ -1,0 +1,71 @@
+/** A node's status report must fit the limits of all released versions, however many services the node has. */
+import { expect, test } from 'vitest'
+import type { OwnServiceJson } from '../../../../node/base/schema/control-api.ts'
+import {
+  decodeResponse,
+  encodeResponse,
+  TOPIC_CLUSTER_QUERY,
+} from '../../../../node/interfaces/cluster-query/messages.ts'
+import { hostJson } from '../../../../node/interfaces/cluster-query/responder.ts'
+import { problems } from '../../../../node/interfaces/display/problems.ts'
+import { peer, requests, status } from '../api/control-fixtures.ts'
+
+const nameOf = (i: number): string => `${i}-`.padEnd(63, 'x')
+const REST = { packets: 0, lastEvent: 0 }
+
+function reportOf(changes: (i: number) => Partial<OwnServiceJson>) {
+  const services = Array.from({ length: 1_024 }, (_, i): OwnServiceJson => ({
+    service: nameOf(i),
+    health: 'healthy',
+    sinceMs: null,
+    checked: true,
+    ...changes(i),
+  }))
+  const figures = services.map(({ service }, i) => ({ service, inFlight: 0, responses: 1, p50Ms: 1, p99Ms: i }))
+  const checks = services.map(({ service, health }) => {
+    return { service, health, address: '10.1.0.101', tested: true, sinceMs: 0, why: null, answer: service.repeat(9) }
+  })
+  return hostJson(status({ services, checks, requests: requests({ services: figures }) }), [], REST)
+}
+
+test('a report of 1,024 services is accepted, and keeps the unhealthy and the slowest service', async () => {
+  const bytes = await encodeResponse(JSON.stringify(reportOf((i) => (i === 1_000 ? { health: 'failing' } : {}))))
+  expect(bytes.length).toBeLessThan(TOPIC_CLUSTER_QUERY.answerBytes)
+  const report = (await decodeResponse('host', bytes))!
+  // The limit in the parsers of released versions.
+  expect([report.services.length, report.requests!.services.length]).toEqual([64, 64])
+  expect(report.services.at(-1)).toMatchObject({ service: nameOf(1_000), health: 'failing' })
+  expect(report.requests!.services.at(-1)!.p99Ms).toBe(1_023)
+})
+
+test('a report omits the services that the node does not run', () => {
+  const { services } = reportOf((i) => (i === 5 ? {} : { health: 'refused', excluded: true }))
+  expect(services.map(({ service }) => service)).toEqual([nameOf(5)])
+})
+
+test('services without a health check are one problem, which counts those that the report omits', () => {
+  const own = reportOf((i) => ({ checked: i < 24 }))
+  const found = problems({ by: 'h1', addresses: [], hosts: [{ ...peer('h1', { self: true }), own, silent: null }] })
+  expect(found.map(({ what }) => what)).toEqual([expect.stringContaining(' and 995 more have no health check')])
+})
+
+test('warnings about many services do not displace another warning', () => {
+  const services = Array.from({ length: 20 }, (_, i) => ({
+    service: `s${i}`,
+    health: 'refused' as const,
+    sinceMs: 0,
+    checked: false,
+  }))
+  const warnings = [...services.map(({ service }) => `${service} gets no new connections`), 'the hook fails']
+  const report = hostJson(status({ services, warnings, warningsForMs: [...warnings.keys()] }), [], REST)
+  expect([report.warnings.at(-1), report.warningsForMs!.at(-1)]).toEqual(['the hook fails', 20])
+})
+
+test.each([
+  ['healthy', true],
+  ['refused', undefined],
+] as const)('a failed check whose state is %s is an early warning: %s', (health, isEarly) => {
+  const services = [{ service: 'web', health: 'healthy' as const, sinceMs: null, checked: true }]
+  const checks = [{ service: 'web', address: '10.1.0.101', health, tested: true, sinceMs: 0, why: 'refused' }]
+  expect(hostJson(status({ services, checks }), [], REST).services[0]!.isDoubted).toBe(isEarly)
+})

@@ -1,0 +1,181 @@
+/** The cluster's problem list: texts and order. */
+import { expect, test } from 'vitest'
+import type { ClusterHostJson, HostJson } from '../../../../node/base/schema/cluster-api.ts'
+import type { AddressJson } from '../../../../node/base/schema/control-api.ts'
+import { problems, problemText } from '../../../../node/interfaces/display/problems.ts'
+import { VERSION } from '../../../../node/base/version.ts'
+import { hostJson } from '../../../../node/interfaces/cluster-query/responder.ts'
+import { peer, status } from '../api/control-fixtures.ts'
+
+type Changes = Partial<Omit<ClusterHostJson, 'own'>> & { own?: Partial<HostJson> | null }
+const SERVICE = { service: 'tcp/80', health: 'healthy', sinceMs: null, checked: true }
+const unhealthy = (health: 'refused' | 'failing') => [{ service: 'tcp/80', health, sinceMs: 9_000 }]
+
+function clusterOf(hosts: readonly Changes[], addresses: AddressJson[] = []) {
+  return {
+    by: 'h1',
+    addresses,
+    hosts: hosts.map(({ own, ...changes }, at): ClusterHostJson => ({
+      ...peer(`h${at + 1}`),
+      self: at === 0,
+      own:
+        own === null ? null : { ...hostJson(status(), [], { packets: 0, lastEvent: 0 }), services: [SERVICE], ...own },
+      silent: own === null ? 'no response within 700 ms' : null,
+      ...changes,
+    })),
+  }
+}
+
+const NOBODY: AddressJson = {
+  address: '10.1.0.102',
+  homes: ['h2'],
+  announcer: null,
+  here: false,
+  epoch: 3,
+  forMs: 4_000,
+  why: 'h2 is dead',
+}
+
+test.each<[name: string, hosts: Changes[], said: string[]]>([
+  ['all is well', [{}, {}, {}], []],
+  [
+    'a dead daemon and a dead host',
+    [
+      {},
+      { status: 'dead', deadReason: 'daemon-only', statusForMs: 3_000 },
+      { status: 'dead', deadReason: 'silent', statusForMs: 61_000 },
+      {},
+    ],
+    [
+      'bad h2, for 3.0 s: the daemon is not running, but existing connections continue; run systemctl start dpr on that node',
+      'bad h3, for 1 min: the host is down or unreachable; check that the host is running and that peers can reach 10.1.0.1; if it was removed permanently, run dpr peers forget h3',
+    ],
+  ],
+  [
+    "a stopped server, explained by the node's own warning",
+    [
+      {},
+      {
+        services: unhealthy('refused'),
+        eligible: false,
+        own: {
+          warnings: ['tcp/80 gets no new clients here, because nobody listens. Start it.'],
+          warningsForMs: [12_000],
+        },
+      },
+    ],
+    ['bad h2, for 12.0 s: tcp/80 gets no new clients here, because nobody listens. Start it.'],
+  ],
+  [
+    'a failing server without a warning from its node',
+    [{}, { services: unhealthy('failing'), eligible: false }],
+    [
+      'bad h2, for 9.0 s: all services are unhealthy: tcp/80 failing for 9.0 s; check the backend server on that node; dpr status shows the health check results',
+    ],
+  ],
+  [
+    'drained for a long time',
+    [
+      {},
+      {
+        draining: true,
+        drainingForMs: 7_200_000,
+        eligible: false,
+        own: { warnings: ['draining since 2026-12-21T14:14:36Z: dpr node undrain takes new connections again'] },
+      },
+    ],
+    [
+      'warning h2, for 2.0 h: the node is drained and accepts no new connections; to return it to service, run dpr node undrain on that node',
+    ],
+  ],
+  [
+    'overload, and a problem on several nodes listed once with the longest duration',
+    [
+      { own: { warnings: ['room is short'], warningsForMs: [5_000] } },
+      { load: 1.5, own: { warnings: ['room is short'], warningsForMs: [9_000], overloadedForMs: 30_000 } },
+    ],
+    [
+      'warning h2, for 30.0 s: the node is overloaded; add a node, or check what is using the CPU on that node',
+      'warning h1, h2, for 9.0 s: room is short',
+    ],
+  ],
+  [
+    'one commit from npm, a package and a checkout is no mismatch',
+    ['0.1.0', '0.1.0+202612201405.2d37f33a', '0.1.0+2d37f33'].map((version) => ({ own: { version } })),
+    [],
+  ],
+  [
+    'a version mismatch is listed once, not once per node',
+    [
+      { own: { version: '2.0.0', warnings: ['h3 has version 1.0.0; this node has 2.0.0'] } },
+      { own: { version: '2.0.0', warnings: ['h3 has version 1.0.0; this node has 2.0.0'] } },
+      { own: { version: '1.0.0', warnings: ['h1, h2 have version 2.0.0; this node has 1.0.0'] } },
+    ],
+    [
+      'warning h3: running version 1.0.0, while most nodes run 2.0.0; bring all nodes to the same version, one node at a time',
+    ],
+  ],
+  [
+    'a version without status reports, one failed check, and an intentional TUN datapath',
+    [
+      {},
+      { own: { services: [{ ...SERVICE, answer: 'connection refused', isDoubted: true }] } },
+      { own: { datapathReason: 'datapath.workers is 2, which only it can; nothing needs to be done' } },
+      { own: null, silent: 'its version cannot be asked for this', version: '0.0.1' },
+    ],
+    [
+      'warning h4: running version 0.0.1, while most nodes run VERSION; bring all nodes to the same version, one node at a time',
+      'warning h2: tcp/80 failed its last health check: connection refused; check the backend server on that node; if the failures continue, its traffic goes to other nodes',
+    ],
+  ],
+  [
+    'a fallback to the TUN datapath, and services without a health check, which come last',
+    [
+      { own: { services: [{ ...SERVICE, checked: false }] } },
+      { own: { datapathReason: 'this kernel is too old', uptimeMs: 1_000 } },
+    ],
+    [
+      'warning h2, for 1.0 s: using the slower TUN datapath: this kernel is too old',
+      'warning h1: tcp/80 has no health check, so a hung server would keep receiving connections; add check: { type: tcp, halfOpen: true } to the service in the configuration, or check: { type: web } for a web server',
+    ],
+  ],
+  [
+    'a node that reaches no peer is reported as isolated',
+    [{}, { status: 'dead', statusForMs: 4_000 }, { status: 'dead', statusForMs: 5_000 }],
+    [
+      'bad h1, for 4.0 s: the node cannot reach any of its 2 peers and is probably isolated; check its network, and view the cluster from another node',
+    ],
+  ],
+  [
+    "an unreachable peer, explained by the sender's warning",
+    [
+      { own: { warnings: ['packets do not reach h2 from here (no answer): it gets nothing new'] } },
+      { eligible: false },
+    ],
+    ['warning h1: packets do not reach h2 from here (no answer): it gets nothing new'],
+  ],
+  [
+    'no answer',
+    [{}, { own: null }],
+    [
+      'warning h2: the node is alive but did not report its status: no response within 700 ms; run dpr status on that node',
+    ],
+  ],
+  [
+    'nodes that left, are starting or were reinstalled',
+    [{}, { status: 'left' }, { restarting: true }, { name: 'h1', status: 'dead' }],
+    [],
+  ],
+])('%s', (_name, hosts, said) => {
+  expect(problems(clusterOf(hosts)).map((one) => `${one.tone} ${problemText(one)}`)).toEqual(
+    said.map((text) => text.replace('VERSION', VERSION)),
+  )
+})
+
+test('a VIP without an owner comes first', () => {
+  const found = problems(clusterOf([{ status: 'suspect' }, {}], [NOBODY]))
+  expect(found.map(problemText)[0]).toBe(
+    '10.1.0.102, for 4.0 s: no node announces this VIP (h2 is dead); run dpr events --cluster to see why',
+  )
+  expect(found[0]).toMatchObject({ about: 'address', tone: 'bad' })
+})

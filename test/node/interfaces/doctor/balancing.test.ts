@@ -1,0 +1,76 @@
+/** The doctor's findings about the load source and the health check types. */
+import { expect, test } from 'vitest'
+import { parseConfig } from '../../../../node/base/config/config.ts'
+import {
+  evaluateAffinity,
+  evaluateHealthChecks,
+  evaluateLoadSource,
+  type MeterSupport,
+} from '../../../../node/interfaces/doctor/balancing.ts'
+
+const configOf = (more: string, services = '{ protocol: tcp, port: 80 }') =>
+  parseConfig(
+    `name: h1\nnodeAddress: 10.1.0.1\npublishedRanges: [10.1.0.96/28]\nservices: [${services}]\n${more}`,
+    'c.yaml',
+  )
+const REQUESTS = 'load: { source: requests }'
+
+test.each<[name: string, config: string, support: Partial<MeterSupport>, expected: RegExp]>([
+  [
+    'flows gets a suggestion',
+    '',
+    {},
+    /^ok flows: .* consider load.source: requests with load.countConnections: true\. .*policy.minLoad.*sessions/u,
+  ],
+  [
+    'the suggestion renames fullAt, whose meaning changes',
+    'load: { fullAt: 500 }',
+    {},
+    /rename load.fullAt to load.fullAtFlows/u,
+  ],
+  ['no suggestion without eBPF', '', { hasBpf: false }, /^ok flows $/u],
+  ['no suggestion with another policy', 'policy: { name: hash }', {}, /^ok flows $/u],
+  ['no suggestion with another source', 'load: { source: cpu }', {}, /^ok cpu $/u],
+  ['requests gets a suggestion', REQUESTS, {}, /^ok requests: connection pools .* load.countConnections: true/u],
+  ['the defaults need none', 'load: { source: requests, countConnections: true }', {}, /^ok requests $/u],
+  ['nor does a deliberate choice', 'load: { source: requests, countConnections: false }', {}, /^ok requests $/u],
+  ['requests without eBPF', REQUESTS, { hasBpf: false }, /^warning .*without eBPF/u],
+  ['requests without an egress hook', REQUESTS, { withoutEgress: ['eth1'] }, /^warning .*egress hook on eth1/u],
+])('load source: %s', (_name, config, support, expected) => {
+  const findings = evaluateLoadSource(configOf(config), { hasBpf: true, withoutEgress: [], ...support })
+  expect(findings.map(({ status, found, remedy = '' }) => `${status} ${found} ${remedy}`)).toEqual([
+    expect.stringMatching(expected),
+  ])
+})
+
+test('load source: requests with addressing nat', () => {
+  const [finding] = evaluateLoadSource(
+    { ...configOf(REQUESTS), addressing: 'nat' },
+    { hasBpf: false, withoutEgress: [] },
+  )
+  expect(finding).toMatchObject({ status: 'warning', found: expect.stringContaining('with addressing nat') })
+})
+
+test('check type web is suggested only for TCP web ports without an HTTP check', () => {
+  const services = [
+    '{ protocol: tcp, port: 80 }',
+    '{ protocol: tcp, port: 443, check: { type: tcp } }',
+    '{ protocol: tcp, port: 8080, check: { type: http } }',
+    '{ protocol: tcp, port: 8443, check: { type: web } }',
+    '{ protocol: udp, port: 443 }',
+    '{ protocol: tcp, port: 25 }',
+  ]
+  const findings = evaluateHealthChecks(configOf('', services.join(', ')))
+  expect(findings.map(({ status, found }) => `${status} ${found.split(':')[0]}`)).toEqual([
+    'ok tcp/80 has no check',
+    'ok tcp/443 has a tcp check',
+  ])
+})
+
+test.each([
+  ['', ', affinity: client', 1],
+  ['keepStickyClients: false', ', affinity: client', 0],
+  ['', '', 0],
+])('keepStickyClients is suggested only for affinity without the key: %j %j', (more, affinity, count) => {
+  expect(evaluateAffinity(configOf(more, `{ protocol: tcp, port: 21${affinity} }`))).toHaveLength(count)
+})
