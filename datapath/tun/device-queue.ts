@@ -6,7 +6,6 @@
 import { COUNTER, DROP, type SharedCounters } from '../counters.ts'
 import { SHEDDING_WINDOW_MS, type Shedding } from '../rules/shedding.ts'
 import { BATCH_FRAMES } from './packet-loop.ts'
-import { droppedByDevice } from '../../system/linux/links.ts'
 
 /** Interval for reading the drop counter while there is traffic but no overload. */
 const DEVICE_DROPS_MS = 1_000
@@ -22,8 +21,8 @@ export interface DeviceQueueOptions {
   /** Counters of all workers; this worker's are at `index`. Worker 0 counts the device's drops. */
   shared: readonly SharedCounters[]
   index: number
-  /** Reads the device's drop counter. Tests override it. */
-  dropped?: (device: string) => number
+  /** Reads the device's drop counter. */
+  dropped: (device: string) => number
 }
 
 export class DeviceQueue {
@@ -40,7 +39,7 @@ export class DeviceQueue {
 
   constructor(options: DeviceQueueOptions) {
     this.#options = options
-    this.#dropped = options.dropped ?? droppedByDevice
+    this.#dropped = options.dropped
   }
 
   /**

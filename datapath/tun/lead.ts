@@ -2,19 +2,17 @@
  * Per-host tasks that the first worker (the lead) performs in addition to its share of packets: ARP and NDP for the
  * VIPs, path probes to peers, and ICMP errors about tunnel packets.
  */
-import { randomBytes } from 'node:crypto'
 import type { ForwardingCore } from '../rules/core.ts'
 import { sharedCounters, type SharedCounters, COUNTER, DROP } from '../counters.ts'
 import type { DatapathLink } from '../datapath.ts'
 import { HostError } from '../../system/errors.ts'
-import { WgIngressDrops } from '../kernel/wg-ingress-drops.ts'
-import { boottimeMs } from '../../system/linux/libc.ts'
+import type { WgIngressDrops } from '../kernel/wg-ingress-drops.ts'
 import { PathProber, type OutgoingProbe } from '../paths/path-prober.ts'
 import { BY_IPIP, BY_MAC, BY_NAT, DIRECT, sharedPaths, type TestTarget } from '../paths/path-states.ts'
 import { sipKey, type SipKey } from '../../system/siphash.ts'
 import { type Snapshot, OUTER_HEADER_BYTES } from '../snapshot.ts'
-import { ProbeReplySocket, IcmpSocket, type WireguardSocket } from '../linux/raw-sockets.ts'
-import { ResponderLinks } from './responder-links.ts'
+import type { ProbeReplySocket, IcmpSocket, WireguardSocket } from '../linux/raw-sockets.ts'
+import { type ArpIo, ResponderLinks } from './responder-links.ts'
 import * as libc from '../../system/linux/libc.ts'
 import { VNET_HEADER_BYTES } from '../linux/vnet-header.ts'
 import { put16, put32 } from '../../system/ip/bytes.ts'
@@ -35,7 +33,19 @@ const PACKET_BYTES_MAX = 65_535
 const SOCKADDR_LL_BYTES = 20
 const SOCKADDR_IN_BYTES = 16
 
+/** What the lead needs from the host. The lead closes only the ARP sockets. */
+export interface LeadIo {
+  arp: ArpIo
+  icmp: Pick<IcmpSocket, 'fd' | 'receive'>
+  probeReplies: Pick<ProbeReplySocket, 'fd' | 'receive'>
+  /** Absent on a host without WireGuard. */
+  wgIngressDrops?: Pick<WgIngressDrops, 'follow' | 'grown'>
+  /** 32 random bits that identify this daemon's path probes. */
+  nonce: number
+}
+
 interface ProbeSenderOptions {
+  calls: libc.PacketCalls
   routing: Routing
   values: Float64Array
   /** Packet socket with PACKET_VNET_HDR. */
@@ -49,7 +59,7 @@ interface ProbeSenderOptions {
 }
 
 export interface LeadOptions extends Omit<ProbeSenderOptions, 'routing' | 'values'> {
-  nodeAddress: number
+  io: LeadIo
   setup: WorkerSetup
   core: ForwardingCore
   common: CommonMemory
@@ -66,19 +76,13 @@ export class Lead {
   readonly #probes: ProbeSender
   readonly #ownAddresses: ReadonlySet<number>
   readonly #links: ResponderLinks
-  readonly #icmp: IcmpSocket
-  readonly #answers: ProbeReplySocket
-  readonly #wgIngressDrops = new WgIngressDrops()
+  readonly #icmp: LeadIo['icmp']
+  readonly #answers: LeadIo['probeReplies']
+  readonly #wgIngressDrops: LeadIo['wgIngressDrops']
   #wasFresh = false
 
-  /**
-   * Opens the lead worker's sockets.
-   * @param keep called with each descriptor that stays open for the worker's lifetime. The caller must close these
-   * descriptors; `close` closes the others.
-   * @throws HostError E_NOT_ROOT or E_ENGINE
-   */
-  constructor({ setup, core, common, ownAddresses, ...sending }: LeadOptions, keep: (fd: number) => void) {
-    const { nodeAddress } = sending
+  /** Opens the ARP sockets. @throws HostError E_NOT_ROOT or E_ENGINE */
+  constructor({ io, setup, core, common, ownAddresses, ...sending }: LeadOptions, nowMs: number) {
     this.#core = core
     this.#ownAddresses = ownAddresses
     this.#shared = setup.shared.map(sharedCounters)
@@ -86,7 +90,7 @@ export class Lead {
     this.#prober = new PathProber({
       keys: setup.probeKeys.map(sipKey),
       routing: core.routing,
-      nonce: randomBytes(4).readUInt32LE(),
+      nonce: io.nonce,
       random: Math.random,
       values: this.#values,
       shared: sharedPaths(setup.paths),
@@ -95,13 +99,12 @@ export class Lead {
       tunnelMtu: common.tunnelMtu,
     })
     this.#probes = new ProbeSender({ ...sending, routing: core.routing, values: this.#values })
-    this.#icmp = new IcmpSocket(nodeAddress)
-    keep(this.#icmp.fd)
-    this.#answers = new ProbeReplySocket()
-    keep(this.#answers.fd)
-    this.#links = new ResponderLinks(setup.announce, this.#values, core.addresses)
+    this.#icmp = io.icmp
+    this.#answers = io.probeReplies
+    this.#wgIngressDrops = io.wgIngressDrops
+    this.#links = new ResponderLinks(setup.announce, this.#values, core.addresses, io.arp)
     try {
-      this.#links.set(setup.links, boottimeMs())
+      this.#links.set(setup.links, nowMs)
     } catch (error) {
       this.#links.close()
       throw error
@@ -128,7 +131,6 @@ export class Lead {
 
   close(): void {
     this.#links.close()
-    this.#wgIngressDrops.close()
   }
 
   /** Reads the lead's readable sockets. @param ready whether the descriptor at an index of `watched` is readable */
@@ -163,12 +165,12 @@ export class Lead {
   /** Applies the active snapshot. */
   update(snapshot: Snapshot, nowMs: number): void {
     this.#prober.update(snapshot, nowMs)
-    this.#wgIngressDrops.follow(snapshot.wireguard?.ifindex ?? 0)
+    this.#wgIngressDrops?.follow(snapshot.wireguard?.ifindex ?? 0)
   }
 
   /** Runs the periodic tasks. @returns whether `watched` has changed */
   tick(nowMs: number): boolean {
-    const dropped = this.#wgIngressDrops.grown()
+    const dropped = this.#wgIngressDrops?.grown() ?? 0
     this.#values[DROP['change-failed']]! += dropped
     this.#values[COUNTER.packetsBypassed]! += dropped
     const isChanged = this.#links.retry(nowMs)
@@ -200,13 +202,17 @@ export class Lead {
  */
 class ProbeSender {
   readonly #options: ProbeSenderOptions
-  readonly #memory = new libc.NativeMemory(HEADROOM_BYTES + PACKET_BYTES_MAX)
-  readonly #frames = new SendBatch(1, SOCKADDR_LL_BYTES)
-  readonly #packets = new SendBatch(1, SOCKADDR_IN_BYTES)
+  readonly #memory: libc.NativeMemory
+  readonly #frames: SendBatch
+  readonly #packets: SendBatch
   #outerId = 1
 
   constructor(options: ProbeSenderOptions) {
+    const { calls } = options
     this.#options = options
+    this.#memory = calls.allocate(HEADROOM_BYTES + PACKET_BYTES_MAX)
+    this.#frames = new SendBatch(1, SOCKADDR_LL_BYTES, calls)
+    this.#packets = new SendBatch(1, SOCKADDR_IN_BYTES, calls)
   }
 
   send({ member, way, packet, test }: OutgoingProbe): void {

@@ -69,23 +69,29 @@ export class PacketLoop {
   readonly #kernel: PacketLoopOptions['kernel']
   readonly #probed: PacketLoopOptions['probed']
 
-  readonly #memory = new libc.NativeMemory(BATCH_FRAMES * SLOT_BYTES)
-  readonly #slots = slotsOf(this.#memory, BATCH_FRAMES)
+  readonly #calls: libc.PacketCalls
+  readonly #memory: libc.NativeMemory
+  readonly #slots: Uint8Array[]
   readonly #early = new FragmentQueue()
   readonly #held = new HeldPackets()
-  readonly #releaseMemory = new libc.NativeMemory(RELEASE_SLOTS * SLOT_BYTES)
-  readonly #releaseSlots = slotsOf(this.#releaseMemory, RELEASE_SLOTS)
+  readonly #releaseMemory: libc.NativeMemory
+  readonly #releaseSlots: Uint8Array[]
   /** Number of replay slots whose frames may not have been sent yet. */
   #released = 0
   readonly #waited = { source: 0, destination: 0, id: 0, protocol: 0 }
 
-  constructor(options: PacketLoopOptions) {
+  constructor(options: PacketLoopOptions, calls = libc.PACKET_CALLS) {
+    this.#calls = calls
+    this.#memory = calls.allocate(BATCH_FRAMES * SLOT_BYTES)
+    this.#slots = slotsOf(this.#memory, BATCH_FRAMES)
+    this.#releaseMemory = calls.allocate(RELEASE_SLOTS * SLOT_BYTES)
+    this.#releaseSlots = slotsOf(this.#releaseMemory, RELEASE_SLOTS)
     this.#core = options.core
     this.#values = options.values
     this.#tapFd = options.tapFd
     this.#kernel = options.kernel
     this.#probed = options.probed
-    this.#transmit = new Transmitter({ ...options, framesMax: BATCH_FRAMES })
+    this.#transmit = new Transmitter({ ...options, framesMax: BATCH_FRAMES }, calls)
     this.#values[COUNTER.earlyFragmentsMax] = EARLY_PACKETS_MAX
     this.#values[COUNTER.heldPacketsMax] = this.#held.packetsMax
   }
@@ -98,7 +104,7 @@ export class PacketLoop {
     let frames = 0
     while (frames < BATCH_FRAMES) {
       const slotAddress = this.#memory.address + frames * SLOT_BYTES
-      const length = libc.read(this.#tapFd, slotAddress + VNET_AT, READ_BYTES_MAX)
+      const length = this.#calls.read(this.#tapFd, slotAddress + VNET_AT, READ_BYTES_MAX)
       // Process pending eBPF events before the packet, because the eBPF program may have just created this packet's
       // flow. Process them after the final, empty read too; otherwise the flush below could overwrite newer eBPF
       // decisions.

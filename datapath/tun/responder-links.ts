@@ -19,8 +19,19 @@ const RETRY_MS = 1_000
 /** Maximum frames read from one socket at a time, so that other sockets and client packets are not starved. */
 const FRAMES_MAX = 64
 
+type ResponderSocket = Pick<NeighbourSocket, 'fd' | 'receive' | 'send' | 'close'>
+
+/** What the ARP responders need from the host. */
+export interface ArpIo {
+  /** @throws HostError E_NOT_ROOT or E_ENGINE */
+  open(ifindex: number): ResponderSocket & Pick<ArpSocket, 'filterByAddress'>
+  gatewaysOf(name: string): number[]
+}
+
+export const LINUX_ARP: ArpIo = { open: (ifindex) => new ArpSocket(ifindex), gatewaysOf }
+
 interface Speaker {
-  socket: NeighbourSocket
+  socket: ResponderSocket
   responder: {
     receive(frame: Uint8Array, nowMs: number): ArpOutcome
     restart(nowMs: number): void
@@ -33,7 +44,7 @@ interface OpenLink {
   link: DatapathLink
   /** Addresses that the interface's socket filters currently accept. */
   heard?: { ipv4: ReadonlySet<number>; ipv6: ReadonlyMap<number, Uint8Array> }
-  arp: { socket: ArpSocket; responder: ArpResponder }
+  arp: { socket: ReturnType<ArpIo['open']>; responder: ArpResponder }
   nd?: { socket: NdSocket; responder: NdpResponder }
 }
 
@@ -43,6 +54,7 @@ export class ResponderLinks {
   readonly #schedule: AnnounceSchedule
   readonly #values: Float64Array
   readonly #known: Pick<Ipv6Addresses, 'write'>
+  readonly #io: ArpIo
   #open: OpenLink[] = []
   /** ARP and NDP handlers of all interfaces in `#open`. */
   #speakers: readonly Speaker[] = []
@@ -56,7 +68,8 @@ export class ResponderLinks {
   #idleUntilMs = -Infinity
 
   /** @param known maps an `ipv6Number` back to the full IPv6 address */
-  constructor(schedule: AnnounceSchedule, values: Float64Array, known: Pick<Ipv6Addresses, 'write'>) {
+  constructor(schedule: AnnounceSchedule, values: Float64Array, known: Pick<Ipv6Addresses, 'write'>, io = LINUX_ARP) {
+    this.#io = io
     this.#schedule = schedule
     this.#values = values
     this.#known = known
@@ -84,7 +97,8 @@ export class ResponderLinks {
     this.#retryMs = nowMs + RETRY_MS
     for (const link of links) {
       if (kept.some((old) => sameLink(old.link, link))) continue
-      const socket = new ArpSocket(link.ifindex)
+      const io = this.#io
+      const socket = io.open(link.ifindex)
       const { name, mac } = link
       const otherMacs = (): Uint8Array[] => this.#otherMacs(link)
       const responder = new ArpResponder(
@@ -96,7 +110,7 @@ export class ResponderLinks {
           },
           // Evaluated on each use, because after a link flap the gateway routes return later than the link.
           get gateways() {
-            return gatewaysOf(name)
+            return io.gatewaysOf(name)
           },
         },
         this.#schedule,

@@ -40,20 +40,22 @@ export class SendBatch {
   /** The `counts` argument of `add` for each queued message. */
   readonly #counts: Uint8Array
   #uncounted = 0
+  readonly #calls: libc.PacketCalls
   readonly #words: Uint32Array
   readonly #headersAddress: number
   readonly #iovecWord: number
   readonly #controlWord: number
 
   /** @param namesSources whether `from` is called before each `add` */
-  constructor(capacity: number, addressBytes: number, namesSources = false) {
+  constructor(capacity: number, addressBytes: number, calls = libc.PACKET_CALLS, namesSources = false) {
+    this.#calls = calls
     this.capacity = capacity
     this.addressBytes = addressBytes
     this.#counts = new Uint8Array(capacity)
     const iovecsAt = capacity * MMSGHDR_BYTES
     const controlsAt = iovecsAt + capacity * IOVECS * IOVEC_BYTES
     const addressesAt = controlsAt + (namesSources ? capacity * CONTROL_BYTES : 0)
-    const memory = new libc.NativeMemory(addressesAt + capacity * addressBytes)
+    const memory = calls.allocate(addressesAt + capacity * addressBytes)
     this.#words = new Uint32Array(memory.bytes.buffer, 0, addressesAt / 4)
     this.addresses = memory.bytes.subarray(addressesAt)
     this.#iovecWord = iovecsAt / 4
@@ -107,12 +109,17 @@ export class SendBatch {
     let sent = 0
     let refused = 0
     while (sent < this.count) {
-      const taken = libc.sendmmsg(fd, this.#headersAddress + sent * MMSGHDR_BYTES, this.count - sent, libc.MSG_DONTWAIT)
+      const taken = this.#calls.sendmmsg(
+        fd,
+        this.#headersAddress + sent * MMSGHDR_BYTES,
+        this.count - sent,
+        libc.MSG_DONTWAIT,
+      )
       if (taken > 0) {
         sent += taken
         continue
       }
-      const code = libc.errno()
+      const code = this.#calls.errno()
       if (code === libc.EINTR) continue
       if (this.#counts[sent] === 0) this.lost++
       else {

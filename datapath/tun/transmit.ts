@@ -115,6 +115,7 @@ export interface TransmitterOptions extends RawTransmitterOptions {
 }
 
 export class Transmitter {
+  readonly #calls: libc.PacketCalls
   readonly #core: ForwardingCore
   readonly #values: Float64Array
   readonly #mirror: TransmitterOptions['mirror']
@@ -131,7 +132,8 @@ export class Transmitter {
   readonly #frames: SendBatch
   readonly #raw: RawTransmitter
 
-  constructor(options: TransmitterOptions) {
+  constructor(options: TransmitterOptions, calls = libc.PACKET_CALLS) {
+    this.#calls = calls
     this.#core = options.core
     this.#values = options.values
     this.#mirror = options.mirror
@@ -145,8 +147,8 @@ export class Transmitter {
     this.#macOfInterface = options.macOfInterface
     this.#nodeAddress = options.nodeAddress
     this.#tunnelMtu = options.tunnelMtu
-    this.#frames = new SendBatch(options.framesMax, SOCKADDR_LL_BYTES)
-    this.#raw = new RawTransmitter(options, () => this.flush())
+    this.#frames = new SendBatch(options.framesMax, SOCKADDR_LL_BYTES, calls)
+    this.#raw = new RawTransmitter(options, calls, () => this.flush())
   }
 
   /**
@@ -167,7 +169,7 @@ export class Transmitter {
     const from = slotAddress + VNET_AT + stripped
     const bytes = vnet.VNET_HEADER_BYTES + frameBytes - stripped
     this.#mirror?.correct()
-    const isTaken = libc.write(this.#tapFd, from, bytes) === bytes
+    const isTaken = this.#calls.write(this.#tapFd, from, bytes) === bytes
     this.#values[isTaken ? COUNTER.packetsLocal : DROP['local-write-failed']]!++
   }
 
@@ -355,20 +357,29 @@ class RawTransmitter {
   readonly #nodeAddress: number
   readonly #flushAll: () => void
   readonly #tap: Pick<RawTransmitterOptions, 'tapFd' | 'tapMac'>
-  readonly #errorFrame = new libc.NativeMemory(IP_AT + IPV6_MTU_MIN)
-  readonly #cutMemory = new libc.NativeMemory(CUTS_MAX * CUT_BYTES)
-  readonly #cuts = this.#cutMemory.bytes
-  readonly #clear = new SendBatch(CUTS_MAX, SOCKADDR_IN_BYTES)
-  readonly #encrypted = new SendBatch(CUTS_MAX, SOCKADDR_IN_BYTES)
-  readonly #named = new SendBatch(NAMED_MAX, SOCKADDR_IN_BYTES, true)
-  readonly #ipv6 = new SendBatch(NAMED_MAX, SOCKADDR_IN6_BYTES)
+  readonly #calls: libc.PacketCalls
+  readonly #errorFrame: NativeMemory
+  readonly #cutMemory: NativeMemory
+  readonly #cuts: Uint8Array
+  readonly #clear: SendBatch
+  readonly #encrypted: SendBatch
+  readonly #named: SendBatch
+  readonly #ipv6: SendBatch
   #cutCount = 0
   #outerId: number
   readonly #icmpLimit: TokenBucket
 
   /** @param flushAll sends all queued packets, including these batches, and then calls `sent` */
-  constructor(options: RawTransmitterOptions, flushAll: () => void) {
+  constructor(options: RawTransmitterOptions, calls: libc.PacketCalls, flushAll: () => void) {
     const { core, values, nodeAddress, share, icmpPerSecond } = options
+    this.#calls = calls
+    this.#errorFrame = calls.allocate(IP_AT + IPV6_MTU_MIN)
+    this.#cutMemory = calls.allocate(CUTS_MAX * CUT_BYTES)
+    this.#cuts = this.#cutMemory.bytes
+    this.#clear = new SendBatch(CUTS_MAX, SOCKADDR_IN_BYTES, calls)
+    this.#encrypted = new SendBatch(CUTS_MAX, SOCKADDR_IN_BYTES, calls)
+    this.#named = new SendBatch(NAMED_MAX, SOCKADDR_IN_BYTES, calls, true)
+    this.#ipv6 = new SendBatch(NAMED_MAX, SOCKADDR_IN6_BYTES, calls)
     this.#core = core
     this.#values = values
     this.#nodeAddress = nodeAddress
@@ -555,7 +566,7 @@ class RawTransmitter {
     bytes.set(tapMac, FRAME_AT)
     bytes.set(tapMac, FRAME_AT + MAC_BYTES)
     put16(bytes, FRAME_AT + ETHERTYPE_AT, this.#core.packet.isIpv6 ? ETHERTYPE_IPV6 : ETHERTYPE_IPV4)
-    libc.write(tapFd, address + VNET_AT, IP_AT - VNET_AT + length)
+    this.#calls.write(tapFd, address + VNET_AT, IP_AT - VNET_AT + length)
   }
 
   /** Queues a RST or an ACK probe from a service address to a client. `ports` is in the flow table's format. */

@@ -29,6 +29,7 @@ import { WORKERS_MAX, workerOf, type QueueChoice } from '../kernel/queue.ts'
 import { SnapshotEncoder } from './snapshot-delta.ts'
 import { openTap, type Tap } from './tap.ts'
 import { WorkerLink } from './worker-link.ts'
+import { startThread } from './worker-thread.ts'
 import { commonBuffer, nextPlace, partitionFlows, partitionSockets, workerPlace, WorkerStates } from './workers.ts'
 import { TunFlowTransfer } from './flow-transfer.ts'
 import * as libc from '../../system/linux/libc.ts'
@@ -74,6 +75,15 @@ export interface WorkersStatus {
   reason?: string
 }
 
+/** What the datapath's main thread needs from the host. */
+export interface DatapathIo {
+  openTap: typeof openTap
+  /** Closes a queue of the TAP. The device disappears with its last queue. */
+  closeQueue(fd: number): void
+  startThread: typeof startThread
+}
+
+const LINUX: DatapathIo = { openTap, closeQueue: libc.close, startThread }
 const ENTRIES_MIN = 16
 /** Maximum flow entries per import message. Inserting them delays packets by about 1 ms. */
 const IMPORT_SLICE = 1_024
@@ -86,6 +96,7 @@ export class WorkerDatapath implements Datapath, FlowAccess {
     () => this.#choice,
   )
   readonly #options: WorkerDatapathOptions
+  readonly #io: DatapathIo
   readonly #wanted: number
   readonly #pathsBuffer = sharedPathsBuffer()
   readonly #paths = sharedPaths(this.#pathsBuffer)
@@ -100,7 +111,7 @@ export class WorkerDatapath implements Datapath, FlowAccess {
   #workers: readonly WorkerLink[] = []
   #ending: Promise<void> | undefined
 
-  constructor(options: WorkerDatapathOptions) {
+  constructor(options: WorkerDatapathOptions, io = LINUX) {
     const { links, workers = 1 } = options
     if (links.length === 0) throw new RangeError('the datapath needs at least one interface')
     checkLinks(links)
@@ -109,6 +120,7 @@ export class WorkerDatapath implements Datapath, FlowAccess {
     }
     this.kind = options.kernel === undefined ? 'tun' : 'bpf'
     this.#options = options
+    this.#io = io
     this.#wanted = workers
   }
 
@@ -130,20 +142,21 @@ export class WorkerDatapath implements Datapath, FlowAccess {
     this.#workers = tap.fds.map(
       (tapFd, index) =>
         new WorkerLink(
-          {
-            ...options,
-            probeKeys: options.probeKeys ?? [options.hashKey],
-            bypass: options.bypass,
-            meter: options.meter,
-            kernel: options.kernel,
-            index,
-            tapFd,
-            tapMac: tap.mac,
-            flowTableEntries: Math.max(ENTRIES_MIN, Math.floor(flowTableEntries / tap.fds.length)),
-            shared: counters,
-            common,
-            paths: this.#pathsBuffer,
-          },
+          () =>
+            this.#io.startThread({
+              ...options,
+              probeKeys: options.probeKeys ?? [options.hashKey],
+              bypass: options.bypass,
+              meter: options.meter,
+              kernel: options.kernel,
+              index,
+              tapFd,
+              tapMac: tap.mac,
+              flowTableEntries: Math.max(ENTRIES_MIN, Math.floor(flowTableEntries / tap.fds.length)),
+              shared: counters,
+              common,
+              paths: this.#pathsBuffer,
+            }),
           (error) => this.#failed(error),
           (...event) => this.transfer.emit(...event),
           (counts) => {
@@ -286,13 +299,13 @@ export class WorkerDatapath implements Datapath, FlowAccess {
     this.#reason = undefined
     this.#choice = { seed: randomBytes(4).readUInt32LE(), workers: this.#wanted }
     try {
-      return openTap(device, this.#choice, queueFrames)
+      return this.#io.openTap(device, this.#choice, queueFrames)
     } catch (error) {
       if (!isBpfError(error)) throw error
       this.#reason = error.message.split('\n', 1)[0]!
     }
     this.#choice = { seed: 0, workers: 1 }
-    return openTap(device, this.#choice, queueFrames)
+    return this.#io.openTap(device, this.#choice, queueFrames)
   }
 
   /** Shuts down all workers when one fails, because the failed worker's clients would otherwise be blackholed. */
@@ -304,7 +317,7 @@ export class WorkerDatapath implements Datapath, FlowAccess {
 
   async #end(): Promise<void> {
     await Promise.all(this.#workers.map((worker) => worker.close()))
-    for (const fd of this.#tap?.fds ?? []) libc.close(fd)
+    for (const fd of this.#tap?.fds ?? []) this.#io.closeQueue(fd)
     this.#workers = []
     this.#tap = undefined
   }

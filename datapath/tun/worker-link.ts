@@ -2,7 +2,7 @@
  * The messages between the main thread and the TUN workers, and `WorkerLink`, the main thread's handle for one worker.
  * It starts the thread, sends requests, matches responses and detects the thread's exit.
  */
-import { Worker } from 'node:worker_threads'
+import type { EventEmitter } from 'node:events'
 import { HostError, type HostErrorCode } from '../../system/errors.ts'
 import type { FlowTuple, FlowEntry } from '../flows/flow.ts'
 import type { FlowPage, FlowQuery } from '../flows/pages.ts'
@@ -19,7 +19,6 @@ import type {
   StaleFlows,
   MergeResult,
 } from '../flows/transfer.ts'
-import * as libc from '../../system/linux/libc.ts'
 import type { AnnounceSchedule } from '../paths/arp-responder.ts'
 import type { TestTarget } from '../paths/path-states.ts'
 import type { DatapathLink, HandshakeCounts } from '../datapath.ts'
@@ -58,8 +57,6 @@ export interface WorkerSetup {
   meter: number | undefined
   /** Maps of the eBPF datapath, or undefined if the worker handles every packet. The worker does not close them. */
   kernel: KernelMaps | undefined
-  /** eventfd that wakes the worker when a message is queued. */
-  wakeFd: number
 }
 
 export type ToWorker =
@@ -100,12 +97,15 @@ export type HandoffAnswer = MergeResult | Uint8Array<ArrayBuffer> | FlowSequence
 /** A worker that has not exited within this time is terminated. */
 const CLOSE_MS = 2_000
 const REQUEST_MS = 5_000
-/** The worker's entry file: .ts in a checkout and .js in a build. Type stripping does not rewrite URLs. */
-const WORKER_URL = new URL(import.meta.url.endsWith('.ts') ? './worker.ts' : './worker.js', import.meta.url)
 
-/** The 64-bit value 1, which is written to the eventfd. */
-const wakeValue = new libc.NativeMemory(8)
-wakeValue.view.setUint32(0, 1, true)
+/** A started packet thread. */
+export interface WorkerThread {
+  /** Emits `message`, `error` and `exit`, as a `Worker` does. */
+  readonly events: Pick<EventEmitter, 'on' | 'once'>
+  /** Queues a message and wakes the thread. */
+  post(message: ToWorker, transfer?: ArrayBuffer[]): void
+  terminate(): void
+}
 
 interface Pending {
   resolve(value: unknown): void
@@ -114,14 +114,13 @@ interface Pending {
 }
 
 export class WorkerLink {
-  readonly #setup: Omit<WorkerSetup, 'wakeFd'>
+  readonly #startThread: () => WorkerThread
   readonly #failed: (error: Error) => void
   readonly #onFlows: FlowsListener
   readonly #counted: (counts: readonly HandshakeCounts[]) => void
   readonly #pending = new Map<number, Pending>()
-  #worker: Worker | undefined
+  #worker: WorkerThread | undefined
   #exited: Promise<void> = Promise.resolve()
-  #wakeFd = -1
   #closing = false
   #requests = 0
 
@@ -131,37 +130,25 @@ export class WorkerLink {
    * @param counted called with the worker's handshake counts
    */
   constructor(
-    setup: Omit<WorkerSetup, 'wakeFd'>,
+    startThread: () => WorkerThread,
     failed: (error: Error) => void,
     onFlows: FlowsListener,
     counted: (counts: readonly HandshakeCounts[]) => void,
   ) {
     this.#counted = counted
-    this.#setup = setup
+    this.#startThread = startThread
     this.#failed = failed
     this.#onFlows = onFlows
   }
 
   /** Starts the worker. @throws HostError if the worker cannot open a resource; call `close` in that case too */
   async start(): Promise<void> {
-    this.#wakeFd = libc.eventfd(0, libc.O_NONBLOCK | libc.O_CLOEXEC)
-    if (this.#wakeFd < 0) {
-      throw new HostError(
-        'E_ENGINE',
-        `eventfd: ${libc.describeErrno(libc.errno())}`,
-        'Raise the open file limit (ulimit -n, LimitNOFILE).',
-      )
-    }
-    const { index } = this.#setup
-    const worker = new Worker(WORKER_URL, {
-      workerData: { ...this.#setup, wakeFd: this.#wakeFd } satisfies WorkerSetup,
-      name: index === 0 ? 'dpr-tun' : `dpr-tun-${index}`,
-    })
-    this.#worker = worker
+    this.#worker = this.#startThread()
+    const worker = this.#worker.events
     this.#exited = new Promise((resolve) => worker.once('exit', () => resolve()))
     await this.#started(worker)
     worker.on('message', (message: FromWorker) => this.#receive(message))
-    worker.on('error', (error) => this.#fail(error))
+    worker.on('error', (error: Error) => this.#fail(error))
     worker.on('exit', () => this.#fail(new Error('the TUN worker exited unexpectedly')))
   }
 
@@ -170,18 +157,16 @@ export class WorkerLink {
     this.#closing = true
     const worker = this.#worker
     this.#worker = undefined
-    if (worker !== undefined) this.#post(worker, { type: 'close' })
-    const force = setTimeout(() => void worker?.terminate(), CLOSE_MS)
+    worker?.post({ type: 'close' })
+    const force = setTimeout(() => worker?.terminate(), CLOSE_MS)
     await this.#exited
     clearTimeout(force)
-    if (this.#wakeFd >= 0) libc.close(this.#wakeFd)
-    this.#wakeFd = -1
     this.#rejectPending(new Error('the datapath was closed'))
   }
 
   /** Sends a message that has no response. Does nothing if the worker has exited. */
   send(message: ToWorker, transfer: ArrayBuffer[] = []): void {
-    if (this.#worker !== undefined) this.#post(this.#worker, message, transfer)
+    this.#worker?.post(message, transfer)
   }
 
   ask(build: (request: number) => ToWorker, transfer: ArrayBuffer[] = []): Promise<unknown> {
@@ -193,15 +178,15 @@ export class WorkerLink {
       }, REQUEST_MS)
       this.#pending.set(request, { resolve, reject, timer })
       if (this.#worker === undefined) this.#rejectPending(new Error('the datapath is not open'))
-      else this.#post(this.#worker, build(request), transfer)
+      else this.#worker.post(build(request), transfer)
     })
   }
 
-  async #started(worker: Worker): Promise<void> {
+  async #started(worker: WorkerThread['events']): Promise<void> {
     const message = await new Promise<FromWorker>((resolve, reject) => {
       worker.once('message', resolve)
       worker.once('error', reject)
-      worker.once('exit', (code) => reject(new Error(`the TUN worker exited during startup with code ${code}`)))
+      worker.once('exit', (code: number) => reject(new Error(`the TUN worker exited during startup with code ${code}`)))
     })
     if (message.type === 'refused') throw startupErrorOf(message)
   }
@@ -231,12 +216,6 @@ export class WorkerLink {
       pending.reject(error)
     }
     this.#pending.clear()
-  }
-
-  /** Sends a message and signals the eventfd, because a message alone does not wake the worker from poll(2). */
-  #post(worker: Worker, message: ToWorker, transfer: ArrayBuffer[] = []): void {
-    worker.postMessage(message, transfer)
-    libc.write(this.#wakeFd, wakeValue.address, 8)
   }
 }
 

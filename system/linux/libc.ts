@@ -197,6 +197,17 @@ export class NativeMemory {
   }
 }
 
+/** The calls of the packet path. Their address arguments point into buffers from `allocate`. */
+export interface PacketCalls {
+  readonly allocate: (size: number) => NativeMemory
+  readonly read: typeof read
+  readonly write: typeof write
+  readonly sendmmsg: typeof sendmmsg
+  readonly errno: typeof errno
+}
+
+export const PACKET_CALLS: PacketCalls = { allocate: (size) => new NativeMemory(size), read, write, sendmmsg, errno }
+
 const option = new NativeMemory(4)
 
 /** setsockopt(2) for an option of type int. @returns 0, or -1 with errno set */
