@@ -63,7 +63,7 @@ const DEVICE_MTU_MAX = 65_521
  * How long the kernel answers ARP for the VIPs after a daemon crash. If a supervisor restarts the daemon within this
  * time, no failover is needed.
  */
-const CRASH_SECONDS = 3
+export const CRASH_SECONDS = 3
 /** Retry interval after restarting the guard process has failed. */
 const GUARD_RETRY_MS = 1_000
 

@@ -54,7 +54,7 @@ export class LivePlacement {
    */
   redirected(member: number, client: number, ports: number, slot: number, isUdp: boolean): void {
     const view = this.#view
-    const hash = this.#hashOf(client, ports, slot)
+    const hash = meterHash(this.#words, client, ports, slot)
     const bucket = METER.buckets + (hash >>> (32 - METER_BUCKET_BITS)) * METER_BUCKET.bytes
     const way = this.#wayFor(bucket, hash)
     if (way < 0) return
@@ -103,16 +103,16 @@ export class LivePlacement {
     }
     return best
   }
+}
 
-  /**
-   * Same hash as `meter_hash` in ../kernel/programs/include/request-table.h, which reads the address and ports in
-   * network byte order.
-   */
-  #hashOf(client: number, ports: number, slot: number): number {
-    let hash = Math.imul(swap(client) ^ this.#words[METER.seed / 4]!, 0xcc9e2d51)
-    hash = Math.imul((hash ^ (hash >>> 15)) + swap(ports), 0x85ebca6b)
-    return Math.imul((hash ^ (hash >>> 13)) + slot, 0xc2b2ae35) | 1
-  }
+/**
+ * Same hash as `meter_hash` in ../kernel/programs/include/request-table.h, which reads the address and ports in
+ * network byte order.
+ */
+export function meterHash(words: Int32Array, client: number, ports: number, slot: number): number {
+  let hash = Math.imul(swap(client) ^ words[METER.seed / 4]!, 0xcc9e2d51)
+  hash = Math.imul((hash ^ (hash >>> 15)) + swap(ports), 0x85ebca6b)
+  return Math.imul((hash ^ (hash >>> 13)) + slot, 0xc2b2ae35) | 1
 }
 
 function swap(word: number): number {
