@@ -48,12 +48,12 @@ const SLOW_UNIT = [
   'test/compliance/libp2p-network.test.ts',
   'test/gossip/links/{key-rotation,loopback}.test.ts',
   // These load a cloud SDK, or start processes that load the whole program.
-  'test/node/features/ownership/dns/providers/cloudflare.test.ts',
+  'test/node/host/dns/cloudflare.test.ts',
   'test/cli/{bench,called-as,debugger,dpr,init,join,top/terminal}.test.ts',
   // These wait for real timers or child processes.
   'test/node/{host/process/exits,base/log-output}.test.ts',
   'test/datapath/host/guard.test.ts',
-  'test/node/features/ownership/floating-ips/providers/*.test.ts',
+  'test/node/host/floating-ips/*.test.ts',
   'test/patience.test.ts',
 ]
 /** Only test/run.ts moves the slow files to the project `slow-unit`, so `vitest --project unit FILE` finds every file. */

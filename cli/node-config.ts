@@ -4,6 +4,7 @@ import { KEYS, type ConfigFile } from '../node/base/config/keys.ts'
 import { withoutPlaceholder } from '../node/base/config/placeholder.ts'
 import { NodeError, errnoOf } from '../node/base/errors.ts'
 import { readClusterKeyFile } from '../node/features/members/cluster-keys.ts'
+import { linuxFiles } from '../node/host/linux/files.ts'
 import { guessIpv4Address, guessIpv6Address, guessName, guessNodeAddress, type HostNetwork } from './host-guesses.ts'
 
 /**
@@ -59,7 +60,7 @@ export function sameAnswers(
     return there === said ? [] : [`${path.join('.')} is ${there} instead of ${said}`]
   })
   if (differences.length > 0) throw refuse(`, and ${differences.join(', ')}`)
-  readClusterKeyFile(present.clusterKeyFile)
+  readClusterKeyFile(linuxFiles, present.clusterKeyFile)
   return present
 }
 

@@ -4,6 +4,7 @@
  * (lab, in virtual time). After startup the interfaces use only calls and callbacks, no promises, so that a simulator
  * can replay a run exactly.
  */
+import type { Endpoint } from './endpoint.ts'
 
 /**
  * A channel within a connection. `probe` frames must never queue behind `bulk` frames, and neither may queue behind RPC
@@ -74,6 +75,33 @@ export interface Network {
   ): void
   /** Aborts all connections like a killed process, and stops listening. */
   stop(): Promise<void>
+}
+
+export interface MemberNetworkOptions {
+  /** The node's permanent private key, from `generateIdentity`. */
+  privateKey: Uint8Array
+  /** Contents of the cluster key files. The first key is used for dialing. */
+  clusterKeys: readonly Uint8Array[]
+  listen: Endpoint
+  /** Additional IPv6 address to listen on, with the same port. */
+  listenIpv6: string | undefined
+  connectionsMax: number
+  handshakeMs: number
+  frameBytesMax: number
+}
+
+/** The network of a whole `Membership` (shell.ts), which also manages cluster keys and the allow-list. */
+export interface MemberNetwork extends Network {
+  /** Replaces the keys. Returns the connections that use a removed key, which the caller must close. */
+  setKeys(clusterKeys: readonly Uint8Array[]): PeerConnection[]
+  /** Number of open connections per key, in key order. */
+  connectionsByKey(): number[]
+  /** Disconnects and rejects all other peers. Undefined allows every peer that has the key. */
+  setAllowList(ids: readonly string[] | undefined): void
+  /** Remote addresses of the peer's latest connections, newest first. */
+  hostsOf(id: string): readonly string[]
+  /** Returns the authenticated id of the peer at this address; undefined if no handshake succeeds in time. */
+  identify(address: string, timeoutMs: number): Promise<string | undefined>
 }
 
 /** Monotonic time and timers: real ones in the daemon, virtual ones in the simulator. */

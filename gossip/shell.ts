@@ -1,4 +1,4 @@
-/** The `Membership` implementation used by the daemon: a Peer (peer.ts) with the real clock and the libp2p network. */
+/** The `Membership` implementation used by the daemon: a Peer (peer.ts) with timers and a network, usually libp2p. */
 import type { RpcCallback, RpcFailure, RpcOutcome } from './links/rpc.ts'
 import { isIpv4 } from './checks.ts'
 import { lanConfig, type GossipConfig } from './config.ts'
@@ -22,7 +22,7 @@ import type {
   ObservedAddress,
   SignedSetting,
 } from './types.ts'
-import { realClock } from './network.ts'
+import { realClock, type MemberNetworkOptions, type MemberNetwork } from './network.ts'
 import type { Topic } from './topic.ts'
 
 export interface MembershipOptions {
@@ -91,12 +91,14 @@ const SIGHT_MS = 2_000
  * Creates a membership. No sockets are opened until `start`. Throws GossipError for an invalid key, identity, seed or
  * record.
  */
-export async function createMembership(options: MembershipOptions): Promise<Shell> {
+export async function createMembership(
+  createNetwork: (options: MemberNetworkOptions) => Promise<MemberNetwork>,
+  options: MembershipOptions,
+): Promise<Shell> {
   const config = lanConfig(options.config)
-  const { privateKey } = parseIdentity(options.privateKey)
   const clusterKeys = options.clusterKeys ?? (options.clusterKey === undefined ? [] : [options.clusterKey])
-  const network = await Libp2pNetwork.create({
-    privateKey,
+  const network = await createNetwork({
+    privateKey: options.privateKey,
     clusterKeys,
     listen: options.listen,
     listenIpv6: options.listenIpv6,
@@ -107,10 +109,15 @@ export async function createMembership(options: MembershipOptions): Promise<Shel
   return new Shell(options, config, network)
 }
 
+/** Creates the network of a real node. Throws GossipError for an invalid key or identity. */
+export async function createLibp2pNetwork(options: MemberNetworkOptions): Promise<MemberNetwork> {
+  return Libp2pNetwork.create({ ...options, privateKey: parseIdentity(options.privateKey).privateKey })
+}
+
 class Shell implements Membership {
   readonly id: string
   readonly #config: GossipConfig
-  readonly #network: Libp2pNetwork
+  readonly #network: MemberNetwork
   readonly #peer: Peer
   readonly #now: () => number
   readonly #settingListeners = new Set<(setting: Setting) => void>()
@@ -118,7 +125,7 @@ class Shell implements Membership {
   #allowed: ReadonlySet<string> | undefined
   #running = false
 
-  constructor(options: MembershipOptions, config: GossipConfig, network: Libp2pNetwork) {
+  constructor(options: MembershipOptions, config: GossipConfig, network: MemberNetwork) {
     const clock = realClock(options.now)
     this.id = network.id
     this.#config = config

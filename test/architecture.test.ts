@@ -46,6 +46,8 @@ const FOLDERS: Readonly<Record<string, readonly string[]>> = {
   'lab/cloud': [],
   'lab/package': [],
   'lab/simulate': ['charts'],
+  'lab/invariants': [],
+  'lab/world': ['simulate', 'harness', 'invariants', 'cloud', 'bench'],
   'lab/load': ['server', 'simulate'],
   'lab/bench': ['charts', 'server', 'harness', 'simulate', 'load'],
 }
@@ -55,40 +57,41 @@ const NODE_LAYERS = ['base', 'host', 'state', 'routing', 'features', 'control', 
 
 /** The files of datapath/ that every folder of node/ may import: interfaces, and the values that pass through them. */
 const DATAPATH_CONTRACT = /^datapath\/(?:(?:datapath|snapshot|counters|host\/plan|paths\/path-states)\.ts$|flows\/)/u
-/** The other files that node/ may import, each with the folders that use it. Only `daemon` knows an implementation. */
+/** The other files that node/ may import, each with the folders that use it. */
 const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
-  'delivery/delivery': ['daemon', 'delivery'],
+  'delivery/delivery': ['delivery', 'host', 'linux'],
   'delivery/prober': ['delivery'],
   'delivery/routes': ['delivery'],
   'delivery/service-slots': ['control', 'requests', 'roles', 'routing'],
-  'delivery/translation-table': ['daemon'],
+  'delivery/translation-table': ['daemon', 'linux', 'wiring'],
   'host/dry-run': ['doctor'],
   'host/host-context': ['daemon', 'files'],
-  'host/host-setup': ['control', 'daemon'],
-  'host/interfaces': ['daemon', 'doctor', 'links'],
+  'host/host-setup': ['control', 'daemon', 'host', 'linux'],
+  'host/interfaces': ['daemon', 'doctor', 'host', 'links', 'linux'],
   'host/nft': ['state'],
   'host/wireguard': ['doctor', 'state', 'wireguard'],
-  'kernel/bypass': ['daemon'],
-  'kernel/arrival-prober': ['daemon'],
-  'kernel/fallback': ['control', 'daemon', 'doctor'],
-  'kernel/floating-filter': ['control', 'daemon', 'floating-ips'],
+  'kernel/arrival-prober': ['host', 'linux'],
+  'kernel/bypass': ['linux'],
+  'kernel/fallback': ['control', 'doctor', 'host', 'linux'],
+  'kernel/floating-filter': ['control', 'floating-ips', 'host', 'linux'],
+  'kernel/loader/classifier': ['host'],
   'kernel/loader/program-info': ['doctor'],
-  'kernel/programs': ['daemon', 'doctor'],
-  'kernel/state/kernel-channel': ['daemon'],
-  'kernel/udp-tunnels': ['control', 'daemon'],
+  'kernel/programs': ['doctor', 'host', 'linux'],
+  'kernel/state/kernel-channel': ['linux'],
+  'kernel/udp-tunnels': ['control', 'host', 'linux'],
   'linux/tc': ['doctor'],
-  'packet/affinity-hash': ['daemon'],
-  'paths/anycast-beacons': ['daemon', 'vips'],
-  'paths/client-prober': ['daemon'],
-  'paths/host-ping': ['daemon', 'resets'],
-  'paths/neighbours': ['api', 'daemon', 'resets', 'sync', 'vips'],
-  'paths/translated-servers': ['daemon'],
+  'packet/affinity-hash': ['wiring'],
+  'paths/anycast-beacons': ['host', 'linux', 'vips'],
+  'paths/client-prober': ['host', 'linux'],
+  'paths/host-ping': ['host', 'linux', 'resets'],
+  'paths/neighbours': ['api', 'host', 'linux', 'resets', 'sync', 'vips'],
+  'paths/translated-servers': ['linux'],
   'requests/layout.generated': ['requests'],
   'requests/live-choice': ['requests'],
-  'requests/service-counters': ['requests'],
   'requests/request-meter': ['requests'],
-  'tun/hairpin-device': ['checks'],
-  'tun/worker-datapath': ['daemon'],
+  'requests/service-counters': ['requests'],
+  'tun/hairpin-device': ['checks', 'host', 'linux'],
+  'tun/worker-datapath': ['host', 'linux'],
 }
 
 /** Packages that the light commands must not load. */
@@ -99,6 +102,8 @@ interface Import {
   to: string
   typeOnly: boolean
   dynamic: boolean
+  /** The imported values, if the import lists them. */
+  names?: string[] | undefined
 }
 
 function filesOf(directory: string): string[] {
@@ -110,8 +115,9 @@ function filesOf(directory: string): string[] {
 function importsOf(file: string): Import[] {
   const text = readFileSync(join(ROOT, file), 'utf8')
   const found: Import[] = []
-  for (const [, type, target] of text.matchAll(/^(?:import|export)\s+(type\s)?[^'"]*?from\s+'([^']+)'/gm)) {
-    found.push({ from: file, to: target!, typeOnly: type !== undefined, dynamic: false })
+  for (const [, type, clause, target] of text.matchAll(/^(?:import|export)\s+(type\s)?([^'"]*?)from\s+'([^']+)'/gm)) {
+    const names = clause!.replaceAll(/\btype \w+/g, '').match(/\w+/g) ?? undefined
+    found.push({ from: file, to: target!, typeOnly: type !== undefined, dynamic: false, names })
   }
   for (const [, target] of text.matchAll(/^import\s+'([^']+)'/gm)) {
     found.push({ from: file, to: target!, typeOnly: false, dynamic: false })
@@ -195,6 +201,88 @@ describe('files', () => {
     const imports = ROOMS.flatMap(filesOf).flatMap(importsOf)
     expect(imports.length).toBeGreaterThan(1_000)
     expect(circles(imports)).toEqual({})
+  })
+})
+
+/** Modules that do I/O. */
+const IO = [
+  /^node:(?!(?:path|util|crypto|zlib|v8|stream|stream\/consumers|timers\/promises)$)/u,
+  /^(?:fastify|koffi|multicast-dns|pino)$/u,
+  /^system\/(?:linux|files|sockets(?!\/local-sockets))\//u,
+  /^datapath\/(?:linux|kernel|tun|host(?!\/plan)|paths(?!\/path-states)|delivery(?!\/service-slots))\//u,
+  /^gossip\/(?:shell|links\/(?!cluster-key))/u,
+]
+/** Exports that do no I/O, although their module does. */
+const PURE_EXPORTS = new Set([
+  'ANYCAST_DEVICE',
+  'atSocket',
+  'BlockList',
+  'CONTROL_SOCKET',
+  'createMembership',
+  'DEVICE_ADDRESS',
+  'hostHeader',
+  'isCheckSocket',
+  'isIP',
+  'isIPv4',
+  'ok',
+  'PROBE_ORIGIN',
+  'problem',
+  'schemeOf',
+  'timedOut',
+  'UNANNOUNCED',
+  'UntrustedFile',
+  'warning',
+  'WIREGUARD_BYTES',
+])
+/** The daemon's code that does its own I/O. */
+const BYPASSES_HOST = [
+  // These run only if they are configured.
+  'node/features/kubernetes/',
+  'node/features/tunnels/wireguard/',
+  // Runs only on a host that offers `DatapathChoice.transparent`.
+  'node/features/tunnels/delivery/',
+  // These read files of the installed package.
+  'node/base/version.ts',
+  'node/interfaces/console/assets.ts',
+  // Supplies a default while the configuration is parsed.
+  'node/base/config/wireguard-device.ts',
+  // Lists the IPv6 addresses in the error for an IPv6 node IP that is not assigned.
+  'node/host/links/host-facts.ts',
+]
+
+/** The value imports of these files and, in turn, of the source files that they import. */
+function importsFrom(entries: readonly string[], isFollowed: (entry: Import) => boolean): Import[] {
+  const files = new Set(entries)
+  const found: Import[] = []
+  for (const file of files) {
+    const imports = importsOf(file).filter((entry) => !entry.typeOnly && isFollowed(entry))
+    found.push(...imports)
+    for (const { to } of imports) if (roomOf(to) !== undefined) files.add(to)
+  }
+  return found
+}
+
+describe('the Host', () => {
+  it("is the daemon's only access to I/O", () => {
+    const imports = importsFrom(
+      ['node/daemon/daemon.ts', 'node/daemon/early-start.ts'],
+      ({ from, names }) =>
+        roomOf(from) === 'node' &&
+        !BYPASSES_HOST.some((path) => from.startsWith(path)) &&
+        names?.every((name) => PURE_EXPORTS.has(name)) !== true,
+    )
+    const files = [...new Set(imports.map(({ from }) => from))]
+    expect(files.length).toBeGreaterThan(150)
+    const wrong = imports.filter(({ to }) => IO.some((pattern) => pattern.test(to)))
+    expect(wrong.map(({ from, to }) => `${from} imports ${to}`)).toEqual([])
+    const globals = /(?<![.\w])(?:process\.(?:on|once|env|pid|exit|kill|hrtime|\w+Usage|std\w+)\b|fetch\()/u
+    expect(files.filter((file) => globals.test(readFileSync(join(ROOT, file), 'utf8')))).toEqual([])
+  })
+
+  it('loads neither the gossip transport nor the servers for the early start', () => {
+    const imports = importsFrom(['node/daemon/early-start.ts', 'node/host/linux/early-host.ts'], () => true)
+    expect(imports.length).toBeGreaterThan(100)
+    expect(imports.filter(({ to }) => /^(?:@?libp2p|fastify|prom-client|multicast-dns|@aws-sdk)/u.test(to))).toEqual([])
   })
 })
 

@@ -14,6 +14,7 @@ import { problemsOf } from '../../node/base/errors.ts'
 import { coveringBlocks, formatIpBlock, isIn, parseIp, parseIpBlock } from '../../node/base/config/ip.ts'
 import { hostAddress, isPlaceholder } from '../../node/base/config/placeholder.ts'
 import { writeFileAtomic } from '../../node/host/files/atomic-file.ts'
+import { linuxFiles } from '../../node/host/linux/files.ts'
 import { PLACEHOLDER_RANGES, renderConfig } from '../config-template.ts'
 import { floatingIpHostKeys, floatingIpNotes, ownNetwork, wantedFloatingIps } from '../floating-ip-setup.ts'
 import { guessPrivateAddress, readHostNetwork, remoteSeeds, startCommand } from '../host-guesses.ts'
@@ -114,9 +115,9 @@ export default class Init extends Command {
 /** Generates the cluster key if it is missing, or validates the existing one. Returns whether the key is new. */
 function ensureKey(dir: string, keyFile: string): boolean {
   const isNew = !existsSync(keyFile)
-  if (!isNew) readClusterKeyFile(keyFile)
+  if (!isNew) readClusterKeyFile(linuxFiles, keyFile)
   makeDirectory(dir, 0o755)
-  if (isNew) createClusterKeyFile(keyFile)
+  if (isNew) createClusterKeyFile(linuxFiles, keyFile)
   return isNew
 }
 

@@ -10,6 +10,7 @@ import { existsSync, rmSync } from 'node:fs'
 import { dirname, join, resolve } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Args, Command, Flags } from '@oclif/core'
+import { linuxFiles } from '../../node/host/linux/files.ts'
 import { CONTROL_SOCKET, controlGet } from '../../node/interfaces/api/control-client.ts'
 import { configFileOf, parseConfig, type FlagValues } from '../../node/base/config/config.ts'
 import type { ConfigFile } from '../../node/base/config/keys.ts'
@@ -131,7 +132,7 @@ export default class Join extends Command {
     const remedy = 'edit the file, or run dpr node remove and then dpr join again'
     const config = sameAnswers(configFile, answers, wanted, { env: process.env, remedy })
     const keyFiles = [config.clusterKeyFile, ...config.gossip.otherClusterKeyFiles]
-    if (!keyFiles.some((file) => secret.equals(readClusterKeyFile(file).secret))) {
+    if (!keyFiles.some((file) => secret.equals(readClusterKeyFile(linuxFiles, file).secret))) {
       const why = 'this node belongs to another cluster, or the key was rotated after the token was created'
       throw new NodeError('E_JOIN_OTHER_CLUSTER', `${configFile} uses another key than the token: ${why}`, {
         remedy: LEAVE,
@@ -150,7 +151,7 @@ export default class Join extends Command {
   ): Promise<Files> {
     const keyFile = wanted.clusterKeyFile
     const hasKey = existsSync(keyFile)
-    if (hasKey && !secret.equals(readClusterKeyFile(keyFile).secret)) {
+    if (hasKey && !secret.equals(readClusterKeyFile(linuxFiles, keyFile).secret)) {
       throw new NodeError('E_JOIN_OTHER_CLUSTER', `${keyFile} has another key than the token`, {
         remedy: 'nothing was changed; if that key is no longer needed, move the file away and run dpr join again',
       })

@@ -1,6 +1,7 @@
 /** `dpr token`: prints the token with which `dpr join` adds a node to this node's cluster. */
 import { join } from 'node:path'
 import { Command } from '@oclif/core'
+import { linuxFiles } from '../../node/host/linux/files.ts'
 import { CONTROL_SOCKET, controlGet } from '../../node/interfaces/api/control-client.ts'
 import { loadConfig } from '../../node/base/config/config.ts'
 import { isPrivateIpv4 } from '../../node/base/config/ipv4.ts'
@@ -34,7 +35,7 @@ export default class Token extends Command {
         remedy: 'see docs/kubernetes.md',
       })
     }
-    const { secret, fingerprints } = readClusterKeys(config)
+    const { secret, fingerprints } = readClusterKeys(linuxFiles, config)
     const socket = flags.socket ?? join(config.runtimeDirectory, CONTROL_SOCKET)
     const { answerUnlessGone } = await import('../../node/daemon/stopped-host.ts')
     const status = await answerUnlessGone(() => controlGet<StatusJson>(socket, '/v1/status'))

@@ -16,12 +16,11 @@
 import type { Datapath } from '../../datapath/datapath.ts'
 import type { ServiceSlots } from '../../datapath/delivery/service-slots.ts'
 import type { FlowAccess } from '../../datapath/flows/access.ts'
-import { boottimeMs } from '../../system/linux/libc.ts'
-import { readIpv6Routes } from '../../system/linux/routes.ts'
 import type { SocketSource } from '../../system/sockets/socket-reader.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
 import type { Membership } from '../../gossip/types.ts'
 import { EndpointVerifier } from '../features/ownership/vips/endpoint-verifier.ts'
+import type { HostRoutes } from '../host/interfaces.ts'
 import type { ServiceStore } from '../state/services/store.ts'
 import type { RestartLeases } from '../state/restart-leases.ts'
 import { parseIpBlock, type IpBlock } from '../base/config/ip.ts'
@@ -43,7 +42,7 @@ import type { WireguardMesh } from '../features/tunnels/wireguard/mesh.ts'
 import { DeadHosts, type HostProber } from '../features/flows/resets/dead-hosts.ts'
 import type { HostAttachment, LeftoverAddresses } from '../host/links/host-facts.ts'
 import type { MemberIndexFile } from '../state/member-index.ts'
-import { ownLinks, RouterWatch, type OwnLinks } from '../host/links/own-links.ts'
+import { ownLinks, RouterWatch, type OwnLinks, readRouters } from '../host/links/own-links.ts'
 import type { RoundFacts, ClusterState } from '../state/cluster-state.ts'
 import { ClusterStateBuilder } from '../state/cluster-state-builder.ts'
 import { SnapshotPublisher, type SnapshotPublisherOptions } from '../routing/snapshot-publisher.ts'
@@ -107,17 +106,16 @@ export interface ControlPlaneOptions {
   /** WireGuard mesh of this node; undefined if encryption is off. */
   mesh?: Pick<WireguardMesh, 'wgIngress' | 'publicKeyBefore' | 'snapshot'> | undefined
   /** Probes whether the hosts of peers are up. */
-  asker: HostProber
+  asker: Pick<HostProber, 'neighbours' | 'ping'>
   /**
    * Lists this host's sockets. When a redirected handshake fails, the entry node asks whether this host answered it.
    */
   sockets?: Pick<SocketSource, 'list'>
   /** Records events: VIP owner changes, flows held or reset after a node failure, and ejections. */
   emit?: (event: RecordedEvent, level: 'info' | 'warn') => void
-  /** Whether IPv6 clients are reachable through these interfaces or through a default route. */
-  routesIpv6?: (interfaces: readonly number[]) => boolean
-  /** Defaults to CLOCK_BOOTTIME, which the datapath's lease requires. */
-  nowMs?: () => number
+  routes: HostRoutes
+  /** CLOCK_BOOTTIME, which the datapath's lease requires. */
+  nowMs: () => number
 }
 
 export class ControlPlane {
@@ -130,7 +128,8 @@ export class ControlPlane {
   readonly #leases: RestartLeases
   readonly #maker: ClusterStateBuilder
   readonly #endpointVerifier: EndpointVerifier
-  readonly #routers = new RouterWatch()
+  readonly #routes: HostRoutes
+  readonly #routers: RouterWatch
   readonly #ranges: readonly IpBlock[]
   /** End of the startup period in which previously known peers may not have been rediscovered yet, ms. */
   readonly #awaitedUntilMs: number
@@ -169,7 +168,7 @@ export class ControlPlane {
 
   constructor(options: ControlPlaneOptions) {
     const { config, attachments, membership, datapath, load, leases, emit = () => undefined } = options
-    this.#nowMs = options.nowMs ?? boottimeMs
+    this.#nowMs = options.nowMs
     const startedMs = this.#nowMs()
     this.#awaitedUntilMs = startedMs + awaitsMembersMs(config)
     this.#membership = membership
@@ -178,15 +177,19 @@ export class ControlPlane {
     this.#leases = leases
     this.#mesh = options.mesh
     this.#services = options.services
-    const { drained = false, mesh, routesIpv6 = (interfaces) => readIpv6Routes(interfaces).toClients } = options
+    const { drained = false, mesh, routes, nowMs } = options
+    this.#routes = routes
+    this.#routers = new RouterWatch((links) => readRouters(routes, links))
+    const routesIpv6 = (interfaces: readonly number[]): boolean => routes.ipv6(interfaces).toClients
     const changed = (): void => this.requestRound()
     const own = { services: options.services.current.table, drained, wireguardKey: mesh?.publicKeyBefore }
     this.record = new RecordPublisher({ ...options, ...own, routesIpv6, changed })
     this.#wanted = attachments
-    this.#links = ownLinks(attachments)
+    this.#links = ownLinks(this.#routes, attachments)
     this.#ranges = config.publishedRanges.map((text) => parseIpBlock(text)!)
     this.#endpointVerifier = new EndpointVerifier(membership.ask.bind(membership))
-    this.hosts = new DeadHosts(options.asker, config.resetAfterMs, (event) => emit(event, 'warn'))
+    const prober = { ...options.asker, gatewaysOf: routes.gatewaysOf, nowMs }
+    this.hosts = new DeadHosts(prober, config.resetAfterMs, (event) => emit(event, 'warn'))
     this.#maker = new ClusterStateBuilder({
       startedMs,
       slowStartMs: config.policy.slowStartMs,
@@ -432,7 +435,7 @@ export class ControlPlane {
     routes: readonly string[] = [],
   ): void {
     // A link that is down stays in the member record, because it may be up again before peers would receive the update.
-    if (attachments !== this.record.attachments) this.#links = ownLinks(attachments)
+    if (attachments !== this.record.attachments) this.#links = ownLinks(this.#routes, attachments)
     this.record.serve(addresses, attachments, routes)
     this.record.followRoutes()
     if (this.#guessesUntilMs === Infinity) this.#guessesUntilMs = this.#nowMs() + GUESSES_MS

@@ -6,16 +6,13 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { HostSetup } from '../../datapath/host/host-setup.ts'
-import { createKernelArpFallback } from '../../datapath/host/interfaces.ts'
+import type { KernelArpFallback } from '../../datapath/host/interfaces.ts'
 import type { HostPlan } from '../../datapath/host/plan.ts'
-import { createFallbackDecap } from '../../datapath/kernel/fallback.ts'
-import { UdpTunnels } from '../../datapath/kernel/udp-tunnels.ts'
-import { createCommands } from '../../system/linux/command.ts'
-import { boottimeMs } from '../../system/linux/libc.ts'
 import type { Membership } from '../../gossip/types.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
+import type { Host } from '../host/host.ts'
 import { exportAll, saveDatapath, type SavedDatapath } from './datapath-file.ts'
-import { readBootId, type HostAttachment, type LeftoverAddresses } from '../host/links/host-facts.ts'
+import type { HostAttachment, LeftoverAddresses } from '../host/links/host-facts.ts'
 import { HostFollower } from '../control/host-follower.ts'
 import { restoredAddress } from '../state/host-plan.ts'
 import { isAnnouncedElsewhere } from '../state/successors.ts'
@@ -36,7 +33,8 @@ const ANSWERS_POLL_MS = 100
 export interface BringUpOptions {
   parts: DaemonParts
   attachments: readonly HostAttachment[]
-  host: HostSetup
+  host: Pick<Host, 'clock' | 'bootId' | 'files' | 'forwarding'>
+  setup: HostSetup
   membership: Membership
   reloader: Pick<Reloader, 'config' | 'services'>
   left: LeftoverAddresses
@@ -53,7 +51,8 @@ export interface BringUpOptions {
 
 export class BringUp {
   readonly #options: BringUpOptions
-  readonly #placeholder = createKernelArpFallback(createCommands())
+  readonly #placeholder: KernelArpFallback
+  readonly #nowMs: () => number
   #isServing = false
   /** Snapshot, host plan and MAC addresses to save for the next daemon during a restart. */
   #savedState: Omit<SavedDatapath, 'flows'> | undefined
@@ -61,6 +60,8 @@ export class BringUp {
 
   constructor(options: BringUpOptions) {
     this.#options = options
+    this.#placeholder = options.host.forwarding.arpFallback()
+    this.#nowMs = options.host.clock.boottimeMs
   }
 
   get steering(): 'on' | 'open' {
@@ -82,25 +83,25 @@ export class BringUp {
   }
 
   async #prepare(): Promise<HostPlan> {
-    const { parts, attachments, host, isEarly, undo } = this.#options
+    const { parts, attachments, setup, isEarly, undo } = this.#options
     const { control, mesh } = parts
     undo.add(
       'host',
-      () => host.undo(),
+      () => setup.undo(),
       () => undefined,
     )
-    if (!isEarly) await host.repair({ starting: true })
-    await host.ownDevices(mesh?.devices ?? [])
+    if (!isEarly) await setup.repair({ starting: true })
+    await setup.ownDevices(mesh?.devices ?? [])
     undo.add('encryption', async () => await mesh?.stop())
     await mesh?.open(smallestMtu(attachments))
     // Use the latest plan, which includes the devices that were just created.
     const { plan } = control.latest()
-    await host.prepare(plan)
+    await setup.prepare(plan)
     return plan
   }
 
   async #openDatapath(): Promise<void> {
-    const { parts, host, isEarly, undo, log, clients, asked, datapathFailed } = this.#options
+    const { parts, setup, isEarly, undo, log, clients, asked, datapathFailed } = this.#options
     const { datapath, control } = parts
     if (isEarly) this.#steering = 'on'
     else await datapath.open()
@@ -109,7 +110,7 @@ export class BringUp {
     // Remove the steering filters before the TUN device. A filter that redirects to a deleted device drops all packets.
     const closeDatapath = async (options: { holdResets: boolean; holdSeconds?: number }) => {
       parts.delivery?.releaseDevice()
-      await host.open(options)
+      await setup.open(options)
       this.#steering = 'open'
       await datapath.close()
     }
@@ -138,11 +139,11 @@ export class BringUp {
     )
     if (!isEarly) datapath.onFailure(datapathFailed)
     asked.throwIfAborted()
-    await host.deviceReady()
+    await setup.deviceReady()
   }
 
   async #steer(plan: HostPlan): Promise<void> {
-    const { parts, host, membership, log, asked } = this.#options
+    const { parts, setup, membership, log, asked } = this.#options
     const { datapath, control, deliveryWatch, handoff, mesh } = parts
     deliveryWatch?.configure(plan.vips)
     control.runRound()
@@ -155,25 +156,26 @@ export class BringUp {
       await mesh.addPeers(membership.members())
       control.record.setWireguardKey(mesh.publicKey)
     }
-    await host.steer(plan)
+    await setup.steer(plan)
     this.#steering = 'on'
     await handoff.recover(scope, true)
     await deliveryWatch?.begin(datapath, control.clusterState.self.index, plan.vips)
   }
 
   #follow(plan: HostPlan): HostFollower {
-    const { parts, attachments, host, membership, reloader, undo, warnings, log } = this.#options
+    const { parts, attachments, setup, membership, reloader, undo, warnings, log } = this.#options
     const { datapath, control, mesh } = parts
     const { tunnels, nodeAddress: own, gossip } = reloader.config
-    const udp = tunnels === 'udp' ? new UdpTunnels({ own, port: gossip.port }) : undefined
+    const { forwarding } = this.#options.host
+    const udp = tunnels === 'udp' ? forwarding.udpTunnels({ own, port: gossip.port }) : undefined
     const restored = restoredAddress(reloader.config)
-    const decap = createFallbackDecap(
+    const decap = forwarding.fallbackDecap(
       restored === undefined ? undefined : { published: restored, services: reloader.services.current.table.all },
       parts.delivery !== undefined,
     )
     const encrypts = mesh !== undefined
     const follower = new HostFollower({
-      host,
+      host: setup,
       datapath,
       control,
       membership,
@@ -230,9 +232,9 @@ export class BringUp {
         datapath,
         aliases: [...aliasNumbersByNodeIp(reloader.config).values()],
         leave: () => control.record.leave(),
-        renewLease: () => control.published.renew(boottimeMs()),
+        renewLease: () => control.published.renew(this.#nowMs()),
         sleep,
-        nowMs: boottimeMs,
+        nowMs: this.#nowMs,
       })
       if (ended > 0) log.info({ event: 'clients-told', ended }, 'reset the remaining redirected connections')
     } catch (error) {
@@ -249,7 +251,7 @@ export class BringUp {
     if (!this.#isServing) return
     const { control, datapath } = parts
     const { restartLeaseMs } = reloader.config.exits
-    datapath.renewLease(boottimeMs() + restartLeaseMs)
+    datapath.renewLease(this.#nowMs() + restartLeaseMs)
     const links = control.clusterState.wanted
     const { snapshot } = control.published
     const macs = links.map(({ ifindex, mac }) => `${ifindex} ${mac}`)
@@ -270,13 +272,16 @@ export class BringUp {
 
   /** Saves the TUN datapath's flows for the next daemon. The eBPF datapath's flows persist in the kernel. */
   async #saveFlows(datapath: DaemonParts['datapath']): Promise<void> {
-    const { reloader, log } = this.#options
+    const { host, reloader, log } = this.#options
     if (this.#savedState === undefined || datapath.kind !== 'tun') return
     const { runtimeDirectory, exits } = reloader.config
-    const nowMs = boottimeMs()
+    const nowMs = this.#nowMs()
     try {
       const flows = await exportAll(datapath, nowMs)
-      saveDatapath(runtimeDirectory, readBootId(), nowMs + exits.restartLeaseMs, { ...this.#savedState, flows })
+      saveDatapath(host.files, runtimeDirectory, host.bootId, nowMs + exits.restartLeaseMs, {
+        ...this.#savedState,
+        flows,
+      })
     } catch (error) {
       log.info(
         { event: 'restarting', error },

@@ -3,8 +3,9 @@
  * balancing.
  */
 import type { ConsoleAddressJson } from '../base/schema/cluster-api.ts'
-import type { Routes } from '../interfaces/api/control-server.ts'
 import type { Config } from '../base/config/keys.ts'
+import type { Files } from '../host/files.ts'
+import type { Routes, HostServers } from '../host/servers.ts'
 import { loadOrCreateProxySecret, loadOrCreateToken, type Keep, type ProxySecret } from '../interfaces/console/token.ts'
 import { NodeError } from '../base/errors.ts'
 import { Saver } from '../host/files/saver.ts'
@@ -14,6 +15,8 @@ import type { Warnings } from '../base/warnings.ts'
 import type { UndoList } from './undo-list.ts'
 
 export interface ConsoleParts {
+  files: Files
+  createListener: HostServers['console']
   routes: Routes
   watch: ClusterWatch
   warnings: Warnings
@@ -50,7 +53,7 @@ export class DaemonConsole {
     }
   }
 
-  async start({ routes, watch, warnings, undo }: ConsoleParts): Promise<void> {
+  async start({ files, createListener, routes, watch, warnings, undo }: ConsoleParts): Promise<void> {
     const { name, console: config, stateDirectory } = this.#config
     const { listen, auth, control } = config
     if (listen === undefined) return
@@ -61,8 +64,8 @@ export class DaemonConsole {
         warnings,
       }
       const keep: Keep = (write) => void new Saver({ write, ...saverOptions }).save()
-      if (auth === 'token') this.#token = loadOrCreateToken(stateDirectory, keep)
-      else if (control) this.#proxy = loadOrCreateProxySecret(stateDirectory, keep)
+      if (auth === 'token') this.#token = loadOrCreateToken(files, stateDirectory, keep)
+      else if (control) this.#proxy = loadOrCreateProxySecret(files, stateDirectory, keep)
       const onProxy = (isProven: boolean): void => {
         if (isProven) warnings.clear('console-proxy')
         else if (this.#proxy !== undefined) warnings.raise('console-proxy', unprovenText(this.#proxy))
@@ -71,7 +74,7 @@ export class DaemonConsole {
       // Load the server code only if the console is enabled.
       const { createConsoleServer } = await import('../interfaces/console/console-server.ts')
       const about = { name, version: VERSION }
-      const server = createConsoleServer({
+      const server = createConsoleServer(createListener, {
         config: { ...config, listen },
         token: this.#token,
         proxySecret: this.#proxy?.secret,

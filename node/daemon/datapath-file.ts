@@ -3,15 +3,14 @@
  * forwarding before it has joined the cluster (early-start.ts). The file is in the runtime directory, is read only
  * once, and is valid only for the current boot. If it is unusable, the daemon does a cold start.
  */
-import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { deserialize, serialize } from 'node:v8'
 import type { FlowAccess } from '../../datapath/flows/access.ts'
 import type { HandoffFlows } from '../../datapath/flows/transfer.ts'
 import type { HostPlan } from '../../datapath/host/plan.ts'
-import { readStored, UntrustedFile } from '../../system/files/stored-file.ts'
+import { UntrustedFile } from '../../system/files/stored-file.ts'
 import type { Snapshot } from '../../datapath/snapshot.ts'
-import { writeFileAtomic } from '../host/files/atomic-file.ts'
+import type { Files } from '../host/files.ts'
 
 const FILE = 'datapath.bin'
 /** File format version. Increment it on every incompatible change. */
@@ -51,32 +50,43 @@ export async function exportAll(datapath: Pick<FlowAccess, 'exportFlows'>, nowMs
   return pages
 }
 
-export function saveDatapath(directory: string, bootId: string, untilMs: number, left: SavedDatapath): void {
+export function saveDatapath(
+  files: Files,
+  directory: string,
+  bootId: string,
+  untilMs: number,
+  left: SavedDatapath,
+): void {
   const path = join(directory, FILE)
   const stored: Stored = { ...left, format: FORMAT, bootId, untilMs }
-  writeFileAtomic(path, serialize(stored), { mode: 0o600 })
+  files.write(path, serialize(stored), { mode: 0o600 })
 }
 
 /** Removes the file. Called when all host changes are reverted. */
-export function forgetDatapath(directory: string): void {
-  rmSync(join(directory, FILE), { force: true })
+export function forgetDatapath(files: Files, directory: string): void {
+  files.remove(join(directory, FILE))
 }
 
 /**
  * Reads and deletes the file, so that a file that crashes the daemon is not used twice.
  * @returns undefined if the file is missing, invalid or expired
  */
-export function takeDatapath(directory: string, bootId: string, nowMs: number): SavedDatapath | undefined {
+export function takeDatapath(
+  files: Files,
+  directory: string,
+  bootId: string,
+  nowMs: number,
+): SavedDatapath | undefined {
   const path = join(directory, FILE)
   let isTrusted = true
   try {
-    const stored = deserialize(readStored(path, BYTES_MAX)) as Stored
+    const stored = deserialize(files.read(path, BYTES_MAX)) as Stored
     const isOurs = stored.format === FORMAT && stored.bootId === bootId
     return isOurs && nowMs < stored.untilMs ? stored : undefined
   } catch (error) {
     isTrusted = !(error instanceof UntrustedFile)
     return undefined
   } finally {
-    if (isTrusted) rmSync(path, { force: true })
+    if (isTrusted) files.remove(path)
   }
 }

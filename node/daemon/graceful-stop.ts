@@ -9,27 +9,21 @@
  *
  * A restart only waits for peers to learn of the restart.
  */
-import { execFile } from 'node:child_process'
-import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { promisify } from 'node:util'
 import { z } from 'zod'
-import { TranslationTable } from '../../datapath/delivery/translation-table.ts'
-import { RESETS_PER_SECOND } from '../../datapath/flows/limits.ts'
 import type { HostLog } from '../../datapath/host/host-context.ts'
-import { SockDiag } from '../../system/sockets/sock-diag.ts'
 import { ipNumber } from '../../system/ip/ip-text.ts'
 import { SocketScope } from '../../system/sockets/local-sockets.ts'
 import { eachPort } from '../base/config/ports.ts'
+import type { Files } from '../host/files.ts'
+import type { EndedSockets } from '../host/sockets.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
-import { replaceFileAtomic } from '../host/files/atomic-file.ts'
 import { readJsonFile } from '../host/files/json-file.ts'
 import { Saver } from '../host/files/saver.ts'
 import type { PeerJson } from '../base/schema/control-api.ts'
 import type { DrainJson } from '../base/schema/drain-api.ts'
 import { PROBE_INTERVAL_MS } from '../base/constants.ts'
-import { readBootId } from '../host/links/host-facts.ts'
 import { parseIp } from '../base/config/ip.ts'
 import { HANDOVER_MAX_MS } from '../features/ownership/vips/vip-transfer.ts'
 import type { Logger } from '../base/log.ts'
@@ -47,8 +41,6 @@ const FILE = 'served.json'
 const JOURNAL = 'host.json'
 /** Maximum file size: several times the space that 1,024 VIPs need. */
 const BYTES_MAX = 524_288
-/** Timeout for `systemctl`. */
-const MANAGER_MS = 1_000
 
 export interface DrainWait {
   drain: Pick<Drain, 'beginStop' | 'left' | 'returning' | 'untaken' | 'isForwardingAnycast' | 'countAtStop' | 'endStop'>
@@ -207,23 +199,16 @@ const servedSchema = z.object({
 })
 const journalSchema = z.object({ bootId: z.string(), addresses: z.array(z.string()) })
 
-/**
- * Result of resetting connections. `ended` is the number that were reset. `left` is the number that were not, because
- * they had already closed or the kernel lacks support.
- */
-interface Ended {
-  ended: number
-  left: number
-}
-
 export interface ClientResetsOptions {
+  files: Files
+  bootId: string
   runtimeDirectory: string
   log: HostLog
   /** The daemon's warning list; absent when called without a daemon. */
   warnings?: Warnings
   /** Resets the connections in a scope. */
-  end?: (scope: SocketScope) => Promise<Ended>
-  isHostEnding?: () => Promise<boolean>
+  end: (scope: SocketScope) => Promise<EndedSockets>
+  isHostEnding: () => Promise<boolean>
 }
 
 /**
@@ -236,27 +221,25 @@ export interface ClientResetsOptions {
  * `dpr node stop` does the same after the daemon has died, using state saved in the runtime directory.
  */
 export class ClientResets {
+  readonly #files: Files
+  readonly #bootId: string
   readonly #directory: string
   readonly #log: HostLog
-  readonly #end: (scope: SocketScope) => Promise<Ended>
+  readonly #end: (scope: SocketScope) => Promise<EndedSockets>
   readonly #isHostEnding: () => Promise<boolean>
   readonly #saver: Saver
   #text = ''
 
-  constructor({
-    runtimeDirectory,
-    log,
-    warnings,
-    end = endSockets,
-    isHostEnding = isHostShuttingDown,
-  }: ClientResetsOptions) {
+  constructor({ files, bootId, runtimeDirectory, log, warnings, end, isHostEnding }: ClientResetsOptions) {
     this.#saver = new Saver({
-      write: () => replaceFileAtomic(join(runtimeDirectory, FILE), this.#text, 0o600),
+      write: () => files.replace(join(runtimeDirectory, FILE), this.#text, 0o600),
       about: 'served-file',
       harm: 'the list of served ports is not saved, so a later stop may not reset client connections',
       log,
       warnings,
     })
+    this.#files = files
+    this.#bootId = bootId
     this.#directory = runtimeDirectory
     this.#log = log
     this.#end = end
@@ -304,7 +287,7 @@ export class ClientResets {
   /** Deletes the saved state once the node no longer serves anything. */
   async forget(): Promise<void> {
     await this.#saver.stop({ once: false })
-    rmSync(join(this.#directory, FILE), { force: true })
+    this.#files.remove(join(this.#directory, FILE))
   }
 
   /**
@@ -314,7 +297,7 @@ export class ClientResets {
   async #scope(): Promise<SocketScope | undefined> {
     const served = this.#read(FILE, servedSchema)
     const journal = this.#read(JOURNAL, journalSchema)
-    if (served === undefined || journal?.bootId !== readBootId()) return undefined
+    if (served === undefined || journal?.bootId !== this.#bootId) return undefined
     const ours = [...new Set([...journal.addresses, ...served.anycast])]
     const shared = ours.filter((address) => served.shared.includes(address))
     const ending = shared.length < ours.length && (await this.#isHostEnding()) ? ours : shared
@@ -323,38 +306,8 @@ export class ClientResets {
   }
 
   #read<T>(name: string, schema: z.ZodType<T>): T | undefined {
-    return readJsonFile(join(this.#directory, name), BYTES_MAX, schema).value
+    return readJsonFile(this.#files, join(this.#directory, name), BYTES_MAX, schema).value
   }
-}
-
-/** Resets the connections in a scope, or only the selected ones. See `SockDiag.end`. */
-export async function endSockets(
-  scope: SocketScope,
-  isSelected?: (client: number, ports: number) => boolean,
-): Promise<Ended> {
-  const diag = new SockDiag()
-  const translations = TranslationTable.attached()
-  try {
-    return await diag.end(scope.with(translations), RESETS_PER_SECOND, isSelected)
-  } finally {
-    translations?.close()
-    diag.close()
-  }
-}
-
-/** Whether systemd is shutting down the host, in which case no later daemon can resume connections. */
-export async function isHostShuttingDown(ask = systemctl): Promise<boolean> {
-  if ((await ask('is-system-running')).trim() === 'stopping') return true
-  // Also look for a pending shutdown job, because systemd reports `starting` until the boot has finished, even during a
-  // shutdown.
-  return (await ask('list-jobs', '--no-legend', 'shutdown.target')).includes(' start ')
-}
-
-async function systemctl(...args: string[]): Promise<string> {
-  // Ignore the exit status: `is-system-running` fails in every state except `running`.
-  const asked = promisify(execFile)('systemctl', args, { timeout: MANAGER_MS })
-  const { stdout } = await asked.catch((error: unknown) => error as { stdout?: string })
-  return stdout ?? ''
 }
 
 /** Returns the data that is needed to stop this node later if its daemon is no longer running. */

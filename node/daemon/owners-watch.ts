@@ -1,21 +1,23 @@
 /** Raises a warning while other users can modify the daemon's files (see files/owners.ts). */
 import type { HostLog } from '../../datapath/host/host-context.ts'
 import type { Config } from '../base/config/keys.ts'
-import { checkOwnership } from '../host/files/owners.ts'
+import type { StateDirectories } from '../host/files.ts'
 import type { Warnings } from '../base/warnings.ts'
 
 export class OwnersWatch {
+  readonly #directories: StateDirectories
   readonly #warnings: Warnings
   readonly #log: Pick<HostLog, 'warn'>
   #activeWarnings: ReadonlySet<string> = new Set()
 
-  constructor(warnings: Warnings, log: Pick<HostLog, 'warn'>) {
+  constructor(directories: StateDirectories, warnings: Warnings, log: Pick<HostLog, 'warn'>) {
+    this.#directories = directories
     this.#warnings = warnings
     this.#log = log
   }
 
   check(config: Config): void {
-    const texts = new Set(checkOwnership(config).map(({ found, remedy }) => `${found}; ${remedy}`))
+    const texts = new Set(this.#directories.checkOwnership(config).map(({ found, remedy }) => `${found}; ${remedy}`))
     for (const text of texts) {
       if (this.#warnings.raise(text, text)) this.#log.warn({ event: 'owners' }, text)
     }

@@ -7,6 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import type { Membership, ObservedAddress } from '../../gossip/types.ts'
 import { isPrivateIpv4, isPublicIpv4 } from '../base/config/ipv4.ts'
 import type { EventLog } from '../base/event-log.ts'
+import type { Files } from '../host/files.ts'
 import { Saver } from '../host/files/saver.ts'
 import type { Logger } from '../base/log.ts'
 import {
@@ -30,6 +31,7 @@ const PAUSE_MS = 1_000
 const SETTLED_MS = 120_000
 
 export interface PublicIpWatchOptions {
+  files: Files
   membership: Pick<Membership, 'id' | 'members' | 'ask' | 'identify'>
   /** The seeds, with host names resolved. */
   seeds: () => readonly string[]
@@ -51,9 +53,9 @@ export class PublicIpWatch {
 
   constructor(options: PublicIpWatchOptions) {
     this.#options = options
-    const { reloader, log, warnings } = options
+    const { files, reloader, log, warnings } = options
     this.#saver = new Saver({
-      write: () => keepReach(reloader.config, reachOf(reloader.config)),
+      write: () => keepReach(files, reloader.config, reachOf(reloader.config)),
       about: 'reached-at-file',
       harm: 'the learned public IP is not saved, so the next start must query the peers again',
       log,

@@ -5,8 +5,6 @@
  * needs a restart is reported and keeps its old value. A reloadable key also keeps its old value if its new value
  * depends on a key that needs a restart.
  */
-import { boottimeMs } from '../../system/linux/libc.ts'
-import type { WorkerDatapath } from '../../datapath/tun/worker-datapath.ts'
 import type { ServiceSource } from '../features/kubernetes/daemon-interface.ts'
 import { reachOf, withReach } from '../features/members/reached-at.ts'
 import { readClusterKeys, type ClusterKeys } from '../features/members/cluster-keys.ts'
@@ -17,6 +15,9 @@ import type { FailoverRunner } from '../features/ownership/vips/failover-runner.
 import { Memo } from '../base/memo.ts'
 import type { ReloadJson } from '../base/schema/control-api.ts'
 import type { ControlPlane } from '../control/control-plane.ts'
+import type { Files } from '../host/files.ts'
+import type { HostDatapath } from '../host/forwarding.ts'
+import type { Host } from '../host/host.ts'
 import { ServiceStore } from '../state/services/store.ts'
 import { serviceTableOf } from '../state/services/table.ts'
 import { isAnnouncedElsewhere, isPublishedElsewhere } from '../state/successors.ts'
@@ -38,7 +39,7 @@ export interface ReloaderParts {
   cluster: Pick<Cluster, 'adopt'> & { policy: Pick<Cluster['policy'], 'isSet'> }
   control: Pick<ControlPlane, 'adopt'> & { readonly clusterState: Pick<ClusterState, 'addresses' | 'members'> }
   drain: Pick<Drain, 'live'>
-  datapath: Pick<WorkerDatapath, 'setProbeKeys'>
+  datapath: Pick<HostDatapath, 'setProbeKeys'>
   health: Pick<HealthWatch, 'update'>
   log: Logger
   note: (event: RecordedEvent) => void
@@ -50,6 +51,7 @@ export interface ReloaderParts {
 export class Reloader {
   /** The services in force, including those that are being withdrawn. */
   readonly services: ServiceStore
+  readonly #host: Pick<Host, 'clock' | 'files'>
   readonly #read: () => ConfigFile
   readonly #log: Logger
   readonly #withdrawals = new Withdrawals()
@@ -66,10 +68,11 @@ export class Reloader {
   #isFinishing = false
 
   /** @param read rereads the configuration */
-  constructor(config: ConfigFile, read: () => ConfigFile, log: Logger) {
+  constructor(host: Pick<Host, 'clock' | 'files'>, config: ConfigFile, read: () => ConfigFile, log: Logger) {
     this.#config = config
     this.#effective = this.#withdrawals.over(config)
     this.services = new ServiceStore(serviceTableOf(config).all)
+    this.#host = host
     this.#read = read
     this.#log = log
   }
@@ -142,13 +145,13 @@ export class Reloader {
       keys,
       changed: reloaded,
       needRestart,
-    } = reread(this.#config, () => {
+    } = reread(this.#host.files, this.#config, () => {
       const next = this.#read()
       isReachConfigured = next.reachedAt !== undefined
       return withReach(next, this.#reachedAt) ?? next
     })
     const withdrawals = this.#withdrawals.copy()
-    withdrawals.note(this.#config, config, boottimeMs())
+    withdrawals.note(this.#config, config, this.#host.clock.boottimeMs())
     this.#adopt(parts, config, withdrawals)
     parts.cluster.adopt(config, keys)
     parts.datapath.setProbeKeys(keys.probeKeys)
@@ -197,7 +200,7 @@ export class Reloader {
         !this.#withdrawals.finish(
           live,
           (address) => isPublishedElsewhere(parts.control.clusterState, address),
-          boottimeMs(),
+          this.#host.clock.boottimeMs(),
         )
       )
         return
@@ -276,9 +279,9 @@ type Tree = Readonly<Record<string, unknown>>
  * @param read reads the new configuration
  * @throws NodeError if the configuration or a key file is invalid
  */
-export function reread(current: ConfigFile, read: () => ConfigFile): Reloaded {
+export function reread(files: Files, current: ConfigFile, read: () => ConfigFile): Reloaded {
   const next = read()
-  const keys = readClusterKeys(next)
+  const keys = readClusterKeys(files, next)
   const waiting = new Set<string>()
   for (;;) {
     const merged = mergedOf(current, next, waiting)

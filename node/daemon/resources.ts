@@ -5,10 +5,9 @@
  *
  *     every second: read usage ─▶ shortage? ─▶ warning ──30 s without a shortage──▶ warning cleared
  */
-import { readdirSync, readFileSync, statfsSync, statSync } from 'node:fs'
-import { errnoOf } from '../base/errors.ts'
 import type { EventLog } from '../base/event-log.ts'
 import type { Warnings } from '../base/warnings.ts'
+import type { HostResources } from '../host/process.ts'
 
 /**
  * Fraction of the file descriptor limit that triggers a warning. The remainder is headroom for new gossip connections
@@ -23,48 +22,11 @@ export const FREE_BYTES_MIN = 1_048_576
 /** Time without a shortage before the warning clears, so that a flapping shortage is reported once. */
 export const CLEAR_AFTER_MS = 30_000
 
-export interface ResourceReading {
-  /** Open file descriptors and their limit. `none` if all are in use; undefined if unknown. */
-  descriptors: { open: number; max: number } | 'none' | undefined
-  /** Free space on each readable file system. `files` is the number of free inodes; undefined if unlimited. */
-  free: readonly { path: string; bytes: number; files: number | undefined }[]
-}
-
-/**
- * Reads the current resource usage. Never throws. The reads are synchronous, because the thread pool would cost
- * several times as much as the system calls.
- * @param directories the directories that the daemon writes to
- */
-export function readResources(directories: readonly string[]): ResourceReading {
-  return { descriptors: readDescriptors(), free: directories.map(freeIn).filter((found) => found !== undefined) }
-}
-
-function freeIn(path: string): ResourceReading['free'][number] | undefined {
-  try {
-    const { bavail, bsize, files, ffree } = statfsSync(path)
-    return { path, bytes: bavail * bsize, files: files > 0 ? ffree : undefined }
-  } catch {
-    return undefined
-  }
-}
-
-/** Reads the number of open descriptors and the limit, which prlimit can change at run time. */
-function readDescriptors(): ResourceReading['descriptors'] {
-  try {
-    const max = /^Max open files\s+(\d+)/mu.exec(readFileSync('/proc/self/limits', 'utf8'))?.[1]
-    // Since Linux 6.2, the size of the directory is the number of descriptors. Before, it is 0.
-    const open = statSync('/proc/self/fd').size || readdirSync('/proc/self/fd').length
-    return max === undefined ? undefined : { open, max: Number(max) }
-  } catch (error) {
-    return ['EMFILE', 'ENFILE'].includes(errnoOf(error) ?? '') ? 'none' : undefined
-  }
-}
-
 export class ResourceWatch {
   readonly #directories: readonly string[]
   readonly #warnings: Warnings
   readonly #eventLog: Pick<EventLog, 'record'>
-  readonly #read: typeof readResources
+  readonly #read: HostResources['read']
   /** Resources that are low, and when each was last seen to be low. */
   readonly #shortMs = new Map<string, number>()
 
@@ -72,7 +34,7 @@ export class ResourceWatch {
     directories: readonly string[],
     warnings: Warnings,
     eventLog: Pick<EventLog, 'record'>,
-    read = readResources,
+    read: HostResources['read'],
   ) {
     this.#directories = [...new Set(directories)]
     this.#warnings = warnings

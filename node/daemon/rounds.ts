@@ -5,8 +5,8 @@
  */
 import type { Datapath } from '../../datapath/datapath.ts'
 import { HostError } from '../../system/errors.ts'
-import { boottimeMs } from '../../system/linux/libc.ts'
 import type { Member } from '../../gossip/types.ts'
+import type { Host } from '../host/host.ts'
 import type { AttachmentFollower } from '../host/links/attachment-follower.ts'
 import type { Cluster } from '../features/members/cluster.ts'
 import type { Forgetting } from '../features/members/forgetting.ts'
@@ -25,7 +25,7 @@ import type { ServiceDrain } from '../features/maintenance/drain/service-drain.t
 import type { ServiceGates } from '../features/ownership/roles/service-gates.ts'
 import type { RoleWatch } from '../features/ownership/roles/role-watch.ts'
 import type { DnsUpdates } from '../features/ownership/dns/dns-updates.ts'
-import { RELEASE_EVERY_MS, releaseMemory, ReleaseSchedule } from '../host/process/memory.ts'
+import { RELEASE_EVERY_MS, ReleaseSchedule } from '../host/process/memory.ts'
 import type { ResourceWatch } from './resources.ts'
 import type { Warnings } from '../base/warnings.ts'
 import type { WireguardMesh } from '../features/tunnels/wireguard/mesh.ts'
@@ -35,7 +35,7 @@ import { GroupWatch } from '../features/ownership/vips/neighbour-groups.ts'
 import { watchLoad, type OwnLoad } from '../features/health/load/own-load.ts'
 import type { FailoverRunner } from '../features/ownership/vips/failover-runner.ts'
 import { LOAD_SAMPLE_MS } from '../base/constants.ts'
-import type { FloatingIpParts } from './floating-ips.ts'
+import type { FloatingIpParts } from './wiring/floating-ips.ts'
 import type { Reloader } from './reload.ts'
 import { MemberDirectory } from '../state/member-directory.ts'
 import type { ClusterState } from '../state/cluster-state.ts'
@@ -45,6 +45,7 @@ import { PathLog, pathsJson } from '../interfaces/status/path-report.ts'
 const HOUSEKEEPING_MS = 1_000
 
 export interface RoundsParts {
+  host: Pick<Host, 'clock' | 'resources'>
   datapath: Pick<Datapath, 'state'>
   control: ControlPlane
   load: OwnLoad
@@ -94,9 +95,10 @@ export class Rounds {
     })
     this.#stopListening = parts.cluster.membership.onEvent(() => void (this.#soon ??= setImmediate(onChange)))
     this.every(HOUSEKEEPING_MS, this.#housekeeping(parts))
+    const { resources } = parts.host
     const releases = new ReleaseSchedule()
     this.every(RELEASE_EVERY_MS, () => {
-      if (releases.isDue(process.memoryUsage.rss())) void releaseMemory()
+      if (releases.isDue(resources.residentBytes())) void resources.releaseMemory()
     })
   }
 
@@ -121,6 +123,7 @@ export class Rounds {
   }
 
   #housekeeping({
+    host,
     datapath,
     control,
     load,
@@ -134,6 +137,7 @@ export class Rounds {
     eventLog,
     log,
   }: RoundsParts): () => void {
+    const { boottimeMs } = host.clock
     const watch = new DatapathWatch()
     const groups = new GroupWatch(warnings, eventLog)
     const conflicts = new ConflictWatch(warnings, eventLog)
@@ -187,7 +191,7 @@ function fastLoop(parts: RoundsParts, follow: () => void): () => void {
   const { control, failover, cluster, metrics, health, gates, interfaces, deliveryWatch } = parts
   let dueMs = Infinity
   return () => {
-    const nowMs = boottimeMs()
+    const nowMs = parts.host.clock.boottimeMs()
     metrics.observeLate((nowMs - dueMs) / 1_000)
     dueMs = nowMs + LOAD_SAMPLE_MS
     const attachments = interfaces.poll(nowMs)

@@ -1,13 +1,13 @@
 /** Starts the daemon's servers: the control socket and, if configured, the TCP metrics endpoint and the console. */
 import { randomInt } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { Programs } from '../../datapath/kernel/programs.ts'
-import { boottimeMs } from '../../system/linux/libc.ts'
+import type { DatapathChoice } from '../host/forwarding.ts'
+import type { Host } from '../host/host.ts'
+import type { Routes } from '../host/servers.ts'
 import { CONTROL_SOCKET } from '../interfaces/api/control-client.ts'
-import { createControlServer, type Routes } from '../interfaces/api/control-server.ts'
 import { EventQueries } from '../interfaces/api/event-queries.ts'
 import { FlowQueries } from '../interfaces/api/flow-queries.ts'
-import { createMetricsServer, Metrics, processFigures } from '../interfaces/api/metrics.ts'
+import { Metrics } from '../interfaces/api/metrics.ts'
 import { queryRoutes, actionRoutes } from '../interfaces/api/routes.ts'
 import type { StatusJson } from '../base/schema/control-api.ts'
 import { banRoutes } from '../interfaces/api/ban-routes.ts'
@@ -29,13 +29,13 @@ import { VERSION } from '../base/version.ts'
 import { WarningTimes } from '../base/warning-times.ts'
 import type { Warnings } from '../base/warnings.ts'
 import { DaemonConsole } from './console.ts'
-import type { DatapathChoice } from './datapath-choice.ts'
 import type { ExitRequests } from '../host/process/exits.ts'
 import type { DaemonParts } from './parts.ts'
 import type { Reloader } from './reload.ts'
 import type { UndoList } from './undo-list.ts'
 
 export interface ServerSources {
+  host: Host
   parts: DaemonParts
   reloader: Reloader
   cluster: Cluster
@@ -57,6 +57,7 @@ interface Sources extends ServerSources {
 export async function startServers(given: ServerSources): Promise<Metrics> {
   const sources = { ...given, warned: new WarningTimes() }
   const { reloader, undo } = sources
+  const { files, servers } = sources.host
   const metrics = makeMetrics(sources)
   const socketPath = `${reloader.config.runtimeDirectory}/${CONTROL_SOCKET}`
   const { clusterQuery, watch } = clusterQueryOf(sources)
@@ -68,16 +69,16 @@ export async function startServers(given: ServerSources): Promise<Metrics> {
     ...banRoutes(sources.parts.bans),
   }
   const console = new DaemonConsole(reloader.config)
-  const server = createControlServer(socketPath, { ...routes, ...console.routes })
+  const server = servers.control(socketPath, { ...routes, ...console.routes })
   await server.start()
   undo.add('control server', () => server.stop())
   const { listen } = reloader.config.metrics
   if (listen !== undefined) {
-    const scraped = createMetricsServer(listen, metrics)
+    const scraped = servers.metrics(listen, metrics)
     await scraped.start()
     undo.add('metrics server', () => scraped.stop())
   }
-  await console.start({ routes, watch, warnings: sources.warnings, undo })
+  await console.start({ files, createListener: servers.console, routes, watch, warnings: sources.warnings, undo })
   return metrics
 }
 
@@ -102,23 +103,33 @@ function statusOf(sources: Sources): StatusJson {
   const status = untimedStatus(sources)
   const isFull = isNodeOverloaded(status)
   const timed = isFull ? [OVERLOADED, ...status.warnings] : status.warnings
-  const forMs = sources.warned.note(timed, boottimeMs())
+  const forMs = sources.warned.note(timed, sources.host.clock.boottimeMs())
   const overloadedForMs = isFull ? forMs.shift()! : null
   return { ...status, warningsForMs: forMs, overloadedForMs }
 }
 
-function untimedStatus({ reloader, cluster, choice, warnings, steering, parts, startedMs }: ServerSources): StatusJson {
-  const { classifier, reason } = choice
+function untimedStatus({
+  host,
+  reloader,
+  cluster,
+  choice,
+  warnings,
+  steering,
+  parts,
+  startedMs,
+}: ServerSources): StatusJson {
+  const { programs, reason } = choice
   const { datapath, control, drain, deploys, health, failover, names, roles, mesh } = parts
   return statusJson(
     control.now(),
     control.published,
     {
       steering: steering(),
+      pid: host.process.pid,
       datapath: datapath.kind,
       datapathReason: reason ?? null,
-      hook: classifier instanceof Programs ? classifier.hook : null,
-      bypass: classifier.status(),
+      hook: programs?.hook ?? null,
+      bypass: choice.status(),
       workers: datapath.workers(),
       encryption: mesh?.status() ?? null,
       ...cluster.status(),
@@ -141,9 +152,10 @@ function untimedStatus({ reloader, cluster, choice, warnings, steering, parts, s
   )
 }
 
-function flowQueries({ parts, steering }: ServerSources): FlowQueries {
+function flowQueries({ host, parts, steering }: ServerSources): FlowQueries {
   const { datapath, control } = parts
   return new FlowQueries({
+    nowMs: host.clock.boottimeMs,
     datapath,
     directory: () => new MemberDirectory(control.clusterState),
     context() {
@@ -163,6 +175,7 @@ function clusterQueryOf(sources: Sources): { clusterQuery: ClusterQuery; watch: 
   const { cluster, eventLog, undo, parts } = sources
   const { membership } = cluster
   const { control } = parts
+  const { boottimeMs } = sources.host.clock
   const history = new HostHistory()
   const sampling = setInterval(() => {
     history.note(sample(control.clusterState), boottimeMs())
@@ -189,7 +202,7 @@ function clusterQueryOf(sources: Sources): { clusterQuery: ClusterQuery; watch: 
 }
 
 /** Creates the handler for the peers' path tests, and the route that starts one. */
-function pathTestOf({ parts, cluster: { membership }, steering, startedMs, undo }: ServerSources): Routes {
+function pathTestOf({ host, parts, cluster: { membership }, steering, startedMs, undo }: ServerSources): Routes {
   const { control, datapath } = parts
   const responder = new PathTestResponder({
     membership,
@@ -198,16 +211,17 @@ function pathTestOf({ parts, cluster: { membership }, steering, startedMs, undo 
     record: (id) => control.clusterState.members.find(({ record }) => record.id === id)?.record,
     isSteering: () => steering() === 'on',
     startedMs,
-    now: boottimeMs,
+    now: host.clock.boottimeMs,
     sleep,
   })
   undo.add('path test responder', () => responder.close())
   return pathTestRoutes({ membership, peers: () => peersJson(control.now()), newRun: () => randomInt(2 ** 32) })
 }
 
-function actionsOf({ parts, reloader, cluster, exits }: ServerSources): Routes {
+function actionsOf({ host, parts, reloader, cluster, exits }: ServerSources): Routes {
   const { control, drain, deploys, weights, forgetting, mesh } = parts
   return actionRoutes({
+    pid: host.process.pid,
     drain,
     deploys,
     weights,
@@ -227,7 +241,7 @@ function actionsOf({ parts, reloader, cluster, exits }: ServerSources): Routes {
   })
 }
 
-function makeMetrics({ parts, cluster, reloader, steering, warnings, startedMs }: ServerSources): Metrics {
+function makeMetrics({ host, parts, cluster, reloader, steering, warnings, startedMs }: ServerSources): Metrics {
   const { neighbours, control, sockets, drain, deploys, health, handoff, failover, names, roles, mesh } = parts
   return new Metrics(() => ({
     version: VERSION,
@@ -258,7 +272,7 @@ function makeMetrics({ parts, cluster, reloader, steering, warnings, startedMs }
       startedMs,
     ),
     handoff: handoff.figures(),
-    process: processFigures(),
+    process: host.resources.figures(),
     health: health.figures(),
     encryption: mesh?.status() ?? null,
     claims: failover.counts,

@@ -12,6 +12,10 @@ import { createHostSetup, type HostSetup } from '../../datapath/host/host-setup.
 import { removeHalfWritten } from '../../system/files/atomic-file.ts'
 import { SocketReader } from '../../system/sockets/socket-reader.ts'
 import { readStored } from '../../system/files/stored-file.ts'
+import { readBootId } from '../host/links/host-table.ts'
+import { linuxFiles } from '../host/linux/files.ts'
+import { isHostShuttingDown } from '../host/linux/process.ts'
+import { linuxSockets } from '../host/linux/sockets.ts'
 import { CONTROL_SOCKET } from '../interfaces/api/control-client.ts'
 import { forgetDatapath } from './datapath-file.ts'
 import { removePinnedClients } from '../features/flows/affinity/pinned-clients.ts'
@@ -75,7 +79,7 @@ export async function waitForConnections(
   drainMs: number | undefined,
   onPoll: (left: number) => void,
 ): Promise<number> {
-  const ending = await new ClientResets({ runtimeDirectory, log }).ending()
+  const ending = await clientResets(runtimeDirectory, log).ending()
   if (ending === undefined) return 0
   const translations = TranslationTable.attached()
   const sockets = new SocketReader({ translations })
@@ -101,7 +105,7 @@ export async function waitForConnections(
  * @throws NodeError E_ALREADY_RUNNING or HostError E_HOST_BUSY while a daemon is running; any cleanup error
  */
 export async function undoStoppedHost(runtimeDirectory: string, log: HostLog, busyMs = 0): Promise<boolean> {
-  const clients = new ClientResets({ runtimeDirectory, log })
+  const clients = clientResets(runtimeDirectory, log)
   const wasLeft = await whenFree(runtimeDirectory, log, busyMs, async (host) => {
     const lock = await acquireSingleInstance()
     try {
@@ -113,15 +117,15 @@ export async function undoStoppedHost(runtimeDirectory: string, log: HostLog, bu
     }
   })
   await clients.forget()
-  new DrainedFile(runtimeDirectory, '').write(undefined)
-  removePinnedClients(runtimeDirectory)
-  writeVerdicts(runtimeDirectory, '', [])
-  for (const address of removeState(runtimeDirectory)) {
+  new DrainedFile(linuxFiles, runtimeDirectory, '').write(undefined)
+  removePinnedClients(linuxFiles, runtimeDirectory)
+  writeVerdicts(linuxFiles, runtimeDirectory, '', [])
+  for (const address of removeState(linuxFiles, runtimeDirectory)) {
     const why = `the daemon owned the floating IP ${address} when it died; it is down until a peer has moved it`
     log.warn({ event: 'handover', address }, why)
   }
-  await new MemberIndexFile(runtimeDirectory, '').remove()
-  forgetDatapath(runtimeDirectory)
+  await new MemberIndexFile(linuxFiles, runtimeDirectory, '').remove()
+  forgetDatapath(linuxFiles, runtimeDirectory)
   await removeHalfWritten(runtimeDirectory).catch(() => undefined)
   return wasLeft
 }
@@ -132,6 +136,11 @@ export async function undoStoppedHost(runtimeDirectory: string, log: HostLog, bu
  */
 export async function openStoppedHost(runtimeDirectory: string, log: HostLog): Promise<boolean> {
   return whenFree(runtimeDirectory, log, 0, (host) => host.repair())
+}
+
+function clientResets(runtimeDirectory: string, log: HostLog): ClientResets {
+  const host = { files: linuxFiles, bootId: readBootId(), end: linuxSockets.end, isHostEnding: isHostShuttingDown }
+  return new ClientResets({ ...host, runtimeDirectory, log })
 }
 
 async function whenFree(

@@ -4,12 +4,11 @@
  * entries never point to the new node. It also increases when the node's host reboots (new boot id), because a reboot
  * ends all flows on that host. The number of indices is limited.
  */
-import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
 import { MEMBERS_MAX } from '../../datapath/counters.ts'
 import type { Member } from '../../gossip/types.ts'
-import { replaceFileAtomic } from '../host/files/atomic-file.ts'
+import type { Files } from '../host/files.ts'
 import { readJsonFile } from '../host/files/json-file.ts'
 import { Saver, type SaverOptions } from '../host/files/saver.ts'
 import type { ProbedMode } from './path-choice.ts'
@@ -168,6 +167,7 @@ const schema = z.object({
  * records the boot id, because the flow entries do not survive a reboot.
  */
 export class MemberIndexFile {
+  readonly #files: Files
   readonly #path: string
   readonly #bootId: string
   readonly #saver: Saver
@@ -175,7 +175,13 @@ export class MemberIndexFile {
   #text = ''
 
   /** @param reporting log and warning list that receive write errors */
-  constructor(runtimeDirectory: string, bootId: string, reporting: Pick<SaverOptions, 'log' | 'warnings'> = {}) {
+  constructor(
+    files: Files,
+    runtimeDirectory: string,
+    bootId: string,
+    reporting: Pick<SaverOptions, 'log' | 'warnings'> = {},
+  ) {
+    this.#files = files
     this.#path = join(runtimeDirectory, FILE)
     this.#bootId = bootId
     this.#saver = new Saver({
@@ -188,7 +194,7 @@ export class MemberIndexFile {
 
   /** Reads the indices saved by the previous daemon. Returns none if the file is invalid or from an earlier boot. */
   read(): KeptIndex[] {
-    const saved = readJsonFile(this.#path, BYTES_MAX, schema).value
+    const saved = readJsonFile(this.#files, this.#path, BYTES_MAX, schema).value
     if (saved?.bootId !== this.#bootId) return []
     const isSound = new Set(saved.members.map((member) => member.index)).size === saved.members.length
     return isSound ? saved.members : []
@@ -201,7 +207,7 @@ export class MemberIndexFile {
   async remove(): Promise<void> {
     this.#saved = Infinity
     await this.#saver.stop({ once: false })
-    rmSync(this.#path, { force: true })
+    this.#files.remove(this.#path)
   }
 
   /** Flushes the latest indices for the next daemon. */
@@ -219,10 +225,10 @@ export class MemberIndexFile {
 
   async #write(): Promise<void> {
     try {
-      await replaceFileAtomic(this.#path, this.#text, 0o600)
+      await this.#files.replace(this.#path, this.#text, 0o600)
     } catch (error) {
       // Remove the outdated file: its indices would send flows to the wrong nodes.
-      rmSync(this.#path, { force: true })
+      this.#files.remove(this.#path)
       throw error
     }
   }

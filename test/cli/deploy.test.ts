@@ -2,7 +2,7 @@
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import { DeployClient, type DeployClientOptions } from '../../cli/commands/node/deploy-client.ts'
-import { createControlServer } from '../../node/interfaces/api/control-server.ts'
+import { createControlServer } from '../../node/host/http/control-server.ts'
 import { NodeError, errnoOf } from '../../node/base/errors.ts'
 import { Cluster } from '../node/features/maintenance/deploy/cluster.ts'
 import { scratchDirectory } from '../scratch.ts'

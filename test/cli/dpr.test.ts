@@ -3,9 +3,10 @@ import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { COMMANDS } from '../../cli/commands.ts'
 import { asMissingPackage } from '../../cli/usage-errors.ts'
-import { createControlServer, type ControlServer } from '../../node/interfaces/api/control-server.ts'
+import { createControlServer } from '../../node/host/http/control-server.ts'
 import { ERROR_CODES } from '../../node/base/error-codes.ts'
 import { VERSION } from '../../node/base/version.ts'
+import type { HttpServer } from '../../node/host/servers.ts'
 import { peer, status } from '../node/interfaces/api/control-fixtures.ts'
 import { temporaryDirectory } from '../temporary.ts'
 import { runDpr, runScript, startDpr } from './run-dpr.ts'
@@ -15,7 +16,7 @@ const ROOT = join(import.meta.dirname, '../..')
 
 const dir = temporaryDirectory('cli')
 let socketPath: string
-let server: ControlServer
+let server: HttpServer
 
 const PEERS = [peer('h1', { self: true, mode: 'self' }), peer('h2', { status: 'suspect' })]
 

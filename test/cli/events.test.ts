@@ -2,8 +2,9 @@
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import type { EventJson } from '../../node/base/schema/control-api.ts'
-import { createControlServer, type ControlServer } from '../../node/interfaces/api/control-server.ts'
+import { createControlServer } from '../../node/host/http/control-server.ts'
 import { EventLog } from '../../node/base/event-log.ts'
+import type { HttpServer } from '../../node/host/servers.ts'
 import { EventQueries } from '../../node/interfaces/api/event-queries.ts'
 import { status } from '../node/interfaces/api/control-fixtures.ts'
 import { temporaryDirectory } from '../temporary.ts'
@@ -37,7 +38,7 @@ test('a table, oldest first', () => {
 
 describe('the command', () => {
   const dir = temporaryDirectory('events')
-  let server: ControlServer
+  let server: HttpServer
   const eventLog = new EventLog({ log: undefined as never, now: () => performance.now() })
 
   beforeAll(async () => {

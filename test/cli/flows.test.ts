@@ -3,8 +3,9 @@ import { join } from 'node:path'
 import { Readable } from 'node:stream'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import type { FlowJson, FlowsJson, TracedPacketJson, TraceJson, VerdictJson } from '../../node/base/schema/flow-api.ts'
-import { createControlServer, type ControlServer } from '../../node/interfaces/api/control-server.ts'
+import { createControlServer } from '../../node/host/http/control-server.ts'
 import { NodeError } from '../../node/base/errors.ts'
+import type { HttpServer } from '../../node/host/servers.ts'
 import type { FlowsRequest, TraceRequest } from '../../node/interfaces/api/flow-request.ts'
 import { path, status } from '../node/interfaces/api/control-fixtures.ts'
 import { temporaryDirectory } from '../temporary.ts'
@@ -259,7 +260,7 @@ next packet  delivered locally: tcp/81 is not a configured service; the local ne
 describe('querying a daemon', () => {
   const dir = temporaryDirectory('flows')
   let socketPath: string
-  let server: ControlServer
+  let server: HttpServer
   const asked: FlowsRequest[] = []
   const traced: TraceRequest[] = []
 

@@ -4,6 +4,7 @@ import { join } from 'node:path'
 import { beforeEach, describe, expect, test } from 'vitest'
 import { renderConfig } from '../../cli/config-template.ts'
 import { loadConfig, parseConfig } from '../../node/base/config/config.ts'
+import { linuxFiles } from '../../node/host/linux/files.ts'
 import { scratchDirectory } from '../scratch.ts'
 import { runDpr } from './run-dpr.ts'
 import { generateClusterKey } from '../../gossip/links/cluster-key.ts'
@@ -51,7 +52,7 @@ describe('dpr init', () => {
     const loaded = loadConfig({ file: config, env: {}, flags: {} })
     expect(loaded).toMatchObject({ nodeAddress: '10.1.0.1', clusterKeyFile: key, published: [], publishedRanges: [] })
     expect(loaded).toMatchObject({ publishNodeAddress: true, encryption: 'all' })
-    expect(readClusterKeyFile(key).secret).toHaveLength(32)
+    expect(readClusterKeyFile(linuxFiles, key).secret).toHaveLength(32)
     expect(statSync(key).mode & 0o777).toBe(0o600)
     expect(statSync(config).mode & 0o777).toBe(0o644)
   })

@@ -1,6 +1,6 @@
 /** The behavior that the reconciler expects of every DNS provider that can read its records. */
 import { expect, it } from 'vitest'
-import { RecordConflict, type AddressType, type ReadableProvider } from '../../node/features/ownership/dns/provider.ts'
+import { RecordConflict, type AddressType, type ReadableProvider } from '../../node/host/dns/provider.ts'
 
 /** Records that the zone example.org must have at first. */
 export const ZONE_RECORDS = [

@@ -1,4 +1,4 @@
-/** What every floating IP provider must do (node/features/ownership/floating-ips/provider.ts), and the cases for those with an HTTP API. */
+/** What every floating IP provider must do (node/host/floating-ips/provider.ts), and the cases for those with an HTTP API. */
 import { once } from 'node:events'
 import { chmodSync, writeFileSync } from 'node:fs'
 import { createServer, type RequestListener } from 'node:http'
@@ -9,8 +9,8 @@ import type { CloudServer, Fault } from '../../lab/cloud/api/account.ts'
 import { startCloudApi, type CloudApi, type CloudApiOptions } from '../../lab/cloud/api/start.ts'
 import type { FloatingIpSettings } from '../../node/base/config/keys.ts'
 import { errorLines, NodeError } from '../../node/base/errors.ts'
-import type { FloatingIpProvider } from '../../node/features/ownership/floating-ips/provider.ts'
-import { checkCredentials, openProvider } from '../../node/features/ownership/floating-ips/providers/open.ts'
+import type { FloatingIpProvider } from '../../node/host/floating-ips/provider.ts'
+import { checkCredentials, openProvider } from '../../node/host/floating-ips/open.ts'
 import { AddressLocked, RateLimited } from '../../node/host/provider-api/errors.ts'
 import { untilPasses } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'

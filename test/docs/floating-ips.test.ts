@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { expect, onTestFinished, test } from 'vitest'
 import { floatingIpsSchema } from '../../node/base/config/floating-ip-keys.ts'
-import { openProvider } from '../../node/features/ownership/floating-ips/providers/open.ts'
+import { openProvider } from '../../node/host/floating-ips/open.ts'
 import { scratchDirectory } from '../scratch.ts'
 
 const IP = '203.0.113.10'

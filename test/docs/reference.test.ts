@@ -4,7 +4,8 @@ import { basename } from 'node:path'
 import { describe, expect, test } from 'vitest'
 import { z } from 'zod'
 import { COMMANDS } from '../../cli/commands.ts'
-import type { Routes } from '../../node/interfaces/api/control-server.ts'
+import { linuxFiles } from '../../node/host/linux/files.ts'
+import type { Routes } from '../../node/host/servers.ts'
 import { actionRoutes, queryRoutes } from '../../node/interfaces/api/routes.ts'
 import { banRoutes } from '../../node/interfaces/api/ban-routes.ts'
 import { parseConfig } from '../../node/base/config/config.ts'
@@ -98,7 +99,7 @@ describe('configuration reference', () => {
 
   test('gives the actual health check defaults', () => {
     const config = minimal('', ', check: { type: https }')
-    const [given] = checkedServices(config, serviceTableOf(config))
+    const [given] = checkedServices(linuxFiles, config, serviceTableOf(config))
     const prefix = 'services[].check.'
     const stated = rows.filter(([, key, , text]) => key!.startsWith(prefix) && isLiteral(text!))
     expect(stated.length).toBeGreaterThan(5)

@@ -15,6 +15,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { ERROR_CODES, type ErrorCode } from '../../node/base/error-codes.ts'
 import { loadOrCreateIdentity } from '../../node/features/members/identity-file.ts'
+import { linuxFiles } from '../../node/host/linux/files.ts'
 import {
   filesIn,
   hostState,
@@ -120,7 +121,7 @@ function listener(port: number, protocol: 'tcp' | 'udp' = 'tcp'): Case['prepare'
 function wireguardKey(content: string, mode: number): Case['prepare'] {
   return async () => {
     mkdirSync(state, { mode: 0o700 })
-    await loadOrCreateIdentity(state, generateIdentity)
+    await loadOrCreateIdentity(linuxFiles, state, generateIdentity)
     file('state/wireguard.key', content, mode)
     return () => undefined
   }

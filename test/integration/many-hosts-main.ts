@@ -3,6 +3,7 @@
  * name.
  */
 import type { ClusterHostJson, ClusterJson } from '../../node/base/schema/cluster-api.ts'
+import { createConsoleListener } from '../../node/host/http/console-listener.ts'
 import { createConsoleServer } from '../../node/interfaces/console/console-server.ts'
 import { hostJson } from '../../node/interfaces/cluster-query/responder.ts'
 import { ClusterWatch } from '../../node/interfaces/cluster-query/watch.ts'
@@ -50,7 +51,7 @@ const watch = new ClusterWatch({
   },
 })
 
-const server = createConsoleServer({
+const server = createConsoleServer(createConsoleListener, {
   config: { listen, auth: 'proxy', names: [], control: false },
   token: undefined,
   about: { name: names[0]!, version: '1' },

@@ -8,12 +8,7 @@ import type { Member, MemberRecord } from '../../gossip/types.ts'
 import { parseConfig } from '../../node/base/config/config.ts'
 import { dnsJson } from '../../node/features/ownership/dns/dns-status.ts'
 import { DnsUpdates, type DnsClusterState, type DnsNetwork } from '../../node/features/ownership/dns/dns-updates.ts'
-import {
-  RecordConflict,
-  sameAddresses,
-  type DnsProvider,
-  type RecordChange,
-} from '../../node/features/ownership/dns/provider.ts'
+import { RecordConflict, sameAddresses, type DnsProvider, type RecordChange } from '../../node/host/dns/provider.ts'
 import type { AddressReach } from '../../node/host/links/address-reach.ts'
 import { Warnings } from '../../node/base/warnings.ts'
 import { ServiceStore } from '../../node/state/services/store.ts'

@@ -31,9 +31,12 @@ export default class NodeStart extends Command {
     const { isSupervised } = await import('../../../node/host/process/exits.ts')
     // Start forwarding packets before the rest of the daemon is loaded.
     const { startEarly } = await import('../../../node/daemon/early-start.ts')
-    const early = await startEarly(config)
+    const { earlyLinuxHost } = await import('../../../node/host/linux/early-host.ts')
+    const host = earlyLinuxHost()
+    const early = await startEarly(host, config)
     const { runDaemon } = await import('../../../node/daemon/daemon.ts')
-    const code = await runDaemon(config, read, isSupervised(process.env, flags.supervised), early)
+    const { linuxHost } = await import('../../../node/host/linux/linux-host.ts')
+    const code = await runDaemon(linuxHost(host), config, read, isSupervised(process.env, flags.supervised), early)
     // Exit explicitly, because libp2p leaves a timer running. Waiting for the timer would delay a restart by a second.
     process.exit(code)
   }

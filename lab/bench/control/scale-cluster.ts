@@ -10,6 +10,7 @@ import { OwnLoad } from '../../../node/features/health/load/own-load.ts'
 import type { KubeNode } from '../../../node/features/kubernetes/nodes.ts'
 import type { KubeService, KubeSlice } from '../../../node/features/kubernetes/objects.ts'
 import { StoreFeed } from '../../../node/features/kubernetes/store-feed.ts'
+import { linuxInterfaces } from '../../../node/host/linux/interfaces.ts'
 import { ServiceStore } from '../../../node/state/services/store.ts'
 import { ownRecord } from '../../../node/state/own-record.ts'
 import { RestartLeases } from '../../../node/state/restart-leases.ts'
@@ -68,6 +69,7 @@ export class ScaleCluster {
       ask: () => Promise.resolve(new Uint8Array()),
     } satisfies Partial<Membership>
     this.control = new ControlPlane({
+      routes: linuxInterfaces.routes,
       config: this.#config,
       services: this.store,
       attachments: [attachmentOf(0)],

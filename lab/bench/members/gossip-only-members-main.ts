@@ -5,9 +5,10 @@
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { Socket, type NetConnectOpts } from 'node:net'
 import * as libc from '../../../system/linux/libc.ts'
+import { linuxFiles } from '../../../node/host/linux/files.ts'
 import { sipKey } from '../../../system/siphash.ts'
 import { generateIdentity } from '../../../gossip/members/identity.ts'
-import { createMembership } from '../../../gossip/shell.ts'
+import { createMembership, createLibp2pNetwork } from '../../../gossip/shell.ts'
 import type { Membership } from '../../../gossip/types.ts'
 import { PROBE_INTERVAL_MS } from '../../../node/base/constants.ts'
 import { raisePriority } from '../../../node/host/process/priority.ts'
@@ -51,7 +52,7 @@ type MemberSpec = { index: number; address: string; clusterKeyFile: string } & R
 >
 
 async function start({ index, address, clusterKeyFile, published, accepts, seeds }: MemberSpec): Promise<void> {
-  const keys = readClusterKeys({ clusterKeyFile, gossip: { otherClusterKeyFiles: [] } })
+  const keys = readClusterKeys(linuxFiles, { clusterKeyFile, gossip: { otherClusterKeyFiles: [] } })
   const mac = `02:64:70:72:ff:${index.toString(16).padStart(2, '0')}`
   const options = {
     privateKey: await generateIdentity(),
@@ -75,7 +76,7 @@ async function start({ index, address, clusterKeyFile, published, accepts, seeds
     readRecord,
     now: libc.boottimeMs,
   }
-  const membership = await own.run(address, () => createMembership(options))
+  const membership = await own.run(address, () => createMembership(createLibp2pNetwork, options))
   await own.run(address, () => membership.start())
   const datapath = new ProbeOnlyDatapath(address, sipKey(keys.probeKeys[0]!), out)
   members.push({ address, membership, datapath, version: -1 })

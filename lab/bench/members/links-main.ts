@@ -1,6 +1,6 @@
 /** Process that hosts real members on 127.0.0.1. Started by links.ts. */
 import { generateIdentity } from '../../../gossip/members/identity.ts'
-import { createMembership } from '../../../gossip/shell.ts'
+import { createMembership, createLibp2pNetwork } from '../../../gossip/shell.ts'
 import type { Membership } from '../../../gossip/types.ts'
 import { freePort } from '../../harness/free-port.ts'
 import { recordOf } from '../../simulate/identities.ts'
@@ -16,7 +16,7 @@ const memberships: Membership[] = []
 /** Starts a member. @returns its port */
 async function start(index: number, clusterKey: string, seedPort?: number): Promise<number> {
   const port = await freePort()
-  const membership = await createMembership({
+  const membership = await createMembership(createLibp2pNetwork, {
     privateKey: await generateIdentity(),
     clusterKey: Buffer.from(clusterKey),
     listen: { address: HOST, port },

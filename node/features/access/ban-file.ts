@@ -4,8 +4,7 @@
  */
 import { join } from 'node:path'
 import { z } from 'zod'
-import { quarantineFile } from '../../../system/files/stored-file.ts'
-import { replaceFileAtomic } from '../../host/files/atomic-file.ts'
+import type { Files } from '../../host/files.ts'
 import { readJsonFile } from '../../host/files/json-file.ts'
 import type { Ban } from './ban-list.ts'
 import { banOf, isRow, rowOf } from './ban-messages.ts'
@@ -24,10 +23,12 @@ const fileSchema = z.object({
 })
 
 export class BanFile {
+  readonly #files: Files
   readonly #path: string
   readonly #bootId: string
 
-  constructor(stateDirectory: string, bootId: string) {
+  constructor(files: Files, stateDirectory: string, bootId: string) {
+    this.#files = files
     this.#path = join(stateDirectory, FILE)
     this.#bootId = bootId
   }
@@ -35,10 +36,10 @@ export class BanFile {
   /** @returns the entries, and the reason if the file was ignored */
   load(nowMs: number, wallMs: number): [Ban[], string?] {
     const what = `a ban list in format version ${FORMAT}`
-    const { value, problem } = readJsonFile(this.#path, FILE_BYTES_MAX, fileSchema, what)
+    const { value, problem } = readJsonFile(this.#files, this.#path, FILE_BYTES_MAX, fileSchema, what)
     if (problem !== undefined) {
       // Keep the file as a backup, because a newer version may have written it.
-      quarantineFile(this.#path)
+      this.#files.quarantine(this.#path)
       return [[], problem]
     }
     if (value === undefined) return [[]]
@@ -50,6 +51,6 @@ export class BanFile {
   save(entries: readonly Ban[], nowMs: number, wallMs: number): Promise<void> {
     const bans = entries.map((ban) => rowOf(ban, nowMs))
     const text = JSON.stringify({ version: FORMAT, bootId: this.#bootId, bootMs: nowMs, wallMs, bans })
-    return replaceFileAtomic(this.#path, `${text}\n`, 0o600)
+    return this.#files.replace(this.#path, `${text}\n`, 0o600)
   }
 }

@@ -1,6 +1,6 @@
 /** Serves the kubelet's probes on the loopback address. Neither result depends on the API server being up. */
 import { createServer } from 'node:http'
-import { limitConnections, listening } from '../../host/tcp-server.ts'
+import { limitConnections, listening } from '../../host/http/tcp-server.ts'
 
 const CONNECTIONS_MAX = 16
 

@@ -4,6 +4,7 @@ import { z } from 'zod'
 import { replaceFileAtomic } from '../../host/files/atomic-file.ts'
 import { makeDirectory } from '../../host/files/directory.ts'
 import { readJsonFile } from '../../host/files/json-file.ts'
+import { linuxFiles } from '../../host/linux/files.ts'
 import { objectsSchema } from './objects.ts'
 import { inTimeSlices, type Steps } from './time-slices.ts'
 
@@ -15,7 +16,7 @@ const schema = objectsSchema.extend({ published: z.array(z.string()) })
 export type SavedState = z.infer<typeof schema>
 
 export function readState(directory: string): { value?: SavedState; problem?: string } {
-  return readJsonFile(`${directory}/${FILE}`, BYTES_MAX, schema)
+  return readJsonFile(linuxFiles, `${directory}/${FILE}`, BYTES_MAX, schema)
 }
 
 export async function writeState(directory: string, state: SavedState): Promise<void> {

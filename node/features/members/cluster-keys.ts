@@ -7,9 +7,9 @@
  */
 import { createHash, hkdfSync } from 'node:crypto'
 import type { Config } from '../../base/config/keys.ts'
-import { writeFileAtomic } from '../../host/files/atomic-file.ts'
-import { readKeyFile, type KeyFile } from '../../host/files/private-file.ts'
-import { mdnsTag } from './mdns-records.ts'
+import type { Files } from '../../host/files.ts'
+import type { KeyFile } from '../../host/files/private-file.ts'
+import { mdnsTag } from '../../host/mdns/mdns-records.ts'
 import { parseClusterKey, generateClusterKey } from '../../../gossip/links/cluster-key.ts'
 import { NodeError } from '../../base/errors.ts'
 
@@ -44,11 +44,12 @@ export interface ClusterKeys {
  * @throws NodeError E_CLUSTER_KEY_MISSING, E_CLUSTER_KEY_EXPOSED or E_CLUSTER_KEY_INVALID
  */
 export function readClusterKeys(
+  files: Files,
   config: Pick<Config, 'clusterKeyFile'> & { gossip: Pick<Config['gossip'], 'otherClusterKeyFiles'> },
 ): ClusterKeys {
   const byFingerprint = new Map<string, ClusterKey>()
   for (const path of [config.clusterKeyFile, ...config.gossip.otherClusterKeyFiles]) {
-    const key = readClusterKeyFile(path)
+    const key = readClusterKeyFile(files, path)
     const fingerprint = fingerprintOf(key.secret)
     if (!byFingerprint.has(fingerprint)) byFingerprint.set(fingerprint, key)
   }
@@ -79,8 +80,8 @@ export interface ClusterKey {
  * Reads a key file that only its owner can read.
  * @throws NodeError E_CLUSTER_KEY_MISSING, E_CLUSTER_KEY_EXPOSED or E_CLUSTER_KEY_INVALID; never shows the secret
  */
-export function readClusterKeyFile(path: string): ClusterKey {
-  const text = readKeyFile(path, KEY_FILE)
+export function readClusterKeyFile(files: Files, path: string): ClusterKey {
+  const text = files.readKey(path, KEY_FILE)
   try {
     const swarmKey = parseClusterKey(text)
     const digits = Buffer.from(swarmKey).toString('latin1').split('\n').at(-1)!
@@ -92,6 +93,6 @@ export function readClusterKeyFile(path: string): ClusterKey {
 }
 
 /** Writes a new cluster key. @throws NodeError E_FILE_EXISTS, E_FILE_UNWRITABLE */
-export function createClusterKeyFile(path: string): void {
-  writeFileAtomic(path, generateClusterKey(), { mode: 0o600, exclusive: true })
+export function createClusterKeyFile(files: Files, path: string): void {
+  files.write(path, generateClusterKey(), { mode: 0o600, exclusive: true })
 }

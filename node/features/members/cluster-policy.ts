@@ -5,7 +5,6 @@
  * A policy received by gossip is saved to disk and passed to the control plane. Peers can query whether
  * it is in effect. A policy from a newer version that cannot be parsed is relayed but not applied.
  */
-import { boottimeMs } from '../../../system/linux/libc.ts'
 import { TokenBucket } from '../../../gossip/rate-limit.ts'
 import type { Topic } from '../../../gossip/topic.ts'
 import type { Member, Membership, Setting } from '../../../gossip/types.ts'
@@ -50,6 +49,8 @@ export interface ClusterPolicyOptions {
   initial: PolicyValue
   membership: Membership
   file: SettingsFile
+  /** Monotonic clock, ms. */
+  nowMs: () => number
   eventLog: EventLog
   log: Logger
   warnings: Warnings
@@ -78,7 +79,7 @@ export class ClusterPolicy {
   #isSet = false
   #user: PolicyUser | undefined
   readonly #saver: Saver
-  readonly #eventLimit = new TokenBucket(EVENTS_PER_SECOND_MAX, EVENTS_BURST, boottimeMs())
+  readonly #eventLimit: TokenBucket
   /** Rate-limited changes to be logged as one event: the policy before them, and their number. */
   #untold: { before: PolicyValue; count: number; timer: NodeJS.Timeout } | undefined
   /** The most recent disk write. */
@@ -86,6 +87,7 @@ export class ClusterPolicy {
 
   constructor(options: ClusterPolicyOptions) {
     this.#options = options
+    this.#eventLimit = new TokenBucket(EVENTS_PER_SECOND_MAX, EVENTS_BURST, options.nowMs())
     this.#policy = this.#configured = options.initial
     const { membership, file, log, warnings } = options
     this.#saver = new Saver({
@@ -175,7 +177,7 @@ export class ClusterPolicy {
       version: setting?.version ?? 0,
       setBy: setting === undefined ? null : { id: setting.writer, name: writer?.record.name ?? null },
       setAt: setting?.wallMs ?? null,
-      heardAgeMs: setting === undefined ? null : Math.max(0, Math.round(boottimeMs() - setting.heardAtMs)),
+      heardAgeMs: setting === undefined ? null : Math.max(0, Math.round(this.#options.nowMs() - setting.heardAtMs)),
       members: members.map(({ record }) => ({
         name: record.name,
         inStep: this.#isInStep(stands[asked.findIndex((one) => one.record.id === record.id)]),
@@ -235,14 +237,14 @@ export class ClusterPolicy {
   }
 
   #reportLater(before: PolicyValue, setting: Setting): void {
-    const nowMs = boottimeMs()
+    const nowMs = this.#options.nowMs()
     if (this.#untold !== undefined) this.#untold.count++
     else if (this.#eventLimit.take(nowMs)) this.#report(before, setting, 1)
     else {
       const report = (): void => {
         const { before: first, count } = this.#untold!
         this.#untold = undefined
-        this.#eventLimit.take(boottimeMs())
+        this.#eventLimit.take(this.#options.nowMs())
         this.#report(first, this.#setting!, count)
       }
       const timer = setTimeout(report, this.#eventLimit.readyAtMs(nowMs) - nowMs).unref()

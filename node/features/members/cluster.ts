@@ -2,13 +2,13 @@
  * Connects the daemon to gossip: cluster keys, the allow-list, saved members, mDNS discovery, and membership logs,
  * events and metrics. Failure detection itself is in gossip/.
  */
-import { boottimeMs, threadCpuMs } from '../../../system/linux/libc.ts'
 import { wanConfig, type GossipConfig } from '../../../gossip/config.ts'
 import { createMembership } from '../../../gossip/shell.ts'
 import type { Membership, MembershipEvent, OwnRecord, Member } from '../../../gossip/types.ts'
 import type { StatusJson } from '../../base/schema/control-api.ts'
 import type { EventLog } from '../../base/event-log.ts'
 import { Saver } from '../../host/files/saver.ts'
+import type { Host, Discovery } from '../../host/host.ts'
 import type { HostAttachment } from '../../host/links/host-facts.ts'
 import { someOf } from '../../base/format.ts'
 import type { Logger } from '../../base/log.ts'
@@ -20,7 +20,7 @@ import { PROBE_INTERVAL_MS, SUSPICION_MIN_MS } from '../../base/constants.ts'
 import type { ClusterKeys } from './cluster-keys.ts'
 import { ClusterPolicy } from './cluster-policy.ts'
 import { keepIncarnation, nextIncarnation } from './incarnation-file.ts'
-import { Mdns, type MdnsCounters } from './mdns.ts'
+import type { MdnsCounters } from '../../host/mdns/mdns.ts'
 import { eventLogEntry, logMembershipEvent, MemberCounts } from './member-events.ts'
 import { MembersFile } from './members-file.ts'
 import { isNamedSeed, resolveSeeds } from './seed-names.ts'
@@ -38,6 +38,7 @@ const RESOLVE_MS = 300_000
 const DUPLICATE_ID_WARNING_MS = 150_000
 
 export interface ClusterOptions {
+  host: Pick<Host, 'clock' | 'files' | 'gossip'>
   config: Config
   keys: ClusterKeys
   /** The seeds, with host names resolved. */
@@ -66,13 +67,14 @@ export class Cluster {
   /** Ids of the members that were known before this start. */
   readonly knownBefore: readonly string[]
   readonly policy: ClusterPolicy
+  readonly #host: ClusterOptions['host']
   readonly #log: Logger
   readonly #eventLog: EventLog
   readonly #warnings: Warnings
   readonly #known: MembersFile
   readonly #incarnations: Saver
   readonly #counts = new MemberCounts()
-  readonly #mdns: Mdns | undefined
+  readonly #mdns: Discovery | undefined
   /** Fingerprint of the primary key at startup, from which the hash key is derived. */
   readonly #hashKey: string
   #config: Config
@@ -87,28 +89,29 @@ export class Cluster {
   /** Creates the membership without opening sockets. @throws GossipError */
   static async create(options: ClusterOptions): Promise<Cluster> {
     const { config, keys, log, warnings } = options
-    const [known, ignored] = await MembersFile.load(config.stateDirectory)
+    const { clock, files, gossip } = options.host
+    const [known, ignored] = await MembersFile.load(files, config.stateDirectory, Date.now, clock.boottimeMs)
     if (ignored !== undefined) log.warn({ event: 'members-file', reason: ignored }, 'cannot load the saved member list')
-    const { incarnation, problem } = nextIncarnation(config.stateDirectory, Date.now())
+    const { incarnation, problem } = nextIncarnation(files, config.stateDirectory, Date.now())
     if (problem !== undefined)
       log.warn(
         { event: 'incarnation-file', reason: problem },
         'cannot load the saved incarnation number; using the wall clock',
       )
     const incarnations = new Saver({
-      write: () => keepIncarnation(config.stateDirectory, incarnation),
+      write: () => keepIncarnation(files, config.stateDirectory, incarnation),
       about: 'incarnation-file',
       harm: 'cannot save the incarnation number for the next start',
       log,
       warnings,
     })
     await incarnations.save().catch(() => undefined)
-    const file = new SettingsFile(config.stateDirectory)
+    const file = new SettingsFile(files, config.stateDirectory)
     const [settings, unread] = await file.load()
     if (unread !== undefined)
       log.warn({ event: 'settings-file', reason: unread }, 'cannot load the saved cluster settings')
     const saved = known.records(keys.fingerprints)
-    const membership = await createMembership({
+    const membership = await createMembership(gossip.network, {
       incarnation,
       privateKey: options.privateKey,
       clusterKeys: keys.contents,
@@ -124,8 +127,8 @@ export class Cluster {
       software: VERSION,
       config: gossipConfig(config),
       // This clock keeps running during suspend, so a suspend is detected as a stall.
-      now: boottimeMs,
-      processorMs: threadCpuMs,
+      now: clock.boottimeMs,
+      processorMs: clock.threadCpuMs,
     })
     return new Cluster(options, known, membership, file, incarnations)
   }
@@ -138,10 +141,12 @@ export class Cluster {
     incarnations: Saver,
   ) {
     this.#incarnations = incarnations
-    const { config, keys } = options
+    const { host, config, keys } = options
+    this.#host = host
     this.membership = membership
     const { log, eventLog, warnings } = options
-    this.policy = new ClusterPolicy({ initial: config.policy, membership, file, eventLog, log, warnings })
+    const nowMs = host.clock.boottimeMs
+    this.policy = new ClusterPolicy({ initial: config.policy, membership, file, eventLog, log, warnings, nowMs })
     this.#config = config
     this.#keys = keys
     this.#seeds = options.seeds ?? []
@@ -153,7 +158,7 @@ export class Cluster {
     this.knownBefore = known.ids()
     const { gossip, nodeAddress } = config
     if (!isPlaceholder(nodeAddress) && (gossip.mdns ?? gossip.seeds.length === 0)) {
-      this.#mdns = new Mdns({
+      this.#mdns = host.gossip.mdns({
         self: { id: membership.id, address: nodeAddress, port: gossip.port },
         tags: keys.tags,
         interfaces: options.attachments,
@@ -211,7 +216,7 @@ export class Cluster {
 
   /** Cluster keys and number of allowed nodes, for `dpr status`. */
   status(): Pick<StatusJson, 'keys' | 'hashKey' | 'allowed'> {
-    if (boottimeMs() - this.#duplicateIdSeenMs > DUPLICATE_ID_WARNING_MS) this.#warnings.clear('twin')
+    if (this.#host.clock.boottimeMs() - this.#duplicateIdSeenMs > DUPLICATE_ID_WARNING_MS) this.#warnings.clear('twin')
     const links = this.membership.linksByKey()
     return {
       keys: this.#keys.fingerprints.map((fingerprint, index) => ({ fingerprint, links: links[index] ?? 0 })),
@@ -238,9 +243,9 @@ export class Cluster {
     if (!seeds.some(isNamedSeed)) return
     const isAlone = this.membership.members().every(({ self, status }) => self || status !== 'alive')
     if (!isAlone) this.#warnings.clear('seed-names')
-    if (!isAlone && boottimeMs() - this.#resolvedMs < RESOLVE_MS) return
-    this.#resolvedMs = boottimeMs()
-    const { endpoints, unresolved } = await resolveSeeds(seeds)
+    if (!isAlone && this.#host.clock.boottimeMs() - this.#resolvedMs < RESOLVE_MS) return
+    this.#resolvedMs = this.#host.clock.boottimeMs()
+    const { endpoints, unresolved } = await resolveSeeds(seeds, this.#host.gossip.lookup)
     this.#seeds = endpoints
     this.#dialNamedSeeds()
     if (!isAlone || unresolved.length === 0) this.#warnings.clear('seed-names')
@@ -265,14 +270,14 @@ export class Cluster {
     const entry = eventLogEntry(event)
     if (entry !== undefined) this.#eventLog.note(entry)
     if (event.type !== 'twin') return
-    this.#duplicateIdSeenMs = boottimeMs()
+    this.#duplicateIdSeenMs = this.#host.clock.boottimeMs()
     const text = `another node (${event.address}) uses this node's identity: check whether the state directory was copied`
     this.#warnings.raise('twin', text)
   }
 
   async #remember(): Promise<void> {
     const version = this.membership.version()
-    const nowMs = boottimeMs()
+    const nowMs = this.#host.clock.boottimeMs()
     if (version === this.#notedVersion && nowMs - this.#notedMs < REMEMBER_ANYWAY_MS) return
     try {
       this.#known.note(this.membership.members())

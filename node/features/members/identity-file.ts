@@ -4,10 +4,7 @@
  */
 import { join } from 'node:path'
 import { errnoOf, NodeError } from '../../base/errors.ts'
-import { makeDirectory } from '../../host/files/directory.ts'
-import { writeFileAtomic } from '../../host/files/atomic-file.ts'
-import { namesIn } from '../../host/files/owners.ts'
-import { readPrivateFile } from '../../host/files/private-file.ts'
+import type { Files } from '../../host/files.ts'
 
 const IDENTITY_FILE = 'identity.key'
 const IDENTITY_BYTES_MAX = 4_096
@@ -33,13 +30,14 @@ export interface Identity {
  * E_FILE_UNWRITABLE if a new key cannot be saved
  */
 export async function loadOrCreateIdentity(
+  files: Files,
   stateDirectory: string,
   generate: () => Promise<Uint8Array>,
   isNamed: (key: Uint8Array) => boolean = () => false,
 ): Promise<Identity> {
   const path = join(stateDirectory, IDENTITY_FILE)
-  const isFirst = !namesIn(stateDirectory).includes(IDENTITY_FILE)
-  const present = readPrivateFile({
+  const isFirst = !files.exists(path)
+  const present = files.readSecret({
     path,
     code: 'E_IDENTITY_INVALID',
     bytesMax: IDENTITY_BYTES_MAX,
@@ -50,12 +48,12 @@ export async function loadOrCreateIdentity(
   if (present !== undefined) return { key: present, path, created: false }
   const key = await generate()
   try {
-    makeDirectory(stateDirectory, 0o700)
-    writeFileAtomic(path, key, { mode: 0o600, exclusive: true })
+    files.makeDirectory(stateDirectory, 0o700)
+    files.write(path, key, { mode: 0o600, exclusive: true })
     return { key, path, created: true }
   } catch (error) {
     const errno = error instanceof NodeError ? errnoOf(error.cause) : undefined
     if (isFirst && !FULL.includes(errno)) throw error
-    return { key, path, created: true, save: () => writeFileAtomic(path, key, { mode: 0o600 }) }
+    return { key, path, created: true, save: () => files.write(path, key, { mode: 0o600 }) }
   }
 }

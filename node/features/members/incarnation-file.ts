@@ -6,6 +6,7 @@
  */
 import { join } from 'node:path'
 import { z } from 'zod'
+import type { Files } from '../../host/files.ts'
 import { readJsonFile, writeJsonFile } from '../../host/files/json-file.ts'
 
 const FILE = 'incarnation.json'
@@ -23,16 +24,20 @@ const schema = z.object({ version: z.literal(1), incarnation: z.int().min(1).max
  * @param wallMs ms since 1970
  * @returns the incarnation, and the read error if any
  */
-export function nextIncarnation(stateDirectory: string, wallMs: number): { incarnation: number; problem?: string } {
-  const { value, problem } = readJsonFile(join(stateDirectory, FILE), BYTES_MAX, schema)
+export function nextIncarnation(
+  files: Files,
+  stateDirectory: string,
+  wallMs: number,
+): { incarnation: number; problem?: string } {
+  const { value, problem } = readJsonFile(files, join(stateDirectory, FILE), BYTES_MAX, schema)
   const last = value?.incarnation ?? 0
   const incarnation = apart(Math.max(1, Math.floor(wallMs / 1_000), last + 1), last)
   return problem === undefined ? { incarnation } : { incarnation, problem }
 }
 
 /** Saves an incarnation to disk synchronously. @throws NodeError E_FILE_UNWRITABLE */
-export function keepIncarnation(stateDirectory: string, incarnation: number): void {
-  writeJsonFile(join(stateDirectory, FILE), { version: 1, incarnation }, 0o700)
+export function keepIncarnation(files: Files, stateDirectory: string, incarnation: number): void {
+  writeJsonFile(files, join(stateDirectory, FILE), { version: 1, incarnation }, 0o700)
 }
 
 /**

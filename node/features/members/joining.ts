@@ -8,6 +8,8 @@ import { removeHalfWritten } from '../../../system/files/atomic-file.ts'
 import type { Config } from '../../base/config/keys.ts'
 import { writeFileAtomic } from '../../host/files/atomic-file.ts'
 import { makeDirectory } from '../../host/files/directory.ts'
+import { linuxFiles } from '../../host/linux/files.ts'
+import { lookupName } from '../../host/linux/name-lookup.ts'
 import { loadOrCreateIdentity } from './identity-file.ts'
 import { resolveSeeds } from './seed-names.ts'
 
@@ -34,7 +36,7 @@ export async function writeNodeFiles(
 
 /** Offers a cluster key to seeds, without joining. A host name gets the best outcome of its addresses. */
 export async function offerKey(secret: Uint8Array, seeds: readonly string[]): Promise<SeedOutcome[]> {
-  const endpoints = await Promise.all(seeds.map(async (seed) => (await resolveSeeds([seed])).endpoints))
+  const endpoints = await Promise.all(seeds.map(async (seed) => (await resolveSeeds([seed], lookupName)).endpoints))
   const clusterKey = parseClusterKey(clusterKeyText(secret))
   const outcomes = await probeSeeds({ clusterKey, seeds: [...new Set(endpoints.flat())] })
   return seeds.map((seed, index) => {
@@ -52,7 +54,7 @@ export async function ensureNodeId({ stateDirectory, gossip }: Config): Promise<
       return false
     }
   }
-  const identity = await loadOrCreateIdentity(stateDirectory, generateIdentity, isAllowed)
+  const identity = await loadOrCreateIdentity(linuxFiles, stateDirectory, generateIdentity, isAllowed)
   identity.save?.()
   return parseIdentity(identity.key).id
 }

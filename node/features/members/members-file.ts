@@ -12,11 +12,9 @@
  */
 import { join } from 'node:path'
 import { z } from 'zod'
-import { boottimeMs } from '../../../system/linux/libc.ts'
-import { quarantineFile } from '../../../system/files/stored-file.ts'
 import { endpointText, readEndpoint } from '../../../gossip/endpoint.ts'
 import type { ForgottenMember, Member } from '../../../gossip/types.ts'
-import { replaceFileAtomic } from '../../host/files/atomic-file.ts'
+import type { Files } from '../../host/files.ts'
 import { parseIp } from '../../base/config/ip.ts'
 import { isUnicast } from '../../base/config/ipv4.ts'
 import type { Config } from '../../base/config/keys.ts'
@@ -83,6 +81,7 @@ const fileSchema = z.object({
 type KnownFile = z.infer<typeof fileSchema>
 
 export class MembersFile {
+  readonly #files: Files
   readonly #path: string
   readonly #wallMs: () => number
   readonly #steadyMs: () => number
@@ -95,7 +94,8 @@ export class MembersFile {
   #written = ''
   #writing: Promise<void> = Promise.resolve()
 
-  private constructor(stateDirectory: string, wallMs: () => number, steadyMs: () => number) {
+  private constructor(files: Files, stateDirectory: string, wallMs: () => number, steadyMs: () => number) {
+    this.#files = files
     this.#path = join(stateDirectory, FILE)
     this.#wallMs = wallMs
     this.#steadyMs = steadyMs
@@ -109,16 +109,17 @@ export class MembersFile {
    * @returns the members, and the reason if the file was ignored
    */
   static async load(
+    files: Files,
     stateDirectory: string,
-    wallMs: () => number = Date.now,
-    steadyMs: () => number = boottimeMs,
+    wallMs: () => number,
+    steadyMs: () => number,
   ): Promise<[MembersFile, string?]> {
-    const known = new MembersFile(stateDirectory, wallMs, steadyMs)
+    const known = new MembersFile(files, stateDirectory, wallMs, steadyMs)
     const what = `a member list in format version ${FORMAT}`
-    const { value, problem } = readJsonFile(known.#path, FILE_BYTES_MAX, fileSchema, what)
+    const { value, problem } = readJsonFile(files, known.#path, FILE_BYTES_MAX, fileSchema, what)
     if (problem !== undefined) {
       // Keep the file as a backup, because a newer version may have written it and may need it again.
-      quarantineFile(known.#path)
+      files.quarantine(known.#path)
       return [known, problem]
     }
     if (value === undefined) return [known]
@@ -217,7 +218,7 @@ export class MembersFile {
     const members = [...this.#byId.values()].toSorted((a, b) => (a.id < b.id ? -1 : 1))
     const text = `${JSON.stringify({ version: FORMAT, members, absent: this.#absent, forgotten: this.#forgotten }, null, 1)}\n`
     if (text === this.#written) return
-    await replaceFileAtomic(this.#path, text, 0o600)
+    await this.#files.replace(this.#path, text, 0o600)
     this.#written = text
   }
 

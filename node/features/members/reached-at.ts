@@ -23,6 +23,7 @@ import type { Config, ConfigFile } from '../../base/config/keys.ts'
 import type { Sections } from '../../base/config/rule.ts'
 import { checkRules } from '../../base/config/rules.ts'
 import { isPlaceholder } from '../../base/config/placeholder.ts'
+import type { Files } from '../../host/files.ts'
 import { readJsonFile, writeJsonFile } from '../../host/files/json-file.ts'
 
 /**
@@ -204,18 +205,19 @@ const FILE_BYTES_MAX = 4_096
 const fileSchema = z.object({ version: z.literal(1), nodeAddress: address, reachedAt: address })
 
 /** Returns the public IP saved by an earlier run, or undefined if there is none or the node IP has changed. */
-export function readReach({
-  stateDirectory,
-  nodeAddress,
-}: Pick<Config, 'stateDirectory' | 'nodeAddress'>): string | undefined {
-  const saved = readJsonFile(join(stateDirectory, FILE), FILE_BYTES_MAX, fileSchema).value
+export function readReach(
+  files: Files,
+  { stateDirectory, nodeAddress }: Pick<Config, 'stateDirectory' | 'nodeAddress'>,
+): string | undefined {
+  const saved = readJsonFile(files, join(stateDirectory, FILE), FILE_BYTES_MAX, fileSchema).value
   return saved?.nodeAddress === nodeAddress ? saved.reachedAt : undefined
 }
 
 /** @throws NodeError E_FILE_UNWRITABLE */
 export function keepReach(
+  files: Files,
   { stateDirectory, nodeAddress }: Pick<Config, 'stateDirectory' | 'nodeAddress'>,
   reachedAt: string,
 ): void {
-  writeJsonFile(join(stateDirectory, FILE), { version: 1, nodeAddress, reachedAt }, 0o700)
+  writeJsonFile(files, join(stateDirectory, FILE), { version: 1, nodeAddress, reachedAt }, 0o700)
 }

@@ -1,11 +1,8 @@
 /** Resolves the seeds that are host names. */
-import { lookup } from 'node:dns/promises'
-import { setTimeout as sleep } from 'node:timers/promises'
 import { endpointText } from '../../../gossip/endpoint.ts'
 import { seed as seedSchema, splitNamedEndpoint, withPort } from '../../base/config/values.ts'
+import type { HostGossip } from '../../host/host.ts'
 
-/** Startup continues after this time, because a slow resolver must not delay a restart. */
-const LOOKUP_MS = 2_000
 /** Maximum addresses per name. The name may be the one that lists all nodes. */
 const ADDRESSES_MAX = 8
 
@@ -21,7 +18,7 @@ export function isNamedSeed(seed: string): boolean {
 }
 
 /** Never rejects. */
-export async function resolveSeeds(seeds: readonly string[], resolve = addressesOf): Promise<ResolvedSeeds> {
+export async function resolveSeeds(seeds: readonly string[], resolve: HostGossip['lookup']): Promise<ResolvedSeeds> {
   const unresolved: string[] = []
   const resolving = seeds.map(async (seed) => {
     const { name, port } = splitNamedEndpoint(seed) ?? {}
@@ -34,9 +31,4 @@ export async function resolveSeeds(seeds: readonly string[], resolve = addresses
     return endpoints.slice(0, ADDRESSES_MAX).map((endpoint) => withPort(endpoint, port))
   })
   return { endpoints: [...new Set((await Promise.all(resolving)).flat())], unresolved }
-}
-
-async function addressesOf(name: string): Promise<string[]> {
-  const found = lookup(name, { all: true, order: 'ipv4first' }).catch(() => [])
-  return (await Promise.race([found, sleep(LOOKUP_MS, [], { ref: false })])).map(({ address }) => address)
 }

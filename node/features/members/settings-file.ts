@@ -5,9 +5,8 @@
  */
 import { join } from 'node:path'
 import { z } from 'zod'
-import { quarantineFile } from '../../../system/files/stored-file.ts'
 import type { Setting, SignedSetting } from '../../../gossip/types.ts'
-import { replaceFileAtomic } from '../../host/files/atomic-file.ts'
+import type { Files } from '../../host/files.ts'
 import { readJsonFile } from '../../host/files/json-file.ts'
 
 const FILE = 'settings.json'
@@ -22,25 +21,27 @@ const fileSchema = z.object({
 })
 
 export class SettingsFile {
+  readonly #files: Files
   readonly #path: string
 
-  constructor(stateDirectory: string) {
+  constructor(files: Files, stateDirectory: string) {
+    this.#files = files
     this.#path = join(stateDirectory, FILE)
   }
 
   /** @returns the settings, and the reason if the file was ignored */
   async load(): Promise<[SignedSetting[], string?]> {
     const what = `a settings file in format version ${FORMAT}`
-    const { value, problem } = readJsonFile(this.#path, FILE_BYTES_MAX, fileSchema, what)
+    const { value, problem } = readJsonFile(this.#files, this.#path, FILE_BYTES_MAX, fileSchema, what)
     if (problem === undefined) return [value?.settings ?? []]
     // Keep the file as a backup, because a newer version may have written it and may need it again.
-    quarantineFile(this.#path)
+    this.#files.quarantine(this.#path)
     return [[], problem]
   }
 
   /** @throws NodeError E_FILE_UNWRITABLE */
   save(settings: readonly Setting[]): Promise<void> {
-    return replaceFileAtomic(this.#path, fileText(settings), 0o600)
+    return this.#files.replace(this.#path, fileText(settings), 0o600)
   }
 }
 

@@ -1,10 +1,8 @@
 /** Reads and writes the daemon's JSON state files. A missing, damaged or untrusted file never prevents startup. */
 import { dirname } from 'node:path'
 import type { z } from 'zod'
-import { readStored } from '../../../system/files/stored-file.ts'
 import { errnoOf } from '../../base/errors.ts'
-import { writeFileAtomic } from './atomic-file.ts'
-import { makeDirectory } from './directory.ts'
+import type { Files } from '../files.ts'
 
 /**
  * Reads and validates a file.
@@ -12,13 +10,14 @@ import { makeDirectory } from './directory.ts'
  * @returns the content, or the reason for ignoring the file; neither if the file does not exist
  */
 export function readJsonFile<T>(
+  files: Files,
   path: string,
   bytesMax: number,
   schema: z.ZodType<T>,
   what = 'in the expected format',
 ): { value?: T; problem?: string } {
   try {
-    const parsed = schema.safeParse(JSON.parse(readStored(path, bytesMax).toString()))
+    const parsed = schema.safeParse(JSON.parse(files.read(path, bytesMax).toString()))
     return parsed.success ? { value: parsed.data } : { problem: `ignoring ${path}: not ${what}` }
   } catch (error) {
     if (errnoOf(error) === 'ENOENT') return {}
@@ -31,7 +30,7 @@ export function readJsonFile<T>(
  * Atomically writes a file with mode 0600, and creates its directory if necessary.
  * @throws NodeError E_FILE_UNWRITABLE
  */
-export function writeJsonFile(path: string, value: unknown, directoryMode: number): void {
-  makeDirectory(dirname(path), directoryMode)
-  writeFileAtomic(path, `${JSON.stringify(value)}\n`, { mode: 0o600 })
+export function writeJsonFile(files: Files, path: string, value: unknown, directoryMode: number): void {
+  files.makeDirectory(dirname(path), directoryMode)
+  files.write(path, `${JSON.stringify(value)}\n`, { mode: 0o600 })
 }

@@ -1,9 +1,9 @@
 /**
  * Derives the local link details needed by the cluster state, the snapshot and VIP claims. Reads the kernel's routes.
  */
-import { gatewaysOf, macsOf, neighboursOf, readIpv6Routes } from '../../../system/linux/routes.ts'
 import { formatIpv4 } from '../../../system/ip/bytes.ts'
 import type { Attachment } from '../../../gossip/types.ts'
+import type { HostRoutes } from '../interfaces.ts'
 import type { HostAttachment } from './host-facts.ts'
 
 /** MTU assumed while the host has no interface. */
@@ -29,7 +29,7 @@ export function smallestMtu(attachments: readonly Pick<HostAttachment, 'mtu'>[])
   return attachments.length === 0 ? MTU_USUAL : Math.min(...attachments.map(({ mtu }) => mtu))
 }
 
-export function ownLinks(attachments: readonly HostAttachment[]): OwnLinks {
+export function ownLinks(routes: HostRoutes, attachments: readonly HostAttachment[]): OwnLinks {
   const claimLinks = attachments.map(({ segment, up, interface: name, ifindex, mac, address }) => ({
     segment,
     up,
@@ -40,10 +40,10 @@ export function ownLinks(attachments: readonly HostAttachment[]): OwnLinks {
     // Read the routes on every access instead of caching them, because they reappear only some time after the link
     // comes up.
     get gateways() {
-      return gatewaysOf(name).map(formatIpv4)
+      return routes.gatewaysOf(name).map(formatIpv4)
     },
     get acquaintances() {
-      return neighboursOf(name, ACQUAINTANCES_MAX)
+      return routes.neighboursOf(name, ACQUAINTANCES_MAX)
     },
   }))
   return {
@@ -70,7 +70,7 @@ export class RouterWatch {
   #found: Routers = { addresses: new Set(), macs: new Set() }
   #readMs = -Infinity
 
-  constructor(read = readRouters) {
+  constructor(read: (links: readonly NamedLink[]) => Routers) {
     this.#read = read
   }
 
@@ -85,11 +85,11 @@ export class RouterWatch {
   }
 }
 
-function readRouters(links: readonly NamedLink[]): Routers {
+export function readRouters(routes: HostRoutes, links: readonly NamedLink[]): Routers {
   const ofLinks = links.map((link) => ({ link, gateways: link.gateways }))
   return {
-    addresses: new Set([...ofLinks.flatMap(({ gateways }) => gateways), ...readIpv6Routes([]).gateways]),
-    macs: new Set(ofLinks.flatMap(({ link, gateways }) => macsOf(link.interface, gateways))),
+    addresses: new Set([...ofLinks.flatMap(({ gateways }) => gateways), ...routes.ipv6([]).gateways]),
+    macs: new Set(ofLinks.flatMap(({ link, gateways }) => routes.macsOf(link.interface, gateways))),
   }
 }
 

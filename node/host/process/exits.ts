@@ -9,12 +9,10 @@
  * breaks connections that could have survived. If a supervisor is wrongly assumed, the host changes stay in place until
  * `dpr node stop` is run.
  */
-import { isatty } from 'node:tty'
-import { boottimeMs } from '../../../system/linux/libc.ts'
 import type { Environment } from '../../base/config/config.ts'
+import type { HostProcess } from '../process.ts'
 
 const STOP_SIGNALS = ['SIGTERM', 'SIGINT'] as const
-const STANDARD_DESCRIPTORS = [0, 1, 2] as const
 /**
  * Minimum interval between reloads. Each reload reads files and writes to the log, so a flood of signals could
  * otherwise starve the daemon or fill the disk.
@@ -111,20 +109,25 @@ export function exitOf(signal: 'SIGTERM' | 'SIGINT' | 'SIGHUP', supervised: bool
  * @param supervised whether a supervisor restarts the daemon
  * @param isUninstalled whether the supervisor has been told to start no further daemon
  */
-export function catchStopSignals(supervised: boolean, isUninstalled = (): boolean => false): ExitRequests {
-  const exits = new ExitRequests(boottimeMs)
+export function catchStopSignals(
+  { onSignal, isAtTerminal }: HostProcess,
+  exits: ExitRequests,
+  supervised: boolean,
+  isUninstalled: () => boolean,
+): void {
   for (const name of STOP_SIGNALS)
-    process.on(name, () => exits.ask({ exit: exitOf(name, supervised && !isUninstalled()), by: name }))
+    onSignal(name, () => exits.ask({ exit: exitOf(name, supervised && !isUninstalled()), by: name }))
   // A closing terminal sends SIGHUP. Treat it as a stop request, so that no steering filters are left behind. The
   // signal arrives even under nohup(1), because Node.js resets the signal disposition.
-  const hungUp = atTerminal() ? () => exits.ask({ exit: exitOf('SIGHUP', supervised), by: 'SIGHUP' }) : () => undefined
-  process.on('SIGHUP', hungUp)
-  return exits
+  const hungUp = isAtTerminal()
+    ? () => exits.ask({ exit: exitOf('SIGHUP', supervised), by: 'SIGHUP' })
+    : () => undefined
+  onSignal('SIGHUP', hungUp)
 }
 
 /** Calls the listener on SIGHUP, at most twice per second. Does nothing if the daemon runs in a terminal. */
-export function onReload(listener: () => void): void {
-  if (!atTerminal()) process.on('SIGHUP', throttle(RELOAD_EVERY_MS, listener))
+export function onReload({ onSignal, isAtTerminal }: HostProcess, listener: () => void): void {
+  if (!isAtTerminal()) onSignal('SIGHUP', throttle(RELOAD_EVERY_MS, listener))
 }
 
 export function aborted(signal: AbortSignal): Promise<void> {
@@ -132,10 +135,6 @@ export function aborted(signal: AbortSignal): Promise<void> {
     if (signal.aborted) resolve()
     else signal.addEventListener('abort', () => resolve(), { once: true })
   })
-}
-
-function atTerminal(): boolean {
-  return STANDARD_DESCRIPTORS.some((descriptor) => isatty(descriptor))
 }
 
 /**

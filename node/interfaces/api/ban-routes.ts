@@ -4,7 +4,7 @@
  */
 import { z } from 'zod'
 import { BAN_MS_DEFAULT, BAN_MS_MAX, BAN_MS_MIN, REASON_BYTES_MAX } from '../../base/schema/ban-api.ts'
-import type { Routes } from './control-server.ts'
+import type { Routes } from '../../host/servers.ts'
 import { parseBody } from './routes.ts'
 import { parseIpBlock } from '../../base/config/ip.ts'
 import { clientBlock } from '../../base/config/values.ts'

@@ -7,7 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import type { EventJson } from '../../base/schema/control-api.ts'
 import { NodeError } from '../../base/errors.ts'
 import type { EventLog } from '../../base/event-log.ts'
-import type { QueryParams } from './flow-request.ts'
+import type { QueryParams } from '../../host/servers.ts'
 
 /** Maximum number of concurrent event streams. */
 const FOLLOWERS_MAX = 8

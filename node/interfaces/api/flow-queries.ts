@@ -9,7 +9,6 @@ import type { Datapath } from '../../../datapath/datapath.ts'
 import type { FlowAccess } from '../../../datapath/flows/access.ts'
 import { FLOW_STATES, type FlowTuple } from '../../../datapath/flows/flow.ts'
 import { pagesOf, type FlowFilter, type FlowPage } from '../../../datapath/flows/pages.ts'
-import { boottimeMs } from '../../../system/linux/libc.ts'
 import { formatIpv4 } from '../../../system/ip/bytes.ts'
 import { formatIpv6, parseIpv6 } from '../../../system/ip/ip-text.ts'
 import { isIpv6Number } from '../../../system/ip/ipv6-number.ts'
@@ -45,6 +44,8 @@ export interface FlowQuerySource {
   /** Returns the current member directory, which maps the datapath's member indexes to nodes. */
   directory: () => MemberDirectory
   context: () => TraceContext
+  /** CLOCK_BOOTTIME, the clock of the datapath. */
+  nowMs: () => number
 }
 
 export class FlowQueries {
@@ -73,14 +74,14 @@ export class FlowQueries {
     }
     const { datapath, directory } = this.#source
     return await begun(
-      flowsText({ datapath, directory: directory(), request, nowMs: boottimeMs, cpuAccount }),
+      flowsText({ datapath, directory: directory(), request, nowMs: this.#source.nowMs, cpuAccount }),
       () => this.#lists--,
     )
   }
 
   /** Refreshes the last-seen timestamps of all flows. Concurrent requests share one scan of the kernel's flow table. */
   #noteSeen(): Promise<void> {
-    const nowMs = boottimeMs()
+    const nowMs = this.#source.nowMs()
     if (this.#seen === undefined || nowMs - this.#seen.atMs >= SEEN_MS) {
       this.#seen = { atMs: nowMs, noted: this.#source.datapath.noteSeen() }
     }
@@ -108,16 +109,19 @@ export class FlowQueries {
 
   async *#sightings(flow: FlowTuple, seconds: number): AsyncGenerator<string, void> {
     const { datapath, directory } = this.#source
-    const endMs = boottimeMs() + seconds * 1_000
+    const endMs = this.#source.nowMs() + seconds * 1_000
     // The first call discards packets left over from an earlier trace of this flow.
-    await datapath.followFlow(flow, Math.min(endMs, boottimeMs() + FOLLOW_KEPT_MS))
-    let sentMs = boottimeMs()
+    await datapath.followFlow(flow, Math.min(endMs, this.#source.nowMs() + FOLLOW_KEPT_MS))
+    let sentMs = this.#source.nowMs()
     yield '\n'
-    for (let nowMs = boottimeMs(); nowMs < endMs; nowMs = boottimeMs()) {
+    for (let nowMs = this.#source.nowMs(); nowMs < endMs; nowMs = this.#source.nowMs()) {
       await sleep(Math.min(FOLLOW_POLL_MS, endMs - nowMs))
-      const { sightings, missed } = await datapath.followFlow(flow, Math.min(endMs, boottimeMs() + FOLLOW_KEPT_MS))
+      const { sightings, missed } = await datapath.followFlow(
+        flow,
+        Math.min(endMs, this.#source.nowMs() + FOLLOW_KEPT_MS),
+      )
       const members = directory()
-      const clock = { boottimeMs: boottimeMs(), wallMs: Date.now() }
+      const clock = { boottimeMs: this.#source.nowMs(), wallMs: Date.now() }
       for (const [i, sighting] of sightings.entries()) {
         const last = i === sightings.length - 1
         yield `${JSON.stringify(tracedPacketJson(sighting, members, last ? missed : 0, clock))}\n`

@@ -8,6 +8,7 @@ import { formatIp, formatIpBlock, ipBlockOf, mappedIpv4, parseIp, specialIpv6, t
 import { isUnicast, type Block } from '../../base/config/ipv4.ts'
 import { nearest } from '../../base/config/did-you-mean.ts'
 import { FLOW_STATES } from '../../base/format.ts'
+import type { QueryParams } from '../../host/servers.ts'
 
 export const SORT_KEYS = ['client', 'service', 'state', 'to', 'seen', 'age'] as const
 export type SortKey = (typeof SORT_KEYS)[number]
@@ -18,9 +19,6 @@ export const SORTED_MAX = 10_000
 export const FLOWS_MAX = 2 ** 24
 export const FOLLOW_SECONDS_DEFAULT = 60
 export const FOLLOW_SECONDS_MAX = 3_600
-
-/** Raw parameter values by name; undefined if absent. */
-export type QueryParams = Readonly<Record<string, string | undefined>>
 
 export interface FlowEnd {
   address: number

@@ -8,6 +8,7 @@ import type { NeighbourCounters } from '../../../datapath/paths/neighbours.ts'
 import type { HealthFigures } from '../../features/health/checks/health-watch.ts'
 import type { ClusterFigures } from '../../features/members/cluster.ts'
 import type { EncryptionJson } from '../../base/schema/control-api.ts'
+import type { ProcessFigures } from '../../host/process.ts'
 import type { Health } from '../../state/services/service.ts'
 import type { FailoverCounts } from '../../features/ownership/vips/failover.ts'
 import type { NamesFigures } from '../../features/ownership/dns/dns-updates.ts'
@@ -42,16 +43,6 @@ export interface MetricSource extends ClusterFigures {
   health: HealthFigures
   /** Encryption state; null if encryption is off. */
   encryption: EncryptionJson | null
-}
-
-export interface ProcessFigures {
-  userSeconds: number
-  systemSeconds: number
-  residentBytes: number
-  heapUsedBytes: number
-  heapTotalBytes: number
-  externalBytes: number
-  startedSeconds: number
 }
 
 /** A value followed by its label values, in the order of the metric's label names. */

@@ -13,11 +13,10 @@ import type { Forgetting } from '../../features/members/forgetting.ts'
 import type { PeerJson, ReloadJson, RotateKeyJson, StatusJson, StopJson } from '../../base/schema/control-api.ts'
 import { DEPLOY_STEPS, type LastDeployJson } from '../../base/schema/deploy-api.ts'
 import type { DrainJson } from '../../base/schema/drain-api.ts'
-import type { Routes } from './control-server.ts'
+import type { Routes, MetricsText } from '../../host/servers.ts'
 import type { EventQueries } from './event-queries.ts'
 import type { FlowQueries } from './flow-queries.ts'
 import { flowsRequest, traceRequest, followSeconds } from './flow-request.ts'
-import type { MetricsText } from './metrics.ts'
 
 const DRAIN_MS_MAX = 86_400_000
 
@@ -79,7 +78,7 @@ export function queryRoutes({ peers, status, flows, events, metrics }: Partial<Q
     ...(metrics && {
       '/metrics': {
         get: (_params, reply) => {
-          reply.header('content-type', metrics.contentType)
+          reply.type(metrics.contentType)
           return metrics.text()
         },
       },
@@ -88,6 +87,7 @@ export function queryRoutes({ peers, status, flows, events, metrics }: Partial<Q
 }
 
 export interface RouteActions {
+  pid: number
   drain: Drain
   deploys: Pick<Deploys, 'json' | 'step' | 'undrain'>
   weights: Pick<Weights, 'list' | 'set'>
@@ -103,6 +103,7 @@ export interface RouteActions {
 }
 
 export function actionRoutes({
+  pid,
   drain,
   deploys,
   weights,
@@ -154,7 +155,7 @@ export function actionRoutes({
         }
         // If the daemon is already stopping, a second `dpr node stop` can shorten the drain timeout but not extend it.
         exits.ask({ exit: 'stop', by: 'dpr node stop', ...params }, params.drainMs === 0 ? 'hurry' : 'same')
-        return { pid: process.pid, drainMs: exits.leftMs(drainTimeoutMs()) }
+        return { pid, drainMs: exits.leftMs(drainTimeoutMs()) }
       },
     },
     '/v1/policy': {

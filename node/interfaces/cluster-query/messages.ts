@@ -6,6 +6,7 @@
 import { promisify } from 'node:util'
 import { deflateRaw, inflateRaw } from 'node:zlib'
 import { z } from 'zod'
+import type { QueryParams } from '../../host/servers.ts'
 import {
   FLOWS_PARAMS,
   flowsRequest,
@@ -13,7 +14,6 @@ import {
   traceRequest,
   type FlowsRequest,
   type TraceRequest,
-  type QueryParams,
 } from '../api/flow-request.ts'
 import { parseJson, type JsonLimits } from '../../base/bounded-json.ts'
 import { NodeError } from '../../base/errors.ts'

@@ -1,7 +1,6 @@
 /** Control API routes under /v1/cluster, which query all nodes. */
 import { Readable } from 'node:stream'
-import type { Routes } from '../api/control-server.ts'
-import type { QueryParams } from '../api/flow-request.ts'
+import type { Routes, QueryParams } from '../../host/servers.ts'
 import { NodeError } from '../../base/errors.ts'
 import { readWhole } from './messages.ts'
 import type { ClusterQuery } from './cluster-query.ts'

@@ -2,18 +2,14 @@
  * HTTP server of the web console. Any daemon can serve it. The data comes from the control API routes, and the page
  * loads nothing from other sites. The console is read-only unless `console.control` is set.
  */
-import { readEndpoint } from '../../../gossip/endpoint.ts'
 import type { ConsoleJson } from '../../base/schema/cluster-api.ts'
-import { createApp, type Routes } from '../api/control-server.ts'
-import { limitConnections, listening } from '../../host/tcp-server.ts'
 import type { Config } from '../../base/config/keys.ts'
+import type { Routes, HostServers, HttpServer } from '../../host/servers.ts'
 import { lines } from '../cluster-query/routes.ts'
 import type { ClusterWatch } from '../cluster-query/watch.ts'
 import { assets, indexPage } from './assets.ts'
 import { Gate } from './gate.ts'
 
-/** Connection limit. A browser opens up to six connections per host. */
-const CONNECTIONS_MAX = 128
 /** Control API routes that the page may query. */
 const QUERY_ROUTES = ['/v1/cluster/flows', '/v1/cluster/history', '/v1/cluster/trace', '/v1/cluster/events']
 const READING = ['GET', 'HEAD']
@@ -36,14 +32,7 @@ export interface ConsoleOptions {
   watch: ClusterWatch
 }
 
-export interface ConsoleServer {
-  /** @throws NodeError E_CONSOLE_LISTEN */
-  start(): Promise<void>
-  /** Idempotent. */
-  stop(): Promise<void>
-}
-
-export function createConsoleServer(options: ConsoleOptions): ConsoleServer {
+export function createConsoleServer(createListener: HostServers['console'], options: ConsoleOptions): HttpServer {
   const { config, token, proxySecret, onProxy, about, routes, watch } = options
   const { listen, names, control } = config
   const gate = new Gate({ listen, names, token, proxySecret })
@@ -76,7 +65,7 @@ export function createConsoleServer(options: ConsoleOptions): ConsoleServer {
     const route = routes[path]
     if (route !== undefined) served[path] = route
   }
-  const app = createApp(served, async (request, reply) => {
+  return createListener(listen, served, async (request, reply) => {
     reply.headers(headers)
     const path = request.url.split('?', 1)[0]!
     const isPage = path === '/' || files.has(path)
@@ -87,25 +76,6 @@ export function createConsoleServer(options: ConsoleOptions): ConsoleServer {
     if (rejection === undefined) return
     await reply.code(rejection.statusCode).send({ error: 'refused', message: rejection.message })
   })
-  // Replace the default connection limit, which rejects new clients. The new limit instead closes a connection of the
-  // client that has the most connections.
-  app.server.maxConnections = Infinity
-  limitConnections(app.server, CONNECTIONS_MAX)
-  const { address: host, port } = readEndpoint(listen)!
-  return {
-    async start() {
-      await app.ready()
-      const retreat = 'choose another port for console.listen'
-      await listening(app.server, {
-        host,
-        port,
-        code: 'E_CONSOLE_LISTEN',
-        what: 'the console',
-        retreat,
-      })
-    },
-    stop: () => app.close(),
-  }
 }
 
 /** Security headers that forbid third-party resources, framing and caching. */

@@ -5,8 +5,7 @@
 import { randomBytes } from 'node:crypto'
 import { join } from 'node:path'
 import { NodeError } from '../../base/errors.ts'
-import { writeFileAtomic } from '../../host/files/atomic-file.ts'
-import { readPrivateFile } from '../../host/files/private-file.ts'
+import type { Files } from '../../host/files.ts'
 import { PROXY_HEADER } from './gate.ts'
 
 const TOKEN_FILE = 'console.token'
@@ -24,9 +23,9 @@ export type Keep = (write: () => void) => void
 const atOnce: Keep = (write) => write()
 
 /** @throws NodeError E_CONSOLE_TOKEN, or any error from `keep` */
-export function loadOrCreateToken(stateDirectory: string, keep = atOnce): string {
+export function loadOrCreateToken(files: Files, stateDirectory: string, keep = atOnce): string {
   const file = { path: join(stateDirectory, TOKEN_FILE), harm: 'other users could view the cluster' }
-  return loadOrCreate({ ...file, form: TOKEN, what: 'token', textOf: (token) => token }, keep).secret
+  return loadOrCreate(files, { ...file, form: TOKEN, what: 'token', textOf: (token) => token }, keep).secret
 }
 
 export interface ProxySecret {
@@ -38,7 +37,7 @@ export interface ProxySecret {
 }
 
 /** @throws NodeError E_CONSOLE_TOKEN, or any error from `keep` */
-export function loadOrCreateProxySecret(stateDirectory: string, keep = atOnce): ProxySecret {
+export function loadOrCreateProxySecret(files: Files, stateDirectory: string, keep = atOnce): ProxySecret {
   const path = join(stateDirectory, PROXY_FILE)
   const textOf = (secret: string): string => `proxy_set_header ${PROXY_HEADER} "${secret}";`
   const file = {
@@ -48,7 +47,7 @@ export function loadOrCreateProxySecret(stateDirectory: string, keep = atOnce): 
     what: `line "${textOf('…')}"`,
     textOf,
   }
-  return { ...loadOrCreate(file, keep), path }
+  return { ...loadOrCreate(files, file, keep), path }
 }
 
 interface SecretFile {
@@ -61,8 +60,12 @@ interface SecretFile {
   textOf: (secret: string) => string
 }
 
-function loadOrCreate({ path, harm, form, what, textOf }: SecretFile, keep: Keep): { secret: string; isNew: boolean } {
-  const present = readPrivateFile({
+function loadOrCreate(
+  files: Files,
+  { path, harm, form, what, textOf }: SecretFile,
+  keep: Keep,
+): { secret: string; isNew: boolean } {
+  const present = files.readSecret({
     path,
     code: 'E_CONSOLE_TOKEN',
     bytesMax: FILE_BYTES_MAX,
@@ -71,7 +74,7 @@ function loadOrCreate({ path, harm, form, what, textOf }: SecretFile, keep: Keep
   })
   if (present === undefined) {
     const secret = randomBytes(SECRET_BYTES).toString('base64url')
-    keep(() => writeFileAtomic(path, `${textOf(secret)}\n`, { mode: 0o600 }))
+    keep(() => files.write(path, `${textOf(secret)}\n`, { mode: 0o600 }))
     return { secret, isNew: true }
   }
   const secret = form.exec(Buffer.from(present).toString('latin1').trim())?.[1]

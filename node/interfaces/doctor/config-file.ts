@@ -10,9 +10,10 @@ import { USABLE_INTERFACE_NAME } from '../../base/config/rules.ts'
 import { NodeError, errnoOf, problemsOf, type Problem } from '../../base/errors.ts'
 import { readClusterKeyFile } from '../../features/members/cluster-keys.ts'
 import { checkKeyOwnership, ownersOf } from '../../host/files/owners.ts'
-import { checkCredentials } from '../../features/ownership/dns/providers/open.ts'
-import { checkCredentials as checkProviderKey } from '../../features/ownership/floating-ips/providers/open.ts'
+import { checkCredentials } from '../../host/dns/open.ts'
+import { checkCredentials as checkProviderKey } from '../../host/floating-ips/open.ts'
 import { localServices } from '../../features/health/checks/service-addresses.ts'
+import { linuxFiles } from '../../host/linux/files.ts'
 import { serviceTableOf } from '../../state/services/table.ts'
 import { escapeInvisible } from '../../base/text.ts'
 
@@ -45,7 +46,7 @@ export function validateConfigFile(named: string | undefined, env: Environment):
     ...new Set(localServices(config, serviceTableOf(config)).flatMap(({ check }) => check?.ca ?? [])),
   ]
   const others = [
-    ...keys.map((path) => validateReferencedFile(() => readClusterKeyFile(path))),
+    ...keys.map((path) => validateReferencedFile(() => readClusterKeyFile(linuxFiles, path))),
     ...authorities.map((path) => validateReferencedFile(() => readCaFile(path))),
     ...(config.names === undefined ? [] : [validateReferencedFile(() => checkCredentials(config.names!))]),
     ...(config.floatingIps === undefined ? [] : [validateReferencedFile(() => checkProviderKey(config.floatingIps!))]),

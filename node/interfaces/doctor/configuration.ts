@@ -11,6 +11,7 @@ import { errnoOf } from '../../base/errors.ts'
 import { checkOwnership, checkParentDirectories, othersCanWrite, ownersOf } from '../../host/files/owners.ts'
 import type { HostAttachment } from '../../host/links/host-facts.ts'
 import { localServices } from '../../features/health/checks/service-addresses.ts'
+import { linuxFiles } from '../../host/linux/files.ts'
 import { serviceTableOf } from '../../state/services/table.ts'
 import { resultsOfError, ok, warning, type CheckResult } from './check.ts'
 
@@ -78,7 +79,7 @@ function evaluateWriteAccess(path: string, config: ConfigFile): readonly CheckRe
 
 export function evaluateClusterKey(config: ConfigFile): readonly CheckResult[] {
   try {
-    const { fingerprints } = readClusterKeys(config)
+    const { fingerprints } = readClusterKeys(linuxFiles, config)
     const { length } = config.gossip.allow ?? []
     const whose =
       length > 0
@@ -92,7 +93,7 @@ export function evaluateClusterKey(config: ConfigFile): readonly CheckResult[] {
 
 /** If `reachedAt` is not configured, checks the public address that peers have reported for this host. */
 export function evaluatePublicIp(config: ConfigFile): readonly CheckResult[] {
-  const reachedAt = isReachOpen(config) ? readReach(config) : undefined
+  const reachedAt = isReachOpen(config) ? readReach(linuxFiles, config) : undefined
   if (reachedAt === undefined || reachedAt === config.nodeAddress) return []
   if (withReach(config, reachedAt) !== undefined) return [ok(`peers reach this host at ${reachedAt}`)]
   const found = `peers reach this host through NAT at ${reachedAt}, where IPIP tunnels do not work`

@@ -11,8 +11,10 @@ import { readSysctl } from '../../../system/linux/sysctl.ts'
 import type { ConfigFile } from '../../base/config/keys.ts'
 import { isErrorCode } from '../../base/error-codes.ts'
 import { errnoOf } from '../../base/errors.ts'
-import { HostTable, type HostAttachment } from '../../host/links/host-facts.ts'
+import type { HostAttachment } from '../../host/links/host-facts.ts'
 import { ephemeralPortConflicts } from '../../features/health/checks/ephemeral-ports.ts'
+import { HostTable } from '../../host/links/host-table.ts'
+import { linuxSockets } from '../../host/linux/sockets.ts'
 import { serviceTableOf } from '../../state/services/table.ts'
 import { evaluateAnycast, readAnycast } from './anycast.ts'
 import { evaluateAffinity, evaluateHealthChecks, evaluateLoadSource } from './balancing.ts'
@@ -174,7 +176,7 @@ async function examineServices(
     await check('own address', async () => [
       ...evaluateAliasRoutes(await readAliasRoutes(commands)),
       ...evaluatePublicIp(config),
-      ...ephemeralPortConflicts(config, serviceTableOf(config)).map((conflict): CheckResult => ({
+      ...ephemeralPortConflicts(config, serviceTableOf(config), linuxSockets.sysctl).map((conflict): CheckResult => ({
         status: 'warning',
         ...conflict,
       })),

@@ -13,7 +13,7 @@ import {
 } from '../../../system/linux/preflight.ts'
 import { tunRequirement } from '../../base/config/tun-requirement.ts'
 import { clause, errnoOf } from '../../base/errors.ts'
-import { workersOf } from '../../host/links/host-facts.ts'
+import { workersOf } from '../../host/links/host-table.ts'
 import { resultsOfError, ok, warning, type CheckResult, type ExaminedHost, problem } from './check.ts'
 import type { Config } from '../../base/config/keys.ts'
 

@@ -11,7 +11,7 @@
 import { hash } from 'node:crypto'
 import { z } from 'zod'
 import type { Membership } from '../../../gossip/types.ts'
-import type { Routes } from '../api/control-server.ts'
+import type { Routes } from '../../host/servers.ts'
 import { parseBody } from '../api/routes.ts'
 import { failureText } from '../cluster-query/cluster-query.ts'
 import { TOO_OLD } from '../../base/format.ts'

@@ -51,6 +51,7 @@ import { serviceSettingsJson, servicesJson } from './service-status.ts'
 /** Status fields that are not part of the cluster state. */
 export type HostStatus = Pick<
   StatusJson,
+  | 'pid'
   | 'steering'
   | 'datapath'
   | 'datapathReason'
@@ -208,7 +209,7 @@ export function statusJson(
     ejections: ejectionsJson(clusterState),
     checks: host.checks,
     uptimeMs: Math.round(nowMs - startedMs),
-    pid: process.pid,
+    pid: host.pid,
     version: VERSION,
     counters: {
       local: counters.flowsLocal,

@@ -1,7 +1,7 @@
 /** Members over real libp2p on 127.0.0.1, several in one process. */
 import { generateClusterKey } from '../../../gossip/links/cluster-key.ts'
 import type { GossipConfig } from '../../../gossip/config.ts'
-import { createMembership } from '../../../gossip/shell.ts'
+import { createMembership, createLibp2pNetwork } from '../../../gossip/shell.ts'
 import type { Membership, MembershipEvent } from '../../../gossip/types.ts'
 import { freePort } from '../../../lab/harness/free-port.ts'
 import { realTime } from '../../compliance/real-time.ts'
@@ -35,7 +35,7 @@ const addressOf = (port: number): string => `${HOST}:${port}`
 /** Makes node `index` of the fixtures, not started. */
 export async function createNode(index: number, options: NodeOptions = {}): Promise<Node> {
   const port = options.port ?? (await freePort())
-  const membership = await createMembership({
+  const membership = await createMembership(createLibp2pNetwork, {
     privateKey: await identityOf(index),
     clusterKeys: options.keys ?? [KEY],
     listen: { address: HOST, port },

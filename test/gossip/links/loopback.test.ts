@@ -2,7 +2,7 @@
 import { afterEach, describe, expect, test } from 'vitest'
 import { generateClusterKey } from '../../../gossip/links/cluster-key.ts'
 import { probeSeeds } from '../../../gossip/links/seeds.ts'
-import { createMembership } from '../../../gossip/shell.ts'
+import { createMembership, createLibp2pNetwork } from '../../../gossip/shell.ts'
 import type { MembershipEvent } from '../../../gossip/types.ts'
 import { freePort } from '../../../lab/harness/free-port.ts'
 import { Wire } from '../../compliance/wire.ts'
@@ -132,7 +132,7 @@ test('a port in use is reported with a remedy', async () => {
 })
 
 test('an address that is not on this host is reported', async () => {
-  const membership = await createMembership({
+  const membership = await createMembership(createLibp2pNetwork, {
     privateKey: await identityOf(0),
     clusterKey: KEY,
     listen: { address: '192.0.2.1', port: 7600 },

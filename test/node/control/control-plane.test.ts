@@ -3,6 +3,8 @@ import { assert, expect, describe, it } from 'vitest'
 import { readDatapathState, sharedCounters, sharedCountersBuffer, COUNTER } from '../../../datapath/counters.ts'
 import type { Datapath } from '../../../datapath/datapath.ts'
 import { servedOf } from '../../../node/daemon/graceful-stop.ts'
+import { linuxInterfaces } from '../../../node/host/linux/interfaces.ts'
+import { linuxSockets } from '../../../node/host/linux/sockets.ts'
 import { boottimeMs } from '../../../system/linux/libc.ts'
 import type { SocketSource } from '../../../system/sockets/socket-reader.ts'
 import { SocketList, type LocalSockets, type SocketScope } from '../../../system/sockets/local-sockets.ts'
@@ -117,10 +119,19 @@ load: { fullAt: 100 }
     load: new OwnLoad({ config, reader: () => undefined, nowMs: boottimeMs() }),
     leases: new RestartLeases(),
     asker: { neighbours: { ask: async () => undefined }, ping: { ask: async () => 'failed' } },
-    ...(routesIpv6 && { routesIpv6 }),
-    ...(nowMs && { nowMs }),
+    routes: {
+      ...linuxInterfaces.routes,
+      ipv6: (interfaces) => ({ toClients: interfaces.length > 0 && routesIpv6?.(interfaces) === true, gateways: [] }),
+    },
+    nowMs: nowMs ?? boottimeMs,
   })
-  const sockets = new OwnSockets({ sockets: fakeSockets, datapath, scope: () => control.record.scope })
+  const sockets = new OwnSockets({
+    sockets: fakeSockets,
+    datapath,
+    scope: () => control.record.scope,
+    counts: linuxSockets.counts,
+    nowMs: boottimeMs,
+  })
   if (accepting) control.setAccepted([P])
   control.setClaims({
     claims: [{ address: P, epoch: 1 }],
@@ -513,6 +524,7 @@ describe('a stalled node', () => {
 
 const HOST: HostStatus = {
   steering: 'on',
+  pid: process.pid,
   datapath: 'tun',
   datapathReason: null,
   hook: null,

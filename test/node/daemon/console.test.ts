@@ -5,6 +5,8 @@ import { beforeEach, expect, it } from 'vitest'
 import type { Config } from '../../../node/base/config/keys.ts'
 import { DaemonConsole } from '../../../node/daemon/console.ts'
 import type { UndoList } from '../../../node/daemon/undo-list.ts'
+import { createConsoleListener } from '../../../node/host/http/console-listener.ts'
+import { linuxFiles } from '../../../node/host/linux/files.ts'
 import type { ClusterWatch } from '../../../node/interfaces/cluster-query/watch.ts'
 import { Warnings } from '../../../node/base/warnings.ts'
 import { freePort } from '../../../lab/harness/free-port.ts'
@@ -29,7 +31,14 @@ async function started(own: Partial<Config['console']> = {}): Promise<Started> {
   const undo = { add: (_name: string, stop: () => unknown) => stops.push(stop) } as unknown as UndoList
   const warnings = new Warnings()
   const routes = { '/v1/drain': { post: () => ({ draining: true }) } }
-  await daemonConsole.start({ routes, watch: {} as ClusterWatch, warnings, undo })
+  await daemonConsole.start({
+    files: linuxFiles,
+    createListener: createConsoleListener,
+    routes,
+    watch: {} as ClusterWatch,
+    warnings,
+    undo,
+  })
   return {
     listen,
     get texts() {

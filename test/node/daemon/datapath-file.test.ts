@@ -5,6 +5,7 @@ import { describe, expect, it } from 'vitest'
 import { createHandoffFlows } from '../../../datapath/flows/transfer.ts'
 import type { Snapshot } from '../../../datapath/snapshot.ts'
 import { saveDatapath, takeDatapath, type SavedDatapath } from '../../../node/daemon/datapath-file.ts'
+import { linuxFiles } from '../../../node/host/linux/files.ts'
 import { withBefore } from '../../../node/routing/snapshot-builder.ts'
 import { B, C, Harness, member, P1 } from '../../../lab/harness/core-harness.ts'
 import { temporaryDirectory } from '../../temporary.ts'
@@ -21,9 +22,9 @@ const left: SavedDatapath = {
 
 describe('the saved datapath state', () => {
   it('is read once', () => {
-    saveDatapath(directory, 'boot', 1_000, left)
-    expect(takeDatapath(directory, 'boot', 999)).toMatchObject(left)
-    expect(takeDatapath(directory, 'boot', 999)).toBeUndefined()
+    saveDatapath(linuxFiles, directory, 'boot', 1_000, left)
+    expect(takeDatapath(linuxFiles, directory, 'boot', 999)).toMatchObject(left)
+    expect(takeDatapath(linuxFiles, directory, 'boot', 999)).toBeUndefined()
     expect(readdirSync(directory)).toEqual([])
   })
 
@@ -31,8 +32,8 @@ describe('the saved datapath state', () => {
     ['from an earlier boot', 'other', 999],
     ['too late', 'boot', 1_000],
   ])('is ignored and deleted %s', (_what, boot, nowMs) => {
-    saveDatapath(directory, 'boot', 1_000, left)
-    expect(takeDatapath(directory, boot, nowMs)).toBeUndefined()
+    saveDatapath(linuxFiles, directory, 'boot', 1_000, left)
+    expect(takeDatapath(linuxFiles, directory, boot, nowMs)).toBeUndefined()
     expect(readdirSync(directory)).toEqual([])
   })
 
@@ -40,15 +41,15 @@ describe('the saved datapath state', () => {
     const theirs = join(directory, 'theirs')
     writeFileSync(theirs, 'theirs')
     for (const name of ['datapath.bin', 'datapath.bin.tmp']) symlinkSync(theirs, join(directory, name))
-    saveDatapath(directory, 'boot', 1_000, left)
+    saveDatapath(linuxFiles, directory, 'boot', 1_000, left)
     expect(readFileSync(theirs, 'utf8')).toBe('theirs')
-    expect(takeDatapath(directory, 'boot', 999)).toMatchObject(left)
+    expect(takeDatapath(linuxFiles, directory, 'boot', 999)).toMatchObject(left)
     for (const name of readdirSync(directory)) rmSync(join(directory, name))
   })
 
   it('is ignored if corrupt', () => {
     writeFileSync(join(directory, 'datapath.bin'), 'what?')
-    expect(takeDatapath(directory, 'boot', 1)).toBeUndefined()
+    expect(takeDatapath(linuxFiles, directory, 'boot', 1)).toBeUndefined()
     expect(readdirSync(directory)).toEqual([])
   })
 })

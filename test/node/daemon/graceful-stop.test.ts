@@ -2,10 +2,12 @@
 import { readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
+import { readBootId } from '../../../node/host/links/host-table.ts'
+import { linuxFiles } from '../../../node/host/linux/files.ts'
+import { isHostShuttingDown } from '../../../node/host/linux/process.ts'
 import { formatIpv4 } from '../../../system/ip/bytes.ts'
 import type { SocketScope } from '../../../system/sockets/local-sockets.ts'
-import { readBootId } from '../../../node/host/links/host-facts.ts'
-import { isHostShuttingDown, ClientResets } from '../../../node/daemon/graceful-stop.ts'
+import { ClientResets } from '../../../node/daemon/graceful-stop.ts'
 import { scratchDirectory } from '../../scratch.ts'
 
 const [P1, P2, P3] = ['10.1.0.101', '10.1.0.102', '10.1.0.103'] as const
@@ -26,7 +28,15 @@ function host({ isEnding = false, bootId = readBootId(), count = { ended: 3, lef
     info: (_fields: object, message: string) => void said.push(message),
     warn: (_fields: object, message: string) => void said.push(`! ${message}`),
   }
-  const make = () => new ClientResets({ runtimeDirectory, log, end, isHostEnding: async () => isEnding })
+  const make = () =>
+    new ClientResets({
+      files: linuxFiles,
+      bootId: readBootId(),
+      runtimeDirectory,
+      log,
+      end,
+      isHostEnding: async () => isEnding,
+    })
   return { clients: make(), make, ended, said, runtimeDirectory }
 }
 

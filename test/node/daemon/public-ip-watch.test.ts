@@ -9,6 +9,8 @@ import { EventLog } from '../../../node/base/event-log.ts'
 import { createLogger } from '../../../node/base/log.ts'
 import { readReach } from '../../../node/features/members/reached-at.ts'
 import { Warnings } from '../../../node/base/warnings.ts'
+import { earlyLinuxHost } from '../../../node/host/linux/early-host.ts'
+import { linuxFiles } from '../../../node/host/linux/files.ts'
 import { scratchDirectory } from '../../scratch.ts'
 import { FakeMembership } from '../fake-membership.ts'
 import { memberOf } from '../members.ts'
@@ -39,10 +41,19 @@ function watchOf(changes: object = {}): { watch: PublicIpWatch; reloader: Reload
   const tree = { name: 'h1', nodeAddress: PRIVATE, publishNodeAddress: true, publishedRanges: [], encryption: 'all' }
   const services = [{ protocol: 'tcp', port: 80 }]
   const config = parseConfig(JSON.stringify({ ...tree, services, stateDirectory, ...changes }), 'c.yaml')
-  const reloader = new Reloader(config, () => config, log)
+  const reloader = new Reloader(earlyLinuxHost(), config, () => config, log)
   return {
     reloader,
-    watch: new PublicIpWatch({ membership, seeds: () => [], reloader, eventLog, log, warnings, now: Date.now }),
+    watch: new PublicIpWatch({
+      files: linuxFiles,
+      membership,
+      seeds: () => [],
+      reloader,
+      eventLog,
+      log,
+      warnings,
+      now: Date.now,
+    }),
   }
 }
 
@@ -70,10 +81,10 @@ test('the first node learns its public IP when the second joins, saves it, and d
   expect([membership.asks.asked, reloader.isReachLearned]).toEqual([[], false])
   others({ h2: PUBLIC })
   await pass(watch, 1)
-  expect([reloader.config.reachedAt, readReach(reloader.config)]).toEqual([PUBLIC, PUBLIC])
+  expect([reloader.config.reachedAt, readReach(linuxFiles, reloader.config)]).toEqual([PUBLIC, PUBLIC])
   others({ h2: MOVED, h3: MOVED })
   await pass(watch, 130)
-  expect([reloader.config.reachedAt, readReach(reloader.config)]).toEqual([MOVED, MOVED])
+  expect([reloader.config.reachedAt, readReach(linuxFiles, reloader.config)]).toEqual([MOVED, MOVED])
   expect(membership.asks.asked.length).toBeLessThan(6)
   others({ h2: MOVED, h3: PUBLIC })
   await pass(watch, 130)

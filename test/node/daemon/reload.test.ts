@@ -3,6 +3,8 @@ import { join } from 'node:path'
 import { beforeEach, describe, expect, test, it } from 'vitest'
 import type { LiveFlows } from '../../../node/features/maintenance/drain/drain.ts'
 import { Withdrawals } from '../../../node/daemon/withdrawals.ts'
+import { earlyLinuxHost } from '../../../node/host/linux/early-host.ts'
+import { linuxFiles } from '../../../node/host/linux/files.ts'
 import { serviceTableOf } from '../../../node/state/services/table.ts'
 import { readClusterKeys } from '../../../node/features/members/cluster-keys.ts'
 import { parseConfig } from '../../../node/base/config/config.ts'
@@ -71,7 +73,15 @@ function reloader(before = config({}), next = config({}, { capacity: 2 })) {
     warnings,
     supervisor: supervisorOf({}, (message) => notified.push(message)),
   }
-  return { reloader: new Reloader(before, () => next, log), parts, heard, told, announcedElsewhere, warnings, notified }
+  return {
+    reloader: new Reloader(earlyLinuxHost(), before, () => next, log),
+    parts,
+    heard,
+    told,
+    announcedElsewhere,
+    warnings,
+    notified,
+  }
 }
 
 describe('the learned public IP', () => {
@@ -83,7 +93,7 @@ describe('the learned public IP', () => {
     let next = config({}, own)
     const heard: (string | undefined)[] = []
     const { parts } = reloader()
-    const one = new Reloader(next, () => next, parts.log)
+    const one = new Reloader(earlyLinuxHost(), next, () => next, parts.log)
     one.connect({ ...parts, control: { ...parts.control, adopt: ({ reachedAt }) => heard.push(reachedAt) } })
     expect([one.learnReach('10.1.0.1'), one.isReachLearned, heard]).toEqual([true, true, []])
     expect([one.learnReach(LEARNED), one.config.reachedAt]).toEqual([true, LEARNED])
@@ -108,7 +118,7 @@ test('a partly applied reload is explained in the status, the events and systemd
   key('one')
   const { parts, told, warnings, notified } = reloader()
   let next = config({ port: 7_601 }, { capacity: 2 })
-  const one = new Reloader(config({}), () => next, parts.log)
+  const one = new Reloader(earlyLinuxHost(), config({}), () => next, parts.log)
   one.connect(parts)
   one.reload()
   const text = 'configuration only partly reloaded (applied: capacity); restart the daemon to apply gossip.port'
@@ -170,11 +180,11 @@ describe("a node's cluster keys", () => {
   test('come from all key files, with the primary key first', () => {
     key('one')
     const others = [key('two'), key('three')]
-    const keys = readClusterKeys(config({ otherClusterKeyFiles: others }))
+    const keys = readClusterKeys(linuxFiles, config({ otherClusterKeyFiles: others }))
     expect(keys.contents).toHaveLength(3)
     expect(new Set(keys.fingerprints).size).toBe(3)
     expect(new Set(keys.tags).size).toBe(3)
-    const swapped = readClusterKeys({
+    const swapped = readClusterKeys(linuxFiles, {
       clusterKeyFile: others[0]!,
       gossip: config({}).gossip,
     })
@@ -184,12 +194,12 @@ describe("a node's cluster keys", () => {
   test('a key that is in two files counts once', () => {
     const text = generateClusterKey()
     key('one', text)
-    expect(readClusterKeys(config({ otherClusterKeyFiles: [key('two', text)] })).contents).toHaveLength(1)
+    expect(readClusterKeys(linuxFiles, config({ otherClusterKeyFiles: [key('two', text)] })).contents).toHaveLength(1)
   })
 
   test("a fingerprint is only a prefix of the key's SHA-256", () => {
     key('one', `/key/swarm/psk/1.0.0/\n/base16/\n${'00'.repeat(32)}\n`)
-    expect(readClusterKeys(config({})).fingerprints).toEqual(['66687aad'])
+    expect(readClusterKeys(linuxFiles, config({})).fingerprints).toEqual(['66687aad'])
   })
 })
 
@@ -227,7 +237,7 @@ describe('rereading the configuration', () => {
       ],
     ]
     for (const [gossip, rest, changed, needRestart] of rows) {
-      const found = reread(before, () => config(gossip, rest))
+      const found = reread(linuxFiles, before, () => config(gossip, rest))
       expect([found.changed.toSorted(), found.needRestart.toSorted()]).toEqual([changed, needRestart])
     }
   })
@@ -235,17 +245,17 @@ describe('rereading the configuration', () => {
   test("applies changed keys of an existing section, and the section's removal", () => {
     key('one')
     const before = config({}, { names: NAMES })
-    const found = reread(before, () => config({}, { names: { ...NAMES, ttlSeconds: 60 } }))
+    const found = reread(linuxFiles, before, () => config({}, { names: { ...NAMES, ttlSeconds: 60 } }))
     expect([found.changed, found.config.names?.ttlSeconds]).toEqual([['names.ttlSeconds'], 60])
-    expect(reread(before, () => config({}))).toMatchObject({ changed: ['names'], needRestart: [] })
-    expect(reread(before, () => config({})).config).not.toHaveProperty('names')
+    expect(reread(linuxFiles, before, () => config({}))).toMatchObject({ changed: ['names'], needRestart: [] })
+    expect(reread(linuxFiles, before, () => config({})).config).not.toHaveProperty('names')
   })
 
   test('applies the reported keys and leaves the rest unchanged', () => {
     key('one')
     const before = config({ seeds: ['10.1.0.2:7600'] })
     const next = { capacity: 3, policy: { name: 'hash', slowStartMs: 1 }, log: { level: 'warn', format: 'pretty' } }
-    const { config: now } = reread(before, () => config({ allow: [ID] }, next))
+    const { config: now } = reread(linuxFiles, before, () => config({ allow: [ID] }, next))
     expect(now).toEqual({
       ...before,
       capacity: 3,
@@ -254,7 +264,7 @@ describe('rereading the configuration', () => {
       log: { ...before.log, level: 'warn' },
     })
     // Changes that wait for a restart are named again by the next reload.
-    expect(reread(now, () => config({ allow: [ID] }, next)).needRestart.toSorted()).toEqual([
+    expect(reread(linuxFiles, now, () => config({ allow: [ID] }, next)).needRestart.toSorted()).toEqual([
       'gossip.seeds',
       'log.format',
     ])
@@ -264,26 +274,26 @@ describe('rereading the configuration', () => {
     key('one')
     const nat = { addressing: 'nat', publishedRanges: ['10.1.0.101/32'] }
     const next = { ...nat, services: [{ protocol: 'tcp', port: 443 }] }
-    expect(reread(config({}, nat), () => config({}, next)).needRestart).toEqual(['services'])
+    expect(reread(linuxFiles, config({}, nat), () => config({}, next)).needRestart).toEqual(['services'])
   })
 
   test('defers a VIP that depends on a new range or a new node IP until the restart', () => {
     key('one')
     const before = config({}, { published: ['10.1.0.101'] })
     const wider = { publishedRanges: ['10.1.0.96/28', '10.1.0.112/28'], published: ['10.1.0.101', '10.1.0.113'] }
-    const reloaded = reread(before, () => config({}, { ...wider, capacity: 2 }))
+    const reloaded = reread(linuxFiles, before, () => config({}, { ...wider, capacity: 2 }))
     expect(reloaded).toMatchObject({ changed: ['capacity'], config: { published: ['10.1.0.101'], capacity: 2 } })
     expect(reloaded.needRestart.toSorted()).toEqual(['published', 'publishedRanges'])
     const moved = { nodeAddress: '10.1.0.2', publishedRanges: ['10.1.0.1/32'], published: ['10.1.0.1'] }
-    expect(reread(before, () => config({}, moved)).changed).toEqual([])
+    expect(reread(linuxFiles, before, () => config({}, moved)).changed).toEqual([])
     const inOld = { publishedRanges: wider.publishedRanges, published: ['10.1.0.102'] }
-    expect(reread(before, () => config({}, inOld))).toMatchObject({ changed: ['published'] })
+    expect(reread(linuxFiles, before, () => config({}, inOld))).toMatchObject({ changed: ['published'] })
   })
 
   test('reports a removed key', () => {
     key('one')
     const before = config({ mdns: false, allow: [ID] }, { attachments: [{ interface: 'eth0' }] })
-    const { needRestart, config: now } = reread(before, () => config({}))
+    const { needRestart, config: now } = reread(linuxFiles, before, () => config({}))
     expect(needRestart.toSorted()).toEqual(['attachments', 'gossip.mdns'])
     expect('allow' in now.gossip).toBe(false)
   })
@@ -294,8 +304,8 @@ describe('rereading the configuration', () => {
     const broken = () => {
       throw new NodeError('E_CONFIG_INVALID', 'broken')
     }
-    expect(() => reread(before, broken)).toThrow('broken')
-    expect(() => reread(before, () => config({ otherClusterKeyFiles: [key('two', 'nonsense')] }))).toThrow(
+    expect(() => reread(linuxFiles, before, broken)).toThrow('broken')
+    expect(() => reread(linuxFiles, before, () => config({ otherClusterKeyFiles: [key('two', 'nonsense')] }))).toThrow(
       expect.objectContaining({ code: 'E_CLUSTER_KEY_INVALID' }),
     )
   })

@@ -1,14 +1,10 @@
 /** Resource shortages on the host. Each shortage is reported once. */
 import { describe, expect, it } from 'vitest'
-import {
-  FREE_BYTES_MIN,
-  readResources,
-  ResourceWatch,
-  CLEAR_AFTER_MS,
-  type ResourceReading,
-} from '../../../node/daemon/resources.ts'
+import { FREE_BYTES_MIN, ResourceWatch, CLEAR_AFTER_MS } from '../../../node/daemon/resources.ts'
 import type { RecordedEvent } from '../../../node/base/event-log.ts'
 import { Warnings } from '../../../node/base/warnings.ts'
+import { readResources } from '../../../node/host/linux/resources.ts'
+import type { ResourceReading } from '../../../node/host/process.ts'
 import { scratchDirectory } from '../../scratch.ts'
 
 const CHECK_EVERY_MS = 1_000

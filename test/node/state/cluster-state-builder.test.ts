@@ -2,6 +2,7 @@
 import { expect, it } from 'vitest'
 import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../../datapath/counters.ts'
 import type { PathState } from '../../../datapath/paths/path-states.ts'
+import { linuxFiles } from '../../../node/host/linux/files.ts'
 import { ClusterStateBuilder } from '../../../node/state/cluster-state-builder.ts'
 import { MemberIndexFile } from '../../../node/state/member-index.ts'
 import { scratchDirectory } from '../../scratch.ts'
@@ -75,7 +76,7 @@ it.each<[what: string, before: [PathState, PathState], after: [PathState, PathSt
   const record = { homes: [SPREAD], accepts: [SPREAD], protocol: { min: 2, max: 2 } }
   const members = [memberOf('h1', record, { self: true }), memberOf('h2', record)]
   const daemon = async (states: [PathState, PathState]) => {
-    const indexFile = new MemberIndexFile(directory, 'boot')
+    const indexFile = new MemberIndexFile(linuxFiles, directory, 'boot')
     const builder = builderWith(indexFile)
     const probed = found(...states).member(1, 1)!
     const member = () => ({ ...probed, ipip: { ...probed.ipip, answeringSinceMs: probed.ipip.lastAnswerMs } })
@@ -93,7 +94,7 @@ it.each<[what: string, lastAnswerMs: number, isAwaiting: boolean, forwarding: st
   ['a starting daemon has had no reply yet', 0, true, 'yes'],
   ['the daemon has had no reply since its start', 0, false, undefined],
 ])('a closed path that has worked is a last resort only briefly: %s', (_what, lastAnswerMs, isAwaiting, forwarding) => {
-  const builder = builderWith(new MemberIndexFile(scratchDirectory('indices'), 'boot'))
+  const builder = builderWith(new MemberIndexFile(linuxFiles, scratchDirectory('indices'), 'boot'))
   const record = { homes: [SPREAD], accepts: [SPREAD], protocol: { min: 2, max: 2 } }
   const members = [memberOf('h1', record, { self: true }), memberOf('h2', record)]
   const peerWith = (state: PathState) => {
@@ -111,7 +112,7 @@ it.each<[what: string, lastAnswerMs: number, isAwaiting: boolean, forwarding: st
 it('a restarted daemon knows that a peer that is still starting can serve IPv6', async () => {
   const directory = scratchDirectory('indices')
   const daemon = async (record: Parameters<typeof memberOf>[1]) => {
-    const indexFile = new MemberIndexFile(directory, 'boot')
+    const indexFile = new MemberIndexFile(linuxFiles, directory, 'boot')
     const builder = builderWith(indexFile)
     const { known } = builder.make(factsOf({ members: [memberOf('h1', {}, { self: true }), memberOf('h2', record)] }))
     await indexFile.leave()

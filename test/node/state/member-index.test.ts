@@ -1,6 +1,7 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
+import { linuxFiles } from '../../../node/host/linux/files.ts'
 import { MemberIndex, MemberIndexFile } from '../../../node/state/member-index.ts'
 import { temporaryDirectory } from '../../temporary.ts'
 
@@ -64,13 +65,13 @@ describe('node indices from the previous daemon', () => {
 
 describe('the index file', () => {
   it('restores the indices only within the same boot', async () => {
-    await new MemberIndexFile(directory, 'boot').follow(before())
-    expect(new MemberIndexFile(directory, 'boot').read()).toEqual(before().kept())
-    expect(new MemberIndexFile(directory, 'another').read()).toEqual([])
+    await new MemberIndexFile(linuxFiles, directory, 'boot').follow(before())
+    expect(new MemberIndexFile(linuxFiles, directory, 'boot').read()).toEqual(before().kept())
+    expect(new MemberIndexFile(linuxFiles, directory, 'another').read()).toEqual([])
   })
 
   it('is written on a change, but not after a stop', async () => {
-    const file = new MemberIndexFile(directory, 'boot')
+    const file = new MemberIndexFile(linuxFiles, directory, 'boot')
     const indices = before()
     await file.follow(indices)
     writeFileSync(path, 'x')
@@ -95,7 +96,7 @@ describe('the index file', () => {
     ['two nodes with the same index', JSON.stringify({ version: 1, bootId: 'boot', members: twice() })],
   ])('is ignored if it contains %s', (_name, text) => {
     writeFileSync(path, text)
-    expect(new MemberIndexFile(directory, 'boot').read()).toEqual([])
+    expect(new MemberIndexFile(linuxFiles, directory, 'boot').read()).toEqual([])
   })
 })
 

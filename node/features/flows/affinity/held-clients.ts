@@ -19,8 +19,6 @@ export interface HeldClientsParts {
   hashOf: (first: number, second: number) => number
   /** False while the daemon starts, when its flow table may be incomplete. */
   isReady: () => boolean
-  /** Whether a service's clients must leave now, because a deploy is about to run its command. */
-  isReleased: (service: string) => boolean
   warn: (why: string) => void
   nowMs: () => number
 }
@@ -34,11 +32,18 @@ export class HeldClients {
   #running: Promise<unknown> = Promise.resolve()
   #next: Promise<Clients> | undefined
   #warnedMs = -Infinity
-  readonly close: () => void
 
   constructor(parts: HeldClientsParts) {
     this.#parts = parts
-    this.close = parts.membership.onAsk(TOPIC_HELD, (from, request) => this.#respond(from, request))
+  }
+
+  /**
+   * Starts responding to the entry nodes.
+   * @param isReleased whether a service's clients must leave now, because a deploy is about to run its command
+   * @returns a function that stops responding
+   */
+  serve(isReleased: (service: string) => boolean): () => void {
+    return this.#parts.membership.onAsk(TOPIC_HELD, (from, request) => this.#respond(from, request, isReleased))
   }
 
   /** Returns the largest number of clients of these services that an entry node may have pinned to this node. */
@@ -50,8 +55,12 @@ export class HeldClients {
     return Math.max(...counts)
   }
 
-  async #respond(from: string, { services, slotCount, slots, pinned }: HeldRequest): Promise<Uint8Array> {
-    const { isReady, isReleased, warn, nowMs } = this.#parts
+  async #respond(
+    from: string,
+    { services, slotCount, slots, pinned }: HeldRequest,
+    isReleased: (service: string) => boolean,
+  ): Promise<Uint8Array> {
+    const { isReady, warn, nowMs } = this.#parts
     if (!isReady()) throw new Error('this node is starting')
     const [ids, bits, held] = [new Set(services), Buffer.from(slots, 'base64'), new Set<number>()]
     for (const [service, hashes] of await this.#scan()) {

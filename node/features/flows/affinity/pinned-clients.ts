@@ -1,9 +1,9 @@
 /** Applies `keepStickyClients` to all affinity tables of this node (pinned-table.ts), also across a daemon restart. */
-import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
 import type { SnapshotTable } from '../../../../datapath/snapshot.ts'
 import type { Membership } from '../../../../gossip/types.ts'
+import type { Files } from '../../../host/files.ts'
 import { readJsonFile, writeJsonFile } from '../../../host/files/json-file.ts'
 import { Memo } from '../../../base/memo.ts'
 import type { RoutingTables } from '../../../routing/routing-tables.ts'
@@ -19,7 +19,8 @@ const FILE_BYTES_MAX = 4 * 1_048_576
 const clientsSchema = z.array(z.tuple([z.string(), z.array(z.uint32()).max(HELD_CLIENTS_MAX)]))
 const fileSchema = z.object({ version: z.literal(1), tables: z.array(z.tuple([z.string(), clientsSchema])) })
 
-export interface PinnedClientsParts extends Omit<PinnedTableParts, 'ask'> {
+export interface PinnedClientsParts extends Omit<PinnedTableParts, 'ask' | 'changed'> {
+  files: Files
   membership: Pick<Membership, 'ask'>
   runtimeDirectory: string
 }
@@ -34,19 +35,27 @@ interface Use {
 
 export class PinnedClients {
   readonly #parts: PinnedTableParts
+  readonly #files: Files
   readonly #path: string
   readonly #tables = new Map<string, PinnedTable>()
   readonly #uses = new Memo<ReadonlyMap<number, Use>>()
   readonly #result = new Memo<readonly SnapshotTable[]>()
   readonly #inherited: Map<string, z.infer<typeof clientsSchema>>
+  #onChange: (() => void) | undefined
 
-  constructor({ membership, runtimeDirectory, ...parts }: PinnedClientsParts) {
+  constructor({ files, membership, runtimeDirectory, ...parts }: PinnedClientsParts) {
     const ask: PinnedTableParts['ask'] = (id, request, timeoutMs) =>
       membership.ask(id, TOPIC_HELD, Buffer.from(JSON.stringify(request)), timeoutMs).then(readClients, () => undefined)
-    this.#parts = { ...parts, ask }
+    this.#parts = { ...parts, ask, changed: () => this.#onChange?.() }
+    this.#files = files
     this.#path = join(runtimeDirectory, FILE)
-    this.#inherited = new Map(readJsonFile(this.#path, FILE_BYTES_MAX, fileSchema).value?.tables)
-    removePinnedClients(runtimeDirectory)
+    this.#inherited = new Map(readJsonFile(this.#files, this.#path, FILE_BYTES_MAX, fileSchema).value?.tables)
+    removePinnedClients(files, runtimeDirectory)
+  }
+
+  /** Sets the listener that is called when `apply` has a new result. */
+  onChange(listener: () => void): void {
+    this.#onChange = listener
   }
 
   /** Returns the routing tables with the pinned clients. The array keeps its identity while nothing changes. */
@@ -79,7 +88,7 @@ export class PinnedClients {
   leave(): void {
     const tables = [...this.#tables].flatMap(([key, { clients }]) => (clients.length > 0 ? [[key, clients]] : []))
     this.close()
-    if (tables.length > 0) writeJsonFile(this.#path, { version: 1, tables }, 0o755)
+    if (tables.length > 0) writeJsonFile(this.#files, this.#path, { version: 1, tables }, 0o755)
   }
 
   close(): void {
@@ -96,8 +105,8 @@ export class PinnedClients {
 }
 
 /** Removes the pins that a restarting daemon has left. */
-export function removePinnedClients(runtimeDirectory: string): void {
-  rmSync(join(runtimeDirectory, FILE), { force: true, recursive: true })
+export function removePinnedClients(files: Files, runtimeDirectory: string): void {
+  files.remove(join(runtimeDirectory, FILE), { recursive: true })
 }
 
 /** Returns the affinity tables by index. */

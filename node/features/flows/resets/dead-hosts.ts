@@ -4,13 +4,12 @@
  * separately, in node/features/ownership/vips/failover.ts.
  */
 import { MEMBERS_MAX } from '../../../../datapath/counters.ts'
-import { boottimeMs } from '../../../../system/linux/libc.ts'
-import { gatewaysOf } from '../../../../system/linux/routes.ts'
 import { formatIpv4, parseIpv4, parseMac } from '../../../../system/ip/bytes.ts'
 import type { HostPing } from '../../../../datapath/paths/host-ping.ts'
 import type { Neighbours } from '../../../../datapath/paths/neighbours.ts'
 import type { SnapshotMember } from '../../../../datapath/snapshot.ts'
 import type { Member, Attachment } from '../../../../gossip/types.ts'
+import type { HostRoutes } from '../../../host/interfaces.ts'
 import { commonSegment } from '../../../state/claims.ts'
 import { memberAddress } from '../../../base/config/placeholder.ts'
 import type { RecordedEvent } from '../../../base/event-log.ts'
@@ -28,6 +27,9 @@ const ACROSS_ANSWER_MS = 900
 export interface HostProber {
   neighbours: Pick<Neighbours, 'ask'>
   ping: Pick<HostPing, 'ask'>
+  gatewaysOf: HostRoutes['gatewaysOf']
+  /** Monotonic clock, ms. */
+  nowMs: () => number
 }
 
 export class DeadHosts {
@@ -52,7 +54,7 @@ export class DeadHosts {
 
   /** Whether a dead peer may still have flows that no other node knows about. */
   isAnyUndecided(): boolean {
-    return this.#watch.isAnyUndecided(boottimeMs())
+    return this.#watch.isAnyUndecided(this.#asker.nowMs())
   }
 
   /**
@@ -89,10 +91,10 @@ export class DeadHosts {
     terms: OwnTerms,
   ): Promise<void> {
     const linkAt = (address: string): HostAttachment => attachments.find((own) => own.address === address)!
-    const routers = (address: string): string[] => gatewaysOf(linkAt(address).interface).map(formatIpv4)
+    const routers = (address: string): string[] => this.#asker.gatewaysOf(linkAt(address).interface).map(formatIpv4)
     const probe = planHostProbe(member, members, attachments, routers, terms)
     const [link, across] = await Promise.all([this.#byLink(probe, linkAt), this.#across(probe)])
-    this.#watch.found(probe.id, findingOf(probe, link.target, link.witnessed, across), nowMs, boottimeMs())
+    this.#watch.found(probe.id, findingOf(probe, link.target, link.witnessed, across), nowMs, this.#asker.nowMs())
   }
 
   async #byLink(

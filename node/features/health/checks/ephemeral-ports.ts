@@ -2,7 +2,6 @@
  * Finds port ranges of services that overlap this host's ephemeral ports. In node-IP mode, replies to the host's own
  * connections from such a port are steered like client packets. Validation knows only the kernel's default range.
  */
-import { readTextOr } from '../../../../system/files/optional-file.ts'
 import type { Config } from '../../../base/config/keys.ts'
 import {
   formatPortRange,
@@ -22,7 +21,7 @@ const NAMED_MAX = 3
 export function ephemeralPortConflicts(
   config: Pick<Config, 'publishNodeAddress'>,
   services: ServiceTable,
-  read = (name: string): string => readTextOr(`/proc/sys/net/ipv4/${name}`),
+  read: (name: string) => string,
 ): { found: string; remedy: string }[] {
   if (config.publishNodeAddress !== true) return []
   const ranges = services.all.flatMap(({ name, vips, ports }) =>

@@ -8,7 +8,8 @@
  */
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import { parseIp } from '../../../base/config/ip.ts'
-import { reachesServicePort, type CheckSpec } from './check-basics.ts'
+import type { CheckSpec, CheckResult } from '../../../host/checks/check-basics.ts'
+import { reachesServicePort } from './checked-port.ts'
 import type { AddressesOf } from './service-addresses.ts'
 import { serviceName, worstOf, type Health, type OwnService } from '../../../state/services/service.ts'
 
@@ -335,12 +336,6 @@ function firstOfEachFamily(addresses: readonly string[]): string[] {
 }
 
 // -- health state ----------------------------------------------------------------------------------------------------
-
-export type CheckResult =
-  | { outcome: 'passed'; answer?: string }
-  | { outcome: 'failed' | 'refused'; why: string }
-  /** The check could not run, for example for lack of file descriptors, and says nothing about the server. */
-  | { outcome: 'unknown'; why: string }
 
 export interface CheckState {
   readonly health: Health

@@ -4,10 +4,11 @@
  */
 import { isDeepStrictEqual } from 'node:util'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { boottimeMs } from '../../../../system/linux/libc.ts'
 import { isAliasAddress } from '../../../../system/ip/alias-address.ts'
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
-import { HairpinDevice } from '../../../../datapath/tun/hairpin-device.ts'
+import type { Files } from '../../../host/files.ts'
+import type { Host } from '../../../host/host.ts'
+import type { ServerProbes } from '../../../host/probes.ts'
 import type { RecordPublisher } from '../../members/record-publisher.ts'
 import { Memo } from '../../../base/memo.ts'
 import type { CheckJson } from '../../../base/schema/control-api.ts'
@@ -28,16 +29,13 @@ import { HealthChecks, type CheckedService, type HealthChange } from './health-c
 import { ListenerWatch } from './listener-watch.ts'
 import { ProgramCheck } from './program-check.ts'
 import { followingRedirects } from './redirected-check.ts'
-import { checkRunner } from './run-check.ts'
 import { addressLookup, listeningPorts, localServices, type AddressesOf } from './service-addresses.ts'
 import { serviceCheckRunner } from './service-check.ts'
 import { failsClosed, hasGate } from '../../../base/config/gates.ts'
 import { checksRole } from '../../../state/services/role-checks.ts'
 import { runsOn, serviceName, type Health, type OwnService, type Service } from '../../../state/services/service.ts'
-import { WebCheck } from './web-check.ts'
 import type { Serving } from '../../../state/services/advertised.ts'
 import type { ServiceTable } from '../../../state/services/table.ts'
-import { readCaFile } from '../../../base/config/ca-file.ts'
 import type { Config } from '../../../base/config/keys.ts'
 
 /** Maximum time that startup waits for the first check results. A hung server is detected later. */
@@ -45,6 +43,7 @@ const FIRST_MS = 1_000
 const FIRST_POLL_MS = 10
 
 export interface HealthWatchOptions {
+  host: Pick<Host, 'clock' | 'files' | 'sockets' | 'probes' | 'runProgram'>
   config: Config
   services: ServiceTable
   control: { readonly clusterState: Pick<ClusterState, 'own' | 'announced'> }
@@ -80,7 +79,9 @@ export interface HealthFigures {
 
 export class HealthWatch {
   readonly #checks: HealthChecks
-  readonly #outside = new HairpinDevice()
+  readonly #host: HealthWatchOptions['host']
+  readonly #probes: ServerProbes
+  readonly #nowMs: () => number
   readonly #stopped = new AbortController()
   readonly #control: HealthWatchOptions['control']
   readonly #record: HealthWatchOptions['record']
@@ -114,7 +115,10 @@ export class HealthWatch {
 
   /** @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read */
   constructor(options: HealthWatchOptions) {
-    const { config, services, control, id, log, shownBy, ownOf, note } = options
+    const { host, config, services, control, id, log, shownBy, ownOf, note } = options
+    this.#host = host
+    this.#probes = host.probes.servers(this.#stopped.signal)
+    this.#nowMs = host.clock.boottimeMs
     this.#deliversToOwnAddress = options.deliversToOwnAddress ?? (() => undefined)
     this.#completedHandshakes = options.completedHandshakes ?? (() => 0)
     this.#control = control
@@ -130,7 +134,9 @@ export class HealthWatch {
     this.#services = localServices(config, services)
     this.#ports = listeningPorts(this.#services)
     this.#listeners = new ListenerWatch({
-      outside: this.#outside,
+      probes: this.#probes,
+      table: host.sockets.listeners(),
+      nowMs: this.#nowMs,
       report: (faults) => this.setFaults('listeners', faults.map(this.#known)),
       failed: (error) =>
         log.warn(
@@ -139,13 +145,10 @@ export class HealthWatch {
         ),
     })
     this.#checks = new HealthChecks({
-      services: checkedServices(config, services),
+      services: checkedServices(this.#host.files, config, services),
       run: serviceCheckRunner({
-        network: followingRedirects(
-          checkRunner(this.#outside, new WebCheck({ signal: this.#stopped.signal })),
-          this.#listeners,
-        ),
-        program: new ProgramCheck(config.name),
+        network: followingRedirects(this.#probes.check, this.#listeners),
+        program: new ProgramCheck(config.name, host.runProgram),
         shown: (address) => shownBy()(address),
         destinationsOf: this.#destinationsOf,
       }),
@@ -162,13 +165,13 @@ export class HealthWatch {
 
   /** Checks every local server once before the node advertises its services. Waits at most `FIRST_MS`. */
   async first(announced: readonly string[], accepted: readonly string[]): Promise<void> {
-    const endMs = boottimeMs() + FIRST_MS
+    const endMs = this.#nowMs() + FIRST_MS
     this.#accept(accepted)
-    const check = (): void => this.#checks.tick(boottimeMs(), this.#arrivingAt(announced), this.#addressesOf.accepted)
+    const check = (): void => this.#checks.tick(this.#nowMs(), this.#arrivingAt(announced), this.#addressesOf.accepted)
     check()
     this.#listen()
     await Promise.race([this.#listeners.scanned(), sleep(FIRST_MS)])
-    while (!this.#checks.allTested() && boottimeMs() < endMs) {
+    while (!this.#checks.allTested() && this.#nowMs() < endMs) {
       await sleep(FIRST_POLL_MS)
       check()
     }
@@ -181,7 +184,7 @@ export class HealthWatch {
     if (own.accepts !== this.#advertisedAccepts && own.accepts.join() !== this.#accepted.join())
       this.#accept(own.accepts)
     this.#advertisedAccepts = own.accepts
-    this.#checks.tick(boottimeMs(), this.#arrivingAt(announced), this.#addressesOf.accepted)
+    this.#checks.tick(this.#nowMs(), this.#arrivingAt(announced), this.#addressesOf.accepted)
     this.#listen()
     this.#advertise()
   }
@@ -240,7 +243,7 @@ export class HealthWatch {
 
   /** Scans for listeners on the addresses that no health check covers. */
   #listen(): void {
-    const nowMs = boottimeMs()
+    const nowMs = this.#nowMs()
     if (!this.#listeners.isDue(nowMs)) return
     const checks = Map.groupBy(this.#checks.servicePortStates(), ({ service }) => service)
     const table = this.#table
@@ -274,7 +277,7 @@ export class HealthWatch {
    * @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read, in which case nothing has changed
    */
   update(config: Config, services: ServiceTable): void {
-    const checked = checkedServices(config, services)
+    const checked = checkedServices(this.#host.files, config, services)
     this.#own = this.#ownOf(config)
     this.#config = config
     this.#table = services
@@ -321,7 +324,7 @@ export class HealthWatch {
 
   /** Warnings about the current faults and port conflicts, for `dpr status`. */
   get warnings(): string[] {
-    const conflicts = ephemeralPortConflicts(this.#config, this.#table).map(
+    const conflicts = ephemeralPortConflicts(this.#config, this.#table, this.#host.sockets.sysctl).map(
       ({ found, remedy }) => `${found}. To fix this, ${remedy}.`,
     )
     return [...faultWarnings(this.#shown(this.#allFaults())), ...conflicts]
@@ -331,11 +334,11 @@ export class HealthWatch {
     this.#checks.stop()
     this.#stopped.abort()
     await this.#listeners.close()
-    await this.#outside.close()
+    await this.#probes.close()
   }
 
   status(): CheckJson[] {
-    const nowMs = boottimeMs()
+    const nowMs = this.#nowMs()
     return this.#shown(this.#checks.states()).map(({ sinceMs, why, answer, ...state }) => ({
       ...state,
       sinceMs: Math.max(0, Math.round(nowMs - sinceMs)),
@@ -392,6 +395,7 @@ export class HealthWatch {
  * @throws NodeError E_CONFIG_INVALID if a CA certificate cannot be read
  */
 export function checkedServices(
+  files: Files,
   config: Pick<Config, 'names' | 'name' | 'labels'>,
   services: ServiceTable,
 ): CheckedService[] {
@@ -402,7 +406,7 @@ export function checkedServices(
     const siteName = check.type === 'web' ? names?.records.find((name) => !name.startsWith('*')) : undefined
     const { type, path = '/', host = siteName, statuses, insecure = false, ca, send, expect, ...others } = check
     const payloads = { sendHex: hexOf(send, check.sendHex), expectHex: hexOf(expect, check.expectHex) }
-    const authority = ca === undefined ? undefined : readCaFile(ca)
+    const authority = ca === undefined ? undefined : files.readCa(ca)
     return {
       name,
       protocol,

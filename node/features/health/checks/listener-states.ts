@@ -14,8 +14,10 @@
 import type { Listeners } from '../../../../system/sockets/listeners.ts'
 import { isAliasAddress } from '../../../../system/ip/alias-address.ts'
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
+import type { CheckResult } from '../../../host/checks/check-basics.ts'
+import type { ProbeResult } from '../../../host/probes.ts'
 import type { Fault } from './faults.ts'
-import { afterResult, untested, type CheckResult, type CheckState } from './health-checks.ts'
+import { afterResult, untested, type CheckState } from './health-checks.ts'
 import type { AddressesOf } from './service-addresses.ts'
 import { serviceName, type OwnService } from '../../../state/services/service.ts'
 
@@ -44,12 +46,6 @@ export const PROBES_MAX = 32
  */
 export const TRACKED_MAX = 2_048
 const SAMPLE_MIN = 2
-
-/**
- * Result of a port probe. Undefined if there was no reply, or if real clients might get a different reply than the
- * probe.
- */
-export type ProbeResult = 'open' | 'closed' | undefined
 
 /** A service and address without a listening socket. */
 export interface ProbeTarget extends OwnService {

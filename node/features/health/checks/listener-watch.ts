@@ -2,18 +2,21 @@
  * Scans the listening sockets once a second, and probes the service ports that have no listener (port-probe.ts). This
  * is the I/O shell around listener-states.ts, which turns the results into faults.
  */
-import { boottimeMs } from '../../../../system/linux/libc.ts'
-import { ListenerTable } from '../../../../system/sockets/listeners.ts'
-import type { HairpinDevice } from '../../../../datapath/tun/hairpin-device.ts'
+import type { ServerProbes } from '../../../host/probes.ts'
+import type { ListenerSource } from '../../../host/sockets.ts'
 import type { Fault } from './faults.ts'
 import { ListenerStates, type ListenerScan } from './listener-states.ts'
 import { NatRules } from './nat-rules.ts'
-import { probeAll, probeByLoopback, type Endpoint } from './port-probe.ts'
+import { probeAll, type Endpoint } from './port-probe.ts'
 
 const SCAN_MS = 1_000
 
 export interface ListenerWatchOptions {
-  outside: Pick<HairpinDevice, 'portProbe'>
+  probes: ServerProbes
+  /** `close` closes it. */
+  table: ListenerSource
+  /** Monotonic clock, ms. */
+  nowMs: () => number
   report: (faults: readonly Fault[]) => void
   /** Called when the kernel's socket table cannot be read. */
   failed: (error: unknown) => void
@@ -21,8 +24,7 @@ export interface ListenerWatchOptions {
 
 export class ListenerWatch {
   readonly #options: ListenerWatchOptions
-  readonly #table = new ListenerTable()
-  readonly #rules = new NatRules()
+  readonly #rules: NatRules
   readonly #states = new ListenerStates()
   #dueMs = -Infinity
   #running: Promise<void> | undefined
@@ -30,6 +32,7 @@ export class ListenerWatch {
 
   constructor(options: ListenerWatchOptions) {
     this.#options = options
+    this.#rules = new NatRules(options.probes, options.nowMs)
   }
 
   /** Whether the last scan has ended, and a second has passed since it began. */
@@ -65,24 +68,24 @@ export class ListenerWatch {
   async close(): Promise<void> {
     this.#isClosed = true
     await this.#running
-    this.#table.close()
+    this.#options.table.close()
   }
 
   async #scan(what: Omit<ListenerScan, 'listeners'>): Promise<void> {
     const protocols = [...new Set(what.services.map(({ protocol }) => protocol))]
-    const listeners = await this.#table.read(protocols, (found, protocol) =>
+    const listeners = await this.#options.table.read(protocols, (found, protocol) =>
       this.#states.isCoveredByIpv4(what, found, protocol),
     )
-    const targets = this.#states.scan({ ...what, listeners }, boottimeMs())
-    const { outside } = this.#options
+    const targets = this.#states.scan({ ...what, listeners }, this.#options.nowMs())
+    const { probes } = this.#options
     const results = await probeAll(targets, {
-      outside,
-      loopback: probeByLoopback,
+      outside: probes,
+      loopback: probes.loopback,
       translations: () => this.#rules.translations(),
       missedTargets: (endpoint) => this.#rules.missedTargets(endpoint),
       listeners,
     })
-    for (const [index, target] of targets.entries()) this.#states.probed(target, results[index], boottimeMs())
+    for (const [index, target] of targets.entries()) this.#states.probed(target, results[index], this.#options.nowMs())
     if (!this.#isClosed) this.#options.report(this.#states.faults())
   }
 }

@@ -1,11 +1,8 @@
 /** Reads and caches the host's DNAT rules, which tell port-probe.ts whether clients may reach a server that it misses. */
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
-import { createCommands } from '../../../../system/linux/command.ts'
-import { boottimeMs } from '../../../../system/linux/libc.ts'
-import { readTranslations } from '../../../../system/sockets/translations.ts'
 import { PROBE_ORIGIN } from '../../../../datapath/tun/hairpin-device.ts'
-import { readFirewall } from '../../../host/firewall/read-firewall.ts'
 import { targetsMissedBy, type FirewallPacket, type NatTarget } from '../../../host/firewall/rules.ts'
+import type { ServerProbes } from '../../../host/probes.ts'
 import type { Endpoint } from './port-probe.ts'
 
 /** Minimum interval between reads. The interval grows if reading takes more than `READ_SHARE` of the time. */
@@ -13,10 +10,14 @@ const READ_MS = 10_000
 const READ_SHARE = 0.005
 
 export class NatRules {
-  readonly #commands = createCommands()
-  readonly translations = cached(() => readTranslations(this.#commands))
-  /** If the rules cannot be read, `translations` reports that they may hide a server. */
-  readonly #tables = cached(() => readFirewall(this.#commands).catch(() => []))
+  readonly translations: ServerProbes['translations']
+  readonly #tables: ServerProbes['firewall']
+
+  constructor({ translations, firewall }: Pick<ServerProbes, 'translations' | 'firewall'>, nowMs: () => number) {
+    this.translations = cached(translations, nowMs)
+    // If the rules cannot be read, `translations` reports that they may hide a server.
+    this.#tables = cached(() => firewall().catch(() => []), nowMs)
+  }
 
   async missedTargets({ protocol, address, port }: Endpoint): Promise<(NatTarget | 'unknown')[]> {
     const isIpv6 = isIpv6Text(address)
@@ -35,14 +36,14 @@ export class NatRules {
 }
 
 /** @param read must not reject */
-function cached<T>(read: () => Promise<T>): () => Promise<T> {
+function cached<T>(read: () => Promise<T>, nowMs: () => number): () => Promise<T> {
   let found: Promise<T>
   let untilMs = -Infinity
   return () => {
-    const begunMs = boottimeMs()
+    const begunMs = nowMs()
     if (begunMs < untilMs) return found
     untilMs = Infinity
-    found = read().finally(() => (untilMs = begunMs + Math.max(READ_MS, (boottimeMs() - begunMs) / READ_SHARE)))
+    found = read().finally(() => (untilMs = begunMs + Math.max(READ_MS, (nowMs() - begunMs) / READ_SHARE)))
     return found
   }
 }

@@ -7,24 +7,20 @@
  * reach. If the rules name their targets, the refusal stands unless a server may be at one of them. The DNAT rules are
  * used for nothing else, so the rules alone never take a node out of service.
  */
-import { createSocket } from 'node:dgram'
-import { connect } from 'node:net'
 import type { Listeners } from '../../../../system/sockets/listeners.ts'
 import type { Translations } from '../../../../system/sockets/translations.ts'
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
-import type { HairpinDevice } from '../../../../datapath/tun/hairpin-device.ts'
 import type { NatTarget } from '../../../host/firewall/rules.ts'
-import type { ProbeResult, ProbeTarget } from './listener-states.ts'
+import type { ProbeResult, ServerProbes } from '../../../host/probes.ts'
+import type { ProbeTarget } from './listener-states.ts'
 import type { OwnService } from '../../../state/services/service.ts'
-
-const TIMEOUT_MS = 300
 
 export interface Endpoint extends OwnService {
   readonly address: string
 }
 
 export interface ProbePaths {
-  outside: Pick<HairpinDevice, 'portProbe'>
+  outside: Pick<ServerProbes, 'portProbe'>
   loopback: (endpoint: Endpoint) => Promise<ProbeResult>
   /** Reads the host's DNAT rules. Expensive, so it is called only when the result depends on them. */
   translations: () => Promise<Translations>
@@ -84,25 +80,4 @@ async function mayServe(target: NatTarget, endpoint: Endpoint, paths: ProbePaths
   if (!isIpv6 && !address.startsWith('127.')) return (await outside.portProbe(to)) !== 'closed'
   // Check for a socket first, because the server might log a connection over loopback.
   return listeners.has(protocol, port, address) || (await loopback(to)) !== 'closed'
-}
-
-/** Opens a TCP connection, or sends an empty datagram, from the address to itself. */
-export async function probeByLoopback({ protocol, address, port }: Endpoint): Promise<ProbeResult> {
-  const { promise, resolve } = Promise.withResolvers<ProbeResult>()
-  const onError = (error: NodeJS.ErrnoException): void => resolve(error.code === 'ECONNREFUSED' ? 'closed' : undefined)
-  const timer = setTimeout(() => resolve(undefined), TIMEOUT_MS)
-  if (protocol === 'tcp') {
-    const socket = connect({ host: address, port, localAddress: address }, () => resolve('open')).on('error', onError)
-    await promise
-    socket.destroy()
-  } else {
-    const socket = createSocket(isIpv6Text(address) ? 'udp6' : 'udp4')
-    socket.on('error', onError).on('message', () => resolve('open'))
-    socket.on('connect', () => socket.send(''))
-    socket.bind({ address }, () => socket.connect(port, address))
-    await promise
-    socket.close()
-  }
-  clearTimeout(timer)
-  return promise
 }

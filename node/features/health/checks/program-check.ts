@@ -2,10 +2,11 @@
  * The `program` health check: runs an operator-supplied program, and passes if it exits with 0. Runs for one service
  * never overlap, not even across address families or reloads.
  */
-import { runProgram, type ProgramFailure } from '../../../host/hook-program.ts'
+import type { RunProgram } from '../../../host/host.ts'
+import type { ProgramFailure } from '../../../host/process/hook-program.ts'
 import { escapeInvisible } from '../../../base/text.ts'
-import { checkedPort, timedOut, type CheckSpec } from './check-basics.ts'
-import type { CheckResult } from './health-checks.ts'
+import { timedOut, type CheckSpec, type CheckResult } from '../../../host/checks/check-basics.ts'
+import { checkedPort } from './checked-port.ts'
 import { serviceName, type OwnService } from '../../../state/services/service.ts'
 
 /** Time to wait for a killed program to exit. A process in uninterruptible sleep may never exit. */
@@ -23,11 +24,11 @@ interface Run {
 
 export class ProgramCheck {
   readonly #nodeName: string
-  readonly #runProgram: typeof runProgram
+  readonly #runProgram: RunProgram
   /** Runs whose process has not exited, by service name. */
   readonly #runs = new Map<string, Run>()
 
-  constructor(nodeName: string, run = runProgram) {
+  constructor(nodeName: string, run: RunProgram) {
     this.#nodeName = nodeName
     this.#runProgram = run
   }

@@ -3,7 +3,7 @@
  * source networks or interfaces, so it would otherwise miss the server.
  */
 import type { ListenerWatch } from './listener-watch.ts'
-import type { RunCheck } from './run-check.ts'
+import type { RunCheck } from '../../../host/checks/run-check.ts'
 
 export function followingRedirects(run: RunCheck, listeners: Pick<ListenerWatch, 'redirectsOf'>): RunCheck {
   return async (spec, address, port, signal) => {

@@ -2,12 +2,13 @@
  * Runs a service's health check with the same destination address and Host header as real client connections, and
  * interprets the result for the service.
  */
-import { checkedPort, reachesServicePort } from './check-basics.ts'
-import type { CheckResult, RunServiceCheck } from './health-checks.ts'
-import { hostHeader } from './http-get.ts'
-import type { RunCheck } from './run-check.ts'
+import type { CheckResult } from '../../../host/checks/check-basics.ts'
+import { checkedPort, reachesServicePort } from './checked-port.ts'
+import type { RunServiceCheck } from './health-checks.ts'
+import { hostHeader } from '../../../host/checks/http-get.ts'
+import type { RunCheck } from '../../../host/checks/run-check.ts'
 import { serviceName, type OwnService } from '../../../state/services/service.ts'
-import { schemeOf } from './web-check.ts'
+import { schemeOf } from '../../../host/checks/web-check.ts'
 
 export interface ServiceCheckOptions {
   network: RunCheck

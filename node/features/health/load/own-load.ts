@@ -11,7 +11,7 @@ import type { LoadReport } from '../../../../gossip/types.ts'
 import { type Config, REQUESTS_FULL_AT, flowsFullAt } from '../../../base/config/keys.ts'
 import type { EventLog } from '../../../base/event-log.ts'
 import type { Warnings } from '../../../base/warnings.ts'
-import type { LoadReading, ReadSource } from './load-sources.ts'
+import type { LoadReading, ReadSource } from '../../../host/checks/load-sources.ts'
 
 type Load = Config['load']
 

@@ -4,9 +4,9 @@
  */
 import type { Datapath } from '../../../../datapath/datapath.ts'
 import type { FlowAccess } from '../../../../datapath/flows/access.ts'
-import { boottimeMs } from '../../../../system/linux/libc.ts'
 import type { SocketCounters, SocketSource } from '../../../../system/sockets/socket-reader.ts'
 import type { LocalSockets, SocketScope } from '../../../../system/sockets/local-sockets.ts'
+import type { HostSockets } from '../../../host/sockets.ts'
 import { SocketScanSchedule } from './socket-scan-schedule.ts'
 
 export interface OwnSocketsOptions {
@@ -14,14 +14,18 @@ export interface OwnSocketsOptions {
   datapath: Pick<Datapath, 'state'> & Pick<FlowAccess, 'reconcileLocal'>
   /** Socket filter; undefined while the node is not serving. */
   scope: () => SocketScope | undefined
+  counts: HostSockets['counts']
+  /** Monotonic clock, ms. */
+  nowMs: () => number
 }
 
 export class OwnSockets {
   readonly #options: OwnSocketsOptions
-  readonly #quiet = new SocketScanSchedule()
+  readonly #quiet: SocketScanSchedule
 
   constructor(options: OwnSocketsOptions) {
     this.#options = options
+    this.#quiet = new SocketScanSchedule(options.counts)
   }
 
   /** Lists the sockets; undefined while the node is not serving. */
@@ -42,9 +46,9 @@ export class OwnSockets {
     // Use the active flow count, because entries of closed flows stay in the table for minutes.
     const { activeFlows } = datapath.state()
     if (!(await this.#quiet.shouldScan(activeFlows === 0))) return
-    const begunMs = boottimeMs()
+    const begunMs = this.#options.nowMs()
     const found = await sockets.list(scope, activeFlows)
-    this.#quiet.scanned(found.established, boottimeMs() - begunMs, areFlowsLoad)
+    this.#quiet.scanned(found.established, this.#options.nowMs() - begunMs, areFlowsLoad)
     datapath.reconcileLocal(found)
   }
 

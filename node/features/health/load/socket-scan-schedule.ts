@@ -4,7 +4,6 @@
  * (/proc/net/sockstat), so an idle host scans only when that count has changed. It also scans occasionally without a
  * change, because the count stays the same if one socket replaces another.
  */
-import { readFile } from 'node:fs/promises'
 
 /**
  * Number of calls between scans on an idle host: `CHANGED_ROUNDS` if the socket count has changed, otherwise
@@ -38,7 +37,7 @@ export class SocketScanSchedule {
   #sockets = ''
 
   /** @param countSockets returns any text that changes with the number of TCP sockets */
-  constructor(countSockets: () => Promise<string> = readSocketCounts) {
+  constructor(countSockets: () => Promise<string>) {
     this.#countSockets = countSockets
   }
 
@@ -70,15 +69,4 @@ export class SocketScanSchedule {
     this.#scansLeft = established > 0 ? SCANS_AFTER : Math.max(0, this.#scansLeft - 1)
     this.#rounds = 0
   }
-}
-
-/**
- * Reads the IPv4 and IPv6 socket counts (`TCP: inuse 12`). The other fields are ignored because they change with
- * traffic.
- */
-async function readSocketCounts(): Promise<string> {
-  const texts = await Promise.all(
-    ['/proc/net/sockstat', '/proc/net/sockstat6'].map((path) => readFile(path, 'latin1').catch(() => '')),
-  )
-  return (texts.join('\n').match(/^TCP6?: inuse \d+/gmu) ?? []).join(' ')
 }

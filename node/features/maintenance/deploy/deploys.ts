@@ -1,9 +1,8 @@
 /** Connects rolling deploys (participant.ts) to gossip, the control plane, the state directory and a timer. */
 import { crc32 } from 'node:zlib'
-import { boottimeMs } from '../../../../system/linux/libc.ts'
-import { ListenerTable } from '../../../../system/sockets/listeners.ts'
 import type { Member, Membership } from '../../../../gossip/types.ts'
 import type { DeployJson } from '../../../base/schema/deploy-api.ts'
+import type { ListenerSource } from '../../../host/sockets.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { NodeError } from '../../../base/errors.ts'
 import type { EventLog } from '../../../base/event-log.ts'
@@ -29,6 +28,10 @@ export interface DeploysOptions extends StateOptions {
   /** This node, with the real health of its withdrawn services. */
   self: FreshHealthParts['self']
   health: Pick<HealthWatch, 'update' | 'status'>
+  /** `close` closes it. */
+  listeners: ListenerSource
+  /** Monotonic clock, ms. */
+  nowMs: () => number
   isExiting: () => boolean
   eventLog: Pick<EventLog, 'record'>
 }
@@ -42,7 +45,7 @@ export class Deploys {
   readonly #options: DeploysOptions
   readonly #grant: StoredState<Grant>
   readonly #participant: Participant
-  readonly #listeners = new ListenerTable()
+  readonly #listeners: ListenerSource
   readonly #stopResponding: () => void
   #reading: Promise<unknown> | undefined
   /** Runs only during a deploy. */
@@ -52,6 +55,7 @@ export class Deploys {
     const { record, membership, control, drain, services, self, health, isExiting, eventLog, log } = options
     const member = (id: string) => membership.members().find((one) => one.record.id === id)
     this.#options = options
+    this.#listeners = options.listeners
     this.#grant = new StoredState('deploy-grant.json', grantSchema, options)
     this.#participant = new Participant({
       id: membership.id,
@@ -77,11 +81,11 @@ export class Deploys {
         self,
         watch: health,
         readListeners: () => (this.#reading = this.#listeners.read(['tcp', 'udp'])),
-        nowMs: boottimeMs,
+        nowMs: options.nowMs,
       }),
       report: (why, level) =>
         level === 'warn' ? eventLog.record({ type: 'draining', why }, level) : log.info({ event: 'deploy' }, why),
-      nowMs: boottimeMs,
+      nowMs: options.nowMs,
     })
     this.#stopResponding = membership.onAsk(TOPIC_DEPLOY, (from, request) =>
       encode(this.#participant.respond(from, request)),

@@ -9,7 +9,7 @@
 import type { Listeners } from '../../../../system/sockets/listeners.ts'
 import type { CheckJson } from '../../../base/schema/control-api.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
-import { reachesServicePort } from '../../health/checks/check-basics.ts'
+import { reachesServicePort } from '../../health/checks/checked-port.ts'
 import type { HealthWatch } from '../../health/checks/health-watch.ts'
 import { PROBES_MAX } from '../../health/checks/listener-states.ts'
 import { addressLookup } from '../../health/checks/service-addresses.ts'

@@ -1,6 +1,7 @@
 /** A value in a JSON file in the state directory, which survives restarts and reboots. */
 import { join } from 'node:path'
 import { z } from 'zod'
+import type { Files } from '../../../host/files.ts'
 import { readJsonFile, writeJsonFile } from '../../../host/files/json-file.ts'
 import { Saver } from '../../../host/files/saver.ts'
 import type { Logger } from '../../../base/log.ts'
@@ -10,21 +11,24 @@ import type { Warnings } from '../../../base/warnings.ts'
 const BYTES_MAX = 4 * 1_048_576
 
 export interface StateOptions {
+  files: Files
   stateDirectory: string
   log: Pick<Logger, 'info' | 'warn'>
   warnings: Warnings
 }
 
 export class StoredState<Value> {
+  readonly #files: Files
   readonly #path: string
   readonly #saver: Saver
   #value: Value | undefined
 
   /** Reads the file. A damaged file is logged and ignored. */
-  constructor(file: string, schema: z.ZodType<Value>, { stateDirectory, log, warnings }: StateOptions) {
+  constructor(file: string, schema: z.ZodType<Value>, { files, stateDirectory, log, warnings }: StateOptions) {
+    this.#files = files
     this.#path = join(stateDirectory, file)
     const fileSchema = z.object({ version: z.literal(1), value: schema.optional() })
-    const { value, problem } = readJsonFile(this.#path, BYTES_MAX, fileSchema)
+    const { value, problem } = readJsonFile(this.#files, this.#path, BYTES_MAX, fileSchema)
     if (problem !== undefined) log.warn({ event: 'state-file' }, problem)
     this.#value = value?.value
     const harm = `${file} is out of date`
@@ -55,6 +59,6 @@ export class StoredState<Value> {
   }
 
   #write(value: Value | undefined): void {
-    writeJsonFile(this.#path, { version: 1, value }, 0o700)
+    writeJsonFile(this.#files, this.#path, { version: 1, value }, 0o700)
   }
 }

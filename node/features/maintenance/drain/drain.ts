@@ -6,7 +6,6 @@
  * Remaining local TCP connections are counted from the kernel's sockets. UDP sessions and redirected flows are counted
  * from the datapath's active flows (active-flows.ts).
  */
-import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
 import type { Datapath } from '../../../../datapath/datapath.ts'
@@ -17,6 +16,7 @@ import { TCP_FIN_WAIT2, type LocalSockets } from '../../../../system/sockets/loc
 import type { DrainJson } from '../../../base/schema/drain-api.ts'
 import { hasPort } from '../../../base/config/ports.ts'
 import { NodeError, errnoOf } from '../../../base/errors.ts'
+import type { Files } from '../../../host/files.ts'
 import { readJsonFile, writeJsonFile } from '../../../host/files/json-file.ts'
 import { firstWord, someOf } from '../../../base/format.ts'
 import type { Service } from '../../../state/services/service.ts'
@@ -300,10 +300,12 @@ export function isDrained({ local, redirected }: Pick<DrainJson, 'local' | 'redi
  * power failure. A requested stop clears the state; a failed start does not.
  */
 export class DrainedFile {
+  readonly #files: Files
   readonly #path: string
   readonly #bootId: string
 
-  constructor(runtimeDirectory: string, bootId: string) {
+  constructor(files: Files, runtimeDirectory: string, bootId: string) {
+    this.#files = files
     this.#path = join(runtimeDirectory, FILE)
     this.#bootId = bootId
   }
@@ -312,7 +314,7 @@ export class DrainedFile {
    * Returns the drain's start time in ms since the Unix epoch, or undefined if there is no valid drain for this boot.
    */
   read(): number | undefined {
-    const saved = readJsonFile(this.#path, FILE_BYTES_MAX, fileSchema).value
+    const saved = readJsonFile(this.#files, this.#path, FILE_BYTES_MAX, fileSchema).value
     return saved?.bootId === this.#bootId ? saved.sinceWallMs : undefined
   }
 
@@ -324,12 +326,12 @@ export class DrainedFile {
   /** Saves the drain's start time; undefined removes the file. @throws NodeError E_FILE_UNWRITABLE */
   write(sinceWallMs: number | undefined): void {
     if (sinceWallMs === undefined) this.#remove()
-    else writeJsonFile(this.#path, { version: 1, bootId: this.#bootId, sinceWallMs }, 0o755)
+    else writeJsonFile(this.#files, this.#path, { version: 1, bootId: this.#bootId, sinceWallMs }, 0o755)
   }
 
   #remove(): void {
     try {
-      rmSync(this.#path, { force: true })
+      this.#files.remove(this.#path)
     } catch (error) {
       const why = errnoOf(error) ?? 'error'
       throw new NodeError('E_FILE_UNWRITABLE', `cannot remove ${this.#path} (${why})`, { cause: error })

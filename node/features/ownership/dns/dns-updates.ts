@@ -3,29 +3,28 @@
  * of the configured nodes is the DNS updater. Providers can be slow or fail, so the daemon never waits for them.
  *
  *     cluster state ─▶ address states ─▶ plan ─▶ reconciler ─▶ provider in `names`, or the `hooks.names` program
- *          ▲           address-states.ts  record-plan.ts       providers/
+ *          ▲           address-states.ts  record-plan.ts       host/dns/
  *          ╰── witness.ts ◀── offline-addresses.ts
  */
 import { createHash } from 'node:crypto'
 import { isDialableHost } from '../../../../gossip/endpoint.ts'
 import { HELD_ADDRESSES_MAX, type DnsUpdateTask, type Membership } from '../../../../gossip/types.ts'
 import type { Config } from '../../../base/config/keys.ts'
+import type { HostInterfaces } from '../../../host/interfaces.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import type { AdvertisedDns } from '../../../state/own-record.ts'
 import { sentenceOf } from '../../../base/errors.ts'
 import type { EventLog } from '../../../base/event-log.ts'
 import { someOf } from '../../../base/format.ts'
-import { readAddressReach } from '../../../host/links/address-reach.ts'
 import type { Warnings } from '../../../base/warnings.ts'
 import { AddressStates } from './address-states.ts'
 import type { DnsInput } from './dns-addresses.ts'
 import { addressWarnings, heldAddresses } from './dns-status.ts'
 import { dnsUpdaterOf } from './dns-updater.ts'
 import { OfflineAddresses } from './offline-addresses.ts'
-import { isAnyPortOpen, PortProbes } from './port-probes.ts'
-import type { DnsProvider, RecordChange } from './provider.ts'
-import { hookProvider } from './providers/hook.ts'
-import { openProvider, type NamesSettings } from './providers/open.ts'
+import { PortProbes } from './port-probes.ts'
+import type { DnsProvider, RecordChange } from '../../../host/dns/provider.ts'
+import type { NamesSettings } from '../../../host/dns/open.ts'
 import { Reconciler, type Outcome, type ReconcilerCounts } from './reconciler.ts'
 import { Witness } from './witness.ts'
 
@@ -48,9 +47,9 @@ export type DnsClusterState = DnsInput & Pick<ClusterState, 'unsure' | 'isAwaiti
 /** The I/O of DNS failover. */
 export interface DnsNetwork {
   openProvider: (names: NamesSettings) => Promise<DnsProvider>
-  hookProvider: typeof hookProvider
-  isAnyPortOpen: typeof isAnyPortOpen
-  readAddressReach: typeof readAddressReach
+  hookProvider: (path: string, nodeName: () => string) => DnsProvider
+  isAnyPortOpen: (hosts: readonly string[], ports: readonly number[]) => Promise<boolean>
+  readAddressReach: HostInterfaces['reachOf']
 }
 
 export interface DnsUpdatesOptions {
@@ -61,7 +60,7 @@ export interface DnsUpdatesOptions {
   eventLog: Pick<EventLog, 'record'>
   /** Monotonic clock, ms. */
   now: () => number
-  network?: DnsNetwork
+  network: DnsNetwork
 }
 
 export interface NamesFigures {
@@ -102,7 +101,7 @@ export class DnsUpdates {
   constructor(options: DnsUpdatesOptions) {
     const { membership, now } = options
     this.#options = options
-    this.#network = options.network ?? { openProvider, hookProvider, isAnyPortOpen, readAddressReach }
+    this.#network = options.network
     this.#offline = new OfflineAddresses(this.#network.readAddressReach)
     this.#witness = new Witness((endpoint, timeoutMs) => membership.identify(endpoint, timeoutMs), now)
     this.#ports = new PortProbes({

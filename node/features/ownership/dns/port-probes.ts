@@ -2,7 +2,7 @@
  * Probes the service ports of unreachable nodes, to distinguish a dead host from blocked gossip. Probing starts when a
  * result is first requested, and ends with the requests. An open port only delays a removal; it never adds an address.
  */
-import { connect } from 'node:net'
+import type { HostProbes } from '../../../host/probes.ts'
 
 /** Allows for one retransmitted SYN. */
 const PROBE_TIMEOUT_MS = 1_500
@@ -69,18 +69,13 @@ export class PortProbes {
 }
 
 /** Resolves with whether any of the ports accepts a TCP connection on any of the hosts. */
-export async function isAnyPortOpen(hosts: readonly string[], ports: readonly number[]): Promise<boolean> {
-  const results = await Promise.all(hosts.flatMap((host) => ports.map((port) => isPortOpen(host, port))))
+export async function isAnyPortOpen(
+  isPortOpen: HostProbes['isPortOpen'],
+  hosts: readonly string[],
+  ports: readonly number[],
+): Promise<boolean> {
+  const results = await Promise.all(
+    hosts.flatMap((host) => ports.map((port) => isPortOpen(host, port, PROBE_TIMEOUT_MS))),
+  )
   return results.includes(true)
-}
-
-function isPortOpen(host: string, port: number): Promise<boolean> {
-  return new Promise((resolve) => {
-    const socket = connect({ host, port, timeout: PROBE_TIMEOUT_MS }).unref()
-    const end = (isOpen: boolean) => (): void => {
-      socket.destroy()
-      resolve(isOpen)
-    }
-    socket.on('connect', end(true)).on('timeout', end(false)).on('error', end(false))
-  })
 }

@@ -20,7 +20,7 @@ import {
   type AddressSet,
   type DnsProvider,
   type RecordChange,
-} from './provider.ts'
+} from '../../../host/dns/provider.ts'
 import { RecordPlan, type PlanInputs } from './record-plan.ts'
 
 /** Interval between evaluations of the plan. */

@@ -15,7 +15,7 @@
  */
 import { isPublicIpv4 } from '../../../base/config/ipv4.ts'
 import type { AddressStates, TrackedAddress } from './address-states.ts'
-import { typeOf, type AddressType } from './provider.ts'
+import { typeOf, type AddressType } from '../../../host/dns/provider.ts'
 
 const MINORITY_WAIT_MS = 30_000
 const RESTORED_WAIT_MS = 15_000

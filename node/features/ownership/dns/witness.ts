@@ -12,7 +12,7 @@
 import { endpointText, isDialableHost } from '../../../../gossip/endpoint.ts'
 import { WITNESSED_MAX, type Member, type Membership, type WitnessedAddress } from '../../../../gossip/types.ts'
 import { isReportedOffline, witnessKey } from './address-states.ts'
-import { typeOf } from './provider.ts'
+import { typeOf } from '../../../host/dns/provider.ts'
 
 const WITNESSES_USUAL = 2
 const WITNESSES_MAX = 8

@@ -1,5 +1,5 @@
 /** Calls the provider's API: spaces the reads, backs off after failures, and keeps the latest results. */
-import type { Assignments, FloatingIpProvider, HostIdentity } from './provider.ts'
+import type { Assignments, FloatingIpProvider, HostIdentity } from '../../../host/floating-ips/provider.ts'
 import { NodeError, sentenceOf } from '../../../base/errors.ts'
 import { RateLimited, AddressLocked } from '../../../host/provider-api/errors.ts'
 import { backOffMs, demandedPauseMs } from '../../../host/provider-api/retry.ts'

@@ -2,12 +2,12 @@
  * Keeps the state of the floating IPs for the next daemon. The host keeps serving during a restart, so the claims must
  * stay in the member record, and a restart must not permit another takeover.
  */
-import { existsSync, rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
 import { isFloatingIps } from '../../../../gossip/members/floating-ip-fields.ts'
 import type { FloatingIpsRecord } from '../../../../gossip/types.ts'
 import type { Config } from '../../../base/config/keys.ts'
+import type { Files } from '../../../host/files.ts'
 import { readJsonFile, writeJsonFile } from '../../../host/files/json-file.ts'
 import { TAKEOVERS_MAX, type SavedTakeovers } from './takeover.ts'
 
@@ -32,9 +32,13 @@ export interface SavedState {
 type Place = Pick<Config, 'runtimeDirectory' | 'floatingIps'>
 
 /** Returns the state with which a daemon starts, for the configured addresses; undefined if there are none. */
-export function initialState({ runtimeDirectory, floatingIps }: Place, bootId: string): SavedState | undefined {
+export function initialState(
+  files: Files,
+  { runtimeDirectory, floatingIps }: Place,
+  bootId: string,
+): SavedState | undefined {
   if (floatingIps === undefined) return undefined
-  const file = readJsonFile(join(runtimeDirectory, FILE), BYTES_MAX, fileSchema).value
+  const file = readJsonFile(files, join(runtimeDirectory, FILE), BYTES_MAX, fileSchema).value
   const saved = file?.bootId === bootId && file.provider === floatingIps.provider ? file : undefined
   const server = floatingIps.server ?? saved?.record.server
   const addresses = floatingIps.addresses.map((address) => ({
@@ -48,33 +52,45 @@ export function initialState({ runtimeDirectory, floatingIps }: Place, bootId: s
 }
 
 /** @throws NodeError E_FILE_UNWRITABLE */
-export function saveState({ runtimeDirectory, floatingIps }: Place, bootId: string, state: SavedState): void {
-  writeJsonFile(join(runtimeDirectory, FILE), { version: 1, bootId, provider: floatingIps?.provider, ...state }, 0o755)
+export function saveState(
+  files: Files,
+  { runtimeDirectory, floatingIps }: Place,
+  bootId: string,
+  state: SavedState,
+): void {
+  writeJsonFile(
+    files,
+    join(runtimeDirectory, FILE),
+    { version: 1, bootId, provider: floatingIps?.provider, ...state },
+    0o755,
+  )
 }
 
 /** Removes the saved state. @returns the addresses that the node had claimed */
-export function removeState(runtimeDirectory: string): string[] {
+export function removeState(files: Files, runtimeDirectory: string): string[] {
   const path = join(runtimeDirectory, FILE)
-  const { addresses = [] } = readJsonFile(path, BYTES_MAX, fileSchema).value?.record ?? {}
-  rmSync(path, { force: true, recursive: true })
+  const { addresses = [] } = readJsonFile(files, path, BYTES_MAX, fileSchema).value?.record ?? {}
+  files.remove(path, { recursive: true })
   return addresses.filter(({ epoch }) => epoch > 0).map(({ address }) => address)
 }
 
 /** Remembers across reboots that this node has reached a peer, even if all peers have left since. */
 export class JoinedFile {
+  readonly #files: Files
   readonly #path: string
   #hasJoined: boolean
 
-  constructor(stateDirectory: string) {
+  constructor(files: Files, stateDirectory: string) {
+    this.#files = files
     this.#path = join(stateDirectory, 'joined.json')
-    this.#hasJoined = existsSync(this.#path)
+    this.#hasJoined = this.#files.exists(this.#path)
   }
 
   /** @returns whether this node has ever known a peer */
   see(hasPeer: boolean): boolean {
     if (this.#hasJoined || !hasPeer) return this.#hasJoined
     try {
-      writeJsonFile(this.#path, { version: 1 }, 0o700)
+      writeJsonFile(this.#files, this.#path, { version: 1 }, 0o700)
     } catch {
       // The member file in the same directory reports the failure.
     }

@@ -2,8 +2,7 @@
  * Acts on this node's own health verdicts for the services that have a gate (docs/design/primary.md): it lets the kernel
  * accept or refuse their connections, resets their sessions after a failure, and advertises this node's terms.
  */
-import type { ServiceSlots } from '../../../../datapath/delivery/service-slots.ts'
-import { ipNumber, isIpv6Text } from '../../../../system/ip/ip-text.ts'
+import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import { failsClosed, hasGate, needsEnforcement, shutsDownSessions } from '../../../base/config/gates.ts'
 import type { Fault } from '../../health/checks/faults.ts'
 import type { HealthWatch } from '../../health/checks/health-watch.ts'
@@ -11,6 +10,7 @@ import { Memo } from '../../../base/memo.ts'
 import { runsOn, type Health, type Service } from '../../../state/services/service.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import type { ServiceState } from '../../../state/service-state.ts'
+import type { GateStates } from './gate-states.ts'
 import { nextTerm } from './terms.ts'
 import type { Verdict } from './verdict-file.ts'
 
@@ -21,8 +21,7 @@ const FAMILIES = [false, true] as const
 export interface ServiceGatesParts {
   clusterState: () => ClusterState
   health: Pick<HealthWatch, 'verdictOf' | 'setFaults'>
-  /** Undefined without the eBPF programs. */
-  slots: Pick<ServiceSlots, 'slotOf' | 'gateOf'> | undefined
+  gates: GateStates
   /** Returns why the kernel cannot enforce a gate on this host, if it cannot. */
   obstacle: () => string | undefined
   nodeIpv6: () => string | undefined
@@ -32,39 +31,28 @@ export interface ServiceGatesParts {
   endLocalClients: (peerIndex: number) => Promise<void>
   /** Saves the verdicts and advertises the terms. */
   publish: (verdicts: readonly Verdict[]) => void
-  inherited: readonly Verdict[]
   nowMs: () => number
 }
 
 export class ServiceGates {
   readonly #parts: ServiceGatesParts
   readonly #states = new Memo<ServiceState[]>()
-  #verdicts: ReadonlyMap<string, Verdict>
   /** Indices of the peers whose hosts are confirmed down. */
   #down: readonly number[] = []
 
   constructor(parts: ServiceGatesParts) {
     this.#parts = parts
-    this.#verdicts = new Map(parts.inherited.map((verdict) => [verdict.service, verdict]))
-  }
-
-  /** Returns the last verdict, from which a new health check continues, unless it has expired in the kernel. */
-  lastVerdict(service: Service, isIpv6: boolean): Health | undefined {
-    const last = this.#verdicts.get(service.name)?.[isIpv6 ? 'ipv6' : 'ipv4']
-    const hasExpired =
-      failsClosed(service) && !this.#gatesOf(service).some((gate) => gate.isOpen(isIpv6, this.#parts.nowMs()))
-    return last === 'healthy' && hasExpired ? undefined : last
   }
 
   /** Call it after every change of health, and several times a second. */
   tick(): void {
-    const { clusterState, health, publish } = this.#parts
+    const { clusterState, health, gates, publish } = this.#parts
     const state = clusterState()
     const { services, config } = state
     const states = this.#states.get([services, config], () =>
       services.table.hasGates ? services.states.filter(({ service }) => hasGate(service)) : [],
     )
-    if (states.length === 0 && this.#verdicts.size === 0) return
+    if (states.length === 0 && gates.verdicts.size === 0) return
     this.#followDownHosts(state)
     const own = states.filter(({ service }) => runsOn(service, config))
     health.setFaults(
@@ -72,7 +60,7 @@ export class ServiceGates {
       own.flatMap(({ service }) => this.#faultsOf(service, state)),
     )
     for (const { service } of states) this.#enforce(service, state)
-    const before = this.#verdicts
+    const before = gates.verdicts
     for (const { service } of states) {
       // Without a check, this node would not notice when its server is demoted.
       if (before.has(service.name) && !runsOn(service, config) && shutsDownSessions(service))
@@ -80,7 +68,7 @@ export class ServiceGates {
     }
     const verdicts = own.map((one) => this.#follow(one, before.get(one.service.name), state))
     if (JSON.stringify(verdicts) === JSON.stringify([...before.values()])) return
-    this.#verdicts = new Map(verdicts.map((verdict) => [verdict.service, verdict]))
+    gates.verdicts = new Map(verdicts.map((verdict) => [verdict.service, verdict]))
     publish(verdicts)
   }
 
@@ -96,7 +84,7 @@ export class ServiceGates {
     const untilMs = this.#parts.nowMs() + Math.max(LEASE_MS_MIN, config.exits.restartLeaseMs)
     for (const isIpv6 of FAMILIES) {
       const { health, isTested } = this.#parts.health.verdictOf(service, isIpv6)
-      for (const gate of this.#gatesOf(service)) {
+      for (const gate of this.#parts.gates.gatesOf(service)) {
         if (health !== 'healthy') gate.shut(isIpv6)
         // A verdict of the previous daemon is not renewed, so that a crash loop cannot keep it alive.
         else if (isTested) gate.open(isIpv6, untilMs)
@@ -135,12 +123,6 @@ export class ServiceGates {
     return addressesOf(service, cluster)
       .filter(isIpv6Text)
       .map((address) => ({ service: service.name, address, why, remedy }))
-  }
-
-  #gatesOf({ protocol, ports, vips }: Service) {
-    const { slots } = this.#parts
-    const found = ports.map(({ first }) => slots?.slotOf({ protocol, port: first }, vips && ipNumber(vips[0]!)) ?? 0)
-    return found.flatMap((slot) => (slot === 0 ? [] : slots!.gateOf(slot)))
   }
 }
 

@@ -2,9 +2,9 @@
  * Keeps this node's health verdicts and terms for the next daemon. Its first member record precedes its first health
  * check, and peers would otherwise see a primary fail whenever its daemon restarts.
  */
-import { rmSync } from 'node:fs'
 import { join } from 'node:path'
 import { z } from 'zod'
+import type { Files } from '../../../host/files.ts'
 import { readJsonFile, writeJsonFile } from '../../../host/files/json-file.ts'
 import type { Health } from '../../../state/services/service.ts'
 import type { OwnState } from '../../../state/own-record.ts'
@@ -18,16 +18,21 @@ const fileSchema = z.object({ version: z.literal(1), bootId: z.string(), verdict
 export type Verdict = z.infer<typeof verdictSchema>
 
 /** Returns the previous daemon's verdicts, unless the host has rebooted or the node was stopped. */
-export function readVerdicts(runtimeDirectory: string, bootId: string): Verdict[] {
-  const saved = readJsonFile(join(runtimeDirectory, FILE), BYTES_MAX, fileSchema).value
+export function readVerdicts(files: Files, runtimeDirectory: string, bootId: string): Verdict[] {
+  const saved = readJsonFile(files, join(runtimeDirectory, FILE), BYTES_MAX, fileSchema).value
   return saved?.bootId === bootId ? saved.verdicts : []
 }
 
 /** Saves the verdicts, or removes the file if there are none. @throws NodeError E_FILE_UNWRITABLE */
-export function writeVerdicts(runtimeDirectory: string, bootId: string, verdicts: readonly Verdict[]): void {
+export function writeVerdicts(
+  files: Files,
+  runtimeDirectory: string,
+  bootId: string,
+  verdicts: readonly Verdict[],
+): void {
   const path = join(runtimeDirectory, FILE)
-  if (verdicts.length === 0) rmSync(path, { force: true, recursive: true })
-  else writeJsonFile(path, { version: 1, bootId, verdicts }, 0o755)
+  if (verdicts.length === 0) files.remove(path, { recursive: true })
+  else writeJsonFile(files, path, { version: 1, bootId, verdicts }, 0o755)
 }
 
 /** Returns the inputs of the member record of a starting daemon. */

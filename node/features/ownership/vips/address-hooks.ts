@@ -4,7 +4,7 @@
  * the environment. A hook fails if it cannot be spawned, exits non-zero, is killed by a signal or runs longer than 2 s.
  * Hooks for the same VIP run in sequence; a limited number of hooks for different VIPs run in parallel.
  */
-import { runHookProgram } from '../../../host/hook-program.ts'
+import type { RunProgram } from '../../../host/host.ts'
 
 export const HOOK_TIMEOUT_MS = 2_000
 /**
@@ -31,14 +31,16 @@ export interface HookPaths {
 }
 
 export class AddressHooks {
+  readonly #runProgram: RunProgram
   #paths: HookPaths
   readonly #name: string
   readonly #queue = new HookQueue()
 
   /** @param name node name, passed to hooks as `DPR_NODE` */
-  constructor(paths: HookPaths, name: string) {
+  constructor(runProgram: RunProgram, paths: HookPaths, name: string) {
     this.#paths = paths
     this.#name = name
+    this.#runProgram = runProgram
   }
 
   /** Applies the hook paths of a reloaded configuration. Running hooks are not affected. */
@@ -63,7 +65,7 @@ export class AddressHooks {
   async #tries(path: string, run: HookRun): Promise<string | undefined> {
     let failure: string | undefined
     for (let left = run.hook === 'release' ? RELEASE_TRIES : 1; left > 0; left--) {
-      failure = await this.#queue.inSlot(() => runVipHook(path, run, this.#name, HOOK_TIMEOUT_MS))
+      failure = await this.#queue.inSlot(() => runVipHook(this.#runProgram, path, run, this.#name, HOOK_TIMEOUT_MS))
       if (failure === undefined) return undefined
     }
     return failure
@@ -109,12 +111,13 @@ export class HookQueue {
 }
 
 /** @returns the failure reason; undefined if the hook succeeded */
-export function runVipHook(
+export async function runVipHook(
+  runProgram: RunProgram,
   path: string,
   { hook, address, epoch, reason }: HookRun<string>,
   node: string,
   timeoutMs: number,
 ): Promise<string | undefined> {
   const env = { DPR_HOOK: hook, DPR_ADDRESS: address, DPR_EPOCH: String(epoch), DPR_REASON: reason, DPR_NODE: node }
-  return runHookProgram({ path, args: [address, String(epoch), reason], env, timeoutMs })
+  return (await runProgram({ path, args: [address, String(epoch), reason], env, timeoutMs }))?.why
 }

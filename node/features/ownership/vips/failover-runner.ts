@@ -7,7 +7,6 @@
  * responds with `stopped` and an optional `why` once its datapath has stopped announcing the VIP.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { boottimeMs } from '../../../../system/linux/libc.ts'
 import { formatMac, parseIpv4, parseMac } from '../../../../system/ip/bytes.ts'
 import { parseIpv6 } from '../../../../system/ip/ip-text.ts'
 import type { NeighbourQuery } from '../../../../datapath/paths/neighbours.ts'
@@ -18,6 +17,7 @@ import { isIpAddress } from '../../../../gossip/members/member-record.ts'
 import type { Topic } from '../../../../gossip/topic.ts'
 import type { Claim, Membership } from '../../../../gossip/types.ts'
 import type { Config } from '../../../base/config/keys.ts'
+import type { RunProgram } from '../../../host/host.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import type { ClaimLink } from '../../../host/links/own-links.ts'
 import type { EventLog, EventType } from '../../../base/event-log.ts'
@@ -99,6 +99,9 @@ export interface FailoverRunnerOptions {
   config: Pick<Config, 'gossip' | 'hooks' | 'name'>
   membership: Pick<Membership, 'addresses' | 'ask' | 'id' | 'onAsk' | 'onEvent'>
   control: ClaimControl
+  runProgram: RunProgram
+  /** Monotonic clock, ms. */
+  nowMs: () => number
   /** Rendezvous hash, identical on all nodes. */
   rendezvous: Rendezvous
   leases: RestartLeases
@@ -129,7 +132,7 @@ export class FailoverRunner {
   #running = false
 
   constructor(options: FailoverRunnerOptions) {
-    const { config, membership, rendezvous, leases } = options
+    const { config, membership, rendezvous, leases, runProgram } = options
     const { probeIntervalMs } = config.gossip.preset === 'wan' ? wanConfig() : lanConfig()
     this.#options = options
     this.#isolationMs = Math.max(ISOLATION_MS_MIN, ISOLATION_PROBES * probeIntervalMs)
@@ -140,10 +143,12 @@ export class FailoverRunner {
       silentMs: this.#isolationMs,
       expectsPeers: config.gossip.seeds.length > 0 || membership.addresses().length > 0,
       fastFailover: config.gossip.preset === 'lan' ? lanConfig() : undefined,
-      nowMs: boottimeMs(),
+      nowMs: this.#options.nowMs(),
     })
-    this.#hooks = new AddressHooks(config.hooks, config.name)
-    this.#notifyHooks = new NotifyHooks(config.hooks, config.name, (run, failure) => this.#notified(run, failure))
+    this.#hooks = new AddressHooks(runProgram, config.hooks, config.name)
+    this.#notifyHooks = new NotifyHooks(runProgram, config.hooks, config.name, (run, failure) =>
+      this.#notified(run, failure),
+    )
   }
 
   start(): void {
@@ -202,7 +207,7 @@ export class FailoverRunner {
   /** Runs an evaluation if anything may have changed. Call it every control loop round. */
   tick(): void {
     const { clusterState } = this.#options.control
-    const nowMs = boottimeMs()
+    const nowMs = this.#options.nowMs()
     const { version, unsure: stale, atMs } = this.#lastEvaluation
     const isSame =
       clusterState.version === version && clusterState.unsure === stale && clusterState.links.claimLinks === this.#links
@@ -215,7 +220,7 @@ export class FailoverRunner {
     if (!this.#running) return
     const { control, handoff } = this.#options
     const clusterState = control.latest()
-    const nowMs = boottimeMs()
+    const nowMs = this.#options.nowMs()
     const { members, addresses, own, links, stored, version, unsure: stale, lastExchangeAgeMs } = clusterState
     this.#links = links.claimLinks
     const input = {
@@ -344,7 +349,7 @@ export class FailoverRunner {
   }
 
   async #probe({ address, segment, waitMs }: FailoverAction & { do: 'probe' }): Promise<void> {
-    this.#failover.probed(address, outcomeOf(await this.#ask(segment, address, true, waitMs)), boottimeMs())
+    this.#failover.probed(address, outcomeOf(await this.#ask(segment, address, true, waitMs)), this.#options.nowMs())
     this.#evaluateSoon()
   }
 
@@ -352,13 +357,13 @@ export class FailoverRunner {
     const { segment, address, target, waitMs } = arpProbe
     // The request for the claimant's own address tests the path to its host, in both directions.
     const answer = await this.#ask(segment, target, target === address, waitMs)
-    if (this.#failover.claimProbed(arpProbe, outcomeOf(answer), boottimeMs())) this.#evaluateSoon()
+    if (this.#failover.claimProbed(arpProbe, outcomeOf(answer), this.#options.nowMs())) this.#evaluateSoon()
   }
 
   async #askNeighbour({ target, segment }: FailoverAction & { do: 'ask' }): Promise<void> {
     const answer = await this.#ask(segment, target, false, NEIGHBOUR_WAIT_MS)
     if (answer === undefined || answer === 'failed') return
-    this.#failover.neighbourAnswered(segment, target, boottimeMs())
+    this.#failover.neighbourAnswered(segment, target, this.#options.nowMs())
     this.#evaluateSoon()
   }
 
@@ -411,13 +416,13 @@ export class FailoverRunner {
     const { control } = this.#options
     const { version } = this.#failover
     const why = this.#failover.release(address, epoch, from)
-    const isOld = boottimeMs() - this.#lastEvaluation.atMs >= REQUEST_EVALUATION_GAP_MS
+    const isOld = this.#options.nowMs() - this.#lastEvaluation.atMs >= REQUEST_EVALUATION_GAP_MS
     if (isOld || this.#failover.version !== version) this.#evaluateSoon()
     if (why !== undefined) return packValue({ stopped: false, why })
     // Requests that arrive together share that evaluation, because it rebuilds the member record and the snapshot.
     await new Promise(setImmediate)
-    const untilMs = boottimeMs() + DATAPATH_WAIT_MS
-    while (!control.isInForce() && boottimeMs() < untilMs && !signal.aborted) {
+    const untilMs = this.#options.nowMs() + DATAPATH_WAIT_MS
+    while (!control.isInForce() && this.#options.nowMs() < untilMs && !signal.aborted) {
       await new Promise((resolve) => setTimeout(resolve, DATAPATH_POLL_MS))
     }
     return packValue({ stopped: true })
@@ -431,7 +436,7 @@ export class FailoverRunner {
       log.warn({ event: 'hook-failed', hook, address, epoch, error: failure }, `the ${hook} hook failed`)
     }
     if (run.hook !== 'announce') return
-    this.#failover.hookDone(run.address, run.epoch, failure === undefined, boottimeMs())
+    this.#failover.hookDone(run.address, run.epoch, failure === undefined, this.#options.nowMs())
     if (failure !== undefined) this.#evaluateSoon()
   }
 }

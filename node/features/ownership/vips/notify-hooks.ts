@@ -2,6 +2,7 @@
  * Runs `hooks.notifyMaster` and `hooks.notifyBackup`, like keepalived's notify scripts. They follow the ownership of each
  * floating VIP, but never influence it. They have their own process slots, so they cannot delay an announce hook.
  */
+import type { RunProgram } from '../../../host/host.ts'
 import { HookQueue, runVipHook, type HookRun } from './address-hooks.ts'
 
 export const NOTIFY_TIMEOUT_MS = 60_000
@@ -16,6 +17,7 @@ export interface NotifyPaths {
 export type Notification = HookRun<keyof NotifyPaths>
 
 export class NotifyHooks {
+  readonly #runProgram: RunProgram
   #paths: NotifyPaths
   readonly #name: string
   readonly #onResult: (run: Notification, failure: string | undefined) => void
@@ -24,9 +26,15 @@ export class NotifyHooks {
   readonly #states = new Map<string, { hook: Notification['hook']; runs: number }>()
 
   /** @param name node name, passed to hooks as `DPR_NODE` */
-  constructor(paths: NotifyPaths, name: string, onResult: (run: Notification, failure: string | undefined) => void) {
+  constructor(
+    runProgram: RunProgram,
+    paths: NotifyPaths,
+    name: string,
+    onResult: (run: Notification, failure: string | undefined) => void,
+  ) {
     this.#paths = paths
     this.#name = name
+    this.#runProgram = runProgram
     this.#onResult = onResult
   }
 
@@ -63,7 +71,10 @@ export class NotifyHooks {
     const number = ++state.runs
     await this.#queue.add(address, async () => {
       if (state.runs - number >= NOTIFY_BACKLOG_MAX) return
-      this.#onResult(run, await this.#queue.inSlot(() => runVipHook(path, run, this.#name, NOTIFY_TIMEOUT_MS)))
+      this.#onResult(
+        run,
+        await this.#queue.inSlot(() => runVipHook(this.#runProgram, path, run, this.#name, NOTIFY_TIMEOUT_MS)),
+      )
     })
   }
 }

@@ -50,11 +50,6 @@ export interface DeliveryWatchOptions {
   subject: () => { config: Config; services: ServiceTable; accepted: readonly string[] }
   /** Returns the IPv6 node IP, if it may differ from `nodeAddressIpv6`. */
   nodeIpv6?: () => string | undefined
-  /**
-   * Reports UDP services whose packets the local firewall drops. The backend node must detect this itself, because the
-   * entry node sees no replies with direct server return (DSR) or for a one-way service.
-   */
-  setFaults: (faults: readonly Fault[]) => void
   /** Reports whether the server replied to a sampled UDP flow that was not tunneled. */
   observeUdp: (port: number, isIpv6: boolean, isAnswered: boolean) => void
   note: (event: RecordedEvent) => void
@@ -88,10 +83,19 @@ export class DeliveryWatch {
   /** The last list of accepted addresses that had no alias address. */
   #withoutAlias: readonly string[] | undefined
   #isProbing = false
+  #onFaults: ((faults: readonly Fault[]) => void) | undefined
 
   constructor(options: DeliveryWatchOptions) {
     this.#options = options
     this.#prober = new DeliveryProber(options.delivery)
+  }
+
+  /**
+   * Reports UDP services whose packets the local firewall drops. The backend node must detect this itself, because the
+   * entry node sees no replies with direct server return (DSR) or for a one-way service.
+   */
+  onFaults(listener: (faults: readonly Fault[]) => void): void {
+    this.#onFaults = listener
   }
 
   /** Follows the services, and passes the node IPs to the eBPF programs. Call it before steering starts. */
@@ -104,7 +108,7 @@ export class DeliveryWatch {
       this.#table = table
       this.#answered.clear()
       this.#watched.clear()
-      if (hadFaults) this.#options.setFaults([])
+      if (hadFaults) this.#onFaults?.([])
     }
     // Enable address translation only if this host accepts an alias address, or a service has a gate. Once enabled,
     // translation stays on, because connections may outlive both.
@@ -312,7 +316,7 @@ export class DeliveryWatch {
     if ((sample === undefined) === (watched.unreachable === undefined)) return
     watched.unreachable = sample && { sample, sinceMs: boottimeMs() }
     const { accepted } = this.#options.subject()
-    this.#options.setFaults(
+    this.#onFaults?.(
       [...this.#watched.values()].flatMap(({ route, unreachable }) => {
         const service = unreachable && this.#serviceOf(route, unreachable.sample)
         if (unreachable === undefined || service === undefined) return []

@@ -4,6 +4,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterEach, beforeEach, expect, it } from 'vitest'
 import { BanFile } from '../../../../node/features/access/ban-file.ts'
+import { linuxFiles } from '../../../../node/host/linux/files.ts'
 
 const BAN = { block: '2001:db8::/32', writer: 'h1', version: 7, reason: '"ä"', untilMs: 70_000, keepUntilMs: 80_000 }
 
@@ -16,15 +17,15 @@ it.each([
   ['a reboot', 'boot-2', 500, 1_025_000, 35_000],
   ['a reboot with a wall clock that went back', 'boot-2', 500, 0, 60_000],
 ])('a ban with 60 s left is restored after %s', async (_title, bootId, nowMs, wallMs, leftMs) => {
-  await new BanFile(directory, 'boot-1').save([BAN], 10_000, 1_000_000)
+  await new BanFile(linuxFiles, directory, 'boot-1').save([BAN], 10_000, 1_000_000)
   const untilMs = nowMs + leftMs
-  expect(new BanFile(directory, bootId).load(nowMs, wallMs)).toEqual([
+  expect(new BanFile(linuxFiles, directory, bootId).load(nowMs, wallMs)).toEqual([
     [{ ...BAN, untilMs, keepUntilMs: untilMs + 10_000 }],
   ])
 })
 
 it('a missing file is no problem, and a damaged file is reported and set aside', () => {
-  const file = new BanFile(directory, 'boot-1')
+  const file = new BanFile(linuxFiles, directory, 'boot-1')
   expect(file.load(0, 0)).toEqual([[]])
   writeFileSync(join(directory, 'bans.json'), '{"version":1,')
   expect(file.load(0, 0)).toEqual([[], expect.stringContaining('invalid JSON')])

@@ -17,6 +17,8 @@ import {
 } from '../../../../node/features/members/policy-setting.ts'
 import { SettingsFile } from '../../../../node/features/members/settings-file.ts'
 import { Warnings } from '../../../../node/base/warnings.ts'
+import { linuxFiles } from '../../../../node/host/linux/files.ts'
+import { boottimeMs } from '../../../../system/linux/libc.ts'
 import { scratchDirectory } from '../../../scratch.ts'
 import { FakeMembership } from '../../fake-membership.ts'
 import { renderPolicy } from '../../../../cli/commands/policy/show.ts'
@@ -39,8 +41,16 @@ beforeEach(() => {
 })
 
 function policyOf(): ClusterPolicy {
-  const file = new SettingsFile(dir)
-  const policy = new ClusterPolicy({ initial: INITIAL, membership, file, eventLog, log: SILENT, warnings })
+  const file = new SettingsFile(linuxFiles, dir)
+  const policy = new ClusterPolicy({
+    initial: INITIAL,
+    membership,
+    file,
+    eventLog,
+    log: SILENT,
+    warnings,
+    nowMs: boottimeMs,
+  })
   policy.follow({ setPolicy: (value) => used.push(value), isInForce: () => true })
   // Otherwise a write that outlasts the directory is retried forever, on the fake clocks of later test files too.
   onTestFinished(() => policy.stop())
@@ -184,7 +194,7 @@ describe('the settings file', () => {
     const policy = policyOf()
     await policy.write({ name: 'ring' }, false)
     expect((statSync(path()).mode & 0o777).toString(8)).toBe('600')
-    const [settings, reason] = await new SettingsFile(dir).load()
+    const [settings, reason] = await new SettingsFile(linuxFiles, dir).load()
     expect([settings, reason]).toEqual([membership.written.map(({ signed }) => signed), undefined])
   })
 
@@ -196,12 +206,12 @@ describe('the settings file', () => {
     ['endless', 'x'.repeat(100_000)],
   ])('%s: is ignored with a reason', async (_name, text) => {
     writeFileSync(path(), text)
-    const [settings, reason] = await new SettingsFile(dir).load()
+    const [settings, reason] = await new SettingsFile(linuxFiles, dir).load()
     expect([settings, reason]).toEqual([[], expect.stringMatching(/^ignoring .*settings\.json: /u)])
   })
 
   test('may be missing', async () => {
-    expect(await new SettingsFile(dir).load()).toEqual([[]])
+    expect(await new SettingsFile(linuxFiles, dir).load()).toEqual([[]])
   })
 
   test('a failed write still sets the policy, raises a warning and returns an error', async () => {
@@ -216,7 +226,7 @@ describe('the settings file', () => {
     mkdirSync(dir)
     await policy.stop()
     expect(warnings.texts).toEqual([])
-    expect((await new SettingsFile(dir).load())[0]).toEqual(membership.written.map(({ signed }) => signed))
+    expect((await new SettingsFile(linuxFiles, dir).load())[0]).toEqual(membership.written.map(({ signed }) => signed))
   })
 })
 

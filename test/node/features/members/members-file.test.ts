@@ -2,6 +2,7 @@ import { execFileSync } from 'node:child_process'
 import { mkdirSync, readFileSync, readdirSync, rmSync, statSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { beforeEach, describe, expect, test } from 'vitest'
+import { linuxFiles } from '../../../../node/host/linux/files.ts'
 import { scratchDirectory } from '../../../scratch.ts'
 import { memberOf } from '../../members.ts'
 import { MembersFile } from '../../../../node/features/members/members-file.ts'
@@ -22,7 +23,7 @@ beforeEach(() => {
 })
 
 async function load(): Promise<MembersFile> {
-  const [known, ignored] = await MembersFile.load(dir, wallMs, steadyMs)
+  const [known, ignored] = await MembersFile.load(linuxFiles, dir, wallMs, steadyMs)
   expect(ignored).toBeUndefined()
   return known
 }
@@ -181,7 +182,7 @@ describe('the members file', () => {
     ['a directory', () => mkdirSync(file()), 'it is not a regular file'],
   ])('is ignored with a reason if it is %s', async (_name, make, reason) => {
     make()
-    const [known, ignored] = await MembersFile.load(dir, wallMs, steadyMs)
+    const [known, ignored] = await MembersFile.load(linuxFiles, dir, wallMs, steadyMs)
     expect(ignored).toBe(`ignoring ${file()}: ${reason}`)
     expect(known.addresses()).toEqual([])
   })
@@ -202,7 +203,7 @@ describe('the members file', () => {
   ]
   test.each(rows)('is ignored with a reason if it contains %s, and the next save repairs it', async (_name, text) => {
     writeFileSync(file(), text)
-    const [known, ignored] = await MembersFile.load(dir, wallMs, steadyMs)
+    const [known, ignored] = await MembersFile.load(linuxFiles, dir, wallMs, steadyMs)
     expect(ignored).toContain(`ignoring ${file()}: `)
     expect(known.addresses()).toEqual([])
     known.note([numbered(2)])

@@ -14,6 +14,7 @@ import {
   withReach,
 } from '../../../../node/features/members/reached-at.ts'
 import type { MemberStatus } from '../../../../gossip/types.ts'
+import { linuxFiles } from '../../../../node/host/linux/files.ts'
 import { evaluatePublicIp } from '../../../../node/interfaces/doctor/configuration.ts'
 import { scratchDirectory } from '../../../scratch.ts'
 import { FakeMembership } from '../../fake-membership.ts'
@@ -136,14 +137,14 @@ describe('a discovered address', () => {
 
   test('is saved for the next start with the same node IP', () => {
     const config = configOf({})
-    expect(readReach(config)).toBeUndefined()
-    keepReach(config, PUBLIC)
-    expect(readReach(config)).toBe(PUBLIC)
-    expect(readReach(configOf({ nodeAddress: '10.0.0.3' }))).toBeUndefined()
+    expect(readReach(linuxFiles, config)).toBeUndefined()
+    keepReach(linuxFiles, config, PUBLIC)
+    expect(readReach(linuxFiles, config)).toBe(PUBLIC)
+    expect(readReach(linuxFiles, configOf({ nodeAddress: '10.0.0.3' }))).toBeUndefined()
     expect(evaluatePublicIp(config)).toEqual([{ status: 'ok', found: `peers reach this host at ${PUBLIC}` }])
     expect(evaluatePublicIp(configOf({ encryption: 'none' }))).toMatchObject([{ status: 'warning' }])
     expect(evaluatePublicIp(configOf({ reachedAt: PUBLIC }))).toEqual([])
     writeFileSync(join(stateDirectory, 'reached-at.json'), '{}')
-    expect(readReach(config)).toBeUndefined()
+    expect(readReach(linuxFiles, config)).toBeUndefined()
   })
 })

@@ -11,6 +11,7 @@ import {
 } from 'node:fs'
 import { join } from 'node:path'
 import { beforeEach, describe, expect, test } from 'vitest'
+import { linuxFiles } from '../../../../node/host/linux/files.ts'
 import { removeHalfWritten } from '../../../../system/files/atomic-file.ts'
 import { makeDirectory } from '../../../../node/host/files/directory.ts'
 import { loadOrCreateIdentity } from '../../../../node/features/members/identity-file.ts'
@@ -120,7 +121,7 @@ describe('the cluster key file', () => {
   }
 
   test('yields the 32 bytes and the text for the transport', () => {
-    const { secret, swarmKey } = readClusterKeyFile(keyFile(TEXT))
+    const { secret, swarmKey } = readClusterKeyFile(linuxFiles, keyFile(TEXT))
     expect(Buffer.from(secret).toString('hex')).toBe(DIGITS)
     expect(Buffer.from(swarmKey).toString()).toBe(TEXT.trimEnd())
   })
@@ -130,18 +131,18 @@ describe('the cluster key file', () => {
     ['in UTF-16', Buffer.from(`\ufeff${TEXT}`, 'utf16le')],
     ['copied from an email', Buffer.from(`\n  ${TEXT.replaceAll('\n', '\u00a0\n\n')}\u200b`)],
   ])('the same key %s', (_name, bytes) => {
-    expect(Buffer.from(readClusterKeyFile(keyFile(bytes)).secret).toString('hex')).toBe(DIGITS)
+    expect(Buffer.from(readClusterKeyFile(linuxFiles, keyFile(bytes)).secret).toString('hex')).toBe(DIGITS)
   })
 
   test('a generated key is valid and unique', () => {
-    const first = readClusterKeyFile(keyFile(generateClusterKey()))
-    const second = readClusterKeyFile(keyFile(generateClusterKey()))
+    const first = readClusterKeyFile(linuxFiles, keyFile(generateClusterKey()))
+    const second = readClusterKeyFile(linuxFiles, keyFile(generateClusterKey()))
     expect(first.secret).toHaveLength(32)
     expect(first.secret).not.toEqual(second.secret)
   })
 
   test('missing: the error gives the path and how to create a key', () => {
-    expect(() => readClusterKeyFile(join(dir, 'none'))).toThrow(
+    expect(() => readClusterKeyFile(linuxFiles, join(dir, 'none'))).toThrow(
       expect.objectContaining({
         code: 'E_CLUSTER_KEY_MISSING',
         message: `no cluster key at ${join(dir, 'none')}`,
@@ -153,7 +154,7 @@ describe('the cluster key file', () => {
   test('unreadable: the error does not suggest a new key', () => {
     const path = join(dir, 'loop')
     symlinkSync(path, path)
-    expect(() => readClusterKeyFile(path)).toThrow(
+    expect(() => readClusterKeyFile(linuxFiles, path)).toThrow(
       expect.objectContaining({
         code: 'E_CLUSTER_KEY_MISSING',
         message: `cannot read the cluster key ${path} (ELOOP)`,
@@ -164,7 +165,7 @@ describe('the cluster key file', () => {
 
   test.each([0o640, 0o604, 0o660, 0o620, 0o666])('mode %i is rejected, with the command that fixes it', (mode) => {
     const path = keyFile(TEXT, mode)
-    expect(() => readClusterKeyFile(path)).toThrow(
+    expect(() => readClusterKeyFile(linuxFiles, path)).toThrow(
       expect.objectContaining({
         code: 'E_CLUSTER_KEY_EXPOSED',
         message: expect.stringContaining(`mode 0${mode.toString(8)}`),
@@ -185,7 +186,7 @@ describe('the cluster key file', () => {
     const path = keyFile(text)
     let error: unknown
     try {
-      readClusterKeyFile(path)
+      readClusterKeyFile(linuxFiles, path)
     } catch (thrown) {
       error = thrown
     }
@@ -197,7 +198,9 @@ describe('the cluster key file', () => {
 test('a cluster key file that is a named pipe is rejected without blocking', () => {
   const path = join(dir, 'cluster.key')
   execFileSync('mkfifo', ['-m', '600', path])
-  expect(() => readClusterKeyFile(path)).toThrow(expect.objectContaining({ message: `${path} is not a regular file` }))
+  expect(() => readClusterKeyFile(linuxFiles, path)).toThrow(
+    expect.objectContaining({ message: `${path} is not a regular file` }),
+  )
 })
 
 describe('the identity file', () => {
@@ -209,11 +212,11 @@ describe('the identity file', () => {
 
   test('is created once, readable only by its owner, and reused afterwards', async () => {
     const state = join(dir, 'state')
-    const made = await loadOrCreateIdentity(state, generate)
+    const made = await loadOrCreateIdentity(linuxFiles, state, generate)
     expect(made).toEqual({ key: KEY, path: join(state, 'identity.key'), created: true })
     expect(modeOf(made.path)).toBe('600')
     expect(modeOf(state)).toBe('700')
-    expect(await loadOrCreateIdentity(state, never)).toEqual({ ...made, created: false })
+    expect(await loadOrCreateIdentity(linuxFiles, state, never)).toEqual({ ...made, created: false })
   })
 
   test.each<[name: string, content: Uint8Array, mode: number, message: string]>([
@@ -224,7 +227,7 @@ describe('the identity file', () => {
     const path = join(dir, 'identity.key')
     writeFileSync(path, content)
     chmodSync(path, mode)
-    await expect(loadOrCreateIdentity(dir, never)).rejects.toMatchObject({
+    await expect(loadOrCreateIdentity(linuxFiles, dir, never)).rejects.toMatchObject({
       code: 'E_IDENTITY_INVALID',
       message: expect.stringContaining(message),
     })
@@ -233,17 +236,17 @@ describe('the identity file', () => {
 
   test('a named pipe is rejected without blocking', async () => {
     execFileSync('mkfifo', ['-m', '600', join(dir, 'identity.key')])
-    await expect(loadOrCreateIdentity(dir, never)).rejects.toMatchObject({ code: 'E_IDENTITY_INVALID' })
+    await expect(loadOrCreateIdentity(linuxFiles, dir, never)).rejects.toMatchObject({ code: 'E_IDENTITY_INVALID' })
   })
 
   test('a failed key generation leaves no file', async () => {
-    await expect(loadOrCreateIdentity(dir, never)).rejects.toThrow('a key was generated')
+    await expect(loadOrCreateIdentity(linuxFiles, dir, never)).rejects.toThrow('a key was generated')
     expect(existsSync(join(dir, 'identity.key'))).toBe(false)
   })
 
   test('a state directory that cannot be created is E_FILE_UNWRITABLE', async () => {
     writeFileSync(join(dir, 'file'), '')
-    await expect(loadOrCreateIdentity(join(dir, 'file', 'state'), generate)).rejects.toMatchObject({
+    await expect(loadOrCreateIdentity(linuxFiles, join(dir, 'file', 'state'), generate)).rejects.toMatchObject({
       code: 'E_FILE_UNWRITABLE',
       message: `cannot create ${join(dir, 'file')} (EEXIST)`,
     })

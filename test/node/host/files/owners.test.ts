@@ -26,6 +26,7 @@ import {
 } from '../../../../node/host/files/owners.ts'
 import { readClusterKeys } from '../../../../node/features/members/cluster-keys.ts'
 import { loadOrCreateIdentity } from '../../../../node/features/members/identity-file.ts'
+import { linuxFiles } from '../../../../node/host/linux/files.ts'
 import { scratchDirectory } from '../../../scratch.ts'
 
 const isRoot = process.getuid!() === 0
@@ -92,7 +93,7 @@ describe('a directory', () => {
 describe.runIf(isRoot)('a file owned by another user', () => {
   test('is used if the operator configured it, such as a cluster key copied with scp', () => {
     chownSync(at('key'), OUTSIDER, OUTSIDER)
-    expect(readClusterKeys(config).contents).toHaveLength(1)
+    expect(readClusterKeys(linuxFiles, config).contents).toHaveLength(1)
     expect(said()).toEqual([`key belongs to user ${OUTSIDER}, who can read and change it; chown root key`])
   })
 
@@ -137,13 +138,17 @@ describe.runIf(isRoot)('a file owned by another user', () => {
 
   test('is not used as the identity unless the configuration lists its node id', async () => {
     const key = Uint8Array.of(1, 2, 3)
-    const { path } = await loadOrCreateIdentity(at('state'), async () => key)
+    const { path } = await loadOrCreateIdentity(linuxFiles, at('state'), async () => key)
     chownSync(path, OUTSIDER, OUTSIDER)
     const other = async (): Promise<Uint8Array> => Uint8Array.of(4)
-    const named = await loadOrCreateIdentity(at('state'), other, (content) => content.length === 3)
+    const named = await loadOrCreateIdentity(linuxFiles, at('state'), other, (content) => content.length === 3)
     expect(named).toEqual({ key, path, created: false })
     expect(said()).toEqual([expect.stringContaining(`identity.key belongs to user ${OUTSIDER}`)])
-    expect(await loadOrCreateIdentity(at('state'), other)).toEqual({ key: await other(), path, created: true })
+    expect(await loadOrCreateIdentity(linuxFiles, at('state'), other)).toEqual({
+      key: await other(),
+      path,
+      created: true,
+    })
     expect(new Uint8Array(readFileSync(`${path}.untrusted-1`))).toEqual(key)
   })
 
@@ -219,9 +224,12 @@ test('an identity symlink is followed only in a directory that other users canno
   writeFileSync(at('elsewhere'), key, { mode: 0o600 })
   symlinkSync(at('elsewhere'), at('state/identity.key'))
   const other = async (): Promise<Uint8Array> => Uint8Array.of(4)
-  expect(await loadOrCreateIdentity(at('state'), other)).toMatchObject({ key, created: false })
+  expect(await loadOrCreateIdentity(linuxFiles, at('state'), other)).toMatchObject({ key, created: false })
   chmodSync(at('state'), 0o775)
-  expect(await loadOrCreateIdentity(at('state'), other)).toMatchObject({ key: await other(), created: true })
+  expect(await loadOrCreateIdentity(linuxFiles, at('state'), other)).toMatchObject({
+    key: await other(),
+    created: true,
+  })
   expect(new Uint8Array(readFileSync(at('elsewhere')))).toEqual(key)
   expect(existsSync(at('state/identity.key.untrusted-1'))).toBe(true)
 })

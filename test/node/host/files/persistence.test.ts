@@ -4,6 +4,7 @@ import { readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
 import { keepIncarnation, nextIncarnation } from '../../../../node/features/members/incarnation-file.ts'
+import { linuxFiles } from '../../../../node/host/linux/files.ts'
 import { scratchDirectory } from '../../../scratch.ts'
 
 const ATOMIC = join(import.meta.dirname, '../../../../node/host/files/atomic-file.ts')
@@ -39,8 +40,8 @@ function script(name: string, call: string): string {
 
 /** Takes the next incarnation and keeps it, as a daemon does at its start. */
 function live(dir: string, wallMs: number): ReturnType<typeof nextIncarnation> {
-  const next = nextIncarnation(dir, wallMs)
-  keepIncarnation(dir, next.incarnation)
+  const next = nextIncarnation(linuxFiles, dir, wallMs)
+  keepIncarnation(linuxFiles, dir, next.incarnation)
   return next
 }
 

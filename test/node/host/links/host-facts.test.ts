@@ -3,10 +3,10 @@ import { describe, expect, test } from 'vitest'
 import {
   attachmentsAtStart,
   leftoverAddresses,
-  readBootId,
   resolveAttachments,
   withIpv6,
 } from '../../../../node/host/links/host-facts.ts'
+import { readBootId } from '../../../../node/host/links/host-table.ts'
 import { LinkTable, type KernelLink } from '../../../../system/linux/links.ts'
 import { link } from './kernel-links.ts'
 

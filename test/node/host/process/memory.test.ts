@@ -1,6 +1,7 @@
 import { setImmediate } from 'node:timers/promises'
 import { expect, it } from 'vitest'
-import { GROWTH_BYTES_MIN, releaseMemory, ReleaseSchedule, SKIPPED_MAX } from '../../../../node/host/process/memory.ts'
+import { releaseMemory } from '../../../../node/host/linux/resources.ts'
+import { GROWTH_BYTES_MIN, ReleaseSchedule, SKIPPED_MAX } from '../../../../node/host/process/memory.ts'
 
 it('releasing memory collects garbage without allocation pressure', async () => {
   const garbage = new WeakRef({})

@@ -2,7 +2,7 @@
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
-import { CLOUDFLARE_TOKEN } from '../../../../node/features/ownership/dns/providers/api.ts'
+import { CLOUDFLARE_TOKEN } from '../../../../node/host/dns/api.ts'
 import { readAwsCredentials, readToken } from '../../../../node/host/provider-api/credentials.ts'
 import { temporaryDirectory } from '../../../temporary.ts'
 

@@ -4,8 +4,9 @@ import { connect, createServer, type Server, type Socket } from 'node:net'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, test } from 'vitest'
 import { GossipError } from '../../../../gossip/errors.ts'
+import type { Routes, HttpServer } from '../../../../node/host/servers.ts'
 import { controlGet, controlPost } from '../../../../node/interfaces/api/control-client.ts'
-import { createControlServer, type ControlServer, type Routes } from '../../../../node/interfaces/api/control-server.ts'
+import { createControlServer } from '../../../../node/host/http/control-server.ts'
 import type { EventQueries } from '../../../../node/interfaces/api/event-queries.ts'
 import { type QueryHandlers, queryRoutes } from '../../../../node/interfaces/api/routes.ts'
 import { NodeError } from '../../../../node/base/errors.ts'
@@ -26,7 +27,7 @@ afterEach(async () => {
   for (const end of endings) await end()
 })
 
-function server(questions: Partial<QueryHandlers> = {}, more: Routes = {}): ControlServer {
+function server(questions: Partial<QueryHandlers> = {}, more: Routes = {}): HttpServer {
   const usual = { peers: () => [peer('h1')], status: () => status() }
   const made = createControlServer(socketPath, { ...queryRoutes({ ...usual, ...questions }), ...more })
   endings.push(() => made.stop())

@@ -2,12 +2,13 @@
 import type { Readable } from 'node:stream'
 import { afterEach, beforeEach, describe, expect, it } from 'vitest'
 import type { FlowEntry } from '../../../../datapath/flows/flow.ts'
+import type { QueryParams } from '../../../../node/host/servers.ts'
 import { boottimeMs } from '../../../../system/linux/libc.ts'
 import { parseIpv4 } from '../../../../system/ip/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../../../system/ip/ip-text.ts'
 import type { FlowsJson } from '../../../../node/base/schema/flow-api.ts'
 import { FlowQueries } from '../../../../node/interfaces/api/flow-queries.ts'
-import { flowsRequest, traceRequest, type QueryParams } from '../../../../node/interfaces/api/flow-request.ts'
+import { flowsRequest, traceRequest } from '../../../../node/interfaces/api/flow-request.ts'
 import { MemberDirectory } from '../../../../node/state/member-directory.ts'
 import { pathsJson } from '../../../../node/interfaces/status/path-report.ts'
 import { traceFacts } from '../../../../node/interfaces/status/trace-text.ts'
@@ -44,6 +45,7 @@ beforeEach(async () => {
   })
   const directory = (): MemberDirectory => new MemberDirectory(clusterState)
   inquiry = new FlowQueries({
+    nowMs: boottimeMs,
     datapath,
     directory,
     context: () => ({

@@ -8,8 +8,10 @@ import {
   COUNTER,
   DROP,
 } from '../../../../datapath/counters.ts'
-import { Metrics, processFigures, createMetricsServer } from '../../../../node/interfaces/api/metrics.ts'
-import { limitConnections } from '../../../../node/host/tcp-server.ts'
+import { createMetricsServer } from '../../../../node/host/http/metrics-server.ts'
+import { processFigures } from '../../../../node/host/linux/resources.ts'
+import { Metrics } from '../../../../node/interfaces/api/metrics.ts'
+import { limitConnections } from '../../../../node/host/http/tcp-server.ts'
 import { LOOP_LATE, METRICS, type MetricSource } from '../../../../node/interfaces/api/metrics-table.ts'
 import { freePort } from '../../../../lab/harness/free-port.ts'
 import { untilPasses } from '../../../patience.ts'

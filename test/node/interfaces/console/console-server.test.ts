@@ -3,14 +3,16 @@ import { request } from 'node:http'
 import { createServer } from 'node:net'
 import { afterEach, describe, expect, it } from 'vitest'
 import type { LiveJson } from '../../../../node/base/schema/cluster-api.ts'
-import { createConsoleServer, type ConsoleServer } from '../../../../node/interfaces/console/console-server.ts'
+import { createConsoleListener } from '../../../../node/host/http/console-listener.ts'
+import type { HttpServer } from '../../../../node/host/servers.ts'
+import { createConsoleServer } from '../../../../node/interfaces/console/console-server.ts'
 import type { ClusterWatch } from '../../../../node/interfaces/cluster-query/watch.ts'
 import { freePort } from '../../../../lab/harness/free-port.ts'
 
 const TOKEN = 'a-token-of-24-letters-xx'
 const cluster: LiveJson['cluster'] = { by: 'h1', at: 0, policy: 'ring', clusterLoad: 0, addresses: [], hosts: [] }
 
-let server: ConsoleServer | undefined
+let server: HttpServer | undefined
 afterEach(async () => await server?.stop())
 
 interface Answer {
@@ -26,7 +28,7 @@ type Ask = (path: string, options?: { method?: string; headers?: Record<string, 
 async function served({ control = false } = {}): Promise<Ask> {
   const port = await freePort()
   const drained = { get: () => ({}), post: () => ({ draining: true }) }
-  server = createConsoleServer({
+  server = createConsoleServer(createConsoleListener, {
     config: { listen: `127.0.0.1:${port}`, auth: 'token', names: [], control },
     token: TOKEN,
     about: { name: 'h1', version: '1' },
@@ -122,7 +124,7 @@ describe('the console', () => {
     await served()
     const port = await freePort()
     const holder = createServer().listen(port, '127.0.0.1')
-    const second = createConsoleServer({
+    const second = createConsoleServer(createConsoleListener, {
       config: { listen: `127.0.0.1:${port}`, auth: 'token', names: [], control: false },
       token: TOKEN,
       about: { name: 'h1', version: '1' },

@@ -42,10 +42,10 @@ function backend() {
     },
     hashOf: (client) => client,
     isReady: () => state.isUp,
-    isReleased: () => state.isReleased,
     warn: (why) => state.warnings.push(why),
     nowMs: Date.now,
   })
+  held.serve(() => state.isReleased)
   return Object.assign(state, { held, respond: respond! })
 }
 

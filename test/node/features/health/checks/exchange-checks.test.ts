@@ -7,9 +7,11 @@ import { describe, expect, it, onTestFinished } from 'vitest'
 import { parseConfig } from '../../../../../node/base/config/config.ts'
 import { checkedServices } from '../../../../../node/features/health/checks/health-watch.ts'
 import { ProgramCheck } from '../../../../../node/features/health/checks/program-check.ts'
-import { checkRunner } from '../../../../../node/features/health/checks/run-check.ts'
+import { checkRunner } from '../../../../../node/host/checks/run-check.ts'
 import { serviceCheckRunner } from '../../../../../node/features/health/checks/service-check.ts'
-import { WebCheck } from '../../../../../node/features/health/checks/web-check.ts'
+import { WebCheck } from '../../../../../node/host/checks/web-check.ts'
+import { linuxFiles } from '../../../../../node/host/linux/files.ts'
+import { runProgram } from '../../../../../node/host/process/hook-program.ts'
 import { serviceTableOf } from '../../../../../node/state/services/table.ts'
 import { withLine } from '../../../base/config/config-fixtures.ts'
 
@@ -21,14 +23,14 @@ const PATIENT_MS = 300_000
 function checker({ timeoutMs = PATIENT_MS, signal = new AbortController().signal } = {}) {
   const run = serviceCheckRunner({
     network: checkRunner({ use: () => Promise.resolve(undefined) }, new WebCheck({ signal })),
-    program: new ProgramCheck('h1'),
+    program: new ProgramCheck('h1', runProgram),
     shown: (address) => address,
     destinationsOf: (_service, address) => [address],
   })
   return (protocol: string, port: number, check: string) => {
     const line = `services: [{ protocol: ${protocol}, port: ${port}, check: { ${check} } }]`
     const config = parseConfig(withLine(line), 'c.yaml')
-    const [service] = checkedServices(config, serviceTableOf(config))
+    const [service] = checkedServices(linuxFiles, config, serviceTableOf(config))
     return run({ ...service!.check!, timeoutMs }, HERE, service!, signal)
   }
 }

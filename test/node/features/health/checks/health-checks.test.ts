@@ -8,11 +8,10 @@ import {
   STARTS_MAX,
   untested,
   type CheckedService,
-  type CheckResult,
   type CheckState,
   type HealthChange,
 } from '../../../../../node/features/health/checks/health-checks.ts'
-import type { CheckSpec } from '../../../../../node/features/health/checks/check-basics.ts'
+import type { CheckSpec, CheckResult } from '../../../../../node/host/checks/check-basics.ts'
 import type { AddressesOf } from '../../../../../node/features/health/checks/service-addresses.ts'
 
 const P1 = '10.1.0.101'

@@ -2,6 +2,8 @@
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { describe, expect, it } from 'vitest'
+import { probeByLoopback } from '../../../../../node/host/linux/probes.ts'
+import type { ProbeResult } from '../../../../../node/host/probes.ts'
 import { Listeners } from '../../../../../system/sockets/listeners.ts'
 import type { Translations } from '../../../../../system/sockets/translations.ts'
 import { isAliasAddress } from '../../../../../system/ip/alias-address.ts'
@@ -11,9 +13,8 @@ import {
   PROBES_MAX,
   TRACKED_MAX,
   type ListenerScan,
-  type ProbeResult,
 } from '../../../../../node/features/health/checks/listener-states.ts'
-import { probeAll, probeByLoopback } from '../../../../../node/features/health/checks/port-probe.ts'
+import { probeAll } from '../../../../../node/features/health/checks/port-probe.ts'
 import type { OwnService } from '../../../../../node/state/services/service.ts'
 import { eventually } from '../../../../patience.ts'
 

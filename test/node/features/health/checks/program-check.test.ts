@@ -2,9 +2,9 @@
 import { existsSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
-import type { CheckSpec } from '../../../../../node/features/health/checks/check-basics.ts'
+import type { CheckSpec } from '../../../../../node/host/checks/check-basics.ts'
 import { ProgramCheck } from '../../../../../node/features/health/checks/program-check.ts'
-import type { ProgramFailure } from '../../../../../node/host/hook-program.ts'
+import { type ProgramFailure, runProgram } from '../../../../../node/host/process/hook-program.ts'
 import { untilPasses } from '../../../../patience.ts'
 import { scratchDirectory } from '../../../../scratch.ts'
 
@@ -20,7 +20,11 @@ const SPEC: CheckSpec = {
 }
 const PASSED = { outcome: 'passed', answer: 'exit code 0' }
 
-function run(spec: Partial<CheckSpec>, signal = new AbortController().signal, check = new ProgramCheck('h1')) {
+function run(
+  spec: Partial<CheckSpec>,
+  signal = new AbortController().signal,
+  check = new ProgramCheck('h1', runProgram),
+) {
   return check.run({ ...SPEC, ...spec }, '127.0.0.1', { protocol: 'udp', port: 53 }, signal)
 }
 
@@ -67,7 +71,7 @@ describe('a check program', () => {
 
   it('is killed with its children on abort, before the next run starts', async () => {
     const file = join(scratchDirectory('program'), 'pid')
-    const [check, stop] = [new ProgramCheck('h1'), new AbortController()]
+    const [check, stop] = [new ProgramCheck('h1', runProgram), new AbortController()]
     onTestFinished(() => stop.abort())
     const first = run(script('echo $$ >"$1.sh"; sleep 600 & echo $! >"$1"; wait', file), stop.signal, check)
     const child = await pidIn(file)

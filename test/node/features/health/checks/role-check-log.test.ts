@@ -1,6 +1,9 @@
 /** A check that tests a server's role fails in every switchover, which is no reason for a warning. */
 import { expect, it, onTestFinished } from 'vitest'
 import { HealthWatch } from '../../../../../node/features/health/checks/health-watch.ts'
+import { earlyLinuxHost } from '../../../../../node/host/linux/early-host.ts'
+import { linuxProbes } from '../../../../../node/host/linux/probes.ts'
+import { runProgram } from '../../../../../node/host/process/hook-program.ts'
 import { severityOfEvent } from '../../../../../node/interfaces/display/event-descriptions.ts'
 import { serviceTableOf } from '../../../../../node/state/services/table.ts'
 import { untilPasses } from '../../../../patience.ts'
@@ -20,6 +23,7 @@ it.each([
   const { config, own } = clusterStateOf({ members: [memberOf('h1', {}, { self: true })] })
   const seen: unknown[] = []
   const watch = new HealthWatch({
+    host: { ...earlyLinuxHost(), probes: linuxProbes, runProgram },
     config,
     services,
     control: { clusterState: { own: { ...own, accepts: [A] }, announced: [A] } },

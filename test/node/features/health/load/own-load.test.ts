@@ -1,7 +1,7 @@
 /** The reported load and the local limit for valid and invalid readings, in virtual time. */
 import { describe, expect, it } from 'vitest'
 import type { Config } from '../../../../../node/base/config/keys.ts'
-import type { LoadReading } from '../../../../../node/features/health/load/load-sources.ts'
+import type { LoadReading } from '../../../../../node/host/checks/load-sources.ts'
 import { KEEP_MS, LoadGauge, OwnLoad } from '../../../../../node/features/health/load/own-load.ts'
 
 function load(changes: Partial<Config['load']>): Config['load'] {

@@ -1,5 +1,6 @@
 import { describe, expect, test } from 'vitest'
 import { SocketScanSchedule } from '../../../../../node/features/health/load/socket-scan-schedule.ts'
+import { linuxSockets } from '../../../../../node/host/linux/sockets.ts'
 
 /**
  * Returns the numbers of the calls that scan the table. `changes` lists the calls before which the socket count
@@ -67,7 +68,7 @@ describe('the socket table', () => {
   })
 
   test('uses the system socket count by default', async () => {
-    const table = new SocketScanSchedule()
+    const table = new SocketScanSchedule(linuxSockets.counts)
     expect(await table.shouldScan(true)).toBe(true)
     table.scanned(0, 5)
     for (let call = 0; call < 9; call++) expect(await table.shouldScan(true)).toBe(false)
@@ -79,7 +80,7 @@ test.each([
   [true, 1],
   [false, 30],
 ])('with 100,000 sockets, load measured in flows: %s; is scanned every %i s', async (areFlowsLoad, seconds) => {
-  const table = new SocketScanSchedule()
+  const table = new SocketScanSchedule(linuxSockets.counts)
   table.scanned(100_000, 60, areFlowsLoad)
   let calls = 1
   while (!(await table.shouldScan(false))) calls++

@@ -3,8 +3,10 @@ import { setImmediate as turn } from 'node:timers/promises'
 import { expect, test } from 'vitest'
 import { FreshHealth } from '../../../../../node/features/maintenance/deploy/fresh-health.ts'
 import type { Gaps } from '../../../../../node/features/maintenance/deploy/readiness.ts'
-import { HealthChecks, type CheckResult } from '../../../../../node/features/health/checks/health-checks.ts'
+import { HealthChecks } from '../../../../../node/features/health/checks/health-checks.ts'
 import { checkedServices } from '../../../../../node/features/health/checks/health-watch.ts'
+import type { CheckResult } from '../../../../../node/host/checks/check-basics.ts'
+import { linuxFiles } from '../../../../../node/host/linux/files.ts'
 import type { Health } from '../../../../../node/state/services/service.ts'
 import { clusterStateOf } from '../../../cluster-states.ts'
 import { A, B, configWith, memberWith, servicesFrom, type NodeState } from '../../../state/services/fixtures.ts'
@@ -28,7 +30,7 @@ async function afterCommand(service: string, state: NodeState = {}) {
   const server = { result: { outcome: 'passed' } as CheckResult, listens: true }
   const run = async () => server.result
   const checks = new HealthChecks({
-    services: checkedServices(config, base.services.table),
+    services: checkedServices(linuxFiles, config, base.services.table),
     run,
     seed: 'h1',
     onChange: () => undefined,
@@ -39,7 +41,7 @@ async function afterCommand(service: string, state: NodeState = {}) {
     clusterState: () => ({ ...base, config, own: { ...base.own, accepts: ADDRESSES } }),
     self: () => base.self,
     watch: {
-      update: (changed, table) => checks.update(checkedServices(changed, table), addressesOf),
+      update: (changed, table) => checks.update(checkedServices(linuxFiles, changed, table), addressesOf),
       status: () => checks.states().map(({ why, answer: _answer, ...check }) => ({ ...check, why: why ?? null })),
     },
     readListeners: async () => ({ has: () => server.listens }),

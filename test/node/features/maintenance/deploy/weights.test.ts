@@ -3,6 +3,7 @@ import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, test } from 'vitest'
 import type { Member } from '../../../../../gossip/types.ts'
+import { linuxFiles } from '../../../../../node/host/linux/files.ts'
 import { actionRoutes, type RouteActions } from '../../../../../node/interfaces/api/routes.ts'
 import { Weights } from '../../../../../node/features/maintenance/deploy/weights.ts'
 import { serviceTableOf } from '../../../../../node/state/services/table.ts'
@@ -21,6 +22,7 @@ const peer = (web?: number) => memberWith('h2', services, web === undefined ? {}
 function start(peers: Member[] = [peer()], stateDirectory = scratchDirectory('weights')) {
   const node = { shares: {} as Record<string, number> }
   const weights = new Weights({
+    files: linuxFiles,
     stateDirectory,
     log: { info: () => undefined, warn: () => undefined },
     warnings: new Warnings(),

@@ -4,6 +4,7 @@ import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
 import { readDatapathState, sharedCounters, sharedCountersBuffer } from '../../../../../datapath/counters.ts'
 import type { FlowPage } from '../../../../../datapath/flows/pages.ts'
+import { linuxFiles } from '../../../../../node/host/linux/files.ts'
 import { parseIpv4 } from '../../../../../system/ip/bytes.ts'
 import { SocketList, SocketScope, type LocalSockets } from '../../../../../system/sockets/local-sockets.ts'
 import { Drain, DrainedFile } from '../../../../../node/features/maintenance/drain/drain.ts'
@@ -245,11 +246,11 @@ describe('a drain request', () => {
 
   it('survives a daemon restart, but not a reboot or a corrupt file', () => {
     const dir = scratchDirectory('drained')
-    const file = new DrainedFile(join(dir, 'run'), 'boot-1')
+    const file = new DrainedFile(linuxFiles, join(dir, 'run'), 'boot-1')
     expect(file.read()).toBeUndefined()
     file.write(5_000)
-    expect(new DrainedFile(join(dir, 'run'), 'boot-1').read()).toBe(5_000)
-    expect(new DrainedFile(join(dir, 'run'), 'boot-2').read()).toBeUndefined()
+    expect(new DrainedFile(linuxFiles, join(dir, 'run'), 'boot-1').read()).toBe(5_000)
+    expect(new DrainedFile(linuxFiles, join(dir, 'run'), 'boot-2').read()).toBeUndefined()
     writeFileSync(join(dir, 'run', 'drained.json'), '{"version":1,"bootId"')
     expect(file.read()).toBeUndefined()
     file.write(undefined)
@@ -259,7 +260,7 @@ describe('a drain request', () => {
 
   it('is cleared only by a requested stop', () => {
     const dir = scratchDirectory('drained')
-    const file = new DrainedFile(dir, 'boot-1')
+    const file = new DrainedFile(linuxFiles, dir, 'boot-1')
     file.write(5_000)
     file.end(undefined)
     file.end({ exit: 'restart', by: 'SIGTERM' })

@@ -11,6 +11,7 @@ import {
   removeState,
   saveState,
 } from '../../../../../node/features/ownership/floating-ips/saved-state.ts'
+import { linuxFiles } from '../../../../../node/host/linux/files.ts'
 import { announcing, announcingText } from '../../../../../node/interfaces/display/announcing.ts'
 import { publishedView } from '../../../../../node/state/claims.ts'
 import { memberOf } from '../../../members.ts'
@@ -53,31 +54,34 @@ describe('the next daemon', () => {
     onTestFinished(() => rmSync(runtimeDirectory, { recursive: true }))
     const floatingIps = { provider: 'hetzner', addresses: [VIP], keyFile: '/key', moveTimeoutMs: 1_000 } as const
     const config = { runtimeDirectory, floatingIps }
-    saveState(config, 'boot', { record: { server: '42', addresses: [OWNED] }, takeovers })
+    saveState(linuxFiles, config, 'boot', { record: { server: '42', addresses: [OWNED] }, takeovers })
     return config
   }
 
   it('keeps the claims and takeovers, until it has read the assignment', () => {
     const addresses = [{ ...OWNED, isReady: false, isAssigned: false }]
-    expect(initialState(saved(), 'boot')).toEqual({ record: { server: '42', addresses }, takeovers })
+    expect(initialState(linuxFiles, saved(), 'boot')).toEqual({ record: { server: '42', addresses }, takeovers })
   })
 
   it('has no claims after a stop, which learns what was claimed', () => {
     const config = saved()
-    expect([removeState(config.runtimeDirectory), removeState(config.runtimeDirectory)]).toEqual([[VIP], []])
-    expect(initialState(config, 'boot')!.record.addresses).toEqual([FRESH])
+    expect([
+      removeState(linuxFiles, config.runtimeDirectory),
+      removeState(linuxFiles, config.runtimeDirectory),
+    ]).toEqual([[VIP], []])
+    expect(initialState(linuxFiles, config, 'boot')!.record.addresses).toEqual([FRESH])
   })
 
   it('knows that the node has had a peer', () => {
     const directory = saved().runtimeDirectory
-    const seen = [false, true, false].map((hasPeer) => new JoinedFile(directory).see(hasPeer))
+    const seen = [false, true, false].map((hasPeer) => new JoinedFile(linuxFiles, directory).see(hasPeer))
     expect(seen).toEqual([false, true, true])
   })
 
   it('follows a changed list of addresses', () => {
     const config = saved()
     const floatingIps = { ...config.floatingIps, addresses: ['203.0.113.11'] }
-    expect(initialState({ ...config, floatingIps }, 'boot')!.record.addresses).toEqual([
+    expect(initialState(linuxFiles, { ...config, floatingIps }, 'boot')!.record.addresses).toEqual([
       { ...FRESH, address: '203.0.113.11' },
     ])
   })
@@ -85,10 +89,12 @@ describe('the next daemon', () => {
   it('starts afresh after a reboot, a change of provider, or with a damaged file', () => {
     const config = saved()
     const fresh = { record: { addresses: [FRESH] }, takeovers: {} }
-    expect(initialState(config, 'next boot')).toEqual(fresh)
-    expect(initialState({ ...config, floatingIps: { ...config.floatingIps, provider: 'hook' } }, 'boot')).toEqual(fresh)
+    expect(initialState(linuxFiles, config, 'next boot')).toEqual(fresh)
+    expect(
+      initialState(linuxFiles, { ...config, floatingIps: { ...config.floatingIps, provider: 'hook' } }, 'boot'),
+    ).toEqual(fresh)
     writeFileSync(join(config.runtimeDirectory, 'floating-ips.json'), '{"version":1,')
-    expect(initialState(config, 'boot')).toEqual(fresh)
+    expect(initialState(linuxFiles, config, 'boot')).toEqual(fresh)
   })
 })
 

@@ -4,6 +4,7 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { AddressHooks, HOOKS_AT_ONCE_MAX } from '../../../../../node/features/ownership/vips/address-hooks.ts'
+import { runProgram } from '../../../../../node/host/process/hook-program.ts'
 import { eventually, untilPasses } from '../../../../patience.ts'
 import { temporaryDirectory } from '../../../../temporary.ts'
 
@@ -43,7 +44,7 @@ const RUN = { hook: 'announce', address: '10.1.0.101', epoch: 4, reason: 'took-o
 describe('a hook', () => {
   it('gets the address, epoch and reason as arguments and environment variables', async () => {
     const announce = script('tells', 'echo "$* $DPR_HOOK $DPR_ADDRESS $DPR_EPOCH $DPR_REASON $DPR_NODE" > told')
-    expect(await new AddressHooks({ announce }, 'h1').run(RUN)).toBeUndefined()
+    expect(await new AddressHooks(runProgram, { announce }, 'h1').run(RUN)).toBeUndefined()
     expect(readFileSync(join(directory, 'told'), 'utf8')).toBe(
       '10.1.0.101 4 took-over announce 10.1.0.101 4 took-over h1\n',
     )
@@ -55,12 +56,12 @@ describe('a hook', () => {
   ]
   it.each(failures)('fails if it %s', async (name, body, why) => {
     const announce = script(name.replaceAll(' ', '-'), body)
-    expect(await new AddressHooks({ announce }, 'h1').run(RUN)).toMatch(why)
+    expect(await new AddressHooks(runProgram, { announce }, 'h1').run(RUN)).toMatch(why)
   })
 
   it('fails on timeout and is killed with all its child processes', async () => {
     const announce = script('api-call', 'sleep 600 & echo $! > called; wait')
-    const failure = new AddressHooks({ announce }, 'h1').run(RUN)
+    const failure = new AddressHooks(runProgram, { announce }, 'h1').run(RUN)
     const left = await untilPasses(() =>
       Number(/^\d+(?=\n)/u.exec(readFileSync(join(directory, 'called'), 'utf8'))![0]),
     )
@@ -77,15 +78,15 @@ describe('a hook', () => {
 
   it('succeeds even if a background child keeps its output open', async () => {
     const announce = script('leaves', 'sleep 600 & echo $! > left')
-    expect(await failed(new AddressHooks({ announce }, 'h1').run(RUN))).toBeUndefined()
+    expect(await failed(new AddressHooks(runProgram, { announce }, 'h1').run(RUN))).toBeUndefined()
     const left = Number(readFileSync(join(directory, 'left'), 'utf8'))
     expect(isRunning(left)).toBe(true)
     process.kill(left, 'SIGKILL')
   })
 
   it('fails if the file is missing, but succeeds if no hook is configured', async () => {
-    expect(await new AddressHooks({ announce: '/no/such/file' }, 'h1').run(RUN)).toMatch(/ENOENT/)
-    expect(await new AddressHooks({}, 'h1').run(RUN)).toBeUndefined()
+    expect(await new AddressHooks(runProgram, { announce: '/no/such/file' }, 'h1').run(RUN)).toMatch(/ENOENT/)
+    expect(await new AddressHooks(runProgram, {}, 'h1').run(RUN)).toBeUndefined()
   })
 
   it.each([
@@ -94,20 +95,21 @@ describe('a hook', () => {
   ])('explains a missing interpreter: %s', async (name, text, why) => {
     const announce = join(directory, name)
     writeFileSync(announce, text, { mode: 0o755 })
-    expect(await new AddressHooks({ announce }, 'h1').run(RUN)).toMatch(why)
+    expect(await new AddressHooks(runProgram, { announce }, 'h1').run(RUN)).toMatch(why)
   })
 
   it('fails if it cannot be spawned', async () => {
     const announce = script('fine', 'exit 0')
     const reason = 'x'.repeat(1 << 20)
-    expect(await new AddressHooks({ announce }, 'h1').run({ ...RUN, reason })).toMatch(/E2BIG/)
+    expect(await new AddressHooks(runProgram, { announce }, 'h1').run({ ...RUN, reason })).toMatch(/E2BIG/)
   })
 
   it('fails without free file descriptors, and succeeds once some are free', () => {
     const program = `
       import { closeSync, openSync } from 'node:fs'
       import { AddressHooks } from '${new URL('../../../../../node/features/ownership/vips/address-hooks.ts', import.meta.url).pathname}'
-      const hooks = new AddressHooks({ announce: '${script('fine', 'exit 0')}' }, 'h1')
+      import { runProgram } from '${import.meta.resolve('../../../../../node/host/process/hook-program.ts')}'
+      const hooks = new AddressHooks(runProgram, { announce: '${script('fine', 'exit 0')}' }, 'h1')
       const open = []
       try { for (;;) open.push(openSync('/dev/null')) } catch {}
       const first = await hooks.run(${JSON.stringify(RUN)})
@@ -120,7 +122,7 @@ describe('a hook', () => {
 
   it('has a concurrency limit when hundreds of VIPs move', { tags: 'long' }, async () => {
     const announce = script('counts', 'touch at-$1; ls | grep -c ^at-10 >> at-once; sleep 0.3; rm at-$1')
-    const hooks = new AddressHooks({ announce }, 'h1')
+    const hooks = new AddressHooks(runProgram, { announce }, 'h1')
     const addresses = Array.from({ length: 3 * HOOKS_AT_ONCE_MAX }, (_, i) => `10.1.0.${i + 1}`)
     const failures = await Promise.all(addresses.map((address) => hooks.run({ ...RUN, address })))
     expect(failures.every((failure) => failure === undefined)).toBe(true)
@@ -132,7 +134,7 @@ describe('a hook', () => {
   it('gets three attempts on release, and waits for the previous hook', async () => {
     const announce = script('slow', 'sleep 0.2; echo announce >> order')
     const release = script('third', 'echo release >> order; [ $(grep -c release order) -eq 3 ]')
-    const hooks = new AddressHooks({ announce, release }, 'h1')
+    const hooks = new AddressHooks(runProgram, { announce, release }, 'h1')
     const both = [hooks.run(RUN), hooks.run({ ...RUN, hook: 'release' })]
     expect(await Promise.all(both)).toEqual([undefined, undefined])
     expect(readFileSync(join(directory, 'order'), 'utf8')).toBe('announce\nrelease\nrelease\nrelease\n')

@@ -1,6 +1,7 @@
 /** Release requests and ARP probes on a node that owns VIPs. */
 import { onTestFinished, expect, it } from 'vitest'
 import type { ClaimLink } from '../../../../../node/host/links/own-links.ts'
+import { runProgram } from '../../../../../node/host/process/hook-program.ts'
 import { boottimeMs } from '../../../../../system/linux/libc.ts'
 import { parseIpv4, parseMac } from '../../../../../system/ip/bytes.ts'
 import type { NeighbourQuery } from '../../../../../datapath/paths/neighbours.ts'
@@ -36,6 +37,8 @@ function run(
   looked: () => void = () => undefined,
 ): void {
   const runner = new FailoverRunner({
+    runProgram,
+    nowMs: boottimeMs,
     config: { name: 'h1', gossip: { seeds: [], preset: 'lan' }, hooks: {} } as never,
     membership,
     control: {

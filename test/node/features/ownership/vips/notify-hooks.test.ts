@@ -3,6 +3,7 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
 import { NOTIFY_BACKLOG_MAX, NotifyHooks } from '../../../../../node/features/ownership/vips/notify-hooks.ts'
+import { runProgram } from '../../../../../node/host/process/hook-program.ts'
 import { temporaryDirectory } from '../../../../temporary.ts'
 
 const directory = temporaryDirectory('notify')
@@ -12,7 +13,9 @@ async function notified(name: string, states: string, lastLine = '') {
   const path = join(directory, name)
   writeFileSync(path, `#!/bin/sh\necho "$DPR_HOOK $*" >> ${path}.out\n${lastLine}\n`, { mode: 0o755 })
   const failures: (string | undefined)[] = []
-  const hooks = new NotifyHooks({ notifyMaster: path, notifyBackup: path }, 'h1', (_run, why) => failures.push(why))
+  const hooks = new NotifyHooks(runProgram, { notifyMaster: path, notifyBackup: path }, 'h1', (_run, why) =>
+    failures.push(why),
+  )
   await Promise.all(
     states.split('').map((state, place) => {
       const hook = state === 'M' ? 'notifyMaster' : 'notifyBackup'

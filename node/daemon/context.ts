@@ -1,0 +1,21 @@
+/** What all stages of one daemon share, from its start to its exit. */
+import type { EventLog } from '../base/event-log.ts'
+import type { Logger } from '../base/log.ts'
+import type { Warnings } from '../base/warnings.ts'
+import type { Host } from '../host/host.ts'
+import type { ExitRequests } from '../host/process/exits.ts'
+import type { EarlyStart } from './early-start.ts'
+import type { Reloader } from './reload.ts'
+import type { UndoList } from './undo-list.ts'
+
+export interface DaemonContext {
+  readonly host: Host
+  readonly reloader: Reloader
+  /** The early start, if the datapath is already forwarding packets. */
+  readonly early: EarlyStart | undefined
+  readonly exits: ExitRequests
+  readonly undo: UndoList
+  readonly eventLog: EventLog
+  readonly log: Logger
+  readonly warnings: Warnings
+}

@@ -1,0 +1,46 @@
+/** Derives the datapath's settings from the configuration, for both the early and the normal start. */
+import { hkdfSync } from 'node:crypto'
+import type { Config } from '../base/config/keys.ts'
+import { GARP_SCHEDULE_MS, GARP_EVERY_MS } from '../base/constants.ts'
+import type { Logger } from '../base/log.ts'
+import type { ClusterKeys } from '../features/members/cluster-keys.ts'
+import { awaitsMembersMs } from '../features/members/members-file.ts'
+import type { Forwarding, DatapathChoice, HostDatapath } from '../host/forwarding.ts'
+import { type HostAttachment, datapathLink } from '../host/links/host-facts.ts'
+
+const HASH_KEY_BYTES = 16
+
+/** See `Forwarding.choose`. */
+export function chooseDatapath(
+  forwarding: Forwarding,
+  config: Config,
+  attachments: readonly HostAttachment[],
+  log: Logger,
+): DatapathChoice {
+  const interfaces = attachments.map(({ ifindex }) => ifindex)
+  return forwarding.choose({ config, interfaces, awaitsMembersMs: awaitsMembersMs(config), log })
+}
+
+/** Creates the datapath from the static configuration, without opening it. */
+export function createDatapath(
+  config: Config,
+  attachments: readonly HostAttachment[],
+  keys: ClusterKeys,
+  choice: DatapathChoice,
+): HostDatapath {
+  return choice.createDatapath({
+    device: config.datapath.device,
+    links: attachments.map(datapathLink),
+    flowTableEntries: config.datapath.flowTableEntries,
+    unprovenShare: config.datapath.unprovenShare,
+    queueFrames: config.datapath.queueFrames,
+    announce: { scheduleMs: GARP_SCHEDULE_MS, everyMs: GARP_EVERY_MS },
+    hashKey: hashKeyOf(keys),
+    probeKeys: keys.probeKeys,
+  })
+}
+
+/** Derives the flow hash key. A daemon uses the keys that it started with, so that a key rotation moves no flows. */
+export function hashKeyOf({ secret }: ClusterKeys): Uint8Array {
+  return new Uint8Array(hkdfSync('sha256', secret, '', 'dpr flow hash', HASH_KEY_BYTES))
+}

@@ -1,0 +1,96 @@
+/** Wires what every feature builds on: the datapath, the control plane and the previous daemon's state. */
+import { ControlPlane } from '../../control/control-plane.ts'
+import { PinnedClients } from '../../features/flows/affinity/pinned-clients.ts'
+import { OwnLoad } from '../../features/health/load/own-load.ts'
+import { OwnSockets } from '../../features/health/load/own-sockets.ts'
+import { mustStayDrained } from '../../features/maintenance/deploy/deploy.ts'
+import { storedDeploy } from '../../features/maintenance/deploy/deploys.ts'
+import { DrainedFile } from '../../features/maintenance/drain/drain.ts'
+import { initialState, removeState } from '../../features/ownership/floating-ips/saved-state.ts'
+import { advertisedOf, readVerdicts } from '../../features/ownership/roles/verdict-file.ts'
+import { MemberIndexFile } from '../../state/member-index.ts'
+import { RestartLeases } from '../../state/restart-leases.ts'
+import { createDatapath } from '../datapath-settings.ts'
+import type { Wiring } from './wiring.ts'
+
+export type Core = ReturnType<typeof wireCore>
+
+export function wireCore(wiring: Wiring) {
+  const { host, config, reloader, attachments, left, keys, membership, mesh, choice, early, undo, eventLog } = wiring
+  const { files, bootId } = host
+  const { boottimeMs, monotonicMs } = host.clock
+  const { delivery } = choice
+  const datapath = early?.datapath ?? createDatapath(config, attachments, keys, choice)
+  const saved = openSavedState(wiring)
+  const neighbours = host.probes.neighbours()
+  undo.add('neighbours', () => neighbours.close())
+  const openSocketReader = host.sockets.readers(choice.transparent?.table, neighbours)
+  const socketReader = openSocketReader()
+  undo.add('socket reader', () => socketReader.close())
+  const load = new OwnLoad({ config, reader: host.probes.loadSource, nowMs: boottimeMs() })
+  const leases = new RestartLeases(left.served.length > 0 ? boottimeMs() : undefined, left.answered)
+  const { runtimeDirectory } = config
+  const pins = new PinnedClients({ files, membership, runtimeDirectory, nowMs: boottimeMs })
+  undo.add(
+    'pinned clients',
+    () => pins.close(),
+    () => pins.leave(),
+  )
+  const control = new ControlPlane({
+    config,
+    services: reloader.services,
+    attachments,
+    bootId,
+    left,
+    before: early?.left.snapshot,
+    membership,
+    datapath,
+    load,
+    meter: { meter: delivery?.meter, seesReplies: () => delivery?.hasEgress, monotonicMs },
+    slots: delivery?.slots,
+    pins,
+    leases,
+    drained: saved.drainedSince !== undefined,
+    verdicts: advertisedOf(saved.verdicts),
+    floatingIps: saved.floatingIps?.record,
+    indexFile: saved.indexFile,
+    mesh,
+    asker: { neighbours, ping: host.probes.ping() },
+    routes: host.interfaces.routes,
+    nowMs: boottimeMs,
+    sockets: socketReader,
+    emit: (event, level) => eventLog.record(event, level),
+  })
+  pins.onChange(() => control.requestRound())
+  const sockets = new OwnSockets({
+    sockets: socketReader,
+    datapath,
+    scope: () => control.record.scope,
+    counts: host.sockets.counts,
+    nowMs: boottimeMs,
+  })
+  const { published } = control
+  wiring.cluster.policy.follow({
+    setPolicy: (policy) => published.setPolicy(policy),
+    isInForce: () => control.isInForce(),
+  })
+  return { datapath, neighbours, openSocketReader, load, leases, control, sockets, saved }
+}
+
+function openSavedState({ host: { files, bootId }, config, exits, undo, log, warnings }: Wiring) {
+  const drained = new DrainedFile(files, config.runtimeDirectory, bootId)
+  const stored = { files, stateDirectory: config.stateDirectory, log, warnings }
+  const lastDeploy = storedDeploy(stored)
+  const drainedSince = drained.read() ?? (mustStayDrained(lastDeploy.value) ? Date.now() : undefined)
+  undo.add('drained file', () => drained.end(exits.request))
+  const indexFile = new MemberIndexFile(files, config.runtimeDirectory, bootId, { log, warnings })
+  undo.add(
+    'member indices',
+    () => indexFile.remove(),
+    () => indexFile.leave(),
+  )
+  const verdicts = readVerdicts(files, config.runtimeDirectory, bootId)
+  const floatingIps = initialState(files, config, bootId)
+  if (floatingIps === undefined) removeState(files, config.runtimeDirectory)
+  return { drained, drainedSince, stored, lastDeploy, indexFile, verdicts, floatingIps }
+}

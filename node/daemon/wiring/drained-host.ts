@@ -1,0 +1,41 @@
+/** Connects the drain logic to the control plane. */
+import { ipNumber } from '../../../system/ip/ip-text.ts'
+import type { ControlPlane } from '../../control/control-plane.ts'
+import type { DrainParts } from '../../features/maintenance/drain/drain.ts'
+import type { OwnSockets } from '../../features/health/load/own-sockets.ts'
+import { lastServicesOf, returningOf, takersOf, untakenOf } from '../../state/successors.ts'
+import { isFloatingIpHere } from '../../state/vip-owners.ts'
+import { isCheckSocket } from '../../host/checks/run-check.ts'
+
+/** Adapts the control plane to the interface that the drain logic needs. */
+export function drainedHost(
+  control: ControlPlane,
+  sockets: Pick<OwnSockets, 'list'>,
+  untakenIps: () => string[] = () => [],
+): DrainParts['control'] {
+  return {
+    drain: (drained) => control.record.setDrained(drained),
+    isDrained: () => control.clusterState.own.drained,
+    sockets: () => sockets.list(),
+    isCheck: (client, published) => isCheckSocket(control.record.scope, client, published),
+    announced() {
+      const { self, addresses } = control.clusterState
+      const announced = [
+        ...control.clusterState.announced,
+        ...addresses.filter(isFloatingIpHere).map(({ address }) => address),
+      ]
+      // A node IP cannot fail over, so flows redirected from it break when this node stops.
+      const own = addresses.filter(
+        (one) => one.own !== undefined && one.homes.some((preferredOwner) => preferredOwner.self),
+      )
+      const numbers = new Set([...announced, ...own.map(({ address }) => address)].map(ipNumber))
+      return { self: self.index, addresses: numbers, texts: announced }
+    },
+    takers: () => takersOf(control.clusterState),
+    lastServices: (among) => lastServicesOf(control.latest(), among),
+    returning: () => returningOf(control.clusterState),
+    untaken: () => [...untakenOf(control.clusterState), ...untakenIps()],
+    services: () => control.clusterState.services.table,
+    anycast: () => new Set(control.clusterState.config.anycast.map(ipNumber)),
+  }
+}

@@ -1,0 +1,129 @@
+/** Connects floating IP failover to the host, the control plane and the runtime directory. */
+import { hostOf } from '../../../gossip/endpoint.ts'
+import { isIpv6Text } from '../../../system/ip/ip-text.ts'
+import { Saver } from '../../host/files/saver.ts'
+import { FloatingIps } from '../../features/ownership/floating-ips/floating-ips.ts'
+import type { HostIdentity } from '../../host/floating-ips/provider.ts'
+import { JoinedFile, removeState, saveState } from '../../features/ownership/floating-ips/saved-state.ts'
+import type { ClusterView } from '../../features/ownership/floating-ips/takeover.ts'
+import type { FlowHandoff } from '../../features/flows/sync/flow-handoff.ts'
+import type { FloatingIpFilter } from '../../host/forwarding.ts'
+import type { HostInterfaces } from '../../host/interfaces.ts'
+import { stableIpv6Of } from '../../host/links/node-ipv6.ts'
+import { Memo } from '../../base/memo.ts'
+import type { HostProbes } from '../../host/probes.ts'
+import { nodePortsOf } from '../../state/services/node-ports.ts'
+import type { ClusterState } from '../../state/cluster-state.ts'
+import type { RestartLeases } from '../../state/restart-leases.ts'
+import type { Core } from './core.ts'
+import type { Wiring } from './wiring.ts'
+
+export interface FloatingIpParts {
+  failover: FloatingIps
+  filter: FloatingIpFilter
+}
+
+/** @returns undefined if the node has no floating IPs @throws HostError E_NO_BPF, E_NO_LIBBPF */
+export function wireFloatingIps(
+  wiring: Wiring,
+  { control, leases, saved }: Core,
+  handoff: FlowHandoff,
+): FloatingIpParts | undefined {
+  const initial = saved.floatingIps
+  if (initial === undefined) return undefined
+  const { host, membership, exits, undo, eventLog, log, warnings } = wiring
+  const { files, bootId } = host
+  const { boottimeMs } = host.clock
+  const { config } = control.record
+  const settings = config.floatingIps!
+  const filter = host.forwarding.floatingFilter(config.datapath.device)
+  const prober = host.probes.arrivals()
+  const ports = new Memo<void>()
+  const joined = new JoinedFile(files, config.stateDirectory)
+  let latest = initial
+  const harm = 'a restart of the daemon may move the floating IPs'
+  const saver = new Saver({
+    write: () => saveState(files, config, bootId, latest),
+    about: 'floating-ips',
+    harm,
+    log,
+    warnings,
+  })
+  const failover = new FloatingIps({
+    settings,
+    nodeAddress: config.nodeAddress,
+    self: membership.id,
+    initial,
+    open: () => host.providers.floatingIps(settings),
+    identity: () => identityOf(host.interfaces, control.clusterState),
+    view() {
+      const clusterState = control.latest()
+      const { table } = clusterState.services
+      ports.get([table], () => filter.setPorts(nodePortsOf(table)))
+      return viewOf(clusterState, leases, joined.see(clusterState.members.length > 1), boottimeMs())
+    },
+    filter,
+    probe: (address) => probe(host.interfaces, prober, address, control.clusterState),
+    handoff,
+    publish(state) {
+      latest = state
+      control.record.setFloatingIps(state.record)
+      void saver.save()
+    },
+    record: (event, level) => eventLog.record(event, level),
+    nowMs: boottimeMs,
+  })
+  undo.add('floating IPs', async () => {
+    failover.close()
+    prober.close()
+    filter.close()
+    await saver.stop({ once: true })
+    if (exits.request?.exit === 'stop') removeState(files, config.runtimeDirectory)
+  })
+  return { failover, filter }
+}
+
+function viewOf(clusterState: ClusterState, leases: RestartLeases, hasJoined: boolean, nowMs: number): ClusterView {
+  const { members, self, own, unsure, isAwaiting, config, hasHealthyService } = clusterState
+  const ownAddresses = [config.nodeAddress, config.reachedAt]
+  return {
+    members,
+    self: self.member,
+    isActive: (own.serves || own.isHeldBack) && !unsure,
+    // A daemon that crashes advertises no lease.
+    isRestarting: ({ record, deadReason, statusSinceMs }) =>
+      record.restartLeaseMs > 0
+        ? leases.isRestarting(record.id, nowMs)
+        : deadReason === 'daemon-only' && nowMs - statusSinceMs < config.exits.restartLeaseMs,
+    isAwaiting,
+    isUnjoined: !hasJoined && config.gossip.seeds.some((seed) => !ownAddresses.includes(hostOf(seed))),
+    canServe: () => members.some(({ status, record }) => status === 'alive' && hasHealthyService(record.id)),
+  }
+}
+
+function identityOf(interfaces: HostInterfaces, { config, plan }: ClusterState): HostIdentity {
+  const own = Object.values(interfaces.addresses())
+    .flatMap((all) => all ?? [])
+    .filter(({ internal, address }) => !internal && !plan.vips.includes(address))
+  return {
+    name: config.name,
+    addresses: own.map(({ address }) => address),
+    macs: [...new Set(own.map(({ mac }) => mac))],
+  }
+}
+
+function probe(
+  interfaces: HostInterfaces,
+  prober: ReturnType<HostProbes['arrivals']>,
+  address: string,
+  { services, wanted, plan }: ClusterState,
+): void {
+  const [port] = nodePortsOf(services.table)
+  const routed = interfaces.routes.defaultInterface()
+  const uplink = wanted.find(({ ifindex }) => ifindex === routed) ?? wanted[0]
+  if (port === undefined || uplink === undefined) return
+  const source = isIpv6Text(address)
+    ? stableIpv6Of(interfaces.ipv6Listing(), [uplink.interface], plan.vips)
+    : uplink.address
+  if (source !== undefined) prober.send(source, address, port)
+}

@@ -1,0 +1,146 @@
+/** Wires the health of the local servers: their checks, the delivery of their packets, and their gates. */
+import { ipNumber } from '../../../system/ip/ip-text.ts'
+import { SocketScope } from '../../../system/sockets/local-sockets.ts'
+import { eachPort } from '../../base/config/ports.ts'
+import type { ControlPlane } from '../../control/control-plane.ts'
+import { HealthWatch } from '../../features/health/checks/health-watch.ts'
+import { GateStates } from '../../features/ownership/roles/gate-states.ts'
+import { DeliveryWatch } from '../../features/tunnels/delivery/delivery-watch.ts'
+import { Saver } from '../../host/files/saver.ts'
+import type { DatapathChoice } from '../../host/forwarding.ts'
+import type { Host } from '../../host/host.ts'
+import { stableIpv6Of } from '../../host/links/node-ipv6.ts'
+import { Memo } from '../../base/memo.ts'
+import { ServiceGates, type ServiceGatesParts } from '../../features/ownership/roles/service-gates.ts'
+import { advertisedOf, writeVerdicts, type Verdict } from '../../features/ownership/roles/verdict-file.ts'
+import { shownBy } from '../../state/claims.ts'
+import type { Service } from '../../state/services/service.ts'
+import { aliasNumbersByNodeIp, arrivingNodeIps } from '../../state/own-record.ts'
+import type { Core } from './core.ts'
+import type { Wiring } from './wiring.ts'
+
+const IPV6_READ_MS = 5_000
+
+export function wireHealth(wiring: Wiring, core: Core) {
+  const { host, config, reloader, membership, choice, undo, eventLog, log } = wiring
+  const { control, saved } = core
+  const { record } = control
+  const { boottimeMs } = host.clock
+  const delivery = choice.transparent
+  const gates = new GateStates(saved.verdicts, choice.delivery?.slots, boottimeMs)
+  const nodeIpv6 = nodeIpv6Lookup(host, control)
+  const deliveryWatch =
+    delivery &&
+    new DeliveryWatch({
+      delivery,
+      subject: () => {
+        const { clusterState } = control
+        return { config: clusterState.config, services: clusterState.services.table, accepted: clusterState.plan.vips }
+      },
+      nodeIpv6,
+      observeUdp: (port, isIpv6, isAnswered) => control.ejector.observeLocalUdp(port, isIpv6, isAnswered, boottimeMs()),
+      note: (event) => eventLog.note(event),
+      log,
+    })
+  const health = new HealthWatch({
+    host,
+    deliversToOwnAddress: (service, isIpv6) => deliveryWatch?.ownAddressFor(service, isIpv6),
+    completedHandshakes: (service, isIpv6) => deliveryWatch?.answered(service, isIpv6) ?? 0,
+    nodeIpv6,
+    lastVerdict: (service, isIpv6) => gates.lastVerdict(service, isIpv6),
+    config,
+    services: reloader.services.current.table,
+    control,
+    record,
+    id: membership.id,
+    log,
+    shownBy: () => shownBy(control.clusterState.addresses),
+    ownOf: (by) => new Map(arrivingNodeIps(by).map(({ address, inner }) => [inner, address])),
+    note: (event) => eventLog.note(event),
+  })
+  undo.add('health checks', () => health.stop())
+  deliveryWatch?.onFaults((faults) => health.setFaults('delivery', faults))
+  return { deliveryWatch, health, gates: wireGates(wiring, core, { health, gates, nodeIpv6 }) }
+}
+
+function wireGates(
+  wiring: Wiring,
+  { control, saved }: Core,
+  { health, gates, nodeIpv6 }: Pick<ServiceGatesParts, 'health' | 'gates' | 'nodeIpv6'>,
+): ServiceGates {
+  const { host, choice, exits, undo, eventLog, log, warnings } = wiring
+  const { files, bootId } = host
+  const { record } = control
+  let latest: readonly Verdict[] = saved.verdicts
+  const write = () => writeVerdicts(files, record.config.runtimeDirectory, bootId, latest)
+  const harm = 'peers may see a failed check while the daemon restarts'
+  const saver = new Saver({ write, about: 'verdicts-file', harm, log, warnings })
+  const close = async (): Promise<void> => {
+    await saver.stop({ once: true })
+    if (exits.request?.exit === 'stop') writeVerdicts(files, record.config.runtimeDirectory, bootId, [])
+  }
+  undo.add('verdicts', close)
+
+  async function endSessions(service: Service, addresses: readonly string[]): Promise<void> {
+    const scope = new SocketScope(addresses.map(ipNumber), eachPort(service.ports), aliasNumbersByNodeIp(record.config))
+    try {
+      const { ended, left } = await host.sockets.end(scope)
+      const failed = left > 0 ? `; ${left} had closed already or could not be reset` : ''
+      const why = `${service.name}: this node is marked down, so ${ended} connections were reset${failed}`
+      if (ended + left > 0) eventLog.record({ type: 'health', member: record.config.name, why })
+    } catch (error) {
+      log.warn({ event: 'health', service: service.name, error }, 'failed to reset the connections of a service')
+    }
+  }
+
+  async function endLocalClients(peerIndex: number): Promise<void> {
+    const found = choice.transparent?.table.localClientsOf(peerIndex) ?? []
+    if (found.length === 0) return
+    // These are the clients' sockets, so the VIP and the service port are their remote end.
+    const wanted = new Set(found.map(({ vip, servicePort, clientPort }) => [vip, servicePort, clientPort].join()))
+    const sources = new Set(found.flatMap(({ nodeIp, vip }) => [nodeIp, vip]))
+    const scope = new SocketScope(sources, new Set(found.map(({ clientPort }) => clientPort)))
+    try {
+      await host.sockets.end(scope, (vip, ports) => wanted.has([vip, ports >>> 16, ports & 0xffff].join()))
+    } catch (error) {
+      log.warn({ event: 'flows-reset', error }, 'failed to reset the connections of local clients')
+    }
+  }
+
+  return new ServiceGates({
+    clusterState: () => control.clusterState,
+    health,
+    gates,
+    obstacle: () => obstacleOf(choice),
+    nodeIpv6,
+    endSessions,
+    endLocalClients,
+    publish(verdicts) {
+      latest = verdicts
+      void saver.save()
+      record.setTerms(advertisedOf(verdicts).terms)
+    },
+    nowMs: host.clock.boottimeMs,
+  })
+}
+
+/** Returns a lookup of the IPv6 address at which the servers of services with a gate are reached. */
+function nodeIpv6Lookup(host: Host, control: ControlPlane): () => string | undefined {
+  const found = new Memo<string | undefined>()
+  return () => {
+    const { config, services, wanted, plan } = control.clusterState
+    if (config.nodeAddressIpv6 !== undefined || !services.table.hasGates) return config.nodeAddressIpv6
+    const interfaces = wanted.map((one) => one.interface)
+    // Open connections use the address, so keep it if it disappears for a moment.
+    return found.get(
+      [Math.floor(host.clock.boottimeMs() / IPV6_READ_MS)],
+      () => stableIpv6Of(host.interfaces.ipv6Listing(), interfaces, plan.vips) ?? found.value,
+    )
+  }
+}
+
+export function obstacleOf({ programs, delivery }: DatapathChoice): string | undefined {
+  if (programs === undefined || delivery === undefined) return 'this node does not use the eBPF datapath'
+  if (!delivery.isRecoverable) return 'the daemon lacks CAP_SYS_ADMIN'
+  return delivery.hasEgress === false ? 'an interface has no tc egress hook' : undefined
+}

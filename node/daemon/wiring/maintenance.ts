@@ -1,0 +1,98 @@
+/** Wires drains and deploys: the node's drain, its services and its sticky clients. */
+import { affinityHash, affinitySeeds } from '../../../datapath/packet/affinity-hash.ts'
+import { sipKey } from '../../../system/siphash.ts'
+import { HeldClients } from '../../features/flows/affinity/held-clients.ts'
+import type { HealthWatch } from '../../features/health/checks/health-watch.ts'
+import { Deploys } from '../../features/maintenance/deploy/deploys.ts'
+import { Drain } from '../../features/maintenance/drain/drain.ts'
+import { servedFlows } from '../../features/maintenance/drain/served-flows.ts'
+import { ServiceDrain } from '../../features/maintenance/drain/service-drain.ts'
+import { hashKeyOf } from '../datapath-settings.ts'
+import type { Core } from './core.ts'
+import { drainedHost } from './drained-host.ts'
+import type { Wiring } from './wiring.ts'
+
+/** The addresses that a provider has yet to move to a peer. Drains and deploys wait for them. */
+export class PendingMoves {
+  readonly #sources: (() => string[])[] = []
+
+  add(source: () => string[]): void {
+    this.#sources.push(source)
+  }
+
+  addresses(): string[] {
+    return this.#sources.flatMap((source) => source())
+  }
+}
+
+export interface Drains {
+  drain: Drain
+  serviceDrain: ServiceDrain
+  moves: PendingMoves
+}
+
+export function wireDrains(wiring: Wiring, { datapath, control, sockets, saved }: Core): Drains {
+  const { membership, keys, undo, eventLog } = wiring
+  const { delivery } = wiring.choice
+  const nowMs = wiring.host.clock.boottimeMs
+  const flows = servedFlows({
+    datapath,
+    self: () => control.clusterState.self.index,
+    services: () => control.clusterState.services.table,
+    mayHaveAnswered: (client, port, sinceMs) => delivery?.mayHaveAnswered(client, port, sinceMs) ?? true,
+    nowMs,
+  })
+  const seeds = affinitySeeds(sipKey(hashKeyOf(keys)))
+  const held = new HeldClients({
+    membership,
+    flows,
+    hashOf: (first, second) => affinityHash(seeds, first, second),
+    isReady: () => control.record.standing.announces,
+    warn: (why) => eventLog.record({ type: 'draining', why }, 'warn'),
+    nowMs,
+  })
+  const pinnedCount = held.pinnedCount.bind(held)
+  const serviceDrain = new ServiceDrain({
+    clusterState: () => control.clusterState,
+    self: () => control.record.undrained(control.clusterState.self),
+    flows,
+    pinnedCount,
+    advertise: (services) => control.record.setDrainedServices(services),
+    nowMs,
+  })
+  const stopResponding = held.serve((service) => serviceDrain.isReleased(service))
+  undo.add('held clients', stopResponding)
+  const keep = (since: number | undefined) => {
+    const was = control.clusterState.own.drained
+    saved.drained.write(since)
+    if (since !== undefined) eventLog.note({ type: 'draining', why: 'drain requested; accepting no new connections' })
+    else if (was) eventLog.note({ type: 'undrained', why: 'undrain requested; accepting new connections again' })
+  }
+  const moves = new PendingMoves()
+  const host = drainedHost(control, sockets, () => moves.addresses())
+  const parts = { datapath, control: host, flows, services: serviceDrain, pinnedCount, keep, wallMs: Date.now, nowMs }
+  return { drain: new Drain(parts, saved.drainedSince), serviceDrain, moves }
+}
+
+export function wireDeploys(wiring: Wiring, { control, saved }: Core, drains: Drains, health: HealthWatch): Deploys {
+  const { host, config, membership, exits, undo, eventLog } = wiring
+  const { drain, serviceDrain, moves } = drains
+  const isExiting = () => exits.request !== undefined
+  const deploys = new Deploys({
+    ...saved.stored,
+    record: saved.lastDeploy,
+    membership,
+    control,
+    drain,
+    isMoving: (forMs) => forMs < (config.floatingIps?.moveTimeoutMs ?? 0) && moves.addresses().length > 0,
+    services: serviceDrain,
+    self: () => control.record.undrained(control.clusterState.self),
+    health,
+    listeners: host.sockets.listeners(),
+    nowMs: host.clock.boottimeMs,
+    isExiting,
+    eventLog,
+  })
+  undo.add('deploys', () => deploys.close())
+  return deploys
+}

@@ -1,0 +1,44 @@
+/** Wires the features that decide where clients enter: VIP failover, floating IPs and DNS failover. */
+import type { FlowHandoff } from '../../features/flows/sync/flow-handoff.ts'
+import { type DnsNetwork, DnsUpdates } from '../../features/ownership/dns/dns-updates.ts'
+import { hookProvider } from '../../features/ownership/dns/hook-provider.ts'
+import { isAnyPortOpen } from '../../features/ownership/dns/port-probes.ts'
+import { FailoverRunner } from '../../features/ownership/vips/failover-runner.ts'
+import { rendezvous } from '../../state/name-hashes.ts'
+import type { Core } from './core.ts'
+import { wireFloatingIps } from './floating-ips.ts'
+import { obstacleOf } from './health.ts'
+import type { PendingMoves } from './maintenance.ts'
+import type { Wiring } from './wiring.ts'
+
+export function wireOwnership(wiring: Wiring, core: Core, handoff: FlowHandoff, moves: PendingMoves) {
+  const { host, config, membership, choice, undo, eventLog, log, warnings } = wiring
+  const { control, leases, neighbours } = core
+  const { record } = control
+  const { boottimeMs } = host.clock
+  const failover = new FailoverRunner({
+    config,
+    membership,
+    control,
+    rendezvous,
+    leases,
+    neighbours,
+    handoff,
+    canEnforce: () => obstacleOf(choice) === undefined,
+    eventLog,
+    log,
+    runProgram: host.runProgram,
+    nowMs: boottimeMs,
+  })
+  const floatingIps = wireFloatingIps(wiring, core, handoff)
+  if (floatingIps !== undefined) moves.add(() => floatingIps.failover.untaken())
+  const network: DnsNetwork = {
+    openProvider: host.providers.dns,
+    hookProvider: (path, nodeName) => hookProvider(host.runProgram, path, nodeName),
+    isAnyPortOpen: (hosts, ports) => isAnyPortOpen(host.probes.isPortOpen, hosts, ports),
+    readAddressReach: host.interfaces.reachOf,
+  }
+  const names = new DnsUpdates({ config, record, membership, warnings, eventLog, network, now: boottimeMs })
+  undo.add('names', () => names.close())
+  return { failover, floatingIps, names }
+}

@@ -1,0 +1,18 @@
+/** Finds the port that a health check tests, which may differ from the service port. */
+import type { CheckSpec } from '../../../host/checks/check-basics.ts'
+import type { OwnService } from '../../../state/services/service.ts'
+
+/** A check as it is configured. One of type `missing` never runs (faults.ts). */
+type ConfiguredCheck = Pick<CheckSpec, 'port'> & { readonly type: CheckSpec['type'] | 'missing' }
+
+/** Returns the protocol and port that a check tests. For a program, the protocol is that of the service. */
+export function checkedPort({ type, port }: ConfiguredCheck, service: OwnService): OwnService {
+  const protocol = type === 'program' ? service.protocol : type === 'udp' ? 'udp' : 'tcp'
+  return { protocol, port: port ?? service.port }
+}
+
+/** Whether a check connects to the service port itself. Only such a check shows whether the server is listening. */
+export function reachesServicePort(spec: ConfiguredCheck, service: OwnService): boolean {
+  const { protocol, port } = checkedPort(spec, service)
+  return spec.type !== 'program' && protocol === service.protocol && port === service.port
+}

@@ -1,0 +1,79 @@
+/** Code shared by all health check types: settings, the TCP connect check, and the classification of socket errors. */
+import { connect } from 'node:net'
+import type { HairpinAddresses } from '../../../datapath/tun/hairpin-device.ts'
+import { errnoOf } from '../../base/errors.ts'
+
+export type CheckResult =
+  | { outcome: 'passed'; answer?: string }
+  | { outcome: 'failed' | 'refused'; why: string }
+  /** The check could not run, for example for lack of file descriptors, and says nothing about the server. */
+  | { outcome: 'unknown'; why: string }
+
+export interface CheckSpec {
+  readonly type: 'tcp' | 'web' | 'http' | 'https' | 'udp' | 'program'
+  /** Port to check. Defaults to the service port. */
+  readonly port?: number | undefined
+  /** Whether a `tcp` check resets the connection before the handshake is complete. */
+  readonly halfOpen?: boolean | undefined
+  readonly path: string
+  /** Name for the Host header and, with HTTPS, for certificate verification. Defaults to the address. */
+  readonly host?: string | undefined
+  /** HTTP status codes that pass. Defaults to 200 to 399. */
+  readonly statuses?: readonly number[] | undefined
+  readonly intervalMs: number
+  readonly timeoutMs: number
+  readonly rise: number
+  readonly fall: number
+  readonly insecure: boolean
+  /** CA certificate that signed the server's certificate, in PEM format. */
+  readonly authority?: string | undefined
+  /** Request payload, in hex without spaces. */
+  readonly sendHex?: string | undefined
+  /** Bytes that the response must contain, in hex without spaces. By default any response passes. */
+  readonly expectHex?: string | undefined
+  /** Absolute path of the check program. */
+  readonly command?: string | undefined
+  readonly args?: readonly string[] | undefined
+}
+
+/** Errors caused by local resource limits or permissions, which say nothing about the server. */
+const OWN_FAULTS = new Set(['EMFILE', 'ENFILE', 'ENOBUFS', 'ENOMEM', 'EPERM', 'EACCES', 'EAGAIN'])
+
+/** TCP connect check. Note that a hung server still accepts connections until its backlog is full. */
+export function connectCheck(
+  spec: CheckSpec,
+  { address: host, localAddress }: HairpinAddresses,
+  port: number,
+  signal: AbortSignal,
+): Promise<CheckResult> {
+  return new Promise((resolve) => {
+    const socket = connect({ host, port, localAddress, signal })
+    const timer = setTimeout(() => end(timedOut(spec)), spec.timeoutMs)
+    const end = (result: CheckResult): void => {
+      clearTimeout(timer)
+      socket.destroy()
+      resolve(result)
+    }
+    socket.once('connect', () => end({ outcome: 'passed', answer: 'connection accepted' }))
+    socket.on('error', (error) => end(verdictOn(error)))
+  })
+}
+
+export function timedOut({ timeoutMs }: CheckSpec): CheckResult & { why: string } {
+  return { outcome: 'failed', why: `timed out after ${timeoutMs} ms` }
+}
+
+/** Maps a connect error to a check result; undefined for any other error. */
+export function connectVerdict(error: unknown): CheckResult | undefined {
+  const code = errnoOf(error)
+  if (code === 'ECONNREFUSED') return { outcome: 'refused', why: 'connection refused' }
+  if (code !== undefined && OWN_FAULTS.has(code)) return { outcome: 'unknown', why: `cannot run the check (${code})` }
+  if (code === 'EADDRNOTAVAIL') return { outcome: 'failed', why: 'the address is not configured on this host' }
+  if (code === 'EHOSTUNREACH' || code === 'ENETUNREACH') return { outcome: 'failed', why: code }
+  return undefined
+}
+
+export function verdictOn(error: unknown): CheckResult {
+  const why = errnoOf(error) ?? (error instanceof Error ? error.message : String(error))
+  return connectVerdict(error) ?? { outcome: 'failed', why }
+}

@@ -1,0 +1,90 @@
+/**
+ * Runs one health check from this host against a service address on its own `lo`. This reaches the same server as
+ * clients do, without the network in between. If the connection is refused, the check is repeated as if it came from
+ * outside, because DNAT rules for incoming packets may send clients to a container. The returned promise always
+ * resolves.
+ */
+import { isIPv6 } from 'node:net'
+import { isHairpinAddress, type HairpinAddresses, type HairpinDevice } from '../../../datapath/tun/hairpin-device.ts'
+import type { SocketScope } from '../../../system/sockets/local-sockets.ts'
+import { httpGet, hostHeader } from './http-get.ts'
+import { connectCheck, timedOut, verdictOn, type CheckSpec, type CheckResult } from './check-basics.ts'
+import { halfOpenCheck } from './half-open-check.ts'
+import { tcpExchangeCheck } from './tcp-exchange-check.ts'
+import { udpCheck } from './udp-check.ts'
+import { schemeOf, type WebCheck } from './web-check.ts'
+
+/**
+ * Runs a check of any type except `program`.
+ * @param signal aborts the check; the result is then meaningless
+ */
+export type RunCheck = (spec: CheckSpec, address: string, port: number, signal: AbortSignal) => Promise<CheckResult>
+
+/** Maximum number of response bytes to read. A longer response is truncated, which does not fail the check. */
+const ANSWER_BYTES_MAX = 65_536
+
+/** Whether a server's socket looks like a check's, which comes from the tested address or from the hairpin device. */
+export function isCheckSocket(scope: SocketScope | undefined, client: number, published: number): boolean {
+  return scope?.publishedAt(client) === published || isHairpinAddress(client)
+}
+
+export function checkRunner(outside: Pick<HairpinDevice, 'use'>, web: WebCheck): RunCheck {
+  const check = async (
+    spec: CheckSpec,
+    hairpin: HairpinAddresses,
+    port: number,
+    signal: AbortSignal,
+  ): Promise<CheckResult> => {
+    try {
+      if (spec.type === 'web') return await web.run(spec, hairpin, port, signal)
+      if (spec.halfOpen === true) return await halfOpenCheck(spec, hairpin, port, signal)
+      if (spec.type === 'tcp' && (spec.sendHex ?? spec.expectHex) !== undefined)
+        return await tcpExchangeCheck(spec, hairpin, port, signal)
+      if (spec.type === 'tcp') return await connectCheck(spec, hairpin, port, signal)
+      if (spec.type === 'udp') return await udpCheck(spec, hairpin, port, signal)
+      return await checkHttp(spec, schemeOf(spec, port), hairpin, port, signal)
+    } catch (error) {
+      return verdictOn(error)
+    }
+  }
+  return async (spec, address, port, signal) => {
+    // Use the target as the source address too. If the address is not local, the check then fails instead of reaching
+    // another host.
+    const result = await check(spec, { address, localAddress: address }, port, signal)
+    // Checks from outside support only IPv4.
+    if (result.outcome !== 'refused' || isIPv6(address)) return result
+    const { host = hostHeader(address, port, schemeOf(spec, port)) } = spec
+    const seen = await outside.use(address, (hairpin) => check({ ...spec, host }, hairpin, port, signal))
+    if (seen?.outcome === 'passed') return seen
+    // If the check from outside timed out, keep the first result, because the host firewall may drop packets from the
+    // probe's TUN device.
+    return seen?.outcome === 'failed' && seen.why !== timedOut(spec).why ? seen : result
+  }
+}
+
+async function checkHttp(
+  spec: CheckSpec,
+  scheme: 'http' | 'https',
+  { address, localAddress }: HairpinAddresses,
+  port: number,
+  signal: AbortSignal,
+): Promise<CheckResult> {
+  const { path, host, timeoutMs, insecure, authority } = spec
+  const answer = await httpGet({
+    scheme,
+    address,
+    port,
+    path,
+    localAddress,
+    host,
+    insecure,
+    authority,
+    timeoutMs,
+    bytesMax: ANSWER_BYTES_MAX,
+    signal,
+  })
+  if (answer === undefined) return timedOut(spec)
+  const { status } = answer
+  const isRight = spec.statuses === undefined ? status >= 200 && status < 400 : spec.statuses.includes(status)
+  return isRight ? { outcome: 'passed', answer: `status ${status}` } : { outcome: 'failed', why: `status ${status}` }
+}

@@ -1,0 +1,64 @@
+/** The `udp` health check: sends one datagram, and evaluates the first response. */
+import { createSocket } from 'node:dgram'
+import { isIPv6 } from 'node:net'
+import type { HairpinAddresses } from '../../../datapath/tun/hairpin-device.ts'
+import { timedOut, verdictOn, type CheckSpec, type CheckResult } from './check-basics.ts'
+
+/** Maximum number of bytes shown from an unexpected response. */
+const SHOWN_BYTES_MAX = 32
+
+/**
+ * Each run has its own connected socket. The kernel therefore reports ICMP port unreachable, drops datagrams from other
+ * sources, and does not deliver a late response to the next run.
+ */
+export async function udpCheck(
+  spec: CheckSpec,
+  { address, localAddress }: HairpinAddresses,
+  port: number,
+  signal: AbortSignal,
+): Promise<CheckResult> {
+  const { promise, resolve } = Promise.withResolvers<CheckResult>()
+  const onError = (error?: Error | null): void => {
+    if (error) resolve(udpVerdictOn(error))
+  }
+  const onAbort = (): void => resolve({ outcome: 'unknown', why: 'aborted' })
+  const socket = createSocket(isIPv6(address) ? 'udp6' : 'udp4')
+  socket.on('error', onError)
+  socket.on('message', (response) => resolve(verdictOnResponse(response, spec)))
+  socket.on('connect', () => socket.send(Buffer.from(spec.sendHex ?? '', 'hex'), onError))
+  socket.bind({ address: localAddress }, () => {
+    // If the kernel assigns the closed port under test as the source port, the socket would receive its own request.
+    if (address === localAddress && socket.address().port === port) resolve(PORT_UNREACHABLE)
+    else socket.connect(port, address)
+  })
+  const timer = setTimeout(() => resolve(timedOut(spec)), spec.timeoutMs)
+  signal.addEventListener('abort', onAbort)
+  if (signal.aborted) onAbort()
+  const result = await promise
+  clearTimeout(timer)
+  signal.removeEventListener('abort', onAbort)
+  socket.close()
+  return result
+}
+
+const PORT_UNREACHABLE: CheckResult = { outcome: 'refused', why: 'port unreachable' }
+
+function udpVerdictOn(error: Error): CheckResult {
+  const result = verdictOn(error)
+  return result.outcome === 'refused' ? PORT_UNREACHABLE : result
+}
+
+export function verdictOnResponse(response: Buffer, { expectHex = '' }: CheckSpec): CheckResult {
+  if (response.includes(Buffer.from(expectHex, 'hex'))) {
+    return { outcome: 'passed', answer: `${response.length}-byte response` }
+  }
+  return { outcome: 'failed', why: `unexpected response: ${shown(response)}` }
+}
+
+/** Formats the start of a response as quoted text, or in hex if it is binary. */
+function shown(response: Buffer): string {
+  const start = response.subarray(0, SHOWN_BYTES_MAX)
+  const text = start.toString('latin1')
+  const more = response.length > start.length ? '…' : ''
+  return `${/^[\t\n\r\x20-\x7e]*$/u.test(text) ? JSON.stringify(text) : `hex ${start.toString('hex')}`}${more}`
+}

@@ -1,0 +1,138 @@
+/**
+ * Selects and creates the datapath. Both datapaths run eBPF code before packets reach the user space packet thread. The
+ * eBPF datapath runs the full forwarding programs, and the TUN datapath runs only a bypass for local flows.
+ * `datapath.engine: auto` selects eBPF unless the configuration needs a TUN-only feature or the host cannot load the
+ * programs. The reason for a fallback appears in the log, `dpr status` and `dpr doctor`.
+ */
+import { Delivery } from '../../../datapath/delivery/delivery.ts'
+import { createHostSetup } from '../../../datapath/host/host-setup.ts'
+import { createKernelArpFallback } from '../../../datapath/host/interfaces.ts'
+import { createFallbackDecap } from '../../../datapath/kernel/fallback.ts'
+import { FloatingFilter } from '../../../datapath/kernel/floating-filter.ts'
+import type { KernelMaps } from '../../../datapath/kernel/state/kernel-channel.ts'
+import { UdpTunnels } from '../../../datapath/kernel/udp-tunnels.ts'
+import { HostError } from '../../../system/errors.ts'
+import { BypassProgram, type BypassMaps } from '../../../datapath/kernel/bypass.ts'
+import { Programs } from '../../../datapath/kernel/programs.ts'
+import { WorkerDatapath } from '../../../datapath/tun/worker-datapath.ts'
+import { createCommands } from '../../../system/linux/command.ts'
+import { interfaceIndex } from '../../../system/linux/libc.ts'
+import type { Config } from '../../base/config/keys.ts'
+import { tunRequirement } from '../../base/config/tun-requirement.ts'
+import { sentenceOf } from '../../base/errors.ts'
+import type { Logger } from '../../base/log.ts'
+import type { DatapathChoice, Forwarding, DatapathRequest } from '../forwarding.ts'
+import { workersOf } from '../links/host-table.ts'
+
+/**
+ * Size of the address translation table on a node whose clients connect only to VIPs. The table can be small, because
+ * the node translates only flows that peers redirect from their node IPs.
+ */
+const VIP_TRANSLATIONS = 65_536
+
+interface ClassifierChoice {
+  /** The loaded eBPF programs that classify packets ahead of the packet thread. */
+  classifier: BypassProgram | Programs
+  /** The classifier's eBPF maps that the packet thread uses. */
+  maps: { bypass?: BypassMaps } | { kernel: KernelMaps }
+  reason?: string
+}
+
+export const linuxForwarding: Forwarding = {
+  choose(request) {
+    const delivery = openDelivery(request)
+    try {
+      return choiceOf(request, chooseClassifier(request, delivery), delivery)
+    } catch (error) {
+      delivery?.close()
+      throw error
+    }
+  },
+  arpFallback: () => createKernelArpFallback(createCommands()),
+  fallbackDecap: createFallbackDecap,
+  udpTunnels: (options) => new UdpTunnels(options),
+  floatingFilter: (device) => new FloatingFilter(() => interfaceIndex(device)),
+}
+
+function choiceOf(
+  { config, log }: DatapathRequest,
+  { classifier, maps, reason }: ClassifierChoice,
+  delivery: Delivery | undefined,
+): DatapathChoice {
+  const programs = classifier instanceof Programs ? classifier : undefined
+  return {
+    programs,
+    reason,
+    delivery,
+    transparent: delivery,
+    status: () => classifier.status(),
+    createDatapath(settings) {
+      const workers = programs ? 1 : workersOf(config)
+      return new WorkerDatapath({ ...settings, ...maps, meter: delivery?.maps.meter, workers })
+    },
+    createSetup() {
+      const { runtimeDirectory, datapath } = config
+      const loopbackProgram = delivery && programs?.fd('dpr_loopback')
+      return createHostSetup({ runtimeDirectory, device: datapath.device, log, classifier, delivery, loopbackProgram })
+    },
+    close() {
+      classifier.close()
+      delivery?.close()
+    },
+  }
+}
+
+function openDelivery({ config, interfaces, log }: DatapathRequest): Delivery | undefined {
+  const { addressing, datapath, publishedRanges, publishNodeAddress } = config
+  if (addressing === 'nat') return undefined
+  const isNodeIp = publishNodeAddress === true || (publishedRanges.length === 0 && config.floatingIps === undefined)
+  try {
+    return new Delivery(interfaces, Math.min(datapath.flowTableEntries, isNodeIp ? Infinity : VIP_TRANSLATIONS))
+  } catch (error) {
+    if (!(error instanceof HostError)) throw error
+    log.info(
+      { event: 'delivery', reason: error.message },
+      'transparent delivery is disabled because its eBPF programs cannot be loaded',
+    )
+    return undefined
+  }
+}
+
+function chooseClassifier(
+  { config, interfaces, awaitsMembersMs, log }: DatapathRequest,
+  delivery: Delivery | undefined,
+): ClassifierChoice {
+  const { engine: datapath, hook, flowTableEntries, unprovenShare } = config.datapath
+  if (datapath === 'tun') return withBypass(config, delivery, log)
+  const requirement = tunRequirement(config)
+  if (requirement !== undefined) {
+    // Do not reword the end of this text. Peers, including older versions, match on it (hosts/problems.ts).
+    const reason = `${requirement}; nothing needs to be done`
+    log.info({ event: 'engine', reason }, 'using the TUN datapath')
+    return { ...withBypass(config, delivery, log), reason }
+  }
+  const programs = new Programs({
+    flowTableEntries,
+    unprovenShare,
+    hook,
+    awaitsMembersMs,
+    deliveryMaps: delivery?.maps,
+    log,
+  })
+  try {
+    return { classifier: programs, maps: programs.open(interfaces) }
+  } catch (error) {
+    if (datapath === 'bpf' || !(error instanceof HostError)) throw error
+    const { code, remedy } = error
+    log.warn(
+      { event: 'engine', code, reason: error.message, remedy },
+      'eBPF datapath unavailable; falling back to the TUN datapath',
+    )
+    return { ...withBypass(config, delivery, log), reason: sentenceOf(error) }
+  }
+}
+
+function withBypass({ datapath }: Config, delivery: Delivery | undefined, log: Logger): ClassifierChoice {
+  const classifier = new BypassProgram(datapath.bypass, log)
+  return { classifier, maps: classifier.open(delivery?.bypassMaps) }
+}

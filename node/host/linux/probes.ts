@@ -1,0 +1,75 @@
+/** The probes of a Linux host, over raw and ordinary sockets. */
+import { createSocket } from 'node:dgram'
+import { connect } from 'node:net'
+import { ArrivalProber } from '../../../datapath/kernel/arrival-prober.ts'
+import { AnycastBeacons } from '../../../datapath/paths/anycast-beacons.ts'
+import { ClientProber } from '../../../datapath/paths/client-prober.ts'
+import { HostPing } from '../../../datapath/paths/host-ping.ts'
+import { Neighbours } from '../../../datapath/paths/neighbours.ts'
+import { HairpinDevice, type ServiceEndpoint } from '../../../datapath/tun/hairpin-device.ts'
+import { isIpv6Text } from '../../../system/ip/ip-text.ts'
+import { createCommands } from '../../../system/linux/command.ts'
+import { readTranslations } from '../../../system/sockets/translations.ts'
+import { sourceReader } from '../checks/load-sources.ts'
+import { checkRunner } from '../checks/run-check.ts'
+import { WebCheck } from '../checks/web-check.ts'
+import { readFirewall } from '../firewall/read-firewall.ts'
+import type { HostProbes, ServerProbes, ProbeResult } from '../probes.ts'
+
+const LOOPBACK_TIMEOUT_MS = 300
+
+export const linuxProbes: HostProbes = {
+  neighbours: () => new Neighbours(),
+  ping: () => new HostPing(),
+  clients: () => new ClientProber(),
+  arrivals: () => new ArrivalProber(),
+  beacons: (nodeAddress) => new AnycastBeacons(nodeAddress),
+  isPortOpen,
+  servers: serverProbes,
+  loadSource: sourceReader,
+}
+
+function serverProbes(stopped: AbortSignal): ServerProbes {
+  const outside = new HairpinDevice()
+  const commands = createCommands()
+  return {
+    check: checkRunner(outside, new WebCheck({ signal: stopped })),
+    portProbe: (endpoint) => outside.portProbe(endpoint),
+    loopback: probeByLoopback,
+    translations: () => readTranslations(commands),
+    firewall: () => readFirewall(commands),
+    close: () => outside.close(),
+  }
+}
+
+/** Opens a TCP connection, or sends an empty datagram, from the address to itself. */
+export async function probeByLoopback({ protocol, address, port }: ServiceEndpoint): Promise<ProbeResult> {
+  const { promise, resolve } = Promise.withResolvers<ProbeResult>()
+  const onError = (error: NodeJS.ErrnoException): void => resolve(error.code === 'ECONNREFUSED' ? 'closed' : undefined)
+  const timer = setTimeout(() => resolve(undefined), LOOPBACK_TIMEOUT_MS)
+  if (protocol === 'tcp') {
+    const socket = connect({ host: address, port, localAddress: address }, () => resolve('open')).on('error', onError)
+    await promise
+    socket.destroy()
+  } else {
+    const socket = createSocket(isIpv6Text(address) ? 'udp6' : 'udp4')
+    socket.on('error', onError).on('message', () => resolve('open'))
+    socket.on('connect', () => socket.send(''))
+    socket.bind({ address }, () => socket.connect(port, address))
+    await promise
+    socket.close()
+  }
+  clearTimeout(timer)
+  return promise
+}
+
+function isPortOpen(host: string, port: number, timeoutMs: number): Promise<boolean> {
+  return new Promise((resolve) => {
+    const socket = connect({ host, port, timeout: timeoutMs }).unref()
+    const end = (isOpen: boolean) => (): void => {
+      socket.destroy()
+      resolve(isOpen)
+    }
+    socket.on('connect', end(true)).on('timeout', end(false)).on('error', end(false))
+  })
+}

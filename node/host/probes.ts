@@ -1,0 +1,54 @@
+/** Single probes of the network and of the local servers. Their schedules and verdicts are not part of the host. */
+import type { ArrivalProber } from '../../datapath/kernel/arrival-prober.ts'
+import type { AnycastBeacons } from '../../datapath/paths/anycast-beacons.ts'
+import type { ClientProber } from '../../datapath/paths/client-prober.ts'
+import type { HostPing } from '../../datapath/paths/host-ping.ts'
+import type { Neighbours } from '../../datapath/paths/neighbours.ts'
+import type { ServiceEndpoint } from '../../datapath/tun/hairpin-device.ts'
+import type { Translations } from '../../system/sockets/translations.ts'
+import type { Config } from '../base/config/keys.ts'
+import type { ReadSource } from './checks/load-sources.ts'
+import type { RunCheck } from './checks/run-check.ts'
+import type { readFirewall } from './firewall/read-firewall.ts'
+
+export type NeighbourProber = Pick<Neighbours, 'ask' | 'counters' | 'close'>
+
+/**
+ * Result of a port probe. Undefined if there was no reply, or if real clients might get a different reply than the
+ * probe.
+ */
+export type ProbeResult = 'open' | 'closed' | undefined
+
+/** Probes of the servers on this host. */
+export interface ServerProbes {
+  /** Runs one health check. Never rejects. */
+  readonly check: RunCheck
+  /** Probes an IPv4 port as if from outside, so that DNAT rules apply. */
+  readonly portProbe: (endpoint: ServiceEndpoint) => Promise<ProbeResult>
+  /** Probes a port over loopback. */
+  readonly loopback: (endpoint: ServiceEndpoint) => Promise<ProbeResult>
+  /** Reads which kinds of DNAT rules exist. Never rejects. */
+  readonly translations: () => Promise<Translations>
+  /** Reads the firewall's rules. */
+  readonly firewall: () => ReturnType<typeof readFirewall>
+  readonly close: () => Promise<void>
+}
+
+export interface HostProbes {
+  /** Creates a sender of ARP requests and neighbor solicitations. */
+  readonly neighbours: () => NeighbourProber
+  /** Creates a prober that tests whether a peer's host is up, also across routers. */
+  readonly ping: () => Pick<HostPing, 'ask'>
+  /** Creates a sender of TCP keepalives to clients. */
+  readonly clients: () => Pick<ClientProber, 'ask' | 'close'>
+  /** Creates a sender of packets to a floating IP, which show where the provider delivers it. */
+  readonly arrivals: () => Pick<ArrivalProber, 'send' | 'close'>
+  /** Creates the beacons that detect another cluster on an anycast VIP. */
+  readonly beacons: (nodeAddress: number) => Pick<AnycastBeacons, 'send' | 'receive' | 'close'>
+  /** Whether a remote port accepts a TCP connection in time. Never rejects. */
+  readonly isPortOpen: (address: string, port: number, timeoutMs: number) => Promise<boolean>
+  /** @param stopped aborts the requests that outlive their check */
+  readonly servers: (stopped: AbortSignal) => ServerProbes
+  /** Creates the reader of a load source; undefined for `flows` and `requests`, which the datapath counts. */
+  readonly loadSource: (load: Config['load']) => ReadSource | undefined
+}

@@ -1,0 +1,32 @@
+/** The kernel's socket tables: the connections and listeners of the local servers. */
+import type { ListenerTable } from '../../system/sockets/listeners.ts'
+import type { SocketTranslations, SocketScope } from '../../system/sockets/local-sockets.ts'
+import type { SocketSource } from '../../system/sockets/socket-reader.ts'
+import type { NeighbourProber } from './probes.ts'
+
+export type ListenerSource = Pick<ListenerTable, 'read' | 'close'>
+
+/**
+ * Result of resetting connections. `ended` is the number that were reset. `left` is the number that were not, because
+ * they had already closed or the kernel lacks support.
+ */
+export interface EndedSockets {
+  ended: number
+  left: number
+}
+
+export interface HostSockets {
+  /**
+   * Returns a factory for readers of the connections. Each reader serves one listing at a time.
+   * @param neighbours finds out whether the containers behind DNAT rules still exist; the readers share the results
+   */
+  readonly readers: (translations: SocketTranslations | undefined, neighbours?: NeighbourProber) => () => SocketSource
+  /** Returns a text that changes with the number of TCP sockets. It is much cheaper than a listing. */
+  readonly counts: () => Promise<string>
+  /** Creates a reader of the listening sockets. */
+  readonly listeners: () => ListenerSource
+  /** Resets the connections in a scope, or only the selected ones. See `SockDiag.end`. */
+  readonly end: (scope: SocketScope, isSelected?: (client: number, ports: number) => boolean) => Promise<EndedSockets>
+  /** Returns the text of a sysctl below net.ipv4; empty if it cannot be read. */
+  readonly sysctl: (name: string) => string
+}

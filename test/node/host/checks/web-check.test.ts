@@ -1,0 +1,200 @@
+/** The web check against real servers on loopback. A fake clock makes response times independent of the machine. */
+import { execFileSync } from 'node:child_process'
+import { getEventListeners, once } from 'node:events'
+import { readFileSync } from 'node:fs'
+import { createServer as createHttp, type RequestListener, type ServerResponse } from 'node:http'
+import { createServer as createHttps } from 'node:https'
+import { createServer, type AddressInfo, type Server, type Socket } from 'node:net'
+import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { createSecureContext, type TLSSocket } from 'node:tls'
+import { beforeAll, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
+import type { CheckSpec } from '../../../../node/host/checks/check-basics.ts'
+import { WebCheck } from '../../../../node/host/checks/web-check.ts'
+import { temporaryDirectory } from '../../../temporary.ts'
+
+const WAY = { address: '127.0.0.1', localAddress: '127.0.0.1' }
+const SITE = 'www.example'
+/** For checks that end by their timeout. */
+const SHORT = { timeoutMs: 50 }
+const PATIENT = { timeout: 300_000 }
+const directory = temporaryDirectory('web-check')
+const tlsPorts = new Set<number>()
+let identity: { key: Buffer; cert: Buffer }
+let nowMs: number
+let stopped: AbortController
+let web: WebCheck
+
+beforeAll(() => {
+  const [key, cert] = [join(directory, 'key.pem'), join(directory, 'cert.pem')]
+  const subject = ['-subj', '/CN=site', '-addext', `subjectAltName=DNS:*.example.org,DNS:${SITE}`]
+  const made = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-nodes', '-days', '2']
+  execFileSync('openssl', ['req', '-x509', ...made, ...subject, '-keyout', key, '-out', cert], { stdio: 'ignore' })
+  identity = { key: readFileSync(key), cert: readFileSync(cert) }
+})
+beforeEach(() => {
+  nowMs = 0
+  tlsPorts.clear()
+  stopped = new AbortController()
+  const schemeOf = (_: unknown, port: number) => (tlsPorts.has(port) ? 'https' : 'http')
+  web = new WebCheck({ signal: stopped.signal, now: () => nowMs, schemeOf })
+  return () => stopped.abort()
+})
+
+async function listening(server: Server): Promise<number> {
+  server.on('connection', (socket: Socket) => socket.on('error', () => undefined))
+  onTestFinished(() => void server.close())
+  await once(server.listen(0, WAY.address), 'listening')
+  return (server.address() as AddressInfo).port
+}
+
+const http = (listener: RequestListener) => listening(createHttp(listener))
+
+async function https(options: object, listener: RequestListener): Promise<number> {
+  const port = await listening(createHttps(options, listener))
+  tlsPorts.add(port)
+  return port
+}
+
+function checkNow(port: number, spec: Partial<CheckSpec> = {}) {
+  const usual = { path: '/', intervalMs: 1_000, timeoutMs: PATIENT.timeout, rise: 2, fall: 2, insecure: false }
+  return web.run({ type: 'web', ...usual, ...spec }, WAY, port, new AbortController().signal)
+}
+
+/** Checks when no earlier result stands in. */
+function check(port: number, spec: Partial<CheckSpec> = {}) {
+  nowMs += 60_000
+  return checkNow(port, spec)
+}
+
+it.each([200, 204, 301, 400, 401, 403, 404, 421, 429, 501, 505])('status %s passes', async (status) => {
+  const port = await http((_, response) => response.writeHead(status).end())
+  expect(await check(port)).toEqual({ outcome: 'passed', answer: `status ${status}` })
+})
+
+it.each([500, 502, 503, 504])('status %s fails', async (status) => {
+  const port = await http((_, response) => response.writeHead(status).end())
+  expect(await check(port)).toEqual({ outcome: 'failed', why: `status ${status}` })
+})
+
+it.each<[string, (socket: Socket) => void]>([
+  ['speaks another protocol', (socket) => socket.end('SSH-2.0-OpenSSH_9.2\r\n')],
+  ['closes without a response', (socket) => socket.once('data', () => socket.end())],
+  ['resets', (socket) => socket.once('data', () => socket.resetAndDestroy())],
+  ['switches protocols', (socket) => socket.write('HTTP/1.1 101 OK\r\nConnection: upgrade\r\nUpgrade: a\r\n\r\n')],
+  ['sends headers and an endless body', (socket) => socket.write('HTTP/1.1 200 OK\r\n\r\n')],
+])('a server that %s passes', async (_, speak) => {
+  expect(await check(await listening(createServer(speak)))).toMatchObject({ outcome: 'passed' })
+})
+
+it('follows redirects within the site to the application, and no others', async () => {
+  let location = '/app?a=1'
+  const seen: string[] = []
+  const port = await http(({ url, headers }, response) => {
+    seen.push(`${headers.host?.replace(/:\d+/u, '')}${url}`)
+    response.writeHead(url === '/' ? 302 : 502, { location }).end()
+  })
+  expect(await check(port)).toEqual({ outcome: 'failed', why: 'status 502' })
+  location = `http://${SITE}:${port}/${Buffer.from('ü').toString('latin1')}`
+  expect(await check(port, { host: 'example' })).toEqual({ outcome: 'failed', why: 'status 502' })
+  expect(seen.splice(0)).toEqual(['127.0.0.1/', '127.0.0.1/app?a=1', 'example/', `${SITE}/%C3%BC`])
+  const others = [`https://${SITE}/`, `http://${SITE}:1/app`, `http://sso.example:${port}/app`, 'http://[', '/']
+  for (location of others) {
+    expect(await check(port, { host: SITE }), location).toEqual({ outcome: 'passed', answer: 'status 302' })
+  }
+  expect(seen).toHaveLength(others.length)
+})
+
+it('gives up on endless redirects, and passes', async () => {
+  let requests = 0
+  const port = await http((_, response) => response.writeHead(302, { location: `/${++requests}` }).end())
+  expect(await check(port)).toEqual({ outcome: 'passed', answer: 'status 302' })
+  expect(requests).toBe(4)
+})
+
+it('finds the virtual host by the name in the certificate, on every port', async () => {
+  const site: RequestListener = ({ headers }, response) =>
+    response.writeHead(headers.host?.startsWith(`${SITE}:`) === true ? 502 : 200).end()
+  const [plain, secure] = [await http(site), await https(identity, site)]
+  expect(await check(secure), 'the default site').toMatchObject({ outcome: 'passed' })
+  expect(await check(secure)).toEqual({ outcome: 'failed', why: 'status 502' })
+  expect(await check(plain)).toEqual({ outcome: 'failed', why: 'status 502' })
+  expect(await check(secure, { host: 'other.example' }), 'a configured name wins').toMatchObject({ outcome: 'passed' })
+})
+
+it('passes with advice if TLS needs a name, and sees the application once it has one', async () => {
+  const SNICallback = (_: string, done: (error: null, context: object) => void) =>
+    done(null, createSecureContext(identity))
+  const port = await https({ SNICallback }, ({ socket }, response) =>
+    response.writeHead((socket as TLSSocket).servername === SITE ? 502 : 200).end(),
+  )
+  expect(await check(port)).toEqual({ outcome: 'passed', answer: expect.stringContaining('set `host`') as string })
+  expect(await check(port, { host: SITE })).toEqual({ outcome: 'failed', why: 'status 502' })
+})
+
+it('a server that hangs fails, and only one request stays open', async () => {
+  const open = new Set<Socket>()
+  const hang = (socket: Socket) => open.add(socket.resume().on('close', () => open.delete(socket)))
+  const port = await listening(createServer(hang))
+  for (let i = 0; i < 4; i++)
+    expect(await check(port, SHORT)).toEqual({ outcome: 'failed', why: 'timed out after 50 ms' })
+  await vi.waitFor(() => expect(open.size).toBeLessThanOrEqual(1), PATIENT)
+  stopped.abort()
+  await vi.waitFor(() => expect(open.size).toBe(0), PATIENT)
+})
+
+it('an overloaded server that responds after the timeout gets more time', { tags: 'long' }, async () => {
+  const waiting: ServerResponse[] = []
+  const port = await http((_, response) => void waiting.push(response))
+  const next = () => vi.waitFor(() => waiting.shift() ?? expect.fail('no request'), PATIENT)
+  expect(await check(port, SHORT)).toMatchObject({ outcome: 'failed' })
+  const first = await next()
+  nowMs += 8_000
+  await once(first.end().req.socket, 'close')
+  const result = check(port, SHORT)
+  const second = await next()
+  await sleep(4 * SHORT.timeoutMs)
+  second.end()
+  expect(await result).toEqual({ outcome: 'passed', answer: 'status 200' })
+})
+
+it('requests an expensive page rarely, but notices a closed port at once', async () => {
+  let requests = 0
+  const server = createHttp((_, response) => {
+    requests++
+    nowMs += 300
+    response.end()
+  })
+  const port = await listening(server)
+  for (let second = 0; second < 60; second++) {
+    nowMs = second * 1_000
+    expect(await checkNow(port)).toMatchObject({ outcome: 'passed' })
+  }
+  expect(requests).toBe(10)
+  server.close()
+  expect(await checkNow(port)).toMatchObject({ outcome: 'refused' })
+  await vi.waitFor(() => expect(getEventListeners(stopped.signal, 'abort')).toEqual([]), PATIENT)
+})
+
+it('backs off after two slow responses, so that it does not add to an overload', async () => {
+  const seconds: number[] = []
+  const port = await http((_, response) => {
+    seconds.push(nowMs / 1_000)
+    nowMs += nowMs < 5_000 ? 10 : 300
+    response.end()
+  })
+  for (let second = 0; second < 15; second++) {
+    nowMs = second * 1_000
+    await checkNow(port)
+  }
+  expect(seconds).toEqual([0, 1, 2, 3, 4, 5, 6, 12])
+})
+
+it('checks that reach one server by several addresses share a request', async () => {
+  let requests = 0
+  const port = await http((_, response) => response.writeHead(++requests === 1 ? 200 : 503).end())
+  const results = [...(await Promise.all([checkNow(port), checkNow(port)])), await checkNow(port)]
+  expect(results.map(({ outcome }) => outcome)).toEqual(['passed', 'passed', 'passed'])
+  nowMs += 900
+  expect(await checkNow(port)).toMatchObject({ outcome: 'failed' })
+})
