@@ -183,9 +183,10 @@ export class RequestMeter {
         this.#counted[set * METER_MEMBERS + member] = 0
       }
     }
-    for (let bucket = 0; bucket < BUCKETS; bucket++) {
-      const tags = (METER.buckets + bucket * METER_BUCKET.bytes) / 4
-      for (let way = 0; way < METER_WAYS; way++) {
+    // V8 would load and check the imported constants in every iteration.
+    const [ways, bucketWords] = [METER_WAYS, METER_BUCKET.bytes >> 2]
+    for (let bucket = 0, tags = METER.buckets >> 2; bucket < BUCKETS; bucket++, tags += bucketWords) {
+      for (let way = 0; way < ways; way++) {
         if (words[tags + way] === 0) continue
         this.#emptyMs = -Infinity
         const at = tags * 4 + METER_BUCKET.flows + way * METERED.bytes

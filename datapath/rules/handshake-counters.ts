@@ -101,24 +101,27 @@ export class HandshakeCounters {
     const words = this.#words
     // Merge rows by key. A key can occupy two rows if an earlier row in its probe sequence was freed.
     const taken = new Map<bigint, HandshakeCounts>()
-    for (let row = 0; row < ROWS * ROW_WORDS; row += ROW_WORDS) {
-      if (words[row] === 0) continue
-      const key = Atomics.load(this.#keys, row / 2)
-      const added = EVENTS.map((_, event) => Atomics.exchange(words, row + COUNTS_AT + event, 0))
-      if (added.every((count) => count === 0)) {
-        Atomics.store(this.#keys, row / 2, 0n)
-        continue
-      }
-      const counts = taken.get(key) ?? emptyCounts(words[row]!, words[row + 1]! >>> 0)
-      taken.set(key, counts)
-      for (const [event, name] of EVENTS.entries()) counts[name] += added[event]!
-      counts.clients.started |= Atomics.exchange(words, row + CLIENTS_AT + CLIENTS_STARTED, 0)
-      counts.clients.failed |= Atomics.exchange(words, row + CLIENTS_AT + CLIENTS_FAILED, 0)
-      counts.clients.completed |= Atomics.exchange(words, row + CLIENTS_AT + CLIENTS_COMPLETED, 0)
-      if (added[STARTED]! > 0) counts.lastStarted = this.#sample(row, STARTED, counts)
-      if (added[RETRANSMITTED]! > 0) counts.lastRetransmitted = this.#sample(row, RETRANSMITTED, counts)
-    }
+    for (let row = 0; row < ROWS * ROW_WORDS; row += ROW_WORDS) if (words[row] !== 0) this.#takeRow(row, taken)
     return [...taken.values()]
+  }
+
+  /** Separate from the loop, in which a closure would allocate a scope for every empty row. */
+  #takeRow(row: number, taken: Map<bigint, HandshakeCounts>): void {
+    const words = this.#words
+    const key = Atomics.load(this.#keys, row / 2)
+    const added = EVENTS.map((_, event) => Atomics.exchange(words, row + COUNTS_AT + event, 0))
+    if (added.every((count) => count === 0)) {
+      Atomics.store(this.#keys, row / 2, 0n)
+      return
+    }
+    const counts = taken.get(key) ?? emptyCounts(words[row]!, words[row + 1]! >>> 0)
+    taken.set(key, counts)
+    for (const [event, name] of EVENTS.entries()) counts[name] += added[event]!
+    counts.clients.started |= Atomics.exchange(words, row + CLIENTS_AT + CLIENTS_STARTED, 0)
+    counts.clients.failed |= Atomics.exchange(words, row + CLIENTS_AT + CLIENTS_FAILED, 0)
+    counts.clients.completed |= Atomics.exchange(words, row + CLIENTS_AT + CLIENTS_COMPLETED, 0)
+    if (added[STARTED]! > 0) counts.lastStarted = this.#sample(row, STARTED, counts)
+    if (added[RETRANSMITTED]! > 0) counts.lastRetransmitted = this.#sample(row, RETRANSMITTED, counts)
   }
 
   #sample(row: number, event: number, { protocol }: HandshakeCounts): FlowTuple {
