@@ -184,6 +184,7 @@ function clusterQueryOf(sources: Sources): { clusterQuery: ClusterQuery; watch: 
   }, SAMPLE_MS)
   undo.add('history', () => clearInterval(sampling))
   const querySources = {
+    compression: sources.host.compression,
     membership,
     status: () => statusOf(sources),
     peers: () => peersJson(control.now()),

@@ -2,6 +2,7 @@
  * Everything through which a daemon touches the outside world, except timers, the wall clock and `Math.random`. All
  * decisions are made above this interface, so the same daemon runs on Linux (linux/) and in the simulator.
  */
+import type { ZlibOptions } from 'node:zlib'
 import type { SeedOutcome } from '../../gossip/links/seeds.ts'
 import type { MemberNetworkOptions, MemberNetwork } from '../../gossip/network.ts'
 import type { FloatingIpSettings } from '../base/config/keys.ts'
@@ -50,6 +51,9 @@ export interface HostProviders {
   readonly dns: (settings: NamesSettings) => Promise<DnsProvider>
 }
 
+/** Raw DEFLATE (RFC 1951). */
+export type Compression = Record<'deflate' | 'inflate', (bytes: Uint8Array, options: ZlibOptions) => Promise<Buffer>>
+
 /** Runs a hook or a check program. Never rejects. @returns undefined if the program succeeded */
 export type RunProgram = (program: HookProgram) => Promise<ProgramFailure | undefined>
 
@@ -73,4 +77,5 @@ export interface Host extends EarlyHost {
   readonly providers: HostProviders
   readonly servers: HostServers
   readonly resources: HostResources
+  readonly compression: Compression
 }

@@ -1,7 +1,7 @@
 /** `dpr node deploy` and `dpr node weight`: the command line, and the client against a simulated cluster. */
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
-import { DeployClient, type DeployClientOptions } from '../../cli/commands/node/deploy-client.ts'
+import { DeployClient, type DeployClientOptions } from '../../node/interfaces/api/deploy-client.ts'
 import { createControlServer } from '../../node/host/http/control-server.ts'
 import { NodeError, errnoOf } from '../../node/base/errors.ts'
 import { Cluster } from '../node/features/maintenance/deploy/cluster.ts'
@@ -16,6 +16,7 @@ function clientOf(options: Partial<DeployClientOptions> = {}) {
   const command = { interruptedBy: undefined as string | undefined, run: () => ended.promise }
   const hooks = new Map<string | undefined, () => void>()
   const client = new DeployClient({
+    id: 'a deploy',
     async post({ why = '', ...request }) {
       if (node.daemon === undefined) throw new NodeError('E_SOCKET_UNREACHABLE', 'no daemon')
       return node.daemon.deploy.step({ why, ...request })

@@ -1,5 +1,6 @@
 /** Kubernetes Services in `dpr services`, `dpr status`, `dpr top` and the problem list, from real cluster states. */
 import { expect, test } from 'vitest'
+import { linuxCompression } from '../../node/host/linux/compression.ts'
 import { clusterTable } from '../../cli/cluster-table.ts'
 import { findService, renderServices } from '../../cli/commands/services.ts'
 import { renderStatus } from '../../cli/commands/status.ts'
@@ -111,7 +112,9 @@ test('500 services with the longest names fit a status report', async () => {
     packets: 0,
     lastEvent: 0,
   })
-  expect(await decodeResponse('host', await encodeResponse(JSON.stringify(report)))).toEqual(report)
+  expect(
+    await decodeResponse(linuxCompression, 'host', await encodeResponse(linuxCompression, JSON.stringify(report))),
+  ).toEqual(report)
 })
 
 test('500 services on 250 VIPs do not flood status', () => {

@@ -4,18 +4,13 @@ import { accessSync, constants, statSync } from 'node:fs'
 import { constants as system } from 'node:os'
 import { delimiter, resolve } from 'node:path'
 import { NodeError, errnoOf } from '../../../node/base/errors.ts'
+import type { CommandResult } from '../../../node/interfaces/api/deploy-client.ts'
 
 const SIGNALS = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const
 /** The search path of execvp(3) if PATH is not set. */
 const PATH_DEFAULT = '/usr/bin:/bin'
 /** Exit codes as in a shell: a program that cannot be started, and the offset for a signal number. */
 const [NOT_STARTED, SIGNALED] = [126, 128]
-
-export interface CommandResult {
-  exitCode: number
-  /** How the command ended, such as `exited with 1`. */
-  text: string
-}
 
 export class DeployCommand {
   /** The first signal that this process received. */

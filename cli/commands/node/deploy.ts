@@ -1,11 +1,12 @@
 /** `dpr node deploy`: runs a command while this node is drained, on one node of the cluster at a time. */
+import { randomUUID } from 'node:crypto'
 import { Command, Flags } from '@oclif/core'
 import { NodeError } from '../../../node/base/errors.ts'
 import { escapeInvisible } from '../../../node/base/text.ts'
 import { jsonText } from '../../output.ts'
 import { milliseconds } from '../../quantities.ts'
 import { socketFlags } from '../../socket-flags.ts'
-import { DeployClient, daemonAt } from './deploy-client.ts'
+import { DeployClient, daemonAt } from '../../../node/interfaces/api/deploy-client.ts'
 import { DeployCommand } from './deploy-command.ts'
 
 export default class NodeDeploy extends Command {
@@ -57,6 +58,7 @@ export default class NodeDeploy extends Command {
     const healthMs = milliseconds('health-timeout', flags['health-timeout'])
     const command = new DeployCommand(file, args, flags.json)
     const client = new DeployClient({
+      id: randomUUID(),
       ...daemonAt(flags.socket),
       command,
       force: flags.force,

@@ -9,6 +9,7 @@ import { createControlServer } from '../http/control-server.ts'
 import { createMetricsServer } from '../http/metrics-server.ts'
 import { Mdns } from '../mdns/mdns.ts'
 import { runProgram } from '../process/hook-program.ts'
+import { linuxCompression } from './compression.ts'
 import { lookupName } from './name-lookup.ts'
 import { linuxProbes } from './probes.ts'
 import { linuxResources } from './resources.ts'
@@ -22,5 +23,6 @@ export function linuxHost(early: EarlyHost): Host {
     providers: { floatingIps: openFloatingIps, dns: openDns },
     servers: { control: createControlServer, metrics: createMetricsServer, console: createConsoleListener },
     resources: linuxResources,
+    compression: linuxCompression,
   }
 }

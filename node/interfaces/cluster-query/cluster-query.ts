@@ -3,6 +3,7 @@
  * that is down, too slow or too old does not block the result, and is listed with the reason.
  */
 import { formatIpv4 } from '../../../system/ip/bytes.ts'
+import type { Compression } from '../../host/host.ts'
 import type { Membership } from '../../../gossip/types.ts'
 import type {
   ClusterEventJson,
@@ -43,6 +44,7 @@ const WHOLE_HISTORY_MS = 20_000
 
 export interface ClusterQuerySources {
   membership: Pick<Membership, 'ask'>
+  compression: Compression
   peers: () => PeerJson[]
   status: () => StatusJson
   /** Monotonic clock, ms. */
@@ -239,7 +241,7 @@ export class ClusterQuery {
         encodeClusterQueryRequest(about, params),
         timeoutMs,
       )
-      const value = await decodeResponse(about, bytes)
+      const value = await decodeResponse(this.#of.compression, about, bytes)
       return value === undefined ? { ok: false, why: 'invalid response' } : { ok: true, value }
     } catch (error) {
       return { ok: false, why: failureText(error, timeoutMs) }

@@ -3,9 +3,8 @@
  * API. Responses are deflated, because they are limited to 64 KiB. Both sides treat the input as untrusted and check
  * its size before parsing. Other versions may omit or add fields.
  */
-import { promisify } from 'node:util'
-import { deflateRaw, inflateRaw } from 'node:zlib'
 import { z } from 'zod'
+import type { Compression } from '../../host/host.ts'
 import type { QueryParams } from '../../host/servers.ts'
 import {
   FLOWS_PARAMS,
@@ -142,28 +141,31 @@ const RESPONSE_LIMITS: Readonly<Record<Subject, JsonLimits>> = {
   trace: LONG,
 }
 
-const deflated = promisify<Uint8Array, { level: number }, Buffer>(deflateRaw)
 /** Compression level 1 takes half the CPU time of the default level and produces about 10 % more bytes. */
 const LEVEL = 1
 /** Estimated CPU time to compress one character, in ms, including time in the thread pool. */
 const CHARACTER_MS = 5e-6
-const inflated = promisify<Uint8Array, { maxOutputLength: number; chunkSize: number }, Buffer>(inflateRaw)
 /** Chunk size for inflating in the thread pool. Each chunk wakes the main thread. */
 const INFLATED_AT_ONCE = 65_536
 
 /** Compresses a JSON response and charges the CPU time to `cpuAccount`. */
-export async function encodeResponse(json: string, cpuAccount = NO_CPU_ACCOUNT): Promise<Uint8Array> {
+export async function encodeResponse(
+  { deflate }: Compression,
+  json: string,
+  cpuAccount = NO_CPU_ACCOUNT,
+): Promise<Uint8Array> {
   cpuAccount.add(json.length * CHARACTER_MS)
-  return deflated(Buffer.from(json), { level: LEVEL })
+  return deflate(Buffer.from(json), { level: LEVEL })
 }
 
 /** Decodes a response. Returns undefined if it is malformed, too large or does not match the subject. */
 export async function decodeResponse<About extends Subject>(
+  { inflate }: Compression,
   about: About,
   bytes: Uint8Array,
 ): Promise<Responses[About] | undefined> {
   const options = { maxOutputLength: RESPONSE_LIMITS[about].bytes, chunkSize: INFLATED_AT_ONCE }
-  const unpacked = await inflated(bytes, options).catch(() => undefined)
+  const unpacked = await inflate(bytes, options).catch(() => undefined)
   return unpacked === undefined ? undefined : readClusterQueryResponse(about, unpacked)
 }
 

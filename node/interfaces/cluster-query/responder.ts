@@ -5,6 +5,7 @@
 import { addAbortSignal } from 'node:stream'
 import { text } from 'node:stream/consumers'
 import { TokenBucket } from '../../../gossip/rate-limit.ts'
+import type { Compression } from '../../host/host.ts'
 import type { CpuAccount } from '../../../gossip/topic.ts'
 import type { Membership } from '../../../gossip/types.ts'
 import type { HistoryJson, HostJson } from '../../base/schema/cluster-api.ts'
@@ -38,6 +39,7 @@ const WARNINGS_MAX = 16
 
 export interface ResponderSources {
   membership: Pick<Membership, 'onAsk'>
+  compression: Compression
   status: () => StatusJson
   /** Number of packets that the datapath has processed. */
   packets: () => number
@@ -94,16 +96,20 @@ export class ClusterQueryResponder {
   ): Promise<Uint8Array> {
     switch (about) {
       case 'host':
-        return encodeResponse(this.#hostText(), cpuAccount)
+        return encodeResponse(this.#of.compression, this.#hostText(), cpuAccount)
       case 'events':
         return this.#events(asked, signal, cpuAccount)
       case 'flows':
-        return encodeResponse(await this.#flows(asked, signal, cpuAccount), cpuAccount)
+        return encodeResponse(this.#of.compression, await this.#flows(asked, signal, cpuAccount), cpuAccount)
       case 'history':
-        return encodeResponse(JSON.stringify(this.#of.history()), cpuAccount)
+        return encodeResponse(this.#of.compression, JSON.stringify(this.#of.history()), cpuAccount)
       case 'trace':
     }
-    return encodeResponse(JSON.stringify(traceFacts(await this.#of.flows.trace(asked))), cpuAccount)
+    return encodeResponse(
+      this.#of.compression,
+      JSON.stringify(traceFacts(await this.#of.flows.trace(asked))),
+      cpuAccount,
+    )
   }
 
   #hostText(): string {
@@ -128,6 +134,7 @@ export class ClusterQueryResponder {
     for (let count = Math.min(all.length, latest); ; count = Math.floor(count / 2)) {
       signal.throwIfAborted()
       const answer = await encodeResponse(
+        this.#of.compression,
         cpuAccount.work(() => JSON.stringify(all.slice(all.length - count))),
         cpuAccount,
       )

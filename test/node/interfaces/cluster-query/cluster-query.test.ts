@@ -1,6 +1,7 @@
 /** Cluster queries between nodes, over gossip RPC. */
 import { Readable } from 'node:stream'
 import { afterEach, describe, expect, it, vi } from 'vitest'
+import { linuxCompression } from '../../../../node/host/linux/compression.ts'
 import { GossipError, type RpcErrorCode } from '../../../../gossip/errors.ts'
 import type { EventJson, PeerJson } from '../../../../node/base/schema/control-api.ts'
 import type { FlowJson, FlowsJson } from '../../../../node/base/schema/flow-api.ts'
@@ -65,6 +66,7 @@ function member(
 ): Asked {
   let answer: BytesHandler | undefined
   void new ClusterQueryResponder({
+    compression: linuxCompression,
     membership: {
       onAsk: (topic, handler) => ((answer = reading(topic, handler, signal)), () => undefined),
     },
@@ -86,6 +88,7 @@ function member(
 /** Survey by h1: these members answer, whatever else there is. */
 function clusterQueryOf(asked: Record<string, Asked | Error>, peers: PeerJson[]): ClusterQuery {
   return new ClusterQuery({
+    compression: linuxCompression,
     membership: {
       ask(id, _topic, question) {
         const answer = asked[id]
@@ -112,7 +115,7 @@ describe('status of the whole cluster', () => {
         'id-h3': fault('E_ASK_TOO_LATE'),
         'id-h4': fault('E_ASK_NO_HANDLER'),
         'id-h5': fault('E_ASK_UNREACHABLE'),
-        'id-h7': { ask: () => encodeResponse('{"version":1}') },
+        'id-h7': { ask: () => encodeResponse(linuxCompression, '{"version":1}') },
       },
       names.map((name) => peer(name, name === 'h6' ? { status: 'dead' } : {})),
     )
@@ -238,10 +241,11 @@ describe('cluster trace', () => {
     { address: '2001:db8::101', announcer: 'h3' },
   ].map((one) => ({ homes: [], here: false, epoch: 1, forMs: 0, why: '', ...one }))
   const clusterQuery = new ClusterQuery({
+    compression: linuxCompression,
     membership: {
       ask(id) {
         asked.push(id)
-        return encodeResponse('[["flow","text"]]')
+        return encodeResponse(linuxCompression, '[["flow","text"]]')
       },
     },
     peers: () => [peer('h1', { self: true }), peer('h2', { id: 'id-before', status: 'dead' }), peer('h2'), peer('h3')],
@@ -325,7 +329,7 @@ describe('a queried node', () => {
     const ask = (words: object) => asked.ask(encodeClusterQueryRequest(about, words as Record<string, string>))
     const later = ask({ ...right, colour: 'red', shades: [1, { of: 'grey' }] })
     if (about === 'trace') await expect(later).rejects.toThrow('not here')
-    else expect(await decodeResponse(about, await later)).toBeDefined()
+    else expect(await decodeResponse(linuxCompression, about, await later)).toBeDefined()
     for (const [name, word] of wrong) await expect(ask({ ...right, [name]: word })).rejects.toThrow(name)
   })
 })
@@ -344,7 +348,8 @@ it.each([
 describe("a peer's response", () => {
   afterEach(() => void vi.restoreAllMocks())
 
-  const clusterQuery = (json: string) => clusterQueryOf({ 'id-h2': { ask: () => encodeResponse(json) } }, [peer('h2')])
+  const clusterQuery = (json: string) =>
+    clusterQueryOf({ 'id-h2': { ask: () => encodeResponse(linuxCompression, json) } }, [peer('h2')])
 
   it.each([
     { what: 'four megabytes of brackets', json: '['.repeat(4 * 1_048_576) },
@@ -371,7 +376,13 @@ describe("a peer's response", () => {
     { what: 'out-of-range numbers', changes: { seq: 1e300 } },
     { what: 'texts without end', changes: { why: 'x'.repeat(2_000) } },
   ])('with $what is rejected', async ({ changes }) => {
-    expect(await decodeResponse('events', await encodeResponse(JSON.stringify([event(1, 1, changes)])))).toBeUndefined()
+    expect(
+      await decodeResponse(
+        linuxCompression,
+        'events',
+        await encodeResponse(linuxCompression, JSON.stringify([event(1, 1, changes)])),
+      ),
+    ).toBeUndefined()
   })
 
   it('with flows is sorted in natural order, whatever the names contain', async () => {
@@ -433,8 +444,8 @@ describe('the largest cluster', () => {
   }
 
   it.each(SUBJECTS)('fits in responses for %s', async (about) => {
-    const bytes = await encodeResponse(JSON.stringify(told[about]))
+    const bytes = await encodeResponse(linuxCompression, JSON.stringify(told[about]))
     expect(bytes.length).toBeLessThanOrEqual(65_536)
-    expect(await decodeResponse(about, bytes)).toBeDefined()
+    expect(await decodeResponse(linuxCompression, about, bytes)).toBeDefined()
   })
 })

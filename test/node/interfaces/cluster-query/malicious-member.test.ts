@@ -1,5 +1,6 @@
 /** A malicious peer sends bad responses over real links while a client watches the cluster. */
 import { afterEach, expect, it } from 'vitest'
+import { linuxCompression } from '../../../../node/host/linux/compression.ts'
 import { hostJson } from '../../../../node/interfaces/cluster-query/responder.ts'
 import { encodeResponse, TOPIC_CLUSTER_QUERY } from '../../../../node/interfaces/cluster-query/messages.ts'
 import { ClusterQuery } from '../../../../node/interfaces/cluster-query/cluster-query.ts'
@@ -39,12 +40,16 @@ const LONGEST = {
 
 async function checkCpuTime(answers: typeof LONGEST, isBelieved: boolean): Promise<void> {
   const [asker, maliciousNode] = await cleanups.startCluster(2)
-  const packed = { host: await encodeResponse(answers.host), events: await encodeResponse(answers.events) }
+  const packed = {
+    host: await encodeResponse(linuxCompression, answers.host),
+    events: await encodeResponse(linuxCompression, answers.events),
+  }
   maliciousNode!.membership.onAsk(TOPIC_CLUSTER_QUERY, (_from, { about }) =>
     about === 'events' ? packed.events : packed.host,
   )
   const now = () => performance.now()
   const clusterQuery = new ClusterQuery({
+    compression: linuxCompression,
     membership: asker!.membership,
     peers: () => [peer('liar', { id: maliciousNode!.membership.id })],
     status: () => status(),

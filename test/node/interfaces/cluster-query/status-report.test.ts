@@ -1,5 +1,6 @@
 /** A node's status report must fit the limits of all released versions, however many services the node has. */
 import { expect, test } from 'vitest'
+import { linuxCompression } from '../../../../node/host/linux/compression.ts'
 import type { OwnServiceJson } from '../../../../node/base/schema/control-api.ts'
 import {
   decodeResponse,
@@ -29,9 +30,12 @@ function reportOf(changes: (i: number) => Partial<OwnServiceJson>) {
 }
 
 test('a report of 1,024 services is accepted, and keeps the unhealthy and the slowest service', async () => {
-  const bytes = await encodeResponse(JSON.stringify(reportOf((i) => (i === 1_000 ? { health: 'failing' } : {}))))
+  const bytes = await encodeResponse(
+    linuxCompression,
+    JSON.stringify(reportOf((i) => (i === 1_000 ? { health: 'failing' } : {}))),
+  )
   expect(bytes.length).toBeLessThan(TOPIC_CLUSTER_QUERY.answerBytes)
-  const report = (await decodeResponse('host', bytes))!
+  const report = (await decodeResponse(linuxCompression, 'host', bytes))!
   // The limit in the parsers of released versions.
   expect([report.services.length, report.requests!.services.length]).toEqual([64, 64])
   expect(report.services.at(-1)).toMatchObject({ service: nameOf(1_000), health: 'failing' })

@@ -2,15 +2,13 @@
  * The client's side of a deploy (node/features/maintenance/deploy/deploy.ts). It repeats its current step until the daemon reaches the next
  * phase. The repetition also shows the daemon that the client is alive, and lets the deploy survive a daemon restart.
  */
-import { randomUUID } from 'node:crypto'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { controlGet, controlPost } from '../../../node/interfaces/api/control-client.ts'
-import type { DeployJson, DeployPhase, DeployStep } from '../../../node/base/schema/deploy-api.ts'
-import type { DrainJson } from '../../../node/base/schema/drain-api.ts'
-import type { ErrorCode } from '../../../node/base/error-codes.ts'
-import { NodeError, errnoOf } from '../../../node/base/errors.ts'
-import { duration, someOf } from '../../../node/base/format.ts'
-import type { CommandResult, DeployCommand } from './deploy-command.ts'
+import { controlGet, controlPost } from './control-client.ts'
+import type { DeployJson, DeployPhase, DeployStep } from '../../base/schema/deploy-api.ts'
+import type { DrainJson } from '../../base/schema/drain-api.ts'
+import type { ErrorCode } from '../../base/error-codes.ts'
+import { NodeError, errnoOf } from '../../base/errors.ts'
+import { duration, someOf } from '../../base/format.ts'
 
 const POLL_MS = 250
 /** How long the daemon may be unreachable, except while the command runs. */
@@ -24,6 +22,12 @@ const PROGRESS: Partial<Record<DeployPhase, string>> = {
   running: 'running the command',
   checking: 'waiting for healthy services',
   rejoining: 'undrained; waiting until peers can use this node',
+}
+
+export interface CommandResult {
+  exitCode: number
+  /** How the command ended, such as `exited with 1`. */
+  text: string
 }
 
 export interface DeployDaemon {
@@ -49,7 +53,9 @@ export function daemonAt(socket: string): DeployDaemon {
 }
 
 export interface DeployClientOptions extends DeployDaemon {
-  command: Pick<DeployCommand, 'run' | 'interruptedBy'>
+  /** Identifies this deploy. It must be unique. */
+  id: string
+  command: { run: () => Promise<CommandResult>; readonly interruptedBy: string | undefined }
   force: boolean
   services?: string[] | undefined
   /** Maximum wait for local connections. */
@@ -68,7 +74,6 @@ export interface DeployResult extends DeployJson {
 
 export class DeployClient {
   readonly #options: DeployClientOptions
-  readonly #id = randomUUID()
   #state: DeployJson | undefined
   #respondedMs = 0
   #ended: CommandResult | undefined
@@ -193,7 +198,7 @@ export class DeployClient {
   async #send(step: DeployStep, reason?: Error): Promise<DeployPhase | undefined> {
     const { post, force, services, nowMs } = this.#options
     const why = reason && { why: reason.message.slice(0, WHY_CHARACTERS_MAX) }
-    const sent = post({ id: this.#id, step, force, ...(services && step === 'drain' && { services }), ...why })
+    const sent = post({ id: this.#options.id, step, force, ...(services && step === 'drain' && { services }), ...why })
     const state = await (this.#state === undefined ? sent : unlessUnreachable(sent))
     if (state === undefined) return undefined
     this.#state = state
