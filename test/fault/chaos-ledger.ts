@@ -1,7 +1,7 @@
 /** Judges each connection and UDP session of the chaos test once, and describes those that violate the invariant. */
 import type { SteadyEnded, SteadyOpened, SteadySecond } from '../../lab/load/steady.ts'
 import { clientFlows, type Ledger } from './accounts.ts'
-import { isExcused, isUnreported, type Outage } from './chaos-outages.ts'
+import { isExcused, isUnreported, type Outage } from '../../lab/invariants/outages.ts'
 import { wrongResets, type Reset } from './wire/verdicts.ts'
 
 /** Number of connections that one violation lists. */

@@ -1,7 +1,7 @@
 /** Injects and reverts one chaos step, and records the outages that it causes. chaos.ts evaluates the effect. */
 import { eventually } from '../patience.ts'
 import { PATIENCE_MS, type StepContext } from './chaos-checks.ts'
-import { ISOLATION_MS_MAX } from './chaos-outages.ts'
+import { ISOLATION_MS_MAX } from '../../lab/invariants/outages.ts'
 import { MORTAL, type Step, type StepKind } from './chaos-plan.ts'
 import * as scripted from './chaos-scripts.ts'
 import { pause } from './cluster.ts'

@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import { isExcused, isUnreported, type FlowHistory, type Outage } from '../chaos-outages.ts'
+import { isExcused, isUnreported, type FlowHistory, type Outage } from '../../../lab/invariants/outages.ts'
 
 const FLOW: FlowHistory = { backend: 'h1', entry: undefined, startedMs: 0, receivedMs: 9_000, failedMs: 15_000 }
 

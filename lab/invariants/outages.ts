@@ -1,5 +1,5 @@
 /**
- * The invariant of the chaos test as a pure function: which connections may be lost. docs/design/testing.md defines
+ * Decides which connections may be lost. docs/design/testing.md defines
  * when a backend and an entry path are alive.
  */
 
@@ -13,14 +13,20 @@ const SYNC_MS = 10_000
 
 export interface Outage {
   host: string
-  /** `server`: the backend server was killed. `host`: the host was off or isolated. `stop`: `dpr node stop`. */
-  what: 'server' | 'host' | 'stop'
+  /**
+   * `server`: the backend server was killed. `host`: the host was off or isolated. `stop`: `dpr node stop`.
+   * `ineligible`: peers had a reason to send the node no new connections, which excuses no lost one.
+   */
+  what: 'server' | 'host' | 'stop' | 'ineligible'
+  /** The affected services, if not all. */
+  services?: readonly string[]
   fromMs: number
   /** Undefined while the outage lasts. */
   toMs: number | undefined
 }
 
 export interface FlowHistory {
+  service?: string
   backend: string
   /** The entry node in node-IP mode. Undefined in the other modes, in which any node can become the entry node. */
   entry: string | undefined
@@ -33,7 +39,12 @@ export interface FlowHistory {
 
 /** Whether an outage of its backend or entry node explains the failure of a connection. */
 export function isExcused(flow: FlowHistory, outages: readonly Outage[]): boolean {
-  return outages.some(
+  return outagesOf(flow, outages).length > 0
+}
+
+/** Returns the outages that can explain the failure of a connection. */
+export function outagesOf(flow: FlowHistory, outages: readonly Outage[]): Outage[] {
+  return outages.filter(
     (outage) =>
       affects(outage, flow) &&
       outage.fromMs <= flow.failedMs &&
@@ -42,7 +53,8 @@ export function isExcused(flow: FlowHistory, outages: readonly Outage[]): boolea
   )
 }
 
-function affects({ host, what }: Outage, { backend, entry }: FlowHistory): boolean {
+function affects({ host, what, services }: Outage, { service = '', backend, entry }: FlowHistory): boolean {
+  if (what === 'ineligible' || services?.includes(service) === false) return false
   if (what === 'server') return host === backend
   // Direct connections to a node IP do not need the daemon.
   if (what === 'stop' && entry === backend) return false

@@ -1,0 +1,107 @@
+/**
+ * What the clients of a cluster saw during a run with faults, and what was done to the cluster. The simulator and the
+ * chaos test record a history, and invariants.ts judges it. All times are in ms of one clock.
+ */
+import type { Outage } from './outages.ts'
+
+/** A TCP connection or UDP session that a backend has answered. */
+export interface Connection {
+  /** Identifies the connection in a report. */
+  label: string
+  protocol: 'tcp' | 'udp'
+  service: string
+  address: string
+  backend: string
+  /** The entry node in node-IP mode. Undefined in the other modes, in which any node can become the entry node. */
+  entry: string | undefined
+  /** Whether the client only waits for data. It then learns of a failure only from an unsolicited RST. */
+  isWaiting: boolean
+  startedMs: number
+  /** When data from the backend last arrived. */
+  receivedMs: number
+  /** Only `closed` is no failure. `moved`: other backends answer a UDP session. */
+  end?: { atMs: number; how: 'closed' | 'reset' | 'hung' | 'moved' }
+}
+
+/** A new connection that makes one request. */
+export interface Attempt {
+  service: string
+  /** An address or a DNS name. */
+  target: string
+  startedMs: number
+  endedMs: number
+  /** The node that answered; undefined after a failure. */
+  backend: string | undefined
+  /** Whether some node could have served the client, and DPR was able to send the client there. */
+  isServable: boolean
+  /** The connection that a sticky client held meanwhile. */
+  session?: Connection
+}
+
+/** The start or end of a fault or an operation. The time until the next change is a *period*. */
+export interface Change {
+  atMs: number
+  /** The faults and operations that are in effect afterwards. */
+  active: readonly string[]
+}
+
+/** An address or a role has gone to a node. */
+export interface Move {
+  atMs: number
+  subject: string
+  to: string
+}
+
+/** A look at `dpr status --cluster` on all running daemons. */
+export interface StatusReading {
+  atMs: number
+  /** The nodes on which it showed no problem. */
+  green: readonly string[]
+}
+
+export class History {
+  readonly connections: Connection[] = []
+  readonly attempts: Attempt[] = []
+  readonly changes: Change[] = []
+  readonly outages: Outage[] = []
+  readonly moves: Move[] = []
+  readonly statuses: StatusReading[] = []
+  /** The services that have one active node and `shutdown-sessions`. */
+  readonly exclusiveServices = new Set<string>()
+  /** Time that a target needs in addition to `SERVED_WITHIN_MS`, such as a provider's time for a move. */
+  readonly extraMs = new Map<string, number>()
+  readonly #now: () => number
+
+  constructor(now: () => number) {
+    this.#now = now
+  }
+
+  /** Records the start of a fault or an operation. @returns a function that records its end */
+  begin(name: string): () => void {
+    const active = (): readonly string[] => this.changes.at(-1)?.active ?? []
+    this.changes.push({ atMs: this.#now(), active: [...active(), name] })
+    return () => void this.changes.push({ atMs: this.#now(), active: active().toSpliced(active().indexOf(name), 1) })
+  }
+
+  /** Records the start of an outage. @returns a function that records its end */
+  outage(host: string, what: Outage['what'], services?: readonly string[]): () => void {
+    const outage: Outage = { host, what, fromMs: this.#now(), toMs: undefined, ...(services && { services }) }
+    this.outages.push(outage)
+    return () => void (outage.toMs ??= this.#now())
+  }
+
+  /** Records where an address or a role is. @returns whether it has moved */
+  place(subject: string, to: string): boolean {
+    if (this.holderOf(subject) === to) return false
+    this.moves.push({ atMs: this.#now(), subject, to })
+    return true
+  }
+
+  holderOf(subject: string, atMs = Infinity): string | undefined {
+    return this.moves.findLast((move) => move.subject === subject && move.atMs <= atMs)?.to
+  }
+
+  periods(): (Change & { toMs: number })[] {
+    return this.changes.map((change, i) => ({ ...change, toMs: this.changes[i + 1]?.atMs ?? this.#now() }))
+  }
+}

@@ -1,0 +1,159 @@
+/** The six invariants of docs/design/testing.md, as pure functions of a history. */
+import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
+import { headline } from '../../node/interfaces/display/headline.ts'
+import { problems } from '../../node/interfaces/display/problems.ts'
+import type { Attempt, Connection, History } from './history.ts'
+import { isExcused, type Outage, outagesOf } from './outages.ts'
+
+/** Invariant 2. It covers the restart lease of 10 s, followed by a failover. */
+export const SERVED_WITHIN_MS = 15_000
+/** Invariant 3: for how long connections may fail before the status must show a problem. */
+export const SHOWN_WITHIN_MS = 15_000
+/** Invariant 4. While a fault lasts, nodes may wait 30 s for a host that could be beyond a partition. */
+export const RESET_WITHIN_MS = { afterFault: 15_000, duringFault: 40_000 }
+/** Invariant 5. */
+const ONE_NODE_WITHIN_MS = 15_000
+/** Invariant 6: moves of one address or role after a change. */
+const MOVES_MAX = 3
+/** Sticky clients move back to a node within this time after its return. */
+const RETURN_MS = 15_000
+
+/** `fromMs` and `atMs` are the times from which, and at which, the invariant was seen to be violated. */
+export type Violation = { fromMs: number; atMs: number; text: string } & (
+  | { invariant: 'connections survive' | 'sticky clients stay'; connection: Connection }
+  | { invariant: 'new connections succeed' | 'the status shows failures'; service: string; target: string }
+  | { invariant: 'dead connections are reset'; connection: Connection; outage: Outage }
+  | { invariant: 'sessions are on one node'; service: string }
+  | { invariant: 'moves are bounded'; subject: string }
+)
+
+export function violationsOf(history: History): Violation[] {
+  return [lostConnections, movedClients, unservedTargets, hiddenFailures, missedResets, splitSessions, excessMoves]
+    .flatMap((invariant) => [...invariant(history)])
+    .toSorted((a, b) => a.atMs - b.atMs)
+}
+
+/** 1. No connection is lost whose entry path and backend stayed alive. */
+function* lostConnections({ connections, outages }: History): Generator<Violation> {
+  for (const connection of connections) {
+    const { end, label, receivedMs } = connection
+    if (end === undefined || end.how === 'closed' || isExcused({ ...connection, failedMs: end.atMs }, outages)) continue
+    const text = `${label}: ${end.how}, although its entry path and backend stayed alive`
+    yield { invariant: 'connections survive', fromMs: receivedMs, atMs: end.atMs, text, connection }
+  }
+}
+
+/** 1. A sticky client stays on a healthy, reachable node while it has a connection there. */
+function* movedClients({ attempts, outages }: History): Generator<Violation> {
+  const moved = attempts.filter(({ backend, session }) => session && backend && backend !== session.backend)
+  for (const [session, [first]] of Map.groupBy(moved, (attempt) => attempt.session!)) {
+    const { startedMs, endedMs, backend } = first!
+    const mayMove = ({ host, fromMs, toMs = Infinity }: Outage): boolean =>
+      host === session.backend && fromMs <= endedMs && session.startedMs <= toMs + RETURN_MS
+    if ((session.end?.atMs ?? Infinity) <= endedMs || outages.some(mayMove)) continue
+    const text = `${session.label}: the client's next connection went to ${backend}`
+    yield { invariant: 'sticky clients stay', fromMs: startedMs, atMs: endedMs, text, connection: session }
+  }
+}
+
+/** 2. If a node could serve an address and DPR is able to send the clients there, new connections succeed. */
+function* unservedTargets(history: History): Generator<Violation> {
+  for (const attempts of byTarget(history.attempts)) {
+    const { service, target } = attempts[0]!
+    const limitMs = SERVED_WITHIN_MS + (history.extraMs.get(target) ?? 0)
+    for (const { atMs, toMs } of history.periods()) {
+      const due = attempts.filter((one) => one.isServable && one.startedMs >= atMs + limitMs && one.endedMs <= toMs)
+      const failed = due.filter(({ backend }) => backend === undefined)
+      if (failed.length === 0) continue
+      const text = `${failed.length} of ${due.length} connections to ${service} at ${target} failed, over ${limitMs / 1_000} s after the last change`
+      yield { invariant: 'new connections succeed', fromMs: atMs, atMs: failed[0]!.startedMs, text, service, target }
+    }
+  }
+}
+
+/** Returns the first attempt to each target at which connections have failed throughout `SHOWN_WITHIN_MS`. */
+export function failingTargets(attempts: readonly Attempt[], atMs: number): Attempt[] {
+  const sliceMs = SHOWN_WITHIN_MS / 5
+  const failed = attempts.filter(
+    ({ backend, endedMs }) => !backend && endedMs <= atMs && endedMs > atMs - SHOWN_WITHIN_MS,
+  )
+  return byTarget(failed)
+    .filter((some) => new Set(some.map(({ endedMs }) => Math.floor((atMs - endedMs) / sliceMs))).size === 5)
+    .map(([first]) => first!)
+}
+
+/** Whether `dpr status --cluster` shows no problem. */
+export function isGreen(status: ClusterJson): boolean {
+  return headline(status).every(({ tone }) => tone === 'good') && problems(status).length === 0
+}
+
+/** 3. While new connections keep failing, the status says so. */
+function* hiddenFailures({ attempts, statuses }: History): Generator<Violation> {
+  for (const { atMs, green } of statuses) {
+    for (const { service, target, startedMs } of green.length === 0 ? [] : failingTargets(attempts, atMs)) {
+      const next = attempts.filter((one) => one.service === service && one.target === target && one.startedMs > atMs)
+      // The status may be right that the failures have just ended.
+      if (next.slice(0, 5).every(({ backend }) => backend !== undefined)) continue
+      const text = `connections to ${service} at ${target} keep failing, and ${green.join(', ')} showed no problem`
+      yield { invariant: 'the status shows failures', fromMs: startedMs, atMs, text, service, target }
+    }
+  }
+}
+
+/** 4. A waiting client whose connection is dead is reset, wherever a node can reach it. */
+function* missedResets(history: History): Generator<Violation> {
+  for (const connection of history.connections) {
+    const { end, isWaiting, label, entry, address } = connection
+    if (end === undefined || end.how === 'closed' || !isWaiting) continue
+    const outages = outagesOf({ ...connection, failedMs: end.atMs }, history.outages)
+    // Only its entry node knows a connection to a node IP, and may send from that address.
+    if (outages.some(({ host, what }) => host === entry && what === 'host')) continue
+    // The client cannot tell which outage ended the connection, so the last one counts.
+    const outage = outages.toSorted((a, b) => a.fromMs - b.fromMs).at(-1)
+    if (outage === undefined) continue
+    for (const { atMs: fromMs, toMs, active } of history.periods()) {
+      const limitMs = RESET_WITHIN_MS[active.length === 0 ? 'afterFault' : 'duringFault']
+      const atMs = fromMs + limitMs + (history.extraMs.get(address) ?? 0)
+      if (fromMs < outage.fromMs || atMs > Math.min(toMs, end.atMs)) continue
+      const isReached = ({ target, backend, startedMs }: Attempt): boolean =>
+        target === address && backend !== undefined && startedMs > fromMs && startedMs < atMs
+      if (!history.attempts.some(isReached)) continue
+      const text = `${label}: no RST within ${limitMs / 1_000} s of the last change`
+      yield { invariant: 'dead connections are reset', fromMs: outage.fromMs, atMs, text, connection, outage }
+      break
+    }
+  }
+}
+
+/** 5. After a fault has ended, a service with one active node and `shutdown-sessions` has sessions on one node. */
+function* splitSessions(history: History): Generator<Violation> {
+  for (const service of history.exclusiveServices) {
+    for (const { atMs: fromMs, toMs, active } of history.periods()) {
+      const atMs = fromMs + ONE_NODE_WITHIN_MS
+      if (active.length > 0 || atMs > toMs) continue
+      const backends = [
+        ...history.connections.filter(({ startedMs, receivedMs }) => startedMs < atMs && receivedMs > atMs),
+        ...history.attempts.filter(({ startedMs, endedMs }) => startedMs > atMs && endedMs < toMs),
+      ].flatMap((one) => (one.service === service ? (one.backend ?? []) : []))
+      const nodes = [...new Set(backends)].toSorted()
+      const text = `${service} has sessions on ${nodes.join(' and ')}, ${ONE_NODE_WITHIN_MS / 1_000} s after the last fault`
+      if (nodes.length > 1) yield { invariant: 'sessions are on one node', fromMs, atMs, text, service }
+    }
+  }
+}
+
+/** 6. One fault moves an address or a role a bounded number of times. */
+function* excessMoves(history: History): Generator<Violation> {
+  for (const { atMs: fromMs, toMs } of history.periods()) {
+    const during = history.moves.filter(({ atMs }) => atMs >= fromMs && atMs < toMs)
+    for (const [subject, moves] of Map.groupBy(during, (move) => move.subject)) {
+      if (moves.length <= MOVES_MAX) continue
+      const text = `${subject} moved ${moves.length} times after one change: to ${moves.map(({ to }) => to).join(', ')}`
+      yield { invariant: 'moves are bounded', fromMs, atMs: moves[MOVES_MAX]!.atMs, text, subject }
+    }
+  }
+}
+
+function byTarget(attempts: readonly Attempt[]): Attempt[][] {
+  return [...Map.groupBy(attempts, ({ service, target }) => `${service} ${target}`).values()]
+}

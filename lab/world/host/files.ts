@@ -1,0 +1,37 @@
+/** A simulated machine's files. Every write is atomic and durable, as the daemon's real writes are. */
+import { NodeError } from '../../../node/base/errors.ts'
+import type { Files } from '../../../node/host/files.ts'
+import { formatIpv4 } from '../../../system/ip/bytes.ts'
+import type { SimulatedNode } from '../machine/node.ts'
+
+/** The journal of the host changes. A stop reads the added addresses from it. */
+const JOURNAL = '/run/dpr/host.json'
+const FSYNC_MS = 5
+
+export function simulatedFiles({ disk, bootId, filters }: SimulatedNode): Files {
+  const read = (path: string): Buffer => {
+    if (path === JOURNAL)
+      return Buffer.from(JSON.stringify({ bootId, addresses: [...filters.loopback].map(formatIpv4) }))
+    const content = disk.get(path)
+    if (content === undefined) throw Object.assign(new Error(`${path} does not exist`), { code: 'ENOENT' })
+    return content
+  }
+  return {
+    read,
+    readSecret: ({ path }) => disk.get(path),
+    readKey: (path) => read(path).toString(),
+    readCa: (path) => read(path).toString(),
+    exists: (path) => disk.has(path),
+    write(path, data, { exclusive }) {
+      if (exclusive === true && disk.has(path)) throw new NodeError('E_FILE_EXISTS', `${path} already exists`)
+      disk.set(path, Buffer.from(data))
+    },
+    async replace(path, data) {
+      await new Promise((resolve) => setTimeout(resolve, FSYNC_MS))
+      disk.set(path, Buffer.from(data))
+    },
+    remove: (path) => void disk.delete(path),
+    quarantine: (path) => void disk.delete(path),
+    makeDirectory: () => undefined,
+  }
+}

@@ -1,0 +1,125 @@
+/** A simulated host's probes of the network. They are frames like those of Linux, so faults affect them alike. */
+import { ARRIVAL_FIRST_PORT, ARRIVAL_SEQUENCE } from '../../../datapath/kernel/filters-layout.generated.ts'
+import { whoHas } from '../../../datapath/packet/arp.ts'
+import { TCP_ACK, TCP_SYN } from '../../../datapath/packet/ip-view.ts'
+import type { PingedHost, PingResult } from '../../../datapath/paths/host-ping.ts'
+import { PendingQueries } from '../../../datapath/paths/neighbours.ts'
+import type { HostProbes, NeighbourProber } from '../../../node/host/probes.ts'
+import { parseIpv4, u32 } from '../../../system/ip/bytes.ts'
+import { PROTOCOL_ICMP } from '../../../system/ip/protocols.ts'
+import type { Process } from '../machine/kernel.ts'
+import type { Stack } from '../machine/stack.ts'
+import {
+  icmpFrame,
+  IP_AT,
+  isIpv4,
+  L4_AT,
+  NO_DATA,
+  PROTOCOL_AT,
+  SOURCE_AT,
+  tcpFrame,
+  udpFrame,
+} from '../network/frames.ts'
+import { ICMP_ECHO, ICMP_ECHO_REPLY } from '../network/router.ts'
+
+/** The real probers poll their sockets at about this interval. */
+const POLL_MS = 5
+/** Time after which a ping falls back to TCP. */
+const ECHO_FIRST_MS = 300
+const SYN = { flags: TCP_SYN, sequence: 0, ack: 0, data: NO_DATA }
+
+export function networkProbes(stack: Stack, process: Process): Omit<HostProbes, 'servers' | 'loadSource'> {
+  const close = (): void => undefined
+  return {
+    neighbours: () => arpProber(stack, process),
+    ping: () => ({ ask: (host, timeoutMs) => ping(stack, process, host, timeoutMs) }),
+    clients: () => ({
+      ask({ client, published, ports, isRedirected }) {
+        const [clientPort, port] = [ports >>> 16, ports & 0xffff]
+        const frame = isRedirected
+          ? tcpFrame(
+              { local: published, localPort: port, remote: client, remotePort: clientPort },
+              { ...SYN, flags: TCP_ACK },
+            )
+          : tcpFrame({ local: client, localPort: clientPort, remote: published, remotePort: port }, SYN)
+        stack.output(frame.subarray(IP_AT))
+        return true
+      },
+      close,
+    }),
+    arrivals: () => ({
+      send(source, address, { protocol, port }) {
+        const tuple = {
+          local: parseIpv4(source),
+          localPort: ARRIVAL_FIRST_PORT,
+          remote: parseIpv4(address),
+          remotePort: port,
+        }
+        stack.sendToGateway(
+          protocol === 'tcp' ? tcpFrame(tuple, { ...SYN, sequence: ARRIVAL_SEQUENCE }) : udpFrame(tuple, NO_DATA),
+        )
+      },
+      close,
+    }),
+    // A world has only one cluster.
+    beacons: () => ({ send: () => undefined, receive: () => [], close }),
+    isPortOpen: async (address, port, timeoutMs) =>
+      (await connect(stack, process, { address, port }, timeoutMs)) === 'answers',
+  }
+}
+
+function arpProber(stack: Stack, process: Process): NeighbourProber {
+  const counters = { asked: 0, answered: 0, silent: 0, failed: 0, ignored: 0 }
+  const pending = new Map(stack.nics.map(({ ifindex }) => [ifindex, new PendingQueries()]))
+  const close = stack.capture(({ ifindex }, frame) => {
+    if (!isIpv4(frame)) pending.get(ifindex)!.receive(frame)
+  })
+  process.onExit(close)
+  return {
+    ask: (query, timeoutMs) =>
+      new Promise((resolve) => {
+        const queries = pending.get(query.ifindex)!
+        counters.asked++
+        const cancel = process.post(() => queries.expire(stack.now()), timeoutMs + 1)
+        queries.ask(query, stack.now() + timeoutMs, (answer) => {
+          const mac = typeof answer === 'string' ? undefined : answer
+          cancel()
+          counters[mac === undefined ? 'silent' : 'answered']++
+          process.post(() => resolve(mac), POLL_MS)
+        })
+        const nic = stack.nics.find(({ ifindex }) => ifindex === query.ifindex)!
+        nic.transmit(whoHas(query.mac, query.sender, query.target as number))
+      }),
+    counters: () => ({ ...counters }),
+    close,
+  }
+}
+
+function ping(stack: Stack, process: Process, host: PingedHost, timeoutMs: number): Promise<PingResult> {
+  const { promise, resolve } = Promise.withResolvers<PingResult>()
+  const address = parseIpv4(host.address)
+  const delayMs = Math.min(ECHO_FIRST_MS, timeoutMs / 2)
+  const cancel = process.post(() => void connect(stack, process, host, timeoutMs - delayMs).then(resolve), delayMs)
+  const endCapture = stack.capture((_, frame) => {
+    const isReply = isIpv4(frame) && frame[PROTOCOL_AT] === PROTOCOL_ICMP && frame[L4_AT] === ICMP_ECHO_REPLY
+    if (!isReply || u32(frame, SOURCE_AT) !== address) return
+    cancel()
+    process.post(() => resolve('answers'), POLL_MS)
+  })
+  stack.send(icmpFrame(stack.nicTo(address).address, address, ICMP_ECHO))
+  return promise.finally(endCapture)
+}
+
+function connect(
+  stack: Stack,
+  process: Process,
+  { address, port }: PingedHost,
+  timeoutMs: number,
+): Promise<PingResult> {
+  const { promise, resolve } = Promise.withResolvers<PingResult>()
+  const socket = stack.connect(parseIpv4(address), port)
+  socket.onOpen = () => process.post(() => resolve('answers'))
+  socket.onEnd = (how) => how === 'refused' && process.post(() => resolve('refuses'))
+  process.post(() => resolve('silent'), timeoutMs)
+  return promise.finally(() => socket.abort())
+}

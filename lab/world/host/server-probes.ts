@@ -1,0 +1,44 @@
+/** A simulated host's health checks and port probes. They stay on the machine, so they need no frames. */
+import { type CheckResult, type CheckSpec, timedOut } from '../../../node/host/checks/check-basics.ts'
+import type { ServerProbes } from '../../../node/host/probes.ts'
+import type { Process } from '../machine/kernel.ts'
+import type { SimulatedNode } from '../machine/node.ts'
+import { PRIMARY_PATH } from '../spec.ts'
+
+const RESPONSE_MS = 2
+
+export function serverProbes(node: SimulatedNode, process: Process): ServerProbes {
+  const { tcp, udp } = node.stack
+  const probe: ServerProbes['portProbe'] = async ({ protocol, port }) =>
+    (protocol === 'tcp' ? tcp.listeners : udp).has(port) ? 'open' : 'closed'
+  const respond = ({ path }: CheckSpec): CheckResult =>
+    path === PRIMARY_PATH && !node.isPrimary
+      ? { outcome: 'failed', why: 'status 503' }
+      : { outcome: 'passed', answer: 'status 200' }
+  return {
+    check: (spec, _address, port, signal) =>
+      new Promise((resolve) => {
+        const finish = (result: CheckResult): void => {
+          cancel()
+          signal.removeEventListener('abort', giveUp)
+          process.post(() => resolve(result), RESPONSE_MS)
+        }
+        const giveUp = (): void => finish(timedOut(spec))
+        const cancel = process.post(giveUp, spec.timeoutMs)
+        if (!(spec.type === 'udp' ? udp : tcp.listeners).has(port))
+          finish({ outcome: 'refused', why: 'connection refused' })
+        // The kernel accepts connections for a hung server.
+        else if (node.server!.state === 'running' || (spec.type === 'tcp' && spec.expectHex === undefined))
+          finish(respond(spec))
+        else {
+          signal.addEventListener('abort', giveUp)
+          node.server!.post(() => finish(respond(spec)))
+        }
+      }),
+    portProbe: probe,
+    loopback: probe,
+    translations: async () => 'none',
+    firewall: async () => [],
+    close: async () => undefined,
+  }
+}

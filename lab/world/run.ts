@@ -1,0 +1,93 @@
+/** Runs a plan: starts the site and its traffic, takes the steps, waits for the recovery, and judges the history. */
+import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
+import { failingTargets, isGreen, SERVED_WITHIN_MS, type Violation, violationsOf } from '../invariants/invariants.ts'
+import { describeFrame } from './network/frames.ts'
+import { describeStep, type Plan, type Step, STEP_TYPES } from './plan.ts'
+import { simulate, type Site } from './site.ts'
+import { ATTEMPT_MS } from './traffic/client-machine.ts'
+import { Workload } from './traffic/workload.ts'
+import type { World } from './world.ts'
+
+/** Time for the cluster to form, and then for the sessions to open. */
+const FORM_MS = 6_000
+const OPEN_MS = 7_000
+const STATUS_EVERY_MS = 4_000
+
+/** A step with the times at which it really began and ended. */
+export interface TakenStep extends Step {
+  fromMs: number
+  toMs: number
+}
+
+export interface Run {
+  world: World
+  steps: readonly TakenStep[]
+  violations: readonly Violation[]
+}
+
+/** @param packets adds the frames whose description contains this text to the timeline */
+export function runPlan(plan: Plan, packets?: string): Promise<Run> {
+  return simulate(plan.site, plan.seed, async (site) => {
+    const { world } = site
+    if (packets !== undefined) tracePackets(world, packets)
+    const taking = Promise.all(plan.steps.map((step) => take(site, step)))
+    await site.pass(FORM_MS)
+    world.history.begin('startup')()
+    const workload = new Workload(site)
+    void readStatuses(site)
+    const [steps] = await Promise.all([taking, site.pass(OPEN_MS)])
+    await recover(site)
+    world.timeline.add('step', 'all clients make a last request')
+    await workload.finish()
+    return { world, steps, violations: violationsOf(world.history) }
+  })
+}
+
+async function take(site: Site, step: Step): Promise<TakenStep> {
+  const { scheduler, history, timeline } = site.world
+  const [node, peer] = [site.node(step.node), site.node(step.peer ?? step.node)]
+  const install = step.kind === 'join' ? node.hold('daemon') : undefined
+  await site.pass(FORM_MS + OPEN_MS + step.atMs)
+  const [text, fromMs] = [describeStep(step), scheduler.now()]
+  timeline.add('step', `BEGIN ${text}`)
+  const end = history.begin(text)
+  install?.()
+  await STEP_TYPES[step.kind]
+    .run({ site, node, peer, durationMs: step.durationMs })
+    .catch((error: unknown) => site.world.fail('step', error))
+  end()
+  timeline.add('step', `END ${text}`)
+  return { ...step, fromMs, toMs: scheduler.now() }
+}
+
+/** Waits until the invariants' time limits have passed. A target's extra time is needed only if it still fails. */
+async function recover(site: Site): Promise<void> {
+  const { history, scheduler, spec } = site.world
+  await site.pass(SERVED_WITHIN_MS + (spec.mode === 'floating-ip' ? spec.moves.moveMs : 0) + 1_000)
+  const failing = history.attempts.filter(
+    ({ backend, endedMs }) => !backend && endedMs > scheduler.now() - 2 * ATTEMPT_MS,
+  )
+  if (failing.length > 0)
+    await site.pass(2 * ATTEMPT_MS + Math.max(...failing.map(({ target }) => history.extraMs.get(target) ?? 0)))
+}
+
+/** Looks at the status whenever connections keep failing, as an operator would. */
+async function readStatuses(site: Site): Promise<never> {
+  const { history, scheduler } = site.world
+  for (;;) {
+    await site.pass(STATUS_EVERY_MS)
+    const atMs = scheduler.now()
+    if (failingTargets(history.attempts, atMs).length === 0) continue
+    const green = await Promise.all(
+      site.nodes.map(async ({ daemon }) => daemon?.get<ClusterJson>('/v1/cluster/status').then(isGreen, () => false)),
+    )
+    history.statuses.push({ atMs, green: site.nodes.filter((_, i) => green[i]).map(({ name }) => name) })
+  }
+}
+
+function tracePackets({ topology, timeline }: World, wanted: string): void {
+  topology.fabric.observer = ({ from, to }, frame, isDropped) => {
+    const text = `${from} > ${to}  ${describeFrame(frame)}${isDropped ? '  DROPPED' : ''}`
+    if (text.includes(wanted)) timeline.add('packet', text)
+  }
+}

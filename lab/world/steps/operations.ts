@@ -1,0 +1,142 @@
+/** What operators do to a simulated site. They use signals and the control API, as the commands do. */
+import { NodeError } from '../../../node/base/errors.ts'
+import type { DrainJson } from '../../../node/base/schema/drain-api.ts'
+import { DeployClient } from '../../../node/interfaces/api/deploy-client.ts'
+import { outage } from './faults.ts'
+import type { StepContext, StepType } from './step.ts'
+
+const SERVER_RESTART_MS = 1_000
+/** Time beyond its drain after which the operator interrupts a deploy. */
+const DEPLOY_PATIENCE_MS = 20_000
+const PROMOTION_MS = 500
+
+export const OPERATIONS = {
+  restart: { text: 'the daemon of NODE restarts', run: restart },
+  drain: { text: 'NODE is drained', run: (context) => maintain(context, drain) },
+  deploy: { text: 'a deploy restarts the server of NODE', run: (context) => maintain(context, deploy) },
+  stop: { text: 'NODE is stopped', run: (context) => maintain(context, stop) },
+  reload: { text: 'NODE reloads with another capacity', run: reload },
+  switchover: { text: 'the database of NODE becomes the primary', run: switchOver },
+  // The run holds the node's daemon until this step.
+  join: { text: 'NODE joins', run: untilServing },
+} satisfies Record<string, StepType>
+
+async function untilServing({ site, node }: StepContext): Promise<void> {
+  await site.until(
+    `${node.name} serves`,
+    () => node.daemon?.isReady === true && node.daemon.process.state === 'running',
+  )
+}
+
+async function restart(context: StepContext): Promise<void> {
+  const { site, node } = context
+  const { daemon } = node
+  const end = site.world.spec.datapath === 'tun' ? outage(context, 'ineligible') : undefined
+  daemon?.signal('SIGTERM')
+  await site.until(`${node.name} has a new daemon`, () => node.daemon !== daemon)
+  await untilServing(context)
+  end?.()
+}
+
+/** Runs a command, which the daemon may refuse or miss. @returns whether it succeeded */
+async function attempt({ site, node }: StepContext, command: Promise<unknown>): Promise<boolean> {
+  try {
+    await command
+    return true
+  } catch (error) {
+    if (!(error instanceof NodeError)) throw error
+    site.world.timeline.add('step', `${node.name}: ${error.message}`)
+    return false
+  }
+}
+
+/** Takes a node out of service, and ensures that it is undrained afterwards. */
+async function maintain(context: StepContext, work: (context: StepContext) => Promise<void>): Promise<void> {
+  const { site, node } = context
+  await site.until(`the earlier maintenance of ${node.name} ends`, () => !node.isDrained)
+  node.isDrained = true
+  await untilServing(context)
+  await work(context)
+  await untilServing(context)
+  await site.until(`${node.name} is undrained`, () =>
+    node.daemon!.post('/v1/undrain').then(
+      () => true,
+      () => false,
+    ),
+  )
+  node.isDrained = false
+}
+
+async function drain(context: StepContext): Promise<void> {
+  const { site, node, durationMs } = context
+  if (await attempt(context, node.daemon!.post('/v1/drain'))) await site.pass(durationMs)
+}
+
+/** A deploy may cost connections only if its drain has timed out, after the step's duration. */
+async function deploy(context: StepContext): Promise<void> {
+  const { site, node, durationMs } = context
+  const giveUpMs = site.world.scheduler.now() + durationMs + DEPLOY_PATIENCE_MS
+  let end: (() => void) | undefined
+  let local = 0
+  const run = async () => {
+    const start = node.kill('server')
+    await site.pass(SERVER_RESTART_MS)
+    start()
+    return { exitCode: 0, text: 'succeeded' }
+  }
+  const client = new DeployClient({
+    id: `${node.name} ${giveUpMs}`,
+    post(body) {
+      if (body.step === 'run' && local > 0) end ??= outage(context, 'server')
+      return node.daemon!.post('/v1/deploy', body)
+    },
+    countLocal: async () => (local = (await node.daemon!.get<DrainJson>('/v1/drain')).local),
+    pause: () => site.pass(250),
+    nowMs: site.world.scheduler.now,
+    command: {
+      run,
+      get interruptedBy() {
+        return site.world.scheduler.now() > giveUpMs ? 'SIGINT' : undefined
+      },
+    },
+    force: false,
+    drainMs: durationMs,
+    healthMs: 30_000,
+    say: (text) => site.world.timeline.add('step', `${node.name}: ${text}`),
+  })
+  await attempt(context, client.run())
+  end?.()
+}
+
+async function stop(context: StepContext): Promise<void> {
+  const { site, node, durationMs } = context
+  const daemon = node.daemon!
+  const undos = [outage(context, 'stop'), node.hold('daemon')]
+  if (await attempt(context, daemon.post('/v1/stop', { drainMs: Math.round(durationMs / 4) }))) {
+    await site.until(`${node.name} has stopped`, () => daemon.process.state === 'exited')
+    const started = site.world.history.begin(`${node.name} has stopped`)
+    await site.pass(durationMs)
+    started()
+  }
+  for (const undo of undos) undo()
+}
+
+async function reload(context: StepContext): Promise<void> {
+  const { node } = context
+  await untilServing(context)
+  node.config = { ...node.config, capacity: node.config['capacity'] === 1 ? 3 : 1 }
+  node.daemon!.signal('SIGHUP')
+}
+
+async function switchOver(context: StepContext): Promise<void> {
+  const { site, node } = context
+  const others = site.nodes.filter((other) => other !== node)
+  const ends = others
+    .filter(({ isPrimary }) => isPrimary)
+    .map((old) => outage({ ...context, node: old }, 'server', ['db']))
+  for (const other of others) other.isPrimary = false
+  await site.pass(PROMOTION_MS)
+  for (const one of site.nodes) one.isPrimary = one === node
+  await site.pass(3_000)
+  for (const end of ends) end()
+}

@@ -1,0 +1,120 @@
+/** The steady traffic of a run: sessions that are replaced when they end, and a stream of new connections. */
+import type { Attempt } from '../../invariants/history.ts'
+import { isExcused } from '../../invariants/outages.ts'
+import { isServable } from '../servable.ts'
+import type { Site } from '../site.ts'
+import { addressesOf, DNS_NAME, type ServiceName } from '../spec.ts'
+import { ClientMachine, type Destination } from './client-machine.ts'
+import { type Session, type TcpKind, TcpSession, UDP_MOVED_MS, UdpSession } from './sessions.ts'
+
+/** The sessions of each service. There are enough for every node to get some. */
+const SESSIONS: Readonly<Record<ServiceName, readonly (readonly [TcpKind | 'udp', number])[]>> = {
+  web: [
+    ['echo', 6],
+    ['idle', 12],
+    ['receive', 6],
+  ],
+  voice: [['udp', 6]],
+  ftp: [['idle', 6]],
+  db: [['echo', 3]],
+}
+const ATTEMPT_EVERY_MS = 1_000
+const LIFE_MS = { min: 4_000, spread: 12_000 }
+const FINISH_MS = UDP_MOVED_MS + 5_000
+
+export class Workload {
+  readonly #site: Site
+  readonly #machine: ClientMachine
+  readonly #sessions = new Set<Session>()
+  #isFinishing = false
+
+  /** Starts the traffic. */
+  constructor(site: Site) {
+    const { spec, history } = site.world
+    this.#site = site
+    this.#machine = new ClientMachine(site.world)
+    const addresses = addressesOf(spec)
+    for (const service of spec.services) {
+      for (const [kind, count] of SESSIONS[service]) {
+        for (let i = 0; i < count; i++) {
+          const to = { service, address: addresses[i % addresses.length]!, client: service === 'ftp' ? i : 0 }
+          this.#hold(to, kind, spec.hasLastingClients && i < (2 * count) / 3)
+        }
+      }
+      if (service === 'web' || service === 'db') for (const address of addresses) this.#visit(service, address)
+    }
+    if (spec.dns) this.#visit('web', DNS_NAME)
+    if (spec.services.includes('db')) history.exclusiveServices.add('db')
+  }
+
+  /** Ends all sessions with a last request. Those that get no answer are hung. */
+  async finish(): Promise<void> {
+    const { scheduler, history } = this.#site.world
+    this.#isFinishing = true
+    for (const { tcp } of [this.#machine.stack, ...this.#site.nodes.map(({ stack }) => stack)])
+      for (const socket of tcp.sockets.values()) socket.hurry()
+    for (const session of this.#sessions) session.finish()
+    const mustSurvive = ({ connection }: Session): boolean =>
+      connection !== undefined && !isExcused({ ...connection, failedMs: scheduler.now() }, history.outages)
+    const endMs = scheduler.now() + FINISH_MS
+    do await scheduler.sleep(1_000)
+    while (scheduler.now() < endMs && this.#sessions.values().some(mustSurvive))
+    for (const { connection } of this.#sessions) if (connection !== undefined) this.#machine.ended(connection, 'hung')
+  }
+
+  #hold(to: Destination, kind: TcpKind | 'udp', isLasting: boolean): void {
+    const machine = this.#machine
+    // The pause lets a draining node see that a sticky client has left.
+    this.#after(machine.random() * 3_000, () => {
+      const replace = (): void => {
+        this.#sessions.delete(session)
+        this.#hold(to, kind, isLasting)
+      }
+      const session = kind === 'udp' ? new UdpSession(machine, to, replace) : new TcpSession(machine, to, kind, replace)
+      this.#sessions.add(session)
+      if (!isLasting) this.#after(LIFE_MS.min + machine.random() * LIFE_MS.spread, () => session.finish())
+      if (to.service === 'ftp') this.#transfer(to, session)
+    })
+  }
+
+  /** Opens further connections while a sticky client's session lasts, as passive FTP does. */
+  #transfer(to: Destination, session: Session): void {
+    this.#after(ATTEMPT_EVERY_MS * (1 + this.#machine.random()), () => {
+      if (!this.#sessions.has(session)) return
+      const facts = { target: to.address, isServable: isServable(this.#site, to.service, to.address) }
+      if (session.connection !== undefined) this.#machine.attempt(to, { ...facts, session: session.connection })
+      this.#transfer(to, session)
+    })
+  }
+
+  #visit(service: ServiceName, target: string): void {
+    const { world, api } = this.#site
+    const { random } = this.#machine
+    let latest = { startedMs: 0, isServed: true }
+    const note = ({ backend, startedMs }: Attempt): void => {
+      if (startedMs < latest.startedMs) return
+      const isServed = backend !== undefined
+      if (isServed !== latest.isServed)
+        world.timeline.add('client', `new connections to ${service} at ${target} ${isServed ? 'succeed' : 'fail'}`)
+      latest = { startedMs, isServed }
+      if (service === 'db' && isServed) world.place(`${service} at ${target}`, backend)
+    }
+    const next = (): void => {
+      const address = target === DNS_NAME ? api.record[Math.floor(random() * api.record.length)]! : target
+      const client = Math.floor(random() ** 2 * 8)
+      this.#machine.attempt(
+        { service, address, client },
+        { target, isServable: isServable(this.#site, service, target) },
+        note,
+      )
+      this.#after(ATTEMPT_EVERY_MS * (0.5 + random()), next)
+    }
+    next()
+  }
+
+  #after(ms: number, task: () => void): void {
+    this.#machine.stack.after(ms, () => {
+      if (!this.#isFinishing) task()
+    })
+  }
+}
