@@ -12,10 +12,19 @@ const RESPONSE_MS = 80
 export type ApiRequest =
   | { call: 'read' }
   | { call: 'assign'; address: string; server: string }
-  | { call: 'write-record'; before: readonly string[]; addresses: readonly string[] }
+  | { call: 'write-record'; before?: readonly string[]; addresses: readonly string[] }
+
+/** `foreign`: the addresses belong to another account. */
+export type Rejection = 'unavailable' | 'rate-limited' | 'locked' | 'foreign'
+
+export interface ApiCall {
+  atMs: number
+  caller: string
+  request: ApiRequest
+}
 
 export interface ApiResponse {
-  status: 'ok' | 'unavailable' | 'conflict'
+  status: 'ok' | 'conflict' | Rejection
   assignments: Record<string, string | undefined>
   record: readonly string[]
 }
@@ -25,6 +34,11 @@ export class CloudApi {
   readonly faults = new Set<{ kind: 'down' | 'wrong' }>()
   /** The addresses of `DNS_NAME`. */
   record: readonly string[]
+  readonly calls: ApiCall[] = []
+  /** Answers single calls without carrying them out. */
+  rejectionOf: (call: ApiCall) => Rejection | 'ok' | undefined = () => undefined
+  /** Delays single calls. A call takes effect even if its caller has given up. */
+  delayMsOf: (call: ApiCall) => number = () => 0
   readonly #world: World
   readonly #cloud: Cloud
 
@@ -36,8 +50,8 @@ export class CloudApi {
     const stack = new Stack('api', [topology.api], scheduler, world.random('api'))
     stack.tcp.listeners.set(API_PORT, (socket) => {
       const caller = nodesOf(spec).find(({ publicAddress }) => publicAddress === formatIpv4(socket.tuple.remote))!.name
-      const respond = async (data: Uint8Array): Promise<void> => {
-        const status = await this.#handle(caller, JSON.parse(Buffer.from(data).toString()) as ApiRequest)
+      const respond = async (call: ApiCall): Promise<void> => {
+        const status = this.rejectionOf(call) ?? (await this.#handle(call))
         const response: ApiResponse = {
           status,
           assignments: Object.fromEntries(cloud.assignments),
@@ -45,7 +59,11 @@ export class CloudApi {
         }
         socket.write(Buffer.from(JSON.stringify(response)))
       }
-      socket.onData = (data) => scheduler.post(RESPONSE_MS, undefined, () => void respond(data))
+      socket.onData = (data) => {
+        const call = { atMs: scheduler.now(), caller, request: JSON.parse(Buffer.from(data).toString()) as ApiRequest }
+        this.calls.push(call)
+        scheduler.post(RESPONSE_MS + this.delayMsOf(call), undefined, () => void respond(call))
+      }
     })
   }
 
@@ -53,14 +71,14 @@ export class CloudApi {
     return this.faults.values().some((fault) => fault.kind === kind)
   }
 
-  async #handle(caller: string, request: ApiRequest): Promise<ApiResponse['status']> {
+  async #handle({ caller, request }: ApiCall): Promise<ApiResponse['status']> {
     const { timeline } = this.#world
     if (this.has('down')) return 'unavailable'
     if (request.call === 'assign') {
       timeline.add('api', `${caller} assigns ${request.address} to ${request.server}`)
       await this.#cloud.assign(request.address, request.server, !this.has('wrong'))
     } else if (request.call === 'write-record') {
-      if (!sameAddresses(request.before, this.record)) return 'conflict'
+      if (!sameAddresses(request.before ?? this.record, this.record)) return 'conflict'
       timeline.add('api', `${caller} sets ${DNS_NAME} to ${request.addresses.join(', ')}`)
       this.record = request.addresses
     }

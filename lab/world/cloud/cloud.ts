@@ -19,6 +19,10 @@ const SHARED_ADDRESS = parseIpv4('198.51.100.100')
 export class Cloud {
   /** The server of each address, according to the API. */
   readonly assignments = new Map<string, string | undefined>()
+  /** Whether the API confirms a move before it takes effect. */
+  confirmsEarly = false
+  /** Whether servers can reach a floating IP. */
+  hasHairpin = true
   readonly #world: World
   readonly #bindings = new Map<number, Binding>()
   readonly #servers: ReadonlyMap<string, { address: number; anchor: number | undefined }>
@@ -36,11 +40,13 @@ export class Cloud {
     topology.router.nextHop = (frame, from) =>
       spec.hooks || this.#admits(frame, from) ? this.#deliver(frame) : undefined
     if (spec.hooks) this.#answerArp()
-    for (const [index, address] of spec.mode === 'node-ip' ? [] : addressesOf(spec).entries()) {
-      const server = `h${index + 1}`
-      this.assignments.set(address, server)
-      this.#bind(address, { receiver: server, sender: server })
-    }
+    for (const [index, address] of spec.mode === 'node-ip' ? [] : addressesOf(spec).entries())
+      this.assignAtOnce(address, `h${index + 1}`)
+  }
+
+  assignAtOnce(address: string, server: string | undefined): void {
+    this.assignments.set(address, server)
+    this.#bind(address, { receiver: server, sender: server })
   }
 
   /** Moves an address. @param isReal false to change only what the API reports */
@@ -48,7 +54,7 @@ export class Cloud {
     const { spec, scheduler } = this.#world
     for (const { atMs, change } of isReal ? moveSteps(spec.moves, server) : [])
       scheduler.after(atMs, () => this.#bind(address, change))
-    await scheduler.sleep(spec.moves.moveMs)
+    if (!this.confirmsEarly) await scheduler.sleep(spec.moves.moveMs)
     this.assignments.set(address, server)
   }
 
@@ -63,6 +69,7 @@ export class Cloud {
     const server = this.#servers.get(from)
     if (server === undefined) return true
     const [source, destination] = [u32(frame, SOURCE_AT), u32(frame, DESTINATION_AT)]
+    if (!this.hasHairpin && this.#bindings.has(destination)) return false
     if (source !== server.anchor)
       return source === server.address || (server.anchor === undefined && this.#bindings.get(source)?.sender === from)
     if (destination >>> 24 === 10 || destination === API) return true

@@ -26,17 +26,21 @@ export function simulatedInterfaces(stack: Stack): HostInterfaces {
       }),
     ]),
   )
+  let hadCarrier = stack.hasCarrier
   return {
     table: ({ datapath, anycast }) => ({
       open: () => undefined,
-      // Only the daemon itself changes a simulated machine's interfaces.
-      changed: () => false,
+      changed() {
+        const isChanged = hadCarrier !== stack.hasCarrier
+        hadCarrier = stack.hasCarrier
+        return isChanged
+      },
       read: () => linksOf(stack, datapath.device, new Set(anycast.map(parseIpv4))),
       close: () => undefined,
     }),
     addresses: () => addresses,
     ipv6Listing: () => '',
-    reachOf: (address) => (nics.some((nic) => nic.addresses.includes(parseIpv4(address))) ? 'routed' : 'missing'),
+    reachOf: (address) => (nics.some((nic) => nic.addresses.includes(parseIpv4(address))) ? stack.reach : 'missing'),
     hasRoutingDaemon: () => true,
     routes: {
       gatewaysOf: (name) => stack.gatewaysOf(name),
@@ -75,7 +79,11 @@ function linksOf(stack: Stack, device: string, anycast: ReadonlySet<number>): Ke
     })
   if (!loopback.isDisjointFrom(anycast))
     links.push({ name: ANYCAST_DEVICE, ifindex: DEVICE_IFINDEX + 1, mac: NO_MAC, addresses: listed(anycast) })
-  return links.map((link) => ({ ...link, mtu: 1_500, up: true }))
+  return links.map((link) => ({
+    ...link,
+    mtu: 1_500,
+    up: stack.hasCarrier || stack.nics.every(({ name }) => name !== link.name),
+  }))
 }
 
 function listed(addresses: Iterable<number>, prefixLength = 32): KernelLink['addresses'] {

@@ -2,6 +2,7 @@
 import { NodeError } from '../../../node/base/errors.ts'
 import { RecordConflict } from '../../../node/host/dns/provider.ts'
 import type { Host } from '../../../node/host/host.ts'
+import { AddressLocked, RateLimited } from '../../../node/host/provider-api/errors.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { API_ADDRESS } from '../../cloud/rules.ts'
 import { API_PORT, type ApiRequest, type ApiResponse } from '../cloud/api.ts'
@@ -11,11 +12,15 @@ import { ANNOUNCE_HOOK, DNS_NAME } from '../spec.ts'
 
 /** As in the real clients. A move may take longer once the API has acknowledged it. */
 const REQUEST_MS = 10_000
+const RETRY_AFTER_MS = 60_000
+export const NAMES_HOOK = '/etc/dpr/names'
 
 export function simulatedProviders(stack: Stack, process: Process): Pick<Host, 'providers' | 'runProgram'> {
   const call = async (request: ApiRequest, signal: AbortSignal): Promise<ApiResponse> => {
     const response = await exchange(stack, process, request, signal)
-    if (response?.status === 'ok') return response
+    if (response?.status === 'ok' || response?.status === 'foreign') return response
+    if (response?.status === 'rate-limited') throw new RateLimited('the provider', RETRY_AFTER_MS)
+    if (response?.status === 'locked') throw new AddressLocked('the provider', 'the address')
     if (response?.status === 'conflict') throw new RecordConflict('the provider', DNS_NAME)
     throw new NodeError('E_PROVIDER_API', `the API ${response === undefined ? 'does not respond' : 'is unavailable'}`)
   }
@@ -25,8 +30,12 @@ export function simulatedProviders(stack: Stack, process: Process): Pick<Host, '
       floatingIps: async ({ addresses }) => ({
         identify: ({ name }, signal) => read(signal).then(() => name),
         async current(signal) {
-          const { assignments } = await read(signal)
-          return { byAddress: new Map(addresses.map((one) => [one, { server: assignments[one] }])), requests: 1 }
+          const { assignments, status } = await read(signal)
+          const missing = status === 'foreign' ? new NodeError('E_PROVIDER_API', 'no such address') : undefined
+          return {
+            byAddress: new Map(addresses.map((one) => [one, missing ?? { server: assignments[one] }])),
+            requests: 1,
+          }
         },
         assign: async (address, server, signal) => void (await call({ call: 'assign', address, server }, signal)),
         check: (_, signal) => read(signal).then(() => true),
@@ -48,10 +57,18 @@ export function simulatedProviders(stack: Stack, process: Process): Pick<Host, '
         },
       }),
     },
-    async runProgram({ path, env, timeoutMs }) {
-      if (path !== ANNOUNCE_HOOK) return { why: 'does not exist', errno: 'ENOENT' }
-      const request = { call: 'assign', address: env['DPR_ADDRESS']!, server: env['DPR_NODE']! } as const
-      const response = await exchange(stack, process, request, AbortSignal.timeout(timeoutMs))
+    async runProgram({ path, env, timeoutMs, signal }) {
+      if (path !== ANNOUNCE_HOOK && path !== NAMES_HOOK) return { why: 'does not exist', errno: 'ENOENT' }
+      const request: ApiRequest =
+        path === NAMES_HOOK
+          ? { call: 'write-record', addresses: env['DPR_ADDRESSES']!.split(' ') }
+          : { call: 'assign', address: env['DPR_ADDRESS']!, server: env['DPR_NODE']! }
+      const response = await exchange(
+        stack,
+        process,
+        request,
+        AbortSignal.any([AbortSignal.timeout(timeoutMs), ...(signal ? [signal] : [])]),
+      )
       return response?.status === 'ok' ? undefined : { why: 'exited with code 1' }
     },
   }

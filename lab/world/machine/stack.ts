@@ -1,4 +1,5 @@
 /** A simulated machine's network stack, from one boot until the next power loss: NICs, ARP, routing, ICMP and UDP. */
+import type { AddressReach } from '../../../node/host/links/address-reach.ts'
 import { u32 } from '../../../system/ip/bytes.ts'
 import { PROTOCOL_ICMP, PROTOCOL_TCP, PROTOCOL_UDP } from '../../../system/ip/protocols.ts'
 import type { Random } from '../../simulate/random.ts'
@@ -51,6 +52,10 @@ export class Stack implements Kernel {
   filters: KernelFilters | undefined
   /** Once false, the machine sends nothing and runs no timer. */
   hasPower = true
+  /** Whether the cables are plugged in. */
+  hasCarrier = true
+  /** What the kernel reports about the machine's addresses. It affects no frames. */
+  reach: AddressReach = 'routed'
   readonly #scheduler: Scheduler
   readonly #addresses: ReadonlySet<number>
   readonly #captures = new Set<(nic: Nic, frame: Uint8Array) => void>()
@@ -143,7 +148,7 @@ export class Stack implements Kernel {
     const { mac, addresses } = spec
     const port: Port = { owner, mac, receive: (frame) => this.#ingress(nic, frame) }
     const transmit = (frame: Uint8Array): void => {
-      if (this.hasPower) spec.switch.send(port, frame)
+      if (this.hasPower && this.hasCarrier) spec.switch.send(port, frame)
     }
     const link = { mac, address: addresses[0]!, transmit }
     const arp = new ArpTable({
@@ -158,7 +163,7 @@ export class Stack implements Kernel {
   }
 
   #ingress(nic: StackNic, frame: Uint8Array): void {
-    if (!this.hasPower) return
+    if (!this.hasPower || !this.hasCarrier) return
     for (const listener of this.#captures) listener(nic, frame)
     if (this.filters === undefined) this.receive(nic, frame)
     else this.filters.ingress(nic, frame)
