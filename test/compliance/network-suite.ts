@@ -60,7 +60,11 @@ const FLOOD_FRAME_BYTES = 64 * 1_024
 const textOf = (frame: Uint8Array): string => Buffer.from(frame).toString('latin1')
 const bytesOf = (text: string): Uint8Array => Uint8Array.from(Buffer.from(text, 'latin1'))
 
-export function networkCompliance(name: string, make: () => Promise<NetworkHarness> | NetworkHarness): void {
+export function networkCompliance(
+  name: string,
+  make: () => Promise<NetworkHarness> | NetworkHarness,
+  { hasOlderVersions = true } = {},
+): void {
   describe(`network compliance: ${name}`, () => {
     let harness: NetworkHarness
 
@@ -161,20 +165,21 @@ export function networkCompliance(name: string, make: () => Promise<NetworkHarne
       },
     )
 
-    it('reports a peer without the RPC channel and keeps the connection open', async () => {
-      const [a, older] = [await start(), await start({ older: true })]
-      const { near, far } = await connect(a, older)
-      for (let times = 1; times <= 2; times++) {
-        expect(near.send('ask', bytesOf('question')), 'taken').toBe(true)
-        await harness.until('told', () => a.unsupported.length === times)
-      }
-      expect(a.unsupported).toEqual(Array.from({ length: 2 }, () => ({ connection: near, lane: 'ask' })))
-      for (const lane of ['probe', 'bulk'] as const) near.send(lane, bytesOf(lane))
-      far.send('probe', bytesOf('back'))
-      await harness.until('the other lanes work', () => older.frames.length === 2 && a.frames.length === 1)
-      expect(older.frames.map(({ text }) => text).toSorted()).toEqual(['bulk', 'probe'])
-      expect([a.closed, older.closed, older.unknownPeers]).toEqual([[], [], []])
-    })
+    if (hasOlderVersions)
+      it('reports a peer without the RPC channel and keeps the connection open', async () => {
+        const [a, older] = [await start(), await start({ older: true })]
+        const { near, far } = await connect(a, older)
+        for (let times = 1; times <= 2; times++) {
+          expect(near.send('ask', bytesOf('question')), 'taken').toBe(true)
+          await harness.until('told', () => a.unsupported.length === times)
+        }
+        expect(a.unsupported).toEqual(Array.from({ length: 2 }, () => ({ connection: near, lane: 'ask' })))
+        for (const lane of ['probe', 'bulk'] as const) near.send(lane, bytesOf(lane))
+        far.send('probe', bytesOf('back'))
+        await harness.until('the other lanes work', () => older.frames.length === 2 && a.frames.length === 1)
+        expect(older.frames.map(({ text }) => text).toSorted()).toEqual(['bulk', 'probe'])
+        expect([a.closed, older.closed, older.unknownPeers]).toEqual([[], [], []])
+      })
 
     it('keeps two connections between the same nodes separate', async () => {
       const [a, b] = [await start(), await start()]

@@ -59,7 +59,9 @@ class Link implements PeerConnection {
   }
 
   send(type: Channel | 'greeting', payload: Uint8Array): boolean {
-    if (this.#isClosed || this.#socket.unacknowledgedBytes > SEND_BUFFER_BYTES) return false
+    // A full channel must not block probes.
+    const bytesMax = type === 'probe' ? 2 * SEND_BUFFER_BYTES : SEND_BUFFER_BYTES
+    if (this.#isClosed || this.#socket.unacknowledgedBytes > bytesMax) return false
     const message = Buffer.allocUnsafe(HEADER_BYTES + payload.length)
     put32(message, 0, message.length)
     message[4] = TYPES.indexOf(type)
