@@ -17,7 +17,7 @@ const NO_TIERING = '--wasm-wrapper-tiering-budget=2147483647'
 process.env['NODE_COMPILE_CACHE'] ??= join(import.meta.dirname, 'node_modules', '.cache', 'dpr')
 
 /** Cluster simulations in virtual time, and gossip fuzz tests. */
-const SIMULATIONS = ['test/{sim,lab/simulate}/**/*.test.ts', 'test/gossip/members/fuzz.test.ts']
+const SIMULATIONS = ['test/{sim,world,lab/simulate}/**/*.test.ts', 'test/gossip/members/fuzz.test.ts']
 
 const NOT_UNIT = [
   'test/{integration,kubernetes,stock-kernels}/**',
@@ -34,7 +34,6 @@ const SLOW_UNIT = [
   'test/datapath/rules/rules-ipv6.test.ts',
   // These simulate many members or clients, or generate many random inputs.
   'test/gossip/members/{overlay,virtual-cluster}.test.ts',
-  'test/node/features/ownership/vips/failover-faults.test.ts',
   'test/policy/{closed-loop,limit-integrator}.test.ts',
   'test/parsers.test.ts',
   'test/datapath/rules/fuzz.test.ts',

@@ -1,17 +1,16 @@
-/** `dpr node deploy` and `dpr node weight`: the command line, and the client against a simulated cluster. */
+/** `dpr node deploy` and `dpr node weight`: the command line, and the client against one node's deploy logic. */
 import { join } from 'node:path'
 import { expect, onTestFinished, test } from 'vitest'
 import { DeployClient, type DeployClientOptions } from '../../node/interfaces/api/deploy-client.ts'
 import { createControlServer } from '../../node/host/http/control-server.ts'
 import { NodeError, errnoOf } from '../../node/base/errors.ts'
-import { Cluster } from '../node/features/maintenance/deploy/cluster.ts'
+import { DeployNode } from '../node/features/maintenance/deploy/deploy-node.ts'
 import { scratchDirectory } from '../scratch.ts'
 import { runDpr } from './run-dpr.ts'
 
 /** A client on h1. Its command lasts until the second step in phase `running`. */
 function clientOf(options: Partial<DeployClientOptions> = {}) {
-  const cluster = new Cluster(3)
-  const node = cluster.node('h1')
+  const node = new DeployNode()
   const ended = Promise.withResolvers<{ exitCode: number; text: string }>()
   const command = { interruptedBy: undefined as string | undefined, run: () => ended.promise }
   const hooks = new Map<string | undefined, () => void>()
@@ -25,9 +24,9 @@ function clientOf(options: Partial<DeployClientOptions> = {}) {
     async pause() {
       if (node.phase === 'running') ended.resolve({ exitCode: 0, text: 'exited with 0' })
       hooks.get(node.phase)?.()
-      cluster.clock.run(250)
+      node.clock.run(250)
     },
-    nowMs: () => cluster.clock.now(),
+    nowMs: () => node.clock.now(),
     command,
     force: false,
     drainMs: Infinity,

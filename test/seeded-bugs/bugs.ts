@@ -59,7 +59,7 @@ export const BUGS: readonly SeededBug[] = [
     correct: '2 * reached.length > this.#voters.length',
     faulty: '2 * reached.length >= this.#voters.length',
     harm: 'When a partition splits the voters evenly, both halves own the same VIP.',
-    caughtBy: 'test/node/features/ownership/vips/failover-faults.test.ts',
+    caughtBy: 'test/world/vip-settings.test.ts',
   },
   {
     name: 'failover-ignores-stall',

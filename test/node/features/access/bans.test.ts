@@ -1,8 +1,8 @@
-/** Bans in a simulated cluster whose clocks disagree: propagation, expiry, partitions, limits and invalid input. */
+/** One node's bans: requests to peers, unbans, limits and invalid input. test/world/bans.test.ts has whole clusters. */
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { VERSION_MAX } from '../../../../gossip/checks.ts'
 import { BAN_MS_MAX } from '../../../../node/base/schema/ban-api.ts'
-import { BANS_MAX } from '../../../../node/features/access/ban-list.ts'
+import type { Ban } from '../../../../node/features/access/ban-list.ts'
 import {
   encodePage,
   PAGE_ROWS,
@@ -11,148 +11,151 @@ import {
   type Row,
 } from '../../../../node/features/access/ban-messages.ts'
 import { banRoutes } from '../../../../node/interfaces/api/ban-routes.ts'
-import { BanCluster } from './ban-cluster.ts'
+import type { Member, MemberRecord, MembershipEvent } from '../../../../gossip/types.ts'
+import { Warnings } from '../../../../node/base/warnings.ts'
+import { Bans } from '../../../../node/features/access/bans.ts'
+import { FakeMembership } from '../../fake-membership.ts'
+import { memberOf } from '../../members.ts'
 
 const [A, B, WIDE] = ['203.0.113.7/32', '2001:db8:bad::/48', '203.0.113.0/24']
 const HOUR_MS = 3_600_000
 
-let cluster: BanCluster
+let membership: FakeMembership
+let notify: ((event: MembershipEvent) => void) | undefined
+let bans: Bans
+let warnings: Warnings
+let saved: Ban[]
+/** Every list that was passed to the datapath. */
+let enforced: (readonly string[])[]
 
-beforeEach(() => void vi.useFakeTimers())
+beforeEach(async () => {
+  vi.useFakeTimers()
+  membership = new FakeMembership([memberOf('h1', { id: 'h1', offers: new Uint8Array() })])
+  membership.onEvent = (listener) => {
+    notify = listener
+    return () => (notify = undefined)
+  }
+  saved = []
+  setMember('h2')
+  start()
+  await after(1_000)
+  membership.asks.asked.length = 0
+})
 afterEach(async () => {
-  await cluster.close()
+  await bans.close()
   const timers = await vi.advanceTimersByTimeAsync(10).then(() => vi.getTimerCount())
   vi.useRealTimers()
   expect(timers, 'timers left').toBe(0)
 })
 
-async function started(size: number): Promise<void> {
-  cluster = new BanCluster(size)
-  await cluster.after(1_000)
-  cluster.requests.length = 0
+function start(): void {
+  enforced = []
+  warnings = new Warnings()
+  bans = new Bans({
+    membership,
+    name: 'h1',
+    file: { load: () => [saved], save: async (entries) => void (saved = [...entries]) },
+    enforce: (blocks) => enforced.push(blocks),
+    emit: () => undefined,
+    log: { warn: () => undefined },
+    warnings,
+    now: () => performance.now(),
+    wall: () => Date.now(),
+  })
 }
 
-const at = (name: string) => cluster.node(name).bans
-const post = async (path: string, body: Record<string, unknown>) => await banRoutes(at('h1'))[path]!.post!(body)
-const push = (rows: unknown[], from = 'h2') => {
-  const asked = cluster.ask(from, 'h1', TOPIC_BANS_PUSH, encodePage(rows as Row[]))
-  return Promise.all([asked, vi.advanceTimersByTimeAsync(2)])
+/** Adds or replaces a peer that has no bans. */
+function setMember(id: string, record: Partial<MemberRecord> = {}, status: Member['status'] = 'alive'): void {
+  const member = memberOf(id, { id, ...(!id.startsWith('old') && { offers: new Uint8Array() }), ...record }, { status })
+  membership.change([...membership.list.filter((one) => one.record.id !== id), member])
+  for (const { name } of [TOPIC_BANS_PULL, TOPIC_BANS_PUSH]) membership.asks.prepare(id, name, () => encodePage([]))
+  notify?.({ type: 'facts', member })
 }
+
+/** Advances the time. @returns the list that the datapath then has */
+async function after(ms: number): Promise<string[]> {
+  await vi.advanceTimersByTimeAsync(ms)
+  return (enforced.at(-1) ?? []).toSorted()
+}
+
+const post = async (path: string, body: Record<string, unknown>) => await banRoutes(bans)[path]!.post!(body)
+const push = (rows: unknown[], from = 'h2') =>
+  membership.asks.ask(from, TOPIC_BANS_PUSH.name, encodePage(rows as Row[]))
+const banOnPeer = (blocks: string[], reason: string) =>
+  push(blocks.map((block) => [block, 'h2', 1, reason, HOUR_MS, HOUR_MS]))
+const pushes = () => membership.asks.asked.filter(({ topic }) => topic === TOPIC_BANS_PUSH.name)
 const addresses = (count: number, first = 100): string[] =>
   Array.from({ length: count }, (_, n) => `${first}.64.${n >> 8}.${n & 255}/32`)
 
 describe('propagation', () => {
-  it('concurrent bans hold on all nodes, and expire on all', async () => {
-    await started(3)
-    await Promise.all([at('h1').ban([A], 5_000, 'spam'), at('h3').ban([B], 9_000, '')])
-    expect(await cluster.after(500)).toEqual([[B, A]])
-    const [seen] = at('h2').list(A).bans
-    expect(seen).toMatchObject({ block: A, writer: 'h1', reason: 'spam', leftMs: expect.closeTo(4_500, -2) })
-    expect(await cluster.after(4_800)).toEqual([[B]])
-    expect(await cluster.after(4_000)).toEqual([[]])
-    expect(cluster.node('h1').events).toEqual([{ type: 'ban', why: `banned ${A} for 5.0 s: spam` }])
-  })
-
-  it('reaches 300 nodes within a second, with at most six requests per node', { tags: 'long' }, async () => {
-    await started(300)
-    await at('h7').ban([A], HOUR_MS, '')
-    expect(await cluster.after(1_000)).toEqual([[A]])
-    expect(cluster.requests.length).toBeLessThanOrEqual(6 * 300)
+  it('of 300 members, only six get a new ban, and none gets it twice', async () => {
+    for (let n = 3; n <= 300; n++) setMember(`h${n}`)
+    await after(1_000)
+    for (const from of ['h7', 'h8']) {
+      await push([[A, 'h2', 1, '', HOUR_MS, HOUR_MS]], from)
+      await after(100)
+      expect(pushes()).toHaveLength(6)
+    }
   })
 
   it('an idle node sends two requests a minute and leaves the datapath alone', async () => {
-    await started(3)
-    await at('h1').ban([A], HOUR_MS, '')
-    await cluster.after(1_000)
-    cluster.requests.length = 0
-    await cluster.after(60_000)
-    expect(cluster.requests.map(({ topic }) => topic)).toEqual(Array.from({ length: 6 }, () => TOPIC_BANS_PULL.name))
-    expect(cluster.node('h2').enforced).toEqual([[A]])
+    await banOnPeer([A], '')
+    await after(60_000)
+    expect(membership.asks.asked.map(({ topic }) => topic)).toEqual([TOPIC_BANS_PULL.name, TOPIC_BANS_PULL.name])
+    expect(enforced).toEqual([[A]])
   })
 
   it('batches rapid changes for the datapath', async () => {
-    await started(2)
-    for (const block of addresses(100)) await Promise.all([at('h1').ban([block], HOUR_MS, ''), cluster.after(5)])
-    expect(await cluster.after(500)).toEqual([addresses(100).toSorted()])
-    for (const { enforced } of cluster.nodes.values()) expect(enforced.length).toBeLessThanOrEqual(5)
+    for (const block of addresses(100)) await Promise.all([bans.ban([block], HOUR_MS, ''), after(5)])
+    expect(await after(500)).toEqual(addresses(100).toSorted())
+    expect(enforced.length).toBeLessThanOrEqual(5)
   })
 
-  it('merges both sides of a partition, and the stale side does not undo an unban', async () => {
-    await started(3)
-    await at('h3').ban([A], HOUR_MS, '')
-    await cluster.after(500)
-    cluster.isolated.add('h3')
-    cluster.setMember('h3', {}, 'dead')
-    await cluster.after(500)
-    await Promise.all([
-      at('h1').unban([A]),
-      at('h2').ban([B], HOUR_MS, ''),
-      at('h3').ban(['192.0.2.0/24'], HOUR_MS, ''),
-    ])
-    expect(await cluster.after(61_000)).toHaveLength(2)
-    const updates = cluster.node('h1').enforced.length
-    cluster.isolated.clear()
-    cluster.setMember('h3', { incarnation: 2 })
-    expect(await cluster.after(1_000)).toEqual([['192.0.2.0/24', B]])
-    expect(cluster.node('h1').enforced.slice(updates).flat()).not.toContain(A)
+  it('retries after a failure that membership did not notice', async () => {
+    membership.asks.prepare('h2', TOPIC_BANS_PUSH.name, () =>
+      pushes().length < 3 ? Promise.reject(new Error('no connection')) : new Uint8Array(),
+    )
+    await bans.ban([A], HOUR_MS, '')
+    await after(5_000)
+    expect(pushes().map(({ question }) => TOPIC_BANS_PUSH.read(question)!.rows[0]![0])).toEqual([A, A, A])
   })
 
-  it('retries after an outage that membership did not notice', async () => {
-    await started(2)
-    cluster.isolated.add('h2')
-    await at('h1').ban([A], HOUR_MS, '')
-    expect(await cluster.after(500)).toEqual([[A], []])
-    cluster.isolated.clear()
-    expect(await cluster.after(1_000)).toEqual([[A]])
-  })
-
-  it('a restarted node enforces its saved bans before any timer runs, and a new node fetches them', async () => {
-    await started(2)
-    await at('h1').ban([A], HOUR_MS, '')
-    await cluster.after(100)
-    await at('h1').ban([B], HOUR_MS, '')
-    await cluster.after(100)
-    await cluster.close()
-    expect(cluster.start('h2').enforced).toEqual([[A, B]])
-    cluster.nodes.delete('h1')
-    cluster.setMember('h3')
-    cluster.start('h3')
-    expect(await cluster.after(1_000)).toEqual([[B, A]])
+  it('a restarted node enforces its saved bans before any timer runs', async () => {
+    for (const block of [A, B]) await Promise.all([banOnPeer([block], ''), after(100)])
+    await bans.close()
+    start()
+    expect(enforced).toEqual([[A, B]])
   })
 
   it('sends nothing to older nodes, routes around them and names them', async () => {
-    await started(2)
     const older = Array.from({ length: 40 }, (_, n) => `old${n}`)
-    for (const name of older) cluster.setMember(name, {}, 'alive', true)
-    expect((await at('h1').ban([A], HOUR_MS, '')).olderNodes).toEqual(older)
-    expect(await cluster.after(500)).toEqual([[A]])
-    await cluster.after(60_000)
-    expect(new Set(cluster.requests.map(({ to }) => to))).toEqual(new Set(['h1', 'h2']))
+    for (const name of older) setMember(name)
+    expect((await bans.ban([A], HOUR_MS, '')).olderNodes).toEqual(older)
+    await after(60_000)
+    expect([new Set(membership.asks.asked.map(({ to }) => to)), pushes().length]).toEqual([new Set(['h2']), 1])
   })
 })
 
 describe('unban', () => {
   it('lifts the bans of all writers, and reports a wider ban', async () => {
-    await started(2)
-    await Promise.all([at('h1').ban([A], HOUR_MS, ''), at('h2').ban([A, WIDE], HOUR_MS, '')])
-    await cluster.after(500)
+    await Promise.all([bans.ban([A], HOUR_MS, ''), banOnPeer([A, WIDE], '')])
+    await after(500)
     expect(await post('/v1/unban', { blocks: ['203.0.113.7', '192.0.2.1'] })).toMatchObject({
       lifted: [{ writer: 'h1' }, { writer: 'h2' }],
       unmatched: ['192.0.2.1/32'],
       stillBanned: [{ block: A, by: { block: WIDE, writer: 'h2' } }],
     })
-    expect(await cluster.after(500)).toEqual([[WIDE]])
+    expect(await after(500)).toEqual([WIDE])
     await post('/v1/unban', { blocks: 'all' })
-    expect(await cluster.after(500)).toEqual([[]])
+    expect(await after(500)).toEqual([])
   })
 
   it("with a reason lifts only this node's bans that have the reason", async () => {
-    await started(2)
-    await at('h1').ban([A], HOUR_MS, 'jail')
-    await at('h1').ban([B], HOUR_MS, 'manual')
-    await at('h2').ban([A], HOUR_MS, 'jail')
-    await cluster.after(500)
-    const { lifted, stillBanned } = await at('h1').unban([A, B], 'jail')
+    await bans.ban([A], HOUR_MS, 'jail')
+    await bans.ban([B], HOUR_MS, 'manual')
+    await banOnPeer([A], 'jail')
+    await after(500)
+    const { lifted, stillBanned } = await bans.unban([A, B], 'jail')
     expect(lifted).toMatchObject([{ block: A, writer: 'h1' }])
     expect(stillBanned.map(({ by }) => by.writer)).toEqual(['h2', 'h1'])
   })
@@ -168,21 +171,19 @@ describe('IPv6 subnets', () => {
     [ONE, TWO],
     [TWO, ONE],
   ])('a /64 stays banned after the unban of %s, until the unban of %s', async (first, last) => {
-    await started(2)
     await ban(ONE)
     await ban(TWO, 2 * HOUR_MS)
     expect(await unban(first)).toMatchObject({ stillBanned: [{ block: first, by: { block: SUBNET } }] })
-    expect(await cluster.after(500)).toEqual([[SUBNET, last]])
+    expect(await after(500)).toEqual([SUBNET, last])
     await unban(last)
-    expect(await cluster.after(500)).toEqual([[]])
+    expect(await after(500)).toEqual([])
   })
 
   it("an unban leaves the operator's ban of the /64", async () => {
-    await started(1)
-    await at('h1').ban([SUBNET], 2 * HOUR_MS, 'manual')
+    await bans.ban([SUBNET], 2 * HOUR_MS, 'manual')
     await ban(ONE)
     await unban(ONE)
-    expect(await cluster.after(500)).toEqual([[SUBNET]])
+    expect(await after(500)).toEqual([SUBNET])
   })
 
   it.each([
@@ -191,10 +192,9 @@ describe('IPv6 subnets', () => {
     ['an IPv4 address', A],
     ['a block', '2001:db8:5::/80'],
   ])('%s is banned alone', async (_name, block) => {
-    await started(2)
-    cluster.setMember('h2', { gossipIpv6: '2001:db8:7::2' })
+    setMember('h2', { gossipIpv6: '2001:db8:7::2' })
     await ban(block)
-    expect(await cluster.after(500)).toEqual([[block]])
+    expect(await after(500)).toEqual([block])
   })
 })
 
@@ -217,28 +217,25 @@ describe('limits', () => {
     [{ blocks: [A], reason: 'a\nb' }, 'E_USAGE', 'reason'],
     [{ blocks: [A], reason: 'ä'.repeat(65) }, 'E_USAGE', 'reason'],
   ])('refuses request %# and bans nothing', async (body, code, text) => {
-    await started(2)
-    cluster.setMember('h2', { gossipAddress: '198.51.100.2', sourceAddresses: ['2001:db8:2::5'] }, 'dead')
+    setMember('h2', { gossipAddress: '198.51.100.2', sourceAddresses: ['2001:db8:2::5'] }, 'dead')
     await expect(post('/v1/ban', body)).rejects.toMatchObject({ code, message: expect.stringContaining(text) })
-    expect(at('h1').list().bans).toEqual([])
+    expect(bans.list().bans).toEqual([])
   })
 
   it('suspends a ban while it covers a member', async () => {
-    await started(2)
     await push([['10.1.0.0/24', 'h2', 1, '', HOUR_MS, HOUR_MS]])
-    await at('h1').ban([A, B], HOUR_MS, '')
-    expect(await cluster.after(500)).toEqual([[B, A]])
-    expect(cluster.node('h1').enforced.flat()).not.toContain('10.1.0.0/24')
-    cluster.setMember('h2', { gossipIpv6: '2001:db8:bad::1' })
-    expect(await cluster.after(500)).toEqual([[A]])
-    expect(at('h1').list(B).bans).toMatchObject([{ coversMember: 'h2' }])
-    expect(cluster.node('h1').warnings.texts).toEqual([expect.stringContaining(`${B} (h2)`)])
-    cluster.setMember('h2')
-    expect(await cluster.after(500)).toEqual([[B, A]])
+    await bans.ban([A, B], HOUR_MS, '')
+    expect(await after(500)).toEqual([B, A])
+    expect(enforced.flat()).not.toContain('10.1.0.0/24')
+    setMember('h2', { gossipIpv6: '2001:db8:bad::1' })
+    expect(await after(500)).toEqual([A])
+    expect(bans.list(B).bans).toMatchObject([{ coversMember: 'h2' }])
+    expect(warnings.texts).toEqual([expect.stringContaining(`${B} (h2)`)])
+    setMember('h2')
+    expect(await after(500)).toEqual([B, A])
   })
 
   it('skips invalid rows from a peer, and rejects an unknown sender', async () => {
-    await started(2)
     const valid: Row = [A, 'h2', 1, '', HOUR_MS, HOUR_MS]
     const invalid: unknown[][] = [
       ['0.0.0.0/0', '203.0.113.8', '203.0.113.7/24', '2001:DB8::/32', '::ffff:a00:1/128', 7],
@@ -250,21 +247,19 @@ describe('limits', () => {
     ]
     await push([null, ...invalid.flatMap((values, at) => values.map((one) => (valid as unknown[]).with(at, one)))])
     await expect(push([valid], 'h9')).rejects.toThrow('unknown member')
-    expect(at('h1').list().bans).toEqual([])
+    expect(bans.list().bans).toEqual([])
     await push([valid])
-    expect(at('h1').list().bans).toHaveLength(1)
+    expect(bans.list().bans).toHaveLength(1)
   })
 
   it('says so if a forged version blocks a ban, and can still lift the forged ban', async () => {
-    await started(2)
     await push([[A, 'h1', VERSION_MAX, '', 5_000, 5_000]])
-    await expect(at('h1').ban([A], HOUR_MS, '')).rejects.toThrow('forged')
-    await at('h1').unban('all')
-    expect(await cluster.after(500)).toEqual([[]])
+    await expect(bans.ban([A], HOUR_MS, '')).rejects.toThrow('forged')
+    await bans.unban('all')
+    expect(await after(500)).toEqual([])
   })
 
   it('fits the longest rows into a message', async () => {
-    await started(1)
     const block = `${'abcd:'.repeat(7)}abcd/128`
     const row: Row = [block, 'n'.repeat(63), VERSION_MAX, 'r'.repeat(128), BAN_MS_MAX, BAN_MS_MAX]
     const rows = Array.from({ length: PAGE_ROWS }, () => row)
@@ -274,24 +269,10 @@ describe('limits', () => {
   })
 
   it('limits the rate of entries from one member', { tags: 'long' }, async () => {
-    await started(2)
     const rows = Array.from({ length: PAGE_ROWS }, () => [A, 'h2', 1, '', HOUR_MS, HOUR_MS])
     const flood = async () => {
       for (let page = 0; page < 200; page++) await push(rows)
     }
     await expect(flood()).rejects.toThrow('too many bans')
-  })
-
-  it('refuses bans beyond the limit, and converges after two partitions filled it', { tags: 'long' }, async () => {
-    await started(2)
-    cluster.isolated.add('h2')
-    await at('h1').ban(addresses(BANS_MAX), HOUR_MS, '')
-    await expect(at('h1').ban([A], HOUR_MS, '')).rejects.toMatchObject({ code: 'E_BANS_FULL' })
-    await at('h1').ban(addresses(1), 2 * HOUR_MS, 'an extension needs no space')
-    await at('h2').ban(addresses(BANS_MAX / 2, 101), HOUR_MS, '')
-    cluster.isolated.clear()
-    cluster.setMember('h3')
-    cluster.start('h3')
-    expect((await cluster.after(10_000)).map((list) => list.length)).toEqual([BANS_MAX])
   })
 })

@@ -1,4 +1,4 @@
-/** Which nodes verify an address, and how their results count. test/sim/dns-failover.test.ts has the effects. */
+/** Which nodes verify an address, and how their results count. test/world/dns.test.ts has the effects. */
 import { expect, it } from 'vitest'
 import type { Member, MemberRecord } from '../../../../../gossip/types.ts'
 import { Witness } from '../../../../../node/features/ownership/dns/witness.ts'

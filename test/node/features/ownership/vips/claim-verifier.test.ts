@@ -1,5 +1,5 @@
 /**
- * Claims that fail ARP verification because the node lies or its ARP replies are lost. Correct nodes keep their VIPs.
+ * Claims that fail ARP verification because the node lies or its ARP replies are lost.
  */
 import { describe, expect, it } from 'vitest'
 import { VERSION_MAX } from '../../../../../gossip/checks.ts'
@@ -111,19 +111,6 @@ describe('a claim without ARP replies', () => {
 })
 
 describe('a node whose ARP replies are lost', () => {
-  it('loses its VIP to a reachable peer, and regains it when its replies arrive again', async () => {
-    const net = await settled(8)
-    net.arpDropped.add(0)
-    // Every ten seconds others ask for the address.
-    expect(outage(net, P0, 20_000).longestMs).toBeLessThan(10_000 + OUTAGE_MS_MAX)
-    const [heir] = net.answering(P0)
-    expect(heir).toBeGreaterThan(0)
-    expect(outage(net, P0, 10_000).seen).toEqual(new Set([String(heir)]))
-    net.arpDropped.clear()
-    expect(net.run(60_000, () => net.vipOwners(P0).join() === '0')).toBe(true)
-    expect(outage(net, P0, 120_000).seen).toEqual(new Set(['0']))
-  })
-
   // The candidates verify the claim on independent schedules. If the second could get its turn first, both could claim at once.
   it.each([
     ['stays alive', Infinity],
@@ -148,61 +135,5 @@ describe('a node whose ARP replies are lost', () => {
       wasNoticedByOthersFirst ||= net.answering(P0)[0] !== first
     }
     expect([claimants.size, wasNoticedByOthersFirst]).toEqual([1, true])
-  })
-})
-
-describe("two nodes that ignore each other's claims", () => {
-  it('agree on one owner as soon as their ARP replies arrive again', async () => {
-    const net = await settled(8)
-    for (const { index } of net.hosts) net.arpDropped.add(index)
-    expect(net.run(30_000, () => told(net, 0).some(({ address }) => address === P0))).toBe(true)
-    net.run(2_000)
-    expect(net.vipOwners(P0).length).toBeGreaterThan(1)
-    net.arpDropped.clear()
-    net.run(4_000)
-    const owners = new Set<number>()
-    net.run(60_000, () => {
-      owners.add(net.vipOwners(P0).length)
-      return false
-    })
-    expect(Math.max(...owners)).toBe(1)
-  })
-})
-
-describe('a correct owner keeps its VIP', () => {
-  const none = (net: FailoverNetwork) => net.hosts.flatMap(({ index }) => told(net, index))
-
-  it('during any number of short stalls', { tags: 'long' }, async () => {
-    const net = await settled(10)
-    for (let i = 0; i < 30; i++) {
-      net.pause(i % 5, 400 + i * 30)
-      net.run(2_500)
-    }
-    expect(none(net)).toEqual([])
-  })
-
-  it('with 20 % ARP loss', { tags: 'long' }, async () => {
-    const net = await settled(11)
-    net.arpLoss = 0.2
-    expect(outage(net, P0, 600_000).seen).toEqual(new Set(['0']))
-    expect(none(net)).toEqual([])
-  })
-
-  it('while it is partitioned from one peer', { tags: 'long' }, async () => {
-    for (const other of [1, 2, 3, 4]) {
-      const net = await settled(12)
-      net.part(0, other)
-      expect(outage(net, P0, 60_000).seen, `${other}`).toEqual(new Set(['0']))
-      expect(none(net)).toEqual([])
-    }
-  })
-
-  it('when hooks move VIPs and ARP gets no replies', async () => {
-    const net = await settled(13)
-    net.isHooked = true
-    for (const { index } of net.hosts) net.arpDropped.add(index)
-    net.run(60_000)
-    expect(net.vipOwners(P0)).toEqual([0])
-    expect(none(net)).toEqual([])
   })
 })

@@ -1,11 +1,11 @@
 /**
  * Simulates VIP failover with real membership cores (test/gossip/members/virtual-cluster.ts), one L2 segment that
  * carries ARP, and virtual time. A few lines here replace the I/O shell (node/features/ownership/vips/failover-runner.ts).
+ * Use it only for what lab/world lacks: forged member records, IPv6, slow flow syncs and segments without a router.
  *
  * A host's link, daemon and kernel can fail independently. The kernel answers ARP for the node IP while the link is up;
  * the daemon answers for the VIPs that it announces.
  */
-import type { Delta } from '../../../../../gossip/members/messages.ts'
 import type { Claim, Member, OwnRecord } from '../../../../../gossip/types.ts'
 import { RestartLeases } from '../../../../../node/state/restart-leases.ts'
 import { publishedView, withWithheld } from '../../../../../node/state/claims.ts'
@@ -20,7 +20,7 @@ import type {
   FailoverAction,
 } from '../../../../../node/features/ownership/vips/failover-actions.ts'
 import { advertise } from '../../../../../node/state/services/advertised.ts'
-import type { Health, Service } from '../../../../../node/state/services/service.ts'
+import type { Service } from '../../../../../node/state/services/service.ts'
 import { PullTracker } from '../../../../../node/features/flows/sync/pull-tracker.ts'
 
 export const SEGMENT = '10.1.0.0/16'
@@ -31,7 +31,6 @@ const ARP_MS = 0.5
 const PULL_MS = 150
 const HOOK_MS = 50
 const ASK_MS = 2
-const NO_SERVICES: readonly Service[] = []
 
 /** Address that a host is the home of. */
 export const addressOf = (index: number): string => `10.1.9.${index + 1}`
@@ -59,7 +58,6 @@ export interface FailoverHost {
   announced: Set<string>
   /** Time at which the control plane last renewed the engine's lease. */
   lookedMs: number
-  draining: boolean
   homes: string[]
   /** Claims in the host's record that it did not come by rightly. */
   lies: readonly Claim[]
@@ -82,10 +80,6 @@ export class FailoverNetwork {
   readonly hosts: FailoverHost[] = []
   /** Address → MAC of a machine that is no member and has it. */
   readonly conflictingHosts = new Map<string, string>()
-  /** Whether the segment's router is there. */
-  router = true
-  /** Hosts whose hooks fail. */
-  readonly brokenHooks = new Set<number>()
   /** Clients on the segment, which the hosts know, where there has never been a router; undefined: there is or was one. */
   clients: string[] | undefined
   /** Addresses that each host accepts, from when it next says something new. */
@@ -94,41 +88,29 @@ export class FailoverNetwork {
   readonly #random = seededRandom(1)
   /** Hosts whose answers for published addresses are lost, as with a switch that inspects ARP. */
   readonly arpDropped = new Set<number>()
-  /** Hosts whose kernels answer no ARP. */
-  readonly hidden = new Set<number>()
   /** Share of ARP frames that are lost. */
   arpLoss = 0
-  /** Whether hooks move addresses. */
-  isHooked = false
-  /** Whether the hosts opt in to failover by majority, from their next record change on. */
-  isByMajority = false
   /** If set, the network answers ARP for each VIP with the MAC of the host that ran the announce hook last. */
   assigned: Map<string, number> | undefined
-  /** Hosts that can send but receive nothing. */
-  readonly deaf = new Set<number>()
   /** Additional time that pulls from a host take, ms. */
   readonly slowPulls = new Map<number, number>()
-  /** Hosts that set `nopreempt`, from their next record change on. */
-  readonly nopreempt = new Set<number>()
   /** Hosts whose datapaths cannot enforce services. */
   readonly withoutBpf = new Set<number>()
-  readonly #enforced = new Map<number, { services: readonly Service[]; health: Health }>()
-  readonly isFast: boolean
+  #enforced: readonly Service[] = []
   #incarnation = 1
   /** Results that a host has worked out; while nothing changes they are the same objects, as in the daemon. */
   readonly #addresses = new WeakMap<FailoverHost, { of: string } & Pick<FailoverInput, 'published' | 'links'>>()
 
-  private constructor(cluster: VirtualCluster, size: number, homeOf: typeof addressOf, isFast: boolean) {
+  private constructor(cluster: VirtualCluster, size: number, homeOf: typeof addressOf) {
     this.cluster = cluster
-    this.isFast = isFast
     for (let index = 0; index < size; index++) this.#boot(index, [homeOf(index)], false)
   }
 
   /** Makes a network of `size` hosts that have known each other for long; each is the home of one address. */
-  static async create(seed: number, size: number, homeOf = addressOf, isFast = true): Promise<FailoverNetwork> {
+  static async create(seed: number, size: number, homeOf = addressOf): Promise<FailoverNetwork> {
     const cluster = await VirtualCluster.create(seed, size)
     cluster.startAcquainted()
-    return new FailoverNetwork(cluster, size, homeOf, isFast)
+    return new FailoverNetwork(cluster, size, homeOf)
   }
 
   get nowMs(): number {
@@ -144,14 +126,9 @@ export class FailoverNetwork {
     return this.hosts.filter((host) => this.#answers(host) && host.announced.has(address)).map(({ index }) => index)
   }
 
-  /** Hosts that send gratuitous ARP for an address. */
-  sendingGarp(address: string): number[] {
-    return this.vipOwners(address).filter((index) => !this.host(index).failover.isPassive)
-  }
-
   /** Hosts whose engines answer ARP for an address, and can be heard. */
   answering(address: string): number[] {
-    return this.vipOwners(address).filter((index) => !this.arpDropped.has(index) && !this.deaf.has(index))
+    return this.vipOwners(address).filter((index) => !this.arpDropped.has(index))
   }
 
   /** Runs the network; a host looks within a millisecond at every change in its view, as at events. */
@@ -171,12 +148,11 @@ export class FailoverNetwork {
     this.host(index).life++
   }
 
-  /** Restarts a daemon; it knows only the `saved` member records, and the VIPs that the previous daemon `owned`. */
-  restart(index: number, homes = this.host(index).homes, saved: readonly Delta[] = [], owned: string[] = []): void {
+  /** Restarts a daemon without any saved state. */
+  restart(index: number, homes = this.host(index).homes): void {
     this.host(index).life++
-    const { core } = this.cluster.start(index, ++this.#incarnation + (saved.length > 0 ? 1_000 : 0))
-    for (const page of saved) core.restore(this.nowMs, page, 60_000)
-    this.#boot(index, homes, true, owned)
+    this.cluster.start(index, ++this.#incarnation)
+    this.#boot(index, homes, true)
     for (const other of this.hosts) {
       if (other.index !== index) this.cluster.at(this.nowMs + 50, () => this.cluster.connect(index, other.index))
     }
@@ -204,16 +180,8 @@ export class FailoverNetwork {
     }
   }
 
-  /** Drops everything that is sent to a host, until `heal`. */
-  deafen(index: number): void {
-    this.deaf.add(index)
-    for (const other of this.hosts) if (other.index !== index) this.cluster.cut(other.index, index)
-  }
-
   /** Makes hooks move the VIPs, on a network that answers ARP for dead hosts. */
-  useHooks(isByMajority: boolean): void {
-    this.isHooked = true
-    this.isByMajority = isByMajority
+  useHooks(): void {
     this.assigned = new Map(this.hosts.flatMap(({ index, homes }) => homes.map((address) => [address, index])))
     for (const host of this.hosts) this.#say(host)
   }
@@ -229,25 +197,12 @@ export class FailoverNetwork {
     this.#cutGossip(a, b)
   }
 
-  heal(): void {
-    this.#wireCut.clear()
-    this.deaf.clear()
-    for (const host of this.hosts) host.link = true
-    this.cluster.heal()
-  }
-
   pause(index: number, ms: number): void {
     this.cluster.pause(index, ms)
   }
 
   isPaused(index: number): boolean {
     return this.cluster.host(index).pausedUntilMs > this.nowMs
-  }
-
-  drain(index: number, draining: boolean): void {
-    const host = this.host(index)
-    host.draining = draining
-    this.#say(host)
   }
 
   /** Changes the addresses that a host's configuration publishes. */
@@ -257,10 +212,10 @@ export class FailoverNetwork {
     this.#say(host)
   }
 
-  /** Configures services that need enforcement on a host. */
-  enforce(index: number, services: readonly Service[], health: Health = 'healthy'): void {
-    this.#enforced.set(index, { services, health })
-    this.#say(this.host(index))
+  /** Configures services that need enforcement on all hosts. */
+  enforce(services: readonly Service[]): void {
+    this.#enforced = services
+    for (const host of this.hosts) this.#say(host)
   }
 
   /** Makes a host's record claim further addresses, for which it does not answer. */
@@ -273,7 +228,6 @@ export class FailoverNetwork {
 
   /** Whether ARP passes between two hosts. */
   isWired(a: number, b: number): boolean {
-    if (this.deaf.has(a) || this.deaf.has(b)) return false
     return this.host(a).link && this.host(b).link && !this.#wireCut.has(pair(a, b))
   }
 
@@ -283,9 +237,9 @@ export class FailoverNetwork {
 
   // -- the shell ------------------------------------------------------------------------------------------------
 
-  #boot(index: number, homes: string[], expectsPeers: boolean, owned: string[] = []): void {
+  #boot(index: number, homes: string[], expectsPeers: boolean): void {
     const life = this.hosts[index]?.life ?? 0
-    const leases = new RestartLeases(undefined, owned)
+    const leases = new RestartLeases(undefined, [])
     const host: FailoverHost = {
       index,
       leases,
@@ -295,14 +249,13 @@ export class FailoverNetwork {
         leases,
         silentMs: 1_000,
         expectsPeers,
-        fastFailover: this.isFast ? this.cluster.config : undefined,
+        fastFailover: this.cluster.config,
         nowMs: this.nowMs,
       }),
       events: this.hosts[index]?.events ?? [],
       link: this.hosts[index]?.link ?? true,
       announced: new Set(),
       lookedMs: this.nowMs,
-      draining: false,
       homes,
       lies: [],
       guise: {},
@@ -319,24 +272,17 @@ export class FailoverNetwork {
   }
 
   #say(host: FailoverHost): void {
-    const { index, failover, draining, homes, lies, guise } = host
-    const enforced = this.#enforced.get(index)
+    const { index, failover, homes, lies, guise } = host
+    const enforced = this.#enforced
     this.cluster.setRecord(index, {
       homes: homes.filter((address) => !failover.withheld.has(address)),
       announces: [...failover.claims.filter(({ address }) => !lies.some((lie) => lie.address === address)), ...lies],
       accepts: [...this.accepted],
-      draining,
+      draining: false,
       attachments: [{ segment: SEGMENT, address: `10.1.0.${index + 1}`, mac: macOf(index), mtu: 1_500 }],
-      configured: {
-        ...(this.isByMajority && { 'hooks.failover': 'majority' }),
-        ...(this.nopreempt.has(index) && { nopreempt: 'true' }),
-      },
-      ...(enforced &&
-        advertise(
-          enforced.services,
-          { name: '' },
-          { health: new Map(enforced.services.map(({ name }) => [name, enforced.health])) },
-        )),
+      configured: this.assigned === undefined ? {} : { 'hooks.failover': 'majority' },
+      ...(enforced.length > 0 &&
+        advertise(enforced, { name: '' }, { health: new Map(enforced.map(({ name }) => [name, 'healthy'])) })),
       ...guise,
     })
   }
@@ -380,12 +326,12 @@ export class FailoverNetwork {
     return {
       members,
       ...this.#addressesOf(host, members),
-      enforced: this.#enforced.get(host.index)?.services ?? NO_SERVICES,
+      enforced: this.#enforced,
       canEnforce: !this.withoutBpf.has(host.index),
-      serving: !host.draining,
-      drained: host.draining,
+      serving: true,
+      drained: false,
       unsure: core.isStale(this.nowMs),
-      isHooked: this.isHooked,
+      isHooked: this.assigned !== undefined,
       lastExchangeAgeMs: core.lastExchangeAgeMs(this.nowMs),
       isPulled: (address) => host.tracker.isPulled(address, this.nowMs),
       isPulledFromAll: (address) => host.tracker.isPulled(address, this.nowMs) && !host.tracker.isAwaited(address),
@@ -431,7 +377,7 @@ export class FailoverNetwork {
       }
       case 'question': {
         const index = this.#hostAt(action.target)
-        const isThere = index >= 0 && this.isWired(host.index, index) && !this.hidden.has(index)
+        const isThere = index >= 0 && this.isWired(host.index, index)
         const found = index < 0 ? this.#whoHas(host, action.target) : isThere ? macOf(index) : undefined
         const mac = this.#isHeard() ? found : undefined
         const outcome = !host.link ? 'failed' : mac === undefined ? 'silent' : { mac }
@@ -443,10 +389,8 @@ export class FailoverNetwork {
       case 'ask': {
         const index = this.#hostAt(action.target)
         const isThere =
-          index < 0
-            ? (this.router || this.clients !== undefined) && host.link && !this.#wireCut.has(routerOf(host.index))
-            : this.isWired(host.index, index)
-        if (isThere && this.#isHeard() && !this.deaf.has(host.index))
+          index < 0 ? host.link && !this.#wireCut.has(routerOf(host.index)) : this.isWired(host.index, index)
+        if (isThere && this.#isHeard())
           this.#later(host, ARP_MS, () => failover.neighbourAnswered(action.segment, action.target, this.nowMs))
         return
       }
@@ -477,8 +421,8 @@ export class FailoverNetwork {
       case 'hook':
         if (action.hook === 'release') return
         this.#later(host, HOOK_MS, () => {
-          if (!this.brokenHooks.has(host.index)) this.assigned?.set(action.address, host.index)
-          failover.hookDone(action.address, action.epoch, !this.brokenHooks.has(host.index), this.nowMs)
+          this.assigned?.set(action.address, host.index)
+          failover.hookDone(action.address, action.epoch, true, this.nowMs)
         })
     }
   }
