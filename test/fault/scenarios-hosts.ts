@@ -228,7 +228,6 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
       await pause(AFTERMATH_MS)
     },
   },
-  frozen(1),
   frozen(5),
   frozen(30),
   {

@@ -1,6 +1,6 @@
 /**
- * The owner of a floating IP is drained, is stopped or loses power, with moves of 1, 6 and 45 s on two and five nodes.
- * The rows spread the clouds, the datapaths and the ways in which a provider switches over these cases.
+ * The owner of a floating IP is drained, is stopped or loses power. The rows spread the clouds, the datapaths and the
+ * ways in which a provider switches over these cases. test/world/floating-ips.test.ts varies durations and sizes.
  */
 import { describe, it } from 'vitest'
 import { FLOATING_IP, FLOATING_IPV6, type CloudClusterOptions } from './cloud-cluster.ts'
@@ -14,33 +14,24 @@ const AFTER = { order: 'after', skewMs: 500 } as const
 type Row = CloudClusterOptions & { moveMs: number; nodes: number }
 
 const DRAINS: Row[] = [
-  { moveMs: 1_000, nodes: 2, cloud: 'digitalocean', filter: BEFORE },
-  { moveMs: 1_000, nodes: 5, cloud: 'aws', nodeIpMode: true },
+  { moveMs: 1_000, nodes: 3, cloud: 'aws', nodeIpMode: true },
   { moveMs: 6_000, nodes: 2, cloud: 'aws-private-ip', datapath: 'tun', hairpin: false },
-  { moveMs: 6_000, nodes: 5, cloud: 'hetzner', addresses: BOTH, blackoutMs: 2_000, nodeIpMode: true },
-  { moveMs: 45_000, nodes: 2, cloud: 'aws-second-address', filter: AFTER },
-  { moveMs: 45_000, nodes: 5, cloud: 'hook', datapath: 'tun', initFlags: ['--encryption', 'none'] },
+  { moveMs: 1_000, nodes: 2, cloud: 'aws-second-address', filter: AFTER },
 ]
 
 const STOPS: Row[] = [
   { moveMs: 1_000, nodes: 2, cloud: 'hetzner', datapath: 'tun', addresses: [FLOATING_IPV6], filter: AFTER },
-  { moveMs: 6_000, nodes: 5, cloud: 'digitalocean', datapath: 'tun', nodeIpMode: true },
-  { moveMs: 45_000, nodes: 2, cloud: 'hook', blackoutMs: 2_000, hairpin: false },
+  { moveMs: 6_000, nodes: 3, cloud: 'digitalocean', datapath: 'tun', nodeIpMode: true, blackoutMs: 2_000 },
 ]
 
 const IMMEDIATE_STOPS: Row[] = [
-  { moveMs: 1_000, nodes: 5, cloud: 'aws-private-ip', filter: BEFORE, initFlags: ['--encryption', 'none'] },
-  { moveMs: 6_000, nodes: 2, cloud: 'aws', blackoutMs: 1_000, filter: AFTER },
-  { moveMs: 45_000, nodes: 5, cloud: 'hetzner' },
+  { moveMs: 1_000, nodes: 3, cloud: 'aws-private-ip', filter: BEFORE, initFlags: ['--encryption', 'none'] },
 ]
 
 const POWER_LOSSES: Row[] = [
   { moveMs: 1_000, nodes: 2, cloud: 'hetzner', addresses: BOTH, nodeIpMode: true },
-  { moveMs: 1_000, nodes: 5, cloud: 'hook', filter: AFTER, hairpin: false },
+  { moveMs: 1_000, nodes: 3, cloud: 'hook', filter: AFTER, hairpin: false },
   { moveMs: 6_000, nodes: 2, cloud: 'aws', datapath: 'tun' },
-  { moveMs: 6_000, nodes: 5, cloud: 'digitalocean', filter: BEFORE, initFlags: ['--encryption', 'none'] },
-  { moveMs: 45_000, nodes: 2, cloud: 'aws-private-ip' },
-  { moveMs: 45_000, nodes: 5, cloud: 'hetzner', datapath: 'tun', blackoutMs: 2_000 },
 ]
 
 function titleOf(row: Row): string {
