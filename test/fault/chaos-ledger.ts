@@ -1,4 +1,5 @@
-/** Judges each connection and UDP session of the chaos test once, and describes those that violate the invariant. */
+/** Records and counts the connections, UDP sessions and outages of the chaos test. chaos-history.ts judges them. */
+import { type Connection, History } from '../../lab/invariants/history.ts'
 import type { SteadyEnded, SteadyOpened, SteadySecond } from '../../lab/load/steady.ts'
 import { clientFlows, type Ledger } from './accounts.ts'
 import { isExcused, isUnreported, type Outage } from '../../lab/invariants/outages.ts'
@@ -6,6 +7,14 @@ import { wrongResets, type Reset } from './wire/verdicts.ts'
 
 /** Number of connections that one violation lists. */
 const LISTED_MAX = 12
+export const SERVICE = 'web'
+
+const ENDS: Partial<Record<SteadyEnded['how'], NonNullable<Connection['end']>['how']>> = {
+  closed: 'closed',
+  moved: 'moved',
+  rst: 'reset',
+  fin: 'reset',
+}
 
 export interface ChaosTotals {
   /** TCP connections and UDP sessions that were opened. */
@@ -17,6 +26,10 @@ export interface ChaosTotals {
   lostWithHost: number
   /** UDP sessions that moved while their backend node had no daemon. */
   lostWithDaemon: number
+  /** Waiting clients that got no RST in time, because their entry node was down with their backend node. */
+  unresetWithEntryNode: number
+  /** Limits of invariants 2 to 6 that were missed while the machine was overloaded. */
+  lateWhileStarved: number
   unopened: number
   /** UDP sessions that survived although other backends answered for a while, those responses, and the longest series. */
   strayedSessions: number
@@ -26,7 +39,7 @@ export interface ChaosTotals {
 }
 
 export class ChaosLedger {
-  readonly outages: Outage[] = []
+  readonly history = new History(Date.now)
   /** Time at which each host's latest daemon started serving. */
   readonly daemonStartsMs = new Map<string, number>()
   /** Start time of each step. */
@@ -38,6 +51,8 @@ export class ChaosLedger {
     lostUdpSessions: 0,
     lostWithHost: 0,
     lostWithDaemon: 0,
+    unresetWithEntryNode: 0,
+    lateWhileStarved: 0,
     unopened: 0,
     strayDatagrams: 0,
     strayedSessions: 0,
@@ -47,7 +62,8 @@ export class ChaosLedger {
   readonly #client: Ledger
   readonly #entryOf: (address: string) => string | undefined
   readonly #reportedHung = new Set<number>()
-  #judged = 0
+  readonly #ids = new WeakMap<Connection, number>()
+  #recorded = 0
 
   /** @param entryOf the only node through which an address is reachable, if there is one */
   constructor(client: Ledger, entryOf: (address: string) => string | undefined) {
@@ -57,11 +73,18 @@ export class ChaosLedger {
 
   /** Records the start of an outage. @returns a function that records its end */
   outage(host: string, what: Outage['what']): () => void {
-    const outage: Outage = { host, what, fromMs: Date.now(), toMs: undefined }
-    this.outages.push(outage)
+    const end = this.history.outage(host, what)
+    this.changed()
     return () => {
-      outage.toMs ??= Date.now()
+      end()
+      this.changed()
     }
+  }
+
+  /** Records a change within a step. The limits of the invariants count from the last change. */
+  changed(): void {
+    const { changes } = this.history
+    changes.push({ atMs: Date.now(), active: changes.at(-1)?.active ?? [] })
   }
 
   /** Open TCP connections that enter at this node IP and are served by another node. */
@@ -96,22 +119,20 @@ export class ChaosLedger {
   }
 
   /**
-   * Judges the connections that have ended since the last call. RSTs are judged only now, because a RST after a graceful
-   * close is harmless and a starved client may report the close late.
+   * Adds the connections that have ended since the last call to the history. RSTs are judged only now, because a RST
+   * after a graceful close is harmless and a starved client may report the close late.
+   * @returns the problems that a history cannot show: corrupted data, and wrong RSTs that the client ignored
    */
-  judgeEnded(resets: readonly Reset[]): string[] {
-    const ends = [...this.#client.ended.values()].slice(this.#judged)
-    this.#judged += ends.length
-    const lost = ends.filter((end) => this.#count(end) === 'lost' && !this.#reportedHung.has(end.id))
-    const problems: string[] = []
-    for (const [what, isUdp] of [
-      ['TCP connections', false],
-      ['UDP sessions', true],
-    ] as const) {
-      const some = lost.filter(({ kind }) => (kind === 'udp') === isUdp)
-      if (some.length === 0) continue
-      problems.push(`${some.length} ${what} lost:${listed(some.map((end) => this.#describeEnd(end, resets)))}`)
+  recordEnded(resets: readonly Reset[]): string[] {
+    const ends = [...this.#client.ended.values()].slice(this.#recorded)
+    this.#recorded += ends.length
+    for (const end of ends) {
+      this.#count(end)
+      this.#record(end, resets)
     }
+    const corrupted = ends.filter(({ how }) => how === 'corrupted').map((end) => this.#describeEnd(end, resets))
+    const problems =
+      corrupted.length === 0 ? [] : [`${corrupted.length} connections were corrupted:${listed(corrupted)}`]
     const survivors = ends
       .filter(({ how }) => how === 'closed')
       .flatMap((end) => {
@@ -124,7 +145,20 @@ export class ChaosLedger {
     return problems
   }
 
-  #count(end: SteadyEnded): 'lost' | undefined {
+  /** Counts a lost connection that no outage excuses. @returns whether it must be reported */
+  countLoss(connection: Connection): boolean {
+    const { totals } = this
+    const { end, backend, protocol } = connection
+    if (end!.how === 'moved' && isUnreported(end!.atMs, this.daemonStartsMs.get(backend) ?? 0)) {
+      totals.lostWithDaemon += 1
+      return false
+    }
+    totals.lost += 1
+    if (protocol === 'udp') totals.lostUdpSessions += 1
+    return !this.#reportedHung.has(this.#ids.get(connection)!)
+  }
+
+  #count(end: SteadyEnded): void {
     const { totals } = this
     const flow = this.#client.opened.get(end.id)
     totals.verifiedBytes += end.verifiedBytes
@@ -137,28 +171,40 @@ export class ChaosLedger {
     else totals.connections += 1
     if (flow?.kind === 'udp') totals.udpSessions += 1
     // Nothing excuses corrupted data.
-    if (end.how !== 'corrupted') {
-      if (flow === undefined || end.how === 'closed') return undefined
-      const daemonStartMs = this.daemonStartsMs.get(flow.host) ?? 0
-      const receivedMs = end.receivedMs ?? flow.atMs
-      // A rebooted host answers a UDP session by chance until it has synced flows. That does not show that the session survived.
-      const isChance = end.how === 'moved' && isUnreported(receivedMs, daemonStartMs)
-      if (this.#isExcused(flow, isChance ? flow.atMs : receivedMs, end.atMs)) {
-        totals.lostWithHost += 1
-        return undefined
-      }
-      if (end.how === 'moved' && isUnreported(end.atMs, daemonStartMs)) {
-        totals.lostWithDaemon += 1
-        return undefined
-      }
-    }
+    if (end.how !== 'corrupted') return
     totals.lost += 1
     if (end.kind === 'udp') totals.lostUdpSessions += 1
-    return 'lost'
+  }
+
+  #record(end: SteadyEnded, resets: readonly Reset[]): void {
+    const flow = this.#client.opened.get(end.id)
+    if (flow === undefined || end.how === 'corrupted') return
+    const { kind, address, host, startedMs } = flow
+    const lastMs = end.receivedMs ?? flow.atMs
+    // A rebooted host answers a UDP session by chance until it has synced flows. That does not show that the session survived.
+    const isChance = end.how === 'moved' && isUnreported(lastMs, this.daemonStartsMs.get(host) ?? 0)
+    const connection: Connection = {
+      label: this.#describeEnd(end, resets),
+      protocol: kind === 'udp' ? 'udp' : 'tcp',
+      service: SERVICE,
+      address,
+      backend: host,
+      entry: this.#entryOf(address),
+      isWaiting: kind === 'idle' || kind === 'receive' || kind === 'download',
+      startedMs,
+      receivedMs: isChance ? flow.atMs : lastMs,
+      end: { atMs: end.atMs, how: ENDS[end.how] ?? 'hung' },
+    }
+    this.history.connections.push(connection)
+    this.#ids.set(connection, end.id)
+    if (end.how !== 'closed' && this.#isExcused(flow, connection.receivedMs, end.atMs)) this.totals.lostWithHost += 1
   }
 
   #isExcused({ host, address, startedMs }: SteadyOpened, receivedMs: number, failedMs: number): boolean {
-    return isExcused({ backend: host, entry: this.#entryOf(address), startedMs, receivedMs, failedMs }, this.outages)
+    return isExcused(
+      { backend: host, entry: this.#entryOf(address), startedMs, receivedMs, failedMs },
+      this.history.outages,
+    )
   }
 
   #resetsOf(end: SteadyEnded, resets: readonly Reset[]): Reset[] {

@@ -131,6 +131,10 @@ async function main(): Promise<number> {
       `backend's daemon was down; ${report.strayedSessions} reached another ` +
       `backend for at most ${report.strayMsMax} ms (${report.strayDatagrams} datagrams)${redirected}; the load generator was at most ${report.lagMsMax} ms late`,
   )
+  console.log(
+    `exempt: ${report.unresetWithEntryNode} clients without a RST whose entry node was down with their backend node, ` +
+      `${report.lateWhileStarved} limits missed on an overloaded machine`,
+  )
   if (cluster.cloud !== undefined) {
     const { network, api } = cluster.cloud
     console.log(`${network.moves.length} moves of floating IPs, ${api.requests.length} API requests`)

@@ -36,6 +36,7 @@ const during =
     await pause(step.durationMs)
     const { heals } = context.cluster
     const known = heals.length
+    context.ledger.changed()
     await undo()
     // A starved test process learns late that the fault is over.
     for (const heal of heals.slice(known)) heal.fromMs = beganMs + step.durationMs
@@ -59,9 +60,9 @@ const isolating =
     const fromMs = Date.now()
     await during(inject)(context, step)
     const toMs = Date.now()
-    if (toMs - fromMs <= ISOLATION_MS_MAX) return
-    context.ledger.outages.push({ host: hostOf(step), what: 'host', fromMs, toMs })
-    if (step.durationMs <= ISOLATION_MS_MAX)
+    const isLong = toMs - fromMs > ISOLATION_MS_MAX
+    context.ledger.history.outages.push({ host: hostOf(step), what: isLong ? 'host' : 'ineligible', fromMs, toMs })
+    if (isLong && step.durationMs <= ISOLATION_MS_MAX)
       context.note(`the fault took up to ${toMs - fromMs} ms and counts as an outage`)
   }
 
@@ -123,8 +124,11 @@ const ACTS: Readonly<Record<StepKind, Act>> = {
     ),
   ),
   loss: during(({ cluster }, { percent }) => lose(cluster, [...cluster.running], percent)),
-  flap: ({ cluster }, { host, durationMs }) =>
-    flap(cluster, host, Math.max(2, Math.round(durationMs / FLAP_EVERY_MS)), FLAP_EVERY_MS),
+  flap: ({ cluster, ledger }, { host, durationMs }) => {
+    const changes = setInterval(() => ledger.changed(), FLAP_EVERY_MS)
+    const times = Math.max(2, Math.round(durationMs / FLAP_EVERY_MS))
+    return flap(cluster, host, times, FLAP_EVERY_MS).finally(() => clearInterval(changes))
+  },
   gossip: during(healing(({ cluster }, { host }) => blockGossip(cluster, host))),
   datapath: during(({ cluster }, { host }) => blockDatapath(cluster, host)),
   mac: during(
@@ -191,6 +195,7 @@ export async function carryOut(context: StepContext, step: Step): Promise<void> 
   main.catch(() => undefined)
   if (step.crashToo !== undefined) {
     await pause(step.durationMs / 2)
+    context.ledger.changed()
     await crashDaemon(context.cluster, step.crashToo, true)
   }
   await main

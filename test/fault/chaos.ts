@@ -7,6 +7,7 @@ import { describeError } from '../../lab/errors.ts'
 import { SteadyClient, type SteadyLoad } from '../../lab/load/clients.ts'
 import { expectRecovery, PATIENCE_MS, startedMs, type StepContext } from './chaos-checks.ts'
 import { markEvidence, saveLogs, saveStep } from './chaos-evidence.ts'
+import { ChaosHistory } from './chaos-history.ts'
 import { ChaosLedger, type ChaosTotals } from './chaos-ledger.ts'
 import { ALL, chaosSteps, describeStep, SURVIVORS, type Step, type StepKind } from './chaos-plan.ts'
 import { carryOut } from './chaos-steps.ts'
@@ -79,6 +80,7 @@ export async function chaos(
   const client = new SteadyClient(cluster.lab, cluster.addresses(), LOAD, 1)
   const hostOf = (address: string) => ALL.find((host) => cluster.addressesOf(host).includes(address))
   const ledger = new ChaosLedger(client, cluster.mode === 'node-ip' ? hostOf : () => undefined)
+  const history = new ChaosHistory(cluster, client, ledger)
   const memory = new MemoryWatch(cluster, SURVIVORS)
   const violations: string[] = []
   const stepsByKind: ChaosReport['stepsByKind'] = {}
@@ -104,18 +106,24 @@ export async function chaos(
     stepsByKind[step.kind] = (stepsByKind[step.kind] ?? 0) + 1
     title = `step ${number}, ${describeStep(step)}`
     say(`${number}: ${new Date(mark.atMs).toISOString().slice(11, 23)} ${step.kind}: ${describeStep(step)}`)
+    const end = history.begin(step)
     try {
-      await carryOut(context, step)
+      await carryOut(context, step).finally(end)
       const hasRecovered = await expectRecovery(context)
       for (const host of hasRecovered ? ALL : []) ledger.daemonStartsMs.set(host, (await startedMs(cluster, host)) ?? 0)
       await pause(step.pauseMs)
       const owners = vipOwners(cluster, mark.atMs)
       overlapAfterHealMs = Math.max(overlapAfterHealMs, owners.afterHealMs)
-      for (const text of [...owners.words, ...ledger.judgeEnded(cluster.observer.resets)]) context.violated(text)
+      for (const text of [...owners.words, ...history.judge()]) context.violated(text)
       return hasRecovered
     } finally {
       if (plan.evidence !== undefined && violations.length > known && !stop.aborted) {
-        const summary = { ...step, startedMs: mark.atMs, violations: violations.slice(known), outages: ledger.outages }
+        const summary = {
+          ...step,
+          startedMs: mark.atMs,
+          violations: violations.slice(known),
+          outages: ledger.history.outages,
+        }
         await saveStep(cluster, join(plan.evidence, `step-${number}`), mark, summary)
       }
     }
@@ -132,13 +140,14 @@ export async function chaos(
     title = 'closing the remaining connections'
     say(title)
     await closeConnections(context)
-    for (const text of ledger.judgeEnded(cluster.observer.resets)) context.violated(text)
+    for (const text of history.judge()) context.violated(text)
     const unreported = [...client.opened.keys()].filter((id) => !client.ended.has(id))
     if (unreported.length > 0) throw new Error(`the load generator did not report ${unreported.length} connections`)
   } catch (error) {
     // A fault may still be in place, so later losses would prove nothing.
     harnessError = `${title}: ${describeError(error)}`
   } finally {
+    history.end()
     memory.end()
     await client.kill()
   }
