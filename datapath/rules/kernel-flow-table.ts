@@ -27,6 +27,8 @@ export interface KernelFlowEvent {
   protocol: number
   /** Age of a newly reported UDP flow. */
   ageMs: number
+  /** How long the report of a new UDP flow has waited for the worker, which is seconds after a stall. */
+  delayMs: number
   client: number
   published: number
   /** Packed as in the flow table. */

@@ -246,7 +246,8 @@ export class UdpFlows {
   }
 
   /** Updates the flow table for a UDP packet that the eBPF datapath has handled. */
-  follow({ kind, ageMs, client, published, ports, destination, generation }: KernelFlowEvent, nowMs: number): void {
+  follow(event: KernelFlowEvent, nowMs: number): void {
+    const { kind, ageMs, delayMs, client, published, ports, destination, generation } = event
     const flows = this.#flows
     const hash = flows.hashOf(client, published, ports, PROTOCOL_UDP)
     const entry = flows.find(hash, client, published, ports, PROTOCOL_UDP)
@@ -269,7 +270,8 @@ export class UdpFlows {
       nowMs,
     )
     if (made >= 0) {
-      flows.initialSequence[made] = nowMs - ageMs
+      flows.initialSequence[made] = nowMs - delayMs - ageMs
+      flows.setSeen(made, nowMs - delayMs)
       if (hasId) flows.ids.take(made, this.#id, 0)
     } else this.#kernel?.forget(client, published, ports, PROTOCOL_UDP)
   }

@@ -173,6 +173,11 @@ export class KernelHarness extends Harness {
   stopWorker(forMs = 2_000): void {
     this.expireLease()
     this.keepUp()
+    this.passUnread(forMs)
+  }
+
+  /** Lets more time pass while the worker is stopped. */
+  passUnread(forMs: number): void {
     this.nowMs += forMs
     this.#clock.nowMs = this.nowMs
   }

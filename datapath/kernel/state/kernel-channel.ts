@@ -36,6 +36,7 @@ import {
   SPAN_SHIFT,
   QUIC_SHIFT,
   ticksToMs,
+  timeOf,
   LAYOUTS,
   ticksOf,
   BUCKET,
@@ -220,6 +221,7 @@ export class KernelChannel {
     ports: 0,
     protocol: 0,
     ageMs: 0,
+    delayMs: 0,
     flags: 0,
     sequence: 0,
     acknowledgement: 0,
@@ -372,10 +374,13 @@ export class KernelChannel {
     event.protocol = view.getUint32(at + EVENT.key + KEY.protocol, true)
     event.flags = view.getUint8(at + EVENT.tcpFlags)
     event.sequence = view.getUint32(at + EVENT.sequence, true)
-    event.ageMs = event.protocol === PROTOCOL_UDP && kind === 'opened' ? ticksToMs(event.sequence + CLOCK_LAG) : 0
     event.acknowledgement = view.getUint32(at + EVENT.acknowledged, true)
     event.payloadBytes = view.getUint16(at + EVENT.payload, true)
     event.initialSequence = view.getUint32(at + EVENT.initial, true)
+    // For a new UDP flow, these two fields hold its age and the time of its first packet.
+    const isNewUdp = event.protocol === PROTOCOL_UDP && kind === 'opened'
+    event.ageMs = isNewUdp ? ticksToMs(event.sequence + CLOCK_LAG) : 0
+    event.delayMs = isNewUdp ? nowMs - timeOf(event.initialSequence + event.sequence + CLOCK_LAG, nowMs) : 0
     event.destination = view.getUint16(at + EVENT.destination, true)
     const generation = core.routing.generation[event.destination] ?? 0
     event.generation = wholeGeneration(view.getUint32(at + EVENT.generation, true), generation)

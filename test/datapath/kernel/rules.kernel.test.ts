@@ -1,6 +1,7 @@
 /** Runs the forwarding rule tests on the eBPF programs, with the core handling punted packets. */
 import { afterAll, afterEach, describe, expect, it } from 'vitest'
 import { readDatapathState } from '../../../datapath/counters.ts'
+import { FLOW_STATES } from '../../../datapath/flows/flow.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { ipipPacket, tcpPacket, udpPacket } from '../../../lab/harness/packets.ts'
@@ -74,6 +75,25 @@ it("without a daemon, a peer's packet of a redirected flow never reaches the sta
   h.keepUp()
   expect([h.sendUnread(packet('A'), true), h.sendUnread(ipipPacket({}, packet('A')))]).toEqual(['drop', 'drop'])
   expect(h.sendUnread(packet('A'))).toBe('mac b')
+})
+
+it.each([
+  ['a UDP session', 8, 'confirmed'],
+  ['a repeated UDP request', 2, 'unconfirmed'],
+])('%s that began during a stall keeps the times of its packets', (_what, packets, state) => {
+  const h = new KernelHarness({ localLimit: Infinity })
+  h.stopWorker()
+  const firstMs = h.nowMs
+  for (let i = 0; i < packets; i++) {
+    expect(h.sendUnread(udpPacket({ sourcePort: 7, payload: new Uint8Array(30) }))).toBe('local')
+    h.passUnread(500)
+  }
+  h.passUnread(3_000)
+  h.keepUp()
+  const page = h.core.exportFlows({ filter: {}, from: 0, limit: 1 }, h.nowMs)
+  expect(page.udpTimes![0]).toBeCloseTo(firstMs, -3)
+  expect(page.udpTimes![1]).toBeCloseTo(firstMs + 500 * (packets - 1), -3)
+  expect(FLOW_STATES[page.state[0]!]).toBe(state)
 })
 
 it('a closed connection stops counting toward the local limit before the worker has read the event', () => {
