@@ -165,6 +165,7 @@ export class Lead {
   /** Applies the active snapshot. */
   update(snapshot: Snapshot, nowMs: number): void {
     this.#prober.update(snapshot, nowMs)
+    this.#links.follow(this.#core.routing.announced, nowMs)
     this.#wgIngressDrops?.follow(snapshot.wireguard?.ifindex ?? 0)
   }
 

@@ -158,14 +158,28 @@ export class ResponderLinks {
   }
 
   /**
+   * Applies a change of the VIPs before the next frame is read. That frame may be the new owner's announcement, against
+   * which this node must not defend a VIP that it has given up.
+   */
+  follow(addresses: ReadonlySet<number>, nowMs: number): void {
+    if (addresses === this.#announced) return
+    this.#divide(addresses)
+    this.#idleUntilMs = -Infinity
+    for (const { arp, nd } of this.#open) {
+      arp.responder.update(this.#ipv4, nowMs)
+      nd?.responder.update(this.#ipv6, nowMs)
+    }
+  }
+
+  /**
    * Sends the announcements that are due.
    * @param addresses IPv4 and IPv6 address numbers; pass a new set object when they change
    * @param restart restart the announcement schedule, after an interruption
    * @returns whether `fds` has changed
    */
   announce(addresses: ReadonlySet<number>, restart: boolean, nowMs: number): boolean {
-    if (addresses === this.#announced && !restart && nowMs < this.#idleUntilMs) return false
-    if (addresses !== this.#announced) this.#divide(addresses)
+    this.follow(addresses, nowMs)
+    if (!restart && nowMs < this.#idleUntilMs) return false
     const isChanged = this.#followIpv6(nowMs)
     for (const open of this.#open) {
       const { arp, nd } = open
