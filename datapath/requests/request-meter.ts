@@ -184,8 +184,10 @@ export class RequestMeter {
       }
     }
     // V8 would load and check the imported constants in every iteration.
-    const [ways, bucketWords] = [METER_WAYS, METER_BUCKET.bytes >> 2]
+    const [ways, bucketWords] = [METER_WAYS satisfies 4, METER_BUCKET.bytes >> 2]
     for (let bucket = 0, tags = METER.buckets >> 2; bucket < BUCKETS; bucket++, tags += bucketWords) {
+      // Most buckets are empty, and one branch for all their tags is much faster.
+      if ((words[tags]! | words[tags + 1]! | words[tags + 2]! | words[tags + 3]!) === 0) continue
       for (let way = 0; way < ways; way++) {
         if (words[tags + way] === 0) continue
         this.#emptyMs = -Infinity
