@@ -51,9 +51,11 @@ import { RoundPace } from './round-pace.ts'
 /**
  * Peers may forward flow misses to this host in case its kernel has the socket. This is how long they may continue to
  * do so after a start, a stall or the loss of a VIP, ms. A peer stops once its flow sync from this node has finished or
- * timed out (handoff/flow-pull.ts).
+ * timed out (flow-pull.ts).
  */
 const GUESSES_MS = 16_000
+/** Rounds can follow each other at once after a stall. The state stays stale until every feature has seen that. */
+const STALE_MS_MIN = 1.5 * LOAD_SAMPLE_MS
 /** A node whose last gossip exchange is older than this may be isolated, so it skips no rounds. */
 const EXCHANGE_AGE_MS_MAX = 5 * LOAD_SAMPLE_MS
 /**
@@ -144,6 +146,8 @@ export class ControlPlane {
    * this node starts steering, and while its cluster state may be stale.
    */
   #guessesUntilMs = Infinity
+  #mayLookDead = false
+  #staleUntilMs = -Infinity
   /** Cluster state of the latest control loop round; undefined before the first round. */
   #clusterState: ClusterState | undefined
   /** Cluster state computed for an API request that arrived before the first control loop round. */
@@ -337,9 +341,13 @@ export class ControlPlane {
   }
 
   #facts(datapath: RoundFacts['engine'], nowMs: number): RoundFacts {
+    if (this.#hasStalled(nowMs)) this.#staleUntilMs = nowMs + STALE_MS_MIN
     const stale = this.#isStale(nowMs)
-    // While this node was stalled, peers may have started to forward flow misses to its kernel.
-    if (this.#clusterState?.unsure === true && !stale) this.#guessesUntilMs = nowMs + GUESSES_MS
+    // While this node is stalled or cut off, peers may take its VIPs and forward flow misses to its kernel.
+    const mayLookDead =
+      stale || (this.#claims.claims.length > 0 && this.#membership.lastExchangeAgeMs() > SUSPICION_MIN_MS / 2)
+    if (this.#mayLookDead && !mayLookDead) this.#guessesUntilMs = Math.max(this.#guessesUntilMs, nowMs + GUESSES_MS)
+    this.#mayLookDead = mayLookDead
     return {
       nowMs,
       // Read the version before the members. If the membership changes between the two reads, the next control loop
@@ -363,7 +371,7 @@ export class ControlPlane {
       ejections: this.ejector.state,
       requests: this.requests.state,
       isAwaiting: nowMs < this.#awaitedUntilMs,
-      guessesUntilMs: this.#guessesUntilMs,
+      guessesUntilMs: mayLookDead ? Infinity : this.#guessesUntilMs,
       wgIngress: this.#mesh?.wgIngress,
       wireguard: this.#mesh?.snapshot,
     }
@@ -374,7 +382,11 @@ export class ControlPlane {
    * because after a stall its timer may fire before the gossip layer's timer.
    */
   #isStale(nowMs: number): boolean {
-    return this.#membership.isStale() || nowMs - this.#tickedMs > SUSPICION_MIN_MS / 2 + LOAD_SAMPLE_MS
+    return this.#membership.isStale() || nowMs < this.#staleUntilMs || this.#hasStalled(nowMs)
+  }
+
+  #hasStalled(nowMs: number): boolean {
+    return nowMs - this.#tickedMs > SUSPICION_MIN_MS / 2 + LOAD_SAMPLE_MS
   }
 
   #act(clusterState: ClusterState): void {
@@ -383,7 +395,10 @@ export class ControlPlane {
     const flowMissesWait = this.#handoff?.isWaiting ?? false
     const linksUp = this.record.attachments.filter(({ up }) => up)
     const hasLocalClients = clusterState.services.table.hasGates
-    if (this.hosts.evaluate(clusterState, { flowMissesWait, hasLocalClients, isRestarting }, linksUp)) {
+    const hasStickyClients = clusterState.config.keepStickyClients === true && clusterState.services.table.hasAffinity
+    if (
+      this.hosts.evaluate(clusterState, { flowMissesWait, hasLocalClients, hasStickyClients, isRestarting }, linksUp)
+    ) {
       // Flows to a dead node must now be handled differently. Run another control loop round immediately to apply the
       // change.
       this.requestRound()

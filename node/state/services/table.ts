@@ -18,6 +18,7 @@ export class ServiceTable {
   readonly listsVips: boolean
   /** Whether any service `hasGate`. */
   readonly hasGates: boolean
+  readonly hasAffinity: boolean
   /** Services by protocol and VIP. */
   readonly #byScope = new Map<string, Service[]>()
   readonly #places: ReadonlyMap<string, number>
@@ -29,6 +30,7 @@ export class ServiceTable {
     this.all = all
     this.listsVips = all.every(({ vips }) => vips !== undefined)
     this.hasGates = all.some(hasGate)
+    this.hasAffinity = all.some(({ affinity }) => affinity !== undefined)
     this.#places = new Map(all.map(({ name }, place) => [name, place]))
     for (const service of all) {
       for (const key of (service.vips ?? [undefined]).map((vip) => scopeKey(service.protocol, vip))) {

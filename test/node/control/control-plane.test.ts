@@ -512,11 +512,15 @@ describe('a stalled node', () => {
     expect(datapath.latest.addresses).toMatchObject([{ role: 'other' }])
   })
 
-  it('detects the stall in the first round after it, before gossip does', () => {
-    const { control, datapath } = node('router')
-    stall(800)
-    control.runRound()
-    expect(datapath.latest.addresses).toMatchObject([{ role: 'other' }])
+  it('detects the stall before gossip does, also in rounds that follow at once', () => {
+    let nowMs = 1_000
+    const { control, datapath } = node('router', true, { nowMs: () => nowMs })
+    nowMs += 800
+    for (let round = 0; round < 2; round++) {
+      control.runRound()
+      expect(datapath.latest.addresses).toMatchObject([{ role: 'other' }])
+    }
+    nowMs += 200
     control.runRound()
     expect(datapath.latest.addresses).toMatchObject([{ role: 'announcer' }])
   })

@@ -9,10 +9,10 @@ import { Memo } from '../../../base/memo.ts'
 import type { RoutingTables } from '../../../routing/routing-tables.ts'
 import { hashesOf } from '../../../state/services/advertised.ts'
 import { isGossiped } from '../../../state/services/service.ts'
-import type { ClusterState } from '../../../state/cluster-state.ts'
+import type { ClusterState, KnownMember } from '../../../state/cluster-state.ts'
 import type { ServiceGroup } from '../../../state/service-state.ts'
 import { HELD_CLIENTS_MAX, readClients, TOPIC_HELD } from './messages.ts'
-import { PinnedTable, type PinnedTableParts } from './pinned-table.ts'
+import { PinnedTable, type PinnedTableParts, TIMEOUT_MS } from './pinned-table.ts'
 
 const FILE = 'pinned-clients.json'
 const FILE_BYTES_MAX = 4 * 1_048_576
@@ -59,7 +59,7 @@ export class PinnedClients {
   }
 
   /** Returns the routing tables with the pinned clients. The array keeps its identity while nothing changes. */
-  apply({ config, services, known }: ClusterState, routing: RoutingTables): readonly SnapshotTable[] {
+  apply({ config, services, known, nowMs }: ClusterState, routing: RoutingTables): readonly SnapshotTable[] {
     const isOn = config.keepStickyClients === true
     const uses = this.#uses.get([isOn && services, routing.bindingsVersion], () => {
       const found = isOn ? usesOf(services, routing) : new Map<number, Use>()
@@ -68,7 +68,7 @@ export class PinnedClients {
       return found
     })
     if (uses.size === 0) return routing.tables
-    const serving = known.filter(({ status, existing }) => status !== 'left' && existing === 'forward')
+    const serving = known.filter((node) => mayKeepClients(node, nowMs))
     const pinned = [...uses].map(([index, { key, group, services: ids }]) => {
       const healthy = serving.filter((node) => group.backends.get(node.index)?.health === 'healthy')
       return this.#tableOf(key).apply(
@@ -102,6 +102,13 @@ export class PinnedClients {
     }
     return this.#tables.get(key)!
   }
+}
+
+/** A stalled daemon answers no path probes although its kernel serves, so it gets the time of one request. */
+function mayKeepClients({ status, existing, policy, member }: KnownMember, nowMs: number): boolean {
+  if (status === 'left' || existing !== 'forward') return false
+  const mayBeStalled = status === 'dead' && nowMs - member.statusSinceMs < TIMEOUT_MS
+  return mayBeStalled || policy.reachable || policy.forwarding !== undefined
 }
 
 /** Removes the pins that a restarting daemon has left. */

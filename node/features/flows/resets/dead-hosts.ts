@@ -64,7 +64,7 @@ export class DeadHosts {
    */
   evaluate(
     clusterState: Pick<ClusterState, 'known' | 'engine' | 'unsure' | 'nowMs' | 'config'>,
-    waiting: Pick<HostWatchInput, 'flowMissesWait' | 'hasLocalClients' | 'isRestarting'>,
+    waiting: Pick<HostWatchInput, 'flowMissesWait' | 'hasLocalClients' | 'hasStickyClients' | 'isRestarting'>,
     attachments: readonly HostAttachment[],
   ): boolean {
     const { known, engine: datapath, unsure: stale, nowMs, config } = clusterState

@@ -57,6 +57,8 @@ export const HOLD_UNVOUCHED_MS = 30_000
  * differ by this much.
  */
 export const MASS_WINDOW_MS = 10_000
+/** Time for a host probe to show that a partition has healed, once other peers have returned. */
+const REJOIN_MS = 2_000
 /** Maximum time that flow misses are held for a host that neither responds nor can be confirmed down. */
 export const UNDECIDED_SILENT_MS = 30_000
 /** Number of probe timeouts required to confirm that a host is down. */
@@ -93,6 +95,8 @@ interface Watched {
   pathReplyMs: number
   /** Time at which the peer was declared dead. */
   deadMs: number
+  /** The last time at which the peer was one of many that had failed together. */
+  togetherMs: number
   /** Time of the latest reply to a host probe. */
   hostReplyMs: number
   /** Latest probe result; `foundMs` is its arrival time. */
@@ -118,6 +122,8 @@ export interface HostWatchInput {
   flowMissesWait: boolean
   /** Whether programs on this host may have connections to any peer. `flowsAt` does not count those. */
   hasLocalClients?: boolean
+  /** Whether sticky clients may have connections on any peer, also through other entry nodes. */
+  hasStickyClients?: boolean
   isRestarting: (id: string) => boolean
   unsure: boolean
   nowMs: number
@@ -169,7 +175,8 @@ export class HostWatch {
     for (const [id, watched] of this.#byId) {
       this.#conclude(id, watched, input, replaced.has(id))
       free -= watched.asked
-      const needsVerdict = (watched.hasNodeIp || input.hasLocalClients === true) && !watched.isGone
+      const needsVerdict =
+        (watched.hasNodeIp || input.hasLocalClients === true || input.hasStickyClients === true) && !watched.isGone
       const isWanted = () => input.flowMissesWait || needsVerdict || input.flowsAt(id) > 0
       if (isDue(watched, isWanted, input.nowMs)) due.push([id, watched])
     }
@@ -260,6 +267,8 @@ export class HostWatch {
 
   #conclude(id: string, watched: Watched, input: HostWatchInput, isReplaced: boolean): void {
     const mayReset = !input.unsure && (isReplaced || !input.isRestarting(id))
+    // After a partition, peers return one by one. The last one must not look as if it had failed alone.
+    if (watched.status === 'dead' && !watched.isGone && this.#fellTogether(watched)) watched.togetherMs = input.nowMs
     if (watched.status === 'dead' && mayReset) watched.isGone ||= isReplaced || this.#isProven(watched, input)
     const existing =
       watched.status !== 'dead' ? 'forward' : watched.isGone && mayReset ? 'reset' : held(watched, input.nowMs)
@@ -273,7 +282,7 @@ export class HostWatch {
     if (nowMs < heldUntilMs) return false
     const unresponsiveMs = nowMs - lastSignMs
     if (unresponsiveMs < this.#resetAfterMs) return false
-    return unresponsiveMs >= HOLD_AFTER_MASS_MS || !this.#fellTogether(watched)
+    return unresponsiveMs >= HOLD_AFTER_MASS_MS || nowMs - watched.togetherMs >= REJOIN_MS
   }
 
   /**
@@ -321,6 +330,7 @@ function newcomer({ status, deadReason, reportVersion }: Member, nowMs: number):
     aliveMs: nowMs,
     pathReplyMs: -Infinity,
     deadMs: nowMs,
+    togetherMs: -Infinity,
     hostReplyMs: -Infinity,
     // After a restart, all saved peers are dead at first. Keep forwarding until a probe shows that a host is down.
     finding: status === 'dead' ? 'answers' : undefined,

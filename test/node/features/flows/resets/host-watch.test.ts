@@ -387,6 +387,15 @@ describe('nodes that fail together', () => {
     expect(tookMs).toBeLessThanOrEqual(fromMs + 1_000)
   })
 
+  it('the last one to return gets time to answer', () => {
+    const scene = new Scene(5)
+    scene.cut('h4', 'h5')
+    scene.run(10_000)
+    scene.findings.set('id-h4', 'answers')
+    scene.set('h4', { status: 'alive' })
+    expect(scene.untilReset('h5', 10_000)).toBe(2_000)
+  })
+
   it('keep their flows if they return in time', () => {
     const scene = new Scene(5)
     scene.cut('h4', 'h5')
