@@ -197,7 +197,7 @@ export class Failover {
     }
     this.#settled = undefined
     this.#ignoredClaims.begin(input.members)
-    this.#majority.update(input.members)
+    this.#majority.update(input.members, nowMs)
     this.#members = input.members
     this.#enforcement = new Enforcement(input.enforced, input.members)
     this.#accepts = new Set(input.members.find(({ self }) => self)?.record.accepts)
@@ -407,7 +407,8 @@ export class Failover {
     const previous = gone && previousOf(gone, gone.status)
     if (this.#majority.applies) {
       this.#actions.wakeSoon(nowMs)
-      if (this.#majority.isConfirmed(attempt.probes)) return nowMs < dueMs ? undefined : { reason, previous }
+      const turnMs = gone === undefined ? dueMs : Math.max(dueMs, this.#majority.settledMs + delayMs)
+      if (this.#majority.isConfirmed(attempt.probes)) return nowMs < turnMs ? undefined : { reason, previous }
       // Without a majority, only the preferred owner may claim the VIP, after the usual ARP checks.
       if (!isHome) {
         if (nowMs >= dueMs + NO_MAJORITY_MS)

@@ -11,15 +11,25 @@ import { isVoter } from '../../../../gossip/voters.ts'
 
 /** With two voters, the survivor of a failure would have no majority. */
 export const VOTERS_MIN = 3
+const REJOIN_MS = 1_000
 
 export class Majority {
   /** Version of each voter's load report at the start of a check. */
   readonly #baselines = new WeakMap<object, ReadonlyMap<string, number>>()
   #voters: readonly Member[] = []
+  #isLacking = false
+  #regainedMs = -Infinity
 
-  update(members: readonly Member[]): void {
+  update(members: readonly Member[], nowMs: number): void {
     const isOptedIn = members.some(({ self, record }) => self && isVoter(record))
     this.#voters = isOptedIn ? members.filter(({ status, record }) => status !== 'left' && isVoter(record)) : []
+    if (this.#isLacking) this.#regainedMs = nowMs
+    this.#isLacking = this.applies && !this.#isMajority(() => true)
+  }
+
+  /** When a partition heals, peers return one by one. An owner that appears dead gets until this time to return. */
+  get settledMs(): number {
+    return this.#regainedMs + REJOIN_MS
   }
 
   /** Whether this node decides by majority. With too few voters, it falls back to ARP. */
