@@ -95,6 +95,16 @@ describe.each(SETTINGS)('$nodes nodes, moves of $moveMs ms, confirmed early: $co
   )
 })
 
+it('a node that reboots alone and still has the address claims it without the delay of a minority', () =>
+  inCloud({ nodes: 3, delivery: 'node-ip' }, async (c) => {
+    const [boot] = c.names.map((name) => c.powerOff(name))
+    boot!()
+    await c.within(6_000, () => c.running.includes('h1'))
+    await c.pass(7_000)
+    await expectAgreement(c, 'h1')
+    expect(moves(c)).toEqual([])
+  }))
+
 it('nodes that start together move an unassigned address once', () =>
   inCloud({ nodes: 5, prepare: (c) => c.site.cloud.assignAtOnce(VIP, undefined) }, async (c) => {
     await c.pass(10_000)

@@ -146,9 +146,11 @@ export class FloatingIpClaim {
     this.place = place
     const key = owner?.record.id ?? `after ${receiver.sighting?.receiver}`
     if (this.#need?.key !== key) this.#need = { key, sinceMs: nowMs }
-    const waitMs = receiver.isHere && owner === undefined ? 0 : turnMs(place, members, nowMs)
-    this.readDueMs = Math.min(this.#need.sinceMs + waitMs, this.#surpriseDueMs(reading))
     const verdict = this.#verdict(input)
+    // After a reboot, only the API shows that the address is here. Its clients fail until this node claims it.
+    const isHere = receiver.isHere || verdict?.do === 'keep'
+    const waitMs = isHere && owner === undefined ? 0 : turnMs(place, members, nowMs)
+    this.readDueMs = Math.min(this.#need.sinceMs + waitMs, this.#surpriseDueMs(reading))
     if (verdict === undefined || reading!.startedMs < this.#need.sinceMs) return
     const isFresh = nowMs - reading!.endedMs <= FRESH_MS
     if (verdict.do === 'wait' || verdict.do === 'leave') {
