@@ -3,7 +3,7 @@ import { crc32 } from 'node:zlib'
 import type { Member, Membership } from '../../../../gossip/types.ts'
 import type { DeployJson } from '../../../base/schema/deploy-api.ts'
 import type { ListenerSource } from '../../../host/sockets.ts'
-import type { ClusterState } from '../../../state/cluster-state.ts'
+import { type ClusterState, isUnmet } from '../../../state/cluster-state.ts'
 import { NodeError } from '../../../base/errors.ts'
 import type { EventLog } from '../../../base/event-log.ts'
 import type { HealthWatch } from '../../health/checks/health-watch.ts'
@@ -75,7 +75,7 @@ export class Deploys {
       nameOf: (id) => member(id)?.record.name ?? id,
       incarnation: () => member(membership.id)!.record.incarnation,
       viewOf: (id) => viewOf(control.clusterState, id),
-      isServing: () => control.clusterState.own.announces && !isExiting(),
+      isServing: () => hasStarted(control.clusterState) && !isExiting(),
       health: new FreshHealth({
         clusterState: () => control.clusterState,
         self,
@@ -170,4 +170,9 @@ function senderOf(membership: Pick<Membership, 'ask'>): Send {
       .ask(to, TOPIC_DEPLOY, encode(request), RPC_TIMEOUT_MS)
       .then(readResponse, () => undefined)
       .then(onResponse)
+}
+
+/** Until a new daemon has probed its paths, it would take itself for the last node of every service. */
+function hasStarted({ own, isAwaiting, known }: ClusterState): boolean {
+  return own.announces && !(isAwaiting && known.some(({ status, path }) => isUnmet(status, path)))
 }
