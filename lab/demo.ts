@@ -5,7 +5,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { PeerJson } from '../node/base/schema/control-api.ts'
-import { INIT_SECTIONS, onEveryHost, reconfigure } from './bench/balance/init-config.ts'
+import { INIT_SECTIONS, onEveryHost, reconfigure } from './init-config.ts'
 import { SLOWDOWN, WORK_MS, WORKERS } from './bench/balance/plan.ts'
 import {
   demoClaims,

@@ -47,9 +47,9 @@ const FOLDERS: Readonly<Record<string, readonly string[]>> = {
   'lab/package': [],
   'lab/simulate': ['charts'],
   'lab/invariants': [],
-  'lab/world': ['simulate', 'harness', 'invariants', 'cloud', 'bench'],
+  'lab/world': ['simulate', 'invariants', 'cloud'],
   'lab/load': ['server', 'simulate'],
-  'lab/bench': ['charts', 'server', 'harness', 'simulate', 'load'],
+  'lab/bench': ['charts', 'server', 'harness', 'simulate', 'load', 'world'],
 }
 
 /** The layers of node/ from the bottom up. A file's layer is its first folder. */

@@ -153,6 +153,11 @@ export const TABLE_BENCHES: readonly TableBench[] = Object.entries<TableBenchSpe
     engines: BPF,
     load: () => import('./control/scale.ts'),
   },
+  world: {
+    measures: 'virtual seconds per CPU second of four whole daemons in the simulator',
+    isUnprivileged: true,
+    load: () => import('./control/world.ts'),
+  },
   idle: {
     measures: 'resource usage of an idle daemon in clusters of 4, 16 and 100 nodes',
     load: () => import('./members/idle.ts'),

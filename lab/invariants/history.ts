@@ -19,6 +19,12 @@ export interface Connection {
   startedMs: number
   /** When data from the backend last arrived. */
   receivedMs: number
+  /** The longest time for which a client that expects data got none. */
+  stall?: { fromMs: number; toMs: number }
+  /** When the first answer arrived, if that is known. */
+  openedMs?: number
+  /** When the previous connection from the same client port began, if that is known. */
+  reusedMs?: number | undefined
   /** Only `closed` is no failure. `moved`: other backends answer a UDP session. */
   end?: { atMs: number; how: 'closed' | 'reset' | 'hung' | 'moved' }
 }
@@ -34,6 +40,10 @@ export interface Attempt {
   backend: string | undefined
   /** Whether some node could have served the client, and DPR was able to send the client there. */
   isServable: boolean
+  /** The entry nodes through which that was possible, if they are known. */
+  able?: readonly string[]
+  /** As in `Connection`. */
+  reusedMs?: number | undefined
   /** The connection that a sticky client held meanwhile. */
   session?: Connection
 }
@@ -44,6 +54,17 @@ export interface Change {
   /** The faults and operations that are in effect afterwards. */
   active: readonly string[]
 }
+
+/** What a fault or an operation may cost, besides the connections that its outages excuse. */
+export interface Allowance {
+  /** Moves of each address and of each role. */
+  moves: { address: number; role: number }
+  /** Whether open connections may stall while it lasts. */
+  mayStall: boolean
+}
+
+/** An address or a role may leave a node and return. */
+export const FAULT_ALLOWANCE: Allowance = { moves: { address: 2, role: 2 }, mayStall: true }
 
 /** An address or a role has gone to a node. */
 export interface Move {
@@ -63,6 +84,8 @@ export class History {
   readonly connections: Connection[] = []
   readonly attempts: Attempt[] = []
   readonly changes: Change[] = []
+  /** By the name of a fault or an operation. */
+  readonly allowances = new Map<string, Allowance>()
   readonly outages: Outage[] = []
   readonly moves: Move[] = []
   readonly statuses: StatusReading[] = []
@@ -77,7 +100,8 @@ export class History {
   }
 
   /** Records the start of a fault or an operation. @returns a function that records its end */
-  begin(name: string): () => void {
+  begin(name: string, allowance = FAULT_ALLOWANCE): () => void {
+    this.allowances.set(name, allowance)
     const active = (): readonly string[] => this.changes.at(-1)?.active ?? []
     this.changes.push({ atMs: this.#now(), active: [...active(), name] })
     return () => void this.changes.push({ atMs: this.#now(), active: active().toSpliced(active().indexOf(name), 1) })

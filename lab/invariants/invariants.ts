@@ -1,8 +1,9 @@
 /** The six invariants of docs/design/testing.md, as pure functions of a history. */
+import { isIP } from 'node:net'
 import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import { headline } from '../../node/interfaces/display/headline.ts'
 import { problems } from '../../node/interfaces/display/problems.ts'
-import type { Attempt, Connection, History } from './history.ts'
+import type { Attempt, Connection, History, Move } from './history.ts'
 import { isExcused, type Outage, outagesOf } from './outages.ts'
 
 /** Invariant 2. It covers the restart lease of 10 s, followed by a failover. */
@@ -13,8 +14,8 @@ export const SHOWN_WITHIN_MS = 15_000
 export const RESET_WITHIN_MS = { afterFault: 15_000, duringFault: 40_000 }
 /** Invariant 5. */
 const ONE_NODE_WITHIN_MS = 15_000
-/** Invariant 6: moves of one address or role after a change. */
-const MOVES_MAX = 3
+/** When a VIP moves, its old owner may defend it once (RFC 5227, 2.4). No client notices that. */
+const DEFENSE_MS = 50
 /** Sticky clients move back to a node within this time after its return. */
 const RETURN_MS = 15_000
 
@@ -28,7 +29,16 @@ export type Violation = { fromMs: number; atMs: number; text: string } & (
 )
 
 export function violationsOf(history: History): Violation[] {
-  return [lostConnections, movedClients, unservedTargets, hiddenFailures, missedResets, splitSessions, excessMoves]
+  return [
+    lostConnections,
+    stalledConnections,
+    movedClients,
+    unservedTargets,
+    hiddenFailures,
+    missedResets,
+    splitSessions,
+    excessMoves,
+  ]
     .flatMap((invariant) => [...invariant(history)])
     .toSorted((a, b) => a.atMs - b.atMs)
 }
@@ -43,13 +53,35 @@ function* lostConnections({ connections, outages }: History): Generator<Violatio
   }
 }
 
+/** 1. A connection is also lost if it stalls for long, unless a fault allows that or faults overlap. */
+function* stalledConnections(history: History): Generator<Violation> {
+  const excuses = history
+    .periods()
+    .filter(({ active }) => active.length > 1 || active.some((name) => history.allowances.get(name)!.mayStall))
+  for (const connection of history.connections) {
+    const { fromMs = 0, toMs = 0 } = connection.stall ?? {}
+    // TCP doubles its timeout, so an outage stalls a connection for up to twice as long.
+    if (toMs - fromMs <= SERVED_WITHIN_MS + 2 * (history.extraMs.get(connection.address) ?? 0)) continue
+    if (excuses.some((period) => period.atMs < toMs && period.toMs + SERVED_WITHIN_MS > fromMs)) continue
+    const text = `${connection.label}: stalled for ${Math.round((toMs - fromMs) / 1_000)} s`
+    yield { invariant: 'connections survive', fromMs, atMs: toMs, text, connection }
+  }
+}
+
 /** 1. A sticky client stays on a healthy, reachable node while it has a connection there. */
-function* movedClients({ attempts, outages }: History): Generator<Violation> {
+function* movedClients(history: History): Generator<Violation> {
+  const { attempts, outages } = history
   const moved = attempts.filter(({ backend, session }) => session && backend && backend !== session.backend)
   for (const [session, [first]] of Map.groupBy(moved, (attempt) => attempt.session!)) {
     const { startedMs, endedMs, backend } = first!
+    // An entry node without a daemon, or just after a crash, moves clients too. With anycast, any node may be that one.
+    const entries = [session.startedMs, startedMs, endedMs].map(
+      (atMs) => session.entry ?? history.holderOf(session.address, atMs),
+    )
     const mayMove = ({ host, fromMs, toMs = Infinity }: Outage): boolean =>
-      host === session.backend && fromMs <= endedMs && session.startedMs <= toMs + RETURN_MS
+      [session.backend, ...entries].some((node) => (node ?? host) === host) &&
+      fromMs <= endedMs &&
+      session.startedMs <= toMs + RETURN_MS
     if ((session.end?.atMs ?? Infinity) <= endedMs || outages.some(mayMove)) continue
     const text = `${session.label}: the client's next connection went to ${backend}`
     yield { invariant: 'sticky clients stay', fromMs: startedMs, atMs: endedMs, text, connection: session }
@@ -142,16 +174,34 @@ function* splitSessions(history: History): Generator<Violation> {
   }
 }
 
-/** 6. One fault moves an address or a role a bounded number of times. */
+/** 6. One fault moves an address or a role a bounded number of times. Faults in quick succession share their bounds. */
 function* excessMoves(history: History): Generator<Violation> {
-  for (const { atMs: fromMs, toMs } of history.periods()) {
-    const during = history.moves.filter(({ atMs }) => atMs >= fromMs && atMs < toMs)
-    for (const [subject, moves] of Map.groupBy(during, (move) => move.subject)) {
-      if (moves.length <= MOVES_MAX) continue
-      const text = `${subject} moved ${moves.length} times after one change: to ${moves.map(({ to }) => to).join(', ')}`
-      yield { invariant: 'moves are bounded', fromMs, atMs: moves[MOVES_MAX]!.atMs, text, subject }
+  for (const [subject, all] of Map.groupBy(history.moves, (move) => move.subject)) {
+    const kind = isIP(subject) === 0 ? 'role' : 'address'
+    // The first entry only says where the subject started.
+    const moves = withoutDefenses(all).slice(1)
+    let [fromMs, limit, before] = [history.changes[0]?.atMs ?? 0, 0, 0]
+    for (const { atMs, toMs, active } of history.periods()) {
+      if (active.length > before) limit += history.allowances.get(active.at(-1)!)!.moves[kind]
+      before = active.length
+      const made = moves.filter((move) => move.atMs >= fromMs && move.atMs < toMs)
+      if (made.length > limit) {
+        const text = `${subject} may move ${limit} times, but went to ${made.map(({ to }) => to).join(', ')}`
+        yield { invariant: 'moves are bounded', fromMs: atMs, atMs: made[limit]!.atMs, text, subject }
+        break
+      }
+      if (active.length === 0 && toMs - atMs > SERVED_WITHIN_MS) [fromMs, limit] = [toMs, 0]
     }
   }
+}
+
+function withoutDefenses(moves: readonly Move[]): Move[] {
+  const kept: Move[] = []
+  for (const move of moves) {
+    if (kept.at(-2)?.to === move.to && move.atMs - kept.at(-2)!.atMs < DEFENSE_MS) kept.pop()
+    else kept.push(move)
+  }
+  return kept
 }
 
 function byTarget(attempts: readonly Attempt[]): Attempt[][] {

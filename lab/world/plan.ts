@@ -57,6 +57,12 @@ export function randomPlan(seed: number): Plan {
     )
     const [least, most] = kind === 'client-loss' ? DURATIONS_MS[0] : pick(random, DURATIONS_MS)
     const durationMs = ['restart', 'reload', 'switchover'].includes(kind) ? 0 : between(random, least, most)
+    // Two races need more luck than random times have: a node's last ACKs are lost, and a peer is busy during a change.
+    if (kind === 'power-loss' && random() < 0.3) {
+      steps.push({ kind: 'client-loss', atMs, durationMs: 1_200, node })
+      atMs += 1_100
+    } else if ((kind === 'reload' || kind === 'drain') && random() < 0.4)
+      steps.push({ kind: 'stall', atMs, durationMs: between(random, 1_100, SHORT_STALL_MS), node: peer })
     steps.push({ kind, atMs, durationMs, node, peer })
     // The next step races with this one's start or end, or follows it.
     atMs += pick(random, [between(random, 0, 1_500), durationMs + between(random, 0, 1_500), durationMs + 5_000])
@@ -108,6 +114,7 @@ function randomSite(random: Random): SiteSpec {
 function kindsFor({ mode, nodes, layout, hooks, dns, services, database }: SiteSpec): StepKind[] {
   const applies: Partial<Record<StepKind, boolean>> = {
     join: false,
+    reassign: false,
     split: nodes > 3,
     partial: nodes > 2,
     'dead-port': layout === 'two-nics',

@@ -1,9 +1,11 @@
 /** Runs a plan: starts the site and its traffic, takes the steps, waits for the recovery, and judges the history. */
 import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import { failingTargets, isGreen, SERVED_WITHIN_MS, type Violation, violationsOf } from '../invariants/invariants.ts'
+import { watchIsolations } from './isolation-watch.ts'
 import { describeFrame } from './network/frames.ts'
 import { describeStep, type Plan, type Step, STEP_TYPES } from './plan.ts'
 import { simulate, type Site } from './site.ts'
+import { allowanceOf } from './steps/allowances.ts'
 import { ATTEMPT_MS } from './traffic/client-machine.ts'
 import { Workload } from './traffic/workload.ts'
 import type { World } from './world.ts'
@@ -32,8 +34,9 @@ export function runPlan(plan: Plan, packets?: string): Promise<Run> {
     if (packets !== undefined) tracePackets(world, packets)
     const taking = Promise.all(plan.steps.map((step) => take(site, step)))
     await site.pass(FORM_MS)
-    world.history.begin('startup')()
+    world.history.changes.push({ atMs: FORM_MS, active: [] })
     const workload = new Workload(site)
+    watchIsolations(site)
     void readStatuses(site)
     const [steps] = await Promise.all([taking, site.pass(OPEN_MS)])
     await recover(site)
@@ -46,15 +49,16 @@ export function runPlan(plan: Plan, packets?: string): Promise<Run> {
 async function take(site: Site, step: Step): Promise<TakenStep> {
   const { scheduler, history, timeline } = site.world
   const [node, peer] = [site.node(step.node), site.node(step.peer ?? step.node)]
-  const install = step.kind === 'join' ? node.hold('daemon') : undefined
+  const [install, joined] = step.kind === 'join' ? [node.hold('daemon'), history.outage(node.name, 'ineligible')] : []
   await site.pass(FORM_MS + OPEN_MS + step.atMs)
   const [text, fromMs] = [describeStep(step), scheduler.now()]
   timeline.add('step', `BEGIN ${text}`)
-  const end = history.begin(text)
+  const end = history.begin(text, allowanceOf(step, site.world.spec))
   install?.()
   await STEP_TYPES[step.kind]
     .run({ site, node, peer, durationMs: step.durationMs })
     .catch((error: unknown) => site.world.fail('step', error))
+  joined?.()
   end()
   timeline.add('step', `END ${text}`)
   return { ...step, fromMs, toMs: scheduler.now() }

@@ -6,16 +6,19 @@ import type { SimulatedNode } from './machine/node.ts'
 import type { Site } from './site.ts'
 import { DNS_NAME, type ServiceName } from './spec.ts'
 
-export function isServable(site: Site, service: ServiceName, target: string): boolean {
+/** Returns the nodes that could be the entry node, because they reach a working backend. */
+export function ableNodes(site: Site, service: ServiceName, target: string): string[] {
   const { spec, topology } = site.world
   const working = site.nodes.filter((node) => node.isConnected && node.daemon?.process.state === 'running')
   const needsPrimary = service === 'db' && spec.database === 'single-primary'
   const backends = working.filter((node) => node.server?.state === 'running' && (node.isPrimary || !needsPrimary))
-  return working.some(
-    (entry) =>
-      canReceive(site, entry, target, working) &&
-      backends.some((backend) => backend === entry || topology.cooperate(entry.name, backend.name)),
-  )
+  return working
+    .filter(
+      (entry) =>
+        canReceive(site, entry, target, working) &&
+        backends.some((backend) => backend === entry || topology.cooperate(entry.name, backend.name)),
+    )
+    .map(({ name }) => name)
 }
 
 function canReceive(

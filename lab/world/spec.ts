@@ -1,5 +1,5 @@
 /** Describes a simulated site as plain data, and derives its addresses and its nodes' configuration files. */
-import { INIT_SECTIONS } from '../bench/balance/init-config.ts'
+import { INIT_SECTIONS } from '../init-config.ts'
 import type { MoveBehavior } from '../cloud/network.ts'
 import type { Delivery } from '../cloud/rules.ts'
 import { GOSSIP_PORT } from '../simulate/identities.ts'

@@ -2,7 +2,7 @@
 import { once } from 'node:events'
 import { createInterface } from 'node:readline'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
-import { INIT_SECTIONS, onEveryHost } from '../../lab/bench/balance/init-config.ts'
+import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { DISTANT_MS } from '../../policy/requests/live-terms.ts'

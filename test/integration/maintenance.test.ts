@@ -7,7 +7,7 @@ import { chmodSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'n
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
-import { INIT_SECTIONS, onEveryHost } from '../../lab/bench/balance/init-config.ts'
+import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
 import { DebianPrograms } from '../../lab/debian-programs.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6 } from '../../lab/spec.ts'

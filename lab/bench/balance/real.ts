@@ -2,7 +2,7 @@
  * Runs the scenarios on four hosts in network namespaces. DPR, HAProxy and DNS round robin get the same clients at the same
  * time, so other work on the machine affects all three alike. Each balancer has its own server process on every host.
  */
-import { INIT_SECTIONS, onEveryHost } from './init-config.ts'
+import { INIT_SECTIONS, onEveryHost } from '../../init-config.ts'
 import { type Extent, NORMAL_HOST, type Scenario, SCENARIOS, TIMEOUT_MS, WORK_MS } from './plan.ts'
 import { clusterCounts, openLab, runOn, startService } from '../labs.ts'
 import { redirectedShare } from '../packet-path.ts'

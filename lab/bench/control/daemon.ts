@@ -2,7 +2,7 @@
  * Measures the CPU time of daemons, divided by that of an earlier release. Two clusters of four nodes with the settings
  * of `dpr init` run at the same time, first idle and then with light traffic.
  */
-import { INIT_SECTIONS, onEveryHost } from '../balance/init-config.ts'
+import { INIT_SECTIONS, onEveryHost } from '../../init-config.ts'
 import { pauseRun, type RunContext, scoped } from '../context.ts'
 import { OWN_DPR, unpack } from '../datapath/path-labs.ts'
 import { percentOfCore } from '../format.ts'

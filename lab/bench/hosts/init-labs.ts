@@ -1,5 +1,5 @@
 /** Two-node labs with the settings that `dpr init` writes, and the same hosts without DPR. */
-import { INIT_SECTIONS, onEveryHost } from '../balance/init-config.ts'
+import { INIT_SECTIONS, onEveryHost } from '../../init-config.ts'
 import { TWO_NODES } from '../compare.ts'
 import type { Abortable, RunContext } from '../context.ts'
 import { benchLab, untilConverged } from '../labs.ts'

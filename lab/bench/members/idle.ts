@@ -3,7 +3,7 @@
  * `dpr init`, and of 100 nodes. If DPR_BENCH_BASELINE names another release's `dpr`, it runs beside the 4 nodes.
  */
 import { startGossipOnlyMembers, withGossipOnlyMembers } from './gossip-only-members.ts'
-import { INIT_SECTIONS, onEveryHost } from '../balance/init-config.ts'
+import { INIT_SECTIONS, onEveryHost } from '../../init-config.ts'
 import { pauseRun, type RunContext, scoped } from '../context.ts'
 import { count, percentOfCore, ratio } from '../format.ts'
 import { processSeconds, programSeconds, residentMiB } from '../kernel-counts.ts'

@@ -1,6 +1,6 @@
-/** The faults of the simulator. Each records the outages that it causes, which decide what it may cost. */
+/** The faults of the simulator. They and ../isolation-watch.ts record the outages, which decide what they may cost. */
 import { PROTOCOL_ICMP } from '../../../system/ip/protocols.ts'
-import { ISOLATION_MS_MAX, type Outage } from '../../invariants/outages.ts'
+import type { Outage } from '../../invariants/outages.ts'
 import { GOSSIP_PORT } from '../../simulate/identities.ts'
 import { hasPort, isIpv4, PROTOCOL_AT } from '../network/frames.ts'
 import type { DropRule, Hop } from '../network/switch.ts'
@@ -10,6 +10,9 @@ import { lasting, type StepContext, type StepType } from './step.ts'
 /** Peers declare no node dead that stalls for less. */
 export const SHORT_STALL_MS = 1_300
 
+/** Entry nodes wait 5 s for the node of a sticky client, if its kernel keeps forwarding. */
+const STICKY_STALL_MS = { bpf: 4_500, tun: SHORT_STALL_MS }
+
 export const FAULTS = {
   'power-loss': lasting('NODE loses power', (context) => [outage(context, 'host'), context.node.kill('power')]),
   crash: lasting('the daemon of NODE is killed', (context) => [
@@ -17,7 +20,7 @@ export const FAULTS = {
     context.node.kill('daemon'),
   ]),
   stall: lasting('the daemon of NODE stalls', (context) => [
-    ...(context.durationMs > SHORT_STALL_MS ? [outage(context, 'ineligible')] : []),
+    ...(context.durationMs > STICKY_STALL_MS[context.site.world.spec.datapath] ? [outage(context, 'ineligible')] : []),
     stall(context.node.daemon?.process),
   ]),
   'dead-server': lasting('the server of NODE is killed', (context) => [
@@ -96,11 +99,7 @@ function breakApi({ site: { api } }: StepContext, kind: 'down' | 'wrong'): () =>
 
 /** Makes a fault that cuts a node off from its clients. */
 function isolating(text: string, drops: (hop: Hop, node: string) => boolean): StepType {
-  return lasting(text, (context) => [
-    outage(context, context.durationMs > ISOLATION_MS_MAX ? 'host' : 'ineligible'),
-    ...unreachable(context),
-    drop(context, (hop) => drops(hop, context.node.name)),
-  ])
+  return lasting(text, (context) => [...unreachable(context), drop(context, (hop) => drops(hop, context.node.name))])
 }
 
 /** Makes a fault that drops only frames between nodes. */

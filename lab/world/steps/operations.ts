@@ -2,6 +2,7 @@
 import { NodeError } from '../../../node/base/errors.ts'
 import type { DrainJson } from '../../../node/base/schema/drain-api.ts'
 import { DeployClient } from '../../../node/interfaces/api/deploy-client.ts'
+import { addressesOf } from '../spec.ts'
 import { outage } from './faults.ts'
 import type { StepContext, StepType } from './step.ts'
 
@@ -17,6 +18,10 @@ export const OPERATIONS = {
   stop: { text: 'NODE is stopped', run: (context) => maintain(context, stop) },
   reload: { text: 'NODE reloads with another capacity', run: reload },
   switchover: { text: 'the database of NODE becomes the primary', run: switchOver },
+  reassign: {
+    text: 'the operator assigns the first floating IP to NODE',
+    run: ({ site, node }) => site.cloud.assign(addressesOf(site.world.spec)[0]!, node.name),
+  },
   // The run holds the node's daemon until this step.
   join: { text: 'NODE joins', run: untilServing },
 } satisfies Record<string, StepType>
@@ -114,7 +119,10 @@ async function stop(context: StepContext): Promise<void> {
   const undos = [outage(context, 'stop'), node.hold('daemon')]
   if (await attempt(context, daemon.post('/v1/stop', { drainMs: Math.round(durationMs / 4) }))) {
     await site.until(`${node.name} has stopped`, () => daemon.process.state === 'exited')
-    const started = site.world.history.begin(`${node.name} has stopped`)
+    const started = site.world.history.begin(`${node.name} has stopped`, {
+      moves: { address: 0, role: 0 },
+      mayStall: true,
+    })
     await site.pass(durationMs)
     started()
   }

@@ -27,6 +27,8 @@ export class ClientMachine {
   readonly random: Random
   /** The ports that can be used again, by service. */
   readonly #freePorts = new Map<number, number[]>()
+  /** When the latest two connections of each address and port began. */
+  readonly #uses = new Map<string, [number, number | undefined]>()
   #nextPort = FIRST_PORT
 
   constructor(world: World) {
@@ -39,6 +41,7 @@ export class ClientMachine {
     const local = this.world.topology.clients.addresses[client]!
     const remotePort = PORTS[service]
     const localPort = this.#freePorts.get(remotePort)?.pop() ?? this.#nextPort++
+    this.#uses.set(`${local} ${localPort}`, [this.world.scheduler.now(), this.#uses.get(`${local} ${localPort}`)?.[0]])
     return { local, localPort, remote: parseIpv4(address), remotePort }
   }
 
@@ -52,14 +55,21 @@ export class ClientMachine {
   /** Makes one request on a new connection. */
   attempt(
     to: Destination,
-    facts: Pick<Attempt, 'target' | 'isServable' | 'session'>,
+    facts: Pick<Attempt, 'target' | 'isServable' | 'able' | 'session'>,
     done?: (attempt: Attempt) => void,
   ): void {
     const { scheduler, history } = this.world
     const startedMs = scheduler.now()
     const socket = this.stack.tcp.connect(this.allocate(to))
     const finish = (backend: string | undefined): void => {
-      const attempt = { ...facts, service: to.service, startedMs, endedMs: scheduler.now(), backend }
+      const attempt = {
+        ...facts,
+        service: to.service,
+        startedMs,
+        endedMs: scheduler.now(),
+        backend,
+        reusedMs: this.#reusedMs(socket.tuple),
+      }
       history.attempts.push(attempt)
       done?.(attempt)
     }
@@ -92,10 +102,16 @@ export class ClientMachine {
       entry: nodesOf(spec).find(({ publicAddress }) => publicAddress === address)?.name,
       isWaiting: kind === 'idle' || kind === 'receive',
       startedMs,
+      openedMs: scheduler.now(),
       receivedMs: scheduler.now(),
+      reusedMs: this.#reusedMs(tuple),
     }
     history.connections.push(connection)
     return connection
+  }
+
+  #reusedMs({ local, localPort }: Tuple): number | undefined {
+    return this.#uses.get(`${local} ${localPort}`)![1]
   }
 
   ended(connection: Connection, how: NonNullable<Connection['end']>['how']): void {

@@ -40,7 +40,11 @@ export class TcpSession implements Session {
     socket.onData = (data) => {
       cancel()
       this.connection ??= machine.opened(to, socket.tuple, kind, nameIn(data), startedMs)
-      this.connection.receivedMs = world.scheduler.now()
+      const { receivedMs: fromMs, stall } = this.connection
+      const toMs = world.scheduler.now()
+      if (kind !== 'idle' && toMs - fromMs > (stall ? stall.toMs - stall.fromMs : 0))
+        this.connection.stall = { fromMs, toMs }
+      this.connection.receivedMs = toMs
       if (kind === 'echo') stack.after(INTERVAL_MS, () => socket.write(REQUEST))
       if (!this.#isFinishing || socket.unacknowledgedBytes > 0) return
       socket.onData = undefined
@@ -66,6 +70,8 @@ export class UdpSession implements Session {
   readonly #startedMs: number
   /** The backend that answered last, and since when it has. */
   #latest = { backend: '', sinceMs: 0 }
+  /** The backend that answered first. Flow sync may rightly return the session to it. */
+  #first: string | undefined
   #strayedMs = Infinity
   #state: 'open' | 'finishing' | 'ended' = 'open'
 
@@ -97,12 +103,14 @@ export class UdpSession implements Session {
     if (backend !== this.#latest.backend) this.#latest = { backend, sinceMs: nowMs }
     if (nowMs - this.#latest.sinceMs >= UDP_OPEN_MS)
       this.connection ??= this.#machine.opened(this.#to, this.#tuple, 'udp', backend, this.#startedMs)
+    this.#first ??= backend
     if (this.connection === undefined) return
     if (backend === this.connection.backend) {
       this.connection.receivedMs = nowMs
       this.#strayedMs = Infinity
       if (this.#state === 'finishing') this.#end('closed')
-    } else if (this.#strayedMs === Infinity) {
+    } else if (backend === this.#first) this.#end('closed')
+    else if (this.#strayedMs === Infinity) {
       this.#strayedMs = nowMs
       this.#machine.world.timeline.add('client', `${this.connection.label}: answered by ${backend}`)
     } else if (nowMs - this.#strayedMs >= UDP_MOVED_MS) this.#end('moved')

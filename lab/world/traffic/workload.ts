@@ -1,7 +1,7 @@
 /** The steady traffic of a run: sessions that are replaced when they end, and a stream of new connections. */
 import type { Attempt } from '../../invariants/history.ts'
 import { isExcused } from '../../invariants/outages.ts'
-import { isServable } from '../servable.ts'
+import { ableNodes } from '../servable.ts'
 import type { Site } from '../site.ts'
 import { addressesOf, DNS_NAME, type ServiceName } from '../spec.ts'
 import { ClientMachine, type Destination } from './client-machine.ts'
@@ -81,7 +81,7 @@ export class Workload {
   #transfer(to: Destination, session: Session): void {
     this.#after(ATTEMPT_EVERY_MS * (1 + this.#machine.random()), () => {
       if (!this.#sessions.has(session)) return
-      const facts = { target: to.address, isServable: isServable(this.#site, to.service, to.address) }
+      const facts = this.#premise(to.service, to.address)
       if (session.connection !== undefined) this.#machine.attempt(to, { ...facts, session: session.connection })
       this.#transfer(to, session)
     })
@@ -102,14 +102,15 @@ export class Workload {
     const next = (): void => {
       const address = target === DNS_NAME ? api.record[Math.floor(random() * api.record.length)]! : target
       const client = Math.floor(random() ** 2 * 8)
-      this.#machine.attempt(
-        { service, address, client },
-        { target, isServable: isServable(this.#site, service, target) },
-        note,
-      )
+      this.#machine.attempt({ service, address, client }, this.#premise(service, target), note)
       this.#after(ATTEMPT_EVERY_MS * (0.5 + random()), next)
     }
     next()
+  }
+
+  #premise(service: ServiceName, target: string): Pick<Attempt, 'target' | 'isServable' | 'able'> {
+    const able = ableNodes(this.#site, service, target)
+    return { target, isServable: able.length > 0, able }
   }
 
   #after(ms: number, task: () => void): void {

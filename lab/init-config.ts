@@ -1,9 +1,9 @@
 /** The balancing configuration that `dpr init` writes, for labs that must measure the defaults. */
 import { writeFileSync } from 'node:fs'
-import { hostConfig } from '../../files.ts'
-import type { Lab } from '../../lab.ts'
-import { labHosts, type LabSpec, labSpec, type LabSpecOptions, SERVICE_PORT } from '../../spec.ts'
-import { controlPost } from '../../../node/interfaces/api/control-client.ts'
+import { hostConfig } from './files.ts'
+import type { Lab } from './lab.ts'
+import { labHosts, type LabSpec, labSpec, type LabSpecOptions, SERVICE_PORT } from './spec.ts'
+import { controlPost } from '../node/interfaces/api/control-client.ts'
 
 const RELOAD_TIMEOUT_MS = 30_000
 
