@@ -15,9 +15,11 @@ export interface SeededBug {
   harm: string
   /** A test file that CI runs and that fails with this bug. */
   caughtBy: string
+  /** A seed of `npm run simulate` that fails with this bug. CI runs it too. */
+  seed?: number
 }
 
-export const BUGS: readonly SeededBug[] = [
+const BUGS: readonly SeededBug[] = [
   // Policy
   {
     name: 'unreachable-node-eligible',
@@ -60,6 +62,7 @@ export const BUGS: readonly SeededBug[] = [
     faulty: '2 * reached.length >= this.#voters.length',
     harm: 'When a partition splits the voters evenly, both halves own the same VIP.',
     caughtBy: 'test/world/vip-settings.test.ts',
+    seed: 2265,
   },
   {
     name: 'failover-ignores-stall',
@@ -76,6 +79,7 @@ export const BUGS: readonly SeededBug[] = [
     faulty: '?? -Infinity)',
     harm: 'All failover candidates claim a vacant VIP at once, so it has several owners until gossip converges.',
     caughtBy: 'test/node/features/ownership/vips/failover.test.ts',
+    seed: 2413,
   },
   {
     name: 'old-incarnation-wins',
@@ -102,6 +106,7 @@ export const BUGS: readonly SeededBug[] = [
     faulty: "!self && status === 'alive'",
     harm: 'Flow lookups skip a backend node that is briefly suspect, so its connections stall or are reset.',
     caughtBy: 'test/node/features/flows/sync/flow-handoff.test.ts',
+    seed: 41,
   },
   {
     name: 'pulled-ports-swapped',
@@ -110,6 +115,7 @@ export const BUGS: readonly SeededBug[] = [
     faulty: 'clientPort: ports & 0xffff, publishedPort: ports >>> 16',
     harm: 'The flow sync loses UDP sessions and redirected flows, so UDP sessions change servers when a VIP moves.',
     caughtBy: 'test/node/features/flows/sync/flow-handoff.test.ts',
+    seed: 543,
   },
   {
     name: 'previous-owner-state-inverted',
@@ -118,6 +124,7 @@ export const BUGS: readonly SeededBug[] = [
     faulty: "if (state === 'silent' &&",
     harm: "After the VIP owner's daemon crashes, connections on its host stall, and flow misses go to hosts that are down.",
     caughtBy: 'test/node/features/flows/sync/flow-miss-action.test.ts',
+    seed: 55,
   },
 
   // TUN datapath
@@ -188,3 +195,36 @@ export const BUGS: readonly SeededBug[] = [
     caughtBy: 'test/datapath/kernel/rules.kernel.test.ts',
   },
 ]
+
+/** Bugs that DPR once had. Each entry reverts the commit in its name. */
+const REVERTS: readonly SeededBug[] = [
+  {
+    name: 'revert-f3e1c778',
+    file: 'node/features/ownership/floating-ips/claim.ts',
+    correct: 'this.#blockedMs, refutedMs)',
+    faulty: 'this.#blockedMs)',
+    harm: 'A floating IP moves again when a partition heals.',
+    caughtBy: 'test/world/seeds-even.test.ts',
+    seed: 132,
+  },
+  {
+    name: 'revert-65f46cb5',
+    file: 'node/features/flows/affinity/pinned-table.ts',
+    correct: 'TIMEOUT_MS = 5_000',
+    faulty: 'TIMEOUT_MS = 1_000',
+    harm: 'Sticky clients leave a node whose daemon is slow to report them.',
+    caughtBy: 'test/world/seeds-even.test.ts',
+    seed: 748,
+  },
+  {
+    name: 'revert-fa473e94',
+    file: 'datapath/rules/dead-flows.ts',
+    correct: '!isProbe && this.#pass === 1',
+    faulty: 'false',
+    harm: 'A receiving client whose last ACK was lost ignores the RST for its dead backend node.',
+    caughtBy: 'test/world/seeds-even.test.ts',
+    seed: 30,
+  },
+]
+
+export const ALL_BUGS = [...BUGS, ...REVERTS]

@@ -1,6 +1,7 @@
 /**
  * Measures the test suite: `npm run seeded-bugs -- [--only NAME]… [COMMAND…]`. Seeds each bug of bugs.ts alone into a
  * clone of HEAD, and runs COMMAND there, such as `.ci/run`. The default runs only the bug's `caughtBy` file, as CI would.
+ * `--simulate` runs the bug's `seed` in the simulator instead, and skips bugs without one.
  * A bug is caught if the command fails. The command must pass on the unchanged clone, which is checked first.
  *
  * Exit code: 0 if every bug was caught, 1 if any was missed, 2 if nothing could be measured.
@@ -11,7 +12,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { parseArgs } from 'node:util'
 import { describeError } from '../../lab/errors.ts'
-import { BUGS, type SeededBug } from './bugs.ts'
+import { ALL_BUGS, type SeededBug } from './bugs.ts'
 
 const PROJECT = join(import.meta.dirname, '..', '..')
 const CI_TESTS = ['env', 'TEST_TIER=ci', 'node_modules/.bin/vitest', 'run', '--bail=1', '--tags-filter=!long']
@@ -39,15 +40,20 @@ function passes(clone: string, [command, ...args]: readonly string[], logPath: s
 
 function main(): number {
   const { values, positionals } = parseArgs({
-    options: { only: { type: 'string', multiple: true, default: [] } },
+    options: { only: { type: 'string', multiple: true, default: [] }, simulate: { type: 'boolean' } },
     allowPositionals: true,
   })
-  const names = BUGS.map(({ name }) => name)
+  const names = ALL_BUGS.map(({ name }) => name)
   const unknown = values.only.find((name) => !names.includes(name))
   if (unknown !== undefined) throw new Error(`unknown bug ${unknown}; use one of ${names.join(', ')}`)
-  const bugs = BUGS.filter(({ name }) => values.only.length === 0 || values.only.includes(name))
-  const commandFor = ({ caughtBy }: SeededBug): string[] =>
-    positionals.length > 0 ? positionals : [...CI_TESTS, caughtBy]
+  const bugs = ALL_BUGS.filter(({ name }) => values.only.length === 0 || values.only.includes(name)).filter(
+    (bug) => !values.simulate || bug.seed !== undefined,
+  )
+  if (bugs.length === 0) throw new Error('the selected bugs have no seed')
+  const commandFor = (bug: SeededBug): string[] => {
+    if (values.simulate) return ['npm', 'run', 'simulate', '--', `--seed=${bug.seed}`]
+    return positionals.length > 0 ? positionals : [...CI_TESTS, bug.caughtBy]
+  }
   const directory = mkdtempSync(join(tmpdir(), 'dpr-seeded-'))
   const clone = join(directory, 'clone')
   console.log(`logs: ${directory}`)

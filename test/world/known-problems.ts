@@ -1,0 +1,226 @@
+/**
+ * The violations that DPR still has, each recognized by its cause. Every entry has a scenario of the same name in
+ * scenarios.ts that must fail, and a line in docs/limitations.md. Remove all three with the fix.
+ */
+import type { Attempt } from '../../lab/invariants/history.ts'
+import type { Violation } from '../../lab/invariants/invariants.ts'
+import { isUnreported } from '../../lab/invariants/outages.ts'
+import type { StepKind } from '../../lab/world/plan.ts'
+import type { Run, TakenStep } from '../../lab/world/run.ts'
+import { FAULTS } from '../../lab/world/steps/faults.ts'
+
+export interface KnownProblem {
+  name: string
+  explains: (violation: Violation, run: Run) => boolean
+}
+
+type Of<Name, V = Violation> = V extends { invariant: infer I } ? (Name extends I ? V : never) : never
+
+function problem<const Name extends Violation['invariant']>(
+  name: string,
+  invariants: readonly Name[],
+  explains: (violation: Of<Name>, run: Run) => boolean,
+): KnownProblem {
+  return {
+    name,
+    explains: (violation, run) =>
+      invariants.includes(violation.invariant as Name) && explains(violation as Of<Name>, run),
+  }
+}
+
+/** The longest time from a boot until the daemon serves. */
+const STARTUP_MS = 5_500
+const PARTITIONS = ['partition', 'split', 'partial', 'one-way', 'gossip', 'gossip-and-ping'] as const
+const UNSERVED = ['new connections succeed', 'the status shows failures'] as const
+
+/** Returns the steps of some kinds that overlap an interval. */
+function stepsIn({ steps }: Run, kinds: readonly StepKind[], fromMs: number, toMs = fromMs): TakenStep[] {
+  return steps.filter((step) => kinds.includes(step.kind) && step.fromMs <= toMs && step.toMs >= fromMs)
+}
+
+function holderOf({ world }: Run, address: string, atMs: number): string | undefined {
+  return world.history.holderOf(address, atMs)
+}
+
+function hasLogged({ world }: Run, text: string, fromMs: number, toMs: number): boolean {
+  return world.timeline.entries.some((entry) => entry.atMs >= fromMs && entry.atMs <= toMs && entry.text.includes(text))
+}
+
+function attemptAt({ world }: Run, startedMs: number): Attempt {
+  return world.history.attempts.find((one) => one.startedMs === startedMs)!
+}
+
+function hasMoved({ world }: Run, address: string, fromMs: number, toMs: number): boolean {
+  return world.history.moves.some(({ subject, atMs }) => subject === address && atMs >= fromMs && atMs <= toMs)
+}
+
+/** Whether a VIP went back and forth during a step. */
+function hasFlapped({ world: { history } }: Run, { fromMs, toMs }: TakenStep): boolean {
+  return history.moves.some(
+    ({ subject, to, atMs }, i) =>
+      atMs > fromMs &&
+      atMs < toMs &&
+      history.moves
+        .slice(0, i)
+        .filter((move) => move.subject === subject)
+        .at(-2)?.to === to,
+  )
+}
+
+export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
+  // No other node knows the connections that the dead host served as their entry node.
+  problem('idle-clients-of-dead-owner', ['dead connections are reset'], ({ connection, atMs }, run) =>
+    stepsIn(run, ['power-loss'], connection.receivedMs, atMs).some(
+      ({ node, fromMs }) => node === connection.backend && holderOf(run, connection.address, fromMs) === node,
+    ),
+  ),
+  problem(
+    'idle-clients-of-anycast-node',
+    ['dead connections are reset'],
+    ({ connection, atMs }, run) =>
+      run.world.spec.mode === 'anycast' &&
+      stepsIn(run, ['power-loss'], connection.receivedMs, atMs).some(({ node }) => node === connection.backend),
+  ),
+  // A node that loses the role while its check passes keeps its sessions.
+  problem(
+    'standby-blip-takes-over',
+    ['sessions are on one node'],
+    (_, { world }) => world.spec.database === 'active-passive',
+  ),
+  // The node still gossips, so it keeps the VIP and its share of the clients.
+  problem('public-port-dead-with-carrier', UNSERVED, ({ atMs }, run) => stepsIn(run, ['dead-port'], atMs).length > 0),
+  // A running node takes or keeps an address although it reaches no backend.
+  problem('drained-node-takes-address', ['new connections succeed'], ({ target, atMs }, run) => {
+    const { able } = attemptAt(run, atMs)
+    const holder = holderOf(run, target, atMs)
+    const down = stepsIn(run, ['power-loss', 'crash', 'stall', 'stop', 'isolation', 'no-transmit', 'no-receive'], atMs)
+    if (run.world.spec.mode === 'anycast') return able!.length + down.length < run.world.spec.nodes
+    return holder !== undefined && !able!.includes(holder) && down.every(({ node }) => node !== holder)
+  }),
+  // Nodes never take a floating IP from a peer that got it during a partition.
+  problem('partitioned-holder-dies', ['new connections succeed'], ({ target, atMs }, run) =>
+    hasLogged(
+      run,
+      `${target}: it was assigned to ${holderOf(run, target, atMs)} after this node lost contact`,
+      0,
+      atMs,
+    ),
+  ),
+  problem('assigned-but-no-packets', [...UNSERVED, 'connections survive'], ({ atMs }, run) =>
+    stepsIn(run, ['api-wrong'], 0, atMs).some(({ fromMs, toMs }) => hasLogged(run, ' assigns ', fromMs, toMs)),
+  ),
+  problem('manual-move-without-api', UNSERVED, ({ atMs }, run) =>
+    stepsIn(run, ['api-down'], atMs).some(({ fromMs }) => stepsIn(run, ['reassign'], fromMs, atMs).length > 0),
+  ),
+  // Each side of a partition has an owner, and the router hears both.
+  problem(
+    'vip-on-both-sides',
+    ['moves are bounded', ...UNSERVED],
+    ({ invariant, atMs }, run) =>
+      run.world.spec.mode === 'floating-vip' &&
+      !run.world.spec.hooks &&
+      stepsIn(
+        run,
+        ['partition', 'split', 'partial', 'one-way'],
+        invariant === 'moves are bounded' ? 0 : atMs,
+        atMs,
+      ).some((step) => hasFlapped(run, step)),
+  ),
+  // Only a running, reachable daemon can report a session to its new entry node.
+  problem(
+    'udp-session-not-reported',
+    ['connections survive'],
+    ({ connection: { end, backend }, atMs }, run) =>
+      end?.how === 'moved' &&
+      run.world.history.outages.some(
+        ({ host, fromMs, toMs = Infinity }) => host === backend && fromMs < atMs && isUnreported(atMs, toMs),
+      ),
+  ),
+  // Each side of a partition has an active node, and anycast brings clients to both.
+  problem(
+    'role-on-both-sides',
+    ['moves are bounded'],
+    ({ subject, atMs }, run) =>
+      subject.startsWith('db') &&
+      run.world.spec.mode === 'anycast' &&
+      stepsIn(run, PARTITIONS, atMs - 2_000, atMs).length > 0,
+  ),
+  // An entry node that cannot reach the active node tries no other, and keeps its clients.
+  problem(
+    'entry-node-cut-off-from-active-node',
+    UNSERVED,
+    ({ service, atMs }, run) => service === 'db' && stepsIn(run, ['partial', 'one-way'], atMs).length > 0,
+  ),
+  // The new entry node has an entry of the port's earlier connection, and cannot ask the node that knows better.
+  problem(
+    'reused-port-during-fault',
+    ['connections survive'],
+    ({ connection: { end, reusedMs, address }, atMs }, run) =>
+      end?.how === 'reset' &&
+      reusedMs !== undefined &&
+      hasMoved(run, address, reusedMs, atMs) &&
+      stepsIn(run, [...PARTITIONS, 'stall', 'crash'], atMs - 1_000, atMs).length > 0,
+  ),
+  // A retransmitted SYN went to another node. The first node answers from its half-open socket once it is the entry node.
+  problem(
+    'handshake-on-two-nodes',
+    ['connections survive'],
+    ({ connection: { end, startedMs, openedMs } }, run) =>
+      end?.how === 'reset' && run.world.spec.mode === 'anycast' && hasLogged(run, 'next hops', startedMs, openedMs!),
+  ),
+  // An anycast node has missed the end of the port's earlier connection, or lost its sequence numbers in a restart.
+  problem(
+    'reused-port-after-rehash',
+    ['connections survive'],
+    ({ connection: { end, reusedMs, startedMs } }, run) =>
+      end?.how === 'reset' &&
+      reusedMs !== undefined &&
+      run.world.spec.mode === 'anycast' &&
+      run.steps.some(({ fromMs }) => fromMs < startedMs),
+  ),
+  // The new entry node has synced the port's earlier connection, and takes the new SYN for a retransmission.
+  problem('reused-port-of-sticky-client', ['sticky clients stay'], ({ connection, fromMs }, run) =>
+    [connection, attemptAt(run, fromMs)].some(
+      ({ reusedMs }) => reusedMs !== undefined && hasMoved(run, connection.address, reusedMs, fromMs),
+    ),
+  ),
+  // Peers keep sending a crashed node its sticky clients, although it cannot tunnel replies without its daemon.
+  problem(
+    'sticky-clients-after-tun-crash',
+    ['new connections succeed'],
+    ({ service, atMs }, run) =>
+      service === 'ftp' && run.world.spec.datapath === 'tun' && stepsIn(run, ['crash', 'stall'], atMs).length > 0,
+  ),
+  // A server's RST is sent only once.
+  problem('lost-reset', ['dead connections are reset'], ({ connection, atMs }, run) =>
+    stepsIn(run, ['stop', 'dead-server', 'deploy'], connection.receivedMs, atMs).some(
+      ({ node, fromMs, toMs }) =>
+        node === connection.backend &&
+        run.steps.some(
+          (step) =>
+            step.kind in FAULTS && step.fromMs !== fromMs && step.fromMs <= toMs && step.toMs + STARTUP_MS >= fromMs,
+        ),
+    ),
+  ),
+  // Until DPR runs, the kernel resets known connections at its anchor, and accepts new ones that DPR cannot keep.
+  problem(
+    'receiver-without-dpr-resets',
+    ['connections survive'],
+    ({ connection: { end, address, startedMs }, atMs }, run) =>
+      end?.how === 'reset' &&
+      run.world.spec.delivery !== 'routed' &&
+      [startedMs, atMs].some((ms) =>
+        stepsIn(run, ['power-loss', 'stop'], ms - STARTUP_MS, ms).some(
+          ({ node }) => node === holderOf(run, address, ms - 10),
+        ),
+      ),
+  ),
+  problem(
+    'udp-sessions-after-tun-crash',
+    ['connections survive'],
+    ({ connection, atMs }, run) =>
+      connection.protocol === 'udp' &&
+      run.world.spec.datapath === 'tun' &&
+      stepsIn(run, ['crash'], connection.startedMs, atMs).some(({ node }) => node === connection.backend),
+  ),
+]

@@ -1,0 +1,105 @@
+/** Named plans. Each known problem has one that shows it, and each fixed one has one that must pass. */
+import type { Plan, Step, StepKind } from '../../lab/world/plan.ts'
+import { DEFAULT_SITE, type SiteSpec } from '../../lab/world/spec.ts'
+
+/** A step's kind, its node and peer as in `h1 h2`, and its start and duration in seconds. */
+type Row = readonly [kind: StepKind, nodes: string, atS: number, durationS: number]
+
+function plan(site: Partial<SiteSpec>, rows: readonly Row[], seed = 1): Plan {
+  const steps = rows.map(([kind, nodes, atS, durationS]): Step => {
+    const [node, peer = node!] = nodes.split(' ')
+    return { kind, node: node!, peer, atMs: Math.round(atS * 1_000), durationMs: Math.round(durationS * 1_000) }
+  })
+  // With this policy every node has clients.
+  return { seed, site: { ...DEFAULT_SITE, nodes: 3, policy: 'ring', load: 'flows', ...site }, steps }
+}
+
+const CLOUD = { mode: 'floating-ip' } as const
+const AWS = {
+  ...CLOUD,
+  delivery: 'node-ip',
+  moves: { moveMs: 2_000, filter: { order: 'after', skewMs: 300 } },
+} as const
+const ACTIVE_PASSIVE = { services: ['db'], database: 'active-passive' } as const
+
+export const SCENARIOS: Readonly<Record<string, Plan>> = {
+  // Known problems
+  'idle-clients-of-dead-owner': plan({ nodes: 4 }, [['power-loss', 'h1', 0, 45]]),
+  'idle-clients-of-anycast-node': plan({ mode: 'anycast' }, [['power-loss', 'h1', 0, 5]]),
+  'lost-reset': plan({}, [
+    ['no-transmit', 'h1', 0, 0.5],
+    ['dead-server', 'h1', 0.1, 1],
+  ]),
+  'standby-blip-takes-over': plan(ACTIVE_PASSIVE, [['isolation', 'h3', 0, 8]]),
+  'public-port-dead-with-carrier': plan({ nodes: 2, layout: 'two-nics' }, [['dead-port', 'h1', 0, 45]]),
+  'drained-node-takes-address': plan(CLOUD, [
+    ['drain', 'h3', 0, 40],
+    ['dead-server', 'h3', 1, 39],
+    ['partition', 'h3', 5, 35],
+  ]),
+  'partitioned-holder-dies': plan({ ...CLOUD, nodes: 2 }, [
+    ['partition', 'h2', 0, 10],
+    ['power-loss', 'h2', 9, 30],
+  ]),
+  'assigned-but-no-packets': plan({ ...CLOUD, nodes: 2 }, [
+    ['api-wrong', 'h1', 0, 5],
+    ['power-loss', 'h1', 0, 35],
+  ]),
+  'manual-move-without-api': plan({ ...CLOUD, nodes: 2 }, [
+    ['api-down', 'h1', 0, 35],
+    ['power-loss', 'h1', 0, 35],
+    ['reassign', 'h2', 5, 0],
+  ]),
+  'vip-on-both-sides': plan({ nodes: 2 }, [['partition', 'h1', 0, 12]]),
+  'role-on-both-sides': plan({ ...ACTIVE_PASSIVE, mode: 'anycast' }, [['partition', 'h1', 0, 20]]),
+  'entry-node-cut-off-from-active-node': plan({ ...ACTIVE_PASSIVE, mode: 'anycast' }, [['partial', 'h1 h2', 0, 40]]),
+  'receiver-without-dpr-resets': plan(AWS, [['power-loss', 'h1', 0, 1]]),
+  'udp-session-not-reported': plan({ services: ['voice'] }, [['crash', 'h1', 0, 40]]),
+  'udp-sessions-after-tun-crash': plan({ services: ['voice'], datapath: 'tun' }, [['crash', 'h1', 0, 6]]),
+  'sticky-clients-after-tun-crash': plan(
+    { mode: 'node-ip', policy: 'above-average', services: ['web', 'voice', 'ftp'], datapath: 'tun' },
+    [
+      ['reload', 'h1', 0, 0],
+      ['drain', 'h2', 1.3, 33.6],
+      ['crash', 'h3', 39.9, 37.9],
+    ],
+    513,
+  ),
+  'reused-port-during-fault': plan({ hasLastingClients: false }, [['partition', 'h1', 0, 25]]),
+  'reused-port-of-sticky-client': plan(
+    { ...CLOUD, services: ['ftp'], moves: { moveMs: 6_000 }, hasLastingClients: false },
+    [
+      ['drain', 'h1', 0, 12],
+      ['reload', 'h2', 13, 0],
+    ],
+  ),
+  'reused-port-after-rehash': plan(
+    { mode: 'anycast', datapath: 'tun', hasLastingClients: false },
+    [
+      ['restart', 'h1', 0, 0],
+      ['drain', 'h1', 4, 20],
+    ],
+    3,
+  ),
+
+  'handshake-on-two-nodes': plan(
+    { mode: 'anycast', layout: 'two-nics', services: ['web', 'ftp'], vips: 2, hasLastingClients: false },
+    [
+      ['dead-port', 'h2', 0, 5.649],
+      ['stall', 'h2', 7.061, 1.223],
+      ['drain', 'h3', 7.061, 5.775],
+    ],
+    163,
+  ),
+
+  // These must pass.
+  'idle-clients-of-dead-backend': plan({ nodes: 4 }, [['power-loss', 'h4', 0, 45]]),
+  'sticky-clients-of-unreachable-node': plan({ mode: 'node-ip', services: ['ftp'] }, [['partial', 'h1 h2', 0, 40]]),
+  'majority-returns-one-by-one': plan({ nodes: 4, hooks: true, moves: { moveMs: 300 } }, [['split', 'h1 h2', 0, 12]]),
+  'sticky-clients-of-stalled-node': plan({ nodes: 2, mode: 'anycast', services: ['ftp'] }, [['stall', 'h1', 0, 4]], 4),
+  'previous-owner-reconnects': plan({ datapath: 'tun', layout: 'two-nics' }, [
+    ['stall', 'h1', 0, 12.4],
+    ['dead-port', 'h3', 0.7, 3.1],
+    ['isolation', 'h2', 3.9, 2.8],
+  ]),
+}
