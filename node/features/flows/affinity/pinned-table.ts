@@ -140,9 +140,16 @@ export class PinnedTable {
       // While the old table applies, any of its clients may still arrive, so a drain must not end.
       pinned: Math.max(holder.clients.length, Number(holder.isAwaited || this.#isChanging)),
     })
-    void this.#parts
-      .ask(holder.id, request, TIMEOUT_MS)
-      .then((clients) => holder.pending === request && this.#receive(holder, clients))
+    const { ask, nowMs } = this.#parts
+    const endMs = nowMs() + TIMEOUT_MS
+    const send = async (): Promise<void> => {
+      let clients = await ask(holder.id, request, TIMEOUT_MS)
+      // A request fails early if its connection closes, as it does when a stalled node is declared dead.
+      if (clients === undefined && holder.isAwaited && holder.pending === request && nowMs() < endMs)
+        clients = await ask(holder.id, request, Math.ceil(endMs - nowMs()))
+      if (holder.pending === request) this.#receive(holder, clients)
+    }
+    void send()
   }
 
   #receive(holder: Holder, response: readonly number[] | undefined): void {

@@ -145,11 +145,11 @@ test('pins outlast a restart of the backend node, but not a minute without respo
   expect([await pinnedAfter(55_000), await pinnedAfter(10_000)]).toEqual([[4, 1], []])
 })
 
-test('a node that refuses the request does not delay the change', async () => {
+test('a node that refuses the request and its repetition delays the change no further', async () => {
   const { b, published, change, pinnedAfter } = await site()
   b.isUp = false
   change(WITHOUT_B)
-  await pinnedAfter(RTT_MS)
+  await pinnedAfter(2 * RTT_MS)
   expect(published.at(-1)!.fallback).toBe(WITHOUT_B)
 })
 
