@@ -214,7 +214,7 @@ const REVERTS: readonly SeededBug[] = [
     faulty: 'TIMEOUT_MS = 1_000',
     harm: 'Sticky clients leave a node whose daemon is slow to report them.',
     caughtBy: 'test/world/seeds-even.test.ts',
-    seed: 748,
+    seed: 1848,
   },
   {
     name: 'revert-fa473e94',

@@ -1,5 +1,6 @@
 /** Clients that hold one TCP connection or UDP session. A session has survived if its last request is answered. */
 import type { Connection } from '../../invariants/history.ts'
+import { isExcused } from '../../invariants/outages.ts'
 import type { TcpSocket } from '../machine/tcp.ts'
 import { type Tuple, udpFrame } from '../network/frames.ts'
 import { ATTEMPT_MS, type ClientMachine, type Destination, nameIn } from './client-machine.ts'
@@ -70,8 +71,8 @@ export class UdpSession implements Session {
   readonly #startedMs: number
   /** The backend that answered last, and since when it has. */
   #latest = { backend: '', sinceMs: 0 }
-  /** The backend that answered first. Flow sync may rightly return the session to it. */
-  #first: string | undefined
+  /** Flow sync may rightly return the session to the backend that answered first, or that stood in for a failed one. */
+  readonly #earlier = new Set<string>()
   #strayedMs = Infinity
   #state: 'open' | 'finishing' | 'ended' = 'open'
 
@@ -100,16 +101,20 @@ export class UdpSession implements Session {
   }
 
   #receive(backend: string, nowMs: number): void {
-    if (backend !== this.#latest.backend) this.#latest = { backend, sinceMs: nowMs }
+    const previous = this.#latest
+    if (backend !== previous.backend) this.#latest = { backend, sinceMs: nowMs }
     if (nowMs - this.#latest.sinceMs >= UDP_OPEN_MS)
       this.connection ??= this.#machine.opened(this.#to, this.#tuple, 'udp', backend, this.#startedMs)
-    this.#first ??= backend
+    if (this.#earlier.size === 0) this.#earlier.add(backend)
     if (this.connection === undefined) return
     if (backend === this.connection.backend) {
+      const stray = { ...this.connection, failedMs: this.#strayedMs }
+      if (previous.backend !== backend && isExcused(stray, this.#machine.world.history.outages))
+        this.#earlier.add(previous.backend)
       this.connection.receivedMs = nowMs
       this.#strayedMs = Infinity
       if (this.#state === 'finishing') this.#end('closed')
-    } else if (backend === this.#first) this.#end('closed')
+    } else if (this.#earlier.has(backend)) this.#end('closed')
     else if (this.#strayedMs === Infinity) {
       this.#strayedMs = nowMs
       this.#machine.world.timeline.add('client', `${this.connection.label}: answered by ${backend}`)
