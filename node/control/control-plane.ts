@@ -50,8 +50,8 @@ import { RoundPace } from './round-pace.ts'
 
 /**
  * Peers may forward flow misses to this host in case its kernel has the socket. This is how long they may continue to
- * do so after a start, a stall or the loss of a VIP, ms. A peer stops once its flow sync from this node has finished or
- * timed out (flow-pull.ts).
+ * do so after a start, a stall, an isolation or the loss of a VIP, ms. A peer stops once its flow sync from this node
+ * has finished or timed out (flow-pull.ts).
  */
 const GUESSES_MS = 16_000
 /** Rounds can follow each other at once after a stall. The state stays stale until every feature has seen that. */

@@ -36,7 +36,7 @@ export interface OwnState {
   accepts: readonly string[]
   /** Anycast addresses that this node currently announces. */
   routes?: readonly string[]
-  /** This node's VIP claims, decided in ../addresses/failover.ts. */
+  /** This node's VIP claims, decided in ../features/ownership/vips/failover.ts. */
   claims?: readonly Claim[]
   /** This node's configured VIPs that are in use by a host outside the cluster. */
   withheld?: ReadonlySet<string>
@@ -58,7 +58,7 @@ export interface OwnState {
   terms?: NonNullable<Serving['terms']>
 }
 
-/** Service names; see ../deploy/service-drain.ts. */
+/** Service names; see ../features/maintenance/drain/service-drain.ts. */
 export interface DrainedServices {
   readonly paused: readonly string[]
   readonly withdrawn: readonly string[]

@@ -164,7 +164,7 @@ function nodeOf(runner: Runner, vips: readonly (string | undefined)[]): ServiceN
   return node
 }
 
-/** Finds the reason in a node's warning about a service (health/faults.ts), which needs no health check. */
+/** Finds the reason in a node's warning about a service (faults.ts), which needs no health check. */
 function faultOf({ own }: KnownHost, service: string): string | undefined {
   const warning = own?.warnings.find((text) => text.startsWith(`${service} `))
   return warning && / on this node because (.+?)\.(?: |$)/u.exec(warning)?.[1]

@@ -179,7 +179,7 @@ function reason({ reason: why, to }: VerdictJson, { published, table, protocol, 
       return "flow miss; the previous VIP owner's daemon is dead, but its kernel may still have the connection"
     case 'orphan-guessed':
       return (
-        'flow miss forwarded by a peer shortly after this daemon started or stalled; ' +
+        'flow miss forwarded by a peer after this daemon started, stalled or lost its peers; ' +
         'held, because a RST could kill a connection on another node'
       )
     case 'orphan-asked':

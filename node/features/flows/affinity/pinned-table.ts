@@ -14,7 +14,7 @@ const FOLLOW_UP_MS = [20, 80, 200, 400]
 const POLL_MS = 1_000
 /** The longest delay of a table change. A busy node, or one that has just restarted, may need over a second. */
 export const TIMEOUT_MS = 5_000
-/** The pins of a node are removed if it has not responded for this long. That covers a restart of its daemon. */
+/** A node that still forwards loses its pins if it has not responded for this long. That covers a daemon restart. */
 const UNRESPONSIVE_MS = 60_000
 
 export interface PinnedTableParts {

@@ -268,7 +268,9 @@ export class HostWatch {
   #conclude(id: string, watched: Watched, input: HostWatchInput, isReplaced: boolean): void {
     const mayReset = !input.unsure && (isReplaced || !input.isRestarting(id))
     // After a partition, peers return one by one. The last one must not look as if it had failed alone.
-    if (watched.status === 'dead' && !watched.isGone && this.#fellTogether(watched)) watched.togetherMs = input.nowMs
+    const isUndecided =
+      watched.finding === 'silent' && !watched.isGone && input.nowMs - watched.lastSignMs < HOLD_AFTER_MASS_MS
+    if (watched.status === 'dead' && isUndecided && this.#fellTogether(watched)) watched.togetherMs = input.nowMs
     if (watched.status === 'dead' && mayReset) watched.isGone ||= isReplaced || this.#isProven(watched, input)
     const existing =
       watched.status !== 'dead' ? 'forward' : watched.isGone && mayReset ? 'reset' : held(watched, input.nowMs)
