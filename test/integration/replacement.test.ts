@@ -21,6 +21,8 @@ it.each<[string, string, LabUpOptions]>([
   ['501e46e', 'layout 2', { family: '4' }],
   ['396f6c9a', 'layout 3', {}],
   ['e8f4c2e5', 'layout 4', {}],
+  ['158457e6', 'layout 5', {}],
+  ['e8f4c2e5', 'node-IP mode', NODE_IP],
   ['e8f4c2e5', 'node-IP mode with WireGuard', { ...NODE_IP, encryption: 'all' }],
   ['e8f4c2e5', 'node-IP mode with the TUN datapath', { ...NODE_IP, datapath: 'tun' }],
 ])('flows survive a rolling upgrade from %s, %s', async (commit, _, options) => {
