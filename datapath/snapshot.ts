@@ -128,6 +128,8 @@ export interface SnapshotAddress {
   isClosing?: true
   /** True for a floating IP: a VIP from which only the node that receives it may send (docs/design/floating-ips.md). */
   isFloatingIp?: true
+  /** For a floating IP that is moving to this node: a time at which its packets did not arrive here yet. */
+  elsewhereMs?: number
   /**
    * For a peer's alias address, or a floating IP that a peer receives: the member index of that peer. All replies from
    * the address are tunneled to it.

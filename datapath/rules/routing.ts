@@ -111,7 +111,7 @@ export class Routing {
   readonly #share: number
   #snapshot: Snapshot | undefined
   #published = new Map<number, number>()
-  /** Per VIP: the time at which this node became the owner or started taking it over. */
+  /** Per VIP: the time at which this node became the owner or started taking it over, or a later `elsewhereMs`. */
   #oursSince: ReadonlyMap<number, number> = new Map()
   /** Per VIP: the time until which its traffic arrives at this node. See `sentHereUntilMs`. */
   #sentHereUntilMs: ReadonlyMap<number, number> = new Map()
@@ -265,9 +265,9 @@ export class Routing {
       ]),
     )
     const oursSince = new Map<number, number>()
-    for (const { address, role, flowMisses } of snapshot.addresses) {
+    for (const { address, role, flowMisses, elsewhereMs = -Infinity } of snapshot.addresses) {
       const isOurs = role === 'announcer' || (flowMisses.do === 'hold' && flowMisses.elsewhere !== true)
-      if (isOurs) oursSince.set(address, this.#oursSince.get(address) ?? nowMs)
+      if (isOurs) oursSince.set(address, Math.max(this.#oursSince.get(address) ?? nowMs, elsewhereMs))
     }
     this.#oursSince = oursSince
     const sentBefore = this.#sentHereUntilMs

@@ -5,6 +5,7 @@ import type { SnapshotAddress, SnapshotMember, SnapshotCluster } from '../../dat
 import type { Attachment, Member } from '../../gossip/types.ts'
 import { entryNodeOf, isClaimed, present, type Vip } from '../state/claims.ts'
 import { hasAddressMismatch, isPreferred } from '../../gossip/preferred.ts'
+import { floatingIpOf } from '../state/floating-ips.ts'
 import { restoredAddress } from '../state/host-plan.ts'
 import { isFloatingIpHere, type AnnouncedAddress } from '../state/vip-owners.ts'
 import { hasStopped } from '../state/own-record.ts'
@@ -12,6 +13,8 @@ import { snapshotProbe, tunnelPortOf } from '../state/path-choice.ts'
 import { mayServe, type KnownMember, type ClusterState } from '../state/cluster-state.ts'
 
 const NO_MAC = new Uint8Array(6)
+/** Time that this node needs to notice a floating IP's packets. Twice this is less than a SYN's timeout of 1 s. */
+const ARRIVAL_LAG_MS = 250
 
 /** Returns how to handle flow misses (mid-stream packets without a flow entry) for an address. */
 export type FlowMissesOf = (address: string) => SnapshotAddress['flowMisses']
@@ -37,7 +40,7 @@ export function buildCluster(clusterState: ClusterState, flowMissesOf: FlowMisse
       ...roleOf(announced.has(published.address), indices.get(claims.formers.get(published.address) ?? '')),
       ...(published.isAnycast && { isAnycast: true as const }),
       ...(!isClaimed(published) && published.vipOwners.some(({ self }) => self) && { isRouted: true as const }),
-      ...(published.isFloatingIp && floatingIpFieldsOf(published, indices)),
+      ...(published.isFloatingIp && floatingIpFieldsOf(published, indices, elsewhereMsOf(published, clusterState))),
       ...aliasFieldsOf(published, clusterState, indices),
       flowMisses: flowMissesOf(published.address),
     })),
@@ -48,11 +51,27 @@ export function buildCluster(clusterState: ClusterState, flowMissesOf: FlowMisse
   }
 }
 
+/**
+ * Until a floating IP's packets arrive, clients retransmit their SYNs through the previous receiver, which may choose
+ * another backend node. The half-open flows that this node learns in that time are therefore stale.
+ */
+export function elsewhereMsOf(row: AnnouncedAddress, { config, nowMs }: ClusterState): number | undefined {
+  const owner = row.vipOwners[0]
+  if (owner?.self !== true || nowMs - row.sinceMs > (config.floatingIps?.moveTimeoutMs ?? 0)) return undefined
+  if (row.receiver?.self === true && floatingIpOf(owner.record, row.address)?.sighting?.isProven) return undefined
+  return (Math.floor(nowMs / ARRIVAL_LAG_MS) - 1) * ARRIVAL_LAG_MS
+}
+
 /** The owner answers ARP, in case the provider's router asks. */
-function floatingIpFieldsOf(row: AnnouncedAddress, indices: ReadonlyMap<string, number>): Partial<SnapshotAddress> {
+function floatingIpFieldsOf(
+  row: AnnouncedAddress,
+  indices: ReadonlyMap<string, number>,
+  elsewhereMs: number | undefined,
+): Partial<SnapshotAddress> {
   const home = row.receiver?.self === false ? indices.get(row.receiver.record.id) : undefined
   return {
     isFloatingIp: true,
+    ...(elsewhereMs !== undefined && { elsewhereMs }),
     ...(row.vipOwners.some(({ self }) => self) && { role: 'announcer' as const }),
     ...(isFloatingIpHere(row) && { isRouted: true as const }),
     ...(home !== undefined && { home }),

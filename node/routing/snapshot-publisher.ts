@@ -16,7 +16,7 @@ import { frontendsOf, type Frontends } from './frontends.ts'
 import { keepingLocal, viewOf, type TableInputs } from './group-table.ts'
 import { RoutingTables } from './routing-tables.ts'
 import type { Slots } from './slots.ts'
-import { buildCluster, withBefore, type FlowMissesOf } from './snapshot-builder.ts'
+import { buildCluster, elsewhereMsOf, withBefore, type FlowMissesOf } from './snapshot-builder.ts'
 
 /** Time that a round may spend on routing tables, so that gossip and API requests need not wait. */
 const ROUND_MS_MAX = 20
@@ -143,7 +143,9 @@ export class SnapshotPublisher {
   #clusterOf(clusterState: ClusterState, { hostsVersion, flowMissVersion, flowMissesOf }: Concluded): SnapshotCluster {
     const { membershipState, services, unsure, guessesUntilMs, isAwaiting, wireguard, own, engine } = clusterState
     const versions = [engine.paths?.version, hostsVersion, flowMissVersion]
+    const floatingIps = clusterState.addresses.filter(({ isFloatingIp }) => isFloatingIp)
     const madeOf = [
+      floatingIps.map((row) => elsewhereMsOf(row, clusterState)).join(),
       membershipState,
       services.servers,
       unsure,

@@ -1,9 +1,12 @@
 /** Floating IP failover with whole daemons. The address starts on h1. */
 import { describe, expect, it } from 'vitest'
 import type { ApiCall, Rejection } from '../../lab/world/cloud/api.ts'
-import { DESTINATION_AT } from '../../lab/world/network/frames.ts'
+import { DESTINATION_AT, PROTOCOL_AT } from '../../lab/world/network/frames.ts'
+import { ClientMachine } from '../../lab/world/traffic/client-machine.ts'
+import { TcpSession } from '../../lab/world/traffic/sessions.ts'
 import type { DrainJson } from '../../node/base/schema/drain-api.ts'
 import { parseIpv4, u32 } from '../../system/ip/bytes.ts'
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import { longIf } from '../long.ts'
 import { type Cluster, inCluster, type Setup } from './cluster.ts'
 
@@ -104,6 +107,30 @@ it('a node that reboots alone and still has the address claims it without the de
     await expectAgreement(c, 'h1')
     expect(moves(c)).toEqual([])
   }))
+
+it.each([
+  ['bpf', 'node-ip'],
+  ['bpf', 'routed'],
+  ['tun', 'routed'],
+] as const)('connections that a partitioned owner accepts during the move survive: %s, %s', (datapath, delivery) =>
+  inCloud({ nodes: 4, datapath, delivery, confirmsEarly: true, moves: { moveMs: 2_000 } }, async (c) => {
+    const { world } = c.site
+    const clients = new ClientMachine(world)
+    const heal = c.partition(['h1'], (frame) => frame[PROTOCOL_AT] === PROTOCOL_TCP)
+    const sessions = []
+    while (sessions.length < 200) {
+      sessions.push(new TcpSession(clients, { service: 'web', address: VIP, client: 0 }, 'echo', () => {}))
+      await c.pass(25)
+    }
+    await c.pass(4_000)
+    heal()
+    await c.pass(10_000)
+    expect(receiver(c)).not.toBe('h1')
+    const { connections } = world.history
+    expect(connections.filter(({ end, receivedMs }) => end ?? receivedMs < c.nowMs - 2_000)).toEqual([])
+    expect(connections.length).toBeGreaterThan(150)
+  }),
+)
 
 it('nodes that start together move an unassigned address once', () =>
   inCloud({ nodes: 5, prepare: (c) => c.site.cloud.assignAtOnce(VIP, undefined) }, async (c) => {
