@@ -14,7 +14,7 @@ export const SHOWN_WITHIN_MS = 15_000
 export const RESET_WITHIN_MS = { afterFault: 15_000, duringFault: 40_000 }
 /** Invariant 5. */
 const ONE_NODE_WITHIN_MS = 15_000
-/** When a VIP moves, its old owner may defend it once (RFC 5227, 2.4). No client notices that. */
+/** An old owner that has not yet heard of the new claim may defend its VIP once (RFC 5227, 2.4). */
 const DEFENSE_MS = 50
 /** Sticky clients move back to a node within this time after its return. */
 const RETURN_MS = 15_000

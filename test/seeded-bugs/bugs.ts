@@ -88,6 +88,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: 'version > heldVersion',
     harm: "A delayed record from before a restart replaces the node's current record and restores its old VIP claims.",
     caughtBy: 'test/gossip/members/member-records.test.ts',
+    seed: 737,
   },
 
   // Flow handoff
@@ -98,6 +99,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: 'if (isResumed) this.#forgotten.set(',
     harm: 'After a failback, stale flow entries send connections on reused client ports to the wrong backend node.',
     caughtBy: 'test/node/features/flows/sync/flow-handoff.test.ts',
+    seed: 350,
   },
   {
     name: 'lookup-skips-suspect-peers',
@@ -223,7 +225,7 @@ const REVERTS: readonly SeededBug[] = [
     faulty: 'false',
     harm: 'A receiving client whose last ACK was lost ignores the RST for its dead backend node.',
     caughtBy: 'test/world/seeds-even.test.ts',
-    seed: 30,
+    seed: 536,
   },
 ]
 

@@ -31,6 +31,8 @@ function problem<const Name extends Violation['invariant']>(
 /** The longest time from a boot until the daemon serves. */
 const STARTUP_MS = 5_500
 const PARTITIONS = ['partition', 'split', 'partial', 'one-way', 'gossip', 'gossip-and-ping'] as const
+/** Faults in which peers take a node for dead while its server runs. */
+const LOOKS_DEAD = [...PARTITIONS, 'isolation', 'no-transmit', 'no-receive', 'stall', 'crash'] as const
 const UNSERVED = ['new connections succeed', 'the status shows failures'] as const
 
 /** Returns the steps of some kinds that overlap an interval. */
@@ -85,7 +87,8 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
   problem(
     'standby-blip-takes-over',
     ['sessions are on one node'],
-    (_, { world }) => world.spec.database === 'active-passive',
+    ({ atMs }, run) =>
+      run.world.spec.database === 'active-passive' && stepsIn(run, [...LOOKS_DEAD, 'drain'], 0, atMs).length > 0,
   ),
   // The node still gossips, so it keeps the VIP and its share of the clients.
   problem('public-port-dead-with-carrier', UNSERVED, ({ atMs }, run) => stepsIn(run, ['dead-port'], atMs).length > 0),
@@ -172,11 +175,11 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
   problem(
     'reused-port-after-rehash',
     ['connections survive'],
-    ({ connection: { end, reusedMs, startedMs } }, run) =>
+    ({ connection: { end, reusedMs } }, run) =>
       end?.how === 'reset' &&
       reusedMs !== undefined &&
       run.world.spec.mode === 'anycast' &&
-      run.steps.some(({ fromMs }) => fromMs < startedMs),
+      hasLogged(run, 'next hops', Math.max(reusedMs, Math.min(...run.steps.map(({ fromMs }) => fromMs))), end.atMs),
   ),
   // The new entry node has synced the port's earlier connection, and takes the new SYN for a retransmission.
   problem('reused-port-of-sticky-client', ['sticky clients stay'], ({ connection, fromMs }, run) =>
@@ -190,6 +193,12 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
     ['new connections succeed'],
     ({ service, atMs }, run) =>
       service === 'ftp' && run.world.spec.datapath === 'tun' && stepsIn(run, ['crash', 'stall'], atMs).length > 0,
+  ),
+  // By `load.fullAt`, the healthy nodes cannot carry all flows, so the failing node stays in service.
+  problem(
+    'panic-mode-uses-hung-server',
+    ['new connections succeed'],
+    ({ atMs }, run) => run.world.spec.load === 'flows' && stepsIn(run, ['hung-server'], atMs).length > 0,
   ),
   // A server's RST is sent only once.
   problem('lost-reset', ['dead connections are reset'], ({ connection, atMs }, run) =>

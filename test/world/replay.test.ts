@@ -13,7 +13,7 @@ it('a seed gives the same trace after other runs, and in another process', async
   const [first, second] = [await traceOf(30), await traceOf(132)]
   expect(second).not.toBe(first)
   expect(await traceOf(30)).toBe(first)
-  expect(simulate('--seed', '132').stdout).toContain(`passed; trace ${second}`)
+  expect(simulate('--seed', '132').stdout).toContain(`; trace ${second}`)
 })
 
 it('a failure prints the command and the timeline', async () => {

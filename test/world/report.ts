@@ -29,7 +29,9 @@ export function summaryOf(run: Run, selector: string): string {
   const failures = failuresOf(run)
   return [
     `npm run simulate -- ${selector}   # ${describeSite(run.world.spec)}`,
-    ...run.steps.map((step) => formatEntry({ atMs: step.fromMs, source: 'step', text: describeStep(step) })),
+    ...run.steps
+      .toSorted((a, b) => a.fromMs - b.fromMs)
+      .map((step) => formatEntry({ atMs: step.fromMs, source: 'step', text: describeStep(step) })),
     ...failures.slice(0, LISTED_MAX),
     ...(failures.length > LISTED_MAX ? [`and ${failures.length - LISTED_MAX} more`] : []),
   ].join('\n')

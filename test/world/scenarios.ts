@@ -50,6 +50,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['power-loss', 'h1', 0, 35],
     ['reassign', 'h2', 5, 0],
   ]),
+  'panic-mode-uses-hung-server': plan({ nodes: 2 }, [['hung-server', 'h1', 0, 30]]),
   'vip-on-both-sides': plan({ nodes: 2 }, [['partition', 'h1', 0, 12]]),
   'role-on-both-sides': plan({ ...ACTIVE_PASSIVE, mode: 'anycast' }, [['partition', 'h1', 0, 20]]),
   'entry-node-cut-off-from-active-node': plan({ ...ACTIVE_PASSIVE, mode: 'anycast' }, [['partial', 'h1 h2', 0, 40]]),
@@ -94,7 +95,10 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
 
   // These must pass.
   'idle-clients-of-dead-backend': plan({ nodes: 4 }, [['power-loss', 'h4', 0, 45]]),
-  'sticky-clients-of-unreachable-node': plan({ mode: 'node-ip', services: ['ftp'] }, [['partial', 'h1 h2', 0, 40]]),
+  'sticky-clients-of-unreachable-node': plan({ services: ['ftp'] }, [
+    ['drain', 'h2', 0, 30],
+    ['partial', 'h1 h2', 3, 27],
+  ]),
   'majority-returns-one-by-one': plan({ nodes: 4, hooks: true, moves: { moveMs: 300 } }, [['split', 'h1 h2', 0, 12]]),
   'sticky-clients-of-stalled-node': plan({ nodes: 2, mode: 'anycast', services: ['ftp'] }, [['stall', 'h1', 0, 4]], 4),
   'previous-owner-reconnects': plan({ datapath: 'tun', layout: 'two-nics' }, [

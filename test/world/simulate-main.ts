@@ -31,7 +31,8 @@ async function replay([plan, selector]: Selection, packets: string | undefined):
   for (const [cause, { length, 0: first }] of Map.groupBy(run.violations, (violation) => causeOf(violation, run)))
     if (cause !== undefined) console.log(`known problem ${cause} (${length}): ${first!.text}`)
   const hasPassed = failuresOf(run).length === 0
-  console.log(`${hasPassed ? 'passed' : 'failed'}; trace ${timeline.digest()}`)
+  const verdict = run.violations.length > 0 ? 'only known problems' : 'passed'
+  console.log(`${hasPassed ? verdict : 'failed'}; trace ${timeline.digest()}`)
   return hasPassed
 }
 
