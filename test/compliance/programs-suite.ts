@@ -36,7 +36,7 @@ const [CLIENT, NODE_IP, ALIAS, ALIAS_OF_C] = ['10.9.0.9', '10.1.0.1', '250.1.0.1
 const [TO_B, TO_C] = ['to 02:00:00:00:00:0b', 'tunnel to 10.2.0.1']
 const BASE = new Harness().snapshot
 const LOCAL_TABLE = { localLimit: Infinity }
-const only = (member: number) => ({ ring: Uint16Array.of(member), fallback: Uint16Array.of(member) })
+const ringOf = (member: number) => ({ ring: Uint16Array.of(member), fallback: Uint16Array.of(member) })
 const syn = (fields: TcpFields = {}) => tcpPacket({ source: CLIENT, sourcePort: 1, sequence: 1_000, ...fields })
 const ack = (fields: TcpFields = {}) => syn({ flags: 'A', sequence: 1_001, acknowledgement: 5_001, ...fields })
 const reply = (source: string, fields: TcpFields = {}) =>
@@ -86,8 +86,8 @@ function programCases(make: () => TestedPrograms): void {
 
   describe.each([
     ['local', LOCAL_TABLE, 'local'],
-    ['redirected by MAC', only(B), TO_B],
-    ['tunneled', only(C), TO_C],
+    ['redirected by MAC', ringOf(B), TO_B],
+    ['tunneled', ringOf(C), TO_C],
   ])('a flow that is %s', (_name, table, expected) => {
     it.each([
       ['an established connection', [syn(), ack()], ack()],
@@ -118,7 +118,7 @@ function programCases(make: () => TestedPrograms): void {
       ['a new UDP flow stays local', {}, udpPacket(), 'local'],
       ['client affinity still applies', { affinity: true }, syn(), TO_B],
       ['a service that does not run here is redirected', { isRemote: true }, syn(), TO_B],
-      ['a service without a backend node is dropped', { isRemote: true, ...only(SELF) }, syn(), 'dropped'],
+      ['a service without a backend node is dropped', { isRemote: true, ...ringOf(SELF) }, syn(), 'dropped'],
       ['a stateless service follows the hash', { stateless: true }, ack(), TO_B],
       ['a flow miss is punted', {}, ack(), 'punted'],
       ['a tunneled flow miss is punted', {}, fromC(ack()), 'punted'],
@@ -128,7 +128,7 @@ function programCases(make: () => TestedPrograms): void {
       ['another port is punted', {}, syn({ destinationPort: 22 }), 'punted'],
       ['the reply of an unknown flow is punted', {}, fromC(reply(ALIAS)), 'punted'],
     ])('%s', async (_name, table, packet, expected) => {
-      await useTable({ ...only(B), ...table })
+      await useTable({ ...ringOf(B), ...table })
       await node.crash()
       expect(send(packet)).toBe(expected)
     })
@@ -136,7 +136,7 @@ function programCases(make: () => TestedPrograms): void {
     it.each<Partial<SnapshotMember>>([{ existing: 'hold' }, { existing: 'reset' }, { generation: 2 }])(
       'a flow is punted if its backend node has %o',
       async (changes) => {
-        await useTable(only(B))
+        await useTable(ringOf(B))
         connect()
         await changeB(changes)
         await node.crash()
@@ -145,7 +145,7 @@ function programCases(make: () => TestedPrograms): void {
     )
 
     it('a packet that its backend node sends back is dropped instead of punted', async () => {
-      await useTable(only(B))
+      await useTable(ringOf(B))
       connect()
       expect(send(ack(), true)).toBe('punted')
       await node.crash()
@@ -160,7 +160,7 @@ function programCases(make: () => TestedPrograms): void {
     })
 
     it('node-IP mode works in both directions', async () => {
-      await useTable(only(C))
+      await useTable(ringOf(C))
       connect({ destination: NODE_IP })
       await node.crash()
       expect(send(ack({ destination: NODE_IP }))).toBe(TO_C)
@@ -195,12 +195,12 @@ function programCases(make: () => TestedPrograms): void {
     })
 
     it('does not apply to redirected connections', async () => {
-      await gateWith({ isRemote: true, ...only(B) })
+      await gateWith({ isRemote: true, ...ringOf(B) })
       expect(send(syn())).toBe(TO_B)
     })
 
     it('leaves a SYN without a backend node to the worker, or else refuses it', async () => {
-      await gateWith({ isRemote: true, ...only(SELF) })
+      await gateWith({ isRemote: true, ...ringOf(SELF) })
       expect(send(syn())).toBe(isRunning ? 'punted' : REFUSED)
     })
   })

@@ -1,6 +1,6 @@
 /**
  * The boundary between a simulated machine's network stack and the filters that DPR installs in it. Frames are Ethernet
- * frames with valid checksums. Whoever receives a frame owns it, and may change it.
+ * frames with valid checksums. The receiver of a frame owns it, and may change it.
  */
 
 export interface Nic {
