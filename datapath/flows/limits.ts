@@ -26,9 +26,14 @@ export const LOOKUP_TIMEOUT_MS = 3_000
 export const RESETS_PER_SECOND = 10_000
 
 /**
- * Anycast: if a packet's sequence or ACK number differs from the expected value by more than this, the packet belongs
+ * If a packet's sequence or ACK number differs from the expected value by more than this, the packet belongs
  * to another connection on the same client port. The value exceeds any realistic reordering or retransmission. Both
  * numbers are checked, because a client that reuses a TIME_WAIT port may choose a nearby sequence number. The ACK
  * number then still differs, because a different backend node chose it.
  */
 export const STRAY_WINDOW = 8 * 1_024 * 1_024
+
+/** True if two sequence numbers are more than `STRAY_WINDOW` apart. */
+export function isFar(number: number, from: number): boolean {
+  return (number - from + STRAY_WINDOW) >>> 0 > 2 * STRAY_WINDOW
+}

@@ -160,6 +160,8 @@ export interface StaleFlows {
   published: number
   /** The backend nodes that flow sync will query. */
   destinations: readonly MemberNumber[]
+  /** For a node that joins a flow sync late: the start of that sync. Only its older entries are removed. */
+  sinceMs?: number
 }
 
 export function createHandoffFlows(count: number, word: HandoffFlows['word'], sinceMs: number): HandoffFlows {

@@ -17,7 +17,7 @@
  */
 import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import { COUNTER } from '../counters.ts'
-import { LOOKUPS_PER_SECOND_MIN, ABSENT_MS, LOOKUP_TIMEOUT_MS } from '../flows/limits.ts'
+import { isFar, LOOKUPS_PER_SECOND_MIN, ABSENT_MS, LOOKUP_TIMEOUT_MS } from '../flows/limits.ts'
 import { portsOf, publishedOf, clientOf, tupleCount, TUPLE_WORDS, type FlowTuples } from '../flows/transfer.ts'
 import { TokenBucket } from '../token-bucket.ts'
 import { ENDED, FIN, HALF_OPEN, LOCAL, RST, type FlowTable } from './flow-table.ts'
@@ -94,8 +94,9 @@ export class FlowMisses {
     const previous = this.#previousOf(missPolicy)
     if (previous >= 0) return this.#choice.byLink(previous, REASON['orphan-previous'])
     if (missPolicy < FLOW_MISSES_ASK) return packet.local(REASON['orphan-local'])
-    const { source, destination, ports } = packet
-    switch (this.asked.foresee(hash, source, destination, ports, nowMs, this.#waitsIndefinitely(missPolicy))) {
+    const { source, destination, ports, sequence } = packet
+    const waitsIndefinitely = this.#waitsIndefinitely(missPolicy)
+    switch (this.asked.foresee(hash, source, destination, ports, nowMs, waitsIndefinitely, sequence)) {
       case LOOKUP_PENDING:
         return packet.hold(REASON['orphan-asked'])
       case LOOKUP_RATE_LIMITED:
@@ -172,7 +173,7 @@ export class FlowMisses {
   isUnverified(entry: number, hash: number, nowMs: number): boolean {
     const { state, client, published, ports } = this.#flows
     if (state[entry]! > HALF_OPEN || !this.#routing.isAnycast(published[entry]!) || this.isStale(entry)) return false
-    if (nowMs - this.#flows.seenAtMs(entry) < SYN_REPEATED_MS || !this.#choice.leaseFresh) return false
+    if (nowMs - this.#flows.seenAtMs(entry) < SYN_REPEATED_MS) return false
     if (this.#routing.flowMissPolicyOf(published[entry]!) !== FLOW_MISSES_WAIT) return false
     return this.asked.foresee(hash, client[entry]!, published[entry]!, ports[entry]!, nowMs, false) === LOOKUP_PENDING
   }
@@ -282,7 +283,7 @@ export class FlowLookups {
     sequence = 0,
     retries = 0,
   ): number {
-    const missPolicy = this.foresee(hash, client, published, ports, nowMs, waitsIndefinitely)
+    const missPolicy = this.foresee(hash, client, published, ports, nowMs, waitsIndefinitely, sequence)
     let at = this.#find(hash, client, published, ports)
     if (missPolicy === LOOKUP_TIMED_OUT) {
       this.#state[at] = UNANSWERED
@@ -313,13 +314,16 @@ export class FlowLookups {
     ports: number,
     nowMs: number,
     waitsIndefinitely: boolean,
+    sequence = 0,
   ): number {
     const at = this.#find(hash, client, published, ports)
     if (at >= 0) {
       const ageMs = nowMs - this.#sinceMs[at]!
       if (this.#state[at]! >= ABSENT) {
-        // A timeout proves nothing, so it is no result for a packet that must wait for one.
-        if (ageMs < ABSENT_MS && (this.#state[at] === ABSENT || !waitsIndefinitely)) return LOOKUP_NOT_FOUND
+        // A timeout proves nothing, so it is no result for a packet that must wait for one. Neither is the result for a
+        // stray packet, because a peer gets a half-closed flow only if the sequence number fits.
+        const isOther = sequence !== 0 && this.#sequence[at] !== 0 && isFar(sequence, this.#sequence[at]!)
+        if (ageMs < ABSENT_MS && (this.#state[at] === ABSENT ? !isOther : !waitsIndefinitely)) return LOOKUP_NOT_FOUND
       } else {
         return waitsIndefinitely || this.#retries[at]! > 0 || ageMs < LOOKUP_TIMEOUT_MS
           ? LOOKUP_PENDING

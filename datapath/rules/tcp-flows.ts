@@ -11,7 +11,7 @@
  * `evaluate` holds the rules and does not modify the flow table. `decide` calls it and then updates the table.
  */
 import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
-import { STRAY_WINDOW } from '../flows/limits.ts'
+import { isFar } from '../flows/limits.ts'
 import type { ActiveFlows } from './active-flows.ts'
 import { COUNTER, DROP } from '../counters.ts'
 import type { DeadFlows } from './dead-flows.ts'
@@ -237,7 +237,7 @@ export class TcpFlows {
       return this.#bySlot(table, entry, opens, nowMs)
     const disagrees = this.#disagrees(entry, sentByMember)
     if (opens) {
-      if (entry >= 0 && !disagrees && !this.#opensNewConnection(entry, nowMs)) {
+      if (entry >= 0 && !disagrees && !this.#opensNewConnection(table, entry, nowMs)) {
         return choice.verdictFor(flows.destination[entry]!, REASON.entry)
       }
       if (!isForeseen && !this.#shedding.admits(hash, hash ^ packet.sequence)) return packet.drop(DROP.overload)
@@ -281,27 +281,37 @@ export class TcpFlows {
   }
 
   /**
-   * Anycast: true if the packet belongs to a newer connection that reuses the entry's client port. ECMP sent the
-   * earlier packets of that connection to another entry node. Open local flows are not checked, because they are
-   * compared with the kernel's sockets (local-flows.ts).
+   * True if the packet belongs to a newer connection that reuses the entry's client port, and whose earlier packets went
+   * to another entry node. Only closed flows are checked, unless ECMP sent the packet here. Open local flows never are,
+   * because they are compared with the kernel's sockets (local-flows.ts).
    */
   #isStray(entry: number, sentByMember: boolean): boolean {
     const packet = this.#packet
     const { source, destination, ports, flags, sequence, acknowledgement } = packet
-    if (entry < 0 || sentByMember || !this.#routing.isAnycast(destination)) return false
+    if (entry < 0) return false
     const state = this.#flows.state[entry]!
+    if (sentByMember || !this.#routing.isAnycast(destination)) {
+      if (state < flow.FIN || (flags & ip.TCP_RST) !== 0 || this.#disagrees(entry, sentByMember)) return false
+      return this.#hasFarSequence(entry)
+    }
     const isOpen = state >= flow.OPENED && state <= flow.STRAYED
     if (isOpen && this.#flows.destination[entry] === flow.LOCAL) return false
     // A RST during the handshake does not indicate another connection. If the backend node has an old socket, the
     // client resets that socket with the old sequence numbers and then resends its SYN.
     if (state <= flow.HALF_OPEN && (flags & (ip.TCP_RST | ip.TCP_ACK)) === ip.TCP_RST) return false
     if (packet.isSyn) return isOpen && sequence !== this.#flows.initialSequence[entry]
+    if (this.#hasFarSequence(entry)) return true
+    const kernel = this.#kernel?.has(entry) === true ? this.#kernel : undefined
+    const last = kernel?.acknowledged(source, destination, ports) || this.#flows.lastAck[entry]!
+    return last !== 0 && (flags & ip.TCP_ACK) !== 0 && isFar(acknowledgement, last)
+  }
+
+  #hasFarSequence(entry: number): boolean {
+    const { source, destination, ports, sequence } = this.#packet
     const kernel = this.#kernel?.has(entry) === true ? this.#kernel : undefined
     // The eBPF map returns 0 for an unknown value, for example if the handshake has only just completed.
     const next = kernel?.next(source, destination, ports) || this.#flows.nextSequence[entry]!
-    if (next !== 0 && isFar(sequence, next)) return true
-    const last = kernel?.acknowledged(source, destination, ports) || this.#flows.lastAck[entry]!
-    return last !== 0 && (flags & ip.TCP_ACK) !== 0 && isFar(acknowledgement, last)
+    return next !== 0 && isFar(sequence, next)
   }
 
   /**
@@ -340,7 +350,7 @@ export class TcpFlows {
     const packet = this.#packet
     if (entry >= 0) {
       if (!opens) return this.#known(entry)
-      if (!this.#opensNewConnection(entry, nowMs))
+      if (!this.#opensNewConnection(table, entry, nowMs))
         return this.#choice.verdictFor(this.#flows.destination[entry]!, REASON.entry)
     }
     if (opens && table.isRemote) {
@@ -362,16 +372,17 @@ export class TcpFlows {
   }
 
   /** True if a SYN that matches an existing entry opens a new connection, false if it is a retransmission. */
-  #opensNewConnection(entry: number, nowMs: number): boolean {
+  #opensNewConnection(table: SnapshotTable, entry: number, nowMs: number): boolean {
     const state = this.#flows.state[entry]!
     if (state === flow.FIN || state === flow.ENDED || state === flow.RST || this.#isStray(entry, false)) return true
     const destination = this.#flows.destination[entry]!
     const halfOpen = state === flow.YOUNG || state === flow.HALF_OPEN
     // Entries from a handoff or the socket list have no initial sequence number. A SYN that matches such an entry is
-    // treated as a retransmission.
+    // treated as a retransmission, unless affinity knows the client's node better.
     const isKnown = this.#flows.initialSequence[entry] !== 0
     if (halfOpen && isKnown && !this.#isRetransmittedSyn(entry)) return true
     if (destination === flow.LOCAL) return false
+    if (!isKnown && table.affinity) return true
     // A retransmitted SYN keeps its backend node while that node accepts new flows. An established flow keeps its
     // backend node unless that node is gone or unresponsive.
     if (!this.#choice.holdsGeneration(entry)) return true
@@ -633,10 +644,6 @@ export class TcpFlows {
     flows.nextSequence[entry] = sequence + 1
     return entry
   }
-}
-
-function isFar(number: number, from: number): boolean {
-  return (number - from + STRAY_WINDOW) >>> 0 > 2 * STRAY_WINDOW
 }
 
 /** True for verdict reasons that involve a past, current or upcoming flow lookup. */

@@ -173,6 +173,7 @@ interface Removal {
   /** The generation of each listed backend node, by index. */
   generations: ReadonlyMap<number, number>
   sinceMs: number
+  isLate: boolean
   count: number
   done: (count: number) => void
 }
@@ -253,7 +254,13 @@ export class WorkerFlowTransfer {
   forget(stale: StaleFlows, done: (forgotten: number) => void): void {
     const generations = new Map(stale.destinations.map(({ index, generation }) => [index, generation]))
     const removals = (this.#nextRemovals ??= this.#queueScan())
-    const removal = { generations, sinceMs: this.#clock(), count: 0, done }
+    const removal = {
+      generations,
+      sinceMs: stale.sinceMs ?? this.#clock(),
+      isLate: stale.sinceMs !== undefined,
+      count: 0,
+      done,
+    }
     removals.set(stale.published, [...(removals.get(stale.published) ?? []), removal])
   }
 
@@ -285,13 +292,13 @@ export class WorkerFlowTransfer {
     removal.count++
   }
 
-  #isStale(entry: number, { generations, sinceMs }: Removal): boolean {
+  #isStale(entry: number, { generations, sinceMs, isLate }: Removal): boolean {
     const { flows, routing } = this.#core
     if (flows.protocol[entry] !== PROTOCOL_TCP || flows.createdAtMs(entry) >= sinceMs) return false
     const [destination, generation] = [flows.destination[entry]!, flows.generation[entry]!]
     // Besides flows to the listed nodes, remove flows to dead hosts. The client may have reused the port for a new
     // connection while another node owned the VIP.
-    return generations.get(destination) === generation || routing.isGone(destination, generation)
+    return generations.get(destination) === generation || (!isLate && routing.isGone(destination, generation))
   }
 
   /** Refreshes the last-packet time of each flow. */

@@ -10,6 +10,7 @@ import { limitRules } from './limits.ts'
 import { ownAddressRules } from './node-ip-mode.ts'
 import { quicRules } from './quic.ts'
 import { retransmittedSynRules } from './retransmitted-syn.ts'
+import { reusedPortRules } from './reused-port.ts'
 import { serviceRules } from './services.ts'
 import { tcpRules } from './tcp.ts'
 import { tunnelRules } from './tunnel.ts'
@@ -29,6 +30,7 @@ export const RULES = {
   'floating-ips': floatingIpRules,
   handshakes: handshakeRules,
   'retransmitted-syn': retransmittedSynRules,
+  'reused-port': reusedPortRules,
   services: serviceRules,
   'client-filters': clientFilterRules,
 } as const

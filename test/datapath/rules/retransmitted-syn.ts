@@ -14,7 +14,7 @@ function pass(h: Harness, ms: number): void {
 }
 
 /** Answers the pending flow lookup. */
-function answer(h: Harness, backend: number, state: FlowState): void {
+export function answer(h: Harness, backend: number, state: FlowState): void {
   const asked = h.core.flowMisses.asked.drain()!
   const [client, published, ports] = asked
   const flows = createHandoffFlows(1, 'all', h.nowMs)
@@ -51,6 +51,13 @@ export function retransmittedSynRules(Kind: typeof Harness): void {
       const h = late()
       answer(h, backend, state)
       expect(h.send(data())).toBe(then)
+    })
+
+    it('waits for a stalled control plane', () => {
+      const h = halfOpen({ isAnycast: true })
+      pass(h, 1_000)
+      h.expireLease()
+      expect(h.send(data())).toBe('hold')
     })
 
     /** Lets one attempt of the lookup time out, and replays the held packet. */

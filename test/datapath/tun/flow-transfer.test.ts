@@ -147,6 +147,20 @@ describe('flow transfer', () => {
     expect(bench.ports()).toEqual([2, 3, 4])
   })
 
+  it('keeps the flows since the start of the sync for a node that returns late', () => {
+    const bench = new Bench()
+    bench.entry(1, B)
+    const sinceMs = bench.clockMs
+    bench.clockMs += 1_000
+    const forget = (ms: number): number[] => {
+      const destinations = [{ index: B, generation: 1 }]
+      bench.transfer.forget({ published: parseIpv4(P1), destinations, sinceMs: ms }, () => undefined)
+      bench.work()
+      return bench.ports()
+    }
+    expect([forget(sinceMs - 500), forget(sinceMs + 500)]).toEqual([[1], []])
+  })
+
   it('removes flows to dead hosts, because their clients may reuse the ports elsewhere', () => {
     const bench = new Bench()
     bench.h.changeMember(B, { generation: 3, firstGeneration: 2 })

@@ -10,15 +10,18 @@ inline_always int is_far(__u32 number, __u32 from)
 }
 
 /*
- * Anycast: true if the packet belongs to a newer connection that reuses the flow's client port. ECMP sent the earlier
- * packets of that connection to another entry node. Open local flows are not checked, because the worker compares them
- * with the kernel's sockets. See tcp-flows.ts.
+ * True if the packet belongs to a newer connection that reuses the flow's client port, and whose earlier packets went to
+ * another entry node. Only closed flows are checked, unless ECMP sent the packet here. Open local flows never are,
+ * because the worker compares them with the kernel's sockets. See tcp-flows.ts.
  */
 inline_always int is_stray(const struct packet *packet, const struct flow *flow)
 {
 	int is_open = flow->state == STATE_OPENED || flow->state == STATE_LASTED;
 
-	if (!(packet->address_flags & ADDRESS_ANYCAST) || packet->from_member || (is_open && flow->destination == HERE))
+	if (!(packet->address_flags & ADDRESS_ANYCAST) || packet->from_member)
+		return is_over(flow->state) && !(packet->tcp_flags & RST) && flow->next != 0 &&
+		       is_far(packet->sequence, flow->next);
+	if (is_open && flow->destination == HERE)
 		return 0;
 	if (is_syn(packet))
 		return is_open && packet->sequence != flow->initial;
@@ -34,22 +37,20 @@ inline_always int is_stray(const struct packet *packet, const struct flow *flow)
 }
 
 /* True if a SYN that matches a flow opens a new connection, false if it is a retransmission. See tcp-flows.ts. */
-inline_always int opens_new_connection(const struct config *config, const struct flow *flow,
-			      const struct packet *packet)
+inline_always int opens_new_connection(const struct config *config, const struct table *table, const struct flow *flow,
+				       const struct packet *packet)
 {
 	const struct member *member = member_at(config, flow->destination);
 
 	if (packet->from_member && flow->destination != HERE)
 		return 1;
-	if (is_stray(packet, flow))
-		return 1;
-	if (is_over(flow->state))
+	if (is_over(flow->state) || is_stray(packet, flow))
 		return 1;
 	if (flow->state == STATE_HALF_OPEN && flow->initial != 0 && flow->initial != packet->sequence)
 		return 1;
 	if (flow->destination == HERE)
 		return 0;
-	if (!is_member(member, flow))
+	if (!is_member(member, flow) || (flow->initial == 0 && (table->options & OPTION_AFFINITY)))
 		return 1;
 	/*
 	 * In node-IP mode, keep the flow on a reachable backend node, because that node may have replied already. Only
@@ -110,7 +111,7 @@ inline_always enum verdict follow_syn(const struct config *config, struct per_cp
 
 	if (moved < 0)
 		return punt(per_cpu, moved == -PASS_NEWS ? PASS_NEWS : PASS_DESTINATION);
-	if (!moved && flow->what && !opens_new_connection(config, flow, packet)) {
+	if (!moved && flow->what && !opens_new_connection(config, table, flow, packet)) {
 		if (flow->half_open) {
 			flow->half_open->created = packet->now;
 		} else {
@@ -318,7 +319,7 @@ inline_always enum verdict follow_tcp(const struct config *config, struct per_cp
 		return punt(per_cpu, PASS_STALE);
 	/* The client may have retransmitted its SYN through another anycast entry node (see flow-misses.ts). */
 	if (flow->state == STATE_HALF_OPEN && (packet->address_flags & ADDRESS_ANYCAST) && !packet->from_member &&
-	    (__s32)(packet->now - flow->seen) >= SYN_REPEATED && !is_lease_expired(packet->now))
+	    (__s32)(packet->now - flow->seen) >= SYN_REPEATED)
 		return punt(per_cpu, PASS_STALE);
 	if ((flow->state == STATE_HALF_OPEN ? open_flow(packet, flow, bucket) : update_tcp(packet, flow)) &&
 	    !is_worker_gone(packet->now))
