@@ -95,8 +95,8 @@ const BUGS: readonly SeededBug[] = [
   {
     name: 'stale-flows-kept',
     file: 'node/features/flows/sync/flow-handoff.ts',
-    correct: 'if (!isResumed) this.#forgotten.set(',
-    faulty: 'if (isResumed) this.#forgotten.set(',
+    correct: 'if (!isResumed) this.#stale.begin(',
+    faulty: 'if (isResumed) this.#stale.begin(',
     harm: 'After a failback, stale flow entries send connections on reused client ports to the wrong backend node.',
     caughtBy: 'test/node/features/flows/sync/flow-handoff.test.ts',
     seed: 350,

@@ -58,6 +58,7 @@ function wireHandoff(wiring: Wiring, core: Core, askClient: (connection: ProbedC
     neighbours,
     askClient,
     known: cluster.knownBefore,
+    hasSeeds: config.gossip.seeds.length > 0,
     resumed,
     scope: () => control.record.scope,
     isService: (number, port) => hasPort(control.clusterState.services.table.ports(number === 6 ? 'tcp' : 'udp'), port),

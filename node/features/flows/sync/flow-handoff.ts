@@ -4,6 +4,7 @@
  *
  *   pull-tracker.ts          decides when to pull each VIP's flows, and from which peers
  *   flow-pull.ts             pulls the flows page by page, and serves pulls from the kernel's sockets (own-flows.ts)
+ *   stale-entries.ts         removes the entries from the last time this node owned the VIP
  *   new-flow-notifier.ts     reports TCP flows that start while the VIP moves
  *   udp-session-sync.ts      pulls the UDP sessions again instead, and also when an anycast VIP's entry nodes change
  *
@@ -62,6 +63,7 @@ import { PullQueue } from './pull-queue.ts'
 import { PullTracker, type Pull } from './pull-tracker.ts'
 import { PulledClaims } from './pulled-claims.ts'
 import { IdleFlows } from './idle-flows.ts'
+import { StaleEntries } from './stale-entries.ts'
 import { UdpSessionSync } from './udp-session-sync.ts'
 import { VanishedClients } from './vanished-clients.ts'
 
@@ -103,6 +105,7 @@ export interface FlowHandoffOptions {
   askClient: (connection: ProbedConnection) => void
   /** Ids of the peers known before this daemon started. */
   known: Iterable<string>
+  hasSeeds?: boolean
   /** This node's addresses whose flow entries the eBPF datapath kept across the daemon restart. */
   resumed?: Iterable<string>
   /** Socket filter for the local services; undefined while the node is not serving. */
@@ -140,8 +143,7 @@ export class FlowHandoff {
   readonly #vanished: VanishedClients
   readonly #endings: (() => void)[]
   readonly #resumed: Set<string>
-  /** Pending removal of stale flow entries, by address being synced. Resolves when the entries are gone. */
-  readonly #forgotten = new Map<string, Promise<void>>()
+  readonly #stale: StaleEntries
   /** Flow claims received from peers, by address with a running or recent flow sync. */
   readonly #claims = new Map<string, PulledClaims>()
   /** Start time and progress of each running flow sync, by address. */
@@ -205,13 +207,18 @@ export class FlowHandoff {
         return this.#live
       },
       isKnown: (published) => this.#own.hasLoaded(published),
-      isAnyAbsent: () => options.isAnyUndecided() || this.#pulls.isAnyUnseen(now()),
+      isAnyAbsent: () => options.isAnyUndecided() || this.#pulls.isAnyUnseen(now()) || this.#isJoining,
       indexOf: (id) => options.view().indexOf(id),
       isAnnouncing: (id, published) => options.view().othersAnnouncing(published).includes(id),
       reportDispute: (dispute) => this.#recordDispute(dispute),
       now,
       random: Math.random,
       reportError: (error) => this.#reportError(error, 'flow misses'),
+    })
+    this.#stale = new StaleEntries({
+      transfer: datapath.transfer,
+      view: options.view,
+      reportError: (error) => this.#reportError(error, 'stale flows'),
     })
     this.#previous = new PreviousVipOwners(options.neighbours)
     this.#vanished = new VanishedClients({
@@ -250,7 +257,7 @@ export class FlowHandoff {
     if (this.#pulls.begin(address, epoch, before, nowMs)) {
       // Flow entries kept across a daemon restart are still valid, unless another node owned the address in between.
       const isResumed = this.#resumed.delete(address) && before === undefined
-      if (!isResumed) this.#forgotten.set(address, this.#forgetStale(address))
+      if (!isResumed) this.#stale.begin(address, this.#live, nowMs)
       this.#inProgress.set(address, { sinceMs: nowMs, flows: 0, members: 0 })
       const after =
         before === undefined ? '' : `; previous owner: ${this.#nameOf(before.id)} (${PREVIOUS_OWNER_TEXTS[before.why]})`
@@ -284,7 +291,7 @@ export class FlowHandoff {
    */
   end(address: string): void {
     this.#pulls.end(address)
-    this.#forgotten.delete(address)
+    this.#stale.end(address)
     this.#claims.delete(address)
     this.#inProgress.delete(address)
     this.#noticeChanges(this.#options.now())
@@ -306,6 +313,7 @@ export class FlowHandoff {
       previous: this.#previous,
       isAnyLiving: this.#live.length > 0,
       isAlone: this.#isAlone,
+      isJoining: this.#isJoining,
       isAnyUndecided: this.#options.isAnyUndecided(),
       isAnyLate: this.#search.isAnyLate,
     }
@@ -313,6 +321,10 @@ export class FlowHandoff {
 
   get #isAnybodyOut(): boolean {
     return this.#options.isAnyUndecided() || this.#search.isAnyLate
+  }
+
+  get #isJoining(): boolean {
+    return this.#options.hasSeeds === true && !this.#pulls.hasMetPeer
   }
 
   get #isAlone(): boolean {
@@ -478,7 +490,7 @@ export class FlowHandoff {
     const heard = member === membership.id ? undefined : claims.expect()
     try {
       // Wait for the removal of stale entries, which would otherwise remove the new entries too.
-      const forgotten = this.#forgotten.get(address)
+      const forgotten = this.#stale.removeFor(address, member === membership.id ? undefined : member)
       if (member === membership.id) {
         const listed = await this.#socketLists.list(ipNumber(address))
         await forgotten
@@ -548,20 +560,6 @@ export class FlowHandoff {
     if (inProgress === undefined) return
     inProgress.flows += flows
     inProgress.members++
-  }
-
-  /**
-   * Removes the entries for redirected flows that remain from the last time this node owned the address. They may be
-   * stale, and the flow sync fetches current entries from the backend nodes.
-   */
-  async #forgetStale(address: string): Promise<void> {
-    const { datapath, view } = this.#options
-    try {
-      const destinations = this.#live.flatMap((id) => view().indexOf(id) ?? [])
-      await datapath.transfer.forget({ published: ipNumber(address), destinations })
-    } catch (error) {
-      this.#reportError(error, 'stale flows')
-    }
   }
 
   async #answerPull(

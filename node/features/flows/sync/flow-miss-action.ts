@@ -21,6 +21,8 @@ export interface FlowMissFacts {
   /** Whether any peer is alive. `isAlone` is true if there are no peers or all have left. */
   isAnyLiving: boolean
   isAlone: boolean
+  /** Whether this node has seeds, but has met no peer. */
+  isJoining: boolean
   /** Whether the socket may be on a peer that is dead but not confirmed down. */
   isAnyUndecided: boolean
   /** Whether the socket may be on a live peer that is slow to answer lookups. */
@@ -34,7 +36,9 @@ export function flowMissAction(address: string, facts: FlowMissFacts): SnapshotA
     // With anycast, flow misses come in bursts, so a lookup may time out although a peer has the flow. Reset a flow
     // only after all peers have responded that they do not have it.
     if (pulls.isStarting(nowMs)) return { do: 'hold', elsewhere: true }
-    return isAlone ? { do: 'local' } : { do: 'wait' }
+    if (!isAlone) return { do: 'wait' }
+    // Routers may reach a new node before its seeds do.
+    return facts.isJoining ? { do: 'ask' } : { do: 'local' }
   }
   if (view.isOwn(address)) {
     // After startup, wait until the peers have reported which of this node's clients they serve.

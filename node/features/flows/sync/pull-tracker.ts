@@ -104,6 +104,10 @@ export class PullTracker {
     return [...this.#begun.keys()]
   }
 
+  get hasMetPeer(): boolean {
+    return this.#lives.size > 0
+  }
+
   has(address: string): boolean {
     return this.#begun.has(address)
   }
