@@ -32,13 +32,15 @@ export function runPlan(plan: Plan, packets?: string): Promise<Run> {
   return simulate(plan.site, plan.seed, async (site) => {
     const { world } = site
     if (packets !== undefined) tracePackets(world, packets)
-    const taking = Promise.all(plan.steps.map((step) => take(site, step)))
+    const taking = plan.steps.map((step) => take(site, step))
     await site.pass(FORM_MS)
     world.history.changes.push({ atMs: FORM_MS, active: [] })
     const workload = new Workload(site)
     watchIsolations(site)
-    void readStatuses(site)
-    const [steps] = await Promise.all([taking, site.pass(OPEN_MS)])
+    // No status can show that clients try the node IP of a host that has not joined.
+    const joins = taking.filter((_, i) => plan.steps[i]!.kind === 'join' && plan.site.mode === 'node-ip')
+    void Promise.all(joins).then(() => readStatuses(site))
+    const [steps] = await Promise.all([Promise.all(taking), site.pass(OPEN_MS)])
     await recover(site)
     world.timeline.add('step', 'all clients make a last request')
     await workload.finish()

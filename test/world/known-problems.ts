@@ -4,7 +4,7 @@
  */
 import type { Attempt } from '../../lab/invariants/history.ts'
 import type { Violation } from '../../lab/invariants/invariants.ts'
-import { isUnreported } from '../../lab/invariants/outages.ts'
+import { ISOLATION_MS_MAX, isUnreported } from '../../lab/invariants/outages.ts'
 import type { StepKind } from '../../lab/world/plan.ts'
 import type { Run, TakenStep } from '../../lab/world/run.ts'
 import { FAULTS } from '../../lab/world/steps/faults.ts'
@@ -52,8 +52,12 @@ function attemptAt({ world }: Run, startedMs: number): Attempt {
   return world.history.attempts.find((one) => one.startedMs === startedMs)!
 }
 
-function hasMoved({ world }: Run, address: string, fromMs: number, toMs: number): boolean {
-  return world.history.moves.some(({ subject, atMs }) => subject === address && atMs >= fromMs && atMs <= toMs)
+/** Whether some peer could not reach a node's daemon at some time in an interval. */
+function isAbsent({ world }: Run, node: string, fromMs: number, toMs: number): boolean {
+  return world.history.outages.some(
+    (outage) =>
+      outage.host === node && outage.what !== 'server' && outage.fromMs <= toMs && (outage.toMs ?? Infinity) >= fromMs,
+  )
 }
 
 /** Whether a VIP went back and forth during a step. */
@@ -76,6 +80,18 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
       ({ node, fromMs }) => node === connection.backend && holderOf(run, connection.address, fromMs) === node,
     ),
   ),
+  // The address moved, or a TUN datapath lost its flows, while the backend node could not report its connections.
+  problem('idle-clients-unknown-to-entry-node', ['dead connections are reset'], ({ connection, atMs }, run) => {
+    const { address, backend, startedMs } = connection
+    const crashes = run.world.spec.datapath === 'tun' ? stepsIn(run, ['crash'], startedMs, atMs) : []
+    const forgottenMs = [
+      ...run.world.history.moves.flatMap((move) => (move.subject === address ? move.atMs : [])),
+      ...crashes.flatMap(({ node, toMs }) =>
+        node === holderOf(run, address, toMs) || node === connection.entry ? toMs : [],
+      ),
+    ].filter((ms) => ms > startedMs && ms < atMs)
+    return forgottenMs.some((ms) => isAbsent(run, backend, ms - STARTUP_MS, ms + STARTUP_MS))
+  }),
   problem(
     'idle-clients-of-anycast-node',
     ['dead connections are reset'],
@@ -99,6 +115,24 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
     const down = stepsIn(run, ['power-loss', 'crash', 'stall', 'stop', 'isolation', 'no-transmit', 'no-receive'], atMs)
     if (run.world.spec.mode === 'anycast') return able!.length + down.length < run.world.spec.nodes
     return holder !== undefined && !able!.includes(holder) && down.every(({ node }) => node !== holder)
+  }),
+  // Only a running daemon or its guard withdraws a route.
+  problem(
+    'stalled-node-keeps-route',
+    ['new connections succeed'],
+    ({ atMs }, run) => run.world.spec.mode === 'anycast' && stepsIn(run, ['stall'], atMs).length > 0,
+  ),
+  // Without ARP, ping, the gossip port and a daemon that answers path probes, a host cannot be told from a dead one.
+  problem('host-answers-no-probe', ['connections survive'], ({ connection, atMs }, run) => {
+    const { mode, layout } = run.world.spec
+    if (mode !== 'node-ip' && mode !== 'floating-ip' && layout !== 'two-segments') return false
+    return stepsIn(run, ['stall', 'crash'], connection.startedMs, atMs).some(
+      ({ node, fromMs, toMs }) =>
+        (node === connection.backend || node === connection.entry) &&
+        stepsIn(run, ['gossip-and-ping'], fromMs, toMs).some(
+          (block) => Math.min(block.toMs, toMs + STARTUP_MS, atMs) - Math.max(block.fromMs, fromMs) > ISOLATION_MS_MAX,
+        ),
+    )
   }),
   // Nodes never take a floating IP from a peer that got it during a partition.
   problem('partitioned-holder-dies', ['new connections succeed'], ({ target, atMs }, run) =>
@@ -153,39 +187,6 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
     'entry-node-cut-off-from-active-node',
     UNSERVED,
     ({ service, atMs }, run) => service === 'db' && stepsIn(run, ['partial', 'one-way'], atMs).length > 0,
-  ),
-  // The new entry node has an entry of the port's earlier connection, and cannot ask the node that knows better.
-  problem(
-    'reused-port-during-fault',
-    ['connections survive'],
-    ({ connection: { end, reusedMs, address }, atMs }, run) =>
-      end?.how === 'reset' &&
-      reusedMs !== undefined &&
-      hasMoved(run, address, reusedMs, atMs) &&
-      stepsIn(run, [...PARTITIONS, 'stall', 'crash'], atMs - 1_000, atMs).length > 0,
-  ),
-  // A retransmitted SYN went to another node. The first node answers from its half-open socket once it is the entry node.
-  problem(
-    'handshake-on-two-nodes',
-    ['connections survive'],
-    ({ connection: { end, startedMs, openedMs } }, run) =>
-      end?.how === 'reset' && run.world.spec.mode === 'anycast' && hasLogged(run, 'next hops', startedMs, openedMs!),
-  ),
-  // An anycast node has missed the end of the port's earlier connection, or lost its sequence numbers in a restart.
-  problem(
-    'reused-port-after-rehash',
-    ['connections survive'],
-    ({ connection: { end, reusedMs } }, run) =>
-      end?.how === 'reset' &&
-      reusedMs !== undefined &&
-      run.world.spec.mode === 'anycast' &&
-      hasLogged(run, 'next hops', Math.max(reusedMs, Math.min(...run.steps.map(({ fromMs }) => fromMs))), end.atMs),
-  ),
-  // The new entry node has synced the port's earlier connection, and takes the new SYN for a retransmission.
-  problem('reused-port-of-sticky-client', ['sticky clients stay'], ({ connection, fromMs }, run) =>
-    [connection, attemptAt(run, fromMs)].some(
-      ({ reusedMs }) => reusedMs !== undefined && hasMoved(run, connection.address, reusedMs, fromMs),
-    ),
   ),
   // Peers keep sending a crashed node its sticky clients, although it cannot tunnel replies without its daemon.
   problem(

@@ -66,6 +66,21 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ],
     513,
   ),
+  'idle-clients-unknown-to-entry-node': plan({}, [
+    ['crash', 'h1', 0, 6],
+    ['power-loss', 'h1', 5, 10],
+  ]),
+  'stalled-node-keeps-route': plan({ mode: 'anycast', datapath: 'tun' }, [['stall', 'h1', 0, 30]]),
+  'host-answers-no-probe': plan({ mode: 'node-ip' }, [
+    ['stall', 'h3', 0, 8],
+    ['gossip-and-ping', 'h3', 0, 8],
+  ]),
+
+  // These must pass.
+  'router-reaches-new-node-first': plan({ mode: 'anycast' }, [
+    ['partition', 'h3', 0, 8],
+    ['join', 'h3', 0.5, 0],
+  ]),
   'reused-port-during-fault': plan({ hasLastingClients: false }, [['partition', 'h1', 0, 25]]),
   'reused-port-of-sticky-client': plan(
     { ...CLOUD, services: ['ftp'], moves: { moveMs: 6_000 }, hasLastingClients: false },
@@ -82,7 +97,6 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ],
     3,
   ),
-
   'handshake-on-two-nodes': plan(
     { mode: 'anycast', layout: 'two-nics', services: ['web', 'ftp'], vips: 2, hasLastingClients: false },
     [
@@ -92,8 +106,6 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ],
     163,
   ),
-
-  // These must pass.
   'idle-clients-of-dead-backend': plan({ nodes: 4 }, [['power-loss', 'h4', 0, 45]]),
   'sticky-clients-of-unreachable-node': plan({ services: ['ftp'] }, [
     ['drain', 'h2', 0, 30],
