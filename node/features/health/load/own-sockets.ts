@@ -52,6 +52,11 @@ export class OwnSockets {
     datapath.reconcileLocal(found)
   }
 
+  /** Call it when a server may have lost its connections, so that their flow entries are removed soon. */
+  hurry(): void {
+    this.#quiet.hurry()
+  }
+
   counters(): SocketCounters {
     return this.#options.sockets.counters()
   }

@@ -34,11 +34,18 @@ export class SocketScanSchedule {
   #scansLeft = 0
   #rounds = Infinity
   #restRounds = 0
+  #skippedRounds = 0
+  #hurriedScans = 0
   #sockets = ''
 
   /** @param countSockets returns any text that changes with the number of TCP sockets */
   constructor(countSockets: () => Promise<string>) {
     this.#countSockets = countSockets
+  }
+
+  /** Lets the next scans run without rest, unless they are slow. */
+  hurry(): void {
+    this.#hurriedScans = SCANS_AFTER
   }
 
   /**
@@ -47,7 +54,7 @@ export class SocketScanSchedule {
    */
   async shouldScan(quiet: boolean): Promise<boolean> {
     this.#rounds++
-    if (this.#rounds <= this.#restRounds) return false
+    if (this.#rounds <= Math.max(this.#skippedRounds, this.#hurriedScans > 0 ? 0 : this.#restRounds)) return false
     if (!quiet) this.#scansLeft = SCANS_AFTER + 1
     if (this.#scansLeft > 0 || this.#rounds >= UNCHANGED_ROUNDS) return true
     if (this.#rounds % CHANGED_ROUNDS !== 0) return false
@@ -62,10 +69,11 @@ export class SocketScanSchedule {
    * @param areFlowsLoad whether placement depends on the flow count
    */
   scanned(established: number, tookMs: number, areFlowsLoad = true): void {
-    const idleRounds = areFlowsLoad
+    this.#restRounds = areFlowsLoad
       ? 0
       : Math.min(UNCHANGED_ROUNDS, REST_ROUNDS + Math.floor(established / SOCKETS_PER_ROUND))
-    this.#restRounds = Math.max(idleRounds, Math.min(SKIPPED_ROUNDS_MAX, Math.floor(tookMs / SLOW_SCAN_MS)))
+    this.#skippedRounds = Math.min(SKIPPED_ROUNDS_MAX, Math.floor(tookMs / SLOW_SCAN_MS))
+    this.#hurriedScans = Math.max(0, this.#hurriedScans - 1)
     this.#scansLeft = established > 0 ? SCANS_AFTER : Math.max(0, this.#scansLeft - 1)
     this.#rounds = 0
   }
