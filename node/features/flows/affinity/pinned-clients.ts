@@ -105,10 +105,12 @@ export class PinnedClients {
 }
 
 /** A stalled daemon answers no path probes although its kernel serves, so it gets the time of one request. */
-function mayKeepClients({ status, existing, policy, member }: KnownMember, nowMs: number): boolean {
+function mayKeepClients({ status, existing, policy, member, mode }: KnownMember, nowMs: number): boolean {
   if (status === 'left' || existing !== 'forward') return false
   const mayBeStalled = status === 'dead' && nowMs - member.statusSinceMs < TIMEOUT_MS
-  return mayBeStalled || policy.reachable || policy.forwarding !== undefined
+  // With the TUN datapath, only MAC forwarding works without a daemon, and peers do not know a node's datapath.
+  const mayServe = status !== 'dead' || policy.isLeased === true || mode === 'mac'
+  return mayBeStalled || policy.reachable || (policy.forwarding !== undefined && mayServe)
 }
 
 /** Removes the pins that a restarting daemon has left. */

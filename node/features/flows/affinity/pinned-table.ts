@@ -7,7 +7,7 @@
  */
 import { PINNED_MAX, type SnapshotTable } from '../../../../datapath/snapshot.ts'
 import { Memo } from '../../../base/memo.ts'
-import type { HeldRequest } from './messages.ts'
+import { HELD_CLIENTS_MAX, type HeldRequest } from './messages.ts'
 
 /** Pauses between the requests after a table change. */
 const FOLLOW_UP_MS = [20, 80, 200, 400]
@@ -157,7 +157,9 @@ export class PinnedTable {
     const { clients: before, isAwaited } = holder
     if (response !== undefined) holder.respondedMs = nowMs
     const isGone = nowMs - holder.respondedMs >= UNRESPONSIVE_MS
-    const clients = response ?? (isGone ? [] : before)
+    const listed = response ?? (isGone ? [] : before)
+    // A response refers to the new table, so the old table may still need the pins that it omits.
+    const clients = this.#isChanging ? [...new Set([...before, ...listed])].slice(0, HELD_CLIENTS_MAX) : listed
     const hasChanged = clients.length !== before.length || clients.some((hash, i) => hash !== before[i])
     holder.clients = clients
     holder.isAwaited = false

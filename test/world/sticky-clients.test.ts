@@ -1,0 +1,105 @@
+/** `keepStickyClients` with whole daemons: where a client's next connection goes while it has a session. */
+import { expect, it } from 'vitest'
+import { addressesOf } from '../../lab/world/spec.ts'
+import { ClientMachine } from '../../lab/world/traffic/client-machine.ts'
+import { TcpSession } from '../../lab/world/traffic/sessions.ts'
+import type { DrainJson } from '../../node/base/schema/drain-api.ts'
+import { type Cluster, inCluster, type Setup } from './cluster.ts'
+
+const FTP = { services: ['ftp'] } as const
+
+/** Returns a client that belongs to h2, and enters through h1. */
+async function clientOfH2(cluster: Cluster) {
+  const machine = new ClientMachine(cluster.site.world)
+  const to = { service: 'ftp' as const, address: addressesOf(cluster.site.world.spec)[0]!, client: 0 }
+  const connect = async () => {
+    const session = new TcpSession(machine, to, 'idle', () => undefined)
+    await cluster.pass(50)
+    return session
+  }
+  const visit = async () => {
+    const session = await connect()
+    session.finish()
+    await cluster.pass(50)
+    return session.connection?.backend
+  }
+  while ((await visit()) !== 'h2') expect(++to.client).toBeLessThan(8)
+  return { connect, visit }
+}
+
+async function drain(cluster: Cluster, command: 'drain' | 'undrain' = 'drain'): Promise<void> {
+  await cluster.post('h2', command)
+  await cluster.pass(100)
+}
+
+async function remaining(cluster: Cluster): Promise<number> {
+  return (await cluster.get<DrainJson>('h2', 'drain')).local
+}
+
+it('a client moves only after its session has ended, in a drain and when its node returns', () =>
+  inCluster(FTP, async (cluster) => {
+    const { connect, visit } = await clientOfH2(cluster)
+    const first = await connect()
+    await drain(cluster)
+    expect([await cluster.watch(2_000, visit), await remaining(cluster)]).toEqual([['h2'], 1])
+    first.finish()
+    await cluster.pass(1_600)
+    expect(await remaining(cluster)).toBe(0)
+
+    const second = await connect()
+    expect(second.connection!.backend).not.toBe('h2')
+    await drain(cluster, 'undrain')
+    expect(await cluster.watch(2_000, visit)).toEqual([second.connection!.backend])
+    second.finish()
+    await cluster.pass(1_100)
+    expect(await visit()).toBe('h2')
+  }))
+
+it('a client stays while a stalled peer delays the table that makes its pin needless', () =>
+  inCluster(FTP, async (cluster) => {
+    const { connect, visit } = await clientOfH2(cluster)
+    await connect()
+    await drain(cluster)
+    const resume = cluster.stall('h3')
+    await drain(cluster, 'undrain')
+    expect(await cluster.watch(1_000, visit)).toEqual(['h2'])
+    resume()
+    expect(await cluster.watch(1_000, visit)).toEqual(['h2'])
+  }))
+
+it('a drain lasts until the entry node uses the new table', () =>
+  inCluster(FTP, async (cluster) => {
+    const resume = cluster.stall('h3')
+    await cluster.reload('h1', { capacity: 10 })
+    await drain(cluster)
+    expect(await cluster.watch(900, () => remaining(cluster))).toEqual([1])
+    resume()
+    await cluster.within(6_000, async () => (await remaining(cluster)) === 0)
+  }))
+
+it('a restarted server does not get back the clients whose sessions it has lost', () =>
+  inCluster({ ...FTP, load: 'requests' }, async (cluster) => {
+    const { connect, visit } = await clientOfH2(cluster)
+    await connect()
+    await drain(cluster)
+    await cluster.pass(5_000)
+    const start = cluster.node('h2').kill('server')
+    await cluster.within(3_000, async () => (await visit()) !== undefined)
+    const { connection } = await connect()
+    start()
+    expect(await cluster.watch(4_000, visit)).toEqual([connection!.backend])
+  }))
+
+it.each<[string, Setup, RegExp]>([
+  ['moves if the node is behind a tunnel', { mode: 'node-ip' }, /h[13]/],
+  ['stays if the kernel serves it alone', {}, /h2/],
+])('after a crash and the restart lease, a pinned client %s', (_what, setup, wanted) =>
+  inCluster({ ...FTP, ...setup, datapath: 'tun' }, async (cluster) => {
+    const { connect, visit } = await clientOfH2(cluster)
+    await connect()
+    await drain(cluster)
+    cluster.crash('h2')
+    await cluster.pass(11_500)
+    expect(await visit()).toMatch(wanted)
+  }),
+)
