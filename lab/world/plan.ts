@@ -115,6 +115,8 @@ function kindsFor({ mode, nodes, layout, hooks, dns, services, database }: SiteS
   const applies: Partial<Record<StepKind, boolean>> = {
     join: false,
     reassign: false,
+    'old-primary': false,
+    'remove-service': false,
     split: nodes > 3,
     partial: nodes > 2,
     'dead-port': layout === 'two-nics',

@@ -4,9 +4,9 @@ import type { Step, StepKind } from '../plan.ts'
 import type { SiteSpec } from '../spec.ts'
 
 /** Steps that no client should notice. */
-const UNNOTICED: readonly StepKind[] = ['restart', 'reload', 'api-down']
+const UNNOTICED: readonly StepKind[] = ['restart', 'reload', 'api-down', 'remove-service']
 /** An address stays on a node whose server fails. */
-const OF_SERVERS: readonly StepKind[] = ['dead-server', 'hung-server', 'switchover', 'client-loss']
+const OF_SERVERS: readonly StepKind[] = ['dead-server', 'hung-server', 'switchover', 'old-primary', 'client-loss']
 
 export function allowanceOf({ kind }: Step, { mode, datapath, hooks, nodes }: SiteSpec): Allowance {
   if (UNNOTICED.includes(kind)) return { moves: { address: 0, role: 0 }, mayStall: false }

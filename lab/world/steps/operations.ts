@@ -10,6 +10,9 @@ const SERVER_RESTART_MS = 1_000
 /** Time beyond its drain after which the operator interrupts a deploy. */
 const DEPLOY_PATIENCE_MS = 20_000
 const PROMOTION_MS = 500
+/** Time for a running daemon to notice that the role of its database has changed. */
+const CHECKED_MS = 3_000
+const POLL_MS = 100
 
 export const OPERATIONS = {
   restart: { text: 'the daemon of NODE restarts', run: restart },
@@ -18,6 +21,11 @@ export const OPERATIONS = {
   stop: { text: 'NODE is stopped', run: (context) => maintain(context, stop) },
   reload: { text: 'NODE reloads with another capacity', run: reload },
   switchover: { text: 'the database of NODE becomes the primary', run: switchOver },
+  'old-primary': {
+    text: 'the database fails over from NODE to PEER, and returns as a second primary',
+    run: returnAsPrimary,
+  },
+  'remove-service': { text: 'all nodes reload without ftp', run: removeService },
   reassign: {
     text: 'the operator assigns the first floating IP to NODE',
     run: ({ site, node }) => site.cloud.assign(addressesOf(site.world.spec)[0]!, node.name),
@@ -26,11 +34,12 @@ export const OPERATIONS = {
   join: { text: 'NODE joins', run: untilServing },
 } satisfies Record<string, StepType>
 
-async function untilServing({ site, node }: StepContext): Promise<void> {
-  await site.until(
-    `${node.name} serves`,
-    () => node.daemon?.isReady === true && node.daemon.process.state === 'running',
-  )
+function isServing({ node: { daemon } }: StepContext): boolean {
+  return daemon?.isReady === true && daemon.process.state === 'running'
+}
+
+async function untilServing(context: StepContext): Promise<void> {
+  await context.site.until(`${context.node.name} serves`, () => isServing(context))
 }
 
 async function restart(context: StepContext): Promise<void> {
@@ -138,13 +147,44 @@ async function reload(context: StepContext): Promise<void> {
 
 async function switchOver(context: StepContext): Promise<void> {
   const { site, node } = context
-  const others = site.nodes.filter((other) => other !== node)
-  const ends = others
-    .filter(({ isPrimary }) => isPrimary)
-    .map((old) => outage({ ...context, node: old }, 'server', ['db']))
-  for (const other of others) other.isPrimary = false
+  const demoted = site.nodes.filter((other) => other !== node && other.isPrimary)
+
+  for (const old of demoted) void demote({ ...context, node: old })
   await site.pass(PROMOTION_MS)
   for (const one of site.nodes) one.isPrimary = one === node
-  await site.pass(3_000)
-  for (const end of ends) end()
+  await site.pass(CHECKED_MS)
+}
+
+/** Only the node's daemon ends the sessions of a demoted database, so the outage lasts until that has run its checks. */
+async function demote(context: StepContext): Promise<void> {
+  const { site, node } = context
+  const end = outage(context, 'server', ['db'])
+  node.isPrimary = false
+  for (let ranMs = 0; ranMs < PROMOTION_MS + CHECKED_MS; ranMs = isServing(context) ? ranMs + POLL_MS : 0)
+    await site.pass(POLL_MS)
+  end()
+}
+
+/** A restarted Redis calls itself master until Sentinel demotes it, here after the step's duration. */
+async function returnAsPrimary(context: StepContext): Promise<void> {
+  const { site, node, peer, durationMs } = context
+  const undos = [outage(context, 'server'), node.kill('server')]
+  await site.pass(CHECKED_MS)
+  peer.isPrimary = true
+  await site.pass(2 * CHECKED_MS)
+  for (const undo of undos) undo()
+  await site.pass(durationMs)
+  await demote(context)
+}
+
+/** The service stays removed, and its connections may be lost. */
+async function removeService(context: StepContext): Promise<void> {
+  for (const node of context.site.nodes) {
+    await untilServing({ ...context, node })
+    outage({ ...context, node }, 'server', ['ftp'])
+    const services = (node.config['services'] as { name: string }[]).filter(({ name }) => name !== 'ftp')
+    node.config = { ...node.config, services }
+    node.daemon!.signal('SIGHUP')
+  }
+  await context.site.pass(context.durationMs)
 }

@@ -57,7 +57,7 @@ export class ClientMachine {
     to: Destination,
     facts: Pick<Attempt, 'target' | 'isServable' | 'able' | 'session'>,
     done?: (attempt: Attempt) => void,
-  ): void {
+  ): Tuple {
     const { scheduler, history } = this.world
     const startedMs = scheduler.now()
     const socket = this.stack.tcp.connect(this.allocate(to))
@@ -82,6 +82,7 @@ export class ClientMachine {
       socket.close()
       finish(nameIn(data))
     }
+    return socket.tuple
   }
 
   /** Adds a connection to the history. */

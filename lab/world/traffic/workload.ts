@@ -5,6 +5,7 @@ import { ableNodes } from '../servable.ts'
 import type { Site } from '../site.ts'
 import { addressesOf, DNS_NAME, type ServiceName } from '../spec.ts'
 import { ClientMachine, type Destination } from './client-machine.ts'
+import { RoleObserver } from './role-observer.ts'
 import { type Session, type TcpKind, TcpSession, UDP_MOVED_MS, UdpSession } from './sessions.ts'
 
 /** The sessions of each service. There are enough for every node to get some. */
@@ -66,6 +67,7 @@ export class Workload {
     const machine = this.#machine
     // The pause lets a draining node see that a sticky client has left.
     this.#after(machine.random() * 3_000, () => {
+      if (!this.#isOffered(to.service)) return
       const replace = (): void => {
         this.#sessions.delete(session)
         this.#hold(to, kind, isLasting)
@@ -80,7 +82,7 @@ export class Workload {
   /** Opens further connections while a sticky client's session lasts, as passive FTP does. */
   #transfer(to: Destination, session: Session): void {
     this.#after(ATTEMPT_EVERY_MS * (1 + this.#machine.random()), () => {
-      if (!this.#sessions.has(session)) return
+      if (!this.#sessions.has(session) || !this.#isOffered(to.service)) return
       const facts = this.#premise(to.service, to.address)
       if (session.connection !== undefined) this.#machine.attempt(to, { ...facts, session: session.connection })
       this.#transfer(to, session)
@@ -91,21 +93,31 @@ export class Workload {
     const { world, api } = this.#site
     const { random } = this.#machine
     let latest = { startedMs: 0, isServed: true }
-    const note = ({ backend, startedMs }: Attempt): void => {
+    const role = service === 'db' ? new RoleObserver(world, service, target) : undefined
+    const note = ({ backend, startedMs }: Attempt, entry: string | undefined, lastEntry: string | undefined): void => {
       if (startedMs < latest.startedMs) return
       const isServed = backend !== undefined
       if (isServed !== latest.isServed)
         world.timeline.add('client', `new connections to ${service} at ${target} ${isServed ? 'succeed' : 'fail'}`)
       latest = { startedMs, isServed }
-      if (service === 'db' && isServed) world.place(`${service} at ${target}`, backend)
+      // If the entry node has changed meanwhile, either may have chosen the backend node.
+      if (isServed && entry === lastEntry) role?.answered(entry, backend)
     }
     const next = (): void => {
       const address = target === DNS_NAME ? api.record[Math.floor(random() * api.record.length)]! : target
       const client = Math.floor(random() ** 2 * 8)
-      this.#machine.attempt({ service, address, client }, this.#premise(service, target), note)
+      const done = (attempt: Attempt): void => note(attempt, entry, role?.entryOf(tuple))
+      const tuple = this.#machine.attempt({ service, address, client }, this.#premise(service, target), done)
+      const entry = role?.entryOf(tuple)
       this.#after(ATTEMPT_EVERY_MS * (0.5 + random()), next)
     }
     next()
+  }
+
+  #isOffered(service: ServiceName): boolean {
+    return this.#site.nodes.some(({ config }) =>
+      (config['services'] as { name: string }[]).some(({ name }) => name === service),
+    )
   }
 
   #premise(service: ServiceName, target: string): Pick<Attempt, 'target' | 'isServable' | 'able'> {
