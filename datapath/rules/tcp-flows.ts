@@ -476,7 +476,7 @@ export class TcpFlows {
     if (entry >= 0) this.#flows.remove(entry)
     this.#choice.count()
     if (opens) this.#opened(tableIndex, hash, destination, sentByMember, isCounted, nowMs)
-    else if (!sentByMember || isFlowMiss(packet.why)) this.#afterFlowMiss(hash, destination, missPolicy, nowMs)
+    else if (!sentByMember || isFlowMiss(packet.why)) this.#afterFlowMiss(verdict, hash, destination, missPolicy, nowMs)
     else if (verdict === VERDICT_LOCAL) {
       this.#insert(hash, (packet.flags & ip.TCP_RST) !== 0 ? flow.RST : flow.HALF_OPEN, flow.LOCAL, nowMs)
     }
@@ -514,7 +514,7 @@ export class TcpFlows {
   }
 
   /** Updates the flow table and the lookup state after the verdict for a flow miss. */
-  #afterFlowMiss(hash: number, destination: number, missPolicy: number, nowMs: number): void {
+  #afterFlowMiss(verdict: number, hash: number, destination: number, missPolicy: number, nowMs: number): void {
     const { why, flags, destinationPort } = this.#packet
     if (why === REASON['table-full'] || why === REASON['after-table-full']) return
     if (why === REASON.crowded) {
@@ -526,7 +526,7 @@ export class TcpFlows {
     // The server's sockets are hidden behind NAT and cannot be listed. Create an entry to avoid repeating the flow
     // lookup.
     const isHere =
-      destination === flow.LOCAL && missPolicy < FLOW_MISSES_WAIT && this.#active.local.isHidden(destinationPort)
+      verdict === VERDICT_LOCAL && missPolicy < FLOW_MISSES_WAIT && this.#active.local.isHidden(destinationPort)
     if (isHere && (flags & ip.TCP_RST) === 0) this.#insert(hash, flow.HALF_OPEN, flow.LOCAL, nowMs)
   }
 

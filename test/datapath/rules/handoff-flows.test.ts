@@ -409,3 +409,18 @@ it('a flow of a server with hidden sockets is looked up only once', () => {
   expect(decideAfterNobody()).toBe('local')
   expect(h.send(data)).toBe('local')
 })
+
+it('a held flow miss gets no entry after a retransmitted SYN has moved to this node', () => {
+  const h = new Harness({ ring: Uint16Array.of(B) })
+  const [p1, p2] = h.snapshot.addresses
+  h.core.reconcileLocal(socketsOn(P1, [], h.nowMs))
+  while (h.core.reconciling) h.core.reconcileStep(h.nowMs)
+  const syn = tcpPacket({ sourcePort: 8, flags: 'S', sequence: 1 })
+  expect(h.send(syn)).not.toBe('local')
+  h.change({ addresses: [{ ...p1!, flowMisses: { do: 'ask' } }, p2!] })
+  h.change({ tables: h.snapshot.tables.map((table) => ({ ...table, refusing: Uint16Array.of(B) })) })
+  h.nowMs += 1_000
+  expect(h.send(syn)).toBe('local')
+  const data = tcpPacket({ sourcePort: 7, flags: 'PA', sequence: 5, payload: pattern(9) })
+  expect([h.send(data), h.send(data)]).toEqual(['hold', 'hold'])
+})

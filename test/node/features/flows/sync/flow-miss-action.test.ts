@@ -31,6 +31,7 @@ it.each([
     previous: { stateOf: () => 'answers' } as never,
     isAnyLiving: true,
     isAlone: false,
+    isJoining: false,
     isAnyUndecided: status === 'dead' || other === 'dead',
     isAnyLate: true,
   })
