@@ -173,14 +173,11 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
         ({ host, fromMs, toMs = Infinity }) => host === backend && fromMs < atMs && isUnreported(atMs, toMs),
       ),
   ),
-  // Each side of a partition has an active node, and anycast brings clients to both.
+  // The newest claim wins, also that of a server that has come back from the dead.
   problem(
-    'role-on-both-sides',
+    'redis-old-primary-returns',
     ['moves are bounded'],
-    ({ subject, atMs }, run) =>
-      subject.startsWith('db') &&
-      run.world.spec.mode === 'anycast' &&
-      stepsIn(run, PARTITIONS, atMs - 2_000, atMs).length > 0,
+    ({ subject, atMs }, run) => subject.startsWith('db') && stepsIn(run, ['old-primary'], atMs).length > 0,
   ),
   // An entry node that cannot reach the active node tries no other, and keeps its clients.
   problem(
@@ -188,12 +185,12 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
     UNSERVED,
     ({ service, atMs }, run) => service === 'db' && stepsIn(run, ['partial', 'one-way'], atMs).length > 0,
   ),
-  // Peers keep sending a crashed node its sticky clients, although it cannot tunnel replies without its daemon.
+  // The entry node stops forwarding after `exits.drainTimeoutMs`, without a RST.
   problem(
-    'sticky-clients-after-tun-crash',
-    ['new connections succeed'],
-    ({ service, atMs }, run) =>
-      service === 'ftp' && run.world.spec.datapath === 'tun' && stepsIn(run, ['crash', 'stall'], atMs).length > 0,
+    'removed-service-strands-clients',
+    ['dead connections are reset'],
+    ({ connection: { service, entry, backend }, atMs }, run) =>
+      service === 'ftp' && entry !== backend && stepsIn(run, ['remove-service'], 0, atMs).length > 0,
   ),
   // By `load.fullAt`, the healthy nodes cannot carry all flows, so the failing node stays in service.
   problem(

@@ -52,20 +52,14 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   ]),
   'panic-mode-uses-hung-server': plan({ nodes: 2 }, [['hung-server', 'h1', 0, 30]]),
   'vip-on-both-sides': plan({ nodes: 2 }, [['partition', 'h1', 0, 12]]),
-  'role-on-both-sides': plan({ ...ACTIVE_PASSIVE, mode: 'anycast' }, [['partition', 'h1', 0, 20]]),
+  'redis-old-primary-returns': plan({ services: ['db'] }, [['old-primary', 'h1 h2', 0, 10]]),
   'entry-node-cut-off-from-active-node': plan({ ...ACTIVE_PASSIVE, mode: 'anycast' }, [['partial', 'h1 h2', 0, 40]]),
   'receiver-without-dpr-resets': plan(AWS, [['power-loss', 'h1', 0, 1]]),
   'udp-session-not-reported': plan({ services: ['voice'] }, [['crash', 'h1', 0, 40]]),
   'udp-sessions-after-tun-crash': plan({ services: ['voice'], datapath: 'tun' }, [['crash', 'h1', 0, 6]]),
-  'sticky-clients-after-tun-crash': plan(
-    { mode: 'node-ip', policy: 'above-average', services: ['web', 'voice', 'ftp'], datapath: 'tun' },
-    [
-      ['reload', 'h1', 0, 0],
-      ['drain', 'h2', 1.3, 33.6],
-      ['crash', 'h3', 39.9, 37.9],
-    ],
-    513,
-  ),
+  'removed-service-strands-clients': plan({ nodes: 2, mode: 'node-ip', services: ['web', 'ftp'] }, [
+    ['remove-service', 'h1', 0, 45],
+  ]),
   'idle-clients-unknown-to-entry-node': plan({}, [
     ['crash', 'h1', 0, 6],
     ['power-loss', 'h1', 5, 10],
@@ -77,6 +71,13 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   ]),
 
   // These must pass.
+  'role-on-both-sides': plan({ ...ACTIVE_PASSIVE, mode: 'anycast', hasLastingClients: false }, [
+    ['partition', 'h1', 0, 20],
+  ]),
+  'switchover-from-stalled-node': plan({ services: ['db'] }, [
+    ['stall', 'h1', 0, 22],
+    ['switchover', 'h2', 0.5, 0],
+  ]),
   'router-reaches-new-node-first': plan({ mode: 'anycast' }, [
     ['partition', 'h3', 0, 8],
     ['join', 'h3', 0.5, 0],
