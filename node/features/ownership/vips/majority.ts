@@ -17,19 +17,21 @@ export class Majority {
   /** Version of each voter's load report at the start of a check. */
   readonly #baselines = new WeakMap<object, ReadonlyMap<string, number>>()
   #voters: readonly Member[] = []
-  #isLacking = false
-  #regainedMs = -Infinity
+  #lackingSinceMs: number | undefined
+  #settledMs = -Infinity
 
   update(members: readonly Member[], nowMs: number): void {
     const isOptedIn = members.some(({ self, record }) => self && isVoter(record))
     this.#voters = isOptedIn ? members.filter(({ status, record }) => status !== 'left' && isVoter(record)) : []
-    if (this.#isLacking) this.#regainedMs = nowMs
-    this.#isLacking = this.applies && !this.#isMajority(() => true)
+    // A suspicion that is refuted at once must not push this node into the next candidate's turn.
+    if (this.#lackingSinceMs !== undefined)
+      this.#settledMs = Math.max(this.#settledMs, nowMs + Math.min(REJOIN_MS, nowMs - this.#lackingSinceMs))
+    this.#lackingSinceMs = this.applies && !this.#isMajority(() => true) ? (this.#lackingSinceMs ?? nowMs) : undefined
   }
 
   /** When a partition heals, peers return one by one. An owner that appears dead gets until this time to return. */
   get settledMs(): number {
-    return this.#regainedMs + REJOIN_MS
+    return this.#settledMs
   }
 
   /** Whether this node decides by majority. With too few voters, it falls back to ARP. */
