@@ -42,6 +42,7 @@ const BALANCING = [
 export function randomPlan(seed: number): Plan {
   const random = randomStream(seed, 'plan')
   const site = randomSite(random)
+  site.confirmsEarly = site.mode === 'floating-ip' && randomStream(seed, 'confirmation')() < 0.4
   const names = Array.from({ length: site.nodes }, (_, i) => `h${i + 1}`)
   const steps: Step[] = []
   let atMs = 0
@@ -146,6 +147,7 @@ export function describeSite(site: SiteSpec): string {
   return [
     `${nodes} nodes`,
     mode === 'floating-ip' ? `${mode} (${delivery}, moves take ${moves.moveMs / 1_000} s)` : mode,
+    ...(site.confirmsEarly ? ['early confirmation'] : []),
     ...(layout === 'one-segment' ? [] : [layout]),
     ...(hooks ? ['hooks'] : []),
     ...(dns ? ['DNS failover'] : []),

@@ -32,6 +32,8 @@ export interface SiteSpec {
   /** How floating IPs arrive and move. */
   delivery: Delivery
   moves: MoveBehavior
+  /** Whether the API confirms a move before it takes effect, as AWS does. */
+  confirmsEarly: boolean
   /** Whether some connections last for the whole run, so that no drain completes. */
   hasLastingClients: boolean
   /** Replaces top-level configuration keys, by node name. */
@@ -52,6 +54,7 @@ export const DEFAULT_SITE: SiteSpec = {
   dns: false,
   delivery: 'routed',
   moves: { moveMs: 2_000 },
+  confirmsEarly: false,
   hasLastingClients: true,
 }
 

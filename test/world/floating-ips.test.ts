@@ -17,10 +17,10 @@ const CALLS_PER_MINUTE_MAX = 12
 const LONG = { tags: 'long' }
 
 function inCloud(
-  { confirmsEarly = false, hasHairpin = true, ...setup }: Setup & { confirmsEarly?: boolean; hasHairpin?: boolean },
+  { hasHairpin = true, ...setup }: Setup & { hasHairpin?: boolean },
   script: (c: Cluster) => Promise<unknown>,
 ) {
-  const prepare = (c: Cluster) => Object.assign(c.site.cloud, { confirmsEarly, hasHairpin })
+  const prepare = (c: Cluster) => Object.assign(c.site.cloud, { hasHairpin })
   return inCluster({ mode: 'floating-ip', nodes: 2, moves: { moveMs: 6_000 }, prepare, ...setup }, async (c) => {
     await c.pass(7_000)
     await script(c)
@@ -258,6 +258,56 @@ describe.each([false, true])('the new owner during its move; confirmed early: %s
       expect(await c.events('move-failed')).toEqual([])
     }))
 })
+
+describe('a fault during the move of a drain', () => {
+  const holders = (c: Cluster) => c.site.world.history.moves.map(({ to }) => to)
+  async function drain(c: Cluster): Promise<string> {
+    await c.post('h1', 'drain')
+    await c.pass(600)
+    return movers(c)[0]!
+  }
+
+  it('does not bring the address back to the drained node', () =>
+    inCloud({ nodes: 3, moves: { moveMs: 1_000 } }, async (c) => {
+      c.partition([await drain(c)])
+      await c.pass(10_000)
+      expect(movers(c).toSorted()).toEqual(['h2', 'h3'])
+    }))
+
+  it('moves the address once, although the lost node last saw itself as the receiver', () =>
+    inCloud({ moves: { moveMs: 600 } }, async (c) => {
+      await drain(c)
+      c.partition(['h1'])
+      await c.pass(30_000)
+      expect(movers(c)).toEqual(['h2', 'h1'])
+    }))
+
+  it.each([
+    ['terminate', 1],
+    ['crash', 2],
+  ] as const)('(%s) resets nothing at the new owner, and ends after %i moves', (fault, count) =>
+    inCloud({ nodes: 3, delivery: 'node-ip' }, (c) =>
+      c.withTraffic(async () => {
+        const start = c[fault](await drain(c))
+        await c.pass(2_000)
+        start()
+        await c.pass(12_000)
+        expect(new Set(holders(c)).size - 1).toBe(count)
+      }),
+    ),
+  )
+})
+
+it.each(['node-ip', 'routed'] as const)('a receiver that reboots while the API is down serves again: %s', (delivery) =>
+  inCloud({ nodes: 3, delivery }, async (c) => {
+    c.site.api.faults.add({ kind: 'down' })
+    c.powerOff('h1')()
+    await c.pass(8_000)
+    for (const name of c.names) expect((await rowOf(c, name)).floatingIp!.receiver).toBe('h1')
+    await c.withTraffic(() => c.pass(2_000))
+    expect(new Set(c.site.world.history.connections.map(({ backend }) => backend))).toEqual(new Set(c.names))
+  }),
+)
 
 describe("somebody else's assignment", () => {
   it.each([

@@ -19,8 +19,6 @@ const SHARED_ADDRESS = parseIpv4('198.51.100.100')
 export class Cloud {
   /** The server of each address, according to the API. */
   readonly assignments = new Map<string, string | undefined>()
-  /** Whether the API confirms a move before it takes effect. */
-  confirmsEarly = false
   /** Whether servers can reach a floating IP. */
   hasHairpin = true
   readonly #world: World
@@ -52,9 +50,16 @@ export class Cloud {
   /** Moves an address. @param isReal false to change only what the API reports */
   async assign(address: string, server: string | undefined, isReal = true): Promise<void> {
     const { spec, scheduler } = this.#world
-    for (const { atMs, change } of isReal ? moveSteps(spec.moves, server) : [])
-      scheduler.after(atMs, () => this.#bind(address, change))
-    if (!this.confirmsEarly) await scheduler.sleep(spec.moves.moveMs)
+    let before: Partial<Binding> = {}
+    for (const { atMs, change } of isReal ? moveSteps(spec.moves, server) : []) {
+      // A move switches the route and the filter once each. Repeating either would undo an overlapping later move.
+      const fresh = { ...change }
+      for (const half of ['receiver', 'sender'] as const)
+        if (half in before && before[half] === server) delete fresh[half]
+      scheduler.after(atMs, () => this.#bind(address, fresh))
+      before = change
+    }
+    if (!spec.confirmsEarly) await scheduler.sleep(spec.moves.moveMs)
     this.assignments.set(address, server)
   }
 

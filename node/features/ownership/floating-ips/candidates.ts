@@ -10,8 +10,8 @@ const MINORITY_MS = 10_000
 const JUST_LOST_MS = 30_000
 
 /**
- * Returns the live nodes that serve the address, in order: its receiver, which needs no move, then the nodes that are
- * not draining, and among equals those that are ready, by rendezvous hash.
+ * Returns the live nodes that serve the address, in order: the nodes that are not draining, and among equals the
+ * receiver, which needs no move, then those that are ready, by rendezvous hash.
  */
 export function candidatesFor(address: string, members: readonly Member[], receiver?: string): Member[] {
   return members
@@ -19,7 +19,7 @@ export function candidatesFor(address: string, members: readonly Member[], recei
       const { status, record } = member
       const entry = floatingIpOf(record, address)
       if (status !== 'alive' || entry === undefined || !record.accepts.includes(address)) return []
-      const rank = 4 * Number(record.id === receiver) + 2 * Number(!record.draining) + Number(entry.isReady)
+      const rank = 4 * Number(!record.draining) + 2 * Number(record.id === receiver) + Number(entry.isReady)
       return [{ member, rank, hash: rendezvous(address, record.id) }]
     })
     .toSorted((a, b) => b.rank - a.rank || b.hash - a.hash || (a.member.record.id < b.member.record.id ? 1 : -1))

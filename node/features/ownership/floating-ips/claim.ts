@@ -102,6 +102,7 @@ export class FloatingIpClaim {
     this.#parts = parts
     this.#epochMax = epoch
     if (epoch > 0) this.held = heldSince(epoch, undefined, parts.nowMs())
+    if (epoch > 0 && !parts.receiver.isHere) parts.timer.start(parts.nowMs())
   }
 
   hasGivenUp(nowMs: number): boolean {
@@ -148,7 +149,8 @@ export class FloatingIpClaim {
     if (this.#need?.key !== key) this.#need = { key, sinceMs: nowMs }
     const verdict = this.#verdict(input)
     // After a reboot, only the API shows that the address is here. Its clients fail until this node claims it.
-    const isHere = receiver.isHere || verdict?.do === 'keep'
+    // A draining receiver serves without a claim, and must not fetch back an address that has just left it.
+    const isHere = receiver.isHere ? !self.record.draining : verdict?.do === 'keep'
     const waitMs = isHere && owner === undefined ? 0 : turnMs(place, members, nowMs)
     this.readDueMs = Math.min(this.#need.sinceMs + waitMs, this.#surpriseDueMs(reading))
     if (verdict === undefined || reading!.startedMs < this.#need.sinceMs) return
@@ -164,7 +166,10 @@ export class FloatingIpClaim {
     const refutedMs = claimants.gone === undefined ? -Infinity : this.#partitionedMs + REFUTATION_MS
     const isDue = nowMs >= Math.max(this.#need.sinceMs, this.#blockedMs, refutedMs) + waitMs
     if (verdict.do === 'take' && !(isDue && input.hasFreeAnchor && !this.hasGivenUp(nowMs))) return
-    if (!isFresh) this.readDueMs = nowMs
+    // The provider may not show the move of a restarting owner yet.
+    const gone = owner === undefined ? claimants.gone?.member : undefined
+    if (gone !== undefined && this.#resumesMove(gone, input)) this.#blockedMs = nowMs
+    else if (!isFresh) this.readDueMs = nowMs
     else {
       const last = owner ?? claimants.gone?.member
       const previous = last && previousOf(last, owner === undefined ? last.status : 'drained')
@@ -173,6 +178,16 @@ export class FloatingIpClaim {
       const isUncontested = place === 0 && line.every(({ record }) => floatingIpOf(record, address)!.isReady)
       this.#claim(previous, why, nowMs).retryMs = isUncontested ? nowMs : nowMs + SPREAD_MS
     }
+  }
+
+  /** Whether an owner has begun a planned restart before its move was confirmed. Its next daemon keeps the claim. */
+  #resumesMove(owner: Member, { isRestarting }: ClaimInput): boolean {
+    const { record } = owner
+    return (
+      record.restartLeaseMs > 0 &&
+      isRestarting(owner) &&
+      floatingIpOf(record, this.#parts.address)?.isAssigned === false
+    )
   }
 
   /** Follows an assignment to this node that somebody else has made, without waiting for the owner's next read. */
@@ -290,7 +305,9 @@ export class FloatingIpClaim {
   }
 
   #release(why: string, to: Member | undefined): void {
-    const { address, record, timer } = this.#parts
+    const { address, receiver, record, timer, nowMs } = this.#parts
+    // The provider carries out this node's move even if a peer has requested another since.
+    if (to !== undefined && timer.isUnproven) receiver.expect(nowMs())
     timer.cancel()
     const { epoch, call } = this.held!
     call?.abort()

@@ -58,6 +58,11 @@ export class MoveTimer {
     return this.#move !== undefined && this.#move.hereMs === undefined
   }
 
+  /** Whether a move has started and no packet has arrived yet. */
+  get isUnproven(): boolean {
+    return this.#move !== undefined && this.#move.provenMs === undefined
+  }
+
   isOverdue(nowMs: number): boolean {
     return this.isMoving && nowMs - this.#move!.startedMs >= this.timeoutMs
   }

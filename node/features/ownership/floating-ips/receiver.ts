@@ -41,6 +41,10 @@ export class Receiver {
   #quietMs = QUIET_MS
   /** Whether this node has handed the address on by the API's word, and no packet has proven the move yet. */
   #hasHandedOn = false
+  /** When this node abandoned a move whose packets have not arrived since. */
+  #abandonedMs = -Infinity
+  /** Whether the receiver is a live node that advertises no sighting, as after a reboot. */
+  #isReceiverUnaware = false
   /** The last time at which packets arrived although nothing was moving the address here. */
   surprisedMs = -Infinity
 
@@ -63,12 +67,18 @@ export class Receiver {
 
   /** Whether this node's record must carry the sighting, even if it has no claim. */
   get isReporter(): boolean {
-    return this.#isOwnSighting || this.isHere
+    return this.#isOwnSighting || this.isHere || this.#isReceiverUnaware
   }
 
   /** Whether packets arrive here, or may still do so. */
   mayReceive(nowMs: number): boolean {
-    return this.isHere || (this.#hasHandedOn && nowMs - this.#changedMs < UNPROVEN_MS)
+    const sinceMs = Math.max(this.#abandonedMs, this.#hasHandedOn ? this.#changedMs : -Infinity)
+    return this.isHere || nowMs - sinceMs < UNPROVEN_MS
+  }
+
+  /** Records that a move to this node may still take effect, although its claim has ended. */
+  expect(nowMs: number): void {
+    this.#abandonedMs = nowMs
   }
 
   update({ members, assignee, isClaimant, hasArrived }: ReceiverInput, nowMs: number): void {
@@ -77,6 +87,9 @@ export class Receiver {
       this.#adopt(latest!, false, nowMs)
       if (latest!.isProven) this.#quietMs = QUIET_MS
     }
+    this.#isReceiverUnaware = members.some(
+      (member) => this.#isLiveReceiver(member) && floatingIpOf(member.record, this.#address)!.sighting === undefined,
+    )
     if (isClaimant || this.isHere) this.#involvedMs = nowMs
     if (hasArrived) this.#arrived(isClaimant, nowMs)
     if (assignee === undefined || assignee === this.#sighting?.receiver) return
@@ -106,6 +119,7 @@ export class Receiver {
       return
     }
     if (this.#hasHandedOn) this.#quietMs = Math.min(QUIET_MAX_MS, 2 * this.#quietMs)
+    this.#abandonedMs = -Infinity
     this.report(this.#self, true, nowMs)
   }
 

@@ -12,7 +12,7 @@
 import type { Member } from '../../../../gossip/types.ts'
 import { present } from '../../../state/claims.ts'
 import { isDraining } from '../../../state/cluster-state.ts'
-import { floatingIpOf } from '../../../state/floating-ips.ts'
+import { floatingIpOf, latestSighting } from '../../../state/floating-ips.ts'
 
 /** Maximum number of remembered takeovers per address. The oldest is forgotten. */
 export const TAKEOVERS_MAX = 16
@@ -84,7 +84,9 @@ export class Takeovers {
     // After a crash during its move, a node's kernel cannot serve, because replies still go to the old receiver.
     const isExpected = view.isRestarting(holder) && (wasReceiver || record.restartLeaseMs > 0)
     if (isExpected || (view.isAwaiting && holder.metAt === undefined)) return { do: 'wait' }
-    const hadIt = epoch > 0 || wasReceiver || !this.saved.hasSeenOwner
+    // The record of a node that was lost during a move still names it as the receiver.
+    const isLastReceiver = wasReceiver && sighting.sequence === latestSighting(this.#address, view.members)!.sequence
+    const hadIt = epoch > 0 || isLastReceiver || !this.saved.hasSeenOwner
     if (hadIt && !this.saved.takenFrom.includes(record.id)) return { do: 'take' }
     const why =
       `it was assigned to ${record.name} after this node lost contact with ${record.name}. If ${record.name} is ` +
