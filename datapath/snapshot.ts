@@ -270,6 +270,14 @@ export interface Snapshot {
   leaseUntilMs: number
   /** True if the datapath must only answer ARP and NDP requests for its VIPs, and send no announcements. */
   isPassive?: true
+  rivals?: SnapshotRivals
+}
+
+/** Unreachable peers that may have taken over VIPs of this node, beyond a partition. */
+export interface SnapshotRivals {
+  addresses: readonly number[]
+  /** As `formatMac` writes them. */
+  macs: readonly string[]
 }
 
 export const OUTER_HEADER_BYTES = 20

@@ -17,12 +17,19 @@ import {
   gratuitousRequest,
   parseArp,
 } from '../packet/arp.ts'
+import type { SnapshotRivals } from '../snapshot.ts'
+import { formatMac } from '../../system/ip/bytes.ts'
 
 /**
  * DEFEND_INTERVAL from RFC 5227 (section 2.4, c). The VIP owner answers a conflicting announcement with at most one
  * gratuitous ARP per interval. Otherwise two hosts would keep answering each other forever.
  */
 const DEFEND_INTERVAL_MS = 10_000
+/**
+ * First pause of the periodic announcements while a VIP has rivals. It doubles each time. An announcement takes the
+ * clients from a rival that serves them, but without any, a router could send to a dead rival for hours.
+ */
+const RIVAL_PAUSE_MS = 60_000
 
 /** An interface on which VIPs are announced. */
 export interface ArpResponderLink {
@@ -60,6 +67,33 @@ interface Announced {
   sent: number
   nextMs: number
   defendedMs: number
+  /** Whether a host other than a rival has announced the VIP since the last scheduled announcement. */
+  hasConflict: boolean
+  /** Set while the VIP has rivals. */
+  pause?: { macs: readonly string[]; forMs: number; untilMs: number }
+}
+
+/** Whether to skip a periodic announcement because of these rivals. Advances the backoff. */
+function isPaused(state: Announced, macs: readonly string[] | undefined, nowMs: number): boolean {
+  if (macs === undefined) {
+    delete state.pause
+    return false
+  }
+  const before = state.pause?.macs ?? []
+  // A rival that is back and has lost the VIP may still be in the ARP caches.
+  const hasReturned = before !== macs && !new Set(before).isSubsetOf(new Set(macs))
+  if (state.pause === undefined || hasReturned || macs.length > before.length) {
+    state.pause = { macs, forMs: RIVAL_PAUSE_MS, untilMs: nowMs + RIVAL_PAUSE_MS }
+    return !hasReturned
+  }
+  if (nowMs < state.pause.untilMs) return true
+  state.pause.forMs *= 2
+  state.pause.untilMs = nowMs + state.pause.forMs
+  return false
+}
+
+function rivalsOf(address: number, rivals: SnapshotRivals | undefined): readonly string[] | undefined {
+  return rivals?.addresses.includes(address) === true ? rivals.macs : undefined
 }
 
 /** The VIPs announced on one interface and their announcement schedule. Used for both ARP and NDP. */
@@ -87,6 +121,7 @@ export class AnnouncedAddresses {
         sent: 0,
         nextMs: nowMs,
         defendedMs: -Infinity,
+        hasConflict: false,
       })
     }
   }
@@ -101,11 +136,14 @@ export class AnnouncedAddresses {
   }
 
   /** Returns the VIPs whose announcement is due, and advances their schedule. */
-  due(nowMs: number): DueAddress[] {
+  due(nowMs: number, rivals: SnapshotRivals | undefined): DueAddress[] {
     const due: DueAddress[] = []
     for (const [address, state] of this.#addresses) {
       if (state.nextMs > nowMs) continue
-      due.push({ address, isEarly: state.sent < this.#scheduleMs.length })
+      const isEarly = state.sent < this.#scheduleMs.length
+      if (!isPaused(state, rivalsOf(address, rivals), nowMs) || isEarly || state.hasConflict)
+        due.push({ address, isEarly })
+      state.hasConflict = false
       state.sent++
       const next = this.#scheduleMs[state.sent]
       state.nextMs = next === undefined ? nowMs + this.#everyMs : state.sinceMs + next
@@ -121,9 +159,11 @@ export class AnnouncedAddresses {
   }
 
   /** Records an address conflict. @returns whether to defend the VIP with one announcement */
-  defend(address: number, nowMs: number): boolean {
+  defend(address: number, mac: Uint8Array, nowMs: number, rivals: SnapshotRivals | undefined): boolean {
     const state = this.#addresses.get(address)
-    if (state === undefined || nowMs - state.defendedMs < DEFEND_INTERVAL_MS) return false
+    if (state === undefined || rivalsOf(address, rivals)?.includes(formatMac(mac)) === true) return false
+    state.hasConflict = true
+    if (nowMs - state.defendedMs < DEFEND_INTERVAL_MS) return false
     state.defendedMs = nowMs
     return true
   }
@@ -149,8 +189,8 @@ export class ArpResponder {
   }
 
   /** Returns the announcement frames that are due. */
-  due(nowMs: number): Uint8Array[] {
-    const due = this.#addresses.due(nowMs)
+  due(nowMs: number, rivals?: SnapshotRivals): Uint8Array[] {
+    const due = this.#addresses.due(nowMs, rivals)
     const { mac } = this.#link
     const gateways = due.some(({ isEarly }) => isEarly) ? this.#link.gateways : []
     return due.flatMap(({ address, isEarly }) => [
@@ -169,14 +209,14 @@ export class ArpResponder {
    * Handles a received ARP frame and returns any reply or conflict. Pass only broadcast frames and frames to this
    * host's MAC.
    */
-  receive(frame: Uint8Array, nowMs: number): ArpOutcome {
+  receive(frame: Uint8Array, nowMs: number, rivals?: SnapshotRivals): ArpOutcome {
     const { mac } = this.#link
     const message = parseArp(frame)
     if (message === undefined) return {}
     const { operation, sender, target, senderMac } = message
     const isOurs = isOneOf([mac, ...this.#link.otherMacs], senderMac)
     if (!isOurs && this.#addresses.has(sender) && (operation === ARP_REQUEST || operation === ARP_REPLY)) {
-      const isDefended = this.#addresses.defend(sender, nowMs)
+      const isDefended = this.#addresses.defend(sender, senderMac, nowMs, rivals)
       return {
         ...(isDefended && { answer: gratuitousRequest(mac, sender) }),
         conflict: { address: sender, mac: senderMac },

@@ -16,6 +16,7 @@ import {
   solicitedNode,
   unsolicitedAdvertisement,
 } from '../packet/nd.ts'
+import type { SnapshotRivals } from '../snapshot.ts'
 import { ipv6Number } from '../../system/ip/ipv6-number.ts'
 import { AnnouncedAddresses, isOneOf, type AnnounceSchedule, type ArpOutcome } from './arp-responder.ts'
 
@@ -50,8 +51,8 @@ export class NdpResponder {
   }
 
   /** Returns the announcement frames that are due. */
-  due(nowMs: number): Uint8Array[] {
-    const due = this.#schedule.due(nowMs)
+  due(nowMs: number, rivals?: SnapshotRivals): Uint8Array[] {
+    const due = this.#schedule.due(nowMs, rivals)
     const { mac } = this.#link
     const gateways = due.some(({ isEarly }) => isEarly) ? this.#link.gateways : []
     return due.flatMap(({ address: number, isEarly }) => {
@@ -67,7 +68,7 @@ export class NdpResponder {
   }
 
   /** Handles a received NDP frame and returns any reply or conflict. */
-  receive(frame: Uint8Array, nowMs: number): ArpOutcome {
+  receive(frame: Uint8Array, nowMs: number, rivals?: SnapshotRivals): ArpOutcome {
     const message = parseNd(frame)
     if (message === undefined) return {}
     const { mac } = this.#link
@@ -75,7 +76,7 @@ export class NdpResponder {
     const claimed = this.#announced(type === SOLICITATION ? source : target)
     if (claimed !== undefined && !isOneOf([mac, ...this.#link.otherMacs], message.mac)) {
       const address = ipv6Number(claimed, 0)
-      const isDefended = this.#schedule.defend(address, nowMs)
+      const isDefended = this.#schedule.defend(address, message.mac, nowMs, rivals)
       const conflict = { address, mac: message.mac }
       return { ...(isDefended && { answer: unsolicitedAdvertisement(mac, claimed) }), conflict }
     }

@@ -119,6 +119,7 @@ export class Routing {
   haveClientsMoved = false
   /** See `Snapshot.isPassive`. */
   isPassive = false
+  rivals: Snapshot['rivals']
   #announced = new Set<number>()
   /** This node's IPs, keyed by alias address and by node IP. */
   #ownByAlias: ReadonlyMap<number, LocalAliasAddress> = new Map()
@@ -277,6 +278,7 @@ export class Routing {
     )
     this.#anycast = new Set(snapshot.addresses.flatMap(({ address, isAnycast }) => (isAnycast ? [address] : [])))
     this.isPassive = snapshot.isPassive === true
+    this.rivals = snapshot.rivals
     this.guessesUntilMs = snapshot.guessesUntilMs ?? -Infinity
     const { restores } = snapshot
     this.restores = restores !== undefined && this.#published.has(restores) ? restores : undefined

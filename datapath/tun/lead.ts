@@ -182,6 +182,7 @@ export class Lead {
       return isChanged
     }
     this.#links.isPassive = this.#core.routing.isPassive
+    this.#links.rivals = this.#core.routing.rivals
     const isOtherwise = this.#links.announce(this.#core.routing.announced, !this.#wasFresh, nowMs)
     this.#wasFresh = true
     return isChanged || isOtherwise

@@ -13,6 +13,7 @@ import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
 import { ArpResponder, type AnnounceSchedule, type ArpOutcome } from '../paths/arp-responder.ts'
 import { groupsOf, NdpResponder } from '../paths/ndp-responder.ts'
 import type { Ipv6Addresses } from '../rules/ipv6-addresses.ts'
+import type { SnapshotRivals } from '../snapshot.ts'
 
 /** Retry interval after a socket could not be opened. */
 const RETRY_MS = 1_000
@@ -33,9 +34,9 @@ export const LINUX_ARP: ArpIo = { open: (ifindex) => new ArpSocket(ifindex), gat
 interface Speaker {
   socket: ResponderSocket
   responder: {
-    receive(frame: Uint8Array, nowMs: number): ArpOutcome
+    receive(frame: Uint8Array, nowMs: number, rivals?: SnapshotRivals): ArpOutcome
     restart(nowMs: number): void
-    due(nowMs: number): Uint8Array[]
+    due(nowMs: number, rivals?: SnapshotRivals): Uint8Array[]
     nextMs(): number
   }
 }
@@ -51,6 +52,7 @@ interface OpenLink {
 export class ResponderLinks {
   /** While true, requests are answered, but announcements are skipped and address conflicts are not contested. */
   isPassive = false
+  rivals: SnapshotRivals | undefined
   readonly #schedule: AnnounceSchedule
   readonly #values: Float64Array
   readonly #known: Pick<Ipv6Addresses, 'write'>
@@ -142,7 +144,7 @@ export class ResponderLinks {
       const frame = socket.receive()
       if (frame === undefined) return
       if (!mayAnnounce) continue
-      const { answer, conflict } = responder.receive(frame, nowMs)
+      const { answer, conflict } = responder.receive(frame, nowMs, this.rivals)
       if (conflict !== undefined) this.#noteConflict(conflict, nowMs)
       if (conflict !== undefined && this.isPassive) continue
       if (answer !== undefined && socket.send(answer)) this.#values[COUNTER.arpAnswers]!++
@@ -239,7 +241,7 @@ export class ResponderLinks {
 
   #send({ socket, responder }: Speaker, restart: boolean, nowMs: number): void {
     if (restart) responder.restart(nowMs)
-    const frames = responder.due(nowMs)
+    const frames = responder.due(nowMs, this.rivals)
     if (this.isPassive) return
     for (const frame of frames) if (socket.send(frame)) this.#values[COUNTER.arpAnnouncements]!++
   }

@@ -45,6 +45,9 @@ export function buildCluster(clusterState: ClusterState, flowMissesOf: FlowMisse
       flowMisses: flowMissesOf(published.address),
     })),
     ...(claims.isPassive && { isPassive: true as const }),
+    ...(claims.rivals && {
+      rivals: { ...claims.rivals, addresses: claims.rivals.addresses.map((one) => ipNumber(one)) },
+    }),
     ...(wireguard !== undefined && { wireguard }),
     ...(restores !== undefined && { restores: parseIpv4(restores) }),
     guessesUntilMs: clusterState.guessesUntilMs,

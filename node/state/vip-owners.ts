@@ -102,7 +102,12 @@ export class VipOwners {
     return { rows, changes }
   }
 
-  #byClaim({ address }: Vip, board: ClaimIndex, own: ReadonlyMap<string, number>, members: readonly Member[]) {
+  #byClaim(
+    { address, isFloatingIp }: Vip,
+    board: ClaimIndex,
+    own: ReadonlyMap<string, number>,
+    members: readonly Member[],
+  ) {
     const { first, gone } = board.of(address)
     const self = members.find((member) => member.self)
     const epoch = own.get(address)
@@ -110,6 +115,8 @@ export class VipOwners {
       self !== undefined &&
       epoch !== undefined &&
       (first === undefined ||
+        // VIP failover decides whether to yield to a suspect. A gap here would restart the initial announcements.
+        (first.member.status === 'suspect' && isFloatingIp !== true) ||
         outranks(
           address,
           { epoch, id: self.record.id },

@@ -27,6 +27,37 @@ function arp(operation: number, sender: string, senderMac: Uint8Array, target: s
   return frame
 }
 
+describe('a VIP with rivals', () => {
+  const [RIVAL, DEAD] = ['02:00:00:00:00:03', '02:00:00:00:00:04']
+  const rivals = { addresses: [P], macs: [RIVAL, DEAD] }
+
+  /** Returns the seconds at which the VIP is announced. */
+  function announcements(responder: ArpResponder, untilS: number, now = rivals): number[] {
+    const times = []
+    responder.update(new Set([P]), 0)
+    for (let ms = responder.nextMs(); ms < untilS * 1_000; ms = responder.nextMs())
+      if (responder.due(ms, now).length > 0) times.push(ms / 1_000)
+    return times
+  }
+
+  it('gets its initial announcements, then backs off, and gets one when a rival returns', () => {
+    const responder = new ArpResponder(LINK, SCHEDULE)
+    expect(announcements(responder, 600)).toEqual([0, 0.2, 1, 3, 63, 183, 423])
+    expect(announcements(responder, 650, { ...rivals, macs: [DEAD] })).toEqual([603])
+    expect(announcements(responder, 660, { ...rivals, addresses: [] })).toEqual([653, 658])
+  })
+
+  it.each([
+    ['is not defended against a rival', parseMac(RIVAL), false, []],
+    ['is defended against another host, and announced again', CLIENT, true, [13]],
+  ])('%s', (_, mac, isDefended, times) => {
+    const responder = new ArpResponder(LINK, SCHEDULE)
+    announcements(responder, 10)
+    const { answer } = responder.receive(arp(ARP_REQUEST, '10.1.0.101', mac, '10.1.0.101'), 10_000, rivals)
+    expect([answer !== undefined, announcements(responder, 60)]).toEqual([isDefended, times])
+  })
+})
+
 describe('ARP announcements', () => {
   it('sends a unicast ARP reply for announced VIPs only', () => {
     const arpResponder = new ArpResponder(LINK, SCHEDULE)

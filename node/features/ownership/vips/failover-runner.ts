@@ -243,12 +243,13 @@ export class FailoverRunner {
     // Start flow syncs first, so that flow misses for a VIP are already being held when the VIP is announced.
     for (const action of actions) if (action.do === 'pull' || action.do === 'end-pull') this.#do(action)
     if (isChanged) {
-      const { claims, announced, isPassive, formers, withheld, ignoredClaims } = this.#failover
+      const { claims, announced, isPassive, rivals, formers, withheld, ignoredClaims } = this.#failover
       control.setClaims({
         claims,
         reasons: new Map(claims.map(({ address }) => [address, this.#reasonOf(address)])),
         announced,
         isPassive,
+        rivals,
         formers: new Map(formers),
         lost: this.#failover.counts.lost,
         withheld: new Set(withheld),

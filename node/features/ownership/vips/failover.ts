@@ -45,6 +45,7 @@ import {
   type Rendezvous,
 } from '../../../state/claims.ts'
 import { Enforcement } from '../../../state/enforcement.ts'
+import type { ClaimState } from '../../../state/inputs.ts'
 import { Majority } from './majority.ts'
 import { OwnClaims, type ClaimReason, type OwnClaim } from './own-claims.ts'
 import { OwnerHistory } from './owner-history.ts'
@@ -227,6 +228,7 @@ export class Failover {
       const isWaiting = isStill || this.#actions.wakeMs !== Infinity || this.#attempts.size > 0
       this.#ignoredClaims.end(nowMs)
       this.#claims.followFormers(board)
+      this.#claims.followRivals()
       if (!isWaiting && this.version === version && this.#isAtRest) this.#settled = { input, version }
     }
     return this.#actions.take()
@@ -679,7 +681,7 @@ export class Failover {
 
   // -- state ----------------------------------------------------------------------------------------------------------
 
-  /** Incremented whenever `claims`, `announced`, `isPassive`, `ignoredClaims`, `withheld` or `formers` changes. */
+  /** Incremented whenever a part of the `ClaimState` changes. */
   get version(): number {
     return this.#claims.version + this.#withheld.version + this.#ignoredClaims.version + this.#arp.version
   }
@@ -710,6 +712,10 @@ export class Failover {
   /** Whether this node must not send gratuitous ARP. See `ArpChecks.isPassive`. */
   get isPassive(): boolean {
     return this.#arp.isPassive
+  }
+
+  get rivals(): ClaimState['rivals'] {
+    return this.#claims.rivals
   }
 
   /** Claims of peers that are ignored because they failed ARP verification. */

@@ -3,8 +3,9 @@
  * when to claim a VIP and has the state diagram. Pure.
  *
  * A paused claim stays in the member record, so that a brief outage causes no failover. A claim is dropped as soon as
- * another claim outranks it.
+ * a reachable peer's claim outranks it.
  */
+import { isDeepStrictEqual } from 'node:util'
 import { VERSION_MAX } from '../../../../gossip/checks.ts'
 import type { Claim, Member } from '../../../../gossip/types.ts'
 import { HOOK_TIMEOUT_MS } from './address-hooks.ts'
@@ -18,6 +19,7 @@ import {
   type Vip,
   type Rendezvous,
 } from '../../../state/claims.ts'
+import type { ClaimState } from '../../../state/inputs.ts'
 import type { FailoverActions, FailoverEvent, FailoverInput } from './failover-actions.ts'
 
 /** Why this node claimed a VIP. See `reasonText`. */
@@ -59,6 +61,8 @@ interface Claimed extends OwnClaim {
   hookDueMs: number
   /** Time of the last epoch increase. */
   raisedMs: number
+  /** Id of the previous owner, until it is reachable again. */
+  displaced: string | undefined
 }
 
 export class OwnClaims {
@@ -73,7 +77,8 @@ export class OwnClaims {
   readonly #retired = new Set<string>()
   #members: readonly Member[] = []
   #serving = false
-  /** Incremented whenever `claims`, `announced` or `formers` changes. */
+  rivals: ClaimState['rivals']
+  /** Incremented whenever `claims`, `announced`, `rivals` or `formers` changes. */
   version = 0
   /** Number of claims made, by reason. */
   readonly made: Record<ClaimReason, number> = { home: 0, returned: 0, 'took-over': 0, drained: 0 }
@@ -190,6 +195,7 @@ export class OwnClaims {
       hookFailures: 0,
       hookDueMs: Infinity,
       raisedMs: -Infinity,
+      displaced: previous?.id,
     })
     this.version++
     this.made[reason]++
@@ -216,7 +222,13 @@ export class OwnClaims {
     const mine = this.#held.get(address)
     if (mine === undefined) return
     const ours = { epoch: mine.epoch, id: this.#self }
-    if (first !== undefined && outranks(address, { ...first, id: first.member.record.id }, ours, this.#rendezvous)) {
+    // A suspect's claim may have crossed a one-way partition. After a release, this node would retake the VIP.
+    const isDeferred = first?.member.status === 'suspect' && !mine.paused && !input.isHooked
+    if (
+      first !== undefined &&
+      !isDeferred &&
+      outranks(address, { ...first, id: first.member.record.id }, ours, this.#rendezvous)
+    ) {
       this.ends.lost++
       this.#drop(
         address,
@@ -337,6 +349,28 @@ export class OwnClaims {
       this.#formers.set(address, now)
       this.version++
     }
+  }
+
+  /**
+   * Updates `rivals`. An unreachable peer on a VIP's segment may be alive and announce the VIP too. The owner that this
+   * node has displaced is no rival, because it leaves the announcements to the newer claim.
+   */
+  followRivals(): void {
+    const lost = this.#members.filter(({ status }) => status === 'suspect' || status === 'dead')
+    const [addresses, macs] = [new Set<string>(), new Set<string>()]
+    for (const [address, claim] of this.#held) {
+      if (!lost.some(({ record }) => record.id === claim.displaced)) claim.displaced = undefined
+      for (const { record } of lost) {
+        const there = record.attachments.find(({ segment }) => segment === claim.segment)
+        if (there === undefined || record.id === claim.displaced) continue
+        addresses.add(address)
+        macs.add(there.mac)
+      }
+    }
+    const rivals = addresses.size === 0 ? undefined : { addresses: [...addresses], macs: [...macs] }
+    if (isDeepStrictEqual(rivals, this.rivals)) return
+    this.rivals = rivals
+    this.version++
   }
 
   /**

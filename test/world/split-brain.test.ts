@@ -1,0 +1,50 @@
+/** A floating VIP in a partition whose sides both reach the router. The VIP starts on h1. */
+import { expect, it } from 'vitest'
+import { type Cluster, inCluster } from './cluster.ts'
+
+const holders = (c: Cluster) => c.site.world.history.moves.map(({ to }) => to)
+
+it.each<[string, number, (c: Cluster) => () => void]>([
+  ['between two nodes', 2, (c) => c.partition(['h1'])],
+  ['of the owner', 3, (c) => c.partition(['h1'])],
+  ['of a standby', 3, (c) => c.partition(['h2'])],
+  ['in which the owner still hears its peer', 2, (c) => c.drop(({ from, to }) => from === 'h1' && to === 'h2')],
+])('a partition %s moves the VIP away and back', (_, nodes, cut) =>
+  inCluster({ nodes }, async (c) => {
+    await c.request()
+    const heal = cut(c)
+    await c.pass(40_000)
+    heal()
+    await c.pass(10_000)
+    expect(holders(c)).toEqual(['h1', expect.any(String), 'h1'])
+  }),
+)
+
+it('without failback, a second partition moves the VIP once too', () =>
+  inCluster({ nodes: 2, config: { nopreempt: true } }, async (c) => {
+    for (const name of c.names) {
+      const heal = c.partition([name])
+      await c.pass(20_000)
+      heal()
+      await c.pass(10_000)
+    }
+    expect(holders(c)).toEqual(['h1', 'h2', 'h1'])
+  }))
+
+it('a router that never asks again returns to the old owner after the new one has died', () =>
+  inCluster({ nodes: 2 }, async (c) => {
+    c.partition(['h1'])
+    await c.pass(10_000)
+    c.powerOff('h2')
+    await c.pass(60_000)
+    expect(holders(c)).toEqual(['h1', 'h2', 'h1'])
+  }))
+
+it('a router that has missed a failover learns of it within 5 s', () =>
+  inCluster({}, async (c) => {
+    const reconnect = c.drop(({ to }) => to === 'router')
+    c.powerOff('h1')
+    await c.pass(15_000)
+    reconnect()
+    await c.within(5_100, () => holders(c).length === 2)
+  }))
