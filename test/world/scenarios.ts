@@ -78,6 +78,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['stall', 'h1', 0, 22],
     ['switchover', 'h2', 0.5, 0],
   ]),
+  'router-reaches-isolated-node-first': plan({ mode: 'anycast', nodes: 2 }, [['isolation', 'h1', 0, 40]]),
   'router-reaches-new-node-first': plan({ mode: 'anycast' }, [
     ['partition', 'h3', 0, 8],
     ['join', 'h3', 0.5, 0],

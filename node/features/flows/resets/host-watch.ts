@@ -132,6 +132,8 @@ export interface HostWatchInput {
 export class HostWatch {
   readonly #resetAfterMs: number
   readonly #byId = new Map<string, Watched>()
+  /** The last time at which no flow miss was unresolved. */
+  #noMissesMs = -Infinity
   /** Incremented whenever the result of `existing` changes for any node. */
   version = 0
 
@@ -153,6 +155,8 @@ export class HostWatch {
       if (status !== 'dead' || isGone || nowMs - deadMs >= UNDECIDED_MAX_MS) continue
       if (finding === undefined || isReply(finding)) return true
       if (nowMs - Math.max(deadMs, hostReplyMs, pathReplyMs) < UNDECIDED_SILENT_MS) return true
+      // Without a witness, this node may have been the isolated one, and clients may be the first to reach it again.
+      if (finding === 'unknown' && nowMs - this.#noMissesMs < REJOIN_MS) return true
     }
     return false
   }
@@ -162,6 +166,7 @@ export class HostWatch {
    * @returns ids of the peers whose hosts must be probed now
    */
   update(input: HostWatchInput): string[] {
+    if (!input.flowMissesWait) this.#noMissesMs = input.nowMs
     const ids = new Set<string>()
     for (const member of input.members) {
       if (member.self || member.status === 'left') continue
