@@ -21,10 +21,6 @@ export interface Connection {
   receivedMs: number
   /** The longest time for which a client that expects data got none. */
   stall?: { fromMs: number; toMs: number }
-  /** When the first answer arrived, if that is known. */
-  openedMs?: number
-  /** When the previous connection from the same client port began, if that is known. */
-  reusedMs?: number | undefined
   /** Only `closed` is no failure. `moved`: other backends answer a UDP session. */
   end?: { atMs: number; how: 'closed' | 'reset' | 'hung' | 'moved' }
 }
@@ -42,8 +38,6 @@ export interface Attempt {
   isServable: boolean
   /** The entry nodes through which that was possible, if they are known. */
   able?: readonly string[]
-  /** As in `Connection`. */
-  reusedMs?: number | undefined
   /** The connection that a sticky client held meanwhile. */
   session?: Connection
 }
@@ -61,6 +55,8 @@ export interface Allowance {
   moves: { address: number; role: number }
   /** Whether open connections may stall while it lasts. */
   mayStall: boolean
+  /** The node that must get no new connections while it lasts. */
+  drained?: string
 }
 
 /** An address or a role may leave a node and return. */

@@ -24,7 +24,7 @@ export type Violation = { fromMs: number; atMs: number; text: string } & (
   | { invariant: 'connections survive' | 'sticky clients stay'; connection: Connection }
   | { invariant: 'new connections succeed' | 'the status shows failures'; service: string; target: string }
   | { invariant: 'dead connections are reset'; connection: Connection; outage: Outage }
-  | { invariant: 'sessions are on one node'; service: string }
+  | { invariant: 'drained nodes are avoided' | 'sessions are on one node'; service: string }
   | { invariant: 'moves are bounded'; subject: string }
 )
 
@@ -34,6 +34,7 @@ export function violationsOf(history: History): Violation[] {
     stalledConnections,
     movedClients,
     unservedTargets,
+    ignoredDrains,
     hiddenFailures,
     missedResets,
     splitSessions,
@@ -100,6 +101,20 @@ function* unservedTargets(history: History): Generator<Violation> {
       const text = `${failed.length} of ${due.length} connections to ${service} at ${target} failed, over ${limitMs / 1_000} s after the last change`
       yield { invariant: 'new connections succeed', fromMs: atMs, atMs: failed[0]!.startedMs, text, service, target }
     }
+  }
+}
+
+/** 2. They succeed on another node than a drained one, unless affinity or a role binds them to it. */
+function* ignoredDrains(history: History): Generator<Violation> {
+  for (const { atMs: fromMs, toMs, active } of history.periods()) {
+    const drained = active.length === 1 ? history.allowances.get(active[0]!)!.drained : undefined
+    if (drained === undefined) continue
+    const late = history.attempts
+      .filter(({ session, service }) => session === undefined && !history.exclusiveServices.has(service))
+      .find((one) => one.backend === drained && one.startedMs >= fromMs + SERVED_WITHIN_MS && one.endedMs < toMs)
+    if (late === undefined) continue
+    const text = `${drained} is drained, but served a new connection to ${late.service} at ${late.target}`
+    yield { invariant: 'drained nodes are avoided', fromMs, atMs: late.startedMs, text, service: late.service }
   }
 }
 

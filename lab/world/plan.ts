@@ -43,6 +43,7 @@ export function randomPlan(seed: number): Plan {
   const random = randomStream(seed, 'plan')
   const site = randomSite(random)
   site.confirmsEarly = site.mode === 'floating-ip' && randomStream(seed, 'confirmation')() < 0.4
+  if (site.policy === 'above-average' && site.load === 'flows' && randomStream(seed, 'load')() < 0.3) site.load = 'cpu'
   const names = Array.from({ length: site.nodes }, (_, i) => `h${i + 1}`)
   const steps: Step[] = []
   let atMs = 0

@@ -18,7 +18,7 @@ export interface SiteSpec {
   datapath: 'bpf' | 'tun'
   policy: 'above-average' | 'ring'
   /** `requests` is what `dpr init` writes, and `flows` is the default without that key. */
-  load: 'requests' | 'flows'
+  load: 'requests' | 'flows' | 'cpu'
   /** `two-segments` puts the last node behind the router. With `two-nics`, nodes gossip on a private network. */
   layout: 'one-segment' | 'two-segments' | 'two-nics'
   services: readonly ServiceName[]
@@ -107,6 +107,7 @@ export function configOf(site: SiteSpec, node: NodeSpec): Record<string, unknown
     services: site.services.map((name) => ({ name, protocol: 'tcp', port: PORTS[name], ...settingsOf(site, name) })),
     policy: { name: site.policy },
     ...(site.load === 'flows' && { load: { source: 'flows', fullAt: 20 } }),
+    ...(site.load === 'cpu' && { load: { source: 'cpu' } }),
     datapath: { engine: site.datapath, flowTableEntries: 1_024 },
     // The default depends on the real machine.
     wireguard: { device: 'dprwg0' },

@@ -149,10 +149,10 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
   problem('manual-move-without-api', UNSERVED, ({ atMs }, run) =>
     stepsIn(run, ['api-down'], atMs).some(({ fromMs }) => stepsIn(run, ['reassign'], fromMs, atMs).length > 0),
   ),
-  // Each side of a partition has an owner, and the router hears both.
+  // Each side of a long partition has an owner, and the old one announces the VIP again after a minute.
   problem(
     'vip-on-both-sides',
-    ['moves are bounded', ...UNSERVED],
+    ['moves are bounded', 'dead connections are reset', ...UNSERVED],
     ({ invariant, atMs }, run) =>
       run.world.spec.mode === 'floating-vip' &&
       !run.world.spec.hooks &&
@@ -161,7 +161,21 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
         ['partition', 'split', 'partial', 'one-way'],
         invariant === 'moves are bounded' ? 0 : atMs,
         atMs,
-      ).some((step) => hasFlapped(run, step)),
+      ).some((step) => hasFlapped(run, step) && step.toMs - step.fromMs > 60_000),
+  ),
+  // The old owner cannot tell that the new one has died, and has backed off its gratuitous ARP.
+  problem(
+    'partitioned-vip-owner-dies',
+    UNSERVED,
+    ({ target, atMs }, run) =>
+      run.world.spec.mode === 'floating-vip' &&
+      stepsIn(run, ['power-loss', 'stop', 'isolation', 'no-transmit', 'no-receive'], atMs).some(
+        ({ node, fromMs }) =>
+          node === holderOf(run, target, atMs) &&
+          stepsIn(run, ['partition', 'split', 'one-way'], fromMs).some(
+            (step) => holderOf(run, target, step.fromMs) !== node,
+          ),
+      ),
   ),
   // Only a running, reachable daemon can report a session to its new entry node.
   problem(

@@ -51,7 +51,11 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['reassign', 'h2', 5, 0],
   ]),
   'panic-mode-uses-hung-server': plan({ nodes: 2 }, [['hung-server', 'h1', 0, 30]]),
-  'vip-on-both-sides': plan({ nodes: 2 }, [['partition', 'h1', 0, 12]]),
+  'vip-on-both-sides': plan({ nodes: 2 }, [['partition', 'h1', 0, 75]]),
+  'partitioned-vip-owner-dies': plan({ nodes: 2 }, [
+    ['partition', 'h1', 0, 10],
+    ['power-loss', 'h2', 9, 30],
+  ]),
   'redis-old-primary-returns': plan({ services: ['db'] }, [['old-primary', 'h1 h2', 0, 10]]),
   'entry-node-cut-off-from-active-node': plan({ ...ACTIVE_PASSIVE, mode: 'anycast' }, [['partial', 'h1 h2', 0, 40]]),
   'receiver-without-dpr-resets': plan(AWS, [['power-loss', 'h1', 0, 1]]),
@@ -78,6 +82,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['stall', 'h1', 0, 22],
     ['switchover', 'h2', 0.5, 0],
   ]),
+  'vip-stays-on-one-side': plan({ nodes: 2 }, [['partition', 'h1', 0, 12]]),
   'router-reaches-isolated-node-first': plan({ mode: 'anycast', nodes: 2 }, [['isolation', 'h1', 0, 40]]),
   'router-reaches-new-node-first': plan({ mode: 'anycast' }, [
     ['partition', 'h3', 0, 8],

@@ -36,6 +36,8 @@ const RESOURCES: HostResources = {
   releaseProgramPages: async () => undefined,
 }
 
+const CPU_PER_SOCKET = 0.015
+
 export function simulatedHost(
   node: SimulatedNode,
   process: Process,
@@ -60,8 +62,10 @@ export function simulatedHost(
     probes: {
       ...networkProbes(stack, process),
       servers: () => serverProbes(node, process),
-      loadSource: ({ source }) =>
-        source === 'flows' || source === 'requests' ? undefined : refuse(`the load source ${source}`),
+      loadSource({ source }) {
+        if (source === 'cpu') return async () => ({ value: Math.min(1, stack.tcp.sockets.size * CPU_PER_SOCKET) })
+        return source === 'flows' || source === 'requests' ? undefined : refuse(`the load source ${source}`)
+      },
     },
     ...simulatedProviders(stack, process),
     servers: { control: own.control, metrics: () => refuse('metrics.listen'), console: () => refuse('the console') },

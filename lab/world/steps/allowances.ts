@@ -8,7 +8,7 @@ const UNNOTICED: readonly StepKind[] = ['restart', 'reload', 'api-down', 'remove
 /** An address stays on a node whose server fails. */
 const OF_SERVERS: readonly StepKind[] = ['dead-server', 'hung-server', 'switchover', 'old-primary', 'client-loss']
 
-export function allowanceOf({ kind }: Step, { mode, datapath, hooks, nodes }: SiteSpec): Allowance {
+export function allowanceOf({ kind, node }: Step, { mode, datapath, hooks, nodes }: SiteSpec): Allowance {
   if (UNNOTICED.includes(kind)) return { moves: { address: 0, role: 0 }, mayStall: false }
   // With hooks, neither half of a cluster may take a VIP.
   const stays = OF_SERVERS.includes(kind) || (kind === 'split' && hooks && nodes === 4)
@@ -17,5 +17,9 @@ export function allowanceOf({ kind }: Step, { mode, datapath, hooks, nodes }: Si
   // A VIP's new owner forwards unknown packets to the kernel of the previous one.
   const keepsForwarding = (kind === 'crash' || kind === 'stall') && mode === 'floating-vip' && datapath === 'bpf'
   const isPlanned = kind === 'drain' || kind === 'deploy' || kind === 'join'
-  return { moves: { ...FAULT_ALLOWANCE.moves, address }, mayStall: !isPlanned && !keepsForwarding }
+  return {
+    moves: { ...FAULT_ALLOWANCE.moves, address },
+    mayStall: !isPlanned && !keepsForwarding,
+    ...(kind === 'drain' && { drained: node }),
+  }
 }

@@ -27,8 +27,6 @@ export class ClientMachine {
   readonly random: Random
   /** The ports that can be used again, by service. */
   readonly #freePorts = new Map<number, number[]>()
-  /** When the latest two connections of each address and port began. */
-  readonly #uses = new Map<string, [number, number | undefined]>()
   #nextPort = FIRST_PORT
 
   constructor(world: World) {
@@ -41,7 +39,6 @@ export class ClientMachine {
     const local = this.world.topology.clients.addresses[client]!
     const remotePort = PORTS[service]
     const localPort = this.#freePorts.get(remotePort)?.pop() ?? this.#nextPort++
-    this.#uses.set(`${local} ${localPort}`, [this.world.scheduler.now(), this.#uses.get(`${local} ${localPort}`)?.[0]])
     return { local, localPort, remote: parseIpv4(address), remotePort }
   }
 
@@ -68,7 +65,6 @@ export class ClientMachine {
         startedMs,
         endedMs: scheduler.now(),
         backend,
-        reusedMs: this.#reusedMs(socket.tuple),
       }
       history.attempts.push(attempt)
       done?.(attempt)
@@ -103,16 +99,10 @@ export class ClientMachine {
       entry: nodesOf(spec).find(({ publicAddress }) => publicAddress === address)?.name,
       isWaiting: kind === 'idle' || kind === 'receive',
       startedMs,
-      openedMs: scheduler.now(),
       receivedMs: scheduler.now(),
-      reusedMs: this.#reusedMs(tuple),
     }
     history.connections.push(connection)
     return connection
-  }
-
-  #reusedMs({ local, localPort }: Tuple): number | undefined {
-    return this.#uses.get(`${local} ${localPort}`)![1]
   }
 
   ended(connection: Connection, how: NonNullable<Connection['end']>['how']): void {

@@ -73,6 +73,8 @@ export class UdpSession implements Session {
   #latest = { backend: '', sinceMs: 0 }
   /** Flow sync may rightly return the session to the backend that answered first, or that stood in for a failed one. */
   readonly #earlier = new Set<string>()
+  /** Time of the first answer. */
+  #answeredMs = Infinity
   #strayedMs = Infinity
   #state: 'open' | 'finishing' | 'ended' = 'open'
 
@@ -102,6 +104,7 @@ export class UdpSession implements Session {
 
   #receive(backend: string, nowMs: number): void {
     const previous = this.#latest
+    this.#answeredMs = Math.min(this.#answeredMs, nowMs)
     if (backend !== previous.backend) this.#latest = { backend, sinceMs: nowMs }
     if (nowMs - this.#latest.sinceMs >= UDP_OPEN_MS)
       this.connection ??= this.#machine.opened(this.#to, this.#tuple, 'udp', backend, this.#startedMs)
@@ -114,11 +117,17 @@ export class UdpSession implements Session {
       this.connection.receivedMs = nowMs
       this.#strayedMs = Infinity
       if (this.#state === 'finishing') this.#end('closed')
-    } else if (this.#earlier.has(backend)) this.#end('closed')
+    } else if (this.#earlier.has(backend) || this.#wasFirst(backend)) this.#end('closed')
     else if (this.#strayedMs === Infinity) {
       this.#strayedMs = nowMs
       this.#machine.world.timeline.add('client', `${this.connection.label}: answered by ${backend}`)
     } else if (nowMs - this.#strayedMs >= UDP_MOVED_MS) this.#end('moved')
+  }
+
+  /** Whether a backend may have had the session first, while its answers were lost. */
+  #wasFirst(backend: string): boolean {
+    const start = { ...this.connection!, backend, receivedMs: this.#startedMs, failedMs: this.#startedMs + INTERVAL_MS }
+    return this.#answeredMs > start.failedMs && isExcused(start, this.#machine.world.history.outages)
   }
 
   #end(how: 'closed' | 'moved'): void {
