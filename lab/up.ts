@@ -5,6 +5,7 @@ import { inNamespace, runOk } from './command.ts'
 import { LabError } from './errors.ts'
 import { createState, isUp, labExists, orFull, readState, writeHostFiles, writeState, type LabState } from './files.ts'
 import { Lab } from './lab.ts'
+import { requirePrivileges } from './privileges.ts'
 import { processRef } from './processes.ts'
 import type { NotReady } from './ready.ts'
 import { checkName, labHosts, labSpec, type LabSpecOptions } from './spec.ts'
@@ -33,6 +34,7 @@ export async function labUp(options: LabUpOptions = {}): Promise<Lab> {
   const { progress = () => undefined, signal, readyTimeoutMs = READY_TIMEOUT_MS, ...specOptions } = options
   const spec = labSpec(specOptions)
   requireRoot()
+  requirePrivileges()
   if (spec.arrivals === 'anycast') await checkBird()
   await removeOldLab(spec.name, progress)
   const owner = processRef(process.pid)!
