@@ -394,9 +394,8 @@ export class TcpFlows {
     if (halfOpen) return !mayServe && !(forwards && routing.isRelayed(this.#packet.destination))
     if (!forwards) return true
     // Treat a new SYN on an idle flow as a new connection if the backend node accepts no new flows. The old connection
-    // may have ended unnoticed, for example by a server RST, and the backend server may have failed since.
-    const isOther = isKnown && this.#flows.initialSequence[entry] !== this.#packet.sequence
-    if (mayServe || !isOther) return false
+    // may have ended unnoticed, by a server RST or through another entry node, and the server may have failed since.
+    if (mayServe || this.#flows.initialSequence[entry] === this.#packet.sequence) return false
     return nowMs - (this.#kernel?.seenAtMs(this.#flows, entry) ?? this.#flows.seenAtMs(entry)) >= PORT_REUSE_IDLE_MS
   }
 

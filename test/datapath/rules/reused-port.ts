@@ -44,6 +44,14 @@ export function reusedPortRules(Kind: typeof Harness): void {
     })
   })
 
+  it('a SYN on the port of an idle synced flow avoids a draining node', () => {
+    const h = after(['A'])
+    answer(h, C, 'established')
+    h.changeMember(C, { eligible: false })
+    h.nowMs += 6_000
+    expect(h.send(segment('S', LATER))).toBe('mac b')
+  })
+
   it.each([
     ['follows the entry', {}, 'ipip c'],
     ['of a sticky client goes to its node', { affinity: true }, 'mac b'],

@@ -64,7 +64,7 @@ inline_always int opens_new_connection(const struct config *config, const struct
 	 * Treat a new SYN on an idle flow as a new connection if the backend node accepts no new flows. The old
 	 * connection may have ended unnoticed, and the backend server may have failed since.
 	 */
-	return !(member->flags & MEMBER_ELIGIBLE) && flow->initial != 0 && flow->initial != packet->sequence &&
+	return !(member->flags & MEMBER_ELIGIBLE) && flow->initial != packet->sequence &&
 	       ((__s32)(packet->now - flow->seen) >> UNIT_SHIFT) >= PORT_REUSE_IDLE;
 }
 
