@@ -73,6 +73,17 @@ function hasFlapped({ world: { history } }: Run, { fromMs, toMs }: TakenStep): b
   )
 }
 
+/** Whether a node claimed a VIP during a step while another still sent its initial announcements. */
+function hasCloseClaims({ world }: Run, { fromMs, toMs }: TakenStep): boolean {
+  const claims = world.timeline.entries.filter(({ text, atMs }) => text.startsWith('claimed') && atMs < toMs)
+  const addressOf = ({ text }: { text: string }): string => text.split(':')[0]!
+  return claims.some(
+    (claim, i) =>
+      claim.atMs > fromMs &&
+      claims.slice(0, i).some((other) => addressOf(other) === addressOf(claim) && claim.atMs - other.atMs < 3_000),
+  )
+}
+
 export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
   // No other node knows the connections that the dead host served as their entry node.
   problem('idle-clients-of-dead-owner', ['dead connections are reset'], ({ connection, atMs }, run) =>
@@ -149,7 +160,7 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
   problem('manual-move-without-api', UNSERVED, ({ atMs }, run) =>
     stepsIn(run, ['api-down'], atMs).some(({ fromMs }) => stepsIn(run, ['reassign'], fromMs, atMs).length > 0),
   ),
-  // Each side of a long partition has an owner, and the old one announces the VIP again after a minute.
+  // Each side of a partition has an owner. The older one announces the VIP in its first 3 s, and again after a minute.
   problem(
     'vip-on-both-sides',
     ['moves are bounded', 'dead connections are reset', ...UNSERVED],
@@ -161,7 +172,7 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
         ['partition', 'split', 'partial', 'one-way'],
         invariant === 'moves are bounded' ? 0 : atMs,
         atMs,
-      ).some((step) => hasFlapped(run, step) && step.toMs - step.fromMs > 60_000),
+      ).some((step) => hasFlapped(run, step) && (step.toMs - step.fromMs > 60_000 || hasCloseClaims(run, step))),
   ),
   // The old owner cannot tell that the new one has died, and has backed off its gratuitous ARP.
   problem(

@@ -138,11 +138,24 @@ describe('flow misses that may belong to a dead node', () => {
     expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(false)
   })
 
+  it('are held briefly after a long isolation of this node, because its peers may be about to return', () => {
+    const scene = new Scene(2)
+    scene.set('h2', { status: 'dead', deadReason: 'silent' })
+    scene.findings.set('id-h2', 'unknown')
+    scene.run(60_000)
+    scene.flowMissesWait = true
+    scene.run(1_500)
+    expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(true)
+    scene.run(1_000)
+    expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(false)
+  })
+
   it('are held for a short time after the last response of a host that cannot be confirmed down', () => {
     const scene = new Scene(2)
     scene.set('h2', { status: 'dead', deadReason: 'daemon-only' })
     scene.run(60_000)
     scene.findings.set('id-h2', 'unknown')
+    scene.flowMissesWait = true
     scene.run(UNDECIDED_SILENT_MS - 6_000)
     expect(scene.watch.isAnyUndecided(scene.nowMs)).toBe(true)
     scene.run(6_100)
