@@ -58,6 +58,7 @@ import { changedPolicy, policyBytes, policyFrom, type PolicyValue } from '../nod
 import { addressesIn, queryFor, readReply, sign } from '../node/host/dns/dns-messages.ts'
 import { KEY as NAMES_KEY, plainReply, signedReply } from './node/host/dns/replies.ts'
 import { hostJson } from '../node/interfaces/cluster-query/responder.ts'
+import { readNodeReport } from '../node/interfaces/convergence/messages.ts'
 import * as clusterQuery from '../node/interfaces/cluster-query/messages.ts'
 import { status } from './node/interfaces/api/control-fixtures.ts'
 
@@ -384,6 +385,10 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return stopped
     },
   },
+  'a convergence report': {
+    valid: [Buffer.from(JSON.stringify({ digests: { members: 'a' }, pending: [{ about: 'paths', why: 'probing' }] }))],
+    parse: (bytes) => readNodeReport(bytes) !== undefined,
+  },
   'the active policy of a peer': {
     valid: [Buffer.from(JSON.stringify({ version: 3, writer: null, inForce: true }))],
     parse: (bytes) => {
@@ -516,6 +521,7 @@ const TOPICS: Readonly<Record<string, readonly string[]>> = {
   TOPIC_HELD: ['a request for sticky clients', 'a list of sticky clients'],
   TOPIC_PORTS: ['a port report'],
   TOPIC_PATH_TEST: ['a path test request', 'a list of sent test probes', 'a list of arrived test probes'],
+  TOPIC_CONVERGENCE: ['a convergence report'],
   TOPIC_POLICY: ['the active policy of a peer'],
   TOPIC_REACH: ['the address at which a peer sees this node'],
 }

@@ -1,5 +1,5 @@
 /** `dpr status`: shows the state of this node or the whole cluster. */
-import { Command } from '@oclif/core'
+import { Command, Flags } from '@oclif/core'
 import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import type {
   StatusJson,
@@ -19,22 +19,47 @@ import { selectionText } from '../../node/interfaces/display/service-texts.ts'
 import { kubernetesNames } from '../../node/interfaces/display/services.ts'
 import { VERSION } from '../../node/base/version.ts'
 import { duration, someOf, volume, type Paint } from '../../node/base/format.ts'
+import { settledText, timeoutError, waitUntilSettled } from '../convergence-wait.ts'
 import { responseText, paint } from '../output.ts'
+import { countUpTo, milliseconds } from '../quantities.ts'
 import { clusterTable, dnsRows } from '../cluster-table.ts'
 import { clusterFlag, socketFlags } from '../socket-flags.ts'
 import { factTable, terminalWidth } from '../tables.ts'
+
+const WAIT_DEFAULT = '60s'
+/** More than any cluster has. */
+const NODES_MAX = 2_048
 
 export default class Status extends Command {
   static override summary = 'Show the VIPs, load, flows and warnings of this node or the cluster.'
   static override examples = [
     '<%= config.bin %> status',
     '<%= config.bin %> status --cluster',
+    '<%= config.bin %> status --wait --nodes 3 --timeout 2min',
     '<%= config.bin %> status --json | jq .counters',
   ]
-  static override flags = { ...clusterFlag, ...socketFlags }
+  static override flags = {
+    ...clusterFlag,
+    wait: Flags.boolean({ summary: 'wait until owners, paths, health and tables are settled on every live node' }),
+    timeout: Flags.string({
+      summary: `how long to wait; default: ${WAIT_DEFAULT}`,
+      helpValue: 'TIME',
+      dependsOn: ['wait'],
+    }),
+    nodes: Flags.string({ summary: 'also wait until at least N nodes are alive', helpValue: 'N', dependsOn: ['wait'] }),
+    ...socketFlags,
+  }
 
   override async run(): Promise<void> {
     const { flags } = await this.parse(Status)
+    if (flags.wait) {
+      const nodesMin = countUpTo('nodes', flags.nodes ?? '1', NODES_MAX)
+      const timeoutMs = milliseconds('timeout', flags.timeout ?? WAIT_DEFAULT)
+      const result = await waitUntilSettled(flags.socket, nodesMin, timeoutMs)
+      if (result.settled || flags.json) this.log(responseText(result, flags.json, settledText))
+      if (!result.settled) throw timeoutError(result.pending)
+      return
+    }
     if (flags.cluster) {
       const cluster = await controlGet<ClusterJson>(flags.socket, '/v1/cluster/status')
       this.log(responseText(cluster, flags.json, (answer) => clusterTable(answer, paint, terminalWidth())))

@@ -81,12 +81,6 @@
       ansible.builtin.systemd: { name: dpr, state: restarted }
       when: reload.rc == 54 or (status.stdout | from_json).version != installed.stdout.split()[1]
 
-    - name: Wait until the node sees all its peers as alive
-      ansible.builtin.command: dpr peers --json
-      register: peers
+    - name: Wait until all nodes are alive and the cluster has settled
+      ansible.builtin.command: dpr status --wait --nodes {{ groups.dpr | length }} --timeout 2min
       changed_when: false
-      until: >-
-        peers.rc == 0 and groups.dpr | difference(peers.stdout | from_json
-        | selectattr('status', 'eq', 'alive') | map(attribute='name')) == []
-      retries: 30
-      delay: 2

@@ -425,6 +425,11 @@ export const ERROR_GROUPS = {
       meaning: 'The daemon was started, but the node does not yet serve all its services in the cluster.',
       remedy: 'fix the reported causes; the daemon keeps running',
     },
+    E_NOT_SETTLED: {
+      exitCode: 120,
+      meaning: '`dpr status --wait` timed out. Each line names what is pending, and on which nodes.',
+      remedy: 'see dpr events --cluster, or raise --timeout',
+    },
     E_PEER_UNKNOWN: {
       exitCode: 77,
       meaning: 'No node has this name or id.',

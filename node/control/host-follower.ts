@@ -73,6 +73,8 @@ export class HostFollower {
   readonly #log: Logger
   readonly #warnings: Warnings
   #plan: HostPlan | undefined
+  /** The plan of the last successful update. */
+  #applied: HostPlan
   #attachments: readonly HostAttachment[]
   /**
    * Host plan and membership version with which the fallback decapsulator was last updated; undefined if an update is
@@ -110,11 +112,18 @@ export class HostFollower {
     this.#udp = udp
     this.#floating = options.floating
     this.#plan = plan
+    this.#applied = plan
     this.#attachments = attachments
     this.#datapathHas = attachments
     this.#fallbackAt = indicesOf(plan.interfaces)
     this.#log = log
     this.#warnings = warnings
+  }
+
+  /** Whether the host has the configuration that the cluster state asks for. */
+  get isUpdated(): boolean {
+    const { plan, wanted } = this.#control.clusterState
+    return wanted === this.#datapathHas && samePlan(plan, this.#applied)
   }
 
   /** Attaches the fallback decapsulator, which handles tunnel packets if the daemon dies. */
@@ -262,6 +271,7 @@ export class HostFollower {
         this.#fallback(plan)
       }
       this.#datapathHas = attachments
+      this.#applied = plan
       this.#control.setAccepted(plan.vips, attachments, plan.routes?.addresses)
       this.#warnings.clear('host')
       const published = plan.vips.map(shownBy(this.#control.clusterState.addresses))

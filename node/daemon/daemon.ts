@@ -262,7 +262,8 @@ class Daemon {
     const bringUp = new BringUp({ ...wiring, parts, isEarly, setup, clients, asked: exits.asked, datapathFailed })
     this.#bringUp = bringUp
     const steering = () => bringUp.steering
-    const metrics = await startServers({ ...wiring, parts, steering, startedMs: this.#startedMs })
+    const isHostUpdated = () => this.#follower?.isUpdated === true
+    const metrics = await startServers({ ...wiring, parts, steering, isHostUpdated, startedMs: this.#startedMs })
     return { bringUp, parts, metrics, clients }
   }
 

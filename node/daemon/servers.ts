@@ -23,6 +23,9 @@ import { HostHistory, SAMPLE_MS } from '../interfaces/cluster-query/history.ts'
 import { clusterQueryRoutes } from '../interfaces/cluster-query/routes.ts'
 import { ClusterQuery } from '../interfaces/cluster-query/cluster-query.ts'
 import { ClusterWatch } from '../interfaces/cluster-query/watch.ts'
+import { convergenceRoutes } from '../interfaces/convergence/convergence.ts'
+import { TOPIC_CONVERGENCE } from '../interfaces/convergence/messages.ts'
+import { NodeReporter } from '../interfaces/convergence/node-report.ts'
 import { pathTestRoutes } from '../interfaces/doctor/path-test.ts'
 import { PathTestResponder } from '../interfaces/doctor/path-test-responder.ts'
 import { VERSION } from '../base/version.ts'
@@ -45,6 +48,7 @@ export interface ServerSources {
   warnings: Warnings
   undo: UndoList
   steering: () => 'on' | 'open'
+  isHostUpdated: () => boolean
   /** Start time of the daemon, in ms of CLOCK_BOOTTIME. */
   startedMs: number
 }
@@ -64,6 +68,7 @@ export async function startServers(given: ServerSources): Promise<Metrics> {
   const routes = {
     ...queryRoutesOf(sources, metrics),
     ...clusterQueryRoutes(clusterQuery, watch),
+    ...convergenceOf(sources),
     ...pathTestOf(sources),
     ...actionsOf(sources),
     ...banRoutes(sources.parts.bans),
@@ -200,6 +205,24 @@ function clusterQueryOf(sources: Sources): { clusterQuery: ClusterQuery; watch: 
   undo.add('answers to members', () => answering.close())
   const clusterQuery = new ClusterQuery({ ...querySources, wall: Date.now })
   return { clusterQuery, watch: new ClusterWatch({ clusterQuery, now: boottimeMs }) }
+}
+
+/** Creates the handler for the peers' convergence queries, and the route that starts one. */
+function convergenceOf({ host, parts, cluster, exits, isHostUpdated, undo }: ServerSources): Routes {
+  const { membership } = cluster
+  const reporter = new NodeReporter({
+    ...parts,
+    floatingIps: parts.floatingIps?.failover,
+    settings: () => membership.settings(),
+    seeds: () => cluster.seeds,
+    appliedVersion: () => parts.datapath.state().snapshotVersion,
+    isHostUpdated,
+    isExiting: () => exits.request !== undefined,
+    nowMs: host.clock.boottimeMs,
+  })
+  const close = membership.onAsk(TOPIC_CONVERGENCE, () => Buffer.from(JSON.stringify(reporter.report())))
+  undo.add('convergence reports', close)
+  return convergenceRoutes({ membership, report: () => reporter.report() })
 }
 
 /** Creates the handler for the peers' path tests, and the route that starts one. */

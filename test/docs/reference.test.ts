@@ -14,6 +14,7 @@ import { EVENT_TYPES } from '../../node/base/event-log.ts'
 import { checkedServices } from '../../node/features/health/checks/health-watch.ts'
 import { valueFullAt } from '../../node/features/health/load/own-load.ts'
 import { configSchema, LOAD_SOURCES, flowsFullAt } from '../../node/base/config/keys.ts'
+import { convergenceRoutes } from '../../node/interfaces/convergence/convergence.ts'
 import { clusterQueryRoutes } from '../../node/interfaces/cluster-query/routes.ts'
 import { pathTestRoutes } from '../../node/interfaces/doctor/path-test.ts'
 import { serviceTableOf } from '../../node/state/services/table.ts'
@@ -165,6 +166,7 @@ test('api.md lists exactly the routes and methods of the control socket', () => 
     ...actionRoutes(stub),
     ...banRoutes(stub),
     ...clusterQueryRoutes(stub, stub),
+    ...convergenceRoutes(stub),
     ...pathTestRoutes(stub),
     ...new DaemonConsole(stub).routes,
   }

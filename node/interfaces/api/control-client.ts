@@ -119,6 +119,13 @@ function parsed(text: string): unknown {
   }
 }
 
+const NO_ROUTE = 'the daemon has no such route'
+
+/** Whether a request has failed because the daemon is older than the command. */
+export function isMissingRoute(error: unknown): boolean {
+  return error instanceof NodeError && error.message.endsWith(NO_ROUTE)
+}
+
 /** Builds the error for a non-200 response, keeping the daemon's error code if it sent one. */
 function responseError(socketPath: string, what: string, statusCode: number, body: unknown): NodeError {
   const { code, message, remedy, problems } = (typeof body === 'object' && body !== null ? body : {}) as Record<
@@ -131,13 +138,9 @@ function responseError(socketPath: string, what: string, statusCode: number, bod
     return new NodeError(code, text, each === undefined ? { remedy } : { remedy, problems: each })
   }
   if (statusCode === 404) {
-    return new NodeError(
-      'E_CONTROL_FAILED',
-      `${what} on ${socketPath} returned status 404: the daemon has no such route`,
-      {
-        remedy: 'the daemon is probably older than this command; restart it to run the installed version',
-      },
-    )
+    return new NodeError('E_CONTROL_FAILED', `${what} on ${socketPath} returned status 404: ${NO_ROUTE}`, {
+      remedy: 'the daemon is probably older than this command; restart it to run the installed version',
+    })
   }
   const text = typeof message === 'string' ? `: ${message}` : ''
   const description = `${what} on ${socketPath} returned status ${statusCode}${text}`

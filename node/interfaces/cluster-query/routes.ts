@@ -55,7 +55,7 @@ function jsonOf(value: object): string {
 }
 
 /** @throws NodeError E_USAGE */
-function only(params: QueryParams, ...known: readonly string[]): QueryParams {
+export function only(params: QueryParams, ...known: readonly string[]): QueryParams {
   const unknown = Object.keys(params).find((name) => !known.includes(name))
   if (unknown === undefined) return params
   const remedy = known.length === 0 ? 'this route takes no parameters' : `valid parameters: ${known.join(', ')}`

@@ -155,6 +155,13 @@ export class HealthChecks {
     return [...this.#checks.values()].every(({ state }) => state.tested)
   }
 
+  /** The services with a check that has not run yet, or is counting toward `rise` or `fall`. */
+  get unsettled(): string[] {
+    return [...this.#checks.values()]
+      .filter(({ state }) => state.leaning !== undefined || (!state.tested && state.why === undefined))
+      .map(({ service }) => service)
+  }
+
   states(): CheckStatus[] {
     return [...this.#checks.values()].map(({ service, address, answer, state: { health, tested, sinceMs, why } }) => ({
       service,

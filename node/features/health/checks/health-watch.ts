@@ -330,6 +330,11 @@ export class HealthWatch {
     return [...faultWarnings(this.#shown(this.#allFaults())), ...conflicts]
   }
 
+  /** The services whose health may be about to change. */
+  get unsettled(): string[] {
+    return this.#checks.unsettled
+  }
+
   async stop(): Promise<void> {
     this.#checks.stop()
     this.#stopped.abort()

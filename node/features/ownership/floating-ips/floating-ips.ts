@@ -198,6 +198,14 @@ export class FloatingIps {
       .map(({ address }) => address)
   }
 
+  /** The addresses that this node has yet to read, may claim, or is moving. */
+  get unsettled(): string[] {
+    const isUnread = this.#calls.reading === undefined && this.#calls.readFailure === undefined
+    const isChanging = ({ claim: { held, place }, receiver, timer }: Tracked): boolean =>
+      held === undefined ? place !== undefined : !held.isAssigned || !receiver.isHere || timer.isMoving
+    return this.#tracked.filter((one) => isUnread || isChanging(one)).map(({ address }) => address)
+  }
+
   get counts(): ProviderCalls['counts'] {
     return this.#calls.counts
   }

@@ -53,6 +53,11 @@ export class AddressHooks {
     return this.#paths.announce !== undefined
   }
 
+  /** The VIPs whose hooks have not ended. */
+  get running(): string[] {
+    return this.#queue.addresses
+  }
+
   /**
    * Runs a hook. Never rejects.
    * @returns the failure reason; undefined if the hook succeeded or is not configured
@@ -79,6 +84,11 @@ export class HookQueue {
   #free = HOOKS_AT_ONCE_MAX
   /** FIFO queue of runs that wait for a free process slot. */
   readonly #waiting: (() => void)[] = []
+
+  /** The VIPs that have a task. */
+  get addresses(): string[] {
+    return [...this.#running.keys()]
+  }
 
   /** Runs a task after the VIP's earlier tasks. A task must not reject. */
   async add<T>(address: string, task: () => Promise<T>): Promise<T> {

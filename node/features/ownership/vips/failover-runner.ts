@@ -200,6 +200,11 @@ export class FailoverRunner {
     return this.#failover.counts
   }
 
+  /** The VIPs that this node is claiming or releasing, including those whose hook still runs. */
+  get unsettled(): string[] {
+    return [...this.#failover.unsettled, ...this.#hooks.running]
+  }
+
   get warnings(): string[] {
     return [...this.#failover.warnings, ...this.#notifyFailures.values()]
   }

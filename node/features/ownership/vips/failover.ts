@@ -148,6 +148,7 @@ export class Failover {
   readonly #attempts = new Map<string, Attempt>()
   readonly #history: OwnerHistory
   #members: readonly Member[] = []
+  #published: FailoverInput['published'] = []
   #enforcement = new Enforcement([], [])
   readonly #withheld = new WithheldVips()
   #probesAnswered = 0
@@ -200,6 +201,7 @@ export class Failover {
     this.#ignoredClaims.begin(input.members)
     this.#majority.update(input.members, nowMs)
     this.#members = input.members
+    this.#published = input.published
     this.#enforcement = new Enforcement(input.enforced, input.members)
     this.#accepts = new Set(input.members.find(({ self }) => self)?.record.accepts)
     if (isStill) {
@@ -694,6 +696,14 @@ export class Failover {
   /** Like `wakeMs`, but ignores routine work that can wait for the next control loop round. */
   get urgentMs(): number {
     return this.#actions.wakeMs
+  }
+
+  /** The VIPs that this node is claiming or releasing. A withheld VIP stays with the conflicting host. */
+  get unsettled(): string[] {
+    // While the node may be isolated, as after every start, it postpones its attempts.
+    const postponed = this.#arp.lapsed || this.#arp.hasRecovered ? this.#published.map(({ address }) => address) : []
+    const attempted = [...this.#attempts.keys()].filter((address) => !this.withheld.has(address))
+    return [...postponed, ...attempted, ...this.#claims.unsettled]
   }
 
   /** All claims for the member record, including paused claims. */

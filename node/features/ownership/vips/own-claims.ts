@@ -115,14 +115,12 @@ export class OwnClaims {
 
   /** Whether all claims are stable: none is paused or has a pending timer. */
   get areAtRest(): boolean {
-    return [...this.#held.values()].every(
-      (claim) =>
-        !claim.paused &&
-        claim.downSinceMs === undefined &&
-        claim.unwantedSinceMs === undefined &&
-        claim.hookDueMs === Infinity &&
-        claim.epoch < VERSION_MAX,
-    )
+    return [...this.#held.values()].every((claim) => isSteady(claim) && claim.epoch < VERSION_MAX)
+  }
+
+  /** The VIPs whose claims are about to be resumed, announced again or released. */
+  get unsettled(): string[] {
+    return [...this.#held].flatMap(([address, claim]) => (isSteady(claim) ? [] : address))
   }
 
   /** Maps each VIP that this node used to own to the id of its current owner. */
@@ -454,4 +452,13 @@ export function reasonText(reason: ClaimReason, previous: PreviousVipOwner | und
     'took-over': `failover from ${name}, which ${why === 'dead' ? 'is dead' : 'has left'}`,
   }
   return texts[reason]
+}
+
+function isSteady(claim: Claimed): boolean {
+  return (
+    !claim.paused &&
+    claim.downSinceMs === undefined &&
+    claim.unwantedSinceMs === undefined &&
+    claim.hookDueMs === Infinity
+  )
 }

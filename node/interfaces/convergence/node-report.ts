@@ -1,0 +1,134 @@
+/**
+ * Defines when one node is settled: it has no work left that would change its members, owners, paths, health or tables
+ * without a new cause. The report is computed only on request.
+ */
+import { hostOf } from '../../../gossip/endpoint.ts'
+import type { MemberRecord, Setting } from '../../../gossip/types.ts'
+import { someOf } from '../../base/format.ts'
+import { Memo } from '../../base/memo.ts'
+import type { ControlPlane } from '../../control/control-plane.ts'
+import type { ClusterState, KnownMember } from '../../state/cluster-state.ts'
+import { memberDigests, settingsDigest } from './digests.ts'
+import { WHY_CHARACTERS_MAX, type NodeReport, type Subject } from './messages.ts'
+
+/**
+ * A path is also down for a moment after a node has started or returned. It counts as failed after this time without
+ * a probe reply or a change of the members, which covers two probes. Probes are rarer in a large idle cluster.
+ */
+const FAILED_PATH_MS = { min: 4_000, perNode: 500, max: 25_000 }
+
+export interface ReportSources {
+  control: Pick<ControlPlane, 'latest' | 'published'>
+  failover: { readonly unsettled: readonly string[] }
+  floatingIps: { readonly unsettled: readonly string[] } | undefined
+  health: { readonly unsettled: readonly string[] }
+  handoff: { isPulled(address: string): boolean }
+  settings: () => Setting[]
+  /** The seeds, with host names resolved. */
+  seeds: () => readonly string[]
+  /** Version of the snapshot that the datapath uses. */
+  appliedVersion: () => number
+  isHostUpdated: () => boolean
+  isExiting: () => boolean
+  /** CLOCK_BOOTTIME, ms. */
+  nowMs: () => number
+}
+
+/** Describes pending work; false if there is none. */
+type Reason = string | false
+
+export class NodeReporter {
+  readonly #of: ReportSources
+  readonly #digests = new Memo<ReturnType<typeof memberDigests>>()
+  readonly #membersSeenMs = new Memo<number>()
+  readonly #neededVersion = new Memo<number>()
+
+  constructor(sources: ReportSources) {
+    this.#of = sources
+  }
+
+  report(): NodeReport {
+    const state = this.#of.control.latest()
+    const digests = this.#digests.get([state.membershipState], () => memberDigests(state.members))
+    const membersSeenMs = this.#membersSeenMs.get([digests.members, digests.paths], this.#of.nowMs)
+    const pending = Object.entries(this.#reasons(state, membersSeenMs)).flatMap(([about, reasons]) =>
+      reasons.flatMap((why) => (why === false ? [] : { about, why: why.slice(0, WHY_CHARACTERS_MAX) })),
+    )
+    return { digests: { ...digests, tables: settingsDigest(this.#of.settings()) }, pending }
+  }
+
+  #reasons(state: ClusterState, membersSeenMs: number): Partial<Record<Subject, Reason[]>> {
+    const { failover, floatingIps, health, handoff, seeds, isExiting, isHostUpdated, nowMs } = this.#of
+    if (isExiting()) return { members: ['the daemon is stopping or restarting'] }
+    if (!state.own.announces) return { members: ['the daemon is starting'] }
+    const peers = (matches: (peer: KnownMember) => boolean): string[] =>
+      state.known.filter((one) => one !== state.self && matches(one)).map(({ record }) => record.name)
+    const suspects = peers(({ status }) => status === 'suspect')
+    const expected = peers((peer) => isExpected(peer, state))
+    const { min, perNode, max } = FAILED_PATH_MS
+    const recentMs = nowMs() - Math.min(max, Math.max(min, perNode * state.known.length))
+    const probed = peers((peer) => isPathChanging(peer, membersSeenMs, recentMs))
+    const unsynced = state.announced.filter((address) => !handoff.isPulled(address))
+    return {
+      members: [
+        state.unsure && 'process stalled; cluster state may be stale',
+        isUnjoined(state, seeds()) && naming('no response from the seeds', state.config.gossip.seeds),
+        naming('waiting for a response from suspect', suspects),
+        naming('waiting for the start or restart of', expected),
+      ],
+      owners: [
+        naming('claiming or releasing VIP', failover.unsettled),
+        naming('waiting for the assignment of floating IP', floatingIps?.unsettled ?? []),
+      ],
+      paths: [naming('probing the path to', probed)],
+      health: [naming('waiting for more health check results of', health.unsettled)],
+      tables: [
+        !isHostUpdated() && "the host's addresses, routes and steering filters are not up to date",
+        !this.#hasTables(state) && 'the datapath does not have the latest routing tables',
+        naming('syncing the flows of VIP', unsynced),
+      ],
+    }
+  }
+
+  /** Ignores the snapshots that only follow the loads, because under traffic there is always a newer one. */
+  #hasTables({ membershipState, stored, engine }: ClusterState): boolean {
+    const { routing, policy, version } = this.#of.control.published
+    const causes = [membershipState, stored, policy, engine.paths?.version]
+    return !routing.isBehind && this.#of.appliedVersion() >= this.#neededVersion.get(causes, () => version)
+  }
+}
+
+function naming(text: string, names: readonly string[]): Reason {
+  return names.length > 0 && `${text} ${someOf([...new Set(names)])}`
+}
+
+/** Whether the node has never met a peer, although it has a seed other than itself. */
+function isUnjoined({ members, lastExchangeAgeMs, config }: ClusterState, seeds: readonly string[]): boolean {
+  if (members.length > 1 || lastExchangeAgeMs < Infinity) return false
+  const own = [config.nodeAddress, config.nodeAddressIpv6, config.reachedAt]
+  return seeds.length < config.gossip.seeds.length || seeds.some((seed) => !own.includes(hostOf(seed)))
+}
+
+/** With `exits.restartLeaseMs: 0`, a starting daemon shows only by not accepting the VIPs that it has configured. */
+export function isStartingOrExiting({ restartLeaseMs, draining, accepts, homes }: MemberRecord): boolean {
+  return restartLeaseMs > 0 || (draining && accepts.length === 0 && homes.length > 0)
+}
+
+/** Whether a peer is about to serve, or keeps its VIPs and roles in case it does. */
+function isExpected({ status, record, member, isReturning, policy }: KnownMember, state: ClusterState): boolean {
+  if (status === 'alive') return isStartingOrExiting(record)
+  if (status !== 'dead') return false
+  const isUnmet = state.isAwaiting && member.metAt === undefined
+  return isReturning || isUnmet || (state.services.table.hasGates && policy.isLeased === true)
+}
+
+/** Whether the forwarding mode to a peer may still change. Modes that rank below a working one do not matter. */
+function isPathChanging({ status, ways, path }: KnownMember, membersSeenMs: number, recentMs: number): boolean {
+  if (status !== 'alive' || path?.probed === undefined) return false
+  for (const mode of ways.modes) {
+    const { state, lastAnswerMs } = path.probed[mode]
+    if (state === 'up') return !path.open || path.mode !== mode
+    if (state === 'unknown' || Math.max(lastAnswerMs, membersSeenMs) > recentMs) return true
+  }
+  return false
+}
