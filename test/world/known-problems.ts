@@ -2,6 +2,7 @@
  * The violations that DPR still has, each recognized by its cause. Every entry has a scenario of the same name in
  * scenarios.ts that must fail, and a line in docs/limitations.md. Remove all three with the fix.
  */
+import { isIP } from 'node:net'
 import type { Attempt } from '../../lab/invariants/history.ts'
 import type { Violation } from '../../lab/invariants/invariants.ts'
 import { ISOLATION_MS_MAX, isUnreported } from '../../lab/invariants/outages.ts'
@@ -30,6 +31,7 @@ function problem<const Name extends Violation['invariant']>(
 
 /** The longest time from a boot until the daemon serves. */
 const STARTUP_MS = 5_500
+const ANNOUNCING_MS = 3_100
 const PARTITIONS = ['partition', 'split', 'partial', 'one-way', 'gossip', 'gossip-and-ping'] as const
 /** Faults in which peers take a node for dead while its server runs. */
 const LOOKS_DEAD = [...PARTITIONS, 'isolation', 'no-transmit', 'no-receive', 'stall', 'crash'] as const
@@ -73,15 +75,11 @@ function hasFlapped({ world: { history } }: Run, { fromMs, toMs }: TakenStep): b
   )
 }
 
-/** Whether a node claimed a VIP during a step while another still sent its initial announcements. */
-function hasCloseClaims({ world }: Run, { fromMs, toMs }: TakenStep): boolean {
-  const claims = world.timeline.entries.filter(({ text, atMs }) => text.startsWith('claimed') && atMs < toMs)
-  const addressOf = ({ text }: { text: string }): string => text.split(':')[0]!
-  return claims.some(
-    (claim, i) =>
-      claim.atMs > fromMs &&
-      claims.slice(0, i).some((other) => addressOf(other) === addressOf(claim) && claim.atMs - other.atMs < 3_000),
-  )
+/** Whether VIPs moved during a step only while a new owner sent its initial announcements. */
+function followsClaims(run: Run, { fromMs, toMs }: TakenStep): boolean {
+  return run.world.history.moves
+    .filter(({ subject, atMs }) => isIP(subject) !== 0 && atMs > fromMs && atMs < toMs)
+    .every(({ subject, atMs }) => hasLogged(run, `claimed  ${subject}:`, atMs - ANNOUNCING_MS, atMs))
 }
 
 export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
@@ -160,7 +158,7 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
   problem('manual-move-without-api', UNSERVED, ({ atMs }, run) =>
     stepsIn(run, ['api-down'], atMs).some(({ fromMs }) => stepsIn(run, ['reassign'], fromMs, atMs).length > 0),
   ),
-  // Each side of a partition has an owner. The older one announces the VIP in its first 3 s, and again after a minute.
+  // Each side of a partition has an owner. Their initial announcements can overlap, and they repeat after a minute.
   problem(
     'vip-on-both-sides',
     ['moves are bounded', 'dead connections are reset', ...UNSERVED],
@@ -172,7 +170,7 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
         ['partition', 'split', 'partial', 'one-way'],
         invariant === 'moves are bounded' ? 0 : atMs,
         atMs,
-      ).some((step) => hasFlapped(run, step) && (step.toMs - step.fromMs > 60_000 || hasCloseClaims(run, step))),
+      ).some((step) => hasFlapped(run, step) && (step.toMs - step.fromMs > 60_000 || followsClaims(run, step))),
   ),
   // The old owner cannot tell that the new one has died, and has backed off its gratuitous ARP.
   problem(
