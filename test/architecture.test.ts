@@ -50,6 +50,7 @@ const FOLDERS: Readonly<Record<string, readonly string[]>> = {
   'lab/world': ['simulate', 'invariants', 'cloud'],
   'lab/load': ['server', 'simulate'],
   'lab/bench': ['charts', 'server', 'harness', 'simulate', 'load', 'world'],
+  'lab/demo': ['server', 'load', 'world', 'bench'],
 }
 
 /** The layers of node/ from the bottom up. A file's layer is its first folder. */

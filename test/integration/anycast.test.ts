@@ -3,7 +3,7 @@
  * fail.
  */
 import { expect, it } from 'vitest'
-import { runAnycastDemo } from '../../lab/anycast-demo.ts'
+import { runAnycastDemo } from '../../lab/demo/anycast.ts'
 
 it.each(['bpf', 'tun'] as const)('connections survive ECMP rehashing, %s', async (datapath) => {
   const said: string[] = []
@@ -19,4 +19,6 @@ it.each(['bpf', 'tun'] as const)('connections survive ECMP rehashing, %s', async
     said.join(''),
   ).toEqual([])
   expect(events).toHaveLength(7)
+  expect(said.join('')).not.toMatch(/.{101}/)
+  expect(said.join('').split('\n').slice(-24).join('\n')).toMatch(/Without DPR.*All 7 checks passed/s)
 })

@@ -8,7 +8,7 @@ import { labDown, labUp } from '../../lab/up.ts'
 import { answering, uniqueName } from './labs.ts'
 import { startLoad, SteadyClient } from '../../lab/load/clients.ts'
 import type { WorkSummary } from '../../lab/load/work.ts'
-import { flowsReport } from '../../lab/demo-report.ts'
+import { flowsReport } from '../../lab/demo/report.ts'
 import { untilPasses } from '../patience.ts'
 
 const name = uniqueName()

@@ -1,5 +1,6 @@
 /** Tests the demo's claims and output for successful and failed runs. */
 import { describe, expect, test } from 'vitest'
+import { say } from '../../../lab/demo/output.ts'
 import {
   classifyFailures,
   demoClaims,
@@ -8,10 +9,10 @@ import {
   frameLine,
   summary,
   type DemoFacts,
-} from '../../lab/demo-report.ts'
-import type { LoadFailure } from '../../lab/load/report.ts'
-import { labHosts, labSpec } from '../../lab/spec.ts'
-import { summaryOf } from './load/summaries.ts'
+} from '../../../lab/demo/report.ts'
+import type { LoadFailure } from '../../../lab/load/report.ts'
+import { labHosts, labSpec } from '../../../lab/spec.ts'
+import { summaryOf } from '../load/summaries.ts'
 
 const CUT = 100_000
 const DETECTED = CUT + 1_800
@@ -32,6 +33,7 @@ const slowHost: DemoFacts['slowHost'] = {
 
 /** Facts of a run as it should be. */
 const good: DemoFacts = {
+  isSimulated: false,
   slowHost,
   entrance: 'h1',
   victim: 'h2',
@@ -119,7 +121,7 @@ describe('claims', () => {
 })
 
 describe('output', () => {
-  const hosts = labHosts(labSpec())
+  const hosts = labHosts(labSpec()).map((host) => ({ ...host, serves: host.published }))
 
   test('a frame has a constant height, so that it can be redrawn in place', () => {
     const frame = { second: 3, caption: 'c', hosts, peers: [], load: undefined, flows: { ...flows, opened: 0 } }
@@ -135,5 +137,13 @@ describe('output', () => {
     expect(text).toContain('all peers detected the failure after 1.8 s')
     expect(text).toContain('requests lost with h2: 2')
     expect(text).toMatch(/FAILED +every node served/)
+    expect(text).toMatch(/^What happened on the real cluster:.*1 of 9 checks FAILED.$/s)
+  })
+
+  test.each(['word ', 'x'])('a long line of "%s" is wrapped at 100 columns', (piece) => {
+    let text = ''
+    say({ write: (more) => void (text += more) }, piece.repeat(300))
+    expect(text).not.toMatch(/.{101}/)
+    expect(text.replaceAll(/\s/g, '')).toBe(piece.trim().repeat(300))
   })
 })

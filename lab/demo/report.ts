@@ -2,18 +2,23 @@
  * Formats the demo output: the topology diagram, one frame per second, and the final list of claims with their check
  * results. All functions are pure. The caller writes to the terminal.
  */
-import type { PeerJson } from '../node/base/schema/control-api.ts'
-import { percentileText, type PoissonSummary } from './load/poisson.ts'
-import type { SteadyClient } from './load/clients.ts'
-import { add, type LoadFailure, type LoadSecond } from './load/report.ts'
-import { CLIENT_ADDRESS, publishedBy, segmentName, type LabHostPlan } from './spec.ts'
+import type { PeerJson } from '../../node/base/schema/control-api.ts'
+import { percentileText, type PoissonSummary } from '../load/poisson.ts'
+import type { SteadyClient } from '../load/clients.ts'
+import { add, type LoadFailure, type LoadSecond } from '../load/report.ts'
+import { segmentName, type LabHostPlan } from '../spec.ts'
 
 /** Smallest share of the requests that each host must serve, or the load was not spread. */
 const SHARE_MIN = 0.05
 /** Smallest share of the offered load that must be answered after detection; what was lost with the victim is missing. */
 const ANSWERED_SHARE_MIN = 0.8
 /** Time without an echo after which a long-lived connection counts as lost. */
-const STALLED_MS = 2_000
+export const STALLED_MS = 2_000
+
+export interface DemoHost extends Pick<LabHostPlan, 'name' | 'segment' | 'segmentNumber' | 'address'> {
+  /** The addresses to which clients connect, IPv4 first. */
+  readonly serves: readonly string[]
+}
 
 /** State of the long-lived connections. */
 export interface FlowsReport {
@@ -40,6 +45,7 @@ export interface SlowHostFacts {
 
 /** Everything the demo saw. Points in time are milliseconds since the epoch. */
 export interface DemoFacts {
+  readonly isSimulated: boolean
   readonly slowHost: SlowHostFacts
   /** The entry node, whose address gets all requests, and the node that fails. */
   readonly entrance: string
@@ -138,10 +144,14 @@ function servedShare(host: string, { byHost, requests }: PoissonSummary): number
 }
 
 /** One result of the first step. */
-export function slowHostLine(label: string, host: string, result: PoissonSummary): string {
-  const [p50, p99] = [result.p50Ms, result.p99Ms].map((ms) => percentileText(ms, result).padStart(10))
+export function slowHostLine(label: string, host: string, result: PoissonSummary, isSimulated: boolean): string {
+  const [p50, p99] = [result.p50Ms, result.p99Ms].map((ms) => percentileText(ms, result).padStart(8))
   const share = (100 * servedShare(host, result)).toFixed(0)
-  return `  ${label.padEnd(27)} p50 ${p50}   p99 ${p99}   ${result.failed} failed   ${host} served ${share} %`
+  return `  ${label.padEnd(27)} p50 ${p50}  p99 ${p99}  ${result.failed} failed  ${host} served ${share} %${simulatedMark(isSimulated)}`
+}
+
+function simulatedMark(isSimulated: boolean): string {
+  return isSimulated ? ' (simulated)' : ''
 }
 
 /** The claim counts requests. Response times depend on the machine, so they are shown but not claimed. */
@@ -211,24 +221,22 @@ export interface Frame {
   readonly second: number
   /** Clause that says what is happening. */
   readonly caption: string
-  readonly hosts: readonly LabHostPlan[]
+  readonly hosts: readonly DemoHost[]
   /** Members as the entrance sees them; empty if it did not answer. */
   readonly peers: readonly PeerJson[]
   readonly load: LoadSecond | undefined
   readonly flows: FlowsReport
 }
 
-export function diagram(hosts: readonly LabHostPlan[], entrance: string): string[] {
-  const lines = [`  client ${CLIENT_ADDRESS}`, '    │', '  router']
+export function diagram(clientAddress: string, hosts: readonly DemoHost[], entrance: string): string[] {
+  const lines = [`  client ${clientAddress}`, '    │', '  router']
   const segments = [...new Set(hosts.map((host) => host.segmentNumber))]
   segments.forEach((number, index) => {
     const last = index === segments.length - 1
     lines.push(`    ${last ? '└' : '├'}── ${segmentName(number)} 10.${number}.0.0/24`)
     for (const host of hosts.filter((host) => host.segmentNumber === number)) {
       const mark = host.name === entrance ? '   ◀── all requests go here' : ''
-      lines.push(
-        `    ${last ? ' ' : '│'}     ${host.name}  ${host.address}  serves ${publishedBy(host).join(', ')}${mark}`,
-      )
+      lines.push(`    ${last ? ' ' : '│'}     ${host.name}  ${host.address}  serves ${host.serves.join(', ')}${mark}`)
     }
   })
   return lines
@@ -253,13 +261,38 @@ export function frameBlock(frame: Frame): string[] {
   ]
 }
 
+const CELL_WIDTH = 13
+
+/** The heading of the table whose rows are `frameLine`s. */
+export function frameHeading(hosts: readonly DemoHost[], isSimulated: boolean): string[] {
+  const title = `responses/s and path by node${simulatedMark(isSimulated)}`.padEnd(hosts.length * CELL_WIDTH)
+  return [
+    `         ${title}     requests      long-lived`,
+    row(
+      'time',
+      hosts.map(({ name }) => name.padStart(3)),
+      ['failed', 'p99 ms', 'active', 'lost'],
+    ),
+  ]
+}
+
 /** A frame for a log, in one line. */
-export function frameLine(frame: Frame): string {
-  const hosts = frame.hosts.map((host) => {
-    const peer = frame.peers.find((peer) => peer.name === host.name)
-    return `${host.name} ${frame.load?.byHost[host.name] ?? 0}/s load ${loadOf(peer)} (${reached(peer)})`
-  })
-  return `${frame.second} s  ${hosts.join('  ')}  | ${loadText(frame.load)} | ${flowsText(frame.flows)}`
+export function frameLine({ second, hosts, peers, load, flows }: Frame): string {
+  const cells = hosts.map(
+    ({ name }) => `${String(load?.byHost[name] ?? 0).padStart(3)} ${pathOf(peers.find((peer) => peer.name === name))}`,
+  )
+  const lost = sum(flows.lostByHost)
+  return row(`${second} s`, cells, [
+    load?.failed ?? 0,
+    load?.latencyMs.p99.toFixed(0) ?? '-',
+    flows.opened - lost,
+    lost,
+  ])
+}
+
+function row(time: string, cells: readonly string[], figures: readonly (number | string)[]): string {
+  const columns = [...cells.map((cell) => cell.padEnd(CELL_WIDTH)), ...figures.map((it) => String(it).padStart(8))]
+  return `${time.padStart(6)}  ${columns.join('')}`
 }
 
 /** Load of a member, which nobody knows if the member is not heard. */
@@ -267,11 +300,16 @@ function loadOf(peer: PeerJson | undefined): string {
   return peer?.status === 'alive' ? peer.load.toFixed(2) : '-'
 }
 
-function reached(peer: PeerJson | undefined): string {
+function pathOf(peer: PeerJson | undefined): string {
   if (peer === undefined) return '?'
   if (peer.self) return 'local'
   if (peer.status !== 'alive') return peer.status
-  return peer.mode === null ? 'no path' : `via ${peer.mode}, ${peer.flows} flows`
+  return peer.mode ?? 'no path'
+}
+
+function reached(peer: PeerJson | undefined): string {
+  const path = pathOf(peer)
+  return path === peer?.mode ? `via ${path}, ${peer.flows} flows` : path
 }
 
 function loadText(load: LoadSecond | undefined): string {
@@ -289,6 +327,7 @@ function flowsText(flows: FlowsReport): string {
   return `long-lived connections: ${flows.opened - lost} active, ${lost} lost or stalled${stall}`
 }
 
+/** The last screen. With the shell's prompt, it fills 24 lines. */
 export function summary(facts: DemoFacts, claims: readonly DemoClaim[]): string[] {
   const failures = classifyFailures(facts)
   const { entrance, victim } = facts
@@ -298,31 +337,35 @@ export function summary(facts: DemoFacts, claims: readonly DemoClaim[]): string[
   const onVictim = facts.flows.byHost[victim] ?? 0
   const { host: slow, without, balanced } = facts.slowHost
   return [
-    `With ${slow} slow, p99 was ${percentileText(without.p99Ms, without)} without DPR and ` +
+    `What happened ${facts.isSimulated ? 'in the simulator (all figures are simulated)' : 'on the real cluster'}:`,
+    `1. With ${slow} slow, p99 was ${percentileText(without.p99Ms, without)} without DPR and ` +
       `${percentileText(balanced.p99Ms, balanced)} with DPR.`,
-    '',
-    `Then every request went to ${entrance}. Responses by node:`,
-    ...facts.hosts.map((host) => `  ${host}  ${String(facts.total[host] ?? 0).padStart(5)}   ${how(facts, host)}`),
-    `${entrance} redirected ${facts.redirected} new connections; responses via mac: ${answersByMode(facts, 'mac')}, ` +
-      `via ipip: ${answersByMode(facts, 'ipip')}. Replies went ` +
+    `2. Every request went to ${entrance}, which redirected ${facts.redirected} new connections. Responses by node:`,
+    ...facts.hosts.map((host) => `     ${host}  ${String(facts.total[host] ?? 0).padStart(5)}   ${how(facts, host)}`),
+    `   Responses via mac: ${answersByMode(facts, 'mac')}, via ipip: ${answersByMode(facts, 'ipip')}. Replies went ` +
       `${facts.isRented ? `back through ${entrance}` : 'directly to the client (DSR)'}.`,
-    '',
-    `${victim} was disconnected from the network under load.`,
-    detected < Infinity
-      ? `  all peers detected the failure after ${seconds(detected - facts.cutMs)}`
-      : '  some peers did not detect the failure',
+    `3. ${victim} was disconnected under load, and ` +
+      (detected < Infinity
+        ? `all peers detected the failure after ${seconds(detected - facts.cutMs)}.`
+        : 'some peers did not detect the failure.'),
     facts.isRented
-      ? '  its node IP is unreachable and should be removed from DNS (docs/dns-failover.md)'
+      ? '     its node IP is unreachable and should be removed from DNS (docs/dns-failover.md)'
       : facts.takeoverMs === undefined
-        ? '  its VIP (unused in this demo) had no new owner when the demo ended'
-        : `  its VIP failed over to another node after ${seconds(facts.takeoverMs - facts.cutMs)}`,
-    `  failed requests before the failure: ${failures.before.length}`,
-    `  requests lost with ${victim}: ${failures.victim.length} (in progress on that node, or started before detection)`,
-    `  requests lost on surviving nodes: ${failures.living.length}; started after detection: ${failures.after.length}`,
-    `  long-lived connections: ${facts.flows.opened} opened, ${onVictim} of them on ${victim}; ` +
+        ? '     its VIP (unused in this demo) had no new owner when the demo ended'
+        : `     its VIP failed over to another node after ${seconds(facts.takeoverMs - facts.cutMs)}`,
+    `     requests lost with ${victim}: ${failures.victim.length} (in progress on that node, or started before detection)`,
+    `     long-lived connections: ${facts.flows.opened} opened, ${onVictim} of them on ${victim}; ` +
       `${lost} lost, ${facts.flows.opened - lost} still active`,
     '',
+    ...claimLines(claims),
+  ]
+}
+
+export function claimLines(claims: readonly DemoClaim[]): string[] {
+  const failed = claims.filter(({ held }) => !held).length
+  return [
     ...claims.map(({ claim, held }) => `${held ? 'held  ' : 'FAILED'}  ${claim}`),
+    failed === 0 ? `All ${claims.length} checks passed.` : `${failed} of ${claims.length} checks FAILED.`,
   ]
 }
 
@@ -331,7 +374,7 @@ function how(facts: DemoFacts, host: string): string {
   const mode = facts.modes[host]
   if (mode === 'mac') return 'redirected via mac (same L2 segment: MAC rewriting)'
   if (mode === 'ipip') {
-    return `redirected via ipip (${facts.isRented ? 'IP-in-UDP tunnel' : 'other segment: IP-in-IP tunnel'})`
+    return `redirected via ipip (${facts.isRented ? 'tunnel between node IPs' : 'other segment: IP-in-IP tunnel'})`
   }
   return 'not reached'
 }

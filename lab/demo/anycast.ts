@@ -3,16 +3,17 @@
  * connections show the impact, first without DPR and then with DPR. All results are measured, and every claim is
  * checked.
  */
-import { run, runOk } from './command.ts'
-import type { DemoClaim } from './demo-report.ts'
-import { LabError } from './errors.ts'
-import type { Lab } from './lab.ts'
-import { SteadyClient, startLoad, type LoadProcess } from './load/clients.ts'
-import type { LoadFailure } from './load/report.ts'
-import { waitForMembers } from './ready.ts'
-import { anycastOf, CLIENT_ADDRESS, SERVICE_PORT, urlOf, type LabSpecOptions } from './spec.ts'
-import { labUp } from './up.ts'
-import { pause, untilTrue } from './waiting.ts'
+import { run, runOk } from '../command.ts'
+import { LabError } from '../errors.ts'
+import type { Lab } from '../lab.ts'
+import { SteadyClient, startLoad, type LoadProcess } from '../load/clients.ts'
+import type { LoadFailure } from '../load/report.ts'
+import { waitForMembers } from '../ready.ts'
+import { anycastOf, CLIENT_ADDRESS, SERVICE_PORT, urlOf, type LabSpecOptions } from '../spec.ts'
+import { labUp } from '../up.ts'
+import { pause, untilTrue } from '../waiting.ts'
+import { type DemoOutput, say } from './output.ts'
+import { claimLines, type DemoClaim } from './report.ts'
 
 const CONNECTIONS = 2_000
 const INTERVAL_MS = 1_000
@@ -29,6 +30,8 @@ const AFTERMATH_MS = 4_000
 /** Smallest share of the connections that an event must send to other hosts to count. */
 const MOVED_SHARE_MIN = 0.25
 const HOSTS = ['h1', 'h2', 'h3', 'h4'] as const
+const HEADINGS = ['moved', 'broke', 'on node', 'max stall', 'new failed']
+const LEGEND = 'moved: to another entry node. on node: lost with the disconnected node, and not counted in "broke".'
 
 export interface SpreadEvent {
   readonly what: string
@@ -45,22 +48,20 @@ export interface SpreadEvent {
   readonly stallMs: number
 }
 
-export interface AnycastDemoOptions {
+export interface AnycastDemoOptions extends DemoOutput {
   readonly name: string
   readonly datapath?: LabSpecOptions['datapath']
   readonly connections?: number
-  readonly write: (text: string) => void
-  readonly signal: AbortSignal
 }
 
 /** Runs the whole story and cleans up, whatever happens. @throws LabError when it did not come to its end */
 export async function runAnycastDemo(
   options: AnycastDemoOptions,
 ): Promise<{ events: SpreadEvent[]; claims: DemoClaim[] }> {
-  const say = (line: string) => options.write(`${line}\n`)
   say(
-    'DPR in anycast mode: a router spreads one VIP over four nodes with BGP and ECMP. Connections survive as ' +
-      'nodes join and leave.',
+    options,
+    'Real cluster: the anycast demo runs only in network namespaces, and needs root and BIRD 2.',
+    'DPR in anycast mode: a router spreads one VIP over four nodes with BGP and ECMP.',
   )
   const lab = await labUp({
     name: options.name,
@@ -74,14 +75,13 @@ export async function runAnycastDemo(
     overrides: Object.fromEntries(HOSTS.map((host) => [host, { exits: { restartLeaseMs: PATIENCE_MS } }])),
     daemons: false,
     signal: options.signal,
-    progress: (line) => say(`  ${line}`),
+    progress: (line) => say(options, `  ${line}`),
   })
-  const script = new DemoScript(lab, options, say)
+  const script = new DemoScript(lab, options)
   try {
     const events = await script.tell()
     const claims = events.map(claimOf)
-    say('')
-    for (const { claim, held } of claims) say(`${held ? 'held  ' : 'FAILED'}  ${claim}`)
+    say(options, LEGEND, '', ...claimLines(claims))
     return { events, claims }
   } catch (cause) {
     if (!options.signal.aborted) throw cause
@@ -95,17 +95,15 @@ export async function runAnycastDemo(
 class DemoScript {
   readonly #lab: Lab
   readonly #options: AnycastDemoOptions
-  readonly #say: (line: string) => void
   readonly #address: string
   readonly #events: SpreadEvent[] = []
   #client: SteadyClient | undefined
   #newOnes: LoadProcess | undefined
   #turn = 0
 
-  constructor(lab: Lab, options: AnycastDemoOptions, say: (line: string) => void) {
+  constructor(lab: Lab, options: AnycastDemoOptions) {
     this.#lab = lab
     this.#options = options
-    this.#say = say
     this.#address = anycastOf(lab.spec)[0]!
   }
 
@@ -147,8 +145,12 @@ class DemoScript {
   /** Has these hosts announce the address, and opens connections that stay. */
   async #act(title: string, hosts: readonly string[], announce: (host: string) => Promise<void>): Promise<void> {
     const { connections = CONNECTIONS, signal } = this.#options
-    this.#say('')
-    this.#say(`${title}: ${connections} connections to ${this.#address}, announced by ${hosts.join(', ')}`)
+    say(
+      this.#options,
+      '',
+      `${title}: ${connections} connections to ${this.#address}, announced by ${hosts.join(', ')}`,
+      row('event', HEADINGS),
+    )
     await Promise.all(hosts.map(announce))
     await this.#untilRoutes(hosts.length)
     const load = { counts: { echo: connections }, intervalMs: INTERVAL_MS, openPerSecond: OPEN_PER_SECOND }
@@ -195,7 +197,7 @@ class DemoScript {
       stallMs: Math.round(Math.max(0, ...silent.map(({ fromMs, toMs }) => toMs - fromMs))),
     }
     this.#events.push(event)
-    this.#say(`  ${wordsOf(event)}`)
+    say(this.#options, eventRow(event))
   }
 
   /** Returns the next hop to which the router sends packets of each connection. */
@@ -263,12 +265,12 @@ class DemoScript {
   }
 }
 
-function wordsOf({ what, moved, lost, withHost, refused, stallMs }: SpreadEvent): string {
-  const others = withHost === 0 ? '' : `, not counting the ${withHost} that the node served`
-  return (
-    `${what}: ${Math.round(moved * 100)} % of the connections moved to another entry node; ${lost} broke${others}; ` +
-    `longest stall ${stallMs} ms; ${refused.length} new connections failed`
-  )
+function eventRow({ what, moved, lost, withHost, refused, stallMs }: SpreadEvent): string {
+  return row(what, [`${Math.round(moved * 100)} %`, lost, withHost || '-', `${stallMs} ms`, refused.length])
+}
+
+function row(event: string, figures: readonly (number | string)[]): string {
+  return `  ${event.padEnd(40)}${figures.map((figure) => String(figure).padStart(11)).join('')}`
 }
 
 /** Returns the claim about an event. Without DPR connections must break, or nothing was shown. */
@@ -279,7 +281,7 @@ function claimOf(event: SpreadEvent): DemoClaim {
   const isRestart = what.includes('restarted')
   const failed = [refused.length, ...new Set(refused)].join(', ')
   return {
-    claim: `${what}: no connection to a surviving node broke (${lost}), no new connection failed (${failed})`,
+    claim: `${what}: no ${event.withHost > 0 ? 'other ' : ''}connection broke (${lost}), no new one failed (${failed})`,
     held: lost + refused.length === 0 && (isRestart || moved >= MOVED_SHARE_MIN),
   }
 }
