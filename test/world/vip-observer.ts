@@ -9,29 +9,37 @@ import type { Cluster } from './cluster.ts'
 export const vipOf = (name: string): string => `10.1.0.10${name[1]}`
 export const VIP = vipOf('h1')
 
-/** Sends an ARP request from the router's place. @returns the nodes that reply, such as `h1 h2` */
-export async function owners(c: Cluster, address = VIP): Promise<string> {
+/** Sends ARP requests from the router's place. @returns the nodes that reply for each address, such as `h1 h2` */
+export async function allOwners(c: Cluster, addresses: readonly string[] = c.names.map(vipOf)): Promise<string[]> {
   const lan = c.node('h1').stack.nics[0]!.switch
-  const names = new Set<string>()
+  const replies = new Map(addresses.map((address) => [parseIpv4(address), new Set<string>()]))
   const port: Port = {
     owner: ROUTER,
     mac: Uint8Array.of(2, 0, 0, 0xfc, 0, 0),
     receive(frame, from) {
       const arp = parseArp(frame)
-      if (arp?.sender === parseIpv4(address) && arp.operation !== ARP_REQUEST && from !== ROUTER) names.add(from)
+      if (arp !== undefined && arp.operation !== ARP_REQUEST && from !== ROUTER) replies.get(arp.sender)?.add(from)
     },
   }
   lan.plug(port)
-  lan.send(port, whoHas(port.mac, parseIpv4('10.1.0.250'), parseIpv4(address)))
+  for (const address of replies.keys()) lan.send(port, whoHas(port.mac, parseIpv4('10.1.0.250'), address))
   await c.pass(2)
-  return [...names].toSorted().join(' ')
+  return [...replies.values()].map((names) => [...names].toSorted().join(' '))
 }
 
-/** Returns the owners of each node's VIP. */
-export async function allOwners(c: Cluster): Promise<string[]> {
-  const all: string[] = []
-  for (const name of c.names) all.push(await owners(c, vipOf(name)))
-  return all
+export async function owners(c: Cluster, address = VIP): Promise<string> {
+  return (await allOwners(c, [address]))[0]!
+}
+
+/** Lets time pass. @returns the longest time for which an address had no owner */
+export async function longestOutageMs(c: Cluster, ms: number, addresses = [VIP]): Promise<number> {
+  const answeredMs = addresses.map(() => c.nowMs)
+  let longestMs = 0
+  await c.watch(ms, async () => {
+    for (const [i, names] of (await allOwners(c, addresses)).entries()) if (names !== '') answeredMs[i] = c.nowMs
+    longestMs = Math.max(longestMs, c.nowMs - Math.min(...answeredMs))
+  })
+  return longestMs
 }
 
 /** Lets time pass. @returns the successive owners of `VIP`, without the times in which it had none */

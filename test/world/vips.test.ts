@@ -7,6 +7,7 @@ import { hasPort, isIpv4 } from '../../lab/world/network/frames.ts'
 import { ROUTER } from '../../lab/world/network/router.ts'
 import { parseIpv4 } from '../../system/ip/bytes.ts'
 import { type Cluster, inCluster } from './cluster.ts'
+import { withScriptedPeer } from './scripted-peer.ts'
 import { allOwners, failover, owners, routes, succession, VIP, vipOf } from './vip-observer.ts'
 
 const LONG = { tags: 'long' }
@@ -130,6 +131,19 @@ describe('failover', () => {
       ),
   )
 
+  it('after an isolation that is too short to confirm a host failure loses no connection', () =>
+    inCluster({ vips: 3 }, (c) =>
+      c.withTraffic(async () => {
+        const heal = c.isolate('h1')
+        await c.pass(3_500)
+        expect(await owners(c)).toBeOneOf(['h2', 'h3'])
+        heal()
+        c.site.world.history.begin('h1 is reconnected')()
+        await c.pass(8_000)
+        expect(await allOwners(c)).toEqual(c.names)
+      }),
+    ))
+
   it('in a partition gives each side an owner, and leaves one within 3 s of healing', () =>
     inCluster({ nodes: 5, vips: 5 }, async (c) => {
       const heal = c.partition(['h1', 'h2'])
@@ -192,6 +206,31 @@ describe('the preferred owner', () => {
       expect(await owners(c)).toBe(second)
     }),
   )
+})
+
+describe('failback', () => {
+  it.each(['crash', 'unplug', 'isolate'] as const)('after a fault (%s) pulls the flows of a peer once', LONG, (fault) =>
+    withScriptedPeer({}, async (c, peer) => {
+      const undo = c[fault]('h1')
+      await c.pass(20_000)
+      peer.pulls.length = 0
+      undo()
+      await c.pass(10_000)
+      expect([await owners(c), peer.pulls]).toEqual(['h1', [`h1 ${VIP}`]])
+    }),
+  )
+
+  it('waits for the flows of a slow peer', () =>
+    withScriptedPeer({}, async (c, peer) => {
+      const heal = c.isolate('h1')
+      await failover(c, 4_000)
+      peer.answersPulls = false
+      heal()
+      await c.pass(7_000)
+      expect(await owners(c)).toBe('h2')
+      peer.answersPulls = true
+      await c.within(4_000, async () => (await owners(c)) === 'h1')
+    }))
 })
 
 describe('an isolated host', () => {

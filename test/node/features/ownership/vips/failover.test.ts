@@ -1,332 +1,283 @@
-/**
- * The cases of VIP failover that whole simulated daemons (test/world/vips.test.ts) cannot show: IPv6, malicious peers,
- * slow flow syncs, the claim limit, and segments without a router.
- */
+/** The failover state machine of one node, with a scripted member list. test/world/vips.test.ts has whole clusters. */
 import { describe, expect, it } from 'vitest'
-import { VERSION_MAX } from '../../../../../gossip/checks.ts'
-import { addressOf, compared, ipv6Of, FailoverNetwork } from './failover-network.ts'
-import { servicesFrom } from '../../../state/services/fixtures.ts'
 import { CLAIMS_MAX } from '../../../../../gossip/members/member-record.ts'
+import type { Member } from '../../../../../gossip/types.ts'
+import { parseIpBlock } from '../../../../../node/base/config/ip.ts'
+import { RECHECK_MS } from '../../../../../node/features/ownership/vips/claim-verifier.ts'
+import {
+  ACTION_STEP_MS,
+  type FailoverAction,
+  type FailoverInput,
+} from '../../../../../node/features/ownership/vips/failover-actions.ts'
+import { Failover, TURN_MS } from '../../../../../node/features/ownership/vips/failover.ts'
+import { publishedView } from '../../../../../node/state/claims.ts'
+import { advertise } from '../../../../../node/state/services/advertised.ts'
+import { memberOf } from '../../../members.ts'
+import { servicesFrom } from '../../../state/services/fixtures.ts'
 
-const P0 = addressOf(0)
+const [VIP, VIP6, ROUTER, CLIENT] = ['10.1.9.1', '2001:db8:9::1', '10.1.0.254', '10.1.0.200']
+const RANGES = ['10.1.8.0/22', '2001:db8:9::/64'].map((text) => parseIpBlock(text)!)
+const LINK = { segment: 'lan-a', up: true, gateways: [ROUTER], acquaintances: [] }
+const CRASHED = { status: 'dead', deadReason: 'daemon-only' } as const
 
-async function settled(seed: number, size = 5, homeOf = addressOf): Promise<FailoverNetwork> {
-  const net = await FailoverNetwork.create(seed, size, homeOf)
-  expect(net.run(5_000, () => isHome(net, homeOf))).toBe(true)
-  // A second more, until everybody has heard who announces what.
-  net.run(1_000)
-  return net
-}
+const vips = (third: number, length: number) => Array.from({ length }, (_, i) => `10.1.${third}.${i + 1}`)
+const claims = (addresses: string[]) => addresses.map((address) => ({ address, epoch: 1 }))
+const owner = (name: string, homes: string[], rest = {}) => memberOf(name, { homes, announces: claims(homes) }, rest)
+const macOf = (name: string) => memberOf(name).record.attachments[0]!.mac
 
-/** Whether each host announces its own address, and nobody else does. */
-function isHome(net: FailoverNetwork, homeOf = addressOf): boolean {
-  return net.hosts.every(({ index }) => net.vipOwners(homeOf(index)).join() === String(index))
-}
+/** Drives a state machine. Candidates take turns in the order of their names, and no flow sync ends by itself. */
+class Driver {
+  readonly failover: Failover
+  /** The MAC that answers ARP for each address. */
+  readonly arp = new Map([
+    [ROUTER, macOf('r9')],
+    ['10.1.0.1', macOf('h1')],
+  ])
+  readonly input: FailoverInput = {
+    members: [],
+    published: [],
+    links: [LINK],
+    enforced: [],
+    canEnforce: true,
+    serving: true,
+    drained: false,
+    unsure: false,
+    isHooked: false,
+    lastExchangeAgeMs: 0,
+    isPulled: () => false,
+    isPulledFromAll: () => false,
+  }
+  hashes = 0
+  readonly #name: string
+  readonly #actions: FailoverAction[] = []
+  readonly #timeouts = new Map<() => void, number>()
+  #nowMs = 0
 
-/** Runs until exactly one host other than 0 announces host 0's address. @returns how long that took, ms */
-function takenAfter(net: FailoverNetwork, withinMs: number, address = P0): number {
-  const fromMs = net.nowMs
-  expect(net.run(withinMs, () => net.vipOwners(address).length === 1 && net.vipOwners(address)[0] !== 0)).toBe(true)
-  return net.nowMs - fromMs
-}
-
-/** Runs on, and collects every set of hosts that is seen to announce an address. */
-function seen(net: FailoverNetwork, address: string, ms: number): Set<string> {
-  const sets = new Set<string>()
-  net.run(ms, () => {
-    sets.add(net.vipOwners(address).join(' and '))
-    return false
-  })
-  return sets
-}
-
-const events = (net: FailoverNetwork, index: number, type: string) =>
-  net.host(index).events.filter(({ event }) => event.type === type)
-
-describe('IPv6 failover', () => {
-  const home = ipv6Of(0)
-
-  it('the VIP of a killed daemon moves to one node within 0.5 s, with a reason', async () => {
-    const net = await settled(1, 5, ipv6Of)
-    net.killDaemon(0)
-    expect(takenAfter(net, 2_000, home)).toBeLessThan(500)
-    const [heir] = net.vipOwners(home)
-    expect(seen(net, home, 10_000), 'and nobody else ever').toEqual(new Set([String(heir)]))
-    expect(net.host(heir!).failover.ownClaim(home)).toMatchObject({
-      epoch: 2,
-      reason: 'took-over',
-      previous: { why: 'dead' },
+  constructor(name: string, ...members: Member[]) {
+    this.#name = name
+    this.failover = new Failover({
+      self: `id-${name}`,
+      rendezvous: (_, id) => (this.hashes++, 9 - Number(id.at(-1))),
+      leases: { leftMs: () => 0, wasAnnounced: () => false },
+      silentMs: 1_000,
+      expectsPeers: false,
+      fastFailover: undefined,
+      nowMs: 0,
     })
-    expect(events(net, heir!, 'claimed').at(-1)!.event.why).toBe('failover from h000, which is dead')
-  })
-
-  it('the VIP of an unresponsive host moves within 2.3 s', async () => {
-    const times: number[] = []
-    for (const seed of [2, 3, 4, 5, 6]) {
-      const net = await settled(seed, 5, ipv6Of)
-      net.unplug(0)
-      times.push(takenAfter(net, 5_000, home))
-    }
-    expect(Math.max(...times), times.join(', ')).toBeLessThan(2_300)
-  })
-
-  it('is not delayed by a peer that poses as the preferred owner and advertises a restart', async () => {
-    const net = await settled(8, 5, ipv6Of)
-    const { record } = net.cluster.view(1, 1)!
-    net.cluster.setRecord(1, { ...record, homes: [...record.homes, home], accepts: [], restartLeaseMs: 600_000 })
-    net.run(500)
-    net.killDaemon(0)
-    expect(takenAfter(net, 3_000, home)).toBeLessThan(2_000)
-  })
-
-  it('waits while the kernel of a killed daemon answers ARP, and the new owner has synced the flows by then', async () => {
-    const net = await settled(11, 5, ipv6Of)
-    const [{ mac }] = net.cluster.view(0, 0)!.record.attachments as unknown as [{ mac: string }]
-    net.killDaemon(0)
-    net.conflictingHosts.set(home, mac)
-    expect(seen(net, home, 3_000)).toEqual(new Set(['']))
-    const pulled = net.hosts.filter(({ tracker }) => tracker.isPulled(home, net.nowMs))
-    net.conflictingHosts.delete(home)
-    expect(takenAfter(net, 2_000, home)).toBeGreaterThan(0)
-    const [heir] = net.vipOwners(home)
-    expect(pulled.map(({ index }) => index)).toContain(heir)
-    expect(seen(net, home, 5_000), 'and nobody else ever').toEqual(new Set([String(heir)]))
-    expect(net.hosts.flatMap(({ index }) => events(net, index, 'not-claimed'))).toEqual([])
-  })
-
-  it('does not wait for a slow flow sync, during which the second candidate would claim the VIP too', async () => {
-    const net = await settled(11, 5, ipv6Of)
-    for (const { index } of net.hosts) net.slowPulls.set(index, 2_500)
-    net.killDaemon(0)
-    net.conflictingHosts.set(home, net.cluster.view(1, 0)!.record.attachments[0]!.mac)
-    net.run(1_000)
-    net.conflictingHosts.delete(home)
-    expect(takenAfter(net, 4_000, home)).toBeLessThan(500)
-  })
-
-  it(
-    'goes to the first candidate, whenever the kernel of a killed daemon stops answering',
-    { tags: 'long' },
-    async () => {
-      const heirs = new Set<string>()
-      for (let goesOnMs = 2_000; goesOnMs < 3_000; goesOnMs += 100) {
-        const net = await settled(11, 5, ipv6Of)
-        net.killDaemon(0)
-        net.conflictingHosts.set(home, net.cluster.view(1, 0)!.record.attachments[0]!.mac)
-        net.run(goesOnMs)
-        net.conflictingHosts.delete(home)
-        // One member's turn is over before the next one's begins, or two would claim at once.
-        expect(takenAfter(net, 2_000, home)).toBeLessThan(500)
-        heirs.add(net.vipOwners(home).join(' and '))
-      }
-      expect(heirs.size, [...heirs].join(', ')).toBe(1)
-    },
-  )
-
-  it('does not happen in a gossip partition while the owner answers ARP', { tags: 'long' }, async () => {
-    const net = await settled(9, 5, ipv6Of)
-    for (const other of [1, 2, 3, 4]) net.blockGossip(0, other)
-    expect(seen(net, home, 20_000)).toEqual(new Set(['0']))
-    const told = [1, 2, 3, 4].flatMap((index) => events(net, index, 'not-claimed').map(({ event }) => event))
-    expect(told.filter(({ address }) => address === home)).not.toEqual([])
-    expect(told[0]).toMatchObject({ member: 'h000', why: 'h000 answers ARP for the VIP' })
-    for (const index of [1, 2, 3, 4]) expect(net.vipOwners(ipv6Of(index)), 'nor by host 0').toEqual([index])
-  })
-})
-
-describe('a node at its claim limit', () => {
-  const many = (third: number): string[] => Array.from({ length: 200 }, (_, i) => `10.1.${third}.${i + 1}`)
-
-  it('leaves further VIPs to the next candidate, and reserves slots for its own', { tags: 'long' }, async () => {
-    const net = await settled(31, 3)
-    net.accepted = [addressOf(2), ...many(10), ...many(11)]
-    net.restart(2)
-    net.restart(0, many(10))
-    net.restart(1, many(11))
-    const all = net.accepted
-    const isAnnounced = () => all.every((address) => net.vipOwners(address).length === 1)
-    expect(net.run(10_000, isAnnounced)).toBe(true)
-    net.run(2_000)
-    net.killDaemon(0)
-    expect(net.run(10_000, isAnnounced)).toBe(true)
-    net.run(2_000)
-    expect(isAnnounced()).toBe(true)
-    const held = [1, 2].map((index) => net.host(index).failover.claims.length)
-    expect(held.map((count) => count <= CLAIMS_MAX)).toEqual([true, true])
-    expect(many(11).every((address) => net.vipOwners(address)[0] === 1)).toBe(true)
-
-    net.killDaemon(2)
-    net.run(5_000)
-    expect(net.host(1).failover.claims).toHaveLength(CLAIMS_MAX)
-    expect(net.host(1).failover.warnings).toEqual([
-      `${all.length - CLAIMS_MAX} VIPs are left to other nodes: a node can announce at most ${CLAIMS_MAX}`,
-    ])
-
-    const one = addressOf(1)
-    net.accepted = [...all, one]
-    net.publish(1, [...many(11), one])
-    net.run(5_000)
-    expect(net.vipOwners(one), 'another one of its own').toEqual([1])
-    expect(net.host(1).failover.claims).toHaveLength(CLAIMS_MAX)
-  })
-})
-
-describe('the preferred owner', () => {
-  it.each<[how: string, away: (net: FailoverNetwork) => void, back: (net: FailoverNetwork) => void]>([
-    ['its daemon was dead', (net) => net.killDaemon(0), (net) => net.restart(0)],
-    ['its link was down', (net) => net.unplug(0), (net) => net.plug(0)],
-    ['its switch port was dead without loss of carrier', (net) => net.unplug(0, true), (net) => net.plug(0)],
-  ])('pulls the flows from each peer once on return: %s', { tags: 'long' }, async (_how, away, back) => {
-    for (const seed of [1, 2, 3]) {
-      const net = await settled(seed)
-      away(net)
-      net.run(20_000)
-      net.host(0).pulls.length = 0
-      back(net)
-      expect(net.run(5_000, () => isHome(net))).toBe(true)
-      net.run(5_000)
-      // Host 0 may have asked for other addresses as well, while it took itself for the only one left.
-      const pulls = net.host(0).pulls.filter(({ address }) => address === P0)
-      expect(pulls.map(({ address, from }) => `${address} of ${from}`).toSorted(), `seed ${seed}`).toEqual(
-        net.hosts.map(({ index }) => `${P0} of ${index}`),
-      )
-    }
-  })
-
-  it('takes the VIP back from an owner that does not respond', async () => {
-    const net = await settled(12)
-    net.killDaemon(0)
-    takenAfter(net, 2_000)
-    const [heir] = net.vipOwners(P0)
-    net.host(heir!).failover.release = () => 'no'
-    net.restart(0)
-    expect(seen(net, P0, 6_000), 'a refusal is no silence').toEqual(new Set([String(heir)]))
-  })
-})
-
-describe('two hosts on a segment without a router', () => {
-  const CLIENT = '10.1.0.200'
-  async function two(clients: string[]): Promise<FailoverNetwork> {
-    const net = await settled(22, 2)
-    net.clients = clients
-    return net
+    for (const { record } of members)
+      for (const { address } of record.announces) this.arp.set(address, macOf(record.name))
+    this.update(memberOf(name), ...members)
   }
 
-  it('the VIP of a killed daemon fails over, because its host answers ARP', async () => {
-    const net = await two([])
-    net.killDaemon(0)
-    expect(takenAfter(net, 2_000)).toBeLessThan(500)
-  })
-
-  it('the VIP of an unresponsive host fails over if any client answers ARP', async () => {
-    const net = await two([CLIENT])
-    net.unplug(0)
-    expect(takenAfter(net, 5_000)).toBeLessThan(2_300)
-    expect(net.host(0).failover.ownClaim(addressOf(1)), 'and the silent one takes nothing').toBeUndefined()
-    net.plug(0)
-    net.run(3_000)
-    expect(isHome(net)).toBe(true)
-  })
-
-  it('the VIP does not fail over if no client is known, because either host may be isolated', async () => {
-    const net = await two([])
-    net.unplug(0)
-    net.run(8_000)
-    for (const index of [0, 1]) expect(net.host(index).failover.ownClaim(addressOf(1 - index))).toBeUndefined()
-    expect(events(net, 1, 'not-claimed').at(-1)!.event).toMatchObject({ address: P0 })
-    expect(net.vipOwners(addressOf(1)), 'it keeps serving its own VIP').toEqual([1])
-  })
-})
-
-describe('epochs', () => {
-  it('restart when no node claims the maximum epoch any more', async () => {
-    const net = await settled(24)
-    net.lie(4, [{ address: P0, epoch: VERSION_MAX }])
-    expect(net.run(5_000, () => net.host(0).failover.ownClaim(P0)?.epoch === VERSION_MAX)).toBe(true)
-    expect(seen(net, P0, 5_000)).toEqual(new Set(['0']))
-    net.lie(4, [])
-    expect(seen(net, P0, 3_000)).toEqual(new Set(['0']))
-    expect(net.host(0).failover.ownClaim(P0)!.epoch).toBe(1)
-  })
-})
-
-it('a failback of many VIPs syncs 16 at a time', async () => {
-  const net = await settled(4, 3)
-  const vips = Array.from({ length: 40 }, (_, i) => addressOf(10 + i))
-  const areAt = (...hosts: number[]) => vips.every((vip) => net.vipOwners(vip).some((one) => hosts.includes(one)))
-  net.killDaemon(0)
-  net.restart(0, vips)
-  expect(net.run(20_000, () => areAt(0))).toBe(true)
-  net.unplug(0, true)
-  expect(net.run(20_000, () => areAt(1, 2))).toBe(true)
-  net.slowPulls.set(1, 2_000)
-  const { pulls } = net.host(0)
-  pulls.length = 0
-  net.plug(0)
-  expect(net.run(30_000, () => vips.every((vip) => net.vipOwners(vip).join() === '0'))).toBe(true)
-  const starts = pulls.filter(({ from }) => from === 1).map(({ atMs }) => atMs)
-  const running = starts.map((atMs) => starts.filter((other) => other <= atMs && atMs - other < 2_000).length)
-  expect(Math.max(...running)).toBe(16)
-})
-
-it('a failback waits for the flows of a slow peer', async () => {
-  const net = await settled(4, 3)
-  net.unplug(0, true)
-  net.run(2_700)
-  net.slowPulls.set(1, 7_000)
-  net.plug(0)
-  expect(net.run(7_000, () => net.host(0).failover.counts.claims.returned > 0)).toBe(false)
-  expect(net.run(4_000, () => net.vipOwners(P0).join() === '0')).toBe(true)
-})
-
-it('the winner of two simultaneous claims runs its hook again', async () => {
-  const net = await settled(6, 3)
-  net.useHooks()
-  net.run(1_000)
-  // The ranking of equal epochs differs by VIP, so find a pair in which the owner wins.
-  for (const [owner, rival] of [
-    [0, 1],
-    [0, 2],
-    [1, 0],
-    [1, 2],
-  ] as const) {
-    const address = addressOf(owner)
-    net.lie(rival, [{ address, epoch: 1 }])
-    net.run(100)
-    net.lie(rival, [])
-    if (net.host(owner).failover.ownClaim(address)?.epoch !== 1) continue
-    net.run(100)
-    net.assigned!.set(address, rival)
-    expect(net.run(3_000, () => net.assigned!.get(address) === owner)).toBe(true)
-    return
+  /** Adds or replaces members. All of them accept all VIPs. */
+  update(...changed: Member[]): void {
+    const members = [...new Map([...this.input.members, ...changed].map((one) => [one.record.id, one])).values()]
+    const accepts = members.flatMap(({ record }) => record.homes)
+    this.input.members = members.map((one) => ({
+      ...one,
+      self: one.record.name === this.#name,
+      record: { ...one.record, accepts },
+    }))
+    this.input.published = publishedView(this.input.members, RANGES, new Set()).addresses
   }
-  expect.unreachable('every rival won')
-})
 
-it('a VIP with an enforced service goes to a preferred owner without eBPF only if no other node takes it', async () => {
-  const net = await FailoverNetwork.create(1, 3)
-  net.withoutBpf.add(0)
-  net.enforce(servicesFrom('{ name: db, protocol: tcp, port: 5432, mode: single-primary, check: { type: tcp } }'))
-  net.run(3_000)
-  expect([...seen(net, P0, 10_000)]).toEqual([expect.stringMatching(/^[12]$/u)])
-  net.killDaemon(1)
-  net.killDaemon(2)
-  net.run(5_000)
-  expect(net.vipOwners(P0)).toEqual([0])
-})
+  /** @returns the time until the condition held, or Infinity */
+  run(ms: number, until = () => false): number {
+    for (let passedMs = 0; passedMs < ms; passedMs += ACTION_STEP_MS) {
+      this.#nowMs += ACTION_STEP_MS
+      for (const [expire, atMs] of this.#timeouts) if (atMs <= this.#nowMs && this.#timeouts.delete(expire)) expire()
+      for (const action of this.failover.evaluate({ ...this.input }, this.#nowMs)) this.#answer(action)
+      if (until()) return passedMs
+    }
+    return Infinity
+  }
 
-it('an idle cluster does not recompute failover candidates, but still verifies claims', async () => {
-  const net = await settled(60, 8)
-  net.run(10_000)
-  const before = { compared: compared.times, asked: asked(net) }
-  net.run(10_000)
-  expect(compared.times).toBe(before.compared)
-  expect(asked(net)).toBeGreaterThan(before.asked + 8)
-  net.killDaemon(0)
-  expect(takenAfter(net, 2_000)).toBeLessThan(500)
-})
+  untilOwner(address = VIP): number {
+    return this.run(10_000, () => this.failover.announced.has(address))
+  }
 
-/** Questions of all hosts about claims and addresses. */
-function asked(net: FailoverNetwork): number {
-  return net.hosts.reduce((sum, { failover }) => sum + failover.counts.probesSent, 0)
+  did<Kind extends FailoverAction['do']>(kind: Kind) {
+    return this.#actions.filter((action): action is Extract<FailoverAction, { do: Kind }> => action.do === kind)
+  }
+
+  events(type: string): string[] {
+    return this.did('tell').flatMap(({ event }) => (event.type === type ? event.why : []))
+  }
+
+  #answer(action: FailoverAction): void {
+    const { failover } = this
+    this.#actions.push(action)
+    if (action.do === 'hook') failover.hookDone(action.address, action.epoch, true, this.#nowMs)
+    if (action.do === 'ask' && this.arp.has(action.target))
+      failover.neighbourAnswered(action.segment, action.target, this.#nowMs + 1)
+    if (action.do !== 'probe' && action.do !== 'question') return
+    const mac = this.arp.get(action.do === 'probe' ? action.address : action.target)
+    const outcome = mac === undefined ? 'silent' : { mac }
+    const report = () =>
+      action.do === 'probe'
+        ? failover.probed(action.address, outcome, this.#nowMs)
+        : failover.claimProbed(action, outcome, this.#nowMs)
+    this.#timeouts.set(report, this.#nowMs + (mac === undefined ? action.waitMs : 0))
+  }
 }
+
+/** Returns h2 or h3 of a settled cluster in which h1 owns a VIP. */
+function candidate(name: string, vip = VIP): Driver {
+  const node = new Driver(name, owner('h1', [vip]), memberOf('h2'), memberOf('h3'))
+  node.run(5_000)
+  return node
+}
+
+describe.each([VIP, VIP6])('the VIP %s of a crashed daemon', (vip) => {
+  it.each([
+    ['h2', 0],
+    ['h3', TURN_MS],
+  ])('is claimed by %s in its turn, with a reason', (name, turnMs) => {
+    const node = candidate(name, vip)
+    node.update(owner('h1', [vip], CRASHED))
+    node.arp.delete(vip)
+    expect(node.untilOwner(vip)).toSatisfy((ms: number) => ms >= turnMs && ms < turnMs + 500)
+    expect(node.failover.ownClaim(vip)).toMatchObject({ epoch: 2, reason: 'took-over', previous: { why: 'dead' } })
+    expect(node.events('claimed')).toEqual(['failover from h1, which is dead'])
+  })
+
+  it('is synced while its kernel answers, and then goes to the first candidate, even if the sync is slow', () => {
+    for (let answersMs = 2_000; answersMs <= 3_000; answersMs += 100) {
+      const [first, second] = [candidate('h2', vip), candidate('h3', vip)]
+      for (const node of [first, second]) {
+        node.update(owner('h1', [vip], CRASHED))
+        node.run(answersMs)
+        expect([node.failover.claims, node.events('not-claimed')]).toEqual([[], []])
+        node.arp.delete(vip)
+      }
+      expect(first.did('pull')).toHaveLength(1)
+      expect(first.untilOwner(vip)).toBeLessThan(500)
+      expect(second.untilOwner(vip)).toBeGreaterThan(500)
+    }
+  })
+
+  it('is not claimed while its owner keeps answering', () => {
+    const node = candidate('h2', vip)
+    node.update(owner('h1', [vip], CRASHED))
+    expect([node.untilOwner(vip), node.events('not-claimed')]).toEqual([Infinity, ['h1 answers ARP for the VIP']])
+  })
+})
+
+describe('a claim without ARP replies', () => {
+  // The candidates verify the claim on independent schedules, but learn of a death together.
+  it.each([
+    ['stays alive', {}, TURN_MS + RECHECK_MS - 1_000],
+    ['then dies', CRASHED, TURN_MS],
+  ])('whose node %s is left to the first candidate, even if the second notices it first', (_, status, waitMs) => {
+    const node = candidate('h3')
+    node.arp.delete(VIP)
+    node.run(15_000, () => node.events('unverified').length > 0)
+    node.run(900)
+    node.update(owner('h1', [VIP], status))
+    expect(node.untilOwner()).toSatisfy((ms: number) => ms >= waitMs && ms < waitMs + 500)
+  })
+
+  it('to many VIPs costs few probes for each', () => {
+    const homes = vips(10, 80)
+    const node = new Driver('h1', memberOf('h1', { homes }), memberOf('h2'))
+    node.run(5_000)
+    const { probesSent } = node.failover.counts
+    node.update(memberOf('h2', { announces: homes.map((address) => ({ address, epoch: 9 })) }))
+    node.run(3_000)
+    expect(node.failover.claims.map(({ epoch }) => epoch)).toEqual(homes.map(() => 10))
+    expect(node.failover.counts.probesSent - probesSent).toBeLessThan(3 * 80 + 40)
+  })
+})
+
+it.each([
+  ["the owner's host", '10.1.0.1', true],
+  ['a client', CLIENT, true],
+  ['nobody', '', false],
+])(
+  'of two nodes without a router, one takes over only if it is not isolated: %s answers ARP',
+  (_, neighbor, takesOver) => {
+    const node = new Driver('h2', owner('h1', [VIP]), memberOf('h2', { homes: [VIP6] }))
+    node.input.links = [{ ...LINK, gateways: [], acquaintances: [CLIENT] }]
+    node.run(5_000)
+    node.arp.clear()
+    node.arp.set(neighbor, macOf('h1'))
+    node.update(owner('h1', [VIP], { status: 'dead' }))
+    node.input.lastExchangeAgeMs = Infinity
+    expect(node.untilOwner()).toSatisfy((ms: number) => (takesOver ? ms < 500 : ms === Infinity))
+    expect(node.events('not-claimed')).toEqual(takesOver ? [] : [expect.stringContaining('may be isolated')])
+    expect(node.failover.announced).toContain(VIP6)
+  },
+)
+
+it('a node at its claim limit leaves further VIPs to other nodes, and reserves slots for its own', () => {
+  const [homes, others] = [vips(10, 200), vips(11, 200)]
+  const node = new Driver('h2', memberOf('h2', { homes }))
+  node.update(owner('h1', others, CRASHED))
+  for (const own of [homes, [...homes, VIP]]) {
+    node.update(memberOf('h2', { homes: own }))
+    node.run(5_000)
+    expect(node.failover.claims).toHaveLength(CLAIMS_MAX)
+    expect([...node.failover.announced]).toEqual(expect.arrayContaining(own))
+    expect(node.failover.warnings).toEqual([
+      `${own.length + others.length - CLAIMS_MAX} VIPs are left to other nodes: a node can announce at most ${CLAIMS_MAX}`,
+    ])
+  }
+})
+
+describe('a failback', () => {
+  const returning = (homes: string[]) =>
+    new Driver('h1', memberOf('h1', { homes }), memberOf('h2', { announces: claims(homes) }))
+
+  it('of many VIPs syncs 16 at a time', () => {
+    const node = returning(vips(10, 40))
+    node.run(5_000)
+    expect(node.did('pull')).toHaveLength(16)
+    node.input.isPulledFromAll = () => true
+    node.run(10_000)
+    expect(node.failover.announced.size).toBe(40)
+  })
+
+  it('respects a refusal, but takes the VIP from an owner that does not respond', () => {
+    const node = returning([VIP])
+    node.input.isPulledFromAll = () => true
+    node.run(6_000, () => (node.failover.releaseAnswered(VIP, 2, false), false))
+    expect([node.failover.claims, node.events('not-claimed')]).toEqual([[], ['h2 refuses to release the VIP']])
+    expect(node.untilOwner()).toBeLessThan(2_100)
+  })
+})
+
+it('the winner of two simultaneous claims runs its hook again', () => {
+  const node = new Driver('h1', memberOf('h1', { homes: [VIP] }), memberOf('h2'))
+  node.input.isHooked = true
+  node.run(5_000)
+  node.update(owner('h1', [VIP]), memberOf('h2', { announces: claims([VIP]) }))
+  node.run(100)
+  node.update(memberOf('h2'))
+  node.run(100)
+  expect(node.did('hook')).toHaveLength(1)
+  node.run(3_000)
+  expect(node.did('hook').map(({ hook }) => hook)).toEqual(['announce', 'announce'])
+})
+
+it('a VIP with an enforced service goes to a preferred owner without eBPF only if no other node takes it', () => {
+  const enforced = servicesFrom('{ name: db, protocol: tcp, port: 5432, mode: single-primary, check: { type: tcp } }')
+  const record = advertise(enforced, { name: '' }, { health: new Map([['db', 'healthy']]) })
+  const node = new Driver(
+    'h1',
+    memberOf('h1', { ...record, homes: [VIP] }),
+    memberOf('h2', { ...record, announces: claims([VIP]) }),
+  )
+  Object.assign(node.input, { enforced, canEnforce: false, isPulledFromAll: () => true })
+  expect(node.untilOwner()).toBe(Infinity)
+  node.arp.delete(VIP)
+  node.update(memberOf('h2', record))
+  expect(node.untilOwner()).toSatisfy((ms: number) => ms > TURN_MS && ms < 2 * TURN_MS)
+})
+
+it('an idle node does not recompute failover candidates, but still verifies claims', () => {
+  const node = candidate('h2')
+  const [hashes, probes] = [node.hashes, node.did('question').length]
+  node.run(10_000)
+  expect(node.hashes).toBe(hashes)
+  expect(node.did('question').length).toBeGreaterThan(probes + 1)
+})
