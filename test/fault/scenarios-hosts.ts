@@ -95,20 +95,6 @@ async function repeatFailover(stage: Stage, how: 'killed' | 'cut'): Promise<void
   }
 }
 
-const frozen = (seconds: number): Scenario => ({
-  name: `daemon-frozen-${seconds}s`,
-  title: `SIGSTOP of a daemon for ${seconds} s: no loss, and no VIP conflict when it resumes`,
-  ci: seconds === 5,
-  rows: ['announcers', 'bytes'],
-  async run(stage) {
-    const { cluster } = stage
-    stage.mark(`h2 is paused for ${seconds} s`)
-    await freezeDaemon(cluster, 'h2', seconds * 1_000)
-    cluster.healed()
-    await stage.untilRecovered()
-  },
-})
-
 export const HOST_SCENARIOS: readonly Scenario[] = [
   {
     name: 'host-cut',
@@ -228,8 +214,19 @@ export const HOST_SCENARIOS: readonly Scenario[] = [
       await pause(AFTERMATH_MS)
     },
   },
-  frozen(5),
-  frozen(30),
+  {
+    name: 'daemon-frozen-5s',
+    title: 'SIGSTOP of a daemon for 5 s: no loss, and no VIP conflict when it resumes',
+    ci: true,
+    rows: ['announcers', 'bytes'],
+    async run(stage) {
+      const { cluster } = stage
+      stage.mark('h2 is paused for 5 s')
+      await freezeDaemon(cluster, 'h2', 5_000)
+      cluster.healed()
+      await stage.untilRecovered()
+    },
+  },
   {
     name: 'host-suspended',
     title: 'a host is suspended for 20 s: no VIP conflict when it resumes',

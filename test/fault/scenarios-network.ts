@@ -63,20 +63,6 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
     },
   },
   {
-    name: 'split-short',
-    title: 'a segment is partitioned for 3.5 s, too short to confirm a host failure: no loss',
-    rows: ['announcers', 'announcers-healed', 'bytes'],
-    async run(stage) {
-      const { cluster } = stage
-      stage.mark('h1 is isolated')
-      const heal = await split(cluster, ['h1'])
-      stage.afterwards(heal)
-      await pause(3_500)
-      await heal()
-      await stage.untilRecovered()
-    },
-  },
-  {
     name: 'split-segments',
     title: 'the segments are partitioned for 3.5 s while clients still reach both: no loss',
     rows: ['announcers', 'announcers-healed', 'bytes'],

@@ -1,6 +1,7 @@
 /**
- * `dpr node deploy` and `dpr node weight` on five nodes with real nginx. A release is a configuration file, and a deploy
+ * `dpr node deploy` and `dpr node weight` on three nodes with real nginx. A release is a configuration file, and a deploy
  * stops nginx and starts it again. Clients send requests to every VIP all the time, each on a new connection.
+ * test/world/deploys.test.ts varies the cluster size, the faults and their timing.
  */
 import { once } from 'node:events'
 import { existsSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -11,13 +12,12 @@ import { labDown, labUp } from '../../lab/up.ts'
 import { controlGet } from '../../node/interfaces/api/control-client.ts'
 import type { LastDeployJson, WeightsJson } from '../../node/base/schema/deploy-api.ts'
 import type { DrainJson } from '../../node/base/schema/drain-api.ts'
-import { DPR } from '../cli/run-dpr.ts'
 import { uniqueName } from '../lab/labs.ts'
 import { eventually, untilPasses } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
 import { countNames, GETS } from './nginx.ts'
 
-const HOSTS = ['h1', 'h2', 'h3', 'h4', 'h5']
+const HOSTS = ['h1', 'h2', 'h3']
 const name = uniqueName()
 const directory = temporaryDirectory('deploy')
 /** Each release script appends a line when it starts and when it ends. */
@@ -38,7 +38,7 @@ echo "$1 ends" >> ${JOURNAL}`
 
 const release = (host: string, status: string, version = '') =>
   ['sh', '-ec', RELEASE, 'release', host, lab.paths(host).work, status, version] as const
-const dpr = (host: string, ...args: string[]) => lab.exec(host, [DPR, ...args], { timeoutMs: 500_000 })
+const dpr = (host: string, ...args: string[]) => lab.exec(host, ['dpr', ...args], { timeoutMs: 500_000 })
 const deploy = (host: string, command: readonly string[], ...flags: string[]) =>
   dpr(host, 'node', 'deploy', ...flags, '--', ...command)
 const get = <T>(host: string, path: string) => controlGet<T>(lab.paths(host).socket, path, 60_000)
@@ -110,7 +110,7 @@ test('a bad release stops at the first node, which blocks the others until a dep
   const [results] = await underLoad(() =>
     Promise.all(HOSTS.map((host) => deploy(host, release(host, '502'), '--health-timeout', '4s'))),
   )
-  expect(results.map(({ code }) => code).toSorted((a, b) => a - b)).toEqual([101, 102, 102, 102, 102])
+  expect(results.map(({ code }) => code).toSorted((a, b) => a - b)).toEqual([101, 102, 102])
   const first = HOSTS[results.findIndex(({ code }) => code === 101)]!
   for (const { code, stderr } of results)
     expect(stderr).toContain(code === 101 ? 'not healthy after' : `the deploy on ${first} has failed`)
@@ -136,32 +136,32 @@ test('a failed command exits with 100, and an undrain lets the others deploy aga
 })
 
 test('a service without a health check must listen again', async () => {
-  const without8080 = release('h4', '200', 'v3').map((word) => word.replace('listen 8080', 'listen 8081'))
-  const { code, stderr } = await deploy('h4', without8080, '--health-timeout', '15s')
+  const without8080 = release('h2', '200', 'v3').map((word) => word.replace('listen 8080', 'listen 8081'))
+  const { code, stderr } = await deploy('h2', without8080, '--health-timeout', '15s')
   expect(code, stderr).toBe(101)
   expect(stderr).toMatch(/not healthy after .*unchecked/u)
-  expect((await deploy('h4', release('h4', '200', 'v3'))).code).toBe(0)
+  expect((await deploy('h2', release('h2', '200', 'v3'))).code).toBe(0)
 })
 
 test('a deploy survives a restart of the daemon during its command, and refuses a second deploy', async () => {
   const proceed = join(directory, 'proceed')
-  const running = deploy('h5', ['sh', '-c', `until [ -e ${proceed} ]; do sleep 0.1; done`])
+  const running = deploy('h3', ['sh', '-c', `until [ -e ${proceed} ]; do sleep 0.1; done`])
   await eventually(
     'phase',
-    () => phaseOf('h5'),
+    () => phaseOf('h3'),
     (phase) => phase === 'running',
   )
-  expect((await deploy('h5', ['true'])).code).toBe(104)
-  await lab.killDaemon('h5', 'SIGKILL')
+  expect((await deploy('h3', ['true'])).code).toBe(104)
+  await lab.killDaemon('h3', 'SIGKILL')
   writeFileSync(proceed, '')
-  await lab.startDaemon('h5')
+  await lab.startDaemon('h3')
   const { code, stderr } = await running
   expect(code, stderr).toBe(0)
   await untilAllEligible()
 })
 
 test('SIGTERM reaches the command, and the node stays drained', async () => {
-  const child = lab.spawn('h1', [DPR, 'node', 'deploy', '--', 'sh', '-c', 'echo started; exec sleep 600'])
+  const child = lab.spawn('h1', ['dpr', 'node', 'deploy', '--', 'sh', '-c', 'echo started; exec sleep 600'])
   await once(child.stdout!, 'data')
   child.kill('SIGTERM')
   expect((await once(child, 'exit'))[0]).toBe(100)

@@ -4,7 +4,6 @@
  * redirects everything to h1.
  */
 import { appendFileSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
-import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { parse, stringify } from 'yaml'
 import type { Lab } from '../../lab/lab.ts'
@@ -32,7 +31,6 @@ import {
 import { eventually } from '../patience.ts'
 
 const NAME = `exits${process.pid}`
-const DPR = join(import.meta.dirname, '../../cli/dpr')
 
 let lab: Lab
 let p1: string
@@ -248,7 +246,7 @@ describe('a stop', () => {
     await stopNode(await started('h1'), 'SIGKILL')
     const outside = await startDpr(['node', 'stop', '--socket', socketOf('h1')])
     expect(outside.stderr[0]).toContain('E_JOURNAL')
-    const cleaned = await lab.exec('h1', [DPR, 'node', 'stop', '--socket', socketOf('h1')])
+    const cleaned = await lab.exec('h1', ['dpr', 'node', 'stop', '--socket', socketOf('h1')])
     expect(cleaned.stdout).toBe('no daemon was running; its leftover changes to the host were reverted\n')
     expect((await hostState(lab, 'h1')).addresses).toBe(before.addresses)
   })
@@ -261,7 +259,7 @@ describe('a stop', () => {
     await eventually('its lock', lockAndLookers, (count) => count > 1)
     // The daemon is held where it is, so that it cannot be faster than the command.
     daemon.kill('SIGSTOP')
-    const stopping = lab.exec('h1', [DPR, 'node', 'stop', '--no-drain', '--socket', socketOf('h1')])
+    const stopping = lab.exec('h1', ['dpr', 'node', 'stop', '--no-drain', '--socket', socketOf('h1')])
     await eventually('a look at the lock', lockAndLookers, (count) => count > 2)
     daemon.kill('SIGCONT')
     const stop = await stopping

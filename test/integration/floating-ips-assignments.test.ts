@@ -19,31 +19,20 @@ describe.each([
   ['digitalocean', 'bpf'],
   ['aws', 'tun'],
 ] as const)('%s, %s datapath', (cloud, datapath) => {
-  it('a restart of the receiver or of a backend node moves nothing and loses nothing', async () => {
+  it('a restart or kill -9 of the receiver or of a backend node moves nothing and loses nothing', async () => {
     const cluster = await cloudCluster({ cloud, datapath, nodes: 3, restartLeaseMs: RESTART_LEASE_MS })
     const traffic = await Traffic.start(cluster)
     const stopwatch = new Stopwatch(cluster, traffic)
-    for (const host of ['h1', 'h2']) {
-      await cluster.lab.killDaemon(host, 'SIGTERM')
+    for (const [host, signal] of [
+      ['h1', 'SIGTERM'],
+      ['h2', 'SIGTERM'],
+      ['h1', 'SIGKILL'],
+      ['h2', 'SIGKILL'],
+    ] as const) {
+      await cluster.lab.killDaemon(host, signal)
       await cluster.startDaemon(host)
       await untilEligible(cluster.lab)
       expect(await cluster.untilSettled(FLOATING_IP)).toBe('h1')
-      await traffic.expectFlowing()
-    }
-    await traffic.finish()
-    expect(destinations(cluster)).toEqual([])
-    stopwatch.report({ stall: { ms: traffic.longestStallMs(stopwatch.startedMs) } })
-  })
-
-  it('kill -9 of the receiver or of a backend node moves nothing and loses nothing', async () => {
-    const cluster = await cloudCluster({ cloud, datapath, nodes: 3, restartLeaseMs: RESTART_LEASE_MS })
-    const traffic = await Traffic.start(cluster)
-    const stopwatch = new Stopwatch(cluster, traffic)
-    for (const host of ['h1', 'h2']) {
-      await cluster.lab.killDaemon(host, 'SIGKILL')
-      await cluster.startDaemon(host)
-      await untilEligible(cluster.lab)
-      await cluster.untilSettled(FLOATING_IP)
       await traffic.expectFlowing()
     }
     await traffic.finish()
@@ -110,21 +99,17 @@ it.each(['hetzner', 'aws'] as const)('%s: a move that did not take effect is rep
   })
 })
 
-it.each([
-  ['hetzner', 2, ['h1']],
-  ['digitalocean', 5, ['h1', 'h2']],
-  ['aws', 5, ['h4', 'h5']],
-] as const)(
-  '%s, %i nodes: with %j partitioned and the API reachable from both sides, the address moves at most once',
+// test/world/floating-ips.test.ts varies the cluster size and the sides.
+it(
+  'in a partition with the API reachable from both sides, the address moves at most once',
   { timeout: PARTITION_MS + 600_000 },
-  async (cloud, nodes, side) => {
-    const cluster = await cloudCluster({ cloud, nodes })
+  async () => {
+    const cluster = await cloudCluster({ cloud: 'hetzner', nodes: 2 })
     const { lab } = cluster
     const { network } = cluster.cloud
-    await network.partition(side)
-    const rest = cluster.others(...side)
-    await untilSeen(lab, side[0], rest[0]!, 'dead')
-    await untilSeen(lab, rest[0]!, side[0], 'dead')
+    await network.partition(['h1'])
+    await untilSeen(lab, 'h1', 'h2', 'dead')
+    await untilSeen(lab, 'h2', 'h1', 'dead')
     // This pause is the length of the fault.
     await sleep(PARTITION_MS)
     const isMoving = () => network.moves.some(({ finishedMs }) => finishedMs === undefined)

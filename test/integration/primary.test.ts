@@ -11,7 +11,6 @@ import type { Lab } from '../../lab/lab.ts'
 import { CLIENT_ADDRESS, CLIENT_ADDRESS_IPV6 } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { controlPost } from '../../node/interfaces/api/control-client.ts'
-import { DPR } from '../cli/run-dpr.ts'
 import { uniqueName } from '../lab/labs.ts'
 import { untilPasses } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
@@ -335,7 +334,7 @@ describe.each([
     const state = () =>
       sh(lab, 'h2', 'tc qdisc show dev lo | grep -c clsact || true; sysctl -n net.ipv4.conf.lo.accept_local')
     expect((await state()).split(/\s+/u).slice(0, 2)).toEqual(['1', '1'])
-    const stopped = lab.exec('h2', [DPR, 'node', 'stop', '--no-drain'], { timeoutMs: 300_000 })
+    const stopped = lab.exec('h2', ['dpr', 'node', 'stop', '--no-drain'], { timeoutMs: 300_000 })
     const answers = new Set<string>()
     const target = { host: lab.host('h1').published[0]!, port: SAME_PORT }
     while ((await Promise.race([stopped, sleep(2)])) === undefined)

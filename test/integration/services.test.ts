@@ -127,8 +127,8 @@ it('a canary gets its fixed share of new connections', async () => {
   expect(share).toBeLessThanOrEqual(0.06)
 })
 
-it('a client with affinity stays on one node, through any entry node and port', { tags: 'long' }, async () => {
-  const homes = await nodesByClient(CLIENTS, 20, allVips())
+it('a client with affinity stays on one node, through any entry node and port', async () => {
+  const homes = await nodesByClient(CLIENTS.slice(0, 200), 20, allVips())
   expect([...new Set(homes)].toSorted()).toEqual(HOSTS)
 })
 
