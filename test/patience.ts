@@ -15,8 +15,15 @@ const TURN_EVERY_MS = 25
 /** Time limit unless a test says otherwise: for what never comes. A machine with ten times the work takes ten times as long. */
 const PATIENCE_MS = 120_000
 
+/**
+ * Long waits poll less often, because polls take CPU time from the system under test. The pause is this share of the
+ * time so far, up to a limit that still catches states of a fraction of a second.
+ */
+const BACKOFF = { share: 0.1, msMax: 200 }
+
 interface Limits {
   withinMs?: number
+  /** A fixed pause between polls, instead of `BACKOFF`. */
   everyMs?: number
 }
 
@@ -24,11 +31,17 @@ interface Limits {
 export class FailedConnection extends Error {}
 
 /** Looks until nothing is thrown. @throws what was thrown last, or the first `FailedConnection` */
-export async function untilPasses<T>(
+export function untilPasses<T>(look: () => T | Promise<T>, limits: Limits = {}): Promise<T> {
+  return poll(look, limits, 10)
+}
+
+async function poll<T>(
   look: () => T | Promise<T>,
-  { withinMs = PATIENCE_MS, everyMs = 10 }: Limits = {},
+  { withinMs = PATIENCE_MS, everyMs }: Limits,
+  pauseMsMin: number,
 ): Promise<T> {
-  const patience = new Patience(withinMs, performance.now())
+  const startedMs = performance.now()
+  const patience = new Patience(withinMs, startedMs)
   const turns = setInterval(() => patience.turn(performance.now()), TURN_EVERY_MS)
   try {
     for (;;) {
@@ -38,7 +51,8 @@ export async function untilPasses<T>(
       } catch (error) {
         if (isLast || error instanceof FailedConnection) throw error
       }
-      await sleep(everyMs)
+      const backoffMs = Math.min(BACKOFF.msMax, BACKOFF.share * (performance.now() - startedMs))
+      await sleep(everyMs ?? Math.max(pauseMsMin, backoffMs))
       await afterReading()
     }
   } finally {
@@ -51,7 +65,7 @@ export function eventually<T>(
   what: string,
   look: () => T | Promise<T>,
   isRight: (value: T) => boolean,
-  { withinMs = PATIENCE_MS, everyMs = 50 }: Limits = {},
+  limits: Limits = {},
 ): Promise<T> {
   const rightValue = async (): Promise<T> => {
     let value: T
@@ -63,7 +77,7 @@ export function eventually<T>(
     if (isRight(value)) return value
     throw new Error(`${what}: still ${inspect(value, { depth: 6, breakLength: Infinity })}`)
   }
-  return untilPasses(rightValue, { withinMs, everyMs })
+  return poll(rightValue, limits, 50)
 }
 
 export class Patience {

@@ -153,6 +153,9 @@ export class Harness {
   /** Does what an engine does between packets, if it has more than the core. */
   keepUp(): void {}
 
+  /** Releases the eBPF programs, if any, so that the next harness need not load its own. */
+  close(): void {}
+
   /** Lets the lease expire now, as when the control plane stalls. */
   expireLease(): void {
     this.core.leaseFresh = false

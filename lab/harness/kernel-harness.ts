@@ -124,7 +124,7 @@ export class KernelHarness extends Harness {
     for (const harness of KernelHarness.#open) harness.close()
   }
 
-  close(): void {
+  override close(): void {
     if (!KernelHarness.#open.delete(this)) return
     this.#loaded?.release(this.memory)
     this.memory.close()

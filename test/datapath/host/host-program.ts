@@ -6,6 +6,7 @@
  *     {"do":"steer","plan":{…}}  →  {"ok":true} | {"code":"E_…","message":"…","remedy":"…"}
  */
 import { execFileSync } from 'node:child_process'
+import { flushCompileCache } from 'node:module'
 import { createInterface } from 'node:readline'
 import { ESTABLISHED, FlowTable, LOCAL } from '../../../datapath/rules/flow-table.ts'
 import { BypassProgram, BypassFlows } from '../../../datapath/kernel/bypass.ts'
@@ -127,6 +128,9 @@ async function perform(request: HostRequest): Promise<string[] | undefined> {
       throw new Error(`no such request: ${JSON.stringify(request satisfies never)}`)
   }
 }
+
+// Node.js saves the cache only on a normal exit, and the tests kill this program.
+flushCompileCache()
 
 for await (const line of createInterface({ input: process.stdin })) {
   let answer: HostAnswer

@@ -76,7 +76,7 @@ export function createTestHost({ ipv6 = false } = {}): TestHost {
     // nsenter executes the command in its own place, so the child's pid is the command's.
     const child = spawn('nsenter', [`--net=/var/run/netns/${ns}`, ...command], {
       stdio: ['pipe', 'pipe', 'pipe'],
-      env: { ...process.env, NODE_COMPILE_CACHE: join(runtimeDirectory, 'compiled'), ...env },
+      env: { ...process.env, ...env },
     })
     children.add(child)
     child.once('exit', () => children.delete(child))

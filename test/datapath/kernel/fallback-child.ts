@@ -5,6 +5,7 @@
  */
 import { createHash } from 'node:crypto'
 import { readFileSync } from 'node:fs'
+import { flushCompileCache } from 'node:module'
 import { connect, createServer } from 'node:net'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
@@ -79,6 +80,9 @@ function upload(): void {
   socket.on('close', () => say({ intact: answer === createHash('sha256').update(body).digest('hex'), answer }))
   socket.on('error', (error) => say({ error: error.message }))
 }
+
+// Node.js saves the cache only on a normal exit, and the tests kill this program.
+flushCompileCache()
 
 const roles: Record<string, () => void> = { decap, encap, serve, upload }
 roles[role!]!()

@@ -58,6 +58,14 @@ export function fragmentRules(Kind: typeof Harness): void {
     }
   }
 
+  /** Sends packets to a new node. @returns the verdicts of those that left */
+  function verdictsOf(packets: readonly Uint8Array[], fromMember = false): string[] {
+    const h = new Loop()
+    const verdicts = packets.flatMap((packet) => h.frame(packet, fromMember)).map(([, verdict]) => verdict)
+    h.close()
+    return verdicts
+  }
+
   function permutations<T>(items: readonly T[]): T[][] {
     if (items.length < 2) return [[...items]]
     return items.flatMap((item, i) => permutations(items.toSpliced(i, 1)).map((rest) => [item, ...rest]))
@@ -113,19 +121,18 @@ export function fragmentRules(Kind: typeof Harness): void {
     it('from a peer are delivered locally at once, tunneled or not, in any order', () => {
       const parts = pieces(udpPacket({ sourcePort: 1, payload: big }), 1_480, 1_480, 5)
       for (const order of permutations(parts)) {
-        const bare = new Loop()
-        expect(order.flatMap((part) => bare.frame(part, true)).map((it) => it[1])).toEqual(order.map(() => 'local'))
+        expect(verdictsOf(order, true)).toEqual(order.map(() => 'local'))
         const tunnel = new Loop()
         expect(order.map((part) => tunnel.send(ipipPacket({}, part)))).toEqual(order.map(() => 'local'))
+        tunnel.close()
       }
     })
 
     it('of a large ping are delivered locally, in any order', () => {
       const ping = ipPacket({ protocol: 1 }, Uint8Array.from([8, 0, 0, 0, 0, 1, 0, 1, ...big]))
       for (const order of permutations(pieces(ping, 1_480, 1_480, 6))) {
-        expect(order.flatMap((part) => new Loop().frame(part)).every((it) => it[1] === 'local')).toBe(true)
-        const h = new Loop()
-        expect(order.flatMap((part) => h.frame(part)).map((it) => it[1])).toEqual(order.map(() => 'local'))
+        expect(order.flatMap((part) => verdictsOf([part])).every((verdict) => verdict === 'local')).toBe(true)
+        expect(verdictsOf(order)).toEqual(order.map(() => 'local'))
       }
     })
 
