@@ -16,8 +16,8 @@ const NO_TIERING = '--wasm-wrapper-tiering-budget=2147483647'
  */
 process.env['NODE_COMPILE_CACHE'] ??= join(import.meta.dirname, 'node_modules', '.cache', 'dpr')
 
-/** Cluster simulations in virtual time, and gossip fuzz tests. */
-const SIMULATIONS = ['test/{sim,world,lab/simulate}/**/*.test.ts', 'test/gossip/members/fuzz.test.ts']
+/** Cluster simulations in virtual time, and gossip fuzz tests. They may get little CPU time; see test/run.ts. */
+const SIMULATIONS = ['test/{sim,world}/**/*.test.ts', 'test/gossip/members/fuzz.test.ts']
 
 const NOT_UNIT = [
   'test/{integration,kubernetes,stock-kernels}/**',
@@ -42,7 +42,7 @@ const SLOW_UNIT = [
   'test/node/features/health/ejection/distinct-clients.test.ts',
   'test/policy/three-hundred.test.ts',
   'test/datapath/paths/path-prober.test.ts',
-  'test/node/features/{ownership/vips/claim-verifier,flows/sync/flow-lookup}.test.ts',
+  'test/node/features/flows/sync/flow-lookup.test.ts',
   // These open real libp2p connections.
   'test/compliance/libp2p-network.test.ts',
   'test/gossip/links/{key-rotation,loopback}.test.ts',
@@ -67,8 +67,8 @@ const IS_CI = process.env['TEST_TIER'] === 'ci'
 const CI_KERNEL = [
   'test/{datapath,node,system}/**/*.kernel.test.ts',
   'test/lab/cloud/network.kernel.test.ts',
-  'test/lab/package/{image,three-hosts}.kernel.test.ts',
-  'test/integration/{anycast-udp,bans,deploy,dns,dns-failover,dns-offline-address,dns-updates,encryption,exits,fail2ban,floating-ips,flows,handoff,node-ip,older-version,policy-setting,port-ranges,primary,services}.test.ts',
+  'test/lab/package/three-hosts.kernel.test.ts',
+  'test/integration/{anycast-udp,bans,deploy,dns,dns-failover,dns-updates,encryption,exits,floating-ips,flows,handoff,node-ip,older-version,port-ranges,primary,services}.test.ts',
 ]
 const NOT_IN_CI = [
   'test/datapath/kernel/{libbpf,rules-ipv6}.kernel.test.ts',
@@ -91,13 +91,16 @@ const TAGS = [{ name: 'long', description: 'computes for more than half a second
  */
 const FOR_HANGING = { testTimeout: 900_000, hookTimeout: 900_000 }
 
+/**
+ * Node.js imports the sources itself, as in production. Vite's module runner would transform every file, bypass the
+ * compile cache, and turn each use of an import into a getter call. `vi.mock` is unavailable.
+ */
+const NATIVE_IMPORTS = { experimental: { viteModuleRunner: false, nodeLoader: false }, execArgv: [NO_TIERING] }
+
 const UNPRIVILEGED = {
   // Reloading modules for each file would be a quarter of the work. A test that changes module state must restore it.
   isolate: false,
-  // Node.js imports the sources itself, as in production. Vite's module runner would transform every file and turn each
-  // use of an import into a getter call, which costs a quarter of the CPU time. `vi.mock` is unavailable.
-  experimental: { viteModuleRunner: false, nodeLoader: false },
-  execArgv: [NO_TIERING],
+  ...NATIVE_IMPORTS,
   // Some tests wait for timers and sockets. By default, vitest leaves one of two cores idle.
   maxWorkers: availableParallelism() + 1,
   tags: TAGS,
@@ -122,6 +125,10 @@ const KERNEL = {
 /** These files take minutes, so they start first. */
 const LONGEST = [
   'test/updates',
+  'world/seeds',
+  'three-hosts',
+  'integration/primary',
+  'integration/floating-ips',
   'rules.kernel',
   'fault/suite',
   'integration/services',
@@ -161,6 +168,7 @@ export default defineConfig({
       {
         test: {
           ...KERNEL,
+          ...NATIVE_IMPORTS,
           name: 'kernel',
           include: IS_CI ? CI_KERNEL : ['test/integration/**/*.test.ts', 'test/**/*.kernel.test.ts'],
           exclude: IS_CI ? NOT_IN_CI : [CLUSTER],
@@ -180,6 +188,7 @@ export default defineConfig({
       {
         test: {
           ...KERNEL,
+          ...NATIVE_IMPORTS,
           name: 'kernel-tun',
           include: IS_CI ? TUN.slice(0, 1) : TUN,
           env: { DPR_LAB_DATAPATH: 'tun' },

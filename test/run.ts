@@ -8,9 +8,9 @@
  *   --part NAME    run only this part; may be repeated
  *   --list         run nothing; print the results so far, and what has not run
  */
-import { execFileSync, spawnSync } from 'node:child_process'
+import { execFileSync, spawn, type SpawnOptions } from 'node:child_process'
 import { createHash } from 'node:crypto'
-import { mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { closeSync, mkdtempSync, openSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join, relative, resolve } from 'node:path'
 import { parseArgs } from 'node:util'
@@ -27,6 +27,8 @@ interface VitestPart extends Pick<RunningPart, 'long'> {
   projects: readonly string[]
   /** Whether the labs run the bundled program instead of the sources. */
   isBundled?: true
+  /** Whether the part runs beside the following parts, on the CPU time that they leave. Only for tests in virtual time. */
+  isBackground?: true
 }
 
 type Part = { name: string; command: readonly string[] } | VitestPart
@@ -46,30 +48,36 @@ const QUICK: readonly Part[] = [
 /** vitest.config.ts selects the files of these projects for CI. */
 const SHARED: readonly Part[] = [
   ...QUICK,
-  {
-    name: 'format',
-    command: ['prettier', '--check', '--cache', '--cache-strategy', 'content', '--log-level', 'warn', '.'],
-  },
-  { name: 'unused', command: ['knip'] },
-  { name: 'slow-unit', projects: ['slow-unit', 'simulation'], long: false },
+  { name: 'slow-unit', projects: ['slow-unit'], long: false },
   { name: 'build', command: ['npm', 'run', '--silent', 'build'] },
   // Users who install from a checkout have no eBPF compiler. The set-up has recompiled any program whose source changed.
   {
     name: 'compiled-programs',
     command: ['git', 'diff', '--stat', '--exit-code', '--', 'datapath/kernel/programs/*.bpf.o'],
   },
-  // The emulated machines use all cores, so they run alone.
-  { name: 'stock-kernels', projects: ['stock-kernels'], isBundled: true },
   { name: 'kernel', projects: ['kernel', 'kernel-tun'], isBundled: true },
+  // The next checks and the fault tests leave almost a core idle.
+  { name: 'simulation', projects: ['simulation'], long: false, isBackground: true },
+  {
+    name: 'format',
+    command: ['prettier', '--check', '--cache', '--cache-strategy', 'content', '--log-level', 'warn', '.'],
+  },
+  { name: 'unused', command: ['knip'] },
+]
+const PLATFORMS: readonly Part[] = [
   { name: 'kubernetes', projects: ['kubernetes'] },
+  // The emulated machines use all cores, so they run last.
+  { name: 'stock-kernels', projects: ['stock-kernels'], isBundled: true },
 ]
 /** CI runs only some scenarios of each fault test file, so its results must not count for the part `fault`. */
-const CI: readonly Part[] = [...SHARED, { name: 'main-faults', projects: ['fault'], isBundled: true }]
+const CI: readonly Part[] = [...SHARED, { name: 'main-faults', projects: ['fault'], isBundled: true }, ...PLATFORMS]
 const ALL: readonly Part[] = [
   ...SHARED,
+  { name: 'long-simulation', projects: ['simulation'], long: true, isBackground: true },
   { name: 'fault', projects: ['fault'], isBundled: true },
   { name: 'long-cluster', projects: ['cluster'], isBundled: true, long: true },
-  { name: 'long-unit', projects: ['unit', 'slow-unit', 'simulation'], long: true },
+  { name: 'long-unit', projects: ['unit', 'slow-unit'], long: true },
+  ...PLATFORMS,
 ]
 const TIERS: Readonly<Record<string, readonly Part[]>> = { quick: QUICK, ci: CI, all: ALL }
 /** Length of the lists of slowest files. */
@@ -80,10 +88,25 @@ const OPTIONS = {
   list: { type: 'boolean' },
 } as const
 
-function run([command, ...args]: readonly string[]): boolean {
-  const { status, error } = spawnSync(command!, args, { stdio: 'inherit' })
-  if (error !== undefined) console.error(`${command}: ${error.message}`)
-  return status === 0
+function run([command, ...args]: readonly string[], options: SpawnOptions = { stdio: 'inherit' }): Promise<boolean> {
+  return new Promise((done) => {
+    spawn(command!, args, options)
+      .on('error', (error) => console.error(`${command}: ${error.message}`))
+      .on('close', (code) => done(code === 0))
+  })
+}
+
+/**
+ * Runs a command at the lowest priority. With autogroup scheduling, that takes a session with a nice value of its own
+ * (sched(7)). Ctrl-C does not reach that session, so its shell ends it when this process exits.
+ */
+function runIdle(argv: readonly string[], logFile: string): Promise<boolean> {
+  const script = `trap 'kill -KILL 0' TERM
+    [ ! -e /proc/self/autogroup ] || echo 19 >/proc/self/autogroup
+    chrt --idle 0 "$@" & wait $!`
+  const log = openSync(logFile, 'a')
+  const command = ['setpriv', '--pdeathsig', 'TERM', 'sh', '-c', script, 'sh', ...argv]
+  return run(command, { detached: true, stdio: ['ignore', log, log] }).finally(() => closeSync(log))
 }
 
 const outputOf = (command: string, ...args: string[]): string =>
@@ -105,13 +128,13 @@ function remainingOf(part: Part, files: readonly TestFile[], results: readonly R
     .map(({ file }) => file)
 }
 
-async function runPart(part: Part, paths: readonly string[], resultFile: string): Promise<void> {
+async function runPart(part: Part, paths: readonly string[], resultFile: string, start = run): Promise<void> {
   const startedMs = performance.now()
   const earlier = readResults(resultFile).length
-  const hasPassed = run('command' in part ? part.command : await vitestCommand(part, paths, resultFile))
+  const hasPassed = await start('command' in part ? part.command : await vitestCommand(part, paths, resultFile))
   const hasFailedTest = readResults(resultFile)
     .slice(earlier)
-    .some(({ failed }) => failed.length > 0)
+    .some((result) => result.part === part.name && result.failed.length > 0)
   addResult(resultFile, {
     part: part.name,
     passed: Number(hasPassed && 'command' in part),
@@ -125,8 +148,9 @@ async function runPart(part: Part, paths: readonly string[], resultFile: string)
 async function vitestCommand(part: VitestPart, paths: readonly string[], resultFile: string): Promise<string[]> {
   const { name, projects, long, isBundled } = part
   if (isBundled === true) process.env['DPR_LAB_INSTALLED'] ??= await installBundle()
-  process.env['TEST_PART'] = JSON.stringify({ resultFile, part: name, long } satisfies RunningPart)
   return [
+    'env',
+    `TEST_PART=${JSON.stringify({ resultFile, part: name, long } satisfies RunningPart)}`,
     'vitest',
     'run',
     ...projects.flatMap((project) => ['--project', project]),
@@ -146,10 +170,10 @@ async function installBundle(): Promise<string> {
   rmSync(directory, { recursive: true, force: true })
   await bundle(directory)
   symlinkSync(resolve('node_modules'), join(directory, 'node_modules'))
-  const lab = (command: string, ...more: string[]): boolean =>
+  const lab = (command: string, ...more: string[]): Promise<boolean> =>
     run([join(directory, 'cli', 'dpr'), 'lab', command, '--name', `first${process.pid}`, ...more])
-  if (lab('up')) lab('exec', 'h1', 'dpr', 'node', 'stop')
-  lab('down')
+  if (await lab('up')) await lab('exec', 'h1', 'dpr', 'node', 'stop')
+  await lab('down')
   return directory
 }
 
@@ -217,11 +241,18 @@ async function main(directory: string): Promise<number> {
   process.env['KERNEL_WORKERS'] ??= '3'
   const files = JSON.parse(outputOf('vitest', 'list', '--filesOnly', '--json')) as TestFile[]
   const remaining = (part: Part): string[] => remainingOf(part, files, readResults(resultFile))
+  const log = join(directory, 'background')
+  let background = Promise.resolve()
   for (const part of parts) {
     if (!chosen.includes(part.name) || remaining(part).length === 0) continue
     console.log(`\n── ${part.name}`)
-    await runPart(part, remaining(part), resultFile)
+    if ('isBackground' in part) {
+      console.log('runs in the background; its output follows the last part')
+      background = background.then(() => runPart(part, remaining(part), resultFile, (argv) => runIdle(argv, log)))
+    } else await runPart(part, remaining(part), resultFile)
   }
+  await background
+  printList('── output of the background parts', linesOf(log))
   const incomplete = parts.filter((part) => remaining(part).length > 0)
   const notRun = incomplete.map((part) => `  ${part.name}${'command' in part ? '' : `: ${shortList(remaining(part))}`}`)
   const hasPassed = printSummary(
