@@ -1,7 +1,4 @@
-/**
- * Flow handoff between two nodes, with the real code and flow table on both sides and instant request delivery. Node a
- * takes over a VIP, and node b serves its flows.
- */
+/** The flow sync of node a, with a real flow table and the scripted peer b. test/world has whole clusters. */
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { FLOW_STATES, type FlowState } from '../../../../../datapath/flows/flow.ts'
 import { flowsOf, pagesOf } from '../../../../../datapath/flows/pages.ts'
@@ -20,13 +17,19 @@ import { member, tableOf } from '../../../../../lab/harness/core-harness.ts'
 import { familyInUse, ipv6Of, tcpPacket, udpPacket, useFamily } from '../../../../../lab/harness/packets.ts'
 import { socketsOn } from '../../../../system/sockets/socket-lists.ts'
 import { untilPasses } from '../../../../patience.ts'
-import { reading, type BytesHandler } from '../../../fake-asks.ts'
+import { FakeAsks, reading } from '../../../fake-asks.ts'
 import { memberOf } from '../../../members.ts'
 import {
+  CannotAnswer,
+  decodePage,
+  decodePullRequest,
   encodePage,
+  encodePullRequest,
   LAST_PAGE,
-  TOPIC_LATE,
-  type Asking,
+  PAGE_FLOWS_MAX,
+  type HandedFlow,
+  type PulledFlows,
+  type PullRequest,
 } from '../../../../../node/features/flows/sync/flow-messages.ts'
 
 const P = '10.1.0.101'
@@ -45,55 +48,32 @@ function numberOf(address: string): number {
 
 const LOG = createLogger({ level: 'silent', format: 'json' }, { write: () => undefined })
 
-/** Wire between the two nodes, with handlers of questions by asked id and topic. */
-class Wire {
-  readonly handlers = new Map<string, BytesHandler>()
-  asked: string[] = []
-
-  of(own: string): Asking {
-    return {
-      ask: async (id, { name }, question) => {
-        this.asked.push(`${own} ${name}`)
-        const handler = this.handlers.get(`${id} ${name}`)
-        if (handler === undefined) throw new Error('nobody answers')
-        return structuredClone(await handler(own, structuredClone(question)))
-      },
-      onAsk: (topic, handler) => {
-        this.handlers.set(`${own} ${topic.name}`, reading(topic, handler))
-        return () => this.handlers.delete(`${own} ${topic.name}`)
-      },
-    }
-  }
-}
-
-class Side {
+class TestNode {
+  readonly asks = new FakeAsks('id-a')
   readonly datapath = new FakeDatapath()
   readonly events: RecordedEvent[] = []
   /** Client ports of sockets here. */
   sockets: number[] = []
   nowMs = boottimeMs()
-  /** Generation of all members as the control plane sees them; the engine has it once it is published. */
-  generation = 1
   /** Whether every address is anycast. */
   isAnycast = false
   isAnyUndecided = false
   speaksUdp = true
   readonly handoff: FlowHandoff
 
-  constructor(name: Name, wire: Wire, members: () => Member[]) {
+  constructor(members: Member[]) {
     const source: SocketSource = {
       list: async () => socketsOn(P, this.sockets.map((port) => ({ client: CLIENT, port, state: 'established' })), this.nowMs), // prettier-ignore
       counters: () => ({ lists: 0, fromText: 0, translated: 0, interrupted: 0, ignored: 0, incomplete: 0 }),
       close: () => undefined,
     }
-    const id = `id-${name}`
+    const id = 'id-a'
     this.handoff = new FlowHandoff({
-      membership: {
-        id,
-        members: () => members().map((one) => ({ ...one, self: one.record.id === id })),
-        version: () => 1,
+      membership: { id, members: () => members, version: () => 1 },
+      asking: {
+        ask: (to, { name }, request) => this.asks.askOf(to, name, request),
+        onAsk: (topic, handler) => this.asks.serve(topic.name, reading(topic, handler)),
       },
-      asking: wire.of(id),
       datapath: this.datapath,
       sockets: source,
       neighbours: { ask: async () => undefined },
@@ -103,10 +83,10 @@ class Side {
       isService: (protocol, port) => port === (protocol === PROTOCOL_TCP ? 80 : 53),
       speaksUdp: () => this.speaksUdp,
       view: () => ({
-        self: { id, index: NAMES.indexOf(name) },
-        indexOf: (of) => ({ index: NAMES.indexOf(of.slice(3) as Name), generation: this.generation }),
+        self: { id, index: 0 },
+        indexOf: (of) => ({ index: NAMES.indexOf(of.slice(3) as Name), generation: 1 }),
         idOf: (index) => `id-${NAMES[index]!}`,
-        othersAnnouncing: () => NAMES.filter((one) => one !== name).map((one) => `id-${one}`),
+        othersAnnouncing: () => ['id-b'],
         entryNodes: new Map([[textOf(P), '']]),
         isAnycast: () => this.isAnycast,
         isOwn: () => false,
@@ -122,19 +102,20 @@ class Side {
     })
   }
 
-  async start(name: Name): Promise<void> {
+  async start(): Promise<void> {
     await this.datapath.open()
-    this.publish(name)
+    this.publish()
     await this.handoff.recover(new SocketScope([numberOf(P)], [80]))
   }
 
-  publish(name: Name): void {
+  publish(): void {
     this.datapath.publish({
-      version: this.generation,
-      self: NAMES.indexOf(name),
-      members: [member('a', '10.1.0.1'), member('b', '10.1.0.2')].map((one, i) =>
-        i === NAMES.indexOf(name) ? { ...one, mode: 'self' as const } : { ...one, generation: this.generation },
-      ),
+      version: 1,
+      self: 0,
+      members: [
+        { ...member('a', '10.1.0.1'), mode: 'self' },
+        { ...member('b', '10.1.0.2'), generation: 1 },
+      ],
       addresses: [
         {
           address: numberOf(P),
@@ -165,32 +146,54 @@ class Side {
   }
 }
 
-let a: Side
-let b: Side
-let wire: Wire
+let a: TestNode
 
+const flowOf = (clientPort: number, state: FlowState = 'established'): HandedFlow => ({
+  client: numberOf(CLIENT),
+  clientPort,
+  publishedPort: 80,
+  state: FLOW_STATES.indexOf(state),
+})
+const pageOf = (flows: HandedFlow[], changes: Partial<PulledFlows> = {}): Uint8Array =>
+  encodePage({ word: 'ends', address: numberOf(P), list: 0, next: LAST_PAGE, flows, ...changes })
+const sent = (topic: string) => a.asks.asked.flatMap((one) => (one.topic === topic ? [one.question] : []))
+const push = (...flows: HandedFlow[]) => a.asks.ask('id-b', 'late', pageOf(flows))
+
+/** Starts node a. The arguments are the client ports of each node's connections. */
 async function build(aSockets: number[], bSockets: number[], bStatus: Member['status'] = 'alive'): Promise<void> {
-  wire = new Wire()
-  const members = (): Member[] => [memberOf('a'), memberOf('b', {}, { status: bStatus })]
-  a = new Side('a', wire, members)
-  b = new Side('b', wire, members)
+  a = new TestNode([memberOf('a', {}, { self: true }), memberOf('b', {}, { status: bStatus })])
   a.sockets = aSockets
-  b.sockets = bSockets
-  await a.start('a')
-  await b.start('b')
+  a.asks.prepare('id-b', 'pull', (_, request) => {
+    const { page } = decodePullRequest(request)!
+    const end = (page + 1) * PAGE_FLOWS_MAX
+    const flows = bSockets.slice(end - PAGE_FLOWS_MAX, end).map((port) => flowOf(port))
+    return pageOf(flows, { next: end < bSockets.length ? page + 1 : LAST_PAGE })
+  })
+  await a.start()
 }
 
-async function pulled(side: Side): Promise<void> {
-  await untilPasses(() => expect(side.handoff.isPulled(textOf(P))).toBe(true), { everyMs: 1 })
+/** Pulls a page as node b. */
+async function pull(changes: Partial<PullRequest> = {}): Promise<PulledFlows> {
+  const request = { address: numberOf(P), epoch: 2, rewritten: false, udpSessions: 'none', list: 0, page: 0 } as const
+  return decodePage(await a.asks.ask('id-b', 'pull', encodePullRequest({ ...request, ...changes })))!
+}
+
+async function pulled(): Promise<void> {
+  await untilPasses(() => expect(a.handoff.isPulled(textOf(P))).toBe(true), { everyMs: 1 })
 }
 
 const many = (count: number): number[] => Array.from({ length: count }, (_, i) => 1_024 + i)
 
+function receiveDatagrams(...agesMs: number[]): void {
+  const packet = udpPacket({ source: CLIENT, sourcePort: 7, destination: P, destinationPort: 53 })
+  for (const ageMs of agesMs) a.datapath.core.decide(packet, 0, packet.length, true, true, a.nowMs - ageMs)
+}
+
 /** Lets a SYN arrive at an engine, which serves the connection itself. */
-function synAt(side: Side, port: number): void {
+function receiveSyn(port: number): void {
   const packet = tcpPacket({ source: CLIENT, sourcePort: port, destination: P, destinationPort: 80, flags: 'S' })
-  side.datapath.core.decide(packet, 0, packet.length, false, true, boottimeMs())
-  side.datapath.tellNews()
+  a.datapath.core.decide(packet, 0, packet.length, false, true, boottimeMs())
+  a.datapath.tellNews()
 }
 
 describe.each([4, 6] as const)('after the failover of an IPv%i VIP', (family) => {
@@ -202,7 +205,7 @@ describe.each([4, 6] as const)('after the failover of an IPv%i VIP', (family) =>
 
   it('local and redirected flows are known, and events are recorded', async () => {
     a.handoff.begin(textOf(P), 2, { id: 'id-b', name: 'b', why: 'drained' })
-    await pulled(a)
+    await pulled()
     expect(await a.flows()).toEqual([1, 2, 3].map((port) => `${CLIENT} ${port} ${port === 1 ? 'a' : 'b'} established`))
     expect(a.events.map(({ type, why }) => `${type}: ${why.replace(/\d+ ms/, 'N ms')}`)).toEqual([
       'handoff-begun: flow sync started; previous owner: b (draining)',
@@ -224,30 +227,42 @@ describe.each([4, 6] as const)('after the failover of an IPv%i VIP', (family) =>
     // The clock of the table counts in tenths of a second.
     await untilPasses(() => expect(boottimeMs() - a.nowMs).toBeGreaterThan(200))
     a.handoff.begin(textOf(P), 2)
-    await pulled(a)
+    await pulled()
     expect(await a.flows()).not.toContain(`${CLIENT} 9 b established`)
   })
 
-  it('new flows on the peer are reported as they appear, for ten seconds', async () => {
-    a.handoff.begin(textOf(P), 2)
-    await pulled(a)
-    synAt(b, 7)
-    await untilPasses(async () => expect(await a.flows()).toContain(`${CLIENT} 7 b half-open`))
-    expect(a.handoff.figures()).toMatchObject({ lateHeard: 1 })
-    expect(b.handoff.figures()).toMatchObject({ lateTold: 1, lateMissed: 0 })
-    b.nowMs += 11_000
-    synAt(b, 8)
-    await untilPasses(async () => expect(await b.flows()).toContain(`${CLIENT} 8 b half-open`))
-    expect(wire.asked.filter((one) => one === 'b late' || one === 'id-b late')).toHaveLength(1)
-    expect(await a.flows()).not.toContain(`${CLIENT} 8 b half-open`)
+  it('a peer that pulls gets the connections, and the new flows of the next ten seconds', async () => {
+    a.asks.prepare('id-b', 'late', () => new Uint8Array())
+    expect((await pull()).flows).toEqual([flowOf(1)])
+    receiveSyn(7)
+    await untilPasses(() => expect(a.handoff.figures()).toMatchObject({ lateTold: 1, lateMissed: 0 }))
+    a.nowMs += 11_000
+    receiveSyn(8)
+    expect(await a.flows()).toContain(`${CLIENT} 8 a half-open`)
+    expect(sent('late').map((page) => decodePage(page)!.flows)).toEqual([[flowOf(7, 'half-open')]])
+  })
+
+  it('new flows that the peer rejects are counted', async () => {
+    await pull()
+    receiveSyn(7)
+    await untilPasses(() => expect(a.handoff.figures()).toMatchObject({ lateMissed: 1 }))
+  })
+
+  it('a peer that pulls only UDP sessions gets their ages, and no TCP flows', async () => {
+    receiveDatagrams(20_000, 2_600)
+    const first = await pull({ udpSessions: 'only', ages: true })
+    const ages = { firstMs: expect.closeTo(20_000, -3), lastMs: expect.closeTo(2_600, -3) }
+    expect(first.flows).toEqual([{ ...flowOf(7, 'confirmed'), publishedPort: 53, ages }])
+    receiveSyn(8)
+    expect(a.asks.asked).toEqual([])
   })
 
   it('UDP sessions are pulled again after one and four seconds', async () => {
     a.handoff.begin(textOf(P), 2)
-    await pulled(a)
+    await pulled()
     a.handoff.tick()
-    const before = wire.asked.length
-    const asked = (): number => wire.asked.slice(before).filter((one) => one === 'id-a pull').length
+    const before = sent('pull').length
+    const asked = (): number => sent('pull').length - before
     for (const [ms, times] of [
       [900, 0],
       [200, 1],
@@ -263,57 +278,50 @@ describe.each([4, 6] as const)('after the failover of an IPv%i VIP', (family) =>
   })
 
   it("a peer's older UDP session corrects a session of an anycast address", async () => {
-    const datagramsAt = (side: Side, ...agesMs: number[]): void => {
-      const packet = udpPacket({ source: CLIENT, sourcePort: 7, destination: P, destinationPort: 53 })
-      for (const ageMs of agesMs) side.datapath.core.decide(packet, 0, packet.length, true, true, side.nowMs - ageMs)
+    const session = {
+      ...flowOf(7, 'confirmed'),
+      publishedPort: 53,
+      ages: { firstMs: 20_000, lastMs: 2_600 },
     }
-    datagramsAt(b, 20_000, 2_600)
-    datagramsAt(a, 2_500, 0)
+    a.asks.prepare('id-b', 'pull', () => pageOf([session]))
+    receiveDatagrams(2_500, 0)
     expect(await a.flows()).toContain(`${CLIENT} 7 a confirmed`)
     a.isAnycast = true
     a.handoff.tick()
     await untilPasses(async () => expect(await a.flows()).toContain(`${CLIENT} 7 b confirmed`))
-    synAt(b, 8)
-    expect(wire.asked, 'TCP flows are not reported').toEqual(['id-a pull'])
+    expect(sent('pull').map(decodePullRequest)).toMatchObject([{ udpSessions: 'only', ages: true }])
   })
 
   it('no flow table is scanned for UDP sessions without a UDP service', async () => {
     a.speaksUdp = false
-    const exported = vi.spyOn(b.datapath, 'exportFlows')
     a.handoff.begin(textOf(P), 2)
-    await pulled(a)
+    await pulled()
     a.handoff.tick()
     a.nowMs += 5_000
     a.handoff.tick()
-    expect(wire.asked.filter((one) => one === 'id-a pull')).toHaveLength(1)
+    expect(sent('pull').map(decodePullRequest)).toMatchObject([{ udpSessions: 'none' }])
+    const exported = vi.spyOn(a.datapath, 'exportFlows')
+    await pull()
     expect(exported).not.toHaveBeenCalled()
   })
 
   it('flows that the peer pushes are rejected unless they are new', async () => {
     a.handoff.begin(textOf(P), 2)
-    await pulled(a)
-    const flows = ['half-open', 'established'].map((state, i) => ({
-      client: numberOf(CLIENT),
-      clientPort: 7 + i,
-      publishedPort: 80,
-      state: FLOW_STATES.indexOf(state as FlowState),
-    }))
-    const page = encodePage({ word: 'ends', address: numberOf(P), list: 0, next: LAST_PAGE, flows })
-    await wire.of('id-b').ask('id-a', TOPIC_LATE, page, 1_000)
+    await pulled()
+    await push(flowOf(7, 'half-open'), flowOf(8))
     expect((await a.flows()).filter((flow) => / [78] /u.test(flow))).toEqual([`${CLIENT} 7 b half-open`])
     expect(a.handoff.figures()).toMatchObject({ lateHeard: 1, flowsRefused: 1 })
   })
 
   it('flows that the peer pushes after ten seconds are rejected', async () => {
     a.handoff.begin(textOf(P), 2)
-    await pulled(a)
+    await pulled()
     a.nowMs += 10_500
-    synAt(b, 7)
-    // The last flow that b tells of may have been under way.
-    await untilPasses(async () => expect(await a.flows()).toContain(`${CLIENT} 7 b half-open`))
+    // The peer's last message may have been under way.
+    await push(flowOf(7, 'half-open'))
+    expect(await a.flows()).toContain(`${CLIENT} 7 b half-open`)
     a.nowMs += 1_000
-    synAt(b, 8)
-    await untilPasses(() => expect(b.handoff.figures()['lateMissed']).toBe(1))
+    await expect(push(flowOf(8, 'half-open'))).rejects.toThrow(CannotAnswer)
     expect(a.handoff.figures()).toMatchObject({ lateHeard: 1 })
     expect(await a.flows()).not.toContain(`${CLIENT} 8 b half-open`)
   })
@@ -328,14 +336,15 @@ describe.each([4, 6] as const)('after the failover of an IPv%i VIP', (family) =>
   })
 
   it('a peer is not notified of flows that it did not request', async () => {
-    synAt(b, 7)
-    expect(wire.asked).toEqual([])
+    receiveSyn(7)
+    expect(a.asks.asked).toEqual([])
   })
 })
 
 it('a flow lookup also asks a suspect peer', async () => {
-  await build([], [2], 'suspect')
-  await b.handoff.recover(new SocketScope([numberOf(P)], [80]), true)
+  await build([], [], 'suspect')
+  // The response's header, and then that the flow is there.
+  a.asks.prepare('id-b', 'who', () => Uint8Array.of(1, 0, 0, 0, 1))
   const [client, ports] = [numberOf(CLIENT), (2 << 16) | 80]
   const { flows, flowMisses } = a.datapath.core
   flowMisses.asked.treat(flows.hashOf(client, numberOf(P), ports, PROTOCOL_TCP), client, numberOf(P), ports, 0, false)
@@ -347,19 +356,26 @@ it('a flow lookup also asks a suspect peer', async () => {
 it('with more flows than a page and the flow table hold, the rest is rejected and the pull ends', async () => {
   await build([], many(15_000))
   a.handoff.begin(textOf(P), 2)
-  await pulled(a)
-  expect(wire.asked.filter((one) => one === 'id-a pull')).toHaveLength(3)
+  await pulled()
+  expect(sent('pull')).toHaveLength(3)
   // FakeDatapath's table has 1,024 entries.
   expect(await a.flows()).toHaveLength(1_024)
   expect(a.handoff.figures()).toMatchObject({ pullsAnswered: 1, flowsPulled: 1_024, flowsRefused: 15_000 - 1_024 })
 })
 
+it('a peer gets many connections in pages', async () => {
+  await build(many(15_000), [])
+  const pages = [await pull()]
+  while (pages.at(-1)!.next !== LAST_PAGE) pages.push(await pull({ list: pages[0]!.list, page: pages.length }))
+  expect(pages.map(({ flows }) => flows.length)).toEqual([6_000, 6_000, 3_000])
+})
+
 it('requests a new snapshot when a peer may have unknown flows, even if no address has a flow sync', () => {
-  const side = new Side('a', new Wire(), () => [])
-  side.handoff.tick()
-  const { version } = side.handoff
-  side.isAnyUndecided = true
-  side.handoff.tick()
-  expect(side.handoff.version).toBe(version + 1)
-  side.handoff.close()
+  a = new TestNode([])
+  a.handoff.tick()
+  const { version } = a.handoff
+  a.isAnyUndecided = true
+  a.handoff.tick()
+  expect(a.handoff.version).toBe(version + 1)
+  a.handoff.close()
 })
