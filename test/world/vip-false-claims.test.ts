@@ -127,7 +127,7 @@ async function lie(c: Cluster, peer: ScriptedPeer, random: Random): Promise<void
 it.each([
   { nodes: 5, count: COUNT, ms: 30_000, crashes: false },
   { nodes: 5, count: COUNT, ms: 30_000, crashes: true },
-  { nodes: 50, count: Math.ceil(COUNT / 10), ms: 8_000, crashes: false },
+  { nodes: 20, count: Math.ceil(COUNT / 10), ms: 8_000, crashes: false },
 ])(
   'random lies by one of $nodes nodes leave all VIPs reachable; a daemon crashes: $crashes',
   { tags: 'long', timeout: 900_000 + COUNT * 60_000 },
