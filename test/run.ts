@@ -97,15 +97,20 @@ function run([command, ...args]: readonly string[], options: SpawnOptions = { st
 }
 
 /**
- * Runs a command at the lowest priority. With autogroup scheduling, that takes a session with a nice value of its own
- * (sched(7)). Ctrl-C does not reach that session, so its shell ends it when this process exits.
+ * Runs a command at a low priority until `doneFile` exists. With autogroup scheduling, that takes a session with a nice
+ * value of its own (sched(7)). A lower priority would let the tests time out on a busy machine. Ctrl-C does not reach
+ * that session, so its shell ends it when this process exits.
  */
-function runIdle(argv: readonly string[], logFile: string): Promise<boolean> {
+function runInBackground(argv: readonly string[], logFile: string, doneFile: string): Promise<boolean> {
   const script = `trap 'kill -KILL 0' TERM
-    [ ! -e /proc/self/autogroup ] || echo 19 >/proc/self/autogroup
-    chrt --idle 0 "$@" & wait $!`
+    set_nice() { renice "$1" -g $$ >/dev/null; [ ! -e /proc/$$/autogroup ] || echo "$1" >/proc/$$/autogroup; }
+    set_nice 10
+    "$@" &
+    while kill -0 $! 2>/dev/null && [ ! -e "$0" ]; do sleep 1; done
+    set_nice 0
+    wait $!`
   const log = openSync(logFile, 'a')
-  const command = ['setpriv', '--pdeathsig', 'TERM', 'sh', '-c', script, 'sh', ...argv]
+  const command = ['setpriv', '--pdeathsig', 'TERM', 'sh', '-c', script, doneFile, ...argv]
   return run(command, { detached: true, stdio: ['ignore', log, log] }).finally(() => closeSync(log))
 }
 
@@ -241,16 +246,19 @@ async function main(directory: string): Promise<number> {
   process.env['KERNEL_WORKERS'] ??= '3'
   const files = JSON.parse(outputOf('vitest', 'list', '--filesOnly', '--json')) as TestFile[]
   const remaining = (part: Part): string[] => remainingOf(part, files, readResults(resultFile))
-  const log = join(directory, 'background')
+  const [log, done] = [join(directory, 'background'), join(directory, 'foreground-done')]
   let background = Promise.resolve()
   for (const part of parts) {
     if (!chosen.includes(part.name) || remaining(part).length === 0) continue
     console.log(`\n── ${part.name}`)
     if ('isBackground' in part) {
       console.log('runs in the background; its output follows the last part')
-      background = background.then(() => runPart(part, remaining(part), resultFile, (argv) => runIdle(argv, log)))
+      background = background.then(() =>
+        runPart(part, remaining(part), resultFile, (argv) => runInBackground(argv, log, done)),
+      )
     } else await runPart(part, remaining(part), resultFile)
   }
+  writeFileSync(done, '')
   await background
   printList('── output of the background parts', linesOf(log))
   const incomplete = parts.filter((part) => remaining(part).length > 0)
