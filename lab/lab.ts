@@ -7,13 +7,14 @@ import { spawn, type ChildProcess, type SpawnOptions, type StdioOptions } from '
 import { once } from 'node:events'
 import { existsSync } from 'node:fs'
 import type { PeerJson, StatusJson } from '../node/base/schema/control-api.ts'
+import type { ConvergenceJson } from '../node/base/schema/convergence-api.ts'
 import { controlGet } from '../node/interfaces/api/control-client.ts'
 import { exitCode, inNamespace, run, runOk, type CommandOptions, type CommandResult } from './command.ts'
 import { LabError } from './errors.ts'
 import { hostPaths, writeState, type HostPaths, type LabState } from './files.ts'
 import { isAlive, signal, spawnDetached, waitForEnd, type ProcessRef } from './processes.ts'
 import { cleanEnvironment, daemonCommand, serverCommand } from './programs.ts'
-import { waitForAddresses, waitForMembers, type NotReady } from './ready.ts'
+import { waitForAddresses, waitForConvergence, waitForMembers, type NotReady } from './ready.ts'
 import {
   anycastOf,
   SERVICE_PORT,
@@ -160,6 +161,11 @@ export class Lab {
     return controlGet<StatusJson>(this.paths(name).socket, '/v1/status', CONTROL_TIMEOUT_MS)
   }
 
+  /** `GET /v1/cluster/convergence` of a host's daemon. */
+  convergence(name: string): Promise<ConvergenceJson> {
+    return controlGet<ConvergenceJson>(this.paths(name).socket, '/v1/cluster/convergence', CONTROL_TIMEOUT_MS)
+  }
+
   /** `GET /v1/peers` of a host's daemon. */
   peers(name: string): Promise<PeerJson[]> {
     return controlGet<PeerJson[]>(this.paths(name).socket, '/v1/peers', CONTROL_TIMEOUT_MS)
@@ -260,7 +266,7 @@ export class Lab {
   }
 
   /**
-   * Waits until every daemon sees every member alive, and every service address responds to the client.
+   * Waits until every daemon sees every member alive, the cluster is settled, and every service address responds.
    * @param timeoutMs without progress, and then for the answers
    * @returns undefined when ready, else what is missing
    */
@@ -273,8 +279,18 @@ export class Lab {
       status: () => this.status(name),
     }))
     const missing = await waitForMembers(watched, this.hosts.length, timeoutMs, abort)
-    if (missing !== undefined || !this.spec.servers) return missing
-    return this.waitAnswers([...this.hosts.flatMap(publishedBy), ...anycastOf(this.spec)], timeoutMs, abort)
+    if (missing !== undefined) return missing
+    const addresses = [...this.hosts.flatMap(publishedBy), ...anycastOf(this.spec)]
+    const [silent, pending] = await Promise.all([
+      this.spec.servers ? this.waitAnswers(addresses, timeoutMs, abort) : undefined,
+      this.waitSettled(this.hosts[0]!.name, timeoutMs, abort),
+    ])
+    return silent ?? pending
+  }
+
+  /** Waits until a host and all nodes that it sees alive are settled. */
+  waitSettled(name: string, timeoutMs: number, abort?: AbortSignal): Promise<NotReady | undefined> {
+    return waitForConvergence(name, () => this.convergence(name), timeoutMs, abort)
   }
 
   /** Waits until each of these addresses answers the client on the service port. */

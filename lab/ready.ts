@@ -1,12 +1,14 @@
 /**
- * Readiness checks. A lab is ready when every daemon reports its status and sees all nodes alive, and every service
- * address responds to a client in another subnet. Otherwise the checks report what is missing and on which host.
+ * Readiness checks. A lab is ready when every daemon reports its status and sees all nodes alive, the cluster is
+ * settled, and every service address responds to a client in another subnet. Otherwise the checks
+ * report what is missing and on which host.
  */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { PeerJson, StatusJson } from '../node/base/schema/control-api.ts'
+import type { ConvergenceJson } from '../node/base/schema/convergence-api.ts'
 import { inNamespace } from './command.ts'
 import type { LoadLine } from './load/report.ts'
 import { ProgressTimeout } from './waiting.ts'
@@ -94,6 +96,29 @@ async function lookAt(host: Watched, members: number): Promise<Look> {
       done: 0,
       missing: { host: host.name, reason: `the daemon does not respond on the control socket: ${why}` },
     }
+  }
+}
+
+/**
+ * Waits for the signal of `dpr status --wait`.
+ * @returns undefined when the cluster is settled, else what was pending in the end
+ */
+export async function waitForConvergence(
+  host: string,
+  convergence: () => Promise<ConvergenceJson>,
+  timeoutMs: number,
+  signal: AbortSignal | undefined,
+): Promise<NotReady | undefined> {
+  const standstill = new ProgressTimeout(timeoutMs)
+  for (;;) {
+    signal?.throwIfAborted()
+    const { pending } = await convergence().catch((error: unknown) => ({
+      pending: [{ node: host, why: String(error) }],
+    }))
+    if (pending.length === 0) return undefined
+    if (standstill.isOver(-pending.length, performance.now()))
+      return { host, reason: `not settled: ${pending.map(({ node, why }) => `${node}: ${why}`).join('; ')}` }
+    await sleep(POLL_MS)
   }
 }
 

@@ -320,12 +320,14 @@ export class FaultCluster {
     if (missing !== undefined) throw new Error(`${missing.host}: ${missing.reason}`)
   }
 
-  /** Waits until the membership is complete and traffic enters at the usual nodes. */
+  /** Waits until the membership is complete, traffic enters at the usual nodes, and the cluster is settled. */
   async untilConverged(timeoutMs = WHOLE_MS): Promise<void> {
     await this.untilMembers([...this.running], timeoutMs)
     if (this.mode === 'floating-vip') await this.untilHome(timeoutMs)
     if (this.mode === 'anycast') await this.untilRouted(timeoutMs)
     for (const address of this.#floatingIps) await untilSettled(this.lab, this.cloud!, address, [...this.running])
+    const pending = await this.lab.waitSettled([...this.running][0]!, timeoutMs)
+    if (pending !== undefined) throw new Error(pending.reason)
   }
 
   /** Footprint of the daemon on a host: it must be the same after a fault as before. */

@@ -10,7 +10,7 @@ import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { uniqueName } from '../lab/labs.ts'
 import { eventually } from '../patience.ts'
-import { agreed, logLines, sh, untilAnswerFrom, untilEligible, untilStatus } from './hosts.ts'
+import { logLines, sh, untilAnswerFrom, untilEligible } from './hosts.ts'
 
 const [FAR, NEAR] = ['198.18.1.1', '198.18.2.1']
 const SECOND_GATEWAY = '10.8.0.254'
@@ -52,9 +52,7 @@ describe.each([
     // In node-IP mode, replies to redirected clients are translated only on attached interfaces.
     if ('network' in options) addresses.pop()
     for (const host of lab.hosts) await lab.startDaemon(host.name)
-    await agreed(lab, ['h1', 'h2'])
     await untilEligible(lab, ['h2'])
-    await untilStatus(lab, 'h1', ({ steering }) => steering === 'on')
     for (const address of addresses) await untilAnswerFrom(lab, address, 'h1')
   })
   afterAll(() => labDown(name))

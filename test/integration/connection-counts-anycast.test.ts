@@ -27,7 +27,6 @@ let clients: IdleClients
 beforeAll(async () => {
   lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 3, arrivals: 'anycast', family: '4', policy: 'ring' })
   address = anycastOf(lab.spec)[0]!
-  await agreed(lab, HOSTS)
   await untilWays(lab, HOSTS.length)
   await runOk(['ip', '-n', lab.namespace('router'), 'rule', 'add', 'pref', '10', 'lookup', ROUTES])
 })

@@ -25,7 +25,6 @@ let published: string[]
 beforeAll(async () => {
   lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 3, policy: 'ring', family: 'both' })
   published = [lab.host('h1').published[0]!, lab.host('h2').published6[0]!]
-  await agreed(lab, [...HOSTS])
 })
 afterAll(async () => {
   console.log(['time until connection counts were correct after each change', ...took].join('\n  '))

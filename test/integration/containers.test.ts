@@ -46,7 +46,6 @@ beforeAll(async () => {
   p6 = lab.host('h1').published6[0]!
   await serversAnswer(lab)
   await Promise.all(HOSTS.map(start))
-  await agreed(lab, HOSTS)
   await untilEligible(lab, ['h1'])
 })
 afterAll(() => labDown(NAME))

@@ -61,7 +61,6 @@ describe('VIPs on two segments, with both datapaths', () => {
     const tun = { datapath: { engine: 'tun', workers: 2 } }
     const spec = { family: 'both', encryption: 'none', datapath: 'bpf', policy: 'ring' } as const
     lab = await labUp({ name, ...spec, server: NGINX_SERVER, overrides: { h2: tun, h4: tun } })
-    await untilEligible(lab)
   })
   afterAll(() => labDown(name))
 
@@ -160,7 +159,6 @@ describe('node-IP mode with WireGuard', () => {
 
   beforeAll(async () => {
     lab = await labUp({ name, network: 'provider', encryption: 'all', hostsPerSegment: 1 })
-    await untilEligible(lab)
   })
   afterAll(() => labDown(name))
 
@@ -182,7 +180,6 @@ it('a too big error about a test probe does not lower the MTU of a UDP tunnel', 
   const name = `docu${process.pid}`
   onTestFinished(() => labDown(name))
   const lab = await labUp({ name, network: 'provider', encryption: 'none', hostsPerSegment: 1 })
-  await untilEligible(lab)
   await filter(lab, 'router', `${TEST_PROBES} ip length > 1400 reject with icmp type frag-needed`)
   expect((await doctor(lab)).problems).toEqual([
     'h1 → h2, h2 → h1: IPIP in UDP: probes of 1492 bytes are lost, but probes of 64, 1280 bytes arrive',
@@ -197,7 +194,6 @@ it.each<[string, LabSpecOptions, number]>([
   const name = `doco${process.pid}`
   onTestFinished(() => labDown(name))
   const lab = await labUp({ name, hostsPerSegment: 1, ...spec })
-  await untilEligible(lab)
   expect(await doctor(lab)).toEqual({ code: 0, ok: [passed(path, 2, bytes)], warnings: [], problems: [] })
 })
 

@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { agreed, logLines } from './hosts.ts'
+import { dprJson, logLines } from './hosts.ts'
 import { eventually } from '../patience.ts'
 import { expectSurvival, flowsByHost, openFlows } from './long-lived-flows.ts'
 import { capture } from './pcap.ts'
@@ -31,7 +31,6 @@ beforeAll(async () => {
   }
   lab = await labUp({ name: NAME, policy: 'ring', overrides })
   address = published[0]!
-  await agreed(lab, ['h1', 'h2', 'h3', 'h4'])
 })
 afterAll(() => labDown(NAME))
 
@@ -62,8 +61,12 @@ it("connections survive failover and failback when the VIP owner's daemon is kil
   expect(logLines(lab, second).filter(({ event }) => event === 'pulled').length).toBeGreaterThan(0)
 
   await lab.startDaemon(first)
-  await agreed(lab, ['h1', 'h2', 'h3', 'h4'])
-  await vipOwner()
+  const result = await dprJson(lab, first, 'status', '--wait', '--nodes', '4', '--timeout', '5min')
+  expect(result).toMatchObject({ settled: true, nodes: ['h1', 'h2', 'h3', 'h4'], unverified: [] })
+  for (const { name } of lab.hosts) {
+    expect((await lab.peers(name)).filter(({ eligible }) => !eligible)).toEqual([])
+    expect((await lab.status(name)).addresses).toContainEqual(expect.objectContaining({ address, announcer: second }))
+  }
   await expectSurvival(flows, OBSERVE_MS)
   expect(await resets()).toEqual([])
 })

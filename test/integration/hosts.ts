@@ -11,6 +11,8 @@ import type { Lab } from '../../lab/lab.ts'
 import { inNamespace } from '../../lab/command.ts'
 import { processesInNamespaces } from '../../lab/processes.ts'
 import type { PathJson, PeerJson, StatusJson } from '../../node/base/schema/control-api.ts'
+import type { ConvergenceJson } from '../../node/base/schema/convergence-api.ts'
+import { isMissingRoute } from '../../node/interfaces/api/control-client.ts'
 import { cleanEnvironment, daemonCommand } from '../../lab/programs.ts'
 import { eventually } from '../patience.ts'
 
@@ -215,7 +217,7 @@ export async function untilPath(lab: Lab, host: string, to: string, wanted: Part
   return found!
 }
 
-/** Waits until each of these hosts may redirect new flows to every other host of the lab. */
+/** Waits until each of these hosts may redirect new flows to every other host, and the cluster is settled. */
 export async function untilEligible(lab: Lab, hosts = lab.hosts.map(({ name }) => name)): Promise<void> {
   const isComplete = (peers: readonly PeerJson[]): boolean =>
     peers.length === lab.hosts.length &&
@@ -225,15 +227,37 @@ export async function untilEligible(lab: Lab, hosts = lab.hosts.map(({ name }) =
     () => Promise.all(hosts.map((host) => lab.peers(host))),
     (views) => views.every(isComplete),
   )
+  await agreed(lab, hosts)
 }
 
-/** Waits until all these hosts see each other alive. */
+/**
+ * Waits until these hosts are alive and their cluster is settled, as `dpr status --wait` does. An older release cannot
+ * report, so it only has to see the hosts alive.
+ */
 export async function agreed(lab: Lab, hosts: readonly string[]): Promise<void> {
-  const views = async () => {
-    const statuses = await Promise.all(hosts.flatMap((host) => hosts.map((member) => seen(lab, host, member))))
-    return statuses.filter((status) => status !== 'alive')
+  const pending = async (): Promise<string[]> => {
+    const found = await convergenceOf(lab, hosts)
+    const reasons = found.pending.map(({ node, why }) => `${node}: ${why}`)
+    reasons.push(...hosts.filter((host) => !found.nodes.includes(host)).map((host) => `${host} is not alive`))
+    for (const older of hosts.filter((host) => found.unverified.includes(host))) {
+      for (const host of hosts)
+        if ((await seen(lab, older, host)) !== 'alive') reasons.push(`${older}: ${host} is not alive`)
+    }
+    return reasons
   }
-  await eventually('members that are not alive', views, (left) => left.length === 0)
+  await eventually('pending', pending, (reasons) => reasons.length === 0)
+}
+
+/** Asks the first host whose release has the convergence signal. */
+async function convergenceOf(lab: Lab, hosts: readonly string[]): Promise<Omit<ConvergenceJson, 'settled'>> {
+  for (const host of hosts) {
+    try {
+      return await lab.convergence(host)
+    } catch (error) {
+      if (!isMissingRoute(error)) throw error
+    }
+  }
+  return { nodes: [...hosts], unverified: [...hosts], pending: [] }
 }
 
 /** Host that answers at an address; otherwise curl's complaint. */

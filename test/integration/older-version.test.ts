@@ -12,7 +12,7 @@ import { labDown, labUp } from '../../lab/up.ts'
 import { recordLoad } from '../fault/load.ts'
 import { olderDaemon } from '../older-version.ts'
 import { eventually } from '../patience.ts'
-import { agreed, SUPERVISED } from './hosts.ts'
+import { agreed, dprJson, SUPERVISED } from './hosts.ts'
 import { countNames, NGINX_SERVER } from './nginx.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
@@ -48,6 +48,7 @@ it('a node of an older release gets IPv4 flows, and IPv6 flows only after its up
   writeFileSync(file, stringify(older))
   await lab.startDaemon('h3', [...SUPERVISED, ...olderDaemon(join(directory, 'older'))])
   await agreed(lab, HOSTS)
+  expect(await dprJson(lab, 'h1', 'status', '--wait')).toMatchObject({ settled: true, unverified: ['h3'] })
   const options = '--rate 20 --timeout-ms 10000 --duration-s 600'.split(' ')
   const load = recordLoad(lab, ['open', '--url', `http://${published}/`, ...options])
   onTestFinished(() => load.end())

@@ -6,7 +6,6 @@
 import { appendFileSync } from 'node:fs'
 import { expect } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
-import { eventually } from '../patience.ts'
 import { StallMeter } from '../stall-meter.ts'
 import { agreed } from './hosts.ts'
 
@@ -40,8 +39,6 @@ export async function repeatAfterStall(
     meter.end()
   }
   const names = lab.hosts.map(({ name }) => name)
-  const areStale = (): Promise<boolean[]> => Promise.all(names.map(async (name) => (await lab.status(name)).unsure))
-  await eventually('nodes with stale cluster state', areStale, (all) => !all.includes(true))
   await agreed(lab, names)
   await body()
 }

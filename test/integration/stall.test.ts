@@ -38,7 +38,7 @@ describe('a daemon that was paused for three seconds', () => {
     expect(sure.announces).toEqual([])
     await lab.restoreHost('h1')
     await agreed(lab, ['h1', 'h2'])
-    await untilStatus(lab, 'h1', ({ announces }) => announces.includes(lab.host('h1').published[0]!))
+    expect((await lab.status('h1')).announces).toContain(lab.host('h1').published[0])
   })
 
   it('recovers on the first response, without suspecting a peer', async () => {

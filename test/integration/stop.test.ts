@@ -7,7 +7,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { startDpr } from '../cli/run-dpr.ts'
-import { agreed, answerFrom, filesIn } from './hosts.ts'
+import { answerFrom, filesIn } from './hosts.ts'
 import { openIdle, type IdleClients, type IdleConnection } from './idle-client.ts'
 import { eventually } from '../patience.ts'
 
@@ -36,7 +36,6 @@ describe.each(rows)('a stop, $datapath datapath, servers $servers', ({ datapath,
     const server = areContained ? { server: `exec sh ${CONTAINER}` } : {}
     lab = await labUp({ name, segments: 1, hostsPerSegment: 3, policy: 'ring', datapath, ...server })
     published = ['h1', 'h2'].map((host) => lab.host(host).published[0]!)
-    await agreed(lab, HOSTS)
   })
   afterAll(() => labDown(name))
 

@@ -29,7 +29,6 @@ const programOn = async (host: string): Promise<string> =>
 /** Waits until h1 steers, and its driver has this program. */
 async function driverHas(program: string): Promise<void> {
   await agreed(lab, HOSTS)
-  await untilStatus(lab, 'h1', ({ steering }) => steering === 'on')
   await eventually(
     program,
     () => programOn('h1'),
