@@ -115,8 +115,8 @@ export function isStartingOrExiting({ restartLeaseMs, draining, accepts, homes }
 }
 
 /** Whether a peer is about to serve, or keeps its VIPs and roles in case it does. */
-function isExpected({ status, record, member, isReturning, policy }: KnownMember, state: ClusterState): boolean {
-  if (status === 'alive') return isStartingOrExiting(record)
+function isExpected({ status, member, isReturning, policy }: KnownMember, state: ClusterState): boolean {
+  if (status === 'alive') return isStartingOrExiting(member.record)
   if (status !== 'dead') return false
   const isUnmet = state.isAwaiting && member.metAt === undefined
   return isReturning || isUnmet || (state.services.table.hasGates && policy.isLeased === true)
