@@ -12,7 +12,7 @@ import { anycastOf } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { olderDaemon } from '../older-version.ts'
 import { untilPasses } from '../patience.ts'
-import { agreed } from './hosts.ts'
+import { untilConverged } from './hosts.ts'
 import { untilWays } from './routers.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
@@ -43,7 +43,7 @@ it('nodes of an older release ignore anycast VIPs during a rolling upgrade', asy
     writeFileSync(lab.paths(host).config, stringify(known))
     await lab.startDaemon(host, [...SUPERVISED, ...older])
   }
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
   await upgrade('h1')
   await untilWays(lab, 1)
   const client = new SteadyClient(lab, [address], { counts: { echo: 100 }, intervalMs: 500 }, 1)
@@ -53,7 +53,7 @@ it('nodes of an older release ignore anycast VIPs during a rolling upgrade', asy
   await untilWays(lab, 2)
   await client.untilMoving()
   // More time has passed than members wait for the home of an address to claim it.
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
   expect((await lab.status('h3')).addresses.map((one) => one.address)).not.toContain(address)
   await upgrade('h3')
   await untilWays(lab, 3)

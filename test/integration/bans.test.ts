@@ -11,7 +11,7 @@ import type { BansJson } from '../../node/base/schema/ban-api.ts'
 import { controlGet } from '../../node/interfaces/api/control-client.ts'
 import type { TraceJson } from '../../node/base/schema/flow-api.ts'
 import { eventually } from '../patience.ts'
-import { agreed, dprJson, metric, sh, untilStatus, writeConfig } from './hosts.ts'
+import { untilConverged, dprJson, metric, sh, untilStatus, writeConfig } from './hosts.ts'
 import { expectSurvival, openFlows } from './long-lived-flows.ts'
 
 const NAME = `bans${process.pid}`
@@ -127,7 +127,7 @@ it('IPv4 and IPv6 bans survive a crash of all daemons, and reach a node that was
   await untilStatus(lab, 'h1', ({ steering }) => steering === 'on')
   expect(await verdict('h1', CLIENT_ADDRESS, lab.host('h1').published[0]!)).toBe('banned')
   for (const host of ['h2', 'h3']) await lab.startDaemon(host)
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
   await expectEverywhere(CLIENT_ADDRESS, 'banned')
   for (const { name, published6 } of lab.hosts) await expectDrop(CLIENT_ADDRESS_IPV6, name, published6[0]!, 'banned')
 })

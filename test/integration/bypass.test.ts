@@ -5,7 +5,7 @@
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { agreed, answerFrom, serversAnswer, startedNode, type TestDaemon } from './hosts.ts'
+import { untilConverged, answerFrom, serversAnswer, startedNode, type TestDaemon } from './hosts.ts'
 import { eventually } from '../patience.ts'
 
 const NAME = `bypass${process.pid}`
@@ -26,7 +26,7 @@ beforeAll(async () => {
   lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 3, daemons: false, datapath: 'tun', overrides })
   await serversAnswer(lab)
   for (const host of HOSTS) daemons.set(host, await startedNode(lab, host))
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
   const p1 = lab.host('h1').published[0]!
   const seen = new Set<string>()
   await eventually(

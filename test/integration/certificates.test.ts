@@ -13,7 +13,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { eventually, untilPasses } from '../patience.ts'
-import { agreed } from './hosts.ts'
+import { untilConverged } from './hosts.ts'
 
 const HERE = import.meta.dirname
 const ROOT = join(homedir(), '.cache/dpr/debian/certificates-trixie')
@@ -159,7 +159,7 @@ beforeAll(async () => {
     await sh(host, RELOAD)
     await lab.startDaemon(host)
   }
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
 })
 afterAll(async () => {
   await labDown(name)

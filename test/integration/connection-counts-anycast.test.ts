@@ -11,7 +11,7 @@ import { labDown, labUp } from '../../lab/up.ts'
 import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import { controlGet } from '../../node/interfaces/api/control-client.ts'
 import { untilPasses } from '../patience.ts'
-import { agreed } from './hosts.ts'
+import { untilConverged } from './hosts.ts'
 import { openIdle, type IdleClients } from './idle-client.ts'
 import { untilWays } from './routers.ts'
 
@@ -98,7 +98,7 @@ it('counts stay correct through route changes, drains, restarts and resets', asy
   for (const host of ['h2', 'h1']) {
     await lab.killDaemon(host)
     await lab.startDaemon(host)
-    await agreed(lab, HOSTS)
+    await untilConverged(lab, HOSTS)
     await untilPasses(async () => expect((await lab.status(host)).steering).toBe('on'))
     await arriveAt('h1')
     expect(await agreeAfter(`a crash and a start of the daemon of ${host}`, 'h1')).toBe(CONNECTIONS)

@@ -10,7 +10,7 @@ import type { ClusterFlowsJson, ClusterJson } from '../../node/base/schema/clust
 import type { FlowsJson } from '../../node/base/schema/flow-api.ts'
 import { controlGet } from '../../node/interfaces/api/control-client.ts'
 import { untilPasses } from '../patience.ts'
-import { agreed, dprJson, metric, metricsText } from './hosts.ts'
+import { untilConverged, dprJson, metric, metricsText } from './hosts.ts'
 import { openIdle, type IdleClients } from './idle-client.ts'
 
 const NAME = `numbers${process.pid}`
@@ -148,13 +148,13 @@ it('counts stay correct through a drain, a disconnect, a crash and a rejoin', as
   expect(await sockets('h3')).toBe(before['h3']!.here)
   expect(open(without)).toBe(2 * CONNECTIONS - before['h3']!.here)
   await lab.restoreHost('h3')
-  await agreed(lab, [...HOSTS])
+  await untilConverged(lab, [...HOSTS])
   expect((await agreeAfter('a return'))['h3']).toEqual({ here: 0, sentOn: 0 })
 
   // The kernel goes on with the connections of a daemon that is gone.
   await lab.killDaemon('h1')
   await lab.startDaemon('h1')
-  await agreed(lab, [...HOSTS])
+  await untilConverged(lab, [...HOSTS])
   await untilPasses(async () => expect((await lab.status('h1')).announces).not.toEqual([]))
   await untilPasses(async () => expect((await lab.status('h1')).steering).toBe('on'))
   expect(open(await agreeAfter('a crash and a start of a daemon'))).toBe(open(without))

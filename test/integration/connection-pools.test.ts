@@ -10,7 +10,7 @@ import { uniqueName } from '../lab/labs.ts'
 import { olderDaemon } from '../older-version.ts'
 import { eventually } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
-import { agreed, writeConfig } from './hosts.ts'
+import { untilConverged, writeConfig } from './hosts.ts'
 
 const HOSTS = ['h1', 'h2', 'h3']
 const SECTIONS = { ...INIT_SECTIONS, policy: { slowStartMs: 0 } }
@@ -72,7 +72,7 @@ it('a node of release 0.2.0 gets its part of a pool', async () => {
   await lab.killDaemon('h3', 'SIGTERM')
   writeConfig(lab, 'h3', lab.paths('h3').config, RELEASED)
   await lab.startDaemon('h3', olderDaemon(directory, 'e8f4c2e5'))
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
   await untilPeersAreNear()
   expect(Math.min(...(await openPool('h1', 240)))).toBeGreaterThan(50)
 })

@@ -9,7 +9,15 @@ import { labDown, labUp } from '../../lab/up.ts'
 import type { DrainJson } from '../../node/base/schema/drain-api.ts'
 import { controlGet } from '../../node/interfaces/api/control-client.ts'
 import { expectSurvival, openFlows } from './long-lived-flows.ts'
-import { agreed, serversAnswer, startedNode, stopNode, SUPERVISED, untilEligible, type TestDaemon } from './hosts.ts'
+import {
+  untilConverged,
+  serversAnswer,
+  startedNode,
+  stopNode,
+  SUPERVISED,
+  untilEligible,
+  type TestDaemon,
+} from './hosts.ts'
 import { eventually } from '../patience.ts'
 
 const NAME = `cont${process.pid}`
@@ -99,7 +107,7 @@ describe('connections to containers', () => {
     for (const host of HOSTS) {
       await stopNode(daemons[host]!, signal)
       await start(host)
-      await agreed(lab, HOSTS)
+      await untilConverged(lab, HOSTS)
       await expectSurvival(flows)
     }
     await areCounted(CONNECTIONS)
@@ -134,7 +142,7 @@ describe('connections to containers', () => {
     )
     await expectSurvival(flows)
     await lab.restoreHost('h1')
-    await agreed(lab, HOSTS)
+    await untilConverged(lab, HOSTS)
     await expectSurvival(flows)
     await flows.end()
   })

@@ -15,7 +15,7 @@ import { eventually, FailedConnection, untilPasses } from '../patience.ts'
 import { enter } from '../stock-kernels/guest/traffic.ts'
 import { temporaryDirectory } from '../temporary.ts'
 import { backendOf, followHealthEvents, untilBackends } from './backends.ts'
-import { agreed, dprJson, SUPERVISED, untilStatus } from './hosts.ts'
+import { untilConverged, dprJson, SUPERVISED, untilStatus } from './hosts.ts'
 
 const NAME = `delivery${process.pid}`
 const HOSTS = ['h1', 'h2']
@@ -75,7 +75,7 @@ afterAll(async () => {
 
 /** Waits until each node has had a probe reply through the tunnel, and has both nodes in its ring. */
 async function converged(): Promise<void> {
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
   for (const { name, address } of lab.hosts) {
     await untilStatus(lab, name, ({ paths }) => paths[0]?.ipip?.state === 'up')
     await untilBackends(lab, { address }, HOSTS)

@@ -12,7 +12,7 @@ import { labDown, labUp } from '../../lab/up.ts'
 import type { PathJson } from '../../node/base/schema/control-api.ts'
 import { untilPasses, eventually } from '../patience.ts'
 import {
-  agreed,
+  untilConverged,
   answerFrom,
   logLines,
   settledStatus,
@@ -45,7 +45,7 @@ describe('the only interface, with open connections', () => {
     // Connections that arrive at one of the two hosts are served by the other.
     lab = await labUp({ name, segments: 1, hostsPerSegment: 2, policy: 'router', daemons: false })
     for (const host of HOSTS) daemons.push(await startedNode(lab, host))
-    await agreed(lab, HOSTS)
+    await untilConverged(lab, HOSTS)
     p1 = lab.host('h1').published[0]!
     await untilPath(lab, 'h1', 'h2', { mode: 'mac', open: true })
     await untilAnswerFrom(lab, p1, 'h2')
@@ -120,7 +120,7 @@ describe('the only interface, with open connections', () => {
       'ip address del 10.1.0.77/24 dev eth0; ip address add 10.1.0.2/24 dev eth0; ip route replace default via 10.1.0.254',
     )
     await warned(lab, 'h2', (texts) => !texts.includes('node IP'))
-    await agreed(lab, HOSTS)
+    await untilConverged(lab, HOSTS)
     await untilPath(lab, 'h1', 'h2', { mode: 'mac', open: true })
     await expectSurvival(flows)
     await untilAnswerFrom(lab, p1, 'h2')
@@ -143,7 +143,7 @@ describe('the only interface, with open connections', () => {
       (text) => text.includes('mirred') && text.includes('dpr-decap'),
     )
     await warned(lab, 'h2', (texts) => texts === '')
-    await agreed(lab, HOSTS)
+    await untilConverged(lab, HOSTS)
     await untilPath(lab, 'h1', 'h2', { mode: 'mac', open: true })
     await expectSurvival(flows)
     await untilAnswerFrom(lab, p1, 'h2')
@@ -234,7 +234,7 @@ describe('a second interface on a shared L2 segment', () => {
     })
     await connect(KINDS[0]!.make)
     for (const host of HOSTS) daemons.push(await startedNode(lab, host))
-    await agreed(lab, HOSTS)
+    await untilConverged(lab, HOSTS)
     p1 = lab.host('h1').published[0]!
   })
   afterAll(async () => {

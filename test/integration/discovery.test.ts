@@ -10,7 +10,7 @@ import { newClusterKey } from '../../lab/files.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import {
-  agreed,
+  untilConverged,
   logLines,
   metric,
   metricsText,
@@ -75,8 +75,8 @@ async function restarted(host: string, changes: Readonly<Record<string, unknown>
 
 describe('without seeds', () => {
   it('nodes with the same key find each other, and two clusters on one segment never merge', async () => {
-    await agreed(lab, ONE)
-    await agreed(lab, TWO)
+    await untilConverged(lab, ONE)
+    await untilConverged(lab, TWO)
     await sleep(WATCH_MS)
     for (const host of ONE) expect(await names(host)).toEqual([...ONE])
     for (const host of TWO) expect(await names(host)).toEqual([...TWO])
@@ -99,7 +99,7 @@ describe('without seeds', () => {
     const kept = () => readFileSync(join(lab.paths('h1').state, 'members.json'), 'utf8')
     await eventually('members.json', kept, (text) => ['10.1.0.2:7600', '10.1.0.3:7600'].every((a) => text.includes(a)))
     await restarted('h1', { gossip: { port: GOSSIP_PORT, seeds: [], mdns: false } })
-    await agreed(lab, ONE)
+    await untilConverged(lab, ONE)
     expect(await metric(lab, 'h1', 'dpr_mdns_events_total{event="hints"}')).toBeNaN()
   })
 
@@ -109,7 +109,7 @@ describe('without seeds', () => {
     writeFileSync(file, '{"version":1,"members":[{"id"')
     const since = logLines(lab, 'h1').length
     daemons.set('h1', await startedNode(lab, 'h1'))
-    await agreed(lab, ONE)
+    await untilConverged(lab, ONE)
     const told = logLines(lab, 'h1')
       .slice(since)
       .filter(({ event }) => event === 'members-file')

@@ -13,7 +13,7 @@ import type { RotateKeyJson } from '../../node/base/schema/control-api.ts'
 import { ipipPacket, tcpPacket } from '../../lab/harness/packets.ts'
 import { expectSurvival, openFlows } from './long-lived-flows.ts'
 import {
-  agreed,
+  untilConverged,
   dprJson,
   hostState,
   serversAnswer,
@@ -52,7 +52,7 @@ beforeAll(async () => {
   await serversAnswer(lab)
   before = await hostState(lab, 'h2')
   for (const host of HOSTS) await start(host, 'none')
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
   await untilPath(lab, 'h1', 'h2', { open: true, encrypted: false })
 })
 afterAll(() => labDown(NAME))
@@ -102,7 +102,7 @@ describe('encryption', () => {
     for (const host of HOSTS) {
       await stopNode(daemons[host]!)
       await start(host, 'cross-segment')
-      await agreed(lab, HOSTS)
+      await untilConverged(lab, HOSTS)
       await expectSurvival(flows)
     }
     await untilPath(lab, 'h1', 'h2', { open: true, encrypted: true })

@@ -14,7 +14,7 @@ import { controlGet, controlPost } from '../../node/interfaces/api/control-clien
 import { startDpr } from '../cli/run-dpr.ts'
 import { expectSurvival, openFlows } from './long-lived-flows.ts'
 import {
-  agreed,
+  untilConverged,
   hostState,
   logLines,
   serversAnswer,
@@ -48,7 +48,7 @@ beforeAll(async () => {
   await serversAnswer(lab)
   before = await hostState(lab, 'h1')
   for (const host of ['h1', 'h2']) daemons[host] = await started(host)
-  await agreed(lab, ['h1', 'h2'])
+  await untilConverged(lab, ['h1', 'h2'])
 })
 afterAll(() => labDown(NAME))
 
@@ -80,7 +80,7 @@ describe('a restart', () => {
     expect(between.nft, 'resets are held back').toContain('dpr_guard')
     await expectSurvival(flows)
     daemons['h1'] = await started('h1')
-    await agreed(lab, ['h1', 'h2'])
+    await untilConverged(lab, ['h1', 'h2'])
     await expectSurvival(flows)
     const after = await hostState(lab, 'h1')
     expect([withoutIds(after.filters), after.sysctls]).toEqual([withoutIds(running.filters), running.sysctls])
@@ -104,7 +104,7 @@ describe('a restart while the peer is down', () => {
     await expectSurvival(flows)
     expect((await hostState(lab, 'h1')).addresses).toContain(`${p2}/32`)
     await lab.restoreHost('h2')
-    await agreed(lab, ['h1', 'h2'])
+    await untilConverged(lab, ['h1', 'h2'])
     await flows.end()
   })
 })
@@ -125,7 +125,7 @@ describe('a drain', () => {
     await expectSurvival(flows)
     await stopNode(daemons['h1']!)
     daemons['h1'] = await started('h1')
-    await agreed(lab, ['h1', 'h2'])
+    await untilConverged(lab, ['h1', 'h2'])
     expect(await controlGet<DrainJson>(socketOf('h1'), '/v1/drain')).toMatchObject({ draining: true })
     await expectSurvival(flows)
     await flows.end()

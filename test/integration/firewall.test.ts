@@ -7,7 +7,7 @@ import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { expectBackends, untilBackends } from './backends.ts'
-import { agreed, answerFrom, startedNode, type TestDaemon } from './hosts.ts'
+import { untilConverged, answerFrom, startedNode, type TestDaemon } from './hosts.ts'
 import { countNames } from './nginx.ts'
 import { eventually } from '../patience.ts'
 
@@ -44,7 +44,7 @@ beforeAll(async () => {
   await rules('h1', UPLINKS)
   await rules('h2', closed('iifname "eth0" tcp dport 80 accept'))
   for (const host of HOSTS) daemons.push(await startedNode(lab, host))
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
   for (const { published } of lab.hosts) await untilBackends(lab, { address: published[0]! }, HOSTS)
 })
 afterAll(async () => {

@@ -227,14 +227,14 @@ export async function untilEligible(lab: Lab, hosts = lab.hosts.map(({ name }) =
     () => Promise.all(hosts.map((host) => lab.peers(host))),
     (views) => views.every(isComplete),
   )
-  await agreed(lab, hosts)
+  await untilConverged(lab, hosts)
 }
 
 /**
  * Waits until these hosts are alive and their cluster is settled, as `dpr status --wait` does. An older release cannot
  * report, so it only has to see the hosts alive.
  */
-export async function agreed(lab: Lab, hosts: readonly string[]): Promise<void> {
+export async function untilConverged(lab: Lab, hosts: readonly string[]): Promise<void> {
   const pending = async (): Promise<string[]> => {
     const found = await convergenceOf(lab, hosts)
     const reasons = found.pending.map(({ node, why }) => `${node}: ${why}`)

@@ -10,7 +10,7 @@ import { systemPath } from '../../lab/command.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { eventually } from '../patience.ts'
-import { agreed, startedNode, type TestDaemon } from './hosts.ts'
+import { untilConverged, startedNode, type TestDaemon } from './hosts.ts'
 
 const NAME = `idle${process.pid}`
 const HOSTS = ['h1', 'h2'] as const
@@ -32,7 +32,7 @@ beforeAll(async () => {
   lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 2, daemons: false, datapath: 'bpf', family: 'both' })
   daemons.push(await startedNode(lab, 'h1', { wrapper: ['env', `PATH=${directory}:${systemPath()}`] }))
   daemons.push(await startedNode(lab, 'h2'))
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
 })
 afterAll(async () => {
   for (const daemon of daemons) daemon.kill('SIGKILL')

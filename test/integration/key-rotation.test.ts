@@ -8,7 +8,16 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { newClusterKey } from '../../lab/files.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { agreed, logLines, seen, startedNode, startNode, stopNode, writeConfig, type TestDaemon } from './hosts.ts'
+import {
+  untilConverged,
+  logLines,
+  seen,
+  startedNode,
+  startNode,
+  stopNode,
+  writeConfig,
+  type TestDaemon,
+} from './hosts.ts'
 import { eventually } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
@@ -29,7 +38,7 @@ beforeAll(async () => {
     configure(host)
     daemons.set(host, await startedNode(lab, host, { config: configFile(host) }))
   }
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
   old = (await lab.status('h1')).keys[0]!.fingerprint
 })
 afterAll(() => labDown(NAME))
@@ -112,11 +121,11 @@ describe('cluster key rotation without downtime', () => {
       copyFileSync(join(directory, 'old'), keyFile(host, 'cluster.key.new'))
       expect(await reload(host)).toMatchObject({ event: 'reloaded', keys: [next, old] })
     }
-    await agreed(lab, HOSTS)
+    await untilConverged(lab, HOSTS)
     // A node that starts anew in between joins whatever the others have got to.
     expect(await stopNode(daemons.get('h3')!)).toEqual({ code: 0, signal: null })
     daemons.set('h3', await startedNode(lab, 'h3', { config: configFile('h3') }))
-    await agreed(lab, HOSTS)
+    await untilConverged(lab, HOSTS)
     await pathsAreOpen()
     const after = now()
 
@@ -124,7 +133,7 @@ describe('cluster key rotation without downtime', () => {
       configure(host)
       expect(await reload(host)).toMatchObject({ event: 'reloaded', keys: [next] })
     }
-    await agreed(lab, HOSTS)
+    await untilConverged(lab, HOSTS)
     for (const host of HOSTS) {
       const key = await eventually(
         `links of ${host}`,
@@ -157,7 +166,7 @@ describe('cluster key rotation without downtime', () => {
     expect(await refused.ended).toEqual({ code: 16, signal: null })
     copyFileSync(join(directory, 'next'), keyFile('h3', 'cluster.key'))
     daemons.set('h3', await startedNode(lab, 'h3', { config: configFile('h3') }))
-    await agreed(lab, HOSTS)
+    await untilConverged(lab, HOSTS)
   })
 })
 
@@ -193,7 +202,7 @@ describe('an invalid reload changes nothing', () => {
     copyFileSync(join(directory, 'next'), keyFile('h1', 'cluster.key'))
     configure('h1')
     expect(await reload('h1')).toMatchObject({ event: 'reloaded' })
-    await agreed(lab, HOSTS)
+    await untilConverged(lab, HOSTS)
   })
 
   it('lists the configuration keys that need a restart', async () => {
@@ -228,6 +237,6 @@ describe('the node allowlist', () => {
       configure(host)
       expect(await reload(host)).toMatchObject({ event: 'reloaded', allowed: null })
     }
-    await agreed(lab, HOSTS)
+    await untilConverged(lab, HOSTS)
   })
 })

@@ -11,7 +11,7 @@ import type { Lab } from '../../lab/lab.ts'
 import type { LoadSummary } from '../../lab/load/report.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import {
-  agreed,
+  untilConverged,
   answerFrom,
   filesIn,
   guardsOn,
@@ -65,7 +65,7 @@ afterAll(() => labDown(NAME))
 async function daemonOnH1(): Promise<TestDaemon> {
   const daemon = await startedNode(lab, 'h1')
   onTestFinished(() => daemon.kill('SIGKILL'))
-  await agreed(lab, ['h1', 'h2'])
+  await untilConverged(lab, ['h1', 'h2'])
   await acceptsAll()
   return daemon
 }
@@ -311,7 +311,7 @@ describe('in the cluster', () => {
         expect(await stopNode(other)).toEqual({ code: 0, signal: null })
         expect(other.stderr()).toBe('')
         other = await startedNode(lab, 'h2')
-        await agreed(lab, ['h1', 'h2'])
+        await untilConverged(lab, ['h1', 'h2'])
         await acceptsAll()
       } else {
         expect(await stopNode(daemon)).toEqual({ code: 0, signal: null })

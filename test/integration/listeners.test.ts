@@ -11,7 +11,7 @@ import { labDown, labUp } from '../../lab/up.ts'
 import { olderDaemon } from '../older-version.ts'
 import { eventually, FailedConnection } from '../patience.ts'
 import { expectBackends } from './backends.ts'
-import { agreed, SUPERVISED } from './hosts.ts'
+import { untilConverged, SUPERVISED } from './hosts.ts'
 
 const NAME = `listen${process.pid}`
 const HOSTS = ['h1', 'h2', 'h3']
@@ -103,7 +103,7 @@ describe('a node whose server', () => {
     onTestFinished(() => rmSync(directory, { recursive: true, force: true }))
     await lab.killDaemon('h3', 'SIGTERM')
     await lab.startDaemon('h3', [...SUPERVISED, ...olderDaemon(join(directory, 'older'))])
-    await agreed(lab, HOSTS)
+    await untilConverged(lab, HOSTS)
     await onlyAnswer('tcp', P3, 'h1 h2 h3')
     await serveAt('tcp', [P1, P2])
     await onlyAnswer('tcp', P3, 'h1 h3')

@@ -11,7 +11,16 @@ import { DebianPrograms } from '../../lab/debian-programs.ts'
 import { recordLoad } from '../fault/load.ts'
 import { eventually } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
-import { agreed, dprJson, sh, SUPERVISED, untilAnswerFrom, untilEligible, untilStatus, writeConfig } from './hosts.ts'
+import {
+  untilConverged,
+  dprJson,
+  sh,
+  SUPERVISED,
+  untilAnswerFrom,
+  untilEligible,
+  untilStatus,
+  writeConfig,
+} from './hosts.ts'
 import { untilOwner } from './vip-owner.ts'
 
 const NAME = `migrate${process.pid}`
@@ -108,7 +117,7 @@ it('the VIP does not fail back or move in a restart, and slow, failing notificat
 
   await lab.killDaemon('h2', 'SIGTERM')
   await lab.startDaemon('h2', SUPERVISED)
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
   await untilNotified('h2', ['notifyBackup started', 'notifyMaster drained', 'notifyMaster took-over'])
   // One claim for the drain, and one by the restarted daemon.
   expect(await untilOwner(lab, VIP, 'h2', HOSTS)).toBeLessThanOrEqual(epoch + 2)

@@ -12,7 +12,7 @@ import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { answersDns, dnsmasq, ask, hostOf, WHO } from './dns-server.ts'
 import { DropWatch } from './drops.ts'
-import { agreed, sh, startNode, steers, writeConfig } from './hosts.ts'
+import { untilConverged, sh, startNode, steers, writeConfig } from './hosts.ts'
 import { countNames, download, NGINX_SERVER, serverFile, sha256, upload } from './nginx.ts'
 import { capture, checksum, destination, hex, source } from './pcap.ts'
 import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
@@ -291,7 +291,7 @@ describe('other configurations', () => {
     await lab.killDaemon('h4', 'SIGTERM')
     const daemon = startNode(lab, 'h4', { config })
     await steers(lab, 'h4', daemon)
-    await agreed(lab, ['h1', ...DESTINATIONS])
+    await untilConverged(lab, ['h1', ...DESTINATIONS])
     await served(['h2', 'h3'])
     await untilPasses(async () => {
       const [here, there] = [await lab.status('h1'), await lab.status('h4')]

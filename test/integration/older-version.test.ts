@@ -12,7 +12,7 @@ import { labDown, labUp } from '../../lab/up.ts'
 import { recordLoad } from '../fault/load.ts'
 import { olderDaemon } from '../older-version.ts'
 import { eventually } from '../patience.ts'
-import { agreed, dprJson, SUPERVISED } from './hosts.ts'
+import { untilConverged, dprJson, SUPERVISED } from './hosts.ts'
 import { countNames, NGINX_SERVER } from './nginx.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
@@ -47,7 +47,7 @@ it('a node of an older release gets IPv4 flows, and IPv6 flows only after its up
   const older = { ...config, published: ofIPv4(config.published), publishedRanges: ofIPv4(config.publishedRanges) }
   writeFileSync(file, stringify(older))
   await lab.startDaemon('h3', [...SUPERVISED, ...olderDaemon(join(directory, 'older'))])
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
   expect(await dprJson(lab, 'h1', 'status', '--wait')).toMatchObject({ settled: true, unverified: ['h3'] })
   const options = '--rate 20 --timeout-ms 10000 --duration-s 600'.split(' ')
   const load = recordLoad(lab, ['open', '--url', `http://${published}/`, ...options])
@@ -64,7 +64,7 @@ it('a node of an older release gets IPv4 flows, and IPv6 flows only after its up
     ])
   const restarted = async (): Promise<void> => {
     await lab.startDaemon('h3', SUPERVISED)
-    await agreed(lab, HOSTS)
+    await untilConverged(lab, HOSTS)
   }
   const route = (await lab.exec('h3', ['ip', '-6', 'route', 'show', 'default'])).stdout.trim()
   await lab.killDaemon('h3', 'SIGTERM')

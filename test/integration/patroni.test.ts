@@ -18,7 +18,7 @@ import { controlPost } from '../../node/interfaces/api/control-client.ts'
 import { DPR } from '../cli/run-dpr.ts'
 import { uniqueName } from '../lab/labs.ts'
 import { eventually, untilPasses } from '../patience.ts'
-import { agreed, sh, SUPERVISED, untilStatus, writeConfig } from './hosts.ts'
+import { untilConverged, sh, SUPERVISED, untilStatus, writeConfig } from './hosts.ts'
 import type { Write } from './postgres-client-main.ts'
 
 const HOSTS = ['h1', 'h2', 'h3']
@@ -110,7 +110,7 @@ async function untilSettled(): Promise<string> {
     expect(members.map(({ state }) => state!).toSorted()).toEqual(['running', 'streaming', 'streaming'])
     return members.find(({ role }) => role === 'leader')!['name']!
   })
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
   for (const host of HOSTS)
     await untilStatus(lab, host, ({ warnings, paths }) => warnings.length === 0 && paths.every(({ open }) => open))
   await untilWriting(Date.now(), [primary], [...throughDpr(), 'haproxy'])

@@ -8,7 +8,7 @@ import { olderDaemon } from '../older-version.ts'
 import { eventually } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
 import {
-  agreed,
+  untilConverged,
   answerFrom,
   dprJson,
   logLines,
@@ -55,7 +55,7 @@ it('the VIP leaves an older node, and returns to it neither by failback nor by a
   await untilStatus(lab, 'h3', ({ warnings }) => warnings.some((text) => text.startsWith('h1: does not enforce')))
 
   await lab.startDaemon('h2', SUPERVISED)
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
   await dprJson(lab, 'h3', 'node', 'drain', '--force')
   await ownedBy('h2')
   await dprJson(lab, 'h3', 'node', 'undrain')

@@ -14,7 +14,7 @@ import { controlPost } from '../../node/interfaces/api/control-client.ts'
 import { uniqueName } from '../lab/labs.ts'
 import { untilPasses } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
-import { agreed, sh, SUPERVISED, untilStatus, writeConfig } from './hosts.ts'
+import { untilConverged, sh, SUPERVISED, untilStatus, writeConfig } from './hosts.ts'
 import { LineClients } from './line-clients.ts'
 
 const [PRIMARY, READS, DIRECT, SAME_PORT, ACTIVE, STICKY, BACKED] = [5000, 5001, 5432, 6379, 7001, 7002, 7003]
@@ -131,13 +131,9 @@ describe.each([
   const ports = hasVips ? [PRIMARY, SAME_PORT] : [PRIMARY]
 
   async function untilWhole(): Promise<void> {
-    await agreed(lab, hosts)
+    await untilConverged(lab, hosts)
     for (const host of hosts)
-      await untilStatus(
-        lab,
-        host,
-        ({ paths, steering }) => steering === 'on' && paths.filter(({ open }) => open).length === hosts.length - 1,
-      )
+      await untilStatus(lab, host, ({ paths }) => paths.filter(({ open }) => open).length === hosts.length - 1)
   }
 
   beforeAll(async () => {

@@ -7,7 +7,7 @@ import { appendFileSync } from 'node:fs'
 import { expect } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { StallMeter } from '../stall-meter.ts'
-import { agreed } from './hosts.ts'
+import { untilConverged } from './hosts.ts'
 
 /** Shortest stall that can make a node suspect, or make it distrust its cluster state. */
 export const STALL_MS_MIN = 200
@@ -39,7 +39,7 @@ export async function repeatAfterStall(
     meter.end()
   }
   const names = lab.hosts.map(({ name }) => name)
-  await agreed(lab, names)
+  await untilConverged(lab, names)
   await body()
 }
 

@@ -18,7 +18,7 @@ import { eventually, FailedConnection } from '../patience.ts'
 import { enter } from '../stock-kernels/guest/traffic.ts'
 import { temporaryDirectory } from '../temporary.ts'
 import { untilBackends } from './backends.ts'
-import { agreed, logLines, sh, SUPERVISED } from './hosts.ts'
+import { untilConverged, logLines, sh, SUPERVISED } from './hosts.ts'
 
 type Protocol = 'tcp' | 'udp'
 
@@ -99,7 +99,7 @@ export async function run(hosts: readonly string[], commit?: string): Promise<vo
   // This release has no compiled programs in its repository.
   if (commit === '501e46e') execFileSync('sh', [join(directory, commit, 'datapath/bpf/compile.sh')])
   for (const host of hosts) await lab.restartDaemon(host, [...SUPERVISED, ...older])
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
   for (const address of HOSTS.flatMap(addressesOf)) {
     for (const protocol of PROTOCOLS) await untilBackends(lab, { address, protocol }, HOSTS)
   }

@@ -13,7 +13,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { uniqueName } from '../lab/labs.ts'
 import { untilPasses } from '../patience.ts'
-import { agreed, SUPERVISED, untilStatus } from './hosts.ts'
+import { untilConverged, SUPERVISED, untilStatus } from './hosts.ts'
 import { LineClients } from './line-clients.ts'
 
 const HOSTS = ['h1', 'h2', 'h3']
@@ -81,7 +81,7 @@ beforeAll(async () => {
   await untilPasses(async () => expect(await direct('h1', REDIS_PORT, 'WAIT 2 100')).toMatch(/^:2/u))
   for (const host of HOSTS)
     start(host, 'sentinel', [`sentinel monitor db ${first} 2`, 'sentinel down-after-milliseconds db 5000'])
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
   for (const host of HOSTS)
     await untilStatus(lab, host, ({ paths, steering }) => steering === 'on' && paths.every(({ open }) => open))
   expect(await untilPrimary()).toBe('h1')

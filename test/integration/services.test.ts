@@ -13,7 +13,7 @@ import { olderDaemon } from '../older-version.ts'
 import { eventually, untilPasses } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
 import { followHealthEvents, untilBackends } from './backends.ts'
-import { agreed, dprJson, metric, sh, SUPERVISED, untilEligible, untilStatus, writeConfig } from './hosts.ts'
+import { untilConverged, dprJson, metric, sh, SUPERVISED, untilEligible, untilStatus, writeConfig } from './hosts.ts'
 import type { Call } from './services-client-main.ts'
 
 const NAME = `services${process.pid}`
@@ -49,8 +49,6 @@ beforeAll(async () => {
   await sh(lab, 'router', `ip route add 198.18.0.0/16 via ${CLIENT_ADDRESS}`)
   await sh(lab, 'router', `ip -6 route add 2001:db8:c::/48 via ${CLIENT_ADDRESS_IPV6}`)
   await lab.restartDaemon('h1', SUPERVISED)
-  await agreed(lab, HOSTS)
-  await untilStatus(lab, 'h1', ({ announces }) => announces.length === 2)
   await untilEligible(lab)
 })
 afterAll(() => labDown(NAME))
@@ -228,7 +226,7 @@ it('an older version gets connections to plain ports only', async () => {
   const services = [80, 443, 7000].map((port) => ({ protocol: 'tcp', port }))
   writeConfig(lab, 'h3', lab.paths('h3').config, { services, load: { source: 'flows' } })
   await lab.startDaemon('h3', olderDaemon(join(directory, 'older'), '396f6c9a'))
-  await agreed(lab, HOSTS.slice(0, 4))
+  await untilConverged(lab, HOSTS.slice(0, 4))
   await reload(SERVICES.with(0, { ...SERVICES[0]!, policy: 'ring' }), ['h1'])
   const isEligible = async () => (await lab.peers('h1')).find(({ name }) => name === 'h3')!.eligible
   await eventually('h3 is eligible', isEligible, Boolean)

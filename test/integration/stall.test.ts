@@ -6,7 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { agreed, logLines, untilStatus } from './hosts.ts'
+import { untilConverged, logLines, untilStatus } from './hosts.ts'
 
 const NAME = `stall${process.pid}`
 /**
@@ -37,7 +37,7 @@ describe('a daemon that was paused for three seconds', () => {
     // The host has no link: nobody would hear it.
     expect(sure.announces).toEqual([])
     await lab.restoreHost('h1')
-    await agreed(lab, ['h1', 'h2'])
+    await untilConverged(lab, ['h1', 'h2'])
     expect((await lab.status('h1')).announces).toContain(lab.host('h1').published[0])
   })
 
@@ -45,7 +45,7 @@ describe('a daemon that was paused for three seconds', () => {
     const since = logLines(lab, 'h1').length
     const before = await lab.status('h1')
     await stall('h1')
-    await agreed(lab, ['h1', 'h2'])
+    await untilConverged(lab, ['h1', 'h2'])
     const after = await untilStatus(lab, 'h1', ({ unsure: stale }) => !stale)
     // There is one snapshot in doubt, and one without.
     expect(after.snapshotVersion).toBeGreaterThanOrEqual(before.snapshotVersion + 2)

@@ -7,7 +7,7 @@ import { ProbeClient } from '../../lab/load/clients.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { uniqueName } from '../lab/labs.ts'
 import { eventually } from '../patience.ts'
-import { agreed, sh, SUPERVISED, untilAnswerFrom, untilStatus } from './hosts.ts'
+import { untilConverged, sh, SUPERVISED, untilAnswerFrom, untilStatus } from './hosts.ts'
 
 const HOSTS = ['h1', 'h2']
 const CONNECTIONS = 20
@@ -45,7 +45,7 @@ it.each([
     await sh(lab, host, 'sysctl -qw net.ipv4.conf.all.rp_filter=1 net.ipv4.conf.default.rp_filter=1')
     await start(host)
   }
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
   await untilStatus(lab, 'h1', ({ paths }) => paths.some(({ open }) => open))
   await untilAnswerFrom(lab, address, 'h2')
 
@@ -72,7 +72,7 @@ it.each([
     await lab.killDaemon('h1', signal)
     await connect(`after ${signal}`)
     await start('h1')
-    await agreed(lab, HOSTS)
+    await untilConverged(lab, HOSTS)
     await connect(`after the start that follows ${signal}`)
   }
   await client.end(TIMEOUT_MS)

@@ -9,7 +9,7 @@ import { join } from 'node:path'
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { agreed, logLines, settledStatus, sh, untilStatus, writeConfig } from './hosts.ts'
+import { untilConverged, logLines, settledStatus, sh, untilStatus, writeConfig } from './hosts.ts'
 import { countNames, NGINX_SERVER, serverFile, sha256, upload } from './nginx.ts'
 import { eventually } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
@@ -28,7 +28,7 @@ const programOn = async (host: string): Promise<string> =>
 
 /** Waits until h1 steers, and its driver has this program. */
 async function driverHas(program: string): Promise<void> {
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
   await eventually(
     program,
     () => programOn('h1'),
@@ -49,7 +49,7 @@ beforeAll(async () => {
   execFileSync('clang', ['-target', 'bpf', '-O2', '-g', '-x', 'c', '-c', '-', '-o', object], { input: PASS })
   await sh(lab, 'h3', `ip link set dev eth0 xdpdrv obj ${object} sec xdp`)
   for (const host of HOSTS) await lab.startDaemon(host)
-  await agreed(lab, HOSTS)
+  await untilConverged(lab, HOSTS)
 }, 180_000)
 afterAll(() => labDown(name))
 

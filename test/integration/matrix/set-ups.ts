@@ -13,7 +13,7 @@ import { clientAddress, http3Get, httpGet, httpGetFrom, transfer, udpEcho, udpRe
 import { CLUSTER_PORTS, enableUfw, startFirewalld } from './firewalls.ts'
 import { canRunCaddy, nginxCommand, nginxSite, onAllAddresses, onSiteAddresses, startCaddy } from './servers.ts'
 import { BACKEND, change, ENTRY, loadChains, runDuringTest, siteAddresses, startProcess } from './site.ts'
-import { agreed, sh, untilStatus } from '../hosts.ts'
+import { untilConverged, sh, untilStatus } from '../hosts.ts'
 
 /** The port of the row that changes nothing. */
 const PLAIN_PORT = 8_000
@@ -97,7 +97,7 @@ async function filterStrictly(lab: Lab): Promise<void> {
     await change(lab, host, set(1), set(0))
     await lab.restartDaemon(host)
   }
-  await agreed(lab, [ENTRY, BACKEND])
+  await untilConverged(lab, [ENTRY, BACKEND])
   for (const host of [ENTRY, BACKEND]) {
     await untilStatus(lab, host, ({ steering, paths }) => steering === 'on' && paths.some(({ open }) => open))
   }
