@@ -1,4 +1,5 @@
 /** The demo's cluster in network namespaces, with real servers and load generators. */
+import { raisePriority } from '../../node/host/process/priority.ts'
 import { LabError } from '../errors.ts'
 import { INIT_SECTIONS, onEveryHost, reconfigure } from '../init-config.ts'
 import type { Lab } from '../lab.ts'
@@ -20,6 +21,8 @@ interface RealOptions extends ClusterOptions, DemoOutput {
 
 /** Builds a lab, runs the script, and removes the lab, whatever happens. */
 export async function runReal(options: RealOptions): Promise<DemoFacts> {
+  // The servers and clients inherit the daemons' priority. On a busy machine, they would otherwise starve and time out.
+  raisePriority()
   const shape = { segments: 2, hostsPerSegment: 2 }
   const lab = await labUp({
     name: options.name,

@@ -9,7 +9,8 @@ export const DPR = join(import.meta.dirname, '../../../cli/dpr')
 /** @param wrapper a command that runs the demo with fewer privileges */
 export function startDemo(flags: readonly string[], wrapper: readonly string[] = []) {
   const [program, ...args] = [...wrapper, DPR, 'lab', 'demo', ...flags]
-  const child = spawn(program!, args)
+  // In its own session, the demo does not share a scheduler autogroup with other tests.
+  const child = spawn(program!, args, { detached: true })
   const output = { stdout: '', stderr: '' }
   for (const name of ['stdout', 'stderr'] as const)
     child[name].setEncoding('utf8').on('data', (text: string) => (output[name] += text))
