@@ -1,97 +1,135 @@
 #!/bin/sh
-# Prepares a Debian-based machine for the lab, tests and benchmarks. Installs the required programs and the npm
-# packages in the lock file. The script is idempotent, takes milliseconds if nothing is missing, and starts no
-# services.
+# Installs what one command needs: the npm packages in the lock file, and programs from Debian's packages. The script is
+# idempotent, says first what it installs, and starts no services. It names the programs that it cannot install.
 #
-#     lab/setup.sh [all | package]      all: include tools for the slow tests; package: only what `npm run package` needs
+#     lab/setup.sh [demo | test | faults | lab | all | package [ARGUMENT...]]
+#
+# The default is `lab` and `package`. The arguments are those of `npm run package`.
 set -eu
 
 cd "$(dirname "$0")/.."
-PATH=$PATH:/usr/sbin:/sbin
+PATH=$PWD/node_modules/.bin:$PATH:/usr/sbin:/sbin
 export PATH
 
+say() {
+  echo "setup: $1" | fold -s -w 100 >&2
+}
+
 fail() {
-  echo "setup: $1" >&2
+  say "$1"
   exit 1
 }
 
-what=${1:-}
-# Packaging does not need root once the tools are installed.
-[ "$(id -u)" -eq 0 ] || [ "$what" = package ] || fail 'root is required for network namespaces: run sudo sh lab/setup.sh, then sudo ./cli/dpr lab demo (older npm versions run scripts as the owner of the directory)'
+# Pairs of a command or file and its Debian package.
+demo='ip:iproute2 nft:nftables sysctl:procps'
+unit='openssl:openssl'
+cluster="$demo tcpdump:tcpdump nginx:nginx-light curl:curl"
+faults="$unit $cluster ethtool:ethtool faketime:faketime prlimit:util-linux wg:wireguard-tools wireguard-go:wireguard-go
+  bird:bird2"
+lab="$faults wrk:wrk dnsmasq:dnsmasq-base ab:apache2-utils haproxy:haproxy ipvsadm:ipvsadm rsvg-convert:librsvg2-bin
+  /usr/lib/nginx/modules/ngx_stream_module.so:libnginx-mod-stream
+  /usr/share/fonts/truetype/liberation/LiberationSans-Regular.ttf:fonts-liberation"
+compiler='clang:clang llvm-objcopy:llvm /usr/include/bpf/bpf_helpers.h:libbpf-dev'
+deb='llvm-objcopy:llvm dpkg-deb:dpkg'
+rpm='llvm-objcopy:llvm rpmbuild:rpm'
+repository="$deb apt-ftparchive:apt-utils gpg:gpg gpg-agent:gpg-agent"
+slow='qemu-system-x86_64:qemu-system-x86 busybox:busybox-static mmdebstrap:mmdebstrap cpio:cpio xz:xz-utils
+  chromium:chromium /usr/lib/frr/bgpd:frr groff:groff-base promtool:prometheus systemd-analyze:systemd'
 
-# Pairs of a required command and its Debian package.
-packing='llvm-objcopy:llvm apt-ftparchive:apt-utils gpg:gpg gpg-agent:gpg-agent rpmbuild:rpm'
-slow='qemu-system-x86_64:qemu-system-x86 busybox:busybox-static mmdebstrap:mmdebstrap cpio:cpio xz:xz-utils chromium:chromium /usr/lib/frr/bgpd:frr'
-lab='ip:iproute2 nft:nftables tcpdump:tcpdump wrk:wrk nginx:nginx-light curl:curl ethtool:ethtool ps:procps
-  dnsmasq:dnsmasq-base ab:apache2-utils faketime:faketime prlimit:util-linux
-  openssl:openssl wg:wireguard-tools wireguard-go:wireguard-go clang:clang rsvg-convert:librsvg2-bin haproxy:haproxy
-  ipvsadm:ipvsadm bird:bird2 groff:groff-base promtool:prometheus'
-case $what in
-  package) called=$packing ;;
-  all) called="$slow $lab $packing" ;;
-  *) called="$lab $packing" ;;
-esac
-missing=
-for pair in $called; do
-  command -v "${pair%%:*}" >/dev/null 2>&1 || missing="$missing ${pair#*:}"
-done
+install_npm_packages() {
+  # The stamp holds the checksum of the lock file that node_modules was made from.
+  lock=$(sha256sum package-lock.json)
+  # npm writes its list last. Without vitest, only the production dependencies are installed.
+  if [ -f node_modules/.package-lock.json ] && [ -f node_modules/.bin/vitest ]; then
+    if [ -f .setup-stamp ]; then
+      [ "$(cat .setup-stamp)" != "$lock" ] || return 0
+    elif [ -n "$(find node_modules/.package-lock.json -newer package-lock.json)" ]; then
+      printf '%s\n' "$lock" >.setup-stamp
+      return
+    fi
+  fi
+  command -v npm >/dev/null 2>&1 || fail 'npm not found; install Node.js with npm'
+  [ -w . ] || fail "cannot write to $PWD; use a clone of your own"
+  say 'installing the npm packages, including Node.js 24, into node_modules'
+  rm -f .setup-stamp
+  # Print errors even under `npm --silent`, which nested calls inherit.
+  npm ci --no-progress --loglevel=error >&2 || fail 'npm ci failed; see the output above'
+  printf '%s\n' "$lock" >.setup-stamp
+}
 
-install_missing() {
-  [ "$(id -u)" -eq 0 ] || fail "install as root:$missing"
-  command -v apt-get >/dev/null 2>&1 || fail "apt-get not found; install these packages manually:$missing"
-  echo "setup: installing$missing" >&2
+# Prints why no lab can be built, or nothing.
+missing_privileges() {
+  node --no-warnings --input-type=module \
+    -e "console.log((await import('./lab/privileges.ts')).missingPrivileges() ?? '')"
+}
+
+package_tools() {
+  named=
+  for argument; do
+    case $argument in
+      deb | tar | --fast) named="$named $deb" ;;
+      rpm) named="$named $rpm" ;;
+      apt) named="$named $repository" ;;
+      kubernetes | --kubernetes) named="$named $deb" ;;
+    esac
+  done
+  echo "${named:-$rpm $repository}"
+}
+
+install_debian_packages() {
+  [ "$(id -u)" -eq 0 ] && command -v apt-get >/dev/null 2>&1 || return 1
+  say "installing with apt-get:$packages"
   # Debian starts what it installs unless this file says no (invoke-rc.d, exit code 101): nginx must not take port 80.
   policy=/usr/sbin/policy-rc.d
   if [ ! -e "$policy" ]; then
     trap 'rm -f "$policy"' EXIT
     trap 'exit 1' HUP INT TERM
-    printf '#!/bin/sh\nexit 101\n' >"$policy"
-    chmod 755 "$policy"
+    printf '#!/bin/sh\nexit 101\n' >"$policy" && chmod 755 "$policy" || return 1
   fi
-  DEBIAN_FRONTEND=noninteractive
-  export DEBIAN_FRONTEND
-  apt-get update -qq >/dev/null || fail 'apt-get update failed; see the output above'
+  export DEBIAN_FRONTEND=noninteractive
   # Unquoted: one word for each package.
   # shellcheck disable=SC2086
-  apt-get install -y -qq --no-install-recommends $missing >/dev/null || fail "apt-get could not install$missing"
+  apt-get update -qq >/dev/null && apt-get install -y -qq --no-install-recommends $packages >/dev/null || return 1
   # Do not start these services at boot either.
   for pair in nginx:nginx-light haproxy:haproxy ipvsadm:ipvsadm bird:bird2 frr:frr prometheus:prometheus; do
-    case "$missing " in *" ${pair#*:} "*) update-rc.d "${pair%%:*}" disable >/dev/null 2>&1 || true ;; esac
+    case "$packages " in *" ${pair#*:} "*) update-rc.d "${pair%%:*}" disable >/dev/null 2>&1 || true ;; esac
   done
 }
 
-# npm writes its list last. Without vitest, only the production dependencies are installed.
-complete() {
-  [ -f node_modules/.package-lock.json ] && [ -f node_modules/.bin/vitest ]
-}
+what=${1:-default}
+case $what in
+  demo) needed=$demo unprivileged= ;;
+  test) needed="$unit $cluster" unprivileged=$unit ;;
+  faults) needed=$faults ;;
+  lab) needed=$lab ;;
+  default) needed="$lab $rpm $repository" ;;
+  all) needed="$lab $rpm $repository $compiler $slow" ;;
+  package) needed=$(package_tools "$@") unprivileged=$needed ;;
+  *) fail "unknown argument $what; use demo, test, faults, lab, all or package" ;;
+esac
 
-# The stamp holds the checksum of the lock file that node_modules was made from.
-lock=$(sha256sum package-lock.json)
-stamped() {
-  complete && [ -f .setup-stamp ] && [ "$(cat .setup-stamp)" = "$lock" ]
-}
-
-# Newer than the lock file: npm has already been run.
-installed() {
-  complete && [ ! -f .setup-stamp ] &&
-    [ -n "$(find node_modules/.package-lock.json -newer package-lock.json)" ]
-}
-
-# Packages without a command: compiler headers, an nginx module, and a chart font with the metrics of Helvetica.
-for pair in /usr/include/bpf/bpf_helpers.h:libbpf-dev /usr/lib/nginx/modules/ngx_stream_module.so:libnginx-mod-stream \
-  /usr/share/fonts/truetype/liberation/LiberationSans-Regular.ttf:fonts-liberation; do
-  [ "$what" = package ] || [ -f "${pair%%:*}" ] || missing="$missing ${pair#*:}"
-done
-
-[ -z "$missing" ] || install_missing
-sh datapath/kernel/compile.sh
-if ! stamped; then
-  if ! installed; then
-    command -v npm >/dev/null 2>&1 || fail 'npm not found; install Node.js with npm'
-    echo 'setup: npm ci' >&2
-    rm -f .setup-stamp
-    # Print errors even under `npm --silent`, which nested calls inherit.
-    npm ci --no-progress --loglevel=error >&2 || fail 'npm ci failed; see the output above'
-  fi
-  printf '%s\n' "$lock" >.setup-stamp
+install_npm_packages
+hash -r
+obstacle=$(missing_privileges)
+if [ -n "$obstacle" ]; then
+  [ -n "${unprivileged+set}" ] || fail "this command needs root and network namespaces: $obstacle"
+  needed=$unprivileged
 fi
+# The eBPF objects are committed, so only a changed source needs the compiler.
+(cd datapath/kernel/programs && sha256sum -c ./*.sum >/dev/null 2>&1) || needed="$needed $compiler"
+
+programs= packages=
+for pair in $needed; do
+  case "$packages " in *" ${pair#*:} "*) continue ;; esac
+  case $pair in
+    /*) [ ! -e "${pair%%:*}" ] || continue ;;
+    *) ! command -v "${pair%%:*}" >/dev/null 2>&1 || continue ;;
+  esac
+  programs="$programs ${pair%%:*}" packages="$packages ${pair#*:}"
+done
+if [ -n "$packages" ] && ! install_debian_packages; then
+  say "missing programs:$programs (on Debian, as root: apt install$packages)"
+  [ "$what" != package ] || exit 1
+  say 'continuing with what can run'
+fi
+sh datapath/kernel/compile.sh

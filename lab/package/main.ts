@@ -4,10 +4,10 @@
  * `packages/apt`, which holds all Debian packages built so far. Builds are reproducible for a given commit and state of
  * the Debian archive.
  *
- *     npm run package -- [--machine x64|arm64|all] [--key GPG-KEY] [--fast] [--kubernetes] [--version V] [--out DIRECTORY]
+ *     npm run package -- [ARTIFACT...] [--machine x64|arm64|all] [--key GPG-KEY] [--fast] [--version V] [--out DIRECTORY]
  *
- * `--fast` builds only the Debian package, and `--kubernetes` only the image, the chart and the manifest. Together they
- * build an uncompressed image on the cached base layer.
+ * The default is all `ARTIFACTS`; `tar` and `apt` are made from `deb`. `--fast` compresses little, reuses the image's base
+ * layer, and makes `deb` the default. `--kubernetes` is the same as the artifact `kubernetes`.
  */
 import { execFileSync } from 'node:child_process'
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
@@ -25,57 +25,81 @@ import { KEPT_HOME, signingKey } from './signing-key.ts'
 import { buildProgram, MACHINES, writeTree, type Program } from './tree.ts'
 import { UnavailableError } from './unavailable.ts'
 
-const { values } = parseArgs({
-  options: {
-    fast: { type: 'boolean', default: false },
-    key: { type: 'string' },
-    kubernetes: { type: 'boolean', default: false },
-    machine: { type: 'string', default: process.arch },
-    version: { type: 'string' },
-    out: { type: 'string', default: join(PROJECT, 'packages') },
-  },
-})
+const ARTIFACTS = ['deb', 'rpm', 'tar', 'apt', 'kubernetes'] as const
+const OPTIONS = {
+  fast: { type: 'boolean', default: false },
+  key: { type: 'string' },
+  kubernetes: { type: 'boolean', default: false },
+  machine: { type: 'string', default: process.arch },
+  version: { type: 'string' },
+  out: { type: 'string', default: join(PROJECT, 'packages') },
+} as const
+
+const { values, positionals } = readArguments()
+const unknown = positionals.find((name) => !ARTIFACTS.some((artifact) => artifact === name))
+if (unknown !== undefined) refuse(`unknown artifact ${unknown}; use ${ARTIFACTS.join(', ')}`)
+const named = [...positionals, ...(values.kubernetes ? ['kubernetes'] : [])]
+const wanted: readonly string[] = named.length > 0 ? named : values.fast ? ['deb'] : ARTIFACTS
+const wants = (...names: (typeof ARTIFACTS)[number][]): boolean => names.some((name) => wanted.includes(name))
 const machines = MACHINES.filter(({ node }) => values.machine === node || values.machine === 'all')
-if (machines.length === 0) {
-  console.error(`--machine is ${values.machine}; use one of ${MACHINES.map(({ node }) => node).join(', ')}, all`)
-  process.exit(2)
-}
-const isSigned = !values.fast && !values.kubernetes
-const key = isSigned ? signingKey(values.key) : undefined
-if (isSigned && key === undefined) {
-  console.error(`gpg has no secret key ${values.key ?? `in ${KEPT_HOME}`}: specify one with --key`)
-  process.exit(2)
-}
+if (machines.length === 0)
+  refuse(`--machine is ${values.machine}; use one of ${MACHINES.map(({ node }) => node).join(', ')}, all`)
+const key = wants('apt') ? signingKey(values.key) : undefined
+if (wants('apt') && key === undefined)
+  refuse(`gpg has no secret key ${values.key ?? `in ${KEPT_HOME}`}: specify one with --key`)
 const build = currentBuild()
 build.version = values.version ?? build.version
 const out = resolve(values.out)
 const work = mkdtempSync(join(tmpdir(), 'dpr-package-'))
 try {
   mkdirSync(out, { recursive: true })
+  progress('bundling the program')
   const program = await buildProgram(join(work, 'program'))
-  if (!values.kubernetes) await packForHosts(program)
-  if (values.kubernetes || !values.fast) await packForKubernetes(program)
+  if (wants('deb', 'rpm', 'tar', 'apt')) await packForHosts(program)
+  if (wants('kubernetes')) await packForKubernetes(program)
 } finally {
   rmSync(work, { recursive: true, force: true })
 }
 
+function readArguments() {
+  try {
+    return parseArgs({ options: OPTIONS, allowPositionals: true })
+  } catch (error) {
+    return refuse((error as Error).message)
+  }
+}
+
+function refuse(message: string): never {
+  console.error(message)
+  process.exit(2)
+}
+
+/** Standard output lists only the files that were built. */
+function progress(step: string): void {
+  console.error(`${process.uptime().toFixed(0).padStart(4)} s  ${step}`)
+}
+
 async function packForHosts(program: Program): Promise<void> {
-  const compression = values.fast ? ['-Zgzip', '-z1'] : ['-Zxz']
+  const compression = values.fast && !wants('tar') ? ['-Zgzip', '-z1'] : ['-Zxz']
   const packing = { ...build, maintainer: maintainer() }
   const packages: string[] = []
   for (const machine of machines) {
     const root = join(work, machine.node)
+    progress(`collecting the files for ${machine.uname}`)
     await writeTree(root, program, machine, build)
-    if (!values.fast) {
+    if (wants('rpm')) {
+      progress('compressing the RPM package')
       const rpm = join(out, `dpr-${build.version}-1.${machine.uname}.rpm`)
       packRpm(root, rpm, machine, packing)
       console.log(rpm)
     }
+    if (!wants('deb', 'tar', 'apt')) continue
+    progress('compressing the Debian package')
     const debian = join(out, `dpr_${build.version}_${machine.debian}.deb`)
     packDebian(root, debian, machine, { ...packing, compression })
     console.log(debian)
     packages.push(debian)
-    if (values.fast) continue
+    if (!wants('tar')) continue
     // The files of the package are an archive already.
     const archive = join(out, `dpr-${build.version}-${machine.uname}.tar.xz`)
     writeFileSync(archive, execFileSync('llvm-ar', ['p', debian, 'data.tar.xz'], { maxBuffer: 2 ** 30 }))
@@ -83,15 +107,17 @@ async function packForHosts(program: Program): Promise<void> {
     rmSync(root, { recursive: true })
   }
   if (key !== undefined) {
+    progress('signing the APT repository')
     const repository = join(out, 'apt')
     writeRepository(repository, packages, key)
     console.log(`${repository}/  APT repository, signed by ${key.fingerprint}: see docs/upgrades.md`)
   }
 }
 
-/** A missing tool is an error only with `--kubernetes`, because users without Kubernetes have no Helm. */
+/** A missing tool is an error only if the artifact was named, because users without Kubernetes have no Helm. */
 async function packForKubernetes(program: Program): Promise<void> {
   try {
+    progress('building the Helm chart and the image')
     const chart = packChart(out, build)
     console.log(chart)
     for (const machine of machines) console.log(await packImage(out, program, machine, build, values.fast))
@@ -99,6 +125,6 @@ async function packForKubernetes(program: Program): Promise<void> {
   } catch (error) {
     if (!(error instanceof UnavailableError)) throw error
     console.error(`The Kubernetes artifacts are incomplete: ${error.message}`)
-    if (values.kubernetes) process.exitCode = 1
+    if (named.length > 0) process.exitCode = 1
   }
 }
