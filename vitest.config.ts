@@ -19,7 +19,11 @@ process.env['NODE_COMPILE_CACHE'] ??= join(import.meta.dirname, 'node_modules', 
 /** Cluster simulations in virtual time, and gossip fuzz tests. They may get little CPU time; see test/run.ts. */
 const SIMULATIONS = ['test/{sim,world}/**/*.test.ts', 'test/gossip/members/fuzz.test.ts']
 
+/** A project of its own, because a simulation replaces the timers of its process. */
+const SIMULATED_CLUSTERS = 'test/simulated-clusters.test.ts'
+
 const NOT_UNIT = [
+  SIMULATED_CLUSTERS,
   'test/{integration,kubernetes,stock-kernels}/**',
   'test/fault/*.test.ts',
   'test/**/*.kernel.test.ts',
@@ -30,6 +34,8 @@ const NOT_UNIT = [
 const SLOW_UNIT = [
   // Benchmarks, packaging and other development tools.
   'test/lab/**/*.test.ts',
+  // This needs the compiler's tools.
+  'test/datapath/kernel/stack.test.ts',
   // A repeat of rules.test.ts for IPv6.
   'test/datapath/rules/rules-ipv6.test.ts',
   // These simulate many members or clients, or generate many random inputs.
@@ -124,6 +130,7 @@ const KERNEL = {
 
 /** These files take minutes, so they start first. */
 const LONGEST = [
+  'simulated-clusters',
   'test/updates',
   'world/seeds',
   'three-hosts',
@@ -164,6 +171,7 @@ export default defineConfig({
       { test: { ...UNPRIVILEGED, name: 'unit', include: ['test/**/*.test.ts'], exclude: [...NOT_UNIT, ...DEFERRED] } },
       { test: { ...UNPRIVILEGED, name: 'slow-unit', include: DEFERRED, exclude: NOT_UNIT } },
       { test: { ...UNPRIVILEGED, name: 'simulation', include: SIMULATIONS } },
+      { test: { ...UNPRIVILEGED, name: 'simulated-clusters', include: [SIMULATED_CLUSTERS] } },
       { test: { ...KERNEL, name: 'cluster', include: [CLUSTER] } },
       {
         test: {

@@ -4,7 +4,7 @@
  */
 import { appendFileSync, existsSync, readFileSync } from 'node:fs'
 import { relative } from 'node:path'
-import type { Reporter, TestModule } from 'vitest/node'
+import type { Reporter, TestCase, TestModule } from 'vitest/node'
 
 export interface Result {
   part: string
@@ -42,6 +42,19 @@ export function addResult(file: string, result: Result): void {
   appendFileSync(file, `${JSON.stringify(result)}\n`)
 }
 
+/** Counts each skip as a failure, unless its title blames the kernel. Privileges and tools are the caller's duty. */
+export function withoutExcuses(result: Result): Result {
+  const { skipped = [], failed = [] } = Object.groupBy(result.skipped, (title) =>
+    /\((needs a kernel with|this kernel has no) /u.test(title) ? 'skipped' : 'failed',
+  )
+  return { ...result, skipped, failed: [...result.failed, ...failed.map((title) => `skipped: ${title}`)] }
+}
+
+function titleOf(test: TestCase): string {
+  const result = test.result()
+  return result.state === 'skipped' && result.note ? `${test.fullName} (${result.note})` : test.fullName
+}
+
 export default class ResultReporter implements Reporter {
   onTestModuleEnd(module: TestModule): void {
     const { resultFile, part, long } = JSON.parse(process.env['TEST_PART']!) as RunningPart
@@ -50,7 +63,7 @@ export default class ResultReporter implements Reporter {
       ({ tags }) => long === undefined || tags.includes('long') === long,
     )
     const titlesOf = (...states: string[]): string[] =>
-      tests.filter((test) => states.includes(test.result().state)).map(({ fullName }) => fullName)
+      tests.filter((test) => states.includes(test.result().state)).map(titleOf)
     const failed = titlesOf('failed')
     if (module.state() === 'failed' && failed.length === 0) failed.push('an import or a hook')
     // vitest prints errors only after the last file, which an interrupted run never reaches.

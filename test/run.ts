@@ -1,6 +1,6 @@
 /**
- * Runs the parts of one tier. `npm test` has the type check, the linter, most unit tests and one real cluster.
- * `npm run test:ci` adds the other static checks, the slow unit tests, the simulations and the main kernel tests, and
+ * Runs the parts of one tier. `npm test` has most unit tests, simulated clusters and, with privileges, a real one.
+ * `npm run test:ci` adds the static checks, the slow unit tests, the other simulations and the main kernel tests, and
  * `npm run test:all` adds everything else. A part that is not a test runner counts as one test. Nothing is retried
  * here; see repeat-after-stall.ts for the only kind of repeat. The last line prints the totals.
  *
@@ -9,13 +9,14 @@
  *   --list         run nothing; print the results so far, and what has not run
  */
 import { execFileSync, spawn, type SpawnOptions } from 'node:child_process'
-import { createHash } from 'node:crypto'
 import { closeSync, mkdtempSync, openSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join, relative, resolve } from 'node:path'
 import { parseArgs } from 'node:util'
-import { bundle } from '../lab/package/bundle.ts'
-import { addResult, fileKey, linesOf, readResults, type Result, type RunningPart } from './results.ts'
+import { isInstalled } from '../lab/command.ts'
+import { missingPrivileges } from '../lab/privileges.ts'
+import { sourcesId } from './sources-id.ts'
+import { addResult, fileKey, linesOf, readResults, type Result, type RunningPart, withoutExcuses } from './results.ts'
 
 interface Duration {
   name: string
@@ -27,6 +28,8 @@ interface VitestPart extends Pick<RunningPart, 'long'> {
   projects: readonly string[]
   /** Whether the labs run the bundled program instead of the sources. */
   isBundled?: true
+  /** The part is skipped without these programs, or without the privileges for a lab. */
+  labPrograms?: readonly string[]
   /** Whether the part runs beside the following parts, on the CPU time that they leave. Only for tests in virtual time. */
   isBackground?: true
 }
@@ -39,15 +42,20 @@ interface TestFile {
 }
 
 const QUICK: readonly Part[] = [
-  { name: 'types', command: ['tsc', '--noEmit'] },
-  { name: 'console-types', command: ['tsc', '--noEmit', '-p', 'node/interfaces/console/page'] },
-  { name: 'lint', command: ['oxlint', '--type-aware'] },
-  { name: 'unit', projects: ['unit'], long: false },
-  { name: 'cluster', projects: ['cluster'], long: false },
+  { name: 'unit', projects: ['unit', 'simulated-clusters'], long: false },
+  {
+    name: 'cluster',
+    projects: ['cluster'],
+    long: false,
+    labPrograms: ['ip', 'tc', 'nft', 'sysctl', 'tcpdump', 'nginx', 'curl'],
+  },
 ]
 /** vitest.config.ts selects the files of these projects for CI. */
 const SHARED: readonly Part[] = [
   ...QUICK,
+  { name: 'types', command: ['tsc', '--noEmit'] },
+  { name: 'console-types', command: ['tsc', '--noEmit', '-p', 'node/interfaces/console/page'] },
+  { name: 'lint', command: ['oxlint', '--type-aware'] },
   { name: 'slow-unit', projects: ['slow-unit'], long: false },
   { name: 'build', command: ['npm', 'run', '--silent', 'build'] },
   // Users who install from a checkout have no eBPF compiler. The set-up has recompiled any program whose source changed.
@@ -117,13 +125,6 @@ function runInBackground(argv: readonly string[], logFile: string, doneFile: str
 const outputOf = (command: string, ...args: string[]): string =>
   execFileSync(command, args, { encoding: 'utf8', maxBuffer: Infinity })
 
-/** Identifies the commit and the uncommitted changes to its files. */
-function sourcesId(): string {
-  const changes = outputOf('git', 'diff', '--binary', 'HEAD')
-  const suffix = changes === '' ? '' : ` with changes ${createHash('sha256').update(changes).digest('hex').slice(0, 8)}`
-  return outputOf('git', 'rev-parse', 'HEAD').trim() + suffix
-}
-
 /** Returns the paths of a part's test files that have no result, or the name of a command that has none. */
 function remainingOf(part: Part, files: readonly TestFile[], results: readonly Result[]): string[] {
   const done = new Set(results.filter((result) => result.part === part.name).map(({ file }) => file))
@@ -131,6 +132,14 @@ function remainingOf(part: Part, files: readonly TestFile[], results: readonly R
   return files
     .filter(({ projectName, file }) => part.projects.includes(projectName) && !done.has(fileKey(projectName, file)))
     .map(({ file }) => file)
+}
+
+/** Returns why a part cannot run on this machine. */
+function obstacleOf(part: Part): string | undefined {
+  if (!('labPrograms' in part)) return undefined
+  const [privileges, programs] = [missingPrivileges(), part.labPrograms.filter((program) => !isInstalled(program))]
+  if (privileges !== undefined) return `needs privileges: ${privileges}`
+  return programs.length > 0 ? `needs ${programs.join(', ')}` : undefined
 }
 
 async function runPart(part: Part, paths: readonly string[], resultFile: string, start = run): Promise<void> {
@@ -173,7 +182,7 @@ async function vitestCommand(part: VitestPart, paths: readonly string[], resultF
 async function installBundle(): Promise<string> {
   const directory = resolve('node_modules', '.cache', 'installed')
   rmSync(directory, { recursive: true, force: true })
-  await bundle(directory)
+  await (await import('../lab/package/bundle.ts')).bundle(directory)
   symlinkSync(resolve('node_modules'), join(directory, 'node_modules'))
   const lab = (command: string, ...more: string[]): Promise<boolean> =>
     run([join(directory, 'cli', 'dpr'), 'lab', command, '--name', `first${process.pid}`, ...more])
@@ -251,7 +260,12 @@ async function main(directory: string): Promise<number> {
   for (const part of parts) {
     if (!chosen.includes(part.name) || remaining(part).length === 0) continue
     console.log(`\n── ${part.name}`)
-    if ('isBackground' in part) {
+    const obstacle = obstacleOf(part)
+    if (obstacle !== undefined) {
+      console.log(`skipped: ${obstacle}`)
+      const result = { part: part.name, passed: 0, failed: [], skipped: [`a real cluster (${obstacle})`], ms: 0 }
+      for (const path of remaining(part)) addResult(resultFile, { ...result, file: fileKey(part.name, path) })
+    } else if ('isBackground' in part) {
       console.log('runs in the background; its output follows the last part')
       background = background.then(() =>
         runPart(part, remaining(part), resultFile, (argv) => runInBackground(argv, log, done)),
@@ -264,7 +278,9 @@ async function main(directory: string): Promise<number> {
   const incomplete = parts.filter((part) => remaining(part).length > 0)
   const notRun = incomplete.map((part) => `  ${part.name}${'command' in part ? '' : `: ${shortList(remaining(part))}`}`)
   const hasPassed = printSummary(
-    readResults(resultFile).filter(({ part }) => names.includes(part)),
+    readResults(resultFile)
+      .filter(({ part }) => names.includes(part))
+      .map((result) => (tier === 'ci' ? withoutExcuses(result) : result)),
     notRun,
   )
   return hasPassed && !incomplete.some(({ name }) => chosen.includes(name)) ? 0 : 1

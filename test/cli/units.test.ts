@@ -33,7 +33,7 @@ function complaints(line: string, change: (text: string) => string = (text) => t
     .join('\n')
 }
 
-describe.skipIf(!hasSystemd)('systemd', () => {
+describe.skipIf(!hasSystemd)('systemd (needs systemd-analyze)', () => {
   it.each(['After=dpr.service', 'Before=dpr.service', ''])('accepts the units next to a server with "%s"', (line) =>
     expect(complaints(line)).toBe(''),
   )

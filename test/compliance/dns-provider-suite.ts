@@ -79,14 +79,15 @@ export function dnsProviderSuite(zone: () => TestZone, detectsConflicts = true):
     expect((await read(provider))[0]).toMatchObject({ ttlSeconds: 90, addresses: ['10.1.0.1', '10.1.0.2'] })
   })
 
-  it.runIf(detectsConflicts)('rejects a delayed change that would remove the only address left', async () => {
-    const [late, other] = [await zone().open([named('late')]), await zone().open([named('late')])]
-    await setAddresses(other, ['10.1.0.1', '10.1.0.2'])
-    const { sets } = await late.read(NEVER)
-    await setAddresses(other, ['10.1.0.2'])
-    await expect(late.write([{ before: sets[0]!, addresses: ['10.1.0.1'] }], NEVER)).rejects.toThrow(RecordConflict)
-    expect(await lookUp('late')).toEqual(['10.1.0.2'])
-  })
+  if (detectsConflicts)
+    it('rejects a delayed change that would remove the only address left', async () => {
+      const [late, other] = [await zone().open([named('late')]), await zone().open([named('late')])]
+      await setAddresses(other, ['10.1.0.1', '10.1.0.2'])
+      const { sets } = await late.read(NEVER)
+      await setAddresses(other, ['10.1.0.2'])
+      await expect(late.write([{ before: sets[0]!, addresses: ['10.1.0.1'] }], NEVER)).rejects.toThrow(RecordConflict)
+      expect(await lookUp('late')).toEqual(['10.1.0.2'])
+    })
 
   it('stores 300 addresses', async () => {
     const provider = await zone().open([named('large')])

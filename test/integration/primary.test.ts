@@ -247,54 +247,56 @@ describe.each([
     await untilReached(PRIMARY, ['h2'])
   })
 
-  test.runIf(hasVips)('active/passive and backup services follow their order, with and without failback', async () => {
-    const expectNodes = async (active: string, sticky: string, backed: string[]) => {
-      await untilReached(ACTIVE, [active])
-      await untilReached(STICKY, [sticky])
-      await untilReached(BACKED, backed)
-    }
-    const move = async (host: string) => {
-      await controlPost(lab.paths(host).socket, '/v1/drain', {}, 60_000)
-      await untilPasses(async () => expect(await reached(STICKY)).not.toContain(host))
-      await controlPost(lab.paths(host).socket, '/v1/undrain', {}, 60_000)
-    }
-    setRole('app', 'h3')
-    await expectNodes('h3', 'h3', ['h3'])
-    setRole('app', 'h1')
-    await expectNodes('h1', 'h1', ['h1'])
-    setRole('app', 'h1', 'h2')
-    await expectNodes('h1', 'h1', ['h1', 'h2'])
-    setRole('app', 'h1', 'h3')
-    await expectNodes('h3', 'h1', ['h3'])
-    // Each service has a check of its own, so this one may lag.
-    for (const [host, wanted] of Object.entries({ h2: 'failing', h3: 'healthy' }))
-      await untilStatus(lab, host, ({ services: own }) =>
-        own!.some(({ service, health }) => service === 'sticky' && health === wanted),
-      )
-    await untilReached(STICKY, ['h1'])
-    await move('h1')
-    await expectNodes('h3', 'h3', ['h3'])
-  })
-
-  test.runIf(hasVips)('a reload that removes the settings keeps open connections', async () => {
-    const reload = async (changed: readonly object[]) => {
-      for (const host of hosts) {
-        writeConfig(lab, host, lab.paths(host).config, { services: changed })
-        await controlPost(lab.paths(host).socket, '/v1/reload', {}, 60_000)
+  if (hasVips)
+    test('active/passive and backup services follow their order, with and without failback', async () => {
+      const expectNodes = async (active: string, sticky: string, backed: string[]) => {
+        await untilReached(ACTIVE, [active])
+        await untilReached(STICKY, [sticky])
+        await untilReached(BACKED, backed)
       }
-    }
-    // Without the settings, the tunnel does not accept programs on the other segment's nodes.
-    const some = routes().filter(([machine]) => !['h3', 'h4'].includes(machine))
-    const open = await Promise.all(
-      ports.flatMap((port) => some.map(([machine, host]) => clients.open(machine, { host, port }))),
-    )
-    await Promise.all(open.map((one) => one.ask()))
-    await reload(
-      services.map((one) => (ports.includes(one.port) ? { ...one, mode: undefined, targetPort: undefined } : one)),
-    )
-    expect(new Set((await Promise.all(open.map((one) => one.ask()))).map(nodeOf))).toEqual(new Set(['h2']))
-    await reload(services)
-  })
+      const move = async (host: string) => {
+        await controlPost(lab.paths(host).socket, '/v1/drain', {}, 60_000)
+        await untilPasses(async () => expect(await reached(STICKY)).not.toContain(host))
+        await controlPost(lab.paths(host).socket, '/v1/undrain', {}, 60_000)
+      }
+      setRole('app', 'h3')
+      await expectNodes('h3', 'h3', ['h3'])
+      setRole('app', 'h1')
+      await expectNodes('h1', 'h1', ['h1'])
+      setRole('app', 'h1', 'h2')
+      await expectNodes('h1', 'h1', ['h1', 'h2'])
+      setRole('app', 'h1', 'h3')
+      await expectNodes('h3', 'h1', ['h3'])
+      // Each service has a check of its own, so this one may lag.
+      for (const [host, wanted] of Object.entries({ h2: 'failing', h3: 'healthy' }))
+        await untilStatus(lab, host, ({ services: own }) =>
+          own!.some(({ service, health }) => service === 'sticky' && health === wanted),
+        )
+      await untilReached(STICKY, ['h1'])
+      await move('h1')
+      await expectNodes('h3', 'h3', ['h3'])
+    })
+
+  if (hasVips)
+    test('a reload that removes the settings keeps open connections', async () => {
+      const reload = async (changed: readonly object[]) => {
+        for (const host of hosts) {
+          writeConfig(lab, host, lab.paths(host).config, { services: changed })
+          await controlPost(lab.paths(host).socket, '/v1/reload', {}, 60_000)
+        }
+      }
+      // Without the settings, the tunnel does not accept programs on the other segment's nodes.
+      const some = routes().filter(([machine]) => !['h3', 'h4'].includes(machine))
+      const open = await Promise.all(
+        ports.flatMap((port) => some.map(([machine, host]) => clients.open(machine, { host, port }))),
+      )
+      await Promise.all(open.map((one) => one.ask()))
+      await reload(
+        services.map((one) => (ports.includes(one.port) ? { ...one, mode: undefined, targetPort: undefined } : one)),
+      )
+      expect(new Set((await Promise.all(open.map((one) => one.ask()))).map(nodeOf))).toEqual(new Set(['h2']))
+      await reload(services)
+    })
 
   test('without its daemon, a primary keeps its open connections and refuses new ones after the lease', async () => {
     for (const host of hosts) {

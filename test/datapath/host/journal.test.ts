@@ -123,18 +123,21 @@ it('a symlink in place of the journal is not read', async () => {
   })
 })
 
-it.runIf(isRoot)('a journal owned by another user is rejected, because root would undo its entries', async () => {
-  await (await openIt()).record((draft) => void draft.addresses.push('10.1.0.101'))
-  chownSync(file(), OUTSIDER, OUTSIDER)
-  await expect(openIt()).rejects.toMatchObject({
-    code: 'E_JOURNAL',
-    message: `${file()} was not written by a daemon running as this user: it is owned by user ${OUTSIDER}`,
-    remedy: `rm ${file()}`,
-  })
-  // The journal is refused as well if the directory is his, too.
-  chownSync(directory, OUTSIDER, OUTSIDER)
-  await expect(openIt()).rejects.toMatchObject({ code: 'E_JOURNAL' })
-})
+it.runIf(isRoot)(
+  'a journal owned by another user is rejected, because root would undo its entries (needs root)',
+  async () => {
+    await (await openIt()).record((draft) => void draft.addresses.push('10.1.0.101'))
+    chownSync(file(), OUTSIDER, OUTSIDER)
+    await expect(openIt()).rejects.toMatchObject({
+      code: 'E_JOURNAL',
+      message: `${file()} was not written by a daemon running as this user: it is owned by user ${OUTSIDER}`,
+      remedy: `rm ${file()}`,
+    })
+    // The journal is refused as well if the directory is his, too.
+    chownSync(directory, OUTSIDER, OUTSIDER)
+    await expect(openIt()).rejects.toMatchObject({ code: 'E_JOURNAL' })
+  },
+)
 
 it('temporary files of a killed writer are removed at the next start', async () => {
   writeFileSync(`${file()}.0123456789ab.tmp`, '{"vers')
@@ -148,7 +151,7 @@ it('the lock does not follow a symlink', () => {
   expect(existsSync(join(directory, 'theirs'))).toBe(false)
 })
 
-it.runIf(isRoot)('another user cannot block the lock by creating its file', () => {
+it.runIf(isRoot)('another user cannot block the lock by creating its file (needs root)', () => {
   writeFileSync(join(directory, 'host.lock'), '')
   chownSync(join(directory, 'host.lock'), OUTSIDER, OUTSIDER)
   const lock = takeHostLock(directory)

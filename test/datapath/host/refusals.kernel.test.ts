@@ -162,7 +162,7 @@ it('suppression expires without a daemon, and ends immediately after a permanent
 
 const hasBridgeFilter = existsSync('/proc/sys/net/bridge/bridge-nf-call-iptables')
 
-describe.skipIf(!hasBridgeFilter)('on a bridge with bridge netfilter (needs br_netfilter)', () => {
+describe.skipIf(!hasBridgeFilter)('on a bridge with bridge netfilter (needs a kernel with br_netfilter)', () => {
   beforeAll(async () => {
     // What the engine sends back comes out of a device of its own: back1 stands for that.
     host.run(`

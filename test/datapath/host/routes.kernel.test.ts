@@ -65,13 +65,15 @@ describe('anycast routes', () => {
     expect(host.run('ip address show lo; ip route; ip -br link')).toBe(before)
   })
 
-  it.runIf(hasIpv6())('are removed by a stop while a probed IPv6 connection is open', async () => {
-    const CLIENT = '2001:db8:1::2'
-    host.run('ip address add 2001:db8:1::1/64 dev eth0 nodad')
-    host.runInClient(`ip address add ${CLIENT}/64 dev eth0 nodad && ip route add ${A6} via 2001:db8:1::1`)
-    program = host.program()
-    await program.must({ do: 'prepare', plan: plan() })
-    const script = `
+  it.runIf(hasIpv6())(
+    'are removed by a stop while a probed IPv6 connection is open (needs a kernel with IPv6)',
+    async () => {
+      const CLIENT = '2001:db8:1::2'
+      host.run('ip address add 2001:db8:1::1/64 dev eth0 nodad')
+      host.runInClient(`ip address add ${CLIENT}/64 dev eth0 nodad && ip route add ${A6} via 2001:db8:1::1`)
+      program = host.program()
+      await program.must({ do: 'prepare', plan: plan() })
+      const script = `
       import { once } from 'node:events'
       import { createServer } from 'node:net'
       import { ClientProber } from '${import.meta.resolve('../../../datapath/paths/client-prober.ts')}'
@@ -82,14 +84,15 @@ describe('anycast routes', () => {
       const ipv6 = { client: parseIpv6('${CLIENT}'), published: parseIpv6('${A6}') }
       new ClientProber().ask({ client: 0, published: 0, ports: remotePort * 0x10000 + 80, ipv6 })
       console.log('probed')`
-    const output = host.start([process.execPath, '--input-type=module', '-e', script]).stdout!
-    await once(output, 'data')
-    host.start([process.execPath, '-e', `net.connect(80, '${A6}')`], 'client')
-    await once(output, 'data')
-    expect(host.run('nstat -asz TcpExtTCPSYNChallenge')).toMatch(/Challenge +1 /u)
-    await program.must({ do: 'undo' })
-    expect(host.run('ip -br link')).not.toContain('dpranycast0')
-  })
+      const output = host.start([process.execPath, '--input-type=module', '-e', script]).stdout!
+      await once(output, 'data')
+      host.start([process.execPath, '-e', `net.connect(80, '${A6}')`], 'client')
+      await once(output, 'data')
+      expect(host.run('nstat -asz TcpExtTCPSYNChallenge')).toMatch(/Challenge +1 /u)
+      await program.must({ do: 'undo' })
+      expect(host.run('ip -br link')).not.toContain('dpranycast0')
+    },
+  )
 
   it.each(['kill -9', 'a restart'])('stay for a lease after %s, and the next daemon keeps them', async (how) => {
     const permanent = plan(A, B)
@@ -161,7 +164,7 @@ describe('anycast routes', () => {
     expect(host.run('ip address show dev lo; ip route')).not.toContain('169.254.77.7')
   })
 
-  it.runIf(hasIpv6())('have their own lifetime for IPv6', async () => {
+  it.runIf(hasIpv6())('have their own lifetime for IPv6 (needs a kernel with IPv6)', async () => {
     program = await steer(plan(A6))
     expect(routes()).toEqual([A6])
     await program.kill()

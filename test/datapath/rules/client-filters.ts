@@ -125,11 +125,12 @@ export function clientFilterRules(Kind: typeof Harness): void {
     expect(h.send(ipPacket({ ...fragment, protocol: 17, fragmentOffset: 64 }, pattern(8)))).toMatch(/^(drop|wait)/)
   })
 
-  it.runIf(familyInUse() === 6)('a long chain of extension headers does not get past them', () => {
-    const chain = Array.from({ length: 9 }, (_, i) => [i < 8 ? 60 : 6, 0, 1, 4, 0, 0, 0, 0]).flat()
-    const packet = ipPacket({ protocol: 60 }, Uint8Array.from([...chain, ...tcpPacket().subarray(40)]))
-    expect(filtered({ allow: [] }).send(packet)).toBe('drop denied')
-  })
+  if (familyInUse() === 6)
+    it('a long chain of extension headers does not get past them', () => {
+      const chain = Array.from({ length: 9 }, (_, i) => [i < 8 ? 60 : 6, 0, 1, 4, 0, 0, 0, 0]).flat()
+      const packet = ipPacket({ protocol: 60 }, Uint8Array.from([...chain, ...tcpPacket().subarray(40)]))
+      expect(filtered({ allow: [] }).send(packet)).toBe('drop denied')
+    })
 
   it('a trace names the list that drops a client', () => {
     const h = filtered({ allow: [] }, [block('10.9.0.1/32')])

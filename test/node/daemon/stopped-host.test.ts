@@ -58,7 +58,7 @@ describe('the stop request', () => {
   })
 })
 
-it.runIf(process.getuid!() === 0)('ignores files that another user has written', async () => {
+it.runIf(process.getuid!() === 0)('ignores files that another user has written (needs root)', async () => {
   const dir = scratchDirectory('stopped')
   writeFileSync(join(dir, 'host.json'), '{}')
   chownSync(join(dir, 'host.json'), 4_711, 4_711)

@@ -80,7 +80,7 @@ describe('a directory', () => {
     expect(said()).toEqual([])
   })
 
-  test.runIf(isRoot)('owned by another user is reported, with one command that fixes everything', () => {
+  test.runIf(isRoot)('owned by another user is reported, with one command that fixes everything (needs root)', () => {
     chownSync(at('state'), OUTSIDER, OUTSIDER)
     chmodSync(at('state'), 0o775)
     expect(said()).toEqual([
@@ -90,7 +90,7 @@ describe('a directory', () => {
   })
 })
 
-describe.runIf(isRoot)('a file owned by another user', () => {
+describe.runIf(isRoot)('a file owned by another user (needs root)', () => {
   test('is used if the operator configured it, such as a cluster key copied with scp', () => {
     chownSync(at('key'), OUTSIDER, OUTSIDER)
     expect(readClusterKeys(linuxFiles, config).contents).toHaveLength(1)

@@ -15,7 +15,7 @@ async function raise(detached: boolean): Promise<unknown> {
   return JSON.parse(await text(child.stdout))
 }
 
-describe.skipIf(!existsSync(AUTOGROUP))('with autogroup scheduling, the daemon', () => {
+describe.skipIf(!existsSync(AUTOGROUP))('the daemon (needs a kernel with autogroup scheduling)', () => {
   it('raises the priority of its own session', async () => {
     expect(await raise(true)).toEqual([null, -10, expect.stringContaining('nice -10')])
   })

@@ -259,7 +259,7 @@ describe('the control server', () => {
 
 describe('the control client', () => {
   test.runIf(process.getuid!() === 0)(
-    'rejects a socket of another user, unless that user also owns the directory',
+    'rejects a socket of another user, unless that user also owns the directory (needs root)',
     async () => {
       await server({ peers: () => [] }).start()
       chownSync(socketPath, 4_711, 4_711)

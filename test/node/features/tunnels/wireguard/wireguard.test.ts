@@ -3,6 +3,7 @@ import { execFileSync } from 'node:child_process'
 import { chmodSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { beforeEach, describe, expect, test } from 'vitest'
+import { isInstalled } from '../../../../../lab/command.ts'
 import type { Member, MemberRecord } from '../../../../../gossip/types.ts'
 import {
   createWireguardKey,
@@ -32,7 +33,7 @@ describe('the key file', () => {
     expect(loadOrCreateWireguardKey(directory)).toEqual({ ...second, isFirst: false })
   })
 
-  test('the public key matches the one that wg(8) derives', () => {
+  test.runIf(isInstalled('wg'))('the public key matches the one that wg(8) derives (needs wg)', () => {
     const { publicKey } = createWireguardKey(directory)
     expect(execFileSync('wg', ['pubkey'], { input: readFileSync(path), encoding: 'latin1' }).trim()).toBe(publicKey)
     expect(readWireguardKey(directory)!.publicKey).toBe(publicKey)
