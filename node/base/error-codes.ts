@@ -530,7 +530,7 @@ export const ERROR_GROUPS = {
       exitCode: 65,
       meaning:
         'A command that the lab needs, such as ip, tc or sysctl, is missing or failed. ' +
-        'The message includes its output.',
+        'The message includes its output, or the privilege that root lacks.',
       remedy: 'install iproute2 and run as root',
     },
     E_LAB_NOT_READY: {

@@ -102,7 +102,7 @@ export interface HandedFlow {
 export interface PulledFlows {
   /**
    * Kind of page. `ends`: the sender is the backend node of all flows. `rewritten`: each flow names its backend node;
-   * used for flows that the sender redirected, and for UDP sessions.
+   * used for flows that the sender redirected.
    */
   word: 'ends' | 'rewritten'
   address: number
