@@ -109,7 +109,7 @@ case $what in
 esac
 
 install_npm_packages
-hash -r
+[ -e node_modules/.bin/node ] || INIT_CWD=$PWD sh lab/package/prepare.sh
 obstacle=$(missing_privileges)
 if [ -n "$obstacle" ]; then
   [ -n "${unprivileged+set}" ] || fail "this command needs root and network namespaces: $obstacle"
