@@ -82,6 +82,9 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['stall', 'h1', 0, 22],
     ['switchover', 'h2', 0.5, 0],
   ]),
+  'receiver-returns-during-move': plan({ ...AWS, confirmsEarly: true, moves: { moveMs: 6_000 } }, [
+    ['crash', 'h1', 0, 11],
+  ]),
   'vip-stays-on-one-side': plan({ nodes: 2 }, [['partition', 'h1', 0, 12]]),
   'router-reaches-isolated-node-first': plan({ mode: 'anycast', nodes: 2 }, [['isolation', 'h1', 0, 40]]),
   'router-reaches-new-node-first': plan({ mode: 'anycast' }, [

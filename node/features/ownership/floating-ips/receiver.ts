@@ -39,7 +39,7 @@ export class Receiver {
   /** The last time at which this node claimed or received the address. */
   #involvedMs = -Infinity
   #quietMs = QUIET_MS
-  /** Whether this node has handed the address on by the API's word, and no packet has proven the move yet. */
+  /** Whether the address has left this node by the API's word, and no packet has proven the move yet. */
   #hasHandedOn = false
   /** When this node abandoned a move whose packets have not arrived since. */
   #abandonedMs = -Infinity
@@ -84,6 +84,7 @@ export class Receiver {
   update({ members, assignee, isClaimant, hasArrived }: ReceiverInput, nowMs: number): void {
     const latest = later(this.#sighting, latestSighting(this.#address, members))
     if (latest !== this.#sighting) {
+      if (this.isHere) this.#involvedMs = nowMs
       this.#adopt(latest!, false, nowMs)
       if (latest!.isProven) this.#quietMs = QUIET_MS
     }
@@ -105,9 +106,7 @@ export class Receiver {
     const known = this.#sighting
     if (known !== undefined && known.receiver === receiver && (known.isProven || !isProven)) return
     const sequence = Math.min(VERSION_MAX, (known?.sequence ?? 0) + 1)
-    const isHandedOn = !isProven && receiver !== this.#self && this.mayReceive(nowMs)
     this.#adopt({ ...(receiver !== undefined && { receiver }), sequence, isProven }, true, nowMs)
-    this.#hasHandedOn = isHandedOn
   }
 
   #arrived(isClaimant: boolean, nowMs: number): void {
@@ -124,10 +123,10 @@ export class Receiver {
   }
 
   #adopt(sighting: Sighting, isOwn: boolean, nowMs: number): void {
+    this.#hasHandedOn = !sighting.isProven && sighting.receiver !== this.#self && this.mayReceive(nowMs)
     if (sighting.receiver !== this.#sighting?.receiver) this.#changedMs = nowMs
     this.#sighting = sighting
     this.#isOwnSighting = isOwn
-    this.#hasHandedOn = false
   }
 
   #isLiveReceiver(member: Member): boolean {
