@@ -8,7 +8,7 @@
 set -eu
 
 cd "$(dirname "$0")/.."
-PATH=$PWD/node_modules/.bin:$PATH:/usr/sbin:/sbin
+PATH=$PATH:/usr/sbin:/sbin
 export PATH
 
 say() {
@@ -51,15 +51,20 @@ install_npm_packages() {
   command -v npm >/dev/null 2>&1 || fail 'npm not found; install Node.js with npm'
   [ -w . ] || fail "cannot write to $PWD; use a clone of your own"
   say 'installing the npm packages, including Node.js 24, into node_modules'
-  rm -f .setup-stamp
+  # npm must run on the system's Node.js, which the link would hide.
+  rm -f .setup-stamp node_modules/.bin/node
+  # The native packages of the test tools ask for a Node.js with this feature: 20.19, 22.12 or later.
+  preload=
+  node -e 'process.exit(+!process.features.require_module)' || preload="-r \"$PWD/lab/package/bundled-version.cjs\""
   # Print errors even under `npm --silent`, which nested calls inherit.
-  npm ci --no-progress --loglevel=error >&2 || fail 'npm ci failed; see the output above'
+  NODE_OPTIONS="${NODE_OPTIONS:-} $preload" npm ci --no-progress --loglevel=error >&2 ||
+    fail 'npm ci failed; see the output above'
   printf '%s\n' "$lock" >.setup-stamp
 }
 
 # Prints why no lab can be built, or nothing.
 missing_privileges() {
-  node --no-warnings --input-type=module \
+  PATH=$PWD/node_modules/.bin:$PATH node --no-warnings --input-type=module \
     -e "console.log((await import('./lab/privileges.ts')).missingPrivileges() ?? '')"
 }
 
