@@ -427,7 +427,7 @@ export const ERROR_GROUPS = {
     },
     E_NOT_SETTLED: {
       exitCode: 120,
-      meaning: '`dpr status --wait` timed out. Each line names what is pending, and on which nodes.',
+      meaning: 'The timeout of `dpr status --wait` has expired. Each line names what is pending, and on which nodes.',
       remedy: 'see dpr events --cluster, or raise --timeout',
     },
     E_PEER_UNKNOWN: {

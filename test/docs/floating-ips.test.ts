@@ -6,13 +6,15 @@ import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import { expect, onTestFinished, test } from 'vitest'
+import { isInstalled } from '../../lab/command.ts'
 import { floatingIpsSchema } from '../../node/base/config/floating-ip-keys.ts'
 import { openProvider } from '../../node/host/floating-ips/open.ts'
 import { scratchDirectory } from '../scratch.ts'
 
 const IP = '203.0.113.10'
 
-test('the example hook reads and changes an assignment, and fails if the API refuses', async () => {
+test('the example hook reads and changes an assignment, and fails if the API refuses', async ({ skip }) => {
+  skip(!isInstalled('curl'), 'needs curl')
   let assigned = ''
   const server = createServer((request, response) => {
     void text(request).then((body) => {
