@@ -52,6 +52,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: 'view.localLimit ?? (service.selfServes ? limitAt(average, service.self.capacityFlows, settings) : 0)',
     harm: 'With a load source other than the flow count, a draining or unhealthy entry node still serves new connections.',
     caughtBy: 'test/policy/corner-cases.test.ts',
+    seed: 31_996,
   },
 
   // Failover and membership
