@@ -26,8 +26,8 @@ import { formatMac } from '../../system/ip/bytes.ts'
  */
 const DEFEND_INTERVAL_MS = 10_000
 /**
- * First pause of the periodic announcements while a VIP has rivals. It doubles each time. An announcement takes the
- * clients from a rival that serves them, but without any, a router could send to a dead rival for hours.
+ * Interval of the periodic announcements while a VIP has rivals. An announcement takes the clients
+ * from a rival that serves them, but without any, a router could send to a dead rival for hours.
  */
 const RIVAL_PAUSE_MS = 60_000
 
@@ -70,10 +70,10 @@ interface Announced {
   /** Whether a host other than a rival has announced the VIP since the last scheduled announcement. */
   hasConflict: boolean
   /** Set while the VIP has rivals. */
-  pause?: { macs: readonly string[]; forMs: number; untilMs: number }
+  pause?: { macs: readonly string[]; untilMs: number }
 }
 
-/** Whether to skip a periodic announcement because of these rivals. Advances the backoff. */
+/** Whether to skip a periodic announcement because of these rivals. */
 function isPaused(state: Announced, macs: readonly string[] | undefined, nowMs: number): boolean {
   if (macs === undefined) {
     delete state.pause
@@ -83,12 +83,11 @@ function isPaused(state: Announced, macs: readonly string[] | undefined, nowMs: 
   // A rival that is back and has lost the VIP may still be in the ARP caches.
   const hasReturned = before !== macs && !new Set(before).isSubsetOf(new Set(macs))
   if (state.pause === undefined || hasReturned || macs.length > before.length) {
-    state.pause = { macs, forMs: RIVAL_PAUSE_MS, untilMs: nowMs + RIVAL_PAUSE_MS }
+    state.pause = { macs, untilMs: nowMs + RIVAL_PAUSE_MS }
     return !hasReturned
   }
   if (nowMs < state.pause.untilMs) return true
-  state.pause.forMs *= 2
-  state.pause.untilMs = nowMs + state.pause.forMs
+  state.pause.untilMs = nowMs + RIVAL_PAUSE_MS
   return false
 }
 

@@ -40,11 +40,11 @@ describe('a VIP with rivals', () => {
     return times
   }
 
-  it('gets its initial announcements, then backs off, and gets one when a rival returns', () => {
+  it('gets its initial announcements, then one a minute, and one when a rival returns', () => {
     const responder = new ArpResponder(LINK, SCHEDULE)
-    expect(announcements(responder, 600)).toEqual([0, 0.2, 1, 3, 63, 183, 423])
-    expect(announcements(responder, 650, { ...rivals, macs: [DEAD] })).toEqual([603])
-    expect(announcements(responder, 660, { ...rivals, addresses: [] })).toEqual([653, 658])
+    expect(announcements(responder, 200)).toEqual([0, 0.2, 1, 3, 63, 123, 183])
+    expect(announcements(responder, 250, { ...rivals, macs: [DEAD] })).toEqual([203])
+    expect(announcements(responder, 260, { ...rivals, addresses: [] })).toEqual([253, 258])
   })
 
   it.each([
