@@ -174,8 +174,16 @@ export class FlowMisses {
     const { state, client, published, ports } = this.#flows
     if (state[entry]! > HALF_OPEN || !this.#routing.isAnycast(published[entry]!) || this.isStale(entry)) return false
     if (nowMs - this.#flows.seenAtMs(entry) < SYN_REPEATED_MS) return false
+    if (!this.#choice.leaseFresh && this.#flows.destination[entry] !== LOCAL) return false
     if (this.#routing.flowMissPolicyOf(published[entry]!) !== FLOW_MISSES_WAIT) return false
     return this.asked.foresee(hash, client[entry]!, published[entry]!, ports[entry]!, nowMs, false) === LOOKUP_PENDING
+  }
+
+  /** True if a packet that does not fit its closed entry is dropped, because a peer may yet claim its connection. */
+  awaitsLookup(hash: number, missPolicy: number, nowMs: number): boolean {
+    if (missPolicy < FLOW_MISSES_ASK && missPolicy !== FLOW_MISSES_HOLD) return false
+    const { source, destination, ports, sequence } = this.#packet
+    return this.asked.foresee(hash, source, destination, ports, nowMs, true, sequence) === LOOKUP_PENDING
   }
 
   /** Starts a flow lookup although the packet's flow has an entry, and buffers the packet if it is held. */
@@ -189,7 +197,10 @@ export class FlowMisses {
   answered(hash: number, client: number, published: number, ports: number, nowMs: number): void {
     const entry = this.#flows.find(hash, client, published, ports, PROTOCOL_TCP)
     if (entry >= 0 && this.isUnverified(entry, hash, nowMs)) this.#flows.touch(entry, nowMs)
-    this.asked.answered(hash, client, published, ports)
+    // If a closed entry has stayed, another lookup would not replace it either.
+    const isClosed = entry >= 0 && this.#flows.state[entry]! >= FIN && !this.isStale(entry)
+    if (isClosed) this.asked.notFound(hash, client, published, ports, nowMs)
+    else this.asked.answered(hash, client, published, ports)
   }
 
   /**
@@ -376,11 +387,15 @@ export class FlowLookups {
   deny(flows: FlowTuples, hashOf: (client: number, published: number, ports: number) => number, nowMs: number): void {
     for (let i = 0; i < tupleCount(flows); i++) {
       const [client, published, ports] = [clientOf(flows, i), publishedOf(flows, i), portsOf(flows, i)]
-      const at = this.#find(hashOf(client, published, ports), client, published, ports)
-      if (at < 0) continue
-      this.#state[at] = ABSENT
-      this.#sinceMs[at] = nowMs
+      this.notFound(hashOf(client, published, ports), client, published, ports, nowMs)
     }
+  }
+
+  notFound(hash: number, client: number, published: number, ports: number, nowMs: number): void {
+    const at = this.#find(hash, client, published, ports)
+    if (at < 0) return
+    this.#state[at] = ABSENT
+    this.#sinceMs[at] = nowMs
   }
 
   /** Returns the sequence number of the packet that triggered a flow's lookup, or 0 if unknown. */

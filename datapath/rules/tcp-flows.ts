@@ -250,7 +250,12 @@ export class TcpFlows {
     if (entry >= 0 && !sentByMember && this.#flowMisses.isUnverified(entry, hash, nowMs)) {
       return packet.hold(REASON['orphan-asked'])
     }
-    if (entry >= 0 && (sentByMember || !this.#flowMisses.isStale(entry))) return this.#known(entry)
+    if (entry >= 0 && (sentByMember || !this.#flowMisses.isStale(entry))) {
+      const isSuspect = !sentByMember && !isForeseen && this.#isBeyondClosed(entry)
+      if (isSuspect && this.#flowMisses.awaitsLookup(hash, missPolicy, nowMs))
+        return packet.hold(REASON['orphan-asked'])
+      return this.#known(entry)
+    }
     if (sentByMember) {
       // A peer may have forwarded this packet speculatively. The connection is not local, because all local connections
       // have entries, even those older than this daemon. Hold the packet, because the local kernel would reset a
@@ -281,19 +286,16 @@ export class TcpFlows {
   }
 
   /**
-   * True if the packet belongs to a newer connection that reuses the entry's client port, and whose earlier packets went
-   * to another entry node. Only closed flows are checked, unless ECMP sent the packet here. Open local flows never are,
-   * because they are compared with the kernel's sockets (local-flows.ts).
+   * Anycast: true if the packet belongs to a newer connection that reuses the entry's client port. ECMP sent the
+   * earlier packets of that connection to another entry node. Open local flows are not checked, because they are
+   * compared with the kernel's sockets (local-flows.ts).
    */
   #isStray(entry: number, sentByMember: boolean): boolean {
     const packet = this.#packet
     const { source, destination, ports, flags, sequence, acknowledgement } = packet
-    if (entry < 0) return false
+    if (entry < 0 || !this.#routing.isAnycast(destination)) return false
+    if (sentByMember) return !this.#disagrees(entry, sentByMember) && this.#isBeyondClosed(entry)
     const state = this.#flows.state[entry]!
-    if (sentByMember || !this.#routing.isAnycast(destination)) {
-      if (state < flow.FIN || (flags & ip.TCP_RST) !== 0 || this.#disagrees(entry, sentByMember)) return false
-      return this.#hasFarSequence(entry)
-    }
     const isOpen = state >= flow.OPENED && state <= flow.STRAYED
     if (isOpen && this.#flows.destination[entry] === flow.LOCAL) return false
     // A RST during the handshake does not indicate another connection. If the backend node has an old socket, the
@@ -306,12 +308,23 @@ export class TcpFlows {
     return last !== 0 && (flags & ip.TCP_ACK) !== 0 && isFar(acknowledgement, last)
   }
 
+  /** True if the flow is closed, and the packet does not continue it. It is of a newer connection, or forged. */
+  #isBeyondClosed(entry: number): boolean {
+    if (this.#flows.state[entry]! < flow.FIN || (this.#packet.flags & ip.TCP_RST) !== 0) return false
+    return this.#hasFarSequence(entry)
+  }
+
   #hasFarSequence(entry: number): boolean {
-    const { source, destination, ports, sequence } = this.#packet
+    const next = this.#nextSequence(entry)
+    return next !== 0 && isFar(this.#packet.sequence, next)
+  }
+
+  /** Returns 0 if this node has seen no packet of the flow. */
+  #nextSequence(entry: number): number {
+    const { source, destination, ports } = this.#packet
     const kernel = this.#kernel?.has(entry) === true ? this.#kernel : undefined
     // The eBPF map returns 0 for an unknown value, for example if the handshake has only just completed.
-    const next = kernel?.next(source, destination, ports) || this.#flows.nextSequence[entry]!
-    return next !== 0 && isFar(sequence, next)
+    return kernel?.next(source, destination, ports) || this.#flows.nextSequence[entry]!
   }
 
   /**
@@ -378,11 +391,11 @@ export class TcpFlows {
     const destination = this.#flows.destination[entry]!
     const halfOpen = state === flow.YOUNG || state === flow.HALF_OPEN
     // Entries from a handoff or the socket list have no initial sequence number. A SYN that matches such an entry is
-    // treated as a retransmission, unless affinity knows the client's node better.
+    // treated as a retransmission, unless the entry is unused and affinity knows the client's node.
     const isKnown = this.#flows.initialSequence[entry] !== 0
     if (halfOpen && isKnown && !this.#isRetransmittedSyn(entry)) return true
     if (destination === flow.LOCAL) return false
-    if (!isKnown && table.affinity) return true
+    if (table.affinity && !isKnown && this.#nextSequence(entry) === 0) return true
     // A retransmitted SYN keeps its backend node while that node accepts new flows. An established flow keeps its
     // backend node unless that node is gone or unresponsive.
     if (!this.#choice.holdsGeneration(entry)) return true
@@ -447,8 +460,9 @@ export class TcpFlows {
         if (this.#routing.isAnycast(packet.destination)) this.#flowMisses.verify(hash, false, nowMs)
         return verdict
       case REASON['orphan-asked']:
-        if (entry < 0 || !this.#flowMisses.isUnverified(entry, hash, nowMs)) break
-        this.#flowMisses.verify(hash, true, nowMs)
+        if (entry < 0 || this.#flowMisses.isStale(entry)) break
+        // The packet may be forged, so the entry stays until a peer claims the flow.
+        this.#flowMisses.verify(hash, this.#flowMisses.isUnverified(entry, hash, nowMs), nowMs)
         return verdict
       case REASON['entry-gone']:
       case REASON['entry-unproven']:

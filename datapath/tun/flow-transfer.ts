@@ -31,7 +31,7 @@ import {
 import type { WorkerLink } from './worker-link.ts'
 import type { ForwardingCore } from '../rules/core.ts'
 import { COUNTER } from '../counters.ts'
-import { ESTABLISHED, FREE, HALF_OPEN, LOCAL, OPENED } from '../rules/flow-table.ts'
+import { ESTABLISHED, FIN, FREE, HALF_OPEN, LOCAL, OPENED } from '../rules/flow-table.ts'
 import { endFlows } from '../rules/ended-flows.ts'
 import { mergeHandoffFlows } from '../rules/handoff-flows.ts'
 import { partitionIndices } from './workers.ts'
@@ -351,8 +351,8 @@ export class WorkerFlowTransfer {
       const isHere = entry >= 0 && flows.destination[entry] === LOCAL
       if (where === 'here') return isHere ? this.#core.nextSequenceOf(entry) : 0
       const held = flowMisses.asked.sequenceOf(this.#hashOf(client, published, ports), client, published, ports)
-      // A stale entry may have the sequence number of an earlier connection.
-      if (entry < 0 || flowMisses.isStale(entry)) return held
+      // A stale or closed entry may have the sequence number of an earlier connection.
+      if (entry < 0 || flowMisses.isStale(entry) || (held !== 0 && flows.state[entry]! >= FIN)) return held
       return isHere ? 0 : this.#core.nextSequenceOf(entry) || held
     })
   }

@@ -53,11 +53,15 @@ export function retransmittedSynRules(Kind: typeof Harness): void {
       expect(h.send(data())).toBe(then)
     })
 
-    it('waits for a stalled control plane', () => {
+    it.each([
+      ['local flow waits for', true, 'hold'],
+      ['redirected flow does not wait for', false, 'mac b'],
+    ])('a %s a stalled control plane', (_title, fromMember, then) => {
       const h = halfOpen({ isAnycast: true })
+      h.send(tcpPacket({ sourcePort: 1, sequence: 7 }), { fromMember })
       pass(h, 1_000)
       h.expireLease()
-      expect(h.send(data())).toBe('hold')
+      expect(h.send(data())).toBe(then)
     })
 
     /** Lets one attempt of the lookup time out, and replays the held packet. */

@@ -36,6 +36,19 @@ export function reusedPortRules(Kind: typeof Harness): void {
     it('does not end a half-closed connection', () => {
       const h = after(['S', 'A', 'AF'])
       h.send(segment('A', LATER))
+      expect(h.send(segment('A', EARLIER + 1))).toBe('mac b')
+    })
+
+    it('follows the entry if its backend node has the new connection half-open', () => {
+      const h = after(['S', 'A', 'AF'])
+      h.send(segment('A', LATER))
+      answer(h, B, 'half-open')
+      expect(h.send(segment('A', LATER))).toBe('mac b')
+    })
+
+    it('does not decide the lookup of a half-closed connection without an entry', () => {
+      const h = after([])
+      h.send(segment('A', LATER))
       new WorkerFlowTransfer(h.core, h.shared.values, () => h.nowMs).deny(h.core.flowMisses.asked.drain()!, h.nowMs)
       expect(h.send(segment('A', LATER))).toBe('local')
       expect(h.send(segment('A', EARLIER + 1))).toBe('hold')
@@ -50,6 +63,13 @@ export function reusedPortRules(Kind: typeof Harness): void {
     h.changeMember(C, { eligible: false })
     h.nowMs += 6_000
     expect(h.send(segment('S', LATER))).toBe('mac b')
+  })
+
+  it('a SYN does not move the synced flow of a sticky client that has sent since', () => {
+    const h = after(['A'])
+    h.change({ tables: h.snapshot.tables.map(() => tableOf({ affinity: true, fallback: Uint16Array.of(B) })) })
+    answer(h, C, 'established')
+    expect([h.send(segment('A', EARLIER)), h.send(segment('S', LATER))]).toEqual(['ipip c', 'ipip c'])
   })
 
   it.each([

@@ -50,7 +50,7 @@ inline_always int opens_new_connection(const struct config *config, const struct
 		return 1;
 	if (flow->destination == HERE)
 		return 0;
-	if (!is_member(member, flow) || (flow->initial == 0 && (table->options & OPTION_AFFINITY)))
+	if (!is_member(member, flow) || (flow->initial == 0 && flow->next == 0 && (table->options & OPTION_AFFINITY)))
 		return 1;
 	/*
 	 * In node-IP mode, keep the flow on a reachable backend node, because that node may have replied already. Only
@@ -319,7 +319,7 @@ inline_always enum verdict follow_tcp(const struct config *config, struct per_cp
 		return punt(per_cpu, PASS_STALE);
 	/* The client may have retransmitted its SYN through another anycast entry node (see flow-misses.ts). */
 	if (flow->state == STATE_HALF_OPEN && (packet->address_flags & ADDRESS_ANYCAST) && !packet->from_member &&
-	    (__s32)(packet->now - flow->seen) >= SYN_REPEATED)
+	    (__s32)(packet->now - flow->seen) >= SYN_REPEATED && (flow->destination == HERE || !is_lease_expired(packet->now)))
 		return punt(per_cpu, PASS_STALE);
 	if ((flow->state == STATE_HALF_OPEN ? open_flow(packet, flow, bucket) : update_tcp(packet, flow)) &&
 	    !is_worker_gone(packet->now))
