@@ -8,7 +8,6 @@ import type { Violation } from '../../lab/invariants/invariants.ts'
 import { ISOLATION_MS_MAX, isUnreported } from '../../lab/invariants/outages.ts'
 import type { StepKind } from '../../lab/world/plan.ts'
 import type { Run, TakenStep } from '../../lab/world/run.ts'
-import { FAULTS } from '../../lab/world/steps/faults.ts'
 
 export interface KnownProblem {
   name: string
@@ -35,6 +34,7 @@ const ANNOUNCING_MS = 3_100
 const PARTITIONS = ['partition', 'split', 'partial', 'one-way', 'gossip', 'gossip-and-ping'] as const
 /** Faults in which peers take a node for dead while its server runs. */
 const LOOKS_DEAD = [...PARTITIONS, 'isolation', 'no-transmit', 'no-receive', 'stall', 'crash'] as const
+const LOSES_PACKETS: readonly StepKind[] = [...LOOKS_DEAD, 'power-loss', 'dead-port', 'client-loss']
 const UNSERVED = ['new connections succeed', 'the status shows failures'] as const
 
 /** Returns the steps of some kinds that overlap an interval. */
@@ -152,9 +152,12 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
       atMs,
     ),
   ),
-  problem('assigned-but-no-packets', [...UNSERVED, 'connections survive'], ({ atMs }, run) =>
-    stepsIn(run, ['api-wrong'], 0, atMs).some(({ fromMs, toMs }) => hasLogged(run, ' assigns ', fromMs, toMs)),
-  ),
+  problem('assigned-but-no-packets', [...UNSERVED, 'connections survive'], (violation, run) => {
+    const address = 'target' in violation ? violation.target : violation.connection.address
+    return stepsIn(run, ['api-wrong'], 0, violation.atMs).some(({ fromMs, toMs }) =>
+      hasLogged(run, ` assigns ${address} `, fromMs, toMs),
+    )
+  }),
   problem('manual-move-without-api', UNSERVED, ({ atMs }, run) =>
     stepsIn(run, ['api-down'], atMs).some(({ fromMs }) => stepsIn(run, ['reassign'], fromMs, atMs).length > 0),
   ),
@@ -228,7 +231,10 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
         node === connection.backend &&
         run.steps.some(
           (step) =>
-            step.kind in FAULTS && step.fromMs !== fromMs && step.fromMs <= toMs && step.toMs + STARTUP_MS >= fromMs,
+            LOSES_PACKETS.includes(step.kind) &&
+            step.fromMs !== fromMs &&
+            step.fromMs <= toMs &&
+            step.toMs + STARTUP_MS >= fromMs,
         ),
     ),
   ),
