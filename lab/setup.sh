@@ -2,9 +2,9 @@
 # Installs what one command needs: the npm packages in the lock file, and programs from Debian's packages. The script is
 # idempotent, says first what it installs, and starts no services. It names the programs that it cannot install.
 #
-#     lab/setup.sh [demo | test | faults | lab | all | package [ARGUMENT...]]
+#     lab/setup.sh [demo | test | faults | lab | all | package] [ARGUMENT...]
 #
-# The default is `lab` and `package`. The arguments are those of `npm run package`.
+# The default is `lab` and `package`. The arguments are those of the demo or of `npm run package`.
 set -eu
 
 cd "$(dirname "$0")/.."
@@ -69,13 +69,18 @@ missing_privileges() {
 }
 
 package_tools() {
-  named=
+  named= is_value=
   for argument; do
+    [ -z "$is_value" ] || { is_value= && continue; }
     case $argument in
       deb | tar | --fast) named="$named $deb" ;;
       rpm) named="$named $rpm" ;;
       apt) named="$named $repository" ;;
       kubernetes | --kubernetes) named="$named $deb" ;;
+      --machine | --key | --version | --out) is_value=1 ;;
+      package | --*=*) ;;
+      # The build refuses this argument, so it needs no tools.
+      *) return ;;
     esac
   done
   echo "${named:-$rpm $repository}"
@@ -103,7 +108,10 @@ install_debian_packages() {
 
 what=${1:-default}
 case $what in
-  demo) needed=$demo unprivileged= ;;
+  demo)
+    needed=$demo unprivileged=
+    case " $* " in *' --anycast '*) needed="$demo bird:bird2" ;; esac
+    ;;
   test) needed="$unit $cluster" unprivileged=$unit ;;
   faults) needed=$faults ;;
   lab) needed=$lab ;;

@@ -428,7 +428,7 @@ export const ERROR_GROUPS = {
     E_NOT_SETTLED: {
       exitCode: 120,
       meaning: 'The timeout of `dpr status --wait` has expired. Each line names what is pending, and on which nodes.',
-      remedy: 'see dpr events --cluster, or raise --timeout',
+      remedy: 'check the daemon log, or raise --timeout',
     },
     E_PEER_UNKNOWN: {
       exitCode: 77,
