@@ -15,7 +15,6 @@
 import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
 import { ENDED_WORDS, TUPLE_WORDS } from '../flows/transfer.ts'
 import {
-  ENDED,
   ESTABLISHED,
   FIN,
   type FlowListener,
@@ -24,7 +23,6 @@ import {
   HALF_OPEN,
   LOCAL,
   OPENED,
-  RST,
   STATE_COUNT,
   STRAYED,
   UDP_CONFIRMED,
@@ -276,15 +274,15 @@ export class ActiveFlows implements FlowListener {
    * Keeps the bypass map in sync with a local TCP flow.
    *
    * From the SYN on, all packets except the handshake's final ACK bypass user space. If that ACK has not arrived after
-   * one second, it was lost or the SYN was spoofed, and the bypass is revoked. The eBPF program ends the bypass on a
-   * FIN or RST. The bypass is restored if a later packet or the socket list shows that the connection is still open.
+   * one second, it was lost or the SYN was spoofed, and the bypass is revoked. So it is after a FIN or RST, which
+   * the eBPF program does not see in a tunnel. It is restored if the connection turns out to be still open.
    */
   #syncBypass(bypass: LocalBypass, entry: number, from: number, to: number): void {
     const known = bypass.has(entry)
-    if (to === FREE || to === HALF_OPEN) {
+    if (to === FREE || to === HALF_OPEN || to >= FIN) {
       if (known) bypass.revoke(this.flows, entry)
     } else if (to === OPENED || to === ESTABLISHED) {
-      if (!known || from === FIN || from === ENDED || from === RST) bypass.admit(this.flows, entry)
+      if (!known) bypass.admit(this.flows, entry)
     } else if (to === YOUNG && this.#load.young <= BYPASS_YOUNG_MAX) {
       bypass.admit(this.flows, entry)
     }

@@ -83,6 +83,9 @@ function takeOne(
     // Stateless services route by hash, and an entry would override the hash.
     if (routing.isStateless(routing.tables[tableIndex]!, published)) return false
   }
+  // A saved closed entry has no sequence numbers, and would capture a newer connection that ECMP moves to this node.
+  const isClosedHere = destination === flow.LOCAL && state >= flow.FIN && state <= flow.RST
+  if (isClosedHere && flows.word === 'rewriter' && routing.isAnycast(published)) return false
   const hash = table.hashOf(client, published, ports, protocol)
   const known = table.find(hash, client, published, ports, protocol)
   const times = protocol === PROTOCOL_UDP ? timesAt(flows, i, state, nowMs) : undefined

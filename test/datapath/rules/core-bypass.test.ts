@@ -82,17 +82,17 @@ describe('a flow is bypassed', () => {
     expect(bypass.flows.size).toBe(1)
   })
 
-  it.each(['FA', 'R'])('until its entry expires after %s; later data restarts the bypass', (flags) => {
+  it.each(['FA', 'R'])('until %s; later data restarts the bypass', (flags) => {
     const { bypass, send, tick, open } = harness()
     open(40_000)
     // The sequence number is far from those that were seen: most packets were not.
     send({ flags, sequence: 900_000 })
-    expect(bypass.log).toEqual(['admit'])
+    expect(bypass.log).toEqual(['admit', 'revoke'])
     send({ flags: 'PA', sequence: 900_000, payload: new Uint8Array(10) })
-    expect(bypass.log).toEqual(['admit', 'admit'])
+    expect(bypass.log).toEqual(['admit', 'revoke', 'admit'])
     send({ flags, sequence: 900_010 })
     tick(120_000)
-    expect(bypass.log).toEqual(['admit', 'admit', 'revoke'])
+    expect(bypass.log).toEqual(['admit', 'revoke', 'admit', 'revoke'])
     expect(bypass.flows.size).toBe(0)
   })
 
@@ -193,7 +193,7 @@ describe('socket reconciliation', () => {
     open(40_000)
     send({ flags, sequence: 1_001 })
     reconcile([{ port: 40_000 }])
-    expect(bypass.log).toEqual(['admit', 'admit'])
+    expect(bypass.log).toEqual(['admit', 'revoke', 'admit'])
     expect(bypass.flows).toEqual(new Set([key(40_000)]))
   })
 })
@@ -239,8 +239,8 @@ describe('a stateless service whose ring slots are reassigned', () => {
     h.change(elsewhere)
     expect(send({ sourcePort: 40_001 })).toBe('mac b')
     expect(send({ flags: 'PA', sequence: 1_001 })).toBe('local')
-    expect(send({ flags: 'FA', sequence: 1_001 })).toBe('local')
     expect(bypass.flows.size).toBe(1)
+    expect(send({ flags: 'FA', sequence: 1_001 })).toBe('local')
     expect(send({ sequence: 90_000 })).toBe('mac b')
     expect(bypass.flows.size).toBe(0)
     expect(send({ flags: 'A', sequence: 90_001 })).toBe('mac b')
