@@ -143,6 +143,21 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
         ),
     )
   }),
+  // The route outlives the daemon, and peers no longer probe a host that they have confirmed down.
+  problem(
+    'dead-host-returns-without-daemon',
+    ['connections survive'],
+    ({ connection: { backend, startedMs } }, run) =>
+      run.world.spec.mode === 'anycast' &&
+      stepsIn(run, ['crash', 'stall'], startedMs).some(
+        ({ node, fromMs }) =>
+          node === backend &&
+          run.world.history.outages.some(
+            (one) =>
+              one.host === node && one.what === 'host' && one.fromMs < fromMs && (one.toMs ?? Infinity) >= fromMs,
+          ),
+      ),
+  ),
   // Nodes never take a floating IP from a peer that got it during a partition.
   problem('partitioned-holder-dies', ['new connections succeed'], ({ target, atMs }, run) =>
     hasLogged(

@@ -1,5 +1,5 @@
 /** Named plans. Each known problem has one that shows it, and each fixed one has one that must pass. */
-import type { Plan, Step, StepKind } from '../../lab/world/plan.ts'
+import { type Plan, randomPlan, type Step, type StepKind } from '../../lab/world/plan.ts'
 import { DEFAULT_SITE, type SiteSpec } from '../../lab/world/spec.ts'
 
 /** A step's kind, its node and peer as in `h1 h2`, and its start and duration in seconds. */
@@ -68,6 +68,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['crash', 'h1', 0, 6],
     ['power-loss', 'h1', 5, 10],
   ]),
+  'dead-host-returns-without-daemon': randomPlan(11_509),
   'stalled-node-keeps-route': plan({ mode: 'anycast', datapath: 'tun' }, [['stall', 'h1', 0, 30]]),
   'host-answers-no-probe': plan({ mode: 'node-ip' }, [
     ['stall', 'h3', 0, 8],
@@ -85,6 +86,8 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
   'receiver-returns-during-move': plan({ ...AWS, confirmsEarly: true, moves: { moveMs: 6_000 } }, [
     ['crash', 'h1', 0, 11],
   ]),
+  'reused-port-after-tun-restart': randomPlan(11_470),
+  'reused-port-of-tunnelled-flow': randomPlan(11_539),
   'vip-stays-on-one-side': plan({ nodes: 2 }, [['partition', 'h1', 0, 12]]),
   'router-reaches-isolated-node-first': plan({ mode: 'anycast', nodes: 2 }, [['isolation', 'h1', 0, 40]]),
   'router-reaches-new-node-first': plan({ mode: 'anycast' }, [

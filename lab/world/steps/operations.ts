@@ -104,7 +104,7 @@ async function deploy(context: StepContext): Promise<void> {
       if (body.step === 'run' && local > 0) end ??= outage(context, 'server')
       return node.daemon!.post('/v1/deploy', body)
     },
-    countLocal: async () => (local = (await node.daemon!.get<DrainJson>('/v1/drain')).local),
+    countLocal: async () => (local = (await node.daemon!.get<DrainJson>('/v1/drain').catch(asControlFailure)).local),
     pause: () => site.pass(250),
     nowMs: site.world.scheduler.now,
     command: {
@@ -120,6 +120,11 @@ async function deploy(context: StepContext): Promise<void> {
   })
   await attempt(context, client.run())
   end?.()
+}
+
+/** A daemon cannot count until its datapath is open. The control client reports that response like this. */
+function asControlFailure(cause: unknown): never {
+  throw cause instanceof NodeError ? cause : new NodeError('E_CONTROL_FAILED', String(cause), { cause })
 }
 
 async function stop(context: StepContext): Promise<void> {
