@@ -12,6 +12,7 @@ import { formatIpv4, formatMac, parseIpv4, parseMac, put16, u32 } from '../../sy
 import { isIpv6Packet } from '../../datapath/packet/checksum.ts'
 import { IPV6_HEADER_BYTES } from '../../datapath/packet/ip-view.ts'
 import { ipv6Number } from '../../system/ip/ipv6-number.ts'
+import { clockMs, monotonicMs } from '../../system/linux/libc.ts'
 import { sipKey } from '../../system/siphash.ts'
 import type { Snapshot, SnapshotTable } from '../../datapath/snapshot.ts'
 import { runBpfProgram } from './bpf-calls.ts'
@@ -31,6 +32,9 @@ const ETHERTYPE_IPV4 = 0x0800
 const ETHERTYPE_IPV6 = 0x86dd
 const IPV4_HEADER_BYTES = 20
 const TEST_RUN_BYTES_MAX = 2_000
+const CLOCK_MONOTONIC_COARSE = 6
+/** The longest jiffy. */
+const JIFFY_MS = 10
 /** Flow hash multipliers. A daemon picks random ones, with which a test's flows would collide in some runs. */
 const FACTORS = [0x9e37_79b9_7f4a_7c15n, 0xbf58_476d_1ce4_e5b9n, 0x94d0_49bb_1331_11ebn]
 
@@ -160,6 +164,7 @@ export class KernelHarness extends Harness {
     const input = frameOf(packet, fromMember)
     // The program's clock runs in real time, so reset it to the test's virtual time as late as possible.
     while (!this.link.setClock());
+    awaitCoarseClock()
     const { verdict, frame } = runBpfProgram(program, input)
     if (verdict === TC_ACT_UNSPEC) return 'punted'
     KernelHarness.decidedInAll++
@@ -221,4 +226,13 @@ export function frameOf(packet: Uint8Array, fromMember = false): Uint8Array {
   put16(frame, 12, isIpv6Packet(packet, 0) ? ETHERTYPE_IPV6 : ETHERTYPE_IPV4)
   frame.set(packet, ETHERNET_BYTES)
   return frame
+}
+
+/**
+ * The program's clock stands still while a hypervisor holds back the CPU that keeps time. A test's first flows would then
+ * seem older than the VIP's claim, and count as stale.
+ */
+function awaitCoarseClock(): void {
+  const dueMs = monotonicMs() - JIFFY_MS
+  while (clockMs(CLOCK_MONOTONIC_COARSE) < dueMs);
 }

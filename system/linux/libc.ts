@@ -236,7 +236,7 @@ export function threadCpuMs(): number {
   return clockMs(CLOCK_THREAD_CPUTIME_ID)
 }
 
-function clockMs(clock: number): number {
+export function clockMs(clock: number): number {
   clockGettime(clock, timespec.address)
   const { view } = timespec
   const seconds = view.getUint32(0, true) + view.getInt32(4, true) * 0x1_0000_0000
