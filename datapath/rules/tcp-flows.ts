@@ -308,10 +308,17 @@ export class TcpFlows {
     return last !== 0 && (flags & ip.TCP_ACK) !== 0 && isFar(acknowledgement, last)
   }
 
-  /** True if the flow is closed, and the packet does not continue it. It is of a newer connection, or forged. */
+  /**
+   * True if the flow is closed, or may have closed through the previous VIP owner, and the packet does not continue it.
+   * The packet is then of a newer connection, or forged.
+   */
   #isBeyondClosed(entry: number): boolean {
-    if (this.#flows.state[entry]! < flow.FIN || (this.#packet.flags & ip.TCP_RST) !== 0) return false
-    return this.#hasFarSequence(entry)
+    const flows = this.#flows
+    const mayBeClosed =
+      flows.state[entry]! >= flow.FIN ||
+      (flows.destination[entry] !== flow.LOCAL &&
+        flows.seenAtMs(entry) < this.#routing.oursSince(this.#packet.destination))
+    return mayBeClosed && (this.#packet.flags & ip.TCP_RST) === 0 && this.#hasFarSequence(entry)
   }
 
   #hasFarSequence(entry: number): boolean {

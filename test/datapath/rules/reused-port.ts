@@ -29,6 +29,15 @@ export function reusedPortRules(Kind: typeof Harness): void {
       expect(h.send(segment('A', LATER), { fromMember: true })).toBe('hold')
     })
 
+    it('is looked up if another node has owned the VIP since the last packet', () => {
+      const h = after(['S', 'A'])
+      for (const role of ['other', 'announcer'] as const) {
+        h.nowMs += 5_000
+        h.change({ addresses: h.snapshot.addresses.map((one) => ({ ...one, role })) })
+      }
+      expect([h.send(segment('A', LATER)), h.send(segment('A', EARLIER))]).toEqual(['hold', 'mac b'])
+    })
+
     it('does not affect an open flow', () => {
       expect(after(['S', 'A']).send(segment('A', LATER))).toBe('mac b')
     })

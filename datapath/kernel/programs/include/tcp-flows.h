@@ -11,16 +11,17 @@ inline_always int is_far(__u32 number, __u32 from)
 
 /*
  * True if the packet belongs to a newer connection that reuses the flow's client port, and whose earlier packets went to
- * another entry node. Only closed flows are checked, unless ECMP sent the packet here. Open local flows never are,
- * because the worker compares them with the kernel's sockets. See tcp-flows.ts.
+ * another entry node. Without ECMP, only flows that are closed or unused since a failover are checked. Open local flows
+ * never are, because the worker compares them with the kernel's sockets. See tcp-flows.ts.
  */
 inline_always int is_stray(const struct packet *packet, const struct flow *flow)
 {
 	int is_open = flow->state == STATE_OPENED || flow->state == STATE_LASTED;
 
 	if (!(packet->address_flags & ADDRESS_ANYCAST) || packet->from_member)
-		return is_over(flow->state) && !(packet->tcp_flags & RST) && flow->next != 0 &&
-		       is_far(packet->sequence, flow->next);
+		return is_far(packet->sequence, flow->next) && flow->next != 0 && !(packet->tcp_flags & (SYN | RST)) &&
+		       (is_over(flow->state) || (flow->destination != HERE && !(packet->address_flags & ADDRESS_HAS_ALIAS) &&
+						 (__s32)(flow->seen - packet->ours_since) < 0));
 	if (is_open && flow->destination == HERE)
 		return 0;
 	if (is_syn(packet))
