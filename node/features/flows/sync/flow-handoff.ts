@@ -60,8 +60,8 @@ import {
 } from './flow-miss-action.ts'
 import { PeerQuota } from './peer-quota.ts'
 import { PullQueue } from './pull-queue.ts'
-import { PullTracker, type Pull } from './pull-tracker.ts'
-import { PulledClaims } from './pulled-claims.ts'
+import { HOLD_MS, PullTracker, type Pull } from './pull-tracker.ts'
+import { PulledClaims, withoutHalfOpen } from './pulled-claims.ts'
 import { IdleFlows } from './idle-flows.ts'
 import { StaleEntries } from './stale-entries.ts'
 import { UdpSessionSync } from './udp-session-sync.ts'
@@ -509,7 +509,8 @@ export class FlowHandoff {
           udpSessions: this.#options.speaksUdp() ? 'too' : 'none',
         },
         admit: async (flows) => {
-          const admission = claims.admit(flows)
+          // A returning peer's half-open sockets are old, and their clients have probably connected to another node.
+          const admission = claims.admit(begunMs - sinceMs < HOLD_MS ? flows : withoutHalfOpen(flows))
           heard?.()
           await forgotten
           return await admission

@@ -68,6 +68,13 @@ export class PulledClaims {
   }
 }
 
+export function withoutHalfOpen(flows: HandoffFlows): HandoffFlows {
+  return handoffFlowsAt(
+    flows,
+    [...flows.state.keys()].filter((i) => FLOW_STATES[flows.state[i]!] !== 'half-open'),
+  )
+}
+
 /**
  * Keys a connection by client address and port only. Two connections from the same client port to different services on
  * different nodes therefore look like a conflict, which a flow lookup then resolves.
