@@ -317,6 +317,7 @@ export class TcpFlows {
     const mayBeClosed =
       flows.state[entry]! >= flow.FIN ||
       (flows.destination[entry] !== flow.LOCAL &&
+        !isEnding(this.#packet) &&
         flows.seenAtMs(entry) < this.#routing.oursSince(this.#packet.destination))
     return mayBeClosed && (this.#packet.flags & ip.TCP_RST) === 0 && this.#hasFarSequence(entry)
   }

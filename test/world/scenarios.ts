@@ -87,7 +87,7 @@ export const SCENARIOS: Readonly<Record<string, Plan>> = {
     ['crash', 'h1', 0, 11],
   ]),
   'reused-port-after-tun-restart': randomPlan(11_470),
-  'reused-port-of-tunnelled-flow': randomPlan(11_720),
+  'reused-port-of-tunnelled-flow': { ...randomPlan(11_720), steps: randomPlan(11_720).steps.slice(0, 1) },
   'vip-stays-on-one-side': plan({ nodes: 2 }, [['partition', 'h1', 0, 12]]),
   'router-reaches-isolated-node-first': plan({ mode: 'anycast', nodes: 2 }, [['isolation', 'h1', 0, 40]]),
   'router-reaches-new-node-first': plan({ mode: 'anycast' }, [

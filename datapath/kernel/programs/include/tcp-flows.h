@@ -19,9 +19,11 @@ inline_always int is_stray(const struct packet *packet, const struct flow *flow)
 	int is_open = flow->state == STATE_OPENED || flow->state == STATE_LASTED;
 
 	if (!(packet->address_flags & ADDRESS_ANYCAST) || packet->from_member)
-		return is_far(packet->sequence, flow->next) && flow->next != 0 && !(packet->tcp_flags & (SYN | RST)) &&
+		return is_far(packet->sequence, flow->next) && flow->next != 0 && !(packet->tcp_flags & RST) && !is_syn(packet) &&
 		       (is_over(flow->state) || (flow->destination != HERE && !(packet->address_flags & ADDRESS_HAS_ALIAS) &&
-						 (__s32)(flow->seen - packet->ours_since) < 0));
+						 !(packet->tcp_flags & FIN) &&
+						 /* `seen` is rounded down. */
+						 (__s32)(flow->seen + (1 << UNIT_SHIFT) - packet->ours_since) < 0));
 	if (is_open && flow->destination == HERE)
 		return 0;
 	if (is_syn(packet))
