@@ -1,5 +1,7 @@
 /** The convergence signal in simulated clusters: it comes, nothing changes after it, and it names what is pending. */
 import { describe, expect, it } from 'vitest'
+import { GOSSIP_PORT } from '../../lab/simulate/identities.ts'
+import { hasPort } from '../../lab/world/network/frames.ts'
 import type { PeerJson } from '../../node/base/schema/control-api.ts'
 import type { ConvergenceJson } from '../../node/base/schema/convergence-api.ts'
 import { inCluster, type Cluster, type Setup } from './cluster.ts'
@@ -104,6 +106,17 @@ it('a health check is pending from its first failure, and then settles as unheal
     await cluster.within(SETTLE_MS_MAX, async () => (await cluster.status('h2')).checks.some(({ why }) => why !== null))
     expect(await expectSettling(cluster, 3)).toContain('h2: waiting for more health check results of web')
   }))
+
+// A refutation changes only the incarnation, which causes no membership event on a node without the suspicion.
+it.each([400, 1_200])('a cluster that is polled settles after gossip was blocked for %i ms', (ms) =>
+  inCluster({ nodes: 5 }, async (cluster) => {
+    await ask(cluster)
+    const heal = cluster.partition(['h2'], (frame) => hasPort(frame, GOSSIP_PORT))
+    await cluster.pass(ms)
+    heal()
+    await expectSettling(cluster, 5)
+  }),
+)
 
 it('a failed path settles', () =>
   inCluster({}, async (cluster) => {

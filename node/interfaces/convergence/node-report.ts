@@ -49,7 +49,9 @@ export class NodeReporter {
 
   report(): NodeReport {
     const state = this.#of.control.latest()
-    const digests = this.#digests.get([state.membershipState], () => memberDigests(state.members))
+    // A refutation can replace a record without changing the membership's version.
+    const records = state.members.map(({ record }) => record)
+    const digests = this.#digests.get([state.version, ...records], () => memberDigests(state.members))
     const membersSeenMs = this.#membersSeenMs.get([digests.members, digests.paths], this.#of.nowMs)
     const pending = Object.entries(this.#reasons(state, membersSeenMs)).flatMap(([about, reasons]) =>
       reasons.flatMap((why) => (why === false ? [] : { about, why: why.slice(0, WHY_CHARACTERS_MAX) })),
