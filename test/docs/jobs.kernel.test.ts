@@ -7,7 +7,6 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest'
 import { run, runOk } from '../../lab/command.ts'
-import type { StatusJson } from '../../node/base/schema/control-api.ts'
 import { DebianHost } from '../lab/package/debian-host.ts'
 import { packVersions } from '../lab/package/packages.ts'
 import { eventually, untilPasses } from '../patience.ts'
@@ -83,10 +82,11 @@ function typed(machine: Machine, lines: string): Promise<string> {
     })
 }
 
-/** Pastes the token from the first node's output into the command on the other nodes. */
+/** Pastes the token from the first node's output into the command on the other nodes, and waits for a settled cluster. */
 async function joinOthers(printed: string, command: string): Promise<void> {
   writeFileSync(join(files, 'token'), /^dpr1\..*\n/mu.exec(printed)![0])
   for (const host of OTHERS) await typed(host, `${command.trim()} --timeout 5min <token`)
+  await typed(FIRST, `dpr status --wait --nodes ${HOSTS.length} --timeout 5min`)
 }
 
 async function replaceServices(host: Machine, yaml: string): Promise<void> {
@@ -95,7 +95,7 @@ async function replaceServices(host: Machine, yaml: string): Promise<void> {
   await typed(host, 'cat config.yaml >/etc/dpr/config.yaml')
 }
 
-const statusOf = async (host: Machine) => JSON.parse(await typed(host, 'dpr status --json')) as StatusJson
+const statusOf = (host: Machine) => machines.get(host)!.status()
 
 const untilPrints = (machine: Machine, command: string, text: RegExp) =>
   untilPasses(async () => expect(await typed(machine, command)).toMatch(text), POLLING)
@@ -114,9 +114,9 @@ test('a web site on rented servers', async () => {
   const page = new Page('web-site.md')
   const [install, onFirst, onOthers, requests] = page.blocks('sh') as [string, string, string, string]
   await boot(PROVIDER)
-  for (const host of HOSTS) await typed(host, install)
+  await Promise.all(HOSTS.map((host) => typed(host, install)))
   await joinOthers(await typed(FIRST, onFirst), onOthers)
-  await untilPrints(FIRST, page.inline('dpr peers'), /(?: alive [^]*){3}/u)
+  expect(await typed(FIRST, page.inline('dpr peers'))).toMatch(/(?: alive [^]*){3}/u)
   expect(await typed(FIRST, page.inline('dpr doctor --cluster'))).toMatch(/^ok +paths /mu)
   for (const host of HOSTS) {
     await replaceServices(host, page.blocks('yaml')[0]!)
@@ -137,9 +137,9 @@ test('a VIP on a LAN', async () => {
   const untilOwner = (owner: RegExp) =>
     untilPasses(async () => expect((await statusOf('h2')).addresses[0]?.announcer).toMatch(owner), POLLING)
   await boot(LAN)
-  for (const host of HOSTS) await typed(host, install)
+  await Promise.all(HOSTS.map((host) => typed(host, install)))
   await joinOthers(await typed(FIRST, onFirst), onOthers)
-  await untilPrints(FIRST, page.inline('dpr peers'), /(?: alive [^]*){3}/u)
+  expect(await typed(FIRST, page.inline('dpr peers'))).toMatch(/(?: alive [^]*){3}/u)
   expect(await typed(FIRST, page.inline('dpr doctor --cluster'))).toMatch(/^ok +paths /mu)
 
   await typed(FIRST, page.inline('dpr policy set ring'))

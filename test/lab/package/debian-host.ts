@@ -3,11 +3,14 @@
  * so each test starts with a fresh host.
  */
 import { execFile, execFileSync, spawn, type ChildProcess } from 'node:child_process'
-import { existsSync, mkdirSync, readFileSync } from 'node:fs'
+import { readFileSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
-import { eventually, untilPasses } from '../../patience.ts'
+import type { StatusJson } from '../../../node/base/schema/control-api.ts'
+import { controlGet } from '../../../node/interfaces/api/control-client.ts'
+import { eventually } from '../../patience.ts'
+import { HostCgroups } from './host-cgroups.ts'
 
 const HERE = import.meta.dirname
 const KEPT = join(homedir(), '.cache/dpr/debian')
@@ -24,7 +27,7 @@ const LAYERS = {
   tools: 'fetch-tools.sh',
 } as const
 
-let count = 0
+const STATUS_TIMEOUT_MS = 120_000
 
 const ENV = { PATH: '/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin', DEBIAN_FRONTEND: 'noninteractive' }
 
@@ -38,12 +41,12 @@ export interface DebianHostOptions {
 
 export class DebianHost {
   readonly #namespaces: ChildProcess
-  readonly #group: string
+  readonly #cgroups: HostCgroups
   readonly #pid: number
 
-  private constructor(namespaces: ChildProcess, group: string, pid: number) {
+  private constructor(namespaces: ChildProcess, cgroups: HostCgroups, pid: number) {
     this.#namespaces = namespaces
-    this.#group = group
+    this.#cgroups = cgroups
     this.#pid = pid
   }
 
@@ -57,19 +60,17 @@ export class DebianHost {
     { init = ['/lib/systemd/systemd', '--show-status=0'], name = 'web-1', network }: DebianHostOptions = {},
   ): Promise<DebianHost> {
     for (const layer of layers) execFileSync('sh', [join(HERE, LAYERS[layer]), join(KEPT, layer)], { stdio: 'inherit' })
-    const group = join(cgroups(), `dpr-host-${process.pid}-${++count}`)
-    mkdirSync(group)
+    const cgroups = new HostCgroups()
     const directories = layers.map((layer) => join(KEPT, layer)).join(':')
-    // systemd makes groups of its own below the one in which it starts.
     const net = network === undefined ? 'unshare --net' : `nsenter --net='/run/netns/${network}' unshare`
-    const script = `echo $$ >'${group}/cgroup.procs' && exec ${net} --mount --pid --uts --ipc --cgroup --fork "$@"`
+    const script = `${cgroups.enterAsInit}exec ${net} --mount --pid --uts --ipc --cgroup --fork "$@"`
     const command = ['sh', join(HERE, 'host.sh'), name, directories, files, ...init]
     const namespaces = spawn('setpriv', ['--pdeathsig', 'KILL', 'sh', '-c', script, 'sh', '--kill-child', ...command], {
       stdio: ['ignore', 'inherit', 'inherit'],
     })
     const first = `/proc/${namespaces.pid}/task/${namespaces.pid}/children`
     const pid = await eventually('process 1', () => Number(readFileSync(first, 'latin1').trim() || 0), Boolean)
-    const host = new DebianHost(namespaces, group, pid)
+    const host = new DebianHost(namespaces, cgroups, pid)
     await eventually('the root', () => readFileSync(`/proc/${pid}/cmdline`, 'latin1').startsWith(init[0]!), Boolean)
     return host
   }
@@ -85,21 +86,27 @@ export class DebianHost {
 
   /** Runs a script as root on the host. @returns what it printed, also on standard error */
   run(script: string): string {
-    return execFileSync('nsenter', this.#shell(script), { encoding: 'utf8', env: ENV })
+    return execFileSync('sh', this.#shell(script), { encoding: 'utf8', env: ENV })
   }
 
   /** Runs a script that takes long, while others go on. */
   async runAside(script: string): Promise<string> {
     try {
-      return (await promisify(execFile)('nsenter', this.#shell(script), { encoding: 'utf8', env: ENV })).stdout
+      return (await promisify(execFile)('sh', this.#shell(script), { encoding: 'utf8', env: ENV })).stdout
     } catch (cause) {
       throw new Error(`${script} failed:\n${(cause as { stdout?: string }).stdout}`, { cause })
     }
   }
 
+  /** Reads the daemon's status from its control socket, which is much cheaper than `dpr status`. */
+  status(): Promise<StatusJson> {
+    return controlGet(`/proc/${this.#pid}/root/run/dpr/control.sock`, '/v1/status', STATUS_TIMEOUT_MS)
+  }
+
   #shell(script: string): string[] {
     const namespaces = ['--target', String(this.#pid), '--all', '--root', '--wd']
-    return [...namespaces, 'sh', '-ec', `exec 2>&1; cd /; ${script}`]
+    const nsenter = ['-c', `${this.#cgroups.enterLater}exec nsenter "$@"`, 'sh']
+    return [...nsenter, ...namespaces, 'sh', '-ec', `exec 2>&1; cd /; ${script}`]
   }
 
   /** Starts a program of this machine in the network of the host, or of the client beside it. */
@@ -111,14 +118,6 @@ export class DebianHost {
   async stop(): Promise<void> {
     // Process 1 of the host ends with this process, and all others with process 1.
     this.#namespaces.kill('SIGKILL')
-    await untilPasses(() => {
-      if (!existsSync(this.#group)) return
-      execFileSync('find', [this.#group, '-depth', '-type', 'd', '-exec', 'rmdir', '{}', ';'], { stdio: 'pipe' })
-      if (existsSync(this.#group)) throw new Error(`${this.#group} is in use`)
-    })
+    await this.#cgroups.remove()
   }
-}
-
-function cgroups(): string {
-  return execFileSync('findmnt', ['-rnt', 'cgroup2', '-o', 'TARGET'], { encoding: 'utf8' }).split('\n')[0]!
 }

@@ -1,8 +1,8 @@
-/** Tests the Debian package with real apt and systemd, from the first installation to the purge. */
+/** Tests the Debian package with real apt and systemd, from the first installation to the purge, and the tarball. */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { eventually } from '../../patience.ts'
 import { DebianHost } from './debian-host.ts'
 import { EchoService, INIT } from './echo-service.ts'
@@ -90,7 +90,7 @@ describe('on a host with a small disk and no systemd', () => {
   it('the installed daemon runs', async () => {
     installed(host, old)
     host.run(`${INIT}; dpr node start >/tmp/log 2>&1 &`)
-    await eventually('the daemon', () => host.run('dpr status >/dev/null 2>&1 && echo serves || true'), Boolean)
+    await eventually('the daemon', () => host.status(), Boolean)
     expect(running()).toBe(old)
   })
 
@@ -109,4 +109,20 @@ describe('on a host with a small disk and no systemd', () => {
     host.run('dpr node stop; apt-get install -y --reinstall /mnt/1.1.0.deb')
     expect(host.run('ls /usr/lib/dpr')).toBe(`${next}\ncurrent\npackage\n`)
   })
+})
+
+/** A fake restorecon(8). The policy of RHEL and Fedora labels most of /usr/lib as libraries, even `bin` directories. */
+const RESTORECON = `#!/bin/sh
+[ "$1" = -R ] && find "$2" -type f -path "*/program/*" >>/programs
+`
+
+it('with SELinux, the launcher and Node are labeled as executables after the tarball is installed', async () => {
+  const host = await DebianHost.start(['bookworm'], packages, { init: ['/bin/sleep', 'infinity'] })
+  onTestFinished(() => host.stop())
+  host.run(`printf '%s' '${RESTORECON}' >/usr/sbin/restorecon; chmod 755 /usr/sbin/restorecon`)
+  // The archive has the same files as the package.
+  host.run('dpkg-deb -x /mnt/1.0.0.deb /; /usr/lib/dpr/package/host activate')
+  expect(host.run('dpr --version')).toContain('dpr 1.0.0')
+  const started = host.run('readlink -f /usr/bin/dpr /usr/lib/dpr/current/node_modules/node-linux-*/bin/node')
+  expect(host.run('cat /programs').split('\n')).toEqual(expect.arrayContaining(started.trim().split('\n')))
 })

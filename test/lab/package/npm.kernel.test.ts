@@ -35,7 +35,7 @@ function dpr(...words: string[]): string {
 
 it('a cluster runs with the eBPF datapath', () => {
   try {
-    dpr('lab', 'up', '--name', NAME)
+    dpr('lab', 'up', '--name', NAME, '--hosts-per-segment', '1')
     const status = JSON.parse(dpr('lab', 'exec', 'h1', '--name', NAME, '--', 'dpr', 'status', '--json')) as object
     expect(status).toMatchObject({ datapath: 'bpf' })
   } finally {

@@ -1,12 +1,13 @@
 /** Builds packages from the current sources and from earlier commits. */
 import { execFileSync } from 'node:child_process'
-import { copyFileSync, rmSync } from 'node:fs'
+import { copyFileSync, cpSync, rmSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { join } from 'node:path'
 import { PROJECT } from '../../../lab/package/bundle.ts'
 import { packDebian } from '../../../lab/package/debian.ts'
+import { licenses } from '../../../lab/package/licenses.ts'
 import { packRpm } from '../../../lab/package/rpm.ts'
-import { buildProgram, MACHINES, writeInto, writeTree } from '../../../lab/package/tree.ts'
+import { buildProgram, MACHINES, writeInto, writeTree, type Program } from '../../../lab/package/tree.ts'
 
 /** Packs these sources as several versions, each as `VERSION.deb` or `VERSION.rpm` in the directory. */
 export async function packVersions(
@@ -15,7 +16,7 @@ export async function packVersions(
   format: 'deb' | 'rpm' = 'deb',
   architecture: string = process.arch,
 ): Promise<void> {
-  const program = await buildProgram(join(directory, 'program'))
+  const program = await programIn(join(directory, 'program'))
   const machine = MACHINES.find(({ node }) => node === architecture)!
   for (const version of versions) {
     const root = join(directory, version)
@@ -31,6 +32,15 @@ export async function packVersions(
     rmSync(root, { recursive: true })
   }
   rmSync(program.directory, { recursive: true })
+}
+
+/** Reuses the bundle that test/run.ts has built for the labs, if any. The licenses then omit the bundled npm packages. */
+async function programIn(directory: string): Promise<Program> {
+  const installed = process.env['DPR_LAB_INSTALLED']
+  if (installed === undefined) return buildProgram(directory)
+  for (const name of ['cli', 'dist', 'package.json'])
+    cpSync(join(installed, name), join(directory, name), { recursive: true })
+  return { directory, licenses: licenses([]) }
 }
 
 /** Copies these sources with their npm packages, as somebody's clone has them. */

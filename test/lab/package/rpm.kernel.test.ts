@@ -71,7 +71,7 @@ describe('on a host with systemd', () => {
     ['a reinstallation', NEW, '--reinstall'],
     ['a downgrade', OLD, '--upgrade --oldpackage'],
   ])('%s restarts the daemon, and keeps the connection and the configuration', async (_, version, mode) => {
-    const before = daemon()
+    const before = await host.status()
     expect(await install(version, mode)).toBe('')
     const after = daemon()
     expect(after.version).toBe(version)

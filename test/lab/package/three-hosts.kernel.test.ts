@@ -24,6 +24,9 @@ const SECTION = /^## Quick start\n([^]*?)^## /mu.exec(README)![1]!
 const [INSTALL, ON_FIRST, ON_OTHERS] = SECTION.split(/\n{2,}/u)
   .filter((part) => part.startsWith('    '))
   .map((part) => part.replaceAll(/^ {4}/gmu, '')) as [string, string, string]
+const PLAYBOOK = readFileSync(join(import.meta.dirname, '../../../examples/ansible/site.yaml'), 'utf8')
+/** The command with which the Ansible example waits for a settled cluster. */
+const WAIT = /dpr status --wait.*/u.exec(PLAYBOOK)![0].replace('{{ groups.dpr | length }}', String(HOSTS.length))
 /** Responds with its own name and the client's address. */
 const SERVER = `for (const port of [80, 443]) require('node:http').createServer((request, response) =>
   response.end(process.argv[1] + ' ' + request.socket.remoteAddress)).listen(port, '0.0.0.0', () => console.log('up'))`
@@ -78,7 +81,7 @@ async function typed(host: number, lines: string): Promise<string> {
 }
 
 it('the five commands of the quick start create a cluster that balances the connections to one node IP', async () => {
-  for (const host of HOSTS) await typed(host, INSTALL.replace('apt install', 'apt-get install -y'))
+  await Promise.all(HOSTS.map((host) => typed(host, INSTALL.replace('apt install', 'apt-get install -y'))))
   const commands = [ON_FIRST, ...OTHERS.map(() => ON_OTHERS)].flatMap((script) => script.trim().split(/\n|&&|;|\|/u))
   expect(commands.length).toBeLessThanOrEqual(5)
   const printed = await typed(FIRST, ON_FIRST)
@@ -98,12 +101,9 @@ it('the five commands of the quick start create a cluster that balances the conn
     const get = ['ip', 'netns', 'exec', `${prefix}-client`, 'curl', '-s', '-m', '5', `http://203.0.113.${FIRST}/`]
     return (await run(get)).stdout
   }
+  await typed(FIRST, WAIT)
+  expect((await typed(FIRST, 'dpr peers')).match(/ alive /gu)).toHaveLength(HOSTS.length)
   await eventually('its own server', ask, (answer) => answer === `web-${FIRST} 192.0.2.10`)
-  await eventually(
-    'all see all',
-    () => typed(FIRST, 'dpr peers'),
-    (table) => table.match(/ alive /gu)?.length === HOSTS.length,
-  )
   await typed(FIRST, 'dpr policy set ring')
   const answers = new Set<string>()
   await eventually(
