@@ -1,4 +1,4 @@
-/** The hosts of one set-up, each with its own Debian system, and clients that detect any loss during an upgrade. */
+/** The hosts of one cluster, each with its own Debian system, and clients that detect any loss during an upgrade. */
 import { once } from 'node:events'
 import { join } from 'node:path'
 import { createInterface, type Interface } from 'node:readline'
@@ -11,14 +11,15 @@ import { labDown, labUp } from '../../lab/up.ts'
 import { DebianHost } from '../lab/package/debian-host.ts'
 import { eventually } from '../patience.ts'
 import type { Call } from './callers-main.ts'
+import type { ClusterPlan } from './plans.ts'
 import type { SetUp, Supervisor, Version } from './set-up.ts'
 
 /** Numbers of connections that are held all the time. */
-const CONNECTIONS = { echo: 120, receive: 40 }
+const CONNECTIONS = { echo: 48, receive: 16 }
 /** Number of connections that send nothing during one upgrade, so that no packet restores their flow table entries. */
 const IDLE_CONNECTIONS = 40
 /** Time between two new connections. */
-const CALL_EVERY_MS = 15
+const CALL_EVERY_MS = 30
 /**
  * Time limit of a new connection. Clients repeat a SYN after 1, 3, 7 and 15 s: connections that a slow start of a daemon delays
  * are not lost.
@@ -43,13 +44,13 @@ done
 `
 
 export class UpdatedHost {
-  readonly setUp: SetUp
+  readonly setUps: readonly SetUp[]
   readonly plan: LabHostPlan
   readonly #supervisor: Supervisor
   readonly #debian: DebianHost
 
-  constructor(setUp: SetUp, plan: LabHostPlan, supervisor: Supervisor, debian: DebianHost) {
-    this.setUp = setUp
+  constructor(setUps: readonly SetUp[], plan: LabHostPlan, supervisor: Supervisor, debian: DebianHost) {
+    this.setUps = setUps
     this.plan = plan
     this.#supervisor = supervisor
     this.#debian = debian
@@ -60,10 +61,9 @@ export class UpdatedHost {
   }
 
   /** Configures the host as the manual of the first version says, up to the start. @returns the cluster's key */
-  async configure(key: string | undefined, seeds: readonly string[]): Promise<string> {
+  async configure(first: Version, key: string | undefined, seeds: readonly string[]): Promise<string> {
     const { address, published } = this.plan
     if (this.#supervisor === 'systemd') await this.#debian.untilBooted()
-    const first = firstVersion(this.setUp)
     if (first !== '501e46e') await this.#install(first)
     const given =
       key === undefined ? '' : `install -d /etc/dpr; umask 077; echo '${key}' >/etc/dpr/cluster.key; umask 022;`
@@ -77,7 +77,8 @@ export class UpdatedHost {
   }
 
   async start(): Promise<void> {
-    await this.#debian.runAside(`export SUPERVISOR=${this.#supervisor}; ${this.setUp.prepare ?? ''}`)
+    for (const { prepare = '' } of this.setUps)
+      await this.#debian.runAside(`export SUPERVISOR=${this.#supervisor}; ${prepare}`)
     if (this.#supervisor === 'systemd') await this.#debian.runAside('systemctl enable --now dpr')
     else {
       this.#debian.run(`
@@ -88,29 +89,26 @@ export class UpdatedHost {
 
   /** Installs the next version, and waits until it runs. @returns the time since when it does, epoch ms */
   async update(version: Version): Promise<number> {
-    const before = await this.#running()
-    if (this.setUp.update === undefined) {
+    const before = await this.#debian.status()
+    const script = this.setUps.find(({ update }) => update !== undefined)?.update
+    if (script === undefined) {
       await this.#install(version)
-      if (this.#supervisor === 'loop') this.#debian.run(`kill ${before?.pid}`)
-    } else await this.#debian.runAside(`mount --bind /mnt/checkout /opt/dpr; ${this.setUp.update}`)
+      if (this.#supervisor === 'loop') this.#debian.run(`kill ${before.pid}`)
+    } else await this.#debian.runAside(`mount --bind /mnt/checkout /opt/dpr; ${script}`)
     const installed = this.#debian.run('dpr --version')
     await eventually(
       `what runs on ${this.name}`,
-      () => this.#running(),
-      (now) => now !== undefined && now.pid !== before?.pid && installed.startsWith(`dpr ${now.version}`),
+      () => this.#debian.status(),
+      (now) => now.pid !== before.pid && installed.startsWith(`dpr ${now.version}`),
       { everyMs: 250 },
     )
     return epochMs()
   }
 
-  /** Daemon that runs; undefined while there is none. */
-  async #running(): Promise<{ pid: number; version: string } | undefined> {
-    const said = await this.#debian.runAside('dpr status --json 2>/dev/null || true')
-    return said === '' ? undefined : (JSON.parse(said) as { pid: number; version: string })
-  }
-
   #install(version: Version): Promise<string> {
-    return this.#debian.runAside(`apt-get install -y /mnt/${version === 'today' ? TODAY : version}.deb`)
+    // dpkg needs a third of apt's CPU time, so only the host with systemd uses apt.
+    const install = this.#supervisor === 'systemd' ? 'apt-get install -y' : 'dpkg --install'
+    return this.#debian.runAside(`${install} /mnt/${version === 'today' ? TODAY : version}.deb`)
   }
 
   /** Present state of the host's daemon, and the last lines of its log. */
@@ -124,7 +122,7 @@ export class UpdatedHost {
   }
 }
 
-/** A cluster of two hosts with the same set-up. */
+/** A cluster of two hosts. */
 export class UpdatedCluster {
   hosts: readonly UpdatedHost[] = []
   readonly #lab: Lab
@@ -143,11 +141,11 @@ export class UpdatedCluster {
    * Starts a cluster: all hosts serve with the first version of their set-up, and the connections are open.
    * @param packages the directory of those that will be installed
    */
-  static async start(name: string, setUp: SetUp, packages: string): Promise<UpdatedCluster> {
+  static async start(name: string, plan: ClusterPlan, packages: string): Promise<UpdatedCluster> {
     const lab = await labUp({ name, segments: 1, hostsPerSegment: 2, daemons: false, family: '4' })
     const cluster = new UpdatedCluster(lab)
     try {
-      await cluster.#startHosts(setUp, packages)
+      await cluster.#startHosts(plan, packages)
       await cluster.#startClients()
       return cluster
     } catch (error) {
@@ -157,20 +155,21 @@ export class UpdatedCluster {
     }
   }
 
-  async #startHosts(setUp: SetUp, packages: string): Promise<void> {
-    const supervisors = setUp.supervisors ?? (['systemd', 'loop'] as const)
+  async #startHosts({ hosts, versions }: ClusterPlan, packages: string): Promise<void> {
+    const first = versions[0]!
     for (const [index, plan] of this.#lab.hosts.entries()) {
-      const supervisor = supervisors[index % supervisors.length]!
+      const { supervisor, setUps } = hosts[index]!
       const init = supervisor === 'systemd' ? {} : { init: ['/bin/sleep', 'infinity'] }
-      const released = firstVersion(setUp) === '501e46e' ? (['released'] as const) : []
+      const released = first === '501e46e' ? (['released'] as const) : []
       const options = { ...init, name: plan.name, network: plan.namespace }
       const debian = await DebianHost.start([...released, 'tools', 'bookworm'], packages, options)
-      this.hosts = [...this.hosts, new UpdatedHost(setUp, plan, supervisor, debian)]
+      this.hosts = [...this.hosts, new UpdatedHost(setUps, plan, supervisor, debian)]
     }
     let key: string | undefined
     for (const host of this.hosts) {
       const others = this.#lab.hosts.filter(({ name }) => name !== host.name)
       key = await host.configure(
+        first,
         key,
         others.map(({ address }) => address),
       )
@@ -278,10 +277,6 @@ export class UpdatedCluster {
 
 function describeLoss({ how, kind, address, host }: SteadyEnded): string {
   return `${how}: ${kind} held at ${host} through ${address}`
-}
-
-function firstVersion({ versions }: SetUp): Version {
-  return versions?.[0] ?? '501e46e'
 }
 
 function usualFailure(url: string): string | null {

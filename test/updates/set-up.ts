@@ -1,12 +1,12 @@
 /**
- * Real-world host set-ups for upgrade tests. Each file in set-ups/ describes what a host has besides DPR. Two such
+ * Real-world host set-ups for upgrade tests. Each file in set-ups/ describes what a host has besides DPR. Two
  * hosts, one with systemd and one without, run each older release and then the current version. Each version is
  * installed over the previous one with no other change to the host. Connections stay open throughout, and none may be
- * lost.
+ * lost. plans.ts lists the set-ups that share a cluster.
  *
  * To add a set-up, for example after a bug report, write set-ups/NAME.ts and export a `SetUp`. Its `prepare` script
  * reproduces the reported host with the commands that an operator would type. The tests need no change. To run only
- * that set-up:
+ * one set-up, on both hosts:
  *
  *     SET_UPS=NAME npx vitest run --project kernel test/updates
  */
@@ -38,8 +38,8 @@ export interface SetUp {
    * does.
    */
   isClosedMeanwhile?: true
-  /** Supervisors of the set-up's two hosts; one of each unless given. */
-  supervisors?: readonly Supervisor[]
+  /** The supervisor, if the set-up needs a specific one. */
+  supervisor?: Supervisor
   /** Reason why this version does not serve the host yet: the test fails once it does. */
   fails?: string
 }

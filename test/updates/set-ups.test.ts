@@ -1,14 +1,22 @@
-/** Checks that the upgrade tests leave out no release. */
-import { globSync } from 'node:fs'
-import { join } from 'node:path'
+/** Checks that the upgrade tests leave out no release, and that sharing a cluster changes no set-up. */
 import { expect, test } from 'vitest'
-import { VERSIONS, type SetUp } from './set-up.ts'
+import { clusterPlans } from './plans.ts'
+import { VERSIONS } from './set-up.ts'
 
-test('each release is upgraded directly to this version in some set-up', async () => {
-  const files = globSync(join(import.meta.dirname, 'set-ups', '*.ts'))
-  const setUps = await Promise.all(files.map(async (file) => ((await import(file)) as { default: SetUp }).default))
-  const upgraded = setUps
-    .filter(({ fails }) => fails === undefined)
-    .map(({ versions = VERSIONS }) => versions[versions.indexOf('today') - 1])
+const plans = await clusterPlans()
+
+test('each release is upgraded directly to this version in some set-up', () => {
+  const upgraded = plans.filter(({ fails }) => !fails).map(({ versions }) => versions[versions.indexOf('today') - 1])
   expect(new Set(upgraded)).toEqual(new Set(VERSIONS.slice(0, -1)))
+})
+
+test('each set-up runs with its own versions, supervisor and expected result', () => {
+  for (const plan of plans) {
+    for (const host of plan.hosts) {
+      for (const { what, versions = VERSIONS, supervisor = host.supervisor, fails } of host.setUps) {
+        const planned = [plan.versions.slice(0, versions.length), host.supervisor, plan.fails]
+        expect(planned, what).toEqual([versions, supervisor, fails !== undefined])
+      }
+    }
+  }
 })

@@ -1,41 +1,39 @@
 /** Upgrade tests for real-world host set-ups. See set-up.ts. */
-import { globSync, mkdtempSync, rmSync } from 'node:fs'
+import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
-import { basename, join } from 'node:path'
+import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { epochMs } from '../../lab/load/steady.ts'
 import { copyCheckout, olderPackage, packVersions } from '../lab/package/packages.ts'
 import { TODAY, UpdatedCluster } from './cluster.ts'
-import { VERSIONS, type SetUp, type Version } from './set-up.ts'
+import { clusterPlans } from './plans.ts'
+import type { Version } from './set-up.ts'
 
 /** Time limit that allows for the first run, in which Debian and the released versions are fetched. */
 const FETCH_MS = 900_000
 const STEP_MS = 900_000
 
-const chosen = process.env['SET_UPS']?.split(',')
-const files = globSync(join(import.meta.dirname, 'set-ups', '*.ts'))
-  .filter((file) => chosen?.includes(basename(file, '.ts')) ?? true)
-  .toSorted()
-const setUps = await Promise.all(files.map(async (file) => ((await import(file)) as { default: SetUp }).default))
+const plans = await clusterPlans(process.env['SET_UPS']?.split(','))
 let packages: string
 
 beforeAll(async () => {
   packages = mkdtempSync(join(tmpdir(), 'dpr-updates-'))
   await packVersions(packages, [TODAY])
-  for (const version of new Set(setUps.flatMap(({ versions = VERSIONS }) => versions))) {
-    // 501e46e has no package: it is installed from a checkout.
-    if (version !== '501e46e' && version !== 'today') olderPackage(packages, version)
-  }
+  const setUps = plans.flatMap(({ hosts }) => hosts.flatMap((host) => host.setUps))
   if (setUps.some(({ update }) => update !== undefined)) copyCheckout(join(packages, 'checkout'))
 }, FETCH_MS)
 afterAll(() => rmSync(packages, { recursive: true, force: true }))
 
-describe.each(setUps)('$what', (setUp) => {
-  const { versions = VERSIONS, fails } = setUp
+describe.each(plans.map((plan) => [plan.what, plan] as const))('%s', (_, plan) => {
+  const { versions, fails } = plan
   let cluster: UpdatedCluster
 
   beforeAll(async () => {
-    cluster = await UpdatedCluster.start(`update${process.pid}-${setUps.indexOf(setUp)}`, setUp, packages)
+    for (const version of new Set(versions)) {
+      // 501e46e has no package: it is installed from a checkout.
+      if (version !== '501e46e' && version !== 'today') olderPackage(packages, version)
+    }
+    cluster = await UpdatedCluster.start(`update${process.pid}-${plans.indexOf(plan)}`, plan, packages)
   }, FETCH_MS)
   afterAll(() => cluster?.stop(), STEP_MS)
 
@@ -47,7 +45,7 @@ describe.each(setUps)('$what', (setUp) => {
           const sinceMs = epochMs()
           const runsMs = await host.update(version)
           await cluster.everybodyServes()
-          const callsMs = setUp.isClosedMeanwhile === true ? runsMs : sinceMs
+          const callsMs = host.setUps.some(({ isClosedMeanwhile }) => isClosedMeanwhile) ? runsMs : sinceMs
           expect(await cluster.losses(callsMs), host.name).toEqual([])
         }
       })
@@ -59,7 +57,7 @@ describe.each(setUps)('$what', (setUp) => {
   }
 
   for (const [index, version] of versions.slice(1).entries()) {
-    const test = version === 'today' && fails !== undefined ? it.fails : it
+    const test = version === 'today' && fails ? it.fails : it
     test(`loses no connection from ${versions[index]} to ${version}`, () => update(version), STEP_MS)
   }
 })

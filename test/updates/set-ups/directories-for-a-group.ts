@@ -6,5 +6,5 @@ export default {
   // 5e6e38d does not start with such a directory.
   versions: ['501e46e', 'today'],
   prepare: 'install -d -g adm -m 775 /var/lib/dpr /run/dpr',
-  supervisors: ['loop'],
+  supervisor: 'loop',
 } satisfies SetUp

@@ -9,5 +9,5 @@ export default {
   // 5e6e38d does not start with such a directory.
   versions: ['501e46e', 'today'],
   prepare: 'install -d -o 1000 -g 1000 -m 755 /var/lib/dpr /run/dpr',
-  supervisors: ['loop'],
+  supervisor: 'loop',
 } satisfies SetUp

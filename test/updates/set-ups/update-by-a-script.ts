@@ -8,7 +8,7 @@ export default {
   what: 'a script compiles the eBPF programs in a checkout before it restarts the daemon',
   // Version 5e6e38d had no such step, and the script ended there.
   versions: ['501e46e', 'today'],
-  supervisors: ['systemd'],
+  supervisor: 'systemd',
   update: `
     cd /opt/dpr
     sh datapath/bpf/compile.sh
