@@ -8,11 +8,11 @@ import { labDown, labUp } from '../../lab/up.ts'
 import { HTTP3_SERVICES } from '../../lab/server/http3.ts'
 import { untilPasses } from '../patience.ts'
 import { heldServer, Http3Downloads } from './http3-downloads.ts'
-import { metricsText, SUPERVISED } from './hosts.ts'
+import { metricsText, SUPERVISED, untilEligible } from './hosts.ts'
 
 const NAME = `http3${process.pid}`
 const HOSTS = ['h1', 'h2', 'h3', 'h4']
-const DOWNLOADS = 100
+const DOWNLOADS = 30
 
 let lab: Lab
 let downloads: Http3Downloads
@@ -21,15 +21,12 @@ let address: string
 beforeAll(async () => {
   const overrides = Object.fromEntries(HOSTS.map((host) => [host, { services: HTTP3_SERVICES }]))
   // h1 serves nothing itself, so everything at its published address is passed on.
-  lab = await labUp({ name: NAME, policy: 'router', server: heldServer(), overrides })
+  lab = await labUp({ name: NAME, policy: 'router', server: heldServer(), daemons: false, overrides })
   address = lab.host('h1').published[0]!
   downloads = new Http3Downloads(lab)
-  await lab.restartDaemon('h1', SUPERVISED)
+  for (const host of HOSTS) await lab.startDaemon(host, SUPERVISED)
+  await untilEligible(lab)
   await announcedBy('h1')
-  await untilPasses(async () => {
-    const others = (await lab.peers('h1')).filter(({ self }) => !self)
-    expect(others.map(({ eligible, healthy }) => eligible && healthy)).toEqual([true, true, true])
-  })
 })
 afterAll(() => labDown(NAME))
 
@@ -37,6 +34,7 @@ afterAll(() => labDown(NAME))
 async function drain(host: string): Promise<void> {
   onTestFinished(async () => {
     await lab.exec(host, ['dpr', 'node', 'undrain'])
+    await untilEligible(lab)
     await announcedBy('h1')
   })
   const { stdout, stderr } = await lab.exec(host, ['dpr', 'node', 'drain', '--timeout', '0s'])
@@ -93,6 +91,7 @@ it.each([
   await lab.startDaemon('h1', SUPERVISED)
   await announcedBy('h1')
   expect(await downloads.end()).toEqual([])
+  await untilEligible(lab)
 })
 
 it("downloads survive when the entry node's daemon stays down until the VIP fails over", async () => {

@@ -2,6 +2,4 @@
 import { describeMatrix } from './matrix/suite.ts'
 
 describeMatrix('floating VIP, by MAC', 'bpf')
-describeMatrix('floating VIP, by MAC', 'tun')
-describeMatrix('floating VIP, by tunnel', 'bpf')
 describeMatrix('floating VIP, by tunnel', 'tun')

@@ -128,9 +128,9 @@ describe.skipIf(!isInstalled('prometheus'))('with prometheus', () => {
     const host = title.endsWith('on ${host:text}') ? REQUESTS_HOST : 'h1'
     // A comparison at the end of a query hides values that are zero, or endless.
     const query = filledIn(expr, host).replace(/ (?:> 0|< \+Inf)$/u, '')
-    const now = Date.now() / 1_000
-    const range = path === 'query' ? {} : { start: `${now - 30}`, end: `${now}`, step: '1' }
-    const look = async () => (await ask<{ result: Series[] }>(path, { query, ...range })).result
+    const range = (now = Date.now() / 1_000) =>
+      path === 'query' ? {} : { start: `${now - 30}`, end: `${now}`, step: '1' }
+    const look = async () => (await ask<{ result: Series[] }>(path, { query, ...range() })).result
     const series = await eventually(query, look, ({ length }) => length > 0)
     expect(series.length).toBeLessThan(100)
   })

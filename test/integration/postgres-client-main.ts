@@ -16,6 +16,8 @@ export interface Write {
 }
 
 const PAUSE_MS = 100
+/** PostgreSQL forks a process for each connection. */
+const CONNECT_EVERY_MS = 400
 const [host, port, statement, timeoutMs] = process.argv.slice(2) as [string, string, string, string]
 
 /** Frames a message of protocol 3.0. The startup message has no type. */
@@ -67,5 +69,5 @@ async function write(kind: Write['kind'], given?: Socket): Promise<Socket | unde
   }
 }
 
-setInterval(() => void write('new').then((socket) => socket?.end(message('X', ''))), 2 * PAUSE_MS)
+setInterval(() => void write('new').then((socket) => socket?.end(message('X', ''))), CONNECT_EVERY_MS)
 for (let pooled: Socket | undefined; ; await sleep(PAUSE_MS)) pooled = await write('pooled', pooled)

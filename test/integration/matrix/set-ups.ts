@@ -13,7 +13,7 @@ import { clientAddress, http3Get, httpGet, httpGetFrom, transfer, udpEcho, udpRe
 import { CLUSTER_PORTS, enableUfw, startFirewalld } from './firewalls.ts'
 import { canRunCaddy, nginxCommand, nginxSite, onAllAddresses, onSiteAddresses, startCaddy } from './servers.ts'
 import { BACKEND, change, ENTRY, loadChains, runDuringTest, siteAddresses, startProcess } from './site.ts'
-import { untilConverged, sh, untilStatus } from '../hosts.ts'
+import { untilConverged, sh } from '../hosts.ts'
 
 /** The port of the row that changes nothing. */
 const PLAIN_PORT = 8_000
@@ -98,9 +98,6 @@ async function filterStrictly(lab: Lab): Promise<void> {
     await lab.restartDaemon(host)
   }
   await untilConverged(lab, [ENTRY, BACKEND])
-  for (const host of [ENTRY, BACKEND]) {
-    await untilStatus(lab, host, ({ steering, paths }) => steering === 'on' && paths.some(({ open }) => open))
-  }
   // A node that has just started is eligible before it has accepted its peer's IPv6 address.
   const isRedirected = (answer: string): boolean => answer.startsWith(`${BACKEND} `)
   for (const address of publishedBy(lab.host(ENTRY)))
