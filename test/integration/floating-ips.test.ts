@@ -6,7 +6,7 @@ import { drainOwner, powerOffOwner } from './floating-ip-scenarios.ts'
 import { cloudCluster, Traffic, untilMoveRequested } from './floating-ip-traffic.ts'
 
 it('hetzner: all nodes serve an IPv4 and an IPv6 address, and a drain loses nothing', async () => {
-  await drainOwner(await cloudCluster({ cloud: 'hetzner', nodes: 3, addresses: [FLOATING_IP, FLOATING_IPV6] }))
+  await drainOwner(await cloudCluster({ cloud: 'hetzner', addresses: [FLOATING_IP, FLOATING_IPV6] }))
 })
 
 it('digitalocean: one of two nodes takes over after a power loss', async () => {
