@@ -1,6 +1,6 @@
 /**
  * Checks the router's anycast routes, with each routing daemon from the manual, while a node joins, drains, stops and
- * crashes permanently. Connections served by other nodes must survive.
+ * crashes permanently. Connections must survive the join and the drain.
  */
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
@@ -10,6 +10,7 @@ import { FRR_DIRECTORY } from '../../lab/frr.ts'
 import { SteadyClient } from '../../lab/load/clients.ts'
 import { ANYCAST_AS, anycastOf } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
+import { untilEligible } from './hosts.ts'
 import { untilWays } from './routers.ts'
 
 const NAME = `anyrt${process.pid}`
@@ -23,38 +24,40 @@ afterEach(async () => {
   await labDown(NAME)
 })
 
-it.for(['bird', 'frr'] as const)(
-  '%s announces and withdraws routes as the node changes state',
-  async (routing, { skip }) => {
+it.for([
+  ['bird', 'tun'],
+  ['frr', 'bpf'],
+] as const)(
+  '%s announces and withdraws routes as the node changes state, %s datapath',
+  async ([routing, datapath], { skip }) => {
     if (routing === 'frr' && !existsSync(join(FRR_DIRECTORY, 'bgpd'))) skip('FRR is not installed (Debian: frr)')
     const lab = await labUp({
       name: NAME,
       segments: 1,
-      hostsPerSegment: 3,
+      hostsPerSegment: 2,
       arrivals: 'anycast',
       // Devices for encryption outlive a daemon.
       encryption: 'all',
       family: 'both',
       routing,
+      datapath,
       daemons: false,
-      overrides: { h1: { exits }, h2: { exits }, h3: { exits } },
+      overrides: { h1: { exits }, h2: { exits } },
     })
-    await Promise.all(['h1', 'h2'].map((host) => lab.startDaemon(host)))
-    await untilWays(lab, 2)
+    await lab.startDaemon('h1')
+    await untilWays(lab, 1)
     client = new SteadyClient(lab, anycastOf(lab.spec), { counts: { echo: 100 }, intervalMs: 500 }, 1)
     await client.untilOpen()
 
-    await lab.startDaemon('h3')
-    await untilWays(lab, 3)
+    await lab.startDaemon('h2')
+    await untilWays(lab, 2)
+    await untilEligible(lab)
     await client.untilMoving()
     await lab.exec('h1', ['dpr', 'node', 'drain', '--timeout', '0s'])
-    await untilWays(lab, 2)
+    await untilWays(lab, 1)
     await client.untilMoving()
     expect([...client.ended.values()]).toEqual([])
 
-    // The kernel of h2 continues to serve until the lease expires.
-    await lab.killDaemon('h2')
-    await untilWays(lab, 1)
     await lab.exec('h1', ['dpr', 'node', 'undrain'])
     await untilWays(lab, 2)
     if (routing === 'frr') {
@@ -63,7 +66,11 @@ it.for(['bird', 'frr'] as const)(
       await runOk(['vtysh', '--vty_socket', sockets, ...words.flatMap((line) => ['-c', line])])
       await untilWays(lab, 1)
     }
-    await lab.exec('h3', ['dpr', 'node', 'stop', '--no-drain'])
+    await lab.exec('h2', ['dpr', 'node', 'stop', '--no-drain'])
     await untilWays(lab, 1)
+
+    // The routes of h1 stay until the lease expires.
+    await lab.killDaemon('h1')
+    await untilWays(lab, 0)
   },
 )

@@ -24,12 +24,12 @@ beforeAll(async () => {
   lab = await labUp({
     name,
     segments: 1,
-    hostsPerSegment: 4,
+    hostsPerSegment: 3,
     arrivals: 'anycast',
     family: '4',
     daemons: false,
     server: DNS_SERVER,
-    overrides: Object.fromEntries(['h1', 'h2', 'h3', 'h4'].map((host) => [host, { services }])),
+    overrides: Object.fromEntries(['h1', 'h2', 'h3'].map((host) => [host, { services }])),
   })
   address = anycastOf(lab.spec)[0]!
   await answersDns(lab)
@@ -39,15 +39,15 @@ afterAll(async () => await labDown(name))
 const servers = async (): Promise<string[]> => (await ask(lab, address, WHO, PORTS)).map(hostOf)
 
 it('UDP sessions keep their backend when a node joins and when a node drains', async () => {
-  await Promise.all(['h1', 'h2', 'h3'].map((host) => lab.startDaemon(host)))
-  await untilWays(lab, 3)
+  await Promise.all(['h1', 'h2'].map((host) => lab.startDaemon(host)))
+  await untilWays(lab, 2)
   await new Promise((resolve) => setTimeout(resolve, OLDER_MS))
   const first = await servers()
-  expect(new Set(first)).toEqual(new Set(['h1', 'h2', 'h3']))
-  await lab.startDaemon('h4')
-  await untilWays(lab, 4)
+  expect(new Set(first)).toEqual(new Set(['h1', 'h2']))
+  await lab.startDaemon('h3')
+  await untilWays(lab, 3)
   expect(await servers(), 'after a join').toEqual(first)
   await lab.exec('h1', ['dpr', 'node', 'drain', '--timeout', '0s'])
-  await untilWays(lab, 3)
+  await untilWays(lab, 2)
   expect(await servers(), 'after a drain').toEqual(first)
 })

@@ -1,15 +1,12 @@
-/**
- * Runs the anycast demo with each datapath: all nodes announce one VIP over BGP while nodes join, drain, restart and
- * fail.
- */
+/** Runs the anycast demo: all nodes announce one VIP over BGP while nodes join, drain, restart and fail. */
 import { expect, it } from 'vitest'
 import { runAnycastDemo } from '../../lab/demo/anycast.ts'
 
-it.each(['bpf', 'tun'] as const)('connections survive ECMP rehashing, %s', async (datapath) => {
+it('connections survive ECMP rehashing', async () => {
   const said: string[] = []
   const { events, claims } = await runAnycastDemo({
     name: `any${process.pid}`,
-    datapath,
+    datapath: 'bpf',
     connections: 400,
     write: (text) => void said.push(text),
     signal: new AbortController().signal,

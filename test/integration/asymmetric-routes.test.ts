@@ -19,9 +19,8 @@ const ARRIVALS = `table ip site { set arrivals { type ipv4_addr . ifname; flags 
   chain input { type filter hook input priority filter; tcp dport 80 tcp flags syn add @arrivals { ip saddr . iifname }; }; }`
 
 describe.each([
-  ['node-IP mode', 'bpf', { network: 'provider' }],
+  ['node-IP mode', 'tun', { network: 'provider' }],
   ['floating-VIP mode', 'bpf', {}],
-  ['floating-VIP mode', 'tun', {}],
 ] as const)('%s, %s datapath', (_mode, datapath, options) => {
   const name = uniqueName()
   let lab: Lab

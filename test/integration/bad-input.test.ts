@@ -1,7 +1,7 @@
 /**
  * Startup errors caused by the command line, files, the host or the cluster. Each must print one line on stderr with
  * the problem and the remedy, return its own exit code and leave the host unchanged. h2 runs a daemon, and h1 fails to
- * start.
+ * start. test/node/base/config has more invalid configurations.
  */
 import { spawnSync } from 'node:child_process'
 import { once } from 'node:events'
@@ -131,20 +131,6 @@ const encrypted = () => ({ encryption: 'all' })
 
 const commandLine: Case[] = [
   {
-    name: 'an unknown command',
-    code: 'E_USAGE',
-    exitCode: 2,
-    says: /node strat.*node start/,
-    args: () => ['node', 'strat'],
-  },
-  {
-    name: 'an unknown flag',
-    code: 'E_USAGE',
-    exitCode: 2,
-    says: /--confg.*--config/,
-    args: () => ['node', 'start', '--confg', 'x'],
-  },
-  {
     name: 'a flag without its value',
     code: 'E_USAGE',
     exitCode: 2,
@@ -158,18 +144,10 @@ const commandLine: Case[] = [
     says: '/nowhere/config.yaml',
     args: () => ['node', 'start', '--config', '/nowhere/config.yaml'],
   },
-  {
-    name: 'a directory as configuration file',
-    code: 'E_CONFIG_MISSING',
-    exitCode: 3,
-    says: `${directory} (EISDIR)`,
-    args: () => ['node', 'start', '--config', directory],
-  },
 ]
 
 const configuration: Case[] = [
   { name: 'an unknown key', says: /:\d+:\d+: nodeAdress .*nodeAddress/, config: () => ({ nodeAdress: '10.1.0.1' }) },
-  { name: 'a missing key', says: 'publishedRanges is missing', config: () => ({ publishedRanges: undefined }) },
   { name: 'a wrong type', says: /capacity is "much"; .*number/, config: () => ({ capacity: 'much' }) },
   {
     name: 'an invalid node ID in the allowlist',
@@ -177,25 +155,9 @@ const configuration: Case[] = [
     config: () => ({ gossip: { allow: ['h2'] } }),
   },
   {
-    name: 'metrics listening on a VIP',
-    says: /metrics\.listen is "10\.1\.0\.97:9600", inside publishedRanges/,
-    config: () => ({ metrics: { listen: '10.1.0.97:9600' } }),
-  },
-  { name: 'a port out of range', says: 'gossip.port is 70000', config: () => ({ gossip: { port: 70_000 } }) },
-  {
     name: 'a protocol without ports',
     says: /services\[0\]\.protocol is "icmp"; .*udp/,
     config: () => ({ services: [{ protocol: 'icmp', port: 53 }] }),
-  },
-  {
-    name: 'a VIP outside publishedRanges',
-    says: /published\[0\] is "10\.7\.0\.1", outside publishedRanges/,
-    config: () => ({ published: ['10.7.0.1'] }),
-  },
-  {
-    name: 'the node IP used as a VIP',
-    says: /published\[0\] is "10\.1\.0\.1", the nodeAddress/,
-    config: () => ({ published: ['10.1.0.1'], publishedRanges: ['10.1.0.0/24'] }),
   },
   {
     name: 'encryption with MAC forwarding only',
@@ -206,11 +168,6 @@ const configuration: Case[] = [
     name: 'a WireGuard device named like a configured interface',
     says: /wireguard\.device is "eth0", the name of another interface in this configuration/,
     config: () => ({ ...encrypted(), wireguard: { device: 'eth0' } }),
-  },
-  {
-    name: 'invalid YAML',
-    says: 'not valid YAML',
-    args: () => ['node', 'start', '--config', file('broken.yaml', 'name: [h1\n', 0o644)],
   },
 ].map((row) => ({ code: 'E_CONFIG_INVALID', exitCode: 4, ...row }))
 
@@ -271,14 +228,6 @@ const files: Case[] = [
     says: /wireguard\.key has mode 0644.*chmod 600/,
     config: encrypted,
     prepare: wireguardKey(`${Buffer.alloc(32, 7).toString('base64')}\n`, 0o644),
-  },
-  {
-    name: 'an invalid WireGuard key',
-    code: 'E_WIREGUARD_KEY',
-    exitCode: 84,
-    says: 'wireguard.key does not contain a valid WireGuard key',
-    config: encrypted,
-    prepare: wireguardKey('open sesame\n', 0o600),
   },
   {
     name: 'an invalid journal',
@@ -416,13 +365,6 @@ const host: Case[] = [
     says: /10\.1\.0\.1:9600: the port is already in use; find the other process with ss .*:9600/,
     config: () => ({ metrics: { listen: '10.1.0.1:9600' } }),
     prepare: listener(9_600),
-  },
-  {
-    name: 'metrics listening on a non-local address',
-    code: 'E_METRICS_LISTEN',
-    exitCode: 44,
-    says: '10.2.0.1:9600: the address is not configured on this host',
-    config: () => ({ metrics: { listen: '10.2.0.1:9600' } }),
   },
   {
     name: 'the TUN device name in use by a bridge',

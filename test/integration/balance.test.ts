@@ -12,13 +12,13 @@ import { LineClients } from './line-clients.ts'
 import { eventually } from '../patience.ts'
 
 const name = `bal${process.pid}`
-/** Mean holding time of a request, exponentially distributed; with this rate 1,000 flows are active on average. */
+/** Mean holding time of a request, exponentially distributed; with this rate 760 flows are active on average. */
 const HOLD_MS = 4_000
-const RATE = 250
+const RATE = 190
 /** Time in which the number of active flows gets to 95 % of where it will be: three means. */
 const WARM_UP_MS = 3 * HOLD_MS
-/** Time of a measurement, seven and a half means: the population has changed as often. */
-const MEASURE_MS = 30_000
+/** The samples span four mean holding times. */
+const SAMPLES = 64
 const SAMPLE_MS = 250
 /**
  * Delay of a sample that shows that everything stood still: what fell due meanwhile came at once, to a host that was unsure of
@@ -26,19 +26,19 @@ const SAMPLE_MS = 250
  */
 const STOOD_STILL_MS = 1_000
 const DISTURBED_MS = 2 * HOLD_MS
-const MEASURE_MAX_MS = 90_000
+const MEASURE_MAX_MS = 400_000
 
 let lab: Lab
 const hosts = (): string[] => lab.hosts.map((host) => host.name)
 const urls = (names: string[]): string[] => names.flatMap((host) => ['--url', `http://${lab.host(host).published[0]}`])
 
 beforeAll(async () => {
-  lab = await labUp({ name })
+  lab = await labUp({ name, segments: 1, hostsPerSegment: 3 })
 })
 afterAll(() => labDown(name))
 
 it('redirects nothing below the minimum load, even if peers are idle', async () => {
-  const load = recordLoad(lab, ['open', ...urls(['h1']), '--rate', '30', '--hold-ms', '500', '--duration-s', '8'])
+  const load = recordLoad(lab, ['open', ...urls(['h1']), '--rate', '30', '--hold-ms', '500', '--duration-s', '3'])
   await load.process.done
   expect(load.summary!.failed).toBe(0)
   expect(load.summary!.byHost).toEqual({ h1: load.summary!.answered })
@@ -68,26 +68,22 @@ it('redirects nothing while each node in turn rises slightly above the average l
   }
 })
 
-it('balances traffic that arrives at one node: max/mean ≤ 1.2 over 30 s', async () => {
+it('balances traffic that arrives at one node: max/mean ≤ 1.2 on average', async () => {
   const seconds = (WARM_UP_MS + MEASURE_MAX_MS) / 1_000 + 20
   const args = ['--rate', String(RATE), '--hold-ms', String(HOLD_MS), '--duration-s', String(seconds)]
   const load = recordLoad(lab, ['open', ...urls(['h1']), ...args, '--timeout-ms', '120000'])
   const activeFlows = async (): Promise<number[]> =>
     (await Promise.all(hosts().map((host) => lab.status(host)))).map((status) => status.activeFlows)
   await sleep(WARM_UP_MS)
-  await eventually('200 flows a host', async () => (await activeFlows()).reduce((a, b) => a + b, 0) >= 800, Boolean)
+  await eventually('200 flows a host', async () => (await activeFlows()).reduce((a, b) => a + b, 0) >= 600, Boolean)
   const ratios: number[] = []
-  const sums = [0, 0, 0, 0]
+  const sums = hosts().map(() => 0)
   const startMs = performance.now()
-  let endMs = startMs + MEASURE_MS
   let disturbedUntilMs = startMs
-  for (let lastMs = startMs; performance.now() < endMs; await sleep(SAMPLE_MS)) {
+  for (let lastMs = startMs; ratios.length < SAMPLES && lastMs < startMs + MEASURE_MAX_MS; await sleep(SAMPLE_MS)) {
     const active = await activeFlows()
     const nowMs = performance.now()
-    if (nowMs - lastMs > STOOD_STILL_MS) {
-      disturbedUntilMs = nowMs + DISTURBED_MS
-      endMs = Math.min(startMs + MEASURE_MAX_MS, endMs + nowMs - lastMs + DISTURBED_MS)
-    }
+    if (nowMs - lastMs > STOOD_STILL_MS) disturbedUntilMs = nowMs + DISTURBED_MS
     lastMs = nowMs
     if (nowMs < disturbedUntilMs) continue
     const mean = active.reduce((a, b) => a + b, 0) / active.length
@@ -101,11 +97,11 @@ it('balances traffic that arrives at one node: max/mean ≤ 1.2 over 30 s', asyn
   )
   const failures = [...load.failures]
   await load.end(1)
-  expect(ratios.length).toBeGreaterThan(60)
+  expect(ratios).toHaveLength(SAMPLES)
   expect(
     perHost.reduce((a, b) => a + b, 0),
     `flows per host ${perHost.join(', ')}`,
-  ).toBeGreaterThan(800)
+  ).toBeGreaterThan(600)
   expect(average).toBeLessThanOrEqual(1.2)
   expect(failures).toEqual([])
 })

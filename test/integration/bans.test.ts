@@ -1,5 +1,5 @@
 /**
- * Bans and access lists on a three-node cluster. A ban at one node drops the client at every entry node, only on
+ * Bans and access lists on a two-node cluster. A ban at one node drops the client at every entry node, only on
  * service ports, until it expires or is lifted. Bans survive a crash of all daemons.
  */
 import { once } from 'node:events'
@@ -15,14 +15,14 @@ import { untilConverged, dprJson, metric, sh, untilStatus, writeConfig } from '.
 import { expectSurvival, openFlows } from './long-lived-flows.ts'
 
 const NAME = `bans${process.pid}`
-const HOSTS = ['h1', 'h2', 'h3']
+const HOSTS = ['h1', 'h2']
 const OTHER_CLIENT = '10.9.0.10'
 const OTHER_PORT = 8_080
 
 let lab: Lab
 
 beforeAll(async () => {
-  lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 3, policy: 'ring', family: 'both' })
+  lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 2, policy: 'ring', family: 'both' })
   await sh(lab, 'client', `ip address add ${OTHER_CLIENT}/24 dev eth0`)
 })
 afterAll(() => labDown(NAME))
@@ -82,18 +82,18 @@ it('a ban drops new connections at every entry node, but no open connection, oth
   await expectEverywhere(CLIENT_ADDRESS_IPV6, 'served')
   expect((await lab.exec('client', curl(CLIENT_ADDRESS, `http://${vip}:${OTHER_PORT}/`))).stdout).toBe('open')
   await expectSurvival(flows)
-  expect(await dpr('h3', 'bans')).toMatch(/^10\.9\.0\.9\/32 +\d+ min +h2 +a test$/mu)
+  expect(await dpr('h1', 'bans')).toMatch(/^10\.9\.0\.9\/32 +\d+ min +h2 +a test$/mu)
 })
 
 it('an unban on another node reports a wider ban, and admits the client when both are lifted', async () => {
-  await dpr('h3', 'ban', '10.9.0.8/31')
-  expect(await dpr('h3', 'unban', CLIENT_ADDRESS)).toContain('the ban of 10.9.0.8/31 (set by h3) still covers it')
-  expect(await dpr('h3', 'unban', '10.9.0.8/31')).toBe('10.9.0.8/31 unbanned')
+  await dpr('h1', 'ban', '10.9.0.8/31')
+  expect(await dpr('h1', 'unban', CLIENT_ADDRESS)).toContain('the ban of 10.9.0.8/31 (set by h1) still covers it')
+  expect(await dpr('h1', 'unban', '10.9.0.8/31')).toBe('10.9.0.8/31 unbanned')
   await expectEverywhere(CLIENT_ADDRESS, 'served')
 })
 
 it('a ban that covers a node is refused', async () => {
-  expect(await dpr('h1', 'ban', '10.1.0.3')).toContain('E_BAN_REFUSED: 10.1.0.3/32 covers 10.1.0.3')
+  expect(await dpr('h1', 'ban', '10.1.0.2')).toContain('E_BAN_REFUSED: 10.1.0.2/32 covers 10.1.0.2')
 })
 
 it('a ban expires', async () => {
@@ -120,13 +120,13 @@ it('allow admits only its own blocks and address families, and deny overrides al
 })
 
 it('IPv4 and IPv6 bans survive a crash of all daemons, and reach a node that was down', async () => {
-  await lab.killDaemon('h3')
+  await lab.killDaemon('h2')
   await dpr('h1', 'ban', CLIENT_ADDRESS, '2001:db8:0:9::/64')
-  await Promise.all(['h1', 'h2'].map((host) => lab.killDaemon(host)))
+  await lab.killDaemon('h1')
   await lab.startDaemon('h1')
   await untilStatus(lab, 'h1', ({ steering }) => steering === 'on')
   expect(await verdict('h1', CLIENT_ADDRESS, lab.host('h1').published[0]!)).toBe('banned')
-  for (const host of ['h2', 'h3']) await lab.startDaemon(host)
+  await lab.startDaemon('h2')
   await untilConverged(lab, HOSTS)
   await expectEverywhere(CLIENT_ADDRESS, 'banned')
   for (const { name, published6 } of lab.hosts) await expectDrop(CLIENT_ADDRESS_IPV6, name, published6[0]!, 'banned')

@@ -22,9 +22,9 @@ const request = (localAddress, i) => new Promise((resolve) => setTimeout(() => {
 Promise.all(sources.map(request)).then((names) => console.log(names.join(' ')))`
 
 describe.each([
-  { name: 'node-IP mode', spec: { network: 'provider' }, victim: 'h2' },
-  { name: 'the entry node, with the TUN datapath', spec: { datapath: 'tun' }, victim: 'h1' },
-] as const)('$name', ({ spec, victim }) => {
+  { name: 'node-IP mode', spec: { network: 'provider' }, victim: 'h2', family: 4 },
+  { name: 'the entry node, with the TUN datapath', spec: { datapath: 'tun' }, victim: 'h1', family: 6 },
+] as const)('$name, IPv$family', ({ spec, victim, family }) => {
   const name = `blocked${process.pid}`
   let lab: Lab
 
@@ -44,49 +44,46 @@ describe.each([
   })
   afterAll(() => labDown(name))
 
-  it.each([4, 6])(
-    'IPv%s: one blocked client moves no other client, but a fault for all ejects the node',
-    async (family) => {
-      const h1 = lab.host('h1')
-      const address = [...h1.published, ...h1.published6, h1.address].find((one) => isIPv6(one) === (family === 6))!
-      const sourceOf = (client: number, host = 1) =>
-        family === 4 ? `10.8.0.${client + 1}` : `2001:db8:100:${client.toString(16)}::${host}`
-      const request = async (sources: readonly string[], gapMs: number, timeoutMs = 120_000): Promise<string[]> => {
-        const argv = [process.execPath, '-e', REQUESTS, address, String(gapMs), String(timeoutMs), ...sources]
-        return (await lab.exec('client', argv, { timeoutMs: 240_000 })).stdout.trim().split(' ')
-      }
-      const reject = (match: string) =>
-        run(
-          victim,
-          `nft 'table inet fault { chain c { type filter hook input priority 0; tcp dport 80 ${match} reject; }; }'`,
-        )
-      onTestFinished(() => run(victim, `nft 'table inet fault; delete table inet fault'`))
-      const ejected = async () => (await lab.status('h1')).ejections!.filter((one) => one.family === `ipv${family}`)
+  it('one blocked client moves no other client, but a fault for all ejects the node', async () => {
+    const h1 = lab.host('h1')
+    const address = [...h1.published, ...h1.published6, h1.address].find((one) => isIPv6(one) === (family === 6))!
+    const sourceOf = (client: number, host = 1) =>
+      family === 4 ? `10.8.0.${client + 1}` : `2001:db8:100:${client.toString(16)}::${host}`
+    const request = async (sources: readonly string[], gapMs: number, timeoutMs = 120_000): Promise<string[]> => {
+      const argv = [process.execPath, '-e', REQUESTS, address, String(gapMs), String(timeoutMs), ...sources]
+      return (await lab.exec('client', argv, { timeoutMs: 240_000 })).stdout.trim().split(' ')
+    }
+    const reject = (match: string) =>
+      run(
+        victim,
+        `nft 'table inet fault { chain c { type filter hook input priority 0; tcp dport 80 ${match} reject; }; }'`,
+      )
+    onTestFinished(() => run(victim, `nft 'table inet fault; delete table inet fault'`))
+    const ejected = async () => (await lab.status('h1')).ejections!.filter((one) => one.family === `ipv${family}`)
 
-      const all = Array.from({ length: CLIENTS }, (_, client) => client)
-      const survey = () =>
-        request(
-          all.map((client) => sourceOf(client)),
-          0,
-        )
-      const homes = await eventually('clients on all nodes', survey, (names) => new Set(names).size === HOSTS.length)
-      const [blocked, ...others] = all.filter((client) => homes[client] === victim)
-      const othersSources = others.map((client) => sourceOf(client))
-      await reject(family === 4 ? `ip saddr ${sourceOf(blocked!)}` : `ip6 saddr ${sourceOf(blocked!, 0)}/64`)
-      const retries = Array.from({ length: 40 }, (_, i) => sourceOf(blocked!, i + 1))
-      expect(new Set(await request(retries, 100, 1_500))).toEqual(new Set(['lost']))
-      expect(new Set(await request(othersSources, 0))).toEqual(new Set([victim]))
-      expect(await ejected()).toEqual([])
+    const all = Array.from({ length: CLIENTS }, (_, client) => client)
+    const survey = () =>
+      request(
+        all.map((client) => sourceOf(client)),
+        0,
+      )
+    const homes = await eventually('clients on all nodes', survey, (names) => new Set(names).size === HOSTS.length)
+    const [blocked, ...others] = all.filter((client) => homes[client] === victim)
+    const othersSources = others.map((client) => sourceOf(client))
+    await reject(family === 4 ? `ip saddr ${sourceOf(blocked!)}` : `ip6 saddr ${sourceOf(blocked!, 0)}/64`)
+    const retries = Array.from({ length: 40 }, (_, i) => sourceOf(blocked!, i + 1))
+    expect(new Set(await request(retries, 100, 1_500))).toEqual(new Set(['lost']))
+    expect(new Set(await request(othersSources, 0))).toEqual(new Set([victim]))
+    expect(await ejected()).toEqual([])
 
-      await reject(`meta nfproto ipv${family}`)
-      const ejectedAfterRequests = () =>
-        request(
-          all.map((client) => sourceOf(client)),
-          30,
-          1_500,
-        ).then(ejected)
-      const [ejection] = await eventually('an ejection', ejectedAfterRequests, ({ length }) => length > 0)
-      expect(ejection!.node).toBe(victim)
-    },
-  )
+    await reject(`meta nfproto ipv${family}`)
+    const ejectedAfterRequests = () =>
+      request(
+        all.map((client) => sourceOf(client)),
+        30,
+        1_500,
+      ).then(ejected)
+    const [ejection] = await eventually('an ejection', ejectedAfterRequests, ({ length }) => length > 0)
+    expect(ejection!.node).toBe(victim)
+  })
 })

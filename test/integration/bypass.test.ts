@@ -25,7 +25,7 @@ beforeAll(async () => {
   }
   lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 3, daemons: false, datapath: 'tun', overrides })
   await serversAnswer(lab)
-  for (const host of HOSTS) daemons.set(host, await startedNode(lab, host))
+  await Promise.all(HOSTS.map(async (host) => daemons.set(host, await startedNode(lab, host))))
   await untilConverged(lab, HOSTS)
   const p1 = lab.host('h1').published[0]!
   const seen = new Set<string>()

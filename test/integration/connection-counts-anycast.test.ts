@@ -69,7 +69,7 @@ async function agreeAfter(what: string, at: string): Promise<number> {
       expect(told).toEqual(HOSTS.map((name, i) => [name, here[i], name === at ? all - here[i]! : 0]))
       return all
     },
-    { everyMs: 100 },
+    { everyMs: 500 },
   )
   took.push(`${what}: ${Math.round(performance.now() - begunMs)} ms`)
   return open

@@ -9,8 +9,9 @@ import { labDown, labUp } from '../../lab/up.ts'
 import type { ClusterFlowsJson, ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import type { FlowsJson } from '../../node/base/schema/flow-api.ts'
 import { controlGet } from '../../node/interfaces/api/control-client.ts'
+import { runDpr } from '../cli/run-dpr.ts'
 import { untilPasses } from '../patience.ts'
-import { untilConverged, dprJson, metric, metricsText } from './hosts.ts'
+import { untilConverged, metric, metricsText } from './hosts.ts'
 import { openIdle, type IdleClients } from './idle-client.ts'
 
 const NAME = `numbers${process.pid}`
@@ -66,7 +67,8 @@ async function metrics(host: string): Promise<{ here: number; sentOn: number }> 
 }
 
 async function flows(host: string): Promise<{ here: number; sentOn: number }> {
-  const { active } = await dprJson<FlowsJson>(lab, host, 'flows', '--count')
+  const { stdout } = await runDpr(['flows', '--count', '--json'], { DPR_SOCKET: lab.paths(host).socket })
+  const { active } = JSON.parse(stdout) as FlowsJson
   return { here: active!.here, sentOn: active!.elsewhere }
 }
 
@@ -87,7 +89,7 @@ async function told(hosts: readonly string[]): Promise<Numbers> {
 async function agreeAfter(what: string, hosts: readonly string[] = HOSTS): Promise<Numbers> {
   const begunMs = performance.now()
   // Members answer only so many questions a second.
-  await untilPasses(async () => expect(await told(hosts)).toEqual(await counted(hosts)), { everyMs: 100 })
+  await untilPasses(async () => expect(await told(hosts)).toEqual(await counted(hosts)), { everyMs: 250 })
   took.push(`${what}: ${Math.round(performance.now() - begunMs)} ms`)
   return await agree(hosts)
 }

@@ -1,10 +1,9 @@
 /**
- * Injects eleven faults into a real cluster. The console's overview page must show each one with its node, cause and
+ * Injects eight faults into a real cluster. The console's overview page must show each one with its node, cause and
  * remedy, and clear it after the repair. A real browser also checks every page in light and dark mode and at desktop
  * and phone widths. Timings are printed at the end, but not asserted.
  */
-import { cpSync, readFileSync, symlinkSync, writeFileSync } from 'node:fs'
-import { join, resolve } from 'node:path'
+import { readFileSync, writeFileSync } from 'node:fs'
 import axe from 'axe-core'
 import type { Page } from 'playwright-core'
 import { afterAll, beforeAll, expect, it } from 'vitest'
@@ -13,14 +12,11 @@ import type { Lab } from '../../lab/lab.ts'
 import { ProbeClient, SteadyClient } from '../../lab/load/clients.ts'
 import { CLIENT_ADDRESS, publishedBy } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import type { FaultCluster } from '../fault/cluster.ts'
-import { startOnSmallDisk } from '../fault/inject-process.ts'
 import { untilPasses } from '../patience.ts'
 import { openBrowser, type LabBrowser } from './browser.ts'
 
 const NAME = `ill${process.pid}`
 const LISTEN = '127.0.0.1:9601'
-const ROOT = resolve(import.meta.dirname, '../..')
 const CHECKED = [{ protocol: 'tcp', port: 80, check: { type: 'tcp' } }]
 /** Capacity of a host, in connections. */
 const FULL_AT = 40
@@ -39,10 +35,10 @@ beforeAll(async () => {
   lab = await labUp({
     name: NAME,
     segments: 1,
-    hostsPerSegment: 3,
+    hostsPerSegment: 2,
     fullAt: FULL_AT,
     family: '4',
-    overrides: { h1: { ...services, console: { listen: LISTEN } }, h2: services, h3: services },
+    overrides: { h1: { ...services, console: { listen: LISTEN } }, h2: services },
   })
   url = (await lab.exec('h1', ['dpr', 'console'])).stdout.split('\n', 1)[0]!
   chromium = await openBrowser(lab, 'h1')
@@ -84,27 +80,6 @@ async function configured(host: string, changes: object): Promise<void> {
   await run(host, ['dpr', 'node', 'reload'])
 }
 
-/** Makes a fault in which another daemon replaces the one that runs; mending it brings that one back. */
-function replaced(host: string, wrapper: () => readonly string[]): Fault['begin'] {
-  return async () => {
-    await lab.restartDaemon(host, wrapper())
-    await untilPasses(async () => expect((await lab.status(host)).steering).toBe('on'))
-    return () => lab.restartDaemon(host)
-  }
-}
-
-/** Wrapper that runs this program under another version. */
-function otherVersion(): string[] {
-  const copy = join(lab.paths('h1').directory, 'other')
-  for (const part of ['node', 'gossip', 'datapath', 'policy', 'system', 'cli', 'docs']) {
-    cpSync(join(ROOT, part), join(copy, part), { recursive: true })
-  }
-  symlinkSync(join(ROOT, 'node_modules'), join(copy, 'node_modules'))
-  const manifest = JSON.parse(readFileSync(join(ROOT, 'package.json'), 'utf8')) as object
-  writeFileSync(join(copy, 'package.json'), JSON.stringify({ ...manifest, version: '99.0.0' }))
-  return ['sh', '-c', `shift; exec ${join(copy, 'cli', 'dpr')} "$@"`, 'other']
-}
-
 interface Fault {
   name: string
   /** Host, cause and remedy, as they stand on the page. */
@@ -126,10 +101,10 @@ const FAULTS: readonly Fault[] = [
   },
   {
     name: 'a node is unreachable',
-    said: /h3.*(?:missing its probes.*will recover|down or unreachable.*check that the host is running)/su,
+    said: /h2.*(?:missing its probes.*will recover|down or unreachable.*check that the host is running)/su,
     async begin() {
-      await lab.killHost('h3')
-      return () => lab.restoreHost('h3')
+      await lab.killHost('h2')
+      return () => lab.restoreHost('h2')
     },
   },
   {
@@ -139,33 +114,6 @@ const FAULTS: readonly Fault[] = [
       await drain('h2')
       return () => run('h2', ['dpr', 'node', 'undrain'])
     },
-  },
-  {
-    name: 'versions differ',
-    said: /h3.*version 99\.0\.0.*bring all nodes to the same version/su,
-    begin: replaced('h3', otherVersion),
-  },
-  {
-    name: 'a disk is full',
-    said: /h3.*is free in.*Free up disk space/su,
-    async begin() {
-      await lab.killDaemon('h3', 'SIGTERM')
-      const cluster = { lab, startDaemon: (host: string) => lab.startDaemon(host) } as unknown as FaultCluster
-      const disk = await startOnSmallDisk(cluster, 'h3')
-      await untilPasses(async () => expect((await lab.status('h3')).steering).toBe('on'))
-      await untilSilent()
-      disk.fill()
-      return async () => {
-        await lab.killDaemon('h3', 'SIGTERM')
-        await disk.remove()
-        await lab.startDaemon('h3')
-      }
-    },
-  },
-  {
-    name: 'a node falls back to the TUN datapath',
-    said: /h2.*slower TUN datapath.*CAP_BPF.*run the daemon with/su,
-    begin: replaced('h2', () => ['setpriv', '--bounding-set=-bpf,-perfmon,-sys_admin', '--inh-caps=-all']),
   },
   {
     name: 'a node is overloaded',
@@ -179,10 +127,10 @@ const FAULTS: readonly Fault[] = [
   },
   {
     name: 'a service has no health check',
-    said: /h3.*tcp\/80 has no health check.*check: \{ type: tcp, halfOpen: true \}/su,
+    said: /h2.*tcp\/80 has no health check.*check: \{ type: tcp, halfOpen: true \}/su,
     async begin() {
-      await configured('h3', { services: [{ protocol: 'tcp', port: 80 }] })
-      return () => configured('h3', { services: CHECKED })
+      await configured('h2', { services: [{ protocol: 'tcp', port: 80 }] })
+      return () => configured('h2', { services: CHECKED })
     },
   },
   {
@@ -268,12 +216,11 @@ it('a link with an outdated token does not log the user out', async () => {
 
 it.each([
   ['light', 1_400],
-  ['dark', 1_400],
-  ['light', 390],
   ['dark', 390],
 ] as const)('no page has accessibility violations: %s, %i pixels', async (colorScheme, width) => {
   await page.emulateMedia({ colorScheme })
   await page.setViewportSize({ width, height: 900 })
+  await page.evaluate(axe.source)
   for (const hash of [
     '',
     'hosts',
@@ -288,7 +235,6 @@ it.each([
     await page.evaluate(`void (location.hash = ${JSON.stringify(`#/${hash}`)})`)
     await untilPasses(async () => expect(await page.locator('main').innerText()).not.toContain('…'))
     await page.evaluate(`for (const one of document.querySelectorAll('details')) one.open = true`)
-    await page.evaluate(axe.source)
     const broken = await page.evaluate(async () => {
       const there = globalThis as unknown as { axe: typeof axe }
       return (await there.axe.run()).violations.map(

@@ -98,20 +98,25 @@ describe('connections to containers', () => {
     await areCounted(0)
   })
 
-  it.each([
-    ['SIGTERM', 4],
-    ['SIGKILL', 6],
-  ] as const)('survive a %s of the daemons on their path, over IPv%i', async (signal, family) => {
-    const flows = openFlows(lab, family === 4 ? p1 : p6)
-    await expectSurvival(flows)
-    for (const host of HOSTS) {
+  it('survive a restart or crash of the daemons on their path, over IPv4 and IPv6', async () => {
+    // One address family after the other, so that each gets connections on both backend nodes.
+    const flows = [openFlows(lab, p1)]
+    await flows[0]!.untilOpen()
+    flows.push(openFlows(lab, p6))
+    const expectAllSurvive = () => Promise.all(flows.map((some) => expectSurvival(some)))
+    await expectAllSurvive()
+    for (const [host, signal] of [
+      ['h1', 'SIGKILL'],
+      ['h2', 'SIGTERM'],
+      ['h3', 'SIGKILL'],
+    ] as const) {
       await stopNode(daemons[host]!, signal)
       await start(host)
       await untilConverged(lab, HOSTS)
-      await expectSurvival(flows)
+      await expectAllSurvive()
     }
-    await areCounted(CONNECTIONS)
-    await flows.end()
+    await areCounted(2 * CONNECTIONS)
+    await Promise.all(flows.map((some) => some.end()))
   })
 
   it('survive the removal of the qdisc by another program', async () => {

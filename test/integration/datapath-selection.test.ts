@@ -26,7 +26,7 @@ let daemon: TestDaemon | undefined
 
 beforeAll(async () => {
   const overrides = { h1: { policy: { name: 'local' }, datapath: {} } }
-  lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 2, daemons: false, overrides })
+  lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 1, daemons: false, overrides })
   await serversAnswer(lab)
 })
 afterAll(() => labDown(NAME))

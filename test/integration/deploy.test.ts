@@ -1,5 +1,5 @@
 /**
- * `dpr node deploy` and `dpr node weight` on three nodes with real nginx. A release is a configuration file, and a deploy
+ * `dpr node deploy` and `dpr node weight` on two nodes with real nginx. A release is a configuration file, and a deploy
  * stops nginx and starts it again. Clients send requests to every VIP all the time, each on a new connection.
  * test/world/deploys.test.ts varies the cluster size, the faults and their timing.
  */
@@ -15,9 +15,10 @@ import type { DrainJson } from '../../node/base/schema/drain-api.ts'
 import { uniqueName } from '../lab/labs.ts'
 import { eventually, untilPasses } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
+import { untilConverged } from './hosts.ts'
 import { countNames, GETS } from './nginx.ts'
 
-const HOSTS = ['h1', 'h2', 'h3']
+const HOSTS = ['h1', 'h2']
 const name = uniqueName()
 const directory = temporaryDirectory('deploy')
 /** Each release script appends a line when it starts and when it ends. */
@@ -57,6 +58,7 @@ async function untilAllEligible(): Promise<void> {
     const eligible = async () => (await lab.peers(host)).filter((peer) => peer.eligible && peer.healthy).length
     await eventually(`eligible nodes on ${host}`, eligible, (count) => count === HOSTS.length)
   }
+  await untilConverged(lab, HOSTS)
 }
 
 /** Runs `work` under load, and fails if any request fails. @returns the result, and the distinct responses */
@@ -110,7 +112,7 @@ test('a bad release stops at the first node, which blocks the others until a dep
   const [results] = await underLoad(() =>
     Promise.all(HOSTS.map((host) => deploy(host, release(host, '502'), '--health-timeout', '4s'))),
   )
-  expect(results.map(({ code }) => code).toSorted((a, b) => a - b)).toEqual([101, 102, 102])
+  expect(results.map(({ code }) => code).toSorted((a, b) => a - b)).toEqual([101, 102])
   const first = HOSTS[results.findIndex(({ code }) => code === 101)]!
   for (const { code, stderr } of results)
     expect(stderr).toContain(code === 101 ? 'not healthy after' : `the deploy on ${first} has failed`)
@@ -132,7 +134,8 @@ test('a failed command exits with 100, and an undrain lets the others deploy aga
   expect(failed).toMatchObject({ code: 100, stdout: 'output\n', stderr: expect.stringContaining('exited with 3') })
   expect(await isDrained('h2')).toBe(true)
   expect((await dpr('h2', 'node', 'undrain')).code).toBe(0)
-  expect((await deploy('h3', ['true'])).code).toBe(0)
+  await untilAllEligible()
+  expect((await deploy('h1', ['true'])).code).toBe(0)
 })
 
 test('a service without a health check must listen again', async () => {
@@ -145,16 +148,16 @@ test('a service without a health check must listen again', async () => {
 
 test('a deploy survives a restart of the daemon during its command, and refuses a second deploy', async () => {
   const proceed = join(directory, 'proceed')
-  const running = deploy('h3', ['sh', '-c', `until [ -e ${proceed} ]; do sleep 0.1; done`])
+  const running = deploy('h1', ['sh', '-c', `until [ -e ${proceed} ]; do sleep 0.1; done`])
   await eventually(
     'phase',
-    () => phaseOf('h3'),
+    () => phaseOf('h1'),
     (phase) => phase === 'running',
   )
-  expect((await deploy('h3', ['true'])).code).toBe(104)
-  await lab.killDaemon('h3', 'SIGKILL')
+  expect((await deploy('h1', ['true'])).code).toBe(104)
+  await lab.killDaemon('h1', 'SIGKILL')
   writeFileSync(proceed, '')
-  await lab.startDaemon('h3')
+  await lab.startDaemon('h1')
   const { code, stderr } = await running
   expect(code, stderr).toBe(0)
   await untilAllEligible()

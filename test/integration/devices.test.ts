@@ -35,7 +35,7 @@ const warned = (lab: Lab, host: string, isRight: (texts: string) => boolean): Pr
 describe('the only interface, with open connections', () => {
   const name = `dev${process.pid}`
   const HOSTS = ['h1', 'h2']
-  const CONNECTIONS = 8
+  const CONNECTIONS = 4
   const daemons: TestDaemon[] = []
   let lab: Lab
   let p1: string
@@ -44,7 +44,7 @@ describe('the only interface, with open connections', () => {
   beforeAll(async () => {
     // Connections that arrive at one of the two hosts are served by the other.
     lab = await labUp({ name, segments: 1, hostsPerSegment: 2, policy: 'router', daemons: false })
-    for (const host of HOSTS) daemons.push(await startedNode(lab, host))
+    daemons.push(...(await Promise.all(HOSTS.map((host) => startedNode(lab, host)))))
     await untilConverged(lab, HOSTS)
     p1 = lab.host('h1').published[0]!
     await untilPath(lab, 'h1', 'h2', { mode: 'mac', open: true })
@@ -233,7 +233,7 @@ describe('a second interface on a shared L2 segment', () => {
       overrides,
     })
     await connect(KINDS[0]!.make)
-    for (const host of HOSTS) daemons.push(await startedNode(lab, host))
+    daemons.push(...(await Promise.all(HOSTS.map((host) => startedNode(lab, host)))))
     await untilConverged(lab, HOSTS)
     p1 = lab.host('h1').published[0]!
   })

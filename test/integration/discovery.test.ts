@@ -1,5 +1,5 @@
 /**
- * Peer discovery without seeds. Five daemons share one segment and form two clusters with different keys. They discover
+ * Peer discovery without seeds. Four daemons share one segment and form two clusters with different keys. They discover
  * their peers by mDNS, and later rejoin using only the saved member list.
  */
 import { chmodSync, readFileSync, writeFileSync } from 'node:fs'
@@ -25,8 +25,8 @@ import { eventually } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
 const NAME = `find${process.pid}`
-const ONE = ['h1', 'h2', 'h3'] as const
-const TWO = ['h4', 'h5'] as const
+const ONE = ['h1', 'h2'] as const
+const TWO = ['h3', 'h4'] as const
 const GOSSIP_PORT = 7_600
 /** Time for several questions and answers of everybody. */
 const WATCH_MS = 5_000
@@ -44,7 +44,7 @@ beforeAll(async () => {
     ...ONE.map((host) => [host, alone] as const),
     ...TWO.map((host) => [host, { ...alone, clusterKeyFile: key }] as const),
   ])
-  lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 5, daemons: false, servers: false, overrides })
+  lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 4, daemons: false, servers: false, overrides })
   for (const host of [...ONE, ...TWO]) daemons.set(host, await startedNode(lab, host))
 })
 afterAll(() => labDown(NAME))
@@ -97,7 +97,7 @@ describe('without seeds', () => {
 
   it('a node that left rejoins from its saved member list, without discovery', async () => {
     const kept = () => readFileSync(join(lab.paths('h1').state, 'members.json'), 'utf8')
-    await eventually('members.json', kept, (text) => ['10.1.0.2:7600', '10.1.0.3:7600'].every((a) => text.includes(a)))
+    await eventually('members.json', kept, (text) => text.includes('10.1.0.2:7600'))
     await restarted('h1', { gossip: { port: GOSSIP_PORT, seeds: [], mdns: false } })
     await untilConverged(lab, ONE)
     expect(await metric(lab, 'h1', 'dpr_mdns_events_total{event="hints"}')).toBeNaN()

@@ -7,6 +7,7 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
+import { powerOff } from '../../lab/power.ts'
 import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { eventually } from '../patience.ts'
@@ -27,7 +28,7 @@ const look = async () => {
   const text = await resolver.resolve4('www.example.org').then((found) => found.sort().join(' '), ({ code }) => code)
   if (text !== last) console.log(Date.now() + ' ' + text)
   last = text
-  setTimeout(look, 20)
+  setTimeout(look, 200)
 }
 look()`
 
@@ -112,7 +113,7 @@ it('removes and restores the DNS record of a failed node, even if that node is t
 })
 
 it('dpr doctor queries the name server', async () => {
-  const command = [join(import.meta.dirname, '../../cli/dpr'), 'doctor', '--config', lab.paths('h1').config, '--json']
+  const command = ['dpr', 'doctor', '--config', lab.paths('h1').config, '--json']
   const { stdout } = await lab.exec('h1', command)
   expect(JSON.parse(stdout)).toContainEqual({
     check: 'names',
@@ -137,19 +138,18 @@ it('warns while the name server is down, and resumes updates afterwards', async 
   await server!.stop()
   const warnings = async () => (await lab.status(host)).warnings.join('\n')
   const [dead] = HOSTS.filter((one) => one !== host)
-  await lab.killHost(dead!)
+  await powerOff(lab, dead!)
   await eventually('the warning', warnings, (text) => /the name server 10\.9\.0\.9:53 cannot be reached/u.test(text))
   await server!.start()
   await untilNamed(HOSTS.filter((one) => one !== dead))
   await eventually('no warning', warnings, (text) => !text.includes('the name server'))
-  await lab.restoreHost(dead!)
-  await untilNamed(HOSTS)
 })
 
 it('dpr node stop --wait-for-dns stops the node after its IP has left the record', async () => {
-  const { code, stdout } = await lab.exec('h3', ['dpr', 'node', 'stop', '--wait-for-dns', '--dns-ttl', '1s'], {
+  const [stopping, ...rest] = HOSTS.filter((host) => lab.daemonRunning(host))
+  const { code, stdout } = await lab.exec(stopping!, ['dpr', 'node', 'stop', '--wait-for-dns', '--dns-ttl', '1s'], {
     timeoutMs: 300_000,
   })
   expect([code, stdout]).toEqual([0, expect.stringMatching(/to leave DNS\nremoved from DNS[^]*daemon stopped/u)])
-  await untilNamed(['h1', 'h2'])
+  await untilNamed(rest)
 })

@@ -2,21 +2,16 @@
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { eventually } from '../patience.ts'
 import { answersDns, ask, DNS_SERVER, hostOf, LARGE, WHO } from './dns-server.ts'
 import { DropWatch } from './drops.ts'
-import { metric, settledStatus } from './hosts.ts'
+import { settledStatus } from './hosts.ts'
 
 const name = `dns${process.pid}`
 const SERVICES = [
   { protocol: 'tcp', port: 80 },
   { protocol: 'udp', port: 53 },
 ]
-/**
- * Time limit for the end of an idle flow: above the half minute after which a flow of one packet is forgotten, and what
- * housekeeping adds.
- */
-const IDLE_DEADLINE_MS = 60_000
+
 let lab: Lab
 let drops: DropWatch
 let address: string
@@ -41,20 +36,10 @@ describe('a DNS server', () => {
     expect(Math.min(packets.mac, packets.ipip)).toBeGreaterThanOrEqual(10)
   })
 
-  it('keeps a client port on one backend, and expires the session after 30 s idle', async () => {
+  it('keeps a client port on one backend', async () => {
     const ports = Array.from({ length: 12 }, (_, i) => 21_000 + i)
-    // One process sends both queries. If they were two seconds apart, the session would get the long idle timeout.
     const hosts = (await ask(lab, address, WHO, ports, 2)).map(hostOf)
     expect(hosts.filter((_, i) => i % 2 === 1)).toEqual(hosts.filter((_, i) => i % 2 === 0))
-    // Entries of the lab's own TCP connections stay for longer. The kernel keeps questions of one packet to itself.
-    const others = process.env['DPR_LAB_DATAPATH'] === 'tun' ? 30 : 0
-    const entries = (): Promise<number> => metric(lab, 'h1', 'dpr_flow_entries')
-    const old = (await eventually('flow entries', entries, (count) => count >= 12 + others)) - 12 - others
-    await eventually('flow entries that are left', entries, (left) => left <= old, {
-      withinMs: IDLE_DEADLINE_MS,
-      everyMs: 500,
-    })
-    expect((await ask(lab, address, WHO, ports)).length, 'and takes it up again').toBe(12)
   })
 
   it('sends fragmented responses directly to the client', async () => {

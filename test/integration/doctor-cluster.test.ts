@@ -153,14 +153,15 @@ describe('VIPs on two segments, with both datapaths', () => {
   })
 })
 
-describe('node-IP mode with WireGuard', () => {
-  const name = `docw${process.pid}`
+describe('WireGuard, as dpr init configures it for a floating IP', () => {
+  let cluster: CloudCluster
   let lab: Lab
-
   beforeAll(async () => {
-    lab = await labUp({ name, network: 'provider', encryption: 'all', hostsPerSegment: 1 })
+    cluster = await CloudCluster.create(`docf${process.pid}`, { cloud: 'hetzner' })
+    lab = cluster.lab
+    await cluster.start()
   })
-  afterAll(() => labDown(name))
+  afterAll(() => cluster.down())
 
   it('a healthy network passes', async () => {
     expect(await doctor(lab)).toEqual({ code: 0, ok: [passed('WireGuard', 2, 1_420)], warnings: [], problems: [] })
@@ -195,16 +196,4 @@ it.each<[string, LabSpecOptions, number]>([
   onTestFinished(() => labDown(name))
   const lab = await labUp({ name, hostsPerSegment: 1, ...spec })
   expect(await doctor(lab)).toEqual({ code: 0, ok: [passed(path, 2, bytes)], warnings: [], problems: [] })
-})
-
-it('a cluster that dpr init has configured with a floating IP passes', async () => {
-  const cluster = await CloudCluster.create(`docf${process.pid}`, { cloud: 'hetzner' })
-  onTestFinished(() => cluster.down())
-  await cluster.start()
-  expect(await doctor(cluster.lab)).toEqual({
-    code: 0,
-    ok: [passed('WireGuard', 2, 1_420)],
-    warnings: [],
-    problems: [],
-  })
 })

@@ -7,7 +7,6 @@ import type { Lab } from '../../lab/lab.ts'
 import { SteadyClient } from '../../lab/load/clients.ts'
 import { publishedBy, segmentName } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import type { DatapathName } from '../../lab/spec.ts'
 import { sh } from './hosts.ts'
 import { expectSurvival } from './long-lived-flows.ts'
 
@@ -31,25 +30,26 @@ async function spread(...hosts: string[]): Promise<void> {
   )
 }
 
-describe.each<DatapathName>(['bpf', 'tun'])('connections during ECMP rehashing, %s', (datapath) => {
+describe('connections during ECMP rehashing, with both datapaths', () => {
   beforeAll(async () => {
-    lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 4, policy: 'ring', family: 'both', datapath })
+    const overrides = { h2: { datapath: { engine: 'tun' } } }
+    lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 3, policy: 'ring', family: 'both', overrides })
     await sh(lab, 'router', 'sysctl -qw net.ipv4.fib_multipath_hash_policy=1 net.ipv6.fib_multipath_hash_policy=1')
-    await spread('h1', 'h2', 'h3')
+    await spread('h1', 'h2')
   })
   afterAll(() => labDown(NAME))
 
   it('survive when one node joins and another leaves', async () => {
-    const load = { counts: { echo: CONNECTIONS }, intervalMs: 100 }
+    const load = { counts: { echo: CONNECTIONS }, intervalMs: 500 }
     const client = new SteadyClient(lab, publishedBy(lab.host('h1')), load, 1)
     onTestFinished(() => client.end())
     await expectSurvival(client)
-    await spread('h1', 'h2', 'h3', 'h4')
+    await spread('h1', 'h2', 'h3')
     await expectSurvival(client, 2_000)
-    // h4 knows the flows that it serves, and those that came there by the new routes though others serve them.
-    const known = (await sh(lab, 'h4', 'dpr flows --limit 10000 --json')).trim().split('\n')
+    // h3 knows the flows that it serves, and those that came there by the new routes though others serve them.
+    const known = (await sh(lab, 'h3', 'dpr flows --limit 10000 --json')).trim().split('\n')
     expect(known.length).toBeGreaterThan(CONNECTIONS / 4)
-    await spread('h2', 'h3', 'h4')
+    await spread('h2', 'h3')
     await expectSurvival(client, 2_000)
   })
 })

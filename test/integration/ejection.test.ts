@@ -2,7 +2,7 @@
  * Outlier ejection in real clusters, at about 100 new connections a second. The fault is a firewall rule that matches only the
  * client, so health checks and path probes keep passing. Times are printed, not asserted: they depend on the machine.
  *
- * `EJECTION_MODES=anycast,hash` runs other modes than the default ones.
+ * `EJECTION_MODES=floating-vip,anycast,hash` runs other modes. firewall.test.ts has an ejection in floating-VIP mode.
  */
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { flood } from '../../lab/bench/hosts/flood.ts'
@@ -25,7 +25,7 @@ const CONNECT_EVERY_MS = 9
 const CLIENT_TIMEOUT_MS = 40_000
 const PATIENCE = { withinMs: 120_000, everyMs: 200 }
 
-describe.each((process.env['EJECTION_MODES'] ?? 'node-ip,floating-vip').split(','))('%s', (mode) => {
+describe.each((process.env['EJECTION_MODES'] ?? 'node-ip').split(','))('%s', (mode) => {
   const name = `eject${process.pid}`
   const { address, spec } = MODES[mode]!
   let lab: Lab

@@ -9,7 +9,8 @@ import { parseMac } from '../../system/ip/bytes.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import type { RotateKeyJson } from '../../node/base/schema/control-api.ts'
+import type { EventJson, RotateKeyJson } from '../../node/base/schema/control-api.ts'
+import { controlGet } from '../../node/interfaces/api/control-client.ts'
 import { ipipPacket, tcpPacket } from '../../lab/harness/packets.ts'
 import { expectSurvival, openFlows } from './long-lived-flows.ts'
 import {
@@ -51,7 +52,7 @@ beforeAll(async () => {
   p1 = lab.host('h1').published[0]!
   await serversAnswer(lab)
   before = await hostState(lab, 'h2')
-  for (const host of HOSTS) await start(host, 'none')
+  await Promise.all(HOSTS.map((host) => start(host, 'none')))
   await untilConverged(lab, HOSTS)
   await untilPath(lab, 'h1', 'h2', { open: true, encrypted: false })
 })
@@ -88,6 +89,12 @@ async function seenAtH2(): Promise<Frame[]> {
   const argv = ['curl', '-sS', '-m', '10', '-o', '/dev/null', '-D', '-', '-H', `X-Mark: ${MARK}`, `http://${p1}/`]
   for (let i = 0; i < 5; i++) expect((await lab.exec('client', argv)).stdout).toMatch(/x-dpr-host: h2/iu)
   return await stop()
+}
+
+/** Deletes the WireGuard device of h1, or kills the wireguard-go process that provides it. */
+async function loseDevice({ by, device }: { by: string | null; device: string }): Promise<void> {
+  const kill = `for pid in $(ip netns pids ${lab.namespace('h1')}); do grep -qx wireguard-go /proc/$pid/comm && kill -9 $pid; done`
+  await lab.exec('h1', ['sh', '-c', by === 'kernel' ? `ip link delete ${device}` : kill])
 }
 
 describe('encryption', () => {
@@ -144,16 +151,14 @@ describe('encryption', () => {
     await expectSurvival(flows)
     const { encryption } = await lab.status('h1')
     const stop = await capture(lab, 'h2', join(directory, 'lost.pcap'), 'inbound and ip proto 4')
-    const lose =
-      encryption!.by === 'kernel' ? `ip link delete ${encryption!.device}` : `pkill -9 -f ${encryption!.device}$`
-    expect((await lab.exec('h1', ['sh', '-c', lose])).code).toBe(0)
-    const told = async () => (await dprJson<{ type: string; why: string }[]>(lab, 'h1', 'events')).map(({ why }) => why)
+    await loseDevice(encryption!)
+    const told = async () => (await controlGet<EventJson[]>(lab.paths('h1').socket, '/v1/events')).map(({ why }) => why)
     await eventually('the event', told, (whys) => whys.some((why) => why.includes(`${encryption!.device} is missing`)))
     await untilPath(lab, 'h1', 'h2', { open: true, encrypted: true })
     await expectSurvival(flows)
     // A device that ends again soon is made anew with more and more patience, and that can be seen.
     const seenAs = async () => {
-      await lab.exec('h1', ['sh', '-c', lose])
+      await loseDevice(encryption!)
       const { encryption: now, warnings } = await lab.status('h1')
       return now!.by === null && warnings.some((warning) => warning.includes(`${encryption!.device} is missing`))
     }

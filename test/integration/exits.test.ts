@@ -11,13 +11,14 @@ import { labDown, labUp } from '../../lab/up.ts'
 import type { ReloadJson } from '../../node/base/schema/control-api.ts'
 import type { DrainJson } from '../../node/base/schema/drain-api.ts'
 import { controlGet, controlPost } from '../../node/interfaces/api/control-client.ts'
-import { startDpr } from '../cli/run-dpr.ts'
+import { runDpr } from '../cli/run-dpr.ts'
 import { expectSurvival, openFlows } from './long-lived-flows.ts'
 import {
   untilConverged,
   hostState,
   logLines,
   serversAnswer,
+  sh,
   startedNode,
   startNode,
   steeringFilters,
@@ -47,7 +48,7 @@ beforeAll(async () => {
   p1 = lab.host('h1').published[0]!
   await serversAnswer(lab)
   before = await hostState(lab, 'h1')
-  for (const host of ['h1', 'h2']) daemons[host] = await started(host)
+  await Promise.all(['h1', 'h2'].map(async (host) => (daemons[host] = await started(host))))
   await untilConverged(lab, ['h1', 'h2'])
 })
 afterAll(() => labDown(NAME))
@@ -113,7 +114,7 @@ describe('a drain', () => {
   it('shows the remaining connections, persists across a restart, and can be canceled', async () => {
     const flows = openFlows(lab, p1)
     await expectSurvival(flows)
-    const drain = await startDpr(['node', 'drain', '--timeout', '2s', '--socket', socketOf('h1')])
+    const drain = await runDpr(['node', 'drain', '--timeout', '2s', '--socket', socketOf('h1')])
     expect(drain).toMatchObject({ exitCode: 51 })
     expect(drain.stdout).toMatch(/^4 local connections, \d+ redirected/mu)
     expect(drain.stderr[0]).toContain('E_DRAIN_TIMEOUT')
@@ -129,9 +130,9 @@ describe('a drain', () => {
     expect(await controlGet<DrainJson>(socketOf('h1'), '/v1/drain')).toMatchObject({ draining: true })
     await expectSurvival(flows)
     await flows.end()
-    const last = await startDpr(['node', 'drain', '--timeout', '60s', '--socket', socketOf('h1')])
+    const last = await runDpr(['node', 'drain', '--timeout', '60s', '--socket', socketOf('h1')])
     expect(last).toMatchObject({ exitCode: 0, stderr: [] })
-    expect((await startDpr(['node', 'undrain', '--socket', socketOf('h1')])).exitCode).toBe(0)
+    expect((await runDpr(['node', 'undrain', '--socket', socketOf('h1')])).exitCode).toBe(0)
     await eventually(
       'h1 as seen by h2',
       async () => (await lab.peers('h2')).find(({ name }) => name === 'h1'),
@@ -162,7 +163,7 @@ describe('a reload', () => {
         { protocol: 'tcp', port: 81 },
       ],
     })
-    const reload = await startDpr(['node', 'reload', '--socket', socketOf('h1')])
+    const reload = await runDpr(['node', 'reload', '--socket', socketOf('h1')])
     expect(reload).toMatchObject({ exitCode: 0, stdout: 'applied: published, services\n' })
     await untilAnswerFrom(lab, added, 'h1')
     await eventually(
@@ -180,7 +181,7 @@ describe('a reload', () => {
     })
     await eventually(
       'addresses of h1',
-      async () => (await hostState(lab, 'h1')).addresses,
+      () => sh(lab, 'h1', 'ip address show'),
       (addresses) => !addresses.includes(added) && addresses.includes(p1),
     )
     await expectSurvival(flows)
@@ -192,7 +193,7 @@ describe('a reload', () => {
     change('h1', {})
     appendFileSync(file, 'capacity: -1\n')
     const line = readFileSync(file, 'utf8').trimEnd().split('\n').length
-    const wrong = await startDpr(['node', 'reload', '--socket', socketOf('h1')])
+    const wrong = await runDpr(['node', 'reload', '--socket', socketOf('h1')])
     expect(wrong).toMatchObject({ exitCode: 4 })
     expect(wrong.stderr[0]).toContain(`${file}:${line}:11: capacity is -1`)
     rmSync(file)
@@ -206,7 +207,7 @@ describe('a reload', () => {
     )
     rmSync(file)
     mkdirSync(file)
-    expect((await startDpr(['node', 'reload', '--socket', socketOf('h1')])).exitCode).toBe(3)
+    expect((await runDpr(['node', 'reload', '--socket', socketOf('h1')])).exitCode).toBe(3)
     expect((await lab.status('h1')).steering).toBe('on')
   })
 })
@@ -215,7 +216,7 @@ describe('a stop', () => {
   it('by command exits with 80 under a supervisor, hands over VIPs, resets unfinished connections and cleans up', async () => {
     const flows = openFlows(lab, p1)
     await expectSurvival(flows)
-    const stop = await startDpr(['node', 'stop', '--no-drain', '--socket', socketOf('h1')])
+    const stop = await runDpr(['node', 'stop', '--no-drain', '--socket', socketOf('h1')])
     expect(stop.exitCode).toBe(52)
     // The address was never found vacant, although this stop waits for no connection.
     const { addresses } = await lab.status('h2')
@@ -223,28 +224,28 @@ describe('a stop', () => {
     expect(await daemons['h1']!.ended).toEqual({ code: 80, signal: null })
     expect(await hostState(lab, 'h1')).toEqual(before)
     await untilSeen(lab, 'h2', 'h1', 'left')
-    const again = await startDpr(['node', 'stop', '--socket', socketOf('h1')])
+    const again = await runDpr(['node', 'stop', '--socket', socketOf('h1')])
     expect(again).toMatchObject({ exitCode: 0, stdout: 'no daemon is running\n' })
 
     expect((await lab.status('h2')).announces).toContain(p1)
-    const forgotten = await startDpr(['peers', 'forget', 'h1', '--socket', socketOf('h2')])
+    const forgotten = await runDpr(['peers', 'forget', 'h1', '--socket', socketOf('h2')])
     expect(forgotten).toMatchObject({ exitCode: 0, stdout: expect.stringContaining('h1 removed;') as string })
     await eventually(
       'nobody publishes the address',
-      async () => (await hostState(lab, 'h2')).addresses,
+      () => sh(lab, 'h2', 'ip address show'),
       (addresses) => !addresses.includes(`${p1}/32`),
     )
-    const undone = await startDpr(['peers', 'forget', 'h1', '--undo', '--socket', socketOf('h2')])
+    const undone = await runDpr(['peers', 'forget', 'h1', '--undo', '--socket', socketOf('h2')])
     expect(undone).toMatchObject({
       exitCode: 0,
       stdout: expect.stringContaining('h1 restored to the member list') as string,
     })
     await untilStatus(lab, 'h2', ({ announces }) => announces.includes(p1))
 
-    const alone = await startDpr(['node', 'drain', '--timeout', '1s', '--socket', socketOf('h2')])
+    const alone = await runDpr(['node', 'drain', '--timeout', '1s', '--socket', socketOf('h2')])
     expect(alone).toMatchObject({ exitCode: 50 })
     await stopNode(await started('h1'), 'SIGKILL')
-    const outside = await startDpr(['node', 'stop', '--socket', socketOf('h1')])
+    const outside = await runDpr(['node', 'stop', '--socket', socketOf('h1')])
     expect(outside.stderr[0]).toContain('E_JOURNAL')
     const cleaned = await lab.exec('h1', ['dpr', 'node', 'stop', '--socket', socketOf('h1')])
     expect(cleaned.stdout).toBe('no daemon was running; its leftover changes to the host were reverted\n')

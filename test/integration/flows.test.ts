@@ -9,7 +9,8 @@ import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import type { FlowJson, FlowsJson, TracedPacketJson, TraceJson } from '../../node/base/schema/flow-api.ts'
 import { controlGet } from '../../node/interfaces/api/control-client.ts'
-import { dprJson, metricsText } from './hosts.ts'
+import { runDpr } from '../cli/run-dpr.ts'
+import { metricsText } from './hosts.ts'
 import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 import { eventually } from '../patience.ts'
 
@@ -64,7 +65,11 @@ afterAll(async () => {
   await labDown(NAME)
 })
 
-const dpr = <T>(host: string, ...args: string[]): Promise<T> => dprJson<T>(lab, host, ...args)
+async function dpr<T>(host: string, ...args: string[]): Promise<T> {
+  const { exitCode, stdout, stderr } = await runDpr([...args, '--json'], { DPR_SOCKET: lab.paths(host).socket })
+  expect(exitCode, stderr.join('\n')).toBe(0)
+  return JSON.parse(stdout) as T
+}
 
 const p = (host: string): string => lab.host(host).published[0]!
 const traced = (host: string, port: number, at = `${p(host)}:80`): Promise<TraceJson> =>
