@@ -20,7 +20,8 @@ const LISTEN = '127.0.0.1:9601'
 const CHECKED = [{ protocol: 'tcp', port: 80, check: { type: 'tcp' } }]
 /** Capacity of a host, in connections. */
 const FULL_AT = 40
-const WINDOWS = 12
+/** A browser allows six connections per host. */
+const WINDOWS = 7
 /** Time limit for a page, which comes at once, but for machines that are busy. */
 const LOADED_MS = 120_000
 
@@ -187,7 +188,7 @@ it.each(FAULTS)('$name', async ({ name, said, begin, isKept }) => {
   took.push(`${name}: ${until}, ${after} (made in ${seconds(beganMs - begunMs)})`)
 })
 
-it('twelve concurrent windows receive live updates', async () => {
+it('seven concurrent windows receive live updates', async () => {
   const context = page.context()
   const windows = await Promise.all(Array.from({ length: WINDOWS }, () => context.newPage()))
   await Promise.all(windows.map((one) => one.goto(url)))
