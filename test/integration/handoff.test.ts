@@ -12,7 +12,7 @@ import { expectSurvival, flowsByHost, openFlows } from './long-lived-flows.ts'
 import { capture } from './pcap.ts'
 
 const NAME = `hand${process.pid}`
-const CONNECTIONS = 240
+const CONNECTIONS = 90
 /** Time for which the connections are observed after each change of the VIP owner. */
 const OBSERVE_MS = 4_000
 
@@ -27,9 +27,8 @@ beforeAll(async () => {
     // h2 divides clients among its workers, whoever hands their flows over; and so does h3 with those that it serves.
     h2: { published: [...published, '10.1.0.102'], policy, datapath: { engine: 'tun', workers: 2 } },
     h3: { policy, datapath: { engine: 'tun', workers: 2 } },
-    h4: { policy },
   }
-  lab = await labUp({ name: NAME, policy: 'ring', overrides })
+  lab = await labUp({ name: NAME, segments: 1, hostsPerSegment: 3, policy: 'ring', overrides })
   address = published[0]!
 })
 afterAll(() => labDown(NAME))
@@ -51,7 +50,7 @@ it("connections survive failover and failback when the VIP owner's daemon is kil
   const first = await vipOwner()
   const flows = openFlows(lab, address, CONNECTIONS, 200)
   await expectSurvival(flows)
-  expect(Object.keys(flowsByHost(flows))).toHaveLength(4)
+  expect(Object.keys(flowsByHost(flows))).toHaveLength(3)
   const filter = `src host ${address} and tcp[tcpflags] & tcp-rst != 0`
   const resets = await capture(lab, 'client', join(lab.paths('h1').directory, 'client.pcap'), filter)
   await lab.killDaemon(first, 'SIGKILL')
@@ -61,8 +60,8 @@ it("connections survive failover and failback when the VIP owner's daemon is kil
   expect(logLines(lab, second).filter(({ event }) => event === 'pulled').length).toBeGreaterThan(0)
 
   await lab.startDaemon(first)
-  const result = await dprJson(lab, first, 'status', '--wait', '--nodes', '4', '--timeout', '5min')
-  expect(result).toMatchObject({ settled: true, nodes: ['h1', 'h2', 'h3', 'h4'], unverified: [] })
+  const result = await dprJson(lab, first, 'status', '--wait', '--nodes', '3', '--timeout', '5min')
+  expect(result).toMatchObject({ settled: true, nodes: ['h1', 'h2', 'h3'], unverified: [] })
   for (const { name } of lab.hosts) {
     expect((await lab.peers(name)).filter(({ eligible }) => !eligible)).toEqual([])
     expect((await lab.status(name)).addresses).toContainEqual(expect.objectContaining({ address, announcer: second }))

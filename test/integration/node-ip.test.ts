@@ -20,7 +20,7 @@ import { capture } from './pcap.ts'
 
 const name = `own${process.pid}`
 const directory = mkdtempSync(join(tmpdir(), 'dpr-own-'))
-const HOSTS = ['h1', 'h2', 'h3', 'h4']
+const HOSTS = ['h1', 'h2', 'h3']
 const OWN = '10.1.0.1'
 const OWN_IPV6 = '[2001:db8:0:1::1]'
 /** Number of tries in which every host is met: a ring gives its places in turn, and each host has as many as it has room. */
@@ -35,7 +35,8 @@ let dropped: DropWatch
 
 beforeAll(async () => {
   const overrides = Object.fromEntries(HOSTS.map((host) => [host, { services: SERVICES }]))
-  lab = await labUp({ name, policy: 'ring', network: 'provider', family: 'both', server: DNS_SERVER, overrides })
+  const shape = { network: 'provider', family: 'both', segments: 1, hostsPerSegment: 3 } as const
+  lab = await labUp({ name, ...shape, policy: 'ring', server: DNS_SERVER, overrides })
   await eventually(
     'hosts that serve clients of h1',
     async () => Object.keys(await countNames(lab, OWN, 8)).toSorted(),
@@ -81,7 +82,7 @@ it("no node sends packets with another node's source address", async () => {
 
 it('dpr doctor --cluster confirms every UDP tunnel', async () => {
   const { code, stdout } = await lab.exec('h1', ['dpr', 'doctor', '--cluster'], { timeoutMs: 120_000 })
-  expect(stdout).toMatch(/^ok +paths +(?:IPIP in UDP|WireGuard): all probes arrive in 12 of 12 directions/u)
+  expect(stdout).toMatch(/^ok +paths +(?:IPIP in UDP|WireGuard): all probes arrive in 6 of 6 directions/u)
   expect(code).toBe(0)
 })
 

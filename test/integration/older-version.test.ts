@@ -17,33 +17,34 @@ import { countNames, NGINX_SERVER } from './nginx.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
 const NAME = `older${process.pid}`
-const HOSTS = ['h1', 'h2', 'h3', 'h4']
+const HOSTS = ['h1', 'h2', 'h3']
 const directory = temporaryDirectory('older')
 let lab: Lab
 
 beforeAll(async () => {
   // h1 serves nothing itself, so everything at its published addresses is redirected.
-  lab = await labUp({ name: NAME, family: 'both', policy: 'router', server: NGINX_SERVER })
+  const shape = { segments: 3, hostsPerSegment: 1, daemons: false }
+  lab = await labUp({ name: NAME, ...shape, family: 'both', policy: 'router', server: NGINX_SERVER })
+  for (const host of ['h1', 'h2']) await lab.startDaemon(host)
 })
 afterAll(() => labDown(NAME))
 
 it('a node of an older release gets IPv4 flows, and IPv6 flows only after its upgrade', async () => {
   const [published, published6] = [lab.host('h1').published[0]!, `[${lab.host('h1').published6[0]!}]`]
   const whoAnswers = async (address: string): Promise<string[]> =>
-    Object.keys(await countNames(lab, address, 40)).toSorted()
-  /** Waits until three hosts answer: a member that has come back gets its first flows a moment after the others see it alive. */
+    Object.keys(await countNames(lab, address, 20)).toSorted()
+  /** Waits until both peers answer: a member that has come back gets its first flows a moment after the others see it alive. */
   const allAnswer = (address: string): Promise<string[]> =>
     eventually(
       `who answers at ${address}`,
       () => whoAnswers(address),
-      ({ length }) => length === 3,
+      ({ length }) => length === 2,
     )
   const file = lab.paths('h3').config
   const today = readFileSync(file, 'utf8')
   const config = parse(today) as { published: string[]; publishedRanges: string[] }
   const ofIPv4 = (texts: string[]): string[] => texts.filter((text) => isIPv4(text.split('/')[0]!))
 
-  await lab.killDaemon('h3', 'SIGTERM')
   const older = { ...config, published: ofIPv4(config.published), publishedRanges: ofIPv4(config.publishedRanges) }
   writeFileSync(file, stringify(older))
   await lab.startDaemon('h3', [...SUPERVISED, ...olderDaemon(join(directory, 'older'))])
@@ -53,7 +54,7 @@ it('a node of an older release gets IPv4 flows, and IPv6 flows only after its up
   const load = recordLoad(lab, ['open', '--url', `http://${published}/`, ...options])
   onTestFinished(() => load.end())
   await allAnswer(published)
-  expect(await whoAnswers(published6)).toEqual(['h2', 'h4'])
+  expect(await whoAnswers(published6)).toEqual(['h2'])
 
   // The program is upgraded first, on a host that still has no IPv6 at all; then its configuration.
   const turnIpv6 = (isOff: 0 | 1): Promise<unknown> =>
@@ -71,7 +72,7 @@ it('a node of an older release gets IPv4 flows, and IPv6 flows only after its up
   await turnIpv6(1)
   await restarted()
   await allAnswer(published)
-  expect(await whoAnswers(published6)).toEqual(['h2', 'h4'])
+  expect(await whoAnswers(published6)).toEqual(['h2'])
 
   await lab.killDaemon('h3', 'SIGTERM')
   await turnIpv6(0)

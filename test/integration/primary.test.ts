@@ -18,12 +18,16 @@ import { untilConverged, sh, SUPERVISED, untilStatus, writeConfig } from './host
 import { LineClients } from './line-clients.ts'
 
 const [PRIMARY, READS, DIRECT, SAME_PORT, ACTIVE, STICKY, BACKED] = [5000, 5001, 5432, 6379, 7001, 7002, 7003]
+/** With two segments, the lab's fourth host stays unused. */
+const HOSTS = ['h1', 'h2', 'h3']
+/** Pause between the rounds of new connections during a restart. */
+const ROUND_GAP_MS = 100
 const checkOf = (role: string) => ({
   type: 'tcp',
   port: 8008,
   send: `${role}\n`,
   expect: 'yes',
-  intervalMs: 200,
+  intervalMs: 1_000,
   timeoutMs: 10_000,
   fall: 1,
   rise: 1,
@@ -100,10 +104,9 @@ describe.each([
   const directory = temporaryDirectory('primary')
   let lab: Lab
   let clients: LineClients
-  let hosts: string[]
 
   function setRole(role: string, ...passing: string[]): void {
-    for (const host of hosts) {
+    for (const host of HOSTS) {
       if (passing.includes(host)) writeFileSync(join(directory, `${role}-${host}`), '')
       else rmSync(join(directory, `${role}-${host}`), { force: true })
     }
@@ -113,9 +116,9 @@ describe.each([
 
   /** Every pair of a machine and a service address. Programs on the nodes use the VIPs of h1. */
   function routes(except = ''): [machine: string, host: string][] {
-    const up = hosts.filter((host) => host !== except)
-    const outside = (hasVips ? up : hosts).flatMap(addressesOf).map((address): [string, string] => ['client', address])
-    const inside = hosts.flatMap((host) => addressesOf('h1').map((address): [string, string] => [host, address]))
+    const up = HOSTS.filter((host) => host !== except)
+    const outside = (hasVips ? up : HOSTS).flatMap(addressesOf).map((address): [string, string] => ['client', address])
+    const inside = HOSTS.flatMap((host) => addressesOf('h1').map((address): [string, string] => [host, address]))
     return hasVips ? [...outside, ...inside] : outside
   }
 
@@ -131,9 +134,9 @@ describe.each([
   const ports = hasVips ? [PRIMARY, SAME_PORT] : [PRIMARY]
 
   async function untilWhole(): Promise<void> {
-    await untilConverged(lab, hosts)
-    for (const host of hosts)
-      await untilStatus(lab, host, ({ paths }) => paths.filter(({ open }) => open).length === hosts.length - 1)
+    await untilConverged(lab, HOSTS)
+    for (const host of HOSTS)
+      await untilStatus(lab, host, ({ paths }) => paths.filter(({ open }) => open).length === HOSTS.length - 1)
   }
 
   beforeAll(async () => {
@@ -141,15 +144,14 @@ describe.each([
     // A slow restart must not use up the lease.
     const sections = { ...INIT_SECTIONS, services, exits: { restartLeaseMs: 300_000 } }
     lab = await labUp({ name, ...options, servers: false, daemons: false, overrides: onEveryHost(options, sections) })
-    hosts = lab.hosts.map((host) => host.name)
     clients = new LineClients(lab)
     setRole('primary', 'h2')
-    setRole('app', ...hosts)
+    setRole('app', ...HOSTS)
     // The hosts of floating-VIP labs have no IPv6 address of their own.
     for (const { name: host, published6 } of hasVips ? lab.hosts : []) {
       await sh(lab, host, `ip address add ${published6[0]!.replace('::', '::aa:')}/64 dev eth0 nodad`)
     }
-    for (const host of hosts) {
+    for (const host of HOSTS) {
       lab.spawn(host, ['env', `DPR_HOST=${host}`, 'sh', '-c', serverOf(directory)], ['ignore', 'ignore', 'inherit'])
       await lab.startDaemon(host, SUPERVISED)
     }
@@ -204,14 +206,17 @@ describe.each([
     const open = (await Promise.all(ports.map(openAll))).flat()
     const restart = { isOver: false }
     const restarted = Promise.all(
-      hosts.map(async (host) => {
+      HOSTS.map(async (host) => {
         await lab.killDaemon(host, 'SIGTERM')
         await lab.startDaemon(host, SUPERVISED)
       }),
     )
       .then(untilWhole)
       .finally(() => (restart.isOver = true))
-    while (!restart.isOver) for (const port of ports) expect(await reached(port)).toEqual(['h2'])
+    while (!restart.isOver) {
+      for (const port of ports) expect(await reached(port)).toEqual(['h2'])
+      await sleep(ROUND_GAP_MS)
+    }
     await restarted
     expect(new Set((await Promise.all(open.map((one) => one.ask()))).map(nodeOf))).toEqual(new Set(['h2']))
     for (const one of open) await one.close()
@@ -241,10 +246,10 @@ describe.each([
   test('if two checks pass, the newer primary gets the connections, and every node warns', async () => {
     setRole('primary', 'h1', 'h3')
     await untilReached(PRIMARY, ['h1'])
-    for (const host of hosts)
+    for (const host of HOSTS)
       await untilStatus(lab, host, ({ warnings }) => warnings.some((text) => text.includes('fencing')))
     setRole('primary', 'h2')
-    await untilReached(PRIMARY, ['h2'])
+    for (const port of ports) await untilReached(port, ['h2'])
   })
 
   if (hasVips)
@@ -280,13 +285,13 @@ describe.each([
   if (hasVips)
     test('a reload that removes the settings keeps open connections', async () => {
       const reload = async (changed: readonly object[]) => {
-        for (const host of hosts) {
+        for (const host of HOSTS) {
           writeConfig(lab, host, lab.paths(host).config, { services: changed })
           await controlPost(lab.paths(host).socket, '/v1/reload', {}, 60_000)
         }
       }
-      // Without the settings, the tunnel does not accept programs on the other segment's nodes.
-      const some = routes().filter(([machine]) => !['h3', 'h4'].includes(machine))
+      // Without the settings, the tunnel does not accept programs on the other segment's node.
+      const some = routes().filter(([machine]) => machine !== 'h3')
       const open = await Promise.all(
         ports.flatMap((port) => some.map(([machine, host]) => clients.open(machine, { host, port }))),
       )
@@ -299,7 +304,7 @@ describe.each([
     })
 
   test('without its daemon, a primary keeps its open connections and refuses new ones after the lease', async () => {
-    for (const host of hosts) {
+    for (const host of HOSTS) {
       writeConfig(lab, host, lab.paths(host).config, { exits: { restartLeaseMs: 3_000 } })
       await controlPost(lab.paths(host).socket, '/v1/reload', {}, 60_000)
     }

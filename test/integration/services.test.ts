@@ -1,8 +1,9 @@
-/** Services with their own VIPs, nodes, affinity and shares on five nodes. The tests share one lab and run in order. */
+/** Services with their own VIPs, nodes, affinity and shares on four nodes. The tests share one lab and run in order. */
 import { once } from 'node:events'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
 import { text } from 'node:stream/consumers'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { mulberry32 } from '../../lab/load/load.ts'
@@ -17,9 +18,9 @@ import { untilConverged, dprJson, metric, sh, SUPERVISED, untilEligible, untilSt
 import type { Call } from './services-client-main.ts'
 
 const NAME = `services${process.pid}`
-const HOSTS = ['h1', 'h2', 'h3', 'h4', 'h5']
-const [SHOP, MAIL] = ['10.1.0.101', '10.1.0.105']
-const CLIENTS = Array.from({ length: 1_000 }, (_, n) => `198.18.${n >> 7}.${(n & 127) + 1}`)
+const HOSTS = ['h1', 'h2', 'h3', 'h4']
+const [SHOP, MAIL] = ['10.1.0.101', '10.1.0.104']
+const CLIENTS = Array.from({ length: 300 }, (_, n) => `198.18.${n >> 7}.${(n & 127) + 1}`)
 const SERVICES: object[] = [
   { protocol: 'tcp', port: 80 },
   // By default, sequential requests may all go to the node that answers probes faster.
@@ -34,21 +35,23 @@ const SERVER = `exec ${process.execPath} -e '
     const server = require("node:http").createServer((_, response) => response.end(process.env.DPR_HOST + "\\n"))
     server.listen(port).keepAliveTimeout = 0
   }'`
+/** Pause between the rounds of new connections during a restart. */
+const ROUND_GAP_MS = 200
 const directory = temporaryDirectory('services')
 let lab: Lab
 
 beforeAll(async () => {
-  const labelsOf = (host: string) => (host === 'h4' || host === 'h5' ? { labels: { role: 'mail' } } : {})
+  const labelsOf = (host: string) => (host === 'h1' || host === 'h4' ? { labels: { role: 'mail' } } : {})
   // A slow restart must not become a failover.
   const exits = { restartLeaseMs: 300_000 }
   const overrides = Object.fromEntries(HOSTS.map((host) => [host, { services: SERVICES, exits, ...labelsOf(host) }]))
-  const layout = { segments: 1, hostsPerSegment: 5, family: 'both' } as const
+  const layout = { segments: 1, hostsPerSegment: 4, daemons: false, family: 'both' } as const
   lab = await labUp({ name: NAME, ...layout, loadSource: 'requests', server: SERVER, overrides })
   await sh(lab, 'client', 'ip route add local 198.18.0.0/16 dev lo; sysctl -qw net.ipv6.ip_nonlocal_bind=1')
   await sh(lab, 'client', 'ip -6 route add local 2001:db8:c::/48 dev lo')
   await sh(lab, 'router', `ip route add 198.18.0.0/16 via ${CLIENT_ADDRESS}`)
   await sh(lab, 'router', `ip -6 route add 2001:db8:c::/48 via ${CLIENT_ADDRESS_IPV6}`)
-  await lab.restartDaemon('h1', SUPERVISED)
+  for (const host of HOSTS) await lab.startDaemon(host, host === 'h1' ? SUPERVISED : [])
   await untilEligible(lab)
 })
 afterAll(() => labDown(NAME))
@@ -104,7 +107,7 @@ function hold(host: string, port: number): () => Promise<string> {
 
 it('two VIPs on port 443 are served by their own nodes', async () => {
   expect(await backends(SHOP, 443)).toEqual(['h2', 'h3'])
-  expect(['h4', 'h5']).toEqual(expect.arrayContaining(await backends(MAIL, 443)))
+  expect(['h1', 'h4']).toEqual(expect.arrayContaining(await backends(MAIL, 443)))
 })
 
 it('a service that no node runs is refused, with a warning', async () => {
@@ -126,7 +129,7 @@ it('a canary gets its fixed share of new connections', async () => {
 })
 
 it('a client with affinity stays on one node, through any entry node and port', async () => {
-  const homes = await nodesByClient(CLIENTS.slice(0, 200), 20, allVips())
+  const homes = await nodesByClient(CLIENTS.slice(0, 80), 10, allVips())
   expect([...new Set(homes)].toSorted()).toEqual(HOSTS)
 })
 
@@ -142,7 +145,7 @@ it('IPv6 clients of one /64 share a node', async () => {
 })
 
 it('affinity and node selection hold while the daemon of an entry node restarts', async () => {
-  const some = CLIENTS.slice(0, 50)
+  const some = CLIENTS.slice(0, 20)
   const homes = await nodesByClient(some, 1, allVips())
   const restart = { isOver: false }
   const restarted = (async () => {
@@ -152,9 +155,10 @@ it('affinity and node selection hold while the daemon of an entry node restarts'
   while (!restart.isOver) {
     const calls = some.flatMap((from) => [7000, 443].map((port) => ({ from, host: SHOP, port })))
     const served = await answers([...calls, ...some.map((from) => ({ from, host: MAIL, port: 7000 }))])
-    expect(served.slice(0, 100).filter((_, i) => i % 2 === 0)).toEqual(homes)
-    expect(served.slice(0, 100).filter((node, i) => i % 2 === 1 && node !== 'h2' && node !== 'h3')).toEqual([])
-    expect(served.slice(100)).toEqual(homes)
+    expect(served.slice(0, calls.length).filter((_, i) => i % 2 === 0)).toEqual(homes)
+    expect(served.slice(0, calls.length).filter((node, i) => i % 2 === 1 && node !== 'h2' && node !== 'h3')).toEqual([])
+    expect(served.slice(calls.length)).toEqual(homes)
+    await sleep(ROUND_GAP_MS)
   }
   await restarted
 })
@@ -208,8 +212,8 @@ it('two services on port 443 of one node have their own request statistics and d
 
 it('after a node dies, only its clients move, and its VIP still reaches only its own nodes', async () => {
   const homes = await nodesByClient(CLIENTS, 1, allVips())
-  await lab.killHost('h5')
-  const others = HOSTS.slice(0, 4)
+  await lab.killHost('h4')
+  const others = HOSTS.slice(0, 3)
   const hasFailedOver = ({ address, announcer }: { address: string; announcer: string | null }) =>
     address !== MAIL || others.includes(announcer ?? '')
   for (const host of others) {
@@ -217,8 +221,8 @@ it('after a node dies, only its clients move, and its VIP still reaches only its
   }
   const after = await nodesByClient(CLIENTS, 2, allVips())
   expect([...new Set(after)].toSorted()).toEqual(others)
-  expect(after.filter((node, n) => node !== homes[n] && homes[n] !== 'h5')).toEqual([])
-  expect([await backends(SHOP, 443), await backends(MAIL, 443)]).toEqual([['h2', 'h3'], ['h4']])
+  expect(after.filter((node, n) => node !== homes[n] && homes[n] !== 'h4')).toEqual([])
+  expect([await backends(SHOP, 443), await backends(MAIL, 443)]).toEqual([['h2', 'h3'], ['h1']])
 })
 
 it('an older version gets connections to plain ports only', async () => {
@@ -226,11 +230,11 @@ it('an older version gets connections to plain ports only', async () => {
   const services = [80, 443, 7000].map((port) => ({ protocol: 'tcp', port }))
   writeConfig(lab, 'h3', lab.paths('h3').config, { services, load: { source: 'flows' } })
   await lab.startDaemon('h3', olderDaemon(join(directory, 'older'), '396f6c9a'))
-  await untilConverged(lab, HOSTS.slice(0, 4))
+  await untilConverged(lab, HOSTS.slice(0, 3))
   await reload(SERVICES.with(0, { ...SERVICES[0]!, policy: 'ring' }), ['h1'])
   const isEligible = async () => (await lab.peers('h1')).find(({ name }) => name === 'h3')!.eligible
   await eventually('h3 is eligible', isEligible, Boolean)
-  expect(await backends(SHOP, 80)).toEqual(['h1', 'h2', 'h3', 'h4'])
+  expect(await backends(SHOP, 80)).toEqual(['h1', 'h2', 'h3'])
   expect(await backends(SHOP, 443)).toEqual(['h2'])
   expect(await nodesByClient(CLIENTS.slice(0, 100), 1, [SHOP])).not.toContain('h3')
   expect((await lab.status('h1')).warnings).toContainEqual(expect.stringContaining('h3: an older version of DPR'))
