@@ -20,14 +20,14 @@ const NAME = `health${process.pid}`
 const CHECK = { type: 'http', intervalMs: 500, timeoutMs: 500 }
 const SERVICES = [
   { protocol: 'tcp', port: 80, check: CHECK },
-  { protocol: 'tcp', port: 8443, check: { ...CHECK, type: 'https', insecure: true } },
+  { protocol: 'tcp', port: 8443, check: { type: 'https', insecure: true, intervalMs: 1_000, timeoutMs: 30_000 } },
 ]
 const HOSTS = ['h1', 'h2', 'h3']
 const RAMP_MS = 20_000
 let lab: Lab
 
 beforeAll(async () => {
-  const mine = { services: SERVICES, policy: { name: 'ring' } }
+  const mine = { services: SERVICES, policy: { name: 'ring', slowStartMs: 0 } }
   lab = await labUp({
     name: NAME,
     segments: 1,
@@ -116,18 +116,9 @@ describe('a node whose server', () => {
     for (const { host, isComplete } of requests) if (host !== 'h2') expect(await isComplete, host).toBe(true)
   })
 
-  it('recovers gets connections again', async () => {
-    await lab.startServer('h2')
-    await seenHealthy('h2', { 'tcp/80': 'healthy', 'tcp/8443': 'healthy' })
-    await onlyAnswer(80, HOSTS)
-  })
-
   it('recovers is ramped up, and at first gets only a small share of the excess load of h1', async () => {
     const policy = (...words: string[]) => lab.exec('h1', ['dpr', 'policy', 'set', ...words])
     const exact = ['--tolerance', '0', '--z', '0', '--min-load', '0']
-    await lab.killServer('h2')
-    await seenHealthy('h2', { 'tcp/80': 'refused', 'tcp/8443': 'refused' })
-    await onlyAnswer(80, ['h1', 'h3'])
     await policy('above-average', ...exact, '--slow-start-ms', String(RAMP_MS))
     try {
       // The requests last longer than anything in this test; the lab ends them. They begin one by one: all at once, they would
@@ -151,11 +142,14 @@ describe('a node whose server', () => {
         'share of h2',
         () => shareOf('h2'),
         (share) => share >= 0.55,
+        { everyMs: 1_000 },
       )
       expect(requests.filter(({ isOpen }) => !isOpen())).toEqual([])
     } finally {
-      await policy('ring')
+      await policy('ring', '--slow-start-ms', '0')
     }
+    await seenHealthy('h2', { 'tcp/80': 'healthy', 'tcp/8443': 'healthy' })
+    await onlyAnswer(80, HOSTS)
   })
 
   it.each(['500', 'hang'])('fails with %s gets no new connections until it is healthy', async (mood) => {

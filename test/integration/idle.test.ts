@@ -10,13 +10,15 @@ import { systemPath } from '../../lab/command.ts'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { eventually } from '../patience.ts'
-import { untilConverged, startedNode, type TestDaemon } from './hosts.ts'
+import { untilConverged, sh, startedNode, type TestDaemon } from './hosts.ts'
 
 const NAME = `idle${process.pid}`
 const HOSTS = ['h1', 'h2'] as const
 const PROGRAMS = ['ip', 'tc', 'nft', 'wg', 'iptables-nft-save', 'iptables-save', 'iptables-legacy-save']
 /** Time without a program in the daemon's life: longer than the longest time between two looks at its host. */
 const WHILE_MS = 40_000
+/** Time without a program after which the startup is over. */
+const STARTED_MS = 5_000
 
 let lab: Lab
 let directory: string
@@ -43,7 +45,7 @@ afterAll(async () => {
 const started = (): string[] => readFileSync(join(directory, 'started'), 'utf8').trim().split('\n')
 
 /** Waits until the daemon has started no program for a while. @returns those that it has started until then */
-async function untilQuiet(): Promise<string[]> {
+async function untilQuiet(whileMs: number): Promise<string[]> {
   let [count, sinceMs] = [-1, 0]
   const quietMs = async (): Promise<number> => {
     const { uptimeMs } = await lab.status('h1')
@@ -51,22 +53,21 @@ async function untilQuiet(): Promise<string[]> {
     if (programs !== count) [count, sinceMs] = [programs, uptimeMs]
     return uptimeMs - sinceMs
   }
-  await eventually('a while without a program', quietMs, (ms) => ms > WHILE_MS, { everyMs: 500, withinMs: 240_000 })
+  await eventually('a while without a program', quietMs, (ms) => ms > whileMs, { everyMs: 500, withinMs: 240_000 })
   return started()
 }
 
-it('spawns no process until the host configuration changes', async () => {
-  const before = await untilQuiet()
+it('repairs a change of the host configuration, and then spawns no process', async () => {
+  const before = await untilQuiet(STARTED_MS)
   expect(before.join('\n')).toContain('nft -f -')
   const tables = async () => (await lab.exec('h1', ['nft', 'list', 'tables'])).stdout
   const there = await tables()
   expect(there).toContain('dpr_guard')
-  await lab.exec('h1', ['nft', 'flush', 'ruleset'])
-  expect(await tables()).toBe('')
+  await sh(lab, 'h1', 'nft flush ruleset')
   await eventually(
     'what was removed',
     tables,
     (text) => text.split('\n').toSorted().join() === there.split('\n').toSorted().join(),
   )
-  expect((await untilQuiet()).length).toBeGreaterThan(before.length)
+  expect((await untilQuiet(WHILE_MS)).length).toBeGreaterThan(before.length)
 })

@@ -36,7 +36,7 @@ beforeAll(async () => {
     mkdirSync(join(directory, host))
     copyFileSync(join(directory, 'old'), keyFile(host, 'cluster.key'))
     configure(host)
-    daemons.set(host, await startedNode(lab, host, { config: configFile(host) }))
+    daemons.set(host, startNode(lab, host, { config: configFile(host) }))
   }
   await untilConverged(lab, HOSTS)
   old = (await lab.status('h1')).keys[0]!.fingerprint

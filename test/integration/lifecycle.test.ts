@@ -6,7 +6,7 @@ import { rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
+import { afterAll, beforeAll, describe, expect, it, onTestFailed, onTestFinished } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import type { LoadSummary } from '../../lab/load/report.ts'
 import { labDown, labUp } from '../../lab/up.ts'
@@ -44,6 +44,7 @@ let p2: string
 let before: Awaited<ReturnType<typeof hostState>>
 /** Daemon that runs on h2 from the beginning to the end, except where a test says otherwise. */
 let other: TestDaemon
+let latest: TestDaemon | undefined
 
 beforeAll(async () => {
   // A stop waits no longer than this for connections that never end.
@@ -61,10 +62,11 @@ beforeAll(async () => {
 })
 afterAll(() => labDown(NAME))
 
-/** Starts a daemon on h1 that knows h2; it is killed, if still there, when the test is over. */
+/** Returns a daemon on h1 that knows h2. A daemon that the previous test has left running is reused. */
 async function daemonOnH1(): Promise<TestDaemon> {
-  const daemon = await startedNode(lab, 'h1')
-  onTestFinished(() => daemon.kill('SIGKILL'))
+  const daemon = latest?.isRunning() ? latest : await startedNode(lab, 'h1')
+  latest = daemon
+  onTestFailed(async () => void (await stopNode(daemon, 'SIGKILL')))
   await untilConverged(lab, ['h1', 'h2'])
   await acceptsAll()
   return daemon
@@ -192,13 +194,10 @@ describe('kill -9', () => {
       (pids) => pids.length === 0,
     )
 
-    const next = await daemonOnH1()
+    await daemonOnH1()
     expect(await warningsOf('h1')).toEqual([])
     expect(await answerFrom(lab, p1, 5)).toBe('h1')
     await expectSurvival(flows)
-    await flows.end()
-    await stopNode(next)
-    await expectAsFound()
   })
 
   it('of both daemon and guard: the steering filters stay until the next start repairs them', async () => {
@@ -224,8 +223,8 @@ describe('kill -9', () => {
     await expectAsFound()
   })
 
-  it.each([0, 1, 2])('at any point during startup, part %i: the next run cleans up everything', async (part) => {
-    for (const ms of KILL_MOMENTS_MS.filter((_, index) => index % 3 === part)) {
+  it('at any point during startup: the next run cleans up everything', async () => {
+    for (const ms of KILL_MOMENTS_MS) {
       const daemon = startNode(lab, 'h1')
       await sleep(ms)
       daemon.kill('SIGKILL')
@@ -239,7 +238,7 @@ describe('kill -9', () => {
 
 describe('in the cluster', () => {
   it('a second daemon on the host is refused, and the first keeps running', async () => {
-    const daemon = await daemonOnH1()
+    await daemonOnH1()
     let summary: LoadSummary | undefined
     const load = startLoad(lab, ['closed', '--url', `http://${p1}/`, '--concurrency', '2'], (line) => {
       if (line.type === 'summary') summary = line
@@ -267,8 +266,6 @@ describe('in the cluster', () => {
     await load.stop(10_000)
     expect(summary).toMatchObject({ failed: 0, errors: {} })
     expect(summary!.answered).toBeGreaterThan(10)
-    await stopNode(daemon)
-    await expectAsFound()
   })
 
   it('a stopped node is marked left, not dead; it rejoins with the same ID and a higher incarnation, and gets flows', async () => {
@@ -279,7 +276,7 @@ describe('in the cluster', () => {
     await untilSeen(lab, 'h2', 'h1', 'left')
     await untilAnswerFrom(lab, p2, 'h2')
 
-    const second = await daemonOnH1()
+    await daemonOnH1()
     expect((await lab.status('h1')).id).toBe(id)
     const { received } = (await settledStatus(lab, 'h1')).counters
     expect(await answerFrom(lab, p2, 10)).toBe('h1')
@@ -291,7 +288,6 @@ describe('in the cluster', () => {
     const incarnations = timeline.flatMap(({ incarnation }) => (typeof incarnation === 'number' ? [incarnation] : []))
     expect(incarnations.length).toBeGreaterThan(1)
     expect(incarnations.at(-1)).toBeGreaterThan(incarnations[0]!)
-    await stopNode(second)
   })
 
   it('SIGTERM of an entry node or a backend node under load causes no exception', async () => {

@@ -34,7 +34,7 @@ Promise.all(Array.from({ length: 30 }, request)).then((replies) => console.log(r
 let lab: Lab
 
 beforeAll(async () => {
-  const mine = { services: SERVICES, policy: { name: 'ring' } }
+  const mine = { services: SERVICES, policy: { name: 'ring', slowStartMs: 0 } }
   lab = await labUp({
     name: NAME,
     segments: 1,

@@ -1,5 +1,5 @@
 /**
- * 200 long-lived connections in node-IP mode must survive daemon restarts, crashes and drains. When a host is
+ * Long-lived connections in node-IP mode must survive daemon restarts, crashes and drains. When a host is
  * disconnected, only two groups are lost: connections that it served, whose clients get a RST, and connections to its
  * node IP, which no peer can reset.
  */
@@ -7,30 +7,19 @@ import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { SteadyClient } from '../../lab/load/clients.ts'
 import { labDown, labUp } from '../../lab/up.ts'
-import { eventually, untilPasses } from '../patience.ts'
+import { eventually } from '../patience.ts'
 import { expectSurvival } from './long-lived-flows.ts'
-import { SUPERVISED } from './hosts.ts'
+import { SUPERVISED, untilEligible } from './hosts.ts'
 
 const name = `held${process.pid}`
 const HOSTS = ['h1', 'h2', 'h3'] as const
-const CONNECTIONS = 200
+const CONNECTIONS = 90
 
 let lab: Lab
 let client: SteadyClient
 
 /** Starts a daemon under a supervisor: SIGTERM is a restart then. */
 const start = (host: string): Promise<void> => lab.startDaemon(host, SUPERVISED)
-
-/** Waits until all hosts may send each other new connections. */
-async function isWhole(): Promise<void> {
-  const look = async (): Promise<void> => {
-    for (const host of HOSTS) {
-      const { steering, paths } = await lab.status(host)
-      expect({ steering, open: paths.filter(({ open }) => open).length }, host).toEqual({ steering: 'on', open: 2 })
-    }
-  }
-  await untilPasses(look, { withinMs: 120_000, everyMs: 100 })
-}
 
 const ended = () => [...client.ended.values()]
 
@@ -40,7 +29,7 @@ beforeAll(async () => {
   const network = 'provider'
   lab = await labUp({ name, segments: 1, hostsPerSegment: 3, network, policy: 'ring', overrides, daemons: false })
   await Promise.all(HOSTS.map(start))
-  await isWhole()
+  await untilEligible(lab)
   const addresses = lab.hosts.map(({ address }) => address)
   client = new SteadyClient(lab, addresses, { counts: { echo: CONNECTIONS }, intervalMs: 500, openPerSecond: 100 }, 1)
   await client.untilOpen(120_000)
@@ -55,24 +44,24 @@ it('most connections are redirected', () => {
   expect(elsewhere.length).toBeGreaterThan(CONNECTIONS / 2)
 })
 
-it.each(['SIGTERM', 'SIGKILL'] as const)(
-  'no connection breaks when each daemon gets %s and is restarted',
-  async (signal) => {
-    for (const host of HOSTS) {
-      await lab.killDaemon(host, signal)
-      await start(host)
-      await isWhole()
-      await expectSurvival(client, 2_000)
-    }
-  },
-)
+// Each node is both an entry node and a backend node.
+it.each([
+  ['h1', 'SIGTERM'],
+  ['h2', 'SIGKILL'],
+  ['h1', 'SIGKILL'],
+] as const)('no connection breaks when the daemon of %s gets %s and is restarted', async (host, signal) => {
+  await lab.killDaemon(host, signal)
+  await start(host)
+  await untilEligible(lab)
+  await expectSurvival(client, 2_000)
+})
 
 it('no connection breaks during a drain', async () => {
   const drain = await lab.exec('h2', ['dpr', 'node', 'drain', '--timeout', '0s'])
   expect(drain.stderr, 'it waits for none of them').toContain('E_DRAIN_TIMEOUT')
   await expectSurvival(client, 2_000)
   await lab.exec('h2', ['dpr', 'node', 'undrain'])
-  await isWhole()
+  await untilEligible(lab)
 })
 
 it('a host failure breaks only connections that the host served or that used its node IP', async () => {

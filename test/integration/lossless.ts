@@ -25,13 +25,12 @@ export interface KeptConnections {
 }
 
 /** Opens connections and keeps them. @param each number of connections of each kind, over all addresses */
-export async function keepConnections(lab: Lab, each: number): Promise<KeptConnections> {
-  const hosts = lab.hosts.map(({ name }) => name)
+export async function keepConnections(lab: Lab, hosts: readonly string[], each: number): Promise<KeptConnections> {
   for (const node of ['client', ...hosts]) {
     const { code, stderr } = await lab.exec(node, ['sh', '-ec', PATIENT])
     expect(code, stderr).toBe(0)
   }
-  const addresses = lab.hosts.flatMap(({ published }) => published)
+  const addresses = hosts.flatMap((host) => lab.host(host).published)
   const counts = { echo: each, idle: each, receive: each, upload: each, download: each }
   const load = new SteadyClient(lab, addresses, { counts, intervalMs: 50, openPerSecond: 100 }, 1)
   onTestFinished(() => load.end(5_000))

@@ -6,6 +6,7 @@ import type { ChildProcess } from 'node:child_process'
 import { chmodSync, existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { afterAll, beforeAll, describe, expect, test } from 'vitest'
 import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
 import { DebianPrograms } from '../../lab/debian-programs.ts'
@@ -23,6 +24,8 @@ import { sh, SUPERVISED, untilEligible } from './hosts.ts'
 import type { Calls } from './maintenance-client-main.ts'
 
 const HOSTS = ['h1', 'h2', 'h3']
+/** Pause between the rounds of FTP connections. vsftpd forks twice for each connection. */
+const ROUND_GAP_MS = 500
 const DEBIAN = new DebianPrograms('maintenance-trixie', 'vsftpd,rsyslog')
 const SERVICES = [
   { name: 'ftp', protocol: 'tcp', ports: [21, '30000-30100'], affinity: 'client' },
@@ -76,7 +79,10 @@ describe.each([
     for (let isLast = false; !isLast;) {
       isLast = state.isOver
       expect(await download(clients)).toEqual(nodes)
-      for (const host of HOSTS) expect(await visit(clients, host), `through ${host}`).toEqual(nodes)
+      for (const host of HOSTS) {
+        expect(await visit(clients, host), `through ${host}`).toEqual(nodes)
+        if (!state.isOver) await sleep(ROUND_GAP_MS)
+      }
     }
     return await done
   }
@@ -85,7 +91,9 @@ describe.each([
   async function untilNewClientsReach(nodes: string[]): Promise<void> {
     for (const host of HOSTS) {
       const reached = async () => [...new Set(await visit(clientsOf(9, 30), host))].toSorted().join()
-      await eventually(`nodes of new clients of ${host}`, reached, (found) => found === nodes.join())
+      await eventually(`nodes of new clients of ${host}`, reached, (found) => found === nodes.join(), {
+        everyMs: ROUND_GAP_MS,
+      })
     }
   }
 

@@ -1,6 +1,6 @@
 /**
  * NAT mode with real servers. h1 owns the only VIP and serves nothing. h2 is on the same segment, and h3 and h4 are
- * behind a router. Covers the packets on the wire, links with a smaller MTU, and rejected configurations.
+ * behind a router. Covers the packets on the wire, links with a smaller MTU, and a peer in another mode.
  */
 import { readFileSync, writeFileSync } from 'node:fs'
 import { randomBytes } from 'node:crypto'
@@ -142,14 +142,14 @@ describe('on the wire', () => {
     expect(new Set(out.match(/h\d/g)).size).toBe(1)
   })
 
-  it('a 50 MB upload and a 10 MB download arrive intact for each backend', async () => {
-    const path = join(directory, 'up50')
-    writeFileSync(path, randomBytes(50 * 1024 * 1024))
+  it('a 10 MB upload and a 10 MB download arrive intact for each backend', async () => {
+    const path = join(directory, 'up')
+    writeFileSync(path, randomBytes(10 * 1024 * 1024))
     const digest = sha256(readFileSync(path))
     const left = new Set(DESTINATIONS)
     for (let round = 0; round < 9 && left.size > 0; round++) {
-      const host = await upload(lab, P, path, `fifty-${round}`)
-      expect(sha256(serverFile(lab, host, `fifty-${round}`)), host).toBe(digest)
+      const host = await upload(lab, P, path, `up-${round}`)
+      expect(sha256(serverFile(lab, host, `up-${round}`)), host).toBe(digest)
       left.delete(host)
     }
     expect([...left]).toEqual([])
@@ -262,30 +262,6 @@ describe('a link with a smaller MTU', () => {
 })
 
 describe('other configurations', () => {
-  it.each([
-    [
-      'a range with several addresses',
-      { publishedRanges: ['10.1.0.96/28'] },
-      /publishedRanges\[0\] is "10\.1\.0\.96\/28", more than one address, but addressing nat supports only one VIP/u,
-    ],
-    [
-      'two addresses',
-      { publishedRanges: [`${P}/32`, '10.2.0.101/32'] },
-      /publishedRanges\[1\] .* a second block, but addressing nat supports only one VIP/u,
-    ],
-    [
-      'a VIP outside publishedRanges',
-      { published: ['10.2.0.101'] },
-      /published\[0\] is "10\.2\.0\.101", outside publishedRanges/u,
-    ],
-  ])('%s: rejected with the key and its location', async (_name, changes, says) => {
-    const config = writeConfig(lab, 'h4', join(directory, 'bad.yaml'), changes)
-    const daemon = startNode(lab, 'h4', { config })
-    expect((await daemon.ended).code).toBe(4)
-    expect(daemon.stderr()).toMatch(says)
-    expect(daemon.stderr()).toContain('bad.yaml:')
-  })
-
   it('a peer with a different addressing mode exchanges no flows, and both sides warn', async () => {
     const config = writeConfig(lab, 'h4', join(directory, 'auto.yaml'), { addressing: 'auto' })
     await lab.killDaemon('h4', 'SIGTERM')

@@ -131,13 +131,15 @@ describe.each(['bpf', 'tun'] as const)('%s datapath', (datapath) => {
     expect(await sh(lab, 'h2', 'nft list tables')).not.toContain('dpr_alias')
   })
 
-  it('replaces the old id of a reinstalled host', async () => {
-    await sh(lab, 'h1', 'dpr node stop --timeout 0s || true')
-    rmSync(lab.paths('h1').state, { recursive: true })
-    await lab.restartDaemon('h1')
-    await untilServedBy('h1,h2')
-    await untilPasses(async () => {
-      for (const host of ['h1', 'h2']) expect(await lab.peers(host), host).toHaveLength(2)
+  // Membership does not depend on the datapath.
+  if (datapath === 'bpf')
+    it('replaces the old id of a reinstalled host', async () => {
+      await sh(lab, 'h1', 'dpr node stop --timeout 0s || true')
+      rmSync(lab.paths('h1').state, { recursive: true })
+      await lab.restartDaemon('h1')
+      await untilServedBy('h1,h2')
+      await untilPasses(async () => {
+        for (const host of ['h1', 'h2']) expect(await lab.peers(host), host).toHaveLength(2)
+      })
     })
-  })
 })

@@ -37,8 +37,8 @@ const shapes: Shape[] = [
     serve: { ring: ALL, hash: ALL, router: ['h2', 'h3', 'h4'], local: ['h1'], 'above-average': ['h1'] },
   },
   {
-    options: { addressing: 'ipip', segments: 1, hostsPerSegment: 3 },
-    serve: { ring: ['h1', 'h2', 'h3'], hash: ['h1', 'h2', 'h3'] },
+    options: { addressing: 'ipip', segments: 1, hostsPerSegment: 2 },
+    serve: { ring: ['h1', 'h2'] },
   },
 ]
 
@@ -103,27 +103,29 @@ function suite(options: LabUpOptions, policy: PolicyName, serve: readonly string
     const { packets } = await settledStatus(lab, 'h1')
     const forced = options.addressing === 'ipip' || lab.spec.encryption === 'all'
     expect(modes['h2']).toBe(forced ? 'ipip' : 'mac')
-    expect(modes['h3']).toBe('ipip')
+    if (lab.spec.segments > 1) expect(modes['h3']).toBe('ipip')
     expect(packets.mac > before.packets.mac).toBe(serve.includes('h2') && !forced)
-    expect(packets.ipip > before.packets.ipip).toBe(serve.includes('h3'))
+    expect(packets.ipip > before.packets.ipip).toBe(serve.includes(forced ? 'h2' : 'h3'))
   })
 
-  it('transfers 10 MB intact in both directions for every backend node', async () => {
-    // All downloads come first, then all uploads: taking turns with a ring of even length would meet the same hosts again.
-    const from = new Set(serve)
-    for (let round = 0; round < 40 && from.size > 0; round++) {
-      const got = await download(lab, address)
-      expect(got.sha256, `from ${got.host}`).toBe(sha256(serverFile(lab, got.host, 'down')))
-      from.delete(got.host)
-    }
-    const to = new Set(serve)
-    for (let round = 0; round < 40 && to.size > 0; round++) {
-      const host = await upload(lab, address, bodyPath, `up-${round}`)
-      expect(sha256(serverFile(lab, host, `up-${round}`)), `to ${host}`).toBe(bodyHash)
-      to.delete(host)
-    }
-    expect([[...from], [...to]], 'hosts that were never reached').toEqual([[], []])
-  })
+  // A policy sees only the first packet of a flow, and the ring reaches every node.
+  if (policy === 'ring')
+    it('transfers 10 MB intact in both directions for every backend node', async () => {
+      // All downloads come first, then all uploads: taking turns with a ring of even length would meet the same hosts again.
+      const from = new Set(serve)
+      for (let round = 0; round < 40 && from.size > 0; round++) {
+        const got = await download(lab, address)
+        expect(got.sha256, `from ${got.host}`).toBe(sha256(serverFile(lab, got.host, 'down')))
+        from.delete(got.host)
+      }
+      const to = new Set(serve)
+      for (let round = 0; round < 40 && to.size > 0; round++) {
+        const host = await upload(lab, address, bodyPath, `up-${round}`)
+        expect(sha256(serverFile(lab, host, `up-${round}`)), `to ${host}`).toBe(bodyHash)
+        to.delete(host)
+      }
+      expect([[...from], [...to]], 'hosts that were never reached').toEqual([[], []])
+    })
 
   it('handles 500 concurrent connections without errors', async () => {
     const url = `http://${address}/`

@@ -7,7 +7,7 @@
  *                         └─ 203.0.113.3 ↔ 10.0.0.2: h3
  *
  * Each provider does 1:1 NAT, drops packets with any other source address, and allows only TCP, UDP and ICMP. The host
- * links have MTU 1450. Most nodes have no public address configured and learn it from their peers.
+ * links have MTU 1450. Only h3 has its public address configured. The others learn theirs from their peers.
  */
 import { spawn, type ChildProcess } from 'node:child_process'
 import { createHash, randomBytes } from 'node:crypto'
@@ -19,6 +19,7 @@ import { afterEach, expect, it } from 'vitest'
 import { inNamespace, run, runOk } from '../../lab/command.ts'
 import { cleanEnvironment, daemonCommand } from '../../lab/programs.ts'
 import type { PeerJson, StatusJson } from '../../node/base/schema/control-api.ts'
+import { controlGet } from '../../node/interfaces/api/control-client.ts'
 import { eventually } from '../patience.ts'
 import { LARGE_BYTES, telling } from './whoami-server.ts'
 
@@ -88,12 +89,12 @@ function provider(i: number): string {
 END`
 }
 
-async function startHost(i: number, datapath: string, encryption: string, isSaid: boolean): Promise<void> {
+async function startHost(i: number, datapath: string, encryption: string): Promise<void> {
   const home = join(directory, `h${i}`)
   mkdirSync(home)
   if (i > 1) copyFileSync(join(directory, 'h1', 'cluster.key'), join(home, 'cluster.key'))
   const [dpr] = daemonCommand('')
-  const reachedAt = isSaid ? ['--reached-at', `203.0.113.${i}`] : []
+  const reachedAt = i === 3 ? ['--reached-at', `203.0.113.${i}`] : []
   const where = ['--node-address', '10.0.0.2', ...reachedAt, '--seeds', '203.0.113.1']
   const what = ['--services', 'tcp/80', '--encryption', encryption]
   await runOk(at(`h${i}`, dpr!, 'init', '--dir', home, '--name', `h${i}`, ...where, ...what))
@@ -118,14 +119,11 @@ afterEach(async () => {
   rmSync(directory, { recursive: true, force: true })
 })
 
-/** Answer of `dpr` on the first host; undefined while there is no daemon to ask. */
-async function askFirst<Answer>(command: string): Promise<Answer | undefined> {
-  const { code, stdout } = await first(command, '--json')
-  return code === 0 ? (JSON.parse(stdout) as Answer) : undefined
-}
+const socketOf = (host: string): string => join(directory, host, 'run', 'control.sock')
+const ask = <Answer>(host: string, path: string) => controlGet<Answer>(socketOf(host), `/v1/${path}`, 60_000)
 
 const first = (...words: string[]): ReturnType<typeof run> =>
-  run(at('h1', daemonCommand('')[0]!, ...words, '--socket', join(directory, 'h1', 'run', 'control.sock')))
+  run(at('h1', daemonCommand('')[0]!, ...words, '--socket', socketOf('h1')))
 
 /** Lines of the client that holds a connection. */
 const heldLines = (): string[] => readFileSync(join(directory, 'client.log'), 'utf8').trim().split('\n')
@@ -138,37 +136,41 @@ async function goesOn(): Promise<void> {
 }
 
 it.each([
-  ['bpf', 'all', false],
-  ['tun', 'all', false],
-  ['bpf', 'none', false],
-  ['tun', 'none', true],
+  ['bpf', 'all'],
+  ['tun', 'none'],
 ])(
-  '%s, encryption %s, public address configured %s: all nodes serve clients of one node, and client IPs and files are preserved',
-  async (datapath, encryption, isSaid) => {
+  '%s, encryption %s: all nodes serve clients of one node, and client IPs and files are preserved',
+  async (datapath, encryption) => {
     await build()
-    await startHost(1, datapath, encryption, isSaid)
+    await startHost(1, datapath, encryption)
     await eventually(
       'the first host',
-      () => askFirst<StatusJson>('status'),
-      (status) => status?.steering === 'on',
+      () => ask<StatusJson>('h1', 'status'),
+      (status) => status.steering === 'on',
     )
     start('client', [process.execPath, '-e', HOLDER])
     await goesOn()
-    for (const i of HOSTS.slice(1)) await startHost(i, datapath, encryption, isSaid)
+    for (const i of HOSTS.slice(1)) await startHost(i, datapath, encryption)
     await eventually(
       'three hosts that may serve each other’s clients',
-      () => askFirst<PeerJson[]>('peers'),
-      (peers) => peers?.filter(({ self, eligible }) => self || eligible).length === HOSTS.length,
+      () => ask<PeerJson[]>('h1', 'peers'),
+      (peers) => peers.filter(({ self, eligible }) => self || eligible).length === HOSTS.length,
     )
-    expect((await askFirst<StatusJson>('status'))?.reachedAt).toEqual({
+    expect((await ask<StatusJson>('h1', 'status')).reachedAt).toEqual({
       address: '203.0.113.1',
       nodeAddress: '10.0.0.2',
-      learned: !isSaid,
+      learned: true,
+    })
+    expect((await ask<StatusJson>('h3', 'status')).reachedAt).toEqual({
+      address: '203.0.113.3',
+      nodeAddress: '10.0.0.2',
+      learned: false,
     })
     await goesOn()
     const answers: string[] = []
     for (let i = 0; i < 9; i++) answers.push((await get(URL)).trim())
     expect(new Set(answers)).toEqual(new Set(HOSTS.map((i) => `h${i} ${CLIENT}`)))
+    expect((await get('http://203.0.113.3/')).trim().split(' ')[1]).toBe(CLIENT)
     const file = join(directory, 'file')
     const bytes = randomBytes(LARGE_BYTES)
     writeFileSync(file, bytes)

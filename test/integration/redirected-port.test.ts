@@ -30,8 +30,8 @@ describe.each([
     const table = `table inet site { chain pre { type nat hook prerouting priority -100; ${rules}; }; }`
     const server = `nft '${table}' && exec ${process.execPath} -e "${SERVER}"`
     const services = [{ protocol: 'tcp', port: 80, ...(check && { check }) }]
-    const overrides = { h1: { services }, h2: { services }, h3: { services } }
-    lab = await labUp({ name, segments: 1, hostsPerSegment: 3, family: 'both', policy: 'ring', server, overrides })
+    const overrides = { h1: { services }, h2: { services } }
+    lab = await labUp({ name, segments: 1, hostsPerSegment: 2, family: 'both', policy: 'ring', server, overrides })
   })
   afterAll(() => labDown(name))
 
@@ -42,12 +42,12 @@ describe.each([
 
   it('is balanced over the nodes whose server is running', async () => {
     const warnings = async () => (await lab.status('h2')).warnings.join('\n')
-    await expectServedBy(['h1', 'h2', 'h3'])
+    await expectServedBy(['h1', 'h2'])
     await lab.killServer('h2')
-    await expectServedBy(['h1', 'h3'])
+    await expectServedBy(['h1'])
     if (!check) await eventually('a warning', warnings, (text) => text.includes('nothing is listening on this port'))
     await lab.startServer('h2')
-    await expectServedBy(['h1', 'h2', 'h3'])
+    await expectServedBy(['h1', 'h2'])
     await eventually('no warning', warnings, (text) => !text.includes('tcp/80'))
   })
 })

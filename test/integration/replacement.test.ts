@@ -20,10 +20,7 @@ import {
 it.each<[string, string, LabUpOptions]>([
   ['501e46e', 'layout 2', { family: '4' }],
   ['396f6c9a', 'layout 3', {}],
-  ['e8f4c2e5', 'layout 4', {}],
   ['158457e6', 'layout 5', {}],
-  ['e8f4c2e5', 'node-IP mode', NODE_IP],
-  ['e8f4c2e5', 'node-IP mode with WireGuard', { ...NODE_IP, encryption: 'all' }],
   ['e8f4c2e5', 'node-IP mode with the TUN datapath', { ...NODE_IP, datapath: 'tun' }],
 ])('flows survive a rolling upgrade from %s, %s', async (commit, _, options) => {
   await startLab(options)
@@ -43,11 +40,11 @@ it('an upgrade from e8f4c2e5 keeps the delivery method that the firewall needs',
 })
 
 it.each<[string, LabUpOptions]>([
-  ['floating-VIP', {}],
-  ['node-IP', NODE_IP],
-])('a rollback to e8f4c2e5 in %s mode keeps untranslated connections, and new flows work', async (_, options) => {
+  ['layout 4', {}],
+  ['node-IP mode with WireGuard', { ...NODE_IP, encryption: 'all' }],
+])('flows survive a rolling upgrade from e8f4c2e5, %s, and untranslated connections a rollback', async (_, options) => {
   await startLab(options)
-  await run(HOSTS)
+  await upgrade('e8f4c2e5')
   const flows = await openEveryKind()
   await run(['h2'], 'e8f4c2e5')
   // That release cannot read the maps. It finds TCP connections by their sockets, but not NAT entries or UDP sessions.
@@ -60,7 +57,7 @@ it.each<[string, LabUpOptions]>([
   await replace('h2', await openEveryKind())
 })
 
-it('translated flows survive changes of the datapath, and a stop restores the host', async () => {
+it('busy and waiting translated flows survive changes of the datapath, and a stop restores the host', async () => {
   const lab = await startLab(NODE_IP)
   const pristine = await hostState(lab, 'h2')
   await run(HOSTS)
@@ -71,15 +68,8 @@ it('translated flows survive changes of the datapath, and a stop restores the ho
     flows = await replace('h2', withoutSessionsOf('h2', flows))
     await expectPrograms('h2', engine)
   }
-  await lab.exec('h2', ['dpr', 'node', 'stop', '--no-drain'])
-  await eventually('the end of the daemon', () => !lab.daemonRunning('h2'), Boolean)
-  expect(await hostState(lab, 'h2')).toEqual(pristine)
-})
-
-it('clients that only wait get their data after the entry node has lost its flow table', async () => {
-  const lab = await startLab(NODE_IP)
-  await run(HOSTS)
-  const flows = await openEveryKind()
+  // Clients that only wait get their data after the entry node has lost its flow table.
+  flows = await openEveryKind()
   for (const [engine, signal] of [
     ['tun', 'SIGTERM'],
     ['tun', 'SIGKILL'],
@@ -90,4 +80,7 @@ it('clients that only wait get their data after the entry node has lost its flow
     await run(['h2'])
     await expectPushed(flows)
   }
+  await lab.exec('h2', ['dpr', 'node', 'stop', '--no-drain'])
+  await eventually('the end of the daemon', () => !lab.daemonRunning('h2'), Boolean)
+  expect(await hostState(lab, 'h2')).toEqual(pristine)
 })

@@ -39,7 +39,7 @@ const PORT = 80
 const PROTOCOLS = ['tcp', 'udp'] as const
 const REPLY_TIMEOUT_MS = 60_000
 /** Pause between the requests on the open TCP connections while a daemon is replaced. */
-const REQUEST_GAP_MS = 10
+const REQUEST_GAP_MS = 50
 export const NODE_IP = { network: 'provider' } as const
 /** The programs on a NIC, without those for UDP tunnels and the fallback decapsulator, in the order in which they run. */
 const PROGRAMS = {

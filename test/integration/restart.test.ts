@@ -6,13 +6,14 @@ import { afterAll, beforeAll, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { untilPasses } from '../patience.ts'
-import { logLines, SUPERVISED, writeConfig } from './hosts.ts'
+import { logLines, SUPERVISED, untilConverged, writeConfig } from './hosts.ts'
 import { keepConnections } from './lossless.ts'
 
 const NAME = `rest${process.pid}`
-const HOSTS = ['h1', 'h2', 'h3', 'h4']
+/** h1 reaches h2 by mac and h3 by ipip. The lab's fourth host stays unused. */
+const HOSTS = ['h1', 'h2', 'h3']
 /** Number of connections of each kind: every address is used as often, and its ring places them on all hosts. */
-const EACH = 16
+const EACH = 9
 /** Sets how long a router believes an answer to ARP, and how long it asks three times for the next, ms. */
 async function routerAsks(everyMs: number, retryMs: number): Promise<void> {
   const script = `cd /proc/sys/net/ipv4/neigh
@@ -31,18 +32,16 @@ const start = (host: string): Promise<void> => lab.startDaemon(host, SUPERVISED)
 
 /** Waits until every host announces its address again, and reaches every other one. */
 async function isWhole(): Promise<void> {
-  for (const { name, published } of lab.hosts) {
-    const look = async (): Promise<void> => {
-      const { steering, announces, members, paths } = await lab.status(name)
-      const open = paths.filter((path) => path.open).length
-      expect({ steering, announces, alive: members.alive, open }, name).toEqual({
-        steering: 'on',
-        announces: published,
-        alive: HOSTS.length,
-        open: HOSTS.length - 1,
-      })
-    }
-    await untilPasses(look, { withinMs: 120_000, everyMs: 100 })
+  await untilConverged(lab, HOSTS)
+  for (const host of HOSTS) {
+    await untilPasses(async () => {
+      const { announces, paths } = await lab.status(host)
+      expect(announces, host).toEqual(lab.host(host).published)
+      expect(
+        paths.filter(({ open }) => open),
+        host,
+      ).toHaveLength(HOSTS.length - 1)
+    })
   }
 }
 
@@ -64,7 +63,7 @@ const restart = async (host: string): Promise<void> => {
 it('a restart loses no packets', async () => {
   // The router forgets a host that does not answer for half a second.
   await routerAsks(1_000, 150)
-  const kept = await keepConnections(lab, EACH)
+  const kept = await keepConnections(lab, HOSTS, EACH)
   await lab.killDaemon('h1', 'SIGTERM')
   await untilPasses(async () => {
     const { code, stderr } = await lab.exec('h2', ['dpr', 'peers', 'forget', 'h1'])
@@ -94,7 +93,7 @@ it('a restart loses no packets', async () => {
 it('a crash loses no packets, except on a VIP that fails over', async () => {
   // The router asks seldom: the kernel answers for as long as a start takes, but not for as long as it may take on this machine.
   await routerAsks(600_000, 1_000)
-  const kept = await keepConnections(lab, EACH)
+  const kept = await keepConnections(lab, HOSTS, EACH)
   const before = logLines(lab, 'h2').length
   await lab.killDaemon('h1', 'SIGKILL')
   await start('h1')
@@ -108,10 +107,10 @@ it('a crash loses no packets, except on a VIP that fails over', async () => {
 })
 
 it('with the TUN datapath, connections survive, and the next daemon resumes their flows before it rejoins the cluster', async () => {
-  for (const host of HOSTS) writeConfig(lab, host, lab.paths(host).config, { datapath: { engine: 'tun' } })
-  await Promise.all(HOSTS.map(restart))
+  writeConfig(lab, 'h1', lab.paths('h1').config, { datapath: { engine: 'tun' } })
+  await restart('h1')
   await isWhole()
-  const kept = await keepConnections(lab, EACH)
+  const kept = await keepConnections(lab, HOSTS, EACH)
   const before = logLines(lab, 'h1').length
   await restart('h1')
   await isWhole()

@@ -74,20 +74,21 @@ describe.each(rows)('a stop, $datapath datapath, servers $servers', ({ datapath,
     const stop = await startDpr(['node', 'stop', '--timeout', '1s', '--socket', lab.paths('h1').socket])
     expect(stop.exitCode).toBe(STOP_CUT)
     await endOnly(clients, 'h1')
-    for (const address of published) expect(['h2', 'h3']).toContain(await answerFrom(lab, address))
+    for (const address of published) expect(['h2', 'h3']).toContain(await answerFrom(lab, address, 30))
   })
 
   // Clients of containers could be told by other members only, and nobody is left to tell them.
-  it.skipIf(areContained)('also resets them when the daemon has already exited', async () => {
-    const clients = await opened(['h2', 'h3'])
-    await lab.killDaemon('h2', 'SIGKILL')
-    const stop = await lab.exec('h2', [DPR, 'node', 'stop', '--timeout', '1s', '--socket', lab.paths('h2').socket])
-    expect(stop.code).toBe(STOP_CUT)
-    // The command has waited for the connections: the kernel goes on with those of a daemon that is gone.
-    expect(stop.stdout).toMatch(
-      /^\d+ local connections, 0 redirected\nno daemon was running; its leftover changes to the host were reverted\n$/u,
-    )
-    expect(filesIn(lab.paths('h2').runtime)).toEqual([])
-    await endOnly(clients, 'h2')
-  })
+  if (!areContained)
+    it('also resets them when the daemon has already exited', async () => {
+      const clients = await opened(['h2', 'h3'])
+      await lab.killDaemon('h2', 'SIGKILL')
+      const stop = await lab.exec('h2', [DPR, 'node', 'stop', '--timeout', '1s', '--socket', lab.paths('h2').socket])
+      expect(stop.code).toBe(STOP_CUT)
+      // The command has waited for the connections: the kernel goes on with those of a daemon that is gone.
+      expect(stop.stdout).toMatch(
+        /^\d+ local connections, 0 redirected\nno daemon was running; its leftover changes to the host were reverted\n$/u,
+      )
+      expect(filesIn(lab.paths('h2').runtime)).toEqual([])
+      await endOnly(clients, 'h2')
+    })
 })

@@ -33,9 +33,18 @@ describe.each(['tun', 'bpf'] as const)('two uplinks, %s datapath', (datapath) =>
 
   beforeAll(async () => {
     const overrides = Object.fromEntries(
-      ['h1', 'h2', 'h3', 'h4'].map((host) => [host, { services: SERVICES, resetAfterMs: RESET_AFTER_MS }]),
+      ['h1', 'h2', 'h3'].map((host) => [host, { services: SERVICES, resetAfterMs: RESET_AFTER_MS }]),
     )
-    lab = await labUp({ name, datapath, policy: 'ring', encryption: 'none', overrides })
+    // h2 is the witness that lets h1 confirm that h3 is down.
+    lab = await labUp({
+      name,
+      segments: 3,
+      hostsPerSegment: 1,
+      datapath,
+      policy: 'ring',
+      encryption: 'none',
+      overrides,
+    })
     for (const host of lab.hosts) lab.spawn(host.name, [process.execPath, '-e', UDP_SERVER], 'ignore')
     await ip(
       'router',
@@ -65,9 +74,9 @@ describe.each(['tun', 'bpf'] as const)('two uplinks, %s datapath', (datapath) =>
     const names = await eventually(
       'all answer',
       () => countNames(lab, P, 40),
-      (got) => Object.keys(got).length === 4,
+      (got) => Object.keys(got).length === 3,
     )
-    expect(Object.keys(names).toSorted()).toEqual(['h1', 'h2', 'h3', 'h4'])
+    expect(Object.keys(names).toSorted()).toEqual(['h1', 'h2', 'h3'])
     // The engine in the kernel knows that way, too.
     expect((await lab.status('h1')).events['passedDestination']).toBe(0)
   })
