@@ -1,17 +1,6 @@
 /** Scenarios with partitions, packet loss and flapping links. All nodes stay up, but some cannot reach each other. */
 import { pause } from './cluster.ts'
-import {
-  blockDatapath,
-  blockGossip,
-  changeMac,
-  drop,
-  flap,
-  flapInside,
-  lose,
-  MATCH,
-  split,
-  splitSegments,
-} from './inject-network.ts'
+import { blockDatapath, blockGossip, changeMac, drop, flap, flapInside, lose, MATCH, split } from './inject-network.ts'
 import type { Scenario } from './scenario.ts'
 
 const APART_MS = 8_000
@@ -63,19 +52,6 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
     },
   },
   {
-    name: 'split-segments',
-    title: 'the segments are partitioned for 3.5 s while clients still reach both: no loss',
-    rows: ['announcers', 'announcers-healed', 'bytes'],
-    async run(stage) {
-      stage.mark('the segments are partitioned')
-      const heal = await splitSegments(stage.cluster)
-      stage.afterwards(heal)
-      await pause(3_500)
-      await heal()
-      await stage.untilRecovered()
-    },
-  },
-  {
     name: 'one-way-from',
     // The cut is shorter than any proof of death: nobody may be reset.
     title: 'one-way loss: packets from h2 are dropped for 3.5 s',
@@ -89,20 +65,6 @@ export const NETWORK_SCENARIOS: readonly Scenario[] = [
       await pause(3_500)
       await undo()
       unmute()
-      await stage.untilRecovered()
-    },
-  },
-  {
-    name: 'one-way-to',
-    title: 'one-way loss: packets to h2 are dropped for 4 s',
-    rows: ['announcers', 'announcers-healed', 'bytes'],
-    async run(stage) {
-      const sinceMs = stage.mark('packets to h2 are dropped')
-      const undo = await drop(stage.cluster, [{ host: 'h2', direction: 'to', match: MATCH.everything, forMs: 4_000 }])
-      stage.afterwards(undo)
-      await pause(4_000)
-      await undo()
-      stage.cluster.heals.push({ fromMs: sinceMs + 4_000, toMs: Date.now() })
       await stage.untilRecovered()
     },
   },

@@ -11,21 +11,27 @@ import { eventually } from '../patience.ts'
 
 const GATEWAY = '10.1.0.254'
 
-/** Stops a daemon in order and starts it again with a changed configuration; after the scenario it is as before. */
+/**
+ * Restarts a daemon with a changed configuration.
+ * @returns a function that restarts it as it was, which runs at the end of the scenario at the latest
+ */
 async function restartWith(
   stage: Stage,
   host: string,
   changes: Readonly<Record<string, unknown>> | undefined,
   start: () => Promise<void> = () => stage.cluster.startDaemon(host),
-): Promise<void> {
+): Promise<() => Promise<void>> {
   const { cluster } = stage
   await cluster.lab.terminateDaemon(host)
   cluster.configure(host, changes)
-  stage.afterwards(async () => {
+  let restored: Promise<void> | undefined
+  const restore = (): Promise<void> => {
     cluster.configure(host, undefined)
-    await cluster.restartDaemon(host)
-  })
+    return (restored ??= cluster.restartDaemon(host))
+  }
+  stage.afterwards(restore)
   await start()
+  return restore
 }
 
 export const ODD_SCENARIOS: readonly Scenario[] = [
@@ -39,7 +45,7 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
       const ranges = [...publishedRanges(cluster.lab.spec), `${GATEWAY}/32`]
       stage.mark('h2 lists the gateway as a VIP')
       const sinceMs = Date.now()
-      await restartWith(stage, 'h2', { published: [...own, GATEWAY], publishedRanges: ranges })
+      const restore = await restartWith(stage, 'h2', { published: [...own, GATEWAY], publishedRanges: ranges })
       await stage.until(
         'h2 is running or has exited',
         async () => !cluster.lab.daemonRunning('h2') || (await cluster.lab.status('h2')).steering === 'on',
@@ -53,46 +59,28 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
       }
       // The daemon either refuses to start with a sentence, or runs and warns.
       if (cluster.lab.daemonRunning('h2')) await warned(stage, 'h2', GATEWAY)
-      cluster.configure('h2', undefined)
-      await cluster.restartDaemon('h2')
+      await restore()
       await stage.untilRecovered()
     },
   },
   {
-    name: 'two-homes',
-    title: 'two nodes list the same VIP: only one announces it, and status warns',
+    name: 'same-vip-and-name',
+    title: 'two nodes have the same VIP, and two the same name: each VIP has one owner, all serve, and status warns',
     rows: ['planned', 'announcers', 'bytes'],
     async run(stage) {
       const { cluster } = stage
       const own = cluster.addressesOf('h2')
       const twice = cluster.published('h1')
-      stage.mark('h2 also lists the VIP of h1')
-      await restartWith(stage, 'h2', { published: [...own, twice] })
-      await cluster.untilMembers()
+      stage.mark('h2 also lists the VIP of h1, and is renamed to h4')
+      const restore = await restartWith(stage, 'h2', { published: [...own, twice], name: 'h4' })
+      await stage.until('h1 can redirect to two nodes named h4', async () => {
+        const peers = await cluster.lab.peers('h1')
+        return peers.filter(({ name, eligible }) => name === 'h4' && eligible).length === 2
+      })
       await pause(4_000)
       await warned(stage, 'h3', twice)
-      cluster.configure('h2', undefined)
-      await cluster.restartDaemon('h2')
-      await stage.untilRecovered()
-    },
-  },
-  {
-    name: 'same-name',
-    title: 'two nodes have the same name: both serve, and status warns',
-    rows: ['planned', 'announcers', 'bytes'],
-    async run(stage) {
-      const { cluster } = stage
-      stage.mark('h5 is renamed to h4')
-      await restartWith(stage, 'h5', { name: 'h4' })
-      await stage.until(
-        'h1 sees two nodes named h4',
-        async () =>
-          (await cluster.lab.peers('h1')).filter(({ name, status }) => name === 'h4' && status === 'alive').length ===
-          2,
-      )
-      await warned(stage, 'h1', 'h4')
-      cluster.configure('h5', undefined)
-      await cluster.restartDaemon('h5')
+      await warned(stage, 'h1', 'named h4')
+      await restore()
       await stage.untilRecovered()
     },
   },
@@ -103,7 +91,7 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
     async run(stage) {
       const { cluster } = stage
       let set: (seconds: number) => Promise<void> = () => Promise.resolve()
-      await restartWith(stage, 'h2', undefined, async () => {
+      const restore = await restartWith(stage, 'h2', undefined, async () => {
         set = await startWithClock(cluster, 'h2')
       })
       await cluster.untilWhole()
@@ -115,7 +103,7 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
         }
       })
       stage.expect(deaths.length === 0, `falsely declared dead: ${deaths.join(', ')}`)
-      await cluster.restartDaemon('h2')
+      await restore()
       await stage.untilRecovered()
     },
   },
@@ -179,7 +167,9 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
         services: [{ protocol: 'tcp', port: SERVICE_PORT }],
         datapath: { engine: 'tun' },
       }
-      await restartWith(stage, 'h5', config, () => cluster.startDaemon('h5', olderDaemon(cluster.directory('older'))))
+      const restore = await restartWith(stage, 'h5', config, () =>
+        cluster.startDaemon('h5', olderDaemon(cluster.directory('older'))),
+      )
       await cluster.untilMembers()
       await stage.client.untilMoving()
       const sinceMs = stage.mark('its neighbor h4 is killed')
@@ -188,8 +178,7 @@ export const ODD_SCENARIOS: readonly Scenario[] = [
       await pause(Math.max(0, sinceMs + 4_000 - Date.now()))
       await cluster.startDaemon('h4')
       await cluster.untilMembers()
-      cluster.configure('h5', undefined)
-      await cluster.restartDaemon('h5')
+      await restore()
       await stage.untilRecovered()
     },
   },
