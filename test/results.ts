@@ -6,6 +6,8 @@ import { appendFileSync, existsSync, readFileSync } from 'node:fs'
 import { relative } from 'node:path'
 import type { Reporter, TestCase, TestModule } from 'vitest/node'
 
+const ERROR_CHARACTERS_MAX = 1_000
+
 export interface Result {
   part: string
   /** `PROJECT FILE` for a test file; absent for a command, and for a failure outside of all test files. */
@@ -14,6 +16,8 @@ export interface Result {
   /** Titles of the tests that failed or were skipped. */
   failed: string[]
   skipped: string[]
+  /** The start of the file's first error. */
+  error?: string | undefined
   ms: number
 }
 
@@ -71,12 +75,17 @@ export default class ResultReporter implements Reporter {
       const { errors = [] } = test.result()
       for (const { stack, message, diff } of errors) console.error(test.fullName, stack ?? message, diff ?? '')
     }
+    const [error] = [
+      ...tests.flatMap((test) => test.result().errors ?? []),
+      ...[module, ...module.children.allSuites()].flatMap((suite) => suite.errors()),
+    ]
     addResult(resultFile, {
       part,
       file: fileKey(module.project.name, module.moduleId),
       passed: titlesOf('passed').length,
       failed,
       skipped: titlesOf('skipped', 'pending'),
+      error: error && [error.message, error.diff ?? ''].map((text) => text.slice(0, ERROR_CHARACTERS_MAX)).join('\n'),
       ms: module.diagnostic().duration,
     })
   }

@@ -222,6 +222,11 @@ function printSummary(results: readonly Result[], notRun: readonly string[]): bo
   const [failed, skipped] = [titlesOf('failed'), titlesOf('skipped')]
   printList('skipped', skipped)
   printList('not run', notRun)
+  // A CI system may keep only the end of the output.
+  printList(
+    'first error of each file',
+    results.flatMap(({ file, error }) => (error === undefined ? [] : `  ${file}: ${error}`)),
+  )
   printList('failed', failed)
   const passed = results.reduce((sum, result) => sum + result.passed, 0)
   console.log(`\n${passed} passed, ${failed.length} failed${skipped.length === 0 ? '' : `, ${skipped.length} skipped`}`)
