@@ -16,6 +16,8 @@ const PROBES = [
   [['--net', 'test', '-w', '/proc/sys/net/ipv4/ip_forward'], '/proc/sys is read-only'],
 ] as const
 
+const NO_TUN = 'no access to /dev/net/tun'
+
 /** Returns a short reason why this process cannot build a lab, or undefined if it can. Changes nothing. */
 export function missingPrivileges(): string | undefined {
   if (process.getuid?.() !== 0) return 'not root'
@@ -29,16 +31,21 @@ export function missingPrivileges(): string | undefined {
     if (probe.status === 1 || probe.signal === 'SIGSYS') return reason
   }
   if (fails(() => accessSync('/run', constants.W_OK))) return '/run is read-only'
-  if (fails(() => closeSync(openSync('/dev/net/tun', 'r+')))) return 'no access to /dev/net/tun'
+  if (fails(() => closeSync(openSync('/dev/net/tun', 'r+')))) return NO_TUN
   return undefined
 }
 
-/** Explains why root cannot build a lab, before a command fails. @throws LabError E_LAB_COMMAND */
+/** Explains why root cannot build a lab, before a command fails. @throws LabError */
 export function requirePrivileges(): void {
   const reason = missingPrivileges()
   if (reason === undefined) return
   const remedy = 'run the command on the host, or in a privileged container'
-  throw new LabError('E_LAB_COMMAND', `a lab needs more privileges: ${reason}`, remedy)
+  // These are the codes of the failures that would follow: without a TUN device, only the daemons fail.
+  throw new LabError(
+    reason === NO_TUN ? 'E_LAB_NOT_READY' : 'E_LAB_COMMAND',
+    `a lab needs more privileges: ${reason}`,
+    remedy,
+  )
 }
 
 function fails(attempt: () => void): boolean {

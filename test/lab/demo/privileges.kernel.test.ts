@@ -26,7 +26,7 @@ describe.each([
     const name = uniqueName()
     const { code, stderr } = await run([...wrapper, DPR, 'lab', 'up', '--name', name], { timeoutMs: 120_000 })
     expect(stderr).toContain(`a lab needs more privileges: ${reason};`)
-    expect(code).toBe(65)
+    expect(code).toBe(reason.includes('tun') ? 66 : 65)
     expect(leftovers(name, [])).toEqual([])
   })
 
