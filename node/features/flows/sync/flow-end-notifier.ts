@@ -152,7 +152,8 @@ export class FlowEndReceiver {
     if (member === undefined) throw new CannotAnswer('no flows were redirected to the sender')
     if (!this.#quota.take(from, flows.length / ENDED_WORDS, this.#options.now()))
       throw new CannotAnswer('flow rate limit exceeded')
-    this.received += await this.#options.handoff.end(flows, member, Infinity)
+    const ended = await this.#options.handoff.end(flows, member, Infinity)
+    this.received += ended
     return new Uint8Array()
   }
 }

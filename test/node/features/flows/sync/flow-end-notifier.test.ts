@@ -115,6 +115,12 @@ describe('notifications from peers', () => {
     expect(one.hearer.received).toBe(1)
   })
 
+  it('are all counted if they arrive together', async () => {
+    const one = hearer()
+    await Promise.all([1, 2].map(() => one.hearer.receive('a', flowsTo(P, 3))))
+    expect(one.hearer.received).toBe(2)
+  })
+
   it('are rate-limited', async () => {
     const one = hearer()
     for (let i = 0; i < 19; i++) await one.hearer.receive('a', flowsTo(P, MESSAGE_FLOWS_MAX))
