@@ -25,7 +25,7 @@ import { deleteClusterFiles } from '../cluster-files.ts'
 import { floatingIpNotes, PROVIDER_HOST_FLAGS } from '../floating-ip-setup.ts'
 import { startDaemon, type StartedDaemon } from '../join/daemon-start.ts'
 import { additionsFor, joinedConfig, renderJoinedConfig } from '../join/joined-config.ts'
-import { obstaclesOf, STARTING, type Obstacle } from '../join/serving.ts'
+import { obstaclesOf, servedServices, STARTING, type Obstacle } from '../join/serving.ts'
 import { takeToken } from '../join/token-input.ts'
 import { decodeToken } from '../join/token.ts'
 import { sameAnswers } from '../node-config.ts'
@@ -246,7 +246,7 @@ export default class Join extends Command {
       // These include settings that have changed in the cluster since the token was created.
       for (const warning of status.warnings) this.logToStderr(escapeInvisible(`warning: ${warning}`))
       const others = peers.flatMap(({ self, status, name }) => (!self && status === 'alive' ? name : []))
-      const healthy = (status.services ?? []).flatMap(({ service, health }) => (health === 'healthy' ? service : []))
+      const healthy = servedServices(view)
       const place = others.length === 0 ? 'has no peers' : `is in the cluster with ${someOf(others)}`
       const serves = obstacles.every(({ isFinal }) => isFinal) && !peers.some(({ self, draining }) => self && draining)
       this.log(

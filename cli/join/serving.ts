@@ -50,6 +50,12 @@ export function obstaclesOf({ status, peers }: NodeView, { hasSeeds, unchecked }
   return [...(hasSeeds ? membershipObstacles({ status, peers }) : []), ...services]
 }
 
+/** Uses the same response as `obstaclesOf`, because the status may be older than the first passed check. */
+export function servedServices({ peers }: Pick<NodeView, 'peers'>): string[] {
+  const services = peers.find(({ self }) => self)?.services ?? []
+  return services.flatMap(({ service, health, excluded }) => (health === 'healthy' && excluded !== true ? service : []))
+}
+
 function hasPrimary(peers: NodeView['peers'], name: string): boolean {
   return peers.some(({ services }) => services.some(({ service, role }) => service === name && role === 'primary'))
 }

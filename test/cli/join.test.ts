@@ -6,7 +6,7 @@ import { describe, expect, test } from 'vitest'
 import { renderConfig } from '../../cli/config-template.ts'
 import { guessLocalAddress } from '../../cli/host-guesses.ts'
 import { additionsFor, joinedConfig, renderJoinedConfig } from '../../cli/join/joined-config.ts'
-import { obstaclesOf, type NodeView } from '../../cli/join/serving.ts'
+import { obstaclesOf, servedServices, type NodeView } from '../../cli/join/serving.ts'
 import { sharedSettings } from '../../cli/join/shared-settings.ts'
 import { decodeToken, encodeToken, type TokenContent } from '../../cli/join/token.ts'
 import { parseConfig } from '../../node/base/config/config.ts'
@@ -252,4 +252,17 @@ describe('a node does not serve', () => {
       [],
     )
   })
+})
+
+test('a node serves the services that are healthy in its own member record', () => {
+  const services = [
+    { service: 'web', health: 'healthy', sinceMs: 0 },
+    { service: 'db', health: 'failing', sinceMs: 0 },
+    { service: 'ftp', health: 'healthy', excluded: true, sinceMs: 0 },
+  ] as const
+  const peers: NodeView['peers'] = [
+    { self: false, status: 'alive', draining: false, services: [] },
+    { self: true, status: 'alive', draining: false, services: [...services] },
+  ]
+  expect(servedServices({ peers })).toEqual(['web'])
 })
