@@ -132,7 +132,13 @@ const KERNEL = {
 const LONGEST = [
   'simulated-clusters',
   'test/updates',
+  'git-url',
   'world/seeds',
+  'docs/jobs',
+  'integration/matrix',
+  'integration/replacement',
+  'patroni',
+  'package/rpm.kernel',
   'three-hosts',
   'integration/primary',
   'integration/floating-ips',

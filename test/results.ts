@@ -85,7 +85,12 @@ export default class ResultReporter implements Reporter {
       passed: titlesOf('passed').length,
       failed,
       skipped: titlesOf('skipped', 'pending'),
-      error: error && [error.message, error.diff ?? ''].map((text) => text.slice(0, ERROR_CHARACTERS_MAX)).join('\n'),
+      error:
+        error &&
+        [error.message, error.diff]
+          .filter((text) => typeof text === 'string')
+          .map((text) => text.slice(0, ERROR_CHARACTERS_MAX))
+          .join('\n'),
       ms: module.diagnostic().duration,
     })
   }

@@ -30,7 +30,7 @@ interface VitestPart extends Pick<RunningPart, 'long'> {
   isBundled?: true
   /** The part is skipped without these programs, or without the privileges for a lab. */
   labPrograms?: readonly string[]
-  /** Whether the part runs beside the following parts, on the CPU time that they leave. Only for tests in virtual time. */
+  /** Whether the part runs beside the following parts, on the CPU time that they leave. Not for tests with labs. */
   isBackground?: true
 }
 
@@ -82,9 +82,9 @@ const CI: readonly Part[] = [...SHARED, { name: 'main-faults', projects: ['fault
 const ALL: readonly Part[] = [
   ...SHARED,
   { name: 'long-simulation', projects: ['simulation'], long: true, isBackground: true },
+  { name: 'long-unit', projects: ['unit', 'slow-unit'], long: true, isBackground: true },
   { name: 'fault', projects: ['fault'], isBundled: true },
   { name: 'long-cluster', projects: ['cluster'], isBundled: true, long: true },
-  { name: 'long-unit', projects: ['unit', 'slow-unit'], long: true },
   ...PLATFORMS,
 ]
 const TIERS: Readonly<Record<string, readonly Part[]>> = { quick: QUICK, ci: CI, all: ALL }
