@@ -100,6 +100,10 @@ function withoutToken(text: string): string {
   return text.replaceAll(/dpr\d+\.[\w-]{16,}(?:\.\w+)?/gu, 'TOKEN')
 }
 
+// `process.exit` joins V8's compiler threads, and hangs forever if one of them waits for a garbage collection
+// (nodejs/node#54918). A collection releases such threads and leaves them space. cli/dpr exposes `gc`.
+const collectGarbage = (): void => globalThis.gc?.()
+process.on('exit', collectGarbage).once('beforeExit', () => process.off('exit', collectGarbage))
 // Keep SIGUSR1 from opening the Node.js debugger, even if this file is run without the cli/dpr wrapper.
 process.on('SIGUSR1', () => undefined)
 await main(process.argv.slice(2)).catch(fail)

@@ -1,5 +1,5 @@
 /** The V8 flags with which cli/dpr starts the daemon. */
-import { execFileSync } from 'node:child_process'
+import { execFileSync, spawnSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { DPR } from './run-dpr.ts'
@@ -30,3 +30,11 @@ it(
     expect(Number(grown)).toBeLessThan(30_000)
   },
 )
+
+it('garbage is collected before an explicit exit, which could otherwise deadlock with a compiler thread', () => {
+  const spy = encodeURIComponent("if (globalThis.gc) globalThis.gc = () => console.log('collected')")
+  const env = { ...process.env, NODE_OPTIONS: `--import=data:text/javascript,${spy}` }
+  const run = (word: string) => spawnSync(DPR, [word], { env, encoding: 'utf8' })
+  expect(run('no-such-command')).toMatchObject({ status: 2, stdout: 'collected\n' })
+  expect(run('--version').stdout).toMatch(/^dpr .*\n$/u)
+})
