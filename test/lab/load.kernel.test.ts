@@ -104,9 +104,6 @@ describe('the load generator', () => {
     const [summary] = ofType<LoadSummary>(lines, 'summary')
     expect(summary).toMatchObject({ started: 300, answered: 300, failed: 0, byHost: { h1: 150, h2: 150 } })
     expect(summary!.latencyMs.count).toBe(300)
-    const seconds = ofType<LoadSecond>(lines, 'second')
-    expect(seconds.length).toBeGreaterThanOrEqual(3)
-    expect(seconds.reduce((sum, second) => sum + second.started, 0)).toBe(300)
   })
 
   test('closed: keeps at most N requests in flight, and stops after the given count', async () => {
@@ -137,9 +134,14 @@ describe('the load generator', () => {
     expect(ofType<LoadSummary>(late, 'summary')[0]).toMatchObject({ answered: 0, failed: 2, errors: { timeout: 2 } })
   })
 
-  test('on stop: starts no new requests, finishes those in flight, and prints the summary', async () => {
+  test('counts each second, and on stop starts no new requests, finishes those in flight, and prints the summary', async () => {
     const args = ['open', '--url', `${h1}/`, '--rate', '50', '--hold-ms', '300', '--duration-s', '600']
-    const lines = await load(args, (line) => line.type === 'second')
+    const lines = await load(args, (line) => line.type === 'second' && line.second === 3)
+    const seconds = ofType<LoadSecond>(lines, 'second').slice(0, 3)
+    const total = (key: 'started' | 'answered'): number => seconds.reduce((sum, second) => sum + second[key], 0)
+    expect(seconds.map(({ second }) => second)).toEqual([1, 2, 3])
+    expect(total('started')).toBeGreaterThan(0)
+    expect(total('started')).toBe(total('answered') + seconds[2]!.inFlight)
     const summary = ofType<LoadSummary>(lines, 'summary')[0]!
     expect(summary.started).toBeGreaterThan(0)
     expect(summary).toMatchObject({ failed: 0, answered: summary.started })
