@@ -138,11 +138,20 @@ describe('a node whose server', () => {
       // A node gets at most two thirds of the new connections. On a slow machine, the first sample comes later in the ramp.
       const first = await shareOf('h2')
       expect(first).toBeLessThan(0.25 + (performance.now() - startedMs) / RAMP_MS)
-      await eventually(
-        'share of h2',
-        () => shareOf('h2'),
-        (share) => share >= 0.55,
-        { everyMs: 1_000 },
+      const shares = [first]
+      const sample = async () => shares[shares.push(await shareOf('h2')) - 1]!
+      await eventually('share of h2', sample, (share) => share >= 0.55, { everyMs: 1_000 }).catch(
+        async (cause: unknown) => {
+          const { localLimit, activeFlows, warnings } = await lab.status('h1')
+          const state = {
+            localLimit,
+            activeFlows,
+            warnings,
+            shares: shares.map((share) => Math.round(100 * share)),
+            peers: await lab.peers('h1'),
+          }
+          throw new Error(JSON.stringify(state), { cause })
+        },
       )
       expect(requests.filter(({ isOpen }) => !isOpen())).toEqual([])
     } finally {
