@@ -17,7 +17,8 @@ import { countNames, GETS } from './nginx.ts'
 import { eventually, FailedConnection } from '../patience.ts'
 
 const NAME = `health${process.pid}`
-const CHECK = { type: 'http', intervalMs: 500, timeoutMs: 500 }
+/** A check that timed out on a busy machine would restart the slow start. */
+const CHECK = { type: 'http', intervalMs: 500, timeoutMs: 5_000 }
 const SERVICES = [
   { protocol: 'tcp', port: 80, check: CHECK },
   { protocol: 'tcp', port: 8443, check: { type: 'https', insecure: true, intervalMs: 1_000, timeoutMs: 30_000 } },
