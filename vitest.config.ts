@@ -138,6 +138,8 @@ const LONGEST = [
   'integration/matrix',
   'integration/replacement',
   'patroni',
+  'worker-datapath.kernel',
+  'check-logs',
   'package/rpm.kernel',
   'three-hosts',
   'integration/primary',

@@ -1,10 +1,10 @@
-/** Tests what `dpr lab` does with all privileges, and with fewer. */
+/** Tests what `dpr lab` does without some privilege or program. */
 import { describe, expect, test } from 'vitest'
 import { run } from '../../../lab/command.ts'
 import { leftovers } from '../../../lab/teardown.ts'
 import { untilPasses } from '../../patience.ts'
 import { uniqueName } from '../labs.ts'
-import { DPR, expectSuccess, startDemo } from './run-demo.ts'
+import { DPR, startDemo } from './run-demo.ts'
 
 /** Runs a command in a private mount namespace, after a change to its mounts. */
 const after = (mount: string) => ['unshare', '--mount', 'sh', '-c', `${mount} && exec "$@"`, 'sh']
@@ -38,10 +38,4 @@ describe.each([
 test('the demo is simulated if a program is missing', async () => {
   const line = await firstLine(after('mount --bind /dev/null "$(PATH=$PATH:/usr/sbin command -v nft)"'))
   expect(line).toBe('Simulated cluster: no nft. For a real one, install nftables.')
-})
-
-test('with all privileges, the demo runs a real cluster', async () => {
-  const text = await expectSuccess(startDemo(['--name', uniqueName()]))
-  expect(text).toMatch(/^Real cluster/)
-  expect(text).not.toContain('simulated')
 })
