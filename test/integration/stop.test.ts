@@ -84,7 +84,7 @@ describe.each(rows)('a stop, $datapath datapath, servers $servers', ({ datapath,
       await lab.killDaemon('h2', 'SIGKILL')
       const stop = await lab.exec('h2', [DPR, 'node', 'stop', '--timeout', '1s', '--socket', lab.paths('h2').socket])
       expect(stop.code).toBe(STOP_CUT)
-      // The command has waited for the connections: the kernel goes on with those of a daemon that is gone.
+      // The command has waited for the connections, which the kernel keeps serving after the daemon has exited.
       expect(stop.stdout).toMatch(
         /^\d+ local connections, 0 redirected\nno daemon was running; its leftover changes to the host were reverted\n$/u,
       )
