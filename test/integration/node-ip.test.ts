@@ -12,6 +12,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { eventually } from '../patience.ts'
+import { expectBackends } from './backends.ts'
 import { answersDns, ask, DNS_SERVER, hostOf, LARGE, WHO } from './dns-server.ts'
 import { DropWatch } from './drops.ts'
 import { type IdleClients, openIdle } from './idle-client.ts'
@@ -72,7 +73,7 @@ it("no node sends packets with another node's source address", async () => {
       return { host, address, mac, stop }
     }),
   )
-  expect(Object.keys(await countNames(lab, OWN, 20)).toSorted()).toEqual(HOSTS)
+  await expectBackends(lab, { address: OWN }, HOSTS)
   for (const { host, address, mac, stop } of ends) {
     const left = (await stop()).filter(({ sourceMac }) => sourceMac === mac)
     expect(left.length, host).toBeGreaterThan(0)
@@ -107,16 +108,14 @@ it.each([OWN, OWN_IPV6])('uploads and downloads through %s arrive intact for eac
 })
 
 it('UDP responses come from the queried address, even when fragmented', async () => {
-  const ports = Array.from({ length: 16 }, (_, i) => 20_000 + i)
-  const answers = await ask(lab, OWN, WHO, ports)
-  expect(new Set(answers.map(({ from }) => from))).toEqual(new Set([`${OWN}:53`]))
-  expect(new Set(answers.map(hostOf))).toEqual(new Set(HOSTS))
-  const large = await ask(
-    lab,
-    OWN,
-    LARGE,
-    ports.map((port) => port + 100),
-  )
+  let port = 20_000
+  const newPorts = () => Array.from({ length: 16 }, () => port++)
+  await expectBackends(lab, { address: OWN, protocol: 'udp', port: 53 }, HOSTS, async () => {
+    const answers = await ask(lab, OWN, WHO, newPorts())
+    expect(new Set(answers.map(({ from }) => from))).toEqual(new Set([`${OWN}:53`]))
+    return answers.map(hostOf)
+  })
+  const large = await ask(lab, OWN, LARGE, newPorts())
   for (const { from, bytes } of large) expect([from, bytes > 3_000]).toEqual([`${OWN}:53`, true])
   await noDrops()
 })

@@ -7,6 +7,12 @@ import type { Lab } from '../../lab/lab.ts'
 const FILE_HEADER_BYTES = 24
 const RECORD_HEADER_BYTES = 16
 const MAGIC = 0xa1b2c3d4
+/**
+ * In immediate mode, each packet takes the whole snapshot length in the buffer. The kernel allocates the buffer without
+ * yielding the CPU, so three buffers of 128 MiB stall every daemon on a small virtual machine for 0.4 s.
+ */
+const SNAPSHOT_BYTES = 4_000
+const BUFFERED_PACKETS = 2_048
 
 export interface Frame {
   atUs: number
@@ -37,21 +43,21 @@ export async function capture(
   file: string,
   filter: string,
   device = 'eth0',
+  snapshotBytes = SNAPSHOT_BYTES,
 ): Promise<() => Promise<Frame[]>> {
   const argv = [
     'tcpdump',
     '-i',
     device,
     '-n',
-    // In immediate mode, each packet takes the whole snapshot length in the buffer, which thus holds 2,000 packets.
     '-s',
-    '66000',
+    String(snapshotBytes),
     '-U',
     '--immediate-mode',
     '-Z',
     'root',
     '-B',
-    '131072',
+    String((snapshotBytes * BUFFERED_PACKETS) / 1_024),
     '-w',
     file,
     ...filter.split(' '),

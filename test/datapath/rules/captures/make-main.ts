@@ -131,7 +131,7 @@ async function record(lab: Lab, name: string, { program, before, after, at = 'h1
   const file = join(import.meta.dirname, `${name}.pcap`)
   // The capture has whole frames of one direction, without what the engines ask each other.
   const whose = at === 'h1' ? `src host 10.9.0.9 and dst host ${ADDRESS}` : 'dst host 10.2.0.1 and not ip[29] == 253'
-  const stop = await capture(lab, at, file, `${whose} and ( ${filter} )`)
+  const stop = await capture(lab, at, file, `${whose} and ( ${filter} )`, 'eth0', 66_000)
   const { code, stderr } = await lab.exec('client', ['python3', '-c', PRELUDE + program], { timeoutMs: 20_000 })
   if (code !== 0) throw new Error(`${name}: ${stderr}`)
   await sleep(SETTLE_MS)
