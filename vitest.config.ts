@@ -74,11 +74,12 @@ const CI_KERNEL = [
   'test/{datapath,node,system}/**/*.kernel.test.ts',
   'test/lab/cloud/network.kernel.test.ts',
   'test/lab/package/three-hosts.kernel.test.ts',
-  'test/integration/{anycast-udp,bans,deploy,dns,dns-failover,dns-updates,encryption,exits,floating-ips,flows,handoff,node-ip,older-version,port-ranges,primary,services}.test.ts',
+  'test/integration/{bans,deploy,dns,dns-failover,dns-updates,encryption,exits,floating-ips,flows,handoff,node-ip,older-version,port-ranges,primary,services}.test.ts',
 ]
 const NOT_IN_CI = [
   'test/datapath/kernel/{libbpf,rules-ipv6}.kernel.test.ts',
   'test/datapath/host/{crash,port-filter}.kernel.test.ts',
+  'test/datapath/rules/flow-pages.kernel.test.ts',
 ]
 
 /** Packet-level tests that run a second time with the TUN datapath. CI runs only the first pattern. */
@@ -89,7 +90,7 @@ const TUN = [
 ]
 
 /** Tag for tests that only `npm run test:all` runs. */
-const TAGS = [{ name: 'long', description: 'computes for more than half a second: many random runs, large clusters' }]
+const TAGS = [{ name: 'long', description: 'many random runs, large clusters, or further variants with real daemons' }]
 
 /**
  * Timeouts only catch hangs. They are over ten times the longest test on an idle machine, so load does not cause
@@ -178,7 +179,7 @@ export default defineConfig({
     projects: [
       { test: { ...UNPRIVILEGED, name: 'unit', include: ['test/**/*.test.ts'], exclude: [...NOT_UNIT, ...DEFERRED] } },
       { test: { ...UNPRIVILEGED, name: 'slow-unit', include: DEFERRED, exclude: NOT_UNIT } },
-      { test: { ...UNPRIVILEGED, name: 'simulation', include: SIMULATIONS } },
+      { test: { ...UNPRIVILEGED, name: 'simulation', include: SIMULATIONS, testTimeout: 3_600_000 } },
       { test: { ...UNPRIVILEGED, name: 'simulated-clusters', include: [SIMULATED_CLUSTERS] } },
       { test: { ...KERNEL, name: 'cluster', include: [CLUSTER] } },
       {

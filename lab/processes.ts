@@ -4,7 +4,7 @@
  */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { closeSync, openSync, readFileSync, readdirSync, readlinkSync, statSync } from 'node:fs'
+import { closeSync, openSync, readFileSync, readdirSync, readlinkSync, statSync, writeFileSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { LabError } from './errors.ts'
 
@@ -148,6 +148,7 @@ export async function spawnDetached(
     child.unref()
     await once(child, 'spawn')
     const pid = child.pid!
+    passOnPriority(pid)
     // If the process is gone already, its log tells why, and a start time that no process has keeps the pid from being
     // signalled.
     return processRef(pid) ?? { pid, startTicks: 'ended' }
@@ -156,5 +157,16 @@ export async function spawnDetached(
     throw new LabError('E_LAB_COMMAND', `cannot start ${argv.join(' ')}`, remedy, cause)
   } finally {
     closeSync(log)
+  }
+}
+
+/** Gives a child's new session the raised priority of this one. Linux starts each session at nice 0 (sched(7)). */
+function passOnPriority(pid: number): void {
+  const niceOf = (id: number): number => Number(readFileSync(`/proc/${id}/autogroup`, 'utf8').split(' ').at(-1))
+  try {
+    const nice = niceOf(process.pid)
+    if (nice < niceOf(pid)) writeFileSync(`/proc/${pid}/autogroup`, String(nice))
+  } catch {
+    // The child has exited, or the kernel has no autogroup scheduling.
   }
 }

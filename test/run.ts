@@ -32,6 +32,8 @@ interface VitestPart extends Pick<RunningPart, 'long'> {
   labPrograms?: readonly string[]
   /** Whether the part runs beside the following parts, on the CPU time that they leave. Not for tests with labs. */
   isBackground?: true
+  /** Whether several labs share the CPU. */
+  isCrowded?: true
 }
 
 type Part = { name: string; command: readonly string[] } | VitestPart
@@ -53,6 +55,8 @@ const QUICK: readonly Part[] = [
 /** vitest.config.ts selects the files of these projects for CI. */
 const SHARED: readonly Part[] = [
   ...QUICK,
+  // The static checks and the fault tests leave almost a core idle.
+  { name: 'simulation', projects: ['simulation'], long: false, isBackground: true },
   { name: 'types', command: ['tsc', '--noEmit'] },
   { name: 'console-types', command: ['tsc', '--noEmit', '-p', 'node/interfaces/console/page'] },
   { name: 'lint', command: ['oxlint', '--type-aware'] },
@@ -63,25 +67,29 @@ const SHARED: readonly Part[] = [
     name: 'compiled-programs',
     command: ['git', 'diff', '--stat', '--exit-code', '--', 'datapath/kernel/programs/*.bpf.o'],
   },
-  { name: 'kernel', projects: ['kernel', 'kernel-tun'], isBundled: true },
-  // The next checks and the fault tests leave almost a core idle.
-  { name: 'simulation', projects: ['simulation'], long: false, isBackground: true },
   {
     name: 'format',
     command: ['prettier', '--check', '--cache', '--cache-strategy', 'content', '--log-level', 'warn', '.'],
   },
   { name: 'unused', command: ['knip'] },
 ]
+const KERNEL: VitestPart = { name: 'kernel', projects: ['kernel', 'kernel-tun'], isBundled: true, isCrowded: true }
 const PLATFORMS: readonly Part[] = [
   { name: 'kubernetes', projects: ['kubernetes'] },
   // The emulated machines use all cores, so they run last.
   { name: 'stock-kernels', projects: ['stock-kernels'], isBundled: true },
 ]
-/** CI runs only some scenarios of each fault test file, so its results must not count for the part `fault`. */
-const CI: readonly Part[] = [...SHARED, { name: 'main-faults', projects: ['fault'], isBundled: true }, ...PLATFORMS]
+/** CI runs only some tests of each file, so its results must not count for the parts `kernel` and `fault`. */
+const CI: readonly Part[] = [
+  ...SHARED,
+  { ...KERNEL, name: 'main-kernel', long: false },
+  { name: 'main-faults', projects: ['fault'], isBundled: true },
+  ...PLATFORMS,
+]
 const ALL: readonly Part[] = [
   ...SHARED,
   { name: 'long-simulation', projects: ['simulation'], long: true, isBackground: true },
+  KERNEL,
   { name: 'long-unit', projects: ['unit', 'slow-unit'], long: true, isBackground: true },
   { name: 'fault', projects: ['fault'], isBundled: true },
   { name: 'long-cluster', projects: ['cluster'], isBundled: true, long: true },
@@ -120,6 +128,20 @@ function runInBackground(argv: readonly string[], logFile: string, doneFile: str
   const log = openSync(logFile, 'a')
   const command = ['setpriv', '--pdeathsig', 'TERM', 'sh', '-c', script, doneFile, ...argv]
   return run(command, { detached: true, stdio: ['ignore', log, log] }).finally(() => closeSync(log))
+}
+
+/**
+ * Runs a command in a session with a raised priority, which the labs' servers inherit. Daemons run at nice -10, so the
+ * start of one lab would otherwise leave the other labs' clients and servers a twentieth of a core.
+ */
+function runWithPriority(argv: readonly string[]): Promise<boolean> {
+  const script = `trap 'trap "" TERM; kill -TERM 0' TERM
+    [ ! -e /proc/$$/autogroup ] || echo -5 >/proc/$$/autogroup
+    "$@" & wait $!`
+  return run(['setpriv', '--pdeathsig', 'TERM', 'sh', '-c', script, 'sh', ...argv], {
+    detached: true,
+    stdio: 'inherit',
+  })
 }
 
 const outputOf = (command: string, ...args: string[]): string =>
@@ -275,7 +297,7 @@ async function main(directory: string): Promise<number> {
       background = background.then(() =>
         runPart(part, remaining(part), resultFile, (argv) => runInBackground(argv, log, done)),
       )
-    } else await runPart(part, remaining(part), resultFile)
+    } else await runPart(part, remaining(part), resultFile, 'isCrowded' in part ? runWithPriority : run)
   }
   writeFileSync(done, '')
   await background

@@ -11,7 +11,7 @@ export interface Scenario {
   readonly name: string
   /** Title: what is broken, and what must come of it. */
   readonly title: string
-  /** Whether the scenario runs in the gate as well. */
+  /** Whether the scenario also runs in CI. */
   readonly ci?: boolean
   /** Load in place of the usual connections. */
   readonly load?: SteadyLoad

@@ -108,26 +108,30 @@ test('a deploy that starts on all nodes at once runs on one after another and fa
   expect(Object.keys(await countNames(lab, vipOf('h1'), 50)).toSorted()).toEqual(HOSTS.map((host) => `${host} v2`))
 })
 
-test('a bad release stops at the first node, which blocks the others until a deploy repairs it', async () => {
-  const [results] = await underLoad(() =>
-    Promise.all(HOSTS.map((host) => deploy(host, release(host, '502'), '--health-timeout', '4s'))),
-  )
-  expect(results.map(({ code }) => code).toSorted((a, b) => a - b)).toEqual([101, 102])
-  const first = HOSTS[results.findIndex(({ code }) => code === 101)]!
-  for (const { code, stderr } of results)
-    expect(stderr).toContain(code === 101 ? 'not healthy after' : `the deploy on ${first} has failed`)
-  expect(takeJournal()).toEqual([`${first} begins`, `${first} ends`])
-  expect(await Promise.all(HOSTS.map(isDrained))).toEqual(HOSTS.map((host) => host === first))
+test(
+  'a bad release stops at the first node, which blocks the others until a deploy repairs it',
+  { tags: 'long' },
+  async () => {
+    const [results] = await underLoad(() =>
+      Promise.all(HOSTS.map((host) => deploy(host, release(host, '502'), '--health-timeout', '4s'))),
+    )
+    expect(results.map(({ code }) => code).toSorted((a, b) => a - b)).toEqual([101, 102])
+    const first = HOSTS[results.findIndex(({ code }) => code === 101)]!
+    for (const { code, stderr } of results)
+      expect(stderr).toContain(code === 101 ? 'not healthy after' : `the deploy on ${first} has failed`)
+    expect(takeJournal()).toEqual([`${first} begins`, `${first} ends`])
+    expect(await Promise.all(HOSTS.map(isDrained))).toEqual(HOSTS.map((host) => host === first))
 
-  // A stop clears an ordinary drain, but not a failed deploy.
-  await lab.restartDaemon(first)
-  await untilPasses(async () => expect((await lab.status(first)).warnings.join()).toContain('the last deploy failed'))
-  expect(await untilPasses(() => isDrained(first))).toBe(true)
+    // A stop clears an ordinary drain, but not a failed deploy.
+    await lab.restartDaemon(first)
+    await untilPasses(async () => expect((await lab.status(first)).warnings.join()).toContain('the last deploy failed'))
+    expect(await untilPasses(() => isDrained(first))).toBe(true)
 
-  const repair = await deploy(first, release(first, '200', 'v3'))
-  expect(repair.code, repair.stderr).toBe(0)
-  await untilAllEligible()
-})
+    const repair = await deploy(first, release(first, '200', 'v3'))
+    expect(repair.code, repair.stderr).toBe(0)
+    await untilAllEligible()
+  },
+)
 
 test('a failed command exits with 100, and an undrain lets the others deploy again', async () => {
   const failed = await deploy('h2', ['sh', '-c', 'echo output; exit 3'])
@@ -138,7 +142,7 @@ test('a failed command exits with 100, and an undrain lets the others deploy aga
   expect((await deploy('h1', ['true'])).code).toBe(0)
 })
 
-test('a service without a health check must listen again', async () => {
+test('a service without a health check must listen again', { tags: 'long' }, async () => {
   const without8080 = release('h2', '200', 'v3').map((word) => word.replace('listen 8080', 'listen 8081'))
   const { code, stderr } = await deploy('h2', without8080, '--health-timeout', '15s')
   expect(code, stderr).toBe(101)

@@ -9,11 +9,11 @@ it('hetzner: all nodes serve an IPv4 and an IPv6 address, and a drain loses noth
   await drainOwner(await cloudCluster({ cloud: 'hetzner', addresses: [FLOATING_IP, FLOATING_IPV6] }))
 })
 
-it('digitalocean: one of two nodes takes over after a power loss', async () => {
+it('digitalocean: one of two nodes takes over after a power loss', { tags: 'long' }, async () => {
   await powerOffOwner(await cloudCluster({ cloud: 'digitalocean' }))
 })
 
-it('hook, TUN datapath: a stopping owner keeps relaying for as long as the move takes', async () => {
+it('hook, TUN datapath: a stopping owner keeps relaying for as long as the move takes', { tags: 'long' }, async () => {
   const cluster = await cloudCluster({ cloud: 'hook', datapath: 'tun' })
   const { lab, cloud } = cluster
   const traffic = await Traffic.start(cluster)

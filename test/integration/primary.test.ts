@@ -95,10 +95,15 @@ const serverOf = (directory: string) => `exec ${process.execPath} -e '
   for (const port of [${[DIRECT, SAME_PORT, ACTIVE, STICKY, BACKED].join()}])
     serve(port, (socket, line) => [process.env.DPR_HOST, socket.remoteAddress?.replace("::ffff:", ""), line].join(" "))'`
 
-describe.each([
+const MODES = [
   ['floating-VIP mode', { segments: 2, hostsPerSegment: 2 }, [...AT_TARGET, ...AT_VIPS]],
   ['node-IP mode', { network: 'provider', segments: 1, hostsPerSegment: 3 }, AT_TARGET],
-] as const)('%s', (mode, shape, services) => {
+] as const
+
+describe(MODES[0][0], () => testMode(MODES[0]))
+describe(MODES[1][0], { tags: 'long' }, () => testMode(MODES[1]))
+
+function testMode([mode, shape, services]: (typeof MODES)[number]): void {
   const hasVips = mode === 'floating-VIP mode'
   const name = uniqueName()
   const directory = temporaryDirectory('primary')
@@ -345,4 +350,4 @@ describe.each([
     expect(answers).not.toContain('h2')
     expect((await state()).split(/\s+/u).slice(0, 2)).toEqual(['0', '0'])
   })
-})
+}

@@ -225,7 +225,7 @@ it('after a node dies, only its clients move, and its VIP still reaches only its
   expect([await backends(SHOP, 443), await backends(MAIL, 443)]).toEqual([['h2', 'h3'], ['h1']])
 })
 
-it('an older version gets connections to plain ports only', async () => {
+it('an older version gets connections to plain ports only', { tags: 'long' }, async () => {
   await lab.killDaemon('h3', 'SIGTERM')
   const services = [80, 443, 7000].map((port) => ({ protocol: 'tcp', port }))
   writeConfig(lab, 'h3', lab.paths('h3').config, { services, load: { source: 'flows' } })

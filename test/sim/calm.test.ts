@@ -31,7 +31,7 @@ describe('on a LAN with 2 % packet loss', () => {
   ] as const
   for (const { members, model, minutes, suspectedAtMost } of rows) {
     const name = `${members} members, ${model}: at most ${suspectedAtMost} accusations in ${minutes} minutes`
-    test(name, longIf(members * minutes >= 200), async () => {
+    test(name, longIf(members * minutes > 100), async () => {
       const cluster = await settled(members, { network: { model, loss: 0.02 } })
       const before = accusations(cluster)
       cluster.run(minutes * MINUTE_MS)

@@ -54,7 +54,7 @@ describe('a report', () => {
 describe('dpr simulate', () => {
   const args = 'simulate --members 6 --duration 5s --kill 1 --loss 2% --network datagrams --policy above-average,ring'
 
-  test('prints the same report and draws the same well-formed SVG for the same seed', () => {
+  test('prints the same report and draws the same well-formed SVG for the same seed', { tags: 'long' }, () => {
     const file = join(scratchDirectory('simulate'), 'plot.svg')
     const run = (): { json: string; svg: string } => {
       const flags = ['--seed', '3', '--json', '--plot', file]

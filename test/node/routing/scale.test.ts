@@ -68,7 +68,7 @@ it('a changed endpoint takes one policy run, and under 64 KiB', () => {
   }
 })
 
-it('10,000 services that are created and deleted leave less than 1 MiB behind', () => {
+it('10,000 services that are created and deleted leave less than 1 MiB behind', { tags: 'long' }, () => {
   setFlagsFromString('--expose-gc')
   const gc = runInNewContext('gc') as () => void
   const usedBytes = () => {
