@@ -13,6 +13,7 @@ import { exitCode, inNamespace, run, runOk, type CommandOptions, type CommandRes
 import { LabError } from './errors.ts'
 import { hostPaths, writeState, type HostPaths, type LabState } from './files.ts'
 import { isAlive, signal, spawnDetached, waitForEnd, type ProcessRef } from './processes.ts'
+import { requireNamespaceAccess } from './privileges.ts'
 import { cleanEnvironment, daemonCommand, serverCommand } from './programs.ts'
 import { waitForAddresses, waitForConvergence, waitForMembers, type NotReady } from './ready.ts'
 import {
@@ -133,6 +134,7 @@ export class Lab {
       const remedy = 'put the command after --, as in `dpr lab exec h1 -- ip addr`'
       throw new LabError('E_LAB_COMMAND', 'no command given', remedy)
     }
+    requireNamespaceAccess('E_LAB_COMMAND')
     const child = this.spawn(node, argv, 'inherit')
     // Ctrl-C reaches the child by itself; TERM and HUP are sent to this process alone. Either way it outlives the child.
     process.on('SIGINT', () => undefined)

@@ -39,13 +39,19 @@ export function missingPrivileges(): string | undefined {
 export function requirePrivileges(): void {
   const reason = missingPrivileges()
   if (reason === undefined) return
-  const remedy = 'run the command on the host, or in a privileged container'
   // These are the codes of the failures that would follow: without a TUN device, only the daemons fail.
-  throw new LabError(
-    reason === NO_TUN ? 'E_LAB_NOT_READY' : 'E_LAB_COMMAND',
-    `a lab needs more privileges: ${reason}`,
-    remedy,
-  )
+  throw refusal(reason === NO_TUN ? 'E_LAB_NOT_READY' : 'E_LAB_COMMAND', reason)
+}
+
+/** Checks the one capability that it takes to enter or remove a lab's namespaces. @throws LabError */
+export function requireNamespaceAccess(code: LabError['code']): void {
+  const [missing] = missingCapabilities(readFileSync('/proc/self/status', 'utf8'), true, ['CAP_SYS_ADMIN'])
+  if (missing !== undefined) throw refusal(code, `no ${missing}`)
+}
+
+function refusal(code: LabError['code'], reason: string): LabError {
+  const remedy = 'run the command on the host, or in a privileged container'
+  return new LabError(code, `a lab needs more privileges: ${reason}`, remedy)
 }
 
 function fails(attempt: () => void): boolean {

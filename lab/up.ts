@@ -5,7 +5,7 @@ import { inNamespace, runOk } from './command.ts'
 import { LabError } from './errors.ts'
 import { createState, isUp, labExists, orFull, readState, writeHostFiles, writeState, type LabState } from './files.ts'
 import { Lab } from './lab.ts'
-import { requirePrivileges } from './privileges.ts'
+import { requireNamespaceAccess, requirePrivileges } from './privileges.ts'
 import { processRef } from './processes.ts'
 import type { NotReady } from './ready.ts'
 import { checkName, labHosts, labSpec, type LabSpecOptions } from './spec.ts'
@@ -75,6 +75,7 @@ export function labOpen(name: string): Lab {
 export async function labDown(name: string): Promise<void> {
   checkName(name)
   requireRoot()
+  if (leftovers(name, []).length > 0) requireNamespaceAccess('E_LAB_LEFTOVERS')
   await removeLab(name)
 }
 

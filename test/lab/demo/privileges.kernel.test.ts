@@ -3,7 +3,7 @@ import { describe, expect, test } from 'vitest'
 import { run } from '../../../lab/command.ts'
 import { leftovers } from '../../../lab/teardown.ts'
 import { untilPasses } from '../../patience.ts'
-import { uniqueName } from '../labs.ts'
+import { bareLab, uniqueName } from '../labs.ts'
 import { DPR, startDemo } from './run-demo.ts'
 
 /** Runs a command in a private mount namespace, after a change to its mounts. */
@@ -33,6 +33,16 @@ describe.each([
   test('the demo is simulated', async () => {
     expect(await firstLine(wrapper)).toBe(`Simulated cluster: ${reason}. For a real one, use root on a host.`)
   })
+})
+
+test('lab exec and lab down name the missing capability, and leave the lab running', async () => {
+  const { name } = await bareLab({ segments: 1, hostsPerSegment: 1, servers: false })
+  const lab = (command: string, ...more: string[]) =>
+    run(['setpriv', '--bounding-set=-sys_admin', DPR, 'lab', command, '--name', name, ...more], { timeoutMs: 120_000 })
+  const stderr: unknown = expect.stringContaining('no CAP_SYS_ADMIN;')
+  expect(await lab('exec', 'h1', 'true')).toMatchObject({ code: 65, stderr })
+  expect(await lab('down')).toMatchObject({ code: 67, stderr })
+  expect(await lab('status')).toMatchObject({ code: 0 })
 })
 
 test('the demo is simulated if a program is missing', async () => {
