@@ -179,6 +179,7 @@ export default defineConfig({
     projects: [
       { test: { ...UNPRIVILEGED, name: 'unit', include: ['test/**/*.test.ts'], exclude: [...NOT_UNIT, ...DEFERRED] } },
       { test: { ...UNPRIVILEGED, name: 'slow-unit', include: DEFERRED, exclude: NOT_UNIT } },
+      // Beside the kernel tests, a simulation can get under a tenth of a core.
       { test: { ...UNPRIVILEGED, name: 'simulation', include: SIMULATIONS, testTimeout: 3_600_000 } },
       { test: { ...UNPRIVILEGED, name: 'simulated-clusters', include: [SIMULATED_CLUSTERS] } },
       { test: { ...KERNEL, name: 'cluster', include: [CLUSTER] } },

@@ -136,7 +136,7 @@ function runInBackground(argv: readonly string[], logFile: string, doneFile: str
  */
 function runWithPriority(argv: readonly string[]): Promise<boolean> {
   const script = `trap 'trap "" TERM; kill -TERM 0' TERM
-    [ ! -e /proc/$$/autogroup ] || echo -5 >/proc/$$/autogroup
+    echo -5 2>/dev/null >/proc/$$/autogroup
     "$@" & wait $!`
   return run(['setpriv', '--pdeathsig', 'TERM', 'sh', '-c', script, 'sh', ...argv], {
     detached: true,

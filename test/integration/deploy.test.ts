@@ -105,6 +105,7 @@ test('a deploy that starts on all nodes at once runs on one after another and fa
   expect(order.toSorted()).toEqual(HOSTS)
   expect(journal).toEqual(order.flatMap((host) => [`${host} begins`, `${host} ends`]))
   expect([...responses]).toEqual(expect.arrayContaining([`${order[0]} v2`, `${order.at(-1)} v1`]))
+  await untilAllEligible()
   expect(Object.keys(await countNames(lab, vipOf('h1'), 50)).toSorted()).toEqual(HOSTS.map((host) => `${host} v2`))
 })
 

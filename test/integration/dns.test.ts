@@ -2,6 +2,7 @@
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Lab } from '../../lab/lab.ts'
 import { labDown, labUp } from '../../lab/up.ts'
+import { expectBackends } from './backends.ts'
 import { answersDns, ask, DNS_SERVER, hostOf, LARGE, WHO } from './dns-server.ts'
 import { DropWatch } from './drops.ts'
 import { settledStatus } from './hosts.ts'
@@ -28,10 +29,13 @@ afterAll(async () => await labDown(name))
 
 describe('a DNS server', () => {
   it('is reached by mac and by ipip, and responds from the VIP', async () => {
-    const ports = Array.from({ length: 30 }, (_, i) => 20_000 + i)
-    const answers = await ask(lab, address, WHO, ports)
-    expect(new Set(answers.map(({ from }) => from))).toEqual(new Set([`${address}:53`]))
-    expect(new Set(answers.map(hostOf))).toEqual(new Set(['h2', 'h3', 'h4']))
+    let port = 20_000
+    await expectBackends(lab, { address, protocol: 'udp', port: 53 }, ['h2', 'h3', 'h4'], async () => {
+      const ports = Array.from({ length: 30 }, () => port++)
+      const answers = await ask(lab, address, WHO, ports)
+      expect(new Set(answers.map(({ from }) => from))).toEqual(new Set([`${address}:53`]))
+      return answers.map(hostOf)
+    })
     const { packets } = await settledStatus(lab, 'h1')
     expect(Math.min(packets.mac, packets.ipip)).toBeGreaterThanOrEqual(10)
   })

@@ -139,7 +139,7 @@ describe('encryption', () => {
     await untilPath(lab, 'h1', 'h2', { open: true, encrypted: true })
     const caught = (await seenAtH2()).filter((frame) => protocol(frame) === UDP)
     const decapsulated = async (): Promise<number> => (await lab.status('h2')).packets.decapsulated
-    const start = await decapsulated()
+    const start = (await settledStatus(lab, 'h2')).packets.decapsulated
     const again = caught[caught.length - 1]!.ip
     await inject('h2', Array<Uint8Array>(REPLAYS).fill(again))
     // Members go on asking each other for the way, a few times a second.

@@ -119,7 +119,8 @@ it('a trace predicts the backend of the next connection, and both nodes list the
       const own = { client: `${clientAddress}:${port}`, published: `${p('h1')}:80`, protocol: 'tcp' }
       expect(entry).toMatchObject({ ...own, to: host, here: host === 'h1', held: false })
       expect(entry!.mode).toBe(host === 'h1' ? 'self' : 'mac')
-      expect(await stateOf(host, port)).toMatchObject({ ...own, to: host, here: true, mode: 'self' })
+      const atBackend = await eventually(`the flow on ${host}`, () => stateOf(host, port), Boolean)
+      expect(atBackend).toMatchObject({ ...own, to: host, here: true, mode: 'self' })
       const after = await traced('h1', port)
       expect(served(after.packet, 'h1')).toBe(host)
       expect(after).toMatchObject({ packet: { reason: 'entry' }, entry: { state: 'established', to: host } })

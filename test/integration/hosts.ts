@@ -292,7 +292,7 @@ export async function metric(lab: Lab, host: string, series: string): Promise<nu
 
 /** Runs `dpr … --json` on a host, and parses what it prints. @throws Error with its complaint */
 export async function dprJson<T>(lab: Lab, host: string, ...args: string[]): Promise<T> {
-  const { stdout, stderr } = await lab.exec(host, ['dpr', ...args, '--json'])
+  const { stdout, stderr } = await lab.exec(host, ['dpr', ...args, '--json'], { timeoutMs: 400_000 })
   if (stdout === '') throw new Error(stderr)
   return JSON.parse(stdout) as T
 }

@@ -20,7 +20,7 @@ net.createServer({ allowHalfOpen: true }, (socket) => {
     const wish = line.toString().trim()
     if (wish === 'close') socket.end(host + '\\n')
     else socket.write(host + '\\n')
-    if (wish === 'reset') setTimeout(() => socket.resetAndDestroy(), 20)
+    if (wish === 'reset') socket.once('data', () => socket.resetAndDestroy())
     // Half-closed: only after the client has ended does the server say most of what it has to say, slowly.
     if (wish === 'half') socket.on('end', () => {
       let left = 10
@@ -71,6 +71,7 @@ const talk = (localPort) => new Promise((resolve) => {
     if (host !== '') return
     host = data.toString('latin1').split('\\n')[0]
     if (wish === 'half') socket.end()
+    if (wish === 'reset') socket.write('now')
     if (wish === 'abort') socket.resetAndDestroy()
   })
   socket.on('end', () => socket.end())

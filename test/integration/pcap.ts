@@ -3,6 +3,7 @@ import { readFileSync } from 'node:fs'
 import { once } from 'node:events'
 import { formatIpv4, u32 } from '../../system/ip/bytes.ts'
 import type { Lab } from '../../lab/lab.ts'
+import { eventually } from '../patience.ts'
 
 const FILE_HEADER_BYTES = 24
 const RECORD_HEADER_BYTES = 16
@@ -19,7 +20,7 @@ export interface Frame {
   destinationMac: string
   sourceMac: string
   etherType: number
-  /** IP packet without Ethernet padding; empty for other frames. */
+  /** IP packet without Ethernet padding, up to the snapshot length; empty for other frames. */
   ip: Uint8Array
 }
 
@@ -73,9 +74,12 @@ export async function capture(
     child.on('close', () => reject(new Error(`tcpdump: ${words}`)))
   })
   return async () => {
+    // tcpdump discards unread packets when it ends, and sleeps only if there are none.
+    const stat = () => readFileSync(`/proc/${child.pid}/stat`, 'latin1')
+    await eventually('the state of tcpdump', stat, (text) => text.includes(') S '))
     child.kill('SIGINT')
     await closed
-    if (!words.includes('0 packets dropped by kernel')) throw new Error(`the capture is incomplete: ${words}`)
+    if (!/^0 packets dropped by kernel/mu.test(words)) throw new Error(`the capture is incomplete: ${words}`)
     return readFrames(readFileSync(file))
   }
 }

@@ -15,6 +15,7 @@ import { eventually, untilPasses } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
 import { followHealthEvents, untilBackends } from './backends.ts'
 import { untilConverged, dprJson, metric, sh, SUPERVISED, untilEligible, untilStatus, writeConfig } from './hosts.ts'
+import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 import type { Call } from './services-client-main.ts'
 
 const NAME = `services${process.pid}`
@@ -121,11 +122,16 @@ it('a canary gets its fixed share of new connections', async () => {
     const share = async () => (await lab.peers(host)).find(({ name }) => name === 'h3')!.services[0]!.share
     await eventually(`the share on ${host}`, share, (value) => value === 0.05)
   }
-  const served = await answers(allVips().flatMap((vip) => repeated(vip, 80, 400)))
-  expect(served.filter((node) => !HOSTS.includes(node))).toEqual([])
-  const share = served.filter((node) => node === 'h3').length / served.length
-  expect(share).toBeGreaterThanOrEqual(0.04)
-  expect(share).toBeLessThanOrEqual(0.06)
+  await untilConverged(lab, HOSTS)
+  await repeatAfterStall(lab, async () => {
+    const served = await answers(allVips().flatMap((vip) => repeated(vip, 80, 400)))
+    expect(served.filter((node) => !HOSTS.includes(node))).toEqual([])
+    const share = served.filter((node) => node === 'h3').length / served.length
+    unlessStalled(() => {
+      expect(share).toBeGreaterThanOrEqual(0.04)
+      expect(share).toBeLessThanOrEqual(0.06)
+    })
+  })
 })
 
 it('a client with affinity stays on one node, through any entry node and port', async () => {
@@ -169,6 +175,7 @@ it('a reload changes the nodes and ports of a service without touching open conn
   expect(HOSTS).toEqual(expect.arrayContaining(before))
   await reload(SERVICES.with(1, { ...SERVICES[1]!, nodes: ['h1'] }).with(3, { ...SERVICES[3]!, ports: [7000] }))
   await untilStatus(lab, 'h1', ({ warnings }) => !warnings.some((warning) => warning.includes('shop')))
+  await untilConverged(lab, HOSTS)
   expect(await backends(SHOP, 443)).toEqual(['h1'])
   expect(await Promise.all(held.map((request) => request()))).toEqual(before)
   await reload(SERVICES)
@@ -219,6 +226,7 @@ it('after a node dies, only its clients move, and its VIP still reaches only its
   for (const host of others) {
     await untilStatus(lab, host, ({ members, addresses }) => members.dead === 1 && addresses.every(hasFailedOver))
   }
+  await untilConverged(lab, others)
   const after = await nodesByClient(CLIENTS, 2, allVips())
   expect([...new Set(after)].toSorted()).toEqual(others)
   expect(after.filter((node, n) => node !== homes[n] && homes[n] !== 'h4')).toEqual([])

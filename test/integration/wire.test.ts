@@ -11,6 +11,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { CLIENT_ADDRESS } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { fixTcpChecksum } from '../../lab/harness/packets.ts'
+import { expectBackends } from './backends.ts'
 import { DropWatch } from './drops.ts'
 import { settledStatus } from './hosts.ts'
 import { countNames, NGINX_SERVER, serverFile, sha256, upload } from './nginx.ts'
@@ -88,7 +89,7 @@ describe('on the wire', () => {
 
   it('mac mode changes only the Ethernet header and the TTL', async () => {
     const stop = await capture(lab, 'h1', join(directory, 'mac.pcap'), 'tcp port 80')
-    await countNames(lab, address, 12)
+    await expectBackends(lab, { address }, ['h2', 'h3', 'h4'])
     const frames = await stop()
     const { mac: rewriter } = lab.host('h1')
     const { mac: server } = lab.host('h2')
@@ -106,7 +107,7 @@ describe('on the wire', () => {
 
   it('IPIP packets match RFC 2003 byte for byte', async () => {
     const stop = await capture(lab, 'h1', join(directory, 'ipip.pcap'), 'ip')
-    await countNames(lab, address, 12)
+    await expectBackends(lab, { address }, ['h2', 'h3', 'h4'])
     const frames = await stop()
     const { mac, address: node } = lab.host('h1')
     const arrived = new Map(
