@@ -13,7 +13,9 @@ export interface LabBrowser {
 export async function openBrowser(lab: Lab, node: string): Promise<LabBrowser> {
   const directory = mkdtempSync(join(tmpdir(), 'dpr-browser-'))
   const program = join(directory, 'chromium')
-  writeFileSync(program, `#!/bin/sh\nexec ip netns exec ${lab.namespace(node)} chromium "$@"\n`)
+  // Playwright starts a new session, which would lose this one's priority and starve beside the daemons.
+  const keepPriority = `{ cut -d' ' -f3 /proc/${process.pid}/autogroup >/proc/$$/autogroup; } 2>/dev/null`
+  writeFileSync(program, `#!/bin/sh\n${keepPriority}\nexec ip netns exec ${lab.namespace(node)} chromium "$@"\n`)
   chmodSync(program, 0o755)
   // Chromium has no sandbox as root; it opens only pages of ours.
   const browser = await chromium.launch({ executablePath: program, args: ['--no-sandbox'], timeout: 120_000 })
