@@ -5,7 +5,7 @@
 import type { ChildProcess } from 'node:child_process'
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { afterAll, beforeAll, expect, test } from 'vitest'
+import { afterAll, beforeAll, beforeEach, expect, test } from 'vitest'
 import { parse } from 'yaml'
 import { INIT_SECTIONS, onEveryHost } from '../../lab/init-config.ts'
 import { DebianPrograms } from '../../lab/debian-programs.ts'
@@ -31,7 +31,7 @@ let clients: LineClients
 function start(host: string, kind: 'redis' | 'sentinel', lines: readonly string[]): void {
   const { work } = lab.paths(host)
   const file = join(work, `${kind}.conf`)
-  writeFileSync(file, [`dir ${work}`, 'protected-mode no', ...lines, ''].join('\n'))
+  writeFileSync(file, [`dir ${work}`, `logfile ${kind}.log`, 'protected-mode no', ...lines, ''].join('\n'))
   const args = ['--argv0', `redis-${kind === 'redis' ? 'server' : kind}`]
   const [loader, ...rest] = REDIS.command('usr/bin/redis-check-rdb', [file])
   servers.set(`${kind} ${host}`, lab.spawn(host, [loader!, ...args, ...rest], ['ignore', 'ignore', 'inherit']))
@@ -80,12 +80,22 @@ beforeAll(async () => {
   }
   await untilPasses(async () => expect(await direct('h1', REDIS_PORT, 'WAIT 2 100')).toMatch(/^:2/u))
   for (const host of HOSTS)
-    start(host, 'sentinel', [`sentinel monitor db ${first} 2`, 'sentinel down-after-milliseconds db 5000'])
+    start(host, 'sentinel', [
+      `sentinel monitor db ${first} 2`,
+      'sentinel down-after-milliseconds db 5000',
+      // After a split vote or an earlier failover, a Sentinel waits twice this time, by default six minutes.
+      'sentinel failover-timeout db 15000',
+    ])
   await untilConverged(lab, HOSTS)
   for (const host of HOSTS)
     await untilStatus(lab, host, ({ paths, steering }) => steering === 'on' && paths.every(({ open }) => open))
   expect(await untilPrimary()).toBe('h1')
 })
+beforeEach(({ onTestFailed }) =>
+  onTestFailed(() => {
+    for (const host of HOSTS) console.error(host, readFileSync(join(lab.paths(host).work, 'sentinel.log'), 'utf8'))
+  }),
+)
 afterAll(async () => {
   clients.close()
   for (const server of servers.values()) server.kill('SIGKILL')
