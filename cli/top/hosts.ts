@@ -32,6 +32,8 @@ const COLUMNS: readonly (HostColumnName | 'balance')[] = [
 const BALANCE: LineColumn = { title: 'BELOW│ABOVE', leave: 11 }
 
 const HALF = 5
+/** Lowest average that scales the load bar. Otherwise one connection would fill the bar in an idle cluster. */
+const AVERAGE_MIN = 0.05
 /** Number of events printed when the output is a file or pipe. */
 const EVENTS_PRINTED = 10
 
@@ -74,7 +76,7 @@ function cell(name: HostColumnName | 'balance', host: HostWithStates, { cluster 
  * average.
  */
 export function balance(load: number, average: number): string {
-  const ratio = average > 0 ? load / average : load > 0 ? 2 : 0
+  const ratio = load / Math.max(average, AVERAGE_MIN)
   const filled = Math.min(2 * HALF, Math.round(ratio * HALF))
   const bar = '█'.repeat(filled).padEnd(2 * HALF, '·')
   return `${bar.slice(0, HALF)}│${bar.slice(HALF).replaceAll('·', ' ')}`

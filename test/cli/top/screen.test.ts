@@ -115,6 +115,8 @@ test.each([
   ['the average', 0.5, 0.5, '█████│     '],
   ['above it', 0.7, 0.5, '█████│██   '],
   ['far above it', 5, 0.5, '█████│█████'],
+  ['the only connection of the cluster', 0.003, 0.001, '·····│     '],
+  ['nearly idle, with an average of zero', 0.01, 0, '█····│     '],
   ['all idle', 0, 0, '·····│     '],
 ])('load against the average: %s', (_name, load, average, bar) => {
   expect(balance(load, average)).toBe(bar)
