@@ -43,6 +43,8 @@ const ASK_MS = 1_000
 /** Burst and rate limit for policy change events. Any member can set the policy, but operators do so rarely. */
 const EVENTS_BURST = 16
 const EVENTS_PER_SECOND_MAX = 0.1
+/** Delay of the event if the writer's name is unknown. A setting can arrive before its writer's member record. */
+const WRITER_WAIT_MS = 3_000
 
 export interface ClusterPolicyOptions {
   /** The policy from the configuration file. */
@@ -80,7 +82,7 @@ export class ClusterPolicy {
   #user: PolicyUser | undefined
   readonly #saver: Saver
   readonly #eventLimit: TokenBucket
-  /** Rate-limited changes to be logged as one event: the policy before them, and their number. */
+  /** Delayed changes to be logged as one event: the policy before them, and their number. */
   #untold: { before: PolicyValue; count: number; timer: NodeJS.Timeout } | undefined
   /** The most recent disk write. */
   #saving: Promise<void> = Promise.resolve()
@@ -97,6 +99,7 @@ export class ClusterPolicy {
       log,
       warnings,
     })
+    // A saved policy is no change, so it gets no event.
     for (const setting of membership.settings()) this.#take(setting)
     membership.onSetting((setting) => this.#receive(setting))
     membership.onAsk(TOPIC_POLICY, () => new TextEncoder().encode(JSON.stringify(this.#stand())))
@@ -171,11 +174,10 @@ export class ClusterPolicy {
     const asked = members.length <= POLICY_ASKED_MAX ? members : members.filter(({ self }) => self)
     const stands = await Promise.all(asked.map((member) => this.#standOf(member)))
     const setting = this.#isSet ? this.#setting : undefined
-    const writer = setting === undefined ? undefined : membership.members().find((m) => m.record.id === setting.writer)
     return {
       policy: { ...this.#policy },
       version: setting?.version ?? 0,
-      setBy: setting === undefined ? null : { id: setting.writer, name: writer?.record.name ?? null },
+      setBy: setting === undefined ? null : { id: setting.writer, name: this.#nameOf(setting) ?? null },
       setAt: setting?.wallMs ?? null,
       heardAgeMs: setting === undefined ? null : Math.max(0, Math.round(this.#options.nowMs() - setting.heardAtMs)),
       members: members.map(({ record }) => ({
@@ -208,11 +210,13 @@ export class ClusterPolicy {
 
   #receive(setting: Setting): void {
     this.#saving = this.#saver.save()
-    this.#take(setting)
+    const before = this.#policy
+    if (this.#take(setting)) this.#reportLater(before, setting)
   }
 
-  #take(setting: Setting): void {
-    if (setting.name !== POLICY_SETTING) return
+  /** @returns whether the setting was applied */
+  #take(setting: Setting): boolean {
+    if (setting.name !== POLICY_SETTING) return false
     const { warnings, log } = this.#options
     const policy = policyFrom(setting.value)
     if (policy === undefined) {
@@ -221,25 +225,26 @@ export class ClusterPolicy {
         `this node does not support the policy set by ${by} (version ${setting.version}) ` +
         `and keeps using ${this.#policy.name}`
       if (warnings.raise('policy', text)) log.warn({ event: 'policy-unknown', version: setting.version }, text)
-      return
+      return false
     }
     warnings.clear('policy')
     this.#setting = setting
-    const before = this.#policy
     this.#isSet = !isPolicyReset(setting.value)
     this.#policy = this.#isSet ? policy : this.#configured
     this.#user?.setPolicy(this.#policy)
-    this.#reportLater(before, setting)
+    return true
   }
 
   #nameOf({ writer }: Setting): string | undefined {
-    return this.#options.membership.members().find(({ record }) => record.id === writer)?.record.name
+    const { membership } = this.#options
+    return [...membership.members(), ...membership.forgotten()].find(({ record }) => record.id === writer)?.record.name
   }
 
   #reportLater(before: PolicyValue, setting: Setting): void {
     const nowMs = this.#options.nowMs()
+    const waitMs = this.#nameOf(setting) === undefined ? WRITER_WAIT_MS : 0
     if (this.#untold !== undefined) this.#untold.count++
-    else if (this.#eventLimit.take(nowMs)) this.#report(before, setting, 1)
+    else if (waitMs === 0 && this.#eventLimit.take(nowMs)) this.#report(before, setting, 1)
     else {
       const report = (): void => {
         const { before: first, count } = this.#untold!
@@ -247,7 +252,7 @@ export class ClusterPolicy {
         this.#eventLimit.take(this.#options.nowMs())
         this.#report(first, this.#setting!, count)
       }
-      const timer = setTimeout(report, this.#eventLimit.readyAtMs(nowMs) - nowMs).unref()
+      const timer = setTimeout(report, Math.max(waitMs, this.#eventLimit.readyAtMs(nowMs) - nowMs)).unref()
       this.#untold = { before, count: 1, timer }
     }
   }

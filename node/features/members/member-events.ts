@@ -54,7 +54,7 @@ export function eventLogEntry(event: MembershipEvent): RecordedEvent | undefined
       event.reason === 'long gone'
         ? 'expired after being dead or departed for a long time'
         : 'is no longer on the allow-list'
-    return { type: 'member-forgotten', member: event.name, why: `${event.id} ${why}` }
+    return { type: 'member-forgotten', member: event.name, why: `${event.name} (${event.id}) ${why}` }
   }
   const { member } = event
   const { name } = member.record

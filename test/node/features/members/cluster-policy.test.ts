@@ -140,6 +140,18 @@ describe('precedence', () => {
     expect([policy.policy.name, warnings.texts]).toEqual(['above-average', []])
   })
 
+  test('the event names a writer whose record arrives after the policy', () => {
+    vi.useFakeTimers()
+    onTestFinished(() => void vi.useRealTimers())
+    policyOf()
+    const members = membership.members()
+    membership.members = () => members.filter(({ self }) => self)
+    membership.hear(heard(policyBytes(INITIAL)))
+    membership.members = () => members
+    vi.advanceTimersByTime(10_000)
+    expect(eventLog.list()).toMatchObject([{ member: 'h2', why: 'above-average unchanged, version 1, set by h2' }])
+  })
+
   test('rapid changes are coalesced into few events that include the last change', () => {
     vi.useFakeTimers()
     try {
