@@ -15,9 +15,7 @@ export function mergeEvents(events: readonly ClusterEventJson[]): MergedEventJso
   const latest = new Map<string, MergedEventJson>()
   for (const event of events) {
     const { type, member, address, epoch, host } = event
-    // If the event is about a member, leave its text out of the comparison, because each reporting node words the text
-    // differently.
-    const key = JSON.stringify([type, member ?? event.why, address, epoch])
+    const key = JSON.stringify([type, member, comparedText(event), address, epoch])
     const same = latest.get(key)
     const isSeparate = same === undefined || same.host === host || same.also.includes(host)
     if (!isSeparate && event.at - same.at <= SAME_MS && isAboutOthers(event)) {
@@ -29,6 +27,16 @@ export function mergeEvents(events: readonly ClusterEventJson[]): MergedEventJso
     latest.set(key, one)
   }
   return found
+}
+
+/**
+ * Returns the part of the text that duplicates share. Each node words an event about a member differently, so only a
+ * path's forwarding mode and a policy's version count.
+ */
+function comparedText({ type, member, why }: ClusterEventJson): string | undefined {
+  if (member === null) return why
+  if (type === 'path') return /([^→:]*):/u.exec(why)?.[1]?.trim()
+  return type === 'policy' ? /version \d+/u.exec(why)?.[0] : undefined
 }
 
 /** Whether an event is about a member or a VIP. Other events, such as `started`, are never merged across nodes. */

@@ -9,7 +9,7 @@ import { firstWord, type Severity } from '../../base/format.ts'
 type EventFields = Pick<MergedEventJson, 'type' | 'why'>
 
 export const EVENT_DESCRIPTIONS: Readonly<Record<EventType, { says: string; tone?: Exclude<Severity, 'good'> }>> = {
-  'member-joined': { says: 'a new node joined the cluster' },
+  'member-joined': { says: 'the reporting node saw a peer for the first time since its own start' },
   'member-alive': { says: 'a node is responding again' },
   'member-suspect': {
     says: 'a node missed its probes and will be declared dead unless it responds soon',

@@ -56,6 +56,10 @@ const OF_ADDRESSES: ReadonlySet<string> = new Set([
   'handoff-begun',
   'handoff-ended',
 ])
+/** Types of events that follow from the transition of the member that they name. */
+const CONSEQUENCES: ReadonlySet<string> = new Set(['path', 'flows-held', 'flows-reset'])
+/** The text that begins a drain, in this and in older versions. Other `draining` events are warnings. */
+const DRAIN_BEGUN = /^(?:drain requested|it takes nothing new)/u
 
 interface Draft {
   /** The node that made the transition; undefined for a VIP move or any other event. */
@@ -69,8 +73,19 @@ interface Draft {
 export function eventSummariesOf(events: readonly MergedEventJson[]): EventSummary[] {
   const drafts: Draft[] = []
   for (const event of events) {
-    const draft = drafts.findLast((one) => event.at - one.events.at(-1)!.at <= PAUSE_MS && belongsTo(one, event))
-    if (draft === undefined) drafts.push(beginning(event))
+    const turn = transitionOf(event)
+    const host = turn && (isDiscovery(event, events) ? event.host : subjectOf(event))
+    const recent = drafts.filter((one) => event.at - one.events.at(-1)!.at <= PAUSE_MS)
+    // Only the latest summary of a node can continue, so that the list ends with the node's current state.
+    const latest = recent.findLast((one) => one.host === host)
+    const draft =
+      turn === undefined
+        ? recent.findLast((one) => belongsTo(one, event))
+        : latest && continues(latest, turn, event)
+          ? latest
+          : undefined
+    if (draft === undefined)
+      drafts.push({ host, turn, addresses: new Set(event.address === null ? [] : [event.address]), events: [event] })
     else {
       draft.events.push(event)
       if (event.address !== null) draft.addresses.add(event.address)
@@ -84,25 +99,50 @@ function subjectOf({ member, host }: MergedEventJson): string {
   return member ?? host
 }
 
-function beginning(event: MergedEventJson): Draft {
-  const turn = TRANSITIONS[event.type]
-  return {
-    host: turn && subjectOf(event),
-    turn,
-    addresses: new Set(event.address === null ? [] : [event.address]),
-    events: [event],
-  }
+function reportersOf({ host, also }: MergedEventJson): string[] {
+  return [host, ...also]
 }
 
+function transitionOf({ type, why }: MergedEventJson): Transition | undefined {
+  return type === 'draining' && !DRAIN_BEGUN.test(why) ? undefined : TRANSITIONS[type]
+}
+
+/**
+ * Whether a `member-joined` event only means that a starting node has met an existing member. Both nodes may log a join
+ * of the other, and the newcomer is the one that started later.
+ */
+function isDiscovery(join: MergedEventJson, events: readonly MergedEventJson[]): boolean {
+  if (join.type !== 'member-joined') return false
+  const isNear = (at: number): boolean => Math.abs(at - join.at) <= PAUSE_MS
+  const near = events.filter(({ at }) => isNear(at))
+  const isBack = (name: string): boolean => near.some(({ type, member }) => type === 'member-alive' && member === name)
+  // Gossip begins before `started` is logged, so a daemon's first event also marks a start.
+  const starts = events.filter(({ type, seq, at }) => (type === 'started' || seq === 1) && at <= join.at + PAUSE_MS)
+  const startOf = (name: string): number | undefined => starts.findLast(({ host }) => host === name)?.at
+  const peer = subjectOf(join)
+  const peerStart = startOf(peer)
+  const seenByPeer = near.filter((one) => one.type === 'member-joined' && reportersOf(one).includes(peer))
+  return reportersOf(join).every((reporter) => {
+    const start = startOf(reporter)
+    if (start === undefined) return false
+    if (peerStart !== undefined && !isBack(peer)) return start >= peerStart
+    // The peer is no newcomer, or its events are missing. Check that the reporter is arriving.
+    return isNear(start) || isBack(reporter) || seenByPeer.some(({ member }) => member === reporter)
+  })
+}
+
+/** Whether a transition of a node is part of the node's latest summary. */
+function continues({ turn, events }: Draft, next: Transition, event: MergedEventJson): boolean {
+  const has = (type: string): boolean => events.some((one) => one.type === type)
+  // A node logs each of its own transitions once, and a restart ends with the start.
+  if ((event.member === null && has(event.type)) || (next === 'down' && has('started'))) return false
+  return next === turn || FOLLOW_UPS[turn!]?.includes(next) === true
+}
+
+/** Whether an event that is no transition is part of a summary. */
 function belongsTo({ host, turn, addresses, events }: Draft, event: MergedEventJson): boolean {
   const [first] = events
   if (event.type === 'health') return first!.type === 'health' && isSameHealthChange(events, event)
-  const next = TRANSITIONS[event.type]
-  if (next !== undefined) {
-    return (
-      turn !== undefined && host === subjectOf(event) && (next === turn || FOLLOW_UPS[turn]?.includes(next) === true)
-    )
-  }
   if (OF_ADDRESSES.has(event.type)) {
     // A node that is going away gains no VIP by that, so it has returned.
     if (turn !== undefined && DEPARTURES.has(turn) && newOwnerOf(event) === host) return false
@@ -110,10 +150,15 @@ function belongsTo({ host, turn, addresses, events }: Draft, event: MergedEventJ
       return OF_ADDRESSES.has(first!.type) || turn !== undefined
     return host !== undefined && isNamed(host, event)
   }
-  // Add any other event about the same node, such as a path event after the node came back, or a flow event after it
-  // went down.
-  if (host !== undefined && event.member === host) return true
-  return event.type === first!.type && event.why === first!.why && event.member === first!.member
+  if (turn !== undefined) {
+    // A starting node logs its first path to each peer. Later path events read `mac → closed: …`.
+    const isFirstPath = event.type === 'path' && !event.why.includes('→')
+    if (isFirstPath && event.host === host) return turn === 'up' || turn === 'restart'
+    const staysUp = turn === 'up' || turn === 'drain' || turn === 'undrain'
+    return event.member === host && CONSEQUENCES.has(event.type) && !(staysUp && event.why.includes('→ closed'))
+  }
+  const isRepeated = events.some((one) => one.address === event.address && reportersOf(one).includes(event.host))
+  return !isRepeated && event.type === first!.type && event.why === first!.why && event.member === first!.member
 }
 
 /** Whether the events and one more report the same change: of one service on any nodes, or of any services on one node. */
@@ -128,7 +173,7 @@ function isSameHealthChange(events: readonly MergedEventJson[], event: MergedEve
 
 /** Formats `h1, h2: tcp/443 is failing: status 502`. Addresses differ by node, so several nodes get none. */
 function healthText({ events, addresses }: Draft): string {
-  const nodes = new Set(events.flatMap((event) => (event.member === null ? [event.host, ...event.also] : event.member)))
+  const nodes = new Set(events.flatMap((event) => (event.member === null ? reportersOf(event) : event.member)))
   const services = [...new Set(events.flatMap((event) => healthChangeOf(event)?.service ?? []))]
   const first = events[0]!
   const what = services.length > 1 ? `${someOf(services)} are ${healthChangeOf(first)!.change}` : first.why
@@ -148,11 +193,7 @@ function summarize(draft: Draft): EventSummary {
   const { events, host } = draft
   const [first] = events
   const tones = events.map(severityOfEvent)
-  const others = events.flatMap((event) => [
-    event.host,
-    ...event.also,
-    ...(event.member === null ? [] : [event.member]),
-  ])
+  const others = events.flatMap((event) => [...reportersOf(event), ...(event.member === null ? [] : [event.member])])
   return {
     at: first!.at,
     text: textOf(draft),
@@ -163,18 +204,18 @@ function summarize(draft: Draft): EventSummary {
 }
 
 function textOf(draft: Draft): string {
-  const { host, turn, events } = draft
+  const { host, turn, addresses, events } = draft
   if (events[0]!.type === 'health') return healthText(draft)
   const moves = movesOf(events, host)
   if (host !== undefined && turn !== undefined) return [transitionText(host, turn, events), ...moves].join('; ')
   if (moves.length > 0) return moves.join('; ')
-  const { member, address, why, host: reporter, also } = events[0]!
-  const about = [member, address].filter((one) => one !== null)
-  return `${about.length > 0 ? about.join(' ') : someOf([reporter, ...also])}: ${why}`
+  const { member, why } = events[0]!
+  const about = [member, addresses.size > 0 ? someOf([...addresses], 2) : null].filter((one) => one !== null)
+  return `${about.length > 0 ? about.join(' ') : someOf([...new Set(events.flatMap(reportersOf))])}: ${why}`
 }
 
 function transitionText(host: string, turn: Transition, events: readonly MergedEventJson[]): string {
-  const has = (type: string): boolean => events.some((event) => event.type === type)
+  const has = (type: string): boolean => events.some((event) => event.type === type && subjectOf(event) === host)
   switch (turn) {
     case 'down':
       return has('member-dead') ? `${host} is dead` : `${host} was briefly unresponsive`

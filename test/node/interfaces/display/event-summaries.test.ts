@@ -3,11 +3,12 @@ import { expect, test } from 'vitest'
 import { renderEvents } from '../../../../cli/commands/events.ts'
 import type { MergedEventJson } from '../../../../node/base/schema/cluster-api.ts'
 import { EVENT_TYPES } from '../../../../node/base/event-log.ts'
+import { mergeEvents } from '../../../../node/interfaces/cluster-query/merged-events.ts'
 import { severityOfEvent, describeEventType } from '../../../../node/interfaces/display/event-descriptions.ts'
 import { eventSummariesOf } from '../../../../node/interfaces/display/event-summaries.ts'
 
 /** Reads events from lines `seconds host type member address: why`; a dash stands for none. */
-function events(lines: string): MergedEventJson[] {
+function events(lines: string, firstSeq = 100): MergedEventJson[] {
   return lines
     .trim()
     .split('\n')
@@ -15,7 +16,7 @@ function events(lines: string): MergedEventJson[] {
       const [, seconds, host, type, member, address, why] = /^ *(\S+) (\S+) (\S+) (\S+) (\S+): (.*)$/u.exec(line)!
       const named = (text: string) => (text === '-' ? null : text)
       return {
-        seq,
+        seq: firstSeq + seq,
         at: Number(seconds) * 1_000,
         ageMs: 0,
         type: type!,
@@ -181,4 +182,107 @@ test("dpr events does not list a node's failure under the address of a peer", ()
 
 test('the name of a service does not determine the severity of its health event', () => {
   expect(severityOfEvent({ type: 'health', why: 'refused-mail is healthy' })).toBeUndefined()
+})
+
+test.each<[name: string, lines: string, said: string[]]>([
+  [
+    'a restarted node meets its peers late',
+    `1 h1 started - -: version 1
+     60 h1 member-joined h2 -: new
+     60 h2 member-alive h1 -: rejoined`,
+    ['h1 started', 'h1 is back up'],
+  ],
+  [
+    'a new node meets an old member late',
+    `1 h1 started - -: version 1
+     60 h1 member-joined h2 -: new
+     60 h2 member-joined h1 -: new`,
+    ['h1 started', 'h1 joined'],
+  ],
+  [
+    'a join just after the first node started',
+    `1 h1 started - -: version 1
+     3 h1 member-joined h2 -: new
+     3 h2 member-joined h1 -: new
+     4 h2 started - -: version 1`,
+    ['h1 started', 'h2 joined'],
+  ],
+  [
+    'a join of a node whose own events are lost',
+    `1 h1 started - -: version 1
+     60 h1 member-joined h2 -: new`,
+    ['h1 started', 'h2 joined'],
+  ],
+  [
+    'a rolling restart',
+    `1 h1 member-joined h2 -: new
+     1 h1 member-joined h3 -: new
+     2 h1 started - -: version 1
+     3 h2 restarting - -: SIGTERM
+     5 h2 member-joined h3 -: new
+     5 h1 member-alive h2 -: rejoined
+     6 h2 started - -: version 1`,
+    ['h1 started', 'h2 was restarted'],
+  ],
+  [
+    'a second drain',
+    `1 h1 draining - -: drain requested; accepting no new connections
+     2 h1 undrained - -: requested
+     3 h1 draining - -: drain requested; accepting no new connections`,
+    ['h1 was drained', 'h1 accepts new connections again', 'h1 was drained'],
+  ],
+  [
+    'a warning during a drain',
+    `1 h1 draining - -: drain requested; accepting no new connections
+     2 h1 draining - -: the hook failed`,
+    ['h1 was drained', 'h1: the hook failed'],
+  ],
+  [
+    'two restarts, then a failure',
+    `1 h1 restarting - -: SIGTERM
+     2 h1 started - -: version 1
+     3 h1 restarting - -: SIGTERM
+     4 h1 started - -: version 1
+     8 h2 member-dead h1 -: no response`,
+    ['h1 was restarted', 'h1 was restarted', 'h1 is dead'],
+  ],
+  [
+    'a crash loop',
+    `1 h1 started - -: version 1
+     4 h1 started - -: version 1`,
+    ['h1 started', 'h1 started'],
+  ],
+  [
+    'an ejection after a start',
+    `1 h1 started - -: version 1
+     2 h2 ejected h1 -: connections fail`,
+    ['h1 started', 'h1: connections fail'],
+  ],
+  [
+    'one failure of two addresses',
+    `1 h1 move-failed - 10.1.0.101: timeout
+     2 h1 move-failed - 10.1.0.102: timeout`,
+    ['10.1.0.101, 10.1.0.102: timeout'],
+  ],
+  [
+    'a repeated ban',
+    `1 h1 ban - -: banned
+     2 h1 ban - -: lifted
+     3 h1 ban - -: banned`,
+    ['h1: banned', 'h1: lifted', 'h1: banned'],
+  ],
+  [
+    'different paths to one node',
+    `1 h1 path h3 -: mac: same L2 segment
+     2 h2 path h3 -: ipip: routed`,
+    ['h3: mac: same L2 segment', 'h3: ipip: routed'],
+  ],
+])('no event is invented or hidden: %s', (_name, lines, said) => {
+  expect(eventSummariesOf(mergeEvents(events(lines))).map(({ text }) => text)).toEqual(said)
+})
+
+test('a node that is still starting meets an old member', () => {
+  const lines = `1 h1 member-joined h2 -: new
+    1 h2 member-joined h1 -: new`
+  expect(eventSummariesOf(events(lines, 1)).map(({ text }) => text)).toEqual(['h1 joined'])
 })
