@@ -7,11 +7,12 @@ import { mixedSourcesText, SERVICE_COLUMNS } from '../node/interfaces/display/re
 import { serviceCountsText } from '../node/interfaces/display/service-texts.ts'
 import { serviceStatuses } from '../node/interfaces/display/services.ts'
 import { withStates } from '../node/interfaces/display/states.ts'
-import { problems, problemText } from '../node/interfaces/display/problems.ts'
+import { notes, problems, problemText } from '../node/interfaces/display/problems.ts'
 import { mostImportant, type Paint } from '../node/base/format.ts'
 import { hostTable } from './host-columns.ts'
 import { serviceTable } from './service-table.ts'
 import { factTable, paragraph, textTable, type TextColumn } from './tables.ts'
+import { clusterConditions } from '../node/interfaces/display/cluster-conditions.ts'
 
 const COLUMNS: readonly HostColumnName[] = [
   'host',
@@ -46,6 +47,7 @@ export function clusterTable(cluster: ClusterJson, paint: Paint, width = Infinit
   return [
     paragraph(summary.join('; '), width),
     ...problemLines(cluster, paint).map((line) => paragraph(line, width)),
+    ...notes(clusterConditions(cluster)).map((text) => paragraph(`note: ${text}`, width)),
     '',
     hostTable(COLUMNS, hosts, paint, width),
     '',

@@ -18,13 +18,16 @@ import { activeText, isPassive } from '../../node/base/role-texts.ts'
 import { selectionText } from '../../node/interfaces/display/service-texts.ts'
 import { kubernetesNames } from '../../node/interfaces/display/services.ts'
 import { VERSION } from '../../node/base/version.ts'
-import { duration, someOf, volume, type Paint } from '../../node/base/format.ts'
+import { duration, someOf, volume, type Paint, mostImportant } from '../../node/base/format.ts'
 import { settledText, timeoutError, waitUntilSettled } from '../convergence-wait.ts'
 import { responseText, paint } from '../output.ts'
 import { countUpTo, milliseconds } from '../quantities.ts'
 import { clusterTable, dnsRows } from '../cluster-table.ts'
 import { clusterFlag, socketFlags } from '../socket-flags.ts'
 import { factTable, terminalWidth } from '../tables.ts'
+import { reportedConditions } from '../../node/base/conditions/older-nodes.ts'
+import { isWarning, withRemedy, type ConditionJson } from '../../node/base/conditions/condition.ts'
+import { notes } from '../../node/interfaces/display/problems.ts'
 
 const WAIT_DEFAULT = '60s'
 /** More than any cluster has. */
@@ -105,7 +108,7 @@ export function renderStatus(status: StatusJson, paint: Paint, width = Infinity)
     ...pathRows(status.paths, paint),
     ...counted('dropped', status.drops),
     ...counted('counter', status.events),
-    ...warningRows(status.warnings, paint),
+    ...conditionRows(reportedConditions(status, status), paint),
   ]
   return factTable(facts, width)
 }
@@ -205,10 +208,17 @@ function checkRows({ checks, services = [] }: StatusJson, paint: Paint): [string
 
 const WARNINGS_MAX = 32
 
-function warningRows(warnings: readonly string[], paint: Paint): [string, string][] {
-  const rows = warnings.slice(0, WARNINGS_MAX).map((text): [string, string] => ['warning', paint('warning', text)])
+function conditionRows(conditions: readonly ConditionJson[], paint: Paint): [string, string][] {
+  const warnings = conditions.filter((one) => isWarning(one) && one.explainedBy === undefined)
+  const rows = mostImportant(warnings, WARNINGS_MAX, ({ severity, about }) =>
+    Number(severity === 'critical' && about !== 'node'),
+  ).map(({ severity, text, remedy }): [string, string] => [
+    'warning',
+    paint(severity === 'critical' ? 'bad' : 'warning', withRemedy(text, remedy)),
+  ])
   const more = warnings.length - rows.length
-  return more > 0 ? [...rows, ['more warnings', `${more}; see dpr status --json`]] : rows
+  if (more > 0) rows.push(['more warnings', `${more}; see dpr status --json`])
+  return [...rows, ...notes(conditions).map((text): [string, string] => ['note', text])]
 }
 
 function workers({ workers: { count, reason } }: StatusJson, paint: Paint): string {

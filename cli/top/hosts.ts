@@ -12,13 +12,14 @@ import {
 } from '../../node/interfaces/display/columns.ts'
 import { eventSummariesOf } from '../../node/interfaces/display/event-summaries.ts'
 import { isGone, statesText, withStates, type HostWithStates } from '../../node/interfaces/display/states.ts'
-import { problems, problemText } from '../../node/interfaces/display/problems.ts'
+import { notes, problems, problemText } from '../../node/interfaces/display/problems.ts'
 import { terminalColumn } from '../host-columns.ts'
 import { cutLine, flowing, padded, table, type ScreenLine, type LineColumn, type Span } from './lines.ts'
 import { servicePanelLines } from './services.ts'
 import { MARK_WIDTH, type Sheet } from './sheet.ts'
 import type { TopData, Sort, TopState } from './state.ts'
 import { vipOwnerSpan, timeText } from './format.ts'
+import { clusterConditions } from '../../node/interfaces/display/cluster-conditions.ts'
 
 const COLUMNS: readonly (HostColumnName | 'balance')[] = [
   ...MAIN_COLUMNS.flatMap((name): (HostColumnName | 'balance')[] =>
@@ -111,11 +112,13 @@ const NAMES = 9
  */
 function panels(clusterState: TopData, columns: number, availableRows: number): ScreenLine[] {
   const wrong = problems(clusterState.cluster).map((one): ScreenLine => [{ text: problemText(one), style: one.tone }])
+  const noted = notes(clusterConditions(clusterState.cluster)).map((text): ScreenLine => [{ text, style: 'quiet' }])
   // `availableRows` is Infinity when the output is not a terminal.
   const third = Math.floor(availableRows / 3)
   const quarter = Math.floor(availableRows / 4)
   const above = [
     ...panel('warnings', wrong, third, 'w'),
+    ...panel('notes', noted, Math.min(1, quarter), 'w'),
     ...panel('services', servicePanelLines(clusterState.cluster, columns - NAMES - 2), quarter, 'v'),
     ...panel('addresses', addressLines(clusterState, columns - NAMES - 2), third, 'a'),
   ]

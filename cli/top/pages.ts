@@ -8,7 +8,7 @@ import { hostServiceGroups } from '../../node/interfaces/display/node-services.t
 import { newPerSecond, sentText } from '../../node/interfaces/display/stats.ts'
 import { hostRequestFacts, loadSourceText } from '../../node/interfaces/display/requests.ts'
 import { withStates, type HostWithStates } from '../../node/interfaces/display/states.ts'
-import { problems, problemText } from '../../node/interfaces/display/problems.ts'
+import { notes, problems, problemText } from '../../node/interfaces/display/problems.ts'
 import { shortCount, duration, activeConnectionsText } from '../../node/base/format.ts'
 import { loadChart } from './chart.ts'
 import { factLines, table, wrapped, type Fact, type ScreenLine, type LineColumn } from './lines.ts'
@@ -17,6 +17,7 @@ import { serviceLines, servicesSheet } from './services.ts'
 import { MARK_WIDTH, type Sheet } from './sheet.ts'
 import type { FlowRow, FlowsPageState, Opened, Page, TopData, PageResponse, TopState } from './state.ts'
 import { eventText, timeText } from './format.ts'
+import { clusterConditions } from '../../node/interfaces/display/cluster-conditions.ts'
 
 /** Maximum number of peers listed under "redirects to" and "receives from". */
 const SENT_MAX = 8
@@ -249,8 +250,13 @@ function addressLines({ cluster }: TopData, filter: string, columns: number): Sc
 }
 
 function warningLines(clusterState: TopData, filter: string, columns: number): ScreenLine[] {
-  return problems(clusterState.cluster)
-    .map((one) => ({ style: one.tone, text: problemText(one) }))
+  return [
+    ...problems(clusterState.cluster).map((one) => ({ style: one.tone, text: problemText(one) })),
+    ...notes(clusterConditions(clusterState.cluster)).map((text) => ({
+      style: 'quiet' as const,
+      text: `note: ${text}`,
+    })),
+  ]
     .filter(({ text }) => has(filter, text))
     .flatMap(({ style, text }) => wrapped(text, columns).map((line): ScreenLine => [{ text: line, style }]))
 }

@@ -63,7 +63,7 @@ export function someOf(names: readonly string[], most = NAMED_MAX, total = names
   return more > 0 ? `${names.slice(0, most).join(', ')} and ${more} more` : names.join(', ')
 }
 
-/** Returns the first word of a text. A warning about a service starts with the service's name. */
+/** Returns the first word of a text. */
 export function firstWord(text: string): string {
   return text.split(' ', 1)[0]!
 }

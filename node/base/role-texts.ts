@@ -11,13 +11,13 @@ export function isPassive({ role, health }: { role?: ServiceRole | undefined; he
   return (role === 'standby' || role === 'backup' || role === 'idle') && health !== 'refused'
 }
 
-/** Formats `primary: db2`, `active: db3 (backup)` or `no primary`. Returns undefined for a service without roles. */
+/** Formats `primary: db2`, `active: db3 (backup)` or `no known primary`. Returns undefined for a service without roles. */
 export function activeText(
   { mode, backups }: Pick<ServiceSettingsJson, 'mode' | 'backups'>,
   active: readonly { name: string; backup?: true }[],
 ): string | undefined {
   if (mode === undefined && backups === undefined) return undefined
-  if (active.length === 0) return mode === 'single-primary' ? 'no primary' : 'no active node'
+  if (active.length === 0) return mode === 'single-primary' ? 'no known primary' : 'no active node'
   const names = someOf(active.map(({ name }) => name))
   return `${mode === 'single-primary' ? 'primary' : 'active'}: ${names}${active[0]!.backup ? ' (backup)' : ''}`
 }
@@ -38,12 +38,10 @@ export function nodeRolesText(services: readonly ServiceJson[]): string {
   return groups.map(([role, some]) => `${role} for ${someOf(some.map(({ service }) => service))}`).join('; ')
 }
 
-/** Prefix of the warning about several primaries. */
-export const SPLIT_BRAIN = 'split brain: '
-
 export function splitBrainText(service: string, passing: readonly string[], primary: string): string {
   return (
-    `${SPLIT_BRAIN}${someOf(passing)} pass the check of the single-primary service ${service}, and ${primary} gets ` +
-    'the new connections. DPR follows the check and does no fencing: demote all servers but one, or correct the check'
+    `split brain: ${someOf(passing)} pass the check of the single-primary service ${service}, and ${primary} gets ` +
+    'the new connections. DPR follows the check and does no fencing: find the server with the current data and ' +
+    'demote the others, or correct the check'
   )
 }

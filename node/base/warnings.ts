@@ -1,25 +1,35 @@
-/** Active warnings for `dpr status`, with one line per subject. */
+/** The conditions that stay active from `raise` until `clear`. Other producers compute their conditions on demand. */
+import type { Condition } from './conditions/condition.ts'
+import type { ConditionCode } from './conditions/table.ts'
 import { errorLines } from './errors.ts'
 
-// `someOf` is re-exported here because most warnings contain a list of nodes.
+type Identity = Pick<Condition, 'subject' | 'key'>
 
 export class Warnings {
-  readonly #texts = new Map<string, string>()
+  readonly #active = new Map<string, Condition>()
 
-  get texts(): string[] {
-    return [...this.#texts.values()]
+  get conditions(): Condition[] {
+    return [...this.#active.values()]
   }
 
-  /** @returns whether the warning is new or changed, and should be logged */
-  raise(about: string, error: unknown): boolean {
+  get texts(): string[] {
+    return this.conditions.map(({ text }) => text)
+  }
+
+  /** @returns whether the condition is new or its text has changed, and it should be logged */
+  raise(code: ConditionCode, error: unknown, which: Identity = {}): boolean {
     const text = typeof error === 'string' ? error : (errorLines(error)[0] ?? String(error))
-    if (this.#texts.get(about) === text) return false
-    this.#texts.set(about, text)
+    if (this.#active.get(idOf(code, which))?.text === text) return false
+    this.#active.set(idOf(code, which), { code, ...which, text })
     return true
   }
 
-  /** @returns whether the warning was active */
-  clear(about: string): boolean {
-    return this.#texts.delete(about)
+  /** @returns whether the condition was active */
+  clear(code: ConditionCode, which: Identity = {}): boolean {
+    return this.#active.delete(idOf(code, which))
   }
+}
+
+function idOf(code: ConditionCode, { subject = '', key = '' }: Identity): string {
+  return `${code} ${subject} ${key}`
 }

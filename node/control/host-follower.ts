@@ -222,10 +222,10 @@ export class HostFollower {
         this.#isUnattached = false
         this.#knownAs = address
       }
-      this.#warnings.clear('fallback')
+      this.#warnings.clear('host-update-failed', { key: 'fallback' })
     } catch (error) {
       setTimeout(() => (this.#fallbackFor = undefined), RETRY_MS).unref()
-      if (!this.#warnings.raise('fallback', error)) return
+      if (!this.#warnings.raise('host-update-failed', error, { key: 'fallback' })) return
       this.#log.warn(
         { event: 'fallback-decapsulator', error },
         'fallback decapsulator unavailable; tunneled flows will stall if this daemon is killed',
@@ -249,7 +249,7 @@ export class HostFollower {
         this.#isUnattached = true
         this.#fallback(plan)
       }
-      this.#warnings.clear('host')
+      this.#warnings.clear('host-update-failed')
     } catch (error) {
       this.#failed(error)
     }
@@ -273,7 +273,7 @@ export class HostFollower {
       this.#datapathHas = attachments
       this.#applied = plan
       this.#control.setAccepted(plan.vips, attachments, plan.routes?.addresses)
-      this.#warnings.clear('host')
+      this.#warnings.clear('host-update-failed')
       const published = plan.vips.map(shownBy(this.#control.clusterState.addresses))
       this.#log.info({ event: 'host-updated', published }, 'service addresses and steering filters updated')
     } catch (error) {
@@ -293,7 +293,7 @@ export class HostFollower {
       return
     }
     setTimeout(() => (this.#plan = undefined), RETRY_MS).unref()
-    if (!this.#warnings.raise('host', error)) return
+    if (!this.#warnings.raise('host-update-failed', error)) return
     this.#log.error(
       { event: 'host-update-failed', error },
       "failed to update the host's network configuration; retrying",

@@ -67,8 +67,8 @@ export class DaemonConsole {
       if (auth === 'token') this.#token = loadOrCreateToken(files, stateDirectory, keep)
       else if (control) this.#proxy = loadOrCreateProxySecret(files, stateDirectory, keep)
       const onProxy = (isProven: boolean): void => {
-        if (isProven) warnings.clear('console-proxy')
-        else if (this.#proxy !== undefined) warnings.raise('console-proxy', unprovenText(this.#proxy))
+        if (isProven) warnings.clear('console-proxy-unverified')
+        else if (this.#proxy !== undefined) warnings.raise('console-proxy-unverified', unprovenText(this.#proxy))
       }
       if (this.#proxy?.isNew === true) onProxy(false)
       // Load the server code only if the console is enabled.
@@ -87,7 +87,7 @@ export class DaemonConsole {
       await server.start()
     } catch (error) {
       this.#problem = error
-      warnings.raise('console', error)
+      warnings.raise('console-failed', error)
     }
   }
 }

@@ -160,8 +160,9 @@ class Daemon {
     this.#follow(joined, parts, metrics, this.#follower)
     this.#rounds.every(NOTE_SERVED_MS, () => clients.note(servedOf(parts.control.clusterState)))
     this.#rounds.every(ANNOUNCED_MS, () => {
-      if (reloader.config.anycast.length === 0 || host.interfaces.hasRoutingDaemon()) warnings.clear('anycast')
-      else warnings.raise('anycast', UNANNOUNCED)
+      if (reloader.config.anycast.length === 0 || host.interfaces.hasRoutingDaemon())
+        warnings.clear('anycast-unannounced')
+      else warnings.raise('anycast-unannounced', UNANNOUNCED)
     })
     this.#rounds.every(OWNERS_MS, () => this.#owners.check(reloader.config))
     this.#rounds.every(REACH_MS, () => joined.reach.poll(() => redirectedFlows(parts.control.clusterState)))

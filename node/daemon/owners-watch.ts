@@ -19,9 +19,10 @@ export class OwnersWatch {
   check(config: Config): void {
     const texts = new Set(this.#directories.checkOwnership(config).map(({ found, remedy }) => `${found}; ${remedy}`))
     for (const text of texts) {
-      if (this.#warnings.raise(text, text)) this.#log.warn({ event: 'owners' }, text)
+      if (this.#warnings.raise('file-permissions', text, { key: text })) this.#log.warn({ event: 'owners' }, text)
     }
-    for (const text of this.#activeWarnings) if (!texts.has(text)) this.#warnings.clear(text)
+    for (const text of this.#activeWarnings)
+      if (!texts.has(text)) this.#warnings.clear('file-permissions', { key: text })
     this.#activeWarnings = texts
   }
 }

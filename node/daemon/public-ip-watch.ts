@@ -170,13 +170,13 @@ export class PublicIpWatch {
       }
       void this.#saver.save().catch(() => undefined)
     }
-    warnings.clear('reached-at')
+    warnings.clear('public-ip-unusable')
     if (isChanged)
       eventLog.record({ type: 'reached-at', why: `peers reach this host at ${reachedAt} instead of ${before}` })
   }
 
   #reportError(error: unknown): void {
-    if (this.#options.warnings.raise('reached-at', error))
+    if (this.#options.warnings.raise('public-ip-unusable', error))
       this.#options.log.warn({ event: 'reached-at', error }, 'keeping the current public IP')
   }
 }

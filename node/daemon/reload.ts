@@ -128,8 +128,8 @@ export class Reloader {
     try {
       const result = this.#reload(parts)
       const partial = result.needRestart.length === 0 ? undefined : partialText(result)
-      if (partial === undefined) parts.warnings.clear('reload')
-      else parts.warnings.raise('reload', partial)
+      if (partial === undefined) parts.warnings.clear('restart-needed')
+      else parts.warnings.raise('restart-needed', partial)
       parts.supervisor.status(partial ?? '')
       return result
     } catch (error) {

@@ -56,10 +56,11 @@ export class ResourceWatch {
   #note(about: string, text: string | undefined, nowMs: number): void {
     if (text !== undefined) {
       this.#shortMs.set(about, nowMs)
-      if (this.#warnings.raise(about, text)) this.#eventLog.record({ type: 'resources', why: text }, 'warn')
+      if (this.#warnings.raise('resource-low', text, { key: about }))
+        this.#eventLog.record({ type: 'resources', why: text }, 'warn')
     } else if (nowMs - (this.#shortMs.get(about) ?? Infinity) >= CLEAR_AFTER_MS) {
       this.#shortMs.delete(about)
-      this.#warnings.clear(about)
+      this.#warnings.clear('resource-low', { key: about })
       this.#eventLog.record({ type: 'resources', why: `enough ${about} again` })
     }
   }

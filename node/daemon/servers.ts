@@ -14,7 +14,7 @@ import { banRoutes } from '../interfaces/api/ban-routes.ts'
 import { MemberDirectory } from '../state/member-directory.ts'
 import { pathsJson } from '../interfaces/status/path-report.ts'
 import { isNodeOverloaded } from '../interfaces/status/request-status.ts'
-import { controlFigures, peersJson, sample, statusJson } from '../interfaces/status/status.ts'
+import { controlFigures, peersJson, sample, stateConditions, statusJson } from '../interfaces/status/status.ts'
 import { NodeError } from '../base/errors.ts'
 import type { EventLog } from '../base/event-log.ts'
 import type { Cluster } from '../features/members/cluster.ts'
@@ -29,13 +29,15 @@ import { NodeReporter } from '../interfaces/convergence/node-report.ts'
 import { pathTestRoutes } from '../interfaces/doctor/path-test.ts'
 import { PathTestResponder } from '../interfaces/doctor/path-test-responder.ts'
 import { VERSION } from '../base/version.ts'
-import { WarningTimes } from '../base/warning-times.ts'
+import { ConditionTracker } from '../base/conditions/tracker.ts'
 import type { Warnings } from '../base/warnings.ts'
 import { DaemonConsole } from './console.ts'
 import type { ExitRequests } from '../host/process/exits.ts'
 import type { DaemonParts } from './parts.ts'
 import type { Reloader } from './reload.ts'
 import type { UndoList } from './undo-list.ts'
+import { withCode, type ConditionJson } from '../base/conditions/condition.ts'
+import type { ClusterState } from '../state/cluster-state.ts'
 
 export interface ServerSources {
   host: Host
@@ -54,12 +56,14 @@ export interface ServerSources {
 }
 
 interface Sources extends ServerSources {
-  warned: WarningTimes
+  tracker: ConditionTracker
+  overloadedSinceMs?: number | undefined
 }
 
 /** Starts the servers. @returns the metrics registry, which exists even without a TCP listener */
 export async function startServers(given: ServerSources): Promise<Metrics> {
-  const sources = { ...given, warned: new WarningTimes() }
+  const tracker = new ConditionTracker(() => undefined)
+  const sources = { ...given, tracker }
   const { reloader, undo } = sources
   const { files, servers } = sources.host
   const metrics = makeMetrics(sources)
@@ -98,35 +102,31 @@ function queryRoutesOf(sources: Sources, metrics: Metrics): Routes {
   })
 }
 
-/**
- * A pseudo-warning for overload, so that the code that measures the age of warnings also measures how long the node has
- * been overloaded. No real warning has this text.
- */
-const OVERLOADED = 'overloaded'
-
-function statusOf(sources: Sources): StatusJson {
-  const status = untimedStatus(sources)
-  const isFull = isNodeOverloaded(status)
-  const timed = isFull ? [OVERLOADED, ...status.warnings] : status.warnings
-  const forMs = sources.warned.note(timed, sources.host.clock.boottimeMs())
-  const overloadedForMs = isFull ? forMs.shift()! : null
-  return { ...status, warningsForMs: forMs, overloadedForMs }
+/** Collects the conditions of all producers, and returns the active ones. */
+function conditionsOf(sources: Sources, clusterState: ClusterState): ConditionJson[] {
+  const { tracker, warnings, cluster, choice, parts, host } = sources
+  const all = [
+    ...stateConditions(clusterState, parts.mesh?.status().scope, cluster.policy.isSet),
+    ...parts.roles.conditions,
+    ...warnings.conditions,
+    ...parts.health.conditions,
+    ...parts.drain.conditions(),
+    ...parts.deploys.conditions,
+    ...parts.failover.conditions,
+    ...(parts.floatingIps?.failover.conditions ?? []),
+    ...parts.names.conditions,
+    ...withCode('tun-fallback', choice.isFallback ? [`using the slower TUN datapath: ${choice.reason}`] : []),
+  ]
+  return tracker.update(all, clusterState.config.name, host.clock.boottimeMs())
 }
 
-function untimedStatus({
-  host,
-  reloader,
-  cluster,
-  choice,
-  warnings,
-  steering,
-  parts,
-  startedMs,
-}: ServerSources): StatusJson {
+function statusOf(sources: Sources): StatusJson {
+  const { host, reloader, cluster, choice, steering, parts, startedMs } = sources
   const { programs, reason } = choice
-  const { datapath, control, drain, deploys, health, failover, names, roles, mesh } = parts
-  return statusJson(
-    control.now(),
+  const { datapath, control, health, mesh } = parts
+  const clusterState = control.now()
+  const status = statusJson(
+    clusterState,
     control.published,
     {
       steering: steering(),
@@ -142,19 +142,14 @@ function untimedStatus({
       isPolicySet: cluster.policy.isSet,
       isReachLearned: reloader.isReachLearned,
       requests: control.requests.figuresOf(control.clusterState),
-      warnings: [
-        ...roles.warnings,
-        ...warnings.texts,
-        ...health.warnings,
-        ...drain.warnings(),
-        ...deploys.warnings,
-        ...failover.warnings,
-        ...(parts.floatingIps?.failover.warnings ?? []),
-        ...names.warnings,
-      ],
+      conditions: conditionsOf(sources, clusterState),
     },
     startedMs,
   )
+  const nowMs = host.clock.boottimeMs()
+  const sinceMs = isNodeOverloaded(status) ? (sources.overloadedSinceMs ?? nowMs) : undefined
+  sources.overloadedSinceMs = sinceMs
+  return { ...status, overloadedForMs: sinceMs === undefined ? null : Math.round(nowMs - sinceMs) }
 }
 
 function flowQueries({ host, parts, steering }: ServerSources): FlowQueries {
@@ -184,7 +179,7 @@ function clusterQueryOf(sources: Sources): { clusterQuery: ClusterQuery; watch: 
   const history = new HostHistory()
   const sampling = setInterval(() => {
     history.note(sample(control.clusterState), boottimeMs())
-    // Compute the status periodically, so that a warning's start time is recorded even without status requests.
+    // Compute the status periodically, so that conditions are tracked even without status requests.
     statusOf(sources)
   }, SAMPLE_MS)
   undo.add('history', () => clearInterval(sampling))
@@ -265,31 +260,19 @@ function actionsOf({ host, parts, reloader, cluster, exits }: ServerSources): Ro
   })
 }
 
-function makeMetrics({ host, parts, cluster, reloader, steering, warnings, startedMs }: ServerSources): Metrics {
-  const { neighbours, control, sockets, drain, deploys, health, handoff, failover, names, roles, mesh } = parts
+function makeMetrics(sources: Sources): Metrics {
+  const { host, parts, cluster, reloader, steering, startedMs } = sources
+  const { neighbours, control, sockets, health, handoff, failover, names, mesh } = parts
   return new Metrics(() => ({
     version: VERSION,
     name: reloader.config.name,
     policy: cluster.policy.policy.name,
     isSteering: steering() === 'on',
-    warnings: {
-      host: [
-        ...warnings.texts,
-        ...health.warnings,
-        ...deploys.warnings,
-        ...failover.warnings,
-        ...(parts.floatingIps?.failover.warnings ?? []),
-        ...names.warnings,
-      ],
-      drain: drain.warnings(),
-      primaries: roles.warnings,
-    },
     control: controlFigures(
       control.now(),
       control.published,
       {
-        encryption: mesh?.status() ?? null,
-        isPolicySet: cluster.policy.isSet,
+        conditions: conditionsOf(sources, control.clusterState),
         requests: control.requests.figuresOf(control.clusterState),
       },
       sockets.counters(),

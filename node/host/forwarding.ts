@@ -46,6 +46,8 @@ export interface DatapathChoice {
   readonly programs: Pick<Programs, 'hook' | 'isContinued' | 'isRecreated'> | undefined
   /** Why `auto` selected the TUN datapath. */
   readonly reason?: string | undefined
+  /** Whether that reason is a failure of the eBPF datapath, and not a setting. */
+  readonly isFallback?: boolean | undefined
   /** Undefined if the host cannot load the delivery programs, and in NAT mode. */
   readonly delivery: LocalDelivery | undefined
   /** The address translation and the delivery variants of those programs. A host may offer `delivery` without them. */

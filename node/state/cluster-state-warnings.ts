@@ -9,6 +9,7 @@ import { someOf } from '../base/format.ts'
 import { escapeInvisible, stripInvisible } from '../base/text.ts'
 import { lacksIpv6Tunnel } from './path-choice.ts'
 import { mtuWarnings } from './segment-mtus.ts'
+import { withCode, type Condition } from '../base/conditions/condition.ts'
 
 interface Warned {
   members: readonly Member[]
@@ -21,16 +22,17 @@ interface Warned {
   isIpv6: boolean
 }
 
-export function memberWarnings({ members, addresses, config, narrow, isIpv6 }: Warned): string[] {
+export function memberConditions({ members, addresses, config, narrow, isIpv6 }: Warned): Condition[] {
   return [
-    ...addresses.flatMap(preferredOwnersWarning),
-    ...nopreemptWarnings(members, addresses),
-    ...nameWarnings(withoutReplaced(members)),
-    ...addressingWarnings(members, config.addressing),
-    ...mtuWarnings(members),
-    ...members.flatMap(translatedWarning),
-    ...apartWarnings(members, config),
-    ...(isIpv6 ? [...ipv6Warnings(members), ...narrowWarnings(members, narrow)] : []),
+    ...addresses.flatMap((row) => withCode('address-duplicated', preferredOwnersWarning(row), shownAddress(row))),
+    ...withCode('nopreempt-differs', nopreemptWarnings(members, addresses)),
+    ...withCode('duplicate-node-name', nameWarnings(withoutReplaced(members))),
+    ...withCode('addressing-differs', addressingWarnings(members, config.addressing)),
+    ...withCode('mtu-differs', mtuWarnings(members)),
+    ...members.flatMap((member) => withCode('node-behind-nat', translatedWarning(member), member.record.name)),
+    ...withCode('path-needs-ipv6', apartWarnings(members, config)),
+    ...withCode('ipv6-route-missing', isIpv6 ? ipv6Warnings(members) : []),
+    ...withCode('path-mtu-small', isIpv6 ? narrowWarnings(members, narrow) : []),
   ]
 }
 

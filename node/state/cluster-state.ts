@@ -33,7 +33,7 @@ import type { MemberHistory } from './member-history.ts'
 import type { IndexedMember, MemberIndex } from './member-index.ts'
 import type { OwnLinks, Routers } from '../host/links/own-links.ts'
 import type { AdvertisedState } from './own-record.ts'
-import { memberWarnings } from './cluster-state-warnings.ts'
+import { memberConditions } from './cluster-state-warnings.ts'
 import { segmentMtus, type SegmentMtus } from './segment-mtus.ts'
 import {
   carriesIpv6,
@@ -44,6 +44,7 @@ import {
   type PathChoice,
   type AllowedPaths,
 } from './path-choice.ts'
+import { withCode, type Condition } from '../base/conditions/condition.ts'
 
 /**
  * Inputs of a control loop round, gathered by ../control/control-plane.ts. The cluster state is computed from these
@@ -174,7 +175,7 @@ export interface MembershipState {
   readonly isAnycast: boolean
   /** Whether no node is suspect or dead. */
   readonly isCalm: boolean
-  readonly warnings: readonly string[]
+  readonly conditions: readonly Condition[]
   readonly serviceContext: ServiceContext
   readonly mtus: SegmentMtus
 }
@@ -272,7 +273,11 @@ export function makeMembershipState(
       shared: sharedAddresses(addresses, members),
       isAnycast: spread.length > 0,
       isCalm: members.every(({ status }) => status === 'alive' || status === 'left'),
-      warnings: [...published.refused, ...noIndex, ...memberWarnings(warningInput)],
+      conditions: [
+        ...withCode('address-rejected', published.refused),
+        ...withCode('member-limit', noIndex),
+        ...memberConditions(warningInput),
+      ],
       serviceContext,
       mtus: segmentMtus(members),
     },

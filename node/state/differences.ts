@@ -10,6 +10,7 @@ import type { Config } from '../base/config/keys.ts'
 import { someOf } from '../base/format.ts'
 import { serviceName } from './services/service.ts'
 import { NOPREEMPT_KEY } from './claims.ts'
+import type { Condition } from '../base/conditions/condition.ts'
 
 /** Maximum number of differing values shown per key, most common first. */
 const VALUES_SHOWN_MAX = 4
@@ -51,7 +52,7 @@ function listText(items: readonly string[]): string {
  * Returns one warning for each value on a peer that differs from this node's value.
  * @param isPolicySet whether a cluster-wide policy is set, which overrides the policy keys in the configuration files
  */
-export function differences(members: readonly Member[], isPolicySet: boolean): string[] {
+export function differences(members: readonly Member[], isPolicySet: boolean): Condition[] {
   const self = members.find((member) => member.self)
   if (self === undefined) return []
   const others = alike(
@@ -59,7 +60,10 @@ export function differences(members: readonly Member[], isPolicySet: boolean): s
   )
   return Object.entries(valuesOf(self.record))
     .filter(([key]) => !isPolicySet || !key.startsWith(POLICY))
-    .flatMap(([key, own]) => differencesIn(key, own, others))
+    .flatMap(([key, own]) => {
+      const code = key === 'version' || key === 'commit' ? 'version-differs' : 'setting-differs'
+      return differencesIn(key, own, others).map((text) => ({ code, key, text }))
+    })
 }
 
 /** A group of nodes that advertise identical values. */

@@ -12,6 +12,7 @@ import type {
   StatusJson,
 } from './control-api.ts'
 import type { FlowJson } from './flow-api.ts'
+import type { ConditionJson } from '../conditions/condition.ts'
 
 /** A node's self-reported status. The counters are the same as in `StatusJson`. */
 export interface HostJson {
@@ -55,6 +56,7 @@ export interface HostJson {
   counters: StatusJson['counters']
   /** Total packets seen by the datapath, regardless of verdict. */
   packets: number
+  conditions?: ConditionJson[] | undefined
   warnings: string[]
   warningsForMs?: number[] | undefined
   overloadedForMs?: number | null | undefined
@@ -106,6 +108,8 @@ export interface ClusterJson {
   /** Settings of the queried node's services. Older daemons omit this field. */
   services?: ServiceSettingsJson[]
   hosts: ClusterHostJson[]
+  /** The conditions of all nodes, VIPs and services. Absent in the live stream and from older daemons. */
+  conditions?: ConditionJson[]
 }
 
 /** A service's status in the whole cluster, as printed by `dpr services --json`. Derived from `ClusterJson`. */

@@ -3,6 +3,7 @@
  * added. flow-api.ts has the types for flows and traces, and cluster-api.ts those for cluster queries and the console.
  */
 import type { DeadReason, MemberStatus } from '../../../gossip/types.ts'
+import type { ConditionJson } from '../conditions/condition.ts'
 
 /** One element of the `GET /v1/peers` response. The list includes this node. */
 export interface PeerJson {
@@ -513,6 +514,8 @@ export interface StatusJson {
   drops: Record<string, number>
   /** Other datapath counters by name, such as flow misses, ICMP errors sent, flow table pressure and ARP. */
   events: Record<string, number>
+  /** The conditions that this node has raised. Older daemons omit this field. */
+  conditions?: ConditionJson[]
   warnings: string[]
   /** Age of each warning in ms. Older daemons omit this field and `overloadedForMs`. */
   warningsForMs?: number[]

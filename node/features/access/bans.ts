@@ -225,8 +225,9 @@ export class Bans {
       this.#enforced = new Set(blocks)
       enforce(blocks)
     }
-    if (suspended.length === 0) warnings.clear('bans')
-    else warnings.raise('bans', `bans that cover a node are not enforced: ${someOf(suspended)}. Run dpr unban.`)
+    if (suspended.length === 0) warnings.clear('bans-suspended')
+    else
+      warnings.raise('bans-suspended', `bans that cover a node are not enforced: ${someOf(suspended)}. Run dpr unban.`)
     const { evicted, dueMs } = this.#list
     if (evicted > this.#evicted && this.#overflowReports.shouldReport('', nowMs)) {
       log.warn({ event: 'bans-full', count: evicted - this.#evicted }, 'the ban list is full; dropped the oldest bans')

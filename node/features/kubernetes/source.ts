@@ -283,8 +283,8 @@ export class KubernetesSource implements ServiceSource {
     const { log, warnings } = this.#options
     if (this.#client.closed.aborted) return
     if (failure === undefined) {
-      if (warnings.clear(`kubernetes ${task}`)) log.info({ event: 'kubernetes', task }, 'recovered')
-    } else if (warnings.raise(`kubernetes ${task}`, `Kubernetes: ${failure}`)) {
+      if (warnings.clear('kubernetes-failed', { key: task })) log.info({ event: 'kubernetes', task }, 'recovered')
+    } else if (warnings.raise('kubernetes-failed', `Kubernetes: ${failure}`, { key: task })) {
       log.warn({ event: 'kubernetes', task }, failure)
     }
   }

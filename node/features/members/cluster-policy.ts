@@ -224,10 +224,11 @@ export class ClusterPolicy {
       const text =
         `this node does not support the policy set by ${by} (version ${setting.version}) ` +
         `and keeps using ${this.#policy.name}`
-      if (warnings.raise('policy', text)) log.warn({ event: 'policy-unknown', version: setting.version }, text)
+      if (warnings.raise('policy-unsupported', text))
+        log.warn({ event: 'policy-unknown', version: setting.version }, text)
       return false
     }
-    warnings.clear('policy')
+    warnings.clear('policy-unsupported')
     this.#setting = setting
     this.#isSet = !isPolicyReset(setting.value)
     this.#policy = this.#isSet ? policy : this.#configured

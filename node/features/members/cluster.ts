@@ -216,7 +216,8 @@ export class Cluster {
 
   /** Cluster keys and number of allowed nodes, for `dpr status`. */
   status(): Pick<StatusJson, 'keys' | 'hashKey' | 'allowed'> {
-    if (this.#host.clock.boottimeMs() - this.#duplicateIdSeenMs > DUPLICATE_ID_WARNING_MS) this.#warnings.clear('twin')
+    if (this.#host.clock.boottimeMs() - this.#duplicateIdSeenMs > DUPLICATE_ID_WARNING_MS)
+      this.#warnings.clear('duplicate-node-id')
     const links = this.membership.linksByKey()
     return {
       keys: this.#keys.fingerprints.map((fingerprint, index) => ({ fingerprint, links: links[index] ?? 0 })),
@@ -242,14 +243,14 @@ export class Cluster {
     const { seeds } = this.#config.gossip
     if (!seeds.some(isNamedSeed)) return
     const isAlone = this.membership.members().every(({ self, status }) => self || status !== 'alive')
-    if (!isAlone) this.#warnings.clear('seed-names')
+    if (!isAlone) this.#warnings.clear('seed-unresolved')
     if (!isAlone && this.#host.clock.boottimeMs() - this.#resolvedMs < RESOLVE_MS) return
     this.#resolvedMs = this.#host.clock.boottimeMs()
     const { endpoints, unresolved } = await resolveSeeds(seeds, this.#host.gossip.lookup)
     this.#seeds = endpoints
     this.#dialNamedSeeds()
-    if (!isAlone || unresolved.length === 0) this.#warnings.clear('seed-names')
-    else this.#warnings.raise('seed-names', `cannot resolve the seed ${someOf(unresolved)}: check gossip.seeds`)
+    if (!isAlone || unresolved.length === 0) this.#warnings.clear('seed-unresolved')
+    else this.#warnings.raise('seed-unresolved', `cannot resolve the seed ${someOf(unresolved)}: check gossip.seeds`)
   }
 
   #dialNamedSeeds(): void {
@@ -258,8 +259,8 @@ export class Cluster {
 
   #checkForSelf(): void {
     const missing = missingSelf(this.#config.gossip.allow, this.membership.id)
-    if (missing === undefined) this.#warnings.clear('allow-list')
-    else if (this.#warnings.raise('allow-list', missing)) {
+    if (missing === undefined) this.#warnings.clear('node-not-allowed')
+    else if (this.#warnings.raise('node-not-allowed', missing)) {
       this.#log.warn({ event: 'not-listed', id: this.membership.id }, missing)
     }
   }
@@ -272,7 +273,7 @@ export class Cluster {
     if (event.type !== 'twin') return
     this.#duplicateIdSeenMs = this.#host.clock.boottimeMs()
     const text = `another node (${event.address}) uses this node's identity: check whether the state directory was copied`
-    this.#warnings.raise('twin', text)
+    this.#warnings.raise('duplicate-node-id', text)
   }
 
   async #remember(): Promise<void> {
@@ -288,9 +289,9 @@ export class Cluster {
       await this.#known.save()
       this.#notedVersion = version
       this.#notedMs = nowMs
-      this.#warnings.clear('members-file')
+      this.#warnings.clear('file-unsaved', { key: 'members-file' })
     } catch (error) {
-      if (!this.#warnings.raise('members-file', error)) return
+      if (!this.#warnings.raise('file-unsaved', error, { key: 'members-file' })) return
       this.#log.warn({ event: 'members-file', error }, 'cannot save the member list for the next start')
     }
   }

@@ -58,11 +58,11 @@ export class Saver {
         this.#isLeft = false
         await write()
       }
-      warnings?.clear(about)
+      warnings?.clear('file-unsaved', { key: about })
     } catch (error) {
       this.#isLeft = true
       this.#retry = setTimeout(() => void this.save(), retryMs).unref()
-      if (warnings?.raise(about, error) ?? true)
+      if (warnings?.raise('file-unsaved', error, { key: about }) ?? true)
         log?.warn({ event: about, error }, `${harm}; retrying until the write succeeds`)
       throw error
     }

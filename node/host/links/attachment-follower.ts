@@ -132,16 +132,16 @@ export class AttachmentFollower {
     let interfaces: KernelLink[]
     try {
       interfaces = table.read()
-      warnings.clear('link-table')
+      warnings.clear('interface-unusable', { key: 'link-table' })
     } catch (error) {
       this.#dueMs = nowMs + RETRY_MS
-      if (warnings.raise('link-table', error))
+      if (warnings.raise('interface-unusable', error, { key: 'link-table' }))
         log.warn({ event: 'link-table', error }, 'cannot read the interface table; interface changes are not tracked')
       return this.#attachments
     }
     const { attachments, problems } = attachedNow(config, interfaces, this.#known)
-    if (problems.length === 0) warnings.clear('attachments')
-    else if (warnings.raise('attachments', problems.join('; '))) {
+    if (problems.length === 0) warnings.clear('interface-unusable')
+    else if (warnings.raise('interface-unusable', problems.join('; '))) {
       log.warn({ event: 'attachment-trouble', troubles: problems }, 'network interface problem')
     }
     if (sameAttachments(attachments, this.#attachments)) return this.#attachments

@@ -63,6 +63,7 @@ function choiceOf(
   return {
     programs,
     reason,
+    isFallback: reason !== undefined && tunRequirement(config) === undefined,
     delivery,
     transparent: delivery,
     status: () => classifier.status(),
@@ -106,7 +107,7 @@ function chooseClassifier(
   if (datapath === 'tun') return withBypass(config, delivery, log)
   const requirement = tunRequirement(config)
   if (requirement !== undefined) {
-    // Do not reword the end of this text. Peers, including older versions, match on it (display/problems.ts).
+    // Do not reword the end of this text. Older versions match on it.
     const reason = `${requirement}; nothing needs to be done`
     log.info({ event: 'engine', reason }, 'using the TUN datapath')
     return { ...withBypass(config, delivery, log), reason }

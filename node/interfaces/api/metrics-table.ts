@@ -22,6 +22,8 @@ import {
 import { countStatuses } from '../../features/members/member-events.ts'
 import type { RequestMetrics } from '../status/request-status.ts'
 import type { ControlFigures } from '../status/status.ts'
+import { isWarning } from '../../base/conditions/condition.ts'
+import { conditionType, WARNING_CATEGORIES } from '../../base/conditions/table.ts'
 
 /** The daemon state that is read on each scrape. */
 export interface MetricSource extends ClusterFigures {
@@ -29,8 +31,6 @@ export interface MetricSource extends ClusterFigures {
   name: string
   policy: string
   isSteering: boolean
-  /** The warnings of `dpr status` about the host, draining and several primaries. The other warnings are in `control`. */
-  warnings: Record<'host' | 'drain' | 'primaries', string[]>
   control: ControlFigures
   /** Flow handoff counters by name. */
   handoff: Readonly<Record<string, number>>
@@ -175,8 +175,24 @@ export const METRIC_GROUPS = {
       [],
       (s) => [[s.isSteering ? 1 : 0]],
     ),
-    gauge('warnings', 'Number of warnings in `dpr status`, by category.', ['about'], (s) =>
-      Object.entries({ ...s.warnings, ...s.control.warnings }).map(([about, texts]) => [texts.length, about]),
+    gauge('warnings', 'Number of warnings in `dpr status`, by category.', ['about'], (s) => {
+      const warnings = s.control.conditions.filter((one) => one.reportedBy !== undefined && isWarning(one))
+      const groups = Map.groupBy(warnings, ({ code }) => conditionType(code)!.category)
+      return WARNING_CATEGORIES.map((about) => [groups.get(about)?.length ?? 0, about])
+    }),
+    gauge(
+      'conditions',
+      'Number of active conditions that no other condition explains, by code. Inactive codes have no series.',
+      ['code', 'severity', 'about'],
+      (s) => {
+        const shown = s.control.conditions.filter(({ explainedBy }) => explainedBy === undefined)
+        return [...Map.groupBy(shown, ({ code }) => code)].map(([code, some]) => [
+          some.length,
+          code,
+          some[0]!.severity,
+          some[0]!.about,
+        ])
+      },
     ),
   ],
   requests: [

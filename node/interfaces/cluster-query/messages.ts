@@ -17,6 +17,7 @@ import {
 import { parseJson, type JsonLimits } from '../../base/bounded-json.ts'
 import { NodeError } from '../../base/errors.ts'
 import { NO_CPU_ACCOUNT, type Topic } from '../../../gossip/topic.ts'
+import { SEVERITIES, SUBJECT_KINDS } from '../../base/conditions/table.ts'
 
 export const SUBJECTS = ['host', 'events', 'flows', 'history', 'trace'] as const
 export type Subject = (typeof SUBJECTS)[number]
@@ -242,6 +243,19 @@ const requests = z.object({
   ),
 })
 
+const relatedNames = list(serviceName, 64).optional()
+const condition = z.object({
+  code: name,
+  severity: z.enum(SEVERITIES).catch('warning'),
+  about: z.enum(SUBJECT_KINDS).catch('cluster'),
+  subject: serviceName,
+  text,
+  remedy: text,
+  forMs: age.nullable(),
+  reason: text.optional(),
+  related: z.object({ node: relatedNames, address: relatedNames, service: relatedNames }).optional(),
+})
+
 const host = z.object({
   version: name,
   uptimeMs: count,
@@ -270,6 +284,7 @@ const host = z.object({
   uncheckedServices: count.optional(),
   counters: flowCounts,
   packets: count,
+  conditions: list(condition, 64).optional(),
   warnings: list(text, 64),
   warningsForMs: list(age, 64).optional(),
   overloadedForMs: age.nullable().optional(),

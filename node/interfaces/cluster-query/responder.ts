@@ -13,7 +13,7 @@ import type { CheckJson, EventJson, PeerJson, StatusJson } from '../../base/sche
 import type { FlowQueries } from '../api/flow-queries.ts'
 import type { FlowsRequest } from '../api/flow-request.ts'
 import { traceFacts } from '../status/trace-text.ts'
-import { firstWord, mostImportant } from '../../base/format.ts'
+import { mostImportant } from '../../base/format.ts'
 import { kubernetesNames } from '../display/services.ts'
 import {
   encodeResponse,
@@ -23,6 +23,8 @@ import {
   type EventsRequest,
   type ClusterQueryRequest,
 } from './messages.ts'
+import { isWarning, type ConditionJson } from '../../base/conditions/condition.ts'
+import { SEVERITIES } from '../../base/conditions/table.ts'
 
 /**
  * Rate limit per peer. A peer that serves `dpr top` or the console sends one request per second, plus a few for each
@@ -35,7 +37,9 @@ const RATES_MAX = 1_024
 /** How long this node's status report is cached, since several peers may request it at once. */
 const REPORT_CACHE_MS = 400
 const SENT_MAX = 256
-const WARNINGS_MAX = 16
+const CONDITIONS_MAX = 16
+/** Maximum number of related names of each kind, so that a report stays within the size limits of every version. */
+const RELATED_MAX = 16
 
 export interface ResponderSources {
   membership: Pick<Membership, 'onAsk'>
@@ -153,12 +157,8 @@ export function hostJson(
   peers: readonly PeerJson[],
   rest: Pick<HostJson, 'packets' | 'lastEvent'>,
 ): HostJson {
-  // There can be a warning for each service, and those must not displace the other warnings.
-  const names = new Set(status.services?.map(({ service }) => service))
-  const warnings = mostImportant([...status.warnings.entries()], WARNINGS_MAX, ([, warning]) =>
-    Number(!names.has(firstWord(warning))),
-  )
-  const { warningsForMs } = status
+  const conditions = shortList(status.conditions ?? [])
+  const warnings = conditions.filter(isWarning)
   return {
     version: status.version,
     uptimeMs: status.uptimeMs,
@@ -188,11 +188,28 @@ export function hostJson(
       .slice(0, SENT_MAX),
     ...reportedServices(status),
     counters: status.counters,
-    warnings: warnings.map(([, warning]) => warning.slice(0, TEXT_CHARACTERS_MAX)),
-    ...(warningsForMs && { warningsForMs: warnings.map(([at]) => warningsForMs[at]!) }),
+    conditions,
+    warnings: warnings.map((one) => one.text),
+    warningsForMs: warnings.map(({ forMs }) => forMs ?? 0),
     ...(status.overloadedForMs !== undefined && { overloadedForMs: status.overloadedForMs }),
     ...rest,
   }
+}
+
+/** Selects conditions from each code in turn, because one for each service must not displace the others. */
+function shortList(all: readonly ConditionJson[]): ConditionJson[] {
+  const groups = [...Map.groupBy(all, ({ code }) => code).values()]
+  const places = new Map(groups.flatMap((some) => some.map((one, place) => [one, place])))
+  const importance = (one: ConditionJson) => SEVERITIES.indexOf(one.severity) - SEVERITIES.length * places.get(one)!
+  return mostImportant(all, CONDITIONS_MAX, importance).map((one) => ({
+    ...one,
+    text: one.text.slice(0, TEXT_CHARACTERS_MAX),
+    remedy: one.remedy.slice(0, TEXT_CHARACTERS_MAX),
+    reason: one.reason?.slice(0, TEXT_CHARACTERS_MAX),
+    related:
+      one.related &&
+      Object.fromEntries(Object.entries(one.related).map(([kind, names]) => [kind, names?.slice(0, RELATED_MAX)])),
+  }))
 }
 
 const ANSWER_CHARACTERS_MAX = 120

@@ -5,12 +5,18 @@ import { NodeError } from '../../base/errors.ts'
 import { readWhole } from './messages.ts'
 import type { ClusterQuery } from './cluster-query.ts'
 import type { ClusterWatch } from './watch.ts'
+import { clusterConditions } from '../display/cluster-conditions.ts'
 
 const NDJSON = 'application/x-ndjson'
 
 export function clusterQueryRoutes(clusterQuery: ClusterQuery, watch: ClusterWatch): Routes {
   return {
-    '/v1/cluster/status': { get: (params) => (only(params), clusterQuery.status()) },
+    '/v1/cluster/status': {
+      get(params) {
+        only(params)
+        return clusterQuery.status().then((cluster) => ({ ...cluster, conditions: clusterConditions(cluster) }))
+      },
+    },
     '/v1/cluster/events': {
       get(params, reply) {
         const { within, follow } = only(params, 'within', 'follow')

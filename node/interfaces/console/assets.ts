@@ -15,9 +15,13 @@ const NODE = join(import.meta.dirname, '../..')
  * other.
  */
 export const SHARED_MODULES = [
+  'base/conditions/condition.ts',
+  'base/conditions/older-nodes.ts',
+  'base/conditions/table.ts',
   'base/format.ts',
   'base/role-texts.ts',
   'interfaces/display/announcing.ts',
+  'interfaces/display/cluster-conditions.ts',
   'interfaces/display/columns.ts',
   'interfaces/display/dns.ts',
   'interfaces/display/event-descriptions.ts',

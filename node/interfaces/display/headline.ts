@@ -6,9 +6,12 @@ import type { ServiceStatusJson } from '../../base/schema/cluster-api.ts'
 import { someOf, type Severity } from '../../base/format.ts'
 import { activeTextOf } from '../../base/role-texts.ts'
 import { hasOutage, healthyCountText, rivalsText, SERVICE_TONES, stateText } from './service-texts.ts'
-import { serviceStatuses, type ServiceSources } from './services.ts'
+import { serviceStatuses } from './services.ts'
 import { isGone, rankOf, withStates, withoutReplacedNodes, type HostWithStates } from './states.ts'
 import { groupByVersion } from './versions.ts'
+import { clusterConditions, type ConditionSources } from './cluster-conditions.ts'
+import type { ConditionJson } from '../../base/conditions/condition.ts'
+import { conditionType } from '../../base/conditions/table.ts'
 
 /** Maximum number of services named in one phrase, and of phrases about services that are down. */
 const SERVICES_MAX = 3
@@ -25,7 +28,7 @@ export interface Phrase {
  * Builds the summary: `mail is down (0 of 2 healthy)`, `3 of 5 nodes serving`, `refusing mail: h1, h2`, `overloaded: h5
  * (load 2.27)`. Each node is listed once, under its most severe state.
  */
-export function headline(cluster: ServiceSources): Phrase[] {
+export function headline(cluster: ConditionSources): Phrase[] {
   const hosts = withStates(withoutReplacedNodes(cluster.hosts)).filter(({ status }) => status !== 'left')
   const groups = Map.groupBy(
     hosts.filter(({ states: [{ word }] }) => word !== 'alive'),
@@ -35,8 +38,8 @@ export function headline(cluster: ServiceSources): Phrase[] {
     .toSorted(([, [a]], [, [b]]) => rankOf(a!.states[0]) - rankOf(b!.states[0]))
     .map(([what, some]): Phrase => ({ text: `${what}: ${namesOf(some)}`, tone: some[0]!.states[0].tone }))
   const services = serviceStatuses(cluster)
-  const down = outages(services.filter(hasOutage))
-  // "All nodes serving" would be false reassurance next to a service that is down.
+  const down = [...outages(services.filter(hasOutage)), ...criticalSubjects(clusterConditions(cluster))]
+  // "All nodes serving" would be false reassurance next to an address or service that fails.
   const count = [serving(hosts)].filter(({ tone }) => down.length === 0 || tone !== 'good')
   const more = problems.slice(NODE_PHRASES_MAX)
   const omitted = more.slice(0, 1).map(({ tone }): Phrase => ({ text: `${more.length} more`, tone }))
@@ -49,6 +52,19 @@ export function headline(cluster: ServiceSources): Phrase[] {
     ...omitted,
     ...builds(hosts),
   ]
+}
+
+/** Names the addresses and services with a critical condition, unless the headline names the cause's subject. */
+function criticalSubjects(all: readonly ConditionJson[]): Phrase[] {
+  const critical = all.filter(
+    ({ severity, about }) => severity === 'critical' && (about === 'address' || about === 'service'),
+  )
+  const codes = new Set(critical.map(({ code }) => code))
+  const named = critical.filter(({ code, explainedBy = '' }) => code !== 'service-down' && !codes.has(explainedBy))
+  return [...Map.groupBy(named, ({ code }) => code)].slice(0, SERVICES_MAX).map(([code, some]) => {
+    const subjects = someOf([...new Set(some.map(({ subject }) => subject))], SERVICES_MAX)
+    return { text: `${conditionType(code)?.headline ?? code.replaceAll('-', ' ')}: ${subjects}`, tone: 'bad' }
+  })
 }
 
 /** Names the services that are down: each in its own phrase, or all in one if there are many. */

@@ -6,6 +6,7 @@ import type { ServiceNodeJson, ServiceStatusJson } from '../../base/schema/clust
 import type { AddressJson, ServiceHealth, ServiceJson, ServiceSettingsJson } from '../../base/schema/control-api.ts'
 import { isPassive } from '../../base/role-texts.ts'
 import { servicesRunBy, withoutReplacedNodes, type KnownHost } from './states.ts'
+import { reportedConditions } from '../../base/conditions/older-nodes.ts'
 
 export interface ServiceSources {
   readonly hosts: readonly KnownHost[]
@@ -64,11 +65,20 @@ interface Runner {
   state: ServiceJson
   /** The service's entry in the node's status report. */
   report: NonNullable<KnownHost['own']>['services'][number] | undefined
+  /** Why the server refuses connections. This needs no health check. */
+  fault: string | undefined
 }
 
 function runnersOn(host: KnownHost): Runner[] {
   const reports = new Map(host.own?.services.map((one) => [one.service, one]))
-  return servicesRunBy(host).map((state) => ({ host, state, report: reports.get(state.service) }))
+  const refusing = (host.own ? reportedConditions(host, host.own) : []).filter(({ code }) => code === 'server-refusing')
+  const faults = new Map(refusing.toReversed().map(({ related, reason }) => [related?.service?.[0], reason]))
+  return servicesRunBy(host).map((state) => ({
+    host,
+    state,
+    report: reports.get(state.service),
+    fault: faults.get(state.service),
+  }))
 }
 
 function statusOf(
@@ -159,13 +169,7 @@ function nodeOf(runner: Runner, vips: readonly (string | undefined)[]): ServiceN
   if (state.selected === true) node.selected = true
   if (state.backup === true) node.backup = true
   if (report !== undefined) node.checked = report.checked
-  const reason = report?.answer ?? (health === 'healthy' ? undefined : faultOf(host, state.service))
+  const reason = report?.answer ?? (health === 'healthy' ? undefined : runner.fault)
   if (reason !== undefined) node.reason = reason
   return node
-}
-
-/** Finds the reason in a node's warning about a service (faults.ts), which needs no health check. */
-function faultOf({ own }: KnownHost, service: string): string | undefined {
-  const warning = own?.warnings.find((text) => text.startsWith(`${service} `))
-  return warning && / on this node because (.+?)\.(?: |$)/u.exec(warning)?.[1]
 }

@@ -6,6 +6,7 @@ import type { Logger } from '../../base/log.ts'
 import { type Paint, someOf } from '../../base/format.ts'
 import type { ProbedMode, AllowedPaths } from '../../state/path-choice.ts'
 import type { KnownMember, ClusterState } from '../../state/cluster-state.ts'
+import type { Condition } from '../../base/conditions/condition.ts'
 
 /** Path counts and round-trip times for the live peers. */
 export interface PathCounts {
@@ -117,24 +118,21 @@ function noAnswer(pathMode: string, { answerAgeMs }: PathModeJson): string {
 /** Maximum number of unreachable peers that get individual warnings. More are combined into one warning. */
 const CLOSED_MAX = 4
 
-/**
- * Warns about live peers to which every path has failed its probes. node/interfaces/display/problems.ts recognizes these warnings
- * by the prefix "packets do not reach ".
- */
-export function pathWarnings(paths: readonly PathJson[]): string[] {
+/** Warns about live peers to which every path has failed its probes. */
+export function pathConditions(paths: readonly PathJson[]): Condition[] {
   const closed = paths.filter(
     ({ mode, open, mac, ipip, nat }) => mode !== null && !open && ![mac, ipip, nat].some(isUnknown),
   )
   if (closed.length > CLOSED_MAX) {
-    return [
-      `packets do not reach ${someOf(closed.map(({ name }) => name))} from this node: ` +
-        'no new flows are redirected to them',
-    ]
+    const names = closed.map(({ name }) => name)
+    const text = `packets do not reach ${someOf(names)} from this node: no new flows are redirected to them`
+    return [{ code: 'path-down', related: { node: names }, text }]
   }
   return closed.map(({ name, why: reason, encrypted, tunnelPort }) => {
     const port = encrypted ? 'The WireGuard UDP port' : tunnelPort !== undefined && `UDP port ${tunnelPort}`
     const remedy = port === false ? '' : `. ${port} must be open in both directions`
-    return `packets do not reach ${name} from this node (${reason}): no new flows are redirected to it${remedy}`
+    const text = `packets do not reach ${name} from this node (${reason}): no new flows are redirected to it${remedy}`
+    return { code: 'path-down', key: name, related: { node: [name] }, text }
   })
 }
 

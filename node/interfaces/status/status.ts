@@ -7,7 +7,7 @@ import type { SocketCounters } from '../../../system/sockets/socket-reader.ts'
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import type { MemberRecord } from '../../../gossip/types.ts'
 import { Memo } from '../../base/memo.ts'
-import { serviceWarnings } from '../../state/services/warnings.ts'
+import { serviceConditions } from '../../state/services/warnings.ts'
 import { stateOn } from '../../state/service-state.ts'
 import { claimsOf, floatingIpOf, latestSighting } from '../../state/floating-ips.ts'
 import { isFloatingIpHere, type AnnouncedAddress } from '../../state/vip-owners.ts'
@@ -17,7 +17,6 @@ import type {
   EjectionJson,
   EncryptionJson,
   FloatingIpJson,
-  PathJson,
   PeerJson,
   ServiceJson,
   StatusJson,
@@ -35,7 +34,7 @@ import type { EjectionState } from '../../state/inputs.ts'
 import { VERSION } from '../../base/version.ts'
 import { differences } from '../../state/differences.ts'
 import { publishedNodeIps } from '../../state/own-record.ts'
-import { unencryptedWarnings, countPaths, pathsJson, pathWarnings, type PathCounts } from './path-report.ts'
+import { unencryptedWarnings, countPaths, pathsJson, pathConditions, type PathCounts } from './path-report.ts'
 import { mayServe, type KnownMember, type ClusterState } from '../../state/cluster-state.ts'
 import {
   clusterLoad,
@@ -47,6 +46,14 @@ import {
   type RequestMetrics,
 } from './request-status.ts'
 import { serviceSettingsJson, servicesJson } from './service-status.ts'
+import {
+  isWarning,
+  withCode,
+  withExplanations,
+  type Condition,
+  type ConditionJson,
+} from '../../base/conditions/condition.ts'
+import { clusterConditions } from '../display/cluster-conditions.ts'
 
 /** Status fields that are not part of the cluster state. */
 export type HostStatus = Pick<
@@ -64,7 +71,7 @@ export type HostStatus = Pick<
   | 'allowed'
   | 'checks'
 > & {
-  warnings: string[]
+  conditions: ConditionJson[]
   /** Whether this node's external address (`reachedAt`) was learned from peers. */
   isReachLearned: boolean
   /** Whether a cluster-wide policy is set, which overrides the policy in the configuration file. */
@@ -161,6 +168,7 @@ export function statusJson(
   const { record } = self.member
   const requests = requestsJson(clusterState, host.requests ?? [])
   const paths = pathsJson(clusterState)
+  const warnings = host.conditions.filter(isWarning)
   const dns = dnsJson(clusterState)
   return {
     picture: number,
@@ -229,10 +237,9 @@ export function statusJson(
     },
     drops: counters.drops,
     events: counters.events,
-    warnings: [
-      ...Object.values(clusterWarnings(clusterState, paths, host.encryption?.scope, host.isPolicySet)),
-      host.warnings,
-    ].flat(),
+    warnings: warnings.map(({ text }) => text),
+    warningsForMs: warnings.map(({ forMs }) => forMs ?? 0),
+    conditions: host.conditions,
   }
 }
 
@@ -244,28 +251,32 @@ function reachJson(
   return { reachedAt: { address: reachedAt, nodeAddress, learned: isReachLearned } }
 }
 
-/** Cluster-wide warnings by subject. Other nodes may report the same warnings. */
-type ClusterWarnings = Record<'cluster' | 'paths' | 'ejections' | 'differences', string[]>
-
 /** These warnings compare every service on every node, so they are computed only on demand. */
-const aboutServices = new Memo<readonly string[]>()
+const aboutServices = new Memo<readonly Condition[]>()
 
-function clusterWarnings(
-  { members, membershipState, warnings, services: { table }, ejections, engine: datapath }: ClusterState,
-  paths: readonly PathJson[],
+/** Returns the conditions that follow from the cluster state. Other nodes may report the same ones. */
+export function stateConditions(
+  clusterState: ClusterState,
   encryption: EncryptionJson['scope'] | undefined,
   isPolicySet: boolean,
-): ClusterWarnings {
-  return {
-    cluster: [
-      ...warnings,
-      ...aboutServices.get([membershipState, table], () => serviceWarnings(table.all, members)),
-      ...puntedWarnings(datapath),
-    ],
-    paths: [...pathWarnings(paths), ...unencryptedWarnings(paths, encryption)],
-    ejections: ejections.ejected.map(ejectedText),
-    differences: differences(members, isPolicySet),
-  }
+): Condition[] {
+  const { members, membershipState, conditions, services, ejections, engine: datapath } = clusterState
+  const paths = pathsJson(clusterState)
+  return [
+    ...conditions,
+    ...aboutServices.get([membershipState, services.table], () => serviceConditions(services.table.all, members)),
+    ...withCode('services-punted', puntedWarnings(datapath)),
+    ...pathConditions(paths),
+    ...withCode('path-unencrypted', unencryptedWarnings(paths, encryption)),
+    ...ejections.ejected.map((one): Condition => ({
+      code: 'node-ejected',
+      subject: one.node,
+      key: `${one.service} ${one.family}`,
+      related: { service: [one.service] },
+      text: ejectedText(one),
+    })),
+    ...differences(members, isPolicySet),
+  ]
 }
 
 function puntedWarnings({ puntedServices = 0 }: DatapathState): string[] {
@@ -305,8 +316,8 @@ export interface ControlFigures {
   anycast: number
   unannounced: number
   floatingIps: readonly { address: string; isOwner: boolean; isReceiver: boolean; lastMoveMs: number | null }[]
-  /** The cluster-wide warnings of `dpr status`. */
-  warnings: ClusterWarnings
+  /** The conditions of `dpr status`, and those that this node derives from gossip. */
+  conditions: readonly ConditionJson[]
   /** Counters for socket table scans. */
   sockets: SocketCounters
   uptimeMs: number
@@ -322,11 +333,16 @@ export interface ControlFigures {
 export function controlFigures(
   clusterState: ClusterState,
   { localLimit }: ActivePlacement,
-  { encryption, isPolicySet, requests = [] }: Pick<HostStatus, 'encryption' | 'isPolicySet' | 'requests'>,
+  { conditions, requests = [] }: Pick<HostStatus, 'conditions' | 'requests'>,
   sockets: SocketCounters,
   startedMs: number,
 ): ControlFigures {
   const { number, engine: datapath, self, addresses, announced, unsure: stale, nowMs } = clusterState
+  const cluster = {
+    hosts: peersJson(clusterState),
+    addresses: addresses.map((row) => addressJson(row, clusterState)),
+    services: serviceSettingsJson(clusterState.services.table),
+  }
   return {
     rounds: number,
     engine: datapath,
@@ -348,19 +364,12 @@ export function controlFigures(
         isReceiver: row.receiver?.self === true,
         lastMoveMs: floatingIpJson(row, clusterState).lastMoveMs,
       })),
-    warnings: clusterWarnings(clusterState, pathsJson(clusterState), encryption?.scope, isPolicySet),
+    conditions: withExplanations([...conditions, ...clusterConditions(cluster)]),
     sockets,
     uptimeMs: nowMs - startedMs,
     paths: countPaths(clusterState),
     ejections: clusterState.ejections,
-    services: serviceStatuses({
-      hosts: peersJson(clusterState),
-      addresses: addresses.map((row) => ({
-        address: shownAddress(row),
-        announcer: row.vipOwners[0]?.record.name ?? null,
-      })),
-      services: serviceSettingsJson(clusterState.services.table),
-    }),
+    services: serviceStatuses(cluster),
     ownServices: servicesJson(self, clusterState),
   }
 }

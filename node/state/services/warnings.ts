@@ -5,8 +5,9 @@ import { failsClosed, hasGate, needsEnforcement } from '../../base/config/gates.
 import { someOf } from '../../base/format.ts'
 import { hashesOf, serviceOn } from './advertised.ts'
 import { isGossiped, isPlainPort, matches, serviceName, type Service } from './service.ts'
+import { withCode, type Condition } from '../../base/conditions/condition.ts'
 
-export function serviceWarnings(all: readonly Service[], members: readonly Member[]): string[] {
+export function serviceConditions(all: readonly Service[], members: readonly Member[]): Condition[] {
   const services = all.filter(isGossiped)
   const self = members.find((member) => member.self)!.record
   const peers = members.filter(({ self, status }) => !self && (status === 'alive' || status === 'suspect'))
@@ -17,12 +18,15 @@ export function serviceWarnings(all: readonly Service[], members: readonly Membe
   )
   return [
     ...selectorWarnings(services, records),
-    ...overlapWarnings(services, records),
-    ...[...byText].map(([text, some]) => `${someOf(some.map(({ name }) => name))}: ${text}`),
+    ...withCode('selector-mismatch', overlapWarnings(services, records)),
+    ...withCode(
+      'services-differ',
+      [...byText].map(([text, some]) => `${someOf(some.map(({ name }) => name))}: ${text}`),
+    ),
   ]
 }
 
-function selectorWarnings(services: readonly Service[], records: readonly MemberRecord[]): string[] {
+function selectorWarnings(services: readonly Service[], records: readonly MemberRecord[]): Condition[] {
   const orphaned = services.filter(
     (service) => service.nodes !== undefined && !records.some((record) => serviceOn(record, service)?.runs),
   )
@@ -32,10 +36,18 @@ function selectorWarnings(services: readonly Service[], records: readonly Member
     ...(orphaned.length === 0
       ? []
       : [
-          `no node runs ${someOf(orphaned.map(({ name, nodes }) => `${name} (nodes: ${someOf(nodes!)})`))}, so new ` +
-            'connections are refused; correct nodes, or the names and labels of the nodes',
+          {
+            code: 'service-without-nodes' as const,
+            related: { service: orphaned.map(({ name }) => name) },
+            text:
+              `no node runs ${someOf(orphaned.map(({ name, nodes }) => `${name} (nodes: ${someOf(nodes!)})`))}, so new ` +
+              'connections are refused; correct nodes, or the names and labels of the nodes',
+          },
         ]),
-    ...(unmatched.length === 0 ? [] : [`no node matches ${someOf(unmatched)} in the nodes of a service`]),
+    ...withCode(
+      'selector-mismatch',
+      unmatched.length === 0 ? [] : [`no node matches ${someOf(unmatched)} in the nodes of a service`],
+    ),
   ]
 }
 

@@ -541,7 +541,7 @@ const HOST: HostStatus = {
   checks: [],
   isPolicySet: false,
   isReachLearned: false,
-  warnings: [],
+  conditions: [],
 }
 
 /** Blocks this thread, as a stopped or starved process is blocked. */

@@ -34,8 +34,8 @@ let follower: HostFollower
 
 beforeEach(() => {
   vi.useFakeTimers()
-  warnings.clear('host')
-  warnings.clear('fallback')
+  warnings.clear('host-update-failed')
+  warnings.clear('host-update-failed', { key: 'fallback' })
   ;[plan, version, failure, told] = [planOf('10.1.0.101'), 1, undefined, []]
   knownAs = '10.1.0.1'
   attachments = [attachmentOf('eth0'), attachmentOf('eth1')]
@@ -204,9 +204,13 @@ test('nothing is changed after a stop', async () => {
 
 test('a warning is reported once, and again when its text changes', () => {
   const some = new Warnings()
-  expect([some.raise('host', 'a'), some.raise('host', 'a'), some.raise('host', 'b')]).toEqual([true, false, true])
-  some.clear('host')
-  expect(some.raise('host', 'b')).toBe(true)
+  expect([
+    some.raise('host-update-failed', 'a'),
+    some.raise('host-update-failed', 'a'),
+    some.raise('host-update-failed', 'b'),
+  ]).toEqual([true, false, true])
+  some.clear('host-update-failed')
+  expect(some.raise('host-update-failed', 'b')).toBe(true)
 })
 
 test('of the plans that wait for the host, only the latest is applied', async () => {

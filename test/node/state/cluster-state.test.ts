@@ -11,6 +11,7 @@ import { HOST_ATTACHMENT, memberOf } from '../members.ts'
 import { memoryOf, clusterStateOf, type Chosen } from '../cluster-states.ts'
 import { snapshotMaker } from '../snapshots.ts'
 import { configSchema, type Addressing, type Config } from '../../../node/base/config/keys.ts'
+import { textsOf } from '../base/conditions.ts'
 
 const P = '10.1.0.101'
 const LAN_B = [{ segment: 'lan-b', address: '10.2.0.3', mac: '02:00:00:00:00:33', mtu: 1_500 }]
@@ -50,7 +51,7 @@ describe('the cluster state', () => {
     const cluster = new Cluster()
     for (const place of places)
       cluster.replace(place, { record: { ...cluster.members[place]!.record, configured: { nopreempt: 'true' } } })
-    expect(cluster.look().warnings.filter((text) => text.includes('nopreempt'))).toEqual(warnings)
+    expect(textsOf(cluster.look().conditions).filter((text) => text.includes('nopreempt'))).toEqual(warnings)
   })
 
   it('shares the Maglev table with the packet thread instead of copying it', () => {
@@ -186,11 +187,11 @@ describe('the cluster state', () => {
       const cluster = new Cluster()
       const homes = [P, P6]
       cluster.replace(0, { record: { ...cluster.members[0]!.record, homes } })
-      expect(cluster.look().warnings).toEqual([
+      expect(textsOf(cluster.look().conditions)).toEqual([
         'h1, h2, h3 have no route to IPv6 clients, or run an older version: other nodes serve IPv6 clients',
       ])
       for (const i of [0, 1]) cluster.replace(i, { record: { ...cluster.members[i]!.record, ...both, homes } })
-      expect(cluster.look().warnings.at(-1)).toBe(
+      expect(textsOf(cluster.look().conditions).at(-1)).toBe(
         'h3 has no route to IPv6 clients, or runs an older version: other nodes serve IPv6 clients',
       )
     })
@@ -205,12 +206,12 @@ describe('the cluster state', () => {
     const own = [{ address: '10.1.0.2', inner: '250.1.0.2' }]
     const { record } = cluster.members[1]!
     cluster.replace(1, { record: { ...record, own }, metAt: '203.0.113.2' })
-    expect(cluster.look().warnings.at(-1)).toBe(
+    expect(textsOf(cluster.look().conditions).at(-1)).toBe(
       'h2 advertises node IP 10.1.0.2, but peers reach it at 203.0.113.2: if it is behind 1:1 NAT, ' +
         'set reachedAt: 203.0.113.2 on h2',
     )
     cluster.replace(1, { record: { ...record, own }, metAt: '10.1.0.2' })
-    expect(cluster.look().warnings).toEqual([])
+    expect(textsOf(cluster.look().conditions)).toEqual([])
   })
 
   it('announces a claimed VIP unless another claim outranks it', () => {
@@ -220,7 +221,7 @@ describe('the cluster state', () => {
     cluster.replace(1, { record: rival })
     const view = cluster.look()
     expect(view.announced).toEqual([])
-    expect(view.warnings).toEqual([
+    expect(textsOf(view.conditions)).toEqual([
       `${P} is configured on h1 and h2, but must be configured on only one node; h2 currently announces it`,
     ])
   })
@@ -233,7 +234,7 @@ describe('the cluster state', () => {
       record: { ...record, homes: ['10.1.0.102'], announces: [{ address: '10.1.0.102', epoch: 3 }] },
     })
     cluster.members.push(old)
-    expect(cluster.look().warnings).toContain(
+    expect(textsOf(cluster.look().conditions)).toContain(
       '10.1.0.102 is configured on h2 and on a previous node named h2 that is dead; h2 currently announces it; ' +
         'if h2 was reinstalled, run dpr peers forget h2 to remove the old entry',
     )
@@ -242,13 +243,13 @@ describe('the cluster state', () => {
   it('warns about two nodes with the same name', () => {
     const cluster = new Cluster()
     cluster.replace(1, { record: { ...cluster.members[1]!.record, name: 'h3' } })
-    expect(cluster.look().warnings).toEqual(['2 nodes are named h3'])
+    expect(textsOf(cluster.look().conditions)).toEqual(['2 nodes are named h3'])
   })
 
   it('warns about names that only look the same', () => {
     const cluster = new Cluster()
     cluster.replace(1, { record: { ...cluster.members[1]!.record, name: 'h\u200b3' } })
-    expect(cluster.look().warnings).toEqual([
+    expect(textsOf(cluster.look().conditions)).toEqual([
       String.raw`2 nodes have names that look like h3: some are spelled h\u200b3`,
     ])
   })

@@ -3,6 +3,7 @@ import type { Member, MemberRecord } from '../../../gossip/types.ts'
 import { parseConfig } from '../../../node/base/config/config.ts'
 import { clusterWideSettings, differences } from '../../../node/state/differences.ts'
 import { memberOf } from '../members.ts'
+import { textsOf } from '../base/conditions.ts'
 
 /** Settings that the record of a node with this configuration repeats. */
 function configured(changes = '', ranges = '[10.1.0.96/28]'): Record<string, string> {
@@ -69,18 +70,20 @@ describe('configuration drift warnings', () => {
     ],
   ]
   it.each(rows)('%s', (_name, others, says) => {
-    expect(differences([SELF, ...others], false)).toEqual(says)
+    expect(textsOf(differences([SELF, ...others], false))).toEqual(says)
   })
 
   it('policy keys are ignored while a cluster-wide policy is set', () => {
     const others = [alike('h2', { configured: configured('policy: { name: ring }') })]
-    expect(differences([SELF, ...others], false)).toEqual(['h2 has policy.name ring; this node has above-average'])
-    expect(differences([SELF, ...others], true)).toEqual([])
+    expect(textsOf(differences([SELF, ...others], false))).toEqual([
+      'h2 has policy.name ring; this node has above-average',
+    ])
+    expect(textsOf(differences([SELF, ...others], true))).toEqual([])
   })
 
   it('a large cluster shows only some nodes and the most common values', () => {
     const others = Array.from({ length: 300 }, (_, i) => alike(`n${i}`, { software: i < 200 ? '2' : `3.${i}` }))
-    expect(differences([SELF, ...others], false)).toEqual([
+    expect(textsOf(differences([SELF, ...others], false))).toEqual([
       'n0, n1, n2, n3, n4 and 195 more have version 2; this node has 0.1.0',
       'n200 has version 3.200; this node has 0.1.0',
       'n201 has version 3.201; this node has 0.1.0',
@@ -92,7 +95,7 @@ describe('configuration drift warnings', () => {
   it('a long service list shows only the services that the other side lacks', () => {
     const ports = Array.from({ length: 40 }, (_, i) => 8_000 + i)
     const self = { ...SELF, record: { ...SELF.record, services: services(443, ...ports) } }
-    expect(differences([self, alike('h2', { services: services(...ports) })], false)).toEqual([
+    expect(textsOf(differences([self, alike('h2', { services: services(...ports) })], false))).toEqual([
       'h2 has services only the 40 that both have; this node has tcp/443 and the 40 that both have',
     ])
   })

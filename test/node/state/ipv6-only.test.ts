@@ -10,10 +10,11 @@ import { ownRecord, STARTING } from '../../../node/state/own-record.ts'
 import { lacksIpv6Tunnel, allowedPathsTo } from '../../../node/state/path-choice.ts'
 import { pathsJson } from '../../../node/interfaces/status/path-report.ts'
 import type { KnownMember } from '../../../node/state/cluster-state.ts'
-import { memberWarnings } from '../../../node/state/cluster-state-warnings.ts'
+import { memberConditions } from '../../../node/state/cluster-state-warnings.ts'
 import { peersOf } from '../../../node/features/tunnels/wireguard/peers.ts'
 import { serviceTableOf } from '../../../node/state/services/table.ts'
 import { memberOf } from '../members.ts'
+import { textsOf } from '../base/conditions.ts'
 
 const config = parseConfig(
   `name: h1
@@ -107,7 +108,15 @@ describe('paths between two hosts', () => {
 
   it('`dpr status` names the unreachable peers', () => {
     const members = [memberOf('h1', ipv4, { self: true }), memberOf('h2', both), memberOf('h3', alone)]
-    const warnings = memberWarnings({ members, addresses: [], config: termsOf(ipv4), narrow: new Set(), isIpv6: false })
+    const warnings = textsOf(
+      memberConditions({
+        members,
+        addresses: [],
+        config: termsOf(ipv4),
+        narrow: new Set(),
+        isIpv6: false,
+      }),
+    )
     expect(warnings).toEqual([
       'no connections are redirected between h3 and this node: one side is IPv6-only; set nodeAddressIpv6 and ' +
         'encryption: all on the other side',

@@ -8,13 +8,14 @@ import {
   unencryptedWarnings,
   countPaths,
   pathsJson,
-  pathWarnings,
+  pathConditions,
 } from '../../../node/interfaces/status/path-report.ts'
 import { buildCluster } from '../../../node/routing/snapshot-builder.ts'
 import { path, way } from '../interfaces/api/control-fixtures.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
 import { found, memoryOf, clusterStateOf, type Chosen } from '../cluster-states.ts'
 import type { Addressing, Config } from '../../../node/base/config/keys.ts'
+import { textsOf } from '../base/conditions.ts'
 
 const P = '10.1.0.101'
 const theirs: Attachment = { segment: 'lan-a', address: '10.1.0.2', mac: '02:00:00:00:00:02', mtu: 1_500 }
@@ -234,7 +235,7 @@ describe('NAT mode', () => {
     expect(`${path?.mode} ${path?.open === true ? 'open' : 'closed'}`).toBe(chosen)
     expect(policy.reachable).toBe(path?.open)
     expect(pathsJson(view)).toMatchObject([{ why, mac: null, ipip: null, tunnelMtu: null }])
-    expect(view.warnings).toEqual(
+    expect(textsOf(view.conditions)).toEqual(
       restores === true
         ? []
         : ['h2 lacks addressing: nat, which this node has; no connections are redirected between it and this node'],
@@ -264,12 +265,12 @@ describe('NAT mode', () => {
   it('is advertised, and nodes in another mode do not redirect to it; draining nodes cause no warning', () => {
     const cluster = new Cluster()
     cluster.become({}, { restores: true })
-    expect(cluster.look().warnings).toEqual([
+    expect(textsOf(cluster.look().conditions)).toEqual([
       'h2 has addressing: nat, but this node has addressing: auto; ' +
         'no connections are redirected between it and this node',
     ])
     cluster.become({}, { restores: true, draining: true })
-    expect(cluster.look().warnings).toEqual([])
+    expect(textsOf(cluster.look().conditions)).toEqual([])
   })
 })
 
@@ -287,7 +288,7 @@ describe('path status text', () => {
     cluster.paths = found(mac, ipip)
     const paths = pathsJson(cluster.look({ addressing }))
     expect(paths.map((path) => path.why)).toEqual([why])
-    expect(pathWarnings(paths)).toEqual(
+    expect(textsOf(pathConditions(paths))).toEqual(
       warned ? [`packets do not reach h2 from this node (${why}): no new flows are redirected to it`] : [],
     )
   })
@@ -301,14 +302,14 @@ describe('path status text', () => {
       why: 'silence',
       tunnelPort: 7_600,
     })
-    expect(pathWarnings([closed])).toEqual([
+    expect(textsOf(pathConditions([closed]))).toEqual([
       'packets do not reach h2 from this node (silence): no new flows are redirected to it. UDP port 7600 must be open in both directions',
     ])
   })
 
   it('combines many unreachable peers into one line', () => {
     const paths = Array.from({ length: 100 }, (_, i) => path(`h${i}`, { open: false, mac: way('down') }))
-    expect(pathWarnings(paths)).toEqual([
+    expect(textsOf(pathConditions(paths))).toEqual([
       'packets do not reach h0, h1, h2, h3, h4 and 95 more from this node: no new flows are redirected to them',
     ])
   })

@@ -13,6 +13,7 @@ import { someOf } from '../../../base/format.ts'
 import type { Serving } from '../../../state/services/advertised.ts'
 import type { CheckStatus } from './health-checks.ts'
 import { serviceName, worstOf, type Health, type OwnService, type Service } from '../../../state/services/service.ts'
+import type { Condition } from '../../../base/conditions/condition.ts'
 
 export interface Fault {
   /** Service name, such as `tcp/80`. Faults of services that are not configured are ignored. */
@@ -120,13 +121,17 @@ const NAMED_MAX = 3
 const WARNINGS_MAX = 64
 
 /** Returns the warnings for `dpr status`: one per service and reason, with a remedy. */
-export function faultWarnings(faults: readonly Fault[]): string[] {
-  const warnings = together(faults).map(
-    ({ service, at, why, remedy }) => `${service}${at} gets no new connections on this node because ${why}. ${remedy}`,
-  )
+export function faultConditions(faults: readonly Fault[]): Condition[] {
+  const warnings = together(faults).map(({ service, at, why, remedy }): Condition => ({
+    code: 'server-refusing',
+    key: service,
+    related: { service: [service] },
+    reason: why,
+    text: `${service}${at} gets no new connections on this node because ${why}. ${remedy}`,
+  }))
   if (warnings.length <= WARNINGS_MAX) return warnings
   const rest = `${warnings.length - WARNINGS_MAX} more warnings about services are not shown. Run dpr doctor on this node.`
-  return [...warnings.slice(0, WARNINGS_MAX), rest]
+  return [...warnings.slice(0, WARNINGS_MAX), { code: 'servers-omitted', text: rest }]
 }
 
 /**

@@ -19,7 +19,7 @@ import { ephemeralPortConflicts } from './ephemeral-ports.ts'
 import {
   changeTexts,
   faultChanges,
-  faultWarnings,
+  faultConditions,
   isServed,
   missingCheckFaults,
   servingOf,
@@ -37,6 +37,7 @@ import { runsOn, serviceName, type Health, type OwnService, type Service } from 
 import type { Serving } from '../../../state/services/advertised.ts'
 import type { ServiceTable } from '../../../state/services/table.ts'
 import type { Config } from '../../../base/config/keys.ts'
+import { withCode, type Condition } from '../../../base/conditions/condition.ts'
 
 /** Maximum time that startup waits for the first check results. A hung server is detected later. */
 const FIRST_MS = 1_000
@@ -323,11 +324,11 @@ export class HealthWatch {
   }
 
   /** Warnings about the current faults and port conflicts, for `dpr status`. */
-  get warnings(): string[] {
+  get conditions(): Condition[] {
     const conflicts = ephemeralPortConflicts(this.#config, this.#table, this.#host.sockets.sysctl).map(
       ({ found, remedy }) => `${found}. To fix this, ${remedy}.`,
     )
-    return [...faultWarnings(this.#shown(this.#allFaults())), ...conflicts]
+    return [...faultConditions(this.#shown(this.#allFaults())), ...withCode('ephemeral-ports-overlap', conflicts)]
   }
 
   /** The services whose health may be about to change. */

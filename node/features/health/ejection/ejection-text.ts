@@ -26,10 +26,6 @@ function subjectText({ service, family }: Subject): string {
   return `${service} (${family === 'ipv6' ? 'IPv6' : 'IPv4'})`
 }
 
-/**
- * Formats the warning for an ejected node. The text must not change unless the failure stage changes, because a
- * warning's age is tracked by its text.
- */
 export function ejectedText(ejection: Subject & Pick<EjectionJson, 'stage'>): string {
   const { node, stage } = ejection
   return (

@@ -195,8 +195,8 @@ export function watchLoad(
 ): void {
   const warning = source.warning(nowMs)
   if (warning !== undefined) {
-    if (warnings.raise('load-source', warning)) eventLog.record({ type: 'load-source', why: warning }, 'warn')
-  } else if (warnings.clear('load-source')) {
+    if (warnings.raise('load-source-failed', warning)) eventLog.record({ type: 'load-source', why: warning }, 'warn')
+  } else if (warnings.clear('load-source-failed')) {
     eventLog.record({ type: 'load-source', why: 'the load source works again' })
   }
 }

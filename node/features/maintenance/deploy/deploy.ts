@@ -18,6 +18,7 @@ import { someOf } from '../../../base/format.ts'
 import type { PeerView, Sighting } from './messages.ts'
 import { gapsSchema, type Gaps } from './readiness.ts'
 import type { Obstacle, Turn } from './turn.ts'
+import type { Condition } from '../../../base/conditions/condition.ts'
 
 /** A client that sends no step for this long is considered dead. */
 export const CLIENT_MS = 15_000
@@ -154,12 +155,12 @@ export class Deploy {
   }
 
   /** Warnings for `dpr status`. */
-  get warnings(): string[] {
+  get conditions(): Condition[] {
     if (!this.hasFailed) return []
-    return [
+    const text =
       `the last deploy failed (${this.#record!.failure}), which blocks deploys on all other nodes: ` +
-        'repair this node with dpr node deploy, or run dpr node undrain',
-    ]
+      'repair this node with dpr node deploy, or run dpr node undrain once its servers work'
+    return [{ code: 'deploy-failed', text }]
   }
 
   /**

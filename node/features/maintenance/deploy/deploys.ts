@@ -14,6 +14,7 @@ import { encode, readResponse, TOPIC_DEPLOY, type Send, type Sighting } from './
 import { Participant } from './participant.ts'
 import { StoredState, type StateOptions } from './stored-state.ts'
 import { grantSchema, type Grant } from './voter.ts'
+import type { Condition } from '../../../base/conditions/condition.ts'
 
 const TICK_MS = 200
 const RPC_TIMEOUT_MS = 3_000
@@ -97,8 +98,8 @@ export class Deploys {
     return this.#participant.deploy.json
   }
 
-  get warnings(): string[] {
-    return this.#participant.deploy.warnings
+  get conditions(): Condition[] {
+    return this.#participant.deploy.conditions
   }
 
   /** See `Deploy.step`. @throws NodeError E_USAGE if this node does not run one of the services */
@@ -137,10 +138,11 @@ export class Deploys {
     const { warnings, log } = this.#options
     try {
       this.#participant.deploy.tick()
-      warnings.clear('deploy')
+      warnings.clear('deploy-drain-failed')
     } catch (error) {
       if (!(error instanceof NodeError)) throw error
-      if (warnings.raise('deploy', error)) log.warn({ event: 'deploy', error }, 'failed to change the drain state')
+      if (warnings.raise('deploy-drain-failed', error))
+        log.warn({ event: 'deploy', error }, 'failed to change the drain state')
     }
   }
 }

@@ -24,6 +24,7 @@ import type { ServiceTable } from '../../../state/services/table.ts'
 import type { ExitRequest } from '../../../host/process/exits.ts'
 import { serviceLookup, type ServedFlows } from './served-flows.ts'
 import type { ServiceDrain } from './service-drain.ts'
+import type { Condition } from '../../../base/conditions/condition.ts'
 
 /** Routers are assumed to have converged once no packet has arrived for a withdrawn anycast VIP for this long. */
 const QUIET_MS = 2_000
@@ -91,13 +92,18 @@ export class Drain {
   }
 
   /** Warnings for `dpr status`: when the drain began, and whether any peer can accept the new flows. */
-  warnings(): string[] {
+  conditions(): Condition[] {
     const since = this.#sinceWallMs
     if (since === undefined) return []
     const at = new Date(since).toISOString().slice(0, 19)
     const text = `draining since ${at}Z: run dpr node undrain to accept new connections again`
     const isAlone = this.#parts.control.takers().length === 0
-    return [isAlone ? `${text}; no peer is available, so this node still serves new connections` : text]
+    return [
+      {
+        code: 'drain-active',
+        text: isAlone ? `${text}; no peer is available, so this node still serves new connections` : text,
+      },
+    ]
   }
 
   /**

@@ -19,7 +19,7 @@ import { someOf } from '../../../base/format.ts'
 import type { Warnings } from '../../../base/warnings.ts'
 import { AddressStates } from './address-states.ts'
 import type { DnsInput } from './dns-addresses.ts'
-import { addressWarnings, heldAddresses } from './dns-status.ts'
+import { addressConditions, heldAddresses } from './dns-status.ts'
 import { dnsUpdaterOf } from './dns-updater.ts'
 import { OfflineAddresses } from './offline-addresses.ts'
 import { PortProbes } from './port-probes.ts'
@@ -27,6 +27,7 @@ import type { DnsProvider, RecordChange } from '../../../host/dns/provider.ts'
 import type { NamesSettings } from '../../../host/dns/open.ts'
 import { Reconciler, type Outcome, type ReconcilerCounts } from './reconciler.ts'
 import { Witness } from './witness.ts'
+import { withCode, type Condition } from '../../../base/conditions/condition.ts'
 
 /**
  * Delay after startup before the first update, so that this node has learned the cluster state and peers have learned
@@ -119,7 +120,7 @@ export class DnsUpdates {
     const isSame = textOf(config) === textOf(this.#config)
     this.#config = config
     if (isSame) return
-    for (const { target } of this.#tasks) this.#options.warnings.clear(warningOf(target))
+    for (const { target } of this.#tasks) this.#options.warnings.clear('dns-update-failed', { key: target })
     this.close()
     this.#tasks = this.#tasksOf(config)
   }
@@ -158,21 +159,32 @@ export class DnsUpdates {
   }
 
   /** Warnings for `dpr status`, except for failed updates. */
-  get warnings(): string[] {
+  get conditions(): Condition[] {
     if (this.#seen === undefined || !hasTasks(this.#seen)) return []
     const nowMs = this.#options.now()
     const own = this.#tasks.filter(({ isUpdater }) => isUpdater)
     if (this.#states.quorum.share === 'alone') {
       return own.length === 0
         ? []
-        : ['DNS failover removes no addresses and runs no hook until this node has met a peer']
+        : [
+            {
+              code: 'dns-awaits-peer',
+              text: 'DNS failover removes no addresses and runs no hook until this node has met a peer',
+            },
+          ]
     }
     const restored = own.flatMap(({ running }) => running?.reconciler.restored ?? [])
+    const edits = own.flatMap(({ edit }) =>
+      edit !== undefined && nowMs - edit.atMs < EDIT_WARNING_MS ? edit.text : [],
+    )
     const disputed = `${someOf(restored)} was restored in DNS by another writer, although this node cannot reach its node`
     return [
-      ...addressWarnings(this.#states.addresses.values(), heldAddresses(this.#seen), own.length > 0, nowMs),
-      ...own.flatMap(({ edit }) => (edit !== undefined && nowMs - edit.atMs < EDIT_WARNING_MS ? [edit.text] : [])),
-      ...(restored.length === 0 ? [] : [`${disputed}; check the network between the nodes`]),
+      ...addressConditions(this.#states.addresses.values(), heldAddresses(this.#seen), own.length > 0, nowMs),
+      ...withCode('dns-record-edited', edits),
+      ...withCode(
+        'dns-record-disputed',
+        restored.length === 0 ? [] : [`${disputed}; check the network between the nodes`],
+      ),
     ]
   }
 
@@ -259,7 +271,7 @@ export class DnsUpdates {
   #reportSuccess(task: Task, { changes, revertsEdit, wasFailing }: Outcome): void {
     const { warnings, eventLog, now } = this.#options
     if (!this.#tasks.includes(task)) return
-    warnings.clear(warningOf(task.target))
+    warnings.clear('dns-update-failed', { key: task.target })
     if (wasFailing) eventLog.record({ type: 'names', why: `${SUBJECTS[task.target]} works again` })
     if (changes.length === 0) return
     const addresses = changes.flatMap((change) => change.addresses)
@@ -278,15 +290,12 @@ export class DnsUpdates {
     const { warnings, eventLog } = this.#options
     if (!this.#tasks.includes(task)) return
     const text = `DNS update failed, so records may point to dead nodes: ${sentenceOf(error)}`
-    if (warnings.raise(warningOf(task.target), text) || isFirst) eventLog.record({ type: 'names', why: text }, 'warn')
+    if (warnings.raise('dns-update-failed', text, { key: task.target }) || isFirst)
+      eventLog.record({ type: 'names', why: text }, 'warn')
   }
 }
 
 const SUBJECTS: Readonly<Record<Target, string>> = { server: 'the DNS provider', hook: 'the names hook' }
-
-function warningOf(target: Target): string {
-  return `names ${target}`
-}
 
 function hasTasks({ members }: DnsInput): boolean {
   return members.some(({ status, record }) => status !== 'left' && record.names !== undefined)

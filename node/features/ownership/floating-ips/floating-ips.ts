@@ -20,6 +20,7 @@ import { ProviderCalls, type ProviderCallsOptions } from './provider-calls.ts'
 import { Receiver } from './receiver.ts'
 import type { SavedState } from './saved-state.ts'
 import { Takeovers, type ClusterView } from './takeover.ts'
+import { withCode, type Condition } from '../../../base/conditions/condition.ts'
 
 /**
  * Intervals between the reads of an owner and of another node: the minimum, and the time per such node. A cluster of
@@ -210,31 +211,39 @@ export class FloatingIps {
     return this.#calls.counts
   }
 
-  get warnings(): string[] {
+  get conditions(): Condition[] {
     const { readFailure } = this.#calls
     const { members } = this.#options.view()
     const nowMs = this.#options.nowMs()
-    const texts = readFailure === undefined ? [] : [`this node cannot move floating IPs: ${readFailure}`]
+    const found = withCode(
+      'provider-unusable',
+      readFailure === undefined ? [] : [`this node cannot move floating IPs: ${readFailure}`],
+    )
     for (const { address, anchor, claim, receiver, timer } of this.#tracked) {
       const error = this.#readError(address)
       const lacking = members.filter((one) => present(one) && floatingIpOf(one.record, address) === undefined)
       const isUnseen =
         receiver.isHere && !receiver.sighting!.isProven && nowMs - (claim.held?.sinceMs ?? nowMs) >= timer.timeoutMs
-      const problems = [
-        anchor !== undefined &&
-          isUnseen &&
+      const add = (code: Condition['code'], key: string, why: string) =>
+        found.push({ code, subject: address, key, text: `floating IP ${address}: ${why}` })
+      if (anchor !== undefined && isUnseen)
+        add(
+          'floating-ip-not-received',
+          'anchor',
           `no packet has arrived at ${anchor}; check that this is the provider's anchor`,
-        error && sentenceOf(error),
-        claim.problem,
-        claim.held?.isAssigned === true &&
-          timer.isOverdue(nowMs) &&
+        )
+      if (error) add('floating-ip-failed', 'read', sentenceOf(error))
+      if (claim.problem !== undefined) add('floating-ip-failed', 'move', claim.problem)
+      if (claim.held?.isAssigned === true && timer.isOverdue(nowMs))
+        add(
+          'floating-ip-not-received',
+          'elsewhere',
           'the provider has assigned it to this node, but its packets still arrive at another node',
-        lacking.length > 0 &&
-          `it is not configured on ${someOf(lacking.map(({ record }) => record.name))}; list it on every node`,
-      ]
-      texts.push(...problems.flatMap((why) => (typeof why === 'string' ? `floating IP ${address}: ${why}` : [])))
+        )
+      const names = someOf(lacking.map(({ record }) => record.name))
+      if (lacking.length > 0) add('floating-ip-unlisted', '', `it is not configured on ${names}; list it on every node`)
     }
-    return texts
+    return found
   }
 
   /** Aborts the running API calls. Idempotent. */

@@ -10,12 +10,13 @@ import { rankOf, type Service } from '../../../state/services/service.ts'
 import type { ClusterState, KnownMember } from '../../../state/cluster-state.ts'
 import { shownHealth, type ServiceState } from '../../../state/service-state.ts'
 import { activeNodesOf, passingNodesOf, roleOn } from './roles.ts'
+import type { Condition } from '../../../base/conditions/condition.ts'
 
 /** Time for a verdict to reach all nodes, with a margin. */
 const GOSSIP_MS = 2_000
 
 /** A condition that is normal for a moment during a switchover. */
-interface Condition {
+interface RoleCondition {
   readonly service: Service
   readonly event: RecordedEvent
   /** Text of the event that reports the end of the condition, unless another event does. */
@@ -26,16 +27,16 @@ export class RoleWatch {
   readonly #eventLog: Pick<EventLog, 'record'>
   /** By service name: the primary or active node, or `BACKUPS` or `REGULAR`. */
   #serving = new Map<string, { now: string | undefined; last: string | undefined }>()
-  #conditions = new Map<string, Condition & { sinceMs: number; isReported: boolean }>()
+  #conditions = new Map<string, RoleCondition & { sinceMs: number; isReported: boolean }>()
 
   constructor(eventLog: Pick<EventLog, 'record'>) {
     this.#eventLog = eventLog
   }
 
   /** One warning for each single-primary service whose check passes on several nodes. */
-  get warnings(): string[] {
-    return [...this.#conditions.values()].flatMap(({ event, isReported }) =>
-      isReported && event.type === 'split-brain' ? event.why : [],
+  get conditions(): Condition[] {
+    return [...this.#conditions.values()].flatMap(({ service, event, isReported }): Condition | [] =>
+      isReported && event.type === 'split-brain' ? { code: 'split-brain', subject: service.name, text: event.why } : [],
     )
   }
 
@@ -69,7 +70,7 @@ export class RoleWatch {
     }
   }
 
-  #followConditions(conditions: readonly Condition[], nowMs: number): void {
+  #followConditions(conditions: readonly RoleCondition[], nowMs: number): void {
     const known = this.#conditions
     this.#conditions = new Map()
     for (const condition of conditions) {
@@ -93,7 +94,7 @@ function overlapMs({ check }: Service): number {
   return Math.max(check.fall, check.rise) * (check.intervalMs + check.timeoutMs) + GOSSIP_MS
 }
 
-function conditionsOf(cluster: ClusterState, state: ServiceState): Condition[] {
+function conditionsOf(cluster: ClusterState, state: ServiceState): RoleCondition[] {
   const { service } = state
   const { name } = service
   if (service.mode !== 'single-primary') {
@@ -105,7 +106,7 @@ function conditionsOf(cluster: ClusterState, state: ServiceState): Condition[] {
   }
   const [primary] = activeNodesOf(cluster, state)!
   if (primary === undefined) {
-    const why = `${name} has no primary after ${duration(overlapMs(service))}; new connections are refused`
+    const why = `${name} has no known primary after ${duration(overlapMs(service))}; new connections are refused`
     return [{ service, event: { type: 'primary', why } }]
   }
   const passing = namesOf(passingNodesOf(cluster, state))
@@ -126,7 +127,8 @@ function changeText(service: Service, nodes: readonly KnownMember[], last: strin
   const { name, mode } = service
   const title = mode === 'single-primary' ? 'primary' : 'active node'
   const now = servingKey(service, nodes)
-  if (now === undefined) return `${name} has no ${title}${mode && last !== undefined ? ` (was ${last})` : ''}`
+  if (now === undefined)
+    return `${name} has no ${mode === 'single-primary' ? 'known ' : ''}${title}${mode && last !== undefined ? ` (was ${last})` : ''}`
   if (mode === undefined) return `${name} is served by its ${now}: ${someOf(namesOf(nodes))}`
   if (now === last) return `${name} has its ${title} ${now} again`
   const backup = rankOf(service, nodes[0]!.record).isBackup ? ', a backup' : ''

@@ -24,6 +24,7 @@ import { neighbourAddress } from '../../../host/links/pool-subnets.ts'
 import type { ArpChecks } from './arp-checks.ts'
 import type { IgnoredClaims, HeldClaim } from '../../../state/claims.ts'
 import { ACTION_STEP_MS, type FailoverActions } from './failover-actions.ts'
+import type { Condition } from '../../../base/conditions/condition.ts'
 
 /** Interval between probes for one VIP, and the timeout of each probe. */
 const PROBE_EVERY_MS = 150
@@ -426,7 +427,7 @@ export class ClaimVerifier {
   }
 
   /** Warnings for `dpr status` about ignored claims. */
-  get warnings(): string[] {
+  get conditions(): Condition[] {
     const byName = new Map<string, string[]>()
     for (const [address, ids] of this.#ignoredClaims) {
       for (const id of ids) {
@@ -436,7 +437,8 @@ export class ClaimVerifier {
     }
     return [...byName].map(([name, addresses]) => {
       const [them, claims] = addresses.length === 1 ? ['it', 'claim'] : ['them', 'claims']
-      return `${name} claims ${someOf(addresses)} but does not answer ARP for ${them}: this node ignores the ${claims}`
+      const text = `${name} claims ${someOf(addresses)} but does not answer ARP for ${them}: this node ignores the ${claims}`
+      return { code: 'claim-ignored', subject: name, related: { address: addresses }, text }
     })
   }
 }

@@ -66,7 +66,7 @@ export class ConflictWatch {
     const why =
       `address conflict: ${who} also uses VIP ${address}, which this node announces; ` +
       'some clients reach that host instead'
-    this.#warnings.raise(aboutOf(key), why)
+    this.#warnings.raise('address-conflict', why, identityOf(key))
     this.#eventLog.record(
       { type: 'address-conflict', address, ...(member && { member: member.record.name }), why },
       'warn',
@@ -75,10 +75,11 @@ export class ConflictWatch {
 
   #forget(key: string): void {
     this.#claims.delete(key)
-    this.#warnings.clear(aboutOf(key))
+    this.#warnings.clear('address-conflict', identityOf(key))
   }
 }
 
-function aboutOf(key: string): string {
-  return `conflict ${key}`
+/** @param key the VIP and the MAC address */
+function identityOf(key: string): { subject: string; key: string } {
+  return { subject: key.split(' ')[0]!, key }
 }

@@ -35,6 +35,7 @@ import type { RestartLeases } from '../../../state/restart-leases.ts'
 import type { FailoverAction, FailoverEvent } from './failover-actions.ts'
 import { Failover, type FailoverCounts } from './failover.ts'
 import { RELEASE_WAIT_MS } from './vip-transfer.ts'
+import type { Condition } from '../../../base/conditions/condition.ts'
 
 /** Timeout for a neighbor's ARP reply in a connectivity test. */
 const NEIGHBOUR_WAIT_MS = 250
@@ -119,7 +120,7 @@ export class FailoverRunner {
   readonly #hooks: AddressHooks
   readonly #notifyHooks: NotifyHooks
   /** Warnings about the notification hooks whose latest run failed, by hook. */
-  readonly #notifyFailures = new Map<string, string>()
+  readonly #notifyFailures = new Map<string, Condition>()
   readonly #enforced = new Memo<readonly Service[]>()
   #addresses: ClaimClusterState['addresses'] = []
   /** Time without any gossip response after which this host may be isolated. */
@@ -205,8 +206,8 @@ export class FailoverRunner {
     return [...this.#failover.unsettled, ...this.#hooks.running]
   }
 
-  get warnings(): string[] {
-    return [...this.#failover.warnings, ...this.#notifyFailures.values()]
+  get conditions(): Condition[] {
+    return [...this.#failover.conditions, ...this.#notifyFailures.values()]
   }
 
   /** Runs an evaluation if anything may have changed. Call it every control loop round. */
@@ -296,7 +297,8 @@ export class FailoverRunner {
       return
     }
     this.#options.log.warn({ event: 'hook-failed', hook, address, epoch, error: failure }, `the ${hook} hook failed`)
-    this.#notifyFailures.set(hook, `hooks.${hook} failed for VIP ${address}, which is not affected: ${failure}`)
+    const text = `hooks.${hook} failed for VIP ${address}, which is not affected: ${failure}`
+    this.#notifyFailures.set(hook, { code: 'notify-hook-failed', key: hook, text })
   }
 
   #reasonOf(address: string): string {

@@ -53,6 +53,7 @@ import type { RestartLeases } from '../../../state/restart-leases.ts'
 import { FailoverActions, isSameInput, type FailoverAction, type FailoverInput } from './failover-actions.ts'
 import { FAILBACK_SYNCS_MAX, PULL_MAX_MS, RELEASES_MAX, VipTransfer, type TransferKind } from './vip-transfer.ts'
 import { WithheldVips } from './withheld-vips.ts'
+import type { Condition } from '../../../base/conditions/condition.ts'
 
 export interface FailoverOptions {
   self: string
@@ -747,36 +748,54 @@ export class Failover {
   }
 
   /** Warnings for `dpr status` about VIPs that this node cannot claim or announce. */
-  get warnings(): string[] {
-    const texts = this.#withheld.warnings
+  get conditions(): Condition[] {
+    const found = this.#withheld.conditions
     for (const [address, { transfer }] of this.#attempts) {
       if (transfer !== undefined && this.#history.epoch(address) >= VERSION_MAX)
-        texts.push(`VIP ${address} cannot be claimed: another node claims it with the maximum epoch`)
+        found.push({
+          code: 'address-unclaimable',
+          subject: address,
+          text: `VIP ${address} cannot be claimed: another node claims it with the maximum epoch`,
+        })
     }
-    texts.push(...this.#ignoredClaims.warnings, ...this.#majority.warnings)
+    found.push(...this.#ignoredClaims.conditions, ...this.#majority.conditions)
     if (this.#crowdedOut > 0)
-      texts.push(`${this.#crowdedOut} VIPs are left to other nodes: a node can announce at most ${CLAIMS_MAX}`)
+      found.push({
+        code: 'address-limit',
+        text: `${this.#crowdedOut} VIPs are left to other nodes: a node can announce at most ${CLAIMS_MAX}`,
+      })
     for (const address of this.#claims.givenUp) {
-      texts.push(
-        `VIP ${address} is left to other nodes because the announce hook failed on this node; ` +
+      found.push({
+        code: 'announce-hook-failed',
+        subject: address,
+        text:
+          `VIP ${address} is left to other nodes because the announce hook failed on this node; ` +
           'run dpr node reload to retry',
-      )
+      })
     }
     for (const address of this.#claims.keptAsLastResort) {
-      texts.push(
-        `the announce hook fails for VIP ${address}, which this node keeps because no other node takes it; ` +
+      found.push({
+        code: 'announce-hook-failed',
+        subject: address,
+        text:
+          `the announce hook fails for VIP ${address}, which this node keeps because no other node takes it; ` +
           'if the hook only notifies, use hooks.notifyMaster instead',
-      )
+      })
     }
     // Do not warn about the hold-down period that follows every startup.
     if (this.#arp.lapsed && this.#arp.lapses > 0)
-      texts.push(
-        'this node may be isolated from the network: it announces no VIPs until a peer responds ' +
+      found.push({
+        code: 'announcing-suspended',
+        text:
+          'this node may be isolated from the network: it announces no VIPs until a peer responds ' +
           'or a link has been up for 3 s',
-      )
+      })
     else if (this.#arp.isPassive && this.#claims.announced.size > 0)
-      texts.push('no peer or router responds to this node: it sends no gratuitous ARP for its VIPs until one does')
-    return texts
+      found.push({
+        code: 'announcing-passive',
+        text: 'no peer or router responds to this node: it sends no gratuitous ARP for its VIPs until one does',
+      })
+    return found
   }
 
   get counts(): FailoverCounts {

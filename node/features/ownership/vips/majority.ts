@@ -8,6 +8,7 @@
  */
 import type { Member } from '../../../../gossip/types.ts'
 import { isVoter } from '../../../../gossip/voters.ts'
+import { withCode, type Condition } from '../../../base/conditions/condition.ts'
 
 /** With two voters, the survivor of a failure would have no majority. */
 export const VOTERS_MIN = 3
@@ -57,18 +58,18 @@ export class Majority {
   }
 
   /** Warnings for `dpr status`. */
-  get warnings(): string[] {
+  get conditions(): Condition[] {
     const { length } = this.#voters
     if (length === 0) return []
     if (!this.applies)
-      return [
+      return withCode('majority-too-few', [
         `hooks.failover is majority on only ${length} of the required ${VOTERS_MIN} nodes: ` +
           'a VIP fails over only if it does not answer ARP',
-      ]
+      ])
     if (this.#isMajority(() => true)) return []
-    return [
+    return withCode('majority-lost', [
       `this node reaches no majority of the ${length} nodes with hooks.failover: majority, and takes over no VIPs; ` +
-        'remove nodes that will not return with dpr peers forget',
-    ]
+        'the others may still own them, so run dpr peers forget only for nodes that are switched off for good',
+    ])
   }
 }

@@ -6,7 +6,7 @@ import { GARP_EVERY_MS } from '../../../base/constants.ts'
 import type { EventLog } from '../../../base/event-log.ts'
 import type { Warnings } from '../../../base/warnings.ts'
 
-const ABOUT = 'neighbour-groups'
+const CODE = 'ndp-groups-failed'
 const TEXT =
   'cannot join some IPv6 neighbor discovery (NDP) multicast groups: neighbors may not resolve the VIPs of this node. ' +
   'Check the file descriptor limit and raise net.core.optmem_max'
@@ -35,8 +35,8 @@ export class GroupWatch {
     if (missed !== this.#missed) {
       this.#missed = missed
       this.#missedMs = nowMs
-      if (this.#warnings.raise(ABOUT, TEXT)) this.#eventLog.record({ type: 'resources', why: TEXT }, 'warn')
-    } else if (nowMs - this.#missedMs >= RECOVERED_AFTER_MS && this.#warnings.clear(ABOUT)) {
+      if (this.#warnings.raise(CODE, TEXT)) this.#eventLog.record({ type: 'resources', why: TEXT }, 'warn')
+    } else if (nowMs - this.#missedMs >= RECOVERED_AFTER_MS && this.#warnings.clear(CODE)) {
       this.#eventLog.record({
         type: 'resources',
         why: 'all IPv6 neighbor discovery (NDP) multicast groups are joined again',

@@ -51,16 +51,16 @@ export class OtherClusters {
       if (!isOther) this.#seen.set(address, { ...foreign, ms: nowMs })
     }
     for (const [address, { from, ms }] of this.#seen) {
-      const about = `anycast ${address}`
       if (addresses.includes(address) && nowMs - ms < GONE_AFTER_MS) {
         const text =
           `another cluster also announces ${address}, according to a hello packet from ${from}: ` +
           "each cluster resets the other's connections. Hello packets can be forged, so check that host " +
           'before you remove the address from `anycast` in one of the clusters'
-        if (warnings.raise(about, text)) log.warn({ event: 'anycast-shared', address, from }, text)
+        if (warnings.raise('anycast-shared', text, { subject: address }))
+          log.warn({ event: 'anycast-shared', address, from }, text)
       } else {
         this.#seen.delete(address)
-        if (warnings.clear(about))
+        if (warnings.clear('anycast-shared', { subject: address }))
           log.info({ event: 'anycast-shared', address, from }, 'the other cluster is no longer detected')
       }
     }

@@ -4,6 +4,7 @@
  */
 import type { Member } from '../../../../gossip/types.ts'
 import { present } from '../../../state/claims.ts'
+import type { Condition } from '../../../base/conditions/condition.ts'
 
 /** How long a host outside the cluster may use one of this node's VIPs before the VIP is treated as misconfigured. */
 const WITHHOLD_MS = 5_000
@@ -57,9 +58,11 @@ export class WithheldVips {
   }
 
   /** Warnings for `dpr status`. */
-  get warnings(): string[] {
-    return [...this.#conflicts].map(
-      ([address, { mac }]) => `VIP ${address} is not announced: another host (${mac}) already answers ARP for it`,
-    )
+  get conditions(): Condition[] {
+    return [...this.#conflicts].map(([address, { mac }]) => ({
+      code: 'address-withheld',
+      subject: address,
+      text: `VIP ${address} is not announced: another host (${mac}) already answers ARP for it`,
+    }))
   }
 }

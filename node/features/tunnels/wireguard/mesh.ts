@@ -211,7 +211,7 @@ export class WireguardMesh {
     if (this.#needsReopen || this.#snapshot.ifindex === 0 || mtu !== this.#mtu) {
       this.#do(async () => {
         await this.open(mtu)
-        this.#options.warnings.clear('wireguard')
+        this.#options.warnings.clear('wireguard-failed')
       })
       return
     }
@@ -290,7 +290,7 @@ export class WireguardMesh {
     this.#has.clear()
     const isEnded = name === this.devices[0] && this.#kind === 'wireguard-go'
     const why = `${name} is missing or down${isEnded ? ': wireguard-go may have exited' : ''}`
-    warnings.raise('wireguard', `${why}: peers that require encryption are unreachable`)
+    warnings.raise('wireguard-failed', `${why}: peers that require encryption are unreachable`)
     note({ type: 'wireguard', why })
   }
 
@@ -310,7 +310,7 @@ export class WireguardMesh {
       .catch((error: unknown) => {
         this.#needsReopen = true
         this.#retryLater()
-        if (warnings.raise('wireguard', error))
+        if (warnings.raise('wireguard-failed', error))
           log.warn({ event: 'wireguard', error }, 'cannot update the WireGuard tunnels')
       })
       .finally(() => (this.#doing = undefined))
@@ -328,7 +328,7 @@ export class WireguardMesh {
     const taken = new Set(wanted.map(textOf))
     for (const [key, text] of this.#has) if (taken.has(text)) this.#has.set(key, '')
     for (const peer of wanted) this.#has.set(peer.publicKey, textOf(peer))
-    warnings.clear('wireguard')
+    warnings.clear('wireguard-failed')
   }
 
   /**
@@ -357,12 +357,12 @@ export class WireguardMesh {
         aliveSinceMs !== undefined && nowMs - aliveSinceMs > ACQUAINTANCE_MS && missing.has(publicKey),
     )
     if (unresponsive.length === 0) {
-      warnings.clear('wireguard-peers')
+      warnings.clear('wireguard-no-handshake')
       return
     }
     const names = unresponsive.map(({ name }) => name).join(', ')
     const why = `no WireGuard handshake with ${names}: check for a blocked UDP port or a clock that was set back`
-    if (warnings.raise('wireguard-peers', why)) log.warn({ event: 'wireguard-silent', members: names }, why)
+    if (warnings.raise('wireguard-no-handshake', why)) log.warn({ event: 'wireguard-silent', members: names }, why)
     await setPeers(commands, device, { gone: unresponsive.map(({ publicKey }) => publicKey), wanted: [] })
     await setPeers(commands, device, { gone: [], wanted: unresponsive })
     const passedOver = unresponsive.filter(({ publicKey }) => this.#origins.passOver(publicKey, members))

@@ -17,7 +17,7 @@ import { Advice, formValues, type View } from './parts.ts'
 import { ServicePage, ServicesPage, ServiceSummary } from './services.ts'
 import { Topology } from './topology.ts'
 import { TracePage } from './trace.ts'
-import { Problems } from './problems.ts'
+import { Notes, Problems } from './problems.ts'
 
 const PAGES = [
   ['', 'Cluster'],
@@ -154,6 +154,7 @@ function Overview({ cluster, events, connection }: OverviewProps): View {
       headline(cluster).map(({ text, tone }) => h('li', { key: text, class: tone }, text)),
     ),
     h(Problems, { cluster }),
+    h(Notes, { cluster }),
     h(ServiceSummary, { cluster }),
     h(
       'ul',

@@ -1,10 +1,11 @@
 /** The problem list at the top of the overview, with durations and remedies. Hidden while there are no problems. */
 import { h } from 'preact'
 import { useState } from 'preact/hooks'
-import { problems, type Problem } from '../../display/problems.ts'
+import { notes, problems, type Problem } from '../../display/problems.ts'
 import type { ClusterJson } from '../../../base/schema/cluster-api.ts'
 import { duration, SEVERITY_LABELS } from '../../../base/format.ts'
 import { AddressLink, Advice, Badge, HostLink, ServiceLink, withCommas, type View } from './parts.ts'
+import { clusterConditions } from '../../display/cluster-conditions.ts'
 
 /** Number of problems shown before "Show all". Nodes with the same problem share one line. */
 const SHOWN_MAX = 8
@@ -27,6 +28,10 @@ export function Problems({ cluster }: { cluster: ClusterJson }): View | null {
     found.length > shown.length &&
       h('button', { type: 'button', onClick: () => setMore(true) }, `Show all ${found.length}`),
   )
+}
+
+export function Notes({ cluster }: { cluster: ClusterJson }): View[] {
+  return notes(clusterConditions(cluster)).map((text) => h('p', { key: text, class: 'quiet' }, `Note: ${text}`))
 }
 
 function Line({ one: { tone, who, about, what, forMs, remedy } }: { one: Problem }): View {

@@ -16,6 +16,7 @@ import {
 import { ClusterQuery } from '../../../../node/interfaces/cluster-query/cluster-query.ts'
 import { peer, status } from '../api/control-fixtures.ts'
 import { reading, type BytesHandler } from '../../fake-asks.ts'
+import { reported } from '../../base/conditions.ts'
 
 interface Asked {
   ask: (question: Uint8Array) => Promise<Uint8Array>
@@ -110,7 +111,7 @@ describe('status of the whole cluster', () => {
     const names = ['h1', 'h2', 'h3', 'h4', 'h5', 'h6', 'h7']
     const clusterQuery = clusterQueryOf(
       {
-        'id-h1': member('h1', { warnings: ['too hot'] }),
+        'id-h1': member('h1', { conditions: reported({ code: 'resource-low', text: 'too hot' }) }),
         'id-h2': member('h2'),
         'id-h3': fault('E_ASK_TOO_LATE'),
         'id-h4': fault('E_ASK_NO_HANDLER'),

@@ -10,6 +10,8 @@ import {
 import { hostJson } from '../../../../node/interfaces/cluster-query/responder.ts'
 import { problems } from '../../../../node/interfaces/display/problems.ts'
 import { peer, requests, status } from '../api/control-fixtures.ts'
+import { reported } from '../../base/conditions.ts'
+import { withCode } from '../../../../node/base/conditions/condition.ts'
 
 const nameOf = (i: number): string => `${i}-`.padEnd(63, 'x')
 const REST = { packets: 0, lastEvent: 0 }
@@ -49,7 +51,7 @@ test('a report omits the services that the node does not run', () => {
 
 test('services without a health check are one problem, which counts those that the report omits', () => {
   const own = reportOf((i) => ({ checked: i < 24 }))
-  const found = problems({ by: 'h1', addresses: [], hosts: [{ ...peer('h1', { self: true }), own, silent: null }] })
+  const found = problems({ addresses: [], hosts: [{ ...peer('h1', { self: true }), own, silent: null }] })
   expect(found.map(({ what }) => what)).toEqual([expect.stringContaining(' and 995 more have no health check')])
 })
 
@@ -60,8 +62,12 @@ test('warnings about many services do not displace another warning', () => {
     sinceMs: 0,
     checked: false,
   }))
-  const warnings = [...services.map(({ service }) => `${service} gets no new connections`), 'the hook fails']
-  const report = hostJson(status({ services, warnings, warningsForMs: [...warnings.keys()] }), [], REST)
+  const texts = services.map(({ service }) => `${service} gets no new connections`)
+  const conditions = reported(...withCode('server-refusing', texts), {
+    code: 'notify-hook-failed',
+    text: 'the hook fails',
+  })
+  const report = hostJson(status({ services, conditions }), [], REST)
   expect([report.warnings.at(-1), report.warningsForMs!.at(-1)]).toEqual(['the hook fails', 20])
 })
 

@@ -11,6 +11,7 @@ type Changes = Partial<Omit<ClusterHostJson, 'own'>> & { own?: Partial<HostJson>
 const SERVICE = { service: 'tcp/80', health: 'healthy', sinceMs: null, checked: true }
 const unhealthy = (health: 'refused' | 'failing') => [{ service: 'tcp/80', health, sinceMs: 9_000 }]
 
+/** A node whose changes have no `conditions` reports like an older version. */
 function clusterOf(hosts: readonly Changes[], addresses: AddressJson[] = []) {
   return {
     by: 'h1',
@@ -19,7 +20,14 @@ function clusterOf(hosts: readonly Changes[], addresses: AddressJson[] = []) {
       ...peer(`h${at + 1}`),
       self: at === 0,
       own:
-        own === null ? null : { ...hostJson(status(), [], { packets: 0, lastEvent: 0 }), services: [SERVICE], ...own },
+        own === null
+          ? null
+          : {
+              ...hostJson(status(), [], { packets: 0, lastEvent: 0 }),
+              services: [SERVICE],
+              conditions: undefined,
+              ...own,
+            },
       silent: own === null ? 'no response within 700 ms' : null,
       ...changes,
     })),

@@ -53,7 +53,7 @@ test.each<[name: string, queried: ClusterHostJson, other: ClusterHostJson, state
 test('admission control is reported once for all nodes', () => {
   const hosts = [requestHost(1, REFUSING), requestHost(2, REFUSING)]
   expect(headline({ hosts, addresses: [] }).at(-1)!.text).toBe('overloaded: h1, h2 (admission control)')
-  expect(problems({ by: 'h1', hosts, addresses: [] }).map(problemText)).toEqual([
+  expect(problems({ hosts, addresses: [] }).map(problemText)).toEqual([
     expect.stringMatching(/^h1, h2: admission control is refusing .*load\.refuseAboveMs$/u),
   ])
 })

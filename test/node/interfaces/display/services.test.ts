@@ -2,7 +2,7 @@
 import { describe, expect, test } from 'vitest'
 import type { ClusterJson } from '../../../../node/base/schema/cluster-api.ts'
 import { hostJson } from '../../../../node/interfaces/cluster-query/responder.ts'
-import { faultWarnings } from '../../../../node/features/health/checks/faults.ts'
+import { faultConditions } from '../../../../node/features/health/checks/faults.ts'
 import { headline } from '../../../../node/interfaces/display/headline.ts'
 import { hostServiceGroups } from '../../../../node/interfaces/display/node-services.ts'
 import { packServices, unpackServices } from '../../../../node/interfaces/display/packed-services.ts'
@@ -12,6 +12,7 @@ import { serviceStatuses } from '../../../../node/interfaces/display/services.ts
 import { status } from '../api/control-fixtures.ts'
 import { A, B } from '../../state/services/fixtures.ts'
 import { clusterWith, failing, IPV6, manyServices, refusingAt, type TestNode } from './service-clusters.ts'
+import { reported, textsOf } from '../../base/conditions.ts'
 
 const web = (keys = ''): string => `{ name: web, protocol: tcp, port: 443, ${keys} }`
 const HTTP = '{ protocol: tcp, port: 80 }'
@@ -142,14 +143,14 @@ test('a service that is down is the first problem', () => {
 
 test("a node's warnings give the reason without a health check, and only a few of them become problems", () => {
   const names = Array.from({ length: 10 }, (_, i) => `s${i}`)
-  const warnings = faultWarnings(
+  const warnings = faultConditions(
     names.map((service) => ({ service, why: 'nothing is listening', remedy: 'Start it.' })),
   )
-  const own = hostJson(status({ warnings }), [], { packets: 0, lastEvent: 0 })
+  const own = hostJson(status({ conditions: reported(...warnings) }), [], { packets: 0, lastEvent: 0 })
   const cluster = clusterWith(manyServices(11), [{}, { ...failing(...names), seen: { own } }])
   expect(notesText(serviceStatuses(cluster)[9]!)).toBe('h2 failing (nothing is listening)')
   expect(problems(cluster).map(({ what }) => what)).toEqual([
-    ...warnings.slice(0, 3),
+    ...textsOf(warnings).slice(0, 3),
     expect.stringMatching(/^some services are unhealthy: .* and 7 more$/u),
   ])
 })

@@ -6,12 +6,13 @@ import { frontendsOf, type ServiceTables } from '../../../../node/routing/fronte
 import type { Service } from '../../../../node/state/services/service.ts'
 import { ServiceStore } from '../../../../node/state/services/store.ts'
 import { ServiceTable } from '../../../../node/state/services/table.ts'
-import { serviceWarnings } from '../../../../node/state/services/warnings.ts'
+import { serviceConditions } from '../../../../node/state/services/warnings.ts'
 import { withWithdrawn } from '../../../../node/state/services/withdrawn.ts'
 import type { ServiceGroup } from '../../../../node/state/service-state.ts'
 import { ServiceStateTracker, type ServiceStates } from '../../../../node/state/service-states.ts'
 import { memberOf } from '../../members.ts'
 import { A, B, C, memberWith, servicesFrom, type NodeState } from './fixtures.ts'
+import { textsOf } from '../../base/conditions.ts'
 
 const tcp = (...entries: string[]): readonly Service[] =>
   servicesFrom(entries.map((keys) => `{ protocol: tcp, ${keys} }`).join())
@@ -175,7 +176,9 @@ describe('warnings', () => {
   it('name a node that is both a regular node and a backup by its label', () => {
     const services = tcp(`${web}, nodes: [h1, role=db], backups: [h2]`)
     const members = [memberWith('h1', services), memberWith('h2', services, { labels: { role: 'db' } })]
-    expect(serviceWarnings(services, members)).toEqual([expect.stringContaining('nodes and backups of web select h2')])
+    expect(textsOf(serviceConditions(services, members))).toEqual([
+      expect.stringContaining('nodes and backups of web select h2'),
+    ])
   })
 
   it.each<[own: string[], peer: string[] | 'older', warning: string | undefined]>([
@@ -196,7 +199,7 @@ describe('warnings', () => {
     [[`${web}, backups: [h9]`], [`${web}, backups: [h9]`], 'no node matches h9 in the backups of web'],
   ])('%j beside %j: %s', (own, peer, warning) => {
     const members = [memberWith('h1', tcp(...own)), peer === 'older' ? memberOf('h2') : memberWith('h2', tcp(...peer))]
-    expect(serviceWarnings(tcp(...own), members)).toEqual(
+    expect(textsOf(serviceConditions(tcp(...own), members))).toEqual(
       warning === undefined ? [] : [expect.stringContaining(warning)],
     )
   })

@@ -3,12 +3,13 @@ import { describe, expect, it } from 'vitest'
 import {
   changeTexts,
   faultChanges,
-  faultWarnings,
+  faultConditions,
   isServed,
   servingOf,
   type Fault,
 } from '../../../../../node/features/health/checks/faults.ts'
 import type { Health } from '../../../../../node/state/services/service.ts'
+import { textsOf } from '../../../base/conditions.ts'
 
 const [P1, P2, P6] = ['10.1.0.101', '10.1.0.102', '2001:db8::101'] as const
 const SERVICES = [
@@ -83,7 +84,7 @@ describe('advertised service health', () => {
 describe('faults are reported', () => {
   it('in one warning for all addresses with the same fault, with a remedy', () => {
     const many = Array.from({ length: 5 }, (_, i) => fault('tcp/80', `10.1.0.10${i}`))
-    expect(faultWarnings([...many, fault('udp/53', undefined, 'the firewall drops it')])).toEqual([
+    expect(textsOf(faultConditions([...many, fault('udp/53', undefined, 'the firewall drops it')]))).toEqual([
       'tcp/80 at 10.1.0.100, 10.1.0.101, 10.1.0.102 and 2 more gets no new connections on this node because nothing is listening. Start a server.',
       'udp/53 gets no new connections on this node because the firewall drops it. Start a server.',
     ])

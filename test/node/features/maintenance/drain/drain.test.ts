@@ -10,6 +10,7 @@ import { SocketList, SocketScope, type LocalSockets } from '../../../../../syste
 import { Drain, DrainedFile } from '../../../../../node/features/maintenance/drain/drain.ts'
 import { serviceTableOf } from '../../../../../node/state/services/table.ts'
 import { scratchDirectory } from '../../../../scratch.ts'
+import { textsOf } from '../../../base/conditions.ts'
 
 const HERE = 0
 const P1 = parseIpv4('10.1.0.101')
@@ -229,12 +230,14 @@ describe('a drain request', () => {
 
   it('is shown with its start time, and with a warning if no peer is available', () => {
     const { drain, nobodyElse } = node([])
-    expect(drain.warnings()).toEqual([])
+    expect(textsOf(drain.conditions())).toEqual([])
     drain.begin(false)
     const text = 'draining since 1970-01-01T00:00:05Z: run dpr node undrain to accept new connections again'
-    expect(drain.warnings()).toEqual([text])
+    expect(textsOf(drain.conditions())).toEqual([text])
     nobodyElse()
-    expect(drain.warnings()).toEqual([`${text}; no peer is available, so this node still serves new connections`])
+    expect(textsOf(drain.conditions())).toEqual([
+      `${text}; no peer is available, so this node still serves new connections`,
+    ])
   })
 
   it('cannot be canceled during a stop, and a stop persists nothing', () => {

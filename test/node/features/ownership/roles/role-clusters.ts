@@ -40,7 +40,7 @@ export function stateWith(services: string, nodes: readonly RoleNode[], nowMs = 
 }
 
 export function statusOf(state: ClusterState): StatusJson {
-  const host = { ...status(), requests: [], checks: [], warnings: [], isReachLearned: false, isPolicySet: false }
+  const host = { ...status(), requests: [], checks: [], conditions: [], isReachLearned: false, isPolicySet: false }
   return statusJson(state, { policy: { name: 'ring' }, localLimit: 0 }, host, 0)
 }
 

@@ -4,6 +4,7 @@ import { serviceOfEvent, severityOfEvent } from '../../../../../node/interfaces/
 import { RoleWatch } from '../../../../../node/features/ownership/roles/role-watch.ts'
 import type { ClusterState } from '../../../../../node/state/cluster-state.ts'
 import { PATRONI, PRIMARY, REPLICA, stateWith, type RoleNode } from './role-clusters.ts'
+import { textsOf } from '../../../base/conditions.ts'
 
 type Step = [nowMs: number, nodes: RoleNode[], changes?: Partial<ClusterState>]
 
@@ -19,7 +20,7 @@ function watched(steps: readonly Step[], services = PATRONI) {
     },
   })
   for (const [nowMs, nodes, changes] of steps) watch.follow({ ...stateWith(services, nodes, nowMs), ...changes })
-  return { events, lines, warnings: watch.warnings }
+  return { events, lines, warnings: textsOf(watch.conditions) }
 }
 
 describe('no warning is raised', () => {
@@ -49,7 +50,7 @@ describe('no warning is raised', () => {
         [4_000, [REPLICA, NEW_PRIMARY]],
         [60_000, [REPLICA, NEW_PRIMARY]],
       ],
-      ['info pg has no primary (was h1)', 'info pg has a new primary: h2 (was h1)'],
+      ['info pg has no known primary (was h1)', 'info pg has a new primary: h2 (was h1)'],
     ],
   ])('%s', (_title, steps, lines) => {
     expect(watched(steps)).toMatchObject({ lines, warnings: [] })
@@ -68,7 +69,7 @@ it('two primaries raise one alert on a standby too, until one is demoted', () =>
 })
 
 it.each<[string, RoleNode[], string]>([
-  ['no primary', [REPLICA, REPLICA], 'warn pg has no primary after 6.0 s; new connections are refused'],
+  ['no primary', [REPLICA, REPLICA], 'warn pg has no known primary after 6.0 s; new connections are refused'],
   [
     'a server that is neither primary nor replica',
     [{}, PRIMARY],

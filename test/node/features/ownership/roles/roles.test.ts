@@ -97,7 +97,13 @@ describe('a fault is visible', () => {
       ['app degraded: active: h3 (backup); h1, h2 failing'],
       '<warning>active: h3 (backup)',
     ],
-    ['no primary', PG, [REPLICA, REPLICA], ['pg down: no primary; h1, h2 failing'], '<bad>pg is down (no primary)'],
+    [
+      'no primary',
+      PG,
+      [REPLICA, REPLICA],
+      ['pg down: no known primary; h1, h2 failing'],
+      '<bad>pg is down (no known primary)',
+    ],
     [
       'two primaries',
       PG,
@@ -125,14 +131,14 @@ describe('a fault is visible', () => {
     const nodes = [REPLICA, { ...PRIMARY, member: NO_DAEMON, restartLeaseMs: 1_000 }]
     expect(rowsOf(clusterOf(stateWith(PG, nodes, 1)))).toEqual(['pg degraded: primary: h2; standby: h1; h2 restarting'])
     expect(rowsOf(clusterOf(stateWith(PG, nodes, 3_600_000)))).toEqual([
-      'pg down: no primary; h1 failing; h2 restarting',
+      'pg down: no known primary; h1 failing; h2 restarting',
     ])
   })
 
   it('no primary is one critical problem', () => {
     const found = problems(clusterOf(stateWith(PG, [REPLICA, REPLICA])))
     expect(found.map(({ tone }) => tone)).toEqual(['bad'])
-    expect(problemText(found[0]!)).toContain('there is no primary, so clients are refused')
+    expect(problemText(found[0]!)).toContain('no primary is known, so clients are refused')
   })
 
   it('the split brain warnings of all nodes are one critical problem', () => {

@@ -14,6 +14,7 @@ import { publishedView } from '../../../../../node/state/claims.ts'
 import { advertise } from '../../../../../node/state/services/advertised.ts'
 import { memberOf } from '../../../members.ts'
 import { servicesFrom } from '../../../state/services/fixtures.ts'
+import { textsOf } from '../../../base/conditions.ts'
 
 const [VIP, VIP6, ROUTER, CLIENT] = ['10.1.9.1', '2001:db8:9::1', '10.1.0.254', '10.1.0.200']
 const RANGES = ['10.1.8.0/22', '2001:db8:9::/64'].map((text) => parseIpBlock(text)!)
@@ -218,7 +219,7 @@ it('a node at its claim limit leaves further VIPs to other nodes, and reserves s
     node.run(5_000)
     expect(node.failover.claims).toHaveLength(CLAIMS_MAX)
     expect([...node.failover.announced]).toEqual(expect.arrayContaining(own))
-    expect(node.failover.warnings).toEqual([
+    expect(textsOf(node.failover.conditions)).toEqual([
       `${own.length + others.length - CLAIMS_MAX} VIPs are left to other nodes: a node can announce at most ${CLAIMS_MAX}`,
     ])
   }

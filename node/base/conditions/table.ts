@@ -1,0 +1,529 @@
+/**
+ * Every condition that DPR reports, by its stable code, after the model of Tailscale's `health.Warnable`.
+ * docs/reference/conditions.md is generated from this table. This module also runs in the browser.
+ *
+ * A remedy must be safe even if DPR's view is incomplete: a node that DPR cannot see may still run and serve clients.
+ */
+export const SUBJECT_KINDS = ['node', 'address', 'service', 'cluster'] as const
+export type SubjectKind = (typeof SUBJECT_KINDS)[number]
+export type NamedKind = Exclude<SubjectKind, 'cluster'>
+
+/** Least severe first. `info` raises no alarm, and is not listed in `warnings`. */
+export const SEVERITIES = ['info', 'warning', 'critical'] as const
+export type ConditionSeverity = (typeof SEVERITIES)[number]
+
+/** Values of the label `about` of the metric `dpr_warnings`. */
+export const WARNING_CATEGORIES = [
+  'host',
+  'drain',
+  'primaries',
+  'cluster',
+  'paths',
+  'ejections',
+  'differences',
+] as const
+
+export interface ConditionType {
+  about: SubjectKind
+  severity: ConditionSeverity
+  meaning: string
+  /** Commands are in backticks. */
+  remedy: string
+  /** How long the condition must last before it is reported. */
+  delayMs: number
+  /**
+   * The codes of the causes that are shown instead of this condition, each with what both must have in common.
+   * `['node', 'service']` needs a cause for each of this condition's services on each of its nodes. `[]` accepts any.
+   */
+  explainedBy?: Readonly<Record<string, readonly NamedKind[]>>
+  /** Label of a critical address or service in the headline: `no owner: 10.1.0.101`. The default is the code. */
+  headline?: string
+  /** `none` keeps the condition out of `warnings`. */
+  category: (typeof WARNING_CATEGORIES)[number] | 'none'
+  /** The text includes the advice, so the remedy is not appended. */
+  textAdvises?: true
+  /** Another event type already reports the condition. */
+  hasEvent?: true
+  /** A check of `dpr doctor` already reports the condition. */
+  hasDoctorCheck?: true
+}
+
+function withSeverity(severity: ConditionSeverity) {
+  return (about: SubjectKind, meaning: string, remedy: string, more?: Partial<ConditionType>): ConditionType => ({
+    about,
+    severity,
+    meaning,
+    remedy,
+    delayMs: 0,
+    category: 'host',
+    ...more,
+  })
+}
+const warning = withSeverity('warning')
+const critical = withSeverity('critical')
+
+/** Conditions that a daemon raises and reports to its peers. */
+export const RAISED_CONDITIONS = {
+  // VIPs and floating IPs
+  'address-rejected': warning(
+    'cluster',
+    'A configured VIP is not allowed or exceeds a limit',
+    'correct `published` or `publishedRanges`',
+    { category: 'cluster' },
+  ),
+  'address-duplicated': warning(
+    'address',
+    'A VIP is configured on several nodes',
+    'configure the VIP on only one node',
+    { textAdvises: true, category: 'cluster' },
+  ),
+  'address-conflict': warning(
+    'address',
+    'Another host uses a VIP that this node announces',
+    'find the host by its MAC address, and check which host should have the address',
+    { hasEvent: true },
+  ),
+  'address-withheld': warning(
+    'address',
+    'A VIP is not announced because another host answers ARP for it',
+    'find the host by its MAC address, and check which host should have the address',
+    { hasEvent: true },
+  ),
+  'address-unclaimable': warning(
+    'address',
+    'Another node claims a VIP with the maximum epoch',
+    'run `dpr events --cluster` to find that node, and check whether it is compromised',
+  ),
+  'address-limit': warning('node', 'The node owns the maximum number of VIPs', 'add a node, or use fewer VIPs'),
+  'claim-ignored': warning(
+    'node',
+    'A node claims VIPs but does not answer ARP for them',
+    'run `dpr doctor` on the claiming node',
+    { hasEvent: true },
+  ),
+  'announce-hook-failed': warning('address', 'The announce hook fails', 'repair the hook, and run `dpr node reload`', {
+    textAdvises: true,
+  }),
+  'notify-hook-failed': warning('node', 'A notification hook fails', 'repair the hook, and run `dpr node reload`'),
+  'majority-too-few': warning(
+    'cluster',
+    'Too few nodes have `hooks.failover: majority`',
+    'set it on at least three nodes',
+  ),
+  'majority-lost': warning(
+    'node',
+    'The node reaches no majority, and takes over no VIPs',
+    'repair the network or start the missing nodes; forget only nodes that are switched off for good',
+    { textAdvises: true },
+  ),
+  'announcing-suspended': warning(
+    'node',
+    'The node may be isolated, and announces no VIPs',
+    'check the links of the node',
+    { hasEvent: true },
+  ),
+  'announcing-passive': warning(
+    'node',
+    'No peer or router responds, so the node sends no gratuitous ARP',
+    'check the links of the node',
+  ),
+  'ndp-groups-failed': warning(
+    'node',
+    'The node cannot join the NDP multicast groups of its VIPs',
+    'check the file descriptor limit and `net.core.optmem_max`',
+    { textAdvises: true, hasEvent: true },
+  ),
+  'anycast-unannounced': warning(
+    'node',
+    'No routing daemon announces the anycast addresses',
+    'start the routing daemon',
+    { textAdvises: true, hasDoctorCheck: true },
+  ),
+  'anycast-shared': warning(
+    'address',
+    'Another cluster seems to announce an anycast address',
+    'check the reported host before you change `anycast`',
+    { textAdvises: true },
+  ),
+  'provider-unusable': warning(
+    'node',
+    'The node cannot use the API that moves floating IPs',
+    "check the credentials and the provider's status",
+    { textAdvises: true, hasDoctorCheck: true },
+  ),
+  'floating-ip-failed': warning(
+    'address',
+    'A floating IP cannot be read or moved',
+    'check the address at the provider',
+    { textAdvises: true },
+  ),
+  'floating-ip-not-received': warning(
+    'address',
+    'A floating IP is assigned to the node, but its packets do not arrive',
+    'check the anchor and the assignment at the provider',
+    { textAdvises: true },
+  ),
+  'floating-ip-unlisted': warning('address', 'A floating IP is not configured on every node', 'list it on every node', {
+    textAdvises: true,
+  }),
+
+  // DNS failover
+  'dns-update-failed': warning('node', 'A DNS update failed', 'check the credentials, the DNS provider or the hook', {
+    textAdvises: true,
+    hasEvent: true,
+  }),
+  'dns-awaits-peer': warning(
+    'node',
+    'DNS failover waits for the first peer',
+    'start the other nodes, or check `gossip.seeds`',
+  ),
+  'dns-address-unreachable': warning(
+    'cluster',
+    'A node IP is offline, or peers do not reach it',
+    'check the address, routes and firewall of the node',
+    { textAdvises: true },
+  ),
+  'dns-address-private': warning(
+    'cluster',
+    'Only a private address of a node is known',
+    'set `reachedAt` or `privateAddress`',
+    { textAdvises: true },
+  ),
+  'dns-record-edited': warning(
+    'cluster',
+    'DPR reverted a manual change of a DNS record',
+    'drain a node to remove its address',
+    { textAdvises: true, hasEvent: true },
+  ),
+  'dns-record-disputed': warning(
+    'cluster',
+    'Another writer restored an address that this node cannot reach',
+    'check the network between the nodes',
+    { textAdvises: true },
+  ),
+
+  // Services
+  'split-brain': critical(
+    'service',
+    'Several nodes pass the check of a single-primary service',
+    'find out which server has the current data before you demote the others, or correct the check',
+    { textAdvises: true, hasEvent: true, category: 'primaries' },
+  ),
+  'server-refusing': critical(
+    'node',
+    'A backend server on the node cannot accept connections',
+    'run `dpr doctor` on that node',
+    { textAdvises: true, hasEvent: true, hasDoctorCheck: true },
+  ),
+  'servers-omitted': warning(
+    'node',
+    'More backend servers refuse connections than the status lists',
+    'run `dpr doctor` on that node',
+    { textAdvises: true, hasEvent: true, hasDoctorCheck: true },
+  ),
+  'node-ejected': critical(
+    'node',
+    'Connections that are redirected to a node fail',
+    'check the firewall, routes and server of that node',
+    { textAdvises: true, hasEvent: true, category: 'ejections' },
+  ),
+  'service-without-nodes': warning(
+    'cluster',
+    'No known node runs a service',
+    'start its nodes, or correct `nodes` or the labels',
+    { textAdvises: true, category: 'cluster', explainedBy: { 'service-down': ['service'] } },
+  ),
+  'selector-mismatch': warning(
+    'cluster',
+    'A selector matches no known node, or `nodes` and `backups` overlap',
+    'compare the selectors with the names and labels of all nodes, including stopped ones',
+    { category: 'cluster' },
+  ),
+  'services-punted': warning(
+    'node',
+    'The eBPF datapath has no space for some ports',
+    'use fewer ports, VIPs or distinct sets of nodes',
+    { textAdvises: true, category: 'cluster' },
+  ),
+  'ephemeral-ports-overlap': warning(
+    'node',
+    'A port range overlaps the ephemeral ports of the host',
+    'reserve the range in `net.ipv4.ip_local_reserved_ports`',
+    { textAdvises: true, hasDoctorCheck: true },
+  ),
+  'load-source-failed': warning(
+    'node',
+    'The load source gives no value, so flows are counted',
+    'check `load` in the configuration',
+    { hasEvent: true },
+  ),
+  'drain-active': warning(
+    'node',
+    'The node reports its own drain',
+    'run `dpr node undrain` when the maintenance is over',
+    { textAdvises: true, hasEvent: true, category: 'drain', explainedBy: { 'node-draining': ['node'] } },
+  ),
+  'deploy-failed': warning(
+    'node',
+    'The last deploy failed, and blocks other deploys',
+    'repair the node with `dpr node deploy`',
+    { textAdvises: true },
+  ),
+  'deploy-drain-failed': warning('node', 'A deploy cannot change the drain state', 'check the state directory'),
+  'bans-suspended': warning('cluster', 'A ban covers a node, and is not enforced', 'replace it with a narrower ban', {
+    textAdvises: true,
+  }),
+
+  // Paths between nodes
+  'path-down': warning('node', 'No forwarding path to a live peer works', 'run `dpr doctor --cluster`', {
+    textAdvises: true,
+    hasEvent: true,
+    category: 'paths',
+  }),
+  'path-unencrypted': warning('node', 'Traffic to a peer is not encrypted', 'set `encryption` on every node', {
+    category: 'paths',
+  }),
+  'path-needs-ipv6': warning(
+    'node',
+    'No tunnel to or from an IPv6-only node is possible',
+    'set `nodeAddressIpv6` and `encryption: all`',
+    { textAdvises: true, category: 'cluster' },
+  ),
+  'path-mtu-small': warning('node', 'A tunnel MTU is too small for IPv6', 'raise the MTU between the nodes', {
+    category: 'cluster',
+  }),
+  'ipv6-route-missing': warning(
+    'cluster',
+    'Some nodes have no route to IPv6 clients',
+    'check their IPv6 default routes',
+    { category: 'cluster' },
+  ),
+  'wireguard-failed': warning('node', 'The WireGuard device does not work', 'run `dpr doctor` on that node', {
+    hasEvent: true,
+  }),
+  'wireguard-no-handshake': warning(
+    'node',
+    'A peer completes no WireGuard handshake',
+    'check the UDP port and the clocks',
+    { textAdvises: true },
+  ),
+  'node-behind-nat': warning(
+    'node',
+    'Peers reach a node at another address than it advertises',
+    'set `reachedAt` if the node is behind 1:1 NAT',
+    { textAdvises: true, category: 'cluster' },
+  ),
+  'public-ip-unusable': warning(
+    'node',
+    'The node cannot use the public IP that its peers report',
+    'check `reachedAt`, `tunnels` and `encryption`',
+    { textAdvises: true },
+  ),
+
+  // Membership and configuration
+  'duplicate-node-id': warning(
+    'node',
+    'Two nodes have the same node id',
+    'check whether the state directory was copied',
+    { textAdvises: true, hasEvent: true },
+  ),
+  'duplicate-node-name': warning('cluster', 'Several nodes have the same name', 'give each node its own `name`', {
+    category: 'cluster',
+  }),
+  'member-limit': warning(
+    'cluster',
+    'The datapath has no space for some nodes',
+    'check `dpr peers` for unexpected nodes',
+    { category: 'cluster' },
+  ),
+  'seed-unresolved': warning('node', 'The name of a seed cannot be resolved', 'check `gossip.seeds`', {
+    textAdvises: true,
+  }),
+  'node-not-allowed': warning(
+    'node',
+    'The node is missing from its own `gossip.allow`',
+    'add its node id on every node',
+    { textAdvises: true },
+  ),
+  'policy-unsupported': warning(
+    'node',
+    'The node does not support the policy of the cluster',
+    'upgrade DPR on that node',
+  ),
+  'restart-needed': warning('node', 'A reloaded setting needs a restart', 'restart the daemon', {
+    textAdvises: true,
+    hasEvent: true,
+  }),
+  'version-differs': warning(
+    'cluster',
+    'A peer runs another version than this node',
+    'bring all nodes to the same version, one node at a time',
+    { category: 'differences', explainedBy: { 'mixed-versions': [] } },
+  ),
+  'setting-differs': warning(
+    'cluster',
+    'A cluster-wide setting differs on a peer',
+    'use the same value on every node',
+    { category: 'differences' },
+  ),
+  'services-differ': warning(
+    'cluster',
+    'A peer has other services, or ignores their settings',
+    'use the same services and version on every node',
+    { textAdvises: true, category: 'cluster' },
+  ),
+  'addressing-differs': warning(
+    'cluster',
+    'Only some nodes have `addressing: nat`',
+    'use the same `addressing` on every node',
+    { category: 'cluster' },
+  ),
+  'nopreempt-differs': warning('cluster', 'Only some nodes have `nopreempt`', 'set it on every node', {
+    textAdvises: true,
+    category: 'cluster',
+  }),
+  'mtu-differs': warning('cluster', 'The MTUs on an L2 segment differ', 'use one MTU that the whole segment supports', {
+    category: 'cluster',
+  }),
+
+  // The host
+  'tun-fallback': warning('node', 'The eBPF datapath is unavailable', 'run `dpr doctor` on that node', {
+    textAdvises: true,
+    hasDoctorCheck: true,
+    category: 'none',
+  }),
+  'host-update-failed': warning(
+    'node',
+    'Addresses, routes or filters could not be updated',
+    'run `dpr doctor` on that node',
+  ),
+  'interface-unusable': warning(
+    'node',
+    'An interface is down, missing or unreadable',
+    'check `ip address` on that node',
+  ),
+  'resource-low': warning(
+    'node',
+    'The host is short of file descriptors or disk space',
+    'raise the limit, or free up space outside the state directory',
+    { textAdvises: true, hasEvent: true },
+  ),
+  'file-unsaved': warning(
+    'node',
+    'A state file cannot be written',
+    'check the free space and the permissions of its directory',
+  ),
+  'file-permissions': warning('node', 'Other users can modify files of the daemon', 'correct the owner and the mode', {
+    textAdvises: true,
+    hasDoctorCheck: true,
+  }),
+  'console-failed': warning('node', 'The console could not start', 'check `console` in the configuration'),
+  'console-proxy-unverified': warning(
+    'node',
+    'The reverse proxy does not send the secret of the console',
+    'include the file that `dpr console` names',
+    { textAdvises: true },
+  ),
+  'kubernetes-failed': warning(
+    'node',
+    'A request to the Kubernetes API fails',
+    'check the API server and the permissions of the DPR pod',
+    { textAdvises: true },
+  ),
+}
+
+/** Conditions that a view of the cluster derives from the states of nodes, VIPs and services. */
+export const DERIVED_CONDITIONS = {
+  'address-unannounced': critical('address', 'No known node announces a VIP', 'run `dpr events --cluster` to see why', {
+    headline: 'no owner',
+  }),
+  'service-down': critical(
+    'service',
+    'No known node can serve a service',
+    'check its backend servers; `dpr services` shows each node',
+  ),
+  'service-partly-down': warning(
+    'service',
+    'A service without `vips` is down at some VIPs',
+    'check its backend servers; `dpr services` shows each node; if it is not meant to be offered there, list its vips in the configuration',
+  ),
+  'node-isolated': critical(
+    'node',
+    'The queried node reaches none of its peers',
+    'check its network, and view the cluster from another node',
+  ),
+  'node-dead': critical(
+    'node',
+    'A host is down or unreachable; its servers may still run',
+    'check the host and its network',
+    { explainedBy: { 'node-isolated': [] } },
+  ),
+  'daemon-down': critical(
+    'node',
+    'A host responds, but its daemon does not',
+    'run `systemctl start dpr` on that node',
+    { explainedBy: { 'node-isolated': [] } },
+  ),
+  'node-unhealthy': critical(
+    'node',
+    'All services on a node refuse connections or fail their checks',
+    'check the backend server on that node; `dpr status` shows the health check results',
+    { explainedBy: { 'server-refusing': ['node', 'service'] } },
+  ),
+  'node-partly-unhealthy': warning(
+    'node',
+    'Some services on a node refuse connections or fail their checks',
+    'check the backend server on that node; `dpr status` shows the health check results',
+    { explainedBy: { 'server-refusing': ['node', 'service'] } },
+  ),
+  'node-fail-open': critical('node', 'Load balancing is off on a node', 'run `dpr doctor` on that node'),
+  'node-overloaded': warning(
+    'node',
+    'The load of a node is above its capacity',
+    'add a node, or check what is using the CPU on that node',
+  ),
+  'admission-refusing': warning(
+    'node',
+    'Admission control refuses excess connections',
+    'add a node, find out why the servers are slow, or raise load.refuseAboveMs',
+  ),
+  'node-unreachable': warning(
+    'node',
+    'The queried node redirects no connections to a live peer',
+    'run `dpr status` on the queried node',
+    { explainedBy: { 'path-down': ['node'] } },
+  ),
+  'node-suspect': warning('node', 'A node misses its probes', 'it will recover or be declared dead shortly'),
+  'node-stalled': warning('node', 'A daemon stalled', 'if this recurs, check what is using the CPU on that node'),
+  'node-unresponsive': warning('node', 'A live node did not report its status', 'run `dpr status` on that node'),
+  'node-draining': warning('node', 'A node is drained', 'to return it to service, run `dpr node undrain` on that node'),
+  'mixed-versions': warning(
+    'node',
+    'A node runs another version than most nodes',
+    'bring all nodes to the same version, one node at a time',
+  ),
+  'check-failed': warning(
+    'node',
+    'A healthy service failed its last health check',
+    'check the backend server on that node; if the failures continue, its traffic goes to other nodes',
+  ),
+  'check-missing': warning(
+    'node',
+    'A TCP service has no health check',
+    'add `check: { type: tcp, halfOpen: true }` to the service in the configuration, or `check: { type: web }` for a web server',
+  ),
+  'older-node-warning': warning(
+    'node',
+    'A node with an older version reports a warning without a code',
+    'run `dpr doctor` on that node',
+    { textAdvises: true },
+  ),
+}
+
+export const CONDITIONS = { ...RAISED_CONDITIONS, ...DERIVED_CONDITIONS }
+export type ConditionCode = keyof typeof CONDITIONS
+
+/** Returns undefined for a code that only a newer version knows. */
+export function conditionType(code: string): ConditionType | undefined {
+  return Object.hasOwn(CONDITIONS, code) ? CONDITIONS[code as ConditionCode] : undefined
+}

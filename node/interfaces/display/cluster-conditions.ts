@@ -1,0 +1,252 @@
+/**
+ * Lists the conditions of a cluster: those that its nodes report, and those that follow from the states of its nodes,
+ * VIPs and services. This module does no I/O and also runs in the browser.
+ */
+import { conditionJson, withExplanations, type Condition, type ConditionJson } from '../../base/conditions/condition.ts'
+import { reportedConditions } from '../../base/conditions/older-nodes.ts'
+import { conditionType } from '../../base/conditions/table.ts'
+import type { ServiceStatusJson } from '../../base/schema/cluster-api.ts'
+import type { AddressJson } from '../../base/schema/control-api.ts'
+import { someOf } from '../../base/format.ts'
+import { announcing } from './announcing.ts'
+import { hasOutage, notesText, stateText } from './service-texts.ts'
+import { serviceStatuses, type ServiceSources } from './services.ts'
+import { servicesRunBy, withStates, withoutReplacedNodes, type StateLabel, type HostWithStates } from './states.ts'
+import { groupByVersion } from './versions.ts'
+
+export interface ConditionSources extends ServiceSources {
+  readonly addresses: readonly AddressJson[]
+}
+
+/** Maximum number of outages, and of one node's refusing servers, that are described one by one. */
+const DETAILED_MAX = 3
+
+/** Several parts of a view need the conditions of the same cluster state. */
+const known = new WeakMap<ConditionSources, ConditionJson[]>()
+
+export function clusterConditions(cluster: ConditionSources): ConditionJson[] {
+  const cached = known.get(cluster)
+  if (cached !== undefined) return cached
+  const services = serviceStatuses(cluster)
+  const udp = new Set(services.flatMap(({ service, protocol }) => (protocol === 'udp' ? service : [])))
+  const all = withStates(withoutReplacedNodes(cluster.hosts))
+  const hosts = all.filter(({ status }) => status !== 'left')
+  const unseen = all.filter(({ status, restarting }) => status !== 'alive' || restarting)
+  const by = hosts.find(({ self }) => self)?.name ?? 'the queried node'
+  const remedies = services.some(({ kubernetes }) => kubernetes) ? KUBERNETES_REMEDIES : {}
+  const found = [
+    ...services.filter(hasOutage).map((one, at) => outage(one, unseen, at < DETAILED_MAX)),
+    ...cluster.addresses.filter((one) => announcing(one).by.length === 0).map(unannounced),
+    ...isolation(by, hosts),
+    ...hosts.flatMap((host) => ofStates(host, by, remedies)),
+    ...mixedVersions(hosts),
+    ...hosts.flatMap(failedChecks),
+    ...hosts.flatMap(reported),
+    ...hosts.flatMap((host) => missingChecks(host, udp)),
+  ]
+  const conditions = withExplanations(found.filter(isDue))
+  known.set(cluster, conditions)
+  return conditions
+}
+
+/** A reporting node has already applied the delay. */
+function isDue({ code, forMs, reportedBy }: ConditionJson): boolean {
+  return reportedBy !== undefined || Math.max(0, forMs ?? Infinity) >= conditionType(code)!.delayMs
+}
+
+function unannounced({ address, why, forMs }: AddressJson): ConditionJson {
+  const text = `no node announces this VIP (${why})`
+  return conditionJson({ code: 'address-unannounced', subject: address, text }, forMs)
+}
+
+/**
+ * @param unseen the nodes whose daemons report nothing at present
+ * @param isDetailed false to omit the nodes, so that the text merges with other outages
+ */
+function outage(service: ServiceStatusJson, unseen: readonly HostWithStates[], isDetailed: boolean): ConditionJson {
+  const { state, nodes } = service
+  // The outage began when the last node failed.
+  const since = nodes.map(({ status, health, sinceMs }) => (status === 'dead' || health === 'healthy' ? null : sinceMs))
+  const refusal = service.mode === 'single-primary' ? 'no primary is known, so ' : 'it fails closed, so '
+  const effect = service.failClosed && state === 'down' ? `; ${refusal}clients are refused` : ''
+  const summary = service.unannounced ? 'no node announces its VIP' : 'no node is healthy'
+  const remedy = outageRemedy(service, unseen, isDetailed)
+  return conditionJson(
+    {
+      code: state === 'down' ? 'service-down' : 'service-partly-down',
+      subject: service.service,
+      text: `the service is ${stateText(service)}${effect}: ${isDetailed || nodes.length === 0 ? notesText(service) : summary}`,
+      ...(remedy && { remedy }),
+    },
+    since.length === 0 || since.includes(null) ? null : Math.min(...(since as number[])),
+  )
+}
+
+function outageRemedy(
+  status: ServiceStatusJson,
+  unseen: readonly HostWithStates[],
+  isDetailed: boolean,
+): string | undefined {
+  const { service, state, nodes, selectors, kubernetes, mode } = status
+  if (kubernetes) {
+    const [namespace, name] = isDetailed ? service.split(/[/:]/u) : ['NAMESPACE', 'NAME']
+    return `${status.unannounced ? '' : 'check its pods and their nodes; '}\`kubectl -n ${namespace} describe service ${name}\` shows its endpoints and Events`
+  }
+  const lacksPrimary = mode === 'single-primary' && state === 'down'
+  // A database keeps running without its daemon, behind a partition, and with a broken check.
+  const unknown = lacksPrimary
+    ? unseen.filter((host) => servicesRunBy(host).some((one) => one.service === service))
+    : []
+  if (unknown.length > 0) {
+    const names = someOf(unknown.map(({ name }) => name))
+    return (
+      `the primary may still run on ${names}, where DPR cannot check it; restore the daemon or the network there, ` +
+      'and change no roles unless that server is stopped or fenced'
+    )
+  }
+  if (nodes.length === 0) return `start or label a node that matches ${someOf(selectors ?? ['the service'])}`
+  if (!lacksPrimary) return undefined
+  return (
+    'DPR follows the check and elects no primary; a primary can fail its check, so ask every database server for ' +
+    'its role before you change one; `dpr services` shows each node'
+  )
+}
+
+type Described = readonly [code: Condition['code'], text: string, remedy?: string]
+
+/** The condition for each node state. States that are not listed need no action. */
+const OF_STATES: Partial<Record<StateLabel, (host: HostWithStates, by: string) => Described>> = {
+  dead: ({ name, address, deadReason }) =>
+    deadReason === 'daemon-only'
+      ? ['daemon-down', 'the daemon is not running, but existing connections continue']
+      : [
+          'node-dead',
+          'the host is down or unreachable',
+          `check that the host is running and that peers can reach ${address}; ` +
+            `if it was removed permanently, run \`dpr peers forget ${name}\``,
+        ],
+  refusing: ({ states }) => ['node-unhealthy', `all services refuse connections: ${detailsOf(states, 'refusing')}`],
+  'partly refusing': ({ states }) => [
+    'node-partly-unhealthy',
+    `some services refuse connections: ${detailsOf(states, 'partly refusing')}`,
+  ],
+  failing: (host) => ['node-unhealthy', `all services are unhealthy: ${failureOf(host, 'failing')}`],
+  'partly failing': (host) => [
+    'node-partly-unhealthy',
+    `some services are unhealthy: ${failureOf(host, 'partly failing')}`,
+  ],
+  'fail-open': () => ['node-fail-open', 'load balancing is off, so all incoming traffic goes to the local servers'],
+  overloaded: ({ own }) =>
+    own?.requests?.refusing === true
+      ? ['admission-refusing', 'admission control is refusing excess new connections']
+      : ['node-overloaded', 'the node is overloaded'],
+  unreachable: (_host, by) => [
+    'node-unreachable',
+    `packets from ${by} do not reach this node, so no new connections are redirected to it`,
+    `run \`dpr status\` on ${by} to see why`,
+  ],
+  suspect: () => ['node-suspect', 'the node is missing its probes'],
+  stalled: () => ['node-stalled', 'the daemon stalled, so its cluster state may be stale'],
+  unresponsive: ({ silent }) => ['node-unresponsive', `the node is alive but did not report its status: ${silent}`],
+  draining: () => ['node-draining', 'the node is drained and accepts no new connections'],
+}
+
+const CHECK_POD =
+  'if this lasts, check the node and its DPR pod; `kubectl get pods -A -o wide -l app.kubernetes.io/name=dpr` lists the pods'
+/** Replacements for the remedies that assume systemd or health checks. */
+const KUBERNETES_REMEDIES = { dead: CHECK_POD, refusing: CHECK_POD, 'partly refusing': CHECK_POD }
+
+function detailsOf(states: HostWithStates['states'], label: StateLabel): string {
+  return states.find((state) => state.word === label)!.details
+}
+
+/** Returns the details of a node state, followed by the latest health check results of the affected services. */
+function failureOf({ states, own }: HostWithStates, label: StateLabel): string {
+  const { details, services } = states.find((state) => state.word === label)!
+  const results = own?.services
+    .filter(({ service }) => services.includes(service))
+    .flatMap(({ answer }) => answer ?? [])
+  return results === undefined || results.length === 0 ? details : `${details} (${someOf([...new Set(results)])})`
+}
+
+function ofStates(host: HostWithStates, by: string, remedies: Partial<Record<StateLabel, string>>): ConditionJson[] {
+  return host.states.flatMap(({ word: label, services }) => {
+    const describe = OF_STATES[label]
+    if (describe === undefined) return []
+    const [code, text, usual] = describe(host, by)
+    const remedy = remedies[label] ?? usual
+    const more = { ...(remedy && { remedy }), ...(services.length > 0 && { related: { service: services } }) }
+    return conditionJson({ code, subject: host.name, text, ...more }, sinceOf(host, label, services))
+  })
+}
+
+function sinceOf(host: HostWithStates, label: StateLabel, services: readonly string[]): number | null {
+  if (label === 'dead' || label === 'suspect') return host.statusForMs ?? null
+  if (label === 'draining') return host.drainingForMs ?? null
+  if (label === 'overloaded') return host.own?.overloadedForMs ?? null
+  const affected = new Set(services)
+  const since = host.services.filter(({ service }) => affected.has(service)).map(({ sinceMs }) => sinceMs ?? 0)
+  return since.length === 0 ? null : Math.max(...since)
+}
+
+function isolation(by: string, hosts: readonly HostWithStates[]): ConditionJson[] {
+  const peers = hosts.filter(({ self }) => !self)
+  if (peers.length < 2 || peers.some(({ status }) => status !== 'dead')) return []
+  const forMs = Math.min(...peers.flatMap(({ statusForMs }) => statusForMs ?? []))
+  const text = `the node cannot reach any of its ${peers.length} peers and is probably isolated`
+  return [conditionJson({ code: 'node-isolated', subject: by, text }, Number.isFinite(forMs) ? forMs : null)]
+}
+
+/** Reports the nodes that do not run the most common version. */
+function mixedVersions(hosts: readonly HostWithStates[]): ConditionJson[] {
+  const versionOf = ({ version, own }: HostWithStates): string | undefined => version ?? own?.version
+  const liveHosts = hosts.filter((host) => host.status !== 'dead' && versionOf(host) !== undefined)
+  const groups = [...groupByVersion(liveHosts, (host) => versionOf(host)!)]
+  if (groups.length < 2) return []
+  const [[usual], ...others] = groups.toSorted(([, a], [, b]) => b.length - a.length) as [
+    (typeof groups)[0],
+    ...typeof groups,
+  ]
+  return others.flatMap(([version, some]) => {
+    const text = `running version ${version}, while most nodes run ${usual}`
+    return some.map(({ name }) => conditionJson({ code: 'mixed-versions', subject: name, text }, null))
+  })
+}
+
+function reported(host: HostWithStates): ConditionJson[] {
+  const isUnhealthy = host.states.some(({ services }) => services.length > 0)
+  let refusing = 0
+  return (host.own ? reportedConditions(host, host.own) : []).flatMap((one): ConditionJson | [] => {
+    if (one.code !== 'server-refusing') return one
+    if (++refusing > DETAILED_MAX) return []
+    // Stopping the server during a drain is normal.
+    return isUnhealthy ? one : { ...one, severity: 'warning' }
+  })
+}
+
+/**
+ * Warns early about a service that failed its last health check but has not yet reached `fall` consecutive failures.
+ */
+function failedChecks({ name, own }: HostWithStates): ConditionJson[] {
+  const failed = (own?.services ?? []).filter(({ isDoubted: isUnverified }) => isUnverified === true)
+  return [...Map.groupBy(failed, ({ answer }) => answer)].map(([answer, some]) => {
+    const service = some.map((one) => one.service)
+    const text = `${someOf(service)} failed ${some.length === 1 ? 'its' : 'their'} last health check: ${answer}`
+    return conditionJson({ code: 'check-failed', subject: name, related: { service }, text }, null)
+  })
+}
+
+/**
+ * Warns about TCP services without a health check, because only a check detects a hung server. UDP services are exempt,
+ * because some UDP servers never respond.
+ */
+function missingChecks({ name, own }: HostWithStates, udp: ReadonlySet<string>): ConditionJson[] {
+  const names = (own?.services ?? [])
+    .filter(({ service, checked }) => !checked && !udp.has(service) && !service.startsWith('udp/'))
+    .map(({ service }) => service)
+  if (names.length === 0) return []
+  const total = own?.uncheckedServices ?? names.length
+  const subject = `${someOf(names, undefined, total)} ${total === 1 ? 'has' : 'have'}`
+  const text = `${subject} no health check, so a hung server would keep receiving connections`
+  return [conditionJson({ code: 'check-missing', subject: name, text }, null)]
+}
