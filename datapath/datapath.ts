@@ -28,7 +28,7 @@ export interface DatapathCounters {
   /** Sum of all reasons in `drops`. */
   packetsDropped: number
   packetsHeld: number
-  /** Path probes received from peers. */
+  /** Path probes and address probes received from peers. */
   packetsProbe: number
   /** Non-IPv4 frames that the kernel itself sent to the TUN device. They are not client traffic. */
   packetsOther: number

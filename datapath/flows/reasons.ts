@@ -24,7 +24,7 @@ export type VerdictName = Exclude<(typeof VERDICT_NAMES)[number], ''>
 export const REASONS = {
   /** The packet is malformed, unauthorized or shed under overload. `dropReason` has the details. */
   refused: undefined,
-  /** The packet belongs to no flow: ICMP that quotes no flow, a path probe or another IP protocol. */
+  /** The packet belongs to no flow: ICMP that quotes no flow, a probe or another IP protocol. */
   'no-flow': undefined,
   /** A non-first fragment follows the first fragment. */
   fragment: undefined,

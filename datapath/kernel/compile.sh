@@ -31,6 +31,7 @@ for source in *.bpf.c; do
       generate layout.h ../state/layout.generated.ts "$@"
       generate handshakes-layout.h ../../rules/handshakes-layout.generated.ts "$@"
       generate filters-layout.h ../filters-layout.generated.ts "$@"
+      generate probes-layout.h ../../packet/probes-layout.generated.ts "$@"
       generate delivery-layout.h ../../delivery/layout.generated.ts "$@"
       generate requests-layout.h ../../requests/layout.generated.ts "$@"
       files="$files ../layout.awk"

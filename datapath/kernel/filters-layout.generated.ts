@@ -29,9 +29,6 @@ export const FLOATING_IS_REMOTE = 1
 export const FLOATING_AT_NODE_IP = 2
 export const ARRIVED_CLIENT = 1
 export const ARRIVED_PROBE = 2
-export const ARRIVAL_FIRST_PORT = 17408
-export const ARRIVAL_PORTS = 1024
-export const ARRIVAL_SEQUENCE = 1146114625
 export const FLOATING_IP = {
   address: 0,
   anchor: 4,

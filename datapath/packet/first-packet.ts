@@ -1,5 +1,5 @@
 /**
- * Builds the IPv4 and IPv6 probe packets that test the host firewall (delivery/prober.ts) or a floating IP: a SYN, the
+ * Builds the IPv4 and IPv6 probe packets that test the host firewall (delivery/prober.ts) or an address: a SYN, the
  * RST that aborts its handshake, or an empty UDP datagram.
  */
 import { PROTOCOL_TCP, PROTOCOL_UDP } from '../../system/ip/protocols.ts'

@@ -372,7 +372,8 @@ export class ForwardingCore {
   count(verdict: number): void {
     if (verdict === VERDICT_WAIT) return
     const isDropped = verdict === VERDICT_DROP || (verdict === VERDICT_RESET && this.packet.isRefused)
-    this.#values[isDropped ? this.packet.dropReason : COUNTER_OF_VERDICT[verdict]!]!++
+    if (this.packet.isAddressProbe) this.#values[COUNTER.probesReceived]!++
+    else this.#values[isDropped ? this.packet.dropReason : COUNTER_OF_VERDICT[verdict]!]!++
   }
 
   /**

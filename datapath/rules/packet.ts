@@ -109,6 +109,8 @@ export class Packet extends IpView {
   isRestored = false
   /** For the verdict `reply`: true if only a keepalive probe may be relayed in place of the segment. */
   isCutToProbe = false
+  /** True if the packet is an address probe to a service. It then counts as a probe, whatever its verdict. */
+  isAddressProbe = false
   /** True if the packet is a first fragment, so that queued fragments of its datagram can now be processed. */
   isFirstFragment = false
   /** For the verdict `hold`: whether to buffer the packet until its flow is found, and the key of that flow. */
@@ -191,6 +193,7 @@ export class Packet extends IpView {
     this.isRestored = false
     this.isCutToProbe = false
     this.isFirstFragment = false
+    this.isAddressProbe = false
     this.isKept = false
   }
 

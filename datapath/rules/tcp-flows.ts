@@ -2,6 +2,7 @@
  * TCP connection tracking (RFC 9293), from the SYN to the FIN or RST. Only the client's packets are visible.
  *
  *   SYN of a denied client ─────────────────▶ drop
+ *   address probe ──────────────────────────▶ local without an entry, or RST if the service does not run here
  *   known flow ─────────────────────────────▶ same backend node
  *   retransmitted SYN, backend node failed ─▶ another backend node (handshakes.ts), or RST if there is none
  *   SYN ────────────────────────────────────▶ local if below the local limit, otherwise the next ring slot
@@ -22,6 +23,7 @@ import type { Handshakes } from './handshakes.ts'
 import type { KernelFlowTable, KernelFlowEvent, LocalBypass } from './kernel-flow-table.ts'
 import type { FlowMisses } from './flow-misses.ts'
 import { type Packet, REASON, VERDICT_DROP, VERDICT_HOLD, VERDICT_LOCAL, VERDICT_RESET } from './packet.ts'
+import { isAddressProbe } from '../packet/address-probe.ts'
 import { transportValid } from '../packet/checksum.ts'
 import * as ip from '../packet/ip-view.ts'
 import { isIpv6Number } from '../../system/ip/ipv6-number.ts'
@@ -123,6 +125,7 @@ export class TcpFlows {
     const packet = this.#packet
     const service = this.#routing.services.find(PROTOCOL_TCP, packet.destinationPort, packet.destination)
     if (service === undefined) return packet.local(REASON['no-service'])
+    packet.isAddressProbe = isAddressProbe(packet)
     const isToNodeIp = packet.own !== undefined
     if (packet.isSyn && (!isFromPeer || isToNodeIp) && this.#choice.isDenied(service)) return VERDICT_DROP
     const tableIndex = tableIndexOf(service, packet.destination)
@@ -136,6 +139,7 @@ export class TcpFlows {
     }
     const { source, destination, ports } = packet
     const hash = this.#flows.hashOf(source, destination, ports, PROTOCOL_TCP)
+    if (packet.isAddressProbe) return this.#answerProbe(this.#routing.tables[tableIndex]!, hash)
     const known = this.#active.find(hash, source, destination, ports, PROTOCOL_TCP, nowMs)
     // A peer that connects to the node IP is a client like any other if its flow must be redirected, or has an entry.
     const isClient = isToNodeIp && (this.#routing.tables[tableIndex]!.isRemote || (known >= 0 && !packet.isSyn))
@@ -158,6 +162,16 @@ export class TcpFlows {
     }
     if (verdict === VERDICT_RESET) return packet.isRefused ? verdict : this.#dead.decide(entry, nowMs)
     return this.#learn(verdict, tableIndex, hash, entry, sentByMember, missPolicy, nowMs)
+  }
+
+  /** Returns the verdict for an address probe, which tests this node and leaves no state. */
+  #answerProbe(table: SnapshotTable, hash: number): number {
+    const packet = this.#packet
+    if (packet.isSyn) {
+      if (!this.#shedding.admits(hash, hash ^ packet.sequence)) return packet.drop(DROP.overload)
+      if (table.isRemote) return packet.stripped > 0 ? this.#choice.accept(table) : this.#choice.refuse()
+    }
+    return packet.local(REASON['no-flow'])
   }
 
   /** Selects the handshake record of the packet's flow. `initial` is the sequence number of the SYN. */

@@ -170,7 +170,8 @@ export class Transmitter {
     const bytes = vnet.VNET_HEADER_BYTES + frameBytes - stripped
     this.#mirror?.correct()
     const isTaken = this.#calls.write(this.#tapFd, from, bytes) === bytes
-    this.#values[isTaken ? COUNTER.packetsLocal : DROP['local-write-failed']]!++
+    if (packet.isAddressProbe) this.#values[COUNTER.probesReceived]!++
+    else this.#values[isTaken ? COUNTER.packetsLocal : DROP['local-write-failed']]!++
   }
 
   /** Forwards the packet by MAC rewriting and lowers its TTL. */

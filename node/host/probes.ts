@@ -1,5 +1,5 @@
 /** Single probes of the network and of the local servers. Their schedules and verdicts are not part of the host. */
-import type { ArrivalProber } from '../../datapath/kernel/arrival-prober.ts'
+import type { AddressProber } from '../../datapath/paths/address-prober.ts'
 import type { AnycastBeacons } from '../../datapath/paths/anycast-beacons.ts'
 import type { ClientProber } from '../../datapath/paths/client-prober.ts'
 import type { HostPing } from '../../datapath/paths/host-ping.ts'
@@ -41,8 +41,8 @@ export interface HostProbes {
   readonly ping: () => Pick<HostPing, 'ask'>
   /** Creates a sender of TCP keepalives to clients. */
   readonly clients: () => Pick<ClientProber, 'ask' | 'close'>
-  /** Creates a sender of packets to a floating IP, which show where the provider delivers it. */
-  readonly arrivals: () => Pick<ArrivalProber, 'send' | 'close'>
+  /** Creates a prober that tests a VIP, node IP or floating IP on the clients' path. */
+  readonly addresses: () => Pick<AddressProber, 'send' | 'ask' | 'close'>
   /** Creates the beacons that detect another cluster on an anycast VIP. */
   readonly beacons: (nodeAddress: number) => Pick<AnycastBeacons, 'send' | 'receive' | 'close'>
   /** Whether a remote port accepts a TCP connection in time. Never rejects. */

@@ -4,7 +4,11 @@
  */
 import { beforeEach, describe, expect, it } from 'vitest'
 import type { Gate } from '../../datapath/delivery/gates.ts'
-import { ARRIVAL_FIRST_PORT, ARRIVAL_SEQUENCE } from '../../datapath/kernel/filters-layout.generated.ts'
+import {
+  ADDRESS_PROBE_SEQUENCE,
+  ARRIVAL_FIRST_PORT,
+  ARRIVAL_SEQUENCE,
+} from '../../datapath/packet/probes-layout.generated.ts'
 import type { FilteredAddress } from '../../datapath/kernel/floating-filter.ts'
 import type { Snapshot, SnapshotMember, SnapshotTable } from '../../datapath/snapshot.ts'
 import { B, C, Harness, P1, SELF, tableOf, vip } from '../../lab/harness/core-harness.ts'
@@ -41,6 +45,9 @@ const syn = (fields: TcpFields = {}) => tcpPacket({ source: CLIENT, sourcePort: 
 const ack = (fields: TcpFields = {}) => syn({ flags: 'A', sequence: 1_001, acknowledgement: 5_001, ...fields })
 const reply = (source: string, fields: TcpFields = {}) =>
   ack({ source, destination: CLIENT, sourcePort: 80, destinationPort: 1, ...fields })
+const PROBE = { sourcePort: ARRIVAL_FIRST_PORT, sequence: ADDRESS_PROBE_SEQUENCE }
+const probeReply = (source: string, flags: string) =>
+  reply(source, { flags, destination: NODE_IP, destinationPort: PROBE.sourcePort, acknowledgement: PROBE.sequence + 1 })
 const fromC = (packet: Uint8Array) => ipipPacket({ source: '10.2.0.1' }, packet)
 
 function textOf(outcome: Outcome): string {
@@ -125,6 +132,13 @@ function programCases(make: () => TestedPrograms): void {
       ['a tunneled SYN is accepted', {}, fromC(syn()), 'local'],
       ['a tunneled SYN for a service that does not run here is dropped', { isRemote: true }, fromC(syn()), 'dropped'],
       ['a tunnel from an unknown host is punted', {}, ipipPacket({ source: '10.7.0.1' }, syn()), 'punted'],
+      ['an address probe stays local', { affinity: true }, syn(PROBE), 'local'],
+      ['a probe of the node IP stays local', { affinity: true }, syn({ ...PROBE, destination: NODE_IP }), 'local'],
+      ["a probe's RST is no flow miss", {}, syn({ ...PROBE, flags: 'R', sequence: PROBE.sequence + 1 }), 'local'],
+      ['a probe of a service that does not run here is dropped', { isRemote: true }, syn(PROBE), 'dropped'],
+      ["a VIP's SYN-ACK to a probe is dropped", {}, probeReply(P1, 'SA'), 'dropped'],
+      ["a VIP's RST to a probe is dropped", {}, probeReply(P1, 'RA'), 'dropped'],
+      ["another host's SYN-ACK passes", {}, probeReply(CLIENT, 'SA'), 'punted'],
       ['another port is punted', {}, syn({ destinationPort: 22 }), 'punted'],
       ['the reply of an unknown flow is punted', {}, fromC(reply(ALIAS)), 'punted'],
     ])('%s', async (_name, table, packet, expected) => {
@@ -186,6 +200,11 @@ function programCases(make: () => TestedPrograms): void {
       expect(send(fromC(syn({ sourcePort: 3 })))).toBe('dropped')
     })
 
+    it("that is shut resets a peer's address probe", async () => {
+      await gateWith(LOCAL_TABLE)
+      expect(send(syn(PROBE), true)).toBe(`RST, ack ${PROBE.sequence + 1}`)
+    })
+
     it('that expires refuses only new connections', async () => {
       const gate = await gateWith(LOCAL_TABLE)
       gate.open(false, node.now() + 600_000)
@@ -205,13 +224,14 @@ function programCases(make: () => TestedPrograms): void {
     })
   })
 
-  it('the request meter follows a connection with one request', async () => {
+  it('the request meter follows a connection with one request, but no address probe', async () => {
     await useTable(LOCAL_TABLE)
     const { meter } = node.delivery()
     meter.configure(new Map([['web', [slot]]]))
     const nowMs = node.now()
     const read = () => ({ live: meter.sets[0]!.live(SELF), ...meter.read(nowMs, () => 60_000).get('web') })
     const payload = new Uint8Array(200).fill(0x41)
+    send(syn(PROBE))
     connect()
     expect(read()).toMatchObject({ live: 1, opened: 1, opening: 1, waiting: 0 })
     send(ack({ payload }))
@@ -241,6 +261,7 @@ export function floatingFilterCompliance(make: () => TestedFloatingFilter): void
     ['ignores other ports', {}, 'ingress', ssh, ssh, 'none'],
     ['ignores a private client of the node IP', { isAnchorNodeIp: true }, 'ingress', internal, internal, 'none'],
     ['notes and drops a probe', {}, 'ingress', probe, 'dropped', 'probe'],
+    ['passes an address probe, which is no client', {}, 'ingress', to(ANCHOR, PROBE), to(IP, PROBE), 'none'],
     ['restores an anchor', {}, 'egress', reply(IP), reply(ANCHOR), 'none'],
     ['steers a reply while a peer is the receiver', { isRemote: true }, 'egress', reply(IP), 'steered', 'none'],
   ])('the floating IP filter %s', (_name, settings, hook, packet, expected, arrival) => {

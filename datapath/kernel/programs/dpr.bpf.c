@@ -118,13 +118,13 @@ inline_always void prepare_lookup(const struct config *config, struct per_cpu *p
 		prefetch_connection(config, packet);
 }
 
-/* Refuses a new flow. A peer's packet is only dropped: the entry node answers the retransmission. */
+/* Refuses a new flow. A redirected packet is only dropped: the entry node answers the retransmission. */
 inline_always int refuse(struct __sk_buff *skb, struct per_cpu *per_cpu, struct packet *packet)
 {
-	count(per_cpu, COUNT_NO_BACKEND);
+	count_packet(per_cpu, packet, COUNT_NO_BACKEND);
 	/* Keep the packet from the meter. */
 	packet->has_service = 0;
-	return packet->is_tunnelled || packet->from_member ? TC_ACT_SHOT : refuse_client(skb);
+	return packet->is_tunnelled || (packet->from_member && !is_address_probe(packet)) ? TC_ACT_SHOT : refuse_client(skb);
 }
 
 inline_always int deliver_locally(struct __sk_buff *skb, struct per_cpu *per_cpu, struct packet *packet)
@@ -138,7 +138,7 @@ inline_always int deliver_locally(struct __sk_buff *skb, struct per_cpu *per_cpu
 	if (result == REFUSED)
 		return refuse(skb, per_cpu, packet);
 	action = result != 0 ? TC_ACT_SHOT : hand_over(skb, link, came);
-	count(per_cpu, action == TC_ACT_SHOT ? COUNT_CHANGE_FAILED : COUNT_HERE);
+	count_packet(per_cpu, packet, action == TC_ACT_SHOT ? COUNT_CHANGE_FAILED : COUNT_HERE);
 	return action;
 }
 
@@ -156,6 +156,17 @@ inline_always int is_for_node_ip(const struct packet *packet)
 	const struct delivery *d = delivery_state();
 
 	return d && d->has_gates && !packet->is_tunnelled && packet->content == WHOLE_HEADER && !is_udp(packet) && is_own(d, packet);
+}
+
+/*
+ * True for a reply to this host's address probe from an address that is on `lo`. The prober's packet socket has seen
+ * the reply already, and the stack would log it as a martian.
+ */
+inline_always int is_martian_reply(const struct config *config, const struct packet *packet)
+{
+	const struct address *source = is_address_probe_reply(packet) ? find_address(config, packet->key.client) : NULL;
+
+	return source && (source->flags & ADDRESS_PUBLISHED);
 }
 
 SEC("tc")
@@ -180,8 +191,12 @@ int dpr_tc(struct __sk_buff *skb)
 
 	/* 2. Find the service. */
 	next_stage(packet);
-	if (verdict == UNDECIDED && (verdict = find_service_of(skb, config, per_cpu, packet)) == TO_NEXT_FILTER)
+	if (verdict == UNDECIDED && (verdict = find_service_of(skb, config, per_cpu, packet)) == TO_NEXT_FILTER) {
+		next_stage(packet);
+		if (is_martian_reply(config, packet))
+			return TC_ACT_SHOT;
 		return is_for_node_ip(packet) ? receive_at_node_ip(skb, packet) : TC_ACT_UNSPEC;
+	}
 
 	/* 3. Find the flow. */
 	next_stage(packet);

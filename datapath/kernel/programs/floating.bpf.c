@@ -68,10 +68,10 @@ inline_always int is_private(__be32 address)
 	return host >> 24 == 10 || host >> 20 == 0xac1 || host >> 16 == 0xc0a8 || host >> 22 == 0x6440 >> 6;
 }
 
-/* See ../arrival-prober.ts. */
+/* See ../../paths/address-prober.ts. */
 inline_always int is_arrival_probe(const struct packet *packet)
 {
-	return packet->content == WHOLE_HEADER && (bpf_ntohs(packet->key.client_port) & -ARRIVAL_PORTS) == ARRIVAL_FIRST_PORT &&
+	return packet->content == WHOLE_HEADER && is_probe_port(packet->key.client_port) &&
 	       (is_udp(packet) ? packet->payload == 0 : is_syn(packet) && packet->sequence == ARRIVAL_SEQUENCE);
 }
 
@@ -128,7 +128,7 @@ int dpr_float_in(struct __sk_buff *skb)
 		return TC_ACT_SHOT;
 	}
 	/* All CPUs share this word, so write it only after the daemon has cleared it. */
-	if (has_ports(packet) && !ip->arrivals)
+	if (has_ports(packet) && !ip->arrivals && !is_address_probe(packet))
 		ip->arrivals = ARRIVED_CLIENT;
 	return packet->server == ip->address ? TC_ACT_UNSPEC : rewrite(skb, packet, ip->address);
 }

@@ -107,6 +107,7 @@ const COUNTED: Readonly<Record<KernelCounter, readonly (CounterName | DropReason
   tunnelBytes: ['tunnelBytes'],
   denied: ['denied', 'packetsBypassed'],
   banned: ['banned', 'packetsBypassed'],
+  probe: ['probesReceived', 'packetsBypassed'],
   noBackend: ['no-backend', 'packetsBypassed'],
   notBackend: ['not-backend', 'packetsBypassed'],
 }

@@ -297,6 +297,7 @@ export const COUNT_DENIED = 28
 export const COUNT_BANNED = 29
 export const COUNT_NO_BACKEND = 30
 export const COUNT_NOT_BACKEND = 31
+export const COUNT_PROBE = 32
 export const ENUM_COUNTER = {
   here: 0,
   mac: 1,
@@ -330,6 +331,7 @@ export const ENUM_COUNTER = {
   banned: 29,
   noBackend: 30,
   notBackend: 31,
+  probe: 32,
 } as const
 export const COUNTERS = 39
 export const PER_CPU = {

@@ -7,6 +7,7 @@ import { DELIVERY, GATE, GATE_FAILS_CLOSED } from '../../../datapath/delivery/la
 import { CELLS, ServiceSlots } from '../../../datapath/delivery/service-slots.ts'
 import type { MapMemory } from '../../../datapath/kernel/loader/bpf-maps.ts'
 import { CELL } from '../../../datapath/kernel/state/layout.ts'
+import { isAddressProbe } from '../../../datapath/packet/address-probe.ts'
 import type { Headers } from './headers.ts'
 import type { MeterFeed } from './meter-feed.ts'
 
@@ -42,7 +43,7 @@ export class SimulatedDelivery {
   admit(packet: Headers): boolean {
     const slot = this.#slotOf(packet)
     if (this.needsOpenGate(packet) && !this.#slots!.gateOf(slot).isOpen(false, this.#now())) return false
-    this.meter?.request(packet, slot)
+    if (!isAddressProbe(packet)) this.meter?.request(packet, slot)
     return true
   }
 

@@ -1,11 +1,8 @@
 /** A model of the floating IP filter (floating.bpf.c), for unfragmented TCP and UDP. */
-import {
-  ARRIVAL_FIRST_PORT,
-  ARRIVAL_PORTS,
-  ARRIVAL_SEQUENCE,
-} from '../../../datapath/kernel/filters-layout.generated.ts'
+import { ARRIVAL_SEQUENCE } from '../../../datapath/packet/probes-layout.generated.ts'
 import type { FilteredAddress } from '../../../datapath/kernel/floating-filter.ts'
 import type { NodePort } from '../../../datapath/linux/node-ports.ts'
+import { isAddressProbe, isProbePort } from '../../../datapath/packet/address-probe.ts'
 import { replaceAddress } from '../../../datapath/packet/nat.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { UDP_BYTES } from '../network/frames.ts'
@@ -46,7 +43,7 @@ export class SimulatedFloatingFilter {
     }
     const ip = this.#ips[position]!
     if (ip.isAnchorNodeIp && isPrivate(packet.source)) return 'passed'
-    this.#arrivals[position] ??= 'client'
+    if (!isAddressProbe(packet)) this.#arrivals[position] ??= 'client'
     if (packet.destination !== ip.address) replaceAddress(frame, packet, 'destination', ip, false)
     packet.destination = ip.address
     return 'passed'
@@ -63,7 +60,7 @@ export class SimulatedFloatingFilter {
 }
 
 function isArrivalProbe({ sourcePort, isUdp, udpBytes, isSyn, sequence }: Headers): boolean {
-  if ((sourcePort & -ARRIVAL_PORTS) !== ARRIVAL_FIRST_PORT) return false
+  if (!isProbePort(sourcePort)) return false
   return isUdp ? udpBytes === UDP_BYTES : isSyn && sequence === ARRIVAL_SEQUENCE
 }
 

@@ -4,6 +4,7 @@
  * next daemon publishes a snapshot. This file adds what differs: which packets are punted, and the gates.
  */
 import { COUNTER, DROP } from '../../../datapath/counters.ts'
+import { addressProbeReply, isAddressProbe } from '../../../datapath/packet/address-probe.ts'
 import { RESET_BYTES, writeReset } from '../../../datapath/packet/reset.ts'
 import {
   type ForwardingCore,
@@ -85,6 +86,8 @@ export class SimulatedPrograms {
     const { source, destination, protocol } = packet
     const nowMs = this.#kernel.now()
     core.leaseFresh = nowMs <= this.#leaseUntilMs
+    if (!isTunnelled && addressProbeReply(packet) !== undefined && routing.flowMissPolicyOf(source) !== undefined)
+      return true
     if (isTunnelled && routing.isRelayed(source))
       return entryOf(core, destination, source, packet.replyPorts, protocol) >= 0 && this.#run(frame) !== 'punted'
 
@@ -96,7 +99,7 @@ export class SimulatedPrograms {
     const outcome = exceptionFor(core, packet, vip, table, isFromPeer) ?? this.#run(frame)
     if (outcome === 'done') return true
     if (outcome === 'local' && this.#delivery.admit(packet)) {
-      this.#count(COUNTER.packetsLocal)
+      this.#count(packet, COUNTER.packetsLocal)
       this.#kernel.receive(nic, isTunnelled ? framed(frame.subarray(L4_AT)) : frame)
       return true
     }
@@ -105,8 +108,8 @@ export class SimulatedPrograms {
       // Without a worker, a punted packet must not open a flow that the worker would refuse.
       if (!this.#delivery.needsOpenGate(packet)) return packet.mayOpenFlow && table.isRemote === true && !isTunnelled
     }
-    this.#count(DROP['no-backend'])
-    if (packet.isSyn && !isFromPeer) this.#kernel.output(refusalOf(packet))
+    this.#count(packet, DROP['no-backend'])
+    if (packet.isSyn && !isTunnelled && (!isFromPeer || isAddressProbe(packet))) this.#kernel.output(refusalOf(packet))
     return true
   }
 
@@ -140,9 +143,9 @@ export class SimulatedPrograms {
     return 'done'
   }
 
-  #count(counter: number): void {
+  #count(packet: Headers, counter: number): void {
     const { values } = this.#rules!
-    values[counter]!++
+    values[isAddressProbe(packet) ? COUNTER.probesReceived : counter]!++
     values[COUNTER.packetsBypassed]!++
   }
 }
@@ -155,7 +158,7 @@ function exceptionFor(
   table: SnapshotTable,
   isFromPeer: boolean,
 ): 'punted' | 'done' | undefined {
-  if (packet.isSyn) return undefined
+  if (packet.isSyn || isAddressProbe(packet)) return undefined
   const { flows, routing } = core
   const entry = entryOf(core, packet.source, vip, packet.ports, packet.protocol)
   if (entry < 0) return packet.isUdp || (!isFromPeer && routing.isStateless(table, vip)) ? undefined : 'punted'

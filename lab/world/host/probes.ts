@@ -1,15 +1,24 @@
 /** A simulated host's probes of the network. They are frames like those of Linux, so faults affect them alike. */
-import { ARRIVAL_FIRST_PORT, ARRIVAL_SEQUENCE } from '../../../datapath/kernel/filters-layout.generated.ts'
+import {
+  ADDRESS_PROBE_SEQUENCE,
+  ARRIVAL_FIRST_PORT,
+  ARRIVAL_PORTS,
+  ARRIVAL_SEQUENCE,
+} from '../../../datapath/packet/probes-layout.generated.ts'
+import { addressProbeReply } from '../../../datapath/packet/address-probe.ts'
 import { whoHas } from '../../../datapath/packet/arp.ts'
-import { TCP_ACK, TCP_SYN } from '../../../datapath/packet/ip-view.ts'
+import { TCP_ACK, TCP_RST, TCP_SYN } from '../../../datapath/packet/ip-view.ts'
+import type { AddressProbe, AddressReply } from '../../../datapath/paths/address-prober.ts'
 import type { PingedHost, PingResult } from '../../../datapath/paths/host-ping.ts'
 import { PendingQueries } from '../../../datapath/paths/neighbours.ts'
 import type { HostProbes, NeighbourProber } from '../../../node/host/probes.ts'
 import { parseIpv4, u32 } from '../../../system/ip/bytes.ts'
 import { PROTOCOL_ICMP } from '../../../system/ip/protocols.ts'
+import { Headers } from '../datapath/headers.ts'
 import type { Process } from '../machine/kernel.ts'
 import type { Stack } from '../machine/stack.ts'
 import {
+  hasPort,
   icmpFrame,
   IP_AT,
   isIpv4,
@@ -30,6 +39,7 @@ const SYN = { flags: TCP_SYN, sequence: 0, ack: 0, data: NO_DATA }
 
 export function networkProbes(stack: Stack, process: Process): Omit<HostProbes, 'servers' | 'loadSource'> {
   const close = (): void => undefined
+  let count = Math.floor(stack.now())
   return {
     neighbours: () => arpProber(stack, process),
     ping: () => ({ ask: (host, timeoutMs) => ping(stack, process, host, timeoutMs) }),
@@ -47,7 +57,9 @@ export function networkProbes(stack: Stack, process: Process): Omit<HostProbes, 
       },
       close,
     }),
-    arrivals: () => ({
+    addresses: () => ({
+      ask: (probe, timeoutMs) =>
+        probeAddress(stack, process, probe, ARRIVAL_FIRST_PORT + (count++ % ARRIVAL_PORTS), timeoutMs),
       send(source, address, { protocol, port }) {
         const tuple = {
           local: parseIpv4(source),
@@ -93,6 +105,42 @@ function arpProber(stack: Stack, process: Process): NeighbourProber {
     counters: () => ({ ...counters }),
     close,
   }
+}
+
+function probeAddress(
+  stack: Stack,
+  process: Process,
+  probe: AddressProbe,
+  localPort: number,
+  timeoutMs: number,
+): Promise<AddressReply> {
+  const nic = stack.nics.find(({ ifindex }) => ifindex === probe.ifindex)
+  if (nic === undefined) return Promise.resolve('failed')
+  const { promise, resolve } = Promise.withResolvers<AddressReply>()
+  const tuple = { local: parseIpv4(probe.source), localPort, remote: parseIpv4(probe.address), remotePort: probe.port }
+  const transmit = (flags: number, sequence: number): void => {
+    const frame = tcpFrame(tuple, { ...SYN, flags, sequence })
+    frame.set([...probe.nextHop, ...nic.mac])
+    nic.transmit(frame)
+  }
+  let reply: AddressReply | undefined
+  const finish = (): void => {
+    endCapture()
+    if (reply !== 'closed') transmit(TCP_RST, ADDRESS_PROBE_SEQUENCE + 1)
+    resolve(reply ?? 'silent')
+  }
+  const cancel = process.post(finish, timeoutMs)
+  const endCapture = stack.capture((_, frame) => {
+    if (reply !== undefined || !hasPort(frame, localPort)) return
+    const packet = new Headers(frame)
+    if (packet.source !== tuple.remote || packet.destination !== tuple.local || packet.sourcePort !== probe.port) return
+    reply = addressProbeReply(packet)
+    if (reply === undefined) return
+    cancel()
+    process.post(finish, POLL_MS)
+  })
+  transmit(TCP_SYN, ADDRESS_PROBE_SEQUENCE)
+  return promise
 }
 
 function ping(stack: Stack, process: Process, host: PingedHost, timeoutMs: number): Promise<PingResult> {

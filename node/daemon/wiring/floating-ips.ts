@@ -37,7 +37,7 @@ export function wireFloatingIps(
   const { config } = control.record
   const settings = config.floatingIps!
   const filter = host.forwarding.floatingFilter(config.datapath.device)
-  const prober = host.probes.arrivals()
+  const prober = host.probes.addresses()
   const ports = new Memo<void>()
   const joined = new JoinedFile(files, config.stateDirectory)
   let latest = initial
@@ -114,7 +114,7 @@ function identityOf(interfaces: HostInterfaces, { config, plan }: ClusterState):
 
 function probe(
   interfaces: HostInterfaces,
-  prober: ReturnType<HostProbes['arrivals']>,
+  prober: ReturnType<HostProbes['addresses']>,
   address: string,
   { services, wanted, plan }: ClusterState,
 ): void {

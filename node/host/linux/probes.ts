@@ -1,7 +1,7 @@
 /** The probes of a Linux host, over raw and ordinary sockets. */
 import { createSocket } from 'node:dgram'
 import { connect } from 'node:net'
-import { ArrivalProber } from '../../../datapath/kernel/arrival-prober.ts'
+import { AddressProber } from '../../../datapath/paths/address-prober.ts'
 import { AnycastBeacons } from '../../../datapath/paths/anycast-beacons.ts'
 import { ClientProber } from '../../../datapath/paths/client-prober.ts'
 import { HostPing } from '../../../datapath/paths/host-ping.ts'
@@ -22,7 +22,7 @@ export const linuxProbes: HostProbes = {
   neighbours: () => new Neighbours(),
   ping: () => new HostPing(),
   clients: () => new ClientProber(),
-  arrivals: () => new ArrivalProber(),
+  addresses: () => new AddressProber(),
   beacons: (nodeAddress) => new AnycastBeacons(nodeAddress),
   isPortOpen,
   servers: serverProbes,

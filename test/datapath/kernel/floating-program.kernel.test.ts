@@ -1,7 +1,7 @@
 /** Tests the floating IP filter frame by frame with BPF_PROG_TEST_RUN. Outputs are compared byte for byte. */
 import { afterEach, beforeEach, describe, expect, it, test } from 'vitest'
 import { FloatingFilter, type FilteredAddress } from '../../../datapath/kernel/floating-filter.ts'
-import { ARRIVAL_FIRST_PORT, ARRIVAL_SEQUENCE } from '../../../datapath/kernel/filters-layout.generated.ts'
+import { ARRIVAL_FIRST_PORT, ARRIVAL_SEQUENCE } from '../../../datapath/packet/probes-layout.generated.ts'
 import { runBpfProgram } from '../../../lab/harness/bpf-calls.ts'
 import { frameOf } from '../../../lab/harness/kernel-harness.ts'
 import { icmpError, ipPacket, ipv6Of, pattern, tcpPacket, udpPacket, useFamily } from '../../../lab/harness/packets.ts'

@@ -1,4 +1,5 @@
 /** Lists all forwarding rule test suites by name. */
+import { addressProbeRules } from './address-probes.ts'
 import { clientFilterRules } from './client-filters.ts'
 import { coreRules } from './core.ts'
 import { deadFlowRules } from './dead-flows.ts'
@@ -33,4 +34,5 @@ export const RULES = {
   'reused-port': reusedPortRules,
   services: serviceRules,
   'client-filters': clientFilterRules,
+  'address-probes': addressProbeRules,
 } as const

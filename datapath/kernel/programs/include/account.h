@@ -9,6 +9,12 @@ inline_always void count(struct per_cpu *per_cpu, enum counter counter)
 	per_cpu->counters[counter]++;
 }
 
+/* Counts a packet under its verdict, unless it is an address probe. */
+inline_always void count_packet(struct per_cpu *per_cpu, const struct packet *packet, enum counter verdict)
+{
+	count(per_cpu, is_address_probe(packet) ? COUNT_PROBE : verdict);
+}
+
 /*
  * Counts a redirected flow that has no flow entry. A small cache of recent SYNs prevents a retransmitted SYN from being
  * counted as another flow.

@@ -182,7 +182,7 @@ verified_once int take_sample(struct __sk_buff *skb, __u32 came, __u32 is_fixed)
 	struct route *route;
 	__u64 key;
 
-	if (!d || !packet)
+	if (!d || !packet || is_address_probe(packet))
 		return 0;
 	/*
 	 * Read `skb->ifindex` here. Otherwise the compiler may use one pointer for both the context and a map, which

@@ -47,10 +47,6 @@ struct fallback_settings {
 #define FLOATING_AT_NODE_IP 2 /* the anchor is the node IP, which private clients also reach directly */
 #define ARRIVED_CLIENT 1
 #define ARRIVED_PROBE 2
-/* The source ports of arrival probes, and the sequence number of those that are a SYN. */
-#define ARRIVAL_FIRST_PORT 17408
-#define ARRIVAL_PORTS 1024
-#define ARRIVAL_SEQUENCE 0x44505241
 
 struct floating_ip {
 	__be32 address; /* its number; 0 ends the list */

@@ -379,6 +379,7 @@ enum counter {
 	COUNT_BANNED,
 	COUNT_NO_BACKEND, /* dropped because this node does not run the service and cannot redirect the flow */
 	COUNT_NOT_BACKEND, /* dropped because a peer sent a new flow of a service that this node does not run */
+	COUNT_PROBE, /* address probes, whatever their verdict */
 };
 
 #define COUNTERS 39

@@ -12,6 +12,7 @@
 #include <linux/udp.h>
 #include "frame.h"
 #include "layout.h"
+#include "probes-layout.h"
 
 /* See EXTENSIONS_MAX in ip-view.ts. */
 #define EXTENSIONS_MAX 8
@@ -156,6 +157,27 @@ inline_always int may_open_flow(const struct packet *packet)
 inline_always int has_ports(const struct packet *packet)
 {
 	return packet->content >= ONLY_PORTS;
+}
+
+inline_always int is_probe_port(__be16 port)
+{
+	return (port & bpf_htons((__u16)-ARRIVAL_PORTS)) == bpf_htons(ARRIVAL_FIRST_PORT);
+}
+
+/* True for the SYN or RST of an address probe. Mirrors address-probe.ts. */
+inline_always int is_address_probe(const struct packet *packet)
+{
+	__u32 step = packet->sequence - ADDRESS_PROBE_SEQUENCE;
+
+	return __builtin_expect(step <= 1, 0) && packet->tcp_flags == SYN + step * (RST - SYN) &&
+	       is_probe_port(packet->key.client_port) && (packet->payload | packet->fragment) == 0;
+}
+
+/* True for the reply to an address probe, parsed as a request. */
+inline_always int is_address_probe_reply(const struct packet *packet)
+{
+	return __builtin_expect(packet->acknowledged == ADDRESS_PROBE_SEQUENCE + 1, 0) &&
+	       (packet->tcp_flags == (SYN | ACK) || packet->tcp_flags == (RST | ACK)) && is_probe_port(packet->key.published_port);
 }
 
 /* True for an outgoing packet of a local server's flow, unlike a neighbor advertisement or what the worker sends. */

@@ -195,7 +195,7 @@ verified_once int note_client_packet(struct __sk_buff *skb, __u32 hash)
 	struct meter *m = active_meter();
 	struct metered *flow;
 
-	if (!m || !packet)
+	if (!m || !packet || is_address_probe(packet))
 		return 0;
 	flow = packet->tcp_flags & SYN ? NULL : find_metered(m, hash);
 	if (!flow || (flow->flags & FLOW_REDIRECTED))

@@ -100,7 +100,18 @@ verified_once enum verdict place_stateless(void)
 	return verdict_for(config, per_cpu, packet, destination);
 }
 
-/* The flow stage for a SYN, or for a TCP packet whose flow has no entry. */
+/* An address probe tests this node and leaves no state. The worker refuses it if the service does not run here. */
+inline_always enum verdict answer_probe(const struct config *config, struct per_cpu *per_cpu, const struct packet *packet)
+{
+	if (!packet->is_ipv6 && is_no_client(packet->key.client))
+		return punt(per_cpu, PASS_ODD);
+	if (!is_syn(packet) || !is_remote(table_of(config, packet)))
+		return TO_STACK;
+	/* Without a worker, the fallback decapsulator would deliver a punted packet. */
+	return packet->is_tunnelled ? discard(per_cpu, COUNT_PROBE) : punt(per_cpu, PASS_PROTOCOL);
+}
+
+/* The flow stage for a SYN, an address probe, or a TCP packet whose flow has no entry. */
 verified_once enum verdict begin_tcp(void)
 {
 	struct packet *packet = this_packet();
@@ -115,6 +126,9 @@ verified_once enum verdict begin_tcp(void)
 	config = config_of(packet);
 	if ((verdict = admit(config, per_cpu, packet)) != UNDECIDED)
 		return verdict;
+	next_stage(packet);
+	if (is_address_probe(packet))
+		return answer_probe(config, per_cpu, packet);
 	next_stage(packet);
 	if (is_syn(packet))
 		find_flow(packet, bucket, 1, &flow);
@@ -135,7 +149,7 @@ inline_always enum verdict follow_flow(void *context, enum hook hook, const stru
 	if (!bucket)
 		return TO_WORKER;
 	if (!is_udp(packet)) {
-		if (is_syn(packet))
+		if (is_syn(packet) || is_address_probe(packet))
 			return begin_tcp();
 		packet->from_member = !is_from_client(packet);
 		find_flow(packet, bucket, 0, &flow);

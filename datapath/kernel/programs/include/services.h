@@ -91,11 +91,11 @@ verified_once int apply_filters(void)
 		return 0;
 	config = config_of(packet);
 	if (config->bans && is_blocked(config->bans, packet)) {
-		count(per_cpu, COUNT_BANNED);
+		count_packet(per_cpu, packet, COUNT_BANNED);
 		return 1;
 	}
 	if (packet->service.access != NO_ACCESS_LIST && is_blocked(config->access + 2 * packet->service.access, packet)) {
-		count(per_cpu, COUNT_DENIED);
+		count_packet(per_cpu, packet, COUNT_DENIED);
 		return 1;
 	}
 	return 0;
@@ -134,7 +134,7 @@ inline_always int fails_screening(const struct config *config, struct per_cpu *p
 		return 1;
 	if (table_number(packet) >= TABLES || !is_remote(table_of(config, packet)) || !is_worker_gone(now(per_cpu)))
 		return 0;
-	count(per_cpu, COUNT_NO_BACKEND);
+	count_packet(per_cpu, packet, COUNT_NO_BACKEND);
 	return 1;
 }
 

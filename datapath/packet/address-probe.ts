@@ -1,0 +1,27 @@
+/**
+ * Recognizes address probes (../paths/address-prober.ts) and their replies, like packet.h. Anybody can send such a
+ * packet, so it must get no access that a client's SYN would not get.
+ */
+import { PROTOCOL_TCP } from '../../system/ip/protocols.ts'
+import { type IpView, TCP_ACK, TCP_RST, TCP_SYN } from './ip-view.ts'
+import { ADDRESS_PROBE_SEQUENCE, ARRIVAL_FIRST_PORT, ARRIVAL_PORTS } from './probes-layout.generated.ts'
+
+export function isProbePort(port: number): boolean {
+  return (port & -ARRIVAL_PORTS) === ARRIVAL_FIRST_PORT
+}
+
+/** True for a probe's SYN, and for the RST that aborts its handshake. */
+export function isAddressProbe(packet: IpView): boolean {
+  const step = packet.sequence - ADDRESS_PROBE_SEQUENCE
+  if (step >>> 0 > 1 || packet.protocol !== PROTOCOL_TCP || !isProbePort(packet.sourcePort)) return false
+  return packet.flags === (step === 0 ? TCP_SYN : TCP_RST) && packet.tcpPayloadBytes === 0 && !packet.moreFragments
+}
+
+/** Returns the state of the probed port, or undefined if the packet is no reply to a probe. */
+export function addressProbeReply(packet: IpView): 'open' | 'closed' | undefined {
+  const { acknowledgement, protocol, destinationPort, flags } = packet
+  if (acknowledgement !== ADDRESS_PROBE_SEQUENCE + 1 || protocol !== PROTOCOL_TCP || !isProbePort(destinationPort))
+    return undefined
+  if (flags === (TCP_SYN | TCP_ACK)) return 'open'
+  return flags === (TCP_RST | TCP_ACK) ? 'closed' : undefined
+}
