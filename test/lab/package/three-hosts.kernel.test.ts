@@ -80,6 +80,19 @@ async function typed(host: number, lines: string): Promise<string> {
   return hosts.get(host)!.runAside(`cd /mnt; ${lines}`)
 }
 
+/** Rethrows an error with the entry node's state, because the hosts are gone after the test. */
+async function explain(cause: unknown): Promise<never> {
+  const commands = [
+    'flows --state established',
+    `trace 192.0.2.10:999 203.0.113.${FIRST}:80`,
+    'peers',
+    'status',
+    'events',
+  ]
+  const state = await typed(FIRST, commands.map((command) => `dpr ${command} || true`).join('; '))
+  throw new Error(`${String(cause)}\n${state}`, { cause })
+}
+
 it('the five commands of the quick start create a cluster that balances the connections to one node IP', async () => {
   await Promise.all(HOSTS.map((host) => typed(host, INSTALL.replace('apt install', 'apt-get install -y'))))
   const commands = [ON_FIRST, ...OTHERS.map(() => ON_OTHERS)].flatMap((script) => script.trim().split(/\n|&&|;|\|/u))
@@ -103,14 +116,14 @@ it('the five commands of the quick start create a cluster that balances the conn
   }
   await typed(FIRST, WAIT)
   expect((await typed(FIRST, 'dpr peers')).match(/ alive /gu)).toHaveLength(HOSTS.length)
-  await eventually('its own server', ask, (answer) => answer === `web-${FIRST} 192.0.2.10`)
+  await eventually('its own server', ask, (answer) => answer === `web-${FIRST} 192.0.2.10`).catch(explain)
   await typed(FIRST, 'dpr policy set ring')
   const answers = new Set<string>()
   await eventually(
     'answers of all three, who know their client',
     async () => answers.add(await ask()).size,
     () => HOSTS.every((host) => answers.has(`web-${host} 192.0.2.10`)),
-  )
+  ).catch(explain)
 })
 
 it('a stopped node returns at the next boot, and a removed node only by dpr join', async () => {
