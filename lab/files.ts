@@ -191,7 +191,7 @@ export function hostConfig(spec: LabSpec, host: LabHostPlan): string {
     name: host.name,
     nodeAddress: host.address,
     clusterKeyFile: clusterKeyFile(spec.name),
-    gossip: { port: GOSSIP_PORT, seeds: seedsOf(spec, host) },
+    gossip: { port: GOSSIP_PORT, seeds: seedsOf(spec, host), preset: spec.gossipPreset },
     publishedRanges: publishedRanges(spec),
     published: isRented ? [] : [...host.published, ...host.published6],
     // Daemons of older versions know none of these keys.

@@ -93,6 +93,8 @@ export interface LabSpec {
   readonly arrivals: (typeof ARRIVALS_NAMES)[number]
   /** Routing daemon of the hosts, which tells the router of anycast addresses. */
   readonly routing: 'bird' | 'frr'
+  /** The daemons' `gossip.preset`. With `wan`, a daemon that stalls for a second or two is not suspected. */
+  readonly gossipPreset?: 'wan'
   /** Shell command that serves instead of the built-in web server. */
   readonly server: string | undefined
   readonly capacity: LabCapacity
@@ -148,6 +150,7 @@ export function labSpec(options: LabSpecOptions = {}): LabSpec {
     network: options.network ?? 'own',
     arrivals: options.arrivals ?? 'arp',
     routing: options.routing ?? 'bird',
+    ...(options.gossipPreset && { gossipPreset: options.gossipPreset }),
     server: options.server,
     capacity: options.capacity ?? { workers: 1 },
     daemons: options.daemons ?? true,

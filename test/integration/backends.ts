@@ -10,6 +10,7 @@ import type { EventJson } from '../../node/base/schema/control-api.ts'
 import { controlGet } from '../../node/interfaces/api/control-client.ts'
 import type { TraceJson } from '../../node/base/schema/flow-api.ts'
 import { eventually } from '../patience.ts'
+import { settledStatus } from './hosts.ts'
 import { countNames } from './nginx.ts'
 import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 
@@ -65,6 +66,11 @@ export async function expectBackends(
     const names = new Set(await connect())
     unlessStalled(() => expect(names, JSON.stringify(target)).toEqual(new Set(hosts)))
   })
+}
+
+/** Returns how many new flows a node has served itself, whatever its policy, because its daemon had stalled. */
+export async function keptInStalls(lab: Lab, host: string): Promise<number> {
+  return (await settledStatus(lab, host)).events['leaseExpired']!
 }
 
 /** Returns the backend node that the entry node has chosen for the flow from this client port. */

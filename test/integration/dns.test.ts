@@ -10,7 +10,8 @@ import { settledStatus } from './hosts.ts'
 const name = `dns${process.pid}`
 const SERVICES = [
   { protocol: 'tcp', port: 80 },
-  { protocol: 'udp', port: 53 },
+  // h1 does not run the service, so it redirects even after a stall.
+  { protocol: 'udp', port: 53, nodes: ['h2', 'h3', 'h4'] },
 ]
 
 let lab: Lab
@@ -20,7 +21,7 @@ let address: string
 beforeAll(async () => {
   // The lab is the paper's centralized router: h1 serves nothing itself, so everything at its published address is redirected.
   const overrides = Object.fromEntries(['h1', 'h2', 'h3', 'h4'].map((host) => [host, { services: SERVICES }]))
-  lab = await labUp({ name, policy: 'router', server: DNS_SERVER, overrides })
+  lab = await labUp({ name, gossipPreset: 'wan', policy: 'router', server: DNS_SERVER, overrides })
   address = lab.host('h1').published[0]!
   await answersDns(lab)
   drops = await DropWatch.begin(lab)

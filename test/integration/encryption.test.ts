@@ -28,7 +28,7 @@ import {
   type TestDaemon,
 } from './hosts.ts'
 import { capture, protocol, type Frame } from './pcap.ts'
-import { eventually } from '../patience.ts'
+import { eventually, FailedConnection } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
 
 const NAME = `enc${process.pid}`
@@ -87,7 +87,14 @@ async function seenAtH2(): Promise<Frame[]> {
   await untilAnswerFrom(lab, p1, 'h2')
   const stop = await capture(lab, 'router', join(directory, 'h2.pcap'), 'outbound and ip', 'lan-b')
   const argv = ['curl', '-sS', '-m', '10', '-o', '/dev/null', '-D', '-', '-H', `X-Mark: ${MARK}`, `http://${p1}/`]
-  for (let i = 0; i < 5; i++) expect((await lab.exec('client', argv)).stdout).toMatch(/x-dpr-host: h2/iu)
+  // After a stall, h1 serves a request itself, and the capture sees none of its packets.
+  let redirected = 0
+  const request = async (): Promise<number> => {
+    const { code, stdout, stderr } = await lab.exec('client', argv)
+    if (code !== 0) throw new FailedConnection(stderr)
+    return (redirected += Number(/x-dpr-host: h2/iu.test(stdout)))
+  }
+  await eventually('requests that h2 has served', request, (count) => count === 5)
   return await stop()
 }
 

@@ -39,7 +39,8 @@ let before: Awaited<ReturnType<typeof hostState>>
 const daemons: Record<string, TestDaemon> = {}
 
 beforeAll(async () => {
-  const exits = { drainTimeoutMs: 1_000 }
+  // A slow restart must not become a failover.
+  const exits = { drainTimeoutMs: 1_000, restartLeaseMs: 300_000 }
   const overrides = {
     h1: { policy: { name: 'local' }, exits },
     h2: { policy: { name: 'router', slowStartMs: 0 }, exits },

@@ -10,6 +10,7 @@ import type { Lab } from '../../lab/lab.ts'
 import { CLIENT_ADDRESS, CLIENT_GATEWAY } from '../../lab/spec.ts'
 import { labDown, labUp } from '../../lab/up.ts'
 import { ipPacket, pattern, udpPacket } from '../../lab/harness/packets.ts'
+import { untilBackends } from './backends.ts'
 import { DropWatch } from './drops.ts'
 import {
   oddServer,
@@ -26,13 +27,13 @@ import { eventually } from '../patience.ts'
 
 const name = `odd${process.pid}`
 const HOSTS = ['h1', 'h2', 'h3', 'h4']
+/** Hosts that serve: h2 by mac, h3 and h4 by ipip. h1 does not run the services, so it redirects even after a stall. */
+const SERVERS = ['h2', 'h3', 'h4']
 const SERVICES = [
   { protocol: 'tcp', port: 80 },
-  { protocol: 'tcp', port: TCP_PORT },
-  { protocol: 'udp', port: UDP_PORT },
+  { protocol: 'tcp', port: TCP_PORT, nodes: SERVERS },
+  { protocol: 'udp', port: UDP_PORT, nodes: SERVERS },
 ]
-/** Hosts that serve: h2 by mac, h3 and h4 by ipip. */
-const SERVERS = ['h2', 'h3', 'h4']
 let lab: Lab
 let drops: DropWatch
 /** The first published address of the first segment, h1's. */
@@ -40,7 +41,7 @@ const address = '10.1.0.101'
 
 beforeAll(async () => {
   const overrides = Object.fromEntries(HOSTS.map((host) => [host, { services: SERVICES }]))
-  lab = await labUp({ name, policy: 'router', server: oddServer(address), overrides })
+  lab = await labUp({ name, policy: 'router', gossipPreset: 'wan', server: oddServer(address), overrides })
   expect(lab.host('h1').published[0]).toBe(address)
   // The servers bind the address once their daemons have brought it.
   const listening = async (): Promise<number> => {
@@ -49,11 +50,8 @@ beforeAll(async () => {
   }
   await eventually('UDP servers', listening, (count) => count === HOSTS.length)
   // Each daemon has to see its own server, and h1 to hear of it.
-  await eventually(
-    'hosts that serve',
-    async () => hostsOf(await talk('close', from(29_000, 9))),
-    (hosts) => hosts.join(' ') === SERVERS.join(' '),
-  )
+  await untilBackends(lab, { address, port: TCP_PORT }, SERVERS)
+  await untilBackends(lab, { address, protocol: 'udp', port: UDP_PORT }, SERVERS)
   drops = await DropWatch.begin(lab)
 })
 afterAll(async () => await labDown(name))

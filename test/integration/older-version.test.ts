@@ -12,6 +12,7 @@ import { labDown, labUp } from '../../lab/up.ts'
 import { recordLoad } from '../fault/load.ts'
 import { olderDaemon } from '../older-version.ts'
 import { eventually } from '../patience.ts'
+import { keptInStalls, untilBackends } from './backends.ts'
 import { untilConverged, dprJson, SUPERVISED } from './hosts.ts'
 import { countNames, NGINX_SERVER } from './nginx.ts'
 import { temporaryDirectory } from '../temporary.ts'
@@ -24,7 +25,14 @@ let lab: Lab
 beforeAll(async () => {
   // h1 serves nothing itself, so everything at its published addresses is redirected.
   const shape = { segments: 3, hostsPerSegment: 1, daemons: false }
-  lab = await labUp({ name: NAME, ...shape, family: 'both', policy: 'router', server: NGINX_SERVER })
+  lab = await labUp({
+    name: NAME,
+    ...shape,
+    family: 'both',
+    policy: 'router',
+    gossipPreset: 'wan',
+    server: NGINX_SERVER,
+  })
   for (const host of ['h1', 'h2']) await lab.startDaemon(host)
 })
 afterAll(() => labDown(NAME))
@@ -38,8 +46,16 @@ it('a node of an older release gets IPv4 flows, and IPv6 flows only after its up
     eventually(
       `who answers at ${address}`,
       () => whoAnswers(address),
-      ({ length }) => length === 2,
+      (names) => names.join() === 'h2,h3',
     )
+  /** h1 may serve only the flows that it has counted as kept local during a stall. */
+  const expectIpv6OnH2 = async (): Promise<void> => {
+    const before = await keptInStalls(lab, 'h1')
+    await untilBackends(lab, { address: lab.host('h1').published6[0]! }, ['h2'])
+    const { h1 = 0, h2 = 0 } = await countNames(lab, published6, 20)
+    expect(h1 + h2).toBe(20)
+    expect(h1).toBeLessThanOrEqual((await keptInStalls(lab, 'h1')) - before)
+  }
   const file = lab.paths('h3').config
   const today = readFileSync(file, 'utf8')
   const config = parse(today) as { published: string[]; publishedRanges: string[] }
@@ -54,7 +70,7 @@ it('a node of an older release gets IPv4 flows, and IPv6 flows only after its up
   const load = recordLoad(lab, ['open', '--url', `http://${published}/`, ...options])
   onTestFinished(() => load.end())
   await allAnswer(published)
-  expect(await whoAnswers(published6)).toEqual(['h2'])
+  await expectIpv6OnH2()
 
   // The program is upgraded first, on a host that still has no IPv6 at all; then its configuration.
   const turnIpv6 = (isOff: 0 | 1): Promise<unknown> =>
@@ -72,7 +88,7 @@ it('a node of an older release gets IPv4 flows, and IPv6 flows only after its up
   await turnIpv6(1)
   await restarted()
   await allAnswer(published)
-  expect(await whoAnswers(published6)).toEqual(['h2'])
+  await expectIpv6OnH2()
 
   await lab.killDaemon('h3', 'SIGTERM')
   await turnIpv6(0)

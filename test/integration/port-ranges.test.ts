@@ -29,7 +29,15 @@ beforeAll(async () => {
   ]
   // With the TUN datapath, h1 depends on the steering filters for every packet.
   const overrides = { h1: { services, datapath: { engine: 'tun' } }, h2: { services }, h3: { services } }
-  lab = await labUp({ name: NAME, segments: 3, hostsPerSegment: 1, network: 'provider', policy: 'ring', overrides })
+  lab = await labUp({
+    name: NAME,
+    segments: 3,
+    hostsPerSegment: 1,
+    network: 'provider',
+    gossipPreset: 'wan',
+    policy: 'ring',
+    overrides,
+  })
   const listen = (host: string, ...ports: number[]) =>
     servers.push(lab.spawn(host, [process.execPath, '-e', SERVER, host, ...ports.map(String)], 'ignore'))
   listen('h1', LAST + 1)

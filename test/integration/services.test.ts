@@ -13,7 +13,7 @@ import { controlPost } from '../../node/interfaces/api/control-client.ts'
 import { olderDaemon } from '../older-version.ts'
 import { eventually, untilPasses } from '../patience.ts'
 import { temporaryDirectory } from '../temporary.ts'
-import { followHealthEvents, untilBackends } from './backends.ts'
+import { followHealthEvents, keptInStalls, untilBackends } from './backends.ts'
 import { untilConverged, dprJson, metric, sh, SUPERVISED, untilEligible, untilStatus, writeConfig } from './hosts.ts'
 import { repeatAfterStall, unlessStalled } from './repeat-after-stall.ts'
 import type { Call } from './services-client-main.ts'
@@ -46,7 +46,7 @@ beforeAll(async () => {
   // A slow restart must not become a failover.
   const exits = { restartLeaseMs: 300_000 }
   const overrides = Object.fromEntries(HOSTS.map((host) => [host, { services: SERVICES, exits, ...labelsOf(host) }]))
-  const layout = { segments: 1, hostsPerSegment: 4, daemons: false, family: 'both' } as const
+  const layout = { segments: 1, hostsPerSegment: 4, daemons: false, family: 'both', gossipPreset: 'wan' } as const
   lab = await labUp({ name: NAME, ...layout, loadSource: 'requests', server: SERVER, overrides })
   await sh(lab, 'client', 'ip route add local 198.18.0.0/16 dev lo; sysctl -qw net.ipv6.ip_nonlocal_bind=1')
   await sh(lab, 'client', 'ip -6 route add local 2001:db8:c::/48 dev lo')
@@ -124,9 +124,18 @@ it('a canary gets its fixed share of new connections', async () => {
   }
   await untilConverged(lab, HOSTS)
   await repeatAfterStall(lab, async () => {
-    const served = await answers(allVips().flatMap((vip) => repeated(vip, 80, 400)))
-    expect(served.filter((node) => !HOSTS.includes(node))).toEqual([])
-    const share = served.filter((node) => node === 'h3').length / served.length
+    // The share does not apply to the flows that an entry node keeps during a stall, so they are not in the sample.
+    const allKept = () => Promise.all(HOSTS.map((host) => keptInStalls(lab, host)))
+    let [placed, onCanary] = [0, 0]
+    while (placed < 1_600) {
+      const before = await allKept()
+      const served = await answers(allVips().flatMap((vip) => repeated(vip, 80, 400)))
+      expect(served.filter((node) => !HOSTS.includes(node))).toEqual([])
+      const kept = (await allKept()).map((count, i) => count - before[i]!)
+      placed += served.length - kept.reduce((sum, count) => sum + count)
+      onCanary += served.filter((node) => node === 'h3').length - kept[HOSTS.indexOf('h3')]!
+    }
+    const share = onCanary / placed
     unlessStalled(() => {
       expect(share).toBeGreaterThanOrEqual(0.04)
       expect(share).toBeLessThanOrEqual(0.06)
