@@ -84,9 +84,9 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'paths/address-prober': ['host', 'linux'],
   'paths/anycast-beacons': ['host', 'linux', 'vips'],
   'paths/client-prober': ['host', 'linux'],
-  'paths/host-ping': ['host', 'linux', 'resets'],
-  'paths/neighbours': ['api', 'host', 'linux', 'resets', 'sync', 'vips'],
-  'paths/translated-servers': ['linux'],
+  'paths/host-ping': ['evidence', 'host', 'linux'],
+  'paths/neighbours': ['api', 'evidence', 'host', 'linux'],
+  'paths/translated-servers': ['host', 'linux'],
   'requests/layout.generated': ['requests'],
   'requests/live-choice': ['requests'],
   'requests/request-meter': ['requests'],
@@ -278,6 +278,15 @@ describe('the Host', () => {
     expect(wrong.map(({ from, to }) => `${from} imports ${to}`)).toEqual([])
     const globals = /(?<![.\w])(?:process\.(?:on|once|env|pid|exit|kill|hrtime|\w+Usage|std\w+)\b|fetch\()/u
     expect(files.filter((file) => globals.test(readFileSync(join(ROOT, file), 'utf8')))).toEqual([])
+  })
+
+  it('probes the network only for the one prober, which limits the rate', () => {
+    const using = (pattern: RegExp): string[] =>
+      filesOf('node').filter((file) => pattern.test(readFileSync(join(ROOT, file), 'utf8')))
+    expect(using(/[pP]robes\.(?:neighbours|ping|isPortOpen|addresses)\b/u)).toEqual([
+      'node/features/health/evidence/prober.ts',
+    ])
+    expect(using(/\bhost\.probes(?!\.)/u)).toEqual(['node/daemon/wiring/core.ts'])
   })
 
   it('loads neither the gossip transport nor the servers for the early start', () => {

@@ -98,8 +98,8 @@ export class NeighbourSocket {
     return libc.send(this.fd, frameAddress, frame.length, libc.MSG_DONTWAIT) === frame.length
   }
 
-  close(): void {
-    libc.close(this.fd)
+  close(closeFd: (fd: number) => void = libc.close): void {
+    closeFd(this.fd)
   }
 }
 

@@ -97,8 +97,8 @@ export class NdSocket extends NeighbourSocket {
     return missed
   }
 
-  override close(): void {
-    super.close()
+  override close(closeFd?: (fd: number) => void): void {
+    super.close(closeFd)
     for (const fd of this.#groupFds) libc.close(fd)
     this.#groupFds = []
     this.#groups.clear()

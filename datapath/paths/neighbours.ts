@@ -9,7 +9,7 @@
  * timeout.
  */
 import { HostError } from '../../system/errors.ts'
-import { boottimeMs } from '../../system/linux/libc.ts'
+import { boottimeMs, closeInPool } from '../../system/linux/libc.ts'
 import { whoHas, ARP_REPLY, ARP_REQUEST, type ArpMessage, parseArp } from '../packet/arp.ts'
 import { ArpSocket, type NeighbourSocket } from '../linux/arp-socket.ts'
 import { NdSocket } from '../linux/nd-socket.ts'
@@ -139,7 +139,7 @@ export class Neighbours {
     this.#links.delete(ifindex)
     clearInterval(link.timer)
     this.#counters.ignored += link.questions.ignored
-    for (const socket of link.sockets.values()) socket.close()
+    for (const socket of link.sockets.values()) socket.close(closeInPool)
   }
 }
 
@@ -177,8 +177,8 @@ export interface ArpQuery {
   mustHearUs?: boolean
 }
 
-/** Maximum number of pending queries per interface: twice the maximum number of VIPs. */
-export const QUERIES_MAX = 2_048
+/** Maximum number of pending queries per interface: more than the daemon's probe rate limits admit. */
+export const QUERIES_MAX = 32_768
 
 type Settle = (answer: Uint8Array | Unanswered) => void
 

@@ -13,8 +13,7 @@
  */
 import { HostError } from '../../system/errors.ts'
 import { boottimeMs } from '../../system/linux/libc.ts'
-import { formatIpv4, parseMac } from '../../system/ip/bytes.ts'
-import type { NeighbourQuery } from './neighbours.ts'
+import { formatIpv4 } from '../../system/ip/bytes.ts'
 import { LinkTable, type KernelLink } from '../../system/linux/links.ts'
 import { routeTo, type KernelRoute } from '../../system/linux/routes.ts'
 
@@ -51,15 +50,28 @@ interface Server {
   usedMs: number
 }
 
+interface Link {
+  ifindex: number
+  mac: string
+  address: string
+}
+
+/** Sends an ARP probe. Never rejects. */
+export type ProbeServer = (
+  link: Link,
+  target: string,
+  timeoutMs: number,
+) => Promise<{ is: 'answers' | 'silent' | 'failed' }>
+
 export interface TranslatedServersOptions {
-  ask: (query: NeighbourQuery, timeoutMs: number) => Promise<Uint8Array | undefined>
+  ask: ProbeServer
   tables?: () => HostTables
   now?: () => number
 }
 
 export class TranslatedServers {
   readonly #servers = new Map<number, Server>()
-  readonly #ask: TranslatedServersOptions['ask']
+  readonly #ask: ProbeServer
   readonly #tables: () => HostTables
   readonly #now: () => number
 
@@ -104,29 +116,25 @@ export class TranslatedServers {
   }
 
   async #find(address: number, server: Server, tables: HostTables): Promise<void> {
-    const query = arpQueryFor(address, tables)
+    const link = linkTo(address, tables)
     server.dueMs = this.#now() + ASK_EVERY_MS
-    if (query === undefined) {
+    if (link === undefined) {
       server.isGone = server.wasBeside
       return
     }
     server.isAsked = true
-    try {
-      const mac = await this.#ask(query, ANSWER_MS)
-      server.wasBeside = true
-      server.silences = mac === undefined ? server.silences + 1 : 0
-      server.isGone = server.silences >= TIMEOUTS_MAX
-      if (mac === undefined) server.dueMs = 0
-    } catch {
-      // A local send or receive failure says nothing about the server.
-    } finally {
-      server.isAsked = false
-    }
+    const { is } = await this.#ask(link, formatIpv4(address), ANSWER_MS)
+    server.isAsked = false
+    if (is === 'failed') return
+    server.wasBeside = true
+    server.silences = is === 'silent' ? server.silences + 1 : 0
+    server.isGone = server.silences >= TIMEOUTS_MAX
+    if (is === 'silent') server.dueMs = 0
   }
 }
 
-/** Builds the ARP query for a server. Returns undefined if the address is local or is not on an Ethernet link. */
-function arpQueryFor(address: number, { links, routeTo }: HostTables): NeighbourQuery | undefined {
+/** Finds the interface to a server. Returns undefined if the address is local or is not on an Ethernet link. */
+function linkTo(address: number, { links, routeTo }: HostTables): Link | undefined {
   const dotted = formatIpv4(address)
   if (links.some(({ addresses }) => addresses.some((own) => own.address === dotted))) return undefined
   const route = routeTo(address)
@@ -134,7 +142,7 @@ function arpQueryFor(address: number, { links, routeTo }: HostTables): Neighbour
   const link = links.find(({ ifindex }) => ifindex === route.ifindex)
   if (link === undefined || link.mac === NO_MAC) return undefined
   // Use an ARP probe, which updates no caches and needs no sender address.
-  return { ifindex: link.ifindex, mac: parseMac(link.mac), sender: 0, target: address, heedless: true }
+  return { ifindex: link.ifindex, mac: link.mac, address: '0.0.0.0' }
 }
 
 /** Reads the host's links. @throws HostError E_LINK_TABLE */

@@ -39,7 +39,7 @@ import { SlotAssigner } from '../routing/slots.ts'
 import type { ClaimState } from '../state/inputs.ts'
 import { hashesOf } from '../state/name-hashes.ts'
 import type { WireguardMesh } from '../features/tunnels/wireguard/mesh.ts'
-import { DeadHosts, type HostProber } from '../features/flows/resets/dead-hosts.ts'
+import { DeadHosts } from '../features/flows/resets/dead-hosts.ts'
 import type { HostAttachment, LeftoverAddresses } from '../host/links/host-facts.ts'
 import type { MemberIndexFile } from '../state/member-index.ts'
 import { ownLinks, RouterWatch, type OwnLinks, readRouters } from '../host/links/own-links.ts'
@@ -47,6 +47,7 @@ import type { RoundFacts, ClusterState } from '../state/cluster-state.ts'
 import { ClusterStateBuilder } from '../state/cluster-state-builder.ts'
 import { SnapshotPublisher, type SnapshotPublisherOptions } from '../routing/snapshot-publisher.ts'
 import { RoundPace } from './round-pace.ts'
+import type { Prober } from '../features/health/evidence/prober.ts'
 
 /**
  * Peers may forward flow misses to this host in case its kernel has the socket. This is how long they may continue to
@@ -108,7 +109,7 @@ export interface ControlPlaneOptions {
   /** WireGuard mesh of this node; undefined if encryption is off. */
   mesh?: Pick<WireguardMesh, 'wgIngress' | 'publicKeyBefore' | 'snapshot'> | undefined
   /** Probes whether the hosts of peers are up. */
-  asker: Pick<HostProber, 'neighbours' | 'ping'>
+  prober: Pick<Prober, 'host'>
   /**
    * Lists this host's sockets. When a redirected handshake fails, the entry node asks whether this host answered it.
    */
@@ -192,8 +193,8 @@ export class ControlPlane {
     this.#links = ownLinks(this.#routes, attachments)
     this.#ranges = config.publishedRanges.map((text) => parseIpBlock(text)!)
     this.#endpointVerifier = new EndpointVerifier(membership.ask.bind(membership))
-    const prober = { ...options.asker, gatewaysOf: routes.gatewaysOf, nowMs }
-    this.hosts = new DeadHosts(prober, config.resetAfterMs, (event) => emit(event, 'warn'))
+    const probing = { prober: options.prober, gatewaysOf: routes.gatewaysOf, nowMs }
+    this.hosts = new DeadHosts(probing, config.resetAfterMs, (event) => emit(event, 'warn'))
     this.#maker = new ClusterStateBuilder({
       startedMs,
       slowStartMs: config.policy.slowStartMs,

@@ -20,7 +20,7 @@ export function makeParts(wiring: Wiring) {
   const { host, reloader, cluster, membership, mesh, choice, eventLog, log, warnings } = wiring
   const note = (event: RecordedEvent): void => eventLog.note(event)
   const core = wireCore(wiring)
-  const { datapath, neighbours, control, load, sockets } = core
+  const { datapath, prober, control, load, sockets } = core
   const weights = new Weights({ ...core.saved.stored, control, record: control.record, eventLog })
   const drains = wireDrains(wiring, core)
   const { drain, serviceDrain, moves } = drains
@@ -33,7 +33,7 @@ export function makeParts(wiring: Wiring) {
   const { forgetting, bans } = wireAccess(wiring, core, failover)
   return {
     datapath,
-    neighbours,
+    prober,
     control,
     load,
     sockets,

@@ -262,7 +262,7 @@ function actionsOf({ host, parts, reloader, cluster, exits }: ServerSources): Ro
 
 function makeMetrics(sources: Sources): Metrics {
   const { host, parts, cluster, reloader, steering, startedMs } = sources
-  const { neighbours, control, sockets, health, handoff, failover, names, mesh } = parts
+  const { prober, control, sockets, health, handoff, failover, names, mesh } = parts
   return new Metrics(() => ({
     version: VERSION,
     name: reloader.config.name,
@@ -285,7 +285,7 @@ function makeMetrics(sources: Sources): Metrics {
     claims: failover.counts,
     providerCalls: parts.floatingIps?.failover.counts,
     names: names.figures,
-    neighbours: neighbours.counters(),
+    neighbours: prober.counters(),
     ...cluster.figures(),
   }))
 }

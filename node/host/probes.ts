@@ -45,7 +45,7 @@ export interface HostProbes {
   readonly addresses: () => Pick<AddressProber, 'send' | 'ask' | 'close'>
   /** Creates the beacons that detect another cluster on an anycast VIP. */
   readonly beacons: (nodeAddress: number) => Pick<AnycastBeacons, 'send' | 'receive' | 'close'>
-  /** Whether a remote port accepts a TCP connection in time. Never rejects. */
+  /** Whether a remote port answers a SYN with a SYN-ACK in time. Its server sees no connection. Never rejects. */
   readonly isPortOpen: (address: string, port: number, timeoutMs: number) => Promise<boolean>
   /** @param stopped aborts the requests that outlive their check */
   readonly servers: (stopped: AbortSignal) => ServerProbes

@@ -2,7 +2,7 @@
 import type { ListenerTable } from '../../system/sockets/listeners.ts'
 import type { SocketTranslations, SocketScope } from '../../system/sockets/local-sockets.ts'
 import type { SocketSource } from '../../system/sockets/socket-reader.ts'
-import type { NeighbourProber } from './probes.ts'
+import type { ProbeServer } from '../../datapath/paths/translated-servers.ts'
 
 export type ListenerSource = Pick<ListenerTable, 'read' | 'close'>
 
@@ -18,9 +18,9 @@ export interface EndedSockets {
 export interface HostSockets {
   /**
    * Returns a factory for readers of the connections. Each reader serves one listing at a time.
-   * @param neighbours finds out whether the containers behind DNAT rules still exist; the readers share the results
+   * @param ask finds out whether the containers behind DNAT rules still exist; the readers share the results
    */
-  readonly readers: (translations: SocketTranslations | undefined, neighbours?: NeighbourProber) => () => SocketSource
+  readonly readers: (translations: SocketTranslations | undefined, ask?: ProbeServer) => () => SocketSource
   /** Returns a text that changes with the number of TCP sockets. It is much cheaper than a listing. */
   readonly counts: () => Promise<string>
   /** Creates a reader of the listening sockets. */

@@ -6,6 +6,7 @@
  * descriptor close-on-exec, so that the guard process does not inherit a device and keep it alive.
  */
 import { arch } from 'node:os'
+import { close as closeAsync } from 'node:fs'
 import koffi from 'koffi'
 
 const libc = koffi.load('libc.so.6')
@@ -154,6 +155,11 @@ export function recvmmsgInPool(fd: number, messages: number, count: number, flag
   return new Promise((resolve, reject) =>
     recvmmsgFunction.async(fd, messages, count, flags, 0, settle(resolve, reject)),
   )
+}
+
+/** Runs close(2) on the thread pool. Closing a packet socket waits for an RCU grace period, about 10 to 20 ms. */
+export function closeInPool(fd: number): void {
+  closeAsync(fd, () => undefined)
 }
 
 function settle(resolve: (result: number) => void, reject: (error: Error) => void) {

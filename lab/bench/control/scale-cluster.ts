@@ -79,7 +79,7 @@ export class ScaleCluster {
       load: new OwnLoad({ config: this.#config, reader: () => undefined, nowMs: nowMs() }),
       nowMs,
       leases: new RestartLeases(),
-      asker: { neighbours: { ask: () => Promise.resolve(undefined) }, ping: { ask: () => Promise.resolve('failed') } },
+      prober: { host: async () => ({ onLink: 'silent', witnessed: false, routed: 'failed' }) },
     })
     this.control.setAccepted(this.#vips)
     this.control.runRound()

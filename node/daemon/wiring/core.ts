@@ -1,6 +1,7 @@
 /** Wires what every feature builds on: the datapath, the control plane and the previous daemon's state. */
 import { ControlPlane } from '../../control/control-plane.ts'
 import { PinnedClients } from '../../features/flows/affinity/pinned-clients.ts'
+import { Prober } from '../../features/health/evidence/prober.ts'
 import { OwnLoad } from '../../features/health/load/own-load.ts'
 import { OwnSockets } from '../../features/health/load/own-sockets.ts'
 import { mustStayDrained } from '../../features/maintenance/deploy/deploy.ts'
@@ -22,9 +23,11 @@ export function wireCore(wiring: Wiring) {
   const { delivery } = choice
   const datapath = early?.datapath ?? createDatapath(config, attachments, keys, choice)
   const saved = openSavedState(wiring)
-  const neighbours = host.probes.neighbours()
-  undo.add('neighbours', () => neighbours.close())
-  const openSocketReader = host.sockets.readers(choice.transparent?.table, neighbours)
+  const prober = new Prober(host.probes, boottimeMs)
+  undo.add('prober', () => prober.close())
+  const openSocketReader = host.sockets.readers(choice.transparent?.table, (link, target, timeoutMs) =>
+    prober.neighbour('dnat-server', link, target, timeoutMs, 'in-use'),
+  )
   const socketReader = openSocketReader()
   undo.add('socket reader', () => socketReader.close())
   const load = new OwnLoad({ config, reader: host.probes.loadSource, nowMs: boottimeMs() })
@@ -55,7 +58,7 @@ export function wireCore(wiring: Wiring) {
     floatingIps: saved.floatingIps?.record,
     indexFile: saved.indexFile,
     mesh,
-    asker: { neighbours, ping: host.probes.ping() },
+    prober,
     routes: host.interfaces.routes,
     nowMs: boottimeMs,
     sockets: socketReader,
@@ -74,7 +77,7 @@ export function wireCore(wiring: Wiring) {
     setPolicy: (policy) => published.setPolicy(policy),
     isInForce: () => control.isInForce(),
   })
-  return { datapath, neighbours, openSocketReader, load, leases, control, sockets, saved }
+  return { datapath, prober, openSocketReader, load, leases, control, sockets, saved }
 }
 
 function openSavedState({ host: { files, bootId }, config, exits, undo, log, warnings }: Wiring) {

@@ -11,12 +11,12 @@ import type { FloatingIpFilter } from '../../host/forwarding.ts'
 import type { HostInterfaces } from '../../host/interfaces.ts'
 import { stableIpv6Of } from '../../host/links/node-ipv6.ts'
 import { Memo } from '../../base/memo.ts'
-import type { HostProbes } from '../../host/probes.ts'
 import { nodePortsOf } from '../../state/services/node-ports.ts'
 import type { ClusterState } from '../../state/cluster-state.ts'
 import type { RestartLeases } from '../../state/restart-leases.ts'
 import type { Core } from './core.ts'
 import type { Wiring } from './wiring.ts'
+import type { Prober } from '../../features/health/evidence/prober.ts'
 
 export interface FloatingIpParts {
   failover: FloatingIps
@@ -26,7 +26,7 @@ export interface FloatingIpParts {
 /** @returns undefined if the node has no floating IPs @throws HostError E_NO_BPF, E_NO_LIBBPF */
 export function wireFloatingIps(
   wiring: Wiring,
-  { control, leases, saved }: Core,
+  { control, leases, prober, saved }: Core,
   handoff: FlowHandoff,
 ): FloatingIpParts | undefined {
   const initial = saved.floatingIps
@@ -37,7 +37,6 @@ export function wireFloatingIps(
   const { config } = control.record
   const settings = config.floatingIps!
   const filter = host.forwarding.floatingFilter(config.datapath.device)
-  const prober = host.probes.addresses()
   const ports = new Memo<void>()
   const joined = new JoinedFile(files, config.stateDirectory)
   let latest = initial
@@ -75,7 +74,6 @@ export function wireFloatingIps(
   })
   undo.add('floating IPs', async () => {
     failover.close()
-    prober.close()
     filter.close()
     await saver.stop({ once: true })
     if (exits.request?.exit === 'stop') removeState(files, config.runtimeDirectory)
@@ -114,7 +112,7 @@ function identityOf(interfaces: HostInterfaces, { config, plan }: ClusterState):
 
 function probe(
   interfaces: HostInterfaces,
-  prober: ReturnType<HostProbes['addresses']>,
+  prober: Prober,
   address: string,
   { services, wanted, plan }: ClusterState,
 ): void {
@@ -125,5 +123,5 @@ function probe(
   const source = isIpv6Text(address)
     ? stableIpv6Of(interfaces.ipv6Listing(), [uplink.interface], plan.vips)
     : uplink.address
-  if (source !== undefined) prober.send(source, address, port)
+  if (source !== undefined) prober.arrival(source, address, port)
 }

@@ -37,7 +37,7 @@ export function wireFlows(wiring: Wiring, core: Core): { stranded: StrandedConne
 
 function wireHandoff(wiring: Wiring, core: Core, askClient: (connection: ProbedConnection) => void): FlowHandoff {
   const { host, config, cluster, membership, undo, eventLog, log } = wiring
-  const { datapath, control, neighbours } = core
+  const { datapath, control, prober } = core
   const { programs } = wiring.choice
   if (programs !== undefined) {
     const { isContinued, isRecreated } = programs
@@ -55,7 +55,7 @@ function wireHandoff(wiring: Wiring, core: Core, askClient: (connection: ProbedC
     asking: membership,
     datapath,
     sockets,
-    neighbours,
+    prober,
     askClient,
     known: cluster.knownBefore,
     hasSeeds: config.gossip.seeds.length > 0,

@@ -2,7 +2,6 @@
 import type { FlowHandoff } from '../../features/flows/sync/flow-handoff.ts'
 import { type DnsNetwork, DnsUpdates } from '../../features/ownership/dns/dns-updates.ts'
 import { hookProvider } from '../../features/ownership/dns/hook-provider.ts'
-import { isAnyPortOpen } from '../../features/ownership/dns/port-probes.ts'
 import { FailoverRunner } from '../../features/ownership/vips/failover-runner.ts'
 import { rendezvous } from '../../state/name-hashes.ts'
 import type { Core } from './core.ts'
@@ -13,7 +12,7 @@ import type { Wiring } from './wiring.ts'
 
 export function wireOwnership(wiring: Wiring, core: Core, handoff: FlowHandoff, moves: PendingMoves) {
   const { host, config, membership, choice, undo, eventLog, log, warnings } = wiring
-  const { control, leases, neighbours } = core
+  const { control, leases, prober } = core
   const { record } = control
   const { boottimeMs } = host.clock
   const failover = new FailoverRunner({
@@ -22,7 +21,7 @@ export function wireOwnership(wiring: Wiring, core: Core, handoff: FlowHandoff, 
     control,
     rendezvous,
     leases,
-    neighbours,
+    prober,
     handoff,
     canEnforce: () => obstacleOf(choice) === undefined,
     eventLog,
@@ -35,7 +34,7 @@ export function wireOwnership(wiring: Wiring, core: Core, handoff: FlowHandoff, 
   const network: DnsNetwork = {
     openProvider: host.providers.dns,
     hookProvider: (path, nodeName) => hookProvider(host.runProgram, path, nodeName),
-    isAnyPortOpen: (hosts, ports) => isAnyPortOpen(host.probes.isPortOpen, hosts, ports),
+    prober,
     readAddressReach: host.interfaces.reachOf,
   }
   const names = new DnsUpdates({ config, record, membership, warnings, eventLog, network, now: boottimeMs })

@@ -59,7 +59,7 @@ export function connectCheck(
   })
 }
 
-export function timedOut({ timeoutMs }: CheckSpec): CheckResult & { why: string } {
+export function timedOut({ timeoutMs }: Pick<CheckSpec, 'timeoutMs'>): CheckResult & { why: string } {
   return { outcome: 'failed', why: `timed out after ${timeoutMs} ms` }
 }
 

@@ -10,7 +10,6 @@
  */
 import { constants } from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
-import type { HairpinAddresses } from '../../../datapath/tun/hairpin-device.ts'
 import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { isIpv6Text, parseIpv6 } from '../../../system/ip/ip-text.ts'
 import * as libc from '../../../system/linux/libc.ts'
@@ -28,18 +27,24 @@ const PENDING = new Set(['EINPROGRESS', 'EALREADY'])
 /** Poll interval, far below the delay of the ACK. Over loopback, the response is there at the first poll. */
 const POLL_MS = 10
 
+const ERRNO_NAMES = Object.entries(constants.errno)
+
 const memory = new libc.NativeMemory(ADDRESS_BYTES)
 
+/** Without `localAddress`, the kernel chooses the source address. */
 export async function halfOpenCheck(
-  spec: CheckSpec,
-  { address, localAddress }: HairpinAddresses,
+  spec: Pick<CheckSpec, 'timeoutMs'>,
+  { address, localAddress }: { address: string; localAddress?: string },
   port: number,
-  signal: AbortSignal,
+  signal?: AbortSignal,
 ): Promise<CheckResult> {
   const fd = libc.socket(familyOf(address), SOCK_STREAM | libc.SOCK_NONBLOCK | libc.SOCK_CLOEXEC, 0)
   if (fd < 0) return verdictOnErrno(errnoName())
   try {
-    if (!setOptions(fd) || libc.bind(fd, socketAddress(localAddress, 0), ADDRESS_BYTES) < 0) {
+    if (
+      !setOptions(fd) ||
+      (localAddress !== undefined && libc.bind(fd, socketAddress(localAddress, 0), ADDRESS_BYTES) < 0)
+    ) {
       return verdictOnErrno(errnoName())
     }
     const endMs = performance.now() + spec.timeoutMs
@@ -48,8 +53,9 @@ export async function halfOpenCheck(
       const code = errnoName()
       if (!PENDING.has(code)) return verdictOnErrno(code)
       if (calls === 0) continue
-      if (signal.aborted || performance.now() >= endMs) return timedOut(spec)
-      await sleep(POLL_MS)
+      if (signal?.aborted === true || performance.now() >= endMs) return timedOut(spec)
+      // A check that cannot be aborted must not delay the exit of the process.
+      await sleep(POLL_MS, undefined, { ref: signal !== undefined })
     }
     return { outcome: 'passed', answer: 'SYN-ACK received' }
   } finally {
@@ -83,7 +89,7 @@ function socketAddress(address: string, port: number): number {
 
 function errnoName(): string {
   const number = libc.errno()
-  return Object.entries(constants.errno).find(([, value]) => value === number)?.[0] ?? `error ${number}`
+  return ERRNO_NAMES.find(([, value]) => value === number)?.[0] ?? `error ${number}`
 }
 
 function verdictOnErrno(code: string): CheckResult {

@@ -10,6 +10,7 @@ import { HairpinDevice, type ServiceEndpoint } from '../../../datapath/tun/hairp
 import { isIpv6Text } from '../../../system/ip/ip-text.ts'
 import { createCommands } from '../../../system/linux/command.ts'
 import { readTranslations } from '../../../system/sockets/translations.ts'
+import { halfOpenCheck } from '../checks/half-open-check.ts'
 import { sourceReader } from '../checks/load-sources.ts'
 import { checkRunner } from '../checks/run-check.ts'
 import { WebCheck } from '../checks/web-check.ts'
@@ -63,13 +64,6 @@ export async function probeByLoopback({ protocol, address, port }: ServiceEndpoi
   return promise
 }
 
-function isPortOpen(host: string, port: number, timeoutMs: number): Promise<boolean> {
-  return new Promise((resolve) => {
-    const socket = connect({ host, port, timeout: timeoutMs }).unref()
-    const end = (isOpen: boolean) => (): void => {
-      socket.destroy()
-      resolve(isOpen)
-    }
-    socket.on('connect', end(true)).on('timeout', end(false)).on('error', end(false))
-  })
+async function isPortOpen(address: string, port: number, timeoutMs: number): Promise<boolean> {
+  return (await halfOpenCheck({ timeoutMs }, { address }, port)).outcome === 'passed'
 }

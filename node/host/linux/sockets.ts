@@ -12,8 +12,8 @@ import { SocketReader } from '../../../system/sockets/socket-reader.ts'
 import type { HostSockets, EndedSockets } from '../sockets.ts'
 
 export const linuxSockets: HostSockets = {
-  readers(translations, neighbours) {
-    const servers = neighbours && new TranslatedServers({ ask: (query, timeoutMs) => neighbours.ask(query, timeoutMs) })
+  readers(translations, ask) {
+    const servers = ask && new TranslatedServers({ ask })
     return () => new SocketReader({ connections: new Conntrack(servers), translations })
   },
   counts: readSocketCounts,

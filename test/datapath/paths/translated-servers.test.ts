@@ -1,8 +1,6 @@
 /** Liveness tracking of servers behind DNAT, with fake routing tables and ARP replies. */
 import { describe, expect, it } from 'vitest'
-import type { NeighbourQuery } from '../../../datapath/paths/neighbours.ts'
 import { TranslatedServers, type HostTables } from '../../../datapath/paths/translated-servers.ts'
-import { HostError } from '../../../system/errors.ts'
 import { formatIpv4, parseIpv4 } from '../../../system/ip/bytes.ts'
 import type { KernelLink } from '../../../system/linux/links.ts'
 
@@ -22,13 +20,12 @@ const BRIDGE = {
 class Bench {
   nowMs = 1_000
   tables: HostTables = BRIDGE
-  answer: 'answers' | 'silent' | 'deaf' = 'answers'
-  asked: NeighbourQuery[] = []
+  answer: 'answers' | 'silent' | 'failed' = 'answers'
+  asked: { ifindex: number; target: string }[] = []
   readonly servers = new TranslatedServers({
-    ask: async (question) => {
-      this.asked.push(question)
-      if (this.answer === 'deaf') throw new HostError('E_INTERFACE_GONE', 'down', '')
-      return this.answer === 'answers' ? new Uint8Array(6) : undefined
+    ask: async ({ ifindex }, target) => {
+      this.asked.push({ ifindex, target })
+      return { is: this.answer }
     },
     tables: () => this.tables,
     now: () => this.nowMs,
@@ -52,9 +49,7 @@ describe('an on-link server', () => {
   it('gets an ARP probe every ten seconds while it has connections', async () => {
     const bench = new Bench()
     expect(await bench.lists(21)).not.toContain(true)
-    expect(bench.asked.map(({ ifindex, sender, target }) => [ifindex, sender, formatIpv4(Number(target))])).toEqual(
-      Array.from({ length: 3 }, () => [3, 0, '172.17.0.2']),
-    )
+    expect(bench.asked).toEqual(Array.from({ length: 3 }, () => ({ ifindex: 3, target: '172.17.0.2' })))
   })
 
   it('is gone after three consecutive timeouts, and back after the first reply', async () => {
@@ -67,7 +62,7 @@ describe('an on-link server', () => {
 
   it('is not considered gone if the probe cannot be sent', async () => {
     const bench = new Bench()
-    bench.answer = 'deaf'
+    bench.answer = 'failed'
     expect(await bench.lists(60)).not.toContain(true)
   })
 
@@ -82,7 +77,7 @@ describe('an on-link server', () => {
     const bench = new Bench()
     await bench.lists(1)
     await bench.lists(140, parseIpv4('172.17.0.3'))
-    expect(bench.asked.filter(({ target }) => target === CONTAINER).length).toBeLessThan(15)
+    expect(bench.asked.filter(({ target }) => target === formatIpv4(CONTAINER)).length).toBeLessThan(15)
   })
 })
 

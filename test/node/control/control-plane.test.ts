@@ -22,6 +22,7 @@ import { ServiceStore } from '../../../node/state/services/store.ts'
 import { serviceTableOf } from '../../../node/state/services/table.ts'
 import { FakeMembership } from '../fake-membership.ts'
 import { HOST_ATTACHMENT, memberOf } from '../members.ts'
+import { fakeProber } from '../fake-prober.ts'
 
 const P = '10.1.0.101'
 class FakeDatapath implements Datapath {
@@ -118,7 +119,7 @@ load: { fullAt: 100 }
     datapath,
     load: new OwnLoad({ config, reader: () => undefined, nowMs: boottimeMs() }),
     leases: new RestartLeases(),
-    asker: { neighbours: { ask: async () => undefined }, ping: { ask: async () => 'failed' } },
+    prober: fakeProber(),
     routes: {
       ...linuxInterfaces.routes,
       ipv6: (interfaces) => ({ toClients: interfaces.length > 0 && routesIpv6?.(interfaces) === true, gateways: [] }),

@@ -18,9 +18,10 @@ import { HairpinDevice } from '../../../datapath/tun/hairpin-device.ts'
 import { enterOwnNetworkNamespace } from '../../../lab/harness/own-namespace.ts'
 import { untilPasses } from '../../patience.ts'
 import { socketTexts } from './socket-lists.ts'
-import { Neighbours } from '../../../datapath/paths/neighbours.ts'
 import { TranslatedServers } from '../../../datapath/paths/translated-servers.ts'
 import { TcpClient } from './tcp-client.ts'
+import { Prober } from '../../../node/features/health/evidence/prober.ts'
+import { linuxProbes } from '../../../node/host/linux/probes.ts'
 
 const P = '10.1.9.1'
 const CLIENT = '10.77.9.9'
@@ -42,9 +43,9 @@ const servers = [serve(8_080)]
 enterOwnNetworkNamespace()
 servers.push(serve(8_081))
 
-const neighbours = new Neighbours()
+const prober = new Prober(linuxProbes, boottimeMs)
 const translated = new TranslatedServers({
-  ask: (question, timeoutMs) => neighbours.ask(question, timeoutMs),
+  ask: (link, target, timeoutMs) => prober.neighbour('dnat-server', link, target, timeoutMs, 'in-use'),
   // The clock runs fast, since servers are asked every ten seconds.
   now: () => boottimeMs() * 20,
 })
@@ -77,7 +78,7 @@ beforeAll(async () => {
 afterAll(async () => {
   for (const server of servers) server.close()
   reader.close()
-  neighbours.close()
+  prober.close()
   container.kill('SIGKILL')
   await Promise.all([once(container, 'exit'), client.close()])
 })

@@ -4,9 +4,7 @@
  * separately, in node/features/ownership/vips/failover.ts.
  */
 import { MEMBERS_MAX } from '../../../../datapath/counters.ts'
-import { formatIpv4, parseIpv4, parseMac } from '../../../../system/ip/bytes.ts'
-import type { HostPing } from '../../../../datapath/paths/host-ping.ts'
-import type { Neighbours } from '../../../../datapath/paths/neighbours.ts'
+import { formatIpv4 } from '../../../../system/ip/bytes.ts'
 import type { SnapshotMember } from '../../../../datapath/snapshot.ts'
 import type { Member, Attachment } from '../../../../gossip/types.ts'
 import type { HostRoutes } from '../../../host/interfaces.ts'
@@ -17,30 +15,24 @@ import type { HostAttachment } from '../../../host/links/host-facts.ts'
 import { HostWatch, type HostWatchInput, type HostFinding } from './host-watch.ts'
 import { lastPathReplyMs, relaysReplies, type PathConfig } from '../../../state/path-choice.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
+import { witnessesOn, type HostEvidence, type Prober } from '../../health/evidence/prober.ts'
 
-/** ARP probe timeout. A neighbor normally replies within a millisecond; the margin covers a CPU-starved host. */
-const LINK_ANSWER_MS = 400
-/** Timeout for routed probes (ICMP and TCP), long enough for intercontinental paths. */
-const ACROSS_ANSWER_MS = 900
-
-/** Host liveness probes. Tests substitute fakes. */
-export interface HostProber {
-  neighbours: Pick<Neighbours, 'ask'>
-  ping: Pick<HostPing, 'ask'>
+export interface DeadHostsOptions {
+  prober: Pick<Prober, 'host'>
   gatewaysOf: HostRoutes['gatewaysOf']
   /** Monotonic clock, ms. */
   nowMs: () => number
 }
 
 export class DeadHosts {
-  readonly #asker: HostProber
+  readonly #options: DeadHostsOptions
   readonly #watch: HostWatch
   readonly #events = new DeadFlowEvents()
   readonly #emit: (event: RecordedEvent) => void
 
   /** @param emit called once per node failure when flows to that node are held, and once when they are reset */
-  constructor(asker: HostProber, resetAfterMs: number, emit: (event: RecordedEvent) => void = () => undefined) {
-    this.#asker = asker
+  constructor(options: DeadHostsOptions, resetAfterMs: number, emit: (event: RecordedEvent) => void = () => undefined) {
+    this.#options = options
     this.#watch = new HostWatch(resetAfterMs)
     this.#emit = emit
   }
@@ -54,7 +46,7 @@ export class DeadHosts {
 
   /** Whether a dead peer may still have flows that no other node knows about. */
   isAnyUndecided(): boolean {
-    return this.#watch.isAnyUndecided(this.#asker.nowMs())
+    return this.#watch.isAnyUndecided(this.#options.nowMs())
   }
 
   /**
@@ -91,49 +83,14 @@ export class DeadHosts {
     terms: OwnTerms,
   ): Promise<void> {
     const linkAt = (address: string): HostAttachment => attachments.find((own) => own.address === address)!
-    const routers = (address: string): string[] => this.#asker.gatewaysOf(linkAt(address).interface).map(formatIpv4)
+    const routers = (address: string): string[] => this.#options.gatewaysOf(linkAt(address).interface).map(formatIpv4)
     const probe = planHostProbe(member, members, attachments, routers, terms)
-    const [link, across] = await Promise.all([this.#byLink(probe, linkAt), this.#across(probe)])
-    this.#watch.found(probe.id, findingOf(probe, link.target, link.witnessed, across), nowMs, this.#asker.nowMs())
-  }
-
-  async #byLink(
-    { link }: HostProbePlan,
-    linkAt: (address: string) => HostAttachment,
-  ): Promise<{ target: 'answers' | 'silent' | 'failed' | undefined; witnessed: boolean }> {
-    if (link === undefined) return { target: undefined, witnessed: false }
-    const { ifindex } = linkAt(link.ours.address)
-    const from = { ifindex, mac: parseMac(link.ours.mac), sender: parseIpv4(link.ours.address) }
-    const ask = async (target: string, mustHearUs: boolean): Promise<'answers' | 'silent' | 'failed'> => {
-      try {
-        const probe = { ...from, target: parseIpv4(target), mustHearUs }
-        const mac = await this.#asker.neighbours.ask(probe, LINK_ANSWER_MS)
-        return mac === undefined ? 'silent' : 'answers'
-      } catch {
-        // The link is down or deleted. The prober has already counted the error.
-        return 'failed'
-      }
-    }
-    // Any ARP packet from the target shows that the target is up. The reference hosts (witnesses) must reply to this
-    // host directly, because only a reply shows that this host's link works in both directions.
-    const [target, ...witnesses] = await Promise.all([
-      link.target === undefined ? undefined : ask(link.target, false),
-      ...link.witnesses.map((witness) => ask(witness, true)),
-    ])
-    return { target, witnessed: witnesses.includes('answers') }
-  }
-
-  async #across({ across }: HostProbePlan): Promise<'answers' | 'refuses' | 'silent' | 'failed' | undefined> {
-    if (across === undefined) return undefined
-    return this.#asker.ping.ask(across, ACROSS_ANSWER_MS)
+    const arp = probe.link && { ...probe.link, link: linkAt(probe.link.ours.address) }
+    const { onLink, witnessed, routed } = await this.#options.prober.host(arp, probe.across)
+    this.#watch.found(probe.id, findingOf(probe, onLink, witnessed, routed), nowMs, this.#options.nowMs())
   }
 }
 
-/**
- * Maximum number of peers on the same L2 segment that are probed along with the target, as reference hosts (witnesses)
- * that show whether this host's own link works.
- */
-const WITNESSES_MAX = 3
 /** Maximum age of a peer's load report that still proves that the peer can reach this node. */
 const WITNESS_REPORT_MS = 2_000
 
@@ -189,7 +146,10 @@ export function planHostProbe(
   const link = common && {
     ours: common.ours,
     target: common.theirs.address,
-    witnesses: [...routers(common.ours.address), ...neighboursOn(common.ours.segment, others)],
+    witnesses: [
+      ...routers(common.ours.address),
+      ...witnessesOn(common.ours.segment, others).map(({ address }) => address),
+    ],
   }
   return {
     id: record.id,
@@ -208,9 +168,9 @@ export function planHostProbe(
  */
 export function findingOf(
   probe: HostProbePlan,
-  link: 'answers' | 'silent' | 'failed' | undefined,
+  link: HostEvidence['onLink'],
   witnessed: boolean,
-  across: 'answers' | 'refuses' | 'silent' | 'failed' | undefined,
+  across: HostEvidence['routed'],
 ): HostFinding {
   if (across === 'refuses') return 'refuses'
   if (link === 'answers' || across === 'answers') return 'answers'
@@ -229,13 +189,6 @@ function uplinkOf(ours: readonly Attachment[], routers: (address: string) => rea
     if (witnesses.length > 0) return { ours: one, target: undefined, witnesses }
   }
   return undefined
-}
-
-function neighboursOn(segment: string, others: readonly Member[]): string[] {
-  return others
-    .flatMap(({ record }) => record.attachments.filter((theirs) => theirs.segment === segment))
-    .slice(0, WITNESSES_MAX)
-    .map(({ address }) => address)
 }
 
 function isVouched(

@@ -25,7 +25,6 @@ import { sliceHandoffFlows } from '../../../../datapath/flows/transfer.ts'
 import type { SocketSource } from '../../../../system/sockets/socket-reader.ts'
 import { formatIpv4 } from '../../../../system/ip/bytes.ts'
 import { formatIpv6, ipNumber } from '../../../../system/ip/ip-text.ts'
-import type { NeighbourQuery } from '../../../../datapath/paths/neighbours.ts'
 import type { SocketScope } from '../../../../system/sockets/local-sockets.ts'
 import type { SnapshotAddress } from '../../../../datapath/snapshot.ts'
 import type { CpuAccount } from '../../../../gossip/topic.ts'
@@ -47,17 +46,11 @@ import {
 import { FlowEndReceiver, FlowEndNotifier, TOPIC_OVER } from './flow-end-notifier.ts'
 import type { Dispute } from './flow-disputes.ts'
 import { FlowLists, pullFrom, type MemberPullOptions, type PullResult } from './flow-pull.ts'
-import type { HandoffView } from './handoff-view.ts'
+import type { HandoffView, OnLinkHost } from './handoff-view.ts'
 import { SUBSCRIPTION_MS, NewFlowNotifier } from './new-flow-notifier.ts'
 import { type AskedFlows, FlowLookup, TOPIC_WHO } from './flow-lookup.ts'
 import { OwnFlows, SocketLists } from './own-flows.ts'
-import {
-  flowMissAction,
-  isSameAction,
-  PreviousVipOwners,
-  type FlowMissFacts,
-  type NeighborProber,
-} from './flow-miss-action.ts'
+import { flowMissAction, isSameAction, PreviousVipOwners, type FlowMissFacts } from './flow-miss-action.ts'
 import { PeerQuota } from './peer-quota.ts'
 import { PullQueue } from './pull-queue.ts'
 import { HOLD_MS, PullTracker, type Pull } from './pull-tracker.ts'
@@ -66,6 +59,7 @@ import { IdleFlows } from './idle-flows.ts'
 import { StaleEntries } from './stale-entries.ts'
 import { UdpSessionSync } from './udp-session-sync.ts'
 import { VanishedClients } from './vanished-clients.ts'
+import type { Prober } from '../../health/evidence/prober.ts'
 
 /**
  * Timeout for notifications about new or ended flows. The receiver normally responds at once, and a slow peer blocks
@@ -100,7 +94,7 @@ export interface FlowHandoffOptions {
   datapath: FlowAccess & Pick<Datapath, 'state'>
   /** Socket source reserved for the handoff, because a source runs only one scan at a time. */
   sockets: SocketSource
-  neighbours: NeighborProber
+  prober: Pick<Prober, 'neighbour'>
   /** Makes the kernel probe whether a client still has its connection. */
   askClient: (connection: ProbedConnection) => void
   /** Ids of the peers known before this daemon started. */
@@ -220,7 +214,7 @@ export class FlowHandoff {
       view: options.view,
       reportError: (error) => this.#reportError(error, 'stale flows'),
     })
-    this.#previous = new PreviousVipOwners(options.neighbours)
+    this.#previous = new PreviousVipOwners(options.prober)
     this.#vanished = new VanishedClients({
       datapath,
       self: () => options.view().self.index,
@@ -417,7 +411,7 @@ export class FlowHandoff {
     const { now } = this.#options
     this.#seeMembers()
     for (const pull of this.#pulls.due(this.#members, nowMs)) void this.#run(pull)
-    const wanted = new Map<string, NeighbourQuery>()
+    const wanted = new Map<string, OnLinkHost>()
     for (const address of this.#pulls.addresses) {
       const id = this.#pulls.previousOf(address)?.id
       // While a previous owner's host answers probes, flow misses are forwarded to it. Stop probing once the flow sync

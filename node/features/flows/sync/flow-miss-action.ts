@@ -8,10 +8,10 @@
  *   all peers can respond ────────────────────────────────▶ ask: look the flow up, for at most 30 s (flow-lookup.ts)
  *   there are no peers ───────────────────────────────────▶ local
  */
-import type { NeighbourQuery } from '../../../../datapath/paths/neighbours.ts'
 import type { SnapshotAddress } from '../../../../datapath/snapshot.ts'
-import type { HandoffView } from './handoff-view.ts'
+import type { HandoffView, OnLinkHost } from './handoff-view.ts'
 import type { PullTracker } from './pull-tracker.ts'
+import { HOST_ARP_TIMEOUT_MS, type Prober } from '../../health/evidence/prober.ts'
 
 export interface FlowMissFacts {
   nowMs: number
@@ -73,16 +73,11 @@ export function isSameAction(a: SnapshotAddress['flowMisses'], b: SnapshotAddres
 }
 
 const EVERY_MS = 500
-const ANSWER_MS = 400
 /**
  * Number of consecutive probe timeouts after which a host is considered unresponsive. One timeout is not enough,
  * because a single reply may get lost.
  */
 const TIMEOUTS_MAX = 2
-
-export interface NeighborProber {
-  ask(query: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined>
-}
 
 type HostState = 'unknown' | 'answers' | 'silent'
 
@@ -99,11 +94,11 @@ interface Watched {
  * this node owns its VIP.
  */
 export class PreviousVipOwners {
-  readonly #neighbours: NeighborProber
+  readonly #prober: Pick<Prober, 'neighbour'>
   readonly #byMember = new Map<string, Watched>()
 
-  constructor(neighbours: NeighborProber) {
-    this.#neighbours = neighbours
+  constructor(prober: Pick<Prober, 'neighbour'>) {
+    this.#prober = prober
   }
 
   /**
@@ -111,7 +106,7 @@ export class PreviousVipOwners {
    * @param wanted the ARP request for each node to probe, by node id
    * @param changed called when a host's state changes
    */
-  watch(wanted: ReadonlyMap<string, NeighbourQuery>, changed: () => void, nowMs: number): void {
+  watch(wanted: ReadonlyMap<string, OnLinkHost>, changed: () => void, nowMs: number): void {
     for (const id of this.#byMember.keys()) if (!wanted.has(id)) this.#byMember.delete(id)
     for (const [id, query] of wanted) {
       const watched = this.#byMember.get(id) ?? { state: 'unknown', silences: 0, askedMs: -Infinity, isOpen: false }
@@ -128,18 +123,13 @@ export class PreviousVipOwners {
     return this.#byMember.get(id)?.state
   }
 
-  async #ask(watched: Watched, query: NeighbourQuery, changed: () => void): Promise<void> {
+  async #ask(watched: Watched, { link, target }: OnLinkHost, changed: () => void): Promise<void> {
     const before = watched.state
-    try {
-      const isThere = (await this.#neighbours.ask(query, ANSWER_MS)) !== undefined
-      watched.silences = isThere ? 0 : watched.silences + 1
-      if (isThere) watched.state = 'answers'
-      else if (watched.silences >= TIMEOUTS_MAX) watched.state = 'silent'
-    } catch {
-      // A send or receive error says nothing about the host.
-    } finally {
-      watched.isOpen = false
-      if (watched.state !== before) changed()
-    }
+    const { is } = await this.#prober.neighbour('previous-owner', link, target, HOST_ARP_TIMEOUT_MS, 'is-up')
+    watched.isOpen = false
+    if (is === 'failed') return
+    watched.silences = is === 'answers' ? 0 : watched.silences + 1
+    if (is === 'answers' || watched.silences >= TIMEOUTS_MAX) watched.state = is
+    if (watched.state !== before) changed()
   }
 }

@@ -1,9 +1,15 @@
 /** The view of the cluster state that the flow handoff needs. Pure. */
-import { parseIpv4, parseMac } from '../../../../system/ip/bytes.ts'
+import { parseIpv4 } from '../../../../system/ip/bytes.ts'
 import { ipNumber, parseIpv6 } from '../../../../system/ip/ip-text.ts'
-import type { NeighbourQuery } from '../../../../datapath/paths/neighbours.ts'
 import type { PreviousVipOwner } from '../../../state/claims.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
+import type { ProbeLink } from '../../health/evidence/prober.ts'
+
+/** A peer's address, and the local interface on the same L2 segment. */
+export interface OnLinkHost {
+  link: ProbeLink
+  target: string
+}
 
 export interface HandoffView {
   self: { id: string; index: number }
@@ -32,7 +38,7 @@ export interface HandoffView {
   /** Returns the 16-byte IPv6 service address for an address number. */
   publishedIpv6: (published: number) => Uint8Array | undefined
   /** Returns the ARP request that probes a peer's host; undefined without a shared L2 segment. */
-  arpQueryTo: (id: string) => NeighbourQuery | undefined
+  arpQueryTo: (id: string) => OnLinkHost | undefined
 }
 
 /** Returns a getter for the current view. The view is cached until the membership or the links change. */
@@ -103,8 +109,7 @@ function handoffView({ known, addresses, self, links }: ClusterState): HandoffVi
       const link = byId.get(id)?.ways.link
       const ifindex = link === undefined ? undefined : links.ifindexOf.get(link.ours.address)
       if (link === undefined || ifindex === undefined) return undefined
-      const { ours: mine, theirs } = link
-      return { ifindex, mac: parseMac(mine.mac), sender: parseIpv4(mine.address), target: parseIpv4(theirs.address) }
+      return { link: { ...link.ours, ifindex }, target: link.theirs.address }
     },
   }
 }

@@ -28,6 +28,7 @@ import type { NamesSettings } from '../../../host/dns/open.ts'
 import { Reconciler, type Outcome, type ReconcilerCounts } from './reconciler.ts'
 import { Witness } from './witness.ts'
 import { withCode, type Condition } from '../../../base/conditions/condition.ts'
+import type { Evidence, Prober } from '../../health/evidence/prober.ts'
 
 /**
  * Delay after startup before the first update, so that this node has learned the cluster state and peers have learned
@@ -49,7 +50,7 @@ export type DnsClusterState = DnsInput & Pick<ClusterState, 'unsure' | 'isAwaiti
 export interface DnsNetwork {
   openProvider: (names: NamesSettings) => Promise<DnsProvider>
   hookProvider: (path: string, nodeName: () => string) => DnsProvider
-  isAnyPortOpen: (hosts: readonly string[], ports: readonly number[]) => Promise<boolean>
+  prober: Pick<Prober, 'ports'>
   readAddressReach: HostInterfaces['reachOf']
 }
 
@@ -107,7 +108,7 @@ export class DnsUpdates {
     this.#witness = new Witness((endpoint, timeoutMs) => membership.identify(endpoint, timeoutMs), now)
     this.#ports = new PortProbes({
       canReach: (host) => this.#canReach(host),
-      probe: (hosts) => this.#probe(hosts),
+      probe: (hosts, timeoutMs) => this.#probe(hosts, timeoutMs),
       now,
     })
     this.#config = options.config
@@ -217,9 +218,9 @@ export class DnsUpdates {
     return isDialableHost(host, own)
   }
 
-  #probe(hosts: readonly string[]): Promise<boolean> {
+  #probe(hosts: readonly string[], timeoutMs: number): Promise<Evidence> {
     const ports = this.#seen!.stored.table.listing('tcp').map(({ port }) => port)
-    return this.#network.isAnyPortOpen(hosts, ports.slice(0, PROBED_PORTS_MAX))
+    return this.#network.prober.ports(hosts, ports.slice(0, PROBED_PORTS_MAX), timeoutMs)
   }
 
   #advertisementOf({ advertised, running }: Task): DnsUpdateTask | undefined {

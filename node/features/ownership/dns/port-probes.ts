@@ -2,7 +2,7 @@
  * Probes the service ports of unreachable nodes, to distinguish a dead host from blocked gossip. Probing starts when a
  * result is first requested, and ends with the requests. An open port only delays a removal; it never adds an address.
  */
-import type { HostProbes } from '../../../host/probes.ts'
+import type { Evidence } from '../../health/evidence/prober.ts'
 
 /** Allows for one retransmitted SYN. */
 const PROBE_TIMEOUT_MS = 1_500
@@ -16,7 +16,7 @@ export interface PortProbesOptions {
   /** Whether this host has an address in the family of the given address. */
   canReach: (host: string) => boolean
   /** Resolves with whether one of the hosts accepts a connection to a service. Never rejects. */
-  probe: (hosts: readonly string[]) => Promise<boolean>
+  probe: (hosts: readonly string[], timeoutMs: number) => Promise<Evidence>
   now: () => number
 }
 
@@ -24,7 +24,7 @@ interface Target {
   usedMs: number
   /** Time of the next probe; Infinity during a probe. */
   nextMs: number
-  /** Start of the first of the consecutive failed probes. */
+  /** Start of the first of the consecutive unanswered probes. */
   silentSinceMs: number | undefined
 }
 
@@ -55,9 +55,9 @@ export class PortProbes {
   async #probe(hosts: readonly string[], target: Target, startMs: number): Promise<void> {
     target.nextMs = Infinity
     this.#running++
-    const isOpen = await this.#options.probe(hosts)
+    const { is } = await this.#options.probe(hosts, PROBE_TIMEOUT_MS)
     this.#running--
-    target.silentSinceMs = isOpen ? undefined : (target.silentSinceMs ?? startMs)
+    target.silentSinceMs = is === 'silent' ? (target.silentSinceMs ?? startMs) : undefined
     // With many targets, the pause grows so that each gets its turn.
     target.nextMs = this.#options.now() + PAUSE_MS + Math.floor(this.#targets.size / PROBES_MAX) * PROBE_TIMEOUT_MS
   }
@@ -66,16 +66,4 @@ export class PortProbes {
     this.#sweptMs = nowMs
     for (const [key, { usedMs }] of this.#targets) if (nowMs - usedMs >= UNUSED_MS) this.#targets.delete(key)
   }
-}
-
-/** Resolves with whether any of the ports accepts a TCP connection on any of the hosts. */
-export async function isAnyPortOpen(
-  isPortOpen: HostProbes['isPortOpen'],
-  hosts: readonly string[],
-  ports: readonly number[],
-): Promise<boolean> {
-  const results = await Promise.all(
-    hosts.flatMap((host) => ports.map((port) => isPortOpen(host, port, PROBE_TIMEOUT_MS))),
-  )
-  return results.includes(true)
 }

@@ -9,12 +9,7 @@ import type { Member } from '../../../../gossip/types.ts'
 import { neighbourAddress } from '../../../host/links/pool-subnets.ts'
 import { present } from '../../../state/claims.ts'
 import type { FailoverActions, FailoverInput } from './failover-actions.ts'
-
-/**
- * Maximum number of live peers that get an ARP request in a connectivity test, in addition to the routers. The same
- * limit applies separately to peers that are dead or have left.
- */
-const NEIGHBOURS_MAX = 3
+import { witnessesOn } from '../../health/evidence/prober.ts'
 
 /** Interval between connectivity tests while no peer responds, for example on the last surviving node. */
 const LONE_CHECK_MS = 500
@@ -111,6 +106,10 @@ export class ArpChecks {
     this.#hosts.get(target)?.answered()
   }
 
+  hostProbeFailed(target: string): void {
+    this.#hosts.get(target)?.failed()
+  }
+
   /**
    * Sends an ARP request for a peer's own address, if due. Call it repeatedly.
    * @returns whether the peer's host has answered none of the requests, although a neighbor has just replied
@@ -121,7 +120,7 @@ export class ArpChecks {
     const target = neighbourAddress(there)
     const host = this.#hosts.get(target) ?? new HostProbes(nowMs)
     this.#hosts.set(target, host)
-    if (host.due(nowMs)) this.#actions.add({ do: 'ask', target, segment })
+    if (host.due(nowMs)) this.#actions.add({ do: 'ask', purpose: 'suspect-owner', target, segment })
     this.askNeighbours(segment, nowMs)
     return host.isSilent && nowMs - this.answeredMs(segment) <= 2 * NEIGHBOUR_EVERY_MS
   }
@@ -136,16 +135,12 @@ export class ArpChecks {
     const links = this.#links.filter((link) => link.segment === segment)
     const targets = links.flatMap(({ gateways }) => gateways)
     const isRouted = targets.length > 0
-    const there = this.#members.flatMap((member) => {
-      const attachment = member.self ? undefined : member.record.attachments.find((one) => one.segment === segment)
-      return attachment === undefined ? [] : [{ isPresent: present(member), address: neighbourAddress(attachment) }]
-    })
     for (const isPresent of [true, false]) {
-      const alike = there.filter((one) => one.isPresent === isPresent)
-      targets.push(...alike.slice(0, NEIGHBOURS_MAX).map(({ address }) => address))
+      const peers = this.#members.filter((member) => !member.self && present(member) === isPresent)
+      targets.push(...witnessesOn(segment, peers).map(neighbourAddress))
     }
     if (!isRouted) targets.push(...links.flatMap(({ acquaintances }) => acquaintances))
-    for (const target of new Set(targets)) this.#actions.add({ do: 'ask', target, segment })
+    for (const target of new Set(targets)) this.#actions.add({ do: 'ask', purpose: 'witness', target, segment })
   }
 
   /**
@@ -461,6 +456,11 @@ class HostProbes {
 
   answered(): void {
     this.#isAnswered = true
+  }
+
+  /** A request that could not be sent does not count as unanswered. */
+  failed(): void {
+    this.#sent--
   }
 
   /** Whether the probing was interrupted, because the suspicion ended or this process stalled. */

@@ -25,6 +25,7 @@ import type { ArpChecks } from './arp-checks.ts'
 import type { IgnoredClaims, HeldClaim } from '../../../state/claims.ts'
 import { ACTION_STEP_MS, type FailoverActions } from './failover-actions.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
+import type { NeighbourEvidence } from '../../health/evidence/prober.ts'
 
 /** Interval between probes for one VIP, and the timeout of each probe. */
 const PROBE_EVERY_MS = 150
@@ -317,29 +318,25 @@ export class ClaimVerifier {
    * Records a probe result: a reply, a timeout or a send failure.
    * @returns whether to call `Failover.evaluate` soon
    */
-  answered(
-    { address, claimant, target }: ClaimProbe,
-    outcome: { mac: string } | 'silent' | 'failed',
-    nowMs: number,
-  ): boolean {
+  answered({ address, claimant, target }: ClaimProbe, outcome: NeighbourEvidence, nowMs: number): boolean {
     const check = this.#checks.get(address)?.get(claimant)
     if (check === undefined) return false
     if (target !== address) {
-      if (typeof outcome === 'object') check.hostMs = nowMs
+      if (outcome.is === 'answers') check.hostMs = nowMs
       return true
     }
     const wasExpected = check.isAnswered && !check.isSuspicious
     check.isWaiting = false
     check.nextMs = nowMs
-    if (typeof outcome === 'object' && this.#isFrom(check.claimant, outcome.mac)) {
+    if (outcome.is === 'answers' && this.#isFrom(check.claimant, outcome.mac)) {
       this.#confirm(address, check, nowMs)
       this.#actions.wakeByRound(check.nextMs)
       return !wasExpected
     }
-    if (outcome === 'failed') {
+    if (outcome.is === 'failed') {
       check.silent = 0
       check.nextMs = nowMs + PROBE_EVERY_MS
-    } else this.#recordTimeout(address, check, typeof outcome === 'object', nowMs)
+    } else this.#recordTimeout(address, check, outcome.is === 'answers', nowMs)
     return true
   }
 

@@ -7,9 +7,6 @@
  * responds with `stopped` and an optional `why` once its datapath has stopped announcing the VIP.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { formatMac, parseIpv4, parseMac } from '../../../../system/ip/bytes.ts'
-import { parseIpv6 } from '../../../../system/ip/ip-text.ts'
-import type { NeighbourQuery } from '../../../../datapath/paths/neighbours.ts'
 import { isInteger, isRecord, VERSION_MAX } from '../../../../gossip/checks.ts'
 import { lanConfig, wanConfig } from '../../../../gossip/config.ts'
 import { packValue, unpackValue } from '../../../../gossip/members/bounded-msgpack.ts'
@@ -36,6 +33,7 @@ import type { FailoverAction, FailoverEvent } from './failover-actions.ts'
 import { Failover, type FailoverCounts } from './failover.ts'
 import { RELEASE_WAIT_MS } from './vip-transfer.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
+import type { NeighbourEvidence, NeighbourTest, Prober, Purpose } from '../../health/evidence/prober.ts'
 
 /** Timeout for a neighbor's ARP reply in a connectivity test. */
 const NEIGHBOUR_WAIT_MS = 250
@@ -106,7 +104,7 @@ export interface FailoverRunnerOptions {
   /** Rendezvous hash, identical on all nodes. */
   rendezvous: Rendezvous
   leases: RestartLeases
-  neighbours: { ask(arpProbe: NeighbourQuery, timeoutMs: number): Promise<Uint8Array | undefined> }
+  prober: Pick<Prober, 'neighbour'>
   handoff: FlowSync
   /** Whether this node's datapath can enforce `failClosed` and `targetPort`. Assumed if absent. */
   canEnforce?: () => boolean
@@ -357,45 +355,35 @@ export class FailoverRunner {
   }
 
   async #probe({ address, segment, waitMs }: FailoverAction & { do: 'probe' }): Promise<void> {
-    this.#failover.probed(address, outcomeOf(await this.#ask(segment, address, true, waitMs)), this.#options.nowMs())
+    const result = await this.#ask('vip-in-use', segment, address, waitMs, 'in-use')
+    this.#failover.probed(address, result, this.#options.nowMs())
     this.#evaluateSoon()
   }
 
   async #arpProbe(arpProbe: FailoverAction & { do: 'question' }): Promise<void> {
     const { segment, address, target, waitMs } = arpProbe
     // The request for the claimant's own address tests the path to its host, in both directions.
-    const answer = await this.#ask(segment, target, target === address, waitMs)
-    if (this.#failover.claimProbed(arpProbe, outcomeOf(answer), this.#options.nowMs())) this.#evaluateSoon()
+    const result = await this.#ask('vip-claim', segment, target, waitMs, target === address ? 'in-use' : 'two-way')
+    if (this.#failover.claimProbed(arpProbe, result, this.#options.nowMs())) this.#evaluateSoon()
   }
 
-  async #askNeighbour({ target, segment }: FailoverAction & { do: 'ask' }): Promise<void> {
-    const answer = await this.#ask(segment, target, false, NEIGHBOUR_WAIT_MS)
-    if (answer === undefined || answer === 'failed') return
+  async #askNeighbour({ purpose, target, segment }: FailoverAction & { do: 'ask' }): Promise<void> {
+    const { is } = await this.#ask(purpose, segment, target, NEIGHBOUR_WAIT_MS, 'two-way')
+    if (is === 'failed' && purpose === 'suspect-owner') this.#failover.hostProbeFailed(target)
+    if (is !== 'answers') return
     this.#failover.neighbourAnswered(segment, target, this.#options.nowMs())
     this.#evaluateSoon()
   }
 
-  /**
-   * Sends an ARP request or neighbor solicitation.
-   * @returns the MAC in the reply, undefined on timeout, or `failed` if the request could not be sent
-   */
-  async #ask(segment: string, target: string, isProbe: boolean, waitMs: number): Promise<string | undefined> {
+  async #ask(
+    purpose: Purpose,
+    segment: string,
+    target: string,
+    waitMs: number,
+    test: NeighbourTest,
+  ): Promise<NeighbourEvidence> {
     const link = this.#links.find((candidate) => candidate.segment === segment)
-    if (link === undefined) return 'failed'
-    const sender = isProbe ? 0 : parseIpv4(link.address)
-    const mac = parseMac(link.mac)
-    const wanted = parseIpv6(target) ?? parseIpv4(target)
-    // A connectivity test needs a reply to this host's request. Other ARP packets from the neighbor are not enough,
-    // because this host may be able to receive but not to transmit.
-    const arpProbe = { ifindex: link.ifindex, mac, sender, target: wanted, heedless: isProbe, mustHearUs: !isProbe }
-    try {
-      const answer = await this.#options.neighbours.ask(arpProbe, waitMs)
-      return answer === undefined ? undefined : formatMac(answer)
-    } catch {
-      // The prober has already counted the error. Report a send failure separately, because a timeout would suggest
-      // that the address is unused.
-      return 'failed'
-    }
+    return link === undefined ? { is: 'failed' } : this.#options.prober.neighbour(purpose, link, target, waitMs, test)
   }
 
   async #askRelease({ address, epoch, from }: FailoverAction & { do: 'release' }): Promise<void> {
@@ -472,9 +460,4 @@ function readRelease(bytes: Uint8Array): Claim | undefined {
   if (!isRecord(asked)) return undefined
   const { address, epoch } = asked
   return isIpAddress(address) && isInteger(epoch, 1, VERSION_MAX) ? { address, epoch } : undefined
-}
-
-function outcomeOf(answer: string | undefined): { mac: string } | 'silent' | 'failed' {
-  if (answer === undefined) return 'silent'
-  return answer === 'failed' ? answer : { mac: answer }
 }

@@ -54,6 +54,7 @@ import { FailoverActions, isSameInput, type FailoverAction, type FailoverInput }
 import { FAILBACK_SYNCS_MAX, PULL_MAX_MS, RELEASES_MAX, VipTransfer, type TransferKind } from './vip-transfer.ts'
 import { WithheldVips } from './withheld-vips.ts'
 import type { Condition } from '../../../base/conditions/condition.ts'
+import type { NeighbourEvidence } from '../../health/evidence/prober.ts'
 
 export interface FailoverOptions {
   self: string
@@ -614,29 +615,33 @@ export class Failover {
   // -- action results and peer requests -------------------------------------------------------------------------------
 
   /** Records the result of an ARP probe for a VIP: a reply, a timeout or a send failure. */
-  probed(address: string, outcome: { mac: string } | 'silent' | 'failed', nowMs: number): void {
+  probed(address: string, outcome: NeighbourEvidence, nowMs: number): void {
     this.#settled = undefined
     const probes = this.#claims.probesOf(address) ?? this.#attempts.get(address)?.probes
-    if (outcome === 'silent') probes?.timedOut(nowMs)
-    else if (outcome === 'failed') probes?.failed(nowMs)
-    else {
+    if (outcome.is === 'answers') {
       this.#probesAnswered++
       probes?.answered(outcome.mac, nowMs)
       this.#ignoredClaims.replyObserved(address, outcome.mac, nowMs)
-    }
+    } else if (outcome.is === 'silent') probes?.timedOut(nowMs)
+    else probes?.failed(nowMs)
   }
 
   /**
    * Records the result of a probe that verifies a peer's claim.
    * @returns whether to call `evaluate` soon; an expected reply changes nothing
    */
-  claimProbed(claimProbe: ClaimProbe, outcome: { mac: string } | 'silent' | 'failed', nowMs: number): boolean {
+  claimProbed(claimProbe: ClaimProbe, outcome: NeighbourEvidence, nowMs: number): boolean {
     return this.#ignoredClaims.answered(claimProbe, outcome, nowMs)
   }
 
   /** Records an ARP reply from a neighbor on a segment. */
   neighbourAnswered(segment: string, target: string, nowMs: number): void {
     this.#arp.answered(segment, target, nowMs)
+  }
+
+  /** Records that an ARP request to a suspect owner's host could not be sent. */
+  hostProbeFailed(target: string): void {
+    this.#arp.hostProbeFailed(target)
   }
 
   /** Records the response to a release request. Timeouts are not reported here; `evaluate` detects them. */

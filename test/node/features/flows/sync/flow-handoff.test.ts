@@ -31,6 +31,7 @@ import {
   type PulledFlows,
   type PullRequest,
 } from '../../../../../node/features/flows/sync/flow-messages.ts'
+import { fakeProber } from '../../../fake-prober.ts'
 
 const P = '10.1.0.101'
 const CLIENT = '10.9.0.9'
@@ -76,7 +77,7 @@ class TestNode {
       },
       datapath: this.datapath,
       sockets: source,
-      neighbours: { ask: async () => undefined },
+      prober: fakeProber(),
       askClient: () => undefined,
       known: [],
       scope: () => new SocketScope([numberOf(P)], [80]),

@@ -21,6 +21,7 @@ import { FakeDatapath } from '../../../../compliance/fake-datapath.ts'
 import { socketsOn } from '../../../../system/sockets/socket-lists.ts'
 import { Cleanups } from '../../../../gossip/links/loopback-cluster.ts'
 import { untilPasses } from '../../../../patience.ts'
+import { fakeProber } from '../../../fake-prober.ts'
 
 const cleanups = new Cleanups()
 afterEach(cleanups.undoAll)
@@ -50,7 +51,7 @@ class Host {
         counters: () => ({ lists: 0, fromText: 0, translated: 0, interrupted: 0, ignored: 0, incomplete: 0 }),
         close: () => undefined,
       },
-      neighbours: { ask: async () => undefined },
+      prober: fakeProber(),
       askClient: () => undefined,
       known: [],
       scope: () => new SocketScope([ipNumber(P)], [80]),

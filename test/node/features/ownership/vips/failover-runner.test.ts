@@ -8,15 +8,12 @@ import type { NeighbourQuery } from '../../../../../datapath/paths/neighbours.ts
 import { packValue, unpackValue } from '../../../../../gossip/members/bounded-msgpack.ts'
 import type { Member } from '../../../../../gossip/types.ts'
 import { RestartLeases } from '../../../../../node/state/restart-leases.ts'
-import {
-  FailoverRunner,
-  type ClaimClusterState,
-  type FailoverRunnerOptions,
-} from '../../../../../node/features/ownership/vips/failover-runner.ts'
+import { FailoverRunner, type ClaimClusterState } from '../../../../../node/features/ownership/vips/failover-runner.ts'
 import { createLogger } from '../../../../../node/base/log.ts'
 import { untilPasses } from '../../../../patience.ts'
 import { FakeMembership } from '../../../fake-membership.ts'
 import { memberOf } from '../../../members.ts'
+import { fakeProber } from '../../../fake-prober.ts'
 
 const ROUTER = '10.1.0.14'
 const LINK: ClaimLink = {
@@ -33,7 +30,7 @@ const LINK: ClaimLink = {
 function run(
   membership: FakeMembership,
   clusterState: ClaimClusterState,
-  ask: FailoverRunnerOptions['neighbours']['ask'],
+  ask: Parameters<typeof fakeProber>[0],
   looked: () => void = () => undefined,
 ): void {
   const runner = new FailoverRunner({
@@ -49,7 +46,7 @@ function run(
     },
     rendezvous: () => 0,
     leases: new RestartLeases(),
-    neighbours: { ask },
+    prober: fakeProber(ask),
     handoff: { begin: () => undefined, isPulled: () => true, isPulledFromAll: () => true, end: () => undefined },
     eventLog: { record: () => undefined },
     log: createLogger({ level: 'silent', format: 'json' }, { write: () => undefined }),

@@ -113,7 +113,7 @@ class Driver {
       failover.neighbourAnswered(action.segment, action.target, this.#nowMs + 1)
     if (action.do !== 'probe' && action.do !== 'question') return
     const mac = this.arp.get(action.do === 'probe' ? action.address : action.target)
-    const outcome = mac === undefined ? 'silent' : { mac }
+    const outcome = mac === undefined ? ({ is: 'silent' } as const) : ({ is: 'answers', mac } as const)
     const report = () =>
       action.do === 'probe'
         ? failover.probed(action.address, outcome, this.#nowMs)

@@ -1,0 +1,210 @@
+/**
+ * Sends this node's probes of other hosts and of service addresses. It collects evidence; the schedules and verdicts
+ * belong to the callers. Each purpose has its own rate limit, so no purpose can starve another. No method rejects.
+ */
+import type { PingedHost, PingResult } from '../../../../datapath/paths/host-ping.ts'
+import type { NeighbourCounters, NeighbourQuery } from '../../../../datapath/paths/neighbours.ts'
+import { TokenBucket } from '../../../../gossip/rate-limit.ts'
+import type { Attachment, Member } from '../../../../gossip/types.ts'
+import { formatMac, parseIpv4, parseMac } from '../../../../system/ip/bytes.ts'
+import { parseIpv6 } from '../../../../system/ip/ip-text.ts'
+import type { HostProbes, NeighbourProber } from '../../../host/probes.ts'
+
+/** Probes per second, which is also the burst size. Each limit exceeds the demand that its comment names. */
+export const PROBES_PER_SECOND = {
+  /** Duplicate address detection: 1,024 VIPs every 200 ms. */
+  'vip-in-use': 6_144,
+  /** This host's connectivity: 14 neighbors on each of 16 segments every 50 ms. */
+  witness: 5_120,
+  /** The hosts of 100 suspect VIP owners every 50 ms. */
+  'suspect-owner': 2_048,
+  /** The hosts of all peers every 500 ms. */
+  'previous-owner': 2_048,
+  /** One VIP and up to 17 addresses of its claimant every 75 ms. */
+  'vip-claim': 256,
+  /** The hosts of all peers at once. A host, its witnesses and its ping count as one probe. */
+  'dead-host': 1_024,
+  /** 64 servers behind DNAT rules after each conntrack dump. */
+  'dnat-server': 512,
+  /** Three ports on both addresses of 64 nodes every second. */
+  'dns-port': 1_024,
+  /** 16 floating IPs every 150 ms. */
+  'floating-ip': 128,
+  'client-path': 32,
+} as const
+
+export type Purpose = keyof typeof PROBES_PER_SECOND
+
+/** `failed` says nothing about the target: the probe was over the rate limit, or the interface was down. */
+export type Evidence<Reply = unknown> = ({ is: 'answers' } & Reply) | { is: 'silent' | 'failed' }
+export type NeighbourEvidence = Evidence<{ mac: string }>
+
+/** A local interface, with this host's MAC and IPv4 address on it. */
+export interface ProbeLink {
+  ifindex: number
+  mac: string
+  address: string
+}
+
+/**
+ * What an ARP query tests. A neighbor solicitation is the same in all cases.
+ *
+ *   two-way   needs a reply to this host, which shows that the link works in both directions
+ *   is-up     accepts any ARP packet from the target
+ *   in-use    like `is-up`, but sent from 0.0.0.0, which updates no ARP caches (RFC 5227, section 2.1.1)
+ */
+export type NeighbourTest = 'two-way' | 'is-up' | 'in-use'
+
+/** The results of `Prober.host`; undefined for a probe that was not requested. */
+export interface HostEvidence {
+  onLink: Evidence['is'] | undefined
+  /** Whether a witness replied. */
+  witnessed: boolean
+  routed: PingResult | undefined
+}
+
+/** A host normally answers ARP within a millisecond; the margin covers a CPU-starved host. */
+export const HOST_ARP_TIMEOUT_MS = 400
+/** Long enough for intercontinental paths. */
+const PING_TIMEOUT_MS = 900
+/**
+ * Identical queries of one purpose share a frame if they start within this time. A later query is a retransmission, and
+ * needs its own frame and its full timeout.
+ */
+const SHARED_MS = 1
+const WITNESSES_MAX = 3
+const FAILED = { is: 'failed' } as const
+
+type Probes = Pick<HostProbes, 'neighbours' | 'ping' | 'isPortOpen' | 'addresses'>
+type AddressProber = ReturnType<Probes['addresses']>
+
+export class Prober {
+  readonly #probes: Probes
+  readonly #nowMs: () => number
+  readonly #neighbours: NeighbourProber
+  readonly #ping: ReturnType<Probes['ping']>
+  readonly #buckets = new Map<Purpose, TokenBucket>()
+  readonly #pending = new Map<string, { sentMs: number; result: Promise<NeighbourEvidence> }>()
+  #addresses: AddressProber | undefined
+
+  constructor(probes: Probes, nowMs: () => number) {
+    this.#probes = probes
+    this.#nowMs = nowMs
+    this.#neighbours = probes.neighbours()
+    this.#ping = probes.ping()
+  }
+
+  /** Sends an ARP request or neighbor solicitation. */
+  neighbour(
+    purpose: Purpose,
+    link: ProbeLink,
+    target: string,
+    timeoutMs: number,
+    test: NeighbourTest = 'two-way',
+  ): Promise<NeighbourEvidence> {
+    return this.#admit(purpose) ? this.#share(purpose, link, target, timeoutMs, test) : Promise.resolve(FAILED)
+  }
+
+  /**
+   * Probes a peer's host by ARP, together with the witnesses on that link, and by ICMP and TCP. The rate limit admits all
+   * of these probes or none, because the omitted probe might be the only one that the host answers.
+   */
+  async host(
+    arp: { link: ProbeLink; target: string | undefined; witnesses: readonly string[] } | undefined,
+    pinged: PingedHost | undefined,
+  ): Promise<HostEvidence> {
+    if (!this.#admit('dead-host')) return { onLink: 'failed', witnessed: false, routed: 'failed' }
+    const ask = (target: string, test: NeighbourTest) =>
+      this.#share('dead-host', arp!.link, target, HOST_ARP_TIMEOUT_MS, test)
+    const [onLink, witnesses, routed] = await Promise.all([
+      arp?.target === undefined ? undefined : ask(arp.target, 'is-up'),
+      Promise.all(arp?.witnesses.map((witness) => ask(witness, 'two-way')) ?? []),
+      pinged && this.#ping.ask(pinged, PING_TIMEOUT_MS),
+    ])
+    return { onLink: onLink?.is, witnessed: witnesses.some(({ is }) => is === 'answers'), routed }
+  }
+
+  /** Tests whether any of the TCP ports is open on any of the addresses. A closed port counts as `silent`. */
+  async ports(addresses: readonly string[], ports: readonly number[], timeoutMs: number): Promise<Evidence> {
+    if (!this.#admit('dns-port', addresses.length * ports.length)) return FAILED
+    const results = await Promise.all(
+      addresses.flatMap((address) => ports.map((port) => this.#probes.isPortOpen(address, port, timeoutMs))),
+    )
+    return results.includes(true) ? { is: 'answers' } : { is: 'silent' }
+  }
+
+  /** Sends a packet to a floating IP. The floating IP filter of the receiving node reports its arrival. */
+  arrival(...probe: Parameters<AddressProber['send']>): void {
+    if (!this.#admit('floating-ip')) return
+    this.#addresses ??= this.#probes.addresses()
+    this.#addresses.send(...probe)
+  }
+
+  /** Counts the ARP and NDP queries that were passed to the host. */
+  counters(): NeighbourCounters {
+    return this.#neighbours.counters()
+  }
+
+  close(): void {
+    this.#neighbours.close()
+    this.#addresses?.close()
+    this.#addresses = undefined
+  }
+
+  #admit(purpose: Purpose, count = 1): boolean {
+    const nowMs = this.#nowMs()
+    const rate = PROBES_PER_SECOND[purpose]
+    const bucket = this.#buckets.get(purpose) ?? new TokenBucket(rate, rate, nowMs)
+    this.#buckets.set(purpose, bucket)
+    return bucket.take(nowMs, count)
+  }
+
+  async #share(
+    purpose: Purpose,
+    link: ProbeLink,
+    target: string,
+    timeoutMs: number,
+    test: NeighbourTest,
+  ): Promise<NeighbourEvidence> {
+    const key = [purpose, link.ifindex, link.mac, link.address, target, timeoutMs, test].join(' ')
+    const sentMs = this.#nowMs()
+    const same = this.#pending.get(key)
+    if (same !== undefined && sentMs - same.sentMs < SHARED_MS) return same.result
+    const result = this.#ask(link, target, timeoutMs, test)
+    this.#pending.set(key, { sentMs, result })
+    const evidence = await result
+    this.#pending.delete(key)
+    return evidence
+  }
+
+  async #ask(link: ProbeLink, target: string, timeoutMs: number, test: NeighbourTest): Promise<NeighbourEvidence> {
+    try {
+      const mac = await this.#neighbours.ask(queryOf(link, target, test), timeoutMs)
+      return mac === undefined ? { is: 'silent' } : { is: 'answers', mac: formatMac(mac) }
+    } catch {
+      // The host has already counted the error.
+      return FAILED
+    }
+  }
+}
+
+function queryOf({ ifindex, mac, address }: ProbeLink, target: string, test: NeighbourTest): NeighbourQuery {
+  return {
+    ifindex,
+    mac: parseMac(mac),
+    sender: test === 'in-use' ? 0 : parseIpv4(address),
+    target: parseIpv6(target) ?? parseIpv4(target),
+    heedless: test === 'in-use',
+    mustHearUs: test === 'two-way',
+  }
+}
+
+/**
+ * Picks the peers that serve as witnesses on a segment, in addition to its routers. A timeout is evidence only if a
+ * witness passes the `two-way` test. Otherwise, this host's own link may have failed.
+ */
+export function witnessesOn(segment: string, peers: readonly Member[]): Attachment[] {
+  return peers
+    .flatMap(({ record }) => record.attachments.find((one) => one.segment === segment) ?? [])
+    .slice(0, WITNESSES_MAX)
+}
