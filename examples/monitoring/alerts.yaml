@@ -19,7 +19,8 @@ groups:
           runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#events'
           summary: '{{ $labels.job }}: VIPs without an owner: {{ $value }}'
           description: >-
-            These VIPs are unreachable. Run `dpr status` on any node of {{ $labels.job }} to list them, and
+            No known node announces these VIPs. Do not add them by hand, because an isolated node may still own them.
+            Run `dpr status` on any node of {{ $labels.job }} to list them, and
             `dpr events --cluster` to see why failover did not happen. See docs/troubleshooting.md#events.
 
       - alert: DprAddressAnnouncedTwice
@@ -48,6 +49,20 @@ groups:
             Some clients reach the conflicting host. Run `dpr status` on {{ $labels.name }} to see the VIP and the
             conflicting MAC address. See docs/troubleshooting.md#reading-dpr-status.
 
+      - alert: DprCriticalCondition
+        # The excluded codes have their own alerts, which compare the views of all nodes.
+        expr: >-
+          max by (job, code) (dpr_conditions{severity="critical", about=~"address|service",
+          code!~"address-unannounced|service-down|split-brain"}) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          runbook_url: '{{ $externalLabels.manual }}/troubleshooting.md#reading-dpr-status'
+          summary: '{{ $labels.job }}: {{ $labels.code }}'
+          description: >-
+            Clients of an address or service are failing. Run `dpr status --cluster` on any node of {{ $labels.job }} to
+            see the cause and the remedy. See docs/troubleshooting.md#reading-dpr-status.
+
       # -- nodes
 
       - alert: DprDaemonSilent
@@ -72,8 +87,8 @@ groups:
           summary: '{{ $labels.job }}: dead nodes: {{ $value }}'
           description: >-
             Run `dpr peers` on any node of {{ $labels.job }} to list the dead nodes. Their floating VIPs fail over, but
-            their node IPs do not. Remove a retired node with `dpr peers forget`. See
-            docs/troubleshooting.md#reading-dpr-peers.
+            their node IPs do not. A dead node may still serve clients, so use `dpr peers forget` only for a retired
+            host. See docs/troubleshooting.md#reading-dpr-peers.
 
       - alert: DprHostCutOff
         # Fires on nodes that see at most half of the cluster, so on both sides of an even split.
@@ -154,7 +169,9 @@ groups:
           description: >-
             Run `dpr services {{ $labels.service }}` on any node of {{ $labels.job }} to see the affected VIPs and the
             health check results. If the servers are working, correct the health check. A single-primary service has no
-            primary and refuses its clients. On Kubernetes, the Service has no ready pod on an eligible node; silence
+            known primary and refuses its clients. The primary may still run without its daemon, so ask every database
+            server for its role before you change one.
+            On Kubernetes, the Service has no ready pod on an eligible node; silence
             this alert for a Service that is scaled to zero. See docs/troubleshooting.md#reading-dpr-status.
 
       - alert: DprSplitBrain
@@ -169,8 +186,8 @@ groups:
           summary: '{{ $labels.job }}: {{ $value }} nodes pass the check of the single-primary service {{ $labels.service }}'
           description: >-
             DPR follows the check and does no fencing, so several servers may accept writes. Run
-            `dpr services {{ $labels.service }}` to see the nodes. Demote all servers but one, or correct the check. See
-            docs/monitoring.md#primaries-and-standbys.
+            `dpr services {{ $labels.service }}` to see the nodes. Find the server with the current data and demote the
+            others, or correct the check. See docs/monitoring.md#primaries-and-standbys.
 
       - alert: DprServerIll
         expr: >-

@@ -69,7 +69,9 @@ export const ERROR_GROUPS = {
     E_DRAIN_LAST: {
       exitCode: 50,
       meaning: 'This node cannot be drained because it is the last healthy node of a service.',
-      remedy: 'bring another node of the service into service first, or use --force to drain this node anyway',
+      remedy:
+        'bring another node of the service into service first, or use --force to drain this node anyway; ' +
+        'stopping its server then causes an outage',
     },
     E_DRAIN_TIMEOUT: {
       exitCode: 51,
@@ -80,7 +82,7 @@ export const ERROR_GROUPS = {
       exitCode: 100,
       meaning: 'The command of a deploy failed. The node stays drained and blocks deploys on other nodes.',
       remedy:
-        'this node stays drained and blocks other deploys: repair it with dpr node deploy, or run dpr node undrain',
+        'this node stays drained and blocks other deploys: repair it with dpr node deploy, or run dpr node undrain once its servers work',
     },
     E_DEPLOY_UNHEALTHY: {
       exitCode: 101,
@@ -88,17 +90,19 @@ export const ERROR_GROUPS = {
         'The command of a deploy succeeded, but the node did not become healthy. The node stays drained and blocks ' +
         'deploys on other nodes.',
       remedy:
-        'this node stays drained and blocks other deploys: repair it with dpr node deploy, or run dpr node undrain',
+        'this node stays drained and blocks other deploys: repair it with dpr node deploy, or run dpr node undrain once its servers work',
     },
     E_DEPLOY_BLOCKED: {
       exitCode: 102,
       meaning: 'The deploy did not start, because a deploy on another node has failed.',
-      remedy: 'repair that node with dpr node deploy, or run dpr node undrain on it',
+      remedy: 'repair that node with dpr node deploy, or run dpr node undrain on it once its servers work',
     },
     E_DEPLOY_NO_MAJORITY: {
       exitCode: 103,
       meaning: 'The deploy did not start, because this node reaches no majority of the nodes.',
-      remedy: 'check dpr peers; start the missing nodes, or remove those that will not return with dpr peers forget',
+      remedy:
+        'check dpr peers, and start or reconnect the missing nodes; they may be deploying, so run dpr peers forget ' +
+        'only for nodes that are switched off for good',
     },
     E_DEPLOY_BUSY: {
       exitCode: 104,
@@ -155,12 +159,13 @@ export const ERROR_GROUPS = {
     E_TOOL_MISSING_WG: {
       exitCode: 81,
       meaning: 'Encryption is configured, but the command `wg` is missing.',
-      remedy: 'install wireguard-tools, or set encryption to none',
+      remedy: 'install wireguard-tools, or set encryption to none on a trusted network',
     },
     E_TOOL_MISSING_WIREGUARD_GO: {
       exitCode: 82,
       meaning: 'Encryption is configured, but this host has neither the WireGuard kernel module nor wireguard-go.',
-      remedy: 'load the kernel module (modprobe wireguard), install wireguard-go, or set encryption to none',
+      remedy:
+        'load the kernel module (modprobe wireguard), install wireguard-go, or set encryption to none on a trusted network',
     },
     E_WIREGUARD: {
       exitCode: 83,
@@ -268,7 +273,7 @@ export const ERROR_GROUPS = {
     E_CLUSTER_KEY_MISSING: {
       exitCode: 13,
       meaning: 'The cluster key file does not exist or cannot be read.',
-      remedy: 'copy it from another node; on the first node, generate it with dpr init or dpr init --key-only',
+      remedy: 'copy it from another node; only for a new cluster, generate it with dpr init or dpr init --key-only',
     },
     E_CLUSTER_KEY_INVALID: {
       exitCode: 14,
@@ -303,7 +308,8 @@ export const ERROR_GROUPS = {
     E_IDENTITY_INVALID: {
       exitCode: 17,
       meaning: "This node's identity file is empty, too large, or readable by other users.",
-      remedy: 'restore the file with mode 0600, or delete it to join with a new node id',
+      remedy:
+        'restore the file with mode 0600, or delete it to join with a new node id, which gossip.allow must list if set',
     },
     E_ALREADY_RUNNING: {
       exitCode: 19,
@@ -315,7 +321,7 @@ export const ERROR_GROUPS = {
     E_GOSSIP_PORT_IN_USE: {
       exitCode: 18,
       meaning: 'Another process is listening on the gossip port.',
-      remedy: 'stop that process (ss -ltnp shows it) or choose another gossip.port',
+      remedy: 'choose another gossip.port, or stop that process if it is not needed (ss -ltnp shows it)',
     },
     E_GOSSIP_ADDRESS_UNAVAILABLE: {
       exitCode: 35,
@@ -335,7 +341,8 @@ export const ERROR_GROUPS = {
     E_GOSSIP_IDENTITY: {
       exitCode: 38,
       meaning: 'The identity file does not contain a libp2p private key.',
-      remedy: 'restore identity.key in stateDirectory, or delete it to join with a new node id',
+      remedy:
+        'restore identity.key in stateDirectory, or delete it to join with a new node id, which gossip.allow must list if set',
     },
     E_GOSSIP_SEED: {
       exitCode: 39,
@@ -443,7 +450,7 @@ export const ERROR_GROUPS = {
     E_PEER_RESTARTING: {
       exitCode: 91,
       meaning: 'The node is not removed from the member list because its host may still serve connections.',
-      remedy: 'wait for its daemon to return, then run dpr node stop on that node; or repeat with --force',
+      remedy: 'wait for its daemon to return, then run dpr node stop on that node; --force breaks its connections',
     },
     E_BAN_REFUSED: {
       exitCode: 110,

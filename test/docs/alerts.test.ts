@@ -374,6 +374,15 @@ const CASES: readonly Case[] = [
     fires: [['DprFlowTableFull', at('h2', { of: 'flow_entries' }), 'h2: the flow table is 95% full (flow_entries)']],
   },
   {
+    is: 'an address has a critical condition without an alert of its own',
+    when: {
+      'h2 dpr_conditions{code="address-failing",severity="critical",about="address"}': 1,
+      'h2 dpr_conditions{code="service-down",severity="critical",about="service"}': 1,
+      'h2 dpr_conditions{code="server-refusing",severity="critical",about="node"}': 1,
+    },
+    fires: [['DprCriticalCondition', { ...cluster, code: 'address-failing' }, 'web: address-failing']],
+  },
+  {
     is: 'a disk is full',
     when: { 'h2 dpr_warnings{about="host"}': 1 },
     fires: [['DprHostWarns', at('h2', { about: 'host' }), 'h2: node warnings: 1']],

@@ -14,6 +14,7 @@ import { LOOP_LATE, METRIC_GROUPS, METRICS, RESPONSE_TIME } from '../../node/int
 import { KEYS, type Key } from '../../node/base/config/keys.ts'
 import { ERROR_GROUPS } from '../../node/base/error-codes.ts'
 import { LIMITS } from './limits.ts'
+import { DERIVED_CONDITIONS, RAISED_CONDITIONS } from '../../node/base/conditions/table.ts'
 
 const DIRECTORY = join(import.meta.dirname, '../../docs/reference')
 const TABLE = /(?<=^<!-- table: (.+) -->\n)[^]*?(?=^<!-- end -->$)/gmu
@@ -62,6 +63,21 @@ export const TABLES: Readonly<Record<string, string>> = {
         String(exitCode),
         meaning,
         remedy,
+      ]),
+    ),
+  ),
+  ...tablesOf('conditions', Object.entries({ raised: RAISED_CONDITIONS, derived: DERIVED_CONDITIONS }), (types) =>
+    table(
+      ['code', 'about', 'severity', 'meaning', 'fix', 'explained by'],
+      Object.entries(types).map(([code, { about, severity, delayMs, meaning, remedy, explainedBy = {} }]) => [
+        `\`${code}\``,
+        about,
+        delayMs === 0 ? severity : `${severity} after ${delayMs / 1_000} s`,
+        meaning,
+        remedy,
+        Object.keys(explainedBy)
+          .map((cause) => `\`${cause}\``)
+          .join(', '),
       ]),
     ),
   ),

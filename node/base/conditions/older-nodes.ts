@@ -3,10 +3,16 @@
  * anything from the text of a warning. This module also runs in the browser.
  */
 import { firstWord } from '../format.ts'
-import type { HostJson } from '../schema/cluster-api.ts'
 import { conditionJson, type Condition, type ConditionJson } from './condition.ts'
 
-type Report = Pick<HostJson, 'conditions' | 'warnings' | 'warningsForMs' | 'datapathReason' | 'uptimeMs'>
+interface Report {
+  conditions?: readonly ConditionJson[] | undefined
+  warnings: readonly string[]
+  warningsForMs?: readonly number[] | undefined
+  datapathReason?: string | null | undefined
+  uptimeMs: number
+}
+
 interface Reporter {
   name: string
   services?: readonly { service: string }[] | undefined

@@ -354,6 +354,12 @@ export const RAISED_CONDITIONS = {
     textAdvises: true,
     hasEvent: true,
   }),
+  'older-node-warning': warning(
+    'node',
+    'A node with an older version reports a warning without a code',
+    'run `dpr doctor` on that node',
+    { textAdvises: true },
+  ),
   'version-differs': warning(
     'cluster',
     'A peer runs another version than this node',
@@ -511,12 +517,6 @@ export const DERIVED_CONDITIONS = {
     'node',
     'A TCP service has no health check',
     'add `check: { type: tcp, halfOpen: true }` to the service in the configuration, or `check: { type: web }` for a web server',
-  ),
-  'older-node-warning': warning(
-    'node',
-    'A node with an older version reports a warning without a code',
-    'run `dpr doctor` on that node',
-    { textAdvises: true },
   ),
 }
 

@@ -4,7 +4,7 @@
  */
 import { conditionJson, withExplanations, type Condition, type ConditionJson } from '../../base/conditions/condition.ts'
 import { reportedConditions } from '../../base/conditions/older-nodes.ts'
-import { conditionType } from '../../base/conditions/table.ts'
+import { conditionType, DERIVED_CONDITIONS } from '../../base/conditions/table.ts'
 import type { ServiceStatusJson } from '../../base/schema/cluster-api.ts'
 import type { AddressJson } from '../../base/schema/control-api.ts'
 import { someOf } from '../../base/format.ts'
@@ -217,6 +217,8 @@ function reported(host: HostWithStates): ConditionJson[] {
   const isUnhealthy = host.states.some(({ services }) => services.length > 0)
   let refusing = 0
   return (host.own ? reportedConditions(host, host.own) : []).flatMap((one): ConditionJson | [] => {
+    // A malicious node could otherwise hide problems by reporting their supposed cause.
+    if (Object.hasOwn(DERIVED_CONDITIONS, one.code)) return []
     if (one.code !== 'server-refusing') return one
     if (++refusing > DETAILED_MAX) return []
     // Stopping the server during a drain is normal.

@@ -60,6 +60,7 @@ import {
   attachmentsOf,
   type ExaminedHost,
 } from './check.ts'
+import { checkConditions } from './conditions.ts'
 
 const DEVICE_USUAL = 'dpr0'
 
@@ -128,6 +129,7 @@ export async function examineHost(file: string | undefined, env: NodeJS.ProcessE
       ),
     )
   }
+  if (config !== undefined) await check('conditions', () => checkConditions(config.runtimeDirectory))
   return findings
 }
 

@@ -56,7 +56,7 @@ export function evaluateFloatingIpHost(facts: FloatingIpFacts): readonly CheckRe
   if (!hasBpf) found.push(problem('floating IPs need eBPF', 'see the finding about the eBPF datapath'))
   for (const { interface: name, hasIngressQdisc } of attachments) {
     if (hasIngressQdisc !== true) continue
-    const remedy = `run tc qdisc del dev ${name} ingress, and add its filters again to a clsact qdisc`
+    const remedy = `note its filters, run tc qdisc del dev ${name} ingress, and add its filters again to a clsact qdisc`
     found.push(problem(`${name} has an ingress qdisc, but floating IPs need a tc egress hook`, remedy))
   }
   for (const name of new Set(routed)) {

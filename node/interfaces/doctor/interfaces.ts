@@ -252,7 +252,7 @@ export function evaluateLoopback({ steered, onLoopback, arp, networkManager }: L
   if (state.includes('(connected)')) {
     const what = `NetworkManager manages lo with profile ${profile} and removes the VIPs when it applies the profile`
     found.push(
-      warning(what, `run nmcli connection delete ${profile}, and apply the profile's settings to lo in another way`),
+      warning(what, `apply the profile's settings to lo in another way, then run nmcli connection delete ${profile}`),
     )
   }
   return orOk(

@@ -7,6 +7,7 @@ import { printed, viewOf } from '../../../cli/top/screen.ts'
 import { beginning, updatePage, withLive, withResponse, type Page, type TopState } from '../../../cli/top/state.ts'
 import { shortCount } from '../../../node/base/format.ts'
 import { AT, flows, happening, history, host, live } from './fake-cluster.ts'
+import { reported } from '../../node/base/conditions.ts'
 
 const text = (state: TopState): string => viewOf(state).lines.map(textOf).join('\n')
 const many = Array.from({ length: 300 }, (_, at) => host(at + 1))
@@ -81,7 +82,10 @@ test('columns stay aligned with wide characters in a name', () => {
 })
 
 test('problems are listed below the nodes', () => {
-  const warned = { ...host(1).own!, warnings: ['the clock is wrong'] }
+  const warned = {
+    ...host(1).own!,
+    conditions: [{ ...reported({ code: 'resource-low', text: 'the clock is wrong' })[0]!, forMs: null }],
+  }
   const shown = text(withLive(beginning(100, 30), live([host(1, { own: warned }), host(2, { own: warned })])))
   expect(shown).toMatch(/^warnings {3}h1, h2: the clock is wrong$/mu)
 })

@@ -401,12 +401,12 @@ describe('a tunnel with an MTU below 1,280 bytes', () => {
     ['matters only if it is in use', found('up', 'up', 1, 'unknown', 1_299), false],
     ['is assumed large enough until it is measured', found('down', 'up', 1, 'unknown', 0), false],
   ])('%s', (_name, paths, isClosed) => {
-    const { known, services, warnings } = look(paths)
+    const { known, services, conditions } = look(paths)
     const { group, ipv6Group } = services.states[0]!
     expect([known[1]!.policy.reachable, group.backends.get(1)?.health]).toEqual([true, 'healthy'])
     expect([known[1]!.hasIpv6, ipv6Group!.backends.get(1)?.health]).toEqual(
       isClosed ? [false, undefined] : [true, 'healthy'],
     )
-    expect(warnings.includes(NARROW)).toBe(isClosed)
+    expect(textsOf(conditions).includes(NARROW)).toBe(isClosed)
   })
 })

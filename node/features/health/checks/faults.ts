@@ -120,14 +120,22 @@ const NAMED_MAX = 3
 /** Maximum number of warnings. A last warning counts the rest. */
 const WARNINGS_MAX = 64
 
-/** Returns the warnings for `dpr status`: one per service and reason, with a remedy. */
-export function faultConditions(faults: readonly Fault[]): Condition[] {
+/** DPR follows the check, so an old primary that starts in its former role would get connections. */
+const AS_STANDBY = ' If another server has become the primary, start this one only as a standby.'
+
+/**
+ * Returns the conditions for `dpr status`: one per service and reason, with a remedy.
+ * @param singlePrimary names of the single-primary services
+ */
+export function faultConditions(faults: readonly Fault[], singlePrimary: readonly string[] = []): Condition[] {
   const warnings = together(faults).map(({ service, at, why, remedy }): Condition => ({
     code: 'server-refusing',
     key: service,
     related: { service: [service] },
     reason: why,
-    text: `${service}${at} gets no new connections on this node because ${why}. ${remedy}`,
+    text:
+      `${service}${at} gets no new connections on this node because ${why}. ${remedy}` +
+      (singlePrimary.includes(service) ? AS_STANDBY : ''),
   }))
   if (warnings.length <= WARNINGS_MAX) return warnings
   const rest = `${warnings.length - WARNINGS_MAX} more warnings about services are not shown. Run dpr doctor on this node.`

@@ -328,7 +328,11 @@ export class HealthWatch {
     const conflicts = ephemeralPortConflicts(this.#config, this.#table, this.#host.sockets.sysctl).map(
       ({ found, remedy }) => `${found}. To fix this, ${remedy}.`,
     )
-    return [...faultConditions(this.#shown(this.#allFaults())), ...withCode('ephemeral-ports-overlap', conflicts)]
+    const singlePrimary = this.#table.all.filter(({ mode }) => mode === 'single-primary').map(({ name }) => name)
+    return [
+      ...faultConditions(this.#shown(this.#allFaults()), singlePrimary),
+      ...withCode('ephemeral-ports-overlap', conflicts),
+    ]
   }
 
   /** The services whose health may be about to change. */

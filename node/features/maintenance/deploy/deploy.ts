@@ -370,10 +370,10 @@ function errorOf(obstacle: Obstacle, nameOf: (id: string) => string): NodeError 
     return new NodeError('E_DEPLOY_NO_MAJORITY', message)
   }
   const name = nameOf(obstacle.node)
-  const repair = `on ${name}, repair it with dpr node deploy or run dpr node undrain`
+  const repair = `on ${name}, repair it with dpr node deploy or run dpr node undrain once its servers work`
   return obstacle.type === 'failed'
     ? new NodeError('E_DEPLOY_BLOCKED', `the deploy on ${name} has failed`, { remedy: repair })
     : new NodeError('E_DEPLOY_BLOCKED', `${name} stopped responding during its deploy`, {
-        remedy: `${repair}; if ${name} will not return, run dpr peers forget ${name}`,
+        remedy: `${repair}; only if ${name} is switched off for good, run dpr peers forget ${name}`,
       })
 }

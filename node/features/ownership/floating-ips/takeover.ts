@@ -89,8 +89,9 @@ export class Takeovers {
     const hadIt = epoch > 0 || isLastReceiver || !this.saved.hasSeenOwner
     if (hadIt && !this.saved.takenFrom.includes(record.id)) return { do: 'take' }
     const why =
-      `it was assigned to ${record.name} after this node lost contact with ${record.name}. If ${record.name} is ` +
-      `down, assign the address to another node at the provider, or run dpr peers forget ${record.name}`
+      `it was assigned to ${record.name} after this node lost contact with ${record.name}. ` +
+      `${record.name} may still serve it. Only if the provider shows that ${record.name} is down, ` +
+      `assign the address to another node at the provider, or run dpr peers forget ${record.name}`
     return { do: 'leave', holder, why }
   }
 

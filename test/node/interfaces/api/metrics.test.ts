@@ -17,6 +17,7 @@ import { freePort } from '../../../../lab/harness/free-port.ts'
 import { untilPasses } from '../../../patience.ts'
 import { memberOf } from '../../members.ts'
 import { MemberCounts } from '../../../../node/features/members/member-events.ts'
+import { reported } from '../../base/conditions.ts'
 
 const endings: (() => unknown)[] = []
 afterEach(async () => {
@@ -40,7 +41,6 @@ function source(changes: Partial<MetricSource> = {}): MetricSource {
     id: 'id-h1',
     policy: 'above-average',
     isSteering: true,
-    warnings: { host: ['no room in /run/dpr', 'eth1 is down'], drain: [], primaries: [] },
     handoff: { pulls: 4 },
     names: {
       addresses: 3,
@@ -70,7 +70,12 @@ function source(changes: Partial<MetricSource> = {}): MetricSource {
       unannounced: 1,
       floatingIps: [{ address: '203.0.113.10', isOwner: true, isReceiver: false, lastMoveMs: 6_100 }],
       rounds: 600,
-      warnings: { cluster: [], paths: [], ejections: [], differences: ['h2 has version 0.2.0; this node has 0.1.0'] },
+      conditions: reported(
+        { code: 'resource-low', text: 'no space in /run/dpr' },
+        { code: 'interface-unusable', text: 'eth1 is down' },
+        { code: 'tun-fallback', text: 'no eBPF' },
+        { code: 'version-differs', text: 'h2 has version 0.2.0; this node has 0.1.0' },
+      ),
       sockets: { lists: 9, fromText: 0, translated: 0, interrupted: 1, ignored: 0, incomplete: 0 },
       uptimeMs: 65_000,
       ejections: {
@@ -127,6 +132,7 @@ describe('the metrics text', () => {
         'dpr_draining 1',
         'dpr_steering 1',
         'dpr_warnings{about="host"} 2',
+        'dpr_conditions{code="resource-low",severity="warning",about="node"} 1',
         'dpr_warnings{about="differences"} 1',
         'dpr_load_ratio 0.25',
         'dpr_cluster_load_ratio 0.5',

@@ -17,6 +17,7 @@ import { ClusterQuery } from '../../../../node/interfaces/cluster-query/cluster-
 import { peer, status } from '../api/control-fixtures.ts'
 import { reading, type BytesHandler } from '../../fake-asks.ts'
 import { reported } from '../../base/conditions.ts'
+import type { ConditionJson } from '../../../../node/base/conditions/condition.ts'
 
 interface Asked {
   ask: (question: Uint8Array) => Promise<Uint8Array>
@@ -56,14 +57,14 @@ interface Told {
   flows?: FlowJson[]
   active?: FlowsJson['active']
   now?: () => number
-  warnings?: string[]
+  conditions?: ConditionJson[]
   /** Signal that is aborted when nobody waits for the member's answers. */
   signal?: AbortSignal
 }
 
 function member(
   name: string,
-  { events = [], flows = [], active, now = () => 0, warnings = [], signal }: Told = {},
+  { events = [], flows = [], active, now = () => 0, conditions = [], signal }: Told = {},
 ): Asked {
   let answer: BytesHandler | undefined
   void new ClusterQueryResponder({
@@ -71,7 +72,7 @@ function member(
     membership: {
       onAsk: (topic, handler) => ((answer = reading(topic, handler, signal)), () => undefined),
     },
-    status: () => status({ name, warnings }),
+    status: () => status({ name, conditions }),
     packets: () => 12,
     peers: () => [peer(name, { self: true }), peer('h8', { flows: 7 }), peer('h9', { flows: 0 })],
     events: { last: events.length, list: (after = 0) => events.filter(({ seq }) => seq > after) },
@@ -417,6 +418,15 @@ describe('the largest cluster', () => {
       services: many(64, (i) => ({ service: `tcp/${i + 10_000}`, health: 'healthy', sinceMs: 1e9, checked: true })),
       counters: { local: 1e12, redirected: 1e12, received: 1e12, dropped: 1e12 },
       packets: 1e15,
+      conditions: reported(
+        ...many(16, (i) => ({
+          code: 'server-refusing' as const,
+          text: 'w'.repeat(1_024),
+          remedy: 'r'.repeat(1_024),
+          ...(i % 2 === 0 && { reason: 'r'.repeat(1_024) }),
+          ...(i % 3 > 0 && { related: { node: many(16, name), address: many(16, name), service: many(16, name) } }),
+        })),
+      ),
       warnings: many(16, () => 'w'.repeat(1_024)),
       lastEvent: 1e6,
     },

@@ -2,10 +2,14 @@
 import { expect, test } from 'vitest'
 import type { ClusterHostJson, HostJson } from '../../../../node/base/schema/cluster-api.ts'
 import type { AddressJson } from '../../../../node/base/schema/control-api.ts'
-import { problems, problemText } from '../../../../node/interfaces/display/problems.ts'
+import { notes, problems, problemText } from '../../../../node/interfaces/display/problems.ts'
 import { VERSION } from '../../../../node/base/version.ts'
 import { hostJson } from '../../../../node/interfaces/cluster-query/responder.ts'
 import { peer, status } from '../api/control-fixtures.ts'
+import { reported } from '../../base/conditions.ts'
+import { headline } from '../../../../node/interfaces/display/headline.ts'
+import { clusterConditions } from '../../../../node/interfaces/display/cluster-conditions.ts'
+import { readClusterQueryResponse } from '../../../../node/interfaces/cluster-query/messages.ts'
 
 type Changes = Partial<Omit<ClusterHostJson, 'own'>> & { own?: Partial<HostJson> | null }
 const SERVICE = { service: 'tcp/80', health: 'healthy', sinceMs: null, checked: true }
@@ -186,4 +190,37 @@ test('a VIP without an owner comes first', () => {
     '10.1.0.102, for 4.0 s: no node announces this VIP (h2 is dead); run dpr events --cluster to see why',
   )
   expect(found[0]).toMatchObject({ about: 'address', tone: 'bad' })
+})
+
+const FUTURE = {
+  code: 'address-lost',
+  about: 'address',
+  subject: '10.1.0.101',
+  text: 'lost',
+  remedy: '',
+  forMs: 0,
+} as const
+
+test('the headline names critical addresses instead of "all nodes serving", also with the code of a newer node', () => {
+  const report = hostJson(status({ conditions: [{ ...FUTURE, severity: 'critical' }] }), [], {
+    packets: 0,
+    lastEvent: 0,
+  })
+  const own = readClusterQueryResponse('host', Buffer.from(JSON.stringify(report)))!
+  expect(headline(clusterOf([{}, { own }], [NOBODY]))).toEqual([
+    { text: 'no owner: 10.1.0.102', tone: 'bad' },
+    { text: 'address lost: 10.1.0.101', tone: 'bad' },
+  ])
+})
+
+test('info of several nodes is one note, and neither a problem nor a warning', () => {
+  const conditions = ['a', 'b'].map((subject) => ({ ...FUTURE, severity: 'info' as const, subject }))
+  const cluster = clusterOf([{ own: { conditions } }, { own: { conditions } }])
+  expect([problems(cluster), notes(clusterConditions(cluster))]).toEqual([[], ['lost (also b)']])
+  expect(hostJson(status({ conditions }), [], { packets: 0, lastEvent: 0 }).warnings).toEqual([])
+})
+
+test('a peer cannot hide a dead node by reporting a derived condition', () => {
+  const own = { conditions: reported({ code: 'node-isolated', text: '' }) }
+  expect(problems(clusterOf([{}, { own }, { status: 'dead' }])).map(({ code }) => code)).toEqual(['node-dead'])
 })

@@ -69,11 +69,11 @@ describe('the old id of a reinstalled host', () => {
       ['floating VIP', { homes: [VIP] }],
       ['anycast VIP', { homes: [VIP], anycast: [{ address: VIP, announced: true }] }],
     ])('leaves its %s to the successor, without a warning', (_name, record) => {
-      const { addresses, warnings } = clusterStateOf({
+      const { addresses, conditions } = clusterStateOf({
         members: [SELF, old({ status, record }), successor({ record })],
       })
       expect(addresses.map(({ homes }) => ids(homes))).toEqual([['new']])
-      expect(warnings).toEqual([])
+      expect(conditions).toEqual([])
     })
   })
 

@@ -15,6 +15,7 @@ import { serviceStatuses } from '../../../../../node/interfaces/display/services
 import type { ClusterJson } from '../../../../../node/base/schema/cluster-api.ts'
 import { manyServices } from '../../../interfaces/display/service-clusters.ts'
 import { clusterOf, PATRONI, PG, PRIMARY, REPLICA, stateWith, statusOf, type RoleNode } from './role-clusters.ts'
+import { reported } from '../../../base/conditions.ts'
 
 const FAILING: RoleNode = { health: { app: 'failing' } }
 const NO_DAEMON = { status: 'dead', deadReason: 'daemon-only' } as const
@@ -141,11 +142,18 @@ describe('a fault is visible', () => {
     expect(problemText(found[0]!)).toContain('no primary is known, so clients are refused')
   })
 
+  it.each([NO_DAEMON, { status: 'dead' }, { status: 'left' }] as const)('a primary may still run on %o', (member) => {
+    const [{ remedy } = { remedy: '' }] = problems(
+      clusterOf(stateWith(PG, [REPLICA, { ...PRIMARY, member }], 3_600_000)),
+    )
+    expect(remedy).toMatch(/^the primary may still run on h2,/u)
+  })
+
   it('the split brain warnings of all nodes are one critical problem', () => {
     const state = stateWith(PG, [PRIMARY, PRIMARY])
     const cluster = clusterOf(state)
-    const warnings = [splitBrainText('pg', ['h1', 'h2'], 'h1')]
-    const own = hostJson({ ...statusOf(state), warnings }, [], { packets: 0, lastEvent: 0 })
+    const conditions = reported({ code: 'split-brain', subject: 'pg', text: splitBrainText('pg', ['h1', 'h2'], 'h1') })
+    const own = hostJson({ ...statusOf(state), conditions }, [], { packets: 0, lastEvent: 0 })
     const found = problems({ ...cluster, hosts: cluster.hosts.map((host) => ({ ...host, own })) })
     expect(found).toMatchObject([{ tone: 'bad', who: ['h1', 'h2'], what: expect.stringContaining('no fencing') }])
   })
