@@ -95,6 +95,9 @@ tunnelNetwork: ${config.tunnelNetwork}
 # With affinity: client, a client stays on its node while it has open connections there, also during a drain.
 ${config.keepStickyClients === undefined ? '# keepStickyClients: true' : `keepStickyClients: ${config.keepStickyClients}`}
 
+# Probe the addresses of peers on the clients' path, so that the status shows when one stops answering.
+${config.probeAddresses === undefined ? '# probeAddresses: true' : `probeAddresses: ${config.probeAddresses}`}
+
 datapath:
   # auto | bpf | tun. auto uses the eBPF datapath if the host supports it, and otherwise the slower user-space TUN
   # datapath. dpr status and dpr doctor show which one is used and why.

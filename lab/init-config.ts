@@ -16,6 +16,7 @@ export const INIT_SECTIONS: Sections = {
   capacity: 1,
   load: { source: 'requests', countConnections: true },
   keepStickyClients: true,
+  probeAddresses: true,
 }
 
 /** Overrides that give every host of a lab these sections. */

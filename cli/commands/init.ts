@@ -60,7 +60,13 @@ export default class Init extends Command {
     const encryption = isAsked ? given.encryption : encryptionFor(given, remote)
     const load = { ...given.load, source: 'requests', countConnections: true } as const
     const privateAddress = guessPrivateAddress()
-    const newKeys = { load, privateAddress, tunnelNetwork: 'auto', keepStickyClients: true } as const
+    const newKeys = {
+      load,
+      privateAddress,
+      tunnelNetwork: 'auto',
+      keepStickyClients: true,
+      probeAddresses: true,
+    } as const
     const config: ConfigFile = { ...given, encryption, ...newKeys }
     const text = renderConfig(config, hasPlaceholder)
     // Validate the text with the daemon's parser before writing it.

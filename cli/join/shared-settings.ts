@@ -25,6 +25,7 @@ const SHARED: Readonly<Record<keyof ConfigFile, boolean | readonly string[]>> = 
   wireguard: ['port'],
   resetAfterMs: true,
   keepStickyClients: true,
+  probeAddresses: true,
   nopreempt: true,
   exits: true,
   name: false,

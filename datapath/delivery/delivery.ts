@@ -179,8 +179,8 @@ export class Delivery {
     return this.#plan && this.#hasEgress
   }
 
-  /** Whether a local UDP server has answered a client since this time, or its replies cannot be observed. */
-  mayHaveAnswered(client: number, servicePort: number, sinceMs: number): boolean {
+  /** Whether a local UDP server has answered a client, or any, since this time, or its replies cannot be observed. */
+  mayHaveAnswered(client: number | undefined, servicePort: number, sinceMs: number): boolean {
     if (this.#isClosed || !this.#hasEgress || !this.#hasUplink) return true
     const { state } = this.table
     return state.view.getUint32(DELIVERY.isActive, true) === 0 || wasAnswered(state, client, servicePort, sinceMs)

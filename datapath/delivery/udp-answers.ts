@@ -9,13 +9,19 @@ import { secondsOf } from './clock.ts'
 import { ANSWERED_CLIENTS, ANSWERED_PORTS, DELIVERY } from './layout.generated.ts'
 
 /**
- * @param client in the flow table's format
+ * @param client in the flow table's format; undefined for any client
  * @param sinceMs CLOCK_BOOTTIME
  */
-export function wasAnswered({ view }: MapMemory, client: number, servicePort: number, sinceMs: number): boolean {
+export function wasAnswered(
+  { view }: MapMemory,
+  client: number | undefined,
+  servicePort: number,
+  sinceMs: number,
+): boolean {
   // The programs read addresses and ports as little-endian numbers.
   const hash = mix(swap32(servicePort) >>> 16)
   const port = DELIVERY.answeredPorts + 4 * (hash & (ANSWERED_PORTS - 1))
-  const pair = DELIVERY.answeredClients + 4 * (mix(hash ^ swap32(client)) & (ANSWERED_CLIENTS - 1))
+  const pair =
+    client === undefined ? port : DELIVERY.answeredClients + 4 * (mix(hash ^ swap32(client)) & (ANSWERED_CLIENTS - 1))
   return Math.min(view.getUint32(port, true), view.getUint32(pair, true)) >= Math.max(1, secondsOf(sinceMs))
 }

@@ -11,7 +11,7 @@
  */
 import { close } from 'node:fs'
 import { put16, put32 } from '../../system/ip/bytes.ts'
-import { ipNumber, parseIpv6 } from '../../system/ip/ip-text.ts'
+import { ipBytes, parseIpv6 } from '../../system/ip/ip-text.ts'
 import * as libc from '../../system/linux/libc.ts'
 import { ANY_CLIENT } from '../../system/linux/routes.ts'
 import { attachFilter, type Instruction } from '../../system/linux/socket-filter.ts'
@@ -99,8 +99,8 @@ export class AddressProber {
   send(source: string, address: string, { protocol, port }: NodePort): void {
     const { bytes, address: at } = this.#memory
     const sourcePort = this.#nextPort()
-    const destination = bytesOf(address)
-    const probe = { protocol, source: bytesOf(source), destination, sourcePort, port, isReset: false }
+    const destination = ipBytes(address)
+    const probe = { protocol, source: ipBytes(source), destination, sourcePort, port, isReset: false }
     const length = writeFirstPacket(bytes, probe, { udpTtl: TTL, sequence: ARRIVAL_SEQUENCE })
     // The kernel routes by this address instead of the header's, so the probe takes the default route.
     const to = bytes.subarray(FIRST_PACKET_BYTES_MAX).fill(0)
@@ -115,7 +115,7 @@ export class AddressProber {
   /** Sends one SYN, and waits for the reply on any interface. Never rejects, and does not keep the process alive. */
   ask({ source, address, ...path }: AddressProbe, timeoutMs: number): Promise<AddressReply> {
     return new Promise<AddressReply>((resolve) => {
-      const ends = { source: bytesOf(source), destination: bytesOf(address), sourcePort: this.#nextPort() }
+      const ends = { source: ipBytes(source), destination: ipBytes(address), sourcePort: this.#nextPort() }
       const probe = { ...path, ...ends, deadlineMs: Infinity, resolve }
       const isValid = ends.source.length === ends.destination.length && !this.#pending.has(ends.sourcePort)
       // The poll also closes the socket after a failure.
@@ -224,12 +224,4 @@ export class AddressProber {
 /** Closing a packet socket waits for an RCU grace period, which would block the event loop for milliseconds. */
 function closeInPool(fd: number): void {
   close(fd, () => undefined)
-}
-
-function bytesOf(address: string): Uint8Array {
-  const ipv6 = parseIpv6(address)
-  if (ipv6 !== undefined) return ipv6
-  const ipv4 = new Uint8Array(4)
-  put32(ipv4, 0, ipNumber(address))
-  return ipv4
 }

@@ -167,6 +167,7 @@ export class ControlPlane {
   readonly record: RecordPublisher
   readonly requests: RequestBalancer
   readonly hosts: DeadHosts
+  readonly diagnosis: Diagnosis
   readonly ejector: Ejector
   readonly #slots: SlotAssigner
   #isContinuing = false
@@ -207,7 +208,8 @@ export class ControlPlane {
       const { scope } = this.record
       return scope === undefined ? undefined : await options.sockets?.list(scope)
     }
-    this.ejector = new Ejector(new Diagnosis({ membership, datapath, listSockets, now: this.#nowMs }), emit)
+    this.diagnosis = new Diagnosis({ membership, datapath, listSockets, now: this.#nowMs })
+    this.ejector = new Ejector(this.diagnosis, emit)
     datapath.onHandshakes((counts) => {
       if (this.ejector.observe(counts, this.#nowMs())) this.requestRound()
     })

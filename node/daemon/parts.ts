@@ -24,7 +24,7 @@ export function makeParts(wiring: Wiring) {
   const weights = new Weights({ ...core.saved.stored, control, record: control.record, eventLog })
   const drains = wireDrains(wiring, core)
   const { drain, serviceDrain, moves } = drains
-  const { health, gates, deliveryWatch } = wireHealth(wiring, core)
+  const { health, gates, evidence, deliveryWatch } = wireHealth(wiring, core)
   const deploys = wireDeploys(wiring, core, drains, health)
   const { stranded, handoff } = wireFlows(wiring, core)
   const { failover, floatingIps, names } = wireOwnership(wiring, core, handoff, moves)
@@ -43,6 +43,7 @@ export function makeParts(wiring: Wiring) {
     weights,
     health,
     gates,
+    evidence,
     handoff,
     stranded,
     failover,

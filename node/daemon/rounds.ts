@@ -16,6 +16,7 @@ import type { EventLog } from '../base/event-log.ts'
 import type { FlowHandoff } from '../features/flows/sync/flow-handoff.ts'
 import type { StrandedConnections } from '../features/flows/resets/stranded-connections.ts'
 import type { HealthWatch } from '../features/health/checks/health-watch.ts'
+import type { ClientEvidence } from '../features/health/evidence/client-evidence.ts'
 import type { HostFollower } from '../control/host-follower.ts'
 import type { Logger } from '../base/log.ts'
 import type { Metrics } from '../interfaces/api/metrics.ts'
@@ -59,6 +60,7 @@ export interface RoundsParts {
   privateNetwork: PrivateNetwork
   metrics: Pick<Metrics, 'observeLate'>
   health: Pick<HealthWatch, 'tick'>
+  evidence: Pick<ClientEvidence, 'tick'>
   gates: Pick<ServiceGates, 'tick'>
   handoff: Pick<FlowHandoff, 'tick'>
   stranded: Pick<StrandedConnections, 'follow'>
@@ -129,6 +131,7 @@ export class Rounds {
     load,
     sockets,
     serviceDrain,
+    evidence,
     forgetting,
     privateNetwork,
     reloader,
@@ -160,6 +163,7 @@ export class Rounds {
       const addressOf = (number: number) => new MemberDirectory(clusterState).addressOf(number)
       conflicts.check({ conflict, members: clusterState.members, addressOf }, boottimeMs())
       forgetting.removeReplaced(clusterState)
+      evidence.tick()
       privateNetwork.tick(clusterState)
       const version = `${clusterState.engine.paths?.version} ${clusterState.version}`
       if (version !== pathsVersion) pathLog.update(pathsJson(clusterState))

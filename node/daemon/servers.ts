@@ -110,6 +110,7 @@ function conditionsOf(sources: Sources, clusterState: ClusterState): ConditionJs
     ...parts.roles.conditions,
     ...warnings.conditions,
     ...parts.health.conditions,
+    ...parts.evidence.conditions,
     ...parts.drain.conditions(),
     ...parts.deploys.conditions,
     ...parts.failover.conditions,
@@ -149,7 +150,11 @@ function statusOf(sources: Sources): StatusJson {
   const nowMs = host.clock.boottimeMs()
   const sinceMs = isNodeOverloaded(status) ? (sources.overloadedSinceMs ?? nowMs) : undefined
   sources.overloadedSinceMs = sinceMs
-  return { ...status, overloadedForMs: sinceMs === undefined ? null : Math.round(nowMs - sinceMs) }
+  return {
+    ...status,
+    evidence: parts.evidence.json(),
+    overloadedForMs: sinceMs === undefined ? null : Math.round(nowMs - sinceMs),
+  }
 }
 
 function flowQueries({ host, parts, steering }: ServerSources): FlowQueries {
@@ -247,6 +252,7 @@ function actionsOf({ host, parts, reloader, cluster, exits }: ServerSources): Ro
     exits,
     drainTimeoutMs: () => reloader.config.exits.drainTimeoutMs,
     reload: () => reloader.reload(),
+    verify: () => parts.evidence.verify(),
     policy: cluster.policy,
     async rotateKey() {
       if (mesh === undefined) {

@@ -15,6 +15,8 @@ export type InterfaceAddresses = NodeJS.Dict<
 export interface HostRoutes {
   /** The on-link IPv4 routers of an interface. */
   readonly gatewaysOf: (interfaceName: string) => number[]
+  /** The IPv6 routers of an interface, 16 bytes each. */
+  readonly ipv6GatewaysOf: (interfaceName: string) => Uint8Array[]
   /** The IPv6 routers, and whether IPv6 clients are reachable through these interfaces or a default route. */
   readonly ipv6: (interfaces: readonly number[]) => Ipv6Routes
   /** Index of the interface with the IPv4 default route. */

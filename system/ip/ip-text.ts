@@ -42,3 +42,8 @@ export function ipNumber(text: string): number {
 function canonical(text: string): string {
   return new URL(`http://[${text}]`).hostname.slice(1, -1)
 }
+
+/** Returns the 4 or 16 bytes of a valid address. */
+export function ipBytes(address: string): Uint8Array {
+  return parseIpv6(address) ?? Uint8Array.from(address.split('.'), Number)
+}

@@ -44,6 +44,7 @@ export function simulatedInterfaces(stack: Stack): HostInterfaces {
     hasRoutingDaemon: () => true,
     routes: {
       gatewaysOf: (name) => stack.gatewaysOf(name),
+      ipv6GatewaysOf: () => [],
       ipv6: () => ({ toClients: false, gateways: [] }),
       defaultInterface: () => nics[0]!.ifindex,
       neighboursOf: (name, max) =>

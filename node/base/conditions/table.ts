@@ -62,8 +62,79 @@ function withSeverity(severity: ConditionSeverity) {
 const warning = withSeverity('warning')
 const critical = withSeverity('critical')
 
+const SERVICE_CAUSES = {
+  'service-down': ['service'],
+  'server-refusing': ['node', 'service'],
+  'node-unhealthy': ['node', 'service'],
+  'node-partly-unhealthy': ['node', 'service'],
+} as const
+
 /** Conditions that a daemon raises and reports to its peers. */
 export const RAISED_CONDITIONS = {
+  // Evidence from the clients' path
+  'address-failing': critical(
+    'address',
+    'An address answers no probe, and its entry node serves no client there',
+    "check that node's public interface, its switch port and the firewalls in front of it",
+    {
+      headline: 'not answering',
+      explainedBy: {
+        'service-blocked': ['address'],
+        'address-unannounced': ['address'],
+        'node-dead': ['node'],
+        'daemon-down': ['node'],
+      },
+    },
+  ),
+  'address-silent': warning(
+    'address',
+    'An address had traffic, and has had none since it moved',
+    'test the address from outside, and check where the router or provider sends it',
+    {
+      headline: 'no traffic',
+      explainedBy: { 'address-failing': ['address'], 'floating-ip-not-received': ['address'] },
+    },
+  ),
+  'router-unreachable': warning(
+    'node',
+    "The node's probes and its router have stopped answering",
+    "check the router, and that node's public interface and switch port",
+    { explainedBy: { 'address-failing': ['node'] } },
+  ),
+  'service-filtered': critical(
+    'service',
+    'A port no longer answers probes or clients, although its address does',
+    'check the firewall of the entry node, and those in front of it',
+    {
+      headline: 'not answering',
+      explainedBy: { ...SERVICE_CAUSES, 'service-blocked': ['service'], 'service-unreachable': ['service'] },
+    },
+  ),
+  'service-blocked': critical(
+    'service',
+    "No handshake completes, and the backend node's firewall admits none of the service's clients",
+    "if these clients should have access, allow their addresses in that firewall; the server sees the clients' addresses, not those of the nodes",
+    { headline: 'not answering', explainedBy: SERVICE_CAUSES },
+  ),
+  'service-not-listening': critical(
+    'service',
+    'The health check passes, but no server listens where the connections arrive',
+    'make the server listen on the VIP too, or set `targetPort` to a port on which it listens at the node IP',
+    { headline: 'not answering', explainedBy: SERVICE_CAUSES },
+  ),
+  'service-unreachable': critical(
+    'service',
+    'Clients keep retransmitting their SYNs, and no handshake completes',
+    "check that node's server, its routes to the clients, and whether the network filters source addresses",
+    { headline: 'not answering', explainedBy: { ...SERVICE_CAUSES, 'address-failing': ['address'] } },
+  ),
+  'service-unanswered': critical(
+    'service',
+    'A UDP server that answered nearly all requests now answers none',
+    'check the server on that node, and give the service a `check`, so that its clients go to other nodes',
+    { headline: 'not answering', explainedBy: SERVICE_CAUSES },
+  ),
+
   // VIPs and floating IPs
   'address-rejected': warning(
     'cluster',

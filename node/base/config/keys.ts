@@ -464,6 +464,13 @@ export const configSchema = a.section({
       'connections there, also when the node drains or another node joins or returns. Set it on every node',
     reload: true,
   }),
+  probeAddresses: key(a.flag.optional(), {
+    otherwise: '`false`; `dpr init` writes `true`',
+    is:
+      "[probe the addresses of peers](../monitoring.md#whether-clients-get-answers) every 5 s on the clients' path, with " +
+      'a SYN that no server logs. Without it, an address at which no packets arrive is only unverified',
+    reload: true,
+  }),
   nopreempt: key(a.flag.optional(), {
     otherwise: 'off',
     is:

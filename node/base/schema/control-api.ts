@@ -4,6 +4,7 @@
  */
 import type { DeadReason, MemberStatus } from '../../../gossip/types.ts'
 import type { ConditionJson } from '../conditions/condition.ts'
+import type { EvidenceJson } from './evidence-api.ts'
 
 /** One element of the `GET /v1/peers` response. The list includes this node. */
 export interface PeerJson {
@@ -516,6 +517,8 @@ export interface StatusJson {
   events: Record<string, number>
   /** The conditions that this node has raised. Older daemons omit this field. */
   conditions?: ConditionJson[]
+  /** Whether clients get answers, as far as this node has observed. Older daemons omit this field. */
+  evidence?: EvidenceJson
   warnings: string[]
   /** Age of each warning in ms. Older daemons omit this field and `overloadedForMs`. */
   warningsForMs?: number[]

@@ -4,6 +4,7 @@ import { SocketScope } from '../../../system/sockets/local-sockets.ts'
 import { eachPort } from '../../base/config/ports.ts'
 import type { ControlPlane } from '../../control/control-plane.ts'
 import { HealthWatch } from '../../features/health/checks/health-watch.ts'
+import { ClientEvidence } from '../../features/health/evidence/client-evidence.ts'
 import { GateStates } from '../../features/ownership/roles/gate-states.ts'
 import { DeliveryWatch } from '../../features/tunnels/delivery/delivery-watch.ts'
 import { Saver } from '../../host/files/saver.ts'
@@ -64,7 +65,28 @@ export function wireHealth(wiring: Wiring, core: Core) {
   })
   undo.add('health checks', () => health.stop())
   deliveryWatch?.onFaults((faults) => health.setFaults('delivery', faults))
-  return { deliveryWatch, health, gates: wireGates(wiring, core, { health, gates, nodeIpv6 }) }
+  const evidence = wireEvidence(wiring, core, deliveryWatch)
+  return { deliveryWatch, health, evidence, gates: wireGates(wiring, core, { health, gates, nodeIpv6 }) }
+}
+
+function wireEvidence(
+  { host, membership, undo }: Wiring,
+  { control, datapath, prober }: Core,
+  deliveryWatch: DeliveryWatch | undefined,
+): ClientEvidence {
+  const evidence = new ClientEvidence({
+    clusterState: () => control.clusterState,
+    membership,
+    prober,
+    interfaces: host.interfaces,
+    diagnosis: control.diagnosis,
+    inject: async (syn) => deliveryWatch?.inject(syn),
+    nowMs: host.clock.boottimeMs,
+  })
+  datapath.onHandshakes((rows) => evidence.observeHandshakes(rows))
+  deliveryWatch?.onUdpSample((sample) => evidence.observeUdp(sample))
+  undo.add('evidence', () => evidence.close())
+  return evidence
 }
 
 function wireGates(

@@ -3,6 +3,7 @@
  * ../../base/schema/control-api.ts, ../../base/schema/flow-api.ts and ../schema/cluster-api.ts.
  */
 import { z } from 'zod'
+import type { EvidenceJson } from '../../base/schema/evidence-api.ts'
 import type { Drain } from '../../features/maintenance/drain/drain.ts'
 import type { ExitRequests } from '../../host/process/exits.ts'
 import type { Deploys } from '../../features/maintenance/deploy/deploys.ts'
@@ -96,6 +97,8 @@ export interface RouteActions {
   drainTimeoutMs: () => number
   /** Reloads the configuration. @throws NodeError, GossipError if the configuration is invalid */
   reload: () => ReloadJson
+  /** Probes the clients' path now. */
+  verify: () => Promise<EvidenceJson>
   policy: Pick<ClusterPolicy, 'show' | 'write' | 'reset'>
   /** Rotates the WireGuard key. @throws NodeError E_USAGE if encryption is off */
   rotateKey: () => Promise<RotateKeyJson>
@@ -110,6 +113,7 @@ export function actionRoutes({
   exits,
   drainTimeoutMs,
   reload,
+  verify,
   policy,
   rotateKey,
   forgetting,
@@ -144,6 +148,12 @@ export function actionRoutes({
       post: (body): ReloadJson => {
         parseBody(emptyBody, body)
         return reload()
+      },
+    },
+    '/v1/evidence': {
+      post: (body) => {
+        parseBody(emptyBody, body)
+        return verify()
       },
     },
     '/v1/stop': {

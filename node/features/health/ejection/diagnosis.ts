@@ -100,11 +100,11 @@ export class Diagnosis {
     const { entry } = await this.#options.datapath.traceFlow(flow)
     if (entry === undefined) return 'not-delivered'
     if (flow.protocol === 17) return 'no-reply'
-    let sockets = await this.#listSockets()
+    let sockets = await this.listSockets()
     // A socket scan from before the flow started cannot contain its socket.
     if (sockets !== undefined && sockets.takenMs < entry.createdMs) {
       await sleep(SOCKET_LIST_MS)
-      sockets = await this.#listSockets()
+      sockets = await this.listSockets()
     }
     if (sockets === undefined || sockets.takenMs < entry.createdMs) return 'unknown'
     const ports = ((flow.clientPort << 16) | flow.publishedPort) >>> 0
@@ -112,7 +112,8 @@ export class Diagnosis {
     return hasSocket ? 'reply-lost' : 'no-reply'
   }
 
-  #listSockets(): Promise<LocalSockets | undefined> {
+  /** Lists the sockets of the local services, at most once per second. */
+  listSockets(): Promise<LocalSockets | undefined> {
     const nowMs = this.#options.now()
     if (this.#sockets === undefined || nowMs - this.#sockets.atMs >= SOCKET_LIST_MS) {
       this.#sockets = { atMs: nowMs, list: this.#options.listSockets() }

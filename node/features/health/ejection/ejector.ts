@@ -9,6 +9,8 @@ import type { ClusterState } from '../../../state/cluster-state.ts'
 import type { RecordedEvent } from '../../../base/event-log.ts'
 import { poolKey, type Ejection, type EjectionState, NO_EJECTIONS } from '../../../state/inputs.ts'
 import type { ServiceGroup } from '../../../state/service-state.ts'
+import type { Service } from '../../../state/services/service.ts'
+import type { ServiceTable } from '../../../state/services/table.ts'
 import type { Diagnosis } from './diagnosis.ts'
 import { ejectedText, restoredText } from './ejection-text.ts'
 import { NO_COUNTS, type Counts, HISTORY_MS } from './handshake-history.ts'
@@ -147,14 +149,10 @@ export class Ejector {
    */
   #poolOf(
     clusterState: ClusterState,
-    { protocol, port, address, isIpv6 }: Pick<HandshakeCounts, 'protocol' | 'port' | 'address' | 'isIpv6'>,
+    row: Pick<HandshakeCounts, 'protocol' | 'port' | 'address' | 'isIpv6'>,
   ): Pool | undefined {
-    const table = clusterState.services.table
-    const found = table.find(
-      protocol === 6 ? 'tcp' : 'udp',
-      port,
-      address === undefined ? undefined : table.vipOf(address),
-    )
+    const { isIpv6 } = row
+    const found = serviceOfRow(clusterState.services.table, row)
     if (found === undefined) return undefined
     const service = found.name
     const key = poolKey(service, isIpv6)
@@ -220,6 +218,13 @@ export class Ejector {
     this.#stateText = text
     this.#state = { restrictions: new Map(restrictions), ejected, total: this.#total }
   }
+}
+
+export function serviceOfRow(
+  table: ServiceTable,
+  { protocol, port, address }: Pick<HandshakeCounts, 'protocol' | 'port' | 'address'>,
+): Service | undefined {
+  return table.find(protocol === 6 ? 'tcp' : 'udp', port, address === undefined ? undefined : table.vipOf(address))
 }
 
 function mayDecide({ detector, unfinished, reportedMs, failedMs }: Pool, nowMs: number): boolean {

@@ -2,6 +2,7 @@
  * Sends this node's probes of other hosts and of service addresses. It collects evidence; the schedules and verdicts
  * belong to the callers. Each purpose has its own rate limit, so no purpose can starve another. No method rejects.
  */
+import type { AddressReply } from '../../../../datapath/paths/address-prober.ts'
 import type { PingedHost, PingResult } from '../../../../datapath/paths/host-ping.ts'
 import type { NeighbourCounters, NeighbourQuery } from '../../../../datapath/paths/neighbours.ts'
 import { TokenBucket } from '../../../../gossip/rate-limit.ts'
@@ -30,7 +31,8 @@ export const PROBES_PER_SECOND = {
   'dns-port': 1_024,
   /** 16 floating IPs every 150 ms. */
   'floating-ip': 128,
-  'client-path': 32,
+  /** 16 ports every second, each with its next hop and two requests to the router. */
+  'client-path': 80,
 } as const
 
 export type Purpose = keyof typeof PROBES_PER_SECOND
@@ -44,6 +46,17 @@ export interface ProbeLink {
   ifindex: number
   mac: string
   address: string
+}
+
+/** The interface and next hop through which clients reach a service address. */
+export interface ClientRoute {
+  link: ProbeLink & { name: string }
+  source: string
+  /** The address itself if it is on the link, and otherwise the router. */
+  nextHop: string
+  router: string | undefined
+  /** Whether DPR uses the interface. */
+  isAttached: boolean
 }
 
 /**
@@ -138,6 +151,30 @@ export class Prober {
     if (!this.#admit('floating-ip')) return
     this.#addresses ??= this.#probes.addresses()
     this.#addresses.send(...probe)
+  }
+
+  /** Sends a SYN to a service address on the clients' path, and resets the connection. */
+  async syn(
+    { link, source }: ClientRoute,
+    nextHopMac: string,
+    address: string,
+    port: number,
+    timeoutMs: number,
+  ): Promise<AddressReply> {
+    if (!this.#admit('client-path')) return 'failed'
+    this.#addresses ??= this.#probes.addresses()
+    return this.#addresses.ask(
+      { ifindex: link.ifindex, nextHop: parseMac(nextHopMac), source, address, port },
+      timeoutMs,
+    )
+  }
+
+  /** Tests whether the router on the clients' path answers one of two requests. Undefined if there is no router. */
+  async router({ link, router }: ClientRoute): Promise<Evidence['is'] | undefined> {
+    if (router === undefined) return undefined
+    const ask = async () => (await this.neighbour('client-path', link, router, HOST_ARP_TIMEOUT_MS)).is
+    const first = await ask()
+    return first === 'silent' ? ask() : first
   }
 
   /** Counts the ARP and NDP queries that were passed to the host. */

@@ -5,11 +5,13 @@
  * probes select another delivery variant (ingress interface and destination address) for the route (variant-choice.ts).
  * No probes are sent while the samples are accepted.
  */
+import { setTimeout as sleep } from 'node:timers/promises'
 import type { Delivery } from '../../../../datapath/delivery/delivery.ts'
 import { DeliveryProber } from '../../../../datapath/delivery/prober.ts'
 import {
   isTransparent,
   TRANSPARENT,
+  type Outcome,
   type Route,
   type Sample,
   type Variant,
@@ -25,10 +27,12 @@ import type { Config } from '../../../base/config/keys.ts'
 import { isPlaceholder } from '../../../base/config/placeholder.ts'
 import type { RecordedEvent } from '../../../base/event-log.ts'
 import type { Fault } from '../../health/checks/faults.ts'
+import type { InjectedSyn } from '../../health/evidence/client-evidence.ts'
+import type { UdpSample } from '../../health/evidence/udp-evidence.ts'
 import { type OwnService, type Service, serviceName, singlePorts } from '../../../state/services/service.ts'
 import { ServiceTable } from '../../../state/services/table.ts'
 import type { Logger } from '../../../base/log.ts'
-import { addressText, failsReversePath, probeRoute } from './route-probes.ts'
+import { addressText, failsReversePath, injectSyn, probeRoute } from './route-probes.ts'
 import { isAccepted, type VariantChoice } from './variant-choice.ts'
 
 /** Time allowed for the network stack to process a first packet, and for a UDP server to reply. */
@@ -43,6 +47,8 @@ const PAUSE_MAX_MS = 30_000
  */
 const UNREACHABLE_PROBE_MS = 2_000
 const UNREACHABLE_MS = 60_000
+/** For how long after its last answer a UDP client is no scanner. */
+const KNOWN_CLIENT_MS = 86_400_000
 
 export interface DeliveryWatchOptions {
   delivery: Delivery
@@ -83,6 +89,7 @@ export class DeliveryWatch {
   /** The last list of accepted addresses that had no alias address. */
   #withoutAlias: readonly string[] | undefined
   #isProbing = false
+  #onUdpSample: ((sample: UdpSample) => void) | undefined
   #onFaults: ((faults: readonly Fault[]) => void) | undefined
 
   constructor(options: DeliveryWatchOptions) {
@@ -96,6 +103,20 @@ export class DeliveryWatch {
    */
   onFaults(listener: (faults: readonly Fault[]) => void): void {
     this.#onFaults = listener
+  }
+
+  onUdpSample(listener: (sample: UdpSample) => void): void {
+    this.#onUdpSample = listener
+  }
+
+  /** Injects a SYN ahead of the firewall. @returns undefined if its outcome cannot be observed. Never rejects. */
+  async inject(syn: InjectedSyn): Promise<Outcome | undefined> {
+    const { delivery } = this.#options
+    for (let waitedMs = 0; this.#isProbing && waitedMs < REPLY_MS; waitedMs += STACK_MS) await sleep(STACK_MS)
+    if (this.#isProbing || !delivery.canObserve || !delivery.seesReplies) return undefined
+    this.#isProbing = true
+    const outcome = await injectSyn({ delivery, prober: this.#prober }, syn).finally(() => (this.#isProbing = false))
+    return delivery.canObserve ? outcome : undefined
   }
 
   /** Follows the services, and passes the node IPs to the eBPF programs. Call it before steering starts. */
@@ -222,6 +243,7 @@ export class DeliveryWatch {
     if (service === undefined) return
     const key = answeredKey({ name: service.name, protocol, port }, isIpv6)
     if (isAnswered) this.#answered.set(key, (this.#answered.get(key) ?? 0) + 1)
+    if (protocol === 'udp') this.#onUdpSample?.(udpSampleOf(this.#options.delivery, service, sample))
     // The observer identifies a service by its port alone.
     if (protocol === 'udp' && !isTunnelled && service.vips === undefined && this.#options.delivery.seesReplies) {
       this.#options.observeUdp(port, isIpv6, isAnswered)
@@ -331,6 +353,23 @@ export class DeliveryWatch {
           }))
       }),
     )
+  }
+}
+
+function udpSampleOf(delivery: Delivery, service: Service, sample: Sample): UdpSample {
+  const { port, isAnswered, isReached } = sample
+  const client = ipNumber(addressText(sample.client))
+  const hasAnswered = (whom: number | undefined, withinMs: number) =>
+    delivery.mayHaveAnswered(whom, port, boottimeMs() - withinMs)
+  const isIgnored = hasAnswered(client, KNOWN_CLIENT_MS) && !hasAnswered(undefined, REPLY_MS)
+  const outcome = isAnswered ? 'answered' : isIgnored ? 'ignored' : 'unanswered'
+  return {
+    service,
+    address: addressText(sample.destination),
+    isIpv6: sample.client.length > 4,
+    client,
+    isReached,
+    outcome,
   }
 }
 

@@ -4,12 +4,19 @@
  */
 import type { Delivery } from '../../../../datapath/delivery/delivery.ts'
 import type { DeliveryProber, ProbeTarget } from '../../../../datapath/delivery/prober.ts'
-import { isTransparent, type Route, type Sample, type Variant } from '../../../../datapath/delivery/routes.ts'
+import {
+  isTransparent,
+  type Outcome,
+  type Route,
+  type Sample,
+  type Variant,
+} from '../../../../datapath/delivery/routes.ts'
 import { hasStrictReversePath } from '../../../../system/linux/reverse-path.ts'
 import { routeTo } from '../../../../system/linux/routes.ts'
 import { isAliasAddress } from '../../../../system/ip/alias-address.ts'
 import { formatIpv4, u32 } from '../../../../system/ip/bytes.ts'
-import { formatIpv6 } from '../../../../system/ip/ip-text.ts'
+import { formatIpv6, ipBytes, ipNumber, isIpv6Text } from '../../../../system/ip/ip-text.ts'
+import type { InjectedSyn } from '../../health/evidence/client-evidence.ts'
 import { chooseVariant, type VariantChoice } from './variant-choice.ts'
 
 export interface RouteProbeParts {
@@ -62,6 +69,24 @@ export function probeRoute(
       probeUnnamed: (client) => prober.probeUnnamed(service, client),
     },
   )
+}
+
+/** Injects a SYN as transparent delivery would. @returns undefined if the service uses a fallback */
+export async function injectSyn({ delivery, prober }: RouteProbeParts, syn: InjectedSyn): Promise<Outcome | undefined> {
+  const { service, port, address, client, ifindex } = syn
+  const { slots, links, table } = delivery
+  const isIpv6 = isIpv6Text(address)
+  const routes = slots.routesOf(slots.slotOf({ protocol: 'tcp', port }, ipNumber(address)))
+  if (routes.some(({ variant }) => !isTransparent(variant))) return undefined
+  const isAtNodeIp = isAliasAddress(address)
+  const link = isAtNodeIp
+    ? links.own[Number(isIpv6)]
+    : (links.all.find((one) => one.ifindex === ifindex) ?? links.uplink)
+  if (link === undefined) return undefined
+  const own = table.ownAddress(isIpv6).bytes.subarray(0, isIpv6 ? 16 : 4)
+  const destination = isAtNodeIp || service.targetPort !== undefined ? own : ipBytes(address)
+  const target = { protocol: 'tcp', port: service.targetPort ?? port } as const
+  return (await prober.probe(target, ipBytes(client), [{ link, destination }]))[0]
 }
 
 /**

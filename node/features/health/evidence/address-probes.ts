@@ -1,0 +1,248 @@
+/**
+ * Probes the addresses of peers on the clients' path, and judges the results (docs/design/evidence.md#probes). Silence
+ * alone proves nothing. A target is failing only if all of this holds:
+ *
+ *   - It has answered this node before, or its entry node finds a cause.
+ *   - This node reaches its own router.
+ *   - The entry node responds over the gossip network, and has served no client there meanwhile.
+ */
+import type { Member } from '../../../../gossip/types.ts'
+import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
+import { Memo } from '../../../base/memo.ts'
+import { shownAddress } from '../../../state/claims.ts'
+import type { ClusterState } from '../../../state/cluster-state.ts'
+import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
+import type { ClientRoutes } from './client-routes.ts'
+import type { EntryReports } from './entry-reports.ts'
+import { BATCH_MAX } from './messages.ts'
+import { batchOf, entryNodeOf, isRunning, mustAnswer, probersOf, targetsAt, type ProbeTarget } from './probe-plan.ts'
+import { HOST_ARP_TIMEOUT_MS, type ClientRoute, type Prober } from './prober.ts'
+
+/** Interval between rounds. It and the repetitions, one per second, find an outage within 12 s. */
+const ROUND_MS = 4_900
+const MISSES_MIN = 5
+const REPLY_MS = 800
+/** Longest pause for a target that does not answer probes, because a firewall may log each one. */
+const PAUSE_MAX_MS = 300_000
+const NEXT_HOP_MS = 60_000
+/** Handshakes from just before a fault are reported up to this much later. */
+const REPORT_DELAY_MS = 1_500
+
+/**
+ * `open` and `closed` are replies to a SYN. `address-down` and `port-down` are outages, and `cut-off` is a fault of this
+ * node's own link.
+ */
+type Finding = 'open' | 'closed' | 'address-down' | 'port-down' | 'cut-off' | 'unknown'
+
+export interface ProbeResult {
+  target: ProbeTarget
+  is: Finding
+  why: string
+  atMs: number
+}
+
+interface Tracked extends ProbeResult {
+  /** Id of the entry node to which the result applies. */
+  entry: string | undefined
+  /** The kind of probe that has been answered, also by an earlier entry node. */
+  proven: 'syn' | 'arp' | undefined
+  misses: number
+  silentSinceMs: number
+  pausedUntilMs: number
+}
+
+export interface AddressProbesOptions {
+  clusterState: () => ClusterState
+  prober: Pick<Prober, 'neighbour' | 'syn' | 'router'>
+  routes: Pick<ClientRoutes, 'to'>
+  reports: Pick<EntryReports, 'recent' | 'ask'>
+  nowMs: () => number
+}
+
+export class AddressProbes {
+  readonly #options: AddressProbesOptions
+  /** By address and port. */
+  readonly #tracked = new Map<string, Tracked>()
+  readonly #nextHops = new Map<string, { mac: string; route: ClientRoute; atMs: number }>()
+  /** The running probes, by address. */
+  readonly #running = new Map<string, Promise<void>>()
+  readonly #plan = new Memo<Tracked[]>()
+  #round = 0
+  #roundMs = -Infinity
+
+  constructor(options: AddressProbesOptions) {
+    this.#options = options
+  }
+
+  get results(): ProbeResult[] {
+    return [...this.#tracked.values()]
+  }
+
+  /** Call it once per second. */
+  tick(): void {
+    const clusterState = this.#options.clusterState()
+    const { membershipState, services, config } = clusterState
+    const planned = this.#plan.get([membershipState, services.table, config], () => this.#replan(clusterState))
+    const nowMs = this.#options.nowMs()
+    const due = new Set(planned.filter(isUrgent).toSorted((a, b) => a.atMs - b.atMs))
+    if (nowMs - this.#roundMs >= ROUND_MS && planned.length > 0) {
+      this.#roundMs = nowMs
+      for (const one of batchOf(planned, this.#round++)) if (nowMs >= one.pausedUntilMs) due.add(one)
+    }
+    if (due.size > 0) void this.#probe([...due])
+  }
+
+  /** Probes some addresses of peers now, whether or not they are this node's to probe. */
+  async probeNow(vips: readonly AnnouncedAddress[]): Promise<void> {
+    await Promise.all(this.#running.values())
+    const targets = targetsAt(vips, this.#options.clusterState()).slice(0, BATCH_MAX)
+    await this.#probe(targets.map((target) => this.#track(target)))
+  }
+
+  #replan(clusterState: ClusterState): Tracked[] {
+    const { addresses, members, config, services } = clusterState
+    const isMine = (entry: Member | undefined): boolean =>
+      entry !== undefined && isRunning(entry) && probersOf(entry, members).some(({ self }) => self)
+    const byEntry = config.probeAddresses === true ? [...Map.groupBy(addresses, entryNodeOf)] : []
+    const vips = byEntry.flatMap(([entry, some]) => (isMine(entry) ? some : []))
+    const planned = new Set(targetsAt(vips, clusterState).map((target) => this.#track(target)))
+    const current = new Map(addresses.map((vip) => [vip.address, entryNodeOf(vip)]))
+    for (const [key, one] of this.#tracked) {
+      if (planned.has(one)) continue
+      const { vip, service } = one.target
+      const entry = current.get(vip.address)
+      if (!current.has(vip.address) || (service && !services.table.all.includes(service))) this.#tracked.delete(key)
+      else if (one.misses > 0 || entry?.record.id !== one.entry || entry?.status !== 'alive')
+        Object.assign(one, UNPROBED)
+    }
+    for (const address of this.#nextHops.keys()) if (!current.has(address)) this.#nextHops.delete(address)
+    return [...planned]
+  }
+
+  #track(target: ProbeTarget): Tracked {
+    const key = `${target.vip.address} ${target.port}`
+    const entry = entryNodeOf(target.vip)?.record.id
+    const one = this.#tracked.get(key) ?? { ...UNPROBED, target, entry, proven: undefined }
+    if (one.entry !== entry) {
+      Object.assign(one, UNPROBED, { entry })
+      this.#nextHops.delete(target.vip.address)
+    }
+    one.target = target
+    this.#tracked.set(key, one)
+    return one
+  }
+
+  async #probe(due: readonly Tracked[]): Promise<void> {
+    for (const [address, some] of Map.groupBy(due.slice(0, BATCH_MAX), ({ target }) => target.vip.address)) {
+      if (this.#running.has(address)) continue
+      const done = this.#probeAddress(some).finally(() => this.#running.delete(address))
+      this.#running.set(address, done)
+    }
+    await Promise.all(this.#running.values())
+  }
+
+  async #probeAddress(all: readonly Tracked[]): Promise<void> {
+    const { clusterState, prober, routes, reports, nowMs } = this.#options
+    const { vip } = all[0]!.target
+    const [address, entry] = [shownAddress(vip), entryNodeOf(vip)!]
+    const { name } = entry.record
+    const route = routes.to(vip, clusterState())
+    if (route === undefined) return this.#conclude(all, 'unknown', 'this node has no interface from which to probe it')
+    const report = await reports.recent(entry, vip.address)
+    if (report === undefined) return this.#conclude(all, 'unknown', `${name} does not respond`)
+    // An older datapath would count a probe as a client.
+    if (report === 'older version') return this.#conclude(all, 'unknown', `${name} runs an older version`)
+    const startedMs = nowMs()
+    const bySyn = all.filter(({ target }) => mustAnswer(target, entry, clusterState()))
+    const byArp = all.filter((one) => !bySyn.includes(one))
+    const isOnLink = route.nextHop === address
+    if (isOnLink && bySyn.length === 0) this.#nextHops.delete(vip.address)
+    const mac = await this.#resolve(vip.address, route)
+    if (mac === 'failed') return this.#conclude(all, 'unknown', NOT_SENT)
+    const silent = mac === 'silent' ? [...all] : []
+    if (mac !== 'silent') {
+      for (const one of isOnLink ? all : []) one.proven ??= 'arp'
+      this.#conclude(byArp, 'unknown', `${name} has no healthy TCP service without an access list to probe`)
+      const send = async (one: Tracked): Promise<void> => {
+        const reply = await prober.syn(route, mac, address, one.target.port, REPLY_MS)
+        if (reply === 'silent') return void silent.push(one)
+        if (reply === 'failed') return this.#conclude([one], 'unknown', NOT_SENT)
+        one.proven = 'syn'
+        this.#conclude([one], reply, reply === 'open' ? 'a probe was answered' : `${name} refused a probe`)
+      }
+      await Promise.all(bySyn.map(send))
+    }
+    if (silent.length === 0) return
+    this.#nextHops.delete(vip.address)
+    for (const one of silent) if (one.misses++ === 0) one.silentSinceMs = startedMs
+    await this.#judge(silent, entry, route, mac === 'silent')
+  }
+
+  async #judge(silent: readonly Tracked[], entry: Member, route: ClientRoute, isUnresolved: boolean): Promise<void> {
+    const { clusterState, prober, reports, nowMs } = this.#options
+    const { vip } = silent[0]!.target
+    const { link, nextHop, router } = route
+    const protocol = isIpv6Text(nextHop) ? 'NDP' : 'ARP'
+    const seen = `${isUnresolved ? `${protocol} requests for ${nextHop}` : 'probes'} on ${link.name} get no answer`
+    const note = (one: Tracked, is: Finding, why: string) => Object.assign(one, { is, why, atMs: nowMs() })
+    const due = silent.filter(({ misses }) => misses >= MISSES_MIN)
+    for (const one of silent) if (!due.includes(one)) note(one, 'unknown', seen)
+    if (due.length === 0) return
+    const services = due.map(({ target }) => target.service?.name ?? '')
+    const [witness, report] = await Promise.all([prober.router(route), reports.ask(entry, vip.address, services, true)])
+    if (typeof report !== 'object' || witness === 'failed' || clusterState().unsure)
+      return this.#conclude(due, 'unknown', seen)
+    const answeredMs = this.#answeredMs(vip.address)
+    for (const [i, one] of due.entries()) {
+      // The address has moved, or its entry node restarts.
+      if (one.misses < MISSES_MIN) continue
+      const sinceMs = one.silentSinceMs + REPORT_DELAY_MS
+      const isServed = (agoMs: number | null = null): boolean => agoMs !== null && nowMs() - agoMs > sinceMs
+      const isAddressUp = isServed(report.servedAgoMs) || answeredMs >= one.silentSinceMs
+      const wasAnswered = one.proven === 'syn' || (isUnresolved && one.proven === 'arp')
+      if (witness === 'silent' && wasAnswered)
+        note(one, 'cut-off', `the router ${router} does not answer on ${link.name}`)
+      else if (witness !== 'silent' && !isAddressUp && (wasAnswered || report.cause !== undefined))
+        note(one, 'address-down', report.cause ?? `${seen}, so the network or a firewall probably drops its packets`)
+      else if (wasAnswered && !isUnresolved && !isServed(report.byService[i]))
+        note(one, 'port-down', `${seen}, so a firewall probably drops port ${one.target.port}`)
+      else {
+        note(one, 'unknown', `${seen}, which a firewall or a network without hairpinning can also cause`)
+        one.proven = undefined
+        one.pausedUntilMs = nowMs() + Math.min(PAUSE_MAX_MS, nowMs() - one.silentSinceMs)
+      }
+    }
+  }
+
+  #answeredMs(address: string): number {
+    const answered = this.results.filter(({ target, is }) => target.vip.address === address && isReply(is))
+    return Math.max(-Infinity, ...answered.map(({ atMs }) => atMs))
+  }
+
+  /** @returns the next hop's MAC, `silent` or `failed` */
+  async #resolve(address: string, route: ClientRoute): Promise<string> {
+    const { prober, nowMs } = this.#options
+    const known = this.#nextHops.get(address)
+    if (known?.route === route && nowMs() - known.atMs < NEXT_HOP_MS) return known.mac
+    const found = await prober.neighbour('client-path', route.link, route.nextHop, HOST_ARP_TIMEOUT_MS)
+    if (found.is !== 'answers') return found.is
+    this.#nextHops.set(address, { mac: found.mac, route, atMs: nowMs() })
+    return found.mac
+  }
+
+  #conclude(some: readonly Tracked[], is: Finding, why: string): void {
+    for (const one of some) Object.assign(one, UNPROBED, { is, why, atMs: this.#options.nowMs() })
+  }
+}
+
+const NOT_SENT = 'the probe could not be sent'
+const UNPROBED = { is: 'unknown', why: '', atMs: -Infinity, misses: 0, silentSinceMs: 0, pausedUntilMs: 0 } as const
+
+export function isReply(is: Finding): boolean {
+  return is === 'open' || is === 'closed'
+}
+
+/** Whether a target is probed every second: until there is a verdict, and during an outage. */
+function isUrgent({ misses, is }: Tracked): boolean {
+  return misses > 0 && (misses < MISSES_MIN || is !== 'unknown')
+}

@@ -1,0 +1,77 @@
+/**
+ * Finds the interface and next hop through which a client on this host's network would reach a service address. The
+ * kernel cannot be asked, because the address is on `lo`.
+ */
+import { formatIpv4 } from '../../../../system/ip/bytes.ts'
+import { formatIpv6, isIpv6Text } from '../../../../system/ip/ip-text.ts'
+import { ipBlockOf, isIn, parseIp, parseIpPrefix } from '../../../base/config/ip.ts'
+import { Memo } from '../../../base/memo.ts'
+import type { HostInterfaces } from '../../../host/interfaces.ts'
+import { stableIpv6Of } from '../../../host/links/node-ipv6.ts'
+import { shownAddress, type Vip } from '../../../state/claims.ts'
+import type { ClusterState } from '../../../state/cluster-state.ts'
+import type { ClientRoute } from './prober.ts'
+
+/** Changes of the interfaces that DPR does not use are noticed only this often. */
+const REREAD_MS = 60_000
+
+export class ClientRoutes {
+  readonly #interfaces: HostInterfaces
+  readonly #finder = new Memo<(vip: Vip) => ClientRoute | undefined>()
+
+  constructor(interfaces: HostInterfaces) {
+    this.#interfaces = interfaces
+  }
+
+  to(vip: Vip, clusterState: ClusterState): ClientRoute | undefined {
+    const { wanted, routers, config, plan, nowMs } = clusterState
+    const inputs = [wanted, routers, config, plan, Math.floor(nowMs / REREAD_MS)]
+    return this.#finder.get(inputs, () => routeFinder(this.#interfaces, clusterState))(vip)
+  }
+}
+
+function routeFinder(interfaces: HostInterfaces, { wanted, config, plan }: ClusterState) {
+  const { routes } = interfaces
+  const addresses = interfaces.addresses()
+  const vips = new Set(plan.vips)
+  const links = interfaces
+    .table(config)
+    .read()
+    .filter(({ mac }) => mac !== '00:00:00:00:00:00')
+    .map(({ name, ifindex, mac }) => {
+      const own = (addresses[name] ?? []).filter(({ address }) => !vips.has(address))
+      const subnets = own.flatMap(({ address, cidr }) => {
+        const prefix = parseIpPrefix(cidr ?? '')
+        return prefix === undefined ? [] : { address, block: ipBlockOf(prefix.address, prefix.prefixLength) }
+      })
+      return { name, ifindex, mac, subnets, isAttached: wanted.some((one) => one.ifindex === ifindex) }
+    })
+    .toSorted((a, b) => Number(b.isAttached) - Number(a.isAttached))
+  const uplink = routes.defaultInterface() ?? wanted[0]?.ifindex
+  const found = new Map<string, ClientRoute | undefined>()
+
+  function find(vip: Vip): ClientRoute | undefined {
+    const address = shownAddress(vip)
+    const isIpv6 = isIpv6Text(address)
+    const subnetOn = ({ subnets }: (typeof links)[0]) => subnets.find(({ block }) => isIn(block, parseIp(address)!))
+    const onLink = links.find(subnetOn)
+    const link = onLink ?? links.find(({ ifindex }) => ifindex === uplink)
+    if (link === undefined) return undefined
+    const { name, ifindex, mac, subnets, isAttached } = link
+    const ipv4 = [subnetOn(link), ...subnets].find((one) => one && !isIpv6Text(one.address))?.address
+    const source = isIpv6 ? stableIpv6Of(interfaces.ipv6Listing(), [name], plan.vips) : ipv4
+    const [router] = isIpv6
+      ? routes.ipv6GatewaysOf(name).map((one) => formatIpv6(one))
+      : routes.gatewaysOf(name).map(formatIpv4)
+    // Where a provider moves the address, its router decides which host gets the clients, whoever answers ARP.
+    const isRouted = vip.isFloatingIp === true || config.hooks.announce !== undefined
+    const nextHop = onLink === undefined || (isRouted && router !== undefined) ? router : address
+    if (source === undefined || nextHop === undefined) return undefined
+    return { link: { name, ifindex, mac, address: ipv4 ?? '0.0.0.0' }, source, nextHop, router, isAttached }
+  }
+
+  return (vip: Vip): ClientRoute | undefined => {
+    if (!found.has(vip.address)) found.set(vip.address, find(vip))
+    return found.get(vip.address)
+  }
+}

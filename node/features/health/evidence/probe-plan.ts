@@ -1,0 +1,75 @@
+/** Decides which addresses and services a node probes. Pure. */
+import type { Member } from '../../../../gossip/types.ts'
+import { failsClosed } from '../../../base/config/gates.ts'
+import type { ClusterState } from '../../../state/cluster-state.ts'
+import { stateOn } from '../../../state/service-state.ts'
+import { singlePorts, type Service } from '../../../state/services/service.ts'
+import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
+import { BATCH_MAX } from './messages.ts'
+
+/** Number of peers that probe each address, so that an entry node's work does not grow with the cluster. */
+const PROBERS = 2
+/** A round of probes passes through this many targets in about 20 minutes. Further ones would prove little. */
+const TARGETS_MAX = 2_048
+
+export interface ProbeTarget {
+  vip: AnnouncedAddress
+  /** Undefined if the address has no service that can be probed. ARP or NDP is then the only test. */
+  service: Service | undefined
+  port: number
+}
+
+/** Returns the node at which the clients of an address arrive; undefined for anycast. */
+export function entryNodeOf({ isAnycast, isFloatingIp, receiver, vipOwners }: AnnouncedAddress): Member | undefined {
+  return isAnycast === true ? undefined : isFloatingIp === true ? receiver : vipOwners[0]
+}
+
+/** Whether a node is alive, and neither starting nor restarting. */
+export function isRunning({ status, record }: Member): boolean {
+  return status === 'alive' && record.restartLeaseMs === 0
+}
+
+/** Returns the peers that probe an entry node's addresses. Those on its segments come first, because they can use ARP. */
+export function probersOf({ record: entry }: Member, members: readonly Member[]): Member[] {
+  const segments = new Set(entry.attachments.map(({ segment }) => segment))
+  const peers = members.filter(({ status, record }) => status === 'alive' && record.id !== entry.id)
+  const isNear = ({ record }: Member): boolean => record.attachments.some(({ segment }) => segments.has(segment))
+  const rank = (peer: Member): number => (isNear(peer) ? 0 : 2) + (peer.record.id > entry.id ? 0 : 1)
+  // The next ids in a ring, which spreads the work evenly.
+  return peers.toSorted((a, b) => rank(a) - rank(b) || (a.record.id < b.record.id ? -1 : 1)).slice(0, PROBERS)
+}
+
+/** Lists the targets at some addresses: the first port of every address, then the second, and so on. */
+export function targetsAt(vips: readonly AnnouncedAddress[], { services: { table } }: ClusterState): ProbeTarget[] {
+  const byVip = vips.map((vip): ProbeTarget[] => {
+    const found = [...table.listing('tcp', vip.address), ...table.listing('tcp')]
+      .values()
+      // An access list would drop the probe, and count it as a denied client.
+      .filter(({ allow, deny }) => allow === undefined && deny === undefined)
+      .flatMap((service) => singlePorts(service).map((port) => ({ vip, service, port })))
+      .filter(
+        ({ service, port }) => service.vips !== undefined || table.addressesOf(service, [vip.address], port).length > 0,
+      )
+      .take(Math.ceil(TARGETS_MAX / vips.length))
+      .toArray()
+    return found.length > 0 ? found : [{ vip, service: undefined, port: 0 }]
+  })
+  const ranked = byVip.flatMap((some) => [...some.entries()])
+  return ranked.toSorted(([a], [b]) => a - b).map(([, target]) => target)
+}
+
+/** Selects the targets of a round. The first ones are in every round, and the others take turns. */
+export function batchOf<Target>(targets: readonly Target[], round: number): readonly Target[] {
+  if (targets.length <= BATCH_MAX) return targets
+  const half = BATCH_MAX / 2
+  const inTurn = Array.from({ length: half }, (_, i) => targets[half + ((round * half + i) % (targets.length - half))]!)
+  return [...targets.slice(0, half), ...inTurn]
+}
+
+/** Whether the entry node must answer a SYN. It need not while its own server hangs, and other nodes serve the clients. */
+export function mustAnswer({ service }: ProbeTarget, entry: Member, { services, known }: ClusterState): boolean {
+  const state = service && services.states[services.table.placeOf(service.name)]
+  const node = known.find(({ id }) => id === entry.record.id)
+  const there = state && node && stateOn(state, node)
+  return there !== undefined && (!there.runs || there.health === 'healthy' || failsClosed(service!))
+}
