@@ -222,7 +222,6 @@ const PURE_EXPORTS = new Set([
   'createMembership',
   'DEVICE_ADDRESS',
   'hostHeader',
-  'isCheckSocket',
   'isIP',
   'isIPv4',
   'ok',

@@ -136,8 +136,7 @@ export class LocalFlows {
     const wanted = FLOW_STATE[list.state[i]!]
     if (wanted === undefined) return
     this.#seenPorts[ports & 0xffff] = 1
-    // A health check connects from the service address. Its entry would keep the node from idling for minutes.
-    if (client === published) return
+    if (sockets.isCheckSocket(list.own, client, published)) return
     const hash = flows.hashOf(client, published, ports, PROTOCOL_TCP)
     let entry = flows.find(hash, client, published, ports, PROTOCOL_TCP)
     if (entry < 0) {

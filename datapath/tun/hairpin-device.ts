@@ -15,19 +15,15 @@ import { createCommands, runBatch } from '../../system/linux/command.ts'
 import { isTracking } from '../../system/sockets/conntrack.ts'
 import * as libc from '../../system/linux/libc.ts'
 import { formatIpv4, parseIpv4, put32 } from '../../system/ip/bytes.ts'
+import { HAIRPIN_HOST, HAIRPIN_PREFIX_LENGTH } from '../../system/ip/hairpin-address.ts'
 import { IpView } from '../packet/ip-view.ts'
 import { readPortProbeReply, writePortProbe, writePortProbeReset } from '../packet/port-probe.ts'
 import { replaceDestination } from '../packet/nat.ts'
 import { openTun } from './tap.ts'
 
-/** The host's address in the device's /28. The virtual neighbors use the other 13 addresses. */
-const OWN = parseIpv4('169.254.77.81')
-const PREFIX_LENGTH = 28
 const NEIGHBOURS = 12
-/** Whether an address is in the device's subnet, and so is the source of a health check. */
-export const isHairpinAddress = (address: number): boolean => (address ^ OWN) >>> (32 - PREFIX_LENGTH) === 0
 /** Source address of port probes: the last address in the subnet. */
-const PROBE_SOURCE = OWN + NEIGHBOURS + 1
+const PROBE_SOURCE = HAIRPIN_HOST + NEIGHBOURS + 1
 /** How a port probe appears to the firewall. */
 export const PROBE_ORIGIN = { saddr: formatIpv4(PROBE_SOURCE), iifname: 'dprcheck0' }
 /** Port probe timeout in ms. The host and its containers normally reply immediately. */
@@ -78,7 +74,7 @@ export class HairpinDevice {
     const fd = await this.#open()
     if (fd === undefined) return undefined
     const address = formatIpv4(this.#neighbourOf(parseIpv4(published)))
-    return this.#while(fd, () => connect({ address, localAddress: formatIpv4(OWN) }))
+    return this.#while(fd, () => connect({ address, localAddress: formatIpv4(HAIRPIN_HOST) }))
   }
 
   /**
@@ -148,7 +144,7 @@ export class HairpinDevice {
     const known = this.#neighbours.get(published)
     const [oldest] = this.#neighbours
     const isFull = this.#neighbours.size >= NEIGHBOURS
-    const neighbour = known ?? (isFull ? oldest![1] : OWN + 1 + this.#neighbours.size)
+    const neighbour = known ?? (isFull ? oldest![1] : HAIRPIN_HOST + 1 + this.#neighbours.size)
     if (known === undefined && isFull) this.#neighbours.delete(oldest![0])
     this.#neighbours.delete(published)
     this.#neighbours.set(published, neighbour)
@@ -180,7 +176,7 @@ export class HairpinDevice {
     // any checksum.
     put32(bytes, 12, neighbour)
     put32(bytes, 16, source)
-    replaceDestination(bytes, view, source === OWN ? published : OWN, false)
+    replaceDestination(bytes, view, source === HAIRPIN_HOST ? published : HAIRPIN_HOST, false)
     return length
   }
 
@@ -204,7 +200,10 @@ async function makeDevice(): Promise<number> {
   try {
     // The file does not exist on a kernel without IPv6.
     await writeFile(`/proc/sys/net/ipv6/conf/${name}/disable_ipv6`, '1').catch(() => undefined)
-    const lines = [`address add ${formatIpv4(OWN)}/${PREFIX_LENGTH} dev ${name} scope link`, `link set dev ${name} up`]
+    const lines = [
+      `address add ${formatIpv4(HAIRPIN_HOST)}/${HAIRPIN_PREFIX_LENGTH} dev ${name} scope link`,
+      `link set dev ${name} up`,
+    ]
     await runBatch(createCommands(), 'ip', lines)
     return fd
   } catch (error) {

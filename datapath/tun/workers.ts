@@ -70,6 +70,7 @@ export function partitionSockets(list: LocalSockets, choice: QueueChoice): Local
     complete: list.complete,
     addresses: list.addresses,
     servicePorts: list.servicePorts,
+    own: list.own,
     shownPorts: Uint16Array.from(shownPorts),
     established: 0,
     ...socketArrays(size),

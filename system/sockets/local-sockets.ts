@@ -3,6 +3,7 @@
  * servers in containers are found through conntrack and listed like host sockets. A list consists of a few typed
  * arrays, so it is fast to build and can be transferred to the packet thread without copying.
  */
+import { isHairpinAddress } from '../ip/hairpin-address.ts'
 
 /** TCP socket states, fixed by the kernel ABI (include/net/tcp_states.h). */
 export const TCP_ESTABLISHED = 1
@@ -136,6 +137,7 @@ export interface LocalSockets {
   /** The addresses and ports that the list covers. See `SocketScope`. */
   addresses: Uint32Array
   servicePorts: Uint16Array
+  own?: SocketScope['own'] | undefined
   /** Only in a list that holds a subset of the sockets: the service ports that have a socket in the full list. */
   shownPorts?: Uint16Array
   /** Number of sockets in the ESTABLISHED state. */
@@ -147,6 +149,14 @@ export interface LocalSockets {
   ports: Uint32Array<ArrayBuffer>
   /** Kernel TCP states. */
   state: Uint8Array<ArrayBuffer>
+}
+
+/**
+ * Whether a server's socket looks like a health check's, which comes from the tested address or from the hairpin device.
+ * It must get no flow entry. The datapath never sees its FIN, so the entry would count as an open connection for minutes.
+ */
+export function isCheckSocket(own: LocalSockets['own'], client: number, published: number): boolean {
+  return (own?.get(client) ?? client) === published || isHairpinAddress(client)
 }
 
 /** Builds a socket list. Ignores sockets that are out of scope or not in `LISTED_STATES`. */
@@ -211,6 +221,7 @@ export class SocketList {
       complete: this.#complete,
       addresses: this.scope.addresses,
       servicePorts: this.scope.servicePorts,
+      own: this.scope.own,
       established,
       client: client.subarray(0, count),
       published: published.subarray(0, count),

@@ -5,7 +5,7 @@ import type { DrainParts } from '../../features/maintenance/drain/drain.ts'
 import type { OwnSockets } from '../../features/health/load/own-sockets.ts'
 import { lastServicesOf, returningOf, takersOf, untakenOf } from '../../state/successors.ts'
 import { isFloatingIpHere } from '../../state/vip-owners.ts'
-import { isCheckSocket } from '../../host/checks/run-check.ts'
+import { isCheckSocket } from '../../../system/sockets/local-sockets.ts'
 
 /** Adapts the control plane to the interface that the drain logic needs. */
 export function drainedHost(
@@ -17,7 +17,7 @@ export function drainedHost(
     drain: (drained) => control.record.setDrained(drained),
     isDrained: () => control.clusterState.own.drained,
     sockets: () => sockets.list(),
-    isCheck: (client, published) => isCheckSocket(control.record.scope, client, published),
+    isCheck: (client, published) => isCheckSocket(control.record.scope?.own, client, published),
     announced() {
       const { self, addresses } = control.clusterState
       const announced = [

@@ -5,8 +5,7 @@
  * resolves.
  */
 import { isIPv6 } from 'node:net'
-import { isHairpinAddress, type HairpinAddresses, type HairpinDevice } from '../../../datapath/tun/hairpin-device.ts'
-import type { SocketScope } from '../../../system/sockets/local-sockets.ts'
+import type { HairpinAddresses, HairpinDevice } from '../../../datapath/tun/hairpin-device.ts'
 import { httpGet, hostHeader } from './http-get.ts'
 import { connectCheck, timedOut, verdictOn, type CheckSpec, type CheckResult } from './check-basics.ts'
 import { halfOpenCheck } from './half-open-check.ts'
@@ -22,11 +21,6 @@ export type RunCheck = (spec: CheckSpec, address: string, port: number, signal: 
 
 /** Maximum number of response bytes to read. A longer response is truncated, which does not fail the check. */
 const ANSWER_BYTES_MAX = 65_536
-
-/** Whether a server's socket looks like a check's, which comes from the tested address or from the hairpin device. */
-export function isCheckSocket(scope: SocketScope | undefined, client: number, published: number): boolean {
-  return scope?.publishedAt(client) === published || isHairpinAddress(client)
-}
 
 export function checkRunner(outside: Pick<HairpinDevice, 'use'>, web: WebCheck): RunCheck {
   const check = async (

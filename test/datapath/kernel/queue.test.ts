@@ -72,7 +72,7 @@ describe('per-worker parts', () => {
         expect(parts.flatMap(socketTexts).toSorted()).toEqual(socketTexts(list).toSorted())
         expect(parts.reduce((sum, { established }) => sum + established, 0)).toBe(list.established)
         for (const [i, part] of parts.entries()) {
-          expect([part.takenMs, part.complete, part.addresses]).toEqual([77, true, list.addresses])
+          expect([part.takenMs, part.complete, part.addresses, part.own]).toEqual([77, true, list.addresses, list.own])
           expect([...(part.shownPorts ?? [])]).toEqual(specs.length > 0 ? [80] : [])
           for (const client of part.client) expect(workerOf(client, CHOICE)).toBe(i)
         }

@@ -7,7 +7,7 @@ import { parseIpv4 } from '../../../system/ip/bytes.ts'
 import { sipKey } from '../../../system/siphash.ts'
 import { B, Harness, P1, P2, SELF } from '../../../lab/harness/core-harness.ts'
 import { tcpPacket } from '../../../lab/harness/packets.ts'
-import { socketsOn, type SocketSpec } from '../../system/sockets/socket-lists.ts'
+import { CHECK_SOURCES, socketsOn, socketsWithCheck, type SocketSpec } from '../../system/sockets/socket-lists.ts'
 
 const PUBLISHED = parseIpv4(P1)
 const CLIENT = parseIpv4('10.9.0.9')
@@ -464,8 +464,9 @@ describe('in the core', () => {
   })
 })
 
-it("a health check's socket gets no entry", () => {
+it.each(CHECK_SOURCES)("a health check's socket gets no entry: from %s", (_title, client) => {
   const bench = new Bench()
-  bench.reconcile([{ port: 1, client: P1 }, { port: 2 }])
+  bench.local.begin(socketsWithCheck(client))
+  while (bench.local.pending) bench.local.step(bench.nowMs)
   expect([bench.flows.entries, bench.stateOf(2)]).toEqual([1, flow.ESTABLISHED])
 })

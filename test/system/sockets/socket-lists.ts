@@ -39,6 +39,22 @@ export function socketsOn(published: string, specs: readonly SocketSpec[], taken
   return list.finish()
 }
 
+const [SERVICE_ADDRESS, NODE_IP] = ['10.1.0.101', '203.0.113.7']
+export const CHECK_SOURCES = [
+  ['the service address', SERVICE_ADDRESS],
+  ['the node IP', NODE_IP],
+  ['the hairpin device', '169.254.77.82'],
+] as const
+
+/** The sockets of a health check from port 1 and of a client from port 2. The service address is the node IP's alias. */
+export function socketsWithCheck(source: string): LocalSockets {
+  const [alias, nodeIp] = [parseIpv4(SERVICE_ADDRESS), parseIpv4(NODE_IP)]
+  const list = new SocketList(new SocketScope([alias], [80], new Map([[nodeIp, alias]])), 0)
+  list.add(parseIpv4(source), 1, nodeIp, 80, TCP_ESTABLISHED)
+  list.add(parseIpv4('10.9.0.9'), 2, nodeIp, 80, TCP_ESTABLISHED)
+  return list.finish()
+}
+
 /** Sockets as text, "10.9.0.9:40000 10.1.0.101:80 1": the last number is the kernel's state. */
 export function socketTexts({ client, published, ports, state }: LocalSockets): string[] {
   return Array.from(client, (address, i) => {

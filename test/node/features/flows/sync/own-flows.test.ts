@@ -6,7 +6,8 @@ import { expect, it } from 'vitest'
 import type { HandoffFlows } from '../../../../../datapath/flows/transfer.ts'
 import { socketArrays, SocketScope, type LocalSockets } from '../../../../../system/sockets/local-sockets.ts'
 import { NO_CPU_ACCOUNT } from '../../../../../gossip/topic.ts'
-import { OwnFlows, SocketLists } from '../../../../../node/features/flows/sync/own-flows.ts'
+import { flowsOfSockets, OwnFlows, SocketLists } from '../../../../../node/features/flows/sync/own-flows.ts'
+import { CHECK_SOURCES, socketsWithCheck } from '../../../../system/sockets/socket-lists.ts'
 
 const [P, Q] = [0x0a01_0065, 0x0a01_0066]
 
@@ -68,6 +69,10 @@ it('the sockets of a removed address are loaded again when it is re-added', asyn
   expect(own.hasLoaded(Q)).toBe(false)
   await own.loadNewAddresses()
   expect(own.hasLoaded(Q)).toBe(true)
+})
+
+it.each(CHECK_SOURCES)("a health check's socket is not loaded: from %s", (_title, client) => {
+  expect([...flowsOfSockets(socketsWithCheck(client), 0, 0).ports]).toEqual([(2 << 16) | 80])
 })
 
 // -- lists of sockets -------------------------------------------------------------------------------------------------
