@@ -173,7 +173,8 @@ export class TcpEvidence {
     const stage = await this.#options.diagnosis.stageOf(id, NO_COUNTS, streak.sample.flow)
     const code = 'service-unreachable'
     if (stage === 'reply-lost') return { code, why: `the replies of ${name} do not reach the clients` }
-    if (stage === 'not-delivered') return { code, why: `the clients' packets do not reach ${name}` }
+    if (stage === 'not-delivered' && id !== this.#options.clusterState().self.id)
+      return { code, why: `the clients' packets do not reach ${name}` }
     // A host that accepts other sources has blocked these clients.
     return finding === 'unknown' ? { code, why: `${name} does not answer the clients' packets` } : undefined
   }
