@@ -192,6 +192,9 @@ export class AddressProbes {
     const [witness, report] = await Promise.all([prober.router(route), reports.ask(entry, vip.address, services, true)])
     if (typeof report !== 'object' || witness === 'failed' || clusterState().unsure)
       return this.#conclude(due, 'unknown', seen)
+    const guess = isUnresolved
+      ? 'a switch port or VLAN has probably failed'
+      : 'the network or a firewall probably drops its packets'
     const answeredMs = this.#answeredMs(vip.address)
     for (const [i, one] of due.entries()) {
       // The address has moved, or its entry node restarts.
@@ -203,7 +206,7 @@ export class AddressProbes {
       if (witness === 'silent' && wasAnswered)
         note(one, 'cut-off', `the router ${router} does not answer on ${link.name}`)
       else if (witness !== 'silent' && !isAddressUp && (wasAnswered || report.cause !== undefined))
-        note(one, 'address-down', report.cause ?? `${seen}, so the network or a firewall probably drops its packets`)
+        note(one, 'address-down', report.cause ?? `${seen}, so ${guess}`)
       else if (wasAnswered && !isUnresolved && !isServed(report.byService[i]))
         note(one, 'port-down', `${seen}, so a firewall probably drops port ${one.target.port}`)
       else {

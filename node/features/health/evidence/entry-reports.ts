@@ -80,7 +80,7 @@ export class EntryReports {
     const clusterState = this.#options.clusterState()
     const route = isClaimed(vip) ? this.#options.routes.to(vip, clusterState) : undefined
     if (route?.isAttached !== false || route.nextHop !== vip.address) return undefined
-    return `it is in the subnet of ${route.link.name}, which ${clusterState.config.name} does not list under attachments`
+    return `it is in the subnet of ${route.link.name}, which ${clusterState.config.name} does not list under attachments (add it there on each node, and restart the daemons)`
   }
 
   keepOnly(isAddress: (address: string) => boolean): void {

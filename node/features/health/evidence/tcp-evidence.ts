@@ -44,7 +44,7 @@ interface Streak {
   retransmitted: number
   clients: number
   failedClients: number
-  /** The number of consecutive inspections that found a cause. */
+  /** The number of consecutive inspections that found a cause, even if too few clients had failed by then. */
   confirmations: number
   condition?: Condition | undefined
 }
@@ -71,7 +71,9 @@ export class TcpEvidence {
   }
 
   get conditions(): Condition[] {
-    return [...this.#streaks.values()].flatMap(({ confirmations, condition }) => (confirmations > 1 ? condition! : []))
+    return [...this.#streaks.values()].flatMap(({ confirmations, condition }) =>
+      confirmations > 1 ? (condition ?? []) : [],
+    )
   }
 
   observe(service: Service, row: HandshakeCounts, nowMs: number): void {
@@ -122,14 +124,14 @@ export class TcpEvidence {
   /** Call it once per second. */
   tick(): void {
     const nowMs = this.#options.nowMs()
-    for (const [key, { lastMs, confirmations }] of this.#streaks)
-      if (nowMs - lastMs > STREAK_MS[confirmations > 0 ? 'confirmed' : 'open']) this.#streaks.delete(key)
+    for (const [key, { lastMs, condition }] of this.#streaks)
+      if (nowMs - lastMs > STREAK_MS[condition ? 'confirmed' : 'open']) this.#streaks.delete(key)
     const due = [...this.#streaks].filter(([, { dueMs, started }]) => nowMs >= dueMs && started > 1)
     for (const [key, streak] of due.toSorted(([, a], [, b]) => a.dueMs - b.dueMs).slice(0, INSPECTIONS_MAX)) {
       streak.dueMs = nowMs + INSPECTION_MS
-      void this.#inspect(streak, this.#pools.get(key)?.served).then((condition) => {
+      void this.#inspect(streak, this.#pools.get(key)?.served).then(({ hasCause, condition }) => {
         streak.condition = condition
-        streak.confirmations = condition === undefined ? 0 : streak.confirmations + 1
+        streak.confirmations = hasCause ? streak.confirmations + 1 : 0
         // Count again, or a scanner that never pauses would add up to an outage.
         if (condition === undefined && nowMs - streak.sinceMs > STREAK_MS.open) this.#streaks.delete(key)
       })
@@ -144,7 +146,7 @@ export class TcpEvidence {
     }
   }
 
-  async #inspect(streak: Streak, served: number | undefined): Promise<Condition | undefined> {
+  async #inspect(streak: Streak, served: number | undefined): Promise<{ hasCause: boolean; condition?: Condition }> {
     const { services, known } = this.#options.clusterState()
     const { isIpv6, sample, sinceMs } = streak
     const { flow, vip, member } = sample
@@ -152,18 +154,18 @@ export class TcpEvidence {
     const node = known.find(({ index }) => index === member)
     // Other conditions report a node that is dead or unhealthy.
     if (!state || node?.status !== 'alive' || groupAt(state, vip.address).backends.get(member)?.health !== 'healthy')
-      return undefined
+      return { hasCause: false }
     const clients = isIpv6 ? {} : { client: flow.clientAddress, served }
     const finding = await this.#options.inspect(node.id, { address: vip.address, port: flow.publishedPort, ...clients })
     const { name } = node.member.record
     const cause =
       hostCause(finding, streak, state.service, name, served !== undefined && isIpv6) ??
       (await this.#pathCause(finding, streak, node.id, name))
-    if (cause === undefined) return undefined
+    if (cause === undefined) return { hasCause: finding !== 'accepts' && finding !== 'unknown' }
     const [subject, address] = [state.service.name, shownAddress(vip)]
     const text = `no connection to ${subject} at ${address} succeeds: ${cause.why}`
     const related = { node: [name], address: [address] }
-    return { code: cause.code, subject, key: String(isIpv6), text, related, sinceMs }
+    return { hasCause: true, condition: { code: cause.code, subject, key: String(isIpv6), text, related, sinceMs } }
   }
 
   /** Looks for a cause outside the backend node. No probe can confirm one, so several clients must keep failing. */

@@ -1,0 +1,53 @@
+import { expect, it } from 'vitest'
+import { BATCH_MAX } from '../../../../../node/features/health/evidence/messages.ts'
+import { batchOf, mustAnswer, probersOf, targetsAt } from '../../../../../node/features/health/evidence/probe-plan.ts'
+import { ServiceTable } from '../../../../../node/state/services/table.ts'
+import { memberOf } from '../../../members.ts'
+import { stateWith } from './states.ts'
+
+const WEB = { protocol: 'tcp', port: 80 }
+
+it.each([
+  ['each TCP service', [WEB, { ...WEB, port: 443 }], [80, 443]],
+  ['only the address of a UDP service', [{ ...WEB, protocol: 'udp' }], [0]],
+  ['no service with an access list', [WEB, { ...WEB, port: 81, allow: ['192.0.2.0/24'] }], [80]],
+  ['no service of another VIP', [WEB, { ...WEB, name: 'other', port: 81, vips: ['10.1.0.102'] }], [80]],
+])('probes %s', (_title, services, ports) => {
+  const state = stateWith(services)
+  expect(targetsAt(state.addresses, state).map(({ port }) => port)).toEqual(ports)
+})
+
+it.each([
+  [1, 1_024, 1_024],
+  [1_024, 1, 1_024],
+  [1_024, 1_024, 2_048],
+])('%i VIPs with %i services have %i targets, which take turns in small rounds', (vipCount, serviceCount, count) => {
+  const state = stateWith([WEB])
+  const [vip, service] = [state.addresses[0]!, state.services.table.all[0]!]
+  const vips = Array.from({ length: vipCount }, (_, i) => ({ ...vip, address: `10.2.${i >> 8}.${i & 255}` }))
+  const table = new ServiceTable(
+    Array.from({ length: serviceCount }, (_, i) => ({ ...service, name: `s${i}`, port: i + 1 })),
+  )
+  const targets = targetsAt(vips, { ...state, services: { ...state.services, table } })
+  expect(new Set(targets.slice(0, vipCount).map((one) => one.vip)).size).toBe(vipCount)
+  const rounds = Array.from({ length: 256 }, (_, round) => batchOf(targets, round))
+  expect(rounds.every((batch) => batch.length === BATCH_MAX && batch[0] === targets[0])).toBe(true)
+  expect([targets.length, new Set(rounds.flat()).size]).toEqual([count, count])
+})
+
+it.each([
+  ['the next two in the ring', memberOf('h4'), ['h4', 'h1']],
+  ['alive', memberOf('h4', {}, { status: 'dead' }), ['h1', 'h2']],
+  ['on the same segment', memberOf('h4', { attachments: [] }), ['h1', 'h2']],
+])('the probing peers are %s', (_title, h4, names) => {
+  const members = [memberOf('h1'), memberOf('h2'), memberOf('h3'), h4]
+  expect(probersOf(members[2]!, members).map(({ record }) => record.name)).toEqual(names)
+})
+
+it.each([
+  ['healthy', true],
+  ['refused', false],
+] as const)('an entry node with health %s must answer: %s', (health, expected) => {
+  const state = stateWith([WEB], health)
+  expect(mustAnswer(targetsAt(state.addresses, state)[0]!, state.self.member, state)).toBe(expected)
+})
