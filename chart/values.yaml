@@ -22,6 +22,8 @@ reservedPorts: []
 probePort: 7601
 # Which forwarded traffic WireGuard encrypts: none, cross-segment or all.
 encryption: none
+# Nodes probe each other's addresses on the clients' path, and report those that stop answering.
+probeAddresses: false
 
 # Prometheus endpoint on each node. It has no authentication.
 metrics:

@@ -35,6 +35,9 @@ namespace: {{ quote .Release.Namespace }}
 {{- else if not $pool -}}
   {{- $_ := set $config "publishNodeAddress" true -}}
 {{- end -}}
+{{- if .Values.probeAddresses -}}
+  {{- $_ := set $config "probeAddresses" true -}}
+{{- end -}}
 {{- with .Values.metrics -}}
   {{- if .enabled -}}
     {{- $format := contains ":" .address | ternary "[%s]:%d" "%s:%d" -}}

@@ -84,6 +84,13 @@ export function evaluateAffinity(config: Pick<ConfigFile, 'services' | 'keepStic
   return [suggestion(found, 'consider keepStickyClients: true on every node')]
 }
 
+/** Suggests `probeAddresses` unless the configuration decides on it. */
+export function evaluateAddressProbes({ probeAddresses }: Pick<ConfigFile, 'probeAddresses'>): CheckResult[] {
+  if (probeAddresses !== undefined) return []
+  const found = "peers' addresses are not probed, so an address that clients cannot reach may go unnoticed"
+  return [suggestion(found, 'consider probeAddresses: true on every node')]
+}
+
 function suggestion(found: string, remedy: string): CheckResult {
   return { ...ok(found), remedy }
 }

@@ -17,7 +17,7 @@ import { HostTable } from '../../host/links/host-table.ts'
 import { linuxSockets } from '../../host/linux/sockets.ts'
 import { serviceTableOf } from '../../state/services/table.ts'
 import { evaluateAnycast, readAnycast } from './anycast.ts'
-import { evaluateAffinity, evaluateHealthChecks, evaluateLoadSource } from './balancing.ts'
+import { evaluateAddressProbes, evaluateAffinity, evaluateHealthChecks, evaluateLoadSource } from './balancing.ts'
 import { evaluateClusterKey, evaluateInterfaces, evaluatePublicIp, readConfiguration } from './configuration.ts'
 import { checkEncryption } from './encryption.ts'
 import { readFirewall } from '../../host/firewall/read-firewall.ts'
@@ -221,6 +221,7 @@ async function examineServices(
   await check('load source', () => evaluateLoadSource(config, { hasBpf: isTransparent, withoutEgress }))
   await check('health checks', () => evaluateHealthChecks(config))
   await check('affinity', () => evaluateAffinity(config))
+  await check('address probes', () => evaluateAddressProbes(config))
   // On Kubernetes, DNS records usually follow the Service status, for example through ExternalDNS.
   if (config.kubernetes === undefined || config.names !== undefined)
     await check('names', () => checkDnsFailover(config))

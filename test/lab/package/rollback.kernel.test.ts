@@ -29,6 +29,7 @@ afterAll(() => rmSync(packages, { recursive: true, force: true }))
 const FOR_0_2_0 = {
   '`load.countConnections`': '/countConnections:/d',
   '`keepStickyClients`': '/^keepStickyClients:/d',
+  '`probeAddresses`': '/^probeAddresses:/d',
   '`check.halfOpen`': 's/, halfOpen: true//',
 }
 const FOR_501E46E = {

@@ -156,6 +156,7 @@ test('only the expected keys are reloadable', () => {
     'load.timeoutMs',
     'tunnelNetwork',
     'keepStickyClients',
+    'probeAddresses',
     'nopreempt',
     'hooks.announce',
     'hooks.release',

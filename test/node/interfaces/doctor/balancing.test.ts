@@ -2,6 +2,7 @@
 import { expect, test } from 'vitest'
 import { parseConfig } from '../../../../node/base/config/config.ts'
 import {
+  evaluateAddressProbes,
   evaluateAffinity,
   evaluateHealthChecks,
   evaluateLoadSource,
@@ -73,4 +74,9 @@ test.each([
   ['', '', 0],
 ])('keepStickyClients is suggested only for affinity without the key: %j %j', (more, affinity, count) => {
   expect(evaluateAffinity(configOf(more, `{ protocol: tcp, port: 21${affinity} }`))).toHaveLength(count)
+})
+
+test('probeAddresses is suggested only without the key', () => {
+  const results = [undefined, false, true].map((probeAddresses) => evaluateAddressProbes({ probeAddresses }))
+  expect(results).toMatchObject([[{ status: 'ok', remedy: expect.stringContaining('probeAddresses: true') }], [], []])
 })
