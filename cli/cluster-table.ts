@@ -4,7 +4,7 @@ import type { HostColumnName } from '../node/interfaces/display/columns.ts'
 import { dnsFacts } from '../node/interfaces/display/dns.ts'
 import { headline } from '../node/interfaces/display/headline.ts'
 import { mixedSourcesText, SERVICE_COLUMNS } from '../node/interfaces/display/requests.ts'
-import { serviceCountsText } from '../node/interfaces/display/service-texts.ts'
+import { serviceCountsText, shownState } from '../node/interfaces/display/service-texts.ts'
 import { serviceStatuses } from '../node/interfaces/display/services.ts'
 import { withStates } from '../node/interfaces/display/states.ts'
 import { notes, problems, problemText } from '../node/interfaces/display/problems.ts'
@@ -68,7 +68,7 @@ function problemLines(cluster: ClusterJson, paint: Paint): string[] {
 function serviceLines(cluster: ClusterJson, paint: Paint, width: number): string[] {
   const all = serviceStatuses(cluster)
   if (all.length === 0) return [serviceCountsText(all)]
-  const shown = all.length <= SERVICES_MAX ? all : all.slice(0, SERVICES_MAX).filter(({ state }) => state !== 'up')
+  const shown = all.length <= SERVICES_MAX ? all : all.slice(0, SERVICES_MAX).filter((one) => shownState(one) !== 'up')
   const others = all.slice(shown.length)
   const count = `${serviceCountsText(others, shown.length === 0 ? 'service' : 'other service')}; see dpr services`
   return [

@@ -7,7 +7,7 @@ import {
   nodesWorstFirst,
   SERVICE_NODE_COLUMNS,
   SERVICE_STATUS_COLUMNS,
-  SERVICE_TONES,
+  serviceTone,
   serviceFacts,
   stateText,
   type StatusColumn,
@@ -79,7 +79,7 @@ export function serviceTable(services: readonly ServiceStatusJson[], rendering: 
 /** Renders one service: its state, its settings and one row per node that runs it. */
 export function serviceDetails(service: ServiceStatusJson, rendering: Rendering): string {
   const { policy, paint, width } = rendering
-  const state = paint(SERVICE_TONES[service.state], `${stateText(service)}, ${healthyCountText(service)}`)
+  const state = paint(serviceTone(service), `${stateText(service)}, ${healthyCountText(service)}`)
   const facts = factTable([['service', service.service], ['state', state], ...serviceFacts(service, policy)], width)
   if (service.nodes.length === 0) return facts
   return `${facts}\n\n${render(serviceNodeTable(service), nodesWorstFirst(service), rendering)}`

@@ -1,11 +1,12 @@
 /** `dpr doctor`: checks the host for missing requirements and conflicts, or the paths between nodes, and suggests fixes. */
 import { Command, Flags } from '@oclif/core'
-import { CONTROL_SOCKET_DEFAULT, controlPost } from '../../node/interfaces/api/control-client.ts'
-import { PATH_TEST_MS_MAX } from '../../node/base/schema/cluster-api.ts'
+import { CONTROL_SOCKET_DEFAULT, controlGet, controlPost } from '../../node/interfaces/api/control-client.ts'
+import { PATH_TEST_MS_MAX, type ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import { NodeError } from '../../node/base/errors.ts'
 import type { Paint } from '../../node/base/format.ts'
 import { jsonText, paint, responseText } from '../output.ts'
 import type { Finding } from '../../node/interfaces/doctor/check.ts'
+import { requestProbes } from '../probe-request.ts'
 
 export default class Doctor extends Command {
   static override summary = 'Check this host for missing requirements and conflicts, and suggest fixes.'
@@ -13,7 +14,7 @@ export default class Doctor extends Command {
     'Needs no daemon and changes nothing on the host. Checks the requirements of the configuration, or the basic ' +
     "requirements if there is no configuration. Run it with the daemon's privileges. Exits with 47 if the daemon " +
     'would not start or work on this host. With --cluster, the running daemons test the paths between the nodes ' +
-    'instead, and 47 means that redirected packets would be lost.'
+    "and the clients' path instead, and 47 means that redirected packets would be lost or clients get no answers."
   static override examples = [
     '<%= config.bin %> doctor',
     '<%= config.bin %> doctor --config ./h1.yaml --json',
@@ -22,7 +23,10 @@ export default class Doctor extends Command {
   static override flags = {
     config: Flags.string({ summary: 'configuration file [env: DPR_CONFIG]', helpValue: 'PATH' }),
     json: Flags.boolean({ summary: 'print the findings as JSON' }),
-    cluster: Flags.boolean({ summary: 'test the paths between all nodes instead of this host', exclusive: ['config'] }),
+    cluster: Flags.boolean({
+      summary: 'test the paths of nodes and clients instead of this host',
+      exclusive: ['config'],
+    }),
     // Without `env` and `default`, which would make oclif require --cluster for every call.
     socket: Flags.string({
       summary: 'control socket of the daemon [env: DPR_SOCKET]',
@@ -43,9 +47,17 @@ export default class Doctor extends Command {
   async #testPaths(socket: string | undefined, json: boolean): Promise<void> {
     const path = socket ?? (process.env['DPR_SOCKET'] || CONTROL_SOCKET_DEFAULT)
     const findings = await controlPost<Finding[]>(path, '/v1/cluster/doctor', {}, PATH_TEST_MS_MAX)
+    findings.push(...(await testClientPath(path)))
     this.log(responseText(findings, json, (escaped) => renderFindings(escaped, paint)))
     failIfUnfit(findings)
   }
+}
+
+async function testClientPath(socket: string): Promise<Finding[]> {
+  const { clientFindings, unverifiedFinding } = await import('../../node/interfaces/doctor/client-findings.ts')
+  const probed = await requestProbes(socket)
+  if (typeof probed === 'string') return [unverifiedFinding(probed)]
+  return clientFindings(probed, await controlGet<ClusterJson>(socket, '/v1/cluster/status', PATH_TEST_MS_MAX))
 }
 
 /** @throws NodeError E_HOST_UNFIT if a finding is a problem */
@@ -57,6 +69,7 @@ export function failIfUnfit(findings: readonly Finding[], remedy?: string): void
 }
 
 const TONES = { ok: 'good', warning: 'warning', problem: 'bad' } as const
+const UNVERIFIED = 'unverified'
 const GAP = '  '
 /**
  * Labels for the text output, keyed by the check's name in `--json`. A check that is not listed is shown under its JSON
@@ -75,12 +88,16 @@ const LABELS: Readonly<Record<string, string>> = {
 const labelOf = (check: string): string => LABELS[check] ?? check
 
 export function renderFindings(findings: readonly Finding[], paint: Paint): string {
-  const statusWidth = Math.max(...findings.map(({ status }) => status.length))
+  const statusWidth = Math.max(...findings.map(({ status, unverified }) => (unverified ? UNVERIFIED : status).length))
   const checkWidth = Math.max(...findings.map(({ check }) => labelOf(check).length))
   const indent = ' '.repeat(statusWidth + checkWidth + 2 * GAP.length)
   return findings
-    .flatMap(({ status, check, found, remedy, details = [] }) => [
-      [paint(TONES[status], status.padEnd(statusWidth)), labelOf(check).padEnd(checkWidth), found].join(GAP),
+    .flatMap(({ status, unverified, check, found, remedy, details = [] }) => [
+      [
+        unverified ? UNVERIFIED : paint(TONES[status], status.padEnd(statusWidth)),
+        labelOf(check).padEnd(checkWidth),
+        found,
+      ].join(GAP),
       ...details.map((line) => `${indent}| ${line}`.trimEnd()),
       ...(remedy === undefined ? [] : [`${indent}fix: ${remedy}`]),
     ])

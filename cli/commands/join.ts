@@ -33,10 +33,14 @@ import { paint } from '../output.ts'
 import { overrideFlags, overrideValues } from '../override-flags.ts'
 import { milliseconds } from '../quantities.ts'
 import { failIfUnfit, renderFindings } from './doctor.ts'
+import { verification, type Verification } from '../join/verification.ts'
+import { requestProbes } from '../probe-request.ts'
 
 const POLL_MS = 500
 /** How long an obstacle lasts before it is printed. Most pass within this time in a normal start. */
 const QUIET_MS = 4_000
+/** How long probes are repeated, because the peers may not have seen the new node yet. */
+const VERIFY_MS = 3_000
 const LOCK = 'dpr-join'
 /** Maximum wait for another `dpr join`, which has its own timeouts. */
 const LOCK_WAIT_MS = 600_000
@@ -59,7 +63,7 @@ export default class Join extends Command {
   static override description =
     'Writes the cluster key and a configuration that matches the cluster, runs the checks of dpr doctor, starts the ' +
     'daemon, and waits until the node serves. Reads the token from the argument, --token-file, DPR_TOKEN or standard ' +
-    'input. Never overwrites a file, and can be repeated. Exits with 0 if the node serves all its services.'
+    'input. Never overwrites a file, and can be repeated. Exits with 0 if the node is ready for all its services, even if no probe can verify them.'
   static override examples = [
     '<%= config.bin %> join',
     'ssh root@203.0.113.7 dpr token | <%= config.bin %> join',
@@ -230,7 +234,7 @@ export default class Join extends Command {
       const obstacles: Obstacle[] = view === undefined ? [STARTING] : obstaclesOf(view, expected)
       if (view === undefined) await daemon?.checkAlive()
       const nowMs = performance.now()
-      if (obstacles.every(({ isFinal }) => isFinal) || nowMs >= endMs) return this.#conclude(view, obstacles)
+      if (obstacles.every(({ isFinal }) => isFinal) || nowMs >= endMs) return this.#conclude(socket, view, obstacles)
       for (const { message, isFinal } of obstacles) {
         const atMs = printAtMs.get(message) ?? nowMs + QUIET_MS
         if (nowMs >= atMs && isFinal !== true) this.log(escapeInvisible(`waiting: ${message}`))
@@ -240,18 +244,16 @@ export default class Join extends Command {
     }
   }
 
-  #conclude(view: View | undefined, obstacles: readonly Obstacle[]): void {
+  async #conclude(socket: string, view: View | undefined, obstacles: readonly Obstacle[]): Promise<void> {
     if (view !== undefined && !obstacles.includes(STARTING)) {
       const { status, peers } = view
       // These include settings that have changed in the cluster since the token was created.
       for (const warning of status.warnings) this.logToStderr(escapeInvisible(`warning: ${warning}`))
       const others = peers.flatMap(({ self, status, name }) => (!self && status === 'alive' ? name : []))
-      const healthy = servedServices(view)
       const place = others.length === 0 ? 'has no peers' : `is in the cluster with ${someOf(others)}`
-      const serves = obstacles.every(({ isFinal }) => isFinal) && !peers.some(({ self, draining }) => self && draining)
-      this.log(
-        escapeInvisible(`${status.name} ${place}${serves ? `, and serves ${someOf(healthy) || 'no service'}` : ''}`),
-      )
+      const isReady = obstacles.every(({ isFinal }) => isFinal) && !peers.some(({ self, draining }) => self && draining)
+      const { clause, details } = isReady ? await verify(socket, view) : { clause: '', details: [] }
+      for (const line of [`${status.name} ${place}${clause}`, ...details]) this.log(escapeInvisible(line))
     }
     if (obstacles.length > 0)
       throw new NodeError('E_JOIN_INCOMPLETE', 'the node does not serve', { problems: obstacles })
@@ -267,6 +269,18 @@ interface Files {
 interface View {
   status: StatusJson
   peers: PeerJson[]
+}
+
+async function verify(socket: string, view: View): Promise<Verification> {
+  const endMs = performance.now() + VERIFY_MS
+  for (;;) {
+    const evidence = await requestProbes(socket)
+    // A VIP may have moved to the new node meanwhile.
+    const { status } = (await viewOf(socket)) ?? view
+    const result = verification(status, servedServices(view), evidence)
+    if (!result.isPending || performance.now() + POLL_MS >= endMs) return result
+    await sleep(POLL_MS)
+  }
 }
 
 /** @returns undefined while the daemon does not respond */

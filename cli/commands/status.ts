@@ -16,7 +16,7 @@ import { serviceGroups } from '../../node/interfaces/display/node-services.ts'
 import { requestFacts } from '../../node/interfaces/display/requests.ts'
 import { activeText, isPassive } from '../../node/base/role-texts.ts'
 import { selectionText } from '../../node/interfaces/display/service-texts.ts'
-import { kubernetesNames } from '../../node/interfaces/display/services.ts'
+import { kubernetesNames, unansweredOf } from '../../node/interfaces/display/services.ts'
 import { VERSION } from '../../node/base/version.ts'
 import { duration, someOf, volume, type Paint, mostImportant } from '../../node/base/format.ts'
 import { settledText, timeoutError, waitUntilSettled } from '../convergence-wait.ts'
@@ -28,6 +28,7 @@ import { factTable, terminalWidth } from '../tables.ts'
 import { reportedConditions } from '../../node/base/conditions/older-nodes.ts'
 import { isWarning, withRemedy, type ConditionJson } from '../../node/base/conditions/condition.ts'
 import { notes } from '../../node/interfaces/display/problems.ts'
+import { isOutageReport } from '../../node/interfaces/display/cluster-evidence.ts'
 
 const WAIT_DEFAULT = '60s'
 /** More than any cluster has. */
@@ -171,11 +172,17 @@ function others(name: string, like: number, fine: number, how: string): [string,
 /**
  * Groups the services by health, for example `tcp/80, tcp/443 healthy; udp/53 not checked; tcp/25 refused for 12.0 s`.
  */
-function servicesText({ services = [], serviceSettings }: StatusJson, paint: Paint): string {
+function servicesText({ services = [], serviceSettings, conditions = [], evidence }: StatusJson, paint: Paint): string {
   if (services.length === 0) return 'none'
   // The readiness probes of their pods are the health checks of Kubernetes Services.
   const probed = kubernetesNames(serviceSettings)
-  return serviceGroups(services.map((one) => (probed.has(one.service) ? { ...one, checked: true } : one)))
+  const outages = conditions.filter(isOutageReport)
+  const shown = services.map((one, place) => {
+    const settings = serviceSettings?.[place]
+    const unanswered = settings && unansweredOf(settings, outages, evidence?.services[place]?.state === 'failing')
+    return { ...one, ...(probed.has(one.service) && { checked: true }), ...(unanswered && { unanswered }) }
+  })
+  return serviceGroups(shown)
     .map(({ text, tone }) => (tone === 'good' ? text : paint(tone, text)))
     .join('; ')
 }

@@ -3,10 +3,11 @@ import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import {
   healthyCountText,
   nodesWorstFirst,
-  SERVICE_TONES,
+  serviceTone,
   serviceCountsText,
   serviceFacts,
   serviceSearchText,
+  shownState,
   stateText,
 } from '../../node/interfaces/display/service-texts.ts'
 import { serviceStatuses } from '../../node/interfaces/display/services.ts'
@@ -24,10 +25,10 @@ export function servicePanelLines(cluster: ClusterJson, width: number): ScreenLi
   const isMany = all.length > PANEL_SERVICES_MAX
   const pieces = all
     .slice(0, PANEL_SERVICES_MAX)
-    .filter(({ state }) => !isMany || state !== 'up')
+    .filter((one) => !isMany || shownState(one) !== 'up')
     .map((one): ScreenLine => [
       { text: `${one.service} ` },
-      { text: stateText(one), style: SERVICE_TONES[one.state] },
+      { text: stateText(one), style: serviceTone(one) },
       { text: `, ${healthyCountText(one)}` },
     ])
   return flowing(isMany ? [[{ text: `${serviceCountsText(all)} (press v)` }], ...pieces] : pieces, '   ', width)
@@ -51,7 +52,7 @@ export function servicesSheet(cluster: ClusterJson, filter: string, columns: num
 export function serviceLines(name: string, cluster: ClusterJson, columns: number): ScreenLine[] {
   const one = serviceStatuses(cluster).find(({ service }) => service === name)
   if (one === undefined) return [[{ text: `${name} is no longer a service`, style: 'bad' }]]
-  const state = ['state', `${stateText(one)}, ${healthyCountText(one)}`, SERVICE_TONES[one.state]] as const
+  const state = ['state', `${stateText(one)}, ${healthyCountText(one)}`, serviceTone(one)] as const
   const facts = factLines([state, ...serviceFacts(one, cluster.policy)], columns)
   const { head, rows } = tableOf(serviceNodeTable(one), nodesWorstFirst(one), cluster, columns)
   return rows.length === 0 ? facts : [...facts, [], head, ...rows]

@@ -25,9 +25,12 @@ const directory = temporaryDirectory('doctor-cluster')
 async function doctor(lab: Lab, host = 'h1') {
   const { code, stdout, stderr } = await lab.exec(host, [...COMMAND, '--json'], { timeoutMs: 120_000 })
   expect(stdout, stderr).not.toBe('')
-  const findings = JSON.parse(stdout) as PathFinding[]
+  // On a busy machine, the clients' path may be answering or unverified.
+  const findings = (JSON.parse(stdout) as PathFinding[]).filter(
+    ({ check, status }) => check !== 'clients' || status !== 'ok',
+  )
   const texts = (status: string) => findings.filter((one) => one.status === status).map(({ found }) => found)
-  // The last finding is the note about the clients' path.
+  // The last finding is the note about what is not tested.
   return { code, ok: texts('ok').slice(0, -1).toSorted(), warnings: texts('warning'), problems: texts('problem') }
 }
 

@@ -13,6 +13,8 @@ import { sh, untilSeen, untilStatus } from './hosts.ts'
 import { dprCommand, dprOn, filesOf, startFirst, tokenOf } from './joining.ts'
 import { countNames } from './nginx.ts'
 
+/** A probe can time out on a busy machine. */
+const H2_READY = /h2 is in the cluster with h1(?:, and serves|; it has healthy servers for) tcp\/80\n/u
 const PATIENT = ['--timeout', '5min']
 const HASTY = ['--timeout', '1ms']
 const RING = (text: string): string => text.replace('name: above-average', 'name: ring\n  slowStartMs: 0')
@@ -89,7 +91,10 @@ describe('floating-VIP mode', () => {
   it('two commands at once both succeed, and start one daemon that has no token', async () => {
     const outputs = await Promise.all([joined(lab, 'h2', token), joined(lab, 'h2', token)])
     expect(outputs.filter((text) => text.includes('started the daemon'))).toHaveLength(1)
-    for (const text of outputs) expect(text).toContain('h2 is in the cluster with h1, and serves tcp/80\n')
+    for (const text of outputs) expect(text).toMatch(H2_READY)
+    await untilPasses(async () =>
+      expect(await joined(lab, 'h2', token)).toContain(`and serves tcp/80\nverified: ${vip} on h1`),
+    )
     await expectBackends(lab, { address: vip }, ['h1', 'h2'])
     // A node warns for a moment if its only peer stalls.
     for (const host of ['h1', 'h2'])
@@ -151,7 +156,7 @@ describe('floating-VIP mode', () => {
     })
     const waiting = joined(lab, 'h3', token)
     await lab.startServer('h3')
-    expect(await waiting).toContain('serves tcp/80')
+    expect(await waiting).toMatch(/(?:serves|has healthy servers for) tcp\/80/u)
     await expectBackends(lab, { address: vip }, ['h1', 'h2', 'h3'])
   })
 
@@ -255,5 +260,5 @@ it('anycast mode: the new node announces the VIP', async () => {
 it('node-IP mode on IPv6-only hosts', async () => {
   const lab = await providerLab({ segments: 2, family: '6' })
   await startFirst(lab, [])
-  expect(await joined(lab, 'h2', await tokenOf(lab, 'h1'))).toContain('h2 is in the cluster with h1, and serves tcp/80')
+  expect(await joined(lab, 'h2', await tokenOf(lab, 'h1'))).toMatch(H2_READY)
 })

@@ -59,6 +59,7 @@ function withSeverity(severity: ConditionSeverity) {
     ...more,
   })
 }
+const info = withSeverity('info')
 const warning = withSeverity('warning')
 const critical = withSeverity('critical')
 
@@ -523,6 +524,11 @@ export const DERIVED_CONDITIONS = {
     'service',
     'A service without `vips` is down at some VIPs',
     'check its backend servers; `dpr services` shows each node; if it is not meant to be offered there, list its vips in the configuration',
+  ),
+  'clients-unverified': info(
+    'cluster',
+    'No node has evidence that an address or service answers clients',
+    'test it from a client, or run `dpr doctor --cluster`',
   ),
   'node-isolated': critical(
     'node',

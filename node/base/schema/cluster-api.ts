@@ -13,6 +13,7 @@ import type {
 } from './control-api.ts'
 import type { FlowJson } from './flow-api.ts'
 import type { ConditionJson } from '../conditions/condition.ts'
+import type { EvidenceJson, PackedEvidenceJson } from './evidence-api.ts'
 
 /** A node's self-reported status. The counters are the same as in `StatusJson`. */
 export interface HostJson {
@@ -57,6 +58,7 @@ export interface HostJson {
   /** Total packets seen by the datapath, regardless of verdict. */
   packets: number
   conditions?: ConditionJson[] | undefined
+  evidence?: PackedEvidenceJson | undefined
   warnings: string[]
   warningsForMs?: number[] | undefined
   overloadedForMs?: number | null | undefined
@@ -110,6 +112,8 @@ export interface ClusterJson {
   hosts: ClusterHostJson[]
   /** The conditions of all nodes, VIPs and services. Absent in the live stream and from older daemons. */
   conditions?: ConditionJson[]
+  /** The merged evidence of all nodes. Absent like `conditions`. */
+  evidence?: EvidenceJson
 }
 
 /** A service's status in the whole cluster, as printed by `dpr services --json`. Derived from `ClusterJson`. */
@@ -123,6 +127,8 @@ export interface ServiceStatusJson extends ServiceSettingsJson {
   downAt?: string[]
   /** For a Kubernetes Service: the VIPs that no node announces. The service is down at them. */
   unannounced?: string[]
+  /** Set if a node reports that clients get no answers, whatever `state` is. `at` is absent if all VIPs may be affected. */
+  unanswered?: { confirmed: boolean; at?: string[] }
   /** Number of nodes that are alive, healthy, not draining and not ejected, at the VIP that has the fewest. */
   healthy: number
   /** For a single-primary service: the nodes whose daemon runs and whose check passes. */

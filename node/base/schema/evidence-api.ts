@@ -11,3 +11,17 @@ export interface EvidenceJson {
   addresses: ({ address: string } & VerdictJson)[]
   services: ({ service: string } & VerdictJson)[]
 }
+
+/** Timeout of `POST /v1/evidence`, which takes up to about 8 s. */
+export const PROBES_MS_MAX = 20_000
+
+/** A node's evidence in the cluster query. */
+export type PackedEvidenceJson = Record<keyof EvidenceJson, PackedVerdictsJson>
+
+export interface PackedVerdictsJson {
+  /** Hash of the sorted names. */
+  digest: number
+  verdicts: VerdictJson[]
+  /** For each name in sorted order, the hexadecimal index of its verdict, or `-` if the verdict is omitted. */
+  indices: string
+}

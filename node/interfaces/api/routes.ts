@@ -3,7 +3,7 @@
  * ../../base/schema/control-api.ts, ../../base/schema/flow-api.ts and ../schema/cluster-api.ts.
  */
 import { z } from 'zod'
-import type { EvidenceJson } from '../../base/schema/evidence-api.ts'
+import { PROBES_MS_MAX, type EvidenceJson } from '../../base/schema/evidence-api.ts'
 import type { Drain } from '../../features/maintenance/drain/drain.ts'
 import type { ExitRequests } from '../../host/process/exits.ts'
 import type { Deploys } from '../../features/maintenance/deploy/deploys.ts'
@@ -151,6 +151,7 @@ export function actionRoutes({
       },
     },
     '/v1/evidence': {
+      postMsMax: PROBES_MS_MAX,
       post: (body) => {
         parseBody(emptyBody, body)
         return verify()

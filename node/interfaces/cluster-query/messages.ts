@@ -18,6 +18,7 @@ import { parseJson, type JsonLimits } from '../../base/bounded-json.ts'
 import { NodeError } from '../../base/errors.ts'
 import { NO_CPU_ACCOUNT, type Topic } from '../../../gossip/topic.ts'
 import { SEVERITIES, SUBJECT_KINDS } from '../../base/conditions/table.ts'
+import { PACKED_MAX } from '../display/packed-evidence.ts'
 
 export const SUBJECTS = ['host', 'events', 'flows', 'history', 'trace'] as const
 export type Subject = (typeof SUBJECTS)[number]
@@ -256,6 +257,16 @@ const condition = z.object({
   related: z.object({ node: relatedNames, address: relatedNames, service: relatedNames }).optional(),
 })
 
+const verdict = z.object({
+  state: z.enum(['answering', 'failing', 'unverified']).catch('unverified'),
+  why: z.string().max(PACKED_MAX.whyCharacters),
+})
+const packedVerdicts = z.object({
+  digest: count,
+  verdicts: list(verdict, PACKED_MAX.verdicts),
+  indices: z.string().max(PACKED_MAX.subjects),
+})
+
 const host = z.object({
   version: name,
   uptimeMs: count,
@@ -285,6 +296,7 @@ const host = z.object({
   counters: flowCounts,
   packets: count,
   conditions: list(condition, 64).optional(),
+  evidence: z.object({ addresses: packedVerdicts, services: packedVerdicts }).optional().catch(undefined),
   warnings: list(text, 64),
   warningsForMs: list(age, 64).optional(),
   overloadedForMs: age.nullable().optional(),

@@ -25,6 +25,7 @@ import {
 } from './messages.ts'
 import { isWarning, type ConditionJson } from '../../base/conditions/condition.ts'
 import { SEVERITIES } from '../../base/conditions/table.ts'
+import { packEvidence } from '../display/packed-evidence.ts'
 
 /**
  * Rate limit per peer. A peer that serves `dpr top` or the console sends one request per second, plus a few for each
@@ -189,6 +190,7 @@ export function hostJson(
     ...reportedServices(status),
     counters: status.counters,
     conditions,
+    ...(status.evidence && { evidence: packEvidence(status.evidence) }),
     warnings: warnings.map((one) => one.text),
     warningsForMs: warnings.map(({ forMs }) => forMs ?? 0),
     ...(status.overloadedForMs !== undefined && { overloadedForMs: status.overloadedForMs }),

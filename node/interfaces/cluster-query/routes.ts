@@ -6,6 +6,7 @@ import { readWhole } from './messages.ts'
 import type { ClusterQuery } from './cluster-query.ts'
 import type { ClusterWatch } from './watch.ts'
 import { clusterConditions } from '../display/cluster-conditions.ts'
+import { clusterEvidence } from '../display/cluster-evidence.ts'
 
 const NDJSON = 'application/x-ndjson'
 
@@ -14,7 +15,11 @@ export function clusterQueryRoutes(clusterQuery: ClusterQuery, watch: ClusterWat
     '/v1/cluster/status': {
       get(params) {
         only(params)
-        return clusterQuery.status().then((cluster) => ({ ...cluster, conditions: clusterConditions(cluster) }))
+        return clusterQuery.status().then((cluster) => ({
+          ...cluster,
+          conditions: clusterConditions(cluster),
+          evidence: clusterEvidence(cluster).evidence,
+        }))
       },
     },
     '/v1/cluster/events': {

@@ -10,9 +10,16 @@ import type { AddressJson } from '../../base/schema/control-api.ts'
 import { someOf } from '../../base/format.ts'
 import { announcing } from './announcing.ts'
 import { hasOutage, notesText, stateText } from './service-texts.ts'
-import { serviceStatuses, type ServiceSources } from './services.ts'
+import { serviceStatuses } from './services.ts'
 import { servicesRunBy, withStates, withoutReplacedNodes, type StateLabel, type HostWithStates } from './states.ts'
 import { groupByVersion } from './versions.ts'
+import {
+  clusterEvidence,
+  isOutageReport,
+  mostInformative,
+  verdictsOf,
+  type ServiceSources,
+} from './cluster-evidence.ts'
 
 export interface ConditionSources extends ServiceSources {
   readonly addresses: readonly AddressJson[]
@@ -34,19 +41,45 @@ export function clusterConditions(cluster: ConditionSources): ConditionJson[] {
   const unseen = all.filter(({ status, restarting }) => status !== 'alive' || restarting)
   const by = hosts.find(({ self }) => self)?.name ?? 'the queried node'
   const remedies = services.some(({ kubernetes }) => kubernetes) ? KUBERNETES_REMEDIES : {}
+  const { critical = [], warning = [] } = Object.groupBy(clusterEvidence(cluster).outages, ({ severity }) => severity)
   const found = [
     ...services.filter(hasOutage).map((one, at) => outage(one, unseen, at < DETAILED_MAX)),
     ...cluster.addresses.filter((one) => announcing(one).by.length === 0).map(unannounced),
+    ...critical,
     ...isolation(by, hosts),
     ...hosts.flatMap((host) => ofStates(host, by, remedies)),
     ...mixedVersions(hosts),
     ...hosts.flatMap(failedChecks),
     ...hosts.flatMap(reported),
     ...hosts.flatMap((host) => missingChecks(host, udp)),
-  ]
-  const conditions = withExplanations(found.filter(isDue))
+  ].filter(isDue)
+  // An unconfirmed report explains nothing, or a malicious node could hide an outage behind a warning.
+  const unconfirmed = warning.length === 0 ? [] : withExplanations([...found, ...warning]).slice(found.length)
+  const listed = [...withExplanations(found), ...unconfirmed]
+  const conditions = [...listed, ...unverified(cluster, listed)]
   known.set(cluster, conditions)
   return conditions
+}
+
+/** Names the addresses and services that no node has verified, except those with a known outage. */
+function unverified(cluster: ConditionSources, conditions: readonly ConditionJson[]): ConditionJson[] {
+  const { evidence } = clusterEvidence(cluster)
+  const named = new Set(
+    conditions.flatMap((one) => (one.severity === 'critical' || isOutageReport(one) ? one.subject : [])),
+  )
+  const all = (evidence ? verdictsOf(evidence) : []).filter(
+    ({ state, subject }) => state === 'unverified' && !named.has(subject),
+  )
+  const best = mostInformative(all, ({ why }) => why)
+  if (best === undefined) return []
+  const { same = [], others } = Object.groupBy(all, ({ why }) => (why === best.why ? 'same' : 'others'))
+  const namesOf = (some: typeof all): string =>
+    someOf(
+      some.map(({ subject }) => subject),
+      2,
+    )
+  const text = `${namesOf(same)} unverified: ${best.why}${others ? `; also unverified: ${namesOf(others)}` : ''}`
+  return [conditionJson({ code: 'clients-unverified', text, remedy: '' }, null)]
 }
 
 /** A reporting node has already applied the delay. */
@@ -219,6 +252,7 @@ function reported(host: HostWithStates): ConditionJson[] {
   return (host.own ? reportedConditions(host, host.own) : []).flatMap((one): ConditionJson | [] => {
     // A malicious node could otherwise hide problems by reporting their supposed cause.
     if (Object.hasOwn(DERIVED_CONDITIONS, one.code)) return []
+    if (isOutageReport(one)) return []
     if (one.code !== 'server-refusing') return one
     if (++refusing > DETAILED_MAX) return []
     // Stopping the server during a drain is normal.

@@ -5,13 +5,14 @@
 import type { ServiceStatusJson } from '../../base/schema/cluster-api.ts'
 import { someOf, type Severity } from '../../base/format.ts'
 import { activeTextOf } from '../../base/role-texts.ts'
-import { hasOutage, healthyCountText, rivalsText, SERVICE_TONES, stateText } from './service-texts.ts'
+import { hasOutage, healthyCountText, rivalsText, serviceTone, stateText } from './service-texts.ts'
 import { serviceStatuses } from './services.ts'
 import { isGone, rankOf, withStates, withoutReplacedNodes, type HostWithStates } from './states.ts'
 import { groupByVersion } from './versions.ts'
 import { clusterConditions, type ConditionSources } from './cluster-conditions.ts'
 import type { ConditionJson } from '../../base/conditions/condition.ts'
 import { conditionType } from '../../base/conditions/table.ts'
+import { isOutageReport } from './cluster-evidence.ts'
 
 /** Maximum number of services named in one phrase, and of phrases about services that are down. */
 const SERVICES_MAX = 3
@@ -38,7 +39,12 @@ export function headline(cluster: ConditionSources): Phrase[] {
     .toSorted(([, [a]], [, [b]]) => rankOf(a!.states[0]) - rankOf(b!.states[0]))
     .map(([what, some]): Phrase => ({ text: `${what}: ${namesOf(some)}`, tone: some[0]!.states[0].tone }))
   const services = serviceStatuses(cluster)
-  const down = [...outages(services.filter(hasOutage)), ...criticalSubjects(clusterConditions(cluster))]
+  const conditions = clusterConditions(cluster)
+  const down = [
+    ...outages(services.filter(hasOutage)),
+    ...criticalSubjects(conditions),
+    ...unconfirmedSubjects(conditions),
+  ]
   // "All nodes serving" would be false reassurance next to an address or service that fails.
   const count = [serving(hosts)].filter(({ tone }) => down.length === 0 || tone !== 'good')
   const more = problems.slice(NODE_PHRASES_MAX)
@@ -61,9 +67,24 @@ function criticalSubjects(all: readonly ConditionJson[]): Phrase[] {
   )
   const codes = new Set(critical.map(({ code }) => code))
   const named = critical.filter(({ code, explainedBy = '' }) => code !== 'service-down' && !codes.has(explainedBy))
-  return [...Map.groupBy(named, ({ code }) => code)].slice(0, SERVICES_MAX).map(([code, some]) => {
+  return subjectPhrases(named, 'bad', labelOf)
+}
+
+/** Names the addresses that are silent after a move, and the outages that only one peer reports. */
+function unconfirmedSubjects(all: readonly ConditionJson[]): Phrase[] {
+  const critical = new Set(all.flatMap(({ severity, subject }) => (severity === 'critical' ? subject : [])))
+  const named = all.filter((one) => isOutageReport(one) && !critical.has(one.subject))
+  return subjectPhrases(named, 'warning', (one) => `${labelOf(one)} according to ${one.reportedBy}`)
+}
+
+function labelOf({ code }: ConditionJson): string {
+  return conditionType(code)?.headline ?? code.replaceAll('-', ' ')
+}
+
+function subjectPhrases(conditions: readonly ConditionJson[], tone: Severity, label: typeof labelOf): Phrase[] {
+  return [...Map.groupBy(conditions, label)].slice(0, SERVICES_MAX).map(([text, some]) => {
     const subjects = someOf([...new Set(some.map(({ subject }) => subject))], SERVICES_MAX)
-    return { text: `${conditionType(code)?.headline ?? code.replaceAll('-', ' ')}: ${subjects}`, tone: 'bad' }
+    return { text: `${text}: ${subjects}`, tone }
   })
 }
 
@@ -72,11 +93,11 @@ function outages(services: readonly ServiceStatusJson[]): Phrase[] {
   if (services.length > SERVICES_MAX) {
     const names = services.map(({ service }) => service)
     const text = `${names.length} services are down: ${someOf(names, SERVICES_MAX)}`
-    return [{ text, tone: SERVICE_TONES[services[0]!.state] }]
+    return [{ text, tone: serviceTone(services[0]!) }]
   }
   return services.map((one) => ({
     text: `${one.service} is ${stateText(one)} (${healthyCountText(one)})`,
-    tone: SERVICE_TONES[one.state],
+    tone: serviceTone(one),
   }))
 }
 

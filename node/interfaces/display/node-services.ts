@@ -3,8 +3,9 @@
  * also runs in the browser.
  */
 import { mostImportant, someOf, type Severity } from '../../base/format.ts'
-import { podsText, shareText } from './service-texts.ts'
+import { podsText, serviceTone, shareText, stateText } from './service-texts.ts'
 import { serviceState, type KnownHost, type ServiceFacts } from './states.ts'
+import type { ServiceStatusJson } from '../../base/schema/cluster-api.ts'
 
 /** Maximum numbers of groups, and of services named in a group. */
 const GROUPS_MAX = 8
@@ -12,7 +13,13 @@ const NAMED_MAX = 8
 /** A group names further services only while the names have at most this many characters together. */
 const NAMED_CHARACTERS_MAX = 100
 
-type NodeService = ServiceFacts & { service: string; share?: number; endpoints?: number; answer?: string | undefined }
+type NodeService = ServiceFacts &
+  Pick<ServiceStatusJson, 'unanswered'> & {
+    service: string
+    share?: number
+    endpoints?: number
+    answer?: string | undefined
+  }
 
 export interface ServiceGroup {
   /** For example `tcp/80, tcp/443 healthy` or `mail refused for 12.0 s`. */
@@ -24,12 +31,14 @@ export interface ServiceGroup {
 export function serviceGroups(services: readonly NodeService[]): ServiceGroup[] {
   const stated = services.map((one) => {
     const { text, tone } = serviceState(one)
+    const outage = tone === 'good' && one.unanswered ? { state: 'up' as const, unanswered: one.unanswered } : undefined
+    const but = outage ? `, but ${stateText(outage)}` : ''
     const share = one.share === undefined ? '' : `, share ${shareText(one.share)}`
     const pods = one.endpoints === undefined ? '' : ` with ${podsText(one.endpoints)}`
     return {
       name: one.service,
-      tone,
-      state: `${text}${pods}${share}${one.answer === undefined ? '' : `: ${one.answer}`}`,
+      tone: outage ? serviceTone(outage) : tone,
+      state: `${text}${pods}${share}${but}${one.answer === undefined ? '' : `: ${one.answer}`}`,
     }
   })
   const all = [...Map.groupBy(stated, ({ state }) => state).values()]

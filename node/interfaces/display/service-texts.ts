@@ -11,7 +11,27 @@ import { activeTextOf, isPassive } from '../../base/role-texts.ts'
 const CELL_ITEMS_MAX = 3
 const NONE = '-'
 
-export const SERVICE_TONES = { down: 'bad', degraded: 'warning', up: 'good' } as const
+/** The states in texts, worst first. */
+const TONES = {
+  down: 'bad',
+  'not answering': 'bad',
+  'may not answer': 'warning',
+  degraded: 'warning',
+  up: 'good',
+} as const
+export const SHOWN_STATES = Object.keys(TONES)
+
+type ServiceState = Pick<ServiceStatusJson, 'state' | 'downAt' | 'unanswered'>
+
+/** Combines the health of the servers with the evidence from the clients' path. */
+export function shownState({ state, unanswered }: ServiceState): keyof typeof TONES {
+  if (state === 'down' || unanswered === undefined) return state
+  return unanswered.confirmed ? 'not answering' : 'may not answer'
+}
+
+export function serviceTone(service: ServiceState): Severity {
+  return TONES[shownState(service)]
+}
 
 export interface StatusColumn<Row> {
   title: string
@@ -23,7 +43,7 @@ export interface StatusColumn<Row> {
 /** Columns of a table with one row per service. */
 export const SERVICE_STATUS_COLUMNS = {
   service: { title: 'Service', text: ({ service }) => service },
-  state: { title: 'State', text: stateText, tone: ({ state }) => SERVICE_TONES[state] },
+  state: { title: 'State', text: stateText, tone: serviceTone },
   healthy: { title: 'Healthy', text: ({ healthy, nodes }) => `${healthy} of ${nodes.length}` },
   ports: { title: 'Ports', text: (one) => portsText(one, CELL_ITEMS_MAX) },
   vips: { title: 'VIPs', text: (one) => vipsText(one, CELL_ITEMS_MAX) },
@@ -56,9 +76,11 @@ export function nodeColumnsOf(service: ServiceStatusJson): (keyof typeof SERVICE
   return isByPods(service) ? ['node', 'health', 'pods'] : ['node', 'health']
 }
 
-/** Formats `up`, `degraded`, `down` or `down at 10.1.0.102`. */
-export function stateText({ state, downAt }: ServiceStatusJson): string {
-  return downAt === undefined ? state : `down at ${someOf(downAt, CELL_ITEMS_MAX)}`
+/** Formats `up`, `degraded`, `not answering` or `down at 10.1.0.102`. */
+export function stateText(service: ServiceState): string {
+  const { state, downAt, unanswered } = service
+  const [text, at] = state === 'down' || downAt ? ['down', downAt] : [shownState(service), unanswered?.at]
+  return at === undefined ? text : `${text} at ${someOf(at, CELL_ITEMS_MAX)}`
 }
 
 /** Formats `2 of 3 healthy`, `primary: db2`, `no node runs it` or `no node has a ready pod`. */
@@ -79,7 +101,7 @@ export function hasOutage({ state, downAt }: ServiceStatusJson): boolean {
 /** Formats `1024 services: 2 down, 1 degraded, 1021 up`. */
 export function serviceCountsText(services: readonly ServiceStatusJson[], noun = 'service'): string {
   if (services.length === 0) return `no ${noun}s`
-  const counts = [...Map.groupBy(services, ({ state }) => state)].map(([state, some]) => `${some.length} ${state}`)
+  const counts = [...Map.groupBy(services, shownState)].map(([state, some]) => `${some.length} ${state}`)
   return `${services.length} ${noun}${services.length === 1 ? '' : 's'}: ${counts.join(', ')}`
 }
 

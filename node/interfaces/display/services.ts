@@ -3,25 +3,20 @@
  * `dpr top`, the console and metrics. This module does no I/O and also runs in the browser.
  */
 import type { ServiceNodeJson, ServiceStatusJson } from '../../base/schema/cluster-api.ts'
-import type { AddressJson, ServiceHealth, ServiceJson, ServiceSettingsJson } from '../../base/schema/control-api.ts'
+import type { ServiceHealth, ServiceJson, ServiceSettingsJson } from '../../base/schema/control-api.ts'
 import { isPassive } from '../../base/role-texts.ts'
 import { servicesRunBy, withoutReplacedNodes, type KnownHost } from './states.ts'
 import { reportedConditions } from '../../base/conditions/older-nodes.ts'
+import type { ConditionJson } from '../../base/conditions/condition.ts'
+import { clusterEvidence, isOfferedAt, type ServiceSources } from './cluster-evidence.ts'
+import { SHOWN_STATES, shownState } from './service-texts.ts'
 
-export interface ServiceSources {
-  readonly hosts: readonly KnownHost[]
-  readonly addresses: readonly Pick<AddressJson, 'address' | 'announcer'>[]
-  /** Older daemons do not report the settings. */
-  readonly services?: readonly ServiceSettingsJson[]
-}
-
-const STATES: readonly ServiceStatusJson['state'][] = ['down', 'degraded', 'up']
 const HEALTH: readonly ServiceHealth[] = ['refused', 'failing', 'healthy']
 
 /** Several parts of a view need the statuses of the same cluster state. */
 const known = new WeakMap<ServiceSources, readonly ServiceStatusJson[]>()
 
-/** Returns the status of all services: those that are down, then degraded, then up, each in configuration order. */
+/** Returns the status of all services: the worst state first, and then in configuration order. */
 export function serviceStatuses(cluster: ServiceSources): readonly ServiceStatusJson[] {
   const cached = known.get(cluster)
   if (cached !== undefined) return cached
@@ -29,12 +24,40 @@ export function serviceStatuses(cluster: ServiceSources): readonly ServiceStatus
   const runners = Map.groupBy(hosts.flatMap(runnersOn), ({ state }) => state.service)
   const addresses = cluster.addresses.map(({ address }) => address)
   const owned = new Set(cluster.addresses.flatMap(({ address, announcer }) => (announcer === null ? [] : address)))
+  const { outages, evidence } = clusterEvidence(cluster)
+  const failing = new Set(evidence?.services.flatMap(({ service, state }) => (state === 'failing' ? service : [])))
   const statuses = (cluster.services ?? settingsFromNames(cluster.hosts))
     .map((settings) => statusOf(settings, runners.get(settings.service) ?? [], addresses))
     .map((status) => withOwners(status, owned))
-    .toSorted((a, b) => STATES.indexOf(a.state) - STATES.indexOf(b.state))
+    .map((status) => {
+      const unanswered = unansweredOf(status, outages, failing.has(status.service))
+      return unanswered ? { ...status, unanswered } : status
+    })
+    .toSorted((a, b) => SHOWN_STATES.indexOf(shownState(a)) - SHOWN_STATES.indexOf(shownState(b)))
   known.set(cluster, statuses)
   return statuses
+}
+
+/**
+ * Applies the reported outages of a service and of its addresses.
+ * @param isFailing the service's verdict, because only the first outages are listed
+ */
+export function unansweredOf(
+  settings: ServiceSettingsJson,
+  outages: readonly ConditionJson[],
+  isFailing: boolean,
+): ServiceStatusJson['unanswered'] {
+  const all = outages.filter(({ about, subject }) =>
+    about === 'address' ? isOfferedAt(settings, subject) : subject === settings.service,
+  )
+  const critical = all.filter(({ severity }) => severity === 'critical')
+  const confirmed = critical.length > 0
+  if (isFailing && !confirmed) return { confirmed: true }
+  if (all.length === 0) return undefined
+  const at = (confirmed ? critical : all).map(({ about, subject, related }) =>
+    about === 'address' ? [subject] : (related?.address ?? []),
+  )
+  return at.some((some) => some.length === 0) ? { confirmed } : { confirmed, at: [...new Set(at.flat())] }
 }
 
 /** A Kubernetes Service is down at a VIP that no node announces, however healthy its pods are. */

@@ -59,6 +59,8 @@ export interface CheckResult {
 export interface Finding extends CheckResult {
   /** Name of the check, one or two words. Part of the JSON output, so it must not change. */
   check: string
+  /** Set on an `ok` finding if the test proved neither success nor failure. */
+  unverified?: true
 }
 
 export const ok = (found: string): CheckResult => ({ status: 'ok', found })

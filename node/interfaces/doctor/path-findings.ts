@@ -47,8 +47,7 @@ const PATHS: Readonly<Record<TestedPath, { label: string; traffic: (port: number
 }
 
 const CLIENTS_PATH =
-  "not tested: the path between clients and nodes, and filters on clients' addresses or ports (probes are IPv4 " +
-  'packets from a node IP)'
+  "not tested: the clients' own networks, and filters on their addresses or ports (all probes come from nodes)"
 
 export function pathFindings({ nodes, leftOut, directions, untested }: PathTestResult): PathFinding[] {
   const sorted = directions.toSorted((a, b) => a.from.localeCompare(b.from) || a.to.localeCompare(b.to))

@@ -16,6 +16,9 @@ import { eventually } from '../../patience.ts'
 import { DebianHost } from './debian-host.ts'
 import { packVersions } from './packages.ts'
 
+/** Both services are named, whether or not their probes were answered in time. */
+const READY = /is in the cluster with (?=.*tcp\/80)(?=.*tcp\/443)/u
+
 const [FIRST, ...OTHERS] = [7, 8, 9] as const
 const HOSTS = [FIRST, ...OTHERS]
 const README = readFileSync(join(import.meta.dirname, '../../../README.md'), 'utf8')
@@ -104,11 +107,11 @@ it('the five commands of the quick start create a cluster that balances the conn
   writeFileSync(join(files, 'token'), `${token}\n`)
   const joining = `${ON_OTHERS.replace(/ *#.*/su, '')} --timeout 5min`
   // One host gets the token on stdin. The other runs the command as cloud-init does: in a unit, without a terminal.
-  expect(await typed(OTHERS[0], `exec <token; ${joining}`)).toContain('and serves tcp/80, tcp/443')
+  expect(await typed(OTHERS[0], `exec <token; ${joining}`)).toMatch(READY)
   const unit = 'systemd-run --quiet --service-type=oneshot --unit=user-data -p StandardInput=file:/mnt/token'
   await typed(OTHERS[1], `${unit} ${joining}`)
   const journal = await typed(OTHERS[1], 'journalctl --sync; journalctl')
-  expect(journal).toContain('and serves tcp/80, tcp/443')
+  expect(journal).toMatch(READY)
   expect(journal).not.toContain(token.slice(0, 40))
   const ask = async (): Promise<string> => {
     const get = ['ip', 'netns', 'exec', `${prefix}-client`, 'curl', '-s', '-m', '5', `http://203.0.113.${FIRST}/`]
@@ -144,7 +147,7 @@ it('a stopped node returns at the next boot, and a removed node only by dpr join
   expect(await afterBoot()).toBe('inactive\n')
   expect(await typed(host, 'dpr node stop')).toBe('no daemon is running\n')
   await typed(host, 'systemctl --quiet disable dpr')
-  expect(await typed(host, 'dpr join --token-file token --timeout 5min')).toContain('and serves tcp/80, tcp/443')
+  expect(await typed(host, 'dpr join --token-file token --timeout 5min')).toMatch(READY)
   expect(await typed(host, 'systemctl is-enabled dpr')).toBe('enabled\n')
 })
 

@@ -16,7 +16,7 @@ import {
   nodesWorstFirst,
   SERVICE_NODE_COLUMNS,
   SERVICE_STATUS_COLUMNS,
-  SERVICE_TONES,
+  serviceTone,
   serviceCountsText,
   serviceFacts,
   serviceSearchText,
@@ -67,7 +67,7 @@ export function ServiceSummary({ cluster }: { cluster: ClusterJson }): View {
 }
 
 function State({ one }: { one: ServiceStatusJson }): View {
-  return h('span', null, h(Badge, { tone: SERVICE_TONES[one.state] }, stateText(one)), ` ${healthyCountText(one)}`)
+  return h('span', null, h(Badge, { tone: serviceTone(one) }, stateText(one)), ` ${healthyCountText(one)}`)
 }
 
 function columnOf<Row>({ title, text, tone }: StatusColumn<Row>, { policy }: ClusterJson): ColumnOf<Row> {

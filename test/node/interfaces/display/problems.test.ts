@@ -207,7 +207,7 @@ test('the headline names critical addresses instead of "all nodes serving", also
     lastEvent: 0,
   })
   const own = readClusterQueryResponse('host', Buffer.from(JSON.stringify(report)))!
-  expect(headline(clusterOf([{}, { own }], [NOBODY]))).toEqual([
+  expect(headline(clusterOf([{}, { own }, { own }], [NOBODY]))).toEqual([
     { text: 'no owner: 10.1.0.102', tone: 'bad' },
     { text: 'address lost: 10.1.0.101', tone: 'bad' },
   ])

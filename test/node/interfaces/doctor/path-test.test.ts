@@ -95,7 +95,7 @@ it('a healthy cluster gets one finding per path, and a note on what is never tes
   expect((await new Cluster(3, MAC_AND_IPIP).run()).map(({ status, found }) => [status, found])).toEqual([
     ['ok', 'MAC rewriting: all probes arrive in 6 of 6 directions, up to 1500 bytes'],
     ['ok', 'IPIP: all probes arrive in 6 of 6 directions, up to 1500 bytes'],
-    ['ok', expect.stringMatching(/^not tested: the path between clients and nodes/u)],
+    ['ok', expect.stringMatching(/^not tested: the clients' own networks/u)],
   ])
 })
 
