@@ -2,6 +2,7 @@
  * What the clients of a cluster saw during a run with faults, and what was done to the cluster. The simulator and the
  * chaos test record a history, and invariants.ts judges it. All times are in ms of one clock.
  */
+import type { ConditionJson } from '../../node/base/conditions/condition.ts'
 import type { Outage } from './outages.ts'
 
 /** A TCP connection or UDP session that a backend has answered. */
@@ -57,6 +58,8 @@ export interface Allowance {
   mayStall: boolean
   /** The node that must get no new connections while it lasts. */
   drained?: string
+  /** Whether it is an operator's planned work, which must leave no warning behind. */
+  isPlanned?: boolean
 }
 
 /** An address or a role may leave a node and return. */
@@ -76,6 +79,13 @@ export interface StatusReading {
   green: readonly string[]
 }
 
+/** A problem that `dpr status --cluster` showed. */
+export interface Alarm extends Pick<ConditionJson, 'code' | 'about' | 'severity' | 'subject' | 'text' | 'forMs'> {
+  atMs: number
+  /** The queried node. */
+  node: string
+}
+
 export class History {
   readonly connections: Connection[] = []
   readonly attempts: Attempt[] = []
@@ -85,6 +95,7 @@ export class History {
   readonly outages: Outage[] = []
   readonly moves: Move[] = []
   readonly statuses: StatusReading[] = []
+  readonly alarms: Alarm[] = []
   /** The services that have one active node and `shutdown-sessions`. */
   readonly exclusiveServices = new Set<string>()
   /** Time that a target needs in addition to `SERVED_WITHIN_MS`, such as a provider's time for a move. */

@@ -3,13 +3,15 @@ import { isIP } from 'node:net'
 import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import { headline } from '../../node/interfaces/display/headline.ts'
 import { problems } from '../../node/interfaces/display/problems.ts'
-import type { Attempt, Connection, History, Move } from './history.ts'
+import type { Alarm, Attempt, Connection, History, Move } from './history.ts'
 import { isExcused, type Outage, outagesOf } from './outages.ts'
 
 /** Invariant 2. It covers the restart lease of 10 s, followed by a failover. */
 export const SERVED_WITHIN_MS = 15_000
 /** Invariant 3: for how long connections may fail before the status must show a problem. */
 export const SHOWN_WITHIN_MS = 15_000
+/** Clients try once per second, so they may miss a shorter outage. A slower attempt has lost a SYN. */
+const NOTICED = { outageMs: 3_000, attemptMs: 900 }
 /** Invariant 4. While a fault lasts, nodes may wait 30 s for a host that could be beyond a partition. */
 export const RESET_WITHIN_MS = { afterFault: 15_000, duringFault: 40_000 }
 /** Invariant 5. */
@@ -25,6 +27,7 @@ export type Violation = { fromMs: number; atMs: number; text: string } & (
   | { invariant: 'new connections succeed' | 'the status shows failures'; service: string; target: string }
   | { invariant: 'dead connections are reset'; connection: Connection; outage: Outage }
   | { invariant: 'drained nodes are avoided' | 'sessions are on one node'; service: string }
+  | { invariant: 'alarms are true' | 'alarms end'; alarm: Alarm }
   | { invariant: 'moves are bounded'; subject: string }
 )
 
@@ -36,6 +39,8 @@ export function violationsOf(history: History): Violation[] {
     unservedTargets,
     ignoredDrains,
     hiddenFailures,
+    falseAlarms,
+    lastingAlarms,
     missedResets,
     splitSessions,
     excessMoves,
@@ -144,6 +149,36 @@ function* hiddenFailures({ attempts, statuses }: History): Generator<Violation> 
       const text = `connections to ${service} at ${target} keep failing, and ${green.join(', ')} showed no problem`
       yield { invariant: 'the status shows failures', fromMs: startedMs, atMs, text, service, target }
     }
+  }
+}
+
+/** 3. No outage of an address or service is reported while all its clients are served. */
+function* falseAlarms({ attempts, alarms }: History): Generator<Violation> {
+  for (const alarm of alarms) {
+    const { atMs, node, code, about, severity, subject, forMs } = alarm
+    const isOutage =
+      (severity === 'critical' && about !== 'node' && code !== 'split-brain') || code === 'address-silent'
+    if (!isOutage || (forMs ?? Infinity) < NOTICED.outageMs) continue
+    const fromMs = atMs - SHOWN_WITHIN_MS
+    const own = attempts.filter(({ service, target }) => subject === service || subject === target)
+    const near = own.filter(({ startedMs, endedMs }) => endedMs > fromMs && startedMs < atMs + NOTICED.outageMs)
+    if (near.length === 0 || near.some(isDisturbed) || near.every(({ startedMs }) => startedMs < atMs)) continue
+    const text = `${node} showed ${code} for ${subject}, although all clients were served: ${alarm.text}`
+    yield { invariant: 'alarms are true', fromMs, atMs, text, alarm }
+  }
+}
+
+function isDisturbed({ backend, startedMs, endedMs }: Attempt): boolean {
+  return backend === undefined || endedMs - startedMs > NOTICED.attemptMs
+}
+
+/** 3. No warning remains after planned work. */
+function* lastingAlarms(history: History): Generator<Violation> {
+  const last = history.changes.at(-1)
+  if (last?.active.length !== 0 || history.allowances.values().some(({ isPlanned }) => isPlanned !== true)) return
+  for (const alarm of history.alarms.filter(({ atMs }) => atMs >= last.atMs + SHOWN_WITHIN_MS)) {
+    const text = `${alarm.node} still showed ${alarm.code} after planned work: ${alarm.text}`
+    yield { invariant: 'alarms end', fromMs: last.atMs, atMs: alarm.atMs, text, alarm }
   }
 }
 

@@ -2,6 +2,7 @@
 import type { ClusterJson } from '../../node/base/schema/cluster-api.ts'
 import { failingTargets, isGreen, SERVED_WITHIN_MS, type Violation, violationsOf } from '../invariants/invariants.ts'
 import { watchIsolations } from './isolation-watch.ts'
+import type { SimulatedNode } from './machine/node.ts'
 import { describeFrame } from './network/frames.ts'
 import { describeStep, type Plan, type Step, STEP_TYPES } from './plan.ts'
 import { simulate, type Site } from './site.ts'
@@ -42,6 +43,7 @@ export function runPlan(plan: Plan, packets?: string): Promise<Run> {
     void Promise.all(joins).then(() => readStatuses(site))
     const [steps] = await Promise.all([Promise.all(taking), site.pass(OPEN_MS)])
     await recover(site)
+    await readAlarms(site, site.nodes[0]!)
     world.timeline.add('step', 'all clients make a last request')
     await workload.finish()
     return { world, steps, violations: violationsOf(world.history) }
@@ -77,18 +79,27 @@ async function recover(site: Site): Promise<void> {
     await site.pass(2 * ATTEMPT_MS + Math.max(...failing.map(({ target }) => history.extraMs.get(target) ?? 0)))
 }
 
-/** Looks at the status whenever connections keep failing, as an operator would. */
+/** Looks at the status of all nodes whenever connections keep failing, and otherwise at that of each node in turn. */
 async function readStatuses(site: Site): Promise<never> {
   const { history, scheduler } = site.world
-  for (;;) {
+  for (let turn = 0; ; turn++) {
     await site.pass(STATUS_EVERY_MS)
     const atMs = scheduler.now()
-    if (failingTargets(history.attempts, atMs).length === 0) continue
+    if (failingTargets(history.attempts, atMs).length === 0) {
+      void readAlarms(site, site.nodes[turn % site.nodes.length]!)
+      continue
+    }
     const green = await Promise.all(
       site.nodes.map(async ({ daemon }) => daemon?.get<ClusterJson>('/v1/cluster/status').then(isGreen, () => false)),
     )
     history.statuses.push({ atMs, green: site.nodes.filter((_, i) => green[i]).map(({ name }) => name) })
   }
+}
+
+async function readAlarms({ world: { history, scheduler } }: Site, { name, daemon }: SimulatedNode): Promise<void> {
+  const status = await daemon?.get<ClusterJson>('/v1/cluster/status').catch(() => undefined)
+  const shown = status?.conditions?.filter(({ severity, explainedBy }) => severity !== 'info' && !explainedBy) ?? []
+  history.alarms.push(...shown.map((one) => ({ ...one, atMs: scheduler.now(), node: name })))
 }
 
 function tracePackets({ topology, timeline }: World, wanted: string): void {

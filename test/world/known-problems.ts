@@ -35,7 +35,6 @@ const PARTITIONS = ['partition', 'split', 'partial', 'one-way', 'gossip', 'gossi
 /** Faults in which peers take a node for dead while its server runs. */
 const LOOKS_DEAD = [...PARTITIONS, 'isolation', 'no-transmit', 'no-receive', 'stall', 'crash'] as const
 const LOSES_PACKETS: readonly StepKind[] = [...LOOKS_DEAD, 'power-loss', 'dead-port', 'client-loss']
-const UNSERVED = ['new connections succeed', 'the status shows failures'] as const
 
 /** Returns the steps of some kinds that overlap an interval. */
 function stepsIn({ steps }: Run, kinds: readonly StepKind[], fromMs: number, toMs = fromMs): TakenStep[] {
@@ -116,7 +115,11 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
       run.world.spec.database === 'active-passive' && stepsIn(run, [...LOOKS_DEAD, 'drain'], 0, atMs).length > 0,
   ),
   // The node still gossips, so it keeps the VIP and its share of the clients.
-  problem('public-port-dead-with-carrier', UNSERVED, ({ atMs }, run) => stepsIn(run, ['dead-port'], atMs).length > 0),
+  problem(
+    'public-port-dead-with-carrier',
+    ['new connections succeed'],
+    ({ atMs }, run) => stepsIn(run, ['dead-port'], atMs).length > 0,
+  ),
   // A running node takes or keeps an address although it reaches no backend.
   problem('drained-node-takes-address', ['new connections succeed'], ({ target, atMs }, run) => {
     const { able } = attemptAt(run, atMs)
@@ -167,19 +170,19 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
       atMs,
     ),
   ),
-  problem('assigned-but-no-packets', [...UNSERVED, 'connections survive'], (violation, run) => {
+  problem('assigned-but-no-packets', ['new connections succeed', 'connections survive'], (violation, run) => {
     const address = 'target' in violation ? violation.target : violation.connection.address
     return stepsIn(run, ['api-wrong'], 0, violation.atMs).some(({ fromMs, toMs }) =>
       hasLogged(run, ` assigns ${address} `, fromMs, toMs),
     )
   }),
-  problem('manual-move-without-api', UNSERVED, ({ atMs }, run) =>
+  problem('manual-move-without-api', ['new connections succeed'], ({ atMs }, run) =>
     stepsIn(run, ['api-down'], atMs).some(({ fromMs }) => stepsIn(run, ['reassign'], fromMs, atMs).length > 0),
   ),
   // Each side of a partition has an owner. Their initial announcements can overlap, and they repeat after a minute.
   problem(
     'vip-on-both-sides',
-    ['moves are bounded', 'dead connections are reset', ...UNSERVED],
+    ['moves are bounded', 'dead connections are reset', 'new connections succeed'],
     ({ invariant, atMs }, run) =>
       run.world.spec.mode === 'floating-vip' &&
       !run.world.spec.hooks &&
@@ -193,7 +196,7 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
   // The old owner cannot tell that the new one has died, and has backed off its gratuitous ARP.
   problem(
     'partitioned-vip-owner-dies',
-    UNSERVED,
+    ['new connections succeed'],
     ({ target, atMs }, run) =>
       run.world.spec.mode === 'floating-vip' &&
       stepsIn(run, ['power-loss', 'stop', 'isolation', 'no-transmit', 'no-receive'], atMs).some(
@@ -223,7 +226,7 @@ export const KNOWN_PROBLEMS: readonly KnownProblem[] = [
   // An entry node that cannot reach the active node tries no other, and keeps its clients.
   problem(
     'entry-node-cut-off-from-active-node',
-    UNSERVED,
+    ['new connections succeed'],
     ({ service, atMs }, run) => service === 'db' && stepsIn(run, ['partial', 'one-way'], atMs).length > 0,
   ),
   // The entry node stops forwarding after `exits.drainTimeoutMs`, without a RST.
