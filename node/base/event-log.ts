@@ -68,6 +68,9 @@ export const EVENT_TYPES = [
   // Cluster-wide settings.
   'policy',
   'ban',
+  // Conditions that have no event type of their own.
+  'condition-raised',
+  'condition-cleared',
 ] as const
 export type EventType = (typeof EVENT_TYPES)[number]
 

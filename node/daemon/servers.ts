@@ -62,7 +62,7 @@ interface Sources extends ServerSources {
 
 /** Starts the servers. @returns the metrics registry, which exists even without a TCP listener */
 export async function startServers(given: ServerSources): Promise<Metrics> {
-  const tracker = new ConditionTracker(() => undefined)
+  const tracker = new ConditionTracker((change, condition) => recordChange(given.eventLog, change, condition))
   const sources = { ...given, tracker }
   const { reloader, undo } = sources
   const { files, servers } = sources.host
@@ -100,6 +100,15 @@ function queryRoutesOf(sources: Sources, metrics: Metrics): Routes {
     events: new EventQueries(sources.eventLog),
     metrics,
   })
+}
+
+/** Only critical conditions are logged. Most others are logged where they arise. */
+function recordChange(eventLog: EventLog, change: 'raised' | 'cleared', condition: ConditionJson): void {
+  const { code, severity, about, subject, text } = condition
+  const why = change === 'raised' ? `${code}: ${text}` : `${code} has ended (was: ${text})`
+  const event = { type: `condition-${change}` as const, ...(about === 'address' && { address: subject }), why }
+  if (severity === 'critical') eventLog.record(event, change === 'raised' ? 'warn' : 'info')
+  else eventLog.note(event)
 }
 
 /** Collects the conditions of all producers, and returns the active ones. */
