@@ -203,7 +203,7 @@ export class Forgetting {
       if (incarnation === RECALLED) {
         if (member !== undefined || !membership.recall(id)) continue
         const name = membership.members().find((one) => idOf(one) === id)?.record.name ?? id
-        emit({ type: 'member-recalled', member: name, why: `${by} restored the forgotten member ${id}` })
+        emit({ type: 'member-recalled', member: name, why: `${by} restored the forgotten member ${name} (${id})` })
         continue
       }
       if (member === undefined || !isMeant(member, givenUp)) continue
@@ -213,7 +213,7 @@ export class Forgetting {
         const successor = successorsOf([...known.values()]).get(id)?.record
         const reason =
           successor === undefined ? '' : `: ${successor.name} (${successor.id}) has replaced it on its host`
-        const why = `${by} removed ${id} from the cluster${reason}`
+        const why = `${by} removed ${member.record.name} (${id}) from the cluster${reason}`
         emit({ type: 'member-forgotten', member: member.record.name, why })
       }
     }

@@ -35,7 +35,7 @@ describe('forgetting a member', () => {
     expect(make().forget('h3')).toEqual({ forgotten: [{ name: 'h3', id: ID }] })
     await soon()
     expect([names(), retired]).toEqual([['h1', 'h2'], [ID]])
-    expect(told).toEqual([`member-forgotten h3: h1 removed ${ID} from the cluster`])
+    expect(told).toEqual([`member-forgotten h3: h1 removed h3 (${ID}) from the cluster`])
     membership.change([...membership.list, gone])
     make()
     await soon()
@@ -143,7 +143,7 @@ describe('forgetting a member', () => {
       expect(await namesAt(forgetting, REPLACED_LISTED_MS - 1)).toContain('h3')
       expect(await namesAt(forgetting, REPLACED_LISTED_MS)).toEqual(['h1', 'h2', 'new3'])
       expect(told).toEqual([
-        `member-forgotten h3: h1 removed ${ID} from the cluster: new3 (id-new3) has replaced it on its host`,
+        `member-forgotten h3: h1 removed h3 (${ID}) from the cluster: new3 (id-new3) has replaced it on its host`,
       ])
       forgetting.close()
       membership.change([...membership.list.slice(0, 2), gone])
@@ -171,7 +171,7 @@ describe('forgetting a member', () => {
       expect(forgetting.recall(name)).toEqual({ recalled: [{ name: 'h3', id: ID }] })
       await soon()
       expect(membership.list.at(-1)).toEqual(gone)
-      expect(told.at(-1)).toBe(`member-recalled h3: h1 restored the forgotten member ${ID}`)
+      expect(told.at(-1)).toBe(`member-recalled h3: h1 restored the forgotten member h3 (${ID})`)
       // The member is not forgotten again either by a node that hears the same list later, or by an older version.
       make()
       await soon()
