@@ -62,7 +62,7 @@ const DATAPATH_CONTRACT = /^datapath\/(?:(?:datapath|snapshot|counters|host\/pla
 const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'delivery/delivery': ['delivery', 'host', 'linux'],
   'delivery/prober': ['delivery'],
-  'delivery/routes': ['delivery'],
+  'delivery/routes': ['delivery', 'evidence'],
   'delivery/service-slots': ['control', 'requests', 'roles', 'routing'],
   'delivery/translation-table': ['daemon', 'linux', 'wiring'],
   'host/dry-run': ['doctor'],
@@ -81,7 +81,7 @@ const DATAPATH_USERS: Readonly<Record<string, readonly string[]>> = {
   'kernel/udp-tunnels': ['control', 'host', 'linux'],
   'linux/tc': ['doctor'],
   'packet/affinity-hash': ['wiring'],
-  'paths/address-prober': ['host', 'linux'],
+  'paths/address-prober': ['evidence', 'host', 'linux'],
   'paths/anycast-beacons': ['host', 'linux', 'vips'],
   'paths/client-prober': ['host', 'linux'],
   'paths/host-ping': ['evidence', 'host', 'linux'],

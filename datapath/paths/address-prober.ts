@@ -9,7 +9,6 @@
  * Address probes use a packet socket. The OUTPUT DNAT rules of Docker and kube-proxy would divert a routed SYN, and the
  * stack drops a reply from a local address.
  */
-import { close } from 'node:fs'
 import { put16, put32 } from '../../system/ip/bytes.ts'
 import { ipBytes, parseIpv6 } from '../../system/ip/ip-text.ts'
 import * as libc from '../../system/linux/libc.ts'
@@ -147,14 +146,14 @@ export class AddressProber {
     const isBound =
       attachFilter(fd, REPLY_FILTER) && libc.bind(fd, this.#linkAddress(ETH_P_ALL, 0, []), SOCKADDR_LL.bytes) === 0
     if (isBound) this.#packetFd = fd
-    else closeInPool(fd)
+    else libc.closeInPool(fd)
     return isBound
   }
 
   #stopListening(): void {
     clearTimeout(this.#timer)
     this.#pollMs = 0
-    if (this.#packetFd !== CLOSED) closeInPool(this.#packetFd)
+    if (this.#packetFd !== CLOSED) libc.closeInPool(this.#packetFd)
     this.#packetFd = CLOSED
   }
 
@@ -219,9 +218,4 @@ export class AddressProber {
     this.#pending.delete(probe.sourcePort)
     probe.resolve(reply)
   }
-}
-
-/** Closing a packet socket waits for an RCU grace period, which would block the event loop for milliseconds. */
-function closeInPool(fd: number): void {
-  close(fd, () => undefined)
 }

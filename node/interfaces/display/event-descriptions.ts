@@ -19,6 +19,8 @@ export const EVENT_DESCRIPTIONS: Readonly<Record<EventType, { says: string; tone
   'member-left': { says: 'a node shut down gracefully' },
   'member-forgotten': { says: 'a dead or stopped node was removed from the member list' },
   'member-recalled': { says: 'a removed node was restored to the member list' },
+  'condition-raised': { says: 'the node detected a fault', tone: 'warning' },
+  'condition-cleared': { says: 'a fault has ended' },
   stranger: { says: 'a peer with the wrong cluster key, or not in gossip.allow, tried to join', tone: 'warning' },
   twin: { says: 'two nodes have the same node id because an identity file was copied', tone: 'bad' },
   path: { says: 'the forwarding path between two nodes changed' },
