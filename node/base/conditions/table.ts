@@ -515,6 +515,11 @@ export const DERIVED_CONDITIONS = {
   'address-unannounced': critical('address', 'No known node announces a VIP', 'run `dpr events --cluster` to see why', {
     headline: 'no owner',
   }),
+  'address-owner-unknown': warning(
+    'address',
+    'No reachable node announces a VIP, but an unreachable node may',
+    'test the address from outside; `dpr events --cluster` shows why no node takes it over',
+  ),
   'service-down': critical(
     'service',
     'No known node can serve a service',

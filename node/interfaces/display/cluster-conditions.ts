@@ -44,7 +44,7 @@ export function clusterConditions(cluster: ConditionSources): ConditionJson[] {
   const { critical = [], warning = [] } = Object.groupBy(clusterEvidence(cluster).outages, ({ severity }) => severity)
   const found = [
     ...services.filter(hasOutage).map((one, at) => outage(one, unseen, at < DETAILED_MAX)),
-    ...cluster.addresses.filter((one) => announcing(one).by.length === 0).map(unannounced),
+    ...cluster.addresses.filter((one) => announcing(one).by.length === 0).map((one) => unannounced(one, hosts)),
     ...critical,
     ...isolation(by, hosts),
     ...hosts.flatMap((host) => ofStates(host, by, remedies)),
@@ -87,7 +87,12 @@ function isDue({ code, forMs, reportedBy }: ConditionJson): boolean {
   return reportedBy !== undefined || Math.max(0, forMs ?? Infinity) >= conditionType(code)!.delayMs
 }
 
-function unannounced({ address, why, forMs }: AddressJson): ConditionJson {
+function unannounced({ address, why, forMs }: AddressJson, hosts: readonly HostWithStates[]): ConditionJson {
+  // A node that seems dead may only be beyond a partition, and serve the address there.
+  if (hosts.some(({ status }) => status === 'dead')) {
+    const text = `no reachable node announces this VIP (${why})`
+    return conditionJson({ code: 'address-owner-unknown', subject: address, text }, forMs)
+  }
   const text = `no node announces this VIP (${why})`
   return conditionJson({ code: 'address-unannounced', subject: address, text }, forMs)
 }

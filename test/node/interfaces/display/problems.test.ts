@@ -192,6 +192,11 @@ test('a VIP without an owner comes first', () => {
   expect(found[0]).toMatchObject({ about: 'address', tone: 'bad' })
 })
 
+test('a VIP is not called down while an unreachable node may announce it', () => {
+  const found = problems(clusterOf([{}, { status: 'dead' }], [NOBODY]))
+  expect(found.map(({ code, tone }) => `${tone} ${code}`)).toEqual(['bad node-dead', 'warning address-owner-unknown'])
+})
+
 const FUTURE = {
   code: 'address-lost',
   about: 'address',
