@@ -208,7 +208,7 @@ export class AddressProbes {
       else if (witness !== 'silent' && !isAddressUp && (wasAnswered || report.cause !== undefined))
         note(one, 'address-down', report.cause ?? `${seen}, so ${guess}`)
       else if (wasAnswered && !isUnresolved && !isServed(report.byService[i]))
-        note(one, 'port-down', `${seen}, so a firewall probably drops port ${one.target.port}`)
+        note(one, 'port-down', `${seen}, so a firewall probably drops ${portsOf(one.target)}`)
       else {
         note(one, 'unknown', `${seen}, which a firewall or a network without hairpinning can also cause`)
         one.proven = undefined
@@ -243,6 +243,11 @@ const UNPROBED = { is: 'unknown', why: '', atMs: -Infinity, misses: 0, silentSin
 
 export function isReply(is: Finding): boolean {
   return is === 'open' || is === 'closed'
+}
+
+/** The host firewall sees the target port, and other firewalls see the service port. */
+function portsOf({ port, service }: ProbeTarget): string {
+  return service?.targetPort === undefined ? `port ${port}` : `port ${port} or ${service.targetPort}`
 }
 
 /** Whether a target is probed every second: until there is a verdict, and during an outage. */

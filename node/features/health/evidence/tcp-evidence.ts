@@ -109,8 +109,17 @@ export class TcpEvidence {
     // The ports of a range are closed until the server needs them.
     if (service.protocol === 'udp' || !sample || !singlePorts(service).includes(sample.flow.publishedPort)) return
     const streak = this.#streaks.get(key) ?? {
-      ...{ service, isIpv6, sample, sinceMs: nowMs, lastMs: nowMs, dueMs: nowMs + FIRST_INSPECTION_MS },
-      ...{ started: 0, retransmitted: 0, clients: 0, failedClients: 0, confirmations: 0 },
+      service,
+      isIpv6,
+      sample,
+      sinceMs: nowMs,
+      lastMs: nowMs,
+      dueMs: nowMs + FIRST_INSPECTION_MS,
+      started: 0,
+      retransmitted: 0,
+      clients: 0,
+      failedClients: 0,
+      confirmations: 0,
     }
     this.#streaks.set(key, streak)
     streak.sample = sample
@@ -129,12 +138,7 @@ export class TcpEvidence {
     const due = [...this.#streaks].filter(([, { dueMs, started }]) => nowMs >= dueMs && started > 1)
     for (const [key, streak] of due.toSorted(([, a], [, b]) => a.dueMs - b.dueMs).slice(0, INSPECTIONS_MAX)) {
       streak.dueMs = nowMs + INSPECTION_MS
-      void this.#inspect(streak, this.#pools.get(key)?.served).then(({ hasCause, condition }) => {
-        streak.condition = condition
-        streak.confirmations = hasCause ? streak.confirmations + 1 : 0
-        // Count again, or a scanner that never pauses would add up to an outage.
-        if (condition === undefined && nowMs - streak.sinceMs > STREAK_MS.open) this.#streaks.delete(key)
-      })
+      void this.#judge(key, streak, nowMs)
     }
   }
 
@@ -144,6 +148,14 @@ export class TcpEvidence {
       this.#pools.delete(key)
       this.#streaks.delete(key)
     }
+  }
+
+  async #judge(key: string, streak: Streak, nowMs: number): Promise<void> {
+    const { hasCause, condition } = await this.#inspect(streak, this.#pools.get(key)?.served)
+    streak.condition = condition
+    streak.confirmations = hasCause ? streak.confirmations + 1 : 0
+    // Count again, or a scanner that never pauses would add up to an outage.
+    if (condition === undefined && nowMs - streak.sinceMs > STREAK_MS.open) this.#streaks.delete(key)
   }
 
   async #inspect(streak: Streak, served: number | undefined): Promise<{ hasCause: boolean; condition?: Condition }> {
