@@ -43,11 +43,14 @@ it('a send error is a failed probe', async () => {
 })
 
 it('a probe over the limit fails, and other purposes continue', async () => {
+  const limit = PROBES_PER_SECOND['client-path']
   const { prober, sent, clock } = network()
   for (; clock.nowMs <= 1_000; clock.nowMs += 1_000) {
-    const results = await Promise.all(addresses(33).map((target) => prober.neighbour('client-path', LINK, target, 100)))
-    expect(results.slice(31)).toEqual([{ is: 'silent' }, { is: 'failed' }])
-    expect(sent.splice(0)).toHaveLength(32)
+    const results = await Promise.all(
+      addresses(limit + 1).map((target) => prober.neighbour('client-path', LINK, target, 100)),
+    )
+    expect(results.slice(-2)).toEqual([{ is: 'silent' }, { is: 'failed' }])
+    expect(sent.splice(0)).toHaveLength(limit)
     expect(await prober.ports([PEER], [80], 100)).toEqual({ is: 'silent' })
   }
 })

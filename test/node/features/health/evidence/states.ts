@@ -1,5 +1,5 @@
 /** The cluster state of a single node that owns one VIP. */
-import type { Health } from '../../../../../gossip/types.ts'
+import type { Health } from '../../../../../node/state/services/service.ts'
 import { parseConfig } from '../../../../../node/base/config/config.ts'
 import type { ClusterState } from '../../../../../node/state/cluster-state.ts'
 import { ServiceStore } from '../../../../../node/state/services/store.ts'

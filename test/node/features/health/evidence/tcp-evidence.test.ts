@@ -1,6 +1,6 @@
 import { setImmediate as turn } from 'node:timers/promises'
 import { expect, it } from 'vitest'
-import type { Health } from '../../../../../gossip/types.ts'
+import type { Health } from '../../../../../node/state/services/service.ts'
 import { NO_COUNTS } from '../../../../../node/features/health/ejection/handshake-history.ts'
 import type { ServerFinding } from '../../../../../node/features/health/evidence/messages.ts'
 import { TcpEvidence } from '../../../../../node/features/health/evidence/tcp-evidence.ts'
@@ -66,7 +66,13 @@ it.each<[title: string, seconds: string, finding: ServerFinding, codes: string[]
     const flow = { protocol: 6, clientAddress: client, clientPort: 40_000, vip: 1, publishedPort: 80 } as const
     const row = {
       ...NO_COUNTS,
-      ...{ member: 0, protocol: flow.protocol, port: 80, isIpv6: false, started, retransmitted, completed },
+      member: 0,
+      protocol: flow.protocol,
+      port: 80,
+      isIpv6: false,
+      started,
+      retransmitted,
+      completed,
       clients: { started: started && bitmap, failed: retransmitted && bitmap, completed: completed && bitmap },
       ...(started > 0 && { lastStarted: flow }),
       ...(retransmitted > 0 && { lastRetransmitted: flow }),
