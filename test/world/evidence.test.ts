@@ -178,6 +178,17 @@ describe('probes', () => {
       expect((await cluster.status('h1')).counters).toEqual({ local: 0, redirected: 0, received: 0, dropped: 0 })
     }))
 
+  it('follow up a request that got no answer, and notice the repair', () =>
+    inCluster({ ...TWO_NICS, config: { probeAddresses: undefined } }, async (cluster) => {
+      const repair = deadPort('h1')(cluster)
+      await cluster.post('h2', 'evidence', {})
+      await cluster.pass(10_000)
+      expect(await alarms(cluster)).toContain('h2 address-failing')
+      repair()
+      await cluster.pass(LIMIT_MS)
+      expect(await alarms(cluster)).toBe('')
+    }))
+
   it('are limited to 16 in 5 s with many services', () => {
     const services = Array.from({ length: 64 }, (_, i) => ({ protocol: 'tcp', port: 1_000 + i, nodes: ['h2'] }))
     return inCluster({ nodes: 2, config: { services } }, async (cluster) => {

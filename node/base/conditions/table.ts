@@ -120,7 +120,7 @@ export const RAISED_CONDITIONS = {
   'service-not-listening': critical(
     'service',
     'The health check passes, but no server listens where the connections arrive',
-    'make the server listen on the VIP too, or set `targetPort` to a port on which it listens at the node IP',
+    "make the server listen on the VIP too, or give the service another `port` and set `targetPort` to the server's port",
     { headline: 'not answering', explainedBy: SERVICE_CAUSES },
   ),
   'service-unreachable': critical(

@@ -5,6 +5,7 @@
  *   - It has answered this node before, or its entry node finds a cause.
  *   - This node reaches its own router.
  *   - The entry node responds over the gossip network, and has served no client there meanwhile.
+ *   - Its firewall does not block this node while it admits others.
  */
 import type { Member } from '../../../../gossip/types.ts'
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
@@ -14,7 +15,7 @@ import type { ClusterState } from '../../../state/cluster-state.ts'
 import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
 import type { ClientRoutes } from './client-routes.ts'
 import type { EntryReports } from './entry-reports.ts'
-import { BATCH_MAX } from './messages.ts'
+import { BATCH_MAX, type ServerFinding, type ServerRequest } from './messages.ts'
 import { batchOf, entryNodeOf, isRunning, mustAnswer, probersOf, targetsAt, type ProbeTarget } from './probe-plan.ts'
 import { HOST_ARP_TIMEOUT_MS, type ClientRoute, type Prober } from './prober.ts'
 
@@ -25,6 +26,8 @@ const REPLY_MS = 800
 /** Longest pause for a target that does not answer probes, because a firewall may log each one. */
 const PAUSE_MAX_MS = 300_000
 const NEXT_HOP_MS = 60_000
+/** For how long a silent target is followed up after a command has requested its probe. */
+const REQUESTED_MS = 30_000
 /** Handshakes from just before a fault are reported up to this much later. */
 const REPORT_DELAY_MS = 1_500
 
@@ -56,6 +59,7 @@ export interface AddressProbesOptions {
   prober: Pick<Prober, 'neighbour' | 'syn' | 'router'>
   routes: Pick<ClientRoutes, 'to'>
   reports: Pick<EntryReports, 'recent' | 'ask'>
+  inspect: (id: string, request: ServerRequest) => Promise<ServerFinding>
   nowMs: () => number
 }
 
@@ -67,6 +71,8 @@ export class AddressProbes {
   /** The running probes, by address. */
   readonly #running = new Map<string, Promise<void>>()
   readonly #plan = new Memo<Tracked[]>()
+  /** The targets outside the plan that are followed up, with the time of the request. */
+  readonly #requested = new Map<Tracked, number>()
   #round = 0
   #roundMs = -Infinity
 
@@ -84,7 +90,12 @@ export class AddressProbes {
     const { membershipState, services, config } = clusterState
     const planned = this.#plan.get([membershipState, services.table, config], () => this.#replan(clusterState))
     const nowMs = this.#options.nowMs()
-    const due = new Set(planned.filter(isUrgent).toSorted((a, b) => a.atMs - b.atMs))
+    for (const [one, atMs] of this.#requested) {
+      if (nowMs - atMs < REQUESTED_MS || this.#running.has(one.target.vip.address)) continue
+      this.#requested.delete(one)
+      if (!planned.includes(one)) Object.assign(one, UNPROBED)
+    }
+    const due = new Set([...planned, ...this.#requested.keys()].filter(isUrgent).toSorted((a, b) => a.atMs - b.atMs))
     if (nowMs - this.#roundMs >= ROUND_MS && planned.length > 0) {
       this.#roundMs = nowMs
       for (const one of batchOf(planned, this.#round++)) if (nowMs >= one.pausedUntilMs) due.add(one)
@@ -96,7 +107,9 @@ export class AddressProbes {
   async probeNow(vips: readonly AnnouncedAddress[]): Promise<void> {
     await Promise.all(this.#running.values())
     const targets = targetsAt(vips, this.#options.clusterState()).slice(0, BATCH_MAX)
-    await this.#probe(targets.map((target) => this.#track(target)))
+    const tracked = targets.map((target) => this.#track(target))
+    for (const one of tracked) this.#requested.set(one, this.#options.nowMs())
+    await this.#probe(tracked)
   }
 
   #replan(clusterState: ClusterState): Tracked[] {
@@ -189,7 +202,11 @@ export class AddressProbes {
     for (const one of silent) if (!due.includes(one)) note(one, 'unknown', seen)
     if (due.length === 0) return
     const services = due.map(({ target }) => target.service?.name ?? '')
-    const [witness, report] = await Promise.all([prober.router(route), reports.ask(entry, vip.address, services, true)])
+    const [witness, report] = await Promise.all([
+      prober.router(route),
+      reports.ask(entry, vip.address, services, true),
+      ...(isUnresolved ? [] : due.map((one) => this.#forgetIfBlocked(one, entry, route))),
+    ])
     if (typeof report !== 'object' || witness === 'failed' || clusterState().unsure)
       return this.#conclude(due, 'unknown', seen)
     const guess = isUnresolved
@@ -215,6 +232,14 @@ export class AddressProbes {
         one.pausedUntilMs = nowMs() + Math.min(PAUSE_MAX_MS, nowMs() - one.silentSinceMs)
       }
     }
+  }
+
+  /** Earlier answers prove nothing if the entry node's firewall now admits other sources, but not this node. */
+  async #forgetIfBlocked(one: Tracked, entry: Member, { source }: ClientRoute): Promise<void> {
+    // Like the inspections for clients, these must stay below the rate limits of firewalls.
+    if (one.proven !== 'syn' || one.misses % (2 * MISSES_MIN) !== MISSES_MIN || isIpv6Text(source)) return
+    const request = { address: one.target.vip.address, port: one.target.port, prober: source }
+    if ((await this.#options.inspect(entry.record.id, request)) === 'accepts') one.proven = undefined
   }
 
   #answeredMs(address: string): number {

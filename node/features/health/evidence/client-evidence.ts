@@ -85,7 +85,12 @@ export class ClientEvidence {
     const { membership, nowMs } = options
     this.#options = options
     this.#routes = new ClientRoutes(options.interfaces)
-    const shared = { ...options, routes: this.#routes, traffic: this.#traffic }
+    const shared = {
+      ...options,
+      routes: this.#routes,
+      traffic: this.#traffic,
+      inspect: (id: string, request: ServerRequest) => this.#inspectOn(id, request),
+    }
     this.#reports = new EntryReports(shared)
     this.#probes = new AddressProbes({ ...shared, reports: this.#reports })
     this.#moved = new MovedAddresses(this.#traffic, this.#reports)
@@ -93,7 +98,6 @@ export class ClientEvidence {
       ...shared,
       vipOf: (number) => this.#known().vips.get(number),
       isNode: (number) => this.#known().nodes.has(number),
-      inspect: (id, request) => this.#inspectOn(id, request),
     })
     this.#handlers = [
       answerPeers(membership, TRAFFIC_QUERY, (request) => this.#reports.respond(request), nowMs),
@@ -142,7 +146,8 @@ export class ClientEvidence {
   async verify(): Promise<EvidenceJson> {
     const { clusterState, membership } = this.#options
     const { self, members, addresses } = clusterState()
-    const peers = addresses.some((vip) => entryNodeOf(vip)?.self) ? probersOf(self.member, members) : []
+    const here = new Set(addresses.filter((vip) => entryNodeOf(vip)?.self).map(shownAddress))
+    const peers = here.size > 0 ? probersOf(self.member, members) : []
     const [responses] = await Promise.all([
       Promise.all(peers.map(({ record }) => askPeer(membership, record.id, PROBE_QUERY, {}))),
       this.#probes.probeNow(this.#addressesOf((id) => id !== self.id)),
@@ -150,6 +155,7 @@ export class ClientEvidence {
     const json = this.json()
     for (const [i, response] of responses.entries()) {
       for (const { address, isAnswering, why, services } of typeof response === 'object' ? response : []) {
+        if (!here.has(address)) continue
         const own = json.addresses.find((one) => one.address === address && one.state === 'unverified')
         if (own) Object.assign(own, isAnswering ? BY_PROBE : { why: `${peers[i]!.record.name} reports: ${why}` })
         for (const one of json.services)
@@ -213,7 +219,8 @@ export class ClientEvidence {
     const service = vip && clusterState.services.table.find('tcp', port, address)
     if (vip === undefined || service === undefined) return 'unknown'
     const ifindex = this.#routes.to(vip, clusterState)?.link.ifindex
-    return inspectServer(request, {
+    const withControl = { ...request, served: request.served ?? this.#tcp.servedClientOf(service.name) }
+    return inspectServer(withControl, {
       inject: (client) => inject({ service, port, address, client, ifindex }),
       listSockets: () => diagnosis.listSockets().catch(() => undefined),
       isNode: (number) => this.#known().nodes.has(number) || this.#known().vips.has(number),

@@ -42,7 +42,14 @@ export type TrafficReport = z.output<typeof TRAFFIC_QUERY.response>
 /** Asks a backend node how its host treats SYNs. The clients are IPv4 addresses: one that fails, and one served earlier. */
 export const SERVER_QUERY = {
   name: 'server-inspection',
-  request: z.object({ address: name, port: z.int(), client: z.uint32().optional(), served: z.uint32().optional() }),
+  request: z.object({
+    address: name,
+    port: z.int(),
+    client: z.uint32().optional(),
+    served: z.uint32().optional(),
+    /** The source of unanswered probes. The response is `unknown` unless the host blocks it. */
+    prober: z.ipv4().optional(),
+  }),
   response: z.enum(['accepts', 'not-listening', 'no-reply', 'dropped', 'rejected', 'unknown']),
   timeoutMs: 2_500,
   perSecond: 4,

@@ -3,7 +3,7 @@
  * so neither a client nor the server sees a connection.
  */
 import type { Outcome } from '../../../../datapath/delivery/routes.ts'
-import { formatIpv4 } from '../../../../system/ip/bytes.ts'
+import { formatIpv4, parseIpv4 } from '../../../../system/ip/bytes.ts'
 import { isIpv6Text } from '../../../../system/ip/ip-text.ts'
 import { isIpv6Number } from '../../../../system/ip/ipv6-number.ts'
 import { TCP_ESTABLISHED, type LocalSockets } from '../../../../system/sockets/local-sockets.ts'
@@ -21,8 +21,9 @@ export interface InspectedHost {
 
 /** The result is `accepts` if the host admits anybody: an unknown source, the failing client, or another real client. */
 export async function inspectServer(request: ServerRequest, host: InspectedHost): Promise<ServerFinding> {
-  const { address, port, client, served } = request
+  const { address, port, served, prober, client = prober === undefined ? undefined : parseIpv4(prober) } = request
   const isFinal = (one: ServerFinding): boolean => one === 'accepts' || one === 'not-listening' || one === 'unknown'
+  if (prober !== undefined && (isIpv6Text(address) || isFinal(findingOf(await host.inject(prober))))) return 'unknown'
   // A real client's address comes last, because the SYN counts against that client's rate limits.
   const general = findingOf(await host.inject(ANY_CLIENT[isIpv6Text(address) ? 'ipv6' : 'ipv4']))
   if (isFinal(general) || client === undefined || isIpv6Text(address)) return general

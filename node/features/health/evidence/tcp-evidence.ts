@@ -142,6 +142,11 @@ export class TcpEvidence {
     }
   }
 
+  /** Returns an IPv4 client whose handshake has completed. */
+  servedClientOf(service: string): number | undefined {
+    return this.#pools.get(poolKey(service, false))?.served
+  }
+
   keepOnly(isService: (name: string) => boolean): void {
     for (const [key, { name }] of this.#pools) {
       if (isService(name)) continue

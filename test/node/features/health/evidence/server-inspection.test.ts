@@ -35,6 +35,13 @@ it.each<[title: string, host: Host, finding: ServerFinding, syns: number]>([
   ['an allow list with a connected client', { usual: DROPPED, admitted: OTHER, connected: [OTHER, 80] }, 'accepts', 2],
   ['a client of another port', { usual: DROPPED, admitted: OTHER, connected: [OTHER, 22] }, 'dropped', 2],
   ['an allow list of nodes', { usual: DROPPED, admitted: NODE, connected: [NODE, 80] }, 'dropped', 2],
+  [
+    'an allow list without the prober',
+    { usual: DROPPED, admitted: OTHER, connected: [OTHER, 80], request: { prober: NODE } },
+    'accepts',
+    3,
+  ],
+  ['probes that are lost elsewhere', { usual: ANSWERED, request: { prober: NODE } }, 'unknown', 1],
 ])('%s', async (_title, { usual, admitted, connected, request }, finding, syns) => {
   let sent = 0
   const sockets = connected && {
