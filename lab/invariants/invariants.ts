@@ -177,6 +177,8 @@ function* lastingAlarms(history: History): Generator<Violation> {
   const last = history.changes.at(-1)
   if (last?.active.length !== 0 || history.allowances.values().some(({ isPlanned }) => isPlanned !== true)) return
   for (const alarm of history.alarms.filter(({ atMs }) => atMs >= last.atMs + SHOWN_WITHIN_MS)) {
+    // The connections that avoided a drained node stay where they are, so this warning can be true.
+    if (alarm.code === 'node-overloaded') continue
     const text = `${alarm.node} still showed ${alarm.code} after planned work: ${alarm.text}`
     yield { invariant: 'alarms end', fromMs: last.atMs, atMs: alarm.atMs, text, alarm }
   }

@@ -96,8 +96,13 @@ async function readStatuses(site: Site): Promise<never> {
   }
 }
 
-async function readAlarms({ world: { history, scheduler } }: Site, { name, daemon }: SimulatedNode): Promise<void> {
+async function readAlarms(
+  { world: { history, scheduler, spec } }: Site,
+  { name, daemon }: SimulatedNode,
+): Promise<void> {
   const status = await daemon?.get<ClusterJson>('/v1/cluster/status').catch(() => undefined)
+  // A node that has yet to join describes only itself.
+  if (spec.nodes > 1 && status?.hosts.length === 1) return
   const shown = status?.conditions?.filter(({ severity, explainedBy }) => severity !== 'info' && !explainedBy) ?? []
   history.alarms.push(...shown.map((one) => ({ ...one, atMs: scheduler.now(), node: name })))
 }

@@ -43,7 +43,7 @@ export function clusterConditions(cluster: ConditionSources): ConditionJson[] {
   const remedies = services.some(({ kubernetes }) => kubernetes) ? KUBERNETES_REMEDIES : {}
   const { critical = [], warning = [] } = Object.groupBy(clusterEvidence(cluster).outages, ({ severity }) => severity)
   const found = [
-    ...services.filter(hasOutage).map((one, at) => outage(one, unseen, at < DETAILED_MAX)),
+    ...knownOutages(cluster, services).map((one, at) => outage(one, unseen, at < DETAILED_MAX)),
     ...cluster.addresses.filter((one) => announcing(one).by.length === 0).map((one) => unannounced(one, hosts)),
     ...critical,
     ...isolation(by, hosts),
@@ -59,6 +59,20 @@ export function clusterConditions(cluster: ConditionSources): ConditionJson[] {
   const conditions = [...listed, ...unverified(cluster, listed)]
   known.set(cluster, conditions)
   return conditions
+}
+
+/**
+ * Lists the services that are down. If no reachable node gets clients while some nodes are unreachable, those may serve
+ * all of them, so nothing is known.
+ */
+export function knownOutages(
+  { hosts, addresses }: ConditionSources,
+  services: readonly ServiceStatusJson[],
+): ServiceStatusJson[] {
+  const getsNoClients = addresses.length > 0 && addresses.every((one) => announcing(one).by.length === 0)
+  return getsNoClients && withoutReplacedNodes(hosts).some(({ status }) => status === 'dead')
+    ? []
+    : services.filter(hasOutage)
 }
 
 /** Names the addresses and services that no node has verified, except those with a known outage. */

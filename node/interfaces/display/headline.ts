@@ -5,11 +5,11 @@
 import type { ServiceStatusJson } from '../../base/schema/cluster-api.ts'
 import { someOf, type Severity } from '../../base/format.ts'
 import { activeTextOf } from '../../base/role-texts.ts'
-import { hasOutage, healthyCountText, rivalsText, serviceTone, stateText } from './service-texts.ts'
+import { healthyCountText, rivalsText, serviceTone, stateText } from './service-texts.ts'
 import { serviceStatuses } from './services.ts'
 import { isGone, rankOf, withStates, withoutReplacedNodes, type HostWithStates } from './states.ts'
 import { groupByVersion } from './versions.ts'
-import { clusterConditions, type ConditionSources } from './cluster-conditions.ts'
+import { clusterConditions, knownOutages, type ConditionSources } from './cluster-conditions.ts'
 import type { ConditionJson } from '../../base/conditions/condition.ts'
 import { conditionType } from '../../base/conditions/table.ts'
 import { isOutageReport } from './cluster-evidence.ts'
@@ -41,7 +41,7 @@ export function headline(cluster: ConditionSources): Phrase[] {
   const services = serviceStatuses(cluster)
   const conditions = clusterConditions(cluster)
   const down = [
-    ...outages(services.filter(hasOutage)),
+    ...outages(knownOutages(cluster, services)),
     ...criticalSubjects(conditions),
     ...unconfirmedSubjects(conditions),
   ]
