@@ -58,6 +58,7 @@ import { changedPolicy, policyBytes, policyFrom, type PolicyValue } from '../nod
 import { addressesIn, queryFor, readReply, sign } from '../node/host/dns/dns-messages.ts'
 import { KEY as NAMES_KEY, plainReply, signedReply } from './node/host/dns/replies.ts'
 import { hostJson } from '../node/interfaces/cluster-query/responder.ts'
+import * as evidence from '../node/features/health/evidence/messages.ts'
 import { readNodeReport } from '../node/interfaces/convergence/messages.ts'
 import * as clusterQuery from '../node/interfaces/cluster-query/messages.ts'
 import { status } from './node/interfaces/api/control-fixtures.ts'
@@ -385,6 +386,27 @@ const PARSERS: Readonly<Record<string, Parser>> = {
       return stopped
     },
   },
+  'a traffic query': evidenceParser(evidence.TRAFFIC_QUERY.request, {
+    address: '10.1.0.101',
+    services: ['web'],
+    isSilent: true,
+  }),
+  'a traffic report': evidenceParser(evidence.TRAFFIC_QUERY.response, {
+    servedAgoMs: 5,
+    byService: [null],
+    isSteady: false,
+    cause: 'x',
+  }),
+  'a server query': evidenceParser(evidence.SERVER_QUERY.request, {
+    address: '10.1.0.101',
+    port: 80,
+    client: 7,
+    prober: '10.1.0.2',
+  }),
+  'a server finding': evidenceParser(evidence.SERVER_QUERY.response, 'dropped'),
+  'a list of probe results': evidenceParser(evidence.PROBE_QUERY.response, [
+    { address: '10.1.0.101', isAnswering: true, why: 'x', services: ['web'] },
+  ]),
   'a convergence report': {
     valid: [Buffer.from(JSON.stringify({ digests: { members: 'a' }, pending: [{ about: 'paths', why: 'probing' }] }))],
     parse: (bytes) => readNodeReport(bytes) !== undefined,
@@ -506,6 +528,13 @@ function resultOf<Result>(steps: Generator<void, Result>): Result {
   }
 }
 
+function evidenceParser(schema: Parameters<typeof evidence.readMessage>[0], message: unknown) {
+  return {
+    valid: [Buffer.from(JSON.stringify(message))],
+    parse: (bytes: Uint8Array) => evidence.readMessage(schema, bytes) !== undefined,
+  }
+}
+
 /** Parsers that read the questions and answers of a topic, by its name in the code; some of either have no words. */
 const TOPICS: Readonly<Record<string, readonly string[]>> = {
   TOPIC_PULL: ['a flow sync request', 'a flow sync page'],
@@ -522,6 +551,9 @@ const TOPICS: Readonly<Record<string, readonly string[]>> = {
   TOPIC_PORTS: ['a port report'],
   TOPIC_PATH_TEST: ['a path test request', 'a list of sent test probes', 'a list of arrived test probes'],
   TOPIC_CONVERGENCE: ['a convergence report'],
+  TRAFFIC_QUERY: ['a traffic query', 'a traffic report'],
+  SERVER_QUERY: ['a server query', 'a server finding'],
+  PROBE_QUERY: ['a list of probe results'],
   TOPIC_POLICY: ['the active policy of a peer'],
   TOPIC_REACH: ['the address at which a peer sees this node'],
 }
@@ -530,7 +562,9 @@ test('every RPC topic has a fuzzed parser', () => {
   const sources = readdirSync(join(import.meta.dirname, '../node'), { recursive: true, encoding: 'utf8' })
     .filter((name) => name.endsWith('.ts'))
     .map((name) => readFileSync(join(import.meta.dirname, '../node', name), 'utf8'))
-  const served = sources.flatMap((text) => Array.from(text.matchAll(/\.onAsk\(\s*([\w.]+)/gu), ([, topic]) => topic!))
+  const served = sources.flatMap((text) =>
+    Array.from(text.matchAll(/(?:\.onAsk\((?!topicOf)|answerPeers\(membership,)\s*([\w.]+)/gu), ([, topic]) => topic!),
+  )
   expect(served.toSorted()).toEqual(Object.keys(TOPICS).toSorted())
   expect(Object.keys(PARSERS)).toEqual(expect.arrayContaining(Object.values(TOPICS).flat()))
 })

@@ -67,6 +67,8 @@ export async function startServers(given: ServerSources): Promise<Metrics> {
   const { reloader, undo } = sources
   const { files, servers } = sources.host
   const metrics = makeMetrics(sources)
+  // The event of an outage must not wait for the next status.
+  sources.parts.evidence.onChange(() => conditionsOf(sources, sources.parts.control.clusterState))
   const socketPath = `${reloader.config.runtimeDirectory}/${CONTROL_SOCKET}`
   const { clusterQuery, watch } = clusterQueryOf(sources)
   const routes = {

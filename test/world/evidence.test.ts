@@ -159,6 +159,19 @@ describe('no alarm', () => {
   )
 })
 
+it('a planned move of an idle floating IP leaves no warning in a cloud without hairpinning', () =>
+  inCluster(
+    { nodes: 2, mode: 'floating-ip', prepare: ({ site }) => (site.cloud.hasHairpin = false) },
+    async (cluster) => {
+      await cluster.request()
+      await cluster.pass(45_000)
+      await cluster.post('h1', 'drain', {})
+      await cluster.pass(20_000)
+      expect((await cluster.status('h2')).announces).toHaveLength(1)
+      expect(await alarms(cluster, ['h2'])).toBe('')
+    },
+  ))
+
 describe('probes', () => {
   function countSyns(cluster: Cluster): () => number {
     let count = 0

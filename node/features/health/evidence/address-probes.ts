@@ -84,6 +84,11 @@ export class AddressProbes {
     return [...this.#tracked.values()]
   }
 
+  /** Whether an address has answered this node's SYNs. */
+  hasAnswered(address: string): boolean {
+    return this.#tracked.values().some(({ target, proven }) => target.vip.address === address && proven === 'syn')
+  }
+
   /** Call it once per second. */
   tick(): void {
     const clusterState = this.#options.clusterState()
@@ -95,12 +100,12 @@ export class AddressProbes {
       this.#requested.delete(one)
       if (!planned.includes(one)) Object.assign(one, UNPROBED)
     }
-    const due = new Set([...planned, ...this.#requested.keys()].filter(isUrgent).toSorted((a, b) => a.atMs - b.atMs))
+    const due = new Set([...planned, ...this.#requested.keys()].filter(isUrgent))
     if (nowMs - this.#roundMs >= ROUND_MS && planned.length > 0) {
       this.#roundMs = nowMs
       for (const one of batchOf(planned, this.#round++)) if (nowMs >= one.pausedUntilMs) due.add(one)
     }
-    if (due.size > 0) void this.#probe([...due])
+    if (due.size > 0) void this.#probe([...due].toSorted((a, b) => a.atMs - b.atMs || 0))
   }
 
   /** Probes some addresses of peers now, whether or not they are this node's to probe. */
@@ -114,8 +119,10 @@ export class AddressProbes {
 
   #replan(clusterState: ClusterState): Tracked[] {
     const { addresses, members, config, services } = clusterState
+    // Sorting once makes the sort for each entry node linear.
+    const ring = members.toSorted((a, b) => (a.record.id < b.record.id ? -1 : 1))
     const isMine = (entry: Member | undefined): boolean =>
-      entry !== undefined && isRunning(entry) && probersOf(entry, members).some(({ self }) => self)
+      entry !== undefined && isRunning(entry) && probersOf(entry, ring).some(({ self }) => self)
     const byEntry = config.probeAddresses === true ? [...Map.groupBy(addresses, entryNodeOf)] : []
     const vips = byEntry.flatMap(([entry, some]) => (isMine(entry) ? some : []))
     const planned = new Set(targetsAt(vips, clusterState).map((target) => this.#track(target)))

@@ -80,6 +80,8 @@ export class ClientEvidence {
   readonly #numbers = new Memo<ReturnType<typeof numbersOf>>()
   readonly #pruned = new Memo<void>()
   readonly #handlers: (() => void)[]
+  #onChange: (() => void) | undefined
+  #conditionCount = 0
 
   constructor(options: ClientEvidenceOptions) {
     const { membership, nowMs } = options
@@ -93,7 +95,7 @@ export class ClientEvidence {
     }
     this.#reports = new EntryReports(shared)
     this.#probes = new AddressProbes({ ...shared, reports: this.#reports })
-    this.#moved = new MovedAddresses(this.#traffic, this.#reports)
+    this.#moved = new MovedAddresses(this.#traffic, this.#reports, this.#probes)
     this.#tcp = new TcpEvidence({
       ...shared,
       vipOf: (number) => this.#known().vips.get(number),
@@ -131,6 +133,14 @@ export class ClientEvidence {
     if (unsure || !(own.serves || own.isHeldBack)) return
     this.#tcp.tick()
     this.#probes.tick()
+    const { length } = this.conditions
+    if (length !== this.#conditionCount) this.#onChange?.()
+    this.#conditionCount = length
+  }
+
+  /** Registers a listener for changes in the number of conditions. */
+  onChange(listener: () => void): void {
+    this.#onChange = listener
   }
 
   get conditions(): Condition[] {

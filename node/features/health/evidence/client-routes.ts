@@ -26,7 +26,12 @@ export class ClientRoutes {
   to(vip: Vip, clusterState: ClusterState): ClientRoute | undefined {
     const { wanted, routers, config, plan, nowMs } = clusterState
     const inputs = [wanted, routers, config, plan, Math.floor(nowMs / REREAD_MS)]
-    return this.#finder.get(inputs, () => routeFinder(this.#interfaces, clusterState))(vip)
+    try {
+      return this.#finder.get(inputs, () => routeFinder(this.#interfaces, clusterState))(vip)
+    } catch {
+      // The interfaces cannot be read, for example without file descriptors. Another condition reports that.
+      return undefined
+    }
   }
 }
 

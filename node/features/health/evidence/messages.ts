@@ -68,8 +68,13 @@ export const PROBE_QUERY = {
 
 export type Asking = Pick<Membership, 'ask' | 'onAsk'>
 
+/** @returns undefined for an invalid message */
+export function readMessage<Message>(schema: z.ZodType<Message>, bytes: Uint8Array): Message | undefined {
+  return schema.safeParse(parseJson(bytes, LIMITS)).data
+}
+
 function topicOf<Request>({ name: topic, request }: Query<Request, unknown>): Topic<Request> {
-  const read = (bytes: Uint8Array) => request.safeParse(parseJson(bytes, LIMITS)).data
+  const read = (bytes: Uint8Array) => readMessage(request, bytes)
   return { name: topic, questionBytes: LIMITS.bytes, answerBytes: LIMITS.bytes, read }
 }
 
@@ -82,7 +87,7 @@ export async function askPeer<Request, Response>(
 ): Promise<Response | 'older version' | undefined> {
   try {
     const bytes = await membership.ask(id, topicOf(query), Buffer.from(JSON.stringify(request)), query.timeoutMs)
-    return query.response.safeParse(parseJson(bytes, LIMITS)).data
+    return readMessage(query.response, bytes)
   } catch (error) {
     return errnoOf(error) === 'E_ASK_NO_HANDLER' ? 'older version' : undefined
   }

@@ -7,6 +7,7 @@ import type { Condition } from '../../../base/conditions/condition.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
 import { latestSighting } from '../../../state/floating-ips.ts'
 import type { AnnouncedAddress } from '../../../state/vip-owners.ts'
+import type { AddressProbes } from './address-probes.ts'
 import type { EntryReports } from './entry-reports.ts'
 import { BATCH_MAX } from './messages.ts'
 import { entryNodeOf } from './probe-plan.ts'
@@ -29,12 +30,18 @@ interface Arrived {
 export class MovedAddresses {
   readonly #traffic: Pick<TrafficLog, 'seenMs'>
   readonly #reports: Pick<EntryReports, 'ask' | 'latest'>
+  readonly #probes: Pick<AddressProbes, 'hasAnswered'>
   /** The last entry node of each address, and whether packets have arrived at any receiver of a floating IP. */
   #before = new Map<string, { entry: Member | undefined; wasProven: boolean }>()
   #followed: object | undefined
   readonly #arrived = new Map<string, Arrived>()
 
-  constructor(traffic: Pick<TrafficLog, 'seenMs'>, reports: Pick<EntryReports, 'ask' | 'latest'>) {
+  constructor(
+    traffic: Pick<TrafficLog, 'seenMs'>,
+    reports: Pick<EntryReports, 'ask' | 'latest'>,
+    probes: Pick<AddressProbes, 'hasAnswered'>,
+  ) {
+    this.#probes = probes
     this.#traffic = traffic
     this.#reports = reports
   }
@@ -80,7 +87,7 @@ export class MovedAddresses {
         const arrived = { vip, sinceMs: nowMs, hadTraffic: wasProven, packets: packetsOf(clusterState) }
         this.#arrived.set(address, arrived)
         const peer = members.find(({ record }) => record.id === previous?.record.id)
-        if (!isFloatingIp && this.#arrived.size <= BATCH_MAX) void this.#learnTraffic(arrived, peer)
+        if (this.#arrived.size <= BATCH_MAX) void this.#learnTraffic(arrived, peer)
       }
     }
     for (const address of this.#arrived.keys()) if (!this.#before.has(address)) this.#arrived.delete(address)
@@ -90,6 +97,13 @@ export class MovedAddresses {
     const { address } = arrived.vip
     if (previous?.status === 'alive') await this.#reports.ask(previous, address)
     const report = this.#reports.latest(address)
+    if (arrived.vip.isFloatingIp === true) {
+      // The receiver's own probes prove a move, unless the cloud has no hairpinning. An idle address then stays silent.
+      const wasIdle =
+        report !== undefined && previous?.status !== 'dead' && (report.servedAgoMs ?? Infinity) > REPORTED_MS
+      arrived.hadTraffic &&= !wasIdle || this.#probes.hasAnswered(address)
+      return
+    }
     const ageMaxMs = previous?.status === 'left' ? SERVED_MS : REPORTED_MS
     arrived.hadTraffic =
       report?.isSteady === true && report.servedAgoMs! < SERVED_MS && arrived.sinceMs - report.atMs < ageMaxMs

@@ -34,9 +34,16 @@ export function probersOf({ record: entry }: Member, members: readonly Member[])
   const segments = new Set(entry.attachments.map(({ segment }) => segment))
   const peers = members.filter(({ status, record }) => status === 'alive' && record.id !== entry.id)
   const isNear = ({ record }: Member): boolean => record.attachments.some(({ segment }) => segments.has(segment))
-  const rank = (peer: Member): number => (isNear(peer) ? 0 : 2) + (peer.record.id > entry.id ? 0 : 1)
+  const ranked = peers.map((peer) => ({
+    peer,
+    id: peer.record.id,
+    rank: (isNear(peer) ? 0 : 2) + (peer.record.id > entry.id ? 0 : 1),
+  }))
   // The next ids in a ring, which spreads the work evenly.
-  return peers.toSorted((a, b) => rank(a) - rank(b) || (a.record.id < b.record.id ? -1 : 1)).slice(0, PROBERS)
+  return ranked
+    .toSorted((a, b) => a.rank - b.rank || (a.id < b.id ? -1 : 1))
+    .slice(0, PROBERS)
+    .map(({ peer }) => peer)
 }
 
 /** Lists the targets at some addresses: the first port of every address, then the second, and so on. */

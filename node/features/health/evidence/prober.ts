@@ -99,6 +99,7 @@ export class Prober {
   readonly #buckets = new Map<Purpose, TokenBucket>()
   readonly #pending = new Map<string, { sentMs: number; result: Promise<NeighbourEvidence> }>()
   #addresses: AddressProber | undefined
+  #isClosed = false
 
   constructor(probes: Probes, nowMs: () => number) {
     this.#probes = probes
@@ -183,6 +184,7 @@ export class Prober {
   }
 
   close(): void {
+    this.#isClosed = true
     this.#neighbours.close()
     this.#addresses?.close()
     this.#addresses = undefined
@@ -193,7 +195,7 @@ export class Prober {
     const rate = PROBES_PER_SECOND[purpose]
     const bucket = this.#buckets.get(purpose) ?? new TokenBucket(rate, rate, nowMs)
     this.#buckets.set(purpose, bucket)
-    return bucket.take(nowMs, count)
+    return !this.#isClosed && bucket.take(nowMs, count)
   }
 
   async #share(

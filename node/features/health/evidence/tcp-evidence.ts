@@ -24,6 +24,8 @@ const INSPECTION_MS = 6_200
 const INSPECTIONS_MAX = 2
 /** A streak ends this long after its last client. While inspections confirm its cause, it lasts longer. */
 const STREAK_MS = { open: 15_000, confirmed: 300_000 }
+/** A report has one sample. With more new flows than this, it may miss a quiet address for long. */
+const SAMPLED_MAX = 2
 const FAILURES_MIN = 3
 
 interface Handshake {
@@ -85,7 +87,7 @@ export class TcpEvidence {
       return vip && { flow, vip, member }
     })
     if (started !== undefined) {
-      traffic.seen(started.vip.address, nowMs)
+      traffic.seen(row.started > SAMPLED_MAX ? undefined : started.vip.address, nowMs)
       this.#pools.set(key, {
         name: service.name,
         latest: started,
@@ -136,7 +138,9 @@ export class TcpEvidence {
     for (const [key, { lastMs, condition }] of this.#streaks)
       if (nowMs - lastMs > STREAK_MS[condition ? 'confirmed' : 'open']) this.#streaks.delete(key)
     const due = [...this.#streaks].filter(([, { dueMs, started }]) => nowMs >= dueMs && started > 1)
-    for (const [key, streak] of due.toSorted(([, a], [, b]) => a.dueMs - b.dueMs).slice(0, INSPECTIONS_MAX)) {
+    for (const [key, streak] of due
+      .toSorted(([, a], [, b]) => Number(b.confirmations === 1) - Number(a.confirmations === 1) || a.dueMs - b.dueMs)
+      .slice(0, INSPECTIONS_MAX)) {
       streak.dueMs = nowMs + INSPECTION_MS
       void this.#judge(key, streak, nowMs)
     }

@@ -15,10 +15,12 @@ interface AddressTraffic {
 export class TrafficLog {
   readonly #addresses = new Map<string, AddressTraffic>()
   readonly #services = new Map<string, number>()
+  #seenAnywhereMs = -Infinity
 
-  /** Records that a client's packet has arrived, whatever became of it. */
-  seen(address: string, nowMs: number): void {
-    this.#at(address).seenMs = nowMs
+  /** Records that a client's packet has arrived, whatever became of it. @param address undefined if it may be any */
+  seen(address: string | undefined, nowMs: number): void {
+    if (address === undefined) this.#seenAnywhereMs = nowMs
+    else this.#at(address).seenMs = nowMs
   }
 
   /** @param address undefined if it is not known */
@@ -34,7 +36,7 @@ export class TrafficLog {
   }
 
   seenMs(address: string): number {
-    return this.#addresses.get(address)?.seenMs ?? -Infinity
+    return Math.max(this.#seenAnywhereMs, this.#addresses.get(address)?.seenMs ?? -Infinity)
   }
 
   addressServedMs(address: string): number {
