@@ -87,6 +87,12 @@ export const RAISED_CONDITIONS = {
       },
     },
   ),
+  'address-unreached': warning(
+    'address',
+    'Like `address-failing`, but an unreachable node may have taken the address',
+    "an unreachable node may serve it, so test it from outside; if that fails, check the owner's public interface and firewalls",
+    { headline: 'not answering', explainedBy: { 'address-failing': ['address'] } },
+  ),
   'address-silent': warning(
     'address',
     'An address had traffic, and has had none since it moved',

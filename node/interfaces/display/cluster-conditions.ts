@@ -69,7 +69,10 @@ export function knownOutages(
   { hosts, addresses }: ConditionSources,
   services: readonly ServiceStatusJson[],
 ): ServiceStatusJson[] {
-  const getsNoClients = addresses.length > 0 && addresses.every((one) => announcing(one).by.length === 0)
+  const isCutOff = hosts.some(
+    ({ self, own }) => self && own?.conditions?.some(({ code }) => code === 'announcing-passive'),
+  )
+  const getsNoClients = isCutOff || (addresses.length > 0 && addresses.every((one) => announcing(one).by.length === 0))
   return getsNoClients && withoutReplacedNodes(hosts).some(({ status }) => status === 'dead')
     ? []
     : services.filter(hasOutage)

@@ -1,5 +1,6 @@
 /** Turns the collected evidence into conditions, and into one state for each address and service. Pure. */
 import type { Condition } from '../../../base/conditions/condition.ts'
+import { CONDITIONS } from '../../../base/conditions/table.ts'
 import type { EvidenceJson, VerdictJson } from '../../../base/schema/evidence-api.ts'
 import { shownAddress } from '../../../state/claims.ts'
 import type { ClusterState } from '../../../state/cluster-state.ts'
@@ -22,16 +23,22 @@ export interface Collected {
 }
 
 /** Returns the outages that this node's probes show, also those of its own router. */
-export function probeConditions({ clusterState: { addresses }, results, reports }: Collected): Condition[] {
+export function probeConditions({ clusterState: { addresses, members }, results, reports }: Collected): Condition[] {
   const found = new Map<string, Condition>()
-  const addressDown = (vip: AnnouncedAddress, why: string): void => {
+  const addressDown = (vip: AnnouncedAddress, why: string, mayHaveMoved = false): void => {
     const [subject, { name }] = [shownAddress(vip), entryNodeOf(vip)!.record]
     const text = `${subject} on ${name} does not answer: ${why}`
-    found.set(subject, { code: 'address-failing', subject, text, related: { node: [name] } })
+    found.set(subject, {
+      code: mayHaveMoved ? 'address-unreached' : 'address-failing',
+      subject,
+      text,
+      related: { node: [name] },
+    })
   }
   for (const { target, is, why } of results) {
     if (is === 'cut-off') found.set(why, { code: 'router-unreachable', key: why, text: why })
-    else if (is === 'address-down') addressDown(target.vip, why)
+    else if (is === 'address-down')
+      addressDown(target.vip, why, target.vip.own === undefined && members.some(({ status }) => status === 'dead'))
     else if (is === 'port-down') {
       const [subject, address] = [target.service!.name, shownAddress(target.vip)]
       const related = { node: [entryNodeOf(target.vip)!.record.name], address: [address] }
@@ -62,7 +69,11 @@ export function evidenceJson(collected: Collected, conditions: readonly Conditio
     why: () => string,
   ): VerdictJson => {
     const condition = bySubject.get(subject)
-    if (condition) return { state: condition.code === 'address-silent' ? 'unverified' : 'failing', why: condition.text }
+    if (condition)
+      return {
+        state: CONDITIONS[condition.code].severity === 'critical' ? 'failing' : 'unverified',
+        why: condition.text,
+      }
     if (isFresh(servedMs)) return BY_CLIENTS
     if (probes.some(({ is, atMs }) => isProof(is) && isFresh(atMs))) return BY_PROBE
     const tried = probes.find((one) => !isProof(one.is) && one.why !== '')
