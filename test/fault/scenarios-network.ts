@@ -8,7 +8,6 @@ const APART_MS = 8_000
 const loss = (percent: number): Scenario => ({
   name: `loss-${percent}`,
   title: `${percent} % packet loss between hosts in both directions for 10 s: no connection is lost${percent <= 15 ? ', and no VIP fails over' : ''}`,
-  ci: percent === 15,
   rows: ['announcers', 'bytes'],
   async run(stage) {
     const { cluster } = stage

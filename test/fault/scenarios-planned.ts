@@ -58,7 +58,6 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
   {
     name: 'other-engine',
     title: 'a daemon is restarted with the other datapath, and back again',
-    ci: true,
     rows: ROWS,
     async run(stage) {
       const { cluster } = stage
@@ -91,7 +90,6 @@ export const PLANNED_SCENARIOS: readonly Scenario[] = [
   {
     name: 'join',
     title: 'a sixth node joins and leaves: no VIP or connection moves',
-    ci: true,
     rows: ROWS,
     async run(stage) {
       const { cluster } = stage

@@ -84,7 +84,7 @@ describe('an outage is named within 15 s, and ends within 15 s of its repair', (
   )
 })
 
-describe('the last node warns of an address that is silent after a move', () => {
+describe('the last node warns of an address that is silent after a move', { tags: 'long' }, () => {
   it.each<[string, Setup, boolean]>([
     ['a floating IP', { mode: 'floating-ip' }, true],
     ['a VIP that had clients', {}, true],
@@ -159,7 +159,7 @@ describe('no alarm', () => {
   )
 })
 
-it('a planned move of an idle floating IP leaves no warning in a cloud without hairpinning', () =>
+it('a planned move of an idle floating IP leaves no warning in a cloud without hairpinning', { tags: 'long' }, () =>
   inCluster(
     { nodes: 2, mode: 'floating-ip', prepare: ({ site }) => (site.cloud.hasHairpin = false) },
     async (cluster) => {
@@ -170,9 +170,10 @@ it('a planned move of an idle floating IP leaves no warning in a cloud without h
       expect((await cluster.status('h2')).announces).toHaveLength(1)
       expect(await alarms(cluster, ['h2'])).toBe('')
     },
-  ))
+  ),
+)
 
-describe('probes', () => {
+describe('probes', { tags: 'long' }, () => {
   function countSyns(cluster: Cluster): () => number {
     let count = 0
     cluster.site.world.topology.fabric.observer = (_hop, frame) => {
