@@ -89,7 +89,6 @@ const BUGS: readonly SeededBug[] = [
     faulty: 'version > heldVersion',
     harm: "A delayed record from before a restart replaces the node's current record and restores its old VIP claims.",
     caughtBy: 'test/gossip/members/member-records.test.ts',
-    seed: 737,
   },
 
   // Flow handoff
@@ -100,7 +99,7 @@ const BUGS: readonly SeededBug[] = [
     faulty: 'if (isResumed) this.#stale.begin(',
     harm: 'After a failback, stale flow entries send connections on reused client ports to the wrong backend node.',
     caughtBy: 'test/node/features/flows/sync/flow-handoff.test.ts',
-    seed: 350,
+    seed: 5143,
   },
   {
     name: 'lookup-skips-suspect-peers',
@@ -207,8 +206,8 @@ const REVERTS: readonly SeededBug[] = [
     correct: 'this.#blockedMs, refutedMs)',
     faulty: 'this.#blockedMs)',
     harm: 'A floating IP moves again when a partition heals.',
-    caughtBy: 'test/world/seeds-even.test.ts',
-    seed: 132,
+    caughtBy: 'test/world/seeds-odd.test.ts',
+    seed: 4371,
   },
   {
     name: 'revert-65f46cb5',
