@@ -68,7 +68,7 @@ function routeFinder(interfaces: HostInterfaces, { wanted, config, plan }: Clust
     const [router] = isIpv6
       ? routes.ipv6GatewaysOf(name).map((one) => formatIpv6(one))
       : routes.gatewaysOf(name).map(formatIpv4)
-    // Where a provider moves the address, its router decides which host gets the clients, whoever answers ARP.
+    // If a provider moves the address, its router selects the host, regardless of ARP replies.
     const isRouted = vip.isFloatingIp === true || config.hooks.announce !== undefined
     const nextHop = onLink === undefined || (isRouted && router !== undefined) ? router : address
     if (source === undefined || nextHop === undefined) return undefined
