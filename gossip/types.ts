@@ -131,6 +131,8 @@ export interface FloatingIpRecord {
   isReady: boolean
   /** Whether the provider has confirmed the member's claim. */
   isAssigned: boolean
+  /** Set if the address's clients cannot reach the member. */
+  isCutOff?: boolean
   sighting?: Sighting
   /** Duration of the move that brought the address to the member. */
   lastMoveMs?: number
@@ -143,6 +145,17 @@ export interface Sighting {
   sequence: number
   /** Whether packets have shown it, and not only the provider's API. */
   isProven: boolean
+}
+
+export const UNFIT_ADDRESSES_MAX = 32
+export type AddressSet = 'all' | readonly string[]
+
+/** The addresses that a member could not serve as their entry node. */
+export interface Unfit {
+  /** The clients' network does not reach the member. */
+  cutOff: AddressSet
+  /** A service has healthy backend nodes, but the member has no path to any of them. */
+  lacksBackend: AddressSet
 }
 
 /** The metadata that a member gossips about itself. It changes rarely and is signed with the member's identity key. */
@@ -226,6 +239,8 @@ export interface MemberRecord {
   privateAddress?: 'auto' | 'withhold'
   /** The VIPs that a provider's API moves. Absent if there are none, and in older versions, which ignore them. */
   floatingIps?: FloatingIpsRecord
+  /** Absent if no address can move, and in older versions. */
+  unfit?: Unfit
   draining: boolean
   /** Time allowed for a planned daemon restart, in ms from receipt of this record. 0 if no restart is in progress. */
   restartLeaseMs: number

@@ -11,12 +11,13 @@ export function isFloatingIps(value: unknown): value is FloatingIpsRecord {
 
 function isFloatingIp(value: unknown): value is FloatingIpRecord {
   if (!isRecord(value)) return false
-  const { address, epoch, isReady, isAssigned, sighting, lastMoveMs = 0 } = value
+  const { address, epoch, isReady, isAssigned, isCutOff = false, sighting, lastMoveMs = 0 } = value
   return (
     (isIpv4(address) || isCanonicalIpv6(address)) &&
     isVersion(epoch) &&
     typeof isReady === 'boolean' &&
     typeof isAssigned === 'boolean' &&
+    typeof isCutOff === 'boolean' &&
     (sighting === undefined || isSighting(sighting)) &&
     isInteger(lastMoveMs, 0, Number.MAX_SAFE_INTEGER)
   )
@@ -30,12 +31,13 @@ function isSighting(value: unknown): boolean {
 
 /** Returns a frozen copy with only the known fields. */
 export function freezeFloatingIps({ server, addresses }: FloatingIpsRecord): FloatingIpsRecord {
-  const copies = addresses.map(({ address, epoch, isReady, isAssigned, sighting, lastMoveMs }) =>
+  const copies = addresses.map(({ address, epoch, isReady, isAssigned, isCutOff, sighting, lastMoveMs }) =>
     Object.freeze({
       address,
       epoch,
       isReady,
       isAssigned,
+      ...(isCutOff === true && { isCutOff }),
       ...(sighting !== undefined && {
         sighting: Object.freeze({
           ...(sighting.receiver !== undefined && { receiver: sighting.receiver }),

@@ -32,8 +32,9 @@ import type { Signer, Verifier } from './identity.ts'
 import { isCanonicalIpv6, joinIpv6, splitIpv6 } from './ipv6-fields.ts'
 import { packUnserved, readUnserved, UNSERVED_MAX } from './unserved-fields.ts'
 import { isOffers, OFFER_ID_MAX } from '../offers.ts'
-import { SOURCE_ADDRESSES_MAX, SUBNETS_MAX } from '../types.ts'
+import { SOURCE_ADDRESSES_MAX, SUBNETS_MAX, UNFIT_ADDRESSES_MAX } from '../types.ts'
 import type {
+  AddressSet,
   Anycast,
   Attachment,
   Claim,
@@ -209,6 +210,7 @@ export function wrongField(
     tunnelPort: (v) => v === undefined || isInteger(v, 1, 65_535),
     ...DNS_FIELD_CHECKS,
     floatingIps: (v) => v === undefined || isFloatingIps(v),
+    unfit: (v) => v === undefined || (isRecord(v) && isAddressSet(v['cutOff']) && isAddressSet(v['lacksBackend'])),
     draining: (v) => typeof v === 'boolean',
     restartLeaseMs: (v) => isInteger(v, 0, RESTART_LEASE_MS_MAX),
     capacity: (v) => isNumber(v, Number.MIN_VALUE, 1e6),
@@ -223,6 +225,10 @@ export function wrongField(
 /** Whether a value is an IPv4 or canonical IPv6 address. */
 export function isIpAddress(value: unknown): value is string {
   return isIpv4(value) || isCanonicalIpv6(value)
+}
+
+function isAddressSet(value: unknown): boolean {
+  return value === 'all' || isArrayOf(value, UNFIT_ADDRESSES_MAX, isIpAddress)
 }
 
 function isAnycast(value: unknown): value is Anycast {
@@ -336,6 +342,9 @@ function freezeRecord(map: MemberRecord): MemberRecord {
     ...(map.tunnelPort !== undefined && { tunnelPort: map.tunnelPort }),
     ...freezeDnsFields(map),
     ...(map.floatingIps !== undefined && { floatingIps: freezeFloatingIps(map.floatingIps) }),
+    ...(map.unfit !== undefined && {
+      unfit: Object.freeze({ cutOff: frozenSet(map.unfit.cutOff), lacksBackend: frozenSet(map.unfit.lacksBackend) }),
+    }),
     draining: map.draining,
     restartLeaseMs: map.restartLeaseMs,
     capacity: map.capacity,
@@ -344,6 +353,10 @@ function freezeRecord(map: MemberRecord): MemberRecord {
     software: escapeToken(map.software),
     ...(map.configured !== undefined && { configured: Object.freeze({ ...map.configured }) }),
   })
+}
+
+function frozenSet(set: AddressSet): AddressSet {
+  return set === 'all' ? set : Object.freeze(set.map(flat))
 }
 
 function freezeService({ protocol, port, health, ipv6 }: ServiceRecord): ServiceRecord {

@@ -13,6 +13,7 @@ import { isIn, parseIp, type Ip, type IpBlock } from '../base/config/ip.ts'
 import { parseAddress } from '../base/config/ipv4.ts'
 import { someOf } from '../base/format.ts'
 import { segmentFinder } from '../host/links/pool-subnets.ts'
+import { inCandidateOrder, isCandidate } from './candidates.ts'
 import { claimsOf, floatingIpOf } from './floating-ips.ts'
 
 /**
@@ -150,10 +151,10 @@ export function waivesFailback({ record }: Member): boolean {
 }
 
 /**
- * Returns the failover candidates for a VIP in priority order: the preferred owners, then the other nodes by rendezvous
- * hash. A candidate is alive (not suspect), not draining, on the VIP's segment, and accepts the VIP. Health does not
- * matter: a node whose local server is down still announces the VIP and redirects all flows.
- * @param withDraining whether to append draining nodes as a last resort
+ * Returns the failover candidates for a VIP in order (candidates.ts), which puts its preferred owners first among equals.
+ * Health does not matter: a node whose local server is down still announces the VIP and redirects all flows.
+ * @param withDraining whether to include draining nodes as a last resort
+ * @param retained a node that comes before the preferred owners
  */
 export function successors(
   { address, homes }: Vip,
@@ -161,21 +162,16 @@ export function successors(
   members: readonly Member[],
   rendezvous: Rendezvous,
   withDraining = false,
+  retained?: Member,
 ): Member[] {
   const isPreferredOwner = ({ record }: Member): boolean => homes.some((preferred) => preferred.record.id === record.id)
-  return members
-    .filter(({ status, record }) => status === 'alive' && record.accepts.includes(address))
-    .filter(({ record }) => withDraining || !record.draining)
+  const candidates = members
+    .filter((member) => isCandidate(member, address) && (withDraining || !member.record.draining))
     .filter(
       (member) => isPreferredOwner(member) || member.record.attachments.some(({ segment }) => segments.has(segment)),
     )
-    .map((member) => ({
-      member,
-      class: (isPreferredOwner(member) ? 1 : 0) - (member.record.draining ? 2 : 0),
-      hash: rendezvous(address, member.record.id),
-    }))
-    .toSorted((a, b) => b.class - a.class || b.hash - a.hash || (a.member.record.id < b.member.record.id ? 1 : -1))
-    .map(({ member }) => member)
+  const preference = (member: Member): number => (member === retained ? 2 : Number(isPreferredOwner(member)))
+  return inCandidateOrder(address, candidates, rendezvous, preference)
 }
 
 /**
